@@ -123,10 +123,13 @@ func (l *commandLine) tidy(program string) ([]string, error) {
 	}
 	own := l.path[len(l.path)-1].Flags
 	for _, f := range l.flags {
-		if f.flag == nil || !hasFlagNamed(own, f.flag.Names()[0]) {
+		// An alias of one command may be another flag elsewhere: --join.
+		name, _, _ := strings.Cut(strings.TrimLeft(f.name, "-"), "=")
+		i := slices.IndexFunc(own, func(o cli.Flag) bool { return slices.Contains(o.Names(), name) })
+		if i < 0 {
 			return nil, l.unknownFlag(f.name, own)
 		}
-		word := "--" + f.flag.Names()[0]
+		word := "--" + own[i].Names()[0]
 		if !f.bare {
 			word += "=" + f.value
 		}
