@@ -1,7 +1,6 @@
 package faults
 
 import (
-	"fmt"
 	"math/rand/v2"
 	"net"
 	"sync"
@@ -145,37 +144,6 @@ func (n *Network) Listen(to, target string) (*Proxy, error) {
 	n.running.Go(func() { p.accept(l) })
 	n.running.Go(p.watch)
 	return p, nil
-}
-
-// givenPorts are those that this process has used or given out: their owner may not listen yet, or again.
-var givenPorts sync.Map
-
-// listenBelowEphemeral listens on a port that no outgoing connection uses, and that it never returns again.
-// So a proxy that has refused connections for a while can use its port again.
-func listenBelowEphemeral() (net.Listener, error) {
-	const first, ports, tries = 18000, 14000, 200
-	var err error
-	for range tries {
-		port := first + rand.IntN(ports)
-		if _, given := givenPorts.LoadOrStore(port, true); given {
-			continue
-		}
-		var l net.Listener
-		if l, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port)); err == nil {
-			return l, nil
-		}
-	}
-	return nil, fmt.Errorf("no free port from %d to %d: %w", first, first+ports, err)
-}
-
-// FreeAddress returns a free loopback address that no outgoing connection uses. So a server can be
-// killed and started there again.
-func FreeAddress() (string, error) {
-	l, err := listenBelowEphemeral()
-	if err != nil {
-		return "", err
-	}
-	return l.Addr().String(), l.Close()
 }
 
 // Close stops listening, resets all connections, and waits for all goroutines.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
@@ -20,6 +19,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/playground"
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
+	"github.com/opencurve/curve-nbd/backend/testkit/faults"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
@@ -39,9 +39,18 @@ func clusterUp(t *testing.T, args ...string) *cluster {
 	t.Helper()
 	c := &cluster{&playground.Cluster{Dir: filepath.Join(socketDir(t), "c")}, t}
 	t.Cleanup(c.end)
-	port := 10000 + 100*rand.IntN(200) // several clusters start at once
-	c.must(append([]string{"cluster", "up", "--base-port", itoa(port)}, args...)...)
+	c.must(append([]string{"cluster", "up", "--base-port", basePort(t)}, args...)...)
 	return c
+}
+
+// basePort is the first of the ports for a cluster.
+func basePort(t *testing.T) string {
+	t.Helper()
+	port, err := faults.ReservePorts()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return itoa(port)
 }
 
 // at is the cluster for a part of the test.

@@ -139,10 +139,11 @@ func TestPagesWorkAsTheyStand(t *testing.T) {
 			n := arrive(t)
 			t.Cleanup(n.killAll)
 			var free []string // the usual addresses may be taken here
-			for _, usual := range []string{"127.0.0.1:10809", "127.0.0.1:9480", "127.0.0.1:3260", "127.0.0.1:6700"} {
+			for _, usual := range []string{"127.0.0.1:10809", "127.0.0.1:9480", "127.0.0.1:3260"} {
 				free = append(free, usual, freeAddress(t))
 			}
-			_, port, _ := strings.Cut(free[len(free)-1], ":")
+			port := basePort(t)
+			free = append(free, "127.0.0.1:6700", "127.0.0.1:"+port)
 			shell := n.command([]string{"PATH=" + n.home + ":/usr/bin:/bin", "CURVE_BASE_PORT=" + port},
 				"bash", "-exc", strings.NewReplacer(free...).Replace(typed))
 			if said, err := shell.CombinedOutput(); err != nil {
