@@ -90,6 +90,8 @@ type VolumeInfo struct {
 	CreatedAt time.Time
 	// RecycledAt is when it went to the recycle bin.
 	RecycledAt time.Time
+	// Grant lets the caller of Meta.Volume read under Epoch. In a Lease it lets the owner write too.
+	Grant Grant
 }
 
 // OpenMode says whether an open may take the volume from another owner. A volume has one owner at a

@@ -35,6 +35,8 @@ var (
 	ErrNotSupported = errors.New("operation not supported")
 	// ErrReadOnly: a change of something that can only be read.
 	ErrReadOnly = errors.New("read-only")
+	// ErrDenied: the caller's certificate, token or grant does not allow this. Nothing was done.
+	ErrDenied = errors.New("not allowed")
 	// ErrClosed: the volume or the backend is closed. Nothing was done.
 	ErrClosed = errors.New("closed")
 

@@ -67,8 +67,10 @@ type Op struct {
 	Len  int64
 	Data []byte
 
-	// The next four are for Replicas.
+	// The next five are for Replicas.
 
+	// Grant is that of the open.
+	Grant Grant
 	// Server is the chunkserver to send the operation to.
 	Server ServerID
 	// Session, Seq and Low identify a change that is sent again. Seq is its number among the

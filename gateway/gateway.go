@@ -34,8 +34,8 @@ type Options struct {
 	Deadline, TryTimeout time.Duration
 	// Disk of the volumes; nil where it is not one of this machine.
 	Disk Disk
-	// Version and DataDir are shown by Status.
-	Version, DataDir string
+	// Version, DataDir and ClusterTLS are shown by Status.
+	Version, DataDir, ClusterTLS string
 }
 
 // Limits of a gateway that asks for no others.

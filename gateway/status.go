@@ -15,7 +15,9 @@ type Status struct {
 	PID       int
 	StartedAt time.Time
 	DataDir   string
-	Listeners []string
+	// ClusterTLS is the --tls of a gateway of a cluster, else "".
+	ClusterTLS string
+	Listeners  []string
 	// InFlightRequests and InFlightBytes are in buffers that are lent.
 	InFlightRequests, InFlightBytes int64
 	// BufferBytes is the memory in all buffers.
@@ -60,11 +62,12 @@ func (g *Gateway) Status() Status {
 	g.checkMetaNow()
 	g.mu.Lock()
 	s := Status{
-		Version:   g.opts.Version,
-		PID:       os.Getpid(),
-		StartedAt: g.started,
-		DataDir:   g.opts.DataDir,
-		Listeners: append([]string(nil), g.listeners...),
+		Version:    g.opts.Version,
+		PID:        os.Getpid(),
+		StartedAt:  g.started,
+		DataDir:    g.opts.DataDir,
+		ClusterTLS: g.opts.ClusterTLS,
+		Listeners:  append([]string(nil), g.listeners...),
 	}
 	g.mu.Unlock()
 	s.InFlightRequests, s.InFlightBytes = g.limits.InFlight()

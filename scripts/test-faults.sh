@@ -2,7 +2,7 @@
 # The long form of the fault tests: servers killed, stopped, cut off and restarted
 # under load that checks all it reads, for an hour or so. `make test` has the short
 # form of the same tests. RUN narrows it down (go test -run), FAULTS_TIMEOUT bounds
-# it. With CURVE_TEST_TLS=accept the servers encrypt between each other.
+# it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin" CGO_ENABLED=1 CURVE_REQUIRE_TOOLS=1 CURVE_FAULTS_LONG=1

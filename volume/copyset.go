@@ -91,7 +91,7 @@ func (c *copyset) prepareSend(o *operation, now time.Time) bool {
 		return false
 	}
 	op := &o.piece.op
-	op.Server = c.route.leader
+	op.Server, op.Grant = c.route.leader, c.router.grant
 	if o.changes() {
 		op.Low = c.window.low()
 	}

@@ -337,7 +337,7 @@ func (p *player) show() {
 var scriptErrors = map[string]error{
 	"ok": nil, "no-copyset": backend.ErrNoCopyset, "unreachable": backend.ErrUnreachable,
 	"unknown": backend.ErrOutcomeUnknown, "overload": backend.ErrOverload, "no-space": backend.ErrNoSpace,
-	"io": backend.ErrIO, "checksum": backend.ErrChecksum, "stale-epoch": backend.ErrStaleEpoch,
+	"io": backend.ErrIO, "denied": backend.ErrDenied, "checksum": backend.ErrChecksum, "stale-epoch": backend.ErrStaleEpoch,
 	"invalid": backend.ErrInvalid, "not-supported": backend.ErrNotSupported, "surprise": errors.New("surprise"),
 }
 

@@ -54,6 +54,8 @@ var retryTable = []retryRow{
 	{err: backend.ErrOverload, reason: "overload", action: retryLater, first: overloadFirst, last: overloadLast},
 	{err: backend.ErrNoSpace, reason: "no-space", action: retryLater, first: troubleFirst, last: troubleLast},
 	{err: backend.ErrIO, reason: "io", action: retryLater, first: troubleFirst, last: troubleLast},
+	// It passes when the gateway is replaced, or when a chunkserver has --tls accept again.
+	{err: backend.ErrDenied, reason: "denied", action: retryLater, first: troubleFirst, last: troubleLast},
 	// No replica has a good copy. The leader has asked them all.
 	{err: backend.ErrChecksum, reason: "checksum", action: retryNever},
 	{err: backend.ErrInvalid, reason: "invalid", action: retryNever},

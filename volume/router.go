@@ -38,6 +38,7 @@ type router struct {
 	meta       backend.Meta
 	volume     backend.VolumeID
 	session    backend.SessionID
+	grant      backend.Grant
 	follows    bool // see Follow
 	tryTimeout time.Duration
 	deadline   time.Duration
@@ -100,6 +101,7 @@ func newRouter(replicas backend.Replicas, meta backend.Meta, lease backend.Lease
 		meta:       meta,
 		volume:     lease.Volume.ID,
 		session:    lease.Session,
+		grant:      lease.Volume.Grant,
 		tryTimeout: o.TryTimeout,
 		deadline:   o.Deadline,
 		stats:      o.Stats,

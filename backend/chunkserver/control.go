@@ -20,6 +20,7 @@ const (
 type control struct {
 	pb.UnimplementedChunkServer
 	replicas *replicaSet
+	verify   pb.VerifyFunc
 	// status describes the server.
 	status func(brief bool) *pb.ServerStatus
 	// mayClaim returns why this server shall not ask for a leadership; nil if it may.
@@ -89,6 +90,9 @@ func (c *control) GetUsage(ctx context.Context, req *pb.GetUsageRequest) (*pb.Ge
 
 // DeleteChunks implements pb.ChunkServer.
 func (c *control) DeleteChunks(ctx context.Context, req *pb.DeleteChunksRequest) (*pb.DeleteChunksReply, error) {
+	if err := c.checkDelete(ctx, req); err != nil {
+		return nil, pb.ToStatus(err)
+	}
 	id := backend.CopysetID(req.GetCopyset())
 	refs, err := refsOf(req.GetChunks(), id)
 	if err != nil {

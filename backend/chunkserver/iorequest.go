@@ -46,6 +46,10 @@ func (st *ioStream) startOp(head []byte, f *pb.Frame) error {
 	r.prev.next, st.active.prev = r, r
 	st.mu.Unlock()
 
+	if err := st.grants.check(&r.op); err != nil {
+		r.fail(&err)
+		return nil
+	}
 	target := st.replicas.use(r.op.Chunk.Copyset)
 	if target == nil {
 		r.fail(&noCopyset)

@@ -38,6 +38,7 @@ type ioService struct {
 	leaders     *leaders
 	admission   *admission
 	clients     *latencies
+	verify      pb.VerifyFunc
 	log         *slog.Logger
 
 	streams atomic.Int64
@@ -57,6 +58,7 @@ type ioStream struct {
 	*ioService
 	stream grpc.ServerStream
 	client string
+	grants *grants
 
 	// mu guards the fields below.
 	mu sync.Mutex
@@ -84,7 +86,7 @@ func (s *ioService) ServeIO(stream grpc.ServerStream) error {
 	defer s.streams.Add(-1)
 	st := &ioStream{
 		ioService: s, stream: stream, updates: make(map[backend.CopysetID]struct{}),
-		wake: make(chan struct{}, 1), room: make(chan struct{}, 1),
+		wake: make(chan struct{}, 1), room: make(chan struct{}, 1), grants: newGrants(stream.Context(), s.verify, s.log),
 	}
 	st.active.prev, st.active.next = &st.active, &st.active
 	return pb.ToStatus(st.serve())
@@ -172,6 +174,8 @@ func (st *ioStream) receive(ctx context.Context) error {
 		switch t := pb.Type(head[0]); t {
 		case pb.TypeOp:
 			err = st.startOp(head, &f)
+		case pb.TypeGrant:
+			st.grants.add(wholeHead(f.Head(make([]byte, pb.GrantSize)), &f))
 		case pb.TypeAsk:
 			var id backend.CopysetID
 			if id, err = pb.ReadAsk(wholeHead(head, &f)); err == nil {

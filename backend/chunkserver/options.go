@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/mds/keeper"
+	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
 // Options of a Server. Zero values stand for the defaults.
@@ -75,6 +76,9 @@ type Options struct {
 	// AcceptOlder uses a data directory that was restored from a backup as it is, though its replicas
 	// have forgotten what they acknowledged since. It is for the case that all others are lost.
 	AcceptOlder bool
+
+	// Verify checks the grants of gateways. If it is nil, they need none.
+	Verify pb.VerifyFunc
 
 	// NoLock does not lock the directory. Tests use it for file systems in memory.
 	NoLock bool

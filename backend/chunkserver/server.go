@@ -239,9 +239,9 @@ func (s *Server) startService() {
 	s.io = &ioService{
 		self: s.ID(), incarnation: rand.Uint64(), cluster: s.dir.identity.Cluster,
 		maxStreams: s.opts.MaxStreams, replicas: s.replicas, leaders: s.leaders, clients: &s.pace.clients,
-		admission: &admission{maxOps: s.opts.MaxOps, maxBytes: s.opts.MaxBytes}, log: s.log,
+		admission: &admission{maxOps: s.opts.MaxOps, maxBytes: s.opts.MaxBytes}, verify: s.opts.Verify, log: s.log,
 	}
-	s.grpc, s.health = newGRPC(s.io, &control{replicas: s.replicas, status: s.statusMessage, mayClaim: s.mayClaim, pace: s.pace.wait, scrub: s.verify})
+	s.grpc, s.health = newGRPC(s.io, &control{replicas: s.replicas, status: s.statusMessage, mayClaim: s.mayClaim, pace: s.pace.wait, scrub: s.verify, verify: s.opts.Verify})
 	s.startKeeper()
 	s.health.SetServingStatus("", grpc_health_v1.HealthCheckResponse_NOT_SERVING)
 	s.serving.Go(func() {

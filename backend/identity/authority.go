@@ -3,6 +3,7 @@ package identity
 import (
 	"crypto"
 	"crypto/ecdsa"
+	"crypto/ed25519"
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/x509"
@@ -12,6 +13,7 @@ import (
 	"math/big"
 	"net"
 	"net/url"
+	"slices"
 	"strconv"
 	"time"
 )
@@ -27,6 +29,11 @@ const (
 	ClientLife    = 10 * 365 * day
 	// clockSlack is how far others' clocks may be behind.
 	clockSlack = day
+	// maxHosts bounds the names and addresses in a gateway's certificate.
+	maxHosts = 128
+	// grantScheme is that of the URI in an authority's certificate which has the public key for grants.
+	// Each authority takes it over from the one before, as grants do not expire.
+	grantScheme = "curve-grants"
 )
 
 // authority signs certificates.
@@ -34,22 +41,38 @@ type authority struct {
 	certificate *x509.Certificate
 	key         crypto.Signer
 	cluster     string
-	// bridge is the authority as the one before it has signed it, in PEM. Servers show it, for clients that
-	// only know the old one.
-	bridge []byte
+	bridges     []*x509.Certificate
 }
 
 func newKey() (*ecdsa.PrivateKey, error) { return ecdsa.GenerateKey(elliptic.P256(), rand.Reader) }
 
 // newCluster returns the name of a new one.
 func newCluster() string {
-	id := make([]byte, 8)
-	_, _ = rand.Read(id) // never fails
-	return "c" + hex.EncodeToString(id)
+	var id [8]byte
+	_, _ = rand.Read(id[:]) // never fails
+	return clusterName(id)
+}
+
+func clusterName(id [8]byte) string { return "c" + hex.EncodeToString(id[:]) }
+
+// grantKeyIn returns nil if the authority names none.
+func grantKeyIn(authority *x509.Certificate) ed25519.PublicKey {
+	for _, u := range authority.URIs {
+		if key, _ := hex.DecodeString(u.Opaque); u.Scheme == grantScheme && len(key) == ed25519.PublicKeySize {
+			return key
+		}
+	}
+	return nil
+}
+
+// birthOf returns when an authority was made. That is its name.
+func birthOf(authority *x509.Certificate) time.Time {
+	ns, _ := strconv.ParseInt(nameIn(authority).Name, 36, 64)
+	return time.Unix(0, ns)
 }
 
 // newAuthority makes one for a cluster.
-func newAuthority(cluster string, now time.Time) (*authority, error) {
+func newAuthority(cluster string, grants ed25519.PublicKey, now time.Time) (*authority, error) {
 	key, err := newKey()
 	if err != nil {
 		return nil, err
@@ -58,7 +81,7 @@ func newAuthority(cluster string, now time.Time) (*authority, error) {
 	template := &x509.Certificate{
 		// Two authorities of a cluster need different names, by which others find them.
 		Subject:               pkix.Name{CommonName: "curve-nbd " + name.Cluster + " " + name.Name},
-		URIs:                  []*url.URL{name.url()},
+		URIs:                  []*url.URL{name.url(), {Scheme: grantScheme, Opaque: hex.EncodeToString(grants)}},
 		NotBefore:             now.Add(-clockSlack),
 		NotAfter:              now.Add(authorityLife),
 		IsCA:                  true,
@@ -69,15 +92,11 @@ func newAuthority(cluster string, now time.Time) (*authority, error) {
 	return &authority{certificate: certificate, key: key, cluster: name.Cluster}, err
 }
 
-// vouch signs the authority that follows this one.
-func (a *authority) vouch(next *authority) error {
+// vouch returns the bridge to the authority that follows this one.
+func (a *authority) vouch(next *authority) (*x509.Certificate, error) {
 	template := *next.certificate
 	template.SerialNumber, template.AuthorityKeyId = nil, nil
-	bridge, err := sign(&template, a.certificate, next.key.Public(), a.key)
-	if err == nil {
-		next.bridge = encodeCertificate(bridge)
-	}
-	return err
+	return sign(&template, a.certificate, next.key.Public(), a.key)
 }
 
 // request is what a certificate is to say.
@@ -87,12 +106,60 @@ type request struct {
 	hosts []string // names and addresses of a server
 	key   crypto.PublicKey
 	life  time.Duration
+	first string // see firstSerial; "" if it is the first
+}
+
+// firstSerial is the serial number under which a certificate is revoked. One that was renewed names that of
+// its owner's first, so that nobody escapes by renewing.
+func firstSerial(c *x509.Certificate) string {
+	if c.Subject.SerialNumber != "" && nameIn(c) != (Name{}) {
+		return c.Subject.SerialNumber
+	}
+	return c.SerialNumber.String()
+}
+
+// renewalOf asks for the certificate that follows old. It keeps the old hosts: gateways of one machine share
+// a certificate.
+func renewalOf(old *x509.Certificate, hosts []string) request {
+	r := request{role: nameIn(old).Role, name: nameIn(old).Name, life: serverLife, first: firstSerial(old)}
+	hosts = slices.Concat(hosts, old.DNSNames)
+	for _, ip := range old.IPAddresses {
+		hosts = append(hosts, ip.String())
+	}
+	for _, host := range hosts {
+		if len(r.hosts) < maxHosts && !slices.Contains(r.hosts, host) {
+			r.hosts = append(r.hosts, host)
+		}
+	}
+	return r
+}
+
+// issueInto makes a key, and writes it into dir with its certificate.
+func (a *authority) issueInto(dir string, r request) (*x509.Certificate, error) {
+	key, err := newKey()
+	if err != nil {
+		return nil, err
+	}
+	r.key = key.Public()
+	c, err := a.issue(r, time.Now())
+	if err != nil {
+		return nil, err
+	}
+	return c, writePair(dir, r.role, a.chain(c), key)
+}
+
+// chain is what the owner of c shows, in PEM.
+func (a *authority) chain(c *x509.Certificate) []byte {
+	if nameIn(c).Role == Client { // QEMU takes only one
+		return encodeCertificates(c)
+	}
+	return append(encodeCertificates(c), encodeCertificates(a.bridges...)...)
 }
 
 func (a *authority) issue(r request, now time.Time) (*x509.Certificate, error) {
 	name := Name{Cluster: a.cluster, Role: r.role, Name: r.name}
 	template := &x509.Certificate{
-		Subject:   pkix.Name{CommonName: r.name},
+		Subject:   pkix.Name{CommonName: r.name, SerialNumber: r.first},
 		URIs:      []*url.URL{name.url()},
 		NotBefore: now.Add(-clockSlack),
 		NotAfter:  now.Add(r.life),
@@ -106,6 +173,9 @@ func (a *authority) issue(r request, now time.Time) (*x509.Certificate, error) {
 	}
 	if r.role != Client {
 		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
+	}
+	if r.role != Gateway { // or NBD clients would take it for one
+		r.hosts = nil
 	}
 	for _, host := range r.hosts {
 		if ip := net.ParseIP(host); ip != nil {
@@ -125,16 +195,13 @@ func sign(template, parent *x509.Certificate, public crypto.PublicKey, key crypt
 	return x509.ParseCertificate(der)
 }
 
-// revoke returns a list that has the certificates of old and these.
-func (a *authority) revoke(old *x509.RevocationList, certificates []*x509.Certificate, now time.Time) ([]byte, error) {
-	template := &x509.RevocationList{Number: big.NewInt(1), ThisUpdate: now.Add(-clockSlack), NextUpdate: a.certificate.NotAfter}
-	if old != nil {
-		template.RevokedCertificateEntries = old.RevokedCertificateEntries
-		template.Number.Add(old.Number, big.NewInt(1))
-	}
-	for _, c := range certificates {
+// revoke returns a list of these serial numbers.
+func (a *authority) revoke(serials []string, now time.Time) ([]byte, error) {
+	template := &x509.RevocationList{Number: big.NewInt(int64(len(serials))), ThisUpdate: now.Add(-clockSlack), NextUpdate: a.certificate.NotAfter}
+	for _, text := range serials {
+		serial, _ := new(big.Int).SetString(text, 10) // nil is refused below
 		template.RevokedCertificateEntries = append(template.RevokedCertificateEntries,
-			x509.RevocationListEntry{SerialNumber: c.SerialNumber, RevocationTime: now})
+			x509.RevocationListEntry{SerialNumber: serial, RevocationTime: now})
 	}
 	return x509.CreateRevocationList(rand.Reader, template, a.certificate, a.key)
 }

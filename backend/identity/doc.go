@@ -4,7 +4,8 @@
 // files are those that QEMU, libnbd and nbdkit use, so that their directories work here too:
 //
 //	ca-cert.pem        the authorities that are trusted, one or more
-//	ca-key.pem         the key of the first: without it nothing is made or renewed here
+//	ca-key.pem         their keys, and the key for grants: only where certificates are made
+//	ca-bridge.pem      new authorities, signed by the ones before
 //	ca-crl.pem         which certificates are revoked
 //	server-cert.pem    the gateway's certificate, and server-key.pem
 //	ROLE-cert.pem      that of another server of a cluster, and ROLE-key.pem
@@ -12,7 +13,9 @@
 //
 // # Contract
 //
-//   - Open makes what is missing, if the directory is empty or has ca-key.pem.
+//   - Found makes an authority. Open makes the server's certificate, if the directory has ca-key.pem.
+//   - Other machines Join with a token. From then on they fetch new certificates, authorities and
+//     revocations from any MDS. Only MDS get ca-key.pem.
 //   - A Source reads the files again every few seconds. Connections that begin then use the new
 //     ones. If they are bad, the old ones stay in force.
 //   - Links encrypt between the servers of a cluster. Each port lets in only some roles.

@@ -2,7 +2,6 @@ package identity
 
 import (
 	"crypto"
-	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
@@ -10,8 +9,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"time"
+	"slices"
+	"strings"
 
+	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -34,39 +35,64 @@ const (
 // maxFile is above any of these files, and keeps a wrong one from being read to its end.
 const maxFile = 4 << 20
 
-// lock makes the directory if it is missing, and keeps other processes from changing its files
-// until unlock.
-func lock(dir string) (unlock func(), err error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, disk.Error("make a directory for certificates", err)
+// DefaultDir is this user's directory. It outlives data directories: clients keep their certificates.
+func DefaultDir() string {
+	if os.Getuid() == 0 {
+		return "/etc/curve/tls"
+	}
+	dir, err := os.UserConfigDir()
+	if err != nil { // without a home
+		dir, _ = os.Getwd()
+	}
+	return filepath.Join(dir, "curve-nbd", "tls")
+}
+
+// certificateFiles are the names under which those of a role have their certificate and key.
+func certificateFiles(role Role) (certificate, key string) {
+	switch role {
+	case Client:
+		return clientFile, clientKeyFile
+	case Gateway: // whose tools know only these names
+		return serverFile, serverKeyFile
+	case Viewer: // who runs the same commands
+		role = Admin
+	}
+	return string(role) + "-cert.pem", string(role) + "-key.pem"
+}
+
+func modeOf(name string) fs.FileMode {
+	if strings.HasSuffix(name, "-key.pem") {
+		return 0o600
+	}
+	return 0o644
+}
+
+// locked makes the directory if it is missing, and runs do while no other process changes its files.
+func locked(dir string, do func() error) error {
+	// Others may have to read what is beside it, such as the settings in /etc/curve.
+	if err := errors.Join(os.MkdirAll(filepath.Dir(filepath.Clean(dir)), 0o755), os.MkdirAll(dir, 0o700)); err != nil {
+		return disk.Error("make a directory for certificates", err)
 	}
 	d, err := os.Open(dir)
 	if err != nil {
-		return nil, disk.Error("open the directory for certificates", err)
+		return disk.Error("open the directory for certificates", err)
 	}
+	defer d.Close()
 	for err = unix.EINTR; err == unix.EINTR; {
 		err = unix.Flock(int(d.Fd()), unix.LOCK_EX)
 	}
 	if err != nil {
-		d.Close()
-		return nil, disk.Error("lock "+dir, err)
+		return disk.Error("lock "+dir, err)
 	}
-	return func() { d.Close() }, nil
+	return do()
 }
 
-// writeFile replaces a file, so that readers see the old or the new one.
-func writeFile(path string, text []byte, mode fs.FileMode) (err error) {
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
-	if err != nil {
-		return disk.Error("write "+path, err)
-	}
-	_, err = f.Write(text)
-	err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close())
+// writeFile replaces a file durably, so that readers see the old or the new one.
+func writeFile(path string, text []byte) error {
+	dir := filepath.Dir(path)
+	err := renameio.WriteFile(path, text, 0, renameio.WithTempDir(dir), renameio.WithStaticPermissions(modeOf(path)))
 	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name())
+		err = disk.OS().SyncDir(dir)
 	}
 	return disk.Error("write "+path, err)
 }
@@ -87,13 +113,57 @@ func readFile(path string) ([]byte, error) {
 	return text, disk.Error("read "+path, err)
 }
 
-func encodeCertificate(c *x509.Certificate) []byte {
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})
+func encodeCertificates(all ...*x509.Certificate) (text []byte) {
+	for _, c := range all {
+		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})...)
+	}
+	return text
 }
 
-func encodeKey(key crypto.Signer) ([]byte, error) {
-	der, err := x509.MarshalPKCS8PrivateKey(key)
-	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), err
+func encodeRevoked(der []byte) []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der})
+}
+
+// encodeKeys skips those that are nil.
+func encodeKeys(keys ...crypto.Signer) (text []byte, err error) {
+	for _, key := range keys {
+		if key == nil {
+			continue
+		}
+		der, err := x509.MarshalPKCS8PrivateKey(key)
+		if err != nil {
+			return nil, err
+		}
+		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})...)
+	}
+	return text, nil
+}
+
+// parseKeys reads the private keys of a file, also in the older forms that other tools write.
+func parseKeys(text []byte) (keys []crypto.Signer) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
+		if err != nil {
+			key, err = x509.ParsePKCS1PrivateKey(block.Bytes)
+		}
+		if err != nil {
+			key, err = x509.ParseECPrivateKey(block.Bytes)
+		}
+		if signer, ok := key.(crypto.Signer); ok && err == nil {
+			keys = append(keys, signer)
+		}
+	}
+	return keys
+}
+
+// keyOf returns the private key of a public one, or nil.
+func keyOf(keys []crypto.Signer, public crypto.PublicKey) crypto.Signer {
+	for _, key := range keys {
+		if key.Public().(interface{ Equal(crypto.PublicKey) bool }).Equal(public) {
+			return key
+		}
+	}
+	return nil
 }
 
 // parseCertificates reads all certificates of a file. Texts between them are allowed.
@@ -132,74 +202,40 @@ func parseRevoked(text []byte, authorities []*x509.Certificate) (*x509.Revocatio
 	return nil, fmt.Errorf("%w: no trusted authority has signed it", backend.ErrInvalid)
 }
 
-// loadAuthority returns nil if nothing is signed here: there is no key, or the authority is one
-// that somebody made with other tools.
-func loadAuthority(dir string) (*authority, error) {
-	text, err := readFile(filepath.Join(dir, authorityFile))
-	if text == nil || err != nil {
-		return nil, err
-	}
-	key, err := readFile(filepath.Join(dir, authorityKeyFile))
-	if key == nil || err != nil {
-		return nil, err
-	}
-	pair, err := tls.X509KeyPair(text, key)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %s and %s in %s: %w", backend.ErrInvalid, authorityFile, authorityKeyFile, dir, err)
-	}
-	name, err := nameOf(pair.Leaf)
-	if err != nil || name.Role != authorityRole {
-		return nil, err
-	}
-	bridge, err := readFile(filepath.Join(dir, bridgeFile))
-	return &authority{certificate: pair.Leaf, key: pair.PrivateKey.(crypto.Signer), cluster: name.Cluster, bridge: bridge}, err
-}
-
-// createAuthority makes a the one that signs, before those that are trusted already. The certificate is
-// written last: without it there is none.
-func createAuthority(dir string, a *authority, trusted []byte) error {
-	key, err := encodeKey(a.key)
-	if err != nil {
-		return err
-	}
-	if err := writeFile(filepath.Join(dir, authorityKeyFile), key, 0o600); err != nil {
-		return err
-	}
-	if a.bridge != nil {
-		if err := writeFile(filepath.Join(dir, bridgeFile), a.bridge, 0o644); err != nil {
-			return err
+// readPair reads the certificate and the keys of a role. ErrNoCertificate.
+func readPair(dir string, role Role) (chain, keys []byte, err error) {
+	read := func(name string) (text []byte) {
+		if err == nil {
+			if text, err = readFile(filepath.Join(dir, name)); text == nil && err == nil {
+				err = fmt.Errorf("%w: %s has no %s", ErrNoCertificate, dir, name)
+			}
 		}
+		return text
 	}
-	return writeFile(filepath.Join(dir, authorityFile), append(encodeCertificate(a.certificate), trusted...), 0o644)
-}
-
-// removeCertificate makes a server of that role get another one when it starts.
-func removeCertificate(dir string, role Role) error {
 	certificate, key := certificateFiles(role)
-	return errors.Join(os.Remove(filepath.Join(dir, certificate)), os.Remove(filepath.Join(dir, key)))
+	chain = read(certificate)
+	keys = read(key)
+	return chain, keys, err
 }
 
-// writePair makes a key and writes it with its certificate.
-func writePair(a *authority, r request, certificatePath, keyPath string) (*x509.Certificate, error) {
-	key, err := newKey()
+// writePair writes the certificate and the key of a role. The old key stays until the new certificate is
+// there: a server that lost both in a crash could not ask for others.
+func writePair(dir string, role Role, chain []byte, key crypto.Signer) error {
+	text, err := encodeKeys(key)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	r.key = key.Public()
-	certificate, err := a.issue(r, time.Now())
-	if err != nil {
-		return nil, err
+	certificateName, keyName := certificateFiles(role)
+	keyPath := filepath.Join(dir, keyName)
+	old, err := readFile(keyPath)
+	if err == nil {
+		err = writeFile(keyPath, slices.Concat(text, old))
 	}
-	text, err := encodeKey(key)
-	if err != nil {
-		return nil, err
+	if err == nil {
+		err = writeFile(filepath.Join(dir, certificateName), chain)
 	}
-	if err := writeFile(keyPath, text, 0o600); err != nil {
-		return nil, err
+	if err != nil || old == nil {
+		return err
 	}
-	shown := encodeCertificate(certificate)
-	if r.role != Client {
-		shown = append(shown, a.bridge...)
-	}
-	return certificate, writeFile(certificatePath, shown, 0o644)
+	return writeFile(keyPath, text)
 }

@@ -32,8 +32,25 @@ func options(hosts ...string) Options {
 	}
 }
 
+func optionsOf(role Role) Options {
+	o := options()
+	if o.Role = role; role == Gateway {
+		return options("localhost")
+	}
+	return o
+}
+
+func authorityIn(t *testing.T, dir string) *authority {
+	t.Helper()
+	trust, err := loadTrust(dir)
+	must(t, err)
+	return trust.signer()
+}
+
 func open(t testing.TB, dir string, o Options) *Source {
 	t.Helper()
+	_, err := Found(dir)
+	must(t, err)
 	s, err := Open(dir, o)
 	must(t, err)
 	return s
@@ -107,8 +124,7 @@ func TestOnlyGoodCertificatesGetIn(t *testing.T) {
 	revoked := newClient(t, dir, "vm2")
 	must(t, Revoke(dir, "vm2"))
 	s.refresh()
-	a, err := loadAuthority(dir)
-	must(t, err)
+	a := authorityIn(t, dir)
 	// with makes a client whose certificate this cluster's authority has signed.
 	with := func(a authority, r request, now time.Time) *tls.Config {
 		key, err := newKey()
@@ -139,7 +155,7 @@ func TestOnlyGoodCertificatesGetIn(t *testing.T) {
 		{"of another authority", foreign, "unknown authority", "certificate"},
 		{"of another cluster", with(other, request{role: Client, name: "vm1", life: day}, time.Now()), "another cluster", "bad certificate"},
 		{"revoked", revoked, `"vm2" is revoked`, "bad certificate"},
-		{"wrong role", with(*a, request{role: Gateway, name: "gw2", life: day}, time.Now()), "one of a gateway", "bad certificate"},
+		{"wrong role", with(*a, request{role: Gateway, name: "gw2", life: day}, time.Now()), "the role gateway", "bad certificate"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			// A client only sends what the server's authorities have signed, unless it has no choice.
@@ -173,8 +189,9 @@ func TestCertificatesChangeWithoutARestart(t *testing.T) {
 	}
 	replace := func(name string, text []byte) {
 		t.Helper()
-		must(t, writeFile(filepath.Join(dir, name), text, 0o600))
+		must(t, writeFile(filepath.Join(dir, name), text))
 	}
+	must(t, os.Remove(filepath.Join(dir, authorityKeyFile))) // what follows is copied from elsewhere
 	kept, err := os.ReadFile(filepath.Join(dir, serverFile))
 	must(t, err)
 	for _, bad := range []string{"", "rubbish", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"} {
@@ -194,7 +211,6 @@ func TestCertificatesChangeWithoutARestart(t *testing.T) {
 		texts[from] = text
 	}
 	retired, current := texts[dir], texts[next]
-	must(t, os.Remove(filepath.Join(dir, authorityKeyFile))) // what follows is copied from elsewhere
 	replace(authorityFile, slices.Concat(retired, current))
 	s.refresh()
 	works("while both are trusted", before, true)
@@ -230,9 +246,8 @@ func TestServerIsRenewedInTime(t *testing.T) {
 		t.Errorf("after the address has changed: %v", err)
 	}
 
-	a, err := loadAuthority(dir)
-	must(t, err)
-	_, err = writePair(a, request{role: Gateway, name: "gw1", hosts: hosts, life: serverLife/3 - time.Hour}, filepath.Join(dir, serverFile), filepath.Join(dir, serverKeyFile))
+	a := authorityIn(t, dir)
+	_, err := a.issueInto(dir, request{role: Gateway, name: "gw1", hosts: hosts, life: serverLife/3 - time.Hour})
 	must(t, err)
 	s.refresh() // sees the one that is old
 	s.refresh()
@@ -243,9 +258,9 @@ func TestServerIsRenewedInTime(t *testing.T) {
 	// A crash between the two files leaves a pair that does not match.
 	key, err := newKey()
 	must(t, err)
-	text, err := encodeKey(key)
+	text, err := encodeKeys(key)
 	must(t, err)
-	must(t, writeFile(filepath.Join(dir, serverKeyFile), text, 0o600))
+	must(t, writeFile(filepath.Join(dir, serverKeyFile), text))
 	open(t, dir, o)
 }
 
@@ -256,8 +271,9 @@ func TestManyOpenAnEmptyDirectory(t *testing.T) {
 	sources := make([]*Source, 8)
 	for i := range sources {
 		all.Go(func() {
+			_, unfounded := Found(dir)
 			s, err := Open(dir, options("localhost"))
-			if err != nil {
+			if err := errors.Join(unfounded, err); err != nil {
 				t.Error(err)
 				return
 			}
@@ -290,8 +306,7 @@ func TestCertificatesOfOtherTools(t *testing.T) {
 	out := filepath.Join(t.TempDir(), "vm1")
 	_, err := IssueClient(dir, "vm1", out, ClientLife)
 	must(t, err)
-	a, err := loadAuthority(dir)
-	must(t, err)
+	a := authorityIn(t, dir)
 	// The same, without names.
 	plain := func(c *x509.Certificate, parent *x509.Certificate) *x509.Certificate {
 		template := *c
@@ -306,12 +321,12 @@ func TestCertificatesOfOtherTools(t *testing.T) {
 		must(t, err)
 		all, err := parseCertificates(text)
 		must(t, err)
-		must(t, writeFile(path, encodeCertificate(plain(all[0], authority)), 0o644))
+		must(t, writeFile(path, encodeCertificates(plain(all[0], authority))))
 	}
 	rewrite(filepath.Join(dir, serverFile))
 	rewrite(filepath.Join(out, clientFile))
 	for _, d := range []string{dir, out} {
-		must(t, writeFile(filepath.Join(d, authorityFile), encodeCertificate(authority), 0o644))
+		must(t, writeFile(filepath.Join(d, authorityFile), encodeCertificates(authority)))
 	}
 	s := open(t, dir, options("somewhere.else"))
 	if atServer, atClient := greet(t, s.ForClients(), clientOf(t, out)); atServer != nil || atClient != nil {
@@ -321,7 +336,7 @@ func TestCertificatesOfOtherTools(t *testing.T) {
 		t.Errorf("a client's certificate from a foreign authority: %v", err)
 	}
 	must(t, os.Remove(filepath.Join(dir, serverKeyFile)))
-	if _, err := Open(dir, options("localhost")); !errors.Is(err, backend.ErrInvalid) || !strings.Contains(err.Error(), serverKeyFile) {
+	if _, err := Open(dir, options("localhost")); !errors.Is(err, ErrNoCertificate) || !strings.Contains(err.Error(), serverKeyFile) {
 		t.Errorf("without %s: %v", serverKeyFile, err)
 	}
 }
@@ -332,7 +347,7 @@ func TestClientsAreListedAndRevoked(t *testing.T) {
 	newClient(t, dir, "vm1")
 	must(t, Revoke(dir, "vm1"))
 	newClient(t, dir, "vm1")
-	all, err := Clients(dir)
+	all, err := List(dir)
 	must(t, err)
 	var got []string
 	for _, c := range all {
@@ -342,7 +357,7 @@ func TestClientsAreListedAndRevoked(t *testing.T) {
 		t.Errorf("listed %q, want %q", got, want)
 	}
 	must(t, Revoke(dir, "vm2")) // keeps the others revoked
-	if all, err = Clients(dir); err != nil || !all[0].Revoked || all[1].Revoked || !all[2].Revoked {
+	if all, err = List(dir); err != nil || !all[0].Revoked || all[1].Revoked || !all[2].Revoked {
 		t.Errorf("%+v, %v", all, err)
 	}
 	for _, c := range []struct {

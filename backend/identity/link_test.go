@@ -20,10 +20,11 @@ import (
 // links are those of a role that shares the directory.
 func links(t *testing.T, dir string, role Role, mode Mode) *Links {
 	t.Helper()
-	o := options("localhost")
-	o.Role = role
-	s := open(t, dir, o)
-	return NewLinks(s, mode, slog.New(slog.DiscardHandler))
+	_, err := Found(dir)
+	must(t, err)
+	k, err := OpenLinks(dir, mode, optionsOf(role))
+	must(t, err)
+	return k
 }
 
 // echo answers each connection with what it says, until the listener is closed. It hangs up on who
@@ -102,8 +103,8 @@ func TestLinksLetInWhoHasTheRole(t *testing.T) {
 		{"a gateway", links(t, dir, Gateway, ModeRequire), Chunkserver, ""},
 		{"an MDS", links(t, dir, MDS, ModeAccept), Chunkserver, ""},
 		{"a chunkserver", links(t, dir, Chunkserver, ModeRequire), Chunkserver, "bad certificate"},
-		{"a gateway that wants an MDS", links(t, dir, Gateway, ModeRequire), MDS, "one of a chunkserver"},
-		{"a gateway of another cluster", links(t, elsewhere, Gateway, ModeRequire), Chunkserver, "unknown authority"},
+		{"a gateway that wants an MDS", links(t, dir, Gateway, ModeRequire), MDS, "the role chunkserver"},
+		{"a gateway of another cluster", links(t, elsewhere, Gateway, ModeRequire), Chunkserver, "another cluster"},
 		{"somebody without TLS", nil, Chunkserver, "EOF"},
 	} {
 		t.Run(c.who, func(t *testing.T) {
@@ -164,7 +165,7 @@ func TestBuffersArriveAsTheyWere(t *testing.T) {
 	conn, err := l.Accept()
 	must(t, err)
 	defer conn.Close()
-	first, err := conn.(*guest).Peek(5)
+	first, err := conn.(interface{ Peek(int) ([]byte, error) }).Peek(5)
 	if err != nil || !bytes.Equal(first, want[:5]) {
 		t.Errorf("peeked %v, %v", first, err)
 	}
@@ -190,76 +191,16 @@ func TestCertificatesOfAllRolesShareADirectory(t *testing.T) {
 func TestServersThatCannotSign(t *testing.T) {
 	dir, out := t.TempDir(), filepath.Join(t.TempDir(), "cs2")
 	at := links(t, dir, MDS, ModeRequire)
-	_, err := IssueServer(dir, Chunkserver, "cs2", nil, out)
+	_, err := IssueMember(dir, Chunkserver, "cs2", nil, out)
 	must(t, err)
 	if _, err := os.Stat(filepath.Join(out, authorityKeyFile)); err == nil {
 		t.Error("it has the key of the authority")
 	}
 	must(t, links(t, out, Chunkserver, ModeRequire).talk(t, MDS, echo(t, at.Listen(listen(t), Chunkserver))))
-	if _, err := IssueServer(dir, Client, "vm1", nil, t.TempDir()); !errors.Is(err, backend.ErrInvalid) {
+	if _, err := IssueMember(dir, Client, "vm1", nil, t.TempDir()); !errors.Is(err, backend.ErrInvalid) {
 		t.Errorf("a server that is a client: %v", err)
 	}
-	if _, err := Open(out, Options{Role: Gateway, Name: "x", Logger: slog.New(slog.DiscardHandler)}); !errors.Is(err, backend.ErrInvalid) {
+	if _, err := Open(out, Options{Role: Gateway, Name: "x", Logger: slog.New(slog.DiscardHandler)}); !errors.Is(err, ErrNoCertificate) {
 		t.Errorf("it makes itself a gateway: %v", err)
-	}
-}
-
-// The authority changes under servers that learn of it one after the other. At each moment, all reach
-// each other.
-func TestAuthorityIsReplacedUnderRunningServers(t *testing.T) {
-	dir := t.TempDir()
-	roles := []Role{MDS, Chunkserver, Gateway}
-	all := map[Role]*Links{}
-	at := map[Role]string{}
-	for _, role := range roles {
-		all[role] = links(t, dir, role, ModeRequire)
-		at[role] = echo(t, all[role].Listen(listen(t), roles...))
-	}
-	everybodyTalks := func(when string) {
-		t.Helper()
-		for from, k := range all {
-			for _, to := range roles {
-				if err := k.talk(t, to, at[to]); err != nil {
-					t.Errorf("%s, %s to %s: %v", when, from, to, err)
-				}
-			}
-		}
-	}
-	eachLearns := func(when string) {
-		t.Helper()
-		for _, role := range roles {
-			all[role].source.refresh()
-			everybodyTalks(when + " and " + string(role) + " knows")
-		}
-	}
-	old := newClient(t, dir, "vm1")
-	newClient(t, dir, "vm0")
-	must(t, Revoke(dir, "vm0"))
-	first := all[MDS].source.current.Load().authorities[0]
-	must(t, Renew(dir))
-	eachLearns("a new authority")
-	if err := Forget(dir); !errors.Is(err, backend.ErrBusy) {
-		t.Errorf("the old one is forgotten while it is needed: %v", err)
-	}
-	for _, k := range all {
-		k.source.trustedSince = time.Now().Add(-2 * settling)
-	}
-	eachLearns("time has passed") // they make certificates
-	eachLearns("new certificates")
-	if atServer, _ := greet(t, all[Gateway].source.ForClients(), newClient(t, dir, "vm2")); atServer != nil {
-		t.Errorf("a new client: %v", atServer)
-	}
-	if atServer, atClient := greet(t, all[Gateway].source.ForClients(), old); atServer != nil || atClient != nil {
-		t.Errorf("a client that only knows the old authority: %v, %v", atServer, atClient)
-	}
-	must(t, Forget(dir))
-	eachLearns("the old authority is forgotten")
-	if atServer, _ := greet(t, all[Gateway].source.ForClients(), old); atServer == nil {
-		t.Error("a client of a forgotten authority gets in")
-	}
-	for role, k := range all {
-		if now := k.source.current.Load(); len(now.authorities) != 1 || now.authorities[0].Equal(first) {
-			t.Errorf("the %s trusts %d authorities", role, len(now.authorities))
-		}
 	}
 }

@@ -23,13 +23,18 @@ const (
 	Gateway Role = "gateway"
 	// Admin asks and changes a cluster with commands.
 	Admin Role = "admin"
+	// Viewer only asks.
+	Viewer Role = "viewer"
 	// Client opens volumes over NBD.
 	Client Role = "client"
 	// authorityRole is that of who signs.
 	authorityRole Role = "ca"
 )
 
-var roles = []Role{MDS, Chunkserver, Gateway, Admin, Client, authorityRole}
+// Members are the roles that may call the servers of a cluster.
+var Members = []Role{MDS, Chunkserver, Gateway, Admin, Viewer}
+
+var roles = append([]Role{Client, authorityRole}, Members...)
 
 // Name says who somebody is. As a text it is curve://CLUSTER/ROLE/NAME.
 type Name struct {
@@ -79,6 +84,12 @@ func nameOf(c *x509.Certificate) (Name, error) {
 		}
 	}
 	return found, nil
+}
+
+// nameIn is nameOf, with the zero Name for a malformed one too.
+func nameIn(c *x509.Certificate) Name {
+	name, _ := nameOf(c)
+	return name
 }
 
 // CheckName says whether somebody can be called that.

@@ -3,9 +3,13 @@ package identity
 import (
 	"bufio"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
+	"io"
 	"net"
 	"sync"
+
+	"github.com/opencurve/curve-nbd/backend"
 )
 
 // conn is an encrypted connection. Its Close says no goodbye, which could wait for a peer that hangs:
@@ -13,9 +17,45 @@ import (
 type conn struct {
 	*tls.Conn
 	below *socket
+	links *Links
+	peer  *x509.Certificate
+	// peeked was read by Peek, and not by Read yet.
+	peeked []byte
 }
 
-func (c *conn) Close() error { return c.below.Close() }
+// Close implements net.Conn.
+func (c *conn) Close() error {
+	c.links.open.Delete(c)
+	return c.below.Close()
+}
+
+// RemoteAddr implements net.Conn.
+func (c *conn) RemoteAddr() net.Addr {
+	who := nameIn(c.peer)
+	return backend.Peer{Addr: c.Conn.RemoteAddr(), Role: string(who.Role), Name: who.Name}
+}
+
+// Read implements net.Conn.
+func (c *conn) Read(b []byte) (int, error) {
+	if len(c.peeked) > 0 {
+		n := copy(b, c.peeked)
+		c.peeked = c.peeked[n:]
+		return n, nil
+	}
+	n, err := c.Conn.Read(b)
+	if err != nil {
+		err = explain(err) // with TLS 1.3, a client learns only now that it was refused
+	}
+	return n, err
+}
+
+// Peek returns the first n bytes, which Read will return again. It is for before the first Read.
+func (c *conn) Peek(n int) ([]byte, error) {
+	b := make([]byte, n)
+	n, err := io.ReadFull(c.Conn, b)
+	c.peeked = b[:n]
+	return c.peeked, err
+}
 
 // Write implements net.Conn: the records go out together.
 func (c *conn) Write(b []byte) (int, error) {
@@ -77,6 +117,14 @@ func newSocket(raw net.Conn) *socket {
 }
 
 func (s *socket) Read(b []byte) (int, error) { return s.in.Read(b) }
+
+// Peek and WriteBuffers are those of conn, for a peer that does not encrypt.
+func (s *socket) Peek(n int) ([]byte, error) { return s.in.Peek(n) }
+
+func (s *socket) WriteBuffers(v net.Buffers) error {
+	_, err := v.WriteTo(s.Conn)
+	return err
+}
 
 // Write implements net.Conn. Between hold and release it only keeps what is written, up to a size.
 func (s *socket) Write(b []byte) (int, error) {

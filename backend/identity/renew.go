@@ -1,104 +1,117 @@
 package identity
 
 import (
+	"crypto/ed25519"
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
-	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
-// An authority is replaced in three steps, each of which all servers have to know before the next:
-//
-//	Renew     both are trusted, and clients get certificates of the new one
-//	          after settling, servers make new certificates for themselves
-//	Forget    the old one is trusted no more, nor are the certificates that it gave to clients
+// settling is how long servers that share the directory take to renew their certificates.
+const settling = 2 * refreshEvery
 
-// settling is how long a server keeps its certificate after it has learned of a new authority. By then
-// all that share the directory have learned of it too.
-const settling = 3 * refreshEvery
-
-// Renew makes a new authority. backend.ErrInvalid if the directory cannot sign.
-func Renew(dir string) error {
-	return signing(dir, func(old *authority) error {
-		a, err := newAuthority(old.cluster, time.Now())
-		if err == nil {
-			err = old.vouch(a)
+// Found makes an authority in the directory, unless it has one. It says whether it did.
+func Found(dir string) (made bool, err error) {
+	if _, err := loadTrust(dir); !errors.Is(err, ErrNoCertificate) {
+		return false, err
+	}
+	err = locked(dir, func() error {
+		if _, err := loadTrust(dir); !errors.Is(err, ErrNoCertificate) {
+			return err
 		}
+		public, private, err := ed25519.GenerateKey(nil)
 		if err != nil {
 			return err
 		}
-		trusted, err := readFile(filepath.Join(dir, authorityFile))
+		a, err := newAuthority(newCluster(), public, time.Now())
 		if err != nil {
 			return err
 		}
-		return createAuthority(dir, a, trusted)
+		made = true
+		t := &trust{authorities: []*x509.Certificate{a.certificate}}
+		t.keys = append(t.keys, a.key, private)
+		return t.save(dir)
+	})
+	return made, err
+}
+
+// signing runs do with the authority of a directory, while no other process changes that.
+func signing(dir string, do func(*trust, *authority) error) error {
+	return locked(dir, func() error {
+		t, err := loadTrust(dir)
+		if err != nil && !errors.Is(err, ErrNoCertificate) {
+			return err
+		}
+		if t == nil || t.signer() == nil {
+			return fmt.Errorf("%w: %s has no %s of this program: do this where an MDS runs, or with the tools that made the authority",
+				backend.ErrInvalid, dir, authorityKeyFile)
+		}
+		return do(t, t.signer())
 	})
 }
 
-// Forget leaves only the newest authority. backend.ErrBusy while a server's certificate in the
-// directory is of another one.
-func Forget(dir string) error {
-	return signing(dir, func(a *authority) error {
-		for _, role := range []Role{MDS, Chunkserver, Gateway, Admin} {
-			name, _ := certificateFiles(role)
-			text, err := readFile(filepath.Join(dir, name))
-			if err != nil {
+// Renew makes a new authority. Servers get certificates of it by themselves. The old authority is trusted
+// until Forget. backend.ErrInvalid if the directory cannot sign.
+func Renew(dir string) error {
+	return signing(dir, func(t *trust, old *authority) error {
+		birth := time.Now()
+		if before := birthOf(old.certificate); !birth.After(before) { // by the clock of another MDS
+			birth = before.Add(1)
+		}
+		a, err := newAuthority(old.cluster, grantKeyIn(old.certificate), birth)
+		if err != nil {
+			return err
+		}
+		bridge, err := old.vouch(a)
+		if err != nil {
+			return err
+		}
+		t.authorities, t.bridges, t.keys = append(t.authorities, a.certificate), append(t.bridges, bridge), append(t.keys, a.key)
+		return t.save(dir)
+	})
+}
+
+// Forget revokes all authorities but the newest. Unless forced, it returns backend.ErrBusy while that would
+// lock somebody out.
+func Forget(dir string, force bool) error {
+	return signing(dir, func(t *trust, _ *authority) error {
+		if !force && len(t.authorities) > 1 {
+			if err := checkAllRenewed(dir, t); err != nil {
 				return err
 			}
-			if text == nil {
-				continue
-			}
-			own, err := parseCertificates(text)
-			if err != nil {
-				return fmt.Errorf("%s: %w", filepath.Join(dir, name), err)
-			}
-			if own[0].CheckSignatureFrom(a.certificate) == nil {
-				continue
-			}
-			if role == Admin { // commands are short, and make another
-				if err := removeCertificate(dir, role); err != nil {
-					return err
-				}
-				continue
-			}
-			return fmt.Errorf("%w: the %s still has a certificate of the old authority: wait until a minute after `cert renew`, or start it", backend.ErrBusy, role)
 		}
-		if err := writeFile(filepath.Join(dir, authorityFile), encodeCertificate(a.certificate), 0o644); err != nil {
-			return err
+		for _, old := range t.authorities[1:] {
+			t.revoked[firstSerial(old)] = true
 		}
-		old := []string{bridgeFile}
-		text, err := readFile(filepath.Join(dir, revokedFile))
-		if err != nil {
-			return err
-		}
-		if text != nil {
-			if _, err := parseRevoked(text, []*x509.Certificate{a.certificate}); err != nil {
-				old = append(old, revokedFile) // it is of certificates that are worth nothing now
-			}
-		}
-		for _, name := range old {
-			if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-				return disk.Error("remove "+name, err)
-			}
-		}
-		return nil
+		return t.save(dir)
 	})
 }
 
-// outdated says that the server's certificate is not of the newest authority, and that all have had
-// time to learn of that.
-func (s *Source) outdated(m *material) bool {
-	return m.name != Name{} && m.own.Leaf.CheckSignatureFrom(m.authorities[0]) != nil && time.Since(s.trustedSince) > settling
-}
-
-// sameAuthorities says whether two states trust the same.
-func sameAuthorities(a, b *material) bool {
-	return a != nil && slices.EqualFunc(a.authorities, b.authorities, (*x509.Certificate).Equal)
+func checkAllRenewed(dir string, t *trust) error {
+	all, err := issuedIn(dir)
+	if err != nil {
+		return err
+	}
+	renewed := map[Name]bool{}
+	for _, c := range all {
+		renewed[nameIn(c)] = renewed[nameIn(c)] || t.isCurrent(c)
+	}
+	var left []string
+	for _, c := range all {
+		if who := nameIn(c); !renewed[who] && t.knows(c) && !t.isRevoked(c) && time.Now().Before(c.NotAfter) {
+			left = append(left, fmt.Sprintf("%s %s", who.Role, who.Name))
+		}
+	}
+	if len(left) > 0 {
+		return fmt.Errorf("%w: only the old authority has signed for %s. Servers that run renew within a minute; give the others new certificates, or lock them out with --force",
+			backend.ErrBusy, strings.Join(left, ", "))
+	}
+	if age := time.Since(birthOf(t.authorities[0])); age >= 0 && age < settling {
+		return fmt.Errorf("%w: the servers of this machine may not have renewed yet: try again in %v", backend.ErrBusy, settling)
+	}
+	return nil
 }

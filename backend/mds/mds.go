@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/cluster"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
 // Options of an MDS. The zero value is good for one machine.
@@ -26,6 +27,8 @@ type Options struct {
 	Survey func(context.Context, backend.ServerID) (backend.Report, error)
 	// Chunks finds and frees what is newer than restored metadata.
 	Chunks ChunkKeeper
+	// Sign signs the grants of gateways; nil for none.
+	Sign pb.SignFunc
 	// StoreID is stored in a new store, and must be that of an old one, so that nobody serves
 	// the metadata of another cluster by mistake. It becomes the id of the cluster, too. If it
 	// is "", any store will do, and a new cluster gets a random id.
@@ -45,6 +48,7 @@ type MDS struct {
 	log      *slog.Logger
 	renewals *renewals
 	chunks   ChunkKeeper
+	sign     pb.SignFunc
 	// firstEpoch is below those of this term, and above all that an earlier MDS may have given out after
 	// the last change that this one knows.
 	firstEpoch backend.Epoch
@@ -73,7 +77,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	if opts.LeaseTTL < 0 {
 		return nil, fmt.Errorf("%w: lease time %s: use 0 for leases that do not end", backend.ErrInvalid, opts.LeaseTTL)
 	}
-	m := &MDS{db: db, now: opts.Now, log: opts.Log, chunks: opts.Chunks, renewals: newRenewals(opts.LeaseTTL, opts.Now), wakePurger: make(chan struct{}, 1)}
+	m := &MDS{db: db, now: opts.Now, log: opts.Log, chunks: opts.Chunks, sign: opts.Sign, renewals: newRenewals(opts.LeaseTTL, opts.Now), wakePurger: make(chan struct{}, 1)}
 	m.background, m.stop = context.WithCancel(context.Background())
 	var ofCluster bool
 	claim := func(tx store.Txn) (err error) {

@@ -40,7 +40,13 @@ func reply[V, M any](message func(V) *M) func(V, error) (*M, error) {
 }
 
 func (s *metaService) GetVolume(ctx context.Context, r *pb.GetVolumeRequest) (*pb.Volume, error) {
-	return reply(pb.VolumeOf)(s.mds.Volume(ctx, string(r.GetName())))
+	v, err := s.mds.Volume(ctx, string(r.GetName()))
+	if err != nil {
+		return nil, err
+	}
+	m := pb.VolumeOf(v)
+	m.Grant = s.mds.grant(ctx, pb.Grant{Right: pb.RightRead, Volume: v.ID, Epoch: v.Epoch})
+	return m, nil
 }
 
 func (s *metaService) ListVolumes(ctx context.Context, r *pb.ListVolumesRequest) (*pb.VolumePage, error) {
@@ -101,7 +107,11 @@ func (s *metaService) RecoverVolume(ctx context.Context, r *pb.RecoverVolumeRequ
 }
 
 func (s *metaService) PurgeVolume(ctx context.Context, r *pb.PurgeVolumeRequest) (*pb.PurgeVolumeReply, error) {
-	return &pb.PurgeVolumeReply{}, s.mds.markPurging(ctx, backend.VolumeID(r.GetVolume()), anyTime)
+	id := backend.VolumeID(r.GetVolume())
+	if err := s.mds.markPurging(ctx, id, anyTime); err != nil {
+		return nil, err
+	}
+	return &pb.PurgeVolumeReply{Grant: s.mds.grant(ctx, pb.Grant{Right: pb.RightDelete, Volume: id})}, nil
 }
 
 func (s *metaService) PurgeDone(ctx context.Context, r *pb.PurgeDoneRequest) (*pb.PurgeDoneReply, error) {
@@ -113,7 +123,13 @@ func (s *metaService) OpenVolume(ctx context.Context, r *pb.OpenVolumeRequest) (
 	if err != nil {
 		return nil, err
 	}
-	return reply(pb.LeaseOf)(s.mds.OpenVolume(ctx, string(r.GetName()), string(r.GetOwner()), mode))
+	lease, err := s.mds.OpenVolume(ctx, string(r.GetName()), string(r.GetOwner()), mode)
+	if err != nil {
+		return nil, err
+	}
+	m := pb.LeaseOf(lease)
+	m.Volume.Grant = s.mds.grant(ctx, pb.Grant{Right: pb.RightWrite, Volume: lease.Volume.ID, Epoch: lease.Epoch, Session: lease.Session})
+	return m, nil
 }
 
 func (s *metaService) Renew(ctx context.Context, r *pb.RenewRequest) (*pb.RenewReply, error) {

@@ -2,13 +2,15 @@ package pb
 
 import (
 	"context"
+	"fmt"
+	"path"
 	"slices"
 	"strings"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
-	"google.golang.org/grpc/status"
+
+	"github.com/opencurve/curve-nbd/backend"
 )
 
 // callers has for each call the roles that may make it. So who steals the certificate of a
@@ -33,29 +35,29 @@ var callers = map[string][]string{
 	Meta_GetSegment_FullMethodName:      {"gateway", "admin"},
 	Meta_AllocateSegment_FullMethodName: {"gateway"},
 	Meta_ListSegments_FullMethodName:    {"gateway", "admin"},
-	Meta_GetCopyset_FullMethodName:      {"gateway", "admin"},
+	Meta_GetCopyset_FullMethodName:      {"gateway", "admin", "viewer"},
 	Meta_GetRecord_FullMethodName:       {"gateway", "admin"},
 	Meta_ListRecords_FullMethodName:     {"gateway", "admin"},
 	Meta_PutRecord_FullMethodName:       {"gateway", "admin"},
 	Meta_DeleteRecord_FullMethodName:    {"gateway", "admin"},
-	Meta_GetClusterID_FullMethodName:    {"gateway", "admin"},
+	Meta_GetClusterID_FullMethodName:    {"gateway", "admin", "viewer"},
 
 	Topology_Register_FullMethodName:       {"chunkserver"},
 	Topology_Heartbeat_FullMethodName:      {"chunkserver"},
-	Topology_ListServers_FullMethodName:    {"gateway", "chunkserver", "admin"},
-	Topology_ListCopysets_FullMethodName:   {"gateway", "chunkserver", "admin"},
+	Topology_ListServers_FullMethodName:    {"gateway", "chunkserver", "admin", "viewer"},
+	Topology_ListCopysets_FullMethodName:   {"gateway", "chunkserver", "admin", "viewer"},
 	Topology_CreateCopysets_FullMethodName: {"admin"},
 	Topology_RetireServer_FullMethodName:   {"admin"},
-	Topology_GetRestore_FullMethodName:     {"admin"},
+	Topology_GetRestore_FullMethodName:     {"admin", "viewer"},
 	Topology_AcceptRestore_FullMethodName:  {"admin"},
 	Topology_RecoverCopyset_FullMethodName: {"admin"},
 	Topology_ForgetServer_FullMethodName:   {"admin"},
 	Topology_MaintainServer_FullMethodName: {"admin"},
-	Topology_ExplainCopyset_FullMethodName: {"admin"},
+	Topology_ExplainCopyset_FullMethodName: {"admin", "viewer"},
 	Topology_SetSpeed_FullMethodName:       {"admin"},
 	Topology_RepairLost_FullMethodName:     {"admin"},
 
-	Members_Who_FullMethodName:          {"mds", "gateway", "chunkserver", "admin"},
+	Members_Who_FullMethodName:          {"mds", "gateway", "chunkserver", "admin", "viewer"},
 	Members_Join_FullMethodName:         {"mds"},
 	Members_HandOver_FullMethodName:     {"mds", "admin"},
 	Members_RemoveMember_FullMethodName: {"mds", "admin"},
@@ -66,7 +68,7 @@ var callers = map[string][]string{
 	MetadataCopies_GetCopy_FullMethodName:    {"admin"},
 
 	// MDS and commands keep the stream too, to learn who leads.
-	ioMethod:                             {"gateway", "mds", "admin"},
+	ioMethod:                             {"gateway", "mds", "admin", "viewer"},
 	Chunk_GetExtents_FullMethodName:      {"gateway"},
 	Chunk_GetUsage_FullMethodName:        {"gateway"},
 	Chunk_ListChunks_FullMethodName:      {"mds"},
@@ -76,26 +78,29 @@ var callers = map[string][]string{
 	Chunk_GetDigest_FullMethodName:       {"chunkserver"},
 	Chunk_MendChunk_FullMethodName:       {"chunkserver"},
 	Chunk_TransferLeader_FullMethodName:  {"gateway", "admin"}, // a gateway that does not reach the leader
-	Chunk_GetServerStatus_FullMethodName: {"mds", "chunkserver", "admin"},
+	Chunk_GetServerStatus_FullMethodName: {"mds", "chunkserver", "admin", "viewer"},
 	Chunk_SnapshotCopyset_FullMethodName: {"admin"},
 	Chunk_ScrubCopyset_FullMethodName:    {"admin"},
+}
+
+// Caller returns who makes a call. It has no Role without TLS.
+func Caller(ctx context.Context) backend.Peer {
+	from, ok := peer.FromContext(ctx)
+	if !ok {
+		return backend.Peer{}
+	}
+	known, _ := from.Addr.(backend.Peer)
+	return known
 }
 
 // authorize refuses a call that the caller's role may not make. Links without encryption know no
 // roles, and allow all.
 func authorize(ctx context.Context, method string) error {
-	from, ok := peer.FromContext(ctx)
-	if !ok {
+	role := Caller(ctx).Role
+	if role == "" || slices.Contains(callers[method], role) || strings.HasPrefix(method, "/grpc.") { // health and reflection
 		return nil
 	}
-	known, ok := from.Addr.(interface{ Role() string })
-	if !ok || known.Role() == "" || strings.HasPrefix(method, "/grpc.") { // health and reflection
-		return nil
-	}
-	if slices.Contains(callers[method], known.Role()) {
-		return nil
-	}
-	return status.Errorf(codes.PermissionDenied, "the certificate is one of a %s, who may not call %s", known.Role(), method)
+	return ToStatus(fmt.Errorf("%w: the certificate has the role %s, but %s needs one of %v", backend.ErrDenied, role, path.Base(method), callers[method]))
 }
 
 // AuthorizeUnary is a grpc.UnaryServerInterceptor that refuses what the caller's role may not call.

@@ -2,13 +2,14 @@ package pb
 
 import (
 	"context"
-	"net"
 	"testing"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
+
+	"github.com/opencurve/curve-nbd/backend"
 )
 
 // A new call needs a row, so that who may make it is a decision.
@@ -39,13 +40,6 @@ func TestEachCallSaysWhoMayMakeIt(t *testing.T) {
 	}
 }
 
-type addressOf struct {
-	net.Addr
-	role string
-}
-
-func (a addressOf) Role() string { return a.role }
-
 func TestCallersAreHeldToTheirRole(t *testing.T) {
 	for _, c := range []struct {
 		role, method string
@@ -55,12 +49,14 @@ func TestCallersAreHeldToTheirRole(t *testing.T) {
 		{"chunkserver", Meta_RemoveVolume_FullMethodName, codes.PermissionDenied},
 		{"gateway", Topology_Heartbeat_FullMethodName, codes.PermissionDenied},
 		{"gateway", Chunk_TransferLeader_FullMethodName, codes.OK}, // when it does not reach the leader
+		{"viewer", Topology_ListServers_FullMethodName, codes.OK},
+		{"viewer", Topology_RetireServer_FullMethodName, codes.PermissionDenied},
 		{"chunkserver", ioMethod, codes.PermissionDenied},
 		{"admin", "/curve.nbd.mds.v1.Meta/Unknown", codes.PermissionDenied},
 		{"chunkserver", "/grpc.health.v1.Health/Check", codes.OK},
 		{"", Meta_RemoveVolume_FullMethodName, codes.OK}, // without TLS
 	} {
-		ctx := peer.NewContext(context.Background(), &peer.Peer{Addr: addressOf{role: c.role}})
+		ctx := peer.NewContext(context.Background(), &peer.Peer{Addr: backend.Peer{Role: c.role}})
 		called := false
 		_, err := AuthorizeUnary(ctx, nil, &grpc.UnaryServerInfo{FullMethod: c.method}, func(context.Context, any) (any, error) {
 			called = true

@@ -435,7 +435,9 @@ type DeleteChunksRequest struct {
 	// All of that copyset.
 	Chunks []*ChunkRef `protobuf:"bytes,3,rep,name=chunks,proto3" json:"chunks,omitempty"`
 	// Opens before this one lose the volume; 0 for all: it is deleted.
-	Epoch         uint64 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Epoch uint64 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// What PurgeVolume has returned. An MDS needs none.
+	Grant         []byte `protobuf:"bytes,5,opt,name=grant,proto3" json:"grant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -496,6 +498,13 @@ func (x *DeleteChunksRequest) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *DeleteChunksRequest) GetGrant() []byte {
+	if x != nil {
+		return x.Grant
+	}
+	return nil
 }
 
 type DeleteChunksReply struct {
@@ -1687,12 +1696,13 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x0fListChunksReply\x124\n" +
 	"\x06chunks\x18\x01 \x03(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x06chunks\x12\x18\n" +
 	"\avolumes\x18\x02 \x03(\x04R\avolumes\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\x93\x01\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xa9\x01\n" +
 	"\x13DeleteChunksRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x04R\x06volume\x124\n" +
 	"\x06chunks\x18\x03 \x03(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x06chunks\x12\x14\n" +
-	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\"\x13\n" +
+	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x14\n" +
+	"\x05grant\x18\x05 \x01(\fR\x05grant\"\x13\n" +
 	"\x11DeleteChunksReply\"\xeb\x01\n" +
 	"\x12ExportChunkRequest\x122\n" +
 	"\x05chunk\x18\x01 \x01(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x05chunk\x12\x16\n" +

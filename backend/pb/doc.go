@@ -9,7 +9,7 @@
 //
 // The client's first frame is HELLO, and so is the server's answer; both carry the
 // version, and either side ends the stream when it does not speak the other's. Then
-// the client sends OP, ASK and CANCEL in any order and number, and the server REPLY
+// the client sends GRANT, OP, ASK and CANCEL in any order and number, and the server REPLY
 // and ROUTE. Every OP is answered by exactly one REPLY, cancelled ones included,
 // unless the stream ends first; replies come in any order. A client may have as many
 // operations in flight as it likes; the server refuses those beyond its limits with

@@ -10,7 +10,7 @@ import (
 // Version of the frames. It changes whenever an old reader would misunderstand a new
 // writer.
 //
-//	1  HELLO, OP, ASK, CANCEL, REPLY, ROUTE
+//	1  HELLO, OP, ASK, CANCEL, REPLY, ROUTE; over TLS also GRANT
 const Version = 1
 
 // Limits, in bytes unless said otherwise.
@@ -37,6 +37,7 @@ const (
 	TypeOp     Type = 2
 	TypeAsk    Type = 3
 	TypeCancel Type = 4
+	TypeGrant  Type = 5
 
 	TypeWelcome Type = 65 // server: its HELLO
 	TypeReply   Type = 66

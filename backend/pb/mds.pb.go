@@ -246,7 +246,9 @@ type Volume struct {
 	RecycledAtNs int64                  `protobuf:"varint,10,opt,name=recycled_at_ns,json=recycledAtNs,proto3" json:"recycled_at_ns,omitempty"`
 	Restored     bool                   `protobuf:"varint,11,opt,name=restored,proto3" json:"restored,omitempty"`
 	// The metadata lack some segments, and only GetSegment tells where.
-	Partial       bool `protobuf:"varint,12,opt,name=partial,proto3" json:"partial,omitempty"`
+	Partial bool `protobuf:"varint,12,opt,name=partial,proto3" json:"partial,omitempty"`
+	// For chunkservers (grant.go), from GetVolume and OpenVolume.
+	Grant         []byte `protobuf:"bytes,20,opt,name=grant,proto3" json:"grant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -363,6 +365,13 @@ func (x *Volume) GetPartial() bool {
 		return x.Partial
 	}
 	return false
+}
+
+func (x *Volume) GetGrant() []byte {
+	if x != nil {
+		return x.Grant
+	}
+	return nil
 }
 
 type CreateVolumeRequest struct {
@@ -961,7 +970,9 @@ func (x *PurgeVolumeRequest) GetVolume() uint64 {
 }
 
 type PurgeVolumeReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For DeleteChunks.
+	Grant         []byte `protobuf:"bytes,1,opt,name=grant,proto3" json:"grant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -994,6 +1005,13 @@ func (x *PurgeVolumeReply) ProtoReflect() protoreflect.Message {
 // Deprecated: Use PurgeVolumeReply.ProtoReflect.Descriptor instead.
 func (*PurgeVolumeReply) Descriptor() ([]byte, []int) {
 	return file_backend_pb_mds_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *PurgeVolumeReply) GetGrant() []byte {
+	if x != nil {
+		return x.Grant
+	}
+	return nil
 }
 
 type PurgeDoneRequest struct {
@@ -6037,7 +6055,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\n" +
 	"iops_burst\x18\x02 \x01(\x03R\tiopsBurst\x12\x10\n" +
 	"\x03bps\x18\x03 \x01(\x03R\x03bps\x12\x1b\n" +
-	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\xee\x02\n" +
+	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\x84\x03\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x1d\n" +
@@ -6052,7 +6070,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x0erecycled_at_ns\x18\n" +
 	" \x01(\x03R\frecycledAtNs\x12\x1a\n" +
 	"\brestored\x18\v \x01(\bR\brestored\x12\x18\n" +
-	"\apartial\x18\f \x01(\bR\apartial\"\xc8\x01\n" +
+	"\apartial\x18\f \x01(\bR\apartial\x12\x14\n" +
+	"\x05grant\x18\x14 \x01(\fR\x05grant\"\xc8\x01\n" +
 	"\x13CreateVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x12\n" +
@@ -6093,8 +6112,9 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x06volume\x18\x02 \x01(\x04R\x06volume\x12\x19\n" +
 	"\bnew_name\x18\x03 \x01(\fR\anewName\",\n" +
 	"\x12PurgeVolumeRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\x04R\x06volume\"\x12\n" +
-	"\x10PurgeVolumeReply\"*\n" +
+	"\x06volume\x18\x01 \x01(\x04R\x06volume\"(\n" +
+	"\x10PurgeVolumeReply\x12\x14\n" +
+	"\x05grant\x18\x01 \x01(\fR\x05grant\"*\n" +
 	"\x10PurgeDoneRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\"\x10\n" +
 	"\x0ePurgeDoneReply\"\x8c\x01\n" +

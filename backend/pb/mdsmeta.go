@@ -23,7 +23,7 @@ func (m *Volume) ToBackend() (backend.VolumeInfo, error) {
 		ID: backend.VolumeID(m.GetId()), Name: string(m.GetName()), Size: m.GetSizeBytes(),
 		Geometry: m.GetGeometry().ToBackend(), QoS: m.GetQos().ToBackend(),
 		State: backend.VolumeState(m.GetState()), Epoch: backend.Epoch(m.GetEpoch()), Owner: string(m.GetOwner()),
-		CreatedAt: TimeOf(m.GetCreatedAtNs()), RecycledAt: TimeOf(m.GetRecycledAtNs()), Restored: m.GetRestored(), Partial: m.GetPartial(),
+		CreatedAt: TimeOf(m.GetCreatedAtNs()), RecycledAt: TimeOf(m.GetRecycledAtNs()), Restored: m.GetRestored(), Partial: m.GetPartial(), Grant: backend.Grant(m.GetGrant()),
 	}
 	if v.ID == 0 || v.Name == "" || v.Size <= 0 || v.Size > backend.MaxVolumeSize || v.Geometry.Validate() != nil {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the MDS answered with volume %d, name %.80q, %d bytes, %+v", backend.ErrIO, v.ID, v.Name, v.Size, v.Geometry)

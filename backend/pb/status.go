@@ -36,6 +36,7 @@ const (
 	StatusUnreachable
 	StatusOutcomeUnknown
 	StatusConflict
+	StatusDenied
 	statusEnd
 )
 
@@ -77,6 +78,7 @@ var errorTable = []struct {
 	{backend.ErrChecksum, StatusChecksum, codes.DataLoss, "CHECKSUM"},
 	{backend.ErrNotSupported, StatusNotSupported, codes.Unimplemented, "NOT_SUPPORTED"},
 	{backend.ErrReadOnly, StatusReadOnly, codes.PermissionDenied, "READ_ONLY"},
+	{backend.ErrDenied, StatusDenied, codes.PermissionDenied, "DENIED"},
 	{backend.ErrClosed, StatusClosed, codes.Unavailable, "CLOSED"},
 	{backend.ErrIO, StatusIO, codes.Internal, "IO"},
 }

@@ -43,8 +43,7 @@ func (c *Cluster) Status(ctx context.Context) (topology.Status, error) {
 		return topology.Status{}, err
 	}
 	defer meta.Close()
-	mds, chunkservers := f.servers()
-	return topology.Look(ctx, meta, mds, chunkservers), nil
+	return f.look(ctx, meta), nil
 }
 
 // Start starts those of the named servers that do not run, and waits until they listen.

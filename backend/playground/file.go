@@ -2,6 +2,7 @@ package playground
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/process"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
@@ -37,7 +39,11 @@ type file struct {
 	Replicas int `json:"replicas"`
 	// ChunkserverFlags go to every chunkserver, after those made from members.
 	ChunkserverFlags []string `json:"chunkserver_flags,omitempty"`
-	Members          []member `json:"members"`
+	// TLS is "" if an older program has made the cluster, and TLSDir "" for the default.
+	TLS     identity.Mode `json:"tls,omitempty"`
+	TLSDir  string        `json:"tls_dir,omitempty"`
+	Metrics bool          `json:"metrics,omitempty"`
+	Members []member      `json:"members"`
 }
 
 // member is one server of a cluster.
@@ -184,5 +190,18 @@ func (f *file) mdsAddresses() []string {
 
 // dial prepares to ask the MDS; it does not wait for one.
 func (f *file) dial() (*remote.Meta, error) {
-	return remote.DialMeta(f.mdsAddresses(), remote.MetaOptions{})
+	links, err := f.links()
+	if err != nil {
+		return nil, err
+	}
+	return remote.DialMeta(f.mdsAddresses(), remote.MetaOptions{Dialer: links.Dial(identity.MDS)})
+}
+
+// look asks the servers how they are.
+func (f *file) look(ctx context.Context, meta *remote.Meta) topology.Status {
+	links, _ := f.links() // meta was dialled with the same
+	mds, chunkservers := f.servers()
+	status := topology.Look(ctx, meta, links.Dial(identity.Chunkserver), mds, chunkservers)
+	status.TLS = string(f.mode())
+	return status
 }

@@ -72,7 +72,11 @@ func (s *starter) start(m *member) (started, error) {
 	if err != nil {
 		return one, fmt.Errorf("start %s: %w", m.ID, err)
 	}
-	if one.child, err = process.Start(program, s.serverArgs(m), s.Path(), logFile, s.share()); err != nil {
+	settings, err := s.file.tlsSettings()
+	if err == nil {
+		one.child, err = process.Start(program, s.serverArgs(m), s.Path(), logFile, append(settings, s.share())...)
+	}
+	if err != nil {
 		return one, fmt.Errorf("start %s: %w", m.ID, err)
 	}
 	m.Process = one.child.ID
@@ -92,7 +96,10 @@ func (s *starter) share() string {
 // serverArgs is the command line of a server. A configuration file is for this
 // program's user, not for every server of a playground at once.
 func (s *starter) serverArgs(m *member) []string {
-	args := []string{"--config", os.DevNull, "--data-dir", s.Path(m.ID), "--listen", m.Address, "--http-listen", m.HTTPAddress}
+	args := []string{"--config", os.DevNull, "--data-dir", s.Path(m.ID), "--listen", m.Address}
+	if s.file.Metrics {
+		args = append(args, "--http-listen", m.HTTPAddress)
+	}
 	if m.Role == roleMDS {
 		if s.joins(m) {
 			args = append(args, "--join", strings.Join(s.file.mdsAddresses(), ","))

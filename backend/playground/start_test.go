@@ -25,6 +25,7 @@ exec sleep 1000
 // programCluster is a cluster whose servers are that program, and have started before.
 func programCluster(t *testing.T, f *file) *Cluster {
 	t.Helper()
+	f.TLSDir = t.TempDir()
 	c := makeCluster(t, f)
 	c.Program = filepath.Join(t.TempDir(), "curve-nbd")
 	testkit.InstallProgram(t, c.Program, []byte(program))

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
 )
@@ -53,6 +54,11 @@ type Options struct {
 	Port int
 	// ChunkserverFlags are more flags for every chunkserver of a new cluster.
 	ChunkserverFlags []string
+	// TLS and TLSDir are the servers' --tls and --tls-dir: by default require, and identity.DefaultDir.
+	TLS    identity.Mode
+	TLSDir string
+	// Metrics has each server answer HTTP, to everybody on this machine, until all have stopped.
+	Metrics bool
 }
 
 // Up makes the cluster what the options say, starts what does not run of it, and returns
@@ -113,6 +119,9 @@ func (s *starter) design(o Options) error {
 		Format: fileFormat, Copysets: cmp.Or(o.Copysets, copysetsPerServer*chunkservers),
 		Replicas: min(maxReplicas, chunkservers), ChunkserverFlags: o.ChunkserverFlags,
 	}
+	if err := s.file.setAccess(o); err != nil {
+		return err
+	}
 	s.file.addMDS(ports[:portsPerMDS*cmp.Or(o.MDS, 1)])
 	s.file.add(ports[portsPerMember:])
 	return s.save(s.file)
@@ -120,6 +129,9 @@ func (s *starter) design(o Options) error {
 
 // grow adds the servers that the options have more.
 func (s *starter) grow(ctx context.Context, o Options) error {
+	if err := s.file.setAccess(o); err != nil {
+		return err
+	}
 	if err := s.growMDS(ctx, o); err != nil {
 		return err
 	}
@@ -280,8 +292,7 @@ func (s *starter) awaitLeaders(ctx context.Context) (topology.Status, error) {
 	defer meta.Close()
 	var allLed time.Time // zero until they are
 	for {
-		mds, chunkservers := s.file.servers()
-		status := topology.Look(ctx, meta, mds, chunkservers)
+		status := s.file.look(ctx, meta)
 		led := 0
 		for _, c := range status.Copysets {
 			if c.Leader != "" {

@@ -19,6 +19,9 @@ type Resolver interface {
 	Copyset(ctx context.Context, id backend.CopysetID) (backend.Copyset, error)
 }
 
+// DialFunc connects to a server at HOST:PORT.
+type DialFunc = func(ctx context.Context, address string) (net.Conn, error)
+
 // Options of Chunks. Zero values stand for the defaults.
 type Options struct {
 	// Client is who this is, in words for the servers' logs.
@@ -38,7 +41,7 @@ type Options struct {
 	// CloseTimeout is how long Close waits for answers. Default 5 s.
 	CloseTimeout time.Duration
 	// Dial makes the connections; net.Dialer by default.
-	Dial func(ctx context.Context, address string) (net.Conn, error)
+	Dial DialFunc
 	// Logger is slog.Default() by default.
 	Logger *slog.Logger
 }

@@ -232,17 +232,32 @@ func (c *Chunks) Usage(ctx context.Context, chunks []backend.ChunkRef) (int64, e
 	return total, err
 }
 
-// Delete implements backend.Chunks.
+// Delete implements backend.Chunks. If the chunkservers want a grant, it gets one from the MDS.
 func (c *Chunks) Delete(ctx context.Context, vol backend.VolumeID, chunks []backend.ChunkRef) error {
-	return c.DeleteBefore(ctx, vol, 0, chunks)
+	err := c.delete(ctx, vol, 0, nil, chunks)
+	meta, ok := c.where.(*Meta)
+	if !ok || !errors.Is(err, backend.ErrDenied) {
+		return err
+	}
+	reply, err := ask(ctx, meta, pb.MetaClient.PurgeVolume, &pb.PurgeVolumeRequest{Volume: uint64(vol)})
+	if errors.Is(err, backend.ErrNotFound) {
+		return nil // the MDS has purged it meanwhile
+	} else if err != nil {
+		return err
+	}
+	return c.delete(ctx, vol, 0, reply.GetGrant(), chunks)
 }
 
 // DeleteBefore deletes chunks that a volume has lost. Its opens before that epoch lose the volume;
 // all of them if epoch is 0.
 func (c *Chunks) DeleteBefore(ctx context.Context, vol backend.VolumeID, epoch backend.Epoch, chunks []backend.ChunkRef) error {
+	return c.delete(ctx, vol, epoch, nil, chunks)
+}
+
+func (c *Chunks) delete(ctx context.Context, vol backend.VolumeID, epoch backend.Epoch, grant []byte, chunks []backend.ChunkRef) error {
 	return c.byCopyset(ctx, chunks, func(ctx context.Context, copyset backend.CopysetID, refs []*pb.ChunkRef) error {
 		return c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) error {
-			_, err := client.DeleteChunks(ctx, &pb.DeleteChunksRequest{Copyset: uint32(copyset), Volume: uint64(vol), Epoch: uint64(epoch), Chunks: refs})
+			_, err := client.DeleteChunks(ctx, &pb.DeleteChunksRequest{Copyset: uint32(copyset), Volume: uint64(vol), Epoch: uint64(epoch), Chunks: refs, Grant: grant})
 			return err
 		})
 	})

@@ -51,7 +51,9 @@ type lane struct {
 	// why the state is laneDown.
 	why    error
 	stream grpc.ClientStream
-	slots  slots
+	// shown has the grants that the stream has seen. It is nil without TLS.
+	shown map[backend.Grant]bool
+	slots slots
 	// queue are the slots that wait to be sent, in order.
 	queue    fifo
 	queued   int64 // bytes of them
@@ -104,7 +106,7 @@ func (l *lane) submit(op *backend.Op, frame *[]byte) error {
 	}
 	id, slot := l.slots.add(op, size)
 	pb.SetRequest(*frame, id)
-	if l.state == laneUp && !l.sending && l.queue.len() == 0 && l.air+size <= inlineBytes {
+	if l.state == laneUp && !l.sending && l.queue.len() == 0 && l.air+size <= inlineBytes && !l.lacksLocked(op.Grant) {
 		slot.sent = true
 		l.air += size
 		l.out = pb.FrameOf(frame)
@@ -187,10 +189,29 @@ func (l *lane) fillBatchLocked() bool {
 		slot.sent = true
 		l.queued -= slot.size
 		l.air += slot.size
+		l.showLocked(slot.op.Grant)
 		l.batch = append(l.batch, slot.frame)
 		slot.frame = pb.Frame{}
 	}
 	return len(l.batch) > 0
+}
+
+// lacksLocked says whether the server has yet to see a grant.
+func (l *lane) lacksLocked(grant backend.Grant) bool {
+	return grant != "" && l.shown != nil && !l.shown[grant]
+}
+
+// showLocked adds a grant to l.batch if the server lacks it.
+func (l *lane) showLocked(grant backend.Grant) {
+	if !l.lacksLocked(grant) {
+		return
+	}
+	if len(l.shown) == pb.MaxGrants {
+		clear(l.shown)
+	}
+	l.shown[grant] = true
+	frame := []byte(grant)
+	l.batch = append(l.batch, pb.FrameOf(&frame))
 }
 
 // ask asks who leads, and reports false when the stream is not there.
@@ -267,10 +288,13 @@ func (l *lane) dialling() {
 }
 
 // up gives the lane its stream.
-func (l *lane) up(stream grpc.ClientStream) {
+func (l *lane) up(stream grpc.ClientStream, encrypted bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.state, l.stream, l.air = laneUp, stream, 0
+	l.state, l.stream, l.air, l.shown = laneUp, stream, 0, nil
+	if encrypted {
+		l.shown = map[backend.Grant]bool{}
+	}
 	l.poke()
 }
 

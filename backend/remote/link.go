@@ -116,8 +116,9 @@ func (k *link) serve(ctx context.Context) error {
 	close(s.changed)
 	s.changed = make(chan struct{})
 	s.mu.Unlock()
+	_, encrypted := k.raw.RemoteAddr().(backend.Peer)
 	for i, l := range s.lanes {
-		l.up(k.streams[i])
+		l.up(k.streams[i], encrypted)
 	}
 	s.c.routes.update(s.id, k.welcome.Routes)
 

@@ -137,6 +137,9 @@ func (c *mdsConns) addresses() (all []string) {
 	return all
 }
 
+// Addresses returns those of all MDS that the client knows by now.
+func (m *Meta) Addresses() []string { return m.mds.addresses() }
+
 // attempt does one call at one MDS. If that takes long while another MDS leads, the call is
 // cancelled.
 func (m *Meta) attempt(ctx context.Context, at *mdsConn, do func(context.Context, *grpc.ClientConn) error) error {

@@ -46,7 +46,7 @@ type MetaOptions struct {
 	// memory. Default 1 s.
 	Fresh time.Duration
 	// Dialer makes connections, net.Dialer's by default.
-	Dialer func(ctx context.Context, address string) (net.Conn, error)
+	Dialer DialFunc
 }
 
 // Meta is a client of the MDS. It implements backend.Meta and backend.Topology.

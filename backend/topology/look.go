@@ -42,15 +42,15 @@ func At(addresses []string) []Server {
 }
 
 // Look asks meta, which is the client of mds. When that does not answer it asks the
-// chunkservers themselves, if the caller knows any. Status.Err says so.
-func Look(ctx context.Context, meta *remote.Meta, mds, chunkservers []Server) Status {
+// chunkservers themselves, if the caller knows any. Status.Err says so. dial connects to them.
+func Look(ctx context.Context, meta *remote.Meta, dial remote.DialFunc, mds, chunkservers []Server) Status {
 	f := facts{mds: mds, chunkservers: chunkservers}
 	f.err = backend.WhileMetaAnswers(ctx, meta.Check, func(ctx context.Context) error { return f.askMDS(ctx, meta) })
 	if f.err != nil {
 		known := running(chunkservers)
-		f.believe(known, known.ask(ctx))
+		f.believe(known, known.ask(ctx, dial))
 	} else if unknown := f.unknown(); len(unknown) > 0 {
-		f.strangers = unknown.ask(ctx)
+		f.strangers = unknown.ask(ctx, dial)
 	}
 	return f.status()
 }
@@ -97,14 +97,14 @@ func (f *facts) unknown() addresses {
 }
 
 // ask asks each chunkserver for its own view. What none of them says stays unknown.
-func (a addresses) ask(ctx context.Context) map[backend.ServerID]*pb.ServerStatus {
+func (a addresses) ask(ctx context.Context, dial remote.DialFunc) map[backend.ServerID]*pb.ServerStatus {
 	said := map[backend.ServerID]*pb.ServerStatus{}
 	if len(a) == 0 {
 		return said
 	}
 	ctx, cancel := context.WithTimeout(ctx, serverPatience)
 	defer cancel()
-	chunks := remote.NewChunks(a, remote.Options{Client: "cluster status"})
+	chunks := remote.NewChunks(a, remote.Options{Client: "cluster status", Dial: dial})
 	defer chunks.Close()
 	var all sync.WaitGroup
 	var mu sync.Mutex // guards said

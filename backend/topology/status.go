@@ -17,6 +17,8 @@ type Status struct {
 	// Moves says what is being copied to other chunkservers without being less safe meanwhile, "" for
 	// nothing.
 	Moves string `json:"moves"`
+	// TLS is the --tls under which the servers have answered.
+	TLS string `json:"tls,omitempty"`
 	// Problems are the same with what they mean, and what helps.
 	Problems     []Problem     `json:"problems"`
 	MDS          []MDS         `json:"mds"`

@@ -24,7 +24,7 @@ Make one for each where the gateway runs, and copy its directory to the client:
    curve-nbd volume allow pg-data --client vm1
    nbdinfo "nbds://gateway.example/pg-data?tls-certificates=$PWD/vm1"
 
-Several gateways with one set of clients need the same --tls-dir: copy it.`,
+On a cluster, make and revoke certificates where an MDS runs: all servers learn of it.`,
 		Subcommands: []*cli.Command{
 			certClientCommand(),
 			certServerCommand(),
@@ -70,21 +70,22 @@ want, into the directory NAME or that of --to. Without tls-certificates in its U
 func certServerCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "server",
-		Usage:     "make a certificate for a server of a cluster on another machine",
+		Usage:     "make a certificate for commands or a server on another machine",
 		ArgsUsage: "NAME",
-		Description: `Writes a directory for --tls-dir of that server. Unlike a copy of the whole --tls-dir, it lets
-nobody make more certificates. It lasts ten years, and nobody renews it.
+		Description: `Writes a directory for --tls-dir there. It lasts ten years. An admin may run every command
+that asks the MDS, and a viewer those that change nothing. For servers, curve-nbd token create is
+shorter.
 
-   curve-nbd cert server cs2 --role chunkserver
+   curve-nbd cert server laptop --role admin
    curve-nbd cert server gw1 --role gateway --tls-names gw1.example,10.0.0.7`,
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "role", Usage: "it is a `mds|chunkserver|gateway|admin` (required)"},
+			&cli.StringFlag{Name: "role", Usage: "it is a `admin|viewer|chunkserver|gateway` (required)"},
 			&cli.StringFlag{Name: "to", Usage: "write into `DIR`", DefaultText: "NAME"},
 			tlsNamesFlag(), tlsDirFlag(), outputFlag(), configFlag(),
 		},
 		Action: func(ctx *cli.Context) error {
 			return issueCertificate(ctx, func(name, to string) (identity.Issued, error) {
-				return identity.IssueServer(ctx.String("tls-dir"), identity.Role(ctx.String("role")), name, ctx.StringSlice("tls-names"), to)
+				return identity.IssueMember(ctx.String("tls-dir"), identity.Role(ctx.String("role")), name, ctx.StringSlice("tls-names"), to)
 			})
 		},
 	}
@@ -113,7 +114,7 @@ func certListCommand() *cli.Command {
 		Name:    "list",
 		Aliases: []string{"ls"},
 		Usage:   "list the certificates of clients and of servers elsewhere",
-		Description: `Lists what curve-nbd cert client and cert server have made.
+		Description: `Lists what curve-nbd cert client and cert server have made, and who has joined with a token.
 
    curve-nbd cert list`,
 		Flags: []cli.Flag{tlsDirFlag(), outputFlag(), configFlag()},
@@ -131,13 +132,13 @@ func certRevokeCommand() *cli.Command {
 		Name:      "revoke",
 		Usage:     "let a client or server in no longer",
 		ArgsUsage: "NAME",
-		Description: `Makes all certificates worthless that NAME has got so far. Within 10 s, gateways refuse
+		Description: `Makes all certificates worthless that NAME has got so far. Within 20 s, all servers refuse
 it, and end its connections.
 
    curve-nbd cert revoke vm1`,
 		Flags: []cli.Flag{tlsDirFlag(), outputFlag(), configFlag()},
 		BashComplete: func(ctx *cli.Context) {
-			all, _ := identity.Clients(defaultTLSDir())
+			all, _ := identity.List(identity.DefaultDir())
 			for _, c := range all {
 				if !c.Revoked && ctx.NArg() == 0 {
 					fmt.Fprintln(ctx.App.Writer, c.Name)
@@ -161,14 +162,15 @@ func certRenewCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "renew",
 		Usage: "replace the authority that signs certificates",
-		Description: `Makes a new authority, in case somebody has got the old one's key. Both are trusted, and servers
-get new certificates within a minute, while all goes on. Then give new certificates to clients and
-to servers elsewhere, copy ca-cert.pem to them, and let the old authority be forgotten:
+		Description: `Makes a new authority. Both are trusted, and the servers get new certificates and keys within
+a minute, while all goes on. Then give new certificates to clients and admins, and have the old
+authority forgotten. That is refused while it would lock somebody out. Connections stay open.
 
    curve-nbd cert renew
    curve-nbd cert renew --forget`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "forget", Usage: "trust the old authority no more, nor the certificates that it gave out"},
+			&cli.BoolFlag{Name: "force", Usage: "with --forget: lock out those who have no new certificate"},
 			tlsDirFlag(), configFlag(),
 		},
 		Action: func(ctx *cli.Context) error {
@@ -176,7 +178,7 @@ to servers elsewhere, copy ca-cert.pem to them, and let the old authority be for
 				return err
 			}
 			if ctx.Bool("forget") {
-				return identity.Forget(ctx.String("tls-dir"))
+				return identity.Forget(ctx.String("tls-dir"), ctx.Bool("force"))
 			}
 			return identity.Renew(ctx.String("tls-dir"))
 		},
@@ -184,7 +186,7 @@ to servers elsewhere, copy ca-cert.pem to them, and let the old authority be for
 }
 
 func showCertificates(ctx *cli.Context) error {
-	all, err := identity.Clients(ctx.String("tls-dir"))
+	all, err := identity.List(ctx.String("tls-dir"))
 	if err != nil {
 		return err
 	}

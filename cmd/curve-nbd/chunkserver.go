@@ -33,8 +33,7 @@ everything durable and exits with 0. kill -9 loses nothing that was acknowledged
    curve-nbd chunkserver list
    curve-nbd chunkserver retire cs2
 
-Without --tls, whoever reaches a chunkserver can read and change every volume: keep it to a network
-you trust.`,
+On another machine than the MDS, its first start needs --join TOKEN: see curve-nbd token create.`,
 		Flags:  slices.Concat(chunkserverFlags(), linkFlags(), logFlags()),
 		Action: runChunkserver,
 		Subcommands: []*cli.Command{
@@ -50,6 +49,7 @@ func chunkserverFlags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "data-dir", Usage: "keep chunks and log in `DIR`", Value: defaultChunkserverDir, EnvVars: env("data-dir")},
 		mdsFlag("join the cluster whose MDS is at `ADDR`,... (HOST:PORT)"),
+		tokenFlag("join"),
 		&cli.StringFlag{Name: "listen", Usage: "serve gateways on `HOST:PORT`", Value: "127.0.0.1:6710", EnvVars: env("listen")},
 		&cli.StringFlag{Name: "peer-listen", Usage: "hear other chunkservers on `HOST:PORT`", Value: "127.0.0.1:6711", EnvVars: env("peer-listen")},
 		&cli.StringFlag{
@@ -130,11 +130,11 @@ func runChunkserver(ctx *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		links, err := s.startLinks(identity.Chunkserver)
+		links, err := serverLinks(s.starting, ctx, identity.Chunkserver, ctx.StringSlice("mds"), s.log)
 		if err != nil {
 			return err
 		}
-		opts.Net.Dial = links.Dial(identity.Chunkserver)
+		opts.Net.Dial, opts.Verify = links.Dial(identity.Chunkserver), links.Verifier()
 		meta, err := remote.DialMeta(ctx.StringSlice("mds"), remote.MetaOptions{Dialer: links.Dial(identity.MDS)})
 		if err != nil {
 			return fmt.Errorf("--mds: %w", err)
@@ -144,10 +144,8 @@ func runChunkserver(ctx *cli.Context) error {
 		if err := listenChunkserver(ctx, &opts); err != nil {
 			return err
 		}
-		if links == nil && !isLoopback(opts.Listener.Addr()) {
-			s.log.Warn("the chunks are open to the network without encryption or passwords: see --tls", "address", opts.Listener.Addr().String())
-		}
-		opts.Listener = links.Listen(opts.Listener, identity.MDS, identity.Chunkserver, identity.Gateway, identity.Admin)
+		s.followCertificates(func(ctx context.Context) { links.Follow(ctx, meta.Addresses) })
+		opts.Listener = links.Listen(opts.Listener, identity.Members...)
 		opts.PeerListener = links.Listen(opts.PeerListener, identity.Chunkserver)
 		chunks, err := chunkserver.Open(disk.OS(), ctx.String("data-dir"), opts)
 		if err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/playground"
 )
 
@@ -20,7 +21,8 @@ func clusterUpCommand() *cli.Command {
 		Description: `Starts an MDS and chunkservers on 127.0.0.1 and waits until every copyset has a
 leader. A cluster that exists is started as it is; more --chunkservers and --mds than it
 has are added, and MDS that were removed join again. Ports are picked once, from --base-port
-on if they are free.
+on if they are free. The servers encrypt, and let in only gateways and commands with the same
+--tls-dir: by default, those of this user.
 
    curve-nbd cluster up
    curve-nbd cluster up --mds 3             # survives the loss of any one MDS, too
@@ -32,6 +34,8 @@ on if they are free.
 			&cli.IntFlag{Name: "copysets", Usage: "make `N` copysets; 0 for two per chunkserver (new clusters only)", EnvVars: env("copysets")},
 			&cli.IntFlag{Name: "base-port", Usage: "listen on `PORT` and above if they are free (new servers only)", Value: playground.DefaultPort, EnvVars: env("base-port")},
 			&cli.StringSliceFlag{Name: "chunkserver-flag", Usage: "start every chunkserver with `FLAG`, such as --chunkserver-flag=--log-level=debug (new clusters only)"},
+			linkModeFlag(), tlsDirFlag(),
+			&cli.BoolFlag{Name: "metrics", Usage: "let everybody on this machine read the servers' metrics over HTTP: the ports are in cluster.json"},
 			timeoutFlag("give up when the cluster is not ready after `D`", defaultUpTimeout),
 			outputFlag(),
 		}, clusterFlags()...),
@@ -74,7 +78,13 @@ func clusterUp(ctx *cli.Context) error {
 func upOptions(ctx *cli.Context) (o playground.Options, err error) {
 	o = playground.Options{
 		Chunkservers: ctx.Int("chunkservers"), Copysets: ctx.Int("copysets"), Port: ctx.Int("base-port"),
-		ChunkserverFlags: ctx.StringSlice("chunkserver-flag"),
+		ChunkserverFlags: ctx.StringSlice("chunkserver-flag"), Metrics: ctx.Bool("metrics"),
+	}
+	if ctx.IsSet("tls") {
+		o.TLS = linkMode(ctx)
+	}
+	if ctx.IsSet("tls-dir") {
+		o.TLSDir = ctx.String("tls-dir")
 	}
 	o.MDS, err = strconv.Atoi(ctx.String("mds"))
 	switch {
@@ -98,7 +108,7 @@ func upOptions(ctx *cli.Context) (o playground.Options, err error) {
 	if !ctx.IsSet("chunkservers") {
 		o.Chunkservers = 0 // as many as it has
 	}
-	return o, nil
+	return o, linkMode(ctx).Check()
 }
 
 // explainCluster says how to go on.
@@ -106,6 +116,11 @@ func explainCluster(w io.Writer, c *playground.Cluster, mds string) {
 	dirFlag := ""
 	if c.Dir != defaultClusterDir {
 		dirFlag = " --dir " + c.Dir
+	}
+	if mode, dir, _ := c.TLS(); mode == identity.ModeOff {
+		mds += " --tls off"
+	} else if dir != identity.DefaultDir() {
+		mds += " --tls-dir " + dir
 	}
 	fmt.Fprintf(w, `
 The cluster is up. Next:

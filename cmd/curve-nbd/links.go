@@ -2,10 +2,12 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
+	"net"
 	"sync"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -14,36 +16,46 @@ import (
 	"github.com/opencurve/curve-nbd/backend/remote"
 )
 
+// certificatePoll is how often a server that waits for its first certificate looks for it.
+const certificatePoll = 50 * time.Millisecond
+
 // linkFlags are what every command takes that speaks with the servers of a cluster.
 func linkFlags() []cli.Flag { return []cli.Flag{linkModeFlag(), tlsDirFlag()} }
 
 func linkModeFlag() cli.Flag {
 	return &cli.StringFlag{
 		Name: "tls", Usage: "encrypt between the servers of a cluster, and let in only those with a certificate: `off|accept|require`",
-		Value: string(identity.ModeOff), EnvVars: env("tls"),
+		Value: string(identity.ModeRequire), EnvVars: env("tls"),
 	}
 }
 
-// openLinks returns what the flags say of the links to other servers: nil for none that are encrypted.
-func openLinks(ctx *cli.Context, role identity.Role, log *slog.Logger) (*identity.Links, *identity.Source, error) {
-	mode := identity.Mode(ctx.String("tls"))
-	switch {
-	case mode == "" || mode == identity.ModeOff:
-		return nil, nil, nil
-	case !slices.Contains([]identity.Mode{identity.ModeAccept, identity.ModeRequire}, mode):
-		return nil, nil, fmt.Errorf("%w: --tls %q: use %s, %s or %s", backend.ErrInvalid, mode, identity.ModeOff, identity.ModeAccept, identity.ModeRequire)
-	}
-	source, err := identity.Open(ctx.String("tls-dir"), identity.Options{Role: role, Name: certificateName(hostName()), Logger: log})
-	if err != nil {
-		return nil, nil, fmt.Errorf("certificates of the cluster: %w (--tls-dir)", err)
-	}
-	return identity.NewLinks(source, mode, log), source, nil
-}
+func linkMode(ctx *cli.Context) identity.Mode { return identity.Mode(ctx.String("tls")) }
 
-// commandLinks are those of a command, which is over before a certificate is.
+// commandLinks are those of a command, which is over before a certificate is. They are nil without TLS.
 func commandLinks(ctx *cli.Context) (*identity.Links, error) {
-	links, _, err := openLinks(ctx, identity.Admin, slog.New(slog.DiscardHandler))
+	mode, dir := commandTLS(ctx)
+	links, err := identity.CommandLinks(dir, mode)
+	if errors.Is(err, identity.ErrNoCertificate) {
+		err = fmt.Errorf("%w: cannot ask an MDS: %w: run this where one runs, or get a certificate there with `curve-nbd cert server NAME --role admin`; a cluster without TLS needs --tls off",
+			backend.ErrUnreachable, err)
+	}
 	return links, err
+}
+
+// commandTLS is what the flags say, or else the cluster in --dir, if the command is about that.
+func commandTLS(ctx *cli.Context) (mode identity.Mode, dir string) {
+	mode, dir = linkMode(ctx), ctx.String("tls-dir")
+	if len(ctx.StringSlice("mds")) > 0 || ctx.String("dir") == "" {
+		return mode, dir
+	}
+	itsMode, itsDir, err := clusterOf(ctx).TLS()
+	if err == nil && !ctx.IsSet("tls") {
+		mode = itsMode
+	}
+	if err == nil && !ctx.IsSet("tls-dir") {
+		dir = itsDir
+	}
+	return mode, dir
 }
 
 // dialMeta returns a client of the MDS at addresses, for a command.
@@ -55,31 +67,90 @@ func dialMeta(ctx *cli.Context, addresses []string) (*remote.Meta, error) {
 	return remote.DialMeta(addresses, remote.MetaOptions{Dialer: links.Dial(identity.MDS)})
 }
 
-// follow looks after certificates, if there are any, until it is told to stop.
-func follow(source *identity.Source) (stop func()) {
-	if source == nil {
-		return func() {}
+// serverLinks returns the links of a server, nil without TLS. mds are those of its cluster: none for the
+// first MDS, which makes the authority. Other servers join with their token, or wait for an MDS that shares
+// their directory, until ctx ends.
+func serverLinks(ctx context.Context, flags *cli.Context, role identity.Role, mds []string, log *slog.Logger) (*identity.Links, error) {
+	mode, dir := linkMode(flags), flags.String("tls-dir")
+	if err := mode.Check(); err != nil {
+		return nil, err
 	}
-	ctx, cancel := context.WithCancel(context.Background())
-	var following sync.WaitGroup
-	following.Go(func() { source.Follow(ctx) })
-	return func() {
-		cancel()
-		following.Wait()
+	if mode != identity.ModeRequire {
+		log.Warn(tlsWarning(string(mode)))
+	}
+	if mode == identity.ModeOff {
+		return nil, nil
+	}
+	o := identity.Options{Role: role, Name: certificateName(hostName()), Logger: log}
+	if names := flags.StringSlice("tls-names"); role == identity.Gateway { // it shows the same certificate to NBD clients
+		o.Hosts = func() []string { return hostsOf([]net.Addr{&net.TCPAddr{IP: net.IPv4zero}}, names) }
+	}
+	if err := foundOrJoin(ctx, flags, mds, o); err != nil {
+		return nil, err
+	}
+	var say sync.Once
+	for {
+		links, err := identity.OpenLinks(dir, mode, o)
+		if !errors.Is(err, identity.ErrNoCertificate) {
+			return links, err
+		}
+		err = fmt.Errorf("%w: start the MDS, if it belongs on this machine. If not, run `curve-nbd token create --role %s` on its machine, and give the token here with --token", err, role)
+		say.Do(func() { log.Warn("waiting for a certificate", "error", err) })
+		select {
+		case <-ctx.Done():
+			return nil, fmt.Errorf("%w: %w (%w)", backend.ErrUnreachable, err, ctx.Err())
+		case <-time.After(certificatePoll):
+		}
 	}
 }
 
-// startLinks opens the links of a server, and follows its certificates until it stops.
-func (s *server) startLinks(role identity.Role) (*identity.Links, error) {
-	links, source, err := openLinks(s.ctx, role, s.log)
-	if links == nil || err != nil {
-		return nil, err
+func foundOrJoin(ctx context.Context, flags *cli.Context, mds []string, o identity.Options) error {
+	dir := flags.String("tls-dir")
+	token, err := tokenOf(flags)
+	switch {
+	case err != nil:
+		return err
+	case token != "" && len(mds) == 0:
+		return usagef("--token is for joining a cluster: name one of its MDS with --join HOST:PORT")
+	case token != "":
+		return identity.Join(ctx, dir, token, mds, o)
+	case len(mds) > 0:
+		return nil
 	}
-	unfollow := follow(source)
-	s.running.push("certificates of the cluster", closeTimeout, func(context.Context) error {
-		unfollow()
+	made, err := identity.Found(dir)
+	if err != nil {
+		return fmt.Errorf("certificates of the cluster: %w (--tls-dir)", err)
+	}
+	if made {
+		o.Logger.Info("made a new authority for certificates: back it up; servers on other machines join with `curve-nbd token create`", "directory", dir)
+	}
+	return nil
+}
+
+// tlsWarning says what a value of --tls means, "" if it lets no stranger in.
+func tlsWarning(mode string) string {
+	if mode == "" || mode == string(identity.ModeRequire) {
+		return ""
+	}
+	return fmt.Sprintf("--tls %s: whoever reaches a server of the cluster can read and change every volume", mode)
+}
+
+// inBackground runs do until stop, which waits for it.
+func inBackground(do func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { do(ctx) })
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// followCertificates runs follow until the server stops.
+func (s *server) followCertificates(follow func(context.Context)) {
+	stop := inBackground(follow)
+	s.running.push("certificates", closeTimeout, func(context.Context) error {
+		stop()
 		return nil
 	})
-	s.log.Info("links to other servers are encrypted", "tls", s.ctx.String("tls"), "certificates", s.ctx.String("tls-dir"))
-	return links, nil
 }

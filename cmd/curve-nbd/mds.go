@@ -37,8 +37,8 @@ another takes over if it fails. Give all three the same options but for the addr
 
 A second one copies all metadata but has no vote before a third joins: two would stand
 still when either fails. Copysets are made as soon as --min-servers chunkservers have
-joined. Without --tls, whoever reaches an MDS can change everything: keep it to a network you
-trust.`,
+joined. On another machine than the first MDS, its first start needs --token TOKEN: see
+curve-nbd token create.`,
 		Flags:  slices.Concat(mdsFlags(), linkFlags(), backupFlags(), logFlags()),
 		Action: runMDS,
 		Subcommands: []*cli.Command{
@@ -65,6 +65,7 @@ func mdsFlags() []cli.Flag {
 			Name: "join", Usage: "with an empty directory, join the MDS at `ADDR`,... (HOST:PORT) rather than begin a new cluster; later it changes nothing",
 			EnvVars: env("join"),
 		},
+		tokenFlag(),
 		&cli.IntFlag{Name: "copysets", Usage: "make `N` copysets in all; 0 for as many as the disks need", EnvVars: env("copysets")},
 		&cli.IntFlag{Name: "replicas", Usage: "keep `N` replicas of each chunk", Value: defaultReplicas, EnvVars: env("replicas")},
 		&cli.IntFlag{Name: "min-servers", Usage: "make copysets once `N` chunkservers have joined", Value: defaultReplicas, EnvVars: env("min-servers")},

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"path/filepath"
 	"slices"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/mds/backup"
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
 	"github.com/opencurve/curve-nbd/backend/remote"
@@ -155,6 +157,9 @@ func checkNoneLives(ctx *cli.Context, cluster string, members []string) error {
 		return err
 	}
 	for _, address := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(given, members)))) {
+		if err := checkCanAsk(ctx, address); err != nil {
+			return err
+		}
 		meta, err := dialMeta(ctx, []string{address})
 		if err != nil {
 			continue // nobody can have this address
@@ -168,6 +173,26 @@ func checkNoneLives(ctx *cli.Context, cluster string, members []string) error {
 		}
 	}
 	return nil
+}
+
+// checkCanAsk refuses where a server listens that this machine has no certificate for: it may be an MDS.
+func checkCanAsk(ctx *cli.Context, address string) error {
+	asking, cancel := context.WithTimeout(ctx.Context, livingTimeout)
+	defer cancel()
+	if anyListens(asking, []string{address}) != nil {
+		return nil
+	}
+	links, err := commandLinks(ctx)
+	if links != nil {
+		var conn net.Conn
+		if conn, err = links.Dial(identity.MDS)(asking, address); err == nil {
+			conn.Close()
+		}
+	}
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: an MDS of this cluster may run at %s (%v): stop it; if it is something else, use --tls off", backend.ErrBusy, address, err)
 }
 
 func mdsAcceptRestoreCommand() *cli.Command {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -9,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 
 	"github.com/urfave/cli/v2"
 	"golang.org/x/sys/unix"
@@ -33,22 +35,26 @@ func runMDS(ctx *cli.Context) error {
 			return err
 		}
 		opts.Log = s.log
+		if err := checkMDSAddresses(ctx.StringSlice("join")); err != nil {
+			return err
+		}
+		links, err := serverLinks(s.starting, ctx, identity.MDS, ctx.StringSlice("join"), s.log)
+		if err != nil {
+			return err
+		}
+		opts.Sign = links.Signer()
 		on, err := listenTCP(ctx.String("listen"))
 		if err != nil {
 			return fmt.Errorf("--listen: %w", err)
 		}
-		links, err := s.startLinks(identity.MDS)
-		if err != nil {
-			return errors.Join(err, on.Close())
-		}
-		if links == nil && !isLoopback(on.Addr()) {
-			s.log.Warn("the metadata is open to the network without encryption or passwords: see --tls", "address", on.Addr().String())
-		}
-		members, clients := replicated.Split(links.Listen(on, identity.MDS, identity.Chunkserver, identity.Gateway, identity.Admin))
+		var tokens tokenSpender
+		members, clients := replicated.Split(links.ListenAsMDS(on, tokens.spend))
 		terms, member, err := openMDS(s, opts, links, members)
 		if err != nil {
 			return errors.Join(err, clients.Close())
 		}
+		tokens.terms.Store(terms)
+		s.followCertificates(func(ctx context.Context) { links.Follow(ctx, member.Addresses) })
 		server := mds.NewServerOf(terms.Current)
 		pb.RegisterMembersServer(server, member.Service())
 		s.run("mds", clients, server.Serve, server.Shutdown)
@@ -75,9 +81,6 @@ func runMDS(ctx *cli.Context) error {
 func openMDS(s *server, opts mds.Options, links *identity.Links, members net.Listener) (*mds.Terms, *replicated.Member, error) {
 	ctx := s.ctx
 	address, err := mdsAddress(ctx, members.Addr())
-	if err == nil {
-		err = checkMDSAddresses(ctx.StringSlice("join"))
-	}
 	if err == nil {
 		err = claimDir(ctx.String("data-dir"), replicated.FileName, replicated.LogName, replicated.PulledName)
 	}
@@ -149,6 +152,21 @@ func claimDir(dir string, names ...string) error {
 		return fmt.Errorf("data directory %s: %w", dir, err)
 	}
 	return nil
+}
+
+// tokenSpender uses up tokens in the MDS of this process, while it leads.
+type tokenSpender struct{ terms atomic.Pointer[mds.Terms] }
+
+func (s *tokenSpender) spend(ctx context.Context, id string, key [sha256.Size]byte) error {
+	terms := s.terms.Load()
+	if terms == nil {
+		return errors.New("it is still starting")
+	}
+	m, err := terms.Current(ctx)
+	if err != nil {
+		return err
+	}
+	return m.SpendToken(ctx, id, key)
 }
 
 // termResolver finds chunkservers in the MDS of this process, while it leads.

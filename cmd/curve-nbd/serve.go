@@ -57,7 +57,7 @@ to a unix socket is up to the umask, or to what stands behind its path:
 NBD clients from the network encrypt and need a certificate: see curve-nbd cert. On
 unix sockets and 127.0.0.1, who reaches a listener may use every volume, unless --nbd-tls
 says otherwise. iSCSI has access lists and CHAP, and no encryption.`,
-		Flags: slices.Concat(serveFlags(), tlsFlags(), []cli.Flag{linkModeFlag()}, logFlags()),
+		Flags: slices.Concat(serveFlags(), tlsFlags(), []cli.Flag{linkModeFlag(), tokenFlag("join")}, logFlags()),
 		Action: func(ctx *cli.Context) error {
 			if _, err := arguments(ctx); err != nil {
 				return err
@@ -168,6 +168,9 @@ func serve(ctx *cli.Context) error {
 			if opts.gateway.DataDir, err = filepath.Abs(dir); err != nil {
 				return err
 			}
+		}
+		if _, ok := store.(*clusterStore); ok {
+			opts.gateway.ClusterTLS = ctx.String("tls")
 		}
 		if d, ok := store.(gateway.Disk); ok {
 			opts.gateway.Disk = d

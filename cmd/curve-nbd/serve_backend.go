@@ -23,6 +23,8 @@ const (
 	// startPatience is how long a gateway that starts waits for an MDS that is there, but does not answer
 	// yet: it may be busy, or about to lead.
 	startPatience = 30 * time.Second
+	// joinPatience is how long it waits for its first certificate.
+	joinPatience = 5 * time.Second
 	// sayAfter is when it says that it waits.
 	sayAfter = time.Second
 )
@@ -111,7 +113,9 @@ type clusterStore struct {
 // connectCluster returns the cluster of the MDS at addresses, once one has
 // answered. backend.ErrUnreachable, soon.
 func connectCluster(flags *cli.Context, addresses []string, log *slog.Logger) (store, error) {
-	links, source, err := openLinks(flags, identity.Gateway, cmp.Or(log, slog.New(slog.DiscardHandler)))
+	joining, joined := context.WithTimeout(flags.Context, joinPatience)
+	defer joined()
+	links, err := serverLinks(joining, flags, identity.Gateway, addresses, cmp.Or(log, slog.New(slog.DiscardHandler)))
 	if err != nil {
 		return nil, err
 	}
@@ -133,7 +137,8 @@ func connectCluster(flags *cli.Context, addresses []string, log *slog.Logger) (s
 		return nil, errors.Join(err, meta.Close())
 	}
 	chunks := remote.NewChunks(meta, remote.Options{Client: gatewayOwner(flags), Dial: links.Dial(identity.Chunkserver), Logger: log})
-	return &clusterStore{meta: meta, chunks: chunks, unfollow: follow(source)}, nil
+	unfollow := inBackground(func(ctx context.Context) { links.Follow(ctx, meta.Addresses) })
+	return &clusterStore{meta: meta, chunks: chunks, unfollow: unfollow}, nil
 }
 
 // anyListens returns backend.ErrUnreachable if no address can be connected to. A busy MDS still can: its

@@ -1,11 +1,10 @@
 package main
 
 import (
-	"context"
+	"cmp"
 	"fmt"
 	"net"
 	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -42,21 +41,9 @@ func tlsNamesFlag() cli.Flag {
 
 func tlsDirFlag() cli.Flag {
 	return &cli.StringFlag{
-		Name: "tls-dir", Usage: "certificates are in `DIR`, and are made there", Value: defaultTLSDir(), EnvVars: env("tls-dir"),
+		Name: "tls-dir", Usage: "certificates are in `DIR`, and are made there", Value: identity.DefaultDir(), EnvVars: env("tls-dir"),
 		DefaultText: "of root /etc/curve/tls, of others ~/.config/curve-nbd/tls",
 	}
-}
-
-// defaultTLSDir outlives a data directory: clients keep their certificates.
-func defaultTLSDir() string {
-	if os.Getuid() == 0 {
-		return "/etc/curve/tls"
-	}
-	dir, err := os.UserConfigDir()
-	if err != nil { // without a home
-		return "tls"
-	}
-	return filepath.Join(dir, "curve-nbd", "tls")
 }
 
 func checkTLSMode(mode string) error {
@@ -99,18 +86,15 @@ func (d *frontEnds) secure(listeners []net.Listener) error {
 		return nil
 	}
 	dir, names := d.ctx.String("tls-dir"), d.ctx.StringSlice("tls-names")
+	_, unfounded := identity.Found(dir)
 	source, err := identity.Open(dir, identity.Options{
 		Role: identity.Gateway, Name: certificateName(hostName()), Logger: d.log,
 		Hosts: func() []string { return hostsOf(addresses, names) },
 	})
 	if err != nil {
-		return fmt.Errorf("certificates for NBD clients: %w (--tls-dir, or --nbd-tls off)", err)
+		return fmt.Errorf("certificates for NBD clients: %w (--tls-dir, or --nbd-tls off)", cmp.Or(unfounded, err))
 	}
-	unfollow := follow(source)
-	d.running.push("certificates", closeTimeout, func(context.Context) error {
-		unfollow()
-		return nil
-	})
+	d.followCertificates(source.Follow)
 	for i, l := range listeners {
 		if offered, required := tlsFor(mode, l.Addr()); offered {
 			listeners[i] = nbd.WithTLS(l, nbd.Encryption{TLS: source.ForClients(), Check: source.CheckClient, Access: d.access.rules, Required: required})
@@ -123,7 +107,7 @@ func (d *frontEnds) secure(listeners []net.Listener) error {
 // certificateName makes a name for certificates of a host's.
 func certificateName(host string) string {
 	if identity.CheckName(host) != nil {
-		return "gateway"
+		return "server"
 	}
 	return host
 }

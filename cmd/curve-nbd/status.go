@@ -81,6 +81,9 @@ func (s statusView) table(t table.Writer) {
 	t.AppendRow(table.Row{"PID", s.PID})
 	t.AppendRow(table.Row{"Started", s.StartedAt})
 	t.AppendRow(table.Row{"Data directory", orDash(s.DataDir)})
+	if warning := tlsWarning(s.ClusterTLS); warning != "" {
+		t.AppendRow(table.Row{"Warning", warning})
+	}
 	if s.ReadOnly {
 		t.AppendRow(table.Row{"Volumes", "read-only"})
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
 )
@@ -38,6 +39,9 @@ func mdsFlag(usage string) cli.Flag {
 // checkMDSAddresses refuses what can be no address.
 func checkMDSAddresses(addresses []string) error {
 	for _, a := range addresses {
+		if strings.HasPrefix(a, identity.TokenPrefix) && !strings.Contains(a, ":") {
+			return usagef("a token stands where the address of an MDS belongs: give it with --token")
+		}
 		if host, port, err := net.SplitHostPort(a); err != nil || host == "" || port == "" {
 			return usagef("--mds %q: write it as HOST:PORT, such as %s", a, defaultMDSAddress)
 		}
@@ -93,7 +97,13 @@ func askStatus(ctx *cli.Context) (status topology.Status, err error) {
 		return status, err
 	}
 	err = withMeta(ctx, func(deadline context.Context, meta *remote.Meta) error {
-		status = topology.Look(deadline, meta, mds, chunkservers)
+		links, err := commandLinks(ctx)
+		if err != nil {
+			return err
+		}
+		status = topology.Look(deadline, meta, links.Dial(identity.Chunkserver), mds, chunkservers)
+		mode, _ := commandTLS(ctx)
+		status.TLS = string(mode)
 		return nil
 	})
 	return status, err
@@ -222,6 +232,9 @@ type (
 
 func (s clusterStatus) table(t table.Writer) {
 	t.AppendRow(table.Row{"State", s.State})
+	if warning := tlsWarning(s.TLS); warning != "" {
+		t.AppendRow(table.Row{"Warning", warning})
+	}
 	if s.Moves != "" {
 		t.AppendRow(table.Row{"Moving", s.Moves})
 	}

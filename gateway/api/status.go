@@ -23,6 +23,8 @@ type Status struct {
 	Exports     []Export `json:"exports"`
 	// Sessions are the iSCSI initiators that are logged in.
 	Sessions []Session `json:"sessions"`
+	// ClusterTLS is the --tls of a gateway of a cluster.
+	ClusterTLS string `json:"cluster_tls,omitempty"`
 	// ReadOnly: no volume can be written.
 	ReadOnly bool      `json:"read_only"`
 	Troubles []Trouble `json:"troubles"`
@@ -115,7 +117,7 @@ type Client struct {
 // StatusOf describes a gateway. The sessions are those of targets.
 func StatusOf(s *controlpb.Status, targets []*controlpb.Target) Status {
 	return Status{
-		Version: s.Version, PID: s.Pid, StartedAt: timeOf(s.StartedAtNs), DataDir: s.DataDir,
+		Version: s.Version, PID: s.Pid, StartedAt: timeOf(s.StartedAtNs), DataDir: s.DataDir, ClusterTLS: s.ClusterTls,
 		Listeners:        append([]string{}, s.Listeners...),
 		InFlightRequests: s.InFlightRequests, InFlightBytes: s.InFlightBytes, BufferBytes: s.BufferBytes,
 		Exports: each(s.Exports, exportOf), Sessions: SessionsOf(targets),

@@ -13,21 +13,24 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/identity"
 )
 
 type config struct {
-	bin      string
-	old      string
-	label    string // tells the old one's files and name from the other's
-	dir      string
-	sizeMiB  int
-	rounds   int
-	runtime  time.Duration
-	set      string
-	workload string
-	server   string
-	jsonFile string
-	copysets int
+	bin         string
+	old         string
+	label       string // tells the old one's files and name from the other's
+	dir         string
+	sizeMiB     int
+	rounds      int
+	runtime     time.Duration
+	set         string
+	workload    string
+	server      string
+	jsonFile    string
+	copysets    int
+	tls, oldTLS identity.Mode
 	// given has the names of the flags that were set.
 	given map[string]bool
 }
@@ -46,8 +49,10 @@ func main() {
 	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 16384")
 	flag.IntVar(&c.rounds, "rounds", 5, "times that each server runs each workload; default of the set sustained: 1")
 	flag.DurationVar(&c.runtime, "time", 2*time.Second, "length of one run; default of the set sustained: 1m")
-	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file", "which comparisons: memory, file, wide, cluster, sustained, iscsi-memory, iscsi-file")
+	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file", "which comparisons: memory, file, wide, tls, cluster, sustained, iscsi-memory, iscsi-file")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
+	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster")
+	flag.StringVar((*string)(&c.oldTLS), "old-tls", "require", "--tls of the cluster of -old")
 	flag.StringVar(&c.workload, "workload", "", "only workloads whose name contains this")
 	flag.StringVar(&c.server, "server", "", "only servers whose name contains one of these words, divided by commas")
 	flag.StringVar(&c.jsonFile, "json", "", "write every single result to this file too")
@@ -104,7 +109,7 @@ func run(c config) error {
 		}
 		if c.old != "" {
 			old := c
-			old.bin, old.label = c.old, " old"
+			old.bin, old.label, old.tls = c.old, " old", c.oldTLS
 			before, err := serversOf(set, old)
 			if err != nil {
 				return err

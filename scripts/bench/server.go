@@ -25,9 +25,12 @@ type server struct {
 	socket string
 	export string
 	argv   []string
-	setup  []string // command to run once it listens
-	files  []string // sparse files to make first
-	size   int64
+	setup  [][]string // commands to run once it listens
+	env    []string   // more variables for them and for the server
+	// tlsHome has the certificates of fio, if it is to encrypt.
+	tlsHome string
+	files   []string // sparse files to make first
+	size    int64
 	// file is set where there is no server and fio works on the file.
 	file string
 	// startTarget starts an iSCSI target, which is then target. counts is how many
@@ -75,10 +78,11 @@ func serversOf(set string, c config) ([]*server, error) {
 	}
 	ours := func(flags ...string) *server {
 		control := "unix:" + filepath.Join(c.dir, set+c.label+"-control.sock")
-		argv := append([]string{c.bin, "serve", "--nbd-listen", "unix:{sock}", "--control", control, "--log-level", "warn"}, flags...)
+		argv := append([]string{c.bin, "serve", "--nbd-listen", "unix:{sock}", "--log-level", "warn"}, flags...)
 		s := mk("curve-nbd "+set+c.label, argv...)
 		s.export = "bench"
-		s.setup = []string{c.bin, "volume", "create", "bench", "--size", size, "--control", control}
+		s.env = []string{"CURVE_CONTROL=" + control, "CURVE_TLS_DIR=" + c.tlsDir()}
+		s.setup = [][]string{{c.bin, "volume", "create", "bench", "--size", size}}
 		return s
 	}
 	switch set {
@@ -102,6 +106,9 @@ func serversOf(set string, c config) ([]*server, error) {
 			ours("--data-dir", "{dir}"),
 			file(mk("nbdkit file", "nbdkit", "-f", "-U", "{sock}", "file", "{dir}.img")),
 		}, nil
+	case "tls":
+		return withTLS(c, ours("--memory", "--nbd-tls", "require"),
+			mk("nbdkit tls", "nbdkit", "-f", "--tls=require", "--tls-verify-peer", "--tls-certificates="+c.tlsDir(), "-U", "{sock}", "memory", size))
 	case "cluster":
 		return clusterServers(c, ours)
 	case "sustained":
@@ -109,7 +116,7 @@ func serversOf(set string, c config) ([]*server, error) {
 	case "iscsi-memory", "iscsi-file":
 		return iscsiServers(set, c)
 	}
-	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, cluster, sustained, iscsi-memory or iscsi-file", set)
+	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, iscsi-memory or iscsi-file", set)
 }
 
 func (s *server) start() error {
@@ -131,7 +138,7 @@ func (s *server) start() error {
 		return err
 	}
 	s.cmd = exec.Command(s.argv[0], s.argv[1:]...)
-	s.cmd.Stderr = &s.log
+	s.cmd.Stderr, s.cmd.Env = &s.log, append(os.Environ(), s.env...)
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := s.cmd.Start(); err != nil {
 		return err
@@ -139,9 +146,11 @@ func (s *server) start() error {
 	if err := s.waitListening(); err != nil {
 		return err
 	}
-	if len(s.setup) > 0 {
-		if out, err := exec.Command(s.setup[0], s.setup[1:]...).CombinedOutput(); err != nil {
-			return fmt.Errorf("%s: %w: %s", strings.Join(s.setup, " "), err, out)
+	for _, argv := range s.setup {
+		cmd := exec.Command(argv[0], argv[1:]...)
+		cmd.Env = s.cmd.Env
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("%s: %w: %s", strings.Join(argv, " "), err, out)
 		}
 	}
 	return nil
@@ -213,6 +222,9 @@ func (s *server) run(w workload, runtime time.Duration, sizeMiB int) (result, er
 // fio runs one workload; with no runtime it goes over the export once.
 func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, error) {
 	uri := "nbd+unix:///" + s.export + "?socket=" + s.socket
+	if s.tlsHome != "" {
+		uri = strings.Replace(uri, "nbd", "nbds", 1)
+	}
 	out := s.socket + ".fio.json"
 	args := []string{"--name=bench", "--ioengine=nbd", "--uri=" + uri, "--rw=" + w.rw, "--bs=" + w.bs,
 		"--iodepth=" + strconv.Itoa(w.depth), "--numjobs=" + strconv.Itoa(w.numJobs)}
@@ -238,7 +250,11 @@ func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, er
 	if err != nil {
 		return result{}, err
 	}
-	if text, err := exec.CommandContext(ctx, "fio", args...).CombinedOutput(); err != nil {
+	fio := exec.CommandContext(ctx, "fio", args...)
+	if s.tlsHome != "" {
+		atHome(fio, s.tlsHome)
+	}
+	if text, err := fio.CombinedOutput(); err != nil {
 		return result{}, fmt.Errorf("fio: %w: %s", err, text)
 	}
 	after, err := s.cpuTimes()

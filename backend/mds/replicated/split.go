@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 )
 
@@ -82,8 +83,13 @@ func (s *splitter) run() {
 	}
 }
 
-// isLink looks at the first bytes without taking them.
+// isLink looks at the first bytes without taking them. Only an MDS gets to raft.
 func isLink(conn net.Conn) bool {
+	if from, known := conn.RemoteAddr().(backend.Peer); known && from.Role != "mds" {
+		return false
+	}
+	conn.SetReadDeadline(time.Now().Add(firstWords))
+	defer conn.SetReadDeadline(time.Time{})
 	if inside, ok := conn.(interface{ Peek(int) ([]byte, error) }); ok { // of an encrypted one
 		first, err := inside.Peek(len(raftnet.FirstWords))
 		return err == nil && string(first) == raftnet.FirstWords
@@ -98,8 +104,6 @@ func isLink(conn net.Conn) bool {
 	}
 	first := make([]byte, len(raftnet.FirstWords))
 	n := 0
-	tcp.SetReadDeadline(time.Now().Add(firstWords))
-	defer tcp.SetReadDeadline(time.Time{})
 	err = raw.Read(func(fd uintptr) bool {
 		n, _, err = unix.Recvfrom(int(fd), first, unix.MSG_PEEK)
 		return !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.EINTR)

@@ -20,6 +20,7 @@ import (
 //	g <member id:4>                          Member of the raft group of the metadata
 //	u <copyset id:4>                         number of chunks on the copyset:8
 //	f <key>                                  record of a front end
+//	t <token id>                             hash of the key that has joined with it
 //	c <counter name>                         Counter: last id given out:8
 //	m format | m store                       version of the layout:1, id of the store
 //	m cluster                                id of the cluster, if the store has none
@@ -42,6 +43,7 @@ const (
 	keyMember   = 'g'
 	keyUse      = 'u'
 	keyRecord   = 'f'
+	keyToken    = 't'
 
 	keyFormat    = "mformat"
 	keyStoreID   = "mstore"

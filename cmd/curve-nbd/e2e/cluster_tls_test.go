@@ -1,156 +1,229 @@
 package e2e
 
 import (
-	"bytes"
-	"context"
 	"crypto/tls"
 	"fmt"
 	"net"
+	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/prometheus/procfs"
+
+	"github.com/opencurve/curve-nbd/backend/identity"
 )
 
-// fleetOf is an MDS and three chunkservers, each started by hand.
-type fleetOf struct {
-	t       *testing.T
-	dir     string
-	servers map[string]*gateway
-	args    map[string][]string
+// machines are an MDS, three chunkservers and a gateway, each with a --tls-dir of its own.
+type machines struct {
+	t        *testing.T
+	dir, mds string
+	servers  map[string]*gateway
+	args     map[string][]string
+	tokens   map[string]string
 }
 
-var fleetNames = []string{"mds", "cs1", "cs2", "cs3"}
+var machineNames = []string{"mds", "cs1", "cs2", "cs3"}
 
-func (f *fleetOf) variables(mode string) []string {
-	return []string{"CURVE_TLS=" + mode, "CURVE_TLS_DIR=" + filepath.Join(f.dir, "tls")}
-}
-
-// startServers starts all with that --tls, on addresses that stay.
-func startServers(t *testing.T, mode string) *fleetOf {
+// startMachines starts all with that --tls, on addresses that stay.
+func startMachines(t *testing.T, mode string) *machines {
 	t.Helper()
-	f := &fleetOf{t: t, dir: t.TempDir(), servers: map[string]*gateway{}, args: map[string][]string{}}
-	mds := freeAddress(t)
-	for _, name := range fleetNames {
-		role, more := "chunkserver", []string{"--mds", mds, "--listen", freeAddress(t), "--peer-listen", freeAddress(t), "--zone", name}
+	m := &machines{t: t, dir: socketDir(t), mds: freeAddress(t), servers: map[string]*gateway{}, args: map[string][]string{}, tokens: map[string]string{}}
+	for _, name := range machineNames {
+		role, more := "chunkserver", []string{"--mds", m.mds, "--listen", freeAddress(t), "--peer-listen", freeAddress(t), "--zone", name, "--reserve", "64M"}
 		if name == "mds" {
-			role, more = "mds", []string{"--listen", mds, "--copysets", "3"}
+			role, more = "mds", []string{"--listen", m.mds, "--copysets", "3"}
 		}
-		f.args[name] = append([]string{role, "--data-dir", filepath.Join(f.dir, name)}, more...)
-		f.start(name, mode)
+		m.args[name] = append([]string{role, "--data-dir", filepath.Join(m.dir, name)}, more...)
+		m.start(name, mode)
 	}
-	return f
+	m.awaitHealthy(mode)
+	return m
 }
 
-func (f *fleetOf) start(name, mode string) {
-	f.t.Helper()
-	f.servers[name] = launch(f.t, f.variables(mode), f.args[name]...)
-	f.servers[name].address(f.args[name][0])
+func (m *machines) tlsDir(name string) string { return filepath.Join(m.dir, name+"-tls") }
+
+// settings are those of a server. Its token stays in them, as in a unit file.
+func (m *machines) settings(name, role, mode string) []string {
+	if mode != "off" && role != "mds" && m.tokens[name] == "" {
+		m.tokens[name] = strings.TrimSpace(m.cli("token", "create", "--role", role).stdout)
+	}
+	return []string{"CURVE_TLS=" + mode, "CURVE_TLS_DIR=" + m.tlsDir(name), "CURVE_TOKEN=" + m.tokens[name], "CURVE_LOG_LEVEL=debug"}
 }
 
-func (f *fleetOf) mds() string { return f.servers["mds"].address("mds") }
-
-func (f *fleetOf) serve(mode string) *gateway {
-	return serve(f.t, f.variables(mode), "--mds", f.mds(), "--nbd-listen", "tcp:127.0.0.1:0", "--owner", "the one")
+// cli runs a command on the machine of the MDS.
+func (m *machines) cli(args ...string) outcome {
+	return cli(m.t, []string{"CURVE_TLS_DIR=" + m.tlsDir("mds"), "CURVE_MDS=" + m.mds}, args...)
 }
 
-// roundTrip writes and reads a block.
-func roundTrip(conn *client.Conn, i int) error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	want, got := bytes.Repeat([]byte{byte(i)}, 4096), make([]byte, 4096)
-	at := uint64(i%1000) * 4096
-	if err := conn.Write(ctx, want, at, 0); err != nil {
-		return err
+// start starts a server. Without TLS it is the program CURVE_TEST_OLD, if that is set.
+func (m *machines) start(name, mode string) {
+	m.t.Helper()
+	role, cmd := m.args[name][0], exec.Command(program, m.args[name]...)
+	if old := os.Getenv("CURVE_TEST_OLD"); old != "" && mode == "off" {
+		cmd.Path = old
 	}
-	if err := conn.Read(ctx, got, at, 0); err != nil {
-		return err
-	}
-	if !bytes.Equal(got, want) {
-		return fmt.Errorf("block %d has %d, want %d", i%1000, got[0], want[0])
-	}
-	return nil
+	cmd.Env = append(cleanEnv(), m.settings(name, role, mode)...)
+	m.servers[name] = start(m.t, cmd)
+	m.servers[name].address(role)
 }
 
-// Nobody without the right certificate gets a byte out of any port of a cluster's servers.
-func TestClusterLetsInItsOwn(t *testing.T) {
-	t.Parallel()
-	f := startServers(t, "require")
-	g := f.serve("require")
-	g.must("volume", "create", "pg", "--size", "64M")
-	conn := g.open("pg")
-	for i := range 50 {
-		if i == 20 {
-			f.servers["cs2"].signal(syscall.SIGKILL)
-		}
-		if err := roundTrip(conn, i); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if o := cli(t, f.variables("require"), "mds", "list", "--mds", f.mds()); o.code != 0 {
-		t.Errorf("mds list: exit code %d: %s", o.code, o.stderr)
-	}
-	if o := cli(t, f.variables("off"), "mds", "list", "--mds", f.mds(), "--timeout", "2s"); o.code == 0 {
-		t.Errorf("mds list without TLS gets %s", o.stdout)
-	}
+func (m *machines) serve(mode string) *gateway {
+	m.servers["gateway"] = serve(m.t, m.settings("gateway", "gateway", mode), "--mds", m.mds, "--nbd-listen", "tcp:127.0.0.1:0", "--owner", "the one")
+	return m.servers["gateway"]
+}
 
-	for _, command := range []string{"chunkserver list", "copyset list", "leader transfer --copyset 1", "cluster status", "mds backup " + filepath.Join(f.dir, "backup")} {
-		if o := cli(t, f.variables("require"), append(strings.Fields(command), "--mds", f.mds())...); o.code != 0 && o.code != exitDegraded {
-			t.Errorf("%s: exit code %d: %s", command, o.code, o.stderr)
-		}
-	}
-	g.must("volume", "du", "pg")
-	conn.Close()
-	g.eventually("a volume cannot be purged", func() bool { return g.cli("volume", "rm", "--purge", "pg").code == 0 })
+func (m *machines) awaitHealthy(mode string) {
+	m.t.Helper()
+	m.servers["mds"].eventually("the cluster is not healthy", func() bool { return m.cli("cluster", "status", "--tls", mode).code == 0 })
+}
 
-	vm1 := filepath.Join(f.dir, "vm1")
-	if o := cli(t, f.variables("require"), "cert", "client", "vm1", "--to", vm1); o.code != 0 {
+// restart restarts the servers one after the other.
+func (m *machines) restart(mode string, load *faultLoad) {
+	for _, name := range machineNames {
+		load.meter.Mark(name + " restarts with --tls " + mode)
+		m.servers[name].stop()
+		m.start(name, mode)
+		load.progress(100)
+		m.awaitHealthy(mode)
+	}
+}
+
+// endAndTell ends a load, and logs its longest gaps.
+func (l *faultLoad) endAndTell() {
+	for _, e := range l.meter.Events() {
+		l.t.Logf("%s: longest gap %v, %d requests", e.Name, e.Stall, e.Completed)
+	}
+	l.end()
+}
+
+func TestClusterChangesToTLS(t *testing.T) {
+	parallelInShortForm(t)
+	m, f := startMachines(t, "off"), &fleet{t: t}
+	g := m.serve("off")
+	if !strings.Contains(g.must("status"), "--tls off") || !strings.Contains(g.said(), "--tls off") {
+		t.Error("status or the log does not say that nothing is encrypted")
+	}
+	log := f.newVolume(g, "pg")
+	load := f.loadOn(g, "pg", log)
+	m.restart("accept", load)
+	load.endAndTell()
+	g.stop()
+	load = f.loadOn(m.serve("require"), "pg", log)
+	m.restart("require", load)
+	load.endAndTell()
+}
+
+func TestAllCertificatesChangeUnderLoad(t *testing.T) {
+	parallelInShortForm(t)
+	m, f := startMachines(t, "require"), &fleet{t: t}
+	g := m.serve("require")
+	second := cli(t, []string{"CURVE_TLS_DIR=" + m.tlsDir("second")}, "chunkserver", "--mds", m.mds, "--data-dir", t.TempDir(), "--join", m.tokens["cs1"])
+	if second.code == 0 || !strings.Contains(second.stderr, "used before") {
+		t.Errorf("a token is used twice: exit code %d: %s", second.code, second.stderr)
+	}
+	log := f.newVolume(g, "pg")
+	g.must("volume", "set", "pg", "--iops", inForm("200", "0")) // it mostly waits
+	load := f.loadOn(g, "pg", log)
+	load.meter.Mark("all certificates change")
+	if o := m.cli("cert", "renew"); o.code != 0 {
 		t.Fatal(o.stderr)
 	}
-	pair := func(certificate, key string) []tls.Certificate {
-		p, err := tls.LoadX509KeyPair(certificate, key)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return []tls.Certificate{p}
+	for _, s := range m.servers {
+		s.awaitLog("authorities=2")
 	}
-	of := func(role string) []tls.Certificate {
-		return pair(filepath.Join(f.dir, "tls", role+"-cert.pem"), filepath.Join(f.dir, "tls", role+"-key.pem"))
+	for m.cli("cert", "renew", "--forget").code == exitBusy {
+		load.progress(200)
 	}
-	client := pair(filepath.Join(vm1, "client-cert.pem"), filepath.Join(vm1, "client-key.pem"))
-	table := "port         plain  no certificate  wrong role  right role\n"
-	for _, port := range []struct {
-		name, address string
-		wrong, right  []tls.Certificate
-	}{
-		{"mds", f.mds(), client, of("admin")},
-		{"chunkserver", f.servers["cs1"].address("chunkserver"), client, of("server")},
-		{"peers", f.servers["cs1"].address("peers"), of("server"), nil},
-	} {
-		plain, none, wrong := bytesFrom(t, port.address, nil), bytesFrom(t, port.address, &tls.Config{}), bytesFrom(t, port.address, &tls.Config{Certificates: port.wrong})
-		right := "(raft)"
-		if port.right != nil {
-			n := bytesFrom(t, port.address, &tls.Config{Certificates: port.right})
-			if n == 0 {
-				t.Errorf("%s: the right role gets nothing", port.name)
-			}
-			right = fmt.Sprint(n)
-		}
-		if plain+none+wrong != 0 {
-			t.Errorf("%s: strangers get %d, %d and %d bytes", port.name, plain, none, wrong)
-		}
-		table += fmt.Sprintf("%-12s %5d  %14d  %10d  %10s\n", port.name, plain, none, wrong, right)
+	for name, s := range m.servers {
+		s.awaitLog("authorities=1 revoked=1")
+		m.checkNoSecretIn(name, s.said()+second.stderr)
 	}
-	t.Log("bytes that a server of a cluster answers to the first words of gRPC:\n" + table)
+	m.restart("require", load) // new connections, with the grant from before
+	load.endAndTell()
 }
 
-// bytesFrom greets a server as gRPC does, and returns how much it answers.
-func bytesFrom(t *testing.T, address string, config *tls.Config) int {
+func (m *machines) checkNoSecretIn(name, said string) {
+	keys, _ := filepath.Glob(filepath.Join(m.tlsDir("*"), "*-key.pem"))
+	for _, file := range keys {
+		key, err := os.ReadFile(file)
+		if err != nil || strings.Contains(said, strings.Split(string(key), "\n")[1]) {
+			m.t.Errorf("%s has logged %s (%v)", name, file, err)
+		}
+	}
+	for of, token := range m.tokens {
+		if strings.Contains(said, token[len(token)-16:]) {
+			m.t.Errorf("%s has logged the token of %s", name, of)
+		}
+	}
+}
+
+// Nobody without the right certificate gets a byte out of any port of a default cluster.
+func TestClusterLetsInItsOwn(t *testing.T) {
+	t.Parallel()
+	mds, chunkservers, err := clusterUp(t, "--copysets", "1").Servers()
+	if err != nil {
+		t.Fatal(err)
+	}
+	client, gateway, chunkserver := showing(t, "client", "client"), showing(t, identity.Gateway, "server"), showing(t, identity.Chunkserver, "chunkserver")
+	table := fmt.Sprintf("%-21s %-10s %-15s %-11s %s\n", "port", "plain", "no certificate", "wrong role", "right role")
+	for _, s := range append(mds, chunkservers...) {
+		for _, address := range portsOf(t, s.PID) {
+			wrong := client
+			if address == s.PeerAddress {
+				wrong = gateway
+			}
+			got := [4]any{answerOf(t, address, nil), answerOf(t, address, &tls.Config{}), answerOf(t, address, wrong), answerOf(t, address, chunkserver)}
+			want := [4]any{"closed", "refused", "refused", "answered"}
+			if address == s.PeerAddress {
+				want[3] = "closed" // by raft, which does not speak gRPC
+			}
+			if got != want {
+				t.Errorf("%s at %s: %v, want %v", s.ID, address, got, want)
+			}
+			table += fmt.Sprintf("%-5s %s ", s.ID, address) + fmt.Sprintf("%-10s %-15s %-11s %s\n", got[:]...)
+		}
+	}
+	t.Log("\n" + table)
+}
+
+// portsOf returns the TCP addresses at which a process listens.
+func portsOf(t *testing.T, pid int) (addresses []string) {
+	const listening = 10
+	all, _ := procfs.NewDefaultFS()
+	process, _ := all.Proc(pid)
+	files, _ := process.FileDescriptorTargets()
+	sockets, err := all.NetTCP()
+	for _, s := range sockets {
+		if s.St == listening && slices.Contains(files, fmt.Sprintf("socket:[%d]", s.Inode)) {
+			addresses = append(addresses, fmt.Sprintf("127.0.0.1:%d", s.LocalPort))
+		}
+	}
+	if len(addresses) == 0 {
+		t.Fatalf("process %d listens nowhere (%v)", pid, err)
+	}
+	return addresses
+}
+
+// showing is a client with a new certificate, whose files have that prefix.
+func showing(t *testing.T, role identity.Role, prefix string) *tls.Config {
+	dir, args := t.TempDir(), []string{"cert", "client"}
+	if role != identity.Client {
+		args = []string{"cert", "server", "--role", string(role)}
+	}
+	o := cli(t, nil, append(args, "prober", "--to", dir)...)
+	own, err := tls.LoadX509KeyPair(filepath.Join(dir, prefix+"-cert.pem"), filepath.Join(dir, prefix+"-key.pem"))
+	if err != nil {
+		t.Fatal(err, o.stderr)
+	}
+	return &tls.Config{Certificates: []tls.Certificate{own}}
+}
+
+// answerOf greets a server as gRPC does.
+func answerOf(t *testing.T, address string, config *tls.Config) string {
 	t.Helper()
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
@@ -160,68 +233,16 @@ func bytesFrom(t *testing.T, address string, config *tls.Config) int {
 	conn.SetDeadline(time.Now().Add(patience))
 	if config != nil {
 		config.InsecureSkipVerify = true
-		own := config.Certificates
-		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			if len(own) == 0 {
-				return &tls.Certificate{}, nil
-			}
-			return &own[0], nil
-		}
 		conn = tls.Client(conn, config)
 	}
-	if _, err := conn.Write([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00")); err != nil {
-		return 0
+	if _, err = conn.Write([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00")); err == nil {
+		_, err = conn.Read(make([]byte, 1))
 	}
-	n, _ := conn.Read(make([]byte, 100))
-	return n
-}
-
-// A cluster that runs changes to TLS one server after the other, and its clients see no error.
-func TestClusterChangesToTLS(t *testing.T) {
-	t.Parallel()
-	f := startServers(t, "off")
-	g := f.serve("off")
-	g.must("volume", "create", "pg", "--size", "64M")
-	for _, mode := range []string{"accept", "require"} {
-		conn := g.open("pg")
-		var done atomic.Int64
-		var failed error
-		var load sync.WaitGroup
-		stop := make(chan struct{})
-		load.Go(func() {
-			for i := 0; ; i++ {
-				select {
-				case <-stop:
-					return
-				default:
-				}
-				if failed = roundTrip(conn, i); failed != nil {
-					return
-				}
-				done.Add(1)
-			}
-		})
-		for _, name := range fleetNames {
-			f.servers[name].stop()
-			f.start(name, mode)
-			before := done.Load()
-			g.eventually("after "+name+" went to "+mode+", nothing gets done", func() bool { return done.Load() > before+20 })
-			g.eventually(name+" is not well", func() bool {
-				o := cli(t, f.variables(mode), "cluster", "status", "--mds", f.mds())
-				return o.code == 0 && !strings.Contains(o.stdout, "offline")
-			})
-		}
-		close(stop)
-		load.Wait()
-		if failed != nil {
-			t.Fatalf("while the servers went to %s: %v", mode, failed)
-		}
-		t.Logf("%d writes and reads while the servers went to %s", done.Load(), mode)
-		conn.Close()
-		g.stop()
-		g = f.serve(mode)
+	switch {
+	case err == nil:
+		return "answered"
+	case strings.Contains(err.Error(), "certificate"):
+		return "refused"
 	}
-	if err := roundTrip(g.open("pg"), 1); err != nil {
-		t.Error(err)
-	}
+	return "closed"
 }

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 )
 
@@ -80,7 +81,7 @@ func TestAccidents(t *testing.T) {
 // hit the good copies.
 func (f *fleet) scrub() {
 	f.t.Helper()
-	chunks := remote.NewChunks(f.meta, remote.Options{Client: "scrub"})
+	chunks := remote.NewChunks(f.meta, remote.Options{Client: "scrub", Dial: dialAs(f.t, identity.Admin, identity.Chunkserver)})
 	defer chunks.Close()
 	copysets, err := f.meta.Copysets(f.t.Context())
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
 	"github.com/opencurve/curve-nbd/backend/testkit/faults"
@@ -61,7 +62,7 @@ type fleetVolumes struct {
 type fleetOptions struct {
 	copysets int
 	// streams puts a faults.Streams in front of every chunkserver instead of a TCP
-	// proxy.
+	// proxy. As that reads the frames, nothing is encrypted.
 	streams bool
 	// flags of every chunkserver, and mdsFlags of the MDS.
 	flags, mdsFlags []string
@@ -107,7 +108,7 @@ func startFleet(t *testing.T, o fleetOptions) *fleet {
 	}}
 	f.start(f.mds)
 	var err error
-	if f.meta, err = remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: patience}); err != nil {
+	if f.meta, err = remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(t, identity.Admin, identity.MDS)}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { f.meta.Close() })
@@ -183,9 +184,16 @@ func (f *fleet) start(servers ...*fleetServer) {
 	}
 }
 
+func (f *fleet) variables() []string {
+	if f.o.streams {
+		return []string{"CURVE_TLS=off"}
+	}
+	return nil
+}
+
 func (f *fleet) launch(s *fleetServer) {
 	f.t.Helper()
-	s.daemon = launch(f.whole, nil, s.args(s)...)
+	s.daemon = launch(f.whole, f.variables(), s.args(s)...)
 	f.net.Identify(s.daemon.cmd.Process.Pid, s.name)
 }
 
@@ -249,7 +257,7 @@ func (f *fleet) byID(id backend.ServerID) *fleetServer {
 func (f *fleet) serve(args ...string) *gateway {
 	f.t.Helper()
 	socket := filepath.Join(socketDir(f.whole), "nbd.sock")
-	g := serve(f.whole, nil, append([]string{"--mds", f.mds.listen, "--nbd-listen", "unix:" + socket}, args...)...)
+	g := serve(f.whole, f.variables(), append([]string{"--mds", f.mds.listen, "--nbd-listen", "unix:" + socket}, args...)...)
 	f.net.Identify(g.cmd.Process.Pid, "gateway")
 	return g
 }

@@ -95,7 +95,7 @@ func (f *fleet) awaitProblem(says string) {
 	f.t.Helper()
 	var status topology.Status
 	f.await(fmt.Sprintf("the problem %q", says), func(ctx context.Context) bool {
-		status = topology.Look(ctx, f.meta, topology.At([]string{f.mds.listen}), nil)
+		status = topology.Look(ctx, f.meta, nil, topology.At([]string{f.mds.listen}), nil)
 		if says == "" {
 			return status.Err == nil && len(status.Problems) == 0
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 )
 
@@ -116,7 +117,7 @@ func startMDSUsers(c *cluster) *mdsUsers {
 		addresses = append(addresses, m.Address)
 	}
 	for range mdsWorkers {
-		meta, err := remote.DialMeta(addresses, remote.MetaOptions{CallTimeout: patience}) // the machine may be busy
+		meta, err := remote.DialMeta(addresses, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(c.t, identity.Gateway, identity.MDS)}) // the machine may be busy
 		if err != nil {
 			c.t.Fatal(err)
 		}

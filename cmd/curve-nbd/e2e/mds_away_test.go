@@ -36,7 +36,7 @@ var (
 	// are refused on a cluster.
 	commandsWithoutMDS = []string{
 		"serve", "cluster up", "cluster start", "cluster stop", "cluster down", "mds rebuild", "mds restore",
-		"cert client", "cert server", "cert list", "cert revoke", "cert renew",
+		"cert client", "cert server", "cert list", "cert revoke", "cert renew", "token create",
 		"map", "unmap", "bench", "completion", "man", "version",
 		"volume snapshot create", "volume snapshot list", "volume snapshot rm",
 	}

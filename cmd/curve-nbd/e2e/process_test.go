@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,6 +20,8 @@ import (
 
 	"github.com/prometheus/procfs"
 
+	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
@@ -47,6 +50,10 @@ func buildAndRun(m *testing.M) int {
 	program = filepath.Join(dir, "curve-nbd")
 	if out, err := exec.Command("go", "build", "-o", program, "..").CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "build curve-nbd: %v\n%s", err, out)
+		return 1
+	}
+	if _, err := identity.Found(sharedTLSDir()); err != nil {
+		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
 	return m.Run()
@@ -83,12 +90,26 @@ func cleanEnv() []string {
 			env = append(env, v)
 		}
 	}
-	if mode := os.Getenv("CURVE_TEST_TLS"); mode != "" {
-		// With "accept", servers encrypt between each other, and the tests themselves do not have to.
-		env = append(env, "CURVE_TLS="+mode, "CURVE_TLS_DIR="+filepath.Join(filepath.Dir(program), "tls"))
+	// Neither the machine's own configuration file, nor its certificates.
+	return append(env, "CURVE_CONFIG="+os.DevNull, "CURVE_TLS_DIR="+sharedTLSDir())
+}
+
+// sharedTLSDir has the certificates of all servers whose tests do not care.
+func sharedTLSDir() string { return filepath.Join(filepath.Dir(program), "tls") }
+
+// dialAs lets a test itself speak to those servers.
+func dialAs(t *testing.T, role, to identity.Role) remote.DialFunc {
+	t.Helper()
+	return linksOf(t, sharedTLSDir(), role).Dial(to)
+}
+
+func linksOf(t *testing.T, dir string, role identity.Role) *identity.Links {
+	t.Helper()
+	links, err := identity.OpenLinks(dir, identity.ModeAccept, identity.Options{Role: role, Name: "test", Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
 	}
-	// No machine's own configuration file.
-	return append(env, "CURVE_CONFIG="+os.DevNull)
+	return links
 }
 
 // gateway is a running `curve-nbd serve`, or another role that launch started.

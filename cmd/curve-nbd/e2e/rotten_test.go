@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 )
 
@@ -53,7 +54,7 @@ func TestBlockThatIsDamagedOnAllReplicas(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.awaitQuiet()
-	chunks := remote.NewChunks(f.meta, remote.Options{Client: "test"})
+	chunks := remote.NewChunks(f.meta, remote.Options{Client: "test", Dial: dialAs(t, identity.Admin, identity.Chunkserver)})
 	defer chunks.Close()
 	for _, s := range f.byName() { // else a start writes the block again, from the log
 		f.await("a raft snapshot", func(ctx context.Context) bool { return chunks.Snapshot(ctx, s.id, 1) == nil })

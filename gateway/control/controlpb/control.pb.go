@@ -1030,7 +1030,9 @@ type Status struct {
 	// Problems that no client has caused.
 	Troubles []*Trouble `protobuf:"bytes,50,rep,name=troubles,proto3" json:"troubles,omitempty"`
 	// No volume can be written.
-	ReadOnly      bool `protobuf:"varint,51,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	ReadOnly bool `protobuf:"varint,51,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// Its --tls, empty without a cluster.
+	ClusterTls    string `protobuf:"bytes,52,opt,name=cluster_tls,json=clusterTls,proto3" json:"cluster_tls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1140,6 +1142,13 @@ func (x *Status) GetReadOnly() bool {
 		return x.ReadOnly
 	}
 	return false
+}
+
+func (x *Status) GetClusterTls() string {
+	if x != nil {
+		return x.ClusterTls
+	}
+	return ""
 }
 
 type Trouble struct {
@@ -2805,7 +2814,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\awaiting\x18\x03 \x01(\x03R\awaiting\x12\x10\n" +
 	"\x03for\x18\x04 \x01(\tR\x03for\x12\x16\n" +
 	"\x06leader\x18\x05 \x01(\rR\x06leader\x12\x12\n" +
-	"\x04term\x18\x06 \x01(\x04R\x04term\"\x9a\x03\n" +
+	"\x04term\x18\x06 \x01(\x04R\x04term\"\xbb\x03\n" +
 	"\x06Status\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x03R\x03pid\x12\"\n" +
@@ -2817,7 +2826,9 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\fbuffer_bytes\x18\b \x01(\x03R\vbufferBytes\x126\n" +
 	"\aexports\x18\t \x03(\v2\x1c.curve.nbd.control.v1.ExportR\aexports\x129\n" +
 	"\btroubles\x182 \x03(\v2\x1d.curve.nbd.control.v1.TroubleR\btroubles\x12\x1b\n" +
-	"\tread_only\x183 \x01(\bR\breadOnly\"l\n" +
+	"\tread_only\x183 \x01(\bR\breadOnly\x12\x1f\n" +
+	"\vcluster_tls\x184 \x01(\tR\n" +
+	"clusterTls\"l\n" +
 	"\aTrouble\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x1a\n" +

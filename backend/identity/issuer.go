@@ -1,0 +1,145 @@
+package identity
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// issuerProtocol is how servers get certificates from an MDS: one question and one answer in JSON, on its
+// usual port, chosen by ALPN (RFC 7301). It is all that a peer without a certificate can reach.
+const issuerProtocol = "curve-certificates/1"
+
+// Limits of the protocol, in bytes.
+const (
+	maxQuestion = 64 << 10
+	maxAnswer   = 64 << 20
+)
+
+type question struct {
+	// Token and Name are those of a machine that joins. All others show their certificates.
+	Token string `json:"token,omitempty"`
+	Name  string `json:"name,omitempty"`
+	// Key asks for a certificate of this public key (PKIX), with the Hosts of a gateway.
+	Key   []byte   `json:"key,omitempty"`
+	Hosts []string `json:"hosts,omitempty"`
+	// Known is the Sum of the last answer.
+	Known string `json:"known,omitempty"`
+}
+
+type answer struct {
+	Error string `json:"error,omitempty"`
+	// Again: the error may pass. Leader is the MDS to ask then, if it is known.
+	Again  bool   `json:"again,omitempty"`
+	Leader string `json:"leader,omitempty"`
+	// Certificate is in PEM, with the bridges.
+	Certificate []byte `json:"certificate,omitempty"`
+	// Trust is left out if its Sum is known. Only an MDS gets its keys, and what was Issued.
+	Trust  *trustFiles `json:"trust,omitempty"`
+	Issued []byte      `json:"issued,omitempty"`
+	Sum    string      `json:"sum,omitempty"`
+}
+
+// SpendFunc notes durably, for all MDS, that a token was used for the key with this hash. It returns
+// backend.ErrDenied if the token was used for another key.
+type SpendFunc func(ctx context.Context, id string, key [sha256.Size]byte) error
+
+// issuer is the side of the MDS.
+type issuer struct {
+	*Source
+	spend SpendFunc
+}
+
+// serve answers one question.
+func (s *issuer) serve(ctx context.Context, conn *tls.Conn) error {
+	var peer *x509.Certificate
+	if shown := conn.ConnectionState().PeerCertificates; len(shown) > 0 {
+		peer = shown[0]
+	}
+	a, err := s.answer(ctx, conn, peer)
+	if err != nil {
+		a = answer{Error: err.Error(), Again: !errors.Is(err, backend.ErrDenied) && !errors.Is(err, backend.ErrInvalid)}
+		if other, ok := errors.AsType[*backend.OtherMDSError](err); ok {
+			a.Leader, err = other.Address, nil
+		}
+	}
+	return errors.Join(err, json.NewEncoder(conn).Encode(a))
+}
+
+// answer serves a peer whose certificate was checked, or nil for one without.
+func (s *issuer) answer(ctx context.Context, from io.Reader, peer *x509.Certificate) (a answer, err error) {
+	var q question
+	if json.NewDecoder(io.LimitReader(from, maxQuestion)).Decode(&q) != nil || len(q.Hosts) > maxHosts {
+		return a, fmt.Errorf("%w: that is no question for a certificate", backend.ErrInvalid)
+	}
+	var r request
+	if peer != nil {
+		r = renewalOf(peer, q.Hosts)
+	} else if r, err = s.admit(ctx, q); err != nil {
+		return a, err
+	}
+	if q.Key != nil {
+		if a.Certificate, err = s.certify(r, q.Key); err != nil {
+			return a, err
+		}
+	}
+	files, err := readTrustFiles(s.dir)
+	if err != nil {
+		return a, err
+	}
+	var issued []*x509.Certificate
+	if r.role != MDS {
+		files.Keys = nil
+	} else if issued, err = issuedIn(s.dir); err != nil {
+		return a, err
+	}
+	listed := encodeCertificates(issued...)
+	if a.Sum = sumOf(files.Authorities, files.Revoked, listed); a.Sum != q.Known {
+		a.Trust, a.Issued = &files, listed
+	}
+	return a, nil
+}
+
+// admit uses up the token of a machine that joins.
+func (s *issuer) admit(ctx context.Context, q question) (r request, err error) {
+	t, err := parseToken(q.Token)
+	if err != nil {
+		return r, err
+	}
+	now, err := loadTrust(s.dir) // the token may be of an authority that was made a moment ago
+	if err != nil || now.signer() == nil {
+		return r, errors.New("this MDS cannot sign certificates")
+	}
+	// The token's id keeps a machine from taking the name of another one.
+	r = request{role: t.role(), name: fmt.Sprintf("%.50s-%.8s", q.Name, t.id()), hosts: q.Hosts, life: serverLife}
+	if err := errors.Join(now.signer().checkToken(t, time.Now()), CheckName(r.name)); err != nil {
+		return r, err
+	}
+	return r, s.spend(ctx, t.id(), sha256.Sum256(q.Key))
+}
+
+func (s *issuer) certify(r request, key []byte) (chain []byte, err error) {
+	r.key, err = x509.ParsePKIXPublicKey(key)
+	if _, ok := r.key.(*ecdsa.PublicKey); err != nil || !ok {
+		return nil, fmt.Errorf("%w: the key for a certificate must be one of ECDSA", backend.ErrInvalid)
+	}
+	err = signing(s.dir, func(t *trust, a *authority) error {
+		c, err := a.issue(r, time.Now())
+		if err != nil {
+			return err
+		}
+		s.opts.Logger.Info("a server gets a certificate", "role", r.role, "name", r.name, "renewed", r.first != "")
+		chain = a.chain(c)
+		return remember(s.dir, t, c)
+	})
+	return chain, err
+}

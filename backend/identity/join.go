@@ -1,0 +1,197 @@
+package identity
+
+import (
+	"context"
+	"crypto"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"golang.org/x/time/rate"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/disk"
+)
+
+// joinPause is between two tries to join.
+const joinPause = 200 * time.Millisecond
+
+// Join gets a certificate from the MDS at one of the addresses, with a token. It tries until one answers.
+// It does nothing if the directory has a good certificate: the token may stay in a unit file.
+// backend.ErrInvalid, backend.ErrDenied.
+func Join(ctx context.Context, dir, text string, addresses []string, o Options) error {
+	t, err := parseToken(text)
+	if err != nil {
+		return err
+	}
+	if t.role() != o.Role {
+		return fmt.Errorf("%w: the token is for the role %s: make one with --role %s", backend.ErrInvalid, t.role(), o.Role)
+	}
+	if needed, err := needsToJoin(dir, t, o); !needed || err != nil {
+		return err
+	}
+	q := question{Token: text, Name: o.Name, Hosts: o.hosts()}
+	key, err := q.newKey()
+	if err != nil {
+		return err
+	}
+	config := clientConfig(t.checkMDS)
+	say := rate.Sometimes{Interval: 10 * time.Second}
+	for try := 0; ; try++ {
+		a, err := ask(ctx, addresses[try%len(addresses)], config, q)
+		if a.Leader != "" {
+			a, err = ask(ctx, a.Leader, config, q)
+		}
+		switch {
+		case err == nil:
+			return a.store(dir, o.Role, key)
+		case errors.Is(err, backend.ErrDenied):
+			return err
+		}
+		say.Do(func() { o.Logger.Warn("waiting for an MDS that takes the token", "error", err) })
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w: %w", backend.ErrUnreachable, err, ctx.Err())
+		case <-time.After(joinPause):
+		}
+	}
+}
+
+// needsToJoin fails for a directory that could not keep the certificate, so that the token is not used up.
+func needsToJoin(dir string, t token, o Options) (bool, error) {
+	if known, err := loadTrust(dir); err == nil && known.cluster() != t.cluster() {
+		return false, fmt.Errorf("%w: %s has the certificates of another cluster than the token: remove it, or give another --tls-dir", backend.ErrInvalid, dir)
+	} else if err != nil && !errors.Is(err, ErrNoCertificate) {
+		return false, err
+	}
+	if s, err := Open(dir, o); err == nil {
+		o.Logger.Info("the token is not needed: there is a certificate", "name", s.current.Load().name.Name, "directory", dir)
+		return false, nil
+	}
+	return true, locked(dir, func() error { return disk.Error("write to "+dir, unix.Access(dir, unix.W_OK)) })
+}
+
+// checkMDS refuses a server that is no MDS of the token's authority, before it gets to see the token.
+func (t token) checkMDS(state tls.ConnectionState) error {
+	shown := state.PeerCertificates
+	i := slices.IndexFunc(shown, func(c *x509.Certificate) bool { return sha256.Sum256(c.Raw) == t.Authority })
+	switch who := nameIn(shown[0]); {
+	case who.Role != MDS || who.Cluster != t.cluster():
+		return fmt.Errorf("%w: that is no MDS of the cluster that has made the token", backend.ErrDenied)
+	case i < 0:
+		return errors.New("it does not know the authority of the token: if `cert renew` has replaced that, make another token")
+	}
+	return verify(shown, poolOf(shown[i:i+1]))
+}
+
+// newKey makes the question one for a certificate.
+func (q *question) newKey() (crypto.Signer, error) {
+	key, err := newKey()
+	if err == nil {
+		q.Key, err = x509.MarshalPKIXPublicKey(key.Public())
+	}
+	return key, err
+}
+
+// refusal is an MDS's final no, in its words.
+type refusal string
+
+func (r refusal) Error() string { return string(r) }
+func (refusal) Unwrap() error   { return backend.ErrDenied }
+
+func ask(ctx context.Context, address string, config *tls.Config, q question) (a answer, err error) {
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	config.NextProtos = []string{issuerProtocol}
+	conn, err := (&tls.Dialer{Config: config}).DialContext(ctx, "tcp", address)
+	if err == nil {
+		context.AfterFunc(ctx, func() { conn.Close() })
+		err = json.NewEncoder(conn).Encode(q)
+	}
+	if err == nil {
+		err = json.NewDecoder(io.LimitReader(conn, maxAnswer)).Decode(&a)
+	}
+	switch {
+	case err != nil:
+		err = explain(err)
+	case a.Again:
+		err = errors.New(a.Error)
+	case a.Error != "":
+		err = refusal(a.Error)
+	default:
+		return a, nil
+	}
+	return a, fmt.Errorf("the MDS at %s: %w", address, err)
+}
+
+// store adds what an MDS has answered to a directory. key is that of the question, if it had one.
+func (a answer) store(dir string, role Role, key crypto.Signer) error {
+	if a.Trust == nil {
+		return nil
+	}
+	theirs, err := a.Trust.parse("the answer of the MDS")
+	if err != nil {
+		return err
+	}
+	return locked(dir, func() error {
+		t, err := loadTrust(dir)
+		if errors.Is(err, ErrNoCertificate) {
+			t, err = theirs, nil
+		} else if err == nil {
+			err = t.merge(theirs)
+		}
+		if err == nil {
+			err = t.save(dir)
+		}
+		if err == nil && key != nil {
+			err = writePair(dir, role, a.Certificate, key)
+		}
+		if err != nil || len(a.Issued) == 0 {
+			return err
+		}
+		issued, err := parseCertificates(a.Issued)
+		return errors.Join(err, remember(dir, t, issued...))
+	})
+}
+
+// fetch brings the directory up to date. An MDS asks all others, as each may have signed or revoked
+// something. Other servers ask any one, unless they share their directory with an MDS.
+func (s *Source) fetch(ctx context.Context, addresses []string) (err error) {
+	if s.opts.Role != MDS && s.current.Load().signer() != nil {
+		return nil
+	}
+	for _, i := range rand.Perm(len(addresses)) {
+		if err = s.fetchFrom(ctx, addresses[i]); err == nil && s.opts.Role != MDS {
+			break
+		}
+	}
+	return err
+}
+
+func (s *Source) fetchFrom(ctx context.Context, address string) (err error) {
+	m := s.current.Load()
+	q := question{Known: s.fetched[address]}
+	var key crypto.Signer
+	if m.signer() == nil && s.due(m) {
+		q = question{Hosts: s.opts.hosts()}
+		if key, err = q.newKey(); err != nil {
+			return err
+		}
+	}
+	a, err := ask(ctx, address, m.dials(MDS), q)
+	if err == nil {
+		err = a.store(s.dir, s.opts.Role, key)
+	}
+	if err == nil {
+		s.fetched[address] = a.Sum
+	}
+	return err
+}

@@ -1,0 +1,133 @@
+package identity
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// material is what one state of the files says. It never changes once it is in force.
+type material struct {
+	*trust
+	sum   string // of the files
+	roots *x509.CertPool
+	own   tls.Certificate
+	name  Name // zero if the authority is not one of ours
+}
+
+func (m *material) setOwn(chain, keys []byte) error {
+	shown, err := parseCertificates(chain)
+	if err != nil {
+		return err
+	}
+	key := keyOf(parseKeys(keys), shown[0].PublicKey)
+	if key == nil {
+		return errors.New("the key beside it is not its own")
+	}
+	m.own = tls.Certificate{Leaf: shown[0], PrivateKey: key}
+	for _, c := range shown {
+		m.own.Certificate = append(m.own.Certificate, c.Raw)
+	}
+	if m.name, err = nameOf(shown[0]); err != nil {
+		return err
+	}
+	m.roots = poolOf(m.authorities)
+	return verify(shown, m.roots)
+}
+
+func poolOf(certificates []*x509.Certificate) *x509.CertPool {
+	pool := x509.NewCertPool()
+	for _, c := range certificates {
+		pool.AddCert(c)
+	}
+	return pool
+}
+
+// verify checks what a server shows: its certificate, then bridges.
+func verify(shown []*x509.Certificate, roots *x509.CertPool) error {
+	_, err := shown[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: poolOf(shown[1:])})
+	return err
+}
+
+// smallKeys make a handshake of small packets, which get through where large ones vanish (a wrong MTU).
+// Keys against quantum computers take more than one.
+var smallKeys = []tls.CurveID{tls.X25519}
+
+// clientConfig leaves it to check who the server is: its name is in the certificate, and is not that of a
+// host.
+func clientConfig(check func(tls.ConnectionState) error) *tls.Config {
+	return &tls.Config{
+		CurvePreferences: smallKeys, MinVersion: tls.VersionTLS13, DynamicRecordSizingDisabled: true,
+		InsecureSkipVerify: true, VerifyConnection: check,
+	}
+}
+
+// dials is for a client of servers of a role.
+func (m *material) dials(to Role) *tls.Config {
+	config := clientConfig(func(state tls.ConnectionState) error {
+		if err := m.check(state.PeerCertificates[0], to); err != nil {
+			return err
+		}
+		return verify(state.PeerCertificates, m.roots)
+	})
+	// Also to a server that will not take it, so that its log says why.
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &m.own, nil }
+	return config
+}
+
+// accepts is for a server of those who have one of the roles.
+func (m *material) accepts(version uint16, from []Role) *tls.Config {
+	return &tls.Config{
+		Certificates:     []tls.Certificate{m.own},
+		ClientCAs:        m.roots,
+		ClientAuth:       tls.RequireAndVerifyClientCert,
+		MinVersion:       version,
+		VerifyConnection: func(state tls.ConnectionState) error { return m.check(state.PeerCertificates[0], from...) },
+		// Who resumes a session is not asked for a certificate again, which may be revoked.
+		SessionTicketsDisabled: true,
+		// Our records are long from the start.
+		DynamicRecordSizingDisabled: true,
+	}
+}
+
+// issues is for an MDS that speaks issuerProtocol. It shows the authorities too, as a token only has a hash.
+func (m *material) issues() *tls.Config {
+	config := m.accepts(tls.VersionTLS13, tokenRoles)
+	config.NextProtos, config.ClientAuth = []string{issuerProtocol}, tls.VerifyClientCertIfGiven
+	check := config.VerifyConnection
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		if len(state.PeerCertificates) == 0 {
+			return nil
+		}
+		return check(state)
+	}
+	for _, a := range m.authorities {
+		config.Certificates[0].Certificate = append(slices.Clip(config.Certificates[0].Certificate), a.Raw)
+	}
+	return config
+}
+
+// check decides by what a peer's certificate says. It does not verify the signature.
+func (m *material) check(peer *x509.Certificate, allowed ...Role) error {
+	if m.isRevoked(peer) {
+		return fmt.Errorf("the certificate of %q is revoked", peer.Subject.CommonName)
+	}
+	if m.name == (Name{}) {
+		if slices.Equal(allowed, []Role{Client}) {
+			return nil
+		}
+		return errors.New("certificates of other tools do not say who is a server: use a --tls-dir of this program")
+	}
+	name, err := nameOf(peer)
+	switch {
+	case err != nil:
+		return err
+	case name.Cluster != m.name.Cluster:
+		return fmt.Errorf("the certificate of %q is of another cluster than this --tls-dir", peer.Subject.CommonName)
+	case !slices.Contains(allowed, name.Role):
+		return fmt.Errorf("the certificate of %q has the role %s, not one of %v", peer.Subject.CommonName, name.Role, allowed)
+	}
+	return nil
+}

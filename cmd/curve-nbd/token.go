@@ -1,0 +1,84 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/backend/identity"
+)
+
+// maxTokenFile is far above a token, in bytes.
+const maxTokenFile = 4096
+
+func tokenCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "token",
+		Usage:     "let another machine join a cluster",
+		UsageText: "curve-nbd token create [command options]",
+		Description: `The servers of a cluster let in only those with a certificate. A server on another machine gets
+its first one with a token, and renews it by itself.
+
+   curve-nbd token create --role chunkserver`,
+		Subcommands: []*cli.Command{tokenCreateCommand()},
+	}
+}
+
+func tokenCreateCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "create",
+		Usage: "print a token for one server",
+		Description: `Run it on the machine of an MDS. The token works once; until then it is a secret. Where others
+can see command lines, give the server a file with the token, or set CURVE_TOKEN.
+
+   curve-nbd token create --role chunkserver
+   curve-nbd chunkserver --mds 10.0.0.1:6700 --join TOKEN ...   # on the new machine
+   curve-nbd mds --join 10.0.0.1:6700 --token TOKEN ...         # with one of --role mds`,
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "role", Usage: "it is for a `mds|chunkserver|gateway` (required)"},
+			&cli.DurationFlag{Name: "ttl", Usage: "it expires after `D`", Value: time.Hour},
+			tlsDirFlag(), configFlag(),
+		},
+		Action: func(ctx *cli.Context) error {
+			if _, err := arguments(ctx); err != nil {
+				return err
+			}
+			if ctx.Duration("ttl") <= 0 {
+				return usagef("--ttl %s: give a time above zero", ctx.Duration("ttl"))
+			}
+			token, err := identity.NewToken(ctx.String("tls-dir"), identity.Role(ctx.String("role")), ctx.Duration("ttl"))
+			if err == nil {
+				_, err = fmt.Fprintln(ctx.App.Writer, token)
+			}
+			return err
+		},
+	}
+}
+
+func tokenFlag(aliases ...string) cli.Flag {
+	return &cli.StringFlag{
+		Name: "token", Aliases: aliases, EnvVars: env("token"),
+		Usage: "get the first certificate with `TOKEN`, or with the one in that file: see curve-nbd token create",
+	}
+}
+
+// tokenOf returns "" if there is none. Its errors do not repeat the flag, which may be most of a secret.
+func tokenOf(ctx *cli.Context) (string, error) {
+	given := strings.TrimSpace(ctx.String("token"))
+	if given == "" || strings.HasPrefix(given, identity.TokenPrefix) {
+		return given, nil
+	}
+	file, err := os.Open(given)
+	if err != nil {
+		return "", usagef("the token does not begin with %q, and is no file either (%v): give the whole line that `curve-nbd token create` has printed",
+			identity.TokenPrefix, errors.Unwrap(err))
+	}
+	defer file.Close()
+	text, err := io.ReadAll(io.LimitReader(file, maxTokenFile))
+	return strings.TrimSpace(string(text)), err
+}
