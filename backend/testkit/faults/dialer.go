@@ -1,13 +1,15 @@
 package faults
 
 import (
-	"bufio"
+	"cmp"
+	"encoding/binary"
 	"fmt"
 	"maps"
 	"net"
 	"os"
-	"strconv"
 	"strings"
+
+	"golang.org/x/sys/unix"
 )
 
 // dialer says whose process is at the other end of an accepted connection.
@@ -16,81 +18,47 @@ func (n *Network) dialer(c net.Conn) string {
 	if !ok {
 		return Anyone
 	}
-	all := n.census()
-	if name, ok := all.parties[all.sockets[ports{remote.Port, c.LocalAddr().(*net.TCPAddr).Port}]]; ok {
-		return name
-	}
-	return Anyone
-}
-
-// census says which processes had which connections at some moment. To count them takes milliseconds, and
-// longer the more there are. On a busy machine, servers that get no answer in time dial again and again:
-// if each connection were looked up by itself, the network would come to a halt.
-type census struct {
-	taken chan struct{} // closed when it is complete
-	// sockets are spelled as in /proc/PID/fd.
-	sockets map[ports]string
-	parties map[string]string // by socket
-}
-
-// ports are those of a connection over loopback, as who has dialed sees it.
-type ports struct{ from, to int }
-
-// census returns one that begins after the call. All who wait for the next one share it.
-func (n *Network) census() *census {
 	n.mu.Lock()
-	c := n.next
-	first := c == nil
-	if first {
-		c = &census{taken: make(chan struct{})}
-		n.next = c
-	}
-	n.mu.Unlock()
-	if !first {
-		<-c.taken
-		return c
-	}
-	n.counting.Lock()
-	defer n.counting.Unlock()
-	n.mu.Lock()
-	n.next = nil
 	parties := maps.Clone(n.parties)
 	n.mu.Unlock()
-	defer close(c.taken)
-	if len(parties) > 0 {
-		c.sockets = connections()
-		c.parties = holders(parties)
-	}
-	return c
+	return cmp.Or(holders(parties)[socketOf(remote, c.LocalAddr().(*net.TCPAddr))], Anyone)
 }
 
-// connections lists the sockets of this machine that are connected.
-func connections() map[ports]string {
-	found := map[ports]string{}
-	for _, table := range []string{"/proc/net/tcp6", "/proc/net/tcp"} {
-		f, err := os.Open(table)
-		if err != nil {
-			continue
-		}
-		// sl local_address rem_address st tx:rx tr:tm retrnsmt uid timeout inode
-		for lines := bufio.NewScanner(f); lines.Scan(); {
-			w := strings.Fields(lines.Text())
-			if len(w) > 9 && w[9] != "0" {
-				found[ports{portOf(w[1]), portOf(w[2])}] = "socket:[" + w[9] + "]"
-			}
-		}
-		f.Close()
+// socketOf returns the socket that has dialed a connection, spelled as in /proc/PID/fd; "" if it is gone. It
+// asks by sock_diag(7). To read /proc/net/tcp takes so long on a busy machine that servers give up, and dial
+// again and again.
+func socketOf(from, to *net.TCPAddr) string {
+	type request struct { // inet_diag_req_v2
+		Header                 unix.NlMsghdr
+		Family, Protocol, _, _ uint8
+		States                 uint32
+		FromPort, ToPort       [2]byte
+		From, To               [16]byte
+		Interface              uint32
+		Cookie                 [2]uint32
 	}
-	return found
-}
+	const all, inodeAt = ^uint32(0), unix.NLMSG_HDRLEN + 68 // in inet_diag_msg
+	r := request{Family: unix.AF_INET, Protocol: unix.IPPROTO_TCP, States: all, Cookie: [2]uint32{all, all}}
+	r.Header = unix.NlMsghdr{Len: uint32(binary.Size(r)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST}
+	binary.BigEndian.PutUint16(r.FromPort[:], uint16(from.Port))
+	binary.BigEndian.PutUint16(r.ToPort[:], uint16(to.Port))
+	copy(r.From[:], from.IP.To4())
+	copy(r.To[:], to.IP.To4())
 
-// portOf reads the port of an address such as 0100007F:1A2B, 0 for a heading.
-func portOf(address string) int {
-	port, err := strconv.ParseUint(address[strings.LastIndexByte(address, ':')+1:], 16, 16)
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
 	if err != nil {
-		return 0
+		return ""
 	}
-	return int(port)
+	kernel := os.NewFile(uintptr(fd), "sock_diag")
+	defer kernel.Close()
+	if binary.Write(kernel, binary.NativeEndian, r) != nil {
+		return ""
+	}
+	answer := make([]byte, 1024)
+	if _, err := kernel.Read(answer); err != nil || binary.NativeEndian.Uint16(answer[4:]) != unix.SOCK_DIAG_BY_FAMILY {
+		return ""
+	}
+	return fmt.Sprintf("socket:[%d]", binary.NativeEndian.Uint32(answer[inodeAt:]))
 }
 
 // holders says which party has which socket. parties are by process.

@@ -38,10 +38,8 @@ type Network struct {
 	proxies []*Proxy
 	pairs   map[*pair]struct{}
 	closed  bool
-	next    *census // that has not begun yet, nil for none
 
-	counting sync.Mutex // held during a census
-	running  sync.WaitGroup
+	running sync.WaitGroup
 }
 
 // NewNetwork returns a Network without rules and parties. The seed is for the jitter.

@@ -360,29 +360,6 @@ func TestRulesTellDialersApart(t *testing.T) {
 	e.expect(t, "l1")
 }
 
-// TestACrowdOfDialersIsCountedTogether: the time to tell who they are must not grow with their number
-// squared.
-func TestACrowdOfDialersIsCountedTogether(t *testing.T) {
-	n := NewNetwork(1)
-	defer n.Close()
-	next := &census{taken: make(chan struct{})}
-	n.next = next // somebody waits to begin it
-	seen := make(chan *census)
-	for range 100 {
-		go func() { seen <- n.census() }()
-	}
-	close(next.taken)
-	for range 100 {
-		if <-seen != next {
-			t.Fatal("a dialer has a census of its own")
-		}
-	}
-	n.next = nil // it has begun: what comes later may not be in it
-	if n.census() == next {
-		t.Error("a dialer is looked up in an earlier census")
-	}
-}
-
 func TestDialersAreIdentified(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
