@@ -124,6 +124,9 @@ func (k *Links) Dial(to Role) func(ctx context.Context, address string) (net.Con
 		if k.mode == ModeAccept && ctx.Err() == nil && isPlain(err) {
 			return d.DialContext(ctx, "tcp", address)
 		}
+		if isPlain(err) {
+			err = fmt.Errorf("%w: if it has --tls off, or is an older program, use --tls accept until all have TLS", err)
+		}
 		return nil, fmt.Errorf("TLS with the %s at %s: %w", to, address, explain(err))
 	}
 }
@@ -134,13 +137,10 @@ func isPlain(err error) bool {
 	return errors.As(err, &noRecord) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
 }
 
-// explain adds what to do to the errors of crypto/tls.
+// explain adds what to do to an alert of the other side.
 func explain(err error) error {
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
 		return fmt.Errorf("%w: the other side refuses this machine's certificate, and its log says why; if that is revoked or too old, empty --tls-dir and join again", err)
-	}
-	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
-		return fmt.Errorf("%w: the other side has --tls off, or is an older program; while a cluster changes to TLS, use --tls accept", err)
 	}
 	return err
 }

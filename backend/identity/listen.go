@@ -123,7 +123,7 @@ func (l *listener) enter() (ctx context.Context, leave func()) {
 func (l *listener) admit(ctx context.Context, raw net.Conn) {
 	keep := context.AfterFunc(ctx, func() { raw.Close() })
 	conn, err := l.shakeHands(ctx, raw)
-	if err != nil && ctx.Err() == nil {
+	if err != nil && ctx.Err() == nil && !errors.Is(err, io.EOF) { // who gives up is not refused
 		l.links.refused.Do(func() {
 			l.links.source.opts.Logger.Warn("a connection was refused", "remote", raw.RemoteAddr().String(), "to", raw.LocalAddr().String(), "error", err)
 		})

@@ -70,7 +70,7 @@ var callers = map[string][]string{
 	// MDS and commands keep the stream too, to learn who leads.
 	ioMethod:                             {"gateway", "mds", "admin", "viewer"},
 	Chunk_GetExtents_FullMethodName:      {"gateway"},
-	Chunk_GetUsage_FullMethodName:        {"gateway"},
+	Chunk_GetUsage_FullMethodName:        {"gateway", "mds"},
 	Chunk_ListChunks_FullMethodName:      {"mds"},
 	Chunk_DeleteChunks_FullMethodName:    {"mds", "gateway"},
 	Chunk_ExportChunk_FullMethodName:     {"chunkserver"},

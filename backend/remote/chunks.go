@@ -36,7 +36,7 @@ type Options struct {
 	// ErrOverload. Defaults 8192 and 64 MiB.
 	MaxOps   int
 	MaxBytes int64
-	// ConnectTimeout bounds dialling and the handshake. Default 1 s.
+	// ConnectTimeout bounds dialling and the handshakes. Default 2 s.
 	ConnectTimeout time.Duration
 	// CloseTimeout is how long Close waits for answers. Default 5 s.
 	CloseTimeout time.Duration
@@ -58,7 +58,7 @@ func (o Options) withDefaults() Options {
 		o.MaxBytes = 64 << 20
 	}
 	if o.ConnectTimeout <= 0 {
-		o.ConnectTimeout = time.Second
+		o.ConnectTimeout = 2 * time.Second
 	}
 	if o.CloseTimeout <= 0 {
 		o.CloseTimeout = 5 * time.Second

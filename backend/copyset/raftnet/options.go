@@ -140,9 +140,10 @@ const (
 	appendTimeout = 10 * time.Second
 	// snapshotTimeout bounds InstallSnapshot, during which the receiver also pulls the chunks.
 	snapshotTimeout = 30 * time.Minute
-	dialTimeout     = 500 * time.Millisecond
-	redialMin       = 10 * time.Millisecond
-	redialMax       = 200 * time.Millisecond
+	// dialTimeout includes the handshake of TLS, for which a busy peer has to get a processor.
+	dialTimeout = 2 * time.Second
+	redialMin   = 10 * time.Millisecond
+	redialMax   = 200 * time.Millisecond
 	// strangerPause is long: a cluster may have lost many servers whose addresses others have now. A
 	// new address, or a link from the peer, ends it.
 	strangerPause = 5 * time.Second

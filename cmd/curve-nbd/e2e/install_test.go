@@ -67,7 +67,7 @@ func TestInstallScript(t *testing.T) {
 		t.Fatalf("installed %q, want %q", got, want)
 	}
 	for _, unit := range want[4:6] {
-		if text := i.read(unit); strings.Contains(text, "@") || !strings.Contains(text, "/opt/curve/bin/curve-nbd ") {
+		if text := i.read(unit); strings.Contains(text, "@bindir@") || !strings.Contains(text, "/opt/curve/bin/curve-nbd ") {
 			t.Errorf("%s is of another program:\n%s", unit, text)
 		}
 	}

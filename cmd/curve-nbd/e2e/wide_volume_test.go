@@ -15,7 +15,7 @@ import (
 func TestEmptySpaceCostsNothing(t *testing.T) {
 	nbdtest.NeedTools(t, "nbdinfo")
 	parallelInShortForm(t)
-	f := startFleet(t, fleetOptions{copysets: 2})
+	f := startFleet(t, fleetOptions{copysets: 2, streams: true})
 	mds, err := faults.NewStreams(f.mds.listen)
 	if err != nil {
 		t.Fatal(err)
@@ -36,7 +36,7 @@ func TestEmptySpaceCostsNothing(t *testing.T) {
 		{"on a cluster", []string{"--mds", mds.Addr()}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			g := serve(t, nil, append(c.flags, "--nbd-listen", "unix:"+socketDir(t)+"/nbd.sock")...)
+			g := serve(t, f.variables(), append(c.flags, "--nbd-listen", "unix:"+socketDir(t)+"/nbd.sock")...)
 			g.must("volume", "create", "small", "--size", "1G")
 			g.writeEnds(t, "small", 1<<30)
 			memory := peakMemory(t, g.cmd.Process.Pid)
