@@ -21,7 +21,8 @@ func volumeAllowCommand() *cli.Command {
 		ArgsUsage: "VOLUME|DIRECTORY/",
 		Description: `Lets the client whose certificate has that name use a volume and read its snapshots, or all
 in a directory, whose name ends with a slash. This replaces what it was allowed before for
-the same name. Clients without TLS are not asked who they are.
+the same name. Of several rules for a volume, that with the longest name counts.
+Clients without TLS are not asked who they are.
 
    curve-nbd volume allow pg-data --client vm1
    curve-nbd volume allow db/ --client vm2

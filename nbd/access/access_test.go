@@ -40,7 +40,7 @@ func TestWhoMayUseWhat(t *testing.T) {
 	r := newRules(t, openMeta(t))
 	for _, rule := range []Rule{
 		{Client: "vm1", Volume: "pg"}, {Client: "vm1", Volume: "/db/", ReadOnly: true}, {Client: "vm1", Volume: "db/own"},
-		{Client: "backup", Volume: "/", ReadOnly: true},
+		{Client: "backup", Volume: "/", ReadOnly: true}, {Client: "vm3", Volume: "/"}, {Client: "vm3", Volume: "a", ReadOnly: true},
 	} {
 		must(t, r.Allow(t.Context(), rule))
 	}
@@ -51,7 +51,7 @@ func TestWhoMayUseWhat(t *testing.T) {
 		{"vm1", "pg", true, true}, {"vm1", "/pg", true, true}, {"vm1", "pg@monday", true, true},
 		{"vm1", "pg2", false, false}, {"vm1", "pg/2", false, false}, {"vm1", "", false, false},
 		{"vm1", "db/1", true, false}, {"vm1", "db/a/b", true, false}, {"vm1", "db", false, false}, {"vm1", "db2/1", false, false},
-		{"vm1", "db/own", true, true},
+		{"vm1", "db/own", true, true}, {"vm3", "a", true, false}, {"vm3", "b", true, true},
 		{"backup", "pg", true, false}, {"backup", "db/1", true, false},
 		{"vm2", "pg", false, false}, {"", "pg", false, false},
 	} {

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -75,11 +76,13 @@ func (r *Rules) Close() error {
 	return nil
 }
 
-// May says what a client may do with a volume, as far as is known here. It does no IO.
+// May says what a client may do with a volume, as far as is known here. The rule with the longest
+// name counts. It does no IO.
 func (r *Rules) May(client, volume string) (read, write bool) {
+	longest := -1
 	for _, rule := range (*r.clients.Load())[client] {
-		if rule.covers(volume) {
-			read, write = true, write || !rule.ReadOnly
+		if n := len(strings.TrimSuffix(rule.Volume, "/")); n > longest && rule.covers(volume) {
+			read, write, longest = true, !rule.ReadOnly, n
 		}
 	}
 	return read, write
