@@ -67,7 +67,7 @@ to be another host on the access list.
 		Flags: chapFlags(
 			&cli.StringFlag{Name: "user", Usage: "the `NAME` to log in with (required)"},
 			&cli.StringFlag{Name: "secret-file", Usage: "read the secret from `FILE`, - for stdin (required)"},
-			&cli.StringFlag{Name: "initiator", Usage: "only `INITIATOR` may log in with it", DefaultText: "any"},
+			&cli.StringFlag{Name: "initiator", Usage: "only `INITIATOR` may log in with it, or any", DefaultText: "as before, at first any"},
 			&cli.BoolFlag{Name: "mutual", Usage: "set the target's own name and secret"},
 		),
 		BashComplete: completeTargets,

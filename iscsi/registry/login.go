@@ -45,8 +45,12 @@ func (r *Registry) editLogin(ctx context.Context, of string, fn func(*Login) err
 
 // SetUser adds a CHAP user to a target, or to Discovery, or replaces the one of that name.
 // With the first user CHAP becomes required.
+// Without an Initiator, a user keeps the one that it has; AnyInitiator unbinds it.
 func (r *Registry) SetUser(ctx context.Context, of string, c Credential) (Login, error) {
-	if name, err := iscsi.ParseName(c.Initiator); err == nil {
+	keep := c.Initiator == ""
+	if c.Initiator == AnyInitiator {
+		c.Initiator = ""
+	} else if name, err := iscsi.ParseName(c.Initiator); err == nil {
 		c.Initiator = name
 	}
 	if err := c.check(); err != nil {
@@ -54,6 +58,9 @@ func (r *Registry) SetUser(ctx context.Context, of string, c Credential) (Login,
 	}
 	login, err := r.editLogin(ctx, of, func(l *Login) error {
 		i, found := l.find(c.Name)
+		if found && keep {
+			c.Initiator = l.Users[i].Initiator
+		}
 		if found {
 			l.Users[i] = c
 		} else {

@@ -34,6 +34,7 @@ func TestASecretIsOfOneInitiator(t *testing.T) {
 		g.must("acl", "add", vm1, host)
 	}
 	g.must("chap", "set", vm1, "--user", "u1", "--secret-file", secret, "--initiator", host1)
+	g.must("chap", "set", vm1, "--user", "u1", "--secret-file", secret) // a new secret, for the same host
 	g.must("chap", "set", vm1, "--user", "any", "--secret-file", secret)
 	if list := g.must("chap", "list", vm1); !strings.Contains(list, host1) {
 		t.Errorf("chap list does not say whose the user is:\n%s", list)
