@@ -101,12 +101,13 @@ func (a *authority) vouch(next *authority) (*x509.Certificate, error) {
 
 // request is what a certificate is to say.
 type request struct {
-	role  Role
-	name  string
-	hosts []string // names and addresses of a server
-	key   crypto.PublicKey
-	life  time.Duration
-	first string // see firstSerial; "" if it is the first
+	role   Role
+	name   string
+	hosts  []string // names and addresses of a server
+	key    crypto.PublicKey
+	life   time.Duration
+	serial *big.Int // nil for a random one
+	first  string   // see firstSerial; "" if it is the first
 }
 
 // firstSerial is the serial number under which a certificate is revoked. One that was renewed names that of
@@ -159,10 +160,11 @@ func (a *authority) chain(c *x509.Certificate) []byte {
 func (a *authority) issue(r request, now time.Time) (*x509.Certificate, error) {
 	name := Name{Cluster: a.cluster, Role: r.role, Name: r.name}
 	template := &x509.Certificate{
-		Subject:   pkix.Name{CommonName: r.name, SerialNumber: r.first},
-		URIs:      []*url.URL{name.url()},
-		NotBefore: now.Add(-clockSlack),
-		NotAfter:  now.Add(r.life),
+		SerialNumber: r.serial,
+		Subject:      pkix.Name{CommonName: r.name, SerialNumber: r.first},
+		URIs:         []*url.URL{name.url()},
+		NotBefore:    now.Add(-clockSlack),
+		NotAfter:     now.Add(r.life),
 		// QEMU before 10.1 wants KeyEncipherment, which elliptic curves have no use for.
 		KeyUsage:              x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},

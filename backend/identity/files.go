@@ -94,7 +94,10 @@ func writeFile(path string, text []byte) error {
 	if err == nil {
 		err = disk.OS().SyncDir(dir)
 	}
-	return disk.Error("write "+path, err)
+	if err != nil {
+		return fmt.Errorf("write %s: %w", path, err)
+	}
+	return nil
 }
 
 // readFile returns nil if there is no such file.

@@ -122,7 +122,7 @@ func TestOnlyGoodCertificatesGetIn(t *testing.T) {
 	open(t, elsewhere, options("localhost"))
 	good := newClient(t, dir, "vm1")
 	revoked := newClient(t, dir, "vm2")
-	must(t, Revoke(dir, "vm2"))
+	must(t, Revoke(dir, "vm2", false))
 	s.refresh()
 	a := authorityIn(t, dir)
 	// with makes a client whose certificate this cluster's authority has signed.
@@ -345,7 +345,7 @@ func TestClientsAreListedAndRevoked(t *testing.T) {
 	dir := t.TempDir()
 	newClient(t, dir, "vm2")
 	newClient(t, dir, "vm1")
-	must(t, Revoke(dir, "vm1"))
+	must(t, Revoke(dir, "vm1", false))
 	newClient(t, dir, "vm1")
 	all, err := List(dir)
 	must(t, err)
@@ -356,7 +356,7 @@ func TestClientsAreListedAndRevoked(t *testing.T) {
 	if want := []string{"vm1 revoked", "vm1", "vm2"}; !slices.Equal(got, want) {
 		t.Errorf("listed %q, want %q", got, want)
 	}
-	must(t, Revoke(dir, "vm2")) // keeps the others revoked
+	must(t, Revoke(dir, "vm2", false)) // keeps the others revoked
 	if all, err = List(dir); err != nil || !all[0].Revoked || all[1].Revoked || !all[2].Revoked {
 		t.Errorf("%+v, %v", all, err)
 	}
@@ -365,8 +365,8 @@ func TestClientsAreListedAndRevoked(t *testing.T) {
 		err  error
 		want error
 	}{
-		{"revoke nobody", Revoke(dir, "vm3"), backend.ErrNotFound},
-		{"revoke a path", Revoke(dir, "../vm1"), backend.ErrInvalid},
+		{"revoke nobody", Revoke(dir, "vm3", false), backend.ErrNotFound},
+		{"revoke a path", Revoke(dir, "../vm1", false), backend.ErrInvalid},
 	} {
 		if !errors.Is(c.err, c.want) {
 			t.Errorf("%s: %v, want %v", c.what, c.err, c.want)

@@ -59,6 +59,7 @@ func issue(dir, out string, r request) (issued Issued, err error) {
 		if err := os.MkdirAll(out, 0o700); err != nil {
 			return disk.Error("make the directory "+out, err)
 		}
+		r.serial = t.newSerial(r.name)
 		certificate, err := a.issueInto(out, r)
 		if err != nil {
 			return err
@@ -162,19 +163,21 @@ func List(dir string) (all []Issued, err error) {
 	return all, nil
 }
 
-// Revoke makes all certificates worthless that somebody has got so far. backend.ErrNotFound, ErrInvalid.
-func Revoke(dir, name string) error {
+// Revoke makes all certificates worthless that somebody has got so far, also from other MDS.
+// backend.ErrNotFound if none is listed here, unless forced. backend.ErrInvalid.
+func Revoke(dir, name string, force bool) error {
 	return signing(dir, func(t *trust, _ *authority) error {
-		certificates, err := issuedTo(dir, name)
-		if len(certificates) == 0 {
-			return cmp.Or(err, fmt.Errorf("%w: %q has no certificate: see `curve-nbd cert list`", backend.ErrNotFound, name))
+		listed, err := issuedTo(dir, name)
+		if err != nil || len(listed) == 0 && !force {
+			return cmp.Or(err, fmt.Errorf("%w: %q is not in `curve-nbd cert list`: if it has a certificate that this directory does not know, use --force", backend.ErrNotFound, name))
 		}
-		certificates = slices.DeleteFunc(certificates, func(c *x509.Certificate) bool { return nameIn(c).Role == MDS })
-		if len(certificates) == 0 {
+		others := slices.DeleteFunc(listed, func(c *x509.Certificate) bool { return nameIn(c).Role == MDS })
+		if len(others) == 0 && len(listed) > 0 {
 			return fmt.Errorf("%w: %s is an MDS, and can sign itself another certificate: if its keys were stolen, stop the cluster, empty every --tls-dir, and let all join again",
 				backend.ErrInvalid, name)
 		}
-		for _, c := range certificates {
+		t.revoked[t.generation(name).String()] = true
+		for _, c := range others { // for other tools that read the list
 			t.revoked[firstSerial(c)] = true
 		}
 		return t.save(dir)

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -21,7 +22,8 @@ const issuerProtocol = "curve-certificates/1"
 
 // Limits of the protocol, in bytes.
 const (
-	maxQuestion = 64 << 10
+	maxJoin     = 64 << 10
+	maxQuestion = 2 * maxFile
 	maxAnswer   = 64 << 20
 )
 
@@ -32,6 +34,8 @@ type question struct {
 	// Key asks for a certificate of this public key (PKIX), with the Hosts of a gateway.
 	Key   []byte   `json:"key,omitempty"`
 	Hosts []string `json:"hosts,omitempty"`
+	// Revoked is the server's own list. An MDS whose directory is from a backup learns from it.
+	Revoked []byte `json:"revoked,omitempty"`
 	// Known is the Sum of the last answer.
 	Known string `json:"known,omitempty"`
 }
@@ -78,13 +82,19 @@ func (s *issuer) serve(ctx context.Context, conn *tls.Conn) error {
 // answer serves a peer whose certificate was checked, or nil for one without.
 func (s *issuer) answer(ctx context.Context, from io.Reader, peer *x509.Certificate) (a answer, err error) {
 	var q question
+	if peer == nil {
+		from = io.LimitReader(from, maxJoin)
+	}
 	if json.NewDecoder(io.LimitReader(from, maxQuestion)).Decode(&q) != nil || len(q.Hosts) > maxHosts {
 		return a, fmt.Errorf("%w: that is no question for a certificate", backend.ErrInvalid)
 	}
 	var r request
 	if peer != nil {
-		r = renewalOf(peer, q.Hosts)
-	} else if r, err = s.admit(ctx, q); err != nil {
+		r, err = renewalOf(peer, q.Hosts), s.learn(q.Revoked)
+	} else {
+		r, err = s.admit(ctx, q)
+	}
+	if err != nil {
 		return a, err
 	}
 	if q.Key != nil {
@@ -109,6 +119,20 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer *x509.Certific
 	return a, nil
 }
 
+// learn adds what a list revokes, if a trusted authority has signed that.
+func (s *issuer) learn(der []byte) error {
+	now := s.current.Load()
+	list, err := parseRevoked(der, now.authorities)
+	isNew := func(e x509.RevocationListEntry) bool { return !now.revoked[e.SerialNumber.String()] }
+	if err != nil || !slices.ContainsFunc(list.RevokedCertificateEntries, isNew) {
+		return nil
+	}
+	return signing(s.dir, func(t *trust, _ *authority) error {
+		t.add(list)
+		return t.save(s.dir)
+	})
+}
+
 // admit uses up the token of a machine that joins.
 func (s *issuer) admit(ctx context.Context, q question) (r request, err error) {
 	t, err := parseToken(q.Token)
@@ -123,6 +147,9 @@ func (s *issuer) admit(ctx context.Context, q question) (r request, err error) {
 	r = request{role: t.role(), name: fmt.Sprintf("%.50s-%.8s", q.Name, t.id()), hosts: q.Hosts, life: serverLife}
 	if err := errors.Join(now.signer().checkToken(t, time.Now()), CheckName(r.name)); err != nil {
 		return r, err
+	}
+	if r.role != MDS {
+		r.serial = now.newSerial(r.name)
 	}
 	return r, s.spend(ctx, t.id(), sha256.Sum256(q.Key))
 }

@@ -10,15 +10,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
 // joinPause is between two tries to join.
@@ -73,10 +74,14 @@ func needsToJoin(dir string, t token, o Options) (bool, error) {
 		return false, err
 	}
 	if s, err := Open(dir, o); err == nil {
-		o.Logger.Info("the token is not needed: there is a certificate", "name", s.current.Load().name.Name, "directory", dir)
+		o.Logger.Info("the token is not needed: there is a certificate; to get another one, empty the directory", "name", s.current.Load().name.Name, "directory", dir)
 		return false, nil
 	}
-	return true, locked(dir, func() error { return disk.Error("write to "+dir, unix.Access(dir, unix.W_OK)) })
+	return true, locked(dir, func() error {
+		probe := filepath.Join(dir, ".probe")
+		defer os.Remove(probe)
+		return writeFile(probe, make([]byte, maxJoin))
+	})
 }
 
 // checkMDS refuses a server that is no MDS of the token's authority, before it gets to see the token.
@@ -186,12 +191,27 @@ func (s *Source) fetchFrom(ctx context.Context, address string) (err error) {
 			return err
 		}
 	}
+	if len(m.lists) > 0 {
+		q.Revoked = m.lists[0].Raw
+	}
 	a, err := ask(ctx, address, m.dials(MDS), q)
-	if err == nil {
-		err = a.store(s.dir, s.opts.Role, key)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		s.fetched[address] = a.Sum
+	if err := a.store(s.dir, s.opts.Role, key); err != nil {
+		s.keepInMemory(a.Trust, err)
+		return err
 	}
-	return err
+	s.fetched[address] = a.Sum
+	return nil
+}
+
+// keepInMemory puts revocations in force that could not be stored.
+func (s *Source) keepInMemory(files *trustFiles, why error) {
+	s.sayUnstored.Do(func() {
+		s.opts.Logger.Error("cannot store what the MDS sends: revocations count, but the certificate cannot be renewed", "directory", s.dir, "error", why)
+	})
+	if theirs, err := files.parse(s.dir); err == nil {
+		maps.Copy(s.unstored, theirs.revoked)
+	}
 }

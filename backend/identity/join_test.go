@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -195,8 +196,8 @@ func TestRevocationsReachAllMachines(t *testing.T) {
 	_, err = io.ReadFull(conn, make([]byte, 1))
 	must(t, err)
 	// Each MDS revokes one, and a thief renews at the MDS that does not know yet.
-	must(t, Revoke(s.first.dir, one.name().Name))
-	must(t, Revoke(second.dir, two.name().Name))
+	must(t, Revoke(s.first.dir, one.name().Name, false))
+	must(t, Revoke(second.dir, two.name().Name, false))
 	one.source.opts.Hosts = func() []string { return []string{"thief.example"} }
 	must(t, one.refresh(t.Context(), []string{second.address}))
 	must(t, one.source.current.Load().own.Leaf.VerifyHostname("thief.example"))
@@ -212,6 +213,42 @@ func TestRevocationsReachAllMachines(t *testing.T) {
 	}
 	if says(conn) == nil {
 		t.Error("the connection from before goes on")
+	}
+}
+
+func TestRevocationsOutliveARestoreOfTheMDS(t *testing.T) {
+	s := newSite(t)
+	gateway, backup := s.join(Gateway), t.TempDir()
+	must(t, os.CopyFS(backup, os.DirFS(s.first.dir)))
+	revoked, unlisted, good := newClient(t, s.first.dir, "vm1"), newClient(t, s.first.dir, "vm2"), newClient(t, s.first.dir, "vm3")
+	must(t, Revoke(s.first.dir, "vm1", false))
+	s.eachLearns("before")
+	s.all, s.mds = []*machine{gateway}, nil
+	s.first = s.start(backup, MDS)
+	must(t, Revoke(backup, "vm2", true))
+	s.eachLearns("restored")
+	for _, at := range []*machine{gateway, s.join(Gateway)} {
+		for i, client := range []*tls.Config{revoked, unlisted, good} {
+			if err, _ := greet(t, at.source.ForClients(), client); (err == nil) != (client == good) {
+				t.Errorf("vm%d at %v: %v", i+1, at.name(), err)
+			}
+		}
+	}
+}
+
+func TestRevocationsCountThatCannotBeStored(t *testing.T) {
+	s := newSite(t)
+	gateway, client := s.join(Gateway), newClient(t, s.first.dir, "vm1")
+	must(t, Revoke(s.first.dir, "vm1", false))
+	inTheWay := filepath.Join(gateway.dir, revokedFile)
+	must(t, os.Mkdir(inTheWay, 0o700))
+	if gateway.source.fetch(t.Context(), s.mds) == nil {
+		t.Fatal("the list was stored")
+	}
+	must(t, os.Remove(inTheWay))
+	gateway.source.refresh()
+	if err, _ := greet(t, gateway.source.ForClients(), client); err == nil {
+		t.Error("a revoked client gets in")
 	}
 }
 

@@ -148,6 +148,8 @@ func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, erro
 		return nil, nil // somebody looked whether the port is open
 	case first[0] != handshakeRecord && l.links.mode == ModeAccept:
 		return below, nil
+	case first[0] == 0:
+		return nil, nil // AnswersStrangers
 	case first[0] != handshakeRecord:
 		return nil, errPlain
 	}
@@ -177,4 +179,19 @@ func linger(raw net.Conn) {
 	if ok && half.CloseWrite() == nil && raw.SetReadDeadline(time.Now().Add(time.Second)) == nil {
 		_, _ = io.CopyN(io.Discard, raw, socketBuffer)
 	}
+}
+
+// AnswersStrangers says whether the MDS or chunkserver at an address speaks to a client without TLS.
+func AnswersStrangers(ctx context.Context, address string) bool {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	zeros := make([]byte, peekBuffer) // gRPC sends its settings before it looks at them
+	if _, err = conn.Write(zeros); err == nil {
+		_, err = conn.Read(zeros)
+	}
+	return err == nil
 }

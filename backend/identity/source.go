@@ -8,10 +8,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -52,12 +55,15 @@ type Source struct {
 	trouble string
 	// fetched has the sum of the last answer of each MDS.
 	fetched map[string]string
+	// unstored has revoked serial numbers that the files may lack.
+	unstored    map[string]bool
+	sayUnstored rate.Sometimes
 }
 
 // Open reads the certificates in a directory. If that has the key of the authority, it makes those that
 // are missing or due. ErrNoCertificate, backend.ErrInvalid.
 func Open(dir string, o Options) (*Source, error) {
-	s := &Source{dir: dir, opts: o, fetched: map[string]string{}}
+	s := &Source{dir: dir, opts: o, fetched: map[string]string{}, unstored: map[string]bool{}, sayUnstored: rate.Sometimes{Interval: 10 * time.Minute}}
 	if err := s.update(); s.current.Load() == nil {
 		return nil, err
 	}
@@ -167,13 +173,14 @@ func (s *Source) load() error {
 	if err != nil {
 		return err
 	}
-	m := &material{sum: sumOf(files.Authorities, files.Revoked, files.Keys, chain)}
+	m := &material{sum: sumOf(files.Authorities, files.Revoked, files.Keys, chain, fmt.Append(nil, len(s.unstored)))}
 	if now := s.current.Load(); now != nil && now.sum == m.sum {
 		return nil
 	}
 	if m.trust, err = files.parse(s.dir); err != nil {
 		return err
 	}
+	maps.Copy(m.revoked, s.unstored)
 	if err := m.setOwn(chain, keys); err != nil {
 		name, _ := certificateFiles(s.opts.Role)
 		return fmt.Errorf("%w: %s: %w: check this machine's clock, or get a new certificate", backend.ErrInvalid, filepath.Join(s.dir, name), err)

@@ -100,12 +100,16 @@ func (f trustFiles) parse(dir string) (t *trust, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", filepath.Join(dir, revokedFile), err)
 		}
-		t.lists = append(t.lists, list)
-		for _, entry := range list.RevokedCertificateEntries {
-			t.revoked[entry.SerialNumber.String()] = true
-		}
+		t.add(list)
 	}
 	return t, nil
+}
+
+func (t *trust) add(list *x509.RevocationList) {
+	t.lists = append(t.lists, list)
+	for _, entry := range list.RevokedCertificateEntries {
+		t.revoked[entry.SerialNumber.String()] = true
+	}
 }
 
 // cluster is "" if other tools have made the authority.
@@ -129,7 +133,10 @@ func (t *trust) isCurrent(c *x509.Certificate) bool {
 	return bytes.Equal(c.RawIssuer, t.authorities[0].RawSubject)
 }
 
-func (t *trust) isRevoked(c *x509.Certificate) bool { return t.revoked[firstSerial(c)] }
+func (t *trust) isRevoked(c *x509.Certificate) bool {
+	serial := firstSerial(c)
+	return t.revoked[serial] || t.revoked[generationOf(serial)]
+}
 
 // merge adds what other knows.
 func (t *trust) merge(other *trust) error {

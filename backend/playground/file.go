@@ -201,7 +201,5 @@ func (f *file) dial() (*remote.Meta, error) {
 func (f *file) look(ctx context.Context, meta *remote.Meta) topology.Status {
 	links, _ := f.links() // meta was dialled with the same
 	mds, chunkservers := f.servers()
-	status := topology.Look(ctx, meta, links.Dial(identity.Chunkserver), mds, chunkservers)
-	status.TLS = string(f.mode())
-	return status
+	return topology.Look(ctx, meta, links.Dial(identity.Chunkserver), mds, chunkservers)
 }

@@ -220,6 +220,6 @@ func (m *Meta) unanswered(ctx context.Context, last error) error {
 	case last == nil:
 		return fmt.Errorf("%w: no MDS answered in time (tried %q): %w", backend.ErrUnreachable, m.mds.addresses(), context.DeadlineExceeded)
 	}
-	return fmt.Errorf("%w: no MDS answers (tried %q): is it running? last: %s: %w",
+	return fmt.Errorf("%w: no MDS answers (tried %q): is it running, with the same --tls? last: %s: %w",
 		backend.ErrUnreachable, m.mds.addresses(), status.Convert(last).Message(), context.DeadlineExceeded)
 }

@@ -17,8 +17,8 @@ type Status struct {
 	// Moves says what is being copied to other chunkservers without being less safe meanwhile, "" for
 	// nothing.
 	Moves string `json:"moves"`
-	// TLS is the --tls under which the servers have answered.
-	TLS string `json:"tls,omitempty"`
+	// Unprotected are the servers that answer without TLS. Look does not try that.
+	Unprotected []string `json:"unprotected,omitempty"`
 	// Problems are the same with what they mean, and what helps.
 	Problems     []Problem     `json:"problems"`
 	MDS          []MDS         `json:"mds"`

@@ -136,7 +136,10 @@ func certRevokeCommand() *cli.Command {
 it, and end its connections.
 
    curve-nbd cert revoke vm1`,
-		Flags: []cli.Flag{tlsDirFlag(), outputFlag(), configFlag()},
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "force", Usage: "also if this directory lists no certificate of NAME"},
+			tlsDirFlag(), outputFlag(), configFlag(),
+		},
 		BashComplete: func(ctx *cli.Context) {
 			all, _ := identity.List(identity.DefaultDir())
 			for _, c := range all {
@@ -150,9 +153,10 @@ it, and end its connections.
 			if err != nil {
 				return err
 			}
-			if err := identity.Revoke(ctx.String("tls-dir"), args[0]); err != nil {
+			if err := identity.Revoke(ctx.String("tls-dir"), args[0], ctx.Bool("force")); err != nil {
 				return err
 			}
+			fmt.Fprintln(ctx.App.ErrWriter, "other machines of a cluster learn of it from the MDS of this one: if that is down, revoke it at another MDS too")
 			return showCertificates(ctx)
 		},
 	}
@@ -180,7 +184,11 @@ authority forgotten. That is refused while it would lock somebody out. Connectio
 			if ctx.Bool("forget") {
 				return identity.Forget(ctx.String("tls-dir"), ctx.Bool("force"))
 			}
-			return identity.Renew(ctx.String("tls-dir"))
+			if err := identity.Renew(ctx.String("tls-dir")); err != nil {
+				return err
+			}
+			fmt.Fprintf(ctx.App.ErrWriter, "made a new authority: back up %s again, give clients new certificates, then run `cert renew --forget`\n", ctx.String("tls-dir"))
+			return nil
 		},
 	}
 }

@@ -64,6 +64,7 @@ func clusterUp(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	status.Unprotected = unprotected(ctx.Context, status)
 	if err := show(ctx, clusterStatus(status)); err != nil {
 		return err
 	}

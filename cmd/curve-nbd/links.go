@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/backend/topology"
 )
 
 // certificatePoll is how often a server that waits for its first certificate looks for it.
@@ -36,7 +38,7 @@ func commandLinks(ctx *cli.Context) (*identity.Links, error) {
 	mode, dir := commandTLS(ctx)
 	links, err := identity.CommandLinks(dir, mode)
 	if errors.Is(err, identity.ErrNoCertificate) {
-		err = fmt.Errorf("%w: cannot ask an MDS: %w: run this where one runs, or get a certificate there with `curve-nbd cert server NAME --role admin`; a cluster without TLS needs --tls off",
+		err = fmt.Errorf("%w: cannot ask an MDS: %w: run this where one runs, or get a certificate there with `curve-nbd cert server NAME --role admin`; if all MDS are lost, put the backup of their --tls-dir here; a cluster without TLS needs --tls off",
 			backend.ErrUnreachable, err)
 	}
 	return links, err
@@ -133,6 +135,32 @@ func tlsWarning(mode string) string {
 		return ""
 	}
 	return fmt.Sprintf("--tls %s: whoever reaches a server of the cluster can read and change every volume", mode)
+}
+
+// unprotected tries each server as a stranger would, and returns those that answer.
+func unprotected(ctx context.Context, status topology.Status) []string {
+	if status.Err != nil {
+		return nil // the operator has waited long enough
+	}
+	ctx, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
+	defer cancel()
+	open := make([]string, len(status.MDS)+len(status.Chunkservers))
+	var trying sync.WaitGroup
+	try := func(i int, id, address string) {
+		trying.Go(func() {
+			if identity.AnswersStrangers(ctx, address) {
+				open[i] = id
+			}
+		})
+	}
+	for i, m := range status.MDS {
+		try(i, m.ID, m.Address)
+	}
+	for i, c := range status.Chunkservers {
+		try(len(status.MDS)+i, c.ID, c.Address)
+	}
+	trying.Wait()
+	return slices.DeleteFunc(open, func(id string) bool { return id == "" })
 }
 
 // inBackground runs do until stop, which waits for it.

@@ -72,7 +72,7 @@ func rebuildMDS(ctx *cli.Context) error {
 	for _, address := range slices.Sorted(maps.Keys(copies.Silent)) {
 		fmt.Fprintf(ctx.App.ErrWriter, "no answer: %v\n", copies.Silent[address])
 	}
-	if ctx.Bool("dry-run") {
+	if ctx.Bool("dry-run") && len(copies.Found) > 0 {
 		return show(ctx, copiesOf(copies.Found))
 	}
 	candidates := slices.DeleteFunc(slices.Clone(copies.Found), func(c remote.MetadataCopy) bool {

@@ -102,8 +102,6 @@ func askStatus(ctx *cli.Context) (status topology.Status, err error) {
 			return err
 		}
 		status = topology.Look(deadline, meta, links.Dial(identity.Chunkserver), mds, chunkservers)
-		mode, _ := commandTLS(ctx)
-		status.TLS = string(mode)
 		return nil
 	})
 	return status, err
@@ -130,6 +128,7 @@ itself.
 			if len(status.Chunkservers) == 0 && status.Err != nil {
 				return status.Err // nothing is known at all
 			}
+			status.Unprotected = unprotected(ctx.Context, status)
 			if err := show(ctx, clusterStatus(status)); err != nil {
 				return err
 			}
@@ -232,8 +231,8 @@ type (
 
 func (s clusterStatus) table(t table.Writer) {
 	t.AppendRow(table.Row{"State", s.State})
-	if warning := tlsWarning(s.TLS); warning != "" {
-		t.AppendRow(table.Row{"Warning", warning})
+	if len(s.Unprotected) > 0 {
+		t.AppendRow(table.Row{"Warning", strings.Join(s.Unprotected, ", ") + ": " + tlsWarning("off or accept")})
 	}
 	if s.Moves != "" {
 		t.AppendRow(table.Row{"Moving", s.Moves})

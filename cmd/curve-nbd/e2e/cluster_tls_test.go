@@ -111,10 +111,16 @@ func TestClusterChangesToTLS(t *testing.T) {
 	load := f.loadOn(g, "pg", log)
 	m.restart("accept", load)
 	load.endAndTell()
+	g.eventually("cluster status does not name all that let strangers in", func() bool {
+		return strings.Contains(m.cli("cluster", "status").stdout, "mds1, cs1, cs2, cs3: --tls off or accept")
+	})
 	g.stop()
 	load = f.loadOn(m.serve("require"), "pg", log)
 	m.restart("require", load)
 	load.endAndTell()
+	if said := m.cli("cluster", "status").stdout; strings.Contains(said, "--tls") {
+		t.Errorf("all require TLS, but cluster status says:\n%s", said)
+	}
 }
 
 func TestAllCertificatesChangeUnderLoad(t *testing.T) {
