@@ -101,3 +101,6 @@ func (l *Log) Cached() int64 {
 
 // Batches is how many were written.
 func (l *Log) Batches() float64 { return testutil.ToFloat64(l.meters.batches) }
+
+// Spares counts the spare segments.
+func (l *Log) Spares() int { return l.pool.count() }

@@ -302,3 +302,37 @@ func TestOtherVersionIsRefused(t *testing.T) {
 		t.Errorf("open: %v, expected ErrNotSupported", err)
 	}
 }
+
+func TestSpareSegmentsAreGivenBackToAFullDisk(t *testing.T) {
+	opts := smallOptions()
+	opts.Reserve = 2
+	fsys := newMachine(crashfs.Options{})
+	l := mustOpen(t, fsys, opts)
+	defer func() { _ = l.Close() }()
+	g := l.Group(1)
+	index := uint64(0)
+	for l.Bytes() < 12*opts.SegmentBytes {
+		index++
+		if err := errors.Join(g.StoreLog(entry(index, 4000)), g.WaitDurable(index)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := errors.Join(g.DeleteRange(1, index-1), g.SetUint64([]byte("k"), 1)); err != nil {
+		t.Fatal(err)
+	}
+	l.SaveSpace(true)
+	for deadline := time.Now().Add(2 * time.Minute); l.Bytes() > 4*opts.SegmentBytes || l.Spares() > opts.Reserve; time.Sleep(time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("%d spare segments are kept", l.Spares())
+		}
+	}
+	index++
+	if err := errors.Join(g.StoreLog(entry(index, 4000)), g.WaitDurable(index)); err != nil {
+		t.Fatal(err)
+	}
+	again := mustOpen(t, fsys.Crash(1), opts)
+	defer func() { _ = again.Close() }()
+	if last, _ := again.Group(1).LastIndex(); last != index || len(again.Damaged()) > 0 || again.Lost() != nil {
+		t.Errorf("after a power cut: %d entries of %d, damaged %v, lost %v", last, index, again.Damaged(), again.Lost())
+	}
+}

@@ -60,6 +60,9 @@ type Log struct {
 	left    sync.Once
 	dead    chan struct{} // closed when the log has failed
 	stopped chan struct{} // closed when the writer has ended
+
+	// headRoom is what is left of the newest segment, in bytes.
+	headRoom atomic.Int64
 }
 
 // item is a record that is queued or being written.
@@ -197,6 +200,27 @@ func (l *Log) Idle() time.Duration { return time.Since(time.Unix(0, l.syncedAt.L
 // Full says that there is no disk space for spare segments. The log goes on with those that it has,
 // and waits when it needs another.
 func (l *Log) Full() bool { return l.pool.full.Load() }
+
+// Room returns how many bytes of entries the log should still be given, if it is Full. It keeps half a
+// segment for the records that let it use old segments again.
+func (g *Group) Room() (bytes int64, full bool) {
+	l := g.parent
+	if !l.Full() {
+		return 0, false
+	}
+	l.mu.Lock()
+	queued := l.queued
+	l.mu.Unlock()
+	return l.headRoom.Load() + int64(l.pool.count())*l.opts.SegmentBytes - queued - l.opts.SegmentBytes/2, true
+}
+
+// SaveSpace sets whether the log gives back all spare segments beyond its reserve.
+func (l *Log) SaveSpace(on bool) {
+	if l.pool.saving.Swap(on) != on {
+		l.pool.wake()
+		l.wakeWriter()
+	}
+}
 
 // Leave makes the log fail rather than wait for disk space, so that whoever waits for it can be closed
 // before the log is.

@@ -60,7 +60,7 @@ func (l *Log) chooseMoves() []move {
 		return nil
 	}
 	l.reconsider = false
-	if len(l.segs) <= keepSegments {
+	if n := len(l.segs); n <= 1 || n <= keepSegments && !l.Full() {
 		return nil
 	}
 	oldest := l.segs[0]

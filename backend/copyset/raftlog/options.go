@@ -52,7 +52,8 @@ const (
 	maxBatch = 4 << 20
 	// minBuffer is the least size of the buffer for a batch, in bytes.
 	minBuffer = 64 << 10
-	// keepSegments is how many segments may be in use before the oldest one is emptied.
+	// keepSegments is how many segments may be in use before the oldest one is emptied, unless the
+	// disk is full.
 	keepSegments = 4
 	// maxSpares is how many spare segments are kept. Others are removed.
 	maxSpares = 16

@@ -22,6 +22,8 @@ type pool struct {
 	opts Options
 	// full: a segment for the reserve could not be made.
 	full atomic.Bool
+	// saving: see Log.SaveSpace.
+	saving atomic.Bool
 	// firstDurable is the oldest segment that the newest durable header needs. Older files may be
 	// removed.
 	firstDurable atomic.Uint32
@@ -230,16 +232,37 @@ func (p *pool) trim() {
 func (p *pool) surplus() *segment {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	keep := max(maxSpares, p.opts.Reserve)
+	if p.saving.Load() {
+		keep = p.opts.Reserve
+	}
 	for i, s := range p.spares {
-		// The newest durable header may still refer to this file. Without it, the log would look
-		// damaged after a crash.
-		needed := s.seq != 0 && s.seq >= p.firstDurable.Load()
-		if !needed && (s.size != p.opts.SegmentBytes || len(p.spares) > max(maxSpares, p.opts.Reserve)) {
+		if !p.isNamed(s) && (s.size != p.opts.SegmentBytes || len(p.spares) > keep) {
 			p.spares = append(p.spares[:i], p.spares[i+1:]...)
 			return s
 		}
 	}
 	return nil
+}
+
+// isNamed says whether the newest durable header still refers to a spare segment. Without its file, the
+// log would look damaged after a crash.
+func (p *pool) isNamed(s *segment) bool { return s.seq != 0 && s.seq >= p.firstDurable.Load() }
+
+// wantsHeader says whether space shall be saved, and cannot before another segment begins.
+func (p *pool) wantsHeader() bool {
+	if !p.saving.Load() {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	named := 0
+	for _, s := range p.spares {
+		if p.isNamed(s) && s.size == p.opts.SegmentBytes {
+			named++
+		}
+	}
+	return named > p.opts.Reserve
 }
 
 func (p *pool) close() error {

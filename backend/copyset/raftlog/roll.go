@@ -29,6 +29,18 @@ func (w *writer) roll() error {
 	return w.startSegment(next, w.synced)
 }
 
+// releaseSpares begins the next segment early, if that lets the pool remove spare ones.
+func (w *writer) releaseSpares() error {
+	if !w.l.pool.wantsHeader() {
+		return nil
+	}
+	if err := w.roll(); err != nil {
+		return err
+	}
+	w.l.pool.wake()
+	return w.sync()
+}
+
 // untilSpace repeats a step of the writer while the disk has no space for it. Nothing is lost
 // meanwhile: what waits was not acknowledged. It looks like a disk that hangs (Stalled), so other
 // servers take over.

@@ -66,6 +66,9 @@ func (w *writer) run() {
 			_ = w.marks.file.Close()
 			return
 		}
+		if w.failOn(w.releaseSpares()) {
+			return
+		}
 		if w.mark.durable != w.synced {
 			idle.Reset(w.l.opts.idle)
 		}
@@ -213,6 +216,7 @@ func (w *writer) flush(flags uint8) error {
 	w.l.meters.bytes.Add(float64(len(w.buf)))
 	w.last = h.pos
 	w.end += h.bytes()
+	w.l.headRoom.Store(w.head.size - w.end)
 	w.reset()
 	return nil
 }

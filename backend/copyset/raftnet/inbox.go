@@ -59,6 +59,7 @@ const typeHeartbeat = 0
 
 var (
 	errGroupClosed = errors.New("the replica is closed")
+	errLogFull     = fmt.Errorf("%w: the raft log takes no more entries", backend.ErrNoSpace)
 	errInboxFull   = fmt.Errorf("%w: raft does not take its messages", backend.ErrOverload)
 )
 
@@ -139,6 +140,8 @@ func (in *inboundLink) request(h head, body []byte) error {
 		return err
 	case g == nil:
 		r.refuse(fmt.Errorf("%w: %v", backend.ErrNoCopyset, h.copyset))
+	case h.kind == typeAppend && !g.hasRoom(r.size):
+		r.refuse(errLogFull)
 	case h.kind == typeVote:
 		g.vote(r)
 	case h.kind == typeTimeoutNow && g.claimed(r):
@@ -146,6 +149,25 @@ func (in *inboundLink) request(h head, body []byte) error {
 		g.deliver(r)
 	}
 	return nil
+}
+
+// smallAppend is less than any write takes, and enough to begin a term, to change the members or to trim.
+const smallAppend = 512
+
+// hasRoom says whether the log can store so many bytes, after all that waits for any group.
+func (g *Group) hasRoom(bytes int64) bool {
+	log, ok := g.gate.(interface{ Room() (int64, bool) })
+	if !ok || bytes <= smallAppend {
+		return true
+	}
+	room, full := log.Room()
+	if !full {
+		return true
+	}
+	for _, other := range *g.net.groups.Load() {
+		room -= other.inbox.bytes.Load()
+	}
+	return bytes <= room
 }
 
 // deliver queues a request for raft, or answers it with an error.
