@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -14,6 +15,12 @@ import (
 // Raft waits for the installation, and must be able to elect another leader. Blocks that were
 // pulled stay for the next try.
 const maxMissedHeartbeats = 4
+
+// incoming is a raft snapshot whose chunks are pulled. It does not change.
+type incoming struct {
+	applied uint64
+	chunks  map[backend.ChunkID]chunkInfo
+}
 
 // install is FSM.Restore. It brings the chunks to the state of the leader's raft snapshot, and
 // then makes that snapshot the newest one. Caller holds applyMu.
@@ -64,9 +71,11 @@ func (r *Replica) install(from io.Reader) error {
 	}
 	r.volumes.replace(st.volumes)
 	r.chunks.replace(st.chunks)
+	r.incoming.Store(nil)
 	r.applied.Store(st.applied)
 	r.applying.Store(max(st.applied, r.applying.Load()))
 	r.afterApply()
+	r.setTrouble("") // it may have waited for space
 	r.slog.Info("caught up", "blocks", r.pulled.Load()-pulled, "took", time.Since(began))
 	return nil
 }
@@ -97,15 +106,16 @@ func (r *Replica) watchLeader(ctx context.Context, cancel context.CancelFunc) {
 // pull makes the chunks contain at least what is in st. Each block may end up newer; the package
 // comment says why that is right.
 func (r *Replica) pull(ctx context.Context, st *state) error {
-	for _, id := range r.chunks.ids() {
+	for _, id := range r.ChunkIDs() {
 		if _, keep := st.chunks.byID[id]; keep {
 			continue
 		}
-		info, _ := r.chunks.get(id)
+		info := r.infoOf(id)
 		if err := r.store.Delete(ctx, info.volume, []backend.ChunkRef{info.ref(id, r.opts.ID)}); err != nil {
 			return err
 		}
 	}
+	r.incoming.Store(&incoming{st.applied, maps.Clone(st.chunks.byID)})
 	for _, id := range st.chunks.ids() {
 		info := st.chunks.byID[id]
 		if err := r.pullChunk(ctx, info.ref(id, r.opts.ID), info.volume, st.applied); err != nil {
@@ -257,7 +267,7 @@ func (w *blockWriter) change(kind backend.OpKind, off, length int64, data []byte
 			return err
 		}
 		w.r.setTrouble("the disk is full: copying blocks waits for space")
-		if err := w.r.sleep(waitForSpace); err != nil {
+		if err := w.r.awaitSpace(); err != nil {
 			return err
 		}
 	}

@@ -36,8 +36,9 @@
 // may still be in the page cache. If a crash loses them, the log has them.
 //
 // The outcome of a change never depends on the disk of one replica. If the disk is full, the
-// replica waits. If a block is damaged, it fetches the block from a peer. If the disk fails, the
-// replica stops (Options.Failed): it applies and acknowledges nothing until it is opened again,
+// replica waits, and meanwhile deletes the chunks that the leader has deleted since (nospace.go).
+// If a block is damaged, it fetches the block from a peer. If the disk fails, the replica stops
+// (Options.Failed): it applies and acknowledges nothing until it is opened again,
 // but its log still counts for the majority.
 //
 // # Reads

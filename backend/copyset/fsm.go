@@ -27,8 +27,6 @@ func (f fsm) Apply(log *raft.Log) any { return f.ApplyBatch([]*raft.Log{log})[0]
 // ApplyBatch implements raft.BatchingFSM. It answers the operations of an entry itself, so raft
 // gets no responses.
 func (f fsm) ApplyBatch(logs []*raft.Log) []any {
-	f.applyMu.Lock()
-	defer f.applyMu.Unlock()
 	responses := make([]any, len(logs))
 	if f.failed.Load() != nil {
 		return responses
@@ -38,6 +36,11 @@ func (f fsm) ApplyBatch(logs []*raft.Log) []any {
 	// acknowledgement may be ahead of our log.
 	if err := f.log.WaitDurable(last); err != nil {
 		f.fail(fmt.Errorf("raft log: %w", err))
+		return responses
+	}
+	f.applyMu.Lock() // only now: the log may wait for the space that FreeAhead makes
+	defer f.applyMu.Unlock()
+	if f.failed.Load() != nil {
 		return responses
 	}
 	w := waves.Get().(*wave)
@@ -212,9 +215,6 @@ func (f fsm) finishWave(w *wave) error {
 	return nil
 }
 
-// waitForSpace is the time between two tries while the disk is full.
-const waitForSpace = 100 * time.Millisecond
-
 // runWave makes the changes of the wave, again and again until all succeed. It always repeats the
 // whole wave, in order, because a later change of the same blocks may have succeeded. Reads do
 // not see the states in between (see redo).
@@ -282,7 +282,7 @@ func (f fsm) handleFailures(w *wave) (retry bool, err error) {
 		return retry, nil
 	}
 	f.setTrouble("the disk is full: committed changes wait for space")
-	return retry, f.sleep(waitForSpace)
+	return retry, f.awaitSpace()
 }
 
 // sleep returns errClosing if the replica closes meanwhile.

@@ -1,6 +1,8 @@
 package copyset
 
 import (
+	"context"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -74,5 +76,42 @@ func TestCommittedChangesWaitForSpaceAndKeepTheirOrder(t *testing.T) {
 		if what := m.replica.Load().Trouble(); what != "" {
 			t.Errorf("member %d is still in trouble: %s", id, what)
 		}
+	}
+}
+
+// failingThrottle lets so many blocks be copied.
+type failingThrottle struct{ left atomic.Int64 }
+
+func (f *failingThrottle) WaitN(context.Context, int) error {
+	if f.left.Add(-1) < 0 {
+		return backend.ErrUnreachable
+	}
+	return nil
+}
+
+func TestChunksOfAnUnfinishedInstallationAreNotForgotten(t *testing.T) {
+	throttle := &failingThrottle{}
+	g := newRig(t, 3, func(o *Options) { o.TrailingLogs, o.Throttle = 1, throttle })
+	m := g.follower()
+	g.stop(m.id)
+	c := g.client(1)
+	for id := range backend.ChunkID(4) {
+		c.write(1+id, 0, pattern(1, 4096))
+	}
+	g.snapshotAll()
+	throttle.left.Store(2)
+	g.start(m, nil)
+	r := m.replica.Load()
+	g.until("the first chunk counts as one of the replica", func() bool { return slices.Contains(r.ChunkIDs(), 1) })
+	if err := c.do(c.change(backend.OpTrim, 1, 0, nil, testChunkSize)); err != nil {
+		t.Fatal(err)
+	}
+	if err := g.leader().replica.Load().Snapshot(); err != nil {
+		t.Fatal(err)
+	}
+	throttle.left.Store(1 << 30)
+	g.wantSameChunks()
+	if _, exists := r.store.Age(1); exists {
+		t.Error("the file of a deleted chunk is left")
 	}
 }

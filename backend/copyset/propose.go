@@ -105,7 +105,7 @@ func (r *Replica) submitChange(op *backend.Op) {
 		return
 	}
 	if r.full.Load() && !freesSpace(op) {
-		finish(op, fmt.Errorf("%w: %v takes no changes until space is freed", backend.ErrNoSpace, r.opts.Self))
+		finish(op, fmt.Errorf("%w: %v takes no changes until space is freed on its chunkservers", backend.ErrNoSpace, r.opts.ID))
 		return
 	}
 	switch err := r.prop.add(op); err {

@@ -106,6 +106,10 @@ type Replica struct {
 	installing atomic.Bool
 	pulled     atomic.Int64
 	trouble    atomic.Pointer[string]
+	// incoming is what the last installation was to bring, nil if it has.
+	incoming atomic.Pointer[incoming]
+	// nextFree is when freeAhead may run again. Guarded by applyMu.
+	nextFree time.Time
 
 	failOnce sync.Once
 	failed   atomic.Pointer[error]
@@ -336,12 +340,9 @@ func (r *Replica) Applied() uint64 { return r.applied.Load() }
 // Pulled counts the blocks that were copied from other replicas to catch up.
 func (r *Replica) Pulled() int64 { return r.pulled.Load() }
 
-// Full sets whether the disk is too full for changes. If so, a leader refuses them with
-// ErrNoSpace, except those that free space.
+// Full sets whether this disk, or too many of the others, are too full for changes. If so, a leader
+// refuses them with ErrNoSpace, except those that free space.
 func (r *Replica) Full(full bool) { r.full.Store(full) }
-
-// ChunkIDs lists the chunks of the copyset.
-func (r *Replica) ChunkIDs() []backend.ChunkID { return r.chunks.ids() }
 
 // Close stops the replica. Operations in flight complete with ErrOutcomeUnknown.
 func (r *Replica) Close() error {
