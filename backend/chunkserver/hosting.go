@@ -1,7 +1,6 @@
 package chunkserver
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -35,6 +34,8 @@ type hosting struct {
 	all map[backend.CopysetID]error
 	// links are the raft links of those that serve.
 	links map[backend.CopysetID]*raftnet.Group
+	// left are the chunks of those that were closed: their files do not say whose they are.
+	left map[backend.CopysetID][]backend.ChunkID
 	// busy are the copysets that a task is working on.
 	busy map[backend.CopysetID]bool
 	// slots has a token for each task.
@@ -47,6 +48,7 @@ type hosting struct {
 func (h *hosting) init() {
 	h.all = make(map[backend.CopysetID]error)
 	h.links = make(map[backend.CopysetID]*raftnet.Group)
+	h.left = make(map[backend.CopysetID][]backend.ChunkID)
 	h.busy = make(map[backend.CopysetID]bool)
 	h.slots = make(chan struct{}, tasksAtOnce)
 }
@@ -62,6 +64,19 @@ func (h *hosting) remove(id backend.CopysetID) {
 	defer h.mu.Unlock()
 	delete(h.all, id)
 	delete(h.links, id)
+	delete(h.left, id)
+}
+
+func (h *hosting) leaveChunks(id backend.CopysetID, chunks []backend.ChunkID) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.left[id] = chunks
+}
+
+func (h *hosting) chunksLeft(id backend.CopysetID) []backend.ChunkID {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.left[id]
 }
 
 func (h *hosting) setLink(id backend.CopysetID, link *raftnet.Group) {
@@ -136,6 +151,9 @@ func (s *Server) copysetsHere() ([]backend.CopysetID, error) {
 }
 
 func (s *Server) openReplica(id backend.CopysetID, p past) error {
+	if s.hasRemovingFile(id) {
+		return s.finishRemoval(id)
+	}
 	if s.isOutdated(id) {
 		s.markDamaged(id, errOutdated)
 		return nil
@@ -279,75 +297,6 @@ func (s *Server) create(id backend.CopysetID, found []backend.ServerID) error {
 	}
 	s.log.Info("new replica", "copyset", uint32(id), "founding", found)
 	return s.host(rec, past{led: true}) // or will be
-}
-
-// remove removes a replica with its log and votes, and its chunks if chunks is set.
-// It does so only before until, unless that is zero: later, another MDS may want the replica, which
-// must not have forgotten its votes then. Once it is closed, it cannot vote any more meanwhile.
-func (s *Server) remove(ctx context.Context, id backend.CopysetID, chunks bool, until time.Time) error {
-	r := s.replicas.get(id)
-	var refs []backend.ChunkRef
-	if r != nil {
-		refs = chunkRefs(id, r.ChunkIDs())
-		s.replicas.set(id, nil)
-		if err := r.Close(); err != nil {
-			s.log.Warn("cannot close a replica that is being removed", "copyset", uint32(id), "err", err)
-		}
-	}
-	if !until.IsZero() && !time.Now().Before(until) {
-		// It stays shut: the next instruction finds it closed, and is in time.
-		err := fmt.Errorf("%w: the instruction to remove %v came too late", backend.ErrBusy, id)
-		s.hosts.set(id, err)
-		return err
-	}
-	if err := putRecord(s.fs, s.dir.copysetDir(id), hostedName, hostedRecord{Copyset: id, Removing: true}); err != nil {
-		return err
-	}
-	if chunks {
-		if err := s.store.Delete(ctx, 0, refs); err != nil {
-			return err
-		}
-	}
-	s.leaders.forget(id)
-	return s.finishRemoval(id)
-}
-
-func chunkRefs(id backend.CopysetID, chunks []backend.ChunkID) []backend.ChunkRef {
-	refs := make([]backend.ChunkRef, len(chunks))
-	for i, c := range chunks {
-		refs[i] = backend.ChunkRef{ID: c, Copyset: id}
-	}
-	return refs
-}
-
-// finishRemoval removes what is left of a replica, its record last.
-func (s *Server) finishRemoval(id backend.CopysetID) error {
-	if err := s.raftLog.Group(id).Delete(); err != nil {
-		return fmt.Errorf("delete the log of %v: %w", id, err)
-	}
-	dir := s.dir.copysetDir(id)
-	names, err := s.fs.ReadDir(dir)
-	if err != nil {
-		return disk.Error("list "+dir, err)
-	}
-	kept := recordVersions(names, hostedName)
-	for _, name := range names {
-		if slices.ContainsFunc(kept, func(n uint64) bool { return recordPath(dir, hostedName, n) == dir+"/"+name }) {
-			continue
-		}
-		if err := s.fs.Remove(dir + "/" + name); err != nil && !disk.NotExist(err) {
-			return disk.Error("remove "+dir+"/"+name, err)
-		}
-	}
-	if err := s.fs.SyncDir(dir); err != nil {
-		return disk.Error("sync "+dir, err)
-	}
-	if err := dropRecord(s.fs, dir, hostedName); err != nil {
-		return err
-	}
-	s.hosts.remove(id)
-	s.log.Info("replica removed", "copyset", uint32(id))
-	return nil
 }
 
 // closeReplicas closes all replicas at the same time.

@@ -1,0 +1,132 @@
+package chunkserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/disk"
+)
+
+// removingName is an empty file that stands for hostedRecord.Removing where there is no space for that.
+const removingName = "removing"
+
+// remove removes a replica with its log and votes, and its chunks if chunks is set.
+// It does so only before until, unless that is zero: later, another MDS may want the replica, which
+// must not have forgotten its votes then. Once its links are closed, it cannot vote any more meanwhile.
+func (s *Server) remove(ctx context.Context, id backend.CopysetID, chunks bool, until time.Time) error {
+	awaitClosed := s.beginClose(id)
+	defer awaitClosed()
+	if !s.space.full.Load() { // else the replica may wait for the log, and the log for the space of its chunks
+		awaitClosed()
+	}
+	if !until.IsZero() && !time.Now().Before(until) {
+		// It stays shut: the next instruction finds it closed, and is in time.
+		err := fmt.Errorf("%w: the instruction to remove %v came too late", backend.ErrBusy, id)
+		s.hosts.set(id, err)
+		return err
+	}
+	if err := s.markRemoving(id); err != nil {
+		return err
+	}
+	if chunks {
+		for range 2 { // it may make chunks until it is closed
+			if err := s.store.Delete(ctx, 0, chunkRefs(id, s.hosts.chunksLeft(id))); err != nil {
+				return err
+			}
+			awaitClosed()
+		}
+	}
+	awaitClosed()
+	s.leaders.forget(id)
+	return s.finishRemoval(id)
+}
+
+// beginClose takes a replica out of service and off its links, if it runs. wait returns when it is closed.
+func (s *Server) beginClose(id backend.CopysetID) (wait func()) {
+	var closing sync.WaitGroup
+	if r := s.replicas.get(id); r != nil {
+		s.replicas.set(id, nil)
+		s.hosts.leaveChunks(id, r.ChunkIDs())
+		closing.Go(func() {
+			if err := r.Close(); err != nil {
+				s.log.Warn("cannot close a replica", "copyset", uint32(id), "err", err)
+			}
+			s.hosts.leaveChunks(id, r.ChunkIDs())
+		})
+		if link := s.hosts.link(id); link != nil {
+			_ = link.Close() // never fails
+		}
+	}
+	return closing.Wait
+}
+
+// markRemoving keeps a replica from being opened again, also on a disk without a free block.
+func (s *Server) markRemoving(id backend.CopysetID) error {
+	dir := s.dir.copysetDir(id)
+	err := putRecord(s.fs, dir, hostedName, hostedRecord{Copyset: id, Removing: true})
+	if !errors.Is(err, backend.ErrNoSpace) {
+		return err
+	}
+	f, err := s.fs.Create(dir + "/" + removingName)
+	if err == nil {
+		err = f.Close()
+	}
+	if err == nil || s.hasRemovingFile(id) {
+		err = s.fs.SyncDir(dir)
+	}
+	return disk.Error("mark "+dir, err)
+}
+
+// hasRemovingFile says whether the file removingName is there.
+func (s *Server) hasRemovingFile(id backend.CopysetID) bool {
+	_, err := s.fs.Allocated(s.dir.copysetDir(id) + "/" + removingName)
+	return err == nil
+}
+
+func chunkRefs(id backend.CopysetID, chunks []backend.ChunkID) []backend.ChunkRef {
+	refs := make([]backend.ChunkRef, len(chunks))
+	for i, c := range chunks {
+		refs[i] = backend.ChunkRef{ID: c, Copyset: id}
+	}
+	return refs
+}
+
+// finishRemoval removes what is left of a replica, the marks of its removal last.
+func (s *Server) finishRemoval(id backend.CopysetID) error {
+	if err := s.raftLog.Group(id).Delete(); err != nil {
+		return fmt.Errorf("delete the log of %v: %w", id, err)
+	}
+	dir := s.dir.copysetDir(id)
+	names, err := s.fs.ReadDir(dir)
+	if err != nil {
+		return disk.Error("list "+dir, err)
+	}
+	kept := recordVersions(names, hostedName)
+	for _, name := range names {
+		if name == removingName || slices.ContainsFunc(kept, func(n uint64) bool { return recordPath(dir, hostedName, n) == dir+"/"+name }) {
+			continue
+		}
+		if err := s.fs.Remove(dir + "/" + name); err != nil && !disk.NotExist(err) {
+			return disk.Error("remove "+dir+"/"+name, err)
+		}
+	}
+	if err := s.fs.SyncDir(dir); err != nil {
+		return disk.Error("sync "+dir, err)
+	}
+	if err := dropRecord(s.fs, dir, hostedName); err != nil {
+		return err
+	}
+	if s.hasRemovingFile(id) {
+		if err := errors.Join(s.fs.Remove(dir+"/"+removingName), s.fs.SyncDir(dir)); err != nil {
+			return disk.Error("remove "+dir+"/"+removingName, err)
+		}
+	}
+	s.hosts.remove(id)
+	s.log.Info("replica removed", "copyset", uint32(id))
+	return nil
+}
