@@ -42,7 +42,7 @@
 //   - The raft log or a replica has failed for good: Options.Fatal is called, and the process
 //     should end.
 //   - The disk is nearly full: changes fail with backend.ErrNoSpace until there is space
-//     (full.go).
+//     (full.go). So they do if no majority of their copyset has space (majority.go).
 //   - The log grows: copysets take raft snapshots (snapshots.go).
 //   - A replica is damaged, or older than what it had acknowledged (life.go): it neither votes nor
 //     serves. The MDS has it rebuilt from the others.

@@ -11,7 +11,7 @@ import (
 const (
 	// spaceEvery is the time between two checks of the free space. usageEvery is that between two
 	// sums of the space that the chunks take, for which every chunk file is looked at.
-	spaceEvery = time.Second
+	spaceEvery = 250 * time.Millisecond
 	usageEvery = 30 * time.Second
 
 	// minReserve is the least free space for the log, which every change needs.
@@ -23,10 +23,18 @@ const (
 // spaceGuard refuses changes while the disk is so full that the log might not be written.
 type spaceGuard struct {
 	full       atomic.Bool
+	logFull    atomic.Bool // the log gets no new segments
 	used, free atomic.Int64
 	reserved   atomic.Int64
 	// replicas is what the chunks of each replica take.
 	replicas atomic.Pointer[map[backend.CopysetID]int64]
+	// cramped are the copysets that are led here, and of which no majority has space.
+	cramped atomic.Pointer[map[backend.CopysetID]bool]
+}
+
+func (g *spaceGuard) isCramped(id backend.CopysetID) bool {
+	all := g.cramped.Load()
+	return all != nil && (*all)[id]
 }
 
 func (g *spaceGuard) usage() (used, free int64) { return g.used.Load(), g.free.Load() }
@@ -57,16 +65,20 @@ func (s *Server) reserve(total int64) int64 {
 }
 
 // runSpaceGuard checks the free space regularly.
-func (s *Server) runSpaceGuard() {
-	ticker := time.NewTicker(spaceEvery)
+func (s *Server) runSpaceGuard() { s.repeat(spaceEvery, s.checkSpace) }
+
+// runUsage adds up the used space regularly. That takes long on a large disk, which may fill meanwhile.
+func (s *Server) runUsage() {
+	s.checkSpace() // used space without any free would be reported as a full disk
+	s.repeat(usageEvery, s.sumUsage)
+}
+
+// repeat does something now, and then regularly until the server ends.
+func (s *Server) repeat(every time.Duration, do func()) {
+	ticker := time.NewTicker(every)
 	defer ticker.Stop()
-	var nextUsage time.Time
 	for {
-		s.checkSpace()
-		if now := time.Now(); now.After(nextUsage) {
-			s.sumUsage()
-			nextUsage = now.Add(usageEvery)
-		}
+		do()
 		select {
 		case <-s.life.Done():
 			return
@@ -95,10 +107,15 @@ func (s *Server) checkSpace() {
 	}
 	s.trouble.Set(troubleSpace, what)
 	s.space.full.Store(full)
+	s.space.logFull.Store(s.raftLog.Full())
+	s.raftLog.SaveSpace(full)
 	for _, id := range s.replicas.ids() {
 		// Each time, because a replica may have been opened meanwhile.
 		if r := s.replicas.get(id); r != nil {
-			r.Full(full)
+			r.Full(full || s.space.isCramped(id))
+			if s.raftLog.Full() || full && s.raftLog.Stalled() > s.opts.StallLimit {
+				r.FreeAhead()
+			}
 		}
 	}
 }

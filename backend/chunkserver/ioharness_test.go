@@ -165,6 +165,8 @@ func (s *scripted) Full(full bool) {
 	s.full = full
 }
 
+func (s *scripted) FreeAhead() {}
+
 func (s *scripted) Close() error { return nil }
 
 // ioServer is the chunk service with scripted replicas, behind a real listener.

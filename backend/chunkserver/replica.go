@@ -35,6 +35,7 @@ type replica interface {
 	Digest(ctx context.Context, tag, minApplied uint64) ([]uint32, error)
 	Mend(ctx context.Context, req copyset.MendRequest) error
 	Full(full bool)
+	FreeAhead()
 	Close() error
 }
 

@@ -214,7 +214,8 @@ func (s *Server) Start(ctx context.Context) error {
 	s.startService()
 	s.startMetrics()
 	for _, task := range []func(){
-		func() { s.runReports(registered) }, func() { s.recheckAhead(pasts) }, s.runWatchdog, s.runSteering, s.runComparison, s.runProbe, s.runSpaceGuard, s.runPace, s.runSnapshots, s.runScrub, s.keepMetadataSeen,
+		func() { s.runReports(registered) }, func() { s.recheckAhead(pasts) }, s.runWatchdog, s.runSteering, s.runComparison, s.runProbe,
+		s.runSpaceGuard, s.runUsage, s.runMajorityGuard, s.runPace, s.runSnapshots, s.runScrub, s.keepMetadataSeen,
 	} {
 		s.background.Go(task)
 	}

@@ -41,7 +41,7 @@ func (s *Server) runSnapshots() {
 			return
 		case <-ticker.C:
 		case <-n.done: // take the next one at once while the log is too large
-			if s.logBytes() <= s.opts.LogLimit {
+			if !s.logIsTooLarge() {
 				continue
 			}
 		}
@@ -109,9 +109,14 @@ func (s *Server) pinning() backend.CopysetID {
 	return id
 }
 
+// logIsTooLarge says whether the log is above its limit, or has to use old segments because it gets no new ones.
+func (s *Server) logIsTooLarge() bool {
+	return s.logBytes() > s.opts.LogLimit || s.space.logFull.Load()
+}
+
 // nextSnapshot chooses the copyset that takes a raft snapshot now.
 func (s *Server) nextSnapshot(now time.Time) (backend.CopysetID, bool) {
-	if s.logBytes() > s.opts.LogLimit {
+	if s.logIsTooLarge() {
 		// Several copysets may need the oldest segment. It is free when all have taken one.
 		if id := s.pinning(); s.replicas.get(id) != nil {
 			return id, true
