@@ -170,6 +170,8 @@ type cluster struct {
 	disks   []*crashfs.FS
 	uuids   []string
 	options func(i int, o *Options)
+	// dir, unless it is "", is used instead of disks.
+	dir string
 }
 
 func testLogger(t testing.TB) *slog.Logger {
@@ -183,7 +185,13 @@ func testLogger(t testing.TB) *slog.Logger {
 // and waits until all have a leader.
 func startCluster(t testing.TB, n, copysets int, options func(i int, o *Options)) *cluster {
 	t.Helper()
-	c := &cluster{t: t, mds: newFakeMDS(), options: options, servers: make([]*Server, n), uuids: make([]string, n)}
+	return startClusterIn(t, "", n, copysets, options)
+}
+
+// startClusterIn is startCluster in a real directory.
+func startClusterIn(t testing.TB, dir string, n, copysets int, options func(i int, o *Options)) *cluster {
+	t.Helper()
+	c := &cluster{t: t, dir: dir, mds: newFakeMDS(), options: options, servers: make([]*Server, n), uuids: make([]string, n)}
 	for i := range n {
 		c.disks = append(c.disks, crashfs.New(crashfs.Options{Unit: 4096}))
 		c.start(i)
@@ -231,7 +239,11 @@ func (c *cluster) start(i int) *Server {
 	if c.options != nil {
 		c.options(i, &o)
 	}
-	s, err := Open(c.disks[i], "/data", o)
+	fsys, path := disk.FS(c.disks[i]), "/data"
+	if c.dir != "" {
+		fsys, path = disk.OS(), fmt.Sprint(c.dir, "/", i)
+	}
+	s, err := Open(fsys, path, o)
 	if err != nil {
 		c.t.Fatal(err)
 	}

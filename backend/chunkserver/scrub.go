@@ -41,13 +41,16 @@ func (s *Server) runScrub() {
 	}
 	ticker := time.NewTicker(min(scrubLook, s.opts.ScrubEvery/10))
 	defer ticker.Stop()
+	// owed are the replicas that were not compared with the others at their turn: only a leader can do that.
+	owed := map[backend.CopysetID]bool{}
 	for {
 		select {
 		case <-s.life.Done():
 			return
 		case <-ticker.C:
 		}
-		if id := r.due(s.hosts.ids(), time.Now(), s.opts.ScrubEvery); id != 0 && s.scrub(id) {
+		s.compareOwed(owed)
+		if id := r.due(s.replicas.ids(), time.Now(), s.opts.ScrubEvery); id != 0 && s.scrub(id, owed) {
 			r.At[id] = time.Now().Unix()
 		} else if id == 0 {
 			continue
@@ -76,31 +79,53 @@ func (r *scrubRecord) due(here []backend.CopysetID, now time.Time, every time.Du
 	return oldest
 }
 
-// scrub returns false if it was interrupted.
-func (s *Server) scrub(id backend.CopysetID) bool {
+// scrub has a replica read and verify its chunks. It returns false if it was interrupted.
+func (s *Server) scrub(id backend.CopysetID, owed map[backend.CopysetID]bool) bool {
 	r := s.replicas.get(id)
 	if r == nil {
 		return false
 	}
+	result, _ := s.paced(id, r.Scrub)
+	s.scrubbed.chunks.Add(int64(result.Chunks))
+	owed[id] = true
+	s.compareOwed(owed)
+	return s.life.Err() == nil
+}
+
+// compareOwed has those that lead compare their chunks with those of the others: that finds what each one alone
+// takes for right.
+func (s *Server) compareOwed(owed map[backend.CopysetID]bool) {
+	for id := range owed {
+		switch r := s.replicas.get(id); {
+		case r == nil:
+			delete(owed, id)
+		case r.Status().Leader == s.ID() && s.allKnowDigests(r.Status()):
+			if _, err := s.paced(id, r.Compare); !errors.Is(err, backend.ErrNotLeader) {
+				delete(owed, id)
+			}
+		}
+	}
+}
+
+// scrubPass goes through all chunks of a replica.
+type scrubPass func(ctx context.Context, pace func(bytes int64) error) (copyset.ScrubResult, error)
+
+// paced runs a pass at the pace of a scrub, and counts the damage.
+func (s *Server) paced(id backend.CopysetID, pass scrubPass) (copyset.ScrubResult, error) {
 	ctx, cancel := context.WithTimeout(s.life, s.opts.ScrubEvery) // a repair waits for its peers
 	defer cancel()
 	used, _ := s.space.usage()
 	pace := rate.NewLimiter(rate.Limit(max(leastScrubRate, 2*float64(used)/s.opts.ScrubEvery.Seconds())), scrubBurst)
-	result, err := s.verify(ctx, r, func(bytes int64) error { return pace.WaitN(ctx, int(min(bytes, scrubBurst))) })
-	s.scrubbed.chunks.Add(int64(result.Chunks))
+	result, err := pass(ctx, func(bytes int64) error { return pace.WaitN(ctx, int(min(bytes, scrubBurst))) })
 	s.scrubbed.damaged.Add(int64(result.Damaged))
 	s.scrubbed.repaired.Add(int64(result.Repaired))
-	if s.life.Err() != nil {
-		return false
-	}
-	if err != nil || result.Damaged > 0 {
+	if err != nil && s.life.Err() == nil && !errors.Is(err, backend.ErrNotLeader) || result.Damaged > 0 {
 		s.log.Warn("scrubbed a replica", "copyset", uint32(id), "chunks", result.Chunks, "damaged", result.Damaged, "repaired", result.Repaired, "err", err)
 	}
-	return true
+	return result, err
 }
 
-// verify has a replica read and verify its chunks. If it leads, it compares them with those of the others, too: that
-// finds what each one alone takes for right.
+// verify is a scrub on request: both passes at once, the second one only if the replica leads.
 func (s *Server) verify(ctx context.Context, r replica, pace func(bytes int64) error) (copyset.ScrubResult, error) {
 	result, err := r.Scrub(ctx, pace)
 	if err != nil || r.Status().Leader != s.ID() || !s.allKnowDigests(r.Status()) {

@@ -115,3 +115,19 @@ func TestScrubsAreSpread(t *testing.T) {
 		t.Errorf("it remembers %d copysets of 2", len(r.At))
 	}
 }
+
+// Leaderships move, so it may be that no replica leads when its turn comes.
+func TestReplicaThatWasScrubbedAsAFollowerComparesWhenItLeads(t *testing.T) {
+	c := startCluster(t, 3, 1, func(_ int, o *Options) { o.ScrubEvery = time.Hour })
+	c.dial().write(1, 100, 0, 7)
+	s, owed := c.servers[1], map[backend.CopysetID]bool{}
+	await(t, "a scrub that leaves the comparison for later", func() bool {
+		c.makeLeader(1)
+		return s.scrub(1, owed) && owed[1]
+	})
+	await(t, "the comparison", func() bool {
+		c.makeLeader(2)
+		s.compareOwed(owed)
+		return !owed[1]
+	})
+}
