@@ -72,6 +72,9 @@ type ServerInfo struct {
 // NoChanges is how full a chunkserver is when it begins to refuse changes, as a part of its capacity.
 const NoChanges = 0.97
 
+// NoChunks is how full a chunkserver may be to get more chunks.
+const NoChunks = 0.90
+
 // Capacity is how much the chunkserver can store, in bytes, what it has included. It is 0 if that is not known.
 // The reserve counts as the last part, whatever its size: so a server is NoChanges full when it begins to refuse
 // changes. What others have on the disk does not count.

@@ -69,7 +69,7 @@ func (c *Cluster) Maintain(ctx context.Context, id backend.ServerID, d time.Dura
 func (c *Cluster) canSpare(id backend.ServerID) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.now()
+	v, now := c.view(), c.now()
 	for _, record := range c.stored.Load().copysets {
 		if !slices.Contains(record.Peers, id) || len(record.Peers) == 1 {
 			continue
@@ -80,6 +80,9 @@ func (c *Cluster) canSpare(id backend.ServerID) error {
 			r := reported[peer]
 			if r != nil {
 				votes = max(votes, len(r.status.Voters))
+			}
+			if s := v.server(peer); s.Filled() >= backend.NoChanges {
+				continue // it takes no changes
 			}
 			if peer != id && r != nil && r.status.State != backend.ReplicaDamaged && c.heard(peer, now) && !c.maintained(peer, now) {
 				left++

@@ -153,3 +153,15 @@ func TestLargeDisksGetMoreCopysets(t *testing.T) {
 		}
 	}
 }
+
+func TestMaintenanceIsRefusedWhereACopysetWouldDependOnAFullServer(t *testing.T) {
+	o := newObedientCluster(t, store.NewMemory(), 3, 2)
+	o.full[1] = true
+	o.rounds(2)
+	if err := o.m.Maintain(t.Context(), 2, time.Hour); !errors.Is(err, backend.ErrBusy) {
+		t.Errorf("one of the two with space: %v", err)
+	}
+	if err := o.m.Maintain(t.Context(), 1, time.Hour); err != nil {
+		t.Errorf("the full one: %v", err)
+	}
+}

@@ -89,7 +89,7 @@ func TestStepsAreSafe(t *testing.T) {
 			if in.State != Ready || slices.Contains(c.Peers, s.In) || !slices.Contains(c.Peers, s.Out) {
 				t.Fatalf("%+v: server %+v gets a replica of %+v", s, *in, c)
 			}
-			if c.Leader == 0 || c.Changing && out.State != Gone && out.State != Retiring {
+			if c.Leader == 0 || c.Changing && out.State != Gone && out.State != Retiring && (out.Filled < backend.NoChanges || !slices.Contains(c.Copying, s.Out)) {
 				t.Fatalf("%+v: %+v cannot change", s, c)
 			}
 			coming[s.In] += c.Bytes
@@ -188,5 +188,16 @@ func TestNobodyLeadsInMaintenance(t *testing.T) {
 	}
 	if s.moves != 0 {
 		t.Errorf("%d replicas moved", s.moves)
+	}
+}
+
+func TestACopyToAServerThatHasFilledUpGoesToAnother(t *testing.T) {
+	s := newSimulation(t, 1)
+	s.add(5, 5, func(int) int64 { return tb })
+	s.v.Copysets = []Copyset{{ID: 1, Peers: []backend.ServerID{1, 2, 4}, Copying: []backend.ServerID{4}, Changing: true, Bytes: gib, Leader: 1}}
+	s.server(3).State = Gone
+	s.server(4).State, s.server(4).Filled = Unwell, backend.NoChanges
+	if steps := Plan(s.v, s.o); len(steps) != 1 || steps[0].Out != 4 || steps[0].In != 5 {
+		t.Errorf("steps are %+v", steps)
 	}
 }

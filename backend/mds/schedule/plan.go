@@ -24,14 +24,15 @@ func (p *planner) plan() {
 	p.lead()
 }
 
-// replaceUnfinished replaces at once a peer that has to go before it has its data: it would never get them.
+// replaceUnfinished replaces at once a peer that has to go, or is full, before it has its data: it would never
+// get them.
 func (p *planner) replaceUnfinished() {
 	for _, c := range p.copysets {
 		if !c.Changing || len(c.Copying) == 0 || c.leader == nil || c.leader.State == Gone {
 			continue
 		}
 		for _, s := range c.peers {
-			if s.isGoing() && slices.Contains(c.Copying, s.ID) && !c.moved {
+			if (s.isGoing() || s.Filled >= backend.NoChanges) && slices.Contains(c.Copying, s.ID) && !c.moved {
 				if in := p.choose(c, s, anyCopies, nil); in != nil {
 					p.take(c, s, in, Repair)
 				}

@@ -11,7 +11,7 @@ const (
 	// NoReplicas is where a server gets no more replicas.
 	NoReplicas = 0.85
 	// NoChunks is where it gets no more chunks, and its replicas begin to leave.
-	NoChunks = 0.90
+	NoChunks = backend.NoChunks
 )
 
 // View is all that is known of a cluster at one moment.
