@@ -156,6 +156,11 @@ func (s *Status) judgeMember(m MDS) Problem {
 	return Problem{}
 }
 
+// makeSpace is what helps a chunkserver that is full.
+const makeSpace = "replicas move to chunkservers with space: add one in its zone; or trim, or `curve-nbd volume rm --purge` (the recycle bin takes space too)"
+
+func (c Chunkserver) isFull() bool { return strings.Contains(c.Trouble, "disk full") }
+
 func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 	p := Problem{Since: c.Since}
 	switch {
@@ -175,10 +180,17 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 		p.Do = fmt.Sprintf("mend it, or `curve-nbd chunkserver retire %s`", c.ID)
 		if strings.Contains(c.Trouble, "`curve-nbd ") {
 			p.Do = "do what it says" // its replica may be the only good one
+		} else if c.isFull() {
+			p.Do = makeSpace
 		}
 	case c.State == string(backend.ServerRetiring):
 		p.What = fmt.Sprintf("chunkserver %s is retiring", c.ID)
 		p.Do = "wait; its replicas need as many other chunkservers with space"
+	case c.State == string(backend.ServerOnline) && c.filled > backend.NoChunks:
+		return Problem{
+			What:  fmt.Sprintf("chunkserver %s is %.0f %% full", c.ID, 100*c.filled),
+			Means: "its copysets get no new chunks; if no others do, the first write to a GiB of a volume fails", Do: makeSpace,
+		}
 	case c.State == string(backend.ServerOnline) || c.State == stateUnknown:
 		return Problem{}
 	case c.Waits:

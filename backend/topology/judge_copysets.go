@@ -26,21 +26,25 @@ type copysetProblem struct {
 func (s *Status) judgeCopysets() (found []Problem) {
 	var waits, unsafe []copysetProblem
 	var moves []string
+	servers := s.index()
 	for _, c := range s.Copysets {
-		if p, bad := s.judgeService(c); bad {
+		if p, bad := s.judgeService(c, servers); bad {
 			waits = addProblem(waits, c, p)
 		}
 		if c.Leader == "" && s.lost(c).most() {
 			continue // nobody copies a replica that is damaged
 		}
 		arriving := c.arriving()
-		if len(arriving) > 0 {
-			moves = append(moves, fmt.Sprintf("copyset %d to %s%s", c.ID, strings.Join(arriving, " and "), c.readyText()))
+		if to := c.copying(arriving, servers); len(to) > 0 {
+			moves = append(moves, fmt.Sprintf("copyset %d to %s%s", c.ID, strings.Join(to, " and "), c.readyText()))
 		}
 		for _, r := range c.Replicas {
-			if p, bad := judgeReplica(c, r); bad && !slices.Contains(arriving, r.ID) {
+			if p, bad := judgeReplica(c, r); bad && !slices.Contains(arriving, r.ID) && !servers.byID[r.ID].Silent {
 				unsafe = addProblem(unsafe, c, p)
 			}
+		}
+		if p, bad := servers.judgeZones(c); bad {
+			unsafe = addProblem(unsafe, c, p)
 		}
 	}
 	if n := len(moves); n > maxNamed {
@@ -53,9 +57,9 @@ func (s *Status) judgeCopysets() (found []Problem) {
 	return found
 }
 
-// readyText says how long a copy will take, if that is long.
+// readyText says how long a copy will take, if that is known.
 func (c Copyset) readyText() string {
-	if c.ReadySeconds < 60 {
+	if c.ReadySeconds == 0 {
 		return ""
 	}
 	return fmt.Sprintf(" (%s left)", units.HumanDuration(time.Duration(c.ReadySeconds)*time.Second))
@@ -69,6 +73,64 @@ func (c Copyset) arriving() (ids []string) {
 		}
 	}
 	return ids
+}
+
+// copying are the peers that get their replica: those that arrive, and those that make up for a loss.
+func (c Copyset) copying(arriving []string, servers serverIndex) (ids []string) {
+	for _, r := range c.Replicas {
+		if slices.Contains(arriving, r.ID) || r.State == string(backend.ReplicaCatchingUp) && c.ReadySeconds > 0 && !servers.byID[r.ID].Silent {
+			ids = append(ids, r.ID)
+		}
+	}
+	return ids
+}
+
+// serverIndex has the chunkservers, and the zones of those that are online.
+type serverIndex struct {
+	byID  map[string]Chunkserver
+	zones map[string]bool
+}
+
+func (s *Status) index() serverIndex {
+	x := serverIndex{map[string]Chunkserver{}, map[string]bool{}}
+	for _, c := range s.Chunkservers {
+		if x.byID[c.ID] = c; c.State == string(backend.ServerOnline) {
+			x.zones[c.Zone] = true
+		}
+	}
+	return x
+}
+
+// judgeZones says whether a copyset depends on one zone, although there are enough.
+func (x serverIndex) judgeZones(c Copyset) (p copysetProblem, bad bool) {
+	if len(x.zones) < len(c.Peers) {
+		return p, false
+	}
+	in := map[string]int{}
+	for _, id := range c.Peers {
+		zone := x.byID[id].Zone
+		if in[zone]++; zone != "" && in[zone] > 1 && 2*in[zone] > len(c.Peers) {
+			return copysetProblem{
+				has: "has most replicas in zone " + zone, have: "have most replicas in zone " + zone,
+				means: "if that zone fails, reads and writes wait",
+				do:    "wait: replicas move to other zones; if they do not, `curve-nbd cluster explain COPYSET` says why",
+			}, true
+		}
+	}
+	return p, false
+}
+
+// lacksSpace says whether a copyset has no majority without a chunkserver that is full.
+func (x serverIndex) lacksSpace(c Copyset) bool {
+	roomy, full := 0, false
+	for _, id := range c.Peers {
+		if s := x.byID[id]; s.isFull() {
+			full = true
+		} else if !s.Silent {
+			roomy++
+		}
+	}
+	return full && 2*roomy <= len(c.Peers)
 }
 
 // addProblem adds a problem of a copyset to the same one of others.
@@ -106,8 +168,14 @@ func (p copysetProblem) problem() Problem {
 }
 
 // judgeService says whether a copyset serves.
-func (s *Status) judgeService(c Copyset) (p copysetProblem, bad bool) {
+func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem, bad bool) {
 	if c.Leader != "" {
+		if servers.lacksSpace(c) {
+			return copysetProblem{
+				has: "has no majority with space", have: "have no majority with space",
+				means: "writes fail with ENOSPC; reading, trimming and removing volumes work", do: "make space on the chunkservers that are full",
+			}, true
+		}
 		if c.StalledGateway == "" {
 			return p, false
 		}

@@ -14,8 +14,7 @@ type Status struct {
 	// State is healthy or degraded; Reasons say why it is degraded.
 	State   string   `json:"state"`
 	Reasons []string `json:"reasons"`
-	// Moves says what is being copied to other chunkservers without being less safe meanwhile, "" for
-	// nothing.
+	// Moves says what is being copied to other chunkservers, and how long that takes, "" for nothing.
 	Moves string `json:"moves"`
 	// Unprotected are the servers that answer without TLS. Look does not try that.
 	Unprotected []string `json:"unprotected,omitempty"`
@@ -68,6 +67,8 @@ type Chunkserver struct {
 	MaintainedUntil string `json:"maintained_until"`
 	// Waits: it is offline, but its replicas are not made again yet, because many fell silent at once.
 	Waits bool `json:"waits"`
+	// filled is how much of its capacity it uses, 0 if it does not say.
+	filled float64
 }
 
 // Copyset is a replica group.
@@ -194,6 +195,9 @@ func (f *facts) viewChunkservers() []Chunkserver {
 			UnreachedBy: s.UnreachedBy, UnreachedSince: timeText(s.UnreachedSince),
 			MaintainedUntil: timeText(s.MaintainedUntil), Waits: s.Waits,
 		})
+		if s.ReserveBytes > 0 {
+			views[len(views)-1].filled = s.Filled()
+		}
 	}
 	for _, m := range f.chunkservers {
 		i := slices.IndexFunc(views, func(v Chunkserver) bool { return v.ID == m.ID })

@@ -60,6 +60,22 @@ func TestClusterStatusFindsWhatIsWrong(t *testing.T) {
 		}, nil},
 		{"forgotten and stopped", func(f *facts) { f.chunkservers = append(f.chunkservers, Server{ID: "cs4"}) }, nil},
 		{"disk full", func(f *facts) { f.servers[0].Trouble = "disk full" }, []string{"disk full"}},
+		{"too full for new chunks", func(f *facts) {
+			f.servers[0].UsedBytes, f.servers[0].FreeBytes, f.servers[0].ReserveBytes = 93<<30, 7<<30, 3<<30
+		}, []string{"cs1 is 93 % full"}},
+		{"writes wait for space", func(f *facts) {
+			f.servers[0].Trouble, f.servers[2].Trouble = "disk full", "disk full"
+			f.copysets[0].StalledGateway = "host7"
+		}, []string{"cs1", "cs3", "copyset 7 has no majority with space"}},
+		{"two replicas in one of two zones", func(f *facts) { f.servers[0].Zone = "cs2" }, nil},
+		{"two replicas in one of three zones", func(f *facts) {
+			f.servers[0].Zone = "cs2"
+			f.servers = append(f.servers, backend.ServerInfo{ID: 4, Zone: "back", State: backend.ServerOnline})
+		}, []string{"copyset 7 has most replicas in zone cs2"}},
+		{"silent since the MDS has started", func(f *facts) {
+			f.servers[0].State, f.servers[0].Silent = backend.ServerOffline, true
+			delete(f.copysets[0].Replicas, 1)
+		}, []string{"cs1 is offline"}},
 		{"damaged replica", func(f *facts) {
 			r := f.copysets[0].Replicas[3]
 			r.State = backend.ReplicaDamaged
@@ -250,5 +266,20 @@ func TestClusterStatusJSONKeepsItsKeys(t *testing.T) {
 				t.Errorf("%s is %v, want %v", key, got, want)
 			}
 		}
+	}
+}
+
+func TestStatusSaysWhatMovesAndHowLongItTakes(t *testing.T) {
+	f := healthyFacts()
+	c := &f.copysets[0]
+	c.Peers[1], c.Leaving, c.ReadyIn = 4, []backend.ServerID{3}, 40*time.Second
+	const want = "copyset 7 to cs4 (40 seconds left)"
+	if got := f.status().Moves; got != want {
+		t.Errorf("a move: %q, want %q", got, want)
+	}
+	c.Leaving = nil
+	c.Replicas[4] = backend.ReplicaStatus{State: backend.ReplicaCatchingUp}
+	if got := f.status(); got.Moves != want || got.State != "degraded" {
+		t.Errorf("a repair: %s, %q, want %q", got.State, got.Moves, want)
 	}
 }
