@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/urfave/cli/v2"
@@ -80,6 +81,10 @@ func removeVolume(ctx *cli.Context) error {
 	purge := ctx.Bool("purge")
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
 		v, err := gw.RemoveVolume(deadline, args[0], purge)
+		if purge && errors.Is(err, backend.ErrNotFound) {
+			// Not by itself: a command that is repeated would destroy an older volume of that name.
+			return fmt.Errorf("%w; if it is in the recycle bin, `%s volume recover` it first", err, ctx.App.Name)
+		}
 		if err != nil {
 			return err
 		}
