@@ -29,9 +29,10 @@ func TestClusterBalancesItself(t *testing.T) {
 		d, err := open(ctx)
 		return &pacedDevice{d, rate.NewLimiter(150, 4), latencies}, err // half of what makes a small machine busy
 	}, f.newVolume(g, "pg"))
-	time.Sleep(inForm(time.Second, 30*time.Second)) // quiet, to compare with
+	time.Sleep(inForm(time.Second, time.Minute)) // quiet, to compare with
 	quiet := latencies.take()
 	t.Logf("quiet: p99 %v of %d", percentile(quiet, 99), len(quiet))
+	var all []time.Duration
 	for _, event := range []struct {
 		name string
 		test func(f *fleet) (gone backend.ServerID)
@@ -66,6 +67,7 @@ func TestClusterBalancesItself(t *testing.T) {
 			took := time.Since(began)
 			load.progress(100)
 			now := latencies.take()
+			all = append(all, now...)
 			before, during := percentile(quiet, 99), percentile(now, 99)
 			t.Logf("all is in order after %v; clients: p99 %v of %d, was %v; %v", took.Round(100*time.Millisecond), during, len(now), before, load.meter.Stalls().Only(event.name))
 			if longFaults && during > before*3/2 {
@@ -73,6 +75,8 @@ func TestClusterBalancesItself(t *testing.T) {
 			}
 		})
 	}
+	slices.Sort(all)
+	t.Logf("all events together: p99 %v of %d, was %v", percentile(all, 99), len(all), percentile(quiet, 99))
 	load.end()
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -88,4 +89,47 @@ func TestBlockThatIsDamagedOnAllReplicas(t *testing.T) {
 		t.Errorf("written anew: %v, equal %v", err, bytes.Equal(got, block))
 	}
 	status("written anew", func(o outcome) bool { return o.code == 0 })
+}
+
+// After a crash, a chunk that was being written gets new checksums, so that only the other replicas know better.
+func TestScrubMendsAChunkThatWasDirtyAtACrash(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, fleetOptions{copysets: 1, flags: []string{"--scrub-every", "5s", "--http-listen", "127.0.0.1:0"}})
+	g := f.serve()
+	g.must("volume", "create", "v", "--size", "64M")
+	conn := g.open("v")
+	block := bytes.Repeat([]byte("precious"), 512)
+	write := func(p []byte, off uint64) {
+		if err := conn.Write(t.Context(), p, off, 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	victim := f.follower(1)
+	awaitStored := func(what string, p []byte) {
+		f.await(what, func(context.Context) bool {
+			files, _ := filepath.Glob(filepath.Join(f.dataDir(victim), "chunks", "*", "*"))
+			return slices.ContainsFunc(files, func(path string) bool {
+				data, _ := os.ReadFile(path)
+				return bytes.Contains(data, p)
+			})
+		})
+	}
+	write(block, 8192)
+	awaitStored("the block", block)
+	chunks := remote.NewChunks(f.meta, remote.Options{Client: "test", Dial: dialAs(t, identity.Admin, identity.Chunkserver)})
+	defer chunks.Close()
+	f.await("a raft snapshot", func(ctx context.Context) bool { return chunks.Snapshot(ctx, victim.id, 1) == nil })
+	other := bytes.Repeat([]byte("it is dirty now."), 256)
+	write(other, 0)
+	awaitStored("another block", other)
+	f.kill(victim)
+	f.rot(victim, block)
+	f.start(victim)
+	awaitStored("the block to be mended", block)
+	f.await("it to be counted", func(context.Context) bool {
+		return slices.ContainsFunc(f.byName(), func(s *fleetServer) bool {
+			_, metrics := s.daemon.get("/metrics")
+			return strings.Contains(metrics, `scrubbed_chunks_total{found="repaired"} 1`)
+		})
+	})
 }
