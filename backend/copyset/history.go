@@ -24,11 +24,18 @@ import (
 
 // unusedTerm returns a term above last that was never used, most likely not even in a past that this replica
 // has forgotten.
-func unusedTerm(last uint64) uint64 { return last + 1 + rand.Uint64N(1<<24) }
+func unusedTerm(last uint64) uint64 {
+	if last%raftnet.EraTerms > raftnet.EraTerms/2 { // after a million starts: the era must not end
+		return last + 1
+	}
+	return last + 1 + rand.Uint64N(1<<24)
+}
 
 // chosenTerm is an unused term of the past that an operator has chosen with `copyset recover`. It is above those
 // of all others, however often their servers have started since: gateways take the newest term for the right one.
-func chosenTerm(last uint64) uint64 { return unusedTerm((last>>32 + 1) << 32) }
+func chosenTerm(last uint64) uint64 {
+	return unusedTerm((last/raftnet.EraTerms + 1) * raftnet.EraTerms)
+}
 
 // skipUsedTerms: see Options.Leaderless.
 func (r *Replica) skipUsedTerms() error {

@@ -122,6 +122,10 @@ func (in *inboundLink) request(h head, body []byte) error {
 	case typeVote, typePreVote:
 		var v *raft.RequestVoteRequest
 		if v, err = decodeVote(body); err == nil {
+			if givenUp(v) {
+				r.refuse(errGivenUp)
+				return nil
+			}
 			v.RPCHeader = in.peer.header
 			r.term, r.rpc.Command = v.Term, v
 			if h.kind == typePreVote {
