@@ -272,6 +272,10 @@ func TestAMemberThatKnowsMoreDoesNotJoinTheOthers(t *testing.T) {
 	if err := put(t.Context(), others.leader().store(), "zznew", "v"); err != nil {
 		t.Fatal(err)
 	}
+	// The chunkservers tell them that they are old.
+	if err := others.leader().store().Update(t.Context(), func(tx store.Txn) error { return store.SkipIDs(tx, 1, 0, 1) }); err != nil {
+		t.Fatal(err)
+	}
 	if err := intact.start(); !errors.Is(err, backend.ErrInvalid) || !strings.Contains(fmt.Sprint(err), "mds rebuild") {
 		t.Errorf("the third starts: %v", err)
 	}

@@ -80,7 +80,9 @@ func (m *Member) progress() (p backend.Progress, err error) {
 func (m *Member) lacks(ctx context.Context, seen backend.Progress) (lacks bool, err error) {
 	err = m.view(func(s *store.State) error {
 		return s.View(ctx, func(tx store.Txn) (err error) {
-			lacks, err = store.Lacks(tx, m.raft.CommitIndex(), seen)
+			if lacks, err = store.Lacks(tx, m.raft.CommitIndex(), seen); err == nil && !lacks {
+				lacks, err = store.Dropped(tx, seen)
+			}
 			return err
 		})
 	})

@@ -78,8 +78,14 @@ func Lacks(tx Txn, index uint64, seen backend.Progress) (bool, error) {
 	if err != nil || now.Behind(seen) || now.History != seen.History || seen.Writer == 0 {
 		return now.Behind(seen), err
 	}
+	return Dropped(tx, seen)
+}
+
+// Dropped says whether the group has gone on without a change that one of its members has. Unlike Lacks, it
+// still says so when the group has found out that it is old, and has begun another history.
+func Dropped(tx Txn, seen backend.Progress) (bool, error) {
 	all, err := writers(tx)
-	if err != nil || len(all) == 0 {
+	if err != nil || len(all) == 0 || seen.Writer == 0 {
 		return false, err
 	}
 	last := all[0].After // of writers that are not in the list any more
