@@ -13,6 +13,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/reflection"
+	"google.golang.org/grpc/tap"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
@@ -41,13 +42,17 @@ type Server struct {
 
 // NewServer returns a server for Serve. It does not close the MDS.
 func NewServer(m *MDS) *Server {
-	return NewServerOf(func(context.Context) (*MDS, error) { return m, nil })
+	return NewServerOf("", func(context.Context) (*MDS, error) { return m, nil })
 }
 
-// NewServerOf returns a server that asks for each call which MDS shall serve it: see Terms.
-func NewServerOf(current func(context.Context) (*MDS, error)) *Server {
+// NewServerOf returns a server that asks for each call which MDS shall serve it: see Terms. It refuses
+// calls that are meant for another cluster than this, unless that is "".
+func NewServerOf(cluster string, current func(context.Context) (*MDS, error)) *Server {
 	s := &Server{
 		grpc: grpc.NewServer(
+			grpc.InTapHandle(func(ctx context.Context, call *tap.Info) (context.Context, error) {
+				return ctx, pb.CheckCluster(call.Header, cluster)
+			}),
 			grpc.MaxRecvMsgSize(maxRequestBytes),
 			grpc.MaxConcurrentStreams(maxCallsPerConnection),
 			grpc.ConnectionTimeout(handshakeTimeout),

@@ -4095,7 +4095,10 @@ func (x *Member) GetVoter() bool {
 type WhoRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// How far the metadata of the caller have come, if it is an MDS that starts.
-	Metadata      *Progress `protobuf:"bytes,1,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	Metadata *Progress `protobuf:"bytes,1,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	// An MDS that misses another one says of which cluster it is, and whom it expects at this address.
+	Cluster       string `protobuf:"bytes,2,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Expected      uint32 `protobuf:"varint,3,opt,name=expected,proto3" json:"expected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4137,6 +4140,20 @@ func (x *WhoRequest) GetMetadata() *Progress {
 	return nil
 }
 
+func (x *WhoRequest) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *WhoRequest) GetExpected() uint32 {
+	if x != nil {
+		return x.Expected
+	}
+	return 0
+}
+
 type MemberList struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Who answers, and the last entry that it has applied.
@@ -4153,7 +4170,9 @@ type MemberList struct {
 	// The entry with the newest members that it knows.
 	Configuration uint64 `protobuf:"varint,10,opt,name=configuration,proto3" json:"configuration,omitempty"`
 	// The one that answers leads, and its metadata lack changes that the caller has.
-	Older         bool `protobuf:"varint,9,opt,name=older,proto3" json:"older,omitempty"`
+	Older bool `protobuf:"varint,9,opt,name=older,proto3" json:"older,omitempty"`
+	// The cluster has never had a copyset.
+	Unused        bool `protobuf:"varint,11,opt,name=unused,proto3" json:"unused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4254,6 +4273,13 @@ func (x *MemberList) GetConfiguration() uint64 {
 func (x *MemberList) GetOlder() bool {
 	if x != nil {
 		return x.Older
+	}
+	return false
+}
+
+func (x *MemberList) GetUnused() bool {
+	if x != nil {
+		return x.Unused
 	}
 	return false
 }
@@ -6359,10 +6385,12 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x14\n" +
-	"\x05voter\x18\x03 \x01(\bR\x05voter\"D\n" +
+	"\x05voter\x18\x03 \x01(\bR\x05voter\"z\n" +
 	"\n" +
 	"WhoRequest\x126\n" +
-	"\bmetadata\x18\x01 \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\"\xb1\x02\n" +
+	"\bmetadata\x18\x01 \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12\x18\n" +
+	"\acluster\x18\x02 \x01(\tR\acluster\x12\x1a\n" +
+	"\bexpected\x18\x03 \x01(\rR\bexpected\"\xc9\x02\n" +
 	"\n" +
 	"MemberList\x12\x12\n" +
 	"\x04self\x18\x01 \x01(\rR\x04self\x12\x18\n" +
@@ -6375,7 +6403,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\acluster\x18\b \x01(\tR\acluster\x12$\n" +
 	"\rconfiguration\x18\n" +
 	" \x01(\x04R\rconfiguration\x12\x14\n" +
-	"\x05older\x18\t \x01(\bR\x05older\"o\n" +
+	"\x05older\x18\t \x01(\bR\x05older\x12\x16\n" +
+	"\x06unused\x18\v \x01(\bR\x06unused\"o\n" +
 	"\vJoinRequest\x12\x12\n" +
 	"\x04uuid\x18\x01 \x01(\tR\x04uuid\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +

@@ -48,6 +48,8 @@ type mdsConns struct {
 	all     []*mdsConn
 	current *mdsConn // which is asked next
 	closed  bool
+	// cluster is the first one with copysets that has answered. Calls are for that one only.
+	cluster string
 	// slow are the calls that take longer than hedgeAfter.
 	slow    map[*slowCall]struct{}
 	seeking bool
@@ -140,6 +142,22 @@ func (c *mdsConns) addresses() (all []string) {
 // Addresses returns those of all MDS that the client knows by now.
 func (m *Meta) Addresses() []string { return m.mds.addresses() }
 
+// stayWith has the client stay with the cluster of an MDS, unless it has one. A cluster without copysets may
+// be an MDS that has lost its metadata, and will get them back.
+func (c *mdsConns) stayWith(who *pb.MemberList) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.cluster == "" && !who.GetUnused() {
+		c.cluster = who.GetCluster()
+	}
+}
+
+func (c *mdsConns) ownCluster() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.cluster
+}
+
 // attempt does one call at one MDS. If that takes long while another MDS leads, the call is
 // cancelled.
 func (m *Meta) attempt(ctx context.Context, at *mdsConn, do func(context.Context, *grpc.ClientConn) error) error {
@@ -147,7 +165,7 @@ func (m *Meta) attempt(ctx context.Context, at *mdsConn, do func(context.Context
 	defer cancel()
 	call := &slowCall{at, cancel}
 	timer := time.AfterFunc(hedgeAfter, func() { m.hedge(ctx, call) })
-	err := do(ctx, at.conn)
+	err := do(pb.ForCluster(ctx, m.mds.ownCluster()), at.conn)
 	if !timer.Stop() {
 		m.mds.mu.Lock()
 		delete(m.mds.slow, call)
@@ -172,7 +190,8 @@ func (m *Meta) hedge(ctx context.Context, call *slowCall) {
 }
 
 // learn asks, in the background and now and then, who the MDS are: the one that has just answered
-// may be the only one that the client knows. While it is, learn goes on asking.
+// may be the only one that the client knows. While it is, or the cluster has no copysets, learn goes
+// on asking.
 func (m *Meta) learn(at *mdsConn) {
 	c := &m.mds
 	c.mu.Lock()
@@ -182,13 +201,14 @@ func (m *Meta) learn(at *mdsConn) {
 	}
 	c.learning = true
 	m.background.Go(func() {
-		for alone := true; alone && m.life.Err() == nil; {
-			for _, who := range askAll(m.life, []*mdsConn{at}) {
+		for again := true; again && m.life.Err() == nil; at, _ = c.next() {
+			for _, who := range c.askAll(m.life, []*mdsConn{at}) {
+				c.stayWith(who)
 				for _, member := range who.GetMembers() {
 					c.know(member.GetAddress())
 				}
 			}
-			if alone = len(c.addresses()) == 1; alone {
+			if again = len(c.addresses()) == 1 || c.ownCluster() == ""; again {
 				select {
 				case <-time.After(LearnsWithin):
 				case <-m.life.Done():
@@ -243,7 +263,7 @@ func (m *Meta) askWhoLeads(ctx context.Context) (leader string) {
 	}
 	c.mu.Unlock()
 	var term uint64
-	for _, who := range askAll(ctx, others) {
+	for _, who := range c.askAll(ctx, others) {
 		if who.GetTerm() > term {
 			term, leader = who.GetTerm(), who.GetLeaderAddress()
 		}
@@ -252,8 +272,8 @@ func (m *Meta) askWhoLeads(ctx context.Context) (leader string) {
 }
 
 // askAll asks some MDS who leads. Those that do not answer soon are left out.
-func askAll(ctx context.Context, all []*mdsConn) map[string]*pb.MemberList {
-	ctx, cancel := context.WithTimeout(ctx, whoTimeout)
+func (c *mdsConns) askAll(ctx context.Context, all []*mdsConn) map[string]*pb.MemberList {
+	ctx, cancel := context.WithTimeout(pb.ForCluster(ctx, c.ownCluster()), whoTimeout)
 	defer cancel()
 	var asking sync.WaitGroup
 	var mu sync.Mutex // guards answers
@@ -288,13 +308,14 @@ func (m *Meta) MDS(ctx context.Context) (list []backend.MDSInfo, err error) {
 	if err != nil {
 		return nil, err
 	}
+	m.mds.stayWith(known)
 	for _, member := range known.GetMembers() {
 		m.mds.know(member.GetAddress())
 	}
 	m.mds.mu.Lock()
 	all := slices.Clone(m.mds.all)
 	m.mds.mu.Unlock()
-	answers := askAll(ctx, all)
+	answers := m.mds.askAll(ctx, all)
 	for _, who := range answers {
 		if who.GetTerm() > known.GetTerm() || who.GetTerm() == known.GetTerm() && known.GetLeader() == 0 {
 			known = who

@@ -32,7 +32,7 @@ func (m *Meta) MetadataSource(ctx context.Context) (*MetadataSource, error) {
 	m.mds.mu.Lock()
 	all := slices.Clone(m.mds.all)
 	m.mds.mu.Unlock()
-	answers := askAll(ctx, all)
+	answers := m.mds.askAll(ctx, all)
 	var newest *MetadataSource
 	for _, one := range all {
 		who := answers[one.address]

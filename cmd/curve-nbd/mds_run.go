@@ -55,7 +55,7 @@ func runMDS(ctx *cli.Context) error {
 		}
 		tokens.terms.Store(terms)
 		s.followCertificates(func(ctx context.Context) { links.Follow(ctx, member.Addresses) })
-		server := mds.NewServerOf(terms.Current)
+		server := mds.NewServerOf(member.Cluster(), terms.Current)
 		pb.RegisterMembersServer(server, member.Service())
 		s.run("mds", clients, server.Serve, server.Shutdown)
 		s.running.push("leadership", closeTimeout, func(ctx context.Context) error {

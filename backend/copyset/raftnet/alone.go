@@ -23,6 +23,12 @@ func (n *Net) Lost(id backend.ServerID) bool {
 	return p.dead || p.suspected.Load()
 }
 
+// Linked says whether there is a link to a peer.
+func (n *Net) Linked(id backend.ServerID) bool {
+	p := n.peer(id)
+	return p != nil && p.control.Load() != nil
+}
+
 // FirstWords are how each connection to a Net's listener begins: a listener that is shared can tell
 // it by them.
 const FirstWords = helloMagic

@@ -249,6 +249,8 @@ func TestCopyOutlivesAnEmptyMDS(t *testing.T) {
 		t.Fatal(err)
 	}
 	o.store()
+	h.stop() // its client would stay with the cluster that it knows
+	h = o.startHolder(h.dir)
 	h.awaitAsked()
 	o.withCopyset() // now it does
 	h.awaitAsked()

@@ -24,3 +24,6 @@ func (m *Member) CopyState(path string) error {
 		return err
 	})
 }
+
+// AskAgain asks the others whether this is still a member.
+func (m *Member) AskAgain() error { return m.askAgain() }

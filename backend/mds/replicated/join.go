@@ -40,7 +40,7 @@ func (m *Member) askToJoin(ctx context.Context, at []string, uuid string, starte
 	for i := 0; i < len(at) && i < 2*maxMembers; i++ {
 		short, cancel := context.WithTimeout(ctx, callPatience)
 		err = m.askMember(short, at[i], func(ctx context.Context, c pb.MembersClient) (err error) {
-			reply, err = c.Join(ctx, req)
+			reply, err = c.Join(pb.ForCluster(ctx, m.self.Cluster), req)
 			return err
 		})
 		cancel()

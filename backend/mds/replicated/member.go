@@ -54,7 +54,9 @@ type Member struct {
 	pulls atomic.Int64
 	// pulledTo is the last change of a file that was pulled: it may be ahead of the log.
 	pulledTo atomic.Uint64
-	trouble  backend.Troubles
+	// used: see unused.
+	used    atomic.Bool
+	trouble backend.Troubles
 
 	// members is held by whoever changes the members of the group.
 	members sync.Mutex
@@ -110,6 +112,7 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 	m.tasks.Go(m.runTerms)
 	m.tasks.Go(m.runWatch)
 	m.tasks.Go(m.runJoin)
+	m.tasks.Go(m.runMissing)
 	return m, nil
 }
 

@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -44,24 +45,31 @@ func (m *Member) checkPast(log raftgroup.Log) error {
 	ctx, cancel := context.WithTimeout(m.life, pastPatience)
 	defer cancel()
 	var asking sync.WaitGroup
-	older := make(chan string, len(book))
+	refusals := make(chan error, len(book))
 	for _, address := range book {
 		asking.Go(func() {
 			who, err := m.askWho(ctx, address, &pb.WhoRequest{Metadata: pb.ProgressOf(past)})
-			if err == nil && who.GetCluster() == m.self.Cluster && who.GetOlder() {
-				older <- address
+			if err != nil {
+				return
+			}
+			if err := cmp.Or(m.checkReplaced(book, address, who), m.checkOlder(address, who)); err != nil {
+				refusals <- err
 			}
 		})
 	}
 	asking.Wait()
-	select {
-	case address := <-older:
-		return fmt.Errorf("%w: it knows newer metadata than the MDS at %s, which leads: the others were set back to old copies. "+
-			"To get the newer ones back, stop all MDS and use `curve-nbd mds rebuild --before-restore`; to do without them, use `curve-nbd mds remove mds%d`, and start this one on an empty directory",
-			backend.ErrInvalid, address, m.self.ID)
-	default:
+	close(refusals)
+	return <-refusals
+}
+
+// checkOlder returns an error if who answers leads, and lacks changes of this member.
+func (m *Member) checkOlder(address string, who *pb.MemberList) error {
+	if who.GetCluster() != m.self.Cluster || !who.GetOlder() {
 		return nil
 	}
+	return fmt.Errorf("%w: it knows newer metadata than the MDS at %s, which leads: the others were set back to old copies. "+
+		"To get the newer ones back, stop all MDS and use `curve-nbd mds rebuild --before-restore`; to do without them, use `curve-nbd mds remove mds%d`, and start this one on an empty directory",
+		backend.ErrInvalid, address, m.self.ID)
 }
 
 // progress says how far the file has come.

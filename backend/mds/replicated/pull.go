@@ -118,7 +118,7 @@ func (m *Member) download(ctx context.Context, address string, index uint64, pat
 		return 0, err
 	}
 	err = m.askMember(ctx, address, func(ctx context.Context, c pb.MembersClient) (err error) {
-		size, err = pb.CopyFile(ctx, c, index, f)
+		size, err = pb.CopyFile(pb.ForCluster(ctx, m.self.Cluster), c, index, f)
 		return err
 	})
 	if err == nil {

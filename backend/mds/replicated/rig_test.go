@@ -81,7 +81,7 @@ func (o *one) start(join ...string) error {
 		return errors.Join(err, rest.Close())
 	}
 	o.terms.Await = o.member.Await
-	o.server = mds.NewServerOf(o.terms.Current)
+	o.server = mds.NewServerOf(o.member.Cluster(), o.terms.Current)
 	pb.RegisterMembersServer(o.server, o.member.Service())
 	o.served = make(chan error, 1)
 	server, served := o.server, o.served

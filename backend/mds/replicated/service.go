@@ -29,11 +29,12 @@ func memberOf(s raft.Server) *pb.Member {
 
 // Who implements pb.MembersServer. It does not wait for anything.
 func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, error) {
+	s.giveWay(r)
 	leader, term := s.terms.Known()
 	newest := s.raft.GetConfiguration()
 	list := &pb.MemberList{
-		Configuration: newest.Index(),
-		Self:          uint32(s.self.ID), Cluster: s.self.Cluster, Applied: s.applied.Load(), Term: term, Trouble: strings.Join(s.Trouble(), "; "),
+		Configuration: newest.Index(), Unused: s.unused(),
+		Self: uint32(s.self.ID), Cluster: s.self.Cluster, Applied: s.applied.Load(), Term: term, Trouble: strings.Join(s.Trouble(), "; "),
 	}
 	for _, one := range newest.Configuration().Servers {
 		list.Members = append(list.Members, memberOf(one))

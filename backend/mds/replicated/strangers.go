@@ -1,0 +1,94 @@
+package replicated
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/pb"
+)
+
+// An MDS of another group may answer at the address of a member. Clients know that address and the others, so
+// one of the two groups has to end:
+//
+//	who answers                                      ends
+//	a cluster without copysets: a directory is lost  that one
+//	this cluster, with restored metadata             this one
+
+// missEvery is how often the address of a member without a link is asked who is there.
+const missEvery = 500 * time.Millisecond
+
+// runMissing looks for strangers at the addresses of members that are missing.
+func (m *Member) runMissing() {
+	ticker := time.NewTicker(missEvery)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+		case <-m.life.Done():
+			return
+		}
+		book := addressesOf(m.configuration())
+		for id, address := range book {
+			if id == m.self.ID || m.net.Linked(id) {
+				continue
+			}
+			ctx, cancel := context.WithTimeout(m.life, checkPatience)
+			who, err := m.askWho(ctx, address, &pb.WhoRequest{Cluster: m.self.Cluster, Expected: uint32(id)})
+			cancel()
+			if err != nil {
+				continue
+			}
+			if err := m.checkReplaced(book, address, who); err != nil {
+				m.fail(err)
+				return
+			}
+		}
+	}
+}
+
+// checkReplaced returns an error if who answers is of a later group of this cluster. Ids only grow, so all of
+// its members are newer than this one, and than those in book.
+func (m *Member) checkReplaced(book map[backend.ServerID]string, address string, who *pb.MemberList) error {
+	newest := m.self.ID
+	for id := range book {
+		newest = max(newest, id)
+	}
+	known := func(one *pb.Member) bool { return backend.ServerID(one.GetId()) <= newest }
+	if who.GetCluster() != m.self.Cluster || len(who.GetMembers()) == 0 || slices.ContainsFunc(who.GetMembers(), known) {
+		return nil
+	}
+	return fmt.Errorf("%w: the cluster goes on without this MDS: it was removed, or the metadata were restored or rebuilt. "+
+		"Start it on an empty directory, with --join %s", backend.ErrInvalid, address)
+}
+
+// giveWay ends a new cluster of one MDS where another cluster expects a member.
+func (m *Member) giveWay(r *pb.WhoRequest) {
+	if r.GetExpected() == 0 || r.GetCluster() == m.self.Cluster || len(m.book()) > 1 || !m.unused() {
+		return
+	}
+	m.fail(fmt.Errorf("%w: it has begun a new cluster, but the MDS of cluster %.40q expect mds%d at %s. Give it that one's directory; "+
+		"if that is lost, use `curve-nbd mds remove mds%[3]d`, empty this one, and start with --join and the address of another MDS",
+		backend.ErrExists, r.GetCluster(), r.GetExpected(), m.opts.Address))
+}
+
+// unused says that the cluster has never had a copyset, and so no data.
+func (m *Member) unused() bool {
+	if m.used.Load() {
+		return false
+	}
+	var copysets uint64
+	err := m.view(func(s *store.State) error {
+		return s.View(m.life, func(tx store.Txn) (err error) {
+			copysets, err = store.CopysetIDs.Last(tx)
+			return err
+		})
+	})
+	if copysets > 0 {
+		m.used.Store(true)
+	}
+	return err == nil && copysets == 0
+}

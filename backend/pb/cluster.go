@@ -1,0 +1,30 @@
+package pb
+
+import (
+	"context"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+)
+
+const clusterHeader = "curve-cluster"
+
+// ForCluster has calls say for which cluster they are meant, "" for any.
+func ForCluster(ctx context.Context, cluster string) context.Context {
+	if cluster == "" {
+		return ctx
+	}
+	return metadata.AppendToOutgoingContext(ctx, clusterHeader, cluster)
+}
+
+// CheckCluster refuses a call that is meant for another cluster than that of this MDS. To the caller that is
+// no answer, so it asks the next MDS.
+func CheckCluster(header metadata.MD, own string) error {
+	meant := header.Get(clusterHeader)
+	if own == "" || len(meant) == 0 || meant[0] == own {
+		return nil
+	}
+	return status.Errorf(codes.Unavailable, "the MDS is of another cluster than %.40q, or has lost its metadata: "+
+		"see `curve-nbd mds rebuild --help`; to change to the other cluster, start a gateway again, and a chunkserver on an empty directory", meant[0])
+}
