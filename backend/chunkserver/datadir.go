@@ -154,11 +154,8 @@ func (d *dataDir) readIdentity() (found, whole bool, err error) {
 // initialise makes an empty directory a data directory. It writes the identity last, so that a
 // start after a crash begins again.
 func (d *dataDir) initialise(names []string, cluster string) error {
-	ours := []string{lockName, logName, chunksName, copysetsName, lostAndFound}
-	for _, n := range names {
-		if !slices.Contains(ours, n) && !strings.HasPrefix(n, identityName+".") && !strings.HasPrefix(n, identityCopy+".") {
-			return fmt.Errorf("%w: not a chunkserver's data directory: it holds %s; give an empty or new one", backend.ErrInvalid, n)
-		}
+	if err := checkUnused(names); err != nil {
+		return err
 	}
 	for _, part := range []string{logName, chunksName, copysetsName} {
 		if err := d.fs.MkdirAll(d.path + "/" + part); err != nil {
@@ -177,6 +174,21 @@ func (d *dataDir) initialise(names []string, cluster string) error {
 		return disk.Error("sync it", err)
 	}
 	return d.setIdentity(newIdentity(cluster))
+}
+
+// checkUnused refuses the content of a directory without an identity, unless a first start may have left it.
+func checkUnused(names []string) error {
+	ours := []string{lockName, logName, chunksName, copysetsName, lostAndFound}
+	for _, n := range names {
+		if !slices.Contains(ours, n) && !isIdentity(n) {
+			return fmt.Errorf("%w: not a chunkserver's data directory: it holds %s; give an empty or new one", backend.ErrInvalid, n)
+		}
+	}
+	return nil
+}
+
+func isIdentity(name string) bool {
+	return strings.HasPrefix(name, identityName+".") || strings.HasPrefix(name, identityCopy+".")
 }
 
 func (d *dataDir) setIdentity(id identity) error {

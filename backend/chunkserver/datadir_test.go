@@ -255,3 +255,19 @@ func TestNewServerWaitsForTheMDSAndKeepsItsID(t *testing.T) {
 		t.Errorf("registered are %v", mds.servers)
 	}
 }
+
+// An MDS would refuse its own directory with a lock file in it.
+func TestRefusedDirectoryStaysAsItWas(t *testing.T) {
+	o := testOptions(t, newFakeMDS())
+	o.NoLock = false
+	dir := t.TempDir()
+	if err := disk.OS().MkdirAll(dir + "/letters"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Open(disk.OS(), dir, o); !errors.Is(err, backend.ErrInvalid) {
+		t.Fatal(err)
+	}
+	if names, err := disk.OS().ReadDir(dir); err != nil || len(names) != 1 {
+		t.Errorf("it holds %v (%v)", names, err)
+	}
+}

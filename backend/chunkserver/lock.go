@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
@@ -13,6 +14,12 @@ import (
 func lockDir(path string) (*os.File, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, disk.Error("make the data directory", err)
+	}
+	// The lock file would stay in a directory of something else.
+	if names, err := disk.OS().ReadDir(path); err == nil && !slices.ContainsFunc(names, isIdentity) {
+		if err := checkUnused(names); err != nil {
+			return nil, fmt.Errorf("data directory %s: %w", path, err)
+		}
 	}
 	f, err := disk.TakeLock(filepath.Join(path, lockName), "chunkserver")
 	if err != nil {
