@@ -49,7 +49,7 @@ var accidents = []accident{
 // CURVE_FAULTS_RUNS sets how many accidents.
 func TestAccidents(t *testing.T) {
 	parallelInShortForm(t)
-	f := startFleet(t, fleetOptions{copysets: 3, flags: []string{"--snapshot-every", "3s"}})
+	f := startFleet(t, fleetOptions{copysets: 3, anonymous: true, flags: []string{"--snapshot-every", "3s"}})
 	load := f.load(f.serve())
 	seed := faultSeed(t)
 	rnd := rand.New(rand.NewPCG(seed, 0))
@@ -89,9 +89,15 @@ func (f *fleet) scrub() {
 	}
 	for _, c := range copysets {
 		for _, server := range c.Peers {
+			said := ""
 			f.await(fmt.Sprintf("%v without damage on %v", c.ID, server), func(ctx context.Context) bool {
 				found, err := chunks.Scrub(ctx, server, c.ID)
-				return err == nil && found.GetRepaired() == found.GetDamaged()
+				well := err == nil && found.GetRepaired() == found.GetDamaged()
+				if now := fmt.Sprint(found, err); !well && now != said {
+					said = now
+					f.t.Logf("scrub of %v on %v: %s", c.ID, server, said)
+				}
+				return well
 			})
 		}
 	}

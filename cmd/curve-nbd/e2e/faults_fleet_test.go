@@ -69,6 +69,9 @@ type fleetOptions struct {
 	// defaultLease is for tests of who owns a volume. Otherwise a lease outlasts every
 	// fault.
 	defaultLease bool
+	// anonymous is for tests that cut no links. To find out who dials may take the proxies longer, on a busy
+	// machine, than servers wait for a connection.
+	anonymous bool
 }
 
 // fleetServer is one process, through all its restarts.
@@ -194,7 +197,13 @@ func (f *fleet) variables() []string {
 func (f *fleet) launch(s *fleetServer) {
 	f.t.Helper()
 	s.daemon = launch(f.whole, f.variables(), s.args(s)...)
-	f.net.Identify(s.daemon.cmd.Process.Pid, s.name)
+	f.identify(s.daemon.cmd.Process.Pid, s.name)
+}
+
+func (f *fleet) identify(pid int, name string) {
+	if !f.o.anonymous {
+		f.net.Identify(pid, name)
+	}
 }
 
 func (f *fleet) awaitListening(s *fleetServer) {
@@ -258,6 +267,6 @@ func (f *fleet) serve(args ...string) *gateway {
 	f.t.Helper()
 	socket := filepath.Join(socketDir(f.whole), "nbd.sock")
 	g := serve(f.whole, f.variables(), append([]string{"--mds", f.mds.listen, "--nbd-listen", "unix:" + socket}, args...)...)
-	f.net.Identify(g.cmd.Process.Pid, "gateway")
+	f.identify(g.cmd.Process.Pid, "gateway")
 	return g
 }
