@@ -142,6 +142,18 @@ func (c *mdsConns) addresses() (all []string) {
 // Addresses returns those of all MDS that the client knows by now.
 func (m *Meta) Addresses() []string { return m.mds.addresses() }
 
+// down counts the MDS to which no connection can be made.
+func (c *mdsConns) down() (n, of int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, one := range c.all {
+		if one.conn.GetState() == connectivity.TransientFailure {
+			n++
+		}
+	}
+	return n, len(c.all)
+}
+
 // stayWith has the client stay with the cluster of an MDS, unless it has one. A cluster without copysets may
 // be an MDS that has lost its metadata, and will get them back.
 func (c *mdsConns) stayWith(who *pb.MemberList) {

@@ -212,11 +212,14 @@ func unansweredBy(err error) bool {
 
 // unanswered is the error of a call that nobody answered before ctx was done.
 func (m *Meta) unanswered(ctx context.Context, last error) error {
-	switch {
+	switch down, of := m.mds.down(); {
 	case m.life.Err() != nil:
 		return errMetaClosed
 	case errors.Is(ctx.Err(), context.Canceled):
 		return fmt.Errorf("call to the MDS: %w", context.Canceled)
+	case down < of && 2*down >= of:
+		return fmt.Errorf("%w: no MDS answers as the leader: %d of %q cannot be reached, and the rest are no majority: %w",
+			backend.ErrUnreachable, down, m.mds.addresses(), context.DeadlineExceeded)
 	case last == nil:
 		return fmt.Errorf("%w: no MDS answered in time (tried %q): %w", backend.ErrUnreachable, m.mds.addresses(), context.DeadlineExceeded)
 	}

@@ -41,8 +41,7 @@ const checkPatience = time.Second
 // identify finds out which member this is, or makes it one.
 func (m *Member) identify(ctx context.Context) error {
 	if err := m.raftLog.Damaged()[groupID]; err != nil {
-		return fmt.Errorf("the log of this MDS is damaged, it must not vote any more: remove it from the cluster with `curve-nbd mds remove` "+
-			"and let an empty directory join: %w", err)
+		return fmt.Errorf("the log of this MDS is damaged, it must not vote any more: %w", err)
 	}
 	known, err := m.entries.Get(identityKey)
 	switch mark := m.state.Mark(); {
@@ -52,7 +51,7 @@ func (m *Member) identify(ctx context.Context) error {
 		}
 		return m.checkNeighbours(ctx)
 	case mark.Index > 1:
-		return fmt.Errorf("%w: its log is missing: put the directory %s back, or let an empty directory join the cluster with --join", backend.ErrInvalid, LogName)
+		return fmt.Errorf("%w: its log is missing: put the directory %s back if you can. %s", backend.ErrInvalid, LogName, toReplace)
 	case len(m.opts.Join) > 0 && mark.Index == 0:
 		return m.joinNew(ctx)
 	}

@@ -89,7 +89,7 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 	defer func() {
 		if err != nil {
 			m.stop()
-			err = errors.Join(err, m.release())
+			err = errors.Join(advise(err), m.release())
 		}
 	}()
 	if err := os.Remove(m.path(PulledName)); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -111,6 +111,7 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 	m.startMetrics()
 	m.tasks.Go(m.runTerms)
 	m.tasks.Go(m.runWatch)
+	m.tasks.Go(m.runSpace)
 	m.tasks.Go(m.runJoin)
 	m.tasks.Go(m.runMissing)
 	return m, nil
@@ -118,9 +119,22 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 
 func (m *Member) path(name string) string { return filepath.Join(m.dir, name) }
 
+// toReplace is what helps when a directory is of no use any more.
+const toReplace = "If other MDS serve, take this one out with `curve-nbd mds remove`, and let an empty directory --join them; " +
+	"if not, `curve-nbd mds rebuild` has newer metadata than a backup"
+
+// advise adds that to errors that mean damage.
+func advise(err error) error {
+	if errors.Is(err, backend.ErrChecksum) || errors.Is(err, backend.ErrIO) || errors.Is(err, store.ErrDiverged) {
+		return fmt.Errorf("%w. %s", err, toReplace)
+	}
+	return err
+}
+
 // fail says, once, that the process should end.
 func (m *Member) fail(err error) {
 	m.failOnce.Do(func() {
+		err = advise(err)
 		m.failed.Store(&err)
 		m.trouble.Set("fatal", err.Error())
 		m.terms.Changed.Wake()

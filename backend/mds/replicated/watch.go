@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
 const (
@@ -17,6 +19,10 @@ const (
 	cutEvery = 10 * time.Second
 	// resignEvery is the time between two tries to hand over.
 	resignEvery = time.Second
+	// spaceEvery is how often the free space is looked at. With less than leastFree bytes, log and file
+	// could not both grow.
+	spaceEvery = time.Second
+	leastFree  = 24 << 20
 )
 
 // runWatch hands over when the disk hangs, which raft alone would never notice, because its
@@ -81,5 +87,24 @@ func (m *Member) cutLog() {
 	}
 	if err := m.raft.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) && m.life.Err() == nil {
 		m.log.Warn("cutting the log of the metadata", "err", err)
+	}
+}
+
+// runSpace tells of a full disk while the space that was reserved still lasts. runWatch cannot: it must not
+// wait for the disk.
+func (m *Member) runSpace() {
+	ticker := time.NewTicker(spaceEvery)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-m.life.Done():
+			return
+		case <-ticker.C:
+		}
+		what := ""
+		if space, err := disk.SpaceOf(m.dir); err == nil && space.Total > 0 && space.Free < leastFree {
+			what = "its disk is full, and soon the metadata cannot be changed: free some space"
+		}
+		m.trouble.Set("space", what)
 	}
 }

@@ -159,7 +159,10 @@ func (s *State) View(ctx context.Context, fn func(Txn) error) error { return s.f
 // first n of them would change, nil for nothing: more than those do not fit into one entry.
 func (s *State) Try(group []*Pending) (changes Changes, n int, err error) {
 	// A file system that cannot reserve space has to be trusted.
-	if err := s.file.Preallocate(spareBytes); errors.Is(err, backend.ErrNoSpace) {
+	if err = s.file.Preallocate(spareBytes); errors.Is(err, backend.ErrNoSpace) {
+		err = s.file.Preallocate(spareBytes / 2) // so much may be left from before a start
+	}
+	if errors.Is(err, backend.ErrNoSpace) {
 		return nil, 0, err
 	}
 	err = s.file.run(true, func(tx *bolt.Tx) error {
