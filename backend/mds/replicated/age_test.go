@@ -321,3 +321,21 @@ func TestALogThatIsOlderThanTheMetadata(t *testing.T) {
 		t.Errorf("starts: %v", err)
 	}
 }
+
+// TestMetadataThatAreOlderThanTheLog: the log was cut, so that no entry shows what the file lacks. If such a
+// member led, the others would find that they differ from it, and copy its file.
+func TestMetadataThatAreOlderThanTheLog(t *testing.T) {
+	o := startOne(t)
+	o.store()
+	old := filepath.Join(t.TempDir(), "old")
+	if err := errors.Join(o.member.CopyState(old), put(t.Context(), o.store(), "zz", "v"), o.member.CutLog()); err != nil {
+		t.Fatal(err)
+	}
+	o.stop()
+	if err := os.Rename(old, filepath.Join(o.dir, replicated.FileName)); err != nil {
+		t.Fatal(err)
+	}
+	if err := o.start(); !errors.Is(err, backend.ErrInvalid) {
+		t.Errorf("starts: %v", err)
+	}
+}

@@ -23,6 +23,9 @@ const pastPatience = 300 * time.Millisecond
 // raft, old copies of a majority are as good as what they were: with this member, they might go on from
 // its changes and drop those that they have made since.
 func (m *Member) checkPast(log raftgroup.Log) error {
+	if m.state.Mark().Index < m.snaps.needs() {
+		return fmt.Errorf("%w: %s was lost, or is older than its log. %s", backend.ErrInvalid, FileName, toReplace)
+	}
 	_, none := raft.NewInmemTransport("")
 	conf, err := raft.GetConfiguration(m.raftConfig(), fsm{m}, log, &raftgroup.Ballots{StableLog: m.entries}, &m.snaps, none)
 	if err != nil {

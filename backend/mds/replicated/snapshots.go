@@ -2,6 +2,7 @@ package replicated
 
 import (
 	"bytes"
+	"encoding/binary"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -61,6 +62,16 @@ func (s *snapshots) newest() *raft.SnapshotMeta {
 	}
 	meta := s.latest.Meta
 	return &meta
+}
+
+// needs is the change that the file must have, as the log does not have it any more.
+func (s *snapshots) needs() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.latest == nil || len(s.latest.Data) < 8 {
+		return 0
+	}
+	return binary.BigEndian.Uint64(s.latest.Data)
 }
 
 // List implements raft.SnapshotStore.
