@@ -1,0 +1,87 @@
+package e2e
+
+import (
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/prometheus/procfs"
+)
+
+// TestOpenVolumeMissesNoMDS has the MDS that leads end, hang and hand over. The long form judges the gaps
+// between completed requests.
+func TestOpenVolumeMissesNoMDS(t *testing.T) {
+	const noticeable = 200 * time.Millisecond // half of what it takes to replace an MDS that hangs
+	parallelInShortForm(t)
+	c := clusterUp(t, "--mds", "3", "--copysets", "3")
+	u := &mdsUsers{c: c, t: t}
+	load := c.serve().startLoad("busy")
+	load.g.eventually("the volume has its segment", func() bool { return completed(load.meter) > 100 })
+	faults := []struct {
+		name string
+		do   func(leader mdsLeader)
+	}{
+		{"no fault", func(mdsLeader) { time.Sleep(500 * time.Millisecond) }},
+		{"killed", func(leader mdsLeader) {
+			c.kill(leader.ID)
+			u.awaitLeaderBut(leader.ID)
+			c.must("cluster", "start", leader.ID)
+		}},
+		{"stopped", func(leader mdsLeader) {
+			u.signal(leader.PID, syscall.SIGSTOP)
+			u.awaitLeaderBut(leader.ID)
+			u.signal(leader.PID, syscall.SIGCONT)
+		}},
+		{"handed over", func(mdsLeader) {
+			load.g.eventually("another one leads", func() bool { return c.cli("mds", "transfer").code == 0 })
+		}},
+	}
+	for range inForm(1, 20) {
+		for _, fault := range faults {
+			c.awaitHealthy()
+			load.meter.Mark(fault.name)
+			fault.do(u.leader())
+			load.progress(100)
+		}
+	}
+	load.end()
+	for _, fault := range faults {
+		stalls := load.meter.Stalls().Only(fault.name)
+		t.Logf("%s: %v", fault.name, stalls)
+		if longFaults && stalls.Longest > noticeable {
+			t.Errorf("%s: want no gap above %v", fault.name, noticeable)
+		}
+	}
+}
+
+func TestIdleMDSCostsLittle(t *testing.T) {
+	if !longFaults {
+		t.Skip("it measures: see make test-faults")
+	}
+	const idle = 30 * time.Second
+	stat := func(pid int) procfs.ProcStat {
+		p, err := procfs.NewProc(pid)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s, err := p.Stat()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s
+	}
+	all := clusterUp(t, "--mds", "3").awaitHealthy().MDS
+	var before []float64
+	for _, m := range all {
+		before = append(before, stat(m.PID).CPUTime())
+	}
+	time.Sleep(idle)
+	for i, m := range all {
+		now := stat(m.PID)
+		percent, mib := 100*(now.CPUTime()-before[i])/idle.Seconds(), now.ResidentMemory()>>20
+		t.Logf("%s, %s: %.1f %% of a core, %d MiB", m.ID, m.State, percent, mib)
+		if percent > 1.5 || mib > 40 {
+			t.Errorf("want up to 1.5 %% and 40 MiB")
+		}
+	}
+}

@@ -1,0 +1,59 @@
+package e2e
+
+import (
+	"os/exec"
+	"path/filepath"
+	"testing"
+)
+
+// firstCluster is a commit whose MDS was alone, and whose directories knew neither cluster nor age.
+const firstCluster = "b90c05c"
+
+// TestDirectoriesOfAnOldProgramOpen has that commit fill a data directory and a cluster. It changes program
+// meanwhile, so it must not be parallel.
+func TestDirectoriesOfAnOldProgramOpen(t *testing.T) {
+	if !longFaults {
+		t.Skip("it builds another program: see make test-faults")
+	}
+	present, dir := program, t.TempDir()
+	defer func() { program = present }()
+	program = buildCommit(t, firstCluster)
+	c := clusterUp(t)
+	gateways := func() []*gateway {
+		return []*gateway{c.serve(), serve(t, nil, "--data-dir", dir, "--nbd-listen", "unix:"+socketDir(t)+"/nbd.sock")}
+	}
+	for _, g := range gateways() {
+		g.must("volume", "create", "pg", "--size", "4G")
+		g.brieflyOpen("pg", func(v marked) {
+			v.write(0, 1)
+			v.write(3<<30, 2)
+		})
+		g.stop()
+	}
+	c.must("cluster", "down")
+
+	program = present
+	c.must("cluster", "up", "--mds", "3")
+	c.awaitHealthy()
+	for _, g := range gateways() {
+		v := marked{g.open("pg"), t}
+		v.write(1<<30, 3)
+		for i, b := range []byte{1, 3, 0, 2} {
+			v.want(uint64(i)<<30, b)
+		}
+	}
+}
+
+func buildCommit(t *testing.T, commit string) string {
+	t.Helper()
+	dir := t.TempDir()
+	if out, err := exec.Command("git", "-C", root, "archive", "-o", filepath.Join(dir, "source.tar"), commit).CombinedOutput(); err != nil {
+		t.Skipf("no commit %s (%v: %s): its directories are NOT tested", commit, err, out)
+	}
+	build := exec.Command("sh", "-c", "tar xf source.tar && go build -o curve-nbd ./cmd/curve-nbd")
+	build.Dir = dir
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build %s: %v\n%s", commit, err, out)
+	}
+	return filepath.Join(dir, "curve-nbd")
+}
