@@ -45,6 +45,8 @@ func (c *Cluster) Recover(ctx context.Context, id backend.CopysetID, confirmed b
 // recovery finds the replica that a copyset can go on from: the one with the longest log, on a server that
 // is alive.
 func (rs replicas) recovery(record store.Copyset, alive func(backend.ServerID) bool) (r backend.Recovery, err error) {
+	// One that was to replace a lost replica, and has got nothing yet, has neither a vote nor a past.
+	empty := func(id backend.ServerID) bool { return alive(id) && rs[id] != nil && rs[id].status.LogEnd == 1 }
 	left, votes := 0, len(record.Peers)
 	for _, peer := range record.Peers {
 		mine := rs[peer]
@@ -52,7 +54,7 @@ func (rs replicas) recovery(record store.Copyset, alive func(backend.ServerID) b
 			continue
 		}
 		r.Known = max(r.Known, mine.reached, mine.status.Committed)
-		if !alive(peer) || mine.status.State == backend.ReplicaDamaged || mine.outdated || slices.Contains(record.Lost, peer) {
+		if !alive(peer) || empty(peer) || mine.status.State == backend.ReplicaDamaged || mine.outdated || slices.Contains(record.Lost, peer) {
 			continue
 		}
 		votes = max(votes, len(mine.status.Voters)) // one that was to leave may have been lost before
@@ -69,7 +71,7 @@ func (rs replicas) recovery(record store.Copyset, alive func(backend.ServerID) b
 		return r, fmt.Errorf("%w: no replica of %s is well: start one of its chunkservers first, with --accept-older if its directory is from a backup",
 			backend.ErrInvalid, record.ID)
 	}
-	r.Lost = slices.DeleteFunc(slices.Clone(record.Peers), func(id backend.ServerID) bool { return id == r.Survivor })
+	r.Lost = slices.DeleteFunc(slices.Clone(record.Peers), func(id backend.ServerID) bool { return id == r.Survivor || empty(id) })
 	return r, nil
 }
 

@@ -41,6 +41,8 @@ func TestSurvivorHasTheLongestLogOfThoseThatAreWell(t *testing.T) {
 			backend.Recovery{Survivor: 2, Lost: []backend.ServerID{1, 3, 4, 5}, Has: 50, Known: 50}},
 		{"a former member still has a vote", []backend.ServerID{1, 2}, replicas{1: voter(50, 49, 1, 2, 3, 9), 2: voter(51, 50, 1, 2, 3, 9)}, nil,
 			backend.Recovery{Survivor: 2, Lost: []backend.ServerID{1, 3}, Has: 50, Known: 50}},
+		{"an empty one was to replace the first that died", []backend.ServerID{1, 2}, replicas{1: voter(50, 49, 1, 3, 9), 2: well(1, 0)}, nil,
+			backend.Recovery{Survivor: 1, Lost: []backend.ServerID{3}, Has: 49, Known: 49}},
 		{"a majority is well", []backend.ServerID{1, 2}, replicas{1: well(50, 49), 2: well(51, 50)}, nil, backend.Recovery{}},
 		{"all are dead", nil, replicas{1: well(50, 49)}, nil, backend.Recovery{}},
 		{"the one that is left is from a backup", []backend.ServerID{1}, replicas{1: old}, nil, backend.Recovery{}},
