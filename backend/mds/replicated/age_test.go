@@ -272,6 +272,10 @@ func TestAMemberThatKnowsMoreDoesNotJoinTheOthers(t *testing.T) {
 	if err := put(t.Context(), others.leader().store(), "zznew", "v"); err != nil {
 		t.Fatal(err)
 	}
+	// The chunkservers tell them that they are old.
+	if err := others.leader().store().Update(t.Context(), func(tx store.Txn) error { return store.SkipIDs(tx, 1, 0, 1) }); err != nil {
+		t.Fatal(err)
+	}
 	if err := intact.start(); !errors.Is(err, backend.ErrInvalid) || !strings.Contains(fmt.Sprint(err), "mds rebuild") {
 		t.Errorf("the third starts: %v", err)
 	}
@@ -311,6 +315,24 @@ func TestALogThatIsOlderThanTheMetadata(t *testing.T) {
 	}
 	o.stop()
 	if err := errors.Join(os.RemoveAll(filepath.Join(o.dir, replicated.LogName)), os.Rename(old, filepath.Join(o.dir, replicated.LogName))); err != nil {
+		t.Fatal(err)
+	}
+	if err := o.start(); !errors.Is(err, backend.ErrInvalid) {
+		t.Errorf("starts: %v", err)
+	}
+}
+
+// TestMetadataThatAreOlderThanTheLog: the log was cut, so that no entry shows what the file lacks. If such a
+// member led, the others would find that they differ from it, and copy its file.
+func TestMetadataThatAreOlderThanTheLog(t *testing.T) {
+	o := startOne(t)
+	o.store()
+	old := filepath.Join(t.TempDir(), "old")
+	if err := errors.Join(o.member.CopyState(old), put(t.Context(), o.store(), "zz", "v"), o.member.CutLog()); err != nil {
+		t.Fatal(err)
+	}
+	o.stop()
+	if err := os.Rename(old, filepath.Join(o.dir, replicated.FileName)); err != nil {
 		t.Fatal(err)
 	}
 	if err := o.start(); !errors.Is(err, backend.ErrInvalid) {
