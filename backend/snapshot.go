@@ -2,7 +2,9 @@ package backend
 
 import (
 	"context"
+	"fmt"
 	"strings"
+	"time"
 )
 
 // MaxSnapshots is how many snapshots a volume can have at a time.
@@ -29,4 +31,49 @@ type Snapshots interface {
 // SplitSnapshot splits the name VOLUME@SNAPSHOT. ok is false for the name of a volume.
 func SplitSnapshot(name string) (volume, snapshot string, ok bool) {
 	return strings.Cut(strings.TrimPrefix(name, "/"), "@")
+}
+
+// MaxLayeredChunk is the highest id of a chunk that snapshots can show. The files of its layers have
+// their versions in the bits above.
+const MaxLayeredChunk ChunkID = 1<<versionShift - 1
+
+// SnapshotStep is what the MDS tells a copyset about the snapshots of a volume. Each may be repeated,
+// or come late.
+type SnapshotStep struct {
+	Kind    StepKind
+	Volume  VolumeID
+	Version uint32
+	// Keep, for StepKeep, are versions in ascending order.
+	Keep []uint32
+}
+
+// StepKind says what a SnapshotStep does. The numbers are part of the protocol, and of the raft log.
+type StepKind uint8
+
+const (
+	// StepPrepare announces a snapshot. Changes of the volume wait for its StepCut, for SnapshotPause at
+	// most. ErrConflict if the version was used before.
+	StepPrepare StepKind = iota + 1
+	// StepCut makes the snapshot. ErrConflict if the volume has changed since StepPrepare.
+	StepCut
+	// StepKeep removes the snapshots up to the version, except those in Keep.
+	StepKeep
+)
+
+// SnapshotPause is the longest that a change waits for a snapshot that is being made.
+const SnapshotPause = time.Second
+
+// Check reports, as ErrInvalid, why a step has no meaning.
+func (s SnapshotStep) Check() error {
+	_, ofSnapshot := s.Volume.Split()
+	ok := s.Kind >= StepPrepare && s.Kind <= StepKeep && ofSnapshot == 0 && s.Version >= 1 && s.Version < MaxVersion &&
+		len(s.Keep) <= MaxSnapshots && (s.Kind == StepKeep || len(s.Keep) == 0)
+	last := uint32(0)
+	for _, version := range s.Keep {
+		ok, last = ok && version > last && version <= s.Version, version
+	}
+	if !ok {
+		return fmt.Errorf("%w: step %d for version %d of %v, with %d snapshots to keep", ErrInvalid, s.Kind, s.Version, s.Volume, len(s.Keep))
+	}
+	return nil
 }

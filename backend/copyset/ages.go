@@ -171,20 +171,25 @@ func (r *Replica) deletedAgain(id backend.ChunkID) bool {
 	}
 	if r.replay.deleted == nil {
 		r.replay.deleted = make(map[backend.ChunkID]struct{})
+		stepped := make(map[backend.VolumeID]bool)
 		for index := r.applied.Load() + 1; index <= r.replay.last; index++ {
 			var entry raft.Log
 			if err := r.log.GetLog(index, &entry); err != nil {
 				r.slog.Warn("cannot look for deletions in the log", "entry", index, "err", err)
 				break
 			}
-			r.noteDeletions(&entry)
+			r.noteDeletions(&entry, stepped)
 		}
 	}
-	_, yes := r.replay.deleted[id]
-	return yes
+	chunk, _ := splitLayerID(id)
+	_, itself := r.replay.deleted[id]
+	_, withChunk := r.replay.deleted[chunk]
+	return itself || withChunk
 }
 
-func (r *Replica) noteDeletions(entry *raft.Log) {
+// noteDeletions notes the files that an entry removes. stepped has the volumes of the steps before it: from
+// its first step on, a trim removes no file of a volume.
+func (r *Replica) noteDeletions(entry *raft.Log, stepped map[backend.VolumeID]bool) {
 	if entry.Type != raft.LogCommand {
 		return
 	}
@@ -193,6 +198,9 @@ func (r *Replica) noteDeletions(entry *raft.Log) {
 		return
 	}
 	switch c.kind {
+	case kindStep:
+		step, _ := c.step()
+		stepped[step.Volume] = true
 	case kindDelete:
 		for i := range c.count {
 			r.replay.deleted[c.deleted(i).ID] = struct{}{}
@@ -202,7 +210,8 @@ func (r *Replica) noteDeletions(entry *raft.Log) {
 		for range c.count {
 			var op backend.Op
 			rest, _ = decodeOp(rest, &op)
-			if freesSpace(&op) && op.Len == op.Chunk.Size {
+			_, layered := r.layers.versionsOf(op.Volume)
+			if freesSpace(&op) && op.Len == op.Chunk.Size && !layered && !stepped[op.Volume] {
 				r.replay.deleted[op.Chunk.ID] = struct{}{}
 			}
 		}

@@ -64,6 +64,7 @@ func (r *Replica) install(from io.Reader) error {
 	}
 	r.volumes.replace(st.volumes)
 	r.chunks.replace(st.chunks)
+	r.layers.replace(st.layers)
 	r.applied.Store(st.applied)
 	r.applying.Store(max(st.applied, r.applying.Load()))
 	r.afterApply()

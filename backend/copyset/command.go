@@ -9,9 +9,9 @@ import (
 
 // A command is the data of one raft entry. Integers are little endian:
 //
-//	 0  version   u8   1
-//	 1  kind      u8   1 batch, 2 fence, 3 delete, 4 barrier, 5 digest
-//	 2  count     u16  operations of a batch, chunks of a delete, else 0
+//	 0  version   u8   1; 2 for step and move, which a program must not skip
+//	 1  kind      u8   1 batch, 2 fence, 3 delete, 4 barrier, 5 digest, 6 step, 7 move
+//	 2  count     u16  operations of a batch, chunks of a delete, items of a step or move, else 0
 //	 4  reserved  u32  0
 //	 8  origin    u64  random tag of the process that proposed it
 //	16  number    u64  of the proposal, counted by that process
@@ -37,12 +37,13 @@ import (
 // volume's chunks are about to be deleted. A delete's body is volume u64 and count times
 // chunk id u64, chunk size u64. A barrier has no body: a new leader's first command,
 // behind which all of its predecessors' is applied. A digest's body is tag u64, chunk id u64: every replica
-// notes the checksums that the chunk has after this entry. Programs that do not know it ignore it.
+// notes the checksums that the chunk has after this entry. Programs that do not know it ignore it. Steps and
+// moves are in layerformat.go.
 //
 // The replica that proposed a command finds the waiting operations by origin and number. They
 // have no other use.
 const (
-	commandVersion    = 1
+	commandVersion    = 2
 	commandHeaderSize = 24
 	opHeaderSize      = 64
 	fenceBodySize     = 16
@@ -70,7 +71,17 @@ const (
 	kindDelete
 	kindBarrier
 	kindDigest
+	kindStep
+	kindMove
 )
+
+// version is the oldest that has the kind.
+func (k commandKind) version() byte {
+	if k >= kindStep {
+		return commandVersion
+	}
+	return 1
+}
 
 var le = binary.LittleEndian
 
@@ -94,7 +105,7 @@ func newCommand(capacity int) []byte {
 
 // sealCommand writes the header.
 func sealCommand(data []byte, kind commandKind, count int, origin, number uint64) {
-	data[0], data[1] = commandVersion, byte(kind)
+	data[0], data[1] = kind.version(), byte(kind)
 	le.PutUint16(data[2:], uint16(count))
 	le.PutUint32(data[4:], 0)
 	le.PutUint64(data[8:], origin)
@@ -154,8 +165,10 @@ func decodeCommand(data []byte) (command, error) {
 		return c, badCommand("%d bytes, a header takes %d", len(data), commandHeaderSize)
 	case len(data) > maxCommandBytes:
 		return c, badCommand("%d bytes, at most %d", len(data), maxCommandBytes)
-	case data[0] != commandVersion:
+	case data[0] > commandVersion:
 		return c, badCommand("version %d, this server knows %d: upgrade it", data[0], commandVersion)
+	case data[0] != commandKind(data[1]).version():
+		return c, badCommand("kind %d in version %d", data[1], data[0])
 	case le.Uint32(data[4:]) != 0:
 		return c, badCommand("reserved bytes %#x, expected 0", le.Uint32(data[4:]))
 	}
@@ -173,6 +186,12 @@ func decodeCommand(data []byte) (command, error) {
 		}
 	case kindDelete:
 		return c, c.checkDelete()
+	case kindStep:
+		_, err := c.step()
+		return c, err
+	case kindMove:
+		_, err := c.move()
+		return c, err
 	case kindBarrier:
 		if c.count != 0 || len(c.body) != 0 {
 			return c, badCommand("barrier of count %d and %d bytes, expected none", c.count, len(c.body))

@@ -151,6 +151,8 @@ func FuzzDecodeCommand(f *testing.F) {
 	f.Add(sealed(encodeFence(3, 4), kindFence, 0))
 	f.Add(sealed(encodeDelete(3, []backend.ChunkRef{{ID: 8, Size: testChunkSize}}), kindDelete, 1))
 	f.Add(sealed(newCommand(0), kindBarrier, 0))
+	f.Add(sealed(encodeStep(backend.SnapshotStep{Kind: backend.StepKeep, Volume: 3, Version: 9, Keep: []uint32{2, 5}}), kindStep, 2))
+	f.Add(sealed((&move{view: 3, serial: 4, chunk: 8, blocks: []Block{{Index: 1, Hole: true}, {Index: 2, Data: pattern(1, BlockBytes)}}}).encode(), kindMove, 2))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		c, err := decodeCommand(data)
 		if err != nil {
@@ -169,6 +171,14 @@ func FuzzDecodeCommand(f *testing.F) {
 			}
 		case kindFence:
 			again = encodeFence(c.fence())
+		case kindDigest:
+			again = encodeDigest(c.digest())
+		case kindStep:
+			step, _ := c.step()
+			again = encodeStep(step)
+		case kindMove:
+			m, _ := c.move()
+			again = m.encode()
 		case kindDelete:
 			var refs []backend.ChunkRef
 			for i := range c.count {

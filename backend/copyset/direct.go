@@ -1,6 +1,7 @@
 package copyset
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,10 @@ import (
 
 // Extents implements backend.Chunks. Only the leader serves it.
 func (r *Replica) Extents(ctx context.Context, vol backend.VolumeID, chunk backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {
+	probe := backend.Op{Volume: vol, Chunk: chunk, Off: off, Len: length}
+	if err := cmp.Or(chunk.CheckRange(off, length), checkAddress(&probe)); err != nil {
+		return dst, err
+	}
 	kept := len(dst)
 	for {
 		l := r.lead.Load()
@@ -18,17 +23,10 @@ func (r *Replica) Extents(ctx context.Context, vol backend.VolumeID, chunk backe
 			return dst[:kept], r.notLeader()
 		}
 		redo := r.redo.Load()
-		probe := backend.Op{Volume: vol, Epoch: r.volumes.epochOf(vol), Chunk: chunk}
+		probe.Epoch = r.volumes.epochOf(vol)
 		err := r.readable(&probe, l, redo)
-		if err == nil && !r.chunks.shown(chunk.ID) {
-			if err = chunk.CheckRange(off, length); err != nil {
-				return dst[:kept], err
-			}
-			dst = backend.AppendExtent(dst[:kept], length, true)
-		} else if err == nil {
-			if dst, err = r.store.Extents(ctx, vol, chunk, off, length, dst[:kept]); err != nil {
-				return dst[:kept], err
-			}
+		if err == nil {
+			dst, err = r.extents(ctx, &probe, dst[:kept])
 		}
 		if err == nil {
 			err = r.readable(&probe, l, redo)
@@ -36,7 +34,7 @@ func (r *Replica) Extents(ctx context.Context, vol backend.VolumeID, chunk backe
 		switch {
 		case err == nil:
 			return dst, nil
-		case !errors.Is(err, errParked) && !errors.Is(err, backend.ErrStaleEpoch):
+		case !errors.Is(err, errParked) && (isSnapshot(vol) || !errors.Is(err, backend.ErrStaleEpoch)):
 			return dst[:kept], err
 		}
 		if err := r.awaitReadable(ctx, l); err != nil {
@@ -74,7 +72,7 @@ func (r *Replica) Usage(ctx context.Context, chunks []backend.ChunkRef) (int64, 
 	if r.lead.Load() == nil {
 		return 0, r.notLeader()
 	}
-	return r.store.Usage(ctx, chunks)
+	return r.store.Usage(ctx, r.withLayers(chunks))
 }
 
 // Delete implements backend.Chunks. Only the leader serves it. It first fences all opens of the
@@ -86,7 +84,7 @@ func (r *Replica) Delete(ctx context.Context, vol backend.VolumeID, chunks []bac
 // DeleteBefore is Delete for chunks that a volume has lost: only opens before that epoch are fenced.
 func (r *Replica) DeleteBefore(ctx context.Context, vol backend.VolumeID, epoch backend.Epoch, chunks []backend.ChunkRef) error {
 	for _, ref := range chunks {
-		if !backend.ValidChunkSize(ref.Size) {
+		if !backend.ValidChunkSize(ref.Size) || isLayer(ref.ID) {
 			return fmt.Errorf("%w: delete %v of %d bytes", backend.ErrInvalid, ref.ID, ref.Size)
 		}
 	}
@@ -107,10 +105,22 @@ func (r *Replica) DeleteBefore(ctx context.Context, vol backend.VolumeID, epoch 
 
 // command proposes a command, waits until it is applied, and returns its outcome.
 func (r *Replica) command(ctx context.Context, kind commandKind, count int, data []byte) error {
+	done, err := r.beginCommand(kind, count, data)
+	if err != nil {
+		return err
+	}
+	return awaitCommand(ctx, done)
+}
+
+func (r *Replica) beginCommand(kind commandKind, count int, data []byte) (<-chan error, error) {
 	done := make(chan error, 1)
 	if err := r.prop.command(kind, count, data, func(err error) { done <- err }); err != nil {
-		return r.notLeader()
+		return nil, r.notLeader()
 	}
+	return done, nil
+}
+
+func awaitCommand(ctx context.Context, done <-chan error) error {
 	select {
 	case err := <-done:
 		return err
@@ -126,7 +136,7 @@ func (r *Replica) List(after, upTo backend.ChunkID, n int) (chunks []backend.Own
 		return nil, false, r.notLeader()
 	}
 	for _, id := range r.chunks.ids() {
-		if id <= after || id > upTo {
+		if id <= after || id > upTo || isLayer(id) {
 			continue
 		}
 		if len(chunks) == n {

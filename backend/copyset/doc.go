@@ -89,10 +89,16 @@
 // file that is damaged as a whole is fetched as a whole. A mark in the directory says so until it
 // is complete, so that a crash does not leave what looks like an empty chunk.
 //
+// # Snapshots of volumes
+//
+// Step makes and removes them (cut.go). After a snapshot, changes of a chunk go to a layer, which is a
+// chunk of its own (stack.go). All that is said above holds for layers, because no entry takes anything
+// from a file. A read with the id of a snapshot needs no epoch, and fails once the snapshot is removed.
+//
 // # Goroutines
 //
-// Raft applies entries on one goroutine. A Replica has three more: runLeadership, runReads (reads
-// that wait) and runRepairs. It starts short ones for transfers and probes. Close ends all
+// Raft applies entries on one goroutine. A Replica has more: runLeadership, runReads (reads that
+// wait), runRepairs and runMerges. It starts short ones for transfers, probes and layers. Close ends all
 // and waits for them. There are limits for pending operations and their bytes, pending reads,
 // entries in flight, and operations that are applied at once.
 package copyset

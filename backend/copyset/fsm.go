@@ -65,7 +65,7 @@ func (f fsm) applyLogs(w *wave, logs []*raft.Log) error {
 			}
 		}
 		w.last = log.Index
-		if w.n+2*maxBatchOps > len(w.ops) {
+		if w.full() {
 			if err := f.finishWave(w); err != nil {
 				return err
 			}
@@ -89,28 +89,45 @@ func (f fsm) gather(w *wave, log *raft.Log) error {
 	if p != nil {
 		w.answers = append(w.answers, answer{p: p})
 	}
+	outcome, err := f.gatherCommand(w, log.Index, &c, p)
+	if p != nil {
+		w.answers[len(w.answers)-1].err = outcome
+	}
+	return err
+}
+
+// gatherCommand returns the outcome for the proposer. After an err, the replica cannot go on.
+func (f fsm) gatherCommand(w *wave, index uint64, c *command, p *proposal) (outcome, err error) {
 	switch c.kind {
 	case kindBatch:
-		f.gatherBatch(w, &c, p)
+		f.gatherBatch(w, c, p)
 	case kindFence:
 		volume, epoch := c.fence()
 		if epoch == deletedEpoch {
 			f.volumes.delete(volume)
-		} else if f.volumes.raise(volume, epoch) == nil && p != nil && !f.opts.Unfenced {
-			w.answers[len(w.answers)-1].err = f.staleEpoch(volume, epoch)
+			f.layers.forget(volume)
+		} else if f.volumes.raise(volume, epoch) == nil && !f.opts.Unfenced {
+			outcome = f.staleEpoch(volume, epoch)
 		}
 	case kindDelete:
-		f.freed[c.deleteVolume()] = log.Index
-		return f.gatherDelete(w, &c)
+		f.freed[c.deleteVolume()] = index
+		err = f.gatherDelete(w, c)
 	case kindDigest:
-		if err := f.runWave(w); err != nil {
-			return err
+		if err = f.runWave(w); err == nil {
+			tag, chunk := c.digest()
+			f.takeDigest(index, tag, chunk)
 		}
-		tag, chunk := c.digest()
-		f.takeDigest(log.Index, tag, chunk)
+	case kindStep:
+		if err = f.runWave(w); err == nil {
+			step, _ := c.step()
+			outcome = f.applyStep(step)
+		}
+	case kindMove:
+		m, _ := c.move()
+		return f.gatherMove(w, m)
 	case kindBarrier:
 	}
-	return nil
+	return outcome, err
 }
 
 func (f fsm) gatherBatch(w *wave, c *command, p *proposal) {
@@ -133,6 +150,12 @@ func (f fsm) gatherBatch(w *wave, c *command, p *proposal) {
 // admit decides whether op is applied, and if so adds it to the wave. op is in the wave's next
 // slot but one.
 func (f fsm) admit(w *wave, op *backend.Op) error {
+	versions, layered := f.layers.versionsOf(op.Volume)
+	if layered {
+		if err := f.checkLayered(versions, op); err != nil {
+			return err
+		}
+	}
 	if !f.opts.Unfenced {
 		switch f.volumes.decide(op) {
 		case verdictDone:
@@ -153,21 +176,26 @@ func (f fsm) admit(w *wave, op *backend.Op) error {
 	switch frees := freesSpace(op); {
 	case frees && !exists:
 		return nil
+	case layered:
+		f.addLayered(w, versions, *op)
+		return nil
 	case frees && op.Len == op.Chunk.Size:
 		f.chunks.remove(op.Chunk.ID)
 		w.touched = append(w.touched, op.Chunk.ID)
 	case !exists:
-		// This entry makes the chunk. A file that exists already is from before a restart, or
-		// from a replica that was removed: empty it first.
-		f.chunks.create(op.Chunk.ID, chunkInfo{volume: op.Volume, size: op.Chunk.Size})
-		w.touched = append(w.touched, op.Chunk.ID)
-		w.ops[w.n] = backend.Op{Kind: backend.OpTrim, Volume: op.Volume, Epoch: storeEpoch, Chunk: op.Chunk, Len: op.Chunk.Size}
-		w.n += 2
-		return nil
+		f.ensureChunk(w, op.Volume, op.Chunk)
 	}
-	w.ops[w.n] = *op
-	w.n++
+	w.add(*op)
 	return nil
+}
+
+// ensureChunk makes a chunk or a layer that the log has not made yet. A file that exists already is from
+// before a restart, or from a replica that was removed: it is emptied.
+func (f fsm) ensureChunk(w *wave, volume backend.VolumeID, ref backend.ChunkRef) {
+	if _, exists := f.chunks.get(ref.ID); !exists {
+		f.chunks.create(ref.ID, chunkInfo{volume: volume, size: ref.Size})
+		w.empty(volume, ref)
+	}
 }
 
 // gatherDelete frees chunks. It may run the wave several times, because a delete may have more
@@ -180,20 +208,24 @@ func (f fsm) gatherDelete(w *wave, c *command) error {
 		if !exists || info.volume != volume {
 			continue
 		}
-		if w.n == len(w.ops) {
-			if err := f.runWave(w); err != nil {
+		files, err := f.unstack(w, ref.ID)
+		if err != nil {
+			return err
+		}
+		for _, id := range files {
+			f.chunks.remove(id)
+			w.empty(volume, info.ref(id, f.opts.ID))
+			if err := f.makeRoom(w); err != nil {
 				return err
 			}
 		}
-		f.chunks.remove(ref.ID)
-		w.touched = append(w.touched, ref.ID)
-		w.ops[w.n] = backend.Op{
-			Kind: backend.OpTrim, Volume: volume, Epoch: storeEpoch,
-			Chunk: info.ref(ref.ID, f.opts.ID), Len: info.size,
-		}
-		w.n++
 	}
-	if w.n+2*maxBatchOps > len(w.ops) {
+	return nil
+}
+
+// makeRoom runs a wave that is full.
+func (f fsm) makeRoom(w *wave) error {
+	if w.full() {
 		return f.runWave(w)
 	}
 	return nil
@@ -240,6 +272,7 @@ func (f fsm) runWave(w *wave) error {
 		f.chunks.publish(w.touched)
 		w.touched = w.touched[:0]
 	}
+	f.layers.publish()
 	f.setTroubleIfAny("")
 	return nil
 }
@@ -321,7 +354,7 @@ func (f fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if m := f.snaps.newest(); m != nil {
 		maps.DeleteFunc(f.freed, func(_ backend.VolumeID, index uint64) bool { return index <= m.Index })
 	}
-	st := state{volumes: f.volumes, chunks: f.chunks, applied: f.applied.Load(), ceiling: f.ceiling.Load()}
+	st := state{volumes: f.volumes, chunks: f.chunks, layers: f.layers, applied: f.applied.Load(), ceiling: f.ceiling.Load()}
 	data, err := st.encode()
 	if err != nil {
 		return nil, err

@@ -34,7 +34,7 @@ func newMachine(t testing.TB, dir string) *machine {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { store.Close() })
-	r := &Replica{store: store, volumes: newVolumeTable(), chunks: newChunkSet(), snaps: snaps, freed: make(map[backend.VolumeID]uint64)}
+	r := &Replica{store: store, volumes: newVolumeTable(), chunks: newChunkSet(), layers: newLayerTable(), snaps: snaps, freed: make(map[backend.VolumeID]uint64)}
 	if st != nil {
 		r.volumes, r.chunks = st.volumes, st.chunks
 		r.applied.Store(st.applied)

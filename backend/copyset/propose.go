@@ -80,10 +80,13 @@ type proposer struct {
 	lastSize int
 	// idle is closed when nothing is in flight. It is nil if nobody waits for that.
 	idle chan struct{}
+	// delays has the volumes of which a snapshot is being made.
+	delays map[backend.VolumeID]delay
 }
 
 func (p *proposer) init(origin uint64, limit int, send func([]byte)) {
 	p.origin, p.limit, p.send = origin, limit, send
+	p.delays = make(map[backend.VolumeID]delay)
 }
 
 // propose gives an entry to raft, and does not wait for the future: the state machine answers the
@@ -108,8 +111,14 @@ func (r *Replica) submitChange(op *backend.Op) {
 		finish(op, fmt.Errorf("%w: %v takes no changes until space is freed", backend.ErrNoSpace, r.opts.Self))
 		return
 	}
+	if len(r.lacking(op)) > 0 {
+		r.submitLater(op)
+		return
+	}
 	switch err := r.prop.add(op); err {
 	case nil:
+	case errDelayed:
+		r.submitLater(op)
 	case backend.ErrNotLeader:
 		finish(op, r.notLeader())
 	default:
@@ -131,6 +140,8 @@ func (p *proposer) add(op *backend.Op) error {
 		return backend.ErrNotLeader
 	case p.ops >= maxPendingOps || p.bytes+op.Len > maxPendingBytes && op.Kind == backend.OpWrite:
 		return errOverload
+	case p.delayedLocked(op.Volume):
+		return errDelayed
 	}
 	b := p.building
 	if b != nil && (len(b.ops) >= maxBatchOps || len(b.data)+size > maxBatchBytes) {

@@ -115,7 +115,7 @@ func (s *readers) below(id backend.ChunkID, applied uint64) bool {
 // Try serves a read if that needs no waiting. Otherwise it returns false and does nothing.
 func (r *Replica) Try(op *backend.Op) bool {
 	l := r.lead.Load()
-	if op.Kind != backend.OpRead || l == nil || op.Check() != nil {
+	if op.Kind != backend.OpRead || l == nil || op.Check() != nil || isLayer(op.Chunk.ID) || op.Epoch == deletedEpoch {
 		return false
 	}
 	redo := r.redo.Load()
@@ -124,8 +124,7 @@ func (r *Replica) Try(op *backend.Op) bool {
 	}
 	n := readQueries.Get().(*readQuery)
 	n.prepare(op)
-	done := r.readHole(&n.q) || r.store.Try(&n.q) && n.q.Err == nil
-	done = done && r.readable(op, l, redo) == nil
+	done := r.tryRead(op, &n.q) && r.readable(op, l, redo) == nil
 	if done {
 		op.Hole, op.Err = n.q.Hole, nil
 	}
@@ -134,8 +133,9 @@ func (r *Replica) Try(op *backend.Op) bool {
 }
 
 func (n *readQuery) prepare(op *backend.Op) {
+	volume, _ := op.Volume.Split()
 	n.q = backend.Op{
-		Kind: backend.OpRead, Volume: op.Volume, Epoch: storeEpoch,
+		Kind: backend.OpRead, Volume: volume, Epoch: storeEpoch,
 		Chunk: op.Chunk, Off: op.Off, Len: op.Len, Data: op.Data,
 	}
 }
@@ -159,14 +159,16 @@ func (n *readQuery) free() {
 // readable says whether a read may begin, or may return what it has read. It returns nil,
 // errParked, or the error for the client.
 func (r *Replica) readable(op *backend.Op, l *leadership, redo uint64) error {
-	switch epoch := r.volumes.epochOf(op.Volume); {
+	switch epoch := r.epochFor(op); {
 	case r.lead.Load() != l:
 		return r.notLeader()
+	case isSnapshot(op.Volume) && !time.Now().Before(r.net.LeaseUntil()):
+		return errParked // another leader may have made the snapshot
 	case epoch > op.Epoch && !r.opts.Unfenced:
 		return r.staleEpoch(op.Volume, op.Epoch)
 	case epoch < op.Epoch && !r.opts.Unfenced,
 		redo%2 == 1, r.redo.Load() != redo,
-		r.reads.below(op.Chunk.ID, r.applied.Load()),
+		r.belowFloor(op.Chunk.ID),
 		!time.Now().Before(r.net.LeaseUntil()):
 		return errParked
 	}
@@ -188,7 +190,7 @@ func (r *Replica) submitRead(op *backend.Op) {
 // flushes, because everything acknowledged is durable, and changes of length 0.
 func (r *Replica) submitBarrier(op *backend.Op) {
 	switch epoch := r.volumes.epochOf(op.Volume); {
-	case r.opts.Unfenced || op.Epoch == epoch:
+	case r.opts.Unfenced || op.Epoch == epoch || isSnapshot(op.Volume):
 		finish(op, nil)
 	case op.Epoch < epoch:
 		finish(op, r.staleEpoch(op.Volume, op.Epoch))
@@ -211,17 +213,29 @@ func (r *Replica) startRead(n *readQuery) {
 	n.lead, n.redo = l, r.redo.Load()
 	switch err := r.readable(n.op, l, n.redo); err {
 	case nil:
-		n.prepare(n.op)
-		if r.readHole(&n.q) {
-			n.OpDone(&n.q)
-			return
-		}
-		n.q.Done = n
-		r.store.Submit(&n.q)
+		n.read()
 	case errParked:
 		r.park(n)
 	default:
 		n.answer(err)
+	}
+}
+
+// read has the store read, and ends with OpDone.
+func (n *readQuery) read() {
+	r := n.r
+	n.prepare(n.op)
+	switch s := r.layers.shown(n.op.Chunk.ID); {
+	case len(s) > 0:
+		go func() { // readers.open counts it
+			r.readLayers(s, n.op, &n.q, r.do)
+			n.OpDone(&n.q)
+		}()
+	case r.readHole(&n.q):
+		n.OpDone(&n.q)
+	default:
+		n.q.Done = n
+		r.store.Submit(&n.q)
 	}
 }
 
@@ -237,11 +251,11 @@ func (n *readQuery) OpDone(*backend.Op) {
 		n.answer(nil)
 	case err == errParked:
 		r.park(n)
-	case n.q.Err != nil && errors.Is(n.q.Err, backend.ErrChecksum) && r.lost.covers(n.op):
+	case n.q.Err != nil && errors.Is(n.q.Err, backend.ErrChecksum) && r.lost.covers(&n.q):
 		n.answer(n.q.Err)
 	case n.q.Err != nil && repairable(n.q.Err) && n.repairs < maxRepairs:
 		n.repairs++
-		r.repairs.request(n.op.Chunk, n.op.Volume, func(err error) {
+		r.repairs.request(n.q.Chunk, n.q.Volume, func(err error) {
 			if err != nil && r.lead.Load() == n.lead {
 				n.answer(err)
 			} else {
@@ -325,10 +339,10 @@ func (r *Replica) restart(list *readQuery, l *leadership) {
 // waits says whether a read waits for something that ends with a recheck. If that is a fence
 // command, waits proposes it.
 func (r *Replica) waits(n *readQuery) bool {
-	if r.redo.Load()%2 == 1 || r.reads.below(n.op.Chunk.ID, r.applied.Load()) {
+	if r.redo.Load()%2 == 1 || r.belowFloor(n.op.Chunk.ID) {
 		return true
 	}
-	if r.opts.Unfenced || r.volumes.epochOf(n.op.Volume) >= n.op.Epoch {
+	if r.opts.Unfenced || r.epochFor(n.op) >= n.op.Epoch {
 		return false
 	}
 	return r.proposeFence(n.op.Volume, n.op.Epoch)

@@ -1,6 +1,7 @@
 package copyset
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -70,6 +71,7 @@ type Replica struct {
 
 	volumes *volumeTable
 	chunks  *chunkSet
+	layers  *layerTable
 	snaps   *snapshots
 	// freed has, for each volume that lost chunks, the last entry that deleted some. The deletion
 	// may not be durable in the store until a raft snapshot covers that entry. Only the state
@@ -83,6 +85,10 @@ type Replica struct {
 	lost    lostChunks
 	digests digests
 	replay  replay
+	// mergeDue: a snapshot was removed since runMerges has looked.
+	mergeDue atomic.Bool
+	// laterBytes weighs the changes that wait in submitLater.
+	laterBytes atomic.Int64
 
 	// lead is this replica's leadership while it is ready to serve, else nil.
 	lead   atomic.Pointer[leadership]
@@ -169,7 +175,7 @@ func open(o Options, log groupLog, net groupNet) (*Replica, error) {
 	}
 	r := &Replica{
 		opts: o, store: o.Store, log: log, net: net, slog: o.Logger,
-		volumes: newVolumeTable(), chunks: newChunkSet(), freed: make(map[backend.VolumeID]uint64),
+		volumes: newVolumeTable(), chunks: newChunkSet(), layers: newLayerTable(), freed: make(map[backend.VolumeID]uint64),
 		foreign: make(map[backend.ChunkID]struct{}), closing: make(chan struct{}), unlinked: make(chan struct{}),
 	}
 	r.ctx, r.stop = context.WithCancel(context.Background())
@@ -190,6 +196,7 @@ func open(o Options, log groupLog, net groupNet) (*Replica, error) {
 	r.tasks.Go(r.runReads)
 	r.tasks.Go(r.runRepairs)
 	r.tasks.Go(r.runCommitted)
+	r.tasks.Go(r.runMerges)
 	return r, nil
 }
 
@@ -215,6 +222,7 @@ func (r *Replica) restoreLocal() error {
 	}
 	r.loadCommittedConf()
 	r.volumes, r.chunks = st.volumes, st.chunks
+	r.layers.replace(st.layers)
 	r.applied.Store(st.applied)
 	r.applying.Store(st.applied)
 	r.ceiling.Store(st.ceiling)
@@ -256,7 +264,7 @@ func (r *Replica) Submit(op *backend.Op) {
 		finish(op, r.notLeader())
 		return
 	}
-	if err := op.Check(); err != nil {
+	if err := cmp.Or(op.Check(), checkAddress(op)); err != nil {
 		finish(op, err)
 		return
 	}
@@ -291,7 +299,7 @@ func (r *Replica) notLeader() error {
 
 func (r *Replica) staleEpoch(volume backend.VolumeID, epoch backend.Epoch) error {
 	seen := r.volumes.epochOf(volume)
-	if seen == deletedEpoch {
+	if seen == deletedEpoch || isSnapshot(volume) {
 		return fmt.Errorf("%w: %v is deleted", backend.ErrStaleEpoch, volume)
 	}
 	return fmt.Errorf("%w: %v is at epoch %d, the operation at %d", backend.ErrStaleEpoch, volume, seen, epoch)
@@ -340,7 +348,7 @@ func (r *Replica) Pulled() int64 { return r.pulled.Load() }
 // ErrNoSpace, except those that free space.
 func (r *Replica) Full(full bool) { r.full.Store(full) }
 
-// ChunkIDs lists the chunks of the copyset.
+// ChunkIDs lists the chunks of the copyset, and their layers.
 func (r *Replica) ChunkIDs() []backend.ChunkID { return r.chunks.ids() }
 
 // Close stops the replica. Operations in flight complete with ErrOutcomeUnknown.

@@ -32,7 +32,7 @@ func (i chunkInfo) ref(id backend.ChunkID, copyset backend.CopysetID) backend.Ch
 type chunkSet struct {
 	mu   sync.RWMutex
 	byID map[backend.ChunkID]chunkInfo
-	// newest is the highest id that was ever in byID.
+	// newest is the highest id that was ever in byID, apart from layers.
 	newest backend.ChunkID
 }
 
@@ -62,7 +62,9 @@ func (s *chunkSet) create(id backend.ChunkID, info chunkInfo) {
 	was, ok := s.byID[id]
 	info.gone, info.hidden = false, !ok || was.hidden
 	s.byID[id] = info
-	s.newest = max(s.newest, id)
+	if !isLayer(id) {
+		s.newest = max(s.newest, id)
+	}
 }
 
 func (s *chunkSet) newestID() backend.ChunkID {
@@ -166,8 +168,10 @@ func decodeChunkSet(d *decoder) (*chunkSet, error) {
 		if d.err != nil {
 			return nil, d.err
 		}
-		s.newest = backend.ChunkID(id) // they are in order
-		s.byID[s.newest] = info
+		s.byID[backend.ChunkID(id)] = info
+		if !isLayer(backend.ChunkID(id)) {
+			s.newest = backend.ChunkID(id) // they are in order
+		}
 	}
 	return s, d.err
 }
@@ -176,6 +180,7 @@ func decodeChunkSet(d *decoder) (*chunkSet, error) {
 type state struct {
 	volumes *volumeTable
 	chunks  *chunkSet
+	layers  *layerTable
 	// applied is the last entry in it.
 	applied uint64
 	// ceiling is the newest entry that a block may be from, if it is newer than applied: the
@@ -185,10 +190,12 @@ type state struct {
 
 // An encoded state begins with the version. applied and ceiling (uvarints), volumes and chunks
 // follow. Version 1 lists the deleted volumes among the others. It is used while there are few of
-// them, so that servers can be upgraded, and downgraded, one after the other.
+// them, so that servers can be upgraded, and downgraded, one after the other. Version 3 is version 2
+// with the layers after the chunks. It is used only where volumes have had snapshots.
 const (
 	stateVersionListed = 1
-	stateVersion       = 2
+	stateVersionPlain  = 2
+	stateVersion       = 3
 )
 
 // maxStateBytes bounds an encoded state: maxChunks of up to 8 bytes, and maxVolumes of up
@@ -197,19 +204,29 @@ const maxStateBytes = maxChunks*8 + maxVolumes*32
 
 const _ = uint(raftnet.MaxSnapshotBytes - maxStateBytes) // it can be sent
 
+// version is the oldest that can hold the state.
+func (s *state) version() byte {
+	switch {
+	case !s.layers.empty():
+		return stateVersion
+	case s.volumes.deleted.len() > maxListed:
+		return stateVersionPlain
+	}
+	return stateVersionListed
+}
+
 // encode encodes the state in memory.
 func (s *state) encode() (*pieces, error) {
 	to := new(pieces)
-	listed := s.volumes.deleted.len() <= maxListed
-	if listed {
-		to.byte(stateVersionListed)
-	} else {
-		to.byte(stateVersion)
-	}
+	version := s.version()
+	to.byte(version)
 	to.uvarint(s.applied)
 	to.uvarint(s.ceiling)
-	s.volumes.encode(to, listed)
+	s.volumes.encode(to, version == stateVersionListed)
 	s.chunks.encode(to)
+	if version == stateVersion {
+		s.layers.encode(to, s.chunks)
+	}
 	if to.len() > maxStateBytes {
 		return nil, fmt.Errorf("%w: raft snapshot of %d bytes, at most %d: spread the chunks over more copysets",
 			backend.ErrInvalid, to.len(), maxStateBytes)
@@ -221,16 +238,21 @@ func (s *state) encode() (*pieces, error) {
 func decodeState(from io.Reader) (*state, error) {
 	d := &decoder{from: bufio.NewReaderSize(from, 64<<10)}
 	version := d.byte("version")
-	if d.err == nil && version != stateVersion && version != stateVersionListed {
+	if d.err == nil && (version < stateVersionListed || version > stateVersion) {
 		return nil, fmt.Errorf("%w: raft snapshot of version %d, this server knows up to %d: upgrade it", backend.ErrInvalid, version, stateVersion)
 	}
-	s := &state{applied: d.uvarint("applied"), ceiling: d.uvarint("ceiling")}
+	s := &state{applied: d.uvarint("applied"), ceiling: d.uvarint("ceiling"), layers: newLayerTable()}
 	var err error
 	if s.volumes, err = decodeVolumeTable(d, version == stateVersionListed); err != nil {
 		return nil, err
 	}
 	if s.chunks, err = decodeChunkSet(d); err != nil {
 		return nil, err
+	}
+	if version == stateVersion {
+		if s.layers, err = decodeLayerTable(d, s.chunks); err != nil {
+			return nil, err
+		}
 	}
 	switch _, err := d.from.ReadByte(); err {
 	case io.EOF:

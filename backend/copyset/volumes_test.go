@@ -183,6 +183,7 @@ func FuzzDecodeState(f *testing.F) {
 	f.Add(sampleState().bytes())
 	f.Add((&state{volumes: newVolumeTable(), chunks: newChunkSet()}).bytes())
 	f.Add(manyDeleted().bytes())
+	f.Add(layeredState().bytes())
 	f.Fuzz(func(t *testing.T, data []byte) {
 		st, err := decodeState(bytes.NewReader(data))
 		if err != nil {

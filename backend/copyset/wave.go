@@ -8,9 +8,13 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 )
 
-// waveOps is how many operations a wave has room for. At most 2*maxBatchOps of them come from one
-// batch.
-const waveOps = 4 * maxBatchOps
+const (
+	// batchSlots is how many operations a batch adds to a wave at most: before each change, a chunk and
+	// a layer may be emptied.
+	batchSlots = 3 * maxBatchOps
+	// waveOps is how many operations a wave has room for.
+	waveOps = 2*maxBatchOps + batchSlots
+)
 
 // inlineBytes is the largest change that the applying goroutine makes itself, if it need not
 // wait. For a small change, handing it to another goroutine costs more.
@@ -56,6 +60,20 @@ func (w *wave) OpDone(*backend.Op) {
 		w.done <- struct{}{}
 	}
 }
+
+func (w *wave) add(op backend.Op) {
+	w.ops[w.n] = op
+	w.n++
+}
+
+// empty removes the file of a chunk that is made or deleted.
+func (w *wave) empty(volume backend.VolumeID, ref backend.ChunkRef) {
+	w.touched = append(w.touched, ref.ID)
+	w.add(backend.Op{Kind: backend.OpTrim, Volume: volume, Epoch: storeEpoch, Chunk: ref, Len: ref.Size})
+}
+
+// full says that the next batch may not fit.
+func (w *wave) full() bool { return w.n+batchSlots > len(w.ops) }
 
 // run makes all changes and waits for them.
 func (w *wave) run(store *chunkstore.Store) {

@@ -1,0 +1,407 @@
+package copyset
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"testing"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+)
+
+// The model runs the real state machine and store without raft, so that a seed decides all. The leader
+// applies each entry at once. The follower lags, takes raft snapshots, loses its power, replays, and copies
+// files from a leader that goes on meanwhile. Both must show what plain copies of the volume show.
+
+const (
+	modelChunks = 2
+	modelSteps  = 120
+)
+
+// fault is a rule that the model breaks, to show that it would notice.
+type fault string
+
+const (
+	noFault        fault = ""
+	copiesLocally  fault = "a replica takes the blocks of a move from its own files"
+	lateMoves      fault = "a move counts though snapshots were made since it was read"
+	unsynced       fault = "a raft snapshot does not sync the files"
+	layersUnpulled fault = "catching up leaves the layers out"
+	cutsAnyway     fault = "a snapshot is made though the volume has changed since it was prepared"
+)
+
+func TestReplayAndCatchUpKeepSnapshots(t *testing.T) {
+	seeds := uint64(30)
+	if os.Getenv("CURVE_FAULTS_LONG") == "1" {
+		seeds = 2000
+	}
+	for seed := range seeds {
+		if err := runModel(t, seed, noFault); err != nil {
+			t.Fatalf("seed %d: %v", seed, err)
+		}
+	}
+}
+
+func TestReplayModelFindsPlantedFaults(t *testing.T) {
+	for _, planted := range []fault{copiesLocally, lateMoves, unsynced, layersUnpulled, cutsAnyway} {
+		t.Run(string(planted), func(t *testing.T) {
+			for seed := range uint64(500) {
+				if err := runModel(t, seed, planted); errors.Is(err, errWrongData) {
+					t.Logf("seed %d: %v", seed, err)
+					return
+				}
+			}
+			t.Error("not found")
+		})
+	}
+}
+
+var errWrongData = errors.New("wrong data")
+
+type replayModel struct {
+	Source
+	t     *testing.T
+	rng   *rand.Rand
+	fault fault
+	err   error
+
+	log              []*raft.Log
+	leader, follower *modelNode
+	client           client
+	// late are entries that were made some time ago, and are not in the log yet.
+	late [][]byte
+
+	// want has the volume, under 0, and its snapshots. prepared is the volume when version was prepared.
+	want     map[uint32][]byte
+	prepared []byte
+	version  uint32
+}
+
+type modelNode struct {
+	*Replica
+	disk *crashfs.FS
+	// saved is the newest raft snapshot.
+	saved []byte
+}
+
+func runModel(t *testing.T, seed uint64, planted fault) error {
+	m := &replayModel{t: t, rng: rand.New(rand.NewPCG(seed, 21)), fault: planted, client: client{epoch: 1, session: 1}}
+	m.want = map[uint32][]byte{0: make([]byte, modelChunks*testChunkSize)}
+	m.leader, m.follower = m.newNode(), m.newNode()
+	defer func() { m.must(errors.Join(m.leader.store.Close(), m.follower.store.Close())) }()
+	for i := 0; i < modelSteps && m.err == nil; i++ {
+		m.lead()
+		m.follow()
+	}
+	m.check(m.leader)
+	m.check(m.follower)
+	for len(m.want) > 1 {
+		m.remove()
+	}
+	for m.err == nil && len(m.leader.layers.chunkIDs()) > 0 {
+		m.merge()
+	}
+	m.powerCut()
+	m.check(m.follower)
+	if files, _ := m.leader.store.ChunkIDs(t.Context()); slices.ContainsFunc(files, isLayer) {
+		m.fail(fmt.Errorf("without snapshots there are the files %v", files))
+	}
+	return m.err
+}
+
+func (m *replayModel) must(err error) {
+	if m.t.Helper(); err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+func (m *replayModel) fail(err error) {
+	if m.err == nil {
+		m.err = err
+	}
+}
+
+func (m *replayModel) newNode() *modelNode {
+	n := &modelNode{disk: crashfs.New(crashfs.Options{}), saved: (&state{volumes: newVolumeTable(), chunks: newChunkSet()}).bytes()}
+	m.boot(n)
+	return n
+}
+
+func (m *replayModel) boot(n *modelNode) {
+	store, err := chunkstore.Open(n.disk, "/chunks", chunkstore.Options{WriteWorkers: 1, ReadWorkers: 1, SyncWorkers: 1, FlushWorkers: 1, Logger: quiet()})
+	m.must(err)
+	n.Replica = &Replica{opts: Options{ID: 5, Peers: m}, store: store, slog: quiet(), layers: newLayerTable(), freed: map[backend.VolumeID]uint64{}}
+	n.load(m.decode(n.saved))
+}
+
+func (m *replayModel) decode(saved []byte) *state {
+	st, err := decodeState(bytes.NewReader(saved))
+	m.must(err)
+	return st
+}
+
+func (n *modelNode) load(st *state) {
+	n.volumes, n.chunks = st.volumes, st.chunks
+	n.layers.replace(st.layers)
+	n.applied.Store(st.applied)
+}
+
+func (n *modelNode) encode() []byte {
+	return (&state{volumes: n.volumes, chunks: n.chunks, layers: n.layers, applied: n.Applied()}).bytes()
+}
+
+func (n *modelNode) read(op *backend.Op) error {
+	var query readQuery
+	if query.prepare(op); !n.readHole(&query.q) {
+		n.readLayers(n.layers.shown(op.Chunk.ID), op, &query.q, n.do)
+	}
+	op.Hole = query.q.Hole
+	return query.q.Err
+}
+
+// check applies the whole log, and compares.
+func (m *replayModel) check(n *modelNode) {
+	m.apply(n, len(m.log))
+	got := make([]byte, testChunkSize)
+	for version, want := range m.want {
+		for chunk := range backend.ChunkID(modelChunks) {
+			op := m.client.readOp(chunk, 0, got)
+			op.Volume = op.Volume.At(version)
+			if m.fail(n.read(&op)); !bytes.Equal(got, want[chunk*testChunkSize:][:testChunkSize]) {
+				m.fail(fmt.Errorf("%w in %v of %v after entry %d (leader: %t)", errWrongData, chunk, op.Volume, len(m.log), n == m.leader))
+			}
+		}
+	}
+	if m.fault == noFault && !bytes.Equal(n.encode(), m.leader.encode()) {
+		m.fail(errors.New("the replicas have different states"))
+	}
+}
+
+func (m *replayModel) apply(n *modelNode, upTo int) {
+	w := waves.Get().(*wave)
+	defer waves.Put(w)
+	defer w.reset()
+	logs := m.log[n.Applied():upTo]
+	if m.fault == noFault {
+		m.must(fsm{n.Replica}.applyLogs(w, logs))
+		return
+	}
+	for _, entry := range logs {
+		m.must(fsm{n.Replica}.applyLogs(w, []*raft.Log{m.plant(n, *entry)}))
+	}
+}
+
+// plant makes a node apply an entry as it would with the fault.
+func (m *replayModel) plant(n *modelNode, entry raft.Log) *raft.Log {
+	c, _ := decodeCommand(entry.Data)
+	v, _ := n.layers.versionsOf(testVolume)
+	if m.fault == cutsAnyway && c.kind == kindStep {
+		v.prepared = !v.has(v.newest)
+		n.layers.setVersions(testVolume, v)
+	}
+	if c.kind != kindMove {
+		return &entry
+	}
+	moved, _ := c.move()
+	switch m.fault {
+	case lateMoves:
+		moved.serial = v.serial
+	case copiesLocally:
+		for i, b := range moved.blocks {
+			own, _ := n.readMove(moved.view, chunkRef(moved.chunk), []int{b.Index}, n.read)
+			moved.blocks[i] = own.blocks[0]
+		}
+	}
+	entry.Data = sealed(moved.encode(), kindMove, c.count)
+	return &entry
+}
+
+func (m *replayModel) commit(data []byte) {
+	m.log = append(m.log, &raft.Log{Index: uint64(len(m.log) + 1), Data: data})
+	m.apply(m.leader, len(m.log))
+}
+
+// propose commits an entry now, or later, or both.
+func (m *replayModel) propose(data []byte) {
+	when := m.rng.IntN(6)
+	if when != 0 {
+		m.commit(data)
+	}
+	if when < 2 {
+		m.late = append(m.late, data)
+	}
+}
+
+func (m *replayModel) lead() {
+	switch n := m.rng.IntN(20); {
+	case n < 9:
+		m.change()
+	case n < 12:
+		m.cut()
+	case n < 14:
+		m.remove()
+	case n < 17:
+		m.merge()
+	case n < 18:
+		m.save(m.leader)
+	case len(m.late) > 0:
+		i := m.rng.IntN(len(m.late))
+		m.commit(m.late[i])
+		m.late = slices.Delete(m.late, i, i+1)
+	}
+}
+
+func (m *replayModel) randomChange() backend.Op {
+	unit := []int64{100, 512, BlockBytes}[m.rng.IntN(3)]
+	off, length := m.rng.Int64N(4*BlockBytes/unit)*unit, (1+m.rng.Int64N(2*BlockBytes/unit))*unit
+	if m.rng.IntN(10) == 0 {
+		off, length = 0, testChunkSize
+	}
+	op := m.client.change(backend.OpTrim, backend.ChunkID(m.rng.IntN(modelChunks)), off, nil, length)
+	switch n := m.rng.IntN(10); {
+	case n < 6:
+		op.Kind, op.Data = backend.OpWrite, pattern(byte(m.rng.Uint32()), int(length))
+	case n < 7:
+		op.Kind, op.Flags = backend.OpZero, backend.FlagNoHole
+	}
+	return op
+}
+
+// change sends a change until it is made. The log must refuse it while its move is late.
+func (m *replayModel) change() {
+	op := m.randomChange()
+	for made := false; !made; {
+		m.move(testVolume, op.Chunk, m.leader.lacking(&op))
+		made = len(m.leader.lacking(&op)) == 0
+		m.commit(sampleBatch(op))
+	}
+	m.propose(sampleBatch(op)) // a repetition
+	want := m.want[0][int64(op.Chunk.ID)*testChunkSize+op.Off:][:op.Len]
+	clear(want)
+	copy(want, op.Data)
+}
+
+func (m *replayModel) move(view backend.VolumeID, chunk backend.ChunkRef, blocks []int) {
+	if len(blocks) > 0 {
+		moved, err := m.leader.readMove(view, chunk, blocks, m.leader.read)
+		m.must(err)
+		m.propose(sealed(moved.encode(), kindMove, len(moved.blocks)))
+	}
+}
+
+func (m *replayModel) step(kind backend.StepKind, keep []uint32) []byte {
+	return sealed(encodeStep(backend.SnapshotStep{Kind: kind, Volume: testVolume, Version: m.version, Keep: keep}), kindStep, len(keep))
+}
+
+func (m *replayModel) cut() {
+	m.version++
+	m.commit(m.step(backend.StepPrepare, nil))
+	m.prepared = bytes.Clone(m.want[0])
+	disturbed := m.rng.IntN(4) == 0
+	if disturbed {
+		m.change()
+		m.propose(m.step(backend.StepPrepare, nil))
+	}
+	m.commit(m.step(backend.StepCut, nil))
+	m.propose(m.step(backend.StepCut, nil))
+	if v, _ := m.leader.layers.versionsOf(testVolume); v.has(m.version) {
+		m.want[m.version] = m.prepared
+	} else if !disturbed {
+		m.fail(errors.New("a snapshot was refused for no reason"))
+	}
+}
+
+func (m *replayModel) remove() {
+	if keep := slices.Sorted(maps.Keys(m.want))[1:]; len(keep) > 0 {
+		i := m.rng.IntN(len(keep))
+		delete(m.want, keep[i])
+		step := m.step(backend.StepKeep, slices.Delete(keep, i, i+1))
+		m.commit(step)
+		m.propose(step)
+	}
+}
+
+func (m *replayModel) merge() {
+	switch work, some := m.leader.nextMerge(backend.ChunkID(m.rng.IntN(modelChunks))); {
+	case len(work.blocks) > 0:
+		m.move(work.view, work.chunk, work.blocks[:min(len(work.blocks), 1+m.rng.IntN(16))])
+	case some:
+		m.propose(sealed(work.encodeDelete(), kindDelete, 1))
+	}
+}
+
+func (m *replayModel) follow() {
+	applied := int(m.follower.Applied())
+	switch n := m.rng.IntN(40); {
+	case n < 5:
+		m.apply(m.follower, applied+m.rng.IntN(len(m.log)-applied+1))
+	case n < 8:
+		m.check(m.follower)
+	case n < 10:
+		m.save(m.follower)
+	case n < 12:
+		m.powerCut()
+	case n < 18:
+		m.catchUp()
+	case n < 19:
+		if ids := m.follower.ChunkIDs(); len(ids) > 0 { // a repair
+			m.pull(ids[m.rng.IntN(len(ids))])
+		}
+	}
+}
+
+func (m *replayModel) save(n *modelNode) {
+	if m.fault != unsynced {
+		m.must(n.flush([]backend.VolumeID{testVolume}))
+	}
+	n.saved = n.encode()
+}
+
+func (m *replayModel) powerCut() {
+	n := m.follower
+	n.disk = n.disk.Crash(m.rng.Uint64())
+	m.must(n.store.Close())
+	m.boot(n)
+}
+
+// catchUp installs the leader's raft snapshot as Replica.install does, unless the power fails first.
+func (m *replayModel) catchUp() {
+	n, st := m.follower, m.decode(m.leader.saved)
+	if st.applied <= n.Applied() {
+		return
+	}
+	for _, id := range n.ChunkIDs() {
+		if _, keep := st.chunks.get(id); !keep {
+			m.must(n.store.Delete(m.t.Context(), testVolume, []backend.ChunkRef{chunkRef(id)}))
+		}
+	}
+	for _, id := range st.chunks.ids() {
+		if m.lead(); m.rng.IntN(30) == 0 {
+			m.powerCut()
+			return
+		}
+		if m.fault != layersUnpulled || !isLayer(id) {
+			m.pull(id)
+		}
+	}
+	n.load(st)
+	m.save(n)
+}
+
+func (m *replayModel) pull(id backend.ChunkID) {
+	m.must(m.follower.pullFrom(m.t.Context(), 1, chunkRef(id), testVolume, 0, false))
+}
+
+// Export implements Source.
+func (m *replayModel) Export(ctx context.Context, _ backend.ServerID, _ backend.CopysetID, req ExportRequest, emit func(Block) error) (ExportInfo, error) {
+	return m.leader.Export(ctx, req, emit)
+}
