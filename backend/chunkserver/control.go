@@ -25,6 +25,8 @@ type control struct {
 	status func(brief bool) *pb.ServerStatus
 	// mayClaim returns why this server shall not ask for a leadership; nil if it may.
 	mayClaim func(to backend.ServerID) error
+	// checkPeers returns why a copyset cannot have snapshots; nil if it can.
+	checkPeers func(backend.CopysetID) error
 	// pace waits until so many bytes of a copyset may be copied.
 	pace func(ctx context.Context, id backend.CopysetID, bytes int) error
 	// scrub verifies a replica, and compares it with the others if it leads.

@@ -34,6 +34,8 @@ type replica interface {
 	Compare(ctx context.Context, pace func(bytes int64) error) (copyset.ScrubResult, error)
 	Digest(ctx context.Context, tag, minApplied uint64) ([]uint32, error)
 	Mend(ctx context.Context, req copyset.MendRequest) error
+	Versions(ctx context.Context) (map[backend.VolumeID]uint32, error)
+	Step(ctx context.Context, step backend.SnapshotStep) error
 	Full(full bool)
 	Close() error
 }

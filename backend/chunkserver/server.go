@@ -241,7 +241,10 @@ func (s *Server) startService() {
 		maxStreams: s.opts.MaxStreams, replicas: s.replicas, leaders: s.leaders, clients: &s.pace.clients,
 		admission: &admission{maxOps: s.opts.MaxOps, maxBytes: s.opts.MaxBytes}, verify: s.opts.Verify, log: s.log,
 	}
-	s.grpc, s.health = newGRPC(s.io, &control{replicas: s.replicas, status: s.statusMessage, mayClaim: s.mayClaim, pace: s.pace.wait, scrub: s.verify, verify: s.opts.Verify})
+	s.grpc, s.health = newGRPC(s.io, &control{
+		replicas: s.replicas, status: s.statusMessage, mayClaim: s.mayClaim, checkPeers: s.peersKnowSnapshots,
+		pace: s.pace.wait, scrub: s.verify, verify: s.opts.Verify,
+	})
 	s.startKeeper()
 	s.health.SetServingStatus("", grpc_health_v1.HealthCheckResponse_NOT_SERVING)
 	s.serving.Go(func() {

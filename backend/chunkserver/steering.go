@@ -232,6 +232,8 @@ type condition struct {
 	full, unwell bool
 	// digests: it knows entries that ask for digests.
 	digests bool
+	// snapshots: it knows those of volumes.
+	snapshots bool
 }
 
 // condition asks a chunkserver how it is.
@@ -244,7 +246,8 @@ func (p *peers) condition(ctx context.Context, server backend.ServerID) conditio
 	if err != nil {
 		return condition{}
 	}
-	c := condition{known: true, sync: time.Duration(st.GetSyncNs()), full: st.GetFull(), unwell: st.GetDraining() || st.GetUnwell(), digests: st.GetDigests()}
+	c := condition{known: true, sync: time.Duration(st.GetSyncNs()), full: st.GetFull(), unwell: st.GetDraining() || st.GetUnwell()}
+	c.digests, c.snapshots = st.GetDigests(), st.GetSnapshots()
 	if c.sync == 0 { // an older server only describes what is wrong
 		c.unwell = c.unwell || st.GetTrouble() != ""
 	}

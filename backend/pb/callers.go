@@ -23,6 +23,9 @@ var callers = map[string][]string{
 	Meta_SetQos_FullMethodName:          {"gateway", "admin"},
 	Meta_RenameVolume_FullMethodName:    {"gateway", "admin"},
 	Meta_RemoveVolume_FullMethodName:    {"gateway", "admin"},
+	Meta_CutSnapshots_FullMethodName:    {"gateway", "admin"},
+	Meta_ListSnapshots_FullMethodName:   {"gateway", "admin"},
+	Meta_DropSnapshot_FullMethodName:    {"gateway", "admin"},
 	Meta_ListRecycled_FullMethodName:    {"gateway", "admin"},
 	Meta_RecoverVolume_FullMethodName:   {"gateway", "admin"},
 	Meta_PurgeVolume_FullMethodName:     {"gateway", "admin"},
@@ -75,6 +78,8 @@ var callers = map[string][]string{
 	Chunk_DeleteChunks_FullMethodName:    {"mds", "gateway"},
 	Chunk_ExportChunk_FullMethodName:     {"chunkserver"},
 	Chunk_GetHistory_FullMethodName:      {"chunkserver"},
+	Chunk_GetVersions_FullMethodName:     {"mds"},
+	Chunk_StepSnapshot_FullMethodName:    {"mds"},
 	Chunk_GetDigest_FullMethodName:       {"chunkserver"},
 	Chunk_MendChunk_FullMethodName:       {"chunkserver"},
 	Chunk_TransferLeader_FullMethodName:  {"gateway", "admin"}, // a gateway that does not reach the leader

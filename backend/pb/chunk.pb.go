@@ -852,7 +852,9 @@ type ServerStatus struct {
 	// Since when no MDS has taken its reports, 0 if one does.
 	MdsAwaySinceNs int64 `protobuf:"varint,19,opt,name=mds_away_since_ns,json=mdsAwaySinceNs,proto3" json:"mds_away_since_ns,omitempty"`
 	// The server knows entries that ask for digests.
-	Digests       bool `protobuf:"varint,30,opt,name=digests,proto3" json:"digests,omitempty"`
+	Digests bool `protobuf:"varint,30,opt,name=digests,proto3" json:"digests,omitempty"`
+	// The server knows snapshots of volumes.
+	Snapshots     bool `protobuf:"varint,40,opt,name=snapshots,proto3" json:"snapshots,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1002,6 +1004,13 @@ func (x *ServerStatus) GetMdsAwaySinceNs() int64 {
 func (x *ServerStatus) GetDigests() bool {
 	if x != nil {
 		return x.Digests
+	}
+	return false
+}
+
+func (x *ServerStatus) GetSnapshots() bool {
+	if x != nil {
+		return x.Snapshots
 	}
 	return false
 }
@@ -1561,6 +1570,217 @@ func (*MendChunkReply) Descriptor() ([]byte, []int) {
 	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{25}
 }
 
+type GetVersionsRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Copyset uint32                 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
+	// Empty for all.
+	Volumes       []uint64 `protobuf:"varint,2,rep,packed,name=volumes,proto3" json:"volumes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetVersionsRequest) Reset() {
+	*x = GetVersionsRequest{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetVersionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetVersionsRequest) ProtoMessage() {}
+
+func (x *GetVersionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetVersionsRequest.ProtoReflect.Descriptor instead.
+func (*GetVersionsRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *GetVersionsRequest) GetCopyset() uint32 {
+	if x != nil {
+		return x.Copyset
+	}
+	return 0
+}
+
+func (x *GetVersionsRequest) GetVolumes() []uint64 {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+type GetVersionsReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// By volume, the highest version that a step has named.
+	Newest        map[uint64]uint32 `protobuf:"bytes,1,rep,name=newest,proto3" json:"newest,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetVersionsReply) Reset() {
+	*x = GetVersionsReply{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetVersionsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetVersionsReply) ProtoMessage() {}
+
+func (x *GetVersionsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetVersionsReply.ProtoReflect.Descriptor instead.
+func (*GetVersionsReply) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *GetVersionsReply) GetNewest() map[uint64]uint32 {
+	if x != nil {
+		return x.Newest
+	}
+	return nil
+}
+
+// StepSnapshotRequest is a backend.SnapshotStep.
+type StepSnapshotRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Copyset       uint32                 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
+	Kind          uint32                 `protobuf:"varint,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	Volume        uint64                 `protobuf:"varint,3,opt,name=volume,proto3" json:"volume,omitempty"`
+	Version       uint32                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
+	Keep          []uint32               `protobuf:"varint,5,rep,packed,name=keep,proto3" json:"keep,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StepSnapshotRequest) Reset() {
+	*x = StepSnapshotRequest{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StepSnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StepSnapshotRequest) ProtoMessage() {}
+
+func (x *StepSnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StepSnapshotRequest.ProtoReflect.Descriptor instead.
+func (*StepSnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *StepSnapshotRequest) GetCopyset() uint32 {
+	if x != nil {
+		return x.Copyset
+	}
+	return 0
+}
+
+func (x *StepSnapshotRequest) GetKind() uint32 {
+	if x != nil {
+		return x.Kind
+	}
+	return 0
+}
+
+func (x *StepSnapshotRequest) GetVolume() uint64 {
+	if x != nil {
+		return x.Volume
+	}
+	return 0
+}
+
+func (x *StepSnapshotRequest) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *StepSnapshotRequest) GetKeep() []uint32 {
+	if x != nil {
+		return x.Keep
+	}
+	return nil
+}
+
+type StepSnapshotReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StepSnapshotReply) Reset() {
+	*x = StepSnapshotReply{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StepSnapshotReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StepSnapshotReply) ProtoMessage() {}
+
+func (x *StepSnapshotReply) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StepSnapshotReply.ProtoReflect.Descriptor instead.
+func (*StepSnapshotReply) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{29}
+}
+
 type ExportChunkReply_Block struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Index uint32                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
@@ -1572,7 +1792,7 @@ type ExportChunkReply_Block struct {
 
 func (x *ExportChunkReply_Block) Reset() {
 	*x = ExportChunkReply_Block{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[26]
+	mi := &file_backend_pb_chunk_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1584,7 +1804,7 @@ func (x *ExportChunkReply_Block) String() string {
 func (*ExportChunkReply_Block) ProtoMessage() {}
 
 func (x *ExportChunkReply_Block) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[26]
+	mi := &file_backend_pb_chunk_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1624,7 +1844,7 @@ type ExportChunkReply_Done struct {
 
 func (x *ExportChunkReply_Done) Reset() {
 	*x = ExportChunkReply_Done{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[27]
+	mi := &file_backend_pb_chunk_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1636,7 +1856,7 @@ func (x *ExportChunkReply_Done) String() string {
 func (*ExportChunkReply_Done) ProtoMessage() {}
 
 func (x *ExportChunkReply_Done) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[27]
+	mi := &file_backend_pb_chunk_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1729,7 +1949,7 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x02to\x18\x02 \x01(\rR\x02to\"\x15\n" +
 	"\x13TransferLeaderReply\".\n" +
 	"\x16GetServerStatusRequest\x12\x14\n" +
-	"\x05brief\x18\x01 \x01(\bR\x05brief\"\x92\x04\n" +
+	"\x05brief\x18\x01 \x01(\bR\x05brief\"\xb0\x04\n" +
 	"\fServerStatus\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12 \n" +
@@ -1750,7 +1970,8 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x04full\x18\x11 \x01(\bR\x04full\x12\x16\n" +
 	"\x06unwell\x18\x12 \x01(\bR\x06unwell\x12)\n" +
 	"\x11mds_away_since_ns\x18\x13 \x01(\x03R\x0emdsAwaySinceNs\x12\x18\n" +
-	"\adigests\x18\x1e \x01(\bR\adigests\"2\n" +
+	"\adigests\x18\x1e \x01(\bR\adigests\x12\x1c\n" +
+	"\tsnapshots\x18( \x01(\bR\tsnapshots\"2\n" +
 	"\x16SnapshotCopysetRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\"\x16\n" +
 	"\x14SnapshotCopysetReply\"/\n" +
@@ -1781,7 +2002,23 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x05chunk\x18\x02 \x01(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x05chunk\x12\x16\n" +
 	"\x06blocks\x18\x03 \x03(\rR\x06blocks\x12\x12\n" +
 	"\x04from\x18\x04 \x03(\rR\x04from\"\x10\n" +
-	"\x0eMendChunkReply2\xde\b\n" +
+	"\x0eMendChunkReply\"H\n" +
+	"\x12GetVersionsRequest\x12\x18\n" +
+	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x18\n" +
+	"\avolumes\x18\x02 \x03(\x04R\avolumes\"\x97\x01\n" +
+	"\x10GetVersionsReply\x12H\n" +
+	"\x06newest\x18\x01 \x03(\v20.curve.nbd.chunk.v1.GetVersionsReply.NewestEntryR\x06newest\x1a9\n" +
+	"\vNewestEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\x89\x01\n" +
+	"\x13StepSnapshotRequest\x12\x18\n" +
+	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\rR\x04kind\x12\x16\n" +
+	"\x06volume\x18\x03 \x01(\x04R\x06volume\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\rR\aversion\x12\x12\n" +
+	"\x04keep\x18\x05 \x03(\rR\x04keep\"\x13\n" +
+	"\x11StepSnapshotReply2\x9b\n" +
+	"\n" +
 	"\x05Chunk\x12X\n" +
 	"\n" +
 	"GetExtents\x12%.curve.nbd.chunk.v1.GetExtentsRequest\x1a#.curve.nbd.chunk.v1.GetExtentsReply\x12R\n" +
@@ -1797,7 +2034,9 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\n" +
 	"GetHistory\x12%.curve.nbd.chunk.v1.GetHistoryRequest\x1a#.curve.nbd.chunk.v1.GetHistoryReply\x12M\n" +
 	"\tGetDigest\x12$.curve.nbd.chunk.v1.GetDigestRequest\x1a\x1a.curve.nbd.chunk.v1.Digest\x12U\n" +
-	"\tMendChunk\x12$.curve.nbd.chunk.v1.MendChunkRequest\x1a\".curve.nbd.chunk.v1.MendChunkReplyB+Z)github.com/opencurve/curve-nbd/backend/pbb\x06proto3"
+	"\tMendChunk\x12$.curve.nbd.chunk.v1.MendChunkRequest\x1a\".curve.nbd.chunk.v1.MendChunkReply\x12[\n" +
+	"\vGetVersions\x12&.curve.nbd.chunk.v1.GetVersionsRequest\x1a$.curve.nbd.chunk.v1.GetVersionsReply\x12^\n" +
+	"\fStepSnapshot\x12'.curve.nbd.chunk.v1.StepSnapshotRequest\x1a%.curve.nbd.chunk.v1.StepSnapshotReplyB+Z)github.com/opencurve/curve-nbd/backend/pbb\x06proto3"
 
 var (
 	file_backend_pb_chunk_proto_rawDescOnce sync.Once
@@ -1811,7 +2050,7 @@ func file_backend_pb_chunk_proto_rawDescGZIP() []byte {
 	return file_backend_pb_chunk_proto_rawDescData
 }
 
-var file_backend_pb_chunk_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_backend_pb_chunk_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_backend_pb_chunk_proto_goTypes = []any{
 	(*ChunkRef)(nil),               // 0: curve.nbd.chunk.v1.ChunkRef
 	(*GetExtentsRequest)(nil),      // 1: curve.nbd.chunk.v1.GetExtentsRequest
@@ -1839,10 +2078,15 @@ var file_backend_pb_chunk_proto_goTypes = []any{
 	(*Digest)(nil),                 // 23: curve.nbd.chunk.v1.Digest
 	(*MendChunkRequest)(nil),       // 24: curve.nbd.chunk.v1.MendChunkRequest
 	(*MendChunkReply)(nil),         // 25: curve.nbd.chunk.v1.MendChunkReply
-	(*ExportChunkReply_Block)(nil), // 26: curve.nbd.chunk.v1.ExportChunkReply.Block
-	(*ExportChunkReply_Done)(nil),  // 27: curve.nbd.chunk.v1.ExportChunkReply.Done
-	(*ReplicaReport)(nil),          // 28: curve.nbd.mds.v1.ReplicaReport
-	(*Progress)(nil),               // 29: curve.nbd.mds.v1.Progress
+	(*GetVersionsRequest)(nil),     // 26: curve.nbd.chunk.v1.GetVersionsRequest
+	(*GetVersionsReply)(nil),       // 27: curve.nbd.chunk.v1.GetVersionsReply
+	(*StepSnapshotRequest)(nil),    // 28: curve.nbd.chunk.v1.StepSnapshotRequest
+	(*StepSnapshotReply)(nil),      // 29: curve.nbd.chunk.v1.StepSnapshotReply
+	(*ExportChunkReply_Block)(nil), // 30: curve.nbd.chunk.v1.ExportChunkReply.Block
+	(*ExportChunkReply_Done)(nil),  // 31: curve.nbd.chunk.v1.ExportChunkReply.Done
+	nil,                            // 32: curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
+	(*ReplicaReport)(nil),          // 33: curve.nbd.mds.v1.ReplicaReport
+	(*Progress)(nil),               // 34: curve.nbd.mds.v1.Progress
 }
 var file_backend_pb_chunk_proto_depIdxs = []int32{
 	0,  // 0: curve.nbd.chunk.v1.GetExtentsRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
@@ -1850,41 +2094,46 @@ var file_backend_pb_chunk_proto_depIdxs = []int32{
 	0,  // 2: curve.nbd.chunk.v1.ListChunksReply.chunks:type_name -> curve.nbd.chunk.v1.ChunkRef
 	0,  // 3: curve.nbd.chunk.v1.DeleteChunksRequest.chunks:type_name -> curve.nbd.chunk.v1.ChunkRef
 	0,  // 4: curve.nbd.chunk.v1.ExportChunkRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
-	26, // 5: curve.nbd.chunk.v1.ExportChunkReply.blocks:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Block
-	27, // 6: curve.nbd.chunk.v1.ExportChunkReply.done:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Done
-	28, // 7: curve.nbd.chunk.v1.ServerStatus.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	29, // 8: curve.nbd.chunk.v1.ServerStatus.metadata:type_name -> curve.nbd.mds.v1.Progress
+	30, // 5: curve.nbd.chunk.v1.ExportChunkReply.blocks:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Block
+	31, // 6: curve.nbd.chunk.v1.ExportChunkReply.done:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Done
+	33, // 7: curve.nbd.chunk.v1.ServerStatus.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	34, // 8: curve.nbd.chunk.v1.ServerStatus.metadata:type_name -> curve.nbd.mds.v1.Progress
 	21, // 9: curve.nbd.chunk.v1.GetHistoryReply.terms:type_name -> curve.nbd.chunk.v1.LogEntry
 	0,  // 10: curve.nbd.chunk.v1.MendChunkRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
-	1,  // 11: curve.nbd.chunk.v1.Chunk.GetExtents:input_type -> curve.nbd.chunk.v1.GetExtentsRequest
-	3,  // 12: curve.nbd.chunk.v1.Chunk.GetUsage:input_type -> curve.nbd.chunk.v1.GetUsageRequest
-	5,  // 13: curve.nbd.chunk.v1.Chunk.ListChunks:input_type -> curve.nbd.chunk.v1.ListChunksRequest
-	7,  // 14: curve.nbd.chunk.v1.Chunk.DeleteChunks:input_type -> curve.nbd.chunk.v1.DeleteChunksRequest
-	9,  // 15: curve.nbd.chunk.v1.Chunk.ExportChunk:input_type -> curve.nbd.chunk.v1.ExportChunkRequest
-	11, // 16: curve.nbd.chunk.v1.Chunk.TransferLeader:input_type -> curve.nbd.chunk.v1.TransferLeaderRequest
-	13, // 17: curve.nbd.chunk.v1.Chunk.GetServerStatus:input_type -> curve.nbd.chunk.v1.GetServerStatusRequest
-	15, // 18: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:input_type -> curve.nbd.chunk.v1.SnapshotCopysetRequest
-	17, // 19: curve.nbd.chunk.v1.Chunk.ScrubCopyset:input_type -> curve.nbd.chunk.v1.ScrubCopysetRequest
-	19, // 20: curve.nbd.chunk.v1.Chunk.GetHistory:input_type -> curve.nbd.chunk.v1.GetHistoryRequest
-	22, // 21: curve.nbd.chunk.v1.Chunk.GetDigest:input_type -> curve.nbd.chunk.v1.GetDigestRequest
-	24, // 22: curve.nbd.chunk.v1.Chunk.MendChunk:input_type -> curve.nbd.chunk.v1.MendChunkRequest
-	2,  // 23: curve.nbd.chunk.v1.Chunk.GetExtents:output_type -> curve.nbd.chunk.v1.GetExtentsReply
-	4,  // 24: curve.nbd.chunk.v1.Chunk.GetUsage:output_type -> curve.nbd.chunk.v1.GetUsageReply
-	6,  // 25: curve.nbd.chunk.v1.Chunk.ListChunks:output_type -> curve.nbd.chunk.v1.ListChunksReply
-	8,  // 26: curve.nbd.chunk.v1.Chunk.DeleteChunks:output_type -> curve.nbd.chunk.v1.DeleteChunksReply
-	10, // 27: curve.nbd.chunk.v1.Chunk.ExportChunk:output_type -> curve.nbd.chunk.v1.ExportChunkReply
-	12, // 28: curve.nbd.chunk.v1.Chunk.TransferLeader:output_type -> curve.nbd.chunk.v1.TransferLeaderReply
-	14, // 29: curve.nbd.chunk.v1.Chunk.GetServerStatus:output_type -> curve.nbd.chunk.v1.ServerStatus
-	16, // 30: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:output_type -> curve.nbd.chunk.v1.SnapshotCopysetReply
-	18, // 31: curve.nbd.chunk.v1.Chunk.ScrubCopyset:output_type -> curve.nbd.chunk.v1.ScrubCopysetReply
-	20, // 32: curve.nbd.chunk.v1.Chunk.GetHistory:output_type -> curve.nbd.chunk.v1.GetHistoryReply
-	23, // 33: curve.nbd.chunk.v1.Chunk.GetDigest:output_type -> curve.nbd.chunk.v1.Digest
-	25, // 34: curve.nbd.chunk.v1.Chunk.MendChunk:output_type -> curve.nbd.chunk.v1.MendChunkReply
-	23, // [23:35] is the sub-list for method output_type
-	11, // [11:23] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	32, // 11: curve.nbd.chunk.v1.GetVersionsReply.newest:type_name -> curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
+	1,  // 12: curve.nbd.chunk.v1.Chunk.GetExtents:input_type -> curve.nbd.chunk.v1.GetExtentsRequest
+	3,  // 13: curve.nbd.chunk.v1.Chunk.GetUsage:input_type -> curve.nbd.chunk.v1.GetUsageRequest
+	5,  // 14: curve.nbd.chunk.v1.Chunk.ListChunks:input_type -> curve.nbd.chunk.v1.ListChunksRequest
+	7,  // 15: curve.nbd.chunk.v1.Chunk.DeleteChunks:input_type -> curve.nbd.chunk.v1.DeleteChunksRequest
+	9,  // 16: curve.nbd.chunk.v1.Chunk.ExportChunk:input_type -> curve.nbd.chunk.v1.ExportChunkRequest
+	11, // 17: curve.nbd.chunk.v1.Chunk.TransferLeader:input_type -> curve.nbd.chunk.v1.TransferLeaderRequest
+	13, // 18: curve.nbd.chunk.v1.Chunk.GetServerStatus:input_type -> curve.nbd.chunk.v1.GetServerStatusRequest
+	15, // 19: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:input_type -> curve.nbd.chunk.v1.SnapshotCopysetRequest
+	17, // 20: curve.nbd.chunk.v1.Chunk.ScrubCopyset:input_type -> curve.nbd.chunk.v1.ScrubCopysetRequest
+	19, // 21: curve.nbd.chunk.v1.Chunk.GetHistory:input_type -> curve.nbd.chunk.v1.GetHistoryRequest
+	22, // 22: curve.nbd.chunk.v1.Chunk.GetDigest:input_type -> curve.nbd.chunk.v1.GetDigestRequest
+	24, // 23: curve.nbd.chunk.v1.Chunk.MendChunk:input_type -> curve.nbd.chunk.v1.MendChunkRequest
+	26, // 24: curve.nbd.chunk.v1.Chunk.GetVersions:input_type -> curve.nbd.chunk.v1.GetVersionsRequest
+	28, // 25: curve.nbd.chunk.v1.Chunk.StepSnapshot:input_type -> curve.nbd.chunk.v1.StepSnapshotRequest
+	2,  // 26: curve.nbd.chunk.v1.Chunk.GetExtents:output_type -> curve.nbd.chunk.v1.GetExtentsReply
+	4,  // 27: curve.nbd.chunk.v1.Chunk.GetUsage:output_type -> curve.nbd.chunk.v1.GetUsageReply
+	6,  // 28: curve.nbd.chunk.v1.Chunk.ListChunks:output_type -> curve.nbd.chunk.v1.ListChunksReply
+	8,  // 29: curve.nbd.chunk.v1.Chunk.DeleteChunks:output_type -> curve.nbd.chunk.v1.DeleteChunksReply
+	10, // 30: curve.nbd.chunk.v1.Chunk.ExportChunk:output_type -> curve.nbd.chunk.v1.ExportChunkReply
+	12, // 31: curve.nbd.chunk.v1.Chunk.TransferLeader:output_type -> curve.nbd.chunk.v1.TransferLeaderReply
+	14, // 32: curve.nbd.chunk.v1.Chunk.GetServerStatus:output_type -> curve.nbd.chunk.v1.ServerStatus
+	16, // 33: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:output_type -> curve.nbd.chunk.v1.SnapshotCopysetReply
+	18, // 34: curve.nbd.chunk.v1.Chunk.ScrubCopyset:output_type -> curve.nbd.chunk.v1.ScrubCopysetReply
+	20, // 35: curve.nbd.chunk.v1.Chunk.GetHistory:output_type -> curve.nbd.chunk.v1.GetHistoryReply
+	23, // 36: curve.nbd.chunk.v1.Chunk.GetDigest:output_type -> curve.nbd.chunk.v1.Digest
+	25, // 37: curve.nbd.chunk.v1.Chunk.MendChunk:output_type -> curve.nbd.chunk.v1.MendChunkReply
+	27, // 38: curve.nbd.chunk.v1.Chunk.GetVersions:output_type -> curve.nbd.chunk.v1.GetVersionsReply
+	29, // 39: curve.nbd.chunk.v1.Chunk.StepSnapshot:output_type -> curve.nbd.chunk.v1.StepSnapshotReply
+	26, // [26:40] is the sub-list for method output_type
+	12, // [12:26] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_backend_pb_chunk_proto_init() }
@@ -1899,7 +2148,7 @@ func file_backend_pb_chunk_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_chunk_proto_rawDesc), len(file_backend_pb_chunk_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

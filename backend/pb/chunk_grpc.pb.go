@@ -37,6 +37,8 @@ const (
 	Chunk_GetHistory_FullMethodName      = "/curve.nbd.chunk.v1.Chunk/GetHistory"
 	Chunk_GetDigest_FullMethodName       = "/curve.nbd.chunk.v1.Chunk/GetDigest"
 	Chunk_MendChunk_FullMethodName       = "/curve.nbd.chunk.v1.Chunk/MendChunk"
+	Chunk_GetVersions_FullMethodName     = "/curve.nbd.chunk.v1.Chunk/GetVersions"
+	Chunk_StepSnapshot_FullMethodName    = "/curve.nbd.chunk.v1.Chunk/StepSnapshot"
 )
 
 // ChunkClient is the client API for Chunk service.
@@ -66,6 +68,10 @@ type ChunkClient interface {
 	GetDigest(ctx context.Context, in *GetDigestRequest, opts ...grpc.CallOption) (*Digest, error)
 	// MendChunk replaces blocks by those of other replicas.
 	MendChunk(ctx context.Context, in *MendChunkRequest, opts ...grpc.CallOption) (*MendChunkReply, error)
+	// GetVersions and StepSnapshot are for snapshots of volumes, and served by the leader only.
+	// GetVersions fails unless the copyset takes changes, and its members know snapshots.
+	GetVersions(ctx context.Context, in *GetVersionsRequest, opts ...grpc.CallOption) (*GetVersionsReply, error)
+	StepSnapshot(ctx context.Context, in *StepSnapshotRequest, opts ...grpc.CallOption) (*StepSnapshotReply, error)
 }
 
 type chunkClient struct {
@@ -205,6 +211,26 @@ func (c *chunkClient) MendChunk(ctx context.Context, in *MendChunkRequest, opts 
 	return out, nil
 }
 
+func (c *chunkClient) GetVersions(ctx context.Context, in *GetVersionsRequest, opts ...grpc.CallOption) (*GetVersionsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetVersionsReply)
+	err := c.cc.Invoke(ctx, Chunk_GetVersions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *chunkClient) StepSnapshot(ctx context.Context, in *StepSnapshotRequest, opts ...grpc.CallOption) (*StepSnapshotReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StepSnapshotReply)
+	err := c.cc.Invoke(ctx, Chunk_StepSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ChunkServer is the server API for Chunk service.
 // All implementations must embed UnimplementedChunkServer
 // for forward compatibility.
@@ -232,6 +258,10 @@ type ChunkServer interface {
 	GetDigest(context.Context, *GetDigestRequest) (*Digest, error)
 	// MendChunk replaces blocks by those of other replicas.
 	MendChunk(context.Context, *MendChunkRequest) (*MendChunkReply, error)
+	// GetVersions and StepSnapshot are for snapshots of volumes, and served by the leader only.
+	// GetVersions fails unless the copyset takes changes, and its members know snapshots.
+	GetVersions(context.Context, *GetVersionsRequest) (*GetVersionsReply, error)
+	StepSnapshot(context.Context, *StepSnapshotRequest) (*StepSnapshotReply, error)
 	mustEmbedUnimplementedChunkServer()
 }
 
@@ -277,6 +307,12 @@ func (UnimplementedChunkServer) GetDigest(context.Context, *GetDigestRequest) (*
 }
 func (UnimplementedChunkServer) MendChunk(context.Context, *MendChunkRequest) (*MendChunkReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method MendChunk not implemented")
+}
+func (UnimplementedChunkServer) GetVersions(context.Context, *GetVersionsRequest) (*GetVersionsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetVersions not implemented")
+}
+func (UnimplementedChunkServer) StepSnapshot(context.Context, *StepSnapshotRequest) (*StepSnapshotReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method StepSnapshot not implemented")
 }
 func (UnimplementedChunkServer) mustEmbedUnimplementedChunkServer() {}
 func (UnimplementedChunkServer) testEmbeddedByValue()               {}
@@ -508,6 +544,42 @@ func _Chunk_MendChunk_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Chunk_GetVersions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetVersionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ChunkServer).GetVersions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Chunk_GetVersions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ChunkServer).GetVersions(ctx, req.(*GetVersionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Chunk_StepSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StepSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ChunkServer).StepSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Chunk_StepSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ChunkServer).StepSnapshot(ctx, req.(*StepSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Chunk_ServiceDesc is the grpc.ServiceDesc for Chunk service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -558,6 +630,14 @@ var Chunk_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "MendChunk",
 			Handler:    _Chunk_MendChunk_Handler,
+		},
+		{
+			MethodName: "GetVersions",
+			Handler:    _Chunk_GetVersions_Handler,
+		},
+		{
+			MethodName: "StepSnapshot",
+			Handler:    _Chunk_StepSnapshot_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -494,6 +494,201 @@ func (x *GetVolumeRequest) GetName() []byte {
 	return nil
 }
 
+type CutSnapshotsRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId []byte                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Each is VOLUME@SNAPSHOT.
+	Names         [][]byte `protobuf:"bytes,2,rep,name=names,proto3" json:"names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CutSnapshotsRequest) Reset() {
+	*x = CutSnapshotsRequest{}
+	mi := &file_backend_pb_mds_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CutSnapshotsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CutSnapshotsRequest) ProtoMessage() {}
+
+func (x *CutSnapshotsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CutSnapshotsRequest.ProtoReflect.Descriptor instead.
+func (*CutSnapshotsRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *CutSnapshotsRequest) GetRequestId() []byte {
+	if x != nil {
+		return x.RequestId
+	}
+	return nil
+}
+
+func (x *CutSnapshotsRequest) GetNames() [][]byte {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+type ListSnapshotsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty for all.
+	Volume []byte `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	// The last snapshot of the page before.
+	AfterName     []byte `protobuf:"bytes,2,opt,name=after_name,json=afterName,proto3" json:"after_name,omitempty"`
+	AfterId       uint64 `protobuf:"varint,3,opt,name=after_id,json=afterId,proto3" json:"after_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListSnapshotsRequest) Reset() {
+	*x = ListSnapshotsRequest{}
+	mi := &file_backend_pb_mds_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListSnapshotsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListSnapshotsRequest) ProtoMessage() {}
+
+func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
+func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ListSnapshotsRequest) GetVolume() []byte {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
+func (x *ListSnapshotsRequest) GetAfterName() []byte {
+	if x != nil {
+		return x.AfterName
+	}
+	return nil
+}
+
+func (x *ListSnapshotsRequest) GetAfterId() uint64 {
+	if x != nil {
+		return x.AfterId
+	}
+	return 0
+}
+
+type DropSnapshotRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Snapshot      uint64                 `protobuf:"varint,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DropSnapshotRequest) Reset() {
+	*x = DropSnapshotRequest{}
+	mi := &file_backend_pb_mds_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DropSnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DropSnapshotRequest) ProtoMessage() {}
+
+func (x *DropSnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DropSnapshotRequest.ProtoReflect.Descriptor instead.
+func (*DropSnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *DropSnapshotRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
+type DropSnapshotReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DropSnapshotReply) Reset() {
+	*x = DropSnapshotReply{}
+	mi := &file_backend_pb_mds_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DropSnapshotReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DropSnapshotReply) ProtoMessage() {}
+
+func (x *DropSnapshotReply) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DropSnapshotReply.ProtoReflect.Descriptor instead.
+func (*DropSnapshotReply) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{8}
+}
+
 // ListVolumesRequest asks for the volumes in a directory whose names come after
 // `after`, empty for the first page.
 type ListVolumesRequest struct {
@@ -506,7 +701,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[5]
+	mi := &file_backend_pb_mds_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -518,7 +713,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[5]
+	mi := &file_backend_pb_mds_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -531,7 +726,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{5}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListVolumesRequest) GetDir() []byte {
@@ -559,7 +754,7 @@ type VolumePage struct {
 
 func (x *VolumePage) Reset() {
 	*x = VolumePage{}
-	mi := &file_backend_pb_mds_proto_msgTypes[6]
+	mi := &file_backend_pb_mds_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -571,7 +766,7 @@ func (x *VolumePage) String() string {
 func (*VolumePage) ProtoMessage() {}
 
 func (x *VolumePage) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[6]
+	mi := &file_backend_pb_mds_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -584,7 +779,7 @@ func (x *VolumePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumePage.ProtoReflect.Descriptor instead.
 func (*VolumePage) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{6}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VolumePage) GetVolumes() []*Volume {
@@ -611,7 +806,7 @@ type ResizeVolumeRequest struct {
 
 func (x *ResizeVolumeRequest) Reset() {
 	*x = ResizeVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[7]
+	mi := &file_backend_pb_mds_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -623,7 +818,7 @@ func (x *ResizeVolumeRequest) String() string {
 func (*ResizeVolumeRequest) ProtoMessage() {}
 
 func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[7]
+	mi := &file_backend_pb_mds_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -636,7 +831,7 @@ func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ResizeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{7}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ResizeVolumeRequest) GetName() []byte {
@@ -663,7 +858,7 @@ type SetQosRequest struct {
 
 func (x *SetQosRequest) Reset() {
 	*x = SetQosRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[8]
+	mi := &file_backend_pb_mds_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -675,7 +870,7 @@ func (x *SetQosRequest) String() string {
 func (*SetQosRequest) ProtoMessage() {}
 
 func (x *SetQosRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[8]
+	mi := &file_backend_pb_mds_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -688,7 +883,7 @@ func (x *SetQosRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQosRequest.ProtoReflect.Descriptor instead.
 func (*SetQosRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{8}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SetQosRequest) GetName() []byte {
@@ -716,7 +911,7 @@ type RenameVolumeRequest struct {
 
 func (x *RenameVolumeRequest) Reset() {
 	*x = RenameVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[9]
+	mi := &file_backend_pb_mds_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -728,7 +923,7 @@ func (x *RenameVolumeRequest) String() string {
 func (*RenameVolumeRequest) ProtoMessage() {}
 
 func (x *RenameVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[9]
+	mi := &file_backend_pb_mds_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -741,7 +936,7 @@ func (x *RenameVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RenameVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{9}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RenameVolumeRequest) GetVolume() uint64 {
@@ -768,7 +963,7 @@ type RemoveVolumeRequest struct {
 
 func (x *RemoveVolumeRequest) Reset() {
 	*x = RemoveVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[10]
+	mi := &file_backend_pb_mds_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -780,7 +975,7 @@ func (x *RemoveVolumeRequest) String() string {
 func (*RemoveVolumeRequest) ProtoMessage() {}
 
 func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[10]
+	mi := &file_backend_pb_mds_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -793,7 +988,7 @@ func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{10}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RemoveVolumeRequest) GetRequestId() []byte {
@@ -822,7 +1017,7 @@ type ListRecycledRequest struct {
 
 func (x *ListRecycledRequest) Reset() {
 	*x = ListRecycledRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[11]
+	mi := &file_backend_pb_mds_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -834,7 +1029,7 @@ func (x *ListRecycledRequest) String() string {
 func (*ListRecycledRequest) ProtoMessage() {}
 
 func (x *ListRecycledRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[11]
+	mi := &file_backend_pb_mds_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -847,7 +1042,7 @@ func (x *ListRecycledRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRecycledRequest.ProtoReflect.Descriptor instead.
 func (*ListRecycledRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{11}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListRecycledRequest) GetAfterNs() int64 {
@@ -876,7 +1071,7 @@ type RecoverVolumeRequest struct {
 
 func (x *RecoverVolumeRequest) Reset() {
 	*x = RecoverVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[12]
+	mi := &file_backend_pb_mds_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -888,7 +1083,7 @@ func (x *RecoverVolumeRequest) String() string {
 func (*RecoverVolumeRequest) ProtoMessage() {}
 
 func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[12]
+	mi := &file_backend_pb_mds_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -901,7 +1096,7 @@ func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{12}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RecoverVolumeRequest) GetRequestId() []byte {
@@ -934,7 +1129,7 @@ type PurgeVolumeRequest struct {
 
 func (x *PurgeVolumeRequest) Reset() {
 	*x = PurgeVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[13]
+	mi := &file_backend_pb_mds_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -946,7 +1141,7 @@ func (x *PurgeVolumeRequest) String() string {
 func (*PurgeVolumeRequest) ProtoMessage() {}
 
 func (x *PurgeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[13]
+	mi := &file_backend_pb_mds_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -959,7 +1154,7 @@ func (x *PurgeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{13}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PurgeVolumeRequest) GetVolume() uint64 {
@@ -979,7 +1174,7 @@ type PurgeVolumeReply struct {
 
 func (x *PurgeVolumeReply) Reset() {
 	*x = PurgeVolumeReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[14]
+	mi := &file_backend_pb_mds_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -991,7 +1186,7 @@ func (x *PurgeVolumeReply) String() string {
 func (*PurgeVolumeReply) ProtoMessage() {}
 
 func (x *PurgeVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[14]
+	mi := &file_backend_pb_mds_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1004,7 +1199,7 @@ func (x *PurgeVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolumeReply.ProtoReflect.Descriptor instead.
 func (*PurgeVolumeReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{14}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PurgeVolumeReply) GetGrant() []byte {
@@ -1023,7 +1218,7 @@ type PurgeDoneRequest struct {
 
 func (x *PurgeDoneRequest) Reset() {
 	*x = PurgeDoneRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[15]
+	mi := &file_backend_pb_mds_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1035,7 +1230,7 @@ func (x *PurgeDoneRequest) String() string {
 func (*PurgeDoneRequest) ProtoMessage() {}
 
 func (x *PurgeDoneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[15]
+	mi := &file_backend_pb_mds_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1048,7 +1243,7 @@ func (x *PurgeDoneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeDoneRequest.ProtoReflect.Descriptor instead.
 func (*PurgeDoneRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{15}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PurgeDoneRequest) GetVolume() uint64 {
@@ -1066,7 +1261,7 @@ type PurgeDoneReply struct {
 
 func (x *PurgeDoneReply) Reset() {
 	*x = PurgeDoneReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[16]
+	mi := &file_backend_pb_mds_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1078,7 +1273,7 @@ func (x *PurgeDoneReply) String() string {
 func (*PurgeDoneReply) ProtoMessage() {}
 
 func (x *PurgeDoneReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[16]
+	mi := &file_backend_pb_mds_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1091,7 +1286,7 @@ func (x *PurgeDoneReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeDoneReply.ProtoReflect.Descriptor instead.
 func (*PurgeDoneReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{16}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{20}
 }
 
 type OpenVolumeRequest struct {
@@ -1106,7 +1301,7 @@ type OpenVolumeRequest struct {
 
 func (x *OpenVolumeRequest) Reset() {
 	*x = OpenVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[17]
+	mi := &file_backend_pb_mds_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1118,7 +1313,7 @@ func (x *OpenVolumeRequest) String() string {
 func (*OpenVolumeRequest) ProtoMessage() {}
 
 func (x *OpenVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[17]
+	mi := &file_backend_pb_mds_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1131,7 +1326,7 @@ func (x *OpenVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenVolumeRequest.ProtoReflect.Descriptor instead.
 func (*OpenVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{17}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *OpenVolumeRequest) GetRequestId() []byte {
@@ -1177,7 +1372,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_backend_pb_mds_proto_msgTypes[18]
+	mi := &file_backend_pb_mds_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1189,7 +1384,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[18]
+	mi := &file_backend_pb_mds_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1202,7 +1397,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{18}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Lease) GetVolume() *Volume {
@@ -1250,7 +1445,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[19]
+	mi := &file_backend_pb_mds_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1262,7 +1457,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[19]
+	mi := &file_backend_pb_mds_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1275,7 +1470,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{19}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RenewRequest) GetOpens() []*RenewRequest_Open {
@@ -1295,7 +1490,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[20]
+	mi := &file_backend_pb_mds_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1307,7 +1502,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[20]
+	mi := &file_backend_pb_mds_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1320,7 +1515,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{20}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RenewReply) GetUpdates() []*RenewReply_Update {
@@ -1347,7 +1542,7 @@ type ResumeVolumeRequest struct {
 
 func (x *ResumeVolumeRequest) Reset() {
 	*x = ResumeVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[21]
+	mi := &file_backend_pb_mds_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1359,7 +1554,7 @@ func (x *ResumeVolumeRequest) String() string {
 func (*ResumeVolumeRequest) ProtoMessage() {}
 
 func (x *ResumeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[21]
+	mi := &file_backend_pb_mds_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1372,7 +1567,7 @@ func (x *ResumeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ResumeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{21}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ResumeVolumeRequest) GetVolume() uint64 {
@@ -1425,7 +1620,7 @@ type ResumeVolumeReply struct {
 
 func (x *ResumeVolumeReply) Reset() {
 	*x = ResumeVolumeReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[22]
+	mi := &file_backend_pb_mds_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1437,7 +1632,7 @@ func (x *ResumeVolumeReply) String() string {
 func (*ResumeVolumeReply) ProtoMessage() {}
 
 func (x *ResumeVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[22]
+	mi := &file_backend_pb_mds_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1450,7 +1645,7 @@ func (x *ResumeVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVolumeReply.ProtoReflect.Descriptor instead.
 func (*ResumeVolumeReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{22}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{26}
 }
 
 type KeepAliveRequest struct {
@@ -1462,7 +1657,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[23]
+	mi := &file_backend_pb_mds_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1474,7 +1669,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[23]
+	mi := &file_backend_pb_mds_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1487,7 +1682,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{23}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *KeepAliveRequest) GetOwner() []byte {
@@ -1505,7 +1700,7 @@ type KeepAliveReply struct {
 
 func (x *KeepAliveReply) Reset() {
 	*x = KeepAliveReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[24]
+	mi := &file_backend_pb_mds_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1517,7 +1712,7 @@ func (x *KeepAliveReply) String() string {
 func (*KeepAliveReply) ProtoMessage() {}
 
 func (x *KeepAliveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[24]
+	mi := &file_backend_pb_mds_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1530,7 +1725,7 @@ func (x *KeepAliveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveReply.ProtoReflect.Descriptor instead.
 func (*KeepAliveReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{24}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{28}
 }
 
 type CloseVolumeRequest struct {
@@ -1544,7 +1739,7 @@ type CloseVolumeRequest struct {
 
 func (x *CloseVolumeRequest) Reset() {
 	*x = CloseVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[25]
+	mi := &file_backend_pb_mds_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1556,7 +1751,7 @@ func (x *CloseVolumeRequest) String() string {
 func (*CloseVolumeRequest) ProtoMessage() {}
 
 func (x *CloseVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[25]
+	mi := &file_backend_pb_mds_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1569,7 +1764,7 @@ func (x *CloseVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CloseVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{25}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CloseVolumeRequest) GetRequestId() []byte {
@@ -1601,7 +1796,7 @@ type CloseVolumeReply struct {
 
 func (x *CloseVolumeReply) Reset() {
 	*x = CloseVolumeReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[26]
+	mi := &file_backend_pb_mds_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1613,7 +1808,7 @@ func (x *CloseVolumeReply) String() string {
 func (*CloseVolumeReply) ProtoMessage() {}
 
 func (x *CloseVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[26]
+	mi := &file_backend_pb_mds_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1626,7 +1821,7 @@ func (x *CloseVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseVolumeReply.ProtoReflect.Descriptor instead.
 func (*CloseVolumeReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{26}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{30}
 }
 
 // Segment is the chunks of one stretch of a volume: chunk i has chunk_ids[i], is
@@ -1643,7 +1838,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_backend_pb_mds_proto_msgTypes[27]
+	mi := &file_backend_pb_mds_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1655,7 +1850,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[27]
+	mi := &file_backend_pb_mds_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1668,7 +1863,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{27}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Segment) GetIndex() uint32 {
@@ -1709,7 +1904,7 @@ type GetSegmentRequest struct {
 
 func (x *GetSegmentRequest) Reset() {
 	*x = GetSegmentRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[28]
+	mi := &file_backend_pb_mds_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1721,7 +1916,7 @@ func (x *GetSegmentRequest) String() string {
 func (*GetSegmentRequest) ProtoMessage() {}
 
 func (x *GetSegmentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[28]
+	mi := &file_backend_pb_mds_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1734,7 +1929,7 @@ func (x *GetSegmentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSegmentRequest.ProtoReflect.Descriptor instead.
 func (*GetSegmentRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{28}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetSegmentRequest) GetVolume() uint64 {
@@ -1762,7 +1957,7 @@ type AllocateSegmentRequest struct {
 
 func (x *AllocateSegmentRequest) Reset() {
 	*x = AllocateSegmentRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[29]
+	mi := &file_backend_pb_mds_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1774,7 +1969,7 @@ func (x *AllocateSegmentRequest) String() string {
 func (*AllocateSegmentRequest) ProtoMessage() {}
 
 func (x *AllocateSegmentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[29]
+	mi := &file_backend_pb_mds_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1787,7 +1982,7 @@ func (x *AllocateSegmentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllocateSegmentRequest.ProtoReflect.Descriptor instead.
 func (*AllocateSegmentRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{29}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AllocateSegmentRequest) GetVolume() uint64 {
@@ -1823,7 +2018,7 @@ type ListSegmentsRequest struct {
 
 func (x *ListSegmentsRequest) Reset() {
 	*x = ListSegmentsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[30]
+	mi := &file_backend_pb_mds_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1835,7 +2030,7 @@ func (x *ListSegmentsRequest) String() string {
 func (*ListSegmentsRequest) ProtoMessage() {}
 
 func (x *ListSegmentsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[30]
+	mi := &file_backend_pb_mds_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1848,7 +2043,7 @@ func (x *ListSegmentsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSegmentsRequest.ProtoReflect.Descriptor instead.
 func (*ListSegmentsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{30}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListSegmentsRequest) GetVolume() uint64 {
@@ -1876,7 +2071,7 @@ type SegmentPage struct {
 
 func (x *SegmentPage) Reset() {
 	*x = SegmentPage{}
-	mi := &file_backend_pb_mds_proto_msgTypes[31]
+	mi := &file_backend_pb_mds_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1888,7 +2083,7 @@ func (x *SegmentPage) String() string {
 func (*SegmentPage) ProtoMessage() {}
 
 func (x *SegmentPage) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[31]
+	mi := &file_backend_pb_mds_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1901,7 +2096,7 @@ func (x *SegmentPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SegmentPage.ProtoReflect.Descriptor instead.
 func (*SegmentPage) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{31}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SegmentPage) GetSegments() []*Segment {
@@ -1927,7 +2122,7 @@ type GetCopysetRequest struct {
 
 func (x *GetCopysetRequest) Reset() {
 	*x = GetCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[32]
+	mi := &file_backend_pb_mds_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1939,7 +2134,7 @@ func (x *GetCopysetRequest) String() string {
 func (*GetCopysetRequest) ProtoMessage() {}
 
 func (x *GetCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[32]
+	mi := &file_backend_pb_mds_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1952,7 +2147,7 @@ func (x *GetCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCopysetRequest.ProtoReflect.Descriptor instead.
 func (*GetCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{32}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetCopysetRequest) GetCopyset() uint32 {
@@ -1973,7 +2168,7 @@ type Copyset struct {
 
 func (x *Copyset) Reset() {
 	*x = Copyset{}
-	mi := &file_backend_pb_mds_proto_msgTypes[33]
+	mi := &file_backend_pb_mds_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1985,7 +2180,7 @@ func (x *Copyset) String() string {
 func (*Copyset) ProtoMessage() {}
 
 func (x *Copyset) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[33]
+	mi := &file_backend_pb_mds_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1998,7 +2193,7 @@ func (x *Copyset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copyset.ProtoReflect.Descriptor instead.
 func (*Copyset) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{33}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Copyset) GetId() uint32 {
@@ -2027,7 +2222,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_backend_pb_mds_proto_msgTypes[34]
+	mi := &file_backend_pb_mds_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2039,7 +2234,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[34]
+	mi := &file_backend_pb_mds_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2052,7 +2247,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{34}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Record) GetKey() []byte {
@@ -2085,7 +2280,7 @@ type GetRecordRequest struct {
 
 func (x *GetRecordRequest) Reset() {
 	*x = GetRecordRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[35]
+	mi := &file_backend_pb_mds_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2097,7 +2292,7 @@ func (x *GetRecordRequest) String() string {
 func (*GetRecordRequest) ProtoMessage() {}
 
 func (x *GetRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[35]
+	mi := &file_backend_pb_mds_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2110,7 +2305,7 @@ func (x *GetRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecordRequest.ProtoReflect.Descriptor instead.
 func (*GetRecordRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{35}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetRecordRequest) GetKey() []byte {
@@ -2134,7 +2329,7 @@ type ListRecordsRequest struct {
 
 func (x *ListRecordsRequest) Reset() {
 	*x = ListRecordsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[36]
+	mi := &file_backend_pb_mds_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2146,7 +2341,7 @@ func (x *ListRecordsRequest) String() string {
 func (*ListRecordsRequest) ProtoMessage() {}
 
 func (x *ListRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[36]
+	mi := &file_backend_pb_mds_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2159,7 +2354,7 @@ func (x *ListRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ListRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{36}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListRecordsRequest) GetPrefix() []byte {
@@ -2197,7 +2392,7 @@ type RecordPage struct {
 
 func (x *RecordPage) Reset() {
 	*x = RecordPage{}
-	mi := &file_backend_pb_mds_proto_msgTypes[37]
+	mi := &file_backend_pb_mds_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2209,7 +2404,7 @@ func (x *RecordPage) String() string {
 func (*RecordPage) ProtoMessage() {}
 
 func (x *RecordPage) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[37]
+	mi := &file_backend_pb_mds_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2222,7 +2417,7 @@ func (x *RecordPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordPage.ProtoReflect.Descriptor instead.
 func (*RecordPage) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{37}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RecordPage) GetRecords() []*Record {
@@ -2260,7 +2455,7 @@ type PutRecordRequest struct {
 
 func (x *PutRecordRequest) Reset() {
 	*x = PutRecordRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[38]
+	mi := &file_backend_pb_mds_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2272,7 +2467,7 @@ func (x *PutRecordRequest) String() string {
 func (*PutRecordRequest) ProtoMessage() {}
 
 func (x *PutRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[38]
+	mi := &file_backend_pb_mds_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2285,7 +2480,7 @@ func (x *PutRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecordRequest.ProtoReflect.Descriptor instead.
 func (*PutRecordRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{38}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PutRecordRequest) GetRequestId() []byte {
@@ -2325,7 +2520,7 @@ type PutRecordReply struct {
 
 func (x *PutRecordReply) Reset() {
 	*x = PutRecordReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[39]
+	mi := &file_backend_pb_mds_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2337,7 +2532,7 @@ func (x *PutRecordReply) String() string {
 func (*PutRecordReply) ProtoMessage() {}
 
 func (x *PutRecordReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[39]
+	mi := &file_backend_pb_mds_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2350,7 +2545,7 @@ func (x *PutRecordReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecordReply.ProtoReflect.Descriptor instead.
 func (*PutRecordReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{39}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PutRecordReply) GetVersion() uint64 {
@@ -2371,7 +2566,7 @@ type DeleteRecordRequest struct {
 
 func (x *DeleteRecordRequest) Reset() {
 	*x = DeleteRecordRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[40]
+	mi := &file_backend_pb_mds_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2383,7 +2578,7 @@ func (x *DeleteRecordRequest) String() string {
 func (*DeleteRecordRequest) ProtoMessage() {}
 
 func (x *DeleteRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[40]
+	mi := &file_backend_pb_mds_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2396,7 +2591,7 @@ func (x *DeleteRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRecordRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRecordRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{40}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DeleteRecordRequest) GetRequestId() []byte {
@@ -2428,7 +2623,7 @@ type DeleteRecordReply struct {
 
 func (x *DeleteRecordReply) Reset() {
 	*x = DeleteRecordReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[41]
+	mi := &file_backend_pb_mds_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2440,7 +2635,7 @@ func (x *DeleteRecordReply) String() string {
 func (*DeleteRecordReply) ProtoMessage() {}
 
 func (x *DeleteRecordReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[41]
+	mi := &file_backend_pb_mds_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2453,7 +2648,7 @@ func (x *DeleteRecordReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRecordReply.ProtoReflect.Descriptor instead.
 func (*DeleteRecordReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{41}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{45}
 }
 
 type GetClusterIDRequest struct {
@@ -2464,7 +2659,7 @@ type GetClusterIDRequest struct {
 
 func (x *GetClusterIDRequest) Reset() {
 	*x = GetClusterIDRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[42]
+	mi := &file_backend_pb_mds_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2476,7 +2671,7 @@ func (x *GetClusterIDRequest) String() string {
 func (*GetClusterIDRequest) ProtoMessage() {}
 
 func (x *GetClusterIDRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[42]
+	mi := &file_backend_pb_mds_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2489,7 +2684,7 @@ func (x *GetClusterIDRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterIDRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterIDRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{42}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{46}
 }
 
 type ClusterID struct {
@@ -2501,7 +2696,7 @@ type ClusterID struct {
 
 func (x *ClusterID) Reset() {
 	*x = ClusterID{}
-	mi := &file_backend_pb_mds_proto_msgTypes[43]
+	mi := &file_backend_pb_mds_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2513,7 +2708,7 @@ func (x *ClusterID) String() string {
 func (*ClusterID) ProtoMessage() {}
 
 func (x *ClusterID) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[43]
+	mi := &file_backend_pb_mds_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2526,7 +2721,7 @@ func (x *ClusterID) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterID.ProtoReflect.Descriptor instead.
 func (*ClusterID) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{43}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ClusterID) GetId() string {
@@ -2570,7 +2765,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_backend_pb_mds_proto_msgTypes[44]
+	mi := &file_backend_pb_mds_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2582,7 +2777,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[44]
+	mi := &file_backend_pb_mds_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2595,7 +2790,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{44}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Server) GetId() uint32 {
@@ -2754,7 +2949,7 @@ type ServerList struct {
 
 func (x *ServerList) Reset() {
 	*x = ServerList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[45]
+	mi := &file_backend_pb_mds_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2766,7 +2961,7 @@ func (x *ServerList) String() string {
 func (*ServerList) ProtoMessage() {}
 
 func (x *ServerList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[45]
+	mi := &file_backend_pb_mds_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2779,7 +2974,7 @@ func (x *ServerList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerList.ProtoReflect.Descriptor instead.
 func (*ServerList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{45}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ServerList) GetServers() []*Server {
@@ -2813,7 +3008,7 @@ type RegisterRequest struct {
 
 func (x *RegisterRequest) Reset() {
 	*x = RegisterRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[46]
+	mi := &file_backend_pb_mds_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2825,7 +3020,7 @@ func (x *RegisterRequest) String() string {
 func (*RegisterRequest) ProtoMessage() {}
 
 func (x *RegisterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[46]
+	mi := &file_backend_pb_mds_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2838,7 +3033,7 @@ func (x *RegisterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterRequest.ProtoReflect.Descriptor instead.
 func (*RegisterRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{46}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RegisterRequest) GetUuid() string {
@@ -2941,7 +3136,7 @@ type ReplicaReport struct {
 
 func (x *ReplicaReport) Reset() {
 	*x = ReplicaReport{}
-	mi := &file_backend_pb_mds_proto_msgTypes[47]
+	mi := &file_backend_pb_mds_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2953,7 +3148,7 @@ func (x *ReplicaReport) String() string {
 func (*ReplicaReport) ProtoMessage() {}
 
 func (x *ReplicaReport) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[47]
+	mi := &file_backend_pb_mds_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2966,7 +3161,7 @@ func (x *ReplicaReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaReport.ProtoReflect.Descriptor instead.
 func (*ReplicaReport) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{47}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReplicaReport) GetCopyset() uint32 {
@@ -3082,7 +3277,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[48]
+	mi := &file_backend_pb_mds_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3094,7 +3289,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[48]
+	mi := &file_backend_pb_mds_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3107,7 +3302,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{48}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *HeartbeatRequest) GetServer() uint32 {
@@ -3203,7 +3398,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_backend_pb_mds_proto_msgTypes[49]
+	mi := &file_backend_pb_mds_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3215,7 +3410,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[49]
+	mi := &file_backend_pb_mds_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3228,7 +3423,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{49}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Progress) GetHistory() string {
@@ -3277,7 +3472,7 @@ type Instruction struct {
 
 func (x *Instruction) Reset() {
 	*x = Instruction{}
-	mi := &file_backend_pb_mds_proto_msgTypes[50]
+	mi := &file_backend_pb_mds_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3484,7 @@ func (x *Instruction) String() string {
 func (*Instruction) ProtoMessage() {}
 
 func (x *Instruction) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[50]
+	mi := &file_backend_pb_mds_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3497,7 @@ func (x *Instruction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instruction.ProtoReflect.Descriptor instead.
 func (*Instruction) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{50}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Instruction) GetCopyset() uint32 {
@@ -3383,7 +3578,7 @@ type HeartbeatReply struct {
 
 func (x *HeartbeatReply) Reset() {
 	*x = HeartbeatReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[51]
+	mi := &file_backend_pb_mds_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3395,7 +3590,7 @@ func (x *HeartbeatReply) String() string {
 func (*HeartbeatReply) ProtoMessage() {}
 
 func (x *HeartbeatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[51]
+	mi := &file_backend_pb_mds_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3408,7 +3603,7 @@ func (x *HeartbeatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatReply.ProtoReflect.Descriptor instead.
 func (*HeartbeatReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{51}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *HeartbeatReply) GetServers() []*Server {
@@ -3454,7 +3649,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[52]
+	mi := &file_backend_pb_mds_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3466,7 +3661,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[52]
+	mi := &file_backend_pb_mds_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3479,7 +3674,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{52}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{56}
 }
 
 type ListCopysetsRequest struct {
@@ -3490,7 +3685,7 @@ type ListCopysetsRequest struct {
 
 func (x *ListCopysetsRequest) Reset() {
 	*x = ListCopysetsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[53]
+	mi := &file_backend_pb_mds_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3502,7 +3697,7 @@ func (x *ListCopysetsRequest) String() string {
 func (*ListCopysetsRequest) ProtoMessage() {}
 
 func (x *ListCopysetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[53]
+	mi := &file_backend_pb_mds_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3515,7 +3710,7 @@ func (x *ListCopysetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCopysetsRequest.ProtoReflect.Descriptor instead.
 func (*ListCopysetsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{53}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{57}
 }
 
 type CopysetDescription struct {
@@ -3542,7 +3737,7 @@ type CopysetDescription struct {
 
 func (x *CopysetDescription) Reset() {
 	*x = CopysetDescription{}
-	mi := &file_backend_pb_mds_proto_msgTypes[54]
+	mi := &file_backend_pb_mds_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3554,7 +3749,7 @@ func (x *CopysetDescription) String() string {
 func (*CopysetDescription) ProtoMessage() {}
 
 func (x *CopysetDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[54]
+	mi := &file_backend_pb_mds_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3567,7 +3762,7 @@ func (x *CopysetDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetDescription.ProtoReflect.Descriptor instead.
 func (*CopysetDescription) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{54}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *CopysetDescription) GetCopyset() *Copyset {
@@ -3656,7 +3851,7 @@ type CopysetList struct {
 
 func (x *CopysetList) Reset() {
 	*x = CopysetList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[55]
+	mi := &file_backend_pb_mds_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3668,7 +3863,7 @@ func (x *CopysetList) String() string {
 func (*CopysetList) ProtoMessage() {}
 
 func (x *CopysetList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[55]
+	mi := &file_backend_pb_mds_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3681,7 +3876,7 @@ func (x *CopysetList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetList.ProtoReflect.Descriptor instead.
 func (*CopysetList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{55}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CopysetList) GetCopysets() []*CopysetDescription {
@@ -3702,7 +3897,7 @@ type CreateCopysetsRequest struct {
 
 func (x *CreateCopysetsRequest) Reset() {
 	*x = CreateCopysetsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[56]
+	mi := &file_backend_pb_mds_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3714,7 +3909,7 @@ func (x *CreateCopysetsRequest) String() string {
 func (*CreateCopysetsRequest) ProtoMessage() {}
 
 func (x *CreateCopysetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[56]
+	mi := &file_backend_pb_mds_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3727,7 +3922,7 @@ func (x *CreateCopysetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCopysetsRequest.ProtoReflect.Descriptor instead.
 func (*CreateCopysetsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{56}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CreateCopysetsRequest) GetCount() int64 {
@@ -3752,7 +3947,7 @@ type CreateCopysetsReply struct {
 
 func (x *CreateCopysetsReply) Reset() {
 	*x = CreateCopysetsReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[57]
+	mi := &file_backend_pb_mds_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3764,7 +3959,7 @@ func (x *CreateCopysetsReply) String() string {
 func (*CreateCopysetsReply) ProtoMessage() {}
 
 func (x *CreateCopysetsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[57]
+	mi := &file_backend_pb_mds_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3777,7 +3972,7 @@ func (x *CreateCopysetsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCopysetsReply.ProtoReflect.Descriptor instead.
 func (*CreateCopysetsReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{57}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{61}
 }
 
 type RetireServerRequest struct {
@@ -3789,7 +3984,7 @@ type RetireServerRequest struct {
 
 func (x *RetireServerRequest) Reset() {
 	*x = RetireServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[58]
+	mi := &file_backend_pb_mds_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3801,7 +3996,7 @@ func (x *RetireServerRequest) String() string {
 func (*RetireServerRequest) ProtoMessage() {}
 
 func (x *RetireServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[58]
+	mi := &file_backend_pb_mds_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3814,7 +4009,7 @@ func (x *RetireServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireServerRequest.ProtoReflect.Descriptor instead.
 func (*RetireServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{58}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RetireServerRequest) GetServer() uint32 {
@@ -3832,7 +4027,7 @@ type RetireServerReply struct {
 
 func (x *RetireServerReply) Reset() {
 	*x = RetireServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[59]
+	mi := &file_backend_pb_mds_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3844,7 +4039,7 @@ func (x *RetireServerReply) String() string {
 func (*RetireServerReply) ProtoMessage() {}
 
 func (x *RetireServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[59]
+	mi := &file_backend_pb_mds_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3857,7 +4052,7 @@ func (x *RetireServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireServerReply.ProtoReflect.Descriptor instead.
 func (*RetireServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{59}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{63}
 }
 
 type GetRestoreRequest struct {
@@ -3868,7 +4063,7 @@ type GetRestoreRequest struct {
 
 func (x *GetRestoreRequest) Reset() {
 	*x = GetRestoreRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[60]
+	mi := &file_backend_pb_mds_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3880,7 +4075,7 @@ func (x *GetRestoreRequest) String() string {
 func (*GetRestoreRequest) ProtoMessage() {}
 
 func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[60]
+	mi := &file_backend_pb_mds_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3893,7 +4088,7 @@ func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRestoreRequest.ProtoReflect.Descriptor instead.
 func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{60}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{64}
 }
 
 // Restore is all zeros where there is nothing to accept.
@@ -3909,7 +4104,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_backend_pb_mds_proto_msgTypes[61]
+	mi := &file_backend_pb_mds_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3921,7 +4116,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[61]
+	mi := &file_backend_pb_mds_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3934,7 +4129,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{61}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Restore) GetBackupAtNs() int64 {
@@ -3966,7 +4161,7 @@ type AcceptRestoreRequest struct {
 
 func (x *AcceptRestoreRequest) Reset() {
 	*x = AcceptRestoreRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[62]
+	mi := &file_backend_pb_mds_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3978,7 +4173,7 @@ func (x *AcceptRestoreRequest) String() string {
 func (*AcceptRestoreRequest) ProtoMessage() {}
 
 func (x *AcceptRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[62]
+	mi := &file_backend_pb_mds_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3991,7 +4186,7 @@ func (x *AcceptRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptRestoreRequest.ProtoReflect.Descriptor instead.
 func (*AcceptRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{62}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{66}
 }
 
 type AcceptRestoreReply struct {
@@ -4002,7 +4197,7 @@ type AcceptRestoreReply struct {
 
 func (x *AcceptRestoreReply) Reset() {
 	*x = AcceptRestoreReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[63]
+	mi := &file_backend_pb_mds_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4014,7 +4209,7 @@ func (x *AcceptRestoreReply) String() string {
 func (*AcceptRestoreReply) ProtoMessage() {}
 
 func (x *AcceptRestoreReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[63]
+	mi := &file_backend_pb_mds_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4027,7 +4222,7 @@ func (x *AcceptRestoreReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptRestoreReply.ProtoReflect.Descriptor instead.
 func (*AcceptRestoreReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{63}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{67}
 }
 
 // Member is one MDS of a cluster. Ids are never given again.
@@ -4043,7 +4238,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_backend_pb_mds_proto_msgTypes[64]
+	mi := &file_backend_pb_mds_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4055,7 +4250,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[64]
+	mi := &file_backend_pb_mds_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4068,7 +4263,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{64}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Member) GetId() uint32 {
@@ -4102,7 +4297,7 @@ type WhoRequest struct {
 
 func (x *WhoRequest) Reset() {
 	*x = WhoRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[65]
+	mi := &file_backend_pb_mds_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4114,7 +4309,7 @@ func (x *WhoRequest) String() string {
 func (*WhoRequest) ProtoMessage() {}
 
 func (x *WhoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[65]
+	mi := &file_backend_pb_mds_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4127,7 +4322,7 @@ func (x *WhoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoRequest.ProtoReflect.Descriptor instead.
 func (*WhoRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{65}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *WhoRequest) GetMetadata() *Progress {
@@ -4160,7 +4355,7 @@ type MemberList struct {
 
 func (x *MemberList) Reset() {
 	*x = MemberList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[66]
+	mi := &file_backend_pb_mds_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4172,7 +4367,7 @@ func (x *MemberList) String() string {
 func (*MemberList) ProtoMessage() {}
 
 func (x *MemberList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[66]
+	mi := &file_backend_pb_mds_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4185,7 +4380,7 @@ func (x *MemberList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberList.ProtoReflect.Descriptor instead.
 func (*MemberList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{66}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *MemberList) GetSelf() uint32 {
@@ -4271,7 +4466,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[67]
+	mi := &file_backend_pb_mds_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4283,7 +4478,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[67]
+	mi := &file_backend_pb_mds_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4296,7 +4491,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{67}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *JoinRequest) GetUuid() string {
@@ -4338,7 +4533,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[68]
+	mi := &file_backend_pb_mds_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4350,7 +4545,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[68]
+	mi := &file_backend_pb_mds_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4363,7 +4558,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{68}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *JoinReply) GetId() uint32 {
@@ -4397,7 +4592,7 @@ type HandOverRequest struct {
 
 func (x *HandOverRequest) Reset() {
 	*x = HandOverRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[69]
+	mi := &file_backend_pb_mds_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4409,7 +4604,7 @@ func (x *HandOverRequest) String() string {
 func (*HandOverRequest) ProtoMessage() {}
 
 func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[69]
+	mi := &file_backend_pb_mds_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4422,7 +4617,7 @@ func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverRequest.ProtoReflect.Descriptor instead.
 func (*HandOverRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{69}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *HandOverRequest) GetTo() uint32 {
@@ -4441,7 +4636,7 @@ type HandOverReply struct {
 
 func (x *HandOverReply) Reset() {
 	*x = HandOverReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[70]
+	mi := &file_backend_pb_mds_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4453,7 +4648,7 @@ func (x *HandOverReply) String() string {
 func (*HandOverReply) ProtoMessage() {}
 
 func (x *HandOverReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[70]
+	mi := &file_backend_pb_mds_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4466,7 +4661,7 @@ func (x *HandOverReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverReply.ProtoReflect.Descriptor instead.
 func (*HandOverReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{70}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *HandOverReply) GetLeader() uint32 {
@@ -4485,7 +4680,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[71]
+	mi := &file_backend_pb_mds_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4497,7 +4692,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[71]
+	mi := &file_backend_pb_mds_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4510,7 +4705,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RemoveMemberRequest) GetId() uint32 {
@@ -4528,7 +4723,7 @@ type RemoveMemberReply struct {
 
 func (x *RemoveMemberReply) Reset() {
 	*x = RemoveMemberReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[72]
+	mi := &file_backend_pb_mds_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4540,7 +4735,7 @@ func (x *RemoveMemberReply) String() string {
 func (*RemoveMemberReply) ProtoMessage() {}
 
 func (x *RemoveMemberReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[72]
+	mi := &file_backend_pb_mds_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4553,7 +4748,7 @@ func (x *RemoveMemberReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberReply.ProtoReflect.Descriptor instead.
 func (*RemoveMemberReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{72}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76}
 }
 
 // GetFileRequest asks for the state after that entry or a later one.
@@ -4566,7 +4761,7 @@ type GetFileRequest struct {
 
 func (x *GetFileRequest) Reset() {
 	*x = GetFileRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[73]
+	mi := &file_backend_pb_mds_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4578,7 +4773,7 @@ func (x *GetFileRequest) String() string {
 func (*GetFileRequest) ProtoMessage() {}
 
 func (x *GetFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[73]
+	mi := &file_backend_pb_mds_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4591,7 +4786,7 @@ func (x *GetFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFileRequest.ProtoReflect.Descriptor instead.
 func (*GetFileRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{73}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *GetFileRequest) GetIndex() uint64 {
@@ -4613,7 +4808,7 @@ type FilePart struct {
 
 func (x *FilePart) Reset() {
 	*x = FilePart{}
-	mi := &file_backend_pb_mds_proto_msgTypes[74]
+	mi := &file_backend_pb_mds_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4625,7 +4820,7 @@ func (x *FilePart) String() string {
 func (*FilePart) ProtoMessage() {}
 
 func (x *FilePart) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[74]
+	mi := &file_backend_pb_mds_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4638,7 +4833,7 @@ func (x *FilePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePart.ProtoReflect.Descriptor instead.
 func (*FilePart) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{74}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *FilePart) GetData() []byte {
@@ -4674,7 +4869,7 @@ type RecoverCopysetRequest struct {
 
 func (x *RecoverCopysetRequest) Reset() {
 	*x = RecoverCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[75]
+	mi := &file_backend_pb_mds_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4686,7 +4881,7 @@ func (x *RecoverCopysetRequest) String() string {
 func (*RecoverCopysetRequest) ProtoMessage() {}
 
 func (x *RecoverCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[75]
+	mi := &file_backend_pb_mds_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4699,7 +4894,7 @@ func (x *RecoverCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverCopysetRequest.ProtoReflect.Descriptor instead.
 func (*RecoverCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RecoverCopysetRequest) GetCopyset() uint32 {
@@ -4729,7 +4924,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_backend_pb_mds_proto_msgTypes[76]
+	mi := &file_backend_pb_mds_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4741,7 +4936,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[76]
+	mi := &file_backend_pb_mds_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4754,7 +4949,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Recovery) GetSurvivor() uint32 {
@@ -4794,7 +4989,7 @@ type ForgetServerRequest struct {
 
 func (x *ForgetServerRequest) Reset() {
 	*x = ForgetServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[77]
+	mi := &file_backend_pb_mds_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4806,7 +5001,7 @@ func (x *ForgetServerRequest) String() string {
 func (*ForgetServerRequest) ProtoMessage() {}
 
 func (x *ForgetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[77]
+	mi := &file_backend_pb_mds_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4819,7 +5014,7 @@ func (x *ForgetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetServerRequest.ProtoReflect.Descriptor instead.
 func (*ForgetServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{77}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ForgetServerRequest) GetServer() uint32 {
@@ -4837,7 +5032,7 @@ type ForgetServerReply struct {
 
 func (x *ForgetServerReply) Reset() {
 	*x = ForgetServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[78]
+	mi := &file_backend_pb_mds_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4849,7 +5044,7 @@ func (x *ForgetServerReply) String() string {
 func (*ForgetServerReply) ProtoMessage() {}
 
 func (x *ForgetServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[78]
+	mi := &file_backend_pb_mds_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4862,7 +5057,7 @@ func (x *ForgetServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetServerReply.ProtoReflect.Descriptor instead.
 func (*ForgetServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{78}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{82}
 }
 
 // GetChangesRequest says what the copy of a chunkserver has: its last change, and the hash of all.
@@ -4877,7 +5072,7 @@ type GetChangesRequest struct {
 
 func (x *GetChangesRequest) Reset() {
 	*x = GetChangesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[79]
+	mi := &file_backend_pb_mds_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4889,7 +5084,7 @@ func (x *GetChangesRequest) String() string {
 func (*GetChangesRequest) ProtoMessage() {}
 
 func (x *GetChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[79]
+	mi := &file_backend_pb_mds_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4902,7 +5097,7 @@ func (x *GetChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesRequest.ProtoReflect.Descriptor instead.
 func (*GetChangesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{79}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *GetChangesRequest) GetServer() uint32 {
@@ -4944,7 +5139,7 @@ type GetChangesReply struct {
 
 func (x *GetChangesReply) Reset() {
 	*x = GetChangesReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[80]
+	mi := &file_backend_pb_mds_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4956,7 +5151,7 @@ func (x *GetChangesReply) String() string {
 func (*GetChangesReply) ProtoMessage() {}
 
 func (x *GetChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[80]
+	mi := &file_backend_pb_mds_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4969,7 +5164,7 @@ func (x *GetChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesReply.ProtoReflect.Descriptor instead.
 func (*GetChangesReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{80}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *GetChangesReply) GetNow() *Progress {
@@ -5022,7 +5217,7 @@ type ListCopiesRequest struct {
 
 func (x *ListCopiesRequest) Reset() {
 	*x = ListCopiesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[81]
+	mi := &file_backend_pb_mds_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5034,7 +5229,7 @@ func (x *ListCopiesRequest) String() string {
 func (*ListCopiesRequest) ProtoMessage() {}
 
 func (x *ListCopiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[81]
+	mi := &file_backend_pb_mds_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5047,7 +5242,7 @@ func (x *ListCopiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCopiesRequest.ProtoReflect.Descriptor instead.
 func (*ListCopiesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{81}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{85}
 }
 
 type CopyList struct {
@@ -5065,7 +5260,7 @@ type CopyList struct {
 
 func (x *CopyList) Reset() {
 	*x = CopyList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[82]
+	mi := &file_backend_pb_mds_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5077,7 +5272,7 @@ func (x *CopyList) String() string {
 func (*CopyList) ProtoMessage() {}
 
 func (x *CopyList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[82]
+	mi := &file_backend_pb_mds_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5090,7 +5285,7 @@ func (x *CopyList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyList.ProtoReflect.Descriptor instead.
 func (*CopyList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{82}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *CopyList) GetServer() uint32 {
@@ -5143,7 +5338,7 @@ type MetadataCopy struct {
 
 func (x *MetadataCopy) Reset() {
 	*x = MetadataCopy{}
-	mi := &file_backend_pb_mds_proto_msgTypes[83]
+	mi := &file_backend_pb_mds_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5155,7 +5350,7 @@ func (x *MetadataCopy) String() string {
 func (*MetadataCopy) ProtoMessage() {}
 
 func (x *MetadataCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[83]
+	mi := &file_backend_pb_mds_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5168,7 +5363,7 @@ func (x *MetadataCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetadataCopy.ProtoReflect.Descriptor instead.
 func (*MetadataCopy) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{83}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *MetadataCopy) GetCluster() string {
@@ -5215,7 +5410,7 @@ type GetCopyRequest struct {
 
 func (x *GetCopyRequest) Reset() {
 	*x = GetCopyRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[84]
+	mi := &file_backend_pb_mds_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5227,7 +5422,7 @@ func (x *GetCopyRequest) String() string {
 func (*GetCopyRequest) ProtoMessage() {}
 
 func (x *GetCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[84]
+	mi := &file_backend_pb_mds_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5240,7 +5435,7 @@ func (x *GetCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCopyRequest.ProtoReflect.Descriptor instead.
 func (*GetCopyRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{84}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *GetCopyRequest) GetReplaced() bool {
@@ -5261,7 +5456,7 @@ type MaintainServerRequest struct {
 
 func (x *MaintainServerRequest) Reset() {
 	*x = MaintainServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[85]
+	mi := &file_backend_pb_mds_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5273,7 +5468,7 @@ func (x *MaintainServerRequest) String() string {
 func (*MaintainServerRequest) ProtoMessage() {}
 
 func (x *MaintainServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[85]
+	mi := &file_backend_pb_mds_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5286,7 +5481,7 @@ func (x *MaintainServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainServerRequest.ProtoReflect.Descriptor instead.
 func (*MaintainServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{85}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *MaintainServerRequest) GetServer() uint32 {
@@ -5311,7 +5506,7 @@ type MaintainServerReply struct {
 
 func (x *MaintainServerReply) Reset() {
 	*x = MaintainServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[86]
+	mi := &file_backend_pb_mds_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5323,7 +5518,7 @@ func (x *MaintainServerReply) String() string {
 func (*MaintainServerReply) ProtoMessage() {}
 
 func (x *MaintainServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[86]
+	mi := &file_backend_pb_mds_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5336,7 +5531,7 @@ func (x *MaintainServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainServerReply.ProtoReflect.Descriptor instead.
 func (*MaintainServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{86}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{90}
 }
 
 type ExplainCopysetRequest struct {
@@ -5348,7 +5543,7 @@ type ExplainCopysetRequest struct {
 
 func (x *ExplainCopysetRequest) Reset() {
 	*x = ExplainCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[87]
+	mi := &file_backend_pb_mds_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5360,7 +5555,7 @@ func (x *ExplainCopysetRequest) String() string {
 func (*ExplainCopysetRequest) ProtoMessage() {}
 
 func (x *ExplainCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[87]
+	mi := &file_backend_pb_mds_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5373,7 +5568,7 @@ func (x *ExplainCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainCopysetRequest.ProtoReflect.Descriptor instead.
 func (*ExplainCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{87}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ExplainCopysetRequest) GetCopyset() uint32 {
@@ -5394,7 +5589,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_backend_pb_mds_proto_msgTypes[88]
+	mi := &file_backend_pb_mds_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5406,7 +5601,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[88]
+	mi := &file_backend_pb_mds_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5419,7 +5614,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{88}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Explanation) GetPlan() string {
@@ -5446,7 +5641,7 @@ type SetSpeedRequest struct {
 
 func (x *SetSpeedRequest) Reset() {
 	*x = SetSpeedRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[89]
+	mi := &file_backend_pb_mds_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5458,7 +5653,7 @@ func (x *SetSpeedRequest) String() string {
 func (*SetSpeedRequest) ProtoMessage() {}
 
 func (x *SetSpeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[89]
+	mi := &file_backend_pb_mds_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5471,7 +5666,7 @@ func (x *SetSpeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSpeedRequest.ProtoReflect.Descriptor instead.
 func (*SetSpeedRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{89}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *SetSpeedRequest) GetSpeed() string {
@@ -5490,7 +5685,7 @@ type SetSpeedReply struct {
 
 func (x *SetSpeedReply) Reset() {
 	*x = SetSpeedReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[90]
+	mi := &file_backend_pb_mds_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5502,7 +5697,7 @@ func (x *SetSpeedReply) String() string {
 func (*SetSpeedReply) ProtoMessage() {}
 
 func (x *SetSpeedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[90]
+	mi := &file_backend_pb_mds_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5515,7 +5710,7 @@ func (x *SetSpeedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSpeedReply.ProtoReflect.Descriptor instead.
 func (*SetSpeedReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{90}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *SetSpeedReply) GetSpeed() string {
@@ -5535,7 +5730,7 @@ type RepairLostRequest struct {
 
 func (x *RepairLostRequest) Reset() {
 	*x = RepairLostRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[91]
+	mi := &file_backend_pb_mds_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5547,7 +5742,7 @@ func (x *RepairLostRequest) String() string {
 func (*RepairLostRequest) ProtoMessage() {}
 
 func (x *RepairLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[91]
+	mi := &file_backend_pb_mds_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5560,7 +5755,7 @@ func (x *RepairLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairLostRequest.ProtoReflect.Descriptor instead.
 func (*RepairLostRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{91}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *RepairLostRequest) GetConfirmed() bool {
@@ -5580,7 +5775,7 @@ type RepairLostReply struct {
 
 func (x *RepairLostReply) Reset() {
 	*x = RepairLostReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[92]
+	mi := &file_backend_pb_mds_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5592,7 +5787,7 @@ func (x *RepairLostReply) String() string {
 func (*RepairLostReply) ProtoMessage() {}
 
 func (x *RepairLostReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[92]
+	mi := &file_backend_pb_mds_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5605,7 +5800,7 @@ func (x *RepairLostReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairLostReply.ProtoReflect.Descriptor instead.
 func (*RepairLostReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{92}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *RepairLostReply) GetServers() []uint32 {
@@ -5633,7 +5828,7 @@ type RenewRequest_Open struct {
 
 func (x *RenewRequest_Open) Reset() {
 	*x = RenewRequest_Open{}
-	mi := &file_backend_pb_mds_proto_msgTypes[93]
+	mi := &file_backend_pb_mds_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5645,7 +5840,7 @@ func (x *RenewRequest_Open) String() string {
 func (*RenewRequest_Open) ProtoMessage() {}
 
 func (x *RenewRequest_Open) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[93]
+	mi := &file_backend_pb_mds_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5658,7 +5853,7 @@ func (x *RenewRequest_Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest_Open.ProtoReflect.Descriptor instead.
 func (*RenewRequest_Open) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{19, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{23, 0}
 }
 
 func (x *RenewRequest_Open) GetVolume() uint64 {
@@ -5715,7 +5910,7 @@ type RenewRequest_Stall struct {
 
 func (x *RenewRequest_Stall) Reset() {
 	*x = RenewRequest_Stall{}
-	mi := &file_backend_pb_mds_proto_msgTypes[94]
+	mi := &file_backend_pb_mds_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5727,7 +5922,7 @@ func (x *RenewRequest_Stall) String() string {
 func (*RenewRequest_Stall) ProtoMessage() {}
 
 func (x *RenewRequest_Stall) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[94]
+	mi := &file_backend_pb_mds_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5740,7 +5935,7 @@ func (x *RenewRequest_Stall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest_Stall.ProtoReflect.Descriptor instead.
 func (*RenewRequest_Stall) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{19, 1}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{23, 1}
 }
 
 func (x *RenewRequest_Stall) GetCopyset() uint32 {
@@ -5782,7 +5977,7 @@ type RenewReply_Update struct {
 
 func (x *RenewReply_Update) Reset() {
 	*x = RenewReply_Update{}
-	mi := &file_backend_pb_mds_proto_msgTypes[95]
+	mi := &file_backend_pb_mds_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5794,7 +5989,7 @@ func (x *RenewReply_Update) String() string {
 func (*RenewReply_Update) ProtoMessage() {}
 
 func (x *RenewReply_Update) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[95]
+	mi := &file_backend_pb_mds_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5807,7 +6002,7 @@ func (x *RenewReply_Update) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply_Update.ProtoReflect.Descriptor instead.
 func (*RenewReply_Update) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{20, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{24, 0}
 }
 
 func (x *RenewReply_Update) GetVolume() *Volume {
@@ -5868,7 +6063,7 @@ type Restore_NewerChunks struct {
 
 func (x *Restore_NewerChunks) Reset() {
 	*x = Restore_NewerChunks{}
-	mi := &file_backend_pb_mds_proto_msgTypes[96]
+	mi := &file_backend_pb_mds_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5880,7 +6075,7 @@ func (x *Restore_NewerChunks) String() string {
 func (*Restore_NewerChunks) ProtoMessage() {}
 
 func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[96]
+	mi := &file_backend_pb_mds_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5893,7 +6088,7 @@ func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore_NewerChunks.ProtoReflect.Descriptor instead.
 func (*Restore_NewerChunks) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{61, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{65, 0}
 }
 
 func (x *Restore_NewerChunks) GetVolume() uint64 {
@@ -5935,7 +6130,7 @@ type GetChangesReply_Entry struct {
 
 func (x *GetChangesReply_Entry) Reset() {
 	*x = GetChangesReply_Entry{}
-	mi := &file_backend_pb_mds_proto_msgTypes[97]
+	mi := &file_backend_pb_mds_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5947,7 +6142,7 @@ func (x *GetChangesReply_Entry) String() string {
 func (*GetChangesReply_Entry) ProtoMessage() {}
 
 func (x *GetChangesReply_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[97]
+	mi := &file_backend_pb_mds_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5960,7 +6155,7 @@ func (x *GetChangesReply_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesReply_Entry.ProtoReflect.Descriptor instead.
 func (*GetChangesReply_Entry) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{80, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{84, 0}
 }
 
 func (x *GetChangesReply_Entry) GetIndex() uint64 {
@@ -5994,7 +6189,7 @@ type Explanation_Verdict struct {
 
 func (x *Explanation_Verdict) Reset() {
 	*x = Explanation_Verdict{}
-	mi := &file_backend_pb_mds_proto_msgTypes[98]
+	mi := &file_backend_pb_mds_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6006,7 +6201,7 @@ func (x *Explanation_Verdict) String() string {
 func (*Explanation_Verdict) ProtoMessage() {}
 
 func (x *Explanation_Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[98]
+	mi := &file_backend_pb_mds_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6019,7 +6214,7 @@ func (x *Explanation_Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation_Verdict.ProtoReflect.Descriptor instead.
 func (*Explanation_Verdict) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{88, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{92, 0}
 }
 
 func (x *Explanation_Verdict) GetServer() uint32 {
@@ -6081,7 +6276,19 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\bgeometry\x18\x04 \x01(\v2\x1a.curve.nbd.mds.v1.GeometryR\bgeometry\x12'\n" +
 	"\x03qos\x18\x05 \x01(\v2\x15.curve.nbd.mds.v1.QosR\x03qos\"&\n" +
 	"\x10GetVolumeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\fR\x04name\"<\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\"J\n" +
+	"\x13CutSnapshotsRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\fR\trequestId\x12\x14\n" +
+	"\x05names\x18\x02 \x03(\fR\x05names\"h\n" +
+	"\x14ListSnapshotsRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\fR\x06volume\x12\x1d\n" +
+	"\n" +
+	"after_name\x18\x02 \x01(\fR\tafterName\x12\x19\n" +
+	"\bafter_id\x18\x03 \x01(\x04R\aafterId\"1\n" +
+	"\x13DropSnapshotRequest\x12\x1a\n" +
+	"\bsnapshot\x18\x01 \x01(\x04R\bsnapshot\"\x13\n" +
+	"\x11DropSnapshotReply\"<\n" +
 	"\x12ListVolumesRequest\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\fR\x03dir\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\fR\x05after\"T\n" +
@@ -6463,7 +6670,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x15OPEN_MODE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13OPEN_MODE_EXCLUSIVE\x10\x01\x12\x17\n" +
 	"\x13OPEN_MODE_TAKE_OVER\x10\x03\x12\x12\n" +
-	"\x0eOPEN_MODE_MOVE\x10\x04\"\x04\b\x02\x10\x022\x87\x10\n" +
+	"\x0eOPEN_MODE_MOVE\x10\x04\"\x04\b\x02\x10\x022\x8f\x12\n" +
 	"\x04Meta\x12O\n" +
 	"\fCreateVolume\x12%.curve.nbd.mds.v1.CreateVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12I\n" +
 	"\tGetVolume\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12Q\n" +
@@ -6472,6 +6679,9 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x06SetQos\x12\x1f.curve.nbd.mds.v1.SetQosRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12O\n" +
 	"\fRenameVolume\x12%.curve.nbd.mds.v1.RenameVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12O\n" +
 	"\fRemoveVolume\x12%.curve.nbd.mds.v1.RemoveVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12S\n" +
+	"\fCutSnapshots\x12%.curve.nbd.mds.v1.CutSnapshotsRequest\x1a\x1c.curve.nbd.mds.v1.VolumePage\x12U\n" +
+	"\rListSnapshots\x12&.curve.nbd.mds.v1.ListSnapshotsRequest\x1a\x1c.curve.nbd.mds.v1.VolumePage\x12Z\n" +
+	"\fDropSnapshot\x12%.curve.nbd.mds.v1.DropSnapshotRequest\x1a#.curve.nbd.mds.v1.DropSnapshotReply\x12S\n" +
 	"\fListRecycled\x12%.curve.nbd.mds.v1.ListRecycledRequest\x1a\x1c.curve.nbd.mds.v1.VolumePage\x12Q\n" +
 	"\rRecoverVolume\x12&.curve.nbd.mds.v1.RecoverVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12W\n" +
 	"\vPurgeVolume\x12$.curve.nbd.mds.v1.PurgeVolumeRequest\x1a\".curve.nbd.mds.v1.PurgeVolumeReply\x12Q\n" +
@@ -6536,7 +6746,7 @@ func file_backend_pb_mds_proto_rawDescGZIP() []byte {
 }
 
 var file_backend_pb_mds_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 99)
+var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 103)
 var file_backend_pb_mds_proto_goTypes = []any{
 	(OpenMode)(0),                  // 0: curve.nbd.mds.v1.OpenMode
 	(*Geometry)(nil),               // 1: curve.nbd.mds.v1.Geometry
@@ -6544,236 +6754,246 @@ var file_backend_pb_mds_proto_goTypes = []any{
 	(*Volume)(nil),                 // 3: curve.nbd.mds.v1.Volume
 	(*CreateVolumeRequest)(nil),    // 4: curve.nbd.mds.v1.CreateVolumeRequest
 	(*GetVolumeRequest)(nil),       // 5: curve.nbd.mds.v1.GetVolumeRequest
-	(*ListVolumesRequest)(nil),     // 6: curve.nbd.mds.v1.ListVolumesRequest
-	(*VolumePage)(nil),             // 7: curve.nbd.mds.v1.VolumePage
-	(*ResizeVolumeRequest)(nil),    // 8: curve.nbd.mds.v1.ResizeVolumeRequest
-	(*SetQosRequest)(nil),          // 9: curve.nbd.mds.v1.SetQosRequest
-	(*RenameVolumeRequest)(nil),    // 10: curve.nbd.mds.v1.RenameVolumeRequest
-	(*RemoveVolumeRequest)(nil),    // 11: curve.nbd.mds.v1.RemoveVolumeRequest
-	(*ListRecycledRequest)(nil),    // 12: curve.nbd.mds.v1.ListRecycledRequest
-	(*RecoverVolumeRequest)(nil),   // 13: curve.nbd.mds.v1.RecoverVolumeRequest
-	(*PurgeVolumeRequest)(nil),     // 14: curve.nbd.mds.v1.PurgeVolumeRequest
-	(*PurgeVolumeReply)(nil),       // 15: curve.nbd.mds.v1.PurgeVolumeReply
-	(*PurgeDoneRequest)(nil),       // 16: curve.nbd.mds.v1.PurgeDoneRequest
-	(*PurgeDoneReply)(nil),         // 17: curve.nbd.mds.v1.PurgeDoneReply
-	(*OpenVolumeRequest)(nil),      // 18: curve.nbd.mds.v1.OpenVolumeRequest
-	(*Lease)(nil),                  // 19: curve.nbd.mds.v1.Lease
-	(*RenewRequest)(nil),           // 20: curve.nbd.mds.v1.RenewRequest
-	(*RenewReply)(nil),             // 21: curve.nbd.mds.v1.RenewReply
-	(*ResumeVolumeRequest)(nil),    // 22: curve.nbd.mds.v1.ResumeVolumeRequest
-	(*ResumeVolumeReply)(nil),      // 23: curve.nbd.mds.v1.ResumeVolumeReply
-	(*KeepAliveRequest)(nil),       // 24: curve.nbd.mds.v1.KeepAliveRequest
-	(*KeepAliveReply)(nil),         // 25: curve.nbd.mds.v1.KeepAliveReply
-	(*CloseVolumeRequest)(nil),     // 26: curve.nbd.mds.v1.CloseVolumeRequest
-	(*CloseVolumeReply)(nil),       // 27: curve.nbd.mds.v1.CloseVolumeReply
-	(*Segment)(nil),                // 28: curve.nbd.mds.v1.Segment
-	(*GetSegmentRequest)(nil),      // 29: curve.nbd.mds.v1.GetSegmentRequest
-	(*AllocateSegmentRequest)(nil), // 30: curve.nbd.mds.v1.AllocateSegmentRequest
-	(*ListSegmentsRequest)(nil),    // 31: curve.nbd.mds.v1.ListSegmentsRequest
-	(*SegmentPage)(nil),            // 32: curve.nbd.mds.v1.SegmentPage
-	(*GetCopysetRequest)(nil),      // 33: curve.nbd.mds.v1.GetCopysetRequest
-	(*Copyset)(nil),                // 34: curve.nbd.mds.v1.Copyset
-	(*Record)(nil),                 // 35: curve.nbd.mds.v1.Record
-	(*GetRecordRequest)(nil),       // 36: curve.nbd.mds.v1.GetRecordRequest
-	(*ListRecordsRequest)(nil),     // 37: curve.nbd.mds.v1.ListRecordsRequest
-	(*RecordPage)(nil),             // 38: curve.nbd.mds.v1.RecordPage
-	(*PutRecordRequest)(nil),       // 39: curve.nbd.mds.v1.PutRecordRequest
-	(*PutRecordReply)(nil),         // 40: curve.nbd.mds.v1.PutRecordReply
-	(*DeleteRecordRequest)(nil),    // 41: curve.nbd.mds.v1.DeleteRecordRequest
-	(*DeleteRecordReply)(nil),      // 42: curve.nbd.mds.v1.DeleteRecordReply
-	(*GetClusterIDRequest)(nil),    // 43: curve.nbd.mds.v1.GetClusterIDRequest
-	(*ClusterID)(nil),              // 44: curve.nbd.mds.v1.ClusterID
-	(*Server)(nil),                 // 45: curve.nbd.mds.v1.Server
-	(*ServerList)(nil),             // 46: curve.nbd.mds.v1.ServerList
-	(*RegisterRequest)(nil),        // 47: curve.nbd.mds.v1.RegisterRequest
-	(*ReplicaReport)(nil),          // 48: curve.nbd.mds.v1.ReplicaReport
-	(*HeartbeatRequest)(nil),       // 49: curve.nbd.mds.v1.HeartbeatRequest
-	(*Progress)(nil),               // 50: curve.nbd.mds.v1.Progress
-	(*Instruction)(nil),            // 51: curve.nbd.mds.v1.Instruction
-	(*HeartbeatReply)(nil),         // 52: curve.nbd.mds.v1.HeartbeatReply
-	(*ListServersRequest)(nil),     // 53: curve.nbd.mds.v1.ListServersRequest
-	(*ListCopysetsRequest)(nil),    // 54: curve.nbd.mds.v1.ListCopysetsRequest
-	(*CopysetDescription)(nil),     // 55: curve.nbd.mds.v1.CopysetDescription
-	(*CopysetList)(nil),            // 56: curve.nbd.mds.v1.CopysetList
-	(*CreateCopysetsRequest)(nil),  // 57: curve.nbd.mds.v1.CreateCopysetsRequest
-	(*CreateCopysetsReply)(nil),    // 58: curve.nbd.mds.v1.CreateCopysetsReply
-	(*RetireServerRequest)(nil),    // 59: curve.nbd.mds.v1.RetireServerRequest
-	(*RetireServerReply)(nil),      // 60: curve.nbd.mds.v1.RetireServerReply
-	(*GetRestoreRequest)(nil),      // 61: curve.nbd.mds.v1.GetRestoreRequest
-	(*Restore)(nil),                // 62: curve.nbd.mds.v1.Restore
-	(*AcceptRestoreRequest)(nil),   // 63: curve.nbd.mds.v1.AcceptRestoreRequest
-	(*AcceptRestoreReply)(nil),     // 64: curve.nbd.mds.v1.AcceptRestoreReply
-	(*Member)(nil),                 // 65: curve.nbd.mds.v1.Member
-	(*WhoRequest)(nil),             // 66: curve.nbd.mds.v1.WhoRequest
-	(*MemberList)(nil),             // 67: curve.nbd.mds.v1.MemberList
-	(*JoinRequest)(nil),            // 68: curve.nbd.mds.v1.JoinRequest
-	(*JoinReply)(nil),              // 69: curve.nbd.mds.v1.JoinReply
-	(*HandOverRequest)(nil),        // 70: curve.nbd.mds.v1.HandOverRequest
-	(*HandOverReply)(nil),          // 71: curve.nbd.mds.v1.HandOverReply
-	(*RemoveMemberRequest)(nil),    // 72: curve.nbd.mds.v1.RemoveMemberRequest
-	(*RemoveMemberReply)(nil),      // 73: curve.nbd.mds.v1.RemoveMemberReply
-	(*GetFileRequest)(nil),         // 74: curve.nbd.mds.v1.GetFileRequest
-	(*FilePart)(nil),               // 75: curve.nbd.mds.v1.FilePart
-	(*RecoverCopysetRequest)(nil),  // 76: curve.nbd.mds.v1.RecoverCopysetRequest
-	(*Recovery)(nil),               // 77: curve.nbd.mds.v1.Recovery
-	(*ForgetServerRequest)(nil),    // 78: curve.nbd.mds.v1.ForgetServerRequest
-	(*ForgetServerReply)(nil),      // 79: curve.nbd.mds.v1.ForgetServerReply
-	(*GetChangesRequest)(nil),      // 80: curve.nbd.mds.v1.GetChangesRequest
-	(*GetChangesReply)(nil),        // 81: curve.nbd.mds.v1.GetChangesReply
-	(*ListCopiesRequest)(nil),      // 82: curve.nbd.mds.v1.ListCopiesRequest
-	(*CopyList)(nil),               // 83: curve.nbd.mds.v1.CopyList
-	(*MetadataCopy)(nil),           // 84: curve.nbd.mds.v1.MetadataCopy
-	(*GetCopyRequest)(nil),         // 85: curve.nbd.mds.v1.GetCopyRequest
-	(*MaintainServerRequest)(nil),  // 86: curve.nbd.mds.v1.MaintainServerRequest
-	(*MaintainServerReply)(nil),    // 87: curve.nbd.mds.v1.MaintainServerReply
-	(*ExplainCopysetRequest)(nil),  // 88: curve.nbd.mds.v1.ExplainCopysetRequest
-	(*Explanation)(nil),            // 89: curve.nbd.mds.v1.Explanation
-	(*SetSpeedRequest)(nil),        // 90: curve.nbd.mds.v1.SetSpeedRequest
-	(*SetSpeedReply)(nil),          // 91: curve.nbd.mds.v1.SetSpeedReply
-	(*RepairLostRequest)(nil),      // 92: curve.nbd.mds.v1.RepairLostRequest
-	(*RepairLostReply)(nil),        // 93: curve.nbd.mds.v1.RepairLostReply
-	(*RenewRequest_Open)(nil),      // 94: curve.nbd.mds.v1.RenewRequest.Open
-	(*RenewRequest_Stall)(nil),     // 95: curve.nbd.mds.v1.RenewRequest.Stall
-	(*RenewReply_Update)(nil),      // 96: curve.nbd.mds.v1.RenewReply.Update
-	(*Restore_NewerChunks)(nil),    // 97: curve.nbd.mds.v1.Restore.NewerChunks
-	(*GetChangesReply_Entry)(nil),  // 98: curve.nbd.mds.v1.GetChangesReply.Entry
-	(*Explanation_Verdict)(nil),    // 99: curve.nbd.mds.v1.Explanation.Verdict
+	(*CutSnapshotsRequest)(nil),    // 6: curve.nbd.mds.v1.CutSnapshotsRequest
+	(*ListSnapshotsRequest)(nil),   // 7: curve.nbd.mds.v1.ListSnapshotsRequest
+	(*DropSnapshotRequest)(nil),    // 8: curve.nbd.mds.v1.DropSnapshotRequest
+	(*DropSnapshotReply)(nil),      // 9: curve.nbd.mds.v1.DropSnapshotReply
+	(*ListVolumesRequest)(nil),     // 10: curve.nbd.mds.v1.ListVolumesRequest
+	(*VolumePage)(nil),             // 11: curve.nbd.mds.v1.VolumePage
+	(*ResizeVolumeRequest)(nil),    // 12: curve.nbd.mds.v1.ResizeVolumeRequest
+	(*SetQosRequest)(nil),          // 13: curve.nbd.mds.v1.SetQosRequest
+	(*RenameVolumeRequest)(nil),    // 14: curve.nbd.mds.v1.RenameVolumeRequest
+	(*RemoveVolumeRequest)(nil),    // 15: curve.nbd.mds.v1.RemoveVolumeRequest
+	(*ListRecycledRequest)(nil),    // 16: curve.nbd.mds.v1.ListRecycledRequest
+	(*RecoverVolumeRequest)(nil),   // 17: curve.nbd.mds.v1.RecoverVolumeRequest
+	(*PurgeVolumeRequest)(nil),     // 18: curve.nbd.mds.v1.PurgeVolumeRequest
+	(*PurgeVolumeReply)(nil),       // 19: curve.nbd.mds.v1.PurgeVolumeReply
+	(*PurgeDoneRequest)(nil),       // 20: curve.nbd.mds.v1.PurgeDoneRequest
+	(*PurgeDoneReply)(nil),         // 21: curve.nbd.mds.v1.PurgeDoneReply
+	(*OpenVolumeRequest)(nil),      // 22: curve.nbd.mds.v1.OpenVolumeRequest
+	(*Lease)(nil),                  // 23: curve.nbd.mds.v1.Lease
+	(*RenewRequest)(nil),           // 24: curve.nbd.mds.v1.RenewRequest
+	(*RenewReply)(nil),             // 25: curve.nbd.mds.v1.RenewReply
+	(*ResumeVolumeRequest)(nil),    // 26: curve.nbd.mds.v1.ResumeVolumeRequest
+	(*ResumeVolumeReply)(nil),      // 27: curve.nbd.mds.v1.ResumeVolumeReply
+	(*KeepAliveRequest)(nil),       // 28: curve.nbd.mds.v1.KeepAliveRequest
+	(*KeepAliveReply)(nil),         // 29: curve.nbd.mds.v1.KeepAliveReply
+	(*CloseVolumeRequest)(nil),     // 30: curve.nbd.mds.v1.CloseVolumeRequest
+	(*CloseVolumeReply)(nil),       // 31: curve.nbd.mds.v1.CloseVolumeReply
+	(*Segment)(nil),                // 32: curve.nbd.mds.v1.Segment
+	(*GetSegmentRequest)(nil),      // 33: curve.nbd.mds.v1.GetSegmentRequest
+	(*AllocateSegmentRequest)(nil), // 34: curve.nbd.mds.v1.AllocateSegmentRequest
+	(*ListSegmentsRequest)(nil),    // 35: curve.nbd.mds.v1.ListSegmentsRequest
+	(*SegmentPage)(nil),            // 36: curve.nbd.mds.v1.SegmentPage
+	(*GetCopysetRequest)(nil),      // 37: curve.nbd.mds.v1.GetCopysetRequest
+	(*Copyset)(nil),                // 38: curve.nbd.mds.v1.Copyset
+	(*Record)(nil),                 // 39: curve.nbd.mds.v1.Record
+	(*GetRecordRequest)(nil),       // 40: curve.nbd.mds.v1.GetRecordRequest
+	(*ListRecordsRequest)(nil),     // 41: curve.nbd.mds.v1.ListRecordsRequest
+	(*RecordPage)(nil),             // 42: curve.nbd.mds.v1.RecordPage
+	(*PutRecordRequest)(nil),       // 43: curve.nbd.mds.v1.PutRecordRequest
+	(*PutRecordReply)(nil),         // 44: curve.nbd.mds.v1.PutRecordReply
+	(*DeleteRecordRequest)(nil),    // 45: curve.nbd.mds.v1.DeleteRecordRequest
+	(*DeleteRecordReply)(nil),      // 46: curve.nbd.mds.v1.DeleteRecordReply
+	(*GetClusterIDRequest)(nil),    // 47: curve.nbd.mds.v1.GetClusterIDRequest
+	(*ClusterID)(nil),              // 48: curve.nbd.mds.v1.ClusterID
+	(*Server)(nil),                 // 49: curve.nbd.mds.v1.Server
+	(*ServerList)(nil),             // 50: curve.nbd.mds.v1.ServerList
+	(*RegisterRequest)(nil),        // 51: curve.nbd.mds.v1.RegisterRequest
+	(*ReplicaReport)(nil),          // 52: curve.nbd.mds.v1.ReplicaReport
+	(*HeartbeatRequest)(nil),       // 53: curve.nbd.mds.v1.HeartbeatRequest
+	(*Progress)(nil),               // 54: curve.nbd.mds.v1.Progress
+	(*Instruction)(nil),            // 55: curve.nbd.mds.v1.Instruction
+	(*HeartbeatReply)(nil),         // 56: curve.nbd.mds.v1.HeartbeatReply
+	(*ListServersRequest)(nil),     // 57: curve.nbd.mds.v1.ListServersRequest
+	(*ListCopysetsRequest)(nil),    // 58: curve.nbd.mds.v1.ListCopysetsRequest
+	(*CopysetDescription)(nil),     // 59: curve.nbd.mds.v1.CopysetDescription
+	(*CopysetList)(nil),            // 60: curve.nbd.mds.v1.CopysetList
+	(*CreateCopysetsRequest)(nil),  // 61: curve.nbd.mds.v1.CreateCopysetsRequest
+	(*CreateCopysetsReply)(nil),    // 62: curve.nbd.mds.v1.CreateCopysetsReply
+	(*RetireServerRequest)(nil),    // 63: curve.nbd.mds.v1.RetireServerRequest
+	(*RetireServerReply)(nil),      // 64: curve.nbd.mds.v1.RetireServerReply
+	(*GetRestoreRequest)(nil),      // 65: curve.nbd.mds.v1.GetRestoreRequest
+	(*Restore)(nil),                // 66: curve.nbd.mds.v1.Restore
+	(*AcceptRestoreRequest)(nil),   // 67: curve.nbd.mds.v1.AcceptRestoreRequest
+	(*AcceptRestoreReply)(nil),     // 68: curve.nbd.mds.v1.AcceptRestoreReply
+	(*Member)(nil),                 // 69: curve.nbd.mds.v1.Member
+	(*WhoRequest)(nil),             // 70: curve.nbd.mds.v1.WhoRequest
+	(*MemberList)(nil),             // 71: curve.nbd.mds.v1.MemberList
+	(*JoinRequest)(nil),            // 72: curve.nbd.mds.v1.JoinRequest
+	(*JoinReply)(nil),              // 73: curve.nbd.mds.v1.JoinReply
+	(*HandOverRequest)(nil),        // 74: curve.nbd.mds.v1.HandOverRequest
+	(*HandOverReply)(nil),          // 75: curve.nbd.mds.v1.HandOverReply
+	(*RemoveMemberRequest)(nil),    // 76: curve.nbd.mds.v1.RemoveMemberRequest
+	(*RemoveMemberReply)(nil),      // 77: curve.nbd.mds.v1.RemoveMemberReply
+	(*GetFileRequest)(nil),         // 78: curve.nbd.mds.v1.GetFileRequest
+	(*FilePart)(nil),               // 79: curve.nbd.mds.v1.FilePart
+	(*RecoverCopysetRequest)(nil),  // 80: curve.nbd.mds.v1.RecoverCopysetRequest
+	(*Recovery)(nil),               // 81: curve.nbd.mds.v1.Recovery
+	(*ForgetServerRequest)(nil),    // 82: curve.nbd.mds.v1.ForgetServerRequest
+	(*ForgetServerReply)(nil),      // 83: curve.nbd.mds.v1.ForgetServerReply
+	(*GetChangesRequest)(nil),      // 84: curve.nbd.mds.v1.GetChangesRequest
+	(*GetChangesReply)(nil),        // 85: curve.nbd.mds.v1.GetChangesReply
+	(*ListCopiesRequest)(nil),      // 86: curve.nbd.mds.v1.ListCopiesRequest
+	(*CopyList)(nil),               // 87: curve.nbd.mds.v1.CopyList
+	(*MetadataCopy)(nil),           // 88: curve.nbd.mds.v1.MetadataCopy
+	(*GetCopyRequest)(nil),         // 89: curve.nbd.mds.v1.GetCopyRequest
+	(*MaintainServerRequest)(nil),  // 90: curve.nbd.mds.v1.MaintainServerRequest
+	(*MaintainServerReply)(nil),    // 91: curve.nbd.mds.v1.MaintainServerReply
+	(*ExplainCopysetRequest)(nil),  // 92: curve.nbd.mds.v1.ExplainCopysetRequest
+	(*Explanation)(nil),            // 93: curve.nbd.mds.v1.Explanation
+	(*SetSpeedRequest)(nil),        // 94: curve.nbd.mds.v1.SetSpeedRequest
+	(*SetSpeedReply)(nil),          // 95: curve.nbd.mds.v1.SetSpeedReply
+	(*RepairLostRequest)(nil),      // 96: curve.nbd.mds.v1.RepairLostRequest
+	(*RepairLostReply)(nil),        // 97: curve.nbd.mds.v1.RepairLostReply
+	(*RenewRequest_Open)(nil),      // 98: curve.nbd.mds.v1.RenewRequest.Open
+	(*RenewRequest_Stall)(nil),     // 99: curve.nbd.mds.v1.RenewRequest.Stall
+	(*RenewReply_Update)(nil),      // 100: curve.nbd.mds.v1.RenewReply.Update
+	(*Restore_NewerChunks)(nil),    // 101: curve.nbd.mds.v1.Restore.NewerChunks
+	(*GetChangesReply_Entry)(nil),  // 102: curve.nbd.mds.v1.GetChangesReply.Entry
+	(*Explanation_Verdict)(nil),    // 103: curve.nbd.mds.v1.Explanation.Verdict
 }
 var file_backend_pb_mds_proto_depIdxs = []int32{
-	1,  // 0: curve.nbd.mds.v1.Volume.geometry:type_name -> curve.nbd.mds.v1.Geometry
-	2,  // 1: curve.nbd.mds.v1.Volume.qos:type_name -> curve.nbd.mds.v1.Qos
-	1,  // 2: curve.nbd.mds.v1.CreateVolumeRequest.geometry:type_name -> curve.nbd.mds.v1.Geometry
-	2,  // 3: curve.nbd.mds.v1.CreateVolumeRequest.qos:type_name -> curve.nbd.mds.v1.Qos
-	3,  // 4: curve.nbd.mds.v1.VolumePage.volumes:type_name -> curve.nbd.mds.v1.Volume
-	2,  // 5: curve.nbd.mds.v1.SetQosRequest.qos:type_name -> curve.nbd.mds.v1.Qos
-	0,  // 6: curve.nbd.mds.v1.OpenVolumeRequest.mode:type_name -> curve.nbd.mds.v1.OpenMode
-	3,  // 7: curve.nbd.mds.v1.Lease.volume:type_name -> curve.nbd.mds.v1.Volume
-	0,  // 8: curve.nbd.mds.v1.Lease.mode:type_name -> curve.nbd.mds.v1.OpenMode
-	94, // 9: curve.nbd.mds.v1.RenewRequest.opens:type_name -> curve.nbd.mds.v1.RenewRequest.Open
-	96, // 10: curve.nbd.mds.v1.RenewReply.updates:type_name -> curve.nbd.mds.v1.RenewReply.Update
-	28, // 11: curve.nbd.mds.v1.ResumeVolumeRequest.segments:type_name -> curve.nbd.mds.v1.Segment
-	28, // 12: curve.nbd.mds.v1.SegmentPage.segments:type_name -> curve.nbd.mds.v1.Segment
-	35, // 13: curve.nbd.mds.v1.RecordPage.records:type_name -> curve.nbd.mds.v1.Record
-	45, // 14: curve.nbd.mds.v1.ServerList.servers:type_name -> curve.nbd.mds.v1.Server
-	50, // 15: curve.nbd.mds.v1.RegisterRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	48, // 16: curve.nbd.mds.v1.HeartbeatRequest.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	50, // 17: curve.nbd.mds.v1.HeartbeatRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	45, // 18: curve.nbd.mds.v1.HeartbeatReply.servers:type_name -> curve.nbd.mds.v1.Server
-	51, // 19: curve.nbd.mds.v1.HeartbeatReply.instructions:type_name -> curve.nbd.mds.v1.Instruction
-	50, // 20: curve.nbd.mds.v1.HeartbeatReply.metadata:type_name -> curve.nbd.mds.v1.Progress
-	34, // 21: curve.nbd.mds.v1.CopysetDescription.copyset:type_name -> curve.nbd.mds.v1.Copyset
-	48, // 22: curve.nbd.mds.v1.CopysetDescription.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	55, // 23: curve.nbd.mds.v1.CopysetList.copysets:type_name -> curve.nbd.mds.v1.CopysetDescription
-	97, // 24: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
-	50, // 25: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	65, // 26: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
-	65, // 27: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
-	50, // 28: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
-	98, // 29: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
-	84, // 30: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
-	50, // 31: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
-	99, // 32: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
-	95, // 33: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
-	3,  // 34: curve.nbd.mds.v1.RenewReply.Update.volume:type_name -> curve.nbd.mds.v1.Volume
-	4,  // 35: curve.nbd.mds.v1.Meta.CreateVolume:input_type -> curve.nbd.mds.v1.CreateVolumeRequest
-	5,  // 36: curve.nbd.mds.v1.Meta.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	6,  // 37: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
-	8,  // 38: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
-	9,  // 39: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
-	10, // 40: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
-	11, // 41: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
-	12, // 42: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
-	13, // 43: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
-	14, // 44: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
-	16, // 45: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
-	18, // 46: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
-	20, // 47: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
-	24, // 48: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
-	22, // 49: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
-	26, // 50: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
-	29, // 51: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
-	30, // 52: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
-	31, // 53: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
-	33, // 54: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
-	36, // 55: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
-	37, // 56: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
-	39, // 57: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
-	41, // 58: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
-	43, // 59: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
-	47, // 60: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
-	49, // 61: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
-	53, // 62: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
-	54, // 63: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
-	57, // 64: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
-	59, // 65: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
-	61, // 66: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
-	63, // 67: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
-	76, // 68: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
-	78, // 69: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
-	86, // 70: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
-	88, // 71: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
-	90, // 72: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
-	92, // 73: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
-	66, // 74: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
-	68, // 75: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
-	70, // 76: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
-	72, // 77: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
-	74, // 78: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
-	80, // 79: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
-	82, // 80: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
-	85, // 81: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
-	3,  // 82: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,  // 83: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
-	7,  // 84: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
-	3,  // 85: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,  // 86: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
-	3,  // 87: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,  // 88: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
-	7,  // 89: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
-	3,  // 90: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
-	15, // 91: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
-	17, // 92: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
-	19, // 93: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
-	21, // 94: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
-	25, // 95: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
-	23, // 96: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
-	27, // 97: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
-	28, // 98: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
-	28, // 99: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
-	32, // 100: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
-	34, // 101: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
-	35, // 102: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
-	38, // 103: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
-	40, // 104: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
-	42, // 105: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
-	44, // 106: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
-	45, // 107: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
-	52, // 108: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
-	46, // 109: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
-	56, // 110: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
-	58, // 111: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
-	60, // 112: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
-	62, // 113: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
-	64, // 114: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
-	77, // 115: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
-	79, // 116: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
-	87, // 117: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
-	89, // 118: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
-	91, // 119: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
-	93, // 120: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
-	67, // 121: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
-	69, // 122: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
-	71, // 123: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
-	73, // 124: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
-	75, // 125: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
-	81, // 126: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
-	83, // 127: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
-	75, // 128: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
-	82, // [82:129] is the sub-list for method output_type
-	35, // [35:82] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	1,   // 0: curve.nbd.mds.v1.Volume.geometry:type_name -> curve.nbd.mds.v1.Geometry
+	2,   // 1: curve.nbd.mds.v1.Volume.qos:type_name -> curve.nbd.mds.v1.Qos
+	1,   // 2: curve.nbd.mds.v1.CreateVolumeRequest.geometry:type_name -> curve.nbd.mds.v1.Geometry
+	2,   // 3: curve.nbd.mds.v1.CreateVolumeRequest.qos:type_name -> curve.nbd.mds.v1.Qos
+	3,   // 4: curve.nbd.mds.v1.VolumePage.volumes:type_name -> curve.nbd.mds.v1.Volume
+	2,   // 5: curve.nbd.mds.v1.SetQosRequest.qos:type_name -> curve.nbd.mds.v1.Qos
+	0,   // 6: curve.nbd.mds.v1.OpenVolumeRequest.mode:type_name -> curve.nbd.mds.v1.OpenMode
+	3,   // 7: curve.nbd.mds.v1.Lease.volume:type_name -> curve.nbd.mds.v1.Volume
+	0,   // 8: curve.nbd.mds.v1.Lease.mode:type_name -> curve.nbd.mds.v1.OpenMode
+	98,  // 9: curve.nbd.mds.v1.RenewRequest.opens:type_name -> curve.nbd.mds.v1.RenewRequest.Open
+	100, // 10: curve.nbd.mds.v1.RenewReply.updates:type_name -> curve.nbd.mds.v1.RenewReply.Update
+	32,  // 11: curve.nbd.mds.v1.ResumeVolumeRequest.segments:type_name -> curve.nbd.mds.v1.Segment
+	32,  // 12: curve.nbd.mds.v1.SegmentPage.segments:type_name -> curve.nbd.mds.v1.Segment
+	39,  // 13: curve.nbd.mds.v1.RecordPage.records:type_name -> curve.nbd.mds.v1.Record
+	49,  // 14: curve.nbd.mds.v1.ServerList.servers:type_name -> curve.nbd.mds.v1.Server
+	54,  // 15: curve.nbd.mds.v1.RegisterRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	52,  // 16: curve.nbd.mds.v1.HeartbeatRequest.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	54,  // 17: curve.nbd.mds.v1.HeartbeatRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	49,  // 18: curve.nbd.mds.v1.HeartbeatReply.servers:type_name -> curve.nbd.mds.v1.Server
+	55,  // 19: curve.nbd.mds.v1.HeartbeatReply.instructions:type_name -> curve.nbd.mds.v1.Instruction
+	54,  // 20: curve.nbd.mds.v1.HeartbeatReply.metadata:type_name -> curve.nbd.mds.v1.Progress
+	38,  // 21: curve.nbd.mds.v1.CopysetDescription.copyset:type_name -> curve.nbd.mds.v1.Copyset
+	52,  // 22: curve.nbd.mds.v1.CopysetDescription.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	59,  // 23: curve.nbd.mds.v1.CopysetList.copysets:type_name -> curve.nbd.mds.v1.CopysetDescription
+	101, // 24: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
+	54,  // 25: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	69,  // 26: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
+	69,  // 27: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
+	54,  // 28: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
+	102, // 29: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
+	88,  // 30: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
+	54,  // 31: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
+	103, // 32: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
+	99,  // 33: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
+	3,   // 34: curve.nbd.mds.v1.RenewReply.Update.volume:type_name -> curve.nbd.mds.v1.Volume
+	4,   // 35: curve.nbd.mds.v1.Meta.CreateVolume:input_type -> curve.nbd.mds.v1.CreateVolumeRequest
+	5,   // 36: curve.nbd.mds.v1.Meta.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	10,  // 37: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
+	12,  // 38: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
+	13,  // 39: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
+	14,  // 40: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
+	15,  // 41: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
+	6,   // 42: curve.nbd.mds.v1.Meta.CutSnapshots:input_type -> curve.nbd.mds.v1.CutSnapshotsRequest
+	7,   // 43: curve.nbd.mds.v1.Meta.ListSnapshots:input_type -> curve.nbd.mds.v1.ListSnapshotsRequest
+	8,   // 44: curve.nbd.mds.v1.Meta.DropSnapshot:input_type -> curve.nbd.mds.v1.DropSnapshotRequest
+	16,  // 45: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
+	17,  // 46: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
+	18,  // 47: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
+	20,  // 48: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
+	22,  // 49: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
+	24,  // 50: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
+	28,  // 51: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
+	26,  // 52: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
+	30,  // 53: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
+	33,  // 54: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
+	34,  // 55: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
+	35,  // 56: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
+	37,  // 57: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
+	40,  // 58: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
+	41,  // 59: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
+	43,  // 60: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
+	45,  // 61: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
+	47,  // 62: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
+	51,  // 63: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
+	53,  // 64: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
+	57,  // 65: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
+	58,  // 66: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
+	61,  // 67: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
+	63,  // 68: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
+	65,  // 69: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
+	67,  // 70: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
+	80,  // 71: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
+	82,  // 72: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
+	90,  // 73: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
+	92,  // 74: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
+	94,  // 75: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
+	96,  // 76: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
+	70,  // 77: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
+	72,  // 78: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
+	74,  // 79: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
+	76,  // 80: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
+	78,  // 81: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
+	84,  // 82: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
+	86,  // 83: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
+	89,  // 84: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
+	3,   // 85: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 86: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
+	11,  // 87: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
+	3,   // 88: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 89: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 90: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 91: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
+	11,  // 92: curve.nbd.mds.v1.Meta.CutSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	11,  // 93: curve.nbd.mds.v1.Meta.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	9,   // 94: curve.nbd.mds.v1.Meta.DropSnapshot:output_type -> curve.nbd.mds.v1.DropSnapshotReply
+	11,  // 95: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
+	3,   // 96: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
+	19,  // 97: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
+	21,  // 98: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
+	23,  // 99: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
+	25,  // 100: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
+	29,  // 101: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
+	27,  // 102: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
+	31,  // 103: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
+	32,  // 104: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
+	32,  // 105: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
+	36,  // 106: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
+	38,  // 107: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
+	39,  // 108: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
+	42,  // 109: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
+	44,  // 110: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
+	46,  // 111: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
+	48,  // 112: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
+	49,  // 113: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
+	56,  // 114: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
+	50,  // 115: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
+	60,  // 116: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
+	62,  // 117: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
+	64,  // 118: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
+	66,  // 119: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
+	68,  // 120: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
+	81,  // 121: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
+	83,  // 122: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
+	91,  // 123: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
+	93,  // 124: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
+	95,  // 125: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
+	97,  // 126: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
+	71,  // 127: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
+	73,  // 128: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
+	75,  // 129: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
+	77,  // 130: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
+	79,  // 131: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
+	85,  // 132: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
+	87,  // 133: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
+	79,  // 134: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
+	85,  // [85:135] is the sub-list for method output_type
+	35,  // [35:85] is the sub-list for method input_type
+	35,  // [35:35] is the sub-list for extension type_name
+	35,  // [35:35] is the sub-list for extension extendee
+	0,   // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_backend_pb_mds_proto_init() }
@@ -6787,7 +7007,7 @@ func file_backend_pb_mds_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_mds_proto_rawDesc), len(file_backend_pb_mds_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   99,
+			NumMessages:   103,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

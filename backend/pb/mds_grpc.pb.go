@@ -39,6 +39,9 @@ const (
 	Meta_SetQos_FullMethodName          = "/curve.nbd.mds.v1.Meta/SetQos"
 	Meta_RenameVolume_FullMethodName    = "/curve.nbd.mds.v1.Meta/RenameVolume"
 	Meta_RemoveVolume_FullMethodName    = "/curve.nbd.mds.v1.Meta/RemoveVolume"
+	Meta_CutSnapshots_FullMethodName    = "/curve.nbd.mds.v1.Meta/CutSnapshots"
+	Meta_ListSnapshots_FullMethodName   = "/curve.nbd.mds.v1.Meta/ListSnapshots"
+	Meta_DropSnapshot_FullMethodName    = "/curve.nbd.mds.v1.Meta/DropSnapshot"
 	Meta_ListRecycled_FullMethodName    = "/curve.nbd.mds.v1.Meta/ListRecycled"
 	Meta_RecoverVolume_FullMethodName   = "/curve.nbd.mds.v1.Meta/RecoverVolume"
 	Meta_PurgeVolume_FullMethodName     = "/curve.nbd.mds.v1.Meta/PurgeVolume"
@@ -70,6 +73,12 @@ type MetaClient interface {
 	SetQos(ctx context.Context, in *SetQosRequest, opts ...grpc.CallOption) (*Volume, error)
 	RenameVolume(ctx context.Context, in *RenameVolumeRequest, opts ...grpc.CallOption) (*Volume, error)
 	RemoveVolume(ctx context.Context, in *RemoveVolumeRequest, opts ...grpc.CallOption) (*Volume, error)
+	// CutSnapshots is one try: after UNREACHABLE, send it again. GetVolume and OpenVolume take the
+	// name of a snapshot too.
+	CutSnapshots(ctx context.Context, in *CutSnapshotsRequest, opts ...grpc.CallOption) (*VolumePage, error)
+	ListSnapshots(ctx context.Context, in *ListSnapshotsRequest, opts ...grpc.CallOption) (*VolumePage, error)
+	// DropSnapshot may be sent again.
+	DropSnapshot(ctx context.Context, in *DropSnapshotRequest, opts ...grpc.CallOption) (*DropSnapshotReply, error)
 	ListRecycled(ctx context.Context, in *ListRecycledRequest, opts ...grpc.CallOption) (*VolumePage, error)
 	RecoverVolume(ctx context.Context, in *RecoverVolumeRequest, opts ...grpc.CallOption) (*Volume, error)
 	// PurgeVolume ends the time in which a volume can be recovered; its segments
@@ -166,6 +175,36 @@ func (c *metaClient) RemoveVolume(ctx context.Context, in *RemoveVolumeRequest, 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Volume)
 	err := c.cc.Invoke(ctx, Meta_RemoveVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) CutSnapshots(ctx context.Context, in *CutSnapshotsRequest, opts ...grpc.CallOption) (*VolumePage, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VolumePage)
+	err := c.cc.Invoke(ctx, Meta_CutSnapshots_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) ListSnapshots(ctx context.Context, in *ListSnapshotsRequest, opts ...grpc.CallOption) (*VolumePage, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VolumePage)
+	err := c.cc.Invoke(ctx, Meta_ListSnapshots_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) DropSnapshot(ctx context.Context, in *DropSnapshotRequest, opts ...grpc.CallOption) (*DropSnapshotReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DropSnapshotReply)
+	err := c.cc.Invoke(ctx, Meta_DropSnapshot_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -363,6 +402,12 @@ type MetaServer interface {
 	SetQos(context.Context, *SetQosRequest) (*Volume, error)
 	RenameVolume(context.Context, *RenameVolumeRequest) (*Volume, error)
 	RemoveVolume(context.Context, *RemoveVolumeRequest) (*Volume, error)
+	// CutSnapshots is one try: after UNREACHABLE, send it again. GetVolume and OpenVolume take the
+	// name of a snapshot too.
+	CutSnapshots(context.Context, *CutSnapshotsRequest) (*VolumePage, error)
+	ListSnapshots(context.Context, *ListSnapshotsRequest) (*VolumePage, error)
+	// DropSnapshot may be sent again.
+	DropSnapshot(context.Context, *DropSnapshotRequest) (*DropSnapshotReply, error)
 	ListRecycled(context.Context, *ListRecycledRequest) (*VolumePage, error)
 	RecoverVolume(context.Context, *RecoverVolumeRequest) (*Volume, error)
 	// PurgeVolume ends the time in which a volume can be recovered; its segments
@@ -415,6 +460,15 @@ func (UnimplementedMetaServer) RenameVolume(context.Context, *RenameVolumeReques
 }
 func (UnimplementedMetaServer) RemoveVolume(context.Context, *RemoveVolumeRequest) (*Volume, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveVolume not implemented")
+}
+func (UnimplementedMetaServer) CutSnapshots(context.Context, *CutSnapshotsRequest) (*VolumePage, error) {
+	return nil, status.Error(codes.Unimplemented, "method CutSnapshots not implemented")
+}
+func (UnimplementedMetaServer) ListSnapshots(context.Context, *ListSnapshotsRequest) (*VolumePage, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListSnapshots not implemented")
+}
+func (UnimplementedMetaServer) DropSnapshot(context.Context, *DropSnapshotRequest) (*DropSnapshotReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method DropSnapshot not implemented")
 }
 func (UnimplementedMetaServer) ListRecycled(context.Context, *ListRecycledRequest) (*VolumePage, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListRecycled not implemented")
@@ -613,6 +667,60 @@ func _Meta_RemoveVolume_Handler(srv interface{}, ctx context.Context, dec func(i
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MetaServer).RemoveVolume(ctx, req.(*RemoveVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_CutSnapshots_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CutSnapshotsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).CutSnapshots(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_CutSnapshots_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).CutSnapshots(ctx, req.(*CutSnapshotsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_ListSnapshots_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListSnapshotsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).ListSnapshots(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_ListSnapshots_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).ListSnapshots(ctx, req.(*ListSnapshotsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_DropSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DropSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).DropSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_DropSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).DropSnapshot(ctx, req.(*DropSnapshotRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -975,6 +1083,18 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RemoveVolume",
 			Handler:    _Meta_RemoveVolume_Handler,
+		},
+		{
+			MethodName: "CutSnapshots",
+			Handler:    _Meta_CutSnapshots_Handler,
+		},
+		{
+			MethodName: "ListSnapshots",
+			Handler:    _Meta_ListSnapshots_Handler,
+		},
+		{
+			MethodName: "DropSnapshot",
+			Handler:    _Meta_DropSnapshot_Handler,
 		},
 		{
 			MethodName: "ListRecycled",

@@ -1,0 +1,90 @@
+package remote
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
+)
+
+var _ backend.Snapshots = (*Meta)(nil)
+
+const (
+	// snapshotPatience is how long snapshots are tried again, and snapshotBackoff the first pause. It
+	// doubles, because each try may make writes wait.
+	snapshotPatience = 30 * time.Second
+	snapshotBackoff  = 50 * time.Millisecond
+)
+
+// CreateSnapshots implements backend.Snapshots. A try fails if a leader changes meanwhile, so it makes
+// several.
+func (m *Meta) CreateSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error) {
+	req := &pb.CutSnapshotsRequest{RequestId: newRequestID()}
+	for _, name := range names {
+		req.Names = append(req.Names, []byte(name))
+	}
+	ctx, cancel := context.WithTimeout(ctx, snapshotPatience)
+	defer cancel()
+	deadline, _ := ctx.Deadline()
+	for pause := snapshotBackoff; ; pause *= 2 {
+		page, err := ask(ctx, m, pb.MetaClient.CutSnapshots, req)
+		if err == nil {
+			return pb.VolumeInfos(page.GetVolumes())
+		}
+		// A try that the deadline cuts short would not say why.
+		if !errors.Is(err, backend.ErrUnreachable) || time.Until(deadline) < pause+m.opts.AttemptTimeout {
+			return nil, err
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return nil, err
+		}
+	}
+}
+
+// ListSnapshots implements backend.Snapshots.
+func (m *Meta) ListSnapshots(ctx context.Context, volume string) ([]backend.VolumeInfo, error) {
+	req := &pb.ListSnapshotsRequest{Volume: []byte(volume)}
+	return askPages(ctx, m, pb.MetaClient.ListSnapshots, req, func(last *pb.Volume) {
+		req.AfterName, req.AfterId = last.GetName(), last.GetId()
+	})
+}
+
+// RemoveSnapshot implements backend.Snapshots.
+func (m *Meta) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error) {
+	info, err := m.Volume(ctx, name)
+	if err == nil {
+		_, err = ask(ctx, m, pb.MetaClient.DropSnapshot, &pb.DropSnapshotRequest{Snapshot: uint64(info.ID)})
+	}
+	return info, err
+}
+
+// Versions returns the highest versions that a copyset has heard of, of some volumes or of all.
+// ErrNotSupported if one of its chunkservers does not know snapshots.
+func (c *Chunks) Versions(ctx context.Context, copyset backend.CopysetID, volumes []backend.VolumeID) (map[backend.VolumeID]uint32, error) {
+	req := &pb.GetVersionsRequest{Copyset: uint32(copyset)}
+	for _, id := range volumes {
+		req.Volumes = append(req.Volumes, uint64(id))
+	}
+	newest := map[backend.VolumeID]uint32{}
+	err := c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) error {
+		reply, err := client.GetVersions(ctx, req)
+		for id, version := range reply.GetNewest() {
+			newest[backend.VolumeID(id)] = min(version, backend.MaxVersion-1)
+		}
+		return err
+	})
+	return newest, err
+}
+
+// Step has a copyset make or remove snapshots.
+func (c *Chunks) Step(ctx context.Context, copyset backend.CopysetID, s backend.SnapshotStep) error {
+	req := &pb.StepSnapshotRequest{Copyset: uint32(copyset), Kind: uint32(s.Kind), Volume: uint64(s.Volume), Version: s.Version, Keep: s.Keep}
+	return c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) error {
+		_, err := client.StepSnapshot(ctx, req)
+		return err
+	})
+}
