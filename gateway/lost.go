@@ -29,6 +29,9 @@ func (e *export) whyLost() string {
 	if !e.isLost() {
 		return ""
 	}
+	if isSnapshot(e.name) {
+		return fmt.Sprintf("the snapshot was removed; what its clients ask of it fails: `volume disconnect %s` cuts them off", e.name)
+	}
 	who := "another gateway"
 	if owner, _ := e.takenBy.Load().(string); owner != "" {
 		who = fmt.Sprintf("gateway %q", owner)

@@ -20,7 +20,7 @@ func (g *Gateway) snapshots() (backend.Snapshots, error) {
 	if meta, ok := g.meta.(backend.Snapshots); ok {
 		return meta, nil
 	}
-	return nil, fmt.Errorf("%w: volumes on a cluster cannot have snapshots yet, only those in a data directory", backend.ErrNotSupported)
+	return nil, fmt.Errorf("%w: the volumes of this gateway cannot have snapshots", backend.ErrNotSupported)
 }
 
 // CreateSnapshots makes snapshots with the names VOLUME@SNAPSHOT, all of one moment. The volumes may

@@ -8,16 +8,16 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// clusterMeta has no snapshots, like the metadata of a cluster.
-type clusterMeta struct{ backend.Meta }
+// plainMeta has no snapshots.
+type plainMeta struct{ backend.Meta }
 
-func TestSnapshotsOnAClusterAreRefusedWithAReason(t *testing.T) {
-	g := New(clusterMeta{}, nil, Options{})
+func TestSnapshotsThatTheBackendLacksAreRefusedWithAReason(t *testing.T) {
+	g := New(plainMeta{}, nil, Options{})
 	_, created := g.CreateSnapshots(t.Context(), []string{"pg@monday"})
 	_, listed := g.Snapshots(t.Context(), "")
 	_, removed := g.RemoveSnapshot(t.Context(), "pg@monday")
 	for what, err := range map[string]error{"create": created, "list": listed, "rm": removed} {
-		if !errors.Is(err, backend.ErrNotSupported) || !strings.Contains(err.Error(), "cluster") {
+		if !errors.Is(err, backend.ErrNotSupported) || !strings.Contains(err.Error(), "cannot have snapshots") {
 			t.Errorf("%s: %v", what, err)
 		}
 	}

@@ -40,8 +40,11 @@ func openBy(v *store.Volume, err error) error {
 	return fmt.Errorf("%w: open by %q: close it there first", err, v.Lease.Owner())
 }
 
-// endLease takes the lease from an opener that is not alive. ErrBusy if it is.
+// endLease takes the lease from an opener that is not alive. ErrBusy if it is, or if a snapshot is open.
 func (m *MDS) endLease(v *store.Volume) error {
+	if err := m.checkUnread(v.ID); err != nil {
+		return err
+	}
 	switch {
 	case v.Lease == nil:
 	case m.renewals.alive(v):
@@ -69,6 +72,9 @@ func checkEpoch(v *store.Volume, epoch backend.Epoch) error {
 
 // OpenVolume implements backend.Meta.
 func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.OpenMode) (backend.Lease, error) {
+	if m.namesSnapshot(name) {
+		return m.openSnapshot(ctx, name, mode)
+	}
 	name, err := store.CleanName(name)
 	if err != nil {
 		return backend.Lease{}, err
@@ -128,6 +134,10 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 // CloseVolume implements backend.Meta. To close a volume again that was not opened since is
 // no error: the first answer may have been lost.
 func (m *MDS) CloseVolume(ctx context.Context, id backend.VolumeID, epoch backend.Epoch) error {
+	if m.servesSnapshot(id) {
+		m.renewals.readers.forget(openKey{id, epoch})
+		return nil
+	}
 	err := m.updateOnce(ctx, store.CloseRequest, func(tx store.Txn) (store.Request, error) {
 		done := store.Request{Volume: id, Epoch: epoch}
 		v, err := store.GetVolume(tx, id)
@@ -212,7 +222,7 @@ func (m *MDS) Renew(ctx context.Context, opens []backend.Open) (updates []backen
 			if !n.Lost && !o.Follows {
 				held = append(held, o)
 			}
-			if len(o.Stalls) == 0 || n.Lost || o.Follows {
+			if len(o.Stalls) == 0 || n.Lost || o.Follows || m.servesSnapshot(o.Volume) {
 				continue
 			}
 			v, err := store.GetVolume(tx, o.Volume)
@@ -239,6 +249,9 @@ func (m *MDS) Renew(ctx context.Context, opens []backend.Open) (updates []backen
 // Whether an opener is alive is not stored, so for opens that follow, the lowest bit says
 // whether the volume is free. The mark of a deleted volume is 1.
 func (m *MDS) updateFor(tx store.Txn, o backend.Open) (backend.VolumeUpdate, error) {
+	if m.servesSnapshot(o.Volume) {
+		return updateForSnapshot(tx, o)
+	}
 	n := backend.VolumeUpdate{Volume: backend.VolumeInfo{ID: o.Volume}, Lost: true, Mark: 1}
 	hash, err := store.HashVolume(tx, o.Volume)
 	if err != nil || hash == 0 {

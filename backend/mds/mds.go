@@ -29,6 +29,8 @@ type Options struct {
 	Chunks ChunkKeeper
 	// Sign signs the grants of gateways; nil for none.
 	Sign pb.SignFunc
+	// Snapshots lets the volumes of a cluster have snapshots.
+	Snapshots SnapshotKeeper
 	// StoreID is stored in a new store, and must be that of an old one, so that nobody serves
 	// the metadata of another cluster by mistake. It becomes the id of the cluster, too. If it
 	// is "", any store will do, and a new cluster gets a random id.
@@ -52,6 +54,11 @@ type MDS struct {
 	// firstEpoch is below those of this term, and above all that an earlier MDS may have given out after
 	// the last change that this one knows.
 	firstEpoch backend.Epoch
+
+	snapshots SnapshotKeeper
+	// cutting has the ids of the volumes of which snapshots are being made.
+	cutting      sync.Map
+	reaperWanted chan struct{} // holds a token when the reaper shall look for removed snapshots
 
 	// Close cancels background and waits for running.
 	background context.Context
@@ -105,6 +112,10 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open metadata: %w", err)
+	}
+	if opts.Snapshots != nil {
+		m.snapshots, m.reaperWanted = opts.Snapshots, make(chan struct{}, 1)
+		m.running.Go(m.runReaper)
 	}
 	if opts.Survey != nil {
 		m.running.Go(func() { m.Survey(m.background, opts.Survey) })

@@ -16,6 +16,9 @@ const deleteBatch = 64
 
 // RemoveVolume implements backend.Meta.
 func (m *MDS) RemoveVolume(ctx context.Context, name string) (backend.VolumeInfo, error) {
+	if m.namesSnapshot(name) {
+		return backend.VolumeInfo{}, fmt.Errorf("%w: %.80q is a snapshot: `volume snapshot rm` removes it", backend.ErrInvalid, name)
+	}
 	name, err := store.CleanName(name)
 	if err != nil {
 		return backend.VolumeInfo{}, err

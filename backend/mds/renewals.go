@@ -12,8 +12,9 @@ import (
 // renewals remembers, in memory, which opens were renewed within the lease time. An MDS
 // that starts knows none: for one lease time, the grace period, every open counts as alive.
 type renewals struct {
-	opens *lastSeen[openKey]
-	disks *lastSeen[openKey] // opens with backend.Open.Disk
+	opens   *lastSeen[openKey]
+	disks   *lastSeen[openKey] // opens with backend.Open.Disk
+	readers *lastSeen[openKey] // opens of snapshots
 	// owners are gateways that send KeepAlive instead of Renew.
 	owners *lastSeen[string]
 }
@@ -25,11 +26,15 @@ type openKey struct {
 }
 
 func newRenewals(ttl time.Duration, now func() time.Time) *renewals {
-	return &renewals{newLastSeen[openKey](ttl, now), newLastSeen[openKey](ttl, now), newLastSeen[string](ttl, now)}
+	return &renewals{newLastSeen[openKey](ttl, now), newLastSeen[openKey](ttl, now), newLastSeen[openKey](ttl, now), newLastSeen[string](ttl, now)}
 }
 
 func (r *renewals) renew(o backend.Open) {
 	key := openKey{o.Volume, o.Epoch}
+	if _, snapshot := o.Volume.Split(); snapshot != 0 {
+		r.readers.see(key)
+		return
+	}
 	r.opens.see(key)
 	if o.Disk {
 		r.disks.see(key)
@@ -108,6 +113,18 @@ func (l *lastSeen[K]) recent(key K) bool {
 	at, seen := l.at[key]
 	l.mu.Unlock()
 	return seen && (l.ttl == 0 || l.now().Sub(at) < l.ttl)
+}
+
+// anyRecent says whether a recent key matches.
+func (l *lastSeen[K]) anyRecent(matches func(K) bool) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for key, at := range l.at {
+		if matches(key) && (l.ttl == 0 || l.now().Sub(at) < l.ttl) {
+			return true
+		}
+	}
+	return false
 }
 
 // grace says that it is too early to conclude anything from a missing key.

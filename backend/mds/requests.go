@@ -23,8 +23,8 @@ type requestKey struct{}
 
 // WithRequest makes a call under ctx happen once, however often it is repeated with the same
 // id: a repetition changes nothing and gets the same answer. It counts for CreateVolume,
-// OpenVolume, CloseVolume, RemoveVolume, RecoverVolume, PutRecord and DeleteRecord. The zero
-// id stands for a call that is not repeated.
+// OpenVolume, CloseVolume, RemoveVolume, RecoverVolume, CutSnapshots, PutRecord and DeleteRecord.
+// The zero id stands for a call that is not repeated.
 func WithRequest(ctx context.Context, id store.RequestID) context.Context {
 	if id == (store.RequestID{}) {
 		return ctx

@@ -190,6 +190,9 @@ func (m *MDS) AcceptRestore(ctx context.Context) error {
 		}
 		m.log.Info("freed chunks that are newer than the restored metadata", "volume", uint64(n.volume), "chunks", len(n.chunks))
 	}
+	if err := m.abandonNewer(ctx); err != nil {
+		return err
+	}
 	err = m.db.Update(ctx, func(tx store.Txn) error {
 		for _, n := range all {
 			if n.known == nil {
@@ -210,6 +213,7 @@ func (m *MDS) AcceptRestore(ctx context.Context) error {
 		return err
 	}
 	m.WakePurger()
+	m.wakeReaper()
 	return nil
 }
 

@@ -13,6 +13,10 @@ import (
 func (m *MDS) Segment(ctx context.Context, id backend.VolumeID, index backend.SegmentIndex) (backend.Segment, error) {
 	seg := backend.Segment{Index: index}
 	err := m.db.View(ctx, func(tx store.Txn) (err error) {
+		if m.servesSnapshot(id) {
+			seg.Chunks, err = snapshotSegment(tx, id, index)
+			return err
+		}
 		seg.Chunks, err = store.GetSegment(tx, store.SegmentID{Volume: id, Index: index})
 		if err != nil || seg.Chunks != nil {
 			return err
@@ -141,6 +145,9 @@ const segmentPageChunks = 64 << 10
 
 // SegmentsFrom implements backend.Meta.
 func (m *MDS) SegmentsFrom(ctx context.Context, id backend.VolumeID, from backend.SegmentIndex) (segments []backend.Segment, more bool, err error) {
+	if m.servesSnapshot(id) {
+		return m.snapshotSegments(ctx, id, from)
+	}
 	err = m.db.View(ctx, func(tx store.Txn) error {
 		if _, err := store.GetVolume(tx, id); err != nil {
 			return err

@@ -29,7 +29,7 @@ func (m *MDS) BeginSnapshots(ctx context.Context, names []string) (begun []backe
 			return err
 		}
 		for _, name := range names {
-			info, err := m.beginSnapshot(tx, name)
+			info, err := m.beginSnapshot(tx, name, 0)
 			if err != nil {
 				return fmt.Errorf("create snapshot %.80q: %w", name, err)
 			}
@@ -40,7 +40,8 @@ func (m *MDS) BeginSnapshots(ctx context.Context, names []string) (begun []backe
 	return begun, err
 }
 
-func (m *MDS) beginSnapshot(tx store.Txn, name string) (backend.VolumeInfo, error) {
+// beginSnapshot gives the snapshot a version above used.
+func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32) (backend.VolumeInfo, error) {
 	v, snapshot, err := volumeOfSnapshot(tx, name)
 	if err != nil {
 		return backend.VolumeInfo{}, err
@@ -49,12 +50,13 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string) (backend.VolumeInfo, erro
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
+	others = slices.DeleteFunc(others, func(s store.Snapshot) bool { return s.Removed })
 	for _, s := range others {
 		if s.Name == snapshot {
 			return backend.VolumeInfo{}, fmt.Errorf("%w: choose another name", backend.ErrExists)
 		}
 	}
-	s := &store.Snapshot{Volume: v.ID, Version: max(v.Version, 1), Name: snapshot, Size: v.Size, Creating: true, CreatedAt: m.now().UnixNano()}
+	s := &store.Snapshot{Volume: v.ID, Version: max(v.Version, used+1), Name: snapshot, Size: v.Size, Creating: true, CreatedAt: m.now().UnixNano()}
 	if len(others) >= backend.MaxSnapshots || s.Version >= backend.MaxVersion {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the volume has %d snapshots, and has had %d: at most %d and %d: remove some, or copy the volume",
 			backend.ErrInvalid, len(others), s.Version-1, backend.MaxSnapshots, backend.MaxVersion-1)
@@ -98,16 +100,11 @@ func (m *MDS) ForgetSnapshots(ctx context.Context, ids []backend.VolumeID) error
 func (m *MDS) eachSnapshot(ctx context.Context, ids []backend.VolumeID, change func(store.Txn, *store.Snapshot) error) error {
 	return m.db.Update(ctx, func(tx store.Txn) error {
 		for _, id := range ids {
-			volume, version := id.Split()
-			snapshots, err := store.SnapshotsOf(tx, volume)
+			_, s, err := store.GetSnapshot(tx, id)
 			if err != nil {
 				return err
 			}
-			i := slices.IndexFunc(snapshots, func(s store.Snapshot) bool { return s.Version == version })
-			if i < 0 {
-				return fmt.Errorf("%w: no %v", backend.ErrNotFound, id)
-			}
-			if err := change(tx, &snapshots[i]); err != nil {
+			if err := change(tx, s); err != nil {
 				return err
 			}
 		}
@@ -143,7 +140,7 @@ func (m *MDS) Snapshot(ctx context.Context, name string) (info backend.VolumeInf
 func infosOfSnapshots(tx store.Txn, v *store.Volume) (infos []backend.VolumeInfo, err error) {
 	snapshots, err := store.SnapshotsOf(tx, v.ID)
 	for _, s := range snapshots {
-		if !s.Creating {
+		if s.Ready() {
 			infos = append(infos, s.Info(v))
 		}
 	}

@@ -65,6 +65,9 @@ func (m *MDS) updateVolumeOnce(ctx context.Context, kind store.RequestKind, chan
 
 // Volume implements backend.Meta.
 func (m *MDS) Volume(ctx context.Context, name string) (backend.VolumeInfo, error) {
+	if m.namesSnapshot(name) {
+		return m.Snapshot(ctx, name)
+	}
 	name, err := store.CleanName(name)
 	if err != nil {
 		return backend.VolumeInfo{}, err

@@ -93,7 +93,7 @@ func openMDS(s *server, opts mds.Options, links *identity.Links, members net.Lis
 	if keep == 0 {
 		keep = mds.PurgeAtOnce
 	}
-	opts.Chunks = chunks
+	opts.Chunks, opts.Snapshots = chunks, chunks
 	opts.Survey = func(ctx context.Context, id backend.ServerID) (backend.Report, error) {
 		status, err := chunks.ServerStatus(ctx, id)
 		return status.ToBackend(), err

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -27,7 +28,19 @@ type Snapshot struct {
 	// Creating: it is not complete. If its creator dies, it has never been.
 	Creating  bool  `json:"creating,omitempty"`
 	CreatedAt int64 `json:"created_at"` // Unix time in nanoseconds
+
+	// The rest is for a cluster.
+
+	// Removed: it is gone, but some copysets may not know that yet.
+	Removed bool `json:"removed,omitempty"`
+	// LastChunk: segments whose chunks have higher ids are newer than the snapshot.
+	LastChunk backend.ChunkID `json:"last_chunk,omitempty"`
+	// Request is the id of the request that made it, in hex.
+	Request string `json:"request,omitempty"`
 }
+
+// Ready says whether users see the snapshot.
+func (s *Snapshot) Ready() bool { return !s.Creating && !s.Removed }
 
 // CheckSnapshotName reports, as ErrInvalid, why a snapshot cannot have a name.
 func CheckSnapshotName(name string) error {
@@ -97,6 +110,35 @@ func SnapshotsOf(tx Txn, id backend.VolumeID) (snapshots []Snapshot, err error) 
 	return snapshots, err
 }
 
+// GetSnapshot returns the snapshot of an id, and its volume. backend.ErrNotFound.
+func GetSnapshot(tx Txn, id backend.VolumeID) (*Volume, *Snapshot, error) {
+	b, err := tx.Get(snapshotKey(id.Split()))
+	if err != nil {
+		return nil, nil, err
+	}
+	if b == nil {
+		return nil, nil, fmt.Errorf("%w: no %v", backend.ErrNotFound, id)
+	}
+	s, err := decodeSnapshot(b)
+	if err != nil {
+		return nil, nil, err
+	}
+	v, err := GetVolume(tx, s.Volume)
+	return v, &s, err
+}
+
+// VolumesToReap returns the volumes with snapshots that are not ready.
+func VolumesToReap(tx Txn) (ids []backend.VolumeID, err error) {
+	err = tx.Scan([]byte{keySnapshot}, nil, func(_, value []byte) (bool, error) {
+		s, err := decodeSnapshot(value)
+		if !s.Ready() {
+			ids = append(ids, s.Volume)
+		}
+		return true, err
+	})
+	return slices.Compact(ids), err
+}
+
 // PutSnapshot stores a snapshot.
 func PutSnapshot(tx Txn, s *Snapshot) error {
 	b, err := s.encode()
@@ -109,7 +151,8 @@ func PutSnapshot(tx Txn, s *Snapshot) error {
 // DeleteSnapshot deletes a snapshot.
 func DeleteSnapshot(tx Txn, s *Snapshot) error { return tx.Delete(snapshotKey(s.Volume, s.Version)) }
 
-// ClaimForSnapshots keeps programs out that would not see snapshots. ErrNotSupported on a cluster.
+// ClaimForSnapshots keeps programs out that would not see snapshots. ErrNotSupported on a cluster,
+// where the copysets guard them.
 func ClaimForSnapshots(tx Txn) error {
 	layout, err := tx.Get([]byte(keyFormat))
 	switch {
@@ -120,5 +163,5 @@ func ClaimForSnapshots(tx Txn) error {
 	case len(layout) == 1 && layout[0] == layoutSnapshots:
 		return nil
 	}
-	return fmt.Errorf("%w: volumes on a cluster cannot have snapshots yet", backend.ErrNotSupported)
+	return fmt.Errorf("%w: the metadata are those of a cluster", backend.ErrNotSupported)
 }

@@ -1,0 +1,182 @@
+package mds
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
+)
+
+// On a cluster, the record of a snapshot that was removed or never finished stays until the reaper has told
+// all copysets of the volume.
+
+const (
+	// reapRetry is the pause while some of them have not heard it, and reapPatience how long the reaper
+	// waits for those of one volume.
+	reapRetry    = 2 * time.Second
+	reapPatience = 10 * time.Second
+	// reapWarnEvery is how many failures in a row make one line of the log.
+	reapWarnEvery = 30
+)
+
+// DropSnapshot removes a snapshot on a cluster. It may be repeated. ErrBusy while it is open.
+func (m *MDS) DropSnapshot(ctx context.Context, id backend.VolumeID) error {
+	if !m.servesSnapshot(id) {
+		return fmt.Errorf("%w: write VOLUME@SNAPSHOT", backend.ErrInvalid)
+	}
+	defer m.wakeReaper()
+	return m.db.Update(ctx, func(tx store.Txn) error {
+		v, s, err := readySnapshot(tx, id)
+		switch {
+		case errors.Is(err, backend.ErrNotFound):
+			return nil
+		case err != nil:
+			return err
+		case m.renewals.readers.anyRecent(func(o openKey) bool { return o.volume == id }):
+			return fmt.Errorf("remove snapshot %q: %w: a gateway has it open", s.Info(v).Name, backend.ErrBusy)
+		}
+		s.Removed = true
+		return store.PutSnapshot(tx, s)
+	})
+}
+
+func (m *MDS) wakeReaper() {
+	select {
+	case m.reaperWanted <- struct{}{}:
+	default: // it is awake, or about to be
+	}
+}
+
+func (m *MDS) runReaper() {
+	for failures := 0; ; {
+		var retry <-chan time.Time
+		if err := m.reapAll(m.background); err != nil {
+			retry = time.After(reapRetry)
+			if failures++; failures%reapWarnEvery == 0 {
+				m.log.Warn("the space of removed snapshots is not free yet", "tries", failures, "err", err)
+			}
+		} else {
+			failures = 0
+		}
+		select {
+		case <-m.background.Done():
+			return
+		case <-m.reaperWanted:
+		case <-retry:
+		}
+	}
+}
+
+// reapAll goes on with the other volumes if one fails, and returns the last error.
+func (m *MDS) reapAll(ctx context.Context) (failed error) {
+	var due []backend.VolumeID
+	err := m.db.View(ctx, func(tx store.Txn) (err error) {
+		due, err = store.VolumesToReap(tx)
+		return err
+	})
+	if err != nil || len(due) == 0 {
+		return err
+	}
+	if err := m.AwaitWitnesses(ctx); err != nil { // an old copy may take a finished snapshot for unfinished
+		return err
+	}
+	for _, id := range due {
+		if err := m.reap(ctx, id); err != nil {
+			failed = fmt.Errorf("%v: %w", id, err)
+		}
+	}
+	return failed
+}
+
+func (m *MDS) reap(ctx context.Context, id backend.VolumeID) error {
+	ctx, cancel := context.WithTimeout(ctx, reapPatience)
+	defer cancel()
+	var all []store.Snapshot
+	err := m.db.Update(ctx, func(tx store.Txn) (err error) {
+		if _, busy := m.cutting.Load(id); busy {
+			all, err = store.SnapshotsOf(tx, id)
+		} else {
+			all, err = abandonUnfinished(tx, id)
+		}
+		return errors.Join(err, checkAccepted(tx))
+	})
+	step, removed := keepStep(all)
+	if err != nil || len(removed) == 0 {
+		return err
+	}
+	copysets, err := m.copysetsOf(ctx, []backend.VolumeID{id})
+	if err != nil {
+		return err
+	}
+	if err := m.sendSteps(ctx, []backend.SnapshotStep{step}, copysets); err != nil {
+		return err
+	}
+	return m.ForgetSnapshots(ctx, removed)
+}
+
+// keepStep returns the step that takes the removed ones of a volume's snapshots away. It stays right for ever,
+// as later snapshots have higher versions.
+func keepStep(all []store.Snapshot) (step backend.SnapshotStep, removed []backend.VolumeID) {
+	var keep []uint32
+	for _, s := range all {
+		if !s.Removed {
+			keep = append(keep, s.Version)
+			continue
+		}
+		removed = append(removed, s.Volume.At(s.Version))
+		step = backend.SnapshotStep{Kind: backend.StepKeep, Volume: s.Volume, Version: s.Version, Keep: keep}
+	}
+	return step, removed
+}
+
+// abandonUnfinished sees to it that the unfinished snapshots of a volume are never finished. It returns all
+// its snapshots.
+func abandonUnfinished(tx store.Txn, id backend.VolumeID) ([]store.Snapshot, error) {
+	all, err := store.SnapshotsOf(tx, id)
+	for i := 0; i < len(all) && err == nil; i++ {
+		if s := &all[i]; s.Creating && !s.Removed {
+			s.Removed = true
+			err = store.PutSnapshot(tx, s)
+		}
+	}
+	return all, err
+}
+
+// abandonNewer has the reaper remove the snapshots that are newer than restored metadata.
+func (m *MDS) abandonNewer(ctx context.Context) error {
+	if m.snapshots == nil {
+		return nil
+	}
+	copysets, err := m.Copysets(ctx)
+	if err != nil {
+		return err
+	}
+	var ids []backend.CopysetID
+	for _, c := range copysets {
+		ids = append(ids, c.ID)
+	}
+	used, err := m.usedVersions(ctx, ids, nil)
+	if err != nil && !errors.Is(err, backend.ErrNotSupported) { // then there are none
+		return fmt.Errorf("find newer snapshots: %w", err)
+	}
+	for id, version := range used {
+		err := m.db.Update(ctx, func(tx store.Txn) error { return abandonUpTo(tx, id, version) })
+		if err != nil && !errors.Is(err, backend.ErrNotFound) {
+			return err
+		}
+	}
+	return nil
+}
+
+func abandonUpTo(tx store.Txn, id backend.VolumeID, version uint32) error {
+	v, err := store.GetVolume(tx, id)
+	if err != nil || version < max(v.Version, 1) {
+		return err
+	}
+	v.Version = version + 1
+	newest := &store.Snapshot{Volume: id, Version: version, Name: "unknown", Size: v.Size, Removed: true}
+	return errors.Join(store.PutVolume(tx, v), store.PutSnapshot(tx, newest))
+}

@@ -1,0 +1,36 @@
+package mds
+
+import (
+	"context"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
+)
+
+func (s *metaService) CutSnapshots(ctx context.Context, r *pb.CutSnapshotsRequest) (*pb.VolumePage, error) {
+	var names []string
+	for _, name := range r.GetNames() {
+		names = append(names, string(name))
+	}
+	infos, err := s.mds.CutSnapshots(ctx, names)
+	if err != nil {
+		return nil, err
+	}
+	return pageAfter(infos, func(backend.VolumeInfo) bool { return true }), nil
+}
+
+func (s *metaService) ListSnapshots(ctx context.Context, r *pb.ListSnapshotsRequest) (*pb.VolumePage, error) {
+	infos, err := s.mds.ListSnapshots(ctx, string(r.GetVolume()))
+	if err != nil {
+		return nil, err
+	}
+	after, _, _ := backend.SplitSnapshot(string(r.GetAfterName()))
+	return pageAfter(infos, func(v backend.VolumeInfo) bool {
+		volume, _, _ := backend.SplitSnapshot(v.Name)
+		return volume > after || volume == after && uint64(v.ID) > r.GetAfterId()
+	}), nil
+}
+
+func (s *metaService) DropSnapshot(ctx context.Context, r *pb.DropSnapshotRequest) (*pb.DropSnapshotReply, error) {
+	return &pb.DropSnapshotReply{}, s.mds.DropSnapshot(ctx, backend.VolumeID(r.GetSnapshot()))
+}
