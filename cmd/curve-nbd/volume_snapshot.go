@@ -18,7 +18,6 @@ func volumeSnapshotCommand() *cli.Command {
 		UsageText: "curve-nbd volume snapshot COMMAND [command options] ...",
 		Description: `A snapshot shows for ever what its volume was at one moment. It takes no space
 until the volume changes. It is a read-only export of the name VOLUME@SNAPSHOT.
-Volumes on a cluster cannot have snapshots yet.
 
    curve-nbd volume snapshot create pg-data@monday
    curve-nbd volume export pg-data@monday monday.qcow2`,
@@ -37,6 +36,7 @@ func snapshotCreateCommand() *cli.Command {
 		ArgsUsage: "VOLUME@SNAPSHOT ...",
 		Description: `The volumes may be in use. A snapshot is what a power cut at that moment would have
 left: it has all that was acknowledged, and file systems and databases recover from it.
+On a cluster, any gateway can make it, and writes wait for a moment meanwhile.
 
    curve-nbd volume snapshot create pg-data@monday
    curve-nbd volume snapshot create pg-data@monday db/logs@monday`,

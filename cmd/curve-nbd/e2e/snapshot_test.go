@@ -13,7 +13,13 @@ import (
 func TestSnapshotIsAReadOnlyExport(t *testing.T) {
 	t.Parallel()
 	nbdtest.NeedTools(t, "qemu-img")
-	g := serve(t, nil, "--data-dir", filepath.Join(t.TempDir(), "data"), "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock"))
+	t.Run("one machine", func(t *testing.T) {
+		useSnapshot(t, serve(t, nil, "--data-dir", filepath.Join(t.TempDir(), "data"), "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock")))
+	})
+	t.Run("cluster", func(t *testing.T) { useSnapshot(t, clusterUp(t, "--copysets", "3").serve()) })
+}
+
+func useSnapshot(t *testing.T, g *gateway) {
 	ctx := t.Context()
 	g.must("volume", "create", "db/pg", "--size", "64M")
 	client := g.open("db/pg")
