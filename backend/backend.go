@@ -105,6 +105,8 @@ const (
 	OpenTakeOver
 	// OpenMove takes the volume, unless its owner uses it as a disk (Open.Disk).
 	OpenMove
+	// OpenRollback is OpenExclusive, and the only mode for a volume that is VolumeRollingBack.
+	OpenRollback
 )
 
 // Lease is the right to use a volume under an epoch.

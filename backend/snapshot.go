@@ -14,6 +14,13 @@ const MaxSnapshots = 256
 // VOLUME@SNAPSHOT, and its ID one of VolumeID.At.
 const VolumeSnapshot VolumeState = "snapshot"
 
+// VolumeRollingBack is the state of an active volume that is partly what it was, and partly what a snapshot
+// shows.
+const VolumeRollingBack VolumeState = "rolling-back"
+
+// ErrRollingBack refuses to open such a volume.
+var ErrRollingBack = fmt.Errorf("%w: it is being rolled back; if that was interrupted, repeat `volume snapshot rollback`", ErrBusy)
+
 // Snapshots is a Meta whose volumes can have snapshots. Its other methods take the name of a snapshot
 // too, and open it for reading, for any number of openers. A volume cannot be removed or renamed
 // while one of its snapshots is open.
@@ -26,6 +33,15 @@ type Snapshots interface {
 	ListSnapshots(ctx context.Context, volume string) ([]VolumeInfo, error)
 	// RemoveSnapshot removes a snapshot. Its space is given back later. ErrBusy while it is open.
 	RemoveSnapshot(ctx context.Context, name string) (VolumeInfo, error)
+	// MarkRollback begins or ends the state VolumeRollingBack, for whoever has the volume open.
+	// ErrStaleEpoch.
+	MarkRollback(ctx context.Context, id VolumeID, epoch Epoch, underWay bool) error
+}
+
+// Layers is Chunks that knows what has changed since a snapshot.
+type Layers interface {
+	// Changes returns extents that cover a chunk. In the holes, the volume shows what the snapshot shows.
+	Changes(ctx context.Context, snapshot VolumeID, chunk ChunkRef) ([]Extent, error)
 }
 
 // SplitSnapshot splits the name VOLUME@SNAPSHOT. ok is false for the name of a volume.

@@ -61,7 +61,12 @@ func (c *control) GetExtents(ctx context.Context, req *pb.GetExtentsRequest) (*p
 	if err != nil {
 		return nil, pb.ToStatus(err)
 	}
-	extents, err := r.Extents(ctx, backend.VolumeID(req.GetVolume()), ref, req.GetOffset(), req.GetLength(), nil)
+	var extents []backend.Extent
+	if req.GetChanges() {
+		extents, err = r.Changes(ctx, backend.VolumeID(req.GetVolume()), ref)
+	} else {
+		extents, err = r.Extents(ctx, backend.VolumeID(req.GetVolume()), ref, req.GetOffset(), req.GetLength(), nil)
+	}
 	if err != nil {
 		return nil, pb.ToStatus(stopping(err))
 	}

@@ -19,6 +19,7 @@ import (
 // scripted is a replica that does what a test tells it: by default it is the leader
 // and serves from chunks.
 type scripted struct {
+	backend.Layers
 	chunks backend.Chunks
 
 	mu sync.Mutex

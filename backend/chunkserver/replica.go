@@ -14,6 +14,7 @@ import (
 
 // replica is what the server needs of a *copyset.Replica.
 type replica interface {
+	backend.Layers
 	Submit(op *backend.Op)
 	Try(op *backend.Op) bool
 	Extents(ctx context.Context, vol backend.VolumeID, chunk backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error)

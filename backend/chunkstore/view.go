@@ -1,6 +1,7 @@
 package chunkstore
 
 import (
+	"context"
 	"errors"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -200,4 +201,36 @@ func (s *Store) viewExtents(id backend.VolumeID, ref backend.ChunkRef, off, leng
 		off, length = off+n, length-n
 	}
 	return dst, nil
+}
+
+var _ backend.Layers = (*Store)(nil)
+
+// Changes implements backend.Layers.
+func (s *Store) Changes(ctx context.Context, snapshot backend.VolumeID, ref backend.ChunkRef) (changes []backend.Extent, err error) {
+	if err := s.use(ctx); err != nil {
+		return nil, err
+	}
+	defer s.gate.RUnlock()
+	st := s.stacks.get(ref.ID)
+	st.mu.RLock()
+	defer st.mu.RUnlock()
+	old := st.viewOf(ref, snapshot)
+	changed := make([]bool, ref.Size/blockSize)
+	for _, version := range st.layers[len(old.layers):] {
+		c, err := s.lockLayer(old, version, mayWait)
+		if err != nil {
+			return nil, err
+		}
+		if c == nil {
+			continue
+		}
+		for block := range changed {
+			changed[block] = changed[block] || c.state != stateAbsent && c.contentOf(block) != inherited
+		}
+		c.mu.RUnlock()
+	}
+	for _, yes := range changed {
+		changes = backend.AppendExtent(changes, blockSize, !yes)
+	}
+	return changes, nil
 }

@@ -12,8 +12,19 @@ import (
 
 // Extents implements backend.Chunks. Only the leader serves it.
 func (r *Replica) Extents(ctx context.Context, vol backend.VolumeID, chunk backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {
-	probe := backend.Op{Volume: vol, Chunk: chunk, Off: off, Len: length}
-	if err := cmp.Or(chunk.CheckRange(off, length), checkAddress(&probe)); err != nil {
+	return r.leadersExtents(ctx, backend.Op{Volume: vol, Chunk: chunk, Off: off, Len: length}, dst, r.extents)
+}
+
+// Changes implements backend.Layers. Only the leader serves it.
+func (r *Replica) Changes(ctx context.Context, snapshot backend.VolumeID, chunk backend.ChunkRef) ([]backend.Extent, error) {
+	return r.leadersExtents(ctx, backend.Op{Volume: snapshot, Chunk: chunk, Len: chunk.Size}, nil, r.changes)
+}
+
+// leadersExtents calls find when the range of probe could be read.
+func (r *Replica) leadersExtents(ctx context.Context, probe backend.Op, dst []backend.Extent,
+	find func(context.Context, *backend.Op, []backend.Extent) ([]backend.Extent, error),
+) ([]backend.Extent, error) {
+	if err := cmp.Or(probe.Chunk.CheckRange(probe.Off, probe.Len), checkAddress(&probe)); err != nil {
 		return dst, err
 	}
 	kept := len(dst)
@@ -23,10 +34,10 @@ func (r *Replica) Extents(ctx context.Context, vol backend.VolumeID, chunk backe
 			return dst[:kept], r.notLeader()
 		}
 		redo := r.redo.Load()
-		probe.Epoch = r.volumes.epochOf(vol)
+		probe.Epoch = r.volumes.epochOf(probe.Volume)
 		err := r.readable(&probe, l, redo)
 		if err == nil {
-			dst, err = r.extents(ctx, &probe, dst[:kept])
+			dst, err = find(ctx, &probe, dst[:kept])
 		}
 		if err == nil {
 			err = r.readable(&probe, l, redo)
@@ -34,7 +45,7 @@ func (r *Replica) Extents(ctx context.Context, vol backend.VolumeID, chunk backe
 		switch {
 		case err == nil:
 			return dst, nil
-		case !errors.Is(err, errParked) && (isSnapshot(vol) || !errors.Is(err, backend.ErrStaleEpoch)):
+		case !errors.Is(err, errParked) && (isSnapshot(probe.Volume) || !errors.Is(err, backend.ErrStaleEpoch)):
 			return dst[:kept], err
 		}
 		if err := r.awaitReadable(ctx, l); err != nil {

@@ -124,6 +124,21 @@ func (r *Replica) extents(ctx context.Context, op *backend.Op, dst []backend.Ext
 	return dst, err
 }
 
+// changes appends extents whose holes have not changed since the snapshot of op.
+func (r *Replica) changes(_ context.Context, op *backend.Op, dst []backend.Extent) ([]backend.Extent, error) {
+	volume, snapshot := splitView(op.Volume)
+	now := &backend.Op{Volume: volume, Chunk: op.Chunk, Len: op.Len}
+	s := r.layers.shown(op.Chunk.ID)
+	if len(s) > 0 && !r.isChunkOf(now) {
+		return dst, fmt.Errorf("%w: %v is not of %v", backend.ErrInvalid, op.Chunk.ID, volume)
+	}
+	err := r.eachPart(s, now, func(_ backend.ChunkRef, p part) error {
+		dst = backend.AppendExtent(dst, p.length, p.version <= snapshot)
+		return nil
+	})
+	return dst, err
+}
+
 // withLayers adds the layers of chunks.
 func (r *Replica) withLayers(chunks []backend.ChunkRef) []backend.ChunkRef {
 	files := slices.Clip(chunks)

@@ -45,6 +45,9 @@ func (l *memoryLeases) enable(cause error) {
 func (l *memoryLeases) open(v backend.VolumeInfo, owner string, mode backend.OpenMode) (backend.Lease, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if v.State == backend.VolumeRollingBack {
+		return backend.Lease{}, fmt.Errorf("open volume %q: %w", v.Name, backend.ErrRollingBack)
+	}
 	last := l.held[v.ID]
 	if last.owner != "" && last.owner != owner && mode != backend.OpenTakeOver {
 		return backend.Lease{}, fmt.Errorf("open volume %q: %w: open by %q: close it there first", v.Name, backend.ErrBusy, last.owner)

@@ -203,7 +203,7 @@ func (m *MDS) beginCut(tx store.Txn, c *cut, used map[backend.VolumeID]uint32) e
 func checkAccepted(tx store.Txn) error {
 	restored, err := store.GetRestored(tx)
 	if err == nil && restored != nil {
-		err = fmt.Errorf("%w: the metadata were restored, and no snapshot is made before `curve-nbd mds accept-restore`", backend.ErrBusy)
+		err = fmt.Errorf("%w: the metadata were restored, and snapshots wait for `curve-nbd mds accept-restore`", backend.ErrBusy)
 	}
 	return err
 }

@@ -19,6 +19,9 @@ import (
 //	                            move       ErrBusy if it is a disk there, else opened
 //	                            take-over  opened
 func (m *MDS) acquire(v *store.Volume, owner string, mode backend.OpenMode) (taken bool, err error) {
+	if v.RollingBack && mode != backend.OpenRollback {
+		return false, backend.ErrRollingBack
+	}
 	if v.Lease != nil && v.Lease.Owner() != owner && mode != backend.OpenTakeOver && m.renewals.alive(v) {
 		err := backend.ErrBusy
 		if mode == backend.OpenMove {
@@ -79,7 +82,7 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 	if err != nil {
 		return backend.Lease{}, err
 	}
-	if mode > backend.OpenMove {
+	if mode > backend.OpenRollback {
 		return backend.Lease{}, fmt.Errorf("open volume %q: %w: mode %d: use OpenExclusive, OpenTakeOver or OpenMove", name, backend.ErrInvalid, mode)
 	}
 	if err := store.CheckOwner(owner); err != nil {

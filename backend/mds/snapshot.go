@@ -241,3 +241,21 @@ func (m *MDS) ForgetUnfinished(ctx context.Context) error {
 		return nil
 	})
 }
+
+// MarkRollback is that of backend.Snapshots.
+func (m *MDS) MarkRollback(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, underWay bool) error {
+	return m.db.Update(ctx, func(tx store.Txn) error {
+		v, err := store.GetVolume(tx, id)
+		if err == nil {
+			err = checkEpoch(v, epoch)
+		}
+		if err == nil && underWay {
+			err = checkAccepted(tx)
+		}
+		if err != nil {
+			return fmt.Errorf("roll back %v: %w", id, err)
+		}
+		v.RollingBack = underWay
+		return store.PutVolume(tx, v)
+	})
+}

@@ -34,3 +34,7 @@ func (s *metaService) ListSnapshots(ctx context.Context, r *pb.ListSnapshotsRequ
 func (s *metaService) DropSnapshot(ctx context.Context, r *pb.DropSnapshotRequest) (*pb.DropSnapshotReply, error) {
 	return &pb.DropSnapshotReply{}, s.mds.DropSnapshot(ctx, backend.VolumeID(r.GetSnapshot()))
 }
+
+func (s *metaService) MarkRollback(ctx context.Context, r *pb.MarkRollbackRequest) (*pb.MarkRollbackReply, error) {
+	return &pb.MarkRollbackReply{}, s.mds.MarkRollback(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), r.GetUnderWay())
+}

@@ -26,6 +26,7 @@ var callers = map[string][]string{
 	Meta_CutSnapshots_FullMethodName:    {"gateway", "admin"},
 	Meta_ListSnapshots_FullMethodName:   {"gateway", "admin"},
 	Meta_DropSnapshot_FullMethodName:    {"gateway", "admin"},
+	Meta_MarkRollback_FullMethodName:    {"gateway"},
 	Meta_ListRecycled_FullMethodName:    {"gateway", "admin"},
 	Meta_RecoverVolume_FullMethodName:   {"gateway", "admin"},
 	Meta_PurgeVolume_FullMethodName:     {"gateway", "admin"},

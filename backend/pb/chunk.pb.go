@@ -88,11 +88,13 @@ func (x *ChunkRef) GetSize() int64 {
 }
 
 type GetExtentsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	Chunk         *ChunkRef              `protobuf:"bytes,2,opt,name=chunk,proto3" json:"chunk,omitempty"`
-	Offset        int64                  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`
-	Length        int64                  `protobuf:"varint,4,opt,name=length,proto3" json:"length,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Volume uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Chunk  *ChunkRef              `protobuf:"bytes,2,opt,name=chunk,proto3" json:"chunk,omitempty"`
+	Offset int64                  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`
+	Length int64                  `protobuf:"varint,4,opt,name=length,proto3" json:"length,omitempty"`
+	// volume is a snapshot, and the range a whole chunk: holes are what has not changed since.
+	Changes       bool `protobuf:"varint,10,opt,name=changes,proto3" json:"changes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -153,6 +155,13 @@ func (x *GetExtentsRequest) GetLength() int64 {
 		return x.Length
 	}
 	return 0
+}
+
+func (x *GetExtentsRequest) GetChanges() bool {
+	if x != nil {
+		return x.Changes
+	}
+	return false
 }
 
 type GetExtentsReply struct {
@@ -1894,12 +1903,14 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\bChunkRef\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
 	"\acopyset\x18\x02 \x01(\rR\acopyset\x12\x12\n" +
-	"\x04size\x18\x03 \x01(\x03R\x04size\"\x8f\x01\n" +
+	"\x04size\x18\x03 \x01(\x03R\x04size\"\xa9\x01\n" +
 	"\x11GetExtentsRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x122\n" +
 	"\x05chunk\x18\x02 \x01(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x05chunk\x12\x16\n" +
 	"\x06offset\x18\x03 \x01(\x03R\x06offset\x12\x16\n" +
-	"\x06length\x18\x04 \x01(\x03R\x06length\"J\n" +
+	"\x06length\x18\x04 \x01(\x03R\x06length\x12\x18\n" +
+	"\achanges\x18\n" +
+	" \x01(\bR\achanges\"J\n" +
 	"\x0fGetExtentsReply\x12\x18\n" +
 	"\alengths\x18\x01 \x03(\x03R\alengths\x12\x1d\n" +
 	"\n" +

@@ -42,6 +42,8 @@ const (
 	OpenMode_OPEN_MODE_TAKE_OVER   OpenMode = 3
 	// OPEN_MODE_MOVE is a take-over that is refused where the volume is a disk.
 	OpenMode_OPEN_MODE_MOVE OpenMode = 4
+	// OPEN_MODE_ROLLBACK is exclusive, and the only mode for a volume that is being rolled back.
+	OpenMode_OPEN_MODE_ROLLBACK OpenMode = 5
 )
 
 // Enum value maps for OpenMode.
@@ -51,12 +53,14 @@ var (
 		1: "OPEN_MODE_EXCLUSIVE",
 		3: "OPEN_MODE_TAKE_OVER",
 		4: "OPEN_MODE_MOVE",
+		5: "OPEN_MODE_ROLLBACK",
 	}
 	OpenMode_value = map[string]int32{
 		"OPEN_MODE_UNSPECIFIED": 0,
 		"OPEN_MODE_EXCLUSIVE":   1,
 		"OPEN_MODE_TAKE_OVER":   3,
 		"OPEN_MODE_MOVE":        4,
+		"OPEN_MODE_ROLLBACK":    5,
 	}
 )
 
@@ -689,6 +693,102 @@ func (*DropSnapshotReply) Descriptor() ([]byte, []int) {
 	return file_backend_pb_mds_proto_rawDescGZIP(), []int{8}
 }
 
+type MarkRollbackRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	UnderWay      bool                   `protobuf:"varint,3,opt,name=under_way,json=underWay,proto3" json:"under_way,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MarkRollbackRequest) Reset() {
+	*x = MarkRollbackRequest{}
+	mi := &file_backend_pb_mds_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MarkRollbackRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MarkRollbackRequest) ProtoMessage() {}
+
+func (x *MarkRollbackRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MarkRollbackRequest.ProtoReflect.Descriptor instead.
+func (*MarkRollbackRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *MarkRollbackRequest) GetVolume() uint64 {
+	if x != nil {
+		return x.Volume
+	}
+	return 0
+}
+
+func (x *MarkRollbackRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *MarkRollbackRequest) GetUnderWay() bool {
+	if x != nil {
+		return x.UnderWay
+	}
+	return false
+}
+
+type MarkRollbackReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MarkRollbackReply) Reset() {
+	*x = MarkRollbackReply{}
+	mi := &file_backend_pb_mds_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MarkRollbackReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MarkRollbackReply) ProtoMessage() {}
+
+func (x *MarkRollbackReply) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MarkRollbackReply.ProtoReflect.Descriptor instead.
+func (*MarkRollbackReply) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{10}
+}
+
 // ListVolumesRequest asks for the volumes in a directory whose names come after
 // `after`, empty for the first page.
 type ListVolumesRequest struct {
@@ -701,7 +801,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[9]
+	mi := &file_backend_pb_mds_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -713,7 +813,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[9]
+	mi := &file_backend_pb_mds_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -726,7 +826,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{9}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListVolumesRequest) GetDir() []byte {
@@ -754,7 +854,7 @@ type VolumePage struct {
 
 func (x *VolumePage) Reset() {
 	*x = VolumePage{}
-	mi := &file_backend_pb_mds_proto_msgTypes[10]
+	mi := &file_backend_pb_mds_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -766,7 +866,7 @@ func (x *VolumePage) String() string {
 func (*VolumePage) ProtoMessage() {}
 
 func (x *VolumePage) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[10]
+	mi := &file_backend_pb_mds_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -779,7 +879,7 @@ func (x *VolumePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumePage.ProtoReflect.Descriptor instead.
 func (*VolumePage) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{10}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *VolumePage) GetVolumes() []*Volume {
@@ -806,7 +906,7 @@ type ResizeVolumeRequest struct {
 
 func (x *ResizeVolumeRequest) Reset() {
 	*x = ResizeVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[11]
+	mi := &file_backend_pb_mds_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -818,7 +918,7 @@ func (x *ResizeVolumeRequest) String() string {
 func (*ResizeVolumeRequest) ProtoMessage() {}
 
 func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[11]
+	mi := &file_backend_pb_mds_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -831,7 +931,7 @@ func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ResizeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{11}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ResizeVolumeRequest) GetName() []byte {
@@ -858,7 +958,7 @@ type SetQosRequest struct {
 
 func (x *SetQosRequest) Reset() {
 	*x = SetQosRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[12]
+	mi := &file_backend_pb_mds_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -870,7 +970,7 @@ func (x *SetQosRequest) String() string {
 func (*SetQosRequest) ProtoMessage() {}
 
 func (x *SetQosRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[12]
+	mi := &file_backend_pb_mds_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -883,7 +983,7 @@ func (x *SetQosRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQosRequest.ProtoReflect.Descriptor instead.
 func (*SetQosRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{12}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SetQosRequest) GetName() []byte {
@@ -911,7 +1011,7 @@ type RenameVolumeRequest struct {
 
 func (x *RenameVolumeRequest) Reset() {
 	*x = RenameVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[13]
+	mi := &file_backend_pb_mds_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -923,7 +1023,7 @@ func (x *RenameVolumeRequest) String() string {
 func (*RenameVolumeRequest) ProtoMessage() {}
 
 func (x *RenameVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[13]
+	mi := &file_backend_pb_mds_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -936,7 +1036,7 @@ func (x *RenameVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RenameVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{13}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RenameVolumeRequest) GetVolume() uint64 {
@@ -963,7 +1063,7 @@ type RemoveVolumeRequest struct {
 
 func (x *RemoveVolumeRequest) Reset() {
 	*x = RemoveVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[14]
+	mi := &file_backend_pb_mds_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -975,7 +1075,7 @@ func (x *RemoveVolumeRequest) String() string {
 func (*RemoveVolumeRequest) ProtoMessage() {}
 
 func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[14]
+	mi := &file_backend_pb_mds_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -988,7 +1088,7 @@ func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{14}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RemoveVolumeRequest) GetRequestId() []byte {
@@ -1017,7 +1117,7 @@ type ListRecycledRequest struct {
 
 func (x *ListRecycledRequest) Reset() {
 	*x = ListRecycledRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[15]
+	mi := &file_backend_pb_mds_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1029,7 +1129,7 @@ func (x *ListRecycledRequest) String() string {
 func (*ListRecycledRequest) ProtoMessage() {}
 
 func (x *ListRecycledRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[15]
+	mi := &file_backend_pb_mds_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1042,7 +1142,7 @@ func (x *ListRecycledRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRecycledRequest.ProtoReflect.Descriptor instead.
 func (*ListRecycledRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{15}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListRecycledRequest) GetAfterNs() int64 {
@@ -1071,7 +1171,7 @@ type RecoverVolumeRequest struct {
 
 func (x *RecoverVolumeRequest) Reset() {
 	*x = RecoverVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[16]
+	mi := &file_backend_pb_mds_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1083,7 +1183,7 @@ func (x *RecoverVolumeRequest) String() string {
 func (*RecoverVolumeRequest) ProtoMessage() {}
 
 func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[16]
+	mi := &file_backend_pb_mds_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1096,7 +1196,7 @@ func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{16}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RecoverVolumeRequest) GetRequestId() []byte {
@@ -1129,7 +1229,7 @@ type PurgeVolumeRequest struct {
 
 func (x *PurgeVolumeRequest) Reset() {
 	*x = PurgeVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[17]
+	mi := &file_backend_pb_mds_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1141,7 +1241,7 @@ func (x *PurgeVolumeRequest) String() string {
 func (*PurgeVolumeRequest) ProtoMessage() {}
 
 func (x *PurgeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[17]
+	mi := &file_backend_pb_mds_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1154,7 +1254,7 @@ func (x *PurgeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{17}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PurgeVolumeRequest) GetVolume() uint64 {
@@ -1174,7 +1274,7 @@ type PurgeVolumeReply struct {
 
 func (x *PurgeVolumeReply) Reset() {
 	*x = PurgeVolumeReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[18]
+	mi := &file_backend_pb_mds_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1286,7 @@ func (x *PurgeVolumeReply) String() string {
 func (*PurgeVolumeReply) ProtoMessage() {}
 
 func (x *PurgeVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[18]
+	mi := &file_backend_pb_mds_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1299,7 @@ func (x *PurgeVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolumeReply.ProtoReflect.Descriptor instead.
 func (*PurgeVolumeReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{18}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PurgeVolumeReply) GetGrant() []byte {
@@ -1218,7 +1318,7 @@ type PurgeDoneRequest struct {
 
 func (x *PurgeDoneRequest) Reset() {
 	*x = PurgeDoneRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[19]
+	mi := &file_backend_pb_mds_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1230,7 +1330,7 @@ func (x *PurgeDoneRequest) String() string {
 func (*PurgeDoneRequest) ProtoMessage() {}
 
 func (x *PurgeDoneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[19]
+	mi := &file_backend_pb_mds_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1243,7 +1343,7 @@ func (x *PurgeDoneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeDoneRequest.ProtoReflect.Descriptor instead.
 func (*PurgeDoneRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{19}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PurgeDoneRequest) GetVolume() uint64 {
@@ -1261,7 +1361,7 @@ type PurgeDoneReply struct {
 
 func (x *PurgeDoneReply) Reset() {
 	*x = PurgeDoneReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[20]
+	mi := &file_backend_pb_mds_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1273,7 +1373,7 @@ func (x *PurgeDoneReply) String() string {
 func (*PurgeDoneReply) ProtoMessage() {}
 
 func (x *PurgeDoneReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[20]
+	mi := &file_backend_pb_mds_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1286,7 +1386,7 @@ func (x *PurgeDoneReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeDoneReply.ProtoReflect.Descriptor instead.
 func (*PurgeDoneReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{20}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{22}
 }
 
 type OpenVolumeRequest struct {
@@ -1301,7 +1401,7 @@ type OpenVolumeRequest struct {
 
 func (x *OpenVolumeRequest) Reset() {
 	*x = OpenVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[21]
+	mi := &file_backend_pb_mds_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1313,7 +1413,7 @@ func (x *OpenVolumeRequest) String() string {
 func (*OpenVolumeRequest) ProtoMessage() {}
 
 func (x *OpenVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[21]
+	mi := &file_backend_pb_mds_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1326,7 +1426,7 @@ func (x *OpenVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenVolumeRequest.ProtoReflect.Descriptor instead.
 func (*OpenVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{21}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *OpenVolumeRequest) GetRequestId() []byte {
@@ -1372,7 +1472,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_backend_pb_mds_proto_msgTypes[22]
+	mi := &file_backend_pb_mds_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1384,7 +1484,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[22]
+	mi := &file_backend_pb_mds_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1397,7 +1497,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{22}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Lease) GetVolume() *Volume {
@@ -1445,7 +1545,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[23]
+	mi := &file_backend_pb_mds_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1457,7 +1557,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[23]
+	mi := &file_backend_pb_mds_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1470,7 +1570,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{23}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RenewRequest) GetOpens() []*RenewRequest_Open {
@@ -1490,7 +1590,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[24]
+	mi := &file_backend_pb_mds_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1502,7 +1602,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[24]
+	mi := &file_backend_pb_mds_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1515,7 +1615,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{24}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RenewReply) GetUpdates() []*RenewReply_Update {
@@ -1542,7 +1642,7 @@ type ResumeVolumeRequest struct {
 
 func (x *ResumeVolumeRequest) Reset() {
 	*x = ResumeVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[25]
+	mi := &file_backend_pb_mds_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1554,7 +1654,7 @@ func (x *ResumeVolumeRequest) String() string {
 func (*ResumeVolumeRequest) ProtoMessage() {}
 
 func (x *ResumeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[25]
+	mi := &file_backend_pb_mds_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1567,7 +1667,7 @@ func (x *ResumeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ResumeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{25}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ResumeVolumeRequest) GetVolume() uint64 {
@@ -1620,7 +1720,7 @@ type ResumeVolumeReply struct {
 
 func (x *ResumeVolumeReply) Reset() {
 	*x = ResumeVolumeReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[26]
+	mi := &file_backend_pb_mds_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1632,7 +1732,7 @@ func (x *ResumeVolumeReply) String() string {
 func (*ResumeVolumeReply) ProtoMessage() {}
 
 func (x *ResumeVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[26]
+	mi := &file_backend_pb_mds_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1645,7 +1745,7 @@ func (x *ResumeVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVolumeReply.ProtoReflect.Descriptor instead.
 func (*ResumeVolumeReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{26}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{28}
 }
 
 type KeepAliveRequest struct {
@@ -1657,7 +1757,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[27]
+	mi := &file_backend_pb_mds_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1669,7 +1769,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[27]
+	mi := &file_backend_pb_mds_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1682,7 +1782,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{27}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *KeepAliveRequest) GetOwner() []byte {
@@ -1700,7 +1800,7 @@ type KeepAliveReply struct {
 
 func (x *KeepAliveReply) Reset() {
 	*x = KeepAliveReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[28]
+	mi := &file_backend_pb_mds_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1712,7 +1812,7 @@ func (x *KeepAliveReply) String() string {
 func (*KeepAliveReply) ProtoMessage() {}
 
 func (x *KeepAliveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[28]
+	mi := &file_backend_pb_mds_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1725,7 +1825,7 @@ func (x *KeepAliveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveReply.ProtoReflect.Descriptor instead.
 func (*KeepAliveReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{28}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{30}
 }
 
 type CloseVolumeRequest struct {
@@ -1739,7 +1839,7 @@ type CloseVolumeRequest struct {
 
 func (x *CloseVolumeRequest) Reset() {
 	*x = CloseVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[29]
+	mi := &file_backend_pb_mds_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1751,7 +1851,7 @@ func (x *CloseVolumeRequest) String() string {
 func (*CloseVolumeRequest) ProtoMessage() {}
 
 func (x *CloseVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[29]
+	mi := &file_backend_pb_mds_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1764,7 +1864,7 @@ func (x *CloseVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CloseVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{29}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CloseVolumeRequest) GetRequestId() []byte {
@@ -1796,7 +1896,7 @@ type CloseVolumeReply struct {
 
 func (x *CloseVolumeReply) Reset() {
 	*x = CloseVolumeReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[30]
+	mi := &file_backend_pb_mds_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1808,7 +1908,7 @@ func (x *CloseVolumeReply) String() string {
 func (*CloseVolumeReply) ProtoMessage() {}
 
 func (x *CloseVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[30]
+	mi := &file_backend_pb_mds_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1821,7 +1921,7 @@ func (x *CloseVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseVolumeReply.ProtoReflect.Descriptor instead.
 func (*CloseVolumeReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{30}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{32}
 }
 
 // Segment is the chunks of one stretch of a volume: chunk i has chunk_ids[i], is
@@ -1838,7 +1938,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_backend_pb_mds_proto_msgTypes[31]
+	mi := &file_backend_pb_mds_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1850,7 +1950,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[31]
+	mi := &file_backend_pb_mds_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1863,7 +1963,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{31}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Segment) GetIndex() uint32 {
@@ -1904,7 +2004,7 @@ type GetSegmentRequest struct {
 
 func (x *GetSegmentRequest) Reset() {
 	*x = GetSegmentRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[32]
+	mi := &file_backend_pb_mds_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1916,7 +2016,7 @@ func (x *GetSegmentRequest) String() string {
 func (*GetSegmentRequest) ProtoMessage() {}
 
 func (x *GetSegmentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[32]
+	mi := &file_backend_pb_mds_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1929,7 +2029,7 @@ func (x *GetSegmentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSegmentRequest.ProtoReflect.Descriptor instead.
 func (*GetSegmentRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{32}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GetSegmentRequest) GetVolume() uint64 {
@@ -1957,7 +2057,7 @@ type AllocateSegmentRequest struct {
 
 func (x *AllocateSegmentRequest) Reset() {
 	*x = AllocateSegmentRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[33]
+	mi := &file_backend_pb_mds_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1969,7 +2069,7 @@ func (x *AllocateSegmentRequest) String() string {
 func (*AllocateSegmentRequest) ProtoMessage() {}
 
 func (x *AllocateSegmentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[33]
+	mi := &file_backend_pb_mds_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1982,7 +2082,7 @@ func (x *AllocateSegmentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllocateSegmentRequest.ProtoReflect.Descriptor instead.
 func (*AllocateSegmentRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{33}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *AllocateSegmentRequest) GetVolume() uint64 {
@@ -2018,7 +2118,7 @@ type ListSegmentsRequest struct {
 
 func (x *ListSegmentsRequest) Reset() {
 	*x = ListSegmentsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[34]
+	mi := &file_backend_pb_mds_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2030,7 +2130,7 @@ func (x *ListSegmentsRequest) String() string {
 func (*ListSegmentsRequest) ProtoMessage() {}
 
 func (x *ListSegmentsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[34]
+	mi := &file_backend_pb_mds_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2043,7 +2143,7 @@ func (x *ListSegmentsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSegmentsRequest.ProtoReflect.Descriptor instead.
 func (*ListSegmentsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{34}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListSegmentsRequest) GetVolume() uint64 {
@@ -2071,7 +2171,7 @@ type SegmentPage struct {
 
 func (x *SegmentPage) Reset() {
 	*x = SegmentPage{}
-	mi := &file_backend_pb_mds_proto_msgTypes[35]
+	mi := &file_backend_pb_mds_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2083,7 +2183,7 @@ func (x *SegmentPage) String() string {
 func (*SegmentPage) ProtoMessage() {}
 
 func (x *SegmentPage) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[35]
+	mi := &file_backend_pb_mds_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2096,7 +2196,7 @@ func (x *SegmentPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SegmentPage.ProtoReflect.Descriptor instead.
 func (*SegmentPage) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{35}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SegmentPage) GetSegments() []*Segment {
@@ -2122,7 +2222,7 @@ type GetCopysetRequest struct {
 
 func (x *GetCopysetRequest) Reset() {
 	*x = GetCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[36]
+	mi := &file_backend_pb_mds_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2134,7 +2234,7 @@ func (x *GetCopysetRequest) String() string {
 func (*GetCopysetRequest) ProtoMessage() {}
 
 func (x *GetCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[36]
+	mi := &file_backend_pb_mds_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2147,7 +2247,7 @@ func (x *GetCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCopysetRequest.ProtoReflect.Descriptor instead.
 func (*GetCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{36}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetCopysetRequest) GetCopyset() uint32 {
@@ -2168,7 +2268,7 @@ type Copyset struct {
 
 func (x *Copyset) Reset() {
 	*x = Copyset{}
-	mi := &file_backend_pb_mds_proto_msgTypes[37]
+	mi := &file_backend_pb_mds_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2180,7 +2280,7 @@ func (x *Copyset) String() string {
 func (*Copyset) ProtoMessage() {}
 
 func (x *Copyset) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[37]
+	mi := &file_backend_pb_mds_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2193,7 +2293,7 @@ func (x *Copyset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copyset.ProtoReflect.Descriptor instead.
 func (*Copyset) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{37}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Copyset) GetId() uint32 {
@@ -2222,7 +2322,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_backend_pb_mds_proto_msgTypes[38]
+	mi := &file_backend_pb_mds_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2234,7 +2334,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[38]
+	mi := &file_backend_pb_mds_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2247,7 +2347,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{38}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Record) GetKey() []byte {
@@ -2280,7 +2380,7 @@ type GetRecordRequest struct {
 
 func (x *GetRecordRequest) Reset() {
 	*x = GetRecordRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[39]
+	mi := &file_backend_pb_mds_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2292,7 +2392,7 @@ func (x *GetRecordRequest) String() string {
 func (*GetRecordRequest) ProtoMessage() {}
 
 func (x *GetRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[39]
+	mi := &file_backend_pb_mds_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2305,7 +2405,7 @@ func (x *GetRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecordRequest.ProtoReflect.Descriptor instead.
 func (*GetRecordRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{39}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetRecordRequest) GetKey() []byte {
@@ -2329,7 +2429,7 @@ type ListRecordsRequest struct {
 
 func (x *ListRecordsRequest) Reset() {
 	*x = ListRecordsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[40]
+	mi := &file_backend_pb_mds_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2341,7 +2441,7 @@ func (x *ListRecordsRequest) String() string {
 func (*ListRecordsRequest) ProtoMessage() {}
 
 func (x *ListRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[40]
+	mi := &file_backend_pb_mds_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2354,7 +2454,7 @@ func (x *ListRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ListRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{40}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListRecordsRequest) GetPrefix() []byte {
@@ -2392,7 +2492,7 @@ type RecordPage struct {
 
 func (x *RecordPage) Reset() {
 	*x = RecordPage{}
-	mi := &file_backend_pb_mds_proto_msgTypes[41]
+	mi := &file_backend_pb_mds_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2404,7 +2504,7 @@ func (x *RecordPage) String() string {
 func (*RecordPage) ProtoMessage() {}
 
 func (x *RecordPage) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[41]
+	mi := &file_backend_pb_mds_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2417,7 +2517,7 @@ func (x *RecordPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordPage.ProtoReflect.Descriptor instead.
 func (*RecordPage) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{41}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RecordPage) GetRecords() []*Record {
@@ -2455,7 +2555,7 @@ type PutRecordRequest struct {
 
 func (x *PutRecordRequest) Reset() {
 	*x = PutRecordRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[42]
+	mi := &file_backend_pb_mds_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2467,7 +2567,7 @@ func (x *PutRecordRequest) String() string {
 func (*PutRecordRequest) ProtoMessage() {}
 
 func (x *PutRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[42]
+	mi := &file_backend_pb_mds_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2480,7 +2580,7 @@ func (x *PutRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecordRequest.ProtoReflect.Descriptor instead.
 func (*PutRecordRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{42}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PutRecordRequest) GetRequestId() []byte {
@@ -2520,7 +2620,7 @@ type PutRecordReply struct {
 
 func (x *PutRecordReply) Reset() {
 	*x = PutRecordReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[43]
+	mi := &file_backend_pb_mds_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2532,7 +2632,7 @@ func (x *PutRecordReply) String() string {
 func (*PutRecordReply) ProtoMessage() {}
 
 func (x *PutRecordReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[43]
+	mi := &file_backend_pb_mds_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2545,7 +2645,7 @@ func (x *PutRecordReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecordReply.ProtoReflect.Descriptor instead.
 func (*PutRecordReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{43}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PutRecordReply) GetVersion() uint64 {
@@ -2566,7 +2666,7 @@ type DeleteRecordRequest struct {
 
 func (x *DeleteRecordRequest) Reset() {
 	*x = DeleteRecordRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[44]
+	mi := &file_backend_pb_mds_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2578,7 +2678,7 @@ func (x *DeleteRecordRequest) String() string {
 func (*DeleteRecordRequest) ProtoMessage() {}
 
 func (x *DeleteRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[44]
+	mi := &file_backend_pb_mds_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2591,7 +2691,7 @@ func (x *DeleteRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRecordRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRecordRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{44}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DeleteRecordRequest) GetRequestId() []byte {
@@ -2623,7 +2723,7 @@ type DeleteRecordReply struct {
 
 func (x *DeleteRecordReply) Reset() {
 	*x = DeleteRecordReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[45]
+	mi := &file_backend_pb_mds_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2635,7 +2735,7 @@ func (x *DeleteRecordReply) String() string {
 func (*DeleteRecordReply) ProtoMessage() {}
 
 func (x *DeleteRecordReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[45]
+	mi := &file_backend_pb_mds_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2648,7 +2748,7 @@ func (x *DeleteRecordReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRecordReply.ProtoReflect.Descriptor instead.
 func (*DeleteRecordReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{45}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{47}
 }
 
 type GetClusterIDRequest struct {
@@ -2659,7 +2759,7 @@ type GetClusterIDRequest struct {
 
 func (x *GetClusterIDRequest) Reset() {
 	*x = GetClusterIDRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[46]
+	mi := &file_backend_pb_mds_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2671,7 +2771,7 @@ func (x *GetClusterIDRequest) String() string {
 func (*GetClusterIDRequest) ProtoMessage() {}
 
 func (x *GetClusterIDRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[46]
+	mi := &file_backend_pb_mds_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2684,7 +2784,7 @@ func (x *GetClusterIDRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterIDRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterIDRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{46}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{48}
 }
 
 type ClusterID struct {
@@ -2696,7 +2796,7 @@ type ClusterID struct {
 
 func (x *ClusterID) Reset() {
 	*x = ClusterID{}
-	mi := &file_backend_pb_mds_proto_msgTypes[47]
+	mi := &file_backend_pb_mds_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2708,7 +2808,7 @@ func (x *ClusterID) String() string {
 func (*ClusterID) ProtoMessage() {}
 
 func (x *ClusterID) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[47]
+	mi := &file_backend_pb_mds_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2721,7 +2821,7 @@ func (x *ClusterID) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterID.ProtoReflect.Descriptor instead.
 func (*ClusterID) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{47}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ClusterID) GetId() string {
@@ -2765,7 +2865,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_backend_pb_mds_proto_msgTypes[48]
+	mi := &file_backend_pb_mds_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2777,7 +2877,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[48]
+	mi := &file_backend_pb_mds_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2790,7 +2890,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{48}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Server) GetId() uint32 {
@@ -2949,7 +3049,7 @@ type ServerList struct {
 
 func (x *ServerList) Reset() {
 	*x = ServerList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[49]
+	mi := &file_backend_pb_mds_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2961,7 +3061,7 @@ func (x *ServerList) String() string {
 func (*ServerList) ProtoMessage() {}
 
 func (x *ServerList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[49]
+	mi := &file_backend_pb_mds_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2974,7 +3074,7 @@ func (x *ServerList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerList.ProtoReflect.Descriptor instead.
 func (*ServerList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{49}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ServerList) GetServers() []*Server {
@@ -3008,7 +3108,7 @@ type RegisterRequest struct {
 
 func (x *RegisterRequest) Reset() {
 	*x = RegisterRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[50]
+	mi := &file_backend_pb_mds_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3020,7 +3120,7 @@ func (x *RegisterRequest) String() string {
 func (*RegisterRequest) ProtoMessage() {}
 
 func (x *RegisterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[50]
+	mi := &file_backend_pb_mds_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3033,7 +3133,7 @@ func (x *RegisterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterRequest.ProtoReflect.Descriptor instead.
 func (*RegisterRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{50}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RegisterRequest) GetUuid() string {
@@ -3136,7 +3236,7 @@ type ReplicaReport struct {
 
 func (x *ReplicaReport) Reset() {
 	*x = ReplicaReport{}
-	mi := &file_backend_pb_mds_proto_msgTypes[51]
+	mi := &file_backend_pb_mds_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3148,7 +3248,7 @@ func (x *ReplicaReport) String() string {
 func (*ReplicaReport) ProtoMessage() {}
 
 func (x *ReplicaReport) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[51]
+	mi := &file_backend_pb_mds_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3161,7 +3261,7 @@ func (x *ReplicaReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaReport.ProtoReflect.Descriptor instead.
 func (*ReplicaReport) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{51}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReplicaReport) GetCopyset() uint32 {
@@ -3277,7 +3377,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[52]
+	mi := &file_backend_pb_mds_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3389,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[52]
+	mi := &file_backend_pb_mds_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3402,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{52}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *HeartbeatRequest) GetServer() uint32 {
@@ -3398,7 +3498,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_backend_pb_mds_proto_msgTypes[53]
+	mi := &file_backend_pb_mds_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3410,7 +3510,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[53]
+	mi := &file_backend_pb_mds_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3423,7 +3523,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{53}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Progress) GetHistory() string {
@@ -3472,7 +3572,7 @@ type Instruction struct {
 
 func (x *Instruction) Reset() {
 	*x = Instruction{}
-	mi := &file_backend_pb_mds_proto_msgTypes[54]
+	mi := &file_backend_pb_mds_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3484,7 +3584,7 @@ func (x *Instruction) String() string {
 func (*Instruction) ProtoMessage() {}
 
 func (x *Instruction) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[54]
+	mi := &file_backend_pb_mds_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3497,7 +3597,7 @@ func (x *Instruction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instruction.ProtoReflect.Descriptor instead.
 func (*Instruction) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{54}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Instruction) GetCopyset() uint32 {
@@ -3578,7 +3678,7 @@ type HeartbeatReply struct {
 
 func (x *HeartbeatReply) Reset() {
 	*x = HeartbeatReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[55]
+	mi := &file_backend_pb_mds_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3590,7 +3690,7 @@ func (x *HeartbeatReply) String() string {
 func (*HeartbeatReply) ProtoMessage() {}
 
 func (x *HeartbeatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[55]
+	mi := &file_backend_pb_mds_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3603,7 +3703,7 @@ func (x *HeartbeatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatReply.ProtoReflect.Descriptor instead.
 func (*HeartbeatReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{55}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *HeartbeatReply) GetServers() []*Server {
@@ -3649,7 +3749,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[56]
+	mi := &file_backend_pb_mds_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3661,7 +3761,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[56]
+	mi := &file_backend_pb_mds_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3674,7 +3774,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{56}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{58}
 }
 
 type ListCopysetsRequest struct {
@@ -3685,7 +3785,7 @@ type ListCopysetsRequest struct {
 
 func (x *ListCopysetsRequest) Reset() {
 	*x = ListCopysetsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[57]
+	mi := &file_backend_pb_mds_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3697,7 +3797,7 @@ func (x *ListCopysetsRequest) String() string {
 func (*ListCopysetsRequest) ProtoMessage() {}
 
 func (x *ListCopysetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[57]
+	mi := &file_backend_pb_mds_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3710,7 +3810,7 @@ func (x *ListCopysetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCopysetsRequest.ProtoReflect.Descriptor instead.
 func (*ListCopysetsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{57}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{59}
 }
 
 type CopysetDescription struct {
@@ -3737,7 +3837,7 @@ type CopysetDescription struct {
 
 func (x *CopysetDescription) Reset() {
 	*x = CopysetDescription{}
-	mi := &file_backend_pb_mds_proto_msgTypes[58]
+	mi := &file_backend_pb_mds_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3749,7 +3849,7 @@ func (x *CopysetDescription) String() string {
 func (*CopysetDescription) ProtoMessage() {}
 
 func (x *CopysetDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[58]
+	mi := &file_backend_pb_mds_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3762,7 +3862,7 @@ func (x *CopysetDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetDescription.ProtoReflect.Descriptor instead.
 func (*CopysetDescription) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{58}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CopysetDescription) GetCopyset() *Copyset {
@@ -3851,7 +3951,7 @@ type CopysetList struct {
 
 func (x *CopysetList) Reset() {
 	*x = CopysetList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[59]
+	mi := &file_backend_pb_mds_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3863,7 +3963,7 @@ func (x *CopysetList) String() string {
 func (*CopysetList) ProtoMessage() {}
 
 func (x *CopysetList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[59]
+	mi := &file_backend_pb_mds_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3876,7 +3976,7 @@ func (x *CopysetList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetList.ProtoReflect.Descriptor instead.
 func (*CopysetList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{59}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CopysetList) GetCopysets() []*CopysetDescription {
@@ -3897,7 +3997,7 @@ type CreateCopysetsRequest struct {
 
 func (x *CreateCopysetsRequest) Reset() {
 	*x = CreateCopysetsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[60]
+	mi := &file_backend_pb_mds_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3909,7 +4009,7 @@ func (x *CreateCopysetsRequest) String() string {
 func (*CreateCopysetsRequest) ProtoMessage() {}
 
 func (x *CreateCopysetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[60]
+	mi := &file_backend_pb_mds_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3922,7 +4022,7 @@ func (x *CreateCopysetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCopysetsRequest.ProtoReflect.Descriptor instead.
 func (*CreateCopysetsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{60}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CreateCopysetsRequest) GetCount() int64 {
@@ -3947,7 +4047,7 @@ type CreateCopysetsReply struct {
 
 func (x *CreateCopysetsReply) Reset() {
 	*x = CreateCopysetsReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[61]
+	mi := &file_backend_pb_mds_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3959,7 +4059,7 @@ func (x *CreateCopysetsReply) String() string {
 func (*CreateCopysetsReply) ProtoMessage() {}
 
 func (x *CreateCopysetsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[61]
+	mi := &file_backend_pb_mds_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3972,7 +4072,7 @@ func (x *CreateCopysetsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCopysetsReply.ProtoReflect.Descriptor instead.
 func (*CreateCopysetsReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{61}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{63}
 }
 
 type RetireServerRequest struct {
@@ -3984,7 +4084,7 @@ type RetireServerRequest struct {
 
 func (x *RetireServerRequest) Reset() {
 	*x = RetireServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[62]
+	mi := &file_backend_pb_mds_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3996,7 +4096,7 @@ func (x *RetireServerRequest) String() string {
 func (*RetireServerRequest) ProtoMessage() {}
 
 func (x *RetireServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[62]
+	mi := &file_backend_pb_mds_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4009,7 +4109,7 @@ func (x *RetireServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireServerRequest.ProtoReflect.Descriptor instead.
 func (*RetireServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{62}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RetireServerRequest) GetServer() uint32 {
@@ -4027,7 +4127,7 @@ type RetireServerReply struct {
 
 func (x *RetireServerReply) Reset() {
 	*x = RetireServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[63]
+	mi := &file_backend_pb_mds_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4039,7 +4139,7 @@ func (x *RetireServerReply) String() string {
 func (*RetireServerReply) ProtoMessage() {}
 
 func (x *RetireServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[63]
+	mi := &file_backend_pb_mds_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4052,7 +4152,7 @@ func (x *RetireServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireServerReply.ProtoReflect.Descriptor instead.
 func (*RetireServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{63}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{65}
 }
 
 type GetRestoreRequest struct {
@@ -4063,7 +4163,7 @@ type GetRestoreRequest struct {
 
 func (x *GetRestoreRequest) Reset() {
 	*x = GetRestoreRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[64]
+	mi := &file_backend_pb_mds_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4075,7 +4175,7 @@ func (x *GetRestoreRequest) String() string {
 func (*GetRestoreRequest) ProtoMessage() {}
 
 func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[64]
+	mi := &file_backend_pb_mds_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4088,7 +4188,7 @@ func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRestoreRequest.ProtoReflect.Descriptor instead.
 func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{64}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{66}
 }
 
 // Restore is all zeros where there is nothing to accept.
@@ -4104,7 +4204,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_backend_pb_mds_proto_msgTypes[65]
+	mi := &file_backend_pb_mds_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4116,7 +4216,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[65]
+	mi := &file_backend_pb_mds_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4129,7 +4229,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{65}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Restore) GetBackupAtNs() int64 {
@@ -4161,7 +4261,7 @@ type AcceptRestoreRequest struct {
 
 func (x *AcceptRestoreRequest) Reset() {
 	*x = AcceptRestoreRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[66]
+	mi := &file_backend_pb_mds_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4173,7 +4273,7 @@ func (x *AcceptRestoreRequest) String() string {
 func (*AcceptRestoreRequest) ProtoMessage() {}
 
 func (x *AcceptRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[66]
+	mi := &file_backend_pb_mds_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4186,7 +4286,7 @@ func (x *AcceptRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptRestoreRequest.ProtoReflect.Descriptor instead.
 func (*AcceptRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{66}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{68}
 }
 
 type AcceptRestoreReply struct {
@@ -4197,7 +4297,7 @@ type AcceptRestoreReply struct {
 
 func (x *AcceptRestoreReply) Reset() {
 	*x = AcceptRestoreReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[67]
+	mi := &file_backend_pb_mds_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4209,7 +4309,7 @@ func (x *AcceptRestoreReply) String() string {
 func (*AcceptRestoreReply) ProtoMessage() {}
 
 func (x *AcceptRestoreReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[67]
+	mi := &file_backend_pb_mds_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4222,7 +4322,7 @@ func (x *AcceptRestoreReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptRestoreReply.ProtoReflect.Descriptor instead.
 func (*AcceptRestoreReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{67}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{69}
 }
 
 // Member is one MDS of a cluster. Ids are never given again.
@@ -4238,7 +4338,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_backend_pb_mds_proto_msgTypes[68]
+	mi := &file_backend_pb_mds_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4250,7 +4350,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[68]
+	mi := &file_backend_pb_mds_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4263,7 +4363,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{68}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Member) GetId() uint32 {
@@ -4297,7 +4397,7 @@ type WhoRequest struct {
 
 func (x *WhoRequest) Reset() {
 	*x = WhoRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[69]
+	mi := &file_backend_pb_mds_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4309,7 +4409,7 @@ func (x *WhoRequest) String() string {
 func (*WhoRequest) ProtoMessage() {}
 
 func (x *WhoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[69]
+	mi := &file_backend_pb_mds_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4322,7 +4422,7 @@ func (x *WhoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoRequest.ProtoReflect.Descriptor instead.
 func (*WhoRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{69}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *WhoRequest) GetMetadata() *Progress {
@@ -4355,7 +4455,7 @@ type MemberList struct {
 
 func (x *MemberList) Reset() {
 	*x = MemberList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[70]
+	mi := &file_backend_pb_mds_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4367,7 +4467,7 @@ func (x *MemberList) String() string {
 func (*MemberList) ProtoMessage() {}
 
 func (x *MemberList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[70]
+	mi := &file_backend_pb_mds_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4380,7 +4480,7 @@ func (x *MemberList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberList.ProtoReflect.Descriptor instead.
 func (*MemberList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{70}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *MemberList) GetSelf() uint32 {
@@ -4466,7 +4566,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[71]
+	mi := &file_backend_pb_mds_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4478,7 +4578,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[71]
+	mi := &file_backend_pb_mds_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4491,7 +4591,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *JoinRequest) GetUuid() string {
@@ -4533,7 +4633,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[72]
+	mi := &file_backend_pb_mds_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4545,7 +4645,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[72]
+	mi := &file_backend_pb_mds_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4558,7 +4658,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{72}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *JoinReply) GetId() uint32 {
@@ -4592,7 +4692,7 @@ type HandOverRequest struct {
 
 func (x *HandOverRequest) Reset() {
 	*x = HandOverRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[73]
+	mi := &file_backend_pb_mds_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4604,7 +4704,7 @@ func (x *HandOverRequest) String() string {
 func (*HandOverRequest) ProtoMessage() {}
 
 func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[73]
+	mi := &file_backend_pb_mds_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4617,7 +4717,7 @@ func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverRequest.ProtoReflect.Descriptor instead.
 func (*HandOverRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{73}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *HandOverRequest) GetTo() uint32 {
@@ -4636,7 +4736,7 @@ type HandOverReply struct {
 
 func (x *HandOverReply) Reset() {
 	*x = HandOverReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[74]
+	mi := &file_backend_pb_mds_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4648,7 +4748,7 @@ func (x *HandOverReply) String() string {
 func (*HandOverReply) ProtoMessage() {}
 
 func (x *HandOverReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[74]
+	mi := &file_backend_pb_mds_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4661,7 +4761,7 @@ func (x *HandOverReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverReply.ProtoReflect.Descriptor instead.
 func (*HandOverReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{74}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *HandOverReply) GetLeader() uint32 {
@@ -4680,7 +4780,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[75]
+	mi := &file_backend_pb_mds_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4692,7 +4792,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[75]
+	mi := &file_backend_pb_mds_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4705,7 +4805,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RemoveMemberRequest) GetId() uint32 {
@@ -4723,7 +4823,7 @@ type RemoveMemberReply struct {
 
 func (x *RemoveMemberReply) Reset() {
 	*x = RemoveMemberReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[76]
+	mi := &file_backend_pb_mds_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4735,7 +4835,7 @@ func (x *RemoveMemberReply) String() string {
 func (*RemoveMemberReply) ProtoMessage() {}
 
 func (x *RemoveMemberReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[76]
+	mi := &file_backend_pb_mds_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4748,7 +4848,7 @@ func (x *RemoveMemberReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberReply.ProtoReflect.Descriptor instead.
 func (*RemoveMemberReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{78}
 }
 
 // GetFileRequest asks for the state after that entry or a later one.
@@ -4761,7 +4861,7 @@ type GetFileRequest struct {
 
 func (x *GetFileRequest) Reset() {
 	*x = GetFileRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[77]
+	mi := &file_backend_pb_mds_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4773,7 +4873,7 @@ func (x *GetFileRequest) String() string {
 func (*GetFileRequest) ProtoMessage() {}
 
 func (x *GetFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[77]
+	mi := &file_backend_pb_mds_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4786,7 +4886,7 @@ func (x *GetFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFileRequest.ProtoReflect.Descriptor instead.
 func (*GetFileRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{77}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *GetFileRequest) GetIndex() uint64 {
@@ -4808,7 +4908,7 @@ type FilePart struct {
 
 func (x *FilePart) Reset() {
 	*x = FilePart{}
-	mi := &file_backend_pb_mds_proto_msgTypes[78]
+	mi := &file_backend_pb_mds_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4820,7 +4920,7 @@ func (x *FilePart) String() string {
 func (*FilePart) ProtoMessage() {}
 
 func (x *FilePart) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[78]
+	mi := &file_backend_pb_mds_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4833,7 +4933,7 @@ func (x *FilePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePart.ProtoReflect.Descriptor instead.
 func (*FilePart) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{78}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *FilePart) GetData() []byte {
@@ -4869,7 +4969,7 @@ type RecoverCopysetRequest struct {
 
 func (x *RecoverCopysetRequest) Reset() {
 	*x = RecoverCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[79]
+	mi := &file_backend_pb_mds_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4881,7 +4981,7 @@ func (x *RecoverCopysetRequest) String() string {
 func (*RecoverCopysetRequest) ProtoMessage() {}
 
 func (x *RecoverCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[79]
+	mi := &file_backend_pb_mds_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4894,7 +4994,7 @@ func (x *RecoverCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverCopysetRequest.ProtoReflect.Descriptor instead.
 func (*RecoverCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{79}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *RecoverCopysetRequest) GetCopyset() uint32 {
@@ -4924,7 +5024,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_backend_pb_mds_proto_msgTypes[80]
+	mi := &file_backend_pb_mds_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4936,7 +5036,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[80]
+	mi := &file_backend_pb_mds_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4949,7 +5049,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{80}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Recovery) GetSurvivor() uint32 {
@@ -4989,7 +5089,7 @@ type ForgetServerRequest struct {
 
 func (x *ForgetServerRequest) Reset() {
 	*x = ForgetServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[81]
+	mi := &file_backend_pb_mds_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5001,7 +5101,7 @@ func (x *ForgetServerRequest) String() string {
 func (*ForgetServerRequest) ProtoMessage() {}
 
 func (x *ForgetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[81]
+	mi := &file_backend_pb_mds_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5014,7 +5114,7 @@ func (x *ForgetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetServerRequest.ProtoReflect.Descriptor instead.
 func (*ForgetServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{81}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ForgetServerRequest) GetServer() uint32 {
@@ -5032,7 +5132,7 @@ type ForgetServerReply struct {
 
 func (x *ForgetServerReply) Reset() {
 	*x = ForgetServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[82]
+	mi := &file_backend_pb_mds_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5044,7 +5144,7 @@ func (x *ForgetServerReply) String() string {
 func (*ForgetServerReply) ProtoMessage() {}
 
 func (x *ForgetServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[82]
+	mi := &file_backend_pb_mds_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5057,7 +5157,7 @@ func (x *ForgetServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetServerReply.ProtoReflect.Descriptor instead.
 func (*ForgetServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{82}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{84}
 }
 
 // GetChangesRequest says what the copy of a chunkserver has: its last change, and the hash of all.
@@ -5072,7 +5172,7 @@ type GetChangesRequest struct {
 
 func (x *GetChangesRequest) Reset() {
 	*x = GetChangesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[83]
+	mi := &file_backend_pb_mds_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5084,7 +5184,7 @@ func (x *GetChangesRequest) String() string {
 func (*GetChangesRequest) ProtoMessage() {}
 
 func (x *GetChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[83]
+	mi := &file_backend_pb_mds_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5097,7 +5197,7 @@ func (x *GetChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesRequest.ProtoReflect.Descriptor instead.
 func (*GetChangesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{83}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *GetChangesRequest) GetServer() uint32 {
@@ -5139,7 +5239,7 @@ type GetChangesReply struct {
 
 func (x *GetChangesReply) Reset() {
 	*x = GetChangesReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[84]
+	mi := &file_backend_pb_mds_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5151,7 +5251,7 @@ func (x *GetChangesReply) String() string {
 func (*GetChangesReply) ProtoMessage() {}
 
 func (x *GetChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[84]
+	mi := &file_backend_pb_mds_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5164,7 +5264,7 @@ func (x *GetChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesReply.ProtoReflect.Descriptor instead.
 func (*GetChangesReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{84}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *GetChangesReply) GetNow() *Progress {
@@ -5217,7 +5317,7 @@ type ListCopiesRequest struct {
 
 func (x *ListCopiesRequest) Reset() {
 	*x = ListCopiesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[85]
+	mi := &file_backend_pb_mds_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5229,7 +5329,7 @@ func (x *ListCopiesRequest) String() string {
 func (*ListCopiesRequest) ProtoMessage() {}
 
 func (x *ListCopiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[85]
+	mi := &file_backend_pb_mds_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5242,7 +5342,7 @@ func (x *ListCopiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCopiesRequest.ProtoReflect.Descriptor instead.
 func (*ListCopiesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{85}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{87}
 }
 
 type CopyList struct {
@@ -5260,7 +5360,7 @@ type CopyList struct {
 
 func (x *CopyList) Reset() {
 	*x = CopyList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[86]
+	mi := &file_backend_pb_mds_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5272,7 +5372,7 @@ func (x *CopyList) String() string {
 func (*CopyList) ProtoMessage() {}
 
 func (x *CopyList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[86]
+	mi := &file_backend_pb_mds_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5285,7 +5385,7 @@ func (x *CopyList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyList.ProtoReflect.Descriptor instead.
 func (*CopyList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{86}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *CopyList) GetServer() uint32 {
@@ -5338,7 +5438,7 @@ type MetadataCopy struct {
 
 func (x *MetadataCopy) Reset() {
 	*x = MetadataCopy{}
-	mi := &file_backend_pb_mds_proto_msgTypes[87]
+	mi := &file_backend_pb_mds_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5350,7 +5450,7 @@ func (x *MetadataCopy) String() string {
 func (*MetadataCopy) ProtoMessage() {}
 
 func (x *MetadataCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[87]
+	mi := &file_backend_pb_mds_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5363,7 +5463,7 @@ func (x *MetadataCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetadataCopy.ProtoReflect.Descriptor instead.
 func (*MetadataCopy) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{87}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *MetadataCopy) GetCluster() string {
@@ -5410,7 +5510,7 @@ type GetCopyRequest struct {
 
 func (x *GetCopyRequest) Reset() {
 	*x = GetCopyRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[88]
+	mi := &file_backend_pb_mds_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5422,7 +5522,7 @@ func (x *GetCopyRequest) String() string {
 func (*GetCopyRequest) ProtoMessage() {}
 
 func (x *GetCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[88]
+	mi := &file_backend_pb_mds_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5435,7 +5535,7 @@ func (x *GetCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCopyRequest.ProtoReflect.Descriptor instead.
 func (*GetCopyRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{88}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *GetCopyRequest) GetReplaced() bool {
@@ -5456,7 +5556,7 @@ type MaintainServerRequest struct {
 
 func (x *MaintainServerRequest) Reset() {
 	*x = MaintainServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[89]
+	mi := &file_backend_pb_mds_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5468,7 +5568,7 @@ func (x *MaintainServerRequest) String() string {
 func (*MaintainServerRequest) ProtoMessage() {}
 
 func (x *MaintainServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[89]
+	mi := &file_backend_pb_mds_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5481,7 +5581,7 @@ func (x *MaintainServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainServerRequest.ProtoReflect.Descriptor instead.
 func (*MaintainServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{89}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *MaintainServerRequest) GetServer() uint32 {
@@ -5506,7 +5606,7 @@ type MaintainServerReply struct {
 
 func (x *MaintainServerReply) Reset() {
 	*x = MaintainServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[90]
+	mi := &file_backend_pb_mds_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5518,7 +5618,7 @@ func (x *MaintainServerReply) String() string {
 func (*MaintainServerReply) ProtoMessage() {}
 
 func (x *MaintainServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[90]
+	mi := &file_backend_pb_mds_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5531,7 +5631,7 @@ func (x *MaintainServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainServerReply.ProtoReflect.Descriptor instead.
 func (*MaintainServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{90}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{92}
 }
 
 type ExplainCopysetRequest struct {
@@ -5543,7 +5643,7 @@ type ExplainCopysetRequest struct {
 
 func (x *ExplainCopysetRequest) Reset() {
 	*x = ExplainCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[91]
+	mi := &file_backend_pb_mds_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5555,7 +5655,7 @@ func (x *ExplainCopysetRequest) String() string {
 func (*ExplainCopysetRequest) ProtoMessage() {}
 
 func (x *ExplainCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[91]
+	mi := &file_backend_pb_mds_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5568,7 +5668,7 @@ func (x *ExplainCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainCopysetRequest.ProtoReflect.Descriptor instead.
 func (*ExplainCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{91}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ExplainCopysetRequest) GetCopyset() uint32 {
@@ -5589,7 +5689,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_backend_pb_mds_proto_msgTypes[92]
+	mi := &file_backend_pb_mds_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5601,7 +5701,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[92]
+	mi := &file_backend_pb_mds_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5614,7 +5714,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{92}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Explanation) GetPlan() string {
@@ -5641,7 +5741,7 @@ type SetSpeedRequest struct {
 
 func (x *SetSpeedRequest) Reset() {
 	*x = SetSpeedRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[93]
+	mi := &file_backend_pb_mds_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5653,7 +5753,7 @@ func (x *SetSpeedRequest) String() string {
 func (*SetSpeedRequest) ProtoMessage() {}
 
 func (x *SetSpeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[93]
+	mi := &file_backend_pb_mds_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5666,7 +5766,7 @@ func (x *SetSpeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSpeedRequest.ProtoReflect.Descriptor instead.
 func (*SetSpeedRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{93}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *SetSpeedRequest) GetSpeed() string {
@@ -5685,7 +5785,7 @@ type SetSpeedReply struct {
 
 func (x *SetSpeedReply) Reset() {
 	*x = SetSpeedReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[94]
+	mi := &file_backend_pb_mds_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5697,7 +5797,7 @@ func (x *SetSpeedReply) String() string {
 func (*SetSpeedReply) ProtoMessage() {}
 
 func (x *SetSpeedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[94]
+	mi := &file_backend_pb_mds_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5710,7 +5810,7 @@ func (x *SetSpeedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSpeedReply.ProtoReflect.Descriptor instead.
 func (*SetSpeedReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{94}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SetSpeedReply) GetSpeed() string {
@@ -5730,7 +5830,7 @@ type RepairLostRequest struct {
 
 func (x *RepairLostRequest) Reset() {
 	*x = RepairLostRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[95]
+	mi := &file_backend_pb_mds_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5742,7 +5842,7 @@ func (x *RepairLostRequest) String() string {
 func (*RepairLostRequest) ProtoMessage() {}
 
 func (x *RepairLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[95]
+	mi := &file_backend_pb_mds_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5755,7 +5855,7 @@ func (x *RepairLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairLostRequest.ProtoReflect.Descriptor instead.
 func (*RepairLostRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{95}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *RepairLostRequest) GetConfirmed() bool {
@@ -5775,7 +5875,7 @@ type RepairLostReply struct {
 
 func (x *RepairLostReply) Reset() {
 	*x = RepairLostReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[96]
+	mi := &file_backend_pb_mds_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5787,7 +5887,7 @@ func (x *RepairLostReply) String() string {
 func (*RepairLostReply) ProtoMessage() {}
 
 func (x *RepairLostReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[96]
+	mi := &file_backend_pb_mds_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5800,7 +5900,7 @@ func (x *RepairLostReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairLostReply.ProtoReflect.Descriptor instead.
 func (*RepairLostReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{96}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *RepairLostReply) GetServers() []uint32 {
@@ -5828,7 +5928,7 @@ type RenewRequest_Open struct {
 
 func (x *RenewRequest_Open) Reset() {
 	*x = RenewRequest_Open{}
-	mi := &file_backend_pb_mds_proto_msgTypes[97]
+	mi := &file_backend_pb_mds_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5840,7 +5940,7 @@ func (x *RenewRequest_Open) String() string {
 func (*RenewRequest_Open) ProtoMessage() {}
 
 func (x *RenewRequest_Open) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[97]
+	mi := &file_backend_pb_mds_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5853,7 +5953,7 @@ func (x *RenewRequest_Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest_Open.ProtoReflect.Descriptor instead.
 func (*RenewRequest_Open) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{23, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{25, 0}
 }
 
 func (x *RenewRequest_Open) GetVolume() uint64 {
@@ -5910,7 +6010,7 @@ type RenewRequest_Stall struct {
 
 func (x *RenewRequest_Stall) Reset() {
 	*x = RenewRequest_Stall{}
-	mi := &file_backend_pb_mds_proto_msgTypes[98]
+	mi := &file_backend_pb_mds_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5922,7 +6022,7 @@ func (x *RenewRequest_Stall) String() string {
 func (*RenewRequest_Stall) ProtoMessage() {}
 
 func (x *RenewRequest_Stall) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[98]
+	mi := &file_backend_pb_mds_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5935,7 +6035,7 @@ func (x *RenewRequest_Stall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest_Stall.ProtoReflect.Descriptor instead.
 func (*RenewRequest_Stall) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{23, 1}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{25, 1}
 }
 
 func (x *RenewRequest_Stall) GetCopyset() uint32 {
@@ -5977,7 +6077,7 @@ type RenewReply_Update struct {
 
 func (x *RenewReply_Update) Reset() {
 	*x = RenewReply_Update{}
-	mi := &file_backend_pb_mds_proto_msgTypes[99]
+	mi := &file_backend_pb_mds_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5989,7 +6089,7 @@ func (x *RenewReply_Update) String() string {
 func (*RenewReply_Update) ProtoMessage() {}
 
 func (x *RenewReply_Update) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[99]
+	mi := &file_backend_pb_mds_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6002,7 +6102,7 @@ func (x *RenewReply_Update) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply_Update.ProtoReflect.Descriptor instead.
 func (*RenewReply_Update) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{24, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{26, 0}
 }
 
 func (x *RenewReply_Update) GetVolume() *Volume {
@@ -6063,7 +6163,7 @@ type Restore_NewerChunks struct {
 
 func (x *Restore_NewerChunks) Reset() {
 	*x = Restore_NewerChunks{}
-	mi := &file_backend_pb_mds_proto_msgTypes[100]
+	mi := &file_backend_pb_mds_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6075,7 +6175,7 @@ func (x *Restore_NewerChunks) String() string {
 func (*Restore_NewerChunks) ProtoMessage() {}
 
 func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[100]
+	mi := &file_backend_pb_mds_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6088,7 +6188,7 @@ func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore_NewerChunks.ProtoReflect.Descriptor instead.
 func (*Restore_NewerChunks) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{65, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{67, 0}
 }
 
 func (x *Restore_NewerChunks) GetVolume() uint64 {
@@ -6130,7 +6230,7 @@ type GetChangesReply_Entry struct {
 
 func (x *GetChangesReply_Entry) Reset() {
 	*x = GetChangesReply_Entry{}
-	mi := &file_backend_pb_mds_proto_msgTypes[101]
+	mi := &file_backend_pb_mds_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6142,7 +6242,7 @@ func (x *GetChangesReply_Entry) String() string {
 func (*GetChangesReply_Entry) ProtoMessage() {}
 
 func (x *GetChangesReply_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[101]
+	mi := &file_backend_pb_mds_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6155,7 +6255,7 @@ func (x *GetChangesReply_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesReply_Entry.ProtoReflect.Descriptor instead.
 func (*GetChangesReply_Entry) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{84, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{86, 0}
 }
 
 func (x *GetChangesReply_Entry) GetIndex() uint64 {
@@ -6189,7 +6289,7 @@ type Explanation_Verdict struct {
 
 func (x *Explanation_Verdict) Reset() {
 	*x = Explanation_Verdict{}
-	mi := &file_backend_pb_mds_proto_msgTypes[102]
+	mi := &file_backend_pb_mds_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6201,7 +6301,7 @@ func (x *Explanation_Verdict) String() string {
 func (*Explanation_Verdict) ProtoMessage() {}
 
 func (x *Explanation_Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[102]
+	mi := &file_backend_pb_mds_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6214,7 +6314,7 @@ func (x *Explanation_Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation_Verdict.ProtoReflect.Descriptor instead.
 func (*Explanation_Verdict) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{92, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{94, 0}
 }
 
 func (x *Explanation_Verdict) GetServer() uint32 {
@@ -6288,7 +6388,12 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\bafter_id\x18\x03 \x01(\x04R\aafterId\"1\n" +
 	"\x13DropSnapshotRequest\x12\x1a\n" +
 	"\bsnapshot\x18\x01 \x01(\x04R\bsnapshot\"\x13\n" +
-	"\x11DropSnapshotReply\"<\n" +
+	"\x11DropSnapshotReply\"`\n" +
+	"\x13MarkRollbackRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1b\n" +
+	"\tunder_way\x18\x03 \x01(\bR\bunderWay\"\x13\n" +
+	"\x11MarkRollbackReply\"<\n" +
 	"\x12ListVolumesRequest\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\fR\x03dir\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\fR\x05after\"T\n" +
@@ -6665,12 +6770,13 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x11RepairLostRequest\x12\x1c\n" +
 	"\tconfirmed\x18\x01 \x01(\bR\tconfirmed\"+\n" +
 	"\x0fRepairLostReply\x12\x18\n" +
-	"\aservers\x18\x01 \x03(\rR\aservers*q\n" +
+	"\aservers\x18\x01 \x03(\rR\aservers*\x89\x01\n" +
 	"\bOpenMode\x12\x19\n" +
 	"\x15OPEN_MODE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13OPEN_MODE_EXCLUSIVE\x10\x01\x12\x17\n" +
 	"\x13OPEN_MODE_TAKE_OVER\x10\x03\x12\x12\n" +
-	"\x0eOPEN_MODE_MOVE\x10\x04\"\x04\b\x02\x10\x022\x8f\x12\n" +
+	"\x0eOPEN_MODE_MOVE\x10\x04\x12\x16\n" +
+	"\x12OPEN_MODE_ROLLBACK\x10\x05\"\x04\b\x02\x10\x022\xeb\x12\n" +
 	"\x04Meta\x12O\n" +
 	"\fCreateVolume\x12%.curve.nbd.mds.v1.CreateVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12I\n" +
 	"\tGetVolume\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12Q\n" +
@@ -6681,7 +6787,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\fRemoveVolume\x12%.curve.nbd.mds.v1.RemoveVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12S\n" +
 	"\fCutSnapshots\x12%.curve.nbd.mds.v1.CutSnapshotsRequest\x1a\x1c.curve.nbd.mds.v1.VolumePage\x12U\n" +
 	"\rListSnapshots\x12&.curve.nbd.mds.v1.ListSnapshotsRequest\x1a\x1c.curve.nbd.mds.v1.VolumePage\x12Z\n" +
-	"\fDropSnapshot\x12%.curve.nbd.mds.v1.DropSnapshotRequest\x1a#.curve.nbd.mds.v1.DropSnapshotReply\x12S\n" +
+	"\fDropSnapshot\x12%.curve.nbd.mds.v1.DropSnapshotRequest\x1a#.curve.nbd.mds.v1.DropSnapshotReply\x12Z\n" +
+	"\fMarkRollback\x12%.curve.nbd.mds.v1.MarkRollbackRequest\x1a#.curve.nbd.mds.v1.MarkRollbackReply\x12S\n" +
 	"\fListRecycled\x12%.curve.nbd.mds.v1.ListRecycledRequest\x1a\x1c.curve.nbd.mds.v1.VolumePage\x12Q\n" +
 	"\rRecoverVolume\x12&.curve.nbd.mds.v1.RecoverVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12W\n" +
 	"\vPurgeVolume\x12$.curve.nbd.mds.v1.PurgeVolumeRequest\x1a\".curve.nbd.mds.v1.PurgeVolumeReply\x12Q\n" +
@@ -6746,7 +6853,7 @@ func file_backend_pb_mds_proto_rawDescGZIP() []byte {
 }
 
 var file_backend_pb_mds_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 103)
+var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
 var file_backend_pb_mds_proto_goTypes = []any{
 	(OpenMode)(0),                  // 0: curve.nbd.mds.v1.OpenMode
 	(*Geometry)(nil),               // 1: curve.nbd.mds.v1.Geometry
@@ -6758,100 +6865,102 @@ var file_backend_pb_mds_proto_goTypes = []any{
 	(*ListSnapshotsRequest)(nil),   // 7: curve.nbd.mds.v1.ListSnapshotsRequest
 	(*DropSnapshotRequest)(nil),    // 8: curve.nbd.mds.v1.DropSnapshotRequest
 	(*DropSnapshotReply)(nil),      // 9: curve.nbd.mds.v1.DropSnapshotReply
-	(*ListVolumesRequest)(nil),     // 10: curve.nbd.mds.v1.ListVolumesRequest
-	(*VolumePage)(nil),             // 11: curve.nbd.mds.v1.VolumePage
-	(*ResizeVolumeRequest)(nil),    // 12: curve.nbd.mds.v1.ResizeVolumeRequest
-	(*SetQosRequest)(nil),          // 13: curve.nbd.mds.v1.SetQosRequest
-	(*RenameVolumeRequest)(nil),    // 14: curve.nbd.mds.v1.RenameVolumeRequest
-	(*RemoveVolumeRequest)(nil),    // 15: curve.nbd.mds.v1.RemoveVolumeRequest
-	(*ListRecycledRequest)(nil),    // 16: curve.nbd.mds.v1.ListRecycledRequest
-	(*RecoverVolumeRequest)(nil),   // 17: curve.nbd.mds.v1.RecoverVolumeRequest
-	(*PurgeVolumeRequest)(nil),     // 18: curve.nbd.mds.v1.PurgeVolumeRequest
-	(*PurgeVolumeReply)(nil),       // 19: curve.nbd.mds.v1.PurgeVolumeReply
-	(*PurgeDoneRequest)(nil),       // 20: curve.nbd.mds.v1.PurgeDoneRequest
-	(*PurgeDoneReply)(nil),         // 21: curve.nbd.mds.v1.PurgeDoneReply
-	(*OpenVolumeRequest)(nil),      // 22: curve.nbd.mds.v1.OpenVolumeRequest
-	(*Lease)(nil),                  // 23: curve.nbd.mds.v1.Lease
-	(*RenewRequest)(nil),           // 24: curve.nbd.mds.v1.RenewRequest
-	(*RenewReply)(nil),             // 25: curve.nbd.mds.v1.RenewReply
-	(*ResumeVolumeRequest)(nil),    // 26: curve.nbd.mds.v1.ResumeVolumeRequest
-	(*ResumeVolumeReply)(nil),      // 27: curve.nbd.mds.v1.ResumeVolumeReply
-	(*KeepAliveRequest)(nil),       // 28: curve.nbd.mds.v1.KeepAliveRequest
-	(*KeepAliveReply)(nil),         // 29: curve.nbd.mds.v1.KeepAliveReply
-	(*CloseVolumeRequest)(nil),     // 30: curve.nbd.mds.v1.CloseVolumeRequest
-	(*CloseVolumeReply)(nil),       // 31: curve.nbd.mds.v1.CloseVolumeReply
-	(*Segment)(nil),                // 32: curve.nbd.mds.v1.Segment
-	(*GetSegmentRequest)(nil),      // 33: curve.nbd.mds.v1.GetSegmentRequest
-	(*AllocateSegmentRequest)(nil), // 34: curve.nbd.mds.v1.AllocateSegmentRequest
-	(*ListSegmentsRequest)(nil),    // 35: curve.nbd.mds.v1.ListSegmentsRequest
-	(*SegmentPage)(nil),            // 36: curve.nbd.mds.v1.SegmentPage
-	(*GetCopysetRequest)(nil),      // 37: curve.nbd.mds.v1.GetCopysetRequest
-	(*Copyset)(nil),                // 38: curve.nbd.mds.v1.Copyset
-	(*Record)(nil),                 // 39: curve.nbd.mds.v1.Record
-	(*GetRecordRequest)(nil),       // 40: curve.nbd.mds.v1.GetRecordRequest
-	(*ListRecordsRequest)(nil),     // 41: curve.nbd.mds.v1.ListRecordsRequest
-	(*RecordPage)(nil),             // 42: curve.nbd.mds.v1.RecordPage
-	(*PutRecordRequest)(nil),       // 43: curve.nbd.mds.v1.PutRecordRequest
-	(*PutRecordReply)(nil),         // 44: curve.nbd.mds.v1.PutRecordReply
-	(*DeleteRecordRequest)(nil),    // 45: curve.nbd.mds.v1.DeleteRecordRequest
-	(*DeleteRecordReply)(nil),      // 46: curve.nbd.mds.v1.DeleteRecordReply
-	(*GetClusterIDRequest)(nil),    // 47: curve.nbd.mds.v1.GetClusterIDRequest
-	(*ClusterID)(nil),              // 48: curve.nbd.mds.v1.ClusterID
-	(*Server)(nil),                 // 49: curve.nbd.mds.v1.Server
-	(*ServerList)(nil),             // 50: curve.nbd.mds.v1.ServerList
-	(*RegisterRequest)(nil),        // 51: curve.nbd.mds.v1.RegisterRequest
-	(*ReplicaReport)(nil),          // 52: curve.nbd.mds.v1.ReplicaReport
-	(*HeartbeatRequest)(nil),       // 53: curve.nbd.mds.v1.HeartbeatRequest
-	(*Progress)(nil),               // 54: curve.nbd.mds.v1.Progress
-	(*Instruction)(nil),            // 55: curve.nbd.mds.v1.Instruction
-	(*HeartbeatReply)(nil),         // 56: curve.nbd.mds.v1.HeartbeatReply
-	(*ListServersRequest)(nil),     // 57: curve.nbd.mds.v1.ListServersRequest
-	(*ListCopysetsRequest)(nil),    // 58: curve.nbd.mds.v1.ListCopysetsRequest
-	(*CopysetDescription)(nil),     // 59: curve.nbd.mds.v1.CopysetDescription
-	(*CopysetList)(nil),            // 60: curve.nbd.mds.v1.CopysetList
-	(*CreateCopysetsRequest)(nil),  // 61: curve.nbd.mds.v1.CreateCopysetsRequest
-	(*CreateCopysetsReply)(nil),    // 62: curve.nbd.mds.v1.CreateCopysetsReply
-	(*RetireServerRequest)(nil),    // 63: curve.nbd.mds.v1.RetireServerRequest
-	(*RetireServerReply)(nil),      // 64: curve.nbd.mds.v1.RetireServerReply
-	(*GetRestoreRequest)(nil),      // 65: curve.nbd.mds.v1.GetRestoreRequest
-	(*Restore)(nil),                // 66: curve.nbd.mds.v1.Restore
-	(*AcceptRestoreRequest)(nil),   // 67: curve.nbd.mds.v1.AcceptRestoreRequest
-	(*AcceptRestoreReply)(nil),     // 68: curve.nbd.mds.v1.AcceptRestoreReply
-	(*Member)(nil),                 // 69: curve.nbd.mds.v1.Member
-	(*WhoRequest)(nil),             // 70: curve.nbd.mds.v1.WhoRequest
-	(*MemberList)(nil),             // 71: curve.nbd.mds.v1.MemberList
-	(*JoinRequest)(nil),            // 72: curve.nbd.mds.v1.JoinRequest
-	(*JoinReply)(nil),              // 73: curve.nbd.mds.v1.JoinReply
-	(*HandOverRequest)(nil),        // 74: curve.nbd.mds.v1.HandOverRequest
-	(*HandOverReply)(nil),          // 75: curve.nbd.mds.v1.HandOverReply
-	(*RemoveMemberRequest)(nil),    // 76: curve.nbd.mds.v1.RemoveMemberRequest
-	(*RemoveMemberReply)(nil),      // 77: curve.nbd.mds.v1.RemoveMemberReply
-	(*GetFileRequest)(nil),         // 78: curve.nbd.mds.v1.GetFileRequest
-	(*FilePart)(nil),               // 79: curve.nbd.mds.v1.FilePart
-	(*RecoverCopysetRequest)(nil),  // 80: curve.nbd.mds.v1.RecoverCopysetRequest
-	(*Recovery)(nil),               // 81: curve.nbd.mds.v1.Recovery
-	(*ForgetServerRequest)(nil),    // 82: curve.nbd.mds.v1.ForgetServerRequest
-	(*ForgetServerReply)(nil),      // 83: curve.nbd.mds.v1.ForgetServerReply
-	(*GetChangesRequest)(nil),      // 84: curve.nbd.mds.v1.GetChangesRequest
-	(*GetChangesReply)(nil),        // 85: curve.nbd.mds.v1.GetChangesReply
-	(*ListCopiesRequest)(nil),      // 86: curve.nbd.mds.v1.ListCopiesRequest
-	(*CopyList)(nil),               // 87: curve.nbd.mds.v1.CopyList
-	(*MetadataCopy)(nil),           // 88: curve.nbd.mds.v1.MetadataCopy
-	(*GetCopyRequest)(nil),         // 89: curve.nbd.mds.v1.GetCopyRequest
-	(*MaintainServerRequest)(nil),  // 90: curve.nbd.mds.v1.MaintainServerRequest
-	(*MaintainServerReply)(nil),    // 91: curve.nbd.mds.v1.MaintainServerReply
-	(*ExplainCopysetRequest)(nil),  // 92: curve.nbd.mds.v1.ExplainCopysetRequest
-	(*Explanation)(nil),            // 93: curve.nbd.mds.v1.Explanation
-	(*SetSpeedRequest)(nil),        // 94: curve.nbd.mds.v1.SetSpeedRequest
-	(*SetSpeedReply)(nil),          // 95: curve.nbd.mds.v1.SetSpeedReply
-	(*RepairLostRequest)(nil),      // 96: curve.nbd.mds.v1.RepairLostRequest
-	(*RepairLostReply)(nil),        // 97: curve.nbd.mds.v1.RepairLostReply
-	(*RenewRequest_Open)(nil),      // 98: curve.nbd.mds.v1.RenewRequest.Open
-	(*RenewRequest_Stall)(nil),     // 99: curve.nbd.mds.v1.RenewRequest.Stall
-	(*RenewReply_Update)(nil),      // 100: curve.nbd.mds.v1.RenewReply.Update
-	(*Restore_NewerChunks)(nil),    // 101: curve.nbd.mds.v1.Restore.NewerChunks
-	(*GetChangesReply_Entry)(nil),  // 102: curve.nbd.mds.v1.GetChangesReply.Entry
-	(*Explanation_Verdict)(nil),    // 103: curve.nbd.mds.v1.Explanation.Verdict
+	(*MarkRollbackRequest)(nil),    // 10: curve.nbd.mds.v1.MarkRollbackRequest
+	(*MarkRollbackReply)(nil),      // 11: curve.nbd.mds.v1.MarkRollbackReply
+	(*ListVolumesRequest)(nil),     // 12: curve.nbd.mds.v1.ListVolumesRequest
+	(*VolumePage)(nil),             // 13: curve.nbd.mds.v1.VolumePage
+	(*ResizeVolumeRequest)(nil),    // 14: curve.nbd.mds.v1.ResizeVolumeRequest
+	(*SetQosRequest)(nil),          // 15: curve.nbd.mds.v1.SetQosRequest
+	(*RenameVolumeRequest)(nil),    // 16: curve.nbd.mds.v1.RenameVolumeRequest
+	(*RemoveVolumeRequest)(nil),    // 17: curve.nbd.mds.v1.RemoveVolumeRequest
+	(*ListRecycledRequest)(nil),    // 18: curve.nbd.mds.v1.ListRecycledRequest
+	(*RecoverVolumeRequest)(nil),   // 19: curve.nbd.mds.v1.RecoverVolumeRequest
+	(*PurgeVolumeRequest)(nil),     // 20: curve.nbd.mds.v1.PurgeVolumeRequest
+	(*PurgeVolumeReply)(nil),       // 21: curve.nbd.mds.v1.PurgeVolumeReply
+	(*PurgeDoneRequest)(nil),       // 22: curve.nbd.mds.v1.PurgeDoneRequest
+	(*PurgeDoneReply)(nil),         // 23: curve.nbd.mds.v1.PurgeDoneReply
+	(*OpenVolumeRequest)(nil),      // 24: curve.nbd.mds.v1.OpenVolumeRequest
+	(*Lease)(nil),                  // 25: curve.nbd.mds.v1.Lease
+	(*RenewRequest)(nil),           // 26: curve.nbd.mds.v1.RenewRequest
+	(*RenewReply)(nil),             // 27: curve.nbd.mds.v1.RenewReply
+	(*ResumeVolumeRequest)(nil),    // 28: curve.nbd.mds.v1.ResumeVolumeRequest
+	(*ResumeVolumeReply)(nil),      // 29: curve.nbd.mds.v1.ResumeVolumeReply
+	(*KeepAliveRequest)(nil),       // 30: curve.nbd.mds.v1.KeepAliveRequest
+	(*KeepAliveReply)(nil),         // 31: curve.nbd.mds.v1.KeepAliveReply
+	(*CloseVolumeRequest)(nil),     // 32: curve.nbd.mds.v1.CloseVolumeRequest
+	(*CloseVolumeReply)(nil),       // 33: curve.nbd.mds.v1.CloseVolumeReply
+	(*Segment)(nil),                // 34: curve.nbd.mds.v1.Segment
+	(*GetSegmentRequest)(nil),      // 35: curve.nbd.mds.v1.GetSegmentRequest
+	(*AllocateSegmentRequest)(nil), // 36: curve.nbd.mds.v1.AllocateSegmentRequest
+	(*ListSegmentsRequest)(nil),    // 37: curve.nbd.mds.v1.ListSegmentsRequest
+	(*SegmentPage)(nil),            // 38: curve.nbd.mds.v1.SegmentPage
+	(*GetCopysetRequest)(nil),      // 39: curve.nbd.mds.v1.GetCopysetRequest
+	(*Copyset)(nil),                // 40: curve.nbd.mds.v1.Copyset
+	(*Record)(nil),                 // 41: curve.nbd.mds.v1.Record
+	(*GetRecordRequest)(nil),       // 42: curve.nbd.mds.v1.GetRecordRequest
+	(*ListRecordsRequest)(nil),     // 43: curve.nbd.mds.v1.ListRecordsRequest
+	(*RecordPage)(nil),             // 44: curve.nbd.mds.v1.RecordPage
+	(*PutRecordRequest)(nil),       // 45: curve.nbd.mds.v1.PutRecordRequest
+	(*PutRecordReply)(nil),         // 46: curve.nbd.mds.v1.PutRecordReply
+	(*DeleteRecordRequest)(nil),    // 47: curve.nbd.mds.v1.DeleteRecordRequest
+	(*DeleteRecordReply)(nil),      // 48: curve.nbd.mds.v1.DeleteRecordReply
+	(*GetClusterIDRequest)(nil),    // 49: curve.nbd.mds.v1.GetClusterIDRequest
+	(*ClusterID)(nil),              // 50: curve.nbd.mds.v1.ClusterID
+	(*Server)(nil),                 // 51: curve.nbd.mds.v1.Server
+	(*ServerList)(nil),             // 52: curve.nbd.mds.v1.ServerList
+	(*RegisterRequest)(nil),        // 53: curve.nbd.mds.v1.RegisterRequest
+	(*ReplicaReport)(nil),          // 54: curve.nbd.mds.v1.ReplicaReport
+	(*HeartbeatRequest)(nil),       // 55: curve.nbd.mds.v1.HeartbeatRequest
+	(*Progress)(nil),               // 56: curve.nbd.mds.v1.Progress
+	(*Instruction)(nil),            // 57: curve.nbd.mds.v1.Instruction
+	(*HeartbeatReply)(nil),         // 58: curve.nbd.mds.v1.HeartbeatReply
+	(*ListServersRequest)(nil),     // 59: curve.nbd.mds.v1.ListServersRequest
+	(*ListCopysetsRequest)(nil),    // 60: curve.nbd.mds.v1.ListCopysetsRequest
+	(*CopysetDescription)(nil),     // 61: curve.nbd.mds.v1.CopysetDescription
+	(*CopysetList)(nil),            // 62: curve.nbd.mds.v1.CopysetList
+	(*CreateCopysetsRequest)(nil),  // 63: curve.nbd.mds.v1.CreateCopysetsRequest
+	(*CreateCopysetsReply)(nil),    // 64: curve.nbd.mds.v1.CreateCopysetsReply
+	(*RetireServerRequest)(nil),    // 65: curve.nbd.mds.v1.RetireServerRequest
+	(*RetireServerReply)(nil),      // 66: curve.nbd.mds.v1.RetireServerReply
+	(*GetRestoreRequest)(nil),      // 67: curve.nbd.mds.v1.GetRestoreRequest
+	(*Restore)(nil),                // 68: curve.nbd.mds.v1.Restore
+	(*AcceptRestoreRequest)(nil),   // 69: curve.nbd.mds.v1.AcceptRestoreRequest
+	(*AcceptRestoreReply)(nil),     // 70: curve.nbd.mds.v1.AcceptRestoreReply
+	(*Member)(nil),                 // 71: curve.nbd.mds.v1.Member
+	(*WhoRequest)(nil),             // 72: curve.nbd.mds.v1.WhoRequest
+	(*MemberList)(nil),             // 73: curve.nbd.mds.v1.MemberList
+	(*JoinRequest)(nil),            // 74: curve.nbd.mds.v1.JoinRequest
+	(*JoinReply)(nil),              // 75: curve.nbd.mds.v1.JoinReply
+	(*HandOverRequest)(nil),        // 76: curve.nbd.mds.v1.HandOverRequest
+	(*HandOverReply)(nil),          // 77: curve.nbd.mds.v1.HandOverReply
+	(*RemoveMemberRequest)(nil),    // 78: curve.nbd.mds.v1.RemoveMemberRequest
+	(*RemoveMemberReply)(nil),      // 79: curve.nbd.mds.v1.RemoveMemberReply
+	(*GetFileRequest)(nil),         // 80: curve.nbd.mds.v1.GetFileRequest
+	(*FilePart)(nil),               // 81: curve.nbd.mds.v1.FilePart
+	(*RecoverCopysetRequest)(nil),  // 82: curve.nbd.mds.v1.RecoverCopysetRequest
+	(*Recovery)(nil),               // 83: curve.nbd.mds.v1.Recovery
+	(*ForgetServerRequest)(nil),    // 84: curve.nbd.mds.v1.ForgetServerRequest
+	(*ForgetServerReply)(nil),      // 85: curve.nbd.mds.v1.ForgetServerReply
+	(*GetChangesRequest)(nil),      // 86: curve.nbd.mds.v1.GetChangesRequest
+	(*GetChangesReply)(nil),        // 87: curve.nbd.mds.v1.GetChangesReply
+	(*ListCopiesRequest)(nil),      // 88: curve.nbd.mds.v1.ListCopiesRequest
+	(*CopyList)(nil),               // 89: curve.nbd.mds.v1.CopyList
+	(*MetadataCopy)(nil),           // 90: curve.nbd.mds.v1.MetadataCopy
+	(*GetCopyRequest)(nil),         // 91: curve.nbd.mds.v1.GetCopyRequest
+	(*MaintainServerRequest)(nil),  // 92: curve.nbd.mds.v1.MaintainServerRequest
+	(*MaintainServerReply)(nil),    // 93: curve.nbd.mds.v1.MaintainServerReply
+	(*ExplainCopysetRequest)(nil),  // 94: curve.nbd.mds.v1.ExplainCopysetRequest
+	(*Explanation)(nil),            // 95: curve.nbd.mds.v1.Explanation
+	(*SetSpeedRequest)(nil),        // 96: curve.nbd.mds.v1.SetSpeedRequest
+	(*SetSpeedReply)(nil),          // 97: curve.nbd.mds.v1.SetSpeedReply
+	(*RepairLostRequest)(nil),      // 98: curve.nbd.mds.v1.RepairLostRequest
+	(*RepairLostReply)(nil),        // 99: curve.nbd.mds.v1.RepairLostReply
+	(*RenewRequest_Open)(nil),      // 100: curve.nbd.mds.v1.RenewRequest.Open
+	(*RenewRequest_Stall)(nil),     // 101: curve.nbd.mds.v1.RenewRequest.Stall
+	(*RenewReply_Update)(nil),      // 102: curve.nbd.mds.v1.RenewReply.Update
+	(*Restore_NewerChunks)(nil),    // 103: curve.nbd.mds.v1.Restore.NewerChunks
+	(*GetChangesReply_Entry)(nil),  // 104: curve.nbd.mds.v1.GetChangesReply.Entry
+	(*Explanation_Verdict)(nil),    // 105: curve.nbd.mds.v1.Explanation.Verdict
 }
 var file_backend_pb_mds_proto_depIdxs = []int32{
 	1,   // 0: curve.nbd.mds.v1.Volume.geometry:type_name -> curve.nbd.mds.v1.Geometry
@@ -6863,134 +6972,136 @@ var file_backend_pb_mds_proto_depIdxs = []int32{
 	0,   // 6: curve.nbd.mds.v1.OpenVolumeRequest.mode:type_name -> curve.nbd.mds.v1.OpenMode
 	3,   // 7: curve.nbd.mds.v1.Lease.volume:type_name -> curve.nbd.mds.v1.Volume
 	0,   // 8: curve.nbd.mds.v1.Lease.mode:type_name -> curve.nbd.mds.v1.OpenMode
-	98,  // 9: curve.nbd.mds.v1.RenewRequest.opens:type_name -> curve.nbd.mds.v1.RenewRequest.Open
-	100, // 10: curve.nbd.mds.v1.RenewReply.updates:type_name -> curve.nbd.mds.v1.RenewReply.Update
-	32,  // 11: curve.nbd.mds.v1.ResumeVolumeRequest.segments:type_name -> curve.nbd.mds.v1.Segment
-	32,  // 12: curve.nbd.mds.v1.SegmentPage.segments:type_name -> curve.nbd.mds.v1.Segment
-	39,  // 13: curve.nbd.mds.v1.RecordPage.records:type_name -> curve.nbd.mds.v1.Record
-	49,  // 14: curve.nbd.mds.v1.ServerList.servers:type_name -> curve.nbd.mds.v1.Server
-	54,  // 15: curve.nbd.mds.v1.RegisterRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	52,  // 16: curve.nbd.mds.v1.HeartbeatRequest.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	54,  // 17: curve.nbd.mds.v1.HeartbeatRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	49,  // 18: curve.nbd.mds.v1.HeartbeatReply.servers:type_name -> curve.nbd.mds.v1.Server
-	55,  // 19: curve.nbd.mds.v1.HeartbeatReply.instructions:type_name -> curve.nbd.mds.v1.Instruction
-	54,  // 20: curve.nbd.mds.v1.HeartbeatReply.metadata:type_name -> curve.nbd.mds.v1.Progress
-	38,  // 21: curve.nbd.mds.v1.CopysetDescription.copyset:type_name -> curve.nbd.mds.v1.Copyset
-	52,  // 22: curve.nbd.mds.v1.CopysetDescription.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	59,  // 23: curve.nbd.mds.v1.CopysetList.copysets:type_name -> curve.nbd.mds.v1.CopysetDescription
-	101, // 24: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
-	54,  // 25: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	69,  // 26: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
-	69,  // 27: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
-	54,  // 28: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
-	102, // 29: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
-	88,  // 30: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
-	54,  // 31: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
-	103, // 32: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
-	99,  // 33: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
+	100, // 9: curve.nbd.mds.v1.RenewRequest.opens:type_name -> curve.nbd.mds.v1.RenewRequest.Open
+	102, // 10: curve.nbd.mds.v1.RenewReply.updates:type_name -> curve.nbd.mds.v1.RenewReply.Update
+	34,  // 11: curve.nbd.mds.v1.ResumeVolumeRequest.segments:type_name -> curve.nbd.mds.v1.Segment
+	34,  // 12: curve.nbd.mds.v1.SegmentPage.segments:type_name -> curve.nbd.mds.v1.Segment
+	41,  // 13: curve.nbd.mds.v1.RecordPage.records:type_name -> curve.nbd.mds.v1.Record
+	51,  // 14: curve.nbd.mds.v1.ServerList.servers:type_name -> curve.nbd.mds.v1.Server
+	56,  // 15: curve.nbd.mds.v1.RegisterRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	54,  // 16: curve.nbd.mds.v1.HeartbeatRequest.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	56,  // 17: curve.nbd.mds.v1.HeartbeatRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	51,  // 18: curve.nbd.mds.v1.HeartbeatReply.servers:type_name -> curve.nbd.mds.v1.Server
+	57,  // 19: curve.nbd.mds.v1.HeartbeatReply.instructions:type_name -> curve.nbd.mds.v1.Instruction
+	56,  // 20: curve.nbd.mds.v1.HeartbeatReply.metadata:type_name -> curve.nbd.mds.v1.Progress
+	40,  // 21: curve.nbd.mds.v1.CopysetDescription.copyset:type_name -> curve.nbd.mds.v1.Copyset
+	54,  // 22: curve.nbd.mds.v1.CopysetDescription.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	61,  // 23: curve.nbd.mds.v1.CopysetList.copysets:type_name -> curve.nbd.mds.v1.CopysetDescription
+	103, // 24: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
+	56,  // 25: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	71,  // 26: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
+	71,  // 27: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
+	56,  // 28: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
+	104, // 29: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
+	90,  // 30: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
+	56,  // 31: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
+	105, // 32: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
+	101, // 33: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
 	3,   // 34: curve.nbd.mds.v1.RenewReply.Update.volume:type_name -> curve.nbd.mds.v1.Volume
 	4,   // 35: curve.nbd.mds.v1.Meta.CreateVolume:input_type -> curve.nbd.mds.v1.CreateVolumeRequest
 	5,   // 36: curve.nbd.mds.v1.Meta.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	10,  // 37: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
-	12,  // 38: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
-	13,  // 39: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
-	14,  // 40: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
-	15,  // 41: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
+	12,  // 37: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
+	14,  // 38: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
+	15,  // 39: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
+	16,  // 40: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
+	17,  // 41: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
 	6,   // 42: curve.nbd.mds.v1.Meta.CutSnapshots:input_type -> curve.nbd.mds.v1.CutSnapshotsRequest
 	7,   // 43: curve.nbd.mds.v1.Meta.ListSnapshots:input_type -> curve.nbd.mds.v1.ListSnapshotsRequest
 	8,   // 44: curve.nbd.mds.v1.Meta.DropSnapshot:input_type -> curve.nbd.mds.v1.DropSnapshotRequest
-	16,  // 45: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
-	17,  // 46: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
-	18,  // 47: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
-	20,  // 48: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
-	22,  // 49: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
-	24,  // 50: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
-	28,  // 51: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
-	26,  // 52: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
-	30,  // 53: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
-	33,  // 54: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
-	34,  // 55: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
-	35,  // 56: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
-	37,  // 57: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
-	40,  // 58: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
-	41,  // 59: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
-	43,  // 60: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
-	45,  // 61: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
-	47,  // 62: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
-	51,  // 63: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
-	53,  // 64: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
-	57,  // 65: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
-	58,  // 66: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
-	61,  // 67: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
-	63,  // 68: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
-	65,  // 69: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
-	67,  // 70: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
-	80,  // 71: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
-	82,  // 72: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
-	90,  // 73: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
-	92,  // 74: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
-	94,  // 75: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
-	96,  // 76: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
-	70,  // 77: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
-	72,  // 78: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
-	74,  // 79: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
-	76,  // 80: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
-	78,  // 81: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
-	84,  // 82: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
-	86,  // 83: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
-	89,  // 84: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
-	3,   // 85: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 86: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
-	11,  // 87: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 88: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 89: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 90: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 91: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
-	11,  // 92: curve.nbd.mds.v1.Meta.CutSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	11,  // 93: curve.nbd.mds.v1.Meta.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	9,   // 94: curve.nbd.mds.v1.Meta.DropSnapshot:output_type -> curve.nbd.mds.v1.DropSnapshotReply
-	11,  // 95: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 96: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
-	19,  // 97: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
-	21,  // 98: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
-	23,  // 99: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
-	25,  // 100: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
-	29,  // 101: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
-	27,  // 102: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
-	31,  // 103: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
-	32,  // 104: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
-	32,  // 105: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
-	36,  // 106: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
-	38,  // 107: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
-	39,  // 108: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
-	42,  // 109: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
-	44,  // 110: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
-	46,  // 111: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
-	48,  // 112: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
-	49,  // 113: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
-	56,  // 114: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
-	50,  // 115: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
-	60,  // 116: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
-	62,  // 117: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
-	64,  // 118: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
-	66,  // 119: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
-	68,  // 120: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
-	81,  // 121: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
-	83,  // 122: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
-	91,  // 123: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
-	93,  // 124: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
-	95,  // 125: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
-	97,  // 126: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
-	71,  // 127: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
-	73,  // 128: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
-	75,  // 129: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
-	77,  // 130: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
-	79,  // 131: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
-	85,  // 132: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
-	87,  // 133: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
-	79,  // 134: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
-	85,  // [85:135] is the sub-list for method output_type
-	35,  // [35:85] is the sub-list for method input_type
+	10,  // 45: curve.nbd.mds.v1.Meta.MarkRollback:input_type -> curve.nbd.mds.v1.MarkRollbackRequest
+	18,  // 46: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
+	19,  // 47: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
+	20,  // 48: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
+	22,  // 49: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
+	24,  // 50: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
+	26,  // 51: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
+	30,  // 52: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
+	28,  // 53: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
+	32,  // 54: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
+	35,  // 55: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
+	36,  // 56: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
+	37,  // 57: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
+	39,  // 58: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
+	42,  // 59: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
+	43,  // 60: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
+	45,  // 61: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
+	47,  // 62: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
+	49,  // 63: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
+	53,  // 64: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
+	55,  // 65: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
+	59,  // 66: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
+	60,  // 67: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
+	63,  // 68: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
+	65,  // 69: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
+	67,  // 70: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
+	69,  // 71: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
+	82,  // 72: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
+	84,  // 73: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
+	92,  // 74: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
+	94,  // 75: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
+	96,  // 76: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
+	98,  // 77: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
+	72,  // 78: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
+	74,  // 79: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
+	76,  // 80: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
+	78,  // 81: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
+	80,  // 82: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
+	86,  // 83: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
+	88,  // 84: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
+	91,  // 85: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
+	3,   // 86: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 87: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
+	13,  // 88: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
+	3,   // 89: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 90: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 91: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 92: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
+	13,  // 93: curve.nbd.mds.v1.Meta.CutSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	13,  // 94: curve.nbd.mds.v1.Meta.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	9,   // 95: curve.nbd.mds.v1.Meta.DropSnapshot:output_type -> curve.nbd.mds.v1.DropSnapshotReply
+	11,  // 96: curve.nbd.mds.v1.Meta.MarkRollback:output_type -> curve.nbd.mds.v1.MarkRollbackReply
+	13,  // 97: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
+	3,   // 98: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
+	21,  // 99: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
+	23,  // 100: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
+	25,  // 101: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
+	27,  // 102: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
+	31,  // 103: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
+	29,  // 104: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
+	33,  // 105: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
+	34,  // 106: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
+	34,  // 107: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
+	38,  // 108: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
+	40,  // 109: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
+	41,  // 110: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
+	44,  // 111: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
+	46,  // 112: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
+	48,  // 113: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
+	50,  // 114: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
+	51,  // 115: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
+	58,  // 116: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
+	52,  // 117: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
+	62,  // 118: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
+	64,  // 119: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
+	66,  // 120: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
+	68,  // 121: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
+	70,  // 122: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
+	83,  // 123: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
+	85,  // 124: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
+	93,  // 125: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
+	95,  // 126: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
+	97,  // 127: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
+	99,  // 128: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
+	73,  // 129: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
+	75,  // 130: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
+	77,  // 131: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
+	79,  // 132: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
+	81,  // 133: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
+	87,  // 134: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
+	89,  // 135: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
+	81,  // 136: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
+	86,  // [86:137] is the sub-list for method output_type
+	35,  // [35:86] is the sub-list for method input_type
 	35,  // [35:35] is the sub-list for extension type_name
 	35,  // [35:35] is the sub-list for extension extendee
 	0,   // [0:35] is the sub-list for field type_name
@@ -7007,7 +7118,7 @@ func file_backend_pb_mds_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_mds_proto_rawDesc), len(file_backend_pb_mds_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   103,
+			NumMessages:   105,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

@@ -42,6 +42,7 @@ const (
 	Meta_CutSnapshots_FullMethodName    = "/curve.nbd.mds.v1.Meta/CutSnapshots"
 	Meta_ListSnapshots_FullMethodName   = "/curve.nbd.mds.v1.Meta/ListSnapshots"
 	Meta_DropSnapshot_FullMethodName    = "/curve.nbd.mds.v1.Meta/DropSnapshot"
+	Meta_MarkRollback_FullMethodName    = "/curve.nbd.mds.v1.Meta/MarkRollback"
 	Meta_ListRecycled_FullMethodName    = "/curve.nbd.mds.v1.Meta/ListRecycled"
 	Meta_RecoverVolume_FullMethodName   = "/curve.nbd.mds.v1.Meta/RecoverVolume"
 	Meta_PurgeVolume_FullMethodName     = "/curve.nbd.mds.v1.Meta/PurgeVolume"
@@ -79,6 +80,8 @@ type MetaClient interface {
 	ListSnapshots(ctx context.Context, in *ListSnapshotsRequest, opts ...grpc.CallOption) (*VolumePage, error)
 	// DropSnapshot may be sent again.
 	DropSnapshot(ctx context.Context, in *DropSnapshotRequest, opts ...grpc.CallOption) (*DropSnapshotReply, error)
+	// MarkRollback may be sent again.
+	MarkRollback(ctx context.Context, in *MarkRollbackRequest, opts ...grpc.CallOption) (*MarkRollbackReply, error)
 	ListRecycled(ctx context.Context, in *ListRecycledRequest, opts ...grpc.CallOption) (*VolumePage, error)
 	RecoverVolume(ctx context.Context, in *RecoverVolumeRequest, opts ...grpc.CallOption) (*Volume, error)
 	// PurgeVolume ends the time in which a volume can be recovered; its segments
@@ -205,6 +208,16 @@ func (c *metaClient) DropSnapshot(ctx context.Context, in *DropSnapshotRequest, 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DropSnapshotReply)
 	err := c.cc.Invoke(ctx, Meta_DropSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) MarkRollback(ctx context.Context, in *MarkRollbackRequest, opts ...grpc.CallOption) (*MarkRollbackReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MarkRollbackReply)
+	err := c.cc.Invoke(ctx, Meta_MarkRollback_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -408,6 +421,8 @@ type MetaServer interface {
 	ListSnapshots(context.Context, *ListSnapshotsRequest) (*VolumePage, error)
 	// DropSnapshot may be sent again.
 	DropSnapshot(context.Context, *DropSnapshotRequest) (*DropSnapshotReply, error)
+	// MarkRollback may be sent again.
+	MarkRollback(context.Context, *MarkRollbackRequest) (*MarkRollbackReply, error)
 	ListRecycled(context.Context, *ListRecycledRequest) (*VolumePage, error)
 	RecoverVolume(context.Context, *RecoverVolumeRequest) (*Volume, error)
 	// PurgeVolume ends the time in which a volume can be recovered; its segments
@@ -469,6 +484,9 @@ func (UnimplementedMetaServer) ListSnapshots(context.Context, *ListSnapshotsRequ
 }
 func (UnimplementedMetaServer) DropSnapshot(context.Context, *DropSnapshotRequest) (*DropSnapshotReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method DropSnapshot not implemented")
+}
+func (UnimplementedMetaServer) MarkRollback(context.Context, *MarkRollbackRequest) (*MarkRollbackReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method MarkRollback not implemented")
 }
 func (UnimplementedMetaServer) ListRecycled(context.Context, *ListRecycledRequest) (*VolumePage, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListRecycled not implemented")
@@ -721,6 +739,24 @@ func _Meta_DropSnapshot_Handler(srv interface{}, ctx context.Context, dec func(i
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MetaServer).DropSnapshot(ctx, req.(*DropSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_MarkRollback_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MarkRollbackRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).MarkRollback(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_MarkRollback_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).MarkRollback(ctx, req.(*MarkRollbackRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1095,6 +1131,10 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DropSnapshot",
 			Handler:    _Meta_DropSnapshot_Handler,
+		},
+		{
+			MethodName: "MarkRollback",
+			Handler:    _Meta_MarkRollback_Handler,
 		},
 		{
 			MethodName: "ListRecycled",

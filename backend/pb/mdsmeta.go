@@ -74,6 +74,7 @@ var openModes = map[OpenMode]backend.OpenMode{
 	OpenMode_OPEN_MODE_EXCLUSIVE: backend.OpenExclusive,
 	OpenMode_OPEN_MODE_TAKE_OVER: backend.OpenTakeOver,
 	OpenMode_OPEN_MODE_MOVE:      backend.OpenMove,
+	OpenMode_OPEN_MODE_ROLLBACK:  backend.OpenRollback,
 }
 
 // OpenModeOf is a mode as it goes over the wire; unspecified for one that is not

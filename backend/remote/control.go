@@ -158,18 +158,28 @@ func refMessage(ref backend.ChunkRef) *pb.ChunkRef {
 
 // Extents implements backend.Chunks.
 func (c *Chunks) Extents(ctx context.Context, vol backend.VolumeID, ref backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {
-	if err := ref.CheckRange(off, length); err != nil {
+	return c.extents(ctx, ref, &pb.GetExtentsRequest{Volume: uint64(vol), Offset: off, Length: length}, dst)
+}
+
+// Changes implements backend.Layers.
+func (c *Chunks) Changes(ctx context.Context, snapshot backend.VolumeID, ref backend.ChunkRef) ([]backend.Extent, error) {
+	return c.extents(ctx, ref, &pb.GetExtentsRequest{Volume: uint64(snapshot), Length: ref.Size, Changes: true}, nil)
+}
+
+func (c *Chunks) extents(ctx context.Context, ref backend.ChunkRef, req *pb.GetExtentsRequest, dst []backend.Extent) ([]backend.Extent, error) {
+	req.Chunk = refMessage(ref)
+	if err := ref.CheckRange(req.Offset, req.Length); err != nil {
 		return dst, err
 	}
 	var reply *pb.GetExtentsReply
 	err := c.onLeader(ctx, ref.Copyset, func(ctx context.Context, client pb.ChunkClient) (err error) {
-		reply, err = client.GetExtents(ctx, &pb.GetExtentsRequest{Volume: uint64(vol), Chunk: refMessage(ref), Offset: off, Length: length})
+		reply, err = client.GetExtents(ctx, req)
 		return err
 	})
 	if err != nil {
 		return dst, err
 	}
-	return appendExtents(dst, reply, length)
+	return appendExtents(dst, reply, req.Length)
 }
 
 // appendExtents checks that the runs cover the range exactly.

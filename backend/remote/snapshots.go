@@ -62,6 +62,12 @@ func (m *Meta) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeI
 	return info, err
 }
 
+// MarkRollback implements backend.Snapshots.
+func (m *Meta) MarkRollback(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, underWay bool) error {
+	_, err := ask(ctx, m, pb.MetaClient.MarkRollback, &pb.MarkRollbackRequest{Volume: uint64(id), Epoch: uint64(epoch), UnderWay: underWay})
+	return err
+}
+
 // Versions returns the highest versions that a copyset has heard of, of some volumes or of all.
 // ErrNotSupported if one of its chunkservers does not know snapshots.
 func (c *Chunks) Versions(ctx context.Context, copyset backend.CopysetID, volumes []backend.VolumeID) (map[backend.VolumeID]uint32, error) {

@@ -34,6 +34,8 @@ type Volume struct {
 	State    backend.VolumeState `json:"state"`
 	// Version is what clients write. It grows with each snapshot, and is 0 before the first.
 	Version uint32 `json:"version,omitempty"`
+	// RollingBack: see backend.VolumeRollingBack.
+	RollingBack bool `json:"rolling_back,omitempty"`
 	// Epoch of the last open.
 	Epoch backend.Epoch `json:"epoch,omitempty"`
 	// Lease is nil while nobody has the volume open.
@@ -160,6 +162,9 @@ func (v *Volume) Info() backend.VolumeInfo {
 	}
 	if v.State == VolumePurging {
 		i.State = backend.VolumeRecycled
+	}
+	if v.RollingBack && v.State == backend.VolumeActive {
+		i.State = backend.VolumeRollingBack
 	}
 	if v.RecycledAt != 0 {
 		i.RecycledAt = time.Unix(0, v.RecycledAt).UTC()
