@@ -17,8 +17,10 @@ type export struct {
 	name    string
 	// readOnly: every change is refused.
 	readOnly bool
-	stats    *exportStats
-	limits   *volume.Limits // the permits of all its clients
+	// forRollback: it is open for a rollback, and has no clients.
+	forRollback bool
+	stats       *exportStats
+	limits      *volume.Limits // the permits of all its clients
 
 	// current is the open that requests go to. Only an export in standby replaces it.
 	current atomic.Pointer[volume.Volume]
@@ -83,7 +85,9 @@ func (e *export) open(ctx context.Context, mayStandBy bool) (*export, error) {
 func (e *export) openVolume(ctx context.Context, mayStandBy bool) (*volume.Volume, error) {
 	g := e.gateway
 	mode := backend.OpenExclusive
-	if g.opts.TakeOver {
+	if e.forRollback {
+		mode = backend.OpenRollback
+	} else if g.opts.TakeOver {
 		mode = backend.OpenTakeOver
 	} else if mayStandBy {
 		// The owner may still serve the volume though the MDS does not hear from it: a client

@@ -201,6 +201,10 @@ func (g *Gateway) acquire(ctx context.Context, name string, mayStandBy bool) (*e
 		}
 		changing := e.ready
 		if e.opened && !e.closing {
+			if e.forRollback {
+				g.mu.Unlock()
+				return nil, fmt.Errorf("open volume %q: %w", name, backend.ErrRollingBack)
+			}
 			if e.isLost() {
 				g.setAside(e)
 				g.mu.Unlock()

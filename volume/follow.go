@@ -24,6 +24,9 @@ func Follow(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name 
 	if info, err = meta.Volume(ctx, name); err != nil {
 		return nil, info, err
 	}
+	if info.State == backend.VolumeRollingBack {
+		return nil, info, fmt.Errorf("follow volume %q: %w", name, backend.ErrRollingBack)
+	}
 	// Sessions number changes. As there are none, any session will do.
 	lease := backend.Lease{Volume: info, Epoch: info.Epoch, Session: 1}
 	if v, err = newVolume(ctx, meta, chunks, lease, o); err != nil {

@@ -24,6 +24,7 @@ until the volume changes. It is a read-only export of the name VOLUME@SNAPSHOT.
 		Subcommands: []*cli.Command{
 			snapshotCreateCommand(),
 			snapshotListCommand(),
+			snapshotRollbackCommand(),
 			snapshotRmCommand(),
 		},
 	}
@@ -87,6 +88,56 @@ func snapshotListCommand() *cli.Command {
 			})
 		},
 	}
+}
+
+func snapshotRollbackCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "rollback",
+		Usage:     "put a volume back to what a snapshot shows",
+		ArgsUsage: "VOLUME@SNAPSHOT",
+		Description: `Copies back what has changed since the snapshot. All snapshots stay, and a new one,
+before-rollback-TIME, keeps what the volume holds now. The volume keeps its size.
+Fails with exit code 4 while the volume is open. If it is interrupted, the volume
+cannot be opened until you roll it back again, to any snapshot.
+
+   curve-nbd volume snapshot rollback pg-data@monday`,
+		Flags: append([]cli.Flag{
+			&cli.BoolFlag{Name: "discard", Usage: "make no snapshot of what the volume holds now"},
+			outputFlag(),
+		}, clientFlags()...),
+		BashComplete: completeSnapshots,
+		Action:       rollBack,
+	}
+}
+
+func rollBack(ctx *cli.Context) error {
+	args, err := arguments(ctx, "VOLUME@SNAPSHOT")
+	if err != nil {
+		return err
+	}
+	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
+		// The deadline finds a gateway that does not answer. The rollback takes as long as it needs.
+		snapshot, err := gw.Volume(deadline, args[0])
+		if err != nil {
+			return err
+		}
+		kept, err := gw.RollBack(ctx.Context, snapshot.Name, ctx.Bool("discard"))
+		if err != nil {
+			return err
+		}
+		return show(ctx, rolledBack{Snapshot: snapshot.Name, Kept: kept})
+	})
+}
+
+// rolledBack is the outcome of a rollback.
+type rolledBack struct {
+	Snapshot string `json:"snapshot" yaml:"snapshot"`
+	Kept     string `json:"kept" yaml:"kept"`
+}
+
+func (r rolledBack) table(t table.Writer) {
+	t.AppendHeader(table.Row{"Rolled back to", "To undo it, roll back to"})
+	t.AppendRow(table.Row{r.Snapshot, r.Kept})
 }
 
 func snapshotRmCommand() *cli.Command {

@@ -75,4 +75,30 @@ func useSnapshot(t *testing.T, g *gateway) {
 	if err := client.Read(ctx, got, 16<<20-1<<19, 0); err != nil || !bytes.Equal(got, fresh) {
 		t.Errorf("the volume has lost what was written last (%v)", err)
 	}
+	useRollback(t, g)
+}
+
+func useRollback(t *testing.T, g *gateway) {
+	g.must("volume", "create", "vm", "--size", "2G")
+	offsets := []uint64{0, 8192, 32 << 20, 1 << 30} // the last two: a new chunk, a new segment
+	g.brieflyOpen("vm", func(v marked) {
+		v.write(0, 1)
+		v.write(8192, 1)
+		g.must("volume", "snapshot", "create", "vm@good")
+		for _, off := range offsets[1:] {
+			v.write(off, 2)
+		}
+		if o := g.cli("volume", "snapshot", "rollback", "vm@good"); o.code != exitBusy {
+			t.Errorf("rollback of an open volume: exit code %d, %s", o.code, o.stderr)
+		}
+	})
+	to := "vm@good"
+	for _, want := range [][]byte{{1, 1, 0, 0}, {1, 2, 2, 2}} { // the second one undoes the first
+		to = mustJSON[struct{ Kept string }](g, "volume", "snapshot", "rollback", to).Kept
+		g.brieflyOpen("vm", func(v marked) {
+			for i, off := range offsets {
+				v.want(off, want[i])
+			}
+		})
+	}
 }

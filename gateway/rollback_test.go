@@ -1,0 +1,132 @@
+package gateway
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// rollbackRig is a gateway on a data directory with the volume v.
+type rollbackRig struct {
+	backend.Chunks
+	t   *testing.T
+	dir string
+	g   *Gateway
+	// stop closes the gateway and the directory.
+	stop func()
+	// onChanges may interrupt a rollback.
+	onChanges func() error
+	done      chan error
+	rng       *rand.Rand
+}
+
+func newRollbackRig(t *testing.T, geometry backend.Geometry) *rollbackRig {
+	r := &rollbackRig{t: t, dir: t.TempDir(), done: make(chan error, 1), rng: rand.New(rand.NewPCG(1, 2))}
+	r.start()
+	t.Cleanup(func() { r.stop() })
+	geometry.ChunkSize, geometry.SegmentSize = 64<<10, 256<<10
+	r.ok(r.g.meta.CreateVolume(t.Context(), backend.VolumeSpec{Name: "v", Size: 600_001, Geometry: geometry}))
+	return r
+}
+
+func (r *rollbackRig) start() {
+	b, err := embedded.Open(r.dir, embedded.Options{Log: slog.New(slog.DiscardHandler)})
+	r.ok(nil, err)
+	r.Chunks, r.onChanges = b.Chunks(), func() error { return nil }
+	r.g = New(b.Meta(), r, Options{Owner: "test"})
+	r.stop = func() { r.ok(nil, errors.Join(r.g.Close(context.Background()), b.Close())) }
+}
+
+func (r *rollbackRig) ok(_ any, err error) {
+	if r.t.Helper(); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+func (r *rollbackRig) Changes(ctx context.Context, snapshot backend.VolumeID, chunk backend.ChunkRef) ([]backend.Extent, error) {
+	if err := r.onChanges(); err != nil {
+		return nil, err
+	}
+	return r.Chunks.(backend.Layers).Changes(ctx, snapshot, chunk)
+}
+
+func (r *rollbackRig) RequestDone(q *volume.Request) { r.done <- q.Err }
+
+// after makes some random changes, and returns the content.
+func (r *rollbackRig) after(changes int) []byte {
+	h, err := r.g.Open(r.t.Context(), "v")
+	r.ok(nil, err)
+	defer h.Release()
+	size := h.Info().Size
+	for i := range changes {
+		q := &volume.Request{Op: backend.OpZero, Off: r.rng.Int64N(size), Done: r}
+		if q.Len = min(size-q.Off, 1+r.rng.Int64N(1<<(10+i%9))); i%4 != 0 {
+			q.Op, q.Data = backend.OpWrite, bytes.Repeat([]byte{byte(r.rng.Uint32())}, int(q.Len))
+		}
+		h.Submit(q)
+		r.ok(nil, <-r.done)
+	}
+	content := make([]byte, size)
+	h.Submit(&volume.Request{Op: backend.OpRead, Len: size, Data: content, Done: r})
+	r.ok(nil, <-r.done)
+	return content
+}
+
+func (r *rollbackRig) rollBack(name string, want []byte) (kept string) {
+	r.t.Helper()
+	kept, err := r.g.RollBack(r.t.Context(), name, false)
+	if r.ok(nil, err); !bytes.Equal(r.after(0), want) {
+		r.t.Errorf("the volume is not what %s shows", name)
+	}
+	return kept
+}
+
+func TestRollbackCanBeUndone(t *testing.T) {
+	for _, geometry := range []backend.Geometry{{}, {StripeUnit: 8192, StripeCount: 2}} {
+		r := newRollbackRig(t, geometry)
+		old := make([]byte, 900_001)
+		copy(old, r.after(60))
+		r.ok(r.g.CreateSnapshots(t.Context(), []string{"v@old"}))
+		r.ok(r.g.meta.ResizeVolume(t.Context(), "v", int64(len(old))))
+		for range 3 {
+			newer := r.after(20)
+			r.rollBack(r.rollBack("v@old", old), newer)
+		}
+	}
+}
+
+func TestNobodySeesHalfARollback(t *testing.T) {
+	r := newRollbackRig(t, backend.Geometry{})
+	old := r.after(40)
+	r.ok(r.g.CreateSnapshots(t.Context(), []string{"v@old"}))
+	r.after(40)
+	wantRefused := func() {
+		if _, err := r.g.OpenOrStandBy(t.Context(), "v"); !errors.Is(err, backend.ErrBusy) {
+			t.Errorf("open: %v", err)
+		}
+	}
+	chunks := 0
+	r.onChanges = func() error {
+		wantRefused()
+		if chunks++; chunks > 5 {
+			return backend.ErrIO
+		}
+		return nil
+	}
+	if _, err := r.g.RollBack(t.Context(), "v@old", false); !errors.Is(err, backend.ErrIO) {
+		t.Fatal(err)
+	}
+	r.stop()
+	r.start()
+	wantRefused()
+	if kept := r.rollBack("v@old", old); kept != "" {
+		t.Errorf("the mixture was kept as %s", kept)
+	}
+}
