@@ -161,10 +161,12 @@ func TestClusterSnapshotsAreOneMomentWhileLeadersDie(t *testing.T) {
 	if list := mustJSON[[]volumeJSON](s.g, "volume", "snapshot", "list"); len(list) != 2*len(s.made) || c.layers() == 0 {
 		t.Errorf("%d snapshots in %d layers, want %d", len(list), c.layers(), 2*len(s.made))
 	}
+	du := func() int64 { return mustJSON[volumeJSON](s.g, "volume", "du", "a").AllocatedBytes }
+	withSnapshots := du()
 	for name := range s.made {
 		s.remove(name)
 	}
-	s.g.eventually("the space does not come back", func() bool { return c.layers() == 0 })
+	s.g.eventually("the space does not come back", func() bool { return c.layers() == 0 && du() < withSnapshots })
 	for _, one := range s.chains {
 		t.Logf("%d writes, the longest took %v", one.acked.Load(), one.longest)
 		if at := one.moment(t, volumes); at != one.acked.Load() {
