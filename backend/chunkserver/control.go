@@ -25,6 +25,8 @@ type control struct {
 	status func(brief bool) *pb.ServerStatus
 	// mayClaim returns why this server shall not ask for a leadership; nil if it may.
 	mayClaim func(to backend.ServerID) error
+	// checkPeers returns why a copyset cannot have snapshots; nil if it can.
+	checkPeers func(backend.CopysetID) error
 	// pace waits until so many bytes of a copyset may be copied.
 	pace func(ctx context.Context, id backend.CopysetID, bytes int) error
 	// scrub verifies a replica, and compares it with the others if it leads.
@@ -59,7 +61,12 @@ func (c *control) GetExtents(ctx context.Context, req *pb.GetExtentsRequest) (*p
 	if err != nil {
 		return nil, pb.ToStatus(err)
 	}
-	extents, err := r.Extents(ctx, backend.VolumeID(req.GetVolume()), ref, req.GetOffset(), req.GetLength(), nil)
+	var extents []backend.Extent
+	if req.GetChanges() {
+		extents, err = r.Changes(ctx, backend.VolumeID(req.GetVolume()), ref)
+	} else {
+		extents, err = r.Extents(ctx, backend.VolumeID(req.GetVolume()), ref, req.GetOffset(), req.GetLength(), nil)
+	}
 	if err != nil {
 		return nil, pb.ToStatus(stopping(err))
 	}

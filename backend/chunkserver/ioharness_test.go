@@ -19,6 +19,7 @@ import (
 // scripted is a replica that does what a test tells it: by default it is the leader
 // and serves from chunks.
 type scripted struct {
+	backend.Layers
 	chunks backend.Chunks
 
 	mu sync.Mutex
@@ -100,6 +101,10 @@ func (s *scripted) Delete(ctx context.Context, vol backend.VolumeID, refs []back
 func (s *scripted) Export(_ context.Context, req copyset.ExportRequest, emit func(copyset.Block) error) (copyset.ExportInfo, error) {
 	return s.export(req, emit)
 }
+
+func (s *scripted) Versions(context.Context) (map[backend.VolumeID]uint32, error) { return nil, nil }
+
+func (s *scripted) Step(context.Context, backend.SnapshotStep) error { return nil }
 
 func (s *scripted) ChunkIDs() []backend.ChunkID { return nil }
 

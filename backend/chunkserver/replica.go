@@ -14,6 +14,7 @@ import (
 
 // replica is what the server needs of a *copyset.Replica.
 type replica interface {
+	backend.Layers
 	Submit(op *backend.Op)
 	Try(op *backend.Op) bool
 	Extents(ctx context.Context, vol backend.VolumeID, chunk backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error)
@@ -34,6 +35,8 @@ type replica interface {
 	Compare(ctx context.Context, pace func(bytes int64) error) (copyset.ScrubResult, error)
 	Digest(ctx context.Context, tag, minApplied uint64) ([]uint32, error)
 	Mend(ctx context.Context, req copyset.MendRequest) error
+	Versions(ctx context.Context) (map[backend.VolumeID]uint32, error)
+	Step(ctx context.Context, step backend.SnapshotStep) error
 	Full(full bool)
 	FreeAhead()
 	Close() error

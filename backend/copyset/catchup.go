@@ -72,6 +72,7 @@ func (r *Replica) install(from io.Reader) error {
 	r.volumes.replace(st.volumes)
 	r.chunks.replace(st.chunks)
 	r.incoming.Store(nil)
+	r.layers.replace(st.layers)
 	r.applied.Store(st.applied)
 	r.applying.Store(max(st.applied, r.applying.Load()))
 	r.afterApply()

@@ -92,7 +92,7 @@ func (r *Replica) freeIfGone(leader backend.ServerID, req ExportRequest) error {
 	return r.store.Delete(ctx, req.Volume, []backend.ChunkRef{req.Chunk})
 }
 
-// ChunkIDs lists the chunks of the copyset, with those that an unfinished installation has pulled.
+// ChunkIDs lists the chunks and layers of the copyset, with those that an unfinished installation has pulled.
 func (r *Replica) ChunkIDs() []backend.ChunkID {
 	incoming := r.incoming.Load()
 	ids := r.chunks.ids()
