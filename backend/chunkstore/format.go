@@ -86,6 +86,16 @@ func blockSum(b []byte) uint32 {
 	return 1
 }
 
+// entryOf is blockSum for a layer. In an upper one, zeroBlockSum says that the block need not be read, so
+// other data with that checksum gets another entry.
+func entryOf(block []byte, upper bool) uint32 {
+	sum := blockSum(block)
+	if upper && sum == zeroBlockSum && !isZero(block) {
+		return 1
+	}
+	return sum
+}
+
 func isZero(b []byte) bool {
 	for len(b) > blockSize {
 		if !bytes.Equal(b[:blockSize], zeroBlock[:]) {

@@ -205,7 +205,7 @@ func adoptedSum(entry uint32, block []byte, upper bool) uint32 {
 	if isZero(block) && entry != zeroBlockSum && (entry == 0 || !upper) {
 		return 0
 	}
-	return blockSum(block)
+	return entryOf(block, upper)
 }
 
 // readFile fills p from the file. Bytes beyond its end are zeros.

@@ -89,7 +89,7 @@ func (c *chunk) readBlocks(p []byte, block int, how access) error {
 		return err
 	}
 	for i := 0; i < len(p); i += blockSize {
-		if sum, want := blockSum(p[i:i+blockSize]), c.table.entry(block+i/blockSize); sum != want {
+		if sum, want := entryOf(p[i:i+blockSize], c.upper), c.table.entry(block+i/blockSize); sum != want {
 			clear(p)
 			return fmt.Errorf("%w: %v of %v: block %d has sum %#x, expected %#x",
 				backend.ErrChecksum, c.id, c.vol.id, block+i/blockSize, sum, want)

@@ -5,7 +5,9 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"hash/crc32"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -245,4 +247,13 @@ func TestMergedLayerStaysAway(t *testing.T) {
 			t.Errorf("with the bug %q: a durable write is lost: %v", bug, lost)
 		}
 	}
+}
+
+func TestDataWithTheChecksumOfZerosIsData(t *testing.T) {
+	want := make([]byte, block)
+	binary.LittleEndian.PutUint64(want, crc32.Castagnoli<<1|1) // the polynomial changes no CRC
+	r, _ := layered(t, make([]byte, 2*block))
+	r.write(0, want)
+	r.write(block, want[:8])
+	r.wantContent(0, slices.Concat(want, want))
 }

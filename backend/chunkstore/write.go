@@ -38,7 +38,7 @@ func (s *Store) write(c *chunk, p []byte, off int64, how access) error {
 		case block == last && tailSum != 0:
 			c.setEntry(block, tailSum)
 		default:
-			c.setEntry(block, blockSum(p[at:at+blockSize]))
+			c.setEntry(block, entryOf(p[at:at+blockSize], c.upper))
 		}
 	}
 	s.changed(c)
@@ -53,7 +53,7 @@ func (c *chunk) mergedSum(block int, from int64, p []byte, how access) (uint32, 
 		return 0, err
 	}
 	copy(buf[from:], p)
-	return blockSum(buf[:]), nil
+	return entryOf(buf[:], c.upper), nil
 }
 
 func (c *chunk) readOrZero(buf *blockBuf, block int, how access) error {

@@ -70,7 +70,7 @@ func (s *Store) zeroPart(c *chunk, block int, from, to int64, keep bool) error {
 	if _, err := c.file.WriteAt(buf[from:to], off+from); err != nil {
 		return s.adoptAfter(c, block, block, "zero", err)
 	}
-	c.setEntry(block, blockSum(buf[:]))
+	c.setEntry(block, entryOf(buf[:], c.upper))
 	s.changed(c)
 	return nil
 }
