@@ -130,7 +130,7 @@ func (f *fleet) transfer(id backend.CopysetID, to *fleetServer) {
 		if time.Now().After(deadline) {
 			f.t.Fatalf("%v is not led by %s after %v; the last transfer said %q\n%s", id, to.name, patience, said, f.describe())
 		}
-		o := cli(f.t, nil, "leader", "transfer", "--mds", f.mds.listen, "--copyset", fmt.Sprint(uint32(id)), "--to", fmt.Sprint(uint32(to.id)))
+		o := cli(f.t, f.variables(), "leader", "transfer", "--mds", f.mds.listen, "--copyset", fmt.Sprint(uint32(id)), "--to", fmt.Sprint(uint32(to.id)))
 		said = o.stderr
 		for until := time.Now().Add(reportEvery); o.code == 0 && f.leader(id) != to && time.Now().Before(until); {
 			time.Sleep(10 * time.Millisecond) // between two questions

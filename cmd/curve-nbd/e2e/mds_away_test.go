@@ -24,6 +24,7 @@ var (
 		"lun add " + vm1 + " idle", "lun list", "lun rm " + vm1 + " 0", "lun resize " + vm1 + " 0 128M",
 		"acl add " + vm1 + " any", "acl list " + vm1, "acl rm " + vm1 + " any",
 		"chap set " + vm1 + " --user u --secret-file SECRET", "chap list " + vm1, "chap rm " + vm1 + " --user u",
+		"volume snapshot create idle@now", "volume snapshot list", "volume snapshot rm idle@old", "volume snapshot rollback idle@old",
 		"list-mapped", "status", "health",
 	}
 	commandsAtMDS = []string{
@@ -32,13 +33,11 @@ var (
 		"copyset list", "copyset recover 1", "leader transfer --copyset 1 --to cs2", "cluster status",
 		"cluster explain 1", "cluster speed", "cluster repair",
 	}
-	// commandsWithoutMDS start servers, are for when all MDS are lost, need a kernel with nbd, ask nobody, or
-	// are refused on a cluster.
+	// commandsWithoutMDS start servers, are for when all MDS are lost, need a kernel with nbd, or ask nobody.
 	commandsWithoutMDS = []string{
 		"serve", "cluster up", "cluster start", "cluster stop", "cluster down", "mds rebuild", "mds restore",
 		"cert client", "cert server", "cert list", "cert revoke", "cert renew", "token create",
 		"map", "unmap", "bench", "completion", "man", "version",
-		"volume snapshot create", "volume snapshot list", "volume snapshot rm",
 	}
 )
 

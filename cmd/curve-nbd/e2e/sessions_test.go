@@ -41,7 +41,9 @@ func (u *unit) stay() {
 		cmd.Wait()
 	})
 	lines := bufio.NewScanner(out)
-	for command, says := range map[string]string{"write": "wrote 65536/65536", "read": "read 65536/65536"} {
+	// In this order: QEMU does not read what it knows to be a hole.
+	for _, step := range [][2]string{{"write", "wrote 65536/65536"}, {"read", "read 65536/65536"}} {
+		command, says := step[0], step[1]
 		// One at a time: it does not look at what came along with a line.
 		if _, err := io.WriteString(in, command+" 0 64k\n"); err != nil {
 			u.t.Fatal(err)
