@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	watchEvery = 100 * time.Millisecond
+	watchEvery = 250 * time.Millisecond
 	// watchLate between two looks means that this process did not run: what looks slow then says
 	// nothing of the disk.
-	watchLate = 5 * watchEvery
+	watchLate = 3 * watchEvery
 	// cutEvery is how often the size of the log is looked at.
 	cutEvery = 10 * time.Second
 	// resignEvery is the time between two tries to hand over.
