@@ -13,7 +13,7 @@ const (
 	// maxChunksPerCall bounds the chunks named in one request.
 	maxChunksPerCall = 1 << 16
 	// exportBlocks is how many blocks one message of an export has.
-	exportBlocks = 256
+	exportBlocks = 32
 )
 
 // control serves the unary calls of chunk.proto.
@@ -264,7 +264,12 @@ func (c *control) ExportChunk(m *pb.ExportChunkRequest, stream pb.Chunk_ExportCh
 func exportRequest(m *pb.ExportChunkRequest) (copyset.ExportRequest, error) {
 	req := copyset.ExportRequest{
 		Chunk: refOf(m.GetChunk()), Volume: backend.VolumeID(m.GetVolume()), MinApplied: m.GetMinApplied(),
-		First: int(m.GetFirstBlock()), Count: int(m.GetBlockCount()), Have: m.GetHave(), Lost: m.GetLost(),
+		First: int(m.GetFirstBlock()), Count: int(m.GetBlockCount()), Have: m.GetFingerprints(), Lost: m.GetLost(),
+	}
+	if len(req.Have) == 0 { // from an older server: only holes will match
+		for _, sum := range m.GetHave() {
+			req.Have = append(req.Have, uint64(sum))
+		}
 	}
 	if !backend.ValidChunkSize(req.Chunk.Size) {
 		return req, fmt.Errorf("%w: export of a chunk of size %d", backend.ErrInvalid, req.Chunk.Size)

@@ -206,7 +206,7 @@ func TestExportArrivesWhole(t *testing.T) {
 	}
 	p := newPeers(func(backend.ServerID) string { return s.address }, nil)
 	defer p.close()
-	want := copyset.ExportRequest{Chunk: ref, Volume: 5, MinApplied: 66, First: 0, Count: 700, Have: []uint32{1, 2, 3}}
+	want := copyset.ExportRequest{Chunk: ref, Volume: 5, MinApplied: 66, First: 0, Count: 700, Have: []uint64{1, 2, 3}}
 	i := 0
 	info, err := p.Export(t.Context(), 1, 0, want, func(b copyset.Block) error {
 		if w := blocks[i]; b.Index != w.Index || b.Hole != w.Hole || !bytes.Equal(b.Data, w.Data) {

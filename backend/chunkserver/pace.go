@@ -8,6 +8,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset"
 )
 
 const (
@@ -16,14 +17,14 @@ const (
 	repairRate = 20 << 20
 	// patientRate is what is left for copies that nobody needs.
 	patientRate = 1 << 20
-	// paceBurst is at least the largest piece that is copied at once.
-	paceBurst = 2 << 20
+	// paceBurst is the largest piece that is copied at once. A client's request may wait for one.
+	paceBurst = exportBlocks * copyset.BlockBytes
 	// paceEvery is the time between two looks at the clients.
 	paceEvery = time.Second
 	// enoughSamples of latencies tell something about one in a hundred.
 	enoughSamples = 100
 	// slowerBy is how many times as long clients may wait as they did without copies.
-	slowerBy = 2
+	slowerBy = 1.3
 	// noticeable is the latency below which nobody minds.
 	noticeable = 2 * time.Millisecond
 )
@@ -152,5 +153,5 @@ func (g *governor) isNoticed() bool {
 	if g.quiet.count() < enoughSamples {
 		return g.rate > repairRate
 	}
-	return now > noticeable && now > slowerBy*g.quiet.p99()
+	return now > noticeable && float64(now) > slowerBy*float64(g.quiet.p99())
 }

@@ -90,8 +90,8 @@ func TestLostReplicasKeepTheirPace(t *testing.T) {
 	p.patient.SetLimit(patientRate)
 	took := func(id backend.CopysetID) time.Duration {
 		began := time.Now()
-		for range 6 { // the first two are the burst
-			if err := p.wait(context.Background(), id, 1<<20); err != nil {
+		for range 4 << 20 / paceBurst {
+			if err := p.wait(context.Background(), id, paceBurst); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -99,7 +99,7 @@ func TestLostReplicasKeepTheirPace(t *testing.T) {
 	}
 	p.instruct(&backend.Instructions{Replicas: []backend.Instruction{{Copyset: 1, Patient: true}, {Copyset: 2}}})
 	if needed, unneeded := took(2), took(1); needed > 2*time.Second || unneeded < 3*time.Second {
-		t.Errorf("6 MiB take %v for a lost replica, and %v for another one", needed, unneeded)
+		t.Errorf("4 MiB take %v for a lost replica, and %v for another one", needed, unneeded)
 	}
 	p.instruct(&backend.Instructions{Speed: backend.SpeedFast, Replicas: []backend.Instruction{{Copyset: 1, Patient: true}}})
 	if fast := took(1); fast > time.Second {

@@ -92,7 +92,7 @@ func (p *peers) Export(ctx context.Context, server backend.ServerID, id backend.
 	stream, err := client.ExportChunk(ctx, &pb.ExportChunkRequest{
 		Chunk:  &pb.ChunkRef{Id: uint64(ref.ID), Copyset: uint32(ref.Copyset), Size: ref.Size},
 		Volume: uint64(req.Volume), MinApplied: req.MinApplied,
-		FirstBlock: uint32(req.First), BlockCount: uint32(req.Count), Have: req.Have, Lost: req.Lost,
+		FirstBlock: uint32(req.First), BlockCount: uint32(req.Count), Fingerprints: req.Have, Have: holesOf(req.Have), Lost: req.Lost,
 	})
 	if err != nil {
 		return copyset.ExportInfo{}, pb.FromStatus(server.String(), err)
@@ -216,4 +216,16 @@ func (p *peers) close() {
 	for _, c := range p.conns {
 		c.conn.Close()
 	}
+}
+
+// holesOf has an older server send every block that is not a hole on both sides.
+func holesOf(fingerprints []uint64) []uint32 {
+	const noChecksum = 2 // 1 is that of blocks whose CRC is 0
+	have := make([]uint32, len(fingerprints))
+	for i, f := range fingerprints {
+		if f != 0 {
+			have[i] = noChecksum
+		}
+	}
+	return have
 }

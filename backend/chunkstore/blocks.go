@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/opencurve/curve-nbd/backend"
 )
 
@@ -32,6 +34,27 @@ func (s *Store) Sums(ctx context.Context, ref backend.ChunkRef, vol backend.Volu
 	return dst, true, nil
 }
 
+// fingerprint tells two versions of a block apart. Its checksum alone cannot: blocks that end with their own
+// CRC-32C, as those of ext4 do, all have the same one.
+func fingerprint(sum uint32, block []byte) uint64 { return uint64(sum)<<32 | xxhash.Sum64(block)>>32 }
+
+// Fingerprints reads a chunk, and returns a number for each block: 0 for one without space. It returns none
+// if the chunk has no file. If the table is damaged, it fails with backend.ErrChecksum.
+func (s *Store) Fingerprints(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID) (all []uint64, exists bool, err error) {
+	if err := ref.CheckRange(0, 0); err != nil {
+		return nil, false, err
+	}
+	all = make([]uint64, ref.Size/blockSize)
+	exists, err = s.Blocks(ctx, ref, vol, 0, len(all), nil, true, func(block int, data []byte) error {
+		all[block] = fingerprint(blockSum(data), data)
+		return nil
+	})
+	if !exists {
+		all = nil
+	}
+	return all, exists, err
+}
+
 // lockForBlocks returns the chunk with mu and the store's gate held shared. If the chunk has no
 // file, it returns nil and holds neither.
 func (s *Store) lockForBlocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID) (*chunk, error) {
@@ -51,12 +74,12 @@ func (s *Store) lockForBlocks(ctx context.Context, ref backend.ChunkRef, vol bac
 }
 
 // Blocks reads and verifies the blocks [first, first+count) of a chunk, and calls emit for each
-// whose checksum differs from the caller's. have has the caller's checksums from block first on;
+// that differs from the caller's. have has the caller's Fingerprints from block first on;
 // blocks beyond its end are holes. emit gets nil for a hole, and may use data until it returns. The
 // chunk may change between two calls. At a damaged block, Blocks fails with backend.ErrChecksum; or,
 // with lost, emit gets LostBlock. Blocks reports whether the chunk has a file; without one it is all
 // holes.
-func (s *Store) Blocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int, have []uint32, lost bool,
+func (s *Store) Blocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int, have []uint64, lost bool,
 	emit func(block int, data []byte) error) (exists bool, err error) {
 	blocks := int(ref.Size / blockSize)
 	if first < 0 || count < 0 || first > blocks || count > blocks-first {
@@ -94,7 +117,7 @@ type blockStep struct {
 	lost bool
 }
 
-func (s *Store) copyBlocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int, have []uint32, step *blockStep) (bool, error) {
+func (s *Store) copyBlocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int, have []uint64, step *blockStep) (bool, error) {
 	step.n = 0
 	c, err := s.lockForBlocks(ctx, ref, vol)
 	if err != nil {
@@ -110,14 +133,14 @@ func (s *Store) copyBlocks(ctx context.Context, ref backend.ChunkRef, vol backen
 		step.data = make([]byte, exportStep*blockSize)
 	}
 	for i := range count {
-		sum, was := uint32(0), uint32(0)
+		sum, was := uint32(0), uint64(0)
 		if exists {
 			sum = c.table.entry(first + i)
 		}
 		if i < len(have) {
 			was = have[i]
 		}
-		if sum == was {
+		if sum == 0 && was == 0 {
 			continue
 		}
 		at := step.n
@@ -129,7 +152,12 @@ func (s *Store) copyBlocks(ctx context.Context, ref backend.ChunkRef, vol backen
 				if !step.lost || !isDamage(err) {
 					return exists, err
 				}
+				if uint32(was>>32) == sum {
+					continue // the caller may have the last good copy
+				}
 				copy(data, LostBlock)
+			} else if was != 0 && fingerprint(sum, data) == was {
+				continue
 			}
 		}
 		step.n++

@@ -12,7 +12,7 @@ import (
 )
 
 // blocks collects what Blocks emits: nil for a hole.
-func (r *rig) blocks(first, count int, have []uint32) (map[int][]byte, bool, error) {
+func (r *rig) blocks(first, count int, have []uint64) (map[int][]byte, bool, error) {
 	got := map[int][]byte{}
 	exists, err := r.store.Blocks(r.Context(), testChunk, 1, first, count, have, false, func(i int, data []byte) error {
 		got[i] = bytes.Clone(data)
@@ -21,9 +21,9 @@ func (r *rig) blocks(first, count int, have []uint32) (map[int][]byte, bool, err
 	return got, exists, err
 }
 
-func (r *rig) sums() []uint32 {
+func (r *rig) fingerprints() []uint64 {
 	r.Helper()
-	sums, exists, err := r.store.Sums(r.Context(), testChunk, 1, nil)
+	sums, exists, err := r.store.Fingerprints(r.Context(), testChunk, 1)
 	if err != nil || !exists || len(sums) != modelChunkSize/block {
 		r.Fatalf("%d sums, exists %v, %v", len(sums), exists, err)
 	}
@@ -33,7 +33,7 @@ func (r *rig) sums() []uint32 {
 func TestBlocksLeavesOutWhatTheReaderHas(t *testing.T) {
 	r := newRig(t, crashfs.Options{})
 	r.write(0, content(1, 4*block))
-	have := r.sums()
+	have := r.fingerprints()
 	r.write(block, content(2, block))
 	r.write(8*block, content(3, block))
 	if err := r.do(backend.OpTrim, 2*block, make([]byte, block), 0); err != nil {
@@ -57,7 +57,7 @@ func TestBlocksLeavesOutWhatTheReaderHas(t *testing.T) {
 		t.Errorf("blocks 3 to 8: %d blocks, %v", len(got), err)
 	}
 	r.reopen()
-	if got, _, err = r.blocks(0, modelChunkSize/block, r.sums()); err != nil || len(got) != 0 {
+	if got, _, err = r.blocks(0, modelChunkSize/block, r.fingerprints()); err != nil || len(got) != 0 {
 		t.Errorf("with all sums known: %d blocks, %v", len(got), err)
 	}
 }
@@ -67,7 +67,7 @@ func TestBlocksOfAChunkWithoutAFileAreHoles(t *testing.T) {
 	if got, exists, err := r.blocks(0, 4, nil); len(got) != 0 || exists || err != nil {
 		t.Errorf("%v %v %v", got, exists, err)
 	}
-	if got, exists, err := r.blocks(0, 4, []uint32{0, 5}); len(got) != 1 || got[1] != nil || exists || err != nil {
+	if got, exists, err := r.blocks(0, 4, []uint64{0, 5}); len(got) != 1 || got[1] != nil || exists || err != nil {
 		t.Errorf("a block that the reader has and the store has not: %v %v %v", got, exists, err)
 	}
 	if sums, exists, err := r.store.Sums(t.Context(), testChunk, 1, nil); len(sums) != 0 || exists || err != nil {

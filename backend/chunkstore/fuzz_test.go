@@ -81,7 +81,7 @@ func FuzzTable(f *testing.F) {
 		switch sum := adoptedSum(entry, b[:], upper); {
 		case sum == 0 && b != zeroBlock:
 			t.Error("a block with data became a hole")
-		case sum != 0 && sum != blockSum(b[:]):
+		case sum != 0 && sum != entryOf(b[:], upper):
 			t.Errorf("adopted sum %#x does not match the block's %#x", sum, blockSum(b[:]))
 		}
 	})

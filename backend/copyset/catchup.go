@@ -156,7 +156,7 @@ func (r *Replica) pullChunk(ctx context.Context, ref backend.ChunkRef, vol backe
 }
 
 func (r *Replica) pullFrom(ctx context.Context, server backend.ServerID, ref backend.ChunkRef, vol backend.VolumeID, min uint64, lost bool) error {
-	have, exists, err := r.store.Sums(ctx, ref, vol, nil)
+	have, exists, err := r.store.Fingerprints(ctx, ref, vol)
 	if errors.Is(err, backend.ErrInvalid) {
 		// The file belongs to another volume: see taken.go.
 		r.slog.Error("a chunk cannot be stored: its id is taken", "chunk", ref.ID, "volume", vol, "err", err)

@@ -3,7 +3,9 @@ package copyset
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
+	"hash/crc32"
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -20,6 +22,15 @@ func (g *rig) snapshotAll() {
 			}
 		}
 	}
+}
+
+// leaveBehind makes sure that a stopped member needs a raft snapshot. To cut the logs is not enough: the
+// leader may hold a request with the entries, which waits for the member's return.
+func (g *rig) leaveBehind() {
+	g.t.Helper()
+	g.snapshotAll()
+	g.restart(g.leader().id)
+	g.awaitAllApplied()
 }
 
 // wantSameChunks compares every block of every chunk of the running members.
@@ -54,6 +65,28 @@ func contentOf(t testing.TB, m *member, id backend.ChunkID) []byte {
 	return p
 }
 
+// The superblock and the extent blocks of ext4 end with their own CRC-32C. So all their versions have the same one.
+func TestCatchUpPullsBlocksWhoseChecksumStays(t *testing.T) {
+	sealed := func(version byte) []byte {
+		b := pattern(version, BlockBytes-4)
+		return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
+	}
+	g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
+	c := g.client(1)
+	c.write(0, 0, sealed(1))
+	g.snapshotAll()
+	m := g.follower()
+	g.stop(m.id)
+	for version := range byte(10) {
+		c.write(0, 0, sealed(2+version))
+	}
+	c.write(1, 0, pattern(3, BlockBytes))
+	g.leaveBehind()
+	g.start(m, nil)
+	g.until("the follower has caught up", func() bool { return m.replica.Load().Pulled() > 0 && !m.replica.Load().installing.Load() })
+	g.wantSameChunks()
+}
+
 func TestFollowerTooFarBehindPullsOnlyWhatDiffers(t *testing.T) {
 	g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
 	c := g.client(1)
@@ -74,7 +107,7 @@ func TestFollowerTooFarBehindPullsOnlyWhatDiffers(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.write(9, 4096, pattern(9, 4096)) // a new chunk of one block
-	g.snapshotAll()
+	g.leaveBehind()
 	g.exported.Store(0)
 	g.start(m, nil)
 	g.until("the follower has caught up", func() bool { return m.replica.Load().Pulled() > 0 && !m.replica.Load().installing.Load() })
@@ -102,7 +135,7 @@ func TestSourceThatGoesOnChangingLeavesTheSameChunks(t *testing.T) {
 	for id := range backend.ChunkID(8) {
 		c.write(id, 0, pattern(byte(id+11), testChunkSize))
 	}
-	g.snapshotAll()
+	g.leaveBehind()
 	stop, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(stopped)
@@ -164,7 +197,7 @@ func TestInstallationCutShortIsMadeUpFor(t *testing.T) {
 	for i := range 3 { // more than the leader's log keeps, and news also if the follower got the first one
 		c.write(1, 0, pattern(byte(2+i), testChunkSize))
 	}
-	g.snapshotAll()
+	g.leaveBehind()
 	broken = true
 	g.start(m, nil)
 	broken = false

@@ -68,7 +68,7 @@
 // # Catching up
 //
 // When a follower lacks entries that the leader's log no longer has, the leader sends it the
-// small file (InstallSnapshot). The follower then compares checksums and pulls the blocks that
+// small file (InstallSnapshot). The follower then compares fingerprints and pulls the blocks that
 // differ, from the leader or from any other replica that has applied S (catchup.go). The source
 // goes on applying meanwhile, so these blocks are fuzzy too: they are as of S or later, up to the
 // source's last entry F. What is said above holds for them. Chunks that are not in the list are

@@ -98,7 +98,7 @@ func TestChunksOfAnUnfinishedInstallationAreNotForgotten(t *testing.T) {
 	for id := range backend.ChunkID(4) {
 		c.write(1+id, 0, pattern(1, 4096))
 	}
-	g.snapshotAll()
+	g.leaveBehind()
 	throttle.left.Store(2)
 	g.start(m, nil)
 	r := m.replica.Load()

@@ -92,9 +92,9 @@ type ExportRequest struct {
 	MinApplied uint64
 	// First and Count choose the blocks. Count 0 means all.
 	First, Count int
-	// Have are the checksums (crc32c; 0 for a hole) of the caller's own blocks from First on.
+	// Have are the fingerprints (0 for a hole) of the caller's own blocks from First on.
 	// Blocks that match are not sent. If it is empty, all blocks but holes are sent.
-	Have []uint32
+	Have []uint64
 	// Lost: send chunkstore.LostBlock in the place of a damaged block, instead of failing.
 	Lost bool
 }

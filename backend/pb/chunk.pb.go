@@ -561,8 +561,10 @@ type ExportChunkRequest struct {
 	FirstBlock uint32 `protobuf:"varint,4,opt,name=first_block,json=firstBlock,proto3" json:"first_block,omitempty"`
 	// 0 for all.
 	BlockCount uint32 `protobuf:"varint,5,opt,name=block_count,json=blockCount,proto3" json:"block_count,omitempty"`
-	// crc32c of the asker's blocks from first_block on, 0 for a hole: those that
+	// Those of the asker's blocks from first_block on, 0 for a hole: blocks that
 	// match are left out.
+	Fingerprints []uint64 `protobuf:"fixed64,8,rep,packed,name=fingerprints,proto3" json:"fingerprints,omitempty"`
+	// Older programs compare CRC-32C here. Now it only says where the holes (0) are.
 	Have []uint32 `protobuf:"fixed32,6,rep,packed,name=have,proto3" json:"have,omitempty"`
 	// Send chunkstore.LostBlock in the place of a damaged block, instead of failing.
 	Lost          bool `protobuf:"varint,7,opt,name=lost,proto3" json:"lost,omitempty"`
@@ -633,6 +635,13 @@ func (x *ExportChunkRequest) GetBlockCount() uint32 {
 		return x.BlockCount
 	}
 	return 0
+}
+
+func (x *ExportChunkRequest) GetFingerprints() []uint64 {
+	if x != nil {
+		return x.Fingerprints
+	}
+	return nil
 }
 
 func (x *ExportChunkRequest) GetHave() []uint32 {
@@ -1934,7 +1943,7 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x06chunks\x18\x03 \x03(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x06chunks\x12\x14\n" +
 	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x14\n" +
 	"\x05grant\x18\x05 \x01(\fR\x05grant\"\x13\n" +
-	"\x11DeleteChunksReply\"\xeb\x01\n" +
+	"\x11DeleteChunksReply\"\x8f\x02\n" +
 	"\x12ExportChunkRequest\x122\n" +
 	"\x05chunk\x18\x01 \x01(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x05chunk\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x04R\x06volume\x12\x1f\n" +
@@ -1943,7 +1952,8 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\vfirst_block\x18\x04 \x01(\rR\n" +
 	"firstBlock\x12\x1f\n" +
 	"\vblock_count\x18\x05 \x01(\rR\n" +
-	"blockCount\x12\x12\n" +
+	"blockCount\x12\"\n" +
+	"\ffingerprints\x18\b \x03(\x06R\ffingerprints\x12\x12\n" +
 	"\x04have\x18\x06 \x03(\aR\x04have\x12\x12\n" +
 	"\x04lost\x18\a \x01(\bR\x04lost\"\x82\x02\n" +
 	"\x10ExportChunkReply\x12B\n" +
