@@ -57,10 +57,10 @@ func (o Options) withDefaults() (Options, error) {
 		value time.Duration
 	}{
 		// Slower than a chunkserver's: an idle MDS shall cost next to nothing.
-		{&o.Ping, 150 * time.Millisecond},
-		{&o.Lease, 400 * time.Millisecond},
-		{&o.Promise, 475 * time.Millisecond},
-		{&o.Suspect, 600 * time.Millisecond},
+		{&o.Ping, 100 * time.Millisecond},
+		{&o.Lease, 250 * time.Millisecond},
+		{&o.Promise, 300 * time.Millisecond},
+		{&o.Suspect, 400 * time.Millisecond},
 		{&o.Heartbeat, time.Second},
 		{&o.StallLimit, time.Second},
 	} {
