@@ -29,6 +29,9 @@ func (tg *target) offerTLS(t testing.TB, l net.Listener, s setup) net.Listener {
 		return l
 	}
 	dir := t.TempDir()
+	if _, err := identity.Found(dir); err != nil {
+		t.Fatal(err)
+	}
 	source, err := identity.Open(dir, identity.Options{
 		Role: identity.Gateway, Name: "gw1", Logger: slog.New(slog.DiscardHandler),
 		Hosts: func() []string { return []string{"localhost", "127.0.0.1"} },
