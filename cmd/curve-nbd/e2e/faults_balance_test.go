@@ -103,10 +103,11 @@ func (f *fleet) grow(n int) {
 }
 
 // awaitBalance waits until all copysets have three good replicas, none of them on these servers, and the others hold
-// as many.
+// about as many.
 func (f *fleet) awaitBalance(gone ...backend.ServerID) {
 	f.t.Helper()
 	f.await("balance", func(ctx context.Context) bool {
+		time.Sleep(250 * time.Millisecond) // or the questions would be most of the load
 		servers, err := f.meta.Servers(ctx)
 		copysets, err2 := f.meta.Copysets(ctx)
 		if err != nil || err2 != nil || len(copysets) != f.o.copysets {
@@ -130,7 +131,8 @@ func (f *fleet) awaitBalance(gone ...backend.ServerID) {
 				least, most = min(least, held[s.ID]), max(most, held[s.ID])
 			}
 		}
-		return most-least < 2
+		// Servers are compared by how full they are. With two apart, a move may make the smaller one the fuller.
+		return most-least <= 2
 	})
 }
 
