@@ -27,6 +27,7 @@ func (f fsm) Apply(log *raft.Log) any { return f.ApplyBatch([]*raft.Log{log})[0]
 // ApplyBatch implements raft.BatchingFSM. The entries that arrive together are one change of the
 // file.
 func (f fsm) ApplyBatch(logs []*raft.Log) []any {
+	f.starting.Wait()
 	responses := make([]any, len(logs))
 	if err := f.applyLogs(logs); err != nil {
 		err = fmt.Errorf("%w: %v", backend.ErrClosed, err)
@@ -145,6 +146,7 @@ func (c cut) Release() {}
 
 // Restore implements raft.FSM.
 func (f fsm) Restore(from io.ReadCloser) error {
+	f.starting.Wait()
 	defer from.Close()
 	var b [8]byte
 	if _, err := io.ReadFull(from, b[:]); err != nil {

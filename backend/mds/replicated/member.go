@@ -62,6 +62,9 @@ type Member struct {
 	members sync.Mutex
 	learned learners
 
+	// starting holds the state machine back until raft is set: a leader may send entries before NewRaft returns.
+	starting sync.WaitGroup
+
 	failOnce sync.Once
 	failed   atomic.Pointer[error]
 	// life ends with the member; tasks are its goroutines.

@@ -61,7 +61,9 @@ func (m *Member) startRaft() error {
 	m.net = n
 	m.net.SetAddresses(m.self.Peers)
 	m.links = m.net.Group(groupID, m.entries)
+	m.starting.Add(1)
 	m.raft, err = raft.NewRaft(m.raftConfig(), fsm{m}, log, &raftgroup.Ballots{StableLog: m.entries}, &m.snaps, m.links)
+	m.starting.Done()
 	if err != nil {
 		return err
 	}
