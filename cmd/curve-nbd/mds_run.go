@@ -54,7 +54,7 @@ func runMDS(ctx *cli.Context) error {
 			return errors.Join(err, clients.Close())
 		}
 		tokens.terms.Store(terms)
-		s.followCertificates(func(ctx context.Context) { links.Follow(ctx, member.Addresses) })
+		s.followCertificates(func(ctx context.Context) { links.Follow(ctx, member.Others) })
 		server := mds.NewServerOf(member.Cluster(), terms.Current)
 		pb.RegisterMembersServer(server, member.Service())
 		s.run("mds", clients, server.Serve, server.Shutdown)

@@ -11,6 +11,11 @@ import (
 // Cluster is the id of the cluster whose metadata this member has.
 func (m *Member) Cluster() string { return m.self.Cluster }
 
+// Others are the addresses of all members but this one.
+func (m *Member) Others() []string {
+	return slices.DeleteFunc(m.Addresses(), func(address string) bool { return address == m.opts.Address })
+}
+
 // Addresses are those of all members.
 func (m *Member) Addresses() []string {
 	var all []string
