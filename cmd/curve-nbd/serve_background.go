@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -110,7 +111,12 @@ func spawnOrphan(args []string, log *os.File) (o orphan, err error) {
 		return o, err
 	}
 	id, err := process.Identify(pid)
-	return orphan{ID: id, said: said}, err
+	o = orphan{ID: id, said: said}
+	if errors.Is(err, process.ErrEnded) { // at once, as with a wrong flag
+		_ = tell.Close() // or exitCode would wait for this process
+		err = &endedError{pid: pid, code: o.exitCode()}
+	}
+	return o, err
 }
 
 // servesAs says that the process serves on a control socket.
