@@ -162,6 +162,8 @@ func (f *facts) viewMDS() []MDS {
 			view.State = stateUnknown
 		case member >= 0:
 			view = viewMember(f.members[member], view.PID)
+		case len(f.members) > 0 && m.PID > 0:
+			view.State, view.Leader = stateJoining, false
 		case len(f.members) > 0:
 			view.State, view.Leader = stateUnknown, false
 		}

@@ -46,6 +46,10 @@ func TestClusterStatusFindsWhatIsWrong(t *testing.T) {
 		{"healthy", func(*facts) {}, nil},
 		{"leader killed just now", func(f *facts) { f.chunkservers[1].PID = 0 }, []string{"cs2 is down", "copyset 7 has no leader"}},
 		{"follower killed just now", func(f *facts) { f.chunkservers[2].PID = 0 }, []string{"cs3 is down"}},
+		{"an MDS runs, and the others have yet to take it in", func(f *facts) {
+			f.members = []backend.MDSInfo{{ID: 1, Address: f.mds[0].Address, Alive: true, Voter: true, Leads: true}}
+			f.mds = append(f.mds, Server{ID: "mds2", Address: "127.0.0.1:6702", PID: 101})
+		}, []string{"mds2 has no vote yet"}},
 		{"no leader", func(f *facts) { f.copysets[0].Leader = 0 }, []string{"copyset 7 has no leader"}},
 		{"silent chunkserver", func(f *facts) { f.servers[0].State = backend.ServerUnstable }, []string{"cs1 is unstable"}},
 		{"two of three silent", func(f *facts) {
