@@ -36,12 +36,12 @@ echo
 awk -v long="$long" 'BEGIN { printf "%9s  %-6s  %s\n", "SECONDS", "RESULT", "TEST" }
   $1 >= long || $2 != "PASS" { printf "%9.1f  %-6s  %s\n", $1, $2, $3 }' <<<"$results"
 echo
-# Of each failure the first line, which has the place, and the last ones, which have the cause.
+# Of each failure the first message and the last ones, which have the cause, without the logs in them.
 awk 'function brief(  i) {
-    for (i = 1; i <= n; i++) if (i <= 2 || i > n - 3) print substr(said[i], 1, 300)
+    for (i = 1; i <= n; i++) if (i <= 2 || i > n - 5) print substr(said[i], 1, 600)
     n = 0
   }
-  /^$/ { next }
+  /^ *$/ || /^        / { next }
   /^--- / { brief() }
   { said[++n] = $0 }
   END { brief() }' <<<"$failures"

@@ -124,7 +124,7 @@ func (c *cluster) await(what string, cond func(v clusterJSON) bool) (v clusterJS
 			return v
 		}
 	}
-	c.t.Fatalf("not in time: %s: %v, %+v\n%s", what, err, v, c.logs())
+	c.t.Fatalf("not in time: %s: %v, %q\n%+v\n%s", what, err, v.Reasons, v, c.logs())
 	return v
 }
 
