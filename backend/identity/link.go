@@ -16,6 +16,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/socket"
 )
 
 // Mode says whether the servers of a cluster encrypt what they say to each other.
@@ -98,8 +99,8 @@ func (k *Links) refresh(ctx context.Context, mds []string) error {
 }
 
 // established returns a connection whose handshake is done.
-func (k *Links) established(secure *tls.Conn, below *socket) *conn {
-	c := &conn{Conn: secure, below: below, links: k, peer: secure.ConnectionState().PeerCertificates[0]}
+func (k *Links) established(secure *socket.TLS) *conn {
+	c := &conn{TLS: secure, links: k, peer: secure.ConnectionState().PeerCertificates[0]}
 	k.open.Store(c, nil)
 	return c
 }
@@ -115,10 +116,9 @@ func (k *Links) Dial(to Role) func(ctx context.Context, address string) (net.Con
 		if err != nil {
 			return nil, err
 		}
-		below := newSocket(raw)
-		secure := tls.Client(below, k.source.current.Load().dials(to))
+		secure := socket.NewTLS(raw, tls.Client, k.source.current.Load().dials(to))
 		if err = secure.HandshakeContext(ctx); err == nil {
-			return k.established(secure, below), nil
+			return k.established(secure), nil
 		}
 		raw.Close()
 		if k.mode == ModeAccept && ctx.Err() == nil && isPlain(err) {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/socket"
 )
 
 // links are those of a role that shares the directory.
@@ -158,7 +159,7 @@ func TestBuffersArriveAsTheyWere(t *testing.T) {
 	go func() {
 		conn, err := links(t, dir, Gateway, ModeRequire).Dial(MDS)(t.Context(), l.Addr().String())
 		if err == nil {
-			err = errors.Join(conn.(interface{ WriteBuffers(net.Buffers) error }).WriteBuffers(pieces), conn.Close())
+			err = errors.Join(conn.(socket.Conn).WriteBuffers(pieces), conn.Close())
 		}
 		sent <- err
 	}()

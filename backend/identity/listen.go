@@ -10,6 +10,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/socket"
 )
 
 const (
@@ -22,6 +24,10 @@ const (
 	acceptPause = 10 * time.Millisecond
 	// handshakeRecord is the first byte that a client of TLS sends (RFC 8446, 5.1).
 	handshakeRecord = 22
+	// maxUnread bounds what is read from a peer that was refused, in bytes.
+	maxUnread = 64 << 10
+	// probeSize is enough bytes for a server to choose a protocol.
+	probeSize = 16
 )
 
 var errPlain = errors.New("it does not encrypt: it has --tls off, or is an older program; while a cluster changes to TLS, use --tls accept")
@@ -142,7 +148,7 @@ func (l *listener) admit(ctx context.Context, raw net.Conn) {
 
 // shakeHands returns no connection if there is nothing more to say on it.
 func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, error) {
-	below := newSocket(raw)
+	below := socket.Of(raw)
 	switch first, err := below.Peek(1); {
 	case err != nil:
 		return nil, nil // somebody looked whether the port is open
@@ -154,7 +160,7 @@ func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, erro
 		return nil, errPlain
 	}
 	wantsIssuer := false
-	secure := tls.Server(below, &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	secure := socket.NewTLS(below, tls.Server, &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		m := l.links.source.current.Load()
 		config := m.accepts(tls.VersionTLS13, l.from)
 		if wantsIssuer = l.issuer != nil && slices.Contains(hello.SupportedProtos, issuerProtocol); wantsIssuer {
@@ -167,9 +173,9 @@ func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, erro
 		return nil, err
 	}
 	if wantsIssuer {
-		return nil, l.issuer.serve(ctx, secure)
+		return nil, l.issuer.serve(ctx, secure.Conn)
 	}
-	return l.links.established(secure, below), nil
+	return l.links.established(secure), nil
 }
 
 // linger waits until the peer has closed the connection, or a second. If the server closed it while
@@ -177,7 +183,7 @@ func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, erro
 func linger(raw net.Conn) {
 	half, ok := raw.(interface{ CloseWrite() error })
 	if ok && half.CloseWrite() == nil && raw.SetReadDeadline(time.Now().Add(time.Second)) == nil {
-		_, _ = io.CopyN(io.Discard, raw, socketBuffer)
+		_, _ = io.CopyN(io.Discard, raw, maxUnread)
 	}
 }
 
@@ -189,7 +195,7 @@ func AnswersStrangers(ctx context.Context, address string) bool {
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	zeros := make([]byte, peekBuffer) // gRPC sends its settings before it looks at them
+	zeros := make([]byte, probeSize) // gRPC sends its settings before it looks at them
 	if _, err = conn.Write(zeros); err == nil {
 		_, err = conn.Read(zeros)
 	}

@@ -11,12 +11,14 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/socket"
 )
 
 // link is a connection after its handshake. Requests go one way, answers the other. It has two
-// goroutines: one calls read, the other runs write.
+// goroutines: one calls read, the other runs write. Waking that one costs more than a small write, so
+// whoever finds the link idle sends its message itself.
 type link struct {
-	conn        net.Conn
+	conn        socket.Conn
 	kind        uint8
 	peer        backend.ServerID
 	incarnation uint64
@@ -24,7 +26,10 @@ type link struct {
 	mu sync.Mutex
 	// work wakes the writing goroutine, space those who wait for a shorter queue.
 	work, space sync.Cond
-	fill        *batch
+	// fill takes new messages. spare is nil while a batch is being written.
+	fill, spare *batch
+	// begun: the connection has the rest of a batch, for the writing goroutine.
+	begun bool
 	// queued is the size of fill and of the batch that is being written.
 	queued int
 	closed error
@@ -37,7 +42,7 @@ type link struct {
 var errLinkClosed = errors.New("link closed")
 
 func newLink(conn net.Conn, kind uint8, h hello) *link {
-	l := &link{conn: conn, kind: kind, peer: h.from, incarnation: h.incarnation, fill: &batch{}, calls: map[uint64]*call{}}
+	l := &link{conn: socket.Of(conn), spare: &batch{}, kind: kind, peer: h.from, incarnation: h.incarnation, fill: &batch{}, calls: map[uint64]*call{}}
 	l.work.L, l.space.L = &l.mu, &l.mu
 	return l
 }
@@ -94,48 +99,54 @@ func (l *link) isClosed() bool {
 
 // write sends what is queued until the link closes.
 func (l *link) write() {
-	spare := &batch{}
-	for {
-		l.mu.Lock()
-		for l.fill.empty() && l.closed == nil {
+	var err error
+	l.mu.Lock()
+	for l.closed == nil && err == nil {
+		if l.pendingLocked() {
+			err = l.writeLocked(true)
+		} else {
 			l.work.Wait()
 		}
-		if l.closed != nil {
-			l.mu.Unlock()
-			return
-		}
-		out := l.fill
-		l.fill = spare
-		l.mu.Unlock()
-
-		l.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
-		if err := writeAll(l.conn, out.buffers()); err != nil {
-			l.close(err)
-			return
-		}
-		l.mu.Lock()
-		l.queued -= out.bytes
-		l.space.Broadcast()
-		l.mu.Unlock()
-		out.reset()
-		spare = out
+	}
+	l.mu.Unlock()
+	if err != nil {
+		l.close(err)
 	}
 }
 
-// writeAll writes a batch. A connection that encrypts wants all of it at once.
-func writeAll(conn net.Conn, v net.Buffers) error {
-	if joins, ok := conn.(interface{ WriteBuffers(net.Buffers) error }); ok {
-		return joins.WriteBuffers(v)
+// pendingLocked says whether there is something to write, and nobody does.
+func (l *link) pendingLocked() bool { return l.spare != nil && (l.begun || !l.fill.empty()) }
+
+// writeLocked writes the queue. It unlocks mu meanwhile. Without wait, it cannot fail.
+func (l *link) writeLocked(wait bool) (err error) {
+	out, all := l.fill, true
+	l.fill, l.spare = l.spare, nil
+	l.mu.Unlock()
+	if wait {
+		l.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
+		err = l.conn.WriteBuffers(out.buffers())
+	} else {
+		all = l.conn.WriteNow(out.buffers())
 	}
-	_, err := v.WriteTo(conn)
+	l.mu.Lock()
+	l.queued -= out.bytes
+	out.reset()
+	l.spare, l.begun = out, !all
+	l.space.Broadcast()
 	return err
 }
 
-// sentLocked counts a message that was added to the queue, which had before bytes. It returns false
-// if the queue is too long.
+// inlineBytes is the largest message that is sent without the writing goroutine.
+const inlineBytes = 64 << 10
+
+// sentLocked sends a message that was added to the queue, which had before bytes, or has it sent. It
+// returns false if the queue is too long.
 func (l *link) sentLocked(before int) bool {
 	l.queued += l.fill.bytes - before
-	if before == 0 {
+	if before == 0 && l.spare != nil && !l.begun && l.queued <= inlineBytes {
+		_ = l.writeLocked(false)
+	}
+	if l.pendingLocked() {
 		l.work.Signal()
 	}
 	limit := queueMax

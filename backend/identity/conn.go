@@ -1,0 +1,37 @@
+package identity
+
+import (
+	"crypto/x509"
+	"net"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/socket"
+)
+
+// conn is an encrypted connection to a known peer.
+type conn struct {
+	*socket.TLS
+	links *Links
+	peer  *x509.Certificate
+}
+
+// Close implements net.Conn.
+func (c *conn) Close() error {
+	c.links.open.Delete(c)
+	return c.TLS.Close()
+}
+
+// RemoteAddr implements net.Conn.
+func (c *conn) RemoteAddr() net.Addr {
+	who := nameIn(c.peer)
+	return backend.Peer{Addr: c.TLS.RemoteAddr(), Role: string(who.Role), Name: who.Name}
+}
+
+// Read implements net.Conn.
+func (c *conn) Read(b []byte) (int, error) {
+	n, err := c.TLS.Read(b)
+	if err != nil {
+		err = explain(err) // with TLS 1.3, a client learns only now that it was refused
+	}
+	return n, err
+}
