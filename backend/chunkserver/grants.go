@@ -29,8 +29,8 @@ type open struct {
 	epoch  backend.Epoch
 }
 
-func newGrants(ctx context.Context, verify pb.VerifyFunc, log *slog.Logger) *grants {
-	return &grants{verify: verify, holder: pb.Caller(ctx), log: log, say: rate.Sometimes{Interval: time.Minute}, byOpen: map[open]pb.Grant{}}
+func newGrants(holder backend.Peer, verify pb.VerifyFunc, log *slog.Logger) *grants {
+	return &grants{verify: verify, holder: holder, log: log, say: rate.Sometimes{Interval: time.Minute}, byOpen: map[open]pb.Grant{}}
 }
 
 // add takes a GRANT frame. A bad one does not end the stream, which other volumes use too.

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/reflection/grpc_reflection_v1"
 
@@ -313,12 +315,16 @@ func TestServerRefusesBeyondItsLimits(t *testing.T) {
 
 func TestHealthAndReflectionAnswer(t *testing.T) {
 	s, _ := serveMemory(t)
-	raw := dialRaw(t, s.address)
-	h, err := grpc_health_v1.NewHealthClient(raw.conn).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
+	conn, err := grpc.NewClient("passthrough:///"+s.address, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	h, err := grpc_health_v1.NewHealthClient(conn).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
 	if err != nil || h.GetStatus() != grpc_health_v1.HealthCheckResponse_SERVING {
 		t.Errorf("health: %v, %v", h, err)
 	}
-	stream, err := grpc_reflection_v1.NewServerReflectionClient(raw.conn).ServerReflectionInfo(t.Context())
+	stream, err := grpc_reflection_v1.NewServerReflectionClient(conn).ServerReflectionInfo(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,13 +2,10 @@ package chunkserver
 
 import (
 	"bytes"
-	"context"
+	"crypto/rand"
+	"errors"
+	"net"
 	"testing"
-
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/status"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
@@ -17,47 +14,28 @@ import (
 
 // rawStream speaks frames by hand.
 type rawStream struct {
-	t      testing.TB
-	conn   *grpc.ClientConn
-	stream grpc.ClientStream
+	t testing.TB
+	pb.Stream
 }
 
 func dialRaw(t testing.TB, address string) *rawStream {
 	t.Helper()
-	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	ctx, cancel := context.WithCancel(context.Background())
-	t.Cleanup(cancel)
-	stream, err := pb.OpenIO(ctx, conn)
+	stream, err := pb.OpenData(conn)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &rawStream{t: t, conn: conn, stream: stream}
-}
-
-func (r *rawStream) send(b []byte) error {
-	f := pb.FrameOf(&b)
-	return r.stream.SendMsg(&f)
-}
-
-func (r *rawStream) receive() ([]byte, error) {
-	var f pb.Frame
-	if err := r.stream.RecvMsg(&f); err != nil {
-		return nil, err
-	}
-	defer f.Free()
-	b := make([]byte, f.Len())
-	f.CopyTo(b, 0)
-	return b, nil
+	return &rawStream{t, stream}
 }
 
 func (r *rawStream) hello() {
 	r.t.Helper()
-	r.send(pb.AppendHello(nil, pb.Hello{Version: pb.Version, Client: "raw"}))
-	if b, err := r.receive(); err != nil {
+	r.Send(pb.AppendHello(nil, pb.Hello{Version: pb.Version, Client: "raw"}))
+	if b, err := r.Receive(); err != nil {
 		r.t.Fatal(err)
 	} else if _, err := pb.ReadWelcome(b); err != nil {
 		r.t.Fatal(err)
@@ -78,24 +56,24 @@ func TestBrokenProtocolEndsTheStreamAndNothingElse(t *testing.T) {
 		name  string
 		hello bool
 		frame []byte
-		want  codes.Code
+		want  error
 	}{
-		{"another version", false, pb.AppendHello(nil, pb.Hello{Version: 99}), codes.Unimplemented},
-		{"no hello", false, pb.AppendAsk(nil, 1), codes.InvalidArgument},
-		{"an empty frame", true, nil, codes.InvalidArgument},
-		{"an unknown type", true, []byte{77, 0, 0, 0}, codes.InvalidArgument},
-		{"a server's frame", true, pb.AppendRoute(nil, nil), codes.InvalidArgument},
-		{"an operation without its payload", true, frame, codes.InvalidArgument},
-		{"a reserved byte", true, bad(3, 1), codes.InvalidArgument},
-		{"a cancel that is too long", true, append(pb.AppendCancel(nil, 1), make([]byte, 100)...), codes.InvalidArgument},
+		{"another version", false, pb.AppendHello(nil, pb.Hello{Version: 99}), backend.ErrNotSupported},
+		{"no hello", false, pb.AppendAsk(nil, 1), backend.ErrInvalid},
+		{"an empty frame", true, nil, backend.ErrInvalid},
+		{"an unknown type", true, []byte{77, 0, 0, 0}, backend.ErrInvalid},
+		{"a server's frame", true, pb.AppendRoute(nil, nil), backend.ErrInvalid},
+		{"an operation without its payload", true, frame, backend.ErrInvalid},
+		{"a reserved byte", true, bad(3, 1), backend.ErrInvalid},
+		{"a cancel that is too long", true, append(pb.AppendCancel(nil, 1), make([]byte, 100)...), backend.ErrInvalid},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			raw := dialRaw(t, s.address)
 			if tc.hello {
 				raw.hello()
 			}
-			raw.send(tc.frame)
-			if _, err := raw.receive(); status.Code(err) != tc.want {
+			raw.Send(tc.frame)
+			if _, err := raw.Receive(); !errors.Is(err, tc.want) {
 				t.Errorf("got %v, want %v", err, tc.want)
 			}
 		})
@@ -103,8 +81,8 @@ func TestBrokenProtocolEndsTheStreamAndNothingElse(t *testing.T) {
 	// A range that is wrong is the operation's fault, not the stream's.
 	raw := dialRaw(t, s.address)
 	raw.hello()
-	raw.send(bad(71, 0x7f)) // an offset of 2 GiB
-	b, err := raw.receive()
+	raw.Send(bad(71, 0x7f)) // an offset of 2 GiB
+	b, err := raw.Receive()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -130,9 +108,9 @@ func TestClientThatTakesNoRepliesHoldsUpOnlyItself(t *testing.T) {
 	sent := make(chan int, 1)
 	go func() {
 		n := 0
-		for range 2000 { // 2 GB of replies; the windows hold some of the requests
+		for range 200 { // 200 MB of replies; the sockets hold the requests
 			pb.SetRequest(frame, uint64(n))
-			if raw.send(bytes.Clone(frame)) != nil {
+			if raw.Send(bytes.Clone(frame)) != nil {
 				break
 			}
 			n++
@@ -156,5 +134,23 @@ func TestClientThatTakesNoRepliesHoldsUpOnlyItself(t *testing.T) {
 			t.Errorf("%d bytes wait for a client that takes nothing, more than %d", st.unsent, limit)
 		}
 		st.mu.Unlock()
+	}
+}
+
+func TestServerThatSpeaksOnlyGRPCIsUsed(t *testing.T) {
+	s, _ := serveMemory(t)
+	old, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	go s.grpc.Serve(old)
+	s.address = old.Addr().String()
+	c := dialChunks(t, bookOf(s), remote.Options{})
+	for _, size := range []int64{4096, 4096, 1 << 20} {
+		write, read := newOp(backend.OpWrite, 0, size), newOp(backend.OpRead, 0, size)
+		rand.Read(write.Data)
+		if err := errors.Join(start(c, write).wait(t), start(c, read).wait(t)); err != nil || !bytes.Equal(read.Data, write.Data) {
+			t.Fatalf("%d bytes do not come back: %v", size, err)
+		}
 	}
 }

@@ -216,7 +216,7 @@ func (s *ioServer) serve(t testing.TB, lis net.Listener) {
 	})
 	go func() {
 		defer close(s.served)
-		s.grpc.Serve(lis)
+		s.ioService.serve(lis, s.grpc)
 	}()
 	t.Cleanup(s.stop)
 }
@@ -225,7 +225,7 @@ func (s *ioServer) serve(t testing.TB, lis net.Listener) {
 func (s *ioServer) stop() {
 	s.grpc.Stop()
 	<-s.served
-	s.senders.Wait()
+	s.running.Wait()
 }
 
 // addressBook is a remote.Resolver of a fixed cluster.

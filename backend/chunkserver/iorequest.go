@@ -17,6 +17,8 @@ type request struct {
 	id uint64
 	// reply is the frame for the reply to a read: room for the header, then op.Data.
 	reply *[]byte
+	// head is the frame for all other replies.
+	head [pb.ReplySize]byte
 	// began is when it came, zero if it is not timed.
 	began time.Time
 	// admitted is the payload that was counted by admission, -1 if the operation was not admitted.
@@ -32,9 +34,9 @@ var errOverload = fmt.Errorf("%w: the chunkserver has too many operations under 
 
 // startOp starts the operation in an OP frame. It returns an error only if the frame is malformed,
 // which ends the stream. An error of the operation goes into its reply.
-func (st *ioStream) startOp(head []byte, f *pb.Frame) error {
+func (st *ioStream) startOp(frame []byte) error {
 	r := requestPool.Get().(*request)
-	id, err := pb.ReadOp(head, f.Len(), &r.op)
+	id, err := pb.ReadOp(frame, len(frame), &r.op)
 	if err != nil {
 		requestPool.Put(r)
 		return err
@@ -61,19 +63,12 @@ func (st *ioStream) startOp(head []byte, f *pb.Frame) error {
 		return nil
 	}
 	r.admitted = size
-	var assembled *[]byte
 	switch r.op.Kind {
 	case backend.OpRead:
 		r.reply = pb.Pool.Get(pb.ReplySize + int(size))
 		r.op.Data = (*r.reply)[pb.ReplySize:]
 	case backend.OpWrite:
-		data, whole := f.Whole(pb.OpSize)
-		if !whole {
-			assembled = pb.Pool.Get(int(size))
-			f.CopyTo(*assembled, pb.OpSize)
-			data = *assembled
-		}
-		r.op.Data = data
+		r.op.Data = frame[pb.OpSize:]
 	}
 	if err := r.op.Check(); err != nil {
 		r.fail(&err)
@@ -81,9 +76,6 @@ func (st *ioStream) startOp(head []byte, f *pb.Frame) error {
 		target.Submit(&r.op)
 	}
 	// r may be in use for another request now. The replica has copied the payload of a change.
-	if assembled != nil {
-		pb.Pool.Put(assembled)
-	}
 	return nil
 }
 
@@ -102,7 +94,7 @@ func (r *request) fail(err *error) {
 	r.OpDone(&r.op)
 }
 
-// try serves a read if that needs no waiting. It sends the reply itself if nobody else is sending.
+// try serves a read if that needs no waiting. The receiver sends the reply later, with others.
 func (r *request) try(target replica) bool {
 	if !target.Try(&r.op) {
 		return false
@@ -110,22 +102,8 @@ func (r *request) try(target replica) bool {
 	st := r.st
 	r.release()
 	st.mu.Lock()
-	r.unlinkLocked()
-	if st.sending || len(st.out) > 0 || st.ended {
-		r.queueLocked()
-		st.mu.Unlock()
-		return true
-	}
-	st.sending = true
-	st.mu.Unlock()
-	var f pb.Frame
-	r.sendReply(&f)
-	st.mu.Lock()
-	st.sending = false
-	if len(st.out) > 0 || len(st.updates) > 0 {
-		st.wakeLocked()
-	}
-	st.mu.Unlock()
+	defer st.mu.Unlock()
+	r.queueLocked()
 	return true
 }
 
@@ -135,8 +113,12 @@ func (r *request) OpDone(*backend.Op) {
 	r.release()
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	r.unlinkLocked()
 	r.queueLocked()
+	if len(st.out) == 1 && st.active.next == &st.active {
+		st.flushLocked()
+	} else {
+		st.wakeLocked()
+	}
 }
 
 // release ends the admission of the request.
@@ -152,19 +134,16 @@ func (r *request) release() {
 	r.st.requests.Done()
 }
 
-func (r *request) unlinkLocked() {
+// queueLocked moves the request from the active ones to the replies.
+func (r *request) queueLocked() {
 	r.prev.next, r.next.prev = r.next, r.prev
 	r.prev, r.next = nil, nil
-}
-
-func (r *request) queueLocked() {
 	if r.st.ended {
 		r.recycle()
 		return
 	}
 	r.st.out = append(r.st.out, r)
 	r.st.unsent += r.replyBytes()
-	r.st.wakeLocked()
 }
 
 // replyBytes returns the approximate size of the reply.
@@ -176,28 +155,17 @@ func (r *request) replyBytes() int64 {
 	return n
 }
 
-// sendReply sends the reply, and recycles the request. It returns replyBytes.
-func (r *request) sendReply(f *pb.Frame) int64 {
-	weight := r.replyBytes()
-	*f = r.frame()
-	_ = r.st.stream.SendMsg(f) // an error ends the stream, which receive notices
-	f.Free()
-	r.recycle()
-	return weight
-}
-
-// frame returns the REPLY frame.
-func (r *request) frame() pb.Frame {
+// frame returns the REPLY frame, which is valid until recycle.
+func (r *request) frame() []byte {
 	reply := pb.Reply{Request: r.id, Status: pb.StatusOf(r.op.Err)}
 	if reply.Status == pb.StatusOK && r.op.Kind == backend.OpRead && !r.cancelled {
 		b := r.reply
-		r.reply = nil
 		if reply.Hole = r.op.Hole; reply.Hole {
 			*b = (*b)[:pb.ReplySize]
 		}
 		reply.Length = len(*b) - pb.ReplySize
 		pb.PutReply(*b, reply)
-		return pb.FrameOf(b)
+		return *b
 	}
 	text := ""
 	switch reply.Status {
@@ -218,10 +186,8 @@ func (r *request) frame() pb.Frame {
 		text = pb.ErrorText(r.op.Err)
 	}
 	reply.Length = len(text)
-	b := pb.Pool.Get(pb.ReplySize + len(text))
-	pb.PutReply(*b, reply)
-	copy((*b)[pb.ReplySize:], text)
-	return pb.FrameOf(b)
+	pb.PutReply(r.head[:], reply)
+	return append(r.head[:], text...)
 }
 
 func (r *request) recycle() {

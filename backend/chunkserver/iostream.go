@@ -4,13 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
-
-	"google.golang.org/grpc"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
@@ -22,41 +17,23 @@ const (
 	// nothing is read from it: a client that does not read its replies delays only itself.
 	unsentReplies = 4096
 	unsentBytes   = 16 << 20
+	// inlineBytes of replies are sent without the sender. The receiver collects half as many.
+	inlineBytes = 256 << 10
 	// maxUpdates bounds the updates that wait on a stream.
 	maxUpdates = pb.MaxRoutes
 	// helloTimeout bounds the handshake.
 	helloTimeout = 5 * time.Second
 )
 
-// ioService serves the block IO of all clients.
-type ioService struct {
-	self        backend.ServerID
-	incarnation uint64
-	cluster     string
-	maxStreams  int64
-	replicas    *replicaSet
-	leaders     *leaders
-	admission   *admission
-	clients     *latencies
-	verify      pb.VerifyFunc
-	log         *slog.Logger
-
-	streams atomic.Int64
-	// senders are the sending goroutines, which may end a moment after the handlers that gRPC waits
-	// for.
-	senders sync.WaitGroup
-	// requests are those that are not complete.
-	requests sync.WaitGroup
-}
-
 // ioStream is one client's stream.
 //
-//	receive (gRPC's goroutine) → replica → OpDone (any goroutine) → out → send
+//	receive → replica → OpDone (any goroutine) → out → send
 //
-// A read that Try serves is answered on the receiving goroutine.
+// Waking the sender costs more than a small write. So the receiver sends the replies to reads that it
+// has served itself, and OpDone the reply to the only request. Neither waits for the client.
 type ioStream struct {
 	*ioService
-	stream grpc.ServerStream
+	stream pb.Stream
 	client string
 	grants *grants
 
@@ -69,41 +46,35 @@ type ioStream struct {
 	active request
 	// updates are the copysets whose new leader the client does not know yet.
 	updates map[backend.CopysetID]struct{}
-	// sending: a goroutine is in stream.SendMsg.
-	sending bool
-	ended   bool
+	// sending: a goroutine is in sendLocked. begun: it has left something for the sender.
+	sending, begun bool
+	ended          bool
+
+	// replies and frames belong to the goroutine that is sending.
+	replies []*request
+	frames  [][]byte
 
 	// wake has a token when there is something to send, room when replies were sent.
 	wake, room chan struct{}
 }
 
-// ServeIO implements pb.IOServer.
-func (s *ioService) ServeIO(stream grpc.ServerStream) error {
-	if n := s.streams.Add(1); n > s.maxStreams {
-		s.streams.Add(-1)
-		return pb.ToStatus(fmt.Errorf("%w: %d streams of clients are open, the limit", backend.ErrOverload, s.maxStreams))
+// serve returns when the client is gone, or with the reason for which it is refused. The caller must
+// then end the stream, for which the sender may wait.
+func (st *ioStream) serve(ctx context.Context) error {
+	defer st.streams.Add(-1)
+	if st.streams.Add(1) > st.maxStreams {
+		return fmt.Errorf("%w: %d streams of clients are open, the limit", backend.ErrOverload, st.maxStreams)
 	}
-	defer s.streams.Add(-1)
-	st := &ioStream{
-		ioService: s, stream: stream, updates: make(map[backend.CopysetID]struct{}),
-		wake: make(chan struct{}, 1), room: make(chan struct{}, 1), grants: newGrants(stream.Context(), s.verify, s.log),
-	}
-	st.active.prev, st.active.next = &st.active, &st.active
-	return pb.ToStatus(st.serve())
-}
-
-func (st *ioStream) serve() error {
 	if err := st.shakeHands(); err != nil {
 		return err
 	}
 	defer st.leaders.unsubscribe(st)
 	defer st.end()
-	// The sender's SendMsg ends when the client is gone, or when this function returns.
-	ctx, cancel := context.WithCancel(st.stream.Context())
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	st.senders.Go(func() { st.send(ctx) })
+	st.running.Go(func() { st.send(ctx) })
 	err := st.receive(ctx)
-	if ctx.Err() != nil || errors.Is(err, io.EOF) {
+	if !errors.Is(err, backend.ErrInvalid) {
 		return nil // the client ended the stream, nothing is wrong
 	}
 	st.log.Warn("the stream of a client has failed", "client", st.client, "err", err)
@@ -112,14 +83,7 @@ func (st *ioStream) serve() error {
 
 // shakeHands receives HELLO and answers WELCOME. Updates from then on are sent after it.
 func (st *ioStream) shakeHands() error {
-	var f pb.Frame
-	defer f.Free()
-	if err := st.recvHello(&f); err != nil {
-		return err
-	}
-	b := make([]byte, min(f.Len(), 1024))
-	f.CopyTo(b, 0)
-	hello, err := pb.ReadHello(b)
+	hello, err := st.receiveHello()
 	if err != nil {
 		return err
 	}
@@ -129,61 +93,56 @@ func (st *ioStream) shakeHands() error {
 	}
 	routes := st.leaders.subscribe(st)
 	welcome := pb.AppendWelcome(nil, pb.Welcome{Version: pb.Version, Server: st.self, Incarnation: st.incarnation, Routes: routes})
-	out := pb.FrameOf(&welcome)
-	if err := st.stream.SendMsg(&out); err != nil {
+	if err := st.stream.Send(welcome); err != nil {
 		st.leaders.unsubscribe(st)
 		return err
 	}
 	return nil
 }
 
-// recvHello is RecvMsg with a time limit. After a timeout, its goroutine goes on until the caller
-// has returned, which ends the stream.
-func (st *ioStream) recvHello(f *pb.Frame) error {
-	var first pb.Frame
+// receiveHello has a time limit. After that, its goroutine goes on until the stream ends.
+func (st *ioStream) receiveHello() (pb.Hello, error) {
+	var frame []byte
 	got := make(chan error, 1)
-	st.senders.Go(func() { got <- st.stream.RecvMsg(&first) })
-	timer := time.NewTimer(helloTimeout)
-	defer timer.Stop()
+	st.running.Go(func() {
+		var err error
+		frame, err = st.stream.Receive()
+		got <- err
+	})
 	select {
 	case err := <-got:
-		*f = first
-		return err
-	case <-timer.C:
-		return fmt.Errorf("%w: no HELLO within %v", backend.ErrInvalid, helloTimeout)
+		if err != nil {
+			return pb.Hello{}, err
+		}
+		return pb.ReadHello(frame)
+	case <-time.After(helloTimeout):
+		return pb.Hello{}, fmt.Errorf("%w: no HELLO within %v", backend.ErrInvalid, helloTimeout)
 	}
 }
 
 // receive handles the client's frames until the stream ends.
 func (st *ioStream) receive(ctx context.Context) error {
-	var f pb.Frame
-	defer f.Free()
-	var scratch [pb.OpSize]byte
 	for {
-		if err := st.awaitRoom(ctx); err != nil {
+		if err := st.makeRoom(ctx); err != nil {
 			return err
 		}
-		if err := st.stream.RecvMsg(&f); err != nil {
+		frame, err := st.stream.Receive()
+		if err != nil {
 			return err
 		}
-		head := f.Head(scratch[:])
-		if len(head) == 0 {
-			return fmt.Errorf("%w: empty frame", backend.ErrInvalid)
-		}
-		var err error
-		switch t := pb.Type(head[0]); t {
+		switch t := pb.Type(frame[0]); t {
 		case pb.TypeOp:
-			err = st.startOp(head, &f)
+			err = st.startOp(frame)
 		case pb.TypeGrant:
-			st.grants.add(wholeHead(f.Head(make([]byte, pb.GrantSize)), &f))
+			st.grants.add(frame)
 		case pb.TypeAsk:
 			var id backend.CopysetID
-			if id, err = pb.ReadAsk(wholeHead(head, &f)); err == nil {
+			if id, err = pb.ReadAsk(frame); err == nil {
 				st.queueUpdate(id)
 			}
 		case pb.TypeCancel:
 			var id uint64
-			if id, err = pb.ReadCancel(wholeHead(head, &f)); err == nil {
+			if id, err = pb.ReadCancel(frame); err == nil {
 				st.cancel(id)
 			}
 		default:
@@ -195,18 +154,14 @@ func (st *ioStream) receive(ctx context.Context) error {
 	}
 }
 
-// wholeHead returns head if the frame is no longer than that, otherwise nil.
-func wholeHead(head []byte, f *pb.Frame) []byte {
-	if f.Len() > len(head) {
-		return nil
-	}
-	return head
-}
-
-// awaitRoom waits while too many replies are unsent.
-func (st *ioStream) awaitRoom(ctx context.Context) error {
+// makeRoom sends the replies that the receiver has collected, unless more will follow at once. It waits
+// while too many are unsent.
+func (st *ioStream) makeRoom(ctx context.Context) error {
 	for {
 		st.mu.Lock()
+		if len(st.out) > 0 && (!st.stream.More() || st.unsent >= inlineBytes/2) {
+			st.flushLocked()
+		}
 		full := len(st.out) > unsentReplies || st.unsent > unsentBytes
 		st.mu.Unlock()
 		if !full {
@@ -240,10 +195,23 @@ func (st *ioStream) wakeLocked() {
 	}
 }
 
+// pendingLocked says whether there is something to send, and nobody does.
+func (st *ioStream) pendingLocked() bool {
+	return !st.sending && !st.ended && (len(st.out) > 0 || len(st.updates) > 0 || st.begun)
+}
+
+// flushLocked sends the replies without waiting, or has the sender do it.
+func (st *ioStream) flushLocked() {
+	if st.pendingLocked() && !st.begun && len(st.updates) == 0 && st.unsent <= inlineBytes {
+		st.sendLocked(false)
+	}
+	if st.pendingLocked() {
+		st.wakeLocked()
+	}
+}
+
 // send sends updates and replies until the stream ends.
 func (st *ioStream) send(ctx context.Context) {
-	var replies []*request
-	var routes []pb.Route
 	for {
 		select {
 		case <-ctx.Done():
@@ -251,46 +219,57 @@ func (st *ioStream) send(ctx context.Context) {
 		case <-st.wake:
 		}
 		st.mu.Lock()
-		for !st.sending && !st.ended && (len(st.out) > 0 || len(st.updates) > 0) {
-			st.sending = true
-			replies, st.out = st.out, replies[:0]
-			var changed map[backend.CopysetID]struct{}
-			if len(st.updates) > 0 {
-				changed, st.updates = st.updates, make(map[backend.CopysetID]struct{})
-			}
-			st.mu.Unlock()
-			// Updates first: they make the client resend what is refused here.
-			if len(changed) > 0 {
-				routes = st.sendRoutes(st.leaders.routes(changed, routes[:0]))
-			}
-			st.sendReplies(replies)
-			st.mu.Lock()
-			st.sending = false
+		for st.pendingLocked() {
+			st.sendLocked(true)
 		}
 		st.mu.Unlock()
 	}
 }
 
-func (st *ioStream) sendRoutes(routes []pb.Route) []pb.Route {
-	b := pb.AppendRoute(nil, routes)
-	f := pb.FrameOf(&b)
-	_ = st.stream.SendMsg(&f) // an error ends the stream, which receive notices
-	return routes
-}
-
-func (st *ioStream) sendReplies(replies []*request) {
-	var f pb.Frame
-	for i, r := range replies {
-		n := r.sendReply(&f)
-		replies[i] = nil
-		st.mu.Lock()
-		st.unsent -= n
-		st.mu.Unlock()
+// sendLocked sends all that waits. It unlocks mu meanwhile.
+func (st *ioStream) sendLocked(wait bool) {
+	st.sending = true
+	st.replies, st.out = st.out, st.replies[:0]
+	size := st.unsent
+	var changed map[backend.CopysetID]struct{}
+	if len(st.updates) > 0 {
+		changed, st.updates = st.updates, make(map[backend.CopysetID]struct{})
 	}
+	st.mu.Unlock()
+
+	// Updates first: they make the client resend what is refused here.
+	if st.frames = st.frames[:0]; changed != nil {
+		st.frames = append(st.frames, pb.AppendRoute(nil, st.leaders.routes(changed, nil)))
+	}
+	for _, r := range st.replies {
+		st.frames = append(st.frames, r.frame())
+	}
+	all := true
+	if wait {
+		_ = st.stream.Send(st.frames...) // an error ends the stream, which receive notices
+	} else {
+		all = st.stream.SendNow(st.frames...)
+	}
+	for _, r := range st.replies {
+		r.recycle()
+	}
+	clear(st.replies)
+	clear(st.frames)
+
+	st.mu.Lock()
+	st.sending, st.begun = false, !all
+	st.unsent -= size
 	select {
 	case st.room <- struct{}{}:
 	default:
 	}
+}
+
+// idle says that nobody is sending. Once serve has returned, that stays so.
+func (st *ioStream) idle() bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return !st.sending
 }
 
 // end drops the replies that wait. Active requests are dropped when they complete.

@@ -44,7 +44,7 @@ func newGRPC(io *ioService, c *control) (*grpc.Server, *health.Server) {
 		grpc.StreamInterceptor(pb.AuthorizeStream),
 		grpc.WaitForHandlers(true), // Stop ends their contexts; the replicas close after it
 	)
-	pb.RegisterIO(s, io)
+	pb.RegisterIO(s, io.serveGRPC)
 	pb.RegisterChunkServer(s, c)
 	alive := health.NewServer()
 	grpc_health_v1.RegisterHealthServer(s, alive)

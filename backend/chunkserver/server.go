@@ -249,7 +249,7 @@ func (s *Server) startService() {
 	s.startKeeper()
 	s.health.SetServingStatus("", grpc_health_v1.HealthCheckResponse_NOT_SERVING)
 	s.serving.Go(func() {
-		if err := s.grpc.Serve(s.listener); err != nil && s.life.Err() == nil {
+		if err := s.io.serve(s.listener, s.grpc); err != nil && s.life.Err() == nil {
 			s.fail(fmt.Errorf("chunk service: %w", err))
 		}
 	})
@@ -293,7 +293,7 @@ func (s *Server) Close() error {
 		s.health.Shutdown()
 		s.grpc.Stop() // breaks the clients' streams, so that they go to other servers at once
 		s.serving.Wait()
-		s.io.senders.Wait()
+		s.io.running.Wait()
 	}
 	s.raftLog.Leave()
 	s.background.Wait()

@@ -101,26 +101,28 @@ func Caller(ctx context.Context) backend.Peer {
 
 // authorize refuses a call that the caller's role may not make. Links without encryption know no
 // roles, and allow all.
-func authorize(ctx context.Context, method string) error {
-	role := Caller(ctx).Role
+func authorize(role, method string) error {
 	if role == "" || slices.Contains(callers[method], role) || strings.HasPrefix(method, "/grpc.") { // health and reflection
 		return nil
 	}
-	return ToStatus(fmt.Errorf("%w: the certificate has the role %s, but %s needs one of %v", backend.ErrDenied, role, path.Base(method), callers[method]))
+	return fmt.Errorf("%w: the certificate has the role %s, but %s needs one of %v", backend.ErrDenied, role, path.Base(method), callers[method])
 }
+
+// AuthorizeData returns backend.ErrDenied if the role of a peer may not have a data connection.
+func AuthorizeData(from backend.Peer) error { return authorize(from.Role, ioMethod) }
 
 // AuthorizeUnary is a grpc.UnaryServerInterceptor that refuses what the caller's role may not call.
 func AuthorizeUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	if err := authorize(ctx, info.FullMethod); err != nil {
-		return nil, err
+	if err := authorize(Caller(ctx).Role, info.FullMethod); err != nil {
+		return nil, ToStatus(err)
 	}
 	return handler(ctx, req)
 }
 
 // AuthorizeStream is AuthorizeUnary for streams.
 func AuthorizeStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	if err := authorize(stream.Context(), info.FullMethod); err != nil {
-		return err
+	if err := authorize(Caller(stream.Context()).Role, info.FullMethod); err != nil {
+		return ToStatus(err)
 	}
 	return handler(srv, stream)
 }

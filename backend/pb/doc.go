@@ -2,8 +2,8 @@
 //
 // Control goes by unary gRPC: chunk.proto is what chunkservers answer, mds.proto
 // what the MDS does, with the generated code beside them. Data goes by frames on
-// one long-lived bidirectional stream (frame.go draws them, codec.go puts them into
-// gRPC without a copy through protobuf, stream.go names the stream).
+// a Stream: frame.go draws them, and dataconn.go carries them on a connection of their own,
+// to the same port.
 //
 // # The stream of a client and a chunkserver
 //

@@ -3,9 +3,9 @@
 //
 // # Chunks
 //
-// One connection goes to each chunkserver, made when it is first needed and made
-// again for as long as it is wanted, with Options.Streams streams of frames on it
-// (package pb). Chunks sends each operation once, to the server that it names, and
+// Options.Streams data connections go to each chunkserver (package pb), made when they are first
+// needed and made again for as long as they are wanted. Other calls go by gRPC.
+// Chunks sends each operation once, to the server that it names, and
 // retries nothing; who leads, and what to do about an operation without an answer,
 // is the caller's to decide, helped by the servers' updates (Watch, Ask).
 //
@@ -14,7 +14,7 @@
 // completes it with ErrOverload. A connection that breaks is noticed at once, by its
 // end or by a refused dial; everything in flight on it then completes, with
 // ErrOutcomeUnknown if it may have been sent and with ErrUnreachable if it was not.
-// A server that hangs is not noticed here before gRPC's keepalive: its operations
+// A server that hangs is noticed here only after 12 s: its operations
 // wait until the caller cancels them.
 //
 // # Goroutines

@@ -5,22 +5,18 @@ import (
 	"fmt"
 	"sync"
 
-	"google.golang.org/grpc"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
 const (
-	// inlineBytes may be on their way on a stream for a submitter to send its own
-	// frame. gRPC takes 64 KiB from a sender before it makes it wait for the peer,
-	// so that below this a submitter never waits.
-	inlineBytes = 32 << 10
+	// inlineBytes is the largest frame that a submitter sends itself.
+	inlineBytes = 64 << 10
 	// maxControls bounds the ASK and CANCEL frames that wait; both only save time,
 	// so that what comes beyond is dropped.
 	maxControls = 4096
-	// batch is how many operations the sender takes at once.
-	batch = 32
+	// batchBytes is how much the sender takes at once. What is still queued can be cancelled.
+	batchBytes = 256 << 10
 )
 
 // laneState is the state of a lane's stream:
@@ -50,27 +46,27 @@ type lane struct {
 	state laneState
 	// why the state is laneDown.
 	why    error
-	stream grpc.ClientStream
+	stream pb.Stream
 	// shown has the grants that the stream has seen. It is nil without TLS.
 	shown map[backend.Grant]bool
 	slots slots
 	// queue are the slots that wait to be sent, in order.
 	queue    fifo
 	queued   int64 // bytes of them
-	controls []pb.Frame
-	// sending: somebody is in stream.SendMsg, with out.
-	sending bool
-	out     pb.Frame
-	// air are the bytes sent and not answered.
-	air int64
+	controls [][]byte
+	// sending: a goroutine is in sendLocked. begun: it has left something for the sender.
+	sending, begun bool
+	// singles counts the operations in a row that found no other one in flight.
+	singles uint
 	// refusing is set by Close; idle is closed when it is and no operation is left.
 	refusing bool
 	idle     chan struct{}
 
 	// wake has a token when the sender should look.
 	wake chan struct{}
-	// batch is the sender's.
-	batch []pb.Frame
+	// batch has the frames that are being sent, and buffers those of them that are from pb.Pool.
+	batch   [][]byte
+	buffers []*[]byte
 }
 
 func newLane(s *server) *lane {
@@ -100,48 +96,55 @@ func (l *lane) refusalLocked(bytes int64) error {
 func (l *lane) submit(op *backend.Op, frame *[]byte) error {
 	size := int64(len(*frame))
 	l.mu.Lock()
+	defer l.mu.Unlock()
 	if err := l.refusalLocked(size); err != nil {
-		l.mu.Unlock()
 		return err
 	}
 	id, slot := l.slots.add(op, size)
 	pb.SetRequest(*frame, id)
-	if l.state == laneUp && !l.sending && l.queue.len() == 0 && l.air+size <= inlineBytes && !l.lacksLocked(op.Grant) {
-		slot.sent = true
-		l.air += size
-		l.out = pb.FrameOf(frame)
-		l.sendLocked()
-		l.mu.Unlock()
-		return nil
-	}
-	slot.frame = pb.FrameOf(frame)
+	slot.frame = frame
 	l.queued += size
 	if l.queue.len() >= 2*l.slots.limit {
 		// Most are cancelled, and the stream does not move.
 		l.queue.keep(func(request uint64) bool { return l.slots.get(request) != nil })
 	}
 	l.queue.push(id)
-	wake := l.state == laneUp && !l.sending
-	l.mu.Unlock()
-	if wake {
+	// At depth 1, waking the sender only takes time. At more, it lets frames share a system call.
+	if l.singles++; l.slots.used > 1 {
+		l.singles = 0
+	}
+	if l.singles > 1 && size <= inlineBytes && !l.begun && l.pendingLocked() {
+		l.sendLocked(false)
+	}
+	if l.pendingLocked() {
 		l.poke()
 	}
 	return nil
 }
 
-// sendLocked sends l.out, without mu, and wakes the sender if more came meanwhile. An
-// error of the stream is the receiver's to deal with, which gets it too.
-func (l *lane) sendLocked() {
+// pendingLocked says whether there is something to send, and nobody does.
+func (l *lane) pendingLocked() bool {
+	return l.state == laneUp && !l.sending && (l.queue.len() > 0 || len(l.controls) > 0 || l.begun)
+}
+
+// sendLocked sends a batch. It unlocks mu meanwhile.
+func (l *lane) sendLocked(wait bool) {
+	l.fillBatchLocked()
 	l.sending = true
-	stream := l.stream
+	stream, all := l.stream, true
 	l.mu.Unlock()
-	_ = stream.SendMsg(&l.out)
-	l.mu.Lock()
-	l.sending = false
-	l.out.Free()
-	if l.queue.len() > 0 || len(l.controls) > 0 {
-		l.poke()
+	if wait {
+		_ = stream.Send(l.batch...) // the receiver gets an error too
+	} else {
+		all = stream.SendNow(l.batch...)
 	}
+	for _, b := range l.buffers {
+		pb.Pool.Put(b)
+	}
+	clear(l.batch)
+	clear(l.buffers)
+	l.mu.Lock()
+	l.sending, l.begun = false, !all
 }
 
 func (l *lane) poke() {
@@ -160,58 +163,42 @@ func (l *lane) send(ctx context.Context) {
 		case <-l.wake:
 		}
 		l.mu.Lock()
-		for !l.sending && ctx.Err() == nil && l.fillBatchLocked() {
-			l.sending = true
-			stream := l.stream
-			l.mu.Unlock()
-			for i := range l.batch {
-				_ = stream.SendMsg(&l.batch[i])
-				l.batch[i].Free()
-			}
-			l.mu.Lock()
-			l.sending = false
+		for l.pendingLocked() {
+			l.sendLocked(true)
 		}
 		l.mu.Unlock()
 	}
 }
 
 // fillBatchLocked moves what waits to l.batch.
-func (l *lane) fillBatchLocked() bool {
-	clear(l.batch)
-	l.batch = append(l.batch[:0], l.controls...)
+func (l *lane) fillBatchLocked() {
+	l.batch, l.buffers = append(l.batch[:0], l.controls...), l.buffers[:0]
 	clear(l.controls)
 	l.controls = l.controls[:0]
-	for n := 0; n < batch && l.queue.len() > 0; n++ {
+	for size := int64(0); size < batchBytes && l.queue.len() > 0; {
 		slot := l.slots.get(l.queue.pop())
 		if slot == nil {
 			continue // cancelled
 		}
 		slot.sent = true
 		l.queued -= slot.size
-		l.air += slot.size
+		size += slot.size
 		l.showLocked(slot.op.Grant)
-		l.batch = append(l.batch, slot.frame)
-		slot.frame = pb.Frame{}
+		l.batch, l.buffers = append(l.batch, *slot.frame), append(l.buffers, slot.frame)
+		slot.frame = nil
 	}
-	return len(l.batch) > 0
-}
-
-// lacksLocked says whether the server has yet to see a grant.
-func (l *lane) lacksLocked(grant backend.Grant) bool {
-	return grant != "" && l.shown != nil && !l.shown[grant]
 }
 
 // showLocked adds a grant to l.batch if the server lacks it.
 func (l *lane) showLocked(grant backend.Grant) {
-	if !l.lacksLocked(grant) {
+	if grant == "" || l.shown == nil || l.shown[grant] {
 		return
 	}
 	if len(l.shown) == pb.MaxGrants {
 		clear(l.shown)
 	}
 	l.shown[grant] = true
-	frame := []byte(grant)
-	l.batch = append(l.batch, pb.FrameOf(&frame))
+	l.batch = append(l.batch, []byte(grant))
 }
 
 // ask asks who leads, and reports false when the stream is not there.
@@ -229,7 +216,7 @@ func (l *lane) controlLocked(frame []byte) {
 	if len(l.controls) >= maxControls {
 		return
 	}
-	l.controls = append(l.controls, pb.FrameOf(&frame))
+	l.controls = append(l.controls, frame)
 	l.poke()
 }
 
@@ -247,7 +234,6 @@ func (l *lane) cancel(op *backend.Op) bool {
 		l.controlLocked(pb.AppendCancel(nil, id)) // the slot stays until the reply
 	} else {
 		l.queued -= slot.size
-		slot.frame.Free()
 		l.slots.free(id)
 	}
 	l.countDoneLocked()
@@ -272,7 +258,6 @@ func (l *lane) claim(request uint64) (*backend.Op, error) {
 		return nil, fmt.Errorf("%w: reply to request %#x, which is not in flight", backend.ErrInvalid, request)
 	}
 	op := slot.op
-	l.air -= slot.size
 	l.slots.free(request)
 	if op != nil {
 		l.countDoneLocked()
@@ -288,10 +273,10 @@ func (l *lane) dialling() {
 }
 
 // up gives the lane its stream.
-func (l *lane) up(stream grpc.ClientStream, encrypted bool) {
+func (l *lane) up(stream pb.Stream, encrypted bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.state, l.stream, l.air, l.shown = laneUp, stream, 0, nil
+	l.state, l.stream, l.shown = laneUp, stream, nil
 	if encrypted {
 		l.shown = map[backend.Grant]bool{}
 	}
@@ -299,15 +284,12 @@ func (l *lane) up(stream grpc.ClientStream, encrypted bool) {
 }
 
 // down takes the stream away; everything in flight completes. The stream must have
-// ended, so that nobody stays in SendMsg.
+// ended, so that nobody stays in Send.
 func (l *lane) down(why error) {
 	l.mu.Lock()
 	l.state, l.why, l.stream = laneDown, why, nil
 	l.queue.clear()
 	l.queued = 0
-	for i := range l.controls {
-		l.controls[i].Free()
-	}
 	clear(l.controls)
 	l.controls = l.controls[:0]
 	unsent, sent := l.slots.drain()

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
+	"math"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -17,13 +19,22 @@ import (
 // errBroken is why operations fail whose connection broke.
 var errBroken = errors.New("the connection broke")
 
-// link is one connection to a chunkserver.
+const (
+	// Every watchEvery, a link looks whether its streams have brought anything. After askAfter looks
+	// without, it asks for a sign of life, and after giveUpAfter it ends. This is a fallback: the volume
+	// notices a server that hangs long before.
+	watchEvery  = 2 * time.Second
+	askAfter    = 4
+	giveUpAfter = 6
+)
+
+// link has the connections to one run of a chunkserver: a data connection for each lane, and one for
+// gRPC from the first call on. When a data connection breaks, all end.
 type link struct {
 	s       *server
 	address string
-	raw     net.Conn
 	conn    *grpc.ClientConn
-	streams []grpc.ClientStream
+	streams []*stream
 	welcome pb.Welcome
 	// life ends the streams.
 	life context.Context
@@ -33,92 +44,72 @@ type link struct {
 	why    error
 }
 
-// open makes the streams on raw and shakes hands on each, within limit. They live
-// as long as life.
-func (k *link) open(limit, life context.Context, raw net.Conn) error {
-	k.raw = raw
+type stream struct {
+	pb.Stream
+	encrypted bool
+	// silent counts the looks since the last frame.
+	silent atomic.Int32
+}
+
+// open makes the streams and shakes hands on each, within limit. They live as long as life.
+func (k *link) open(limit, life context.Context) (err error) {
 	k.life, k.end = context.WithCancel(life)
 	stop := context.AfterFunc(limit, k.end)
-	conn, err := grpc.NewClient("passthrough:///"+k.address, clientOptions(raw)...)
-	if err != nil {
-		return fmt.Errorf("%s: %w", k.address, err)
-	}
-	k.conn = conn
-	for range k.s.lanes {
-		if err := k.openStream(); err != nil {
-			if limit.Err() != nil {
-				err = fmt.Errorf("no answer within %v: %w", k.s.c.opts.ConnectTimeout, err)
-			}
-			return fmt.Errorf("%s: %w", k.address, err)
-		}
+	k.conn, err = grpc.NewClient("passthrough:///"+k.address, clientOptions(k.s.c.opts)...)
+	for err == nil && len(k.streams) < len(k.s.lanes) {
+		err = k.openStream(limit)
 	}
 	if !stop() {
 		return fmt.Errorf("%s: no answer within %v", k.address, k.s.c.opts.ConnectTimeout)
 	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", k.address, err)
+	}
 	return nil
 }
 
-func (k *link) openStream() error {
-	stream, err := pb.OpenIO(k.life, k.conn)
+func (k *link) openStream(limit context.Context) error {
+	raw, err := k.s.c.opts.Dial(limit, k.address)
 	if err != nil {
 		return err
 	}
-	hello := pb.AppendHello(nil, pb.Hello{Version: pb.Version, Cluster: k.s.c.opts.Cluster, Client: k.s.c.opts.Client})
-	out := pb.FrameOf(&hello)
-	if err := stream.SendMsg(&out); err != nil {
-		// What SendMsg returns is EOF; the reason comes with RecvMsg.
-		out.Free()
+	context.AfterFunc(k.life, func() { raw.Close() })
+	st := new(stream)
+	_, st.encrypted = raw.RemoteAddr().(backend.Peer)
+	if st.Stream, err = pb.OpenData(raw); errors.Is(err, pb.ErrOnlyGRPC) {
+		raw.Close()
+		st.Stream, err = pb.OpenIO(k.life, k.conn)
 	}
-	var in pb.Frame
-	defer in.Free()
-	if err := stream.RecvMsg(&in); err != nil {
-		return err
-	}
-	b, err := bytesOf(&in)
 	if err != nil {
 		return err
 	}
-	w, err := pb.ReadWelcome(b)
+	// If that fails, Receive has the reason.
+	_ = st.Send(pb.AppendHello(nil, pb.Hello{Version: pb.Version, Cluster: k.s.c.opts.Cluster, Client: k.s.c.opts.Client}))
+	frame, err := st.Receive()
 	if err != nil {
+		return errors.New(err.Error()) // a refusal of the stream must not pass for the outcome of an operation
+	}
+	if k.welcome, err = pb.ReadWelcome(frame); err != nil {
 		return err
 	}
-	if w.Server != k.s.id {
-		return fmt.Errorf("%w: %v answers where %v should be", backend.ErrNotFound, w.Server, k.s.id)
+	if k.welcome.Server != k.s.id {
+		return fmt.Errorf("%w: %v answers where %v should be", backend.ErrNotFound, k.welcome.Server, k.s.id)
 	}
-	k.welcome = w
-	k.streams = append(k.streams, stream)
+	k.streams = append(k.streams, st)
 	return nil
-}
-
-// maxControlFrame bounds the frames that are not replies, in bytes.
-const maxControlFrame = 16*pb.MaxRoutes + 64
-
-// bytesOf returns all bytes of a frame that is not a reply.
-func bytesOf(f *pb.Frame) ([]byte, error) {
-	n := f.Len()
-	if n > maxControlFrame {
-		return nil, fmt.Errorf("%w: frame of %d bytes, at most %d where it is not a reply", backend.ErrInvalid, n, maxControlFrame)
-	}
-	if b, ok := f.Whole(0); ok {
-		return b, nil
-	}
-	b := make([]byte, n)
-	f.CopyTo(b, 0)
-	return b, nil
 }
 
 // serve puts the link to use until it breaks, and returns when all of its goroutines
 // have ended.
-func (k *link) serve(ctx context.Context) error {
+func (k *link) serve() error {
 	s := k.s
 	s.mu.Lock()
 	s.conn, s.lostAt = k.conn, time.Time{}
 	close(s.changed)
 	s.changed = make(chan struct{})
 	s.mu.Unlock()
-	_, encrypted := k.raw.RemoteAddr().(backend.Peer)
 	for i, l := range s.lanes {
-		l.up(k.streams[i], encrypted)
+		l.up(k.streams[i].Stream, k.streams[i].encrypted)
 	}
 	s.c.routes.update(s.id, k.welcome.Routes)
 
@@ -127,10 +118,35 @@ func (k *link) serve(ctx context.Context) error {
 		running.Go(func() { l.send(k.life) })
 		running.Go(func() { k.abort(k.receive(l, k.streams[i])) })
 	}
-	running.Wait()
+	k.abort(k.watch())
 	k.close()
+	running.Wait()
 	return k.why
 }
+
+// watch returns when the link ends, or a stream has been silent for too long.
+func (k *link) watch() error {
+	ticker := time.NewTicker(watchEvery)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-k.life.Done():
+			return errClosed
+		case <-ticker.C:
+		}
+		for i, st := range k.streams {
+			switch st.silent.Add(1) {
+			case askAfter:
+				k.s.lanes[i].ask(noCopyset)
+			case giveUpAfter:
+				return fmt.Errorf("no sign of life for %v", giveUpAfter*watchEvery)
+			}
+		}
+	}
+}
+
+// noCopyset is the id of none. A server answers the question for its leader all the same.
+const noCopyset backend.CopysetID = math.MaxUint32
 
 // abort ends the link: the operations in flight complete now, whatever else the
 // goroutines have to do.
@@ -138,8 +154,6 @@ func (k *link) abort(err error) {
 	k.broken.Do(func() {
 		k.why = err
 		k.end()
-		// With the connection closed nobody waits in SendMsg.
-		k.raw.Close()
 		k.s.lost(errBroken)
 	})
 }
@@ -150,27 +164,20 @@ func (k *link) close() {
 	if k.conn != nil {
 		k.conn.Close()
 	}
-	k.raw.Close()
 }
 
 // receive is the receiver's loop for one stream; it returns why the stream ended.
-func (k *link) receive(l *lane, stream grpc.ClientStream) error {
-	var f pb.Frame
-	defer f.Free()
-	var scratch [pb.ReplySize]byte
+func (k *link) receive(l *lane, st *stream) error {
 	for {
-		if err := stream.RecvMsg(&f); err != nil {
+		frame, err := st.Receive()
+		if err != nil {
 			return err
 		}
-		head := f.Head(scratch[:])
-		if len(head) == 0 {
-			return fmt.Errorf("%w: empty frame", backend.ErrInvalid)
-		}
-		var err error
-		if pb.Type(head[0]) == pb.TypeReply {
-			err = k.reply(l, head, &f)
+		st.silent.Store(0)
+		if pb.Type(frame[0]) == pb.TypeReply {
+			err = k.reply(l, frame)
 		} else {
-			err = k.updateRoutes(&f)
+			err = k.updateRoutes(frame)
 		}
 		if err != nil {
 			return err
@@ -178,22 +185,18 @@ func (k *link) receive(l *lane, stream grpc.ClientStream) error {
 	}
 }
 
-func (k *link) updateRoutes(f *pb.Frame) error {
-	b, err := bytesOf(f)
+func (k *link) updateRoutes(frame []byte) error {
+	routes, err := pb.ReadRoute(frame)
 	if err != nil {
 		return err
 	}
-	routes, err := pb.ReadRoute(b)
-	if err != nil {
-		return err
-	}
-	k.s.c.routes.update(k.s.id, routes)
+	k.s.c.routes.update(k.s.id, slices.DeleteFunc(routes, func(r pb.Route) bool { return r.Copyset == noCopyset }))
 	return nil
 }
 
 // reply completes the operation that a REPLY answers.
-func (k *link) reply(l *lane, head []byte, f *pb.Frame) error {
-	r, err := pb.ReadReply(head, f.Len())
+func (k *link) reply(l *lane, frame []byte) error {
+	r, err := pb.ReadReply(frame, len(frame))
 	if err != nil {
 		return err
 	}
@@ -203,20 +206,18 @@ func (k *link) reply(l *lane, head []byte, f *pb.Frame) error {
 	}
 	switch {
 	case r.Status == pb.StatusOK:
-		err = fill(op, r, f)
+		err = fill(op, r, frame[pb.ReplySize:])
 	case r.Status == pb.StatusNotLeader:
 		err = &backend.NotLeaderError{Copyset: op.Chunk.Copyset, Leader: r.Leader, Term: r.Term}
 	default:
-		text := make([]byte, r.Length)
-		f.CopyTo(text, pb.ReplySize)
-		err = r.Status.Err(string(text))
+		err = r.Status.Err(string(frame[pb.ReplySize:]))
 	}
 	complete(op, err)
 	return nil
 }
 
 // fill gives a successful read its data.
-func fill(op *backend.Op, r pb.Reply, f *pb.Frame) error {
+func fill(op *backend.Op, r pb.Reply, data []byte) error {
 	want := 0
 	if op.Kind == backend.OpRead && !r.Hole {
 		want = len(op.Data)
@@ -231,6 +232,6 @@ func fill(op *backend.Op, r pb.Reply, f *pb.Frame) error {
 		clear(op.Data)
 		return nil
 	}
-	f.CopyTo(op.Data, pb.ReplySize)
+	copy(op.Data, data)
 	return nil
 }

@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/keepalive"
@@ -103,7 +103,7 @@ func (s *server) run() {
 		if err == nil {
 			backoff = minBackoff
 			s.c.log.Debug("chunkserver connected", "server", s.id, "address", link.address)
-			err = link.serve(ctx)
+			err = link.serve()
 			s.lastUse.Store(time.Now().UnixNano())
 			if ctx.Err() == nil {
 				s.c.log.Info("connection to chunkserver lost", "server", s.id, "address", link.address, "err", err)
@@ -210,14 +210,8 @@ func (s *server) connect(ctx context.Context) (*link, error) {
 	}
 	limit, cancel := context.WithTimeout(ctx, s.c.opts.ConnectTimeout)
 	defer cancel()
-	// Dialled here rather than by gRPC, so that a refusal is known at once.
-	raw, err := s.c.opts.Dial(limit, address)
-	if err != nil {
-		s.lookUpAgain(ctx)
-		return nil, fmt.Errorf("dial %s: %w", address, err)
-	}
 	k := &link{s: s, address: address}
-	if err := k.open(limit, ctx, raw); err != nil {
+	if err := k.open(limit, ctx); err != nil {
 		s.lookUpAgain(ctx)
 		k.close()
 		return nil, err
@@ -225,17 +219,12 @@ func (s *server) connect(ctx context.Context) (*link, error) {
 	return k, nil
 }
 
-// clientOptions are gRPC's for a connection that is there already and never made
-// again.
-func clientOptions(raw net.Conn) []grpc.DialOption {
-	var taken atomic.Bool
+// clientOptions are gRPC's.
+func clientOptions(o Options) []grpc.DialOption {
+	again := backoff.Config{BaseDelay: minBackoff, Multiplier: 2, MaxDelay: maxBackoff}
 	return []grpc.DialOption{
-		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
-			if taken.Swap(true) {
-				return nil, errBroken
-			}
-			return raw, nil
-		}),
+		grpc.WithContextDialer(o.Dial),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: again, MinConnectTimeout: o.ConnectTimeout}),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithInitialWindowSize(streamWindow),
 		grpc.WithInitialConnWindowSize(connWindow),

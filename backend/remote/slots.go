@@ -11,7 +11,7 @@ const maxSlots = 1 << 20
 // slot is a request that has no reply yet.
 type slot struct {
 	op    *backend.Op // nil when it was cancelled
-	frame pb.Frame    // until it is sent
+	frame *[]byte     // until it is sent
 	size  int64       // of the frame, in bytes
 	// turn tells the slot's users apart: the upper half of a request's number.
 	turn uint32
@@ -61,7 +61,10 @@ func (s *slots) get(request uint64) *slot {
 func (s *slots) free(request uint64) {
 	i := int32(uint32(request))
 	e := &s.all[i]
-	e.op, e.frame, e.used, e.next = nil, pb.Frame{}, false, s.vacant
+	if e.frame != nil {
+		pb.Pool.Put(e.frame)
+	}
+	e.op, e.frame, e.used, e.next = nil, nil, false, s.vacant
 	s.vacant = i + 1
 	s.used--
 }
@@ -90,7 +93,6 @@ func (s *slots) drain() (unsent, sent []*backend.Op) {
 		default:
 			unsent = append(unsent, e.op)
 		}
-		e.frame.Free()
 		s.free(uint64(i))
 	}
 	s.ops = 0

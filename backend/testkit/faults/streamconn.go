@@ -12,7 +12,7 @@ import (
 
 // conn is one client's connection and the one to the server that belongs to it.
 type conn struct {
-	client    *net.TCPConn
+	client    net.Conn
 	transport *http.Transport
 	// kept is how many requests of this connection are kept.
 	kept atomic.Int64
@@ -29,7 +29,7 @@ type connKey struct{}
 
 // connect is called for every new client connection, before anything is read.
 func (s *Streams) connect(ctx context.Context, client net.Conn) context.Context {
-	c := &conn{client: client.(*net.TCPConn)}
+	c := &conn{client: client}
 	c.over, c.end = context.WithCancel(context.Background())
 	var protocols http.Protocols
 	protocols.SetUnencryptedHTTP2(true)
@@ -41,14 +41,14 @@ func (s *Streams) connect(ctx context.Context, client net.Conn) context.Context 
 	}
 	if s.closed {
 		c.end()
-		abort(c.client)
+		c.client.Close()
 		return context.WithValue(ctx, connKey{}, c)
 	}
 	s.conns[c] = struct{}{}
 	s.running.Add(1)
 	context.AfterFunc(c.over, func() {
 		defer s.running.Done()
-		abort(c.client)
+		c.client.Close()
 		c.closeUpstream()
 		c.transport.CloseIdleConnections()
 		s.mu.Lock()
@@ -66,7 +66,7 @@ func (s *Streams) connState(client net.Conn, state http.ConnState) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
-		if net.Conn(c.client) == client && c.kept.Load() == 0 {
+		if c.client == client && c.kept.Load() == 0 {
 			c.end()
 		}
 	}
@@ -92,7 +92,7 @@ func (c *conn) dial(target string) func(context.Context, string, string) (net.Co
 		c.upstream = up.(*net.TCPConn)
 		return watched{Conn: up, broken: func() {
 			// The connection ends before its streams do, as without a proxy.
-			abort(c.client)
+			c.client.Close()
 			c.end()
 		}}, nil
 	}

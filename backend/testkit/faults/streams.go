@@ -6,6 +6,8 @@ import (
 	"net"
 	"net/http"
 	"sync"
+
+	"github.com/opencurve/curve-nbd/backend/socket"
 )
 
 // Message is a gRPC message for a hook.
@@ -35,7 +37,8 @@ const (
 	Copy
 )
 
-// Streams is a proxy of one gRPC server, with a hook for every message. Each client connection has
+// Streams is a proxy of one server of gRPC and data connections,
+// with a hook for every message. Each client connection has
 // its own connection to the server. When one breaks, the other is closed too, unless it still needs
 // to deliver kept requests.
 type Streams struct {
@@ -60,14 +63,16 @@ func NewStreams(target string) (*Streams, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Streams{target: target, listener: l, grown: make(chan struct{}), conns: map[*conn]struct{}{}}
+	data, calls := socket.Split(resetting{l}, isData)
+	s := &Streams{target: target, listener: data, grown: make(chan struct{}), conns: map[*conn]struct{}{}}
 	var protocols http.Protocols
 	protocols.SetUnencryptedHTTP2(true)
 	s.server = &http.Server{
 		Handler: http.HandlerFunc(s.serve), Protocols: &protocols, ConnContext: s.connect, ConnState: s.connState,
 		HTTP2: &http.HTTP2Config{MaxReceiveBufferPerConnection: window, MaxReceiveBufferPerStream: window, MaxConcurrentStreams: 1000},
 	}
-	s.running.Go(func() { _ = s.server.Serve(l) }) // ends with ErrServerClosed
+	s.running.Go(func() { s.acceptData(data) })
+	s.running.Go(func() { _ = s.server.Serve(calls) }) // ends with ErrServerClosed
 	return s, nil
 }
 
@@ -146,7 +151,7 @@ func (s *Streams) Break() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
-		abort(c.client)
+		c.client.Close()
 	}
 }
 
@@ -159,5 +164,6 @@ func (s *Streams) Close() {
 	}
 	s.mu.Unlock()
 	_ = s.server.Close() // what it says is that of a listener closed before
+	s.listener.Close()
 	s.running.Wait()
 }

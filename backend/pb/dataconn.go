@@ -1,0 +1,171 @@
+package pb
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/socket"
+)
+
+// Stream carries frames between a client and a chunkserver. One goroutine may receive while one sends.
+type Stream interface {
+	// Receive returns the next frame, which is not empty. It is valid until the next call.
+	Receive() ([]byte, error)
+	// More says that the next frame has arrived.
+	More() bool
+	// Send sends what SendNow has left, then frames. It does not keep them.
+	Send(frames ...[]byte) error
+	// SendNow is Send without waiting. If it returns false, Send must follow.
+	SendNow(frames ...[]byte) (all bool)
+}
+
+// On a data connection, each frame has a prefix:
+//
+//	0 status | 1 length u32, big-endian
+//
+// With another status than StatusOK, the words of an error follow, and the connection ends.
+const prefixSize = 5
+
+// greeting is what both sides send first. It has the length of the preface of HTTP/2, so a server that
+// knows only gRPC refuses it at once. It has a prefix too, for those who only forward frames.
+const greeting = "C\x00\x00\x00\x13curve-nbd frames 1\n"
+
+const (
+	// The read buffer begins with minReadAhead bytes, and doubles when a read fills it.
+	minReadAhead = 4 << 10
+	maxReadAhead = 256 << 10
+	// joinBelow is the size of frames that are cheaper to copy than to name in a system call.
+	joinBelow = 256
+)
+
+// ErrOnlyGRPC is the error of a chunkserver whose program is too old for data connections.
+var ErrOnlyGRPC = errors.New("the chunkserver speaks only gRPC")
+
+var errEmptyFrame = badFrame("it is empty")
+
+// DataConn is a Stream on a connection of its own.
+type DataConn struct {
+	conn socket.Conn
+	// in[from:to] is read, and not received yet. large has the last frame if in was too small.
+	in       []byte
+	from, to int
+	large    *[]byte
+	// joined has the prefixes and small frames that vector points to.
+	joined []byte
+	vector [][]byte
+}
+
+// IsData says whether a client wants a data connection, not gRPC.
+func IsData(conn socket.Conn) bool {
+	first, _ := conn.Peek(1)
+	return string(first) == greeting[:1]
+}
+
+// OpenData begins a data connection, on either side. The caller bounds the time, and closes conn.
+func OpenData(conn net.Conn) (*DataConn, error) {
+	d := &DataConn{conn: socket.Of(conn), in: make([]byte, minReadAhead)}
+	_, unsent := io.WriteString(d.conn, greeting) // the peer may have said why
+	n, err := io.ReadFull(d.conn, d.in[:len(greeting)])
+	switch got := string(d.in[:n]); {
+	case n > 0 && got[0] == 0: // the length of a SETTINGS frame (RFC 9113, 3.4)
+		return nil, ErrOnlyGRPC
+	case err != nil:
+		return nil, err
+	case got != greeting:
+		return nil, fmt.Errorf("%w: the other side begins with %q, which is not the chunk protocol", backend.ErrInvalid, got)
+	}
+	return d, unsent
+}
+
+// Receive implements Stream.
+func (d *DataConn) Receive() ([]byte, error) {
+	if d.large != nil {
+		Pool.Put(d.large)
+		d.large = nil
+	}
+	prefix, err := d.next(prefixSize)
+	if err != nil {
+		return nil, err
+	}
+	status, size := Status(prefix[0]), binary.BigEndian.Uint32(prefix[1:])
+	if size > MaxFrame || status != StatusOK && size > MaxText {
+		return nil, badFrame("%d bytes with status %v are too many", size, status)
+	}
+	frame, err := d.next(int(size))
+	switch {
+	case err != nil:
+		return nil, err
+	case status != StatusOK:
+		return nil, status.Err(string(frame))
+	case size == 0:
+		return nil, errEmptyFrame
+	}
+	return frame, nil
+}
+
+// next returns the next n bytes.
+func (d *DataConn) next(n int) ([]byte, error) {
+	if rest := d.in[d.from:d.to]; len(rest) < n {
+		if d.to == len(d.in) && len(d.in) < maxReadAhead {
+			d.in = make([]byte, 2*len(d.in))
+		}
+		if d.from, d.to = 0, 0; n > len(d.in) {
+			d.large = Pool.Get(n)
+			_, err := io.ReadFull(d.conn, (*d.large)[copy(*d.large, rest):])
+			return *d.large, err
+		}
+		d.to = copy(d.in, rest)
+		got, err := io.ReadAtLeast(d.conn, d.in[d.to:], n-d.to)
+		if d.to += got; err != nil {
+			return nil, err
+		}
+	}
+	d.from += n
+	return d.in[d.from-n : d.from : d.from], nil
+}
+
+// More implements Stream.
+func (d *DataConn) More() bool {
+	rest := d.in[d.from:d.to]
+	return len(rest) >= prefixSize && uint32(len(rest)-prefixSize) >= binary.BigEndian.Uint32(rest[1:])
+}
+
+// Send implements Stream.
+func (d *DataConn) Send(frames ...[]byte) error {
+	d.prefix(StatusOK, frames...)
+	defer clear(d.vector)
+	return d.conn.WriteBuffers(d.vector)
+}
+
+// SendNow implements Stream.
+func (d *DataConn) SendNow(frames ...[]byte) bool {
+	d.prefix(StatusOK, frames...)
+	defer clear(d.vector)
+	return d.conn.WriteNow(d.vector)
+}
+
+// Refuse tells the other side why the connection ends, if the socket has room. Its Receive returns the error.
+func (d *DataConn) Refuse(why error) {
+	d.prefix(StatusOf(why), []byte(ErrorText(why)))
+	d.conn.WriteNow(d.vector)
+}
+
+// prefix fills vector with frames and their prefixes.
+func (d *DataConn) prefix(status Status, frames ...[]byte) {
+	d.joined, d.vector = slices.Grow(d.joined[:0], len(frames)*(prefixSize+joinBelow)), d.vector[:0]
+	run := d.joined
+	for _, frame := range frames {
+		run = binary.BigEndian.AppendUint32(append(run, byte(status)), uint32(len(frame)))
+		if len(frame) < joinBelow {
+			run = append(run, frame...)
+		} else {
+			d.vector, run = append(d.vector, run, frame), run[len(run):]
+		}
+	}
+	d.vector = append(d.vector, run)
+}
