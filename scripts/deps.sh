@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what a target needs and this machine lacks, with apt-get:
 #
-#   scripts/deps.sh run|test|qemu|clients|bench|iscsi|check
+#   scripts/deps.sh run|test|qemu|clients|bench|ceph|iscsi|check
 #
 # Debian 12 with git, make and Go is the starting point. Quick and silent when
 # nothing is missing, so every make target calls it. A "need" is a command to
@@ -52,6 +52,7 @@ needs_bench=(
   fio:fio nbdkit:nbdkit qemu-nbd:qemu-utils nbdinfo:libnbd-bin python3:python3-minimal
   tgtd:tgt iscsi-perf:libiscsi-bin "@/usr/lib/$(uname -m)-linux-gnu/qemu/block-iscsi.so:qemu-block-extra"
 )
+needs_ceph=(ceph-mon:ceph-mon ceph-osd:ceph-osd rbd:ceph-common) # the sets cluster and sustained of the bench
 needs_iscsi=( # scripts/iscsi-conformance.sh
   tgtd:tgt iscsi-test-cu:libiscsi-bin qemu-img:qemu-utils "@/usr/lib/$(uname -m)-linux-gnu/qemu/block-iscsi.so:qemu-block-extra"
 )
@@ -64,9 +65,10 @@ case "$target" in
   qemu) needs=("${needs_qemu[@]}") ;;
   clients) needs=("${needs_clients[@]}") ;;
   bench) needs=("${needs_bench[@]}") ;;
+  ceph) needs=("${needs_ceph[@]}") ;;
   iscsi) needs=("${needs_iscsi[@]}") ;;
   check) needs=("${needs_check[@]}") ;;
-  *) echo "usage: scripts/deps.sh run|test|qemu|clients|bench|iscsi|check" >&2; exit 2 ;;
+  *) echo "usage: scripts/deps.sh run|test|qemu|clients|bench|ceph|iscsi|check" >&2; exit 2 ;;
 esac
 
 # mkfs and mount live in sbin, which is not on every user's PATH.

@@ -14,10 +14,10 @@ import (
 )
 
 // The set "cluster" compares a volume of three synced replicas, all on this
-// machine, through NBD, with fio itself writing one copy to a file and syncing
+// machine, through NBD, with Ceph RBD, and with fio itself writing one copy to a file and syncing
 // after each write: what the disk gives when nothing is between.
 
-// clusterServers starts a cluster and returns it as a server, and the file.
+// clusterServers starts a cluster and returns it as a server, then its peers.
 func clusterServers(c config, ours func(flags ...string) *server) ([]*server, error) {
 	s, _, err := startCluster(c, ours)
 	if err != nil {
@@ -25,7 +25,7 @@ func clusterServers(c config, ours func(flags ...string) *server) ([]*server, er
 	}
 	file := &server{name: "fio, one file, fdatasync", file: filepath.Join(c.dir, "one-copy.img"), size: int64(c.sizeMiB) << 20}
 	file.files = []string{file.file}
-	return []*server{s, file}, nil
+	return []*server{s, cephServer(c), file}, nil
 }
 
 // startCluster starts a cluster, and returns the gateway to it as a server that is still to be started.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -38,6 +39,8 @@ type server struct {
 	startTarget func() (*iscsitarget.Target, error)
 	target      *iscsitarget.Target
 	counts      map[string]int
+	// startCeph is set where there is no gateway, and fio is a client of Ceph.
+	startCeph func() error
 	// others are processes that serve with it; down ends them.
 	others []process
 	down   func()
@@ -130,6 +133,9 @@ func (s *server) start() error {
 	}
 	if s.file != "" {
 		return nil
+	}
+	if s.startCeph != nil {
+		return s.startCeph()
 	}
 	if s.startTarget != nil {
 		var err error
@@ -231,6 +237,9 @@ func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, er
 	if s.file != "" {
 		args, out = s.fileArgs(w), s.file+".fio.json"
 	}
+	if s.startCeph != nil {
+		args = slices.Replace(args, 1, 3, "--ioengine=rbd", "--pool=rbd", "--rbdname=bench")
+	}
 	if w.rw == wideFill.rw {
 		args = append(args, "--number_ios="+strconv.Itoa(sizeMiB/16)) // or fio goes round until all is full
 	}
@@ -251,6 +260,7 @@ func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, er
 		return result{}, err
 	}
 	fio := exec.CommandContext(ctx, "fio", args...)
+	fio.Env = append(os.Environ(), s.env...)
 	if s.tlsHome != "" {
 		atHome(fio, s.tlsHome)
 	}
@@ -303,14 +313,15 @@ func (s *server) cpuTimes() ([]time.Duration, error) {
 	if s.file != "" {
 		return nil, nil
 	}
-	pid, log := 0, s.log.String
+	var own []process
+	log := s.log.String
 	if s.target != nil {
-		pid, log = s.target.PID(), s.target.Log
-	} else {
-		pid = s.cmd.Process.Pid
+		own, log = []process{{s.name, s.target.PID()}}, s.target.Log
+	} else if s.cmd != nil {
+		own = []process{{s.name, s.cmd.Process.Pid}}
 	}
 	var times []time.Duration
-	for _, p := range append([]process{{s.name, pid}}, s.others...) {
+	for _, p := range append(own, s.others...) {
 		t, err := cpuTime(p.pid)
 		if err != nil {
 			return nil, fmt.Errorf("%s is gone: %s", p.name, log())

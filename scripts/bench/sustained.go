@@ -35,9 +35,10 @@ func sustainedServers(c config, ours func(flags ...string) *server) ([]*server, 
 	if err != nil {
 		return nil, err
 	}
-	s.steady = true
+	peer := cephServer(c)
+	s.steady, peer.steady = true, true
 	s.age = func() error { return s.restartOthers(cluster) }
-	return []*server{s}, nil
+	return []*server{s, peer}, nil
 }
 
 // restartOthers kills each server of the cluster and starts it again, one after the other.
