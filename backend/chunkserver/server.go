@@ -224,9 +224,15 @@ func (s *Server) Start(ctx context.Context) error {
 	return nil
 }
 
+// restingPing is the time between two pings without IO. It goes with the default timeouts.
+const restingPing = 200 * time.Millisecond
+
 func (s *Server) startNet() error {
 	o := s.opts.Net
 	o.Self, o.Listener, o.Logger, o.Twin = s.ID(), s.peerListener, s.log, s.refusedByPeer
+	if o.Ping == 0 && s.opts.Heartbeat == 0 {
+		o.Rest = restingPing
+	}
 	n, err := raftnet.Start(o)
 	if err != nil {
 		return err

@@ -56,6 +56,7 @@ func (g *Group) Follow() {
 // read is valid if it began and ended before that time. Call LeaseUntil again at the end of a read,
 // because Release or a newer term may have ended the lease early.
 func (g *Group) LeaseUntil() time.Time {
+	g.net.activity.note()
 	until := instant(g.lease.Load())
 	if until == 0 {
 		return time.Time{}

@@ -29,6 +29,7 @@ type Net struct {
 	cluster     uint64
 	base        time.Time
 	stats       stats
+	activity    activity
 
 	ctx        context.Context
 	cancel     context.CancelFunc

@@ -25,6 +25,9 @@ type Options struct {
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 	// Ping is the time between two pings to a peer. Default 30 ms.
 	Ping time.Duration
+	// Rest, unless 0, takes the place of Ping while no group that is led here is read or changed. Leases
+	// run out then. It must be well below Suspect.
+	Rest time.Duration
 	// Lease is how long the answer to a ping lets a leader read locally, from when the ping was
 	// sent. Default 150 ms. Promise is how long the follower then holds back votes, from when the
 	// ping arrived. It must be longer, because clocks may run at different rates. Default 220 ms.

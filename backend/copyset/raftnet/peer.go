@@ -25,6 +25,8 @@ type peer struct {
 	// heard is when the last message from it arrived.
 	heard     atomic.Int64
 	suspected atomic.Bool
+	// hurries: it pings at the full rate.
+	hurries atomic.Bool
 	// lastHeard is heard as of the last ping, silence how long it has not changed. Only the pinging
 	// goroutine uses them.
 	lastHeard, silence instant
@@ -190,9 +192,9 @@ func (p *peer) dial(ctx context.Context, kind uint8, address string) (*link, err
 	return newLink(conn, kind, h), nil
 }
 
-// heardRecently says whether a message from the peer arrived within the last Options.Lease.
+// heardRecently says whether a message from the peer arrived within the last few pings.
 func (p *peer) heardRecently() bool {
-	return p.net.now()-instant(p.heard.Load()) < instant(p.net.opts.Lease)
+	return p.net.now()-instant(p.heard.Load()) < instant(p.net.opts.Lease+p.net.opts.Rest)
 }
 
 // run makes l the link to the peer, and reads answers until it breaks.

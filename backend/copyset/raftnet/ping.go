@@ -10,14 +10,14 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// ping sends pings to one peer: every Options.Ping a full one, and after pingNow one with only the
+// ping sends pings to one peer: regularly a full one, and after pingNow one with only the
 // urgent groups. It also watches how long the peer is silent.
 func (p *peer) ping() {
 	n := p.net
 	ticker := time.NewTicker(n.opts.Ping)
 	defer ticker.Stop()
 	var scratch []byte
-	last := n.now()
+	last, pinged, period := n.now(), instant(0), n.opts.Ping
 	for {
 		full := false
 		select {
@@ -29,8 +29,17 @@ func (p *peer) ping() {
 		}
 		if full {
 			now := n.now()
-			p.watch(last, now)
+			p.watch(last, now, period)
 			last = now
+			due, next := p.pace(now, pinged)
+			if next != period {
+				period = next
+				ticker.Reset(period)
+			}
+			if !due {
+				continue
+			}
+			pinged = now
 		}
 		if l := p.control.Load(); l != nil {
 			scratch = p.sendPing(l, full, scratch)

@@ -94,6 +94,9 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	case <-p.group.closed:
 		return nil, raft.ErrTransportShutdown
 	}
+	if len(args.Entries) > 0 {
+		p.group.net.activity.note()
+	}
 	f := &future{pipeline: p, start: time.Now(), args: args, commit: p.group.durableCommit(args.LeaderCommitIndex)}
 	f.call = call{future: f, append: resp}
 	f.wait.Add(1)

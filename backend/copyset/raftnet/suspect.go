@@ -44,8 +44,9 @@ func (p *peer) suspectAfter(now instant) instant {
 	return suspect
 }
 
-// watch measures the silence of the peer. now is the present time, last that of the call before.
-func (p *peer) watch(last, now instant) {
+// watch measures the silence of the peer. now is the present time, last that of the call before,
+// period the time that was planned between them.
+func (p *peer) watch(last, now instant, period time.Duration) {
 	n := p.net
 	heard := instant(p.heard.Load())
 	if heard != p.lastHeard || heard == 0 {
@@ -54,7 +55,7 @@ func (p *peer) watch(last, now instant) {
 		p.suspected.Store(false)
 		return
 	}
-	p.silence += min(now-last, instant(tickMost*n.opts.Ping))
+	p.silence += min(now-last, instant(max(period, tickMost*n.opts.Ping)))
 	silence := p.silence
 	if silence < p.suspectAfter(now) {
 		return

@@ -32,7 +32,7 @@ func TestSlowPeersAreSuspectedLater(t *testing.T) {
 			last := now
 			tick := func(d time.Duration) {
 				now = now.add(d)
-				p.watch(last, now)
+				p.watch(last, now, p.net.opts.Ping)
 				last = now
 			}
 			hear := func() {

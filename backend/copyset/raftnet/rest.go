@@ -1,0 +1,45 @@
+package raftnet
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// restAfter times Options.Rest without a read or a change, a Net rests.
+const restAfter = 15
+
+// activity knows whether the groups that are led here are in use.
+type activity struct {
+	seen atomic.Bool
+	at   atomic.Int64
+}
+
+// note is cheap enough for every read.
+func (a *activity) note() {
+	if !a.seen.Load() {
+		a.seen.Store(true)
+	}
+}
+
+// rests says that nobody needs the leases of this Net.
+func (n *Net) rests(now instant) bool {
+	if n.activity.seen.Swap(false) {
+		n.activity.at.Store(int64(now))
+	}
+	return n.opts.Rest > 0 && now-instant(n.activity.at.Load()) > instant(restAfter*n.opts.Rest)
+}
+
+// pace says whether a ping is due, and when to look again. The last one was sent at pinged.
+//
+// Peers need not agree on resting, because answers end a silence as well as pings do. A peer that pings
+// often has clients, so it is watched as closely as ever. One that is late is asked at the full rate.
+func (p *peer) pace(now, pinged instant) (due bool, next time.Duration) {
+	o := &p.net.opts
+	switch {
+	case !p.net.rests(now), p.lastHeard < pinged, p.silence > instant(3*o.Ping):
+		return true, o.Ping
+	case p.hurries.Load():
+		return now-pinged >= instant(o.Rest), o.Ping
+	}
+	return true, o.Rest
+}

@@ -1,0 +1,54 @@
+package raftnet
+
+import (
+	"testing"
+	"time"
+)
+
+func TestPingsSlowDownOnlyWhileNobodyNeedsThem(t *testing.T) {
+	const ping, rest, now = 30 * time.Millisecond, 200 * time.Millisecond, instant(time.Hour)
+	for _, tc := range []struct {
+		name   string
+		change func(*peer)
+		due    bool
+		next   time.Duration
+	}{
+		{"idle", func(*peer) {}, true, rest},
+		{"a read", func(p *peer) { (&Group{net: p.net}).LeaseUntil() }, true, ping},
+		{"a read a second ago", func(p *peer) { p.net.activity.at.Store(int64(now.add(-time.Second))) }, true, ping},
+		{"no answer", func(p *peer) { p.lastHeard = now.add(-rest) }, true, ping},
+		{"the peer has clients", func(p *peer) { p.hurries.Store(true) }, false, ping},
+		{"the peer had clients, and is late", func(p *peer) { p.hurries.Store(true); p.silence = instant(4 * ping) }, true, ping},
+		{"never rests", func(p *peer) { p.net.opts.Rest = 0 }, true, ping},
+	} {
+		p := &peer{net: &Net{opts: Options{Ping: ping, Rest: rest}}, lastHeard: now}
+		tc.change(p)
+		if due, next := p.pace(now, now.add(-ping)); due != tc.due || next != tc.next {
+			t.Errorf("%s: due %v, next in %v; want %v, %v", tc.name, due, next, tc.due, tc.next)
+		}
+	}
+}
+
+func TestGroupThatRestsGetsALeaseAndSurvivesItsLeader(t *testing.T) {
+	m := newMuffler()
+	c := newCluster(t, 3, 1, func(c *cluster) {
+		c.dial, c.opts = m.dial, func(o *Options) { o.Rest = 200 * time.Millisecond }
+	})
+	resting := func() (l *server) {
+		eventually(t, "the lease runs out", func() bool {
+			for _, s := range c.servers {
+				s.net.activity.at.Store(-int64(time.Hour))
+			}
+			l = c.leader(0)
+			until := instant(l.replicas[0].group.lease.Load())
+			return until != 0 && until < l.net.now()
+		})
+		return l
+	}
+	c.lease(resting(), 0)
+	l := resting()
+	m.silence(l.id, true)
+	next, _ := c.newLeader(l, 0)
+	c.lease(next, 0)
+	m.silence(l.id, false)
+}
