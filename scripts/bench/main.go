@@ -151,8 +151,8 @@ func compare(c config, set string, servers []*server, fill workload, interrupted
 			}
 		}
 	}
-	if strings.HasSuffix(set, "file") {
-		release, err := pinFiles(c.dir)
+	for _, dir := range cachedDirs(c, set) {
+		release, err := pinFiles(dir)
 		defer release()
 		if err != nil { // only root may lock that much memory
 			fmt.Fprintf(os.Stderr, "%s: the disk may be measured too, as the page cache cannot be kept: %v\n", set, err)

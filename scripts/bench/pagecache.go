@@ -50,3 +50,14 @@ func pinFile(path string) ([]byte, error) {
 	}
 	return m, nil
 }
+
+// cachedDirs are those whose files a set expects in the page cache. Ceph has a cache of its own.
+func cachedDirs(c config, set string) (dirs []string) {
+	switch set {
+	case "file", "iscsi-file":
+		dirs = []string{c.dir}
+	case "cluster":
+		dirs, _ = filepath.Glob(filepath.Join(c.dir, "cluster*", "cs*", "chunks"))
+	}
+	return dirs
+}
