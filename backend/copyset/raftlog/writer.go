@@ -3,6 +3,7 @@ package raftlog
 import (
 	"errors"
 	"fmt"
+	"runtime"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -53,6 +54,9 @@ func (w *writer) run() {
 			continue
 		}
 		for {
+			// The disk blocks this thread, and with it the goroutines that are queued behind this one.
+			// They go first: some send entries to followers, others add records to this round.
+			runtime.Gosched()
 			wrote, err := w.writeRound()
 			if w.failOn(err) {
 				return
