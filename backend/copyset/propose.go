@@ -18,6 +18,8 @@ const (
 	// maxInFlight is less than the depth of raft's queue (MaxAppendEntries), so that proposing an
 	// entry never waits.
 	maxInFlight = 24
+	// smallEntry is the size in bytes below which an entry costs raft more than its payload does.
+	smallEntry = 64 << 10
 )
 
 // proposal is a raft entry that this replica builds, queues, has in flight, and at last applies.
@@ -52,7 +54,8 @@ func (p *proposal) finish(err error) {
 }
 
 // proposer batches operations into raft entries. There is no timer: it proposes an entry as soon
-// as fewer than limit are in flight. Operations that come meanwhile share the next one.
+// as fewer than limit are in flight, a small one as soon as none is. Operations that come meanwhile
+// share the next one.
 type proposer struct {
 	// send hands an entry to raft.
 	send func(data []byte)
@@ -152,7 +155,7 @@ func (p *proposer) add(op *backend.Op) error {
 		b = proposals.Get().(*proposal)
 		b.kind = kindBatch
 		room := size
-		if p.paused || len(p.inflight) >= p.limit { // more will follow
+		if p.paused || len(p.inflight) >= p.limit || len(p.inflight) > 0 && size < smallEntry { // more will follow
 			room = max(room, min(p.lastSize, maxBatchBytes))
 		}
 		b.data = newCommand(room)
@@ -231,7 +234,7 @@ func (p *proposer) proposeQueued() {
 			if len(p.queue) == 0 {
 				p.queue = p.queue[:0:0]
 			}
-		case p.building != nil:
+		case p.building != nil && (len(p.inflight) == 0 || len(p.building.data) >= smallEntry):
 			b, p.building = p.building, nil
 		default:
 			return
