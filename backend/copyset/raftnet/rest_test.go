@@ -38,10 +38,11 @@ func TestGroupThatRestsGetsALeaseAndSurvivesItsLeader(t *testing.T) {
 		eventually(t, "the lease runs out", func() bool {
 			for _, s := range c.servers {
 				s.net.activity.at.Store(-int64(time.Hour))
+				if until := instant(s.replicas[0].group.lease.Load()); until != 0 && until < s.net.now() {
+					l = s
+				}
 			}
-			l = c.leader(0)
-			until := instant(l.replicas[0].group.lease.Load())
-			return until != 0 && until < l.net.now()
+			return l != nil
 		})
 		return l
 	}
