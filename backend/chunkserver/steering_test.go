@@ -79,8 +79,10 @@ func TestLeaderWithAFullDiskHandsOver(t *testing.T) {
 	c.makeLeader(1)
 	r.write(1, 100, 0, 1)
 	full.Store(true)
+	began := time.Now()
 	c.leads("another leader", func(l backend.ServerID) bool { return l != 1 })
 	r.write(1, 100, 4096, 2) // fails the test if there is no space
+	t.Logf("another leader has taken a write after %v", time.Since(began).Round(time.Millisecond))
 	r.wantBlock(1, 100, 0, 1)
 }
 
