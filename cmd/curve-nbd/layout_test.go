@@ -66,7 +66,7 @@ var mayImport = map[string][]string{
 	"iscsi/target":              {"backend", "volume", "gateway", "gateway/stream", "iscsi", "iscsi/registry", "iscsi/scsi"},
 	"cmd/curve-nbd/e2e":         {},
 	"cmd/curve-nbd/kerneltest":  {},
-	"scripts/bench":             {"backend/identity", "backend/playground", "scripts/iscsitarget"},
+	"scripts/bench":             {"backend/identity", "backend/playground", "nbd/client", "scripts/iscsitarget"},
 	"scripts/iscsi-conformance": {"scripts/iscsitarget", "scripts/testcu"},
 	"scripts/iscsitarget":       {},
 	"scripts/testcu":            {},

@@ -119,7 +119,7 @@ func serversOf(set string, c config) ([]*server, error) {
 	case "iscsi-memory", "iscsi-file":
 		return iscsiServers(set, c)
 	}
-	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, iscsi-memory or iscsi-file", set)
+	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, growth, iscsi-memory or iscsi-file", set)
 }
 
 func (s *server) start() error {
@@ -153,11 +153,19 @@ func (s *server) start() error {
 		return err
 	}
 	for _, argv := range s.setup {
-		cmd := exec.Command(argv[0], argv[1:]...)
-		cmd.Env = s.cmd.Env
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("%s: %w: %s", strings.Join(argv, " "), err, out)
+		if err := s.command(argv...); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+// command runs a command with the variables of the server.
+func (s *server) command(argv ...string) error {
+	cmd := exec.Command(argv[0], argv[1:]...)
+	cmd.Env = append(os.Environ(), s.env...)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", strings.Join(argv, " "), err, out)
 	}
 	return nil
 }
@@ -213,6 +221,8 @@ type result struct {
 	ByProcess []float64 `json:"by_process,omitempty"`
 	// P999Millis is what one request in a thousand takes longer than.
 	P999Millis float64 `json:"p99_9_ms"`
+	// P99Millis is the same for one in a hundred, in the set growth.
+	P99Millis float64 `json:"p99_ms,omitempty"`
 	// Steady is the rate in the last quarter of the run, divided by that in the second one. 0 if unknown.
 	Steady float64 `json:"steady,omitempty"`
 }
