@@ -63,6 +63,7 @@ func newConn(s *Server, sc *stream.Conn) *conn {
 func (c *conn) Serve() {
 	log := c.server.log.With("remote", c.Remote())
 	err := c.handshake()
+	stranger := err != nil
 	if c.client != "" {
 		log = log.With("client", c.client)
 	}
@@ -85,6 +86,8 @@ func (c *conn) Serve() {
 		log.Debug("client cut off", "reason", cause)
 	case err == nil, errors.Is(err, errHandshakeOver), errors.Is(err, io.EOF), c.Draining():
 		log.Debug("client left")
+	case stranger && !c.server.strangers.Allow():
+		log.Debug("handshake failed", "error", err)
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		log.Warn("client cut off", "reason", "handshake took too long", "limit", c.server.opts.HandshakeTimeout)
 	default:

@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/stream"
 )
@@ -39,6 +41,9 @@ const (
 	maxServed = 64 << 20
 )
 
+// strangerLines failed handshakes are logged at once, and then one a second.
+const strangerLines = 50
+
 // Server serves the exports of a gateway on any number of listeners.
 type Server struct {
 	*stream.Server
@@ -46,6 +51,8 @@ type Server struct {
 	opts    Options
 	log     *slog.Logger
 	names   exportNames
+	// strangers bounds the lines that failed handshakes add to the log: anybody can cause them.
+	strangers *rate.Limiter
 }
 
 // NewServer returns a server without listeners. Shutdown ends it.
@@ -54,7 +61,7 @@ func NewServer(g *gateway.Gateway, o Options) *Server {
 	o.StallTimeout = cmp.Or(o.StallTimeout, DefaultStallTimeout)
 	o.MaxConnections = cmp.Or(o.MaxConnections, DefaultMaxConnections)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
-	s := &Server{gateway: g, opts: o, log: o.Logger, names: newExportNames()}
+	s := &Server{gateway: g, opts: o, log: o.Logger, names: newExportNames(), strangers: rate.NewLimiter(1, strangerLines)}
 	s.Server = stream.NewServer(stream.Options{
 		NewClient:      func(c *stream.Conn) stream.Client { return newConn(s, c) },
 		MaxConnections: o.MaxConnections,
