@@ -1,5 +1,5 @@
 // Package chunkserver is one chunkserver: a disk with its chunk store and its raft
-// log, the replicas of many copysets on them, and the gRPC server that clients and
+// log, the replicas of many copysets on them, and the services that clients and
 // other chunkservers talk to.
 //
 // # Data directory
