@@ -69,6 +69,7 @@ Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 busy, 5 exists,
 		Commands: []*cli.Command{
 			serveCommand(),
 			volumeCommand(),
+			taskCommand(),
 			targetCommand(),
 			lunCommand(),
 			aclCommand(),

@@ -56,7 +56,7 @@ func write(w io.Writer, format string, r result) error {
 		// This package takes the json tags where there are no yaml ones, so the
 		// keys are the same. All text is quoted: a volume may be named 1e3, yes
 		// or -.inf, and readers of YAML differ in what they take for a text.
-		encoded, err = yaml.MarshalWithOptions(r, yaml.CustomMarshaler(func(s string) ([]byte, error) { return json.Marshal(s) }))
+		encoded, err = yaml.MarshalWithOptions(r, yaml.UseJSONMarshaler(), yaml.CustomMarshaler(func(s string) ([]byte, error) { return json.Marshal(s) }))
 	}
 	if err != nil {
 		return err

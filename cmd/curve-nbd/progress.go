@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"sync"
 	"time"
@@ -70,4 +71,21 @@ func (b *progressBar) finish(err error) {
 		b.tracker.MarkAsDone()
 	}
 	b.drawing.Wait()
+}
+
+// set is add for work that tells how far it is.
+func (b *progressBar) set(position, total int64) {
+	if b.writer != nil {
+		b.tracker.UpdateTotal(total)
+		b.tracker.SetValue(position)
+	}
+}
+
+// say prints a line, above the bar if there is one.
+func (b *progressBar) say(ctx *cli.Context, line string) {
+	if b.writer != nil {
+		b.writer.Log("%s", line)
+	} else {
+		fmt.Fprintln(ctx.App.ErrWriter, line)
+	}
 }

@@ -13,7 +13,7 @@ type permissions struct{ rules *access.Rules }
 // startAccess opens the rules for NBD clients. They are there without TLS too: another gateway of the
 // cluster may have it.
 func (d *frontEnds) startAccess() {
-	d.access = permissions{access.New(d.store.Meta(), d.log)}
+	d.access = permissions{access.New(watchedMeta{d.store.Meta(), d.recordsChanged}, d.log)}
 	d.running.push("rules for NBD clients", closeTimeout, func(context.Context) error { return d.access.rules.Close() })
 }
 

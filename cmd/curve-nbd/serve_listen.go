@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/iscsi/target"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/device"
@@ -118,6 +119,7 @@ type frontEnds struct {
 	devices *devices
 	targets *targets
 	access  permissions
+	tasks   *task.Runner
 	nbd     *nbd.Server
 	iscsi   *target.Server
 	store   store
@@ -139,11 +141,13 @@ func (d *frontEnds) start() error {
 		return err
 	}
 	d.startTargets()
+	d.prepareTasks()
 	d.startAccess()
 	controlOn, err := control.ListenUnix(d.opts.controlOn, control.SocketMode)
 	if err != nil {
 		return fmt.Errorf("control socket: %w (--control unix:PATH, for its commands too)", err)
 	}
+	d.startTasks()
 	d.startControl(controlOn)
 	if err := d.startHTTPOn(d.opts.httpOn); err != nil {
 		return err
@@ -169,6 +173,7 @@ func (d *frontEnds) start() error {
 
 func (d *frontEnds) startControl(on net.Listener) {
 	server := control.NewServer(volumesOfUnits{d.gw, d.targets}, d.devices, d.targets, d.access)
+	server.AddTasks(d.tasks)
 	d.ready.also = server.SetServing
 	d.lines = append(d.lines, [2]string{"control", "unix:" + on.Addr().String()})
 	d.run("control", on, server.Serve, server.Shutdown)

@@ -26,6 +26,7 @@ var (
 		"chap set " + vm1 + " --user u --secret-file SECRET", "chap list " + vm1, "chap rm " + vm1 + " --user u",
 		"volume snapshot create idle@now", "volume snapshot list", "volume snapshot rm idle@old", "volume snapshot rollback idle@old",
 		"list-mapped", "status", "health",
+		"task list", "task wait 1", "task cancel 1",
 	}
 	commandsAtMDS = []string{
 		"mds list", "mds transfer", "mds remove mds2", "mds backup NEW", "mds accept-restore",

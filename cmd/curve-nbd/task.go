@@ -1,0 +1,127 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/gateway/task"
+)
+
+func taskCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "task",
+		Usage:     "watch and cancel long work, such as backups",
+		UsageText: "curve-nbd task COMMAND [command options] ...",
+		Description: `Long work runs in a gateway, as a task. It goes on after Ctrl-C, and after a restart
+of the gateway. On a cluster, another gateway takes it over after 20 seconds.
+
+   curve-nbd task list
+   curve-nbd task wait 5f3a9c01`,
+		Subcommands: []*cli.Command{{
+			Name:    "list",
+			Aliases: []string{"ls"},
+			Usage:   "list tasks, oldest first",
+			Description: `Lists the tasks of all gateways, with the last 100 that have ended. A running task
+with an error is being tried again.
+
+   curve-nbd task list -o json`,
+			Flags:  append([]cli.Flag{outputFlag()}, clientFlags()...),
+			Action: listTasks,
+		}, {
+			Name:      "wait",
+			Usage:     "wait until a task has ended",
+			ArgsUsage: "ID",
+			Description: `Shows the progress on a terminal. The exit code is 0 only if the task has succeeded.
+
+   curve-nbd task wait 5f3a9c01`,
+			Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+			BashComplete: completeTasks,
+			Action:       waitForTask,
+		}, {
+			Name:      "cancel",
+			Usage:     "stop a task, and remove what it has made",
+			ArgsUsage: "ID",
+			Description: `Waits until the task has stopped. Fails if the task was done first.
+
+   curve-nbd task cancel 5f3a9c01`,
+			Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+			BashComplete: completeTasks,
+			Action:       cancelTask,
+		}},
+	}
+}
+
+func listTasks(ctx *cli.Context) error {
+	if _, err := arguments(ctx); err != nil {
+		return err
+	}
+	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
+		list, err := gw.Tasks().ListTasks(deadline, &controlpb.ListTasksRequest{})
+		if err != nil {
+			return err
+		}
+		return show(ctx, taskList(api.TasksOf(list)))
+	})
+}
+
+func waitForTask(ctx *cli.Context) error {
+	args, err := arguments(ctx, "ID")
+	if err != nil {
+		return err
+	}
+	return runTask(ctx, nil, lookAtTask(args[0]))
+}
+
+func cancelTask(ctx *cli.Context) error {
+	args, err := arguments(ctx, "ID")
+	if err != nil {
+		return err
+	}
+	t, err := followTask(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
+		return gw.Tasks().CancelTask(deadline, &controlpb.TaskRequest{Id: args[0]})
+	})
+	if err != nil {
+		return err
+	}
+	if task.State(t.State) == task.Done {
+		return errors.New("too late: the task is done")
+	}
+	return show(ctx, taskView(api.TaskOf(t)))
+}
+
+// completeTasks offers the tasks that have not ended.
+func completeTasks(ctx *cli.Context) {
+	completeFrom(ctx, func(deadline context.Context, gw *control.Client) (ids []string) {
+		list, _ := gw.Tasks().ListTasks(deadline, &controlpb.ListTasksRequest{})
+		for _, t := range list.GetTasks() {
+			if !task.State(t.State).Ended() {
+				ids = append(ids, t.Id)
+			}
+		}
+		return ids
+	})
+}
+
+type taskView api.Task
+
+func (v taskView) table(t table.Writer) { taskList{api.Task(v)}.table(t) }
+
+type taskList []api.Task
+
+func (list taskList) table(t table.Writer) {
+	t.AppendHeader(table.Row{"Task", "Work", "State", "Gateway", "Created", "Error"})
+	for _, one := range list {
+		state := one.State
+		if !task.State(state).Ended() && one.TotalBytes > 0 {
+			state += fmt.Sprintf(" %.0f%%", 100*float64(one.PositionBytes)/float64(one.TotalBytes))
+		}
+		t.AppendRow(table.Row{one.ID, one.Kind + " " + one.Subject, state, one.Owner, one.CreatedAt, one.Error})
+	}
+}

@@ -1,0 +1,54 @@
+package control
+
+import (
+	"context"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/gateway/task"
+)
+
+// taskPatience is how long WaitTask waits. Its caller draws a progress bar from the answers.
+const taskPatience = 500 * time.Millisecond
+
+// AddTasks has the server answer the calls of tasks.proto. Call it before Serve.
+func (s *Server) AddTasks(runner *task.Runner) {
+	controlpb.RegisterTasksServer(s.grpc, &taskService{runner: runner})
+}
+
+// Tasks has the calls of tasks.proto.
+func (c *Client) Tasks() controlpb.TasksClient { return controlpb.NewTasksClient(c.conn) }
+
+type taskService struct {
+	controlpb.UnsafeTasksServer
+	runner *task.Runner
+}
+
+func (s *taskService) ListTasks(ctx context.Context, _ *controlpb.ListTasksRequest) (*controlpb.TaskList, error) {
+	tasks, err := s.runner.List(ctx)
+	list := &controlpb.TaskList{}
+	for _, t := range tasks {
+		list.Tasks = append(list.Tasks, TaskOf(t))
+	}
+	return list, err
+}
+
+func (s *taskService) WaitTask(ctx context.Context, req *controlpb.TaskRequest) (*controlpb.Task, error) {
+	t, err := s.runner.Wait(ctx, req.GetId(), taskPatience)
+	return TaskOf(t), err
+}
+
+func (s *taskService) CancelTask(ctx context.Context, req *controlpb.TaskRequest) (*controlpb.Task, error) {
+	t, err := s.runner.Cancel(ctx, req.GetId())
+	return TaskOf(t), err
+}
+
+// TaskOf is a task as it goes over the wire.
+func TaskOf(t task.Task) *controlpb.Task {
+	return &controlpb.Task{
+		Id: t.ID, Kind: t.Kind, Subject: t.Subject, State: string(t.State), Owner: t.Owner,
+		PositionBytes: t.Position, TotalBytes: t.Total, Trouble: t.Trouble, Error: t.Error, Cause: t.Cause,
+		ResultJson: t.Result, CreatedAt: pb.NsOf(t.Created), EndedAt: pb.NsOf(t.Ended),
+	}
+}

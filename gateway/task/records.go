@@ -1,0 +1,160 @@
+package task
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// waitPoll is how often Wait looks at a task, which another gateway may have.
+const waitPoll = 250 * time.Millisecond
+
+// Start records a task. It runs as soon as a gateway has room for it. ErrExists for an ID that is taken,
+// ErrBusy for a Resource that is.
+func (r *Runner) Start(ctx context.Context, spec Spec) (Task, error) {
+	if err := r.CheckFree(ctx, spec.Resource); err != nil {
+		return Task{}, err
+	}
+	args, err := json.Marshal(spec.Args)
+	if err != nil {
+		return Task{}, err
+	}
+	rec := &record{Format: format, Args: args, Task: Task{
+		ID: cmp.Or(spec.ID, fmt.Sprintf("%08x", rand.Uint32())), Kind: spec.Kind, Subject: spec.Subject, Resource: spec.Resource,
+		State: Waiting, Created: time.Now(),
+	}}
+	if spec.Local {
+		rec.Host = r.opts.Host
+	}
+	if err = r.put(ctx, rec); errors.Is(err, backend.ErrConflict) {
+		err = fmt.Errorf("%w: task %s", backend.ErrExists, rec.ID)
+	}
+	r.Wake()
+	return rec.Task, err
+}
+
+// CheckFree returns why Start would refuse a task with that Resource, or nil.
+func (r *Runner) CheckFree(ctx context.Context, resource string) error {
+	if r.opts.ReadOnly {
+		return fmt.Errorf("this gateway is %w, and runs no tasks", backend.ErrReadOnly)
+	}
+	all, err := r.records(ctx)
+	for _, t := range all {
+		if resource != "" && t.Resource == resource && !t.State.Ended() {
+			return fmt.Errorf("%w: %s %s is under way: see `task wait %s`, or `task cancel %[4]s`", backend.ErrBusy, t.Kind, t.Subject, t.ID)
+		}
+	}
+	return err
+}
+
+// List returns the tasks of all gateways, oldest first. It has those that ended within KeepEnded.
+func (r *Runner) List(ctx context.Context) ([]Task, error) {
+	all, err := r.records(ctx)
+	tasks := make([]Task, len(all))
+	for i, rec := range all {
+		tasks[i], _ = r.current(rec)
+	}
+	return tasks, err
+}
+
+// Wait returns a task when it has ended, or as it is after patience. ErrNotFound.
+func (r *Runner) Wait(ctx context.Context, id string, patience time.Duration) (Task, error) {
+	for late := time.Now().Add(patience); ; {
+		rec, err := r.get(ctx, id)
+		if err != nil {
+			return Task{}, err
+		}
+		t, left := r.current(rec)
+		if t.State.Ended() || !time.Now().Before(late) {
+			return t, nil
+		}
+		select {
+		case <-left:
+		case <-time.After(min(waitPoll, time.Until(late))):
+		case <-ctx.Done():
+			return t, ctx.Err()
+		}
+	}
+}
+
+// Cancel asks a task to stop, and to remove what it has made. One that is nearly done may still succeed.
+// ErrNotFound; ErrInvalid if it has ended otherwise.
+func (r *Runner) Cancel(ctx context.Context, id string) (Task, error) {
+	rec, err := r.edit(ctx, id, func(rec *record) error {
+		if rec.State.Ended() && rec.State != Cancelled {
+			return fmt.Errorf("%w: the task has ended already: %s", backend.ErrInvalid, rec.State)
+		}
+		rec.Cancel = true
+		return nil
+	})
+	if err != nil {
+		return Task{}, err
+	}
+	r.Wake()
+	return rec.Task, nil
+}
+
+// current adds the progress that is not stored yet. left is closed when this gateway next leaves a task.
+func (r *Runner) current(rec *record) (t Task, left <-chan struct{}) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	t = rec.Task
+	if run := r.running[t.ID]; run != nil && run.claimed.Claim == rec.Claim && !t.State.Ended() {
+		run.describe(&t)
+	}
+	return t, r.left
+}
+
+// records leaves out those that only a newer gateway understands.
+func (r *Runner) records(ctx context.Context) (all []*record, err error) {
+	stored, err := r.meta.Records(ctx, keyPrefix)
+	for _, s := range stored {
+		if rec, err := decode(s); err == nil {
+			all = append(all, rec)
+		}
+	}
+	slices.SortStableFunc(all, func(a, b *record) int { return a.Created.Compare(b.Created) })
+	return all, err
+}
+
+func (r *Runner) get(ctx context.Context, id string) (*record, error) {
+	stored, err := r.meta.Record(ctx, keyPrefix+id)
+	if errors.Is(err, backend.ErrNotFound) {
+		return nil, fmt.Errorf("%w: no task %q: `task list` shows them", backend.ErrNotFound, id)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return decode(stored)
+}
+
+func (r *Runner) put(ctx context.Context, rec *record) error {
+	data, err := json.Marshal(rec)
+	if err == nil {
+		rec.version, err = r.meta.PutRecord(ctx, keyPrefix+rec.ID, data, rec.version)
+	}
+	return err
+}
+
+// edit changes a record with fn, which may be called more than once.
+func (r *Runner) edit(ctx context.Context, id string, fn func(*record) error) (*record, error) {
+	for {
+		rec, err := r.get(ctx, id)
+		if err == nil {
+			err = fn(rec)
+		}
+		if err == nil {
+			err = r.put(ctx, rec)
+		}
+		if !errors.Is(err, backend.ErrConflict) {
+			return rec, err
+		}
+	}
+}

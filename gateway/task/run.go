@@ -1,0 +1,218 @@
+package task
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// handBackTimeout bounds how long a gateway that stops waits for the MDS.
+const handBackTimeout = time.Second
+
+var errLost = errors.New("another gateway has taken the task over")
+
+// Run is a task in the gateway that has claimed it. Methods may be called concurrently.
+type Run struct {
+	runner  *Runner
+	claimed *record // never changes
+	log     *slog.Logger
+	// cancel ends the work. lose ends the cleaning up too.
+	cancel, lose context.CancelFunc
+	hasSlot      bool // belongs to execute
+
+	mu              sync.Mutex // guards the fields below
+	checkpoint      json.RawMessage
+	position, total int64
+	trouble         string
+	troubleAt       int64 // the position
+}
+
+// ID is that of the task.
+func (r *Run) ID() string { return r.claimed.ID }
+
+// Load decodes Spec.Args and, if there is one, the last checkpoint. checkpoint may be nil.
+func (r *Run) Load(args, checkpoint any) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err := json.Unmarshal(r.claimed.Args, args); err != nil || checkpoint == nil || r.checkpoint == nil {
+		return err
+	}
+	return json.Unmarshal(r.checkpoint, checkpoint)
+}
+
+// Save stores a checkpoint, durably. It fails if another gateway has the task now.
+func (r *Run) Save(ctx context.Context, checkpoint any) error {
+	data, err := json.Marshal(checkpoint)
+	if err != nil {
+		return err
+	}
+	if err := r.update(ctx, func(rec *record) { rec.Checkpoint = data }); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.checkpoint = data
+	return nil
+}
+
+// Progress tells people how many bytes are done. It does no IO.
+func (r *Run) Progress(position, total int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.position, r.total = position, total
+	if position > r.troubleAt {
+		r.trouble = ""
+	}
+}
+
+func (r *Run) describe(t *Task) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	t.Position, t.Total, t.Trouble = r.position, r.total, r.trouble
+}
+
+func (r *Run) noteTrouble(err error) {
+	r.log.Warn("task will be tried again", "error", err)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.trouble, r.troubleAt = textOf(err), r.position
+}
+
+// update changes the record, if the claim still holds.
+func (r *Run) update(ctx context.Context, change func(*record)) error {
+	_, err := r.runner.edit(ctx, r.ID(), func(rec *record) error {
+		if rec.Claim != r.claimed.Claim {
+			return errLost
+		}
+		r.describe(&rec.Task)
+		change(rec)
+		return nil
+	})
+	if errors.Is(err, errLost) || errors.Is(err, backend.ErrNotFound) {
+		r.lose()
+		return errLost
+	}
+	return err
+}
+
+func (r *Run) renew(ctx context.Context) {
+	for pause(ctx, r.runner.opts.Silence/5) {
+		_ = r.update(ctx, func(*record) {}) // the next one may succeed
+	}
+}
+
+// execute takes the task to its end, unless owned ends first.
+func (r *Run) execute(owned, wanted context.Context) {
+	r.log.Info("task running", "position", r.claimed.Position)
+	end := r.outcome(owned, wanted)
+	finish := func(rec *record) {
+		rec.State, rec.Result, rec.Error, rec.Cause, rec.Ended = end.State, end.Result, end.Error, end.Cause, time.Now()
+		rec.Claim, rec.Args, rec.Checkpoint, rec.Trouble = "", nil, nil, ""
+		if end.State == Done {
+			rec.Position = rec.Total
+		}
+	}
+	for owned.Err() == nil {
+		err := r.update(owned, finish)
+		if err == nil {
+			r.log.Info("task ended", "state", end.State)
+			return
+		}
+		r.noteTrouble(err)
+		pause(owned, r.runner.opts.Silence/10)
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(owned), handBackTimeout)
+	defer cancel()
+	_ = r.update(ctx, func(rec *record) { rec.State, rec.Claim = Waiting, "" }) // else others wait for the silence
+}
+
+// outcome does the work, or undoes it. What it returns counts only while owned has not ended.
+func (r *Run) outcome(owned, wanted context.Context) Task {
+	kind, end := r.runner.kinds[r.claimed.Kind], r.claimed.Task
+	if !r.claimed.stopping() {
+		err := r.retry(wanted, func() (err error) {
+			end.Result, err = r.work(wanted, kind)
+			return err
+		})
+		if err == nil {
+			end.State = Done
+			return end
+		}
+		if wanted.Err() == nil {
+			r.log.Error("task failed", "error", err)
+			end.Error, end.Cause = textOf(err), causeOf(err)
+		}
+	}
+	if end.State = Cancelled; end.Error != "" {
+		end.State = Failed
+	}
+	if owned.Err() != nil || kind.Undo == nil {
+		return end
+	}
+	err := r.retry(owned, func() error {
+		// First the record, so that no gateway goes on with what is half undone. A full disk needs the Undo first.
+		err := r.update(owned, func(rec *record) { rec.Error, rec.Cause = end.Error, end.Cause })
+		if err != nil && !errors.Is(err, backend.ErrNoSpace) {
+			return err
+		}
+		return kind.Undo(owned, r)
+	})
+	if err != nil && owned.Err() == nil {
+		r.log.Warn("task could not remove all that it has made", "error", err)
+	}
+	return end
+}
+
+// work holds a slot for one attempt only, so that a task in trouble does not hold up the others.
+func (r *Run) work(ctx context.Context, kind Kind) (json.RawMessage, error) {
+	if !r.hasSlot {
+		select {
+		case r.runner.slots <- struct{}{}:
+			r.hasSlot = true
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	defer r.runner.Wake()
+	defer r.freeSlot()
+	result, err := kind.Run(ctx, r)
+	if err != nil || result == nil {
+		return nil, err
+	}
+	return json.Marshal(result)
+}
+
+func (r *Run) freeSlot() {
+	if r.hasSlot {
+		<-r.runner.slots
+		r.hasSlot = false
+	}
+}
+
+func (r *Run) retry(ctx context.Context, attempt func() error) error {
+	silence := r.runner.opts.Silence
+	for wait := silence / 40; ; wait = min(2*wait, 3*silence) {
+		err := attempt()
+		if !errors.Is(err, backend.ErrUnreachable) || ctx.Err() != nil {
+			return err
+		}
+		if r.noteTrouble(err); !pause(ctx, wait) {
+			return err
+		}
+	}
+}
+
+// pause returns false if ctx ends first.
+func pause(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

@@ -1,0 +1,162 @@
+package task
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+const (
+	// DefaultSilence is long enough for an election of the MDS.
+	DefaultSilence = 20 * time.Second
+	// atOnce tasks work in a gateway, which has clients to serve too.
+	atOnce = 2
+	// KeepEnded is how long a task is listed after its end, at least. The newest keepCount stay longer.
+	KeepEnded = 10 * time.Minute
+	keepCount = 100
+)
+
+// Meta is what a Runner needs of backend.Meta.
+type Meta interface {
+	Record(ctx context.Context, key string) (backend.Record, error)
+	Records(ctx context.Context, prefix string) ([]backend.Record, error)
+	PutRecord(ctx context.Context, key string, data []byte, version uint64) (uint64, error)
+	DeleteRecord(ctx context.Context, key string, version uint64) error
+}
+
+// Options of New.
+type Options struct {
+	// Owner names this gateway. It is unique, and the same after a restart. Host names its machine.
+	Owner, Host string
+	// ReadOnly runners only show tasks.
+	ReadOnly bool
+	// Silence is how long an owner may be silent before it loses its tasks. All pauses are parts of it.
+	Silence time.Duration
+	Logger  *slog.Logger
+}
+
+// Runner is a gateway's access to the tasks. Methods may be called concurrently.
+type Runner struct {
+	meta  Meta
+	opts  Options
+	kinds map[string]Kind
+	wake  chan struct{}
+	slots chan struct{} // holds a token for each task that works
+	// firstSeen says since when Serve knows a version of a record. No two records have the same.
+	firstSeen map[uint64]time.Time
+	runs      sync.WaitGroup
+
+	mu      sync.Mutex // guards the fields below
+	running map[string]*Run
+	left    chan struct{}
+}
+
+// New returns a runner that does no work until Serve.
+func New(meta Meta, o Options) *Runner {
+	o.Silence = cmp.Or(o.Silence, DefaultSilence)
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	return &Runner{
+		meta: meta, opts: o, kinds: map[string]Kind{}, wake: make(chan struct{}, 1), slots: make(chan struct{}, atOnce),
+		running: map[string]*Run{}, left: make(chan struct{}),
+	}
+}
+
+// Register adds a kind of work, before Serve. Tasks of unknown kinds are left to other gateways.
+func (r *Runner) Register(name string, kind Kind) { r.kinds[name] = kind }
+
+// Wake says that records may have changed. While all tasks have ended, the runner does not look by itself.
+func (r *Runner) Wake() {
+	select {
+	case r.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Serve runs tasks until ctx ends. Then it hands back those that it has, and returns.
+func (r *Runner) Serve(ctx context.Context) {
+	defer r.runs.Wait()
+	for ctx.Err() == nil && !r.opts.ReadOnly {
+		var again <-chan time.Time
+		if r.scan(ctx) {
+			again = time.After(r.opts.Silence / 10)
+		}
+		select {
+		case <-again:
+		case <-r.wake:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// scan looks at every task, and says whether some may not have ended.
+func (r *Runner) scan(ctx context.Context) (unfinished bool) {
+	all, err := r.records(ctx)
+	seen := map[uint64]time.Time{} // empty after an error: the owners could not renew either
+	for i, rec := range all {
+		if !rec.State.Ended() {
+			seen[rec.version] = cmp.Or(r.firstSeen[rec.version], time.Now())
+			r.consider(ctx, rec, time.Since(seen[rec.version]))
+		} else if i < len(all)-keepCount && time.Since(rec.Ended) > KeepEnded {
+			_ = r.meta.DeleteRecord(ctx, keyPrefix+rec.ID, rec.version) // or the next scan does
+		}
+	}
+	r.firstSeen = seen
+	return err != nil || len(seen) > 0
+}
+
+func (r *Runner) consider(ctx context.Context, rec *record, silent time.Duration) {
+	r.mu.Lock()
+	run := r.running[rec.ID]
+	r.mu.Unlock()
+	_, known := r.kinds[rec.Kind]
+	abandoned := silent >= r.opts.Silence
+	switch {
+	case run != nil:
+		if rec.Cancel {
+			run.cancel()
+		}
+	case !known:
+	case rec.Host != "" && rec.Host != r.opts.Host && !(rec.Cancel && abandoned): // its machine may be gone for good
+	case rec.State == Waiting || rec.Owner == r.opts.Owner || abandoned:
+		r.claim(ctx, rec)
+	}
+}
+
+func (r *Runner) claim(ctx context.Context, rec *record) {
+	run := &Run{runner: r, claimed: rec, checkpoint: rec.Checkpoint, position: rec.Position, total: rec.Total}
+	if !rec.stopping() {
+		select {
+		case r.slots <- struct{}{}:
+			run.hasSlot = true
+		default:
+			return
+		}
+	}
+	rec.State, rec.Owner, rec.Claim = Running, r.opts.Owner, rand.Text()
+	if r.put(ctx, rec) != nil {
+		run.freeSlot()
+		return
+	}
+	owned, lose := context.WithCancel(ctx)
+	wanted, cancel := context.WithCancel(owned)
+	run.lose, run.cancel = lose, cancel
+	run.log = r.opts.Logger.With("task", rec.ID, "kind", rec.Kind, "subject", rec.Subject)
+	r.mu.Lock()
+	r.running[rec.ID] = run
+	r.mu.Unlock()
+	r.runs.Go(func() { run.renew(owned) })
+	r.runs.Go(func() {
+		run.execute(owned, wanted)
+		lose()
+		r.mu.Lock()
+		delete(r.running, rec.ID)
+		close(r.left)
+		r.left = make(chan struct{})
+		r.mu.Unlock()
+	})
+}

@@ -1,0 +1,148 @@
+package task
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+const (
+	keyPrefix = "task/"
+	format    = 1
+	// maxErrorText bounds an error in a record.
+	maxErrorText = 4096
+)
+
+// State says how far a task is. It goes between Waiting and Running, and ends in one of the others.
+type State string
+
+// The states.
+const (
+	Waiting   State = "waiting"
+	Running   State = "running"
+	Done      State = "done"
+	Failed    State = "failed"
+	Cancelled State = "cancelled"
+)
+
+// Ended says whether the state is final.
+func (s State) Ended() bool { return s != Waiting && s != Running }
+
+// Kind is a kind of work.
+type Kind struct {
+	// Run does the work; result is kept as JSON. It is called again, after a pause, if it returns
+	// backend.ErrUnreachable or an error of Again. Other errors end the task.
+	Run func(ctx context.Context, run *Run) (result any, err error)
+	// Undo removes what a failed or cancelled task has made. It may be nil.
+	Undo func(ctx context.Context, run *Run) error
+}
+
+// Spec describes a new task.
+type Spec struct {
+	// ID is for gateways that may start the same task, of which one succeeds. "" is a random one.
+	ID   string
+	Kind string
+	// Subject tells people what it works on.
+	Subject string
+	// Resource names what it works on. Start refuses a task while another one has the same. That is no
+	// lock: two calls at the same moment may both succeed.
+	Resource string
+	// Args is kept as JSON until the task ends, and is never shown. It may hold secrets.
+	Args any
+	// Local work needs the files of this machine. Other gateways do not take it over.
+	Local bool
+}
+
+// Task is what everybody may know of a task.
+type Task struct {
+	ID       string `json:"id"`
+	Kind     string `json:"kind"`
+	Subject  string `json:"subject"`
+	Resource string `json:"resource,omitempty"`
+	State    State  `json:"state"`
+	// Owner is the gateway that has it, or had it last.
+	Owner string `json:"owner,omitempty"`
+	// Position and Total are bytes. Total is 0 while it is unknown.
+	Position int64 `json:"position,omitempty"`
+	Total    int64 `json:"total,omitempty"`
+	// Trouble is why it is being tried again.
+	Trouble string `json:"trouble,omitempty"`
+	// Error is why it fails, and Cause the class of that: see ErrorOf.
+	Error string `json:"error,omitempty"`
+	Cause string `json:"cause,omitempty"`
+	// Cancel: somebody has asked to cancel it.
+	Cancel  bool            `json:"cancel,omitempty"`
+	Result  json.RawMessage `json:"result,omitempty"`
+	Created time.Time       `json:"created"`
+	Ended   time.Time       `json:"ended,omitzero"`
+}
+
+// record is a task as it is stored.
+type record struct {
+	Format int `json:"format"`
+	Task
+	// Host is the only machine that may run it, "" for any.
+	Host string `json:"host,omitempty"`
+	// Claim is new each time that a gateway takes the task.
+	Claim      string          `json:"claim,omitempty"`
+	Args       json.RawMessage `json:"args,omitempty"`
+	Checkpoint json.RawMessage `json:"checkpoint,omitempty"`
+	version    uint64
+}
+
+func decode(stored backend.Record) (*record, error) {
+	r := &record{version: stored.Version}
+	if len(stored.Data) > backend.MaxRecordData || json.Unmarshal(stored.Data, r) != nil || r.Format != format || keyPrefix+r.ID != stored.Key {
+		return nil, fmt.Errorf("%w: record %s is damaged, or of a newer version", backend.ErrNotSupported, stored.Key)
+	}
+	return r, nil
+}
+
+// stopping says whether only Undo is left to do.
+func (r *record) stopping() bool { return r.Cancel || r.Error != "" }
+
+// causes are the errors that keep their meaning in a record.
+var causes = []struct {
+	name string
+	err  error
+}{
+	{"invalid", backend.ErrInvalid}, {"not-found", backend.ErrNotFound}, {"exists", backend.ErrExists}, {"busy", backend.ErrBusy},
+	{"no-space", backend.ErrNoSpace}, {"checksum", backend.ErrChecksum}, {"denied", backend.ErrDenied},
+}
+
+func causeOf(err error) string {
+	for _, c := range causes {
+		if errors.Is(err, c.err) {
+			return c.name
+		}
+	}
+	return ""
+}
+
+func textOf(err error) string { return fmt.Sprintf("%.*s", maxErrorText, string([]rune(err.Error()))) }
+
+// ErrorOf makes an error of a task's Error and Cause. errors.Is finds the sentinel of package backend.
+func ErrorOf(text, cause string) error {
+	e := &failure{text: text}
+	for _, c := range causes {
+		if c.name == cause {
+			e.cause = c.err
+		}
+	}
+	return e
+}
+
+type failure struct {
+	text  string
+	cause error
+}
+
+func (e *failure) Error() string { return e.text }
+func (e *failure) Unwrap() error { return e.cause }
+
+// Again marks an error that may pass by itself, so that the task is tried again.
+func Again(err error) error { return &failure{text: err.Error(), cause: backend.ErrUnreachable} }
