@@ -90,6 +90,12 @@ type VolumeInfo struct {
 	CreatedAt time.Time
 	// RecycledAt is when it went to the recycle bin.
 	RecycledAt time.Time
+	// Source is the snapshot that shows what a clone, or a snapshot of one, has not changed; 0 for none.
+	// SourceName is the name that it had when it was cloned. See Clones.
+	Source     VolumeID
+	SourceName string
+	// Clones counts the clones that need this snapshot, or a snapshot of this volume.
+	Clones int
 	// Grant lets the caller of Meta.Volume read under Epoch. In a Lease it lets the owner write too.
 	Grant Grant
 }
@@ -107,6 +113,9 @@ const (
 	OpenMove
 	// OpenRollback is OpenExclusive, and the only mode for a volume that is VolumeRollingBack.
 	OpenRollback
+	// OpenBackground is for work that can wait. It takes the volume only from a dead open of the same
+	// owner, and every open takes the volume from it.
+	OpenBackground
 )
 
 // Lease is the right to use a volume under an epoch.

@@ -22,6 +22,13 @@ func (id VolumeID) Split() (volume VolumeID, version uint32) {
 	return id & (1<<versionShift - 1), uint32(id >> versionShift)
 }
 
+// Precedes says whether id is a snapshot, and view its volume or a newer snapshot of that.
+func (id VolumeID) Precedes(view VolumeID) bool {
+	volume, version := id.Split()
+	of, newer := view.Split()
+	return volume == of && version != 0 && (newer == 0 || newer > version)
+}
+
 // SegmentIndex is the position of a segment in a volume, from 0.
 type SegmentIndex uint32
 

@@ -41,6 +41,9 @@ const (
 	// FlagFastZero (OpZero): if this takes as long as writing zeros, fail with ErrNotSupported and
 	// change nothing.
 	FlagFastZero
+	// FlagClone (changes, for Replicas): the volume has the snapshot CloneBase. The change is noted in a
+	// layer even if it frees what has no space.
+	FlagClone
 )
 
 // Has says whether all of want is set.

@@ -40,8 +40,10 @@ type Snapshots interface {
 
 // Layers is Chunks that knows what has changed since a snapshot.
 type Layers interface {
-	// Changes returns extents that cover a chunk. In the holes, the volume shows what the snapshot shows.
-	Changes(ctx context.Context, snapshot VolumeID, chunk ChunkRef) ([]Extent, error)
+	// Changes returns extents that cover a chunk. In the holes, view shows what the snapshot of the version
+	// since shows. view is a volume or a newer snapshot. With since 0, the holes are what no layer has.
+	// ErrInvalid if the snapshot of since was removed.
+	Changes(ctx context.Context, view VolumeID, since uint32, chunk ChunkRef) ([]Extent, error)
 }
 
 // SplitSnapshot splits the name VOLUME@SNAPSHOT. ok is false for the name of a volume.

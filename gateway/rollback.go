@@ -81,7 +81,7 @@ func (e *export) rollBack(ctx context.Context, meta backend.Snapshots, to *expor
 	if err := meta.MarkRollback(ctx, v.ID(), v.Epoch(), true); err != nil {
 		return err
 	}
-	err := v.RollBack(ctx, to.volume())
+	err := v.RollBack(ctx, to.volume(), func(_, _ int64) {})
 	if err == nil {
 		err = meta.MarkRollback(ctx, v.ID(), v.Epoch(), false)
 	}

@@ -50,11 +50,11 @@ func (r *rollbackRig) ok(_ any, err error) {
 	}
 }
 
-func (r *rollbackRig) Changes(ctx context.Context, snapshot backend.VolumeID, chunk backend.ChunkRef) ([]backend.Extent, error) {
+func (r *rollbackRig) Changes(ctx context.Context, view backend.VolumeID, since uint32, chunk backend.ChunkRef) ([]backend.Extent, error) {
 	if err := r.onChanges(); err != nil {
 		return nil, err
 	}
-	return r.Chunks.(backend.Layers).Changes(ctx, snapshot, chunk)
+	return r.Chunks.(backend.Layers).Changes(ctx, view, since, chunk)
 }
 
 func (r *rollbackRig) RequestDone(q *volume.Request) { r.done <- q.Err }
@@ -115,7 +115,7 @@ func TestNobodySeesHalfARollback(t *testing.T) {
 	chunks := 0
 	r.onChanges = func() error {
 		wantRefused()
-		if chunks++; chunks > 5 {
+		if chunks++; chunks > 15 { // in the second pass
 			return backend.ErrIO
 		}
 		return nil

@@ -70,6 +70,7 @@ func (v *Volume) proceed(r *Request) {
 		v.lengthen(r)
 	case v.throttle.Load() != nil && !r.paid && r.Op != backend.OpFlush:
 		v.throttled.push(r)
+	case v.clone != nil && v.clone.divert(r):
 	case !v.submitWhole(r):
 		v.aio.push(r)
 	}
@@ -173,7 +174,7 @@ func (v *Volume) split(r *Request, now time.Time, places []place) []place {
 
 // needsSpace says whether r allocates segments.
 func (v *Volume) needsSpace(r *Request) bool {
-	return r.Op == backend.OpWrite || (r.Op == backend.OpZero && r.Flags.Has(backend.FlagNoHole))
+	return r.hides || r.Op == backend.OpWrite || (r.Op == backend.OpZero && r.Flags.Has(backend.FlagNoHole))
 }
 
 // holeEnd returns the end of the hole that covers an unallocated segment, at most end.
@@ -201,6 +202,9 @@ func (v *Volume) placeOp(r *Request, segment *backend.Segment, p place) backend.
 		Chunk: segment.Chunks[p.Chunk],
 		Off:   p.ChunkOff,
 		Len:   p.Len,
+	}
+	if v.clone != nil && v.router != nil && r.Op.Changes() {
+		op.Flags |= backend.FlagClone
 	}
 	if r.Data != nil {
 		op.Data = r.Data[p.Off-r.Off:][:p.Len]

@@ -12,6 +12,35 @@ import (
 // off on. They end before length if there would be more than maxExtents. For a positive length
 // there is at least one.
 func (v *Volume) Extents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
+	c := v.clone
+	if !c.enter() {
+		return v.walk(ctx, off, length, maxExtents, dst, func(chunk *backend.ChunkRef, p place, room []backend.Extent) ([]backend.Extent, error) {
+			if chunk == nil {
+				return backend.AppendExtent(room, p.Len, true), nil
+			}
+			return v.chunkExtents(ctx, *chunk, p, room)
+		})
+	}
+	defer c.exit()
+	if !v.holeAt(Now()) { // see clone.divert
+		if err := v.ProveOwner(ctx); err != nil {
+			return dst, err
+		}
+	}
+	return v.walk(ctx, off, length, maxExtents, dst, func(chunk *backend.ChunkRef, p place, _ []backend.Extent) ([]backend.Extent, error) {
+		if chunk == nil {
+			return c.sourceExtents(ctx, p.Off, p.Len, maxExtents)
+		}
+		return c.chunkExtents(ctx, *chunk, p)
+	})
+}
+
+// describer returns extents for a place, or for its start. Without a chunk, the place is a run of segments
+// that are not allocated. room is a buffer that it may use.
+type describer func(chunk *backend.ChunkRef, p place, room []backend.Extent) ([]backend.Extent, error)
+
+// walk puts extents together, place by place, as Extents describes it.
+func (v *Volume) walk(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent, describe describer) ([]backend.Extent, error) {
 	if !v.enter() {
 		return dst, backend.ErrClosed
 	}
@@ -35,25 +64,22 @@ func (v *Volume) Extents(ctx context.Context, off, length int64, maxExtents int,
 				return dst, err
 			}
 		}
-		switch segment := v.lease.segments.get(p.Segment); segment {
-		case nil:
-			to := end
-			if knownTo <= (end-1)/v.geometry.SegmentSize {
-				to = knownTo * v.geometry.SegmentSize
-			}
-			p.Len = v.holeEnd(p.Segment, to) - off
-			dst = backend.AppendExtent(dst, p.Len, true)
-		default:
-			// Use the rest of dst as a buffer, so that a caller who reuses dst saves an allocation.
-			runs, err := v.chunkExtents(ctx, segment.Chunks[p.Chunk], p, dst[len(dst):])
-			if err != nil {
-				return dst, err
-			}
-			for _, e := range runs {
-				dst = backend.AppendExtent(dst, e.Length, e.Hole)
-			}
+		var chunk *backend.ChunkRef
+		if segment := v.lease.segments.get(p.Segment); segment != nil {
+			chunk = &segment.Chunks[p.Chunk]
+		} else if knownTo <= (end-1)/v.geometry.SegmentSize {
+			p.Len = v.holeEnd(p.Segment, knownTo*v.geometry.SegmentSize) - off
+		} else {
+			p.Len = v.holeEnd(p.Segment, end) - off
 		}
-		off += p.Len
+		// Use the rest of dst as a buffer, so that a caller who reuses dst saves an allocation.
+		runs, err := describe(chunk, p, dst[len(dst):])
+		if err != nil {
+			return dst, err
+		}
+		for _, e := range runs {
+			dst, off = backend.AppendExtent(dst, e.Length, e.Hole), off+e.Length
+		}
 		if len(dst) > maxExtents {
 			return dst[:max(1, maxExtents)], nil
 		}

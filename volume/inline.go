@@ -49,6 +49,9 @@ func (v *Volume) try(r *Request) bool {
 		}
 		r.paid = true
 	}
+	if v.clone != nil && v.clone.concerns(r) {
+		return v.router == nil && v.clone.try(r, segment, p)
+	}
 	if segment == nil {
 		if r.Op == backend.OpRead {
 			clear(r.Data)

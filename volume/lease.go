@@ -125,8 +125,8 @@ func (v *Volume) SetInfo(info backend.VolumeInfo) {
 // holeAt says whether a segment that is not in the table was a hole at now, a time that has
 // just passed.
 func (v *Volume) holeAt(now time.Time) bool {
-	if v.router == nil {
-		return true // nobody else can reach the chunks
+	if v.router == nil || v.isSource {
+		return true // nobody else can reach the chunks, or change them
 	}
 	proven := v.lease.proven.Load()
 	return proven != 0 && now.Sub(clockStart)-time.Duration(proven) < proofLasts

@@ -63,7 +63,9 @@ func (v *Volume) throttleRun() {
 				continue
 			}
 			r.paid = true
-			v.aio.push(r)
+			if v.clone == nil || !v.clone.divert(r) {
+				v.aio.push(r)
+			}
 		}
 	}
 }

@@ -52,8 +52,10 @@ type Request struct {
 	// hole is the index of a segment that was not allocated at some time after Submit, noHole, or
 	// allHoles.
 	hole int64
-	// own: the volume itself makes the request; see submitOwn.
+	// own: the volume itself makes the request; see submitOwn and submitPart.
 	own bool
+	// hides: it frees what the source of a clone shows, and needs a segment to note that.
+	hides bool
 	// paid: the request has taken its tokens from the throttle.
 	paid bool
 	// older and newer link the volume's queued requests (inflight.go).

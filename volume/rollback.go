@@ -1,55 +1,27 @@
 package volume
 
 import (
-	"cmp"
 	"context"
-	"fmt"
-	"slices"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
-)
-
-// A rollback has up to rollbackDepth copies of rollbackPiece bytes under way.
-const (
-	rollbackDepth = 32
-	rollbackPiece = 256 << 10
 )
 
 // RollBack writes what a snapshot shows over all that has changed since, and flushes. Beyond the end of the
 // snapshot, that is zeros. Nobody else may use the volume. After an error it is a mixture of both, until a
 // rollback succeeds.
-func (v *Volume) RollBack(ctx context.Context, snapshot *Volume) error {
-	layers, ok := v.chunks.(backend.Layers)
-	if of, version := snapshot.id.Split(); !ok || of != v.id || version == 0 {
-		return fmt.Errorf("%w: %q is no snapshot of %q", backend.ErrInvalid, snapshot.name, v.name)
-	}
-	if err := v.AwaitClaim(ctx); err != nil { // an earlier owner may still change something
+func (v *Volume) RollBack(ctx context.Context, snapshot *Volume, progress Progress) error {
+	since, err := NewBaseline(ctx, v.meta, snapshot.name)
+	if err != nil {
 		return err
 	}
-	copies, running := errgroup.WithContext(ctx)
-	copies.SetLimit(rollbackDepth)
-	r := rollback{to: v, from: snapshot, layers: layers, copies: copies}
-	var err error
-	for _, s := range v.allSegments() {
-		if err = r.segment(running, s); err != nil {
-			break
-		}
+	changes := func(ctx context.Context, off, length int64) ([]backend.Extent, error) {
+		return v.Changes(ctx, since, off, length, bulkPage, nil)
 	}
-	if err := cmp.Or(copies.Wait(), err); err != nil {
+	copies := bulk{size: v.Size(), list: changes, work: rollback{to: v, from: snapshot}.copy}
+	if err := copies.run(ctx, progress); err != nil {
 		return err
 	}
 	return v.await(ctx, &Request{Op: backend.OpFlush})
-}
-
-func (v *Volume) allSegments() (all []*backend.Segment) {
-	for s := v.lease.segments.next(0); s != nil; s = v.lease.segments.next(s.Index + 1) {
-		if all = append(all, s); s.Index+1 == 0 {
-			break
-		}
-	}
-	return all
 }
 
 // await serves r. When ctx ends first, r still belongs to the volume.
@@ -68,41 +40,7 @@ func (v *Volume) await(ctx context.Context, r *Request) error {
 	}
 }
 
-type rollback struct {
-	to, from *Volume
-	layers   backend.Layers
-	copies   *errgroup.Group
-}
-
-func (r rollback) segment(ctx context.Context, s *backend.Segment) error {
-	g := r.to.geometry
-	if r.from.lease.segments.get(s.Index) == nil {
-		return r.zero(ctx, int64(s.Index)*g.SegmentSize, (int64(s.Index)+1)*g.SegmentSize)
-	}
-	for i, chunk := range s.Chunks {
-		changes, err := r.layers.Changes(ctx, r.from.id, chunk)
-		if err != nil {
-			return err
-		}
-		p := place{Segment: s.Index, Chunk: i}
-		for _, e := range changes {
-			if p.Len = e.Length; !e.Hole {
-				r.startCopies(ctx, p)
-			}
-			p.ChunkOff += e.Length
-		}
-	}
-	return nil
-}
-
-func (r rollback) startCopies(ctx context.Context, p place) {
-	for p.Len > 0 {
-		off, n := offsetOf(r.to.geometry, p)
-		n = min(n, rollbackPiece)
-		r.copies.Go(func() error { return r.copy(ctx, off, off+n) })
-		p.ChunkOff, p.Len = p.ChunkOff+n, p.Len-n
-	}
-}
+type rollback struct{ to, from *Volume }
 
 func (r rollback) copy(ctx context.Context, off, end int64) error {
 	n := min(end, r.from.Size()) - off
@@ -113,7 +51,7 @@ func (r rollback) copy(ctx context.Context, off, end int64) error {
 	if err := r.from.await(ctx, &Request{Op: backend.OpRead, Off: off, Len: n, Data: data}); err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(data, func(b byte) bool { return b != 0 }) {
+	if isZero(data) {
 		return r.zero(ctx, off, end)
 	}
 	if err := r.to.await(ctx, &Request{Op: backend.OpWrite, Off: off, Len: n, Data: data}); err != nil {

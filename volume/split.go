@@ -38,18 +38,6 @@ func locate(g backend.Geometry, off, end int64) place {
 	return p
 }
 
-// offsetOf is the reverse of locate. It returns the volume offset of a place, and how many of its bytes
-// follow each other there.
-func offsetOf(g backend.Geometry, p place) (off, length int64) {
-	off, chunk := int64(p.Segment)*g.SegmentSize, int64(p.Chunk)
-	if !g.Striped() {
-		return off + chunk*g.ChunkSize + p.ChunkOff, p.Len
-	}
-	column, inUnit := chunk%g.StripeCount, p.ChunkOff%g.StripeUnit
-	unit := p.ChunkOff/g.StripeUnit*g.StripeCount + column
-	return off + (chunk-column)*g.ChunkSize + unit*g.StripeUnit + inUnit, min(p.Len, g.StripeUnit-inUnit)
-}
-
 // locateSpan is locate for operations without payload (zero, trim). They need no place for each
 // stripe, since within a group their range is contiguous on each chunk. It appends a place for
 // every chunk that the range touches in the group at off (without striping: in the one chunk), and

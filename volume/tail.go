@@ -17,7 +17,7 @@ func (v *Volume) checkRange(off, length int64) error {
 
 // lengthens says whether r writes past the end.
 func (v *Volume) lengthens(r *Request) bool {
-	return r.Op == backend.OpWrite && r.Off+r.Len > v.size.Load()
+	return r.Op == backend.OpWrite && r.Off+r.Len > v.size.Load() && !r.own
 }
 
 // lengthen makes the volume longer, and then lets r proceed.

@@ -48,8 +48,10 @@ type Volume struct {
 	id       backend.VolumeID
 	name     string
 	epoch    backend.Epoch
-	follows  bool // see Follow
-	partial  bool // see backend.VolumeInfo
+	follows  bool   // see Follow
+	partial  bool   // see backend.VolumeInfo
+	isSource bool   // it is the snapshot below a clone
+	clone    *clone // nil for a volume that was opened without a source
 	geometry backend.Geometry
 	size     atomic.Int64
 	meta     backend.Meta
@@ -164,6 +166,12 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 	v.ctx, v.cancel = context.WithCancel(context.Background())
 	if replicas, ok := chunks.(backend.Replicas); ok {
 		if v.router, err = newRouter(replicas, meta, lease, o, v.dispatchPiece); err != nil {
+			v.cancel()
+			return nil, err
+		}
+	}
+	if lease.Volume.Source != 0 {
+		if v.clone, err = v.openClone(ctx, lease.Volume, o); err != nil {
 			v.cancel()
 			return nil, err
 		}
@@ -287,10 +295,7 @@ func (v *Volume) Close(ctx context.Context) error {
 	case <-v.drained:
 		clean = v.lease.sole.Load()
 	case <-ctx.Done():
-		v.cancel()
-		if v.router != nil {
-			v.router.failAll(fmt.Errorf("%w: volume %q was closed before its requests were served", backend.ErrIO, v.name))
-		}
+		v.giveUp(fmt.Errorf("%w: volume %q was closed before its requests were served", backend.ErrIO, v.name))
 		<-v.drained
 	}
 	v.stop()
@@ -307,6 +312,17 @@ func (v *Volume) Close(ctx context.Context) error {
 		return fmt.Errorf("close volume %q: %w", v.name, err)
 	}
 	return nil
+}
+
+// giveUp fails the requests that wait, also for a source.
+func (v *Volume) giveUp(err error) {
+	v.cancel()
+	if v.router != nil {
+		v.router.failAll(err)
+	}
+	if v.clone != nil {
+		v.clone.source.giveUp(err)
+	}
 }
 
 // stop ends the stages in the order in which requests pass them.
@@ -328,6 +344,9 @@ func (v *Volume) stop() {
 	v.senders.Wait()
 	if v.router != nil {
 		v.router.stop()
+	}
+	if v.clone != nil {
+		v.clone.source.stop() // it has no lease, and no requests but those of v
 	}
 }
 

@@ -63,14 +63,15 @@ func (c *control) GetExtents(ctx context.Context, req *pb.GetExtentsRequest) (*p
 	}
 	var extents []backend.Extent
 	if req.GetChanges() {
-		extents, err = r.Changes(ctx, backend.VolumeID(req.GetVolume()), ref)
+		volume, since := backend.VolumeID(req.GetVolume()).Split()
+		extents, err = r.Changes(ctx, volume.At(min(req.GetUpTo(), backend.MaxVersion)), since, ref)
 	} else {
 		extents, err = r.Extents(ctx, backend.VolumeID(req.GetVolume()), ref, req.GetOffset(), req.GetLength(), nil)
 	}
 	if err != nil {
 		return nil, pb.ToStatus(stopping(err))
 	}
-	reply := &pb.GetExtentsReply{FirstHole: len(extents) > 0 && extents[0].Hole}
+	reply := &pb.GetExtentsReply{FirstHole: len(extents) > 0 && extents[0].Hole, KnowsUpTo: true}
 	for _, e := range extents {
 		reply.Lengths = append(reply.Lengths, e.Length)
 	}

@@ -53,9 +53,11 @@ func (s *Store) changeLayers(op *backend.Op) (*chunk, error) {
 	return c, err
 }
 
-// freeInView frees a range. If all of it shows as a hole already, it changes nothing.
+// freeInView frees a range. If all of it shows as a hole already, it changes nothing,
+// except in a clone.
 func (s *Store) freeInView(op *backend.Op, all view) (*chunk, error) {
 	whole := op.Len == op.Chunk.Size
+	clone := s.versionsOf(op.Volume).Clone
 	shown, err := s.showsData(all, op.Off, op.Len)
 	switch {
 	case isDamage(err) && whole:
@@ -68,13 +70,13 @@ func (s *Store) freeInView(op *backend.Op, all view) (*chunk, error) {
 		}
 	case err != nil:
 		return nil, err
-	case !shown:
+	case !shown && !clone:
 		if err := s.volumes.get(op.Volume).admit(op.Epoch); err != nil || !op.Flags.Has(backend.FlagFUA) {
 			return nil, err
 		}
 		return nil, s.flushLayers(all) // one of them may have been freed lately
 	}
-	if whole && !s.anyFile(all.below()) {
+	if whole && !clone && !s.anyFile(all.below()) {
 		// If one was removed lately, a crash must not bring only that one back.
 		if err := s.flushLayers(all.below()); err != nil {
 			return nil, err

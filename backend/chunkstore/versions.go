@@ -17,6 +17,8 @@ type Versions struct {
 	Head uint32
 	// Snapshots are the versions that snapshots show, in ascending order, all below Head.
 	Snapshots []uint32
+	// Clone: a source shows through where no layer has a block, so freed blocks must always hide.
+	Clone bool
 }
 
 // shown says whether a snapshot shows what a layer holds now, so that the layer must not change.

@@ -3,6 +3,8 @@ package chunkstore
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
@@ -206,7 +208,7 @@ func (s *Store) viewExtents(id backend.VolumeID, ref backend.ChunkRef, off, leng
 var _ backend.Layers = (*Store)(nil)
 
 // Changes implements backend.Layers.
-func (s *Store) Changes(ctx context.Context, snapshot backend.VolumeID, ref backend.ChunkRef) (changes []backend.Extent, err error) {
+func (s *Store) Changes(ctx context.Context, id backend.VolumeID, since uint32, ref backend.ChunkRef) (changes []backend.Extent, err error) {
 	if err := s.use(ctx); err != nil {
 		return nil, err
 	}
@@ -214,10 +216,14 @@ func (s *Store) Changes(ctx context.Context, snapshot backend.VolumeID, ref back
 	st := s.stacks.get(ref.ID)
 	st.mu.RLock()
 	defer st.mu.RUnlock()
-	old := st.viewOf(ref, snapshot)
+	all := st.viewOf(ref, id)
+	if v := s.versionsOf(id); since != 0 && (v == nil || !slices.Contains(v.Snapshots, since)) {
+		return nil, fmt.Errorf("%w: the snapshot to compare with was removed: %v", backend.ErrInvalid, all.volume.At(since))
+	}
+	newer, _ := slices.BinarySearch(all.layers, since+1)
 	changed := make([]bool, ref.Size/blockSize)
-	for _, version := range st.layers[len(old.layers):] {
-		c, err := s.lockLayer(old, version, mayWait)
+	for _, version := range all.layers[newer:] {
+		c, err := s.lockLayer(all, version, mayWait)
 		if err != nil {
 			return nil, err
 		}

@@ -255,7 +255,7 @@ func decodeOp(data []byte, op *backend.Op) ([]byte, error) {
 	return data, checkChange(op)
 }
 
-const knownFlags = backend.FlagFUA | backend.FlagNoHole | backend.FlagFastZero
+const knownFlags = backend.FlagFUA | backend.FlagNoHole | backend.FlagFastZero | backend.FlagClone
 
 // checkChange refuses a change that is invalid in any state, before it gets into the log.
 func checkChange(op *backend.Op) error {

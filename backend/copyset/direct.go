@@ -16,8 +16,11 @@ func (r *Replica) Extents(ctx context.Context, vol backend.VolumeID, chunk backe
 }
 
 // Changes implements backend.Layers. Only the leader serves it.
-func (r *Replica) Changes(ctx context.Context, snapshot backend.VolumeID, chunk backend.ChunkRef) ([]backend.Extent, error) {
-	return r.leadersExtents(ctx, backend.Op{Volume: snapshot, Chunk: chunk, Len: chunk.Size}, nil, r.changes)
+func (r *Replica) Changes(ctx context.Context, view backend.VolumeID, since uint32, chunk backend.ChunkRef) ([]backend.Extent, error) {
+	return r.leadersExtents(ctx, backend.Op{Volume: view, Chunk: chunk, Len: chunk.Size}, nil,
+		func(_ context.Context, op *backend.Op, dst []backend.Extent) ([]backend.Extent, error) {
+			return r.changes(op, since, dst)
+		})
 }
 
 // leadersExtents calls find when the range of probe could be read.

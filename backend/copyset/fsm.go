@@ -154,6 +154,11 @@ func (f fsm) gatherBatch(w *wave, c *command, p *proposal) {
 // slot but one.
 func (f fsm) admit(w *wave, op *backend.Op) error {
 	versions, layered := f.layers.versionsOf(op.Volume)
+	ofClone := op.Flags.Has(backend.FlagClone)
+	first := ofClone && !versions.has(backend.CloneBase)
+	if first {
+		versions, layered = versions.withCloneBase(), true
+	}
 	if layered {
 		if err := f.checkLayered(versions, op); err != nil {
 			return err
@@ -174,10 +179,13 @@ func (f fsm) admit(w *wave, op *backend.Op) error {
 		return fmt.Errorf("%w: %v is of %v and %d bytes, the operation says %v and %d", backend.ErrInvalid,
 			op.Chunk.ID, info.volume, info.size, op.Volume, op.Chunk.Size)
 	}
+	if first {
+		f.layers.setVersions(op.Volume, versions)
+	}
 	op.Chunk.Copyset = f.opts.ID
 	op.Epoch, op.Flags = storeEpoch, op.Flags&backend.FlagNoHole
 	switch frees := freesSpace(op); {
-	case frees && !exists:
+	case frees && !exists && !ofClone:
 		return nil
 	case layered:
 		f.addLayered(w, versions, *op)

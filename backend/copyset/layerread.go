@@ -124,16 +124,19 @@ func (r *Replica) extents(ctx context.Context, op *backend.Op, dst []backend.Ext
 	return dst, err
 }
 
-// changes appends extents whose holes have not changed since the snapshot of op.
-func (r *Replica) changes(_ context.Context, op *backend.Op, dst []backend.Extent) ([]backend.Extent, error) {
-	volume, snapshot := splitView(op.Volume)
-	now := &backend.Op{Volume: volume, Chunk: op.Chunk, Len: op.Len}
+// changes appends extents in whose holes the view of op has not changed since a version.
+func (r *Replica) changes(op *backend.Op, since uint32, dst []backend.Extent) ([]backend.Extent, error) {
+	volume, _ := op.Volume.Split()
 	s := r.layers.shown(op.Chunk.ID)
-	if len(s) > 0 && !r.isChunkOf(now) {
+	// After the stack was taken: the layers above a snapshot are merged only once it is gone.
+	if v, _ := r.layers.versionsOf(volume); since != 0 && !v.has(since) {
+		return dst, fmt.Errorf("%w: the snapshot to compare with was removed: %v", backend.ErrInvalid, volume.At(since))
+	}
+	if len(s) > 0 && !r.isChunkOf(&backend.Op{Volume: volume, Chunk: op.Chunk}) {
 		return dst, fmt.Errorf("%w: %v is not of %v", backend.ErrInvalid, op.Chunk.ID, volume)
 	}
-	err := r.eachPart(s, now, func(_ backend.ChunkRef, p part) error {
-		dst = backend.AppendExtent(dst, p.length, p.version <= snapshot)
+	err := r.eachPart(s, op, func(_ backend.ChunkRef, p part) error {
+		dst = backend.AppendExtent(dst, p.length, p.version <= since)
 		return nil
 	})
 	return dst, err

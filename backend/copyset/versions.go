@@ -26,6 +26,15 @@ func (v versions) has(snapshot uint32) bool {
 	return has
 }
 
+// withCloneBase adds the snapshot that a clone begins with. A copyset hears of it with the clone's first
+// change there, so that making a clone, or a segment of it, needs no step.
+func (v versions) withCloneBase() versions {
+	v.snapshots = append([]uint32{backend.CloneBase}, v.snapshots...)
+	v.newest = max(v.newest, backend.CloneBase)
+	v.serial++
+	return v
+}
+
 // spanOf returns the span that a version is in.
 func (v versions) spanOf(version uint32) span {
 	in := span{upTo: present}
@@ -58,7 +67,7 @@ func (v versions) after(s backend.SnapshotStep) (versions, error) {
 		// A repetition.
 	case s.Kind == backend.StepPrepare && s.Version > v.newest:
 		v.newest, v.prepared = s.Version, true
-	case s.Kind == backend.StepCut && prepared && len(v.snapshots) < maxLiving:
+	case s.Kind == backend.StepCut && prepared && len(v.snapshots) < maxLiving-1: // one is for withCloneBase
 		v.snapshots, v.prepared = append(slices.Clip(v.snapshots), s.Version), false
 		v.serial++
 	default:

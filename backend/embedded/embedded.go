@@ -67,8 +67,7 @@ type Backend struct {
 	reserve  *disk.Reserve // nil in memory
 	leases   memoryLeases
 
-	snapshots    snapshots
-	mergerWanted chan struct{} // holds a token when the merger shall look for work
+	snapshots snapshots
 
 	// background is the context of the goroutines in running. Close ends it.
 	background context.Context
@@ -168,7 +167,7 @@ func OpenMemory(opts Options) (*Backend, error) {
 
 func newBackend(m *mds.MDS, chunks backend.Chunks, opts Options) *Backend {
 	ctx, stop := context.WithCancel(context.Background())
-	b := &Backend{mds: m, chunks: chunks, log: opts.Log, background: ctx, stop: stop, mergerWanted: make(chan struct{}, 1)}
+	b := &Backend{mds: m, chunks: chunks, log: opts.Log, background: ctx, stop: stop}
 	if b.log == nil {
 		b.log = slog.Default()
 	}

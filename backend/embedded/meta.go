@@ -24,7 +24,7 @@ func (m fencingMeta) OpenVolume(ctx context.Context, name, owner string, mode ba
 	if err != nil {
 		return backend.Lease{}, err
 	}
-	if err := m.b.fence(lease.Volume.ID, lease.Epoch); err != nil {
+	if err := errors.Join(m.b.fence(lease.Volume.ID, lease.Epoch), m.b.announceClone(ctx, lease.Volume)); err != nil {
 		// Close the volume even if ctx has ended.
 		closeErr := m.CloseVolume(context.WithoutCancel(ctx), lease.Volume.ID, lease.Epoch)
 		return backend.Lease{}, fmt.Errorf("open volume %q: %w", name, errors.Join(err, closeErr))

@@ -17,9 +17,11 @@ var _ backend.Snapshots = fencingMeta{}
 
 // snapshots is the state of snapshots in this process.
 type snapshots struct {
-	mu sync.Mutex // serialises changes, and guards open
+	mu sync.Mutex // serialises changes, and guards all below
 	// open counts the opens of each snapshot.
 	open map[backend.VolumeID]int
+	// loaded is what the chunk store knows.
+	loaded map[backend.VolumeID]chunkstore.Versions
 }
 
 // loadVersions tells the chunk store of all snapshots.
@@ -36,7 +38,20 @@ func (b *Backend) loadVersions(ctx context.Context) error {
 	for id, v := range versions {
 		of[id] = chunkstore.Versions(v)
 	}
-	return store.SetVersions(ctx, of)
+	if err := store.SetVersions(ctx, of); err != nil {
+		return err
+	}
+	b.snapshots.loaded = of
+	return nil
+}
+
+// forgetRemoved takes the snapshots that were removed from the metadata and the chunk store. Caller holds
+// snapshots.mu.
+func (b *Backend) forgetRemoved(ctx context.Context) error {
+	if err := b.mds.ForgetUnfinished(ctx); err != nil {
+		return err
+	}
+	return b.loadVersions(ctx)
 }
 
 // CreateSnapshots implements backend.Snapshots.
@@ -97,13 +112,12 @@ func (m fencingMeta) RemoveSnapshot(ctx context.Context, name string) (backend.V
 	if m.b.snapshots.open[info.ID] > 0 {
 		return info, fmt.Errorf("remove snapshot %q: %w: it is open", info.Name, backend.ErrBusy)
 	}
-	if err := m.ForgetSnapshots(ctx, []backend.VolumeID{info.ID}); err != nil {
+	if err := m.DropSnapshot(ctx, info.ID); err != nil {
 		return info, fmt.Errorf("remove snapshot %q: %w", info.Name, err)
 	}
-	if err := m.b.loadVersions(context.WithoutCancel(ctx)); err != nil {
+	if err := m.b.forgetRemoved(context.WithoutCancel(ctx)); err != nil {
 		return info, fmt.Errorf("snapshot %q is removed, but its space comes back only after a restart: %w", info.Name, err)
 	}
-	m.b.wakeMerger()
 	m.b.log.Info("snapshot removed", "name", info.Name)
 	return info, nil
 }
@@ -185,25 +199,16 @@ const (
 	mergePause = 2
 )
 
-func (b *Backend) wakeMerger() {
-	select {
-	case b.mergerWanted <- struct{}{}:
-	default: // it is awake, or about to be
-	}
-}
-
 // mergeLayers gives back the space of removed snapshots until Close.
 func (b *Backend) mergeLayers(store *chunkstore.Store) {
-	b.wakeMerger() // the last process may have left some
-	retry := time.NewTimer(0)
+	retry := time.NewTimer(0) // the last process may have left some
 	defer retry.Stop()
-	<-retry.C
 	for {
 		select {
 		case <-b.background.Done():
 			return
 		case <-retry.C:
-		case <-b.mergerWanted:
+		case <-b.mds.Reapable():
 		}
 		if err := b.mergeAll(store); err != nil && b.background.Err() == nil {
 			b.log.Error("the space of removed snapshots is not free yet", "retry_in", mergeRetry, "err", err)
@@ -215,7 +220,10 @@ func (b *Backend) mergeLayers(store *chunkstore.Store) {
 // mergeAll looks at every chunk of the volumes that ever had a snapshot. If one fails, it goes on with
 // the others, and returns the first error.
 func (b *Backend) mergeAll(store *chunkstore.Store) (first error) {
-	versions, err := b.mds.Versions(b.background)
+	b.snapshots.mu.Lock()
+	err := b.forgetRemoved(b.background) // sources go with their last clone
+	versions := b.snapshots.loaded
+	b.snapshots.mu.Unlock()
 	if err != nil {
 		return err
 	}

@@ -24,6 +24,7 @@ import (
 type SnapshotKeeper interface {
 	Versions(ctx context.Context, copyset backend.CopysetID, volumes []backend.VolumeID) (map[backend.VolumeID]uint32, error)
 	Step(ctx context.Context, copyset backend.CopysetID, step backend.SnapshotStep) error
+	CheckClones(ctx context.Context, server backend.ServerID) error
 }
 
 const (
@@ -97,7 +98,7 @@ func (c *cut) lookUp(tx store.Txn) error {
 			return err
 		}
 		for _, s := range all {
-			if s.Ready() && s.Name == snapshot && s.Request == c.request && c.request != "" {
+			if s.Named() && s.Name == snapshot && s.Request == c.request && c.request != "" {
 				c.snapshots = append(c.snapshots, s.Info(v))
 			}
 		}
@@ -253,6 +254,9 @@ func (m *MDS) finishCut(ctx context.Context, c *cut) error {
 			}
 			if err != nil {
 				return err
+			}
+			if v.Origin != nil && v.Origin.FlatFrom > s.Version { // it may have changed without FlagClone since
+				return fmt.Errorf("%w: %q was flattened meanwhile", backend.ErrConflict, v.Name)
 			}
 			s.Creating, s.Size, s.LastChunk, s.Request = false, v.Size, last, c.request
 			c.snapshots[i] = s.Info(v)

@@ -13,8 +13,10 @@ import (
 //
 //	v is                        mode       result
 //	not open                    any        opened
-//	open by the same owner      any        opened
-//	open by another, not alive  any        opened
+//	open in the background      any        opened
+//	open, alive or by another   background ErrBusy
+//	open by the same owner      any other  opened
+//	open by another, not alive  any other  opened
 //	open by another             exclusive  ErrBusy
 //	                            move       ErrBusy if it is a disk there, else opened
 //	                            take-over  opened
@@ -22,7 +24,13 @@ func (m *MDS) acquire(v *store.Volume, owner string, mode backend.OpenMode) (tak
 	if v.RollingBack && mode != backend.OpenRollback {
 		return false, backend.ErrRollingBack
 	}
-	if v.Lease != nil && v.Lease.Owner() != owner && mode != backend.OpenTakeOver && m.renewals.alive(v) {
+	background := mode == backend.OpenBackground
+	held := v.Lease != nil && !v.Lease.Background
+	// An owner that is not heard from may still serve its clients.
+	if held && background && (v.Lease.Owner() != owner || m.renewals.alive(v)) {
+		return false, openBy(v, backend.ErrBusy)
+	}
+	if held && v.Lease.Owner() != owner && mode != backend.OpenTakeOver && m.renewals.alive(v) {
 		err := backend.ErrBusy
 		if mode == backend.OpenMove {
 			err = m.renewals.checkMove(v)
@@ -34,6 +42,7 @@ func (m *MDS) acquire(v *store.Volume, owner string, mode backend.OpenMode) (tak
 	taken = v.Lease != nil || v.Unclosed
 	v.Epoch = max(v.Epoch, v.Floor, m.firstEpoch) + 1
 	v.Lease, v.Unclosed = store.NewLease(owner), false
+	v.Lease.Background = background
 	v.Floor, v.Restored = 0, false
 	return taken, nil
 }
@@ -82,7 +91,7 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 	if err != nil {
 		return backend.Lease{}, err
 	}
-	if mode > backend.OpenRollback {
+	if mode > backend.OpenBackground {
 		return backend.Lease{}, fmt.Errorf("open volume %q: %w: mode %d: use OpenExclusive, OpenTakeOver or OpenMove", name, backend.ErrInvalid, mode)
 	}
 	if err := store.CheckOwner(owner); err != nil {

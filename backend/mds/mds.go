@@ -84,7 +84,8 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	if opts.LeaseTTL < 0 {
 		return nil, fmt.Errorf("%w: lease time %s: use 0 for leases that do not end", backend.ErrInvalid, opts.LeaseTTL)
 	}
-	m := &MDS{db: db, now: opts.Now, log: opts.Log, chunks: opts.Chunks, sign: opts.Sign, renewals: newRenewals(opts.LeaseTTL, opts.Now), wakePurger: make(chan struct{}, 1)}
+	m := &MDS{db: db, now: opts.Now, log: opts.Log, chunks: opts.Chunks, sign: opts.Sign, renewals: newRenewals(opts.LeaseTTL, opts.Now), reaperWanted: make(chan struct{}, 1),
+		wakePurger: make(chan struct{}, 1)}
 	m.background, m.stop = context.WithCancel(context.Background())
 	var ofCluster bool
 	claim := func(tx store.Txn) (err error) {
@@ -114,7 +115,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 		return nil, fmt.Errorf("open metadata: %w", err)
 	}
 	if opts.Snapshots != nil {
-		m.snapshots, m.reaperWanted = opts.Snapshots, make(chan struct{}, 1)
+		m.snapshots = opts.Snapshots
 		m.running.Go(m.runReaper)
 	}
 	if opts.Survey != nil {

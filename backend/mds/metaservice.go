@@ -2,6 +2,7 @@ package mds
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -44,9 +45,17 @@ func (s *metaService) GetVolume(ctx context.Context, r *pb.GetVolumeRequest) (*p
 	if err != nil {
 		return nil, err
 	}
+	if v.Source != 0 && !r.GetKnowsClones() { // gateways ask this before every open
+		return nil, fmt.Errorf("%w: %q is a clone, which this gateway cannot read: upgrade it", backend.ErrNotSupported, v.Name)
+	}
+	return s.readable(ctx, v), nil
+}
+
+// readable is a volume with the grant to read it.
+func (s *metaService) readable(ctx context.Context, v backend.VolumeInfo) *pb.Volume {
 	m := pb.VolumeOf(v)
 	m.Grant = s.mds.grant(ctx, pb.Grant{Right: pb.RightRead, Volume: v.ID, Epoch: v.Epoch})
-	return m, nil
+	return m
 }
 
 func (s *metaService) ListVolumes(ctx context.Context, r *pb.ListVolumesRequest) (*pb.VolumePage, error) {

@@ -22,9 +22,10 @@ const (
 	reapWarnEvery = 30
 )
 
-// DropSnapshot removes a snapshot on a cluster. It may be repeated. ErrBusy while it is open.
+// DropSnapshot removes a snapshot, or only its name while it has clones. It may be repeated. On a cluster,
+// ErrBusy while it is open.
 func (m *MDS) DropSnapshot(ctx context.Context, id backend.VolumeID) error {
-	if !m.servesSnapshot(id) {
+	if _, version := id.Split(); version == 0 {
 		return fmt.Errorf("%w: write VOLUME@SNAPSHOT", backend.ErrInvalid)
 	}
 	defer m.wakeReaper()
@@ -38,10 +39,14 @@ func (m *MDS) DropSnapshot(ctx context.Context, id backend.VolumeID) error {
 		case m.renewals.readers.anyRecent(func(o openKey) bool { return o.volume == id }):
 			return fmt.Errorf("remove snapshot %q: %w: a gateway has it open", s.Info(v).Name, backend.ErrBusy)
 		}
-		s.Removed = true
+		s.Hidden, s.Removed = s.Clones > 0, s.Clones == 0
 		return store.PutSnapshot(tx, s)
 	})
 }
+
+// Reapable has a token when a snapshot may have been removed. It is for one machine, where the MDS has no
+// reaper: see ForgetUnfinished.
+func (m *MDS) Reapable() <-chan struct{} { return m.reaperWanted }
 
 func (m *MDS) wakeReaper() {
 	select {
@@ -95,7 +100,11 @@ func (m *MDS) reap(ctx context.Context, id backend.VolumeID) error {
 	ctx, cancel := context.WithTimeout(ctx, reapPatience)
 	defer cancel()
 	var all []store.Snapshot
+	var v *store.Volume
 	err := m.db.Update(ctx, func(tx store.Txn) (err error) {
+		if v, err = store.GetVolume(tx, id); err != nil {
+			return err
+		}
 		if _, busy := m.cutting.Load(id); busy {
 			all, err = store.SnapshotsOf(tx, id)
 		} else {
@@ -106,6 +115,9 @@ func (m *MDS) reap(ctx context.Context, id backend.VolumeID) error {
 	step, removed := keepStep(all)
 	if err != nil || len(removed) == 0 {
 		return err
+	}
+	if v.Origin != nil { // also after a flatten: without it, the copysets would move all its data
+		step.Keep = append([]uint32{backend.CloneBase}, step.Keep...)
 	}
 	copysets, err := m.copysetsOf(ctx, []backend.VolumeID{id})
 	if err != nil {

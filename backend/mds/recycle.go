@@ -1,7 +1,9 @@
 package mds
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -129,8 +131,10 @@ func expiredBy(cutoff time.Time) func(*store.Volume) error {
 	}
 }
 
-// markPurging ends the time in which a volume can be recovered.
+// markPurging ends the time in which a volume can be recovered. If its chunks must stay for clones, it
+// returns ErrBusy after that, and the purger goes on later.
 func (m *MDS) markPurging(ctx context.Context, id backend.VolumeID, allowed func(*store.Volume) error) error {
+	var needed error
 	err := m.db.Update(ctx, func(tx store.Txn) error {
 		v, err := getRecycled(tx, id)
 		if err != nil {
@@ -141,13 +145,14 @@ func (m *MDS) markPurging(ctx context.Context, id backend.VolumeID, allowed func
 		} else if restored != nil {
 			return fmt.Errorf("%w: the metadata were restored, and nothing is purged before `curve-nbd mds accept-restore`", backend.ErrBusy)
 		}
+		needed = checkNoClones(v)
 		if err := allowed(v); err != nil || v.State == store.VolumePurging {
 			return err
 		}
 		v.State = store.VolumePurging
 		return store.PutVolume(tx, v)
 	})
-	if err != nil {
+	if err = cmp.Or(err, needed); err != nil {
 		return fmt.Errorf("purge %s: %w", id, err)
 	}
 	return nil
@@ -165,6 +170,7 @@ func (m *MDS) PurgeDone(ctx context.Context, id backend.VolumeID) error {
 			return fmt.Errorf("forget purged %s: %w", id, err)
 		}
 	}
+	m.sourceReleased()
 	return nil
 }
 
@@ -184,6 +190,9 @@ func deletePart(tx store.Txn, id backend.VolumeID) (done bool, err error) {
 	}
 	if v.State != store.VolumePurging {
 		return false, fmt.Errorf("%w: it is in the recycle bin and may still be recovered: call PurgeVolume first", backend.ErrInvalid)
+	}
+	if err := checkNoClones(v); err != nil {
+		return false, err
 	}
 	var segments []store.SegmentID
 	freed := map[backend.CopysetID]int64{}
@@ -217,7 +226,7 @@ func deletePart(tx store.Txn, id backend.VolumeID) (done bool, err error) {
 			return false, err
 		}
 	}
-	if err := store.DeleteRecycled(tx, v); err != nil {
+	if err := errors.Join(releaseSource(tx, v), store.DeleteRecycled(tx, v)); err != nil {
 		return false, err
 	}
 	return true, store.DeleteVolume(tx, id)
@@ -249,6 +258,7 @@ func (m *MDS) expired(ctx context.Context, cutoff time.Time) (due []backend.Volu
 	for _, v := range volumes {
 		at := time.Unix(0, v.RecycledAt)
 		switch {
+		case v.State == store.VolumePurging && v.Clones > 0:
 		case v.State == store.VolumePurging || !at.After(cutoff):
 			due = append(due, v.ID)
 		case next.IsZero():

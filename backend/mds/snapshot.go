@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -18,6 +17,8 @@ type Versions struct {
 	Head uint32
 	// Snapshots are the versions that snapshots show, in ascending order.
 	Snapshots []uint32
+	// Clone: one of the versions has a source.
+	Clone bool
 }
 
 // BeginSnapshots notes that snapshots are being made, and gives their volumes new versions. The
@@ -52,13 +53,13 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32) (backend.Vol
 	}
 	others = slices.DeleteFunc(others, func(s store.Snapshot) bool { return s.Removed })
 	for _, s := range others {
-		if s.Name == snapshot {
+		if s.Name == snapshot && !s.Hidden {
 			return backend.VolumeInfo{}, fmt.Errorf("%w: choose another name", backend.ErrExists)
 		}
 	}
 	s := &store.Snapshot{Volume: v.ID, Version: max(v.Version, used+1), Name: snapshot, Size: v.Size, Creating: true, CreatedAt: m.now().UnixNano()}
 	if len(others) >= backend.MaxSnapshots || s.Version >= backend.MaxVersion {
-		return backend.VolumeInfo{}, fmt.Errorf("%w: the volume has %d snapshots, and has had %d: at most %d and %d: remove some, or copy the volume",
+		return backend.VolumeInfo{}, fmt.Errorf("%w: the volume has %d snapshots, and has had %d: at most %d and %d: remove some, flatten their clones, or copy the volume",
 			backend.ErrInvalid, len(others), s.Version-1, backend.MaxSnapshots, backend.MaxVersion-1)
 	}
 	v.Version = s.Version + 1
@@ -94,7 +95,23 @@ func (m *MDS) FinishSnapshots(ctx context.Context, ids []backend.VolumeID) error
 
 // ForgetSnapshots deletes what is stored about snapshots.
 func (m *MDS) ForgetSnapshots(ctx context.Context, ids []backend.VolumeID) error {
-	return m.eachSnapshot(ctx, ids, store.DeleteSnapshot)
+	err := m.eachSnapshot(ctx, ids, forgetSnapshot)
+	if err == nil {
+		m.sourceReleased()
+	}
+	return err
+}
+
+// forgetSnapshot deletes a snapshot, which may have been the last to need the source of its volume.
+func forgetSnapshot(tx store.Txn, s *store.Snapshot) error {
+	v, err := store.GetVolume(tx, s.Volume)
+	if err != nil {
+		return err
+	}
+	if err := store.DeleteSnapshot(tx, s); err != nil {
+		return err
+	}
+	return releaseUnusedSource(tx, v)
 }
 
 func (m *MDS) eachSnapshot(ctx context.Context, ids []backend.VolumeID, change func(store.Txn, *store.Snapshot) error) error {
@@ -140,7 +157,7 @@ func (m *MDS) Snapshot(ctx context.Context, name string) (info backend.VolumeInf
 func infosOfSnapshots(tx store.Txn, v *store.Volume) (infos []backend.VolumeInfo, err error) {
 	snapshots, err := store.SnapshotsOf(tx, v.ID)
 	for _, s := range snapshots {
-		if s.Ready() {
+		if s.Named() {
 			infos = append(infos, s.Info(v))
 		}
 	}
@@ -204,6 +221,9 @@ func (m *MDS) Versions(ctx context.Context) (of map[backend.VolumeID]Versions, e
 				return err
 			}
 			versions := Versions{Head: v.Version}
+			if v.Origin != nil && v.Origin.Source != 0 {
+				versions.Snapshots, versions.Clone = []uint32{backend.CloneBase}, true
+			}
 			for _, s := range snapshots {
 				versions.Snapshots = append(versions.Snapshots, s.Version)
 			}
@@ -217,29 +237,22 @@ func (m *MDS) Versions(ctx context.Context) (of map[backend.VolumeID]Versions, e
 	return of, nil
 }
 
-// ForgetUnfinished deletes snapshots whose creator has died.
+// ForgetUnfinished deletes the snapshots of one machine that were removed, or whose creator has died.
+// None may be being made.
 func (m *MDS) ForgetUnfinished(ctx context.Context) error {
-	versions, err := m.Versions(ctx)
-	if err != nil || len(versions) == 0 {
-		return err
-	}
-	return m.db.Update(ctx, func(tx store.Txn) error {
-		for _, id := range slices.Sorted(maps.Keys(versions)) {
-			snapshots, err := store.SnapshotsOf(tx, id)
-			if err != nil {
-				return err
-			}
-			for _, s := range snapshots {
-				if !s.Creating {
-					continue
-				}
-				if err := store.DeleteSnapshot(tx, &s); err != nil {
-					return err
-				}
-			}
+	for { // one of them may have been the last to need a source that was removed
+		var ids []backend.VolumeID
+		err := m.db.View(ctx, func(tx store.Txn) (err error) {
+			ids, err = store.SnapshotsToReap(tx)
+			return err
+		})
+		if err != nil || len(ids) == 0 {
+			return err
 		}
-		return nil
-	})
+		if err := m.ForgetSnapshots(ctx, ids); err != nil && !errors.Is(err, backend.ErrNotFound) { // purged meanwhile
+			return err
+		}
+	}
 }
 
 // MarkRollback is that of backend.Snapshots.

@@ -27,7 +27,7 @@ func (m *MDS) namesSnapshot(name string) bool {
 	return m.snapshots != nil && is
 }
 
-// readySnapshot returns a snapshot that users see. ErrNotFound.
+// readySnapshot returns a snapshot that can be read. ErrNotFound.
 func readySnapshot(tx store.Txn, id backend.VolumeID) (*store.Volume, *store.Snapshot, error) {
 	v, s, err := store.GetSnapshot(tx, id)
 	if err == nil && !s.Ready() {

@@ -38,3 +38,19 @@ func (s *metaService) DropSnapshot(ctx context.Context, r *pb.DropSnapshotReques
 func (s *metaService) MarkRollback(ctx context.Context, r *pb.MarkRollbackRequest) (*pb.MarkRollbackReply, error) {
 	return &pb.MarkRollbackReply{}, s.mds.MarkRollback(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), r.GetUnderWay())
 }
+
+func (s *metaService) CloneVolume(ctx context.Context, r *pb.CloneVolumeRequest) (*pb.Volume, error) {
+	return reply(pb.VolumeOf)(s.mds.CloneVolume(ctx, backend.VolumeID(r.GetSnapshot()), string(r.GetName())))
+}
+
+func (s *metaService) GetSource(ctx context.Context, r *pb.GetSourceRequest) (*pb.Volume, error) {
+	v, err := s.mds.Source(ctx, backend.VolumeID(r.GetSnapshot()))
+	if err != nil {
+		return nil, err
+	}
+	return s.readable(ctx, v), nil
+}
+
+func (s *metaService) DetachSource(ctx context.Context, r *pb.DetachSourceRequest) (*pb.DetachSourceReply, error) {
+	return &pb.DetachSourceReply{}, s.mds.DetachSource(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()))
+}

@@ -94,7 +94,10 @@ type GetExtentsRequest struct {
 	Offset int64                  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`
 	Length int64                  `protobuf:"varint,4,opt,name=length,proto3" json:"length,omitempty"`
 	// volume is a snapshot, and the range a whole chunk: holes are what has not changed since.
-	Changes       bool `protobuf:"varint,10,opt,name=changes,proto3" json:"changes,omitempty"`
+	Changes bool `protobuf:"varint,10,opt,name=changes,proto3" json:"changes,omitempty"`
+	// With changes: the version of a newer snapshot to compare with, 0 for the volume as it is now. If
+	// `volume` is no snapshot, holes are what no layer has.
+	UpTo          uint32 `protobuf:"varint,11,opt,name=up_to,json=upTo,proto3" json:"up_to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -164,11 +167,20 @@ func (x *GetExtentsRequest) GetChanges() bool {
 	return false
 }
 
+func (x *GetExtentsRequest) GetUpTo() uint32 {
+	if x != nil {
+		return x.UpTo
+	}
+	return 0
+}
+
 type GetExtentsReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Lengths of runs that alternate; the first is of data when first_hole is unset.
-	Lengths       []int64 `protobuf:"varint,1,rep,packed,name=lengths,proto3" json:"lengths,omitempty"`
-	FirstHole     bool    `protobuf:"varint,2,opt,name=first_hole,json=firstHole,proto3" json:"first_hole,omitempty"`
+	Lengths   []int64 `protobuf:"varint,1,rep,packed,name=lengths,proto3" json:"lengths,omitempty"`
+	FirstHole bool    `protobuf:"varint,2,opt,name=first_hole,json=firstHole,proto3" json:"first_hole,omitempty"`
+	// Older servers ignore up_to, and know only the changes since a snapshot.
+	KnowsUpTo     bool `protobuf:"varint,3,opt,name=knows_up_to,json=knowsUpTo,proto3" json:"knows_up_to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -213,6 +225,13 @@ func (x *GetExtentsReply) GetLengths() []int64 {
 func (x *GetExtentsReply) GetFirstHole() bool {
 	if x != nil {
 		return x.FirstHole
+	}
+	return false
+}
+
+func (x *GetExtentsReply) GetKnowsUpTo() bool {
+	if x != nil {
+		return x.KnowsUpTo
 	}
 	return false
 }
@@ -872,7 +891,9 @@ type ServerStatus struct {
 	// The server knows entries that ask for digests.
 	Digests bool `protobuf:"varint,30,opt,name=digests,proto3" json:"digests,omitempty"`
 	// The server knows snapshots of volumes.
-	Snapshots     bool `protobuf:"varint,40,opt,name=snapshots,proto3" json:"snapshots,omitempty"`
+	Snapshots bool `protobuf:"varint,40,opt,name=snapshots,proto3" json:"snapshots,omitempty"`
+	// The server knows changes of clones.
+	Clones        bool `protobuf:"varint,41,opt,name=clones,proto3" json:"clones,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1029,6 +1050,13 @@ func (x *ServerStatus) GetDigests() bool {
 func (x *ServerStatus) GetSnapshots() bool {
 	if x != nil {
 		return x.Snapshots
+	}
+	return false
+}
+
+func (x *ServerStatus) GetClones() bool {
+	if x != nil {
+		return x.Clones
 	}
 	return false
 }
@@ -1912,18 +1940,20 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\bChunkRef\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
 	"\acopyset\x18\x02 \x01(\rR\acopyset\x12\x12\n" +
-	"\x04size\x18\x03 \x01(\x03R\x04size\"\xa9\x01\n" +
+	"\x04size\x18\x03 \x01(\x03R\x04size\"\xbe\x01\n" +
 	"\x11GetExtentsRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x122\n" +
 	"\x05chunk\x18\x02 \x01(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x05chunk\x12\x16\n" +
 	"\x06offset\x18\x03 \x01(\x03R\x06offset\x12\x16\n" +
 	"\x06length\x18\x04 \x01(\x03R\x06length\x12\x18\n" +
 	"\achanges\x18\n" +
-	" \x01(\bR\achanges\"J\n" +
+	" \x01(\bR\achanges\x12\x13\n" +
+	"\x05up_to\x18\v \x01(\rR\x04upTo\"j\n" +
 	"\x0fGetExtentsReply\x12\x18\n" +
 	"\alengths\x18\x01 \x03(\x03R\alengths\x12\x1d\n" +
 	"\n" +
-	"first_hole\x18\x02 \x01(\bR\tfirstHole\"a\n" +
+	"first_hole\x18\x02 \x01(\bR\tfirstHole\x12\x1e\n" +
+	"\vknows_up_to\x18\x03 \x01(\bR\tknowsUpTo\"a\n" +
 	"\x0fGetUsageRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x124\n" +
 	"\x06chunks\x18\x02 \x03(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x06chunks\"%\n" +
@@ -1970,7 +2000,7 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x02to\x18\x02 \x01(\rR\x02to\"\x15\n" +
 	"\x13TransferLeaderReply\".\n" +
 	"\x16GetServerStatusRequest\x12\x14\n" +
-	"\x05brief\x18\x01 \x01(\bR\x05brief\"\xb0\x04\n" +
+	"\x05brief\x18\x01 \x01(\bR\x05brief\"\xc8\x04\n" +
 	"\fServerStatus\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12 \n" +
@@ -1992,7 +2022,8 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x06unwell\x18\x12 \x01(\bR\x06unwell\x12)\n" +
 	"\x11mds_away_since_ns\x18\x13 \x01(\x03R\x0emdsAwaySinceNs\x12\x18\n" +
 	"\adigests\x18\x1e \x01(\bR\adigests\x12\x1c\n" +
-	"\tsnapshots\x18( \x01(\bR\tsnapshots\"2\n" +
+	"\tsnapshots\x18( \x01(\bR\tsnapshots\x12\x16\n" +
+	"\x06clones\x18) \x01(\bR\x06clones\"2\n" +
 	"\x16SnapshotCopysetRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\"\x16\n" +
 	"\x14SnapshotCopysetReply\"/\n" +

@@ -83,7 +83,7 @@ const OpSize = 80
 const (
 	opRequest = 8
 	// knownFlags are those that package backend declares.
-	knownFlags = backend.FlagFUA | backend.FlagNoHole | backend.FlagFastZero
+	knownFlags = backend.FlagFUA | backend.FlagNoHole | backend.FlagFastZero | backend.FlagClone
 )
 
 // PutOp writes the fixed part of op's frame into b, but for the request's number,

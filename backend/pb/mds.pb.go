@@ -44,6 +44,8 @@ const (
 	OpenMode_OPEN_MODE_MOVE OpenMode = 4
 	// OPEN_MODE_ROLLBACK is exclusive, and the only mode for a volume that is being rolled back.
 	OpenMode_OPEN_MODE_ROLLBACK OpenMode = 5
+	// OPEN_MODE_BACKGROUND takes the volume from nobody, and loses it to any other open.
+	OpenMode_OPEN_MODE_BACKGROUND OpenMode = 6
 )
 
 // Enum value maps for OpenMode.
@@ -54,6 +56,7 @@ var (
 		3: "OPEN_MODE_TAKE_OVER",
 		4: "OPEN_MODE_MOVE",
 		5: "OPEN_MODE_ROLLBACK",
+		6: "OPEN_MODE_BACKGROUND",
 	}
 	OpenMode_value = map[string]int32{
 		"OPEN_MODE_UNSPECIFIED": 0,
@@ -61,6 +64,7 @@ var (
 		"OPEN_MODE_TAKE_OVER":   3,
 		"OPEN_MODE_MOVE":        4,
 		"OPEN_MODE_ROLLBACK":    5,
+		"OPEN_MODE_BACKGROUND":  6,
 	}
 )
 
@@ -251,6 +255,11 @@ type Volume struct {
 	Restored     bool                   `protobuf:"varint,11,opt,name=restored,proto3" json:"restored,omitempty"`
 	// The metadata lack some segments, and only GetSegment tells where.
 	Partial bool `protobuf:"varint,12,opt,name=partial,proto3" json:"partial,omitempty"`
+	// The snapshot that shows what a clone has not changed, and its name when it was cloned.
+	Source     uint64 `protobuf:"varint,13,opt,name=source,proto3" json:"source,omitempty"`
+	SourceName []byte `protobuf:"bytes,14,opt,name=source_name,json=sourceName,proto3" json:"source_name,omitempty"`
+	// How many clones need it.
+	Clones uint32 `protobuf:"varint,15,opt,name=clones,proto3" json:"clones,omitempty"`
 	// For chunkservers (grant.go), from GetVolume and OpenVolume.
 	Grant         []byte `protobuf:"bytes,20,opt,name=grant,proto3" json:"grant,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -371,6 +380,27 @@ func (x *Volume) GetPartial() bool {
 	return false
 }
 
+func (x *Volume) GetSource() uint64 {
+	if x != nil {
+		return x.Source
+	}
+	return 0
+}
+
+func (x *Volume) GetSourceName() []byte {
+	if x != nil {
+		return x.SourceName
+	}
+	return nil
+}
+
+func (x *Volume) GetClones() uint32 {
+	if x != nil {
+		return x.Clones
+	}
+	return 0
+}
+
 func (x *Volume) GetGrant() []byte {
 	if x != nil {
 		return x.Grant
@@ -455,8 +485,10 @@ func (x *CreateVolumeRequest) GetQos() *Qos {
 }
 
 type GetVolumeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// An older gateway would read zeros in place of the source, so the MDS refuses it clones.
+	KnowsClones   bool `protobuf:"varint,2,opt,name=knows_clones,json=knowsClones,proto3" json:"knows_clones,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -498,6 +530,205 @@ func (x *GetVolumeRequest) GetName() []byte {
 	return nil
 }
 
+func (x *GetVolumeRequest) GetKnowsClones() bool {
+	if x != nil {
+		return x.KnowsClones
+	}
+	return false
+}
+
+type CloneVolumeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RequestId     []byte                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Snapshot      uint64                 `protobuf:"varint,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CloneVolumeRequest) Reset() {
+	*x = CloneVolumeRequest{}
+	mi := &file_backend_pb_mds_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CloneVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CloneVolumeRequest) ProtoMessage() {}
+
+func (x *CloneVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CloneVolumeRequest.ProtoReflect.Descriptor instead.
+func (*CloneVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *CloneVolumeRequest) GetRequestId() []byte {
+	if x != nil {
+		return x.RequestId
+	}
+	return nil
+}
+
+func (x *CloneVolumeRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
+func (x *CloneVolumeRequest) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+type GetSourceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Snapshot      uint64                 `protobuf:"varint,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetSourceRequest) Reset() {
+	*x = GetSourceRequest{}
+	mi := &file_backend_pb_mds_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetSourceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetSourceRequest) ProtoMessage() {}
+
+func (x *GetSourceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetSourceRequest.ProtoReflect.Descriptor instead.
+func (*GetSourceRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *GetSourceRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
+type DetachSourceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DetachSourceRequest) Reset() {
+	*x = DetachSourceRequest{}
+	mi := &file_backend_pb_mds_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DetachSourceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DetachSourceRequest) ProtoMessage() {}
+
+func (x *DetachSourceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DetachSourceRequest.ProtoReflect.Descriptor instead.
+func (*DetachSourceRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *DetachSourceRequest) GetVolume() uint64 {
+	if x != nil {
+		return x.Volume
+	}
+	return 0
+}
+
+func (x *DetachSourceRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+type DetachSourceReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DetachSourceReply) Reset() {
+	*x = DetachSourceReply{}
+	mi := &file_backend_pb_mds_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DetachSourceReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DetachSourceReply) ProtoMessage() {}
+
+func (x *DetachSourceReply) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DetachSourceReply.ProtoReflect.Descriptor instead.
+func (*DetachSourceReply) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{8}
+}
+
 type CutSnapshotsRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId []byte                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -509,7 +740,7 @@ type CutSnapshotsRequest struct {
 
 func (x *CutSnapshotsRequest) Reset() {
 	*x = CutSnapshotsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[5]
+	mi := &file_backend_pb_mds_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -521,7 +752,7 @@ func (x *CutSnapshotsRequest) String() string {
 func (*CutSnapshotsRequest) ProtoMessage() {}
 
 func (x *CutSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[5]
+	mi := &file_backend_pb_mds_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -534,7 +765,7 @@ func (x *CutSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*CutSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{5}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CutSnapshotsRequest) GetRequestId() []byte {
@@ -564,7 +795,7 @@ type ListSnapshotsRequest struct {
 
 func (x *ListSnapshotsRequest) Reset() {
 	*x = ListSnapshotsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[6]
+	mi := &file_backend_pb_mds_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -576,7 +807,7 @@ func (x *ListSnapshotsRequest) String() string {
 func (*ListSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[6]
+	mi := &file_backend_pb_mds_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -589,7 +820,7 @@ func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{6}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListSnapshotsRequest) GetVolume() []byte {
@@ -622,7 +853,7 @@ type DropSnapshotRequest struct {
 
 func (x *DropSnapshotRequest) Reset() {
 	*x = DropSnapshotRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[7]
+	mi := &file_backend_pb_mds_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -634,7 +865,7 @@ func (x *DropSnapshotRequest) String() string {
 func (*DropSnapshotRequest) ProtoMessage() {}
 
 func (x *DropSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[7]
+	mi := &file_backend_pb_mds_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -647,7 +878,7 @@ func (x *DropSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DropSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{7}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DropSnapshotRequest) GetSnapshot() uint64 {
@@ -665,7 +896,7 @@ type DropSnapshotReply struct {
 
 func (x *DropSnapshotReply) Reset() {
 	*x = DropSnapshotReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[8]
+	mi := &file_backend_pb_mds_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -677,7 +908,7 @@ func (x *DropSnapshotReply) String() string {
 func (*DropSnapshotReply) ProtoMessage() {}
 
 func (x *DropSnapshotReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[8]
+	mi := &file_backend_pb_mds_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -690,7 +921,7 @@ func (x *DropSnapshotReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropSnapshotReply.ProtoReflect.Descriptor instead.
 func (*DropSnapshotReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{8}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{12}
 }
 
 type MarkRollbackRequest struct {
@@ -704,7 +935,7 @@ type MarkRollbackRequest struct {
 
 func (x *MarkRollbackRequest) Reset() {
 	*x = MarkRollbackRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[9]
+	mi := &file_backend_pb_mds_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -716,7 +947,7 @@ func (x *MarkRollbackRequest) String() string {
 func (*MarkRollbackRequest) ProtoMessage() {}
 
 func (x *MarkRollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[9]
+	mi := &file_backend_pb_mds_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -729,7 +960,7 @@ func (x *MarkRollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkRollbackRequest.ProtoReflect.Descriptor instead.
 func (*MarkRollbackRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{9}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MarkRollbackRequest) GetVolume() uint64 {
@@ -761,7 +992,7 @@ type MarkRollbackReply struct {
 
 func (x *MarkRollbackReply) Reset() {
 	*x = MarkRollbackReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[10]
+	mi := &file_backend_pb_mds_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -773,7 +1004,7 @@ func (x *MarkRollbackReply) String() string {
 func (*MarkRollbackReply) ProtoMessage() {}
 
 func (x *MarkRollbackReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[10]
+	mi := &file_backend_pb_mds_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -786,7 +1017,7 @@ func (x *MarkRollbackReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkRollbackReply.ProtoReflect.Descriptor instead.
 func (*MarkRollbackReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{10}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{14}
 }
 
 // ListVolumesRequest asks for the volumes in a directory whose names come after
@@ -801,7 +1032,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[11]
+	mi := &file_backend_pb_mds_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -813,7 +1044,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[11]
+	mi := &file_backend_pb_mds_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -826,7 +1057,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{11}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListVolumesRequest) GetDir() []byte {
@@ -854,7 +1085,7 @@ type VolumePage struct {
 
 func (x *VolumePage) Reset() {
 	*x = VolumePage{}
-	mi := &file_backend_pb_mds_proto_msgTypes[12]
+	mi := &file_backend_pb_mds_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -866,7 +1097,7 @@ func (x *VolumePage) String() string {
 func (*VolumePage) ProtoMessage() {}
 
 func (x *VolumePage) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[12]
+	mi := &file_backend_pb_mds_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -879,7 +1110,7 @@ func (x *VolumePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumePage.ProtoReflect.Descriptor instead.
 func (*VolumePage) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{12}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *VolumePage) GetVolumes() []*Volume {
@@ -906,7 +1137,7 @@ type ResizeVolumeRequest struct {
 
 func (x *ResizeVolumeRequest) Reset() {
 	*x = ResizeVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[13]
+	mi := &file_backend_pb_mds_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -918,7 +1149,7 @@ func (x *ResizeVolumeRequest) String() string {
 func (*ResizeVolumeRequest) ProtoMessage() {}
 
 func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[13]
+	mi := &file_backend_pb_mds_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -931,7 +1162,7 @@ func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ResizeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{13}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ResizeVolumeRequest) GetName() []byte {
@@ -958,7 +1189,7 @@ type SetQosRequest struct {
 
 func (x *SetQosRequest) Reset() {
 	*x = SetQosRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[14]
+	mi := &file_backend_pb_mds_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -970,7 +1201,7 @@ func (x *SetQosRequest) String() string {
 func (*SetQosRequest) ProtoMessage() {}
 
 func (x *SetQosRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[14]
+	mi := &file_backend_pb_mds_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -983,7 +1214,7 @@ func (x *SetQosRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQosRequest.ProtoReflect.Descriptor instead.
 func (*SetQosRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{14}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetQosRequest) GetName() []byte {
@@ -1011,7 +1242,7 @@ type RenameVolumeRequest struct {
 
 func (x *RenameVolumeRequest) Reset() {
 	*x = RenameVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[15]
+	mi := &file_backend_pb_mds_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1023,7 +1254,7 @@ func (x *RenameVolumeRequest) String() string {
 func (*RenameVolumeRequest) ProtoMessage() {}
 
 func (x *RenameVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[15]
+	mi := &file_backend_pb_mds_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1036,7 +1267,7 @@ func (x *RenameVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RenameVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{15}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RenameVolumeRequest) GetVolume() uint64 {
@@ -1063,7 +1294,7 @@ type RemoveVolumeRequest struct {
 
 func (x *RemoveVolumeRequest) Reset() {
 	*x = RemoveVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[16]
+	mi := &file_backend_pb_mds_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1075,7 +1306,7 @@ func (x *RemoveVolumeRequest) String() string {
 func (*RemoveVolumeRequest) ProtoMessage() {}
 
 func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[16]
+	mi := &file_backend_pb_mds_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1088,7 +1319,7 @@ func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{16}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RemoveVolumeRequest) GetRequestId() []byte {
@@ -1117,7 +1348,7 @@ type ListRecycledRequest struct {
 
 func (x *ListRecycledRequest) Reset() {
 	*x = ListRecycledRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[17]
+	mi := &file_backend_pb_mds_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1360,7 @@ func (x *ListRecycledRequest) String() string {
 func (*ListRecycledRequest) ProtoMessage() {}
 
 func (x *ListRecycledRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[17]
+	mi := &file_backend_pb_mds_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1373,7 @@ func (x *ListRecycledRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRecycledRequest.ProtoReflect.Descriptor instead.
 func (*ListRecycledRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{17}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListRecycledRequest) GetAfterNs() int64 {
@@ -1171,7 +1402,7 @@ type RecoverVolumeRequest struct {
 
 func (x *RecoverVolumeRequest) Reset() {
 	*x = RecoverVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[18]
+	mi := &file_backend_pb_mds_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1183,7 +1414,7 @@ func (x *RecoverVolumeRequest) String() string {
 func (*RecoverVolumeRequest) ProtoMessage() {}
 
 func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[18]
+	mi := &file_backend_pb_mds_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1196,7 +1427,7 @@ func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{18}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RecoverVolumeRequest) GetRequestId() []byte {
@@ -1229,7 +1460,7 @@ type PurgeVolumeRequest struct {
 
 func (x *PurgeVolumeRequest) Reset() {
 	*x = PurgeVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[19]
+	mi := &file_backend_pb_mds_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1241,7 +1472,7 @@ func (x *PurgeVolumeRequest) String() string {
 func (*PurgeVolumeRequest) ProtoMessage() {}
 
 func (x *PurgeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[19]
+	mi := &file_backend_pb_mds_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1254,7 +1485,7 @@ func (x *PurgeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{19}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PurgeVolumeRequest) GetVolume() uint64 {
@@ -1274,7 +1505,7 @@ type PurgeVolumeReply struct {
 
 func (x *PurgeVolumeReply) Reset() {
 	*x = PurgeVolumeReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[20]
+	mi := &file_backend_pb_mds_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1286,7 +1517,7 @@ func (x *PurgeVolumeReply) String() string {
 func (*PurgeVolumeReply) ProtoMessage() {}
 
 func (x *PurgeVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[20]
+	mi := &file_backend_pb_mds_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1299,7 +1530,7 @@ func (x *PurgeVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolumeReply.ProtoReflect.Descriptor instead.
 func (*PurgeVolumeReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{20}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PurgeVolumeReply) GetGrant() []byte {
@@ -1318,7 +1549,7 @@ type PurgeDoneRequest struct {
 
 func (x *PurgeDoneRequest) Reset() {
 	*x = PurgeDoneRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[21]
+	mi := &file_backend_pb_mds_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1330,7 +1561,7 @@ func (x *PurgeDoneRequest) String() string {
 func (*PurgeDoneRequest) ProtoMessage() {}
 
 func (x *PurgeDoneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[21]
+	mi := &file_backend_pb_mds_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1343,7 +1574,7 @@ func (x *PurgeDoneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeDoneRequest.ProtoReflect.Descriptor instead.
 func (*PurgeDoneRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{21}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PurgeDoneRequest) GetVolume() uint64 {
@@ -1361,7 +1592,7 @@ type PurgeDoneReply struct {
 
 func (x *PurgeDoneReply) Reset() {
 	*x = PurgeDoneReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[22]
+	mi := &file_backend_pb_mds_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1373,7 +1604,7 @@ func (x *PurgeDoneReply) String() string {
 func (*PurgeDoneReply) ProtoMessage() {}
 
 func (x *PurgeDoneReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[22]
+	mi := &file_backend_pb_mds_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1386,7 +1617,7 @@ func (x *PurgeDoneReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeDoneReply.ProtoReflect.Descriptor instead.
 func (*PurgeDoneReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{22}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{26}
 }
 
 type OpenVolumeRequest struct {
@@ -1401,7 +1632,7 @@ type OpenVolumeRequest struct {
 
 func (x *OpenVolumeRequest) Reset() {
 	*x = OpenVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[23]
+	mi := &file_backend_pb_mds_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1413,7 +1644,7 @@ func (x *OpenVolumeRequest) String() string {
 func (*OpenVolumeRequest) ProtoMessage() {}
 
 func (x *OpenVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[23]
+	mi := &file_backend_pb_mds_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1426,7 +1657,7 @@ func (x *OpenVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenVolumeRequest.ProtoReflect.Descriptor instead.
 func (*OpenVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{23}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *OpenVolumeRequest) GetRequestId() []byte {
@@ -1472,7 +1703,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_backend_pb_mds_proto_msgTypes[24]
+	mi := &file_backend_pb_mds_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1484,7 +1715,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[24]
+	mi := &file_backend_pb_mds_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1497,7 +1728,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{24}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Lease) GetVolume() *Volume {
@@ -1545,7 +1776,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[25]
+	mi := &file_backend_pb_mds_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1557,7 +1788,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[25]
+	mi := &file_backend_pb_mds_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1570,7 +1801,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{25}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RenewRequest) GetOpens() []*RenewRequest_Open {
@@ -1590,7 +1821,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[26]
+	mi := &file_backend_pb_mds_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1602,7 +1833,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[26]
+	mi := &file_backend_pb_mds_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1615,7 +1846,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{26}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RenewReply) GetUpdates() []*RenewReply_Update {
@@ -1642,7 +1873,7 @@ type ResumeVolumeRequest struct {
 
 func (x *ResumeVolumeRequest) Reset() {
 	*x = ResumeVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[27]
+	mi := &file_backend_pb_mds_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1654,7 +1885,7 @@ func (x *ResumeVolumeRequest) String() string {
 func (*ResumeVolumeRequest) ProtoMessage() {}
 
 func (x *ResumeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[27]
+	mi := &file_backend_pb_mds_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1667,7 +1898,7 @@ func (x *ResumeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ResumeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{27}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ResumeVolumeRequest) GetVolume() uint64 {
@@ -1720,7 +1951,7 @@ type ResumeVolumeReply struct {
 
 func (x *ResumeVolumeReply) Reset() {
 	*x = ResumeVolumeReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[28]
+	mi := &file_backend_pb_mds_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1732,7 +1963,7 @@ func (x *ResumeVolumeReply) String() string {
 func (*ResumeVolumeReply) ProtoMessage() {}
 
 func (x *ResumeVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[28]
+	mi := &file_backend_pb_mds_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1745,7 +1976,7 @@ func (x *ResumeVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVolumeReply.ProtoReflect.Descriptor instead.
 func (*ResumeVolumeReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{28}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{32}
 }
 
 type KeepAliveRequest struct {
@@ -1757,7 +1988,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[29]
+	mi := &file_backend_pb_mds_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1769,7 +2000,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[29]
+	mi := &file_backend_pb_mds_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1782,7 +2013,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{29}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KeepAliveRequest) GetOwner() []byte {
@@ -1800,7 +2031,7 @@ type KeepAliveReply struct {
 
 func (x *KeepAliveReply) Reset() {
 	*x = KeepAliveReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[30]
+	mi := &file_backend_pb_mds_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1812,7 +2043,7 @@ func (x *KeepAliveReply) String() string {
 func (*KeepAliveReply) ProtoMessage() {}
 
 func (x *KeepAliveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[30]
+	mi := &file_backend_pb_mds_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1825,7 +2056,7 @@ func (x *KeepAliveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveReply.ProtoReflect.Descriptor instead.
 func (*KeepAliveReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{30}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{34}
 }
 
 type CloseVolumeRequest struct {
@@ -1839,7 +2070,7 @@ type CloseVolumeRequest struct {
 
 func (x *CloseVolumeRequest) Reset() {
 	*x = CloseVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[31]
+	mi := &file_backend_pb_mds_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1851,7 +2082,7 @@ func (x *CloseVolumeRequest) String() string {
 func (*CloseVolumeRequest) ProtoMessage() {}
 
 func (x *CloseVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[31]
+	mi := &file_backend_pb_mds_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1864,7 +2095,7 @@ func (x *CloseVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CloseVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{31}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CloseVolumeRequest) GetRequestId() []byte {
@@ -1896,7 +2127,7 @@ type CloseVolumeReply struct {
 
 func (x *CloseVolumeReply) Reset() {
 	*x = CloseVolumeReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[32]
+	mi := &file_backend_pb_mds_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1908,7 +2139,7 @@ func (x *CloseVolumeReply) String() string {
 func (*CloseVolumeReply) ProtoMessage() {}
 
 func (x *CloseVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[32]
+	mi := &file_backend_pb_mds_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1921,7 +2152,7 @@ func (x *CloseVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseVolumeReply.ProtoReflect.Descriptor instead.
 func (*CloseVolumeReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{32}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{36}
 }
 
 // Segment is the chunks of one stretch of a volume: chunk i has chunk_ids[i], is
@@ -1938,7 +2169,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_backend_pb_mds_proto_msgTypes[33]
+	mi := &file_backend_pb_mds_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1950,7 +2181,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[33]
+	mi := &file_backend_pb_mds_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1963,7 +2194,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{33}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Segment) GetIndex() uint32 {
@@ -2004,7 +2235,7 @@ type GetSegmentRequest struct {
 
 func (x *GetSegmentRequest) Reset() {
 	*x = GetSegmentRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[34]
+	mi := &file_backend_pb_mds_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2016,7 +2247,7 @@ func (x *GetSegmentRequest) String() string {
 func (*GetSegmentRequest) ProtoMessage() {}
 
 func (x *GetSegmentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[34]
+	mi := &file_backend_pb_mds_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2029,7 +2260,7 @@ func (x *GetSegmentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSegmentRequest.ProtoReflect.Descriptor instead.
 func (*GetSegmentRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{34}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetSegmentRequest) GetVolume() uint64 {
@@ -2057,7 +2288,7 @@ type AllocateSegmentRequest struct {
 
 func (x *AllocateSegmentRequest) Reset() {
 	*x = AllocateSegmentRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[35]
+	mi := &file_backend_pb_mds_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2300,7 @@ func (x *AllocateSegmentRequest) String() string {
 func (*AllocateSegmentRequest) ProtoMessage() {}
 
 func (x *AllocateSegmentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[35]
+	mi := &file_backend_pb_mds_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2313,7 @@ func (x *AllocateSegmentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllocateSegmentRequest.ProtoReflect.Descriptor instead.
 func (*AllocateSegmentRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{35}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *AllocateSegmentRequest) GetVolume() uint64 {
@@ -2118,7 +2349,7 @@ type ListSegmentsRequest struct {
 
 func (x *ListSegmentsRequest) Reset() {
 	*x = ListSegmentsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[36]
+	mi := &file_backend_pb_mds_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2130,7 +2361,7 @@ func (x *ListSegmentsRequest) String() string {
 func (*ListSegmentsRequest) ProtoMessage() {}
 
 func (x *ListSegmentsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[36]
+	mi := &file_backend_pb_mds_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2143,7 +2374,7 @@ func (x *ListSegmentsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSegmentsRequest.ProtoReflect.Descriptor instead.
 func (*ListSegmentsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{36}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListSegmentsRequest) GetVolume() uint64 {
@@ -2171,7 +2402,7 @@ type SegmentPage struct {
 
 func (x *SegmentPage) Reset() {
 	*x = SegmentPage{}
-	mi := &file_backend_pb_mds_proto_msgTypes[37]
+	mi := &file_backend_pb_mds_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2183,7 +2414,7 @@ func (x *SegmentPage) String() string {
 func (*SegmentPage) ProtoMessage() {}
 
 func (x *SegmentPage) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[37]
+	mi := &file_backend_pb_mds_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2196,7 +2427,7 @@ func (x *SegmentPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SegmentPage.ProtoReflect.Descriptor instead.
 func (*SegmentPage) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{37}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SegmentPage) GetSegments() []*Segment {
@@ -2222,7 +2453,7 @@ type GetCopysetRequest struct {
 
 func (x *GetCopysetRequest) Reset() {
 	*x = GetCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[38]
+	mi := &file_backend_pb_mds_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2234,7 +2465,7 @@ func (x *GetCopysetRequest) String() string {
 func (*GetCopysetRequest) ProtoMessage() {}
 
 func (x *GetCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[38]
+	mi := &file_backend_pb_mds_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2247,7 +2478,7 @@ func (x *GetCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCopysetRequest.ProtoReflect.Descriptor instead.
 func (*GetCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{38}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetCopysetRequest) GetCopyset() uint32 {
@@ -2268,7 +2499,7 @@ type Copyset struct {
 
 func (x *Copyset) Reset() {
 	*x = Copyset{}
-	mi := &file_backend_pb_mds_proto_msgTypes[39]
+	mi := &file_backend_pb_mds_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2280,7 +2511,7 @@ func (x *Copyset) String() string {
 func (*Copyset) ProtoMessage() {}
 
 func (x *Copyset) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[39]
+	mi := &file_backend_pb_mds_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2293,7 +2524,7 @@ func (x *Copyset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copyset.ProtoReflect.Descriptor instead.
 func (*Copyset) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{39}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Copyset) GetId() uint32 {
@@ -2322,7 +2553,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_backend_pb_mds_proto_msgTypes[40]
+	mi := &file_backend_pb_mds_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2334,7 +2565,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[40]
+	mi := &file_backend_pb_mds_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2347,7 +2578,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{40}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Record) GetKey() []byte {
@@ -2380,7 +2611,7 @@ type GetRecordRequest struct {
 
 func (x *GetRecordRequest) Reset() {
 	*x = GetRecordRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[41]
+	mi := &file_backend_pb_mds_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2392,7 +2623,7 @@ func (x *GetRecordRequest) String() string {
 func (*GetRecordRequest) ProtoMessage() {}
 
 func (x *GetRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[41]
+	mi := &file_backend_pb_mds_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2405,7 +2636,7 @@ func (x *GetRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecordRequest.ProtoReflect.Descriptor instead.
 func (*GetRecordRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{41}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GetRecordRequest) GetKey() []byte {
@@ -2429,7 +2660,7 @@ type ListRecordsRequest struct {
 
 func (x *ListRecordsRequest) Reset() {
 	*x = ListRecordsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[42]
+	mi := &file_backend_pb_mds_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2441,7 +2672,7 @@ func (x *ListRecordsRequest) String() string {
 func (*ListRecordsRequest) ProtoMessage() {}
 
 func (x *ListRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[42]
+	mi := &file_backend_pb_mds_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2454,7 +2685,7 @@ func (x *ListRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ListRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{42}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListRecordsRequest) GetPrefix() []byte {
@@ -2492,7 +2723,7 @@ type RecordPage struct {
 
 func (x *RecordPage) Reset() {
 	*x = RecordPage{}
-	mi := &file_backend_pb_mds_proto_msgTypes[43]
+	mi := &file_backend_pb_mds_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2504,7 +2735,7 @@ func (x *RecordPage) String() string {
 func (*RecordPage) ProtoMessage() {}
 
 func (x *RecordPage) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[43]
+	mi := &file_backend_pb_mds_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2517,7 +2748,7 @@ func (x *RecordPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordPage.ProtoReflect.Descriptor instead.
 func (*RecordPage) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{43}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RecordPage) GetRecords() []*Record {
@@ -2555,7 +2786,7 @@ type PutRecordRequest struct {
 
 func (x *PutRecordRequest) Reset() {
 	*x = PutRecordRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[44]
+	mi := &file_backend_pb_mds_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2567,7 +2798,7 @@ func (x *PutRecordRequest) String() string {
 func (*PutRecordRequest) ProtoMessage() {}
 
 func (x *PutRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[44]
+	mi := &file_backend_pb_mds_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2580,7 +2811,7 @@ func (x *PutRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecordRequest.ProtoReflect.Descriptor instead.
 func (*PutRecordRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{44}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PutRecordRequest) GetRequestId() []byte {
@@ -2620,7 +2851,7 @@ type PutRecordReply struct {
 
 func (x *PutRecordReply) Reset() {
 	*x = PutRecordReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[45]
+	mi := &file_backend_pb_mds_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2632,7 +2863,7 @@ func (x *PutRecordReply) String() string {
 func (*PutRecordReply) ProtoMessage() {}
 
 func (x *PutRecordReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[45]
+	mi := &file_backend_pb_mds_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2645,7 +2876,7 @@ func (x *PutRecordReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecordReply.ProtoReflect.Descriptor instead.
 func (*PutRecordReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{45}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PutRecordReply) GetVersion() uint64 {
@@ -2666,7 +2897,7 @@ type DeleteRecordRequest struct {
 
 func (x *DeleteRecordRequest) Reset() {
 	*x = DeleteRecordRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[46]
+	mi := &file_backend_pb_mds_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2678,7 +2909,7 @@ func (x *DeleteRecordRequest) String() string {
 func (*DeleteRecordRequest) ProtoMessage() {}
 
 func (x *DeleteRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[46]
+	mi := &file_backend_pb_mds_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2691,7 +2922,7 @@ func (x *DeleteRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRecordRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRecordRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{46}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DeleteRecordRequest) GetRequestId() []byte {
@@ -2723,7 +2954,7 @@ type DeleteRecordReply struct {
 
 func (x *DeleteRecordReply) Reset() {
 	*x = DeleteRecordReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[47]
+	mi := &file_backend_pb_mds_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2735,7 +2966,7 @@ func (x *DeleteRecordReply) String() string {
 func (*DeleteRecordReply) ProtoMessage() {}
 
 func (x *DeleteRecordReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[47]
+	mi := &file_backend_pb_mds_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2748,7 +2979,7 @@ func (x *DeleteRecordReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRecordReply.ProtoReflect.Descriptor instead.
 func (*DeleteRecordReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{47}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{51}
 }
 
 type GetClusterIDRequest struct {
@@ -2759,7 +2990,7 @@ type GetClusterIDRequest struct {
 
 func (x *GetClusterIDRequest) Reset() {
 	*x = GetClusterIDRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[48]
+	mi := &file_backend_pb_mds_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2771,7 +3002,7 @@ func (x *GetClusterIDRequest) String() string {
 func (*GetClusterIDRequest) ProtoMessage() {}
 
 func (x *GetClusterIDRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[48]
+	mi := &file_backend_pb_mds_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2784,7 +3015,7 @@ func (x *GetClusterIDRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterIDRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterIDRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{48}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{52}
 }
 
 type ClusterID struct {
@@ -2796,7 +3027,7 @@ type ClusterID struct {
 
 func (x *ClusterID) Reset() {
 	*x = ClusterID{}
-	mi := &file_backend_pb_mds_proto_msgTypes[49]
+	mi := &file_backend_pb_mds_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2808,7 +3039,7 @@ func (x *ClusterID) String() string {
 func (*ClusterID) ProtoMessage() {}
 
 func (x *ClusterID) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[49]
+	mi := &file_backend_pb_mds_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2821,7 +3052,7 @@ func (x *ClusterID) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterID.ProtoReflect.Descriptor instead.
 func (*ClusterID) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{49}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ClusterID) GetId() string {
@@ -2865,7 +3096,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_backend_pb_mds_proto_msgTypes[50]
+	mi := &file_backend_pb_mds_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2877,7 +3108,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[50]
+	mi := &file_backend_pb_mds_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2890,7 +3121,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{50}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Server) GetId() uint32 {
@@ -3049,7 +3280,7 @@ type ServerList struct {
 
 func (x *ServerList) Reset() {
 	*x = ServerList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[51]
+	mi := &file_backend_pb_mds_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3061,7 +3292,7 @@ func (x *ServerList) String() string {
 func (*ServerList) ProtoMessage() {}
 
 func (x *ServerList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[51]
+	mi := &file_backend_pb_mds_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3074,7 +3305,7 @@ func (x *ServerList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerList.ProtoReflect.Descriptor instead.
 func (*ServerList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{51}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ServerList) GetServers() []*Server {
@@ -3108,7 +3339,7 @@ type RegisterRequest struct {
 
 func (x *RegisterRequest) Reset() {
 	*x = RegisterRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[52]
+	mi := &file_backend_pb_mds_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3120,7 +3351,7 @@ func (x *RegisterRequest) String() string {
 func (*RegisterRequest) ProtoMessage() {}
 
 func (x *RegisterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[52]
+	mi := &file_backend_pb_mds_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3133,7 +3364,7 @@ func (x *RegisterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterRequest.ProtoReflect.Descriptor instead.
 func (*RegisterRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{52}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RegisterRequest) GetUuid() string {
@@ -3236,7 +3467,7 @@ type ReplicaReport struct {
 
 func (x *ReplicaReport) Reset() {
 	*x = ReplicaReport{}
-	mi := &file_backend_pb_mds_proto_msgTypes[53]
+	mi := &file_backend_pb_mds_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3248,7 +3479,7 @@ func (x *ReplicaReport) String() string {
 func (*ReplicaReport) ProtoMessage() {}
 
 func (x *ReplicaReport) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[53]
+	mi := &file_backend_pb_mds_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3261,7 +3492,7 @@ func (x *ReplicaReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaReport.ProtoReflect.Descriptor instead.
 func (*ReplicaReport) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{53}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReplicaReport) GetCopyset() uint32 {
@@ -3377,7 +3608,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[54]
+	mi := &file_backend_pb_mds_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3389,7 +3620,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[54]
+	mi := &file_backend_pb_mds_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3402,7 +3633,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{54}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *HeartbeatRequest) GetServer() uint32 {
@@ -3498,7 +3729,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_backend_pb_mds_proto_msgTypes[55]
+	mi := &file_backend_pb_mds_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3510,7 +3741,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[55]
+	mi := &file_backend_pb_mds_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3523,7 +3754,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{55}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Progress) GetHistory() string {
@@ -3572,7 +3803,7 @@ type Instruction struct {
 
 func (x *Instruction) Reset() {
 	*x = Instruction{}
-	mi := &file_backend_pb_mds_proto_msgTypes[56]
+	mi := &file_backend_pb_mds_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3584,7 +3815,7 @@ func (x *Instruction) String() string {
 func (*Instruction) ProtoMessage() {}
 
 func (x *Instruction) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[56]
+	mi := &file_backend_pb_mds_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3597,7 +3828,7 @@ func (x *Instruction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instruction.ProtoReflect.Descriptor instead.
 func (*Instruction) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{56}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Instruction) GetCopyset() uint32 {
@@ -3678,7 +3909,7 @@ type HeartbeatReply struct {
 
 func (x *HeartbeatReply) Reset() {
 	*x = HeartbeatReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[57]
+	mi := &file_backend_pb_mds_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3690,7 +3921,7 @@ func (x *HeartbeatReply) String() string {
 func (*HeartbeatReply) ProtoMessage() {}
 
 func (x *HeartbeatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[57]
+	mi := &file_backend_pb_mds_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3703,7 +3934,7 @@ func (x *HeartbeatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatReply.ProtoReflect.Descriptor instead.
 func (*HeartbeatReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{57}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *HeartbeatReply) GetServers() []*Server {
@@ -3749,7 +3980,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[58]
+	mi := &file_backend_pb_mds_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3761,7 +3992,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[58]
+	mi := &file_backend_pb_mds_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3774,7 +4005,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{58}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{62}
 }
 
 type ListCopysetsRequest struct {
@@ -3785,7 +4016,7 @@ type ListCopysetsRequest struct {
 
 func (x *ListCopysetsRequest) Reset() {
 	*x = ListCopysetsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[59]
+	mi := &file_backend_pb_mds_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3797,7 +4028,7 @@ func (x *ListCopysetsRequest) String() string {
 func (*ListCopysetsRequest) ProtoMessage() {}
 
 func (x *ListCopysetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[59]
+	mi := &file_backend_pb_mds_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3810,7 +4041,7 @@ func (x *ListCopysetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCopysetsRequest.ProtoReflect.Descriptor instead.
 func (*ListCopysetsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{59}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{63}
 }
 
 type CopysetDescription struct {
@@ -3837,7 +4068,7 @@ type CopysetDescription struct {
 
 func (x *CopysetDescription) Reset() {
 	*x = CopysetDescription{}
-	mi := &file_backend_pb_mds_proto_msgTypes[60]
+	mi := &file_backend_pb_mds_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3849,7 +4080,7 @@ func (x *CopysetDescription) String() string {
 func (*CopysetDescription) ProtoMessage() {}
 
 func (x *CopysetDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[60]
+	mi := &file_backend_pb_mds_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3862,7 +4093,7 @@ func (x *CopysetDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetDescription.ProtoReflect.Descriptor instead.
 func (*CopysetDescription) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{60}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *CopysetDescription) GetCopyset() *Copyset {
@@ -3951,7 +4182,7 @@ type CopysetList struct {
 
 func (x *CopysetList) Reset() {
 	*x = CopysetList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[61]
+	mi := &file_backend_pb_mds_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3963,7 +4194,7 @@ func (x *CopysetList) String() string {
 func (*CopysetList) ProtoMessage() {}
 
 func (x *CopysetList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[61]
+	mi := &file_backend_pb_mds_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3976,7 +4207,7 @@ func (x *CopysetList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetList.ProtoReflect.Descriptor instead.
 func (*CopysetList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{61}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *CopysetList) GetCopysets() []*CopysetDescription {
@@ -3997,7 +4228,7 @@ type CreateCopysetsRequest struct {
 
 func (x *CreateCopysetsRequest) Reset() {
 	*x = CreateCopysetsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[62]
+	mi := &file_backend_pb_mds_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4009,7 +4240,7 @@ func (x *CreateCopysetsRequest) String() string {
 func (*CreateCopysetsRequest) ProtoMessage() {}
 
 func (x *CreateCopysetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[62]
+	mi := &file_backend_pb_mds_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4022,7 +4253,7 @@ func (x *CreateCopysetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCopysetsRequest.ProtoReflect.Descriptor instead.
 func (*CreateCopysetsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{62}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *CreateCopysetsRequest) GetCount() int64 {
@@ -4047,7 +4278,7 @@ type CreateCopysetsReply struct {
 
 func (x *CreateCopysetsReply) Reset() {
 	*x = CreateCopysetsReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[63]
+	mi := &file_backend_pb_mds_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4059,7 +4290,7 @@ func (x *CreateCopysetsReply) String() string {
 func (*CreateCopysetsReply) ProtoMessage() {}
 
 func (x *CreateCopysetsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[63]
+	mi := &file_backend_pb_mds_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4072,7 +4303,7 @@ func (x *CreateCopysetsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCopysetsReply.ProtoReflect.Descriptor instead.
 func (*CreateCopysetsReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{63}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{67}
 }
 
 type RetireServerRequest struct {
@@ -4084,7 +4315,7 @@ type RetireServerRequest struct {
 
 func (x *RetireServerRequest) Reset() {
 	*x = RetireServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[64]
+	mi := &file_backend_pb_mds_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4096,7 +4327,7 @@ func (x *RetireServerRequest) String() string {
 func (*RetireServerRequest) ProtoMessage() {}
 
 func (x *RetireServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[64]
+	mi := &file_backend_pb_mds_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4109,7 +4340,7 @@ func (x *RetireServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireServerRequest.ProtoReflect.Descriptor instead.
 func (*RetireServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{64}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RetireServerRequest) GetServer() uint32 {
@@ -4127,7 +4358,7 @@ type RetireServerReply struct {
 
 func (x *RetireServerReply) Reset() {
 	*x = RetireServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[65]
+	mi := &file_backend_pb_mds_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4139,7 +4370,7 @@ func (x *RetireServerReply) String() string {
 func (*RetireServerReply) ProtoMessage() {}
 
 func (x *RetireServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[65]
+	mi := &file_backend_pb_mds_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4152,7 +4383,7 @@ func (x *RetireServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireServerReply.ProtoReflect.Descriptor instead.
 func (*RetireServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{65}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{69}
 }
 
 type GetRestoreRequest struct {
@@ -4163,7 +4394,7 @@ type GetRestoreRequest struct {
 
 func (x *GetRestoreRequest) Reset() {
 	*x = GetRestoreRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[66]
+	mi := &file_backend_pb_mds_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4175,7 +4406,7 @@ func (x *GetRestoreRequest) String() string {
 func (*GetRestoreRequest) ProtoMessage() {}
 
 func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[66]
+	mi := &file_backend_pb_mds_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4188,7 +4419,7 @@ func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRestoreRequest.ProtoReflect.Descriptor instead.
 func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{66}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{70}
 }
 
 // Restore is all zeros where there is nothing to accept.
@@ -4204,7 +4435,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_backend_pb_mds_proto_msgTypes[67]
+	mi := &file_backend_pb_mds_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4216,7 +4447,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[67]
+	mi := &file_backend_pb_mds_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4229,7 +4460,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{67}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Restore) GetBackupAtNs() int64 {
@@ -4261,7 +4492,7 @@ type AcceptRestoreRequest struct {
 
 func (x *AcceptRestoreRequest) Reset() {
 	*x = AcceptRestoreRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[68]
+	mi := &file_backend_pb_mds_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4273,7 +4504,7 @@ func (x *AcceptRestoreRequest) String() string {
 func (*AcceptRestoreRequest) ProtoMessage() {}
 
 func (x *AcceptRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[68]
+	mi := &file_backend_pb_mds_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4286,7 +4517,7 @@ func (x *AcceptRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptRestoreRequest.ProtoReflect.Descriptor instead.
 func (*AcceptRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{68}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{72}
 }
 
 type AcceptRestoreReply struct {
@@ -4297,7 +4528,7 @@ type AcceptRestoreReply struct {
 
 func (x *AcceptRestoreReply) Reset() {
 	*x = AcceptRestoreReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[69]
+	mi := &file_backend_pb_mds_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4309,7 +4540,7 @@ func (x *AcceptRestoreReply) String() string {
 func (*AcceptRestoreReply) ProtoMessage() {}
 
 func (x *AcceptRestoreReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[69]
+	mi := &file_backend_pb_mds_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4322,7 +4553,7 @@ func (x *AcceptRestoreReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptRestoreReply.ProtoReflect.Descriptor instead.
 func (*AcceptRestoreReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{69}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{73}
 }
 
 // Member is one MDS of a cluster. Ids are never given again.
@@ -4338,7 +4569,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_backend_pb_mds_proto_msgTypes[70]
+	mi := &file_backend_pb_mds_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4350,7 +4581,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[70]
+	mi := &file_backend_pb_mds_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4363,7 +4594,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{70}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Member) GetId() uint32 {
@@ -4400,7 +4631,7 @@ type WhoRequest struct {
 
 func (x *WhoRequest) Reset() {
 	*x = WhoRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[71]
+	mi := &file_backend_pb_mds_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4412,7 +4643,7 @@ func (x *WhoRequest) String() string {
 func (*WhoRequest) ProtoMessage() {}
 
 func (x *WhoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[71]
+	mi := &file_backend_pb_mds_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4425,7 +4656,7 @@ func (x *WhoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoRequest.ProtoReflect.Descriptor instead.
 func (*WhoRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *WhoRequest) GetMetadata() *Progress {
@@ -4474,7 +4705,7 @@ type MemberList struct {
 
 func (x *MemberList) Reset() {
 	*x = MemberList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[72]
+	mi := &file_backend_pb_mds_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4486,7 +4717,7 @@ func (x *MemberList) String() string {
 func (*MemberList) ProtoMessage() {}
 
 func (x *MemberList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[72]
+	mi := &file_backend_pb_mds_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4499,7 +4730,7 @@ func (x *MemberList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberList.ProtoReflect.Descriptor instead.
 func (*MemberList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{72}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *MemberList) GetSelf() uint32 {
@@ -4592,7 +4823,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[73]
+	mi := &file_backend_pb_mds_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4604,7 +4835,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[73]
+	mi := &file_backend_pb_mds_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4617,7 +4848,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{73}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *JoinRequest) GetUuid() string {
@@ -4659,7 +4890,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[74]
+	mi := &file_backend_pb_mds_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4671,7 +4902,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[74]
+	mi := &file_backend_pb_mds_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4684,7 +4915,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{74}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *JoinReply) GetId() uint32 {
@@ -4718,7 +4949,7 @@ type HandOverRequest struct {
 
 func (x *HandOverRequest) Reset() {
 	*x = HandOverRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[75]
+	mi := &file_backend_pb_mds_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4730,7 +4961,7 @@ func (x *HandOverRequest) String() string {
 func (*HandOverRequest) ProtoMessage() {}
 
 func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[75]
+	mi := &file_backend_pb_mds_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4743,7 +4974,7 @@ func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverRequest.ProtoReflect.Descriptor instead.
 func (*HandOverRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *HandOverRequest) GetTo() uint32 {
@@ -4762,7 +4993,7 @@ type HandOverReply struct {
 
 func (x *HandOverReply) Reset() {
 	*x = HandOverReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[76]
+	mi := &file_backend_pb_mds_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4774,7 +5005,7 @@ func (x *HandOverReply) String() string {
 func (*HandOverReply) ProtoMessage() {}
 
 func (x *HandOverReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[76]
+	mi := &file_backend_pb_mds_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4787,7 +5018,7 @@ func (x *HandOverReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverReply.ProtoReflect.Descriptor instead.
 func (*HandOverReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *HandOverReply) GetLeader() uint32 {
@@ -4806,7 +5037,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[77]
+	mi := &file_backend_pb_mds_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4818,7 +5049,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[77]
+	mi := &file_backend_pb_mds_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4831,7 +5062,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{77}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *RemoveMemberRequest) GetId() uint32 {
@@ -4849,7 +5080,7 @@ type RemoveMemberReply struct {
 
 func (x *RemoveMemberReply) Reset() {
 	*x = RemoveMemberReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[78]
+	mi := &file_backend_pb_mds_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4861,7 +5092,7 @@ func (x *RemoveMemberReply) String() string {
 func (*RemoveMemberReply) ProtoMessage() {}
 
 func (x *RemoveMemberReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[78]
+	mi := &file_backend_pb_mds_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4874,7 +5105,7 @@ func (x *RemoveMemberReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberReply.ProtoReflect.Descriptor instead.
 func (*RemoveMemberReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{78}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{82}
 }
 
 // GetFileRequest asks for the state after that entry or a later one.
@@ -4887,7 +5118,7 @@ type GetFileRequest struct {
 
 func (x *GetFileRequest) Reset() {
 	*x = GetFileRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[79]
+	mi := &file_backend_pb_mds_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4899,7 +5130,7 @@ func (x *GetFileRequest) String() string {
 func (*GetFileRequest) ProtoMessage() {}
 
 func (x *GetFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[79]
+	mi := &file_backend_pb_mds_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4912,7 +5143,7 @@ func (x *GetFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFileRequest.ProtoReflect.Descriptor instead.
 func (*GetFileRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{79}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *GetFileRequest) GetIndex() uint64 {
@@ -4934,7 +5165,7 @@ type FilePart struct {
 
 func (x *FilePart) Reset() {
 	*x = FilePart{}
-	mi := &file_backend_pb_mds_proto_msgTypes[80]
+	mi := &file_backend_pb_mds_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4946,7 +5177,7 @@ func (x *FilePart) String() string {
 func (*FilePart) ProtoMessage() {}
 
 func (x *FilePart) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[80]
+	mi := &file_backend_pb_mds_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4959,7 +5190,7 @@ func (x *FilePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePart.ProtoReflect.Descriptor instead.
 func (*FilePart) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{80}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *FilePart) GetData() []byte {
@@ -4995,7 +5226,7 @@ type RecoverCopysetRequest struct {
 
 func (x *RecoverCopysetRequest) Reset() {
 	*x = RecoverCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[81]
+	mi := &file_backend_pb_mds_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5007,7 +5238,7 @@ func (x *RecoverCopysetRequest) String() string {
 func (*RecoverCopysetRequest) ProtoMessage() {}
 
 func (x *RecoverCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[81]
+	mi := &file_backend_pb_mds_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5020,7 +5251,7 @@ func (x *RecoverCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverCopysetRequest.ProtoReflect.Descriptor instead.
 func (*RecoverCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{81}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *RecoverCopysetRequest) GetCopyset() uint32 {
@@ -5050,7 +5281,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_backend_pb_mds_proto_msgTypes[82]
+	mi := &file_backend_pb_mds_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5062,7 +5293,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[82]
+	mi := &file_backend_pb_mds_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5075,7 +5306,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{82}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Recovery) GetSurvivor() uint32 {
@@ -5115,7 +5346,7 @@ type ForgetServerRequest struct {
 
 func (x *ForgetServerRequest) Reset() {
 	*x = ForgetServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[83]
+	mi := &file_backend_pb_mds_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5127,7 +5358,7 @@ func (x *ForgetServerRequest) String() string {
 func (*ForgetServerRequest) ProtoMessage() {}
 
 func (x *ForgetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[83]
+	mi := &file_backend_pb_mds_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5140,7 +5371,7 @@ func (x *ForgetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetServerRequest.ProtoReflect.Descriptor instead.
 func (*ForgetServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{83}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ForgetServerRequest) GetServer() uint32 {
@@ -5158,7 +5389,7 @@ type ForgetServerReply struct {
 
 func (x *ForgetServerReply) Reset() {
 	*x = ForgetServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[84]
+	mi := &file_backend_pb_mds_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5170,7 +5401,7 @@ func (x *ForgetServerReply) String() string {
 func (*ForgetServerReply) ProtoMessage() {}
 
 func (x *ForgetServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[84]
+	mi := &file_backend_pb_mds_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5183,7 +5414,7 @@ func (x *ForgetServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetServerReply.ProtoReflect.Descriptor instead.
 func (*ForgetServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{84}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{88}
 }
 
 // GetChangesRequest says what the copy of a chunkserver has: its last change, and the hash of all.
@@ -5198,7 +5429,7 @@ type GetChangesRequest struct {
 
 func (x *GetChangesRequest) Reset() {
 	*x = GetChangesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[85]
+	mi := &file_backend_pb_mds_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5210,7 +5441,7 @@ func (x *GetChangesRequest) String() string {
 func (*GetChangesRequest) ProtoMessage() {}
 
 func (x *GetChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[85]
+	mi := &file_backend_pb_mds_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5223,7 +5454,7 @@ func (x *GetChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesRequest.ProtoReflect.Descriptor instead.
 func (*GetChangesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{85}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *GetChangesRequest) GetServer() uint32 {
@@ -5265,7 +5496,7 @@ type GetChangesReply struct {
 
 func (x *GetChangesReply) Reset() {
 	*x = GetChangesReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[86]
+	mi := &file_backend_pb_mds_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5277,7 +5508,7 @@ func (x *GetChangesReply) String() string {
 func (*GetChangesReply) ProtoMessage() {}
 
 func (x *GetChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[86]
+	mi := &file_backend_pb_mds_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5290,7 +5521,7 @@ func (x *GetChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesReply.ProtoReflect.Descriptor instead.
 func (*GetChangesReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{86}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *GetChangesReply) GetNow() *Progress {
@@ -5343,7 +5574,7 @@ type ListCopiesRequest struct {
 
 func (x *ListCopiesRequest) Reset() {
 	*x = ListCopiesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[87]
+	mi := &file_backend_pb_mds_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5355,7 +5586,7 @@ func (x *ListCopiesRequest) String() string {
 func (*ListCopiesRequest) ProtoMessage() {}
 
 func (x *ListCopiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[87]
+	mi := &file_backend_pb_mds_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5368,7 +5599,7 @@ func (x *ListCopiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCopiesRequest.ProtoReflect.Descriptor instead.
 func (*ListCopiesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{87}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{91}
 }
 
 type CopyList struct {
@@ -5386,7 +5617,7 @@ type CopyList struct {
 
 func (x *CopyList) Reset() {
 	*x = CopyList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[88]
+	mi := &file_backend_pb_mds_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5398,7 +5629,7 @@ func (x *CopyList) String() string {
 func (*CopyList) ProtoMessage() {}
 
 func (x *CopyList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[88]
+	mi := &file_backend_pb_mds_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5411,7 +5642,7 @@ func (x *CopyList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyList.ProtoReflect.Descriptor instead.
 func (*CopyList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{88}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *CopyList) GetServer() uint32 {
@@ -5464,7 +5695,7 @@ type MetadataCopy struct {
 
 func (x *MetadataCopy) Reset() {
 	*x = MetadataCopy{}
-	mi := &file_backend_pb_mds_proto_msgTypes[89]
+	mi := &file_backend_pb_mds_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5476,7 +5707,7 @@ func (x *MetadataCopy) String() string {
 func (*MetadataCopy) ProtoMessage() {}
 
 func (x *MetadataCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[89]
+	mi := &file_backend_pb_mds_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5489,7 +5720,7 @@ func (x *MetadataCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetadataCopy.ProtoReflect.Descriptor instead.
 func (*MetadataCopy) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{89}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *MetadataCopy) GetCluster() string {
@@ -5536,7 +5767,7 @@ type GetCopyRequest struct {
 
 func (x *GetCopyRequest) Reset() {
 	*x = GetCopyRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[90]
+	mi := &file_backend_pb_mds_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5548,7 +5779,7 @@ func (x *GetCopyRequest) String() string {
 func (*GetCopyRequest) ProtoMessage() {}
 
 func (x *GetCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[90]
+	mi := &file_backend_pb_mds_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5561,7 +5792,7 @@ func (x *GetCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCopyRequest.ProtoReflect.Descriptor instead.
 func (*GetCopyRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{90}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *GetCopyRequest) GetReplaced() bool {
@@ -5582,7 +5813,7 @@ type MaintainServerRequest struct {
 
 func (x *MaintainServerRequest) Reset() {
 	*x = MaintainServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[91]
+	mi := &file_backend_pb_mds_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5594,7 +5825,7 @@ func (x *MaintainServerRequest) String() string {
 func (*MaintainServerRequest) ProtoMessage() {}
 
 func (x *MaintainServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[91]
+	mi := &file_backend_pb_mds_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5607,7 +5838,7 @@ func (x *MaintainServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainServerRequest.ProtoReflect.Descriptor instead.
 func (*MaintainServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{91}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *MaintainServerRequest) GetServer() uint32 {
@@ -5632,7 +5863,7 @@ type MaintainServerReply struct {
 
 func (x *MaintainServerReply) Reset() {
 	*x = MaintainServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[92]
+	mi := &file_backend_pb_mds_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5644,7 +5875,7 @@ func (x *MaintainServerReply) String() string {
 func (*MaintainServerReply) ProtoMessage() {}
 
 func (x *MaintainServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[92]
+	mi := &file_backend_pb_mds_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5657,7 +5888,7 @@ func (x *MaintainServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainServerReply.ProtoReflect.Descriptor instead.
 func (*MaintainServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{92}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{96}
 }
 
 type ExplainCopysetRequest struct {
@@ -5669,7 +5900,7 @@ type ExplainCopysetRequest struct {
 
 func (x *ExplainCopysetRequest) Reset() {
 	*x = ExplainCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[93]
+	mi := &file_backend_pb_mds_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5681,7 +5912,7 @@ func (x *ExplainCopysetRequest) String() string {
 func (*ExplainCopysetRequest) ProtoMessage() {}
 
 func (x *ExplainCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[93]
+	mi := &file_backend_pb_mds_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5694,7 +5925,7 @@ func (x *ExplainCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainCopysetRequest.ProtoReflect.Descriptor instead.
 func (*ExplainCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{93}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ExplainCopysetRequest) GetCopyset() uint32 {
@@ -5715,7 +5946,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_backend_pb_mds_proto_msgTypes[94]
+	mi := &file_backend_pb_mds_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5727,7 +5958,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[94]
+	mi := &file_backend_pb_mds_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5740,7 +5971,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{94}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Explanation) GetPlan() string {
@@ -5767,7 +5998,7 @@ type SetSpeedRequest struct {
 
 func (x *SetSpeedRequest) Reset() {
 	*x = SetSpeedRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[95]
+	mi := &file_backend_pb_mds_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5779,7 +6010,7 @@ func (x *SetSpeedRequest) String() string {
 func (*SetSpeedRequest) ProtoMessage() {}
 
 func (x *SetSpeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[95]
+	mi := &file_backend_pb_mds_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5792,7 +6023,7 @@ func (x *SetSpeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSpeedRequest.ProtoReflect.Descriptor instead.
 func (*SetSpeedRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{95}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *SetSpeedRequest) GetSpeed() string {
@@ -5811,7 +6042,7 @@ type SetSpeedReply struct {
 
 func (x *SetSpeedReply) Reset() {
 	*x = SetSpeedReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[96]
+	mi := &file_backend_pb_mds_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5823,7 +6054,7 @@ func (x *SetSpeedReply) String() string {
 func (*SetSpeedReply) ProtoMessage() {}
 
 func (x *SetSpeedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[96]
+	mi := &file_backend_pb_mds_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5836,7 +6067,7 @@ func (x *SetSpeedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSpeedReply.ProtoReflect.Descriptor instead.
 func (*SetSpeedReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{96}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *SetSpeedReply) GetSpeed() string {
@@ -5856,7 +6087,7 @@ type RepairLostRequest struct {
 
 func (x *RepairLostRequest) Reset() {
 	*x = RepairLostRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[97]
+	mi := &file_backend_pb_mds_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5868,7 +6099,7 @@ func (x *RepairLostRequest) String() string {
 func (*RepairLostRequest) ProtoMessage() {}
 
 func (x *RepairLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[97]
+	mi := &file_backend_pb_mds_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5881,7 +6112,7 @@ func (x *RepairLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairLostRequest.ProtoReflect.Descriptor instead.
 func (*RepairLostRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{97}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *RepairLostRequest) GetConfirmed() bool {
@@ -5901,7 +6132,7 @@ type RepairLostReply struct {
 
 func (x *RepairLostReply) Reset() {
 	*x = RepairLostReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[98]
+	mi := &file_backend_pb_mds_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5913,7 +6144,7 @@ func (x *RepairLostReply) String() string {
 func (*RepairLostReply) ProtoMessage() {}
 
 func (x *RepairLostReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[98]
+	mi := &file_backend_pb_mds_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5926,7 +6157,7 @@ func (x *RepairLostReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairLostReply.ProtoReflect.Descriptor instead.
 func (*RepairLostReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{98}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *RepairLostReply) GetServers() []uint32 {
@@ -5954,7 +6185,7 @@ type RenewRequest_Open struct {
 
 func (x *RenewRequest_Open) Reset() {
 	*x = RenewRequest_Open{}
-	mi := &file_backend_pb_mds_proto_msgTypes[99]
+	mi := &file_backend_pb_mds_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5966,7 +6197,7 @@ func (x *RenewRequest_Open) String() string {
 func (*RenewRequest_Open) ProtoMessage() {}
 
 func (x *RenewRequest_Open) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[99]
+	mi := &file_backend_pb_mds_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5979,7 +6210,7 @@ func (x *RenewRequest_Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest_Open.ProtoReflect.Descriptor instead.
 func (*RenewRequest_Open) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{25, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{29, 0}
 }
 
 func (x *RenewRequest_Open) GetVolume() uint64 {
@@ -6036,7 +6267,7 @@ type RenewRequest_Stall struct {
 
 func (x *RenewRequest_Stall) Reset() {
 	*x = RenewRequest_Stall{}
-	mi := &file_backend_pb_mds_proto_msgTypes[100]
+	mi := &file_backend_pb_mds_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6048,7 +6279,7 @@ func (x *RenewRequest_Stall) String() string {
 func (*RenewRequest_Stall) ProtoMessage() {}
 
 func (x *RenewRequest_Stall) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[100]
+	mi := &file_backend_pb_mds_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6061,7 +6292,7 @@ func (x *RenewRequest_Stall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest_Stall.ProtoReflect.Descriptor instead.
 func (*RenewRequest_Stall) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{25, 1}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{29, 1}
 }
 
 func (x *RenewRequest_Stall) GetCopyset() uint32 {
@@ -6103,7 +6334,7 @@ type RenewReply_Update struct {
 
 func (x *RenewReply_Update) Reset() {
 	*x = RenewReply_Update{}
-	mi := &file_backend_pb_mds_proto_msgTypes[101]
+	mi := &file_backend_pb_mds_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6115,7 +6346,7 @@ func (x *RenewReply_Update) String() string {
 func (*RenewReply_Update) ProtoMessage() {}
 
 func (x *RenewReply_Update) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[101]
+	mi := &file_backend_pb_mds_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6128,7 +6359,7 @@ func (x *RenewReply_Update) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply_Update.ProtoReflect.Descriptor instead.
 func (*RenewReply_Update) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{26, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{30, 0}
 }
 
 func (x *RenewReply_Update) GetVolume() *Volume {
@@ -6189,7 +6420,7 @@ type Restore_NewerChunks struct {
 
 func (x *Restore_NewerChunks) Reset() {
 	*x = Restore_NewerChunks{}
-	mi := &file_backend_pb_mds_proto_msgTypes[102]
+	mi := &file_backend_pb_mds_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6201,7 +6432,7 @@ func (x *Restore_NewerChunks) String() string {
 func (*Restore_NewerChunks) ProtoMessage() {}
 
 func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[102]
+	mi := &file_backend_pb_mds_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6214,7 +6445,7 @@ func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore_NewerChunks.ProtoReflect.Descriptor instead.
 func (*Restore_NewerChunks) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{67, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71, 0}
 }
 
 func (x *Restore_NewerChunks) GetVolume() uint64 {
@@ -6256,7 +6487,7 @@ type GetChangesReply_Entry struct {
 
 func (x *GetChangesReply_Entry) Reset() {
 	*x = GetChangesReply_Entry{}
-	mi := &file_backend_pb_mds_proto_msgTypes[103]
+	mi := &file_backend_pb_mds_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6268,7 +6499,7 @@ func (x *GetChangesReply_Entry) String() string {
 func (*GetChangesReply_Entry) ProtoMessage() {}
 
 func (x *GetChangesReply_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[103]
+	mi := &file_backend_pb_mds_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6281,7 +6512,7 @@ func (x *GetChangesReply_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesReply_Entry.ProtoReflect.Descriptor instead.
 func (*GetChangesReply_Entry) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{86, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{90, 0}
 }
 
 func (x *GetChangesReply_Entry) GetIndex() uint64 {
@@ -6315,7 +6546,7 @@ type Explanation_Verdict struct {
 
 func (x *Explanation_Verdict) Reset() {
 	*x = Explanation_Verdict{}
-	mi := &file_backend_pb_mds_proto_msgTypes[104]
+	mi := &file_backend_pb_mds_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6327,7 +6558,7 @@ func (x *Explanation_Verdict) String() string {
 func (*Explanation_Verdict) ProtoMessage() {}
 
 func (x *Explanation_Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[104]
+	mi := &file_backend_pb_mds_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6340,7 +6571,7 @@ func (x *Explanation_Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation_Verdict.ProtoReflect.Descriptor instead.
 func (*Explanation_Verdict) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{94, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{98, 0}
 }
 
 func (x *Explanation_Verdict) GetServer() uint32 {
@@ -6376,7 +6607,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\n" +
 	"iops_burst\x18\x02 \x01(\x03R\tiopsBurst\x12\x10\n" +
 	"\x03bps\x18\x03 \x01(\x03R\x03bps\x12\x1b\n" +
-	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\x84\x03\n" +
+	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\xd5\x03\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x1d\n" +
@@ -6391,7 +6622,11 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x0erecycled_at_ns\x18\n" +
 	" \x01(\x03R\frecycledAtNs\x12\x1a\n" +
 	"\brestored\x18\v \x01(\bR\brestored\x12\x18\n" +
-	"\apartial\x18\f \x01(\bR\apartial\x12\x14\n" +
+	"\apartial\x18\f \x01(\bR\apartial\x12\x16\n" +
+	"\x06source\x18\r \x01(\x04R\x06source\x12\x1f\n" +
+	"\vsource_name\x18\x0e \x01(\fR\n" +
+	"sourceName\x12\x16\n" +
+	"\x06clones\x18\x0f \x01(\rR\x06clones\x12\x14\n" +
 	"\x05grant\x18\x14 \x01(\fR\x05grant\"\xc8\x01\n" +
 	"\x13CreateVolumeRequest\x12\x1d\n" +
 	"\n" +
@@ -6400,9 +6635,21 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x126\n" +
 	"\bgeometry\x18\x04 \x01(\v2\x1a.curve.nbd.mds.v1.GeometryR\bgeometry\x12'\n" +
-	"\x03qos\x18\x05 \x01(\v2\x15.curve.nbd.mds.v1.QosR\x03qos\"&\n" +
+	"\x03qos\x18\x05 \x01(\v2\x15.curve.nbd.mds.v1.QosR\x03qos\"I\n" +
 	"\x10GetVolumeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\fR\x04name\"J\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12!\n" +
+	"\fknows_clones\x18\x02 \x01(\bR\vknowsClones\"c\n" +
+	"\x12CloneVolumeRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\x04R\bsnapshot\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\fR\x04name\".\n" +
+	"\x10GetSourceRequest\x12\x1a\n" +
+	"\bsnapshot\x18\x01 \x01(\x04R\bsnapshot\"C\n" +
+	"\x13DetachSourceRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\"\x13\n" +
+	"\x11DetachSourceReply\"J\n" +
 	"\x13CutSnapshotsRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x14\n" +
@@ -6799,13 +7046,14 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x11RepairLostRequest\x12\x1c\n" +
 	"\tconfirmed\x18\x01 \x01(\bR\tconfirmed\"+\n" +
 	"\x0fRepairLostReply\x12\x18\n" +
-	"\aservers\x18\x01 \x03(\rR\aservers*\x89\x01\n" +
+	"\aservers\x18\x01 \x03(\rR\aservers*\xa3\x01\n" +
 	"\bOpenMode\x12\x19\n" +
 	"\x15OPEN_MODE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13OPEN_MODE_EXCLUSIVE\x10\x01\x12\x17\n" +
 	"\x13OPEN_MODE_TAKE_OVER\x10\x03\x12\x12\n" +
 	"\x0eOPEN_MODE_MOVE\x10\x04\x12\x16\n" +
-	"\x12OPEN_MODE_ROLLBACK\x10\x05\"\x04\b\x02\x10\x022\xeb\x12\n" +
+	"\x12OPEN_MODE_ROLLBACK\x10\x05\x12\x18\n" +
+	"\x14OPEN_MODE_BACKGROUND\x10\x06\"\x04\b\x02\x10\x022\xe1\x14\n" +
 	"\x04Meta\x12O\n" +
 	"\fCreateVolume\x12%.curve.nbd.mds.v1.CreateVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12I\n" +
 	"\tGetVolume\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12Q\n" +
@@ -6817,7 +7065,10 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\fCutSnapshots\x12%.curve.nbd.mds.v1.CutSnapshotsRequest\x1a\x1c.curve.nbd.mds.v1.VolumePage\x12U\n" +
 	"\rListSnapshots\x12&.curve.nbd.mds.v1.ListSnapshotsRequest\x1a\x1c.curve.nbd.mds.v1.VolumePage\x12Z\n" +
 	"\fDropSnapshot\x12%.curve.nbd.mds.v1.DropSnapshotRequest\x1a#.curve.nbd.mds.v1.DropSnapshotReply\x12Z\n" +
-	"\fMarkRollback\x12%.curve.nbd.mds.v1.MarkRollbackRequest\x1a#.curve.nbd.mds.v1.MarkRollbackReply\x12S\n" +
+	"\fMarkRollback\x12%.curve.nbd.mds.v1.MarkRollbackRequest\x1a#.curve.nbd.mds.v1.MarkRollbackReply\x12M\n" +
+	"\vCloneVolume\x12$.curve.nbd.mds.v1.CloneVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12I\n" +
+	"\tGetSource\x12\".curve.nbd.mds.v1.GetSourceRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12Z\n" +
+	"\fDetachSource\x12%.curve.nbd.mds.v1.DetachSourceRequest\x1a#.curve.nbd.mds.v1.DetachSourceReply\x12S\n" +
 	"\fListRecycled\x12%.curve.nbd.mds.v1.ListRecycledRequest\x1a\x1c.curve.nbd.mds.v1.VolumePage\x12Q\n" +
 	"\rRecoverVolume\x12&.curve.nbd.mds.v1.RecoverVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12W\n" +
 	"\vPurgeVolume\x12$.curve.nbd.mds.v1.PurgeVolumeRequest\x1a\".curve.nbd.mds.v1.PurgeVolumeReply\x12Q\n" +
@@ -6882,7 +7133,7 @@ func file_backend_pb_mds_proto_rawDescGZIP() []byte {
 }
 
 var file_backend_pb_mds_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
+var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 109)
 var file_backend_pb_mds_proto_goTypes = []any{
 	(OpenMode)(0),                  // 0: curve.nbd.mds.v1.OpenMode
 	(*Geometry)(nil),               // 1: curve.nbd.mds.v1.Geometry
@@ -6890,106 +7141,110 @@ var file_backend_pb_mds_proto_goTypes = []any{
 	(*Volume)(nil),                 // 3: curve.nbd.mds.v1.Volume
 	(*CreateVolumeRequest)(nil),    // 4: curve.nbd.mds.v1.CreateVolumeRequest
 	(*GetVolumeRequest)(nil),       // 5: curve.nbd.mds.v1.GetVolumeRequest
-	(*CutSnapshotsRequest)(nil),    // 6: curve.nbd.mds.v1.CutSnapshotsRequest
-	(*ListSnapshotsRequest)(nil),   // 7: curve.nbd.mds.v1.ListSnapshotsRequest
-	(*DropSnapshotRequest)(nil),    // 8: curve.nbd.mds.v1.DropSnapshotRequest
-	(*DropSnapshotReply)(nil),      // 9: curve.nbd.mds.v1.DropSnapshotReply
-	(*MarkRollbackRequest)(nil),    // 10: curve.nbd.mds.v1.MarkRollbackRequest
-	(*MarkRollbackReply)(nil),      // 11: curve.nbd.mds.v1.MarkRollbackReply
-	(*ListVolumesRequest)(nil),     // 12: curve.nbd.mds.v1.ListVolumesRequest
-	(*VolumePage)(nil),             // 13: curve.nbd.mds.v1.VolumePage
-	(*ResizeVolumeRequest)(nil),    // 14: curve.nbd.mds.v1.ResizeVolumeRequest
-	(*SetQosRequest)(nil),          // 15: curve.nbd.mds.v1.SetQosRequest
-	(*RenameVolumeRequest)(nil),    // 16: curve.nbd.mds.v1.RenameVolumeRequest
-	(*RemoveVolumeRequest)(nil),    // 17: curve.nbd.mds.v1.RemoveVolumeRequest
-	(*ListRecycledRequest)(nil),    // 18: curve.nbd.mds.v1.ListRecycledRequest
-	(*RecoverVolumeRequest)(nil),   // 19: curve.nbd.mds.v1.RecoverVolumeRequest
-	(*PurgeVolumeRequest)(nil),     // 20: curve.nbd.mds.v1.PurgeVolumeRequest
-	(*PurgeVolumeReply)(nil),       // 21: curve.nbd.mds.v1.PurgeVolumeReply
-	(*PurgeDoneRequest)(nil),       // 22: curve.nbd.mds.v1.PurgeDoneRequest
-	(*PurgeDoneReply)(nil),         // 23: curve.nbd.mds.v1.PurgeDoneReply
-	(*OpenVolumeRequest)(nil),      // 24: curve.nbd.mds.v1.OpenVolumeRequest
-	(*Lease)(nil),                  // 25: curve.nbd.mds.v1.Lease
-	(*RenewRequest)(nil),           // 26: curve.nbd.mds.v1.RenewRequest
-	(*RenewReply)(nil),             // 27: curve.nbd.mds.v1.RenewReply
-	(*ResumeVolumeRequest)(nil),    // 28: curve.nbd.mds.v1.ResumeVolumeRequest
-	(*ResumeVolumeReply)(nil),      // 29: curve.nbd.mds.v1.ResumeVolumeReply
-	(*KeepAliveRequest)(nil),       // 30: curve.nbd.mds.v1.KeepAliveRequest
-	(*KeepAliveReply)(nil),         // 31: curve.nbd.mds.v1.KeepAliveReply
-	(*CloseVolumeRequest)(nil),     // 32: curve.nbd.mds.v1.CloseVolumeRequest
-	(*CloseVolumeReply)(nil),       // 33: curve.nbd.mds.v1.CloseVolumeReply
-	(*Segment)(nil),                // 34: curve.nbd.mds.v1.Segment
-	(*GetSegmentRequest)(nil),      // 35: curve.nbd.mds.v1.GetSegmentRequest
-	(*AllocateSegmentRequest)(nil), // 36: curve.nbd.mds.v1.AllocateSegmentRequest
-	(*ListSegmentsRequest)(nil),    // 37: curve.nbd.mds.v1.ListSegmentsRequest
-	(*SegmentPage)(nil),            // 38: curve.nbd.mds.v1.SegmentPage
-	(*GetCopysetRequest)(nil),      // 39: curve.nbd.mds.v1.GetCopysetRequest
-	(*Copyset)(nil),                // 40: curve.nbd.mds.v1.Copyset
-	(*Record)(nil),                 // 41: curve.nbd.mds.v1.Record
-	(*GetRecordRequest)(nil),       // 42: curve.nbd.mds.v1.GetRecordRequest
-	(*ListRecordsRequest)(nil),     // 43: curve.nbd.mds.v1.ListRecordsRequest
-	(*RecordPage)(nil),             // 44: curve.nbd.mds.v1.RecordPage
-	(*PutRecordRequest)(nil),       // 45: curve.nbd.mds.v1.PutRecordRequest
-	(*PutRecordReply)(nil),         // 46: curve.nbd.mds.v1.PutRecordReply
-	(*DeleteRecordRequest)(nil),    // 47: curve.nbd.mds.v1.DeleteRecordRequest
-	(*DeleteRecordReply)(nil),      // 48: curve.nbd.mds.v1.DeleteRecordReply
-	(*GetClusterIDRequest)(nil),    // 49: curve.nbd.mds.v1.GetClusterIDRequest
-	(*ClusterID)(nil),              // 50: curve.nbd.mds.v1.ClusterID
-	(*Server)(nil),                 // 51: curve.nbd.mds.v1.Server
-	(*ServerList)(nil),             // 52: curve.nbd.mds.v1.ServerList
-	(*RegisterRequest)(nil),        // 53: curve.nbd.mds.v1.RegisterRequest
-	(*ReplicaReport)(nil),          // 54: curve.nbd.mds.v1.ReplicaReport
-	(*HeartbeatRequest)(nil),       // 55: curve.nbd.mds.v1.HeartbeatRequest
-	(*Progress)(nil),               // 56: curve.nbd.mds.v1.Progress
-	(*Instruction)(nil),            // 57: curve.nbd.mds.v1.Instruction
-	(*HeartbeatReply)(nil),         // 58: curve.nbd.mds.v1.HeartbeatReply
-	(*ListServersRequest)(nil),     // 59: curve.nbd.mds.v1.ListServersRequest
-	(*ListCopysetsRequest)(nil),    // 60: curve.nbd.mds.v1.ListCopysetsRequest
-	(*CopysetDescription)(nil),     // 61: curve.nbd.mds.v1.CopysetDescription
-	(*CopysetList)(nil),            // 62: curve.nbd.mds.v1.CopysetList
-	(*CreateCopysetsRequest)(nil),  // 63: curve.nbd.mds.v1.CreateCopysetsRequest
-	(*CreateCopysetsReply)(nil),    // 64: curve.nbd.mds.v1.CreateCopysetsReply
-	(*RetireServerRequest)(nil),    // 65: curve.nbd.mds.v1.RetireServerRequest
-	(*RetireServerReply)(nil),      // 66: curve.nbd.mds.v1.RetireServerReply
-	(*GetRestoreRequest)(nil),      // 67: curve.nbd.mds.v1.GetRestoreRequest
-	(*Restore)(nil),                // 68: curve.nbd.mds.v1.Restore
-	(*AcceptRestoreRequest)(nil),   // 69: curve.nbd.mds.v1.AcceptRestoreRequest
-	(*AcceptRestoreReply)(nil),     // 70: curve.nbd.mds.v1.AcceptRestoreReply
-	(*Member)(nil),                 // 71: curve.nbd.mds.v1.Member
-	(*WhoRequest)(nil),             // 72: curve.nbd.mds.v1.WhoRequest
-	(*MemberList)(nil),             // 73: curve.nbd.mds.v1.MemberList
-	(*JoinRequest)(nil),            // 74: curve.nbd.mds.v1.JoinRequest
-	(*JoinReply)(nil),              // 75: curve.nbd.mds.v1.JoinReply
-	(*HandOverRequest)(nil),        // 76: curve.nbd.mds.v1.HandOverRequest
-	(*HandOverReply)(nil),          // 77: curve.nbd.mds.v1.HandOverReply
-	(*RemoveMemberRequest)(nil),    // 78: curve.nbd.mds.v1.RemoveMemberRequest
-	(*RemoveMemberReply)(nil),      // 79: curve.nbd.mds.v1.RemoveMemberReply
-	(*GetFileRequest)(nil),         // 80: curve.nbd.mds.v1.GetFileRequest
-	(*FilePart)(nil),               // 81: curve.nbd.mds.v1.FilePart
-	(*RecoverCopysetRequest)(nil),  // 82: curve.nbd.mds.v1.RecoverCopysetRequest
-	(*Recovery)(nil),               // 83: curve.nbd.mds.v1.Recovery
-	(*ForgetServerRequest)(nil),    // 84: curve.nbd.mds.v1.ForgetServerRequest
-	(*ForgetServerReply)(nil),      // 85: curve.nbd.mds.v1.ForgetServerReply
-	(*GetChangesRequest)(nil),      // 86: curve.nbd.mds.v1.GetChangesRequest
-	(*GetChangesReply)(nil),        // 87: curve.nbd.mds.v1.GetChangesReply
-	(*ListCopiesRequest)(nil),      // 88: curve.nbd.mds.v1.ListCopiesRequest
-	(*CopyList)(nil),               // 89: curve.nbd.mds.v1.CopyList
-	(*MetadataCopy)(nil),           // 90: curve.nbd.mds.v1.MetadataCopy
-	(*GetCopyRequest)(nil),         // 91: curve.nbd.mds.v1.GetCopyRequest
-	(*MaintainServerRequest)(nil),  // 92: curve.nbd.mds.v1.MaintainServerRequest
-	(*MaintainServerReply)(nil),    // 93: curve.nbd.mds.v1.MaintainServerReply
-	(*ExplainCopysetRequest)(nil),  // 94: curve.nbd.mds.v1.ExplainCopysetRequest
-	(*Explanation)(nil),            // 95: curve.nbd.mds.v1.Explanation
-	(*SetSpeedRequest)(nil),        // 96: curve.nbd.mds.v1.SetSpeedRequest
-	(*SetSpeedReply)(nil),          // 97: curve.nbd.mds.v1.SetSpeedReply
-	(*RepairLostRequest)(nil),      // 98: curve.nbd.mds.v1.RepairLostRequest
-	(*RepairLostReply)(nil),        // 99: curve.nbd.mds.v1.RepairLostReply
-	(*RenewRequest_Open)(nil),      // 100: curve.nbd.mds.v1.RenewRequest.Open
-	(*RenewRequest_Stall)(nil),     // 101: curve.nbd.mds.v1.RenewRequest.Stall
-	(*RenewReply_Update)(nil),      // 102: curve.nbd.mds.v1.RenewReply.Update
-	(*Restore_NewerChunks)(nil),    // 103: curve.nbd.mds.v1.Restore.NewerChunks
-	(*GetChangesReply_Entry)(nil),  // 104: curve.nbd.mds.v1.GetChangesReply.Entry
-	(*Explanation_Verdict)(nil),    // 105: curve.nbd.mds.v1.Explanation.Verdict
+	(*CloneVolumeRequest)(nil),     // 6: curve.nbd.mds.v1.CloneVolumeRequest
+	(*GetSourceRequest)(nil),       // 7: curve.nbd.mds.v1.GetSourceRequest
+	(*DetachSourceRequest)(nil),    // 8: curve.nbd.mds.v1.DetachSourceRequest
+	(*DetachSourceReply)(nil),      // 9: curve.nbd.mds.v1.DetachSourceReply
+	(*CutSnapshotsRequest)(nil),    // 10: curve.nbd.mds.v1.CutSnapshotsRequest
+	(*ListSnapshotsRequest)(nil),   // 11: curve.nbd.mds.v1.ListSnapshotsRequest
+	(*DropSnapshotRequest)(nil),    // 12: curve.nbd.mds.v1.DropSnapshotRequest
+	(*DropSnapshotReply)(nil),      // 13: curve.nbd.mds.v1.DropSnapshotReply
+	(*MarkRollbackRequest)(nil),    // 14: curve.nbd.mds.v1.MarkRollbackRequest
+	(*MarkRollbackReply)(nil),      // 15: curve.nbd.mds.v1.MarkRollbackReply
+	(*ListVolumesRequest)(nil),     // 16: curve.nbd.mds.v1.ListVolumesRequest
+	(*VolumePage)(nil),             // 17: curve.nbd.mds.v1.VolumePage
+	(*ResizeVolumeRequest)(nil),    // 18: curve.nbd.mds.v1.ResizeVolumeRequest
+	(*SetQosRequest)(nil),          // 19: curve.nbd.mds.v1.SetQosRequest
+	(*RenameVolumeRequest)(nil),    // 20: curve.nbd.mds.v1.RenameVolumeRequest
+	(*RemoveVolumeRequest)(nil),    // 21: curve.nbd.mds.v1.RemoveVolumeRequest
+	(*ListRecycledRequest)(nil),    // 22: curve.nbd.mds.v1.ListRecycledRequest
+	(*RecoverVolumeRequest)(nil),   // 23: curve.nbd.mds.v1.RecoverVolumeRequest
+	(*PurgeVolumeRequest)(nil),     // 24: curve.nbd.mds.v1.PurgeVolumeRequest
+	(*PurgeVolumeReply)(nil),       // 25: curve.nbd.mds.v1.PurgeVolumeReply
+	(*PurgeDoneRequest)(nil),       // 26: curve.nbd.mds.v1.PurgeDoneRequest
+	(*PurgeDoneReply)(nil),         // 27: curve.nbd.mds.v1.PurgeDoneReply
+	(*OpenVolumeRequest)(nil),      // 28: curve.nbd.mds.v1.OpenVolumeRequest
+	(*Lease)(nil),                  // 29: curve.nbd.mds.v1.Lease
+	(*RenewRequest)(nil),           // 30: curve.nbd.mds.v1.RenewRequest
+	(*RenewReply)(nil),             // 31: curve.nbd.mds.v1.RenewReply
+	(*ResumeVolumeRequest)(nil),    // 32: curve.nbd.mds.v1.ResumeVolumeRequest
+	(*ResumeVolumeReply)(nil),      // 33: curve.nbd.mds.v1.ResumeVolumeReply
+	(*KeepAliveRequest)(nil),       // 34: curve.nbd.mds.v1.KeepAliveRequest
+	(*KeepAliveReply)(nil),         // 35: curve.nbd.mds.v1.KeepAliveReply
+	(*CloseVolumeRequest)(nil),     // 36: curve.nbd.mds.v1.CloseVolumeRequest
+	(*CloseVolumeReply)(nil),       // 37: curve.nbd.mds.v1.CloseVolumeReply
+	(*Segment)(nil),                // 38: curve.nbd.mds.v1.Segment
+	(*GetSegmentRequest)(nil),      // 39: curve.nbd.mds.v1.GetSegmentRequest
+	(*AllocateSegmentRequest)(nil), // 40: curve.nbd.mds.v1.AllocateSegmentRequest
+	(*ListSegmentsRequest)(nil),    // 41: curve.nbd.mds.v1.ListSegmentsRequest
+	(*SegmentPage)(nil),            // 42: curve.nbd.mds.v1.SegmentPage
+	(*GetCopysetRequest)(nil),      // 43: curve.nbd.mds.v1.GetCopysetRequest
+	(*Copyset)(nil),                // 44: curve.nbd.mds.v1.Copyset
+	(*Record)(nil),                 // 45: curve.nbd.mds.v1.Record
+	(*GetRecordRequest)(nil),       // 46: curve.nbd.mds.v1.GetRecordRequest
+	(*ListRecordsRequest)(nil),     // 47: curve.nbd.mds.v1.ListRecordsRequest
+	(*RecordPage)(nil),             // 48: curve.nbd.mds.v1.RecordPage
+	(*PutRecordRequest)(nil),       // 49: curve.nbd.mds.v1.PutRecordRequest
+	(*PutRecordReply)(nil),         // 50: curve.nbd.mds.v1.PutRecordReply
+	(*DeleteRecordRequest)(nil),    // 51: curve.nbd.mds.v1.DeleteRecordRequest
+	(*DeleteRecordReply)(nil),      // 52: curve.nbd.mds.v1.DeleteRecordReply
+	(*GetClusterIDRequest)(nil),    // 53: curve.nbd.mds.v1.GetClusterIDRequest
+	(*ClusterID)(nil),              // 54: curve.nbd.mds.v1.ClusterID
+	(*Server)(nil),                 // 55: curve.nbd.mds.v1.Server
+	(*ServerList)(nil),             // 56: curve.nbd.mds.v1.ServerList
+	(*RegisterRequest)(nil),        // 57: curve.nbd.mds.v1.RegisterRequest
+	(*ReplicaReport)(nil),          // 58: curve.nbd.mds.v1.ReplicaReport
+	(*HeartbeatRequest)(nil),       // 59: curve.nbd.mds.v1.HeartbeatRequest
+	(*Progress)(nil),               // 60: curve.nbd.mds.v1.Progress
+	(*Instruction)(nil),            // 61: curve.nbd.mds.v1.Instruction
+	(*HeartbeatReply)(nil),         // 62: curve.nbd.mds.v1.HeartbeatReply
+	(*ListServersRequest)(nil),     // 63: curve.nbd.mds.v1.ListServersRequest
+	(*ListCopysetsRequest)(nil),    // 64: curve.nbd.mds.v1.ListCopysetsRequest
+	(*CopysetDescription)(nil),     // 65: curve.nbd.mds.v1.CopysetDescription
+	(*CopysetList)(nil),            // 66: curve.nbd.mds.v1.CopysetList
+	(*CreateCopysetsRequest)(nil),  // 67: curve.nbd.mds.v1.CreateCopysetsRequest
+	(*CreateCopysetsReply)(nil),    // 68: curve.nbd.mds.v1.CreateCopysetsReply
+	(*RetireServerRequest)(nil),    // 69: curve.nbd.mds.v1.RetireServerRequest
+	(*RetireServerReply)(nil),      // 70: curve.nbd.mds.v1.RetireServerReply
+	(*GetRestoreRequest)(nil),      // 71: curve.nbd.mds.v1.GetRestoreRequest
+	(*Restore)(nil),                // 72: curve.nbd.mds.v1.Restore
+	(*AcceptRestoreRequest)(nil),   // 73: curve.nbd.mds.v1.AcceptRestoreRequest
+	(*AcceptRestoreReply)(nil),     // 74: curve.nbd.mds.v1.AcceptRestoreReply
+	(*Member)(nil),                 // 75: curve.nbd.mds.v1.Member
+	(*WhoRequest)(nil),             // 76: curve.nbd.mds.v1.WhoRequest
+	(*MemberList)(nil),             // 77: curve.nbd.mds.v1.MemberList
+	(*JoinRequest)(nil),            // 78: curve.nbd.mds.v1.JoinRequest
+	(*JoinReply)(nil),              // 79: curve.nbd.mds.v1.JoinReply
+	(*HandOverRequest)(nil),        // 80: curve.nbd.mds.v1.HandOverRequest
+	(*HandOverReply)(nil),          // 81: curve.nbd.mds.v1.HandOverReply
+	(*RemoveMemberRequest)(nil),    // 82: curve.nbd.mds.v1.RemoveMemberRequest
+	(*RemoveMemberReply)(nil),      // 83: curve.nbd.mds.v1.RemoveMemberReply
+	(*GetFileRequest)(nil),         // 84: curve.nbd.mds.v1.GetFileRequest
+	(*FilePart)(nil),               // 85: curve.nbd.mds.v1.FilePart
+	(*RecoverCopysetRequest)(nil),  // 86: curve.nbd.mds.v1.RecoverCopysetRequest
+	(*Recovery)(nil),               // 87: curve.nbd.mds.v1.Recovery
+	(*ForgetServerRequest)(nil),    // 88: curve.nbd.mds.v1.ForgetServerRequest
+	(*ForgetServerReply)(nil),      // 89: curve.nbd.mds.v1.ForgetServerReply
+	(*GetChangesRequest)(nil),      // 90: curve.nbd.mds.v1.GetChangesRequest
+	(*GetChangesReply)(nil),        // 91: curve.nbd.mds.v1.GetChangesReply
+	(*ListCopiesRequest)(nil),      // 92: curve.nbd.mds.v1.ListCopiesRequest
+	(*CopyList)(nil),               // 93: curve.nbd.mds.v1.CopyList
+	(*MetadataCopy)(nil),           // 94: curve.nbd.mds.v1.MetadataCopy
+	(*GetCopyRequest)(nil),         // 95: curve.nbd.mds.v1.GetCopyRequest
+	(*MaintainServerRequest)(nil),  // 96: curve.nbd.mds.v1.MaintainServerRequest
+	(*MaintainServerReply)(nil),    // 97: curve.nbd.mds.v1.MaintainServerReply
+	(*ExplainCopysetRequest)(nil),  // 98: curve.nbd.mds.v1.ExplainCopysetRequest
+	(*Explanation)(nil),            // 99: curve.nbd.mds.v1.Explanation
+	(*SetSpeedRequest)(nil),        // 100: curve.nbd.mds.v1.SetSpeedRequest
+	(*SetSpeedReply)(nil),          // 101: curve.nbd.mds.v1.SetSpeedReply
+	(*RepairLostRequest)(nil),      // 102: curve.nbd.mds.v1.RepairLostRequest
+	(*RepairLostReply)(nil),        // 103: curve.nbd.mds.v1.RepairLostReply
+	(*RenewRequest_Open)(nil),      // 104: curve.nbd.mds.v1.RenewRequest.Open
+	(*RenewRequest_Stall)(nil),     // 105: curve.nbd.mds.v1.RenewRequest.Stall
+	(*RenewReply_Update)(nil),      // 106: curve.nbd.mds.v1.RenewReply.Update
+	(*Restore_NewerChunks)(nil),    // 107: curve.nbd.mds.v1.Restore.NewerChunks
+	(*GetChangesReply_Entry)(nil),  // 108: curve.nbd.mds.v1.GetChangesReply.Entry
+	(*Explanation_Verdict)(nil),    // 109: curve.nbd.mds.v1.Explanation.Verdict
 }
 var file_backend_pb_mds_proto_depIdxs = []int32{
 	1,   // 0: curve.nbd.mds.v1.Volume.geometry:type_name -> curve.nbd.mds.v1.Geometry
@@ -7001,136 +7256,142 @@ var file_backend_pb_mds_proto_depIdxs = []int32{
 	0,   // 6: curve.nbd.mds.v1.OpenVolumeRequest.mode:type_name -> curve.nbd.mds.v1.OpenMode
 	3,   // 7: curve.nbd.mds.v1.Lease.volume:type_name -> curve.nbd.mds.v1.Volume
 	0,   // 8: curve.nbd.mds.v1.Lease.mode:type_name -> curve.nbd.mds.v1.OpenMode
-	100, // 9: curve.nbd.mds.v1.RenewRequest.opens:type_name -> curve.nbd.mds.v1.RenewRequest.Open
-	102, // 10: curve.nbd.mds.v1.RenewReply.updates:type_name -> curve.nbd.mds.v1.RenewReply.Update
-	34,  // 11: curve.nbd.mds.v1.ResumeVolumeRequest.segments:type_name -> curve.nbd.mds.v1.Segment
-	34,  // 12: curve.nbd.mds.v1.SegmentPage.segments:type_name -> curve.nbd.mds.v1.Segment
-	41,  // 13: curve.nbd.mds.v1.RecordPage.records:type_name -> curve.nbd.mds.v1.Record
-	51,  // 14: curve.nbd.mds.v1.ServerList.servers:type_name -> curve.nbd.mds.v1.Server
-	56,  // 15: curve.nbd.mds.v1.RegisterRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	54,  // 16: curve.nbd.mds.v1.HeartbeatRequest.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	56,  // 17: curve.nbd.mds.v1.HeartbeatRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	51,  // 18: curve.nbd.mds.v1.HeartbeatReply.servers:type_name -> curve.nbd.mds.v1.Server
-	57,  // 19: curve.nbd.mds.v1.HeartbeatReply.instructions:type_name -> curve.nbd.mds.v1.Instruction
-	56,  // 20: curve.nbd.mds.v1.HeartbeatReply.metadata:type_name -> curve.nbd.mds.v1.Progress
-	40,  // 21: curve.nbd.mds.v1.CopysetDescription.copyset:type_name -> curve.nbd.mds.v1.Copyset
-	54,  // 22: curve.nbd.mds.v1.CopysetDescription.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	61,  // 23: curve.nbd.mds.v1.CopysetList.copysets:type_name -> curve.nbd.mds.v1.CopysetDescription
-	103, // 24: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
-	56,  // 25: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	71,  // 26: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
-	71,  // 27: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
-	56,  // 28: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
-	104, // 29: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
-	90,  // 30: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
-	56,  // 31: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
-	105, // 32: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
-	101, // 33: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
+	104, // 9: curve.nbd.mds.v1.RenewRequest.opens:type_name -> curve.nbd.mds.v1.RenewRequest.Open
+	106, // 10: curve.nbd.mds.v1.RenewReply.updates:type_name -> curve.nbd.mds.v1.RenewReply.Update
+	38,  // 11: curve.nbd.mds.v1.ResumeVolumeRequest.segments:type_name -> curve.nbd.mds.v1.Segment
+	38,  // 12: curve.nbd.mds.v1.SegmentPage.segments:type_name -> curve.nbd.mds.v1.Segment
+	45,  // 13: curve.nbd.mds.v1.RecordPage.records:type_name -> curve.nbd.mds.v1.Record
+	55,  // 14: curve.nbd.mds.v1.ServerList.servers:type_name -> curve.nbd.mds.v1.Server
+	60,  // 15: curve.nbd.mds.v1.RegisterRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	58,  // 16: curve.nbd.mds.v1.HeartbeatRequest.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	60,  // 17: curve.nbd.mds.v1.HeartbeatRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	55,  // 18: curve.nbd.mds.v1.HeartbeatReply.servers:type_name -> curve.nbd.mds.v1.Server
+	61,  // 19: curve.nbd.mds.v1.HeartbeatReply.instructions:type_name -> curve.nbd.mds.v1.Instruction
+	60,  // 20: curve.nbd.mds.v1.HeartbeatReply.metadata:type_name -> curve.nbd.mds.v1.Progress
+	44,  // 21: curve.nbd.mds.v1.CopysetDescription.copyset:type_name -> curve.nbd.mds.v1.Copyset
+	58,  // 22: curve.nbd.mds.v1.CopysetDescription.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	65,  // 23: curve.nbd.mds.v1.CopysetList.copysets:type_name -> curve.nbd.mds.v1.CopysetDescription
+	107, // 24: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
+	60,  // 25: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	75,  // 26: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
+	75,  // 27: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
+	60,  // 28: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
+	108, // 29: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
+	94,  // 30: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
+	60,  // 31: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
+	109, // 32: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
+	105, // 33: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
 	3,   // 34: curve.nbd.mds.v1.RenewReply.Update.volume:type_name -> curve.nbd.mds.v1.Volume
 	4,   // 35: curve.nbd.mds.v1.Meta.CreateVolume:input_type -> curve.nbd.mds.v1.CreateVolumeRequest
 	5,   // 36: curve.nbd.mds.v1.Meta.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	12,  // 37: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
-	14,  // 38: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
-	15,  // 39: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
-	16,  // 40: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
-	17,  // 41: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
-	6,   // 42: curve.nbd.mds.v1.Meta.CutSnapshots:input_type -> curve.nbd.mds.v1.CutSnapshotsRequest
-	7,   // 43: curve.nbd.mds.v1.Meta.ListSnapshots:input_type -> curve.nbd.mds.v1.ListSnapshotsRequest
-	8,   // 44: curve.nbd.mds.v1.Meta.DropSnapshot:input_type -> curve.nbd.mds.v1.DropSnapshotRequest
-	10,  // 45: curve.nbd.mds.v1.Meta.MarkRollback:input_type -> curve.nbd.mds.v1.MarkRollbackRequest
-	18,  // 46: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
-	19,  // 47: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
-	20,  // 48: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
-	22,  // 49: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
-	24,  // 50: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
-	26,  // 51: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
-	30,  // 52: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
-	28,  // 53: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
-	32,  // 54: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
-	35,  // 55: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
-	36,  // 56: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
-	37,  // 57: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
-	39,  // 58: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
-	42,  // 59: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
-	43,  // 60: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
-	45,  // 61: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
-	47,  // 62: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
-	49,  // 63: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
-	53,  // 64: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
-	55,  // 65: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
-	59,  // 66: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
-	60,  // 67: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
-	63,  // 68: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
-	65,  // 69: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
-	67,  // 70: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
-	69,  // 71: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
-	82,  // 72: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
-	84,  // 73: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
-	92,  // 74: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
-	94,  // 75: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
-	96,  // 76: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
-	98,  // 77: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
-	72,  // 78: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
-	74,  // 79: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
-	76,  // 80: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
-	78,  // 81: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
-	80,  // 82: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
-	86,  // 83: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
-	88,  // 84: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
-	91,  // 85: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
-	3,   // 86: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 87: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
-	13,  // 88: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 89: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 90: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 91: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 92: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
-	13,  // 93: curve.nbd.mds.v1.Meta.CutSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	13,  // 94: curve.nbd.mds.v1.Meta.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	9,   // 95: curve.nbd.mds.v1.Meta.DropSnapshot:output_type -> curve.nbd.mds.v1.DropSnapshotReply
-	11,  // 96: curve.nbd.mds.v1.Meta.MarkRollback:output_type -> curve.nbd.mds.v1.MarkRollbackReply
-	13,  // 97: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 98: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
-	21,  // 99: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
-	23,  // 100: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
-	25,  // 101: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
-	27,  // 102: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
-	31,  // 103: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
-	29,  // 104: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
-	33,  // 105: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
-	34,  // 106: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
-	34,  // 107: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
-	38,  // 108: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
-	40,  // 109: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
-	41,  // 110: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
-	44,  // 111: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
-	46,  // 112: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
-	48,  // 113: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
-	50,  // 114: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
-	51,  // 115: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
-	58,  // 116: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
-	52,  // 117: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
-	62,  // 118: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
-	64,  // 119: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
-	66,  // 120: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
-	68,  // 121: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
-	70,  // 122: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
-	83,  // 123: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
-	85,  // 124: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
-	93,  // 125: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
-	95,  // 126: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
-	97,  // 127: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
-	99,  // 128: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
-	73,  // 129: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
-	75,  // 130: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
-	77,  // 131: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
-	79,  // 132: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
-	81,  // 133: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
-	87,  // 134: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
-	89,  // 135: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
-	81,  // 136: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
-	86,  // [86:137] is the sub-list for method output_type
-	35,  // [35:86] is the sub-list for method input_type
+	16,  // 37: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
+	18,  // 38: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
+	19,  // 39: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
+	20,  // 40: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
+	21,  // 41: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
+	10,  // 42: curve.nbd.mds.v1.Meta.CutSnapshots:input_type -> curve.nbd.mds.v1.CutSnapshotsRequest
+	11,  // 43: curve.nbd.mds.v1.Meta.ListSnapshots:input_type -> curve.nbd.mds.v1.ListSnapshotsRequest
+	12,  // 44: curve.nbd.mds.v1.Meta.DropSnapshot:input_type -> curve.nbd.mds.v1.DropSnapshotRequest
+	14,  // 45: curve.nbd.mds.v1.Meta.MarkRollback:input_type -> curve.nbd.mds.v1.MarkRollbackRequest
+	6,   // 46: curve.nbd.mds.v1.Meta.CloneVolume:input_type -> curve.nbd.mds.v1.CloneVolumeRequest
+	7,   // 47: curve.nbd.mds.v1.Meta.GetSource:input_type -> curve.nbd.mds.v1.GetSourceRequest
+	8,   // 48: curve.nbd.mds.v1.Meta.DetachSource:input_type -> curve.nbd.mds.v1.DetachSourceRequest
+	22,  // 49: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
+	23,  // 50: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
+	24,  // 51: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
+	26,  // 52: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
+	28,  // 53: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
+	30,  // 54: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
+	34,  // 55: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
+	32,  // 56: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
+	36,  // 57: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
+	39,  // 58: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
+	40,  // 59: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
+	41,  // 60: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
+	43,  // 61: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
+	46,  // 62: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
+	47,  // 63: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
+	49,  // 64: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
+	51,  // 65: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
+	53,  // 66: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
+	57,  // 67: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
+	59,  // 68: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
+	63,  // 69: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
+	64,  // 70: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
+	67,  // 71: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
+	69,  // 72: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
+	71,  // 73: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
+	73,  // 74: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
+	86,  // 75: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
+	88,  // 76: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
+	96,  // 77: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
+	98,  // 78: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
+	100, // 79: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
+	102, // 80: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
+	76,  // 81: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
+	78,  // 82: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
+	80,  // 83: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
+	82,  // 84: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
+	84,  // 85: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
+	90,  // 86: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
+	92,  // 87: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
+	95,  // 88: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
+	3,   // 89: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 90: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
+	17,  // 91: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
+	3,   // 92: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 93: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 94: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 95: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
+	17,  // 96: curve.nbd.mds.v1.Meta.CutSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	17,  // 97: curve.nbd.mds.v1.Meta.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	13,  // 98: curve.nbd.mds.v1.Meta.DropSnapshot:output_type -> curve.nbd.mds.v1.DropSnapshotReply
+	15,  // 99: curve.nbd.mds.v1.Meta.MarkRollback:output_type -> curve.nbd.mds.v1.MarkRollbackReply
+	3,   // 100: curve.nbd.mds.v1.Meta.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 101: curve.nbd.mds.v1.Meta.GetSource:output_type -> curve.nbd.mds.v1.Volume
+	9,   // 102: curve.nbd.mds.v1.Meta.DetachSource:output_type -> curve.nbd.mds.v1.DetachSourceReply
+	17,  // 103: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
+	3,   // 104: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
+	25,  // 105: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
+	27,  // 106: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
+	29,  // 107: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
+	31,  // 108: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
+	35,  // 109: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
+	33,  // 110: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
+	37,  // 111: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
+	38,  // 112: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
+	38,  // 113: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
+	42,  // 114: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
+	44,  // 115: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
+	45,  // 116: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
+	48,  // 117: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
+	50,  // 118: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
+	52,  // 119: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
+	54,  // 120: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
+	55,  // 121: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
+	62,  // 122: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
+	56,  // 123: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
+	66,  // 124: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
+	68,  // 125: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
+	70,  // 126: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
+	72,  // 127: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
+	74,  // 128: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
+	87,  // 129: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
+	89,  // 130: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
+	97,  // 131: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
+	99,  // 132: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
+	101, // 133: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
+	103, // 134: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
+	77,  // 135: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
+	79,  // 136: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
+	81,  // 137: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
+	83,  // 138: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
+	85,  // 139: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
+	91,  // 140: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
+	93,  // 141: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
+	85,  // 142: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
+	89,  // [89:143] is the sub-list for method output_type
+	35,  // [35:89] is the sub-list for method input_type
 	35,  // [35:35] is the sub-list for extension type_name
 	35,  // [35:35] is the sub-list for extension extendee
 	0,   // [0:35] is the sub-list for field type_name
@@ -7147,7 +7408,7 @@ func file_backend_pb_mds_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_mds_proto_rawDesc), len(file_backend_pb_mds_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   105,
+			NumMessages:   109,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

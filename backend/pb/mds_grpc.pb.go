@@ -43,6 +43,9 @@ const (
 	Meta_ListSnapshots_FullMethodName   = "/curve.nbd.mds.v1.Meta/ListSnapshots"
 	Meta_DropSnapshot_FullMethodName    = "/curve.nbd.mds.v1.Meta/DropSnapshot"
 	Meta_MarkRollback_FullMethodName    = "/curve.nbd.mds.v1.Meta/MarkRollback"
+	Meta_CloneVolume_FullMethodName     = "/curve.nbd.mds.v1.Meta/CloneVolume"
+	Meta_GetSource_FullMethodName       = "/curve.nbd.mds.v1.Meta/GetSource"
+	Meta_DetachSource_FullMethodName    = "/curve.nbd.mds.v1.Meta/DetachSource"
 	Meta_ListRecycled_FullMethodName    = "/curve.nbd.mds.v1.Meta/ListRecycled"
 	Meta_RecoverVolume_FullMethodName   = "/curve.nbd.mds.v1.Meta/RecoverVolume"
 	Meta_PurgeVolume_FullMethodName     = "/curve.nbd.mds.v1.Meta/PurgeVolume"
@@ -82,6 +85,11 @@ type MetaClient interface {
 	DropSnapshot(ctx context.Context, in *DropSnapshotRequest, opts ...grpc.CallOption) (*DropSnapshotReply, error)
 	// MarkRollback may be sent again.
 	MarkRollback(ctx context.Context, in *MarkRollbackRequest, opts ...grpc.CallOption) (*MarkRollbackReply, error)
+	CloneVolume(ctx context.Context, in *CloneVolumeRequest, opts ...grpc.CallOption) (*Volume, error)
+	// GetSource describes the source of a clone, also one that has lost its name.
+	GetSource(ctx context.Context, in *GetSourceRequest, opts ...grpc.CallOption) (*Volume, error)
+	// DetachSource may be sent again.
+	DetachSource(ctx context.Context, in *DetachSourceRequest, opts ...grpc.CallOption) (*DetachSourceReply, error)
 	ListRecycled(ctx context.Context, in *ListRecycledRequest, opts ...grpc.CallOption) (*VolumePage, error)
 	RecoverVolume(ctx context.Context, in *RecoverVolumeRequest, opts ...grpc.CallOption) (*Volume, error)
 	// PurgeVolume ends the time in which a volume can be recovered; its segments
@@ -218,6 +226,36 @@ func (c *metaClient) MarkRollback(ctx context.Context, in *MarkRollbackRequest, 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MarkRollbackReply)
 	err := c.cc.Invoke(ctx, Meta_MarkRollback_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) CloneVolume(ctx context.Context, in *CloneVolumeRequest, opts ...grpc.CallOption) (*Volume, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Volume)
+	err := c.cc.Invoke(ctx, Meta_CloneVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) GetSource(ctx context.Context, in *GetSourceRequest, opts ...grpc.CallOption) (*Volume, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Volume)
+	err := c.cc.Invoke(ctx, Meta_GetSource_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) DetachSource(ctx context.Context, in *DetachSourceRequest, opts ...grpc.CallOption) (*DetachSourceReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DetachSourceReply)
+	err := c.cc.Invoke(ctx, Meta_DetachSource_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -423,6 +461,11 @@ type MetaServer interface {
 	DropSnapshot(context.Context, *DropSnapshotRequest) (*DropSnapshotReply, error)
 	// MarkRollback may be sent again.
 	MarkRollback(context.Context, *MarkRollbackRequest) (*MarkRollbackReply, error)
+	CloneVolume(context.Context, *CloneVolumeRequest) (*Volume, error)
+	// GetSource describes the source of a clone, also one that has lost its name.
+	GetSource(context.Context, *GetSourceRequest) (*Volume, error)
+	// DetachSource may be sent again.
+	DetachSource(context.Context, *DetachSourceRequest) (*DetachSourceReply, error)
 	ListRecycled(context.Context, *ListRecycledRequest) (*VolumePage, error)
 	RecoverVolume(context.Context, *RecoverVolumeRequest) (*Volume, error)
 	// PurgeVolume ends the time in which a volume can be recovered; its segments
@@ -487,6 +530,15 @@ func (UnimplementedMetaServer) DropSnapshot(context.Context, *DropSnapshotReques
 }
 func (UnimplementedMetaServer) MarkRollback(context.Context, *MarkRollbackRequest) (*MarkRollbackReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method MarkRollback not implemented")
+}
+func (UnimplementedMetaServer) CloneVolume(context.Context, *CloneVolumeRequest) (*Volume, error) {
+	return nil, status.Error(codes.Unimplemented, "method CloneVolume not implemented")
+}
+func (UnimplementedMetaServer) GetSource(context.Context, *GetSourceRequest) (*Volume, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetSource not implemented")
+}
+func (UnimplementedMetaServer) DetachSource(context.Context, *DetachSourceRequest) (*DetachSourceReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method DetachSource not implemented")
 }
 func (UnimplementedMetaServer) ListRecycled(context.Context, *ListRecycledRequest) (*VolumePage, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListRecycled not implemented")
@@ -757,6 +809,60 @@ func _Meta_MarkRollback_Handler(srv interface{}, ctx context.Context, dec func(i
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MetaServer).MarkRollback(ctx, req.(*MarkRollbackRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_CloneVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CloneVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).CloneVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_CloneVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).CloneVolume(ctx, req.(*CloneVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_GetSource_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetSourceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).GetSource(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_GetSource_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).GetSource(ctx, req.(*GetSourceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_DetachSource_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DetachSourceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).DetachSource(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_DetachSource_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).DetachSource(ctx, req.(*DetachSourceRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1135,6 +1241,18 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "MarkRollback",
 			Handler:    _Meta_MarkRollback_Handler,
+		},
+		{
+			MethodName: "CloneVolume",
+			Handler:    _Meta_CloneVolume_Handler,
+		},
+		{
+			MethodName: "GetSource",
+			Handler:    _Meta_GetSource_Handler,
+		},
+		{
+			MethodName: "DetachSource",
+			Handler:    _Meta_DetachSource_Handler,
 		},
 		{
 			MethodName: "ListRecycled",

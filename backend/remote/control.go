@@ -162,8 +162,9 @@ func (c *Chunks) Extents(ctx context.Context, vol backend.VolumeID, ref backend.
 }
 
 // Changes implements backend.Layers.
-func (c *Chunks) Changes(ctx context.Context, snapshot backend.VolumeID, ref backend.ChunkRef) ([]backend.Extent, error) {
-	return c.extents(ctx, ref, &pb.GetExtentsRequest{Volume: uint64(snapshot), Length: ref.Size, Changes: true}, nil)
+func (c *Chunks) Changes(ctx context.Context, view backend.VolumeID, since uint32, ref backend.ChunkRef) ([]backend.Extent, error) {
+	volume, upTo := view.Split()
+	return c.extents(ctx, ref, &pb.GetExtentsRequest{Volume: uint64(volume.At(since)), UpTo: upTo, Length: ref.Size, Changes: true}, nil)
 }
 
 func (c *Chunks) extents(ctx context.Context, ref backend.ChunkRef, req *pb.GetExtentsRequest, dst []backend.Extent) ([]backend.Extent, error) {
@@ -178,6 +179,9 @@ func (c *Chunks) extents(ctx context.Context, ref backend.ChunkRef, req *pb.GetE
 	})
 	if err != nil {
 		return dst, err
+	}
+	if req.Changes && !reply.GetKnowsUpTo() {
+		return dst, fmt.Errorf("%w: the leader of %v cannot compare snapshots: upgrade the chunkservers", backend.ErrNotSupported, ref.Copyset)
 	}
 	return appendExtents(dst, reply, req.Length)
 }

@@ -43,7 +43,7 @@ func (m *Meta) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backe
 
 // Volume implements backend.Meta.
 func (m *Meta) Volume(ctx context.Context, name string) (backend.VolumeInfo, error) {
-	return askVolume(ctx, m, pb.MetaClient.GetVolume, &pb.GetVolumeRequest{Name: []byte(name)})
+	return askVolume(ctx, m, pb.MetaClient.GetVolume, &pb.GetVolumeRequest{Name: []byte(name), KnowsClones: true})
 }
 
 // askPages is askVolume for calls that answer with pages of volumes. next changes req so that it

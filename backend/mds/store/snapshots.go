@@ -28,18 +28,24 @@ type Snapshot struct {
 	// Creating: it is not complete. If its creator dies, it has never been.
 	Creating  bool  `json:"creating,omitempty"`
 	CreatedAt int64 `json:"created_at"` // Unix time in nanoseconds
+	// Clones counts the volumes whose Origin it is. Hidden: it was removed, and stays only for them.
+	Clones int  `json:"clones,omitempty"`
+	Hidden bool `json:"hidden,omitempty"`
+	// Removed: it is gone, but those who keep its chunks may not know that yet.
+	Removed bool `json:"removed,omitempty"`
 
 	// The rest is for a cluster.
 
-	// Removed: it is gone, but some copysets may not know that yet.
-	Removed bool `json:"removed,omitempty"`
 	// LastChunk: segments whose chunks have higher ids are newer than the snapshot.
 	LastChunk backend.ChunkID `json:"last_chunk,omitempty"`
 	// Request is the id of the request that made it, in hex.
 	Request string `json:"request,omitempty"`
 }
 
-// Ready says whether users see the snapshot.
+// Named says whether users see the snapshot.
+func (s *Snapshot) Named() bool { return s.Ready() && !s.Hidden }
+
+// Ready says whether the snapshot can be read.
 func (s *Snapshot) Ready() bool { return !s.Creating && !s.Removed }
 
 // CheckSnapshotName reports, as ErrInvalid, why a snapshot cannot have a name.
@@ -67,9 +73,11 @@ func (s *Snapshot) check() error {
 
 // Info describes a snapshot of v to users.
 func (s *Snapshot) Info(v *Volume) backend.VolumeInfo {
+	source, sourceName := v.Origin.SourceOf(s.Version)
 	return backend.VolumeInfo{
 		ID: v.ID.At(s.Version), Name: v.Name + "@" + s.Name, Size: s.Size, Geometry: v.Geometry, QoS: v.QoS,
 		State: backend.VolumeSnapshot, CreatedAt: time.Unix(0, s.CreatedAt).UTC(),
+		Source: source, SourceName: sourceName, Clones: s.Clones,
 	}
 }
 
@@ -127,15 +135,24 @@ func GetSnapshot(tx Txn, id backend.VolumeID) (*Volume, *Snapshot, error) {
 	return v, &s, err
 }
 
-// VolumesToReap returns the volumes with snapshots that are not ready.
-func VolumesToReap(tx Txn) (ids []backend.VolumeID, err error) {
+// SnapshotsToReap returns the snapshots that are not ready.
+func SnapshotsToReap(tx Txn) (ids []backend.VolumeID, err error) {
 	err = tx.Scan([]byte{keySnapshot}, nil, func(_, value []byte) (bool, error) {
 		s, err := decodeSnapshot(value)
 		if !s.Ready() {
-			ids = append(ids, s.Volume)
+			ids = append(ids, s.Volume.At(s.Version))
 		}
 		return true, err
 	})
+	return ids, err
+}
+
+// VolumesToReap returns their volumes.
+func VolumesToReap(tx Txn) ([]backend.VolumeID, error) {
+	ids, err := SnapshotsToReap(tx)
+	for i, id := range ids {
+		ids[i], _ = id.Split()
+	}
 	return slices.Compact(ids), err
 }
 

@@ -36,6 +36,10 @@ type Volume struct {
 	Version uint32 `json:"version,omitempty"`
 	// RollingBack: see backend.VolumeRollingBack.
 	RollingBack bool `json:"rolling_back,omitempty"`
+	// Origin is nil unless the volume began as a clone.
+	Origin *Origin `json:"origin,omitempty"`
+	// Clones is the sum of the Clones of its snapshots.
+	Clones int `json:"clones,omitempty"`
 	// Epoch of the last open.
 	Epoch backend.Epoch `json:"epoch,omitempty"`
 	// Lease is nil while nobody has the volume open.
@@ -60,6 +64,8 @@ type Lease struct {
 	Mode   string   `json:"mode"`   // leaseExclusive
 	Owners []string `json:"owners"` // one
 	Opens  int      `json:"opens"`  // 1
+	// Background: see backend.OpenBackground.
+	Background bool `json:"background,omitempty"`
 }
 
 const leaseExclusive = "exclusive"
@@ -145,6 +151,9 @@ func (v *Volume) check() error {
 			return err
 		}
 	}
+	if err := v.Origin.check(v.ID); err != nil {
+		return err
+	}
 	if err := v.Geometry.Validate(); err != nil {
 		return err
 	}
@@ -160,6 +169,8 @@ func (v *Volume) Info() backend.VolumeInfo {
 		ID: v.ID, Name: v.Name, Size: v.Size, Geometry: v.Geometry, QoS: v.QoS,
 		State: v.State, Epoch: v.Epoch, Restored: v.Restored, Partial: v.Partial, CreatedAt: time.Unix(0, v.CreatedAt).UTC(),
 	}
+	i.Clones = v.Clones
+	i.Source, i.SourceName = v.Origin.SourceOf(v.Version)
 	if v.State == VolumePurging {
 		i.State = backend.VolumeRecycled
 	}

@@ -1,0 +1,26 @@
+package backend
+
+import "context"
+
+// MaxSourceDepth bounds the sources that a read of a clone may have to look through.
+const MaxSourceDepth = 8
+
+// CloneBase is the version of a snapshot that every clone has from its start. It is empty and has no name. So
+// all changes of a clone are in layers, and Layers.Changes tells which blocks the clone has itself.
+const CloneBase = 1
+
+// Clones is a Meta whose volumes can begin as a snapshot of another one, their source. The chunks of a clone
+// have only what has changed: whoever opens it must read the rest from the source.
+//
+// A source may be removed, and its volume purged. Their data stays until no clone needs it.
+type Clones interface {
+	// CloneVolume creates a volume with the size, geometry and content of a snapshot. ErrNotFound,
+	// ErrExists, ErrInvalid beyond MaxSourceDepth.
+	CloneVolume(ctx context.Context, snapshot VolumeID, name string) (VolumeInfo, error)
+	// Source describes the snapshot that VolumeInfo.Source names, also if it was removed. It can be read
+	// under its Epoch, without a lease. ErrNotFound.
+	Source(ctx context.Context, snapshot VolumeID) (VolumeInfo, error)
+	// DetachSource notes that a clone has all its data, durably. Snapshots that it has now keep the source.
+	// It is for whoever has the clone open, and may be repeated. ErrStaleEpoch.
+	DetachSource(ctx context.Context, id VolumeID, epoch Epoch) error
+}

@@ -1,0 +1,31 @@
+package embedded
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+var _ backend.Clones = fencingMeta{}
+
+// CloneVolume implements backend.Clones. The chunk store hears of the clone when it is opened.
+func (m fencingMeta) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
+	if m.b.ReadOnly() {
+		return backend.VolumeInfo{}, fmt.Errorf("create clone: the disk is %w", backend.ErrReadOnly)
+	}
+	return m.MDS.CloneVolume(ctx, snapshot, name)
+}
+
+// announceClone tells the chunk store of a new clone, whose changes must go to layers.
+func (b *Backend) announceClone(ctx context.Context, v backend.VolumeInfo) error {
+	if v.Source == 0 {
+		return nil
+	}
+	b.snapshots.mu.Lock()
+	defer b.snapshots.mu.Unlock()
+	if b.snapshots.loaded[v.ID].Clone {
+		return nil
+	}
+	return b.loadVersions(ctx)
+}

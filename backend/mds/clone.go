@@ -1,0 +1,192 @@
+package mds
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
+)
+
+// A snapshot counts its clones. While it has some, removing it only takes its name, and its volume stays in
+// the recycle bin. A clone stops counting when it is purged, or when it is flat and so are all its snapshots.
+
+// CloneVolume implements backend.Clones.
+func (m *MDS) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
+	name, err := store.CleanName(name)
+	if err == nil {
+		err = m.AwaitWitnesses(ctx) // it may find that ids have to be skipped
+	}
+	if err == nil {
+		err = m.checkServersKnowClones(ctx)
+	}
+	if err != nil {
+		return backend.VolumeInfo{}, err
+	}
+	info, err := m.updateVolumeOnce(ctx, store.CreateRequest, func(tx store.Txn) (*store.Volume, error) {
+		source, err := retainSource(tx, snapshot)
+		if err != nil {
+			return nil, err
+		}
+		id, err := store.VolumeIDs.Take(tx, 1)
+		if err != nil {
+			return nil, err
+		}
+		v := &store.Volume{
+			ID: backend.VolumeID(id), Name: name, Size: source.Size, Geometry: source.Geometry,
+			State: backend.VolumeActive, CreatedAt: m.now().UnixNano(),
+			Version: backend.CloneBase + 1, Origin: &store.Origin{Source: snapshot, Name: source.Name},
+		}
+		if err := link(tx, name, v.ID); err != nil {
+			return nil, err
+		}
+		return v, store.PutVolume(tx, v)
+	})
+	if err != nil {
+		return info, fmt.Errorf("create clone %q: %w", name, err)
+	}
+	return info, nil
+}
+
+// checkPatience is how long a new clone waits for a chunkserver to say what it knows.
+const checkPatience = 500 * time.Millisecond
+
+// checkServersKnowClones names a chunkserver whose replicas would stop at the first change of a clone. One
+// that is away does not keep clones from being made.
+func (m *MDS) checkServersKnowClones(ctx context.Context) error {
+	if m.snapshots == nil {
+		return nil
+	}
+	servers, err := m.Servers(ctx)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkPatience)
+	defer cancel()
+	var calls errgroup.Group
+	calls.SetLimit(stepsAtOnce)
+	for _, s := range servers {
+		calls.Go(func() error {
+			if err := m.snapshots.CheckClones(ctx, s.ID); errors.Is(err, backend.ErrNotSupported) {
+				return err
+			}
+			return nil
+		})
+	}
+	return calls.Wait()
+}
+
+// retainSource counts one more clone of a snapshot.
+func retainSource(tx store.Txn, id backend.VolumeID) (backend.VolumeInfo, error) {
+	v, s, err := store.GetSnapshot(tx, id)
+	if err == nil && (!s.Named() || v.State != backend.VolumeActive) {
+		err = fmt.Errorf("%w: the snapshot was removed", backend.ErrNotFound)
+	}
+	if err == nil {
+		err = cmp.Or(checkAccepted(tx), checkDepth(tx, s.Info(v)))
+	}
+	if err != nil {
+		return backend.VolumeInfo{}, err
+	}
+	v.Clones++
+	s.Clones++
+	return s.Info(v), errors.Join(store.PutVolume(tx, v), store.PutSnapshot(tx, s))
+}
+
+func checkDepth(tx store.Txn, source backend.VolumeInfo) error {
+	for depth, id := 1, source.Source; id != 0; depth++ {
+		if depth == backend.MaxSourceDepth {
+			volume, _, _ := backend.SplitSnapshot(source.Name)
+			return fmt.Errorf("%w: clones of clones go %d deep at most: run `volume flatten %s`, and clone a snapshot from after that",
+				backend.ErrInvalid, depth, volume)
+		}
+		v, s, err := store.GetSnapshot(tx, id)
+		if err != nil {
+			return err
+		}
+		id = s.Info(v).Source
+	}
+	return nil
+}
+
+// Source implements backend.Clones.
+func (m *MDS) Source(ctx context.Context, snapshot backend.VolumeID) (info backend.VolumeInfo, err error) {
+	err = m.db.View(ctx, func(tx store.Txn) error {
+		v, s, err := readySnapshot(tx, snapshot)
+		if err == nil {
+			info = s.Info(v)
+			info.Epoch = 1
+		}
+		return err
+	})
+	return info, err
+}
+
+// DetachSource implements backend.Clones.
+func (m *MDS) DetachSource(ctx context.Context, id backend.VolumeID, epoch backend.Epoch) error {
+	err := m.db.Update(ctx, func(tx store.Txn) error {
+		v, err := store.GetVolume(tx, id)
+		if err == nil {
+			err = checkEpoch(v, epoch)
+		}
+		if err != nil || v.Origin == nil || v.Origin.FlatFrom != 0 {
+			return err
+		}
+		v.Origin.FlatFrom = v.Version
+		return errors.Join(store.PutVolume(tx, v), releaseUnusedSource(tx, v))
+	})
+	if err != nil {
+		return fmt.Errorf("detach %v from its source: %w", id, err)
+	}
+	m.sourceReleased()
+	return nil
+}
+
+// releaseUnusedSource releases the source of v if no version of v needs it.
+func releaseUnusedSource(tx store.Txn, v *store.Volume) error {
+	if v.Origin == nil || v.Origin.FlatFrom == 0 {
+		return nil
+	}
+	snapshots, err := store.SnapshotsOf(tx, v.ID)
+	if err != nil || len(snapshots) > 0 && snapshots[0].Version < v.Origin.FlatFrom {
+		return err
+	}
+	if err := releaseSource(tx, v); err != nil {
+		return err
+	}
+	v.Origin.Source = 0
+	return store.PutVolume(tx, v)
+}
+
+// releaseSource undoes retainSource, if clone has a source. Call sourceReleased after the transaction.
+func releaseSource(tx store.Txn, clone *store.Volume) error {
+	if clone.Origin == nil || clone.Origin.Source == 0 {
+		return nil
+	}
+	v, s, err := store.GetSnapshot(tx, clone.Origin.Source)
+	if err != nil {
+		return err
+	}
+	v.Clones--
+	s.Clones--
+	s.Removed = s.Hidden && s.Clones == 0
+	return errors.Join(store.PutVolume(tx, v), store.PutSnapshot(tx, s))
+}
+
+// sourceReleased has what may have waited for a clone deleted.
+func (m *MDS) sourceReleased() {
+	m.wakeReaper()
+	m.WakePurger()
+}
+
+func checkNoClones(v *store.Volume) error {
+	if v.Clones > 0 {
+		return fmt.Errorf("%w: its data stays until its %d clones are flattened or purged", backend.ErrBusy, v.Clones)
+	}
+	return nil
+}

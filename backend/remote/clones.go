@@ -1,0 +1,40 @@
+package remote
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
+)
+
+var _ backend.Clones = (*Meta)(nil)
+
+// CloneVolume implements backend.Clones.
+func (m *Meta) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
+	return askVolume(ctx, m, pb.MetaClient.CloneVolume, &pb.CloneVolumeRequest{RequestId: newRequestID(), Snapshot: uint64(snapshot), Name: []byte(name)})
+}
+
+// Source implements backend.Clones.
+func (m *Meta) Source(ctx context.Context, snapshot backend.VolumeID) (backend.VolumeInfo, error) {
+	return askVolume(ctx, m, pb.MetaClient.GetSource, &pb.GetSourceRequest{Snapshot: uint64(snapshot)})
+}
+
+// DetachSource implements backend.Clones.
+func (m *Meta) DetachSource(ctx context.Context, id backend.VolumeID, epoch backend.Epoch) error {
+	_, err := ask(ctx, m, pb.MetaClient.DetachSource, &pb.DetachSourceRequest{Volume: uint64(id), Epoch: uint64(epoch)})
+	return err
+}
+
+// CheckClones returns ErrNotSupported if a chunkserver does not know clones.
+func (c *Chunks) CheckClones(ctx context.Context, id backend.ServerID) error {
+	var status *pb.ServerStatus
+	err := c.call(ctx, id, func(ctx context.Context, client pb.ChunkClient) (err error) {
+		status, err = client.GetServerStatus(ctx, &pb.GetServerStatusRequest{Brief: true})
+		return err
+	})
+	if err == nil && !status.GetClones() {
+		err = fmt.Errorf("%w: %v does not know clones: upgrade it", backend.ErrNotSupported, id)
+	}
+	return err
+}

@@ -1,0 +1,84 @@
+package volume
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// Baseline is a snapshot to compare with. It does not keep the snapshot from being removed.
+type Baseline struct {
+	info     backend.VolumeInfo
+	segments segmentTable
+}
+
+// NewBaseline looks the snapshot VOLUME@SNAPSHOT up.
+func NewBaseline(ctx context.Context, meta backend.Meta, name string) (*Baseline, error) {
+	info, err := meta.Volume(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	segments, err := meta.Segments(ctx, info.ID)
+	if err != nil {
+		return nil, err
+	}
+	b := &Baseline{info: info}
+	for i := range segments {
+		b.segments.add(&segments[i])
+	}
+	return b, nil
+}
+
+// Changes is like Extents, but its holes are what has not changed since an older snapshot of the same volume.
+// The rest was written or freed, in blocks of 4 KiB, perhaps with what was there before. It reads no data.
+// ErrInvalid if the snapshot was removed.
+func (v *Volume) Changes(ctx context.Context, since *Baseline, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
+	if !since.info.ID.Precedes(v.id) {
+		return dst, fmt.Errorf("%w: %q is no earlier snapshot of %q", backend.ErrInvalid, since.info.Name, v.name)
+	}
+	// A striped volume comes back to the same chunks again and again.
+	known := make(map[backend.ChunkID][]backend.Extent)
+	return v.walk(ctx, off, length, maxExtents, dst, func(chunk *backend.ChunkRef, p place, room []backend.Extent) (_ []backend.Extent, err error) {
+		if chunk == nil {
+			return backend.AppendExtent(room, p.Len, true), nil
+		}
+		if known[chunk.ID] == nil {
+			if int64(len(known)) >= v.geometry.StripeCount {
+				clear(known)
+			}
+			known[chunk.ID], err = v.changesSince(ctx, since, p.Segment, *chunk)
+		}
+		return extentsWithin(known[chunk.ID], p.ChunkOff, p.ChunkOff+p.Len), err
+	})
+}
+
+func (v *Volume) changesSince(ctx context.Context, since *Baseline, segment backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
+	if since.segments.get(segment) != nil {
+		_, version := since.info.ID.Split()
+		return v.chunkChanges(ctx, chunk, version)
+	}
+	// The copyset of a newer segment may not know the snapshot. All that the chunk has is new.
+	layered, err := v.chunkChanges(ctx, chunk, 0)
+	if err != nil {
+		return nil, err
+	}
+	allocated, err := v.chunkExtents(ctx, chunk, place{Len: chunk.Size}, nil)
+	return union(layered, allocated), err
+}
+
+// chunkChanges is backend.Layers.Changes. On replicas it repeats that while there is no leader.
+func (v *Volume) chunkChanges(ctx context.Context, chunk backend.ChunkRef, since uint32) (changes []backend.Extent, err error) {
+	layers, ok := v.chunks.(backend.Layers)
+	if !ok {
+		return nil, fmt.Errorf("%w: this storage has no snapshots", backend.ErrNotSupported)
+	}
+	if v.router == nil {
+		return layers.Changes(ctx, v.id, since, chunk)
+	}
+	err = v.router.retry(ctx, func() (err error) {
+		changes, err = layers.Changes(ctx, v.id, since, chunk)
+		return err
+	})
+	return changes, err
+}

@@ -1,0 +1,265 @@
+package volume
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"math"
+	"sync"
+	"sync/atomic"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// clone serves the requests of a volume with a source that touch blocks which the volume has not changed:
+//
+//   - A read gets those blocks from the source.
+//   - A change of whole blocks is made as it is. From then on they are the clone's own.
+//   - A change of a part of a block has the block filled first: copied from the source.
+//
+// Fills and such changes lock their blocks, so that no fill lands on newer data. Requests for the clone's own
+// blocks take the usual way.
+type clone struct {
+	volume, source *Volume
+	owned          ownedBlocks
+	locks          rangeLocks
+
+	// flat: the clone has all data of the source, and no new request looks at that.
+	flat atomic.Bool
+	// users is held shared by the requests that may look at the source.
+	users sync.RWMutex
+}
+
+const blockSize = backend.ChecksumBlock
+
+// openClone opens the source of v, and so the source of that.
+func (v *Volume) openClone(ctx context.Context, info backend.VolumeInfo, o Options) (*clone, error) {
+	meta, ok := v.meta.(backend.Clones)
+	if !ok {
+		return nil, fmt.Errorf("%w: %q is a clone", backend.ErrNotSupported, v.name)
+	}
+	c := &clone{volume: v, owned: ownedBlocks{volume: v}}
+	of, err := meta.Source(ctx, info.Source)
+	if err == nil {
+		of.QoS = backend.QoS{} // the limits of the clone count
+		c.source, err = newVolume(ctx, v.meta, v.chunks, backend.Lease{Volume: of, Epoch: of.Epoch, Session: 1}, o)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("open %q, the source of %q: %w", info.SourceName, v.name, err)
+	}
+	c.source.isSource = true
+	c.source.claimed()
+	c.source.start()
+	return c, nil
+}
+
+// enter says whether the source is still in use. If so, it stays so until exit. c may be nil.
+func (c *clone) enter() bool {
+	// Only Flatten locks exclusively, and only once the clone is flat.
+	if c == nil || !c.users.TryRLock() {
+		return false
+	}
+	if c.flat.Load() {
+		c.exit()
+		return false
+	}
+	return true
+}
+
+func (c *clone) exit() { c.users.RUnlock() }
+
+// concerns says whether r may touch a block of the source.
+func (c *clone) concerns(r *Request) bool {
+	return !r.own && r.Op != backend.OpFlush && !c.flat.Load() && !c.owned.all(r.Off, r.Off+r.Len)
+}
+
+// try is Volume.Try for a request at one place, without replicas. segment may be nil.
+func (c *clone) try(r *Request, segment *backend.Segment, p place) bool {
+	if !c.enter() {
+		return false
+	}
+	defer c.exit()
+	end := r.Off + r.Len
+	if r.Op == backend.OpRead {
+		return end <= c.source.Size() && (segment == nil || c.owned.none(segment.Chunks[p.Chunk], p)) && c.source.Try(r)
+	}
+	if segment == nil || (r.Off|end)%blockSize != 0 {
+		return false
+	}
+	lock, earlier := c.locks.enqueue(r.Off, end)
+	defer c.locks.unlock(lock)
+	r.first.op = c.volume.placeOp(r, segment, p)
+	if len(earlier) > 0 || !c.volume.tryOp(r, &r.first.op) {
+		return false
+	}
+	if r.Err == nil {
+		c.owned.add(r.Off, end)
+	}
+	return true
+}
+
+// divert takes a request over if it may touch a block of the source.
+func (c *clone) divert(r *Request) bool {
+	v := c.volume
+	if !c.concerns(r) {
+		return false
+	}
+	// The source does not know who owns the clone, so reading it needs the same proof as reading a hole.
+	if r.Op == backend.OpRead && !v.follows && r.hole != allHoles && !v.holeAt(Now()) {
+		r.pending.Store(1) // as split does
+		v.park(question{topic: topicOwner}, r)
+		return true
+	}
+	if !c.enter() {
+		return false
+	}
+	v.resolvers.Go(func() {
+		serve := c.change
+		if r.Op == backend.OpRead {
+			serve = c.read
+		}
+		if err := serve(r); err != nil {
+			r.fail(err)
+		}
+		c.exit()
+		r.complete()
+	})
+	return true
+}
+
+func (c *clone) read(r *Request) error {
+	runs, err := c.owned.runs(r, r.Off, r.Off+r.Len)
+	if err != nil {
+		return err
+	}
+	all := parts{of: r}
+	off := r.Off
+	for _, run := range runs {
+		data := r.Data[off-r.Off:][:run.Length]
+		if run.Hole {
+			c.readSource(&all, data, off)
+		} else {
+			c.volume.submitPart(all.add(backend.OpRead, off, run.Length, data))
+		}
+		off += run.Length
+	}
+	err = all.wait()
+	r.data.Store(all.data.Load())
+	return err
+}
+
+// readSource starts a read of the source, which has zeros beyond its end.
+func (c *clone) readSource(all *parts, data []byte, off int64) {
+	n := c.inSource(off, int64(len(data)))
+	clear(data[n:])
+	if n > 0 {
+		c.source.Submit(all.add(backend.OpRead, off, n, data[:n]))
+	}
+}
+
+// inSource returns how many bytes of a range are before the end of the source.
+func (c *clone) inSource(off, length int64) int64 { return max(0, min(length, c.source.Size()-off)) }
+
+func (c *clone) change(r *Request) error {
+	end := r.Off + r.Len
+	defer c.locks.unlock(c.locks.lock(roundDown(r.Off), roundUp(end)))
+	for _, border := range [2]int64{r.Off, end} {
+		if err := c.fill(r, roundDown(border), roundUp(border)); err != nil {
+			return err
+		}
+	}
+	for off := r.Off; off < end; {
+		to, hides := end, false
+		if !c.volume.needsSpace(r) {
+			to, hides = c.source.allocatedRun(off, end)
+		}
+		all := parts{of: r}
+		part := all.add(r.Op, off, to-off, r.Data)
+		part.Flags, part.hides = r.Flags, hides
+		c.volume.submitPart(part)
+		if err := all.wait(); err != nil {
+			return err
+		}
+		c.owned.add(off, to)
+		off = to
+	}
+	return nil
+}
+
+// allocatedRun says whether a source, or one below it, has the segment at off, and up to where that holds
+// at least.
+func (v *Volume) allocatedRun(off, end int64) (to int64, allocated bool) {
+	index := backend.SegmentIndex(off / v.geometry.SegmentSize)
+	switch {
+	case v.lease.segments.get(index) != nil:
+		return min(end, (int64(index)+1)*v.geometry.SegmentSize), true
+	case v.clone != nil:
+		return v.clone.source.allocatedRun(off, v.holeEnd(index, end))
+	}
+	return v.holeEnd(index, end), false
+}
+
+// fill copies the blocks of a range from the source that are not the clone's own, on behalf of r. Zeros need
+// no copy. The caller has locked the range.
+func (c *clone) fill(r *Request, off, end int64) error {
+	runs, err := c.owned.runs(r, off, end)
+	if err != nil {
+		return err
+	}
+	for from, to := range rangesOf(runs, off, true) {
+		all, data := parts{of: r}, make([]byte, to-from)
+		c.readSource(&all, data, from)
+		if err := all.wait(); err != nil {
+			return err
+		}
+		if isZero(data) {
+			continue
+		}
+		c.volume.submitPart(all.add(backend.OpWrite, from, to-from, data))
+		if err := all.wait(); err != nil {
+			return err
+		}
+		c.owned.add(from, to)
+	}
+	return nil
+}
+
+func roundDown(off int64) int64 { return off &^ (blockSize - 1) }
+func roundUp(off int64) int64   { return roundDown(off + blockSize - 1) }
+
+func isZero(data []byte) bool { return bytes.Count(data, []byte{0}) == len(data) }
+
+// sourceExtents is Volume.Extents of the source, for a range that may go beyond its end.
+func (c *clone) sourceExtents(ctx context.Context, off, length int64, maxExtents int) (found []backend.Extent, err error) {
+	n := c.inSource(off, length)
+	if n > 0 {
+		found, err = c.source.Extents(ctx, off, n, maxExtents, nil)
+	}
+	if err != nil || lengthOf(found) < n {
+		return found, err
+	}
+	// Extents end at blocks, although the source need not.
+	if rest := min(length, roundUp(off+n)-off) - n; n > 0 {
+		found[len(found)-1].Length += rest
+		n += rest
+	}
+	return backend.AppendExtent(found, length-n, true), nil
+}
+
+// chunkExtents returns the extents of a place: the clone's where it owns the blocks, else the source's.
+func (c *clone) chunkExtents(ctx context.Context, chunk backend.ChunkRef, p place) ([]backend.Extent, error) {
+	// In this order, a block that is written meanwhile is not taken for a hole.
+	runs, err := c.owned.chunkRuns(ctx, chunk, p, nil)
+	if err != nil {
+		return nil, err
+	}
+	own, err := c.volume.chunkExtents(ctx, chunk, p, nil)
+	if err != nil {
+		return nil, err
+	}
+	below, err := c.sourceExtents(ctx, p.Off, p.Len, math.MaxInt)
+	if err != nil {
+		return nil, err
+	}
+	return union(own, combine(below, runs, func(data, owned bool) bool { return data && !owned })), nil
+}

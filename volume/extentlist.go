@@ -1,0 +1,56 @@
+package volume
+
+import (
+	"iter"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// rangesOf yields where the holes begin and end, or the others, of extents that follow each other from off.
+func rangesOf(extents []backend.Extent, off int64, holes bool) iter.Seq2[int64, int64] {
+	return func(yield func(off, end int64) bool) {
+		at := off
+		for _, e := range extents {
+			if e.Hole == holes && !yield(at, at+e.Length) {
+				return
+			}
+			at += e.Length
+		}
+	}
+}
+
+func lengthOf(extents []backend.Extent) (n int64) {
+	for _, e := range extents {
+		n += e.Length
+	}
+	return n
+}
+
+// extentsWithin returns a part of extents that begin at 0.
+func extentsWithin(extents []backend.Extent, off, end int64) (part []backend.Extent) {
+	at := int64(0)
+	for _, e := range extents {
+		part = backend.AppendExtent(part, min(end, at+e.Length)-max(off, at), e.Hole)
+		at += e.Length
+	}
+	return part
+}
+
+// combine makes one list of two that cover the same range, and uses them up. data says where it has no holes.
+func combine(a, b []backend.Extent, data func(inA, inB bool) bool) (both []backend.Extent) {
+	for len(a) > 0 && len(b) > 0 {
+		n := min(a[0].Length, b[0].Length)
+		both = backend.AppendExtent(both, n, !data(!a[0].Hole, !b[0].Hole))
+		if a[0].Length -= n; a[0].Length == 0 {
+			a = a[1:]
+		}
+		if b[0].Length -= n; b[0].Length == 0 {
+			b = b[1:]
+		}
+	}
+	return both
+}
+
+func union(a, b []backend.Extent) []backend.Extent {
+	return combine(a, b, func(inA, inB bool) bool { return inA || inB })
+}

@@ -1,0 +1,187 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// maxOwnedMaps bounds the maps of an open clone: 5 MiB for 128 GiB, with chunks of 16 MiB.
+const maxOwnedMaps = 8192
+
+// ownedBlocks knows which blocks a clone has changed or filled. It is only a cache: the layers of the chunks
+// have the truth, so there is nothing to save, and a crash loses nothing. A block that is owned stays so.
+type ownedBlocks struct {
+	volume *Volume
+
+	mu   sync.Mutex // guards maps, and their bits
+	maps map[backend.ChunkID]*ownedMap
+}
+
+// ownedMap has a bit for each block of a chunk that is known to be owned.
+type ownedMap struct {
+	bits []uint64
+	// complete: the other blocks are not owned. Only who makes all changes can know that.
+	complete atomic.Bool
+	loading  sync.Mutex
+}
+
+func (m *ownedMap) set(off, end int64) {
+	for block := off / blockSize; block*blockSize < end; block++ {
+		m.bits[block/64] |= 1 << (block % 64)
+	}
+}
+
+// run says whether the block at off is owned, and up to where that is so, at most end.
+func (m *ownedMap) run(off, end int64) (to int64, owned bool) {
+	has := func(off int64) bool { return m.bits[off/blockSize/64]&(1<<(off/blockSize%64)) != 0 }
+	owned = has(off)
+	for to = roundDown(off) + blockSize; to < end && has(to) == owned; {
+		to += blockSize
+	}
+	return min(to, end), owned
+}
+
+// is says whether all bits of a place are as wanted.
+func (m *ownedMap) is(p place, want bool) bool {
+	to, owned := m.run(p.ChunkOff, p.ChunkOff+p.Len)
+	return owned == want && to == p.ChunkOff+p.Len
+}
+
+// mapLocked returns the map of a chunk. It may drop another one to make it.
+func (o *ownedBlocks) mapLocked(chunk backend.ChunkRef) *ownedMap {
+	if m := o.maps[chunk.ID]; m != nil {
+		return m
+	}
+	if o.maps == nil {
+		o.maps = make(map[backend.ChunkID]*ownedMap)
+	}
+	for id := range o.maps {
+		if len(o.maps) < maxOwnedMaps {
+			break
+		}
+		delete(o.maps, id)
+	}
+	m := &ownedMap{bits: make([]uint64, (chunk.Size/blockSize+63)/64)}
+	o.maps[chunk.ID] = m
+	return m
+}
+
+// all says whether a range is known to be owned.
+func (o *ownedBlocks) all(off, end int64) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for off < end {
+		p := locate(o.volume.geometry, off, end)
+		segment := o.volume.lease.segments.get(p.Segment)
+		if segment == nil {
+			return false
+		}
+		if m := o.maps[segment.Chunks[p.Chunk].ID]; m == nil || !m.is(p, true) {
+			return false
+		}
+		off += p.Len
+	}
+	return true
+}
+
+// none says whether it is known that no block of a place is owned.
+func (o *ownedBlocks) none(chunk backend.ChunkRef, p place) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	m := o.maps[chunk.ID]
+	return m != nil && m.complete.Load() && m.is(p, false)
+}
+
+// add notes a change that was made, before it is acknowledged.
+func (o *ownedBlocks) add(off, end int64) {
+	v := o.volume
+	for places := make([]place, 0, 1); off < end; {
+		places, off = locateSpan(v.geometry, off, end, places[:0])
+		segment := v.lease.segments.get(places[0].Segment)
+		if segment == nil {
+			off = max(off, v.holeEnd(places[0].Segment, end))
+			continue
+		}
+		o.mu.Lock()
+		for _, p := range places {
+			o.mapLocked(segment.Chunks[p.Chunk]).set(p.ChunkOff, p.ChunkOff+p.Len)
+		}
+		o.mu.Unlock()
+	}
+}
+
+// runs returns extents of a range whose holes are not owned, on behalf of r.
+func (o *ownedBlocks) runs(r *Request, off, end int64) (runs []backend.Extent, err error) {
+	v := o.volume
+	wanted := func() bool { return v.waitsTooLong(r, question{topic: topicSegment}) == nil }
+	for off < end && err == nil {
+		p := locate(v.geometry, off, end)
+		segment := v.lease.segments.get(p.Segment)
+		if segment == nil && (v.follows || v.partial) {
+			err = v.retryMeta(wanted, func() (err error) {
+				segment, err = v.lookUp(v.ctx, question{topicSegment, p.Segment})
+				return err
+			})
+		}
+		if segment == nil {
+			runs = backend.AppendExtent(runs, p.Len, true)
+		} else {
+			runs, err = o.chunkRuns(cmp.Or(r.Wanted, v.ctx), segment.Chunks[p.Chunk], p, runs)
+		}
+		off += p.Len
+	}
+	return runs, err
+}
+
+// chunkRuns appends the runs of one place.
+func (o *ownedBlocks) chunkRuns(ctx context.Context, chunk backend.ChunkRef, p place, dst []backend.Extent) ([]backend.Extent, error) {
+	o.mu.Lock()
+	m := o.mapLocked(chunk)
+	o.mu.Unlock()
+	if err := o.load(ctx, chunk, m); err != nil {
+		return dst, err
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for off, end := p.ChunkOff, p.ChunkOff+p.Len; off < end; {
+		to, owned := m.run(off, end)
+		dst, off = backend.AppendExtent(dst, to-off, !owned), to
+	}
+	return dst, nil
+}
+
+// load adds what the backend knows. A change that this misses ends later, and so finds m.
+func (o *ownedBlocks) load(ctx context.Context, chunk backend.ChunkRef, m *ownedMap) error {
+	v := o.volume
+	if !v.follows {
+		m.loading.Lock()
+		defer m.loading.Unlock()
+	}
+	if m.complete.Load() {
+		return nil
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(v.ctx, cancel)()
+	changes, err := v.chunkChanges(ctx, chunk, 0)
+	if err == nil && v.follows {
+		// Under a later epoch the clone may be flat, and its changes no longer in layers.
+		answer := make(completions, 1)
+		v.submitOwn(ctx, backend.OpRead, chunk, answer)
+		err = (<-answer).Err
+	}
+	if err != nil {
+		return err
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for off, end := range rangesOf(changes, 0, false) {
+		m.set(off, end)
+	}
+	m.complete.Store(!v.follows)
+	return nil
+}

@@ -1,0 +1,48 @@
+package volume
+
+import (
+	"slices"
+	"sync"
+)
+
+// rangeLocks locks ranges of bytes, in the order of the calls. There is one for each request in flight at
+// most, so a list will do.
+type rangeLocks struct {
+	mu    sync.Mutex // guards queue
+	queue []*rangeLock
+}
+
+type rangeLock struct {
+	off, end int64
+	released sync.WaitGroup
+}
+
+// enqueue returns a lock that is held once the earlier ones are released. It needs unlock in any case.
+func (l *rangeLocks) enqueue(off, end int64) (lock *rangeLock, earlier []*rangeLock) {
+	lock = &rangeLock{off: off, end: end}
+	lock.released.Add(1)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, other := range l.queue {
+		if other.off < end && off < other.end {
+			earlier = append(earlier, other)
+		}
+	}
+	l.queue = append(l.queue, lock)
+	return lock, earlier
+}
+
+func (l *rangeLocks) lock(off, end int64) *rangeLock {
+	lock, earlier := l.enqueue(off, end)
+	for _, other := range earlier {
+		other.released.Wait()
+	}
+	return lock
+}
+
+func (l *rangeLocks) unlock(lock *rangeLock) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.queue = slices.DeleteFunc(l.queue, func(other *rangeLock) bool { return other == lock })
+	lock.released.Done()
+}
