@@ -154,10 +154,17 @@ func (h *Handle) Check(r *volume.Request) error {
 
 // Extents is that of volume.Volume.
 func (h *Handle) Extents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
-	if s := h.export.standby.Load(); s != nil {
-		return s.extents(ctx, off, length, maxExtents, dst)
+	return h.export.extents(ctx, func(v *volume.Volume) ([]backend.Extent, error) {
+		return v.Extents(ctx, off, length, maxExtents, dst)
+	})
+}
+
+// extents asks the open that requests go to.
+func (e *export) extents(ctx context.Context, ask func(*volume.Volume) ([]backend.Extent, error)) ([]backend.Extent, error) {
+	if s := e.standby.Load(); s != nil {
+		return s.extents(ctx, ask)
 	}
-	return h.export.volume().Extents(ctx, off, length, maxExtents, dst)
+	return ask(e.volume())
 }
 
 // Count adds t to the export's counters and clears it.

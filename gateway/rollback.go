@@ -6,39 +6,84 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/volume"
 )
 
-// RollBack makes a volume what its snapshot VOLUME@SNAPSHOT shows. All snapshots stay. Unless discard is set,
-// a new one keeps what the volume was before; kept is its name. ErrBusy while the volume is open.
+// BeginRollback prepares a volume to become what its snapshot VOLUME@SNAPSHOT shows. Unless discard is set, a
+// new snapshot keeps what it is now; kept is its name. ErrBusy while the volume is open.
 //
-// If it is interrupted, the volume cannot be opened until a rollback has succeeded, to any snapshot.
-func (g *Gateway) RollBack(ctx context.Context, name string, discard bool) (kept string, err error) {
+// From then on, the volume cannot be opened until FinishRollback has succeeded, with any snapshot.
+func (g *Gateway) BeginRollback(ctx context.Context, name string, discard bool) (kept string, err error) {
+	err = g.withRollback(ctx, name, func(r rollback) error {
+		if r.underWay { // it is a mixture, and not worth keeping
+			return nil
+		}
+		if !discard {
+			kept = r.volume.Name() + "@before-rollback-" + time.Now().UTC().Format("20060102-150405.000")
+			if _, err := r.meta.CreateSnapshots(ctx, []string{kept}); err != nil {
+				return fmt.Errorf("keep what %q holds now: %w", r.volume.Name(), err)
+			}
+		}
+		return r.meta.MarkRollback(ctx, r.volume.ID(), r.volume.Epoch(), true)
+	})
+	return kept, err
+}
+
+// FinishRollback copies back what has changed since the snapshot. All snapshots stay. It may be repeated:
+// after a success it does nothing, since clients may have written the volume again.
+func (g *Gateway) FinishRollback(ctx context.Context, name string, progress volume.Progress) error {
+	of, _, _ := backend.SplitSnapshot(name)
+	if info, err := g.meta.Volume(ctx, of); err != nil || info.State != backend.VolumeRollingBack {
+		return err
+	}
+	return g.withRollback(ctx, name, func(r rollback) error {
+		if !r.underWay {
+			return nil
+		}
+		if err := r.volume.RollBack(ctx, r.snapshot, progress); err != nil {
+			return err
+		}
+		g.log.Info("volume rolled back", "volume", of, "snapshot", name)
+		return r.meta.MarkRollback(ctx, r.volume.ID(), r.volume.Epoch(), false)
+	})
+}
+
+// rollback is a volume that nobody else can change, and one of its snapshots.
+type rollback struct {
+	meta             backend.Snapshots
+	volume, snapshot *volume.Volume
+	underWay         bool
+}
+
+func (g *Gateway) withRollback(ctx context.Context, name string, do func(rollback) error) error {
 	meta, err := g.snapshots()
 	switch {
 	case err != nil:
-		return "", err
+		return err
 	case !isSnapshot(name):
-		return "", fmt.Errorf("%w: write VOLUME@SNAPSHOT", backend.ErrInvalid)
+		return fmt.Errorf("%w: write VOLUME@SNAPSHOT", backend.ErrInvalid)
 	case g.opts.ReadOnly || g.readOnly():
-		return "", fmt.Errorf("roll back: this gateway is %w", backend.ErrReadOnly)
+		return fmt.Errorf("roll back: this gateway is %w", backend.ErrReadOnly)
 	}
 	snapshot, err := g.Open(ctx, name)
 	if err != nil {
-		return "", err
+		return err
 	}
 	defer snapshot.Release()
-	volume, _, _ := backend.SplitSnapshot(snapshot.export.name)
-	e, err := g.acquireForRollback(ctx, volume)
+	of, _, _ := backend.SplitSnapshot(snapshot.export.name)
+	e, err := g.acquireForRollback(ctx, of)
 	if err != nil {
-		return "", err
+		return err
 	}
 	defer e.release()
-	if !discard {
-		if kept, err = e.keepPresent(ctx, meta); err != nil {
-			return "", fmt.Errorf("keep what %q holds now: %w", volume, err)
-		}
+	if err := e.volume().AwaitClaim(ctx); err != nil { // an earlier owner may still change something
+		return err
 	}
-	return kept, e.rollBack(ctx, meta, snapshot.export)
+	info, err := g.meta.Volume(ctx, of)
+	if err != nil {
+		return err
+	}
+	return do(rollback{meta, e.volume(), snapshot.export.volume(), info.State == backend.VolumeRollingBack})
 }
 
 // acquireForRollback opens an export that no client can join.
@@ -60,35 +105,4 @@ func (g *Gateway) acquireForRollback(ctx context.Context, name string) (*export,
 		return nil, g.openHere(name, fmt.Errorf("%w: volume %q is open here", backend.ErrBusy, name))
 	}
 	return e.open(ctx, false)
-}
-
-// keepPresent makes a snapshot, unless the volume is what an interrupted rollback has left.
-func (e *export) keepPresent(ctx context.Context, meta backend.Snapshots) (name string, err error) {
-	if err := e.volume().AwaitClaim(ctx); err != nil {
-		return "", err
-	}
-	info, err := e.gateway.meta.Volume(ctx, e.name)
-	if err != nil || info.State == backend.VolumeRollingBack {
-		return "", err
-	}
-	name = e.name + "@before-rollback-" + time.Now().UTC().Format("20060102-150405.000")
-	_, err = meta.CreateSnapshots(ctx, []string{name})
-	return name, err
-}
-
-func (e *export) rollBack(ctx context.Context, meta backend.Snapshots, to *export) error {
-	v := e.volume()
-	if err := meta.MarkRollback(ctx, v.ID(), v.Epoch(), true); err != nil {
-		return err
-	}
-	err := v.RollBack(ctx, to.volume(), func(_, _ int64) {})
-	if err == nil {
-		err = meta.MarkRollback(ctx, v.ID(), v.Epoch(), false)
-	}
-	if err != nil {
-		e.gateway.log.Warn("a rollback was interrupted: the volume cannot be opened until it is repeated", "snapshot", to.name, "error", err)
-		return fmt.Errorf("the rollback was interrupted, and %q cannot be opened until it is repeated: %w", e.name, err)
-	}
-	e.gateway.log.Info("volume rolled back", "volume", e.name, "snapshot", to.name)
-	return nil
 }

@@ -81,11 +81,32 @@ func (r *rollbackRig) after(changes int) []byte {
 
 func (r *rollbackRig) rollBack(name string, want []byte) (kept string) {
 	r.t.Helper()
-	kept, err := r.g.RollBack(r.t.Context(), name, false)
+	kept, err := rollBack(r.t.Context(), r.g, name)
 	if r.ok(nil, err); !bytes.Equal(r.after(0), want) {
 		r.t.Errorf("the volume is not what %s shows", name)
 	}
 	return kept
+}
+
+func noProgress(_, _ int64) {}
+
+func rollBack(ctx context.Context, g *Gateway, name string) (kept string, err error) {
+	if kept, err = g.BeginRollback(ctx, name, false); err != nil {
+		return "", err
+	}
+	return kept, g.FinishRollback(ctx, name, noProgress)
+}
+
+// A task is taken up again if its gateway dies just before it notes the end.
+func TestRollbackThatIsFinishedAgainKeepsLaterWrites(t *testing.T) {
+	r := newRollbackRig(t, backend.Geometry{})
+	old := r.after(5)
+	r.ok(r.g.CreateSnapshots(t.Context(), []string{"v@old"}))
+	r.rollBack("v@old", old)
+	later := r.after(5)
+	if r.ok(nil, r.g.FinishRollback(t.Context(), "v@old", noProgress)); !bytes.Equal(r.after(0), later) {
+		t.Error("it was rolled back twice")
+	}
 }
 
 func TestRollbackCanBeUndone(t *testing.T) {
@@ -120,7 +141,7 @@ func TestNobodySeesHalfARollback(t *testing.T) {
 		}
 		return nil
 	}
-	if _, err := r.g.RollBack(t.Context(), "v@old", false); !errors.Is(err, backend.ErrIO) {
+	if _, err := rollBack(t.Context(), r.g, "v@old"); !errors.Is(err, backend.ErrIO) {
 		t.Fatal(err)
 	}
 	r.stop()

@@ -119,11 +119,11 @@ func (q *errand) finish() {
 	q.done.RequestDone(q.request)
 }
 
-// extents is volume.Volume.Extents, asked of one open after the other until one has the answer.
-func (s *standby) extents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
+// extents asks one open after the other until one has the answer.
+func (s *standby) extents(ctx context.Context, ask func(*volume.Volume) ([]backend.Extent, error)) ([]backend.Extent, error) {
 	for {
 		v := s.export.volume()
-		found, err := v.Extents(ctx, off, length, maxExtents, dst)
+		found, err := ask(v)
 		if err == nil || ctx.Err() != nil || !s.replaces(v, err) {
 			return found, err
 		}
@@ -135,7 +135,7 @@ func (s *standby) extents(ctx context.Context, off, length int64, maxExtents int
 			err = context.Cause(ctx)
 		}
 		if err != nil {
-			return dst, err
+			return nil, err
 		}
 	}
 }

@@ -152,7 +152,8 @@ func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (ba
 	if !purge {
 		return v, nil
 	}
-	if err := g.purge(ctx, v.ID); err != nil {
+	// Meta deletes a volume with clones when the last one is done with it.
+	if err := g.purge(ctx, v.ID); err != nil && (v.Clones == 0 || !errors.Is(err, backend.ErrBusy)) {
 		return v, fmt.Errorf("it is in the recycle bin, but its space was not freed: %w", err)
 	}
 	return v, nil

@@ -49,6 +49,9 @@ func (r *renewals) end(volume backend.VolumeID, epoch backend.Epoch) {
 
 // alive says whether the lease of v still excludes others.
 func (r *renewals) alive(v *store.Volume) bool {
+	if v.Lease != nil && v.Lease.Background {
+		return false // it is in the way of nobody
+	}
 	return r.opens.grace() || r.opens.recent(openKey{v.ID, v.Epoch}) || r.owners.recent(v.Lease.Owner())
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/gateway/volumetask"
 	"github.com/opencurve/curve-nbd/iscsi/target"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/device"
@@ -114,15 +115,16 @@ func checkServeNumbers(ctx *cli.Context) error {
 // frontEnds starts what clients connect to.
 type frontEnds struct {
 	*server
-	gw      *gateway.Gateway
-	opts    serveOptions
-	devices *devices
-	targets *targets
-	access  permissions
-	tasks   *task.Runner
-	nbd     *nbd.Server
-	iscsi   *target.Server
-	store   store
+	gw          *gateway.Gateway
+	opts        serveOptions
+	devices     *devices
+	targets     *targets
+	access      permissions
+	tasks       *task.Runner
+	nbd         *nbd.Server
+	volumeTasks *volumetask.Service
+	iscsi       *target.Server
+	store       store
 	// received is from the gateway that this one replaces; successor is the one that
 	// will replace this one.
 	received  handover
@@ -173,6 +175,7 @@ func (d *frontEnds) start() error {
 
 func (d *frontEnds) startControl(on net.Listener) {
 	server := control.NewServer(volumesOfUnits{d.gw, d.targets}, d.devices, d.targets, d.access)
+	server.AddLayers(d.gw, d.volumeTasks)
 	server.AddTasks(d.tasks)
 	d.ready.also = server.SetServing
 	d.lines = append(d.lines, [2]string{"control", "unix:" + on.Addr().String()})

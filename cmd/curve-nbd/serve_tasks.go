@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/gateway/volumetask"
 )
 
 // prepareTasks makes the runner, with all kinds of work.
@@ -17,6 +18,7 @@ func (d *frontEnds) prepareTasks() {
 		o.Host, _ = os.Hostname()
 	}
 	d.tasks = task.New(d.store.Meta(), o)
+	d.volumeTasks = volumetask.New(d.gw, d.tasks)
 }
 
 // startTasks needs the control socket: it shows that no other gateway has this one's name.

@@ -34,6 +34,8 @@ pg-data or team/db-1; every volume is offered as the NBD export of that name.
 			volumeRenameCommand(),
 			volumeRmCommand(),
 			volumeSnapshotCommand(),
+			volumeCloneCommand(),
+			volumeFlattenCommand(),
 			volumeDisconnectCommand(),
 			volumeAllowCommand(),
 			volumeDisallowCommand(),
@@ -70,6 +72,12 @@ func (v volumeView) table(t table.Writer) {
 	}
 	if v.BPS > 0 {
 		t.AppendRow(table.Row{"Bandwidth limit", limitText(sizeText(v.BPS)+"/s", v.BPSBurst, sizeText(v.BPSBurst))})
+	}
+	if v.Source != "" {
+		t.AppendRow(table.Row{"Clone of", v.Source})
+	}
+	if v.Clones > 0 {
+		t.AppendRow(table.Row{"Clones", v.Clones})
 	}
 	t.AppendRow(table.Row{"State", v.State})
 	t.AppendRow(table.Row{"Epoch", v.Epoch})

@@ -89,7 +89,7 @@ func removeVolume(ctx *cli.Context) error {
 			return err
 		}
 		if purge {
-			fmt.Fprintf(ctx.App.ErrWriter, "removed %s for good\n", v.Name)
+			fmt.Fprintf(ctx.App.ErrWriter, "removed %s for good%s\n", v.Name, keptForClones(v))
 		} else {
 			fmt.Fprintf(ctx.App.ErrWriter, "moved %s to the recycle bin; `%s volume recover %d` brings it back\n", v.Name, ctx.App.Name, v.ID)
 		}

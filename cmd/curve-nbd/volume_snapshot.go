@@ -9,6 +9,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/gateway/volumetask"
 )
 
 func volumeSnapshotCommand() *cli.Command {
@@ -24,6 +26,7 @@ until the volume changes. It is a read-only export of the name VOLUME@SNAPSHOT.
 		Subcommands: []*cli.Command{
 			snapshotCreateCommand(),
 			snapshotListCommand(),
+			snapshotDiffCommand(),
 			snapshotRollbackCommand(),
 			snapshotRmCommand(),
 		},
@@ -39,9 +42,17 @@ func snapshotCreateCommand() *cli.Command {
 left: it has all that was acknowledged, and file systems and databases recover from it.
 On a cluster, any gateway can make it, and writes wait for a moment meanwhile.
 
+With --freeze, the file systems on the volumes are written out and stand still
+meanwhile, for 10 s at most. The snapshot then has what programs have not synced too.
+The volumes must be mapped by this gateway and mounted, and you must be root.
+
    curve-nbd volume snapshot create pg-data@monday
-   curve-nbd volume snapshot create pg-data@monday db/logs@monday`,
-		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+   curve-nbd volume snapshot create pg-data@monday db/logs@monday
+   curve-nbd volume snapshot create pg-data@clean --freeze`,
+		Flags: append([]cli.Flag{
+			&cli.BoolFlag{Name: "freeze", Usage: "freeze the file systems on the volumes meanwhile"},
+			outputFlag(),
+		}, clientFlags()...),
 		BashComplete: completeVolumes,
 		Action:       createSnapshots,
 	}
@@ -52,6 +63,9 @@ func createSnapshots(ctx *cli.Context) error {
 	if len(names) == 0 {
 		_, err := arguments(ctx, "VOLUME@SNAPSHOT")
 		return err
+	}
+	if ctx.Bool("freeze") {
+		return createFrozen(ctx, names)
 	}
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
 		made, err := gw.CreateSnapshots(deadline, names)
@@ -97,14 +111,14 @@ func snapshotRollbackCommand() *cli.Command {
 		ArgsUsage: "VOLUME@SNAPSHOT",
 		Description: `Copies back what has changed since the snapshot. All snapshots stay, and a new one,
 before-rollback-TIME, keeps what the volume holds now. The volume keeps its size.
-Fails with exit code 4 while the volume is open. If it is interrupted, the volume
-cannot be opened until you roll it back again, to any snapshot.
+Fails with exit code 4 while the volume is open. It is a task, and goes on after Ctrl-C
+or a crash. If you cancel it, the volume cannot be opened until you roll it back
+again, to any snapshot.
 
    curve-nbd volume snapshot rollback pg-data@monday`,
 		Flags: append([]cli.Flag{
 			&cli.BoolFlag{Name: "discard", Usage: "make no snapshot of what the volume holds now"},
-			outputFlag(),
-		}, clientFlags()...),
+		}, taskFlags()...),
 		BashComplete: completeSnapshots,
 		Action:       rollBack,
 	}
@@ -115,25 +129,12 @@ func rollBack(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		// The deadline finds a gateway that does not answer. The rollback takes as long as it needs.
-		snapshot, err := gw.Volume(deadline, args[0])
-		if err != nil {
-			return err
-		}
-		kept, err := gw.RollBack(ctx.Context, snapshot.Name, ctx.Bool("discard"))
-		if err != nil {
-			return err
-		}
-		return show(ctx, rolledBack{Snapshot: snapshot.Name, Kept: kept})
+	return runTask(ctx, new(rolledBack), func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
+		return gw.Layers().StartRollback(deadline, &controlpb.StartRollbackRequest{Snapshot: args[0], Discard: ctx.Bool("discard")})
 	})
 }
 
-// rolledBack is the outcome of a rollback.
-type rolledBack struct {
-	Snapshot string `json:"snapshot" yaml:"snapshot"`
-	Kept     string `json:"kept" yaml:"kept"`
-}
+type rolledBack volumetask.RolledBack
 
 func (r rolledBack) table(t table.Writer) {
 	t.AppendHeader(table.Row{"Rolled back to", "To undo it, roll back to"})
@@ -146,7 +147,8 @@ func snapshotRmCommand() *cli.Command {
 		Usage:     "remove a snapshot",
 		ArgsUsage: "VOLUME@SNAPSHOT",
 		Description: `Removes a snapshot for good. The space that only it needed comes back in the
-background. Fails with exit code 4 while a client has it open.
+background, once no clone reads from it. Fails with exit code 4 while a client
+has it open.
 
    curve-nbd volume snapshot rm pg-data@monday`,
 		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
@@ -161,7 +163,7 @@ background. Fails with exit code 4 while a client has it open.
 				if err != nil {
 					return err
 				}
-				fmt.Fprintf(ctx.App.ErrWriter, "removed %s\n", removed.Name)
+				fmt.Fprintf(ctx.App.ErrWriter, "removed %s%s\n", removed.Name, keptForClones(removed))
 				// For people the line above says it all.
 				if ctx.String("output") == "table" {
 					return nil
@@ -176,8 +178,8 @@ background. Fails with exit code 4 while a client has it open.
 type snapshotList []api.Volume
 
 func (list snapshotList) table(t table.Writer) {
-	t.AppendHeader(table.Row{"Snapshot", "Size", "Created"})
+	t.AppendHeader(table.Row{"Snapshot", "Size", "Created", "Clones"})
 	for _, s := range list {
-		t.AppendRow(table.Row{s.Name, sizeText(s.SizeBytes), s.CreatedAt})
+		t.AppendRow(table.Row{s.Name, sizeText(s.SizeBytes), s.CreatedAt, s.Clones})
 	}
 }

@@ -23,6 +23,10 @@ type Volume struct {
 	BPSBurst       int64  `json:"bps_burst"`
 	CreatedAt      string `json:"created_at"`
 	RecycledAt     string `json:"recycled_at,omitempty"`
+	// Source is the snapshot that a clone reads from, under the name that it had then.
+	Source string `json:"source,omitempty"`
+	// Clones counts the clones that read from it, or from its snapshots.
+	Clones int `json:"clones,omitempty"`
 }
 
 // VolumeOf describes a volume.
@@ -34,7 +38,7 @@ func VolumeOf(v backend.VolumeInfo) Volume {
 		StripeUnit: v.Geometry.StripeUnit, StripeCount: v.Geometry.StripeCount,
 		Epoch: uint64(v.Epoch), State: string(v.State), Owner: v.Owner,
 		IOPS: v.QoS.IOPS, IOPSBurst: v.QoS.IOPSBurst, BPS: v.QoS.BPS, BPSBurst: v.QoS.BPSBurst,
-		CreatedAt: timeText(v.CreatedAt), RecycledAt: timeText(v.RecycledAt),
+		CreatedAt: timeText(v.CreatedAt), RecycledAt: timeText(v.RecycledAt), Source: v.SourceName, Clones: v.Clones,
 	}
 }
 
@@ -46,4 +50,18 @@ type Usage struct {
 	Name           string `json:"name"`
 	SizeBytes      int64  `json:"size_bytes"`
 	AllocatedBytes int64  `json:"allocated_bytes"`
+}
+
+// Diff is what has changed between a snapshot and a later one, or its volume.
+type Diff struct {
+	From         string  `json:"from"`
+	To           string  `json:"to"`
+	ChangedBytes int64   `json:"changed_bytes"`
+	Ranges       []Range `json:"ranges"`
+}
+
+// Range is bytes of a volume.
+type Range struct {
+	Offset int64 `json:"offset"`
+	Length int64 `json:"length"`
 }

@@ -142,12 +142,6 @@ func (c *Client) RemoveSnapshot(ctx context.Context, name string) (backend.Volum
 	return volume(c.ControlClient.RemoveSnapshot(ctx, &pb.GetVolumeRequest{Name: []byte(name)}))
 }
 
-// RollBack makes a volume what a snapshot shows. kept names the snapshot of what it was before.
-func (c *Client) RollBack(ctx context.Context, name string, discard bool) (kept string, err error) {
-	reply, err := c.ControlClient.RollBack(ctx, &controlpb.RollBackRequest{Snapshot: name, Discard: discard})
-	return reply.GetKept(), err
-}
-
 func volume(m *pb.Volume, err error) (backend.VolumeInfo, error) {
 	if err != nil {
 		return backend.VolumeInfo{}, err

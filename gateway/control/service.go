@@ -27,7 +27,6 @@ type Gateway interface {
 	CreateSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error)
 	Snapshots(ctx context.Context, volume string) ([]backend.VolumeInfo, error)
 	RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error)
-	RollBack(ctx context.Context, name string, discard bool) (kept string, err error)
 	Usage(ctx context.Context, name string) (int64, error)
 	// CheckMeta returns backend.ErrUnreachable if no MDS answers.
 	CheckMeta(ctx context.Context) error
@@ -155,11 +154,6 @@ func (s *service) ListSnapshots(ctx context.Context, req *pb.GetVolumeRequest) (
 func (s *service) RemoveSnapshot(ctx context.Context, req *pb.GetVolumeRequest) (*pb.Volume, error) {
 	removed, err := s.gw.RemoveSnapshot(ctx, string(req.GetName()))
 	return pb.VolumeOf(removed), err
-}
-
-func (s *service) RollBack(ctx context.Context, req *controlpb.RollBackRequest) (*controlpb.RollBackReply, error) {
-	kept, err := s.gw.RollBack(ctx, req.GetSnapshot(), req.GetDiscard())
-	return &controlpb.RollBackReply{Kept: kept}, err
 }
 
 func (s *service) GetUsage(ctx context.Context, req *pb.GetVolumeRequest) (*controlpb.Usage, error) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
 	"time"
@@ -58,6 +59,18 @@ func (r *Run) Save(ctx context.Context, checkpoint any) error {
 	defer r.mu.Unlock()
 	r.checkpoint = data
 	return nil
+}
+
+// HandOver gives the task to the gateway of that name, and ends the context of this run. If that gateway does
+// not take it, any other does after the silence.
+func (r *Run) HandOver(ctx context.Context, owner string) error {
+	err := r.update(ctx, func(rec *record) {
+		rec.Owner, rec.Claim, rec.Trouble = owner, "", fmt.Sprintf("waits for %q to go on with it", owner)
+	})
+	if err == nil {
+		r.lose()
+	}
+	return err
 }
 
 // Progress tells people how many bytes are done. It does no IO.
@@ -170,7 +183,7 @@ func (r *Run) outcome(owned, wanted context.Context) Task {
 
 // work holds a slot for one attempt only, so that a task in trouble does not hold up the others.
 func (r *Run) work(ctx context.Context, kind Kind) (json.RawMessage, error) {
-	if !r.hasSlot {
+	if !r.hasSlot && !kind.Urgent {
 		select {
 		case r.runner.slots <- struct{}{}:
 			r.hasSlot = true

@@ -129,7 +129,7 @@ func (r *Runner) consider(ctx context.Context, rec *record, silent time.Duration
 
 func (r *Runner) claim(ctx context.Context, rec *record) {
 	run := &Run{runner: r, claimed: rec, checkpoint: rec.Checkpoint, position: rec.Position, total: rec.Total}
-	if !rec.stopping() {
+	if !rec.stopping() && !r.kinds[rec.Kind].Urgent {
 		select {
 		case r.slots <- struct{}{}:
 			run.hasSlot = true

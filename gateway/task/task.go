@@ -39,6 +39,8 @@ type Kind struct {
 	Run func(ctx context.Context, run *Run) (result any, err error)
 	// Undo removes what a failed or cancelled task has made. It may be nil.
 	Undo func(ctx context.Context, run *Run) error
+	// Urgent work does not wait for other tasks, because a volume waits for it.
+	Urgent bool
 }
 
 // Spec describes a new task.

@@ -62,18 +62,29 @@ func (s System) nodes(index int) ([]node, error) {
 	return nodes, nil
 }
 
-// mounts looks into every process's mounts: a container's are its own.
-func (s System) mounts(nodes []node) ([]string, error) {
+func (s System) mounts(nodes []node) (users []string, err error) {
+	err = s.eachMount(func(_ int, m *procfs.MountInfo) {
+		for _, n := range nodes {
+			user := fmt.Sprintf("%s is mounted on %s", n.name, m.MountPoint)
+			if mountOf(m, n) && !slices.Contains(users, user) {
+				users = append(users, user)
+			}
+		}
+	})
+	return users, err
+}
+
+// eachMount looks into every process's mounts: a container's are its own.
+func (s System) eachMount(visit func(pid int, m *procfs.MountInfo)) error {
 	proc, err := procfs.NewFS(s.path("proc"))
 	if err != nil {
-		return nil, err
+		return err
 	}
 	all, err := proc.AllProcs()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	namespaces := make(map[string]bool)
-	var users []string
 	for _, p := range all {
 		ns, err := os.Readlink(s.path("proc", strconv.Itoa(p.PID), "ns/mnt"))
 		if err != nil || namespaces[ns] {
@@ -85,15 +96,10 @@ func (s System) mounts(nodes []node) ([]string, error) {
 		}
 		namespaces[ns] = true
 		for _, m := range infos {
-			for _, n := range nodes {
-				user := fmt.Sprintf("%s is mounted on %s", n.name, m.MountPoint)
-				if mountOf(m, n) && !slices.Contains(users, user) {
-					users = append(users, user)
-				}
-			}
+			visit(p.PID, m)
 		}
 	}
-	return users, nil
+	return nil
 }
 
 func (s System) swaps(nodes []node) ([]string, error) {

@@ -25,6 +25,7 @@ var (
 		"acl add " + vm1 + " any", "acl list " + vm1, "acl rm " + vm1 + " any",
 		"chap set " + vm1 + " --user u --secret-file SECRET", "chap list " + vm1, "chap rm " + vm1 + " --user u",
 		"volume snapshot create idle@now", "volume snapshot list", "volume snapshot rm idle@old", "volume snapshot rollback idle@old",
+		"volume snapshot diff idle@old", "volume clone idle cloned", "volume flatten idle",
 		"list-mapped", "status", "health",
 		"task list", "task wait 1", "task cancel 1",
 	}

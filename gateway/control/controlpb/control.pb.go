@@ -444,104 +444,6 @@ func (x *CreateSnapshotsRequest) GetNames() []string {
 	return nil
 }
 
-type RollBackRequest struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Snapshot string                 `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// Make no snapshot of what the volume holds now.
-	Discard       bool `protobuf:"varint,2,opt,name=discard,proto3" json:"discard,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RollBackRequest) Reset() {
-	*x = RollBackRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RollBackRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RollBackRequest) ProtoMessage() {}
-
-func (x *RollBackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RollBackRequest.ProtoReflect.Descriptor instead.
-func (*RollBackRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *RollBackRequest) GetSnapshot() string {
-	if x != nil {
-		return x.Snapshot
-	}
-	return ""
-}
-
-func (x *RollBackRequest) GetDiscard() bool {
-	if x != nil {
-		return x.Discard
-	}
-	return false
-}
-
-// kept names the snapshot of what the volume held before, if one was made.
-type RollBackReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kept          string                 `protobuf:"bytes,1,opt,name=kept,proto3" json:"kept,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RollBackReply) Reset() {
-	*x = RollBackReply{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RollBackReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RollBackReply) ProtoMessage() {}
-
-func (x *RollBackReply) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RollBackReply.ProtoReflect.Descriptor instead.
-func (*RollBackReply) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *RollBackReply) GetKept() string {
-	if x != nil {
-		return x.Kept
-	}
-	return ""
-}
-
 // allocated_bytes is the disk space of the volume's chunks.
 type Usage struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -552,7 +454,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[10]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -564,7 +466,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[10]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -577,7 +479,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{10}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Usage) GetAllocatedBytes() int64 {
@@ -595,7 +497,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[11]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -607,7 +509,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[11]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -620,7 +522,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{11}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{9}
 }
 
 // Export is a volume that is open.
@@ -652,7 +554,7 @@ type Export struct {
 
 func (x *Export) Reset() {
 	*x = Export{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[12]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -664,7 +566,7 @@ func (x *Export) String() string {
 func (*Export) ProtoMessage() {}
 
 func (x *Export) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[12]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -677,7 +579,7 @@ func (x *Export) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Export.ProtoReflect.Descriptor instead.
 func (*Export) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{12}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Export) GetName() string {
@@ -817,7 +719,7 @@ type Client struct {
 
 func (x *Client) Reset() {
 	*x = Client{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[13]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -829,7 +731,7 @@ func (x *Client) String() string {
 func (*Client) ProtoMessage() {}
 
 func (x *Client) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[13]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -842,7 +744,7 @@ func (x *Client) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Client.ProtoReflect.Descriptor instead.
 func (*Client) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{13}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Client) GetId() uint64 {
@@ -938,7 +840,7 @@ type ClientList struct {
 
 func (x *ClientList) Reset() {
 	*x = ClientList{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[14]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -950,7 +852,7 @@ func (x *ClientList) String() string {
 func (*ClientList) ProtoMessage() {}
 
 func (x *ClientList) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[14]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -963,7 +865,7 @@ func (x *ClientList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientList.ProtoReflect.Descriptor instead.
 func (*ClientList) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{14}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ClientList) GetClients() []*Client {
@@ -984,7 +886,7 @@ type DisconnectClientsRequest struct {
 
 func (x *DisconnectClientsRequest) Reset() {
 	*x = DisconnectClientsRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[15]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -996,7 +898,7 @@ func (x *DisconnectClientsRequest) String() string {
 func (*DisconnectClientsRequest) ProtoMessage() {}
 
 func (x *DisconnectClientsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[15]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1009,7 +911,7 @@ func (x *DisconnectClientsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisconnectClientsRequest.ProtoReflect.Descriptor instead.
 func (*DisconnectClientsRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{15}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DisconnectClientsRequest) GetVolume() string {
@@ -1043,7 +945,7 @@ type Stall struct {
 
 func (x *Stall) Reset() {
 	*x = Stall{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[16]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1055,7 +957,7 @@ func (x *Stall) String() string {
 func (*Stall) ProtoMessage() {}
 
 func (x *Stall) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[16]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1068,7 +970,7 @@ func (x *Stall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stall.ProtoReflect.Descriptor instead.
 func (*Stall) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{16}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Stall) GetCopyset() uint32 {
@@ -1137,7 +1039,7 @@ type Status struct {
 
 func (x *Status) Reset() {
 	*x = Status{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[17]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1149,7 +1051,7 @@ func (x *Status) String() string {
 func (*Status) ProtoMessage() {}
 
 func (x *Status) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[17]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1162,7 +1064,7 @@ func (x *Status) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Status.ProtoReflect.Descriptor instead.
 func (*Status) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{17}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Status) GetVersion() string {
@@ -1263,7 +1165,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[18]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1275,7 +1177,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[18]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1288,7 +1190,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{18}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Trouble) GetVolume() string {
@@ -1343,7 +1245,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[19]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1355,7 +1257,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[19]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1368,7 +1270,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{19}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Device) GetPath() string {
@@ -1471,7 +1373,7 @@ type DeviceList struct {
 
 func (x *DeviceList) Reset() {
 	*x = DeviceList{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[20]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1483,7 +1385,7 @@ func (x *DeviceList) String() string {
 func (*DeviceList) ProtoMessage() {}
 
 func (x *DeviceList) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[20]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1496,7 +1398,7 @@ func (x *DeviceList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceList.ProtoReflect.Descriptor instead.
 func (*DeviceList) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{20}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DeviceList) GetDevices() []*Device {
@@ -1531,7 +1433,7 @@ type MapVolumeRequest struct {
 
 func (x *MapVolumeRequest) Reset() {
 	*x = MapVolumeRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[21]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1543,7 +1445,7 @@ func (x *MapVolumeRequest) String() string {
 func (*MapVolumeRequest) ProtoMessage() {}
 
 func (x *MapVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[21]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1556,7 +1458,7 @@ func (x *MapVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapVolumeRequest.ProtoReflect.Descriptor instead.
 func (*MapVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{21}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MapVolumeRequest) GetVolume() string {
@@ -1648,7 +1550,7 @@ type UnmapDeviceRequest struct {
 
 func (x *UnmapDeviceRequest) Reset() {
 	*x = UnmapDeviceRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[22]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1660,7 +1562,7 @@ func (x *UnmapDeviceRequest) String() string {
 func (*UnmapDeviceRequest) ProtoMessage() {}
 
 func (x *UnmapDeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[22]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1673,7 +1575,7 @@ func (x *UnmapDeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmapDeviceRequest.ProtoReflect.Descriptor instead.
 func (*UnmapDeviceRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{22}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *UnmapDeviceRequest) GetTarget() string {
@@ -1698,7 +1600,7 @@ type ListDevicesRequest struct {
 
 func (x *ListDevicesRequest) Reset() {
 	*x = ListDevicesRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[23]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1710,7 +1612,7 @@ func (x *ListDevicesRequest) String() string {
 func (*ListDevicesRequest) ProtoMessage() {}
 
 func (x *ListDevicesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[23]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1723,7 +1625,7 @@ func (x *ListDevicesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDevicesRequest.ProtoReflect.Descriptor instead.
 func (*ListDevicesRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{23}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{21}
 }
 
 // Target is an iSCSI target.
@@ -1743,7 +1645,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[24]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1755,7 +1657,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[24]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1768,7 +1670,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{24}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Target) GetName() string {
@@ -1835,7 +1737,7 @@ type Unit struct {
 
 func (x *Unit) Reset() {
 	*x = Unit{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[25]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1847,7 +1749,7 @@ func (x *Unit) String() string {
 func (*Unit) ProtoMessage() {}
 
 func (x *Unit) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[25]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1860,7 +1762,7 @@ func (x *Unit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unit.ProtoReflect.Descriptor instead.
 func (*Unit) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{25}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Unit) GetNumber() int32 {
@@ -1917,7 +1819,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[26]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1929,7 +1831,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[26]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1942,7 +1844,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{26}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Access) GetInitiator() string {
@@ -1980,7 +1882,7 @@ type Login struct {
 
 func (x *Login) Reset() {
 	*x = Login{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[27]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1992,7 +1894,7 @@ func (x *Login) String() string {
 func (*Login) ProtoMessage() {}
 
 func (x *Login) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[27]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2005,7 +1907,7 @@ func (x *Login) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Login.ProtoReflect.Descriptor instead.
 func (*Login) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{27}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Login) GetUsers() []string {
@@ -2046,7 +1948,7 @@ type Session struct {
 
 func (x *Session) Reset() {
 	*x = Session{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[28]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2058,7 +1960,7 @@ func (x *Session) String() string {
 func (*Session) ProtoMessage() {}
 
 func (x *Session) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[28]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2071,7 +1973,7 @@ func (x *Session) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Session.ProtoReflect.Descriptor instead.
 func (*Session) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{28}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Session) GetInitiator() string {
@@ -2139,7 +2041,7 @@ type TargetList struct {
 
 func (x *TargetList) Reset() {
 	*x = TargetList{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[29]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2151,7 +2053,7 @@ func (x *TargetList) String() string {
 func (*TargetList) ProtoMessage() {}
 
 func (x *TargetList) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[29]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2164,7 +2066,7 @@ func (x *TargetList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TargetList.ProtoReflect.Descriptor instead.
 func (*TargetList) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{29}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TargetList) GetTargets() []*Target {
@@ -2184,7 +2086,7 @@ type CreateTargetRequest struct {
 
 func (x *CreateTargetRequest) Reset() {
 	*x = CreateTargetRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[30]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2196,7 +2098,7 @@ func (x *CreateTargetRequest) String() string {
 func (*CreateTargetRequest) ProtoMessage() {}
 
 func (x *CreateTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[30]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2209,7 +2111,7 @@ func (x *CreateTargetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTargetRequest.ProtoReflect.Descriptor instead.
 func (*CreateTargetRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{30}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CreateTargetRequest) GetName() string {
@@ -2234,7 +2136,7 @@ type ListTargetsRequest struct {
 
 func (x *ListTargetsRequest) Reset() {
 	*x = ListTargetsRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[31]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2246,7 +2148,7 @@ func (x *ListTargetsRequest) String() string {
 func (*ListTargetsRequest) ProtoMessage() {}
 
 func (x *ListTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[31]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2259,7 +2161,7 @@ func (x *ListTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{31}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{29}
 }
 
 type GetTargetRequest struct {
@@ -2271,7 +2173,7 @@ type GetTargetRequest struct {
 
 func (x *GetTargetRequest) Reset() {
 	*x = GetTargetRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[32]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2283,7 +2185,7 @@ func (x *GetTargetRequest) String() string {
 func (*GetTargetRequest) ProtoMessage() {}
 
 func (x *GetTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[32]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2296,7 +2198,7 @@ func (x *GetTargetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTargetRequest.ProtoReflect.Descriptor instead.
 func (*GetTargetRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{32}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetTargetRequest) GetName() string {
@@ -2317,7 +2219,7 @@ type RemoveTargetRequest struct {
 
 func (x *RemoveTargetRequest) Reset() {
 	*x = RemoveTargetRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[33]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2329,7 +2231,7 @@ func (x *RemoveTargetRequest) String() string {
 func (*RemoveTargetRequest) ProtoMessage() {}
 
 func (x *RemoveTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[33]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2342,7 +2244,7 @@ func (x *RemoveTargetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveTargetRequest.ProtoReflect.Descriptor instead.
 func (*RemoveTargetRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{33}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RemoveTargetRequest) GetName() string {
@@ -2367,7 +2269,7 @@ type RemoveTargetReply struct {
 
 func (x *RemoveTargetReply) Reset() {
 	*x = RemoveTargetReply{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[34]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2379,7 +2281,7 @@ func (x *RemoveTargetReply) String() string {
 func (*RemoveTargetReply) ProtoMessage() {}
 
 func (x *RemoveTargetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[34]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2392,7 +2294,7 @@ func (x *RemoveTargetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveTargetReply.ProtoReflect.Descriptor instead.
 func (*RemoveTargetReply) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{34}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{32}
 }
 
 // A number of -1 asks for the lowest free one, physical blocks of 0 for the default.
@@ -2410,7 +2312,7 @@ type AddUnitRequest struct {
 
 func (x *AddUnitRequest) Reset() {
 	*x = AddUnitRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[35]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2422,7 +2324,7 @@ func (x *AddUnitRequest) String() string {
 func (*AddUnitRequest) ProtoMessage() {}
 
 func (x *AddUnitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[35]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2435,7 +2337,7 @@ func (x *AddUnitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddUnitRequest.ProtoReflect.Descriptor instead.
 func (*AddUnitRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{35}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AddUnitRequest) GetTarget() string {
@@ -2493,7 +2395,7 @@ type RemoveUnitRequest struct {
 
 func (x *RemoveUnitRequest) Reset() {
 	*x = RemoveUnitRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[36]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2505,7 +2407,7 @@ func (x *RemoveUnitRequest) String() string {
 func (*RemoveUnitRequest) ProtoMessage() {}
 
 func (x *RemoveUnitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[36]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2518,7 +2420,7 @@ func (x *RemoveUnitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveUnitRequest.ProtoReflect.Descriptor instead.
 func (*RemoveUnitRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{36}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RemoveUnitRequest) GetTarget() string {
@@ -2552,7 +2454,7 @@ type AllowInitiatorRequest struct {
 
 func (x *AllowInitiatorRequest) Reset() {
 	*x = AllowInitiatorRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[37]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2564,7 +2466,7 @@ func (x *AllowInitiatorRequest) String() string {
 func (*AllowInitiatorRequest) ProtoMessage() {}
 
 func (x *AllowInitiatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[37]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2577,7 +2479,7 @@ func (x *AllowInitiatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowInitiatorRequest.ProtoReflect.Descriptor instead.
 func (*AllowInitiatorRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{37}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *AllowInitiatorRequest) GetTarget() string {
@@ -2604,7 +2506,7 @@ type DisallowInitiatorRequest struct {
 
 func (x *DisallowInitiatorRequest) Reset() {
 	*x = DisallowInitiatorRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[38]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2616,7 +2518,7 @@ func (x *DisallowInitiatorRequest) String() string {
 func (*DisallowInitiatorRequest) ProtoMessage() {}
 
 func (x *DisallowInitiatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[38]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2629,7 +2531,7 @@ func (x *DisallowInitiatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisallowInitiatorRequest.ProtoReflect.Descriptor instead.
 func (*DisallowInitiatorRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{38}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DisallowInitiatorRequest) GetTarget() string {
@@ -2657,7 +2559,7 @@ type GetLoginRequest struct {
 
 func (x *GetLoginRequest) Reset() {
 	*x = GetLoginRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[39]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2669,7 +2571,7 @@ func (x *GetLoginRequest) String() string {
 func (*GetLoginRequest) ProtoMessage() {}
 
 func (x *GetLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[39]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2682,7 +2584,7 @@ func (x *GetLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLoginRequest.ProtoReflect.Descriptor instead.
 func (*GetLoginRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{39}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetLoginRequest) GetTarget() string {
@@ -2706,7 +2608,7 @@ type SetCredentialRequest struct {
 
 func (x *SetCredentialRequest) Reset() {
 	*x = SetCredentialRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[40]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2718,7 +2620,7 @@ func (x *SetCredentialRequest) String() string {
 func (*SetCredentialRequest) ProtoMessage() {}
 
 func (x *SetCredentialRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[40]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2731,7 +2633,7 @@ func (x *SetCredentialRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCredentialRequest.ProtoReflect.Descriptor instead.
 func (*SetCredentialRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{40}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SetCredentialRequest) GetTarget() string {
@@ -2780,7 +2682,7 @@ type RemoveCredentialRequest struct {
 
 func (x *RemoveCredentialRequest) Reset() {
 	*x = RemoveCredentialRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[41]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2792,7 +2694,7 @@ func (x *RemoveCredentialRequest) String() string {
 func (*RemoveCredentialRequest) ProtoMessage() {}
 
 func (x *RemoveCredentialRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[41]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2805,7 +2707,7 @@ func (x *RemoveCredentialRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveCredentialRequest.ProtoReflect.Descriptor instead.
 func (*RemoveCredentialRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{41}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RemoveCredentialRequest) GetTarget() string {
@@ -2859,12 +2761,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"id_or_name\x18\x01 \x01(\tR\bidOrName\x12\x19\n" +
 	"\bnew_name\x18\x02 \x01(\tR\anewName\".\n" +
 	"\x16CreateSnapshotsRequest\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"G\n" +
-	"\x0fRollBackRequest\x12\x1a\n" +
-	"\bsnapshot\x18\x01 \x01(\tR\bsnapshot\x12\x18\n" +
-	"\adiscard\x18\x02 \x01(\bR\adiscard\"#\n" +
-	"\rRollBackReply\x12\x12\n" +
-	"\x04kept\x18\x01 \x01(\tR\x04kept\"0\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"0\n" +
 	"\x05Usage\x12'\n" +
 	"\x0fallocated_bytes\x18\x01 \x01(\x03R\x0eallocatedBytes\"\x12\n" +
 	"\x10GetStatusRequest\"\xec\x03\n" +
@@ -3055,7 +2952,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\x17RemoveCredentialRequest\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x16\n" +
 	"\x06mutual\x18\x02 \x01(\bR\x06mutual\x12\x12\n" +
-	"\x04user\x18\x03 \x01(\tR\x04user2\xbb\x16\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user2\xe3\x15\n" +
 	"\aControl\x12S\n" +
 	"\fCreateVolume\x12).curve.nbd.control.v1.CreateVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12Q\n" +
 	"\vListVolumes\x12$.curve.nbd.mds.v1.ListVolumesRequest\x1a\x1c.curve.nbd.mds.v1.VolumePage\x12I\n" +
@@ -3068,8 +2965,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\rRecoverVolume\x12*.curve.nbd.control.v1.RecoverVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12]\n" +
 	"\x0fCreateSnapshots\x12,.curve.nbd.control.v1.CreateSnapshotsRequest\x1a\x1c.curve.nbd.mds.v1.VolumePage\x12Q\n" +
 	"\rListSnapshots\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x1c.curve.nbd.mds.v1.VolumePage\x12N\n" +
-	"\x0eRemoveSnapshot\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12V\n" +
-	"\bRollBack\x12%.curve.nbd.control.v1.RollBackRequest\x1a#.curve.nbd.control.v1.RollBackReply\x12K\n" +
+	"\x0eRemoveSnapshot\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12K\n" +
 	"\bGetUsage\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x1b.curve.nbd.control.v1.Usage\x12Q\n" +
 	"\tGetStatus\x12&.curve.nbd.control.v1.GetStatusRequest\x1a\x1c.curve.nbd.control.v1.Status\x12e\n" +
 	"\x11DisconnectClients\x12..curve.nbd.control.v1.DisconnectClientsRequest\x1a .curve.nbd.control.v1.ClientList\x12U\n" +
@@ -3104,7 +3000,7 @@ func file_gateway_control_controlpb_control_proto_rawDescGZIP() []byte {
 	return file_gateway_control_controlpb_control_proto_rawDescData
 }
 
-var file_gateway_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_gateway_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_gateway_control_controlpb_control_proto_goTypes = []any{
 	(*Permission)(nil),               // 0: curve.nbd.control.v1.Permission
 	(*PermissionList)(nil),           // 1: curve.nbd.control.v1.PermissionList
@@ -3114,134 +3010,130 @@ var file_gateway_control_controlpb_control_proto_goTypes = []any{
 	(*RemoveVolumeRequest)(nil),      // 5: curve.nbd.control.v1.RemoveVolumeRequest
 	(*RecoverVolumeRequest)(nil),     // 6: curve.nbd.control.v1.RecoverVolumeRequest
 	(*CreateSnapshotsRequest)(nil),   // 7: curve.nbd.control.v1.CreateSnapshotsRequest
-	(*RollBackRequest)(nil),          // 8: curve.nbd.control.v1.RollBackRequest
-	(*RollBackReply)(nil),            // 9: curve.nbd.control.v1.RollBackReply
-	(*Usage)(nil),                    // 10: curve.nbd.control.v1.Usage
-	(*GetStatusRequest)(nil),         // 11: curve.nbd.control.v1.GetStatusRequest
-	(*Export)(nil),                   // 12: curve.nbd.control.v1.Export
-	(*Client)(nil),                   // 13: curve.nbd.control.v1.Client
-	(*ClientList)(nil),               // 14: curve.nbd.control.v1.ClientList
-	(*DisconnectClientsRequest)(nil), // 15: curve.nbd.control.v1.DisconnectClientsRequest
-	(*Stall)(nil),                    // 16: curve.nbd.control.v1.Stall
-	(*Status)(nil),                   // 17: curve.nbd.control.v1.Status
-	(*Trouble)(nil),                  // 18: curve.nbd.control.v1.Trouble
-	(*Device)(nil),                   // 19: curve.nbd.control.v1.Device
-	(*DeviceList)(nil),               // 20: curve.nbd.control.v1.DeviceList
-	(*MapVolumeRequest)(nil),         // 21: curve.nbd.control.v1.MapVolumeRequest
-	(*UnmapDeviceRequest)(nil),       // 22: curve.nbd.control.v1.UnmapDeviceRequest
-	(*ListDevicesRequest)(nil),       // 23: curve.nbd.control.v1.ListDevicesRequest
-	(*Target)(nil),                   // 24: curve.nbd.control.v1.Target
-	(*Unit)(nil),                     // 25: curve.nbd.control.v1.Unit
-	(*Access)(nil),                   // 26: curve.nbd.control.v1.Access
-	(*Login)(nil),                    // 27: curve.nbd.control.v1.Login
-	(*Session)(nil),                  // 28: curve.nbd.control.v1.Session
-	(*TargetList)(nil),               // 29: curve.nbd.control.v1.TargetList
-	(*CreateTargetRequest)(nil),      // 30: curve.nbd.control.v1.CreateTargetRequest
-	(*ListTargetsRequest)(nil),       // 31: curve.nbd.control.v1.ListTargetsRequest
-	(*GetTargetRequest)(nil),         // 32: curve.nbd.control.v1.GetTargetRequest
-	(*RemoveTargetRequest)(nil),      // 33: curve.nbd.control.v1.RemoveTargetRequest
-	(*RemoveTargetReply)(nil),        // 34: curve.nbd.control.v1.RemoveTargetReply
-	(*AddUnitRequest)(nil),           // 35: curve.nbd.control.v1.AddUnitRequest
-	(*RemoveUnitRequest)(nil),        // 36: curve.nbd.control.v1.RemoveUnitRequest
-	(*AllowInitiatorRequest)(nil),    // 37: curve.nbd.control.v1.AllowInitiatorRequest
-	(*DisallowInitiatorRequest)(nil), // 38: curve.nbd.control.v1.DisallowInitiatorRequest
-	(*GetLoginRequest)(nil),          // 39: curve.nbd.control.v1.GetLoginRequest
-	(*SetCredentialRequest)(nil),     // 40: curve.nbd.control.v1.SetCredentialRequest
-	(*RemoveCredentialRequest)(nil),  // 41: curve.nbd.control.v1.RemoveCredentialRequest
-	(*pb.Geometry)(nil),              // 42: curve.nbd.mds.v1.Geometry
-	(*pb.Qos)(nil),                   // 43: curve.nbd.mds.v1.Qos
-	(*pb.ListVolumesRequest)(nil),    // 44: curve.nbd.mds.v1.ListVolumesRequest
-	(*pb.GetVolumeRequest)(nil),      // 45: curve.nbd.mds.v1.GetVolumeRequest
-	(*pb.ResizeVolumeRequest)(nil),   // 46: curve.nbd.mds.v1.ResizeVolumeRequest
-	(*pb.SetQosRequest)(nil),         // 47: curve.nbd.mds.v1.SetQosRequest
-	(*pb.ListRecycledRequest)(nil),   // 48: curve.nbd.mds.v1.ListRecycledRequest
-	(*pb.Volume)(nil),                // 49: curve.nbd.mds.v1.Volume
-	(*pb.VolumePage)(nil),            // 50: curve.nbd.mds.v1.VolumePage
+	(*Usage)(nil),                    // 8: curve.nbd.control.v1.Usage
+	(*GetStatusRequest)(nil),         // 9: curve.nbd.control.v1.GetStatusRequest
+	(*Export)(nil),                   // 10: curve.nbd.control.v1.Export
+	(*Client)(nil),                   // 11: curve.nbd.control.v1.Client
+	(*ClientList)(nil),               // 12: curve.nbd.control.v1.ClientList
+	(*DisconnectClientsRequest)(nil), // 13: curve.nbd.control.v1.DisconnectClientsRequest
+	(*Stall)(nil),                    // 14: curve.nbd.control.v1.Stall
+	(*Status)(nil),                   // 15: curve.nbd.control.v1.Status
+	(*Trouble)(nil),                  // 16: curve.nbd.control.v1.Trouble
+	(*Device)(nil),                   // 17: curve.nbd.control.v1.Device
+	(*DeviceList)(nil),               // 18: curve.nbd.control.v1.DeviceList
+	(*MapVolumeRequest)(nil),         // 19: curve.nbd.control.v1.MapVolumeRequest
+	(*UnmapDeviceRequest)(nil),       // 20: curve.nbd.control.v1.UnmapDeviceRequest
+	(*ListDevicesRequest)(nil),       // 21: curve.nbd.control.v1.ListDevicesRequest
+	(*Target)(nil),                   // 22: curve.nbd.control.v1.Target
+	(*Unit)(nil),                     // 23: curve.nbd.control.v1.Unit
+	(*Access)(nil),                   // 24: curve.nbd.control.v1.Access
+	(*Login)(nil),                    // 25: curve.nbd.control.v1.Login
+	(*Session)(nil),                  // 26: curve.nbd.control.v1.Session
+	(*TargetList)(nil),               // 27: curve.nbd.control.v1.TargetList
+	(*CreateTargetRequest)(nil),      // 28: curve.nbd.control.v1.CreateTargetRequest
+	(*ListTargetsRequest)(nil),       // 29: curve.nbd.control.v1.ListTargetsRequest
+	(*GetTargetRequest)(nil),         // 30: curve.nbd.control.v1.GetTargetRequest
+	(*RemoveTargetRequest)(nil),      // 31: curve.nbd.control.v1.RemoveTargetRequest
+	(*RemoveTargetReply)(nil),        // 32: curve.nbd.control.v1.RemoveTargetReply
+	(*AddUnitRequest)(nil),           // 33: curve.nbd.control.v1.AddUnitRequest
+	(*RemoveUnitRequest)(nil),        // 34: curve.nbd.control.v1.RemoveUnitRequest
+	(*AllowInitiatorRequest)(nil),    // 35: curve.nbd.control.v1.AllowInitiatorRequest
+	(*DisallowInitiatorRequest)(nil), // 36: curve.nbd.control.v1.DisallowInitiatorRequest
+	(*GetLoginRequest)(nil),          // 37: curve.nbd.control.v1.GetLoginRequest
+	(*SetCredentialRequest)(nil),     // 38: curve.nbd.control.v1.SetCredentialRequest
+	(*RemoveCredentialRequest)(nil),  // 39: curve.nbd.control.v1.RemoveCredentialRequest
+	(*pb.Geometry)(nil),              // 40: curve.nbd.mds.v1.Geometry
+	(*pb.Qos)(nil),                   // 41: curve.nbd.mds.v1.Qos
+	(*pb.ListVolumesRequest)(nil),    // 42: curve.nbd.mds.v1.ListVolumesRequest
+	(*pb.GetVolumeRequest)(nil),      // 43: curve.nbd.mds.v1.GetVolumeRequest
+	(*pb.ResizeVolumeRequest)(nil),   // 44: curve.nbd.mds.v1.ResizeVolumeRequest
+	(*pb.SetQosRequest)(nil),         // 45: curve.nbd.mds.v1.SetQosRequest
+	(*pb.ListRecycledRequest)(nil),   // 46: curve.nbd.mds.v1.ListRecycledRequest
+	(*pb.Volume)(nil),                // 47: curve.nbd.mds.v1.Volume
+	(*pb.VolumePage)(nil),            // 48: curve.nbd.mds.v1.VolumePage
 }
 var file_gateway_control_controlpb_control_proto_depIdxs = []int32{
 	0,  // 0: curve.nbd.control.v1.PermissionList.permissions:type_name -> curve.nbd.control.v1.Permission
-	42, // 1: curve.nbd.control.v1.CreateVolumeRequest.geometry:type_name -> curve.nbd.mds.v1.Geometry
-	43, // 2: curve.nbd.control.v1.CreateVolumeRequest.qos:type_name -> curve.nbd.mds.v1.Qos
-	16, // 3: curve.nbd.control.v1.Export.stalls:type_name -> curve.nbd.control.v1.Stall
-	13, // 4: curve.nbd.control.v1.Export.clients:type_name -> curve.nbd.control.v1.Client
-	13, // 5: curve.nbd.control.v1.ClientList.clients:type_name -> curve.nbd.control.v1.Client
-	12, // 6: curve.nbd.control.v1.Status.exports:type_name -> curve.nbd.control.v1.Export
-	18, // 7: curve.nbd.control.v1.Status.troubles:type_name -> curve.nbd.control.v1.Trouble
-	19, // 8: curve.nbd.control.v1.DeviceList.devices:type_name -> curve.nbd.control.v1.Device
-	25, // 9: curve.nbd.control.v1.Target.units:type_name -> curve.nbd.control.v1.Unit
-	26, // 10: curve.nbd.control.v1.Target.access:type_name -> curve.nbd.control.v1.Access
-	27, // 11: curve.nbd.control.v1.Target.login:type_name -> curve.nbd.control.v1.Login
-	28, // 12: curve.nbd.control.v1.Target.sessions:type_name -> curve.nbd.control.v1.Session
-	24, // 13: curve.nbd.control.v1.TargetList.targets:type_name -> curve.nbd.control.v1.Target
-	26, // 14: curve.nbd.control.v1.AllowInitiatorRequest.access:type_name -> curve.nbd.control.v1.Access
+	40, // 1: curve.nbd.control.v1.CreateVolumeRequest.geometry:type_name -> curve.nbd.mds.v1.Geometry
+	41, // 2: curve.nbd.control.v1.CreateVolumeRequest.qos:type_name -> curve.nbd.mds.v1.Qos
+	14, // 3: curve.nbd.control.v1.Export.stalls:type_name -> curve.nbd.control.v1.Stall
+	11, // 4: curve.nbd.control.v1.Export.clients:type_name -> curve.nbd.control.v1.Client
+	11, // 5: curve.nbd.control.v1.ClientList.clients:type_name -> curve.nbd.control.v1.Client
+	10, // 6: curve.nbd.control.v1.Status.exports:type_name -> curve.nbd.control.v1.Export
+	16, // 7: curve.nbd.control.v1.Status.troubles:type_name -> curve.nbd.control.v1.Trouble
+	17, // 8: curve.nbd.control.v1.DeviceList.devices:type_name -> curve.nbd.control.v1.Device
+	23, // 9: curve.nbd.control.v1.Target.units:type_name -> curve.nbd.control.v1.Unit
+	24, // 10: curve.nbd.control.v1.Target.access:type_name -> curve.nbd.control.v1.Access
+	25, // 11: curve.nbd.control.v1.Target.login:type_name -> curve.nbd.control.v1.Login
+	26, // 12: curve.nbd.control.v1.Target.sessions:type_name -> curve.nbd.control.v1.Session
+	22, // 13: curve.nbd.control.v1.TargetList.targets:type_name -> curve.nbd.control.v1.Target
+	24, // 14: curve.nbd.control.v1.AllowInitiatorRequest.access:type_name -> curve.nbd.control.v1.Access
 	3,  // 15: curve.nbd.control.v1.Control.CreateVolume:input_type -> curve.nbd.control.v1.CreateVolumeRequest
-	44, // 16: curve.nbd.control.v1.Control.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
-	45, // 17: curve.nbd.control.v1.Control.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	46, // 18: curve.nbd.control.v1.Control.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
-	47, // 19: curve.nbd.control.v1.Control.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
+	42, // 16: curve.nbd.control.v1.Control.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
+	43, // 17: curve.nbd.control.v1.Control.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	44, // 18: curve.nbd.control.v1.Control.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
+	45, // 19: curve.nbd.control.v1.Control.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
 	4,  // 20: curve.nbd.control.v1.Control.RenameVolume:input_type -> curve.nbd.control.v1.RenameVolumeRequest
 	5,  // 21: curve.nbd.control.v1.Control.RemoveVolume:input_type -> curve.nbd.control.v1.RemoveVolumeRequest
-	48, // 22: curve.nbd.control.v1.Control.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
+	46, // 22: curve.nbd.control.v1.Control.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
 	6,  // 23: curve.nbd.control.v1.Control.RecoverVolume:input_type -> curve.nbd.control.v1.RecoverVolumeRequest
 	7,  // 24: curve.nbd.control.v1.Control.CreateSnapshots:input_type -> curve.nbd.control.v1.CreateSnapshotsRequest
-	45, // 25: curve.nbd.control.v1.Control.ListSnapshots:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	45, // 26: curve.nbd.control.v1.Control.RemoveSnapshot:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	8,  // 27: curve.nbd.control.v1.Control.RollBack:input_type -> curve.nbd.control.v1.RollBackRequest
-	45, // 28: curve.nbd.control.v1.Control.GetUsage:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	11, // 29: curve.nbd.control.v1.Control.GetStatus:input_type -> curve.nbd.control.v1.GetStatusRequest
-	15, // 30: curve.nbd.control.v1.Control.DisconnectClients:input_type -> curve.nbd.control.v1.DisconnectClientsRequest
-	0,  // 31: curve.nbd.control.v1.Control.AllowClient:input_type -> curve.nbd.control.v1.Permission
-	0,  // 32: curve.nbd.control.v1.Control.DisallowClient:input_type -> curve.nbd.control.v1.Permission
-	2,  // 33: curve.nbd.control.v1.Control.ListPermissions:input_type -> curve.nbd.control.v1.ListPermissionsRequest
-	21, // 34: curve.nbd.control.v1.Control.MapVolume:input_type -> curve.nbd.control.v1.MapVolumeRequest
-	22, // 35: curve.nbd.control.v1.Control.UnmapDevice:input_type -> curve.nbd.control.v1.UnmapDeviceRequest
-	23, // 36: curve.nbd.control.v1.Control.ListDevices:input_type -> curve.nbd.control.v1.ListDevicesRequest
-	30, // 37: curve.nbd.control.v1.Control.CreateTarget:input_type -> curve.nbd.control.v1.CreateTargetRequest
-	31, // 38: curve.nbd.control.v1.Control.ListTargets:input_type -> curve.nbd.control.v1.ListTargetsRequest
-	32, // 39: curve.nbd.control.v1.Control.GetTarget:input_type -> curve.nbd.control.v1.GetTargetRequest
-	33, // 40: curve.nbd.control.v1.Control.RemoveTarget:input_type -> curve.nbd.control.v1.RemoveTargetRequest
-	35, // 41: curve.nbd.control.v1.Control.AddUnit:input_type -> curve.nbd.control.v1.AddUnitRequest
-	36, // 42: curve.nbd.control.v1.Control.RemoveUnit:input_type -> curve.nbd.control.v1.RemoveUnitRequest
-	37, // 43: curve.nbd.control.v1.Control.AllowInitiator:input_type -> curve.nbd.control.v1.AllowInitiatorRequest
-	38, // 44: curve.nbd.control.v1.Control.DisallowInitiator:input_type -> curve.nbd.control.v1.DisallowInitiatorRequest
-	39, // 45: curve.nbd.control.v1.Control.GetLogin:input_type -> curve.nbd.control.v1.GetLoginRequest
-	40, // 46: curve.nbd.control.v1.Control.SetCredential:input_type -> curve.nbd.control.v1.SetCredentialRequest
-	41, // 47: curve.nbd.control.v1.Control.RemoveCredential:input_type -> curve.nbd.control.v1.RemoveCredentialRequest
-	49, // 48: curve.nbd.control.v1.Control.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
-	50, // 49: curve.nbd.control.v1.Control.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
-	49, // 50: curve.nbd.control.v1.Control.GetVolume:output_type -> curve.nbd.mds.v1.Volume
-	49, // 51: curve.nbd.control.v1.Control.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
-	49, // 52: curve.nbd.control.v1.Control.SetQos:output_type -> curve.nbd.mds.v1.Volume
-	49, // 53: curve.nbd.control.v1.Control.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
-	49, // 54: curve.nbd.control.v1.Control.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
-	50, // 55: curve.nbd.control.v1.Control.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
-	49, // 56: curve.nbd.control.v1.Control.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
-	50, // 57: curve.nbd.control.v1.Control.CreateSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	50, // 58: curve.nbd.control.v1.Control.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	49, // 59: curve.nbd.control.v1.Control.RemoveSnapshot:output_type -> curve.nbd.mds.v1.Volume
-	9,  // 60: curve.nbd.control.v1.Control.RollBack:output_type -> curve.nbd.control.v1.RollBackReply
-	10, // 61: curve.nbd.control.v1.Control.GetUsage:output_type -> curve.nbd.control.v1.Usage
-	17, // 62: curve.nbd.control.v1.Control.GetStatus:output_type -> curve.nbd.control.v1.Status
-	14, // 63: curve.nbd.control.v1.Control.DisconnectClients:output_type -> curve.nbd.control.v1.ClientList
-	1,  // 64: curve.nbd.control.v1.Control.AllowClient:output_type -> curve.nbd.control.v1.PermissionList
-	1,  // 65: curve.nbd.control.v1.Control.DisallowClient:output_type -> curve.nbd.control.v1.PermissionList
-	1,  // 66: curve.nbd.control.v1.Control.ListPermissions:output_type -> curve.nbd.control.v1.PermissionList
-	19, // 67: curve.nbd.control.v1.Control.MapVolume:output_type -> curve.nbd.control.v1.Device
-	19, // 68: curve.nbd.control.v1.Control.UnmapDevice:output_type -> curve.nbd.control.v1.Device
-	20, // 69: curve.nbd.control.v1.Control.ListDevices:output_type -> curve.nbd.control.v1.DeviceList
-	24, // 70: curve.nbd.control.v1.Control.CreateTarget:output_type -> curve.nbd.control.v1.Target
-	29, // 71: curve.nbd.control.v1.Control.ListTargets:output_type -> curve.nbd.control.v1.TargetList
-	24, // 72: curve.nbd.control.v1.Control.GetTarget:output_type -> curve.nbd.control.v1.Target
-	34, // 73: curve.nbd.control.v1.Control.RemoveTarget:output_type -> curve.nbd.control.v1.RemoveTargetReply
-	25, // 74: curve.nbd.control.v1.Control.AddUnit:output_type -> curve.nbd.control.v1.Unit
-	25, // 75: curve.nbd.control.v1.Control.RemoveUnit:output_type -> curve.nbd.control.v1.Unit
-	24, // 76: curve.nbd.control.v1.Control.AllowInitiator:output_type -> curve.nbd.control.v1.Target
-	24, // 77: curve.nbd.control.v1.Control.DisallowInitiator:output_type -> curve.nbd.control.v1.Target
-	27, // 78: curve.nbd.control.v1.Control.GetLogin:output_type -> curve.nbd.control.v1.Login
-	27, // 79: curve.nbd.control.v1.Control.SetCredential:output_type -> curve.nbd.control.v1.Login
-	27, // 80: curve.nbd.control.v1.Control.RemoveCredential:output_type -> curve.nbd.control.v1.Login
-	48, // [48:81] is the sub-list for method output_type
-	15, // [15:48] is the sub-list for method input_type
+	43, // 25: curve.nbd.control.v1.Control.ListSnapshots:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	43, // 26: curve.nbd.control.v1.Control.RemoveSnapshot:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	43, // 27: curve.nbd.control.v1.Control.GetUsage:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	9,  // 28: curve.nbd.control.v1.Control.GetStatus:input_type -> curve.nbd.control.v1.GetStatusRequest
+	13, // 29: curve.nbd.control.v1.Control.DisconnectClients:input_type -> curve.nbd.control.v1.DisconnectClientsRequest
+	0,  // 30: curve.nbd.control.v1.Control.AllowClient:input_type -> curve.nbd.control.v1.Permission
+	0,  // 31: curve.nbd.control.v1.Control.DisallowClient:input_type -> curve.nbd.control.v1.Permission
+	2,  // 32: curve.nbd.control.v1.Control.ListPermissions:input_type -> curve.nbd.control.v1.ListPermissionsRequest
+	19, // 33: curve.nbd.control.v1.Control.MapVolume:input_type -> curve.nbd.control.v1.MapVolumeRequest
+	20, // 34: curve.nbd.control.v1.Control.UnmapDevice:input_type -> curve.nbd.control.v1.UnmapDeviceRequest
+	21, // 35: curve.nbd.control.v1.Control.ListDevices:input_type -> curve.nbd.control.v1.ListDevicesRequest
+	28, // 36: curve.nbd.control.v1.Control.CreateTarget:input_type -> curve.nbd.control.v1.CreateTargetRequest
+	29, // 37: curve.nbd.control.v1.Control.ListTargets:input_type -> curve.nbd.control.v1.ListTargetsRequest
+	30, // 38: curve.nbd.control.v1.Control.GetTarget:input_type -> curve.nbd.control.v1.GetTargetRequest
+	31, // 39: curve.nbd.control.v1.Control.RemoveTarget:input_type -> curve.nbd.control.v1.RemoveTargetRequest
+	33, // 40: curve.nbd.control.v1.Control.AddUnit:input_type -> curve.nbd.control.v1.AddUnitRequest
+	34, // 41: curve.nbd.control.v1.Control.RemoveUnit:input_type -> curve.nbd.control.v1.RemoveUnitRequest
+	35, // 42: curve.nbd.control.v1.Control.AllowInitiator:input_type -> curve.nbd.control.v1.AllowInitiatorRequest
+	36, // 43: curve.nbd.control.v1.Control.DisallowInitiator:input_type -> curve.nbd.control.v1.DisallowInitiatorRequest
+	37, // 44: curve.nbd.control.v1.Control.GetLogin:input_type -> curve.nbd.control.v1.GetLoginRequest
+	38, // 45: curve.nbd.control.v1.Control.SetCredential:input_type -> curve.nbd.control.v1.SetCredentialRequest
+	39, // 46: curve.nbd.control.v1.Control.RemoveCredential:input_type -> curve.nbd.control.v1.RemoveCredentialRequest
+	47, // 47: curve.nbd.control.v1.Control.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
+	48, // 48: curve.nbd.control.v1.Control.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
+	47, // 49: curve.nbd.control.v1.Control.GetVolume:output_type -> curve.nbd.mds.v1.Volume
+	47, // 50: curve.nbd.control.v1.Control.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
+	47, // 51: curve.nbd.control.v1.Control.SetQos:output_type -> curve.nbd.mds.v1.Volume
+	47, // 52: curve.nbd.control.v1.Control.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
+	47, // 53: curve.nbd.control.v1.Control.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
+	48, // 54: curve.nbd.control.v1.Control.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
+	47, // 55: curve.nbd.control.v1.Control.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
+	48, // 56: curve.nbd.control.v1.Control.CreateSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	48, // 57: curve.nbd.control.v1.Control.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	47, // 58: curve.nbd.control.v1.Control.RemoveSnapshot:output_type -> curve.nbd.mds.v1.Volume
+	8,  // 59: curve.nbd.control.v1.Control.GetUsage:output_type -> curve.nbd.control.v1.Usage
+	15, // 60: curve.nbd.control.v1.Control.GetStatus:output_type -> curve.nbd.control.v1.Status
+	12, // 61: curve.nbd.control.v1.Control.DisconnectClients:output_type -> curve.nbd.control.v1.ClientList
+	1,  // 62: curve.nbd.control.v1.Control.AllowClient:output_type -> curve.nbd.control.v1.PermissionList
+	1,  // 63: curve.nbd.control.v1.Control.DisallowClient:output_type -> curve.nbd.control.v1.PermissionList
+	1,  // 64: curve.nbd.control.v1.Control.ListPermissions:output_type -> curve.nbd.control.v1.PermissionList
+	17, // 65: curve.nbd.control.v1.Control.MapVolume:output_type -> curve.nbd.control.v1.Device
+	17, // 66: curve.nbd.control.v1.Control.UnmapDevice:output_type -> curve.nbd.control.v1.Device
+	18, // 67: curve.nbd.control.v1.Control.ListDevices:output_type -> curve.nbd.control.v1.DeviceList
+	22, // 68: curve.nbd.control.v1.Control.CreateTarget:output_type -> curve.nbd.control.v1.Target
+	27, // 69: curve.nbd.control.v1.Control.ListTargets:output_type -> curve.nbd.control.v1.TargetList
+	22, // 70: curve.nbd.control.v1.Control.GetTarget:output_type -> curve.nbd.control.v1.Target
+	32, // 71: curve.nbd.control.v1.Control.RemoveTarget:output_type -> curve.nbd.control.v1.RemoveTargetReply
+	23, // 72: curve.nbd.control.v1.Control.AddUnit:output_type -> curve.nbd.control.v1.Unit
+	23, // 73: curve.nbd.control.v1.Control.RemoveUnit:output_type -> curve.nbd.control.v1.Unit
+	22, // 74: curve.nbd.control.v1.Control.AllowInitiator:output_type -> curve.nbd.control.v1.Target
+	22, // 75: curve.nbd.control.v1.Control.DisallowInitiator:output_type -> curve.nbd.control.v1.Target
+	25, // 76: curve.nbd.control.v1.Control.GetLogin:output_type -> curve.nbd.control.v1.Login
+	25, // 77: curve.nbd.control.v1.Control.SetCredential:output_type -> curve.nbd.control.v1.Login
+	25, // 78: curve.nbd.control.v1.Control.RemoveCredential:output_type -> curve.nbd.control.v1.Login
+	47, // [47:79] is the sub-list for method output_type
+	15, // [15:47] is the sub-list for method input_type
 	15, // [15:15] is the sub-list for extension type_name
 	15, // [15:15] is the sub-list for extension extendee
 	0,  // [0:15] is the sub-list for field type_name
@@ -3258,7 +3150,7 @@ func file_gateway_control_controlpb_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_control_controlpb_control_proto_rawDesc), len(file_gateway_control_controlpb_control_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   42,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -40,7 +40,6 @@ const (
 	Control_CreateSnapshots_FullMethodName   = "/curve.nbd.control.v1.Control/CreateSnapshots"
 	Control_ListSnapshots_FullMethodName     = "/curve.nbd.control.v1.Control/ListSnapshots"
 	Control_RemoveSnapshot_FullMethodName    = "/curve.nbd.control.v1.Control/RemoveSnapshot"
-	Control_RollBack_FullMethodName          = "/curve.nbd.control.v1.Control/RollBack"
 	Control_GetUsage_FullMethodName          = "/curve.nbd.control.v1.Control/GetUsage"
 	Control_GetStatus_FullMethodName         = "/curve.nbd.control.v1.Control/GetStatus"
 	Control_DisconnectClients_FullMethodName = "/curve.nbd.control.v1.Control/DisconnectClients"
@@ -79,7 +78,6 @@ type ControlClient interface {
 	CreateSnapshots(ctx context.Context, in *CreateSnapshotsRequest, opts ...grpc.CallOption) (*pb.VolumePage, error)
 	ListSnapshots(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*pb.VolumePage, error)
 	RemoveSnapshot(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*pb.Volume, error)
-	RollBack(ctx context.Context, in *RollBackRequest, opts ...grpc.CallOption) (*RollBackReply, error)
 	GetUsage(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*Usage, error)
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*Status, error)
 	DisconnectClients(ctx context.Context, in *DisconnectClientsRequest, opts ...grpc.CallOption) (*ClientList, error)
@@ -224,16 +222,6 @@ func (c *controlClient) RemoveSnapshot(ctx context.Context, in *pb.GetVolumeRequ
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(pb.Volume)
 	err := c.cc.Invoke(ctx, Control_RemoveSnapshot_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *controlClient) RollBack(ctx context.Context, in *RollBackRequest, opts ...grpc.CallOption) (*RollBackReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(RollBackReply)
-	err := c.cc.Invoke(ctx, Control_RollBack_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -456,7 +444,6 @@ type ControlServer interface {
 	CreateSnapshots(context.Context, *CreateSnapshotsRequest) (*pb.VolumePage, error)
 	ListSnapshots(context.Context, *pb.GetVolumeRequest) (*pb.VolumePage, error)
 	RemoveSnapshot(context.Context, *pb.GetVolumeRequest) (*pb.Volume, error)
-	RollBack(context.Context, *RollBackRequest) (*RollBackReply, error)
 	GetUsage(context.Context, *pb.GetVolumeRequest) (*Usage, error)
 	GetStatus(context.Context, *GetStatusRequest) (*Status, error)
 	DisconnectClients(context.Context, *DisconnectClientsRequest) (*ClientList, error)
@@ -522,9 +509,6 @@ func (UnimplementedControlServer) ListSnapshots(context.Context, *pb.GetVolumeRe
 }
 func (UnimplementedControlServer) RemoveSnapshot(context.Context, *pb.GetVolumeRequest) (*pb.Volume, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveSnapshot not implemented")
-}
-func (UnimplementedControlServer) RollBack(context.Context, *RollBackRequest) (*RollBackReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method RollBack not implemented")
 }
 func (UnimplementedControlServer) GetUsage(context.Context, *pb.GetVolumeRequest) (*Usage, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetUsage not implemented")
@@ -819,24 +803,6 @@ func _Control_RemoveSnapshot_Handler(srv interface{}, ctx context.Context, dec f
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ControlServer).RemoveSnapshot(ctx, req.(*pb.GetVolumeRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Control_RollBack_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(RollBackRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(ControlServer).RollBack(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Control_RollBack_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(ControlServer).RollBack(ctx, req.(*RollBackRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1255,10 +1221,6 @@ var Control_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RemoveSnapshot",
 			Handler:    _Control_RemoveSnapshot_Handler,
-		},
-		{
-			MethodName: "RollBack",
-			Handler:    _Control_RollBack_Handler,
 		},
 		{
 			MethodName: "GetUsage",

@@ -1,0 +1,110 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/gateway/volumetask"
+)
+
+func volumeCloneCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "clone",
+		Usage:     "make a volume from a snapshot, without copying",
+		ArgsUsage: "VOLUME[@SNAPSHOT] NAME",
+		Description: `The clone can be used at once, and takes space only for what is written to it. It
+reads the rest from the snapshot, its source. Without @SNAPSHOT it begins as the
+volume is now. You may remove the source: its data stays while a clone needs it.
+
+   curve-nbd volume clone pg-data@monday test
+   curve-nbd volume clone pg-data test --full    # and copy all data, as flatten does`,
+		Flags: append([]cli.Flag{
+			&cli.BoolFlag{Name: "full", Usage: "flatten the clone; it can be used meanwhile"},
+		}, taskFlags()...),
+		BashComplete: completeSnapshots,
+		Action:       cloneVolume,
+	}
+}
+
+func cloneVolume(ctx *cli.Context) error {
+	args, err := arguments(ctx, "VOLUME[@SNAPSHOT]", "NAME")
+	if err != nil {
+		return err
+	}
+	if ctx.Bool("detach") && !ctx.Bool("full") {
+		return usagef("--detach is for --full: without that, there is nothing to wait for")
+	}
+	v, err := gatewayOf(ctx, "control").volume(ctx.Context, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		return gw.CloneVolume(deadline, args[0], args[1])
+	})
+	if err != nil {
+		return err
+	}
+	if ctx.Bool("full") {
+		t, err := followTask(ctx, startFlatten(v.Name))
+		if err == nil {
+			err = taskError(t)
+		}
+		if err != nil {
+			return fmt.Errorf("%s can be used, but needs its source until it is flattened: %w", v.Name, err)
+		}
+		if ctx.Bool("detach") {
+			return show(ctx, taskView(api.TaskOf(t)))
+		}
+		v.SourceName = ""
+	}
+	return show(ctx, viewOf(v))
+}
+
+func volumeFlattenCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "flatten",
+		Usage:     "make a clone independent of its source",
+		ArgsUsage: "NAME",
+		Description: `Copies to a clone what it still reads from its source. The clone can be used
+meanwhile, at any gateway. It is a task, and goes on after Ctrl-C or a crash.
+Snapshots that the clone had before need the source until you remove them.
+
+   curve-nbd volume flatten test
+   curve-nbd volume flatten test --detach`,
+		Flags:        taskFlags(),
+		BashComplete: completeVolumes,
+		Action: func(ctx *cli.Context) error {
+			args, err := arguments(ctx, "NAME")
+			if err != nil {
+				return err
+			}
+			return runTask(ctx, new(flattened), startFlatten(args[0]))
+		},
+	}
+}
+
+func startFlatten(name string) taskCall {
+	return func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
+		return gw.Layers().StartFlatten(deadline, &pb.GetVolumeRequest{Name: []byte(name)})
+	}
+}
+
+type flattened volumetask.Flattened
+
+func (f flattened) table(t table.Writer) {
+	t.AppendHeader(table.Row{"Flattened", "Snapshots that still need the source"})
+	t.AppendRow(table.Row{f.Volume, orDash(strings.Join(f.Dependent, ", "))})
+}
+
+// keptForClones ends the line that says that a volume or a snapshot was removed.
+func keptForClones(v backend.VolumeInfo) string {
+	if v.Clones == 0 {
+		return ""
+	}
+	return fmt.Sprintf("; its space comes back when its clones (%d) are flattened or purged", v.Clones)
+}

@@ -1,0 +1,55 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// Baseline looks a snapshot up for Handle.Changes.
+func (g *Gateway) Baseline(ctx context.Context, snapshot string) (*volume.Baseline, error) {
+	if !isSnapshot(snapshot) {
+		return nil, fmt.Errorf("%w: write VOLUME@SNAPSHOT", backend.ErrInvalid)
+	}
+	return volume.NewBaseline(ctx, g.meta, snapshot)
+}
+
+// EarlierSnapshots returns the names of the snapshots that an export can be compared with, oldest first.
+func (g *Gateway) EarlierSnapshots(ctx context.Context, export string) (names []string, err error) {
+	meta, ok := g.meta.(backend.Snapshots)
+	if !ok {
+		return nil, nil
+	}
+	of, _, _ := backend.SplitSnapshot(export)
+	all, err := meta.ListSnapshots(ctx, of)
+	for _, s := range all {
+		if s.Name == export {
+			break
+		}
+		names = append(names, s.Name)
+	}
+	return names, err
+}
+
+// Changes is that of volume.Volume.
+func (h *Handle) Changes(ctx context.Context, since *volume.Baseline, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
+	return h.export.extents(ctx, func(v *volume.Volume) ([]backend.Extent, error) {
+		return v.Changes(ctx, since, off, length, maxExtents, dst)
+	})
+}
+
+// Changes is Handle.Changes for names, from off to the end of the export. There are no extents at its end.
+func (g *Gateway) Changes(ctx context.Context, snapshot, export string, off int64, maxExtents int) ([]backend.Extent, error) {
+	since, err := g.Baseline(ctx, snapshot)
+	if err != nil {
+		return nil, err
+	}
+	h, err := g.OpenOrStandBy(ctx, export)
+	if err != nil {
+		return nil, err
+	}
+	defer h.Release()
+	return h.Changes(ctx, since, off, h.Info().Size-off, maxExtents, nil)
+}

@@ -1,0 +1,141 @@
+package volumetask
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/task"
+)
+
+const (
+	kindFlatten  = "flatten"
+	kindRollback = "rollback"
+)
+
+// Service starts the tasks.
+type Service struct {
+	gateway *gateway.Gateway
+	runner  *task.Runner
+}
+
+// New registers the kinds of work with a runner that does not serve yet.
+func New(g *gateway.Gateway, runner *task.Runner) *Service {
+	s := &Service{gateway: g, runner: runner}
+	runner.Register(kindFlatten, task.Kind{Run: s.flatten})
+	runner.Register(kindRollback, task.Kind{Run: s.rollBack, Urgent: true})
+	return s
+}
+
+type flattenArgs struct {
+	Volume backend.VolumeID `json:"volume"`
+}
+
+// Flattened is the result of a flatten.
+type Flattened struct {
+	Volume string `json:"volume"`
+	// Dependent are its snapshots from before, which still read from the source.
+	Dependent []string `json:"snapshots_with_source"`
+}
+
+// StartFlatten has a clone made independent of its source. For other volumes the task has nothing to do.
+func (s *Service) StartFlatten(ctx context.Context, name string) (task.Task, error) {
+	v, err := s.gateway.Volume(ctx, name)
+	if err == nil && v.State == backend.VolumeSnapshot {
+		err = fmt.Errorf("%w: a snapshot cannot change: `volume clone --full` makes an independent volume of it", backend.ErrInvalid)
+	}
+	if err != nil {
+		return task.Task{}, err
+	}
+	return s.runner.Start(ctx, task.Spec{Kind: kindFlatten, Subject: v.Name, Resource: "source of " + v.ID.String(), Args: flattenArgs{v.ID}})
+}
+
+func (s *Service) flatten(ctx context.Context, run *task.Run) (any, error) {
+	var args flattenArgs
+	if err := run.Load(&args, nil); err != nil {
+		return nil, err
+	}
+	v, err := s.find(ctx, args.Volume)
+	if err == nil && v.Source != 0 {
+		err = s.gateway.Flatten(ctx, v, run.Progress)
+	}
+	if elsewhere := new(gateway.ElsewhereError); errors.As(err, &elsewhere) {
+		err = cmp.Or(run.HandOver(ctx, elsewhere.Owner), err)
+	}
+	if err != nil {
+		return nil, againIfPassing(err)
+	}
+	snapshots, err := s.gateway.Snapshots(ctx, v.Name)
+	result := Flattened{Volume: v.Name, Dependent: []string{}}
+	for _, snapshot := range snapshots {
+		if snapshot.Source != 0 {
+			result.Dependent = append(result.Dependent, snapshot.Name)
+		}
+	}
+	return result, err
+}
+
+// find looks a volume up by its id, as it may have been renamed.
+func (s *Service) find(ctx context.Context, id backend.VolumeID) (backend.VolumeInfo, error) {
+	all, err := s.gateway.Volumes(ctx, "")
+	for _, v := range all {
+		if v.ID == id {
+			return v, nil
+		}
+	}
+	return backend.VolumeInfo{}, cmp.Or(err, fmt.Errorf("%w: the volume was removed", backend.ErrNotFound))
+}
+
+// againIfPassing has a task tried again if its volume has changed hands.
+func againIfPassing(err error) error {
+	if errors.Is(err, backend.ErrBusy) || errors.Is(err, backend.ErrStaleEpoch) || errors.Is(err, backend.ErrClosed) {
+		return task.Again(err)
+	}
+	return err
+}
+
+// RolledBack is the result of a rollback.
+type RolledBack struct {
+	Snapshot string `json:"snapshot"`
+	// Kept names the snapshot of what the volume was before, if one was made.
+	Kept string `json:"kept"`
+}
+
+// StartRollback is gateway.BeginRollback, and has a task do the rest. So a rollback that is refused is never
+// done later.
+func (s *Service) StartRollback(ctx context.Context, name string, discard bool) (task.Task, error) {
+	snapshot, err := s.gateway.Volume(ctx, name)
+	if err != nil {
+		return task.Task{}, err
+	}
+	id, _ := snapshot.ID.Split()
+	spec := task.Spec{Kind: kindRollback, Subject: snapshot.Name, Resource: "content of " + id.String()}
+	if err := s.runner.CheckFree(ctx, spec.Resource); err != nil {
+		return task.Task{}, err
+	}
+	kept, err := s.gateway.BeginRollback(ctx, snapshot.Name, discard)
+	if err != nil {
+		return task.Task{}, err
+	}
+	spec.Args = RolledBack{Snapshot: snapshot.Name, Kept: kept}
+	started, err := s.runner.Start(ctx, spec)
+	return started, unfinished(err)
+}
+
+func (s *Service) rollBack(ctx context.Context, run *task.Run) (any, error) {
+	var r RolledBack
+	if err := run.Load(&r, nil); err != nil {
+		return nil, err
+	}
+	return r, againIfPassing(unfinished(s.gateway.FinishRollback(ctx, r.Snapshot, run.Progress)))
+}
+
+func unfinished(err error) error {
+	if err != nil {
+		return fmt.Errorf("the volume cannot be opened until a rollback has succeeded: %w", err)
+	}
+	return nil
+}
