@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -20,9 +21,10 @@ const maxLongStatuses = 4
 
 // status serves BLOCK_STATUS on another goroutine, since it may wait for metadata. The reply
 // is encoded into the command's buffer.
-func (c *conn) status(cmd *command) error {
+func (c *conn) status(cmd *command) (err error) {
+	asked := contextSet(1)<<len(c.contexts) - 1
 	if cmd.Payload {
-		if err := c.statusFilter(cmd); err != nil {
+		if asked, err = c.statusFilter(cmd); err != nil {
 			var wire *wireError
 			if errors.As(err, &wire) {
 				return c.answer(cmd, err)
@@ -31,8 +33,8 @@ func (c *conn) status(cmd *command) error {
 		}
 	}
 	room := int64(0) // a single extent fits the buffer's head
-	if cmd.extents() > 1 {
-		room = int64(c.format.statusSize(maxExtents))
+	if n := asked.count(); n*cmd.extents(asked) > 1 {
+		room = int64(n * c.format.statusSize(cmd.extents(asked)))
 		if err := c.awaitLongStatus(); err != nil {
 			return err
 		}
@@ -41,7 +43,9 @@ func (c *conn) status(cmd *command) error {
 	if err != nil {
 		return err
 	}
-	c.statuses.add(c.newTask(cmd, buf))
+	t := c.newTask(cmd, buf)
+	t.contexts = asked
+	c.statuses.add(t)
 	return nil
 }
 
@@ -66,13 +70,16 @@ func (c *conn) awaitLongStatus() error {
 	}
 }
 
-// extents is how many extents the reply to a BLOCK_STATUS may have.
-func (cmd *command) extents() int {
+// extents is how many extents the reply to a BLOCK_STATUS may have for each context.
+func (cmd *command) extents(asked contextSet) int {
 	if cmd.Flags&cmdFlagReqOne != 0 {
 		return 1
 	}
-	return maxExtents
+	return maxExtents / asked.count()
 }
+
+// longStatus says whether the reply may have more than one extent.
+func (t *task) longStatus() bool { return t.contexts.count()*t.command.extents(t.contexts) > 1 }
 
 // statuses are the BLOCK_STATUS commands of a connection that wait for their extents. They
 // are served one after the other: while the extents of a fragmented chunk are collected, they
@@ -100,16 +107,8 @@ func (s *statuses) work() {
 	room := extentRooms.Get().(*[]backend.Extent)
 	defer extentRooms.Put(room)
 	for t := s.next(); t != nil; t = s.next() {
-		cmd, r, c := &t.command, &t.request, t.conn
-		var extents []backend.Extent
-		extents, r.Err = c.handle.Extents(c.Context(), cmd.offset(), cmd.length(), cmd.extents(), (*room)[:0])
-		if r.Err == nil {
-			r.Data = t.blockStatus(extents)
-		}
-		if cap(extents) > cap(*room) {
-			*room = extents
-		}
-		c.writer.Finish(t)
+		t.request.Data, t.request.Err = t.blockStatus(room)
+		t.conn.writer.Finish(t)
 	}
 }
 
@@ -130,24 +129,28 @@ func (s *statuses) next() *task {
 
 // statusFilter reads the payload form of BLOCK_STATUS (extension-ext-header):
 // the effect length, then the context ids that the client wants answered.
-func (c *conn) statusFilter(cmd *command) error {
+func (c *conn) statusFilter(cmd *command) (asked contextSet, err error) {
 	if cmd.Length < 12 || cmd.Length%4 != 0 || cmd.Length > bufferedWrite {
 		n := int64(cmd.Length)
 		if err := c.In.Discard(n); err != nil {
-			return err
+			return 0, err
 		}
-		return &wireError{errnoInval, fmt.Sprintf("block status payload of %d bytes", n)}
+		return 0, &wireError{errnoInval, fmt.Sprintf("block status payload of %d bytes", n)}
 	}
 	payload := c.In.Bytes()[:cmd.Length]
 	c.In.Skip(len(payload))
 	cmd.Length = binary.BigEndian.Uint64(payload)
-	if len(payload) != 12 || binary.BigEndian.Uint32(payload[8:]) != allocationContextID {
-		return &wireError{errnoInval, "block status for a context that was not negotiated"}
+	for id := range slices.Chunk(payload[8:], 4) {
+		i := binary.BigEndian.Uint32(id) - 1
+		if i >= uint32(len(c.contexts)) || asked&(1<<i) != 0 {
+			return 0, &wireError{errnoInval, "block status for a context that was not negotiated, or for one twice"}
+		}
+		asked |= 1 << i
 	}
 	if cmd.Length == 0 {
-		return &wireError{errnoInval, "block status of no bytes"}
+		return 0, &wireError{errnoInval, "block status of no bytes"}
 	}
-	return nil
+	return asked, nil
 }
 
 // statusSize is the size of a reply with that many extents.
@@ -158,31 +161,42 @@ func (f format) statusSize(extents int) int {
 	return structuredReplySize + 4 + 8*extents
 }
 
-// blockStatus encodes the extents into the task's buffer (proto.md,
-// NBD_REPLY_TYPE_BLOCK_STATUS and its _EXT): a context id, then length and state of
-// each.
-func (t *task) blockStatus(extents []backend.Extent) []byte {
+// blockStatus makes the reply in the task's buffer: a chunk for each context. room is for collecting extents.
+func (t *task) blockStatus(room *[]backend.Extent) ([]byte, error) {
+	reply := t.buffer.Head[:0]
+	if t.longStatus() {
+		reply = t.buffer.Data[:0]
+	}
+	for i, m := range t.conn.contexts {
+		if t.contexts&(1<<i) == 0 {
+			continue
+		}
+		extents, err := m.extents(t.conn, &t.command, t.command.extents(t.contexts), (*room)[:0])
+		if err != nil {
+			return nil, err
+		}
+		*room, reply = extents, t.appendStatus(reply, i, extents)
+	}
+	return reply, nil
+}
+
+// appendStatus appends the chunk of the i-th context (proto.md, NBD_REPLY_TYPE_BLOCK_STATUS and its _EXT):
+// its id, then length and state of each extent.
+func (t *task) appendStatus(reply []byte, i int, extents []backend.Extent) []byte {
 	f := t.conn.format
 	kind, size := replyBlockStatus, f.statusSize(len(extents))-structuredReplySize
 	if f.extended {
 		kind, size = replyBlockStatusExt, f.statusSize(len(extents))-extendedReplySize
 	}
-	room := t.buffer.Data[:0]
-	if len(extents) == 1 {
-		room = t.buffer.Head[:0]
-	}
-	b, p := f.chunk(room, &t.command, kind, size, size, true)
-	binary.BigEndian.PutUint32(p, allocationContextID)
+	b, p := f.chunk(reply, &t.command, kind, size, size, t.contexts>>i == 1)
+	binary.BigEndian.PutUint32(p, uint32(i+1))
 	p = p[4:]
 	if f.extended {
 		binary.BigEndian.PutUint32(p, uint32(len(extents)))
 		p = p[4:]
 	}
 	for _, e := range extents {
-		state := uint32(0)
-		if e.Hole {
-			state = stateHole | stateZero
-		}
+		state := t.conn.contexts[i].state(e)
 		if f.extended {
 			binary.BigEndian.PutUint64(p, uint64(e.Length))
 			binary.BigEndian.PutUint64(p[8:], uint64(state))

@@ -35,7 +35,7 @@ func (c *conn) validate(cmd *command) error {
 	switch {
 	case cmd.Flags&^allowed != 0:
 		return &wireError{errnoInval, fmt.Sprintf("flags %#x not allowed on command %d", cmd.Flags&^allowed, cmd.Type)}
-	case cmd.Type == cmdBlockStatus && !c.blockStatus:
+	case cmd.Type == cmdBlockStatus && len(c.contexts) == 0:
 		return &wireError{errnoInval, "block status without a negotiated meta context"}
 	case cmd.Type == cmdBlockStatus && !cmd.Payload && cmd.Length == 0:
 		return &wireError{errnoInval, "block status of no bytes"}

@@ -35,8 +35,8 @@ type conn struct {
 	over     chan struct{}
 	hung     hangUp
 	attached bool // by Attach
-	// blockStatus: base:allocation was agreed on.
-	blockStatus bool
+	// contexts are the meta contexts that were agreed on. Their ids count from 1.
+	contexts []metaContext
 
 	// inline is the request that the reader serves by itself.
 	inline volume.Request

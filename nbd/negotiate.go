@@ -20,10 +20,9 @@ type negotiation struct {
 	*conn
 	noZeroes bool
 	sealed   bool // TLS has begun
-	// metaExport is the export that base:allocation was selected for; "" and
-	// metaSet false when it was not.
+	// selected are the meta contexts that the client wants of metaExport.
 	metaExport string
-	metaSet    bool
+	selected   []metaContext
 
 	// Bounded: time, bytes, and refusals.
 	until    time.Time
@@ -223,7 +222,9 @@ func (n *negotiation) enter(ctx context.Context, name string) error {
 	}
 	n.begin(writes)
 	n.handle.Introduce(n.conn)
-	n.blockStatus = n.metaSet && n.metaExport == n.handle.Info().Name
+	if n.metaExport == n.handle.Info().Name {
+		n.contexts = n.selected
+	}
 	return nil
 }
 
@@ -321,45 +322,6 @@ func (n *negotiation) headers(option uint32, data []byte) error {
 		return n.reply(option, repErrExtHeaderReqd, "extended headers were agreed on before")
 	default:
 		n.format.structured = true
-	}
-	return n.reply(option, repAck, "")
-}
-
-// metaContext answers OPT_LIST_META_CONTEXT and OPT_SET_META_CONTEXT.
-func (n *negotiation) metaContext(ctx context.Context, option uint32, data []byte) error {
-	listing := option == optListMetaContext
-	if !listing {
-		n.metaSet = false // also when this one fails
-	}
-	if !listing && !n.format.structured && !n.format.extended {
-		return n.reply(option, repErrInvalid, "to select meta contexts, ask for structured replies or extended headers first")
-	}
-	req, err := decodeMetaRequest(data)
-	if errors.Is(err, errTooManyQueries) {
-		return n.reply(option, repErrTooBig, "%v", err)
-	}
-	if err != nil {
-		return n.reply(option, repErrInvalid, "%v", err)
-	}
-	info, err := n.describe(ctx, req.Name)
-	if err != nil {
-		return n.refuse(option, req.Name, err)
-	}
-	found := listing && len(req.Queries) == 0
-	for _, q := range req.Queries {
-		found = found || selects(q, listing)
-	}
-	if found {
-		id := allocationContextID
-		if listing {
-			id = 0
-		} else {
-			n.metaSet, n.metaExport = true, info.Name
-		}
-		b := append(binary.BigEndian.AppendUint32(nil, id), allocationContext...)
-		if err := n.replyData(option, repMetaContext, b); err != nil {
-			return err
-		}
 	}
 	return n.reply(option, repAck, "")
 }

@@ -135,16 +135,3 @@ func cutString(s string, n int) string {
 	}
 	return s[:n]
 }
-
-// The only meta context.
-const (
-	allocationContext   = "base:allocation"
-	allocationContextID = uint32(1)
-)
-
-// selects says whether a query picks base:allocation: by name, or, in a list,
-// by the wildcard "base:" (proto.md, "The base: metadata namespace"). Other
-// namespaces and leaves are ignored, as the specification demands.
-func selects(query string, listing bool) bool {
-	return query == allocationContext || (listing && query == "base:")
-}

@@ -63,7 +63,7 @@ func (n *negotiation) startTLS(data []byte) error {
 	n.Heard()
 	n.sealed = true
 	// What was agreed on in clear text may not be the client's will (CVE-2021-3716).
-	n.format, n.metaSet, n.metaExport = format{}, false, ""
+	n.format, n.selected, n.metaExport = format{}, nil, ""
 	if len(state.PeerCertificates) > 0 {
 		n.client = state.PeerCertificates[0].Subject.CommonName
 		n.certificate.Store(state.PeerCertificates[0])

@@ -18,8 +18,10 @@ type task struct {
 	buffer  *gateway.Buffer
 	began   time.Time
 	// stage is where the task is between its Submit and its completion.
-	stage  atomic.Int32
-	header [extendedReplySize + 16]byte
+	stage atomic.Int32
+	// contexts are those that a BLOCK_STATUS asks for.
+	contexts contextSet
+	header   [extendedReplySize + 16]byte
 }
 
 var tasks = sync.Pool{New: func() any { return new(task) }}
@@ -78,7 +80,7 @@ func (t *task) release() {
 	}
 	h.Observe(op, ended.Sub(t.began))
 	t.buffer.Release()
-	if t.command.Type == cmdBlockStatus && t.command.extents() > 1 {
+	if t.command.Type == cmdBlockStatus && t.longStatus() {
 		<-t.conn.statuses.long
 	}
 	t.request.Reset()
