@@ -18,6 +18,7 @@ needs_test=(
   nbdkit:nbdkit
   qemu-img:qemu-utils
   fio:fio
+  sqlite3:sqlite3
   curl:curl
   mkfs.ext4:e2fsprogs
   mount:mount

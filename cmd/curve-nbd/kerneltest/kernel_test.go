@@ -56,6 +56,7 @@ func deviceTests() []part {
 		{"table of what boots", testBootTable},
 		{"read-only", testReadOnly},
 		{"disk images", testDiskImages},
+		{"snapshot of a frozen file system", testFreeze},
 		{"slow volume", testSlowVolume},
 		{"gateway killed", testGatewayKilled},
 		{"gateway restarted", testGatewayRestarted},
@@ -69,6 +70,7 @@ func deviceTests() []part {
 	}
 	if long { // a cluster is slow on one processor
 		parts = append(parts, part{"life of an ext4 on a cluster, D6", testExt4OnCluster}, part{"leader chunkserver killed", testLeaderKilled}, part{"MDS down", testNoMDS})
+		parts = append(parts, part{"snapshots of a database", testDatabaseSnapshots})
 	}
 	return parts
 }
