@@ -12,7 +12,7 @@ run() { # run COMMAND...: go on after a failure, the rest may still say somethin
   "$@" 2>&1 | tee -a "$log" | { grep --line-buffered -vE '^ *=== (RUN|PAUSE|CONT|NAME)' || true; } || status=$?
 }
 run scripts/e2e-kernel.sh -t 7200
-run go test -count=1 -v -timeout 30m -run '^TestSystemd$' ./cmd/curve-nbd/kerneltest
+run go test -count=1 -v -timeout 60m -run '^(TestSystemd|TestDatabaseSnapshots)$' ./cmd/curve-nbd/kerneltest
 run go test -count=1 -v -timeout 30m -run '^(TestQemuBootsFromAUnit|TestVirtualMachineMovesBetweenHosts)$' ./cmd/curve-nbd/e2e
 
 scripts/summary.sh "make test-kernel" "$status" $((SECONDS - start)) "$log"

@@ -33,5 +33,6 @@
 //     effect after a later, acknowledged change of the same blocks.
 //
 // Reads of unallocated space return zeros without IO. Writes allocate. A volume may grow,
-// and its limits change, while it is open (ApplyUpdate).
+// and its limits change, while it is open (ApplyUpdate). A clone reads from its source what
+// it has not changed (clone.go), under the same contract.
 package volume

@@ -147,7 +147,15 @@ func (v *Volume) Stalls() []Stall {
 	if v.router == nil {
 		return nil
 	}
-	return v.router.stalls(time.Now())
+	stalls := v.router.stalls(time.Now())
+	if v.clone != nil {
+		for _, s := range v.clone.source.Stalls() {
+			if !slices.ContainsFunc(stalls, func(own Stall) bool { return own.Copyset == s.Copyset }) {
+				stalls = append(stalls, s)
+			}
+		}
+	}
+	return stalls
 }
 
 // longStall is longer than any change of leaders takes.
@@ -155,11 +163,11 @@ const longStall = 3 * time.Second
 
 // longStalls is for the MDS, which tells operators.
 func (v *Volume) longStalls() (long []backend.Stall) {
-	if v.router == nil || !v.router.awake.Load() {
+	if v.router == nil || v.clone == nil && !v.router.awake.Load() {
 		return nil // there are no operations
 	}
 	now := time.Now()
-	for _, s := range v.router.stalls(now) {
+	for _, s := range v.Stalls() {
 		if now.Sub(s.Since) >= longStall {
 			long = append(long, backend.Stall{Copyset: s.Copyset, Since: s.Since})
 		}

@@ -84,6 +84,8 @@ type replayModel struct {
 	want     map[uint32][]byte
 	prepared []byte
 	version  uint32
+	// clone: the volume is one. A block that no layer has then shows sourceByte.
+	clone bool
 }
 
 type modelNode struct {
@@ -96,6 +98,9 @@ type modelNode struct {
 func runModel(t *testing.T, seed uint64, planted fault) error {
 	m := &replayModel{t: t, rng: rand.New(rand.NewPCG(seed, 21)), fault: planted, client: client{epoch: 1, session: 1}}
 	m.want = map[uint32][]byte{0: make([]byte, modelChunks*testChunkSize)}
+	if planted == noFault && seed%3 == 2 {
+		m.beClone()
+	}
 	m.leader, m.follower = m.newNode(), m.newNode()
 	defer func() { m.must(errors.Join(m.leader.store.Close(), m.follower.store.Close())) }()
 	for i := 0; i < modelSteps && m.err == nil; i++ {
@@ -104,18 +109,28 @@ func runModel(t *testing.T, seed uint64, planted fault) error {
 	}
 	m.check(m.leader)
 	m.check(m.follower)
+	m.checkMerged()
+	return m.err
+}
+
+// checkMerged removes all snapshots.
+func (m *replayModel) checkMerged() {
 	for len(m.want) > 1 {
 		m.remove()
 	}
-	for m.err == nil && len(m.leader.layers.chunkIDs()) > 0 {
+	for m.err == nil && slices.ContainsFunc(m.leader.layers.chunkIDs(), m.leader.hasMerge) {
 		m.merge()
 	}
 	m.powerCut()
 	m.check(m.follower)
-	if files, _ := m.leader.store.ChunkIDs(t.Context()); slices.ContainsFunc(files, isLayer) {
+	if files, _ := m.leader.store.ChunkIDs(m.t.Context()); !m.clone && slices.ContainsFunc(files, isLayer) {
 		m.fail(fmt.Errorf("without snapshots there are the files %v", files))
 	}
-	return m.err
+}
+
+func (n *modelNode) hasMerge(id backend.ChunkID) bool {
+	_, some := n.nextMerge(id)
+	return some
 }
 
 func (m *replayModel) must(err error) {
@@ -176,7 +191,8 @@ func (m *replayModel) check(n *modelNode) {
 		for chunk := range backend.ChunkID(modelChunks) {
 			op := m.client.readOp(chunk, 0, got)
 			op.Volume = op.Volume.At(version)
-			if m.fail(n.read(&op)); !bytes.Equal(got, want[chunk*testChunkSize:][:testChunkSize]) {
+			m.fail(n.read(&op))
+			if m.showSource(n, &op); !bytes.Equal(got, want[chunk*testChunkSize:][:testChunkSize]) {
 				m.fail(fmt.Errorf("%w in %v of %v after entry %d (leader: %t)", errWrongData, chunk, op.Volume, len(m.log), n == m.leader))
 			}
 		}
@@ -279,6 +295,7 @@ func (m *replayModel) randomChange() backend.Op {
 // change sends a change until it is made. The log must refuse it while its move is late.
 func (m *replayModel) change() {
 	op := m.randomChange()
+	m.markClone(&op)
 	for made := false; !made; {
 		m.move(testVolume, op.Chunk, m.leader.lacking(&op))
 		made = len(m.leader.lacking(&op)) == 0
@@ -299,6 +316,9 @@ func (m *replayModel) move(view backend.VolumeID, chunk backend.ChunkRef, blocks
 }
 
 func (m *replayModel) step(kind backend.StepKind, keep []uint32) []byte {
+	if m.clone && kind == backend.StepKeep {
+		keep = append([]uint32{backend.CloneBase}, keep...)
+	}
 	return sealed(encodeStep(backend.SnapshotStep{Kind: kind, Volume: testVolume, Version: m.version, Keep: keep}), kindStep, len(keep))
 }
 

@@ -12,11 +12,16 @@ import (
 // TestSnapshotIsAReadOnlyExport takes snapshots as users do, of a volume that a client writes.
 func TestSnapshotIsAReadOnlyExport(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "qemu-img")
+	nbdtest.NeedTools(t, "qemu-img", "nbdinfo", "nbdsh")
 	t.Run("one machine", func(t *testing.T) {
 		useSnapshot(t, serve(t, nil, "--data-dir", filepath.Join(t.TempDir(), "data"), "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock")))
 	})
-	t.Run("cluster", func(t *testing.T) { useSnapshot(t, clusterUp(t, "--copysets", "3").serve()) })
+	t.Run("cluster", func(t *testing.T) {
+		c := clusterUp(t, "--copysets", "3")
+		g := c.serve()
+		useSnapshot(t, g)
+		loseClone(t, g, c.serve())
+	})
 }
 
 func useSnapshot(t *testing.T, g *gateway) {
@@ -76,6 +81,7 @@ func useSnapshot(t *testing.T, g *gateway) {
 		t.Errorf("the volume has lost what was written last (%v)", err)
 	}
 	useRollback(t, g)
+	useClone(t, g)
 }
 
 func useRollback(t *testing.T, g *gateway) {

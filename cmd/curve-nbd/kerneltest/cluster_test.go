@@ -31,7 +31,12 @@ func startCluster(t *testing.T) *cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cluster{t: t, Cluster: &playground.Cluster{Dir: dir, Program: os.Getenv("CURVE_NBD")}}
+	return clusterUp(t, dir, os.Getenv("CURVE_NBD"), playground.Options{Copysets: 3})
+}
+
+func clusterUp(t *testing.T, dir, program string, o playground.Options) *cluster {
+	t.Helper()
+	c := &cluster{t: t, Cluster: &playground.Cluster{Dir: dir, Program: program}}
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()
@@ -41,7 +46,7 @@ func startCluster(t *testing.T) *cluster {
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 170*time.Second)
 	defer cancel()
-	status, err := c.Up(ctx, playground.Options{Copysets: 3})
+	status, err := c.Up(ctx, o)
 	if err != nil {
 		t.Fatal(err)
 	}

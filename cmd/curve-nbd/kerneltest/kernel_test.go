@@ -2,6 +2,7 @@ package kerneltest
 
 import (
 	"errors"
+	"net"
 	"os"
 	"os/exec"
 	"slices"
@@ -70,6 +71,8 @@ func deviceTests() []part {
 	}
 	if long { // a cluster is slow on one processor
 		parts = append(parts, part{"life of an ext4 on a cluster, D6", testExt4OnCluster}, part{"leader chunkserver killed", testLeaderKilled}, part{"MDS down", testNoMDS})
+	}
+	if _, err := net.InterfaceByName(guestLink); err == nil {
 		parts = append(parts, part{"snapshots of a database", testDatabaseSnapshots})
 	}
 	return parts
@@ -82,7 +85,7 @@ func inGuest(t *testing.T, flags ...string) string {
 	if err := testkit.DependOnSources("../../.."); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command("scripts/e2e-kernel.sh", append(flags, "-t", "2100")...)
+	cmd := exec.Command("scripts/e2e-kernel.sh", append([]string{"-t", "2100"}, flags...)...)
 	cmd.Dir = "../../.."
 	out, err := cmd.CombinedOutput()
 	var exit *exec.ExitError
@@ -90,7 +93,7 @@ func inGuest(t *testing.T, flags ...string) string {
 		t.Skipf("NOT RUN: no test with a real kernel, as no guest can be booted here:\n%s", out)
 	}
 	for _, line := range strings.Split(strings.TrimSpace(string(out)), "\n") {
-		if err != nil || strings.Contains(line, "--- ") || strings.Contains(line, "slowest") {
+		if err != nil || strings.Contains(line, "--- ") || strings.Contains(line, "slowest") || strings.Contains(line, "checked") {
 			t.Log(line)
 		}
 	}

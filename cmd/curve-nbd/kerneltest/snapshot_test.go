@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend/playground"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
@@ -29,9 +30,11 @@ func testFreeze(t *testing.T) {
 		}
 	}
 	write("not synced")
+	g.starts = true // the command starts its program again
 	g.ok("volume", "snapshot", "create", "cold@still", "--freeze")
+	g.starts = long
 	write("thawed")
-	shown := strings.TrimSpace(g.ok("map", "cold@still", "--read-only"))
+	shown := g.ok("map", "cold@still", "--read-only")
 	if got := must(t, "debugfs", "-R", "cat file", shown); !strings.Contains(got, "not synced") { // it ignores the journal
 		t.Errorf("the snapshot has %q", got)
 	}
@@ -107,12 +110,55 @@ type bankSnapshot struct {
 	committed int64
 }
 
-// testDatabaseSnapshots makes 100 snapshots of a database on ext4 in 10 minutes, while a leader is killed
-// every 20 s.
+// guestLink is the network device of a guest that has one.
+const guestLink = "vec0"
+
+// TestDatabaseSnapshots runs testDatabaseSnapshots in a guest, and kills a leader every 20 s meanwhile. The
+// guest is too slow for a cluster too. So that runs outside, in a network namespace whose 127.0.0.1 the guest
+// reaches in place of its own.
+func TestDatabaseSnapshots(t *testing.T) {
+	if !long {
+		t.Skip("takes ten minutes: make test-kernel")
+	}
+	program := os.Getenv("CURVE_NBD_IN_NAMESPACE")
+	if program == "" {
+		program = filepath.Join(t.TempDir(), "curve-nbd")
+		cmd := exec.Command("sh", "-c", `go build -o "$CURVE_NBD_IN_NAMESPACE" .. && exec unshare --net "$0" -test.v -test.run="$1"`, os.Args[0], t.Name())
+		cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), "CURVE_NBD_IN_NAMESPACE="+program), os.Stdout, os.Stderr
+		if err := cmd.Run(); err != nil {
+			t.Fatal(err)
+		}
+		return
+	}
+	must(t, "sh", "-ec", `ip link set lo up; ip tuntap add tap0 mode tap; ip address add 10.0.0.1/24 dev tap0
+		ip link set tap0 up mtu 1400 gso_max_segs 1 # the guest drops larger packets
+		echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet`)
+	c := clusterUp(t, filepath.Join(t.TempDir(), "cluster"), program, playground.Options{Copysets: 3, TLS: "off"})
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		t.Run("guest", func(t *testing.T) { inGuest(t, "-n", "tap0", "database") })
+	}()
+	defer func() { <-ended }()
+	for kills, pace := 0, time.Tick(20*time.Second); ; kills++ {
+		select {
+		case <-ended:
+			t.Logf("%d leaders killed", kills)
+			return
+		case <-pace:
+			leader := c.awaitLeader()
+			c.kill(leader)
+			c.start(leader)
+		}
+	}
+}
+
+// testDatabaseSnapshots makes 100 snapshots of a database on ext4 in 10 minutes, and checks each.
 func testDatabaseSnapshots(t *testing.T) {
-	const count, snapshotEvery, killEvery = 100, 6 * time.Second, 20 * time.Second
-	c := startCluster(t)
-	g := startGateway(t, "--mds", c.mds)
+	const count, snapshotEvery = 100, 6 * time.Second
+	must(t, "sh", "-ec", `ip address flush dev lo; ip address add 10.0.0.2/24 dev $0; ip link set $0 up
+		echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet; ip route add 127.0.0.1 via 10.0.0.1`, guestLink)
+	g := startGateway(t, "--mds", fmt.Sprint("127.0.0.1:", playground.DefaultPort), "--tls", "off")
 	dev := g.device("bank", "128M")
 	dir := mount(t, "ext4", dev)
 	must(t, "sqlite3", filepath.Join(dir, "db"), bankSchema)
@@ -127,25 +173,19 @@ func testDatabaseSnapshots(t *testing.T) {
 			t.Errorf("the database: %v", err)
 		}
 	})
-	made, began, kills := make(chan bankSnapshot, count), time.Now(), 0
-	working.Go(func() {
-		for pace := time.Tick(killEvery); ctx.Err() == nil; <-pace {
-			leader := c.awaitLeader()
-			c.kill(leader)
-			c.start(leader)
-			kills++
-		}
-	})
+	made, began := make(chan bankSnapshot, count), time.Now()
 	working.Go(func() {
 		defer close(made)
 		defer stop()
 		for i, pace := 0, time.Tick(snapshotEvery); i < count && ctx.Err() == nil; i++ {
 			<-pace
 			s := bankSnapshot{fmt.Sprint("bank@", i), b.committed.Load()}
-			g.ok("volume", "snapshot", "create", s.name)
+			if o := execute(t, nil, os.Getenv("CURVE_NBD"), "volume", "snapshot", "create", s.name, "--control", g.control); o.code != 0 {
+				t.Errorf("%s: %s", s.name, o.errors)
+				return
+			}
 			made <- s
 		}
-		t.Logf("the snapshots took %v", time.Since(began))
 	})
 	checked := 0
 	for s := range made {
@@ -153,7 +193,7 @@ func testDatabaseSnapshots(t *testing.T) {
 		checked++
 	}
 	working.Wait()
-	t.Logf("%d snapshots checked, %d commits, %d leaders killed", checked, b.committed.Load(), kills)
+	t.Logf("%d snapshots made and checked in %v, during %d commits", checked, time.Since(began), b.committed.Load())
 	wantSound(t, dir, dev)
 	g.ok("unmap", dev)
 }
@@ -161,7 +201,7 @@ func testDatabaseSnapshots(t *testing.T) {
 // check mounts a clone, since both journals have to be replayed.
 func (s bankSnapshot) check(t *testing.T, g *gateway) {
 	g.ok("volume", "clone", s.name, "check")
-	dev, dir := strings.TrimSpace(g.ok("map", "check")), t.TempDir()
+	dev, dir := g.ok("map", "check"), t.TempDir()
 	must(t, "mount", dev, dir)
 	got := strings.Fields(must(t, "sqlite3", filepath.Join(dir, "db"), fmt.Sprintf(bankAudit, s.committed)))
 	if want := []string{"ok", "0", fmt.Sprint(s.committed)}; !slices.Equal(got, want) {
@@ -171,5 +211,4 @@ func (s bankSnapshot) check(t *testing.T, g *gateway) {
 	must(t, "e2fsck", "-fn", dev)
 	g.ok("unmap", dev)
 	g.ok("volume", "rm", "check", "--purge")
-	t.Logf("%s has its %d commits", s.name, s.committed)
 }
