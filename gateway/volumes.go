@@ -164,6 +164,9 @@ func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (ba
 // finishes the work later.
 func (g *Gateway) purge(ctx context.Context, id backend.VolumeID) error {
 	segments, err := g.meta.PurgeVolume(ctx, id)
+	if errors.Is(err, backend.ErrNotFound) {
+		return nil // the backend was quicker
+	}
 	if err != nil {
 		return err
 	}

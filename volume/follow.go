@@ -2,6 +2,7 @@ package volume
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -29,7 +30,13 @@ func Follow(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name 
 	}
 	// Sessions number changes. As there are none, any session will do.
 	lease := backend.Lease{Volume: info, Epoch: info.Epoch, Session: 1}
-	if v, err = newVolume(ctx, meta, chunks, lease, o); err != nil {
+	v, err = newVolume(ctx, meta, chunks, lease, o)
+	if info.Source != 0 && errors.Is(err, backend.ErrNotFound) { // its owner may just have flattened it
+		if now, err := meta.Volume(ctx, name); err == nil && now.Source == 0 {
+			return Follow(ctx, meta, chunks, name, o)
+		}
+	}
+	if err != nil {
 		return nil, info, err
 	}
 	v.follows, v.router.follows = true, true

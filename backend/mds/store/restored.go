@@ -181,7 +181,7 @@ func FenceVolumes(tx Txn, from backend.VolumeID, restores uint64) (next backend.
 		v.Unclosed = true
 		if v.State == backend.VolumeActive {
 			v.Restored = true
-			if v.Lease == nil {
+			if v.Lease == nil || v.Lease.Background {
 				v.Lease = NewLease(unknownOwner)
 			}
 		}
