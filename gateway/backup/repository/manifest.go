@@ -1,0 +1,168 @@
+package repository
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+const (
+	frameSize    = 128 << 10
+	regionFrames = 2048
+	regionSize   = regionFrames * frameSize
+	packSize     = 16 << 20
+	// maxManifestSize is enough for 32 TiB of data that does not compress.
+	maxManifestSize = 512 << 20
+)
+
+// Snapshot is what a backup is made of.
+type Snapshot struct {
+	Volume string `json:"volume"`
+	Name   string `json:"name"`
+	// ID and Time identify it. An MDS that was restored may use an ID again.
+	ID       backend.VolumeID `json:"id"`
+	Time     time.Time        `json:"time"`
+	Size     int64            `json:"size"`
+	Geometry backend.Geometry `json:"geometry"`
+}
+
+// Manifest describes a backup completely. It is stored as sealed JSON, followed by the SHA-256 of that.
+type Manifest struct {
+	Series   string   `json:"series"`
+	ID       string   `json:"id"`
+	Snapshot Snapshot `json:"snapshot"`
+	// Regions, by number, are those with data.
+	Regions map[int64]region `json:"regions"`
+	Packs   map[string]pack  `json:"packs"`
+}
+
+type region struct {
+	Frames int64  `json:"frames"`
+	Index  place  `json:"index"`
+	Sum    []byte `json:"sha256"` // of the index
+	// Uses are the bytes that its frames take in each pack.
+	Uses map[string]int64 `json:"uses"`
+}
+
+type place struct {
+	Pack   string `json:"pack"`
+	Offset int64  `json:"offset"`
+	Length int64  `json:"length"`
+}
+
+type pack struct {
+	Size int64  `json:"size"`
+	Sum  []byte `json:"sha256"`
+}
+
+// Name is what users call the backup.
+func (m *Manifest) Name() string { return m.Snapshot.Volume + "/" + m.ID }
+
+// DataBytes is how much of the volume is not zeros, in whole frames.
+func (m *Manifest) DataBytes() (n int64) {
+	for _, g := range m.Regions {
+		n += g.Frames * frameSize
+	}
+	return n
+}
+
+// AddedBytes is the size of the packs that this backup has sent.
+func (m *Manifest) AddedBytes() (n int64) {
+	for name, p := range m.Packs {
+		if strings.HasPrefix(name, m.ID+"_") {
+			n += p.Size
+		}
+	}
+	return n
+}
+
+func (m *Manifest) regionNumbers() []int64 { return slices.Sorted(maps.Keys(m.Regions)) }
+
+func (m *Manifest) regionCount() int64 { return (m.Snapshot.Size + regionSize - 1) / regionSize }
+
+// liveBytes returns how much of each pack the backup needs.
+func (m *Manifest) liveBytes() map[string]int64 {
+	live := map[string]int64{}
+	for _, g := range m.Regions {
+		live[g.Index.Pack] += g.Index.Length
+		for name, n := range g.Uses {
+			live[name] += n
+		}
+	}
+	return live
+}
+
+func (g region) usesAny(packs map[string]bool) bool {
+	for name := range g.Uses {
+		if packs[name] {
+			return true
+		}
+	}
+	return packs[g.Index.Pack]
+}
+
+func (m *Manifest) has(p place) bool {
+	return p.Offset >= 0 && p.Length > 0 && p.Length <= m.Packs[p.Pack].Size-p.Offset
+}
+
+// decodeManifest returns nil for anything that would lead out of the volume, a pack or the repository.
+func decodeManifest(data []byte) *Manifest {
+	m := &Manifest{}
+	ok := json.Unmarshal(data, m) == nil && m.Regions != nil && m.Packs != nil && patterns().series.MatchString(m.Series) &&
+		m.Snapshot.Size > 0 && m.Snapshot.Size <= backend.MaxVolumeSize
+	for name, p := range m.Packs {
+		ok = ok && patterns().pack.MatchString(name) && p.Size > 0 && p.Size <= packSize
+	}
+	for n, g := range m.Regions {
+		ok = ok && n >= 0 && n < m.regionCount() && g.Frames > 0 && g.Frames <= regionFrames && m.has(g.Index)
+	}
+	if !ok {
+		return nil
+	}
+	return m
+}
+
+func sumOf(data []byte) []byte {
+	sum := sha256.Sum256(data)
+	return sum[:]
+}
+
+func (r *Repository) putManifest(ctx context.Context, object string, m *Manifest) (size int64, err error) {
+	plain, err := json.Marshal(m)
+	if err != nil {
+		return 0, err
+	}
+	if len(plain) > maxManifestSize {
+		return 0, fmt.Errorf("%w: the volume has too much data for one backup: use `volume export`", backend.ErrNotSupported)
+	}
+	data := r.sealer(object).seal(nil, compress(nil, plain))
+	return int64(len(data)), r.store.Put(ctx, object, append(data, sumOf(data)...))
+}
+
+func (r *Repository) getManifest(ctx context.Context, object string, of Ref) (*Manifest, error) {
+	data, err := r.store.Get(ctx, object, 0, maxManifestSize)
+	if err != nil {
+		return nil, err
+	}
+	end := len(data) - sha256.Size
+	if end < 0 || !bytes.Equal(data[end:], sumOf(data[:end])) {
+		return nil, damaged(object)
+	}
+	plain, err := r.sealer(object).open(data[:end], maxManifestSize)
+	if err != nil {
+		return nil, err
+	}
+	m := decodeManifest(plain)
+	if m == nil || m.Series != of.Series || m.ID != of.ID {
+		return nil, damaged(object)
+	}
+	return m, nil
+}

@@ -1,0 +1,167 @@
+package repository
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+const (
+	manifestDir   = "backups"
+	packDir       = "packs"
+	damagedMark   = ".damaged"
+	scheduledMark = "-auto"
+	timeLayout    = "20060102-150405.000"
+)
+
+// patterns are compiled on first use, not by every command.
+var patterns = sync.OnceValue(func() (p struct{ series, pack, manifest *regexp.Regexp }) {
+	const series, id = `[0-9a-f]{16}-\d+`, `\d{8}-\d{6}\.\d{3}-[0-9a-z-]+`
+	p.series = regexp.MustCompile(`^` + series + `$`)
+	p.pack = regexp.MustCompile(`^` + id + `_[0-9a-f]{16}$`)
+	p.manifest = regexp.MustCompile(`^([0-9a-f]{16})\.(` + series + `)\.(` + id + `)$`)
+	return p
+})
+
+// Ref names a manifest.
+type Ref struct {
+	// NameHash stands for the name that the volume had.
+	NameHash string `json:"name_hash"`
+	Series   string `json:"series"`
+	// ID sorts by the time of the snapshot, and then by that of the backup.
+	ID string `json:"id"`
+}
+
+// NewRef names a new backup.
+func (r *Repository) NewRef(cluster string, s Snapshot, scheduled bool) Ref {
+	id := s.Time.UTC().Format(timeLayout) + "-" + strconv.FormatInt(time.Now().UnixMicro(), 36)
+	if scheduled {
+		id += scheduledMark
+	}
+	return Ref{NameHash: r.nameHash(s.Volume), Series: SeriesOf(cluster, s.ID), ID: id}
+}
+
+// SeriesOf names the backups of a volume.
+func SeriesOf(cluster string, id backend.VolumeID) string {
+	volume, _ := id.Split()
+	return fmt.Sprintf("%s-%d", clusterHash(cluster), uint64(volume))
+}
+
+// InCluster says whether that cluster has made the series.
+func InCluster(series, cluster string) bool { return strings.HasPrefix(series, clusterHash(cluster)) }
+
+func clusterHash(cluster string) string { return fmt.Sprintf("%.8x", sumOf([]byte(cluster))) }
+
+func (r *Repository) nameHash(volume string) string {
+	return fmt.Sprintf("%.8x", r.derive("volume "+strings.TrimPrefix(volume, "/")))
+}
+
+// Time is that of the snapshot.
+func (f Ref) Time() time.Time {
+	t, _ := time.Parse(timeLayout, f.ID[:len(timeLayout)])
+	return t
+}
+
+// Scheduled says whether a schedule has made the backup.
+func (f Ref) Scheduled() bool { return strings.HasSuffix(f.ID, scheduledMark) }
+
+func (f Ref) object() string { return manifestDir + "/" + f.NameHash + "." + f.Series + "." + f.ID }
+
+func parseRef(name string) (Ref, bool) {
+	m := patterns().manifest.FindStringSubmatch(name)
+	if m == nil {
+		return Ref{}, false
+	}
+	return Ref{m[1], m[2], m[3]}, true
+}
+
+func packObject(series, name string) string { return path.Join(packDir, series, name) }
+
+// newPackName never repeats, so a gateway that has lost its task overwrites nothing.
+func newPackName(id string) string { return fmt.Sprintf("%s_%016x", id, rand.Uint64()) }
+
+// List returns all backups, oldest first. It reads no manifest.
+func (r *Repository) List(ctx context.Context) (refs []Ref, err error) {
+	found, err := r.store.List(ctx, manifestDir)
+	if err != nil {
+		return nil, err
+	}
+	for name := range found {
+		if ref, ok := parseRef(name); ok {
+			refs = append(refs, ref)
+		}
+	}
+	slices.SortFunc(refs, func(a, b Ref) int { return strings.Compare(a.ID, b.ID) })
+	return refs, nil
+}
+
+// ListSeries is List for one series.
+func (r *Repository) ListSeries(ctx context.Context, series string) ([]Ref, error) {
+	refs, err := r.List(ctx)
+	return slices.DeleteFunc(refs, func(f Ref) bool { return f.Series != series }), err
+}
+
+// ListVolume is List for the volumes that had this name, or for all if it is "".
+func (r *Repository) ListVolume(ctx context.Context, volume string) ([]Ref, error) {
+	refs, err := r.List(ctx)
+	hash := r.nameHash(volume)
+	return slices.DeleteFunc(refs, func(f Ref) bool { return volume != "" && f.NameHash != hash }), err
+}
+
+// Manifest reads that of a backup. ErrNotFound, ErrChecksum.
+func (r *Repository) Manifest(ctx context.Context, ref Ref) (*Manifest, error) {
+	return r.getManifest(ctx, ref.object(), ref)
+}
+
+// newestIntact returns nil if there is none.
+func (r *Repository) newestIntact(ctx context.Context, refs []Ref) (*Manifest, error) {
+	for _, ref := range slices.Backward(refs) {
+		if m, err := r.Manifest(ctx, ref); !isLost(err) {
+			return m, err
+		}
+	}
+	return nil, nil
+}
+
+// Find resolves VOLUME/ID, ID, VOLUME/latest and VOLUME/SNAPSHOT for a user of cluster. It never takes an
+// older backup for a damaged one. ErrNotFound.
+func (r *Repository) Find(ctx context.Context, cluster, name string) (Ref, error) {
+	volume, which := path.Split(strings.Replace(name, "@", "/", 1))
+	volume = strings.TrimSuffix(volume, "/")
+	refs, err := r.ListVolume(ctx, volume)
+	if err != nil {
+		return Ref{}, err
+	}
+	if i := slices.IndexFunc(refs, func(f Ref) bool { return f.ID == which }); i >= 0 {
+		return refs[i], nil
+	}
+	if volume == "" {
+		return Ref{}, fmt.Errorf("%w: no backup %q: write VOLUME/latest, VOLUME/SNAPSHOT, or a name from `backup list`", backend.ErrNotFound, name)
+	}
+	for _, ref := range slices.Backward(refs) {
+		if which != "latest" {
+			m, err := r.Manifest(ctx, ref)
+			if err != nil {
+				return Ref{}, fmt.Errorf("%w: give a name from `backup list`", err)
+			}
+			if m.Snapshot.Name != which {
+				continue
+			}
+		}
+		maker, _, _ := strings.Cut(ref.Series, "-")
+		if !InCluster(ref.Series, cluster) && slices.ContainsFunc(refs, func(f Ref) bool { return !strings.HasPrefix(f.Series, maker) }) {
+			return Ref{}, fmt.Errorf("%w: several clusters have backups of a volume %q here: give a name from `backup list`, such as %[2]s/%s", backend.ErrInvalid, volume, ref.ID)
+		}
+		return ref, nil
+	}
+	return Ref{}, fmt.Errorf("%w: no backup %q: `backup list` shows them", backend.ErrNotFound, name)
+}

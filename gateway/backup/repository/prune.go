@@ -1,0 +1,97 @@
+package repository
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/backup/objects"
+)
+
+const deletesAtOnce = 8
+
+// Remove removes a backup. Its packs stay until they are pruned.
+func (r *Repository) Remove(ctx context.Context, ref Ref) error {
+	return r.store.Delete(ctx, ref.object())
+}
+
+// Series lists those that have packs.
+func (r *Repository) Series(ctx context.Context) ([]string, error) {
+	all, err := r.store.List(ctx, packDir)
+	found := map[string]bool{}
+	for name := range all {
+		if series, _, _ := strings.Cut(name, "/"); patterns().series.MatchString(series) {
+			found[series] = true
+		}
+	}
+	return slices.Sorted(maps.Keys(found)), err
+}
+
+// Garbage has the sizes of objects by their names.
+type Garbage map[string]int64
+
+// Garbage finds the objects of a series that no backup needs. They may be deleted, at any later time, if
+// no Write of the series was under way during the call. Objects with foreign names are never among them.
+func (r *Repository) Garbage(ctx context.Context, series string) (Garbage, error) {
+	packs, err := r.store.List(ctx, packObject(series, ""))
+	if err != nil {
+		return nil, err
+	}
+	manifests, err := r.store.List(ctx, manifestDir)
+	if err != nil {
+		return nil, err
+	}
+	garbage := Garbage{}
+	for name, size := range manifests {
+		final, _, temporary := strings.Cut(name, objects.TemporaryMark)
+		switch ref, _ := parseRef(final); {
+		case ref.Series != series:
+		case temporary:
+			garbage[manifestDir+"/"+name] = size
+		default:
+			if err := r.spare(ctx, ref, packs); err != nil {
+				return nil, err
+			}
+		}
+	}
+	for name, size := range packs {
+		if final, _, _ := strings.Cut(name, objects.TemporaryMark); patterns().pack.MatchString(strings.TrimSuffix(final, damagedMark)) {
+			garbage[packObject(series, name)] = size
+		}
+	}
+	return garbage, nil
+}
+
+// spare takes what a backup needs out of packs.
+func (r *Repository) spare(ctx context.Context, ref Ref, packs map[string]int64) error {
+	m, err := r.Manifest(ctx, ref)
+	switch {
+	case errors.Is(err, backend.ErrNotFound): // removed just now, or a fault of the store: only a new listing tells
+		return fmt.Errorf("backup %s is listed, but %w", ref.ID, backend.ErrUnreachable)
+	case errors.Is(err, backend.ErrChecksum):
+		return fmt.Errorf("%w, so it is unknown what backup %s needs: remove it with `backup rm`", err, ref.ID)
+	case err != nil:
+		return err
+	}
+	for name := range m.Packs {
+		delete(packs, name)
+		delete(packs, name+damagedMark)
+	}
+	return nil
+}
+
+// Prune deletes garbage.
+func (r *Repository) Prune(ctx context.Context, garbage Garbage) error {
+	deletes, ctx := errgroup.WithContext(ctx)
+	deletes.SetLimit(deletesAtOnce)
+	for name := range garbage {
+		deletes.Go(func() error { return r.store.Delete(ctx, name) })
+	}
+	return deletes.Wait()
+}

@@ -1,0 +1,117 @@
+package repository
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// One request fetches up to spanSize bytes of a pack, also across gaps: requests cost time and money.
+const (
+	spanSize    = 4 << 20
+	spanGap     = 256 << 10
+	spansAtOnce = 8
+	// maxRanges keeps a Damage small enough for a checkpoint.
+	maxRanges = 100
+)
+
+// Damage is what a backup has lost of its volume.
+type Damage struct {
+	Bytes int64 `json:"bytes"`
+	// Ranges ascend. If there are too many, the last one covers the rest and what lies between.
+	Ranges []Range `json:"ranges"`
+}
+
+func (d *Damage) add(lost []Range) {
+	for _, r := range lost {
+		d.Bytes += r.Length
+		if n := len(d.Ranges); n == maxRanges || n > 0 && d.Ranges[n-1].Offset+d.Ranges[n-1].Length == r.Offset {
+			d.Ranges[n-1].Length = r.Offset + r.Length - d.Ranges[n-1].Offset
+		} else {
+			d.Ranges = append(d.Ranges, r)
+		}
+	}
+}
+
+func (d Damage) String() string {
+	const shown = 5
+	var parts []string
+	for _, r := range d.Ranges[:min(shown, len(d.Ranges))] {
+		parts = append(parts, fmt.Sprintf("%d+%d", r.Offset, r.Length))
+	}
+	if len(d.Ranges) > shown {
+		parts = append(parts, "more")
+	}
+	return fmt.Sprintf("%d bytes of the volume are lost (offset+length: %s)", d.Bytes, strings.Join(parts, ", "))
+}
+
+// span is a part of a pack with the frames in it.
+type span struct {
+	place
+	frames []int
+}
+
+func (x index) spans() (spans []*span) {
+	frames := x.frames()
+	slices.SortFunc(frames, func(a, b int) int {
+		return cmp.Or(strings.Compare(x[a].Pack, x[b].Pack), cmp.Compare(x[a].Offset, x[b].Offset))
+	})
+	s := &span{}
+	for _, f := range frames {
+		e := x[f]
+		if e.Pack != s.Pack || e.Offset > s.Offset+s.Length+spanGap || s.Length >= spanSize || len(s.frames) >= regionFrames/spansAtOnce {
+			s = &span{place: e.place}
+			spans = append(spans, s)
+		}
+		s.Length, s.frames = max(s.Length, e.Offset+e.Length-s.Offset), append(s.frames, f)
+	}
+	return spans
+}
+
+// open returns nil for a frame that is damaged. data is what the store has of the span.
+func (s *span) open(with sealer, data []byte, e entry) []byte {
+	from := e.Offset - s.Offset
+	if from+e.Length > int64(len(data)) {
+		return nil
+	}
+	plain, err := with.open(data[from:from+e.Length], frameSize)
+	if err != nil || len(plain) != frameSize || frameSum(sumOf(plain)) != e.sum {
+		return nil
+	}
+	return plain
+}
+
+// readFrames calls use, concurrently, for the frames in x of region n. It returns those that are lost, in order.
+func (r *Repository) readFrames(ctx context.Context, m *Manifest, n int64, x index, use func(data []byte, off int64) error) (lost []Range, err error) {
+	var mu sync.Mutex // guards lost
+	reads, ctx := errgroup.WithContext(ctx)
+	reads.SetLimit(spansAtOnce)
+	for _, s := range x.spans() {
+		reads.Go(func() error {
+			with := r.sealer(packObject(m.Series, s.Pack))
+			data, err := r.store.Get(ctx, with.object, s.Offset, s.Length)
+			if err != nil && !isLost(err) {
+				return err
+			}
+			for _, f := range s.frames {
+				at := m.rangeOf(n, f, 1)
+				if plain := s.open(with, data, x[f]); plain == nil {
+					mu.Lock()
+					lost = append(lost, at)
+					mu.Unlock()
+				} else if err := use(plain[:at.Length], at.Offset); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	err = reads.Wait()
+	slices.SortFunc(lost, func(a, b Range) int { return cmp.Compare(a.Offset, b.Offset) })
+	return lost, err
+}

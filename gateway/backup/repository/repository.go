@@ -1,0 +1,114 @@
+package repository
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/backup/objects"
+)
+
+const (
+	format        = 1
+	configName    = "curve-backup.json"
+	maxConfigSize = 4096
+	// KeySize is that of a key, which has to be random: it is no password.
+	KeySize = 32
+)
+
+// Repository is the backups in one store. Methods may be called concurrently.
+type Repository struct {
+	store objects.Store
+	key   []byte // empty without encryption
+	// checkpointBytes of work may be repeated after a crash, and the rest of a region.
+	checkpointBytes int64
+}
+
+// config follows from the key alone, so gateways that create it at once write the same.
+type config struct {
+	Format   int    `json:"format"`
+	Cipher   string `json:"cipher,omitempty"`
+	KeyCheck []byte `json:"key_check,omitempty"`
+}
+
+// Open checks that the store has a repository with this key. If it has none, create makes one.
+// ErrNotFound, ErrDenied.
+func Open(ctx context.Context, store objects.Store, key []byte, create bool) (*Repository, error) {
+	if len(key) != 0 && len(key) != KeySize {
+		return nil, fmt.Errorf("%w: a key of %d bytes: it needs %d", backend.ErrInvalid, len(key), KeySize)
+	}
+	r := &Repository{store: store, key: key, checkpointBytes: regionSize}
+	found, err := store.Get(ctx, configName, 0, maxConfigSize)
+	switch {
+	case errors.Is(err, backend.ErrNotFound):
+		err = r.withoutConfig(ctx, create)
+	case err == nil:
+		err = r.checkConfig(found)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+// Close closes the store.
+func (r *Repository) Close() { r.store.Close() }
+
+func (r *Repository) config() []byte {
+	c := config{Format: format}
+	if len(r.key) > 0 {
+		c.Cipher, c.KeyCheck = "AES-256-GCM", r.derive("key check")
+	}
+	data, _ := json.Marshal(c) // cannot fail
+	return append(data, '\n')
+}
+
+func (r *Repository) checkConfig(data []byte) error {
+	var c config
+	switch err := json.Unmarshal(data, &c); {
+	case bytes.Equal(data, r.config()):
+		return nil
+	case err != nil:
+	case c.Format > format:
+		return fmt.Errorf("%w: %s has format %d: use a newer curve-nbd", backend.ErrNotSupported, configName, c.Format)
+	case c.KeyCheck != nil && len(r.key) == 0:
+		return fmt.Errorf("%w: these backups are encrypted: give --key-file", backend.ErrDenied)
+	case c.KeyCheck == nil && c.Cipher == "" && len(r.key) > 0:
+		return fmt.Errorf("%w: these backups are not encrypted: leave --key-file out, or use another place", backend.ErrDenied)
+	case c.KeyCheck != nil && !bytes.Equal(c.KeyCheck, r.derive("key check")):
+		return fmt.Errorf("%w: wrong key: %s names another one", backend.ErrDenied, configName)
+	}
+	return fmt.Errorf("%w; delete it, the backups do not need it", damaged(configName))
+}
+
+// withoutConfig lets the manifests check the key, so that one lost object does not lose all backups.
+func (r *Repository) withoutConfig(ctx context.Context, create bool) error {
+	refs, err := r.List(ctx)
+	if err != nil {
+		return err
+	}
+	m, err := r.newestIntact(ctx, refs)
+	switch {
+	case err != nil:
+		return err
+	case m == nil && len(refs) > 0:
+		return fmt.Errorf("%w: %s is missing, and no backup can be read: is --key-file right?", backend.ErrDenied, configName)
+	case create:
+		return r.store.Put(ctx, configName, r.config())
+	case m == nil:
+		return fmt.Errorf("%w: there are no backups in this place: it has no %s", backend.ErrNotFound, configName)
+	}
+	return nil
+}
+
+func damaged(object string) error {
+	return fmt.Errorf("%w: %s is damaged", backend.ErrChecksum, object)
+}
+
+// isLost says whether an object is damaged or missing, rather than out of reach.
+func isLost(err error) bool {
+	return errors.Is(err, backend.ErrChecksum) || errors.Is(err, backend.ErrNotFound)
+}

@@ -1,0 +1,151 @@
+package repository
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// Finding is what is wrong with one backup.
+type Finding struct {
+	Backup string
+	// Objects are damaged or missing.
+	Objects []string
+	// Damage is empty if the manifest is damaged, or only bytes that the backup does not need.
+	Damage Damage
+}
+
+func (f Finding) String() string {
+	text := fmt.Sprintf("%s: damaged or missing: %s", f.Backup, f.Objects[0])
+	if len(f.Objects) > 1 {
+		text += fmt.Sprintf(" and %d more", len(f.Objects)-1)
+	}
+	if f.Damage.Bytes > 0 {
+		text += "; " + f.Damage.String()
+	}
+	return text
+}
+
+// verifier reads what several backups share only once.
+type verifier struct {
+	*Repository
+	data     bool
+	progress func(position, total int64)
+	sizes    map[string]map[string]int64 // by series and pack
+	indexes  map[place]bool              // that are intact
+
+	mu          sync.Mutex      // guards the fields below while packs are read
+	bad         map[string]bool // by pack; false for an intact one
+	done, total int64
+}
+
+// Verify checks the manifests and indexes, and that all packs are there. With data it checks every byte.
+// It marks damaged packs, so that the next backup does without them.
+func (r *Repository) Verify(ctx context.Context, refs []Ref, data bool, progress func(position, total int64)) (findings []Finding, err error) {
+	v := &verifier{Repository: r, data: data, progress: progress, sizes: map[string]map[string]int64{}, indexes: map[place]bool{}, bad: map[string]bool{}}
+	for _, ref := range refs {
+		if v.sizes[ref.Series] != nil {
+			continue
+		}
+		if v.sizes[ref.Series], err = r.store.List(ctx, packObject(ref.Series, "")); err != nil {
+			return nil, err
+		}
+		for _, size := range v.sizes[ref.Series] {
+			v.total += size
+		}
+	}
+	for _, ref := range refs {
+		f, err := v.backup(ctx, ref)
+		if err == nil && len(f.Objects) > 0 {
+			if _, err = r.store.Get(ctx, ref.object(), 0, 1); err == nil {
+				findings = append(findings, f)
+			}
+		}
+		if err != nil && !errors.Is(err, backend.ErrNotFound) { // removed meanwhile
+			return nil, err
+		}
+	}
+	return findings, nil
+}
+
+func (v *verifier) backup(ctx context.Context, ref Ref) (Finding, error) {
+	m, err := v.Manifest(ctx, ref)
+	if errors.Is(err, backend.ErrChecksum) {
+		return Finding{Backup: ref.ID, Objects: []string{ref.object()}}, nil
+	}
+	if err == nil {
+		err = v.packs(ctx, m)
+	}
+	if err != nil {
+		return Finding{}, err
+	}
+	f := Finding{Backup: m.Name()}
+	for _, n := range m.regionNumbers() {
+		lost, err := v.region(ctx, m, n)
+		if err != nil {
+			return f, err
+		}
+		f.Damage.add(lost)
+	}
+	for _, name := range slices.Sorted(maps.Keys(m.Packs)) {
+		if !v.bad[name] {
+			continue
+		}
+		f.Objects = append(f.Objects, packObject(m.Series, name))
+		if v.sizes[m.Series][name] == m.Packs[name].Size { // else a listing shows it
+			_ = v.store.Put(ctx, packObject(m.Series, name+damagedMark), []byte("damaged\n")) // the store may be read-only
+		}
+	}
+	return f, nil
+}
+
+func (v *verifier) packs(ctx context.Context, m *Manifest) error {
+	unchecked := maps.Clone(m.Packs)
+	maps.DeleteFunc(unchecked, func(name string, _ pack) bool { _, checked := v.bad[name]; return checked })
+	reads, ctx := errgroup.WithContext(ctx)
+	reads.SetLimit(uploadsAtOnce)
+	for name, p := range unchecked {
+		reads.Go(func() error {
+			intact := v.sizes[m.Series][name] == p.Size
+			if _, marked := v.sizes[m.Series][name+damagedMark]; intact && (v.data || marked) {
+				data, err := v.store.Get(ctx, packObject(m.Series, name), 0, p.Size)
+				if err != nil && !isLost(err) {
+					return err
+				}
+				intact = bytes.Equal(sumOf(data), p.Sum)
+			}
+			v.mu.Lock()
+			defer v.mu.Unlock()
+			v.bad[name], v.done = !intact, v.done+p.Size
+			v.progress(v.done, max(v.done, v.total))
+			return nil
+		})
+	}
+	return reads.Wait()
+}
+
+func (v *verifier) region(ctx context.Context, m *Manifest, n int64) (lost []Range, err error) {
+	g := m.Regions[n]
+	if v.indexes[g.Index] && !g.usesAny(v.bad) {
+		return nil, nil
+	}
+	x, err := v.readIndex(ctx, m, n)
+	if isLost(err) {
+		v.bad[g.Index.Pack] = true
+		return []Range{m.rangeOf(n, 0, regionFrames)}, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	v.indexes[g.Index] = true
+	maps.DeleteFunc(x, func(_ int, e entry) bool { return !v.bad[e.Pack] })
+	return v.readFrames(ctx, m, n, x, func([]byte, int64) error { return nil })
+}
