@@ -1,0 +1,55 @@
+package schedule
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// Keep says what stays. Whatever one of the rules keeps is kept. Days and weeks are those of UTC, and only
+// those count that have something: a schedule that has stood still for a month loses nothing by that.
+type Keep struct {
+	// Last keeps the newest ones.
+	Last int `json:"last,omitempty"`
+	// Daily and Weekly keep the newest one of so many days and weeks.
+	Daily  int `json:"daily,omitempty"`
+	Weekly int `json:"weekly,omitempty"`
+}
+
+func (k Keep) check(limit int) error {
+	if sum := k.Last + k.Daily + k.Weekly; min(k.Last, k.Daily, k.Weekly) < 0 || sum < 1 || max(sum, k.Last, k.Daily, k.Weekly) > limit {
+		return fmt.Errorf("%w: say what to keep with --keep-last, --keep-daily or --keep-weekly: 1 to %d in all", backend.ErrInvalid, limit)
+	}
+	return nil
+}
+
+// Expired returns the items that k does not keep. items are oldest first.
+func Expired[T any](k Keep, items []T, timeOf func(T) time.Time) (expired []T) {
+	const day = 24 * time.Hour
+	days, weeks := periods{length: day, left: k.Daily}, periods{length: 7 * day, left: k.Weekly}
+	for i, item := range slices.Backward(items) {
+		daily, weekly := days.take(timeOf(item)), weeks.take(timeOf(item))
+		if i < len(items)-k.Last && !daily && !weekly {
+			expired = append(expired, item)
+		}
+	}
+	return expired
+}
+
+type periods struct {
+	length time.Duration
+	left   int
+	last   time.Time
+}
+
+// take says whether t is the first in another period. Truncate counts from a Monday, 00:00 UTC.
+func (p *periods) take(t time.Time) bool {
+	begin := t.Truncate(p.length)
+	if p.left == 0 || begin.Equal(p.last) {
+		return false
+	}
+	p.left, p.last = p.left-1, begin
+	return true
+}

@@ -1,0 +1,169 @@
+// Package schedule makes snapshots and starts backups at intervals, and removes old ones.
+//
+// A schedule is a record in the metadata, and every gateway has a Scheduler. The one that changes the
+// record first takes the turn. If it fails or dies, the turn is due again a minute later. Of the turns
+// that pass while no gateway runs, one is made up. Only what a schedule has made is ever removed, and only
+// after a turn has succeeded.
+package schedule
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+const (
+	keyPrefix = "schedule/"
+	format    = 1
+	minEvery  = time.Minute
+	// keptSnapshots leaves room for the next one, and for some others.
+	keptSnapshots = backend.MaxSnapshots - 16
+	keptBackups   = 10_000
+)
+
+// Schedule is for one volume. A volume can have one for snapshots, and one for each backup target.
+type Schedule struct {
+	// Volume is the present name; the schedule goes by the id.
+	Volume string `json:"-"`
+	// Target is the name of a backup target, "" for snapshots.
+	Target string        `json:"target,omitempty"`
+	Every  time.Duration `json:"every"`
+	Keep   Keep          `json:"keep"`
+	// Next is when it is due. Task and Error are those of the last turn.
+	Next  time.Time `json:"next"`
+	Task  string    `json:"task,omitempty"`
+	Error string    `json:"error,omitempty"`
+}
+
+func (s Schedule) check() error {
+	if s.Every < minEvery {
+		return fmt.Errorf("%w: give --every, at least 1m, such as --every 6h", backend.ErrInvalid)
+	}
+	if s.Target == "" {
+		return s.Keep.check(keptSnapshots)
+	}
+	return s.Keep.check(keptBackups)
+}
+
+type record struct {
+	Format int              `json:"format"`
+	ID     backend.VolumeID `json:"volume"`
+	// Host is the only machine that takes its turns, "" for any.
+	Host string `json:"host,omitempty"`
+	Schedule
+	version uint64
+}
+
+func (r *record) key() string { return fmt.Sprintf("%s%d/%s", keyPrefix, uint64(r.ID), r.Target) }
+
+// decode returns nil for a record that is damaged, or of a newer version.
+func decode(stored backend.Record) *record {
+	r := &record{version: stored.Version}
+	if len(stored.Data) > backend.MaxRecordData || json.Unmarshal(stored.Data, r) != nil || r.Format != format || r.check() != nil || r.key() != stored.Key {
+		return nil
+	}
+	return r
+}
+
+// Set adds a schedule, which is due at once, or replaces one. ErrInvalid, ErrNotFound.
+func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
+	if err := want.check(); err != nil {
+		return err
+	}
+	r, err := s.find(ctx, want.Volume, want.Target)
+	if err != nil {
+		return err
+	}
+	if r.Every, r.Keep, r.Next = want.Every, want.Keep, time.Now(); r.version != 0 {
+		r.Next = r.nextTurn()
+	}
+	if r.Target != "" {
+		local, err := s.opts.Backups.IsLocal(ctx, r.Target)
+		if err != nil {
+			return err
+		}
+		if local {
+			r.Host = s.opts.Host
+		}
+	}
+	if err = s.put(ctx, r); errors.Is(err, backend.ErrConflict) { // with a turn
+		return s.Set(ctx, want)
+	}
+	s.Wake()
+	return err
+}
+
+// Remove removes a schedule. What it has made stays. ErrNotFound.
+func (s *Scheduler) Remove(ctx context.Context, volume, target string) error {
+	for {
+		r, err := s.find(ctx, volume, target)
+		if err != nil {
+			return err
+		}
+		if r.version == 0 {
+			return fmt.Errorf("%w: no such schedule: `volume schedule list` shows them, and one for backups needs --to", backend.ErrNotFound)
+		}
+		if err := s.opts.Meta.DeleteRecord(ctx, r.key(), r.version); !errors.Is(err, backend.ErrConflict) {
+			return err
+		}
+	}
+}
+
+// List returns the schedules, by volume, without those of volumes in the recycle bin.
+func (s *Scheduler) List(ctx context.Context) (list []Schedule, err error) {
+	records, err := s.records(ctx)
+	if err != nil {
+		return nil, err
+	}
+	of := map[backend.VolumeID][]Schedule{}
+	for _, r := range records {
+		of[r.ID] = append(of[r.ID], r.Schedule)
+	}
+	volumes, err := s.opts.Meta.Volumes(ctx, "")
+	for _, v := range volumes {
+		for _, one := range of[v.ID] {
+			one.Volume = v.Name
+			list = append(list, one)
+		}
+	}
+	return list, err
+}
+
+// find returns a record with only its key and its version, which is 0 if it does not exist.
+func (s *Scheduler) find(ctx context.Context, volume, target string) (*record, error) {
+	if _, _, is := backend.SplitSnapshot(volume); is {
+		return nil, fmt.Errorf("%w: name a volume, not a snapshot", backend.ErrInvalid)
+	}
+	v, err := s.opts.Meta.Volume(ctx, volume)
+	if err != nil {
+		return nil, err
+	}
+	r := &record{Format: format, ID: v.ID, Schedule: Schedule{Volume: v.Name, Target: target}}
+	stored, err := s.opts.Meta.Record(ctx, r.key())
+	if r.version = stored.Version; errors.Is(err, backend.ErrNotFound) {
+		return r, nil
+	}
+	return r, err
+}
+
+func (s *Scheduler) records(ctx context.Context) (all []*record, err error) {
+	stored, err := s.opts.Meta.Records(ctx, keyPrefix)
+	for _, one := range stored {
+		if r := decode(one); r != nil {
+			all = append(all, r)
+		}
+	}
+	return all, err
+}
+
+func (s *Scheduler) put(ctx context.Context, r *record) error {
+	data, err := json.Marshal(r)
+	if err == nil {
+		r.version, err = s.opts.Meta.PutRecord(ctx, r.key(), data, r.version)
+	}
+	return err
+}

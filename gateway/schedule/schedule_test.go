@@ -1,0 +1,126 @@
+package schedule
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/embedded"
+)
+
+func TestKeep(t *testing.T) {
+	var all []time.Time // twice a day, until Wednesday the 21st
+	for h := 0; h < 21*24; h += 12 {
+		all = append(all, time.Date(2026, 1, 1, h, 0, 0, 0, time.UTC))
+	}
+	for keep, want := range map[Keep]string{
+		{Last: 3}: "20.12 21.00 21.12", {Daily: 2}: "20.12 21.12", {Weekly: 9}: "04.12 11.12 18.12 21.12",
+		{Last: 2, Daily: 2, Weekly: 2}: "18.12 20.12 21.00 21.12",
+	} {
+		var kept []string
+		for _, one := range all {
+			if !slices.Contains(Expired(keep, all, time.Time.UTC), one) {
+				kept = append(kept, one.Format("02.15"))
+			}
+		}
+		if got := strings.Join(kept, " "); got != want {
+			t.Errorf("%+v keeps %s, want %s", keep, got, want)
+		}
+	}
+}
+
+// shelf has the snapshots of one volume.
+type shelf struct {
+	full atomic.Bool
+	made atomic.Int32
+	mu   sync.Mutex
+	all  []backend.VolumeInfo
+}
+
+func (s *shelf) CreateSnapshots(_ context.Context, names []string) ([]backend.VolumeInfo, error) {
+	if s.full.Load() {
+		return nil, backend.ErrNoSpace
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.made.Add(1)
+	s.all = append(s.all, backend.VolumeInfo{Name: names[0]})
+	return nil, nil
+}
+
+func (s *shelf) Snapshots(context.Context, string) ([]backend.VolumeInfo, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.all), nil
+}
+
+func (s *shelf) RemoveSnapshot(_ context.Context, name string) (backend.VolumeInfo, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.all = slices.DeleteFunc(s.all, func(v backend.VolumeInfo) bool { return v.Name == name })
+	return backend.VolumeInfo{}, nil
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func TestTwoGatewaysTakeEachTurnOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := must(embedded.OpenMemory(embedded.Options{RecycleKeep: 24 * time.Hour}))
+		t.Cleanup(func() { store.Close() })
+		ctx, meta, snapshots := t.Context(), store.Meta(), &shelf{all: []backend.VolumeInfo{{Name: "v@auto-mine"}}}
+		v := must(meta.CreateVolume(ctx, backend.VolumeSpec{Name: "v", Size: 1}))
+		o := Options{Meta: meta, Snapshots: snapshots, Logger: slog.New(slog.DiscardHandler)}
+		a := New(o)
+		must(0, a.Set(ctx, Schedule{Volume: "v", Every: time.Hour, Keep: Keep{Last: 2}}))
+		go a.Serve(ctx)
+		go New(o).Serve(ctx)
+		after := func(d time.Duration, made int32, newest string) {
+			t.Helper()
+			time.Sleep(d)
+			all := must(snapshots.Snapshots(ctx, ""))
+			if snapshots.made.Load() != made || len(all) != 3 || all[0].Name != "v@auto-mine" || all[2].Name != newest {
+				t.Fatalf("made %d, kept %+v", snapshots.made.Load(), all)
+			}
+		}
+		after(3*time.Hour+time.Second, 4, "v@auto-20000101-030000")
+		snapshots.full.Store(true)
+		after(2*time.Hour, 4, "v@auto-20000101-030000")
+		if list := must(a.List(ctx)); !strings.Contains(list[0].Error, "no space") {
+			t.Errorf("listed as %+v", list)
+		}
+		snapshots.full.Store(false)
+		after(time.Minute, 5, "v@auto-20000101-050100")
+		must(meta.RemoveVolume(ctx, "v"))
+		after(time.Hour, 5, "v@auto-20000101-050100")
+		must(meta.RecoverVolume(ctx, v.ID, "w"))
+		after(time.Hour, 6, "w@auto-20000101-070000")
+		must(meta.RemoveVolume(ctx, "w"))
+		must(meta.PurgeVolume(ctx, v.ID))
+		must(0, meta.PurgeDone(ctx, v.ID))
+		if after(time.Hour, 6, "w@auto-20000101-070000"); len(must(a.records(ctx))) != 0 {
+			t.Error("the schedule outlives its volume")
+		}
+	})
+}
+
+func FuzzRecord(f *testing.F) {
+	f.Add([]byte(`{"format":1,"volume":1,"every":60000000000,"keep":{"last":1}}`))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		r := decode(backend.Record{Key: "schedule/1/", Data: data})
+		if r != nil && len(Expired(r.Keep, []time.Time{time.Now()}, time.Time.UTC)) > 0 {
+			t.Errorf("%+v keeps nothing", r)
+		}
+	})
+}

@@ -1,0 +1,174 @@
+package schedule
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+const (
+	// retryAfter is when a turn is due again that has not succeeded.
+	retryAfter = time.Minute
+	// longestSleep bounds how late a turn is after the clock was set, or the machine has slept.
+	longestSleep = 10 * time.Minute
+	// snapshotLayout is the name of a schedule's snapshots, as a layout of package time.
+	snapshotLayout = "auto-20060102-150405"
+)
+
+// Snapshots is what a Scheduler needs of a gateway.
+type Snapshots interface {
+	CreateSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error)
+	Snapshots(ctx context.Context, volume string) ([]backend.VolumeInfo, error)
+	RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error)
+}
+
+// Backups is what a Scheduler needs of whoever makes backups.
+type Backups interface {
+	// IsLocal says whether only this machine may reach a target. ErrNotFound.
+	IsLocal(ctx context.Context, target string) (bool, error)
+	// StartScheduled starts a task that makes a backup, and then removes those that have expired.
+	StartScheduled(ctx context.Context, volume, target string, keep Keep) (task string, err error)
+}
+
+// Options of New. All but Host, the name of this machine, are needed.
+type Options struct {
+	Meta      backend.Meta
+	Snapshots Snapshots
+	Backups   Backups
+	Host      string
+	Logger    *slog.Logger
+}
+
+// Scheduler is a gateway's access to the schedules. Methods may be called concurrently.
+type Scheduler struct {
+	opts Options
+	wake chan struct{}
+}
+
+// New returns a scheduler that takes no turn until Serve.
+func New(o Options) *Scheduler { return &Scheduler{opts: o, wake: make(chan struct{}, 1)} }
+
+// Wake says that records may have changed. Without schedules, the scheduler does not look by itself.
+func (s *Scheduler) Wake() {
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Serve takes turns until ctx ends.
+func (s *Scheduler) Serve(ctx context.Context) {
+	for ctx.Err() == nil {
+		var due <-chan time.Time
+		if next := s.scan(ctx); len(next) > 0 {
+			due = time.After(min(time.Until(slices.MinFunc(next, time.Time.Compare)), longestSleep))
+		}
+		select {
+		case <-due:
+		case <-s.wake:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// scan takes the turns that are due, and returns when to look again.
+func (s *Scheduler) scan(ctx context.Context) (next []time.Time) {
+	records, err := s.records(ctx)
+	if err != nil {
+		return []time.Time{time.Now().Add(retryAfter)}
+	}
+	volumes := sync.OnceValues(func() (map[backend.VolumeID]backend.VolumeInfo, error) { return s.volumes(ctx) })
+	for _, r := range records {
+		if r.Host != "" && r.Host != s.opts.Host {
+			continue
+		}
+		// A turn that is too far away was set by a clock that was wrong.
+		if wait := time.Until(r.Next); wait <= 0 || wait-r.Every > 24*time.Hour {
+			r.Next = time.Now().Add(retryAfter)
+			if known, err := volumes(); err == nil && s.put(ctx, r) == nil {
+				s.turn(ctx, r, known[r.ID])
+			}
+		}
+		next = append(next, r.Next)
+	}
+	return next
+}
+
+// volumes looks into the recycle bin twice, so that it misses no volume on its way in or out.
+func (s *Scheduler) volumes(ctx context.Context) (map[backend.VolumeID]backend.VolumeInfo, error) {
+	before, err1 := s.opts.Meta.Recycled(ctx)
+	active, err2 := s.opts.Meta.Volumes(ctx, "")
+	after, err3 := s.opts.Meta.Recycled(ctx)
+	known := map[backend.VolumeID]backend.VolumeInfo{}
+	for _, v := range slices.Concat(before, active, after) {
+		known[v.ID] = v
+	}
+	return known, errors.Join(err1, err2, err3)
+}
+
+func (r *record) nextTurn() time.Time { return time.Now().Truncate(r.Every).Add(r.Every) }
+
+func (s *Scheduler) turn(ctx context.Context, r *record, v backend.VolumeInfo) {
+	bounded, cancel := context.WithTimeout(ctx, retryAfter*3/4)
+	defer cancel()
+	var err error
+	switch {
+	case v.ID == 0:
+		err = s.forget(bounded, r)
+	case v.State == backend.VolumeRecycled:
+	case r.Target != "":
+		r.Task, err = s.opts.Backups.StartScheduled(bounded, v.Name, r.Target, r.Keep)
+	default:
+		err = s.snapshot(bounded, v.Name, r.Keep)
+	}
+	if err != nil {
+		r.Error = fmt.Sprintf("%.1000v", err)
+		s.opts.Logger.Warn("a schedule has failed, and will try again in a minute", "volume", v.Name, "target", r.Target, "error", err)
+	} else {
+		r.Next, r.Error = r.nextTurn(), ""
+	}
+	_ = s.put(ctx, r) // it was changed or removed, or the turn is repeated
+}
+
+// forget removes the schedule of a purged volume. It looks again, as a listing in pages can miss a
+// volume that is being renamed.
+func (s *Scheduler) forget(ctx context.Context, r *record) error {
+	known, err := s.volumes(ctx)
+	if err != nil {
+		return err
+	}
+	if _, exists := known[r.ID]; exists {
+		return fmt.Errorf("%w: the volume is being renamed", backend.ErrBusy)
+	}
+	return s.opts.Meta.DeleteRecord(ctx, r.key(), r.version)
+}
+
+func (s *Scheduler) snapshot(ctx context.Context, volume string, keep Keep) error {
+	name := volume + "@" + time.Now().UTC().Format(snapshotLayout)
+	if _, err := s.opts.Snapshots.CreateSnapshots(ctx, []string{name}); err != nil {
+		return err
+	}
+	all, err := s.opts.Snapshots.Snapshots(ctx, volume)
+	own := slices.DeleteFunc(all, func(v backend.VolumeInfo) bool { return timeInName(v).IsZero() })
+	for _, old := range Expired(keep, own, timeInName) {
+		if _, err := s.opts.Snapshots.RemoveSnapshot(ctx, old.Name); err != nil {
+			s.opts.Logger.Info("an expired snapshot stays until the next turn", "snapshot", old.Name, "error", err)
+		}
+	}
+	return err
+}
+
+// timeInName is zero unless a schedule has made the snapshot.
+func timeInName(v backend.VolumeInfo) time.Time {
+	_, name, _ := backend.SplitSnapshot(v.Name)
+	if t, err := time.Parse(snapshotLayout, name); err == nil && len(name) == len(snapshotLayout) {
+		return t
+	}
+	return time.Time{}
+}
