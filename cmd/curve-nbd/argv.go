@@ -71,6 +71,7 @@ func (l *commandLine) take(words []string) ([]string, error) {
 			return nil, l.unknownCommand(word)
 		}
 		l.path = append(l.path, l.subcommands()[i])
+		addFlags(l.anyFlag, l.path[len(l.path)-1])
 	}
 	return rest, nil
 }
@@ -176,17 +177,19 @@ func commandNames(commands []*cli.Command) string { return strings.Join(visibleN
 
 // flagsOf maps every name of every flag of the tree to a flag. A name means the
 // same kind of flag (a switch, or with a value) wherever it stands; a test
-// holds the tree to that.
+// holds the tree to that. Only --data differs, so behind a command its own flags win.
 func flagsOf(app *cli.App) map[string]cli.Flag {
 	all := map[string]cli.Flag{}
-	eachCommand(app.Commands, func(c *cli.Command) {
-		for _, f := range c.Flags {
-			for _, name := range f.Names() {
-				all[name] = f
-			}
-		}
-	})
+	eachCommand(app.Commands, func(c *cli.Command) { addFlags(all, c) })
 	return all
+}
+
+func addFlags(to map[string]cli.Flag, c *cli.Command) {
+	for _, f := range c.Flags {
+		for _, name := range f.Names() {
+			to[name] = f
+		}
+	}
 }
 
 // eachCommand visits the commands and all below them.

@@ -69,6 +69,7 @@ Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 busy, 5 exists,
 		Commands: []*cli.Command{
 			serveCommand(),
 			volumeCommand(),
+			backupCommand(),
 			taskCommand(),
 			targetCommand(),
 			lunCommand(),
@@ -134,7 +135,7 @@ func named(ctx *cli.Context, err error) error {
 	}
 	words := strings.TrimPrefix(ctx.Command.HelpName, ctx.App.Name+" ")
 	if arg := ctx.Args().First(); arg != "" {
-		words += " " + arg
+		words += " " + withoutSecrets(arg)
 	}
 	return fmt.Errorf("%s: %w", words, err)
 }

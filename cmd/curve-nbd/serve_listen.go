@@ -13,7 +13,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/backup"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/schedule"
 	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/gateway/volumetask"
 	"github.com/opencurve/curve-nbd/iscsi/target"
@@ -121,8 +123,10 @@ type frontEnds struct {
 	targets     *targets
 	access      permissions
 	tasks       *task.Runner
-	nbd         *nbd.Server
 	volumeTasks *volumetask.Service
+	backups     *backup.Service
+	schedules   *schedule.Scheduler
+	nbd         *nbd.Server
 	iscsi       *target.Server
 	store       store
 	// received is from the gateway that this one replaces; successor is the one that
@@ -177,6 +181,7 @@ func (d *frontEnds) startControl(on net.Listener) {
 	server := control.NewServer(volumesOfUnits{d.gw, d.targets}, d.devices, d.targets, d.access)
 	server.AddLayers(d.gw, d.volumeTasks)
 	server.AddTasks(d.tasks)
+	server.AddBackups(d.backups, d.schedules, d.tasks)
 	d.ready.also = server.SetServing
 	d.lines = append(d.lines, [2]string{"control", "unix:" + on.Addr().String()})
 	d.run("control", on, server.Serve, server.Shutdown)

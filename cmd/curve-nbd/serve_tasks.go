@@ -7,6 +7,8 @@ import (
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/backup"
+	"github.com/opencurve/curve-nbd/gateway/schedule"
 	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/gateway/volumetask"
 )
@@ -19,6 +21,8 @@ func (d *frontEnds) prepareTasks() {
 	}
 	d.tasks = task.New(d.store.Meta(), o)
 	d.volumeTasks = volumetask.New(d.gw, d.tasks)
+	d.backups = backup.New(d.gw, d.store.Meta(), d.tasks, d.log)
+	d.schedules = schedule.New(schedule.Options{Meta: d.store.Meta(), Snapshots: d.gw, Backups: d.backups, Host: o.Host, Logger: d.log})
 }
 
 // startTasks needs the control socket: it shows that no other gateway has this one's name.
@@ -26,15 +30,25 @@ func (d *frontEnds) startTasks() {
 	ctx, stop := context.WithCancel(context.Background())
 	var serving sync.WaitGroup
 	serving.Go(func() { d.tasks.Serve(ctx) })
-	d.running.push("tasks", closeTimeout, func(context.Context) error {
+	if !d.opts.gateway.ReadOnly {
+		serving.Go(func() { d.schedules.Serve(ctx) })
+	}
+	d.running.push("tasks", closeTimeout, func(deadline context.Context) error {
 		stop()
-		serving.Wait()
-		return nil
+		stopped := make(chan struct{})
+		go func() { serving.Wait(); close(stopped) }()
+		select {
+		case <-stopped:
+			return nil
+		case <-deadline.Done(): // a directory of backups may hang, and the volumes still need their flush
+			return deadline.Err()
+		}
 	})
 }
 
 func (d *frontEnds) recordsChanged() {
 	d.tasks.Wake()
+	d.schedules.Wake()
 }
 
 // watchedMeta tells when a poll finds that any record has changed. So tasks need no poll of their own.

@@ -36,6 +36,7 @@ pg-data or team/db-1; every volume is offered as the NBD export of that name.
 			volumeSnapshotCommand(),
 			volumeCloneCommand(),
 			volumeFlattenCommand(),
+			volumeScheduleCommand(),
 			volumeDisconnectCommand(),
 			volumeAllowCommand(),
 			volumeDisallowCommand(),

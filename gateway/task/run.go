@@ -139,6 +139,7 @@ func (r *Run) execute(owned, wanted context.Context) {
 		r.noteTrouble(err)
 		pause(owned, r.runner.opts.Silence/10)
 	}
+	r.log.Info("task left to the next gateway")
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(owned), handBackTimeout)
 	defer cancel()
 	_ = r.update(ctx, func(rec *record) { rec.State, rec.Claim = Waiting, "" }) // else others wait for the silence

@@ -1,0 +1,270 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+	"google.golang.org/grpc"
+
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+)
+
+func backupCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "backup",
+		Usage:     "copy volumes to S3 or a directory, and back",
+		UsageText: "curve-nbd backup COMMAND [command options] ...",
+		Description: `A backup is a copy of a snapshot that outlives the machine or the cluster. Later
+backups send only what has changed, yet each can be restored or removed on its own.
+
+A PLACE is s3://BUCKET/PREFIX, a directory such as ./backups, or the name of a backup
+target. For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, unless it is
+Amazon's, AWS_ENDPOINT_URL. A BACKUP is VOLUME/latest, VOLUME/SNAPSHOT, or a name
+from the list.
+
+   curve-nbd backup create pg-data@monday --to s3://bucket/prefix
+   curve-nbd backup restore s3://bucket/prefix pg-data/latest pg-data-2`,
+		Subcommands: []*cli.Command{
+			backupCreateCommand(),
+			backupListCommand(),
+			backupRestoreCommand(),
+			backupVerifyCommand(),
+			backupRmCommand(),
+			backupPruneCommand(),
+			backupTargetCommand(),
+		},
+	}
+}
+
+func backupCreateCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "create",
+		Usage:     "back up a volume or a snapshot",
+		ArgsUsage: "VOLUME[@SNAPSHOT]",
+		Description: `The volume may be in use. Without @SNAPSHOT it gets a snapshot backup-..., which stays
+until the next backup. While the last backup's snapshot exists, only changes are read.
+The first backup to a place decides whether all are encrypted there.
+
+   curve-nbd backup create pg-data --to /mnt/backups
+   curve-nbd backup create pg-data@monday --to s3://bucket/prefix --key-file backup.key`,
+		Flags: slices.Concat([]cli.Flag{
+			&cli.StringFlag{Name: "to", Usage: "keep it in `PLACE`: s3://BUCKET/PREFIX, a directory, or a backup target"},
+		}, placeFlags(), taskFlags()),
+		BashComplete: completeVolumes,
+		Action: func(ctx *cli.Context) error {
+			args, err := arguments(ctx, "VOLUME[@SNAPSHOT]")
+			if err != nil {
+				return err
+			}
+			if ctx.String("to") == "" {
+				return usagef("give --to with s3://BUCKET/PREFIX, a directory, or a backup target")
+			}
+			place, err := backupPlace(ctx, ctx.String("to"))
+			if err != nil {
+				return err
+			}
+			return runTask(ctx, &backupView{}, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
+				return gw.Backups().CreateBackup(deadline, &controlpb.CreateBackupRequest{Place: place, VolumeOrSnapshot: args[0]})
+			})
+		},
+	}
+}
+
+func backupListCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "list",
+		Aliases:   []string{"ls"},
+		Usage:     "list the backups in a place, oldest first",
+		ArgsUsage: "PLACE [VOLUME]",
+		Description: `Data is what a restore copies. Added is what the backup has sent, after compression.
+
+   curve-nbd backup list s3://bucket/prefix pg-data`,
+		Flags: slices.Concat(placeFlags(), []cli.Flag{outputFlag()}, clientFlags()),
+		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
+			return showDocument(ctx, &backupList{}, controlpb.BackupsClient.ListBackups, &controlpb.ListBackupsRequest{Place: place, Volume: ctx.Args().Get(1)})
+		}),
+	}
+}
+
+func backupRestoreCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "restore",
+		Usage:     "make a new volume from a backup",
+		ArgsUsage: "PLACE BACKUP NAME",
+		Description: `Any gateway can do it that has the credentials and the key. The volume gets its name
+when all data is copied and checked. BACKUP is VOLUME/latest, VOLUME/SNAPSHOT, or a
+name from the list.
+
+   curve-nbd backup restore s3://bucket/prefix pg-data/latest pg-data-2
+   curve-nbd backup restore /mnt/backups pg-data/monday old --key-file backup.key`,
+		Flags: slices.Concat([]cli.Flag{
+			&cli.BoolFlag{Name: "skip-damaged", Usage: "leave zeros where the backup is damaged, list those ranges, and exit with 7"},
+		}, placeFlags(), taskFlags()),
+		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
+			var made restoredView
+			err := runTask(ctx, &made, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
+				return gw.Backups().RestoreBackup(deadline, &controlpb.RestoreBackupRequest{
+					Place: place, Backup: ctx.Args().Get(1), Volume: ctx.Args().Get(2), SkipDamaged: ctx.Bool("skip-damaged"),
+				})
+			})
+			if err == nil && made.SkippedBytes > 0 {
+				return fmt.Errorf("%w: %s has zeros in place of %s: check its file system", errDegraded, made.Volume, sizeText(made.SkippedBytes))
+			}
+			return err
+		}),
+	}
+}
+
+func backupVerifyCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "verify",
+		Usage:     "check that backups are intact",
+		ArgsUsage: "PLACE [BACKUP]",
+		Description: `Checks that all objects of a backup, or of all backups, are there. If it finds damage,
+it names backups and ranges, and fails. The next backup sends that data again.
+
+   curve-nbd backup verify s3://bucket/prefix
+   curve-nbd backup verify s3://bucket/prefix pg-data/latest --data`,
+		Flags: slices.Concat([]cli.Flag{&cli.BoolFlag{Name: "data", Usage: "download and check every byte"}}, placeFlags(), taskFlags()),
+		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
+			return runTask(ctx, &verifiedView{}, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
+				return gw.Backups().VerifyBackups(deadline, &controlpb.VerifyBackupsRequest{Place: place, Backup: ctx.Args().Get(1), Data: ctx.Bool("data")})
+			})
+		}),
+	}
+}
+
+func backupRmCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "rm",
+		Usage:     "remove a backup",
+		ArgsUsage: "PLACE BACKUP",
+		Description: `Removes a backup for good. All others stay complete. The space comes back with prune.
+
+   curve-nbd backup rm s3://bucket/prefix pg-data/monday`,
+		Flags: slices.Concat(placeFlags(), []cli.Flag{outputFlag()}, clientFlags()),
+		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
+			err := showDocument(ctx, &backupView{}, controlpb.BackupsClient.RemoveBackup, &controlpb.RemoveBackupRequest{Place: place, Backup: ctx.Args().Get(1)})
+			if err == nil {
+				fmt.Fprintln(ctx.App.ErrWriter, "removed: `curve-nbd backup prune` frees its space")
+			}
+			return err
+		}),
+	}
+}
+
+func backupPruneCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "prune",
+		Usage:     "delete the data that no backup needs",
+		ArgsUsage: "PLACE",
+		Description: `Frees what removed and interrupted backups have left. It removes no backup. It skips
+volumes that are being backed up, and those of other clusters and data directories.
+
+   curve-nbd backup prune s3://bucket/prefix`,
+		Flags: slices.Concat([]cli.Flag{
+			&cli.BoolFlag{Name: "all-clusters", Usage: "prune for other clusters too; none of them may make a backup meanwhile"},
+		}, placeFlags(), taskFlags()),
+		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
+			return runTask(ctx, &prunedView{}, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
+				return gw.Backups().PruneBackups(deadline, &controlpb.PruneBackupsRequest{Place: place, AllClusters: ctx.Bool("all-clusters")})
+			})
+		}),
+	}
+}
+
+// checkArguments goes by the command's ArgsUsage, whose last word may be optional.
+func checkArguments(ctx *cli.Context) error {
+	names := strings.Fields(ctx.Command.ArgsUsage)
+	if n := len(names); ctx.NArg() < n && strings.HasPrefix(names[n-1], "[") {
+		names = names[:n-1]
+	}
+	_, err := arguments(ctx, names...)
+	return err
+}
+
+// atPlace is the action of a command that has an argument PLACE.
+func atPlace(do func(*cli.Context, *controlpb.BackupPlace) error) cli.ActionFunc {
+	return func(ctx *cli.Context) error {
+		if err := checkArguments(ctx); err != nil {
+			return err
+		}
+		place, err := backupPlace(ctx, ctx.Args().Get(slices.Index(strings.Fields(ctx.Command.ArgsUsage), "PLACE")))
+		if err != nil {
+			return err
+		}
+		return do(ctx, place)
+	}
+}
+
+// documentCall is a method of controlpb.BackupsClient.
+type documentCall[R any] func(controlpb.BackupsClient, context.Context, R, ...grpc.CallOption) (*controlpb.Document, error)
+
+// showDocument makes a call, decodes the answer into the pointer view, and shows it.
+func showDocument[R any](ctx *cli.Context, view result, call documentCall[R], req R) error {
+	if err := checkArguments(ctx); err != nil {
+		return err
+	}
+	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
+		answer, err := call(gw.Backups(), deadline, req)
+		if err == nil {
+			err = json.Unmarshal(answer.Json, view)
+		}
+		if err != nil {
+			return err
+		}
+		return show(ctx, view)
+	})
+}
+
+type (
+	backupList   []api.Backup
+	backupView   api.Backup
+	restoredView api.Restored
+	verifiedView api.Verified
+	prunedView   api.Pruned
+)
+
+func (list backupList) table(t table.Writer) {
+	t.AppendHeader(table.Row{"Backup", "Snapshot", "Size", "Data", "Added"})
+	for _, b := range list {
+		if b.Unreadable {
+			t.AppendRow(table.Row{b.Name, "(damaged)", "", "", ""})
+		} else {
+			t.AppendRow(table.Row{b.Name, b.Snapshot, sizeText(b.SizeBytes), sizeText(b.DataBytes), sizeText(b.AddedBytes)})
+		}
+	}
+}
+
+func (v backupView) table(t table.Writer) { backupList{api.Backup(v)}.table(t) }
+
+func (v restoredView) table(t table.Writer) {
+	var skipped []string
+	for _, r := range v.Skipped {
+		skipped = append(skipped, fmt.Sprintf("%d bytes at %d", r.Length, r.Offset))
+	}
+	t.AppendHeader(table.Row{"Volume", "Size", "Restored from", "Skipped"})
+	t.AppendRow(table.Row{v.Volume, sizeText(v.SizeBytes), v.Backup, cmp.Or(strings.Join(skipped, "\n"), "nothing")})
+}
+
+func (v verifiedView) table(t table.Writer) {
+	checked := "that all objects are there"
+	if v.Data {
+		checked = "every byte"
+	}
+	t.AppendHeader(table.Row{"Intact backups", "Checked"})
+	t.AppendRow(table.Row{v.Backups, checked})
+}
+
+func (v prunedView) table(t table.Writer) {
+	t.AppendHeader(table.Row{"Deleted objects", "Freed", "Skipped volumes"})
+	t.AppendRow(table.Row{v.Objects, sizeText(v.FreedBytes), fmt.Sprintf("%d busy, %d of other clusters", v.BusyVolumes, v.ForeignVolumes)})
+}

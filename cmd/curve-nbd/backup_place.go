@@ -1,0 +1,131 @@
+package main
+
+import (
+	"cmp"
+	"encoding/hex"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+)
+
+// maxCredentialBytes has room for a session token.
+const maxCredentialBytes = 16 << 10
+
+// placeFlags describe a place that is no target. No flag takes a secret: every user can see command lines.
+func placeFlags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "endpoint", Usage: "S3 is at `URL`", DefaultText: "$AWS_ENDPOINT_URL, or Amazon"},
+		&cli.StringFlag{Name: "region", Usage: "the bucket is in `REGION`", DefaultText: "$AWS_REGION, or ask S3"},
+		&cli.StringFlag{
+			Name: "secret-file", Usage: "read the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=... from `FILE`",
+			DefaultText: "from the environment",
+		},
+		&cli.StringFlag{Name: "key-file", Usage: "the backups are encrypted with the key in `FILE`: 64 random hex digits"},
+	}
+}
+
+// backupPlace reads s3://BUCKET/PREFIX, a directory, or the name of a target.
+func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err error) {
+	p = &controlpb.BackupPlace{}
+	switch dir := strings.TrimPrefix(text, "file://"); {
+	case strings.HasPrefix(text, "s3://"):
+		p, err = s3Place(ctx, text)
+	case strings.Contains(dir, ":/"), strings.HasPrefix(text, "s3:"):
+		err = usagef("write the place as s3://BUCKET/PREFIX, with --endpoint for the server, or as a directory")
+	case strings.ContainsAny(dir, "/."):
+		p.Url, err = filepath.Abs(dir)
+	default:
+		for _, f := range placeFlags() {
+			if name := f.Names()[0]; ctx.IsSet(name) {
+				return nil, usagef("--%s does not go with the name of a target, which has its own; a directory is written ./%s", name, text)
+			}
+		}
+		p.Name = text
+	}
+	if err == nil && ctx.IsSet("key-file") {
+		p.Key, err = readBackupKey(ctx)
+	}
+	return p, err
+}
+
+func s3Place(ctx *cli.Context, url string) (*controlpb.BackupPlace, error) {
+	get := os.Getenv
+	if ctx.IsSet("secret-file") {
+		text, err := readCredentialFile(ctx, "secret-file")
+		if err != nil {
+			return nil, err
+		}
+		values, err := parseCredentials(text)
+		if err != nil {
+			return nil, err
+		}
+		get = func(name string) string { return values[name] }
+	}
+	return &controlpb.BackupPlace{
+		Url:       strings.TrimRight(url, "/"),
+		Endpoint:  cmp.Or(ctx.String("endpoint"), os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL")),
+		Region:    cmp.Or(ctx.String("region"), os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")),
+		AccessKey: get("AWS_ACCESS_KEY_ID"), SecretKey: get("AWS_SECRET_ACCESS_KEY"), SessionToken: get("AWS_SESSION_TOKEN"),
+	}, nil
+}
+
+// parseCredentials reads variables as a shell sets them, or ~/.aws/credentials with one profile.
+func parseCredentials(text string) (map[string]string, error) {
+	values := map[string]string{}
+	for line := range strings.Lines(text) {
+		name, value, _ := strings.Cut(strings.TrimPrefix(line, "export "), "=")
+		name = strings.ToUpper(strings.TrimSpace(name))
+		if name == "AWS_ACCESS_KEY_ID" && values[name] != "" {
+			return nil, usagef("--secret-file has several access keys: give a file with one")
+		}
+		values[name] = strings.Trim(value, " \t\r\n\"'")
+	}
+	if values["AWS_ACCESS_KEY_ID"] == "" || values["AWS_SECRET_ACCESS_KEY"] == "" {
+		return nil, usagef("--secret-file needs the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=...")
+	}
+	return values, nil
+}
+
+func readBackupKey(ctx *cli.Context) ([]byte, error) {
+	text, err := readCredentialFile(ctx, "key-file")
+	if err != nil {
+		return nil, err
+	}
+	key, err := hex.DecodeString(strings.Join(strings.Fields(text), ""))
+	if err != nil || len(key) != repository.KeySize {
+		return nil, usagef("--key-file needs 64 hex digits: make a new key with `openssl rand -hex 32`")
+	}
+	return key, nil
+}
+
+// readCredentialFile keeps the path out of errors: it may be the secret itself, by mistake.
+func readCredentialFile(ctx *cli.Context, flag string) (string, error) {
+	var data []byte
+	f, err := os.Open(ctx.String(flag))
+	if err == nil {
+		defer f.Close()
+		data, err = io.ReadAll(io.LimitReader(f, maxCredentialBytes+1))
+	}
+	if err != nil {
+		return "", usagef("--%s: %v", flag, errors.Unwrap(err))
+	}
+	if len(data) > maxCredentialBytes {
+		return "", usagef("--%s has more than %d bytes: is it the right file?", flag, maxCredentialBytes)
+	}
+	return string(data), nil
+}
+
+// withoutSecrets shortens an S3 URL into which somebody may have written credentials.
+func withoutSecrets(arg string) string {
+	if strings.HasPrefix(arg, "s3:") && strings.ContainsAny(arg, "@?") {
+		return "s3://..."
+	}
+	return arg
+}

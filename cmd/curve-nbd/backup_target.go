@@ -1,0 +1,76 @@
+package main
+
+import (
+	"slices"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+)
+
+func backupTargetCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "target",
+		Usage:     "give names to places for backups",
+		UsageText: "curve-nbd backup target COMMAND [command options] ...",
+		Description: `A backup target is a place with its credentials and its key. All gateways know it,
+and schedules need one.
+
+   curve-nbd backup target add offsite s3://bucket/prefix --key-file backup.key
+   curve-nbd backup create pg-data --to offsite`,
+		Subcommands: []*cli.Command{{
+			Name:      "add",
+			Usage:     "check a place, and remember it",
+			ArgsUsage: "NAME PLACE",
+			Description: `Stores the credentials and the key in the metadata. No command shows them again, so
+keep a copy of the key on another machine. To change the credentials, repeat the command.
+
+   curve-nbd backup target add nas /mnt/backups
+   curve-nbd backup target add offsite s3://bucket/prefix \
+      --endpoint https://s3.example.com --secret-file s3.env --key-file backup.key`,
+			Flags:  slices.Concat(placeFlags(), []cli.Flag{outputFlag()}, clientFlags()),
+			Action: atPlace(addBackupTarget),
+		}, {
+			Name:    "list",
+			Aliases: []string{"ls"},
+			Usage:   "list the backup targets",
+			Description: `Shows no secrets.
+
+   curve-nbd backup target list`,
+			Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
+			Action: func(ctx *cli.Context) error {
+				return showDocument(ctx, &backupTargetList{}, controlpb.BackupsClient.ListBackupTargets, &controlpb.ListBackupTargetsRequest{})
+			},
+		}, {
+			Name:      "rm",
+			Usage:     "forget a backup target, with its credentials and its key",
+			ArgsUsage: "NAME",
+			Description: `Its backups stay. Fails with exit code 4 while a schedule uses it.
+
+   curve-nbd backup target rm offsite`,
+			Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
+			Action: func(ctx *cli.Context) error {
+				return showDocument(ctx, &backupTargetList{}, controlpb.BackupsClient.RemoveBackupTarget, &controlpb.BackupPlace{Name: ctx.Args().First()})
+			},
+		}},
+	}
+}
+
+func addBackupTarget(ctx *cli.Context, place *controlpb.BackupPlace) error {
+	if place.Url == "" {
+		return usagef("write the place as s3://BUCKET/PREFIX, or as a directory such as ./%s", place.Name)
+	}
+	place.Name = ctx.Args().First()
+	return showDocument(ctx, &backupTargetList{}, controlpb.BackupsClient.AddBackupTarget, place)
+}
+
+type backupTargetList []api.BackupTarget
+
+func (list backupTargetList) table(t table.Writer) {
+	t.AppendHeader(table.Row{"Target", "Place", "Endpoint", "Encrypted"})
+	for _, one := range list {
+		t.AppendRow(table.Row{one.Name, one.URL, one.Endpoint, one.Encrypted})
+	}
+}

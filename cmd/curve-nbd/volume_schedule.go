@@ -1,0 +1,96 @@
+package main
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+)
+
+func volumeScheduleCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "schedule",
+		Usage:     "make snapshots and backups at intervals",
+		UsageText: "curve-nbd volume schedule COMMAND [command options] ...",
+		Description: `A volume can have one schedule for snapshots, and one for each backup target. The
+gateways run them.
+
+   curve-nbd volume schedule set pg-data --every 1h --keep-last 24
+   curve-nbd volume schedule set pg-data --every 24h --keep-daily 7 --to offsite`,
+		Subcommands: []*cli.Command{scheduleSetCommand(), {
+			Name:      "list",
+			Aliases:   []string{"ls"},
+			Usage:     "list schedules",
+			ArgsUsage: "[VOLUME]",
+			Description: `Shows when each is due, and why its last turn has failed, if it has.
+
+   curve-nbd volume schedule list`,
+			Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+			BashComplete: completeVolumes,
+			Action:       scheduleAction(controlpb.BackupsClient.ListSchedules),
+		}, {
+			Name:      "rm",
+			Usage:     "remove a schedule",
+			ArgsUsage: "VOLUME",
+			Description: `Its snapshots and backups stay.
+
+   curve-nbd volume schedule rm pg-data --to offsite`,
+			Flags: append([]cli.Flag{
+				&cli.StringFlag{Name: "to", Usage: "the one for the backup target `NAME`", DefaultText: "the one for snapshots"}, outputFlag(),
+			}, clientFlags()...),
+			BashComplete: completeVolumes,
+			Action:       scheduleAction(controlpb.BackupsClient.RemoveSchedule),
+		}},
+	}
+}
+
+func scheduleSetCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "set",
+		Usage:     "add or replace a schedule",
+		ArgsUsage: "VOLUME",
+		Description: `The first turn is at once. Later ones go by UTC: every 6h is at 0, 6, 12 and 18 o'clock.
+After each, the schedule removes what none of its --keep rules keeps. It removes only
+its own: snapshots named auto-TIME, and backups whose names end in -auto.
+
+   curve-nbd volume schedule set pg-data --every 6h --keep-last 8 --keep-daily 7
+   curve-nbd volume schedule set pg-data --every 24h --keep-weekly 4 --to offsite`,
+		Flags: append([]cli.Flag{
+			&cli.DurationFlag{Name: "every", Usage: "take a turn every `D`, such as 30m or 24h", DefaultText: "none"},
+			&cli.StringFlag{Name: "to", Usage: "make backups, to the backup target `NAME`", DefaultText: "make snapshots"},
+			&cli.Int64Flag{Name: "keep-last", Usage: "keep the newest `N`"},
+			&cli.Int64Flag{Name: "keep-daily", Usage: "keep the last one of each of `N` days"},
+			&cli.Int64Flag{Name: "keep-weekly", Usage: "keep the last one of each of `N` weeks"},
+			outputFlag(),
+		}, clientFlags()...),
+		BashComplete: completeVolumes,
+		Action:       scheduleAction(controlpb.BackupsClient.SetSchedule),
+	}
+}
+
+func scheduleAction(call documentCall[*controlpb.ScheduleRequest]) cli.ActionFunc {
+	return func(ctx *cli.Context) error {
+		return showDocument(ctx, &scheduleList{}, call, &controlpb.ScheduleRequest{
+			Volume: ctx.Args().First(), Target: ctx.String("to"), EveryNs: int64(ctx.Duration("every")),
+			KeepLast: ctx.Int64("keep-last"), KeepDaily: ctx.Int64("keep-daily"), KeepWeekly: ctx.Int64("keep-weekly"),
+		})
+	}
+}
+
+type scheduleList []api.Schedule
+
+func (list scheduleList) table(t table.Writer) {
+	t.AppendHeader(table.Row{"Volume", "Makes", "Every", "Keeps", "Next", "Error"})
+	for _, s := range list {
+		makes := "snapshots"
+		if s.Target != "" {
+			makes = "backups to " + s.Target
+		}
+		keeps := fmt.Sprintf("%d last, %d daily, %d weekly", s.KeepLast, s.KeepDaily, s.KeepWeekly)
+		t.AppendRow(table.Row{s.Volume, makes, time.Duration(s.EverySeconds) * time.Second, keeps, s.NextAt, s.Error})
+	}
+}

@@ -1,0 +1,174 @@
+package backup
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+	"github.com/opencurve/curve-nbd/gateway/schedule"
+	"github.com/opencurve/curve-nbd/gateway/task"
+)
+
+// undoTimeout bounds how long a cancelled backup cleans up a store: it may be cancelled because the store is away.
+const undoTimeout = 20 * time.Second
+
+type backupArgs struct {
+	To       Target              `json:"to"`
+	Ref      repository.Ref      `json:"ref"`
+	Snapshot repository.Snapshot `json:"snapshot"`
+	// Own: the snapshot was made for this backup.
+	Own  bool           `json:"own,omitempty"`
+	Keep *schedule.Keep `json:"keep,omitempty"`
+}
+
+// snapshotPrefix begins the names of the snapshots that are made for backups to t.
+func (t Target) snapshotPrefix() string {
+	return fmt.Sprintf("backup-%.4x-", sha256.Sum256([]byte(t.Endpoint+" "+t.URL)))
+}
+
+// Create starts a backup of VOLUME@SNAPSHOT. For VOLUME it makes a snapshot first, which stays until the
+// next backup. ErrBusy while the volume is being backed up to the same place.
+func (s *Service) Create(ctx context.Context, name string, to Target) (task.Task, error) {
+	return s.create(ctx, name, backupArgs{To: to})
+}
+
+// StartScheduled implements schedule.Backups.
+func (s *Service) StartScheduled(ctx context.Context, volume, target string, keep schedule.Keep) (string, error) {
+	t, err := s.create(ctx, volume, backupArgs{To: Target{Name: target}, Keep: &keep})
+	return t.ID, err
+}
+
+func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task.Task, err error) {
+	v, err := s.gw.Volume(ctx, name)
+	if err != nil {
+		return t, err
+	}
+	cluster, err := s.meta.ClusterID(ctx)
+	if err != nil {
+		return t, err
+	}
+	repo, err := s.reach(ctx, &a.To, true)
+	if err != nil {
+		return t, err
+	}
+	defer repo.Close()
+	spec := task.Spec{
+		Kind: kindBackup, Subject: v.Name + " to " + a.To.URL, Args: &a, Local: a.To.IsDir(),
+		Resource: repository.SeriesOf(cluster, v.ID) + " " + a.To.snapshotPrefix(),
+	}
+	if err := s.tasks.CheckFree(ctx, spec.Resource); err != nil {
+		return t, err
+	}
+	if a.Own = v.State != backend.VolumeSnapshot; a.Own {
+		// If the task does not start, the next backup removes the snapshot.
+		made, err := s.gw.CreateSnapshots(ctx, []string{v.Name + "@" + a.To.snapshotPrefix() + time.Now().UTC().Format("20060102-150405.000")})
+		if err != nil {
+			return t, err
+		}
+		v = made[0]
+	}
+	volume, snapshot, _ := backend.SplitSnapshot(v.Name)
+	a.Snapshot = repository.Snapshot{Volume: volume, Name: snapshot, ID: v.ID, Time: v.CreatedAt, Size: v.Size, Geometry: v.Geometry}
+	a.Ref = repo.NewRef(cluster, a.Snapshot, a.Keep != nil)
+	return s.tasks.Start(ctx, spec)
+}
+
+func (s *Service) runBackup(ctx context.Context, run *task.Run) (any, error) {
+	var a backupArgs
+	var at repository.WritePoint
+	if err := run.Load(&a, &at); err != nil {
+		return nil, err
+	}
+	repo, err := a.To.open(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	defer repo.Close()
+	m, err := repo.Manifest(ctx, a.Ref) // the last gateway may have died after it
+	if errors.Is(err, backend.ErrNotFound) || errors.Is(err, backend.ErrChecksum) {
+		m, err = s.write(ctx, repo, a, run, at)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := errors.Join(s.removeOldBases(ctx, a), s.expire(ctx, repo, a, run.ID())); err != nil {
+		s.log.Warn("a backup is done, but old snapshots or backups stay until the next one", "backup", m.Name(), "error", err)
+	}
+	return describe(m), nil
+}
+
+func (s *Service) write(ctx context.Context, repo *repository.Repository, a backupArgs, run *task.Run, at repository.WritePoint) (*repository.Manifest, error) {
+	from, err := openSource(ctx, s.gw, a.Snapshot)
+	if err != nil {
+		return nil, err
+	}
+	defer from.close()
+	return repo.Write(ctx, a.Ref, a.Snapshot, from, run, at)
+}
+
+// removeOldBases removes the snapshots that earlier backups to the same place have made.
+func (s *Service) removeOldBases(ctx context.Context, a backupArgs) error {
+	all, err := s.gw.Snapshots(ctx, a.Snapshot.Volume)
+	newest := slices.IndexFunc(all, func(v backend.VolumeInfo) bool { return v.ID == a.Snapshot.ID })
+	for _, v := range all[:max(newest, 0)] {
+		if strings.Contains(v.Name, "@"+a.To.snapshotPrefix()) {
+			err = errors.Join(err, s.removeSnapshot(ctx, v.Name))
+		}
+	}
+	return err
+}
+
+func (s *Service) removeSnapshot(ctx context.Context, name string) error {
+	return whenClosed(ctx, func() (backend.VolumeInfo, error) { return s.gw.RemoveSnapshot(ctx, name) })
+}
+
+// expire removes the scheduled backups that are not to be kept, and their data.
+func (s *Service) expire(ctx context.Context, repo *repository.Repository, a backupArgs, self string) error {
+	if a.Keep == nil {
+		return nil
+	}
+	refs, err := repo.ListSeries(ctx, a.Ref.Series)
+	if err != nil {
+		return err
+	}
+	// Those from the future must not displace the new one.
+	refs = slices.DeleteFunc(refs, func(f repository.Ref) bool { return !f.Scheduled() || f.ID > a.Ref.ID })
+	for _, ref := range schedule.Expired(*a.Keep, refs, repository.Ref.Time) {
+		if err := repo.Remove(ctx, ref); err != nil {
+			return err
+		}
+	}
+	_, err = s.pruneSeries(ctx, repo, a.Ref.Series, self)
+	return err
+}
+
+// undoBackup leaves a manifest alone: its backup is complete, and may be the only one that has not expired.
+func (s *Service) undoBackup(ctx context.Context, run *task.Run) (err error) {
+	var a backupArgs
+	if err := run.Load(&a, nil); err != nil {
+		return err
+	}
+	if a.Own {
+		err = s.removeSnapshot(ctx, a.Snapshot.Volume+"@"+a.Snapshot.Name)
+	}
+	ctx, cancel := context.WithTimeout(ctx, undoTimeout)
+	defer cancel()
+	repo, storeErr := a.To.open(ctx, false)
+	if storeErr == nil {
+		defer repo.Close()
+		_, storeErr = s.pruneSeries(ctx, repo, a.Ref.Series, run.ID())
+	}
+	if storeErr != nil {
+		s.log.Warn("the data of an unfinished backup stays until `backup prune`", "place", a.To.URL, "error", storeErr)
+	}
+	if errors.Is(err, backend.ErrNotFound) {
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,81 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+)
+
+const manifestsAtOnce = 8
+
+func describe(m *repository.Manifest) api.Backup {
+	return api.Backup{
+		Name: m.Name(), Volume: m.Snapshot.Volume, Snapshot: m.Snapshot.Name, SizeBytes: m.Snapshot.Size,
+		DataBytes: min(m.DataBytes(), m.Snapshot.Size), AddedBytes: m.AddedBytes(), TakenAt: m.Snapshot.Time.UTC().Format(time.RFC3339),
+	}
+}
+
+// lookUp describes a backup, even if its manifest is damaged.
+func lookUp(ctx context.Context, repo *repository.Repository, ref repository.Ref) (api.Backup, error) {
+	m, err := repo.Manifest(ctx, ref)
+	if errors.Is(err, backend.ErrChecksum) {
+		return api.Backup{Name: ref.ID, Unreadable: true, TakenAt: ref.Time().Format(time.RFC3339)}, nil
+	}
+	if err != nil {
+		return api.Backup{}, err
+	}
+	return describe(m), nil
+}
+
+// List returns the backups of a volume, or of all for "", oldest first.
+func (s *Service) List(ctx context.Context, in Target, volume string) ([]api.Backup, error) {
+	repo, err := s.reach(ctx, &in, false)
+	if err != nil {
+		return nil, err
+	}
+	defer repo.Close()
+	refs, err := repo.ListVolume(ctx, volume)
+	if err != nil {
+		return nil, err
+	}
+	list := make([]api.Backup, len(refs))
+	reads, ctx := errgroup.WithContext(ctx)
+	reads.SetLimit(manifestsAtOnce)
+	for i, ref := range refs {
+		reads.Go(func() (err error) {
+			if list[i], err = lookUp(ctx, repo, ref); errors.Is(err, backend.ErrNotFound) { // removed meanwhile
+				return nil
+			}
+			return err
+		})
+	}
+	err = reads.Wait()
+	return slices.DeleteFunc(list, func(b api.Backup) bool { return b.Name == "" }), err
+}
+
+// Remove removes a backup. Prune frees its space. ErrNotFound.
+func (s *Service) Remove(ctx context.Context, in Target, name string) (b api.Backup, err error) {
+	repo, err := s.reach(ctx, &in, false)
+	if err != nil {
+		return b, err
+	}
+	defer repo.Close()
+	ref, err := s.find(ctx, repo, name)
+	if err == nil {
+		b, err = lookUp(ctx, repo, ref)
+	}
+	if err == nil {
+		err = repo.Remove(ctx, ref)
+	}
+	if err == nil {
+		s.log.Info("backup removed", "backup", b.Name, "place", in.URL)
+	}
+	return b, err
+}

@@ -1,0 +1,152 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+	"github.com/opencurve/curve-nbd/gateway/task"
+)
+
+type restoreArgs struct {
+	From        Target         `json:"from"`
+	Ref         repository.Ref `json:"ref"`
+	Volume      string         `json:"volume"`
+	SkipDamaged bool           `json:"skip_damaged,omitempty"`
+}
+
+// partialName is that of the volume until it is complete. It is in no directory, so that the rules that let
+// NBD clients use a directory do not cover it.
+func partialName(run *task.Run) string { return "partial-restore-" + run.ID() }
+
+// Restore starts to copy a backup into a new volume. ErrNotFound, ErrExists.
+func (s *Service) Restore(ctx context.Context, from Target, backup, volume string, skipDamaged bool) (t task.Task, err error) {
+	a := restoreArgs{From: from, Volume: strings.TrimPrefix(volume, "/"), SkipDamaged: skipDamaged}
+	if err := s.checkNameFree(ctx, a.Volume); err != nil {
+		return t, err
+	}
+	repo, err := s.reach(ctx, &a.From, false)
+	if err != nil {
+		return t, err
+	}
+	defer repo.Close()
+	if a.Ref, err = s.find(ctx, repo, backup); err != nil {
+		return t, err
+	}
+	return s.tasks.Start(ctx, task.Spec{Kind: kindRestore, Subject: backup + " as " + a.Volume, Resource: "name " + a.Volume, Args: a, Local: a.From.IsDir()})
+}
+
+// checkNameFree finds now what would stop the rename after hours of copying.
+func (s *Service) checkNameFree(ctx context.Context, name string) error {
+	if _, _, is := backend.SplitSnapshot(name); is {
+		return fmt.Errorf("%w: %q names a snapshot: a backup is restored as a new volume", backend.ErrInvalid, name)
+	}
+	if _, err := s.gw.Volume(ctx, name); err != nil && !errors.Is(err, backend.ErrNotFound) {
+		return err
+	}
+	all, err := s.gw.Volumes(ctx, "")
+	for _, v := range all {
+		if strings.HasPrefix(v.Name+"/", name+"/") || strings.HasPrefix(name, v.Name+"/") {
+			return fmt.Errorf("%w: volume %s: a backup is restored under a new name", backend.ErrExists, v.Name)
+		}
+	}
+	return err
+}
+
+func (s *Service) runRestore(ctx context.Context, run *task.Run) (any, error) {
+	var a restoreArgs
+	var at repository.RestorePoint
+	if err := run.Load(&a, &at); err != nil {
+		return nil, err
+	}
+	repo, err := a.From.open(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	defer repo.Close()
+	m, err := repo.Manifest(ctx, a.Ref)
+	if err != nil {
+		return nil, err
+	}
+	switch v, err := s.gw.Volume(ctx, a.Volume); {
+	case err == nil && v.ID == at.Volume: // the last gateway has died after the rename
+		return restored(m, a.Volume, at.Skipped), nil
+	case err != nil && !errors.Is(err, backend.ErrNotFound):
+		return nil, err
+	}
+	if err := s.makePartial(ctx, run, m.Snapshot, &at); err != nil {
+		return nil, err
+	}
+	to, err := s.gw.Open(ctx, partialName(run))
+	if err != nil {
+		return nil, err
+	}
+	at.Epoch = to.Epoch()
+	if err = run.Save(ctx, at); err == nil {
+		at.Skipped, err = repo.Restore(ctx, m, to, a.SkipDamaged, run, at)
+	}
+	to.Release()
+	if err == nil {
+		err = whenClosed(ctx, func() (backend.VolumeInfo, error) { return s.gw.RenameVolume(ctx, partialName(run), a.Volume) })
+	}
+	return restored(m, a.Volume, at.Skipped), err
+}
+
+// makePartial creates the volume, or checks that it is still the one of the checkpoint.
+func (s *Service) makePartial(ctx context.Context, run *task.Run, like repository.Snapshot, at *repository.RestorePoint) error {
+	if err := run.Save(ctx, at); err != nil { // only the task's owner may create it
+		return err
+	}
+	v, err := s.gw.Volume(ctx, partialName(run))
+	if at.Volume == 0 && errors.Is(err, backend.ErrNotFound) {
+		v, err = s.gw.CreateVolume(ctx, backend.VolumeSpec{Name: partialName(run), Size: like.Size, Geometry: like.Geometry})
+	}
+	if err != nil {
+		return err
+	}
+	if usedByOthers(v, *at) {
+		return fmt.Errorf("somebody else may have written to %s, so it stays as it is: remove it if nobody needs it, and restore again", v.Name)
+	}
+	at.Volume, at.Epoch = v.ID, 0 // the next open is the task's own
+	return run.Save(ctx, at)
+}
+
+// usedByOthers protects newer data: an MDS that was restored brings back tasks that have long ended.
+func usedByOthers(v backend.VolumeInfo, at repository.RestorePoint) bool {
+	return v.Restored || at.Volume != 0 && at.Volume != v.ID || at.Epoch != 0 && at.Epoch != v.Epoch
+}
+
+func restored(m *repository.Manifest, volume string, skipped repository.Damage) api.Restored {
+	r := api.Restored{Backup: m.Name(), Volume: volume, SizeBytes: m.Snapshot.Size, SkippedBytes: skipped.Bytes, Skipped: []api.SkippedRange{}}
+	for _, one := range skipped.Ranges {
+		r.Skipped = append(r.Skipped, api.SkippedRange(one))
+	}
+	return r
+}
+
+func (s *Service) undoRestore(ctx context.Context, run *task.Run) error {
+	var at repository.RestorePoint
+	if err := run.Load(&restoreArgs{}, &at); err != nil {
+		return err
+	}
+	switch v, err := s.gw.Volume(ctx, partialName(run)); {
+	case errors.Is(err, backend.ErrNotFound):
+		return nil
+	case err != nil:
+		return mayPass(err)
+	case usedByOthers(v, at):
+		return fmt.Errorf("volume %s stays, as somebody else may have written to it", v.Name)
+	}
+	at.Epoch = 0
+	_ = run.Save(ctx, at) // a full disk refuses it, and needs the rest all the more
+	// This ends the lease that the gateway had before a crash.
+	if h, err := s.gw.Open(ctx, partialName(run)); err == nil {
+		h.Release()
+	}
+	err := whenClosed(ctx, func() (backend.VolumeInfo, error) { return s.gw.RemoveVolume(ctx, partialName(run), true) })
+	return mayPass(err)
+}

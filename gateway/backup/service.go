@@ -1,0 +1,89 @@
+// Package backup makes backups of a gateway's volumes, and restores them. Package repository has the format.
+//
+// A method that returns a task checks first what it can: names, credentials and the key. The task then
+// waits for a store that is away, for as long as it takes. If it fails or is cancelled, it removes what it
+// has made. A backup is listed, and a restored volume has its name, only when it is complete and durable.
+//
+// Credentials and keys are in the records of targets and of unfinished tasks. No method returns them.
+package backup
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+	"github.com/opencurve/curve-nbd/gateway/task"
+)
+
+// The kinds of tasks.
+const (
+	kindBackup  = "backup"
+	kindRestore = "restore"
+	kindVerify  = "verify"
+	kindPrune   = "prune"
+)
+
+// Service is a gateway's access to backups. Methods may be called concurrently.
+type Service struct {
+	gw    *gateway.Gateway
+	meta  backend.Meta
+	tasks *task.Runner
+	log   *slog.Logger
+}
+
+// New registers its kinds of work with tasks, which must not serve yet.
+func New(gw *gateway.Gateway, meta backend.Meta, tasks *task.Runner, log *slog.Logger) *Service {
+	s := &Service{gw: gw, meta: meta, tasks: tasks, log: log}
+	tasks.Register(kindBackup, task.Kind{Run: patient(s.runBackup), Undo: s.undoBackup})
+	tasks.Register(kindRestore, task.Kind{Run: patient(s.runRestore), Undo: s.undoRestore})
+	tasks.Register(kindVerify, task.Kind{Run: s.runVerify})
+	tasks.Register(kindPrune, task.Kind{Run: s.runPrune})
+	return s
+}
+
+type work = func(context.Context, *task.Run) (any, error)
+
+func patient(do work) work {
+	return func(ctx context.Context, run *task.Run) (any, error) {
+		result, err := do(ctx, run)
+		return result, mayPass(err)
+	}
+}
+
+// mayPass has a task wait for the lease of a dead gateway, and outlast a gateway that closes its volumes.
+func mayPass(err error) error {
+	for _, passing := range []error{backend.ErrBusy, backend.ErrClosed, backend.ErrStaleEpoch, backend.ErrNotLeader, backend.ErrOutcomeUnknown} {
+		if errors.Is(err, passing) {
+			return task.Again(err)
+		}
+	}
+	return err
+}
+
+// whenClosed makes a call that is refused while an interrupted request keeps the volume open.
+func whenClosed(ctx context.Context, call func() (backend.VolumeInfo, error)) error {
+	for wait := time.Millisecond; ; wait *= 2 {
+		_, err := call()
+		if !errors.Is(err, backend.ErrBusy) || wait > 2*time.Second {
+			return err
+		}
+		select {
+		case <-time.After(wait):
+		case <-ctx.Done():
+			return err
+		}
+	}
+}
+
+// find resolves the name of a backup.
+func (s *Service) find(ctx context.Context, repo *repository.Repository, name string) (repository.Ref, error) {
+	cluster, err := s.meta.ClusterID(ctx)
+	if err != nil {
+		return repository.Ref{}, err
+	}
+	return repo.Find(ctx, cluster, name)
+}

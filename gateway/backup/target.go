@@ -1,0 +1,131 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/backup/objects"
+	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+)
+
+const (
+	targetPrefix  = "backup/target/"
+	maxTargetName = 64
+	nameLetters   = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-"
+)
+
+// Target is a place for backups. One that has only a Name stands for what AddTarget has stored.
+type Target struct {
+	Name string `json:"name,omitempty"`
+	objects.Location
+	// Key is empty without encryption.
+	Key []byte `json:"key,omitempty"`
+}
+
+func (t Target) open(ctx context.Context, create bool) (*repository.Repository, error) {
+	store, err := objects.Open(t.Location)
+	if err != nil {
+		return nil, err
+	}
+	repo, err := repository.Open(ctx, store, t.Key, create)
+	if err != nil {
+		store.Close()
+	}
+	return repo, err
+}
+
+// reach completes a target that has only a name, and opens it. It creates no repository for those:
+// their disk may just not be mounted.
+func (s *Service) reach(ctx context.Context, t *Target, create bool) (_ *repository.Repository, err error) {
+	if t.URL == "" {
+		if *t, _, err = s.target(ctx, t.Name); err != nil {
+			return nil, err
+		}
+		create = false
+	}
+	return t.open(ctx, create)
+}
+
+func checkTargetName(name string) error {
+	if name == "" || len(name) > maxTargetName || strings.Trim(name, nameLetters) != "" {
+		return fmt.Errorf("%w: the name of a backup target has 1 to %d letters, digits, '_' and '-': `backup target add` makes one", backend.ErrInvalid, maxTargetName)
+	}
+	return nil
+}
+
+func decodeTarget(r backend.Record) (t Target, err error) {
+	if len(r.Data) > backend.MaxRecordData || json.Unmarshal(r.Data, &t) != nil || targetPrefix+t.Name != r.Key || t.URL == "" {
+		return Target{}, fmt.Errorf("%w: record %s is damaged: remove the target, and add it again", backend.ErrChecksum, r.Key)
+	}
+	return t, nil
+}
+
+func (s *Service) target(ctx context.Context, name string) (t Target, version uint64, err error) {
+	if err := checkTargetName(name); err != nil {
+		return t, 0, err
+	}
+	r, err := s.meta.Record(ctx, targetPrefix+name)
+	if errors.Is(err, backend.ErrNotFound) {
+		err = fmt.Errorf("%w: no backup target %q: `backup target list` shows them, and a directory is written ./%[2]s", backend.ErrNotFound, name)
+	}
+	if err == nil {
+		t, err = decodeTarget(r)
+	}
+	return t, r.Version, err
+}
+
+// AddTarget checks a target, makes its repository if there is none, and stores it for all gateways. For the
+// same name and URL it replaces the credentials. ErrExists.
+func (s *Service) AddTarget(ctx context.Context, t Target) error {
+	old, version, err := s.target(ctx, t.Name)
+	if err == nil && old.URL != t.URL {
+		return fmt.Errorf("%w: backup target %s is %s: remove it first", backend.ErrExists, t.Name, old.URL)
+	}
+	if err != nil && !errors.Is(err, backend.ErrNotFound) {
+		return err
+	}
+	repo, err := t.open(ctx, true)
+	if err != nil {
+		return err
+	}
+	repo.Close()
+	data, err := json.Marshal(t)
+	if err == nil {
+		_, err = s.meta.PutRecord(ctx, targetPrefix+t.Name, data, version)
+	}
+	return err
+}
+
+// RemoveTarget forgets a target with its secrets. The backups stay. ErrNotFound.
+func (s *Service) RemoveTarget(ctx context.Context, name string) error {
+	_, version, err := s.target(ctx, name)
+	if version == 0 {
+		return err
+	}
+	return s.meta.DeleteRecord(ctx, targetPrefix+name, version)
+}
+
+// Targets lists them by name.
+func (s *Service) Targets(ctx context.Context) ([]api.BackupTarget, error) {
+	records, err := s.meta.Records(ctx, targetPrefix)
+	list := []api.BackupTarget{}
+	for _, r := range records {
+		t, err := decodeTarget(r)
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, api.BackupTarget{Name: t.Name, URL: t.URL, Endpoint: t.Endpoint, Encrypted: len(t.Key) > 0})
+	}
+	return list, err
+}
+
+// IsLocal implements schedule.Backups.
+func (s *Service) IsLocal(ctx context.Context, name string) (bool, error) {
+	t, _, err := s.target(ctx, name)
+	return t.IsDir(), err
+}

@@ -1,0 +1,26 @@
+package backup
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/backup/objects"
+)
+
+func FuzzTarget(f *testing.F) {
+	f.Add([]byte(`{"name":"a","url":"s3://bucket/p","endpoint":"http://host:1","access_key":"a","secret_key":"b"}`))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		target, err := decodeTarget(backend.Record{Key: targetPrefix + "a", Data: data})
+		if err != nil {
+			return
+		}
+		if printed := fmt.Sprintf("%+v", target); printed != target.URL {
+			t.Errorf("a log would show %s", printed)
+		}
+		if _, err := objects.Open(target.Location); err != nil && !errors.Is(err, backend.ErrInvalid) {
+			t.Error(err)
+		}
+	})
+}

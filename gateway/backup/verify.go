@@ -1,0 +1,64 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+	"github.com/opencurve/curve-nbd/gateway/task"
+)
+
+type verifyArgs struct {
+	In Target `json:"in"`
+	// Only is empty for all.
+	Only []repository.Ref `json:"only,omitempty"`
+	Data bool             `json:"data,omitempty"`
+}
+
+// Verify starts to check a backup, or all for "". If it finds damage, the task fails with ErrChecksum.
+func (s *Service) Verify(ctx context.Context, in Target, name string, data bool) (t task.Task, err error) {
+	a := verifyArgs{In: in, Data: data}
+	repo, err := s.reach(ctx, &a.In, false)
+	if err != nil {
+		return t, err
+	}
+	defer repo.Close()
+	if name != "" {
+		ref, err := s.find(ctx, repo, name)
+		if err != nil {
+			return t, err
+		}
+		a.Only = []repository.Ref{ref}
+	}
+	return s.tasks.Start(ctx, task.Spec{Kind: kindVerify, Subject: strings.TrimSpace(a.In.URL + " " + name), Args: a, Local: a.In.IsDir()})
+}
+
+func (s *Service) runVerify(ctx context.Context, run *task.Run) (any, error) {
+	var a verifyArgs
+	if err := run.Load(&a, nil); err != nil {
+		return nil, err
+	}
+	repo, err := a.In.open(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	defer repo.Close()
+	refs := a.Only
+	if len(refs) == 0 {
+		if refs, err = repo.List(ctx); err != nil {
+			return nil, err
+		}
+	}
+	findings, err := repo.Verify(ctx, refs, a.Data, run.Progress)
+	if len(findings) == 0 {
+		return api.Verified{Backups: len(refs), Data: a.Data}, err
+	}
+	var lines strings.Builder
+	for _, f := range findings {
+		fmt.Fprintf(&lines, "\n%v", f)
+	}
+	return nil, fmt.Errorf("%w: %d of %d backups are damaged; make a new one, which sends again what is lost:%s", backend.ErrChecksum, len(findings), len(refs), &lines)
+}

@@ -1,0 +1,157 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/backup"
+	"github.com/opencurve/curve-nbd/gateway/backup/objects"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/gateway/schedule"
+	"github.com/opencurve/curve-nbd/gateway/task"
+)
+
+// AddBackups has the server answer the calls of backups.proto. Call it before Serve.
+func (s *Server) AddBackups(backups *backup.Service, schedules *schedule.Scheduler, tasks *task.Runner) {
+	controlpb.RegisterBackupsServer(s.grpc, &backupService{backups: backups, schedules: schedules, tasks: tasks})
+}
+
+// Backups has the calls of backups.proto.
+func (c *Client) Backups() controlpb.BackupsClient { return controlpb.NewBackupsClient(c.conn) }
+
+// backupService ends calls to a store before the deadline, so that the error names the store and not the gateway.
+type backupService struct {
+	controlpb.UnsafeBackupsServer
+	backups   *backup.Service
+	schedules *schedule.Scheduler
+	tasks     *task.Runner
+}
+
+func placeOf(p *controlpb.BackupPlace) backup.Target {
+	return backup.Target{Name: p.GetName(), Key: p.GetKey(), Location: objects.Location{
+		URL: p.GetUrl(), Endpoint: p.GetEndpoint(), Region: p.GetRegion(),
+		AccessKey: p.GetAccessKey(), SecretKey: p.GetSecretKey(), SessionToken: p.GetSessionToken(),
+	}}
+}
+
+func startedTask(t task.Task, err error) (*controlpb.Task, error) { return TaskOf(t), err }
+
+func document(v any, err error) (*controlpb.Document, error) {
+	if err != nil {
+		return nil, err
+	}
+	data, err := json.Marshal(v)
+	return &controlpb.Document{Json: data}, err
+}
+
+func (s *backupService) CreateBackup(ctx context.Context, req *controlpb.CreateBackupRequest) (*controlpb.Task, error) {
+	ctx, cancel := beforeDeadline(ctx)
+	defer cancel()
+	return startedTask(s.backups.Create(ctx, req.GetVolumeOrSnapshot(), placeOf(req.GetPlace())))
+}
+
+func (s *backupService) RestoreBackup(ctx context.Context, req *controlpb.RestoreBackupRequest) (*controlpb.Task, error) {
+	ctx, cancel := beforeDeadline(ctx)
+	defer cancel()
+	return startedTask(s.backups.Restore(ctx, placeOf(req.GetPlace()), req.GetBackup(), req.GetVolume(), req.GetSkipDamaged()))
+}
+
+func (s *backupService) VerifyBackups(ctx context.Context, req *controlpb.VerifyBackupsRequest) (*controlpb.Task, error) {
+	ctx, cancel := beforeDeadline(ctx)
+	defer cancel()
+	return startedTask(s.backups.Verify(ctx, placeOf(req.GetPlace()), req.GetBackup(), req.GetData()))
+}
+
+func (s *backupService) PruneBackups(ctx context.Context, req *controlpb.PruneBackupsRequest) (*controlpb.Task, error) {
+	ctx, cancel := beforeDeadline(ctx)
+	defer cancel()
+	return startedTask(s.backups.Prune(ctx, placeOf(req.GetPlace()), req.GetAllClusters()))
+}
+
+func (s *backupService) ListBackups(ctx context.Context, req *controlpb.ListBackupsRequest) (*controlpb.Document, error) {
+	ctx, cancel := beforeDeadline(ctx)
+	defer cancel()
+	return document(s.backups.List(ctx, placeOf(req.GetPlace()), req.GetVolume()))
+}
+
+func (s *backupService) RemoveBackup(ctx context.Context, req *controlpb.RemoveBackupRequest) (*controlpb.Document, error) {
+	ctx, cancel := beforeDeadline(ctx)
+	defer cancel()
+	return document(s.backups.Remove(ctx, placeOf(req.GetPlace()), req.GetBackup()))
+}
+
+func (s *backupService) AddBackupTarget(ctx context.Context, req *controlpb.BackupPlace) (*controlpb.Document, error) {
+	ctx, cancel := beforeDeadline(ctx)
+	defer cancel()
+	if err := s.backups.AddTarget(ctx, placeOf(req)); err != nil {
+		return nil, err
+	}
+	return document(s.backups.Targets(ctx))
+}
+
+func (s *backupService) RemoveBackupTarget(ctx context.Context, req *controlpb.BackupPlace) (*controlpb.Document, error) {
+	schedules, err := s.schedules.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, one := range schedules {
+		if one.Target != "" && one.Target == req.GetName() {
+			return nil, fmt.Errorf("%w: a schedule uses it: first `volume schedule rm %s --to %s`", backend.ErrBusy, one.Volume, one.Target)
+		}
+	}
+	if err := s.backups.RemoveTarget(ctx, req.GetName()); err != nil {
+		return nil, err
+	}
+	return document(s.backups.Targets(ctx))
+}
+
+func (s *backupService) ListBackupTargets(ctx context.Context, _ *controlpb.ListBackupTargetsRequest) (*controlpb.Document, error) {
+	return document(s.backups.Targets(ctx))
+}
+
+func (s *backupService) SetSchedule(ctx context.Context, req *controlpb.ScheduleRequest) (*controlpb.Document, error) {
+	err := s.schedules.Set(ctx, schedule.Schedule{
+		Volume: req.GetVolume(), Target: req.GetTarget(), Every: time.Duration(req.GetEveryNs()),
+		Keep: schedule.Keep{Last: int(req.GetKeepLast()), Daily: int(req.GetKeepDaily()), Weekly: int(req.GetKeepWeekly())},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return s.ListSchedules(ctx, req)
+}
+
+func (s *backupService) RemoveSchedule(ctx context.Context, req *controlpb.ScheduleRequest) (*controlpb.Document, error) {
+	if err := s.schedules.Remove(ctx, req.GetVolume(), req.GetTarget()); err != nil {
+		return nil, err
+	}
+	return s.ListSchedules(ctx, req)
+}
+
+func (s *backupService) ListSchedules(ctx context.Context, req *controlpb.ScheduleRequest) (*controlpb.Document, error) {
+	tasks, err := s.tasks.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	errorOf := map[string]string{}
+	for _, t := range tasks {
+		errorOf[t.ID] = cmp.Or(t.Error, t.Trouble)
+	}
+	all, err := s.schedules.List(ctx)
+	list, volume := []api.Schedule{}, strings.TrimPrefix(req.GetVolume(), "/")
+	for _, one := range all {
+		if volume == "" || one.Volume == volume {
+			list = append(list, api.Schedule{
+				Volume: one.Volume, Target: one.Target, EverySeconds: int64(one.Every / time.Second),
+				KeepLast: one.Keep.Last, KeepDaily: one.Keep.Daily, KeepWeekly: one.Keep.Weekly,
+				NextAt: one.Next.UTC().Format(time.RFC3339), Task: one.Task, Error: cmp.Or(one.Error, errorOf[one.Task]),
+			})
+		}
+	}
+	return document(list, err)
+}

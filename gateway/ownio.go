@@ -1,0 +1,50 @@
+package gateway
+
+import (
+	"context"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// Read reads len(data) bytes of the volume. It is for the gateway itself, as clients have
+// buffers. When ctx ends first, data may still be written to.
+func (h *Handle) Read(ctx context.Context, data []byte, off int64) error {
+	return h.await(ctx, &volume.Request{Op: backend.OpRead, Off: off, Len: int64(len(data)), Data: data})
+}
+
+// Write is the counterpart of Read. When ctx ends first, the write may still happen.
+func (h *Handle) Write(ctx context.Context, data []byte, off int64) error {
+	return h.await(ctx, &volume.Request{Op: backend.OpWrite, Off: off, Len: int64(len(data)), Data: data, Wanted: ctx})
+}
+
+// Flush makes durable what was written.
+func (h *Handle) Flush(ctx context.Context) error {
+	return h.await(ctx, &volume.Request{Op: backend.OpFlush})
+}
+
+func (h *Handle) await(ctx context.Context, request *volume.Request) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	// The request may outlast ctx and h.
+	h.export.retain()
+	done := make(ownRequest, 1)
+	request.Done = done
+	h.Submit(request)
+	select {
+	case err := <-done:
+		h.export.release()
+		return err
+	case <-ctx.Done():
+		go func() {
+			<-done
+			h.export.release() // which may close the volume
+		}()
+		return ctx.Err()
+	}
+}
+
+type ownRequest chan error
+
+func (done ownRequest) RequestDone(request *volume.Request) { done <- request.Err }
