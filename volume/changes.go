@@ -37,20 +37,9 @@ func (v *Volume) Changes(ctx context.Context, since *Baseline, off, length int64
 	if !since.info.ID.Precedes(v.id) {
 		return dst, fmt.Errorf("%w: %q is no earlier snapshot of %q", backend.ErrInvalid, since.info.Name, v.name)
 	}
-	// A striped volume comes back to the same chunks again and again.
-	known := make(map[backend.ChunkID][]backend.Extent)
-	return v.walk(ctx, off, length, maxExtents, dst, func(chunk *backend.ChunkRef, p place, room []backend.Extent) (_ []backend.Extent, err error) {
-		if chunk == nil {
-			return backend.AppendExtent(room, p.Len, true), nil
-		}
-		if known[chunk.ID] == nil {
-			if int64(len(known)) >= v.geometry.StripeCount {
-				clear(known)
-			}
-			known[chunk.ID], err = v.changesSince(ctx, since, p.Segment, *chunk)
-		}
-		return extentsWithin(known[chunk.ID], p.ChunkOff, p.ChunkOff+p.Len), err
-	})
+	return v.walk(ctx, off, length, maxExtents, dst, v.byWholeChunks(func(segment backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
+		return v.changesSince(ctx, since, segment, chunk)
+	}))
 }
 
 func (v *Volume) changesSince(ctx context.Context, since *Baseline, segment backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {

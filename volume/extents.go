@@ -14,6 +14,11 @@ import (
 func (v *Volume) Extents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
 	c := v.clone
 	if !c.enter() {
+		if g := v.geometry; v.router != nil && g.Striped() && length > g.StripeUnit*g.StripeCount {
+			return v.walk(ctx, off, length, maxExtents, dst, v.byWholeChunks(func(_ backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
+				return v.chunkExtents(ctx, chunk, place{Len: chunk.Size}, nil)
+			}))
+		}
 		return v.walk(ctx, off, length, maxExtents, dst, func(chunk *backend.ChunkRef, p place, room []backend.Extent) ([]backend.Extent, error) {
 			if chunk == nil {
 				return backend.AppendExtent(room, p.Len, true), nil
@@ -38,6 +43,23 @@ func (v *Volume) Extents(ctx context.Context, off, length int64, maxExtents int,
 // describer returns extents for a place, or for its start. Without a chunk, the place is a run of segments
 // that are not allocated. room is a buffer that it may use.
 type describer func(chunk *backend.ChunkRef, p place, room []backend.Extent) ([]backend.Extent, error)
+
+// byWholeChunks asks once for each chunk, though a striped volume comes back to it again and again.
+func (v *Volume) byWholeChunks(ask func(backend.SegmentIndex, backend.ChunkRef) ([]backend.Extent, error)) describer {
+	known := make(map[backend.ChunkID][]backend.Extent)
+	return func(chunk *backend.ChunkRef, p place, room []backend.Extent) (_ []backend.Extent, err error) {
+		if chunk == nil {
+			return backend.AppendExtent(room, p.Len, true), nil
+		}
+		if known[chunk.ID] == nil {
+			if int64(len(known)) >= v.geometry.StripeCount {
+				clear(known)
+			}
+			known[chunk.ID], err = ask(p.Segment, *chunk)
+		}
+		return extentsWithin(known[chunk.ID], p.ChunkOff, p.ChunkOff+p.Len), err
+	}
+}
 
 // walk puts extents together, place by place, as Extents describes it.
 func (v *Volume) walk(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent, describe describer) ([]backend.Extent, error) {
