@@ -84,6 +84,12 @@ func inCluster(t *testing.T, test func(t *testing.T, join func(name string) *nod
 			n := &node{Meta: store.Meta(), t: t}
 			n.Runner = New(n, Options{Owner: name, Host: name})
 			n.Register("count", Kind{Run: n.count, Undo: func(context.Context, *Run) error { n.undone.Add(1); return nil }})
+			n.Register("only at b", Kind{Urgent: true, Run: func(ctx context.Context, run *Run) (any, error) {
+				if name != "b" {
+					return nil, run.HandOver(ctx, "b")
+				}
+				return nil, nil
+			}})
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan struct{})
 			go func() { n.Serve(ctx); close(done) }()
@@ -114,6 +120,21 @@ func TestGatewaysShareTasksAndThenRest(t *testing.T) {
 		if a.steps.Load() != 200 || b.steps.Load() != 200 || a.looks.Load() != 0 {
 			t.Errorf("%d and %d steps, %d looks while idle", a.steps.Load(), b.steps.Load(), a.looks.Load())
 		}
+	})
+}
+
+func TestUrgentTaskIsHandedToABusyGateway(t *testing.T) {
+	inCluster(t, func(t *testing.T, join func(string) *node) {
+		a := join("a")
+		for range 2 * atOnce {
+			a.start(Spec{})
+		}
+		synctest.Wait()
+		urgent, _ := a.Start(t.Context(), Spec{Kind: "only at b"})
+		if got := a.expect(urgent.ID, time.Second, Running); got.Owner != "b" {
+			t.Errorf("it is at %q", got.Owner)
+		}
+		join("b").expect(urgent.ID, time.Second, Done)
 	})
 }
 
