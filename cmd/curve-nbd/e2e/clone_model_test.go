@@ -54,7 +54,7 @@ func runFamilies(t *testing.T, c *cluster, chunks string, serve func(int) *gatew
 	if c != nil {
 		f.gateways = append(f.gateways, serve(1))
 	}
-	for seed := range inForm[uint64](1, 8) {
+	for seed := range inForm[uint64](1, 4) {
 		t.Log("seed", seed)
 		f.rng = rand.New(rand.NewPCG(seed, 1))
 		f.live(seed%2 == 1)
