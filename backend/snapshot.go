@@ -19,7 +19,7 @@ const VolumeSnapshot VolumeState = "snapshot"
 const VolumeRollingBack VolumeState = "rolling-back"
 
 // ErrRollingBack refuses to open such a volume.
-var ErrRollingBack = fmt.Errorf("%w: it is being rolled back; if that was interrupted, repeat `volume snapshot rollback`", ErrBusy)
+var ErrRollingBack = fmt.Errorf("%w: it is being rolled back; if `task list` does not show that, repeat `volume snapshot rollback`", ErrBusy)
 
 // Snapshots is a Meta whose volumes can have snapshots. Its other methods take the name of a snapshot
 // too, and open it for reading, for any number of openers. A volume cannot be removed or renamed
@@ -40,8 +40,10 @@ type Snapshots interface {
 
 // Layers is Chunks that knows what has changed since a snapshot.
 type Layers interface {
-	// Changes returns extents that cover a chunk. In the holes, the volume shows what the snapshot shows.
-	Changes(ctx context.Context, snapshot VolumeID, chunk ChunkRef) ([]Extent, error)
+	// Changes returns extents that cover a chunk. In the holes, view shows what the snapshot of the version
+	// since shows. view is a volume or a newer snapshot. With since 0, the holes are what no layer has.
+	// ErrInvalid if the snapshot of since was removed.
+	Changes(ctx context.Context, view VolumeID, since uint32, chunk ChunkRef) ([]Extent, error)
 }
 
 // SplitSnapshot splits the name VOLUME@SNAPSHOT. ok is false for the name of a volume.

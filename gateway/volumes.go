@@ -152,7 +152,8 @@ func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (ba
 	if !purge {
 		return v, nil
 	}
-	if err := g.purge(ctx, v.ID); err != nil {
+	// Meta deletes a volume with clones when the last one is done with it.
+	if err := g.purge(ctx, v.ID); err != nil && (v.Clones == 0 || !errors.Is(err, backend.ErrBusy)) {
 		return v, fmt.Errorf("it is in the recycle bin, but its space was not freed: %w", err)
 	}
 	return v, nil
@@ -163,6 +164,9 @@ func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (ba
 // finishes the work later.
 func (g *Gateway) purge(ctx context.Context, id backend.VolumeID) error {
 	segments, err := g.meta.PurgeVolume(ctx, id)
+	if errors.Is(err, backend.ErrNotFound) {
+		return nil // the backend was quicker
+	}
 	if err != nil {
 		return err
 	}

@@ -13,7 +13,11 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/backup"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/schedule"
+	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/gateway/volumetask"
 	"github.com/opencurve/curve-nbd/iscsi/target"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/device"
@@ -113,14 +117,18 @@ func checkServeNumbers(ctx *cli.Context) error {
 // frontEnds starts what clients connect to.
 type frontEnds struct {
 	*server
-	gw      *gateway.Gateway
-	opts    serveOptions
-	devices *devices
-	targets *targets
-	access  permissions
-	nbd     *nbd.Server
-	iscsi   *target.Server
-	store   store
+	gw          *gateway.Gateway
+	opts        serveOptions
+	devices     *devices
+	targets     *targets
+	access      permissions
+	tasks       *task.Runner
+	volumeTasks *volumetask.Service
+	backups     *backup.Service
+	schedules   *schedule.Scheduler
+	nbd         *nbd.Server
+	iscsi       *target.Server
+	store       store
 	// received is from the gateway that this one replaces; successor is the one that
 	// will replace this one.
 	received  handover
@@ -139,11 +147,13 @@ func (d *frontEnds) start() error {
 		return err
 	}
 	d.startTargets()
+	d.prepareTasks()
 	d.startAccess()
 	controlOn, err := control.ListenUnix(d.opts.controlOn, control.SocketMode)
 	if err != nil {
 		return fmt.Errorf("control socket: %w (--control unix:PATH, for its commands too)", err)
 	}
+	d.startTasks()
 	d.startControl(controlOn)
 	if err := d.startHTTPOn(d.opts.httpOn); err != nil {
 		return err
@@ -169,6 +179,9 @@ func (d *frontEnds) start() error {
 
 func (d *frontEnds) startControl(on net.Listener) {
 	server := control.NewServer(volumesOfUnits{d.gw, d.targets}, d.devices, d.targets, d.access)
+	server.AddLayers(d.gw, d.volumeTasks)
+	server.AddTasks(d.tasks)
+	server.AddBackups(d.backups, d.schedules, d.tasks)
 	d.ready.also = server.SetServing
 	d.lines = append(d.lines, [2]string{"control", "unix:" + on.Addr().String()})
 	d.run("control", on, server.Serve, server.Shutdown)

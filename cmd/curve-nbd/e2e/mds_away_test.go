@@ -25,7 +25,12 @@ var (
 		"acl add " + vm1 + " any", "acl list " + vm1, "acl rm " + vm1 + " any",
 		"chap set " + vm1 + " --user u --secret-file SECRET", "chap list " + vm1, "chap rm " + vm1 + " --user u",
 		"volume snapshot create idle@now", "volume snapshot list", "volume snapshot rm idle@old", "volume snapshot rollback idle@old",
+		"volume snapshot diff idle@old", "volume clone idle cloned", "volume flatten idle",
 		"list-mapped", "status", "health",
+		"task list", "task wait 1", "task cancel 1",
+		"backup create idle --to NEW", "backup list t", "backup restore t idle/latest back", "backup verify t", "backup rm t idle/latest",
+		"backup prune t", "backup target add t NEW", "backup target list", "backup target rm t",
+		"volume schedule set idle --every 1h --keep-last 1", "volume schedule list", "volume schedule rm idle",
 	}
 	commandsAtMDS = []string{
 		"mds list", "mds transfer", "mds remove mds2", "mds backup NEW", "mds accept-restore",
