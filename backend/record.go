@@ -20,6 +20,10 @@ type Record struct {
 	Version uint64
 }
 
+// TaskRecords begins the keys of records that order work. Metadata that are restored lose them: the work may
+// have been done since, and a rollback that is done again would overwrite newer data.
+const TaskRecords = "task/"
+
 // Bounds of records. MaxRecords and MaxRecordBytes are for all records of a cluster, so that a list
 // of them fits into memory.
 const (

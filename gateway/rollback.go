@@ -15,10 +15,7 @@ import (
 // From then on, the volume cannot be opened until FinishRollback has succeeded, with any snapshot.
 func (g *Gateway) BeginRollback(ctx context.Context, name string, discard bool) (kept string, err error) {
 	err = g.withRollback(ctx, name, func(r rollback) error {
-		if r.underWay { // it is a mixture, and not worth keeping
-			return nil
-		}
-		if !discard {
+		if !discard { // also in the middle of a rollback: restored metadata may not know that it has ended
 			kept = r.volume.Name() + "@before-rollback-" + time.Now().UTC().Format("20060102-150405.000")
 			if _, err := r.meta.CreateSnapshots(ctx, []string{kept}); err != nil {
 				return fmt.Errorf("keep what %q holds now: %w", r.volume.Name(), err)

@@ -147,7 +147,7 @@ func TestNobodySeesHalfARollback(t *testing.T) {
 	r.stop()
 	r.start()
 	wantRefused()
-	if kept := r.rollBack("v@old", old); kept != "" {
-		t.Errorf("the mixture was kept as %s", kept)
+	if kept := r.rollBack("v@old", old); kept == "" {
+		t.Error("what the volume held was dropped unasked")
 	}
 }

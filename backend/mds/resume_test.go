@@ -136,3 +136,20 @@ func TestNobodyResumesWhatIsNotTheirs(t *testing.T) {
 		t.Errorf("segments %v, %v", all, err)
 	}
 }
+
+// A rollback that the copy has as under way may have ended long ago.
+func TestRestoreBringsNoTaskBack(t *testing.T) {
+	db := store.NewMemory()
+	m := newMDS(t, db, mds.Options{Log: quiet})
+	for _, key := range []string{"iscsi/target/a", backend.TaskRecords + "1", backend.TaskRecords + "2"} {
+		if _, err := m.PutRecord(t.Context(), key, []byte("{}"), 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := db.Update(t.Context(), func(tx store.Txn) error { return store.SkipIDs(tx, 1, 0, 1) }); err != nil {
+		t.Fatal(err)
+	}
+	if left, err := m.Records(t.Context(), ""); err != nil || len(left) != 1 || left[0].Key != "iscsi/target/a" {
+		t.Errorf("left are %v, %v", left, err)
+	}
+}

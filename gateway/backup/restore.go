@@ -115,7 +115,7 @@ func (s *Service) makePartial(ctx context.Context, run *task.Run, like repositor
 	return run.Save(ctx, at)
 }
 
-// usedByOthers protects newer data: an MDS that was restored brings back tasks that have long ended.
+// usedByOthers protects what somebody has written to the volume before it was complete.
 func usedByOthers(v backend.VolumeInfo, at repository.RestorePoint) bool {
 	return v.Restored || at.Volume != 0 && at.Volume != v.ID || at.Epoch != 0 && at.Epoch != v.Epoch
 }

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	keyPrefix = "task/"
+	keyPrefix = backend.TaskRecords
 	format    = 1
 	// maxErrorText bounds an error in a record.
 	maxErrorText = 4096

@@ -109,8 +109,8 @@ func (s *State) Renew(backupAt, now int64) error {
 }
 
 // SkipIDs skips all ids that may have been given out since a copy was made that takes the place of
-// newer metadata, and begins the history that comes after so many restores. FenceVolumes comes
-// before it.
+// newer metadata, and begins the history that comes after so many restores, without tasks.
+// FenceVolumes comes before it.
 func SkipIDs(tx Txn, restores uint64, backupAt, now int64) error {
 	r := &Restored{BackupAt: backupAt, At: now}
 	before, err := GetRestored(tx) // a copy of restored metadata
@@ -143,7 +143,23 @@ func SkipIDs(tx Txn, restores uint64, backupAt, now int64) error {
 	if err := beginHistory(tx, restores); err != nil {
 		return err
 	}
+	if err := dropTasks(tx); err != nil {
+		return err
+	}
 	return PutRestored(tx, r)
+}
+
+// dropTasks deletes backend.TaskRecords.
+func dropTasks(tx Txn) error {
+	var tasks []backend.Record
+	err := ScanRecords(tx, backend.TaskRecords, "", 0, func(r backend.Record) bool {
+		tasks = append(tasks, r)
+		return true
+	})
+	for i := 0; i < len(tasks) && err == nil; i++ {
+		err = ReplaceRecord(tx, tasks[i], nil)
+	}
+	return err
 }
 
 // fencedAtOnce is how many volumes FenceVolumes changes: few enough for one entry of the log.
