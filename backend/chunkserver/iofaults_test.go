@@ -2,9 +2,11 @@ package chunkserver
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -339,5 +341,27 @@ func TestHealthAndReflectionAnswer(t *testing.T) {
 	}
 	if !found {
 		t.Errorf("services: %v", got)
+	}
+}
+
+// context.Canceled would say that the caller has given up.
+func TestCallEndsAsUnreachableWithTheDataConnection(t *testing.T) {
+	s, _ := serveMemory(t)
+	first := make(chan net.Conn, 1)
+	var dials atomic.Int32
+	c := dialChunks(t, bookOf(s), remote.Options{ConnectTimeout: patience, Dial: func(ctx context.Context, address string) (net.Conn, error) {
+		switch dials.Add(1) {
+		case 1:
+			conn, err := net.Dial("tcp", address)
+			first <- conn
+			return conn, err
+		case 2: // for the call
+			(<-first).Close()
+		}
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}})
+	if _, err := c.ServerStatus(t.Context(), 1); !errors.Is(err, backend.ErrUnreachable) {
+		t.Errorf("got %v", err)
 	}
 }

@@ -58,6 +58,9 @@ func (c *Chunks) call(ctx context.Context, id backend.ServerID, do func(context.
 	if err != nil && c.closed.Load() {
 		return errClosed
 	}
+	if errors.Is(err, context.Canceled) && ctx.Err() == nil { // the link has closed conn
+		return fmt.Errorf("%w: %v: %w", backend.ErrUnreachable, id, errBroken)
+	}
 	return err
 }
 
