@@ -6,11 +6,12 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/socket"
 )
 
 // raftSpeaker has shown a certificate, and begins with the words of a raft link.
 type raftSpeaker struct {
-	net.Conn
+	socket.Conn
 	role string
 }
 

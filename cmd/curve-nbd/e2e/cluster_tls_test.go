@@ -202,6 +202,7 @@ func portsOf(t *testing.T, pid int) (addresses []string) {
 	all, _ := procfs.NewDefaultFS()
 	process, _ := all.Proc(pid)
 	files, _ := process.FileDescriptorTargets()
+	//lint:ignore SA1019 netlink would be faster, but needs a module of the kernel
 	sockets, err := all.NetTCP()
 	for _, s := range sockets {
 		if s.St == listening && slices.Contains(files, fmt.Sprintf("socket:[%d]", s.Inode)) {
