@@ -22,7 +22,7 @@ func TestOnlyAnMDSGetsToRaft(t *testing.T) {
 	conn, _ := net.Pipe()
 	defer conn.Close()
 	for _, role := range []string{"mds", "gateway", "chunkserver", "admin", "viewer"} {
-		if got := isLink(raftSpeaker{conn, role}); got != (role == "mds") {
+		if got := isLink(raftSpeaker{socket.Of(conn), role}); got != (role == "mds") {
 			t.Errorf("%s: taken for a member: %v", role, got)
 		}
 	}
