@@ -246,18 +246,21 @@ func (c *clone) sourceExtents(ctx context.Context, off, length int64, maxExtents
 	return backend.AppendExtent(found, length-n, true), nil
 }
 
-// chunkExtents returns the extents of a place: the clone's where it owns the blocks, else the source's.
-func (c *clone) chunkExtents(ctx context.Context, chunk backend.ChunkRef, p place) ([]backend.Extent, error) {
+// extents returns all extents of a range: the clone's where it owns the blocks, else the source's.
+func (c *clone) extents(ctx context.Context, off, length int64) ([]backend.Extent, error) {
+	v := c.volume
 	// In this order, a block that is written meanwhile is not taken for a hole.
-	runs, err := c.owned.chunkRuns(ctx, chunk, p, nil)
+	runs, err := v.walk(ctx, off, length, math.MaxInt, nil, v.byWholeChunks(func(_ backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
+		return c.owned.chunkRuns(ctx, chunk, place{Len: chunk.Size}, nil)
+	}))
 	if err != nil {
 		return nil, err
 	}
-	own, err := c.volume.chunkExtents(ctx, chunk, p, nil)
+	own, err := v.ownExtents(ctx, off, length, math.MaxInt, nil)
 	if err != nil {
 		return nil, err
 	}
-	below, err := c.sourceExtents(ctx, p.Off, p.Len, math.MaxInt)
+	below, err := c.sourceExtents(ctx, off, length, math.MaxInt)
 	if err != nil {
 		return nil, err
 	}

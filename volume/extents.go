@@ -14,17 +14,7 @@ import (
 func (v *Volume) Extents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
 	c := v.clone
 	if !c.enter() {
-		if g := v.geometry; v.router != nil && g.Striped() && length > g.StripeUnit*g.StripeCount {
-			return v.walk(ctx, off, length, maxExtents, dst, v.byWholeChunks(func(_ backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
-				return v.chunkExtents(ctx, chunk, place{Len: chunk.Size}, nil)
-			}))
-		}
-		return v.walk(ctx, off, length, maxExtents, dst, func(chunk *backend.ChunkRef, p place, room []backend.Extent) ([]backend.Extent, error) {
-			if chunk == nil {
-				return backend.AppendExtent(room, p.Len, true), nil
-			}
-			return v.chunkExtents(ctx, *chunk, p, room)
-		})
+		return v.ownExtents(ctx, off, length, maxExtents, dst)
 	}
 	defer c.exit()
 	if !v.holeAt(Now()) { // see clone.divert
@@ -36,11 +26,28 @@ func (v *Volume) Extents(ctx context.Context, off, length int64, maxExtents int,
 		if chunk == nil {
 			return c.sourceExtents(ctx, p.Off, p.Len, maxExtents)
 		}
-		return c.chunkExtents(ctx, *chunk, p)
+		// The chunks of a stripe together, or each of its units would be asked for.
+		group := v.geometry.ChunkSize * max(1, v.geometry.StripeCount)
+		return c.extents(ctx, p.Off, min(off+length-p.Off, group-p.Off%group))
 	})
 }
 
-// describer returns extents for a place, or for its start. Without a chunk, the place is a run of segments
+// ownExtents is Extents without a source.
+func (v *Volume) ownExtents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
+	if g := v.geometry; v.router != nil && g.Striped() && length > g.StripeUnit*g.StripeCount {
+		return v.walk(ctx, off, length, maxExtents, dst, v.byWholeChunks(func(_ backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
+			return v.chunkExtents(ctx, chunk, place{Len: chunk.Size}, nil)
+		}))
+	}
+	return v.walk(ctx, off, length, maxExtents, dst, func(chunk *backend.ChunkRef, p place, room []backend.Extent) ([]backend.Extent, error) {
+		if chunk == nil {
+			return backend.AppendExtent(room, p.Len, true), nil
+		}
+		return v.chunkExtents(ctx, *chunk, p, room)
+	})
+}
+
+// describer returns extents that begin where a place does. Without a chunk, the place is a run of segments
 // that are not allocated. room is a buffer that it may use.
 type describer func(chunk *backend.ChunkRef, p place, room []backend.Extent) ([]backend.Extent, error)
 

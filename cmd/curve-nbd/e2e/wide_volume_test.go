@@ -21,7 +21,15 @@ func TestEmptySpaceCostsNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(mds.Close)
-	var calls atomic.Int64
+	var calls, extents atomic.Int64
+	for _, s := range f.servers {
+		s.streams.Intercept(func(m faults.Message) faults.Action {
+			if m.ToServer && strings.HasSuffix(m.Method, "/GetExtents") {
+				extents.Add(1)
+			}
+			return faults.Pass
+		})
+	}
 	mds.Intercept(func(m faults.Message) faults.Action {
 		if m.ToServer {
 			calls.Add(1)
@@ -57,6 +65,16 @@ func TestEmptySpaceCostsNothing(t *testing.T) {
 				g.writeEnds(t, "wide", 256<<40)
 				if grown := peakMemory(t, g.cmd.Process.Pid) - memory; grown > 10<<20 {
 					t.Errorf("large volumes take %d MiB more than a small one", grown>>20)
+				}
+			})
+			t.Run("map of a striped clone", func(t *testing.T) {
+				g.must("volume", "create", "striped", "--size", "128M", "--stripe-unit", "64K", "--stripe-count", "4")
+				seededRuns{0: 1, 100 << 20: 2}.write(g, "striped")
+				g.must("volume", "clone", "striped", "clone")
+				seededRuns{50 << 20: 3}.write(g, "clone")
+				list := tool(t, "", "nbdinfo", "--map", "nbd+unix:///clone?socket="+strings.TrimPrefix(g.address("nbd"), "unix:"))
+				if n := extents.Load(); n > 500 || strings.Count(list, "data") != 3 {
+					t.Errorf("%d questions about 8 chunks, for this:\n%s", n, list)
 				}
 			})
 		})
