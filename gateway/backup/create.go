@@ -44,6 +44,26 @@ func (s *Service) StartScheduled(ctx context.Context, volume, target string, kee
 	return t.ID, err
 }
 
+// LastScheduled implements schedule.Backups.
+func (s *Service) LastScheduled(ctx context.Context, volume backend.VolumeID, target string) (last time.Time, err error) {
+	cluster, err := s.meta.ClusterID(ctx)
+	if err != nil {
+		return last, err
+	}
+	repo, err := s.reach(ctx, &Target{Name: target}, true)
+	if err != nil {
+		return last, err
+	}
+	defer repo.Close()
+	refs, err := repo.ListSeries(ctx, repository.SeriesOf(cluster, volume))
+	for _, ref := range refs {
+		if ref.Scheduled() && ref.Begun().After(last) {
+			last = ref.Begun()
+		}
+	}
+	return last, err
+}
+
 func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task.Task, err error) {
 	v, err := s.gw.Volume(ctx, name)
 	if err != nil {
@@ -109,7 +129,11 @@ func (s *Service) write(ctx context.Context, repo *repository.Repository, a back
 		return nil, err
 	}
 	defer from.close()
-	return repo.Write(ctx, a.Ref, a.Snapshot, from, run, at)
+	m, err := repo.Write(ctx, a.Ref, a.Snapshot, from, run, at)
+	if errors.Is(err, backend.ErrStaleEpoch) { // nobody takes a snapshot over, so waiting does not help
+		err = fmt.Errorf("%w: the data of a snapshot is gone, though a restored MDS may still list it: remove it with `volume snapshot rm` (%v)", backend.ErrNotFound, err)
+	}
+	return m, err
 }
 
 // removeOldBases removes the snapshots that earlier backups to the same place have made.

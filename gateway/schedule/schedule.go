@@ -54,6 +54,8 @@ type record struct {
 	ID     backend.VolumeID `json:"volume"`
 	// Host is the only machine that takes its turns, "" for any.
 	Host string `json:"host,omitempty"`
+	// KnownUntil is after the start of all backups that the schedule knows. It is zero until its first turn.
+	KnownUntil time.Time `json:"known_until,omitzero"`
 	Schedule
 	version uint64
 }

@@ -115,6 +115,47 @@ func TestTwoGatewaysTakeEachTurnOnce(t *testing.T) {
 	})
 }
 
+// vault knows when the newest backup began.
+type vault struct{ last atomic.Int64 }
+
+func (*vault) IsLocal(context.Context, string) (bool, error) { return false, nil }
+
+func (v *vault) LastScheduled(context.Context, backend.VolumeID, string) (time.Time, error) {
+	return time.Unix(v.last.Load(), 0), nil
+}
+
+func (v *vault) StartScheduled(context.Context, string, string, Keep) (string, error) {
+	v.last.Store(time.Now().Unix())
+	return "task", nil
+}
+
+func TestOldCopyOfAScheduleDisplacesNoBackup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := must(embedded.OpenMemory(embedded.Options{}))
+		t.Cleanup(func() { store.Close() })
+		ctx, meta, backups := t.Context(), store.Meta(), new(vault)
+		must(meta.CreateVolume(ctx, backend.VolumeSpec{Name: "v", Size: 1}))
+		s := New(Options{Meta: meta, Backups: backups, Logger: slog.New(slog.DiscardHandler)})
+		hourly := Schedule{Volume: "v", Target: "nas", Every: time.Hour, Keep: Keep{Last: 1}}
+		must(0, s.Set(ctx, hourly))
+		go s.Serve(ctx)
+		later := func(wantBackups bool) backend.Record {
+			t.Helper()
+			before := backups.last.Load()
+			time.Sleep(3*time.Hour + time.Second)
+			if said := must(s.List(ctx))[0].Error; (backups.last.Load() > before) != wantBackups || (said == "") != wantBackups {
+				t.Fatalf("want backups: %v; the last one was of %d, and is of %d: %q", wantBackups, before, backups.last.Load(), said)
+			}
+			return must(meta.Records(ctx, keyPrefix))[0]
+		}
+		old, present := later(true), later(true)
+		must(meta.PutRecord(ctx, old.Key, old.Data, present.Version))
+		later(false)
+		must(0, s.Set(ctx, hourly))
+		later(true)
+	})
+}
+
 func FuzzRecord(f *testing.F) {
 	f.Add([]byte(`{"format":1,"volume":1,"every":60000000000,"keep":{"last":1}}`))
 	f.Fuzz(func(t *testing.T, data []byte) {

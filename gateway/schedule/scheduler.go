@@ -32,6 +32,9 @@ type Snapshots interface {
 type Backups interface {
 	// IsLocal says whether only this machine may reach a target. ErrNotFound.
 	IsLocal(ctx context.Context, target string) (bool, error)
+	// LastScheduled says when a schedule began the newest backup of a volume in a target, by the clock of its
+	// gateway. It is zero if there is none.
+	LastScheduled(ctx context.Context, volume backend.VolumeID, target string) (time.Time, error)
 	// StartScheduled starts a task that makes a backup, and then removes those that have expired.
 	StartScheduled(ctx context.Context, volume, target string, keep Keep) (task string, err error)
 }
@@ -123,7 +126,7 @@ func (s *Scheduler) turn(ctx context.Context, r *record, v backend.VolumeInfo) {
 		err = s.forget(bounded, r)
 	case v.State == backend.VolumeRecycled:
 	case r.Target != "":
-		r.Task, err = s.opts.Backups.StartScheduled(bounded, v.Name, r.Target, r.Keep)
+		err = s.backUp(bounded, r, v)
 	default:
 		err = s.snapshot(bounded, v.Name, r.Keep)
 	}
@@ -134,6 +137,26 @@ func (s *Scheduler) turn(ctx context.Context, r *record, v backend.VolumeInfo) {
 		r.Next, r.Error = r.nextTurn(), ""
 	}
 	_ = s.put(ctx, r) // it was changed or removed, or the turn is repeated
+}
+
+// backUp refuses to run in an old copy of the data: its stale backup would displace the ones that are needed now.
+func (s *Scheduler) backUp(ctx context.Context, r *record, v backend.VolumeInfo) error {
+	last, err := s.opts.Backups.LastScheduled(ctx, v.ID, r.Target)
+	if err != nil {
+		return err
+	}
+	if !r.KnownUntil.IsZero() && last.After(r.KnownUntil) {
+		return fmt.Errorf("%s has a backup of %s that this schedule does not know: data or metadata here are an older copy. "+
+			"Restore what you need, then `volume schedule set` lets it go on", r.Target, last.UTC().Format(time.RFC3339))
+	}
+	later := func(t time.Time) time.Time { return slices.MaxFunc([]time.Time{t, last}, time.Time.Compare) }
+	r.KnownUntil = later(time.Now().Add(retryAfter)) // the gateway may die once the task exists
+	if err := s.put(ctx, r); err != nil {
+		return err
+	}
+	r.Task, err = s.opts.Backups.StartScheduled(ctx, v.Name, r.Target, r.Keep)
+	r.KnownUntil = later(time.Now())
+	return err
 }
 
 // forget removes the schedule of a purged volume. It looks again, as a listing in pages can miss a

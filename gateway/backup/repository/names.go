@@ -71,6 +71,12 @@ func (f Ref) Time() time.Time {
 	return t
 }
 
+// Begun is when NewRef was called.
+func (f Ref) Begun() time.Time {
+	micros, _ := strconv.ParseInt(strings.TrimSuffix(f.ID[len(timeLayout)+1:], scheduledMark), 36, 64)
+	return time.UnixMicro(micros)
+}
+
 // Scheduled says whether a schedule has made the backup.
 func (f Ref) Scheduled() bool { return strings.HasSuffix(f.ID, scheduledMark) }
 
