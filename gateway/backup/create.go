@@ -45,8 +45,8 @@ func (s *Service) StartScheduled(ctx context.Context, volume, target string, kee
 }
 
 // LastScheduled implements schedule.Backups.
-func (s *Service) LastScheduled(ctx context.Context, volume backend.VolumeID, target string) (last time.Time, err error) {
-	cluster, err := s.meta.ClusterID(ctx)
+func (s *Service) LastScheduled(ctx context.Context, volume backend.VolumeInfo, target string) (last time.Time, err error) {
+	series, err := s.seriesOf(ctx, volume)
 	if err != nil {
 		return last, err
 	}
@@ -55,7 +55,7 @@ func (s *Service) LastScheduled(ctx context.Context, volume backend.VolumeID, ta
 		return last, err
 	}
 	defer repo.Close()
-	refs, err := repo.ListSeries(ctx, repository.SeriesOf(cluster, volume))
+	refs, err := repo.ListSeries(ctx, series)
 	for _, ref := range refs {
 		if ref.Scheduled() && ref.Begun().After(last) {
 			last = ref.Begun()
@@ -64,12 +64,23 @@ func (s *Service) LastScheduled(ctx context.Context, volume backend.VolumeID, ta
 	return last, err
 }
 
+// seriesOf takes a volume, or one of its snapshots.
+func (s *Service) seriesOf(ctx context.Context, v backend.VolumeInfo) (_ string, err error) {
+	if of, _, is := backend.SplitSnapshot(v.Name); is {
+		if v, err = s.gw.Volume(ctx, of); err != nil {
+			return "", err
+		}
+	}
+	cluster, err := s.meta.ClusterID(ctx)
+	return repository.SeriesOf(cluster, v), err
+}
+
 func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task.Task, err error) {
 	v, err := s.gw.Volume(ctx, name)
 	if err != nil {
 		return t, err
 	}
-	cluster, err := s.meta.ClusterID(ctx)
+	series, err := s.seriesOf(ctx, v)
 	if err != nil {
 		return t, err
 	}
@@ -80,7 +91,7 @@ func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task
 	defer repo.Close()
 	spec := task.Spec{
 		Kind: kindBackup, Subject: v.Name + " to " + a.To.URL, Args: &a, Local: a.To.IsDir(),
-		Resource: repository.SeriesOf(cluster, v.ID) + " " + a.To.snapshotPrefix(),
+		Resource: series + " " + a.To.snapshotPrefix(),
 	}
 	if err := s.tasks.CheckFree(ctx, spec.Resource); err != nil {
 		return t, err
@@ -95,7 +106,7 @@ func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task
 	}
 	volume, snapshot, _ := backend.SplitSnapshot(v.Name)
 	a.Snapshot = repository.Snapshot{Volume: volume, Name: snapshot, ID: v.ID, Time: v.CreatedAt, Size: v.Size, Geometry: v.Geometry}
-	a.Ref = repo.NewRef(cluster, a.Snapshot, a.Keep != nil)
+	a.Ref = repo.NewRef(series, a.Snapshot, a.Keep != nil)
 	return s.tasks.Start(ctx, spec)
 }
 

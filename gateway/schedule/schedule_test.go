@@ -120,7 +120,7 @@ type vault struct{ last atomic.Int64 }
 
 func (*vault) IsLocal(context.Context, string) (bool, error) { return false, nil }
 
-func (v *vault) LastScheduled(context.Context, backend.VolumeID, string) (time.Time, error) {
+func (v *vault) LastScheduled(context.Context, backend.VolumeInfo, string) (time.Time, error) {
 	return time.Unix(v.last.Load(), 0), nil
 }
 

@@ -34,7 +34,7 @@ type Backups interface {
 	IsLocal(ctx context.Context, target string) (bool, error)
 	// LastScheduled says when a schedule began the newest backup of a volume in a target, by the clock of its
 	// gateway. It is zero if there is none.
-	LastScheduled(ctx context.Context, volume backend.VolumeID, target string) (time.Time, error)
+	LastScheduled(ctx context.Context, volume backend.VolumeInfo, target string) (time.Time, error)
 	// StartScheduled starts a task that makes a backup, and then removes those that have expired.
 	StartScheduled(ctx context.Context, volume, target string, keep Keep) (task string, err error)
 }
@@ -141,7 +141,7 @@ func (s *Scheduler) turn(ctx context.Context, r *record, v backend.VolumeInfo) {
 
 // backUp refuses to run in an old copy of the data: its stale backup would displace the ones that are needed now.
 func (s *Scheduler) backUp(ctx context.Context, r *record, v backend.VolumeInfo) error {
-	last, err := s.opts.Backups.LastScheduled(ctx, v.ID, r.Target)
+	last, err := s.opts.Backups.LastScheduled(ctx, v, r.Target)
 	if err != nil {
 		return err
 	}

@@ -25,7 +25,7 @@ const (
 
 // patterns are compiled on first use, not by every command.
 var patterns = sync.OnceValue(func() (p struct{ series, pack, manifest *regexp.Regexp }) {
-	const series, id = `[0-9a-f]{16}-\d+`, `\d{8}-\d{6}\.\d{3}-[0-9a-z-]+`
+	const series, id = `[0-9a-f]{16}-\d+-\d+`, `\d{8}-\d{6}\.\d{3}-[0-9a-z-]+`
 	p.series = regexp.MustCompile(`^` + series + `$`)
 	p.pack = regexp.MustCompile(`^` + id + `_[0-9a-f]{16}$`)
 	p.manifest = regexp.MustCompile(`^([0-9a-f]{16})\.(` + series + `)\.(` + id + `)$`)
@@ -42,18 +42,17 @@ type Ref struct {
 }
 
 // NewRef names a new backup.
-func (r *Repository) NewRef(cluster string, s Snapshot, scheduled bool) Ref {
+func (r *Repository) NewRef(series string, s Snapshot, scheduled bool) Ref {
 	id := s.Time.UTC().Format(timeLayout) + "-" + strconv.FormatInt(time.Now().UnixMicro(), 36)
 	if scheduled {
 		id += scheduledMark
 	}
-	return Ref{NameHash: r.nameHash(s.Volume), Series: SeriesOf(cluster, s.ID), ID: id}
+	return Ref{NameHash: r.nameHash(s.Volume), Series: series, ID: id}
 }
 
-// SeriesOf names the backups of a volume.
-func SeriesOf(cluster string, id backend.VolumeID) string {
-	volume, _ := id.Split()
-	return fmt.Sprintf("%s-%d", clusterHash(cluster), uint64(volume))
+// SeriesOf names the backups of a volume. Its id is not enough: a data directory that was set back gives that out again.
+func SeriesOf(cluster string, v backend.VolumeInfo) string {
+	return fmt.Sprintf("%s-%d-%d", clusterHash(cluster), uint64(v.ID), uint64(v.CreatedAt.UnixMicro()))
 }
 
 // InCluster says whether that cluster has made the series.

@@ -177,7 +177,7 @@ func TestNamesNeverLeadToAnotherBackup(t *testing.T) {
 	if _, err := r.repo.Garbage(ctx, first.Series); !errors.Is(err, backend.ErrChecksum) {
 		t.Errorf("prune beside a damaged manifest: %v", err)
 	}
-	r.objects[r.repo.NewRef("there", Snapshot{Volume: "db/pg", Time: time.Now()}, false).object()] = nil
+	r.objects[r.repo.NewRef(SeriesOf("there", backend.VolumeInfo{}), Snapshot{Volume: "db/pg", Time: time.Now()}, false).object()] = nil
 	check("here", "db/pg/latest", Ref{}, backend.ErrInvalid)
 }
 
@@ -185,7 +185,7 @@ func FuzzManifestAndIndex(f *testing.F) {
 	name := newPackName("20260101-000000.000-a")
 	x, g := index{3: {place: place{name, 0, 50}}}.encode()
 	g.Index = place{name, 50, 40}
-	m := Manifest{Series: SeriesOf("c", 1), Snapshot: Snapshot{Size: 1 << 20}, Regions: map[int64]region{0: g}, Packs: map[string]pack{name: {Size: 90}}}
+	m := Manifest{Series: SeriesOf("c", backend.VolumeInfo{ID: 1}), Snapshot: Snapshot{Size: 1 << 20}, Regions: map[int64]region{0: g}, Packs: map[string]pack{name: {Size: 90}}}
 	f.Add(must(json.Marshal(m)), x)
 	f.Fuzz(func(t *testing.T, manifest, x []byte) {
 		if m := decodeManifest(manifest); m != nil {
@@ -213,4 +213,11 @@ func TestLargestVolumeIsNotWalkedRegionByRegion(t *testing.T) {
 	r.size = backend.MaxVolumeSize
 	r.write(r.size-block, block)
 	r.expect(r.backUp(), r.blocks)
+}
+
+func TestVolumeThatReusesAnIDHasItsOwnSeries(t *testing.T) {
+	lost, next := backend.VolumeInfo{ID: 2, CreatedAt: time.Unix(1, 0)}, backend.VolumeInfo{ID: 2, CreatedAt: time.Unix(2, 0)}
+	if SeriesOf("c", lost) == SeriesOf("c", next) {
+		t.Error("its schedule would remove the backups of the other one")
+	}
 }
