@@ -37,7 +37,8 @@ func (s *Streams) connect(ctx context.Context, client net.Conn) context.Context 
 	defer s.mu.Unlock()
 	c.transport = &http.Transport{
 		Protocols: &protocols, DialContext: c.dial(s.target), DisableCompression: true,
-		HTTP2: &http.HTTP2Config{MaxReceiveBufferPerConnection: window, MaxReceiveBufferPerStream: window},
+		MaxConnsPerHost: 1, // or calls that begin together dial twice
+		HTTP2:           &http.HTTP2Config{MaxReceiveBufferPerConnection: window, MaxReceiveBufferPerStream: window},
 	}
 	if s.closed {
 		c.end()
