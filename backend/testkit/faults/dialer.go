@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 )
@@ -18,10 +19,27 @@ func (n *Network) dialer(c net.Conn) string {
 	if !ok {
 		return Anyone
 	}
-	n.mu.Lock()
-	parties := maps.Clone(n.parties)
-	n.mu.Unlock()
-	return cmp.Or(holders(parties)[socketOf(remote, c.LocalAddr().(*net.TCPAddr))], Anyone)
+	// A look at all descriptors is costly. If each connection took one, those that are dialled again
+	// meanwhile would keep a busy machine from ever catching up.
+	n.sockets.mu.Lock()
+	defer n.sockets.mu.Unlock()
+	socket := socketOf(remote, c.LocalAddr().(*net.TCPAddr))
+	if socket != "" && socket != closedSocket && n.sockets.holders[socket] == "" {
+		n.mu.Lock()
+		parties := maps.Clone(n.parties)
+		n.mu.Unlock()
+		n.sockets.holders = holders(parties)
+	}
+	return cmp.Or(n.sockets.holders[socket], Anyone)
+}
+
+// closedSocket is one that no process has any more.
+const closedSocket = "socket:[0]"
+
+// knownSockets has the result of the last call of holders.
+type knownSockets struct {
+	mu      sync.Mutex
+	holders map[string]string
 }
 
 // socketOf returns the socket that has dialed a connection, spelled as in /proc/PID/fd; "" if it is gone. It

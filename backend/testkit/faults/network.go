@@ -30,6 +30,8 @@ type direction struct{ from, to string }
 
 // Network has the connections between parties. Each party has a name.
 type Network struct {
+	sockets knownSockets
+
 	mu      sync.Mutex // guards what follows
 	rnd     *rand.Rand
 	rules   map[direction]Rule
