@@ -18,7 +18,7 @@ func (g *Gateway) BeginRollback(ctx context.Context, name string, discard bool) 
 		if !discard { // also in the middle of a rollback: restored metadata may not know that it has ended
 			kept = r.volume.Name() + "@before-rollback-" + time.Now().UTC().Format("20060102-150405.000")
 			if _, err := r.meta.CreateSnapshots(ctx, []string{kept}); err != nil {
-				return fmt.Errorf("keep what %q holds now: %w", r.volume.Name(), err)
+				return fmt.Errorf("keep what %q holds now (--discard does without): %w", r.volume.Name(), err)
 			}
 		}
 		return r.meta.MarkRollback(ctx, r.volume.ID(), r.volume.Epoch(), true)

@@ -120,8 +120,11 @@ type vault struct{ last atomic.Int64 }
 
 func (*vault) IsLocal(context.Context, string) (bool, error) { return false, nil }
 
-func (v *vault) LastScheduled(context.Context, backend.VolumeInfo, string) (time.Time, error) {
-	return time.Unix(v.last.Load(), 0), nil
+func (v *vault) LastScheduled(ctx context.Context, _ backend.VolumeInfo, target string) (time.Time, error) {
+	if target == "hangs" {
+		<-ctx.Done()
+	}
+	return time.Unix(v.last.Load(), 0), ctx.Err()
 }
 
 func (v *vault) StartScheduled(context.Context, string, string, Keep) (string, error) {
@@ -153,6 +156,24 @@ func TestOldCopyOfAScheduleDisplacesNoBackup(t *testing.T) {
 		later(false)
 		must(0, s.Set(ctx, hourly))
 		later(true)
+	})
+}
+
+func TestTargetThatHangsDelaysNoOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := must(embedded.OpenMemory(embedded.Options{}))
+		t.Cleanup(func() { store.Close() })
+		ctx, backups := t.Context(), new(vault)
+		must(store.Meta().CreateVolume(ctx, backend.VolumeSpec{Name: "v", Size: 1}))
+		s := New(Options{Meta: store.Meta(), Backups: backups, Logger: slog.New(slog.DiscardHandler)})
+		go s.Serve(ctx)
+		for _, target := range []string{"hangs", "nas"} {
+			must(0, s.Set(ctx, Schedule{Volume: "v", Target: target, Every: time.Hour, Keep: Keep{Last: 1}}))
+			synctest.Wait()
+		}
+		if backups.last.Load() == 0 {
+			t.Error("no backup has begun")
+		}
 	})
 }
 

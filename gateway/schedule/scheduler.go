@@ -52,6 +52,9 @@ type Options struct {
 type Scheduler struct {
 	opts Options
 	wake chan struct{}
+	// busy has the targets whose turns are being taken, "" for snapshots. One that hangs delays no other.
+	busy  sync.Map
+	turns sync.WaitGroup
 }
 
 // New returns a scheduler that takes no turn until Serve.
@@ -67,6 +70,7 @@ func (s *Scheduler) Wake() {
 
 // Serve takes turns until ctx ends.
 func (s *Scheduler) Serve(ctx context.Context) {
+	defer s.turns.Wait()
 	for ctx.Err() == nil {
 		var due <-chan time.Time
 		if next := s.scan(ctx); len(next) > 0 {
@@ -80,27 +84,54 @@ func (s *Scheduler) Serve(ctx context.Context) {
 	}
 }
 
-// scan takes the turns that are due, and returns when to look again.
+// scan begins the turns that are due, and returns when to look again.
 func (s *Scheduler) scan(ctx context.Context) (next []time.Time) {
 	records, err := s.records(ctx)
 	if err != nil {
 		return []time.Time{time.Now().Add(retryAfter)}
 	}
-	volumes := sync.OnceValues(func() (map[backend.VolumeID]backend.VolumeInfo, error) { return s.volumes(ctx) })
+	due := map[string][]*record{}
 	for _, r := range records {
 		if r.Host != "" && r.Host != s.opts.Host {
 			continue
 		}
 		// A turn that is too far away was set by a clock that was wrong.
 		if wait := time.Until(r.Next); wait <= 0 || wait-r.Every > 24*time.Hour {
-			r.Next = time.Now().Add(retryAfter)
-			if known, err := volumes(); err == nil && s.put(ctx, r) == nil {
-				s.turn(ctx, r, known[r.ID])
-			}
+			due[r.Target] = append(due[r.Target], r)
+		} else {
+			next = append(next, r.Next)
 		}
-		next = append(next, r.Next)
+	}
+	for target, records := range due {
+		if _, busy := s.busy.LoadOrStore(target, nil); !busy {
+			s.turns.Go(func() {
+				s.takeTurns(ctx, records)
+				s.busy.Delete(target)
+				s.Wake()
+			})
+		}
 	}
 	return next
+}
+
+// takeTurns takes them one after the other. It pauses if the metadata fail, as the turns stay due.
+func (s *Scheduler) takeTurns(ctx context.Context, due []*record) {
+	known, err := s.volumes(ctx)
+	for i := 0; i < len(due) && err == nil; i++ {
+		r := due[i]
+		r.Next = time.Now().Add(retryAfter)
+		if err = s.put(ctx, r); err == nil {
+			s.turn(ctx, r, known[r.ID])
+		} else if errors.Is(err, backend.ErrConflict) || errors.Is(err, backend.ErrNotFound) {
+			err = nil // another gateway was first
+		}
+	}
+	if err != nil {
+		select {
+		case <-time.After(retryAfter):
+		case <-ctx.Done():
+		}
+	}
 }
 
 // volumes looks into the recycle bin twice, so that it misses no volume on its way in or out.
