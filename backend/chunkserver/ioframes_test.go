@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"testing"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
@@ -123,8 +124,11 @@ func TestClientThatTakesNoRepliesHoldsUpOnlyItself(t *testing.T) {
 			t.Fatalf("the other client: %v", err)
 		}
 	}
-	if n := s.admission.bytes.Load(); n != 0 {
-		t.Errorf("the replies that nobody takes hold %d bytes of the server's limit", n)
+	// It may still be serving the reads that fit.
+	for end := time.Now().Add(patience); s.admission.bytes.Load() != 0; time.Sleep(time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("the replies that nobody takes hold %d bytes of the server's limit", s.admission.bytes.Load())
+		}
 	}
 	s.leaders.mu.Lock()
 	defer s.leaders.mu.Unlock()

@@ -73,6 +73,7 @@ func (p *plain) readFD(fd uintptr) (done bool) {
 	for {
 		n, _, errno := unix.RawSyscall(unix.SYS_READ, fd, uintptr(unsafe.Pointer(&p.into[0])), uintptr(len(p.into)))
 		if p.got, p.readErr = int(n), errno; errno != unix.EINTR {
+			noteReceived(fd)
 			return errno != unix.EAGAIN
 		}
 	}
@@ -122,6 +123,7 @@ func (p *plain) WriteNow(v [][]byte) bool {
 
 // writeFD writes pending until the socket is full.
 func (p *plain) writeFD(fd uintptr) (done bool) {
+	noteSending()
 	for p.pending = skip(p.pending, 0); len(p.pending) > 0; {
 		p.vectors = p.vectors[:0]
 		for _, b := range p.pending[:min(len(p.pending), maxVectors)] {

@@ -1,0 +1,6 @@
+//go:build !race
+
+package socket
+
+func noteSending()         {}
+func noteReceived(uintptr) {}
