@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -151,6 +152,13 @@ func (g volumesOfUnits) RemoveVolume(ctx context.Context, name string, purge boo
 		return backend.VolumeInfo{}, err
 	}
 	return g.Gateway.RemoveVolume(ctx, name, purge)
+}
+
+func (g volumesOfUnits) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error) {
+	if err := g.noUnit(ctx, name); errors.Is(err, backend.ErrBusy) { // for all else, the gateway has better words
+		return backend.VolumeInfo{}, err
+	}
+	return g.Gateway.RemoveSnapshot(ctx, name)
 }
 
 // RenameVolume is refused too: a unit finds its volume by name.

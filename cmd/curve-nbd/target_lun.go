@@ -290,6 +290,13 @@ func addSizes(ctx context.Context, gw *control.Client, lists ...[]api.Unit) erro
 	if err != nil {
 		return err
 	}
+	if slices.ContainsFunc(slices.Concat(lists...), func(u api.Unit) bool { return strings.Contains(u.Volume, "@") }) {
+		snapshots, err := gw.Snapshots(ctx, "")
+		if err != nil {
+			return err
+		}
+		found = append(found, snapshots...)
+	}
 	byID := make(map[uint64]backend.VolumeInfo, len(found))
 	for _, v := range found {
 		byID[uint64(v.ID)] = v

@@ -90,3 +90,17 @@ func loseClone(t *testing.T, old, next *gateway) {
 		t.Errorf("the former owner reads %d", got[0])
 	}
 }
+
+func TestSnapshotIsAReadOnlyUnitThatStays(t *testing.T) {
+	t.Parallel()
+	g := serve(t, nil, "--data-dir", t.TempDir(), "--nbd-listen", "tcp:127.0.0.1:0")
+	g.must("volume", "create", "pg", "--size", "8M")
+	g.must("volume", "snapshot", "create", "pg@a")
+	g.must("target", "create", vm1)
+	if shown := g.must("lun", "add", vm1, "pg@a"); !strings.Contains(shown, "8MiB") || !strings.Contains(shown, "read-only") {
+		t.Error(shown)
+	}
+	if o := g.cli("volume", "snapshot", "rm", "pg@a"); o.code != exitBusy {
+		t.Errorf("exit code %d: %s", o.code, o.stderr)
+	}
+}
