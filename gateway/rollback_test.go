@@ -132,6 +132,9 @@ func TestNobodySeesHalfARollback(t *testing.T) {
 		if _, err := r.g.OpenOrStandBy(t.Context(), "v"); !errors.Is(err, backend.ErrBusy) {
 			t.Errorf("open: %v", err)
 		}
+		if _, err := r.g.CreateSnapshots(t.Context(), []string{"v@half"}); !errors.Is(err, backend.ErrRollingBack) {
+			t.Errorf("snapshot: %v", err)
+		}
 	}
 	chunks := 0
 	r.onChanges = func() error {

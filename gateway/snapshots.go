@@ -24,11 +24,20 @@ func (g *Gateway) snapshots() (backend.Snapshots, error) {
 }
 
 // CreateSnapshots makes snapshots with the names VOLUME@SNAPSHOT, all of one moment. The volumes may
-// be in use.
+// be in use, but not in a rollback.
 func (g *Gateway) CreateSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error) {
 	meta, err := g.snapshots()
 	if err != nil {
 		return nil, err
+	}
+	for _, name := range names {
+		of, _, _ := backend.SplitSnapshot(name)
+		switch v, err := g.meta.Volume(ctx, of); {
+		case errors.Is(err, backend.ErrUnreachable):
+			return nil, err
+		case v.State == backend.VolumeRollingBack: // it is a mixture, and a schedule would drop good snapshots for it
+			return nil, fmt.Errorf("volume %q: %w", of, backend.ErrRollingBack)
+		}
 	}
 	return meta.CreateSnapshots(ctx, names)
 }
