@@ -175,7 +175,7 @@ func (s *Service) expire(ctx context.Context, repo *repository.Repository, a bac
 	// Those from the future must not displace the new one.
 	refs = slices.DeleteFunc(refs, func(f repository.Ref) bool { return !f.Scheduled() || f.ID > a.Ref.ID })
 	for _, ref := range schedule.Expired(*a.Keep, refs, repository.Ref.Time) {
-		if err := repo.Remove(ctx, ref); err != nil {
+		if err := s.remove(ctx, repo, ref); err != nil && !errors.Is(err, backend.ErrBusy) { // then the next turn does it
 			return err
 		}
 	}

@@ -72,10 +72,18 @@ func (s *Service) Remove(ctx context.Context, in Target, name string) (b api.Bac
 		b, err = lookUp(ctx, repo, ref)
 	}
 	if err == nil {
-		err = repo.Remove(ctx, ref)
+		err = s.remove(ctx, repo, ref)
 	}
 	if err == nil {
 		s.log.Info("backup removed", "backup", b.Name, "place", in.URL)
 	}
 	return b, err
+}
+
+// remove returns ErrBusy for a backup that is being restored here.
+func (s *Service) remove(ctx context.Context, repo *repository.Repository, ref repository.Ref) error {
+	if err := s.tasks.CheckFree(ctx, ref.ID); err != nil {
+		return err
+	}
+	return repo.Remove(ctx, ref)
 }

@@ -37,7 +37,9 @@ func (s *Service) Restore(ctx context.Context, from Target, backup, volume strin
 	if a.Ref, err = s.find(ctx, repo, backup); err != nil {
 		return t, err
 	}
-	return s.tasks.Start(ctx, task.Spec{Kind: kindRestore, Subject: backup + " as " + a.Volume, Resource: "name " + a.Volume, Args: a, Local: a.From.IsDir()})
+	return s.tasks.Start(ctx, task.Spec{
+		Kind: kindRestore, Subject: backup + " as " + a.Volume, Resource: "name " + a.Volume, Needs: a.Ref.ID, Args: a, Local: a.From.IsDir(),
+	})
 }
 
 // checkNameFree finds now what would stop the rename after hours of copying.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"path"
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -88,6 +89,15 @@ func (s *Service) AddTarget(ctx context.Context, t Target) error {
 	}
 	if err != nil && !errors.Is(err, backend.ErrNotFound) {
 		return err
+	}
+	known, err := s.Targets(ctx)
+	if err != nil {
+		return err
+	}
+	for _, other := range known { // their schedules would remove each other's backups
+		if other.Name != t.Name && other.Endpoint == t.Endpoint && path.Clean(other.URL) == path.Clean(t.URL) {
+			return fmt.Errorf("%w: %s is the backup target %s: use that, or another place; one schedule can have several --keep rules", backend.ErrExists, t.URL, other.Name)
+		}
 	}
 	repo, err := t.open(ctx, true)
 	if err != nil {

@@ -27,7 +27,7 @@ func (r *Runner) Start(ctx context.Context, spec Spec) (Task, error) {
 		return Task{}, err
 	}
 	rec := &record{Format: format, Args: args, Task: Task{
-		ID: cmp.Or(spec.ID, fmt.Sprintf("%08x", rand.Uint32())), Kind: spec.Kind, Subject: spec.Subject, Resource: spec.Resource,
+		ID: cmp.Or(spec.ID, fmt.Sprintf("%08x", rand.Uint32())), Kind: spec.Kind, Subject: spec.Subject, Resource: spec.Resource, Needs: spec.Needs,
 		State: Waiting, Created: time.Now(),
 	}}
 	if spec.Local {
@@ -47,7 +47,7 @@ func (r *Runner) CheckFree(ctx context.Context, resource string) error {
 	}
 	all, err := r.records(ctx)
 	for _, t := range all {
-		if resource != "" && t.Resource == resource && !t.State.Ended() {
+		if resource != "" && (t.Resource == resource || t.Needs == resource) && !t.State.Ended() {
 			return fmt.Errorf("%w: %s %s is under way: see `task wait %s`, or `task cancel %[4]s`", backend.ErrBusy, t.Kind, t.Subject, t.ID)
 		}
 	}

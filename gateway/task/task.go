@@ -53,6 +53,8 @@ type Spec struct {
 	// Resource names what it works on. Start refuses a task while another one has the same. That is no
 	// lock: two calls at the same moment may both succeed.
 	Resource string
+	// Needs names what must not be removed until it ends: CheckFree finds it. Other tasks may need it too.
+	Needs string
 	// Args is kept as JSON until the task ends, and is never shown. It may hold secrets.
 	Args any
 	// Local work needs the files of this machine. Other gateways do not take it over.
@@ -65,6 +67,7 @@ type Task struct {
 	Kind     string `json:"kind"`
 	Subject  string `json:"subject"`
 	Resource string `json:"resource,omitempty"`
+	Needs    string `json:"needs,omitempty"`
 	State    State  `json:"state"`
 	// Owner is the gateway that has it, or had it last.
 	Owner string `json:"owner,omitempty"`

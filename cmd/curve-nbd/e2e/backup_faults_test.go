@@ -99,6 +99,7 @@ func TestGatewayThatWasTakenForDeadSpoilsNoTask(t *testing.T) {
 	reached, releaseGets := first.hold(http.MethodGet, 2)
 	restore := first.detach("backup restore " + bucketURL + " v/latest w")
 	reached()
+	first.expect(exitBusy, restore, "backup rm "+bucketURL+" v/latest")
 	reached, releasePuts := first.hold(http.MethodPut, 1)
 	backup := first.detach("backup create v --to s3://bucket/other")
 	reached()

@@ -217,6 +217,7 @@ func TestBackupMistakesAndDamage(t *testing.T) {
 	u.expect(exitUsage, "without credentials", "backup list s3://me:"+s3test.SecretKey+"@bucket")
 	u.expect(exitUsage, "no such file", "backup list "+bucketURL+" --key-file "+backupKey)
 	u.expect(exitFailure, "not encrypted", "backup create v --to "+bucketURL+keyFlag(t, backupKey))
+	u.expect(exitExists, "is the backup target far", "backup target add twin "+bucketURL)
 	u.expect(exitExists, "remove it first", "backup target add far s3://bucket/other")
 	u.expect(exitExists, "new name", "backup restore far v/latest v")
 	u.expect(exitUsage, "", "backup restore far v/latest a*b")
