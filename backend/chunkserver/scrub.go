@@ -19,7 +19,7 @@ const (
 	scrubLook = time.Minute
 	// leastScrubRate is read per second, so that a small server is soon done. A large one reads as much as
 	// it takes to be done in half the time.
-	leastScrubRate = 4 << 20
+	leastScrubRate = 1 << 20
 	// scrubBurst is above the largest piece that is read at once.
 	scrubBurst = 1 << 20
 )

@@ -12,10 +12,10 @@ import (
 )
 
 // BenchmarkScrubCost measures what clients feel while all three servers scrub, on the real disk. The pace is that of
-// a weekly scrub of anything up to 1 TiB. Each round has 8 s with scrubs and as long without, so that both see the
+// a weekly scrub of anything up to 300 GiB. Each round has 16 s with scrubs and as long without, so that both see the
 // same machine; try -benchtime 10x. The chunks are in the page cache.
 func BenchmarkScrubCost(b *testing.B) {
-	const chunks, chunkBytes, piece = 2, 16 << 20, 256 << 10
+	const chunks, chunkBytes, piece = 1, 16 << 20, 256 << 10
 	c := startClusterIn(b, b.TempDir(), 3, 1, func(_ int, o *Options) { o.Log.SegmentBytes, o.ReportEvery = 0, 0 })
 	r := c.dial()
 	do := func(kind backend.OpKind, off, length int64) time.Duration {
