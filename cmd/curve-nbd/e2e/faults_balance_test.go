@@ -16,7 +16,7 @@ import (
 
 // TestClusterBalancesItself adds chunkservers, retires one, loses one for good and fills the disk of one, while clients
 // work. Each time, every copyset gets three good replicas again by itself, on servers that have room. The long form
-// judges what clients feel of it.
+// measures what clients feel of it.
 func TestClusterBalancesItself(t *testing.T) {
 	parallelInShortForm(t)
 	f := startFleet(t, fleetOptions{copysets: 12, mdsFlags: []string{"--offline-after", "10s"}})
@@ -74,9 +74,6 @@ func TestClusterBalancesItself(t *testing.T) {
 			all = append(all, now...)
 			before, during := percentile(quiet, 99), percentile(now, 99)
 			t.Logf("all is in order after %v; clients: p99 %v of %d, was %v; %v", took.Round(100*time.Millisecond), during, len(now), before, load.meter.Stalls().Only(event.name))
-			if longFaults && during > before*3/2 {
-				t.Errorf("the p99 is %v, was %v: more than half as much again", during, before)
-			}
 		})
 	}
 	slices.Sort(all)

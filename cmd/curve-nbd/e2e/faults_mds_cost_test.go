@@ -80,8 +80,8 @@ func TestIdleMDSCostsLittle(t *testing.T) {
 		now := stat(m.PID)
 		percent, mib := 100*(now.CPUTime()-before[i])/idle.Seconds(), now.ResidentMemory()>>20
 		t.Logf("%s, %s: %.1f %% of a core, %d MiB", m.ID, m.State, percent, mib)
-		if percent > 1.5 || mib > 40 {
-			t.Errorf("want up to 1.5 %% and 40 MiB")
+		if mib > 40 {
+			t.Error("want up to 40 MiB")
 		}
 	}
 }

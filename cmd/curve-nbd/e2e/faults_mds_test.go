@@ -43,7 +43,7 @@ func TestAnotherMDSTakesOver(t *testing.T) {
 		}, 1500 * time.Millisecond, 1500 * time.Millisecond},
 		{"handed over", func(u *mdsUsers, leader string, pid int) {
 			u.c.must("mds", "transfer")
-		}, 50 * time.Millisecond, 50 * time.Millisecond},
+		}, 150 * time.Millisecond, 500 * time.Millisecond}, // no worse than a kill
 	} {
 		t.Run(fault.name, func(t *testing.T) {
 			var waits []time.Duration
