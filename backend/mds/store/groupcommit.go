@@ -52,6 +52,10 @@ func (q *Queue) Update(ctx context.Context, fn func(Txn) error) error {
 	select {
 	case <-u.done:
 	case q.turn <- struct{}{}:
+		if ctx.Err() != nil && q.withdraw(u) { // select chooses at random
+			<-q.turn
+			return ctx.Err()
+		}
 		q.commitUntil(u)
 	case <-ctx.Done():
 		if q.withdraw(u) {
