@@ -39,9 +39,8 @@ func TestFormerOwnerForgetsEmptySegments(t *testing.T) {
 			if err := nbd.Read(t.Context(), data, empty); err != nil || !bytes.Equal(data, zeros) {
 				t.Fatalf("%.8x, %v where nobody has written", data, err)
 			}
-			if r := iscsi.do(read10(empty), nil, 512); r.status != scsiGood {
-				t.Fatalf("iSCSI: status %#x, sense %x", r.status, r.sense)
-			}
+			// The last part's session may have kept the unit open, in standby. It becomes active within a second.
+			former.eventually("iSCSI does not read", func() bool { return iscsi.do(read10(empty), nil, 512).status == scsiGood })
 
 			c.begin()
 			now := connect(t, owner.opener(disk.name))
