@@ -50,7 +50,9 @@ var accidents = []accident{
 func TestAccidents(t *testing.T) {
 	parallelInShortForm(t)
 	f := startFleet(t, fleetOptions{copysets: 3, anonymous: true, flags: []string{"--snapshot-every", "3s"}})
-	load := f.load(f.serve())
+	g := f.serve()
+	// 16 segments in the long form. They are small, since every accident is followed by a scrub of all.
+	load := f.loadOn(g, "pg", f.newVolume(g, "pg", inForm(nil, []string{"--segment-size", "4M", "--chunk-size", "2M"})...))
 	seed := faultSeed(t)
 	rnd := rand.New(rand.NewPCG(seed, 0))
 	runs := inForm(len(accidents), 200)

@@ -53,9 +53,9 @@ func (f *fleet) load(g *gateway) *faultLoad {
 }
 
 // newVolume makes a volume that has its segment, and a log of it.
-func (f *fleet) newVolume(g *gateway, volume string) *audit.Log {
+func (f *fleet) newVolume(g *gateway, volume string, flags ...string) *audit.Log {
 	f.t.Helper()
-	g.must("volume", "create", volume, "--size", fmt.Sprint(faultVolume))
+	g.must(append([]string{"volume", "create", volume, "--size", fmt.Sprint(faultVolume)}, flags...)...)
 	log, err := audit.NewLog(audit.LogOptions{Volume: 1, Blocks: faultVolume / audit.BlockBytes, Seed: uint64(time.Now().UnixNano())})
 	if err != nil {
 		f.t.Fatal(err)
