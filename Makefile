@@ -7,7 +7,7 @@ GO ?= go
 PREFIX ?= /usr/local
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-faults test-kernel check bench conformance fuzz build deb install gen clean
+.PHONY: help run test test-faults test-kernel check vuln bench conformance fuzz build deb install gen clean
 
 help:
 	@echo 'make run     build, serve ./data with a demo volume, print what to try; Ctrl-C stops'
@@ -15,6 +15,7 @@ help:
 	@echo 'make test-faults  the long form of the fault tests: an hour of kills, hangs and cuts'
 	@echo 'make test-kernel  the long form of the kernel tests: an hour of /dev/nbdX and iSCSI in guests'
 	@echo 'make check   gofmt, vet, staticcheck, generated code, go.mod: what a commit must pass'
+	@echo 'make vuln    known vulnerabilities in what the program calls; run it before a release'
 	@echo 'make bench   compare with nbdkit, qemu-nbd, go-nbd, tgt and gotgt'
 	@echo 'make conformance  libiscsi'"'"'s tests of iSCSI targets, ours beside tgt'
 	@echo 'make fuzz    every fuzz target for FUZZTIME ($(FUZZTIME)) each'
@@ -54,6 +55,9 @@ test-kernel:
 check:
 	@scripts/deps.sh check
 	@scripts/check.sh
+
+vuln:
+	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 $(if $(VULNDB),-db '$(VULNDB)') ./cmd/curve-nbd
 
 bench:
 	@scripts/deps.sh bench
