@@ -109,18 +109,22 @@ name from the list.
 			&cli.BoolFlag{Name: "skip-damaged", Usage: "leave zeros where the backup is damaged, list those ranges, and exit with 7"},
 		}, placeFlags(), taskFlags()),
 		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
-			var made restoredView
-			err := runTask(ctx, &made, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
+			return runTask(ctx, &restoredView{}, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
 				return gw.Backups().RestoreBackup(deadline, &controlpb.RestoreBackupRequest{
 					Place: place, Backup: ctx.Args().Get(1), Volume: ctx.Args().Get(2), SkipDamaged: ctx.Bool("skip-damaged"),
 				})
 			})
-			if err == nil && made.SkippedBytes > 0 {
-				return fmt.Errorf("%w: %s has zeros in place of %s: check its file system", errDegraded, made.Volume, sizeText(made.SkippedBytes))
-			}
-			return err
 		}),
 	}
+}
+
+// skippedError is for a restore that has ended with zeros in place of damage; nil for all other tasks.
+func skippedError(t *controlpb.Task) error {
+	var made restoredView
+	if json.Unmarshal(t.ResultJson, &made) != nil || made.SkippedBytes == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: %s has zeros in place of %s: check its file system", errDegraded, made.Volume, sizeText(made.SkippedBytes))
 }
 
 func backupVerifyCommand() *cli.Command {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -53,13 +54,15 @@ func runTask(ctx *cli.Context, outcome result, start taskCall) error {
 	if err != nil {
 		return err
 	}
-	if outcome == nil || ctx.Bool("detach") {
+	if ctx.Bool("detach") {
 		return show(ctx, taskView(api.TaskOf(t)))
 	}
-	if err := json.Unmarshal(t.ResultJson, outcome); err != nil {
+	if outcome == nil {
+		outcome = taskView(api.TaskOf(t))
+	} else if err := json.Unmarshal(t.ResultJson, outcome); err != nil {
 		return fmt.Errorf("task %s is done, but its result is of another version: %w", t.Id, err)
 	}
-	return show(ctx, outcome)
+	return cmp.Or(show(ctx, outcome), skippedError(t))
 }
 
 func taskError(t *controlpb.Task) error {

@@ -246,6 +246,7 @@ func TestBackupMistakesAndDamage(t *testing.T) {
 	u.s3.SetFault(nil)
 	u.expectVolumes(1, 1)
 	u.expect(exitDegraded, "131072 bytes at 131072", "backup restore far v/latest most --skip-damaged")
+	u.expect(exitDegraded, "has zeros", "task wait "+u.detach("backup restore far v/latest later --skip-damaged"))
 	u.do("backup create v --to far")
 	u.do("backup restore far v/latest w")
 	data.check(u.gateway, "w")
