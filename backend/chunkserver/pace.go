@@ -13,10 +13,12 @@ import (
 
 const (
 	// repairRate is kept for lost replicas, whatever clients do: until they are made again, the next fault may
-	// lose data. Copies begin with it.
+	// lose data.
 	repairRate = 20 << 20
-	// patientRate is what is left for copies that nobody needs.
+	// patientRate is what is left for copies that nobody needs. They begin with it.
 	patientRate = 1 << 20
+	// startFactor is how much faster copies become in each of their first seconds.
+	startFactor = 1.5
 	// paceBurst is the largest piece that is copied at once. A client's request may wait for one.
 	paceBurst = exportBlocks * copyset.BlockBytes
 	// paceEvery is the time between two looks at the clients.
@@ -44,8 +46,8 @@ type pace struct {
 }
 
 func (p *pace) init() {
-	p.repair, p.patient = rate.NewLimiter(repairRate, paceBurst), rate.NewLimiter(repairRate, paceBurst)
-	p.governor.rate = repairRate
+	p.repair, p.patient = rate.NewLimiter(repairRate, paceBurst), rate.NewLimiter(patientRate, paceBurst)
+	p.governor.rate = patientRate
 }
 
 // instruct takes what the MDS says.
@@ -116,13 +118,15 @@ type governor struct {
 	quiet, recent histogram
 	// idle counts the seconds without copies.
 	idle int
+	// noticed: clients have felt the present copies. Until then, the rate grows quickly.
+	noticed bool
 }
 
 // look returns how many bytes a second may be copied from now on. copied were in the last one.
 func (g *governor) look(seen *histogram, copied int64) float64 {
 	if copied == 0 {
 		if g.idle++; g.idle > 10 {
-			g.rate, g.recent = repairRate, histogram{}
+			g.rate, g.recent, g.noticed = patientRate, histogram{}, false
 		}
 		if g.idle > 2 { // what the last copies have slowed down is over
 			g.quiet.add(seen, 59.0/60)
@@ -133,11 +137,16 @@ func (g *governor) look(seen *histogram, copied int64) float64 {
 	g.recent.add(seen, 1)
 	switch {
 	case seen.count() == 0: // nobody is there who could notice
-		g.rate *= 2
+		g.rate = max(2*g.rate, repairRate)
 	case g.recent.count() < enoughSamples:
+		if !g.noticed { // a few clients must not keep it from ever beginning
+			g.rate = max(g.rate, min(startFactor*g.rate, repairRate))
+		}
 		return g.rate
 	case g.isNoticed():
-		g.rate /= 2
+		g.rate, g.noticed = g.rate/2, true
+	case !g.noticed && g.rate < repairRate:
+		g.rate *= startFactor
 	default:
 		g.rate *= 1.1
 	}

@@ -43,17 +43,17 @@ func TestCopiesAreAsFastAsClientsDoNotNotice(t *testing.T) {
 	for range 60 {
 		g.look(clientsAt(4*time.Millisecond, 500), 0)
 	}
-	before := g.rate
 	for range 30 {
 		g.look(clientsAt(5*time.Millisecond, 500), int64(g.rate))
 	}
-	if g.rate < 10*before {
+	if g.rate < 10*repairRate {
 		t.Errorf("nobody minds, and after 30 s the rate is %.0f MiB/s", g.rate/(1<<20))
 	}
+	before := g.rate
 	for range 3 {
 		g.look(clientsAt(15*time.Millisecond, 500), int64(g.rate))
 	}
-	if g.rate > 2.5*before*10 {
+	if g.rate > before/8 {
 		t.Errorf("clients wait thrice as long, and the rate is %.0f MiB/s", g.rate/(1<<20))
 	}
 	for range 30 {
@@ -65,8 +65,14 @@ func TestCopiesAreAsFastAsClientsDoNotNotice(t *testing.T) {
 	for range 20 {
 		g.look(clientsAt(4*time.Millisecond, 500), 0)
 	}
-	if g.rate != repairRate {
+	if g.rate != patientRate {
 		t.Errorf("the next copies begin with %.0f MiB/s", g.rate/(1<<20))
+	}
+	for range 10 {
+		g.look(clientsAt(4*time.Millisecond, 5), int64(g.rate))
+	}
+	if g.rate < repairRate {
+		t.Errorf("after 10 s with few clients the rate is %.0f MiB/s", g.rate/(1<<20))
 	}
 }
 
