@@ -1,6 +1,7 @@
 package chunkserver
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -136,12 +137,30 @@ func TestRemovalThatIsRepeatedStillFreesTheChunks(t *testing.T) {
 	}
 }
 
+func TestInterruptedRemovalFreesTheChunksAfterARestart(t *testing.T) {
+	c, _ := startFillable(t)
+	c.dial().write(1, 100, 0, 1)
+	c.mds.edit(func(m *fakeMDS) { delete(m.instructions, 1) })
+	s := c.servers[2]
+	await(t, "the chunk", func() bool { return len(s.replicas.get(1).ChunkIDs()) == 1 })
+	s.awaitTask(1)
+	interrupted, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := s.remove(interrupted, 1, true, time.Time{}); err == nil || !c.hasChunk(2, 100) {
+		t.Fatalf("the removal was not interrupted: %v", err)
+	}
+	c.kill(2)
+	if c.start(2); c.hasChunk(2, 100) {
+		t.Error("the chunk is left")
+	}
+}
+
 func TestRemovalWithoutSpaceIsFinishedAfterARestart(t *testing.T) {
 	c, _ := startFillable(t)
 	c.dial().write(1, 100, 0, 1)
 	c.mds.edit(func(m *fakeMDS) { delete(m.instructions, 1) })
 	c.noSpaceWhile(2, 100, c.copysetDir(1)+"/"+hostedName)
-	if err := c.servers[2].markRemoving(1); err != nil {
+	if err := c.servers[2].markRemoving(1, nil); err != nil {
 		t.Fatal(err)
 	}
 	c.kill(2)

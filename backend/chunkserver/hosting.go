@@ -25,6 +25,8 @@ type hostedRecord struct {
 	Founders []backend.ServerID `json:"found,omitempty"`
 	// Removing: the replica is being removed, which a crash has interrupted.
 	Removing bool `json:"removing,omitempty"`
+	// Chunks go with it. Their files do not say whose they are.
+	Chunks []backend.ChunkID `json:"chunks,omitempty"`
 }
 
 // hosting knows all replicas of the server, damaged ones included.
@@ -169,6 +171,9 @@ func (s *Server) openReplica(id backend.CopysetID, p past) error {
 	case !found:
 		return nil
 	case r.Removing:
+		if err := s.store.Delete(s.life, 0, chunkRefs(id, r.Chunks)); err != nil {
+			return err
+		}
 		return s.finishRemoval(id)
 	}
 	if err := s.damage(id); err != nil {

@@ -30,7 +30,11 @@ func (s *Server) remove(ctx context.Context, id backend.CopysetID, chunks bool, 
 		s.hosts.set(id, err)
 		return err
 	}
-	if err := s.markRemoving(id); err != nil {
+	var doomed []backend.ChunkID
+	if chunks {
+		doomed = s.hosts.chunksLeft(id)
+	}
+	if err := s.markRemoving(id, doomed); err != nil {
 		return err
 	}
 	if chunks {
@@ -65,10 +69,13 @@ func (s *Server) beginClose(id backend.CopysetID) (wait func()) {
 	return closing.Wait
 }
 
-// markRemoving keeps a replica from being opened again, also on a disk without a free block.
-func (s *Server) markRemoving(id backend.CopysetID) error {
+// markRemoving keeps a replica from being opened again, also on a disk without a free block. If there
+// is space to note them, the next start deletes what is left of chunks.
+func (s *Server) markRemoving(id backend.CopysetID, chunks []backend.ChunkID) error {
+	const fit = maxRecord / 32
+	chunks = chunks[max(0, len(chunks)-fit):] // the first ones are deleted first
 	dir := s.dir.copysetDir(id)
-	err := putRecord(s.fs, dir, hostedName, hostedRecord{Copyset: id, Removing: true})
+	err := putRecord(s.fs, dir, hostedName, hostedRecord{Copyset: id, Removing: true, Chunks: chunks})
 	if !errors.Is(err, backend.ErrNoSpace) {
 		return err
 	}
