@@ -63,7 +63,7 @@ func (c *Cluster) isOld(ctx context.Context, seen evidence) (old bool, now backe
 func (c *Cluster) checkAge(ctx context.Context, server backend.ServerID, seen evidence) error {
 	err := c.skipLost(ctx, seen)
 	if err == nil {
-		c.witnesses.heard(server)
+		c.witnesses.heard(server, seen.chunk != 0)
 	}
 	return err
 }

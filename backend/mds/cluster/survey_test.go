@@ -187,3 +187,20 @@ func TestAMinorityIsEnoughAfterAWhile(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A backup may be older than every chunkserver that has data now.
+func TestChunkserversThatReplacedAllWitnessesAreEnoughAfterAWhile(t *testing.T) {
+	now := newClock()
+	db := store.NewMemory()
+	first := newCluster(t, db, now, cluster.Options{})
+	registerMany(t, first, 3)
+	createCopysets(t, first, 1, 3)
+	heir := report(register(t, first, serverOf(4, "other")))
+	heir.Replicas = []backend.ReplicaStatus{{Copyset: 1, State: backend.ReplicaOK, NewestChunk: 1}}
+	m := startUnanswered(t, db, now)
+	beat(t, m, heir)
+	now.advance(10 * time.Second)
+	if err := m.AwaitWitnesses(t.Context()); err != nil {
+		t.Error(err)
+	}
+}

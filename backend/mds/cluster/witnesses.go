@@ -26,6 +26,8 @@ type witnesses struct {
 
 	mu  sync.Mutex // guards the fields below
 	who map[backend.ServerID]struct{}
+	// heir: one that is not among them has answered, and has data. It may have replaced them.
+	heir bool
 	// changed is closed and replaced with each one.
 	changed chan struct{}
 }
@@ -52,9 +54,10 @@ func (w *witnesses) need() int {
 	return len(w.of)/2 + 1
 }
 
-func (w *witnesses) heard(id backend.ServerID) {
+func (w *witnesses) heard(id backend.ServerID, hasData bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.heir = w.heir || hasData && !w.of[id]
 	if _, known := w.who[id]; !known && w.of[id] {
 		w.who[id] = struct{}{}
 		close(w.changed)
@@ -62,10 +65,10 @@ func (w *witnesses) heard(id backend.ServerID) {
 	}
 }
 
-func (w *witnesses) count() (n int, changed <-chan struct{}) {
+func (w *witnesses) count() (n int, heir bool, changed <-chan struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return len(w.who), w.changed
+	return len(w.who), w.heir, w.changed
 }
 
 // AwaitWitnesses waits, before ids are given out, until chunkservers have said that these metadata are the
@@ -77,8 +80,8 @@ func (c *Cluster) AwaitWitnesses(ctx context.Context) error {
 	patience := time.NewTimer(witnessPatience)
 	defer patience.Stop()
 	for {
-		n, changed := c.witnesses.count()
-		if n >= c.witnesses.need() || n > 0 && c.now().Sub(c.start) >= minorityAfter {
+		n, heir, changed := c.witnesses.count()
+		if n >= c.witnesses.need() || (n > 0 || heir) && c.now().Sub(c.start) >= minorityAfter {
 			return nil
 		}
 		select {
