@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 )
 
@@ -240,7 +241,7 @@ func (r *Replica) successor(voters, want []backend.ServerID) backend.ServerID {
 // one: only majorities of neighbouring configurations are sure to intersect.
 func (r *Replica) changeMember(l *leadership, change func(*raft.Raft) raft.IndexFuture) error {
 	result := make(chan error, 1)
-	if !r.spawn(func() { result <- change(r.raft.Load()).Error() }) {
+	if !r.spawn(func() { result <- raftgroup.Await(r.ctx, change(r.raft.Load())) }) {
 		return errClosing
 	}
 	defer r.configureNet()

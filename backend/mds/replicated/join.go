@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
@@ -295,7 +296,7 @@ func (m *Member) hasLog(learner raft.Server) bool {
 // majorities of neighbouring configurations meet, of others they may not.
 func (m *Member) changeMembers(change func() raft.IndexFuture) error {
 	defer m.configure()
-	if err := change().Error(); err != nil {
+	if err := raftgroup.Await(m.life, change()); err != nil {
 		return fmt.Errorf("%w: change the members: %w", backend.ErrClosed, err)
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -156,7 +157,7 @@ func (t *term) propose(changes store.Changes) error {
 		return t.over(t.life.Err())
 	}
 	entry := t.m.raft.ApplyLog(raft.Log{Data: changes}, 0)
-	if err := entry.Error(); err != nil {
+	if err := raftgroup.Await(t.m.life, entry); err != nil {
 		return t.over(err)
 	}
 	if err, _ := entry.Response().(error); err != nil {

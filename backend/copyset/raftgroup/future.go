@@ -1,0 +1,21 @@
+package raftgroup
+
+import (
+	"context"
+
+	"github.com/hashicorp/raft"
+)
+
+// Await returns the error of a future, or raft.ErrRaftShutdown when life ends first. A raft that shuts
+// down never answers the futures in its queues: who waited for one would keep its server from ending.
+// Such a future leaves a goroutine behind.
+func Await(life context.Context, f raft.Future) error {
+	answer := make(chan error, 1)
+	go func() { answer <- f.Error() }()
+	select {
+	case err := <-answer:
+		return err
+	case <-life.Done():
+		return raft.ErrRaftShutdown
+	}
+}
