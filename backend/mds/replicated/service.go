@@ -2,6 +2,7 @@ package replicated
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
@@ -79,14 +81,8 @@ func (m *Member) HandOver(ctx context.Context, to backend.ServerID) (backend.Ser
 		return 0, fmt.Errorf("%w: there is no other MDS that could lead", backend.ErrBusy)
 	}
 	_, term := m.terms.Known()
-	var over raft.Future
-	if to == 0 {
-		over = m.raft.LeadershipTransfer()
-	} else {
-		over = m.raft.LeadershipTransferToServer(raftnet.PeerID(to), raft.ServerAddress(m.book()[to]))
-	}
-	if err := over.Error(); err != nil {
-		return 0, fmt.Errorf("%w: hand over: %w", backend.ErrBusy, err)
+	if err := m.transfer(to); err != nil {
+		return 0, fmt.Errorf("%w: the other MDS has not taken over; `curve-nbd mds list` shows which ones run: %w", backend.ErrBusy, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*m.opts.Heartbeat)
 	defer cancel()
@@ -101,6 +97,24 @@ func (m *Member) HandOver(ctx context.Context, to backend.ServerID) (backend.Ser
 			return 0, fmt.Errorf("%w: nobody has taken over yet: %w", backend.ErrBusy, ctx.Err())
 		}
 	}
+}
+
+// transfer has raft hand over. That gives up the lease first: a member that goes on leading takes it again.
+func (m *Member) transfer(to backend.ServerID) error {
+	var over raft.Future
+	if to == 0 {
+		over = m.raft.LeadershipTransfer()
+	} else {
+		over = m.raft.LeadershipTransferToServer(raftnet.PeerID(to), raft.ServerAddress(m.book()[to]))
+	}
+	err := raftgroup.Await(m.life, over)
+	if err != nil && !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
+		select {
+		case m.terms.stays <- struct{}{}:
+		default:
+		}
+	}
+	return err
 }
 
 func names(ids []backend.ServerID) string {

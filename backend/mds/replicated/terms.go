@@ -23,6 +23,8 @@ type terms struct {
 	notify chan bool
 	// ready has terms whose barrier was applied.
 	ready chan *term
+	// stays says that a transfer has failed.
+	stays chan struct{}
 	// newest is the last term that was begun: raft ends it at once, and runTerms cleans up.
 	newest atomic.Pointer[term]
 	// office is the term that is being served, nil for none.
@@ -34,6 +36,7 @@ const notifyDepth = 64
 
 func (t *terms) init() {
 	t.notify = make(chan bool, notifyDepth)
+	t.stays = make(chan struct{}, 1)
 	t.ready = make(chan *term, notifyDepth)
 }
 
@@ -68,6 +71,10 @@ func (m *Member) runTerms() {
 			if t == current {
 				m.begin(t)
 			}
+		case <-m.terms.stays:
+			if current != nil && current.life.Err() == nil {
+				m.links.Lead(current.number)
+			}
 		case <-m.life.Done():
 			return
 		}
@@ -82,7 +89,7 @@ func (m *Member) elected() *term {
 	m.configure()
 	m.links.Lead(t.number)
 	m.tasks.Go(func() {
-		if err := m.raft.Barrier(0).Error(); err == nil {
+		if err := raftgroup.Await(m.life, m.raft.Barrier(0)); err == nil {
 			m.terms.ready <- t // never more than notifyDepth: one per notice
 		}
 	})

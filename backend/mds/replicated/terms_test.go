@@ -44,6 +44,22 @@ func TestTheNextLeaderHasAllThatWasAcknowledged(t *testing.T) {
 
 // TestLeadershipIsHandedOver checks that the old term is over, and nothing is lost, while
 // somebody writes.
+func TestALeaderServesAfterAHandOverThatFailed(t *testing.T) {
+	g := startGroup(t, 3)
+	old := g.leader()
+	dead := g.others(old)[0]
+	id := backend.ServerID(dead.who().GetSelf())
+	// Raft asks only a member that has all entries.
+	eventually(t, "it has all", func() bool { return dead.voters() == 3 })
+	dead.stop()
+	if _, err := old.member.HandOver(t.Context(), id); err == nil {
+		t.Log("the third has taken over meanwhile")
+	}
+	eventually(t, "reads work", func() bool {
+		return g.others(dead).leader().store().View(t.Context(), func(store.Txn) error { return nil }) == nil
+	})
+}
+
 func TestLeadershipIsHandedOver(t *testing.T) {
 	g := startGroup(t, 3)
 	for range 5 {

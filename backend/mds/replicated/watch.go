@@ -75,7 +75,7 @@ func (m *Member) resign() {
 		return
 	}
 	m.log.Warn("handing over, since the disk hangs")
-	if err := m.raft.LeadershipTransfer().Error(); err != nil && m.life.Err() == nil {
+	if err := m.transfer(0); err != nil && m.life.Err() == nil {
 		m.log.Warn("handing over", "err", err)
 	}
 }
