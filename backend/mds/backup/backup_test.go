@@ -1,6 +1,7 @@
 package backup_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -23,7 +24,12 @@ var cluster = backup.Description{Cluster: "c1", Members: []string{"10.0.0.1:6700
 // metadata writes the file of a group with one volume, and what it has given out.
 func metadata(t *testing.T) func(io.Writer) error {
 	t.Helper()
-	s, err := store.OpenState(filepath.Join(t.TempDir(), "meta.db"))
+	return metadataAt(t, filepath.Join(t.TempDir(), "meta.db"))
+}
+
+func metadataAt(t *testing.T, path string) func(io.Writer) error {
+	t.Helper()
+	s, err := store.OpenState(path)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -234,4 +240,24 @@ func TestScheduleKeepsTheNewest(t *testing.T) {
 			t.Errorf("%d backups made, of which there are %v, %v: want 12 and the last 3", made, entries, err)
 		}
 	})
+}
+
+func TestDamagedMetadataMakeNoBackup(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "meta.db")
+	fill := metadataAt(t, path)
+	content, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if _, err := f.Write(bytes.ReplaceAll(content, []byte(`"pg"`), []byte(`"px"`))); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := backup.Write(filepath.Join(t.TempDir(), "b"), false, cluster, fill); !errors.Is(err, backend.ErrChecksum) {
+		t.Errorf("a backup of a rotten file: %v", err)
+	}
 }

@@ -117,7 +117,7 @@ func openChecked(path string, readOnly bool) (db *bolt.DB, file *os.File, err er
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := checkPages(db); err != nil {
+	if err := db.View(checkPages); err != nil {
 		db.Close()
 		return nil, nil, err
 	}
@@ -141,26 +141,29 @@ func openChecked(path string, readOnly bool) (db *bolt.DB, file *os.File, err er
 // errHasBucket keeps opening an existing file from writing to it.
 var errHasBucket = errors.New("bucket exists")
 
-// checkPages verifies the tree of pages and the checksum of every value. It must panic on the
-// goroutine of openChecked, which recovers; bbolt's own Check uses another one.
-func checkPages(db *bolt.DB) error {
-	return db.View(func(tx *bolt.Tx) error {
-		b := tx.Bucket(bucketName)
-		if b == nil {
-			if k, _ := tx.Cursor().First(); k != nil {
-				return fmt.Errorf("%w: it holds bucket %q, not %q", errForeign, k, bucketName)
-			}
-			return nil
+// checkPages verifies the tree of pages and the checksum of every value. bbolt panics on some kinds of
+// damage; its own Check would do so on another goroutine, where nobody can recover.
+func checkPages(tx *bolt.Tx) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("%w: %v", berrors.ErrInvalid, p)
 		}
-		var last []byte
-		return b.ForEach(func(k, v []byte) error {
-			if bytes.Compare(k, last) <= 0 {
-				return fmt.Errorf("%w: key % x out of order", berrors.ErrInvalid, k)
-			}
-			last = k
-			_, err := openValue(k, v)
-			return err
-		})
+	}()
+	b := tx.Bucket(bucketName)
+	if b == nil {
+		if k, _ := tx.Cursor().First(); k != nil {
+			return fmt.Errorf("%w: it holds bucket %q, not %q", errForeign, k, bucketName)
+		}
+		return nil
+	}
+	var last []byte
+	return b.ForEach(func(k, v []byte) error {
+		if bytes.Compare(k, last) <= 0 {
+			return fmt.Errorf("%w: key % x out of order", berrors.ErrInvalid, k)
+		}
+		last = k
+		_, err := openValue(k, v)
+		return err
 	})
 }
 

@@ -253,9 +253,13 @@ func (s *State) Apply(entries []LogEntry) error {
 	return err
 }
 
-// WriteTo writes a consistent copy of the file.
+// WriteTo writes a consistent copy of the file. backend.ErrChecksum if it is damaged: such a copy must
+// not take the place of good ones.
 func (s *State) WriteTo(w io.Writer) (n int64, err error) {
 	err = s.file.run(false, func(tx *bolt.Tx) error {
+		if err := checkPages(tx); err != nil {
+			return openError(s.file.path, err)
+		}
 		n, err = tx.WriteTo(w)
 		return err
 	})
