@@ -24,6 +24,9 @@ func (m *MDS) ResumeVolume(ctx context.Context, r backend.Resumption) error {
 		if !v.Resumable(r.Epoch) {
 			return checkEpoch(v, r.Epoch) // nil if it has resumed already
 		}
+		if err := reactivate(tx, v); err != nil {
+			return err
+		}
 		for _, s := range r.Segments {
 			if err := keepSegment(tx, v, s); err != nil {
 				return err
@@ -49,6 +52,27 @@ func (m *MDS) ResumeVolume(ctx context.Context, r backend.Resumption) error {
 		m.log.Info("an open from before the restore goes on", "volume", uint64(r.Volume), "epoch", uint64(r.Epoch), "owner", r.Owner)
 	}
 	return nil
+}
+
+// reactivate takes a volume out of the recycle bin that was recovered after the backup, as its open shows.
+func reactivate(tx store.Txn, v *store.Volume) error {
+	switch v.State {
+	case backend.VolumeActive:
+		return nil
+	case store.VolumePurging:
+		return fmt.Errorf("%w: its data is being deleted", backend.ErrStaleEpoch)
+	}
+	if link(tx, v.Name, v.ID) != nil { // then it was recovered under another name, which is not known
+		v.Name = fmt.Sprintf("recovered-%d", uint64(v.ID))
+		if err := link(tx, v.Name, v.ID); err != nil {
+			return err
+		}
+	}
+	if err := store.DeleteRecycled(tx, v); err != nil {
+		return err
+	}
+	v.State, v.RecycledAt = backend.VolumeActive, 0
+	return store.PutVolume(tx, v)
 }
 
 // keepSegment stores a segment that was allocated after the backup.

@@ -2,6 +2,7 @@ package mds_test
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
 
@@ -151,5 +152,35 @@ func TestRestoreBringsNoTaskBack(t *testing.T) {
 	}
 	if left, err := m.Records(t.Context(), ""); err != nil || len(left) != 1 || left[0].Key != "iscsi/target/a" {
 		t.Errorf("left are %v, %v", left, err)
+	}
+}
+
+func TestAnOpenTakesItsVolumeOutOfARestoredRecycleBin(t *testing.T) {
+	db := store.NewMemory()
+	m := newMDS(t, db, mds.Options{Log: quiet})
+	var ids []backend.VolumeID
+	for range 2 {
+		v, err := m.CreateVolume(t.Context(), backend.VolumeSpec{Name: "pg", Size: 1 << 30})
+		if err == nil {
+			_, err = m.RemoveVolume(t.Context(), "pg")
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		ids = append(ids, v.ID)
+	}
+	if err := db.Update(t.Context(), func(tx store.Txn) error {
+		_, err := store.FenceVolumes(tx, 1, 1)
+		return errors.Join(err, store.SkipIDs(tx, 1, 0, 1))
+	}); err != nil {
+		t.Fatal(err)
+	}
+	for i, name := range []string{"pg", fmt.Sprintf("recovered-%d", uint64(ids[1]))} {
+		if err := m.ResumeVolume(t.Context(), backend.Resumption{Volume: ids[i], Epoch: 7, Owner: "now"}); err != nil {
+			t.Fatal(err)
+		}
+		if v, err := m.Volume(t.Context(), name); err != nil || v.ID != ids[i] || v.Owner != "now" {
+			t.Errorf("%s: %+v, %v", name, v, err)
+		}
 	}
 }
