@@ -90,7 +90,7 @@ func locked(dir string, do func() error) error {
 // writeFile replaces a file durably, so that readers see the old or the new one.
 func writeFile(path string, text []byte) error {
 	dir := filepath.Dir(path)
-	err := renameio.WriteFile(path, text, 0, renameio.WithTempDir(dir), renameio.WithStaticPermissions(modeOf(path)))
+	err := replaceFile(path, text)
 	if err == nil {
 		err = disk.OS().SyncDir(dir)
 	}
@@ -98,6 +98,25 @@ func writeFile(path string, text []byte) error {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	return nil
+}
+
+// replaceFile keeps the owner where root does it: a server of another user must still read its key after sudo.
+func replaceFile(path string, text []byte) error {
+	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithStaticPermissions(modeOf(path)))
+	if err != nil {
+		return err
+	}
+	defer f.Cleanup()
+	var old unix.Stat_t
+	if os.Geteuid() == 0 && unix.Lstat(path, &old) == nil && old.Uid != 0 {
+		if err := f.Chown(int(old.Uid), int(old.Gid)); err != nil {
+			return err
+		}
+	}
+	if _, err := f.Write(text); err != nil {
+		return err
+	}
+	return f.CloseAtomicallyReplace()
 }
 
 // readFile returns nil if there is no such file.
