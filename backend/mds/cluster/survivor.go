@@ -27,8 +27,7 @@ func (c *Cluster) Recover(ctx context.Context, id backend.CopysetID, confirmed b
 		return backend.Recovery{}, fmt.Errorf("recover: %w: no %s", backend.ErrNotFound, id)
 	}
 	c.mu.Lock()
-	now := c.now()
-	found, err := c.reported[id].recovery(record, func(id backend.ServerID) bool { return c.heard(id, now) })
+	found, err := c.reported[id].recovery(record, c.heardAt(c.now()))
 	c.mu.Unlock()
 	if err != nil || !confirmed || record.Survivor == found.Survivor {
 		return found, err
@@ -43,12 +42,14 @@ func (c *Cluster) Recover(ctx context.Context, id backend.CopysetID, confirmed b
 }
 
 // recovery finds the replica that a copyset can go on from: the one with the longest log, on a server that
-// is alive.
+// is alive. That may be one that was to leave.
 func (rs replicas) recovery(record store.Copyset, alive func(backend.ServerID) bool) (r backend.Recovery, err error) {
 	// One that was to replace a lost replica, and has got nothing yet, has neither a vote nor a past.
 	empty := func(id backend.ServerID) bool { return alive(id) && rs[id] != nil && rs[id].status.LogEnd == 1 }
+	voters := rs.voters(record.Peers, alive)
+	members := slices.Concat(record.Peers, without(voters, record.Peers))
 	left, votes := 0, len(record.Peers)
-	for _, peer := range record.Peers {
+	for _, peer := range members {
 		mine := rs[peer]
 		if mine == nil {
 			continue
@@ -58,7 +59,10 @@ func (rs replicas) recovery(record store.Copyset, alive func(backend.ServerID) b
 			continue
 		}
 		votes = max(votes, len(mine.status.Voters)) // one that was to leave may have been lost before
-		if left++; r.Survivor == 0 || mine.status.LogEnd > r.Has+1 {
+		if slices.Contains(voters, peer) {
+			left++
+		}
+		if r.Survivor == 0 || mine.status.LogEnd > r.Has+1 {
 			r.Survivor, r.Has = peer, max(mine.status.LogEnd, 1)-1
 		}
 	}
@@ -67,11 +71,11 @@ func (rs replicas) recovery(record store.Copyset, alive func(backend.ServerID) b
 		return r, fmt.Errorf("%w: %s is new and has no data", backend.ErrInvalid, record.ID)
 	case 2*left > votes:
 		return r, fmt.Errorf("%w: %s needs no recovery: %d of its %d replicas are well", backend.ErrInvalid, record.ID, left, votes)
-	case left == 0:
+	case r.Survivor == 0:
 		return r, fmt.Errorf("%w: no replica of %s is well: start one of its chunkservers first, with --accept-older if its directory is from a backup",
 			backend.ErrInvalid, record.ID)
 	}
-	r.Lost = slices.DeleteFunc(slices.Clone(record.Peers), func(id backend.ServerID) bool { return id == r.Survivor || empty(id) })
+	r.Lost = slices.DeleteFunc(members, func(id backend.ServerID) bool { return id == r.Survivor || empty(id) })
 	return r, nil
 }
 
