@@ -71,16 +71,14 @@ func (c *Cluster) canSpare(id backend.ServerID) error {
 	defer c.mu.Unlock()
 	v, now := c.view(), c.now()
 	for _, record := range c.stored.Load().copysets {
-		if !slices.Contains(record.Peers, id) || len(record.Peers) == 1 {
+		reported := c.reported[record.ID]
+		voters := reported.voters(record.Peers, c.heardAt(now))
+		if !slices.Contains(record.Peers, id) && !slices.Contains(voters, id) || len(record.Peers) == 1 {
 			continue
 		}
-		reported := c.reported[record.ID]
-		left, votes := 0, len(record.Peers)
-		for _, peer := range record.Peers {
+		left := 0
+		for _, peer := range voters {
 			r := reported[peer]
-			if r != nil {
-				votes = max(votes, len(r.status.Voters))
-			}
 			if s := v.server(peer); s.Filled() >= backend.NoChanges {
 				continue // it takes no changes
 			}
@@ -88,7 +86,7 @@ func (c *Cluster) canSpare(id backend.ServerID) error {
 				left++
 			}
 		}
-		if 2*left <= votes {
+		if 2*left <= len(voters) {
 			return fmt.Errorf("maintain %s: %w: without it, %s would stand still: only %d of its other replicas are well and stay; wait until `curve-nbd cluster status` shows it as healthy",
 				id, backend.ErrBusy, record.ID, left)
 		}

@@ -1,0 +1,53 @@
+package cluster_test
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
+)
+
+// newUnfinishedRepair has a copyset on servers 1 to 3. The first is lost, and 4 has got nothing in its place yet.
+func newUnfinishedRepair(t *testing.T) *obedient {
+	t.Helper()
+	o := newObedientCluster(t, store.NewMemory(), 3, 1)
+	o.add("zone-3")
+	copyNothing(t, o, 70)
+	if peers := copysets(t, o.m)[0].Peers; !slices.Contains(peers, 4) || slices.Contains(peers, 1) {
+		t.Fatalf("peers %v", peers)
+	}
+	return o
+}
+
+// copyNothing lets seconds go by in which the repair does not get on.
+func copyNothing(t *testing.T, o *obedient, seconds int) {
+	t.Helper()
+	for range seconds {
+		o.now.advance(time.Second)
+		good := backend.ReplicaStatus{Copyset: 1, State: backend.ReplicaOK, Leader: 2, Term: 2, Voters: []backend.ServerID{1, 2, 3}}
+		var empty []backend.ReplicaStatus
+		if slices.Contains(copysets(t, o.m)[0].Peers, 4) {
+			good.Learners = []backend.ServerID{4}
+			empty = append(empty, backend.ReplicaStatus{Copyset: 1, State: backend.ReplicaOK, LogEnd: 1})
+		}
+		beat(t, o.m, report(o.servers[1], good))
+		beat(t, o.m, report(o.servers[2], good))
+		beat(t, o.m, report(o.servers[3], empty...))
+		for _, s := range o.servers[4:] {
+			beat(t, o.m, report(s))
+		}
+	}
+}
+
+func TestMaintenanceDoesNotCountOnAReplicaThatIsBeingMade(t *testing.T) {
+	o := newUnfinishedRepair(t)
+	if err := o.m.Maintain(t.Context(), 3, time.Hour); !errors.Is(err, backend.ErrBusy) {
+		t.Errorf("one of the two with the data: %v", err)
+	}
+	if err := o.m.Maintain(t.Context(), 4, time.Hour); err != nil {
+		t.Errorf("the empty one: %v", err)
+	}
+}
