@@ -48,6 +48,7 @@ func (c *Cluster) Copysets(ctx context.Context) ([]backend.CopysetInfo, error) {
 	for i, record := range known {
 		reported := c.reported[record.ID]
 		reported.describe(&infos[i], record)
+		infos[i].Leaving = reported.leaving(record.Peers, c.heardAt(now))
 		c.describeLeader(&infos[i], reported, now)
 		c.describeProgress(&infos[i], reported, now)
 	}
@@ -55,13 +56,9 @@ func (c *Cluster) Copysets(ctx context.Context) ([]backend.CopysetInfo, error) {
 }
 
 // leaving returns the voters that are no peers any more, and are well.
-func (rs replicas) leaving(peers []backend.ServerID) (ids []backend.ServerID) {
-	leader := rs.leader()
-	if leader == nil {
-		return nil
-	}
-	for _, id := range leader.status.Voters {
-		if r := rs[id]; !slices.Contains(peers, id) && r != nil && r.status.State == backend.ReplicaOK {
+func (rs replicas) leaving(peers []backend.ServerID, heard func(backend.ServerID) bool) (ids []backend.ServerID) {
+	for _, id := range without(rs.voters(peers, heard), peers) {
+		if r := rs[id]; heard(id) && r != nil && r.status.State == backend.ReplicaOK {
 			ids = append(ids, id)
 		}
 	}
@@ -70,7 +67,7 @@ func (rs replicas) leaving(peers []backend.ServerID) (ids []backend.ServerID) {
 
 // describe fills info with what is stored and reported about a copyset.
 func (rs replicas) describe(info *backend.CopysetInfo, record store.Copyset) {
-	info.ID, info.Peers, info.Leaving = record.ID, slices.Clone(record.Peers), rs.leaving(record.Peers)
+	info.ID, info.Peers = record.ID, slices.Clone(record.Peers)
 	info.Replicas = make(map[backend.ServerID]backend.ReplicaStatus, len(record.Peers))
 	for _, p := range record.Peers {
 		if r := rs[p]; r != nil {

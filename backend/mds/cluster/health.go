@@ -18,7 +18,7 @@ func (c *Cluster) heard(id backend.ServerID, now time.Time) bool {
 
 // describeLeader fills info with who leads, or since when nobody does. Call it with mu held.
 func (c *Cluster) describeLeader(info *backend.CopysetInfo, reported replicas, now time.Time) {
-	info.Leader, info.Term = reported.leaderNow(func(id backend.ServerID) bool { return c.heard(id, now) })
+	info.Leader, info.Term = reported.leaderNow(c.heardAt(now))
 	if leader := reported[info.Leader]; leader != nil {
 		info.Applied = leader.status.Applied
 	}
@@ -49,10 +49,28 @@ func (rs replicas) leaderNow(heard func(backend.ServerID) bool) (leader backend.
 }
 
 // holdsNothing says whether no replica shall be on a server, and none is. One that is offline cannot
-// say any more that its replicas are removed. Call it with mu held.
+// say any more that its replicas are removed: the others tell. Call it with mu held.
 func (c *Cluster) holdsNothing(id backend.ServerID, offline bool) bool {
 	s := c.servers[id]
-	return len(c.stored.Load().on(id)) == 0 && (offline || s == nil || len(s.copysets) == 0)
+	votes := func(copyset backend.CopysetID) bool { return c.votesIn(copyset, id) }
+	return len(c.stored.Load().on(id)) == 0 && (s == nil || len(s.copysets) == 0 || offline && !slices.ContainsFunc(s.copysets, votes))
+}
+
+// votesIn says whether a server is known to have a vote in a copyset. Call it with mu held.
+func (c *Cluster) votesIn(copyset backend.CopysetID, id backend.ServerID) bool {
+	return slices.Contains(c.reported[copyset].voters(nil, c.heardAt(c.now())), id)
+}
+
+// countingOn is how many copysets shall be on a server, or have not replaced it yet.
+func (c *Cluster) countingOn(id backend.ServerID) (n int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, record := range c.stored.Load().copysets {
+		if slices.Contains(record.Peers, id) || c.votesIn(record.ID, id) {
+			n++
+		}
+	}
+	return n
 }
 
 // on lists the copysets that a server shall hold.
@@ -96,9 +114,9 @@ func (c *Cluster) Forget(ctx context.Context, id backend.ServerID) error {
 	case c.alive(id):
 		return fmt.Errorf("forget %s: %w: it is alive: retire it, wait until it holds nothing, and stop it", id, backend.ErrBusy)
 	}
-	if held := known.on(id); len(held) > 0 {
-		return fmt.Errorf("forget %s: %w: %d copysets count on it: their replicas move to other chunkservers if there are enough; else start another one",
-			id, backend.ErrBusy, len(held))
+	if held := c.countingOn(id); held > 0 {
+		return fmt.Errorf("forget %s: %w: %d copysets count on it: their replicas move to other chunkservers if there are enough; `curve-nbd cluster status` says what they wait for",
+			id, backend.ErrBusy, held)
 	}
 	s := known.servers[i]
 	s.Forgotten = true

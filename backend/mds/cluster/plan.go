@@ -39,7 +39,7 @@ func (c *Cluster) situation(v *view) schedule.View {
 	}
 	sizes := !slices.ContainsFunc(v.servers, isOlderProgram)
 	for i, record := range v.copysets {
-		s.Copysets[i] = copysetFor(record, v.reported[record.ID])
+		s.Copysets[i] = copysetFor(record, v.reported[record.ID], c.heardAt(s.Now))
 		if !sizes {
 			s.Copysets[i].Bytes, s.Copysets[i].Load = 0, 0
 		}
@@ -77,7 +77,7 @@ func serverFor(s *backend.ServerInfo) schedule.Server {
 	return one
 }
 
-func copysetFor(record store.Copyset, reported replicas) schedule.Copyset {
+func copysetFor(record store.Copyset, reported replicas, heard func(backend.ServerID) bool) schedule.Copyset {
 	c := schedule.Copyset{ID: record.ID, Peers: record.Peers}
 	leader := reported.leader()
 	if !record.Started || leader == nil {
@@ -89,7 +89,7 @@ func copysetFor(record store.Copyset, reported replicas) schedule.Copyset {
 	for _, r := range reported { // one that has just started does not know yet
 		c.Bytes = max(c.Bytes, r.status.Bytes)
 	}
-	c.Changing, c.Leaving = !reported.haveConfiguration(record.Peers), reported.leaving(record.Peers)
+	c.Changing, c.Leaving = !reported.haveConfiguration(record.Peers), reported.leaving(record.Peers, heard)
 	for _, id := range record.Peers {
 		switch r := reported[id]; {
 		case r != nil && r.status.State == backend.ReplicaDamaged, !slices.Contains(leader.status.Voters, id):
@@ -189,9 +189,10 @@ func (c *Cluster) addWishes(answer *backend.Instructions) {
 // addPace says how much copies may take of the disks. Call it with mu held.
 func (c *Cluster) addPace(answer *backend.Instructions) {
 	answer.Speed = c.stored.Load().speed()
+	heard := c.heardAt(c.now())
 	for i := range answer.Replicas {
 		one := &answer.Replicas[i]
-		one.Patient = len(c.reported[one.Copyset].leaving(one.Peers)) > 0
+		one.Patient = len(c.reported[one.Copyset].leaving(one.Peers, heard)) > 0
 	}
 }
 

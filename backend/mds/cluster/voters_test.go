@@ -51,3 +51,23 @@ func TestMaintenanceDoesNotCountOnAReplicaThatIsBeingMade(t *testing.T) {
 		t.Errorf("the empty one: %v", err)
 	}
 }
+
+func TestALostReplicaIsMissedUntilItIsMadeAgain(t *testing.T) {
+	o := newUnfinishedRepair(t)
+	if leaving := copysets(t, o.m)[0].Leaving; len(leaving) > 0 {
+		t.Errorf("%v are said to have a good replica", leaving)
+	}
+	if err := o.m.Retire(t.Context(), 1); err != nil {
+		t.Fatal(err)
+	}
+	if infos, err := o.m.Servers(t.Context()); err != nil || infos[0].State != backend.ServerOffline {
+		t.Errorf("%+v, %v", infos, err)
+	}
+	if err := o.m.Forget(t.Context(), 1); !errors.Is(err, backend.ErrBusy) {
+		t.Errorf("forget during the copy: %v", err)
+	}
+	beat(t, o.m, report(o.servers[1], backend.ReplicaStatus{Copyset: 1, State: backend.ReplicaOK, Leader: 2, Term: 2, Voters: []backend.ServerID{2, 3, 4}}))
+	if err := o.m.Forget(t.Context(), 1); err != nil {
+		t.Errorf("forget after it: %v", err)
+	}
+}
