@@ -202,7 +202,7 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 	}
 	held, leaderless := 0, false
 	for _, g := range s.Copysets {
-		if slices.Contains(g.Peers, c.ID) {
+		if slices.Contains(g.Peers, c.ID) || slices.Contains(g.voters, c.ID) {
 			held++
 			leaderless = leaderless || g.Leader == ""
 		}

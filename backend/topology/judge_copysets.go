@@ -190,7 +190,7 @@ func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem,
 		do: "wait for the election; if it lasts, see the logs of " + strings.Join(slices.Sorted(slices.Values(c.Peers)), ", "),
 	}
 	if lost := s.lost(c); lost.most() {
-		majority := fmt.Sprintf(" and no majority: %d of %d replicas count", lost.well(), lost.votes)
+		majority := fmt.Sprintf(" and no majority: %d of %d replicas count", lost.well, lost.votes)
 		p.has, p.have, p.do = p.has+majority, p.have+majority, lost.help()
 		if len(lost.damaged) > 0 {
 			p.means = "reads and writes wait; replicas that are damaged, or older than they were, have no say"
@@ -201,22 +201,24 @@ func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem,
 
 // lostReplicas are those of a copyset that do not count for a majority.
 type lostReplicas struct {
-	of int
-	// votes is more than of while one that was to leave still has a vote.
-	votes int
+	// votes is how many have a say, and well how many of them count.
+	votes, well int
 	// off are the servers that do not run. On damaged, which do, the replica is damaged or set back.
 	off, damaged []string
 }
 
 func (s *Status) lost(c Copyset) lostReplicas {
-	l := lostReplicas{of: len(c.Peers), votes: max(len(c.Peers), c.votes)}
-	for _, r := range c.Replicas {
+	l := lostReplicas{votes: len(c.voters)}
+	for _, id := range c.voters {
+		r := c.voter(id)
 		silent := slices.ContainsFunc(s.Chunkservers, func(one Chunkserver) bool { return one.ID == r.ID && one.Silent })
 		switch {
 		case silent || r.State == stateDown:
 			l.off = append(l.off, r.ID)
 		case r.State == string(backend.ReplicaDamaged):
 			l.damaged = append(l.damaged, r.ID)
+		default:
+			l.well++
 		}
 	}
 	slices.Sort(l.off)
@@ -224,17 +226,26 @@ func (s *Status) lost(c Copyset) lostReplicas {
 	return l
 }
 
-func (l lostReplicas) well() int { return l.of - len(l.off) - len(l.damaged) }
+// voter returns the replica of a voter. Of one that is no peer, it is only known whether it is well.
+func (c Copyset) voter(id string) Replica {
+	if i := slices.Index(c.Peers, id); i >= 0 {
+		return c.Replicas[i]
+	}
+	if slices.Contains(c.Leaving, id) {
+		return Replica{ID: id, State: string(backend.ReplicaOK)}
+	}
+	return Replica{ID: id, State: stateDown}
+}
 
 // most says that there is no majority without them.
-func (l lostReplicas) most() bool { return 2*l.well() <= l.votes }
+func (l lostReplicas) most() bool { return 2*l.well <= l.votes }
 
 func (l lostReplicas) help() string {
 	const recover = "`curve-nbd copyset recover COPYSET` says what may be missing without them, and goes on"
 	switch {
 	case len(l.off) > 0:
 		return fmt.Sprintf("start %s; if they are lost for good, %s", strings.Join(l.off, " or "), recover)
-	case len(l.damaged) == l.of:
+	case len(l.damaged) == l.votes:
 		return fmt.Sprintf("start one of %s with --accept-older; then %s", strings.Join(l.damaged, ", "), recover)
 	}
 	return recover

@@ -92,8 +92,8 @@ type Copyset struct {
 	Leaving []string `json:"leaving,omitempty"`
 	// ReadySeconds is how long it will take until all peers have their data, 0 if that is not known.
 	ReadySeconds int64 `json:"ready_seconds,omitempty"`
-	// votes is how many voters the replicas know.
-	votes int
+	// voters have the data and a say. While a replica is being made, they are not the peers.
+	voters []string
 }
 
 // Replica is one chunkserver's part of a copyset.
@@ -253,23 +253,40 @@ func viewCopyset(c backend.CopysetInfo, down map[string]bool) Copyset {
 	for _, r := range c.Replicas {
 		committed = max(committed, r.Committed)
 	}
+	voters := votersOf(c)
+	for _, id := range voters {
+		v.voters = append(v.voters, id.Name())
+	}
 	for _, peer := range c.Peers {
 		name := peer.Name()
 		v.Peers = append(v.Peers, name)
 		r := c.Replicas[peer]
 		replica := Replica{ID: name, State: cmp.Or(string(r.State), stateUnknown), Applied: r.Applied, BehindSince: timeText(r.BehindSince)}
-		voters := c.Replicas[c.Leader].Voters
 		switch {
 		case down[name]:
 			replica.State = stateDown
-		case r.State == backend.ReplicaOK && len(voters) > 0 && !slices.Contains(voters, peer):
+		case r.State == backend.ReplicaOK && !slices.Contains(voters, peer):
 			replica.State = stateJoining // one that is lost may still have the vote
 		}
 		v.Replicas = append(v.Replicas, replica)
-		v.votes = max(v.votes, len(r.Voters))
 		if committed > r.Applied {
 			v.Lag = max(v.Lag, committed-r.Applied)
 		}
 	}
 	return v
+}
+
+// votersOf returns the voters as the leader knows them, or else the peer that is furthest; the peers if none does.
+func votersOf(c backend.CopysetInfo) []backend.ServerID {
+	newest := backend.ReplicaStatus{Voters: c.Peers}
+	for _, id := range c.Peers {
+		switch r := c.Replicas[id]; {
+		case r.State == "" || len(r.Voters) == 0:
+		case id == c.Leader:
+			return r.Voters
+		case cmp.Or(cmp.Compare(r.Term, newest.Term), cmp.Compare(r.Applied, newest.Applied)) >= 0:
+			newest = r
+		}
+	}
+	return newest.Voters
 }

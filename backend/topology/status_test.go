@@ -287,3 +287,19 @@ func TestStatusSaysWhatMovesAndHowLongItTakes(t *testing.T) {
 		t.Errorf("a repair: %s, %q, want %q", got.State, got.Moves, want)
 	}
 }
+
+func TestStatusNamesTheServerThatWouldSaveAnUnfinishedRepair(t *testing.T) {
+	f := healthyFacts()
+	c := &f.copysets[0]
+	c.Peers[2], c.Leader = 4, 0
+	c.Replicas[3] = backend.ReplicaStatus{State: backend.ReplicaOK, Term: 5, Voters: []backend.ServerID{1, 2, 3}}
+	c.Replicas[4] = backend.ReplicaStatus{State: backend.ReplicaOK}
+	for i := range 2 {
+		f.servers[i].State, f.servers[i].Silent = backend.ServerOffline, true
+	}
+	p := f.status().Problems
+	if len(p) != 3 || !strings.Contains(p[0].Means, "one replica less") ||
+		!strings.Contains(p[2].What, "no majority: 1 of 3") || !strings.Contains(p[2].Do, "start cs1 or cs2") {
+		t.Errorf("%#v", p)
+	}
+}
