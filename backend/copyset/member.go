@@ -205,16 +205,23 @@ func (r *Replica) Reconcile(ctx context.Context, want, rebuild []backend.ServerI
 			return false, r.remove(ctx, l, id, voters, want)
 		}
 	}
+	behind := false
 	for _, id := range want {
 		switch {
 		case has(rebuild, id), has(voters, id):
 		case has(learners, id):
-			return false, r.promote(ctx, l, id, voters, want)
+			if r.hasApplied(ctx, l, id) {
+				return false, r.promote(ctx, l, id, voters, want)
+			}
+			behind = true // it may be dead: the others do not wait for it
 		default:
 			return false, r.changeMember(l, func(rf *raft.Raft) raft.IndexFuture {
 				return rf.AddNonvoter(raftnet.PeerID(id), raftnet.PeerAddress(id), 0, memberTimeout)
 			})
 		}
+	}
+	if behind {
+		return false, nil // the next call looks again
 	}
 	for _, id := range members {
 		if !has(want, id) && id != r.opts.Self {
@@ -253,13 +260,10 @@ func (r *Replica) changeMember(l *leadership, change func(*raft.Raft) raft.Index
 	}
 }
 
-// promote makes a learner a voter if its log has all that is applied here. Before, it removes voters that
+// promote makes a voter of a learner that has caught up. Before, it removes voters that
 // are not wanted and do not answer. They would count for the majority: if the new member were lost,
 // too, the copyset would stand still for good with two of four, although two of three are enough.
 func (r *Replica) promote(ctx context.Context, l *leadership, id backend.ServerID, voters, want []backend.ServerID) error {
-	if !r.hasApplied(ctx, l, id) {
-		return nil // the next call looks again
-	}
 	for _, gone := range voters {
 		if gone == r.opts.Self || slices.Contains(want, gone) || r.hasApplied(ctx, l, gone) {
 			continue

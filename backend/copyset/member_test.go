@@ -104,3 +104,19 @@ func TestReconcileKeepsAMajority(t *testing.T) {
 		t.Errorf("on a follower: %v, %v", done, err)
 	}
 }
+
+func TestADeadLearnerDoesNotHoldUpAnotherOne(t *testing.T) {
+	g := newRig(t, 3, nil)
+	g.client(1).write(1, 0, pattern(1, 512))
+	g.start(g.add(4), nil)
+	g.stop(4)
+	delete(g.members, 4)
+	g.start(g.add(5), nil)
+	g.until("the one that runs has a vote", func() bool {
+		leader := g.leader().replica.Load()
+		if done, err := leader.Reconcile(t.Context(), []backend.ServerID{1, 2, 3, 4, 5}, nil); done {
+			t.Errorf("done without the dead one: %v", err)
+		}
+		return slices.Contains(leader.Status().Voters, 5)
+	})
+}
