@@ -169,7 +169,7 @@ func (l *lostChunks) describe() string {
 	if len(parts) == 0 {
 		return ""
 	}
-	return "data is damaged on all replicas (write it anew, or restore it from a backup): " + strings.Join(parts, "; ")
+	return backend.LostData + " (write it anew, or restore it from a backup): " + strings.Join(parts, "; ")
 }
 
 // checkLost forgets blocks that were written anew, and now and then asks the peers for the others.

@@ -71,7 +71,7 @@ func serverFor(s *backend.ServerInfo) schedule.Server {
 		one.State = schedule.Silent
 	case !s.MaintainedUntil.IsZero():
 		one.State = schedule.Maintained
-	case s.State == backend.ServerOnline:
+	case s.State == backend.ServerOnline, s.State == backend.ServerUnstable && backend.OnlyLostData(s.Trouble):
 		one.State = schedule.Ready
 	}
 	return one
