@@ -165,3 +165,15 @@ func TestMaintenanceIsRefusedWhereACopysetWouldDependOnAFullServer(t *testing.T)
 		t.Errorf("the full one: %v", err)
 	}
 }
+
+func TestAServerInMaintenanceIsNoPartOfAnOutage(t *testing.T) {
+	o := newObedientCluster(t, store.NewMemory(), 6, 6)
+	if err := o.m.Maintain(t.Context(), 1, time.Hour); err != nil {
+		t.Fatal(err)
+	}
+	o.silent[1], o.silent[5] = true, true
+	o.rounds(2 * 60)
+	if waiting, err := o.m.RepairLost(t.Context(), false); err != nil || len(waiting) > 0 {
+		t.Errorf("%v wait, %v", waiting, err)
+	}
+}

@@ -36,6 +36,7 @@ func (c *Cluster) situation(v *view) schedule.View {
 		if s.Servers[i].SilentSince.IsZero() {
 			s.Servers[i].SilentSince = c.start
 		}
+		s.Servers[i].Excused = c.maintained(v.servers[i].ID, s.Servers[i].SilentSince)
 	}
 	sizes := !slices.ContainsFunc(v.servers, isOlderProgram)
 	for i, record := range v.copysets {

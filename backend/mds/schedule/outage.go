@@ -36,7 +36,7 @@ func (p *planner) waiting() map[backend.ServerID]bool {
 			continue
 		}
 		all++
-		if (s.State == Gone || s.State == Silent) && !s.SilentSince.IsZero() && s.SilentSince.After(p.Confirmed) {
+		if (s.State == Gone || s.State == Silent) && !s.Excused && !s.SilentSince.IsZero() && s.SilentSince.After(p.Confirmed) {
 			away = append(away, s)
 		}
 	}

@@ -51,6 +51,8 @@ type Server struct {
 	Filled   float64
 	// SilentSince is for those that are Silent or Gone.
 	SilentSince time.Time
+	// Excused: it fell silent during its maintenance, which is no sign of an outage.
+	Excused bool
 }
 
 // filledWith is how full the server is with so many bytes more.
