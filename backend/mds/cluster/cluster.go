@@ -252,7 +252,7 @@ func (c *Cluster) register(ctx context.Context, info backend.ServerInfo) (backen
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.seen(record.ID)
-	s.draining, s.trouble = false, ""
+	s.draining, s.trouble, s.reach = false, "", reach{}
 	if info.Life != nil && info.Life.AsIs {
 		c.forgetReports(record.ID, s)
 	}

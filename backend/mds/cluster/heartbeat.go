@@ -31,6 +31,7 @@ type server struct {
 	trouble    string
 	troubled   time.Time // since when there is trouble
 	draining   bool
+	reach      reach
 	copysets   []backend.CopysetID
 	leads      int
 }
@@ -227,6 +228,9 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 	}
 	s.used, s.free, s.reserve, s.draining = r.UsedBytes, r.FreeBytes, r.ReserveBytes, r.Draining
 	s.trouble = strings.ToValidUTF8(r.Trouble[:min(len(r.Trouble), maxTroubleSize)], "")
+	if s.reach = c.nextReach(s.reach, r, s.at); s.reach.isCutOff(s.at) && s.trouble == "" {
+		s.trouble = cutOffTrouble
+	}
 	switch {
 	case s.trouble == "":
 		s.troubled = time.Time{}

@@ -63,6 +63,7 @@ func isOlderProgram(s backend.ServerInfo) bool {
 
 func serverFor(s *backend.ServerInfo) schedule.Server {
 	one := schedule.Server{ID: s.ID, Zone: s.Zone, Capacity: s.Capacity(), Filled: s.Filled(), SilentSince: s.Since, State: schedule.Unwell}
+	one.CutOff = s.Trouble == cutOffTrouble
 	switch {
 	case s.State == backend.ServerOffline:
 		one.State = schedule.Gone

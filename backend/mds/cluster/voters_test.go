@@ -71,3 +71,20 @@ func TestALostReplicaIsMissedUntilItIsMadeAgain(t *testing.T) {
 		t.Errorf("forget after it: %v", err)
 	}
 }
+
+func TestARepairDoesNotWaitForAServerThatNoLeaderReaches(t *testing.T) {
+	o := newUnfinishedRepair(t)
+	other := o.add("zone-4")
+	copyNothing(t, o, 90)
+	if peers := copysets(t, o.m)[0].Peers; slices.Contains(peers, 4) || !slices.Contains(peers, other) {
+		t.Errorf("peers %v", peers)
+	}
+	if infos, err := o.m.Servers(t.Context()); err != nil || infos[3].Trouble == "" {
+		t.Errorf("%+v, %v", infos, err)
+	}
+	register(t, o.m, o.servers[3])
+	copyNothing(t, o, 1)
+	if infos, err := o.m.Servers(t.Context()); err != nil || infos[3].State != backend.ServerOnline {
+		t.Errorf("started again: %+v, %v", infos, err)
+	}
+}

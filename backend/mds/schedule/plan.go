@@ -24,7 +24,7 @@ func (p *planner) plan() {
 	p.lead()
 }
 
-// replaceUnfinished replaces at once a peer that has to go, or is full, before it has its data: it would never
+// replaceUnfinished replaces at once a peer that has to go, is cut off or full, before it has its data: it would never
 // get them.
 func (p *planner) replaceUnfinished() {
 	for _, c := range p.copysets {
@@ -32,7 +32,7 @@ func (p *planner) replaceUnfinished() {
 			continue
 		}
 		for _, s := range c.peers {
-			if (s.isGoing() || s.Filled >= backend.NoChanges) && slices.Contains(c.Copying, s.ID) && !c.moved {
+			if (s.isGoing() || s.CutOff || s.Filled >= backend.NoChanges) && slices.Contains(c.Copying, s.ID) && !c.moved {
 				if in := p.choose(c, s, anyCopies, nil); in != nil {
 					p.take(c, s, in, Repair)
 				}

@@ -53,6 +53,8 @@ type Server struct {
 	SilentSince time.Time
 	// Excused: it fell silent during its maintenance, which is no sign of an outage.
 	Excused bool
+	// CutOff: it reports, but no copy gets through to it.
+	CutOff bool
 }
 
 // filledWith is how full the server is with so many bytes more.
