@@ -159,6 +159,9 @@ func (s *Status) judgeMember(m MDS) Problem {
 // makeSpace is what helps a chunkserver that is full.
 const makeSpace = "replicas move to chunkservers with space: add one in its zone; or trim, or `curve-nbd volume rm --purge` (the recycle bin takes space too)"
 
+// noNewChunks is what it means that a chunkserver is full, or nearly.
+const noNewChunks = "its copysets get no new chunks; if no others do, the first write to a GiB of a volume fails"
+
 func (c Chunkserver) isFull() bool { return strings.Contains(c.Trouble, "disk full") }
 
 func (s *Status) judgeChunkserver(c Chunkserver) Problem {
@@ -168,6 +171,9 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 		return Problem{}
 	case c.MaintainedUntil != "":
 		p.What = fmt.Sprintf("chunkserver %s is in maintenance until %s", c.ID, c.MaintainedUntil)
+		if c.Silent {
+			p.What += ", and away"
+		}
 		p.Do = fmt.Sprintf("nothing; when it is back earlier, `curve-nbd chunkserver maintain %s --for 0`", c.ID)
 	case c.State == stateDown:
 		p.What, p.Do = fmt.Sprintf("chunkserver %s is down", c.ID), "curve-nbd cluster start "+c.ID
@@ -175,6 +181,11 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 		return Problem{}
 	case c.State == stateUnknown && s.Err == nil:
 		p.What, p.Do = fmt.Sprintf("chunkserver %s is not known to the MDS", c.ID), "see its log"
+	case backend.OnlyLostData(c.Trouble) && !c.Silent:
+		p.What = fmt.Sprintf("chunkserver %s is %s: %s", c.ID, c.State, c.Trouble)
+		p.Means = "these blocks are lost, and reading them fails; all other data is served"
+		p.Do = "read the volume to find them, write them anew, and remove snapshots that have them; another chunkserver does not help"
+		return p
 	case c.Trouble != "" && !c.Silent:
 		p.What = fmt.Sprintf("chunkserver %s is %s: %s", c.ID, c.State, c.Trouble)
 		p.Do = fmt.Sprintf("mend it, or `curve-nbd chunkserver retire %s`", c.ID)
@@ -189,7 +200,7 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 	case c.State == string(backend.ServerOnline) && c.filled > backend.NoChunks:
 		return Problem{
 			What:  fmt.Sprintf("chunkserver %s is %.0f %% full", c.ID, 100*c.filled),
-			Means: "its copysets get no new chunks; if no others do, the first write to a GiB of a volume fails", Do: makeSpace,
+			Means: noNewChunks, Do: makeSpace,
 		}
 	case c.State == string(backend.ServerOnline) || c.State == stateUnknown:
 		return Problem{}
@@ -220,6 +231,9 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 		p.Means = fmt.Sprintf("all data is safe; replicas that are still on it: %d", held)
 	default:
 		p.Means = fmt.Sprintf("its data (copysets: %d) is on others too, which lead if they can", held)
+		if c.isFull() {
+			p.Means += "; " + noNewChunks
+		}
 	}
 	return p
 }

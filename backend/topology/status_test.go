@@ -303,3 +303,13 @@ func TestStatusNamesTheServerThatWouldSaveAnUnfinishedRepair(t *testing.T) {
 		t.Errorf("%#v", p)
 	}
 }
+
+func TestStatusSaysWhatTroubleCostsClients(t *testing.T) {
+	for trouble, means := range map[string]string{"copyset 7: " + backend.LostData: "are lost", "disk full": "first write"} {
+		f := healthyFacts()
+		f.servers[0].Trouble = trouble
+		if p := f.status().Problems[0]; !strings.Contains(p.Means, means) || strings.Contains(p.Do, "retire") {
+			t.Errorf("%#v", p)
+		}
+	}
+}
