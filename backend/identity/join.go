@@ -211,7 +211,19 @@ func (s *Source) keepInMemory(files *trustFiles, why error) {
 	s.sayUnstored.Do(func() {
 		s.opts.Logger.Error("cannot store what the MDS sends: revocations count, but the certificate cannot be renewed", "directory", s.dir, "error", why)
 	})
-	if theirs, err := files.parse(s.dir); err == nil {
-		maps.Copy(s.unstored, theirs.revoked)
+	s.heed(files)
+}
+
+// heed puts the revocations of an MDS in force, even if the directory can be neither read nor written.
+func (s *Source) heed(files *trustFiles) {
+	theirs, err := files.parse(s.dir)
+	if err != nil {
+		return
 	}
+	maps.Copy(s.unstored, theirs.revoked)
+	m := *s.current.Load()
+	t := *m.trust
+	maps.Copy(theirs.revoked, t.revoked)
+	t.revoked, m.trust = theirs.revoked, &t
+	s.current.Store(&m)
 }

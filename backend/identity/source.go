@@ -25,7 +25,7 @@ const refreshEvery = 5 * time.Second
 // ErrNoCertificate: the directory has none for the role, and cannot make one.
 var ErrNoCertificate = errors.New("no certificate")
 
-// Options of Open. All but Hosts must be set.
+// Options of Open. All but Hosts and Cluster must be set.
 type Options struct {
 	// Role and Name are the server's.
 	Role Role
@@ -33,6 +33,9 @@ type Options struct {
 	// Hosts returns the names and addresses by which NBD clients reach the server; nil for none.
 	Hosts  func() []string
 	Logger *slog.Logger
+	// Cluster has the links of a gateway. What they know to be revoked counts for its NBD clients, also
+	// if the files do not say so.
+	Cluster *Links
 }
 
 func (o Options) hosts() []string {
@@ -74,12 +77,21 @@ func Open(dir string, o Options) (*Source, error) {
 func (s *Source) ForClients() *tls.Config {
 	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		// nbd-client 3.24 speaks nothing newer.
-		return s.current.Load().accepts(tls.VersionTLS12, []Role{Client}), nil
+		config := s.current.Load().accepts(tls.VersionTLS12, []Role{Client})
+		config.VerifyConnection = func(state tls.ConnectionState) error {
+			return s.CheckClient(state.PeerCertificates[0])
+		}
+		return config, nil
 	}}
 }
 
 // CheckClient says whether an NBD client that is connected may stay.
 func (s *Source) CheckClient(peer *x509.Certificate) error {
+	if k := s.opts.Cluster; k != nil {
+		if err := k.source.CheckClient(peer); err != nil {
+			return err
+		}
+	}
 	return s.current.Load().check(peer, Client)
 }
 
@@ -173,7 +185,7 @@ func (s *Source) load() error {
 	if err != nil {
 		return err
 	}
-	m := &material{sum: sumOf(files.Authorities, files.Revoked, files.Keys, chain, fmt.Append(nil, len(s.unstored)))}
+	m := &material{sum: sumOf(files.Authorities, files.Revoked, files.Keys, chain)}
 	if now := s.current.Load(); now != nil && now.sum == m.sum {
 		return nil
 	}

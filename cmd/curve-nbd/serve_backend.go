@@ -106,6 +106,7 @@ func gatewayOwner(ctx *cli.Context) string {
 type clusterStore struct {
 	meta   *remote.Meta
 	chunks *remote.Chunks
+	links  *identity.Links
 	// unfollow ends looking after the certificates.
 	unfollow func()
 }
@@ -138,7 +139,7 @@ func connectCluster(flags *cli.Context, addresses []string, log *slog.Logger) (s
 	}
 	chunks := remote.NewChunks(meta, remote.Options{Client: gatewayOwner(flags), Dial: links.Dial(identity.Chunkserver), Logger: log})
 	unfollow := inBackground(func(ctx context.Context) { links.Follow(ctx, meta.Addresses) })
-	return &clusterStore{meta: meta, chunks: chunks, unfollow: unfollow}, nil
+	return &clusterStore{meta: meta, chunks: chunks, links: links, unfollow: unfollow}, nil
 }
 
 // anyListens returns backend.ErrUnreachable if no address can be connected to. A busy MDS still can: its

@@ -88,7 +88,7 @@ func (d *frontEnds) secure(listeners []net.Listener) error {
 	dir, names := d.ctx.String("tls-dir"), d.ctx.StringSlice("tls-names")
 	_, unfounded := identity.Found(dir)
 	source, err := identity.Open(dir, identity.Options{
-		Role: identity.Gateway, Name: certificateName(hostName()), Logger: d.log,
+		Role: identity.Gateway, Name: certificateName(hostName()), Logger: d.log, Cluster: d.links(),
 		Hosts: func() []string { return hostsOf(addresses, names) },
 	})
 	if err != nil {
@@ -100,6 +100,14 @@ func (d *frontEnds) secure(listeners []net.Listener) error {
 			listeners[i] = nbd.WithTLS(l, nbd.Encryption{TLS: source.ForClients(), Check: source.CheckClient, Access: d.access.rules, Required: required})
 			d.log.Info("NBD clients may encrypt", "address", l.Addr().String(), "must", required, "certificates", dir)
 		}
+	}
+	return nil
+}
+
+// links are those to the cluster, nil without one or without TLS.
+func (d *frontEnds) links() *identity.Links {
+	if cluster, ok := d.store.(*clusterStore); ok {
+		return cluster.links
 	}
 	return nil
 }

@@ -1,0 +1,28 @@
+package identity
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestClientsAreRefusedThoughTheFilesDoNotSaySo(t *testing.T) {
+	s := newSite(t)
+	gateway, revoked, good := s.join(Gateway), newClient(t, s.first.dir, "vm1"), newClient(t, s.first.dir, "vm2")
+	o := optionsOf(Gateway)
+	o.Cluster = gateway.Links
+	front := open(t, gateway.dir, o)
+	must(t, Revoke(s.first.dir, "vm1", false))
+	must(t, os.Mkdir(filepath.Join(gateway.dir, revokedFile), 0o700))
+	if gateway.refresh(t.Context(), s.mds) == nil {
+		t.Fatal("the list was stored")
+	}
+	if err, _ := greet(t, front.ForClients(), revoked); err == nil {
+		t.Error("a revoked client gets in")
+	}
+	if front.CheckClient(revoked.Certificates[0].Leaf) == nil {
+		t.Error("a revoked client may stay")
+	}
+	err, _ := greet(t, front.ForClients(), good)
+	must(t, err)
+}
