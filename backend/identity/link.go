@@ -72,6 +72,27 @@ func CommandLinks(dir string, mode Mode) (*Links, error) {
 	return links, err
 }
 
+// CatchUp learns what was revoked while the server was down, from the MDS that answers first: one that hangs
+// must not hold up the start. Call it before Follow.
+func (k *Links) CatchUp(ctx context.Context, mds []string) {
+	if k == nil || k.source.current.Load().signer() != nil { // it shares the files of an MDS
+		return
+	}
+	var asking sync.WaitGroup
+	var first sync.Once
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	for _, address := range mds {
+		asking.Go(func() {
+			if a, err := ask(ctx, address, k.source.current.Load().dials(MDS), question{}); err == nil && a.Trust != nil {
+				first.Do(func() { k.source.heed(a.Trust) })
+				cancel()
+			}
+		})
+	}
+	asking.Wait()
+}
+
 // Follow keeps the certificates up to date until ctx ends, from the files and from the MDS. It closes the
 // connections of peers that are revoked.
 func (k *Links) Follow(ctx context.Context, mds func() []string) {

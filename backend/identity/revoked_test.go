@@ -26,3 +26,14 @@ func TestClientsAreRefusedThoughTheFilesDoNotSaySo(t *testing.T) {
 	err, _ := greet(t, front.ForClients(), good)
 	must(t, err)
 }
+
+func TestAGatewayThatStartsKnowsWhatWasRevoked(t *testing.T) {
+	s := newSite(t)
+	gateway, client, silent := s.join(Gateway), newClient(t, s.first.dir, "vm1"), listen(t)
+	defer silent.Close()
+	must(t, Revoke(s.first.dir, "vm1", false))
+	gateway.CatchUp(t.Context(), []string{silent.Addr().String(), s.first.address})
+	if err, _ := greet(t, gateway.source.ForClients(), client); err == nil {
+		t.Error("a revoked client gets in")
+	}
+}

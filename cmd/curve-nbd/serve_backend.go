@@ -137,6 +137,7 @@ func connectCluster(flags *cli.Context, addresses []string, log *slog.Logger) (s
 	if err != nil {
 		return nil, errors.Join(err, meta.Close())
 	}
+	links.CatchUp(ctx, meta.Addresses())
 	chunks := remote.NewChunks(meta, remote.Options{Client: gatewayOwner(flags), Dial: links.Dial(identity.Chunkserver), Logger: log})
 	unfollow := inBackground(func(ctx context.Context) { links.Follow(ctx, meta.Addresses) })
 	return &clusterStore{meta: meta, chunks: chunks, links: links, unfollow: unfollow}, nil
