@@ -223,7 +223,7 @@ func (e *export) failed(f *failures) {
 }
 
 // Troubles lists what is wrong, as far as it is known: first the disk, then the MDS and
-// chunkservers, then volumes whose requests fail.
+// chunkservers, then Options.Troubles, then volumes whose requests fail.
 func (g *Gateway) Troubles() (all []Trouble) {
 	if g.opts.Disk != nil {
 		for _, t := range g.opts.Disk.Troubles() {
@@ -232,6 +232,11 @@ func (g *Gateway) Troubles() (all []Trouble) {
 	}
 	all = append(all, g.metaWatch.troubles()...)
 	all = append(all, g.reach.troubles()...)
+	if g.opts.Troubles != nil {
+		for _, t := range g.opts.Troubles() {
+			all = append(all, Trouble{What: t.What, Since: t.Since})
+		}
+	}
 	return append(all, g.failing.list()...)
 }
 

@@ -195,7 +195,7 @@ func (s *Source) load() error {
 	maps.Copy(m.revoked, s.unstored)
 	if err := m.setOwn(chain, keys); err != nil {
 		name, _ := certificateFiles(s.opts.Role)
-		return fmt.Errorf("%w: %s: %w: check this machine's clock, or get a new certificate", backend.ErrInvalid, filepath.Join(s.dir, name), err)
+		return fmt.Errorf("%w: %s: %w: check this machine's clock, or get a new certificate (a server of a cluster: with a new token)", backend.ErrInvalid, filepath.Join(s.dir, name), err)
 	}
 	s.current.Store(m)
 	return nil

@@ -7,11 +7,13 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/backup"
 	"github.com/opencurve/curve-nbd/gateway/control"
@@ -129,6 +131,8 @@ type frontEnds struct {
 	nbd         *nbd.Server
 	iscsi       *target.Server
 	store       store
+	// certificates are those for NBD clients, once some need them.
+	certificates atomic.Pointer[identity.Source]
 	// received is from the gateway that this one replaces; successor is the one that
 	// will replace this one.
 	received  handover

@@ -94,6 +94,7 @@ func (d *frontEnds) secure(listeners []net.Listener) error {
 	if err != nil {
 		return fmt.Errorf("certificates for NBD clients: %w (--tls-dir, or --nbd-tls off)", cmp.Or(unfounded, err))
 	}
+	d.certificates.Store(source)
 	d.followCertificates(source.Follow)
 	for i, l := range listeners {
 		if offered, required := tlsFor(mode, l.Addr()); offered {
@@ -110,6 +111,13 @@ func (d *frontEnds) links() *identity.Links {
 		return cluster.links
 	}
 	return nil
+}
+
+func (d *frontEnds) certificateTroubles() []backend.Trouble {
+	if links := d.links(); links != nil { // NBD clients are shown the same certificate
+		return links.Troubles(time.Now())
+	}
+	return d.certificates.Load().Troubles(time.Now())
 }
 
 // certificateName makes a name for certificates of a host's.

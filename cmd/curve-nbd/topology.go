@@ -128,7 +128,7 @@ itself.
 			if len(status.Chunkservers) == 0 && status.Err != nil {
 				return status.Err // nothing is known at all
 			}
-			status.Unprotected = unprotected(ctx.Context, status)
+			inspectLinks(ctx, &status)
 			if err := show(ctx, clusterStatus(status)); err != nil {
 				return err
 			}

@@ -1,0 +1,67 @@
+package identity
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// overdue is what is left of a certificate whose renewal has failed for a day.
+const overdue = serverLife/3 - day
+
+// RenewalHelp says what to do about an Expiry.
+const RenewalHelp = "see the server's log: it must reach an MDS, if it has one, and be able to write its --tls-dir; once the certificate has expired, start it with a new token"
+
+// Expiry says that a server's certificate has expired or should have been renewed, "" if neither is so.
+func Expiry(c *x509.Certificate, now time.Time) string {
+	switch end := c.NotAfter.UTC().Format(time.RFC3339); {
+	case now.After(c.NotAfter):
+		return "has expired at " + end
+	case c.NotAfter.Sub(now) < overdue && nameIn(c) != (Name{}): // those of other tools may be meant to be short
+		return "is not renewed, and expires at " + end
+	}
+	return ""
+}
+
+// Troubles says what is wrong with the certificates, for operators. A nil *Source has none.
+func (s *Source) Troubles(now time.Time) (all []backend.Trouble) {
+	if s == nil {
+		return nil
+	}
+	m, help := s.current.Load(), RenewalHelp
+	if m.name == (Name{}) {
+		help = "put a new one there"
+	}
+	if expiry := Expiry(m.own.Leaf, now); expiry != "" {
+		all = append(all, backend.Trouble{What: fmt.Sprintf("the certificate in %s %s; %s", s.dir, expiry, help)})
+	}
+	return all
+}
+
+// Troubles are those of the Source of the links, which must not be nil.
+func (k *Links) Troubles(now time.Time) []backend.Trouble { return k.source.Troubles(now) }
+
+// Shown returns the certificate of a server of this cluster, or nil. It is for reports only, since it may be
+// one that does not count.
+func (k *Links) Shown(ctx context.Context, role Role, address string) (shown *x509.Certificate) {
+	if k == nil {
+		return nil
+	}
+	m := k.source.current.Load()
+	config := m.dials(role)
+	check := config.VerifyConnection
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		if c := state.PeerCertificates[0]; nameIn(c).Cluster == m.name.Cluster {
+			shown = c
+		}
+		return check(state)
+	}
+	if conn, err := (&tls.Dialer{Config: config}).DialContext(ctx, "tcp", address); err == nil {
+		conn.Close()
+	}
+	return shown
+}

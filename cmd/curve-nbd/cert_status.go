@@ -1,0 +1,64 @@
+package main
+
+import (
+	"context"
+	"crypto/x509"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/topology"
+)
+
+// certified is a server with the certificate that it shows, nil for none.
+type certified struct {
+	id, address string
+	role        identity.Role
+	shown       *x509.Certificate
+}
+
+// inspectLinks adds to a status what only new connections tell: old ones outlive their certificates.
+func inspectLinks(flags *cli.Context, status *topology.Status) {
+	links, err := commandLinks(flags)
+	if err != nil || status.Err != nil {
+		return
+	}
+	var servers []certified
+	for _, m := range status.MDS {
+		servers = append(servers, certified{id: m.ID, address: m.Address, role: identity.MDS})
+	}
+	for _, c := range status.Chunkservers {
+		servers = append(servers, certified{id: c.ID, address: c.Address, role: identity.Chunkserver})
+	}
+	ctx, cancel := context.WithTimeout(flags.Context, backend.CheckTimeout)
+	defer cancel()
+	var asking sync.WaitGroup
+	for i, s := range servers {
+		asking.Go(func() { servers[i].shown = links.Shown(ctx, s.role, s.address) })
+	}
+	status.Unprotected = unprotected(ctx, *status)
+	asking.Wait()
+	for _, p := range expiring(servers, time.Now()) {
+		status.State, status.Problems, status.Reasons = "degraded", append(status.Problems, p), append(status.Reasons, p.String())
+	}
+}
+
+func expiring(servers []certified, now time.Time) (found []topology.Problem) {
+	for _, s := range servers {
+		if s.shown == nil {
+			continue
+		}
+		if expiry := identity.Expiry(s.shown, now); expiry != "" {
+			found = append(found, topology.Problem{
+				What:  fmt.Sprintf("the certificate of %s %s", s.id, expiry),
+				Means: "nothing is lost; with an expired certificate, a server gets no new connections and does not start",
+				Do:    identity.RenewalHelp,
+			})
+		}
+	}
+	return found
+}
