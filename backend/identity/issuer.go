@@ -65,9 +65,9 @@ type issuer struct {
 
 // serve answers one question.
 func (s *issuer) serve(ctx context.Context, conn *tls.Conn) error {
-	var peer *x509.Certificate
-	if shown := conn.ConnectionState().PeerCertificates; len(shown) > 0 {
-		peer = shown[0]
+	var peer []*x509.Certificate
+	if chains := conn.ConnectionState().VerifiedChains; len(chains) > 0 {
+		peer = chains[0]
 	}
 	a, err := s.answer(ctx, conn, peer)
 	if err != nil {
@@ -79,8 +79,8 @@ func (s *issuer) serve(ctx context.Context, conn *tls.Conn) error {
 	return errors.Join(err, json.NewEncoder(conn).Encode(a))
 }
 
-// answer serves a peer whose certificate was checked, or nil for one without.
-func (s *issuer) answer(ctx context.Context, from io.Reader, peer *x509.Certificate) (a answer, err error) {
+// answer serves a peer with this verified chain, or nil for one without a certificate.
+func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certificate) (a answer, err error) {
 	var q question
 	if peer == nil {
 		from = io.LimitReader(from, maxJoin)
@@ -90,7 +90,7 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer *x509.Certific
 	}
 	var r request
 	if peer != nil {
-		r, err = renewalOf(peer, q.Hosts), s.learn(q.Revoked)
+		r, err = renewalOf(peer[0], q.Hosts), s.learn(q.Revoked, peer[1:])
 	} else {
 		r, err = s.admit(ctx, q)
 	}
@@ -119,10 +119,11 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer *x509.Certific
 	return a, nil
 }
 
-// learn adds what a list revokes, if a trusted authority has signed that.
-func (s *issuer) learn(der []byte) error {
+// learn adds what a list revokes, if a trusted authority has signed that, or one that it has vouched
+// for: the directory may be from before Renew.
+func (s *issuer) learn(der []byte, vouched []*x509.Certificate) error {
 	now := s.current.Load()
-	list, err := parseRevoked(der, now.authorities)
+	list, err := parseRevoked(der, slices.Concat(now.authorities, vouched))
 	isNew := func(e x509.RevocationListEntry) bool { return !now.revoked[e.SerialNumber.String()] }
 	if err != nil || !slices.ContainsFunc(list.RevokedCertificateEntries, isNew) {
 		return nil

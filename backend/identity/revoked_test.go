@@ -37,3 +37,31 @@ func TestAGatewayThatStartsKnowsWhatWasRevoked(t *testing.T) {
 		t.Error("a revoked client gets in")
 	}
 }
+
+func TestRevocationsOutliveABackupFromBeforeRenew(t *testing.T) {
+	s := newSite(t)
+	gateway, backup := s.join(Gateway), t.TempDir()
+	early, late := newClient(t, s.first.dir, "vm1"), newClient(t, s.first.dir, "vm2")
+	must(t, os.CopyFS(backup, os.DirFS(s.first.dir)))
+	must(t, Revoke(s.first.dir, "vm1", false))
+	must(t, Renew(s.first.dir))
+	s.eachLearns("a new authority")
+	s.eachLearns("new certificates")
+	s.all, s.mds = []*machine{gateway}, nil
+	s.first = s.start(backup, MDS)
+	s.eachLearns("restored")
+	if s.first.source.CheckClient(early.Certificates[0].Leaf) == nil {
+		t.Error("the MDS has not learnt what was revoked")
+	}
+	must(t, Revoke(backup, "vm2", false))
+	must(t, Renew(backup))
+	s.eachLearns("a third authority")
+	s.eachLearns("its certificates")
+	restarted := open(t, gateway.dir, optionsOf(Gateway))
+	if restarted.CheckClient(late.Certificates[0].Leaf) == nil {
+		t.Error("a later revocation is not stored")
+	}
+	if !AuthorityBirth(restarted.current.Load().own.Leaf).Equal(birthOf(authorityIn(t, backup).certificate)) {
+		t.Error("the gateway has not renewed")
+	}
+}

@@ -5,6 +5,8 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -64,4 +66,11 @@ func (k *Links) Shown(ctx context.Context, role Role, address string) (shown *x5
 		conn.Close()
 	}
 	return shown
+}
+
+// AuthorityBirth returns when the authority was made that has signed c.
+func AuthorityBirth(c *x509.Certificate) time.Time {
+	name := c.Issuer.CommonName
+	ns, _ := strconv.ParseInt(name[strings.LastIndexByte(name, ' ')+1:], 36, 64)
+	return time.Unix(0, ns)
 }

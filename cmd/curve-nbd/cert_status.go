@@ -42,7 +42,7 @@ func inspectLinks(flags *cli.Context, status *topology.Status) {
 	}
 	status.Unprotected = unprotected(ctx, *status)
 	asking.Wait()
-	for _, p := range expiring(servers, time.Now()) {
+	for _, p := range append(expiring(servers, time.Now()), lostAuthority(servers, time.Now())...) {
 		status.State, status.Problems, status.Reasons = "degraded", append(status.Problems, p), append(status.Reasons, p.String())
 	}
 }
@@ -61,4 +61,24 @@ func expiring(servers []certified, now time.Time) (found []topology.Problem) {
 		}
 	}
 	return found
+}
+
+// lostAuthority finds that chunkservers have certificates of a newer authority than every MDS. For a minute
+// after `cert renew`, that means nothing.
+func lostAuthority(servers []certified, now time.Time) []topology.Problem {
+	newest := map[identity.Role]time.Time{}
+	for _, s := range servers {
+		if s.shown != nil && identity.AuthorityBirth(s.shown).After(newest[s.role]) {
+			newest[s.role] = identity.AuthorityBirth(s.shown)
+		}
+	}
+	known, used := newest[identity.MDS], newest[identity.Chunkserver]
+	if known.IsZero() || !used.After(known) || now.Sub(used) < time.Minute {
+		return nil
+	}
+	return []topology.Problem{{
+		What:  "the --tls-dir of the MDS is from before the last `cert renew`",
+		Means: "nothing is lost, but other servers may fail to store revocations and to renew their certificates",
+		Do:    "put a newer backup of it there, or run `curve-nbd cert renew` where an MDS runs",
+	}}
 }

@@ -2,9 +2,13 @@ package main
 
 import (
 	"crypto/x509"
+	"crypto/x509/pkix"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/identity"
 )
 
 func TestClusterStatusNamesExpiredCertificates(t *testing.T) {
@@ -16,5 +20,18 @@ func TestClusterStatusNamesExpiredCertificates(t *testing.T) {
 	}, now)
 	if len(found) != 1 || !strings.Contains(found[0].What, "cs2 has expired") {
 		t.Errorf("problems: %v", found)
+	}
+}
+
+func TestClusterStatusFindsALostAuthority(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	signed := func(role identity.Role, age time.Duration) certified {
+		issuer := pkix.Name{CommonName: "curve-nbd c1 " + strconv.FormatInt(now.Add(-age).UnixNano(), 36)}
+		return certified{role: role, shown: &x509.Certificate{Issuer: issuer}}
+	}
+	for age, want := range map[time.Duration]int{time.Second: 0, 2 * time.Minute: 1, time.Hour: 0, 2 * time.Hour: 0} {
+		if found := lostAuthority([]certified{signed(identity.MDS, time.Hour), signed(identity.Chunkserver, age)}, now); len(found) != want {
+			t.Errorf("the chunkserver's authority is %v old: %v", age, found)
+		}
 	}
 }
