@@ -1,9 +1,11 @@
 package identity
 
 import (
+	"crypto/tls"
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 )
 
 func TestClientsAreRefusedThoughTheFilesDoNotSaySo(t *testing.T) {
@@ -63,5 +65,30 @@ func TestRevocationsOutliveABackupFromBeforeRenew(t *testing.T) {
 	}
 	if !AuthorityBirth(restarted.current.Load().own.Leaf).Equal(birthOf(authorityIn(t, backup).certificate)) {
 		t.Error("the gateway has not renewed")
+	}
+}
+
+func TestARevokedIntermediateAuthorityLetsNobodyIn(t *testing.T) {
+	dir := t.TempDir()
+	s := open(t, dir, options("localhost"))
+	root := authorityIn(t, dir)
+	middle, err := newAuthority(root.cluster, nil, birthOf(root.certificate).Add(1))
+	must(t, err)
+	vouched, err := root.vouch(middle)
+	must(t, err)
+	key, err := newKey()
+	must(t, err)
+	leaf, err := middle.issue(request{role: Client, name: "vm1", key: key.Public(), life: day}, time.Now())
+	must(t, err)
+	client := newClient(t, dir, "vm1")
+	client.Certificates = []tls.Certificate{{Certificate: [][]byte{leaf.Raw, vouched.Raw}, PrivateKey: key}}
+	err, _ = greet(t, s.ForClients(), client)
+	must(t, err)
+	list, err := root.revoke([]string{vouched.SerialNumber.String()}, time.Now())
+	must(t, err)
+	must(t, writeFile(filepath.Join(dir, revokedFile), encodeRevoked(list)))
+	s.refresh()
+	if err, _ := greet(t, s.ForClients(), client); err == nil {
+		t.Error("its client gets in")
 	}
 }

@@ -79,6 +79,9 @@ func (s *Source) ForClients() *tls.Config {
 		// nbd-client 3.24 speaks nothing newer.
 		config := s.current.Load().accepts(tls.VersionTLS12, []Role{Client})
 		config.VerifyConnection = func(state tls.ConnectionState) error {
+			if err := s.current.Load().checkChains(state.VerifiedChains); err != nil {
+				return err
+			}
 			return s.CheckClient(state.PeerCertificates[0])
 		}
 		return config, nil
