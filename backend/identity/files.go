@@ -221,7 +221,7 @@ func parseRevoked(text []byte, authorities []*x509.Certificate) (*x509.Revocatio
 			return list, nil
 		}
 	}
-	return nil, fmt.Errorf("%w: no trusted authority has signed it", backend.ErrInvalid)
+	return nil, fmt.Errorf("%w: no trusted authority has signed it: if %s was replaced, put the old files back, or begin with an empty directory", backend.ErrInvalid, authorityFile)
 }
 
 // readPair reads the certificate and the keys of a role. ErrNoCertificate.

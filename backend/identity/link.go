@@ -60,6 +60,7 @@ func OpenLinks(dir string, mode Mode, o Options) (*Links, error) {
 	if o.Role == MDS && source.current.Load().grantKey() == nil {
 		return nil, fmt.Errorf("%w: an MDS signs, but %s has no good %s: empty the directory, and join with a token", backend.ErrInvalid, dir, authorityKeyFile)
 	}
+	source.member = true
 	return &Links{source: source, mode: mode, refused: rate.Sometimes{Interval: time.Second}}, nil
 }
 

@@ -52,6 +52,11 @@ type Source struct {
 	// current is never nil.
 	current atomic.Pointer[material]
 
+	// member: the server belongs to a cluster, and cannot do with certificates of other tools.
+	member bool
+	// refused says why the files are not in force, nil if they are.
+	refused atomic.Pointer[backend.Trouble]
+
 	// The goroutine that follows the files has the rest.
 
 	// trouble is what was last logged to be wrong with them.
@@ -70,6 +75,7 @@ func Open(dir string, o Options) (*Source, error) {
 	if err := s.update(); s.current.Load() == nil {
 		return nil, err
 	}
+	s.member = o.Cluster != nil
 	return s, nil
 }
 
@@ -120,6 +126,11 @@ func (s *Source) refresh() {
 	err := s.update()
 	if err != nil && err.Error() != s.trouble {
 		s.opts.Logger.Warn("the old certificates stay in force", "directory", s.dir, "error", err)
+	}
+	if !errors.Is(err, backend.ErrInvalid) {
+		s.refused.Store(nil)
+	} else if err.Error() == s.trouble { // not at once: somebody may be replacing them
+		s.refused.Store(&backend.Trouble{What: fmt.Sprintf("the files in --tls-dir do not count, and the next start would fail: %v", err)})
 	}
 	s.trouble = fmt.Sprint(err)
 	if m := s.current.Load(); m != before {
@@ -191,6 +202,9 @@ func (s *Source) load() error {
 	m := &material{sum: sumOf(files.Authorities, files.Revoked, files.Keys, chain)}
 	if now := s.current.Load(); now != nil && now.sum == m.sum {
 		return nil
+	}
+	if all, err := parseCertificates(files.Authorities); err == nil && s.member && nameIn(all[0]) == (Name{}) {
+		return fmt.Errorf("%w: %s has an authority of other tools, which a cluster cannot use: put the old files back, or empty it and join again", backend.ErrInvalid, s.dir)
 	}
 	if m.trust, err = files.parse(s.dir); err != nil {
 		return err

@@ -40,6 +40,8 @@ func (s *Source) Troubles(now time.Time) (all []backend.Trouble) {
 	}
 	if expiry := Expiry(m.own.Leaf, now); expiry != "" {
 		all = append(all, backend.Trouble{What: fmt.Sprintf("the certificate in %s %s; %s", s.dir, expiry, help)})
+	} else if refused := s.refused.Load(); refused != nil {
+		all = append(all, *refused)
 	}
 	return all
 }

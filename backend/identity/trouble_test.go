@@ -2,6 +2,7 @@ package identity
 
 import (
 	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -18,5 +19,27 @@ func TestACertificateThatRunsOutIsATrouble(t *testing.T) {
 		if got := fmt.Sprint(server.Troubles(own.NotAfter.Add(-left))); !strings.Contains(got, want) {
 			t.Errorf("%v left: %s, want %q", left, got, want)
 		}
+	}
+}
+
+func TestAClusterKeepsItsAuthorityAgainstOneOfOtherTools(t *testing.T) {
+	s := newSite(t)
+	gateway, a := s.join(Gateway), authorityIn(t, s.first.dir)
+	template := *a.certificate
+	template.URIs = nil
+	foreign, err := sign(&template, &template, a.key.Public(), a.key)
+	must(t, err)
+	path := filepath.Join(gateway.dir, authorityFile)
+	must(t, writeFile(path, encodeCertificates(foreign)))
+	gateway.source.refresh()
+	gateway.source.refresh()
+	must(t, gateway.reaches(t, s.first))
+	if got := fmt.Sprint(gateway.Troubles(time.Now())); !strings.Contains(got, "other tools") {
+		t.Errorf("troubles: %s", got)
+	}
+	must(t, writeFile(path, encodeCertificates(a.certificate)))
+	gateway.source.refresh()
+	if got := gateway.Troubles(time.Now()); got != nil {
+		t.Errorf("with the old files: %v", got)
 	}
 }
