@@ -74,6 +74,7 @@ type Gateway struct {
 	// lost are exports whose volume was taken over, and that still have clients.
 	lost      map[*export]struct{}
 	listeners []string
+	openNBD   []string
 	closed    bool
 }
 
@@ -247,6 +248,13 @@ func (g *Gateway) openExports() []*export {
 		}
 	}
 	return open
+}
+
+// AddOpenNBD notes an address for Status.OpenNBD.
+func (g *Gateway) AddOpenNBD(address string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.openNBD = append(g.openNBD, address)
 }
 
 // AddListener notes an address for Status.

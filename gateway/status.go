@@ -18,6 +18,8 @@ type Status struct {
 	// ClusterTLS is the --tls of a gateway of a cluster, else "".
 	ClusterTLS string
 	Listeners  []string
+	// OpenNBD are the addresses at which NBD clients from the network need no certificate.
+	OpenNBD []string
 	// InFlightRequests and InFlightBytes are in buffers that are lent.
 	InFlightRequests, InFlightBytes int64
 	// BufferBytes is the memory in all buffers.
@@ -68,6 +70,7 @@ func (g *Gateway) Status() Status {
 		DataDir:    g.opts.DataDir,
 		ClusterTLS: g.opts.ClusterTLS,
 		Listeners:  append([]string(nil), g.listeners...),
+		OpenNBD:    append([]string(nil), g.openNBD...),
 	}
 	g.mu.Unlock()
 	s.InFlightRequests, s.InFlightBytes = g.limits.InFlight()

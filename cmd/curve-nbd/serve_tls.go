@@ -23,6 +23,8 @@ const (
 	tlsRequire = "require"
 )
 
+const openNBDWarning = "NBD is open to the network: without --nbd-tls require, whoever reaches it can use every volume"
+
 func tlsFlags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
@@ -79,7 +81,8 @@ func (d *frontEnds) secure(listeners []net.Listener) error {
 			addresses = append(addresses, l.Addr())
 		}
 		if _, required := tlsFor(mode, l.Addr()); !required && !isLoopback(l.Addr()) {
-			d.log.Warn("NBD is open to the network without encryption or passwords", "address", l.Addr().String())
+			d.log.Warn(openNBDWarning, "address", l.Addr().String())
+			d.gw.AddOpenNBD(l.Addr().String())
 		}
 	}
 	if len(addresses) == 0 {

@@ -84,6 +84,9 @@ func (s statusView) table(t table.Writer) {
 	if warning := tlsWarning(s.ClusterTLS); warning != "" {
 		t.AppendRow(table.Row{"Warning", warning})
 	}
+	for _, address := range s.OpenNBD {
+		t.AppendRow(table.Row{"Warning", address + ": " + openNBDWarning})
+	}
 	if s.ReadOnly {
 		t.AppendRow(table.Row{"Volumes", "read-only"})
 	}

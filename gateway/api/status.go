@@ -23,6 +23,8 @@ type Status struct {
 	Exports     []Export `json:"exports"`
 	// Sessions are the iSCSI initiators that are logged in.
 	Sessions []Session `json:"sessions"`
+	// OpenNBD are the addresses at which NBD clients from the network need no certificate.
+	OpenNBD []string `json:"open_nbd,omitempty"`
 	// ClusterTLS is the --tls of a gateway of a cluster.
 	ClusterTLS string `json:"cluster_tls,omitempty"`
 	// ReadOnly: no volume can be written.
@@ -117,7 +119,7 @@ type Client struct {
 // StatusOf describes a gateway. The sessions are those of targets.
 func StatusOf(s *controlpb.Status, targets []*controlpb.Target) Status {
 	return Status{
-		Version: s.Version, PID: s.Pid, StartedAt: timeOf(s.StartedAtNs), DataDir: s.DataDir, ClusterTLS: s.ClusterTls,
+		Version: s.Version, PID: s.Pid, StartedAt: timeOf(s.StartedAtNs), DataDir: s.DataDir, ClusterTLS: s.ClusterTls, OpenNBD: s.OpenNbd,
 		Listeners:        append([]string{}, s.Listeners...),
 		InFlightRequests: s.InFlightRequests, InFlightBytes: s.InFlightBytes, BufferBytes: s.BufferBytes,
 		Exports: each(s.Exports, exportOf), Sessions: SessionsOf(targets),

@@ -13,7 +13,7 @@ func StatusOf(s gateway.Status) *controlpb.Status {
 	m := &controlpb.Status{
 		Version: s.Version, Pid: int64(s.PID), StartedAtNs: pb.NsOf(s.StartedAt), DataDir: s.DataDir, Listeners: s.Listeners,
 		InFlightRequests: s.InFlightRequests, InFlightBytes: s.InFlightBytes, BufferBytes: s.BufferBytes, ReadOnly: s.ReadOnly,
-		ClusterTls: s.ClusterTLS,
+		ClusterTls: s.ClusterTLS, OpenNbd: s.OpenNBD,
 	}
 	for _, t := range s.Troubles {
 		m.Troubles = append(m.Troubles, &controlpb.Trouble{

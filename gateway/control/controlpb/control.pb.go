@@ -1032,7 +1032,9 @@ type Status struct {
 	// No volume can be written.
 	ReadOnly bool `protobuf:"varint,51,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	// Its --tls, empty without a cluster.
-	ClusterTls    string `protobuf:"bytes,52,opt,name=cluster_tls,json=clusterTls,proto3" json:"cluster_tls,omitempty"`
+	ClusterTls string `protobuf:"bytes,52,opt,name=cluster_tls,json=clusterTls,proto3" json:"cluster_tls,omitempty"`
+	// Addresses at which NBD clients from the network need no certificate.
+	OpenNbd       []string `protobuf:"bytes,53,rep,name=open_nbd,json=openNbd,proto3" json:"open_nbd,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1149,6 +1151,13 @@ func (x *Status) GetClusterTls() string {
 		return x.ClusterTls
 	}
 	return ""
+}
+
+func (x *Status) GetOpenNbd() []string {
+	if x != nil {
+		return x.OpenNbd
+	}
+	return nil
 }
 
 type Trouble struct {
@@ -2814,7 +2823,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\awaiting\x18\x03 \x01(\x03R\awaiting\x12\x10\n" +
 	"\x03for\x18\x04 \x01(\tR\x03for\x12\x16\n" +
 	"\x06leader\x18\x05 \x01(\rR\x06leader\x12\x12\n" +
-	"\x04term\x18\x06 \x01(\x04R\x04term\"\xbb\x03\n" +
+	"\x04term\x18\x06 \x01(\x04R\x04term\"\xd6\x03\n" +
 	"\x06Status\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x03R\x03pid\x12\"\n" +
@@ -2828,7 +2837,8 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\btroubles\x182 \x03(\v2\x1d.curve.nbd.control.v1.TroubleR\btroubles\x12\x1b\n" +
 	"\tread_only\x183 \x01(\bR\breadOnly\x12\x1f\n" +
 	"\vcluster_tls\x184 \x01(\tR\n" +
-	"clusterTls\"l\n" +
+	"clusterTls\x12\x19\n" +
+	"\bopen_nbd\x185 \x03(\tR\aopenNbd\"l\n" +
 	"\aTrouble\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x1a\n" +
