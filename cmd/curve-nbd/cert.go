@@ -182,7 +182,11 @@ authority forgotten. That is refused while it would lock somebody out. Connectio
 				return err
 			}
 			if ctx.Bool("forget") {
-				return identity.Forget(ctx.String("tls-dir"), ctx.Bool("force"))
+				err := identity.Forget(ctx.String("tls-dir"), ctx.Bool("force"))
+				if err == nil {
+					fmt.Fprintln(ctx.App.ErrWriter, "the old authority is forgotten, but who is connected stays, though listed as revoked: `cert revoke NAME` ends that")
+				}
+				return err
 			}
 			if err := identity.Renew(ctx.String("tls-dir")); err != nil {
 				return err

@@ -6,6 +6,7 @@ import (
 
 	"github.com/jedib0t/go-pretty/v6/table"
 
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/gateway"
 )
 
@@ -14,5 +15,17 @@ func TestStatusWarnsOfOpenNBD(t *testing.T) {
 	statusViewOf(gateway.Status{OpenNBD: []string{"10.0.0.1:10809"}}, nil).table(w)
 	if got := w.Render(); !strings.Contains(got, "10.0.0.1:10809: NBD is open") {
 		t.Error(got)
+	}
+}
+
+func TestForgetSaysThatClientsStay(t *testing.T) {
+	dir := t.TempDir()
+	if _, err := identity.Found(dir); err != nil {
+		t.Fatal(err)
+	}
+	var said strings.Builder
+	code := run(t.Context(), []string{"curve-nbd", "cert", "renew", "--forget", "--force", "--tls-dir", dir}, &said, &said)
+	if code != 0 || !strings.Contains(said.String(), "cert revoke NAME") {
+		t.Errorf("exit code %d: %s", code, &said)
 	}
 }
