@@ -143,8 +143,9 @@ were written for the first time. Their chunks are kept until you accept the rest
 			if err := backup.Restore(b, filepath.Join(dir, replicated.FileName), time.Now()); err != nil {
 				return err
 			}
-			fmt.Fprintf(ctx.App.ErrWriter, "%s has the metadata of %s: start an MDS with it (curve-nbd mds --data-dir %s)\n"+
-				"Restore on this machine only. Other MDS begin with an empty directory and --join: two that were restored damage each other's volumes.\n", dir, b.At.Format(time.RFC3339), dir)
+			fmt.Fprintf(ctx.App.ErrWriter, "%s has the metadata of %s: start an MDS with it (curve-nbd mds --data-dir %s)\n", dir, b.At.Format(time.RFC3339), dir)
+			fmt.Fprintln(ctx.App.ErrWriter, "access that was taken away since then is back: check `volume allowed`, and the access lists and CHAP secrets of iSCSI targets")
+			fmt.Fprintln(ctx.App.ErrWriter, "restore on this machine only, and have other MDS --join: two that were restored damage each other's volumes")
 			return nil
 		},
 	}

@@ -76,7 +76,9 @@ func TestMetadataComeBackFromABackup(t *testing.T) {
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
-	c.must("mds", "restore", backup, "--data-dir", dir)
+	if o := c.cli("mds", "restore", backup, "--data-dir", dir); o.code != 0 || !strings.Contains(o.stderr, "volume allowed") {
+		t.Fatalf("restore: exit code %d: %s", o.code, o.stderr)
+	}
 	c.must("cluster", "start", "mds1")
 	g.awaitLog("knows again that the volume is open here")
 	pg.want(0, 1)
