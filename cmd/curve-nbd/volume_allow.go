@@ -10,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/nbd/access"
 )
 
 const clientFlag = "client"
@@ -54,10 +55,34 @@ its volume, loses the connection within seconds.
 			outputFlag(),
 		}, clientFlags()...),
 		BashComplete: completeVolumes,
-		Action: changePermission(func(_ *cli.Context, p *controlpb.Permission, deadline context.Context, gw *control.Client) (*controlpb.PermissionList, error) {
-			return gw.DisallowClient(deadline, p)
+		Action: changePermission(func(ctx *cli.Context, p *controlpb.Permission, deadline context.Context, gw *control.Client) (*controlpb.PermissionList, error) {
+			left, err := gw.DisallowClient(deadline, p)
+			fmt.Fprint(ctx.App.ErrWriter, stillAllowed(p, left.GetPermissions()))
+			return left, err
 		}),
 	}
+}
+
+// stillAllowed is a line about the rule that counts in place of a removed one, "" if there is none.
+func stillAllowed(removed *controlpb.Permission, left []*controlpb.Permission) string {
+	var rules []access.Rule
+	for _, p := range left {
+		if p.Client == removed.Client {
+			rules = append(rules, access.Rule{Volume: p.Volume, ReadOnly: p.ReadOnly})
+		}
+	}
+	rule, ok := access.Deciding(rules, removed.Volume)
+	if !ok {
+		return ""
+	}
+	return fmt.Sprintf("warning: %s may still %s %s, by the rule for %s\n", removed.Client, mayText(rule.ReadOnly), removed.Volume, rule.Volume)
+}
+
+func mayText(readOnly bool) string {
+	if readOnly {
+		return "read"
+	}
+	return "read and write"
 }
 
 func volumeAllowedCommand() *cli.Command {
@@ -115,10 +140,6 @@ type permissionList []api.Permission
 func (list permissionList) table(t table.Writer) {
 	t.AppendHeader(table.Row{"Volume", "Client", "May"})
 	for _, p := range list {
-		may := "read and write"
-		if p.ReadOnly {
-			may = "read"
-		}
-		t.AppendRow(table.Row{p.Volume, p.Client, may})
+		t.AppendRow(table.Row{p.Volume, p.Client, mayText(p.ReadOnly)})
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
 func TestStatusWarnsOfOpenNBD(t *testing.T) {
@@ -27,5 +28,18 @@ func TestForgetSaysThatClientsStay(t *testing.T) {
 	code := run(t.Context(), []string{"curve-nbd", "cert", "renew", "--forget", "--force", "--tls-dir", dir}, &said, &said)
 	if code != 0 || !strings.Contains(said.String(), "cert revoke NAME") {
 		t.Errorf("exit code %d: %s", code, &said)
+	}
+}
+
+func TestDisallowNamesTheRuleThatIsLeft(t *testing.T) {
+	left := []*controlpb.Permission{{Client: "k", Volume: "/"}, {Client: "k", Volume: "db/", ReadOnly: true}}
+	for _, c := range []struct{ client, volume, want string }{
+		{"k", "a", "warning: k may still read and write a, by the rule for /\n"},
+		{"k", "db/a", "warning: k may still read db/a, by the rule for db/\n"},
+		{"other", "a", ""},
+	} {
+		if got := stillAllowed(&controlpb.Permission{Client: c.client, Volume: c.volume}, left); got != c.want {
+			t.Errorf("%q, want %q", got, c.want)
+		}
 	}
 }

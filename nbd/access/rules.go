@@ -79,13 +79,19 @@ func (r *Rules) Close() error {
 // May says what a client may do with a volume, as far as is known here. The rule with the longest
 // name counts. It does no IO.
 func (r *Rules) May(client, volume string) (read, write bool) {
+	rule, ok := Deciding((*r.clients.Load())[client], volume)
+	return ok, ok && !rule.ReadOnly
+}
+
+// Deciding returns which of a client's rules counts for a volume.
+func Deciding(rules []Rule, volume string) (found Rule, ok bool) {
 	longest := -1
-	for _, rule := range (*r.clients.Load())[client] {
+	for _, rule := range rules {
 		if n := len(strings.TrimSuffix(rule.Volume, "/")); n > longest && rule.covers(volume) {
-			read, write, longest = true, !rule.ReadOnly, n
+			found, ok, longest = rule, true, n
 		}
 	}
-	return read, write
+	return found, ok
 }
 
 // LookAgain is for a client that may not do what it wants: somebody may just have allowed it at
