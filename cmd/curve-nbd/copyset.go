@@ -83,7 +83,7 @@ func recoverCopyset(ctx *cli.Context) error {
 		if _, err := meta.Recover(deadline, id, true); err != nil {
 			return err
 		}
-		return awaitSurvivor(deadline, ctx.App.ErrWriter, meta, id)
+		return awaitSurvivor(deadline, ctx.App.ErrWriter, meta, id, found.Lost)
 	})
 }
 
@@ -137,7 +137,7 @@ func volumesOn(ctx context.Context, meta *remote.Meta, id backend.CopysetID) (na
 }
 
 // awaitSurvivor waits until the copyset has a leader again.
-func awaitSurvivor(ctx context.Context, to io.Writer, meta *remote.Meta, id backend.CopysetID) error {
+func awaitSurvivor(ctx context.Context, to io.Writer, meta *remote.Meta, id backend.CopysetID, lost []backend.ServerID) error {
 	for {
 		copysets, err := meta.Copysets(ctx)
 		if err != nil {
@@ -145,7 +145,7 @@ func awaitSurvivor(ctx context.Context, to io.Writer, meta *remote.Meta, id back
 		}
 		i := slices.IndexFunc(copysets, func(c backend.CopysetInfo) bool { return c.ID == id })
 		if i >= 0 {
-			if c := copysets[i]; c.Leader != 0 && c.Replicas[c.Leader].Leader == c.Leader && len(c.Replicas[c.Leader].Voters) == 1 {
+			if c := copysets[i]; isLedWithout(c, lost) {
 				fmt.Fprintf(to, "copyset %d is led by %s\n", id, c.Leader.Name())
 				return nil
 			}
@@ -156,4 +156,12 @@ func awaitSurvivor(ctx context.Context, to io.Writer, meta *remote.Meta, id back
 			return fmt.Errorf("copyset %d has no leader yet, but will have: %w", id, ctx.Err())
 		}
 	}
+}
+
+// isLedWithout says whether a copyset has a leader that does not count on the lost replicas. Of a leader that is
+// no peer, the MDS only tells that it leads.
+func isLedWithout(c backend.CopysetInfo, lost []backend.ServerID) bool {
+	isLost := func(id backend.ServerID) bool { return slices.Contains(lost, id) }
+	r, peer := c.Replicas[c.Leader]
+	return c.Leader != 0 && (!peer || r.Leader == c.Leader && len(r.Voters) > 0 && !slices.ContainsFunc(r.Voters, isLost))
 }
