@@ -214,6 +214,9 @@ func (s *Source) load() error {
 		name, _ := certificateFiles(s.opts.Role)
 		return fmt.Errorf("%w: %s: %w: check this machine's clock, or get a new certificate (a server of a cluster: with a new token)", backend.ErrInvalid, filepath.Join(s.dir, name), err)
 	}
+	if now := s.current.Load(); s.member && now.name.Cluster != m.name.Cluster {
+		return fmt.Errorf("%w: %s has the authority of another cluster now: put the old files back", backend.ErrInvalid, s.dir)
+	}
 	s.current.Store(m)
 	return nil
 }

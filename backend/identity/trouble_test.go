@@ -2,6 +2,7 @@ package identity
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -41,5 +42,19 @@ func TestAClusterKeepsItsAuthorityAgainstOneOfOtherTools(t *testing.T) {
 	gateway.source.refresh()
 	if got := gateway.Troubles(time.Now()); got != nil {
 		t.Errorf("with the old files: %v", got)
+	}
+}
+
+func TestARunningServerStaysInItsCluster(t *testing.T) {
+	s := newSite(t)
+	gateway := s.join(Gateway)
+	must(t, os.RemoveAll(gateway.dir))
+	_, err := Found(gateway.dir)
+	must(t, err)
+	gateway.source.refresh()
+	gateway.source.refresh()
+	must(t, gateway.reaches(t, s.first))
+	if got := fmt.Sprint(gateway.Troubles(time.Now())); !strings.Contains(got, "another cluster") {
+		t.Errorf("troubles: %s", got)
 	}
 }
