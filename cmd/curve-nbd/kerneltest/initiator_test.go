@@ -84,6 +84,11 @@ func (i *initiator) login() string {
 	i.node("-l")
 	dev := ""
 	until(i.t, "the unit is a block device", func() bool { dev = i.device(); return dev != "" })
+	// The kernel makes the node first. Its links in /sys follow, and then it can be opened.
+	until(i.t, "the kernel has added the disk", func() bool {
+		f, err := os.Open(dev)
+		return err == nil && f.Close() == nil && content("/sys/block/"+filepath.Base(dev)+"/device/wwid") != ""
+	})
 	return dev
 }
 

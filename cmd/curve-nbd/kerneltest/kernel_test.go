@@ -5,6 +5,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -98,7 +99,7 @@ func inGuest(t *testing.T, flags ...string) string {
 		}
 	}
 	if err != nil {
-		t.Fatalf("in the guest: %v", err)
+		t.Fatalf("in the guest: %v %s", err, regexp.MustCompile(`FAIL: \S+`).FindAll(out, -1))
 	}
 	return string(out)
 }
