@@ -888,6 +888,8 @@ type ServerStatus struct {
 	Unwell bool `protobuf:"varint,18,opt,name=unwell,proto3" json:"unwell,omitempty"`
 	// Since when no MDS has taken its reports, 0 if one does.
 	MdsAwaySinceNs int64 `protobuf:"varint,19,opt,name=mds_away_since_ns,json=mdsAwaySinceNs,proto3" json:"mds_away_since_ns,omitempty"`
+	// The MDS that has told it metadata still answers: see backend.Report.
+	Follows bool `protobuf:"varint,25,opt,name=follows,proto3" json:"follows,omitempty"`
 	// The server knows entries that ask for digests.
 	Digests bool `protobuf:"varint,30,opt,name=digests,proto3" json:"digests,omitempty"`
 	// The server knows snapshots of volumes.
@@ -1038,6 +1040,13 @@ func (x *ServerStatus) GetMdsAwaySinceNs() int64 {
 		return x.MdsAwaySinceNs
 	}
 	return 0
+}
+
+func (x *ServerStatus) GetFollows() bool {
+	if x != nil {
+		return x.Follows
+	}
+	return false
 }
 
 func (x *ServerStatus) GetDigests() bool {
@@ -2000,7 +2009,7 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x02to\x18\x02 \x01(\rR\x02to\"\x15\n" +
 	"\x13TransferLeaderReply\".\n" +
 	"\x16GetServerStatusRequest\x12\x14\n" +
-	"\x05brief\x18\x01 \x01(\bR\x05brief\"\xc8\x04\n" +
+	"\x05brief\x18\x01 \x01(\bR\x05brief\"\xe2\x04\n" +
 	"\fServerStatus\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12 \n" +
@@ -2021,6 +2030,7 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x04full\x18\x11 \x01(\bR\x04full\x12\x16\n" +
 	"\x06unwell\x18\x12 \x01(\bR\x06unwell\x12)\n" +
 	"\x11mds_away_since_ns\x18\x13 \x01(\x03R\x0emdsAwaySinceNs\x12\x18\n" +
+	"\afollows\x18\x19 \x01(\bR\afollows\x12\x18\n" +
 	"\adigests\x18\x1e \x01(\bR\adigests\x12\x1c\n" +
 	"\tsnapshots\x18( \x01(\bR\tsnapshots\x12\x16\n" +
 	"\x06clones\x18) \x01(\bR\x06clones\"2\n" +
