@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/mds/backup"
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
+	metastore "github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/remote"
 )
 
@@ -110,7 +112,7 @@ func mdsRestoreCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "restore",
 		Usage:     "make the directory of an MDS from a backup, when all MDS are lost",
-		ArgsUsage: "FILE",
+		ArgsUsage: "FILE|DIR",
 		Description: `Do this only when no MDS is left that could go on: one that has lost its disk joins the
 others with an empty directory. Stop those that still run.
 
@@ -120,7 +122,10 @@ others with an empty directory. Stop those that still run.
 
 Give the MDS an address that the chunkservers and gateways know, then have others join.
 What was created after the backup is not there: new volumes, and parts of older ones that
-were written for the first time. Their chunks are kept until you accept the restore.`,
+were written for the first time. Their chunks are kept until you accept the restore.
+
+DIR is the directory of an MDS that is stopped, such as the last one of three. It serves as
+the backup, and its metadata stay as they are.`,
 		Flags: append(linkFlags(),
 			&cli.StringFlag{Name: "data-dir", Aliases: []string{"data"}, Usage: "put the metadata into `DIR`, which is new or empty", Value: defaultMDSDir, EnvVars: env("data-dir")},
 			mdsFlag("make sure that no MDS runs at `ADDR`,... (HOST:PORT), beside those that the backup knows"),
@@ -131,24 +136,63 @@ were written for the first time. Their chunks are kept until you accept the rest
 			if err != nil {
 				return err
 			}
-			b, err := backup.Open(args[0])
+			dir := ctx.String("data-dir")
+			restore := restoreBackup
+			if info, err := os.Stat(args[0]); err == nil && info.IsDir() {
+				restore = restoreDirectory
+			}
+			at, err := restore(ctx, args[0], filepath.Join(dir, replicated.FileName))
 			if err != nil {
 				return err
 			}
-			defer b.Close()
-			if err := checkNoneLives(ctx, b.Cluster, b.Members); err != nil {
-				return err
-			}
-			dir := ctx.String("data-dir")
-			if err := backup.Restore(b, filepath.Join(dir, replicated.FileName), time.Now()); err != nil {
-				return err
-			}
-			fmt.Fprintf(ctx.App.ErrWriter, "%s has the metadata of %s: start an MDS with it (curve-nbd mds --data-dir %s)\n", dir, b.At.Format(time.RFC3339), dir)
+			fmt.Fprintf(ctx.App.ErrWriter, "%s has the metadata of %s: start an MDS with it (curve-nbd mds --data-dir %s)\n", dir, at.Format(time.RFC3339), dir)
 			fmt.Fprintln(ctx.App.ErrWriter, "access that was taken away since then is back: check `volume allowed`, and the access lists and CHAP secrets of iSCSI targets")
-			fmt.Fprintln(ctx.App.ErrWriter, "restore on this machine only, and have other MDS --join: two that were restored damage each other's volumes")
+			fmt.Fprintln(ctx.App.ErrWriter, "restore on this machine only, and have other MDS --join")
 			return nil
 		},
 	}
+}
+
+// restoreBackup makes the metadata file path from a backup, and says when that was made.
+func restoreBackup(ctx *cli.Context, file, path string) (at time.Time, err error) {
+	b, err := backup.Open(file)
+	if err != nil {
+		return at, err
+	}
+	defer b.Close()
+	if err := checkNoneLives(ctx, b.Cluster, b.Members); err != nil {
+		return at, err
+	}
+	return b.At, backup.Restore(b, path, time.Now())
+}
+
+// restoreDirectory is restoreBackup for the directory of an MDS.
+func restoreDirectory(ctx *cli.Context, dir, path string) (at time.Time, err error) {
+	file := filepath.Join(dir, replicated.FileName)
+	info, err := os.Stat(file)
+	if err != nil {
+		return at, fmt.Errorf("%w: %v: give a backup, or the directory of an MDS", backend.ErrInvalid, err)
+	}
+	state, err := metastore.OpenState(file)
+	if err != nil {
+		return at, err
+	}
+	defer state.Close()
+	var cluster string
+	err = state.View(ctx.Context, func(tx metastore.Txn) (err error) {
+		cluster, err = metastore.ClusterID(tx)
+		return err
+	})
+	if err == nil {
+		err = checkNoneLives(ctx, cluster, nil)
+	}
+	if err != nil {
+		return at, err
+	}
+	return info.ModTime(), backup.RestoreCopy(info.ModTime(), path, time.Now(), func(w io.Writer) error {
+		_, err := state.WriteTo(w)
+		return err
+	})
 }
 
 // checkNoneLives refuses to restore the metadata of a cluster that has an MDS: there would be two

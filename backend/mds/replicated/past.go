@@ -71,8 +71,9 @@ func (m *Member) checkOlder(address string, who *pb.MemberList) error {
 		return nil
 	}
 	return fmt.Errorf("%w: it knows newer metadata than the MDS at %s, which leads: the others were set back to old copies. "+
-		"To get the newer ones back, stop all MDS and use `curve-nbd mds rebuild --before-restore`; to do without them, use `curve-nbd mds remove mds%d`, and start this one on an empty directory",
-		backend.ErrInvalid, address, m.self.ID)
+		"To go on from the newer ones, stop all MDS, use `curve-nbd mds restore %s --data-dir NEW`, and have the others join that one; "+
+		"to do without them, use `curve-nbd mds remove mds%d`, and start this one on an empty directory",
+		backend.ErrInvalid, address, m.dir, m.self.ID)
 }
 
 // progress says how far the file has come.
