@@ -163,7 +163,12 @@ type Report struct {
 	Replicas []ReplicaStatus
 	// Metadata is the newest Progress that an MDS has told the server.
 	Metadata Progress
+	// Follows: that MDS has answered within FollowsFor. Only who asks the server hears this: a heartbeat leaves it out.
+	Follows bool
 }
+
+// FollowsFor is how long after its last answer a chunkserver says that its MDS lives: two heartbeats.
+const FollowsFor = 2 * time.Second
 
 // Progress says how far the metadata of a cluster have come. Those of a single machine have none: "".
 type Progress struct {

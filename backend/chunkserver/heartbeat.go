@@ -174,7 +174,9 @@ func (s *Server) reportOnce(registered *bool) error {
 	if err != nil {
 		return err
 	}
-	s.metadata.see(instructions.Metadata)
+	if s.metadata.see(instructions.Metadata) {
+		s.reportSoon() // the MDS serves once it knows that chunkservers follow it
+	}
 	s.startTasks(instructions, sent)
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/keeper"
@@ -15,6 +16,8 @@ import (
 type metadataSeen struct {
 	mu  sync.Mutex
 	far backend.Progress
+	// at is when an MDS said so last.
+	at time.Time
 	// changed has a token while far may be newer than what is stored.
 	changed chan struct{}
 }
@@ -46,18 +49,29 @@ func (m *metadataSeen) load(d *dataDir, log *slog.Logger) error {
 	return nil
 }
 
-// see notes what an MDS has said, unless it is behind.
-func (m *metadataSeen) see(p backend.Progress) {
+// see notes what an MDS has said, unless it is behind. It says whether another history has begun.
+func (m *metadataSeen) see(p backend.Progress) (anew bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if p.History == "" || p == m.far || p.Behind(m.far) {
-		return
+	if p.History == "" || p.Behind(m.far) {
+		return false
 	}
-	m.far = p
-	select {
-	case m.changed <- struct{}{}:
-	default:
+	before := m.far
+	m.far, m.at = p, time.Now()
+	if p != before {
+		select {
+		case m.changed <- struct{}{}:
+		default:
+		}
 	}
+	return before.History != "" && before.History != p.History
+}
+
+// isFresh is backend.Report.Follows.
+func (m *metadataSeen) isFresh() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return time.Since(m.at) < backend.FollowsFor
 }
 
 func (m *metadataSeen) newest() backend.Progress {

@@ -19,7 +19,7 @@ func (s *Server) statusMessage(brief bool) *pb.ServerStatus {
 		Pid: int64(os.Getpid()), Trouble: s.Trouble(), Draining: s.draining.Load(),
 		UsedBytes: used, FreeBytes: free, LogBytes: s.raftLog.Bytes(),
 		SyncNs: int64(max(s.syncTime(), 1)), Full: s.space.full.Load(),
-		MdsAwaySinceNs: s.mdsAway.Load(), Metadata: pb.ProgressOf(s.metadata.newest()),
+		MdsAwaySinceNs: s.mdsAway.Load(), Metadata: pb.ProgressOf(s.metadata.newest()), Follows: s.metadata.isFresh(),
 		Digests: true, Snapshots: true, Clones: true,
 		Unwell: s.trouble.Except(troubleSpace, troubleSlow, troubleProgress),
 	}

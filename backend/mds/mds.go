@@ -25,6 +25,8 @@ type Options struct {
 	// Survey asks a chunkserver how it is. With it, an MDS that takes over knows its cluster
 	// before the chunkservers report: see cluster.Cluster.Survey.
 	Survey func(context.Context, backend.ServerID) (backend.Report, error)
+	// Replaced is called if the chunkservers follow another MDS, and this process should end. It must not block.
+	Replaced func(error)
 	// Chunks finds and frees what is newer than restored metadata.
 	Chunks ChunkKeeper
 	// Sign signs the grants of gateways; nil for none.
@@ -98,7 +100,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	}
 	if err == nil && opts.Cluster != nil {
 		of := *opts.Cluster
-		of.Survey = opts.Survey != nil
+		of.Survey = opts.Survey
 		m.Cluster, err = cluster.Open(db, of, opts.Now, opts.Log)
 	}
 	if _, leased := db.(store.Leased); err == nil && leased {
@@ -119,7 +121,12 @@ func New(db store.Store, opts Options) (*MDS, error) {
 		m.running.Go(m.runReaper)
 	}
 	if opts.Survey != nil {
-		m.running.Go(func() { m.Survey(m.background, opts.Survey) })
+		m.running.Go(func() {
+			m.Survey(m.background)
+			if err := m.WatchRivals(m.background); err != nil && opts.Replaced != nil {
+				opts.Replaced(err)
+			}
+		})
 	}
 	return m, nil
 }

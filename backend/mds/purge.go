@@ -89,6 +89,10 @@ func (p *Purger) run(ctx context.Context) {
 		case <-p.mds.wakePurger:
 		case <-timer.C:
 		}
+		if p.mds.AwaitWitnesses(ctx) != nil { // old metadata may not know that a volume was recovered
+			timer.Reset(time.Second)
+			continue
+		}
 		wait, err := p.purgeDue(ctx)
 		switch {
 		case ctx.Err() != nil:

@@ -12,6 +12,9 @@ import (
 // Segment implements backend.Meta. Recycled volumes still have segments.
 func (m *MDS) Segment(ctx context.Context, id backend.VolumeID, index backend.SegmentIndex) (backend.Segment, error) {
 	seg := backend.Segment{Index: index}
+	if err := m.AwaitWitnesses(ctx); err != nil { // a segment that old metadata lack would read as zeros
+		return backend.Segment{}, fmt.Errorf("segment %d of %s: %w", index, id, err)
+	}
 	err := m.db.View(ctx, func(tx store.Txn) (err error) {
 		if m.servesSnapshot(id) {
 			seg.Chunks, err = snapshotSegment(tx, id, index)

@@ -275,11 +275,13 @@ func (m *CopysetList) ToBackend() ([]backend.CopysetInfo, error) {
 
 // ToBackend returns what the chunkserver would report to the MDS, not checked.
 func (s *ServerStatus) ToBackend() backend.Report {
-	return (&HeartbeatRequest{
+	r := (&HeartbeatRequest{
 		Server: s.GetServer(), Uuid: s.GetUuid(), UsedBytes: s.GetUsedBytes(), FreeBytes: s.GetFreeBytes(),
 		Trouble: s.GetTrouble(), Draining: s.GetDraining(), Replicas: s.GetReplicas(),
 		Metadata: s.GetMetadata(),
 	}).ToBackend()
+	r.Follows = s.GetFollows()
+	return r
 }
 
 // RecoveryOf is a recovery as it goes over the wire.

@@ -94,6 +94,7 @@ func openMDS(s *server, opts mds.Options, links *identity.Links, members net.Lis
 		keep = mds.PurgeAtOnce
 	}
 	opts.Chunks, opts.Snapshots = chunks, chunks
+	opts.Replaced = func(err error) { s.report("mds", err) }
 	opts.Survey = func(ctx context.Context, id backend.ServerID) (backend.Report, error) {
 		status, err := chunks.ServerStatus(ctx, id)
 		return status.ToBackend(), err

@@ -30,10 +30,12 @@ func (c *Cluster) compare(ctx context.Context, seen backend.Progress) (now backe
 type evidence struct {
 	backend.Progress
 	chunk backend.ChunkID
+	// follows: see backend.Report.
+	follows bool
 }
 
 func evidenceIn(r *backend.Report) evidence {
-	e := evidence{Progress: r.Metadata}
+	e := evidence{Progress: r.Metadata, follows: r.Follows}
 	for _, s := range r.Replicas {
 		e.chunk = max(e.chunk, s.NewestChunk)
 	}
@@ -59,18 +61,29 @@ func (c *Cluster) isOld(ctx context.Context, seen evidence) (old bool, now backe
 }
 
 // checkAge compares the metadata with what a chunkserver knows of them. If it knows later changes,
-// somebody has put an old copy in their place: then this MDS behaves as after a restore.
+// somebody has put an old copy in their place: then this MDS behaves as after a restore, unless the
+// MDS that has made those changes lives.
 func (c *Cluster) checkAge(ctx context.Context, server backend.ServerID, seen evidence) error {
+	var own backend.Progress
 	err := c.skipLost(ctx, seen)
 	if err == nil {
-		c.witnesses.heard(server, seen.chunk != 0)
+		own, _, err = c.compare(ctx, backend.Progress{})
+	}
+	// Of two histories after as many restores a chunkserver follows the first only, so only one gets a majority.
+	if err == nil && (seen.History == "" || seen.History == own.History) {
+		c.witnesses.heard(server, seen.chunk != 0, c.now())
+	} else {
+		c.witnesses.change(c.witnesses.expect)
 	}
 	return err
 }
 
 func (c *Cluster) skipLost(ctx context.Context, seen evidence) error {
-	old, _, err := c.isOld(ctx, seen)
+	old, now, err := c.isOld(ctx, seen)
 	if err != nil || !old {
+		return err
+	}
+	if err := c.checkNoRival(ctx, now, seen); err != nil {
 		return err
 	}
 	unlock, err := c.lock(ctx)
@@ -78,7 +91,7 @@ func (c *Cluster) skipLost(ctx context.Context, seen evidence) error {
 		return err
 	}
 	defer unlock()
-	old, now, err := c.isOld(ctx, seen)
+	old, now, err = c.isOld(ctx, seen)
 	if err != nil || !old {
 		return err // another chunkserver has said so
 	}
@@ -117,6 +130,7 @@ func (c *Cluster) beginAnew(ctx context.Context, restores uint64, newest backend
 	})
 	if err == nil {
 		c.stored.Store(&next)
+		c.witnesses.begin(c.now())
 	}
 	return err
 }

@@ -92,7 +92,7 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 		return err
 	})
 	c.stored.Store(&t)
-	c.witnesses.init(&t)
+	c.witnesses.init(&t, c.start)
 	return c, err
 }
 

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"time"
 
@@ -33,8 +34,9 @@ type Options struct {
 	BalanceEvery time.Duration
 	// Auto makes the first copysets without being asked.
 	Auto AutoCopysets
-	// Survey: somebody will call Cluster.Survey, once, and chunks are not placed before it ends.
-	Survey bool
+	// Survey asks a chunkserver how it is. If it is set, somebody will call Cluster.Survey, once, and chunks are
+	// not placed before that ends.
+	Survey func(context.Context, backend.ServerID) (backend.Report, error)
 }
 
 // AutoCopysets says which copysets to create in a cluster that has none.

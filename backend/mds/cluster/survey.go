@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -16,39 +17,53 @@ const surveyPatience = 300 * time.Millisecond
 // Survey asks all chunkservers how they are, so that this MDS does not have to wait for their
 // heartbeats, and how far the metadata had come. It returns when all have answered, or after a
 // moment.
-func (c *Cluster) Survey(ctx context.Context, ask func(context.Context, backend.ServerID) (backend.Report, error)) {
+func (c *Cluster) Survey(ctx context.Context) {
 	defer close(c.surveyed)
-	for server, seen := range c.askServers(ctx, ask) {
-		if err := c.checkAge(ctx, server, seen); err != nil && !isCancelled(err) {
+	answers := c.askServers(ctx)
+	for _, r := range answers {
+		c.learn(c.stored.Load(), &r)
+	}
+	c.checkAnswers(ctx, answers)
+}
+
+func (c *Cluster) checkAnswers(ctx context.Context, answers map[backend.ServerID]backend.Report) {
+	for server, r := range answers {
+		err := c.checkAge(ctx, server, evidenceIn(&r))
+		if errors.Is(err, backend.ErrClosed) || isCancelled(err) {
+			return
+		}
+		if err != nil {
 			c.log.Error("compare the metadata with what the chunkservers know", "err", err)
 		}
 	}
 }
 
-func (c *Cluster) askServers(ctx context.Context, ask func(context.Context, backend.ServerID) (backend.Report, error)) map[backend.ServerID]evidence {
+// askServers returns the answers of those that give one soon.
+func (c *Cluster) askServers(ctx context.Context) map[backend.ServerID]backend.Report {
+	if c.opts.Survey == nil {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, surveyPatience)
 	defer cancel()
-	known := c.stored.Load()
 	var asking sync.WaitGroup
-	var mu sync.Mutex // guards seen
-	seen := make(map[backend.ServerID]evidence, len(known.servers))
-	for _, s := range known.servers {
+	var mu sync.Mutex // guards answers
+	answers := map[backend.ServerID]backend.Report{}
+	for _, s := range c.stored.Load().servers {
 		asking.Go(func() {
-			if r, err := ask(ctx, s.ID); err == nil && r.Server == s.ID && r.UUID == s.UUID && checkReport(&r) == nil {
-				c.learn(known, &r)
+			if r, err := c.opts.Survey(ctx, s.ID); err == nil && r.Server == s.ID && r.UUID == s.UUID && checkReport(&r) == nil {
 				mu.Lock()
 				defer mu.Unlock()
-				seen[s.ID] = evidenceIn(&r)
+				answers[s.ID] = r
 			}
 		})
 	}
 	asking.Wait()
-	return seen
+	return answers
 }
 
 // AwaitSurvey waits for the end of a Survey that Options.Survey announces.
 func (c *Cluster) AwaitSurvey(ctx context.Context) error {
-	if c == nil || !c.opts.Survey {
+	if c == nil || c.opts.Survey == nil {
 		return nil
 	}
 	select {

@@ -181,8 +181,8 @@ func TestAMinorityIsEnoughAfterAWhile(t *testing.T) {
 	servers := registerMany(t, first, 4)
 	createCopysets(t, first, 4, 3)
 	m := startUnanswered(t, db, now)
-	beat(t, m, report(servers[0]))
 	now.advance(10 * time.Second)
+	beat(t, m, report(servers[0]))
 	if err := m.AwaitWitnesses(t.Context()); err != nil {
 		t.Error(err)
 	}
@@ -198,9 +198,66 @@ func TestChunkserversThatReplacedAllWitnessesAreEnoughAfterAWhile(t *testing.T) 
 	heir := report(register(t, first, serverOf(4, "other")))
 	heir.Replicas = []backend.ReplicaStatus{{Copyset: 1, State: backend.ReplicaOK, NewestChunk: 1}}
 	m := startUnanswered(t, db, now)
-	beat(t, m, heir)
 	now.advance(10 * time.Second)
+	beat(t, m, heir)
 	if err := m.AwaitWitnesses(t.Context()); err != nil {
 		t.Error(err)
 	}
+}
+
+// An MDS that is cut off from the chunkservers does not know whether they have got another one.
+func TestAnMDSThatHearsNobodyGivesOutNothing(t *testing.T) {
+	now := newClock()
+	m := startUnanswered(t, store.NewMemory(), now)
+	servers := registerMany(t, m, 3)
+	createCopysets(t, m, 1, 3)
+	beat(t, m, report(servers[0]))
+	v, err := m.CreateVolume(t.Context(), backend.VolumeSpec{Name: "pg", Size: 1 << 30})
+	if err != nil {
+		t.Fatal(err)
+	}
+	now.advance(5 * time.Second)
+	for name, ask := range map[string]func(context.Context) (any, error){
+		"open":    func(ctx context.Context) (any, error) { return m.OpenVolume(ctx, "pg", "g", backend.OpenTakeOver) },
+		"segment": func(ctx context.Context) (any, error) { return m.Segment(ctx, v.ID, 0) },
+	} {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		if got, err := ask(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("%s: %v, %v: want it to wait", name, got, err)
+		}
+		cancel()
+	}
+	beat(t, m, report(servers[0]))
+	if _, err := m.Segment(t.Context(), v.ID, 0); !errors.Is(err, backend.ErrNotFound) {
+		t.Errorf("when it hears one again: %v", err)
+	}
+}
+
+// In newer metadata, the volume may be in use again.
+func TestNothingIsPurgedWithoutWitnesses(t *testing.T) {
+	now, db := newClock(), store.NewMemory()
+	first := newCluster(t, db, now, cluster.Options{})
+	server := registerMany(t, first, 1)[0]
+	beat(t, first, report(server))
+	createCopysets(t, first, 1, 1)
+	_, created := first.CreateVolume(t.Context(), backend.VolumeSpec{Name: "pg", Size: 1 << 30})
+	lease, opened := first.OpenVolume(t.Context(), "pg", "g", backend.OpenTakeOver)
+	_, allocated := first.AllocateSegment(t.Context(), lease.Volume.ID, lease.Epoch, 0)
+	closed := first.CloseVolume(t.Context(), lease.Volume.ID, lease.Epoch)
+	_, removed := first.RemoveVolume(t.Context(), "pg")
+	if err := errors.Join(created, opened, allocated, closed, removed); err != nil {
+		t.Fatal(err)
+	}
+	m := startUnanswered(t, db, now)
+	purged, purge := context.WithCancel(t.Context())
+	defer purge()
+	m.StartPurger(mds.PurgeOptions{Keep: mds.PurgeAtOnce, Delete: func(context.Context, backend.VolumeID, []backend.ChunkRef) error {
+		purge()
+		return nil
+	}})
+	if err := m.AwaitWitnesses(purged); !errors.Is(err, backend.ErrUnreachable) {
+		t.Fatalf("it has purged: %v", err)
+	}
+	beat(t, m, report(server))
+	<-purged.Done()
 }

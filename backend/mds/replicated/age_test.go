@@ -153,7 +153,7 @@ func TestAnOldCopyThatHasChangedSinceIsNoticed(t *testing.T) {
 
 	o.dir = old
 	unreachable := errors.New("it is down")
-	o.survey = func(context.Context, backend.ServerID) (backend.Report, error) { return report, unreachable }
+	o.survey = func(context.Context, backend.ServerID) (backend.Report, error) { return backend.Report{}, unreachable }
 	if err := o.start(); err != nil {
 		t.Fatal(err)
 	}
@@ -173,13 +173,13 @@ func TestAnOldCopyThatHasChangedSinceIsNoticed(t *testing.T) {
 	if answer.Metadata.Restores != 1 {
 		t.Errorf("goes on as %+v; the chunkserver knows %+v", answer.Metadata, report.Metadata)
 	}
-	after := giveOut(t, m, "new", 0)
-	if after.chunk <= before.chunk || after.volume <= before.volume || after.epoch <= before.epoch || after.session <= before.session {
-		t.Errorf("gives out %+v, after %+v", after, before)
-	}
 	report.Metadata = answer.Metadata
 	if answer, err = m.Heartbeat(t.Context(), report); err != nil || answer.Metadata.Restores != 1 {
 		t.Errorf("the next report: %+v, %v", answer.Metadata, err)
+	}
+	after := giveOut(t, m, "new", 0)
+	if after.chunk <= before.chunk || after.volume <= before.volume || after.epoch <= before.epoch || after.session <= before.session {
+		t.Errorf("gives out %+v, after %+v", after, before)
 	}
 }
 
@@ -276,7 +276,7 @@ func TestAMemberThatKnowsMoreDoesNotJoinTheOthers(t *testing.T) {
 	if err := others.leader().store().Update(t.Context(), func(tx store.Txn) error { return store.SkipIDs(tx, 1, 0, 1) }); err != nil {
 		t.Fatal(err)
 	}
-	if err := intact.start(); !errors.Is(err, backend.ErrInvalid) || !strings.Contains(fmt.Sprint(err), "mds rebuild") {
+	if err := intact.start(); !errors.Is(err, backend.ErrInvalid) || !strings.Contains(fmt.Sprint(err), "mds restore "+intact.dir) {
 		t.Errorf("the third starts: %v", err)
 	}
 	if got := get(t, others.leader().store(), "zznew"); got != "v" {
