@@ -17,8 +17,8 @@ fi
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
 start=$SECONDS status=0
-# One package at a time: each loads the machine for itself.
-go test -v -count=1 -p 1 -timeout "${FAULTS_TIMEOUT:-3h}" -run "${RUN:-.}" "${packages[@]}" 2>&1 |
+# One package at a time: each loads the machine for itself. Tests that judge stalls run alone; the others are parallel.
+go test -v -count=1 -p 1 -parallel 4 -timeout "${FAULTS_TIMEOUT:-3h}" -run "${RUN:-.}" "${packages[@]}" 2>&1 |
   tee "$log" | { grep --line-buffered -vE '^ *=== (RUN|PAUSE|CONT|NAME)' || true; } || status=$?
 
 scripts/summary.sh "make test-faults" "$status" $((SECONDS - start)) "$log"

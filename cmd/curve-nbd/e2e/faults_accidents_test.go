@@ -48,7 +48,7 @@ var accidents = []accident{
 // checks all it reads. Each time, all replicas must be well again without help.
 // CURVE_FAULTS_RUNS sets how many accidents.
 func TestAccidents(t *testing.T) {
-	parallelInShortForm(t)
+	t.Parallel()
 	f := startFleet(t, fleetOptions{copysets: 3, anonymous: true, flags: []string{"--snapshot-every", "3s"}})
 	g := f.serve()
 	// 16 segments in the long form. They are small, since every accident is followed by a scrub of all.

@@ -182,10 +182,12 @@ func testGatewayCutOff(f *fleet, g *gateway) {
 	checkStalls(f.t, load.meter, bound{"healed", 0, cut + time.Second}, bound{"connections to the leader reset", 0, 200 * time.Millisecond})
 }
 
-// testRandomFaults is one fault after the other, of all kinds.
+// TestRandomFaultsStayLinearizable is one fault after the other, of all kinds.
 // CURVE_FAULTS_RUNS sets how many runs.
-func testRandomFaults(f *fleet, g *gateway) {
-	t := f.t
+func TestRandomFaultsStayLinearizable(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, fleetOptions{copysets: 3})
+	g := f.serve()
 	runs := inForm(1, 100)
 	if s := os.Getenv("CURVE_FAULTS_RUNS"); s != "" {
 		runs, _ = strconv.Atoi(s)
@@ -208,6 +210,7 @@ func testRandomFaults(f *fleet, g *gateway) {
 			return
 		}
 	}
+	f.compareReplicas()
 }
 
 // everyFault is what a plan may do, each to one server at a time.

@@ -11,7 +11,7 @@ import (
 // TestAccidentsOfMDS is TestAccidents for the directories of three MDS. Each is well again by itself, or ends
 // and says what helps. No volume is lost, and an open one notices nothing.
 func TestAccidentsOfMDS(t *testing.T) {
-	parallelInShortForm(t)
+	t.Parallel()
 	c := clusterUp(t, "--mds", "3", "--copysets", "1")
 	g := c.serve()
 	load := g.startLoad("busy")

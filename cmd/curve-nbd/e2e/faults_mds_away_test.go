@@ -11,7 +11,7 @@ import (
 // TestVolumeWithoutMDS: whoever has a volume open does not miss the MDS, not even where
 // this open has never been. Only what needs a new segment waits.
 func TestVolumeWithoutMDS(t *testing.T) {
-	parallelInShortForm(t)
+	t.Parallel()
 	const deadline = 3 * time.Second
 	// Longer than a call to the MDS may take, and than a lease.
 	away := inForm(12*time.Second, 5*time.Minute)

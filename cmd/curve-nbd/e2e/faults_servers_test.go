@@ -26,7 +26,6 @@ func TestFaults(t *testing.T) {
 		{"gateway cut off from the leader", testGatewayCutOff},
 		{"grey network", testGreyNetwork},
 		{"leader with a full disk", testFullLeader},
-		{"random faults stay linearizable", testRandomFaults},
 		{"newer gateway shuts the older one out", testTakeOver},
 		{"restart of everything", testRestartOfEverything},
 	} {

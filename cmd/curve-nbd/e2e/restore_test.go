@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
@@ -71,6 +72,7 @@ func TestMetadataComeBackFromABackup(t *testing.T) {
 	if o := c.cli("mds", "restore", backup, "--data-dir", filepath.Join(t.TempDir(), "new")); o.code != exitBusy || !strings.Contains(o.stderr, "--join") {
 		t.Errorf("restore beside a living MDS: exit code %d: %s", o.code, o.stderr)
 	}
+	time.Sleep(inForm(0, 10*time.Minute)) // the backup grows old
 
 	c.kill("mds1")
 	if err := os.RemoveAll(dir); err != nil {
