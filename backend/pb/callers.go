@@ -78,6 +78,7 @@ var callers = map[string][]string{
 	ioMethod:                             {"gateway", "mds", "admin", "viewer"},
 	Chunk_GetExtents_FullMethodName:      {"gateway"},
 	Chunk_GetUsage_FullMethodName:        {"gateway", "mds"},
+	Chunk_FindDeleted_FullMethodName:     {"mds"},
 	Chunk_ListChunks_FullMethodName:      {"mds"},
 	Chunk_DeleteChunks_FullMethodName:    {"mds", "gateway"},
 	Chunk_ExportChunk_FullMethodName:     {"chunkserver"},

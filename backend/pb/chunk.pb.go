@@ -456,6 +456,103 @@ func (x *ListChunksReply) GetMore() bool {
 	return false
 }
 
+// FindDeletedRequest asks which of some volumes and snapshots a copyset has deleted.
+type FindDeletedRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Copyset       uint32                 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
+	Volumes       []uint64               `protobuf:"varint,2,rep,packed,name=volumes,proto3" json:"volumes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindDeletedRequest) Reset() {
+	*x = FindDeletedRequest{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindDeletedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindDeletedRequest) ProtoMessage() {}
+
+func (x *FindDeletedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindDeletedRequest.ProtoReflect.Descriptor instead.
+func (*FindDeletedRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *FindDeletedRequest) GetCopyset() uint32 {
+	if x != nil {
+		return x.Copyset
+	}
+	return 0
+}
+
+func (x *FindDeletedRequest) GetVolumes() []uint64 {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+type FindDeletedReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volumes       []uint64               `protobuf:"varint,1,rep,packed,name=volumes,proto3" json:"volumes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindDeletedReply) Reset() {
+	*x = FindDeletedReply{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindDeletedReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindDeletedReply) ProtoMessage() {}
+
+func (x *FindDeletedReply) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindDeletedReply.ProtoReflect.Descriptor instead.
+func (*FindDeletedReply) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *FindDeletedReply) GetVolumes() []uint64 {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
 type DeleteChunksRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Copyset uint32                 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
@@ -472,7 +569,7 @@ type DeleteChunksRequest struct {
 
 func (x *DeleteChunksRequest) Reset() {
 	*x = DeleteChunksRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[7]
+	mi := &file_backend_pb_chunk_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -484,7 +581,7 @@ func (x *DeleteChunksRequest) String() string {
 func (*DeleteChunksRequest) ProtoMessage() {}
 
 func (x *DeleteChunksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[7]
+	mi := &file_backend_pb_chunk_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -497,7 +594,7 @@ func (x *DeleteChunksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteChunksRequest.ProtoReflect.Descriptor instead.
 func (*DeleteChunksRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{7}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DeleteChunksRequest) GetCopyset() uint32 {
@@ -543,7 +640,7 @@ type DeleteChunksReply struct {
 
 func (x *DeleteChunksReply) Reset() {
 	*x = DeleteChunksReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[8]
+	mi := &file_backend_pb_chunk_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -555,7 +652,7 @@ func (x *DeleteChunksReply) String() string {
 func (*DeleteChunksReply) ProtoMessage() {}
 
 func (x *DeleteChunksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[8]
+	mi := &file_backend_pb_chunk_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -568,7 +665,7 @@ func (x *DeleteChunksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteChunksReply.ProtoReflect.Descriptor instead.
 func (*DeleteChunksReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{8}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{10}
 }
 
 type ExportChunkRequest struct {
@@ -593,7 +690,7 @@ type ExportChunkRequest struct {
 
 func (x *ExportChunkRequest) Reset() {
 	*x = ExportChunkRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[9]
+	mi := &file_backend_pb_chunk_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -605,7 +702,7 @@ func (x *ExportChunkRequest) String() string {
 func (*ExportChunkRequest) ProtoMessage() {}
 
 func (x *ExportChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[9]
+	mi := &file_backend_pb_chunk_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -618,7 +715,7 @@ func (x *ExportChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunkRequest.ProtoReflect.Descriptor instead.
 func (*ExportChunkRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{9}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ExportChunkRequest) GetChunk() *ChunkRef {
@@ -688,7 +785,7 @@ type ExportChunkReply struct {
 
 func (x *ExportChunkReply) Reset() {
 	*x = ExportChunkReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[10]
+	mi := &file_backend_pb_chunk_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -700,7 +797,7 @@ func (x *ExportChunkReply) String() string {
 func (*ExportChunkReply) ProtoMessage() {}
 
 func (x *ExportChunkReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[10]
+	mi := &file_backend_pb_chunk_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -713,7 +810,7 @@ func (x *ExportChunkReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunkReply.ProtoReflect.Descriptor instead.
 func (*ExportChunkReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{10}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ExportChunkReply) GetBlocks() []*ExportChunkReply_Block {
@@ -741,7 +838,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[11]
+	mi := &file_backend_pb_chunk_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -753,7 +850,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[11]
+	mi := &file_backend_pb_chunk_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -766,7 +863,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{11}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TransferLeaderRequest) GetCopyset() uint32 {
@@ -791,7 +888,7 @@ type TransferLeaderReply struct {
 
 func (x *TransferLeaderReply) Reset() {
 	*x = TransferLeaderReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[12]
+	mi := &file_backend_pb_chunk_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -803,7 +900,7 @@ func (x *TransferLeaderReply) String() string {
 func (*TransferLeaderReply) ProtoMessage() {}
 
 func (x *TransferLeaderReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[12]
+	mi := &file_backend_pb_chunk_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -816,7 +913,7 @@ func (x *TransferLeaderReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderReply.ProtoReflect.Descriptor instead.
 func (*TransferLeaderReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{12}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{14}
 }
 
 type GetServerStatusRequest struct {
@@ -829,7 +926,7 @@ type GetServerStatusRequest struct {
 
 func (x *GetServerStatusRequest) Reset() {
 	*x = GetServerStatusRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[13]
+	mi := &file_backend_pb_chunk_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -841,7 +938,7 @@ func (x *GetServerStatusRequest) String() string {
 func (*GetServerStatusRequest) ProtoMessage() {}
 
 func (x *GetServerStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[13]
+	mi := &file_backend_pb_chunk_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -854,7 +951,7 @@ func (x *GetServerStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetServerStatusRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{13}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetServerStatusRequest) GetBrief() bool {
@@ -902,7 +999,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[14]
+	mi := &file_backend_pb_chunk_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -914,7 +1011,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[14]
+	mi := &file_backend_pb_chunk_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -927,7 +1024,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{14}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ServerStatus) GetServer() uint32 {
@@ -1079,7 +1176,7 @@ type SnapshotCopysetRequest struct {
 
 func (x *SnapshotCopysetRequest) Reset() {
 	*x = SnapshotCopysetRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[15]
+	mi := &file_backend_pb_chunk_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1091,7 +1188,7 @@ func (x *SnapshotCopysetRequest) String() string {
 func (*SnapshotCopysetRequest) ProtoMessage() {}
 
 func (x *SnapshotCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[15]
+	mi := &file_backend_pb_chunk_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1104,7 +1201,7 @@ func (x *SnapshotCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotCopysetRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{15}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SnapshotCopysetRequest) GetCopyset() uint32 {
@@ -1122,7 +1219,7 @@ type SnapshotCopysetReply struct {
 
 func (x *SnapshotCopysetReply) Reset() {
 	*x = SnapshotCopysetReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[16]
+	mi := &file_backend_pb_chunk_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1134,7 +1231,7 @@ func (x *SnapshotCopysetReply) String() string {
 func (*SnapshotCopysetReply) ProtoMessage() {}
 
 func (x *SnapshotCopysetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[16]
+	mi := &file_backend_pb_chunk_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1147,7 +1244,7 @@ func (x *SnapshotCopysetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotCopysetReply.ProtoReflect.Descriptor instead.
 func (*SnapshotCopysetReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{16}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{18}
 }
 
 type ScrubCopysetRequest struct {
@@ -1159,7 +1256,7 @@ type ScrubCopysetRequest struct {
 
 func (x *ScrubCopysetRequest) Reset() {
 	*x = ScrubCopysetRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[17]
+	mi := &file_backend_pb_chunk_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1171,7 +1268,7 @@ func (x *ScrubCopysetRequest) String() string {
 func (*ScrubCopysetRequest) ProtoMessage() {}
 
 func (x *ScrubCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[17]
+	mi := &file_backend_pb_chunk_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1184,7 +1281,7 @@ func (x *ScrubCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubCopysetRequest.ProtoReflect.Descriptor instead.
 func (*ScrubCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{17}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ScrubCopysetRequest) GetCopyset() uint32 {
@@ -1205,7 +1302,7 @@ type ScrubCopysetReply struct {
 
 func (x *ScrubCopysetReply) Reset() {
 	*x = ScrubCopysetReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[18]
+	mi := &file_backend_pb_chunk_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1217,7 +1314,7 @@ func (x *ScrubCopysetReply) String() string {
 func (*ScrubCopysetReply) ProtoMessage() {}
 
 func (x *ScrubCopysetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[18]
+	mi := &file_backend_pb_chunk_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1230,7 +1327,7 @@ func (x *ScrubCopysetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubCopysetReply.ProtoReflect.Descriptor instead.
 func (*ScrubCopysetReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{18}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ScrubCopysetReply) GetChunks() int64 {
@@ -1265,7 +1362,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[19]
+	mi := &file_backend_pb_chunk_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1277,7 +1374,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[19]
+	mi := &file_backend_pb_chunk_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1290,7 +1387,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{19}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetHistoryRequest) GetCopyset() uint32 {
@@ -1319,7 +1416,7 @@ type GetHistoryReply struct {
 
 func (x *GetHistoryReply) Reset() {
 	*x = GetHistoryReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[20]
+	mi := &file_backend_pb_chunk_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1428,7 @@ func (x *GetHistoryReply) String() string {
 func (*GetHistoryReply) ProtoMessage() {}
 
 func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[20]
+	mi := &file_backend_pb_chunk_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1441,7 @@ func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryReply.ProtoReflect.Descriptor instead.
 func (*GetHistoryReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{20}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetHistoryReply) GetTerms() []*LogEntry {
@@ -1371,7 +1468,7 @@ type LogEntry struct {
 
 func (x *LogEntry) Reset() {
 	*x = LogEntry{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[21]
+	mi := &file_backend_pb_chunk_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1383,7 +1480,7 @@ func (x *LogEntry) String() string {
 func (*LogEntry) ProtoMessage() {}
 
 func (x *LogEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[21]
+	mi := &file_backend_pb_chunk_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1396,7 +1493,7 @@ func (x *LogEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogEntry.ProtoReflect.Descriptor instead.
 func (*LogEntry) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{21}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LogEntry) GetIndex() uint64 {
@@ -1426,7 +1523,7 @@ type GetDigestRequest struct {
 
 func (x *GetDigestRequest) Reset() {
 	*x = GetDigestRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[22]
+	mi := &file_backend_pb_chunk_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1438,7 +1535,7 @@ func (x *GetDigestRequest) String() string {
 func (*GetDigestRequest) ProtoMessage() {}
 
 func (x *GetDigestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[22]
+	mi := &file_backend_pb_chunk_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1451,7 +1548,7 @@ func (x *GetDigestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDigestRequest.ProtoReflect.Descriptor instead.
 func (*GetDigestRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{22}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetDigestRequest) GetCopyset() uint32 {
@@ -1485,7 +1582,7 @@ type Digest struct {
 
 func (x *Digest) Reset() {
 	*x = Digest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[23]
+	mi := &file_backend_pb_chunk_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1497,7 +1594,7 @@ func (x *Digest) String() string {
 func (*Digest) ProtoMessage() {}
 
 func (x *Digest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[23]
+	mi := &file_backend_pb_chunk_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1510,7 +1607,7 @@ func (x *Digest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digest.ProtoReflect.Descriptor instead.
 func (*Digest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{23}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Digest) GetSums() []uint32 {
@@ -1533,7 +1630,7 @@ type MendChunkRequest struct {
 
 func (x *MendChunkRequest) Reset() {
 	*x = MendChunkRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[24]
+	mi := &file_backend_pb_chunk_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1545,7 +1642,7 @@ func (x *MendChunkRequest) String() string {
 func (*MendChunkRequest) ProtoMessage() {}
 
 func (x *MendChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[24]
+	mi := &file_backend_pb_chunk_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1558,7 +1655,7 @@ func (x *MendChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MendChunkRequest.ProtoReflect.Descriptor instead.
 func (*MendChunkRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{24}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MendChunkRequest) GetVolume() uint64 {
@@ -1597,7 +1694,7 @@ type MendChunkReply struct {
 
 func (x *MendChunkReply) Reset() {
 	*x = MendChunkReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[25]
+	mi := &file_backend_pb_chunk_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1609,7 +1706,7 @@ func (x *MendChunkReply) String() string {
 func (*MendChunkReply) ProtoMessage() {}
 
 func (x *MendChunkReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[25]
+	mi := &file_backend_pb_chunk_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1622,7 +1719,7 @@ func (x *MendChunkReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MendChunkReply.ProtoReflect.Descriptor instead.
 func (*MendChunkReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{25}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{27}
 }
 
 type GetVersionsRequest struct {
@@ -1636,7 +1733,7 @@ type GetVersionsRequest struct {
 
 func (x *GetVersionsRequest) Reset() {
 	*x = GetVersionsRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[26]
+	mi := &file_backend_pb_chunk_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1648,7 +1745,7 @@ func (x *GetVersionsRequest) String() string {
 func (*GetVersionsRequest) ProtoMessage() {}
 
 func (x *GetVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[26]
+	mi := &file_backend_pb_chunk_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1661,7 +1758,7 @@ func (x *GetVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionsRequest.ProtoReflect.Descriptor instead.
 func (*GetVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{26}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetVersionsRequest) GetCopyset() uint32 {
@@ -1688,7 +1785,7 @@ type GetVersionsReply struct {
 
 func (x *GetVersionsReply) Reset() {
 	*x = GetVersionsReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[27]
+	mi := &file_backend_pb_chunk_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1700,7 +1797,7 @@ func (x *GetVersionsReply) String() string {
 func (*GetVersionsReply) ProtoMessage() {}
 
 func (x *GetVersionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[27]
+	mi := &file_backend_pb_chunk_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1713,7 +1810,7 @@ func (x *GetVersionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionsReply.ProtoReflect.Descriptor instead.
 func (*GetVersionsReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{27}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetVersionsReply) GetNewest() map[uint64]uint32 {
@@ -1737,7 +1834,7 @@ type StepSnapshotRequest struct {
 
 func (x *StepSnapshotRequest) Reset() {
 	*x = StepSnapshotRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[28]
+	mi := &file_backend_pb_chunk_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1749,7 +1846,7 @@ func (x *StepSnapshotRequest) String() string {
 func (*StepSnapshotRequest) ProtoMessage() {}
 
 func (x *StepSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[28]
+	mi := &file_backend_pb_chunk_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1762,7 +1859,7 @@ func (x *StepSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*StepSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{28}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *StepSnapshotRequest) GetCopyset() uint32 {
@@ -1808,7 +1905,7 @@ type StepSnapshotReply struct {
 
 func (x *StepSnapshotReply) Reset() {
 	*x = StepSnapshotReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[29]
+	mi := &file_backend_pb_chunk_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1820,7 +1917,7 @@ func (x *StepSnapshotReply) String() string {
 func (*StepSnapshotReply) ProtoMessage() {}
 
 func (x *StepSnapshotReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[29]
+	mi := &file_backend_pb_chunk_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1833,7 +1930,7 @@ func (x *StepSnapshotReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepSnapshotReply.ProtoReflect.Descriptor instead.
 func (*StepSnapshotReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{29}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{31}
 }
 
 type ExportChunkReply_Block struct {
@@ -1847,7 +1944,7 @@ type ExportChunkReply_Block struct {
 
 func (x *ExportChunkReply_Block) Reset() {
 	*x = ExportChunkReply_Block{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[30]
+	mi := &file_backend_pb_chunk_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1859,7 +1956,7 @@ func (x *ExportChunkReply_Block) String() string {
 func (*ExportChunkReply_Block) ProtoMessage() {}
 
 func (x *ExportChunkReply_Block) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[30]
+	mi := &file_backend_pb_chunk_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1872,7 +1969,7 @@ func (x *ExportChunkReply_Block) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunkReply_Block.ProtoReflect.Descriptor instead.
 func (*ExportChunkReply_Block) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{10, 0}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{12, 0}
 }
 
 func (x *ExportChunkReply_Block) GetIndex() uint32 {
@@ -1899,7 +1996,7 @@ type ExportChunkReply_Done struct {
 
 func (x *ExportChunkReply_Done) Reset() {
 	*x = ExportChunkReply_Done{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[31]
+	mi := &file_backend_pb_chunk_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1911,7 +2008,7 @@ func (x *ExportChunkReply_Done) String() string {
 func (*ExportChunkReply_Done) ProtoMessage() {}
 
 func (x *ExportChunkReply_Done) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[31]
+	mi := &file_backend_pb_chunk_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1924,7 +2021,7 @@ func (x *ExportChunkReply_Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunkReply_Done.ProtoReflect.Descriptor instead.
 func (*ExportChunkReply_Done) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{10, 1}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{12, 1}
 }
 
 func (x *ExportChunkReply_Done) GetExists() bool {
@@ -1975,7 +2072,12 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x0fListChunksReply\x124\n" +
 	"\x06chunks\x18\x01 \x03(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x06chunks\x12\x18\n" +
 	"\avolumes\x18\x02 \x03(\x04R\avolumes\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\xa9\x01\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"H\n" +
+	"\x12FindDeletedRequest\x12\x18\n" +
+	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x18\n" +
+	"\avolumes\x18\x02 \x03(\x04R\avolumes\",\n" +
+	"\x10FindDeletedReply\x12\x18\n" +
+	"\avolumes\x18\x01 \x03(\x04R\avolumes\"\xa9\x01\n" +
 	"\x13DeleteChunksRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x04R\x06volume\x124\n" +
@@ -2079,14 +2181,15 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x06volume\x18\x03 \x01(\x04R\x06volume\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\rR\aversion\x12\x12\n" +
 	"\x04keep\x18\x05 \x03(\rR\x04keep\"\x13\n" +
-	"\x11StepSnapshotReply2\x9b\n" +
+	"\x11StepSnapshotReply2\xf8\n" +
 	"\n" +
 	"\x05Chunk\x12X\n" +
 	"\n" +
 	"GetExtents\x12%.curve.nbd.chunk.v1.GetExtentsRequest\x1a#.curve.nbd.chunk.v1.GetExtentsReply\x12R\n" +
 	"\bGetUsage\x12#.curve.nbd.chunk.v1.GetUsageRequest\x1a!.curve.nbd.chunk.v1.GetUsageReply\x12X\n" +
 	"\n" +
-	"ListChunks\x12%.curve.nbd.chunk.v1.ListChunksRequest\x1a#.curve.nbd.chunk.v1.ListChunksReply\x12^\n" +
+	"ListChunks\x12%.curve.nbd.chunk.v1.ListChunksRequest\x1a#.curve.nbd.chunk.v1.ListChunksReply\x12[\n" +
+	"\vFindDeleted\x12&.curve.nbd.chunk.v1.FindDeletedRequest\x1a$.curve.nbd.chunk.v1.FindDeletedReply\x12^\n" +
 	"\fDeleteChunks\x12'.curve.nbd.chunk.v1.DeleteChunksRequest\x1a%.curve.nbd.chunk.v1.DeleteChunksReply\x12]\n" +
 	"\vExportChunk\x12&.curve.nbd.chunk.v1.ExportChunkRequest\x1a$.curve.nbd.chunk.v1.ExportChunkReply0\x01\x12d\n" +
 	"\x0eTransferLeader\x12).curve.nbd.chunk.v1.TransferLeaderRequest\x1a'.curve.nbd.chunk.v1.TransferLeaderReply\x12_\n" +
@@ -2112,7 +2215,7 @@ func file_backend_pb_chunk_proto_rawDescGZIP() []byte {
 	return file_backend_pb_chunk_proto_rawDescData
 }
 
-var file_backend_pb_chunk_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_backend_pb_chunk_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_backend_pb_chunk_proto_goTypes = []any{
 	(*ChunkRef)(nil),               // 0: curve.nbd.chunk.v1.ChunkRef
 	(*GetExtentsRequest)(nil),      // 1: curve.nbd.chunk.v1.GetExtentsRequest
@@ -2121,34 +2224,36 @@ var file_backend_pb_chunk_proto_goTypes = []any{
 	(*GetUsageReply)(nil),          // 4: curve.nbd.chunk.v1.GetUsageReply
 	(*ListChunksRequest)(nil),      // 5: curve.nbd.chunk.v1.ListChunksRequest
 	(*ListChunksReply)(nil),        // 6: curve.nbd.chunk.v1.ListChunksReply
-	(*DeleteChunksRequest)(nil),    // 7: curve.nbd.chunk.v1.DeleteChunksRequest
-	(*DeleteChunksReply)(nil),      // 8: curve.nbd.chunk.v1.DeleteChunksReply
-	(*ExportChunkRequest)(nil),     // 9: curve.nbd.chunk.v1.ExportChunkRequest
-	(*ExportChunkReply)(nil),       // 10: curve.nbd.chunk.v1.ExportChunkReply
-	(*TransferLeaderRequest)(nil),  // 11: curve.nbd.chunk.v1.TransferLeaderRequest
-	(*TransferLeaderReply)(nil),    // 12: curve.nbd.chunk.v1.TransferLeaderReply
-	(*GetServerStatusRequest)(nil), // 13: curve.nbd.chunk.v1.GetServerStatusRequest
-	(*ServerStatus)(nil),           // 14: curve.nbd.chunk.v1.ServerStatus
-	(*SnapshotCopysetRequest)(nil), // 15: curve.nbd.chunk.v1.SnapshotCopysetRequest
-	(*SnapshotCopysetReply)(nil),   // 16: curve.nbd.chunk.v1.SnapshotCopysetReply
-	(*ScrubCopysetRequest)(nil),    // 17: curve.nbd.chunk.v1.ScrubCopysetRequest
-	(*ScrubCopysetReply)(nil),      // 18: curve.nbd.chunk.v1.ScrubCopysetReply
-	(*GetHistoryRequest)(nil),      // 19: curve.nbd.chunk.v1.GetHistoryRequest
-	(*GetHistoryReply)(nil),        // 20: curve.nbd.chunk.v1.GetHistoryReply
-	(*LogEntry)(nil),               // 21: curve.nbd.chunk.v1.LogEntry
-	(*GetDigestRequest)(nil),       // 22: curve.nbd.chunk.v1.GetDigestRequest
-	(*Digest)(nil),                 // 23: curve.nbd.chunk.v1.Digest
-	(*MendChunkRequest)(nil),       // 24: curve.nbd.chunk.v1.MendChunkRequest
-	(*MendChunkReply)(nil),         // 25: curve.nbd.chunk.v1.MendChunkReply
-	(*GetVersionsRequest)(nil),     // 26: curve.nbd.chunk.v1.GetVersionsRequest
-	(*GetVersionsReply)(nil),       // 27: curve.nbd.chunk.v1.GetVersionsReply
-	(*StepSnapshotRequest)(nil),    // 28: curve.nbd.chunk.v1.StepSnapshotRequest
-	(*StepSnapshotReply)(nil),      // 29: curve.nbd.chunk.v1.StepSnapshotReply
-	(*ExportChunkReply_Block)(nil), // 30: curve.nbd.chunk.v1.ExportChunkReply.Block
-	(*ExportChunkReply_Done)(nil),  // 31: curve.nbd.chunk.v1.ExportChunkReply.Done
-	nil,                            // 32: curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
-	(*ReplicaReport)(nil),          // 33: curve.nbd.mds.v1.ReplicaReport
-	(*Progress)(nil),               // 34: curve.nbd.mds.v1.Progress
+	(*FindDeletedRequest)(nil),     // 7: curve.nbd.chunk.v1.FindDeletedRequest
+	(*FindDeletedReply)(nil),       // 8: curve.nbd.chunk.v1.FindDeletedReply
+	(*DeleteChunksRequest)(nil),    // 9: curve.nbd.chunk.v1.DeleteChunksRequest
+	(*DeleteChunksReply)(nil),      // 10: curve.nbd.chunk.v1.DeleteChunksReply
+	(*ExportChunkRequest)(nil),     // 11: curve.nbd.chunk.v1.ExportChunkRequest
+	(*ExportChunkReply)(nil),       // 12: curve.nbd.chunk.v1.ExportChunkReply
+	(*TransferLeaderRequest)(nil),  // 13: curve.nbd.chunk.v1.TransferLeaderRequest
+	(*TransferLeaderReply)(nil),    // 14: curve.nbd.chunk.v1.TransferLeaderReply
+	(*GetServerStatusRequest)(nil), // 15: curve.nbd.chunk.v1.GetServerStatusRequest
+	(*ServerStatus)(nil),           // 16: curve.nbd.chunk.v1.ServerStatus
+	(*SnapshotCopysetRequest)(nil), // 17: curve.nbd.chunk.v1.SnapshotCopysetRequest
+	(*SnapshotCopysetReply)(nil),   // 18: curve.nbd.chunk.v1.SnapshotCopysetReply
+	(*ScrubCopysetRequest)(nil),    // 19: curve.nbd.chunk.v1.ScrubCopysetRequest
+	(*ScrubCopysetReply)(nil),      // 20: curve.nbd.chunk.v1.ScrubCopysetReply
+	(*GetHistoryRequest)(nil),      // 21: curve.nbd.chunk.v1.GetHistoryRequest
+	(*GetHistoryReply)(nil),        // 22: curve.nbd.chunk.v1.GetHistoryReply
+	(*LogEntry)(nil),               // 23: curve.nbd.chunk.v1.LogEntry
+	(*GetDigestRequest)(nil),       // 24: curve.nbd.chunk.v1.GetDigestRequest
+	(*Digest)(nil),                 // 25: curve.nbd.chunk.v1.Digest
+	(*MendChunkRequest)(nil),       // 26: curve.nbd.chunk.v1.MendChunkRequest
+	(*MendChunkReply)(nil),         // 27: curve.nbd.chunk.v1.MendChunkReply
+	(*GetVersionsRequest)(nil),     // 28: curve.nbd.chunk.v1.GetVersionsRequest
+	(*GetVersionsReply)(nil),       // 29: curve.nbd.chunk.v1.GetVersionsReply
+	(*StepSnapshotRequest)(nil),    // 30: curve.nbd.chunk.v1.StepSnapshotRequest
+	(*StepSnapshotReply)(nil),      // 31: curve.nbd.chunk.v1.StepSnapshotReply
+	(*ExportChunkReply_Block)(nil), // 32: curve.nbd.chunk.v1.ExportChunkReply.Block
+	(*ExportChunkReply_Done)(nil),  // 33: curve.nbd.chunk.v1.ExportChunkReply.Done
+	nil,                            // 34: curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
+	(*ReplicaReport)(nil),          // 35: curve.nbd.mds.v1.ReplicaReport
+	(*Progress)(nil),               // 36: curve.nbd.mds.v1.Progress
 }
 var file_backend_pb_chunk_proto_depIdxs = []int32{
 	0,  // 0: curve.nbd.chunk.v1.GetExtentsRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
@@ -2156,43 +2261,45 @@ var file_backend_pb_chunk_proto_depIdxs = []int32{
 	0,  // 2: curve.nbd.chunk.v1.ListChunksReply.chunks:type_name -> curve.nbd.chunk.v1.ChunkRef
 	0,  // 3: curve.nbd.chunk.v1.DeleteChunksRequest.chunks:type_name -> curve.nbd.chunk.v1.ChunkRef
 	0,  // 4: curve.nbd.chunk.v1.ExportChunkRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
-	30, // 5: curve.nbd.chunk.v1.ExportChunkReply.blocks:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Block
-	31, // 6: curve.nbd.chunk.v1.ExportChunkReply.done:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Done
-	33, // 7: curve.nbd.chunk.v1.ServerStatus.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	34, // 8: curve.nbd.chunk.v1.ServerStatus.metadata:type_name -> curve.nbd.mds.v1.Progress
-	21, // 9: curve.nbd.chunk.v1.GetHistoryReply.terms:type_name -> curve.nbd.chunk.v1.LogEntry
+	32, // 5: curve.nbd.chunk.v1.ExportChunkReply.blocks:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Block
+	33, // 6: curve.nbd.chunk.v1.ExportChunkReply.done:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Done
+	35, // 7: curve.nbd.chunk.v1.ServerStatus.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	36, // 8: curve.nbd.chunk.v1.ServerStatus.metadata:type_name -> curve.nbd.mds.v1.Progress
+	23, // 9: curve.nbd.chunk.v1.GetHistoryReply.terms:type_name -> curve.nbd.chunk.v1.LogEntry
 	0,  // 10: curve.nbd.chunk.v1.MendChunkRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
-	32, // 11: curve.nbd.chunk.v1.GetVersionsReply.newest:type_name -> curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
+	34, // 11: curve.nbd.chunk.v1.GetVersionsReply.newest:type_name -> curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
 	1,  // 12: curve.nbd.chunk.v1.Chunk.GetExtents:input_type -> curve.nbd.chunk.v1.GetExtentsRequest
 	3,  // 13: curve.nbd.chunk.v1.Chunk.GetUsage:input_type -> curve.nbd.chunk.v1.GetUsageRequest
 	5,  // 14: curve.nbd.chunk.v1.Chunk.ListChunks:input_type -> curve.nbd.chunk.v1.ListChunksRequest
-	7,  // 15: curve.nbd.chunk.v1.Chunk.DeleteChunks:input_type -> curve.nbd.chunk.v1.DeleteChunksRequest
-	9,  // 16: curve.nbd.chunk.v1.Chunk.ExportChunk:input_type -> curve.nbd.chunk.v1.ExportChunkRequest
-	11, // 17: curve.nbd.chunk.v1.Chunk.TransferLeader:input_type -> curve.nbd.chunk.v1.TransferLeaderRequest
-	13, // 18: curve.nbd.chunk.v1.Chunk.GetServerStatus:input_type -> curve.nbd.chunk.v1.GetServerStatusRequest
-	15, // 19: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:input_type -> curve.nbd.chunk.v1.SnapshotCopysetRequest
-	17, // 20: curve.nbd.chunk.v1.Chunk.ScrubCopyset:input_type -> curve.nbd.chunk.v1.ScrubCopysetRequest
-	19, // 21: curve.nbd.chunk.v1.Chunk.GetHistory:input_type -> curve.nbd.chunk.v1.GetHistoryRequest
-	22, // 22: curve.nbd.chunk.v1.Chunk.GetDigest:input_type -> curve.nbd.chunk.v1.GetDigestRequest
-	24, // 23: curve.nbd.chunk.v1.Chunk.MendChunk:input_type -> curve.nbd.chunk.v1.MendChunkRequest
-	26, // 24: curve.nbd.chunk.v1.Chunk.GetVersions:input_type -> curve.nbd.chunk.v1.GetVersionsRequest
-	28, // 25: curve.nbd.chunk.v1.Chunk.StepSnapshot:input_type -> curve.nbd.chunk.v1.StepSnapshotRequest
-	2,  // 26: curve.nbd.chunk.v1.Chunk.GetExtents:output_type -> curve.nbd.chunk.v1.GetExtentsReply
-	4,  // 27: curve.nbd.chunk.v1.Chunk.GetUsage:output_type -> curve.nbd.chunk.v1.GetUsageReply
-	6,  // 28: curve.nbd.chunk.v1.Chunk.ListChunks:output_type -> curve.nbd.chunk.v1.ListChunksReply
-	8,  // 29: curve.nbd.chunk.v1.Chunk.DeleteChunks:output_type -> curve.nbd.chunk.v1.DeleteChunksReply
-	10, // 30: curve.nbd.chunk.v1.Chunk.ExportChunk:output_type -> curve.nbd.chunk.v1.ExportChunkReply
-	12, // 31: curve.nbd.chunk.v1.Chunk.TransferLeader:output_type -> curve.nbd.chunk.v1.TransferLeaderReply
-	14, // 32: curve.nbd.chunk.v1.Chunk.GetServerStatus:output_type -> curve.nbd.chunk.v1.ServerStatus
-	16, // 33: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:output_type -> curve.nbd.chunk.v1.SnapshotCopysetReply
-	18, // 34: curve.nbd.chunk.v1.Chunk.ScrubCopyset:output_type -> curve.nbd.chunk.v1.ScrubCopysetReply
-	20, // 35: curve.nbd.chunk.v1.Chunk.GetHistory:output_type -> curve.nbd.chunk.v1.GetHistoryReply
-	23, // 36: curve.nbd.chunk.v1.Chunk.GetDigest:output_type -> curve.nbd.chunk.v1.Digest
-	25, // 37: curve.nbd.chunk.v1.Chunk.MendChunk:output_type -> curve.nbd.chunk.v1.MendChunkReply
-	27, // 38: curve.nbd.chunk.v1.Chunk.GetVersions:output_type -> curve.nbd.chunk.v1.GetVersionsReply
-	29, // 39: curve.nbd.chunk.v1.Chunk.StepSnapshot:output_type -> curve.nbd.chunk.v1.StepSnapshotReply
-	26, // [26:40] is the sub-list for method output_type
-	12, // [12:26] is the sub-list for method input_type
+	7,  // 15: curve.nbd.chunk.v1.Chunk.FindDeleted:input_type -> curve.nbd.chunk.v1.FindDeletedRequest
+	9,  // 16: curve.nbd.chunk.v1.Chunk.DeleteChunks:input_type -> curve.nbd.chunk.v1.DeleteChunksRequest
+	11, // 17: curve.nbd.chunk.v1.Chunk.ExportChunk:input_type -> curve.nbd.chunk.v1.ExportChunkRequest
+	13, // 18: curve.nbd.chunk.v1.Chunk.TransferLeader:input_type -> curve.nbd.chunk.v1.TransferLeaderRequest
+	15, // 19: curve.nbd.chunk.v1.Chunk.GetServerStatus:input_type -> curve.nbd.chunk.v1.GetServerStatusRequest
+	17, // 20: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:input_type -> curve.nbd.chunk.v1.SnapshotCopysetRequest
+	19, // 21: curve.nbd.chunk.v1.Chunk.ScrubCopyset:input_type -> curve.nbd.chunk.v1.ScrubCopysetRequest
+	21, // 22: curve.nbd.chunk.v1.Chunk.GetHistory:input_type -> curve.nbd.chunk.v1.GetHistoryRequest
+	24, // 23: curve.nbd.chunk.v1.Chunk.GetDigest:input_type -> curve.nbd.chunk.v1.GetDigestRequest
+	26, // 24: curve.nbd.chunk.v1.Chunk.MendChunk:input_type -> curve.nbd.chunk.v1.MendChunkRequest
+	28, // 25: curve.nbd.chunk.v1.Chunk.GetVersions:input_type -> curve.nbd.chunk.v1.GetVersionsRequest
+	30, // 26: curve.nbd.chunk.v1.Chunk.StepSnapshot:input_type -> curve.nbd.chunk.v1.StepSnapshotRequest
+	2,  // 27: curve.nbd.chunk.v1.Chunk.GetExtents:output_type -> curve.nbd.chunk.v1.GetExtentsReply
+	4,  // 28: curve.nbd.chunk.v1.Chunk.GetUsage:output_type -> curve.nbd.chunk.v1.GetUsageReply
+	6,  // 29: curve.nbd.chunk.v1.Chunk.ListChunks:output_type -> curve.nbd.chunk.v1.ListChunksReply
+	8,  // 30: curve.nbd.chunk.v1.Chunk.FindDeleted:output_type -> curve.nbd.chunk.v1.FindDeletedReply
+	10, // 31: curve.nbd.chunk.v1.Chunk.DeleteChunks:output_type -> curve.nbd.chunk.v1.DeleteChunksReply
+	12, // 32: curve.nbd.chunk.v1.Chunk.ExportChunk:output_type -> curve.nbd.chunk.v1.ExportChunkReply
+	14, // 33: curve.nbd.chunk.v1.Chunk.TransferLeader:output_type -> curve.nbd.chunk.v1.TransferLeaderReply
+	16, // 34: curve.nbd.chunk.v1.Chunk.GetServerStatus:output_type -> curve.nbd.chunk.v1.ServerStatus
+	18, // 35: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:output_type -> curve.nbd.chunk.v1.SnapshotCopysetReply
+	20, // 36: curve.nbd.chunk.v1.Chunk.ScrubCopyset:output_type -> curve.nbd.chunk.v1.ScrubCopysetReply
+	22, // 37: curve.nbd.chunk.v1.Chunk.GetHistory:output_type -> curve.nbd.chunk.v1.GetHistoryReply
+	25, // 38: curve.nbd.chunk.v1.Chunk.GetDigest:output_type -> curve.nbd.chunk.v1.Digest
+	27, // 39: curve.nbd.chunk.v1.Chunk.MendChunk:output_type -> curve.nbd.chunk.v1.MendChunkReply
+	29, // 40: curve.nbd.chunk.v1.Chunk.GetVersions:output_type -> curve.nbd.chunk.v1.GetVersionsReply
+	31, // 41: curve.nbd.chunk.v1.Chunk.StepSnapshot:output_type -> curve.nbd.chunk.v1.StepSnapshotReply
+	27, // [27:42] is the sub-list for method output_type
+	12, // [12:27] is the sub-list for method input_type
 	12, // [12:12] is the sub-list for extension type_name
 	12, // [12:12] is the sub-list for extension extendee
 	0,  // [0:12] is the sub-list for field type_name
@@ -2210,7 +2317,7 @@ func file_backend_pb_chunk_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_chunk_proto_rawDesc), len(file_backend_pb_chunk_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   33,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

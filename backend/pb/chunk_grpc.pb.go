@@ -28,6 +28,7 @@ const (
 	Chunk_GetExtents_FullMethodName      = "/curve.nbd.chunk.v1.Chunk/GetExtents"
 	Chunk_GetUsage_FullMethodName        = "/curve.nbd.chunk.v1.Chunk/GetUsage"
 	Chunk_ListChunks_FullMethodName      = "/curve.nbd.chunk.v1.Chunk/ListChunks"
+	Chunk_FindDeleted_FullMethodName     = "/curve.nbd.chunk.v1.Chunk/FindDeleted"
 	Chunk_DeleteChunks_FullMethodName    = "/curve.nbd.chunk.v1.Chunk/DeleteChunks"
 	Chunk_ExportChunk_FullMethodName     = "/curve.nbd.chunk.v1.Chunk/ExportChunk"
 	Chunk_TransferLeader_FullMethodName  = "/curve.nbd.chunk.v1.Chunk/TransferLeader"
@@ -45,10 +46,11 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type ChunkClient interface {
-	// GetExtents, GetUsage, ListChunks and DeleteChunks are served by the copyset's leader only.
+	// GetExtents, GetUsage, ListChunks, FindDeleted and DeleteChunks are served by the copyset's leader only.
 	GetExtents(ctx context.Context, in *GetExtentsRequest, opts ...grpc.CallOption) (*GetExtentsReply, error)
 	GetUsage(ctx context.Context, in *GetUsageRequest, opts ...grpc.CallOption) (*GetUsageReply, error)
 	ListChunks(ctx context.Context, in *ListChunksRequest, opts ...grpc.CallOption) (*ListChunksReply, error)
+	FindDeleted(ctx context.Context, in *FindDeletedRequest, opts ...grpc.CallOption) (*FindDeletedReply, error)
 	DeleteChunks(ctx context.Context, in *DeleteChunksRequest, opts ...grpc.CallOption) (*DeleteChunksReply, error)
 	// ExportChunk gives blocks of one chunk to another replica. The last message
 	// carries `done` and no blocks.
@@ -106,6 +108,16 @@ func (c *chunkClient) ListChunks(ctx context.Context, in *ListChunksRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListChunksReply)
 	err := c.cc.Invoke(ctx, Chunk_ListChunks_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *chunkClient) FindDeleted(ctx context.Context, in *FindDeletedRequest, opts ...grpc.CallOption) (*FindDeletedReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FindDeletedReply)
+	err := c.cc.Invoke(ctx, Chunk_FindDeleted_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -235,10 +247,11 @@ func (c *chunkClient) StepSnapshot(ctx context.Context, in *StepSnapshotRequest,
 // All implementations must embed UnimplementedChunkServer
 // for forward compatibility.
 type ChunkServer interface {
-	// GetExtents, GetUsage, ListChunks and DeleteChunks are served by the copyset's leader only.
+	// GetExtents, GetUsage, ListChunks, FindDeleted and DeleteChunks are served by the copyset's leader only.
 	GetExtents(context.Context, *GetExtentsRequest) (*GetExtentsReply, error)
 	GetUsage(context.Context, *GetUsageRequest) (*GetUsageReply, error)
 	ListChunks(context.Context, *ListChunksRequest) (*ListChunksReply, error)
+	FindDeleted(context.Context, *FindDeletedRequest) (*FindDeletedReply, error)
 	DeleteChunks(context.Context, *DeleteChunksRequest) (*DeleteChunksReply, error)
 	// ExportChunk gives blocks of one chunk to another replica. The last message
 	// carries `done` and no blocks.
@@ -280,6 +293,9 @@ func (UnimplementedChunkServer) GetUsage(context.Context, *GetUsageRequest) (*Ge
 }
 func (UnimplementedChunkServer) ListChunks(context.Context, *ListChunksRequest) (*ListChunksReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListChunks not implemented")
+}
+func (UnimplementedChunkServer) FindDeleted(context.Context, *FindDeletedRequest) (*FindDeletedReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method FindDeleted not implemented")
 }
 func (UnimplementedChunkServer) DeleteChunks(context.Context, *DeleteChunksRequest) (*DeleteChunksReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteChunks not implemented")
@@ -385,6 +401,24 @@ func _Chunk_ListChunks_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ChunkServer).ListChunks(ctx, req.(*ListChunksRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Chunk_FindDeleted_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FindDeletedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ChunkServer).FindDeleted(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Chunk_FindDeleted_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ChunkServer).FindDeleted(ctx, req.(*FindDeletedRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -598,6 +632,10 @@ var Chunk_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListChunks",
 			Handler:    _Chunk_ListChunks_Handler,
+		},
+		{
+			MethodName: "FindDeleted",
+			Handler:    _Chunk_FindDeleted_Handler,
 		},
 		{
 			MethodName: "DeleteChunks",

@@ -1866,7 +1866,11 @@ type ResumeVolumeRequest struct {
 	Segments []*Segment             `protobuf:"bytes,4,rep,name=segments,proto3" json:"segments,omitempty"`
 	More     bool                   `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"`
 	// It may have grown since the backup.
-	SizeBytes     int64 `protobuf:"varint,6,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	SizeBytes int64 `protobuf:"varint,6,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// The volume as it was opened. Older programs send none.
+	Opened *Volume `protobuf:"bytes,7,opt,name=opened,proto3" json:"opened,omitempty"`
+	// The open has flattened it since.
+	Flattened     bool `protobuf:"varint,8,opt,name=flattened,proto3" json:"flattened,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1941,6 +1945,20 @@ func (x *ResumeVolumeRequest) GetSizeBytes() int64 {
 		return x.SizeBytes
 	}
 	return 0
+}
+
+func (x *ResumeVolumeRequest) GetOpened() *Volume {
+	if x != nil {
+		return x.Opened
+	}
+	return nil
+}
+
+func (x *ResumeVolumeRequest) GetFlattened() bool {
+	if x != nil {
+		return x.Flattened
+	}
+	return false
 }
 
 type ResumeVolumeReply struct {
@@ -4426,9 +4444,10 @@ func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
 type Restore struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// When the backup was made, and when it was restored.
-	BackupAtNs    int64                  `protobuf:"varint,1,opt,name=backup_at_ns,json=backupAtNs,proto3" json:"backup_at_ns,omitempty"`
-	AtNs          int64                  `protobuf:"varint,2,opt,name=at_ns,json=atNs,proto3" json:"at_ns,omitempty"`
-	Newer         []*Restore_NewerChunks `protobuf:"bytes,3,rep,name=newer,proto3" json:"newer,omitempty"`
+	BackupAtNs    int64                     `protobuf:"varint,1,opt,name=backup_at_ns,json=backupAtNs,proto3" json:"backup_at_ns,omitempty"`
+	AtNs          int64                     `protobuf:"varint,2,opt,name=at_ns,json=atNs,proto3" json:"at_ns,omitempty"`
+	Newer         []*Restore_NewerChunks    `protobuf:"bytes,3,rep,name=newer,proto3" json:"newer,omitempty"`
+	Obsolete      []*Restore_ObsoleteRecord `protobuf:"bytes,4,rep,name=obsolete,proto3" json:"obsolete,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4480,6 +4499,13 @@ func (x *Restore) GetAtNs() int64 {
 func (x *Restore) GetNewer() []*Restore_NewerChunks {
 	if x != nil {
 		return x.Newer
+	}
+	return nil
+}
+
+func (x *Restore) GetObsolete() []*Restore_ObsoleteRecord {
+	if x != nil {
+		return x.Obsolete
 	}
 	return nil
 }
@@ -4562,9 +4588,12 @@ type Member struct {
 	Id      uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Address string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	// Members without a vote are about to get one.
-	Voter         bool `protobuf:"varint,3,opt,name=voter,proto3" json:"voter,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Voter bool `protobuf:"varint,3,opt,name=voter,proto3" json:"voter,omitempty"`
+	// Since when the one that answers misses it, and sees it without a vote. 0 if it does not.
+	LostSinceNs    int64 `protobuf:"varint,4,opt,name=lost_since_ns,json=lostSinceNs,proto3" json:"lost_since_ns,omitempty"`
+	JoiningSinceNs int64 `protobuf:"varint,5,opt,name=joining_since_ns,json=joiningSinceNs,proto3" json:"joining_since_ns,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
@@ -4616,6 +4645,20 @@ func (x *Member) GetVoter() bool {
 		return x.Voter
 	}
 	return false
+}
+
+func (x *Member) GetLostSinceNs() int64 {
+	if x != nil {
+		return x.LostSinceNs
+	}
+	return 0
+}
+
+func (x *Member) GetJoiningSinceNs() int64 {
+	if x != nil {
+		return x.JoiningSinceNs
+	}
+	return 0
 }
 
 type WhoRequest struct {
@@ -4691,8 +4734,9 @@ type MemberList struct {
 	Term          uint64    `protobuf:"varint,5,opt,name=term,proto3" json:"term,omitempty"`
 	Members       []*Member `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"`
 	// What is wrong with the one that answers, in words.
-	Trouble string `protobuf:"bytes,7,opt,name=trouble,proto3" json:"trouble,omitempty"`
-	Cluster string `protobuf:"bytes,8,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Trouble        string `protobuf:"bytes,7,opt,name=trouble,proto3" json:"trouble,omitempty"`
+	TroubleSinceNs int64  `protobuf:"varint,15,opt,name=trouble_since_ns,json=troubleSinceNs,proto3" json:"trouble_since_ns,omitempty"`
+	Cluster        string `protobuf:"bytes,8,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	// The entry with the newest members that it knows.
 	Configuration uint64 `protobuf:"varint,10,opt,name=configuration,proto3" json:"configuration,omitempty"`
 	// The one that answers leads, and its metadata lack changes that the caller has.
@@ -4780,6 +4824,13 @@ func (x *MemberList) GetTrouble() string {
 		return x.Trouble
 	}
 	return ""
+}
+
+func (x *MemberList) GetTroubleSinceNs() int64 {
+	if x != nil {
+		return x.TroubleSinceNs
+	}
+	return 0
 }
 
 func (x *MemberList) GetCluster() string {
@@ -6404,6 +6455,67 @@ func (x *RenewReply_Update) GetResume() bool {
 	return false
 }
 
+// ObsoleteRecord is a backend.ObsoleteRecord.
+type Restore_ObsoleteRecord struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Fate          string                 `protobuf:"bytes,3,opt,name=fate,proto3" json:"fate,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Restore_ObsoleteRecord) Reset() {
+	*x = Restore_ObsoleteRecord{}
+	mi := &file_backend_pb_mds_proto_msgTypes[106]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Restore_ObsoleteRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Restore_ObsoleteRecord) ProtoMessage() {}
+
+func (x *Restore_ObsoleteRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[106]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Restore_ObsoleteRecord.ProtoReflect.Descriptor instead.
+func (*Restore_ObsoleteRecord) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71, 0}
+}
+
+func (x *Restore_ObsoleteRecord) GetVolume() uint64 {
+	if x != nil {
+		return x.Volume
+	}
+	return 0
+}
+
+func (x *Restore_ObsoleteRecord) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *Restore_ObsoleteRecord) GetFate() string {
+	if x != nil {
+		return x.Fate
+	}
+	return ""
+}
+
 // NewerChunks are chunks of one volume that are in none of its segments, or of one that the
 // metadata do not know.
 type Restore_NewerChunks struct {
@@ -6420,7 +6532,7 @@ type Restore_NewerChunks struct {
 
 func (x *Restore_NewerChunks) Reset() {
 	*x = Restore_NewerChunks{}
-	mi := &file_backend_pb_mds_proto_msgTypes[106]
+	mi := &file_backend_pb_mds_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6432,7 +6544,7 @@ func (x *Restore_NewerChunks) String() string {
 func (*Restore_NewerChunks) ProtoMessage() {}
 
 func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[106]
+	mi := &file_backend_pb_mds_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6445,7 +6557,7 @@ func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore_NewerChunks.ProtoReflect.Descriptor instead.
 func (*Restore_NewerChunks) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71, 1}
 }
 
 func (x *Restore_NewerChunks) GetVolume() uint64 {
@@ -6487,7 +6599,7 @@ type GetChangesReply_Entry struct {
 
 func (x *GetChangesReply_Entry) Reset() {
 	*x = GetChangesReply_Entry{}
-	mi := &file_backend_pb_mds_proto_msgTypes[107]
+	mi := &file_backend_pb_mds_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6499,7 +6611,7 @@ func (x *GetChangesReply_Entry) String() string {
 func (*GetChangesReply_Entry) ProtoMessage() {}
 
 func (x *GetChangesReply_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[107]
+	mi := &file_backend_pb_mds_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6546,7 +6658,7 @@ type Explanation_Verdict struct {
 
 func (x *Explanation_Verdict) Reset() {
 	*x = Explanation_Verdict{}
-	mi := &file_backend_pb_mds_proto_msgTypes[108]
+	mi := &file_backend_pb_mds_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6558,7 +6670,7 @@ func (x *Explanation_Verdict) String() string {
 func (*Explanation_Verdict) ProtoMessage() {}
 
 func (x *Explanation_Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[108]
+	mi := &file_backend_pb_mds_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6737,7 +6849,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x04mark\x18\x03 \x01(\x06R\x04mark\x12\x12\n" +
 	"\x04open\x18\x04 \x01(\rR\x04open\x12\x12\n" +
 	"\x04free\x18\x05 \x01(\bR\x04free\x12\x16\n" +
-	"\x06resume\x18\x06 \x01(\bR\x06resume\"\xc3\x01\n" +
+	"\x06resume\x18\x06 \x01(\bR\x06resume\"\x93\x02\n" +
 	"\x13ResumeVolumeRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x14\n" +
@@ -6745,7 +6857,9 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\bsegments\x18\x04 \x03(\v2\x19.curve.nbd.mds.v1.SegmentR\bsegments\x12\x12\n" +
 	"\x04more\x18\x05 \x01(\bR\x04more\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x06 \x01(\x03R\tsizeBytes\"\x13\n" +
+	"size_bytes\x18\x06 \x01(\x03R\tsizeBytes\x120\n" +
+	"\x06opened\x18\a \x01(\v2\x18.curve.nbd.mds.v1.VolumeR\x06opened\x12\x1c\n" +
+	"\tflattened\x18\b \x01(\bR\tflattened\"\x13\n" +
 	"\x11ResumeVolumeReply\"(\n" +
 	"\x10KeepAliveRequest\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\fR\x05owner\"\x10\n" +
@@ -6928,28 +7042,35 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x13RetireServerRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\"\x13\n" +
 	"\x11RetireServerReply\"\x13\n" +
-	"\x11GetRestoreRequest\"\xe6\x01\n" +
+	"\x11GetRestoreRequest\"\xfe\x02\n" +
 	"\aRestore\x12 \n" +
 	"\fbackup_at_ns\x18\x01 \x01(\x03R\n" +
 	"backupAtNs\x12\x13\n" +
 	"\x05at_ns\x18\x02 \x01(\x03R\x04atNs\x12;\n" +
-	"\x05newer\x18\x03 \x03(\v2%.curve.nbd.mds.v1.Restore.NewerChunksR\x05newer\x1ag\n" +
+	"\x05newer\x18\x03 \x03(\v2%.curve.nbd.mds.v1.Restore.NewerChunksR\x05newer\x12D\n" +
+	"\bobsolete\x18\x04 \x03(\v2(.curve.nbd.mds.v1.Restore.ObsoleteRecordR\bobsolete\x1aP\n" +
+	"\x0eObsoleteRecord\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
+	"\x04fate\x18\x03 \x01(\tR\x04fate\x1ag\n" +
 	"\vNewerChunks\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x16\n" +
 	"\x06chunks\x18\x03 \x01(\x03R\x06chunks\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\"\x16\n" +
 	"\x14AcceptRestoreRequest\"\x14\n" +
-	"\x12AcceptRestoreReply\"H\n" +
+	"\x12AcceptRestoreReply\"\x96\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x14\n" +
-	"\x05voter\x18\x03 \x01(\bR\x05voter\"z\n" +
+	"\x05voter\x18\x03 \x01(\bR\x05voter\x12\"\n" +
+	"\rlost_since_ns\x18\x04 \x01(\x03R\vlostSinceNs\x12(\n" +
+	"\x10joining_since_ns\x18\x05 \x01(\x03R\x0ejoiningSinceNs\"z\n" +
 	"\n" +
 	"WhoRequest\x126\n" +
 	"\bmetadata\x18\x01 \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x1a\n" +
-	"\bexpected\x18\x03 \x01(\rR\bexpected\"\xc9\x02\n" +
+	"\bexpected\x18\x03 \x01(\rR\bexpected\"\xf3\x02\n" +
 	"\n" +
 	"MemberList\x12\x12\n" +
 	"\x04self\x18\x01 \x01(\rR\x04self\x12\x18\n" +
@@ -6958,7 +7079,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x0eleader_address\x18\x04 \x01(\tR\rleaderAddress\x12\x12\n" +
 	"\x04term\x18\x05 \x01(\x04R\x04term\x122\n" +
 	"\amembers\x18\x06 \x03(\v2\x18.curve.nbd.mds.v1.MemberR\amembers\x12\x18\n" +
-	"\atrouble\x18\a \x01(\tR\atrouble\x12\x18\n" +
+	"\atrouble\x18\a \x01(\tR\atrouble\x12(\n" +
+	"\x10trouble_since_ns\x18\x0f \x01(\x03R\x0etroubleSinceNs\x12\x18\n" +
 	"\acluster\x18\b \x01(\tR\acluster\x12$\n" +
 	"\rconfiguration\x18\n" +
 	" \x01(\x04R\rconfiguration\x12\x14\n" +
@@ -7133,7 +7255,7 @@ func file_backend_pb_mds_proto_rawDescGZIP() []byte {
 }
 
 var file_backend_pb_mds_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 109)
+var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 110)
 var file_backend_pb_mds_proto_goTypes = []any{
 	(OpenMode)(0),                  // 0: curve.nbd.mds.v1.OpenMode
 	(*Geometry)(nil),               // 1: curve.nbd.mds.v1.Geometry
@@ -7242,9 +7364,10 @@ var file_backend_pb_mds_proto_goTypes = []any{
 	(*RenewRequest_Open)(nil),      // 104: curve.nbd.mds.v1.RenewRequest.Open
 	(*RenewRequest_Stall)(nil),     // 105: curve.nbd.mds.v1.RenewRequest.Stall
 	(*RenewReply_Update)(nil),      // 106: curve.nbd.mds.v1.RenewReply.Update
-	(*Restore_NewerChunks)(nil),    // 107: curve.nbd.mds.v1.Restore.NewerChunks
-	(*GetChangesReply_Entry)(nil),  // 108: curve.nbd.mds.v1.GetChangesReply.Entry
-	(*Explanation_Verdict)(nil),    // 109: curve.nbd.mds.v1.Explanation.Verdict
+	(*Restore_ObsoleteRecord)(nil), // 107: curve.nbd.mds.v1.Restore.ObsoleteRecord
+	(*Restore_NewerChunks)(nil),    // 108: curve.nbd.mds.v1.Restore.NewerChunks
+	(*GetChangesReply_Entry)(nil),  // 109: curve.nbd.mds.v1.GetChangesReply.Entry
+	(*Explanation_Verdict)(nil),    // 110: curve.nbd.mds.v1.Explanation.Verdict
 }
 var file_backend_pb_mds_proto_depIdxs = []int32{
 	1,   // 0: curve.nbd.mds.v1.Volume.geometry:type_name -> curve.nbd.mds.v1.Geometry
@@ -7259,142 +7382,144 @@ var file_backend_pb_mds_proto_depIdxs = []int32{
 	104, // 9: curve.nbd.mds.v1.RenewRequest.opens:type_name -> curve.nbd.mds.v1.RenewRequest.Open
 	106, // 10: curve.nbd.mds.v1.RenewReply.updates:type_name -> curve.nbd.mds.v1.RenewReply.Update
 	38,  // 11: curve.nbd.mds.v1.ResumeVolumeRequest.segments:type_name -> curve.nbd.mds.v1.Segment
-	38,  // 12: curve.nbd.mds.v1.SegmentPage.segments:type_name -> curve.nbd.mds.v1.Segment
-	45,  // 13: curve.nbd.mds.v1.RecordPage.records:type_name -> curve.nbd.mds.v1.Record
-	55,  // 14: curve.nbd.mds.v1.ServerList.servers:type_name -> curve.nbd.mds.v1.Server
-	60,  // 15: curve.nbd.mds.v1.RegisterRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	58,  // 16: curve.nbd.mds.v1.HeartbeatRequest.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	60,  // 17: curve.nbd.mds.v1.HeartbeatRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	55,  // 18: curve.nbd.mds.v1.HeartbeatReply.servers:type_name -> curve.nbd.mds.v1.Server
-	61,  // 19: curve.nbd.mds.v1.HeartbeatReply.instructions:type_name -> curve.nbd.mds.v1.Instruction
-	60,  // 20: curve.nbd.mds.v1.HeartbeatReply.metadata:type_name -> curve.nbd.mds.v1.Progress
-	44,  // 21: curve.nbd.mds.v1.CopysetDescription.copyset:type_name -> curve.nbd.mds.v1.Copyset
-	58,  // 22: curve.nbd.mds.v1.CopysetDescription.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	65,  // 23: curve.nbd.mds.v1.CopysetList.copysets:type_name -> curve.nbd.mds.v1.CopysetDescription
-	107, // 24: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
-	60,  // 25: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	75,  // 26: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
-	75,  // 27: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
-	60,  // 28: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
-	108, // 29: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
-	94,  // 30: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
-	60,  // 31: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
-	109, // 32: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
-	105, // 33: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
-	3,   // 34: curve.nbd.mds.v1.RenewReply.Update.volume:type_name -> curve.nbd.mds.v1.Volume
-	4,   // 35: curve.nbd.mds.v1.Meta.CreateVolume:input_type -> curve.nbd.mds.v1.CreateVolumeRequest
-	5,   // 36: curve.nbd.mds.v1.Meta.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	16,  // 37: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
-	18,  // 38: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
-	19,  // 39: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
-	20,  // 40: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
-	21,  // 41: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
-	10,  // 42: curve.nbd.mds.v1.Meta.CutSnapshots:input_type -> curve.nbd.mds.v1.CutSnapshotsRequest
-	11,  // 43: curve.nbd.mds.v1.Meta.ListSnapshots:input_type -> curve.nbd.mds.v1.ListSnapshotsRequest
-	12,  // 44: curve.nbd.mds.v1.Meta.DropSnapshot:input_type -> curve.nbd.mds.v1.DropSnapshotRequest
-	14,  // 45: curve.nbd.mds.v1.Meta.MarkRollback:input_type -> curve.nbd.mds.v1.MarkRollbackRequest
-	6,   // 46: curve.nbd.mds.v1.Meta.CloneVolume:input_type -> curve.nbd.mds.v1.CloneVolumeRequest
-	7,   // 47: curve.nbd.mds.v1.Meta.GetSource:input_type -> curve.nbd.mds.v1.GetSourceRequest
-	8,   // 48: curve.nbd.mds.v1.Meta.DetachSource:input_type -> curve.nbd.mds.v1.DetachSourceRequest
-	22,  // 49: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
-	23,  // 50: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
-	24,  // 51: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
-	26,  // 52: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
-	28,  // 53: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
-	30,  // 54: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
-	34,  // 55: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
-	32,  // 56: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
-	36,  // 57: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
-	39,  // 58: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
-	40,  // 59: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
-	41,  // 60: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
-	43,  // 61: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
-	46,  // 62: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
-	47,  // 63: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
-	49,  // 64: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
-	51,  // 65: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
-	53,  // 66: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
-	57,  // 67: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
-	59,  // 68: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
-	63,  // 69: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
-	64,  // 70: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
-	67,  // 71: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
-	69,  // 72: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
-	71,  // 73: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
-	73,  // 74: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
-	86,  // 75: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
-	88,  // 76: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
-	96,  // 77: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
-	98,  // 78: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
-	100, // 79: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
-	102, // 80: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
-	76,  // 81: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
-	78,  // 82: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
-	80,  // 83: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
-	82,  // 84: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
-	84,  // 85: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
-	90,  // 86: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
-	92,  // 87: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
-	95,  // 88: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
-	3,   // 89: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 90: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
-	17,  // 91: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 92: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 93: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 94: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 95: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
-	17,  // 96: curve.nbd.mds.v1.Meta.CutSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	17,  // 97: curve.nbd.mds.v1.Meta.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	13,  // 98: curve.nbd.mds.v1.Meta.DropSnapshot:output_type -> curve.nbd.mds.v1.DropSnapshotReply
-	15,  // 99: curve.nbd.mds.v1.Meta.MarkRollback:output_type -> curve.nbd.mds.v1.MarkRollbackReply
-	3,   // 100: curve.nbd.mds.v1.Meta.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 101: curve.nbd.mds.v1.Meta.GetSource:output_type -> curve.nbd.mds.v1.Volume
-	9,   // 102: curve.nbd.mds.v1.Meta.DetachSource:output_type -> curve.nbd.mds.v1.DetachSourceReply
-	17,  // 103: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 104: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
-	25,  // 105: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
-	27,  // 106: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
-	29,  // 107: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
-	31,  // 108: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
-	35,  // 109: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
-	33,  // 110: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
-	37,  // 111: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
-	38,  // 112: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
-	38,  // 113: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
-	42,  // 114: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
-	44,  // 115: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
-	45,  // 116: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
-	48,  // 117: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
-	50,  // 118: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
-	52,  // 119: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
-	54,  // 120: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
-	55,  // 121: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
-	62,  // 122: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
-	56,  // 123: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
-	66,  // 124: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
-	68,  // 125: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
-	70,  // 126: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
-	72,  // 127: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
-	74,  // 128: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
-	87,  // 129: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
-	89,  // 130: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
-	97,  // 131: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
-	99,  // 132: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
-	101, // 133: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
-	103, // 134: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
-	77,  // 135: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
-	79,  // 136: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
-	81,  // 137: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
-	83,  // 138: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
-	85,  // 139: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
-	91,  // 140: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
-	93,  // 141: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
-	85,  // 142: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
-	89,  // [89:143] is the sub-list for method output_type
-	35,  // [35:89] is the sub-list for method input_type
-	35,  // [35:35] is the sub-list for extension type_name
-	35,  // [35:35] is the sub-list for extension extendee
-	0,   // [0:35] is the sub-list for field type_name
+	3,   // 12: curve.nbd.mds.v1.ResumeVolumeRequest.opened:type_name -> curve.nbd.mds.v1.Volume
+	38,  // 13: curve.nbd.mds.v1.SegmentPage.segments:type_name -> curve.nbd.mds.v1.Segment
+	45,  // 14: curve.nbd.mds.v1.RecordPage.records:type_name -> curve.nbd.mds.v1.Record
+	55,  // 15: curve.nbd.mds.v1.ServerList.servers:type_name -> curve.nbd.mds.v1.Server
+	60,  // 16: curve.nbd.mds.v1.RegisterRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	58,  // 17: curve.nbd.mds.v1.HeartbeatRequest.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	60,  // 18: curve.nbd.mds.v1.HeartbeatRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	55,  // 19: curve.nbd.mds.v1.HeartbeatReply.servers:type_name -> curve.nbd.mds.v1.Server
+	61,  // 20: curve.nbd.mds.v1.HeartbeatReply.instructions:type_name -> curve.nbd.mds.v1.Instruction
+	60,  // 21: curve.nbd.mds.v1.HeartbeatReply.metadata:type_name -> curve.nbd.mds.v1.Progress
+	44,  // 22: curve.nbd.mds.v1.CopysetDescription.copyset:type_name -> curve.nbd.mds.v1.Copyset
+	58,  // 23: curve.nbd.mds.v1.CopysetDescription.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	65,  // 24: curve.nbd.mds.v1.CopysetList.copysets:type_name -> curve.nbd.mds.v1.CopysetDescription
+	108, // 25: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
+	107, // 26: curve.nbd.mds.v1.Restore.obsolete:type_name -> curve.nbd.mds.v1.Restore.ObsoleteRecord
+	60,  // 27: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	75,  // 28: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
+	75,  // 29: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
+	60,  // 30: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
+	109, // 31: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
+	94,  // 32: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
+	60,  // 33: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
+	110, // 34: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
+	105, // 35: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
+	3,   // 36: curve.nbd.mds.v1.RenewReply.Update.volume:type_name -> curve.nbd.mds.v1.Volume
+	4,   // 37: curve.nbd.mds.v1.Meta.CreateVolume:input_type -> curve.nbd.mds.v1.CreateVolumeRequest
+	5,   // 38: curve.nbd.mds.v1.Meta.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	16,  // 39: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
+	18,  // 40: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
+	19,  // 41: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
+	20,  // 42: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
+	21,  // 43: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
+	10,  // 44: curve.nbd.mds.v1.Meta.CutSnapshots:input_type -> curve.nbd.mds.v1.CutSnapshotsRequest
+	11,  // 45: curve.nbd.mds.v1.Meta.ListSnapshots:input_type -> curve.nbd.mds.v1.ListSnapshotsRequest
+	12,  // 46: curve.nbd.mds.v1.Meta.DropSnapshot:input_type -> curve.nbd.mds.v1.DropSnapshotRequest
+	14,  // 47: curve.nbd.mds.v1.Meta.MarkRollback:input_type -> curve.nbd.mds.v1.MarkRollbackRequest
+	6,   // 48: curve.nbd.mds.v1.Meta.CloneVolume:input_type -> curve.nbd.mds.v1.CloneVolumeRequest
+	7,   // 49: curve.nbd.mds.v1.Meta.GetSource:input_type -> curve.nbd.mds.v1.GetSourceRequest
+	8,   // 50: curve.nbd.mds.v1.Meta.DetachSource:input_type -> curve.nbd.mds.v1.DetachSourceRequest
+	22,  // 51: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
+	23,  // 52: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
+	24,  // 53: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
+	26,  // 54: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
+	28,  // 55: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
+	30,  // 56: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
+	34,  // 57: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
+	32,  // 58: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
+	36,  // 59: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
+	39,  // 60: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
+	40,  // 61: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
+	41,  // 62: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
+	43,  // 63: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
+	46,  // 64: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
+	47,  // 65: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
+	49,  // 66: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
+	51,  // 67: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
+	53,  // 68: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
+	57,  // 69: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
+	59,  // 70: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
+	63,  // 71: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
+	64,  // 72: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
+	67,  // 73: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
+	69,  // 74: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
+	71,  // 75: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
+	73,  // 76: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
+	86,  // 77: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
+	88,  // 78: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
+	96,  // 79: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
+	98,  // 80: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
+	100, // 81: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
+	102, // 82: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
+	76,  // 83: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
+	78,  // 84: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
+	80,  // 85: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
+	82,  // 86: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
+	84,  // 87: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
+	90,  // 88: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
+	92,  // 89: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
+	95,  // 90: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
+	3,   // 91: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 92: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
+	17,  // 93: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
+	3,   // 94: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 95: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 96: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 97: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
+	17,  // 98: curve.nbd.mds.v1.Meta.CutSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	17,  // 99: curve.nbd.mds.v1.Meta.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	13,  // 100: curve.nbd.mds.v1.Meta.DropSnapshot:output_type -> curve.nbd.mds.v1.DropSnapshotReply
+	15,  // 101: curve.nbd.mds.v1.Meta.MarkRollback:output_type -> curve.nbd.mds.v1.MarkRollbackReply
+	3,   // 102: curve.nbd.mds.v1.Meta.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 103: curve.nbd.mds.v1.Meta.GetSource:output_type -> curve.nbd.mds.v1.Volume
+	9,   // 104: curve.nbd.mds.v1.Meta.DetachSource:output_type -> curve.nbd.mds.v1.DetachSourceReply
+	17,  // 105: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
+	3,   // 106: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
+	25,  // 107: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
+	27,  // 108: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
+	29,  // 109: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
+	31,  // 110: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
+	35,  // 111: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
+	33,  // 112: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
+	37,  // 113: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
+	38,  // 114: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
+	38,  // 115: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
+	42,  // 116: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
+	44,  // 117: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
+	45,  // 118: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
+	48,  // 119: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
+	50,  // 120: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
+	52,  // 121: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
+	54,  // 122: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
+	55,  // 123: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
+	62,  // 124: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
+	56,  // 125: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
+	66,  // 126: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
+	68,  // 127: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
+	70,  // 128: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
+	72,  // 129: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
+	74,  // 130: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
+	87,  // 131: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
+	89,  // 132: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
+	97,  // 133: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
+	99,  // 134: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
+	101, // 135: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
+	103, // 136: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
+	77,  // 137: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
+	79,  // 138: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
+	81,  // 139: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
+	83,  // 140: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
+	85,  // 141: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
+	91,  // 142: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
+	93,  // 143: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
+	85,  // 144: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
+	91,  // [91:145] is the sub-list for method output_type
+	37,  // [37:91] is the sub-list for method input_type
+	37,  // [37:37] is the sub-list for extension type_name
+	37,  // [37:37] is the sub-list for extension extendee
+	0,   // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_backend_pb_mds_proto_init() }
@@ -7408,7 +7533,7 @@ func file_backend_pb_mds_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_mds_proto_rawDesc), len(file_backend_pb_mds_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   109,
+			NumMessages:   110,
 			NumExtensions: 0,
 			NumServices:   4,
 		},
