@@ -221,6 +221,9 @@ func (s *Server) shut(id backend.CopysetID, damage error) {
 
 // host opens a replica, which then serves.
 func (s *Server) host(rec hostedRecord, p past) error {
+	if p.givenUp {
+		return copyset.ErrGivenUp
+	}
 	id := rec.Copyset
 	group := s.raftLog.Group(id)
 	link := s.net.Group(id, group)

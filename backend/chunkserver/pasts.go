@@ -20,6 +20,8 @@ type past struct {
 	// back to older copies. The replica must not follow the leader: it may be the last one with what was
 	// acknowledged.
 	ahead bool
+	// givenUp: it lacks them because of `copyset recover`. A restored MDS may not know of that.
+	givenUp bool
 }
 
 // comparePasts compares what is here with what the leaders have.
@@ -42,6 +44,8 @@ func (s *Server) comparePasts(ctx context.Context) (map[backend.CopysetID]past, 
 		switch history, err := s.peers.history(ctx, leader, &pb.GetHistoryRequest{Copyset: uint32(id), Leading: true}); {
 		case err != nil:
 			s.log.Info("the leader does not tell its past", "copyset", uint32(id), "err", err)
+		case history.GaveUp(agreed):
+			pasts[id] = past{led: true, givenUp: true}
 		case !history.Has(agreed):
 			pasts[id] = past{led: true, ahead: true}
 		}
@@ -108,7 +112,6 @@ func (s *Server) reopen(id backend.CopysetID, p past) {
 	}
 	if err := s.host(hostedRecord{Copyset: id}, p); err != nil {
 		s.markDamaged(id, err)
-		return
 	}
 	s.trouble.Set("replica "+id.String(), "")
 	s.reportSoon()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 )
 
 func TestLastReplicaGoesOnAlone(t *testing.T) {
@@ -64,4 +65,42 @@ func TestReplicasThatWereGivenUpElectNobody(t *testing.T) {
 		}
 	}
 	c.want(1, 0, pattern(2, 4096))
+}
+
+// Two that were given up have gone on by themselves. They must not be taken for the last ones with what was
+// acknowledged: the advice would be to recover from them.
+func TestReplicaThatWasGivenUpCountsAsDamaged(t *testing.T) {
+	for _, cut := range []bool{false, true} {
+		alone := false
+		g := newRig(t, 3, func(o *Options) { o.Alone, o.TrailingLogs = alone, 1 })
+		c := g.client(1)
+		c.write(1, 0, pattern(1, 4096))
+		g.awaitAllApplied()
+		g.stop(3)
+		for range 20 {
+			c.write(1, 0, pattern(2, 4096))
+		}
+		g.awaitAllApplied()
+		old := g.members[1].replica.Load()
+		agreed, err := old.entry(old.Applied())
+		g.must(errors.Join(err, old.log.SetUint64(committedKey, agreed.Index)))
+		g.stop(1)
+		g.stop(2)
+		alone = true
+		survivor := g.restart(3)
+		alone = false
+		g.client(2).write(1, 0, pattern(3, 4096))
+		if cut {
+			g.must(survivor.Snapshot())
+		}
+		if h, err := survivor.History(); err != nil || !h.GaveUp(agreed) || h.GaveUp(h.Terms[0]) {
+			t.Errorf("%+v should have given up %+v, and nothing of its own: %v", h, agreed, err)
+		}
+		old = g.restart(1)
+		g.must(survivor.raft.Load().AddNonvoter(raftnet.PeerID(1), raftnet.PeerAddress(1), 0, 0).Error())
+		g.until("it has failed", func() bool { return old.failure() != nil })
+		if err := old.failure(); !errors.Is(err, ErrGivenUp) {
+			t.Errorf("log cut %v: %v", cut, err)
+		}
+	}
 }

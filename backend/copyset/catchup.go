@@ -30,6 +30,9 @@ func (r *Replica) install(from io.Reader) error {
 		return err
 	}
 	if have := r.applied.Load(); st.applied < have {
+		if r.missedRecovery() {
+			r.fail(ErrGivenUp)
+		}
 		// Clients rely on what is applied here, so the replica cannot go back.
 		return fmt.Errorf("%w: a raft snapshot of entry %d for a replica that has applied %d", backend.ErrInvalid, st.applied, have)
 	}

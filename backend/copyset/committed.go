@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 )
 
 // raft never takes back what a majority has agreed upon, unless a majority was set back to older copies of
@@ -88,7 +90,20 @@ func (r *Replica) checkTruncation(first, last uint64) error {
 	return err
 }
 
+// ErrGivenUp is the damage of a replica without which its copyset has gone on.
+var ErrGivenUp = fmt.Errorf("%w: the replica was given up when its copyset was recovered", backend.ErrChecksum)
+
+// missedRecovery says whether this replica has heard of an era of which it has no entry.
+func (r *Replica) missedRecovery() bool {
+	h, err := r.History()
+	return err == nil && len(h.Terms) > 0 && storedNumber(r.log, []byte(raftgroup.KeyTerm))/raftnet.EraTerms > h.era()
+}
+
+// setBack returns why the leader lacks changes that were agreed upon here.
 func (r *Replica) setBack(first, agreed uint64) error {
+	if r.missedRecovery() {
+		return ErrGivenUp
+	}
 	r.slog.Error("the others lack changes that they had agreed upon", "from", first, "to", agreed)
 	return fmt.Errorf("%w: it has changes that the others have lost: they were set back to older copies. "+
 		"To go on from this one, stop their chunkservers, and use `curve-nbd copyset recover %d`", backend.ErrInvalid, uint32(r.opts.ID))

@@ -66,6 +66,17 @@ func (h History) Has(e Entry) bool {
 	return newer == 0 || h.Terms[newer-1].Term == e.Term
 }
 
+// GaveUp says whether the history lacks an entry because an operator has chosen to go on without it.
+func (h History) GaveUp(e Entry) bool { return !h.Has(e) && h.era() > e.Term/raftnet.EraTerms }
+
+// era is that of the newest entry.
+func (h History) era() uint64 {
+	if len(h.Terms) == 0 {
+		return 0
+	}
+	return h.Terms[len(h.Terms)-1].Term / raftnet.EraTerms
+}
+
 // until returns the history up to an entry.
 func (h History) until(index uint64) History {
 	newer := sort.Search(len(h.Terms), func(i int) bool { return h.Terms[i].Index > index })
