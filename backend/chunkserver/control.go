@@ -139,6 +139,27 @@ func (c *control) ListChunks(_ context.Context, req *pb.ListChunksRequest) (*pb.
 	return reply, nil
 }
 
+// FindDeleted implements pb.ChunkServer.
+func (c *control) FindDeleted(ctx context.Context, req *pb.FindDeletedRequest) (*pb.FindDeletedReply, error) {
+	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))
+	if err != nil {
+		return nil, pb.ToStatus(err)
+	}
+	var ids []backend.VolumeID
+	for _, id := range req.GetVolumes() {
+		ids = append(ids, backend.VolumeID(id))
+	}
+	deleted, err := r.FindDeleted(ctx, ids)
+	if err != nil {
+		return nil, pb.ToStatus(stopping(err))
+	}
+	reply := new(pb.FindDeletedReply)
+	for _, id := range deleted {
+		reply.Volumes = append(reply.Volumes, uint64(id))
+	}
+	return reply, nil
+}
+
 // TransferLeader implements pb.ChunkServer.
 func (c *control) TransferLeader(ctx context.Context, req *pb.TransferLeaderRequest) (*pb.TransferLeaderReply, error) {
 	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))

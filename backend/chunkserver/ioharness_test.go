@@ -104,6 +104,10 @@ func (s *scripted) Export(_ context.Context, req copyset.ExportRequest, emit fun
 
 func (s *scripted) Versions(context.Context) (map[backend.VolumeID]uint32, error) { return nil, nil }
 
+func (s *scripted) FindDeleted(context.Context, []backend.VolumeID) ([]backend.VolumeID, error) {
+	return nil, nil
+}
+
 func (s *scripted) Step(context.Context, backend.SnapshotStep) error { return nil }
 
 func (s *scripted) ChunkIDs() []backend.ChunkID { return nil }

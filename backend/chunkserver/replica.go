@@ -22,6 +22,7 @@ type replica interface {
 	Delete(ctx context.Context, vol backend.VolumeID, chunks []backend.ChunkRef) error
 	DeleteBefore(ctx context.Context, vol backend.VolumeID, epoch backend.Epoch, chunks []backend.ChunkRef) error
 	List(after, upTo backend.ChunkID, n int) (chunks []backend.OwnedChunk, more bool, err error)
+	FindDeleted(ctx context.Context, ids []backend.VolumeID) ([]backend.VolumeID, error)
 	Export(ctx context.Context, req copyset.ExportRequest, emit func(copyset.Block) error) (copyset.ExportInfo, error)
 	ChunkIDs() []backend.ChunkID
 	Status() backend.ReplicaStatus

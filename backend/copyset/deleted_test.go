@@ -183,3 +183,21 @@ func TestVolumeSetIsASet(t *testing.T) {
 		}
 	})
 }
+
+func TestCopysetTellsWhatWasDeleted(t *testing.T) {
+	g := newRig(t, 1, nil)
+	g.client(1).threeVersions()
+	r, v := g.leader().replica.Load(), backend.VolumeID(testVolume)
+	asked := []backend.VolumeID{v, v.At(1), v.At(2), v.At(3), v + 1}
+	want := func(ids ...backend.VolumeID) {
+		t.Helper()
+		if got, err := r.FindDeleted(t.Context(), asked); err != nil || !slices.Equal(got, ids) {
+			t.Errorf("deleted are %v, %v; want %v", got, err, ids)
+		}
+	}
+	want()
+	g.must(r.Step(t.Context(), backend.SnapshotStep{Kind: backend.StepKeep, Volume: v, Version: 1}))
+	want(v.At(1))
+	g.must(r.Delete(t.Context(), v, []backend.ChunkRef{chunkRef(1)}))
+	want(asked[:4]...)
+}

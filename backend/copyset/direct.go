@@ -117,6 +117,22 @@ func (r *Replica) DeleteBefore(ctx context.Context, vol backend.VolumeID, epoch 
 	return nil
 }
 
+// FindDeleted returns those of some volumes and snapshots that were deleted. Ask only for snapshots in which
+// the copyset took part. Only the leader serves it.
+func (r *Replica) FindDeleted(ctx context.Context, ids []backend.VolumeID) (deleted []backend.VolumeID, err error) {
+	if err := r.command(ctx, kindBarrier, 0, newCommand(0)); err != nil {
+		return nil, err
+	}
+	for _, id := range ids {
+		volume, snapshot := id.Split()
+		v, _ := r.layers.versionsOf(volume)
+		if r.volumes.epochOf(volume) == deletedEpoch || snapshot != 0 && snapshot <= v.newest && !v.has(snapshot) {
+			deleted = append(deleted, id)
+		}
+	}
+	return deleted, nil
+}
+
 // command proposes a command, waits until it is applied, and returns its outcome.
 func (r *Replica) command(ctx context.Context, kind commandKind, count int, data []byte) error {
 	done, err := r.beginCommand(kind, count, data)

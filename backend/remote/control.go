@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -302,6 +303,27 @@ func (c *Chunks) List(ctx context.Context, copyset backend.CopysetID, after, upT
 		more = reply.GetMore() && len(reply.GetChunks()) > 0
 	}
 	return chunks, nil
+}
+
+// FindDeleted returns those of some volumes and snapshots that a copyset has deleted.
+func (c *Chunks) FindDeleted(ctx context.Context, copyset backend.CopysetID, ids []backend.VolumeID) (deleted []backend.VolumeID, err error) {
+	for page := range slices.Chunk(ids, chunksPerCall) {
+		req := &pb.FindDeletedRequest{Copyset: uint32(copyset)}
+		for _, id := range page {
+			req.Volumes = append(req.Volumes, uint64(id))
+		}
+		err := c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) error {
+			reply, err := client.FindDeleted(ctx, req)
+			for _, id := range reply.GetVolumes() {
+				deleted = append(deleted, backend.VolumeID(id))
+			}
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return deleted, nil
 }
 
 // TransferLeader makes a server the leader of a copyset, 0 for the most up-to-date one, and returns
