@@ -173,7 +173,8 @@ type VolumeUpdate struct {
 type Resumer interface {
 	// ResumeVolume tells restored metadata of an open from before, and of segments that they do not
 	// know. Only whoever the chunks still obey may call it. The open counts from the last call on,
-	// the one without More. ErrStaleEpoch if there was a newer one.
+	// the one without More. ErrStaleEpoch if there was a newer one. A volume that was created, renamed
+	// or flattened after the backup becomes what the open says.
 	ResumeVolume(ctx context.Context, r Resumption) error
 }
 
@@ -186,6 +187,10 @@ type Resumption struct {
 	Size     int64
 	Segments []Segment
 	More     bool
+	// Opened is the volume as it was opened, with its present QoS. It is zero from older programs.
+	Opened VolumeInfo
+	// Flattened: the open has flattened it since.
+	Flattened bool
 }
 
 // Meta is the metadata of volumes: their names, segments and leases. It also keeps the records

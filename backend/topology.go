@@ -294,6 +294,8 @@ type MDSInfo struct {
 	Alive   bool
 	Applied uint64
 	Trouble string
+	// Since is when it was lost, or else joined without a vote, or else got into trouble; zero if unknown.
+	Since time.Time
 }
 
 // Restore says that the metadata were restored from an older copy, and that nobody has accepted yet
@@ -303,7 +305,26 @@ type Restore struct {
 	BackupAt, At time.Time
 	// Newer is what the chunkservers have that was allocated since, by volume. It is kept.
 	Newer []NewerChunks
+	// Obsolete are the volumes and snapshots that cannot be read as the copy has them, oldest volume first.
+	Obsolete []ObsoleteRecord
 }
+
+// ObsoleteRecord is a volume or snapshot of restored metadata that refers to deleted data.
+type ObsoleteRecord struct {
+	Volume VolumeID
+	Name   string
+	Fate   Fate
+}
+
+// Fate is what has happened to a volume or snapshot after a copy of the metadata was made.
+type Fate string
+
+const (
+	// FateDeleted: it was purged, or removed. Accepting the restore takes it off the lists.
+	FateDeleted Fate = "deleted"
+	// FateFlattened: it is a clone whose source was deleted. Accepting the restore detaches it.
+	FateFlattened Fate = "flattened"
+)
 
 // NewerChunks are chunks of one volume that are newer than the restored metadata.
 type NewerChunks struct {

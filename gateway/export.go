@@ -27,6 +27,8 @@ type export struct {
 	standby atomic.Pointer[standby] // nil for an export that has its volume
 	// opens are the goroutines that open the volume again, or close an earlier open.
 	opens sync.WaitGroup
+	// gone: the metadata do not have the volume any more.
+	gone atomic.Bool
 	// takenBy is the gateway that has taken the volume over, "" for unknown.
 	takenBy atomic.Value
 

@@ -32,6 +32,9 @@ func (e *export) whyLost() string {
 	if isSnapshot(e.name) {
 		return fmt.Sprintf("the snapshot was removed; what its clients ask of it fails: `volume disconnect %s` cuts them off", e.name)
 	}
+	if e.gone.Load() {
+		return fmt.Sprintf("the volume was purged, or given up with a restore of the metadata; what its clients ask of it fails: `volume disconnect %s` cuts them off", e.name)
+	}
 	who := "another gateway"
 	if owner, _ := e.takenBy.Load().(string); owner != "" {
 		who = fmt.Sprintf("gateway %q", owner)

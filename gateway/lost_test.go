@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"errors"
+	"strings"
 	"sync"
 	"testing"
 
@@ -62,5 +63,17 @@ func TestNewClientDoesNotJoinALostExport(t *testing.T) {
 	source.Release()
 	if exports := hosts.a.Status().Exports; len(exports) != 1 || exports[0].Lost != "" {
 		t.Errorf("exports %+v, once the older client has left", exports)
+	}
+}
+
+func TestNoGatewayIsBlamedForAVolumeThatIsGone(t *testing.T) {
+	hosts := newHosts(t)
+	h := openVM(t, hosts.a)
+	defer h.Release()
+	write(t, h, 0, 1)
+	e := hosts.a.openExports()[0]
+	e.update(e.state(), backend.VolumeUpdate{Lost: true, Mark: 1})
+	if why := e.whyLost(); !strings.Contains(why, "purged") {
+		t.Errorf("it says %q", why)
 	}
 }

@@ -133,7 +133,8 @@ func (e *export) update(of backend.Open, u backend.VolumeUpdate) {
 	if s := e.standby.Load(); s != nil {
 		s.setOwner(u.Volume.Owner)
 	}
-	if u.Lost {
+	if u.Lost && !u.Resume {
+		e.gone.Store(u.Volume.Name == "")
 		e.takenBy.Store(u.Volume.Owner)
 	}
 	v.ApplyUpdate(u)

@@ -120,6 +120,9 @@ func (v *Volume) SetInfo(info backend.VolumeInfo) {
 		}
 	}
 	v.limit(info.QoS)
+	opened := *v.opened.Load()
+	opened.QoS = info.QoS
+	v.opened.Store(&opened)
 }
 
 // holeAt says whether a segment that is not in the table was a hole at now, a time that has

@@ -53,10 +53,11 @@ func (v *Volume) resume(ctx context.Context, meta backend.Resumer) error {
 		}
 	}
 	known, err := v.meta.Segments(ctx, v.id)
-	if err != nil {
+	if err != nil && !errors.Is(err, backend.ErrNotFound) { // the volume may be newer than the backup
 		return err
 	}
-	r := backend.Resumption{Volume: v.id, Epoch: v.epoch, Owner: v.owner, Size: v.Size()}
+	r := backend.Resumption{Volume: v.id, Epoch: v.epoch, Owner: v.owner, Size: v.Size(), Opened: *v.opened.Load()}
+	r.Flattened = v.clone != nil && v.clone.flat.Load()
 	missing := v.lease.segments.without(known)
 	for page := range slices.Chunk(missing, resumedAtOnce) {
 		r.Segments, r.More = page, true

@@ -78,7 +78,8 @@ type Volume struct {
 	parkedTimer   *time.Timer // runs while requests are parked
 	checkingOwner bool        // checkOwner runs
 
-	resuming atomic.Bool // resume runs
+	resuming atomic.Bool                        // resume runs
+	opened   atomic.Pointer[backend.VolumeInfo] // see backend.Resumption
 
 	// tailMu serialises growTo.
 	tailMu sync.Mutex
@@ -162,6 +163,7 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 		v.lease.addSegment(&segments[i])
 	}
 	v.qos = lease.Volume.QoS
+	v.opened.Store(&lease.Volume)
 	v.size.Store(lease.Volume.Size)
 	v.ctx, v.cancel = context.WithCancel(context.Background())
 	if replicas, ok := chunks.(backend.Replicas); ok {

@@ -134,17 +134,25 @@ func (m *MDS) DetachSource(ctx context.Context, id backend.VolumeID, epoch backe
 		if err == nil {
 			err = checkEpoch(v, epoch)
 		}
-		if err != nil || v.Origin == nil || v.Origin.FlatFrom != 0 {
+		if err != nil {
 			return err
 		}
-		v.Origin.FlatFrom = v.Version
-		return errors.Join(store.PutVolume(tx, v), releaseUnusedSource(tx, v))
+		return detach(tx, v)
 	})
 	if err != nil {
 		return fmt.Errorf("detach %v from its source: %w", id, err)
 	}
 	m.sourceReleased()
 	return nil
+}
+
+// detach notes that v has all its data, if it is a clone.
+func detach(tx store.Txn, v *store.Volume) error {
+	if v.Origin == nil || v.Origin.FlatFrom != 0 {
+		return nil
+	}
+	v.Origin.FlatFrom = v.Version
+	return errors.Join(store.PutVolume(tx, v), releaseUnusedSource(tx, v))
 }
 
 // releaseUnusedSource releases the source of v if no version of v needs it.

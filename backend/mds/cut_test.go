@@ -21,6 +21,7 @@ type cutRig struct {
 	t     *testing.T
 	db    store.Store
 	lease backend.Lease
+	kept  *keeper
 
 	mu     sync.Mutex
 	newest uint32
@@ -57,9 +58,9 @@ func (p playedCopyset) Step(_ context.Context, _ backend.CopysetID, s backend.Sn
 
 func withCutRig(t *testing.T, test func(ctx context.Context, r *cutRig)) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, r := t.Context(), &cutRig{t: t, db: store.NewMemory()}
+		ctx, r := t.Context(), &cutRig{t: t, db: store.NewMemory(), kept: &keeper{fenced: map[backend.VolumeID]backend.Epoch{}}}
 		r.refuse(0, nil)
-		r.MDS = newMDS(t, r.db, mds.Options{Log: quiet, LeaseTTL: time.Hour, Cluster: &cluster.Options{}, Chunks: &keeper{}, Snapshots: playedCopyset{r}})
+		r.MDS = newMDS(t, r.db, mds.Options{Log: quiet, LeaseTTL: time.Hour, Cluster: &cluster.Options{}, Chunks: r.kept, Snapshots: playedCopyset{r}})
 		r.ok(r.Register(ctx, backend.ServerInfo{UUID: "u", Address: "h:1", PeerAddress: "h:2"}))
 		r.ok(nil, r.CreateCopysets(ctx, 1, 1))
 		r.ok(r.CreateVolume(ctx, backend.VolumeSpec{Name: "pg", Size: 4 << 30}))

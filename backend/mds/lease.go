@@ -266,6 +266,9 @@ func (m *MDS) updateFor(tx store.Txn, o backend.Open) (backend.VolumeUpdate, err
 	}
 	n := backend.VolumeUpdate{Volume: backend.VolumeInfo{ID: o.Volume}, Lost: true, Mark: 1}
 	hash, err := store.HashVolume(tx, o.Volume)
+	if err == nil && hash == 0 && !o.Follows {
+		n.Resume, err = isNewerVolume(tx, o.Volume)
+	}
 	if err != nil || hash == 0 {
 		return n, err
 	}

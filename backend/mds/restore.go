@@ -1,6 +1,7 @@
 package mds
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 // ChunkKeeper is what a restore needs of the chunkservers: see remote.Chunks.
 type ChunkKeeper interface {
 	List(ctx context.Context, copyset backend.CopysetID, after, upTo backend.ChunkID) ([]backend.OwnedChunk, error)
+	FindDeleted(ctx context.Context, copyset backend.CopysetID, ids []backend.VolumeID) ([]backend.VolumeID, error)
 	Usage(ctx context.Context, chunks []backend.ChunkRef) (int64, error)
 	DeleteBefore(ctx context.Context, volume backend.VolumeID, epoch backend.Epoch, chunks []backend.ChunkRef) error
 }
@@ -26,6 +28,14 @@ type newer struct {
 	// known is nil for a volume that is newer, too.
 	known  *store.Volume
 	chunks []backend.ChunkRef
+}
+
+// newerOf returns those of a volume, nil for none.
+func newerOf(all []newer, id backend.VolumeID) *newer {
+	if i := slices.IndexFunc(all, func(n newer) bool { return n.volume == id }); i >= 0 {
+		return &all[i]
+	}
+	return nil
 }
 
 // restored returns what there is to accept, nil for nothing.
@@ -63,7 +73,8 @@ func (m *MDS) Restore(ctx context.Context) (answer backend.Restore, err error) {
 		}
 		answer.Newer = append(answer.Newer, one)
 	}
-	return answer, nil
+	answer.Obsolete, err = m.findObsolete(ctx, all)
+	return answer, err
 }
 
 // isPartial says whether restored metadata know a volume only in part: what clients have written for the first
@@ -86,7 +97,7 @@ func (m *MDS) isPartial(ctx context.Context, name string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if !slices.ContainsFunc(all, func(n newer) bool { return n.volume == v.ID }) {
+	if newerOf(all, v.ID) == nil {
 		return false, nil
 	}
 	if r.BackupAt == 0 {
@@ -157,8 +168,8 @@ func (m *MDS) findNewer(ctx context.Context, r *store.Restored) ([]newer, error)
 	return all, nil
 }
 
-// AcceptRestore frees what is newer than the restored metadata, and has volumes purged again. It may
-// be repeated.
+// AcceptRestore frees what is newer than the restored metadata, corrects obsolete records, and has volumes
+// purged again. It may be repeated. ErrBusy: see checkFlattened.
 func (m *MDS) AcceptRestore(ctx context.Context) error {
 	r, err := m.restored(ctx)
 	if err != nil || r == nil {
@@ -168,11 +179,15 @@ func (m *MDS) AcceptRestore(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	obsolete, err := m.findObsolete(ctx, all)
+	if err = cmp.Or(err, checkFlattened(obsolete, all)); err != nil {
+		return err
+	}
+	if err := m.db.Update(ctx, endAdoption); err != nil {
+		return err
+	}
 	for _, n := range all {
-		if n.known == nil {
-			continue
-		}
-		if err := m.endResumption(ctx, n.volume); err != nil {
+		if err := m.endResumption(ctx, n.volume); err != nil && !errors.Is(err, backend.ErrNotFound) {
 			return err
 		}
 	}
@@ -189,6 +204,9 @@ func (m *MDS) AcceptRestore(ctx context.Context) error {
 			return fmt.Errorf("free what is newer of %v: %w", n.volume, err)
 		}
 		m.log.Info("freed chunks that are newer than the restored metadata", "volume", uint64(n.volume), "chunks", len(n.chunks))
+	}
+	if err := m.settleObsolete(ctx, obsolete); err != nil {
+		return err
 	}
 	if err := m.abandonNewer(ctx); err != nil {
 		return err

@@ -15,9 +15,14 @@ import (
 
 // keeper is the chunks that chunkservers have.
 type keeper struct {
-	mu     sync.Mutex
-	chunks []backend.OwnedChunk
-	fenced map[backend.VolumeID]backend.Epoch
+	mu      sync.Mutex
+	chunks  []backend.OwnedChunk
+	fenced  map[backend.VolumeID]backend.Epoch
+	deleted []backend.VolumeID
+}
+
+func (k *keeper) FindDeleted(_ context.Context, _ backend.CopysetID, ids []backend.VolumeID) ([]backend.VolumeID, error) {
+	return slices.DeleteFunc(ids, func(id backend.VolumeID) bool { return !slices.Contains(k.deleted, id) }), nil
 }
 
 func (k *keeper) List(_ context.Context, copyset backend.CopysetID, after, upTo backend.ChunkID) (found []backend.OwnedChunk, _ error) {

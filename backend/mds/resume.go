@@ -2,6 +2,7 @@ package mds
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -18,6 +19,9 @@ func (m *MDS) ResumeVolume(ctx context.Context, r backend.Resumption) error {
 	}
 	err := m.db.Update(ctx, func(tx store.Txn) error {
 		v, err := store.GetVolume(tx, r.Volume)
+		if errors.Is(err, backend.ErrNotFound) {
+			v, err = adoptVolume(tx, r)
+		}
 		if err != nil {
 			return err
 		}
@@ -41,6 +45,9 @@ func (m *MDS) ResumeVolume(ctx context.Context, r backend.Resumption) error {
 			}
 			v.Size = r.Size
 		}
+		if err := adoptChanges(tx, v, r); err != nil {
+			return err
+		}
 		v.Epoch, v.Lease, v.Restored = r.Epoch, store.NewLease(r.Owner), false
 		return store.PutVolume(tx, v)
 	})
@@ -62,11 +69,8 @@ func reactivate(tx store.Txn, v *store.Volume) error {
 	case store.VolumePurging:
 		return fmt.Errorf("%w: its data is being deleted", backend.ErrStaleEpoch)
 	}
-	if link(tx, v.Name, v.ID) != nil { // then it was recovered under another name, which is not known
-		v.Name = fmt.Sprintf("recovered-%d", uint64(v.ID))
-		if err := link(tx, v.Name, v.ID); err != nil {
-			return err
-		}
+	if err := linkFirstFree(tx, v, v.Name); err != nil {
+		return err
 	}
 	if err := store.DeleteRecycled(tx, v); err != nil {
 		return err

@@ -24,7 +24,7 @@ func (m *MDS) Segment(ctx context.Context, id backend.VolumeID, index backend.Se
 		if err != nil || seg.Chunks != nil {
 			return err
 		}
-		v, err := store.GetVolume(tx, id)
+		v, err := getOpenVolume(tx, id, backend.ErrStaleEpoch) // ErrNotFound would mean a hole
 		switch {
 		case err != nil:
 			return err
@@ -78,7 +78,7 @@ func (m *MDS) AllocateSegment(ctx context.Context, id backend.VolumeID, epoch ba
 // allocatable checks that an opener may allocate a segment, and returns its chunks, nil if it
 // is not allocated yet.
 func allocatable(tx store.Txn, id backend.VolumeID, epoch backend.Epoch, index backend.SegmentIndex) (*store.Volume, []backend.ChunkRef, error) {
-	v, err := store.GetVolume(tx, id)
+	v, err := getOpenVolume(tx, id, backend.ErrUnreachable)
 	if err != nil {
 		return nil, nil, err
 	}

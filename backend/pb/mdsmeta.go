@@ -223,16 +223,26 @@ func TimeOf(ns int64) time.Time {
 // ResumeVolumeRequestOf is a resumption as it goes over the wire.
 func ResumeVolumeRequestOf(r backend.Resumption) *ResumeVolumeRequest {
 	m := &ResumeVolumeRequest{Volume: uint64(r.Volume), Epoch: uint64(r.Epoch), Owner: []byte(r.Owner), SizeBytes: r.Size, More: r.More}
+	if r.Opened.ID != 0 {
+		m.Opened, m.Flattened = VolumeOf(r.Opened), r.Flattened
+	}
 	for _, s := range r.Segments {
 		m.Segments = append(m.Segments, SegmentOf(s))
 	}
 	return m
 }
 
-// ToBackend converts the resumption. ErrIO if a segment is not valid.
+// ToBackend converts the resumption. ErrIO if the volume or a segment is not valid.
 func (m *ResumeVolumeRequest) ToBackend() (backend.Resumption, error) {
 	r := backend.Resumption{
 		Volume: backend.VolumeID(m.GetVolume()), Epoch: backend.Epoch(m.GetEpoch()), Owner: string(m.GetOwner()), Size: m.GetSizeBytes(), More: m.GetMore(),
+	}
+	if m.GetOpened() != nil {
+		opened, err := m.GetOpened().ToBackend()
+		if err != nil {
+			return r, err
+		}
+		r.Opened, r.Flattened = opened, m.GetFlattened()
 	}
 	for _, one := range m.GetSegments() {
 		s, err := one.ToBackend()

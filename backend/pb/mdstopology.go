@@ -154,6 +154,9 @@ func RestoreOf(r backend.Restore) *Restore {
 	for _, n := range r.Newer {
 		m.Newer = append(m.Newer, &Restore_NewerChunks{Volume: uint64(n.Volume), Name: []byte(n.Name), Chunks: int64(n.Chunks), Bytes: n.Bytes})
 	}
+	for _, o := range r.Obsolete {
+		m.Obsolete = append(m.Obsolete, &Restore_ObsoleteRecord{Volume: uint64(o.Volume), Name: []byte(o.Name), Fate: string(o.Fate)})
+	}
 	return m
 }
 
@@ -162,6 +165,9 @@ func (m *Restore) ToBackend() backend.Restore {
 	r := backend.Restore{BackupAt: TimeOf(m.GetBackupAtNs()), At: TimeOf(m.GetAtNs())}
 	for _, n := range m.GetNewer() {
 		r.Newer = append(r.Newer, backend.NewerChunks{Volume: backend.VolumeID(n.GetVolume()), Name: string(n.GetName()), Chunks: int(n.GetChunks()), Bytes: n.GetBytes()})
+	}
+	for _, o := range m.GetObsolete() {
+		r.Obsolete = append(r.Obsolete, backend.ObsoleteRecord{Volume: backend.VolumeID(o.GetVolume()), Name: string(o.GetName()), Fate: backend.Fate(o.GetFate())})
 	}
 	return r
 }

@@ -26,6 +26,9 @@ type Restored struct {
 	// Chunks with ids above After and up to UpTo that are in no segment are newer than the backup.
 	After backend.ChunkID `json:"after"`
 	UpTo  backend.ChunkID `json:"up_to"`
+	// So are unknown volumes with ids above VolumesAfter and up to VolumesUpTo. Their opens may resume.
+	VolumesAfter backend.VolumeID `json:"volumes_after,omitempty"`
+	VolumesUpTo  backend.VolumeID `json:"volumes_up_to,omitempty"`
 }
 
 // GetRestored returns what is known of a restore, nil if there was none or it was accepted.
@@ -130,12 +133,16 @@ func SkipIDs(tx Txn, restores uint64, backupAt, now int64) error {
 		if counter == ChunkIDs {
 			r.After, r.UpTo = backend.ChunkID(last), backend.ChunkID(last+n)
 		}
+		if counter == VolumeIDs {
+			r.VolumesAfter, r.VolumesUpTo = backend.VolumeID(last), backend.VolumeID(last+n)
+		}
 		if err := counter.Skip(tx, last+n); err != nil {
 			return err
 		}
 	}
 	if before != nil {
 		r.After, r.BackupAt = before.After, cmp.Or(backupAt, before.BackupAt)
+		r.VolumesAfter = before.VolumesAfter
 	}
 	if err := SkippedChunkIDs.Skip(tx, uint64(r.UpTo)); err != nil {
 		return err

@@ -1,0 +1,58 @@
+package mds_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+func TestAcceptingARestoreCorrectsWhatWasDeletedSince(t *testing.T) {
+	withCutRig(t, func(ctx context.Context, r *cutRig) {
+		r.is(errors.Join(r.cut(ctx, "pg@gone"), r.cut(ctx, "pg@stays")), nil)
+		for _, name := range []string{"flat", "unwritten", "spread"} {
+			r.ok(r.CloneVolume(ctx, r.info("pg@gone").ID, name))
+		}
+		r.ok(r.CreateVolume(ctx, backend.VolumeSpec{Name: "purged", Size: 1 << 30}))
+		r.ok(r.CreateVolume(ctx, backend.VolumeSpec{Name: "young", Size: 1 << 30}))
+		r.is(r.cut(ctx, "flat@empty", "young@empty"), nil)
+		for _, name := range []string{"flat", "young"} {
+			lease := r.open(name)
+			r.ok(r.AllocateSegment(ctx, lease.Volume.ID, lease.Epoch, 0))
+		}
+		r.restore()
+		// The copyset took no part in young@empty, so it does not have it.
+		r.kept.deleted = []backend.VolumeID{r.info("pg@gone").ID, r.info("purged").ID, r.info("young@empty").ID}
+		r.kept.chunks = []backend.OwnedChunk{{ChunkRef: backend.ChunkRef{ID: 5000, Copyset: 1}, Volume: r.info("spread").ID}}
+
+		found, err := r.Restore(ctx)
+		r.is(err, nil)
+		var got []string
+		for _, o := range found.Obsolete {
+			got = append(got, o.Name+" "+string(o.Fate))
+		}
+		want := []string{"pg@gone deleted", "flat flattened", "flat@empty deleted", "unwritten deleted", "spread flattened", "purged deleted"}
+		if !slices.Equal(got, want) {
+			t.Errorf("obsolete are %q, want %q", got, want)
+		}
+		if r.is(r.AcceptRestore(ctx), backend.ErrBusy); len(r.kept.chunks) != 1 {
+			t.Error("the only data of a clone was freed")
+		}
+		time.Sleep(2 * time.Hour) // leases end
+		r.ok(r.RemoveVolume(ctx, "spread"))
+		r.is(r.AcceptRestore(ctx), nil)
+		for _, name := range []string{"pg@gone", "flat@empty", "unwritten", "purged"} {
+			_, err := r.Volume(ctx, name)
+			r.is(err, backend.ErrNotFound)
+		}
+		r.info("pg@stays")
+		r.info("young@empty")
+		r.ok(r.Recycled(ctx))
+		if v := r.info("flat"); v.Source != 0 {
+			t.Errorf("it still needs its source: %+v", v)
+		}
+	})
+}
