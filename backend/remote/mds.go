@@ -189,6 +189,9 @@ func (m *Meta) attempt(ctx context.Context, at *mdsConn, do func(context.Context
 // hedge notes a slow call, and has one goroutine look for the leader for all of them.
 func (m *Meta) hedge(ctx context.Context, call *slowCall) {
 	c := &m.mds
+	if len(c.addresses()) == 1 {
+		m.learn(call.at) // it may wait for others that are down, which the caller should hear
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed || len(c.all) == 1 || ctx.Err() != nil {
@@ -341,9 +344,27 @@ func (m *Meta) MDS(ctx context.Context) (list []backend.MDSInfo, err error) {
 		if who := answers[info.Address]; who != nil && who.GetSelf() == member.GetId() {
 			info.Alive, info.Applied, info.Trouble = true, who.GetApplied(), who.GetTrouble()
 		}
+		info.Since = troubledSince(info, answers[info.Address], answers[known.GetLeaderAddress()])
 		list = append(list, info)
 	}
 	return list, nil
+}
+
+// troubledSince returns MDSInfo.Since from the answers of that MDS and of the leader, which may be nil.
+func troubledSince(info backend.MDSInfo, own, leader *pb.MemberList) time.Time {
+	var seen *pb.Member
+	for _, member := range leader.GetMembers() {
+		if backend.ServerID(member.GetId()) == info.ID {
+			seen = member
+		}
+	}
+	switch {
+	case !info.Alive:
+		return pb.TimeOf(seen.GetLostSinceNs())
+	case !info.Voter:
+		return pb.TimeOf(seen.GetJoiningSinceNs())
+	}
+	return pb.TimeOf(own.GetTroubleSinceNs())
 }
 
 // know adds an address that is not asked first.

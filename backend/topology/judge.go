@@ -55,6 +55,7 @@ func (s *Status) problems() (found []Problem) {
 	}
 	for _, m := range s.MDS {
 		if p := s.judgeMember(m); p.What != "" && s.Err == nil {
+			p.Since = m.since
 			found = append(found, p)
 		}
 	}
@@ -144,8 +145,8 @@ func (s *Status) judgeMember(m MDS) Problem {
 		}
 	case m.State == stateJoining:
 		return Problem{
-			What:  fmt.Sprintf("MDS %s has no vote yet: only an odd number votes", m.ID),
-			Means: "it has a copy of the metadata, but cannot take over", Do: "have another MDS join",
+			What:  fmt.Sprintf("MDS %s has no vote yet", m.ID),
+			Means: "it has a copy of the metadata, but cannot take over: only an odd number votes", Do: "have another MDS join",
 		}
 	case m.Trouble != "":
 		return Problem{

@@ -34,6 +34,9 @@ func (s *Status) judgeCopysets() (found []Problem) {
 		if c.Leader == "" && s.lost(c).most() {
 			continue // nobody copies a replica that is damaged
 		}
+		if p, bad := judgeRedundancy(c); bad {
+			unsafe = addProblem(unsafe, c, p)
+		}
 		arriving := c.arriving()
 		if to := c.copying(arriving, servers); len(to) > 0 {
 			moves = append(moves, fmt.Sprintf("copyset %d to %s%s", c.ID, strings.Join(to, " and "), c.readyText()))
@@ -55,6 +58,18 @@ func (s *Status) judgeCopysets() (found []Problem) {
 		found = append(found, p.problem())
 	}
 	return found
+}
+
+// judgeRedundancy says whether a copyset goes on from a single replica, as it does after `copyset recover`.
+func judgeRedundancy(c Copyset) (p copysetProblem, bad bool) {
+	if len(c.voters) != 1 || len(c.Peers) == 1 || c.Leader == "" {
+		return p, false
+	}
+	only := "only one replica, on " + c.voters[0]
+	return copysetProblem{
+		has: "has " + only, have: "have " + only, means: "if that disk fails, the data is lost; a damaged block cannot be repaired",
+		do: fmt.Sprintf("have %d chunkservers with space running, and wait for the copies; `curve-nbd cluster explain COPYSET` says what holds them up", len(c.Peers)),
+	}, true
 }
 
 // readyText says how long a copy will take, if that is known.

@@ -39,6 +39,8 @@ type MDS struct {
 	Leader  bool   `json:"leader"`
 	State   string `json:"state"`
 	Trouble string `json:"trouble"`
+	// since is when its problem began, "" if that is unknown.
+	since string
 }
 
 // Chunkserver is a chunkserver, as of its last report.
@@ -157,6 +159,9 @@ func (f *facts) viewMDS() []MDS {
 			view.State, view.Leader = stateDown, false
 			if member >= 0 {
 				view.ID = memberOf(f.members[member]).ID // by which it can be removed
+				if one := f.members[member]; !one.Alive {
+					view.since = timeText(one.Since)
+				}
 			}
 		case f.err != nil:
 			view.State = stateUnknown
@@ -179,7 +184,7 @@ func (f *facts) viewMDS() []MDS {
 
 func viewMember(one backend.MDSInfo, pid int) MDS {
 	m := memberOf(one)
-	view := MDS{ID: m.ID, PID: pid, Address: m.Address, Leader: one.Leads, State: m.State, Trouble: m.Trouble}
+	view := MDS{ID: m.ID, PID: pid, Address: m.Address, Leader: one.Leads, State: m.State, Trouble: m.Trouble, since: timeText(one.Since)}
 	if one.Leads {
 		view.State = stateServing
 	}

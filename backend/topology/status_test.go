@@ -50,6 +50,18 @@ func TestClusterStatusFindsWhatIsWrong(t *testing.T) {
 			f.members = []backend.MDSInfo{{ID: 1, Address: f.mds[0].Address, Alive: true, Voter: true, Leads: true}}
 			f.mds = append(f.mds, Server{ID: "mds2", Address: "127.0.0.1:6702", PID: 101})
 		}, []string{"mds2 has no vote yet"}},
+		{"an MDS is lost", func(f *facts) {
+			f.members = []backend.MDSInfo{
+				{ID: 1, Address: f.mds[0].Address, Alive: true, Voter: true, Leads: true},
+				{ID: 2, Address: "a:1", Voter: true, Since: time.Unix(1_700_000_000, 0)},
+			}
+		}, []string{"mds2 is down since 2023-11-14T22:13:20Z"}},
+		{"recovered from one replica", func(f *facts) {
+			r := f.copysets[0].Replicas[2]
+			r.Voters = []backend.ServerID{2}
+			f.copysets[0].Replicas[2] = r
+			f.chunkservers[0].PID, f.chunkservers[2].PID = 0, 0
+		}, []string{"cs1 is down", "cs3 is down", "copyset 7 has only one replica, on cs2"}},
 		{"no leader", func(f *facts) { f.copysets[0].Leader = 0 }, []string{"copyset 7 has no leader"}},
 		{"silent chunkserver", func(f *facts) { f.servers[0].State = backend.ServerUnstable }, []string{"cs1 is unstable"}},
 		{"two of three silent", func(f *facts) {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -35,7 +36,7 @@ func (m *Member) CopyTo(w io.Writer) error {
 }
 
 // restoreTrouble says, in office, that what the metadata do not know is still there.
-func (m *Member) restoreTrouble() (what []string) {
+func (m *Member) restoreTrouble() (what []backend.Trouble) {
 	if m.terms.office.Load() == nil {
 		return nil
 	}
@@ -48,7 +49,8 @@ func (m *Member) restoreTrouble() (what []string) {
 				if r.BackupAt != 0 {
 					of, more = "a copy of "+time.Unix(0, r.BackupAt).UTC().Format(time.RFC3339), ""
 				}
-				what = []string{"the metadata are those of " + of + ": what is newer is kept, but cannot be read, and nothing is purged, before `curve-nbd mds accept-restore`" + more}
+				text := "the metadata are those of " + of + ": what is newer is kept, but cannot be read, and nothing is purged, before `curve-nbd mds accept-restore`" + more
+				what = []backend.Trouble{{What: text, Since: time.Unix(0, r.At)}}
 			}
 			return err
 		})

@@ -57,6 +57,8 @@ type Member struct {
 	// used: see unused.
 	used    atomic.Bool
 	trouble backend.Troubles
+	// See noteOnsets.
+	lostSince, joiningSince onsets
 
 	// members is held by whoever changes the members of the group.
 	members sync.Mutex
@@ -200,8 +202,10 @@ func (m *Member) release() error {
 
 // Trouble says what is wrong with this member, nil for nothing.
 func (m *Member) Trouble() (what []string) {
-	for _, one := range m.trouble.List() {
+	for _, one := range m.troubles() {
 		what = append(what, one.What)
 	}
-	return append(what, m.restoreTrouble()...)
+	return what
 }
+
+func (m *Member) troubles() []backend.Trouble { return append(m.trouble.List(), m.restoreTrouble()...) }

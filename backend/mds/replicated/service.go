@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/hashicorp/raft"
 
@@ -36,7 +35,7 @@ func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, er
 	newest := s.raft.GetConfiguration()
 	list := &pb.MemberList{
 		Configuration: newest.Index(), Unused: s.unused(),
-		Self: uint32(s.self.ID), Cluster: s.self.Cluster, Applied: s.applied.Load(), Term: term, Trouble: strings.Join(s.Trouble(), "; "),
+		Self: uint32(s.self.ID), Cluster: s.self.Cluster, Applied: s.applied.Load(), Term: term,
 	}
 	for _, one := range newest.Configuration().Servers {
 		list.Members = append(list.Members, memberOf(one))
@@ -44,6 +43,7 @@ func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, er
 			list.Leader, list.LeaderAddress = uint32(leader), string(one.Address)
 		}
 	}
+	s.addTroubles(list)
 	var err error
 	if seen := r.GetMetadata(); seen != nil && s.terms.office.Load() != nil {
 		list.Older, err = s.lacks(ctx, seen.ToBackend())

@@ -5,12 +5,14 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
 	"github.com/opencurve/curve-nbd/backend/remote"
 )
@@ -73,4 +75,27 @@ func TestClientsAreToldOfAMissingMajority(t *testing.T) {
 	}
 	defer meta.Close()
 	eventually(t, "it is told", func() bool { return strings.Contains(fmt.Sprint(meta.Check(t.Context())), "majority") })
+}
+
+func TestOperatorsAreToldSinceWhenAndWhatHelps(t *testing.T) {
+	g := startGroup(t, 3)
+	dial := func() *remote.Meta { // it knows only the one that will be left
+		meta, err := remote.DialMeta([]string{g[2].address}, remote.MetaOptions{CallTimeout: 500 * time.Millisecond})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { meta.Close() })
+		return meta
+	}
+	g[0].stop()
+	g[1].member.SetTrouble("backup", "no backups")
+	meta := dial()
+	eventually(t, "two have a time", func() bool {
+		all, _ := meta.MDS(t.Context())
+		return len(all) == 3 && !slices.ContainsFunc(all, func(m backend.MDSInfo) bool { return m.Since.IsZero() != (m.Address == g[2].address) })
+	})
+	g[1].stop()
+	eventually(t, "nobody leads", func() bool { return g[2].who().GetLeader() == 0 })
+	meta = dial()
+	eventually(t, "it is told", func() bool { return strings.Contains(fmt.Sprint(meta.Check(t.Context())), "mds rebuild") })
 }

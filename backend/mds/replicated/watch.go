@@ -43,6 +43,7 @@ func (m *Member) runWatch() {
 			awake = now
 		}
 		last = now
+		m.noteOnsets(now)
 		stall := min(m.stalled(now), now.Sub(awake))
 		if stall < m.opts.StallLimit {
 			m.trouble.Set("disk", "")
