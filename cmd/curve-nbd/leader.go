@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"math"
 	"slices"
 	"strconv"
@@ -66,8 +67,15 @@ func transferLeader(ctx *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		chunks := remote.NewChunks(meta, remote.Options{Client: "leader transfer on " + hostName(), Dial: links.Dial(identity.Chunkserver)})
+		chunks := remote.NewChunks(meta, remote.Options{
+			Client: "leader transfer on " + hostName(), Dial: links.Dial(identity.Chunkserver), Logger: slog.New(slog.DiscardHandler),
+		})
 		defer chunks.Close()
+		if to != 0 { // the leader would wait for a dead one, and get the blame
+			if _, err := chunks.ServerStatus(deadline, to); err != nil {
+				return fmt.Errorf("%s does not answer, so it cannot lead: start it, or leave --to out: %w", to.Name(), err)
+			}
+		}
 		if err := chunks.TransferLeader(deadline, backend.CopysetID(id), to); err != nil {
 			return err
 		}

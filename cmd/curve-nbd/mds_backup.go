@@ -11,7 +11,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -122,7 +121,8 @@ others with an empty directory. Stop those that still run.
 
 Give the MDS an address that the chunkservers and gateways know, then have others join.
 What was created after the backup is not there: new volumes, and parts of older ones that
-were written for the first time. Their chunks are kept until you accept the restore.
+were written for the first time. Gateways give back what they have open. The other
+chunks are kept until you accept the restore.
 
 DIR is the directory of an MDS that is stopped, such as the last one of three. It serves as
 the backup, and its metadata stay as they are.`,
@@ -239,62 +239,4 @@ func checkCanAsk(ctx *cli.Context, address string) error {
 		return nil
 	}
 	return fmt.Errorf("%w: an MDS of this cluster may run at %s (%v): stop it; if it is something else, use --tls off", backend.ErrBusy, address, err)
-}
-
-func mdsAcceptRestoreCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "accept-restore",
-		Usage: "after a restore: list what is newer than the backup, and free it with --yes",
-		Description: `Restored metadata do not know what was created after the backup. The chunkservers keep
-it, and removed volumes are not purged, until you say that it can go.
-
-   curve-nbd mds accept-restore          # what is there, by volume
-   curve-nbd mds accept-restore --yes    # free it, for good`,
-		Flags: append([]cli.Flag{&cli.BoolFlag{Name: "yes", Usage: "free what is listed; there is no way back"}, outputFlag()}, topologyFlags()...),
-		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
-				return err
-			}
-			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
-				r, err := meta.Restore(deadline)
-				if err != nil {
-					return err
-				}
-				if err := show(ctx, newerThan(r)); err != nil || !ctx.Bool("yes") {
-					return err
-				}
-				if err := meta.AcceptRestore(deadline); err != nil {
-					return err
-				}
-				fmt.Fprintln(ctx.App.ErrWriter, "accepted: removed volumes are purged again")
-				return nil
-			})
-		},
-	}
-}
-
-// newerVolumes are the volumes of which the chunkservers have what restored metadata do not know.
-type newerVolumes []newerVolume
-
-type newerVolume struct {
-	ID uint64 `json:"id"`
-	// Name is "" if the whole volume is newer.
-	Name   string `json:"name"`
-	Chunks int    `json:"chunks"`
-	Bytes  int64  `json:"bytes"`
-}
-
-func newerThan(r backend.Restore) newerVolumes {
-	list := make(newerVolumes, len(r.Newer))
-	for i, n := range r.Newer {
-		list[i] = newerVolume{uint64(n.Volume), n.Name, n.Chunks, n.Bytes}
-	}
-	return list
-}
-
-func (list newerVolumes) table(t table.Writer) {
-	t.AppendHeader(table.Row{"Volume", "ID", "Chunks", "Size"})
-	for _, n := range list {
-		t.AppendRow(table.Row{orDash(n.Name), n.ID, n.Chunks, sizeText(n.Bytes)})
-	}
 }

@@ -53,6 +53,9 @@ func TestMetadataComeBackFromABackup(t *testing.T) {
 	g.must("volume", "create", "pg", "--size", "4G")
 	g.must("volume", "create", "again", "--size", "4G")
 	g.brieflyOpen("again", func(v marked) { v.write(0, 5) })
+	g.must("volume", "create", "draft", "--size", "1G")
+	g.must("volume", "create", "purged", "--size", "1G")
+	g.brieflyOpen("purged", func(v marked) { v.write(0, 5) })
 	pg := marked{g.open("pg"), t}
 	pg.write(0, 1)
 	load := g.startLoad("busy")
@@ -68,7 +71,13 @@ func TestMetadataComeBackFromABackup(t *testing.T) {
 		v.write(1<<30, 7) // in a new segment, of which nobody will tell the MDS
 	})
 	g.must("volume", "create", "late", "--size", "1G")
-	marked{g.open("late"), t}.write(0, 3)
+	g.brieflyOpen("late", func(v marked) { v.write(0, 3) })
+	g.must("volume", "rm", "--purge", "purged")
+	g.must("volume", "rename", "draft", "final")
+	marked{g.open("final"), t}.write(0, 8)
+	g.must("volume", "create", "fresh", "--size", "4G")
+	fresh := marked{g.open("fresh"), t}
+	fresh.write(0, 9)
 	if o := c.cli("mds", "restore", backup, "--data-dir", filepath.Join(t.TempDir(), "new")); o.code != exitBusy || !strings.Contains(o.stderr, "--join") {
 		t.Errorf("restore beside a living MDS: exit code %d: %s", o.code, o.stderr)
 	}
@@ -86,11 +95,13 @@ func TestMetadataComeBackFromABackup(t *testing.T) {
 	pg.want(0, 1)
 	pg.want(1<<30, 2)
 	pg.write(2<<30, 4)
+	fresh.write(1<<30, 10)
+	g.eventually("it has its new name", func() bool { return strings.Contains(g.must("volume", "list"), "final") })
 	load.progress(100)
 
 	newer := func(more ...string) (list []struct {
-		Name   string
-		Chunks int
+		Name, Fate string
+		Chunks     int
 	}) {
 		t.Helper()
 		text := c.must(append([]string{"mds", "accept-restore", "-o", "json"}, more...)...)
@@ -112,8 +123,9 @@ func TestMetadataComeBackFromABackup(t *testing.T) {
 		t.Errorf("the gateway's status: exit code %d, %s: want it to say what to do", o.code, o.stderr)
 	}
 	for range 2 { // the first one only looks
-		if list := newer(); len(list) != 2 || list[0].Name != "again" || list[1].Name != "" || list[0].Chunks != 1 || list[1].Chunks != 1 {
-			t.Errorf("newer than the backup: %+v, want one chunk of again, and one of a volume without a name", list)
+		if list := newer(); len(list) != 3 || list[2].Name != "purged" || list[2].Fate != "deleted" ||
+			list[0].Name != "again" || list[1].Name != "" || list[0].Chunks != 1 || list[1].Chunks != 1 {
+			t.Errorf("newer than the backup: %+v, want one chunk of again, one of a volume without a name, and the purged one", list)
 		}
 	}
 	newer("--yes")
@@ -134,4 +146,36 @@ func TestMetadataComeBackFromABackup(t *testing.T) {
 	for i, b := range []byte{1, 2, 4, 0} {
 		again.want(uint64(i)<<30, b)
 	}
+	marked{second.open("final"), t}.want(0, 8)
+	fresh = marked{second.open("fresh"), t}
+	fresh.want(0, 9)
+	fresh.want(1<<30, 10)
+	if list := second.must("volume", "list"); strings.Contains(list, "purged") || strings.Contains(list, "draft") {
+		t.Errorf("old names are back:\n%s", list)
+	}
+}
+
+func TestCommandsBlameTheChunkserversThatAreDown(t *testing.T) {
+	t.Parallel()
+	c := clusterUp(t, "--copysets", "1")
+	c.awaitHealthy()
+	backup := filepath.Join(t.TempDir(), "backup")
+	c.must("mds", "backup", backup)
+	says := func(want string, args ...string) {
+		t.Helper()
+		c.await("it says "+want, func(clusterJSON) bool {
+			text := c.cli(append(args, "--timeout", "1s")...).stderr
+			return strings.Contains(text, want) && strings.Count(text, "\n") == 1
+		})
+	}
+	c.kill("cs3")
+	says("cs3 does not answer", "leader", "transfer", "--copyset", "1", "--to", "cs3")
+	c.kill("cs2")
+	c.kill("mds1")
+	if err := os.RemoveAll(c.Path("mds1")); err != nil {
+		t.Fatal(err)
+	}
+	c.must("mds", "restore", backup, "--data-dir", c.Path("mds1"))
+	c.must("cluster", "start", "mds1")
+	says("start the chunkservers", "mds", "accept-restore")
 }
