@@ -92,7 +92,7 @@ func remember(dir string, t *trust, certificates ...*x509.Certificate) error {
 		switch i := placeOf(listed, c); {
 		case i < 0:
 			listed = append(listed, c)
-		case t.isCurrent(c) && (!t.isCurrent(listed[i]) || c.NotBefore.After(listed[i].NotBefore)):
+		case t.supersedes(c, listed[i]):
 			listed[i] = c
 		default:
 			continue
@@ -102,6 +102,11 @@ func remember(dir string, t *trust, certificates ...*x509.Certificate) error {
 		}
 	}
 	return nil
+}
+
+// supersedes says whether c is newer than another certificate of its owner.
+func (t *trust) supersedes(c, old *x509.Certificate) bool {
+	return t.isCurrent(c) && (!t.isCurrent(old) || c.NotBefore.After(old.NotBefore))
 }
 
 func placeOf(listed []*x509.Certificate, c *x509.Certificate) int {

@@ -90,6 +90,7 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certif
 	}
 	var r request
 	if peer != nil {
+		s.noteShown(peer[0])
 		r, err = renewalOf(peer[0], q.Hosts), s.learn(q.Revoked, peer[1:])
 	} else {
 		r, err = s.admit(ctx, q)
@@ -117,6 +118,21 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certif
 		a.Trust, a.Issued = &files, listed
 	}
 	return a, nil
+}
+
+// noteShown lists the certificate that a server uses. One that it was only sent does not count: the server may
+// have failed to store it, and Forget would lock it out.
+func (s *issuer) noteShown(c *x509.Certificate) {
+	listed, _ := issuedTo(s.dir, nameIn(c).Name)
+	if i := placeOf(listed, c); i >= 0 && !s.current.Load().supersedes(c, listed[i]) {
+		return
+	}
+	// The server must get its answer even if this fails, and it comes again.
+	if err := signing(s.dir, func(t *trust, _ *authority) error { return remember(s.dir, t, c) }); err != nil {
+		s.sayUnstored.Do(func() {
+			s.opts.Logger.Error("cannot list the certificate of a server", "name", nameIn(c).Name, "error", err)
+		})
+	}
 }
 
 // learn adds what a list revokes, if a trusted authority has signed that, or one that it has vouched
@@ -167,6 +183,9 @@ func (s *issuer) certify(r request, key []byte) (chain []byte, err error) {
 		}
 		s.opts.Logger.Info("a server gets a certificate", "role", r.role, "name", r.name, "renewed", r.first != "")
 		chain = a.chain(c)
+		if r.first != "" { // see noteShown
+			return nil
+		}
 		return remember(s.dir, t, c)
 	})
 	return chain, err

@@ -174,9 +174,11 @@ func (s *Source) fetch(ctx context.Context, addresses []string) (err error) {
 		return nil
 	}
 	for _, i := range rand.Perm(len(addresses)) {
-		if err = s.fetchFrom(ctx, addresses[i]); err == nil && s.opts.Role != MDS {
-			break
+		failure := s.fetchFrom(ctx, addresses[i])
+		if failure == nil && s.opts.Role != MDS {
+			return nil
 		}
+		err = errors.Join(err, failure)
 	}
 	return err
 }

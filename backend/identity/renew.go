@@ -107,7 +107,7 @@ func checkAllRenewed(dir string, t *trust) error {
 		}
 	}
 	if len(left) > 0 {
-		return fmt.Errorf("%w: only the old authority has signed for %s. Servers that run renew within a minute; give the others new certificates, or lock them out with --force",
+		return fmt.Errorf("%w: only the old authority has signed for %s. Servers that run renew within a minute, if they can write their --tls-dir; give the others new certificates, or lock them out with --force",
 			backend.ErrBusy, strings.Join(left, ", "))
 	}
 	if age := time.Since(birthOf(t.authorities[0])); age >= 0 && age < settling {
