@@ -173,6 +173,9 @@ func List(dir string) (all []Issued, err error) {
 func Revoke(dir, name string, force bool) error {
 	return signing(dir, func(t *trust, _ *authority) error {
 		listed, err := issuedTo(dir, name)
+		if name == localAdmin { // which is not listed, as Forget need not wait for it
+			listed, force = append(listed, localAdminIn(dir)...), true
+		}
 		if err != nil || len(listed) == 0 && !force {
 			return cmp.Or(err, fmt.Errorf("%w: %q is not in `curve-nbd cert list`: if it has a certificate that this directory does not know, use --force", backend.ErrNotFound, name))
 		}
@@ -187,4 +190,11 @@ func Revoke(dir, name string, force bool) error {
 		}
 		return t.save(dir)
 	})
+}
+
+// localAdminIn returns the certificate that commands have made for themselves, if there is one.
+func localAdminIn(dir string) []*x509.Certificate {
+	text, _, _ := readPair(dir, Admin)
+	chain, _ := parseCertificates(text)
+	return slices.DeleteFunc(chain, func(c *x509.Certificate) bool { return nameIn(c).Name != localAdmin })
 }

@@ -64,9 +64,12 @@ func OpenLinks(dir string, mode Mode, o Options) (*Links, error) {
 	return &Links{source: source, mode: mode, refused: rate.Sometimes{Interval: time.Second}}, nil
 }
 
+// localAdmin is the name under which commands sign their own certificate, where an MDS runs.
+const localAdmin = "local"
+
 // CommandLinks returns the links of an operator's command. With ModeAccept it does without a certificate.
 func CommandLinks(dir string, mode Mode) (*Links, error) {
-	links, err := OpenLinks(dir, mode, Options{Role: Admin, Name: "local", Logger: slog.New(slog.DiscardHandler)})
+	links, err := OpenLinks(dir, mode, Options{Role: Admin, Name: localAdmin, Logger: slog.New(slog.DiscardHandler)})
 	if mode == ModeAccept && errors.Is(err, ErrNoCertificate) {
 		return nil, nil
 	}

@@ -92,3 +92,26 @@ func TestARevokedIntermediateAuthorityLetsNobodyIn(t *testing.T) {
 		t.Error("its client gets in")
 	}
 }
+
+func TestCopiesOfTheLocalAdminAreRevoked(t *testing.T) {
+	s := newSite(t)
+	second := s.join(MDS)
+	command := func(dir string) error {
+		k, err := CommandLinks(dir, ModeRequire)
+		must(t, err)
+		return k.talk(t, MDS, s.first.address)
+	}
+	for _, at := range []*machine{s.first, second} {
+		must(t, command(second.dir))
+		laptop := t.TempDir()
+		must(t, os.CopyFS(laptop, os.DirFS(second.dir)))
+		must(t, os.Remove(filepath.Join(laptop, authorityKeyFile)))
+		must(t, command(laptop))
+		must(t, Revoke(at.dir, localAdmin, false))
+		s.eachLearns("revoked")
+		if command(laptop) == nil {
+			t.Error("the copy gets in")
+		}
+		must(t, command(second.dir))
+	}
+}

@@ -171,7 +171,12 @@ func (s *Source) signOwn(t *trust, a *authority) error {
 		if nameIn(old[0]) == (Name{}) {
 			return nil
 		}
-		r = renewalOf(old[0], r.hosts)
+		if !t.isRevokedAdmin(old[0]) {
+			r = renewalOf(old[0], r.hosts)
+		}
+	}
+	if r.role == Admin && r.first == "" {
+		r.serial = t.newSerial(r.name)
 	}
 	c, err := a.issueInto(s.dir, r)
 	if err != nil || r.role != MDS && !isListed(s.dir, c) {
@@ -180,11 +185,17 @@ func (s *Source) signOwn(t *trust, a *authority) error {
 	return remember(s.dir, t, c) // so that other MDS know whether this machine has renewed
 }
 
+// isRevokedAdmin says whether c is to be replaced where the directory can sign. Its revocation is meant for
+// copies: who has the authority's key cannot be locked out.
+func (t *trust) isRevokedAdmin(c *x509.Certificate) bool {
+	return nameIn(c).Role == Admin && t.isRevoked(c)
+}
+
 // due says that the server needs a new certificate: it gets old, is not of the newest authority, or does
 // not say where the server is.
 func (s *Source) due(m *material) bool {
 	own := m.own.Leaf
-	return time.Until(own.NotAfter) < serverLife/3 || !m.isCurrent(own) || slices.ContainsFunc(s.opts.hosts(), func(host string) bool {
+	return time.Until(own.NotAfter) < serverLife/3 || !m.isCurrent(own) || m.isRevokedAdmin(own) || slices.ContainsFunc(s.opts.hosts(), func(host string) bool {
 		return own.VerifyHostname(host) != nil && !slices.Contains(own.DNSNames, host)
 	})
 }

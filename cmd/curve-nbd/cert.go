@@ -133,7 +133,7 @@ func certRevokeCommand() *cli.Command {
 		Usage:     "let a client or server in no longer",
 		ArgsUsage: "NAME",
 		Description: `Makes all certificates worthless that NAME has got so far. Within 20 s, all servers refuse
-it, and end its connections.
+it, and end its connections. The name "local" stands for copies of the admin certificate beside an MDS.
 
    curve-nbd cert revoke vm1`,
 		Flags: []cli.Flag{
