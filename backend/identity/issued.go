@@ -135,21 +135,29 @@ func issuedTo(dir, name string) ([]*x509.Certificate, error) {
 	return certificates, nil
 }
 
-func issuedIn(dir string) (all []*x509.Certificate, err error) {
+func listedNames(dir string) (names []string, err error) {
 	entries, err := os.ReadDir(filepath.Join(dir, clientsDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, disk.Error("list the certificates", err)
 	}
 	for _, entry := range entries {
 		if name, ok := strings.CutSuffix(entry.Name(), ".pem"); ok && CheckName(name) == nil {
-			certificates, err := issuedTo(dir, name)
-			if err != nil {
-				return nil, err
-			}
-			all = append(all, certificates...)
+			names = append(names, name)
 		}
 	}
-	return all, nil
+	return names, nil
+}
+
+func issuedIn(dir string) (all []*x509.Certificate, err error) {
+	names, err := listedNames(dir)
+	for _, name := range names {
+		certificates, err := issuedTo(dir, name)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, certificates...)
+	}
+	return all, err
 }
 
 // List returns what the authority has given out, by name.

@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"bytes"
 	"context"
 	"crypto/ecdsa"
 	"crypto/sha256"
@@ -11,6 +12,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -47,7 +49,7 @@ type answer struct {
 	Leader string `json:"leader,omitempty"`
 	// Certificate is in PEM, with the bridges.
 	Certificate []byte `json:"certificate,omitempty"`
-	// Trust is left out if its Sum is known. Only an MDS gets its keys, and what was Issued.
+	// Trust and Issued are left out if their part of Sum is known. Only an MDS gets its keys, and what was Issued.
 	Trust  *trustFiles `json:"trust,omitempty"`
 	Issued []byte      `json:"issued,omitempty"`
 	Sum    string      `json:"sum,omitempty"`
@@ -60,7 +62,8 @@ type SpendFunc func(ctx context.Context, id string, key [sha256.Size]byte) error
 // issuer is the side of the MDS.
 type issuer struct {
 	*Source
-	spend SpendFunc
+	spend  SpendFunc
+	listed listingCache
 }
 
 // serve answers one question.
@@ -107,15 +110,17 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certif
 	if err != nil {
 		return a, err
 	}
-	var issued []*x509.Certificate
+	var issued listing
 	if r.role != MDS {
 		files.Keys = nil
-	} else if issued, err = issuedIn(s.dir); err != nil {
+	} else if issued, err = s.listed.get(s.dir); err != nil {
 		return a, err
 	}
-	listed := encodeCertificates(issued...)
-	if a.Sum = sumOf(files.Authorities, files.Revoked, listed); a.Sum != q.Known {
-		a.Trust, a.Issued = &files, listed
+	if a.Sum = sumOf(files.Authorities, files.Revoked) + issued.sum; a.Sum != q.Known {
+		a.Trust = &files
+	}
+	if !strings.HasSuffix(q.Known, issued.sum) {
+		a.Issued = issued.text
 	}
 	return a, nil
 }
@@ -139,6 +144,9 @@ func (s *issuer) noteShown(c *x509.Certificate) {
 // for: the directory may be from before Renew.
 func (s *issuer) learn(der []byte, vouched []*x509.Certificate) error {
 	now := s.current.Load()
+	if len(now.lists) > 0 && bytes.Equal(der, now.lists[0].Raw) {
+		return nil
+	}
 	list, err := parseRevoked(der, slices.Concat(now.authorities, vouched))
 	isNew := func(e x509.RevocationListEntry) bool { return !now.revoked[e.SerialNumber.String()] }
 	if err != nil || !slices.ContainsFunc(list.RevokedCertificateEntries, isNew) {

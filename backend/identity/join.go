@@ -162,7 +162,7 @@ func (a answer) store(dir string, role Role, key crypto.Signer) error {
 		if err != nil || len(a.Issued) == 0 {
 			return err
 		}
-		issued, err := parseCertificates(a.Issued)
+		issued, err := unlisted(dir, a.Issued)
 		return errors.Join(err, remember(dir, t, issued...))
 	})
 }

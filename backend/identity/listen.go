@@ -46,7 +46,7 @@ func (k *Links) ListenAsMDS(l net.Listener, spend SpendFunc) net.Listener {
 	if k == nil {
 		return l
 	}
-	return k.listen(l, Members, &issuer{k.source, spend})
+	return k.listen(l, Members, &issuer{Source: k.source, spend: spend})
 }
 
 func (k *Links) listen(on net.Listener, from []Role, issuer *issuer) *listener {
