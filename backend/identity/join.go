@@ -15,6 +15,9 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -22,11 +25,15 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// joinPause is between two tries to join.
-const joinPause = 200 * time.Millisecond
+const (
+	// joinPause is between two tries to join.
+	joinPause = 200 * time.Millisecond
+	// rejoinTimeout bounds the tries of a server that has a certificate.
+	rejoinTimeout = 30 * time.Second
+)
 
 // Join gets a certificate from the MDS at one of the addresses, with a token. It tries until one answers.
-// It does nothing if the directory has a good certificate: the token may stay in a unit file.
+// It keeps a certificate that the directory has, unless the MDS refuses that: the token may stay in a unit file.
 // backend.ErrInvalid, backend.ErrDenied.
 func Join(ctx context.Context, dir, text string, addresses []string, o Options) error {
 	t, err := parseToken(text)
@@ -36,10 +43,61 @@ func Join(ctx context.Context, dir, text string, addresses []string, o Options) 
 	if t.role() != o.Role {
 		return fmt.Errorf("%w: the token is for the role %s: make one with --role %s", backend.ErrInvalid, t.role(), o.Role)
 	}
-	if needed, err := needsToJoin(dir, t, o); !needed || err != nil {
+	if known, err := loadTrust(dir); err == nil && known.cluster() != t.cluster() {
+		return fmt.Errorf("%w: %s has the certificates of another cluster than the token: remove it, or give another --tls-dir", backend.ErrInvalid, dir)
+	} else if err != nil && !errors.Is(err, ErrNoCertificate) {
 		return err
 	}
-	q := question{Token: text, Name: o.Name, Hosts: o.hosts()}
+	s, err := Open(dir, o)
+	if err != nil {
+		return t.redeem(ctx, dir, addresses, o)
+	}
+	if m := s.current.Load(); !t.replaces(ctx, m, addresses) {
+		o.Logger.Info("the token is not needed: there is a certificate, and no MDS has refused it", "name", m.name.Name, "directory", dir)
+		return nil
+	}
+	// The fault may be that of one MDS, which must not keep the server from starting.
+	ctx, cancel := context.WithTimeout(ctx, rejoinTimeout)
+	defer cancel()
+	if err := t.redeem(ctx, dir, addresses, o); err != nil {
+		o.Logger.Warn("an MDS refuses this server's certificate, and the token gets no other", "error", err)
+	}
+	return nil
+}
+
+// replaces says whether the token is a new one, and the MDS that answers first refuses the certificate of m.
+// Only an MDS can tell: a server that is locked out hears no news.
+func (t token) replaces(ctx context.Context, m *material, addresses []string) bool {
+	if strings.HasSuffix(m.name.Name, t.suffix()) || time.Since(time.Unix(t.Expires, 0)) > clockSlack {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	var asking sync.WaitGroup
+	var refused atomic.Bool
+	for _, address := range addresses {
+		asking.Go(func() {
+			config := m.dials(MDS)
+			config.VerifyConnection = t.checkMDS // m may not know the present authority
+			if _, err := ask(ctx, address, config, question{}); err == nil || isAlert(err) {
+				refused.CompareAndSwap(false, err != nil)
+				cancel()
+			}
+		})
+	}
+	asking.Wait()
+	return refused.Load()
+}
+
+// suffix ends the name of who joins with the token. It keeps a machine from taking the name of another one.
+func (t token) suffix() string { return fmt.Sprintf("-%.8s", t.id()) }
+
+// redeem gets a certificate for the token, and stores it.
+func (t token) redeem(ctx context.Context, dir string, addresses []string, o Options) error {
+	if err := checkWritable(dir); err != nil {
+		return err
+	}
+	q := question{Token: t.text(), Name: o.Name, Hosts: o.hosts()}
 	key, err := q.newKey()
 	if err != nil {
 		return err
@@ -66,18 +124,9 @@ func Join(ctx context.Context, dir, text string, addresses []string, o Options) 
 	}
 }
 
-// needsToJoin fails for a directory that could not keep the certificate, so that the token is not used up.
-func needsToJoin(dir string, t token, o Options) (bool, error) {
-	if known, err := loadTrust(dir); err == nil && known.cluster() != t.cluster() {
-		return false, fmt.Errorf("%w: %s has the certificates of another cluster than the token: remove it, or give another --tls-dir", backend.ErrInvalid, dir)
-	} else if err != nil && !errors.Is(err, ErrNoCertificate) {
-		return false, err
-	}
-	if s, err := Open(dir, o); err == nil {
-		o.Logger.Info("the token is not needed: there is a certificate; to get another one, empty the directory", "name", s.current.Load().name.Name, "directory", dir)
-		return false, nil
-	}
-	return true, locked(dir, func() error {
+// checkWritable fails for a directory that could not keep the certificate, so that the token is not used up.
+func checkWritable(dir string) error {
+	return locked(dir, func() error {
 		probe := filepath.Join(dir, ".probe")
 		defer os.Remove(probe)
 		return writeFile(probe, make([]byte, maxJoin))

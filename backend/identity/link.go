@@ -162,10 +162,16 @@ func isPlain(err error) bool {
 	return errors.As(err, &noRecord) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
 }
 
+// isAlert says whether the other side has ended a handshake.
+func isAlert(err error) bool {
+	alert, ok := errors.AsType[*net.OpError](err)
+	return ok && alert.Op == "remote error"
+}
+
 // explain adds what to do to an alert of the other side.
 func explain(err error) error {
-	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
-		return fmt.Errorf("%w: the other side refuses this machine's certificate, and its log says why; if that is revoked or too old, empty --tls-dir and join again", err)
+	if isAlert(err) {
+		return fmt.Errorf("%w: the other side refuses this machine's certificate, and its log says why; if that is revoked or too old, get a new one (a server: start it with a new token)", err)
 	}
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -33,5 +34,34 @@ func TestAServerIsRenewedOnceItShowsItsCertificate(t *testing.T) {
 	s.eachLearns("shown")
 	if holdsUp() {
 		t.Error("a server that shows its new certificate does not count as renewed")
+	}
+}
+
+func TestANewTokenLetsALockedOutServerInAgain(t *testing.T) {
+	for role, why := range map[Role]string{Gateway: "revoked", Chunkserver: "forgotten", MDS: "forgotten"} {
+		t.Run(string(role), func(t *testing.T) {
+			s := newSite(t)
+			server := s.join(role)
+			rejoin := func(life time.Duration) {
+				must(t, Join(t.Context(), server.dir, s.token(role, life), s.mds, optionsOf(role)))
+				server.source.refresh()
+			}
+			lockedOut := func() string { return s.first.LockedOut(s.first.Shown(t.Context(), role, server.address)) }
+			name := server.name()
+			if rejoin(time.Hour); server.name() != name || lockedOut() != "" {
+				t.Fatalf("a good certificate: now that of %v, %q", server.name(), lockedOut())
+			}
+			if why == "revoked" {
+				must(t, Revoke(s.first.dir, name.Name, false))
+			} else {
+				must(t, errors.Join(Renew(s.first.dir), Forget(s.first.dir, true)))
+			}
+			s.first.source.refresh()
+			if rejoin(-time.Minute); !strings.Contains(lockedOut(), why) {
+				t.Errorf("with an expired token: %q, want %q", lockedOut(), why)
+			}
+			rejoin(time.Hour)
+			s.eachLearns("with a new token")
+		})
 	}
 }

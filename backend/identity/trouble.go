@@ -70,6 +70,17 @@ func (k *Links) Shown(ctx context.Context, role Role, address string) (shown *x5
 	return shown
 }
 
+// LockedOut says why the cluster refuses a certificate that Shown has returned, "" if these links know no reason.
+func (k *Links) LockedOut(c *x509.Certificate) string {
+	switch m := k.source.current.Load(); {
+	case m.isRevoked(c):
+		return "is revoked"
+	case !m.knows(c) && AuthorityBirth(c).Before(birthOf(m.authorities[len(m.authorities)-1])):
+		return "is of an authority that was forgotten"
+	}
+	return ""
+}
+
 // AuthorityBirth returns when the authority was made that has signed c.
 func AuthorityBirth(c *x509.Certificate) time.Time {
 	name := c.Issuer.CommonName

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/x509"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -42,8 +43,22 @@ func inspectLinks(flags *cli.Context, status *topology.Status) {
 	}
 	status.Unprotected = unprotected(ctx, *status)
 	asking.Wait()
+	for _, s := range servers {
+		if s.shown != nil {
+			explainLockout(status.Problems, s, links.LockedOut(s.shown))
+		}
+	}
 	for _, p := range append(expiring(servers, time.Now()), lostAuthority(servers, time.Now())...) {
 		status.State, status.Problems, status.Reasons = "degraded", append(status.Problems, p), append(status.Reasons, p.String())
+	}
+}
+
+// explainLockout corrects the advice for a server that the MDS takes for down, if why is not "".
+func explainLockout(problems []topology.Problem, s certified, why string) {
+	for i, p := range problems {
+		if why != "" && strings.HasPrefix(strings.ToLower(p.What), fmt.Sprintf("%s %s ", s.role, s.id)) {
+			problems[i].Do = fmt.Sprintf("it runs, but its certificate %s: to let it in again, start it with a new token of `curve-nbd token create --role %s`", why, s.role)
+		}
 	}
 }
 
