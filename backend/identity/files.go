@@ -29,6 +29,7 @@ const (
 	serverKeyFile    = "server-key.pem"
 	clientFile       = "client-cert.pem"
 	clientKeyFile    = "client-key.pem"
+	othersFile       = "other-mds.txt"
 	clientsDir       = "clients"
 )
 

@@ -40,6 +40,8 @@ type question struct {
 	Revoked []byte `json:"revoked,omitempty"`
 	// Known is the Sum of the last answer.
 	Known string `json:"known,omitempty"`
+	// TrustOnly: an MDS does not want to know what was issued.
+	TrustOnly bool `json:"trust_only,omitempty"`
 }
 
 type answer struct {
@@ -53,6 +55,9 @@ type answer struct {
 	Trust  *trustFiles `json:"trust,omitempty"`
 	Issued []byte      `json:"issued,omitempty"`
 	Sum    string      `json:"sum,omitempty"`
+
+	// from is the certificate of the MDS. It is not sent, but taken from the handshake.
+	from *x509.Certificate
 }
 
 // SpendFunc notes durably, for all MDS, that a token was used for the key with this hash. It returns
@@ -113,8 +118,10 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certif
 	var issued listing
 	if r.role != MDS {
 		files.Keys = nil
-	} else if issued, err = s.listed.get(s.dir); err != nil {
-		return a, err
+	} else if !q.TrustOnly {
+		if issued, err = s.listed.get(s.dir); err != nil {
+			return a, err
+		}
 	}
 	if a.Sum = sumOf(files.Authorities, files.Revoked) + issued.sum; a.Sum != q.Known {
 		a.Trust = &files

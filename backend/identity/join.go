@@ -79,7 +79,7 @@ func (t token) replaces(ctx context.Context, m *material, addresses []string) bo
 		asking.Go(func() {
 			config := m.dials(MDS)
 			config.VerifyConnection = t.checkMDS // m may not know the present authority
-			if _, err := ask(ctx, address, config, question{}); err == nil || isAlert(err) {
+			if _, err := ask(ctx, address, config, question{TrustOnly: true}); err == nil || isAlert(err) {
 				refused.CompareAndSwap(false, err != nil)
 				cancel()
 			}
@@ -168,6 +168,7 @@ func ask(ctx context.Context, address string, config *tls.Config, q question) (a
 	conn, err := (&tls.Dialer{Config: config}).DialContext(ctx, "tcp", address)
 	if err == nil {
 		context.AfterFunc(ctx, func() { conn.Close() })
+		a.from = conn.(*tls.Conn).ConnectionState().PeerCertificates[0]
 		err = json.NewEncoder(conn).Encode(q)
 	}
 	if err == nil {
@@ -229,6 +230,9 @@ func (s *Source) fetch(ctx context.Context, addresses []string) (err error) {
 		}
 		err = errors.Join(err, failure)
 	}
+	if s.opts.Role == MDS {
+		err = errors.Join(err, s.noteOthers(addresses))
+	}
 	return err
 }
 
@@ -253,7 +257,7 @@ func (s *Source) fetchFrom(ctx context.Context, address string) (err error) {
 		s.keepInMemory(a.Trust, err)
 		return err
 	}
-	s.fetched[address] = a.Sum
+	s.fetched[address], s.apart[address] = a.Sum, firstSerial(a.from) != firstSerial(m.own.Leaf)
 	return nil
 }
 

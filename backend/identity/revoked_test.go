@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 )
@@ -113,5 +114,29 @@ func TestCopiesOfTheLocalAdminAreRevoked(t *testing.T) {
 			t.Error("the copy gets in")
 		}
 		must(t, command(second.dir))
+	}
+}
+
+func TestARevocationEndsOnlyEarlierCertificatesOfAnyMDS(t *testing.T) {
+	s := newSite(t)
+	second := s.join(MDS)
+	newClient(t, s.first.dir, "vm1")
+	s.eachLearns("at first")
+	if others := othersIn(s.first.dir); !slices.Equal(others, []string{second.address}) {
+		t.Errorf("the other MDS are %v", others)
+	}
+	must(t, Revoke(second.dir, "vm1", false))
+	must(t, Consult(t.Context(), s.first.dir))
+	later := newClient(t, s.first.dir, "vm1")
+	s.eachLearns("revoked there, made here")
+	must(t, second.source.CheckClient(later.Certificates[0].Leaf))
+
+	must(t, Revoke(second.dir, "vm1", false))
+	earlier := newClient(t, second.dir, "vm1")
+	must(t, Consult(t.Context(), s.first.dir))
+	must(t, Revoke(s.first.dir, "vm1", false))
+	s.eachLearns("made there, revoked here")
+	if second.source.CheckClient(earlier.Certificates[0].Leaf) == nil {
+		t.Error("a certificate from before the revocation counts")
 	}
 }

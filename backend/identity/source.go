@@ -63,6 +63,8 @@ type Source struct {
 	trouble string
 	// fetched has the sum of the last answer of each MDS.
 	fetched map[string]string
+	// apart has the addresses of MDS that were seen to have another directory.
+	apart map[string]bool
 	// unstored has revoked serial numbers that the files may lack.
 	unstored    map[string]bool
 	sayUnstored rate.Sometimes
@@ -71,7 +73,7 @@ type Source struct {
 // Open reads the certificates in a directory. If that has the key of the authority, it makes those that
 // are missing or due. ErrNoCertificate, backend.ErrInvalid.
 func Open(dir string, o Options) (*Source, error) {
-	s := &Source{dir: dir, opts: o, fetched: map[string]string{}, unstored: map[string]bool{}, sayUnstored: rate.Sometimes{Interval: 10 * time.Minute}}
+	s := &Source{dir: dir, opts: o, fetched: map[string]string{}, apart: map[string]bool{}, unstored: map[string]bool{}, sayUnstored: rate.Sometimes{Interval: 10 * time.Minute}}
 	if err := s.update(); s.current.Load() == nil {
 		return nil, err
 	}

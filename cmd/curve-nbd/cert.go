@@ -101,12 +101,20 @@ func issueCertificate(ctx *cli.Context, issue func(name, to string) (identity.Is
 	if err != nil {
 		return err
 	}
+	consultOtherMDS(ctx)
 	issued, err := issue(args[0], to)
 	if err != nil {
 		return err
 	}
 	fmt.Fprintf(ctx.App.ErrWriter, "copy %s there: whoever has it is %s\n", to, args[0])
 	return show(ctx, certificateList{certificateOf(issued)})
+}
+
+// consultOtherMDS only warns: certificates must be made and revoked while an MDS is down, too.
+func consultOtherMDS(ctx *cli.Context) {
+	if err := identity.Consult(ctx.Context, ctx.String("tls-dir")); err != nil {
+		fmt.Fprintf(ctx.App.ErrWriter, "%v\nif this name was just revoked there, do this again when that MDS is back\n", err)
+	}
 }
 
 func certListCommand() *cli.Command {
@@ -153,6 +161,7 @@ it, and end its connections. The name "local" stands for copies of the admin cer
 			if err != nil {
 				return err
 			}
+			consultOtherMDS(ctx)
 			if err := identity.Revoke(ctx.String("tls-dir"), args[0], ctx.Bool("force")); err != nil {
 				return err
 			}
