@@ -134,6 +134,9 @@ func (v *Volume) findHoles(ctx context.Context, from backend.SegmentIndex) (to i
 	if err == nil {
 		err = v.checkKnown(ctx, from)
 	}
+	if err == nil {
+		err = v.checkExists(ctx)
+	}
 	for i := range segments {
 		v.lease.addSegment(&segments[i])
 	}

@@ -122,3 +122,7 @@ func (followedMeta) Copyset(context.Context, backend.CopysetID) (backend.Copyset
 func (m followedMeta) Volume(context.Context, string) (backend.VolumeInfo, error) {
 	return backend.VolumeInfo{ID: 1, Name: "v", Size: max(m.size, mib), Geometry: backend.DefaultGeometry(), Epoch: 3, Owner: "a"}, nil
 }
+
+func (followedMeta) Renew(context.Context, []backend.Open) ([]backend.VolumeUpdate, error) {
+	return nil, nil
+}

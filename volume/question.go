@@ -147,7 +147,7 @@ func (v *Volume) lookUp(ctx context.Context, q question) (*backend.Segment, erro
 	}
 	switch {
 	case q.topic == topicSegment && errors.Is(err, backend.ErrNotFound):
-		return nil, nil
+		return nil, v.checkExists(ctx)
 	case err != nil:
 		return nil, fmt.Errorf("segment %d of %v: %w", q.segment, v.id, err)
 	}
