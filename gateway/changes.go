@@ -46,7 +46,7 @@ func (g *Gateway) Changes(ctx context.Context, snapshot, export string, off int6
 	if err != nil {
 		return nil, err
 	}
-	h, err := g.OpenOrStandBy(ctx, export)
+	h, err := g.openToInspect(ctx, export)
 	if err != nil {
 		return nil, err
 	}

@@ -17,6 +17,8 @@ type export struct {
 	name    string
 	// readOnly: every change is refused.
 	readOnly bool
+	// readersOf is the volume if the export is that of OpenToRead, else 0.
+	readersOf backend.VolumeID
 	// forRollback: it is open for a rollback, and has no clients.
 	forRollback bool
 	stats       *exportStats
@@ -41,6 +43,8 @@ type export struct {
 
 // volume is the open that requests go to.
 func (e *export) volume() *volume.Volume { return e.current.Load() }
+
+func (e *export) key() string { return exportKey(e.name, e.readersOf) }
 
 // options of an open of a volume.
 func (g *Gateway) options(mode backend.OpenMode) volume.Options {
@@ -70,7 +74,7 @@ func (e *export) open(ctx context.Context, mayStandBy bool) (*export, error) {
 	defer g.mu.Unlock()
 	defer close(e.ready)
 	if err != nil {
-		delete(g.exports, e.name)
+		delete(g.exports, e.key())
 		return nil, err
 	}
 	e.current.Store(v)
@@ -86,6 +90,9 @@ func (e *export) open(ctx context.Context, mayStandBy bool) (*export, error) {
 
 func (e *export) openVolume(ctx context.Context, mayStandBy bool) (*volume.Volume, error) {
 	g := e.gateway
+	if e.readersOf != 0 {
+		return e.standBy(ctx, backend.ErrNotSupported)
+	}
 	mode := backend.OpenExclusive
 	if e.forRollback {
 		mode = backend.OpenRollback
@@ -178,8 +185,8 @@ func (e *export) close(ctx context.Context) error {
 	e.opens.Wait()
 	err := e.volume().Close(ctx)
 	g.mu.Lock()
-	if g.exports[e.name] == e {
-		delete(g.exports, e.name)
+	if g.exports[e.key()] == e {
+		delete(g.exports, e.key())
 	}
 	delete(g.lost, e)
 	rest := g.renewal.end()

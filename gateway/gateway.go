@@ -69,7 +69,7 @@ type Gateway struct {
 
 	mu      sync.Mutex // guards all below
 	renewal renewal
-	// exports by name: those that are open, opening or closing.
+	// exports by exportKey: those that are open, opening or closing.
 	exports map[string]*export
 	// lost are exports whose volume was taken over, and that still have clients.
 	lost      map[*export]struct{}
@@ -159,6 +159,9 @@ func (g *Gateway) Open(ctx context.Context, name string) (*Handle, error) {
 // OpenOrStandBy is Open for clients that can use a volume while another gateway has it, such as the
 // target of a live migration: they read, and their first write takes the volume over.
 func (g *Gateway) OpenOrStandBy(ctx context.Context, name string) (*Handle, error) {
+	if g.opts.ReadOnly {
+		return g.openToInspect(ctx, name)
+	}
 	return g.open(ctx, name, true)
 }
 
@@ -171,7 +174,7 @@ func (g *Gateway) open(ctx context.Context, name string, mayStandBy bool) (*Hand
 	if mayStandBy {
 		g.lookAtOwner(ctx, info.Name)
 	}
-	e, err := g.acquire(ctx, info.Name, mayStandBy)
+	e, err := g.acquire(ctx, info.Name, 0, mayStandBy)
 	if err != nil {
 		return nil, err
 	}
@@ -188,17 +191,18 @@ func (g *Gateway) open(ctx context.Context, name string, mayStandBy bool) (*Hand
 }
 
 // acquire returns the open export, with one more handle counted.
-func (g *Gateway) acquire(ctx context.Context, name string, mayStandBy bool) (*export, error) {
+func (g *Gateway) acquire(ctx context.Context, name string, readersOf backend.VolumeID, mayStandBy bool) (*export, error) {
+	key, readOnly := exportKey(name, readersOf), g.opts.ReadOnly || isSnapshot(name) || readersOf != 0
 	for {
 		g.mu.Lock()
 		if g.closed {
 			g.mu.Unlock()
 			return nil, fmt.Errorf("gateway is shutting down: %w", backend.ErrClosed)
 		}
-		e := g.exports[name]
+		e := g.exports[key]
 		if e == nil {
-			e = &export{gateway: g, name: name, readOnly: g.opts.ReadOnly || isSnapshot(name), ready: make(chan struct{}), handles: 1}
-			g.exports[name] = e
+			e = &export{gateway: g, name: name, readersOf: readersOf, readOnly: readOnly, ready: make(chan struct{}), handles: 1}
+			g.exports[key] = e
 			g.mu.Unlock()
 			return e.open(ctx, mayStandBy)
 		}

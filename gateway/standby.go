@@ -28,7 +28,8 @@ type standby struct {
 	ctx    context.Context // ends the search for the next open
 	cancel context.CancelFunc
 	// turn is a lock for whoever replaces the open.
-	turn chan struct{}
+	turn        chan struct{}
+	sayUnopened sync.Once
 
 	mu      sync.Mutex // guards all below
 	owner   string     // who has the volume, "" for nobody
@@ -64,6 +65,10 @@ func (e *export) standBy(ctx context.Context, busy error) (*volume.Volume, error
 	s := &standby{export: e, owner: info.Owner, turn: make(chan struct{}, 1)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	e.standby.Store(s)
+	if e.readersOf != 0 {
+		g.log.Info("export opened for clients that only read", "volume", e.name, "owner", info.Owner)
+		return v, nil
+	}
 	g.log.Info("another gateway has the volume: clients here read it, and the first write takes it over",
 		"volume", e.name, "owner", info.Owner)
 	return v, nil
@@ -276,7 +281,7 @@ func replacedError(name string) error {
 //
 // Restored metadata may not know of that. A gateway that still has the volume tells the MDS within a
 // second or so. If none does, the volume is free once leases from before the restore have ended. Then
-// the export opens it, under an epoch that fences all that there may have been.
+// the export opens it, under an epoch that fences all that there may have been. That of readers waits.
 func (s *standby) followAnew(ctx context.Context, v *volume.Volume) error {
 	e, g := s.export, s.export.gateway
 	next, info, err := volume.Follow(ctx, g.meta, g.chunks, e.name, g.options(backend.OpenExclusive))
@@ -288,6 +293,9 @@ func (s *standby) followAnew(ctx context.Context, v *volume.Volume) error {
 		err = replacedError(e.name)
 	case next.Epoch() > v.Epoch():
 		g.log.Info("the volume was opened anew elsewhere: clients here go on reading", "volume", e.name, "owner", info.Owner)
+	case info.Restored && e.readersOf != 0:
+		err = errUnopened
+		s.sayUnopened.Do(func() { g.log.Warn("clients that only read have to wait", "volume", e.name, "error", err) })
 	case info.Restored:
 		if err = s.own(ctx, false); errors.Is(err, backend.ErrBusy) {
 			err = fmt.Errorf("%w: the metadata were restored, and who had the volume open may still say so: %w", backend.ErrUnreachable, err)

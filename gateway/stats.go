@@ -137,11 +137,17 @@ func (s *stats) Collect(ch chan<- prometheus.Metric) {
 		}
 	}
 	s.mu.Unlock()
+	type load struct{ size, queued, oldest float64 }
+	loads := make(map[string]load) // readers have a second export of the name
 	for _, e := range s.gateway.openExports() {
 		n, oldest := e.volume().Queued()
-		gauge(descSize, float64(e.volume().Size()), e.name)
-		gauge(descQueued, float64(n), e.name)
-		gauge(descOldest, oldest.Seconds(), e.name)
+		l := loads[e.name]
+		loads[e.name] = load{max(l.size, float64(e.volume().Size())), l.queued + float64(n), max(l.oldest, oldest.Seconds())}
+	}
+	for name, l := range loads {
+		gauge(descSize, l.size, name)
+		gauge(descQueued, l.queued, name)
+		gauge(descOldest, l.oldest, name)
 	}
 	lost := make(map[string]float64)
 	for _, e := range s.gateway.allExports() {

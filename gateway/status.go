@@ -1,7 +1,9 @@
 package gateway
 
 import (
+	"cmp"
 	"os"
+	"slices"
 	"sort"
 	"time"
 
@@ -77,11 +79,29 @@ func (g *Gateway) Status() Status {
 	s.BufferBytes = g.buffers.heldBytes()
 	s.ReadOnly, s.Troubles = g.readOnly(), g.Troubles()
 	g.clients.gather()
-	for _, e := range g.allExports() {
-		s.Exports = append(s.Exports, e.status())
-	}
+	s.Exports = statusOf(g.allExports())
 	sort.Slice(s.Exports, func(i, j int) bool { return s.Exports[i].Name < s.Exports[j].Name })
 	return s
+}
+
+// statusOf shows readers with the other clients of their volume, whose counters they share.
+func statusOf(exports []*export) (all []ExportStatus) {
+	slices.SortFunc(exports, func(a, b *export) int { return cmp.Compare(a.readersOf, b.readersOf) }) // readers last
+	places := make(map[string]int)
+	for _, e := range exports {
+		s := e.status()
+		if i, ok := places[e.name]; ok && e.readersOf != 0 {
+			with := &all[i]
+			with.Queued, with.OldestQueued = with.Queued+s.Queued, max(with.OldestQueued, s.OldestQueued)
+			with.Clients, with.Stalls = append(with.Clients, s.Clients...), append(with.Stalls, s.Stalls...)
+			continue
+		}
+		if s.Lost == "" {
+			places[e.name] = len(all)
+		}
+		all = append(all, s)
+	}
+	return all
 }
 
 func (e *export) status() ExportStatus {
@@ -103,7 +123,7 @@ func (e *export) status() ExportStatus {
 	for op := range e.stats.errors {
 		s.Errors += e.stats.errors[op].Load()
 	}
-	if standby := e.standby.Load(); standby != nil {
+	if standby := e.standby.Load(); standby != nil && e.readersOf == 0 {
 		s.Standby, s.Owner = true, standby.ownedBy()
 	}
 	s.Lost = e.whyLost()

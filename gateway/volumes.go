@@ -111,8 +111,11 @@ func (g *Gateway) stableExport(ctx context.Context, name string) (*export, error
 }
 
 // shutOut fences an owner that the MDS does not hear from, before its volume is removed or
-// renamed: it may only be cut off from the MDS, and still write.
+// renamed: it may only be cut off from the MDS, and still write. ErrBusy while clients here read it.
 func (g *Gateway) shutOut(ctx context.Context, v backend.VolumeInfo) error {
+	if err := g.checkUnfollowed(v); err != nil {
+		return err
+	}
 	if v.Owner == "" || g.lookup(v.Name) != nil {
 		return nil
 	}
@@ -130,9 +133,6 @@ func (g *Gateway) shutOut(ctx context.Context, v backend.VolumeInfo) error {
 
 // RemoveVolume moves a volume to the recycle bin and, with purge, on out of it.
 func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (backend.VolumeInfo, error) {
-	if e := g.lookup(strings.TrimPrefix(name, "/")); e != nil && e.standby.Load() != nil {
-		return backend.VolumeInfo{}, g.openHere(e.name, fmt.Errorf("%w: volume %q is open here", backend.ErrBusy, e.name))
-	}
 	old, err := g.meta.Volume(ctx, name)
 	if err == nil {
 		err = g.shutOut(ctx, old)

@@ -213,8 +213,12 @@ func (n *negotiation) enter(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+	open := n.server.gateway.OpenToRead
+	if writes {
+		open = n.server.gateway.OpenOrStandBy
+	}
 	err = n.Admit(func() (err error) {
-		n.handle, err = n.server.gateway.OpenOrStandBy(ctx, name)
+		n.handle, err = open(ctx, name)
 		return err
 	})
 	if err != nil {
