@@ -20,6 +20,8 @@ type book struct {
 type bookEntry struct {
 	Address string `json:"address"`
 	Peer    string `json:"peer"`
+	// UUID is "" unless the server can prove it.
+	UUID string `json:"uuid,omitempty"`
 }
 
 // bookRecord is the book's form on disk.
@@ -55,6 +57,9 @@ func (b *book) update(servers []backend.ServerInfo) (changed bool) {
 	}
 	for _, s := range servers {
 		e := bookEntry{Address: s.Address, Peer: s.PeerAddress}
+		if backend.HasKey(s.UUID) {
+			e.UUID = s.UUID
+		}
 		if s.ID != 0 && e.Address != "" && e.Peer != "" && next[s.ID] != e {
 			next[s.ID] = e
 			changed = true
@@ -76,6 +81,13 @@ func (b *book) address(id backend.ServerID) string {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	return b.servers[id].Address
+}
+
+// uuid returns the UUID that a server has to prove, "" for none.
+func (b *book) uuid(id backend.ServerID) string {
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	return b.servers[id].UUID
 }
 
 func (b *book) ids() []backend.ServerID {

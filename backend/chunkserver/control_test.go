@@ -204,7 +204,7 @@ func TestExportArrivesWhole(t *testing.T) {
 		}
 		return copyset.ExportInfo{Exists: true, Applied: 77}, nil
 	}
-	p := newPeers(func(backend.ServerID) string { return s.address }, nil)
+	p := newPeers(func(backend.ServerID) string { return s.address }, nil, nil)
 	defer p.close()
 	want := copyset.ExportRequest{Chunk: ref, Volume: 5, MinApplied: 66, First: 0, Count: 700, Have: []uint64{1, 2, 3}}
 	i := 0

@@ -1,6 +1,7 @@
 package chunkserver
 
 import (
+	"crypto/ed25519"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -42,15 +43,17 @@ type identity struct {
 	Server backend.ServerID `json:"server"`
 	// Cluster is the name of the cluster, "" if it has none.
 	Cluster string `json:"cluster,omitempty"`
+	// Key is the secret seed of the key that proves the UUID. Older directories have none.
+	Key []byte `json:"key,omitempty"`
 }
 
 func newIdentity(cluster string) identity {
-	var u [16]byte
-	rand.Read(u[:])
-	u[6], u[8] = u[6]&0x0f|0x40, u[8]&0x3f|0x80 // RFC 9562: version 4, random
+	var seed [ed25519.SeedSize]byte
+	rand.Read(seed[:])
 	return identity{
 		Format:  formatVersion,
-		UUID:    fmt.Sprintf("%x-%x-%x-%x-%x", u[:4], u[4:6], u[6:8], u[8:10], u[10:]),
+		UUID:    backend.UUIDOf(ed25519.NewKeyFromSeed(seed[:]).Public().(ed25519.PublicKey)),
+		Key:     seed[:],
 		Created: time.Now().UTC().Truncate(time.Second),
 		Cluster: cluster,
 	}
@@ -62,6 +65,8 @@ func (id identity) check(cluster string) error {
 		return fmt.Errorf("%w: format %d, this program knows up to %d: use the newer program", backend.ErrNotSupported, id.Format, formatVersion)
 	case id.Format < 1, id.UUID == "", len(id.UUID) > maxUUID:
 		return fmt.Errorf("%w: identity without format or uuid", backend.ErrInvalid)
+	case id.Key != nil && len(id.Key) != ed25519.SeedSize:
+		return fmt.Errorf("%w: identity with a key of %d bytes, want %d", backend.ErrInvalid, len(id.Key), ed25519.SeedSize)
 	case cluster != "" && id.Cluster != "" && cluster != id.Cluster:
 		return fmt.Errorf("%w: it belongs to cluster %q, not %q", backend.ErrInvalid, id.Cluster, cluster)
 	}

@@ -90,7 +90,7 @@ func TestDamagedRecordIsRefused(t *testing.T) {
 
 func FuzzRecord(f *testing.F) {
 	for _, v := range []any{
-		newIdentity("c"), bookRecord{Servers: map[backend.ServerID]bookEntry{1: {"a:1", "b:2"}}},
+		newIdentity("c"), bookRecord{Servers: map[backend.ServerID]bookEntry{1: {"a:1", "b:2", "u"}}},
 		hostedRecord{Copyset: 3, Founders: []backend.ServerID{1, 2, 3}},
 	} {
 		b, err := encodeRecord(v)

@@ -4,7 +4,7 @@
 //
 // # Data directory
 //
-//	identity.N   who this is: UUID, and the id that the MDS gave it; identity-copy.N is the same
+//	identity.N   who this is: UUID, its key, and the id that the MDS gave it; identity-copy.N is the same
 //	life.N       its last starts, so that the MDS knows a directory that went back in time;
 //	             life-copy.N is the same
 //	servers.N    address book of the cluster, so that a restart needs no MDS

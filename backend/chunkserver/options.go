@@ -1,6 +1,7 @@
 package chunkserver
 
 import (
+	"crypto/ed25519"
 	"fmt"
 	"log/slog"
 	"net"
@@ -79,6 +80,8 @@ type Options struct {
 
 	// Verify checks the grants of gateways. If it is nil, they need none.
 	Verify pb.VerifyFunc
+	// Prove gets the key of the data directory from Open, for the links to show. nil without TLS.
+	Prove func(ed25519.PrivateKey)
 
 	// NoLock does not lock the directory. Tests use it for file systems in memory.
 	NoLock bool

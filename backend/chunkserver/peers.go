@@ -24,6 +24,8 @@ const peerIdle = time.Minute
 type peers struct {
 	// address returns a chunkserver's address from the address book, "" if it is unknown.
 	address func(backend.ServerID) string
+	// uuid returns what it has to prove.
+	uuid func(backend.ServerID) string
 	// dial makes the connections; nil for gRPC's own.
 	dial func(ctx context.Context, address string) (net.Conn, error)
 
@@ -40,8 +42,8 @@ type peerConn struct {
 
 var _ copyset.Source = (*peers)(nil)
 
-func newPeers(address func(backend.ServerID) string, dial func(context.Context, string) (net.Conn, error)) *peers {
-	return &peers{address: address, dial: dial, conns: make(map[backend.ServerID]peerConn)}
+func newPeers(address, uuid func(backend.ServerID) string, dial func(context.Context, string) (net.Conn, error)) *peers {
+	return &peers{address: address, uuid: uuid, dial: dial, conns: make(map[backend.ServerID]peerConn)}
 }
 
 // client returns a client for a chunkserver at its present address.
@@ -66,7 +68,7 @@ func (p *peers) client(id backend.ServerID) (pb.ChunkClient, error) {
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxControlMessage)),
 	}
 	if p.dial != nil {
-		options = append(options, grpc.WithContextDialer(p.dial))
+		options = append(options, grpc.WithContextDialer(backend.DialChunkserver(p.dial, func() string { return p.uuid(id) })))
 	}
 	conn, err := grpc.NewClient("passthrough:///"+address, options...)
 	if err != nil {

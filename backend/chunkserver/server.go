@@ -2,6 +2,7 @@ package chunkserver
 
 import (
 	"context"
+	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -107,7 +108,7 @@ func Open(fsys disk.FS, dir string, o Options) (_ *Server, err error) {
 	s.steering.init()
 	s.pace.init()
 	s.trouble = backend.Troubles{Log: s.log, Changed: s.reportSoon}
-	s.peers = newPeers(s.book.address, s.opts.Net.Dial)
+	s.peers = newPeers(s.book.address, s.book.uuid, s.opts.Net.Dial)
 	defer func() {
 		if err != nil {
 			s.closeParts()
@@ -120,6 +121,9 @@ func Open(fsys disk.FS, dir string, o Options) (_ *Server, err error) {
 	}
 	if s.dir, err = openDataDir(fsys, dir, o.Cluster); err != nil {
 		return nil, err
+	}
+	if seed := s.dir.identity.Key; seed != nil && o.Prove != nil {
+		o.Prove(ed25519.NewKeyFromSeed(seed))
 	}
 	if err := errors.Join(s.book.load(s.dir, s.log), s.metadata.load(s.dir, s.log)); err != nil {
 		return nil, err
@@ -230,6 +234,7 @@ const restingPing = 200 * time.Millisecond
 func (s *Server) startNet() error {
 	o := s.opts.Net
 	o.Self, o.Listener, o.Logger, o.Twin = s.ID(), s.peerListener, s.log, s.refusedByPeer
+	o.UUID = s.book.uuid
 	if o.Ping == 0 && s.opts.Heartbeat == 0 {
 		o.Rest = restingPing
 	}

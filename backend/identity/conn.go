@@ -13,6 +13,7 @@ type conn struct {
 	*socket.TLS
 	links *Links
 	peer  *x509.Certificate
+	uuid  string // see backend.Peer
 }
 
 // Close implements net.Conn.
@@ -24,7 +25,7 @@ func (c *conn) Close() error {
 // RemoteAddr implements net.Conn.
 func (c *conn) RemoteAddr() net.Addr {
 	who := nameIn(c.peer)
-	return backend.Peer{Addr: c.TLS.RemoteAddr(), Role: string(who.Role), Name: who.Name}
+	return backend.Peer{Addr: c.TLS.RemoteAddr(), Role: string(who.Role), Name: who.Name, UUID: c.uuid}
 }
 
 // Read implements net.Conn.

@@ -175,7 +175,7 @@ func (s *issuer) admit(ctx context.Context, q question) (r request, err error) {
 	if err != nil || now.signer() == nil {
 		return r, errors.New("this MDS cannot sign certificates")
 	}
-	r = request{role: t.role(), name: fmt.Sprintf("%.50s%s", q.Name, t.suffix()), hosts: q.Hosts, life: serverLife}
+	r = request{role: t.role(), name: shortName(q.Name) + t.suffix(), hosts: q.Hosts, life: serverLife}
 	if err := errors.Join(now.signer().checkToken(t, time.Now()), CheckName(r.name)); err != nil {
 		return r, err
 	}

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -45,6 +46,9 @@ type Links struct {
 	refused rate.Sometimes
 	// open has each *conn until it is closed.
 	open sync.Map
+	// directoryKey is that of Prove, and proven what was last made of it.
+	directoryKey atomic.Pointer[ed25519.PrivateKey]
+	proven       atomic.Pointer[proven]
 }
 
 // OpenLinks returns links with the certificates of a directory; nil for ModeOff. Its errors are those of
@@ -125,7 +129,8 @@ func (k *Links) refresh(ctx context.Context, mds []string) error {
 
 // established returns a connection whose handshake is done.
 func (k *Links) established(secure *socket.TLS) *conn {
-	c := &conn{TLS: secure, links: k, peer: secure.ConnectionState().PeerCertificates[0]}
+	shown := secure.ConnectionState().PeerCertificates
+	c := &conn{TLS: secure, links: k, peer: shown[0], uuid: provenUUID(shown)}
 	k.open.Store(c, nil)
 	return c
 }
@@ -137,11 +142,15 @@ func (k *Links) Dial(to Role) func(ctx context.Context, address string) (net.Con
 	}
 	var d net.Dialer
 	return func(ctx context.Context, address string) (net.Conn, error) {
+		m, err := k.material()
+		if err != nil {
+			return nil, err
+		}
 		raw, err := d.DialContext(ctx, "tcp", address)
 		if err != nil {
 			return nil, err
 		}
-		secure := socket.NewTLS(raw, tls.Client, k.source.current.Load().dials(to))
+		secure := socket.NewTLS(raw, tls.Client, m.dials(to))
 		if err = secure.HandshakeContext(ctx); err == nil {
 			return k.established(secure), nil
 		}

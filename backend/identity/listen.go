@@ -161,7 +161,10 @@ func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, erro
 	}
 	wantsIssuer := false
 	secure := socket.NewTLS(below, tls.Server, &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		m := l.links.source.current.Load()
+		m, err := l.links.material()
+		if err != nil {
+			return nil, err
+		}
 		config := m.accepts(tls.VersionTLS13, l.from)
 		if wantsIssuer = l.issuer != nil && slices.Contains(hello.SupportedProtos, issuerProtocol); wantsIssuer {
 			config = m.issues()

@@ -99,3 +99,6 @@ func CheckName(name string) error {
 	}
 	return nil
 }
+
+// shortName cuts the name of a host, which a certificate has twice: see smallKeys.
+func shortName(host string) string { return fmt.Sprintf("%.32s", host) }

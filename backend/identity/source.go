@@ -163,7 +163,7 @@ func (s *Source) update() error {
 
 // signOwn makes the server's certificate, unless somebody has put one of other tools there.
 func (s *Source) signOwn(t *trust, a *authority) error {
-	r := request{role: s.opts.Role, name: s.opts.Name, hosts: s.opts.hosts(), life: serverLife}
+	r := request{role: s.opts.Role, name: shortName(s.opts.Name), hosts: s.opts.hosts(), life: serverLife}
 	name, _ := certificateFiles(s.opts.Role)
 	text, err := readFile(filepath.Join(s.dir, name))
 	if err != nil {

@@ -19,6 +19,14 @@ func (m *MDS) grant(ctx context.Context, g pb.Grant) []byte {
 	return nil
 }
 
+// checkCaller returns backend.ErrDenied for a chunkserver that speaks in the name of another one.
+func checkCaller(ctx context.Context, uuid string) error {
+	if err := backend.CheckChunkserver(pb.Caller(ctx), uuid); err != nil {
+		return fmt.Errorf("%w: %w", backend.ErrDenied, err)
+	}
+	return nil
+}
+
 // SpendToken notes that a token was used for the key with this hash. The same key may come again, as an
 // answer may get lost. backend.ErrDenied for another one.
 func (m *MDS) SpendToken(ctx context.Context, id string, key [sha256.Size]byte) error {

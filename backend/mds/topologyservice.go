@@ -15,10 +15,16 @@ type topologyService struct {
 }
 
 func (s *topologyService) Register(ctx context.Context, r *pb.RegisterRequest) (*pb.Server, error) {
+	if err := checkCaller(ctx, r.GetUuid()); err != nil {
+		return nil, err
+	}
 	return reply(pb.ServerOf)(s.mds.Register(ctx, r.ToBackend()))
 }
 
 func (s *topologyService) Heartbeat(ctx context.Context, r *pb.HeartbeatRequest) (*pb.HeartbeatReply, error) {
+	if err := checkCaller(ctx, r.GetUuid()); err != nil {
+		return nil, err
+	}
 	return reply(pb.InstructionsOf)(s.mds.Heartbeat(ctx, r.ToBackend()))
 }
 

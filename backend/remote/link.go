@@ -55,7 +55,7 @@ type stream struct {
 func (k *link) open(limit, life context.Context) (err error) {
 	k.life, k.end = context.WithCancel(life)
 	stop := context.AfterFunc(limit, k.end)
-	k.conn, err = grpc.NewClient("passthrough:///"+k.address, clientOptions(k.s.c.opts)...)
+	k.conn, err = grpc.NewClient("passthrough:///"+k.address, clientOptions(k.s.c.opts, k.s.dial)...)
 	for err == nil && len(k.streams) < len(k.s.lanes) {
 		err = k.openStream(limit)
 	}
@@ -69,7 +69,7 @@ func (k *link) open(limit, life context.Context) (err error) {
 }
 
 func (k *link) openStream(limit context.Context) error {
-	raw, err := k.s.c.opts.Dial(limit, k.address)
+	raw, err := k.s.dial(limit, k.address)
 	if err != nil {
 		return err
 	}

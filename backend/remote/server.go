@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -62,8 +63,8 @@ type server struct {
 	// conn is the connection that unary calls may use, nil while there is none.
 	conn *grpc.ClientConn
 	// changed is closed and replaced when an attempt to connect has ended.
-	changed chan struct{}
-	address string
+	changed       chan struct{}
+	address, uuid string
 	// lostAt is when the last connection ended, or the first attempt; zero while there is one.
 	lostAt time.Time
 }
@@ -183,7 +184,7 @@ func (s *server) lookUp(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("%w: %v has no address", backend.ErrNotFound, s.id)
 	}
 	s.mu.Lock()
-	s.address = info.Address
+	s.address, s.uuid = info.Address, info.UUID
 	s.mu.Unlock()
 	return info.Address, nil
 }
@@ -200,6 +201,15 @@ func (s *server) lookUpAgain(ctx context.Context) {
 			s.c.log.Debug("address of chunkserver", "server", s.id, "err", err)
 		}
 	})
+}
+
+// dial connects to this server, and to no other that has its address.
+func (s *server) dial(ctx context.Context, address string) (net.Conn, error) {
+	return backend.DialChunkserver(s.c.opts.Dial, func() string {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.uuid
+	})(ctx, address)
 }
 
 // connect dials the server and opens its streams.
@@ -220,10 +230,10 @@ func (s *server) connect(ctx context.Context) (*link, error) {
 }
 
 // clientOptions are gRPC's.
-func clientOptions(o Options) []grpc.DialOption {
+func clientOptions(o Options, dial DialFunc) []grpc.DialOption {
 	again := backoff.Config{BaseDelay: minBackoff, Multiplier: 2, MaxDelay: maxBackoff}
 	return []grpc.DialOption{
-		grpc.WithContextDialer(o.Dial),
+		grpc.WithContextDialer(dial),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: again, MinConnectTimeout: o.ConnectTimeout}),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithInitialWindowSize(streamWindow),

@@ -134,7 +134,7 @@ func runChunkserver(ctx *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		opts.Net.Dial, opts.Verify = links.Dial(identity.Chunkserver), links.Verifier()
+		opts.Net.Dial, opts.Verify, opts.Prove = links.Dial(identity.Chunkserver), links.Verifier(), links.Prove
 		meta, err := remote.DialMeta(ctx.StringSlice("mds"), remote.MetaOptions{Dialer: links.Dial(identity.MDS)})
 		if err != nil {
 			return fmt.Errorf("--mds: %w", err)
@@ -144,7 +144,6 @@ func runChunkserver(ctx *cli.Context) error {
 		if err := listenChunkserver(ctx, &opts); err != nil {
 			return err
 		}
-		s.followCertificates(func(ctx context.Context) { links.Follow(ctx, meta.Addresses) })
 		opts.Listener = links.Listen(opts.Listener, identity.Members...)
 		opts.PeerListener = links.Listen(opts.PeerListener, identity.Chunkserver)
 		chunks, err := chunkserver.Open(disk.OS(), ctx.String("data-dir"), opts)
@@ -154,6 +153,8 @@ func runChunkserver(ctx *cli.Context) error {
 			opts.PeerListener.Close()
 			return err
 		}
+		// Not before Open: a connection to the MDS would lack the proof.
+		s.followCertificates(func(ctx context.Context) { links.Follow(ctx, meta.Addresses) })
 		started := false
 		s.running.push("chunkserver", ctx.Duration("drain-timeout")+closeTimeout, func(context.Context) error {
 			if !started {

@@ -297,6 +297,8 @@ func (n *Net) answerHello(conn net.Conn) (hello, error) {
 	if h.to != n.opts.Self || h.cluster != n.cluster || h.from == n.opts.Self {
 		mine.verdict = verdictWrong
 		err = fmt.Errorf("%w: link from %v to %v of cluster %#x, this is %v of %#x", backend.ErrInvalid, h.from, h.to, h.cluster, n.opts.Self, n.cluster)
+	} else if err = backend.CheckChunkserver(conn.RemoteAddr(), n.opts.UUID(h.from)); err != nil {
+		mine.verdict = verdictWrong
 	} else if p := n.peer(h.from); p != nil && p.hasTwin(h.incarnation) {
 		mine.verdict = verdictTwin
 		err = fmt.Errorf("%w: link from a second process that says it is %v", backend.ErrBusy, h.from)

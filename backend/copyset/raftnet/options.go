@@ -23,6 +23,8 @@ type Options struct {
 	// Dial connects to the listener of a peer. Default TCP. If the connection is refused, the error
 	// must wrap syscall.ECONNREFUSED, which proves that the process is gone.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
+	// UUID returns what a peer has to prove, for backend.CheckChunkserver. Default none.
+	UUID func(peer backend.ServerID) string
 	// Ping is the time between two pings to a peer. Default 30 ms.
 	Ping time.Duration
 	// Rest, unless 0, takes the place of Ping while no group that is led here is read or changed. Leases
@@ -62,6 +64,9 @@ func (o *Options) setDefaults() error {
 		return fmt.Errorf("%w: promise of %v for a lease of %v: make it a tenth longer at least, for clocks that run apart", backend.ErrInvalid, o.Promise, o.Lease)
 	case o.Suspect <= o.Promise:
 		return fmt.Errorf("%w: suspecting after %v with promises of %v: make it longer", backend.ErrInvalid, o.Suspect, o.Promise)
+	}
+	if o.UUID == nil {
+		o.UUID = func(backend.ServerID) string { return "" }
 	}
 	if o.Twin == nil {
 		o.Twin = func(backend.ServerID) {}

@@ -177,6 +177,9 @@ func (p *peer) dial(ctx context.Context, kind uint8, address string) (*link, err
 	if err == nil {
 		h, err = readHello(conn)
 	}
+	if err == nil && h.from == p.id {
+		err = backend.CheckChunkserver(conn.RemoteAddr(), n.opts.UUID(p.id))
+	}
 	if err == nil && h.verdict == verdictTwin {
 		n.opts.Twin(p.id)
 		err = fmt.Errorf("%w: %v has links to another process that is %v too", backend.ErrBusy, p.id, n.opts.Self)

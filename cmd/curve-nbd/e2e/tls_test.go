@@ -85,3 +85,20 @@ func TestClientsWithACertificate(t *testing.T) {
 		}
 	}
 }
+
+func TestAClientThatMayOnlyReadTakesNothingOver(t *testing.T) {
+	t.Parallel()
+	nbdtest.NeedTools(t, "nbdinfo")
+	f, dir := startFleet(t, fleetOptions{copysets: 1, anonymous: true}), t.TempDir()
+	g := serve(t, nil, "--mds", f.mds.listen, "--nbd-listen", "tcp:127.0.0.1:0", "--nbd-tls", "require", "--take-over")
+	g.must("volume", "create", "pg", "--size", "1M")
+	g.must("cert", "client", "reader", "--to", dir)
+	g.must("volume", "allow", "pg", "--client", "reader", "--read-only")
+	uri := "nbds://" + strings.TrimPrefix(g.address("nbd"), "tcp:") + "/pg?tls-certificates=" + dir
+	if o := runTool(t, "nbdinfo", "--map", uri); o.code != 0 {
+		t.Fatal(o.stderr)
+	}
+	if v, err := f.meta.Volume(t.Context(), "pg"); err != nil || v.Epoch != 0 {
+		t.Errorf("the reader has opened the volume: epoch %d, %v", v.Epoch, err)
+	}
+}
