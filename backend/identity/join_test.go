@@ -264,6 +264,27 @@ func TestSilentStrangersKeepNobodyOut(t *testing.T) {
 	must(t, s.first.reaches(t, s.first))
 }
 
+func TestAFloodOfHandshakesKeepsNobodyOut(t *testing.T) {
+	s, each := newSite(t), 10
+	if os.Getenv("CURVE_FAULTS_LONG") == "1" {
+		each = 1000
+	}
+	var flood sync.WaitGroup
+	defer flood.Wait()
+	for range 4 {
+		flood.Go(func() {
+			for range each {
+				if conn, err := tls.Dial("tcp", s.first.address, clientConfig(nil)); err == nil && says(conn) == nil {
+					t.Error("a stranger gets an answer")
+				}
+			}
+		})
+	}
+	for range each {
+		must(t, s.first.reaches(t, s.first))
+	}
+}
+
 func FuzzToken(f *testing.F) {
 	f.Add(token{Role: 2, Expires: 1 << 31}.text())
 	f.Add(token{Role: 3}.text())
