@@ -1987,9 +1987,11 @@ func (x *ExportChunkReply_Block) GetData() []byte {
 }
 
 type ExportChunkReply_Done struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Exists        bool                   `protobuf:"varint,1,opt,name=exists,proto3" json:"exists,omitempty"`
-	Applied       uint64                 `protobuf:"varint,2,opt,name=applied,proto3" json:"applied,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Exists  bool                   `protobuf:"varint,1,opt,name=exists,proto3" json:"exists,omitempty"`
+	Applied uint64                 `protobuf:"varint,2,opt,name=applied,proto3" json:"applied,omitempty"`
+	// The blocks, sent or not, whose checksums were computed anew after a crash, and that no other replica has confirmed.
+	Unverified    []uint32 `protobuf:"varint,3,rep,packed,name=unverified,proto3" json:"unverified,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2036,6 +2038,13 @@ func (x *ExportChunkReply_Done) GetApplied() uint64 {
 		return x.Applied
 	}
 	return 0
+}
+
+func (x *ExportChunkReply_Done) GetUnverified() []uint32 {
+	if x != nil {
+		return x.Unverified
+	}
+	return nil
 }
 
 var File_backend_pb_chunk_proto protoreflect.FileDescriptor
@@ -2096,16 +2105,19 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"blockCount\x12\"\n" +
 	"\ffingerprints\x18\b \x03(\x06R\ffingerprints\x12\x12\n" +
 	"\x04have\x18\x06 \x03(\aR\x04have\x12\x12\n" +
-	"\x04lost\x18\a \x01(\bR\x04lost\"\x82\x02\n" +
+	"\x04lost\x18\a \x01(\bR\x04lost\"\xa2\x02\n" +
 	"\x10ExportChunkReply\x12B\n" +
 	"\x06blocks\x18\x01 \x03(\v2*.curve.nbd.chunk.v1.ExportChunkReply.BlockR\x06blocks\x12=\n" +
 	"\x04done\x18\x02 \x01(\v2).curve.nbd.chunk.v1.ExportChunkReply.DoneR\x04done\x1a1\n" +
 	"\x05Block\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\x1a8\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\x1aX\n" +
 	"\x04Done\x12\x16\n" +
 	"\x06exists\x18\x01 \x01(\bR\x06exists\x12\x18\n" +
-	"\aapplied\x18\x02 \x01(\x04R\aapplied\"A\n" +
+	"\aapplied\x18\x02 \x01(\x04R\aapplied\x12\x1e\n" +
+	"\n" +
+	"unverified\x18\x03 \x03(\rR\n" +
+	"unverified\"A\n" +
 	"\x15TransferLeaderRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\rR\x02to\"\x15\n" +

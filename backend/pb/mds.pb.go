@@ -3108,6 +3108,7 @@ type Server struct {
 	ReserveBytes      int64 `protobuf:"varint,20,opt,name=reserve_bytes,json=reserveBytes,proto3" json:"reserve_bytes,omitempty"`
 	MaintainedUntilNs int64 `protobuf:"varint,21,opt,name=maintained_until_ns,json=maintainedUntilNs,proto3" json:"maintained_until_ns,omitempty"`
 	Waits             bool  `protobuf:"varint,22,opt,name=waits,proto3" json:"waits,omitempty"`
+	OnlyLostData      bool  `protobuf:"varint,23,opt,name=only_lost_data,json=onlyLostData,proto3" json:"only_lost_data,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3285,6 +3286,13 @@ func (x *Server) GetMaintainedUntilNs() int64 {
 func (x *Server) GetWaits() bool {
 	if x != nil {
 		return x.Waits
+	}
+	return false
+}
+
+func (x *Server) GetOnlyLostData() bool {
+	if x != nil {
+		return x.OnlyLostData
 	}
 	return false
 }
@@ -3477,8 +3485,11 @@ type ReplicaReport struct {
 	// Only from the MDS: since when it lacks changes that others have, 0 for not.
 	BehindSinceNs int64 `protobuf:"varint,16,opt,name=behind_since_ns,json=behindSinceNs,proto3" json:"behind_since_ns,omitempty"`
 	// What the chunks take on the disk, and the operations that the replica serves in a second.
-	Bytes         int64   `protobuf:"varint,20,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Load          float64 `protobuf:"fixed64,21,opt,name=load,proto3" json:"load,omitempty"`
+	Bytes int64   `protobuf:"varint,20,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Load  float64 `protobuf:"fixed64,21,opt,name=load,proto3" json:"load,omitempty"`
+	// See backend.ReplicaStatus.
+	LogFull       bool         `protobuf:"varint,22,opt,name=log_full,json=logFull,proto3" json:"log_full,omitempty"`
+	Lost          []*LostRange `protobuf:"bytes,23,rep,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3604,6 +3615,105 @@ func (x *ReplicaReport) GetLoad() float64 {
 	return 0
 }
 
+func (x *ReplicaReport) GetLogFull() bool {
+	if x != nil {
+		return x.LogFull
+	}
+	return false
+}
+
+func (x *ReplicaReport) GetLost() []*LostRange {
+	if x != nil {
+		return x.Lost
+	}
+	return nil
+}
+
+// LostRange is a backend.LostRange.
+type LostRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Chunk         uint64                 `protobuf:"varint,2,opt,name=chunk,proto3" json:"chunk,omitempty"`
+	ChunkOffset   int64                  `protobuf:"varint,3,opt,name=chunk_offset,json=chunkOffset,proto3" json:"chunk_offset,omitempty"`
+	Length        int64                  `protobuf:"varint,4,opt,name=length,proto3" json:"length,omitempty"`
+	Name          []byte                 `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
+	VolumeOffset  int64                  `protobuf:"varint,6,opt,name=volume_offset,json=volumeOffset,proto3" json:"volume_offset,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LostRange) Reset() {
+	*x = LostRange{}
+	mi := &file_backend_pb_mds_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LostRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LostRange) ProtoMessage() {}
+
+func (x *LostRange) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LostRange.ProtoReflect.Descriptor instead.
+func (*LostRange) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *LostRange) GetVolume() uint64 {
+	if x != nil {
+		return x.Volume
+	}
+	return 0
+}
+
+func (x *LostRange) GetChunk() uint64 {
+	if x != nil {
+		return x.Chunk
+	}
+	return 0
+}
+
+func (x *LostRange) GetChunkOffset() int64 {
+	if x != nil {
+		return x.ChunkOffset
+	}
+	return 0
+}
+
+func (x *LostRange) GetLength() int64 {
+	if x != nil {
+		return x.Length
+	}
+	return 0
+}
+
+func (x *LostRange) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *LostRange) GetVolumeOffset() int64 {
+	if x != nil {
+		return x.VolumeOffset
+	}
+	return 0
+}
+
 type HeartbeatRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Server    uint32                 `protobuf:"varint,1,opt,name=server,proto3" json:"server,omitempty"`
@@ -3619,14 +3729,16 @@ type HeartbeatRequest struct {
 	// The newest that it has heard from an MDS.
 	Metadata *Progress `protobuf:"bytes,15,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	// The free space with which the server begins to refuse changes.
-	ReserveBytes  int64 `protobuf:"varint,20,opt,name=reserve_bytes,json=reserveBytes,proto3" json:"reserve_bytes,omitempty"`
+	ReserveBytes int64 `protobuf:"varint,20,opt,name=reserve_bytes,json=reserveBytes,proto3" json:"reserve_bytes,omitempty"`
+	// Lost blocks are all its trouble.
+	OnlyLostData  bool `protobuf:"varint,21,opt,name=only_lost_data,json=onlyLostData,proto3" json:"only_lost_data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[58]
+	mi := &file_backend_pb_mds_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3638,7 +3750,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[58]
+	mi := &file_backend_pb_mds_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3651,7 +3763,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{58}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *HeartbeatRequest) GetServer() uint32 {
@@ -3731,6 +3843,13 @@ func (x *HeartbeatRequest) GetReserveBytes() int64 {
 	return 0
 }
 
+func (x *HeartbeatRequest) GetOnlyLostData() bool {
+	if x != nil {
+		return x.OnlyLostData
+	}
+	return false
+}
+
 // Progress is how far metadata have come. Those that are restored, or that turn out to be older than
 // a chunkserver has seen, begin a new history.
 type Progress struct {
@@ -3747,7 +3866,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_backend_pb_mds_proto_msgTypes[59]
+	mi := &file_backend_pb_mds_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3759,7 +3878,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[59]
+	mi := &file_backend_pb_mds_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3772,7 +3891,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{59}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Progress) GetHistory() string {
@@ -3821,7 +3940,7 @@ type Instruction struct {
 
 func (x *Instruction) Reset() {
 	*x = Instruction{}
-	mi := &file_backend_pb_mds_proto_msgTypes[60]
+	mi := &file_backend_pb_mds_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3833,7 +3952,7 @@ func (x *Instruction) String() string {
 func (*Instruction) ProtoMessage() {}
 
 func (x *Instruction) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[60]
+	mi := &file_backend_pb_mds_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3846,7 +3965,7 @@ func (x *Instruction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instruction.ProtoReflect.Descriptor instead.
 func (*Instruction) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{60}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Instruction) GetCopyset() uint32 {
@@ -3927,7 +4046,7 @@ type HeartbeatReply struct {
 
 func (x *HeartbeatReply) Reset() {
 	*x = HeartbeatReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[61]
+	mi := &file_backend_pb_mds_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3939,7 +4058,7 @@ func (x *HeartbeatReply) String() string {
 func (*HeartbeatReply) ProtoMessage() {}
 
 func (x *HeartbeatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[61]
+	mi := &file_backend_pb_mds_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3952,7 +4071,7 @@ func (x *HeartbeatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatReply.ProtoReflect.Descriptor instead.
 func (*HeartbeatReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{61}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *HeartbeatReply) GetServers() []*Server {
@@ -3998,7 +4117,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[62]
+	mi := &file_backend_pb_mds_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4010,7 +4129,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[62]
+	mi := &file_backend_pb_mds_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4023,7 +4142,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{62}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{63}
 }
 
 type ListCopysetsRequest struct {
@@ -4034,7 +4153,7 @@ type ListCopysetsRequest struct {
 
 func (x *ListCopysetsRequest) Reset() {
 	*x = ListCopysetsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[63]
+	mi := &file_backend_pb_mds_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4046,7 +4165,7 @@ func (x *ListCopysetsRequest) String() string {
 func (*ListCopysetsRequest) ProtoMessage() {}
 
 func (x *ListCopysetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[63]
+	mi := &file_backend_pb_mds_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4059,7 +4178,7 @@ func (x *ListCopysetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCopysetsRequest.ProtoReflect.Descriptor instead.
 func (*ListCopysetsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{63}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{64}
 }
 
 type CopysetDescription struct {
@@ -4079,14 +4198,17 @@ type CopysetDescription struct {
 	// Servers that still have a good replica until others have got it.
 	Leaving []uint32 `protobuf:"varint,10,rep,packed,name=leaving,proto3" json:"leaving,omitempty"`
 	// How long it will take until all peers have their data, 0 if that is not known.
-	ReadyInNs     int64 `protobuf:"varint,20,opt,name=ready_in_ns,json=readyInNs,proto3" json:"ready_in_ns,omitempty"`
+	ReadyInNs int64 `protobuf:"varint,20,opt,name=ready_in_ns,json=readyInNs,proto3" json:"ready_in_ns,omitempty"`
+	// What is left to copy, and why a replica moves.
+	LeftBytes     int64  `protobuf:"varint,21,opt,name=left_bytes,json=leftBytes,proto3" json:"left_bytes,omitempty"`
+	MoveReason    string `protobuf:"bytes,22,opt,name=move_reason,json=moveReason,proto3" json:"move_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CopysetDescription) Reset() {
 	*x = CopysetDescription{}
-	mi := &file_backend_pb_mds_proto_msgTypes[64]
+	mi := &file_backend_pb_mds_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4098,7 +4220,7 @@ func (x *CopysetDescription) String() string {
 func (*CopysetDescription) ProtoMessage() {}
 
 func (x *CopysetDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[64]
+	mi := &file_backend_pb_mds_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4111,7 +4233,7 @@ func (x *CopysetDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetDescription.ProtoReflect.Descriptor instead.
 func (*CopysetDescription) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{64}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *CopysetDescription) GetCopyset() *Copyset {
@@ -4191,6 +4313,20 @@ func (x *CopysetDescription) GetReadyInNs() int64 {
 	return 0
 }
 
+func (x *CopysetDescription) GetLeftBytes() int64 {
+	if x != nil {
+		return x.LeftBytes
+	}
+	return 0
+}
+
+func (x *CopysetDescription) GetMoveReason() string {
+	if x != nil {
+		return x.MoveReason
+	}
+	return ""
+}
+
 type CopysetList struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Copysets      []*CopysetDescription  `protobuf:"bytes,1,rep,name=copysets,proto3" json:"copysets,omitempty"`
@@ -4200,7 +4336,7 @@ type CopysetList struct {
 
 func (x *CopysetList) Reset() {
 	*x = CopysetList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[65]
+	mi := &file_backend_pb_mds_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4212,7 +4348,7 @@ func (x *CopysetList) String() string {
 func (*CopysetList) ProtoMessage() {}
 
 func (x *CopysetList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[65]
+	mi := &file_backend_pb_mds_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4225,7 +4361,7 @@ func (x *CopysetList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetList.ProtoReflect.Descriptor instead.
 func (*CopysetList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{65}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *CopysetList) GetCopysets() []*CopysetDescription {
@@ -4246,7 +4382,7 @@ type CreateCopysetsRequest struct {
 
 func (x *CreateCopysetsRequest) Reset() {
 	*x = CreateCopysetsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[66]
+	mi := &file_backend_pb_mds_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4258,7 +4394,7 @@ func (x *CreateCopysetsRequest) String() string {
 func (*CreateCopysetsRequest) ProtoMessage() {}
 
 func (x *CreateCopysetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[66]
+	mi := &file_backend_pb_mds_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4271,7 +4407,7 @@ func (x *CreateCopysetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCopysetsRequest.ProtoReflect.Descriptor instead.
 func (*CreateCopysetsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{66}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *CreateCopysetsRequest) GetCount() int64 {
@@ -4296,7 +4432,7 @@ type CreateCopysetsReply struct {
 
 func (x *CreateCopysetsReply) Reset() {
 	*x = CreateCopysetsReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[67]
+	mi := &file_backend_pb_mds_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4308,7 +4444,7 @@ func (x *CreateCopysetsReply) String() string {
 func (*CreateCopysetsReply) ProtoMessage() {}
 
 func (x *CreateCopysetsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[67]
+	mi := &file_backend_pb_mds_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4321,7 +4457,7 @@ func (x *CreateCopysetsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCopysetsReply.ProtoReflect.Descriptor instead.
 func (*CreateCopysetsReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{67}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{68}
 }
 
 type RetireServerRequest struct {
@@ -4333,7 +4469,7 @@ type RetireServerRequest struct {
 
 func (x *RetireServerRequest) Reset() {
 	*x = RetireServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[68]
+	mi := &file_backend_pb_mds_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4345,7 +4481,7 @@ func (x *RetireServerRequest) String() string {
 func (*RetireServerRequest) ProtoMessage() {}
 
 func (x *RetireServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[68]
+	mi := &file_backend_pb_mds_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4358,7 +4494,7 @@ func (x *RetireServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireServerRequest.ProtoReflect.Descriptor instead.
 func (*RetireServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{68}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RetireServerRequest) GetServer() uint32 {
@@ -4376,7 +4512,7 @@ type RetireServerReply struct {
 
 func (x *RetireServerReply) Reset() {
 	*x = RetireServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[69]
+	mi := &file_backend_pb_mds_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4388,7 +4524,7 @@ func (x *RetireServerReply) String() string {
 func (*RetireServerReply) ProtoMessage() {}
 
 func (x *RetireServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[69]
+	mi := &file_backend_pb_mds_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4401,7 +4537,7 @@ func (x *RetireServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireServerReply.ProtoReflect.Descriptor instead.
 func (*RetireServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{69}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{70}
 }
 
 type GetRestoreRequest struct {
@@ -4412,7 +4548,7 @@ type GetRestoreRequest struct {
 
 func (x *GetRestoreRequest) Reset() {
 	*x = GetRestoreRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[70]
+	mi := &file_backend_pb_mds_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4424,7 +4560,7 @@ func (x *GetRestoreRequest) String() string {
 func (*GetRestoreRequest) ProtoMessage() {}
 
 func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[70]
+	mi := &file_backend_pb_mds_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4437,7 +4573,7 @@ func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRestoreRequest.ProtoReflect.Descriptor instead.
 func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{70}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71}
 }
 
 // Restore is all zeros where there is nothing to accept.
@@ -4454,7 +4590,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_backend_pb_mds_proto_msgTypes[71]
+	mi := &file_backend_pb_mds_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4466,7 +4602,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[71]
+	mi := &file_backend_pb_mds_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4479,7 +4615,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Restore) GetBackupAtNs() int64 {
@@ -4518,7 +4654,7 @@ type AcceptRestoreRequest struct {
 
 func (x *AcceptRestoreRequest) Reset() {
 	*x = AcceptRestoreRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[72]
+	mi := &file_backend_pb_mds_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4530,7 +4666,7 @@ func (x *AcceptRestoreRequest) String() string {
 func (*AcceptRestoreRequest) ProtoMessage() {}
 
 func (x *AcceptRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[72]
+	mi := &file_backend_pb_mds_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4543,7 +4679,7 @@ func (x *AcceptRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptRestoreRequest.ProtoReflect.Descriptor instead.
 func (*AcceptRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{72}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{73}
 }
 
 type AcceptRestoreReply struct {
@@ -4554,7 +4690,7 @@ type AcceptRestoreReply struct {
 
 func (x *AcceptRestoreReply) Reset() {
 	*x = AcceptRestoreReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[73]
+	mi := &file_backend_pb_mds_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4566,7 +4702,7 @@ func (x *AcceptRestoreReply) String() string {
 func (*AcceptRestoreReply) ProtoMessage() {}
 
 func (x *AcceptRestoreReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[73]
+	mi := &file_backend_pb_mds_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4579,7 +4715,7 @@ func (x *AcceptRestoreReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptRestoreReply.ProtoReflect.Descriptor instead.
 func (*AcceptRestoreReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{73}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{74}
 }
 
 // Member is one MDS of a cluster. Ids are never given again.
@@ -4598,7 +4734,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_backend_pb_mds_proto_msgTypes[74]
+	mi := &file_backend_pb_mds_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4610,7 +4746,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[74]
+	mi := &file_backend_pb_mds_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4623,7 +4759,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{74}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Member) GetId() uint32 {
@@ -4674,7 +4810,7 @@ type WhoRequest struct {
 
 func (x *WhoRequest) Reset() {
 	*x = WhoRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[75]
+	mi := &file_backend_pb_mds_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4686,7 +4822,7 @@ func (x *WhoRequest) String() string {
 func (*WhoRequest) ProtoMessage() {}
 
 func (x *WhoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[75]
+	mi := &file_backend_pb_mds_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4699,7 +4835,7 @@ func (x *WhoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoRequest.ProtoReflect.Descriptor instead.
 func (*WhoRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *WhoRequest) GetMetadata() *Progress {
@@ -4749,7 +4885,7 @@ type MemberList struct {
 
 func (x *MemberList) Reset() {
 	*x = MemberList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[76]
+	mi := &file_backend_pb_mds_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4761,7 +4897,7 @@ func (x *MemberList) String() string {
 func (*MemberList) ProtoMessage() {}
 
 func (x *MemberList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[76]
+	mi := &file_backend_pb_mds_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4774,7 +4910,7 @@ func (x *MemberList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberList.ProtoReflect.Descriptor instead.
 func (*MemberList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *MemberList) GetSelf() uint32 {
@@ -4874,7 +5010,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[77]
+	mi := &file_backend_pb_mds_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4886,7 +5022,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[77]
+	mi := &file_backend_pb_mds_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4899,7 +5035,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{77}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *JoinRequest) GetUuid() string {
@@ -4941,7 +5077,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[78]
+	mi := &file_backend_pb_mds_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4953,7 +5089,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[78]
+	mi := &file_backend_pb_mds_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4966,7 +5102,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{78}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *JoinReply) GetId() uint32 {
@@ -5000,7 +5136,7 @@ type HandOverRequest struct {
 
 func (x *HandOverRequest) Reset() {
 	*x = HandOverRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[79]
+	mi := &file_backend_pb_mds_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5012,7 +5148,7 @@ func (x *HandOverRequest) String() string {
 func (*HandOverRequest) ProtoMessage() {}
 
 func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[79]
+	mi := &file_backend_pb_mds_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5025,7 +5161,7 @@ func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverRequest.ProtoReflect.Descriptor instead.
 func (*HandOverRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{79}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *HandOverRequest) GetTo() uint32 {
@@ -5044,7 +5180,7 @@ type HandOverReply struct {
 
 func (x *HandOverReply) Reset() {
 	*x = HandOverReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[80]
+	mi := &file_backend_pb_mds_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5056,7 +5192,7 @@ func (x *HandOverReply) String() string {
 func (*HandOverReply) ProtoMessage() {}
 
 func (x *HandOverReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[80]
+	mi := &file_backend_pb_mds_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5069,7 +5205,7 @@ func (x *HandOverReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverReply.ProtoReflect.Descriptor instead.
 func (*HandOverReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{80}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *HandOverReply) GetLeader() uint32 {
@@ -5088,7 +5224,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[81]
+	mi := &file_backend_pb_mds_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5100,7 +5236,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[81]
+	mi := &file_backend_pb_mds_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5113,7 +5249,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{81}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *RemoveMemberRequest) GetId() uint32 {
@@ -5131,7 +5267,7 @@ type RemoveMemberReply struct {
 
 func (x *RemoveMemberReply) Reset() {
 	*x = RemoveMemberReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[82]
+	mi := &file_backend_pb_mds_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5143,7 +5279,7 @@ func (x *RemoveMemberReply) String() string {
 func (*RemoveMemberReply) ProtoMessage() {}
 
 func (x *RemoveMemberReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[82]
+	mi := &file_backend_pb_mds_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5156,7 +5292,7 @@ func (x *RemoveMemberReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberReply.ProtoReflect.Descriptor instead.
 func (*RemoveMemberReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{82}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{83}
 }
 
 // GetFileRequest asks for the state after that entry or a later one.
@@ -5169,7 +5305,7 @@ type GetFileRequest struct {
 
 func (x *GetFileRequest) Reset() {
 	*x = GetFileRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[83]
+	mi := &file_backend_pb_mds_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5181,7 +5317,7 @@ func (x *GetFileRequest) String() string {
 func (*GetFileRequest) ProtoMessage() {}
 
 func (x *GetFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[83]
+	mi := &file_backend_pb_mds_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5194,7 +5330,7 @@ func (x *GetFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFileRequest.ProtoReflect.Descriptor instead.
 func (*GetFileRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{83}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *GetFileRequest) GetIndex() uint64 {
@@ -5216,7 +5352,7 @@ type FilePart struct {
 
 func (x *FilePart) Reset() {
 	*x = FilePart{}
-	mi := &file_backend_pb_mds_proto_msgTypes[84]
+	mi := &file_backend_pb_mds_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5228,7 +5364,7 @@ func (x *FilePart) String() string {
 func (*FilePart) ProtoMessage() {}
 
 func (x *FilePart) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[84]
+	mi := &file_backend_pb_mds_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5241,7 +5377,7 @@ func (x *FilePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePart.ProtoReflect.Descriptor instead.
 func (*FilePart) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{84}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *FilePart) GetData() []byte {
@@ -5277,7 +5413,7 @@ type RecoverCopysetRequest struct {
 
 func (x *RecoverCopysetRequest) Reset() {
 	*x = RecoverCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[85]
+	mi := &file_backend_pb_mds_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5289,7 +5425,7 @@ func (x *RecoverCopysetRequest) String() string {
 func (*RecoverCopysetRequest) ProtoMessage() {}
 
 func (x *RecoverCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[85]
+	mi := &file_backend_pb_mds_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5302,7 +5438,7 @@ func (x *RecoverCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverCopysetRequest.ProtoReflect.Descriptor instead.
 func (*RecoverCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{85}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *RecoverCopysetRequest) GetCopyset() uint32 {
@@ -5332,7 +5468,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_backend_pb_mds_proto_msgTypes[86]
+	mi := &file_backend_pb_mds_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5344,7 +5480,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[86]
+	mi := &file_backend_pb_mds_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5357,7 +5493,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{86}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Recovery) GetSurvivor() uint32 {
@@ -5397,7 +5533,7 @@ type ForgetServerRequest struct {
 
 func (x *ForgetServerRequest) Reset() {
 	*x = ForgetServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[87]
+	mi := &file_backend_pb_mds_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5409,7 +5545,7 @@ func (x *ForgetServerRequest) String() string {
 func (*ForgetServerRequest) ProtoMessage() {}
 
 func (x *ForgetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[87]
+	mi := &file_backend_pb_mds_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5422,7 +5558,7 @@ func (x *ForgetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetServerRequest.ProtoReflect.Descriptor instead.
 func (*ForgetServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{87}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ForgetServerRequest) GetServer() uint32 {
@@ -5440,7 +5576,7 @@ type ForgetServerReply struct {
 
 func (x *ForgetServerReply) Reset() {
 	*x = ForgetServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[88]
+	mi := &file_backend_pb_mds_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5452,7 +5588,7 @@ func (x *ForgetServerReply) String() string {
 func (*ForgetServerReply) ProtoMessage() {}
 
 func (x *ForgetServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[88]
+	mi := &file_backend_pb_mds_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5465,7 +5601,7 @@ func (x *ForgetServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetServerReply.ProtoReflect.Descriptor instead.
 func (*ForgetServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{88}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{89}
 }
 
 // GetChangesRequest says what the copy of a chunkserver has: its last change, and the hash of all.
@@ -5480,7 +5616,7 @@ type GetChangesRequest struct {
 
 func (x *GetChangesRequest) Reset() {
 	*x = GetChangesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[89]
+	mi := &file_backend_pb_mds_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5492,7 +5628,7 @@ func (x *GetChangesRequest) String() string {
 func (*GetChangesRequest) ProtoMessage() {}
 
 func (x *GetChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[89]
+	mi := &file_backend_pb_mds_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5505,7 +5641,7 @@ func (x *GetChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesRequest.ProtoReflect.Descriptor instead.
 func (*GetChangesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{89}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *GetChangesRequest) GetServer() uint32 {
@@ -5547,7 +5683,7 @@ type GetChangesReply struct {
 
 func (x *GetChangesReply) Reset() {
 	*x = GetChangesReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[90]
+	mi := &file_backend_pb_mds_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5559,7 +5695,7 @@ func (x *GetChangesReply) String() string {
 func (*GetChangesReply) ProtoMessage() {}
 
 func (x *GetChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[90]
+	mi := &file_backend_pb_mds_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5572,7 +5708,7 @@ func (x *GetChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesReply.ProtoReflect.Descriptor instead.
 func (*GetChangesReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{90}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *GetChangesReply) GetNow() *Progress {
@@ -5625,7 +5761,7 @@ type ListCopiesRequest struct {
 
 func (x *ListCopiesRequest) Reset() {
 	*x = ListCopiesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[91]
+	mi := &file_backend_pb_mds_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5637,7 +5773,7 @@ func (x *ListCopiesRequest) String() string {
 func (*ListCopiesRequest) ProtoMessage() {}
 
 func (x *ListCopiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[91]
+	mi := &file_backend_pb_mds_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5650,7 +5786,7 @@ func (x *ListCopiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCopiesRequest.ProtoReflect.Descriptor instead.
 func (*ListCopiesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{91}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{92}
 }
 
 type CopyList struct {
@@ -5668,7 +5804,7 @@ type CopyList struct {
 
 func (x *CopyList) Reset() {
 	*x = CopyList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[92]
+	mi := &file_backend_pb_mds_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5680,7 +5816,7 @@ func (x *CopyList) String() string {
 func (*CopyList) ProtoMessage() {}
 
 func (x *CopyList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[92]
+	mi := &file_backend_pb_mds_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5693,7 +5829,7 @@ func (x *CopyList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyList.ProtoReflect.Descriptor instead.
 func (*CopyList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{92}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *CopyList) GetServer() uint32 {
@@ -5746,7 +5882,7 @@ type MetadataCopy struct {
 
 func (x *MetadataCopy) Reset() {
 	*x = MetadataCopy{}
-	mi := &file_backend_pb_mds_proto_msgTypes[93]
+	mi := &file_backend_pb_mds_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5758,7 +5894,7 @@ func (x *MetadataCopy) String() string {
 func (*MetadataCopy) ProtoMessage() {}
 
 func (x *MetadataCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[93]
+	mi := &file_backend_pb_mds_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5771,7 +5907,7 @@ func (x *MetadataCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetadataCopy.ProtoReflect.Descriptor instead.
 func (*MetadataCopy) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{93}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *MetadataCopy) GetCluster() string {
@@ -5818,7 +5954,7 @@ type GetCopyRequest struct {
 
 func (x *GetCopyRequest) Reset() {
 	*x = GetCopyRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[94]
+	mi := &file_backend_pb_mds_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5830,7 +5966,7 @@ func (x *GetCopyRequest) String() string {
 func (*GetCopyRequest) ProtoMessage() {}
 
 func (x *GetCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[94]
+	mi := &file_backend_pb_mds_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5843,7 +5979,7 @@ func (x *GetCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCopyRequest.ProtoReflect.Descriptor instead.
 func (*GetCopyRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{94}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *GetCopyRequest) GetReplaced() bool {
@@ -5864,7 +6000,7 @@ type MaintainServerRequest struct {
 
 func (x *MaintainServerRequest) Reset() {
 	*x = MaintainServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[95]
+	mi := &file_backend_pb_mds_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5876,7 +6012,7 @@ func (x *MaintainServerRequest) String() string {
 func (*MaintainServerRequest) ProtoMessage() {}
 
 func (x *MaintainServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[95]
+	mi := &file_backend_pb_mds_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5889,7 +6025,7 @@ func (x *MaintainServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainServerRequest.ProtoReflect.Descriptor instead.
 func (*MaintainServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{95}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *MaintainServerRequest) GetServer() uint32 {
@@ -5914,7 +6050,7 @@ type MaintainServerReply struct {
 
 func (x *MaintainServerReply) Reset() {
 	*x = MaintainServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[96]
+	mi := &file_backend_pb_mds_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5926,7 +6062,7 @@ func (x *MaintainServerReply) String() string {
 func (*MaintainServerReply) ProtoMessage() {}
 
 func (x *MaintainServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[96]
+	mi := &file_backend_pb_mds_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5939,7 +6075,7 @@ func (x *MaintainServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainServerReply.ProtoReflect.Descriptor instead.
 func (*MaintainServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{96}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{97}
 }
 
 type ExplainCopysetRequest struct {
@@ -5951,7 +6087,7 @@ type ExplainCopysetRequest struct {
 
 func (x *ExplainCopysetRequest) Reset() {
 	*x = ExplainCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[97]
+	mi := &file_backend_pb_mds_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5963,7 +6099,7 @@ func (x *ExplainCopysetRequest) String() string {
 func (*ExplainCopysetRequest) ProtoMessage() {}
 
 func (x *ExplainCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[97]
+	mi := &file_backend_pb_mds_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5976,7 +6112,7 @@ func (x *ExplainCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainCopysetRequest.ProtoReflect.Descriptor instead.
 func (*ExplainCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{97}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ExplainCopysetRequest) GetCopyset() uint32 {
@@ -5997,7 +6133,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_backend_pb_mds_proto_msgTypes[98]
+	mi := &file_backend_pb_mds_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6009,7 +6145,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[98]
+	mi := &file_backend_pb_mds_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6022,7 +6158,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{98}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Explanation) GetPlan() string {
@@ -6049,7 +6185,7 @@ type SetSpeedRequest struct {
 
 func (x *SetSpeedRequest) Reset() {
 	*x = SetSpeedRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[99]
+	mi := &file_backend_pb_mds_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6061,7 +6197,7 @@ func (x *SetSpeedRequest) String() string {
 func (*SetSpeedRequest) ProtoMessage() {}
 
 func (x *SetSpeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[99]
+	mi := &file_backend_pb_mds_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6074,7 +6210,7 @@ func (x *SetSpeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSpeedRequest.ProtoReflect.Descriptor instead.
 func (*SetSpeedRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{99}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *SetSpeedRequest) GetSpeed() string {
@@ -6093,7 +6229,7 @@ type SetSpeedReply struct {
 
 func (x *SetSpeedReply) Reset() {
 	*x = SetSpeedReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[100]
+	mi := &file_backend_pb_mds_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6105,7 +6241,7 @@ func (x *SetSpeedReply) String() string {
 func (*SetSpeedReply) ProtoMessage() {}
 
 func (x *SetSpeedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[100]
+	mi := &file_backend_pb_mds_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6118,7 +6254,7 @@ func (x *SetSpeedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSpeedReply.ProtoReflect.Descriptor instead.
 func (*SetSpeedReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{100}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *SetSpeedReply) GetSpeed() string {
@@ -6138,7 +6274,7 @@ type RepairLostRequest struct {
 
 func (x *RepairLostRequest) Reset() {
 	*x = RepairLostRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[101]
+	mi := &file_backend_pb_mds_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6150,7 +6286,7 @@ func (x *RepairLostRequest) String() string {
 func (*RepairLostRequest) ProtoMessage() {}
 
 func (x *RepairLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[101]
+	mi := &file_backend_pb_mds_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6163,7 +6299,7 @@ func (x *RepairLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairLostRequest.ProtoReflect.Descriptor instead.
 func (*RepairLostRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{101}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *RepairLostRequest) GetConfirmed() bool {
@@ -6183,7 +6319,7 @@ type RepairLostReply struct {
 
 func (x *RepairLostReply) Reset() {
 	*x = RepairLostReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[102]
+	mi := &file_backend_pb_mds_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6195,7 +6331,7 @@ func (x *RepairLostReply) String() string {
 func (*RepairLostReply) ProtoMessage() {}
 
 func (x *RepairLostReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[102]
+	mi := &file_backend_pb_mds_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6208,7 +6344,7 @@ func (x *RepairLostReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairLostReply.ProtoReflect.Descriptor instead.
 func (*RepairLostReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{102}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *RepairLostReply) GetServers() []uint32 {
@@ -6236,7 +6372,7 @@ type RenewRequest_Open struct {
 
 func (x *RenewRequest_Open) Reset() {
 	*x = RenewRequest_Open{}
-	mi := &file_backend_pb_mds_proto_msgTypes[103]
+	mi := &file_backend_pb_mds_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6248,7 +6384,7 @@ func (x *RenewRequest_Open) String() string {
 func (*RenewRequest_Open) ProtoMessage() {}
 
 func (x *RenewRequest_Open) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[103]
+	mi := &file_backend_pb_mds_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6318,7 +6454,7 @@ type RenewRequest_Stall struct {
 
 func (x *RenewRequest_Stall) Reset() {
 	*x = RenewRequest_Stall{}
-	mi := &file_backend_pb_mds_proto_msgTypes[104]
+	mi := &file_backend_pb_mds_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6330,7 +6466,7 @@ func (x *RenewRequest_Stall) String() string {
 func (*RenewRequest_Stall) ProtoMessage() {}
 
 func (x *RenewRequest_Stall) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[104]
+	mi := &file_backend_pb_mds_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6385,7 +6521,7 @@ type RenewReply_Update struct {
 
 func (x *RenewReply_Update) Reset() {
 	*x = RenewReply_Update{}
-	mi := &file_backend_pb_mds_proto_msgTypes[105]
+	mi := &file_backend_pb_mds_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6397,7 +6533,7 @@ func (x *RenewReply_Update) String() string {
 func (*RenewReply_Update) ProtoMessage() {}
 
 func (x *RenewReply_Update) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[105]
+	mi := &file_backend_pb_mds_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6467,7 +6603,7 @@ type Restore_ObsoleteRecord struct {
 
 func (x *Restore_ObsoleteRecord) Reset() {
 	*x = Restore_ObsoleteRecord{}
-	mi := &file_backend_pb_mds_proto_msgTypes[106]
+	mi := &file_backend_pb_mds_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6479,7 +6615,7 @@ func (x *Restore_ObsoleteRecord) String() string {
 func (*Restore_ObsoleteRecord) ProtoMessage() {}
 
 func (x *Restore_ObsoleteRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[106]
+	mi := &file_backend_pb_mds_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6492,7 +6628,7 @@ func (x *Restore_ObsoleteRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore_ObsoleteRecord.ProtoReflect.Descriptor instead.
 func (*Restore_ObsoleteRecord) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{72, 0}
 }
 
 func (x *Restore_ObsoleteRecord) GetVolume() uint64 {
@@ -6532,7 +6668,7 @@ type Restore_NewerChunks struct {
 
 func (x *Restore_NewerChunks) Reset() {
 	*x = Restore_NewerChunks{}
-	mi := &file_backend_pb_mds_proto_msgTypes[107]
+	mi := &file_backend_pb_mds_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6544,7 +6680,7 @@ func (x *Restore_NewerChunks) String() string {
 func (*Restore_NewerChunks) ProtoMessage() {}
 
 func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[107]
+	mi := &file_backend_pb_mds_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6557,7 +6693,7 @@ func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore_NewerChunks.ProtoReflect.Descriptor instead.
 func (*Restore_NewerChunks) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71, 1}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{72, 1}
 }
 
 func (x *Restore_NewerChunks) GetVolume() uint64 {
@@ -6599,7 +6735,7 @@ type GetChangesReply_Entry struct {
 
 func (x *GetChangesReply_Entry) Reset() {
 	*x = GetChangesReply_Entry{}
-	mi := &file_backend_pb_mds_proto_msgTypes[108]
+	mi := &file_backend_pb_mds_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6611,7 +6747,7 @@ func (x *GetChangesReply_Entry) String() string {
 func (*GetChangesReply_Entry) ProtoMessage() {}
 
 func (x *GetChangesReply_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[108]
+	mi := &file_backend_pb_mds_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6624,7 +6760,7 @@ func (x *GetChangesReply_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesReply_Entry.ProtoReflect.Descriptor instead.
 func (*GetChangesReply_Entry) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{90, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{91, 0}
 }
 
 func (x *GetChangesReply_Entry) GetIndex() uint64 {
@@ -6658,7 +6794,7 @@ type Explanation_Verdict struct {
 
 func (x *Explanation_Verdict) Reset() {
 	*x = Explanation_Verdict{}
-	mi := &file_backend_pb_mds_proto_msgTypes[109]
+	mi := &file_backend_pb_mds_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6670,7 +6806,7 @@ func (x *Explanation_Verdict) String() string {
 func (*Explanation_Verdict) ProtoMessage() {}
 
 func (x *Explanation_Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[109]
+	mi := &file_backend_pb_mds_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6683,7 +6819,7 @@ func (x *Explanation_Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation_Verdict.ProtoReflect.Descriptor instead.
 func (*Explanation_Verdict) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{98, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{99, 0}
 }
 
 func (x *Explanation_Verdict) GetServer() uint32 {
@@ -6925,7 +7061,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x11DeleteRecordReply\"\x15\n" +
 	"\x13GetClusterIDRequest\"\x1b\n" +
 	"\tClusterID\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\xd2\x04\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\xf8\x04\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x18\n" +
@@ -6950,7 +7086,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x12unreached_since_ns\x18\x13 \x01(\x03R\x10unreachedSinceNs\x12#\n" +
 	"\rreserve_bytes\x18\x14 \x01(\x03R\freserveBytes\x12.\n" +
 	"\x13maintained_until_ns\x18\x15 \x01(\x03R\x11maintainedUntilNs\x12\x14\n" +
-	"\x05waits\x18\x16 \x01(\bR\x05waits\"@\n" +
+	"\x05waits\x18\x16 \x01(\bR\x05waits\x12$\n" +
+	"\x0eonly_lost_data\x18\x17 \x01(\bR\fonlyLostData\"@\n" +
 	"\n" +
 	"ServerList\x122\n" +
 	"\aservers\x18\x01 \x03(\v2\x18.curve.nbd.mds.v1.ServerR\aservers\"\xc2\x02\n" +
@@ -6966,7 +7103,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\acluster\x18\t \x01(\tR\acluster\x126\n" +
 	"\bmetadata\x18\n" +
 	" \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12\x16\n" +
-	"\x06server\x18\x0f \x01(\rR\x06server\"\xe5\x02\n" +
+	"\x06server\x18\x0f \x01(\rR\x06server\"\xb1\x03\n" +
 	"\rReplicaReport\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -6981,7 +7118,16 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	" \x01(\x04R\vnewestChunk\x12&\n" +
 	"\x0fbehind_since_ns\x18\x10 \x01(\x03R\rbehindSinceNs\x12\x14\n" +
 	"\x05bytes\x18\x14 \x01(\x03R\x05bytes\x12\x12\n" +
-	"\x04load\x18\x15 \x01(\x01R\x04load\"\xfe\x02\n" +
+	"\x04load\x18\x15 \x01(\x01R\x04load\x12\x19\n" +
+	"\blog_full\x18\x16 \x01(\bR\alogFull\x12/\n" +
+	"\x04lost\x18\x17 \x03(\v2\x1b.curve.nbd.mds.v1.LostRangeR\x04lost\"\xad\x01\n" +
+	"\tLostRange\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
+	"\x05chunk\x18\x02 \x01(\x04R\x05chunk\x12!\n" +
+	"\fchunk_offset\x18\x03 \x01(\x03R\vchunkOffset\x12\x16\n" +
+	"\x06length\x18\x04 \x01(\x03R\x06length\x12\x12\n" +
+	"\x04name\x18\x05 \x01(\fR\x04name\x12#\n" +
+	"\rvolume_offset\x18\x06 \x01(\x03R\fvolumeOffset\"\xa4\x03\n" +
 	"\x10HeartbeatRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x1d\n" +
@@ -6995,7 +7141,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\aprocess\x18\r \x01(\x06R\aprocess\x12\x16\n" +
 	"\x06number\x18\x0e \x01(\x04R\x06number\x126\n" +
 	"\bmetadata\x18\x0f \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12#\n" +
-	"\rreserve_bytes\x18\x14 \x01(\x03R\freserveBytes\"n\n" +
+	"\rreserve_bytes\x18\x14 \x01(\x03R\freserveBytes\x12$\n" +
+	"\x0eonly_lost_data\x18\x15 \x01(\bR\fonlyLostData\"n\n" +
 	"\bProgress\x12\x18\n" +
 	"\ahistory\x18\x01 \x01(\tR\ahistory\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1a\n" +
@@ -7019,7 +7166,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\bmetadata\x18\x0f \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12\x14\n" +
 	"\x05speed\x18\x14 \x01(\tR\x05speed\"\x14\n" +
 	"\x12ListServersRequest\"\x15\n" +
-	"\x13ListCopysetsRequest\"\xa1\x03\n" +
+	"\x13ListCopysetsRequest\"\xe1\x03\n" +
 	"\x12CopysetDescription\x123\n" +
 	"\acopyset\x18\x01 \x01(\v2\x19.curve.nbd.mds.v1.CopysetR\acopyset\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\rR\x06leader\x12\x12\n" +
@@ -7032,7 +7179,11 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x10stalled_since_ns\x18\t \x01(\x03R\x0estalledSinceNs\x12\x18\n" +
 	"\aleaving\x18\n" +
 	" \x03(\rR\aleaving\x12\x1e\n" +
-	"\vready_in_ns\x18\x14 \x01(\x03R\treadyInNs\"O\n" +
+	"\vready_in_ns\x18\x14 \x01(\x03R\treadyInNs\x12\x1d\n" +
+	"\n" +
+	"left_bytes\x18\x15 \x01(\x03R\tleftBytes\x12\x1f\n" +
+	"\vmove_reason\x18\x16 \x01(\tR\n" +
+	"moveReason\"O\n" +
 	"\vCopysetList\x12@\n" +
 	"\bcopysets\x18\x01 \x03(\v2$.curve.nbd.mds.v1.CopysetDescriptionR\bcopysets\"I\n" +
 	"\x15CreateCopysetsRequest\x12\x14\n" +
@@ -7255,7 +7406,7 @@ func file_backend_pb_mds_proto_rawDescGZIP() []byte {
 }
 
 var file_backend_pb_mds_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 110)
+var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 111)
 var file_backend_pb_mds_proto_goTypes = []any{
 	(OpenMode)(0),                  // 0: curve.nbd.mds.v1.OpenMode
 	(*Geometry)(nil),               // 1: curve.nbd.mds.v1.Geometry
@@ -7316,58 +7467,59 @@ var file_backend_pb_mds_proto_goTypes = []any{
 	(*ServerList)(nil),             // 56: curve.nbd.mds.v1.ServerList
 	(*RegisterRequest)(nil),        // 57: curve.nbd.mds.v1.RegisterRequest
 	(*ReplicaReport)(nil),          // 58: curve.nbd.mds.v1.ReplicaReport
-	(*HeartbeatRequest)(nil),       // 59: curve.nbd.mds.v1.HeartbeatRequest
-	(*Progress)(nil),               // 60: curve.nbd.mds.v1.Progress
-	(*Instruction)(nil),            // 61: curve.nbd.mds.v1.Instruction
-	(*HeartbeatReply)(nil),         // 62: curve.nbd.mds.v1.HeartbeatReply
-	(*ListServersRequest)(nil),     // 63: curve.nbd.mds.v1.ListServersRequest
-	(*ListCopysetsRequest)(nil),    // 64: curve.nbd.mds.v1.ListCopysetsRequest
-	(*CopysetDescription)(nil),     // 65: curve.nbd.mds.v1.CopysetDescription
-	(*CopysetList)(nil),            // 66: curve.nbd.mds.v1.CopysetList
-	(*CreateCopysetsRequest)(nil),  // 67: curve.nbd.mds.v1.CreateCopysetsRequest
-	(*CreateCopysetsReply)(nil),    // 68: curve.nbd.mds.v1.CreateCopysetsReply
-	(*RetireServerRequest)(nil),    // 69: curve.nbd.mds.v1.RetireServerRequest
-	(*RetireServerReply)(nil),      // 70: curve.nbd.mds.v1.RetireServerReply
-	(*GetRestoreRequest)(nil),      // 71: curve.nbd.mds.v1.GetRestoreRequest
-	(*Restore)(nil),                // 72: curve.nbd.mds.v1.Restore
-	(*AcceptRestoreRequest)(nil),   // 73: curve.nbd.mds.v1.AcceptRestoreRequest
-	(*AcceptRestoreReply)(nil),     // 74: curve.nbd.mds.v1.AcceptRestoreReply
-	(*Member)(nil),                 // 75: curve.nbd.mds.v1.Member
-	(*WhoRequest)(nil),             // 76: curve.nbd.mds.v1.WhoRequest
-	(*MemberList)(nil),             // 77: curve.nbd.mds.v1.MemberList
-	(*JoinRequest)(nil),            // 78: curve.nbd.mds.v1.JoinRequest
-	(*JoinReply)(nil),              // 79: curve.nbd.mds.v1.JoinReply
-	(*HandOverRequest)(nil),        // 80: curve.nbd.mds.v1.HandOverRequest
-	(*HandOverReply)(nil),          // 81: curve.nbd.mds.v1.HandOverReply
-	(*RemoveMemberRequest)(nil),    // 82: curve.nbd.mds.v1.RemoveMemberRequest
-	(*RemoveMemberReply)(nil),      // 83: curve.nbd.mds.v1.RemoveMemberReply
-	(*GetFileRequest)(nil),         // 84: curve.nbd.mds.v1.GetFileRequest
-	(*FilePart)(nil),               // 85: curve.nbd.mds.v1.FilePart
-	(*RecoverCopysetRequest)(nil),  // 86: curve.nbd.mds.v1.RecoverCopysetRequest
-	(*Recovery)(nil),               // 87: curve.nbd.mds.v1.Recovery
-	(*ForgetServerRequest)(nil),    // 88: curve.nbd.mds.v1.ForgetServerRequest
-	(*ForgetServerReply)(nil),      // 89: curve.nbd.mds.v1.ForgetServerReply
-	(*GetChangesRequest)(nil),      // 90: curve.nbd.mds.v1.GetChangesRequest
-	(*GetChangesReply)(nil),        // 91: curve.nbd.mds.v1.GetChangesReply
-	(*ListCopiesRequest)(nil),      // 92: curve.nbd.mds.v1.ListCopiesRequest
-	(*CopyList)(nil),               // 93: curve.nbd.mds.v1.CopyList
-	(*MetadataCopy)(nil),           // 94: curve.nbd.mds.v1.MetadataCopy
-	(*GetCopyRequest)(nil),         // 95: curve.nbd.mds.v1.GetCopyRequest
-	(*MaintainServerRequest)(nil),  // 96: curve.nbd.mds.v1.MaintainServerRequest
-	(*MaintainServerReply)(nil),    // 97: curve.nbd.mds.v1.MaintainServerReply
-	(*ExplainCopysetRequest)(nil),  // 98: curve.nbd.mds.v1.ExplainCopysetRequest
-	(*Explanation)(nil),            // 99: curve.nbd.mds.v1.Explanation
-	(*SetSpeedRequest)(nil),        // 100: curve.nbd.mds.v1.SetSpeedRequest
-	(*SetSpeedReply)(nil),          // 101: curve.nbd.mds.v1.SetSpeedReply
-	(*RepairLostRequest)(nil),      // 102: curve.nbd.mds.v1.RepairLostRequest
-	(*RepairLostReply)(nil),        // 103: curve.nbd.mds.v1.RepairLostReply
-	(*RenewRequest_Open)(nil),      // 104: curve.nbd.mds.v1.RenewRequest.Open
-	(*RenewRequest_Stall)(nil),     // 105: curve.nbd.mds.v1.RenewRequest.Stall
-	(*RenewReply_Update)(nil),      // 106: curve.nbd.mds.v1.RenewReply.Update
-	(*Restore_ObsoleteRecord)(nil), // 107: curve.nbd.mds.v1.Restore.ObsoleteRecord
-	(*Restore_NewerChunks)(nil),    // 108: curve.nbd.mds.v1.Restore.NewerChunks
-	(*GetChangesReply_Entry)(nil),  // 109: curve.nbd.mds.v1.GetChangesReply.Entry
-	(*Explanation_Verdict)(nil),    // 110: curve.nbd.mds.v1.Explanation.Verdict
+	(*LostRange)(nil),              // 59: curve.nbd.mds.v1.LostRange
+	(*HeartbeatRequest)(nil),       // 60: curve.nbd.mds.v1.HeartbeatRequest
+	(*Progress)(nil),               // 61: curve.nbd.mds.v1.Progress
+	(*Instruction)(nil),            // 62: curve.nbd.mds.v1.Instruction
+	(*HeartbeatReply)(nil),         // 63: curve.nbd.mds.v1.HeartbeatReply
+	(*ListServersRequest)(nil),     // 64: curve.nbd.mds.v1.ListServersRequest
+	(*ListCopysetsRequest)(nil),    // 65: curve.nbd.mds.v1.ListCopysetsRequest
+	(*CopysetDescription)(nil),     // 66: curve.nbd.mds.v1.CopysetDescription
+	(*CopysetList)(nil),            // 67: curve.nbd.mds.v1.CopysetList
+	(*CreateCopysetsRequest)(nil),  // 68: curve.nbd.mds.v1.CreateCopysetsRequest
+	(*CreateCopysetsReply)(nil),    // 69: curve.nbd.mds.v1.CreateCopysetsReply
+	(*RetireServerRequest)(nil),    // 70: curve.nbd.mds.v1.RetireServerRequest
+	(*RetireServerReply)(nil),      // 71: curve.nbd.mds.v1.RetireServerReply
+	(*GetRestoreRequest)(nil),      // 72: curve.nbd.mds.v1.GetRestoreRequest
+	(*Restore)(nil),                // 73: curve.nbd.mds.v1.Restore
+	(*AcceptRestoreRequest)(nil),   // 74: curve.nbd.mds.v1.AcceptRestoreRequest
+	(*AcceptRestoreReply)(nil),     // 75: curve.nbd.mds.v1.AcceptRestoreReply
+	(*Member)(nil),                 // 76: curve.nbd.mds.v1.Member
+	(*WhoRequest)(nil),             // 77: curve.nbd.mds.v1.WhoRequest
+	(*MemberList)(nil),             // 78: curve.nbd.mds.v1.MemberList
+	(*JoinRequest)(nil),            // 79: curve.nbd.mds.v1.JoinRequest
+	(*JoinReply)(nil),              // 80: curve.nbd.mds.v1.JoinReply
+	(*HandOverRequest)(nil),        // 81: curve.nbd.mds.v1.HandOverRequest
+	(*HandOverReply)(nil),          // 82: curve.nbd.mds.v1.HandOverReply
+	(*RemoveMemberRequest)(nil),    // 83: curve.nbd.mds.v1.RemoveMemberRequest
+	(*RemoveMemberReply)(nil),      // 84: curve.nbd.mds.v1.RemoveMemberReply
+	(*GetFileRequest)(nil),         // 85: curve.nbd.mds.v1.GetFileRequest
+	(*FilePart)(nil),               // 86: curve.nbd.mds.v1.FilePart
+	(*RecoverCopysetRequest)(nil),  // 87: curve.nbd.mds.v1.RecoverCopysetRequest
+	(*Recovery)(nil),               // 88: curve.nbd.mds.v1.Recovery
+	(*ForgetServerRequest)(nil),    // 89: curve.nbd.mds.v1.ForgetServerRequest
+	(*ForgetServerReply)(nil),      // 90: curve.nbd.mds.v1.ForgetServerReply
+	(*GetChangesRequest)(nil),      // 91: curve.nbd.mds.v1.GetChangesRequest
+	(*GetChangesReply)(nil),        // 92: curve.nbd.mds.v1.GetChangesReply
+	(*ListCopiesRequest)(nil),      // 93: curve.nbd.mds.v1.ListCopiesRequest
+	(*CopyList)(nil),               // 94: curve.nbd.mds.v1.CopyList
+	(*MetadataCopy)(nil),           // 95: curve.nbd.mds.v1.MetadataCopy
+	(*GetCopyRequest)(nil),         // 96: curve.nbd.mds.v1.GetCopyRequest
+	(*MaintainServerRequest)(nil),  // 97: curve.nbd.mds.v1.MaintainServerRequest
+	(*MaintainServerReply)(nil),    // 98: curve.nbd.mds.v1.MaintainServerReply
+	(*ExplainCopysetRequest)(nil),  // 99: curve.nbd.mds.v1.ExplainCopysetRequest
+	(*Explanation)(nil),            // 100: curve.nbd.mds.v1.Explanation
+	(*SetSpeedRequest)(nil),        // 101: curve.nbd.mds.v1.SetSpeedRequest
+	(*SetSpeedReply)(nil),          // 102: curve.nbd.mds.v1.SetSpeedReply
+	(*RepairLostRequest)(nil),      // 103: curve.nbd.mds.v1.RepairLostRequest
+	(*RepairLostReply)(nil),        // 104: curve.nbd.mds.v1.RepairLostReply
+	(*RenewRequest_Open)(nil),      // 105: curve.nbd.mds.v1.RenewRequest.Open
+	(*RenewRequest_Stall)(nil),     // 106: curve.nbd.mds.v1.RenewRequest.Stall
+	(*RenewReply_Update)(nil),      // 107: curve.nbd.mds.v1.RenewReply.Update
+	(*Restore_ObsoleteRecord)(nil), // 108: curve.nbd.mds.v1.Restore.ObsoleteRecord
+	(*Restore_NewerChunks)(nil),    // 109: curve.nbd.mds.v1.Restore.NewerChunks
+	(*GetChangesReply_Entry)(nil),  // 110: curve.nbd.mds.v1.GetChangesReply.Entry
+	(*Explanation_Verdict)(nil),    // 111: curve.nbd.mds.v1.Explanation.Verdict
 }
 var file_backend_pb_mds_proto_depIdxs = []int32{
 	1,   // 0: curve.nbd.mds.v1.Volume.geometry:type_name -> curve.nbd.mds.v1.Geometry
@@ -7379,147 +7531,148 @@ var file_backend_pb_mds_proto_depIdxs = []int32{
 	0,   // 6: curve.nbd.mds.v1.OpenVolumeRequest.mode:type_name -> curve.nbd.mds.v1.OpenMode
 	3,   // 7: curve.nbd.mds.v1.Lease.volume:type_name -> curve.nbd.mds.v1.Volume
 	0,   // 8: curve.nbd.mds.v1.Lease.mode:type_name -> curve.nbd.mds.v1.OpenMode
-	104, // 9: curve.nbd.mds.v1.RenewRequest.opens:type_name -> curve.nbd.mds.v1.RenewRequest.Open
-	106, // 10: curve.nbd.mds.v1.RenewReply.updates:type_name -> curve.nbd.mds.v1.RenewReply.Update
+	105, // 9: curve.nbd.mds.v1.RenewRequest.opens:type_name -> curve.nbd.mds.v1.RenewRequest.Open
+	107, // 10: curve.nbd.mds.v1.RenewReply.updates:type_name -> curve.nbd.mds.v1.RenewReply.Update
 	38,  // 11: curve.nbd.mds.v1.ResumeVolumeRequest.segments:type_name -> curve.nbd.mds.v1.Segment
 	3,   // 12: curve.nbd.mds.v1.ResumeVolumeRequest.opened:type_name -> curve.nbd.mds.v1.Volume
 	38,  // 13: curve.nbd.mds.v1.SegmentPage.segments:type_name -> curve.nbd.mds.v1.Segment
 	45,  // 14: curve.nbd.mds.v1.RecordPage.records:type_name -> curve.nbd.mds.v1.Record
 	55,  // 15: curve.nbd.mds.v1.ServerList.servers:type_name -> curve.nbd.mds.v1.Server
-	60,  // 16: curve.nbd.mds.v1.RegisterRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	58,  // 17: curve.nbd.mds.v1.HeartbeatRequest.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	60,  // 18: curve.nbd.mds.v1.HeartbeatRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	55,  // 19: curve.nbd.mds.v1.HeartbeatReply.servers:type_name -> curve.nbd.mds.v1.Server
-	61,  // 20: curve.nbd.mds.v1.HeartbeatReply.instructions:type_name -> curve.nbd.mds.v1.Instruction
-	60,  // 21: curve.nbd.mds.v1.HeartbeatReply.metadata:type_name -> curve.nbd.mds.v1.Progress
-	44,  // 22: curve.nbd.mds.v1.CopysetDescription.copyset:type_name -> curve.nbd.mds.v1.Copyset
-	58,  // 23: curve.nbd.mds.v1.CopysetDescription.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	65,  // 24: curve.nbd.mds.v1.CopysetList.copysets:type_name -> curve.nbd.mds.v1.CopysetDescription
-	108, // 25: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
-	107, // 26: curve.nbd.mds.v1.Restore.obsolete:type_name -> curve.nbd.mds.v1.Restore.ObsoleteRecord
-	60,  // 27: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	75,  // 28: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
-	75,  // 29: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
-	60,  // 30: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
-	109, // 31: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
-	94,  // 32: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
-	60,  // 33: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
-	110, // 34: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
-	105, // 35: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
-	3,   // 36: curve.nbd.mds.v1.RenewReply.Update.volume:type_name -> curve.nbd.mds.v1.Volume
-	4,   // 37: curve.nbd.mds.v1.Meta.CreateVolume:input_type -> curve.nbd.mds.v1.CreateVolumeRequest
-	5,   // 38: curve.nbd.mds.v1.Meta.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	16,  // 39: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
-	18,  // 40: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
-	19,  // 41: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
-	20,  // 42: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
-	21,  // 43: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
-	10,  // 44: curve.nbd.mds.v1.Meta.CutSnapshots:input_type -> curve.nbd.mds.v1.CutSnapshotsRequest
-	11,  // 45: curve.nbd.mds.v1.Meta.ListSnapshots:input_type -> curve.nbd.mds.v1.ListSnapshotsRequest
-	12,  // 46: curve.nbd.mds.v1.Meta.DropSnapshot:input_type -> curve.nbd.mds.v1.DropSnapshotRequest
-	14,  // 47: curve.nbd.mds.v1.Meta.MarkRollback:input_type -> curve.nbd.mds.v1.MarkRollbackRequest
-	6,   // 48: curve.nbd.mds.v1.Meta.CloneVolume:input_type -> curve.nbd.mds.v1.CloneVolumeRequest
-	7,   // 49: curve.nbd.mds.v1.Meta.GetSource:input_type -> curve.nbd.mds.v1.GetSourceRequest
-	8,   // 50: curve.nbd.mds.v1.Meta.DetachSource:input_type -> curve.nbd.mds.v1.DetachSourceRequest
-	22,  // 51: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
-	23,  // 52: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
-	24,  // 53: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
-	26,  // 54: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
-	28,  // 55: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
-	30,  // 56: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
-	34,  // 57: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
-	32,  // 58: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
-	36,  // 59: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
-	39,  // 60: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
-	40,  // 61: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
-	41,  // 62: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
-	43,  // 63: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
-	46,  // 64: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
-	47,  // 65: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
-	49,  // 66: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
-	51,  // 67: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
-	53,  // 68: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
-	57,  // 69: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
-	59,  // 70: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
-	63,  // 71: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
-	64,  // 72: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
-	67,  // 73: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
-	69,  // 74: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
-	71,  // 75: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
-	73,  // 76: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
-	86,  // 77: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
-	88,  // 78: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
-	96,  // 79: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
-	98,  // 80: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
-	100, // 81: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
-	102, // 82: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
-	76,  // 83: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
-	78,  // 84: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
-	80,  // 85: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
-	82,  // 86: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
-	84,  // 87: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
-	90,  // 88: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
-	92,  // 89: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
-	95,  // 90: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
-	3,   // 91: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 92: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
-	17,  // 93: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 94: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 95: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 96: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 97: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
-	17,  // 98: curve.nbd.mds.v1.Meta.CutSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	17,  // 99: curve.nbd.mds.v1.Meta.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	13,  // 100: curve.nbd.mds.v1.Meta.DropSnapshot:output_type -> curve.nbd.mds.v1.DropSnapshotReply
-	15,  // 101: curve.nbd.mds.v1.Meta.MarkRollback:output_type -> curve.nbd.mds.v1.MarkRollbackReply
-	3,   // 102: curve.nbd.mds.v1.Meta.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 103: curve.nbd.mds.v1.Meta.GetSource:output_type -> curve.nbd.mds.v1.Volume
-	9,   // 104: curve.nbd.mds.v1.Meta.DetachSource:output_type -> curve.nbd.mds.v1.DetachSourceReply
-	17,  // 105: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 106: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
-	25,  // 107: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
-	27,  // 108: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
-	29,  // 109: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
-	31,  // 110: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
-	35,  // 111: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
-	33,  // 112: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
-	37,  // 113: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
-	38,  // 114: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
-	38,  // 115: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
-	42,  // 116: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
-	44,  // 117: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
-	45,  // 118: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
-	48,  // 119: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
-	50,  // 120: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
-	52,  // 121: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
-	54,  // 122: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
-	55,  // 123: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
-	62,  // 124: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
-	56,  // 125: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
-	66,  // 126: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
-	68,  // 127: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
-	70,  // 128: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
-	72,  // 129: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
-	74,  // 130: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
-	87,  // 131: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
-	89,  // 132: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
-	97,  // 133: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
-	99,  // 134: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
-	101, // 135: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
-	103, // 136: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
-	77,  // 137: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
-	79,  // 138: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
-	81,  // 139: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
-	83,  // 140: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
-	85,  // 141: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
-	91,  // 142: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
-	93,  // 143: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
-	85,  // 144: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
-	91,  // [91:145] is the sub-list for method output_type
-	37,  // [37:91] is the sub-list for method input_type
-	37,  // [37:37] is the sub-list for extension type_name
-	37,  // [37:37] is the sub-list for extension extendee
-	0,   // [0:37] is the sub-list for field type_name
+	61,  // 16: curve.nbd.mds.v1.RegisterRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	59,  // 17: curve.nbd.mds.v1.ReplicaReport.lost:type_name -> curve.nbd.mds.v1.LostRange
+	58,  // 18: curve.nbd.mds.v1.HeartbeatRequest.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	61,  // 19: curve.nbd.mds.v1.HeartbeatRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	55,  // 20: curve.nbd.mds.v1.HeartbeatReply.servers:type_name -> curve.nbd.mds.v1.Server
+	62,  // 21: curve.nbd.mds.v1.HeartbeatReply.instructions:type_name -> curve.nbd.mds.v1.Instruction
+	61,  // 22: curve.nbd.mds.v1.HeartbeatReply.metadata:type_name -> curve.nbd.mds.v1.Progress
+	44,  // 23: curve.nbd.mds.v1.CopysetDescription.copyset:type_name -> curve.nbd.mds.v1.Copyset
+	58,  // 24: curve.nbd.mds.v1.CopysetDescription.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	66,  // 25: curve.nbd.mds.v1.CopysetList.copysets:type_name -> curve.nbd.mds.v1.CopysetDescription
+	109, // 26: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
+	108, // 27: curve.nbd.mds.v1.Restore.obsolete:type_name -> curve.nbd.mds.v1.Restore.ObsoleteRecord
+	61,  // 28: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	76,  // 29: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
+	76,  // 30: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
+	61,  // 31: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
+	110, // 32: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
+	95,  // 33: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
+	61,  // 34: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
+	111, // 35: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
+	106, // 36: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
+	3,   // 37: curve.nbd.mds.v1.RenewReply.Update.volume:type_name -> curve.nbd.mds.v1.Volume
+	4,   // 38: curve.nbd.mds.v1.Meta.CreateVolume:input_type -> curve.nbd.mds.v1.CreateVolumeRequest
+	5,   // 39: curve.nbd.mds.v1.Meta.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	16,  // 40: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
+	18,  // 41: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
+	19,  // 42: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
+	20,  // 43: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
+	21,  // 44: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
+	10,  // 45: curve.nbd.mds.v1.Meta.CutSnapshots:input_type -> curve.nbd.mds.v1.CutSnapshotsRequest
+	11,  // 46: curve.nbd.mds.v1.Meta.ListSnapshots:input_type -> curve.nbd.mds.v1.ListSnapshotsRequest
+	12,  // 47: curve.nbd.mds.v1.Meta.DropSnapshot:input_type -> curve.nbd.mds.v1.DropSnapshotRequest
+	14,  // 48: curve.nbd.mds.v1.Meta.MarkRollback:input_type -> curve.nbd.mds.v1.MarkRollbackRequest
+	6,   // 49: curve.nbd.mds.v1.Meta.CloneVolume:input_type -> curve.nbd.mds.v1.CloneVolumeRequest
+	7,   // 50: curve.nbd.mds.v1.Meta.GetSource:input_type -> curve.nbd.mds.v1.GetSourceRequest
+	8,   // 51: curve.nbd.mds.v1.Meta.DetachSource:input_type -> curve.nbd.mds.v1.DetachSourceRequest
+	22,  // 52: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
+	23,  // 53: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
+	24,  // 54: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
+	26,  // 55: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
+	28,  // 56: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
+	30,  // 57: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
+	34,  // 58: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
+	32,  // 59: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
+	36,  // 60: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
+	39,  // 61: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
+	40,  // 62: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
+	41,  // 63: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
+	43,  // 64: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
+	46,  // 65: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
+	47,  // 66: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
+	49,  // 67: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
+	51,  // 68: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
+	53,  // 69: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
+	57,  // 70: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
+	60,  // 71: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
+	64,  // 72: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
+	65,  // 73: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
+	68,  // 74: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
+	70,  // 75: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
+	72,  // 76: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
+	74,  // 77: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
+	87,  // 78: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
+	89,  // 79: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
+	97,  // 80: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
+	99,  // 81: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
+	101, // 82: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
+	103, // 83: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
+	77,  // 84: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
+	79,  // 85: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
+	81,  // 86: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
+	83,  // 87: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
+	85,  // 88: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
+	91,  // 89: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
+	93,  // 90: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
+	96,  // 91: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
+	3,   // 92: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 93: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
+	17,  // 94: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
+	3,   // 95: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 96: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 97: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 98: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
+	17,  // 99: curve.nbd.mds.v1.Meta.CutSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	17,  // 100: curve.nbd.mds.v1.Meta.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	13,  // 101: curve.nbd.mds.v1.Meta.DropSnapshot:output_type -> curve.nbd.mds.v1.DropSnapshotReply
+	15,  // 102: curve.nbd.mds.v1.Meta.MarkRollback:output_type -> curve.nbd.mds.v1.MarkRollbackReply
+	3,   // 103: curve.nbd.mds.v1.Meta.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 104: curve.nbd.mds.v1.Meta.GetSource:output_type -> curve.nbd.mds.v1.Volume
+	9,   // 105: curve.nbd.mds.v1.Meta.DetachSource:output_type -> curve.nbd.mds.v1.DetachSourceReply
+	17,  // 106: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
+	3,   // 107: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
+	25,  // 108: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
+	27,  // 109: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
+	29,  // 110: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
+	31,  // 111: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
+	35,  // 112: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
+	33,  // 113: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
+	37,  // 114: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
+	38,  // 115: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
+	38,  // 116: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
+	42,  // 117: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
+	44,  // 118: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
+	45,  // 119: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
+	48,  // 120: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
+	50,  // 121: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
+	52,  // 122: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
+	54,  // 123: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
+	55,  // 124: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
+	63,  // 125: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
+	56,  // 126: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
+	67,  // 127: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
+	69,  // 128: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
+	71,  // 129: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
+	73,  // 130: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
+	75,  // 131: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
+	88,  // 132: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
+	90,  // 133: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
+	98,  // 134: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
+	100, // 135: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
+	102, // 136: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
+	104, // 137: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
+	78,  // 138: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
+	80,  // 139: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
+	82,  // 140: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
+	84,  // 141: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
+	86,  // 142: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
+	92,  // 143: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
+	94,  // 144: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
+	86,  // 145: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
+	92,  // [92:146] is the sub-list for method output_type
+	38,  // [38:92] is the sub-list for method input_type
+	38,  // [38:38] is the sub-list for extension type_name
+	38,  // [38:38] is the sub-list for extension extendee
+	0,   // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_backend_pb_mds_proto_init() }
@@ -7533,7 +7686,7 @@ func file_backend_pb_mds_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_mds_proto_rawDesc), len(file_backend_pb_mds_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   110,
+			NumMessages:   111,
 			NumExtensions: 0,
 			NumServices:   4,
 		},
