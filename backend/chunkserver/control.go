@@ -280,7 +280,11 @@ func (c *control) ExportChunk(m *pb.ExportChunkRequest, stream pb.Chunk_ExportCh
 	if err != nil {
 		return pb.ToStatus(stopping(err))
 	}
-	return stream.Send(&pb.ExportChunkReply{Done: &pb.ExportChunkReply_Done{Exists: info.Exists, Applied: info.Applied}})
+	done := &pb.ExportChunkReply_Done{Exists: info.Exists, Applied: info.Applied}
+	for _, block := range info.Unverified {
+		done.Unverified = append(done.Unverified, uint32(block))
+	}
+	return stream.Send(&pb.ExportChunkReply{Done: done})
 }
 
 func exportRequest(m *pb.ExportChunkRequest) (copyset.ExportRequest, error) {

@@ -215,7 +215,7 @@ func TestExportArrivesWhole(t *testing.T) {
 		i++
 		return nil
 	})
-	if err != nil || info != (copyset.ExportInfo{Exists: true, Applied: 77}) || i != len(blocks) {
+	if err != nil || !reflect.DeepEqual(info, copyset.ExportInfo{Exists: true, Applied: 77}) || i != len(blocks) {
 		t.Errorf("got %+v, %v after %d blocks", info, err, i)
 	}
 	if !reflect.DeepEqual(asked, want) {

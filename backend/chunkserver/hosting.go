@@ -237,6 +237,7 @@ func (s *Server) host(rec hostedRecord, p past) error {
 		LeaderChanged: s.leaderChanged,
 		Claimed:       s.steering.claimed,
 		Failed:        s.replicaFailed,
+		Mended:        s.scrubbed.countMended,
 		Throttle:      copyPace{&s.pace, id},
 		Unfenced:      s.opts.Unfenced,
 		Logger:        s.log,

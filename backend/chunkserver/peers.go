@@ -108,7 +108,7 @@ func (p *peers) Export(ctx context.Context, server backend.ServerID, id backend.
 			return copyset.ExportInfo{}, pb.FromStatus(server.String(), err)
 		}
 		if done := m.GetDone(); done != nil {
-			return copyset.ExportInfo{Exists: done.GetExists(), Applied: done.GetApplied()}, nil
+			return exportInfo(done), nil
 		}
 		for _, b := range m.GetBlocks() {
 			block, err := exportedBlock(b, req)
@@ -120,6 +120,14 @@ func (p *peers) Export(ctx context.Context, server backend.ServerID, id backend.
 			}
 		}
 	}
+}
+
+func exportInfo(done *pb.ExportChunkReply_Done) copyset.ExportInfo {
+	info := copyset.ExportInfo{Exists: done.GetExists(), Applied: done.GetApplied()}
+	for _, block := range done.GetUnverified() {
+		info.Unverified = append(info.Unverified, int(block))
+	}
+	return info
 }
 
 // History implements copyset.Source.

@@ -150,3 +150,9 @@ func (s *Server) allKnowDigests(st backend.ReplicaStatus) bool {
 
 // scrubCounts are chunks since the start.
 type scrubCounts struct{ chunks, damaged, repaired atomic.Int64 }
+
+// countMended is copyset.Options.Mended.
+func (c *scrubCounts) countMended() {
+	c.damaged.Add(1)
+	c.repaired.Add(1)
+}

@@ -154,7 +154,7 @@ func (s *Server) openListeners() (err error) {
 func (s *Server) openDisk() (err error) {
 	chunks := s.opts.Chunks
 	chunks.Logger = s.log
-	chunks.WriteBehind = true
+	chunks.WriteBehind, chunks.Replicated = true, true
 	if s.store, err = chunkstore.Open(s.fs, s.dir.chunksDir(), chunks); err != nil {
 		return err
 	}

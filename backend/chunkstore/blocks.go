@@ -19,7 +19,7 @@ const exportStep = 64
 // whether the chunk has a file. The checksums are those of the table: they say what the blocks
 // should be. If the table is damaged, Sums fails with backend.ErrChecksum.
 func (s *Store) Sums(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, dst []uint32) (sums []uint32, exists bool, err error) {
-	c, err := s.lockForBlocks(ctx, ref, vol)
+	c, err := s.lockForBlocks(ctx, ref, vol, 0, int(ref.Size/blockSize))
 	if err != nil || c == nil {
 		return dst, false, err
 	}
@@ -38,6 +38,14 @@ func (s *Store) Sums(ctx context.Context, ref backend.ChunkRef, vol backend.Volu
 // CRC-32C, as those of ext4 do, all have the same one.
 func fingerprint(sum uint32, block []byte) uint64 { return uint64(sum)<<32 | xxhash.Sum64(block)>>32 }
 
+// Fingerprint returns what Fingerprints has for a block, which is nil for a hole.
+func Fingerprint(block []byte) uint64 {
+	if len(block) == 0 {
+		return 0
+	}
+	return fingerprint(blockSum(block), block)
+}
+
 // Fingerprints reads a chunk, and returns a number for each block: 0 for one without space. It returns none
 // if the chunk has no file. If the table is damaged, it fails with backend.ErrChecksum.
 func (s *Store) Fingerprints(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID) (all []uint64, exists bool, err error) {
@@ -46,7 +54,7 @@ func (s *Store) Fingerprints(ctx context.Context, ref backend.ChunkRef, vol back
 	}
 	all = make([]uint64, ref.Size/blockSize)
 	exists, err = s.Blocks(ctx, ref, vol, 0, len(all), nil, true, func(block int, data []byte) error {
-		all[block] = fingerprint(blockSum(data), data)
+		all[block] = Fingerprint(data)
 		return nil
 	})
 	if !exists {
@@ -56,15 +64,16 @@ func (s *Store) Fingerprints(ctx context.Context, ref backend.ChunkRef, vol back
 }
 
 // lockForBlocks returns the chunk with mu and the store's gate held shared. If the chunk has no
-// file, it returns nil and holds neither.
-func (s *Store) lockForBlocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID) (*chunk, error) {
+// file, it returns nil and holds neither. The entries of the blocks [first, first+count) can be relied on.
+func (s *Store) lockForBlocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int) (*chunk, error) {
 	if err := s.use(ctx); err != nil {
 		return nil, err
 	}
-	err := ref.CheckRange(0, 0)
+	off, length := int64(first)*blockSize, int64(count)*blockSize
+	err := ref.CheckRange(off, length)
 	var c *chunk
 	if err == nil {
-		c, err = s.lockForRead(ref, vol, 0, ref.Size)
+		c, err = s.lockForRead(ref, vol, min(off, ref.Size-1), length)
 	}
 	if err != nil || c == nil {
 		s.gate.RUnlock()
@@ -119,7 +128,7 @@ type blockStep struct {
 
 func (s *Store) copyBlocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int, have []uint64, step *blockStep) (bool, error) {
 	step.n = 0
-	c, err := s.lockForBlocks(ctx, ref, vol)
+	c, err := s.lockForBlocks(ctx, ref, vol, first, count)
 	if err != nil {
 		return false, err
 	}
@@ -187,7 +196,8 @@ func (s *Store) Verify(ctx context.Context, ref backend.ChunkRef, vol backend.Vo
 }
 
 func (s *Store) verifyStep(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first int, buf []byte, dst *[]int) (read int64, err error) {
-	c, err := s.lockForBlocks(ctx, ref, vol)
+	end := min(first+len(buf)/blockSize, int(ref.Size/blockSize))
+	c, err := s.lockForBlocks(ctx, ref, vol, first, end-first)
 	if err != nil || c == nil {
 		return 0, err
 	}
@@ -196,7 +206,6 @@ func (s *Store) verifyStep(ctx context.Context, ref backend.ChunkRef, vol backen
 	if c.state == stateAbsent {
 		return 0, nil
 	}
-	end := min(first+exportStep, int(ref.Size/blockSize))
 	for block := first; block < end; {
 		n, data := c.runOf(block, end-block)
 		if data {

@@ -31,6 +31,18 @@ func allBlocks(n int) blockSet {
 
 func (b *blockSet) has(block int) bool { return b.n > 0 && b.words[block/64]&(1<<(block%64)) != 0 }
 
+// add adds a block of a chunk that has so many.
+func (b *blockSet) add(block, blocks int) {
+	if b.has(block) {
+		return
+	}
+	if b.n == 0 {
+		b.words = make([]uint64, (blocks+63)/64)
+	}
+	b.words[block/64] |= 1 << (block % 64)
+	b.n++
+}
+
 func (b *blockSet) remove(block int) {
 	if !b.has(block) {
 		return
@@ -96,12 +108,20 @@ func (s *Store) check(c *chunk, first, last int) error {
 			c.setEntry(first, sum)
 			if sum != was {
 				adopted++
+				if s.opts.Replicated {
+					c.distrust(first)
+				}
 			}
 		}
 		if adopted > 0 && !s.frozen.Load() { // a frozen store would count it as a change that is lost
 			c.gen++
 		}
 		s.counters.adopted.Add(int64(adopted))
+		if adopted > 0 && s.opts.Replicated {
+			if err := s.saveUnverified(c); err != nil {
+				s.log.Warn("a restart would take unverified blocks for right", "err", err)
+			}
+		}
 	}
 }
 

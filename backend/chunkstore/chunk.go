@@ -64,6 +64,8 @@ type chunk struct {
 	tableSum uint32
 	// unchecked has the blocks whose entries may not match their data, since a crash: see check.go.
 	unchecked blockSet
+	// unverified: see unverified.go. withheld are those of them that must not be read.
+	unverified, withheld blockSet
 	// dirtyPages has a bit for each page of table that differs from the file.
 	dirtyPages uint32
 	// duePages are the dirty pages that the next flush writes. The others can wait until the chunk
@@ -183,5 +185,7 @@ func (s *Store) clearAbsent(c *chunk) {
 	c.file, c.state, c.dirtyPages, c.duePages = nil, stateAbsent, 0, 0
 	c.synced, c.sealed, c.newBlocks = false, false, false
 	c.hiding, c.unchecked = blockRange{}, blockSet{}
+	c.unverified, c.withheld = blockSet{}, blockSet{}
+	s.unverified.set(c.id, false)
 	c.poison.Store(nil)
 }

@@ -96,6 +96,7 @@ func (s *Store) removeFile(id backend.ChunkID) error {
 	if s.index.setFile(id, false) {
 		s.counters.chunks.Add(-1)
 	}
+	s.unverified.set(id, false)
 	s.forget(c)
 	return nil
 }

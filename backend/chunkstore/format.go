@@ -13,7 +13,7 @@ import (
 //
 //	0       +--------------------------------------------------------------+
 //	        | header, one sector of 512; see below. Then the age (age.go).  |
-//	        | Rest of the page is 0.                                        |
+//	        | Then the unverified blocks (unverified.go). The rest is 0.    |
 //	4096    +--------------------------------------------------------------+
 //	        | table: a u32 per 4 KiB block of the chunk.                    |
 //	        |   0      the block has no space and reads as zeros            |

@@ -82,7 +82,7 @@ func (s *Store) load(c *chunk) error {
 	if err := s.openFile(c); err != nil {
 		return err
 	}
-	var head [2 * sectorSize]byte
+	var head [pageSize]byte
 	if err := c.readFile(head[:], 0); err != nil {
 		return err
 	}
@@ -107,6 +107,7 @@ func (s *Store) load(c *chunk) error {
 		s.index.expect(c.id, age)
 	}
 	c.vol = s.volumes.get(h.volume)
+	s.loadUnverified(c, &head)
 	s.allocTable(c)
 	if err := c.readFile(c.table, tableOff); err != nil {
 		return err

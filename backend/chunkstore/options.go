@@ -28,6 +28,9 @@ type Options struct {
 	// WriteBehind begins to write large changes to the disk when they are made, not with the next
 	// flush. Use it where all changes are flushed soon, but nobody waits for that.
 	WriteBehind bool
+	// Replicated says that other stores have the same chunks. Blocks that get a new checksum after a
+	// crash cannot be read then before they were compared: see ErrUnverified.
+	Replicated bool
 	// Inventory is that of the store that had the directory before, nil if unknown. With it, Open
 	// neither lists nor syncs the directory.
 	Inventory *Inventory

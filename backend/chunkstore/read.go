@@ -30,6 +30,9 @@ func (c *chunk) read(p []byte, off int64, how access) (hole bool, err error) {
 		clear(p)
 		return true, nil
 	}
+	if first, last := blocksOf(off, int64(len(p))); len(p) > 0 && c.withheld.next(first, last+1) <= last {
+		return false, ErrUnverified
+	}
 	hole = true
 	for len(p) > 0 {
 		block, in := int(off/blockSize), off%blockSize

@@ -28,7 +28,8 @@ type Store struct {
 	opts Options
 	log  *slog.Logger
 
-	index *index
+	index      *index
+	unverified unverifiedChunks
 	// versions and stacks are for volumes with snapshots. cutting is held to change versions.
 	versions atomic.Pointer[versions]
 	cutting  sync.Mutex

@@ -39,6 +39,7 @@ func (s *Store) write(c *chunk, p []byte, off int64, how access) error {
 			c.setEntry(block, tailSum)
 		default:
 			c.setEntry(block, entryOf(p[at:at+blockSize], c.upper))
+			c.trust(block)
 		}
 	}
 	s.changed(c)

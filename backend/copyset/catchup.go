@@ -1,11 +1,13 @@
 package copyset
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -174,17 +176,22 @@ func (r *Replica) pullFrom(ctx context.Context, server backend.ServerID, ref bac
 		return err
 	}
 	w := blockWriter{r: r, ref: ref, vol: vol}
+	var copied []int
 	info, err := r.opts.Peers.Export(ctx, server, r.opts.ID, ExportRequest{Chunk: ref, Volume: vol, MinApplied: min, Have: have, Lost: lost}, func(b Block) error {
 		r.pulled.Add(1)
 		if err := r.throttle(ctx); err != nil {
 			return err
 		}
+		copied = append(copied, b.Index)
 		return w.put(b)
 	})
 	if err == nil {
 		err = w.flush()
 	}
-	if err != nil {
+	if err == nil { // else the peer has not said which ones it vouches for
+		copied = slices.DeleteFunc(copied, func(block int) bool { return !isAmong(info.Unverified, block) })
+	}
+	if err := cmp.Or(err, r.store.Distrust(r.ctx, ref, vol, copied)); err != nil {
 		return err
 	}
 	raise(&r.ceiling, info.Applied)
@@ -279,11 +286,14 @@ func (w *blockWriter) change(kind backend.OpKind, off, length int64, data []byte
 
 // Export sends the blocks of a chunk to another replica.
 func (r *Replica) Export(ctx context.Context, req ExportRequest, emit func(Block) error) (ExportInfo, error) {
-	if err := r.awaitApplied(ctx, req.MinApplied); err != nil {
-		return ExportInfo{}, err
+	installing := r.installing.Load() // do not wait for that: it may wait for the one who asks
+	if !installing {
+		if err := r.awaitApplied(ctx, req.MinApplied); err != nil {
+			return ExportInfo{}, err
+		}
 	}
 	switch {
-	case r.installing.Load():
+	case installing || r.installing.Load():
 		return ExportInfo{}, fmt.Errorf("%w: %v is itself catching up", backend.ErrBusy, r.opts.Self)
 	case r.reads.unknown(req.Chunk.ID):
 		return ExportInfo{}, fmt.Errorf("%w: %v is being repaired on %v", backend.ErrBusy, req.Chunk.ID, r.opts.Self)
@@ -298,10 +308,22 @@ func (r *Replica) Export(ctx context.Context, req ExportRequest, emit func(Block
 	if count == 0 {
 		count = int(req.Chunk.Size/BlockBytes) - req.First
 	}
+	// Before the blocks are read: one that is mended in between must not pass for verified.
+	unverified, err := r.store.Unverified(ctx, req.Chunk, req.Volume, req.First, count)
+	if err == nil && len(unverified) > 0 && req.Count == 0 {
+		// A replica is being made, and may take the place of one that knows better.
+		if _, err := r.confirm(ctx, wholeChunk(req.Chunk, req.Volume), askEnough); err != nil {
+			return ExportInfo{}, err
+		}
+		unverified, err = r.store.Unverified(ctx, req.Chunk, req.Volume, req.First, count)
+	}
+	if err != nil {
+		return ExportInfo{}, asTaken(err)
+	}
 	exists, err := r.store.Blocks(ctx, req.Chunk, req.Volume, req.First, count, req.Have, req.Lost, func(block int, data []byte) error {
 		return emit(Block{Index: block, Hole: data == nil, Data: data})
 	})
-	return ExportInfo{Exists: exists, Applied: r.upTo()}, asTaken(err)
+	return ExportInfo{Exists: exists, Applied: r.upTo(), Unverified: unverified}, asTaken(err)
 }
 
 // upTo is the newest entry that a block of the replica may be from.

@@ -40,7 +40,7 @@ func (f fsm) takeDigest(index, tag uint64, chunk backend.ChunkID) {
 	case f.ceiling.Load() > index || f.reads.unknown(chunk):
 		d.err = fmt.Errorf("%w: %v was copied from others, and may be newer than the entry", backend.ErrBusy, chunk)
 	case exists:
-		d.sums, _, d.err = f.store.Sums(f.ctx, info.ref(chunk, f.opts.ID), info.volume, nil)
+		d.sums, d.err = f.verifiedSums(wholeChunk(info.ref(chunk, f.opts.ID), info.volume))
 	}
 	for i, sum := range d.sums {
 		if sum == zeroSum {
@@ -51,6 +51,19 @@ func (f fsm) takeDigest(index, tag uint64, chunk backend.ChunkID) {
 	defer f.digests.mu.Unlock()
 	f.digests.kept[f.digests.next%keptDigests] = d
 	f.digests.next++
+}
+
+// verifiedSums refuses a chunk with unverified blocks: they must not outvote a good one.
+func (f fsm) verifiedSums(in chunkPart) ([]uint32, error) {
+	blocks, err := f.store.Unverified(f.ctx, in.ref, in.vol, in.first, in.count)
+	if err != nil {
+		return nil, err
+	}
+	if len(blocks) > 0 {
+		return nil, fmt.Errorf("%w: %v has %d blocks that are unverified since a crash", backend.ErrBusy, in.ref.ID, len(blocks))
+	}
+	sums, _, err := f.store.Sums(f.ctx, in.ref, in.vol, nil)
+	return sums, err
 }
 
 // Digest returns the checksums of the blocks of a chunk, 0 for zeros, as they were after the entry with that tag.

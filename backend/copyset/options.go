@@ -47,6 +47,8 @@ type Options struct {
 	Claimed func(id backend.CopysetID, follower backend.ServerID)
 	// Failed is called once if the replica cannot go on, because its disk has failed.
 	Failed func(id backend.CopysetID, err error)
+	// Mended is called for each chunk in which an unverified block was wrong: see confirm.go.
+	Mended func()
 	// Throttle limits the bytes per second that this replica pulls from others to
 	// catch up; shared by the replicas of a disk. Nil for no limit.
 	Throttle Throttle
@@ -113,4 +115,6 @@ type ExportInfo struct {
 	Exists bool
 	// Applied is the newest entry that a block may be from. MinApplied is the oldest.
 	Applied uint64
+	// Unverified are the blocks, sent or not, that the replica cannot vouch for, in order: see confirm.go.
+	Unverified []int
 }

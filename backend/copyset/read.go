@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 )
 
@@ -251,6 +252,8 @@ func (n *readQuery) OpDone(*backend.Op) {
 		n.answer(nil)
 	case err == errParked:
 		r.park(n)
+	case errors.Is(err, chunkstore.ErrUnverified):
+		go n.confirm() // readers.open counts it
 	case n.q.Err != nil && errors.Is(n.q.Err, backend.ErrChecksum) && r.lost.covers(&n.q):
 		n.answer(n.q.Err)
 	case n.q.Err != nil && repairable(n.q.Err) && n.repairs < maxRepairs:

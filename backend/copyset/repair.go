@@ -262,6 +262,8 @@ type copies struct {
 	data map[int][]byte
 	// upTo is the newest entry that one of them may be from.
 	upTo uint64
+	// unverified are those that their peer does not vouch for.
+	unverified []int
 	// left are the blocks that no peer had. errs says why, silent that a peer did not say.
 	left   []int
 	errs   []error
@@ -310,6 +312,9 @@ func (r *Replica) fetchFrom(ctx context.Context, server backend.ServerID, job *r
 		for block := first; block < first+n; block++ {
 			if data := got[block]; !bytes.Equal(data, chunkstore.LostBlock) {
 				c.data[block] = data
+				if isAmong(info.Unverified, block) {
+					c.unverified = append(c.unverified, block)
+				}
 			}
 		}
 		c.upTo = max(c.upTo, info.Applied)
@@ -329,7 +334,10 @@ func (r *Replica) patch(job *repairJob, bad []int, found *copies) error {
 			return err
 		}
 	}
-	return w.flush()
+	if err := w.flush(); err != nil {
+		return err
+	}
+	return r.store.Distrust(r.ctx, job.ref, job.vol, found.unverified)
 }
 
 // rewrite makes the file of a chunk anew. Until that is durable, a mark says that the file is not
@@ -353,6 +361,9 @@ func (r *Replica) rewrite(ctx context.Context, job *repairJob, found *copies) er
 		}
 	}
 	if err := w.flush(); err != nil {
+		return err
+	}
+	if err := r.store.Distrust(ctx, job.ref, job.vol, found.unverified); err != nil {
 		return err
 	}
 	if err := r.flush([]backend.VolumeID{job.vol}); err != nil {

@@ -166,6 +166,9 @@ func (o *Options) setDefaults() error {
 	if o.Failed == nil {
 		o.Failed = func(backend.CopysetID, error) {}
 	}
+	if o.Mended == nil {
+		o.Mended = func() {}
+	}
 	if o.Logger == nil {
 		o.Logger = slog.Default()
 	}
@@ -199,6 +202,7 @@ func open(o Options, log groupLog, net groupNet) (*Replica, error) {
 	r.tasks.Go(r.runLeadership)
 	r.tasks.Go(r.runReads)
 	r.tasks.Go(r.runRepairs)
+	r.tasks.Go(r.runConfirm)
 	r.tasks.Go(r.runCommitted)
 	r.tasks.Go(r.runMerges)
 	return r, nil

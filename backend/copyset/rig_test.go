@@ -104,9 +104,10 @@ type rig struct {
 	t       testing.TB
 	members map[backend.ServerID]*member
 	// fake: in-memory logs and links, which tests can interfere with.
-	fake bool
-	tune func(*Options)
-	fs   disk.FS // of all members
+	fake       bool
+	replicated bool // see chunkstore.Options
+	tune       func(*Options)
+	fs         disk.FS // of all members
 	// exports counts the blocks given to others, by giver.
 	exported atomic.Int64
 
@@ -185,7 +186,7 @@ func (g *rig) start(m *member, found []backend.ServerID) {
 func (g *rig) prepare(m *member) {
 	g.t.Helper()
 	if m.store == nil {
-		store, err := chunkstore.Open(m.fs, m.dir+"/chunks", chunkstore.Options{WriteWorkers: 4, ReadWorkers: 4})
+		store, err := chunkstore.Open(m.fs, m.dir+"/chunks", chunkstore.Options{WriteWorkers: 4, ReadWorkers: 4, Replicated: g.replicated})
 		if err != nil {
 			g.t.Fatal(err)
 		}

@@ -33,6 +33,9 @@ func (r *Replica) Scrub(ctx context.Context, pace func(bytes int64) error) (Scru
 			if err != nil {
 				return res, err
 			}
+			if r.isDisputed(ctx, wholeChunk(ref, info.volume)) {
+				res.Damaged++
+			}
 			continue
 		}
 		res.Damaged++
@@ -50,8 +53,21 @@ func (r *Replica) Scrub(ctx context.Context, pace func(bytes int64) error) (Scru
 	return res, nil
 }
 
-// Compare finds blocks that match their checksums, but are not the same on all replicas. Damage to a chunk that
-// was being written when its machine crashed looks like that. Through the log, every replica notes the
+// isDisputed confirms the unverified blocks of a chunk, and reports whether the replicas cannot agree on some.
+func (r *Replica) isDisputed(ctx context.Context, in chunkPart) bool {
+	if blocks, _ := r.store.Unverified(ctx, in.ref, in.vol, in.first, in.count); len(blocks) == 0 {
+		return false
+	}
+	v, err := r.confirm(ctx, in, askAll)
+	if err != nil || !v.complete || len(v.open) == 0 {
+		return false // runConfirm goes on with what is left
+	}
+	r.slog.Error("blocks of a chunk differ on all replicas: nobody knows which ones are right", "chunk", in.ref.ID, "volume", in.vol, "blocks", len(v.open))
+	return true
+}
+
+// Compare finds blocks that match their checksums, but are not the same on all replicas. A write that the disk has
+// dropped looks like that, and rot that an older program took for a write. Through the log, every replica notes the
 // checksums of a chunk at the same moment; the majority is right, and the others copy its blocks. Only the
 // leader can do this, and only when all replicas know such entries. pace is as for Scrub.
 func (r *Replica) Compare(ctx context.Context, pace func(bytes int64) error) (ScrubResult, error) {

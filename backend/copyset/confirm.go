@@ -1,0 +1,222 @@
+package copyset
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/chunkstore"
+)
+
+// After a crash, the store cannot tell a block that was being written from one that has rotten: it is
+// unverified. The replica asks the other voters for their copies, before the block is read or copied, and
+// in the background. That needs no entry in the log. A peer's copy may be newer, and then taking it is
+// right for the same reason as in any repair.
+
+const (
+	// confirmTimeout is how long peers are waited for. After that, a read gets what there is.
+	confirmTimeout = 2 * time.Second
+	// confirmEvery is the time between two rounds in the background. It doubles, up to confirmAtLast,
+	// while blocks stay unverified.
+	confirmEvery  = 2 * time.Second
+	confirmAtLast = time.Minute
+	// confirmRest is the pause after each chunk, as a multiple of its time: clients come first.
+	confirmRest = 2
+)
+
+// chunkPart is the blocks [first, first+count) of a chunk.
+type chunkPart struct {
+	ref          backend.ChunkRef
+	vol          backend.VolumeID
+	first, count int
+}
+
+func wholeChunk(ref backend.ChunkRef, vol backend.VolumeID) chunkPart {
+	return chunkPart{ref, vol, 0, int(ref.Size / BlockBytes)}
+}
+
+// runConfirm compares unverified blocks while the other replicas are still there.
+func (r *Replica) runConfirm() {
+	for pause := confirmEvery; r.sleep(pause) == nil; {
+		if r.confirmAll() {
+			pause = confirmEvery
+		} else {
+			pause = min(2*pause, confirmAtLast)
+		}
+	}
+}
+
+// confirmAll returns false if it is of no use to try again soon.
+func (r *Replica) confirmAll() (well bool) {
+	well = true
+	for _, id := range r.store.UnverifiedChunks() {
+		info, ours := r.chunks.get(id)
+		if leader, _ := r.leader.Known(); !ours || leader == 0 || r.installing.Load() {
+			continue
+		}
+		began := time.Now()
+		v, err := r.confirm(r.ctx, wholeChunk(info.ref(id, r.opts.ID), info.volume), askAll)
+		well = well && err == nil && len(v.likely)+len(v.open) == 0
+		if r.sleep(confirmRest*time.Since(began)) != nil {
+			break
+		}
+	}
+	return well
+}
+
+// confirm starts a read again when its unverified blocks can be read.
+func (n *readQuery) confirm() {
+	first, last := int(n.q.Off/BlockBytes), int((n.q.Off+n.q.Len-1)/BlockBytes)
+	r := n.r
+	_, err := r.confirm(r.ctx, chunkPart{n.q.Chunk, n.q.Volume, first, last + 1 - first}, askEnough)
+	if err != nil && r.lead.Load() == n.lead {
+		n.answer(fmt.Errorf("%w: compare %v with its other replicas: %v", backend.ErrIO, n.q.Chunk.ID, err))
+		return
+	}
+	r.park(n)
+}
+
+// patience says when to stop waiting for peers.
+type patience bool
+
+const (
+	// askAll waits until each block is right or wrong.
+	askAll patience = false
+	// askEnough is for those who wait. It does not wait long for more peers once a block is likely.
+	askEnough patience = true
+	// likelyTimeout is how long that is.
+	likelyTimeout = 50 * time.Millisecond
+)
+
+// confirm compares the unverified blocks of a range with those of the peers, and replaces the wrong ones.
+// Those that nobody can judge stay unverified, but can be read.
+func (r *Replica) confirm(ctx context.Context, in chunkPart, how patience) (verdicts, error) {
+	blocks, err := r.store.Unverified(ctx, in.ref, in.vol, in.first, in.count)
+	if err != nil {
+		return verdicts{}, err
+	}
+	if len(blocks) == 0 { // they were written anew, which the file does not say yet
+		return verdicts{}, r.store.Confirm(ctx, in.ref, in.vol, nil)
+	}
+	in.first, in.count = blocks[0], blocks[len(blocks)-1]+1-blocks[0]
+	own, err := r.fingerprints(ctx, in)
+	if err != nil {
+		return verdicts{}, err
+	}
+	v := r.askVoters(ctx, in, poll{first: in.first, blocks: blocks, own: own}, how)
+	if err := r.store.Confirm(ctx, in.ref, in.vol, v.right); err != nil {
+		return v, err
+	}
+	if how == askEnough { // else the first read asks again: more peers may be there by then
+		if err := r.store.Tolerate(ctx, in.ref, in.vol, slices.Concat(v.likely, v.open)); err != nil {
+			return v, err
+		}
+	}
+	if len(v.wrong) == 0 {
+		return v, nil
+	}
+	return v, r.replaceWrong(ctx, in, own, v)
+}
+
+func (r *Replica) fingerprints(ctx context.Context, in chunkPart) ([]uint64, error) {
+	all := make([]uint64, in.count)
+	_, err := r.store.Blocks(ctx, in.ref, in.vol, in.first, in.count, nil, true, func(block int, data []byte) error {
+		all[block-in.first] = chunkstore.Fingerprint(data)
+		return nil
+	})
+	return all, err
+}
+
+// askVoters asks all other voters at once, so that one that hangs delays nothing.
+func (r *Replica) askVoters(ctx context.Context, in chunkPart, p poll, how patience) verdicts {
+	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	defer cancel()
+	voters, _ := membersOf(r.raft.Load().GetConfiguration().Configuration())
+	others := slices.DeleteFunc(slices.Clone(voters), func(id backend.ServerID) bool { return id == r.opts.Self })
+	if len(voters) == 0 {
+		return verdicts{open: p.blocks} // a new replica that does not know its group yet
+	}
+	p.asked = len(others)
+	req := ExportRequest{Chunk: in.ref, Volume: in.vol, MinApplied: r.applied.Load(), First: in.first, Count: in.count, Have: p.own, Lost: true}
+	r.prop.sendCommitIndex()
+	answers := make(chan *peerCopy, len(others))
+	for _, server := range others {
+		if !r.spawn(func() { answers <- r.askPeer(ctx, server, req) }) {
+			answers <- nil
+		}
+	}
+	v := p.judge()
+	var enough <-chan time.Time
+	for left := len(others); left > 0 && len(v.likely)+len(v.open) > 0; left-- {
+		if how == askEnough && len(v.open) == 0 {
+			enough = time.After(likelyTimeout)
+		}
+		select {
+		case c := <-answers:
+			if c != nil {
+				p.copies = append(p.copies, c)
+				v = p.judge()
+			}
+		case <-enough:
+			return v
+		}
+	}
+	return v
+}
+
+// askPeer returns nil if there is no answer. Only blocks that differ cross the network.
+func (r *Replica) askPeer(ctx context.Context, server backend.ServerID, req ExportRequest) *peerCopy {
+	c := &peerCopy{server: server, prints: slices.Clone(req.Have)}
+	var err error
+	c.ExportInfo, err = r.opts.Peers.Export(ctx, server, r.opts.ID, req, func(b Block) error {
+		if b.Index < req.First || b.Index >= req.First+req.Count {
+			return fmt.Errorf("%w: block %d, asked for %d from %d", backend.ErrInvalid, b.Index, req.Count, req.First)
+		}
+		c.prints[b.Index-req.First] = chunkstore.Fingerprint(b.Data)
+		return nil
+	})
+	if err != nil {
+		r.slog.Debug("cannot compare blocks with a peer", "chunk", req.Chunk.ID, "peer", uint32(server), "err", err)
+		return nil
+	}
+	if !c.Exists {
+		clear(c.prints)
+	}
+	return c
+}
+
+// replaceWrong copies blocks from the peers that are right. Most differ only because a peer was further, so
+// it first lets the log write them.
+func (r *Replica) replaceWrong(ctx context.Context, in chunkPart, before []uint64, v verdicts) error {
+	patient, cancel := context.WithTimeout(ctx, confirmTimeout)
+	defer cancel()
+	if err := r.awaitApplied(patient, v.upTo); err != nil {
+		return err
+	}
+	still, err := r.store.Unverified(ctx, in.ref, in.vol, in.first, in.count)
+	if err != nil {
+		return err
+	}
+	now, err := r.fingerprints(ctx, in)
+	if err != nil {
+		return err
+	}
+	rotten := false
+	for server, blocks := range v.wrong {
+		if blocks = slices.DeleteFunc(blocks, func(block int) bool { return !isAmong(still, block) }); len(blocks) == 0 {
+			continue
+		}
+		from := append([]backend.ServerID{server}, r.others()...)
+		if err := r.Mend(ctx, MendRequest{Chunk: in.ref, Volume: in.vol, Blocks: blocks, From: from}); err != nil {
+			return err
+		}
+		rotten = rotten || slices.ContainsFunc(blocks, func(block int) bool { return now[block-in.first] == before[block-in.first] })
+	}
+	if rotten {
+		r.slog.Warn("a chunk that was dirty at a crash differed from its other replicas, and was mended", "chunk", in.ref.ID, "volume", in.vol)
+		r.opts.Mended()
+	}
+	return nil
+}

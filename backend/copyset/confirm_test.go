@@ -1,0 +1,161 @@
+package copyset
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// muted is a Source in which one server sends no blocks.
+type muted struct {
+	Source
+	server *atomic.Uint32
+}
+
+const everybody = 99
+
+func (m muted) Export(ctx context.Context, server backend.ServerID, id backend.CopysetID, req ExportRequest, emit func(Block) error) (ExportInfo, error) {
+	if mute := m.server.Load(); mute == everybody || mute == uint32(server) {
+		return ExportInfo{}, backend.ErrUnreachable
+	}
+	return m.Source.Export(ctx, server, id, req, emit)
+}
+
+// rottenRig has a byte flipped on member 1, in a chunk that was dirty at a crash. Nobody sends blocks yet.
+type rottenRig struct {
+	*rig
+	mute   atomic.Uint32
+	mended atomic.Int32
+	good   []byte
+}
+
+func newRottenRig(t *testing.T, alsoCrashed ...backend.ServerID) *rottenRig {
+	t.Parallel()
+	g := &rottenRig{good: pattern(1, 32<<10)}
+	g.mute.Store(everybody)
+	g.rig = buildRig(t, 3, &rig{replicated: true, tune: func(o *Options) {
+		o.Peers, o.Mended = muted{o.Peers, &g.mute}, func() { g.mended.Add(1) }
+	}})
+	g.client(1).write(1, 0, g.good)
+	g.awaitAllApplied()
+	g.snapshotAll() // else the log would write the block again
+	g.crash(g.members[1], func() { rot(t, chunkFile(t, g.members[1], 1), dataAt+4096+7, 1) })
+	for _, id := range alsoCrashed {
+		g.crash(g.members[id], func() {})
+	}
+	return g
+}
+
+func (g *rottenRig) unverified(id backend.ServerID) []int {
+	blocks, err := g.members[id].store.Unverified(g.t.Context(), chunkRef(1), testVolume, 0, testChunkSize/BlockBytes)
+	if err != nil {
+		g.t.Fatal(err)
+	}
+	return blocks
+}
+
+func (g *rottenRig) letFirstLead() {
+	g.until("member 1 leads", func() bool { return g.leader().replica.Load().TransferLeadership(g.t.Context(), 1) == nil })
+}
+
+func (g *rottenRig) wantAllMended() {
+	g.t.Helper()
+	for id, m := range g.members {
+		g.until("all is verified", func() bool {
+			m.replica.Load().confirmAll()
+			return len(g.unverified(id)) == 0
+		})
+		if !bytes.HasPrefix(contentOf(g.t, m, 1), g.good) {
+			g.t.Errorf("member %d has the rot", id)
+		}
+	}
+	g.until("it is counted", func() bool { return g.mended.Load() > 0 })
+}
+
+func TestRotAfterACrashIsNotServed(t *testing.T) {
+	for name, others := range map[string][]backend.ServerID{"one crashed": nil, "all crashed": {2, 3}} {
+		t.Run(name, func(t *testing.T) {
+			g := newRottenRig(t, others...)
+			g.letFirstLead()
+			g.mute.Store(0)
+			g.client(2).want(1, 0, g.good)
+			g.wantAllMended()
+		})
+	}
+}
+
+func TestScrubMendsAndCountsRotAfterACrash(t *testing.T) {
+	g := newRottenRig(t)
+	g.mute.Store(0)
+	if _, err := g.members[1].replica.Load().Scrub(t.Context(), nil); err != nil {
+		t.Fatal(err)
+	}
+	g.until("it is counted", func() bool { return g.mended.Load() > 0 })
+	g.wantAllMended()
+}
+
+func TestUnverifiedBlocksAreServedIfNobodyKnowsBetter(t *testing.T) {
+	g := newRottenRig(t)
+	g.letFirstLead()
+	g.client(2).want(1, 0, g.good[:4096])
+	if !isAmong(g.unverified(1), 1) {
+		t.Error("the rot passes for verified")
+	}
+}
+
+func TestCopiedRotDoesNotOutvoteTheGoodReplica(t *testing.T) {
+	g := newRottenRig(t)
+	g.mute.Store(3)
+	r := g.members[2].replica.Load()
+	r.installing.Store(true) // as a new replica, it has no say
+	r.applyMu.Lock()
+	err := r.pullFrom(t.Context(), 1, chunkRef(1), testVolume, 0, false)
+	r.applyMu.Unlock()
+	r.installing.Store(false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	g.restart(1)
+	g.restart(2)
+	g.awaitAllApplied()
+	if !isAmong(g.unverified(1), 1) || !isAmong(g.unverified(2), 1) {
+		t.Fatal("the rot passes for verified")
+	}
+	if _, err := g.leader().replica.Load().Compare(t.Context(), nil); err != nil && !errors.Is(err, backend.ErrNotLeader) {
+		t.Fatal(err)
+	}
+	g.mute.Store(0)
+	g.wantAllMended()
+}
+
+func TestWhoIsRightAboutAnUnverifiedBlock(t *testing.T) {
+	const own, other, third = 5, 6, 7
+	sure := func(content uint64) *peerCopy { return &peerCopy{prints: []uint64{content}} }
+	unsure := func(content uint64) *peerCopy {
+		return &peerCopy{prints: []uint64{content}, ExportInfo: ExportInfo{Unverified: []int{0}}}
+	}
+	for name, c := range map[string]struct {
+		asked  int
+		copies []*peerCopy
+		want   string
+	}{
+		"the only replica":             {0, nil, "right"},
+		"nobody answers":               {2, nil, "open"},
+		"a verified one agrees":        {2, []*peerCopy{sure(own)}, "right"},
+		"a verified one against two":   {2, []*peerCopy{unsure(own), sure(other)}, "wrong"},
+		"the third may know better":    {2, []*peerCopy{unsure(own)}, "likely"},
+		"all crashed, in the majority": {2, []*peerCopy{unsure(other), unsure(own)}, "right"},
+		"all crashed, in the minority": {2, []*peerCopy{unsure(other), unsure(other)}, "wrong"},
+		"all differ":                   {2, []*peerCopy{unsure(other), unsure(third)}, "open"},
+		"the others have lost it":      {2, []*peerCopy{sure(lostPrint), sure(lostPrint)}, "right"},
+	} {
+		v := (&poll{blocks: []int{0}, own: []uint64{own}, asked: c.asked, copies: c.copies}).judge()
+		if map[string]int{"right": len(v.right), "likely": len(v.likely), "open": len(v.open), "wrong": len(v.wrong)}[c.want] != 1 {
+			t.Errorf("%s: %+v, want %s", name, v, c.want)
+		}
+	}
+}
