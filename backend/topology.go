@@ -142,6 +142,8 @@ type ReplicaStatus struct {
 	// Bytes is what the chunks take on the disk. Load is how many operations the replica serves in a second.
 	Bytes int64
 	Load  float64
+	// LogFull: the copyset cannot agree on anything, because no majority has space for the log.
+	LogFull bool
 	// BehindSince is only in the answers of the MDS: since when the replica lacks changes that others
 	// have applied, zero if it does not or has not done so for long.
 	BehindSince time.Time

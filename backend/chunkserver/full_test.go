@@ -198,3 +198,36 @@ func TestFollowerWhoseLogCannotGrowGoesOnWithItsOldSegments(t *testing.T) {
 	noSnapshots.Store(false)
 	await(t, "the follower to catch up", func() bool { return c.hasChunk(2, 101) })
 }
+
+func TestNothingHangsWhenTheMajorityNeedsAFullLog(t *testing.T) {
+	for name, away := range map[string]int{"the leader is lost": 0, "a follower is lost": 1} {
+		t.Run(name, func(t *testing.T) {
+			c, full := startFillable(t)
+			r := c.dial()
+			r.write(1, 100, 0, 1)
+			full[2].Store(true)
+			c.noSpaceWhile(2, 100, "/data/")
+			await(t, "its log to wait", func() bool {
+				r.write(1, 101, 0, 2)
+				return strings.Contains(c.servers[2].Trouble(), "raft log hangs")
+			})
+			c.kill(away)
+			left := c.servers[1-away]
+			for _, kind := range []backend.OpKind{backend.OpRead, backend.OpTrim} {
+				await(t, fmt.Sprint("ENOSPC for a ", kind, " of a new open"), func() bool {
+					op := r.op(kind, 1, 102, 0, 4096)
+					op.Volume, op.Server, op.Session, op.Seq, op.Low = 8, left.ID(), 9, 1, 1
+					return errors.Is(start(r.Chunks, op).wait(t), backend.ErrNoSpace)
+				})
+			}
+			await(t, "ENOSPC for a purge", func() bool {
+				return errors.Is(left.replicas.get(1).Delete(t.Context(), 8, []backend.ChunkRef{{ID: 102, Size: 1 << 20}}), backend.ErrNoSpace)
+			})
+			c.start(away)
+			r.write(1, 100, 0, 3)
+			r.wantBlock(1, 101, 0, 2)
+			c.disks[2].OnCall(func(crashfs.Call) error { return nil })
+			await(t, "the full one to catch up", func() bool { return c.hasChunk(2, 101) && c.servers[2].raftLog.Stalled() == 0 })
+		})
+	}
+}

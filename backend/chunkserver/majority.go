@@ -1,9 +1,12 @@
 package chunkserver
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset"
 )
 
 // majorityEvery is the time between two questions to the followers whether they have space.
@@ -14,7 +17,9 @@ const majorityEvery = 500 * time.Millisecond
 // majority could agree on anything, not even on freeing space or on moving a replica.
 func (s *Server) runMajorityGuard() {
 	refuses := false
+	var stalled map[backend.CopysetID]int
 	s.repeat(majorityEvery, func() {
+		stalled = s.checkLogs(stalled)
 		if refuses || s.raftLog.Idle() < logIdle { // else nothing is sent to the followers
 			cramped := s.findCramped()
 			s.space.cramped.Store(&cramped)
@@ -50,4 +55,55 @@ func isCramped(voters []backend.ServerID, known map[backend.ServerID]condition, 
 		}
 	}
 	return full && 2*roomy <= len(voters)
+}
+
+const (
+	// stalledLooks is how often in a row a copyset must stand still before full disks are blamed.
+	stalledLooks = 3
+	// leastForLog is the free space without which the log cannot make a segment.
+	leastForLog = 64 << 20
+)
+
+// checkLogs finds the copysets that stand still because a full server has used up its reserve while it was not
+// needed, and now is. It takes and returns for how many looks each one has stood still.
+func (s *Server) checkLogs(before map[backend.CopysetID]int) map[backend.CopysetID]int {
+	stalled := map[backend.CopysetID]int{}
+	suspects := map[backend.CopysetID]*copyset.Replica{}
+	for _, id := range s.replicas.ids() {
+		r, ok := s.replicas.get(id).(*copyset.Replica)
+		if !ok {
+			continue
+		}
+		if r.Leaderless() || r.Stuck() > majorityEvery {
+			stalled[id] = before[id] + 1
+		}
+		if stalled[id] >= stalledLooks {
+			suspects[id] = r
+		} else {
+			r.LogFull(false)
+		}
+	}
+	if len(suspects) == 0 {
+		return stalled
+	}
+	known := s.askConditions(slices.Collect(maps.Keys(suspects)))
+	known[s.ID()] = condition{known: true, full: s.space.full.Load(), free: s.space.free.Load()}
+	for _, r := range suspects {
+		r.LogFull(lacksLogSpace(r.Status().Voters, known))
+	}
+	return stalled
+}
+
+// lacksLogSpace says whether a majority is there, but not without a server that has no space left.
+func lacksLogSpace(voters []backend.ServerID, known map[backend.ServerID]condition) bool {
+	there, able := 0, 0
+	for _, id := range voters {
+		if c := known[id]; c.known {
+			there++
+			if !c.full || c.free >= leastForLog {
+				able++
+			}
+		}
+	}
+	return 2*there > len(voters) && 2*able <= len(voters)
 }

@@ -128,7 +128,7 @@ func (s *Server) inNeed(awake *uptime) []need {
 		if r, ok := s.replicas.get(led.id).(interface{ Stuck() time.Duration }); ok {
 			since = awake.during(r.Stuck())
 		}
-		if since >= 2*stuckAfter {
+		if since >= 2*stuckAfter && !s.space.isCramped(led.id) { // else the full ones report it
 			stuck = append(stuck, led.id.String())
 		}
 		switch {
@@ -230,6 +230,8 @@ type condition struct {
 	// sync is how long its syncs take, 0 if it does not say.
 	sync         time.Duration
 	full, unwell bool
+	// free is the free space of its disk.
+	free int64
 	// digests: it knows entries that ask for digests.
 	digests bool
 	// snapshots: it knows those of volumes.
@@ -247,7 +249,7 @@ func (p *peers) condition(ctx context.Context, server backend.ServerID) conditio
 		return condition{}
 	}
 	c := condition{known: true, sync: time.Duration(st.GetSyncNs()), full: st.GetFull(), unwell: st.GetDraining() || st.GetUnwell()}
-	c.digests, c.snapshots = st.GetDigests(), st.GetSnapshots()
+	c.digests, c.snapshots, c.free = st.GetDigests(), st.GetSnapshots(), st.GetFreeBytes()
 	if c.sync == 0 { // an older server only describes what is wrong
 		c.unwell = c.unwell || st.GetTrouble() != ""
 	}

@@ -43,7 +43,7 @@ func (r *Replica) Step(ctx context.Context, s backend.SnapshotStep) error {
 		r.prop.endDelay(s) // what comes now is behind the step in the log
 	}
 	if err == nil {
-		err = awaitCommand(ctx, done)
+		err = r.awaitCommand(ctx, done)
 	}
 	if err != nil {
 		r.prop.endDelay(s)

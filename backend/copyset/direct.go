@@ -139,10 +139,13 @@ func (r *Replica) command(ctx context.Context, kind commandKind, count int, data
 	if err != nil {
 		return err
 	}
-	return awaitCommand(ctx, done)
+	return r.awaitCommand(ctx, done)
 }
 
 func (r *Replica) beginCommand(kind commandKind, count int, data []byte) (<-chan error, error) {
+	if r.logFull.Load() {
+		return nil, r.errLogFull()
+	}
 	done := make(chan error, 1)
 	if err := r.prop.command(kind, count, data, func(err error) { done <- err }); err != nil {
 		return nil, r.notLeader()
@@ -150,10 +153,12 @@ func (r *Replica) beginCommand(kind commandKind, count int, data []byte) (<-chan
 	return done, nil
 }
 
-func awaitCommand(ctx context.Context, done <-chan error) error {
+func (r *Replica) awaitCommand(ctx context.Context, done <-chan error) error {
 	select {
 	case err := <-done:
 		return err
+	case <-r.logFilled.Wait():
+		return fmt.Errorf("%w: the entry waits for space in the log", backend.ErrOutcomeUnknown)
 	case <-ctx.Done():
 		return ctx.Err()
 	}

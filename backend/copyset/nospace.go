@@ -2,6 +2,7 @@ package copyset
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -115,4 +116,24 @@ func (r *Replica) infoOf(id backend.ChunkID) chunkInfo {
 		return incoming.chunks[id]
 	}
 	return info
+}
+
+// Leaderless says whether this replica knows of no leader that serves.
+func (r *Replica) Leaderless() bool {
+	leader, _ := r.leader.Known()
+	return r.lead.Load() == nil && (leader == 0 || leader == r.opts.Self)
+}
+
+// LogFull sets whether the group cannot agree on anything, because the disks that it needs for a majority have
+// no space for the log. Then all that needs an entry gets ErrNoSpace, instead of waiting.
+func (r *Replica) LogFull(full bool) {
+	if r.logFull.Swap(full) != full && full {
+		r.reads.recheck()
+		r.logFilled.Wake()
+	}
+}
+
+func (r *Replica) errLogFull() error {
+	return fmt.Errorf("%w: %v has no majority with space for its log: start its chunkservers that are away, or enlarge the full disks",
+		backend.ErrNoSpace, r.opts.ID)
 }

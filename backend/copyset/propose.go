@@ -110,6 +110,10 @@ func (r *Replica) submitChange(op *backend.Op) {
 		finish(op, r.staleEpoch(op.Volume, op.Epoch))
 		return
 	}
+	if r.logFull.Load() {
+		finish(op, r.errLogFull())
+		return
+	}
 	if r.full.Load() && !freesSpace(op) {
 		finish(op, fmt.Errorf("%w: %v takes no changes until space is freed on its chunkservers", backend.ErrNoSpace, r.opts.ID))
 		return

@@ -167,6 +167,8 @@ func (r *Replica) readable(op *backend.Op, l *leadership, redo uint64) error {
 		return errParked // another leader may have made the snapshot
 	case epoch > op.Epoch && !r.opts.Unfenced:
 		return r.staleEpoch(op.Volume, op.Epoch)
+	case r.logFull.Load() && (epoch < op.Epoch || r.belowFloor(op.Chunk.ID)):
+		return r.errLogFull()
 	case epoch < op.Epoch && !r.opts.Unfenced,
 		redo%2 == 1, r.redo.Load() != redo,
 		r.belowFloor(op.Chunk.ID),
@@ -195,6 +197,8 @@ func (r *Replica) submitBarrier(op *backend.Op) {
 		finish(op, nil)
 	case op.Epoch < epoch:
 		finish(op, r.staleEpoch(op.Volume, op.Epoch))
+	case r.logFull.Load():
+		finish(op, r.errLogFull())
 	default:
 		err := r.prop.command(kindFence, 0, encodeFence(op.Volume, op.Epoch), func(err error) { finish(op, err) })
 		if err != nil {
@@ -342,7 +346,12 @@ func (r *Replica) restart(list *readQuery, l *leadership) {
 // waits says whether a read waits for something that ends with a recheck. If that is a fence
 // command, waits proposes it.
 func (r *Replica) waits(n *readQuery) bool {
-	if r.redo.Load()%2 == 1 || r.belowFloor(n.op.Chunk.ID) {
+	switch {
+	case r.redo.Load()%2 == 1:
+		return true
+	case r.logFull.Load():
+		return false // it is refused
+	case r.belowFloor(n.op.Chunk.ID):
 		return true
 	}
 	if r.opts.Unfenced || r.epochFor(n.op) >= n.op.Epoch {

@@ -107,6 +107,9 @@ type Replica struct {
 	// meanwhile.
 	redo atomic.Uint64
 	full atomic.Bool
+	// logFull: see LogFull, which wakes logFilled.
+	logFull   atomic.Bool
+	logFilled raftgroup.Broadcast
 	// installing: the chunks of a raft snapshot are being pulled. pulled counts the blocks that
 	// all such pulls copied.
 	installing atomic.Bool
@@ -301,6 +304,9 @@ func (r *Replica) notLeader() error {
 	leader, term := r.leader.Known()
 	if leader == r.opts.Self {
 		leader = 0 // this replica is not ready to serve yet, or no longer
+	}
+	if leader == 0 && r.logFull.Load() {
+		return r.errLogFull() // nobody will serve
 	}
 	return &backend.NotLeaderError{Copyset: r.opts.ID, Leader: leader, Term: term}
 }

@@ -21,6 +21,7 @@ func LogEnd(fsys disk.FS, dir string, log interface{ LastIndex() (uint64, error)
 // Status returns what the chunkserver reports to the MDS.
 func (r *Replica) Status() backend.ReplicaStatus {
 	s := backend.ReplicaStatus{Copyset: r.opts.ID, State: backend.ReplicaOK, Applied: r.applied.Load(), NewestChunk: r.chunks.newestID()}
+	s.LogFull = r.logFull.Load()
 	s.Leader, s.Term = r.leader.Known()
 	if r.installing.Load() || r.unfinished() || r.failed.Load() != nil {
 		s.State = backend.ReplicaCatchingUp

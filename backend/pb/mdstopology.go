@@ -119,7 +119,7 @@ func ReplicaOf(s backend.ReplicaStatus) *ReplicaReport {
 	return &ReplicaReport{
 		Copyset: uint32(s.Copyset), State: string(s.State), Leader: uint32(s.Leader), Term: s.Term,
 		Voters: idsOf(s.Voters), Learners: idsOf(s.Learners), Committed: s.Committed, Applied: s.Applied, LogEnd: s.LogEnd,
-		NewestChunk: uint64(s.NewestChunk), BehindSinceNs: NsOf(s.BehindSince), Bytes: s.Bytes, Load: s.Load,
+		NewestChunk: uint64(s.NewestChunk), BehindSinceNs: NsOf(s.BehindSince), Bytes: s.Bytes, Load: s.Load, LogFull: s.LogFull,
 	}
 }
 
@@ -131,7 +131,7 @@ func (m *ReplicaReport) ToBackend() backend.ReplicaStatus {
 		Voters: serverIDs(m.GetVoters()), Learners: serverIDs(m.GetLearners()),
 		Committed: m.GetCommitted(), Applied: m.GetApplied(), LogEnd: m.GetLogEnd(),
 		NewestChunk: backend.ChunkID(m.GetNewestChunk()), BehindSince: TimeOf(m.GetBehindSinceNs()),
-		Bytes: m.GetBytes(), Load: m.GetLoad(),
+		Bytes: m.GetBytes(), Load: m.GetLoad(), LogFull: m.GetLogFull(),
 	}
 }
 

@@ -42,7 +42,7 @@ func (s *Status) judgeCopysets() (found []Problem) {
 			moves = append(moves, fmt.Sprintf("copyset %d to %s%s", c.ID, strings.Join(to, " and "), c.readyText()))
 		}
 		for _, r := range c.Replicas {
-			if p, bad := judgeReplica(c, r); bad && !slices.Contains(arriving, r.ID) && !servers.byID[r.ID].Silent {
+			if p, bad := judgeReplica(c, r, servers.byID[r.ID]); bad && !slices.Contains(arriving, r.ID) && !servers.byID[r.ID].Silent {
 				unsafe = addProblem(unsafe, c, p)
 			}
 		}
@@ -184,11 +184,18 @@ func (p copysetProblem) problem() Problem {
 
 // judgeService says whether a copyset serves.
 func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem, bad bool) {
+	if slices.ContainsFunc(c.logFull, func(id string) bool { return !servers.byID[id].Silent }) {
+		return copysetProblem{
+			has: "has no majority with space for its log", have: "have no majority with space for their logs",
+			means: "writing, trimming and purging fail with ENOSPC, and reading may; nothing that was acknowledged is lost",
+			do:    "start the chunkservers that are away, or enlarge the disks that are full",
+		}, true
+	}
 	if c.Leader != "" {
 		if servers.lacksSpace(c) {
 			return copysetProblem{
 				has: "has no majority with space", have: "have no majority with space",
-				means: "writes fail with ENOSPC; reading, trimming and removing volumes work", do: "make space on the chunkservers that are full",
+				means: "writes fail with ENOSPC; reading, trimming and removing volumes work while the full disks have space for the log", do: "make space on the chunkservers that are full",
 			}, true
 		}
 		if c.StalledGateway == "" {
@@ -268,10 +275,15 @@ func (l lostReplicas) help() string {
 
 // judgeReplica says whether a replica has what it should. That its server is down is a problem of the
 // server.
-func judgeReplica(c Copyset, r Replica) (p copysetProblem, bad bool) {
+func judgeReplica(c Copyset, r Replica, on Chunkserver) (p copysetProblem, bad bool) {
 	switch {
 	case r.State == stateDown:
 		return p, false
+	case on.isFull() && (r.BehindSince != "" || r.State == string(backend.ReplicaCatchingUp)):
+		return copysetProblem{
+			has: "on " + r.ID + " has no space for the latest changes", have: "on " + r.ID + " have no space for the latest changes", since: r.BehindSince,
+			means: "one replica less of these changes; the others have them", do: makeSpace,
+		}, true
 	case r.State != string(backend.ReplicaOK):
 		return copysetProblem{
 			has: fmt.Sprintf("on %s is %s", r.ID, r.State), have: fmt.Sprintf("on %s are %s", r.ID, r.State), since: r.BehindSince,

@@ -96,6 +96,8 @@ type Copyset struct {
 	ReadySeconds int64 `json:"ready_seconds,omitempty"`
 	// voters have the data and a say. While a replica is being made, they are not the peers.
 	voters []string
+	// logFull are the peers that report backend.ReplicaStatus.LogFull.
+	logFull []string
 }
 
 // Replica is one chunkserver's part of a copyset.
@@ -274,6 +276,9 @@ func viewCopyset(c backend.CopysetInfo, down map[string]bool) Copyset {
 			replica.State = stateJoining // one that is lost may still have the vote
 		}
 		v.Replicas = append(v.Replicas, replica)
+		if r.LogFull && !down[name] {
+			v.logFull = append(v.logFull, name)
+		}
 		if committed > r.Applied {
 			v.Lag = max(v.Lag, committed-r.Applied)
 		}

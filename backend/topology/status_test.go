@@ -325,3 +325,13 @@ func TestStatusSaysWhatTroubleCostsClients(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusSaysThatLogsAreFull(t *testing.T) {
+	f := healthyFacts()
+	r := f.copysets[0].Replicas[2]
+	r.LogFull = true
+	f.copysets[0].Replicas[2] = r
+	if p := f.status().Problems; len(p) != 1 || !strings.Contains(p[0].Means, "purging fail with ENOSPC") {
+		t.Errorf("%#v", p)
+	}
+}
