@@ -161,7 +161,7 @@ func (s *Status) judgeMember(m MDS) Problem {
 const makeSpace = "replicas move to chunkservers with space: add one in its zone; or trim, or `curve-nbd volume rm --purge` (the recycle bin takes space too)"
 
 // noNewChunks is what it means that a chunkserver is full, or nearly.
-const noNewChunks = "its copysets get no new chunks; if no others do, the first write to a GiB of a volume fails"
+const noNewChunks = "new chunks go to other copysets if there are any; where a second server is as full, the first write to a GiB of a volume fails"
 
 func (c Chunkserver) isFull() bool { return strings.Contains(c.Trouble, "disk full") }
 

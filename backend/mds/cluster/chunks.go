@@ -16,10 +16,12 @@ const (
 	fitGood fitness = iota
 	// fitDegraded: a majority of the peers is at work.
 	fitDegraded
+	// fitCramped: a peer is above schedule.NoChunks, but a majority is at work and has space.
+	fitCramped
 	// fitDown: no majority is at work. Chunks are placed here only if all copysets are
 	// down: their writes wait for the servers to come back.
 	fitDown
-	// fitFull: a peer is above schedule.NoChunks. No chunks are placed here.
+	// fitFull: no majority is below schedule.NoChunks. No chunks are placed here.
 	fitFull
 )
 
@@ -77,18 +79,18 @@ func (v *view) fittestCopysets() ([]backend.CopysetID, error) {
 		}
 	}
 	if best == fitFull {
-		return nil, fmt.Errorf("%w: each of the %d copysets has a chunkserver that is more than %.0f %% full: add chunkservers, or remove volumes", backend.ErrNoSpace, len(v.copysets), 100*schedule.NoChunks)
+		return nil, fmt.Errorf("%w: none of the %d copysets has a majority of chunkservers that are less than %.0f %% full: add chunkservers, or remove volumes", backend.ErrNoSpace, len(v.copysets), 100*schedule.NoChunks)
 	}
 	return ids, nil
 }
 
 func (v *view) fitness(peers []backend.ServerID) fitness {
-	online, atWork := 0, 0
+	online, atWork, full := 0, 0, 0
 	for _, id := range peers {
 		s := v.server(id)
 		switch {
 		case s.Filled() > schedule.NoChunks:
-			return fitFull
+			full++
 		case s.State == backend.ServerOnline:
 			online++
 			atWork++
@@ -99,6 +101,10 @@ func (v *view) fitness(peers []backend.ServerID) fitness {
 	switch {
 	case online == len(peers):
 		return fitGood
+	case 2*full >= len(peers):
+		return fitFull
+	case 2*atWork > len(peers) && full > 0:
+		return fitCramped
 	case 2*atWork > len(peers):
 		return fitDegraded
 	}

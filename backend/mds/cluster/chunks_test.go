@@ -139,8 +139,10 @@ func TestChunksAvoidTroubledServers(t *testing.T) {
 		"majority silent in one":              {[3]string{silent, silent, good}, [3]string{silent, good, good}, "2"},
 		"everybody silent":                    {[3]string{silent, silent, silent}, [3]string{silent, silent, silent}, "1 2"},
 		"one full":                            {[3]string{full, good, good}, [3]string{good, good, good}, "2"},
-		"one full, the other short of a peer": {[3]string{full, good, good}, [3]string{silent, silent, good}, "2"},
-		"one full in each":                    {[3]string{full, good, good}, [3]string{good, good, full}, ""},
+		"one full, the other short of a peer": {[3]string{full, good, good}, [3]string{silent, good, good}, "2"},
+		"one full, the other down":            {[3]string{full, good, good}, [3]string{silent, silent, good}, "1"},
+		"one full in each":                    {[3]string{full, good, good}, [3]string{good, good, full}, "1 2"},
+		"two full in each":                    {[3]string{full, full, good}, [3]string{good, full, full}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			now := newClock()
