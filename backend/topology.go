@@ -351,7 +351,7 @@ type Recovery struct {
 type Topology interface {
 	// Register adds a chunkserver to the cluster, or updates the one with its UUID.
 	// ErrInvalid, also if it belongs to another cluster; ErrBusy if that one is alive at another
-	// address. See ServerInfo.Older.
+	// address; ErrNotFound if it was forgotten. See ServerInfo.Older.
 	Register(ctx context.Context, info ServerInfo) (ServerInfo, error)
 	// Heartbeat reports the state of a chunkserver and returns what it shall do.
 	// ErrNotFound: register again.

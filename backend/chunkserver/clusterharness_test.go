@@ -22,7 +22,7 @@ import (
 // fakeMDS is a Topology that a test edits. It gives out instructions like the real one's.
 type fakeMDS struct {
 	mu           sync.Mutex
-	down         bool
+	down, forgot bool
 	servers      []backend.ServerInfo
 	instructions map[backend.CopysetID]backend.Instruction
 	// wipe are the servers whose replica of a copyset shall be forgotten.
@@ -55,6 +55,9 @@ func (m *fakeMDS) Register(_ context.Context, info backend.ServerInfo) (backend.
 	defer m.mu.Unlock()
 	if m.down {
 		return info, errMDSDown
+	}
+	if m.forgot {
+		return info, backend.ErrNotFound
 	}
 	if m.twin != "" {
 		return info, fmt.Errorf("%w: %s", backend.ErrBusy, m.twin)

@@ -92,7 +92,7 @@ func (s *Server) registerFirst(ctx context.Context, must bool) (registered bool,
 		switch {
 		case err == nil:
 			return true, nil
-		case twin && (must || time.Since(begin) > busyLimit), must && errors.Is(err, backend.ErrInvalid):
+		case twin && (must || time.Since(begin) > busyLimit), must && errors.Is(err, backend.ErrInvalid), errors.Is(err, backend.ErrNotFound):
 			return false, fmt.Errorf("register at the MDS: %w", err)
 		case !must && !twin:
 			return false, nil // runReports goes on
@@ -154,7 +154,7 @@ func (s *Server) reportOnce(registered *bool) error {
 	}
 	if !*registered {
 		if err := s.register(s.life); err != nil {
-			s.checkTwin(err)
+			s.checkRefusal(err)
 			return err
 		}
 		if err := s.settle(); err != nil {
@@ -189,9 +189,11 @@ func (s *Server) refusedByPeer(peer backend.ServerID) {
 	}
 }
 
-// checkTwin ends the server if another one stays alive under its identity.
-func (s *Server) checkTwin(err error) {
+// checkRefusal ends the server if it was forgotten, or if another one stays alive under its identity.
+func (s *Server) checkRefusal(err error) {
 	switch {
+	case errors.Is(err, backend.ErrNotFound):
+		s.fail(fmt.Errorf("register at the MDS: %w", err))
 	case !errors.Is(err, backend.ErrBusy):
 		s.twinSince = time.Time{}
 	case s.twinSince.IsZero():

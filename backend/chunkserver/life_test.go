@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -148,4 +149,13 @@ func TestCopiedDirectoryAsksTheMDSFirst(t *testing.T) {
 	if err := start(movedFS{m}); err != nil {
 		t.Errorf("once it was confirmed, without an MDS: %v", err)
 	}
+}
+
+func TestForgottenServerEnds(t *testing.T) {
+	var ended atomic.Bool
+	c := startCluster(t, 1, 1, func(_ int, o *Options) {
+		o.Fatal = func(err error) { ended.Store(errors.Is(err, backend.ErrNotFound)) }
+	})
+	c.mds.edit(func(m *fakeMDS) { m.servers, m.forgot = nil, true })
+	await(t, "its end", ended.Load)
 }

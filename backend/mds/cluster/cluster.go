@@ -226,7 +226,7 @@ func (c *Cluster) register(ctx context.Context, info backend.ServerInfo) (backen
 		}
 		noteStart(&record, store.Server{}, info.Life)
 	case known[i].Forgotten:
-		return backend.ServerInfo{}, fmt.Errorf("%w: it is %s, which was forgotten: start it on an empty data directory", backend.ErrInvalid, known[i].ID)
+		return backend.ServerInfo{}, fmt.Errorf("%w: it is %s, which was forgotten: start it on an empty data directory", backend.ErrNotFound, known[i].ID)
 	default:
 		old := known[i]
 		moved := old.Address != record.Address || old.PeerAddress != record.PeerAddress

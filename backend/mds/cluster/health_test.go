@@ -98,7 +98,7 @@ func TestServersThatAreGoneAreForgotten(t *testing.T) {
 	if _, err := m.Heartbeat(t.Context(), report(gone)); !errors.Is(err, backend.ErrNotFound) {
 		t.Errorf("its heartbeat: %v", err)
 	}
-	if _, err := m.Register(t.Context(), gone); !errors.Is(err, backend.ErrInvalid) || !strings.Contains(err.Error(), "empty data directory") {
+	if _, err := m.Register(t.Context(), gone); !errors.Is(err, backend.ErrNotFound) || !strings.Contains(err.Error(), "empty data directory") {
 		t.Errorf("it comes back: %v", err)
 	}
 	if s := register(t, m, serverOf(5, "z")); s.ID != 5 {
