@@ -1,8 +1,11 @@
 package chunkserver
 
 import (
+	"fmt"
 	"sync/atomic"
 	"time"
+
+	"github.com/docker/go-units"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
@@ -102,8 +105,10 @@ func (s *Server) checkSpace() {
 	}
 	full := free < limit || s.raftLog.Full()
 	what := ""
-	if full {
-		what = disk.FullText(free, s.reserve(total)) + "; changes are refused until there is more"
+	if free < limit {
+		what = disk.FullText(free, s.reserve(total)) + "; changes are refused"
+	} else if full {
+		what = fmt.Sprintf("disk full: %s free, too little for a spare segment of the log; changes are refused", units.BytesSize(float64(free)))
 	}
 	s.trouble.Set(troubleSpace, what)
 	s.space.full.Store(full)

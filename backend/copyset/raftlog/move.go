@@ -56,13 +56,10 @@ func (l *Log) fetchMoves() []move {
 // chooseMoves returns the groups to move so that the oldest segment becomes free, none if that is
 // too much work. Caller holds mu.
 func (l *Log) chooseMoves() []move {
-	if !l.reconsider {
+	if !l.reconsider || !l.wantsOldest() {
 		return nil
 	}
 	l.reconsider = false
-	if n := len(l.segs); n <= 1 || n <= keepSegments && !l.Full() {
-		return nil
-	}
 	oldest := l.segs[0]
 	var moves []move
 	var total int64
@@ -78,6 +75,13 @@ func (l *Log) chooseMoves() []move {
 		moves = append(moves, m)
 	}
 	return moves
+}
+
+// wantsOldest says whether the oldest segment is worth moving records. Each Open begins a segment, so those
+// from before may be nearly empty. Caller holds mu.
+func (l *Log) wantsOldest() bool {
+	n := len(l.segs)
+	return n > keepSegments || n > 1 && l.Full() || n > 2 && l.segs[1].seq < l.openedSeq
 }
 
 // moveFrom returns what must be moved so that the group needs nothing in seg, the oldest segment,

@@ -299,7 +299,11 @@ func (r *recovery) startWriting(w *writer, end position) error {
 	}
 	w.nextSeq = max(r.maxSeq, r.mark.head) + 1
 	w.mark = r.mark
+	l.openedSeq = w.nextSeq
 	next, err := l.pool.get(0)
+	if errors.Is(err, backend.ErrNoSpace) {
+		return fmt.Errorf("%w; a start needs %d MiB: free them on this disk, or enlarge it", err, max(l.opts.SegmentBytes>>20, 1))
+	}
 	if err != nil {
 		return err
 	}

@@ -281,3 +281,23 @@ func churn(g *raftlog.Group, ref *reference, rng *rand.Rand) error {
 	}
 	return nil
 }
+
+func TestRestartsDoNotPileUpSegments(t *testing.T) {
+	fsys := newMachine(crashfs.Options{})
+	index := uint64(0)
+	for start := range 6 {
+		l := mustOpen(t, fsys, smallOptions())
+		for range 4 { // rounds of the writer, in which it moves records and frees segments
+			index++
+			if err := errors.Join(l.Group(1).StoreLog(entry(index, 10)), l.Group(1).WaitDurable(index)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if n := l.Segments(); n > 2 {
+			t.Errorf("%d segments in use after %d restarts", n, start)
+		}
+		if err := l.Close(); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
