@@ -72,6 +72,17 @@ func (g Geometry) Striped() bool { return g.StripeCount > 1 }
 // ChunksPerSegment is the number of chunks in one segment.
 func (g Geometry) ChunksPerSegment() int { return int(g.SegmentSize / g.ChunkSize) }
 
+// Locate returns where a byte of the i-th chunk of a segment is in the volume, and how many bytes from there
+// on are neighbours in both.
+func (g Geometry) Locate(segment SegmentIndex, i int, chunkOff int64) (volumeOff, run int64) {
+	unit, count := g.ChunkSize, int64(1)
+	if g.Striped() {
+		unit, count = g.StripeUnit, g.StripeCount
+	}
+	group := int64(segment)*g.SegmentSize + int64(i)/count*count*g.ChunkSize
+	return group + (chunkOff/unit*count+int64(i)%count)*unit + chunkOff%unit, unit - chunkOff%unit
+}
+
 // Validate returns the first rule that g breaks, as ErrInvalid, or nil.
 func (g Geometry) Validate() error {
 	bad := func(format string, args ...any) error {

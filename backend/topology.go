@@ -50,6 +50,8 @@ type ServerInfo struct {
 	UsedBytes, FreeBytes int64
 	// Trouble describes what is wrong with the server, "" for nothing.
 	Trouble string
+	// OnlyLostData: blocks that are damaged on all replicas are all its trouble. It is as good as any other.
+	OnlyLostData bool
 	// Silent: it does not report any more, so that the rest may be over.
 	Silent bool
 	// Since is when the silence or the trouble began; zero if there is none, or if that is unknown.
@@ -144,6 +146,8 @@ type ReplicaStatus struct {
 	Load  float64
 	// LogFull: the copyset cannot agree on anything, because no majority has space for the log.
 	LogFull bool
+	// Lost are the first ranges of which no replica has a good copy.
+	Lost []LostRange
 	// BehindSince is only in the answers of the MDS: since when the replica lacks changes that others
 	// have applied, zero if it does not or has not done so for long.
 	BehindSince time.Time
@@ -160,6 +164,8 @@ type Report struct {
 	// ReserveBytes: see ServerInfo.
 	ReserveBytes int64
 	Trouble      string
+	// OnlyLostData: see ServerInfo.
+	OnlyLostData bool
 	// Draining: the server is stopping and transfers its leaderships.
 	Draining bool
 	Replicas []ReplicaStatus
@@ -269,6 +275,9 @@ type CopysetInfo struct {
 	Chunks   int64
 	// ReadyIn is how long it will take until all peers have their data, 0 if that is not known.
 	ReadyIn time.Duration
+	// LeftBytes is what they still have to copy. MoveReason is why, "" if that is not known.
+	LeftBytes  int64
+	MoveReason string
 }
 
 // Explanation says what is planned for a copyset, and for each chunkserver what speaks against it.

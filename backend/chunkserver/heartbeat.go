@@ -209,8 +209,9 @@ func (s *Server) makeReport() backend.Report {
 	r := backend.Report{
 		Server: s.ID(), UUID: s.UUID(), Process: s.process, Number: number, UsedBytes: used, FreeBytes: free,
 		ReserveBytes: s.space.reserved.Load(),
-		Trouble:      s.Trouble(), Draining: s.draining.Load(), Metadata: s.metadata.newest(),
+		Draining:     s.draining.Load(), Metadata: s.metadata.newest(),
 	}
+	r.Trouble, r.OnlyLostData = s.describeTrouble()
 	s.loads.update(time.Now(), s.replicas.operations())
 	for _, id := range s.hosts.ids() {
 		r.Replicas = append(r.Replicas, s.replicaStatus(id))
@@ -234,19 +235,26 @@ func (s *Server) replicaStatus(id backend.CopysetID) backend.ReplicaStatus {
 
 // Trouble describes what is wrong with the server and its replicas, "" for nothing.
 func (s *Server) Trouble() string {
-	text := s.trouble.String()
+	text, _ := s.describeTrouble()
+	return text
+}
+
+func (s *Server) describeTrouble() (text string, onlyLostData bool) {
+	text = s.trouble.String()
+	works := text == ""
 	for _, id := range s.replicas.ids() {
 		// Trouble is optional, because test replicas have none.
-		r, ok := s.replicas.get(id).(interface{ Trouble() string })
+		r, ok := s.replicas.get(id).(*copyset.Replica)
 		if !ok {
 			continue
 		}
 		if what := r.Trouble(); what != "" {
+			works = works && r.Works()
 			if text != "" {
 				text += "; "
 			}
 			text += fmt.Sprintf("%v: %s", id, what)
 		}
 	}
-	return text
+	return text, works && text != ""
 }

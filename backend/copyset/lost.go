@@ -169,7 +169,25 @@ func (l *lostChunks) describe() string {
 	if len(parts) == 0 {
 		return ""
 	}
-	return backend.LostData + " (write it anew, or restore it from a backup): " + strings.Join(parts, "; ")
+	return "data is damaged on all replicas (write it anew, or restore it from a backup): " + strings.Join(parts, "; ")
+}
+
+// ranges returns the first runs of lost blocks.
+func (l *lostChunks) ranges() (all []backend.LostRange) {
+	for _, c := range l.list() {
+		chunk, _ := splitLayerID(c.ref.ID)
+		for i, block := range c.blocks {
+			switch {
+			case i > 0 && block == c.blocks[i-1]+1:
+				all[len(all)-1].Len += BlockBytes
+			case len(all) == backend.MaxLostRanges:
+				return all
+			default:
+				all = append(all, backend.LostRange{Volume: c.vol, Chunk: chunk, ChunkOff: int64(block) * BlockBytes, Len: BlockBytes})
+			}
+		}
+	}
+	return all
 }
 
 // checkLost forgets blocks that were written anew, and now and then asks the peers for the others.

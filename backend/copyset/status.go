@@ -21,7 +21,7 @@ func LogEnd(fsys disk.FS, dir string, log interface{ LastIndex() (uint64, error)
 // Status returns what the chunkserver reports to the MDS.
 func (r *Replica) Status() backend.ReplicaStatus {
 	s := backend.ReplicaStatus{Copyset: r.opts.ID, State: backend.ReplicaOK, Applied: r.applied.Load(), NewestChunk: r.chunks.newestID()}
-	s.LogFull = r.logFull.Load()
+	s.LogFull, s.Lost = r.logFull.Load(), r.lost.ranges()
 	s.Leader, s.Term = r.leader.Known()
 	if r.installing.Load() || r.unfinished() || r.failed.Load() != nil {
 		s.State = backend.ReplicaCatchingUp
@@ -81,6 +81,9 @@ func (r *Replica) Trouble() string {
 	}
 	return r.lost.describe()
 }
+
+// Works says that nothing keeps this replica from applying entries. It may have lost data.
+func (r *Replica) Works() bool { return r.failed.Load() == nil && r.trouble.Load() == nil }
 
 func (r *Replica) setTrouble(what string) {
 	if what == "" {

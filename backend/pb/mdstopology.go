@@ -52,7 +52,7 @@ func ServerOf(s backend.ServerInfo) *Server {
 		State: string(s.State), UsedBytes: s.UsedBytes, FreeBytes: s.FreeBytes, Trouble: s.Trouble,
 		Copysets: int64(s.Copysets), Leaders: int64(s.Leaders), Older: s.Older, Cluster: s.Cluster, SinceNs: NsOf(s.Since), Silent: s.Silent,
 		UnreachedBy: s.UnreachedBy, UnreachedSinceNs: NsOf(s.UnreachedSince),
-		ReserveBytes: s.ReserveBytes, MaintainedUntilNs: NsOf(s.MaintainedUntil), Waits: s.Waits,
+		ReserveBytes: s.ReserveBytes, MaintainedUntilNs: NsOf(s.MaintainedUntil), Waits: s.Waits, OnlyLostData: s.OnlyLostData,
 	}
 }
 
@@ -94,7 +94,7 @@ func (m *Server) ToBackend() (backend.ServerInfo, error) {
 		State: backend.ServerState(m.GetState()), UsedBytes: m.GetUsedBytes(), FreeBytes: m.GetFreeBytes(), Trouble: m.GetTrouble(),
 		Copysets: int(m.GetCopysets()), Leaders: int(m.GetLeaders()), Older: m.GetOlder(), Cluster: m.GetCluster(), Since: TimeOf(m.GetSinceNs()), Silent: m.GetSilent(),
 		UnreachedBy: m.GetUnreachedBy(), UnreachedSince: TimeOf(m.GetUnreachedSinceNs()),
-		ReserveBytes: m.GetReserveBytes(), MaintainedUntil: TimeOf(m.GetMaintainedUntilNs()), Waits: m.GetWaits(),
+		ReserveBytes: m.GetReserveBytes(), MaintainedUntil: TimeOf(m.GetMaintainedUntilNs()), Waits: m.GetWaits(), OnlyLostData: m.GetOnlyLostData(),
 	}
 	if s.ID == 0 || s.Address == "" {
 		return backend.ServerInfo{}, fmt.Errorf("%w: the MDS answered with %s at %.80q", backend.ErrIO, s.ID, s.Address)
@@ -119,7 +119,7 @@ func ReplicaOf(s backend.ReplicaStatus) *ReplicaReport {
 	return &ReplicaReport{
 		Copyset: uint32(s.Copyset), State: string(s.State), Leader: uint32(s.Leader), Term: s.Term,
 		Voters: idsOf(s.Voters), Learners: idsOf(s.Learners), Committed: s.Committed, Applied: s.Applied, LogEnd: s.LogEnd,
-		NewestChunk: uint64(s.NewestChunk), BehindSinceNs: NsOf(s.BehindSince), Bytes: s.Bytes, Load: s.Load, LogFull: s.LogFull,
+		NewestChunk: uint64(s.NewestChunk), BehindSinceNs: NsOf(s.BehindSince), Bytes: s.Bytes, Load: s.Load, LogFull: s.LogFull, Lost: lostRangesOf(s.Lost),
 	}
 }
 
@@ -131,7 +131,7 @@ func (m *ReplicaReport) ToBackend() backend.ReplicaStatus {
 		Voters: serverIDs(m.GetVoters()), Learners: serverIDs(m.GetLearners()),
 		Committed: m.GetCommitted(), Applied: m.GetApplied(), LogEnd: m.GetLogEnd(),
 		NewestChunk: backend.ChunkID(m.GetNewestChunk()), BehindSince: TimeOf(m.GetBehindSinceNs()),
-		Bytes: m.GetBytes(), Load: m.GetLoad(), LogFull: m.GetLogFull(),
+		Bytes: m.GetBytes(), Load: m.GetLoad(), LogFull: m.GetLogFull(), Lost: lostRanges(m.GetLost()),
 	}
 }
 
@@ -178,7 +178,7 @@ func HeartbeatOf(r backend.Report) *HeartbeatRequest {
 		Server: uint32(r.Server), Uuid: r.UUID, UsedBytes: r.UsedBytes, FreeBytes: r.FreeBytes,
 		// It may quote an operating system, and so have invalid UTF-8.
 		Trouble: strings.ToValidUTF8(r.Trouble, "?"), Draining: r.Draining, Replicas: make([]*ReplicaReport, len(r.Replicas)),
-		Process: r.Process, Number: r.Number, Metadata: ProgressOf(r.Metadata), ReserveBytes: r.ReserveBytes,
+		Process: r.Process, Number: r.Number, Metadata: ProgressOf(r.Metadata), ReserveBytes: r.ReserveBytes, OnlyLostData: r.OnlyLostData,
 	}
 	for i, s := range r.Replicas {
 		m.Replicas[i] = ReplicaOf(s)
@@ -192,6 +192,7 @@ func (m *HeartbeatRequest) ToBackend() backend.Report {
 		Server: backend.ServerID(m.GetServer()), UUID: m.GetUuid(), UsedBytes: m.GetUsedBytes(), FreeBytes: m.GetFreeBytes(),
 		Trouble: m.GetTrouble(), Draining: m.GetDraining(), Replicas: make([]backend.ReplicaStatus, len(m.GetReplicas())),
 		Process: m.GetProcess(), Number: m.GetNumber(), Metadata: m.GetMetadata().ToBackend(), ReserveBytes: m.GetReserveBytes(),
+		OnlyLostData: m.GetOnlyLostData(),
 	}
 	for i, s := range m.GetReplicas() {
 		r.Replicas[i] = s.ToBackend()
@@ -245,7 +246,7 @@ func CopysetsOf(infos []backend.CopysetInfo) *CopysetList {
 			Copyset: CopysetOf(c.Copyset), Leader: uint32(c.Leader), Term: c.Term, Applied: c.Applied,
 			Replicas: make([]*ReplicaReport, len(c.Peers)), Chunks: c.Chunks, LeaderlessSinceNs: NsOf(c.LeaderlessSince),
 			StalledGateway: c.StalledGateway, StalledSinceNs: NsOf(c.StalledSince), Leaving: idsOf(c.Leaving),
-			ReadyInNs: int64(c.ReadyIn),
+			ReadyInNs: int64(c.ReadyIn), LeftBytes: c.LeftBytes, MoveReason: c.MoveReason,
 		}
 		for j, p := range c.Peers {
 			d.Replicas[j] = ReplicaOf(c.Replicas[p])
@@ -270,7 +271,7 @@ func (m *CopysetList) ToBackend() ([]backend.CopysetInfo, error) {
 			Copyset: c, Leader: backend.ServerID(d.GetLeader()), Term: d.GetTerm(), Applied: d.GetApplied(),
 			Replicas: make(map[backend.ServerID]backend.ReplicaStatus, len(c.Peers)), Chunks: d.GetChunks(), LeaderlessSince: TimeOf(d.GetLeaderlessSinceNs()),
 			StalledGateway: d.GetStalledGateway(), StalledSince: TimeOf(d.GetStalledSinceNs()), Leaving: serverIDs(d.GetLeaving()),
-			ReadyIn: time.Duration(d.GetReadyInNs()),
+			ReadyIn: time.Duration(d.GetReadyInNs()), LeftBytes: d.GetLeftBytes(), MoveReason: d.GetMoveReason(),
 		}
 		for j, p := range c.Peers {
 			infos[i].Replicas[p] = d.GetReplicas()[j].ToBackend()
@@ -323,3 +324,22 @@ func LostOf(ids []backend.ServerID) *RepairLostReply { return &RepairLostReply{S
 
 // ToBackend converts the chunkservers.
 func (m *RepairLostReply) ToBackend() []backend.ServerID { return serverIDs(m.GetServers()) }
+
+func lostRangesOf(all []backend.LostRange) (messages []*LostRange) {
+	for _, l := range all {
+		messages = append(messages, &LostRange{
+			Volume: uint64(l.Volume), Chunk: uint64(l.Chunk), ChunkOffset: l.ChunkOff, Length: l.Len, Name: []byte(l.Name), VolumeOffset: l.VolumeOff,
+		})
+	}
+	return messages
+}
+
+func lostRanges(messages []*LostRange) (all []backend.LostRange) {
+	for _, m := range messages[:min(len(messages), backend.MaxLostRanges)] {
+		all = append(all, backend.LostRange{
+			Volume: backend.VolumeID(m.GetVolume()), Chunk: backend.ChunkID(m.GetChunk()), ChunkOff: m.GetChunkOffset(), Len: m.GetLength(),
+			Name: string(m.GetName()), VolumeOff: m.GetVolumeOffset(),
+		})
+	}
+	return all
+}

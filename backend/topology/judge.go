@@ -157,6 +157,19 @@ func (s *Status) judgeMember(m MDS) Problem {
 	return Problem{}
 }
 
+// lostOn names the first ranges that a chunkserver knows to be lost.
+func (s *Status) lostOn(server string) string {
+	var all []string
+	for _, c := range s.Copysets {
+		for _, l := range c.lost[server] {
+			if l.Name != "" && len(all) < maxNamed {
+				all = append(all, fmt.Sprintf("%d bytes at offset %d of volume %s", l.Len, l.VolumeOff, l.Name))
+			}
+		}
+	}
+	return cmp.Or(strings.Join(all, ", "), "what cannot be read")
+}
+
 // makeSpace is what helps a chunkserver that is full.
 const makeSpace = "replicas move to chunkservers with space: add one in its zone; or trim, or `curve-nbd volume rm --purge` (the recycle bin takes space too)"
 
@@ -174,6 +187,8 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 		p.What = fmt.Sprintf("chunkserver %s is in maintenance until %s", c.ID, c.MaintainedUntil)
 		if c.Silent {
 			p.What += ", and away"
+		} else {
+			p.Since = "" // that of some trouble
 		}
 		p.Do = fmt.Sprintf("nothing; when it is back earlier, `curve-nbd chunkserver maintain %s --for 0`", c.ID)
 	case c.State == stateDown:
@@ -182,10 +197,10 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 		return Problem{}
 	case c.State == stateUnknown && s.Err == nil:
 		p.What, p.Do = fmt.Sprintf("chunkserver %s is not known to the MDS", c.ID), "see its log"
-	case backend.OnlyLostData(c.Trouble) && !c.Silent:
+	case c.onlyLostData && !c.Silent:
 		p.What = fmt.Sprintf("chunkserver %s is %s: %s", c.ID, c.State, c.Trouble)
 		p.Means = "these blocks are lost, and reading them fails; all other data is served"
-		p.Do = "read the volume to find them, write them anew, and remove snapshots that have them; another chunkserver does not help"
+		p.Do = "write anew " + s.lostOn(c.ID) + "; remove the snapshots that cannot be read there; another chunkserver does not help"
 		return p
 	case c.Trouble != "" && !c.Silent:
 		p.What = fmt.Sprintf("chunkserver %s is %s: %s", c.ID, c.State, c.Trouble)
@@ -212,11 +227,11 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 		p.What = fmt.Sprintf("chunkserver %s is %s", c.ID, c.State)
 		p.Do = fmt.Sprintf("start it again; if it is lost for good, start another one, then `curve-nbd chunkserver forget %s`", c.ID)
 	}
-	held, leaderless := 0, false
+	held, unsure := 0, false
 	for _, g := range s.Copysets {
 		if slices.Contains(g.Peers, c.ID) || slices.Contains(g.voters, c.ID) {
 			held++
-			leaderless = leaderless || g.Leader == ""
+			unsure = unsure || g.Leader == "" || slices.ContainsFunc(g.Replicas, func(r Replica) bool { return r.ID != c.ID && r.BehindSince != "" })
 		}
 	}
 	switch {
@@ -224,7 +239,7 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 		p.Means = "no server that answers knows what it holds"
 	case held == 0:
 		p.Means = "it holds no data"
-	case leaderless && (c.Silent || c.State == stateDown):
+	case unsure && (c.Silent || c.State == stateDown):
 		p.Means = fmt.Sprintf("one replica less of its data (copysets: %d)", held)
 	case c.Silent || c.State == stateDown:
 		p.Means = fmt.Sprintf("one replica less of its data (copysets: %d); the other replicas have all of it", held)

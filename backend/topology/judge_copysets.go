@@ -39,7 +39,7 @@ func (s *Status) judgeCopysets() (found []Problem) {
 		}
 		arriving := c.arriving()
 		if to := c.copying(arriving, servers); len(to) > 0 {
-			moves = append(moves, fmt.Sprintf("copyset %d to %s%s", c.ID, strings.Join(to, " and "), c.readyText()))
+			moves = append(moves, c.moveText(to))
 		}
 		for _, r := range c.Replicas {
 			if p, bad := judgeReplica(c, r, servers.byID[r.ID]); bad && !slices.Contains(arriving, r.ID) && !servers.byID[r.ID].Silent {
@@ -72,12 +72,27 @@ func judgeRedundancy(c Copyset) (p copysetProblem, bad bool) {
 	}, true
 }
 
-// readyText says how long a copy will take, if that is known.
-func (c Copyset) readyText() string {
-	if c.ReadySeconds == 0 {
-		return ""
+// moveText says where a copyset is copied to and, as far as that is known, why and for how long.
+func (c Copyset) moveText(to []string) string {
+	text := fmt.Sprintf("copyset %d", c.ID)
+	if len(c.Leaving) > 0 {
+		text += " from " + strings.Join(c.Leaving, " and ")
 	}
-	return fmt.Sprintf(" (%s left)", units.HumanDuration(time.Duration(c.ReadySeconds)*time.Second))
+	text += " to " + strings.Join(to, " and ")
+	if c.MoveReason != "" {
+		text += " because " + c.MoveReason
+	}
+	var left []string
+	if c.LeftBytes > 0 {
+		left = append(left, units.BytesSize(float64(c.LeftBytes)))
+	}
+	if c.ReadySeconds > 0 {
+		left = append(left, strings.ToLower(units.HumanDuration(time.Duration(c.ReadySeconds)*time.Second)))
+	}
+	if len(left) > 0 {
+		text += " (" + strings.Join(left, " and ") + " left)"
+	}
+	return text
 }
 
 // arriving are the peers that get their replica from ones that stay until then: as many are good as should.
@@ -93,7 +108,8 @@ func (c Copyset) arriving() (ids []string) {
 // copying are the peers that get their replica: those that arrive, and those that make up for a loss.
 func (c Copyset) copying(arriving []string, servers serverIndex) (ids []string) {
 	for _, r := range c.Replicas {
-		if slices.Contains(arriving, r.ID) || r.State == string(backend.ReplicaCatchingUp) && c.ReadySeconds > 0 && !servers.byID[r.ID].Silent {
+		fills := r.State == string(backend.ReplicaCatchingUp) && c.ReadySeconds > 0 || c.MoveReason != "" && !slices.Contains(c.voters, r.ID)
+		if slices.Contains(arriving, r.ID) || fills && !servers.byID[r.ID].Silent {
 			ids = append(ids, r.ID)
 		}
 	}

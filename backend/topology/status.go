@@ -71,6 +71,8 @@ type Chunkserver struct {
 	Waits bool `json:"waits"`
 	// filled is how much of its capacity it uses, 0 if it does not say.
 	filled float64
+	// onlyLostData: see backend.ServerInfo.
+	onlyLostData bool
 }
 
 // Copyset is a replica group.
@@ -94,6 +96,11 @@ type Copyset struct {
 	Leaving []string `json:"leaving,omitempty"`
 	// ReadySeconds is how long it will take until all peers have their data, 0 if that is not known.
 	ReadySeconds int64 `json:"ready_seconds,omitempty"`
+	// LeftBytes is what they still have to copy, and MoveReason why.
+	LeftBytes  int64  `json:"left_bytes,omitempty"`
+	MoveReason string `json:"move_reason,omitempty"`
+	// lost has the lost ranges that each peer reports.
+	lost map[string][]backend.LostRange
 	// voters have the data and a say. While a replica is being made, they are not the peers.
 	voters []string
 	// logFull are the peers that report backend.ReplicaStatus.LogFull.
@@ -202,7 +209,7 @@ func (f *facts) viewChunkservers() []Chunkserver {
 			State: string(s.State), Trouble: s.Trouble, Leaders: s.Leaders, Copysets: s.Copysets,
 			UsedBytes: s.UsedBytes, FreeBytes: s.FreeBytes, Since: timeText(s.Since), Silent: s.Silent,
 			UnreachedBy: s.UnreachedBy, UnreachedSince: timeText(s.UnreachedSince),
-			MaintainedUntil: timeText(s.MaintainedUntil), Waits: s.Waits,
+			MaintainedUntil: timeText(s.MaintainedUntil), Waits: s.Waits, onlyLostData: s.OnlyLostData,
 		})
 		if s.ReserveBytes > 0 {
 			views[len(views)-1].filled = s.Filled()
@@ -245,7 +252,7 @@ func viewCopyset(c backend.CopysetInfo, down map[string]bool) Copyset {
 		ID: uint32(c.ID), Leader: c.Leader.Name(), Peers: []string{}, Term: c.Term,
 		Applied: c.Applied, Chunks: c.Chunks, Replicas: []Replica{}, LeaderlessSince: timeText(c.LeaderlessSince),
 		StalledGateway: c.StalledGateway, StalledSince: timeText(c.StalledSince),
-		ReadySeconds: int64(c.ReadyIn.Seconds()),
+		ReadySeconds: int64(c.ReadyIn.Seconds()), LeftBytes: c.LeftBytes, MoveReason: c.MoveReason, lost: map[string][]backend.LostRange{},
 	}
 	for _, id := range c.Leaving {
 		if !down[id.Name()] {
@@ -268,6 +275,7 @@ func viewCopyset(c backend.CopysetInfo, down map[string]bool) Copyset {
 		name := peer.Name()
 		v.Peers = append(v.Peers, name)
 		r := c.Replicas[peer]
+		v.lost[name] = r.Lost
 		replica := Replica{ID: name, State: cmp.Or(string(r.State), stateUnknown), Applied: r.Applied, BehindSince: timeText(r.BehindSince)}
 		switch {
 		case down[name]:

@@ -289,11 +289,13 @@ func TestStatusSaysWhatMovesAndHowLongItTakes(t *testing.T) {
 	f := healthyFacts()
 	c := &f.copysets[0]
 	c.Peers[1], c.Leaving, c.ReadyIn = 4, []backend.ServerID{3}, 40*time.Second
-	const want = "copyset 7 to cs4 (40 seconds left)"
+	c.LeftBytes, c.MoveReason = 3<<30, "a server retires"
+	want := "copyset 7 from cs3 to cs4 because a server retires (3GiB and 40 seconds left)"
 	if got := f.status().Moves; got != want {
 		t.Errorf("a move: %q, want %q", got, want)
 	}
-	c.Leaving = nil
+	c.Leaving, c.MoveReason = nil, ""
+	want = "copyset 7 to cs4 (3GiB and 40 seconds left)"
 	c.Replicas[4] = backend.ReplicaStatus{State: backend.ReplicaCatchingUp}
 	if got := f.status(); got.Moves != want || got.State != "degraded" {
 		t.Errorf("a repair: %s, %q, want %q", got.State, got.Moves, want)
@@ -317,9 +319,9 @@ func TestStatusNamesTheServerThatWouldSaveAnUnfinishedRepair(t *testing.T) {
 }
 
 func TestStatusSaysWhatTroubleCostsClients(t *testing.T) {
-	for trouble, means := range map[string]string{"copyset 7: " + backend.LostData: "are lost", "disk full": "first write"} {
+	for trouble, means := range map[string]string{"damage": "are lost", "disk full": "first write"} {
 		f := healthyFacts()
-		f.servers[0].Trouble = trouble
+		f.servers[0].Trouble, f.servers[0].OnlyLostData = trouble, trouble == "damage"
 		if p := f.status().Problems[0]; !strings.Contains(p.Means, means) || strings.Contains(p.Do, "retire") {
 			t.Errorf("%#v", p)
 		}
@@ -333,5 +335,15 @@ func TestStatusSaysThatLogsAreFull(t *testing.T) {
 	f.copysets[0].Replicas[2] = r
 	if p := f.status().Problems; len(p) != 1 || !strings.Contains(p[0].Means, "purging fail with ENOSPC") {
 		t.Errorf("%#v", p)
+	}
+}
+
+func TestRetirementSaysThatItCannotFinish(t *testing.T) {
+	f := healthyFacts()
+	if got := RetirementWaits(1, f.servers, f.copysets); !strings.Contains(got, "start another one") {
+		t.Errorf("one of three: %q", got)
+	}
+	if got := RetirementWaits(1, append(f.servers, backend.ServerInfo{ID: 4, State: backend.ServerOnline}), f.copysets); got != "" {
+		t.Errorf("one of four: %q", got)
 	}
 }

@@ -170,8 +170,8 @@ func chunkserverRetireCommand() *cli.Command {
 		Name:      "retire",
 		Usage:     "move everything away from a chunkserver",
 		ArgsUsage: "CHUNKSERVER",
-		Description: `The replicas that it holds are made again on others, one after the other. When it
-holds none (chunkserver list) it can be stopped for good. There is no way back.
+		Description: `The replicas that it holds are made again on others, one after the other. When
+chunkserver list shows it as retired, it can be stopped for good. There is no way back.
 
    curve-nbd chunkserver retire cs2
    curve-nbd chunkserver list`,
@@ -190,6 +190,12 @@ holds none (chunkserver list) it can be stopped for good. There is no way back.
 					return err
 				}
 				fmt.Fprintf(ctx.App.ErrWriter, "%s is retiring: stop it for good once `curve-nbd chunkserver list` shows it as retired\n", id.Name())
+				// Only for advice: the order is given, whether or not these are answered.
+				servers, _ := meta.Servers(deadline)
+				copysets, _ := meta.Copysets(deadline)
+				if what := topology.RetirementWaits(id, servers, copysets); what != "" {
+					fmt.Fprintln(ctx.App.ErrWriter, what)
+				}
 				return nil
 			})
 		},
@@ -262,6 +268,9 @@ func (list mdsList) table(t table.Writer) {
 func (list chunkserverList) table(t table.Writer) {
 	t.AppendHeader(table.Row{"ID", minor("PID"), "Address", "Zone", "State", "Leaders", "Copysets", "Used", "Free"})
 	for _, c := range list {
+		if c.MaintainedUntil != "" {
+			c.State += ", in maintenance"
+		}
 		t.AppendRow(table.Row{c.ID, pidText(c.PID), c.Address, orDash(c.Zone), c.State, c.Leaders, c.Copysets,
 			sizeText(c.UsedBytes), sizeText(c.FreeBytes)})
 	}

@@ -39,8 +39,10 @@ type Cluster struct {
 	reported   map[backend.CopysetID]replicas
 	led        map[backend.CopysetID]time.Time // when a leader last reported
 	// leads says who leads each copyset and since when, wishes who shall.
-	leads     map[backend.CopysetID]lead
-	wishes    map[backend.CopysetID]lead
+	leads  map[backend.CopysetID]lead
+	wishes map[backend.CopysetID]lead
+	// moves has the last move of each copyset that this MDS has decided.
+	moves     map[backend.CopysetID]schedule.Step
 	stalls    map[backend.CopysetID]stall
 	unreached map[backend.ServerID]stall
 	scheduled time.Time // when the scheduler last ran
@@ -63,6 +65,7 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 		reported: map[backend.CopysetID]replicas{},
 		led:      map[backend.CopysetID]time.Time{},
 		leads:    map[backend.CopysetID]lead{},
+		moves:    map[backend.CopysetID]schedule.Step{},
 		wishes:   map[backend.CopysetID]lead{},
 		stalls:   map[backend.CopysetID]stall{},
 
@@ -332,6 +335,11 @@ func (c *Cluster) Servers(ctx context.Context) ([]backend.ServerInfo, error) {
 		waiting := schedule.Waiting(c.situation(v), c.policy())
 		for i := range v.servers {
 			v.servers[i].Waits = slices.Contains(waiting, v.servers[i].ID)
+		}
+	}
+	for i := range v.servers {
+		if s := &v.servers[i]; s.Silent && c.servers[s.ID] == nil { // it has not reported to this MDS
+			s.Copysets = len(c.stored.Load().on(s.ID))
 		}
 	}
 	return v.servers, nil

@@ -42,6 +42,14 @@ func (c *Cluster) Copysets(ctx context.Context) ([]backend.CopysetInfo, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list copysets: %w", err)
 	}
+	c.describeCopysets(infos, known)
+	if err := c.db.View(ctx, func(tx store.Txn) error { return nameLost(tx, infos) }); err != nil {
+		return nil, fmt.Errorf("list copysets: %w", err)
+	}
+	return infos, nil
+}
+
+func (c *Cluster) describeCopysets(infos []backend.CopysetInfo, known []store.Copyset) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.now()
@@ -52,7 +60,6 @@ func (c *Cluster) Copysets(ctx context.Context) ([]backend.CopysetInfo, error) {
 		c.describeLeader(&infos[i], reported, now)
 		c.describeProgress(&infos[i], reported, now)
 	}
-	return infos, nil
 }
 
 // leaving returns the voters that are no peers any more, and are well.
@@ -73,6 +80,7 @@ func (rs replicas) describe(info *backend.CopysetInfo, record store.Copyset) {
 		if r := rs[p]; r != nil {
 			status := r.status
 			status.Voters, status.Learners = slices.Clone(status.Voters), slices.Clone(status.Learners)
+			status.Lost = slices.Clone(status.Lost)
 			info.Replicas[p] = status
 		} else {
 			info.Replicas[p] = backend.ReplicaStatus{Copyset: record.ID, Voters: []backend.ServerID{p}}

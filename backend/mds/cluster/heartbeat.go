@@ -30,6 +30,7 @@ type server struct {
 	reserve    int64
 	trouble    string
 	troubled   time.Time // since when there is trouble
+	onlyLost   bool      // see backend.ServerInfo.OnlyLostData
 	draining   bool
 	reach      reach
 	copysets   []backend.CopysetID
@@ -77,7 +78,7 @@ func (c *Cluster) info(s store.Server, now time.Time) backend.ServerInfo {
 		i.UsedBytes, i.FreeBytes, i.ReserveBytes, i.Trouble = r.used, r.free, r.reserve, r.trouble
 		i.Copysets, i.Leaders = len(r.copysets), r.leads
 		last, seen, well = r.at, true, !r.draining && r.trouble == ""
-		i.Since = r.troubled
+		i.Since, i.OnlyLostData = r.troubled, r.onlyLost && !r.draining
 	}
 	silent := now.Sub(last)
 	maintained := time.Unix(0, c.stored.Load().orders.Maintained[s.ID])
@@ -227,6 +228,7 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 		s.heartbeat = c.heartbeats
 	}
 	s.used, s.free, s.reserve, s.draining = r.UsedBytes, r.FreeBytes, r.ReserveBytes, r.Draining
+	s.onlyLost = r.OnlyLostData
 	s.trouble = strings.ToValidUTF8(r.Trouble[:min(len(r.Trouble), maxTroubleSize)], "")
 	if s.reach = c.nextReach(s.reach, r, s.at); s.reach.isCutOff(s.at) && s.trouble == "" {
 		s.trouble = cutOffTrouble

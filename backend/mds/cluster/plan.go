@@ -67,13 +67,13 @@ func serverFor(s *backend.ServerInfo) schedule.Server {
 	switch {
 	case s.State == backend.ServerOffline:
 		one.State = schedule.Gone
-	case s.State == backend.ServerRetiring:
+	case s.State == backend.ServerRetiring, s.State == backend.ServerRetired:
 		one.State = schedule.Retiring
 	case s.Silent:
 		one.State = schedule.Silent
 	case !s.MaintainedUntil.IsZero():
 		one.State = schedule.Maintained
-	case s.State == backend.ServerOnline, s.State == backend.ServerUnstable && backend.OnlyLostData(s.Trouble):
+	case s.State == backend.ServerOnline, s.State == backend.ServerUnstable && s.OnlyLostData:
 		one.State = schedule.Ready
 	}
 	return one
@@ -162,6 +162,7 @@ func (c *Cluster) carryOut(ctx context.Context, steps []schedule.Step) error {
 		if s.Need == schedule.Space {
 			c.spread = c.now()
 		}
+		c.moves[s.Copyset] = s
 		record, _ := c.stored.Load().copyset(s.Copyset)
 		changed = append(changed, record.ReplacePeer(s.Out, s.In))
 		c.log.Info("copyset moves to another chunkserver", "copyset", uint32(s.Copyset), "from", uint32(s.Out), "to", uint32(s.In), "because", s.Need.String())

@@ -8,17 +8,9 @@ import (
 )
 
 func TestALostBlockDoesNotKeepReplicasFromAServer(t *testing.T) {
-	const lost = "copyset 2: " + backend.LostData + ": volume 1; 3 more chunks"
-	for trouble, want := range map[string]schedule.State{
-		lost:                           schedule.Ready,
-		lost + "; " + lost:             schedule.Ready,
-		lost + "; " + lost[:15]:        schedule.Ready,
-		"":                             schedule.Unwell,
-		"disk full; " + lost:           schedule.Unwell,
-		lost + "; copyset 3: IO error": schedule.Unwell,
-	} {
-		if got := serverFor(&backend.ServerInfo{State: backend.ServerUnstable, Trouble: trouble}).State; got != want {
-			t.Errorf("%q: state %v, want %v", trouble, got, want)
+	for only, want := range map[bool]schedule.State{true: schedule.Ready, false: schedule.Unwell} {
+		if got := serverFor(&backend.ServerInfo{State: backend.ServerUnstable, Trouble: "some", OnlyLostData: only}).State; got != want {
+			t.Errorf("only lost data %v: state %v, want %v", only, got, want)
 		}
 	}
 }

@@ -103,8 +103,8 @@ func (c *Cluster) describeProgress(info *backend.CopysetInfo, reported replicas,
 	}
 	for _, p := range info.Peers {
 		r := reported[p]
-		if leader := reported[info.Leader]; r != nil && leader != nil && !slices.Contains(leader.status.Voters, p) {
-			info.ReadyIn = max(info.ReadyIn, r.readyIn(leader.status.Bytes, now))
+		if leader := reported[info.Leader]; leader != nil && !slices.Contains(leader.status.Voters, p) {
+			c.describeCopy(info, p, r, leader.status.Bytes, now)
 		}
 		if r == nil || info.Leader == 0 || !c.heard(p, now) || r.status.Applied >= r.aim.applied || now.Sub(r.aim.at) < behindAfter {
 			continue
@@ -113,4 +113,17 @@ func (c *Cluster) describeProgress(info *backend.CopysetInfo, reported replicas,
 		status.BehindSince = r.aim.at
 		info.Replicas[p] = status
 	}
+}
+
+// describeCopy says why a server gets so many bytes, and how far that is. r is nil before its first report.
+// Call it with mu held.
+func (c *Cluster) describeCopy(info *backend.CopysetInfo, to backend.ServerID, r *replica, bytes int64, now time.Time) {
+	if step := c.moves[info.ID]; step.In == to {
+		info.MoveReason = step.Need.String()
+	}
+	if r != nil {
+		info.ReadyIn = max(info.ReadyIn, r.readyIn(bytes, now))
+		bytes -= r.status.Bytes
+	}
+	info.LeftBytes += max(bytes, 0)
 }

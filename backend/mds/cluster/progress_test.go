@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -101,4 +102,31 @@ func TestAChunkserverOutOfAGatewaysReachIsNoticed(t *testing.T) {
 	now.advance(3 * time.Second)
 	m.Stalled("a", stalls)
 	check("nobody hears it", "")
+}
+
+func TestAMoveHasAReasonAndAnEnd(t *testing.T) {
+	now := newClock()
+	m := newCluster(t, store.NewMemory(), now, cluster.Options{})
+	servers := registerMany(t, m, 4)
+	createCopysets(t, m, 1, 3)
+	old := copysets(t, m)[0].Peers
+	if err := m.Retire(t.Context(), old[2]); err != nil {
+		t.Fatal(err)
+	}
+	for second := range int64(11) {
+		now.advance(time.Second)
+		for _, s := range servers {
+			switch {
+			case slices.Contains(old, s.ID):
+				beat(t, m, report(s, backend.ReplicaStatus{Copyset: 1, State: backend.ReplicaOK, Leader: old[0], Term: 5, Voters: old, Bytes: 30 << 20}))
+			case second < 6:
+				beat(t, m, report(s))
+			default:
+				beat(t, m, report(s, backend.ReplicaStatus{Copyset: 1, State: backend.ReplicaCatchingUp, Bytes: second << 20}))
+			}
+		}
+	}
+	if c := copysets(t, m)[0]; c.MoveReason != "a server retires" || c.LeftBytes != 20<<20 || c.ReadyIn != 20*time.Second {
+		t.Errorf("because %q, %d bytes and %v left", c.MoveReason, c.LeftBytes, c.ReadyIn)
+	}
 }

@@ -63,7 +63,7 @@ func (s *server) refusal(c *copyset, limit int) string {
 }
 
 var stateTexts = [...]string{
-	Unwell: "it reports trouble", Maintained: "it is in maintenance", Silent: "it is silent", Gone: "it is lost", Retiring: "it retires",
+	Unwell: "it reports trouble", Maintained: "it is in maintenance", Silent: "it is silent", Gone: "it is lost", Retiring: "it retires, or has retired",
 }
 
 func (s *server) hasRoom(c *copyset) bool { return s.filledWith(s.coming+c.Bytes) <= NoReplicas }

@@ -83,7 +83,8 @@ func TestBlockThatIsDamagedOnAllReplicas(t *testing.T) {
 		}
 	}
 	status("damaged", func(o outcome) bool {
-		return o.code == 7 && strings.Contains(o.stdout+o.stderr, "data is damaged on all replicas")
+		return o.code == 7 && strings.Contains(o.stdout+o.stderr, "data is damaged on all replicas") &&
+			strings.Contains(o.stdout, "4096 bytes at offset 8192 of volume v")
 	})
 	if err := errors.Join(conn.Write(ctx, block, 8192, 0), conn.Read(ctx, got, 8192, 0)); err != nil || !bytes.Equal(got, block) {
 		t.Errorf("written anew: %v, equal %v", err, bytes.Equal(got, block))

@@ -1,0 +1,24 @@
+package topology
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// RetirementWaits says what an operator has to do before a chunkserver can retire, "" for nothing.
+func RetirementWaits(id backend.ServerID, servers []backend.ServerInfo, copysets []backend.CopysetInfo) string {
+	if slices.ContainsFunc(servers, func(s backend.ServerInfo) bool { return s.ID == id && s.Waits }) {
+		return "it fell silent together with many others: its replicas move only after `curve-nbd cluster repair --go`"
+	}
+	for _, c := range copysets {
+		couldTake := func(s backend.ServerInfo) bool {
+			return s.State == backend.ServerOnline && !slices.Contains(c.Peers, s.ID)
+		}
+		if len(servers) > 0 && slices.Contains(c.Peers, id) && !slices.ContainsFunc(servers, couldTake) {
+			return fmt.Sprintf("no chunkserver can take its replica of %v: it goes on serving until you start another one", c.ID)
+		}
+	}
+	return ""
+}
