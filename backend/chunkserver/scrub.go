@@ -20,8 +20,8 @@ const (
 	// leastScrubRate is read per second, so that a small server is soon done. A large one reads as much as
 	// it takes to be done in half the time.
 	leastScrubRate = 1 << 20
-	// scrubBurst is above the largest piece that is read at once.
-	scrubBurst = 1 << 20
+	// scrubBurst is the most that is read without a pause.
+	scrubBurst = 256 << 10
 )
 
 // scrubRecord says when each copyset was last scrubbed, in Unix seconds.
@@ -116,7 +116,12 @@ func (s *Server) paced(id backend.CopysetID, pass scrubPass) (copyset.ScrubResul
 	defer cancel()
 	used, _ := s.space.usage()
 	pace := rate.NewLimiter(rate.Limit(max(leastScrubRate, 2*float64(used)/s.opts.ScrubEvery.Seconds())), scrubBurst)
-	result, err := pass(ctx, func(bytes int64) error { return pace.WaitN(ctx, int(min(bytes, scrubBurst))) })
+	result, err := pass(ctx, func(bytes int64) (err error) {
+		for ; bytes > 0 && err == nil; bytes -= scrubBurst {
+			err = pace.WaitN(ctx, int(min(bytes, scrubBurst)))
+		}
+		return err
+	})
 	s.scrubbed.damaged.Add(int64(result.Damaged))
 	s.scrubbed.repaired.Add(int64(result.Repaired))
 	if err != nil && s.life.Err() == nil && !errors.Is(err, backend.ErrNotLeader) || result.Damaged > 0 {

@@ -15,6 +15,9 @@ const BlockSize = blockSize
 // exportStep is how many blocks are copied at once, under the chunk's lock.
 const exportStep = 64
 
+// verifyBlocks is how many blocks are verified at once. A client may wait for that.
+const verifyBlocks = 16
+
 // Sums appends the checksums of a chunk's blocks to dst, 0 for a block without space, and reports
 // whether the chunk has a file. The checksums are those of the table: they say what the blocks
 // should be. If the table is damaged, Sums fails with backend.ErrChecksum.
@@ -182,8 +185,8 @@ func (s *Store) Damaged(ctx context.Context, ref backend.ChunkRef, vol backend.V
 
 // Verify is Damaged in small steps. pace is called after each one with the number of bytes that were read.
 func (s *Store) Verify(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, dst []int, pace func(bytes int64) error) ([]int, error) {
-	buf := make([]byte, exportStep*blockSize)
-	for first := 0; first < int(ref.Size/blockSize); first += exportStep {
+	buf := make([]byte, verifyBlocks*blockSize)
+	for first := 0; first < int(ref.Size/blockSize); first += verifyBlocks {
 		read, err := s.verifyStep(ctx, ref, vol, first, buf, &dst)
 		if err == nil && read > 0 {
 			err = pace(read)

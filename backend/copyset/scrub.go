@@ -14,6 +14,10 @@ import (
 // ScrubResult counts the chunks that a scrub looked at, found damaged, and repaired.
 type ScrubResult struct{ Chunks, Damaged, Repaired int }
 
+// compareShare: for the pace, to compare a chunk counts like reading this part of it. It reads little, but
+// clients wait for its entry, and for the answers to be made.
+const compareShare = 16
+
 // Scrub reads and verifies every chunk, and repairs damaged ones from peers. pace is called with the number of
 // bytes after each small step, nil for no bound.
 func (r *Replica) Scrub(ctx context.Context, pace func(bytes int64) error) (ScrubResult, error) {
@@ -79,7 +83,7 @@ func (r *Replica) Compare(ctx context.Context, pace func(bytes int64) error) (Sc
 		}
 		ref := info.ref(id, r.opts.ID)
 		if pace != nil {
-			if err := pace(ref.Size / BlockBytes * 4); err != nil {
+			if err := pace(ref.Size / compareShare); err != nil {
 				return res, err
 			}
 		}
