@@ -61,6 +61,7 @@ func (f fsm) applyLogs(w *wave, logs []*raft.Log) error {
 		case raft.LogConfiguration:
 			conf := raft.DecodeConfiguration(log.Data)
 			f.committedConf.Store(&conf)
+			f.confIndex.Store(log.Index)
 			f.configureNet()
 		case raft.LogCommand:
 			if err := f.gather(w, log); err != nil {

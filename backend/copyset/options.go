@@ -50,7 +50,7 @@ type Options struct {
 	// Mended is called for each chunk in which an unverified block was wrong: see confirm.go.
 	Mended func()
 	// Throttle limits the bytes per second that this replica pulls from others to
-	// catch up; shared by the replicas of a disk. Nil for no limit.
+	// catch up, and the old entries that it sends to a learner; shared by the replicas of a disk. Nil for no limit.
 	Throttle Throttle
 	// InFlight is how many entries a leader has in flight at once. Changes that come meanwhile
 	// share the next entry. Default 4.

@@ -55,7 +55,7 @@ func (r *Replica) startRaft() error {
 			return err
 		}
 	}
-	rf, err := raft.NewRaft(conf, fsm{r}, heldLog{r.log, r}, &raftgroup.Ballots{StableLog: r.log, Hold: r.hold}, r.snaps, r.net)
+	rf, err := raft.NewRaft(conf, fsm{r}, heldLog{r.log, r}, &raftgroup.Ballots{StableLog: r.log, Hold: r.hold}, r.snaps, pacedNet{r.net, r})
 	if err != nil {
 		return err
 	}

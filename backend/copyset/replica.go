@@ -68,6 +68,8 @@ type Replica struct {
 
 	// committedConf is the newest configuration that is applied: it is committed, and durable here.
 	committedConf atomic.Pointer[raft.Configuration]
+	// confIndex is its entry, if that was applied here.
+	confIndex atomic.Uint64
 
 	volumes *volumeTable
 	chunks  *chunkSet
