@@ -19,7 +19,7 @@ import (
 // measures what clients feel of it.
 func TestClusterBalancesItself(t *testing.T) {
 	parallelInShortForm(t)
-	f := startFleet(t, fleetOptions{copysets: 12, mdsFlags: []string{"--offline-after", "10s"}})
+	f := startFleet(t, fleetOptions{copysets: 12, anonymous: true, mdsFlags: []string{"--offline-after", "10s"}})
 	// On a machine that is busy with other tests, copies would give way all the time.
 	if o := cli(t, nil, "cluster", "speed", inForm("fast", "normal"), "--mds", f.mds.listen); o.code != 0 {
 		t.Fatal(o.stderr)
