@@ -992,7 +992,9 @@ type ServerStatus struct {
 	// The server knows snapshots of volumes.
 	Snapshots bool `protobuf:"varint,40,opt,name=snapshots,proto3" json:"snapshots,omitempty"`
 	// The server knows changes of clones.
-	Clones        bool `protobuf:"varint,41,opt,name=clones,proto3" json:"clones,omitempty"`
+	Clones bool `protobuf:"varint,41,opt,name=clones,proto3" json:"clones,omitempty"`
+	// The server knows entries that revert chunks.
+	Reverts       bool `protobuf:"varint,42,opt,name=reverts,proto3" json:"reverts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1163,6 +1165,13 @@ func (x *ServerStatus) GetSnapshots() bool {
 func (x *ServerStatus) GetClones() bool {
 	if x != nil {
 		return x.Clones
+	}
+	return false
+}
+
+func (x *ServerStatus) GetReverts() bool {
+	if x != nil {
+		return x.Reverts
 	}
 	return false
 }
@@ -1933,6 +1942,111 @@ func (*StepSnapshotReply) Descriptor() ([]byte, []int) {
 	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{31}
 }
 
+// RevertChunksRequest is a backend.Revert.
+type RevertChunksRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Copyset       uint32                 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
+	Snapshot      uint64                 `protobuf:"varint,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Chunks        []uint64               `protobuf:"fixed64,4,rep,packed,name=chunks,proto3" json:"chunks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevertChunksRequest) Reset() {
+	*x = RevertChunksRequest{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevertChunksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevertChunksRequest) ProtoMessage() {}
+
+func (x *RevertChunksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevertChunksRequest.ProtoReflect.Descriptor instead.
+func (*RevertChunksRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *RevertChunksRequest) GetCopyset() uint32 {
+	if x != nil {
+		return x.Copyset
+	}
+	return 0
+}
+
+func (x *RevertChunksRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
+func (x *RevertChunksRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *RevertChunksRequest) GetChunks() []uint64 {
+	if x != nil {
+		return x.Chunks
+	}
+	return nil
+}
+
+type RevertChunksReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevertChunksReply) Reset() {
+	*x = RevertChunksReply{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevertChunksReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevertChunksReply) ProtoMessage() {}
+
+func (x *RevertChunksReply) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevertChunksReply.ProtoReflect.Descriptor instead.
+func (*RevertChunksReply) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{33}
+}
+
 type ExportChunkReply_Block struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Index uint32                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
@@ -1944,7 +2058,7 @@ type ExportChunkReply_Block struct {
 
 func (x *ExportChunkReply_Block) Reset() {
 	*x = ExportChunkReply_Block{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[32]
+	mi := &file_backend_pb_chunk_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1956,7 +2070,7 @@ func (x *ExportChunkReply_Block) String() string {
 func (*ExportChunkReply_Block) ProtoMessage() {}
 
 func (x *ExportChunkReply_Block) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[32]
+	mi := &file_backend_pb_chunk_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1998,7 +2112,7 @@ type ExportChunkReply_Done struct {
 
 func (x *ExportChunkReply_Done) Reset() {
 	*x = ExportChunkReply_Done{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[33]
+	mi := &file_backend_pb_chunk_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2010,7 +2124,7 @@ func (x *ExportChunkReply_Done) String() string {
 func (*ExportChunkReply_Done) ProtoMessage() {}
 
 func (x *ExportChunkReply_Done) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[33]
+	mi := &file_backend_pb_chunk_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2123,7 +2237,7 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x02to\x18\x02 \x01(\rR\x02to\"\x15\n" +
 	"\x13TransferLeaderReply\".\n" +
 	"\x16GetServerStatusRequest\x12\x14\n" +
-	"\x05brief\x18\x01 \x01(\bR\x05brief\"\xe2\x04\n" +
+	"\x05brief\x18\x01 \x01(\bR\x05brief\"\xfc\x04\n" +
 	"\fServerStatus\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12 \n" +
@@ -2147,7 +2261,8 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\afollows\x18\x19 \x01(\bR\afollows\x12\x18\n" +
 	"\adigests\x18\x1e \x01(\bR\adigests\x12\x1c\n" +
 	"\tsnapshots\x18( \x01(\bR\tsnapshots\x12\x16\n" +
-	"\x06clones\x18) \x01(\bR\x06clones\"2\n" +
+	"\x06clones\x18) \x01(\bR\x06clones\x12\x18\n" +
+	"\areverts\x18* \x01(\bR\areverts\"2\n" +
 	"\x16SnapshotCopysetRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\"\x16\n" +
 	"\x14SnapshotCopysetReply\"/\n" +
@@ -2193,8 +2308,13 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x06volume\x18\x03 \x01(\x04R\x06volume\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\rR\aversion\x12\x12\n" +
 	"\x04keep\x18\x05 \x03(\rR\x04keep\"\x13\n" +
-	"\x11StepSnapshotReply2\xf8\n" +
-	"\n" +
+	"\x11StepSnapshotReply\"y\n" +
+	"\x13RevertChunksRequest\x12\x18\n" +
+	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\x04R\bsnapshot\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x16\n" +
+	"\x06chunks\x18\x04 \x03(\x06R\x06chunks\"\x13\n" +
+	"\x11RevertChunksReply2\xd8\v\n" +
 	"\x05Chunk\x12X\n" +
 	"\n" +
 	"GetExtents\x12%.curve.nbd.chunk.v1.GetExtentsRequest\x1a#.curve.nbd.chunk.v1.GetExtentsReply\x12R\n" +
@@ -2213,7 +2333,8 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\tGetDigest\x12$.curve.nbd.chunk.v1.GetDigestRequest\x1a\x1a.curve.nbd.chunk.v1.Digest\x12U\n" +
 	"\tMendChunk\x12$.curve.nbd.chunk.v1.MendChunkRequest\x1a\".curve.nbd.chunk.v1.MendChunkReply\x12[\n" +
 	"\vGetVersions\x12&.curve.nbd.chunk.v1.GetVersionsRequest\x1a$.curve.nbd.chunk.v1.GetVersionsReply\x12^\n" +
-	"\fStepSnapshot\x12'.curve.nbd.chunk.v1.StepSnapshotRequest\x1a%.curve.nbd.chunk.v1.StepSnapshotReplyB+Z)github.com/opencurve/curve-nbd/backend/pbb\x06proto3"
+	"\fStepSnapshot\x12'.curve.nbd.chunk.v1.StepSnapshotRequest\x1a%.curve.nbd.chunk.v1.StepSnapshotReply\x12^\n" +
+	"\fRevertChunks\x12'.curve.nbd.chunk.v1.RevertChunksRequest\x1a%.curve.nbd.chunk.v1.RevertChunksReplyB+Z)github.com/opencurve/curve-nbd/backend/pbb\x06proto3"
 
 var (
 	file_backend_pb_chunk_proto_rawDescOnce sync.Once
@@ -2227,7 +2348,7 @@ func file_backend_pb_chunk_proto_rawDescGZIP() []byte {
 	return file_backend_pb_chunk_proto_rawDescData
 }
 
-var file_backend_pb_chunk_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_backend_pb_chunk_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_backend_pb_chunk_proto_goTypes = []any{
 	(*ChunkRef)(nil),               // 0: curve.nbd.chunk.v1.ChunkRef
 	(*GetExtentsRequest)(nil),      // 1: curve.nbd.chunk.v1.GetExtentsRequest
@@ -2261,11 +2382,13 @@ var file_backend_pb_chunk_proto_goTypes = []any{
 	(*GetVersionsReply)(nil),       // 29: curve.nbd.chunk.v1.GetVersionsReply
 	(*StepSnapshotRequest)(nil),    // 30: curve.nbd.chunk.v1.StepSnapshotRequest
 	(*StepSnapshotReply)(nil),      // 31: curve.nbd.chunk.v1.StepSnapshotReply
-	(*ExportChunkReply_Block)(nil), // 32: curve.nbd.chunk.v1.ExportChunkReply.Block
-	(*ExportChunkReply_Done)(nil),  // 33: curve.nbd.chunk.v1.ExportChunkReply.Done
-	nil,                            // 34: curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
-	(*ReplicaReport)(nil),          // 35: curve.nbd.mds.v1.ReplicaReport
-	(*Progress)(nil),               // 36: curve.nbd.mds.v1.Progress
+	(*RevertChunksRequest)(nil),    // 32: curve.nbd.chunk.v1.RevertChunksRequest
+	(*RevertChunksReply)(nil),      // 33: curve.nbd.chunk.v1.RevertChunksReply
+	(*ExportChunkReply_Block)(nil), // 34: curve.nbd.chunk.v1.ExportChunkReply.Block
+	(*ExportChunkReply_Done)(nil),  // 35: curve.nbd.chunk.v1.ExportChunkReply.Done
+	nil,                            // 36: curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
+	(*ReplicaReport)(nil),          // 37: curve.nbd.mds.v1.ReplicaReport
+	(*Progress)(nil),               // 38: curve.nbd.mds.v1.Progress
 }
 var file_backend_pb_chunk_proto_depIdxs = []int32{
 	0,  // 0: curve.nbd.chunk.v1.GetExtentsRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
@@ -2273,13 +2396,13 @@ var file_backend_pb_chunk_proto_depIdxs = []int32{
 	0,  // 2: curve.nbd.chunk.v1.ListChunksReply.chunks:type_name -> curve.nbd.chunk.v1.ChunkRef
 	0,  // 3: curve.nbd.chunk.v1.DeleteChunksRequest.chunks:type_name -> curve.nbd.chunk.v1.ChunkRef
 	0,  // 4: curve.nbd.chunk.v1.ExportChunkRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
-	32, // 5: curve.nbd.chunk.v1.ExportChunkReply.blocks:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Block
-	33, // 6: curve.nbd.chunk.v1.ExportChunkReply.done:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Done
-	35, // 7: curve.nbd.chunk.v1.ServerStatus.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	36, // 8: curve.nbd.chunk.v1.ServerStatus.metadata:type_name -> curve.nbd.mds.v1.Progress
+	34, // 5: curve.nbd.chunk.v1.ExportChunkReply.blocks:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Block
+	35, // 6: curve.nbd.chunk.v1.ExportChunkReply.done:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Done
+	37, // 7: curve.nbd.chunk.v1.ServerStatus.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	38, // 8: curve.nbd.chunk.v1.ServerStatus.metadata:type_name -> curve.nbd.mds.v1.Progress
 	23, // 9: curve.nbd.chunk.v1.GetHistoryReply.terms:type_name -> curve.nbd.chunk.v1.LogEntry
 	0,  // 10: curve.nbd.chunk.v1.MendChunkRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
-	34, // 11: curve.nbd.chunk.v1.GetVersionsReply.newest:type_name -> curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
+	36, // 11: curve.nbd.chunk.v1.GetVersionsReply.newest:type_name -> curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
 	1,  // 12: curve.nbd.chunk.v1.Chunk.GetExtents:input_type -> curve.nbd.chunk.v1.GetExtentsRequest
 	3,  // 13: curve.nbd.chunk.v1.Chunk.GetUsage:input_type -> curve.nbd.chunk.v1.GetUsageRequest
 	5,  // 14: curve.nbd.chunk.v1.Chunk.ListChunks:input_type -> curve.nbd.chunk.v1.ListChunksRequest
@@ -2295,23 +2418,25 @@ var file_backend_pb_chunk_proto_depIdxs = []int32{
 	26, // 24: curve.nbd.chunk.v1.Chunk.MendChunk:input_type -> curve.nbd.chunk.v1.MendChunkRequest
 	28, // 25: curve.nbd.chunk.v1.Chunk.GetVersions:input_type -> curve.nbd.chunk.v1.GetVersionsRequest
 	30, // 26: curve.nbd.chunk.v1.Chunk.StepSnapshot:input_type -> curve.nbd.chunk.v1.StepSnapshotRequest
-	2,  // 27: curve.nbd.chunk.v1.Chunk.GetExtents:output_type -> curve.nbd.chunk.v1.GetExtentsReply
-	4,  // 28: curve.nbd.chunk.v1.Chunk.GetUsage:output_type -> curve.nbd.chunk.v1.GetUsageReply
-	6,  // 29: curve.nbd.chunk.v1.Chunk.ListChunks:output_type -> curve.nbd.chunk.v1.ListChunksReply
-	8,  // 30: curve.nbd.chunk.v1.Chunk.FindDeleted:output_type -> curve.nbd.chunk.v1.FindDeletedReply
-	10, // 31: curve.nbd.chunk.v1.Chunk.DeleteChunks:output_type -> curve.nbd.chunk.v1.DeleteChunksReply
-	12, // 32: curve.nbd.chunk.v1.Chunk.ExportChunk:output_type -> curve.nbd.chunk.v1.ExportChunkReply
-	14, // 33: curve.nbd.chunk.v1.Chunk.TransferLeader:output_type -> curve.nbd.chunk.v1.TransferLeaderReply
-	16, // 34: curve.nbd.chunk.v1.Chunk.GetServerStatus:output_type -> curve.nbd.chunk.v1.ServerStatus
-	18, // 35: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:output_type -> curve.nbd.chunk.v1.SnapshotCopysetReply
-	20, // 36: curve.nbd.chunk.v1.Chunk.ScrubCopyset:output_type -> curve.nbd.chunk.v1.ScrubCopysetReply
-	22, // 37: curve.nbd.chunk.v1.Chunk.GetHistory:output_type -> curve.nbd.chunk.v1.GetHistoryReply
-	25, // 38: curve.nbd.chunk.v1.Chunk.GetDigest:output_type -> curve.nbd.chunk.v1.Digest
-	27, // 39: curve.nbd.chunk.v1.Chunk.MendChunk:output_type -> curve.nbd.chunk.v1.MendChunkReply
-	29, // 40: curve.nbd.chunk.v1.Chunk.GetVersions:output_type -> curve.nbd.chunk.v1.GetVersionsReply
-	31, // 41: curve.nbd.chunk.v1.Chunk.StepSnapshot:output_type -> curve.nbd.chunk.v1.StepSnapshotReply
-	27, // [27:42] is the sub-list for method output_type
-	12, // [12:27] is the sub-list for method input_type
+	32, // 27: curve.nbd.chunk.v1.Chunk.RevertChunks:input_type -> curve.nbd.chunk.v1.RevertChunksRequest
+	2,  // 28: curve.nbd.chunk.v1.Chunk.GetExtents:output_type -> curve.nbd.chunk.v1.GetExtentsReply
+	4,  // 29: curve.nbd.chunk.v1.Chunk.GetUsage:output_type -> curve.nbd.chunk.v1.GetUsageReply
+	6,  // 30: curve.nbd.chunk.v1.Chunk.ListChunks:output_type -> curve.nbd.chunk.v1.ListChunksReply
+	8,  // 31: curve.nbd.chunk.v1.Chunk.FindDeleted:output_type -> curve.nbd.chunk.v1.FindDeletedReply
+	10, // 32: curve.nbd.chunk.v1.Chunk.DeleteChunks:output_type -> curve.nbd.chunk.v1.DeleteChunksReply
+	12, // 33: curve.nbd.chunk.v1.Chunk.ExportChunk:output_type -> curve.nbd.chunk.v1.ExportChunkReply
+	14, // 34: curve.nbd.chunk.v1.Chunk.TransferLeader:output_type -> curve.nbd.chunk.v1.TransferLeaderReply
+	16, // 35: curve.nbd.chunk.v1.Chunk.GetServerStatus:output_type -> curve.nbd.chunk.v1.ServerStatus
+	18, // 36: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:output_type -> curve.nbd.chunk.v1.SnapshotCopysetReply
+	20, // 37: curve.nbd.chunk.v1.Chunk.ScrubCopyset:output_type -> curve.nbd.chunk.v1.ScrubCopysetReply
+	22, // 38: curve.nbd.chunk.v1.Chunk.GetHistory:output_type -> curve.nbd.chunk.v1.GetHistoryReply
+	25, // 39: curve.nbd.chunk.v1.Chunk.GetDigest:output_type -> curve.nbd.chunk.v1.Digest
+	27, // 40: curve.nbd.chunk.v1.Chunk.MendChunk:output_type -> curve.nbd.chunk.v1.MendChunkReply
+	29, // 41: curve.nbd.chunk.v1.Chunk.GetVersions:output_type -> curve.nbd.chunk.v1.GetVersionsReply
+	31, // 42: curve.nbd.chunk.v1.Chunk.StepSnapshot:output_type -> curve.nbd.chunk.v1.StepSnapshotReply
+	33, // 43: curve.nbd.chunk.v1.Chunk.RevertChunks:output_type -> curve.nbd.chunk.v1.RevertChunksReply
+	28, // [28:44] is the sub-list for method output_type
+	12, // [12:28] is the sub-list for method input_type
 	12, // [12:12] is the sub-list for extension type_name
 	12, // [12:12] is the sub-list for extension extendee
 	0,  // [0:12] is the sub-list for field type_name
@@ -2329,7 +2454,7 @@ func file_backend_pb_chunk_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_chunk_proto_rawDesc), len(file_backend_pb_chunk_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   35,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

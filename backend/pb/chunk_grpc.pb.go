@@ -40,6 +40,7 @@ const (
 	Chunk_MendChunk_FullMethodName       = "/curve.nbd.chunk.v1.Chunk/MendChunk"
 	Chunk_GetVersions_FullMethodName     = "/curve.nbd.chunk.v1.Chunk/GetVersions"
 	Chunk_StepSnapshot_FullMethodName    = "/curve.nbd.chunk.v1.Chunk/StepSnapshot"
+	Chunk_RevertChunks_FullMethodName    = "/curve.nbd.chunk.v1.Chunk/RevertChunks"
 )
 
 // ChunkClient is the client API for Chunk service.
@@ -74,6 +75,8 @@ type ChunkClient interface {
 	// GetVersions fails unless the copyset takes changes, and its members know snapshots.
 	GetVersions(ctx context.Context, in *GetVersionsRequest, opts ...grpc.CallOption) (*GetVersionsReply, error)
 	StepSnapshot(ctx context.Context, in *StepSnapshotRequest, opts ...grpc.CallOption) (*StepSnapshotReply, error)
+	// RevertChunks has chunks show what a snapshot shows, without a copy. Only the leader serves it.
+	RevertChunks(ctx context.Context, in *RevertChunksRequest, opts ...grpc.CallOption) (*RevertChunksReply, error)
 }
 
 type chunkClient struct {
@@ -243,6 +246,16 @@ func (c *chunkClient) StepSnapshot(ctx context.Context, in *StepSnapshotRequest,
 	return out, nil
 }
 
+func (c *chunkClient) RevertChunks(ctx context.Context, in *RevertChunksRequest, opts ...grpc.CallOption) (*RevertChunksReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RevertChunksReply)
+	err := c.cc.Invoke(ctx, Chunk_RevertChunks_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ChunkServer is the server API for Chunk service.
 // All implementations must embed UnimplementedChunkServer
 // for forward compatibility.
@@ -275,6 +288,8 @@ type ChunkServer interface {
 	// GetVersions fails unless the copyset takes changes, and its members know snapshots.
 	GetVersions(context.Context, *GetVersionsRequest) (*GetVersionsReply, error)
 	StepSnapshot(context.Context, *StepSnapshotRequest) (*StepSnapshotReply, error)
+	// RevertChunks has chunks show what a snapshot shows, without a copy. Only the leader serves it.
+	RevertChunks(context.Context, *RevertChunksRequest) (*RevertChunksReply, error)
 	mustEmbedUnimplementedChunkServer()
 }
 
@@ -329,6 +344,9 @@ func (UnimplementedChunkServer) GetVersions(context.Context, *GetVersionsRequest
 }
 func (UnimplementedChunkServer) StepSnapshot(context.Context, *StepSnapshotRequest) (*StepSnapshotReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method StepSnapshot not implemented")
+}
+func (UnimplementedChunkServer) RevertChunks(context.Context, *RevertChunksRequest) (*RevertChunksReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method RevertChunks not implemented")
 }
 func (UnimplementedChunkServer) mustEmbedUnimplementedChunkServer() {}
 func (UnimplementedChunkServer) testEmbeddedByValue()               {}
@@ -614,6 +632,24 @@ func _Chunk_StepSnapshot_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Chunk_RevertChunks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RevertChunksRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ChunkServer).RevertChunks(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Chunk_RevertChunks_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ChunkServer).RevertChunks(ctx, req.(*RevertChunksRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Chunk_ServiceDesc is the grpc.ServiceDesc for Chunk service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -676,6 +712,10 @@ var Chunk_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "StepSnapshot",
 			Handler:    _Chunk_StepSnapshot_Handler,
+		},
+		{
+			MethodName: "RevertChunks",
+			Handler:    _Chunk_RevertChunks_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
