@@ -3,6 +3,7 @@ package backend
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -92,6 +93,33 @@ func (s SnapshotStep) Check() error {
 	}
 	if !ok {
 		return fmt.Errorf("%w: step %d for version %d of %v, with %d snapshots to keep", ErrInvalid, s.Kind, s.Version, s.Volume, len(s.Keep))
+	}
+	return nil
+}
+
+// Reverter is Chunks that can roll back without a copy.
+type Reverter interface {
+	// Revert is durable, and may be repeated. After an error it may still take effect, until the copyset
+	// has seen a newer epoch. ErrStaleEpoch; ErrNotSupported while a server is too old.
+	Revert(ctx context.Context, copyset CopysetID, r Revert) error
+}
+
+// Revert has chunks of a volume show what one of its snapshots shows. All snapshots stay as they are.
+type Revert struct {
+	Snapshot VolumeID
+	// Epoch is that of the volume's owner.
+	Epoch  Epoch
+	Chunks []ChunkID
+}
+
+// MaxRevertChunks bounds the chunks of a Revert, because other changes wait until it is made.
+const MaxRevertChunks = 256
+
+// Check reports, as ErrInvalid, why a revert has no meaning.
+func (r Revert) Check() error {
+	_, version := r.Snapshot.Split()
+	if version == 0 || len(r.Chunks) == 0 || len(r.Chunks) > MaxRevertChunks || slices.Max(r.Chunks) > MaxLayeredChunk {
+		return fmt.Errorf("%w: revert of %d chunks to %v: it takes a snapshot, and 1 to %d of its chunks", ErrInvalid, len(r.Chunks), r.Snapshot, MaxRevertChunks)
 	}
 	return nil
 }

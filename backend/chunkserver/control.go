@@ -27,6 +27,8 @@ type control struct {
 	mayClaim func(to backend.ServerID) error
 	// checkPeers returns why a copyset cannot have snapshots; nil if it can.
 	checkPeers func(backend.CopysetID) error
+	// checkReverts does the same for reverts.
+	checkReverts func(backend.CopysetID) error
 	// pace waits until so many bytes of a copyset may be copied.
 	pace func(ctx context.Context, id backend.CopysetID, bytes int) error
 	// scrub verifies a replica, and compares it with the others if it leads.

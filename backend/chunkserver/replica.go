@@ -38,6 +38,7 @@ type replica interface {
 	Mend(ctx context.Context, req copyset.MendRequest) error
 	Versions(ctx context.Context) (map[backend.VolumeID]uint32, error)
 	Step(ctx context.Context, step backend.SnapshotStep) error
+	Revert(ctx context.Context, r backend.Revert) error
 	Full(full bool)
 	FreeAhead()
 	Close() error

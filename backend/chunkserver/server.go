@@ -254,7 +254,7 @@ func (s *Server) startService() {
 		admission: &admission{maxOps: s.opts.MaxOps, maxBytes: s.opts.MaxBytes}, verify: s.opts.Verify, log: s.log,
 	}
 	s.grpc, s.health = newGRPC(s.io, &control{
-		replicas: s.replicas, status: s.statusMessage, mayClaim: s.mayClaim, checkPeers: s.peersKnowSnapshots,
+		replicas: s.replicas, status: s.statusMessage, mayClaim: s.mayClaim, checkPeers: s.peersKnowSnapshots, checkReverts: s.peersKnowReverts,
 		pace: s.pace.wait, scrub: s.verify, verify: s.opts.Verify,
 	})
 	s.startKeeper()

@@ -20,7 +20,7 @@ func (s *Server) statusMessage(brief bool) *pb.ServerStatus {
 		UsedBytes: used, FreeBytes: free, LogBytes: s.raftLog.Bytes(),
 		SyncNs: int64(max(s.syncTime(), 1)), Full: s.space.full.Load(),
 		MdsAwaySinceNs: s.mdsAway.Load(), Metadata: pb.ProgressOf(s.metadata.newest()), Follows: s.metadata.isFresh(),
-		Digests: true, Snapshots: true, Clones: true,
+		Digests: true, Snapshots: true, Clones: true, Reverts: true,
 		Unwell: s.trouble.Except(troubleSpace, troubleSlow, troubleProgress),
 	}
 	if brief {

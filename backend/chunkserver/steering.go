@@ -236,6 +236,8 @@ type condition struct {
 	digests bool
 	// snapshots: it knows those of volumes.
 	snapshots bool
+	// reverts: it knows entries that revert chunks.
+	reverts bool
 }
 
 // condition asks a chunkserver how it is.
@@ -249,7 +251,8 @@ func (p *peers) condition(ctx context.Context, server backend.ServerID) conditio
 		return condition{}
 	}
 	c := condition{known: true, sync: time.Duration(st.GetSyncNs()), full: st.GetFull(), unwell: st.GetDraining() || st.GetUnwell()}
-	c.digests, c.snapshots, c.free = st.GetDigests(), st.GetSnapshots(), st.GetFreeBytes()
+	c.digests, c.snapshots, c.reverts = st.GetDigests(), st.GetSnapshots(), st.GetReverts()
+	c.free = st.GetFreeBytes()
 	if c.sync == 0 { // an older server only describes what is wrong
 		c.unwell = c.unwell || st.GetTrouble() != ""
 	}

@@ -60,3 +60,34 @@ func (c *control) StepSnapshot(ctx context.Context, req *pb.StepSnapshotRequest)
 	}
 	return &pb.StepSnapshotReply{}, nil
 }
+
+// peersKnowReverts names a member whose replica might stop at a revert. One that is away counts too, since the
+// caller can copy instead.
+func (s *Server) peersKnowReverts(id backend.CopysetID) error {
+	for server, c := range s.askConditions([]backend.CopysetID{id}) {
+		if !c.reverts {
+			return fmt.Errorf("%w: %v is away, or does not know reverts", backend.ErrNotSupported, server)
+		}
+	}
+	return nil
+}
+
+// RevertChunks implements pb.ChunkServer.
+func (c *control) RevertChunks(ctx context.Context, req *pb.RevertChunksRequest) (*pb.RevertChunksReply, error) {
+	id := backend.CopysetID(req.GetCopyset())
+	r, err := c.replicas.find(id)
+	if err == nil {
+		err = c.checkReverts(id)
+	}
+	if err != nil {
+		return nil, pb.ToStatus(err)
+	}
+	revert := backend.Revert{Snapshot: backend.VolumeID(req.GetSnapshot()), Epoch: backend.Epoch(req.GetEpoch())}
+	for _, chunk := range req.GetChunks() {
+		revert.Chunks = append(revert.Chunks, backend.ChunkID(chunk))
+	}
+	if err := r.Revert(ctx, revert); err != nil {
+		return nil, pb.ToStatus(stopping(err))
+	}
+	return &pb.RevertChunksReply{}, nil
+}

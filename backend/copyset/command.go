@@ -9,9 +9,9 @@ import (
 
 // A command is the data of one raft entry. Integers are little endian:
 //
-//	 0  version   u8   1; 2 for step and move, which a program must not skip
-//	 1  kind      u8   1 batch, 2 fence, 3 delete, 4 barrier, 5 digest, 6 step, 7 move
-//	 2  count     u16  operations of a batch, chunks of a delete, items of a step or move, else 0
+//	 0  version   u8   1; 2 for step and move, 3 for revert, which a program must not skip
+//	 1  kind      u8   1 batch, 2 fence, 3 delete, 4 barrier, 5 digest, 6 step, 7 move, 8 revert
+//	 2  count     u16  operations of a batch, chunks of a delete, items of the last three, else 0
 //	 4  reserved  u32  0
 //	 8  origin    u64  random tag of the process that proposed it
 //	16  number    u64  of the proposal, counted by that process
@@ -37,13 +37,13 @@ import (
 // volume's chunks are about to be deleted. A delete's body is volume u64 and count times
 // chunk id u64, chunk size u64. A barrier has no body: a new leader's first command,
 // behind which all of its predecessors' is applied. A digest's body is tag u64, chunk id u64: every replica
-// notes the checksums that the chunk has after this entry. Programs that do not know it ignore it. Steps and
-// moves are in layerformat.go.
+// notes the checksums that the chunk has after this entry. Programs that do not know it ignore it. Steps,
+// moves and reverts are in layerformat.go.
 //
 // The replica that proposed a command finds the waiting operations by origin and number. They
 // have no other use.
 const (
-	commandVersion    = 2
+	commandVersion    = 3
 	commandHeaderSize = 24
 	opHeaderSize      = 64
 	fenceBodySize     = 16
@@ -73,12 +73,16 @@ const (
 	kindDigest
 	kindStep
 	kindMove
+	kindRevert
 )
 
 // version is the oldest that has the kind.
 func (k commandKind) version() byte {
-	if k >= kindStep {
+	switch {
+	case k >= kindRevert:
 		return commandVersion
+	case k >= kindStep:
+		return 2
 	}
 	return 1
 }
@@ -191,6 +195,9 @@ func decodeCommand(data []byte) (command, error) {
 		return c, err
 	case kindMove:
 		_, err := c.move()
+		return c, err
+	case kindRevert:
+		_, err := c.revert()
 		return c, err
 	case kindBarrier:
 		if c.count != 0 || len(c.body) != 0 {

@@ -153,6 +153,7 @@ func FuzzDecodeCommand(f *testing.F) {
 	f.Add(sealed(newCommand(0), kindBarrier, 0))
 	f.Add(sealed(encodeStep(backend.SnapshotStep{Kind: backend.StepKeep, Volume: 3, Version: 9, Keep: []uint32{2, 5}}), kindStep, 2))
 	f.Add(sealed((&move{view: 3, serial: 4, chunk: 8, blocks: []Block{{Index: 1, Hole: true}, {Index: 2, Data: pattern(1, BlockBytes)}}}).encode(), kindMove, 2))
+	f.Add(sealed(encodeRevert(backend.Revert{Snapshot: backend.VolumeID(testVolume).At(2), Epoch: 4, Chunks: []backend.ChunkID{8}}), kindRevert, 1))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		c, err := decodeCommand(data)
 		if err != nil {
@@ -176,6 +177,9 @@ func FuzzDecodeCommand(f *testing.F) {
 		case kindStep:
 			step, _ := c.step()
 			again = encodeStep(step)
+		case kindRevert:
+			r, _ := c.revert()
+			again = encodeRevert(r)
 		case kindMove:
 			m, _ := c.move()
 			again = m.encode()

@@ -120,7 +120,8 @@ func (r *Replica) lacking(op *backend.Op) []int {
 	if !some || op.Chunk.ID > backend.MaxLayeredChunk || !r.isChunkOf(op) {
 		return nil
 	}
-	return r.layers.shown(op.Chunk.ID).lacking(v.spanOf(present), op)
+	s := r.layers.shown(op.Chunk.ID)
+	return s.lacking(s.spanOf(v, present), op)
 }
 
 // submitLater submits a change when its delay is over, and the blocks that it covers in part are at home.

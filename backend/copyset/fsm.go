@@ -129,6 +129,9 @@ func (f fsm) gatherCommand(w *wave, index uint64, c *command, p *proposal) (outc
 	case kindMove:
 		m, _ := c.move()
 		return f.gatherMove(w, m)
+	case kindRevert:
+		revert, _ := c.revert()
+		return f.gatherRevert(w, revert)
 	case kindBarrier:
 	}
 	return outcome, err
@@ -220,7 +223,7 @@ func (f fsm) gatherDelete(w *wave, c *command) error {
 		if !exists || info.volume != volume {
 			continue
 		}
-		files, err := f.unstack(w, ref.ID)
+		files, err := f.unstack(w, volume, ref.ID)
 		if err != nil {
 			return err
 		}

@@ -39,7 +39,7 @@ func (f fsm) checkLayered(v versions, op *backend.Op) error {
 	if op.Chunk.ID > backend.MaxLayeredChunk && len(v.snapshots) > 0 {
 		return fmt.Errorf("%w: the id of %v is too high for a volume with snapshots: remove them", backend.ErrInvalid, op.Chunk.ID)
 	}
-	if f.isChunkOf(op) && len(f.layers.get(op.Chunk.ID).lacking(v.spanOf(present), op)) > 0 {
+	if s := f.layers.get(op.Chunk.ID); f.isChunkOf(op) && len(s.lacking(s.spanOf(v, present), op)) > 0 {
 		return errOvertaken
 	}
 	return nil
@@ -52,7 +52,7 @@ func (f fsm) addLayered(w *wave, v versions, op backend.Op) {
 		f.layers.setVersions(op.Volume, v)
 	}
 	f.ensureChunk(w, op.Volume, op.Chunk)
-	f.addAtHome(w, v.spanOf(present), op)
+	f.addAtHome(w, f.layers.get(op.Chunk.ID).spanOf(v, present), op)
 }
 
 // addAtHome adds a change of the home of a span to the wave.
@@ -62,6 +62,11 @@ func (f fsm) addAtHome(w *wave, in span, op backend.Op) {
 		f.layers.pending[op.Chunk.ID] = s.written(in, &op)
 	}
 	op.Chunk = layerRef(op.Chunk, s.home(in))
+	f.addToLayer(w, op)
+}
+
+// addToLayer adds a change of the layer op.Chunk to the wave.
+func (f fsm) addToLayer(w *wave, op backend.Op) {
 	f.ensureChunk(w, op.Volume, op.Chunk)
 	if freesSpace(&op) && op.Len == op.Chunk.Size {
 		// In halves, so that the file stays. The entry does not name the layer, so a replay could not
@@ -79,11 +84,11 @@ func (f fsm) gatherMove(w *wave, m move) (outcome, err error) {
 	volume, upTo := splitView(m.view)
 	v, some := f.layers.versionsOf(volume)
 	info, exists := f.chunks.get(m.chunk)
-	in := v.spanOf(upTo)
+	s := f.layers.get(m.chunk)
+	in := s.spanOf(v, upTo)
 	if !some || v.serial != m.serial || in.upTo != upTo || !exists || info.volume != volume {
 		return errOvertaken, nil
 	}
-	s := f.layers.get(m.chunk)
 	blocks := slices.DeleteFunc(m.blocks, func(b Block) bool {
 		return int64(b.Index) >= info.size/BlockBytes || s.atHome(in, blockRange{b.Index, b.Index})
 	})
@@ -113,8 +118,8 @@ func firstChange(blocks []Block) backend.Op {
 }
 
 // unstack returns the files that go when id is deleted: a chunk with all its layers, or one layer if it
-// has no blocks. Reads stop using them first.
-func (f fsm) unstack(w *wave, id backend.ChunkID) (files []backend.ChunkID, err error) {
+// shows nothing. Reads stop using them first.
+func (f fsm) unstack(w *wave, volume backend.VolumeID, id backend.ChunkID) (files []backend.ChunkID, err error) {
 	chunk, version := splitLayerID(id)
 	s := f.layers.get(chunk)
 	if version == 0 {
@@ -123,14 +128,20 @@ func (f fsm) unstack(w *wave, id backend.ChunkID) (files []backend.ChunkID, err 
 	if len(s) == 0 {
 		return files, nil
 	}
+	v, living := f.layers.versionsOf(volume)
+	unreached := slices.Contains(s.unreached(v), version)
 	var left stack
 	for _, l := range s {
-		if version == 0 || l.version == version && l.blocks.empty() {
+		if version == 0 || l.version == version && (unreached || l.link == 0 && l.blocks.empty()) {
 			files = append(files, layerID(chunk, l.version))
 		} else {
 			left = append(left, l)
 		}
 	}
+	left.dropIdleLinks()
 	f.layers.pending[chunk] = left
+	if living && s.hasLinks() {
+		return files, f.publishLinks(w, volume, v)
+	}
 	return files, f.runWave(w)
 }

@@ -20,10 +20,17 @@ import (
 //	 8  serial   u64
 //	16  chunk id u64
 //	24  count times: block u32, with holeBit for a hole; unless it is one, its 4096 bytes
+//
+// A revert is a backend.Revert:
+//
+//	 0  snapshot u64
+//	 8  epoch    u64
+//	16  count times u64: the chunk ids
 const (
-	stepHeaderSize = 13
-	moveHeaderSize = 24
-	holeBit        = 1 << 31
+	revertHeaderSize = 16
+	stepHeaderSize   = 13
+	moveHeaderSize   = 24
+	holeBit          = 1 << 31
 
 	// maxMoveBlocks bounds the blocks of a move, and maxMoveData those of them that are no holes.
 	maxMoveBlocks = 4096
@@ -48,6 +55,26 @@ func (c *command) step() (s backend.SnapshotStep, err error) {
 		s.Keep = append(s.Keep, le.Uint32(version))
 	}
 	return s, s.Check()
+}
+
+func encodeRevert(r backend.Revert) []byte {
+	data := le.AppendUint64(newCommand(revertHeaderSize+8*len(r.Chunks)), uint64(r.Snapshot))
+	data = le.AppendUint64(data, uint64(r.Epoch))
+	for _, id := range r.Chunks {
+		data = le.AppendUint64(data, uint64(id))
+	}
+	return data
+}
+
+func (c *command) revert() (r backend.Revert, err error) {
+	if c.count > backend.MaxRevertChunks || len(c.body) != revertHeaderSize+8*c.count {
+		return r, badCommand("revert of %d chunks in %d bytes", c.count, len(c.body))
+	}
+	r = backend.Revert{Snapshot: backend.VolumeID(le.Uint64(c.body)), Epoch: backend.Epoch(le.Uint64(c.body[8:]))}
+	for id := range slices.Chunk(c.body[revertHeaderSize:], 8) {
+		r.Chunks = append(r.Chunks, backend.ChunkID(le.Uint64(id)))
+	}
+	return r, r.Check()
 }
 
 // move has blocks as a volume or a snapshot shows them, for the home of its span.
@@ -137,12 +164,33 @@ func decodeLayerTable(d *decoder, chunks *chunkSet) (*layerTable, error) {
 		if version == 0 || chunks.byID[chunk] != chunks.byID[id] {
 			d.fail("layer %d of %v does not match its chunk", version, chunk)
 		}
-		t.stacks[chunk] = append(t.stacks[chunk], layer{version, decodeBlockMap(d, chunks.byID[id].size)})
+		t.stacks[chunk] = append(t.stacks[chunk], layer{version: version, blocks: decodeBlockMap(d, chunks.byID[id].size)})
 	}
 	if t.empty() {
 		d.fail("no volume has snapshots, though the version says so")
 	}
 	return t, d.err
+}
+
+// encodeLinks writes a uvarint for each layer, by chunk and version: its link.
+func (t *layerTable) encodeLinks(to *pieces) {
+	for _, id := range t.chunkIDs() {
+		for _, l := range t.stacks[id] {
+			to.uvarint(uint64(l.link))
+		}
+	}
+}
+
+func (t *layerTable) decodeLinks(d *decoder) error {
+	for _, id := range t.chunkIDs() {
+		for i, l := range t.stacks[id] {
+			t.stacks[id][i].link = uint32(d.count("versions below a layer", int(l.version)-1))
+		}
+	}
+	if !t.hasLinks() {
+		d.fail("no layer has a link, though the version says so")
+	}
+	return d.err
 }
 
 func (v versions) encode(to *pieces) {

@@ -136,7 +136,9 @@ func (r *Replica) changes(op *backend.Op, since uint32, dst []backend.Extent) ([
 		return dst, fmt.Errorf("%w: %v is not of %v", backend.ErrInvalid, op.Chunk.ID, volume)
 	}
 	err := r.eachPart(s, op, func(_ backend.ChunkRef, p part) error {
-		dst = backend.AppendExtent(dst, p.length, p.version <= since)
+		for then := range s.parts(since, p.off, p.length) { // after a revert, that may be the newer layer
+			dst = backend.AppendExtent(dst, then.length, then.version == p.version)
+		}
 		return nil
 	})
 	return dst, err

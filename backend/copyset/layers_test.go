@@ -202,7 +202,7 @@ func TestReadsAreRightWhileLayersComeAndGo(t *testing.T) {
 func layeredState() *state {
 	st := &state{volumes: newVolumeTable(), chunks: newChunkSet(), layers: newLayerTable()}
 	st.layers.setVersions(7, versions{newest: 4, prepared: true, snapshots: []uint32{2}, serial: 9})
-	st.layers.stacks[1] = stack{{3, blockMap{0, ^uint64(0), 5, 0}}}
+	st.layers.stacks[1] = stack{{version: 3, blocks: blockMap{0, ^uint64(0), 5, 0}}}
 	for _, id := range []backend.ChunkID{1, layerID(1, 3)} {
 		st.chunks.create(id, chunkInfo{volume: 7, size: 1 << 20})
 	}
@@ -212,10 +212,15 @@ func layeredState() *state {
 func TestFormatsOfSnapshotsStay(t *testing.T) {
 	step := encodeStep(backend.SnapshotStep{Kind: backend.StepKeep, Volume: 7, Version: 4, Keep: []uint32{2}})
 	moved := (&move{view: 7, serial: 9, chunk: 1, blocks: []Block{{Index: 3, Hole: true}}}).encode()
+	revert := encodeRevert(backend.Revert{Snapshot: backend.VolumeID(7).At(2), Epoch: 5, Chunks: []backend.ChunkID{1}})
+	linked := layeredState()
+	linked.layers.stacks[1][0].link = 1
 	for want, got := range map[string][]byte{
-		"0700000000000000040000000302000000":                                                 step[commandHeaderSize:],
-		"07000000000000000900000000000000010000000000000003000080":                           moved[commandHeaderSize:],
-		"030000000000020107148080808080e080808001071401070401090102000102050000000000000000": layeredState().bytes(),
+		"070000000002000005000000000000000100000000000000":                                     revert[commandHeaderSize:],
+		"040000000000020107148080808080e08080800107140107040109010200010205000000000000000001": linked.bytes(),
+		"0700000000000000040000000302000000":                                                   step[commandHeaderSize:],
+		"07000000000000000900000000000000010000000000000003000080":                             moved[commandHeaderSize:],
+		"030000000000020107148080808080e080808001071401070401090102000102050000000000000000":   layeredState().bytes(),
 	} {
 		if hex.EncodeToString(got) != want {
 			t.Errorf("got %x, want %s", got, want)

@@ -56,7 +56,7 @@ func (r *Replica) mergeAll(l *leadership) (failed error) {
 	return failed
 }
 
-// mergeWork is a layer that is not the home of its span. view shows that span.
+// mergeWork is a layer that is not the home of its span, or that nothing reaches. view shows that span.
 type mergeWork struct {
 	view    backend.VolumeID
 	chunk   backend.ChunkRef
@@ -68,9 +68,13 @@ func (r *Replica) nextMerge(id backend.ChunkID) (work mergeWork, some bool) {
 	info, _ := r.chunks.get(id)
 	s := r.layers.shown(id) // first: versions that are older than a layer would not know its span
 	v, some := r.layers.versionsOf(info.volume)
+	if unreached := s.unreached(v); some && len(unreached) > 0 {
+		return mergeWork{view: info.volume, chunk: info.ref(id, r.opts.ID), version: unreached[0]}, true
+	}
 	for _, l := range s {
-		in := v.spanOf(l.version)
-		if !some || s.home(in) == l.version {
+		in := s.spanOf(v, l.version)
+		readable := in.upTo == present || v.has(in.upTo) // not if only a link ends there
+		if !some || !readable || s.home(in) == l.version {
 			continue
 		}
 		work = mergeWork{view: info.volume, chunk: info.ref(id, r.opts.ID), version: l.version}

@@ -212,28 +212,36 @@ func (m *replayModel) apply(n *modelNode, upTo int) {
 		return
 	}
 	for _, entry := range logs {
-		m.must(fsm{n.Replica}.applyLogs(w, []*raft.Log{m.plant(n, *entry)}))
+		m.must(fsm{n.Replica}.applyLogs(w, []*raft.Log{m.fault.plant(n.Replica, n.read, *entry)}))
 	}
 }
 
 // plant makes a node apply an entry as it would with the fault.
-func (m *replayModel) plant(n *modelNode, entry raft.Log) *raft.Log {
+func (f fault) plant(n *Replica, read func(*backend.Op) error, entry raft.Log) *raft.Log {
+	if f == noFault {
+		return &entry
+	}
 	c, _ := decodeCommand(entry.Data)
 	v, _ := n.layers.versionsOf(testVolume)
-	if m.fault == cutsAnyway && c.kind == kindStep {
+	if f == cutsAnyway && c.kind == kindStep {
 		v.prepared = !v.has(v.newest)
 		n.layers.setVersions(testVolume, v)
+	}
+	if f == lateReverts && c.kind == kindRevert {
+		revert, _ := c.revert()
+		revert.Epoch = max(revert.Epoch, n.volumes.epochOf(testVolume))
+		entry.Data = sealed(encodeRevert(revert), kindRevert, c.count)
 	}
 	if c.kind != kindMove {
 		return &entry
 	}
 	moved, _ := c.move()
-	switch m.fault {
+	switch f {
 	case lateMoves:
 		moved.serial = v.serial
 	case copiesLocally:
 		for i, b := range moved.blocks {
-			own, _ := n.readMove(moved.view, chunkRef(moved.chunk), []int{b.Index}, n.read)
+			own, _ := n.readMove(moved.view, chunkRef(moved.chunk), []int{b.Index}, read)
 			moved.blocks[i] = own.blocks[0]
 		}
 	}
@@ -258,7 +266,9 @@ func (m *replayModel) propose(data []byte) {
 }
 
 func (m *replayModel) lead() {
-	switch n := m.rng.IntN(20); {
+	switch n := m.rng.IntN(21); {
+	case n == 20:
+		m.revert()
 	case n < 9:
 		m.change()
 	case n < 12:
@@ -348,6 +358,21 @@ func (m *replayModel) remove() {
 		m.commit(step)
 		m.propose(step)
 	}
+}
+
+// revert rolls the volume back. Then a new owner fences its repetitions.
+func (m *replayModel) revert() {
+	snapshots := slices.Sorted(maps.Keys(m.want))[1:]
+	if len(snapshots) == 0 {
+		return
+	}
+	to := snapshots[m.rng.IntN(len(snapshots))]
+	revert := backend.Revert{Snapshot: backend.VolumeID(testVolume).At(to), Epoch: m.client.epoch + 1, Chunks: []backend.ChunkID{0, 1}}
+	entry := sealed(encodeRevert(revert), kindRevert, len(revert.Chunks))
+	m.commit(entry)
+	m.propose(entry)
+	m.client.epoch += 2
+	m.want[0] = bytes.Clone(m.want[to])
 }
 
 func (m *replayModel) merge() {

@@ -1,6 +1,7 @@
 package copyset
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 
@@ -68,8 +69,13 @@ func blocksOf(op *backend.Op) blockRange {
 
 type layer struct {
 	version uint32
-	blocks  blockMap
+	// link is the version that the chunk was reverted to, 0 for none: see revert.go.
+	link   uint32
+	blocks blockMap
 }
+
+// below returns the newest version that shows through l.
+func (l layer) below() uint32 { return cmp.Or(l.link, l.version-1) }
 
 // stack has the layers of a chunk above version 0, oldest first. It is never changed, but replaced.
 type stack []layer
@@ -89,8 +95,12 @@ func (s stack) find(version uint32) (int, bool) {
 // source returns the layer that shows a block as of a version.
 func (s stack) source(block int, upTo uint32) uint32 {
 	for _, l := range slices.Backward(s) {
-		if l.version <= upTo && l.blocks.has(block) {
+		switch {
+		case l.version > upTo:
+		case l.blocks.has(block):
 			return l.version
+		case l.link != 0:
+			upTo = l.link
 		}
 	}
 	return 0
@@ -121,7 +131,7 @@ func (s stack) written(in span, op *backend.Op) stack {
 	s = slices.Clone(s)
 	i, exists := s.find(home)
 	if !exists && home != 0 {
-		s = slices.Insert(s, i, layer{home, make(blockMap, mapWords(op.Chunk.Size))})
+		s = slices.Insert(s, i, layer{version: home, blocks: make(blockMap, mapWords(op.Chunk.Size))})
 	}
 	for ; i < len(s) && s[i].version <= in.upTo; i++ {
 		s[i].blocks = s[i].blocks.with(blocksOf(op), s[i].version == home)

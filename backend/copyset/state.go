@@ -191,11 +191,13 @@ type state struct {
 // An encoded state begins with the version. applied and ceiling (uvarints), volumes and chunks
 // follow. Version 1 lists the deleted volumes among the others. It is used while there are few of
 // them, so that servers can be upgraded, and downgraded, one after the other. Version 3 is version 2
-// with the layers after the chunks. It is used only where volumes have had snapshots.
+// with the layers after the chunks. It is used only where volumes have had snapshots. Version 4 adds
+// their links, while there are any.
 const (
 	stateVersionListed = 1
 	stateVersionPlain  = 2
-	stateVersion       = 3
+	stateVersionLayers = 3
+	stateVersion       = 4
 )
 
 // maxStateBytes bounds an encoded state: maxChunks of up to 8 bytes, and maxVolumes of up
@@ -207,8 +209,10 @@ const _ = uint(raftnet.MaxSnapshotBytes - maxStateBytes) // it can be sent
 // version is the oldest that can hold the state.
 func (s *state) version() byte {
 	switch {
-	case !s.layers.empty():
+	case !s.layers.empty() && s.layers.hasLinks():
 		return stateVersion
+	case !s.layers.empty():
+		return stateVersionLayers
 	case s.volumes.deleted.len() > maxListed:
 		return stateVersionPlain
 	}
@@ -224,8 +228,11 @@ func (s *state) encode() (*pieces, error) {
 	to.uvarint(s.ceiling)
 	s.volumes.encode(to, version == stateVersionListed)
 	s.chunks.encode(to)
-	if version == stateVersion {
+	if version >= stateVersionLayers {
 		s.layers.encode(to, s.chunks)
+	}
+	if version == stateVersion {
+		s.layers.encodeLinks(to)
 	}
 	if to.len() > maxStateBytes {
 		return nil, fmt.Errorf("%w: raft snapshot of %d bytes, at most %d: spread the chunks over more copysets",
@@ -249,8 +256,13 @@ func decodeState(from io.Reader) (*state, error) {
 	if s.chunks, err = decodeChunkSet(d); err != nil {
 		return nil, err
 	}
-	if version == stateVersion {
+	if version >= stateVersionLayers {
 		if s.layers, err = decodeLayerTable(d, s.chunks); err != nil {
+			return nil, err
+		}
+	}
+	if version == stateVersion {
+		if err := s.layers.decodeLinks(d); err != nil {
 			return nil, err
 		}
 	}

@@ -16,7 +16,7 @@ type versions struct {
 	newest uint32
 	// prepared: newest is announced, and the volume has not changed since.
 	prepared bool
-	// snapshots are in ascending order, and replaced as a whole. serial counts how often.
+	// snapshots are in ascending order, and replaced as a whole. serial counts how often, and changes of links.
 	snapshots []uint32
 	serial    uint64
 }
@@ -158,6 +158,16 @@ func (t *layerTable) chunkIDs() []backend.ChunkID {
 
 // empty is for the state machine.
 func (t *layerTable) empty() bool { return t == nil || len(t.volumes)+len(t.stacks) == 0 }
+
+// hasLinks is for the state machine.
+func (t *layerTable) hasLinks() bool {
+	for _, s := range t.stacks {
+		if s.hasLinks() {
+			return true
+		}
+	}
+	return false
+}
 
 func (t *layerTable) replace(other *layerTable) {
 	t.mu.Lock()

@@ -94,3 +94,17 @@ func (c *Chunks) Step(ctx context.Context, copyset backend.CopysetID, s backend.
 		return err
 	})
 }
+
+var _ backend.Reverter = (*Chunks)(nil)
+
+// Revert implements backend.Reverter.
+func (c *Chunks) Revert(ctx context.Context, copyset backend.CopysetID, r backend.Revert) error {
+	req := &pb.RevertChunksRequest{Copyset: uint32(copyset), Snapshot: uint64(r.Snapshot), Epoch: uint64(r.Epoch)}
+	for _, id := range r.Chunks {
+		req.Chunks = append(req.Chunks, uint64(id))
+	}
+	return c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) error {
+		_, err := client.RevertChunks(ctx, req)
+		return err
+	})
+}
