@@ -114,7 +114,7 @@ const (
 	// OpenRollback is OpenExclusive, and the only mode for a volume that is VolumeRollingBack.
 	OpenRollback
 	// OpenBackground is for work that can wait. It takes the volume only from a dead open of the same
-	// owner, and every open takes the volume from it.
+	// owner, or from one that has been silent for twice the lease time. Every open takes the volume from it.
 	OpenBackground
 )
 

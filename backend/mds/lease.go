@@ -14,7 +14,8 @@ import (
 //	v is                        mode       result
 //	not open                    any        opened
 //	open in the background      any        opened
-//	open, alive or by another   background ErrBusy
+//	open and alive              background ErrBusy
+//	open by another, not alive  background ErrBusy for one more lease time, then opened
 //	open by the same owner      any other  opened
 //	open by another, not alive  any other  opened
 //	open by another             exclusive  ErrBusy
@@ -26,8 +27,8 @@ func (m *MDS) acquire(v *store.Volume, owner string, mode backend.OpenMode) (tak
 	}
 	background := mode == backend.OpenBackground
 	held := v.Lease != nil && !v.Lease.Background
-	// An owner that is not heard from may still serve its clients.
-	if held && background && (v.Lease.Owner() != owner || m.renewals.alive(v)) {
+	// An owner that is not heard from may still serve its clients, so work that can wait gives it longer.
+	if held && background && (m.renewals.alive(v) || v.Lease.Owner() != owner && m.renewals.heardLately(v)) {
 		return false, openBy(v, backend.ErrBusy)
 	}
 	if held && v.Lease.Owner() != owner && mode != backend.OpenTakeOver && m.renewals.alive(v) {

@@ -248,3 +248,21 @@ func TestLeasesOfOneMachineNeverEnd(t *testing.T) {
 		t.Errorf("open after long: %v, want ErrBusy", err)
 	}
 }
+
+func TestBackgroundWorkWaitsLongerForASilentOwner(t *testing.T) {
+	now := newClock()
+	m := newLeaseMDS(t, store.NewMemory(), now)
+	createV(t, m)
+	now.advance(time.Hour)
+	if _, err := openAs(m, t, "a", backend.OpenExclusive); err != nil {
+		t.Fatal(err)
+	}
+	now.advance(2*leaseTTL - time.Second)
+	if _, err := openAs(m, t, "b", backend.OpenBackground); !errors.Is(err, backend.ErrBusy) {
+		t.Fatalf("before its time: %v", err)
+	}
+	now.advance(time.Second)
+	if l, err := openAs(m, t, "b", backend.OpenBackground); err != nil || !l.Taken {
+		t.Errorf("%+v, %v", l, err)
+	}
+}

@@ -15,6 +15,7 @@ type renewals struct {
 	opens   *lastSeen[openKey]
 	disks   *lastSeen[openKey] // opens with backend.Open.Disk
 	readers *lastSeen[openKey] // opens of snapshots
+	lately  *lastSeen[openKey] // opens, for twice the lease time
 	// owners are gateways that send KeepAlive instead of Renew.
 	owners *lastSeen[string]
 }
@@ -26,7 +27,10 @@ type openKey struct {
 }
 
 func newRenewals(ttl time.Duration, now func() time.Time) *renewals {
-	return &renewals{newLastSeen[openKey](ttl, now), newLastSeen[openKey](ttl, now), newLastSeen[openKey](ttl, now), newLastSeen[string](ttl, now)}
+	return &renewals{
+		opens: newLastSeen[openKey](ttl, now), disks: newLastSeen[openKey](ttl, now), readers: newLastSeen[openKey](ttl, now),
+		lately: newLastSeen[openKey](2*ttl, now), owners: newLastSeen[string](ttl, now),
+	}
 }
 
 func (r *renewals) renew(o backend.Open) {
@@ -36,6 +40,7 @@ func (r *renewals) renew(o backend.Open) {
 		return
 	}
 	r.opens.see(key)
+	r.lately.see(key)
 	if o.Disk {
 		r.disks.see(key)
 	}
@@ -44,6 +49,7 @@ func (r *renewals) renew(o backend.Open) {
 // end forgets an open.
 func (r *renewals) end(volume backend.VolumeID, epoch backend.Epoch) {
 	r.opens.forget(openKey{volume, epoch})
+	r.lately.forget(openKey{volume, epoch})
 	r.disks.forget(openKey{volume, epoch})
 }
 
@@ -53,6 +59,11 @@ func (r *renewals) alive(v *store.Volume) bool {
 		return false // it is in the way of nobody
 	}
 	return r.opens.grace() || r.opens.recent(openKey{v.ID, v.Epoch}) || r.owners.recent(v.Lease.Owner())
+}
+
+// heardLately says whether the open of v may have been renewed within twice the lease time.
+func (r *renewals) heardLately(v *store.Volume) bool {
+	return r.lately.grace() || r.lately.recent(openKey{v.ID, v.Epoch})
 }
 
 var (

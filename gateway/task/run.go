@@ -65,7 +65,7 @@ func (r *Run) Save(ctx context.Context, checkpoint any) error {
 // not take it, any other does after the silence.
 func (r *Run) HandOver(ctx context.Context, owner string) error {
 	err := r.update(ctx, func(rec *record) {
-		rec.Owner, rec.Claim, rec.Trouble = owner, "", fmt.Sprintf("waits for %q, which has the volume; if that one is gone for good, write to the volume at another gateway", owner)
+		rec.Owner, rec.Claim, rec.Trouble = owner, "", fmt.Sprintf("waits for %q, which has the volume; if that one stays silent, another gateway takes over", owner)
 	})
 	if err == nil {
 		r.lose()
