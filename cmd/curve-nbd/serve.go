@@ -175,7 +175,7 @@ func serve(ctx *cli.Context) error {
 		if d, ok := store.(gateway.Disk); ok {
 			opts.gateway.Disk = d
 		}
-		opts.gateway.Troubles = fronts.certificateTroubles
+		opts.gateway.Troubles = fronts.troubles
 		gw := gateway.New(store.Meta(), store.Chunks(), opts.gateway)
 		s.running.push("gateway", closeTimeout, gw.Close)
 		fronts.gw = gw

@@ -127,7 +127,7 @@ type frontEnds struct {
 	tasks       *task.Runner
 	volumeTasks *volumetask.Service
 	backups     *backup.Service
-	schedules   *schedule.Scheduler
+	schedules   atomic.Pointer[schedule.Scheduler]
 	nbd         *nbd.Server
 	iscsi       *target.Server
 	store       store
@@ -185,7 +185,7 @@ func (d *frontEnds) startControl(on net.Listener) {
 	server := control.NewServer(volumesOfUnits{d.gw, d.targets}, d.devices, d.targets, d.access)
 	server.AddLayers(d.gw, d.volumeTasks)
 	server.AddTasks(d.tasks)
-	server.AddBackups(d.backups, d.schedules, d.tasks)
+	server.AddBackups(d.backups, d.schedules.Load(), d.tasks)
 	d.ready.also = server.SetServing
 	d.lines = append(d.lines, [2]string{"control", "unix:" + on.Addr().String()})
 	d.run("control", on, server.Serve, server.Shutdown)

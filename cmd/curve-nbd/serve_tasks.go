@@ -22,7 +22,18 @@ func (d *frontEnds) prepareTasks() {
 	d.tasks = task.New(d.store.Meta(), o)
 	d.volumeTasks = volumetask.New(d.gw, d.tasks)
 	d.backups = backup.New(d.gw, d.store.Meta(), d.tasks, d.log)
-	d.schedules = schedule.New(schedule.Options{Meta: d.store.Meta(), Snapshots: d.gw, Backups: d.backups, Host: o.Host, Logger: d.log})
+	d.schedules.Store(schedule.New(schedule.Options{
+		Meta: d.store.Meta(), Snapshots: d.gw, Backups: d.backups, Host: o.Host, Logger: d.log, TaskErrors: d.tasks.Errors,
+	}))
+}
+
+// troubles are those that the gateway cannot see by itself. Metrics may ask before there is a scheduler.
+func (d *frontEnds) troubles() []backend.Trouble {
+	all := d.certificateTroubles()
+	if schedules := d.schedules.Load(); schedules != nil {
+		all = append(all, schedules.Troubles()...)
+	}
+	return all
 }
 
 // startTasks needs the control socket: it shows that no other gateway has this one's name.
@@ -31,7 +42,7 @@ func (d *frontEnds) startTasks() {
 	var serving sync.WaitGroup
 	serving.Go(func() { d.tasks.Serve(ctx) })
 	if !d.opts.gateway.ReadOnly {
-		serving.Go(func() { d.schedules.Serve(ctx) })
+		serving.Go(func() { d.schedules.Load().Serve(ctx) })
 	}
 	d.running.push("tasks", closeTimeout, func(deadline context.Context) error {
 		stop()
@@ -48,7 +59,7 @@ func (d *frontEnds) startTasks() {
 
 func (d *frontEnds) recordsChanged() {
 	d.tasks.Wake()
-	d.schedules.Wake()
+	d.schedules.Load().Wake()
 }
 
 // watchedMeta tells when a poll finds that any record has changed. So tasks need no poll of their own.

@@ -134,13 +134,9 @@ func (s *backupService) RemoveSchedule(ctx context.Context, req *controlpb.Sched
 }
 
 func (s *backupService) ListSchedules(ctx context.Context, req *controlpb.ScheduleRequest) (*controlpb.Document, error) {
-	tasks, err := s.tasks.List(ctx)
+	errorOf, err := s.tasks.Errors(ctx)
 	if err != nil {
 		return nil, err
-	}
-	errorOf := map[string]string{}
-	for _, t := range tasks {
-		errorOf[t.ID] = cmp.Or(t.Error, t.Trouble)
 	}
 	all, err := s.schedules.List(ctx)
 	list, volume := []api.Schedule{}, strings.TrimPrefix(req.GetVolume(), "/")

@@ -101,6 +101,7 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 
 // Remove removes a schedule. What it has made stays. ErrNotFound.
 func (s *Scheduler) Remove(ctx context.Context, volume, target string) error {
+	defer s.Wake()
 	for {
 		r, err := s.find(ctx, volume, target)
 		if err != nil {

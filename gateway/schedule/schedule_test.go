@@ -100,8 +100,15 @@ func TestTwoGatewaysTakeEachTurnOnce(t *testing.T) {
 		if list := must(a.List(ctx)); !strings.Contains(list[0].Error, "no space") {
 			t.Errorf("listed as %+v", list)
 		}
+		if all := a.Troubles(); len(all) != 1 || !strings.Contains(all[0].What, "snapshots of v fail") {
+			t.Errorf("troubles: %+v", all)
+		}
 		snapshots.full.Store(false)
 		after(time.Minute, 5, "v@auto-20000101-050100")
+		a.Wake()
+		if synctest.Wait(); len(a.Troubles()) != 0 {
+			t.Errorf("troubles: %+v", a.Troubles())
+		}
 		must(meta.RemoveVolume(ctx, "v"))
 		after(time.Hour, 5, "v@auto-20000101-050100")
 		must(meta.RecoverVolume(ctx, v.ID, "w"))

@@ -39,13 +39,15 @@ type Backups interface {
 	StartScheduled(ctx context.Context, volume, target string, keep Keep) (task string, err error)
 }
 
-// Options of New. All but Host, the name of this machine, are needed.
+// Options of New. All but Host, the name of this machine, and TaskErrors are needed.
 type Options struct {
 	Meta      backend.Meta
 	Snapshots Snapshots
 	Backups   Backups
 	Host      string
 	Logger    *slog.Logger
+	// TaskErrors says, by id, why tasks have failed or are tried again.
+	TaskErrors func(context.Context) (map[string]string, error)
 }
 
 // Scheduler is a gateway's access to the schedules. Methods may be called concurrently.
@@ -55,6 +57,9 @@ type Scheduler struct {
 	// busy has the targets whose turns are being taken, "" for snapshots. One that hangs delays no other.
 	busy  sync.Map
 	turns sync.WaitGroup
+
+	mu       sync.Mutex // guards troubles
+	troubles map[string]backend.Trouble
 }
 
 // New returns a scheduler that takes no turn until Serve.
@@ -90,6 +95,7 @@ func (s *Scheduler) scan(ctx context.Context) (next []time.Time) {
 	if err != nil {
 		return []time.Time{time.Now().Add(retryAfter)}
 	}
+	s.noteTroubles(ctx, records)
 	due := map[string][]*record{}
 	for _, r := range records {
 		if r.Host != "" && r.Host != s.opts.Host {

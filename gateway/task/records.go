@@ -64,6 +64,16 @@ func (r *Runner) List(ctx context.Context) ([]Task, error) {
 	return tasks, err
 }
 
+// Errors says, by id, why tasks have failed or are tried again.
+func (r *Runner) Errors(ctx context.Context) (map[string]string, error) {
+	tasks, err := r.List(ctx)
+	errorOf := map[string]string{}
+	for _, t := range tasks {
+		errorOf[t.ID] = cmp.Or(t.Error, t.Trouble)
+	}
+	return errorOf, err
+}
+
 // Wait returns a task when it has ended, or as it is after patience. ErrNotFound.
 func (r *Runner) Wait(ctx context.Context, id string, patience time.Duration) (Task, error) {
 	for late := time.Now().Add(patience); ; {

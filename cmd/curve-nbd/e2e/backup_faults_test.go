@@ -209,3 +209,20 @@ func TestBackupIsNotRestoredOverNewerData(t *testing.T) {
 	u.expect(exitFailure, "somebody else", "task wait "+id)
 	newer.check(u.gateway, "partial-restore-"+id)
 }
+
+func TestHealthNamesAScheduleWhoseBackupFails(t *testing.T) {
+	t.Parallel()
+	u := emptyMachine(t, s3test.Start(t))
+	u.do("volume create v --size 1G")
+	u.do("backup target add far " + bucketURL)
+	u.s3.SetFault(func(w http.ResponseWriter, r *http.Request) bool {
+		if r.Method == http.MethodPut {
+			s3test.Refuse(w, http.StatusForbidden, "AccessDenied", "denied")
+		}
+		return r.Method == http.MethodPut
+	})
+	u.do("volume schedule set v --to far --every 1000000h --keep-last 1")
+	u.eventually("it is healthy", func() bool { return strings.Contains(u.cli("health", "-o", "json").stdout, "backups of v to far fail") })
+	u.do("volume schedule rm v --to far")
+	u.eventually("it stays degraded", func() bool { return u.cli("health").code == 0 })
+}
