@@ -5,16 +5,21 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/docker/go-units"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
 // BeginRollback prepares a volume to become what its snapshot VOLUME@SNAPSHOT shows. Unless discard is set, a
-// new snapshot keeps what it is now; kept is its name. ErrBusy while the volume is open.
+// new snapshot keeps what it is now; kept is its name. ErrBusy while the volume is open, ErrNoSpace.
 //
 // From then on, the volume cannot be opened until FinishRollback has succeeded, with any snapshot.
 func (g *Gateway) BeginRollback(ctx context.Context, name string, discard bool) (kept string, err error) {
 	err = g.withRollback(ctx, name, func(r rollback) error {
+		if err := g.checkRoom(ctx, r, discard); err != nil {
+			return err
+		}
 		if !discard { // also in the middle of a rollback: restored metadata may not know that it has ended
 			kept = r.volume.Name() + "@before-rollback-" + time.Now().UTC().Format("20060102-150405.000")
 			if _, err := r.meta.CreateSnapshots(ctx, []string{kept}); err != nil {
@@ -24,6 +29,33 @@ func (g *Gateway) BeginRollback(ctx context.Context, name string, discard bool) 
 		return r.meta.MarkRollback(ctx, r.volume.ID(), r.volume.Epoch(), true)
 	})
 	return kept, err
+}
+
+// estimatePatience bounds the estimate of a rollback's space, for which a command waits.
+const estimatePatience = 3 * time.Second
+
+// checkRoom refuses a rollback that would stop half way on this machine's disk.
+func (g *Gateway) checkRoom(ctx context.Context, r rollback, discard bool) error {
+	disk, local := g.opts.Disk.(interface{ Room() int64 })
+	if !local || disk.Room()/2 > r.volume.Size() {
+		return nil
+	}
+	newest, help := "", "free some, or try --discard, which overwrites what no snapshot has"
+	if discard {
+		all, err := r.meta.ListSnapshots(ctx, r.volume.Name())
+		if err != nil || len(all) == 0 {
+			return err
+		}
+		newest, help = all[len(all)-1].Name, "free some, or remove newer snapshots"
+	}
+	ctx, cancel := context.WithTimeout(ctx, estimatePatience)
+	defer cancel()
+	needed, _ := r.volume.RollbackSpace(ctx, r.snapshot, newest) // a part may be too much already
+	if room := disk.Room(); needed > room {
+		return fmt.Errorf("%w: the rollback needs %s, and the disk has %s. Nothing was changed: %s",
+			backend.ErrNoSpace, units.BytesSize(float64(needed)), units.BytesSize(float64(room)), help)
+	}
+	return nil
 }
 
 // FinishRollback copies back what has changed since the snapshot. All snapshots stay. It may be repeated:

@@ -16,9 +16,10 @@ import (
 // rollbackRig is a gateway on a data directory with the volume v.
 type rollbackRig struct {
 	backend.Chunks
-	t   *testing.T
-	dir string
-	g   *Gateway
+	t    *testing.T
+	dir  string
+	g    *Gateway
+	disk Disk
 	// stop closes the gateway and the directory.
 	stop func()
 	// onChanges may interrupt a rollback.
@@ -40,7 +41,7 @@ func (r *rollbackRig) start() {
 	b, err := embedded.Open(r.dir, embedded.Options{Log: slog.New(slog.DiscardHandler)})
 	r.ok(nil, err)
 	r.Chunks, r.onChanges = b.Chunks(), func() error { return nil }
-	r.g = New(b.Meta(), r, Options{Owner: "test"})
+	r.g = New(b.Meta(), r, Options{Owner: "test", Disk: r.disk})
 	r.stop = func() { r.ok(nil, errors.Join(r.g.Close(context.Background()), b.Close())) }
 }
 
@@ -153,4 +154,33 @@ func TestNobodySeesHalfARollback(t *testing.T) {
 	if kept := r.rollBack("v@old", old); kept == "" {
 		t.Error("what the volume held was dropped unasked")
 	}
+}
+
+// smallDisk has room for so many bytes.
+type smallDisk struct {
+	room int64
+}
+
+func (d smallDisk) Room() int64               { return d.room }
+func (smallDisk) CheckDisk()                  {}
+func (smallDisk) Troubles() []backend.Trouble { return nil }
+func (smallDisk) ReadOnly() bool              { return false }
+
+func TestRollbackWithoutRoomIsNotBegun(t *testing.T) {
+	r := newRollbackRig(t, backend.Geometry{})
+	r.after(60)
+	r.ok(r.g.CreateSnapshots(t.Context(), []string{"v@old"}))
+	h, err := r.g.Open(t.Context(), "v")
+	r.ok(nil, err)
+	newer := bytes.Repeat([]byte{7}, int(h.Info().Size))
+	h.Submit(&volume.Request{Op: backend.OpWrite, Len: h.Info().Size, Data: newer, Done: r})
+	r.ok(nil, <-r.done)
+	h.Release()
+	r.stop()
+	r.disk = smallDisk{room: 4096}
+	r.start()
+	if kept, err := rollBack(t.Context(), r.g, "v@old"); !errors.Is(err, backend.ErrNoSpace) || kept != "" || !bytes.Equal(r.after(0), newer) {
+		t.Fatalf("kept %q: %v", kept, err)
+	}
+	r.ok(r.g.BeginRollback(t.Context(), "v@old", true)) // that one overwrites in place
 }

@@ -2,6 +2,7 @@ package disk
 
 import (
 	"fmt"
+	"math"
 	"sync"
 	"sync/atomic"
 
@@ -77,6 +78,15 @@ func (r *Reserve) checkDisk(n int64) bool {
 	}
 	r.credit.Store(min((left-n)/2, maxCredit)) // half, as other programs may use the same space
 	return true
+}
+
+// Room returns how many more bytes data may take. It has no limit if the disk does not say.
+func (r *Reserve) Room() int64 {
+	space, err := r.space()
+	if err != nil || space.Total == 0 {
+		return math.MaxInt64
+	}
+	return max(space.Free-reserved(space), 0)
 }
 
 func reserved(s Space) int64 { return min(s.Total/ReserveShare, maxReserve) }

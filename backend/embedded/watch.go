@@ -1,6 +1,7 @@
 package embedded
 
 import (
+	"math"
 	"path/filepath"
 	"time"
 
@@ -84,4 +85,12 @@ func (b *Backend) turnReadOnly() {
 func (b *Backend) reportReadOnly() {
 	b.troubles.Set(troubleReadOnly, "the file system of "+b.dir.path+" is read-only: volumes can be read, but not written; "+
 		"see the kernel's log, check the file system, mount it for writing and restart the gateway")
+}
+
+// Room returns how many more bytes the volumes may take.
+func (b *Backend) Room() int64 {
+	if b.reserve == nil {
+		return math.MaxInt64
+	}
+	return b.reserve.Room()
 }

@@ -109,7 +109,7 @@ func snapshotRollbackCommand() *cli.Command {
 		Name:      "rollback",
 		Usage:     "put a volume back to what a snapshot shows",
 		ArgsUsage: "VOLUME@SNAPSHOT",
-		Description: `Copies back what has changed since the snapshot. All snapshots stay, and a new one,
+		Description: `Undoes what has changed since the snapshot. All snapshots stay, and a new one,
 before-rollback-TIME, keeps what the volume holds now. The volume keeps its size.
 Fails with exit code 4 while the volume is open. It is a task, and goes on after Ctrl-C
 or a crash. If you cancel it, the volume cannot be opened until you roll it back

@@ -104,6 +104,12 @@ type RolledBack struct {
 	Kept string `json:"kept"`
 }
 
+type rollbackArgs struct {
+	RolledBack
+	// Undoable: Kept shows a whole volume, not the half of an earlier rollback.
+	Undoable bool `json:"undoable,omitempty"`
+}
+
 // StartRollback is gateway.BeginRollback, and has a task do the rest. So a rollback that is refused is never
 // done later.
 func (s *Service) StartRollback(ctx context.Context, name string, discard bool) (task.Task, error) {
@@ -116,21 +122,40 @@ func (s *Service) StartRollback(ctx context.Context, name string, discard bool) 
 	if err := s.runner.CheckFree(ctx, spec.Resource); err != nil {
 		return task.Task{}, err
 	}
+	before, err := s.find(ctx, id)
+	if err != nil {
+		return task.Task{}, err
+	}
 	kept, err := s.gateway.BeginRollback(ctx, snapshot.Name, discard)
 	if err != nil {
 		return task.Task{}, err
 	}
-	spec.Args = RolledBack{Snapshot: snapshot.Name, Kept: kept}
+	spec.Args = rollbackArgs{RolledBack{Snapshot: snapshot.Name, Kept: kept}, kept != "" && before.State != backend.VolumeRollingBack}
 	started, err := s.runner.Start(ctx, spec)
 	return started, unfinished(err)
 }
 
 func (s *Service) rollBack(ctx context.Context, run *task.Run) (any, error) {
-	var r RolledBack
-	if err := run.Load(&r, nil); err != nil {
+	var r rollbackArgs
+	var undoing bool
+	if err := run.Load(&r, &undoing); err != nil {
 		return nil, err
 	}
-	return r, againIfPassing(unfinished(s.gateway.FinishRollback(ctx, r.Snapshot, run.Progress)))
+	if !undoing {
+		err := s.gateway.FinishRollback(ctx, r.Snapshot, run.Progress)
+		if !r.Undoable || !errors.Is(err, backend.ErrNoSpace) {
+			return r.RolledBack, againIfPassing(unfinished(err))
+		}
+		// First, or the next run could take the end of the undoing for that of the rollback.
+		if run.Save(ctx, true) != nil {
+			return nil, unfinished(err)
+		}
+	}
+	// This overwrites what was copied so far, in place.
+	if err := s.gateway.FinishRollback(ctx, r.Kept, run.Progress); err != nil {
+		return nil, againIfPassing(unfinished(err))
+	}
+	return nil, fmt.Errorf("%w: the rollback was undone, and the volume is as before: free some space, and repeat it", backend.ErrNoSpace)
 }
 
 func unfinished(err error) error {
