@@ -82,6 +82,8 @@ type chunk struct {
 	// merging: a block is being merged into c. It may use the space that is reserved, since that
 	// frees more.
 	merging bool
+	// uncopied has the blocks that a merge still has to copy down; nil without one.
+	uncopied []bool
 	// gen counts changes.
 	gen uint64
 	// queued: the chunk is in its volume's list of dirty chunks, or about to be flushed from it.
@@ -139,6 +141,9 @@ func (c *chunk) checkOwner(ref backend.ChunkRef, vol backend.VolumeID) error {
 // setEntry changes a table entry. Caller holds mu exclusively.
 func (c *chunk) setEntry(block int, sum uint32) {
 	c.unchecked.remove(block)
+	if c.uncopied != nil {
+		c.uncopied[block] = true
+	}
 	was := c.table.entry(block)
 	if was == sum {
 		return
@@ -184,8 +189,8 @@ func (s *Store) clearAbsent(c *chunk) {
 	s.dropTable(c)
 	c.file, c.state, c.dirtyPages, c.duePages = nil, stateAbsent, 0, 0
 	c.synced, c.sealed, c.newBlocks = false, false, false
-	c.hiding, c.unchecked = blockRange{}, blockSet{}
 	c.unverified, c.withheld = blockSet{}, blockSet{}
 	s.unverified.set(c.id, false)
+	c.hiding, c.unchecked, c.uncopied = blockRange{}, blockSet{}, nil
 	c.poison.Store(nil)
 }

@@ -43,6 +43,11 @@ func (s *Store) removeChunks(chunks []backend.ChunkRef) error {
 		return err
 	}
 	for _, ref := range chunks {
+		if st := s.stacks.lookup(ref.ID); st != nil {
+			st.mu.Lock()
+			s.setLayers(st, []uint32{0})
+			st.mu.Unlock()
+		}
 		s.stacks.remove(ref.ID)
 	}
 	return nil

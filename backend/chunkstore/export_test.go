@@ -17,7 +17,7 @@ const tableStart = tableOff
 var PlantedBugs = []string{"skip dirty mark", "skip table write", "skip directory sync", "skip sync at open", "skip data sync", "skip reconcile", "close unsynced"}
 
 // LayerBugs are more of them, which need snapshots.
-var LayerBugs = []string{"lose the rest of a block", "free without hiding", "entries before data", "merge without a sync", "hide late"}
+var LayerBugs = []string{"lose the rest of a block", "free without hiding", "entries before data", "merge without a sync", "hide late", "write below a snapshot"}
 
 // ForgottenMerge is a bug that TestMergedLayerStaysAway finds.
 const ForgottenMerge = "forget a merge"
@@ -50,6 +50,8 @@ func (o Options) WithBug(name string) Options {
 		o.planted.mergeUnsynced = true
 	case LayerBugs[4]:
 		o.planted.lateHiding = true
+	case LayerBugs[5]:
+		o.planted.sinkShown = true
 	case ForgottenMerge:
 		o.planted.mergeForgotten = true
 	default:
@@ -69,3 +71,6 @@ func (s *Store) EvictAll() {
 		}
 	}
 }
+
+// CatchUps is how often a merge copies while clients go on.
+const CatchUps = catchUps

@@ -2,6 +2,7 @@ package chunkstore
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -20,7 +21,7 @@ func (s *Store) lockTop(st *stack, volume backend.VolumeID) (top uint32) {
 		st.mu.RUnlock()
 		st.mu.Lock()
 		if v := s.versionsOf(volume); v.shown(st.top()) {
-			st.layers = append(st.layers[:len(st.layers):len(st.layers)], v.Head)
+			s.setLayers(st, append(slices.Clip(st.layers), v.Head))
 		}
 		st.mu.Unlock()
 	}
@@ -46,11 +47,52 @@ func (s *Store) changeLayers(op *backend.Op) (*chunk, error) {
 	if op.Kind != backend.OpWrite && !op.Flags.Has(backend.FlagNoHole) {
 		return s.freeInView(&in, all)
 	}
-	c, err := s.changeLayer(&in, all.below())
+	var err error
+	c := s.writeToSink(in, all)
+	if c == nil {
+		c, err = s.changeLayer(&in, all.below())
+	}
 	if err == nil && s.tableBytes.Load() > s.opts.TableMemory {
 		err = s.flushNow(c) // the table of a layer with new blocks cannot be evicted
 	}
 	return c, err
+}
+
+// sinkOf returns the layer below the newest one, if no snapshot shows it any more and op writes whole blocks.
+// It gets those that the newest one lacks. Otherwise clients could add to that one faster than it is merged.
+// Caller holds the stack's mu.
+func (s *Store) sinkOf(st *stack, op *backend.Op) (sink uint32, some bool) {
+	if len(st.layers) < 2 || st.rising || op.Kind != backend.OpWrite || op.Off%blockSize != 0 || op.Len%blockSize != 0 {
+		return 0, false
+	}
+	sink = st.layers[len(st.layers)-2]
+	if s.versionsOf(op.Volume).shown(sink) && !s.opts.planted.sinkShown {
+		return 0, false
+	}
+	chunk, _ := splitLayerID(op.Chunk.ID)
+	_, some = s.index.age(layerID(chunk, sink))
+	return sink, some
+}
+
+// writeToSink returns nil unless it has made the write. After a failure the newest layer can still take it.
+func (s *Store) writeToSink(op backend.Op, all view) *chunk {
+	sink, some := s.sinkOf(all.stack, &op)
+	if !some {
+		return nil
+	}
+	top, _ := s.lockLayer(all, all.stack.top(), mayWait)
+	if top == nil {
+		return nil
+	}
+	hides := top.anyData(op.Off, op.Len)
+	if top.mu.RUnlock(); hides {
+		return nil
+	}
+	op.Chunk = all.layer(sink)
+	if c, err := s.changeLayer(&op, all.below().below()); err == nil {
+		return c
+	}
+	return nil
 }
 
 // freeInView frees a range. If all of it shows as a hole already, it changes nothing,
@@ -134,6 +176,7 @@ func (s *Store) changeLayer(op *backend.Op, below view) (*chunk, error) {
 		return nil, err
 	}
 	defer c.mu.Unlock()
+	below.stack.unlearn(op)
 	for i, buf := range parts.content {
 		if buf == nil || c.table.entry(parts.block[i]) != 0 {
 			continue
@@ -227,6 +270,18 @@ func (s *Store) tryWriteLayers(op *backend.Op) bool {
 	defer st.mu.RUnlock()
 	if s.versionsOf(volume).shown(st.top()) {
 		return false
+	}
+	if sink, some := s.sinkOf(st, op); some {
+		top, err := s.lockLayer(st.viewOf(op.Chunk, volume), st.top(), noWait)
+		if top == nil || err != nil {
+			return false
+		}
+		if !top.anyData(op.Off, op.Len) {
+			defer top.mu.RUnlock() // so that this stays true
+			c, _ := s.index.lookup(layerID(op.Chunk.ID, sink))
+			return c != nil && c.poison.Load() == nil && s.tryWriteTo(c, op, st)
+		}
+		top.mu.RUnlock()
 	}
 	c, _ := s.index.lookup(layerID(op.Chunk.ID, st.top()))
 	return c != nil && s.tryWriteTo(c, op, st)

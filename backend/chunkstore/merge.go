@@ -1,21 +1,30 @@
 package chunkstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
-// errWritten: the upper layer changed while it was merged into the lower one.
-var errWritten = errors.New("layer changed meanwhile")
+// errUnwatched: the upper layer has left the memory while it was merged into the lower one.
+var errUnwatched = errors.New("layer may have changed meanwhile")
+
+// catchUps is how often a merge copies down before it makes clients wait for the rest.
+const catchUps = 4
 
 // Merge gives back the space of what no snapshot shows any more in a chunk: it makes one layer of two
 // that every snapshot shows both of, or neither. The chunk can be used meanwhile. After a crash, or
 // an error, call it again.
 func (s *Store) Merge(ctx context.Context, volume backend.VolumeID, ref backend.ChunkRef) error {
+	if err := s.use(ctx); err != nil {
+		return err
+	}
+	defer s.gate.RUnlock()
 	s.merging.Lock()
 	defer s.merging.Unlock()
 	st := s.stacks.lookup(ref.ID)
@@ -42,6 +51,9 @@ type merge struct {
 	volume       backend.VolumeID
 	chunk        backend.ChunkRef
 	lower, upper uint32
+	// removed is the file of a layer that was removed. Closing it frees its space, for which no client must wait.
+	removed disk.File
+	buf     []byte
 }
 
 // findPair finds two neighbours that no snapshot tells apart. It forgets layers without a file.
@@ -53,7 +65,7 @@ func (m *merge) findPair(versions *Versions) bool {
 		_, has := m.store.index.age(layerID(m.chunk.ID, version))
 		return has
 	}
-	st.layers = slices.DeleteFunc(slices.Clone(st.layers), func(v uint32) bool { return v != 0 && !hasFile(v) })
+	m.store.setLayers(st, slices.DeleteFunc(slices.Clone(st.layers), func(v uint32) bool { return v != 0 && !hasFile(v) }))
 	for i, upper := range st.layers[1:] {
 		m.lower, m.upper = st.layers[i], upper
 		if hasFile(m.lower) && !versions.apart(m.lower, m.upper) {
@@ -68,116 +80,190 @@ func (m *merge) layer(version uint32) backend.ChunkRef {
 }
 
 func (m *merge) run(ctx context.Context) error {
-	lower, _, err := m.store.Sums(ctx, m.layer(m.lower), m.volume, nil)
-	if err != nil {
-		return err
-	}
-	upper, _, err := m.store.Sums(ctx, m.layer(m.upper), m.volume, nil)
-	if err != nil {
+	defer func() {
+		if m.removed != nil {
+			_ = m.removed.Close() // its content is not needed
+			m.removed = nil
+		}
+	}()
+	lower, err1 := m.blocksOf(m.lower)
+	upper, err2 := m.blocksOf(m.upper)
+	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
 	hidden, kept := 0, 0 // blocks of upper, and those of lower that it does not hide
-	for block := range min(len(lower), len(upper)) {
-		if upper[block] != 0 {
+	for block := range upper {
+		if upper[block] {
 			hidden++
-		} else if lower[block] != 0 {
+		} else if lower[block] {
 			kept++
 		}
 	}
 	if hidden < kept {
-		if err := m.down(ctx); !errors.Is(err, errWritten) {
+		if err := m.down(ctx); !errors.Is(err, errUnwatched) {
 			return err
 		}
 	}
 	return m.up(ctx)
 }
 
+// blocksOf says of each block whether a layer has it.
+func (m *merge) blocksOf(version uint32) ([]bool, error) {
+	has := make([]bool, m.chunk.Size/blockSize)
+	c, err := m.store.lockForRead(m.layer(version), m.volume, 0, m.chunk.Size)
+	if c != nil {
+		defer c.mu.RUnlock()
+		for block := range has {
+			has[block] = c.state != stateAbsent && c.table.entry(block) != 0
+		}
+	}
+	return has, err
+}
+
 // up copies what only the lower layer has into the upper one, which may be written meanwhile, and
 // removes the lower one. If a crash brings that back, it is hidden.
 func (m *merge) up(ctx context.Context) error {
-	if err := m.copy(ctx, m.lower, m.upper, false); err != nil {
-		return err
+	m.stack.mu.Lock()
+	m.stack.rising = true
+	m.stack.mu.Unlock()
+	blocks, err1 := m.blocksOf(m.lower)
+	hidden, err2 := m.blocksOf(m.upper)
+	for block := range blocks {
+		blocks[block] = blocks[block] && !hidden[block]
+	}
+	err := cmp.Or(err1, err2)
+	if err == nil {
+		err = m.copy(ctx, m.lower, m.upper, blocks)
 	}
 	m.stack.mu.Lock()
 	defer m.stack.mu.Unlock()
+	if m.stack.rising = false; err != nil {
+		return err
+	}
 	return m.remove(m.lower)
 }
 
 // down copies the upper layer into the lower one, where it is hidden meanwhile, and removes the upper
-// one.
+// one. What clients write meanwhile is copied again.
 func (m *merge) down(ctx context.Context) error {
 	s := m.store
-	was, gen, err := m.state(m.upper)
+	upper, err := s.open(m.layer(m.upper), s.volumes.get(m.volume))
 	if err != nil {
 		return err
 	}
-	if err := m.copy(ctx, m.upper, m.lower, true); err != nil {
+	upper.swapUncopied(make([]bool, upper.lay.blocks))
+	defer upper.swapUncopied(nil)
+	blocks, err := m.blocksOf(m.upper)
+	if err != nil {
 		return err
 	}
-	m.stack.mu.Lock()
-	defer m.stack.mu.Unlock()
-	if now, newGen, err := m.state(m.upper); err != nil || now != was || newGen != gen {
-		return errors.Join(err, errWritten)
+	for round := 1; ; round++ {
+		if err := m.copy(ctx, m.upper, m.lower, blocks); err != nil {
+			return err
+		}
+		m.stack.mu.Lock()
+		blocks = upper.swapUncopied(make([]bool, upper.lay.blocks))
+		if round == catchUps || !slices.Contains(blocks, true) {
+			defer m.stack.mu.Unlock()
+			return m.finishDown(ctx, blocks)
+		}
+		m.stack.mu.Unlock()
 	}
-	if err := m.remove(m.upper); err != nil || s.opts.planted.mergeForgotten {
+}
+
+// swapUncopied returns the blocks that have changed since the last call, nil if that is not known.
+func (c *chunk) swapUncopied(next []bool) (blocks []bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.gone {
+		blocks, c.uncopied = c.uncopied, next
+	}
+	return blocks
+}
+
+// finishDown copies the last blocks. Caller holds the stack's mu exclusively.
+func (m *merge) finishDown(ctx context.Context, blocks []bool) error {
+	if blocks == nil {
+		return errUnwatched
+	}
+	if slices.Contains(blocks, true) {
+		if err := m.copy(ctx, m.upper, m.lower, blocks); err != nil {
+			return err
+		}
+	}
+	if err := m.remove(m.upper); err != nil || m.store.opts.planted.mergeForgotten {
 		return err
 	}
 	// A crash must not bring the upper layer back over what is written to the lower one from now on.
 	// Both are in one directory, which the next flush of either syncs.
-	return s.withLayer(m.layer(m.lower), m.volume, func(c *chunk) error {
+	return m.store.withLayer(m.layer(m.lower), m.volume, func(c *chunk) error {
 		c.entryDirty = true
 		return nil
 	})
 }
 
-// state tells whether a layer has changed: then either result differs.
-func (m *merge) state(version uint32) (c *chunk, gen uint64, err error) {
-	err = m.store.withLayer(m.layer(version), m.volume, func(found *chunk) error {
-		c, gen = found, found.gen
-		return nil
-	})
-	return c, gen, err
+// copy copies blocks of one layer into another, and makes that durable.
+func (m *merge) copy(ctx context.Context, from, to uint32, blocks []bool) error {
+	s := m.store
+	for first := 0; first < len(blocks); first++ {
+		if !blocks[first] {
+			continue
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		content, err := m.read(from, first, blocks)
+		if err == nil && len(content) > 0 {
+			err = m.put(to, first, content)
+			first += len(content)/blockSize - 1
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if c, _ := s.index.lookup(m.layer(to).ID); c != nil && !s.opts.planted.mergeUnsynced {
+		return s.flushNow(c) // if it is gone from memory, it is durable
+	}
+	return nil
 }
 
-// copy copies the blocks of one layer into another, and makes that durable. Blocks that the other has
-// are replaced, or left alone.
-func (m *merge) copy(ctx context.Context, from, to uint32, replace bool) error {
-	s := m.store
-	blocks := int(m.chunk.Size / blockSize)
-	_, err := s.Blocks(ctx, m.layer(from), m.volume, 0, blocks, nil, false, func(block int, content []byte) error {
-		return m.put(ctx, to, block, content, replace)
-	})
-	if err != nil || s.opts.planted.mergeUnsynced {
-		return err
+// read returns some of the wanted blocks from first on, as far as the layer has them.
+func (m *merge) read(from uint32, first int, wanted []bool) ([]byte, error) {
+	c, err := m.store.lockForRead(m.layer(from), m.volume, 0, m.chunk.Size)
+	if c == nil {
+		return nil, err
 	}
-	c, _, err := m.state(to)
-	if err != nil {
-		return err
+	defer c.mu.RUnlock()
+	end := first
+	for end < min(first+exportStep, len(wanted)) && wanted[end] && c.state != stateAbsent && c.table.entry(end) != 0 {
+		end++
 	}
-	return s.flushNow(c) // if it is gone from memory, it is durable
+	m.buf = slices.Grow(m.buf[:0], (end-first)*blockSize)[:(end-first)*blockSize]
+	_, err = c.read(m.buf, int64(first)*blockSize, mayWait)
+	m.store.countDamage(err)
+	return m.buf, err
 }
 
-func (m *merge) put(ctx context.Context, to uint32, block int, content []byte, replace bool) error {
+// put writes blocks to a layer. The upper one keeps those that it has.
+func (m *merge) put(to uint32, first int, content []byte) error {
 	s := m.store
-	if err := s.use(ctx); err != nil {
-		return err
-	}
-	defer s.gate.RUnlock()
-	op := &backend.Op{Volume: m.volume, Chunk: m.layer(to), Off: int64(block) * blockSize, Len: blockSize}
-	c, err := s.lockOwn(op)
+	c, err := s.lockOwn(&backend.Op{Volume: m.volume, Chunk: m.layer(to), Off: int64(first) * blockSize, Len: int64(len(content))})
 	if err != nil {
 		return err
 	}
 	defer c.mu.Unlock()
 	c.merging = true
 	defer func() { c.merging = false }()
-	switch {
-	case !replace && c.table.entry(block) != 0:
-		return nil
-	case isZero(content):
-		return s.zero(c, op.Off, op.Len, false)
+	for i := 0; i < len(content)/blockSize && err == nil; i++ {
+		switch block, off := content[i*blockSize:][:blockSize], int64(first+i)*blockSize; {
+		case to == m.upper && c.table.entry(first+i) != 0:
+		case isZero(block):
+			err = s.zero(c, off, blockSize, false)
+		default:
+			err = s.write(c, block, off, mayWait)
+		}
 	}
-	return s.write(c, content, op.Off, mayWait)
+	return err
 }
 
 // lockOwn is lockForChange for a change that the store makes itself, whoever has the volume open.
@@ -193,9 +279,16 @@ func (s *Store) lockOwn(op *backend.Op) (*chunk, error) {
 
 // remove removes a layer. Caller holds the stack's mu exclusively.
 func (m *merge) remove(version uint32) error {
-	err := m.store.withLayer(m.layer(version), m.volume, m.store.erase)
+	err := m.store.withLayer(m.layer(version), m.volume, func(c *chunk) error {
+		m.removed, c.file = c.file, nil
+		err := m.store.erase(c)
+		if err != nil {
+			m.removed, c.file = nil, m.removed
+		}
+		return err
+	})
 	if err == nil && version != 0 {
-		m.stack.layers = slices.DeleteFunc(slices.Clone(m.stack.layers), func(v uint32) bool { return v == version })
+		m.store.setLayers(m.stack, slices.DeleteFunc(slices.Clone(m.stack.layers), func(v uint32) bool { return v == version }))
 	}
 	return err
 }

@@ -57,7 +57,7 @@ type plantedBugs struct {
 	skipReconcile  bool
 	closeUnsynced  bool
 	// These concern layers.
-	skipInherited, skipHiding, entriesFirst, mergeUnsynced, mergeForgotten, lateHiding bool
+	skipInherited, skipHiding, entriesFirst, mergeUnsynced, mergeForgotten, lateHiding, sinkShown bool
 }
 
 // DefaultOpenChunks returns half of the files that the process may open, because sockets, logs and

@@ -67,6 +67,9 @@ type stack struct {
 	// layers are the versions of the layers, in ascending order. The first is always 0. A layer
 	// without a file is as good as none.
 	layers []uint32
+	// rising: a layer is being merged into the one above it, and must not change.
+	rising    bool
+	shortcuts shortcuts
 }
 
 // top returns the newest layer. Caller holds mu.

@@ -47,6 +47,8 @@ type Store struct {
 	// tableBytes is the memory for these tables.
 	opened, tables clock
 	tableBytes     atomic.Int64
+	// shortcutBytes is the memory of all shortcuts.
+	shortcutBytes atomic.Int64
 	// dirFailed has the failed sync of each directory.
 	dirFailed [subdirs]atomic.Pointer[poisonError]
 

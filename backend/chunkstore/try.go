@@ -119,7 +119,7 @@ func (s *Store) tryWrite(op *backend.Op) bool {
 	return c != nil && s.tryWriteTo(c, op, nil)
 }
 
-// tryWriteTo writes to c, the newest layer of a stack. Without versions there is none.
+// tryWriteTo writes to c, a layer of a stack. Without versions there is none.
 func (s *Store) tryWriteTo(c *chunk, op *backend.Op, st *stack) bool {
 	c.touch()
 	if !c.mu.TryLock() {
@@ -132,7 +132,8 @@ func (s *Store) tryWriteTo(c *chunk, op *backend.Op, st *stack) bool {
 	if st == nil && s.versionsOf(op.Volume) != nil {
 		return false // the first snapshot came between
 	}
-	if st != nil && len(st.layers) > 1 && c.inheritsPart(op) {
+	// A change that was submitted meanwhile may have looked at c already.
+	if st != nil && len(st.layers) > 1 && (c.inheritsPart(op) || s.hasPending(op.Chunk.ID)) {
 		return false
 	}
 	if err := s.checkChange(c, op); err != nil {
@@ -140,6 +141,9 @@ func (s *Store) tryWriteTo(c *chunk, op *backend.Op, st *stack) bool {
 	}
 	if !c.canChange(op) {
 		return false
+	}
+	if st != nil {
+		st.unlearn(op)
 	}
 	err := s.write(c, op.Data, op.Off, noWait)
 	if err == disk.ErrWouldBlock {

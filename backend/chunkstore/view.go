@@ -14,13 +14,15 @@ import (
 type view struct {
 	chunk  backend.ChunkRef
 	volume backend.VolumeID
+	// layers are the oldest ones of stack.
 	layers []uint32
+	stack  *stack
 }
 
 // viewOf returns what a volume or a snapshot shows of a chunk. Caller holds the stack's mu.
 func (st *stack) viewOf(ref backend.ChunkRef, id backend.VolumeID) view {
 	volume, snapshot := id.Split()
-	v := view{chunk: ref, volume: volume, layers: st.layers}
+	v := view{chunk: ref, volume: volume, layers: st.layers, stack: st}
 	for snapshot != 0 && v.layers[len(v.layers)-1] > snapshot {
 		v.layers = v.layers[:len(v.layers)-1]
 	}
@@ -77,9 +79,14 @@ func (c *chunk) contentAt(off, n int64) (content, int64) {
 // bytes that is so. It returns nil where nothing shows, or zeros.
 func (s *Store) find(v view, off, n int64, how access) (*chunk, int64, error) {
 	for i := len(v.layers) - 1; i >= 0; i-- {
+		var learn bool
+		i, n, learn = v.stack.skip(i, off, n)
 		c, err := s.lockLayer(v, v.layers[i], how)
 		if err != nil {
 			return nil, 0, err
+		}
+		if learn && c != nil {
+			s.learn(v.stack, i, c)
 		}
 		if c == nil {
 			continue

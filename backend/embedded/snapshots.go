@@ -194,9 +194,9 @@ func (m fencingMeta) SegmentsFrom(ctx context.Context, id backend.VolumeID, from
 const (
 	// mergeRetry is the pause after layers could not be merged.
 	mergeRetry = 10 * time.Minute
-	// mergePause is how long the merger rests after each chunk, as a multiple of its work: volumes in
-	// use come first.
-	mergePause = 2
+	// The merger rests after each chunk, for the time of its work divided by mergePause. Most of that
+	// time it has only waited for the disk.
+	mergePause = 4
 )
 
 // mergeLayers gives back the space of removed snapshots until Close.
@@ -238,7 +238,7 @@ func (b *Backend) mergeAll(store *chunkstore.Store) (first error) {
 				if err := store.Merge(b.background, id, chunk); err != nil && first == nil {
 					first = err
 				}
-				if err := b.rest(mergePause * time.Since(began)); err != nil {
+				if err := b.rest(time.Since(began) / mergePause); err != nil {
 					return err
 				}
 			}

@@ -1,0 +1,136 @@
+package chunkstore_test
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+)
+
+// openLayers opens a store that keeps all layers in memory.
+func openLayers(t *testing.T, fs *crashfs.FS, v chunkstore.Versions) *rig {
+	opts := smallOptions()
+	opts.MaxOpenChunks, opts.TableMemory = 1000, 0
+	s, err := chunkstore.Open(fs, storeDir, opts)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = s.Close() })
+	r := &rig{T: t, fs: fs, store: s}
+	r.setVersions(v)
+	return r
+}
+
+func (r *rig) setVersions(v chunkstore.Versions) {
+	if err := r.store.SetVersions(r.Context(), map[backend.VolumeID]chunkstore.Versions{1: v}); err != nil {
+		r.Fatal(err)
+	}
+}
+
+func (r *rig) merge() {
+	if err := r.store.Merge(r.Context(), 1, testChunk); err != nil {
+		r.Error(err)
+	}
+}
+
+// A client overwrites a copied block whenever the merge syncs, and the power fails at each step.
+func TestMergeCatchesUpWithDurableWrites(t *testing.T) {
+	removed := chunkstore.Versions{Head: 2}
+	r, want := openLayers(t, crashfs.New(crashfs.Options{Unit: 4096}), chunkstore.Versions{Head: 1}), content(1, 16*block)
+	r.write(0, want)
+	r.setVersions(chunkstore.Versions{Head: 2, Snapshots: []uint32{1}})
+	r.write(0, want[:block])
+	r.setVersions(removed)
+	r.write(block, want[block:]) // these must not add to the upper layer
+	if err := r.flush(); err != nil {
+		t.Fatal(err)
+	}
+	var writing atomic.Bool
+	writes, seed := 0, uint64(0)
+	cut := func() {
+		seed++
+		openLayers(t, r.fs.Crash(seed), removed).wantContent(0, want)
+	}
+	r.fs.OnCall(func(c crashfs.Call) error {
+		if writing.Load() || c.Op != crashfs.OpSyncData {
+			return nil
+		}
+		if cut(); writes < chunkstore.CatchUps && strings.HasSuffix(c.Path, "0000000000001234") {
+			writing.Store(true)
+			defer writing.Store(false)
+			writes++
+			copy(want, content(100+seed, block))
+			return r.do(backend.OpWrite, 0, want[:block], backend.FlagFUA)
+		}
+		return nil
+	})
+	r.merge()
+	r.fs.OnCall(nil)
+	for range 8 {
+		cut()
+	}
+	if r.wantContent(0, want); writes != chunkstore.CatchUps || r.store.Stats().Chunks != 1 {
+		t.Errorf("%d rounds have left %d files", writes, r.store.Stats().Chunks)
+	}
+}
+
+func TestDeepStacksAreReadRightWhileTheyAreMerged(t *testing.T) {
+	rng, v := rand.New(rand.NewPCG(1, 2)), chunkstore.Versions{Head: 1}
+	r, want := openLayers(t, crashfs.New(crashfs.Options{}), v), map[uint32][]byte{0: make([]byte, 16*block)}
+	var merges sync.WaitGroup
+	defer merges.Wait()
+	for step := range 200 * *schedules {
+		switch n := rng.IntN(10); {
+		case n < 2 && len(v.Snapshots) < 12:
+			want[v.Head] = bytes.Clone(want[0])
+			v.Snapshots, v.Head = append(v.Snapshots, v.Head), v.Head+1
+			r.setVersions(v)
+		case n < 2:
+			i := min(rng.IntN(20), len(v.Snapshots)-1) // often the newest
+			delete(want, v.Snapshots[i])
+			v.Snapshots = slices.Delete(v.Snapshots, i, i+1)
+			r.setVersions(v)
+		case n < 3:
+			merges.Go(r.merge)
+		default:
+			off, data := rng.Int64N(30)*block/2, content(step, (1+rng.IntN(2))*block/2)
+			r.write(off, data)
+			copy(want[0][off:], data)
+		}
+		views := append([]uint32{0}, v.Snapshots...)
+		for _, version := range []uint32{0, views[rng.IntN(len(views))]} {
+			if !bytes.Equal(r.show(t, backend.VolumeID(1).At(version), 16*block), want[version]) {
+				t.Fatalf("step %d: version %d has other data", step, version)
+			}
+		}
+	}
+}
+
+func TestReadSkipsLayersThatLackItsBlock(t *testing.T) {
+	r, _ := layered(t, content(1, block))
+	v := chunkstore.Versions{Head: 2, Snapshots: []uint32{1}}
+	for range 20 {
+		r.write(block, content(2, block))
+		v.Snapshots, v.Head = append(v.Snapshots, v.Head), v.Head+1
+		r.setVersions(v)
+	}
+	r.wantContent(0, content(1, block))
+	r.store.EvictAll()
+	var opens atomic.Int32
+	r.fs.OnCall(func(c crashfs.Call) error {
+		if c.Op == crashfs.OpOpen {
+			opens.Add(1)
+		}
+		return nil
+	})
+	if r.wantContent(0, content(1, block)); opens.Load() > 1 {
+		t.Errorf("it opens %d files", opens.Load())
+	}
+}
