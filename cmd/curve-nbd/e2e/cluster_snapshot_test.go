@@ -15,8 +15,8 @@ import (
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
-// chain writes the numbers 1, 2, 3 and so on, each when the one before is acknowledged, to slots in eight
-// chunks of two volumes in turn. So at any moment the slots have the last numbers, without a gap.
+// chain writes the numbers 1, 2, 3 and so on, each when the one before is acknowledged, to slots in nine
+// chunks of three volumes in turn. So at any moment the slots have the last numbers, without a gap.
 type chain struct {
 	off, length uint64 // in each chunk
 	acked       atomic.Uint64
@@ -24,19 +24,19 @@ type chain struct {
 	longest time.Duration
 }
 
-const chainSlots = 8
+const chainSlots = 9
 
-type volumePair [2]*client.Conn
+type volumeGroup [3]*client.Conn
 
-func (c *chain) slot(in volumePair, n uint64) (*client.Conn, uint64) {
-	return in[n%2], n%chainSlots/2<<24 + c.off
+func (c *chain) slot(in volumeGroup, n uint64) (*client.Conn, uint64) {
+	return in[n%3], n%chainSlots/3<<24 + c.off
 }
 
 func (c *chain) content(n uint64) []byte {
 	return bytes.Repeat(binary.BigEndian.AppendUint64(nil, n), int(c.length/8))
 }
 
-func (c *chain) run(t *testing.T, to volumePair, stop *atomic.Bool) {
+func (c *chain) run(t *testing.T, to volumeGroup, stop *atomic.Bool) {
 	for n := uint64(1); !stop.Load(); n++ {
 		conn, off := c.slot(to, n)
 		began := time.Now()
@@ -50,7 +50,7 @@ func (c *chain) run(t *testing.T, to volumePair, stop *atomic.Bool) {
 }
 
 // moment returns the last number, and fails the test unless the slots are of one moment.
-func (c *chain) moment(t *testing.T, in volumePair) (last uint64) {
+func (c *chain) moment(t *testing.T, in volumeGroup) (last uint64) {
 	t.Helper()
 	var found [chainSlots]uint64
 	got := make([]byte, c.length)
@@ -70,7 +70,7 @@ func (c *chain) moment(t *testing.T, in volumePair) (last uint64) {
 	return last
 }
 
-// cuts makes snapshots of the volumes a and b, which chains write.
+// cuts makes snapshots of the volumes a, b and c, which chains write.
 type cuts struct {
 	g      *gateway
 	chains [3]*chain
@@ -78,9 +78,10 @@ type cuts struct {
 }
 
 func (s *cuts) moments(suffix string) (at [3]uint64) {
-	in := volumePair{s.g.open("a" + suffix), s.g.open("b" + suffix)}
+	in := volumeGroup{s.g.open("a" + suffix), s.g.open("b" + suffix), s.g.open("c" + suffix)}
 	defer in[0].Close()
 	defer in[1].Close()
+	defer in[2].Close()
 	for i, c := range s.chains {
 		at[i] = c.moment(s.g.t, in)
 	}
@@ -96,7 +97,7 @@ func (s *cuts) acked() (at [3]uint64) {
 
 func (s *cuts) create(name string) {
 	before := s.acked()
-	s.g.must("volume", "snapshot", "create", "a"+name, "b"+name, "--control-timeout", patience.String())
+	s.g.must("volume", "snapshot", "create", "a"+name, "b"+name, "c"+name, "--control-timeout", patience.String())
 	after := s.acked()
 	s.made[name] = s.moments(name)
 	for i, at := range s.made[name] {
@@ -112,6 +113,7 @@ func (s *cuts) remove(name string) {
 	}
 	s.g.removeSnapshot("a" + name)
 	s.g.removeSnapshot("b" + name)
+	s.g.removeSnapshot("c" + name)
 	delete(s.made, name)
 }
 
@@ -126,14 +128,14 @@ func (c *cluster) layers() int {
 	return len(files)
 }
 
-// TestClusterSnapshotsAreOneMomentWhileLeadersDie: two gateways have a volume each, and a third one makes and
+// TestClusterSnapshotsAreOneMomentWhileLeadersDie: three gateways have a volume each, and a fourth one makes and
 // reads the snapshots.
 func TestClusterSnapshotsAreOneMomentWhileLeadersDie(t *testing.T) {
 	t.Parallel()
 	c := clusterUp(t, "--copysets", "3")
 	c.awaitHealthy()
-	var volumes volumePair
-	for i, name := range []string{"a", "b"} {
+	var volumes volumeGroup
+	for i, name := range []string{"a", "b", "c"} {
 		g := c.serve("--owner", name)
 		g.must("volume", "create", name, "--size", "64M")
 		volumes[i] = g.open(name)
@@ -158,8 +160,8 @@ func TestClusterSnapshotsAreOneMomentWhileLeadersDie(t *testing.T) {
 		c.must("cluster", "start", victim)
 	}
 	end()
-	if list := mustJSON[[]volumeJSON](s.g, "volume", "snapshot", "list"); len(list) != 2*len(s.made) || c.layers() == 0 {
-		t.Errorf("%d snapshots in %d layers, want %d", len(list), c.layers(), 2*len(s.made))
+	if list := mustJSON[[]volumeJSON](s.g, "volume", "snapshot", "list"); len(list) != 3*len(s.made) || c.layers() == 0 {
+		t.Errorf("%d snapshots in %d layers, want %d", len(list), c.layers(), 3*len(s.made))
 	}
 	du := func() int64 { return mustJSON[volumeJSON](s.g, "volume", "du", "a").AllocatedBytes }
 	withSnapshots := du()
