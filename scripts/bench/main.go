@@ -49,11 +49,11 @@ func main() {
 	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 16384")
 	flag.IntVar(&c.rounds, "rounds", 5, "times that each server runs each workload; default of the set sustained: 1")
 	flag.DurationVar(&c.runtime, "time", 2*time.Second, "length of one run; default of the set sustained: 1m")
-	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file", "which comparisons: memory, file, wide, tls, cluster, sustained, growth, iscsi-memory, iscsi-file")
+	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file", "which comparisons: memory, file, wide, tls, cluster, sustained, growth, snapshots, iscsi-memory, iscsi-file")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
 	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster")
 	flag.StringVar((*string)(&c.oldTLS), "old-tls", "require", "--tls of the cluster of -old")
-	flag.StringVar(&c.workload, "workload", "", "only workloads whose name contains this")
+	flag.StringVar(&c.workload, "workload", "", "only workloads whose name contains this; in the set snapshots some of cut,first,read,clone,rollback,rm")
 	flag.StringVar(&c.server, "server", "", "only servers whose name contains one of these words, divided by commas")
 	flag.StringVar(&c.jsonFile, "json", "", "write every single result to this file too")
 	flag.Parse()
@@ -102,6 +102,11 @@ func run(c config) error {
 			c.sizeMiB, fill = wideMiB, wideFill
 		case "growth":
 			if err := runGrowth(c); err != nil {
+				return err
+			}
+			continue
+		case "snapshots":
+			if err := runSnapshots(c, interrupted); err != nil {
 				return err
 			}
 			continue

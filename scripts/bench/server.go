@@ -119,7 +119,7 @@ func serversOf(set string, c config) ([]*server, error) {
 	case "iscsi-memory", "iscsi-file":
 		return iscsiServers(set, c)
 	}
-	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, growth, iscsi-memory or iscsi-file", set)
+	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, growth, snapshots, iscsi-memory or iscsi-file", set)
 }
 
 func (s *server) start() error {
