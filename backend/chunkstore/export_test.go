@@ -1,6 +1,13 @@
 package chunkstore
 
-import "fmt"
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
 
 // BlockSum is exported for tests.
 var BlockSum = blockSum
@@ -74,3 +81,21 @@ func (s *Store) EvictAll() {
 
 // CatchUps is how often a merge copies while clients go on.
 const CatchUps = catchUps
+
+// MergeDuring begins a merge, and keeps it from the layers of the chunk while the volume goes over to v and
+// writes data at 0.
+func (s *Store) MergeDuring(ref backend.ChunkRef, v Versions, data []byte) error {
+	st, merged := s.stacks.get(ref.ID), make(chan error)
+	st.mu.RLock()
+	go func() { merged <- s.Merge(context.Background(), 1, ref) }()
+	for st.mu.TryRLock() { // until the merge waits for it
+		st.mu.RUnlock()
+		runtime.Gosched()
+	}
+	s.publish(map[backend.VolumeID]Versions{1: v})
+	s.setLayers(st, append(st.layers, v.Head))
+	all := st.viewOf(ref, 1)
+	_, err := s.changeLayer(&backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: all.layer(v.Head), Len: int64(len(data)), Data: data}, all.below())
+	st.mu.RUnlock()
+	return errors.Join(err, <-merged)
+}

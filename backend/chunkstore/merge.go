@@ -32,15 +32,12 @@ func (s *Store) Merge(ctx context.Context, volume backend.VolumeID, ref backend.
 		return nil
 	}
 	m := merge{store: s, stack: st, volume: volume, chunk: ref}
-	for {
-		versions := s.versionsOf(volume)
-		if versions == nil || !m.findPair(versions) {
-			return nil
-		}
+	for m.findPair() {
 		if err := m.run(ctx); err != nil {
 			return fmt.Errorf("merge layers %d and %d of %v: %w", m.lower, m.upper, ref.ID, err)
 		}
 	}
+	return nil
 }
 
 // merge makes one layer of two neighbours. The one with fewer blocks of its own is copied into the
@@ -57,10 +54,15 @@ type merge struct {
 }
 
 // findPair finds two neighbours that no snapshot tells apart. It forgets layers without a file.
-func (m *merge) findPair(versions *Versions) bool {
+func (m *merge) findPair() bool {
 	st := m.stack
 	st.mu.Lock()
 	defer st.mu.Unlock()
+	// Under the lock: older versions would not know the snapshot below a layer that has come since.
+	versions := m.store.versionsOf(m.volume)
+	if versions == nil {
+		return false
+	}
 	hasFile := func(version uint32) bool {
 		_, has := m.store.index.age(layerID(m.chunk.ID, version))
 		return has

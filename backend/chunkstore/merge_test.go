@@ -134,3 +134,12 @@ func TestReadSkipsLayersThatLackItsBlock(t *testing.T) {
 		t.Errorf("it opens %d files", opens.Load())
 	}
 }
+
+func TestMergeKeepsASnapshotThatIsMadeAsItBegins(t *testing.T) {
+	r := openLayers(t, crashfs.New(crashfs.Options{}), chunkstore.Versions{Head: 1})
+	r.write(0, content(1, block))
+	err := r.store.MergeDuring(testChunk, chunkstore.Versions{Head: 2, Snapshots: []uint32{1}}, content(2, block))
+	if err != nil || !bytes.Equal(r.show(t, backend.VolumeID(1).At(1), block), content(1, block)) {
+		t.Errorf("the snapshot has changed (%v)", err)
+	}
+}
