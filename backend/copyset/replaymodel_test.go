@@ -216,39 +216,6 @@ func (m *replayModel) apply(n *modelNode, upTo int) {
 	}
 }
 
-// plant makes a node apply an entry as it would with the fault.
-func (f fault) plant(n *Replica, read func(*backend.Op) error, entry raft.Log) *raft.Log {
-	if f == noFault {
-		return &entry
-	}
-	c, _ := decodeCommand(entry.Data)
-	v, _ := n.layers.versionsOf(testVolume)
-	if f == cutsAnyway && c.kind == kindStep {
-		v.prepared = !v.has(v.newest)
-		n.layers.setVersions(testVolume, v)
-	}
-	if f == lateReverts && c.kind == kindRevert {
-		revert, _ := c.revert()
-		revert.Epoch = max(revert.Epoch, n.volumes.epochOf(testVolume))
-		entry.Data = sealed(encodeRevert(revert), kindRevert, c.count)
-	}
-	if c.kind != kindMove {
-		return &entry
-	}
-	moved, _ := c.move()
-	switch f {
-	case lateMoves:
-		moved.serial = v.serial
-	case copiesLocally:
-		for i, b := range moved.blocks {
-			own, _ := n.readMove(moved.view, chunkRef(moved.chunk), []int{b.Index}, read)
-			moved.blocks[i] = own.blocks[0]
-		}
-	}
-	entry.Data = sealed(moved.encode(), kindMove, c.count)
-	return &entry
-}
-
 func (m *replayModel) commit(data []byte) {
 	m.log = append(m.log, &raft.Log{Index: uint64(len(m.log) + 1), Data: data})
 	m.apply(m.leader, len(m.log))
