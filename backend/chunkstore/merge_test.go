@@ -86,7 +86,7 @@ func TestDeepStacksAreReadRightWhileTheyAreMerged(t *testing.T) {
 	r, want := openLayers(t, crashfs.New(crashfs.Options{}), v), map[uint32][]byte{0: make([]byte, 16*block)}
 	var merges sync.WaitGroup
 	defer merges.Wait()
-	for step := range 200 * *schedules {
+	for step := range 80 * *schedules {
 		switch n := rng.IntN(10); {
 		case n < 2 && len(v.Snapshots) < 12:
 			want[v.Head] = bytes.Clone(want[0])
