@@ -324,3 +324,5 @@ func (w *watcher) await(t testing.TB, what string, ok func(*watcher) bool) {
 		}
 	}
 }
+
+func (*scripted) Revert(context.Context, backend.Revert) error { return nil }
