@@ -5,7 +5,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 
@@ -111,13 +110,14 @@ func TestFullDiskLeavesNoHalfRollback(t *testing.T) {
 	u.do("volume set v --bps 0 --bps-burst 0")
 	u.signal(syscall.SIGKILL)
 	u.wait()
-	u.gateway = serveAt(t, u.control, nil, u.cmd.Args[4:]...)
+	again := launch(t, nil, u.cmd.Args[1:]...) // serveAt would wait until it is healthy
+	again.control, u.gateway = u.control, again
+	u.eventually("it does not answer", func() bool { return u.cli("task", "list").code == 0 })
 	u.expect(exitFailure, "was undone", "task wait "+id)
 	newer.check(u.gateway, "v")
 
-	u.eventually("the next one is not refused", func() bool {
-		return strings.Contains(u.cli("volume", "snapshot", "rollback", "v@old").stderr, "Nothing was changed")
-	})
+	u.eventually("the volume stays open", func() bool { return u.cli("volume", "snapshot", "rollback", "v@old").code != exitBusy })
+	u.expect(exitFailure, "Nothing was changed", "volume snapshot rollback v@old")
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
