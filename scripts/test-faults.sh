@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # The long form of the fault tests: servers killed, stopped, cut off and restarted
-# under load that checks all it reads, for an hour or so. `make test` has the short
+# under load that checks all it reads, for 90 minutes or so. `make test` has the short
 # form of the same tests. RUN narrows it down (go test -run), FAULTS_TIMEOUT bounds
 # it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin" CGO_ENABLED=1 CURVE_REQUIRE_TOOLS=1 CURVE_FAULTS_LONG=1
 
-# Those packages whose tests have a long form.
-mapfile -t packages < <(grep -rl --include='*_test.go' CURVE_FAULTS_LONG . | xargs -rn1 dirname | sort -u)
+# Those packages whose tests have a long form. Backwards, so that the figures of whole clusters come early.
+mapfile -t packages < <(grep -rl --include='*_test.go' CURVE_FAULTS_LONG . | xargs -rn1 dirname | sort -ru)
 if [[ ${#packages[@]} -eq 0 ]]; then
   echo "test-faults.sh: no test has a long form" >&2
   exit 1
