@@ -143,3 +143,19 @@ func TestMergeKeepsASnapshotThatIsMadeAsItBegins(t *testing.T) {
 		t.Errorf("the snapshot has changed (%v)", err)
 	}
 }
+
+func TestReadsFindWhatWasMergedOutOfTheOldestLayer(t *testing.T) {
+	v, want := chunkstore.Versions{Head: 1}, content(1, block)
+	r := openLayers(t, crashfs.New(crashfs.Options{}), v)
+	r.write(0, want)
+	for range 3 {
+		v.Snapshots, v.Head = append(v.Snapshots, v.Head), v.Head+1
+		r.setVersions(v)
+		r.write(block, content(2, 2*block))
+	}
+	r.wantContent(0, want) // from now on, reads skip the upper layers
+	v.Snapshots = v.Snapshots[1:]
+	r.setVersions(v)
+	r.merge()
+	r.wantContent(0, want)
+}

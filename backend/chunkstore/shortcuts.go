@@ -83,7 +83,13 @@ func (st *stack) unlearn(op *backend.Op) {
 // setLayers replaces the layers of a stack. Caller holds its mu exclusively.
 func (s *Store) setLayers(st *stack, layers []uint32) {
 	if !slices.Equal(st.layers, layers) {
-		s.shortcutBytes.Add(-int64(len(st.shortcuts.lacking)))
-		st.layers, st.shortcuts = layers, shortcuts{}
+		st.layers = layers
+		s.dropShortcuts(st)
 	}
+}
+
+// dropShortcuts forgets all that was learnt. Caller holds the stack's mu exclusively.
+func (s *Store) dropShortcuts(st *stack) {
+	s.shortcutBytes.Add(-int64(len(st.shortcuts.lacking)))
+	st.shortcuts = shortcuts{}
 }
