@@ -33,13 +33,19 @@ type rottenRig struct {
 	good   []byte
 }
 
-func newRottenRig(t *testing.T, alsoCrashed ...backend.ServerID) *rottenRig {
+// newMutedRig is a rottenRig before anything is written.
+func newMutedRig(t *testing.T) *rottenRig {
 	t.Parallel()
 	g := &rottenRig{good: pattern(1, 32<<10)}
 	g.mute.Store(everybody)
 	g.rig = buildRig(t, 3, &rig{replicated: true, tune: func(o *Options) {
 		o.Peers, o.Mended = muted{o.Peers, &g.mute}, func() { g.mended.Add(1) }
 	}})
+	return g
+}
+
+func newRottenRig(t *testing.T, alsoCrashed ...backend.ServerID) *rottenRig {
+	g := newMutedRig(t)
 	g.client(1).write(1, 0, g.good)
 	g.awaitAllApplied()
 	g.snapshotAll() // else the log would write the block again
@@ -158,4 +164,18 @@ func TestWhoIsRightAboutAnUnverifiedBlock(t *testing.T) {
 			t.Errorf("%s: %+v, want %s", name, v, c.want)
 		}
 	}
+}
+
+func TestMergeDoesNotSpreadRot(t *testing.T) {
+	g := newMutedRig(t)
+	g.cut(1)
+	g.client(1).write(1, 0, g.good)
+	g.snapshotAll()
+	g.crash(g.members[1], func() { rot(t, layerFile(g.members[1], 2), dataAt+7, 1) })
+	g.letFirstLead()
+	g.must(g.step(backend.StepKeep, 1))
+	g.mergeNow()
+	g.mute.Store(0)
+	g.until("the layer is gone", func() bool { return len(g.leader().replica.Load().layers.shown(1)) == 0 })
+	g.client(2).want(1, 0, g.good)
 }

@@ -135,7 +135,7 @@ func (r *Replica) submitLater(op *backend.Op) {
 	op.Data = bytes.Clone(op.Data)
 	started := r.spawn(func() {
 		r.prop.awaitDelay(op.Volume)
-		err := r.moveHome(op.Volume, op.Chunk, r.lacking(op))
+		err := r.moveHome(op.Volume, op.Chunk, r.lacking(op), r.readAsClient)
 		r.laterBytes.Add(-weight)
 		if err != nil {
 			finish(op, err)

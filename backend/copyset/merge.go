@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/chunkstore"
 )
 
 // When a snapshot is removed, two spans become one. The leader moves the blocks of its other layers to
@@ -44,7 +45,10 @@ func (r *Replica) mergeAll(l *leadership) (failed error) {
 			if !some {
 				break
 			}
-			if err := r.merge(work); err != nil && !errors.Is(err, backend.ErrOverload) {
+			if err := r.merge(work); errors.Is(err, chunkstore.ErrUnverified) {
+				r.mergeDue.Store(true) // more peers may answer at the next look
+				break
+			} else if err != nil && !errors.Is(err, backend.ErrOverload) {
 				failed = err
 				break
 			}
@@ -94,7 +98,7 @@ func (r *Replica) nextMerge(id backend.ChunkID) (work mergeWork, some bool) {
 // merge makes one entry: it moves some blocks, or deletes a layer that has none.
 func (r *Replica) merge(work mergeWork) error {
 	if len(work.blocks) > 0 {
-		return r.moveHome(work.view, work.chunk, work.blocks)
+		return r.moveHome(work.view, work.chunk, work.blocks, r.readConfirmed)
 	}
 	return r.command(r.ctx, kindDelete, 1, work.encodeDelete())
 }
@@ -105,11 +109,11 @@ func (w mergeWork) encodeDelete() []byte {
 }
 
 // moveHome moves as many of the blocks as fit into an entry.
-func (r *Replica) moveHome(view backend.VolumeID, chunk backend.ChunkRef, blocks []int) error {
+func (r *Replica) moveHome(view backend.VolumeID, chunk backend.ChunkRef, blocks []int, read func(*backend.Op) error) error {
 	if len(blocks) == 0 {
 		return nil
 	}
-	m, err := r.readMove(view, chunk, blocks, r.readAsClient)
+	m, err := r.readMove(view, chunk, blocks, read)
 	if err == nil {
 		err = r.command(r.ctx, kindMove, len(m.blocks), m.encode())
 	}
@@ -142,6 +146,20 @@ func (r *Replica) readMove(view backend.VolumeID, chunk backend.ChunkRef, blocks
 		m.blocks = append(m.blocks, b)
 	}
 	return m, nil
+}
+
+// readConfirmed reads one block. It refuses an unverified one that no peer has too, while one that may know better
+// is silent: a move would replace the good copies.
+func (r *Replica) readConfirmed(op *backend.Op) error {
+	volume, upTo := splitView(op.Volume)
+	block := int(op.Off / BlockBytes)
+	file := layerRef(op.Chunk, r.layers.shown(op.Chunk.ID).source(block, upTo))
+	if blocks, _ := r.store.Unverified(r.ctx, file, volume, block, 1); len(blocks) > 0 { // the read repairs damage
+		if v, err := r.confirm(r.ctx, chunkPart{file, volume, block, 1}, askEnough); err != nil || len(v.open) > 0 && !v.complete {
+			return chunkstore.ErrUnverified
+		}
+	}
+	return r.readAsClient(op)
 }
 
 // readAsClient reads under the lease, and repairs what is damaged.
