@@ -317,6 +317,9 @@ func (s *Store) Extents(ctx context.Context, vol backend.VolumeID, ref backend.C
 		return backend.AppendExtent(dst, length, true), nil
 	}
 	defer c.mu.RUnlock()
+	if c.withholdsHole(off, length) {
+		return dst, ErrUnverified
+	}
 	return c.extents(off, length, dst), nil
 }
 

@@ -123,6 +123,17 @@ func (s *Store) withChunk(ctx context.Context, ref backend.ChunkRef, vol backend
 	}
 }
 
+// withholdsHole says whether a hole in the range may be data that has rotten to zeros. Caller holds mu.
+func (c *chunk) withholdsHole(off, length int64) bool {
+	first, last := blocksOf(off, length)
+	for block := first; block <= last && length > 0 && c.withheld.n > 0; block++ {
+		if c.withheld.has(block) && c.table.entry(block) == 0 {
+			return true
+		}
+	}
+	return false
+}
+
 func (c *chunk) distrust(block int) {
 	c.unverified.add(block, c.lay.blocks)
 	c.withheld.add(block, c.lay.blocks)

@@ -2,6 +2,7 @@ package copyset
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -76,6 +77,19 @@ func (n *readQuery) confirm() {
 		return
 	}
 	r.park(n)
+}
+
+// fileExtents appends the extents of a chunk or layer. If it had to confirm holes, it returns errParked instead.
+func (r *Replica) fileExtents(ctx context.Context, vol backend.VolumeID, file backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {
+	dst, err := r.store.Extents(ctx, vol, file, off, length, dst)
+	if !errors.Is(err, chunkstore.ErrUnverified) {
+		return dst, err
+	}
+	in := blocksOf(&backend.Op{Off: off, Len: length})
+	if _, err := r.confirm(ctx, chunkPart{file, vol, in.first, in.last + 1 - in.first}, askEnough); err != nil {
+		return dst, fmt.Errorf("%w: compare %v with its other replicas: %v", backend.ErrIO, file.ID, err)
+	}
+	return dst, errParked
 }
 
 // patience says when to stop waiting for peers.

@@ -179,3 +179,23 @@ func TestMergeDoesNotSpreadRot(t *testing.T) {
 	g.until("the layer is gone", func() bool { return len(g.leader().replica.Load().layers.shown(1)) == 0 })
 	g.client(2).want(1, 0, g.good)
 }
+
+func TestBlockThatRotsToZerosIsNoHole(t *testing.T) {
+	g := newMutedRig(t)
+	c := g.client(1)
+	c.write(1, 0, bytes.Repeat([]byte{0x5a}, BlockBytes)) // which rot turns into zeros
+	g.snapshotAll()
+	g.restart(1) // so that the file has its checksum
+	c.write(1, BlockBytes, g.good)
+	g.snapshotAll()
+	g.crash(g.members[1], func() { rot(t, chunkFile(t, g.members[1], 1), dataAt, BlockBytes) })
+	g.letFirstLead()
+	g.mute.Store(0)
+	g.until("a leader answers", func() bool {
+		got, err := g.leader().replica.Load().Extents(t.Context(), testVolume, chunkRef(1), 0, BlockBytes, nil)
+		if err == nil && got[0].Hole {
+			t.Error("a backup would leave the block out")
+		}
+		return err == nil
+	})
+}

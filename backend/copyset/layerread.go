@@ -115,10 +115,10 @@ func (r *Replica) extents(ctx context.Context, op *backend.Op, dst []backend.Ext
 	volume, _ := op.Volume.Split()
 	s := r.layers.shown(op.Chunk.ID)
 	if len(s) == 0 {
-		return r.store.Extents(ctx, volume, op.Chunk, op.Off, op.Len, dst)
+		return r.fileExtents(ctx, volume, op.Chunk, op.Off, op.Len, dst)
 	}
 	err := r.eachPart(s, op, func(file backend.ChunkRef, p part) (err error) {
-		dst, err = r.store.Extents(ctx, volume, file, p.off, p.length, dst)
+		dst, err = r.fileExtents(ctx, volume, file, p.off, p.length, dst)
 		return err
 	})
 	return dst, err
