@@ -89,13 +89,15 @@ func (s *Server) checkLogs(before map[backend.CopysetID]int) map[backend.Copyset
 	known := s.askConditions(slices.Collect(maps.Keys(suspects)))
 	known[s.ID()] = condition{known: true, full: s.space.full.Load(), free: s.space.free.Load()}
 	for _, r := range suspects {
-		r.LogFull(lacksLogSpace(r.Status().Voters, known))
+		status := r.Status()
+		r.LogFull(lacksLogSpace(status.Voters, known, status.LogFull))
 	}
 	return stalled
 }
 
 // lacksLogSpace says whether a majority is there, but not without a server that has no space left.
-func lacksLogSpace(voters []backend.ServerID, known map[backend.ServerID]condition) bool {
+// Silence alone does not end that: a change that is let through would hang.
+func lacksLogSpace(voters []backend.ServerID, known map[backend.ServerID]condition, was bool) bool {
 	there, able := 0, 0
 	for _, id := range voters {
 		if c := known[id]; c.known {
@@ -105,5 +107,5 @@ func lacksLogSpace(voters []backend.ServerID, known map[backend.ServerID]conditi
 			}
 		}
 	}
-	return 2*there > len(voters) && 2*able <= len(voters)
+	return (was || 2*there > len(voters)) && 2*able <= len(voters)
 }
