@@ -200,3 +200,22 @@ func (m *MDS) settle(tx store.Txn, o backend.ObsoleteRecord) error {
 	v.State, v.Lease, v.Restored = store.VolumePurging, nil, false
 	return store.PutVolume(tx, v)
 }
+
+// recycleAnew gives the volumes in the recycle bin their whole time again: they may have been recovered after the copy.
+func (m *MDS) recycleAnew(ctx context.Context) error {
+	volumes, err := m.recycled(ctx)
+	for i := 0; i < len(volumes) && err == nil; i++ {
+		err = m.db.Update(ctx, func(tx store.Txn) error {
+			v, err := store.GetVolume(tx, volumes[i].ID)
+			if err != nil || v.State != backend.VolumeRecycled {
+				return err
+			}
+			if err := store.DeleteRecycled(tx, v); err != nil {
+				return err
+			}
+			v.RecycledAt = m.now().UnixNano()
+			return errors.Join(store.PutRecycled(tx, v), store.PutVolume(tx, v))
+		})
+	}
+	return err
+}

@@ -56,3 +56,17 @@ func TestAcceptingARestoreCorrectsWhatWasDeletedSince(t *testing.T) {
 		}
 	})
 }
+
+// Somebody may have recovered the volume after the backup.
+func TestRecycledVolumesGetTheirTimeAgainAfterARestore(t *testing.T) {
+	withCutRig(t, func(ctx context.Context, r *cutRig) {
+		r.ok(r.CreateVolume(ctx, backend.VolumeSpec{Name: "wanted", Size: 1 << 30}))
+		r.ok(r.RemoveVolume(ctx, "wanted"))
+		r.restore()
+		time.Sleep(time.Hour)
+		r.is(r.AcceptRestore(ctx), nil)
+		if bin, err := r.Recycled(ctx); err != nil || len(bin) != 1 || time.Since(bin[0].RecycledAt) >= time.Hour {
+			t.Errorf("the recycle bin has %+v, %v", bin, err)
+		}
+	})
+}

@@ -208,6 +208,9 @@ func (m *MDS) AcceptRestore(ctx context.Context) error {
 	if err := m.settleObsolete(ctx, obsolete); err != nil {
 		return err
 	}
+	if err := m.recycleAnew(ctx); err != nil {
+		return err
+	}
 	if err := m.abandonNewer(ctx); err != nil {
 		return err
 	}

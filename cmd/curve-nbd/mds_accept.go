@@ -42,7 +42,7 @@ If newer chunks have the only data of such a clone, --yes frees nothing, and say
 				if err := meta.AcceptRestore(deadline); err != nil {
 					return explainSlowRestore(ctx.Context, meta, err)
 				}
-				fmt.Fprintln(ctx.App.ErrWriter, "accepted: removed volumes are purged again")
+				fmt.Fprintln(ctx.App.ErrWriter, "accepted: removed volumes are purged again, when their time has run once more. See whether `volume recycled` lists one that you had recovered")
 				return nil
 			})
 		},
