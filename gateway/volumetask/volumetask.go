@@ -155,7 +155,7 @@ func (s *Service) rollBack(ctx context.Context, run *task.Run) (any, error) {
 	if err := s.gateway.FinishRollback(ctx, r.Kept, run.Progress); err != nil {
 		return nil, againIfPassing(unfinished(err))
 	}
-	return nil, fmt.Errorf("%w: the rollback was undone, and the volume is as before: free some space, and repeat it", backend.ErrNoSpace)
+	return nil, fmt.Errorf("%w: the rollback was undone, and the volume is as before: remove the snapshot %s, free more space, and repeat it", backend.ErrNoSpace, r.Kept)
 }
 
 func unfinished(err error) error {
