@@ -25,7 +25,7 @@ type Options struct {
 	// Survey asks a chunkserver how it is. With it, an MDS that takes over knows its cluster
 	// before the chunkservers report: see cluster.Cluster.Survey.
 	Survey func(context.Context, backend.ServerID) (backend.Report, error)
-	// Replaced is called if the chunkservers follow another MDS, and this process should end. It must not block.
+	// Replaced is called if the chunkservers follow another MDS, and this process should end.
 	Replaced func(error)
 	// Chunks finds and frees what is newer than restored metadata.
 	Chunks ChunkKeeper

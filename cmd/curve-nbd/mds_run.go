@@ -94,7 +94,13 @@ func openMDS(s *server, opts mds.Options, links *identity.Links, members net.Lis
 		keep = mds.PurgeAtOnce
 	}
 	opts.Chunks, opts.Snapshots = chunks, chunks
-	opts.Replaced = func(err error) { s.report("mds", err) }
+	var member *replicated.Member
+	opened := make(chan struct{})
+	defer close(opened)
+	opts.Replaced = func(why error) {
+		<-opened
+		member.GiveUp(why)
+	}
 	opts.Survey = func(ctx context.Context, id backend.ServerID) (backend.Report, error) {
 		status, err := chunks.ServerStatus(ctx, id)
 		return status.ToBackend(), err
@@ -106,7 +112,7 @@ func openMDS(s *server, opts mds.Options, links *identity.Links, members net.Lis
 		}
 		return m, err
 	}
-	member, err := replicated.Open(s.starting, ctx.String("data-dir"), replicated.Options{
+	member, err = replicated.Open(s.starting, ctx.String("data-dir"), replicated.Options{
 		Address: address, Links: members, Dial: links.Dial(identity.MDS), Join: ctx.StringSlice("join"), Begin: terms.Begin,
 		Failed: func(err error) { s.report("mds", err) }, Metrics: s.metrics, Logger: s.log,
 	})

@@ -41,8 +41,7 @@ func (c *Cluster) WatchRivals(ctx context.Context) error {
 		case since.IsZero():
 			since = c.now()
 		case began.Sub(since) >= rivalFor:
-			return fmt.Errorf("%w: the chunkservers follow another MDS of this cluster: the metadata were restored or rebuilt twice, or while an MDS lived. "+
-				"Start this one on an empty directory, with --join and the address of the other. To go on from this one instead, stop the other first", backend.ErrExists)
+			return fmt.Errorf("%w: the chunkservers follow another MDS of this cluster: the metadata were restored or rebuilt twice, or while an MDS lived", backend.ErrExists)
 		}
 	}
 }

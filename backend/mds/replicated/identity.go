@@ -43,6 +43,9 @@ func (m *Member) identify(ctx context.Context) error {
 	if err := m.raftLog.Damaged()[groupID]; err != nil {
 		return fmt.Errorf("the log of this MDS is damaged, it must not vote any more: %w", err)
 	}
+	if err := m.checkGivenUp(); err != nil {
+		return err
+	}
 	known, err := m.entries.Get(identityKey)
 	switch mark := m.state.Mark(); {
 	case err == nil:

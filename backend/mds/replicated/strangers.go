@@ -2,6 +2,7 @@ package replicated
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -91,4 +92,25 @@ func (m *Member) unused() bool {
 		m.used.Store(true)
 	}
 	return err == nil && copysets == 0
+}
+
+// replacedKey is set in a directory whose cluster has gone on with another group.
+var replacedKey = []byte("replaced")
+
+// GiveUp ends this member for good, since another group leads its cluster. Otherwise it would be restarted
+// until the other is away for a moment, and take its place.
+func (m *Member) GiveUp(why error) {
+	m.fail(errors.Join(m.adviseReplaced(why), m.entries.Set(replacedKey, []byte{1})))
+}
+
+func (m *Member) checkGivenUp() error {
+	if _, err := m.entries.Get(replacedKey); err != nil {
+		return nil
+	}
+	return m.adviseReplaced(fmt.Errorf("%w: the chunkservers were seen to follow another MDS of this cluster", backend.ErrExists))
+}
+
+func (m *Member) adviseReplaced(why error) error {
+	return fmt.Errorf("%w. If that one has all volumes, start this one on a new directory, with --join and its address. "+
+		"To go on from this one instead, stop the other, and use `curve-nbd mds restore %s --data-dir NEW`", why, m.dir)
 }

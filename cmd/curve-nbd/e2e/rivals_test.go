@@ -43,15 +43,19 @@ func TestOfSeveralRestoredMDSOneGoesOn(t *testing.T) {
 	for i := 1; i <= 3; i++ {
 		g.must("mds", "restore", dir("first", 0), "--data-dir", dir("restored", i))
 	}
+	g.must("mds", "restore", dir("first", 0), "--data-dir", dir("early", 1))
 	first = startMDS("first", 0)
 	pg.write(1<<30, 2)
 
 	t.Log("one is started beside an MDS that lives")
-	mustEnd(startMDS("restored", 1))
+	mustEnd(startMDS("early", 1))
 	g.eventually("the cluster has not noticed", func() bool { return g.cli("cluster", "status", "--mds", at[0]).code == 0 })
 
-	t.Log("three are started while it is paused")
+	t.Log("it stays out while the other is paused")
 	first.standStill()
+	mustEnd(startMDS("early", 1))
+
+	t.Log("three more are started")
 	left := []*gateway{startMDS("restored", 1), startMDS("restored", 2), startMDS("restored", 3)}
 	g.eventually("one of them is left", func() bool {
 		left = slices.DeleteFunc(left, func(m *gateway) bool {
