@@ -20,7 +20,8 @@ const VolumeSnapshot VolumeState = "snapshot"
 const VolumeRollingBack VolumeState = "rolling-back"
 
 // ErrRollingBack refuses to open such a volume.
-var ErrRollingBack = fmt.Errorf("%w: it is being rolled back; if `task list` does not show that, repeat `volume snapshot rollback`", ErrBusy)
+var ErrRollingBack = fmt.Errorf("%w: it is being rolled back; if `task list` does not show that, repeat `volume snapshot rollback` "+
+	"without --discard: a new snapshot then keeps what the volume holds now", ErrBusy)
 
 // Snapshots is a Meta whose volumes can have snapshots. Its other methods take the name of a snapshot
 // too, and open it for reading, for any number of openers. A volume cannot be removed or renamed

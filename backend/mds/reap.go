@@ -1,6 +1,7 @@
 package mds
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,7 +24,7 @@ const (
 )
 
 // DropSnapshot removes a snapshot, or only its name while it has clones. It may be repeated. On a cluster,
-// ErrBusy while it is open.
+// ErrBusy while it is open. ErrRollingBack for the last one of a volume in that state.
 func (m *MDS) DropSnapshot(ctx context.Context, id backend.VolumeID) error {
 	if _, version := id.Split(); version == 0 {
 		return fmt.Errorf("%w: write VOLUME@SNAPSHOT", backend.ErrInvalid)
@@ -38,6 +39,11 @@ func (m *MDS) DropSnapshot(ctx context.Context, id backend.VolumeID) error {
 			return err
 		case m.renewals.readers.anyRecent(func(o openKey) bool { return o.volume == id }):
 			return fmt.Errorf("remove snapshot %q: %w: a gateway has it open", s.Info(v).Name, backend.ErrBusy)
+		}
+		if v.RollingBack && s.Named() {
+			if all, err := infosOfSnapshots(tx, v); err != nil || len(all) == 1 { // a rollback needs one to end
+				return fmt.Errorf("remove the last snapshot of %q: %w", v.Name, cmp.Or(err, backend.ErrRollingBack))
+			}
 		}
 		s.Hidden, s.Removed = s.Clones > 0, s.Clones == 0
 		return store.PutSnapshot(tx, s)

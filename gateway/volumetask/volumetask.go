@@ -110,6 +110,17 @@ type rollbackArgs struct {
 	Undoable bool `json:"undoable,omitempty"`
 }
 
+// wayBack says how the volume becomes usable without the rollback.
+func (r rollbackArgs) wayBack() string {
+	switch {
+	case r.Undoable:
+		return "undo this one: `volume snapshot rollback " + r.Kept + "`"
+	case r.Kept != "":
+		return "keep the volume half rolled back: `volume snapshot rollback " + r.Kept + "`"
+	}
+	return "repeat it without --discard, to keep the volume as it is now"
+}
+
 // StartRollback is gateway.BeginRollback, and has a task do the rest. So a rollback that is refused is never
 // done later.
 func (s *Service) StartRollback(ctx context.Context, name string, discard bool) (task.Task, error) {
@@ -143,6 +154,9 @@ func (s *Service) rollBack(ctx context.Context, run *task.Run) (any, error) {
 	}
 	if !undoing {
 		err := s.gateway.FinishRollback(ctx, r.Snapshot, run.Progress)
+		if errors.Is(err, backend.ErrChecksum) { // to repeat it is of no use
+			return nil, fmt.Errorf("%w. Take another snapshot, or %s", unfinished(err), r.wayBack())
+		}
 		if !r.Undoable || !errors.Is(err, backend.ErrNoSpace) {
 			return r.RolledBack, againIfPassing(unfinished(err))
 		}

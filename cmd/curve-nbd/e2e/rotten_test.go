@@ -134,3 +134,32 @@ func TestScrubMendsAChunkThatWasDirtyAtACrash(t *testing.T) {
 		})
 	})
 }
+
+func TestRollbackToADamagedSnapshotHasAWayOut(t *testing.T) {
+	t.Parallel()
+	files, alone := &fleet{t: t, dir: t.TempDir()}, &fleetServer{name: "data"}
+	start := func() *gateway {
+		return serve(t, nil, "--data-dir", files.dataDir(alone), "--nbd-listen", "unix:"+socketDir(t)+"/nbd.sock")
+	}
+	g := start()
+	g.must("volume", "create", "v", "--size", "64M")
+	g.brieflyOpen("v", func(v marked) { v.write(0, 1) })
+	g.must("volume", "snapshot", "create", "v@old")
+	g.brieflyOpen("v", func(v marked) { v.write(0, 2) })
+	g.stop()
+	files.rot(alone, bytes.Repeat([]byte{1}, 4096))
+
+	g = start()
+	fails := func(command, want string) (rest string) {
+		g.eventually(command+" does not say "+want, func() (found bool) { // the last task may still have the volume
+			_, rest, found = strings.Cut(g.cli(strings.Fields(command)...).stderr, want)
+			return found
+		})
+		return rest
+	}
+	fails("volume snapshot rollback v@old --discard", "repeat it without --discard")
+	fails("volume snapshot rm v@old", "last snapshot")
+	advice, _, _ := strings.Cut(fails("volume snapshot rollback v@old", "half rolled back: `"), "`")
+	g.eventually("the advice fails", func() bool { return g.cli(strings.Fields(advice)...).code == 0 })
+	marked{g.open("v"), t}.want(0, 2)
+}
