@@ -178,21 +178,42 @@ func restoreDirectory(ctx *cli.Context, dir, path string) (at time.Time, err err
 		return at, err
 	}
 	defer state.Close()
-	var cluster string
-	err = state.View(ctx.Context, func(tx metastore.Txn) (err error) {
-		cluster, err = metastore.ClusterID(tx)
-		return err
-	})
-	if err == nil {
-		err = checkNoneLives(ctx, cluster, nil)
-	}
-	if err != nil {
+	if err := checkAbandoned(ctx, state); err != nil {
 		return at, err
 	}
 	return info.ModTime(), backup.RestoreCopy(info.ModTime(), path, time.Now(), func(w io.Writer) error {
 		_, err := state.WriteTo(w)
 		return err
 	})
+}
+
+// checkAbandoned is checkNoneLives for a metadata file. It names no MDS, but its chunkservers do.
+func checkAbandoned(ctx *cli.Context, state *metastore.State) error {
+	var cluster string
+	var addresses []string
+	err := state.View(ctx.Context, func(tx metastore.Txn) error {
+		servers, err := metastore.Servers(tx)
+		for _, s := range servers {
+			addresses = append(addresses, s.Address)
+		}
+		if err == nil {
+			cluster, err = metastore.ClusterID(tx)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	links, err := commandLinks(ctx)
+	if err != nil {
+		return err
+	}
+	dial := links.Dial(identity.Chunkserver)
+	copies := remote.FindCopies(ctx.Context, addresses, dial)
+	if err := checkNoneLives(ctx, cluster, copies.MDS); err != nil {
+		return err
+	}
+	return awaitSilence(ctx.Context, ctx.App.ErrWriter, addresses, dial, copies)
 }
 
 // checkNoneLives refuses to restore the metadata of a cluster that has an MDS: there would be two
