@@ -32,6 +32,8 @@ type Cluster struct {
 	// surveyed is closed when a Survey has ended.
 	surveyed  chan struct{}
 	witnesses witnesses
+	// replaced: see checkNotReplaced.
+	replaced atomic.Bool
 
 	mu         sync.Mutex // guards the fields below
 	heartbeats uint64     // received so far

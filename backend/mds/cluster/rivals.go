@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
 // A rival is an MDS of this cluster that leads another group: metadata were restored twice, or beside an MDS that
@@ -19,6 +20,8 @@ const (
 
 // errRival is backend.ErrClosed, so that the caller tries the next MDS.
 var errRival = fmt.Errorf("%w: chunkservers follow another MDS, whose metadata this one lacks", backend.ErrClosed)
+
+var errReplaced = fmt.Errorf("%w: the chunkservers follow another MDS of this cluster, since the metadata were restored or rebuilt", backend.ErrExists)
 
 // WatchRivals asks the chunkservers whom they follow, whenever half of them do not report here. It returns
 // backend.ErrExists when this MDS has to end since more follow another one, and nil when ctx ends.
@@ -36,12 +39,14 @@ func (c *Cluster) WatchRivals(ctx context.Context) error {
 		outvoted := (!since.IsZero() || c.missesHalf()) && c.isOutvoted(ctx)
 		c.witnesses.change(func() { c.witnesses.outvoted = outvoted })
 		switch {
+		case c.replaced.Load():
+			return errReplaced
 		case !outvoted:
 			since = time.Time{}
 		case since.IsZero():
 			since = c.now()
 		case began.Sub(since) >= rivalFor:
-			return fmt.Errorf("%w: the chunkservers follow another MDS of this cluster: the metadata were restored or rebuilt twice, or while an MDS lived", backend.ErrExists)
+			return errReplaced
 		}
 	}
 }
@@ -75,17 +80,51 @@ func (c *Cluster) isOutvoted(ctx context.Context) bool {
 	return false
 }
 
-// checkNoRival returns errRival if a chunkserver follows another MDS than own.
+// checkNoRival returns errRival if old metadata must not go on: a chunkserver follows another MDS than own, or
+// somebody has replaced this one.
 func (c *Cluster) checkNoRival(ctx context.Context, own backend.Progress, seen evidence) error {
+	if c.opts.Survey == nil {
+		return nil
+	}
 	if seen.follows && seen.Writer != own.Writer {
 		return errRival
 	}
-	for writer := range followersIn(c.askServers(ctx)) {
+	answers := c.askServers(ctx)
+	for writer := range followersIn(answers) {
 		if writer != own.Writer {
 			return errRival
 		}
 	}
-	return ctx.Err()
+	if err := ctx.Err(); err != nil || seen.Restores <= own.Restores {
+		return err
+	}
+	return c.checkNotReplaced(ctx, own, answers)
+}
+
+// checkNotReplaced is for metadata from before a restore, whose MDS may only be restarting. They go on if an
+// operator has just chosen them, or if half of the chunkservers have stayed with them.
+func (c *Cluster) checkNotReplaced(ctx context.Context, own backend.Progress, answers map[backend.ServerID]backend.Report) error {
+	var restored *store.Restored
+	err := c.db.View(ctx, func(tx store.Txn) (err error) {
+		restored, err = store.GetRestored(tx)
+		return err
+	})
+	if err != nil || restored != nil && restored.BackupAt != 0 {
+		return err
+	}
+	stayed := 0
+	for _, r := range answers {
+		if r.Metadata.History == own.History {
+			stayed++
+		}
+	}
+	if stayed > 0 && 2*stayed >= len(answers) {
+		return nil
+	}
+	if len(answers) > 0 && c.missesHalf() {
+		c.replaced.Store(true)
+	}
+	return errRival
 }
 
 // followersIn counts the chunkservers of each MDS that lives, by its backend.Progress.Writer.

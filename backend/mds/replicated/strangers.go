@@ -22,10 +22,15 @@ import (
 // missEvery is how often the address of a member without a link is asked who is there.
 const missEvery = 500 * time.Millisecond
 
+// strangerFor is how long a group with a leader bears a restored MDS. If the chunkservers stay with this group,
+// that one ends sooner.
+const strangerFor = 10 * time.Second
+
 // runMissing looks for strangers at the addresses of members that are missing.
 func (m *Member) runMissing() {
 	ticker := time.NewTicker(missEvery)
 	defer ticker.Stop()
+	var strangers onsets
 	for {
 		select {
 		case <-ticker.C:
@@ -40,11 +45,13 @@ func (m *Member) runMissing() {
 			ctx, cancel := context.WithTimeout(m.life, checkPatience)
 			who, err := m.askWho(ctx, address, &pb.WhoRequest{Cluster: m.self.Cluster, Expected: uint32(id)})
 			cancel()
-			if err != nil {
-				continue
+			var replaced error
+			if err == nil {
+				replaced = m.checkReplaced(book, address, who)
 			}
-			if err := m.checkReplaced(book, address, who); err != nil {
-				m.fail(err)
+			strangers.note(id, replaced != nil, time.Now())
+			if leader, _ := m.terms.Known(); replaced != nil && (leader == 0 || time.Since(strangers.of(id)) >= strangerFor) {
+				m.fail(replaced)
 				return
 			}
 		}

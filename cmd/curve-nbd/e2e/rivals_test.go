@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 )
@@ -40,12 +41,22 @@ func TestOfSeveralRestoredMDSOneGoesOn(t *testing.T) {
 		t.Errorf("restore from the directory of an MDS that runs: exit code %d: %s", o.code, o.stderr)
 	}
 	first.stop()
-	for i := 1; i <= 3; i++ {
-		g.must("mds", "restore", dir("first", 0), "--data-dir", dir("restored", i))
+	(&fleet{t: t}).copyDir(dir("first", 0), dir("lost", 0))
+	var restoring sync.WaitGroup // each waits to see that no MDS answers
+	for _, to := range []string{dir("early", 1), dir("restored", 1), dir("restored", 2), dir("restored", 3)} {
+		(&fleet{t: t}).copyDir(dir("first", 0), to+".from")
+		restoring.Go(func() {
+			if o := g.cli("mds", "restore", to+".from", "--data-dir", to); o.code != 0 {
+				t.Error(o.stderr)
+			}
+		})
 	}
-	g.must("mds", "restore", dir("first", 0), "--data-dir", dir("early", 1))
+	restoring.Wait()
 	first = startMDS("first", 0)
 	pg.write(1<<30, 2)
+	if o := g.cli("mds", "restore", dir("lost", 0), "--data-dir", dir("restored", 0)); o.code != exitBusy {
+		t.Errorf("restore beside an MDS that runs: exit code %d: %s", o.code, o.stderr)
+	}
 
 	t.Log("one is started beside an MDS that lives")
 	mustEnd(startMDS("early", 1))
@@ -74,6 +85,11 @@ func TestOfSeveralRestoredMDSOneGoesOn(t *testing.T) {
 	t.Log("it wakes up")
 	first.signal(syscall.SIGCONT)
 	mustEnd(first)
+
+	t.Log("the old one comes back while the new one restarts")
+	left[0].stop()
+	mustEnd(startMDS("lost", 0))
+	launch(t, nil, left[0].cmd.Args[1:]...)
 	pg.write(3<<30, 4)
 	g.stop()
 	pg = marked{serve(t, nil, "--mds", all, "--nbd-listen", "unix:"+socketDir(t)+"/nbd.sock").open("pg"), t}
