@@ -34,6 +34,8 @@ type Cluster struct {
 	witnesses witnesses
 	// replaced: see checkNotReplaced.
 	replaced atomic.Bool
+	// waking is held by checkAfterSilence, so that one heartbeat asks for all.
+	waking sync.Mutex
 
 	mu         sync.Mutex // guards the fields below
 	heartbeats uint64     // received so far

@@ -135,6 +135,9 @@ func (c *Cluster) heartbeat(ctx context.Context, r backend.Report) (backend.Inst
 	if s, ok := known.find(r.Server); !ok || s.UUID != r.UUID {
 		return backend.Instructions{}, fmt.Errorf("%w: no chunkserver has this id and uuid: register again", backend.ErrNotFound)
 	}
+	if err := c.checkAfterSilence(ctx); err != nil {
+		return backend.Instructions{}, err
+	}
 	if err := c.checkAge(ctx, r.Server, evidenceIn(&r)); err != nil {
 		return backend.Instructions{}, err
 	}

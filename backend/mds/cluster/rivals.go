@@ -51,6 +51,17 @@ func (c *Cluster) WatchRivals(ctx context.Context) error {
 	}
 }
 
+// checkAfterSilence asks the chunkservers before the first heartbeat after a silence counts. It may have waited in
+// a socket while this process was paused, and was replaced.
+func (c *Cluster) checkAfterSilence(ctx context.Context) error {
+	c.waking.Lock()
+	defer c.waking.Unlock()
+	if c.opts.Survey != nil && c.witnesses.lapsed(c.now().Add(-c.opts.UnstableAfter)) && c.isOutvoted(ctx) {
+		return errRival
+	}
+	return ctx.Err()
+}
+
 // missesHalf says whether a rival could have as many chunkservers as this MDS.
 func (c *Cluster) missesHalf() bool {
 	all := 0

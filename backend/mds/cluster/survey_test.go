@@ -3,6 +3,7 @@ package cluster_test
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -260,4 +261,30 @@ func TestNothingIsPurgedWithoutWitnesses(t *testing.T) {
 	}
 	beat(t, m, report(server))
 	<-purged.Done()
+}
+
+func TestAHeartbeatThatHasWaitedForAPausedMDSIsNoWitness(t *testing.T) {
+	now := newClock()
+	var answer atomic.Pointer[backend.Report]
+	answer.Store(&backend.Report{})
+	m, err := mds.New(store.NewMemory(), mds.Options{
+		Now: now.Now, Log: quiet, Cluster: &cluster.Options{},
+		Survey: func(context.Context, backend.ServerID) (backend.Report, error) { return *answer.Load(), nil },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	if err := m.AwaitSurvey(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	old := report(registerMany(t, m, 1)[0])
+	beat(t, m, old)
+	gone := old
+	gone.Follows, gone.Metadata = true, backend.Progress{History: "rebuilt", Restores: 1, Writer: 7}
+	answer.Store(&gone)
+	now.advance(time.Minute)
+	if _, err := m.Heartbeat(t.Context(), old); !errors.Is(err, backend.ErrClosed) {
+		t.Errorf("it answers: %v", err)
+	}
 }

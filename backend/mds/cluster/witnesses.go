@@ -99,6 +99,13 @@ func (w *witnesses) expect() {
 	}
 }
 
+// lapsed says that there were witnesses, but none after t.
+func (w *witnesses) lapsed(t time.Time) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return !w.last.IsZero() && !w.last.After(t)
+}
+
 // heardSince counts those that were heard after t.
 func (w *witnesses) heardSince(t time.Time) (n int) {
 	w.mu.Lock()
