@@ -56,6 +56,8 @@ type MDS struct {
 	// firstEpoch is below those of this term, and above all that an earlier MDS may have given out after
 	// the last change that this one knows.
 	firstEpoch backend.Epoch
+	// resumeBy: see ResumeWithin.
+	resumeBy time.Time
 
 	snapshots SnapshotKeeper
 	// cutting has the ids of the volumes of which snapshots are being made.
@@ -121,6 +123,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 		m.running.Go(m.runReaper)
 	}
 	if opts.Survey != nil {
+		m.resumeBy = time.Now().Add(ResumeWithin)
 		m.running.Go(func() {
 			m.Survey(m.background)
 			if err := m.WatchRivals(m.background); err != nil && opts.Replaced != nil {

@@ -168,6 +168,9 @@ func (m *MDS) findNewer(ctx context.Context, r *store.Restored) ([]newer, error)
 	return all, nil
 }
 
+// ResumeWithin is how long after an MDS has begun AcceptRestore waits for gateways to resume their opens.
+const ResumeWithin = 15 * time.Second
+
 // AcceptRestore frees what is newer than the restored metadata, corrects obsolete records, and has volumes
 // purged again. It may be repeated. ErrBusy: see checkFlattened.
 func (m *MDS) AcceptRestore(ctx context.Context) error {
@@ -178,6 +181,14 @@ func (m *MDS) AcceptRestore(ctx context.Context) error {
 	all, err := m.findNewer(ctx, r)
 	if err != nil {
 		return err
+	}
+	if wait := time.Until(m.resumeBy); wait > 0 && len(all) > 0 { // gateways may have these chunks in use
+		select {
+		case <-time.After(wait):
+			return m.AcceptRestore(ctx)
+		case <-ctx.Done():
+			return ctx.Err()
+		}
 	}
 	obsolete, err := m.findObsolete(ctx, all)
 	if err = cmp.Or(err, checkFlattened(obsolete, all)); err != nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/remote"
 )
 
@@ -18,7 +19,8 @@ func mdsAcceptRestoreCommand() *cli.Command {
 		Name:  "accept-restore",
 		Usage: "after a restore: list what is newer than the backup, and free it with --yes",
 		Description: `Restored metadata do not know what was created after the backup. The chunkservers keep
-it, and removed volumes are not purged, until you say that it can go.
+it, and removed volumes are not purged, until you say that it can go. Gateways get back
+what their open volumes use: --yes waits for them until the MDS has run for 15 s.
 
 Volumes and snapshots that were deleted after the backup are listed too, and --yes takes
 them off the lists. A clone that was flattened since is detached from its deleted source.
@@ -39,7 +41,9 @@ If newer chunks have the only data of such a clone, --yes frees nothing, and say
 				if err := show(ctx, newerThan(r)); err != nil || !ctx.Bool("yes") {
 					return err
 				}
-				if err := meta.AcceptRestore(deadline); err != nil {
+				accepting, cancel := context.WithTimeout(ctx.Context, mds.ResumeWithin+ctx.Duration("timeout"))
+				defer cancel()
+				if err := meta.AcceptRestore(accepting); err != nil {
 					return explainSlowRestore(ctx.Context, meta, err)
 				}
 				fmt.Fprintln(ctx.App.ErrWriter, "accepted: removed volumes are purged again, when their time has run once more. See whether `volume recycled` lists one that you had recovered")

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -178,4 +179,25 @@ func TestCommandsBlameTheChunkserversThatAreDown(t *testing.T) {
 	c.must("mds", "restore", backup, "--data-dir", c.Path("mds1"))
 	c.must("cluster", "start", "mds1")
 	says("start the chunkservers", "mds", "accept-restore")
+}
+
+func TestAHastyAcceptWaitsForTheGateways(t *testing.T) {
+	t.Parallel()
+	c := clusterUp(t, "--copysets", "1")
+	g := c.serve()
+	g.must("volume", "create", "pg", "--size", "4G")
+	backup, dir := filepath.Join(t.TempDir(), "backup"), c.Path("mds1")
+	c.must("mds", "backup", backup)
+	pg := marked{g.open("pg"), t}
+	pg.write(1<<30, 2)
+	c.kill("mds1")
+	if err := os.RemoveAll(dir); err != nil {
+		t.Fatal(err)
+	}
+	c.must("mds", "restore", backup, "--data-dir", dir)
+	g.standStill()
+	defer time.AfterFunc(3*time.Second, func() { _ = g.cmd.Process.Signal(syscall.SIGCONT) }).Stop() // the fault itself
+	c.must("cluster", "start", "mds1")
+	c.must("mds", "accept-restore", "--yes")
+	pg.want(1<<30, 2)
 }
