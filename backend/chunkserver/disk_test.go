@@ -26,7 +26,7 @@ func TestHangingDiskLosesItsLeaderships(t *testing.T) {
 				r.write(id, backend.ChunkID(id), 0, 1)
 			}
 			var leader backend.ServerID
-			c.mds.edit(func(m *fakeMDS) { leader = m.leaderOf(1) })
+			c.mds.await(t, "a leader", func(m *fakeMDS) bool { leader = m.leaderOf(1); return leader != 0 })
 			hung := make(chan struct{})
 			unhang := sync.OnceFunc(func() { close(hung) })
 			t.Cleanup(unhang)
@@ -99,7 +99,7 @@ func TestFullDiskRefusesChangesAndRecoversByItself(t *testing.T) {
 		return true
 	})
 	leader := func() (id backend.ServerID) {
-		c.mds.edit(func(m *fakeMDS) { id = m.leaderOf(1) })
+		c.mds.await(t, "a leader", func(m *fakeMDS) bool { id = m.leaderOf(1); return id != 0 })
 		return id
 	}
 	op := r.op(backend.OpWrite, 1, 100, 4096, 4096)
