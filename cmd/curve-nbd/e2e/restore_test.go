@@ -82,7 +82,9 @@ func TestMetadataComeBackFromABackup(t *testing.T) {
 	if o := c.cli("mds", "restore", backup, "--data-dir", filepath.Join(t.TempDir(), "new")); o.code != exitBusy || !strings.Contains(o.stderr, "--join") {
 		t.Errorf("restore beside a living MDS: exit code %d: %s", o.code, o.stderr)
 	}
-	time.Sleep(inForm(0, 10*time.Minute)) // the backup grows old
+	g.must("volume", "set", "busy", "--iops", "50") // other tests want the processors meanwhile
+	time.Sleep(inForm(0, 10*time.Minute))           // the backup grows old
+	g.must("volume", "set", "busy", "--iops", "0")
 
 	c.kill("mds1")
 	if err := os.RemoveAll(dir); err != nil {
