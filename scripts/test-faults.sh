@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The long form of the fault tests: servers killed, stopped, cut off and restarted
-# under load that checks all it reads, for 90 minutes or so. `make test` has the short
+# under load that checks all it reads, for two hours or so. `make test` has the short
 # form of the same tests. RUN narrows it down (go test -run), FAULTS_TIMEOUT bounds
 # it.
 set -euo pipefail
