@@ -130,7 +130,7 @@ func TestLongListsComeInPages(t *testing.T) {
 	leakCheck(t)
 	s := serveMDS(t, store.NewMemory(), "", mds.Options{})
 	t.Cleanup(func() { s.stop(t) })
-	m := dialMeta(t, remote.MetaOptions{}, s.addr)
+	m := dialMeta(t, remote.MetaOptions{CallTimeout: time.Minute, AttemptTimeout: time.Minute}, s.addr) // pages are large
 	const volumes = 8192 + 100
 	for i := range volumes {
 		if _, err := s.mds.CreateVolume(t.Context(), backend.VolumeSpec{Name: fmt.Sprintf("d/%05d", i), Size: 1 << 30}); err != nil {
