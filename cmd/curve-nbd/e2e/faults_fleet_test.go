@@ -61,6 +61,8 @@ type fleetVolumes struct {
 
 type fleetOptions struct {
 	copysets int
+	// chunkSize is that of the volumes whose replicas are compared, 0 for the default.
+	chunkSize int64
 	// streams puts a faults.Streams in front of every chunkserver instead of a TCP
 	// proxy. As that reads the frames, nothing is encrypted.
 	streams bool

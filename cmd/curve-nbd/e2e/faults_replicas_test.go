@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"path/filepath"
 	"testing"
@@ -14,8 +15,9 @@ import (
 
 // storedReplica is the chunks of a chunkserver that does not run.
 type storedReplica struct {
-	name  string
-	store *chunkstore.Store
+	chunkSize int64 // 0 for the default
+	name      string
+	store     *chunkstore.Store
 	// volumes says whose each chunk is.
 	volumes map[backend.ChunkID]backend.VolumeID
 
@@ -30,7 +32,7 @@ func (r *storedReplica) Chunks(ctx context.Context) (map[backend.ChunkID]int64, 
 	ids, err := r.store.ChunkIDs(ctx)
 	chunks := map[backend.ChunkID]int64{}
 	for _, id := range ids {
-		chunks[id] = backend.DefaultChunkSize
+		chunks[id] = cmp.Or(r.chunkSize, backend.DefaultChunkSize)
 	}
 	return chunks, err
 }
@@ -48,7 +50,7 @@ func (r *storedReplica) ReadBlock(ctx context.Context, chunk backend.ChunkID, bl
 
 func (r *storedReplica) load(ctx context.Context, chunk backend.ChunkID) error {
 	r.loaded, r.data = chunk, map[int64][]byte{}
-	ref := backend.ChunkRef{ID: chunk, Size: backend.DefaultChunkSize}
+	ref := backend.ChunkRef{ID: chunk, Size: cmp.Or(r.chunkSize, backend.DefaultChunkSize)}
 	_, err := r.store.Blocks(ctx, ref, r.volumes[chunk], 0, int(ref.Size/chunkstore.BlockSize), nil, true, func(block int, data []byte) error {
 		r.data[int64(block)] = bytes.Clone(data)
 		return nil
@@ -74,7 +76,7 @@ func (f *fleet) compareReplicas() {
 			f.t.Fatal(err)
 		}
 		f.t.Cleanup(func() { store.Close() })
-		replicas = append(replicas, &storedReplica{name: s.name, store: store, volumes: volumes})
+		replicas = append(replicas, &storedReplica{name: s.name, store: store, volumes: volumes, chunkSize: f.o.chunkSize})
 	}
 	c, err := audit.Compare(f.t.Context(), replicas)
 	if err != nil {
