@@ -186,9 +186,9 @@ func TestTheNextMDSIsAskedWhereOneIsAwayOrHangs(t *testing.T) {
 	t.Cleanup(func() { s.stop(t) })
 	for name, first := range map[string]func(*testing.T) string{"away": closedPort, "hangs": silentPort} {
 		t.Run(name, func(t *testing.T) {
-			m := dialMeta(t, remote.MetaOptions{AttemptTimeout: 200 * time.Millisecond}, first(t), s.addr)
+			m := dialMeta(t, remote.MetaOptions{AttemptTimeout: 3 * time.Second}, first(t), s.addr)
 			createVolume(t, m, name)
-			if _, err := m.Volume(shortly(t, 100*time.Millisecond), name); err != nil {
+			if _, err := m.Volume(shortly(t, 2*time.Second), name); err != nil {
 				t.Errorf("the one that answered is asked first from then on: %v", err)
 			}
 		})

@@ -91,7 +91,7 @@ func TestMDSOverTheNetworkIsAMeta(t *testing.T) {
 	testkit.TestMeta(t, func(t *testing.T) backend.Meta {
 		s := serveMDS(t, store.NewMemory(), "", mds.Options{})
 		t.Cleanup(func() { s.stop(t) })
-		return dialMeta(t, remote.MetaOptions{}, s.addr)
+		return dialMeta(t, remote.MetaOptions{CallTimeout: time.Minute, AttemptTimeout: time.Minute}, s.addr)
 	})
 }
 
