@@ -1,6 +1,10 @@
 package backend
 
-import "context"
+import (
+	"context"
+	"fmt"
+	"math"
+)
 
 // MaxSourceDepth bounds the sources that a read of a clone may have to look through.
 const MaxSourceDepth = 8
@@ -8,6 +12,14 @@ const MaxSourceDepth = 8
 // CloneBase is the version of a snapshot that every clone has from its start. It is empty and has no name. So
 // all changes of a clone are in layers, and Layers.Changes tells which blocks the clone has itself.
 const CloneBase = 1
+
+// FromBackup is the Source of a clone whose source is no snapshot, but the backup that SourceName names. Such a
+// clone gets no snapshots until it is detached: they would need the backup for ever.
+const FromBackup VolumeID = math.MaxUint64
+
+// BackupRecord is the key of the record that says how such a clone reaches its backup. Meta deletes it when the
+// clone is detached or purged.
+func BackupRecord(clone VolumeID) string { return fmt.Sprintf("backup/source/%d", uint64(clone)) }
 
 // Clones is a Meta whose volumes can begin as a snapshot of another one, their source. The chunks of a clone
 // have only what has changed: whoever opens it must read the rest from the source.
@@ -17,6 +29,9 @@ type Clones interface {
 	// CloneVolume creates a volume with the size, geometry and content of a snapshot. ErrNotFound,
 	// ErrExists, ErrInvalid beyond MaxSourceDepth.
 	CloneVolume(ctx context.Context, snapshot VolumeID, name string) (VolumeInfo, error)
+	// CloneBackup creates a volume whose source is FromBackup, and in the same step its BackupRecord with the
+	// data access. spec.QoS is ignored. ErrExists, ErrInvalid.
+	CloneBackup(ctx context.Context, spec VolumeSpec, backup string, access []byte) (VolumeInfo, error)
 	// Source describes the snapshot that VolumeInfo.Source names, also if it was removed. It can be read
 	// under its Epoch, without a lease. ErrNotFound.
 	Source(ctx context.Context, snapshot VolumeID) (VolumeInfo, error)

@@ -17,6 +17,14 @@ func (m fencingMeta) CloneVolume(ctx context.Context, snapshot backend.VolumeID,
 	return m.MDS.CloneVolume(ctx, snapshot, name)
 }
 
+// CloneBackup implements backend.Clones.
+func (m fencingMeta) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
+	if m.b.ReadOnly() {
+		return backend.VolumeInfo{}, fmt.Errorf("restore: the disk is %w", backend.ErrReadOnly)
+	}
+	return m.MDS.CloneBackup(ctx, spec, backup, access)
+}
+
 // announceClone tells the chunk store of a new clone, whose changes must go to layers.
 func (b *Backend) announceClone(ctx context.Context, v backend.VolumeInfo) error {
 	if v.Source == 0 {

@@ -70,6 +70,10 @@ func adoptOrigin(tx store.Txn, v *store.Volume, r backend.Resumption) error {
 		v.Origin.FlatFrom = v.Version
 		return nil
 	}
+	if r.Opened.Source == backend.FromBackup { // without its record, until somebody repeats the restore
+		v.Origin.Source = backend.FromBackup
+		return nil
+	}
 	of, source, err := readySnapshot(tx, r.Opened.Source)
 	switch {
 	case errors.Is(err, backend.ErrNotFound):

@@ -98,6 +98,37 @@ func TestOpensBringBackTheirNames(t *testing.T) {
 	})
 }
 
+func TestRecordOfABackupLivesAsLongAsItsCloneNeedsIt(t *testing.T) {
+	withCutRig(t, func(ctx context.Context, r *cutRig) {
+		hasRecord := func(v backend.VolumeInfo) bool {
+			record, err := r.Record(ctx, backend.BackupRecord(v.ID))
+			return err == nil && string(record.Data) == "secret"
+		}
+		for _, name := range []string{"done", "purged"} {
+			r.ok(r.CloneBackup(ctx, backend.VolumeSpec{Name: name, Size: 1 << 20}, "v/1", []byte("secret")))
+		}
+		done, purged := r.info("done"), r.info("purged")
+		r.is(r.cut(ctx, "done@a"), backend.ErrBusy)
+		r.ok(r.RemoveVolume(ctx, "purged"))
+		if !hasRecord(done) || !hasRecord(purged) {
+			t.Fatal("a record is missing")
+		}
+		lease, err := r.OpenVolume(ctx, "done", "gateway", backend.OpenExclusive)
+		r.is(errors.Join(err, r.DetachSource(ctx, done.ID, lease.Epoch)), nil)
+		r.ok(r.PurgeVolume(ctx, purged.ID))
+		r.is(r.PurgeDone(ctx, purged.ID), nil)
+		if hasRecord(done) || hasRecord(purged) {
+			t.Error("a secret is kept")
+		}
+
+		r.restore()
+		done.ID, done.Name = 50, "late"
+		if r.is(r.resume(done), nil); r.info("late").Source != backend.FromBackup {
+			t.Error("an open that is newer than the metadata has lost its backup")
+		}
+	})
+}
+
 func TestOpensOfClonesSayWhichSourceTheyNeed(t *testing.T) {
 	withCutRig(t, func(ctx context.Context, r *cutRig) {
 		r.is(r.cut(ctx, "pg@a"), nil)

@@ -18,6 +18,42 @@ import (
 
 // CloneVolume implements backend.Clones.
 func (m *MDS) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
+	return m.createClone(ctx, name, func(tx store.Txn, v *store.Volume) error {
+		source, err := retainSource(tx, snapshot)
+		v.Size, v.Geometry, v.Origin = source.Size, source.Geometry, &store.Origin{Source: snapshot, Name: source.Name}
+		return err
+	})
+}
+
+// maxBackupName has room for the name of a volume, and the id of one of its backups.
+const maxBackupName = 512
+
+// CloneBackup implements backend.Clones.
+func (m *MDS) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
+	geometry := spec.Geometry.WithDefaults()
+	err := geometry.Validate()
+	if err == nil {
+		err = store.CheckSize(spec.Size, geometry)
+	}
+	if len(backup) > maxBackupName || len(access) > backend.MaxRecordData {
+		err = fmt.Errorf("%w: the name of the backup, or that of its place, is too long", backend.ErrInvalid)
+	}
+	if err != nil {
+		return backend.VolumeInfo{}, fmt.Errorf("create clone %.80q: %w", spec.Name, err)
+	}
+	return m.createClone(ctx, spec.Name, func(tx store.Txn, v *store.Volume) error {
+		v.Size, v.Geometry, v.Origin = spec.Size, geometry, &store.Origin{Source: backend.FromBackup, Name: backup}
+		if m.snapshots == nil { // on one machine, these may be the first layers
+			if err := store.ClaimForSnapshots(tx); err != nil {
+				return err
+			}
+		}
+		return cmp.Or(checkAccepted(tx), replaceBackupRecord(tx, v.ID, &backend.Record{Data: access}))
+	})
+}
+
+// createClone has describe give a new volume its size, geometry and origin.
+func (m *MDS) createClone(ctx context.Context, name string, describe func(store.Txn, *store.Volume) error) (backend.VolumeInfo, error) {
 	name, err := store.CleanName(name)
 	if err == nil {
 		err = m.AwaitWitnesses(ctx) // it may find that ids have to be skipped
@@ -29,18 +65,13 @@ func (m *MDS) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name s
 		return backend.VolumeInfo{}, err
 	}
 	info, err := m.updateVolumeOnce(ctx, store.CreateRequest, func(tx store.Txn) (*store.Volume, error) {
-		source, err := retainSource(tx, snapshot)
-		if err != nil {
-			return nil, err
-		}
 		id, err := store.VolumeIDs.Take(tx, 1)
 		if err != nil {
 			return nil, err
 		}
-		v := &store.Volume{
-			ID: backend.VolumeID(id), Name: name, Size: source.Size, Geometry: source.Geometry,
-			State: backend.VolumeActive, CreatedAt: m.now().UnixNano(),
-			Version: backend.CloneBase + 1, Origin: &store.Origin{Source: snapshot, Name: source.Name},
+		v := &store.Volume{ID: backend.VolumeID(id), Name: name, State: backend.VolumeActive, CreatedAt: m.now().UnixNano(), Version: backend.CloneBase + 1}
+		if err := describe(tx, v); err != nil {
+			return nil, err
 		}
 		if err := link(tx, name, v.ID); err != nil {
 			return nil, err
@@ -51,6 +82,22 @@ func (m *MDS) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name s
 		return info, fmt.Errorf("create clone %q: %w", name, err)
 	}
 	return info, nil
+}
+
+// replaceBackupRecord stores the data of next as the backend.BackupRecord of a clone; nil deletes the record.
+func replaceBackupRecord(tx store.Txn, clone backend.VolumeID, next *backend.Record) error {
+	old, err := store.GetRecord(tx, backend.BackupRecord(clone))
+	if err != nil || old.Version == 0 && next == nil { // restored metadata may lack it
+		return err
+	}
+	version, err := store.RecordVersions.Take(tx, 1)
+	if err != nil {
+		return err
+	}
+	if next != nil {
+		next.Key, next.Version = old.Key, version
+	}
+	return store.ReplaceRecord(tx, old, next)
 }
 
 // checkPatience is how long a new clone waits for a chunkserver to say what it knows.
@@ -116,6 +163,9 @@ func checkDepth(tx store.Txn, source backend.VolumeInfo) error {
 
 // Source implements backend.Clones.
 func (m *MDS) Source(ctx context.Context, snapshot backend.VolumeID) (info backend.VolumeInfo, err error) {
+	if snapshot == backend.FromBackup { // only an older gateway asks for that
+		return info, fmt.Errorf("%w: this gateway cannot read from a backup: upgrade it, or wait until the restore is done", backend.ErrNotSupported)
+	}
 	err = m.db.View(ctx, func(tx store.Txn) error {
 		v, s, err := readySnapshot(tx, snapshot)
 		if err == nil {
@@ -175,6 +225,9 @@ func releaseUnusedSource(tx store.Txn, v *store.Volume) error {
 func releaseSource(tx store.Txn, clone *store.Volume) error {
 	if clone.Origin == nil || clone.Origin.Source == 0 {
 		return nil
+	}
+	if clone.Origin.Source == backend.FromBackup {
+		return replaceBackupRecord(tx, clone.ID, nil)
 	}
 	v, s, err := store.GetSnapshot(tx, clone.Origin.Source)
 	if err != nil {

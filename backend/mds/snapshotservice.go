@@ -43,6 +43,11 @@ func (s *metaService) CloneVolume(ctx context.Context, r *pb.CloneVolumeRequest)
 	return reply(pb.VolumeOf)(s.mds.CloneVolume(ctx, backend.VolumeID(r.GetSnapshot()), string(r.GetName())))
 }
 
+func (s *metaService) CloneBackup(ctx context.Context, r *pb.CloneBackupRequest) (*pb.Volume, error) {
+	spec := backend.VolumeSpec{Name: string(r.GetName()), Size: r.GetSizeBytes(), Geometry: r.GetGeometry().ToBackend()}
+	return reply(pb.VolumeOf)(s.mds.CloneBackup(ctx, spec, string(r.GetBackup()), r.GetAccess()))
+}
+
 func (s *metaService) GetSource(ctx context.Context, r *pb.GetSourceRequest) (*pb.Volume, error) {
 	v, err := s.mds.Source(ctx, backend.VolumeID(r.GetSnapshot()))
 	if err != nil {

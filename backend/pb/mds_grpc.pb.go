@@ -44,6 +44,7 @@ const (
 	Meta_DropSnapshot_FullMethodName    = "/curve.nbd.mds.v1.Meta/DropSnapshot"
 	Meta_MarkRollback_FullMethodName    = "/curve.nbd.mds.v1.Meta/MarkRollback"
 	Meta_CloneVolume_FullMethodName     = "/curve.nbd.mds.v1.Meta/CloneVolume"
+	Meta_CloneBackup_FullMethodName     = "/curve.nbd.mds.v1.Meta/CloneBackup"
 	Meta_GetSource_FullMethodName       = "/curve.nbd.mds.v1.Meta/GetSource"
 	Meta_DetachSource_FullMethodName    = "/curve.nbd.mds.v1.Meta/DetachSource"
 	Meta_ListRecycled_FullMethodName    = "/curve.nbd.mds.v1.Meta/ListRecycled"
@@ -86,6 +87,8 @@ type MetaClient interface {
 	// MarkRollback may be sent again.
 	MarkRollback(ctx context.Context, in *MarkRollbackRequest, opts ...grpc.CallOption) (*MarkRollbackReply, error)
 	CloneVolume(ctx context.Context, in *CloneVolumeRequest, opts ...grpc.CallOption) (*Volume, error)
+	// CloneBackup creates a volume that reads from a backup what it does not have yet.
+	CloneBackup(ctx context.Context, in *CloneBackupRequest, opts ...grpc.CallOption) (*Volume, error)
 	// GetSource describes the source of a clone, also one that has lost its name.
 	GetSource(ctx context.Context, in *GetSourceRequest, opts ...grpc.CallOption) (*Volume, error)
 	// DetachSource may be sent again.
@@ -236,6 +239,16 @@ func (c *metaClient) CloneVolume(ctx context.Context, in *CloneVolumeRequest, op
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Volume)
 	err := c.cc.Invoke(ctx, Meta_CloneVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) CloneBackup(ctx context.Context, in *CloneBackupRequest, opts ...grpc.CallOption) (*Volume, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Volume)
+	err := c.cc.Invoke(ctx, Meta_CloneBackup_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -462,6 +475,8 @@ type MetaServer interface {
 	// MarkRollback may be sent again.
 	MarkRollback(context.Context, *MarkRollbackRequest) (*MarkRollbackReply, error)
 	CloneVolume(context.Context, *CloneVolumeRequest) (*Volume, error)
+	// CloneBackup creates a volume that reads from a backup what it does not have yet.
+	CloneBackup(context.Context, *CloneBackupRequest) (*Volume, error)
 	// GetSource describes the source of a clone, also one that has lost its name.
 	GetSource(context.Context, *GetSourceRequest) (*Volume, error)
 	// DetachSource may be sent again.
@@ -533,6 +548,9 @@ func (UnimplementedMetaServer) MarkRollback(context.Context, *MarkRollbackReques
 }
 func (UnimplementedMetaServer) CloneVolume(context.Context, *CloneVolumeRequest) (*Volume, error) {
 	return nil, status.Error(codes.Unimplemented, "method CloneVolume not implemented")
+}
+func (UnimplementedMetaServer) CloneBackup(context.Context, *CloneBackupRequest) (*Volume, error) {
+	return nil, status.Error(codes.Unimplemented, "method CloneBackup not implemented")
 }
 func (UnimplementedMetaServer) GetSource(context.Context, *GetSourceRequest) (*Volume, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetSource not implemented")
@@ -827,6 +845,24 @@ func _Meta_CloneVolume_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MetaServer).CloneVolume(ctx, req.(*CloneVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_CloneBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CloneBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).CloneBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_CloneBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).CloneBackup(ctx, req.(*CloneBackupRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1245,6 +1281,10 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CloneVolume",
 			Handler:    _Meta_CloneVolume_Handler,
+		},
+		{
+			MethodName: "CloneBackup",
+			Handler:    _Meta_CloneBackup_Handler,
 		},
 		{
 			MethodName: "GetSource",

@@ -15,6 +15,14 @@ func (m *Meta) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name 
 	return askVolume(ctx, m, pb.MetaClient.CloneVolume, &pb.CloneVolumeRequest{RequestId: newRequestID(), Snapshot: uint64(snapshot), Name: []byte(name)})
 }
 
+// CloneBackup implements backend.Clones.
+func (m *Meta) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
+	return askVolume(ctx, m, pb.MetaClient.CloneBackup, &pb.CloneBackupRequest{
+		RequestId: newRequestID(), Name: []byte(spec.Name), SizeBytes: spec.Size, Geometry: pb.GeometryOf(spec.Geometry),
+		Backup: []byte(backup), Access: access,
+	})
+}
+
 // Source implements backend.Clones.
 func (m *Meta) Source(ctx context.Context, snapshot backend.VolumeID) (backend.VolumeInfo, error) {
 	return askVolume(ctx, m, pb.MetaClient.GetSource, &pb.GetSourceRequest{Snapshot: uint64(snapshot)})

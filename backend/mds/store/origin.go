@@ -8,7 +8,7 @@ import (
 
 // Origin is what is stored about the source of a clone.
 type Origin struct {
-	// Source counts this volume among its Clones. It is 0 once no version needs it.
+	// Source counts this volume among its Clones, unless it is backend.FromBackup. It is 0 once no version needs it.
 	Source backend.VolumeID `json:"source,omitempty"`
 	// Name is what the source was called when it was cloned.
 	Name string `json:"name"`
@@ -26,7 +26,7 @@ func (o *Origin) SourceOf(version uint32) (source backend.VolumeID, name string)
 
 // check rules out circles: a source is older than its clone.
 func (o *Origin) check(clone backend.VolumeID) error {
-	if o == nil || o.Source == 0 && o.FlatFrom != 0 {
+	if o == nil || o.Source == 0 && o.FlatFrom != 0 || o.Source == backend.FromBackup {
 		return nil
 	}
 	if volume, version := o.Source.Split(); volume == 0 || volume >= clone || version == 0 {
