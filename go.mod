@@ -12,6 +12,7 @@ require (
 	github.com/google/renameio/v2 v2.0.0
 	github.com/gostor/gotgt v0.2.2
 	github.com/hashicorp/go-hclog v1.6.3
+	github.com/hashicorp/golang-lru/v2 v2.0.7
 	github.com/hashicorp/raft v1.8.0
 	github.com/jedib0t/go-pretty/v6 v6.8.3
 	github.com/johannesboyne/gofakes3 v1.2.0

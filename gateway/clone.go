@@ -37,6 +37,15 @@ func (g *Gateway) CloneVolume(ctx context.Context, source, name string) (backend
 	return v, err
 }
 
+// CloneBackup is that of backend.Clones.
+func (g *Gateway) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
+	meta, ok := g.meta.(backend.Clones)
+	if !ok {
+		return backend.VolumeInfo{}, fmt.Errorf("%w: the volumes of this gateway cannot read from a backup: leave --lazy out", backend.ErrNotSupported)
+	}
+	return meta.CloneBackup(ctx, spec, backup, access)
+}
+
 // clonePresent clones a new snapshot, and removes that: so it lives as long as the clone needs it.
 func (g *Gateway) clonePresent(ctx context.Context, source, name string) (backend.VolumeInfo, error) {
 	snapshot := source + "@clone-" + time.Now().UTC().Format("20060102-150405.000000")
@@ -60,10 +69,11 @@ func (e *ElsewhereError) Error() string { return fmt.Sprintf("%q has the volume 
 // Unwrap makes errors.Is(err, backend.ErrBusy) hold.
 func (e *ElsewhereError) Unwrap() error { return backend.ErrBusy }
 
-// Flatten tries once to make a clone independent of its source. It never keeps a client from the volume: if
+// Flatten tries once to make a clone independent of its source, by a call of Volume.Flatten or
+// Volume.FillFromBackup, which may outlast it if ctx ends. It never keeps a client from the volume: if
 // that is opened or closed meanwhile, Flatten fails with ErrStaleEpoch, ErrClosed or ErrBusy, and the next
 // call goes on from there. *ElsewhereError.
-func (g *Gateway) Flatten(ctx context.Context, clone backend.VolumeInfo, progress volume.Progress) (err error) {
+func (g *Gateway) Flatten(ctx context.Context, clone backend.VolumeInfo, flatten func(*volume.Volume) error) (err error) {
 	if g.opts.ReadOnly || g.readOnly() {
 		return fmt.Errorf("flatten: this gateway is %w", backend.ErrReadOnly)
 	}
@@ -82,7 +92,7 @@ func (g *Gateway) Flatten(ctx context.Context, clone backend.VolumeInfo, progres
 	}
 	// Changes that wait for a leader end only when the volume is closed.
 	ended := make(chan error, 1)
-	go func() { ended <- v.Flatten(ctx, progress) }()
+	go func() { ended <- flatten(v) }()
 	select {
 	case err = <-ended:
 		return err

@@ -59,6 +59,8 @@ func (g *Gateway) options(mode backend.OpenMode) volume.Options {
 		Log:         g.log,
 		Deadline:    g.opts.Deadline,
 		TryTimeout:  g.opts.TryTimeout,
+		Backup:      g.opts.Backup,
+		ReadOnly:    g.opts.ReadOnly,
 	}
 }
 

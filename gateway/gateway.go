@@ -34,6 +34,8 @@ type Options struct {
 	Deadline, TryTimeout time.Duration
 	// Disk of the volumes; nil where it is not one of this machine.
 	Disk Disk
+	// Backup is that of volume.Options.
+	Backup func(backend.VolumeInfo) volume.Backup
 	// Troubles returns those that the gateway cannot see by itself; nil for none.
 	Troubles func() []backend.Trouble
 	// Version, DataDir and ClusterTLS are shown by Status.

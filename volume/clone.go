@@ -20,9 +20,10 @@ import (
 // Fills and such changes lock their blocks, so that no fill lands on newer data. Requests for the clone's own
 // blocks take the usual way.
 type clone struct {
-	volume, source *Volume
-	owned          ownedBlocks
-	locks          rangeLocks
+	volume *Volume
+	source source
+	owned  ownedBlocks
+	locks  rangeLocks
 
 	// flat: the clone has all data of the source, and no new request looks at that.
 	flat atomic.Bool
@@ -30,26 +31,44 @@ type clone struct {
 	users sync.RWMutex
 }
 
+// source is what a clone reads from: a snapshot, which is a Volume, or a backup. The methods are those of Volume.
+type source interface {
+	Size() int64
+	Try(r *Request) bool
+	Submit(r *Request)
+	Extents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error)
+	Stalls() []Stall
+	allocatedRun(off, end int64) (to int64, allocated bool)
+	giveUp(err error)
+	stop()
+}
+
 const blockSize = backend.ChecksumBlock
 
 // openClone opens the source of v, and so the source of that.
 func (v *Volume) openClone(ctx context.Context, info backend.VolumeInfo, o Options) (*clone, error) {
 	meta, ok := v.meta.(backend.Clones)
-	if !ok {
+	if !ok || info.Source == backend.FromBackup && o.Backup == nil {
 		return nil, fmt.Errorf("%w: %q is a clone", backend.ErrNotSupported, v.name)
 	}
 	c := &clone{volume: v, owned: ownedBlocks{volume: v}}
+	if info.Source == backend.FromBackup {
+		c.source = newBackupSource(c, info, o)
+		return c, nil
+	}
+	var snapshot *Volume
 	of, err := meta.Source(ctx, info.Source)
 	if err == nil {
 		of.QoS = backend.QoS{} // the limits of the clone count
-		c.source, err = newVolume(ctx, v.meta, v.chunks, backend.Lease{Volume: of, Epoch: of.Epoch, Session: 1}, o)
+		snapshot, err = newVolume(ctx, v.meta, v.chunks, backend.Lease{Volume: of, Epoch: of.Epoch, Session: 1}, o)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open %q, the source of %q: %w", info.SourceName, v.name, err)
 	}
-	c.source.isSource = true
-	c.source.claimed()
-	c.source.start()
+	snapshot.isSource = true
+	snapshot.claimed()
+	snapshot.start()
+	c.source = snapshot
 	return c, nil
 }
 
@@ -212,15 +231,24 @@ func (c *clone) fill(r *Request, off, end int64) error {
 		if err := all.wait(); err != nil {
 			return err
 		}
-		if isZero(data) {
-			continue
-		}
-		c.volume.submitPart(all.add(backend.OpWrite, from, to-from, data))
-		if err := all.wait(); err != nil {
+		if err := c.put(r, data, from); err != nil {
 			return err
 		}
-		c.owned.add(from, to)
 	}
+	return nil
+}
+
+// put is the second half of fill: it writes what the source has in blocks that are not the clone's own.
+func (c *clone) put(r *Request, data []byte, off int64) error {
+	if isZero(data) {
+		return nil
+	}
+	all := parts{of: r}
+	c.volume.submitPart(all.add(backend.OpWrite, off, int64(len(data)), data))
+	if err := all.wait(); err != nil {
+		return err
+	}
+	c.owned.add(off, off+int64(len(data)))
 	return nil
 }
 

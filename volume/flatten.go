@@ -10,6 +10,13 @@ import (
 // Flatten copies to a clone what it still reads from its source, and detaches it from that. The volume may be
 // in use. After an error, another call copies only what is left. Other volumes need nothing.
 func (v *Volume) Flatten(ctx context.Context, progress Progress) error {
+	return v.detachAfter(ctx, func(c *clone) error {
+		return bulk{size: c.source.Size(), list: c.listSource, work: c.fillPiece}.run(ctx, progress)
+	})
+}
+
+// detachAfter detaches a clone from its source, once fill has copied all of that.
+func (v *Volume) detachAfter(ctx context.Context, fill func(*clone) error) error {
 	c := v.clone
 	if _, snapshot := v.id.Split(); snapshot != 0 || v.follows {
 		return fmt.Errorf("flatten %q: it is %w here", v.name, backend.ErrReadOnly)
@@ -18,7 +25,7 @@ func (v *Volume) Flatten(ctx context.Context, progress Progress) error {
 		return err
 	}
 	if c.enter() {
-		err := bulk{size: c.source.Size(), list: c.listSource, work: c.fillPiece}.run(ctx, progress)
+		err := fill(c)
 		c.exit()
 		if err != nil {
 			return err

@@ -25,6 +25,10 @@ type Options struct {
 	// Stats receives the latencies of the stages; nil for none.
 	Stats *Stats
 	Log   *slog.Logger
+	// Backup returns the source of a volume that has backend.FromBackup, without any IO; nil refuses those.
+	Backup func(backend.VolumeInfo) Backup
+	// ReadOnly keeps the volume from storing what it has read from a backup.
+	ReadOnly bool
 
 	// The rest is for a backend with replicas.
 

@@ -103,15 +103,25 @@ func backupRestoreCommand() *cli.Command {
 when all data is copied and checked. BACKUP is VOLUME/latest, VOLUME/SNAPSHOT, or a
 name from the list.
 
+With --lazy the command returns at once, and the volume can be used. It reads from the
+backup what the task has not copied yet. If the task ends early, repeat the command.
+
    curve-nbd backup restore s3://bucket/prefix pg-data/latest pg-data-2
+   curve-nbd backup restore s3://bucket/prefix pg-data/latest pg-data-3 --lazy
    curve-nbd backup restore /mnt/backups pg-data/monday old --key-file backup.key`,
 		Flags: slices.Concat([]cli.Flag{
+			&cli.BoolFlag{Name: "lazy", Usage: "let clients use the volume while it is restored; implies --detach"},
 			&cli.BoolFlag{Name: "skip-damaged", Usage: "leave zeros where the backup is damaged, list those ranges, and exit with 7"},
 		}, placeFlags(), taskFlags()),
 		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
+			if ctx.Bool("lazy") {
+				if err := ctx.Set("detach", "true"); err != nil {
+					return err
+				}
+			}
 			return runTask(ctx, &restoredView{}, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
 				return gw.Backups().RestoreBackup(deadline, &controlpb.RestoreBackupRequest{
-					Place: place, Backup: ctx.Args().Get(1), Volume: ctx.Args().Get(2), SkipDamaged: ctx.Bool("skip-damaged"),
+					Place: place, Backup: ctx.Args().Get(1), Volume: ctx.Args().Get(2), SkipDamaged: ctx.Bool("skip-damaged"), Lazy: ctx.Bool("lazy"),
 				})
 			})
 		}),

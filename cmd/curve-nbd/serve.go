@@ -12,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/backup"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/nbd"
 )
@@ -175,7 +176,7 @@ func serve(ctx *cli.Context) error {
 		if d, ok := store.(gateway.Disk); ok {
 			opts.gateway.Disk = d
 		}
-		opts.gateway.Troubles = fronts.troubles
+		opts.gateway.Troubles, opts.gateway.Backup = fronts.troubles, backup.Readers(store.Meta(), s.log)
 		gw := gateway.New(store.Meta(), store.Chunks(), opts.gateway)
 		s.running.push("gateway", closeTimeout, gw.Close)
 		fronts.gw = gw

@@ -74,7 +74,9 @@ func (v volumeView) table(t table.Writer) {
 	if v.BPS > 0 {
 		t.AppendRow(table.Row{"Bandwidth limit", limitText(sizeText(v.BPS)+"/s", v.BPSBurst, sizeText(v.BPSBurst))})
 	}
-	if v.Source != "" {
+	if v.Restoring {
+		t.AppendRow(table.Row{"Still reads from backup", v.Source})
+	} else if v.Source != "" {
 		t.AppendRow(table.Row{"Clone of", v.Source})
 	}
 	if v.Clones > 0 {

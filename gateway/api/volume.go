@@ -25,6 +25,8 @@ type Volume struct {
 	RecycledAt     string `json:"recycled_at,omitempty"`
 	// Source is the snapshot that a clone reads from, under the name that it had then.
 	Source string `json:"source,omitempty"`
+	// Restoring: Source is a backup, which is not copied completely.
+	Restoring bool `json:"restoring,omitempty"`
 	// Clones counts the clones that read from it, or from its snapshots.
 	Clones int `json:"clones,omitempty"`
 }
@@ -39,6 +41,7 @@ func VolumeOf(v backend.VolumeInfo) Volume {
 		Epoch: uint64(v.Epoch), State: string(v.State), Owner: v.Owner,
 		IOPS: v.QoS.IOPS, IOPSBurst: v.QoS.IOPSBurst, BPS: v.QoS.BPS, BPSBurst: v.QoS.BPSBurst,
 		CreatedAt: timeText(v.CreatedAt), RecycledAt: timeText(v.RecycledAt), Source: v.SourceName, Clones: v.Clones,
+		Restoring: v.Source == backend.FromBackup,
 	}
 }
 

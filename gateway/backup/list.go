@@ -85,5 +85,8 @@ func (s *Service) remove(ctx context.Context, repo *repository.Repository, ref r
 	if err := s.tasks.CheckFree(ctx, ref.ID); err != nil {
 		return err
 	}
+	if err := s.checkUnread(ctx, ref); err != nil {
+		return err
+	}
 	return repo.Remove(ctx, ref)
 }

@@ -65,18 +65,14 @@ func (s *Service) runRestore(ctx context.Context, run *task.Run) (any, error) {
 	if err := run.Load(&a, &at); err != nil {
 		return nil, err
 	}
-	repo, err := a.From.open(ctx, false)
+	repo, m, err := origin{a.From, a.Ref}.open(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer repo.Close()
-	m, err := repo.Manifest(ctx, a.Ref)
-	if err != nil {
-		return nil, err
-	}
 	switch v, err := s.gw.Volume(ctx, a.Volume); {
 	case err == nil && v.ID == at.Volume: // the last gateway has died after the rename
-		return restored(m, a.Volume, at.Skipped), nil
+		return restored(m.Name(), m.Snapshot.Size, a.Volume, at.Skipped), nil
 	case err != nil && !errors.Is(err, backend.ErrNotFound):
 		return nil, err
 	}
@@ -95,7 +91,7 @@ func (s *Service) runRestore(ctx context.Context, run *task.Run) (any, error) {
 	if err == nil {
 		err = whenClosed(ctx, func() (backend.VolumeInfo, error) { return s.gw.RenameVolume(ctx, partialName(run), a.Volume) })
 	}
-	return restored(m, a.Volume, at.Skipped), err
+	return restored(m.Name(), m.Snapshot.Size, a.Volume, at.Skipped), err
 }
 
 // makePartial creates the volume, or checks that it is still the one of the checkpoint.
@@ -122,8 +118,8 @@ func usedByOthers(v backend.VolumeInfo, at repository.RestorePoint) bool {
 	return v.Restored || at.Volume != 0 && at.Volume != v.ID || at.Epoch != 0 && at.Epoch != v.Epoch
 }
 
-func restored(m *repository.Manifest, volume string, skipped repository.Damage) api.Restored {
-	r := api.Restored{Backup: m.Name(), Volume: volume, SizeBytes: m.Snapshot.Size, SkippedBytes: skipped.Bytes, Skipped: []api.SkippedRange{}}
+func restored(backup string, size int64, volume string, skipped repository.Damage) api.Restored {
+	r := api.Restored{Backup: backup, Volume: volume, SizeBytes: size, SkippedBytes: skipped.Bytes, Skipped: []api.SkippedRange{}}
 	for _, one := range skipped.Ranges {
 		r.Skipped = append(r.Skipped, api.SkippedRange(one))
 	}

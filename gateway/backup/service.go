@@ -3,8 +3,10 @@
 // A method that returns a task checks first what it can: names, credentials and the key. The task then
 // waits for a store that is away, for as long as it takes. If it fails or is cancelled, it removes what it
 // has made. A backup is listed, and a restored volume has its name, only when it is complete and durable.
+// The exception is RestoreLazily.
 //
-// Credentials and keys are in the records of targets and of unfinished tasks. No method returns them.
+// Credentials and keys are in the records of targets, of unfinished tasks, and of volumes that read from a
+// backup. No method returns them.
 package backup
 
 import (
@@ -21,10 +23,11 @@ import (
 
 // The kinds of tasks.
 const (
-	kindBackup  = "backup"
-	kindRestore = "restore"
-	kindVerify  = "verify"
-	kindPrune   = "prune"
+	kindBackup      = "backup"
+	kindRestore     = "restore"
+	kindLazyRestore = "lazy-restore"
+	kindVerify      = "verify"
+	kindPrune       = "prune"
 )
 
 // Service is a gateway's access to backups. Methods may be called concurrently.
@@ -40,6 +43,7 @@ func New(gw *gateway.Gateway, meta backend.Meta, tasks *task.Runner, log *slog.L
 	s := &Service{gw: gw, meta: meta, tasks: tasks, log: log}
 	tasks.Register(kindBackup, task.Kind{Run: patient(s.runBackup), Undo: s.undoBackup})
 	tasks.Register(kindRestore, task.Kind{Run: patient(s.runRestore), Undo: s.undoRestore})
+	tasks.Register(kindLazyRestore, task.Kind{Run: patient(s.runLazyRestore)})
 	tasks.Register(kindVerify, task.Kind{Run: s.runVerify})
 	tasks.Register(kindPrune, task.Kind{Run: s.runPrune})
 	return s

@@ -44,7 +44,7 @@ func (t Target) open(ctx context.Context, create bool) (*repository.Repository, 
 // their disk may just not be mounted.
 func (s *Service) reach(ctx context.Context, t *Target, create bool) (_ *repository.Repository, err error) {
 	if t.URL == "" {
-		if *t, _, err = s.target(ctx, t.Name); err != nil {
+		if *t, _, err = namedTarget(ctx, s.meta, t.Name); err != nil {
 			return nil, err
 		}
 		create = false
@@ -66,11 +66,11 @@ func decodeTarget(r backend.Record) (t Target, err error) {
 	return t, nil
 }
 
-func (s *Service) target(ctx context.Context, name string) (t Target, version uint64, err error) {
+func namedTarget(ctx context.Context, meta backend.Meta, name string) (t Target, version uint64, err error) {
 	if err := checkTargetName(name); err != nil {
 		return t, 0, err
 	}
-	r, err := s.meta.Record(ctx, targetPrefix+name)
+	r, err := meta.Record(ctx, targetPrefix+name)
 	if errors.Is(err, backend.ErrNotFound) {
 		err = fmt.Errorf("%w: no backup target %q: `backup target list` shows them, and a directory is written ./%[2]s", backend.ErrNotFound, name)
 	}
@@ -83,7 +83,7 @@ func (s *Service) target(ctx context.Context, name string) (t Target, version ui
 // AddTarget checks a target, makes its repository if there is none, and stores it for all gateways. For the
 // same name and URL it replaces the credentials. ErrExists.
 func (s *Service) AddTarget(ctx context.Context, t Target) error {
-	old, version, err := s.target(ctx, t.Name)
+	old, version, err := namedTarget(ctx, s.meta, t.Name)
 	if err == nil && old.URL != t.URL {
 		return fmt.Errorf("%w: backup target %s is %s: remove it first", backend.ErrExists, t.Name, old.URL)
 	}
@@ -113,7 +113,7 @@ func (s *Service) AddTarget(ctx context.Context, t Target) error {
 
 // RemoveTarget forgets a target with its secrets. The backups stay. ErrNotFound.
 func (s *Service) RemoveTarget(ctx context.Context, name string) error {
-	_, version, err := s.target(ctx, name)
+	_, version, err := namedTarget(ctx, s.meta, name)
 	if version == 0 {
 		return err
 	}
@@ -136,6 +136,6 @@ func (s *Service) Targets(ctx context.Context) ([]api.BackupTarget, error) {
 
 // IsLocal implements schedule.Backups.
 func (s *Service) IsLocal(ctx context.Context, name string) (bool, error) {
-	t, _, err := s.target(ctx, name)
+	t, _, err := namedTarget(ctx, s.meta, name)
 	return t.IsDir(), err
 }

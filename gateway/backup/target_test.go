@@ -24,3 +24,16 @@ func FuzzTarget(f *testing.F) {
 		}
 	})
 }
+
+func FuzzOrigin(f *testing.F) {
+	f.Add([]byte(`{"from":{"url":"s3://bucket/p","secret_key":"b"},"ref":{}}`))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		o, err := decodeOrigin(backend.Record{Key: backend.BackupRecord(1), Data: data})
+		if err == nil {
+			_, err = objects.Open(o.From.Location)
+		}
+		if err != nil && !errors.Is(err, backend.ErrInvalid) {
+			t.Error(err)
+		}
+	})
+}

@@ -59,7 +59,11 @@ func (s *backupService) CreateBackup(ctx context.Context, req *controlpb.CreateB
 func (s *backupService) RestoreBackup(ctx context.Context, req *controlpb.RestoreBackupRequest) (*controlpb.Task, error) {
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
-	return startedTask(s.backups.Restore(ctx, placeOf(req.GetPlace()), req.GetBackup(), req.GetVolume(), req.GetSkipDamaged()))
+	restore := s.backups.Restore
+	if req.GetLazy() {
+		restore = s.backups.RestoreLazily
+	}
+	return startedTask(restore(ctx, placeOf(req.GetPlace()), req.GetBackup(), req.GetVolume(), req.GetSkipDamaged()))
 }
 
 func (s *backupService) VerifyBackups(ctx context.Context, req *controlpb.VerifyBackupsRequest) (*controlpb.Task, error) {

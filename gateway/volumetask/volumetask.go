@@ -9,6 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/volume"
 )
 
 const (
@@ -47,6 +48,9 @@ func (s *Service) StartFlatten(ctx context.Context, name string) (task.Task, err
 	if err == nil && v.State == backend.VolumeSnapshot {
 		err = fmt.Errorf("%w: a snapshot cannot change: `volume clone --full` makes an independent volume of it", backend.ErrInvalid)
 	}
+	if v.Source == backend.FromBackup {
+		err = fmt.Errorf("%w: its source is a backup: if `task list` shows no restore, go on with `backup restore --lazy PLACE %s %s`", backend.ErrInvalid, v.SourceName, v.Name)
+	}
 	if err != nil {
 		return task.Task{}, err
 	}
@@ -58,15 +62,9 @@ func (s *Service) flatten(ctx context.Context, run *task.Run) (any, error) {
 	if err := run.Load(&args, nil); err != nil {
 		return nil, err
 	}
-	v, err := s.find(ctx, args.Volume)
-	if err == nil && v.Source != 0 {
-		err = s.gateway.Flatten(ctx, v, run.Progress)
-	}
-	if elsewhere := new(gateway.ElsewhereError); errors.As(err, &elsewhere) {
-		err = cmp.Or(run.HandOver(ctx, elsewhere.Owner), err)
-	}
+	v, err := Flatten(ctx, s.gateway, run, args.Volume, func(v *volume.Volume) error { return v.Flatten(ctx, run.Progress) })
 	if err != nil {
-		return nil, againIfPassing(err)
+		return nil, err
 	}
 	snapshots, err := s.gateway.Snapshots(ctx, v.Name)
 	result := Flattened{Volume: v.Name, Dependent: []string{}}
@@ -78,9 +76,22 @@ func (s *Service) flatten(ctx context.Context, run *task.Run) (any, error) {
 	return result, err
 }
 
+// Flatten is gateway.Flatten for a task, which goes to the gateway that has the clone open. It does nothing for a
+// volume without a source.
+func Flatten(ctx context.Context, g *gateway.Gateway, run *task.Run, clone backend.VolumeID, flatten func(*volume.Volume) error) (backend.VolumeInfo, error) {
+	v, err := find(ctx, g, clone)
+	if err == nil && v.Source != 0 {
+		err = g.Flatten(ctx, v, flatten)
+	}
+	if elsewhere := new(gateway.ElsewhereError); errors.As(err, &elsewhere) {
+		err = cmp.Or(run.HandOver(ctx, elsewhere.Owner), err)
+	}
+	return v, againIfPassing(err)
+}
+
 // find looks a volume up by its id, as it may have been renamed.
-func (s *Service) find(ctx context.Context, id backend.VolumeID) (backend.VolumeInfo, error) {
-	all, err := s.gateway.Volumes(ctx, "")
+func find(ctx context.Context, g *gateway.Gateway, id backend.VolumeID) (backend.VolumeInfo, error) {
+	all, err := g.Volumes(ctx, "")
 	for _, v := range all {
 		if v.ID == id {
 			return v, nil
@@ -133,7 +144,7 @@ func (s *Service) StartRollback(ctx context.Context, name string, discard bool) 
 	if err := s.runner.CheckFree(ctx, spec.Resource); err != nil {
 		return task.Task{}, err
 	}
-	before, err := s.find(ctx, id)
+	before, err := find(ctx, s.gateway, id)
 	if err != nil {
 		return task.Task{}, err
 	}

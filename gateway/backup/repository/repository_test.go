@@ -47,6 +47,7 @@ func randomHistory(r *rig) {
 		ref := r.backUp(fuses()...)
 		refs, want[ref] = append(refs, ref), maps.Clone(r.blocks)
 		r.expect(ref, r.blocks, fuses()...)
+		r.expectImage(ref, spots)
 		if i := rng.IntN(2 * len(refs)); i < len(refs) {
 			r.removeAndPrune(refs[i])
 			refs = slices.Delete(refs, i, i+1)
@@ -61,6 +62,35 @@ func randomHistory(r *rig) {
 	}
 	if len(r.objects) != 1 {
 		r.t.Errorf("left: %v", slices.Collect(maps.Keys(r.objects)))
+	}
+}
+
+// expectImage reads around some spots, from no border on, and lists all extents.
+func (r *rig) expectImage(ref Ref, spots []int64) {
+	ctx := r.t.Context()
+	got := r.repo.Image(must(r.repo.Manifest(ctx, ref)))
+	for _, at := range spots {
+		from := max(0, at-block)
+		data, want := bytes.Repeat([]byte{1}, 3*block), make([]byte, 3*block)
+		must(0, errors.Join(got.Read(ctx, data[7:], from+7), (&image{rig: r, blocks: r.blocks}).Read(ctx, want, from)))
+		if !bytes.Equal(data[7:], want[7:]) || r.blocks[at] != "" && got.Empty(at, at+1) {
+			r.t.Fatalf("the image has other data around %d", at)
+		}
+	}
+	listed, frames := map[int64]bool{}, map[int64]bool{}
+	for off := int64(0); off < r.size; {
+		for _, e := range must(got.Extents(ctx, off, r.size-off, 2)) {
+			for at := off; at < off+e.Length && !e.Hole; at += frameSize {
+				listed[at/frameSize] = true
+			}
+			off += e.Length
+		}
+	}
+	for at := range r.blocks {
+		frames[at/frameSize] = true
+	}
+	if !maps.Equal(listed, frames) {
+		r.t.Fatalf("the image lists the frames %v, want %v", listed, frames)
 	}
 }
 

@@ -222,11 +222,13 @@ func (x *CreateBackupRequest) GetVolumeOrSnapshot() string {
 }
 
 type RestoreBackupRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Place         *BackupPlace           `protobuf:"bytes,1,opt,name=place,proto3" json:"place,omitempty"`
-	Backup        string                 `protobuf:"bytes,2,opt,name=backup,proto3" json:"backup,omitempty"`
-	Volume        string                 `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
-	SkipDamaged   bool                   `protobuf:"varint,4,opt,name=skip_damaged,json=skipDamaged,proto3" json:"skip_damaged,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Place       *BackupPlace           `protobuf:"bytes,1,opt,name=place,proto3" json:"place,omitempty"`
+	Backup      string                 `protobuf:"bytes,2,opt,name=backup,proto3" json:"backup,omitempty"`
+	Volume      string                 `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
+	SkipDamaged bool                   `protobuf:"varint,4,opt,name=skip_damaged,json=skipDamaged,proto3" json:"skip_damaged,omitempty"`
+	// The volume can be used while it is restored.
+	Lazy          bool `protobuf:"varint,5,opt,name=lazy,proto3" json:"lazy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -285,6 +287,13 @@ func (x *RestoreBackupRequest) GetVolume() string {
 func (x *RestoreBackupRequest) GetSkipDamaged() bool {
 	if x != nil {
 		return x.SkipDamaged
+	}
+	return false
+}
+
+func (x *RestoreBackupRequest) GetLazy() bool {
+	if x != nil {
+		return x.Lazy
 	}
 	return false
 }
@@ -648,12 +657,13 @@ const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
 	"\x03key\x18\b \x01(\fR\x03key\"|\n" +
 	"\x13CreateBackupRequest\x127\n" +
 	"\x05place\x18\x01 \x01(\v2!.curve.nbd.control.v1.BackupPlaceR\x05place\x12,\n" +
-	"\x12volume_or_snapshot\x18\x02 \x01(\tR\x10volumeOrSnapshot\"\xa2\x01\n" +
+	"\x12volume_or_snapshot\x18\x02 \x01(\tR\x10volumeOrSnapshot\"\xb6\x01\n" +
 	"\x14RestoreBackupRequest\x127\n" +
 	"\x05place\x18\x01 \x01(\v2!.curve.nbd.control.v1.BackupPlaceR\x05place\x12\x16\n" +
 	"\x06backup\x18\x02 \x01(\tR\x06backup\x12\x16\n" +
 	"\x06volume\x18\x03 \x01(\tR\x06volume\x12!\n" +
-	"\fskip_damaged\x18\x04 \x01(\bR\vskipDamaged\"{\n" +
+	"\fskip_damaged\x18\x04 \x01(\bR\vskipDamaged\x12\x12\n" +
+	"\x04lazy\x18\x05 \x01(\bR\x04lazy\"{\n" +
 	"\x14VerifyBackupsRequest\x127\n" +
 	"\x05place\x18\x01 \x01(\v2!.curve.nbd.control.v1.BackupPlaceR\x05place\x12\x16\n" +
 	"\x06backup\x18\x02 \x01(\tR\x06backup\x12\x12\n" +

@@ -1,0 +1,177 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/gateway/volumetask"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// origin says how a volume reaches the backup that it reads from. It is the data of its backend.BackupRecord.
+type origin struct {
+	From Target         `json:"from"`
+	Ref  repository.Ref `json:"ref"`
+}
+
+func decodeOrigin(r backend.Record) (o origin, err error) {
+	if len(r.Data) > backend.MaxRecordData || json.Unmarshal(r.Data, &o) != nil || o.From.URL == "" {
+		return origin{}, fmt.Errorf("%w: record %s is damaged: repeat `backup restore --lazy`", backend.ErrInvalid, r.Key)
+	}
+	return o, nil
+}
+
+// originOf takes the credentials that a target has now.
+func originOf(ctx context.Context, meta backend.Meta, id backend.VolumeID) (origin, error) {
+	r, err := meta.Record(ctx, backend.BackupRecord(id))
+	if errors.Is(err, backend.ErrNotFound) {
+		err = fmt.Errorf("%w: the metadata do not say where the backup is: repeat `backup restore --lazy`", backend.ErrNotFound)
+	}
+	if err != nil {
+		return origin{}, err
+	}
+	o, err := decodeOrigin(r)
+	if now, _, gone := namedTarget(ctx, meta, o.From.Name); gone == nil && now.URL == o.From.URL {
+		o.From = now
+	}
+	return o, err
+}
+
+type lazyArgs struct {
+	Volume      backend.VolumeID `json:"volume"`
+	SkipDamaged bool             `json:"skip_damaged,omitempty"`
+}
+
+// RestoreLazily makes a volume that can be used at once, and starts to copy a backup into it. Until that is done,
+// the volume reads from the backup what it lacks. It stays if the task fails or is cancelled, as clients may have
+// written to it. Another call goes on then, and may name another place or other credentials. ErrNotFound, ErrExists.
+func (s *Service) RestoreLazily(ctx context.Context, from Target, backup, name string, skipDamaged bool) (t task.Task, err error) {
+	if err := s.tasks.CheckFree(ctx, "name "+strings.TrimPrefix(name, "/")); err != nil {
+		return t, err
+	}
+	repo, err := s.reach(ctx, &from, false)
+	if err != nil {
+		return t, err
+	}
+	defer repo.Close()
+	ref, err := s.find(ctx, repo, backup)
+	if err != nil {
+		return t, err
+	}
+	m, err := repo.Manifest(ctx, ref)
+	if err != nil {
+		return t, err
+	}
+	v, err := s.attach(ctx, strings.TrimPrefix(name, "/"), m, origin{from, ref})
+	if err != nil {
+		return t, err
+	}
+	s.log.Info("volume reads from a backup until it is restored", "volume", v.Name, "backup", m.Name(), "place", from.URL)
+	t, err = s.tasks.Start(ctx, task.Spec{
+		Kind: kindLazyRestore, Subject: backup + " as " + v.Name, Resource: "source of " + v.ID.String(), Args: lazyArgs{v.ID, skipDamaged}, Local: from.IsDir(),
+	})
+	if err != nil {
+		err = fmt.Errorf("%s can be used, and reads from %s, but no new task was started: %w", v.Name, from.URL, err)
+	}
+	return t, err
+}
+
+// attach creates the volume, or replaces the origin of one that reads from the same backup.
+func (s *Service) attach(ctx context.Context, name string, m *repository.Manifest, o origin) (backend.VolumeInfo, error) {
+	data, err := json.Marshal(o)
+	if err != nil {
+		return backend.VolumeInfo{}, err
+	}
+	v, err := s.gw.Volume(ctx, name)
+	switch {
+	case err != nil || v.Source != backend.FromBackup:
+		if err := s.checkNameFree(ctx, name); err != nil {
+			return v, err
+		}
+		return s.gw.CloneBackup(ctx, backend.VolumeSpec{Name: name, Size: m.Snapshot.Size, Geometry: m.Snapshot.Geometry}, m.Name(), data)
+	case v.SourceName != m.Name():
+		return v, fmt.Errorf("%w: volume %s is being restored from %s: name that backup to go on, or another volume", backend.ErrExists, v.Name, v.SourceName)
+	}
+	old, err := s.meta.Record(ctx, backend.BackupRecord(v.ID))
+	if err == nil || errors.Is(err, backend.ErrNotFound) { // restored metadata may lack it
+		_, err = s.meta.PutRecord(ctx, backend.BackupRecord(v.ID), data, old.Version)
+	}
+	return v, err
+}
+
+func (s *Service) runLazyRestore(ctx context.Context, run *task.Run) (any, error) {
+	var a lazyArgs
+	var at lazyPoint
+	if err := run.Load(&a, &at); err != nil {
+		return nil, err
+	}
+	v, err := volumetask.Flatten(ctx, s.gw, run, a.Volume, func(v *volume.Volume) error {
+		return v.FillFromBackup(ctx, func(to volume.Filler) error { return s.fill(ctx, run, a, at.RestorePoint, to) })
+	})
+	if err != nil {
+		return nil, err
+	}
+	// The checkpoint has the result, also if the last gateway has died after the volume was detached.
+	var done lazyPoint
+	err = run.Load(&lazyArgs{}, &done)
+	return restored(done.Backup, done.Size, v.Name, done.Skipped), err
+}
+
+// lazyPoint is a checkpoint. The last one says what was restored.
+type lazyPoint struct {
+	repository.RestorePoint
+	Backup string `json:"backup,omitempty"`
+	Size   int64  `json:"size,omitempty"`
+}
+
+func (s *Service) fill(ctx context.Context, run *task.Run, a lazyArgs, at repository.RestorePoint, to volume.Filler) error {
+	o, err := originOf(ctx, s.meta, a.Volume)
+	if err != nil {
+		return err
+	}
+	repo, m, err := o.open(ctx)
+	if err != nil {
+		return err
+	}
+	defer repo.Close()
+	if at.Skipped, err = repo.Restore(ctx, m, to, a.SkipDamaged, run, at); err != nil {
+		return err
+	}
+	at.Next = m.Snapshot.Size // beyond all regions
+	return run.Save(ctx, lazyPoint{at, m.Name(), m.Snapshot.Size})
+}
+
+// open leaves the repository to the caller, to close.
+func (o origin) open(ctx context.Context) (*repository.Repository, *repository.Manifest, error) {
+	repo, err := o.From.open(ctx, false)
+	if err != nil {
+		return nil, nil, err
+	}
+	m, err := repo.Manifest(ctx, o.Ref)
+	if err != nil {
+		repo.Close()
+		return nil, nil, err
+	}
+	return repo, m, nil
+}
+
+// checkUnread returns ErrBusy while a volume reads from a backup, even one in the recycle bin.
+func (s *Service) checkUnread(ctx context.Context, ref repository.Ref) error {
+	active, err := s.gw.Volumes(ctx, "")
+	if err != nil {
+		return err
+	}
+	recycled, err := s.meta.Recycled(ctx)
+	for _, v := range append(active, recycled...) {
+		if v.Source == backend.FromBackup && strings.HasSuffix(v.SourceName, "/"+ref.ID) {
+			return fmt.Errorf("%w: the %s volume %s reads from this backup: finish its restore, or purge it", backend.ErrBusy, v.State, v.Name)
+		}
+	}
+	return err
+}

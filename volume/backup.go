@@ -1,0 +1,186 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// Backup is what a volume has to become that is used while it is restored. It has zeros beyond its end. Methods
+// may be called concurrently. After backend.ErrUnreachable they are called again.
+type Backup interface {
+	Read(ctx context.Context, data []byte, off int64) error
+	// Extents is like that of Volume.
+	Extents(ctx context.Context, off, length int64, maxExtents int) ([]backend.Extent, error)
+	// Empty says whether a range is known to have only zeros. It does no IO.
+	Empty(off, end int64) bool
+	// Close frees memory and connections. It may be repeated.
+	Close()
+}
+
+// What clients read from a backup is kept in the volume, in multiples of keepUnit, which costs a backup no more
+// than one block. Beyond keepLimit bytes under way, that is left to the restore.
+const (
+	keepUnit  = 128 << 10
+	keepLimit = 16 << 20
+)
+
+// A backup that is away is asked again after pauses between these.
+const (
+	backupPauseFirst = 100 * time.Millisecond
+	backupPauseLast  = 2 * time.Second
+)
+
+// backupSource is the source of a clone that has backend.FromBackup.
+type backupSource struct {
+	clone    *clone
+	backup   Backup
+	size     int64 // of the volume at its open, which covers the backup
+	readOnly bool
+	keeping  *semaphore.Weighted
+	reads    sync.WaitGroup
+}
+
+func newBackupSource(c *clone, info backend.VolumeInfo, o Options) *backupSource {
+	return &backupSource{clone: c, backup: o.Backup(info), size: info.Size, readOnly: o.ReadOnly, keeping: semaphore.NewWeighted(keepLimit)}
+}
+
+func (b *backupSource) Size() int64     { return b.size }
+func (*backupSource) Try(*Request) bool { return false }
+func (*backupSource) Stalls() []Stall   { return nil }
+func (*backupSource) giveUp(error)      {} // it waits no longer than the volume does
+
+func (b *backupSource) stop() {
+	b.reads.Wait()
+	b.backup.Close()
+}
+
+func (b *backupSource) allocatedRun(off, end int64) (to int64, allocated bool) {
+	segment := b.clone.volume.geometry.SegmentSize
+	to = min(end, (off/segment+1)*segment)
+	return to, off < b.size && !b.backup.Empty(off, to)
+}
+
+func (b *backupSource) Submit(r *Request) {
+	b.reads.Go(func() {
+		off, end := r.Off, r.Off+r.Len
+		err := b.ask(cmp.Or(r.Wanted, context.Background()), r.Arrived, func(ctx context.Context) error { return b.backup.Read(ctx, r.Data, off) })
+		r.Err, r.Hole = err, err == nil && b.backup.Empty(off, end)
+		keep := err == nil && !r.Hole && !b.readOnly && !b.clone.volume.follows
+		r.Done.RequestDone(r)
+		if keep {
+			b.keep(off/keepUnit*keepUnit, min((end+keepUnit-1)/keepUnit*keepUnit, b.size))
+		}
+	})
+}
+
+// keep only saves time, so it ignores errors: the restore meets them too.
+func (b *backupSource) keep(off, end int64) {
+	c := b.clone
+	if !b.keeping.TryAcquire(end - off) {
+		return
+	}
+	defer b.keeping.Release(end - off)
+	data := make([]byte, end-off)
+	if b.backup.Read(c.volume.ctx, data, off) == nil && c.enter() {
+		defer c.exit()
+		_ = Filler{c}.Write(c.volume.ctx, data, off)
+	}
+}
+
+func (b *backupSource) Extents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
+	err := b.ask(ctx, Now(), func(ctx context.Context) error {
+		found, err := b.backup.Extents(ctx, off, length, maxExtents)
+		if err == nil {
+			dst = append(dst, found...)
+		}
+		return err
+	})
+	return dst, err
+}
+
+// ask waits for a backup that is away as requests wait for a leader.
+func (b *backupSource) ask(ctx context.Context, arrived time.Time, call func(context.Context) error) error {
+	v := b.clone.volume
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(v.ctx, cancel)()
+	if v.deadline > 0 {
+		defer time.AfterFunc(v.deadline-Now().Sub(arrived), cancel).Stop()
+	}
+	for n := 0; ; n++ {
+		err := call(ctx)
+		if err == nil {
+			return nil
+		}
+		if gone := cmp.Or(v.Lost(), b.checkNeeded(ctx)); gone != nil || !errors.Is(err, backend.ErrUnreachable) {
+			return cmp.Or(gone, err)
+		}
+		select {
+		case <-time.After(doubled(backupPauseFirst, n, backupPauseLast)):
+		case <-ctx.Done():
+			return fmt.Errorf("%w: gave up waiting for the backup of %q: %v", backend.ErrIO, v.name, err)
+		}
+	}
+}
+
+// checkNeeded has a volume followed anew if its owner has finished the restore: then the backup may be gone.
+func (b *backupSource) checkNeeded(ctx context.Context) error {
+	v := b.clone.volume
+	if !v.follows {
+		return nil
+	}
+	if now, err := v.meta.Volume(ctx, v.name); err == nil && now.Source == 0 {
+		return fmt.Errorf("%w: the restore of %q is done", backend.ErrStaleEpoch, v.name)
+	}
+	return nil
+}
+
+// FillFromBackup is Flatten for a volume that reads from a backup. restore has to give all data of that to the
+// Filler. So it can fetch large pieces, and no request waits for a block that is being fetched.
+func (v *Volume) FillFromBackup(ctx context.Context, restore func(Filler) error) error {
+	err := v.detachAfter(ctx, func(c *clone) error { return restore(Filler{c}) })
+	if err == nil && v.clone != nil {
+		if b, is := v.clone.source.(*backupSource); is {
+			b.backup.Close()
+		}
+	}
+	return err
+}
+
+// Filler takes the data of a clone's source. Methods may be called concurrently.
+type Filler struct{ clone *clone }
+
+// Write stores the blocks of data that the clone has not changed. off is at the border of a block, and so is the
+// end, unless it is that of the source.
+func (f Filler) Write(ctx context.Context, data []byte, off int64) error {
+	c, end := f.clone, off+int64(len(data))
+	if !c.volume.enter() {
+		return backend.ErrClosed
+	}
+	defer c.volume.exit()
+	defer c.locks.unlock(c.locks.lock(off, roundUp(end)))
+	r := &Request{Op: backend.OpWrite, Off: off, Arrived: Now(), Wanted: ctx}
+	runs, err := c.owned.runs(r, off, end)
+	if err != nil {
+		return err
+	}
+	for from, to := range rangesOf(runs, off, true) {
+		if err := c.put(r, data[from-off:to-off], from); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Flush makes durable what was written.
+func (f Filler) Flush(ctx context.Context) error {
+	return f.clone.volume.await(ctx, &Request{Op: backend.OpFlush})
+}
