@@ -94,6 +94,8 @@ type VolumeInfo struct {
 	// SourceName is the name that it had when it was cloned. See Clones.
 	Source     VolumeID
 	SourceName string
+	// Cloned: the volume was made as a clone. It may have been flattened since.
+	Cloned bool
 	// Clones counts the clones that need this snapshot, or a snapshot of this volume.
 	Clones int
 	// Grant lets the caller of Meta.Volume read under Epoch. In a Lease it lets the owner write too.

@@ -203,7 +203,8 @@ func (v *Volume) placeOp(r *Request, segment *backend.Segment, p place) backend.
 		Off:   p.ChunkOff,
 		Len:   p.Len,
 	}
-	if v.clone != nil && v.router != nil && r.Op.Changes() {
+	// Restored metadata may not know of a flatten. Then only the layers keep the source from hiding later writes.
+	if v.router != nil && (v.clone != nil && r.Op.Changes() || v.cloned && r.Op == backend.OpWrite) {
 		op.Flags |= backend.FlagClone
 	}
 	if r.Data != nil {

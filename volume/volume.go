@@ -54,6 +54,7 @@ type Volume struct {
 	epoch    backend.Epoch
 	follows  bool   // see Follow
 	partial  bool   // see backend.VolumeInfo
+	cloned   bool   // see backend.VolumeInfo
 	isSource bool   // it is the snapshot below a clone
 	clone    *clone // nil for a volume that was opened without a source
 	geometry backend.Geometry
@@ -151,6 +152,7 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 		epoch:    lease.Epoch,
 		geometry: lease.Volume.Geometry,
 		partial:  lease.Volume.Partial,
+		cloned:   lease.Volume.Cloned,
 		meta:     meta,
 		chunks:   chunks,
 		limits:   NewLimits(o.Limits, o.MaxRequests, o.MaxBytes),

@@ -60,13 +60,13 @@ func adoptVolume(tx store.Txn, r backend.Resumption) (*store.Volume, error) {
 	return v, store.PutVolume(tx, v)
 }
 
-// adoptOrigin makes a new record that of a clone, if it was opened as one.
+// adoptOrigin makes a new record that of a clone, if it was made as one.
 func adoptOrigin(tx store.Txn, v *store.Volume, r backend.Resumption) error {
-	if r.Opened.Source == 0 {
+	if r.Opened.Source == 0 && !r.Opened.Cloned {
 		return nil
 	}
 	v.Version, v.Origin = backend.CloneBase+1, &store.Origin{Name: r.Opened.SourceName}
-	if r.Flattened {
+	if r.Opened.Source == 0 || r.Flattened {
 		v.Origin.FlatFrom = v.Version
 		return nil
 	}

@@ -260,6 +260,8 @@ type Volume struct {
 	SourceName []byte `protobuf:"bytes,14,opt,name=source_name,json=sourceName,proto3" json:"source_name,omitempty"`
 	// How many clones need it.
 	Clones uint32 `protobuf:"varint,15,opt,name=clones,proto3" json:"clones,omitempty"`
+	// It was made as a clone, and may have been flattened since.
+	Cloned bool `protobuf:"varint,16,opt,name=cloned,proto3" json:"cloned,omitempty"`
 	// For chunkservers (grant.go), from GetVolume and OpenVolume.
 	Grant         []byte `protobuf:"bytes,20,opt,name=grant,proto3" json:"grant,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -399,6 +401,13 @@ func (x *Volume) GetClones() uint32 {
 		return x.Clones
 	}
 	return 0
+}
+
+func (x *Volume) GetCloned() bool {
+	if x != nil {
+		return x.Cloned
+	}
+	return false
 }
 
 func (x *Volume) GetGrant() []byte {
@@ -6940,7 +6949,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\n" +
 	"iops_burst\x18\x02 \x01(\x03R\tiopsBurst\x12\x10\n" +
 	"\x03bps\x18\x03 \x01(\x03R\x03bps\x12\x1b\n" +
-	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\xd5\x03\n" +
+	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\xed\x03\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x1d\n" +
@@ -6959,7 +6968,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x06source\x18\r \x01(\x04R\x06source\x12\x1f\n" +
 	"\vsource_name\x18\x0e \x01(\fR\n" +
 	"sourceName\x12\x16\n" +
-	"\x06clones\x18\x0f \x01(\rR\x06clones\x12\x14\n" +
+	"\x06clones\x18\x0f \x01(\rR\x06clones\x12\x16\n" +
+	"\x06cloned\x18\x10 \x01(\bR\x06cloned\x12\x14\n" +
 	"\x05grant\x18\x14 \x01(\fR\x05grant\"\xc8\x01\n" +
 	"\x13CreateVolumeRequest\x12\x1d\n" +
 	"\n" +

@@ -14,7 +14,7 @@ func VolumeOf(v backend.VolumeInfo) *Volume {
 		Geometry: GeometryOf(v.Geometry), Qos: QosOf(v.QoS),
 		State: string(v.State), Epoch: uint64(v.Epoch), Owner: []byte(v.Owner),
 		CreatedAtNs: NsOf(v.CreatedAt), RecycledAtNs: NsOf(v.RecycledAt), Restored: v.Restored, Partial: v.Partial,
-		Source: uint64(v.Source), SourceName: []byte(v.SourceName), Clones: uint32(v.Clones),
+		Source: uint64(v.Source), SourceName: []byte(v.SourceName), Clones: uint32(v.Clones), Cloned: v.Cloned,
 	}
 }
 
@@ -25,7 +25,7 @@ func (m *Volume) ToBackend() (backend.VolumeInfo, error) {
 		Geometry: m.GetGeometry().ToBackend(), QoS: m.GetQos().ToBackend(),
 		State: backend.VolumeState(m.GetState()), Epoch: backend.Epoch(m.GetEpoch()), Owner: string(m.GetOwner()),
 		CreatedAt: TimeOf(m.GetCreatedAtNs()), RecycledAt: TimeOf(m.GetRecycledAtNs()), Restored: m.GetRestored(), Partial: m.GetPartial(), Grant: backend.Grant(m.GetGrant()),
-		Source: backend.VolumeID(m.GetSource()), SourceName: string(m.GetSourceName()), Clones: int(m.GetClones()),
+		Source: backend.VolumeID(m.GetSource()), SourceName: string(m.GetSourceName()), Clones: int(m.GetClones()), Cloned: m.GetCloned(),
 	}
 	if v.ID == 0 || v.Name == "" || v.Size <= 0 || v.Size > backend.MaxVolumeSize || v.Geometry.Validate() != nil {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the MDS answered with volume %d, name %.80q, %d bytes, %+v", backend.ErrIO, v.ID, v.Name, v.Size, v.Geometry)

@@ -169,7 +169,7 @@ func (v *Volume) Info() backend.VolumeInfo {
 		ID: v.ID, Name: v.Name, Size: v.Size, Geometry: v.Geometry, QoS: v.QoS,
 		State: v.State, Epoch: v.Epoch, Restored: v.Restored, Partial: v.Partial, CreatedAt: time.Unix(0, v.CreatedAt).UTC(),
 	}
-	i.Clones = v.Clones
+	i.Clones, i.Cloned = v.Clones, v.Origin != nil
 	i.Source, i.SourceName = v.Origin.SourceOf(v.Version)
 	if v.State == VolumePurging {
 		i.State = backend.VolumeRecycled

@@ -203,3 +203,34 @@ func TestAHastyAcceptWaitsForTheGateways(t *testing.T) {
 	c.must("mds", "accept-restore", "--yes")
 	pg.want(1<<30, 2)
 }
+
+// The source has data on one copyset only, so the flatten tells the others nothing.
+func TestOldMetadataHideNoWritesToAFlattenedClone(t *testing.T) {
+	t.Parallel()
+	c := clusterUp(t, "--copysets", "3")
+	c.awaitHealthy()
+	g, data := c.serve(), seededRuns{0: 1}
+	g.must("volume", "create", "v", "--size", "1G")
+	data.write(g, "v")
+	g.must("volume", "snapshot", "create", "v@image")
+	g.must("volume", "clone", "v@image", "k")
+	data.write(g, "k")
+	g.awaitNoExports()
+	backup, dir := filepath.Join(t.TempDir(), "today.backup"), c.Path("mds1")
+	c.must("mds", "backup", backup)
+	g.must("volume", "flatten", "k")
+	g.awaitNoExports()
+	for chunk := range uint64(6) {
+		data[chunk<<24] = 2
+	}
+	data.write(g, "k")
+	g.awaitNoExports()
+
+	c.kill("mds1")
+	if err := os.RemoveAll(dir); err != nil {
+		t.Fatal(err)
+	}
+	c.must("mds", "restore", backup, "--data-dir", dir)
+	c.must("cluster", "start", "mds1")
+	data.check(g, "k")
+}
