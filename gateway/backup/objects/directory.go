@@ -86,6 +86,11 @@ func (d directory) Get(ctx context.Context, name string, off, length int64) ([]b
 
 func (d directory) List(ctx context.Context, dir string) (map[string]int64, error) {
 	sizes := map[string]int64{}
+	if _, err := os.Readlink(d.path(dir)); err == nil {
+		if _, err := os.Stat(d.path(dir)); err != nil { // it is not empty: prune would delete what its backups need
+			return nil, fmt.Errorf("%s is a link to something that is %w: %v", d.path(dir), backend.ErrUnreachable, err)
+		}
+	}
 	err := fs.WalkDir(os.DirFS(d.path(dir)), ".", func(name string, entry fs.DirEntry, err error) error {
 		var info fs.FileInfo
 		if err == nil {

@@ -63,7 +63,7 @@ func openS3(l Location, p patience) (Store, error) {
 	var err error
 	b.client, err = minio.NewCore(endpoint.Host, &minio.Options{
 		Creds: credentials.NewStaticV4(l.AccessKey, l.SecretKey, l.SessionToken), Secure: endpoint.Scheme == "https", Region: l.Region,
-		Transport: b.transport, MaxRetries: 1, // do repeats, also when the body of an answer breaks off
+		Transport: strictTransport{b.transport}, MaxRetries: 1, // do repeats, also when the body of an answer breaks off
 	})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", backend.ErrInvalid, err)
@@ -196,7 +196,7 @@ func classify(err error) error {
 	case status == http.StatusUnauthorized || status == http.StatusForbidden || answer.Code == "ExpiredToken":
 		return fmt.Errorf("%w: S3 refuses the credentials: check both keys, and that they may get, put, list and delete", backend.ErrDenied)
 	case status < 300 || status >= 500 || status == http.StatusRequestTimeout || status == http.StatusTooManyRequests,
-		answer.Code == "RequestTimeout" || answer.Code == "BadDigest" || answer.Code == "IncompleteBody":
+		answer.Code == "RequestTimeout" || answer.Code == "BadDigest" || answer.Code == "IncompleteBody" || answer.Code == "OperationAborted":
 		return fmt.Errorf("S3 is %w or fails", backend.ErrUnreachable)
 	}
 	return errors.New("S3 refuses the request: check the endpoint and the region")

@@ -6,6 +6,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -101,6 +102,36 @@ func TestServerThatHangsIsUnreachable(t *testing.T) {
 		if !errors.Is(err, backend.ErrUnreachable) {
 			t.Error(err)
 		}
+	}
+}
+
+func TestPagesOfAProxyAreNotTakenForAbsence(t *testing.T) {
+	server := s3test.Start(t)
+	l := locationOf(server)
+	l.Region = "known"
+	s := connect(t, l, time.Hour)
+	for _, status := range []int{http.StatusOK, http.StatusNotFound} {
+		server.SetFault(func(w http.ResponseWriter, _ *http.Request) bool {
+			w.WriteHeader(status)
+			fmt.Fprint(w, "<html><body>maintenance</body></html>")
+			return true
+		})
+		if sizes, err := s.List(t.Context(), "a"); !errors.Is(err, backend.ErrUnreachable) {
+			t.Errorf("status %d: lists %v, %v", status, sizes, err)
+		}
+		if _, err := s.Get(t.Context(), "a", 0, 10); !errors.Is(err, backend.ErrUnreachable) {
+			t.Errorf("status %d: gets %v", status, err)
+		}
+	}
+}
+
+func TestLinkToNowhereIsNoEmptyDirectory(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.Symlink(dir+"/away", dir+"/a"); err != nil {
+		t.Fatal(err)
+	}
+	if sizes, err := directory(dir).List(t.Context(), "a"); !errors.Is(err, backend.ErrUnreachable) {
+		t.Errorf("lists %v, %v", sizes, err)
 	}
 }
 
