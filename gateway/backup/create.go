@@ -186,7 +186,8 @@ func (s *Service) expire(ctx context.Context, repo *repository.Repository, a bac
 // undoBackup leaves a manifest alone: its backup is complete, and may be the only one that has not expired.
 func (s *Service) undoBackup(ctx context.Context, run *task.Run) (err error) {
 	var a backupArgs
-	if err := run.Load(&a, nil); err != nil {
+	var at repository.WritePoint
+	if err := run.Load(&a, &at); err != nil {
 		return err
 	}
 	if a.Own {
@@ -194,16 +195,24 @@ func (s *Service) undoBackup(ctx context.Context, run *task.Run) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, undoTimeout)
 	defer cancel()
-	repo, storeErr := a.To.open(ctx, false)
-	if storeErr == nil {
-		defer repo.Close()
-		_, storeErr = s.pruneSeries(ctx, repo, a.Ref.Series, run.ID())
-	}
-	if storeErr != nil {
-		s.log.Warn("the data of an unfinished backup stays until `backup prune`", "place", a.To.URL, "error", storeErr)
+	if err := s.pruneUnfinished(ctx, a, at, run.ID()); err != nil {
+		s.log.Warn("the data of an unfinished backup stays until `backup prune`", "place", a.To.URL, "error", err)
 	}
 	if errors.Is(err, backend.ErrNotFound) {
 		return nil
 	}
+	return err
+}
+
+func (s *Service) pruneUnfinished(ctx context.Context, a backupArgs, at repository.WritePoint, self string) error {
+	if at.MayCommit(a.Snapshot) {
+		return errors.New("its manifest may still arrive, and would then need that data")
+	}
+	repo, err := a.To.open(ctx, false)
+	if err != nil {
+		return err
+	}
+	defer repo.Close()
+	_, err = s.pruneSeries(ctx, repo, a.Ref.Series, self)
 	return err
 }

@@ -57,8 +57,12 @@ func (s *Service) runVerify(ctx context.Context, run *task.Run) (any, error) {
 		return api.Verified{Backups: len(refs), Data: a.Data}, err
 	}
 	var lines strings.Builder
+	advice := "make a new one, which sends again what is lost"
 	for _, f := range findings {
 		fmt.Fprintf(&lines, "\n%v", f)
+		if f.Unmarked != nil {
+			advice = fmt.Sprintf("new ones will be too, as that could not be noted in the place: verify again with write access (%v)", f.Unmarked)
+		}
 	}
-	return nil, fmt.Errorf("%w: %d of %d backups are damaged; make a new one, which sends again what is lost:%s", backend.ErrChecksum, len(findings), len(refs), &lines)
+	return nil, fmt.Errorf("%w: %d of %d backups are damaged; %s:%s", backend.ErrChecksum, len(findings), len(refs), advice, &lines)
 }

@@ -70,6 +70,10 @@ func decodeIndex(data []byte, m *Manifest, n int64) index {
 }
 
 func (r *Repository) readIndex(ctx context.Context, m *Manifest, n int64) (index, error) {
+	return twice(func() (index, error) { return r.getIndex(ctx, m, n) })
+}
+
+func (r *Repository) getIndex(ctx context.Context, m *Manifest, n int64) (index, error) {
 	g, ok := m.Regions[n]
 	if !ok {
 		return index{}, nil

@@ -124,7 +124,7 @@ func (r *Repository) ListVolume(ctx context.Context, volume string) ([]Ref, erro
 
 // Manifest reads that of a backup. ErrNotFound, ErrChecksum.
 func (r *Repository) Manifest(ctx context.Context, ref Ref) (*Manifest, error) {
-	return r.getManifest(ctx, ref.object(), ref)
+	return twice(func() (*Manifest, error) { return r.getManifest(ctx, ref.object(), ref) })
 }
 
 // newestIntact returns nil if there is none.

@@ -93,25 +93,37 @@ func (r *Repository) readFrames(ctx context.Context, m *Manifest, n int64, x ind
 	reads.SetLimit(spansAtOnce)
 	for _, s := range x.spans() {
 		reads.Go(func() error {
-			with := r.sealer(packObject(m.Series, s.Pack))
-			data, err := r.store.Get(ctx, with.object, s.Offset, s.Length)
-			if err != nil && !isLost(err) {
-				return err
+			var err error
+			for try := 0; try < 2 && len(s.frames) > 0 && err == nil; try++ { // see twice
+				s.frames, err = r.readSpan(ctx, m, n, x, s, use)
 			}
+			mu.Lock()
+			defer mu.Unlock()
 			for _, f := range s.frames {
-				at := m.rangeOf(n, f, 1)
-				if plain := s.open(with, data, x[f]); plain == nil {
-					mu.Lock()
-					lost = append(lost, at)
-					mu.Unlock()
-				} else if err := use(plain[:at.Length], at.Offset); err != nil {
-					return err
-				}
+				lost = append(lost, m.rangeOf(n, f, 1))
 			}
-			return nil
+			return err
 		})
 	}
 	err = reads.Wait()
 	slices.SortFunc(lost, func(a, b Range) int { return cmp.Compare(a.Offset, b.Offset) })
 	return lost, err
+}
+
+// readSpan is readFrames for one span.
+func (r *Repository) readSpan(ctx context.Context, m *Manifest, n int64, x index, s *span, use func(data []byte, off int64) error) (lost []int, _ error) {
+	with := r.sealer(packObject(m.Series, s.Pack))
+	data, err := r.store.Get(ctx, with.object, s.Offset, s.Length)
+	if err != nil && !isLost(err) {
+		return nil, err
+	}
+	for _, f := range s.frames {
+		at := m.rangeOf(n, f, 1)
+		if plain := s.open(with, data, x[f]); plain == nil {
+			lost = append(lost, f)
+		} else if err := use(plain[:at.Length], at.Offset); err != nil {
+			return nil, err
+		}
+	}
+	return lost, nil
 }

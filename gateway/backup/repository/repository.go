@@ -112,3 +112,12 @@ func damaged(object string) error {
 func isLost(err error) bool {
 	return errors.Is(err, backend.ErrChecksum) || errors.Is(err, backend.ErrNotFound)
 }
+
+// twice repeats a read that finds something lost: that may have happened on the way, not in the store.
+func twice[T any](read func() (T, error)) (T, error) {
+	found, err := read()
+	if isLost(err) {
+		return read()
+	}
+	return found, err
+}

@@ -162,6 +162,28 @@ func TestDamageIsNamedSkippedAndMended(t *testing.T) {
 	}
 }
 
+func TestDamageOnTheWayIsNoDamageOfTheBackup(t *testing.T) {
+	r := newRig(t, 0)
+	r.write(0, block)
+	ref := r.backUp()
+	r.garbled = map[string]bool{}
+	r.expect(ref, r.blocks)
+	if found := r.verify(ref); len(found) > 0 {
+		t.Error(found)
+	}
+}
+
+func TestVerifySaysIfItCannotNoteDamage(t *testing.T) {
+	r := newRig(t, 0)
+	r.write(0, block)
+	ref := r.backUp()
+	r.objects[packObject(ref.Series, must(r.repo.Manifest(t.Context(), ref)).Regions[0].Index.Pack)][100]++
+	r.fuse = 0
+	if found := r.verify(ref); len(found) != 1 || found[0].Unmarked == nil {
+		t.Errorf("found %v", found)
+	}
+}
+
 func TestPackThatIsLostDuringTheBackupIsSentAgain(t *testing.T) {
 	r := newRig(t, 0)
 	r.backUp()

@@ -93,6 +93,8 @@ type rig struct {
 	// fuse counts down before and after each change. At 0 all changes fail.
 	fuse, puts int
 	onSave     func()
+	// garbled, if not nil, has the reads so far. Every other one of the same range gets a wrong byte.
+	garbled map[string]bool
 }
 
 func newRig(t *testing.T, seed byte) *rig {
@@ -137,7 +139,13 @@ func (r *rig) Get(_ context.Context, name string, off, length int64) ([]byte, er
 	if !ok {
 		return nil, backend.ErrNotFound
 	}
-	return data[min(int(off), len(data)):min(int(off+length), len(data))], nil
+	data = data[min(int(off), len(data)):min(int(off+length), len(data))]
+	if read := fmt.Sprint(name, off, length); r.garbled != nil {
+		if r.garbled[read] = !r.garbled[read]; r.garbled[read] {
+			data = append([]byte{^data[0]}, data[1:]...)
+		}
+	}
+	return data, nil
 }
 
 func (r *rig) List(_ context.Context, dir string) (map[string]int64, error) {

@@ -21,6 +21,8 @@ type Finding struct {
 	Objects []string
 	// Damage is empty if the manifest is damaged, or only bytes that the backup does not need.
 	Damage Damage
+	// Unmarked says why the damage could not be noted in the store. Then the next backup does not mend it.
+	Unmarked error
 }
 
 func (f Finding) String() string {
@@ -100,8 +102,9 @@ func (v *verifier) backup(ctx context.Context, ref Ref) (Finding, error) {
 			continue
 		}
 		f.Objects = append(f.Objects, packObject(m.Series, name))
-		if v.sizes[m.Series][name] == m.Packs[name].Size { // else a listing shows it
-			_ = v.store.Put(ctx, packObject(m.Series, name+damagedMark), []byte("damaged\n")) // the store may be read-only
+		// A listing shows a pack that is missing or has another size.
+		if _, marked := v.sizes[m.Series][name+damagedMark]; !marked && f.Unmarked == nil && v.sizes[m.Series][name] == m.Packs[name].Size {
+			f.Unmarked = v.store.Put(ctx, packObject(m.Series, name+damagedMark), []byte("damaged\n"))
 		}
 	}
 	return f, nil
@@ -116,11 +119,10 @@ func (v *verifier) packs(ctx context.Context, m *Manifest) error {
 		reads.Go(func() error {
 			intact := v.sizes[m.Series][name] == p.Size
 			if _, marked := v.sizes[m.Series][name+damagedMark]; intact && (v.data || marked) {
-				data, err := v.store.Get(ctx, packObject(m.Series, name), 0, p.Size)
-				if err != nil && !isLost(err) {
+				_, err := twice(func() (any, error) { return nil, v.readPack(ctx, packObject(m.Series, name), p) })
+				if intact = err == nil; !intact && !isLost(err) {
 					return err
 				}
-				intact = bytes.Equal(sumOf(data), p.Sum)
 			}
 			v.mu.Lock()
 			defer v.mu.Unlock()
@@ -130,6 +132,14 @@ func (v *verifier) packs(ctx context.Context, m *Manifest) error {
 		})
 	}
 	return reads.Wait()
+}
+
+func (v *verifier) readPack(ctx context.Context, object string, p pack) error {
+	data, err := v.store.Get(ctx, object, 0, p.Size)
+	if err == nil && !bytes.Equal(sumOf(data), p.Sum) {
+		return damaged(object)
+	}
+	return err
 }
 
 func (v *verifier) region(ctx context.Context, m *Manifest, n int64) (lost []Range, err error) {

@@ -34,6 +34,10 @@ type WritePoint struct {
 	Base  *Snapshot `json:"base"`
 }
 
+// MayCommit says whether all data of a snapshot was sent. Then a put of the manifest may be under way, even after
+// Write has given up.
+func (p WritePoint) MayCommit(of Snapshot) bool { return p.Draft != "" && p.Next*regionSize >= of.Size }
+
 // writer turns the manifest of the last backup into that of the new one, region by region.
 type writer struct {
 	*Repository
