@@ -61,9 +61,12 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32) (backend.Vol
 		}
 	}
 	s := &store.Snapshot{Volume: v.ID, Version: max(v.Version, used+1), Name: snapshot, Size: v.Size, Creating: true, CreatedAt: m.now().UnixNano()}
-	if len(others) >= backend.MaxSnapshots || s.Version >= backend.MaxVersion {
-		return backend.VolumeInfo{}, fmt.Errorf("%w: the volume has %d snapshots, and has had %d: at most %d and %d: remove some, flatten their clones, or copy the volume",
-			backend.ErrInvalid, len(others), s.Version-1, backend.MaxSnapshots, backend.MaxVersion-1)
+	if len(others) >= backend.MaxSnapshots {
+		return backend.VolumeInfo{}, fmt.Errorf("%w: a volume has at most %d snapshots: remove some; those with clones count until the clones are flattened",
+			backend.ErrInvalid, backend.MaxSnapshots)
+	}
+	if s.Version >= backend.MaxVersion {
+		return backend.VolumeInfo{}, fmt.Errorf("%w: a volume gets at most %d snapshots in its life: go on with a `volume copy`", backend.ErrInvalid, backend.MaxVersion-1)
 	}
 	v.Version = s.Version + 1
 	if err := store.PutVolume(tx, v); err != nil {
