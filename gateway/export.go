@@ -19,7 +19,9 @@ type export struct {
 	readOnly bool
 	// readersOf is the volume if the export is that of OpenToRead, else 0.
 	readersOf backend.VolumeID
-	// forRollback: it is open for a rollback, and has no clients.
+	// refusal is what clients get who ask for it, if it is open for one user alone.
+	refusal error
+	// forRollback: that user is a rollback.
 	forRollback bool
 	stats       *exportStats
 	limits      *volume.Limits // the permits of all its clients

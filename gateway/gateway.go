@@ -192,6 +192,39 @@ func (g *Gateway) open(ctx context.Context, name string, mayStandBy bool) (*Hand
 	return newHandle(e), nil
 }
 
+// OpenAlone is Open for work that no client may disturb. Until the handle is released, other opens at this
+// gateway fail with refusal. ErrBusy if the volume is open.
+func (g *Gateway) OpenAlone(ctx context.Context, name string, refusal error) (*Handle, error) {
+	e, err := g.acquireAlone(ctx, &export{name: name, refusal: refusal, readOnly: g.opts.ReadOnly})
+	if err != nil {
+		return nil, err
+	}
+	e.noteDisk(ctx)
+	return newHandle(e), nil
+}
+
+// acquireAlone opens e, which has a name and a refusal.
+func (g *Gateway) acquireAlone(ctx context.Context, e *export) (*export, error) {
+	name := e.name
+	if _, err := g.stableExport(ctx, name); err != nil { // its last client may just have left
+		return nil, err
+	}
+	e.gateway, e.ready, e.handles = g, make(chan struct{}), 1
+	g.mu.Lock()
+	closed, taken := g.closed, g.exports[name] != nil
+	if !closed && !taken {
+		g.exports[name] = e
+	}
+	g.mu.Unlock()
+	switch {
+	case closed:
+		return nil, fmt.Errorf("gateway is shutting down: %w", backend.ErrClosed)
+	case taken:
+		return nil, g.openHere(name, fmt.Errorf("%w: volume %q is open here", backend.ErrBusy, name))
+	}
+	return e.open(ctx, false)
+}
+
 // acquire returns the open export, with one more handle counted.
 func (g *Gateway) acquire(ctx context.Context, name string, readersOf backend.VolumeID, mayStandBy bool) (*export, error) {
 	key, readOnly := exportKey(name, readersOf), g.opts.ReadOnly || isSnapshot(name) || readersOf != 0
@@ -210,9 +243,9 @@ func (g *Gateway) acquire(ctx context.Context, name string, readersOf backend.Vo
 		}
 		changing := e.ready
 		if e.opened && !e.closing {
-			if e.forRollback {
+			if e.refusal != nil {
 				g.mu.Unlock()
-				return nil, fmt.Errorf("open volume %q: %w", name, backend.ErrRollingBack)
+				return nil, fmt.Errorf("open volume %q: %w", name, e.refusal)
 			}
 			if e.isLost() {
 				g.setAside(e)

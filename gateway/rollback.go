@@ -117,21 +117,5 @@ func (g *Gateway) withRollback(ctx context.Context, name string, do func(rollbac
 
 // acquireForRollback opens an export that no client can join.
 func (g *Gateway) acquireForRollback(ctx context.Context, name string) (*export, error) {
-	if _, err := g.stableExport(ctx, name); err != nil { // its last client may just have left
-		return nil, err
-	}
-	e := &export{gateway: g, name: name, forRollback: true, ready: make(chan struct{}), handles: 1}
-	g.mu.Lock()
-	closed, taken := g.closed, g.exports[name] != nil
-	if !closed && !taken {
-		g.exports[name] = e
-	}
-	g.mu.Unlock()
-	switch {
-	case closed:
-		return nil, fmt.Errorf("gateway is shutting down: %w", backend.ErrClosed)
-	case taken:
-		return nil, g.openHere(name, fmt.Errorf("%w: volume %q is open here", backend.ErrBusy, name))
-	}
-	return e.open(ctx, false)
+	return g.acquireAlone(ctx, &export{name: name, refusal: backend.ErrRollingBack, forRollback: true})
 }

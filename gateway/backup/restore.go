@@ -23,6 +23,8 @@ type restoreArgs struct {
 // NBD clients use a directory do not cover it.
 func partialName(run *task.Run) string { return "partial-restore-" + run.ID() }
 
+var errPartial = fmt.Errorf("%w: a restore is filling it: wait for that, or restore with --lazy", backend.ErrBusy)
+
 // Restore starts to copy a backup into a new volume. ErrNotFound, ErrExists.
 func (s *Service) Restore(ctx context.Context, from Target, backup, volume string, skipDamaged bool) (t task.Task, err error) {
 	a := restoreArgs{From: from, Volume: strings.TrimPrefix(volume, "/"), SkipDamaged: skipDamaged}
@@ -53,7 +55,7 @@ func (s *Service) checkNameFree(ctx context.Context, name string) error {
 	all, err := s.gw.Volumes(ctx, "")
 	for _, v := range all {
 		if strings.HasPrefix(v.Name+"/", name+"/") || strings.HasPrefix(name, v.Name+"/") {
-			return fmt.Errorf("%w: volume %s: a backup is restored under a new name", backend.ErrExists, v.Name)
+			return fmt.Errorf("%w: volume %s is in the way of %s: a backup is restored under a new name", backend.ErrExists, v.Name, name)
 		}
 	}
 	return err
@@ -79,7 +81,7 @@ func (s *Service) runRestore(ctx context.Context, run *task.Run) (any, error) {
 	if err := s.makePartial(ctx, run, m.Snapshot, &at); err != nil {
 		return nil, err
 	}
-	to, err := s.gw.Open(ctx, partialName(run))
+	to, err := s.gw.OpenAlone(ctx, partialName(run), errPartial)
 	if err != nil {
 		return nil, err
 	}

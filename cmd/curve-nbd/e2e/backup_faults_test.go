@@ -160,8 +160,31 @@ func TestTaskOutlivesCtrlCAndCanBeCancelled(t *testing.T) {
 	id = u.detach("backup restore far v/latest w")
 	reached()
 	u.expect(exitNotFound, "", "volume info w")
+	u.expect(exitBusy, "a restore is filling it", "volume export partial-restore-"+id+" "+filepath.Join(t.TempDir(), "image"))
 	u.do("task cancel " + id)
 	u.expectVolumes(1, 1)
+}
+
+func TestManifestThatArrivesAfterACancelHasItsData(t *testing.T) {
+	t.Parallel()
+	u, data := emptyMachine(t, s3test.Start(t)), seededRuns{0: 1}
+	u.do("volume create v --size 1G")
+	data.write(u.gateway, "v")
+	arrived, proceed := make(chan struct{}), make(chan struct{})
+	u.s3.SetFault(func(_ http.ResponseWriter, r *http.Request) bool {
+		if r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/backups/") {
+			close(arrived)
+			<-proceed
+		}
+		return false
+	})
+	id := u.detach("backup create v --to " + bucketURL)
+	<-arrived
+	u.do("task cancel " + id)
+	close(proceed)
+	u.eventually("the manifest does not arrive", func() bool { return strings.Contains(u.expect(0, "", "backup list "+bucketURL), "v/") })
+	u.do("backup restore " + bucketURL + " v/latest w")
+	data.check(u.gateway, "w")
 }
 
 func TestFullDiskEndsBackupAndRestoreCleanly(t *testing.T) {
