@@ -1,14 +1,11 @@
 package gateway
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/volume"
 )
 
 // CloneVolume makes a volume that begins as the snapshot VOLUME@SNAPSHOT, or as a volume is now. It copies
@@ -40,7 +37,7 @@ func (g *Gateway) CloneVolume(ctx context.Context, source, name string) (backend
 // CloneBackup is that of backend.Clones.
 func (g *Gateway) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
 	meta, ok := g.meta.(backend.Clones)
-	if !ok {
+	if _, layered := g.chunks.(backend.Layers); !ok || !layered {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the volumes of this gateway cannot read from a backup: leave --lazy out", backend.ErrNotSupported)
 	}
 	return meta.CloneBackup(ctx, spec, backup, access)
@@ -61,91 +58,19 @@ func (g *Gateway) clonePresent(ctx context.Context, source, name string) (backen
 	return v, err
 }
 
-// ElsewhereError is the ErrBusy of work that only the gateway can do which has the volume open.
-type ElsewhereError struct{ Owner string }
-
-func (e *ElsewhereError) Error() string { return fmt.Sprintf("%q has the volume open", e.Owner) }
-
-// Unwrap makes errors.Is(err, backend.ErrBusy) hold.
-func (e *ElsewhereError) Unwrap() error { return backend.ErrBusy }
-
-// Flatten tries once to make a clone independent of its source, by a call of Volume.Flatten or
-// Volume.FillFromBackup, which may outlast it if ctx ends. It never keeps a client from the volume: if
-// that is opened or closed meanwhile, Flatten fails with ErrStaleEpoch, ErrClosed or ErrBusy, and the next
-// call goes on from there. *ElsewhereError.
-func (g *Gateway) Flatten(ctx context.Context, clone backend.VolumeInfo, flatten func(*volume.Volume) error) (err error) {
-	if g.opts.ReadOnly || g.readOnly() {
-		return fmt.Errorf("flatten: this gateway is %w", backend.ErrReadOnly)
+// AbandonBackup detaches a volume from the backup that it reads from. What it has not got is zeros from now on.
+// ErrBusy while it is open.
+func (g *Gateway) AbandonBackup(ctx context.Context, v backend.VolumeInfo) error {
+	if g.opts.ReadOnly {
+		return fmt.Errorf("this gateway is %w", backend.ErrReadOnly)
 	}
-	v, opened, err := g.borrow(ctx, clone.Name)
-	if errors.Is(err, backend.ErrBusy) && clone.Owner != "" && clone.Owner != g.opts.Owner {
-		return &ElsewhereError{clone.Owner}
-	}
+	h, err := g.OpenAlone(ctx, v.Name, fmt.Errorf("%w: it is being detached from its backup", backend.ErrBusy))
 	if err != nil {
 		return err
 	}
-	if opened {
-		defer func() { err = cmp.Or(err, v.Close(ctx)) }()
+	defer h.Release()
+	if h.export.volume().ID() != v.ID {
+		return fmt.Errorf("%w: %q was renamed", backend.ErrBusy, v.Name)
 	}
-	if v.ID() != clone.ID {
-		return fmt.Errorf("%w: %q was renamed", backend.ErrBusy, clone.Name)
-	}
-	// Changes that wait for a leader end only when the volume is closed.
-	ended := make(chan error, 1)
-	go func() { ended <- flatten(v) }()
-	select {
-	case err = <-ended:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// borrow returns the open of an export, which may be closed at any time. If no export has the volume, it
-// opens it in the background. No client here opens it meanwhile: Meta could take that one for dead.
-func (g *Gateway) borrow(ctx context.Context, name string) (v *volume.Volume, opened bool, err error) {
-	e, err := g.stableExport(ctx, name)
-	if err != nil {
-		return nil, false, err
-	}
-	if e == nil || e.isLost() {
-		release, ok := g.reserve(name)
-		if !ok {
-			return nil, false, fmt.Errorf("%w: %q is being opened", backend.ErrBusy, name)
-		}
-		defer release()
-	} else {
-		if s := e.standby.Load(); s != nil {
-			if err := s.acquireTurn(ctx); err != nil {
-				return nil, false, err
-			}
-			defer func() { <-s.turn }()
-		}
-		if e.standby.Load() == nil {
-			return e.volume(), false, nil
-		}
-	}
-	v, err = volume.Open(ctx, g.meta, g.chunks, name, g.options(backend.OpenBackground))
-	return v, err == nil, err
-}
-
-// reserve has clients of a name wait until release, as for an export that is being opened. It fails if there
-// is one.
-func (g *Gateway) reserve(name string) (release func(), ok bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if e := g.exports[name]; e != nil {
-		if !e.opened || e.closing || !e.isLost() {
-			return nil, false
-		}
-		g.setAside(e)
-	}
-	e := &export{gateway: g, name: name, ready: make(chan struct{})}
-	g.exports[name] = e
-	return func() {
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		delete(g.exports, name)
-		close(e.ready)
-	}, true
+	return h.export.volume().DetachBackup(ctx)
 }

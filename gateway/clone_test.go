@@ -68,6 +68,13 @@ func (r *cloneRig) check() {
 	}
 }
 
+func (r *cloneRig) flatten() error {
+	ctx := r.t.Context()
+	return r.g.Borrow(ctx, r.info, func(clone *Loan) error {
+		return clone.Do(ctx, func(v *volume.Volume) error { return v.Flatten(ctx, noProgress) })
+	})
+}
+
 // A client writes after the flatten has decided to copy a block, and before the copy is written.
 func TestFlattenNeverUndoesAWrite(t *testing.T) {
 	for name, openFirst := range map[string]bool{"on the client's open": true, "in the background": false} {
@@ -78,7 +85,7 @@ func TestFlattenNeverUndoesAWrite(t *testing.T) {
 					defer r.open().Release()
 				}
 				ended := make(chan error)
-				go func() { ended <- r.g.Flatten(t.Context(), r.info, noProgress) }()
+				go func() { ended <- r.flatten() }()
 				synctest.Wait()
 				h := r.open()
 				defer h.Release()
@@ -86,10 +93,7 @@ func TestFlattenNeverUndoesAWrite(t *testing.T) {
 				synctest.Wait()
 				close(r.hold)
 				r.ok(nil, <-r.done)
-				if err := <-ended; openFirst && err != nil || !openFirst && !errors.Is(err, backend.ErrStaleEpoch) {
-					t.Errorf("flatten: %v", err)
-				}
-				r.ok(nil, r.g.Flatten(t.Context(), r.info, noProgress))
+				r.ok(nil, <-ended)
 				r.ok(r.g.RemoveVolume(t.Context(), "first", true))
 				r.check()
 			})
@@ -120,7 +124,7 @@ func TestSourceStaysWhileAnythingCanReadIt(t *testing.T) {
 	r.start()
 	wantSource(true, "a clone in the recycle bin")
 	r.ok(r.g.RecoverVolume(ctx, "v", ""))
-	r.ok(nil, r.g.Flatten(ctx, r.info, noProgress))
+	r.ok(nil, r.flatten())
 	wantSource(true, "a snapshot from before the flatten")
 	h := r.open()
 	h.Submit(&volume.Request{Op: backend.OpTrim, Len: r.info.Size, Done: r})

@@ -83,15 +83,14 @@ func (b *backupSource) Submit(r *Request) {
 
 // keep only saves time, so it ignores errors: the restore meets them too.
 func (b *backupSource) keep(off, end int64) {
-	c := b.clone
+	v := b.clone.volume
 	if !b.keeping.TryAcquire(end - off) {
 		return
 	}
 	defer b.keeping.Release(end - off)
 	data := make([]byte, end-off)
-	if b.backup.Read(c.volume.ctx, data, off) == nil && c.enter() {
-		defer c.exit()
-		_ = Filler{c}.Write(c.volume.ctx, data, off)
+	if b.backup.Read(v.ctx, data, off) == nil {
+		_ = v.Fill(v.ctx, data, off)
 	}
 }
 
@@ -107,9 +106,9 @@ func (b *backupSource) Extents(ctx context.Context, off, length int64, maxExtent
 }
 
 // ask waits for a backup that is away as requests wait for a leader.
-func (b *backupSource) ask(ctx context.Context, arrived time.Time, call func(context.Context) error) error {
+func (b *backupSource) ask(wanted context.Context, arrived time.Time, call func(context.Context) error) error {
 	v := b.clone.volume
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(wanted)
 	defer cancel()
 	defer context.AfterFunc(v.ctx, cancel)()
 	if v.deadline > 0 {
@@ -126,7 +125,7 @@ func (b *backupSource) ask(ctx context.Context, arrived time.Time, call func(con
 		select {
 		case <-time.After(doubled(backupPauseFirst, n, backupPauseLast)):
 		case <-ctx.Done():
-			return fmt.Errorf("%w: gave up waiting for the backup of %q: %v", backend.ErrIO, v.name, err)
+			return cmp.Or(wanted.Err(), fmt.Errorf("%w: gave up waiting for the backup of %q: %v", backend.ErrIO, v.name, err))
 		}
 	}
 }
@@ -143,29 +142,22 @@ func (b *backupSource) checkNeeded(ctx context.Context) error {
 	return nil
 }
 
-// FillFromBackup is Flatten for a volume that reads from a backup. restore has to give all data of that to the
-// Filler. So it can fetch large pieces, and no request waits for a block that is being fetched.
-func (v *Volume) FillFromBackup(ctx context.Context, restore func(Filler) error) error {
-	err := v.detachAfter(ctx, func(c *clone) error { return restore(Filler{c}) })
-	if err == nil && v.clone != nil {
-		if b, is := v.clone.source.(*backupSource); is {
-			b.backup.Close()
-		}
+// Fill is one step of a restore: it stores those blocks of the backup's data that the volume has not changed. off
+// is at the border of a block, and so is the end, unless it is that of the backup. The caller has fetched the data,
+// so no request waits for that. A volume without a source takes nothing.
+func (v *Volume) Fill(ctx context.Context, data []byte, off int64) error {
+	c, end := v.clone, off+int64(len(data))
+	if err := v.AwaitClaim(ctx); err != nil {
+		return err
 	}
-	return err
-}
-
-// Filler takes the data of a clone's source. Methods may be called concurrently.
-type Filler struct{ clone *clone }
-
-// Write stores the blocks of data that the clone has not changed. off is at the border of a block, and so is the
-// end, unless it is that of the source.
-func (f Filler) Write(ctx context.Context, data []byte, off int64) error {
-	c, end := f.clone, off+int64(len(data))
-	if !c.volume.enter() {
+	if !v.enter() {
 		return backend.ErrClosed
 	}
-	defer c.volume.exit()
+	defer v.exit()
+	if !c.enter() {
+		return nil
+	}
+	defer c.exit()
 	defer c.locks.unlock(c.locks.lock(off, roundUp(end)))
 	r := &Request{Op: backend.OpWrite, Off: off, Arrived: Now(), Wanted: ctx}
 	runs, err := c.owned.runs(r, off, end)
@@ -180,7 +172,17 @@ func (f Filler) Write(ctx context.Context, data []byte, off int64) error {
 	return nil
 }
 
-// Flush makes durable what was written.
-func (f Filler) Flush(ctx context.Context) error {
-	return f.clone.volume.await(ctx, &Request{Op: backend.OpFlush})
+// Flush makes durable what was written, also through earlier opens.
+func (v *Volume) Flush(ctx context.Context) error { return v.await(ctx, &Request{Op: backend.OpFlush}) }
+
+// DetachBackup ends a restore. What Fill has not got is zeros from now on; if there is any, nobody may use the
+// volume meanwhile.
+func (v *Volume) DetachBackup(ctx context.Context) error {
+	err := v.detachAfter(ctx, func(*clone) error { return nil })
+	if err == nil && v.clone != nil {
+		if b, is := v.clone.source.(*backupSource); is {
+			b.backup.Close()
+		}
+	}
+	return err
 }

@@ -31,7 +31,7 @@ func (v *Volume) detachAfter(ctx context.Context, fill func(*clone) error) error
 			return err
 		}
 	}
-	if err := v.await(ctx, &Request{Op: backend.OpFlush}); err != nil {
+	if err := v.Flush(ctx); err != nil {
 		return err
 	}
 	// Once it is detached, the source may be deleted. So the reads of it must end first.

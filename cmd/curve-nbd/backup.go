@@ -36,6 +36,7 @@ from the list.
 			backupCreateCommand(),
 			backupListCommand(),
 			backupRestoreCommand(),
+			backupAbandonCommand(),
 			backupVerifyCommand(),
 			backupRmCommand(),
 			backupPruneCommand(),
@@ -128,13 +129,34 @@ backup what the task has not copied yet. If the task ends early, repeat the comm
 	}
 }
 
+func backupAbandonCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "abandon",
+		Usage:     "keep a volume whose backup was lost during a lazy restore",
+		ArgsUsage: "NAME",
+		Description: `The volume keeps what was copied and what clients have written. All else is zeros from
+now on, for good: check its file system. Close the volume and cancel its task first.
+
+   curve-nbd backup abandon pg-data-3 --yes`,
+		Flags:        append([]cli.Flag{&cli.BoolFlag{Name: "yes", Usage: "give up what was not copied"}, outputFlag()}, clientFlags()...),
+		BashComplete: completeVolumes,
+		Action: func(ctx *cli.Context) error {
+			if !ctx.Bool("yes") {
+				return usagef("this turns all that was not copied into zeros: if the backup is lost for good, add --yes")
+			}
+			return showDocument(ctx, &volumeView{}, controlpb.BackupsClient.AbandonBackup, &controlpb.AbandonBackupRequest{Volume: ctx.Args().First()})
+		},
+	}
+}
+
 // skippedError is for a restore that has ended with zeros in place of damage; nil for all other tasks.
 func skippedError(t *controlpb.Task) error {
 	var made restoredView
 	if json.Unmarshal(t.ResultJson, &made) != nil || made.SkippedBytes == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: %s has zeros in place of %s: check its file system", errDegraded, made.Volume, sizeText(made.SkippedBytes))
+	return fmt.Errorf("%w: %s has zeros in place of %s: check its file system; `curve-nbd task wait %s -o json` lists the ranges",
+		errDegraded, made.Volume, sizeText(made.SkippedBytes), t.Id)
 }
 
 func backupVerifyCommand() *cli.Command {

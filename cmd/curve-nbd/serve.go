@@ -9,6 +9,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
@@ -176,7 +177,9 @@ func serve(ctx *cli.Context) error {
 		if d, ok := store.(gateway.Disk); ok {
 			opts.gateway.Disk = d
 		}
-		opts.gateway.Troubles, opts.gateway.Backup = fronts.troubles, backup.Readers(store.Meta(), s.log)
+		readers := backup.NewReaders(store.Meta(), s.log)
+		opts.gateway.Backup = readers.Open
+		opts.gateway.Troubles = func() []backend.Trouble { return append(fronts.troubles(), readers.Troubles()...) }
 		gw := gateway.New(store.Meta(), store.Chunks(), opts.gateway)
 		s.running.push("gateway", closeTimeout, gw.Close)
 		fronts.gw = gw

@@ -6,8 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/gateway/volumetask"
@@ -64,6 +67,11 @@ func (s *Service) RestoreLazily(ctx context.Context, from Target, backup, name s
 	if err != nil {
 		return t, err
 	}
+	unlock, err := s.inUse.lock(ref, false)
+	if err != nil {
+		return t, err
+	}
+	defer unlock()
 	m, err := repo.Manifest(ctx, ref)
 	if err != nil {
 		return t, err
@@ -74,7 +82,7 @@ func (s *Service) RestoreLazily(ctx context.Context, from Target, backup, name s
 	}
 	s.log.Info("volume reads from a backup until it is restored", "volume", v.Name, "backup", m.Name(), "place", from.URL)
 	t, err = s.tasks.Start(ctx, task.Spec{
-		Kind: kindLazyRestore, Subject: backup + " as " + v.Name, Resource: "source of " + v.ID.String(), Args: lazyArgs{v.ID, skipDamaged}, Local: from.IsDir(),
+		Kind: kindLazyRestore, Subject: backup + " as " + v.Name, Resource: sourceOf(v), Args: lazyArgs{v.ID, skipDamaged}, Local: from.IsDir(),
 	})
 	if err != nil {
 		err = fmt.Errorf("%s can be used, and reads from %s, but no new task was started: %w", v.Name, from.URL, err)
@@ -111,8 +119,11 @@ func (s *Service) runLazyRestore(ctx context.Context, run *task.Run) (any, error
 	if err := run.Load(&a, &at); err != nil {
 		return nil, err
 	}
-	v, err := volumetask.Flatten(ctx, s.gw, run, a.Volume, func(v *volume.Volume) error {
-		return v.FillFromBackup(ctx, func(to volume.Filler) error { return s.fill(ctx, run, a, at.RestorePoint, to) })
+	v, err := volumetask.Flatten(ctx, s.gw, run, a.Volume, func(to *gateway.Loan) error {
+		if err := s.fill(ctx, run, a, at.RestorePoint, filler{to}); err != nil {
+			return err
+		}
+		return to.Do(ctx, func(v *volume.Volume) error { return v.DetachBackup(ctx) })
 	})
 	if err != nil {
 		return nil, err
@@ -130,22 +141,63 @@ type lazyPoint struct {
 	Size   int64  `json:"size,omitempty"`
 }
 
-func (s *Service) fill(ctx context.Context, run *task.Run, a lazyArgs, at repository.RestorePoint, to volume.Filler) error {
+func (s *Service) fill(ctx context.Context, run *task.Run, a lazyArgs, at repository.RestorePoint, to filler) error {
 	o, err := originOf(ctx, s.meta, a.Volume)
 	if err != nil {
 		return err
 	}
 	repo, m, err := o.open(ctx)
+	if errors.Is(err, backend.ErrNotFound) || errors.Is(err, backend.ErrChecksum) {
+		err = fmt.Errorf("%w; if the backup is lost for good, see `backup abandon --help`", err)
+	}
 	if err != nil {
 		return err
 	}
 	defer repo.Close()
+	if err := to.Flush(ctx); err != nil { // finds a volume that is open elsewhere before anything is fetched
+		return err
+	}
 	if at.Skipped, err = repo.Restore(ctx, m, to, a.SkipDamaged, run, at); err != nil {
 		return err
 	}
 	at.Next = m.Snapshot.Size // beyond all regions
 	return run.Save(ctx, lazyPoint{at, m.Name(), m.Snapshot.Size})
 }
+
+// filler is a repository.Sink.
+type filler struct{ loan *gateway.Loan }
+
+func (f filler) Write(ctx context.Context, data []byte, off int64) error {
+	return f.loan.Do(ctx, func(v *volume.Volume) error { return v.Fill(ctx, data, off) })
+}
+
+func (f filler) Flush(ctx context.Context) error {
+	return f.loan.Do(ctx, func(v *volume.Volume) error { return v.Flush(ctx) })
+}
+
+// Abandon ends the lazy restore of a volume whose backup is lost. What was not copied is zeros from now on.
+// ErrBusy while the volume is open, or its task has not ended.
+func (s *Service) Abandon(ctx context.Context, name string) (api.Volume, error) {
+	v, err := s.gw.Volume(ctx, name)
+	if err == nil && v.Source != backend.FromBackup {
+		err = fmt.Errorf("%w: %s does not read from a backup", backend.ErrInvalid, v.Name)
+	}
+	if err == nil {
+		err = s.tasks.CheckFree(ctx, sourceOf(v))
+	}
+	if err == nil {
+		err = s.gw.AbandonBackup(ctx, v)
+	}
+	if err != nil {
+		return api.Volume{}, err
+	}
+	s.log.Warn("backup abandoned: the volume has zeros for what was not copied", "volume", v.Name, "backup", v.SourceName)
+	v.Source, v.SourceName = 0, ""
+	return api.VolumeOf(v), nil
+}
+
+// sourceOf is the Resource of a lazy restore.
+func sourceOf(v backend.VolumeInfo) string { return "source of " + v.ID.String() }
 
 // open leaves the repository to the caller, to close.
 func (o origin) open(ctx context.Context) (*repository.Repository, *repository.Manifest, error) {
@@ -174,4 +226,32 @@ func (s *Service) checkUnread(ctx context.Context, ref repository.Ref) error {
 		}
 	}
 	return err
+}
+
+// backupLocks keeps this gateway from removing a backup while it makes a volume that reads from it.
+type backupLocks struct {
+	mu sync.Mutex
+	// users counts the callers by the ID of the backup; -1 is one that removes it.
+	users map[string]int
+}
+
+// lock does not wait: ErrBusy.
+func (l *backupLocks) lock(ref repository.Ref, toRemove bool) (unlock func(), _ error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	step := 1
+	if toRemove {
+		step = -1
+	}
+	if n := l.users[ref.ID]; n < 0 || n > 0 && toRemove {
+		return nil, fmt.Errorf("%w: another command removes or restores backup %s just now", backend.ErrBusy, ref.ID)
+	}
+	l.users[ref.ID] += step
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if l.users[ref.ID] -= step; l.users[ref.ID] == 0 {
+			delete(l.users, ref.ID)
+		}
+	}, nil
 }

@@ -82,6 +82,11 @@ func (s *Service) Remove(ctx context.Context, in Target, name string) (b api.Bac
 
 // remove returns ErrBusy for a backup that is being restored here.
 func (s *Service) remove(ctx context.Context, repo *repository.Repository, ref repository.Ref) error {
+	unlock, err := s.inUse.lock(ref, true)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	if err := s.tasks.CheckFree(ctx, ref.ID); err != nil {
 		return err
 	}

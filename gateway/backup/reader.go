@@ -5,25 +5,70 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"reflect"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/singleflight"
-	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// Readers returns what gateway.Options.Backup needs.
-func Readers(meta backend.Meta, log *slog.Logger) func(backend.VolumeInfo) volume.Backup {
-	return func(v backend.VolumeInfo) volume.Backup {
-		r := &reader{meta: meta, id: v.ID, log: log.With("volume", v.Name, "backup", v.SourceName), complain: rate.Sometimes{Interval: time.Minute}}
-		r.ctx, r.cancel = context.WithCancel(context.Background())
-		return r
+// troubleLasts is how long a read that has failed is a trouble. One that still waits has tried again by then.
+const troubleLasts = 15 * time.Second
+
+// Readers reads backups for the volumes that are restored lazily.
+type Readers struct {
+	meta backend.Meta
+	log  *slog.Logger
+
+	mu      sync.Mutex
+	outages map[string]outage // by volume
+}
+
+type outage struct {
+	backend.Trouble
+	last time.Time
+}
+
+// NewReaders does no IO.
+func NewReaders(meta backend.Meta, log *slog.Logger) *Readers {
+	return &Readers{meta: meta, log: log, outages: map[string]outage{}}
+}
+
+// Open is for gateway.Options.Backup.
+func (all *Readers) Open(v backend.VolumeInfo) volume.Backup {
+	r := &reader{Readers: all, volume: v}
+	r.ctx, r.cancel = context.WithCancel(context.Background())
+	return r
+}
+
+// Troubles names the volumes whose reads wait for a backup.
+func (all *Readers) Troubles() (found []backend.Trouble) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	maps.DeleteFunc(all.outages, func(_ string, o outage) bool { return time.Since(o.last) > troubleLasts })
+	for _, name := range slices.Sorted(maps.Keys(all.outages)) {
+		found = append(found, all.outages[name].Trouble)
 	}
+	return found
+}
+
+func (all *Readers) noteOutage(v backend.VolumeInfo, err error) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	o := all.outages[v.Name]
+	if time.Since(o.last) > troubleLasts {
+		o.Since = time.Now()
+		all.log.Warn("reads wait for a backup", "volume", v.Name, "backup", v.SourceName, "error", err)
+	}
+	o.What, o.last = fmt.Sprintf("reads of %s wait for the backup %s: %v", v.Name, v.SourceName, err), time.Now()
+	all.outages[v.Name] = o
 }
 
 // reader is a volume.Backup. It connects at its first use, so a volume opens while its backup is away.
@@ -31,12 +76,10 @@ func Readers(meta backend.Meta, log *slog.Logger) func(backend.VolumeInfo) volum
 // Only a place that answers, and lacks the data, fails a read. All else may be mended while clients wait: wrong
 // credentials, a disk that is not mounted.
 type reader struct {
-	meta     backend.Meta
-	id       backend.VolumeID
-	log      *slog.Logger
-	complain rate.Sometimes
-	ctx      context.Context // of connect, which serves many requests
-	cancel   context.CancelFunc
+	*Readers
+	volume backend.VolumeInfo
+	ctx    context.Context // of connect, which serves many requests
+	cancel context.CancelFunc
 
 	connecting singleflight.Group
 	now        atomic.Pointer[connection]
@@ -91,7 +134,7 @@ func (r *reader) use(ctx context.Context, call func(*repository.Image) error) er
 		err = away(ctx.Err())
 	}
 	if errors.Is(err, backend.ErrUnreachable) && ctx.Err() == nil {
-		r.complain.Do(func() { r.log.Warn("reads wait for a backup", "error", err) })
+		r.noteOutage(r.volume, err)
 	}
 	return err
 }
@@ -99,7 +142,7 @@ func (r *reader) use(ctx context.Context, call func(*repository.Image) error) er
 // connect returns a connection to the place that the metadata name now, which has just answered.
 func (r *reader) connect() (*connection, error) {
 	old := r.now.Load()
-	o, err := originOf(r.ctx, r.meta, r.id)
+	o, err := originOf(r.ctx, r.meta, r.volume.ID)
 	if err != nil && old == nil {
 		return nil, away(err)
 	}
@@ -108,7 +151,7 @@ func (r *reader) connect() (*connection, error) {
 	}
 	repo, err := o.From.open(r.ctx, false)
 	if err != nil {
-		return nil, away(err)
+		return nil, away(fmt.Errorf("%s: %w", o.From.URL, err))
 	}
 	if old != nil && reflect.DeepEqual(o, old.origin) {
 		repo.Close()

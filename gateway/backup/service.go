@@ -36,11 +36,12 @@ type Service struct {
 	meta  backend.Meta
 	tasks *task.Runner
 	log   *slog.Logger
+	inUse backupLocks
 }
 
 // New registers its kinds of work with tasks, which must not serve yet.
 func New(gw *gateway.Gateway, meta backend.Meta, tasks *task.Runner, log *slog.Logger) *Service {
-	s := &Service{gw: gw, meta: meta, tasks: tasks, log: log}
+	s := &Service{gw: gw, meta: meta, tasks: tasks, log: log, inUse: backupLocks{users: map[string]int{}}}
 	tasks.Register(kindBackup, task.Kind{Run: patient(s.runBackup), Undo: s.undoBackup})
 	tasks.Register(kindRestore, task.Kind{Run: patient(s.runRestore), Undo: s.undoRestore})
 	tasks.Register(kindLazyRestore, task.Kind{Run: patient(s.runLazyRestore)})

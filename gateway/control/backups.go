@@ -90,6 +90,12 @@ func (s *backupService) RemoveBackup(ctx context.Context, req *controlpb.RemoveB
 	return document(s.backups.Remove(ctx, placeOf(req.GetPlace()), req.GetBackup()))
 }
 
+func (s *backupService) AbandonBackup(ctx context.Context, req *controlpb.AbandonBackupRequest) (*controlpb.Document, error) {
+	ctx, cancel := beforeDeadline(ctx)
+	defer cancel()
+	return document(s.backups.Abandon(ctx, req.GetVolume()))
+}
+
 func (s *backupService) AddBackupTarget(ctx context.Context, req *controlpb.BackupPlace) (*controlpb.Document, error) {
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()

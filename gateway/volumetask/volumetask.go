@@ -49,7 +49,7 @@ func (s *Service) StartFlatten(ctx context.Context, name string) (task.Task, err
 		err = fmt.Errorf("%w: a snapshot cannot change: `volume clone --full` makes an independent volume of it", backend.ErrInvalid)
 	}
 	if v.Source == backend.FromBackup {
-		err = fmt.Errorf("%w: its source is a backup: if `task list` shows no restore, go on with `backup restore --lazy PLACE %s %s`", backend.ErrInvalid, v.SourceName, v.Name)
+		err = fmt.Errorf("%w: its source is a backup: if `task list` shows no restore, go on with `backup restore --lazy PLACE %s %s`; if the backup is lost, see `backup abandon --help`", backend.ErrInvalid, v.SourceName, v.Name)
 	}
 	if err != nil {
 		return task.Task{}, err
@@ -62,7 +62,9 @@ func (s *Service) flatten(ctx context.Context, run *task.Run) (any, error) {
 	if err := run.Load(&args, nil); err != nil {
 		return nil, err
 	}
-	v, err := Flatten(ctx, s.gateway, run, args.Volume, func(v *volume.Volume) error { return v.Flatten(ctx, run.Progress) })
+	v, err := Flatten(ctx, s.gateway, run, args.Volume, func(clone *gateway.Loan) error {
+		return clone.Do(ctx, func(v *volume.Volume) error { return v.Flatten(ctx, run.Progress) })
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -76,12 +78,12 @@ func (s *Service) flatten(ctx context.Context, run *task.Run) (any, error) {
 	return result, err
 }
 
-// Flatten is gateway.Flatten for a task, which goes to the gateway that has the clone open. It does nothing for a
+// Flatten is gateway.Borrow for a task, which goes to the gateway that has the clone open. It does nothing for a
 // volume without a source.
-func Flatten(ctx context.Context, g *gateway.Gateway, run *task.Run, clone backend.VolumeID, flatten func(*volume.Volume) error) (backend.VolumeInfo, error) {
+func Flatten(ctx context.Context, g *gateway.Gateway, run *task.Run, clone backend.VolumeID, flatten func(*gateway.Loan) error) (backend.VolumeInfo, error) {
 	v, err := find(ctx, g, clone)
 	if err == nil && v.Source != 0 {
-		err = g.Flatten(ctx, v, flatten)
+		err = g.Borrow(ctx, v, flatten)
 	}
 	if elsewhere := new(gateway.ElsewhereError); errors.As(err, &elsewhere) {
 		err = cmp.Or(run.HandOver(ctx, elsewhere.Owner), err)

@@ -152,6 +152,7 @@ func TestOnlyReadsOfWhatIsMissingWaitForTheBackup(t *testing.T) {
 	waiting, read := make([]byte, 1<<20), make(chan error, 1)
 	go func() { read <- conn.Read(t.Context(), waiting, 1<<30, 0) }()
 	u.awaitLog("reads wait for a backup")
+	u.expect(exitDegraded, "reads of w wait for the backup", "health")
 	own := seededRuns{0: 1, 300 << 20: 2}
 	seededRuns{300 << 20: 2}.write(u.gateway, "w")
 	own.check(u.gateway, "w")
@@ -218,6 +219,70 @@ func TestDamagedBackupFailsReadsUntilItIsSkipped(t *testing.T) {
 	u.wantBytes(conn, append(make([]byte, frame), rest...), 1<<30)
 	delete(data, 1<<30)
 	data.check(u.gateway, "w")
+}
+
+func TestVolumeOutlivesTheBackupThatItReadsFrom(t *testing.T) {
+	t.Parallel()
+	u := emptyMachine(t, s3test.Start(t))
+	u.backUpRuns(bucketURL)
+	u.holdRestores()
+	id := u.detach("backup restore --lazy " + bucketURL + " v/latest w")
+	u.expect(exitUsage, "--yes", "backup abandon w")
+	u.expect(exitBusy, id, "backup abandon w --yes")
+	u.do("task cancel " + id)
+	seededRuns{1 << 20: 2}.write(u.gateway, "w")
+	if err := os.RemoveAll(filepath.Join(u.s3.Dir, "prefix")); err != nil {
+		t.Fatal(err)
+	}
+	conn := u.open("w")
+	u.expect(exitBusy, "open", "backup abandon w --yes")
+	conn.Close()
+	u.awaitNoExports()
+	u.do("backup abandon w --yes")
+	seededRuns{0: 0, 1 << 20: 2, 1 << 30: 0}.check(u.gateway, "w")
+	u.do("volume snapshot create w@rest")
+	u.expect(exitUsage, "does not read from a backup", "backup abandon w --yes")
+}
+
+func TestClientsThatComeAndGoDoNotSetARestoreBack(t *testing.T) {
+	t.Parallel()
+	u := emptyMachine(t, s3test.Start(t))
+	data := u.backUpRuns(bucketURL)
+	arrived, proceed := make(chan struct{}), make(chan struct{})
+	u.s3.SetFault(func(_ http.ResponseWriter, r *http.Request) bool {
+		if strings.Contains(r.URL.Path, "/packs/") {
+			arrived <- struct{}{}
+			<-proceed
+		}
+		return false
+	})
+	id := u.detach("backup restore --lazy " + bucketURL + " v/latest w")
+	for range 2 * 4 { // an index and a span for each region
+		<-arrived
+		u.open("w").Close()
+		proceed <- struct{}{}
+	}
+	u.s3.SetFault(nil)
+	if u.do("task wait " + id); strings.Contains(u.said(), "tried again") {
+		t.Error("the task has begun again")
+	}
+	data.check(u.gateway, "w")
+}
+
+func TestBackupIsNotRestoredLazilyWhileItIsRemoved(t *testing.T) {
+	t.Parallel()
+	u := emptyMachine(t, s3test.Start(t))
+	u.backUpRuns(bucketURL)
+	var late outcome
+	u.s3.SetFault(func(_ http.ResponseWriter, r *http.Request) bool {
+		if r.Method == http.MethodDelete {
+			late = cli(t, u.env(), "backup", "restore", "--lazy", bucketURL, "v/latest", "w")
+		}
+		return false
+	})
+	if u.do("backup rm " + bucketURL + " v/latest"); late.code != exitBusy {
+		t.Errorf("exit code %d: %s", late.code, late.stderr)
+	}
 }
 
 func TestBackupStaysForAVolumeInTheRecycleBin(t *testing.T) {

@@ -29,7 +29,7 @@ var (
 		"list-mapped", "status", "health",
 		"task list", "task wait 1", "task cancel 1",
 		"backup create idle --to NEW", "backup list t", "backup restore t idle/latest back", "backup verify t", "backup rm t idle/latest",
-		"backup prune t", "backup target add t NEW", "backup target list", "backup target rm t",
+		"backup abandon idle --yes", "backup prune t", "backup target add t NEW", "backup target list", "backup target rm t",
 		"volume schedule set idle --every 1h --keep-last 1", "volume schedule list", "volume schedule rm idle",
 	}
 	commandsAtMDS = []string{

@@ -298,6 +298,50 @@ func (x *RestoreBackupRequest) GetLazy() bool {
 	return false
 }
 
+type AbandonBackupRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AbandonBackupRequest) Reset() {
+	*x = AbandonBackupRequest{}
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AbandonBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AbandonBackupRequest) ProtoMessage() {}
+
+func (x *AbandonBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AbandonBackupRequest.ProtoReflect.Descriptor instead.
+func (*AbandonBackupRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_backups_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *AbandonBackupRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
 // An empty backup means all.
 type VerifyBackupsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -310,7 +354,7 @@ type VerifyBackupsRequest struct {
 
 func (x *VerifyBackupsRequest) Reset() {
 	*x = VerifyBackupsRequest{}
-	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[4]
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -322,7 +366,7 @@ func (x *VerifyBackupsRequest) String() string {
 func (*VerifyBackupsRequest) ProtoMessage() {}
 
 func (x *VerifyBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[4]
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -335,7 +379,7 @@ func (x *VerifyBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupsRequest.ProtoReflect.Descriptor instead.
 func (*VerifyBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_backups_proto_rawDescGZIP(), []int{4}
+	return file_gateway_control_controlpb_backups_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *VerifyBackupsRequest) GetPlace() *BackupPlace {
@@ -369,7 +413,7 @@ type PruneBackupsRequest struct {
 
 func (x *PruneBackupsRequest) Reset() {
 	*x = PruneBackupsRequest{}
-	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[5]
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -381,7 +425,7 @@ func (x *PruneBackupsRequest) String() string {
 func (*PruneBackupsRequest) ProtoMessage() {}
 
 func (x *PruneBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[5]
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -394,7 +438,7 @@ func (x *PruneBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneBackupsRequest.ProtoReflect.Descriptor instead.
 func (*PruneBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_backups_proto_rawDescGZIP(), []int{5}
+	return file_gateway_control_controlpb_backups_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PruneBackupsRequest) GetPlace() *BackupPlace {
@@ -422,7 +466,7 @@ type ListBackupsRequest struct {
 
 func (x *ListBackupsRequest) Reset() {
 	*x = ListBackupsRequest{}
-	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[6]
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -434,7 +478,7 @@ func (x *ListBackupsRequest) String() string {
 func (*ListBackupsRequest) ProtoMessage() {}
 
 func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[6]
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -447,7 +491,7 @@ func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_backups_proto_rawDescGZIP(), []int{6}
+	return file_gateway_control_controlpb_backups_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListBackupsRequest) GetPlace() *BackupPlace {
@@ -474,7 +518,7 @@ type RemoveBackupRequest struct {
 
 func (x *RemoveBackupRequest) Reset() {
 	*x = RemoveBackupRequest{}
-	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[7]
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -486,7 +530,7 @@ func (x *RemoveBackupRequest) String() string {
 func (*RemoveBackupRequest) ProtoMessage() {}
 
 func (x *RemoveBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[7]
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -499,7 +543,7 @@ func (x *RemoveBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveBackupRequest.ProtoReflect.Descriptor instead.
 func (*RemoveBackupRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_backups_proto_rawDescGZIP(), []int{7}
+	return file_gateway_control_controlpb_backups_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RemoveBackupRequest) GetPlace() *BackupPlace {
@@ -524,7 +568,7 @@ type ListBackupTargetsRequest struct {
 
 func (x *ListBackupTargetsRequest) Reset() {
 	*x = ListBackupTargetsRequest{}
-	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[8]
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -536,7 +580,7 @@ func (x *ListBackupTargetsRequest) String() string {
 func (*ListBackupTargetsRequest) ProtoMessage() {}
 
 func (x *ListBackupTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[8]
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -549,7 +593,7 @@ func (x *ListBackupTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_backups_proto_rawDescGZIP(), []int{8}
+	return file_gateway_control_controlpb_backups_proto_rawDescGZIP(), []int{9}
 }
 
 // An empty target means snapshots.
@@ -567,7 +611,7 @@ type ScheduleRequest struct {
 
 func (x *ScheduleRequest) Reset() {
 	*x = ScheduleRequest{}
-	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[9]
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -579,7 +623,7 @@ func (x *ScheduleRequest) String() string {
 func (*ScheduleRequest) ProtoMessage() {}
 
 func (x *ScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[9]
+	mi := &file_gateway_control_controlpb_backups_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -592,7 +636,7 @@ func (x *ScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRequest.ProtoReflect.Descriptor instead.
 func (*ScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_backups_proto_rawDescGZIP(), []int{9}
+	return file_gateway_control_controlpb_backups_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ScheduleRequest) GetVolume() string {
@@ -663,7 +707,9 @@ const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
 	"\x06backup\x18\x02 \x01(\tR\x06backup\x12\x16\n" +
 	"\x06volume\x18\x03 \x01(\tR\x06volume\x12!\n" +
 	"\fskip_damaged\x18\x04 \x01(\bR\vskipDamaged\x12\x12\n" +
-	"\x04lazy\x18\x05 \x01(\bR\x04lazy\"{\n" +
+	"\x04lazy\x18\x05 \x01(\bR\x04lazy\".\n" +
+	"\x14AbandonBackupRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\"{\n" +
 	"\x14VerifyBackupsRequest\x127\n" +
 	"\x05place\x18\x01 \x01(\v2!.curve.nbd.control.v1.BackupPlaceR\x05place\x12\x16\n" +
 	"\x06backup\x18\x02 \x01(\tR\x06backup\x12\x12\n" +
@@ -686,14 +732,15 @@ const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
 	"\n" +
 	"keep_daily\x18\x05 \x01(\x03R\tkeepDaily\x12\x1f\n" +
 	"\vkeep_weekly\x18\x06 \x01(\x03R\n" +
-	"keepWeekly2\xb8\b\n" +
+	"keepWeekly2\x95\t\n" +
 	"\aBackups\x12U\n" +
 	"\fCreateBackup\x12).curve.nbd.control.v1.CreateBackupRequest\x1a\x1a.curve.nbd.control.v1.Task\x12W\n" +
 	"\rRestoreBackup\x12*.curve.nbd.control.v1.RestoreBackupRequest\x1a\x1a.curve.nbd.control.v1.Task\x12W\n" +
 	"\rVerifyBackups\x12*.curve.nbd.control.v1.VerifyBackupsRequest\x1a\x1a.curve.nbd.control.v1.Task\x12U\n" +
 	"\fPruneBackups\x12).curve.nbd.control.v1.PruneBackupsRequest\x1a\x1a.curve.nbd.control.v1.Task\x12W\n" +
 	"\vListBackups\x12(.curve.nbd.control.v1.ListBackupsRequest\x1a\x1e.curve.nbd.control.v1.Document\x12Y\n" +
-	"\fRemoveBackup\x12).curve.nbd.control.v1.RemoveBackupRequest\x1a\x1e.curve.nbd.control.v1.Document\x12T\n" +
+	"\fRemoveBackup\x12).curve.nbd.control.v1.RemoveBackupRequest\x1a\x1e.curve.nbd.control.v1.Document\x12[\n" +
+	"\rAbandonBackup\x12*.curve.nbd.control.v1.AbandonBackupRequest\x1a\x1e.curve.nbd.control.v1.Document\x12T\n" +
 	"\x0fAddBackupTarget\x12!.curve.nbd.control.v1.BackupPlace\x1a\x1e.curve.nbd.control.v1.Document\x12W\n" +
 	"\x12RemoveBackupTarget\x12!.curve.nbd.control.v1.BackupPlace\x1a\x1e.curve.nbd.control.v1.Document\x12c\n" +
 	"\x11ListBackupTargets\x12..curve.nbd.control.v1.ListBackupTargetsRequest\x1a\x1e.curve.nbd.control.v1.Document\x12T\n" +
@@ -713,19 +760,20 @@ func file_gateway_control_controlpb_backups_proto_rawDescGZIP() []byte {
 	return file_gateway_control_controlpb_backups_proto_rawDescData
 }
 
-var file_gateway_control_controlpb_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_gateway_control_controlpb_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_gateway_control_controlpb_backups_proto_goTypes = []any{
 	(*Document)(nil),                 // 0: curve.nbd.control.v1.Document
 	(*BackupPlace)(nil),              // 1: curve.nbd.control.v1.BackupPlace
 	(*CreateBackupRequest)(nil),      // 2: curve.nbd.control.v1.CreateBackupRequest
 	(*RestoreBackupRequest)(nil),     // 3: curve.nbd.control.v1.RestoreBackupRequest
-	(*VerifyBackupsRequest)(nil),     // 4: curve.nbd.control.v1.VerifyBackupsRequest
-	(*PruneBackupsRequest)(nil),      // 5: curve.nbd.control.v1.PruneBackupsRequest
-	(*ListBackupsRequest)(nil),       // 6: curve.nbd.control.v1.ListBackupsRequest
-	(*RemoveBackupRequest)(nil),      // 7: curve.nbd.control.v1.RemoveBackupRequest
-	(*ListBackupTargetsRequest)(nil), // 8: curve.nbd.control.v1.ListBackupTargetsRequest
-	(*ScheduleRequest)(nil),          // 9: curve.nbd.control.v1.ScheduleRequest
-	(*Task)(nil),                     // 10: curve.nbd.control.v1.Task
+	(*AbandonBackupRequest)(nil),     // 4: curve.nbd.control.v1.AbandonBackupRequest
+	(*VerifyBackupsRequest)(nil),     // 5: curve.nbd.control.v1.VerifyBackupsRequest
+	(*PruneBackupsRequest)(nil),      // 6: curve.nbd.control.v1.PruneBackupsRequest
+	(*ListBackupsRequest)(nil),       // 7: curve.nbd.control.v1.ListBackupsRequest
+	(*RemoveBackupRequest)(nil),      // 8: curve.nbd.control.v1.RemoveBackupRequest
+	(*ListBackupTargetsRequest)(nil), // 9: curve.nbd.control.v1.ListBackupTargetsRequest
+	(*ScheduleRequest)(nil),          // 10: curve.nbd.control.v1.ScheduleRequest
+	(*Task)(nil),                     // 11: curve.nbd.control.v1.Task
 }
 var file_gateway_control_controlpb_backups_proto_depIdxs = []int32{
 	1,  // 0: curve.nbd.control.v1.CreateBackupRequest.place:type_name -> curve.nbd.control.v1.BackupPlace
@@ -736,30 +784,32 @@ var file_gateway_control_controlpb_backups_proto_depIdxs = []int32{
 	1,  // 5: curve.nbd.control.v1.RemoveBackupRequest.place:type_name -> curve.nbd.control.v1.BackupPlace
 	2,  // 6: curve.nbd.control.v1.Backups.CreateBackup:input_type -> curve.nbd.control.v1.CreateBackupRequest
 	3,  // 7: curve.nbd.control.v1.Backups.RestoreBackup:input_type -> curve.nbd.control.v1.RestoreBackupRequest
-	4,  // 8: curve.nbd.control.v1.Backups.VerifyBackups:input_type -> curve.nbd.control.v1.VerifyBackupsRequest
-	5,  // 9: curve.nbd.control.v1.Backups.PruneBackups:input_type -> curve.nbd.control.v1.PruneBackupsRequest
-	6,  // 10: curve.nbd.control.v1.Backups.ListBackups:input_type -> curve.nbd.control.v1.ListBackupsRequest
-	7,  // 11: curve.nbd.control.v1.Backups.RemoveBackup:input_type -> curve.nbd.control.v1.RemoveBackupRequest
-	1,  // 12: curve.nbd.control.v1.Backups.AddBackupTarget:input_type -> curve.nbd.control.v1.BackupPlace
-	1,  // 13: curve.nbd.control.v1.Backups.RemoveBackupTarget:input_type -> curve.nbd.control.v1.BackupPlace
-	8,  // 14: curve.nbd.control.v1.Backups.ListBackupTargets:input_type -> curve.nbd.control.v1.ListBackupTargetsRequest
-	9,  // 15: curve.nbd.control.v1.Backups.SetSchedule:input_type -> curve.nbd.control.v1.ScheduleRequest
-	9,  // 16: curve.nbd.control.v1.Backups.RemoveSchedule:input_type -> curve.nbd.control.v1.ScheduleRequest
-	9,  // 17: curve.nbd.control.v1.Backups.ListSchedules:input_type -> curve.nbd.control.v1.ScheduleRequest
-	10, // 18: curve.nbd.control.v1.Backups.CreateBackup:output_type -> curve.nbd.control.v1.Task
-	10, // 19: curve.nbd.control.v1.Backups.RestoreBackup:output_type -> curve.nbd.control.v1.Task
-	10, // 20: curve.nbd.control.v1.Backups.VerifyBackups:output_type -> curve.nbd.control.v1.Task
-	10, // 21: curve.nbd.control.v1.Backups.PruneBackups:output_type -> curve.nbd.control.v1.Task
-	0,  // 22: curve.nbd.control.v1.Backups.ListBackups:output_type -> curve.nbd.control.v1.Document
-	0,  // 23: curve.nbd.control.v1.Backups.RemoveBackup:output_type -> curve.nbd.control.v1.Document
-	0,  // 24: curve.nbd.control.v1.Backups.AddBackupTarget:output_type -> curve.nbd.control.v1.Document
-	0,  // 25: curve.nbd.control.v1.Backups.RemoveBackupTarget:output_type -> curve.nbd.control.v1.Document
-	0,  // 26: curve.nbd.control.v1.Backups.ListBackupTargets:output_type -> curve.nbd.control.v1.Document
-	0,  // 27: curve.nbd.control.v1.Backups.SetSchedule:output_type -> curve.nbd.control.v1.Document
-	0,  // 28: curve.nbd.control.v1.Backups.RemoveSchedule:output_type -> curve.nbd.control.v1.Document
-	0,  // 29: curve.nbd.control.v1.Backups.ListSchedules:output_type -> curve.nbd.control.v1.Document
-	18, // [18:30] is the sub-list for method output_type
-	6,  // [6:18] is the sub-list for method input_type
+	5,  // 8: curve.nbd.control.v1.Backups.VerifyBackups:input_type -> curve.nbd.control.v1.VerifyBackupsRequest
+	6,  // 9: curve.nbd.control.v1.Backups.PruneBackups:input_type -> curve.nbd.control.v1.PruneBackupsRequest
+	7,  // 10: curve.nbd.control.v1.Backups.ListBackups:input_type -> curve.nbd.control.v1.ListBackupsRequest
+	8,  // 11: curve.nbd.control.v1.Backups.RemoveBackup:input_type -> curve.nbd.control.v1.RemoveBackupRequest
+	4,  // 12: curve.nbd.control.v1.Backups.AbandonBackup:input_type -> curve.nbd.control.v1.AbandonBackupRequest
+	1,  // 13: curve.nbd.control.v1.Backups.AddBackupTarget:input_type -> curve.nbd.control.v1.BackupPlace
+	1,  // 14: curve.nbd.control.v1.Backups.RemoveBackupTarget:input_type -> curve.nbd.control.v1.BackupPlace
+	9,  // 15: curve.nbd.control.v1.Backups.ListBackupTargets:input_type -> curve.nbd.control.v1.ListBackupTargetsRequest
+	10, // 16: curve.nbd.control.v1.Backups.SetSchedule:input_type -> curve.nbd.control.v1.ScheduleRequest
+	10, // 17: curve.nbd.control.v1.Backups.RemoveSchedule:input_type -> curve.nbd.control.v1.ScheduleRequest
+	10, // 18: curve.nbd.control.v1.Backups.ListSchedules:input_type -> curve.nbd.control.v1.ScheduleRequest
+	11, // 19: curve.nbd.control.v1.Backups.CreateBackup:output_type -> curve.nbd.control.v1.Task
+	11, // 20: curve.nbd.control.v1.Backups.RestoreBackup:output_type -> curve.nbd.control.v1.Task
+	11, // 21: curve.nbd.control.v1.Backups.VerifyBackups:output_type -> curve.nbd.control.v1.Task
+	11, // 22: curve.nbd.control.v1.Backups.PruneBackups:output_type -> curve.nbd.control.v1.Task
+	0,  // 23: curve.nbd.control.v1.Backups.ListBackups:output_type -> curve.nbd.control.v1.Document
+	0,  // 24: curve.nbd.control.v1.Backups.RemoveBackup:output_type -> curve.nbd.control.v1.Document
+	0,  // 25: curve.nbd.control.v1.Backups.AbandonBackup:output_type -> curve.nbd.control.v1.Document
+	0,  // 26: curve.nbd.control.v1.Backups.AddBackupTarget:output_type -> curve.nbd.control.v1.Document
+	0,  // 27: curve.nbd.control.v1.Backups.RemoveBackupTarget:output_type -> curve.nbd.control.v1.Document
+	0,  // 28: curve.nbd.control.v1.Backups.ListBackupTargets:output_type -> curve.nbd.control.v1.Document
+	0,  // 29: curve.nbd.control.v1.Backups.SetSchedule:output_type -> curve.nbd.control.v1.Document
+	0,  // 30: curve.nbd.control.v1.Backups.RemoveSchedule:output_type -> curve.nbd.control.v1.Document
+	0,  // 31: curve.nbd.control.v1.Backups.ListSchedules:output_type -> curve.nbd.control.v1.Document
+	19, // [19:32] is the sub-list for method output_type
+	6,  // [6:19] is the sub-list for method input_type
 	6,  // [6:6] is the sub-list for extension type_name
 	6,  // [6:6] is the sub-list for extension extendee
 	0,  // [0:6] is the sub-list for field type_name
@@ -777,7 +827,7 @@ func file_gateway_control_controlpb_backups_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_control_controlpb_backups_proto_rawDesc), len(file_gateway_control_controlpb_backups_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -27,6 +27,7 @@ const (
 	Backups_PruneBackups_FullMethodName       = "/curve.nbd.control.v1.Backups/PruneBackups"
 	Backups_ListBackups_FullMethodName        = "/curve.nbd.control.v1.Backups/ListBackups"
 	Backups_RemoveBackup_FullMethodName       = "/curve.nbd.control.v1.Backups/RemoveBackup"
+	Backups_AbandonBackup_FullMethodName      = "/curve.nbd.control.v1.Backups/AbandonBackup"
 	Backups_AddBackupTarget_FullMethodName    = "/curve.nbd.control.v1.Backups/AddBackupTarget"
 	Backups_RemoveBackupTarget_FullMethodName = "/curve.nbd.control.v1.Backups/RemoveBackupTarget"
 	Backups_ListBackupTargets_FullMethodName  = "/curve.nbd.control.v1.Backups/ListBackupTargets"
@@ -45,6 +46,8 @@ type BackupsClient interface {
 	PruneBackups(ctx context.Context, in *PruneBackupsRequest, opts ...grpc.CallOption) (*Task, error)
 	ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*Document, error)
 	RemoveBackup(ctx context.Context, in *RemoveBackupRequest, opts ...grpc.CallOption) (*Document, error)
+	// It answers with the volume.
+	AbandonBackup(ctx context.Context, in *AbandonBackupRequest, opts ...grpc.CallOption) (*Document, error)
 	// These answer with all targets.
 	AddBackupTarget(ctx context.Context, in *BackupPlace, opts ...grpc.CallOption) (*Document, error)
 	RemoveBackupTarget(ctx context.Context, in *BackupPlace, opts ...grpc.CallOption) (*Document, error)
@@ -123,6 +126,16 @@ func (c *backupsClient) RemoveBackup(ctx context.Context, in *RemoveBackupReques
 	return out, nil
 }
 
+func (c *backupsClient) AbandonBackup(ctx context.Context, in *AbandonBackupRequest, opts ...grpc.CallOption) (*Document, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Document)
+	err := c.cc.Invoke(ctx, Backups_AbandonBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *backupsClient) AddBackupTarget(ctx context.Context, in *BackupPlace, opts ...grpc.CallOption) (*Document, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Document)
@@ -193,6 +206,8 @@ type BackupsServer interface {
 	PruneBackups(context.Context, *PruneBackupsRequest) (*Task, error)
 	ListBackups(context.Context, *ListBackupsRequest) (*Document, error)
 	RemoveBackup(context.Context, *RemoveBackupRequest) (*Document, error)
+	// It answers with the volume.
+	AbandonBackup(context.Context, *AbandonBackupRequest) (*Document, error)
 	// These answer with all targets.
 	AddBackupTarget(context.Context, *BackupPlace) (*Document, error)
 	RemoveBackupTarget(context.Context, *BackupPlace) (*Document, error)
@@ -228,6 +243,9 @@ func (UnimplementedBackupsServer) ListBackups(context.Context, *ListBackupsReque
 }
 func (UnimplementedBackupsServer) RemoveBackup(context.Context, *RemoveBackupRequest) (*Document, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveBackup not implemented")
+}
+func (UnimplementedBackupsServer) AbandonBackup(context.Context, *AbandonBackupRequest) (*Document, error) {
+	return nil, status.Error(codes.Unimplemented, "method AbandonBackup not implemented")
 }
 func (UnimplementedBackupsServer) AddBackupTarget(context.Context, *BackupPlace) (*Document, error) {
 	return nil, status.Error(codes.Unimplemented, "method AddBackupTarget not implemented")
@@ -376,6 +394,24 @@ func _Backups_RemoveBackup_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Backups_AbandonBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AbandonBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).AbandonBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_AbandonBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).AbandonBackup(ctx, req.(*AbandonBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Backups_AddBackupTarget_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(BackupPlace)
 	if err := dec(in); err != nil {
@@ -514,6 +550,10 @@ var Backups_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RemoveBackup",
 			Handler:    _Backups_RemoveBackup_Handler,
+		},
+		{
+			MethodName: "AbandonBackup",
+			Handler:    _Backups_AbandonBackup_Handler,
 		},
 		{
 			MethodName: "AddBackupTarget",
