@@ -71,6 +71,9 @@ func (r *Replica) eachPart(s stack, op *backend.Op, do func(file backend.ChunkRe
 		return errParked // now, as the floor of a layer does not count once it is removed
 	}
 	now := r.layers.shown(op.Chunk.ID)
+	if len(s) > 0 && len(now) == len(s) && &now[0] == &s[0] { // a stack is never changed, but replaced
+		return err
+	}
 	for _, l := range s {
 		if _, stays := now.find(l.version); !stays {
 			return errParked
