@@ -12,7 +12,7 @@ PREFIX ?= /usr/local
 help:
 	@echo 'make run     build, serve ./data with a demo volume, print what to try; Ctrl-C stops'
 	@echo 'make test    go vet and every test, with the race detector'
-	@echo 'make test-faults  the long form of the fault tests: an hour of kills, hangs and cuts'
+	@echo 'make test-faults  the long form of the fault tests: hours of kills, hangs and cuts'
 	@echo 'make test-kernel  the long form of the kernel tests: an hour of /dev/nbdX and iSCSI in guests'
 	@echo 'make check   gofmt, vet, staticcheck, generated code, go.mod: what a commit must pass'
 	@echo 'make vuln    known vulnerabilities in what the program calls; run it before a release'
