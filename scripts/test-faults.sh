@@ -5,7 +5,9 @@
 # it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin" CGO_ENABLED=1 CURVE_REQUIRE_TOOLS=1 CURVE_FAULTS_LONG=1
+export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin" CURVE_REQUIRE_TOOLS=1 CURVE_FAULTS_LONG=1
+# Stalls and memory are judged: the program is built as it is for a package.
+export CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -trimpath"
 
 # Those packages whose tests have a long form. Backwards, so that the figures of whole clusters come early.
 mapfile -t packages < <(grep -rl --include='*_test.go' CURVE_FAULTS_LONG . | xargs -rn1 dirname | sort -ru)
