@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"testing"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -54,19 +55,34 @@ func TestChunkFileThatIsNotWhatItWasIsRepaired(t *testing.T) {
 }
 
 func TestMissingChunkIsRepairedBeforeSomebodyReadsIt(t *testing.T) {
-	g := newRig(t, 3, nil)
-	c := g.client(1)
-	c.write(1, 0, pattern(1, 32<<10))
-	g.awaitAllApplied()
-	g.snapshotAll()
-	m := g.follower()
-	path := chunkFile(t, m, 1)
-	g.stop(m.id)
-	if err := os.Remove(path); err != nil {
-		t.Fatal(err)
+	for name, alone := range map[string]bool{"its peers are there": false, "its peers come later": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			g := newRig(t, 3, nil)
+			g.client(1).write(1, 0, pattern(1, 32<<10))
+			g.awaitAllApplied()
+			g.snapshotAll()
+			m := g.leader() // its raft snapshot covers all of its log: it has nothing to apply again
+			path := chunkFile(t, m, 1)
+			g.stop(m.id)
+			var later []*member
+			for _, other := range g.members {
+				if alone && other != m {
+					g.stop(other.id)
+					later = append(later, other)
+				}
+			}
+			g.must(os.Remove(path))
+			g.start(m, nil)
+			if alone {
+				time.Sleep(lostCheck + time.Second) // the fault itself
+			}
+			for _, other := range later {
+				g.start(other, nil)
+			}
+			g.until("the file is back", func() bool { _, err := os.Stat(path); return err == nil })
+		})
 	}
-	g.start(m, nil)
-	g.until("the file is back", func() bool { _, err := os.Stat(path); return err == nil })
 }
 
 // If all servers lose their power after a chunk was deleted, its file is missing on all of them,
