@@ -232,8 +232,19 @@ func TestTransferToADeadServerLeavesTheLeaderServing(t *testing.T) {
 	c.write(1, 0, pattern(1, 4096))
 	l, f := g.leader(), g.follower()
 	g.stop(f.id)
-	if err := l.replica.Load().TransferLeadership(t.Context(), f.id); err == nil {
+	r, ended, waited := l.replica.Load(), make(chan error, 1), false
+	go func() { ended <- r.TransferLeadership(t.Context(), f.id) }()
+	g.until("the transfer ends", func() bool {
+		r.prop.mu.Lock()
+		defer r.prop.mu.Unlock()
+		waited = waited || r.prop.paused
+		return len(ended) > 0
+	})
+	if <-ended == nil {
 		t.Error("leadership was handed to a dead server")
+	}
+	if waited {
+		t.Error("changes waited for a transfer that had no chance")
 	}
 	c.write(1, 0, pattern(2, 4096))
 	c.want(1, 0, pattern(2, 4096))

@@ -82,7 +82,6 @@ func (r *Replica) TransferLeadership(ctx context.Context, to backend.ServerID) e
 	if to == 0 {
 		targets = slices.DeleteFunc(voters, func(id backend.ServerID) bool { return id == r.opts.Self })
 	}
-	r.prop.pause(true)
 	// In any case: the next leadership must not begin paused.
 	defer r.prop.pause(false)
 	if err := r.transferTo(ctx, l, targets); err != nil {
@@ -102,10 +101,16 @@ func (r *Replica) TransferLeadership(ctx context.Context, to backend.ServerID) e
 	return nil
 }
 
-// transferTo transfers the leadership; the proposer is paused already. It chooses a target that has
+// transferTo transfers the leadership, and leaves the proposer paused. It chooses a target that has
 // the whole log. Another one would campaign and be refused, and the group would have no leader
 // for an election timeout.
 func (r *Replica) transferTo(ctx context.Context, l *leadership, targets []backend.ServerID) error {
+	if len(targets) == 1 { // clients shall not wait for one that hangs, or is far behind
+		if err := r.awaitKeepingUp(ctx, l, targets[0]); err != nil {
+			return r.lostOr(l, err)
+		}
+	}
+	r.prop.pause(true)
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
 	defer context.AfterFunc(l.ctx, cancel)()
@@ -137,6 +142,22 @@ func (r *Replica) transferTo(ctx context.Context, l *leadership, targets []backe
 func (r *Replica) lostOr(l *leadership, err error) error {
 	if l.ctx.Err() != nil {
 		return nil
+	}
+	return err
+}
+
+// awaitKeepingUp waits until a follower has what the log has now, while changes go on.
+func (r *Replica) awaitKeepingUp(ctx context.Context, l *leadership, id backend.ServerID) error {
+	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
+	defer cancel()
+	defer context.AfterFunc(l.ctx, cancel)()
+	last := r.raft.Load().LastIndex()
+	term, err := r.termOf(last)
+	for err == nil && !r.probe(ctx, l, id, last, term) {
+		if ctx.Err() != nil {
+			return fmt.Errorf("%w: %v does not answer, or is far behind", backend.ErrUnreachable, id)
+		}
+		err = r.sleep(probeRetry)
 	}
 	return err
 }
