@@ -1,6 +1,9 @@
 package chunkstore
 
-import "github.com/opencurve/curve-nbd/backend"
+import (
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/disk"
+)
 
 const (
 	// behindBytes is the smallest write that goes to the disk at once. Smaller ones are left to the next
@@ -8,6 +11,10 @@ const (
 	behindBytes = 64 << 10
 	// maxBehind bounds the ranges that wait. What comes beyond is left to the next flush.
 	maxBehind = 256
+	// pieceChanges is about how many changed blocks a flush gives to the disk at once. A chunk with less than
+	// fewChanges is just synced.
+	pieceChanges = 256
+	fewChanges   = 16
 )
 
 // writtenRange is a part of a chunk file that has been written.
@@ -40,4 +47,32 @@ func (s *Store) writeBehind() {
 		}
 		w.c.sync.Unlock()
 	}
+}
+
+// writeOut writes the changes of c to the disk piece by piece, before it is synced. A sync alone queues thousands
+// of scattered blocks at once, and the raft log waits behind them. An error poisons c, so that the flush fails.
+func (s *Store) writeOut(c *chunk) {
+	changes := c.unflushedChanges()
+	if changes < fewChanges {
+		return
+	}
+	s.writingOut.Lock()
+	defer s.writingOut.Unlock()
+	c.sync.Lock()
+	defer c.sync.Unlock()
+	piece := alignUp(c.lay.size/(1+changes/pieceChanges)+1, pieceChanges*blockSize)
+	for off := int64(0); c.file != nil && off < c.lay.size; off += piece {
+		if err := c.file.WriteOut(c.lay.dataOff+off, min(piece, c.lay.size-off)); err != nil {
+			_ = s.poison(c, disk.Error("write out "+c.id.String(), err))
+			return
+		}
+	}
+}
+
+func (c *chunk) unflushedChanges() int64 {
+	c.sync.Lock()
+	defer c.sync.Unlock()
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return int64(c.gen - c.flushedGen)
 }

@@ -88,6 +88,9 @@ func (s *Store) syncWorker() {
 }
 
 func (s *Store) flushForRun(vol *volume, c *chunk) {
+	if s.opts.WriteBehind {
+		s.writeOut(c)
+	}
 	c.sync.Lock()
 	defer c.sync.Unlock()
 	err := s.flushChunk(c, true)

@@ -26,7 +26,8 @@ type Options struct {
 	// together, and for all flushes together. Default 256.
 	QueueDepth int
 	// WriteBehind begins to write large changes to the disk when they are made, not with the next
-	// flush. Use it where all changes are flushed soon, but nobody waits for that.
+	// flush, and has flushes write the small ones piece by piece. Use it where all changes are flushed soon,
+	// but nobody waits for that.
 	WriteBehind bool
 	// Replicated says that other stores have the same chunks. Blocks that get a new checksum after a
 	// crash cannot be read then before they were compared: see ErrUnverified.

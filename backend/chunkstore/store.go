@@ -67,6 +67,8 @@ type Store struct {
 	flushers chan *volume
 	syncers  chan syncJob
 	behind   chan writtenRange
+	// writingOut lets one chunk at a time be written out. Lock it before the chunk.
+	writingOut sync.Mutex
 	// flushSlots bounds the flushes that wait or run.
 	flushSlots chan struct{}
 

@@ -60,6 +60,9 @@ type File interface {
 	// StartSync begins to write the range to the disk, so that SyncData has less to wait for. It
 	// promises nothing.
 	StartSync(off, length int64)
+	// WriteOut is StartSync, but waits until the disk has taken the range. That does not make it durable. An
+	// error counts as one of SyncData, which will not report it again.
+	WriteOut(off, length int64) error
 	// SyncData makes the content and the size durable, but not the file's name; see SyncDir.
 	SyncData() error
 	Close() error

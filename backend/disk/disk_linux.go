@@ -196,6 +196,14 @@ func (f *osFile) StartSync(off, length int64) {
 	_ = unix.SyncFileRange(f.fd, off, length, unix.SYNC_FILE_RANGE_WRITE)
 }
 
+func (f *osFile) WriteOut(off, length int64) error {
+	err := unix.SyncFileRange(f.fd, off, length, unix.SYNC_FILE_RANGE_WRITE|unix.SYNC_FILE_RANGE_WAIT_AFTER)
+	if err == unix.ENOSYS {
+		return nil // SyncData does it all
+	}
+	return err
+}
+
 // SyncData is not repeated after EINTR: the kernel reports a write error only once, so a second
 // call might succeed although data is lost.
 func (f *osFile) SyncData() error { return unix.Fdatasync(f.fd) }

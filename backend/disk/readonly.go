@@ -29,6 +29,7 @@ func (readOnlyFile) WriteAt([]byte, int64) (int, error)     { return 0, unix.ERO
 func (readOnlyFile) WriteDirect([]byte, int64) (int, error) { return 0, unix.EROFS }
 func (readOnlyFile) PunchHole(int64, int64) error           { return unix.EROFS }
 func (readOnlyFile) StartSync(int64, int64)                 {}
+func (readOnlyFile) WriteOut(int64, int64) error            { return unix.EROFS }
 func (readOnlyFile) SyncData() error                        { return unix.EROFS }
 
 func (o *osFS) openReadOnly(path string) (File, error) {

@@ -233,6 +233,9 @@ func (f *file) PunchHole(off, length int64) error {
 // StartSync does nothing, because a power cut may keep any write anyway.
 func (f *file) StartSync(int64, int64) {}
 
+// WriteOut does nothing either.
+func (f *file) WriteOut(int64, int64) error { return nil }
+
 func (f *file) SyncData() error {
 	err := f.fs.before(Call{Op: OpSyncData, Path: f.path})
 	d := f.fs.disk
