@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/beat"
 )
 
 // Troubles with which a server may still lead better than others: steering compares them.
@@ -38,14 +40,12 @@ func (s *Server) syncTime() time.Duration {
 // runComparison finds out whether the disk is much slower than those of the others. Then others should
 // lead, and operators are told: clients hardly notice it any more, and would after the next fault.
 func (s *Server) runComparison() {
-	ticker := time.NewTicker(compareEvery)
-	defer ticker.Stop()
 	looks := 0
 	for {
 		select {
 		case <-s.life.Done():
 			return
-		case <-ticker.C:
+		case <-beat.Next(compareEvery):
 		}
 		self, others := s.syncTime(), time.Duration(0)
 		if self >= slowSync {

@@ -8,13 +8,14 @@ import (
 	"github.com/docker/go-units"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
 const (
 	// spaceEvery is the time between two checks of the free space. usageEvery is that between two
 	// sums of the space that the chunks take, for which every chunk file is looked at.
-	spaceEvery = 250 * time.Millisecond
+	spaceEvery = 200 * time.Millisecond
 	usageEvery = 30 * time.Second
 
 	// minReserve is the least free space for the log, which every change needs.
@@ -78,14 +79,12 @@ func (s *Server) runUsage() {
 
 // repeat does something now, and then regularly until the server ends.
 func (s *Server) repeat(every time.Duration, do func()) {
-	ticker := time.NewTicker(every)
-	defer ticker.Stop()
 	for {
 		do()
 		select {
 		case <-s.life.Done():
 			return
-		case <-ticker.C:
+		case <-beat.Next(every):
 		}
 	}
 }

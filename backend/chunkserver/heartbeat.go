@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/copyset"
 )
 
@@ -144,7 +145,7 @@ func (s *Server) runReports(registered bool) {
 			}
 		}
 		gap.Reset(reportGap)
-		timer.Reset(s.opts.ReportEvery)
+		timer.Reset(beat.Until(s.opts.ReportEvery))
 	}
 }
 

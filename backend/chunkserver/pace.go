@@ -8,6 +8,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/copyset"
 )
 
@@ -92,14 +93,12 @@ func (p copyPace) WaitN(ctx context.Context, bytes int) error { return p.wait(ct
 
 // runPace looks at the clients regularly.
 func (s *Server) runPace() {
-	ticker := time.NewTicker(paceEvery)
-	defer ticker.Stop()
 	p := &s.pace
 	for {
 		select {
 		case <-s.life.Done():
 			return
-		case <-ticker.C:
+		case <-beat.Next(paceEvery):
 		}
 		seen := p.clients.take()
 		r := p.governor.look(&seen, p.copied.Swap(0))

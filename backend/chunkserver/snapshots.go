@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/beat"
 )
 
 // snapshotTick is the time between two checks whether a raft snapshot is due.
@@ -27,8 +28,6 @@ type snapshotter struct {
 
 // runSnapshots takes raft snapshots when they are due.
 func (s *Server) runSnapshots() {
-	ticker := time.NewTicker(snapshotTick)
-	defer ticker.Stop()
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	n := &s.snaps
@@ -39,7 +38,7 @@ func (s *Server) runSnapshots() {
 		select {
 		case <-s.life.Done():
 			return
-		case <-ticker.C:
+		case <-beat.Next(snapshotTick):
 		case <-n.done: // take the next one at once while the log is too large
 			if !s.logIsTooLarge() {
 				continue

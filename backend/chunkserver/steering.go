@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -73,21 +74,20 @@ func (s *Server) mayClaim(to backend.ServerID) error {
 
 // runSteering looks at the copysets that are led here regularly.
 func (s *Server) runSteering() {
-	ticker := time.NewTicker(steerEvery)
-	defer ticker.Stop()
 	var tr transfers
 	tr.init()
 	tr.forgets = true
 	defer tr.tasks.Wait()
 	var awake uptime
-	for {
+	for due := beat.Next(steerEvery); ; {
 		select {
 		case <-s.life.Done():
 			return
 		case c := <-s.steering.claims:
 			s.yield(&tr, c)
 			continue
-		case <-ticker.C:
+		case <-due:
+			due = beat.Next(steerEvery) // before the work: after a long round, awake must not see a gap
 		}
 		awake.tick(time.Now())
 		needs := s.inNeed(&awake)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
@@ -62,8 +63,6 @@ func (w *watchdog) probeStalled() time.Duration {
 
 // runProbe writes a small file regularly, in the same way as chunks are written.
 func (s *Server) runProbe() {
-	ticker := time.NewTicker(probeEvery)
-	defer ticker.Stop()
 	var n byte
 	for {
 		n++
@@ -83,7 +82,7 @@ func (s *Server) runProbe() {
 		select {
 		case <-s.life.Done():
 			return
-		case <-ticker.C:
+		case <-beat.Next(probeEvery):
 		}
 	}
 }
@@ -141,8 +140,6 @@ func (s *Server) diskTrouble(awake *uptime) string {
 
 // runWatchdog checks the disk regularly.
 func (s *Server) runWatchdog() {
-	ticker := time.NewTicker(watchEvery)
-	defer ticker.Stop()
 	w := &s.watch
 	var tr transfers
 	tr.init()
@@ -153,7 +150,7 @@ func (s *Server) runWatchdog() {
 		select {
 		case <-s.life.Done():
 			return
-		case <-ticker.C:
+		case <-beat.Next(watchEvery):
 		case <-w.wake:
 		}
 		now := time.Now()

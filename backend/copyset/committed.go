@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 )
@@ -39,13 +40,11 @@ func (r *Replica) loadCommitted() {
 
 // runCommitted stores how far the group has agreed, and once more at the end.
 func (r *Replica) runCommitted() {
-	ticker := time.NewTicker(storeCommittedEvery)
-	defer ticker.Stop()
 	stored := make(chan struct{}) // closed when the last number is; a disk may hang for long
 	close(stored)
 	for closing := false; !closing; {
 		select {
-		case <-ticker.C:
+		case <-beat.Next(storeCommittedEvery):
 		case <-r.closing:
 			closing = true
 		}

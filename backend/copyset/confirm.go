@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 )
 
@@ -40,7 +41,7 @@ func wholeChunk(ref backend.ChunkRef, vol backend.VolumeID) chunkPart {
 
 // runConfirm compares unverified blocks while the other replicas are still there.
 func (r *Replica) runConfirm() {
-	for pause := confirmEvery; r.sleep(pause) == nil; {
+	for pause := confirmEvery; r.sleep(beat.Until(pause)) == nil; {
 		if r.confirmAll() {
 			pause = confirmEvery
 		} else {

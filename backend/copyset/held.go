@@ -50,6 +50,7 @@ func (l heldLog) StoreLogs(logs []*raft.Log) error {
 	if l.r.held.Load() {
 		return errHeld
 	}
+	defer l.r.net.Resume()
 	return l.groupLog.StoreLogs(logs)
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 )
 
@@ -23,7 +24,7 @@ const (
 func (r *Replica) runMerges() {
 	var last *leadership
 	var retry time.Time
-	for r.sleep(mergeLook) == nil {
+	for r.sleep(beat.Until(mergeLook)) == nil {
 		l := r.lead.Load()
 		if l == nil || !r.mergeDue.Swap(false) && l == last && (retry.IsZero() || time.Now().Before(retry)) {
 			continue

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 )
 
@@ -106,12 +107,12 @@ func (q *repairQueue) close() []*repairJob {
 }
 
 func (r *Replica) runRepairs() {
-	lost := time.NewTicker(lostCheck)
-	defer lost.Stop()
+	lost := beat.Next(lostCheck)
 	for {
 		select {
 		case <-r.repairs.wake:
-		case <-lost.C:
+		case <-lost:
+			lost = beat.Next(lostCheck)
 			r.checkLost()
 			r.repairMissing()
 		case <-r.closing:

@@ -50,6 +50,7 @@ type groupNet interface {
 	OnElectionTimeout(func(time.Duration))
 	Lead(term uint64)
 	Follow()
+	Resume()
 	LeaseUntil() time.Time
 	AwaitLease(ctx context.Context) error
 	Release(ctx context.Context)

@@ -59,6 +59,7 @@ func (n *memNet) Configure([]backend.ServerID)          {}
 func (n *memNet) OnElectionTimeout(func(time.Duration)) {}
 func (n *memNet) Lead(uint64)                           { n.released.Store(false); n.leading.Store(true) }
 func (n *memNet) Follow()                               { n.leading.Store(false) }
+func (n *memNet) Resume()                               {}
 func (n *memNet) Release(context.Context)               { n.released.Store(true) }
 func (n *memNet) OnClaim(func(backend.ServerID))        {}
 func (n *memNet) Claim(backend.ServerID) error          { return backend.ErrNotSupported }
@@ -232,7 +233,7 @@ func (g *rig) startReal(m *member) {
 	if err != nil {
 		g.t.Fatal(err)
 	}
-	links, err := raftnet.Start(raftnet.Options{Self: m.id, Cluster: "test", Listener: listener})
+	links, err := raftnet.Start(raftnet.Options{Self: m.id, Cluster: "test", Listener: listener, Rest: 200 * time.Millisecond})
 	if err != nil {
 		g.t.Fatal(err)
 	}

@@ -23,7 +23,7 @@
 // which term. So a busy raft or disk does not delay the answer. Only a leader that raft has not
 // accepted yet has to wait for raft. Raft itself hears from its leader every 100 ms. The leader's
 // raft sends heartbeats too; they are answered here, from what votes and pings have shown
-// (answerHeartbeat). Without IO, pings are fewer (rest.go).
+// (answerHeartbeat). Without IO, pings are fewer (rest.go), and the leader's raft pauses (pause.go).
 //
 // # Leases
 //

@@ -91,6 +91,9 @@ type member struct {
 	waiters []*pendingHeartbeat
 	// preVote is the last pre-vote that the local raft has asked of the peer.
 	preVote *preVote
+	// repeats counts raft's requests that said nothing new. pause is nil while there is none.
+	repeats int
+	pause   *pause
 }
 
 func newGroup(n *Net, id backend.CopysetID, gate Gate) *Group {

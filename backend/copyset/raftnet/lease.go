@@ -78,8 +78,9 @@ func (g *Group) aloneUntil() time.Time {
 	return g.net.time(g.leading.reported)
 }
 
-// dropLeaseLocked ends the lease.
+// dropLeaseLocked ends the lease, and with it all pauses.
 func (g *Group) dropLeaseLocked() {
+	g.resumeLocked()
 	g.leading.alone = false
 	g.lease.Store(0)
 	g.changedLocked()

@@ -13,6 +13,8 @@ import (
 // stats has the counters since the start.
 type stats struct {
 	pings, heldVotes, campaigns, deaths, suspicions atomic.Int64
+	// paused is how many pauses there are now.
+	paused atomic.Int64
 }
 
 // Stats has the counters of a Net since its start.
@@ -25,6 +27,8 @@ type Stats struct {
 	Campaigns int64
 	// Deaths counts peers found dead, Suspicions those found silent.
 	Deaths, Suspicions int64
+	// Paused is how many followers have all there is, of all groups that are led here and idle.
+	Paused int64
 	// Gaps has the longest time between two pings from each peer.
 	Gaps map[backend.ServerID]time.Duration
 }
@@ -33,7 +37,7 @@ type Stats struct {
 func (n *Net) Stats() Stats {
 	s := Stats{
 		Pings: n.stats.pings.Load(), HeldVotes: n.stats.heldVotes.Load(), Campaigns: n.stats.campaigns.Load(),
-		Deaths: n.stats.deaths.Load(), Suspicions: n.stats.suspicions.Load(),
+		Deaths: n.stats.deaths.Load(), Suspicions: n.stats.suspicions.Load(), Paused: n.stats.paused.Load(),
 		Gaps: map[backend.ServerID]time.Duration{},
 	}
 	for id, p := range *n.peers.Load() {
@@ -50,6 +54,7 @@ var (
 	descCampaigns  = desc("campaigns_total", "Elections held because a leader's process was lost.")
 	descDeaths     = desc("peer_deaths_total", "Peers found dead: refused connections or restarts.")
 	descSuspicions = desc("peer_suspicions_total", "Peers found silent. Alert when peers live: they, the network or this process stall.")
+	descPaused     = desc("paused_followers", "Followers to which nothing is replicated, because their copyset is idle.")
 	descGap        = prometheus.NewDesc("curve_raftnet_ping_gap_max_seconds", "Longest time between two pings from a peer.", []string{"peer"}, nil)
 )
 
@@ -59,7 +64,7 @@ func desc(name, help string) *prometheus.Desc {
 
 // Describe implements prometheus.Collector.
 func (n *Net) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{descPings, descHeldVotes, descCampaigns, descDeaths, descSuspicions, descGap} {
+	for _, d := range []*prometheus.Desc{descPings, descHeldVotes, descCampaigns, descDeaths, descSuspicions, descPaused, descGap} {
 		ch <- d
 	}
 }
@@ -73,6 +78,7 @@ func (n *Net) Collect(ch chan<- prometheus.Metric) {
 	}{{descPings, s.Pings}, {descHeldVotes, s.HeldVotes}, {descCampaigns, s.Campaigns}, {descDeaths, s.Deaths}, {descSuspicions, s.Suspicions}} {
 		ch <- prometheus.MustNewConstMetric(c.desc, prometheus.CounterValue, float64(c.value))
 	}
+	ch <- prometheus.MustNewConstMetric(descPaused, prometheus.GaugeValue, float64(s.Paused))
 	for id, gap := range s.Gaps {
 		ch <- prometheus.MustNewConstMetric(descGap, prometheus.GaugeValue, gap.Seconds(), strconv.FormatUint(uint64(id), 10))
 	}

@@ -67,6 +67,9 @@ func Start(o Options) (*Net, error) {
 	n.clock.init()
 	n.wg.Go(n.accept)
 	n.wg.Go(n.relayHeartbeats)
+	if o.Rest > 0 {
+		n.wg.Go(n.tendPauses)
+	}
 	n.wg.Go(func() { n.clock.run(n) })
 	return n, nil
 }

@@ -28,7 +28,7 @@ type Options struct {
 	// Ping is the time between two pings to a peer. Default 30 ms.
 	Ping time.Duration
 	// Rest, unless 0, takes the place of Ping while no group that is led here is read or changed. Leases
-	// run out then. It must be well below Suspect.
+	// run out then. It must be well below Suspect. It also lets groups pause: see Group.Resume.
 	Rest time.Duration
 	// Lease is how long the answer to a ping lets a leader read locally, from when the ping was
 	// sent. Default 150 ms. Promise is how long the follower then holds back votes, from when the

@@ -8,14 +8,15 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/beat"
 )
 
 // ping sends pings to one peer: regularly a full one, and after pingNow one with only the
 // urgent groups. It also watches how long the peer is silent.
 func (p *peer) ping() {
 	n := p.net
-	ticker := time.NewTicker(n.opts.Ping)
-	defer ticker.Stop()
+	timer := time.NewTimer(n.opts.Ping)
+	defer timer.Stop()
 	var scratch []byte
 	last, pinged, period := n.now(), instant(0), n.opts.Ping
 	for {
@@ -24,7 +25,7 @@ func (p *peer) ping() {
 		case <-n.ctx.Done():
 			return
 		case <-p.pingNow:
-		case <-ticker.C:
+		case <-timer.C:
 			full = true
 		}
 		if full {
@@ -32,10 +33,8 @@ func (p *peer) ping() {
 			p.watch(last, now, period)
 			last = now
 			due, next := p.pace(now, pinged)
-			if next != period {
-				period = next
-				ticker.Reset(period)
-			}
+			period = next
+			timer.Reset(beat.Until(period))
 			if !due {
 				continue
 			}
@@ -179,6 +178,7 @@ func isHeartbeat(a *raft.AppendEntriesRequest) bool {
 // answers are slow on a busy machine. Nothing else depends on raft's heartbeats: reads need a lease
 // of this package, and commits need entries.
 func (g *Group) answerHeartbeat(to backend.ServerID, a *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	g.awaitResume(to)
 	p, err := g.net.known(to)
 	if err != nil {
 		return err
@@ -251,6 +251,7 @@ func (g *Group) failHeartbeats(id backend.ServerID, promises bool) {
 			w.done <- fmt.Errorf("%w: %v does not answer pings", backend.ErrUnreachable, id)
 		}
 		m.waiters, m.supports = nil, 0
+		m.resumeLocked()
 		if promises && m.acked != 0 {
 			m.acked = 0
 			g.computeLeaseLocked()

@@ -82,7 +82,7 @@ func (g *Group) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress) (r
 	return p, nil
 }
 
-// AppendEntries implements raft.AppendPipeline. It waits while too many are in flight.
+// AppendEntries implements raft.AppendPipeline. It waits while too many are in flight, and during a pause.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
 	if err := fitAppend(args); err != nil {
 		return nil, err
@@ -106,14 +106,16 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 		return nil, p.err
 	}
 	if p.answerKnownLocked(f) {
-		defer p.mu.Unlock()
 		*resp = raft.AppendEntriesResponse{RPCHeader: responseHeader, Term: args.Term, LastLog: p.lastLog, Success: true}
 		p.finishLocked(f, nil)
+		p.mu.Unlock()
 		<-p.slots
+		p.pauseAt(f)
 		return f, nil
 	}
 	p.flight = append(p.flight, f)
 	p.mu.Unlock()
+	p.group.resume(p.peer.id)
 	err := p.link.request(head{kind: typeAppend, copyset: p.group.id}, &f.call, true, func(m *message) { putAppend(m, args, f.commit) })
 	if err != nil {
 		p.fail(err)
@@ -165,6 +167,10 @@ func (p *pipeline) complete(f *future, resp raft.AppendEntriesResponse, err erro
 func (p *pipeline) finishLocked(f *future, err error) {
 	f.err = err
 	f.wait.Done()
+	p.deliver(f)
+}
+
+func (p *pipeline) deliver(f *future) {
 	select {
 	case p.done <- f:
 	default:
