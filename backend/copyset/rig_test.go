@@ -2,8 +2,6 @@ package copyset
 
 import (
 	"context"
-	"encoding/binary"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -28,61 +26,6 @@ const (
 	testVolume    = 7
 	testTimeout   = 2 * time.Minute
 )
-
-// memLog is a log that is always durable, and outlives its replica.
-type memLog struct{ *raft.InmemStore }
-
-func (memLog) WaitDurable(uint64) error { return nil }
-
-func (l memLog) SetAll(pairs ...raftlog.Pair) (err error) {
-	for _, p := range pairs {
-		if p.Key == keyVoteTerm || p.Key == keyTerm { // numbers are kept apart in an InmemStore
-			err = errors.Join(err, l.SetUint64([]byte(p.Key), binary.LittleEndian.Uint64(p.Val)))
-		} else {
-			err = errors.Join(err, l.Set([]byte(p.Key), p.Val))
-		}
-	}
-	return err
-}
-func (memLog) IsMonotonic() bool { return true }
-func (memLog) Bytes() int64      { return 0 }
-
-// memNet is raft's in-memory transport, with leases that hold until taken away.
-type memNet struct {
-	*raft.InmemTransport
-	leading  atomic.Bool
-	noLease  atomic.Bool
-	released atomic.Bool
-}
-
-func (n *memNet) Configure([]backend.ServerID)          {}
-func (n *memNet) OnElectionTimeout(func(time.Duration)) {}
-func (n *memNet) Lead(uint64)                           { n.released.Store(false); n.leading.Store(true) }
-func (n *memNet) Follow()                               { n.leading.Store(false) }
-func (n *memNet) Resume()                               {}
-func (n *memNet) Release(context.Context)               { n.released.Store(true) }
-func (n *memNet) OnClaim(func(backend.ServerID))        {}
-func (n *memNet) Claim(backend.ServerID) error          { return backend.ErrNotSupported }
-
-func (n *memNet) LeaseUntil() time.Time {
-	if !n.leading.Load() || n.noLease.Load() || n.released.Load() {
-		return time.Time{}
-	}
-	return time.Now().Add(time.Hour)
-}
-
-func (n *memNet) AwaitLease(ctx context.Context) error {
-	t := time.NewTicker(time.Millisecond)
-	defer t.Stop()
-	for n.LeaseUntil().IsZero() {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-t.C:
-		}
-	}
-	return nil
-}
 
 // member is one server of a rig, with what outlives its replica.
 type member struct {
