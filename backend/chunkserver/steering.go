@@ -19,6 +19,12 @@ const (
 	steerEvery = 200 * time.Millisecond
 	// stuckAfter is how long no change may get through before another server shall lead.
 	stuckAfter = time.Second
+	// standstill is when a leader stops waiting for its turn to transfer. A server that is only busy gets
+	// something through in that time.
+	standstill = 3 * time.Second
+	// A claim that comes between claimAgain and claimGap after an earlier one says the same of a client.
+	claimAgain = 1500 * time.Millisecond
+	claimGap   = 10 * time.Second
 	// muchFaster is how many times faster another leader must be than a slow one.
 	muchFaster = 4
 	// briefTimeout bounds the question to the other servers how they are.
@@ -36,10 +42,12 @@ const (
 //	the disk is slow: see runComparison              a follower with which changes take a quarter
 //	a client reaches a follower, but not this one    that follower
 //
-// Without a better server, the leadership stays. If it comes back, it stays ever longer: see
-// transfers.
+// Without a better server, the leadership stays. If it comes back, it stays ever longer, unless
+// clients get nothing at all: see transfers.
 type steering struct {
 	claims chan claim
+	// firstClaims has when the present claims of a copyset began. Only runSteering uses it.
+	firstClaims map[backend.CopysetID]firstClaim
 	// slow: the disk is much slower than those of others.
 	slow atomic.Bool
 }
@@ -50,7 +58,25 @@ type claim struct {
 	follower backend.ServerID
 }
 
-func (st *steering) init() { st.claims = make(chan claim, maxClaims) }
+type firstClaim struct {
+	term uint64
+	at   time.Time
+}
+
+func (st *steering) init() {
+	st.claims = make(chan claim, maxClaims)
+	st.firstClaims = make(map[backend.CopysetID]firstClaim)
+}
+
+// repeated notes a claim, and says whether its client has been waiting for this leader since an earlier one.
+func (st *steering) repeated(id backend.CopysetID, term uint64, now time.Time) bool {
+	first := st.firstClaims[id]
+	if first.term != term || now.Sub(first.at) > claimGap {
+		st.firstClaims[id] = firstClaim{term, now}
+		return false
+	}
+	return now.Sub(first.at) >= claimAgain
+}
 
 // claimed is copyset.Options.Claimed.
 func (st *steering) claimed(id backend.CopysetID, follower backend.ServerID) {
@@ -101,6 +127,8 @@ func (s *Server) runSteering() {
 type need struct {
 	ledCopyset
 	why reason
+	// stuck is for how long no change has got through.
+	stuck time.Duration
 }
 
 // reason is why another server should lead.
@@ -133,11 +161,11 @@ func (s *Server) inNeed(awake *uptime) []need {
 		}
 		switch {
 		case since >= stuckAfter:
-			needs = append(needs, need{led, reasonStuck})
+			needs = append(needs, need{led, reasonStuck, since})
 		case full:
-			needs = append(needs, need{led, reasonFull})
+			needs = append(needs, need{led, reasonFull, since})
 		case slow:
-			needs = append(needs, need{led, reasonSlow})
+			needs = append(needs, need{led, reasonSlow, since})
 		}
 	}
 	what := ""
@@ -151,6 +179,11 @@ func (s *Server) inNeed(awake *uptime) []need {
 // steer transfers the copysets that another server can serve better.
 func (s *Server) steer(tr *transfers, needs []need) {
 	now := time.Now()
+	for _, n := range needs {
+		if r := s.replicas.get(n.id); r != nil && n.stuck >= standstill {
+			tr.hurry(n.id, r.Status().Applied, now)
+		}
+	}
 	needs = slices.DeleteFunc(needs, func(n need) bool { return !tr.due(n.id, n.term, now) })
 	if len(needs) == 0 {
 		return
@@ -188,6 +221,9 @@ func (s *Server) yield(tr *transfers, c claim) {
 	}
 	if stuck, ok := r.(interface{ Stuck() time.Duration }); ok && stuck.Stuck() > stuckAfter/2 {
 		return
+	}
+	if now := time.Now(); s.steering.repeated(c.id, term, now) {
+		tr.hurry(c.id, r.Status().Applied, now)
 	}
 	if tr.start(s, transferOrder{ledCopyset{c.id, term}, c.follower, false}) {
 		s.log.Warn("another server shall lead", "copyset", uint32(c.id), "to", uint32(c.follower), "because", "a client does not reach this one")

@@ -27,6 +27,8 @@ const (
 	transferAgain    = 2 * time.Second
 	transferAgainMax = time.Minute
 	forgetFactor     = 3
+	// electionEntries is more than the entries that some elections add to a log.
+	electionEntries = 8
 	// askTimeout bounds the question to the other voters who leads.
 	askTimeout = 200 * time.Millisecond
 )
@@ -42,6 +44,8 @@ type transfers struct {
 	// transfers.
 	next map[backend.CopysetID]time.Time
 	wait map[backend.CopysetID]time.Duration
+	// applied is how far a copyset had got at its last transfer.
+	applied map[backend.CopysetID]uint64
 	// forgets: a copyset that stayed for forgetFactor times as long as it had to begins anew.
 	forgets bool
 	tasks   sync.WaitGroup
@@ -58,6 +62,7 @@ type transferOrder struct {
 func (h *transfers) init() {
 	h.running = make(map[backend.CopysetID]bool)
 	h.forced = make(map[backend.CopysetID]uint64)
+	h.applied = make(map[backend.CopysetID]uint64)
 	h.reset()
 }
 
@@ -96,6 +101,24 @@ func (h *transfers) dueLocked(id backend.CopysetID, term uint64, now time.Time) 
 	return !h.running[id] && h.forced[id] < term && !now.Before(h.next[id])
 }
 
+// hurry ends the wait of a copyset whose clients get nothing here, if it has worked since its last transfer.
+// Then this is a fault that comes and goes, and another leader helps. If it has not, the wait must grow: a change
+// may just need longer than any leader has had.
+func (h *transfers) hurry(id backend.CopysetID, applied uint64, now time.Time) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if applied > h.applied[id]+electionEntries && now.Before(h.next[id]) {
+		h.next[id] = now
+	}
+}
+
+// leftAt notes the last applied entry of a copyset that is transferred.
+func (h *transfers) leftAt(id backend.CopysetID, applied uint64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.applied[id] = applied
+}
+
 func (h *transfers) end(id backend.CopysetID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -111,6 +134,7 @@ func (h *transfers) start(s *Server, o transferOrder) (started bool) {
 	}
 	h.tasks.Go(func() {
 		defer h.end(id)
+		h.leftAt(id, r.Status().Applied)
 		timeout := transferTimeout
 		if !o.force {
 			timeout = patientTransfer

@@ -60,3 +60,57 @@ func TestACopysetThatStayedLongIsHandedOverAsIfForTheFirstTime(t *testing.T) {
 	transfer((8+forgetFactor*8)*time.Second+1, true)
 	transfer(2*time.Second, true)
 }
+
+// A link that came and went made a leader more patient each time, until its clients waited for a minute.
+func TestAStandstillEndsTheWaitOfACopysetThatHasWorked(t *testing.T) {
+	for _, c := range []struct {
+		name    string
+		entries uint64 // since the last transfer
+		want    bool
+	}{
+		{"it has worked", 100, true},
+		{"it has only had elections", 4, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			h := transfers{forgets: true}
+			h.init()
+			now := time.Now()
+			h.begin(1, 1, now)
+			h.leftAt(1, 1000)
+			h.end(1)
+			now = now.Add(time.Second)
+			h.hurry(1, 1000+c.entries, now)
+			if got := h.begin(1, 3, now); got != c.want {
+				t.Errorf("handed over: %v, want %v", got, c.want)
+			}
+			h.end(1)
+			if c.want && h.due(1, 5, now.Add(transferAgain)) {
+				t.Error("the wait for lesser troubles has not grown")
+			}
+		})
+	}
+}
+
+func TestAClaimCountsAsRepeatedWhileTheSameLeaderIsNotReached(t *testing.T) {
+	for _, c := range []struct {
+		name  string
+		term  uint64
+		after time.Duration
+		want  bool
+	}{
+		{"the client asks again", 1, 2 * time.Second, true},
+		{"two clients at once", 1, 10 * time.Millisecond, false},
+		{"another hiccup", 1, time.Minute, false},
+		{"the leadership was away meanwhile", 3, 2 * time.Second, false},
+	} {
+		var st steering
+		st.init()
+		now := time.Now()
+		if st.repeated(1, 1, now) {
+			t.Fatal("the first claim counts as repeated")
+		}
+		if got := st.repeated(1, c.term, now.Add(c.after)); got != c.want {
+			t.Errorf("%s: repeated is %v, want %v", c.name, got, c.want)
+		}
+	}
+}
