@@ -262,8 +262,13 @@ func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, er
 	}
 	if s.steady && runtime > 0 {
 		args = append(args, "--write_bw_log="+out, "--log_avg_msec="+strconv.Itoa(rateMillis))
+		args = append(args, "--randrepeat=0") // or each round finds the blocks of the last one in a cache
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), runtime+10*time.Minute) // a large export takes long to fill
+	patience := runtime + 10*time.Minute
+	if runtime == 0 {
+		patience += time.Duration(sizeMiB) * time.Second / 10 // a slow cluster fills 10 MiB/s
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	before, err := s.cpuTimes()
 	if err != nil {
