@@ -67,6 +67,43 @@ func testGreyNetwork(f *fleet, g *gateway) {
 	}
 }
 
+// testFlappingLink: the link to one server fails again and again, and each time that server leads again. Clients
+// must not wait longer each time.
+func testFlappingLink(f *fleet, g *gateway) {
+	load := f.load(g)
+	leader := f.gather()
+	small := faults.Rule{MTU: smallestMTU}
+	ways := []struct {
+		name  string
+		begin func()
+	}{
+		{"out of the gateway's reach again", func() { f.net.Block("gateway", leader.name) }},
+		{"large packets from the gateway vanish again", func() { f.net.Set("gateway", leader.name, small) }},
+		{"large packets to the followers vanish again", func() {
+			for _, s := range f.byName() {
+				f.net.Set(leader.name, s.name, small)
+			}
+		}},
+	}
+	for range inForm(1, 3) {
+		for _, way := range ways {
+			f.awaitHealthy()
+			f.gatherAt(leader)
+			load.progress(200)
+			load.meter.Mark(way.name)
+			way.begin()
+			load.progress(200)
+			load.meter.Mark("healed")
+			f.net.Heal()
+			g.awaitHealth("")
+		}
+	}
+	load.end()
+	for _, way := range ways {
+		checkStalls(f.t, load.meter, bound{way.name, 0, 5 * time.Second})
+	}
+}
+
 // testFullLeader: the disk of the leader is full, and two others have room.
 func testFullLeader(f *fleet, g *gateway) {
 	load := f.load(g)

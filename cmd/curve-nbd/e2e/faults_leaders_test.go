@@ -58,10 +58,16 @@ func (f *fleet) leader(id backend.CopysetID) *fleetServer {
 func (f *fleet) gather() *fleetServer {
 	f.t.Helper()
 	to := f.leader(1)
-	for id := backend.CopysetID(2); int(id) <= f.o.copysets; id++ {
+	f.gatherAt(to)
+	return to
+}
+
+// gatherAt makes one server the leader of all copysets.
+func (f *fleet) gatherAt(to *fleetServer) {
+	f.t.Helper()
+	for id := backend.CopysetID(1); int(id) <= f.o.copysets; id++ {
 		f.transfer(id, to)
 	}
-	return to
 }
 
 // awaitHealthy waits until every copyset has a leader that every replica follows,

@@ -25,6 +25,7 @@ func TestFaults(t *testing.T) {
 		{"leader cut off from its peers never answers stale", testLeaderCutOff},
 		{"gateway cut off from the leader", testGatewayCutOff},
 		{"grey network", testGreyNetwork},
+		{"flapping link", testFlappingLink},
 		{"leader with a full disk", testFullLeader},
 		{"newer gateway shuts the older one out", testTakeOver},
 		{"restart of everything", testRestartOfEverything},
