@@ -233,7 +233,7 @@ func (s *Server) host(rec hostedRecord, p past) error {
 		Store: s.store, Log: group, Net: link,
 		FS: s.fs, Dir: s.dir.copysetDir(id), Peers: s.peers,
 		Heartbeat:     s.opts.Heartbeat,
-		TrailingBytes: s.trailingBytes,
+		TrailingBytes: s.trailingBytes, TrailingWithin: s.trailingWithin,
 		LeaderChanged: s.leaderChanged,
 		Claimed:       s.steering.claimed,
 		Failed:        s.replicaFailed,

@@ -102,6 +102,14 @@ func (s *Server) trailingBytes() int64 {
 	return min(maxTrailing, s.opts.LogLimit/int64(2*max(1, len(s.replicas.ids()))))
 }
 
+// trailingWithin returns how far back in the log these entries may lie.
+func (s *Server) trailingWithin() int64 {
+	if s.space.logFull.Load() {
+		return min(s.opts.LogLimit, s.logBytes()-1) // not in the oldest segment, which is needed again
+	}
+	return s.opts.LogLimit
+}
+
 // pinning returns the copyset that needs the oldest part of the log, 0 for none.
 func (s *Server) pinning() backend.CopysetID {
 	id, _ := s.raftLog.Pinning()

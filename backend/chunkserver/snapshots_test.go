@@ -95,3 +95,50 @@ func TestMetricsAreGathered(t *testing.T) {
 		t.Errorf("after Close %d families are left (%v)", len(got), err)
 	}
 }
+
+// A raft snapshot left the last entries of a copyset in the log, however old they were. They kept every later
+// segment in use, and the log grew until the disk was full.
+func TestOldEntriesDoNotKeepTheLogFromShrinking(t *testing.T) {
+	const limit, size = 4 << 20, 64 << 10
+	fill := func(r *router, copyset backend.CopysetID, writes int64) {
+		for i := range writes {
+			op := r.op(backend.OpWrite, copyset, 100*backend.ChunkID(copyset), i%4*size, size)
+			op.Data = bytes.Repeat([]byte{7}, size)
+			r.do(op)
+		}
+	}
+	restart := func(c *cluster) {
+		for i := range c.servers {
+			c.kill(i)
+		}
+		for i := range c.servers {
+			c.start(i)
+		}
+		c.awaitLeaders()
+	}
+	for name, then := range map[string]func(*cluster, *router){
+		"another copyset is busy": func(_ *cluster, r *router) { fill(r, 2, 2*limit/size) },
+		"the servers restart often": func(c *cluster, _ *router) {
+			for range 6 { // each start begins a segment
+				restart(c)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := startCluster(t, 3, 2, func(_ int, o *Options) { o.LogLimit = limit })
+			r := c.dial()
+			fill(r, 1, 4) // too much for the log to move by itself
+			then(c, r)
+			for _, s := range c.servers {
+				await(t, "the log to be within its limit", func() bool { return s.logBytes() <= limit })
+			}
+			// The quiet copyset may have no entry left. It goes on, with and without a restart.
+			r.write(1, 100, 0, 8)
+			restart(c)
+			r.write(1, 100, 4096, 9)
+			for i, want := range []byte{8, 9, 7} {
+				r.wantBlock(1, 100, int64(i)*4096, want)
+			}
+		})
+	}
+}

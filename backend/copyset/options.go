@@ -58,6 +58,9 @@ type Options struct {
 	// TrailingBytes returns how much of the log a raft snapshot keeps for followers that are a
 	// little behind. Default 16 MiB.
 	TrailingBytes func() int64
+	// TrailingWithin returns how far back they may lie in the log that all copysets share, in bytes. Default
+	// anywhere.
+	TrailingWithin func() int64
 	// TrailingLogs, unless 0, is how many entries it keeps instead.
 	TrailingLogs uint64
 	// Unfenced turns off the fence and applies repeated changes again, to show that the tests

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -28,6 +29,8 @@ type groupLog interface {
 	WaitDurable(index uint64) error
 	// Bytes is the size of the entries.
 	Bytes() int64
+	// Recent counts the entries within the newest bytes of the log that all copysets share.
+	Recent(bytes int64) (entries uint64, all bool)
 }
 
 // snapLog is the log as raft sees it: see raftgroup.Log.
@@ -162,6 +165,9 @@ func (o *Options) setDefaults() error {
 	}
 	if o.TrailingBytes == nil {
 		o.TrailingBytes = func() int64 { return 16 << 20 }
+	}
+	if o.TrailingWithin == nil {
+		o.TrailingWithin = func() int64 { return math.MaxInt64 }
 	}
 	if o.LeaderChanged == nil {
 		o.LeaderChanged = func(backend.CopysetID, backend.ServerID, uint64) {}

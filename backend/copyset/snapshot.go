@@ -384,30 +384,6 @@ func (r *Replica) do(op *backend.Op) error {
 	return op.Err
 }
 
-// setTrailing sets how many entries the snapshot leaves in the log for followers that are a little
-// behind. The limit is in bytes, because an entry may have a few hundred bytes or a megabyte.
-func (r *Replica) setTrailing(rf *raft.Raft) error {
-	first, err := r.log.FirstIndex()
-	if err != nil {
-		return err
-	}
-	last, err := r.log.LastIndex()
-	if err != nil {
-		return err
-	}
-	bytes := r.log.Bytes()
-	if r.opts.TrailingLogs != 0 || last <= first || bytes <= 0 {
-		return nil
-	}
-	conf := rf.ReloadableConfig()
-	keep := float64(r.opts.TrailingBytes()) / float64(bytes)
-	conf.TrailingLogs = max(minTrailing, uint64(float64(last-first+1)*keep))
-	return rf.ReloadConfig(conf)
-}
-
-// minTrailing is how many entries stay at least.
-const minTrailing = 16
-
 // Snapshot takes a raft snapshot: it syncs the chunks and drops the older entries of the log.
 func (r *Replica) Snapshot() error {
 	if err := r.failure(); err != nil {

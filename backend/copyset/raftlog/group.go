@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"sort"
 	"sync/atomic"
 	"time"
 
@@ -191,4 +192,21 @@ func (g *Group) Bytes() int64 {
 	g.parent.mu.Lock()
 	defer g.parent.mu.Unlock()
 	return g.bytes
+}
+
+// Recent returns how many of the group's entries lie in the newest segments that together take at most bytes,
+// and whether these are all. The segment that is being written always counts.
+func (g *Group) Recent(bytes int64) (entries uint64, all bool) {
+	l := g.parent
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	i := len(l.segs) - 1
+	for bytes -= l.segs[i].size; i > 0 && bytes >= l.segs[i-1].size; i-- {
+		bytes -= l.segs[i-1].size
+	}
+	old := sort.Search(g.slots.n, func(k int) bool {
+		seg := g.slots.at(k).seg
+		return seg == nil || seg.seq >= l.segs[i].seq
+	})
+	return uint64(g.slots.n - old), old == 0
 }

@@ -189,7 +189,7 @@ func (r *recovery) readAll() (position, error) {
 		if int64(cap(buf)) < f.size {
 			buf = make([]byte, f.size)
 		}
-		buf = buf[:f.size]
+		buf = buf[:r.extent(i)]
 		n, err := f.file.ReadAt(buf, 0)
 		if n < len(buf) && !errors.Is(err, io.EOF) {
 			return 0, diskError("read "+f.path, err)
@@ -198,11 +198,7 @@ func (r *recovery) readAll() (position, error) {
 		r.records = 0
 		r.l.segs = append(r.l.segs, f.segment)
 		if i < len(r.used)-1 {
-			stop := f.size
-			if next := r.used[i+1].head.prev; next.seq() == f.seq {
-				stop = min(stop, next.off())
-			}
-			r.segment(f.segment, buf[:stop], false)
+			r.segment(f.segment, buf, false)
 			continue
 		}
 		for off := int64(dataStart); off < f.size; off += sectorBytes {
@@ -221,6 +217,15 @@ func (r *recovery) readAll() (position, error) {
 	}
 	r.applyMark(^position(0))
 	return end, nil
+}
+
+// extent returns how much of the i-th segment may have batches. After a restart that may be very little.
+func (r *recovery) extent(i int) int64 {
+	f := r.used[i]
+	if i+1 < len(r.used) && r.used[i+1].head.prev.seq() == f.seq {
+		return min(f.size, r.used[i+1].head.prev.off())
+	}
+	return f.size
 }
 
 // rewriteTail writes the end of the log again, and syncs it. It may be only in the page cache,
