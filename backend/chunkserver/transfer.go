@@ -27,8 +27,9 @@ const (
 	transferAgain    = 2 * time.Second
 	transferAgainMax = time.Minute
 	forgetFactor     = 3
-	// electionEntries is more than the entries that some elections add to a log.
-	electionEntries = 8
+	// electionEntries is more than a leadership adds to a log on its way round three servers, with the
+	// changes that each has in flight.
+	electionEntries = 20
 	// askTimeout bounds the question to the other voters who leads.
 	askTimeout = 200 * time.Millisecond
 )

@@ -69,7 +69,7 @@ func TestAStandstillEndsTheWaitOfACopysetThatHasWorked(t *testing.T) {
 		want    bool
 	}{
 		{"it has worked", 100, true},
-		{"it has only had elections", 4, false},
+		{"it has only had elections", 18, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h := transfers{forgets: true}
