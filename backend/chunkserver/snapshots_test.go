@@ -2,6 +2,7 @@ package chunkserver
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 	"time"
 
@@ -118,6 +119,20 @@ func TestOldEntriesDoNotKeepTheLogFromShrinking(t *testing.T) {
 	}
 	for name, then := range map[string]func(*cluster, *router){
 		"another copyset is busy": func(_ *cluster, r *router) { fill(r, 2, 2*limit/size) },
+		"a follower has restarted, and has nothing to apply": func(c *cluster, r *router) {
+			var leader backend.ServerID
+			c.leads("a leader", func(l backend.ServerID) bool { leader = l; return l != 0 })
+			i := int(leader) % len(c.servers)
+			want := c.servers[leader-1].replicas.get(1).Status().Applied
+			follower := c.servers[i].replicas.get(1)
+			await(c.t, "the follower to apply all", func() bool { return follower.Status().Applied >= want })
+			if err := follower.Snapshot(); err != nil {
+				c.t.Fatal(err)
+			}
+			c.kill(i)
+			c.start(i)
+			fill(r, 2, 2*limit/size)
+		},
 		"the servers restart often": func(c *cluster, _ *router) {
 			for range 6 { // each start begins a segment
 				restart(c)
@@ -141,4 +156,36 @@ func TestOldEntriesDoNotKeepTheLogFromShrinking(t *testing.T) {
 			}
 		})
 	}
+}
+
+// With an empty log, the raft snapshot is all that a replica has. Without it, the replica would vote as one that
+// has never acknowledged anything.
+func TestAReplicaWithAnEmptyLogMissesItsRaftSnapshot(t *testing.T) {
+	const size = 64 << 10
+	c := startCluster(t, 3, 2, func(_ int, o *Options) { o.LogLimit = 2 << 20 })
+	r := c.dial()
+	for i := range int64(64) {
+		id := backend.CopysetID(min(1+i/4, 2)) // the first one gets four
+		op := r.op(backend.OpWrite, id, 100*backend.ChunkID(id), i%4*size, size)
+		op.Data = bytes.Repeat([]byte{7}, size)
+		r.do(op)
+	}
+	await(t, "the log to be cut", func() bool {
+		first, err := c.servers[0].raftLog.Group(1).FirstIndex()
+		return err == nil && first != 1 // 0, unless an election has added entries
+	})
+	c.kill(0)
+	dir, removed := c.copysetDir(1), 0
+	names, _ := c.disks[0].ReadDir(dir)
+	for _, name := range names {
+		if strings.HasPrefix(name, "snapshot-") && c.disks[0].Remove(dir+"/"+name) == nil {
+			removed++
+		}
+	}
+	if removed == 0 {
+		t.Fatalf("no raft snapshot among %v", names)
+	}
+	c.start(0)
+	c.mds.await(t, "the replica to be damaged", func(m *fakeMDS) bool { return c.replicaOf(m, 1, 1).State == backend.ReplicaDamaged })
+	r.wantBlock(1, 100, 0, 7)
 }

@@ -29,8 +29,8 @@ type groupLog interface {
 	WaitDurable(index uint64) error
 	// Bytes is the size of the entries.
 	Bytes() int64
-	// Recent counts the entries within the newest bytes of the log that all copysets share.
-	Recent(bytes int64) (entries uint64, all bool)
+	// LastOld is the newest entry that lies more than bytes back in the log that all copysets share.
+	LastOld(bytes int64) uint64
 }
 
 // snapLog is the log as raft sees it: see raftgroup.Log.
@@ -263,6 +263,9 @@ func (r *Replica) checkUnreadable(first uint64) error {
 	from := uint64(0)
 	if m := r.snaps.newest(); m != nil {
 		from = m.Index
+	}
+	if cut := storedNumber(r.log, cutKey); first == 0 && cut != 0 {
+		first = cut + 1
 	}
 	if first > from+1 {
 		return fmt.Errorf("%w: the log begins at entry %d, the newest readable raft snapshot is of entry %d: the entries between are lost (%v)",

@@ -31,7 +31,7 @@ func (l memLog) SetAll(pairs ...raftlog.Pair) (err error) {
 func (memLog) IsMonotonic() bool { return true }
 func (memLog) Bytes() int64      { return 0 }
 
-func (memLog) Recent(int64) (uint64, bool) { return 0, true }
+func (memLog) LastOld(int64) uint64 { return 0 }
 
 // memNet is raft's in-memory transport, with leases that hold until taken away.
 type memNet struct {

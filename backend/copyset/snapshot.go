@@ -393,11 +393,10 @@ func (r *Replica) Snapshot() error {
 	if err := r.setTrailing(rf); err != nil {
 		return err
 	}
-	err := rf.Snapshot().Error()
-	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
-		return nil
+	if err := rf.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
+		return err
 	}
-	return err
+	return r.dropOld()
 }
 
 // awaitApplied waits until the replica has applied index.

@@ -17,15 +17,33 @@ func (r *Replica) setTrailing(rf *raft.Raft) error {
 		return err
 	}
 	bytes := r.log.Bytes()
-	if r.opts.TrailingLogs != 0 || bytes <= 0 {
+	if r.opts.TrailingLogs != 0 || last <= first || bytes <= 0 {
 		return nil
 	}
 	conf := rf.ReloadableConfig()
 	keep := float64(r.opts.TrailingBytes()) / float64(bytes)
 	conf.TrailingLogs = max(minTrailing, uint64(float64(last-first+1)*keep))
-	// One old entry keeps all later segments in use, whatever other copysets have put there.
-	if recent, all := r.log.Recent(r.opts.TrailingWithin()); !all {
-		conf.TrailingLogs = min(conf.TrailingLogs, recent)
-	}
 	return rf.ReloadConfig(conf)
+}
+
+// cutKey is the stable value that has the last entry which dropOld has dropped. Without it, a replica with an
+// empty log would not notice that it has lost its raft snapshot.
+var cutKey = []byte("LogCutAt")
+
+// dropOld drops the trailing entries that lie too far back. One of them keeps all later segments in use, whatever
+// other copysets have put there. Raft cannot be asked for that: after a start it waits for a new entry.
+func (r *Replica) dropOld() error {
+	newest := r.snaps.newest()
+	if newest == nil {
+		return nil
+	}
+	upTo := min(newest.Index, r.log.LastOld(r.opts.TrailingWithin()))
+	first, err := r.log.FirstIndex()
+	if err != nil || first == 0 || upTo < first {
+		return err
+	}
+	if err := r.log.SetUint64(cutKey, upTo); err != nil {
+		return err
+	}
+	return r.log.DeleteRange(first, upTo)
 }

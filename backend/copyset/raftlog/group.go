@@ -194,9 +194,9 @@ func (g *Group) Bytes() int64 {
 	return g.bytes
 }
 
-// Recent returns how many of the group's entries lie in the newest segments that together take at most bytes,
-// and whether these are all. The segment that is being written always counts.
-func (g *Group) Recent(bytes int64) (entries uint64, all bool) {
+// LastOld returns the group's newest entry that lies before the newest segments that together take at most bytes,
+// 0 for none. The segment that is being written is never old.
+func (g *Group) LastOld(bytes int64) uint64 {
 	l := g.parent
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -208,5 +208,8 @@ func (g *Group) Recent(bytes int64) (entries uint64, all bool) {
 		seg := g.slots.at(k).seg
 		return seg == nil || seg.seq >= l.segs[i].seq
 	})
-	return uint64(g.slots.n - old), old == 0
+	if old == 0 {
+		return 0
+	}
+	return g.first + uint64(old) - 1
 }
