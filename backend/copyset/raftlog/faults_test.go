@@ -180,6 +180,36 @@ func TestFullDiskIsKnownBeforeTheLogWaits(t *testing.T) {
 	}
 }
 
+// Btrfs and ZFS need new space for every write.
+func TestEveryWriteWaitsForSpace(t *testing.T) {
+	for name, refuses := range map[string]func(crashfs.Call) bool{
+		"batch":  func(c crashfs.Call) bool { return strings.HasSuffix(c.Path, "00000001.segment") },
+		"header": func(c crashfs.Call) bool { return c.Off == 0 && c.Len == 8192 },
+		"mark":   func(c crashfs.Call) bool { return strings.HasSuffix(c.Path, "/mark") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			fsys := newMachine(crashfs.Options{})
+			l := mustOpen(t, fsys, smallOptions())
+			var refused atomic.Int32
+			fsys.OnCall(func(c crashfs.Call) error {
+				if c.Op == crashfs.OpWrite && refuses(c) && refused.Add(1) <= 3 {
+					return unix.ENOSPC
+				}
+				return nil
+			})
+			g := l.Group(1)
+			for index := uint64(1); index <= 50; index++ { // several segments
+				if err := errors.Join(g.StoreLog(entry(index, 4000)), g.WaitDurable(index)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if err := l.Close(); err != nil || refused.Load() <= 3 {
+				t.Errorf("close: %v, after %d tries", err, refused.Load())
+			}
+		})
+	}
+}
+
 func TestFullEndsWhenSegmentsAreFreed(t *testing.T) {
 	opts := smallOptions()
 	opts.Reserve = 2

@@ -46,11 +46,11 @@ func openMarks(fsys disk.FS, dir string) (markFile, mark, error) {
 func (w *writer) writeMark() error {
 	w.mark = mark{count: w.mark.count + 1, head: w.head.seq, durable: w.synced, roster: w.roster()}
 	w.markBuf = w.mark.encode(w.markBuf)
+	if err := w.overwrite(disk.File.WriteAt, w.marks.file, "the mark", w.markBuf, int64(w.mark.count%2)*markSlot); err != nil {
+		return err
+	}
 	w.l.busy(true)
 	defer w.l.busy(false)
-	if _, err := w.marks.file.WriteAt(w.markBuf, int64(w.mark.count%2)*markSlot); err != nil {
-		return diskError("write mark", err)
-	}
 	if err := w.marks.file.SyncData(); err != nil {
 		return diskError("sync mark", err)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
 // roll begins the next segment. The old one is synced first, because the header of the new one says
@@ -85,11 +86,11 @@ func (w *writer) startSegment(s *segment, prev position) error {
 	buf := make([]byte, dataStart)
 	h.encode(buf)
 	h.encode(buf[blockBytes:])
+	if err := w.overwrite(disk.File.WriteAt, s.file, s.path, buf, 0); err != nil {
+		return err
+	}
 	w.l.busy(true)
 	defer w.l.busy(false)
-	if _, err := s.file.WriteAt(buf, 0); err != nil {
-		return diskError("write header of "+s.path, err)
-	}
 	if !w.l.opts.planted.skipHeaderSync {
 		if err := s.file.SyncData(); err != nil {
 			return diskError("sync header of "+s.path, err)

@@ -13,9 +13,11 @@ import (
 // writer is the goroutine that writes the log. It works in rounds: it takes everything that is
 // queued, writes it with as few calls as possible, syncs once, and wakes those who wait.
 type writer struct {
-	l     *Log
-	items []item
-	drops []drop
+	l *Log
+	// running is false while Open uses the writer.
+	running bool
+	items   []item
+	drops   []drop
 	// roundBytes is how much Log.queued falls when the round is durable.
 	roundBytes int64
 
@@ -41,6 +43,7 @@ type writer struct {
 // run writes until the log is closed or has failed.
 func (w *writer) run() {
 	defer close(w.l.stopped)
+	w.running = true
 	idle := time.NewTimer(w.l.opts.idle)
 	idle.Stop()
 	defer idle.Stop()
@@ -201,20 +204,8 @@ func (w *writer) flush(flags uint8) error {
 	var zeros [sectorBytes]byte
 	w.buf = append(w.buf, zeros[:h.bytes()-int64(len(w.buf))]...)
 	w.dirty = true
-	w.l.busy(true)
-	_, err := w.head.file.WriteDirect(w.buf, w.end)
-	w.l.busy(false)
-	if err != nil {
-		what := fmt.Sprintf("write %d bytes at %#x of %s", len(w.buf), w.end, w.head.path)
-		if err = diskError(what, err); errors.Is(err, backend.ErrNoSpace) { // the file system never overwrites
-			err = w.untilSpace(what, func() error {
-				_, err := w.head.file.WriteDirect(w.buf, w.end)
-				return diskError(what, err)
-			})
-		}
-		if err != nil {
-			return err
-		}
+	if err := w.overwrite(disk.File.WriteDirect, w.head.file, w.head.path, w.buf, w.end); err != nil {
+		return err
 	}
 	w.l.meters.batches.Inc()
 	w.l.meters.bytes.Add(float64(len(w.buf)))
@@ -223,6 +214,25 @@ func (w *writer) flush(flags uint8) error {
 	w.l.headRoom.Store(w.head.size - w.end)
 	w.reset()
 	return nil
+}
+
+// overwrite writes to space that the log has already. It may wait for space all the same: some file systems
+// never write in place. Open does not wait, as nobody could free any.
+func (w *writer) overwrite(write func(disk.File, []byte, int64) (int, error), f disk.File, path string, p []byte, off int64) error {
+	w.l.busy(true)
+	_, err := write(f, p, off)
+	w.l.busy(false)
+	if err == nil {
+		return nil
+	}
+	what := fmt.Sprintf("write %d bytes at %#x of %s", len(p), off, path)
+	if err = diskError(what, err); !w.running || !errors.Is(err, backend.ErrNoSpace) {
+		return err
+	}
+	return w.untilSpace(what, func() error {
+		_, err := write(f, p, off)
+		return diskError(what, err)
+	})
 }
 
 // grow makes sure that the buffer has room for a record of n bytes and the padding. The buffer
