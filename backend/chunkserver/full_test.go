@@ -79,11 +79,13 @@ func (c *cluster) hasChunk(i int, chunk backend.ChunkID) bool {
 
 // The entry that frees space is behind one that needs space.
 func TestFollowerWithoutAByteFreesWhatTheOthersHaveFreed(t *testing.T) {
-	t.Run("for chunks", func(t *testing.T) { testFreeAhead(t, "/data/chunks/", "wait for space") })
-	t.Run("for the log", func(t *testing.T) { testFreeAhead(t, "/data/"+logName+"/", "raft log hangs") })
+	t.Run("for chunks", func(t *testing.T) { testFreeAhead(t, "/data/chunks/", "wait for space", 1) })
+	t.Run("for the log", func(t *testing.T) { testFreeAhead(t, "/data/"+logName+"/", "raft log hangs", 1) })
+	// It cannot store the new term, so it never learns who leads.
+	t.Run("for the log, and the leader changes", func(t *testing.T) { testFreeAhead(t, "/data/"+logName+"/", "raft log hangs", 2) })
 }
 
-func testFreeAhead(t *testing.T, path, trouble string) {
+func testFreeAhead(t *testing.T, path, trouble string, leader backend.ServerID) {
 	c, full := startFillable(t)
 	r := c.dial()
 	r.write(1, 99, 0, 1)
@@ -92,6 +94,7 @@ func testFreeAhead(t *testing.T, path, trouble string) {
 	c.noSpaceWhile(2, 100, path)
 	r.write(1, 101, 0, 3)
 	await(t, "the follower to wait", func() bool { return strings.Contains(c.servers[2].Trouble(), trouble) })
+	c.makeLeader(leader)
 	r.do(r.op(backend.OpTrim, 1, 100, 0, 1<<20))
 	r.write(1, 102, 0, 4)
 	await(t, "the follower to go on", func() bool { return c.hasChunk(2, 102) })

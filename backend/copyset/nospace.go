@@ -2,6 +2,7 @@ package copyset
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -12,7 +13,7 @@ import (
 const (
 	// waitForSpace is the time between two tries while the disk is full.
 	waitForSpace = 100 * time.Millisecond
-	// After freeAhead, the leader is left in peace for freeRest, and freeRestTimes as long as it took.
+	// After freeAhead, the others are left in peace for freeRest, and freeRestTimes as long as it took.
 	freeRest      = time.Second
 	freeRestTimes = 4
 )
@@ -23,7 +24,7 @@ func (r *Replica) awaitSpace() error {
 	return r.sleep(waitForSpace)
 }
 
-// FreeAhead has a follower delete the chunks that its leader no longer has. Call it regularly while the
+// FreeAhead has a follower delete the chunks that the others no longer have. Call it regularly while the
 // log has no space for the entries that say so. It does not block.
 func (r *Replica) FreeAhead() {
 	r.spawn(func() {
@@ -37,30 +38,46 @@ func (r *Replica) FreeAhead() {
 func (r *Replica) freeIfDue() {
 	if began := time.Now(); began.After(r.nextFree) {
 		if err := r.freeAhead(); err != nil {
-			r.slog.Debug("cannot find out which chunks the leader has freed", "err", err)
+			r.slog.Debug("cannot find out which chunks the others have freed", "err", err)
 		}
 		r.nextFree = time.Now().Add(freeRest + freeRestTimes*time.Since(began))
 	}
 }
 
-// freeAhead deletes the chunks that the leader no longer has. The entries that delete them are behind
+// freeAhead deletes the chunks that the others no longer have. The entries that delete them are behind
 // the one that waits for space, so without this, removing volumes would never help. Such a chunk is
 // then as of a later entry, like one that was pulled: the package comment says why that is right.
+//
+// The leader's answer is enough. But a log without space cannot store a new term, so this replica may
+// never learn who leads. Then it asks all.
 func (r *Replica) freeAhead() error {
 	leader, _ := r.leader.Known()
-	if leader == 0 || leader == r.opts.Self || r.failed.Load() != nil {
+	if leader == r.opts.Self || r.failed.Load() != nil || r.raft.Load() == nil {
 		return nil
 	}
+	var failures error
+	for _, peer := range r.others() {
+		err := r.freeLike(peer, leader)
+		if now, _ := r.leader.Known(); now != leader || peer == leader && err == nil {
+			return nil
+		}
+		failures = errors.Join(failures, err)
+	}
+	return failures
+}
+
+// freeLike deletes the chunks that peer no longer has. It stops when the known leader is another one.
+func (r *Replica) freeLike(peer, leader backend.ServerID) error {
 	ctx, cancel := context.WithTimeout(r.ctx, repairTimeout)
 	defer cancel()
-	history, err := r.opts.Peers.History(ctx, leader, r.opts.ID)
+	history, err := r.opts.Peers.History(ctx, peer, r.opts.ID)
 	if err != nil {
 		return err
 	}
 	if err := r.checkHistory(history); err != nil {
 		return err
 	}
-	// A leader that is not as far may lack a chunk because it has not made it yet.
+	// A peer that is not as far may lack a chunk because it has not made it yet.
 	least, incoming := r.upTo(), r.incoming.Load()
 	if incoming != nil {
 		least = max(least, incoming.applied)
@@ -71,21 +88,21 @@ func (r *Replica) freeAhead() error {
 		}
 		info := r.infoOf(id)
 		req := ExportRequest{Chunk: info.ref(id, r.opts.ID), Volume: info.volume, MinApplied: least, Count: 1, Lost: true}
-		if err := r.freeIfGone(leader, req); err != nil {
+		if err := r.freeIfGone(peer, req); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (r *Replica) freeIfGone(leader backend.ServerID, req ExportRequest) error {
+func (r *Replica) freeIfGone(peer backend.ServerID, req ExportRequest) error {
 	_, foreign := r.foreign[req.Chunk.ID]
 	if _, exists := r.store.Age(req.Chunk.ID); !exists || foreign {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, repairTimeout)
 	defer cancel()
-	there, err := r.opts.Peers.Export(ctx, leader, r.opts.ID, req, func(Block) error { return nil })
+	there, err := r.opts.Peers.Export(ctx, peer, r.opts.ID, req, func(Block) error { return nil })
 	if err != nil || there.Exists {
 		return err
 	}
