@@ -47,8 +47,8 @@ func main() {
 	flag.StringVar(&c.old, "old", "", "another curve-nbd to measure in turn with it, such as that of the parent commit")
 	flag.StringVar(&c.dir, "dir", "", "where the files of the file servers go (default: a new directory in .cache)")
 	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 16384")
-	flag.IntVar(&c.rounds, "rounds", 5, "times that each server runs each workload; default of the set sustained: 1")
-	flag.DurationVar(&c.runtime, "time", 2*time.Second, "length of one run; default of the set sustained: 1m")
+	flag.IntVar(&c.rounds, "rounds", 5, "times that each server runs each workload")
+	flag.DurationVar(&c.runtime, "time", 2*time.Second, "length of one run; default of the set sustained: 1m, and a quarter of it for reads")
 	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file", "which comparisons: memory, file, wide, tls, cluster, sustained, growth, snapshots, iscsi-memory, iscsi-file")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
 	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster")
@@ -179,11 +179,14 @@ func compare(c config, set string, servers []*server, fill workload, interrupted
 					return fmt.Errorf("interrupted")
 				default:
 				}
-				r, err := s.run(w, c.runtime, c.sizeMiB)
+				r, err := s.run(w, c.timeOf(set, w), c.sizeMiB)
 				if err != nil {
 					return fmt.Errorf("%s on %s: %w", w.name, s.name, err)
 				}
 				results.add(w, s, r)
+				if s.steady { // it takes an hour
+					fmt.Fprintf(os.Stderr, "%s: %s: %.0f IOPS, p99.9 %.1f ms\n", w.name, s.name, r.IOPS, r.P999Millis)
+				}
 			}
 		}
 		fmt.Fprintf(os.Stderr, "%s: %s done\n", set, w.name)

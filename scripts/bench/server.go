@@ -261,6 +261,7 @@ func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, er
 		args = append(args, "--time_based", fmt.Sprintf("--runtime=%dms", runtime.Milliseconds()))
 	}
 	if s.steady && runtime > 0 {
+		syscall.Sync() // or this server shares the disk with what the last one has left
 		args = append(args, "--write_bw_log="+out, "--log_avg_msec="+strconv.Itoa(rateMillis))
 		args = append(args, "--randrepeat=0") // or each round finds the blocks of the last one in a cache
 	}

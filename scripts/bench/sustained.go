@@ -21,13 +21,18 @@ func (c config) sustained() config {
 	if !c.given["size"] {
 		c.sizeMiB = 16 << 10
 	}
-	if !c.given["rounds"] {
-		c.rounds = 1
-	}
 	if !c.given["time"] {
 		c.runtime = time.Minute
 	}
 	return c
+}
+
+// timeOf returns the length of one run. Reads leave no work behind that could pile up, so a quarter is enough.
+func (c config) timeOf(set string, w workload) time.Duration {
+	if set == "sustained" && !strings.Contains(w.rw, "write") {
+		return c.runtime / 4
+	}
+	return c.runtime
 }
 
 func sustainedServers(c config, ours func(flags ...string) *server) ([]*server, error) {
