@@ -117,9 +117,21 @@ func (s *Server) checkSpace() {
 		// Each time, because a replica may have been opened meanwhile.
 		if r := s.replicas.get(id); r != nil {
 			r.Full(full || s.space.isCramped(id))
-			if s.raftLog.Full() || full && s.raftLog.Stalled() > s.opts.StallLimit {
-				r.FreeAhead()
-			}
+		}
+	}
+}
+
+// freeAhead has the replicas delete what their leaders have deleted, if the log has no space to learn of it.
+func (s *Server) freeAhead() {
+	var leaders map[backend.CopysetID]backend.ServerID
+	if s.space.full.Load() && s.raftLog.Stalled() > s.opts.StallLimit {
+		leaders = s.askLeaders(s.life)
+	} else if !s.raftLog.Full() {
+		return
+	}
+	for _, id := range s.replicas.ids() {
+		if r := s.replicas.get(id); r != nil {
+			r.FreeAhead(leaders[id])
 		}
 	}
 }

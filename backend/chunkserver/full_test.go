@@ -81,7 +81,7 @@ func (c *cluster) hasChunk(i int, chunk backend.ChunkID) bool {
 func TestFollowerWithoutAByteFreesWhatTheOthersHaveFreed(t *testing.T) {
 	t.Run("for chunks", func(t *testing.T) { testFreeAhead(t, "/data/chunks/", "wait for space", 1) })
 	t.Run("for the log", func(t *testing.T) { testFreeAhead(t, "/data/"+logName+"/", "raft log hangs", 1) })
-	// It cannot store the new term, so it never learns who leads.
+	// It cannot store the new term, so its raft does not learn who leads.
 	t.Run("for the log, and the leader changes", func(t *testing.T) { testFreeAhead(t, "/data/"+logName+"/", "raft log hangs", 2) })
 }
 

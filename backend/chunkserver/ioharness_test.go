@@ -174,7 +174,7 @@ func (s *scripted) Full(full bool) {
 	s.full = full
 }
 
-func (s *scripted) FreeAhead() {}
+func (s *scripted) FreeAhead(backend.ServerID) {}
 
 func (s *scripted) Close() error { return nil }
 

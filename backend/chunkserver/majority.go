@@ -20,6 +20,7 @@ func (s *Server) runMajorityGuard() {
 	var stalled map[backend.CopysetID]int
 	s.repeat(majorityEvery, func() {
 		stalled = s.checkLogs(stalled)
+		s.freeAhead()
 		if refuses || s.raftLog.Idle() < logIdle { // else nothing is sent to the followers
 			cramped := s.findCramped()
 			s.space.cramped.Store(&cramped)

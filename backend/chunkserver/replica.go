@@ -40,7 +40,7 @@ type replica interface {
 	Step(ctx context.Context, step backend.SnapshotStep) error
 	Revert(ctx context.Context, r backend.Revert) error
 	Full(full bool)
-	FreeAhead()
+	FreeAhead(leader backend.ServerID)
 	Close() error
 }
 

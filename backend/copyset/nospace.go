@@ -2,7 +2,6 @@ package copyset
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -13,10 +12,18 @@ import (
 const (
 	// waitForSpace is the time between two tries while the disk is full.
 	waitForSpace = 100 * time.Millisecond
-	// After freeAhead, the others are left in peace for freeRest, and freeRestTimes as long as it took.
+	// After freeAhead, the leader is left in peace for freeRest, and freeRestTimes as long as it took.
 	freeRest      = time.Second
 	freeRestTimes = 4
+	// reportedFor is how long it counts what FreeAhead was told.
+	reportedFor = 2 * time.Second
 )
+
+// reportedLeader is a leader that was found by asking the other servers.
+type reportedLeader struct {
+	id    backend.ServerID
+	until time.Time
+}
 
 // awaitSpace returns when it is worth trying again to write. Caller holds applyMu.
 func (r *Replica) awaitSpace() error {
@@ -24,9 +31,13 @@ func (r *Replica) awaitSpace() error {
 	return r.sleep(waitForSpace)
 }
 
-// FreeAhead has a follower delete the chunks that the others no longer have. Call it regularly while the
+// FreeAhead has a follower delete the chunks that its leader no longer has. Call it regularly while the
 // log has no space for the entries that say so. It does not block.
-func (r *Replica) FreeAhead() {
+//
+// A log that stands still cannot store a new term, so raft does not learn of a new leader. Then name the
+// server that says that it leads, otherwise 0.
+func (r *Replica) FreeAhead(leader backend.ServerID) {
+	r.reported.Store(&reportedLeader{leader, time.Now().Add(reportedFor)})
 	r.spawn(func() {
 		if r.applyMu.TryLock() {
 			defer r.applyMu.Unlock()
@@ -38,71 +49,59 @@ func (r *Replica) FreeAhead() {
 func (r *Replica) freeIfDue() {
 	if began := time.Now(); began.After(r.nextFree) {
 		if err := r.freeAhead(); err != nil {
-			r.slog.Debug("cannot find out which chunks the others have freed", "err", err)
+			r.slog.Debug("cannot find out which chunks the leader has freed", "err", err)
 		}
 		r.nextFree = time.Now().Add(freeRest + freeRestTimes*time.Since(began))
 	}
 }
 
-// freeAhead deletes the chunks that the others no longer have. The entries that delete them are behind
+// freeAhead deletes the chunks that the leader no longer has. The entries that delete them are behind
 // the one that waits for space, so without this, removing volumes would never help. Such a chunk is
 // then as of a later entry, like one that was pulled: the package comment says why that is right.
-//
-// The leader's answer is enough. But a log without space cannot store a new term, so this replica may
-// never learn who leads. Then it asks all.
 func (r *Replica) freeAhead() error {
-	leader, _ := r.leader.Known()
-	if leader == r.opts.Self || r.failed.Load() != nil || r.raft.Load() == nil {
+	known, _ := r.leader.Known()
+	leader := known
+	if l := r.reported.Load(); l != nil && l.id != 0 && time.Now().Before(l.until) {
+		leader = l.id
+	}
+	if leader == 0 || known == r.opts.Self || r.failed.Load() != nil {
 		return nil
 	}
-	var failures error
-	for _, peer := range r.others() {
-		err := r.freeLike(peer, leader)
-		if now, _ := r.leader.Known(); now != leader || peer == leader && err == nil {
-			return nil
-		}
-		failures = errors.Join(failures, err)
-	}
-	return failures
-}
-
-// freeLike deletes the chunks that peer no longer has. It stops when the known leader is another one.
-func (r *Replica) freeLike(peer, leader backend.ServerID) error {
 	ctx, cancel := context.WithTimeout(r.ctx, repairTimeout)
 	defer cancel()
-	history, err := r.opts.Peers.History(ctx, peer, r.opts.ID)
+	history, err := r.opts.Peers.History(ctx, leader, r.opts.ID)
 	if err != nil {
 		return err
 	}
 	if err := r.checkHistory(history); err != nil {
 		return err
 	}
-	// A peer that is not as far may lack a chunk because it has not made it yet.
+	// A leader that is not as far may lack a chunk because it has not made it yet.
 	least, incoming := r.upTo(), r.incoming.Load()
 	if incoming != nil {
 		least = max(least, incoming.applied)
 	}
 	for _, id := range r.ChunkIDs() {
-		if now, _ := r.leader.Known(); now != leader {
+		if now, _ := r.leader.Known(); now != known {
 			return nil // this replica may have to serve
 		}
 		info := r.infoOf(id)
 		req := ExportRequest{Chunk: info.ref(id, r.opts.ID), Volume: info.volume, MinApplied: least, Count: 1, Lost: true}
-		if err := r.freeIfGone(peer, req); err != nil {
+		if err := r.freeIfGone(leader, req); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (r *Replica) freeIfGone(peer backend.ServerID, req ExportRequest) error {
+func (r *Replica) freeIfGone(leader backend.ServerID, req ExportRequest) error {
 	_, foreign := r.foreign[req.Chunk.ID]
 	if _, exists := r.store.Age(req.Chunk.ID); !exists || foreign {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, repairTimeout)
 	defer cancel()
-	there, err := r.opts.Peers.Export(ctx, peer, r.opts.ID, req, func(Block) error { return nil })
+	there, err := r.opts.Peers.Export(ctx, leader, r.opts.ID, req, func(Block) error { return nil })
 	if err != nil || there.Exists {
 		return err
 	}

@@ -113,6 +113,8 @@ type Replica struct {
 	// meanwhile.
 	redo atomic.Uint64
 	full atomic.Bool
+	// reported: see FreeAhead.
+	reported atomic.Pointer[reportedLeader]
 	// logFull: see LogFull, which wakes logFilled.
 	logFull   atomic.Bool
 	logFilled raftgroup.Broadcast
