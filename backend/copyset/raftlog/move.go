@@ -6,6 +6,9 @@ package raftlog
 // If a group has entries in the oldest segment, all its records are moved, in one batch that begins
 // with a reset. So after a crash either the old records count or the new ones. If it has only
 // stable values there, only those are moved, because its entries may be many.
+//
+// A group without a majority cannot commit its last entries, so no raft snapshot takes them away. They would
+// keep all later segments in use, for as long as other groups write. So an overgrown log moves much more.
 
 // move is a group whose records are moved. fetched has the entries that were not in memory.
 type move struct {
@@ -56,25 +59,50 @@ func (l *Log) fetchMoves() []move {
 // chooseMoves returns the groups to move so that the oldest segment becomes free, none if that is
 // too much work. Caller holds mu.
 func (l *Log) chooseMoves() []move {
-	if !l.reconsider || !l.wantsOldest() {
+	if !l.reconsider || l.closing || !l.wantsOldest() {
 		return nil
 	}
 	l.reconsider = false
 	oldest := l.segs[0]
 	var moves []move
 	var total int64
+	limit, overgrown := l.maxMove(), l.overgrown()
 	for _, g := range l.groups {
 		m, bytes := g.moveFrom(oldest)
 		if bytes == 0 {
 			continue
 		}
 		total += bytes
-		if bytes > l.opts.maxMove() || total > oldest.size/4 || g.unmovable && !m.values {
+		if bytes > limit || total > oldest.size/4 && !overgrown || g.unmovable && !m.values {
 			return nil // a raft snapshot frees the segment: see Pinning
 		}
-		moves = append(moves, m)
+		if total <= l.opts.maxRecord() { // the others in later rounds, because clients wait meanwhile
+			moves = append(moves, m)
+		}
 	}
+	l.reconsider = total > l.opts.maxRecord()
 	return moves
+}
+
+// overgrown says whether large moves are worth it. A full disk has no room for them. Moved records may fill only
+// half of a segment, so the moves end only if far less than that is needed. Caller holds mu.
+func (l *Log) overgrown() bool {
+	if len(l.segs) <= overgrownSegments || l.Full() {
+		return false
+	}
+	var live, size int64
+	for _, s := range l.segs {
+		live, size = live+s.live, size+s.size
+	}
+	return live < size/4
+}
+
+// maxMove returns how many bytes of one group may be moved to empty the oldest segment. Caller holds mu.
+func (l *Log) maxMove() int64 {
+	if l.overgrown() {
+		return l.opts.maxRecord()
+	}
+	return min(1<<20, l.opts.SegmentBytes/16)
 }
 
 // wantsOldest says whether the oldest segment is worth moving records. Each Open begins a segment, so those
@@ -115,7 +143,7 @@ func (l *Log) appendMoves(items []item, moves []move) []item {
 			items = m.group.moveValues(items, l.segs[0])
 			continue
 		}
-		if n := m.group.moveBytes(); n > l.opts.maxMove() || !m.covers() {
+		if n := m.group.moveBytes(); n > l.maxMove() || !m.covers() {
 			l.reconsider = true // it changed meanwhile
 			continue
 		}
@@ -152,7 +180,9 @@ func (g *Group) moveAll(items []item, fetched map[uint64]*raftEntry) []item {
 		}
 		items = append(items, item{kind: recordEntry, index: index, size: int64(s.size), log: log, from: s.seg, fromOff: s.off})
 	}
-	items[first].together = g.moveBytes()
+	for i := first; i < len(items); i++ {
+		items[first].together += items[i].size
+	}
 	return g.number(items, first)
 }
 

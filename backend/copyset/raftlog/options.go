@@ -55,6 +55,8 @@ const (
 	// keepSegments is how many segments may be in use before the oldest one is emptied, unless the
 	// disk is full.
 	keepSegments = 4
+	// With more than overgrownSegments in use, raft snapshots have failed to free the oldest one.
+	overgrownSegments = 16
 	// maxSpares is how many spare segments are kept. Others are removed.
 	maxSpares = 16
 	// The mark is written markIdle after the last batch, and every markBusy while there are more.
@@ -102,9 +104,6 @@ func (o Options) withDefaults() (Options, error) {
 
 // maxRecord returns the size limit of a record.
 func (o Options) maxRecord() int64 { return o.SegmentBytes / 2 }
-
-// maxMove returns how many bytes of one group may be moved to empty the oldest segment.
-func (o Options) maxMove() int64 { return min(1<<20, o.SegmentBytes/16) }
 
 // diskError adds to an error of the file system what the log was doing.
 func diskError(what string, err error) error { return disk.Error("raft log: "+what, err) }

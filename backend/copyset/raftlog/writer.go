@@ -27,6 +27,8 @@ type writer struct {
 	// buf is the batch under construction: space for its header, then count records.
 	buf   []byte
 	count uint32
+	// promised is how many bytes of records must still go into this batch.
+	promised int64
 	// last is the position of the last batch in this segment. synced is how far the log was durable
 	// after the last sync.
 	last, synced position
@@ -153,9 +155,13 @@ func (w *writer) beginRound() bool {
 
 // put adds a record to the batch under construction.
 func (w *writer) put(it *item) error {
-	if err := w.fit(max(it.size, it.together)); err != nil {
-		return err
+	if w.promised == 0 {
+		w.promised = max(it.size, it.together)
+		if err := w.fit(w.promised); err != nil {
+			return err
+		}
 	}
+	w.promised -= it.size
 	off := w.end + int64(len(w.buf))
 	it.seg, it.off = w.head, uint32(off)
 	r := record{kind: it.kind, copyset: it.group.id, num: it.num, index: it.index, appended: never}
