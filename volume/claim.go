@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -8,13 +9,32 @@ import (
 
 // A leader that serves its followers, and perhaps other gateways, need not be in reach of this one.
 // If it has not answered anything for claimAfter, followers are asked to take over from it, one after
-// the other, and ever less often.
+// the other, and ever less often. Where answers usually take long, the cluster is busy, and such a
+// silence is usual too. Then it takes claimTimes the usual wait, up to claimAfterMax.
 const (
-	claimAfter = time.Second
+	claimAfter, claimAfterMax = time.Second, 5 * time.Second
+	claimTimes                = 8
 	// claimConfirm leaves time to read the answers that came while this process stood still.
 	claimConfirm              = 100 * time.Millisecond
 	claimAgain, claimAgainMax = time.Second, 30 * time.Second
 )
+
+// usualWait is a moving mean of the time that answers take.
+type usualWait struct{ mean atomic.Int64 }
+
+// note adds the time of one answer. It may lose one that another goroutine adds.
+func (w *usualWait) note(took time.Duration) {
+	const short = claimAfter / claimTimes / 4
+	mean := time.Duration(w.mean.Load())
+	if took > short || mean > short { // else it makes no difference, and processors need not share a write
+		w.mean.Store(int64(mean + (min(took, claimAfter)-mean)/32))
+	}
+}
+
+// patience returns for how long a leader may be silent.
+func (w *usualWait) patience() time.Duration {
+	return min(max(claimTimes*time.Duration(w.mean.Load()), claimAfter), claimAfterMax)
+}
 
 // claims is whom to ask to lead, and when. Guarded by copyset.mu.
 type claims struct {
@@ -38,7 +58,7 @@ func (c *copyset) claimLeadership(clock *sweepClock, out *actions, overdue bool)
 	if s.heard.After(quiet) {
 		quiet = s.heard
 	}
-	if !clock.due(quiet.Add(claimAfter)) {
+	if !clock.due(quiet.Add(c.router.wait.patience())) {
 		s.count, s.next = 0, time.Time{}
 		return
 	}

@@ -115,6 +115,7 @@ func (c *copyset) prepareResend(o *operation, now time.Time) bool {
 // succeeded removes an operation that was served. It reports whether to wake the router.
 func (c *copyset) succeeded(o *operation, now time.Time) (wake bool) {
 	c.lastAnswer = now
+	c.router.wait.note(now.Sub(o.sentAt))
 	if o.version == c.route.version && c.route.state != routeKnown {
 		c.answered, wake = true, true
 	}

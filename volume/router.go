@@ -54,6 +54,9 @@ type router struct {
 	// reports are of copysets that the volume has not used yet.
 	reports map[backend.CopysetID]leaderReport
 
+	// wait is how long answers take, of all copysets: a stream of writes visits each one seldom.
+	wait usualWait
+
 	// fatalErr is what every operation fails with; see failAll.
 	fatalErr atomic.Pointer[error]
 
