@@ -67,6 +67,9 @@ func (s *Store) writeOut(c *chunk) {
 			return
 		}
 	}
+	if s.opts.planted.trustWriteOut {
+		c.flushedGen += uint64(changes)
+	}
 }
 
 func (c *chunk) unflushedChanges() int64 {

@@ -29,6 +29,9 @@ var LayerBugs = []string{"lose the rest of a block", "free without hiding", "ent
 // ForgottenMerge is a bug that TestMergedLayerStaysAway finds.
 const ForgottenMerge = "forget a merge"
 
+// TrustedWriteOut is a bug that needs Options.WriteBehind.
+const TrustedWriteOut = "write out instead of a sync"
+
 // WithBug breaks the store on purpose.
 func (o Options) WithBug(name string) Options {
 	switch name {
@@ -59,6 +62,8 @@ func (o Options) WithBug(name string) Options {
 		o.planted.lateHiding = true
 	case LayerBugs[5]:
 		o.planted.sinkShown = true
+	case TrustedWriteOut:
+		o.planted.trustWriteOut = true
 	case ForgottenMerge:
 		o.planted.mergeForgotten = true
 	default:

@@ -57,6 +57,7 @@ type plantedBugs struct {
 	skipDataSync   bool
 	skipReconcile  bool
 	closeUnsynced  bool
+	trustWriteOut  bool
 	// These concern layers.
 	skipInherited, skipHiding, entriesFirst, mergeUnsynced, mergeForgotten, lateHiding, sinkShown bool
 }

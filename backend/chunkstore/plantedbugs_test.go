@@ -19,6 +19,7 @@ func TestPowerCutTestNoticesPlantedBugs(t *testing.T) {
 	for _, bug := range chunkstore.LayerBugs {
 		wantNoticed(t, bug, func(seed uint64) *powerCuts { return newSnapshotCuts(seed, bug) })
 	}
+	wantNoticed(t, chunkstore.TrustedWriteOut, func(seed uint64) *powerCuts { return newBehindCuts(seed, chunkstore.TrustedWriteOut) })
 }
 
 func wantNoticed(t *testing.T, bug string, schedule func(seed uint64) *powerCuts) {

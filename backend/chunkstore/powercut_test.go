@@ -194,6 +194,9 @@ func (p *powerCuts) step() error {
 		return p.snapshotStep()
 	}
 	c := p.model.chunks[p.rng.IntN(len(p.model.chunks))]
+	if p.opts.WriteBehind && p.rng.IntN(20) == 0 {
+		return p.burst(c)
+	}
 	switch n := p.rng.IntN(100); {
 	case n < 40:
 		return p.change(c, backend.OpWrite, 0)
