@@ -30,6 +30,8 @@ type Registers struct {
 	Reads float64
 	// Pause between two requests of a client: a checker needs time for every one.
 	Pause time.Duration
+	// Quiet, unless it is nil, keeps the clients from beginning requests while it is locked.
+	Quiet sync.Locker
 	// Timeout of one request, after which its outcome is unknown; 0 for none.
 	Timeout time.Duration
 	Meter   *Meter
@@ -89,6 +91,7 @@ func (l *registerLoad) client(ctx context.Context, client int) {
 		}
 		id := l.First + int(l.ids.Add(1)) - 1
 		for version := uint64(1); ctx.Err() == nil; version++ {
+			l.awaitTurn()
 			if err := l.request(ctx, dev, rnd, id, version); err != nil {
 				l.fail(fmt.Errorf("client %d: %w", client, err))
 				break
@@ -99,6 +102,13 @@ func (l *registerLoad) client(ctx context.Context, client int) {
 		}
 		// What is in flight was waited for; how the good-bye goes says nothing.
 		_ = dev.Close()
+	}
+}
+
+func (l *registerLoad) awaitTurn() {
+	if l.Quiet != nil {
+		l.Quiet.Lock()
+		defer l.Quiet.Unlock()
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
@@ -21,6 +22,7 @@ type registers struct {
 	t       *testing.T
 	history *audit.History
 	meter   *audit.Meter
+	quiet   sync.Mutex
 	stop    context.CancelFunc
 	done    chan error
 }
@@ -45,6 +47,7 @@ func (f *fleet) startRegisters(g *gateway, seed uint64) *registers {
 	load := audit.Registers{
 		Open:    func(ctx context.Context, _ int) (audit.Device, error) { return open(ctx) },
 		Clients: 6, Blocks: blocks, Volume: 1, Seed: seed, Reads: 0.6, Pause: 2 * time.Millisecond, Meter: r.meter, History: r.history,
+		Quiet: &r.quiet,
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	r.stop = cancel
@@ -153,6 +156,48 @@ func testLeaderCutOff(f *fleet, g *gateway) {
 	f.awaitHealthy()
 	load.end()
 	for _, way := range ways {
+		checkStalls(f.t, load.meter, bound{way.name, 0, 2 * time.Second})
+	}
+}
+
+// An idle cluster has no leases, pings seldom, and its raft pauses. The clients come back when a fault has just
+// begun, or when the others have noticed it.
+func testIdleFaults(f *fleet, g *gateway) {
+	const untilRest = 3500 * time.Millisecond
+	load := f.startRegisters(g, faultSeed(f.t))
+	ways := []struct {
+		name        string
+		begin, heal func(*fleetServer)
+	}{
+		{"idle leader cut off from its peers", func(leader *fleetServer) {
+			for _, s := range f.byName() {
+				if s != leader {
+					f.net.Block(leader.name, s.name)
+				}
+			}
+		}, func(*fleetServer) { f.net.Heal() }},
+		{"idle leader hangs", f.stop, f.resume},
+		{"idle leader killed", f.kill, func(s *fleetServer) { f.start(s) }},
+	}
+	for round := range inForm(1, 6) {
+		for _, way := range ways[:inForm(1, len(ways))] {
+			f.awaitHealthy()
+			leader := f.gather()
+			load.meter.Mark("idle")
+			load.quiet.Lock()
+			time.Sleep(untilRest)
+			load.meter.Mark(way.name)
+			way.begin(leader)
+			time.Sleep(time.Duration(round%3) * 400 * time.Millisecond)
+			load.quiet.Unlock()
+			time.Sleep(inForm(time.Second, 3*time.Second)) // the fault itself
+			load.meter.Mark("healed")
+			way.heal(leader)
+		}
+	}
+	f.awaitHealthy()
+	load.end()
+	for _, way := range ways[:inForm(1, len(ways))] {
 		checkStalls(f.t, load.meter, bound{way.name, 0, 2 * time.Second})
 	}
 }

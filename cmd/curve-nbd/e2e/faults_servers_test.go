@@ -23,6 +23,7 @@ func TestFaults(t *testing.T) {
 		{"no MDS", testNoMDS},
 		{"sleeping leader never answers stale", testSleepingLeader},
 		{"leader cut off from its peers never answers stale", testLeaderCutOff},
+		{"faults of an idle cluster", testIdleFaults},
 		{"gateway cut off from the leader", testGatewayCutOff},
 		{"grey network", testGreyNetwork},
 		{"flapping link", testFlappingLink},
