@@ -8,8 +8,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend/beat"
 )
 
-// snapshotTick is the time between two checks whether a raft snapshot is due.
-const snapshotTick = time.Second
+const (
+	// snapshotTick is the time between two checks whether a raft snapshot is due.
+	snapshotTick = time.Second
+	// futileRest is how long a copyset is passed over whose raft snapshot has left its old entries in the log.
+	futileRest = 10 * time.Second
+)
 
 // snapshotter takes raft snapshots: regularly of each copyset, at different times so that they do
 // not all sync at once; and, when the log is too large, of the copyset that needs its oldest part.
@@ -19,10 +23,12 @@ type snapshotter struct {
 	due     map[backend.CopysetID]time.Time
 	applied map[backend.CopysetID]uint64
 
-	// mu guards running: one raft snapshot is taken at a time.
+	// mu guards running and futile. One raft snapshot is taken at a time.
 	mu      sync.Mutex
 	running bool
-	// done gets a token when a raft snapshot has released the oldest segment of the log.
+	// futile has when a raft snapshot was of no use: without a majority, the last entries are not applied.
+	futile map[backend.CopysetID]time.Time
+	// done gets a token when a raft snapshot has made way for the next one.
 	done chan struct{}
 }
 
@@ -33,6 +39,7 @@ func (s *Server) runSnapshots() {
 	n := &s.snaps
 	n.due = make(map[backend.CopysetID]time.Time)
 	n.applied = make(map[backend.CopysetID]uint64)
+	n.futile = make(map[backend.CopysetID]time.Time)
 	n.done = make(chan struct{}, 1)
 	for {
 		select {
@@ -54,19 +61,43 @@ func (s *Server) runSnapshots() {
 			continue
 		}
 		n.applied[id] = r.Status().Applied
-		tasks.Go(func() {
-			before := s.pinning()
-			defer func() { n.end(s.pinning() != before) }()
-			begin := time.Now()
-			if err := r.Snapshot(); err != nil {
-				if s.life.Err() == nil {
-					s.log.Warn("cannot take a raft snapshot", "copyset", uint32(id), "err", err)
-				}
-				return
-			}
-			s.log.Debug("raft snapshot", "copyset", uint32(id), "took", time.Since(begin))
-		})
+		tasks.Go(func() { n.end(s.takeSnapshot(id, r)) })
 	}
+}
+
+// takeSnapshot reports whether it has made way for that of another copyset.
+func (s *Server) takeSnapshot(id backend.CopysetID, r replica) bool {
+	begin, pinning, wasOld, applied := time.Now(), s.pinning(), s.hasOldEntries(id), r.Status().Applied
+	if err := r.Snapshot(); err == nil {
+		s.log.Debug("raft snapshot", "copyset", uint32(id), "took", time.Since(begin))
+	} else if s.life.Err() == nil {
+		s.log.Warn("cannot take a raft snapshot", "copyset", uint32(id), "err", err)
+	}
+	old := s.hasOldEntries(id)
+	futile := wasOld && old && r.Status().Applied == applied
+	n := &s.snaps
+	n.mu.Lock()
+	delete(n.futile, id)
+	if futile {
+		n.futile[id] = time.Now()
+	}
+	n.mu.Unlock()
+	return futile || wasOld && !old || s.pinning() != pinning
+}
+
+// hasOldEntries says whether a copyset needs more of the log than its limit allows.
+func (s *Server) hasOldEntries(id backend.CopysetID) bool {
+	return s.raftLog.Group(id).LastOld(s.trailingWithin()) != 0
+}
+
+// worthTrying says whether a raft snapshot of a copyset may free something.
+func (s *Server) worthTrying(id backend.CopysetID, now time.Time) bool {
+	n := &s.snaps
+	n.mu.Lock()
+	futile := n.futile[id]
+	n.mu.Unlock()
+	r := s.replicas.get(id)
+	return r != nil && (now.Sub(futile) >= futileRest || r.Status().Applied != n.applied[id])
 }
 
 func (n *snapshotter) begin() bool {
@@ -79,7 +110,7 @@ func (n *snapshotter) begin() bool {
 	return true
 }
 
-// end allows the next raft snapshot, and asks for it at once if this one has released a segment.
+// end allows the next raft snapshot, and asks for it at once if this one has made way.
 func (n *snapshotter) end(helped bool) {
 	n.mu.Lock()
 	n.running = false
@@ -123,14 +154,20 @@ func (s *Server) logIsTooLarge() bool {
 
 // nextSnapshot chooses the copyset that takes a raft snapshot now.
 func (s *Server) nextSnapshot(now time.Time) (backend.CopysetID, bool) {
-	if s.logIsTooLarge() {
-		// Several copysets may need the oldest segment. It is free when all have taken one.
-		if id := s.pinning(); s.replicas.get(id) != nil {
-			return id, true
-		}
-	}
 	n := &s.snaps
 	ids := s.replicas.ids()
+	if s.logIsTooLarge() {
+		// Several copysets may need the oldest segment. It is free when all have taken one.
+		if id := s.pinning(); s.worthTrying(id, now) {
+			return id, true
+		}
+		// That one is stuck. The log moves its entries once most of the rest is not needed.
+		for _, id := range ids {
+			if s.worthTrying(id, now) && s.hasOldEntries(id) {
+				return id, true
+			}
+		}
+	}
 	for i, id := range ids {
 		due, known := n.due[id]
 		if !known {

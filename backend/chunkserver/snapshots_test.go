@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -155,6 +156,39 @@ func TestOldEntriesDoNotKeepTheLogFromShrinking(t *testing.T) {
 				r.wantBlock(1, 100, int64(i)*4096, want)
 			}
 		})
+	}
+}
+
+// The copyset without a majority took every raft snapshot, in vain, and the others none.
+func TestACopysetWithoutAMajorityDoesNotMakeTheLogGrow(t *testing.T) {
+	const limit, size = 2 << 20, 256 << 10
+	c := startCluster(t, 3, 1, func(_ int, o *Options) { o.LogLimit = limit })
+	c.mds.edit(func(m *fakeMDS) { m.instructions[2] = backend.Instruction{Copyset: 2, Peers: []backend.ServerID{1}} })
+	c.awaitLeaders()
+	c.kill(1)
+	c.kill(2)
+	s := c.servers[0]
+	await(t, "the loss of the majority", func() bool { return s.replicas.get(1).Status().Leader == 0 })
+	stuck := s.raftLog.Group(1)
+	last, err := stuck.LastIndex()
+	if err == nil { // a write that was under way
+		err = stuck.StoreLog(&raft.Log{Index: last + 1, Term: s.replicas.get(1).Status().Term, Data: make([]byte, size)})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := c.dial()
+	for i := range 100 {
+		op := r.op(backend.OpWrite, 2, 200, 0, size)
+		op.Data = bytes.Repeat([]byte{7}, size)
+		r.do(op)
+		if i == 12 { // from here on, only the first copyset needs the oldest segment
+			await(t, "a raft snapshot of the second", func() bool { return s.raftLog.Group(2).LastOld(limit) == 0 })
+		}
+	}
+	await(t, "the log to shrink", func() bool { return s.logBytes() <= 16<<20 })
+	if now, err := stuck.LastIndex(); now != last+1 || err != nil {
+		t.Errorf("the last entry is %d, want %d: %v", now, last+1, err)
 	}
 }
 

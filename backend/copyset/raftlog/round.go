@@ -11,7 +11,7 @@ func (w *writer) finishRound() {
 	}
 	for _, d := range w.drops {
 		d.seg.live -= d.bytes
-		l.reconsider = l.reconsider || d.seg == l.segs[0]
+		l.reconsider = l.reconsider || d.seg == l.segs[0] || len(l.segs) > overgrownSegments
 	}
 	l.freeSegments()
 	l.cache.evict()
