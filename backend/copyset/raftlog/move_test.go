@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
@@ -48,6 +49,25 @@ func TestStuckGroupsDoNotMakeTheLogGrowForEver(t *testing.T) {
 	}
 	if err := errors.Join(l.Close(), after.Close()); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestIdleLogGivesSpaceBack(t *testing.T) {
+	fsys := newMachine(crashfs.Options{})
+	l := mustOpen(t, fsys, smallOptions())
+	defer func() { _ = l.Close() }()
+	storeEntries(t, l.Group(1), 1, 100, 30_000) // 50 segments
+	if err := l.Group(1).DeleteRange(1, 100); err != nil {
+		t.Fatal(err)
+	}
+	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(time.Millisecond) {
+		files, err := fsys.ReadDir(logDir)
+		if err == nil && len(files) <= 20 {
+			return
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("%d files are left: %v", len(files), err)
+		}
 	}
 }
 

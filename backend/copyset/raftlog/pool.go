@@ -229,13 +229,18 @@ func (p *pool) trim() {
 	}
 }
 
+// keep returns how many spare segments stay.
+func (p *pool) keep() int {
+	if p.saving.Load() {
+		return p.opts.Reserve
+	}
+	return max(maxSpares, p.opts.Reserve)
+}
+
 func (p *pool) surplus() *segment {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	keep := max(maxSpares, p.opts.Reserve)
-	if p.saving.Load() {
-		keep = p.opts.Reserve
-	}
+	keep := p.keep()
 	for i, s := range p.spares {
 		if !p.isNamed(s) && (s.size != p.opts.SegmentBytes || len(p.spares) > keep) {
 			p.spares = append(p.spares[:i], p.spares[i+1:]...)
@@ -249,11 +254,9 @@ func (p *pool) surplus() *segment {
 // log would look damaged after a crash.
 func (p *pool) isNamed(s *segment) bool { return s.seq != 0 && s.seq >= p.firstDurable.Load() }
 
-// wantsHeader says whether space shall be saved, and cannot before another segment begins.
+// wantsHeader says whether spare segments are too many, and cannot be removed before another segment begins.
 func (p *pool) wantsHeader() bool {
-	if !p.saving.Load() {
-		return false
-	}
+	keep := p.keep()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	named := 0
@@ -262,7 +265,7 @@ func (p *pool) wantsHeader() bool {
 			named++
 		}
 	}
-	return named > p.opts.Reserve
+	return named > keep
 }
 
 func (p *pool) close() error {
