@@ -25,6 +25,8 @@ const (
 	// A claim that comes between claimAgain and claimGap after an earlier one says the same of a client.
 	claimAgain = 1500 * time.Millisecond
 	claimGap   = 10 * time.Second
+	// busyChanges: where all disks are busy, a leader may get nothing through for the time of so many changes.
+	busyChanges = 32
 	// muchFaster is how many times faster another leader must be than a slow one.
 	muchFaster = 4
 	// briefTimeout bounds the question to the other servers how they are.
@@ -205,7 +207,7 @@ func (s *Server) steer(tr *transfers, needs []need) {
 				others[v] = known[v]
 			}
 		}
-		if to := betterLeader(n.why, self, others); to != 0 && tr.start(s, transferOrder{n.ledCopyset, to, n.why == reasonStuck}) {
+		if to := betterLeader(n, self, others); to != 0 && tr.start(s, transferOrder{n.ledCopyset, to, n.why == reasonStuck}) {
 			s.log.Warn("another server shall lead", "copyset", uint32(n.id), "to", uint32(to), "because", reasonTexts[n.why])
 		}
 	}
@@ -296,7 +298,7 @@ func (p *peers) condition(ctx context.Context, server backend.ServerID) conditio
 }
 
 // betterLeader returns the follower that should lead instead of self, 0 for none.
-func betterLeader(why reason, self condition, others map[backend.ServerID]condition) backend.ServerID {
+func betterLeader(n need, self condition, others map[backend.ServerID]condition) backend.ServerID {
 	now := changeTime(self, others, 0)
 	best, bestTime := backend.ServerID(0), time.Duration(0)
 	for id, c := range others {
@@ -305,9 +307,9 @@ func betterLeader(why reason, self condition, others map[backend.ServerID]condit
 		}
 		after := changeTime(self, others, id)
 		switch {
-		case why == reasonStuck && after > stuckAfter/2:
+		case n.why == reasonStuck && (after > stuckAfter/2 || busyChanges*after > n.stuck && muchFaster*after > now):
 			continue // it would be stuck, too
-		case why == reasonSlow && (c.sync == 0 || muchFaster*after > now):
+		case n.why == reasonSlow && (c.sync == 0 || muchFaster*after > now):
 			continue
 		}
 		if best == 0 || after < bestTime || after == bestTime && id < best {

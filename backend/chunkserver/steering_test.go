@@ -38,8 +38,17 @@ func TestOnlyABetterServerIsMadeTheLeader(t *testing.T) {
 		{"slow, others of an older version", reasonSlow, well(100 * ms), well(0), well(0), 0},
 		{"slow, the quickest is unwell", reasonSlow, well(100 * ms), unwell, well(6 * ms), 3},
 	} {
-		if got := betterLeader(c.why, c.self, map[backend.ServerID]condition{2: c.second, 3: c.third}); got != c.want {
+		if got := betterLeader(need{why: c.why, stuck: stuckAfter}, c.self, map[backend.ServerID]condition{2: c.second, 3: c.third}); got != c.want {
 			t.Errorf("%s: %v shall lead, want %v", c.name, got, c.want)
+		}
+	}
+}
+
+func TestStuckLeaderStaysLongerWhereAllDisksAreBusy(t *testing.T) {
+	busy := condition{known: true, sync: 100 * time.Millisecond}
+	for stuck, want := range map[time.Duration]backend.ServerID{2 * time.Second: 0, 4 * time.Second: 2} {
+		if got := betterLeader(need{why: reasonStuck, stuck: stuck}, busy, map[backend.ServerID]condition{2: busy, 3: busy}); got != want {
+			t.Errorf("stuck for %v: %v shall lead, want %v", stuck, got, want)
 		}
 	}
 }
