@@ -31,10 +31,14 @@ const (
 // syncTime returns how long a sync takes at present. While the log is not used, the probe shows that:
 // a disk that was mended must not look slow until somebody writes.
 func (s *Server) syncTime() time.Duration {
+	usual := max(time.Duration(s.watch.probed.Load()), s.raftLog.Stalled())
 	if s.raftLog.Idle() < logIdle {
-		return s.raftLog.SyncTime()
+		usual = s.raftLog.SyncTime()
 	}
-	return max(time.Duration(s.watch.probed.Load()), s.raftLog.Stalled())
+	if stall := s.watch.probeStalled(); stall >= s.opts.StallLimit/muchFaster {
+		return max(usual, stall)
+	}
+	return usual
 }
 
 // runComparison finds out whether the disk is much slower than those of the others. Then others should

@@ -153,11 +153,7 @@ func (s *Server) inNeed(awake *uptime) []need {
 	var needs []need
 	var stuck []string
 	for _, led := range s.leaders.ledBy(s.ID()) {
-		since := time.Duration(0)
-		// Optional, because test replicas do not have it.
-		if r, ok := s.replicas.get(led.id).(interface{ Stuck() time.Duration }); ok {
-			since = awake.during(r.Stuck())
-		}
+		since := awake.during(stuckFor(s.replicas.get(led.id)))
 		if since >= 2*stuckAfter && !s.space.isCramped(led.id) { // else the full ones report it
 			stuck = append(stuck, led.id.String())
 		}
@@ -176,6 +172,14 @@ func (s *Server) inNeed(awake *uptime) []need {
 	}
 	s.trouble.Set(troubleProgress, what)
 	return needs
+}
+
+// stuckFor returns copyset.Replica.Stuck, which test replicas do not have.
+func stuckFor(r replica) time.Duration {
+	if r, ok := r.(interface{ Stuck() time.Duration }); ok {
+		return r.Stuck()
+	}
+	return 0
 }
 
 // steer transfers the copysets that another server can serve better.
@@ -221,7 +225,7 @@ func (s *Server) yield(tr *transfers, c claim) {
 	if leader != s.ID() || r == nil {
 		return
 	}
-	if stuck, ok := r.(interface{ Stuck() time.Duration }); ok && stuck.Stuck() > stuckAfter/2 {
+	if stuckFor(r) > stuckAfter/2 {
 		return
 	}
 	if now := time.Now(); s.steering.repeated(c.id, term, now) {

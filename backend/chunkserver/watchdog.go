@@ -3,6 +3,8 @@ package chunkserver
 import (
 	"errors"
 	"fmt"
+	"math"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -28,8 +30,8 @@ const (
 //	                      Options.StallLimit, or the probe fails
 //	unhealthy → healthy   nothing of that for Options.HealthyFor
 //
-// An unhealthy server transfers every leadership that it has or gets. The more often one comes
-// back, the longer it waits before the next transfer.
+// An unhealthy server transfers every leadership that it has or gets, unless the other voters are no
+// better off. The more often one comes back, the longer it waits before the next transfer.
 type watchdog struct {
 	// probing is when the present write of the probe began, in Unix nanoseconds, 0 for none.
 	probing atomic.Int64
@@ -123,19 +125,54 @@ func (a *uptime) tick(now time.Time) {
 // during returns for how much of a stall this process has run.
 func (a *uptime) during(stall time.Duration) time.Duration { return min(stall, a.last.Sub(a.since)) }
 
-// diskTrouble describes what is wrong with the disk now, "" for nothing.
-func (s *Server) diskTrouble(awake *uptime) string {
+// diskTrouble describes what is wrong with the disk now, "" for nothing, and says how long a write takes.
+func (s *Server) diskTrouble(awake *uptime) (string, time.Duration) {
 	limit := s.opts.StallLimit
 	if t := awake.during(s.raftLog.Stalled()); t > limit {
-		return fmt.Sprintf("a write to the raft log hangs for %v", t.Round(100*time.Millisecond))
+		return fmt.Sprintf("a write to the raft log hangs for %v", t.Round(100*time.Millisecond)), t
 	}
 	if t := awake.during(s.watch.probeStalled()); t > limit {
-		return fmt.Sprintf("a write to the disk hangs for %v", t.Round(100*time.Millisecond))
+		return fmt.Sprintf("a write to the disk hangs for %v", t.Round(100*time.Millisecond)), t
 	}
 	if err := s.watch.probeFailed.Load(); err != nil {
-		return fmt.Sprintf("writes to the disk fail: %v", *err)
+		return fmt.Sprintf("writes to the disk fail: %v", *err), math.MaxInt64
 	}
-	return ""
+	return "", 0
+}
+
+// leaveToOthers transfers the leaderships of an unhealthy server. stall is 0 if its disk works again. shared has
+// the copysets whose other voters stood still as well, as they do on common storage: those stay afterwards too.
+func (s *Server) leaveToOthers(tr *transfers, stall time.Duration, shared map[backend.CopysetID]bool) {
+	now := time.Now()
+	due := slices.DeleteFunc(s.leaders.ledBy(s.ID()), func(led ledCopyset) bool {
+		return !tr.due(led.id, led.term, now) || stall == 0 && shared[led.id]
+	})
+	var ids []backend.CopysetID
+	for _, led := range due {
+		ids = append(ids, led.id)
+	}
+	known := s.askConditions(ids)
+	better := func(id backend.ServerID) bool {
+		switch c := known[id]; {
+		case id == s.ID():
+			return false
+		case stall == 0:
+			return !c.unwell
+		default:
+			return c.sync < stall/muchFaster // also one that does not answer
+		}
+	}
+	for _, led := range due {
+		r := s.replicas.get(led.id)
+		if r == nil {
+			continue
+		}
+		// Without changes, only their probes show the others a stall, up to probeEvery later.
+		early := stall > 0 && stall < s.opts.StallLimit+probeEvery/2 && stuckFor(r) == 0
+		if shared[led.id] = early || !slices.ContainsFunc(r.Status().Voters, better); !shared[led.id] {
+			tr.start(s, transferOrder{ledCopyset: led, force: true})
+		}
+	}
 }
 
 // runWatchdog checks the disk regularly.
@@ -146,6 +183,7 @@ func (s *Server) runWatchdog() {
 	defer tr.tasks.Wait()
 	var lastTrouble time.Time
 	var awake uptime
+	shared := make(map[backend.CopysetID]bool)
 	for {
 		select {
 		case <-s.life.Done():
@@ -155,7 +193,7 @@ func (s *Server) runWatchdog() {
 		}
 		now := time.Now()
 		awake.tick(now)
-		trouble := s.diskTrouble(&awake)
+		trouble, stall := s.diskTrouble(&awake)
 		switch {
 		case trouble != "":
 			lastTrouble = now
@@ -164,12 +202,11 @@ func (s *Server) runWatchdog() {
 		case w.unhealthy.Load() && now.Sub(lastTrouble) >= s.opts.HealthyFor:
 			w.unhealthy.Store(false)
 			tr.reset()
+			clear(shared)
 			s.trouble.Set("disk", "")
 		}
 		if w.unhealthy.Load() {
-			for _, led := range s.leaders.ledBy(s.ID()) {
-				tr.start(s, transferOrder{ledCopyset: led, force: true})
-			}
+			s.leaveToOthers(&tr, stall, shared)
 		}
 	}
 }

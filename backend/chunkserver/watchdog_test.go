@@ -1,9 +1,43 @@
 package chunkserver
 
 import (
+	"strings"
+	"sync"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
+
+// Each server passed its leaderships to one that was no better, again and again, long after the stall.
+func TestStallOfAllDisksMovesNoLeadership(t *testing.T) {
+	c := startCluster(t, 3, 1, func(_ int, o *Options) { o.HealthyFor = time.Second })
+	c.makeLeader(1)
+	before := c.servers[0].replicas.get(1).Status().Term
+	var frozen sync.RWMutex
+	frozen.Lock()
+	thaw := sync.OnceFunc(frozen.Unlock)
+	defer thaw()
+	for _, disk := range c.disks {
+		disk.OnCall(func(call crashfs.Call) error {
+			if call.Op == crashfs.OpSyncData {
+				frozen.RLock()
+				defer frozen.RUnlock()
+			}
+			return nil
+		})
+	}
+	for _, s := range c.servers {
+		await(t, "the stall to be noticed", func() bool { return strings.Contains(s.Trouble(), "hangs") })
+	}
+	thaw()
+	for _, s := range c.servers {
+		await(t, "the trouble to end", func() bool { return !s.watch.unhealthy.Load() })
+	}
+	if st := c.servers[0].replicas.get(1).Status(); st.Term != before {
+		t.Errorf("%v leads in term %d, want the first server in term %d", st.Leader, st.Term, before)
+	}
+}
 
 func TestTimeThatTheProcessSleptIsNoStall(t *testing.T) {
 	begin := time.Now()
