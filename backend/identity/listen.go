@@ -11,15 +11,14 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/opencurve/curve-nbd/backend/socket"
 )
 
 const (
 	// handshakeTimeout bounds a handshake with whoever connects.
 	handshakeTimeout = 5 * time.Second
-	// maxStrangers bounds the connections of a port that have not shown a certificate yet. The oldest
-	// makes room: a true peer needs milliseconds, so those who stay silent cannot keep it out.
-	maxStrangers = 1024
 	// acceptPause follows an error of Accept, such as too many open files.
 	acceptPause = 10 * time.Millisecond
 	// handshakeRecord is the first byte that a client of TLS sends (RFC 8446, 5.1).
@@ -29,6 +28,15 @@ const (
 	// probeSize is enough bytes for a server to choose a protocol.
 	probeSize = 16
 )
+
+// maxStrangers bounds the connections of a port that have not shown a certificate yet. The oldest
+// makes room: a true peer needs milliseconds, so those who stay silent cannot keep it out. They must
+// not take the files that the process needs.
+func maxStrangers() int {
+	limit := unix.Rlimit{Cur: 1024}
+	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &limit)
+	return int(min(1024, max(16, limit.Cur/16)))
+}
 
 var errPlain = errors.New("it does not encrypt: it has --tls off, or is an older program; while a cluster changes to TLS, use --tls accept")
 
@@ -113,7 +121,7 @@ func (l *listener) enter() (ctx context.Context, leave func()) {
 	ctx, cancel := context.WithTimeout(l.life, handshakeTimeout)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.strangers.Len() == maxStrangers {
+	if l.strangers.Len() >= maxStrangers() {
 		l.strangers.Remove(l.strangers.Front()).(context.CancelFunc)()
 	}
 	place := l.strangers.PushBack(cancel)
