@@ -152,16 +152,6 @@ func (s *Server) leaveToOthers(tr *transfers, stall time.Duration, shared map[ba
 		ids = append(ids, led.id)
 	}
 	known := s.askConditions(ids)
-	better := func(id backend.ServerID) bool {
-		switch c := known[id]; {
-		case id == s.ID():
-			return false
-		case stall == 0:
-			return !c.unwell
-		default:
-			return c.sync < stall/muchFaster // also one that does not answer
-		}
-	}
 	for _, led := range due {
 		r := s.replicas.get(led.id)
 		if r == nil {
@@ -169,10 +159,23 @@ func (s *Server) leaveToOthers(tr *transfers, stall time.Duration, shared map[ba
 		}
 		// Without changes, only their probes show the others a stall, up to probeEvery later.
 		early := stall > 0 && stall < s.opts.StallLimit+probeEvery/2 && stuckFor(r) == 0
-		if shared[led.id] = early || !slices.ContainsFunc(r.Status().Voters, better); !shared[led.id] {
+		if shared[led.id] = early || noBetterOff(r.Status().Voters, known, stall); !shared[led.id] {
 			tr.start(s, transferOrder{ledCopyset: led, force: true})
 		}
 	}
+}
+
+// noBetterOff says whether some voters have answered, and all of these have stalled too.
+func noBetterOff(voters []backend.ServerID, known map[backend.ServerID]condition, stall time.Duration) bool {
+	answered := false
+	for _, id := range voters {
+		c := known[id]
+		if c.known && (c.sync < stall/muchFaster || stall == 0 && !c.unwell) {
+			return false
+		}
+		answered = answered || c.known
+	}
+	return answered
 }
 
 // runWatchdog checks the disk regularly.

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
@@ -36,6 +37,31 @@ func TestStallOfAllDisksMovesNoLeadership(t *testing.T) {
 	}
 	if st := c.servers[0].replicas.get(1).Status(); st.Term != before {
 		t.Errorf("%v leads in term %d, want the first server in term %d", st.Leader, st.Term, before)
+	}
+}
+
+func TestLeadershipsLeaveAHungDiskOnlyForABetterOne(t *testing.T) {
+	well, hung := condition{known: true, sync: time.Millisecond}, condition{known: true, sync: time.Second}
+	mended := condition{known: true, sync: time.Millisecond, unwell: true}
+	for _, c := range []struct {
+		name          string
+		stall         time.Duration
+		second, third condition
+		stays         bool
+	}{
+		{"one is well", time.Second, hung, well, false},
+		{"all hang", time.Second, hung, hung, true},
+		{"one hangs, one is away", time.Second, hung, condition{}, true},
+		{"nobody answers", time.Second, condition{}, condition{}, false},
+		{"the others are only slow", time.Minute, hung, hung, false},
+		{"the others work again", time.Second, mended, mended, false},
+		{"all work again", 0, mended, mended, true},
+		{"it works again, one never hung", 0, mended, well, false},
+	} {
+		known := map[backend.ServerID]condition{2: c.second, 3: c.third}
+		if got := noBetterOff([]backend.ServerID{1, 2, 3}, known, c.stall); got != c.stays {
+			t.Errorf("%s: stays is %v", c.name, got)
+		}
 	}
 }
 
