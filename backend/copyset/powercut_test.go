@@ -47,8 +47,8 @@ func powerCutRound(t *testing.T, seed uint64) {
 	// for all: nothing that was made possible by a change after the cut of one disk
 	// may reach another before its own.
 	var power sync.RWMutex
-	// All logs but one follower's are slow: entries are durable there long before they
-	// are on a majority.
+	// All logs but one are slow, a follower's or the leader's: entries are durable there long
+	// before they are on a majority.
 	var fast atomic.Uint32
 	for id := range backend.ServerID(3) {
 		fs := crashfs.New(crashfs.Options{})
@@ -79,7 +79,8 @@ func powerCutRound(t *testing.T, seed uint64) {
 	}
 	defer func() { stopAll() }()
 
-	fast.Store(uint32(g.follower().id))
+	quickest := []func() *member{g.follower, g.leader}[seed%2]
+	fast.Store(uint32(quickest().id))
 	const writers, runs = 4, 6
 	var all []*run
 	stop := make(chan struct{})
@@ -104,6 +105,9 @@ func powerCutRound(t *testing.T, seed uint64) {
 			_ = g.leader().replica.Load().TransferLeadership(t.Context(), 0)
 		}
 	}
+	fast.Store(uint32(quickest().id))
+	before := ackedSum(all)
+	g.until("more writes", func() bool { return ackedSum(all) > min(before+2*writers, 240*len(all)) })
 	power.Lock()
 	want := make([]byte, len(all))
 	for i, s := range all {
@@ -119,10 +123,15 @@ func powerCutRound(t *testing.T, seed uint64) {
 	close(stop)
 	wg.Wait()
 	stopAll()
+	// The slow ones are a majority, and elect one of them.
+	late := g.members[backend.ServerID(fast.Load())]
 	for id, m := range g.members {
-		m.fs = after[id]
-		g.start(m, nil)
+		if m.fs = after[id]; m != late {
+			g.start(m, nil)
+		}
 	}
+	g.leader()
+	g.start(late, nil)
 	c := g.client(2)
 	for i, s := range all {
 		s.mu.Lock()
