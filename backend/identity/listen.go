@@ -99,6 +99,8 @@ func (l *listener) Close() error {
 
 func (l *listener) run() {
 	defer l.end()
+	// Those who had to make room are closed a moment later. A flood must not outrun that.
+	open := make(chan struct{}, 2*maxStrangers())
 	for {
 		raw, err := l.Listener.Accept()
 		switch {
@@ -108,7 +110,9 @@ func (l *listener) run() {
 			time.Sleep(acceptPause)
 		default:
 			ctx, leave := l.enter()
+			open <- struct{}{}
 			l.running.Go(func() {
+				defer func() { <-open }()
 				defer leave()
 				l.admit(ctx, raw)
 			})
