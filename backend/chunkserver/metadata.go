@@ -105,6 +105,7 @@ func (s *Server) startKeeper() {
 	}
 	k := keeper.New(keeper.Options{
 		Dir: s.dir.path, Server: s.ID(), MDS: s.opts.Metadata, Chunkservers: s.book.addresses, Log: s.log,
+		Follows: func() string { return s.metadata.newest().History },
 	})
 	pb.RegisterMetadataCopiesServer(s.grpc, k.Service())
 	s.background.Go(func() { k.Run(s.life) })

@@ -42,6 +42,9 @@ type MDS interface {
 
 // Options of a Keeper.
 type Options struct {
+	// Follows, unless it is nil, returns the history that the chunkserver reports. A copy goes over to no other one:
+	// of two histories after as many restores, each would keep the first that it saw, and the copy stay old for ever.
+	Follows func() string
 	// Dir is the chunkserver's directory, Server its id.
 	Dir    string
 	Server backend.ServerID
@@ -234,6 +237,8 @@ func (k *Keeper) step(ctx context.Context) (is standing, err error) {
 			err = k.drop()
 		}
 		return unwanted, err
+	case !same && have.progress.History != "" && k.opts.Follows != nil && k.opts.Follows() != now.progress.History:
+		return stale, errUnheard
 	case r.GetGetFile() || !same:
 		return stale, nil
 	}
@@ -394,6 +399,8 @@ func (d description) mayReplace(had description) error {
 	}
 	return nil
 }
+
+var errUnheard = fmt.Errorf("%w: the metadata were restored, and no heartbeat has confirmed that yet", backend.ErrBusy)
 
 var errOlder = fmt.Errorf("%w: the MDS has older metadata than this copy", backend.ErrInvalid)
 

@@ -300,6 +300,30 @@ func TestCopyFromBeforeARestore(t *testing.T) {
 	c.want(2)
 }
 
+// A restore is undone before any heartbeat has told of it. Both histories come after one restore.
+func TestCopyFollowsTheHistoryThatTheChunkserverFollows(t *testing.T) {
+	m := newSource(t)
+	m.create(1)
+	mistake := m.restored()
+	m.create(2)
+	rebuilt := m.restored()
+	rebuilt.create(3)
+	c := newChunkserver(t, m)
+	c.mustAsk(m)
+	heard := m
+	c.opts.Follows = func() string {
+		d, err := describe(t.Context(), heard.state)
+		m.must(err)
+		return d.progress.History
+	}
+	if c.ask(mistake) == nil {
+		t.Error("the copy goes ahead of the chunkserver")
+	}
+	heard = rebuilt
+	c.mustAsk(rebuilt)
+	c.want(3, 2)
+}
+
 func TestCopyThatOthersKeepIsDeleted(t *testing.T) {
 	m := newSource(t)
 	c := newChunkserver(t, m)
