@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
@@ -26,6 +27,7 @@ const (
 	httpHeaderTimeout  = 5 * time.Second
 	httpIdleTimeout    = 2 * time.Minute
 	httpMaxHeaderBytes = 16 << 10
+	httpMaxConns       = 64
 )
 
 // readiness says whether the gateway takes new work.
@@ -67,6 +69,7 @@ func (s *server) serveHTTP(name string, on net.Listener, handler http.Handler) {
 		ReadHeaderTimeout: httpHeaderTimeout,
 		IdleTimeout:       httpIdleTimeout,
 		MaxHeaderBytes:    httpMaxHeaderBytes,
+		ConnState:         quietestMakesRoom(),
 		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelWarn),
 	}
 	s.run(name, on,
@@ -80,6 +83,19 @@ func (s *server) serveHTTP(name string, on net.Listener, handler http.Handler) {
 			// Nobody loses data with a scrape or a profile cut short.
 			return server.Close()
 		})
+}
+
+// quietestMakesRoom closes the connection that has been quiet for longest, when there are too many. They must
+// not take the files that the server needs. If new ones had to wait instead, a flood would fail health checks.
+func quietestMakesRoom() func(net.Conn, http.ConnState) {
+	open, _ := lru.NewWithEvict(httpMaxConns, func(conn net.Conn, _ struct{}) { conn.Close() }) // fails for a size of 0
+	return func(conn net.Conn, state http.ConnState) {
+		if state == http.StateClosed {
+			open.Remove(conn)
+		} else {
+			open.Add(conn, struct{}{})
+		}
+	}
 }
 
 func httpHandler(metrics prometheus.Gatherer, ready *readiness, unwell func() []string) http.Handler {
