@@ -25,6 +25,7 @@ type config struct {
 	sizeMiB     int
 	rounds      int
 	runtime     time.Duration
+	age         time.Duration
 	set         string
 	workload    string
 	server      string
@@ -49,7 +50,8 @@ func main() {
 	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 16384")
 	flag.IntVar(&c.rounds, "rounds", 5, "times that each server runs each workload")
 	flag.DurationVar(&c.runtime, "time", 2*time.Second, "length of one run; default of the set sustained: 1m, and a quarter of it for reads")
-	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file", "which comparisons: memory, file, wide, tls, cluster, sustained, growth, snapshots, iscsi-memory, iscsi-file")
+	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file", "which comparisons: memory, file, wide, tls, cluster, sustained, aged, growth, snapshots, iscsi-memory, iscsi-file")
+	flag.DurationVar(&c.age, "age", 10*time.Minute, "how long the set aged kills and restarts servers before it measures")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
 	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster")
 	flag.StringVar((*string)(&c.oldTLS), "old-tls", "require", "--tls of the cluster of -old")

@@ -116,10 +116,12 @@ func serversOf(set string, c config) ([]*server, error) {
 		return clusterServers(c, ours)
 	case "sustained":
 		return sustainedServers(c, ours)
+	case "aged":
+		return agedServers(c, ours)
 	case "iscsi-memory", "iscsi-file":
 		return iscsiServers(set, c)
 	}
-	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, growth, snapshots, iscsi-memory or iscsi-file", set)
+	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, aged, growth, snapshots, iscsi-memory or iscsi-file", set)
 }
 
 func (s *server) start() error {

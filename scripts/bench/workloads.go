@@ -29,7 +29,7 @@ func workloads(set, filter string) []workload {
 		all = append(slices.Clone(iscsiWorkloads), durableWorkloads...)
 	case "wide":
 		all = wideWorkloads
-	case "sustained":
+	case "sustained", "aged":
 		all = sustainedWorkloads
 	}
 	var chosen []workload
