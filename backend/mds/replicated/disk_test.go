@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -17,6 +18,9 @@ import (
 type hangingDisk struct {
 	disk.FS
 	hang atomic.Pointer[chan struct{}] // closed when it goes on
+	// While it is full, writes fail, and refused counts them.
+	full    atomic.Bool
+	refused atomic.Int64
 }
 
 type hangingFile struct {
@@ -39,6 +43,44 @@ func (f *hangingFile) SyncData() error {
 		<-*until
 	}
 	return f.File.SyncData()
+}
+
+func (f *hangingFile) WriteAt(p []byte, off int64) (int, error) {
+	if f.d.full.Load() {
+		f.d.refused.Add(1)
+		return 0, syscall.ENOSPC
+	}
+	return f.File.WriteAt(p, off)
+}
+
+func (f *hangingFile) WriteDirect(p []byte, off int64) (int, error) { return f.WriteAt(p, off) }
+
+func TestAMemberWhoseLogWaitsForSpaceCanBeClosed(t *testing.T) {
+	d := &hangingDisk{FS: disk.OS()}
+	o := newOne(t)
+	o.fs = d
+	if err := o.start(); err != nil {
+		t.Fatal(err)
+	}
+	db := o.store()
+	if err := put(t.Context(), db, "a", "1"); err != nil {
+		t.Fatal(err)
+	}
+	d.full.Store(true)
+	answer := make(chan error, 1)
+	go func() { answer <- put(t.Context(), db, "b", "2") }()
+	eventually(t, "the log waits", func() bool { return d.refused.Load() > 1 })
+	o.stop()
+	if <-answer == nil {
+		t.Error("a change was acknowledged that is in no log")
+	}
+	d.full.Store(false)
+	if err := o.start(); err != nil {
+		t.Fatal(err)
+	}
+	if got := get(t, o.store(), "a"); got != "1" {
+		t.Errorf("after a restart, a is %q", got)
+	}
 }
 
 // TestALeaderWhoseDiskHangsHandsOver has clients change records meanwhile.

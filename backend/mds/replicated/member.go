@@ -67,6 +67,9 @@ type Member struct {
 	// starting holds the state machine back until raft is set: a leader may send entries before NewRaft returns.
 	starting sync.WaitGroup
 
+	// unlinked is set when nothing that raft says can reach anybody.
+	unlinked atomic.Bool
+
 	failOnce sync.Once
 	failed   atomic.Pointer[error]
 	// life ends with the member; tasks are its goroutines.
@@ -170,12 +173,23 @@ func (m *Member) Close() error {
 		m.stop()
 		// raft waits for its replication, which may wait in the links for a member that is gone.
 		stopped := m.raft.Shutdown()
-		m.ended = errors.Join(m.links.Close(), stopped.Error())
+		m.ended = m.links.Close()
+		m.unlinked.Store(true)
+		m.raftLog.Leave() // or raft waits until a full disk has space again
+		m.ended = errors.Join(m.ended, stopped.Error())
 		m.tasks.Wait()
 		m.stopMetrics()
 		m.ended = errors.Join(m.ended, m.release())
 	})
 	return m.ended
+}
+
+// unlessUnlinked keeps the errors of a closing log from raft, which would panic.
+func (m *Member) unlessUnlinked(err error) error {
+	if m.unlinked.Load() {
+		return nil
+	}
+	return err
 }
 
 // release gives back what Open took.

@@ -62,7 +62,7 @@ func (m *Member) startRaft() error {
 	m.net.SetAddresses(m.self.Peers)
 	m.links = m.net.Group(groupID, m.entries)
 	m.starting.Add(1)
-	m.raft, err = raft.NewRaft(m.raftConfig(), fsm{m}, log, &raftgroup.Ballots{StableLog: m.entries}, &m.snaps, m.links)
+	m.raft, err = raft.NewRaft(m.raftConfig(), fsm{m}, log, &raftgroup.Ballots{StableLog: m.entries, Hold: m.unlessUnlinked}, &m.snaps, m.links)
 	m.starting.Done()
 	if err != nil {
 		return err
