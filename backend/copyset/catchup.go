@@ -292,6 +292,7 @@ func (r *Replica) Export(ctx context.Context, req ExportRequest, emit func(Block
 			return ExportInfo{}, err
 		}
 	}
+	rewrites := r.rewrites.Load()
 	switch {
 	case installing || r.installing.Load():
 		return ExportInfo{}, fmt.Errorf("%w: %v is itself catching up", backend.ErrBusy, r.opts.Self)
@@ -323,6 +324,9 @@ func (r *Replica) Export(ctx context.Context, req ExportRequest, emit func(Block
 	exists, err := r.store.Blocks(ctx, req.Chunk, req.Volume, req.First, count, req.Have, req.Lost, func(block int, data []byte) error {
 		return emit(Block{Index: block, Hole: data == nil, Data: data})
 	})
+	if r.rewrites.Load() != rewrites { // the chunk may have looked empty, or deleted
+		return ExportInfo{}, fmt.Errorf("%w: %v has begun a repair while it sent %v", backend.ErrBusy, r.opts.Self, req.Chunk.ID)
+	}
 	return ExportInfo{Exists: exists, Applied: r.upTo(), Unverified: unverified}, asTaken(err)
 }
 

@@ -223,6 +223,7 @@ func (r *Replica) repairChunk(job *repairJob) error {
 // chunk until a later repair succeeds.
 func (r *Replica) replaceFile(ctx context.Context, job *repairJob, found *copies) error {
 	r.reads.setFloor(job.ref.ID, noFloor)
+	r.rewrites.Add(1) // for exports that have not seen the floor
 	raise(&r.ceiling, found.upTo)
 	if err := r.rewrite(ctx, job, found); err != nil {
 		job.whole = true

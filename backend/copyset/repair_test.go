@@ -128,6 +128,27 @@ func TestRepairCutShortByACrashIsDoneAgain(t *testing.T) {
 	g.wantSameChunks()
 }
 
+// While the file is made anew, the chunk looks empty or deleted. A peer must not take that for its content.
+func TestExportThatARepairOvertakesIsRefused(t *testing.T) {
+	g := newRig(t, 3, nil)
+	data := pattern(1, BlockBytes)
+	g.client(1).write(1, 0, data)
+	g.awaitAllApplied()
+	r := g.leader().replica.Load()
+	req := ExportRequest{Chunk: chunkRef(1), Volume: testVolume, Count: 1}
+	_, err := r.Export(t.Context(), req, func(Block) error {
+		r.applyMu.Lock()
+		defer r.applyMu.Unlock()
+		return r.replaceFile(t.Context(), &repairJob{ref: chunkRef(1), vol: testVolume}, &copies{data: map[int][]byte{0: data}})
+	})
+	if !errors.Is(err, backend.ErrBusy) {
+		t.Errorf("during the repair: %v, want ErrBusy", err)
+	}
+	if info, err := r.Export(t.Context(), req, func(Block) error { return nil }); err != nil || !info.Exists {
+		t.Errorf("after the repair: %+v, %v", info, err)
+	}
+}
+
 func TestDamageThatNobodyCanRepairIsAnsweredAsSuch(t *testing.T) {
 	g := newRig(t, 3, nil)
 	c := g.client(1)

@@ -112,7 +112,9 @@ type Replica struct {
 	// redo is odd while a wave is repeated. A read is repeated if redo was odd or has changed
 	// meanwhile.
 	redo atomic.Uint64
-	full atomic.Bool
+	// rewrites counts the chunk files that repairs have begun to make anew.
+	rewrites atomic.Uint64
+	full     atomic.Bool
 	// reported: see FreeAhead.
 	reported atomic.Pointer[reportedLeader]
 	// logFull: see LogFull, which wakes logFilled.
