@@ -1,6 +1,7 @@
 package chunkserver
 
 import (
+	"errors"
 	"sync"
 	"time"
 
@@ -70,7 +71,7 @@ func (s *Server) takeSnapshot(id backend.CopysetID, r replica) bool {
 	begin, pinning, wasOld, applied := time.Now(), s.pinning(), s.hasOldEntries(id), r.Status().Applied
 	if err := r.Snapshot(); err == nil {
 		s.log.Debug("raft snapshot", "copyset", uint32(id), "took", time.Since(begin))
-	} else if s.life.Err() == nil {
+	} else if s.life.Err() == nil && !errors.Is(err, backend.ErrBusy) {
 		s.log.Warn("cannot take a raft snapshot", "copyset", uint32(id), "err", err)
 	}
 	old := s.hasOldEntries(id)

@@ -159,7 +159,7 @@ func (s *Server) leaveToOthers(tr *transfers, stall time.Duration, shared map[ba
 		}
 		// Without changes, only their probes show the others a stall, up to probeEvery later.
 		early := stall > 0 && stall < s.opts.StallLimit+probeEvery/2 && stuckFor(r) == 0
-		if shared[led.id] = early || noBetterOff(r.Status().Voters, known, stall); !shared[led.id] {
+		if shared[led.id] = noBetterOff(r.Status().Voters, known, stall); !shared[led.id] && !early {
 			tr.start(s, transferOrder{ledCopyset: led, force: true})
 		}
 	}

@@ -8,6 +8,8 @@ import (
 	"hash/crc32"
 	"testing"
 
+	"golang.org/x/time/rate"
+
 	"github.com/opencurve/curve-nbd/backend"
 )
 
@@ -213,6 +215,24 @@ func TestInstallationCutShortIsMadeUpFor(t *testing.T) {
 	g.until("the follower has caught up", func() bool { return m.replica.Load().Status().State == backend.ReplicaOK })
 	g.wantSameChunks()
 	c.want(1, 0, pattern(4, testChunkSize))
+}
+
+// A server takes one raft snapshot at a time. While one waits, its log grows by all that the others write.
+func TestRaftSnapshotDoesNotWaitForAnInstallation(t *testing.T) {
+	g := newRig(t, 3, func(o *Options) { o.TrailingLogs, o.Throttle = 1, rate.NewLimiter(BlockBytes/100, BlockBytes) })
+	c := g.client(1)
+	c.write(1, 0, pattern(1, testChunkSize))
+	g.snapshotAll()
+	m := g.follower()
+	g.stop(m.id)
+	for i := range 3 {
+		c.write(1, 0, pattern(byte(2+i), testChunkSize))
+	}
+	g.leaveBehind()
+	g.start(m, nil)
+	r := m.replica.Load()
+	g.until("the follower pulls", func() bool { return r.Pulled() > 1 })
+	g.until("a raft snapshot is refused", func() bool { return errors.Is(r.Snapshot(), backend.ErrBusy) })
 }
 
 func TestChunkLeftByAnEarlierLifeDoesNotShowThrough(t *testing.T) {

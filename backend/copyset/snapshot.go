@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 
@@ -37,6 +38,10 @@ type snapshots struct {
 	// unreadable is the error of a snapshot file that could not be read, nil if there is none.
 	unreadable error
 	number     uint64
+
+	// awaited is the answer of pending, nil for no. It is not under mu: the status of a replica is needed most
+	// while its disk hangs.
+	awaited atomic.Pointer[uint64]
 }
 
 var _ raft.SnapshotStore = (*snapshots)(nil)
@@ -82,6 +87,7 @@ func openSnapshots(fsys disk.FS, dir string, id backend.CopysetID, log *slog.Log
 			s.meta, best = meta, st
 		}
 	}
+	s.notePending()
 	return s, best, nil
 }
 
@@ -117,12 +123,23 @@ func (s *snapshots) newest() *raft.SnapshotMeta {
 // pending says whether an installation is under way, or was when the server stopped, and of which
 // entry.
 func (s *snapshots) pending() (index uint64, yes bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.installing != nil {
-		return s.installing.Index, true
+	if p := s.awaited.Load(); p != nil {
+		return *p, true
 	}
-	return s.leftIndex, s.leftover
+	return 0, false
+}
+
+// notePending follows each change of installing and leftover.
+func (s *snapshots) notePending() {
+	switch index := s.leftIndex; {
+	case s.installing != nil:
+		index = s.installing.Index
+		fallthrough
+	case s.leftover:
+		s.awaited.Store(&index)
+	default:
+		s.awaited.Store(nil)
+	}
 }
 
 // List implements raft.SnapshotStore.
@@ -185,6 +202,7 @@ func (k *sink) Close() error {
 		return err
 	}
 	k.s.installing = &k.meta
+	k.s.notePending()
 	return nil
 }
 
@@ -220,6 +238,7 @@ func (s *snapshots) publish(meta *raft.SnapshotMeta, data, ages *pieces, number 
 		keep = s.installing.ID
 	}
 	s.meta = meta
+	s.notePending()
 	return s.removeOthers(meta.ID, keep)
 }
 
@@ -242,14 +261,18 @@ func (s *snapshots) removeOthers(keep ...string) error {
 	return nil
 }
 
-// caughtUp removes the file of an interrupted installation once the log has reached its entry.
+// caughtUp removes the file of an interrupted installation once the log has reached its entry. It
+// does nothing while another file is written: call it again.
 func (s *snapshots) caughtUp(index uint64) error {
-	s.mu.Lock()
+	if !s.mu.TryLock() {
+		return nil
+	}
 	defer s.mu.Unlock()
 	if s.installing != nil && s.installing.Index > index {
 		return nil
 	}
 	s.installing, s.leftover, s.leftIndex = nil, false, 0
+	s.notePending()
 	keep := ""
 	if s.meta != nil {
 		keep = s.meta.ID
@@ -385,9 +408,13 @@ func (r *Replica) do(op *backend.Op) error {
 }
 
 // Snapshot takes a raft snapshot: it syncs the chunks and drops the older entries of the log.
+// ErrBusy while the replica pulls the chunks of its leader's, which may take hours.
 func (r *Replica) Snapshot() error {
 	if err := r.failure(); err != nil {
 		return err
+	}
+	if r.installing.Load() && r.incoming.Load() != nil {
+		return fmt.Errorf("%w: %v is catching up", backend.ErrBusy, r.opts.ID)
 	}
 	rf := r.raft.Load()
 	if err := r.setTrailing(rf); err != nil {

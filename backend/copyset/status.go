@@ -18,7 +18,7 @@ func LogEnd(fsys disk.FS, dir string, log interface{ LastIndex() (uint64, error)
 	return last + 1
 }
 
-// Status returns what the chunkserver reports to the MDS.
+// Status returns what the chunkserver reports to the MDS. It does not wait for the disk.
 func (r *Replica) Status() backend.ReplicaStatus {
 	s := backend.ReplicaStatus{Copyset: r.opts.ID, State: backend.ReplicaOK, Applied: r.applied.Load(), NewestChunk: r.chunks.newestID()}
 	s.LogFull, s.Lost = r.logFull.Load(), r.lost.ranges()
@@ -64,9 +64,11 @@ func (r *Replica) unfinished() bool {
 	if leader == 0 || commit == 0 || applied < commit || applied < index {
 		return true
 	}
-	if err := r.snaps.caughtUp(applied); err != nil {
-		r.slog.Warn("removing the mark of an unfinished installation", "err", err)
-	}
+	r.spawn(func() {
+		if err := r.snaps.caughtUp(applied); err != nil {
+			r.slog.Warn("removing the mark of an unfinished installation", "err", err)
+		}
+	})
 	return false
 }
 
