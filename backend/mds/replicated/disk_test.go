@@ -2,6 +2,7 @@ package replicated_test
 
 import (
 	"context"
+	"errors"
 	"os"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/remote"
 )
@@ -73,6 +75,9 @@ func TestAMemberWhoseLogWaitsForSpaceCanBeClosed(t *testing.T) {
 	o.stop()
 	if <-answer == nil {
 		t.Error("a change was acknowledged that is in no log")
+	}
+	if err := o.failure(); !errors.Is(err, backend.ErrNoSpace) || strings.Contains(err.Error(), "mds remove") {
+		t.Errorf("it says %v, want that the disk is full, and no advice to replace it", err)
 	}
 	d.full.Store(false)
 	if err := o.start(); err != nil {

@@ -133,6 +133,9 @@ const toReplace = "If other MDS serve, take this one out with `curve-nbd mds rem
 
 // advise adds that to errors that mean damage.
 func advise(err error) error {
+	if errors.Is(err, backend.ErrNoSpace) {
+		return err // the directory is sound
+	}
 	if errors.Is(err, backend.ErrChecksum) || errors.Is(err, backend.ErrIO) || errors.Is(err, store.ErrDiverged) {
 		return fmt.Errorf("%w. %s", err, toReplace)
 	}
