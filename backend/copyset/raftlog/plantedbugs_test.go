@@ -18,9 +18,10 @@ func TestPowerCutTestNoticesPlantedBugs(t *testing.T) {
 	for _, bug := range raftlog.PlantedBugs {
 		t.Run(bug, func(t *testing.T) {
 			t.Parallel()
-			for seed := range uint64(20) {
+			for seed := range uint64(100) { // what a schedule meets depends on the timing of the log
 				p := newPowerCuts(seed, 512, false, bug)
 				p.floods = bug == "free before durable" || bug == "skip reset"
+				p.kills = bug == "skip sync of the tail at open"
 				if err := p.run(200); err != nil {
 					first, _, _ := bytes.Cut([]byte(err.Error()), []byte("\n"))
 					t.Logf("noticed with seed %d: %s", seed, first)

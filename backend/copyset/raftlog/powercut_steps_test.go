@@ -25,6 +25,8 @@ func (p *powerCuts) step() error {
 	switch n := p.rng.IntN(100); {
 	case p.floods && n%2 == 0 && !ref.empty():
 		return p.flood(id, g, ref)
+	case p.kills && n%5 == 0:
+		return p.kill()
 	case n < 40:
 		return p.append(id, g, ref.last+1)
 	case n < 52 && !ref.empty():

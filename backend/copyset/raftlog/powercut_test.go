@@ -53,9 +53,9 @@ type powerCuts struct {
 	log    *raftlog.Log
 	term   uint64
 	deeper bool
-	// floods makes most steps floods.
-	floods bool
-	trace  []string
+	// floods makes most steps floods, kills every fifth one a kill.
+	floods, kills bool
+	trace         []string
 
 	// mu guards the rest, which power cuts on the log's goroutines look at.
 	mu     sync.Mutex
