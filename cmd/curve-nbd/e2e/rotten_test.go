@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -127,10 +128,11 @@ func TestScrubMendsAChunkThatWasDirtyAtACrash(t *testing.T) {
 	f.rot(victim, block)
 	f.start(victim)
 	awaitStored("the block to be mended", block)
+	repaired := regexp.MustCompile(`scrubbed_chunks_total\{found="repaired"\} [1-9]`) // two comparisons may find it at once
 	f.await("it to be counted", func(context.Context) bool {
 		return slices.ContainsFunc(f.byName(), func(s *fleetServer) bool {
 			_, metrics := s.daemon.get("/metrics")
-			return strings.Contains(metrics, `scrubbed_chunks_total{found="repaired"} 1`)
+			return repaired.MatchString(metrics)
 		})
 	})
 }
