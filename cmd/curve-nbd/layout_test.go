@@ -78,6 +78,8 @@ var mayImport = map[string][]string{
 	"scripts/iscsitarget":       {},
 	"scripts/testcu":            {},
 	"cmd/curve-nbd":             {"backend/...", "volume", "gateway/...", "iscsi/...", "nbd/..."},
+
+	"cmd/curve-nbd/internal/surface": {},
 }
 
 // testsOnly are the packages that only tests may import.
@@ -103,7 +105,7 @@ var vagueNames = []string{"util", "utils", "common", "helper", "helpers", "types
 // topLevel is all that the top of the tree may hold besides dot-files; bin and
 // data come from make, cluster from `cluster up`; they are never committed.
 var topLevel = []string{
-	"go.mod", "go.sum", "backend", "cmd", "gateway", "iscsi", "nbd", "scripts", "volume",
+	"go.mod", "go.sum", "backend", "cmd", "docs", "gateway", "iscsi", "nbd", "scripts", "volume",
 	"DESIGN.md", "LICENSE", "Makefile", "README.md", "bin", "cluster", "data",
 }
 
