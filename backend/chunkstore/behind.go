@@ -67,7 +67,7 @@ func (s *Store) writeOut(c *chunk) {
 			return
 		}
 	}
-	if s.opts.planted.trustWriteOut {
+	if s.opts.planted.has(trustWriteOut) {
 		c.flushedGen += uint64(changes)
 	}
 }

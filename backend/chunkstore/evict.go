@@ -43,7 +43,7 @@ func (s *Store) evict(c *chunk, how eviction) bool {
 	if how == noNewFile && c.entryDirty {
 		return false
 	}
-	if how != noSync && !s.frozen.Load() && !s.opts.planted.closeUnsynced {
+	if how != noSync && !s.frozen.Load() && !s.opts.planted.has(closeUnsynced) {
 		if err := s.flushWhole(c); err != nil {
 			s.log.Error("cannot close a chunk", "chunk", c.id, "err", err)
 			return false
@@ -53,7 +53,7 @@ func (s *Store) evict(c *chunk, how eviction) bool {
 		return false
 	}
 	defer c.mu.Unlock()
-	if !c.durable() && !s.opts.planted.closeUnsynced {
+	if !c.durable() && !s.opts.planted.has(closeUnsynced) {
 		return false
 	}
 	if c.state == stateDirty {

@@ -34,38 +34,41 @@ const TrustedWriteOut = "write out instead of a sync"
 
 // WithBug breaks the store on purpose.
 func (o Options) WithBug(name string) Options {
+	if name != "" && !plantable {
+		panic("bugs can be planted only with the build tag planted")
+	}
 	switch name {
 	case "":
 	case PlantedBugs[0]:
-		o.planted.skipDirtyMark = true
+		o.planted |= skipDirtyMark
 	case PlantedBugs[1]:
-		o.planted.skipTableWrite = true
+		o.planted |= skipTableWrite
 	case PlantedBugs[2]:
-		o.planted.skipDirSync = true
+		o.planted |= skipDirSync
 	case PlantedBugs[3]:
-		o.planted.skipOpenSync = true
+		o.planted |= skipOpenSync
 	case PlantedBugs[4]:
-		o.planted.skipDataSync = true
+		o.planted |= skipDataSync
 	case PlantedBugs[5]:
-		o.planted.skipReconcile = true
+		o.planted |= skipReconcile
 	case PlantedBugs[6]:
-		o.planted.closeUnsynced = true
+		o.planted |= closeUnsynced
 	case LayerBugs[0]:
-		o.planted.skipInherited = true
+		o.planted |= skipInherited
 	case LayerBugs[1]:
-		o.planted.skipHiding = true
+		o.planted |= skipHiding
 	case LayerBugs[2]:
-		o.planted.entriesFirst = true
+		o.planted |= entriesFirst
 	case LayerBugs[3]:
-		o.planted.mergeUnsynced = true
+		o.planted |= mergeUnsynced
 	case LayerBugs[4]:
-		o.planted.lateHiding = true
+		o.planted |= lateHiding
 	case LayerBugs[5]:
-		o.planted.sinkShown = true
+		o.planted |= sinkShown
 	case TrustedWriteOut:
-		o.planted.trustWriteOut = true
+		o.planted |= trustWriteOut
 	case ForgottenMerge:
-		o.planted.mergeForgotten = true
+		o.planted |= mergeForgotten
 	default:
 		panic(fmt.Sprintf("no bug named %q", name))
 	}

@@ -136,7 +136,7 @@ func (s *Store) flushChunk(c *chunk, forRun bool) error {
 		return p
 	}
 	if c.file != nil && (gen != c.flushedGen || pages != 0 || !c.synced) {
-		if newBlocks && !s.opts.planted.entriesFirst {
+		if newBlocks && !s.opts.planted.has(entriesFirst) {
 			if err := s.syncFile(c); err != nil {
 				return s.poison(c, err)
 			}
@@ -163,7 +163,7 @@ func (s *Store) flushWhole(c *chunk) error {
 // flushFile writes the table pages in buf, and syncs the file.
 func (s *Store) flushFile(c *chunk, pages uint32, buf *tableBuf) error {
 	length := min(pageSize, int(c.lay.tableBytes))
-	for left, i := pages, 0; left != 0 && !s.opts.planted.skipTableWrite; left &= left - 1 {
+	for left, i := pages, 0; left != 0 && !s.opts.planted.has(skipTableWrite); left &= left - 1 {
 		if err := c.writeTablePage(bits.TrailingZeros32(left), buf[i*pageSize:i*pageSize+length]); err != nil {
 			c.mu.RLock()
 			c.dirtyPages |= pages
@@ -204,7 +204,7 @@ func (c *chunk) writeTablePage(page int, was []byte) error {
 
 // flushEntry makes the creation or removal of the file durable.
 func (s *Store) flushEntry(c *chunk) error {
-	if !c.entryDirty || s.opts.planted.skipDirSync {
+	if !c.entryDirty || s.opts.planted.has(skipDirSync) {
 		return nil
 	}
 	switch err := s.syncDir(c.id); {

@@ -66,7 +66,7 @@ func (s *Store) sinkOf(st *stack, op *backend.Op) (sink uint32, some bool) {
 		return 0, false
 	}
 	sink = st.layers[len(st.layers)-2]
-	if s.versionsOf(op.Volume).shown(sink) && !s.opts.planted.sinkShown {
+	if s.versionsOf(op.Volume).shown(sink) && !s.opts.planted.has(sinkShown) {
 		return 0, false
 	}
 	chunk, _ := splitLayerID(op.Chunk.ID)
@@ -225,7 +225,7 @@ func partBlocks(off, length int64) [2]int {
 func (s *Store) inheritedParts(op *backend.Op, below view) (p blockParts, err error) {
 	p.block = partBlocks(op.Off, op.Len)
 	for i, block := range p.block {
-		if block < 0 || len(below.layers) == 0 || s.opts.planted.skipInherited {
+		if block < 0 || len(below.layers) == 0 || s.opts.planted.has(skipInherited) {
 			continue
 		}
 		// Only changes give the layer a block, and they are made one after the other.

@@ -164,7 +164,7 @@ func (s *Store) reconcile(c *chunk) error {
 		return err
 	}
 	c.sealed = !isZero(seal[:])
-	if s.opts.planted.skipReconcile {
+	if s.opts.planted.has(skipReconcile) {
 		return nil
 	}
 	s.counters.reconciled.Add(1)

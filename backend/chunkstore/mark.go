@@ -24,7 +24,7 @@ func (s *Store) makeDirty(c *chunk) error {
 	if c.state == stateAbsent {
 		return s.create(c)
 	}
-	if !s.opts.planted.skipDirtyMark {
+	if !s.opts.planted.has(skipDirtyMark) {
 		age := s.nextAge(c.id)
 		if err := s.writeDirtyHeader(c, age); err != nil {
 			return err
@@ -200,7 +200,7 @@ func (s *Store) writeSeal(c *chunk) error {
 
 // syncFile makes the content of the file durable. Caller holds sync.
 func (s *Store) syncFile(c *chunk) error {
-	if s.opts.planted.skipDataSync {
+	if s.opts.planted.has(skipDataSync) {
 		return nil
 	}
 	if err := c.file.SyncData(); err != nil {

@@ -193,7 +193,7 @@ func (m *merge) finishDown(ctx context.Context, blocks []bool) error {
 			return err
 		}
 	}
-	if err := m.remove(m.upper); err != nil || m.store.opts.planted.mergeForgotten {
+	if err := m.remove(m.upper); err != nil || m.store.opts.planted.has(mergeForgotten) {
 		return err
 	}
 	// A crash must not bring the upper layer back over what is written to the lower one from now on.
@@ -223,7 +223,7 @@ func (m *merge) copy(ctx context.Context, from, to uint32, blocks []bool) error 
 			return err
 		}
 	}
-	if c, _ := s.index.lookup(m.layer(to).ID); c != nil && !s.opts.planted.mergeUnsynced {
+	if c, _ := s.index.lookup(m.layer(to).ID); c != nil && !s.opts.planted.has(mergeUnsynced) {
 		return s.flushNow(c) // if it is gone from memory, it is durable
 	}
 	return nil

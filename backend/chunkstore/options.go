@@ -49,19 +49,6 @@ type Options struct {
 	planted plantedBugs
 }
 
-type plantedBugs struct {
-	skipDirtyMark  bool
-	skipTableWrite bool
-	skipDirSync    bool
-	skipOpenSync   bool
-	skipDataSync   bool
-	skipReconcile  bool
-	closeUnsynced  bool
-	trustWriteOut  bool
-	// These concern layers.
-	skipInherited, skipHiding, entriesFirst, mergeUnsynced, mergeForgotten, lateHiding, sinkShown bool
-}
-
 // DefaultOpenChunks returns half of the files that the process may open, because sockets, logs and
 // others need some too. It is at most 65536: 1 TiB of chunks, for which the kernel needs some 100
 // MiB.

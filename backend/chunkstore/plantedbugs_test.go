@@ -1,4 +1,4 @@
-//go:build !race
+//go:build planted && !race
 
 package chunkstore_test
 
@@ -20,6 +20,12 @@ func TestPowerCutTestNoticesPlantedBugs(t *testing.T) {
 		wantNoticed(t, bug, func(seed uint64) *powerCuts { return newSnapshotCuts(seed, bug) })
 	}
 	wantNoticed(t, chunkstore.TrustedWriteOut, func(seed uint64) *powerCuts { return newBehindCuts(seed, chunkstore.TrustedWriteOut) })
+}
+
+func TestMergeTestNoticesAForgottenMerge(t *testing.T) {
+	if !losesWriteAfterMerge(t, chunkstore.ForgottenMerge) {
+		t.Error("not noticed")
+	}
 }
 
 func wantNoticed(t *testing.T, bug string, schedule func(seed uint64) *powerCuts) {

@@ -207,46 +207,48 @@ func TestRemovedSnapshotsGiveSpaceBack(t *testing.T) {
 // TestMergedLayerStaysAway: after a merge, a crash may undo the removal of the upper layer. It must not
 // hide what was made durable in the lower one since.
 func TestMergedLayerStaysAway(t *testing.T) {
-	for bug, want := range map[string]bool{"": false, chunkstore.ForgottenMerge: true} {
-		fs := crashfs.New(crashfs.Options{})
-		open := func(fs *crashfs.FS, versions chunkstore.Versions) *rig {
-			s, err := chunkstore.Open(fs, storeDir, smallOptions().WithBug(bug))
-			if err == nil {
-				err = s.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: versions})
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			t.Cleanup(func() { _ = s.Close() })
-			return &rig{T: t, fs: fs, store: s}
-		}
-		r := open(fs, chunkstore.Versions{Head: 1})
-		r.write(0, content(1, 16*block))
-		if err := r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: {Head: 2, Snapshots: []uint32{1}}}); err != nil {
-			t.Fatal(err)
-		}
-		r.write(0, content(2, block))
-		if err := r.flush(); err != nil {
-			t.Fatal(err)
-		}
-		removed := chunkstore.Versions{Head: 2}
-		if err := r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: removed}); err != nil {
-			t.Fatal(err)
-		}
-		if err := r.store.Merge(t.Context(), 1, testChunk); err != nil {
-			t.Fatal(err)
-		}
-		if err := r.do(backend.OpWrite, 0, content(3, block), backend.FlagFUA); err != nil {
-			t.Fatal(err)
-		}
-		lost := false
-		for seed := range uint64(20) {
-			lost = lost || !bytes.Equal(open(fs.Crash(seed), removed).show(t, 1, block), content(3, block))
-		}
-		if lost != want {
-			t.Errorf("with the bug %q: a durable write is lost: %v", bug, lost)
-		}
+	if losesWriteAfterMerge(t, "") {
+		t.Error("a durable write is lost")
 	}
+}
+
+func losesWriteAfterMerge(t *testing.T, bug string) bool {
+	fs := crashfs.New(crashfs.Options{})
+	open := func(fs *crashfs.FS, versions chunkstore.Versions) *rig {
+		s, err := chunkstore.Open(fs, storeDir, smallOptions().WithBug(bug))
+		if err == nil {
+			err = s.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: versions})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = s.Close() })
+		return &rig{T: t, fs: fs, store: s}
+	}
+	r := open(fs, chunkstore.Versions{Head: 1})
+	r.write(0, content(1, 16*block))
+	if err := r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: {Head: 2, Snapshots: []uint32{1}}}); err != nil {
+		t.Fatal(err)
+	}
+	r.write(0, content(2, block))
+	if err := r.flush(); err != nil {
+		t.Fatal(err)
+	}
+	removed := chunkstore.Versions{Head: 2}
+	if err := r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: removed}); err != nil {
+		t.Fatal(err)
+	}
+	if err := r.store.Merge(t.Context(), 1, testChunk); err != nil {
+		t.Fatal(err)
+	}
+	if err := r.do(backend.OpWrite, 0, content(3, block), backend.FlagFUA); err != nil {
+		t.Fatal(err)
+	}
+	lost := false
+	for seed := range uint64(20) {
+		lost = lost || !bytes.Equal(open(fs.Crash(seed), removed).show(t, 1, block), content(3, block))
+	}
+	return lost
 }
 
 func TestDataWithTheChecksumOfZerosIsData(t *testing.T) {

@@ -50,7 +50,7 @@ func (s *Store) writeHiding(c *chunk) {
 		for end <= blocks.last && c.table.entry(end) == zeroBlockSum {
 			end++
 		}
-		if end == first || s.opts.planted.lateHiding {
+		if end == first || s.opts.planted.has(lateHiding) {
 			continue
 		}
 		if _, err := c.file.WriteAt(c.table[first*entrySize:end*entrySize], int64(tableOff+first*entrySize)); err != nil {

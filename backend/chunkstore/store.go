@@ -109,7 +109,7 @@ func Open(fsys disk.FS, dir string, opts Options) (*Store, error) {
 	if err := s.makeDirs(); err != nil {
 		return nil, err
 	}
-	if !opts.planted.skipOpenSync {
+	if !opts.planted.has(skipOpenSync) {
 		// This makes new directories durable, up to the root. It also flushes what a killed process
 		// left in the page cache: nobody knows which chunks that concerns.
 		if err := fsys.SyncAll(dir); err != nil {

@@ -104,7 +104,7 @@ func (s *Store) freeBlocks(c *chunk, first, count int) error {
 // setFreed records that blocks have no space. In an upper layer, they must hide those below.
 func (s *Store) setFreed(c *chunk, first, count int) {
 	entry := uint32(0)
-	if c.upper && !s.opts.planted.skipHiding {
+	if c.upper && !s.opts.planted.has(skipHiding) {
 		entry = zeroBlockSum
 	}
 	for block := first; block < first+count; block++ {

@@ -64,7 +64,7 @@ func (g *Group) startAt(next uint64) {
 
 // clamp lowers what counts as durable, or is being written, to last.
 func (g *Group) clamp(last uint64) {
-	if g.parent.opts.planted.skipClamp {
+	if g.parent.opts.planted.has(skipClamp) {
 		return
 	}
 	g.writing = min(g.writing, last)
@@ -169,7 +169,7 @@ func (g *Group) dropSuffix(low uint64) {
 	}
 	g.cached = min(g.cached, g.last+1)
 	g.clamp(g.last)
-	if g.parent.opts.planted.skipTruncateRecord {
+	if g.parent.opts.planted.has(skipTruncateRecord) {
 		return
 	}
 	g.parent.push(g, item{kind: recordSuffix, index: low, size: recordHeadLen})

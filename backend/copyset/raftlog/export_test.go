@@ -20,30 +20,33 @@ var PlantedBugs = []string{
 
 // WithBug breaks the log on purpose.
 func (o Options) WithBug(name string) Options {
+	if name != "" && !plantable {
+		panic("bugs can be planted only with the build tag planted")
+	}
 	switch name {
 	case "":
 	case "skip sync":
-		o.planted.skipSync = true
+		o.planted |= skipSync
 	case "publish before sync":
-		o.planted.finishEarly = true
+		o.planted |= finishEarly
 	case "skip sync of the tail at open":
-		o.planted.skipTailSync = true
+		o.planted |= skipTailSync
 	case "skip sync of segment headers":
-		o.planted.skipHeaderSync = true
+		o.planted |= skipHeaderSync
 	case "skip truncation record":
-		o.planted.skipTruncateRecord = true
+		o.planted |= skipTruncateRecord
 	case "keep durable over truncation":
-		o.planted.skipClamp = true
+		o.planted |= skipClamp
 	case "skip directory sync":
-		o.planted.skipDirSync = true
+		o.planted |= skipDirSync
 	case "free before durable":
-		o.planted.freeEarly = true
+		o.planted |= freeEarly
 	case "skip reset":
-		o.planted.skipReset = true
+		o.planted |= skipReset
 	case "skip checksums":
-		o.planted.skipChecksum = true
+		o.planted |= skipChecksum
 	case "forget what was durable":
-		o.planted.ignoreDurable = true
+		o.planted |= ignoreDurable
 	default:
 		panic(fmt.Sprintf("no bug %q", name))
 	}

@@ -123,7 +123,7 @@ func (g *Group) GetLog(index uint64, log *raft.Log) error {
 		was := *s
 		g.parent.mu.Unlock()
 
-		r, err := was.seg.read(was.off, was.size, g.parent.opts.planted.skipChecksum)
+		r, err := was.seg.read(was.off, was.size, g.parent.opts.planted.has(skipChecksum))
 		if err == nil && r.kind == recordEntry && r.copyset == g.id && r.index == index {
 			*log = entryOf(r)
 			return nil

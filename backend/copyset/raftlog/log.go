@@ -20,11 +20,13 @@ type Log struct {
 	opts   Options
 	pool   *pool
 	meters *meters
-	// busySince is when the present write or sync began, in ns since 1970, 0 for none.
+	// opened is where Log.clock begins.
+	opened time.Time
+	// busySince is when the present write or sync began, by Log.clock, 0 for none.
 	busySince atomic.Int64
 	// meanSync is the mean time of the last few syncs, in ns.
 	meanSync atomic.Int64
-	// syncedAt is when the last sync ended, in ns since 1970, 0 before the first.
+	// syncedAt is when the last sync ended, by Log.clock, 0 before the first.
 	syncedAt atomic.Int64
 
 	// mu guards the fields below, and those of Group that say so. Never held during IO.
@@ -193,11 +195,18 @@ func (l *Log) Stalled() time.Duration {
 	if since == 0 {
 		return 0
 	}
-	return max(0, time.Since(time.Unix(0, since)))
+	return time.Duration(l.clock() - since)
 }
 
 // Idle returns for how long there was no sync.
-func (l *Log) Idle() time.Duration { return time.Since(time.Unix(0, l.syncedAt.Load())) }
+func (l *Log) Idle() time.Duration {
+	at := l.syncedAt.Load()
+	return time.Duration(l.clock() - at)
+}
+
+// clock reads the monotonic clock, in ns, so that a step of the wall clock does not look like a stalled disk.
+// It never returns 0.
+func (l *Log) clock() int64 { return int64(time.Since(l.opened)) + 1 }
 
 // Full says that there is no disk space for spare segments. The log goes on with those that it has,
 // and waits when it needs another.
@@ -342,7 +351,7 @@ func (l *Log) await(done <-chan struct{}) error {
 // dropLive records that bytes of seg are not needed any more once the present round is durable.
 // Until then a crash may bring the records back.
 func (l *Log) dropLive(seg *segment, bytes int64) {
-	if l.opts.planted.freeEarly {
+	if l.opts.planted.has(freeEarly) {
 		seg.live -= bytes
 		return
 	}

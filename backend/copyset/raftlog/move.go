@@ -166,7 +166,7 @@ func (m move) covers() bool {
 // moveAll appends to items all records of the group.
 func (g *Group) moveAll(items []item, fetched map[uint64]*raftEntry) []item {
 	first := len(items)
-	if !g.parent.opts.planted.skipReset {
+	if !g.parent.opts.planted.has(skipReset) {
 		items = append(items, item{kind: recordReset, size: recordHeadLen})
 	}
 	for _, v := range g.stable {

@@ -32,15 +32,9 @@ type Options struct {
 	Failed func(error)
 	Logger *slog.Logger
 
-	planted planted
+	planted plantedBugs
 	// idle replaces markIdle in tests.
 	idle time.Duration
-}
-
-// planted are bugs that tests switch on, to show that they find them.
-type planted struct {
-	skipSync, skipChecksum, finishEarly, skipTailSync, skipHeaderSync               bool
-	skipTruncateRecord, skipClamp, freeEarly, ignoreDurable, skipDirSync, skipReset bool
 }
 
 const (

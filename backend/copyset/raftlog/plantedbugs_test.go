@@ -1,4 +1,4 @@
-//go:build !race
+//go:build planted && !race
 
 package raftlog_test
 

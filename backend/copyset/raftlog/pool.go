@@ -189,7 +189,7 @@ func (p *pool) create() (*segment, error) {
 		// Remove the incomplete file, because others may need its space.
 		return nil, errors.Join(diskError("fill segment "+s.path, err), f.Close(), p.fs.Remove(s.path))
 	}
-	if !p.opts.planted.skipDirSync {
+	if !p.opts.planted.has(skipDirSync) {
 		if err := p.fs.SyncDir(p.dir); err != nil {
 			return nil, errors.Join(diskError("sync directory", err), f.Close(), p.fs.Remove(s.path))
 		}

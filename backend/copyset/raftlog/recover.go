@@ -8,6 +8,7 @@ import (
 	"path"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
@@ -24,7 +25,7 @@ func Open(fsys disk.FS, dir string, opts Options) (*Log, error) {
 		return nil, diskError("make "+dir, err)
 	}
 	l := &Log{
-		fs: fsys, dir: dir, opts: opts, pool: newPool(fsys, dir, opts), meters: newMeters(),
+		fs: fsys, dir: dir, opts: opts, pool: newPool(fsys, dir, opts), meters: newMeters(), opened: time.Now(),
 		groups: make(map[backend.CopysetID]*Group), cache: cache{limit: opts.CacheBytes}, round: 1,
 		wake: make(chan struct{}, 1), leaving: make(chan struct{}), dead: make(chan struct{}), stopped: make(chan struct{}),
 	}
@@ -176,7 +177,7 @@ func (r *recovery) chain() {
 	if oldest.seq != first {
 		r.noteLoss(at(oldest.seq, 0), fmt.Sprintf("segment %d is missing", first))
 	}
-	if r.l.opts.planted.ignoreDurable {
+	if r.l.opts.planted.has(ignoreDurable) {
 		r.durable, r.mark = 0, mark{}
 	}
 }
@@ -202,7 +203,7 @@ func (r *recovery) readAll() (position, error) {
 			continue
 		}
 		for off := int64(dataStart); off < f.size; off += sectorBytes {
-			if h, ok := decodeBatchHeader(buf, off, f.head); ok && !r.l.opts.planted.ignoreDurable {
+			if h, ok := decodeBatchHeader(buf, off, f.head); ok && !r.l.opts.planted.has(ignoreDurable) {
 				r.durable = max(r.durable, h.durable)
 			}
 		}
@@ -235,7 +236,7 @@ func (r *recovery) rewriteTail(s *segment, buf []byte, end int64) error {
 	if r.durable.seq() == s.seq {
 		from = max(from, r.durable.off())
 	}
-	if r.durable.seq() > s.seq || from >= end || r.l.opts.planted.skipTailSync {
+	if r.durable.seq() > s.seq || from >= end || r.l.opts.planted.has(skipTailSync) {
 		return nil
 	}
 	if _, err := s.file.WriteAt(buf[from:end], from); err != nil {

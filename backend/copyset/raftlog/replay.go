@@ -61,7 +61,7 @@ func (r *recovery) whole(content []byte, off int64, h batchHeader) bool {
 	at0, rest := h.pos+batchHeadLen, content[off+batchHeadLen:off+batchHeadLen+h.length]
 	for range h.count {
 		rec, headOK, ok := decodeRecord(rest, h.salt, at0)
-		if !ok && !(headOK && r.l.opts.planted.skipChecksum) {
+		if !ok && !(headOK && r.l.opts.planted.has(skipChecksum)) {
 			return false
 		}
 		rest = rest[rec.size:]
@@ -77,7 +77,7 @@ func (r *recovery) batch(s *segment, content []byte, off int64, h batchHeader) {
 	for range h.count {
 		rec, headOK, ok := decodeRecord(content[at0:end], h.salt, at(s.seq, at0))
 		switch {
-		case ok || headOK && r.l.opts.planted.skipChecksum:
+		case ok || headOK && r.l.opts.planted.has(skipChecksum):
 			r.record(s, uint32(at0), h.pos, rec)
 		case h.flags&flagRoster != 0:
 			r.noteLostRoster()

@@ -91,7 +91,7 @@ func (w *writer) startSegment(s *segment, prev position) error {
 	}
 	w.l.busy(true)
 	defer w.l.busy(false)
-	if !w.l.opts.planted.skipHeaderSync {
+	if !w.l.opts.planted.has(skipHeaderSync) {
 		if err := s.file.SyncData(); err != nil {
 			return diskError("sync header of "+s.path, err)
 		}

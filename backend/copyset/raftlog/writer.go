@@ -114,7 +114,7 @@ func (w *writer) writeRound() (bool, error) {
 	if err := w.flush(0); err != nil {
 		return false, err
 	}
-	if w.l.opts.planted.finishEarly {
+	if w.l.opts.planted.has(finishEarly) {
 		w.finishRound()
 		return true, w.sync()
 	}
@@ -267,7 +267,7 @@ func (w *writer) sync() error {
 	if !w.dirty {
 		return nil
 	}
-	if !w.l.opts.planted.skipSync {
+	if !w.l.opts.planted.has(skipSync) {
 		start := time.Now()
 		w.l.busy(true)
 		err := w.head.file.SyncData()
@@ -287,13 +287,13 @@ func (l *Log) syncTook(d time.Duration) {
 	l.meters.syncs.Observe(d.Seconds())
 	mean := l.meanSync.Load()
 	l.meanSync.Store(mean + (int64(d)-mean)/8)
-	l.syncedAt.Store(time.Now().UnixNano())
+	l.syncedAt.Store(l.clock())
 }
 
 // busy records that a write or sync begins or ends, for Stalled.
 func (l *Log) busy(on bool) {
 	if on {
-		l.busySince.Store(time.Now().UnixNano())
+		l.busySince.Store(l.clock())
 		return
 	}
 	l.busySince.Store(0)

@@ -1,0 +1,25 @@
+package chunkstore
+
+// plantedBugs is a set of bugs that tests switch on, to show that they find them.
+type plantedBugs uint16
+
+const (
+	skipDirtyMark plantedBugs = 1 << iota
+	skipTableWrite
+	skipDirSync
+	skipOpenSync
+	skipDataSync
+	skipReconcile
+	closeUnsynced
+	skipInherited
+	skipHiding
+	entriesFirst
+	mergeUnsynced
+	lateHiding
+	sinkShown
+	trustWriteOut
+	mergeForgotten
+)
+
+// has is constant false without the build tag planted, so the compiler removes the faulty branches.
+func (set plantedBugs) has(bug plantedBugs) bool { return plantable && set&bug != 0 }

@@ -1,0 +1,5 @@
+//go:build !planted
+
+package chunkstore
+
+const plantable = false

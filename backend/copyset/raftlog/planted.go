@@ -1,0 +1,21 @@
+package raftlog
+
+// plantedBugs is a set of bugs that tests switch on, to show that they find them.
+type plantedBugs uint16
+
+const (
+	skipSync plantedBugs = 1 << iota
+	finishEarly
+	skipTailSync
+	skipHeaderSync
+	skipTruncateRecord
+	skipClamp
+	skipDirSync
+	freeEarly
+	skipReset
+	skipChecksum
+	ignoreDurable
+)
+
+// has is constant false without the build tag planted, so the compiler removes the faulty branches.
+func (set plantedBugs) has(bug plantedBugs) bool { return plantable && set&bug != 0 }

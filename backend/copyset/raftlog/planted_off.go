@@ -1,0 +1,5 @@
+//go:build !planted
+
+package raftlog
+
+const plantable = false
