@@ -33,7 +33,10 @@ type ServerInfo struct {
 	// Zone is the failure domain. The replicas of a copyset are in different zones if
 	// there are enough.
 	Zone string
-	PID  int
+	// Machine is the failure domain below the zone. For Register it is the identity of the machine, and in the
+	// answer of Servers a name that all chunkservers of the machine share. Older programs send none.
+	Machine string
+	PID     int
 	// Cluster is the id of the cluster, only for Register and its answer. A new chunkserver has none yet.
 	Cluster string
 	// Life is only for Register. Older programs send none.
@@ -171,6 +174,8 @@ type Report struct {
 	Replicas []ReplicaStatus
 	// Metadata is the newest Progress that an MDS has told the server.
 	Metadata Progress
+	// Machine is the identity of the server's machine, as for Register.
+	Machine string
 	// Follows: that MDS has answered within FollowsFor. Only who asks the server hears this: a heartbeat leaves it out.
 	Follows bool
 }

@@ -35,7 +35,7 @@ func (s *Server) reportSoon() {
 func (s *Server) info() backend.ServerInfo {
 	return backend.ServerInfo{
 		ID: s.ID(), UUID: s.UUID(), Address: s.address, PeerAddress: s.peerAddress,
-		Zone: s.opts.Zone, PID: os.Getpid(), Cluster: s.dir.life.Cluster,
+		Zone: s.opts.Zone, Machine: s.opts.Machine, PID: os.Getpid(), Cluster: s.dir.life.Cluster,
 		Life:     &backend.Life{Number: s.dir.life.Number, Starts: s.dir.life.Starts, AsIs: s.dir.life.AsIs},
 		Metadata: s.metadata.newest(),
 	}
@@ -209,8 +209,8 @@ func (s *Server) makeReport() backend.Report {
 	used, free := s.space.usage()
 	r := backend.Report{
 		Server: s.ID(), UUID: s.UUID(), Process: s.process, Number: number, UsedBytes: used, FreeBytes: free,
-		ReserveBytes: s.space.reserved.Load(),
-		Draining:     s.draining.Load(), Metadata: s.metadata.newest(),
+		ReserveBytes: s.space.reserved.Load(), Machine: s.opts.Machine,
+		Draining: s.draining.Load(), Metadata: s.metadata.newest(),
 	}
 	r.Trouble, r.OnlyLostData = s.describeTrouble()
 	s.loads.update(time.Now(), s.replicas.operations())

@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/machine"
 	"github.com/opencurve/curve-nbd/backend/mds/keeper"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -29,6 +30,8 @@ type Options struct {
 	Cluster string
 	// Zone is the failure domain.
 	Zone string
+	// Machine names the failure domain below the zone. By default it is this host.
+	Machine string
 
 	// Listen and PeerListen are the addresses, HOST:PORT, of the chunk service and of the raft
 	// links. Port 0 chooses a free port. Listener and PeerListener, if set, are used instead; the
@@ -99,6 +102,12 @@ type Options struct {
 func (o Options) withDefaults() (Options, error) {
 	if o.Topology == nil {
 		return o, fmt.Errorf("%w: a chunkserver needs a Topology", backend.ErrInvalid)
+	}
+	if o.Machine == "" {
+		o.Machine = machine.Local()
+	}
+	if err := machine.Check(o.Machine); err != nil {
+		return o, err
 	}
 	number := func(v *int64, to int64) {
 		if *v <= 0 {

@@ -3199,10 +3199,11 @@ type Server struct {
 	UnreachedBy      string `protobuf:"bytes,18,opt,name=unreached_by,json=unreachedBy,proto3" json:"unreached_by,omitempty"`
 	UnreachedSinceNs int64  `protobuf:"varint,19,opt,name=unreached_since_ns,json=unreachedSinceNs,proto3" json:"unreached_since_ns,omitempty"`
 	// See backend.ServerInfo.
-	ReserveBytes      int64 `protobuf:"varint,20,opt,name=reserve_bytes,json=reserveBytes,proto3" json:"reserve_bytes,omitempty"`
-	MaintainedUntilNs int64 `protobuf:"varint,21,opt,name=maintained_until_ns,json=maintainedUntilNs,proto3" json:"maintained_until_ns,omitempty"`
-	Waits             bool  `protobuf:"varint,22,opt,name=waits,proto3" json:"waits,omitempty"`
-	OnlyLostData      bool  `protobuf:"varint,23,opt,name=only_lost_data,json=onlyLostData,proto3" json:"only_lost_data,omitempty"`
+	ReserveBytes      int64  `protobuf:"varint,20,opt,name=reserve_bytes,json=reserveBytes,proto3" json:"reserve_bytes,omitempty"`
+	MaintainedUntilNs int64  `protobuf:"varint,21,opt,name=maintained_until_ns,json=maintainedUntilNs,proto3" json:"maintained_until_ns,omitempty"`
+	Waits             bool   `protobuf:"varint,22,opt,name=waits,proto3" json:"waits,omitempty"`
+	OnlyLostData      bool   `protobuf:"varint,23,opt,name=only_lost_data,json=onlyLostData,proto3" json:"only_lost_data,omitempty"`
+	Machine           string `protobuf:"bytes,24,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3391,6 +3392,13 @@ func (x *Server) GetOnlyLostData() bool {
 	return false
 }
 
+func (x *Server) GetMachine() string {
+	if x != nil {
+		return x.Machine
+	}
+	return ""
+}
+
 type ServerList struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Servers       []*Server              `protobuf:"bytes,1,rep,name=servers,proto3" json:"servers,omitempty"`
@@ -3452,7 +3460,9 @@ type RegisterRequest struct {
 	// The newest that it has heard from an MDS.
 	Metadata *Progress `protobuf:"bytes,10,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	// The id that it has from this cluster, 0 for none: restored metadata may not know it.
-	Server        uint32 `protobuf:"varint,15,opt,name=server,proto3" json:"server,omitempty"`
+	Server uint32 `protobuf:"varint,15,opt,name=server,proto3" json:"server,omitempty"`
+	// The identity of its machine, empty from older programs.
+	Machine       string `protobuf:"bytes,16,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3562,6 +3572,13 @@ func (x *RegisterRequest) GetServer() uint32 {
 		return x.Server
 	}
 	return 0
+}
+
+func (x *RegisterRequest) GetMachine() string {
+	if x != nil {
+		return x.Machine
+	}
+	return ""
 }
 
 type ReplicaReport struct {
@@ -3825,7 +3842,9 @@ type HeartbeatRequest struct {
 	// The free space with which the server begins to refuse changes.
 	ReserveBytes int64 `protobuf:"varint,20,opt,name=reserve_bytes,json=reserveBytes,proto3" json:"reserve_bytes,omitempty"`
 	// Lost blocks are all its trouble.
-	OnlyLostData  bool `protobuf:"varint,21,opt,name=only_lost_data,json=onlyLostData,proto3" json:"only_lost_data,omitempty"`
+	OnlyLostData bool `protobuf:"varint,21,opt,name=only_lost_data,json=onlyLostData,proto3" json:"only_lost_data,omitempty"`
+	// The identity of its machine, empty from older programs.
+	Machine       string `protobuf:"bytes,22,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3942,6 +3961,13 @@ func (x *HeartbeatRequest) GetOnlyLostData() bool {
 		return x.OnlyLostData
 	}
 	return false
+}
+
+func (x *HeartbeatRequest) GetMachine() string {
+	if x != nil {
+		return x.Machine
+	}
+	return ""
 }
 
 // Progress is how far metadata have come. Those that are restored, or that turn out to be older than
@@ -7165,7 +7191,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x11DeleteRecordReply\"\x15\n" +
 	"\x13GetClusterIDRequest\"\x1b\n" +
 	"\tClusterID\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\xf8\x04\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\x92\x05\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x18\n" +
@@ -7191,10 +7217,11 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\rreserve_bytes\x18\x14 \x01(\x03R\freserveBytes\x12.\n" +
 	"\x13maintained_until_ns\x18\x15 \x01(\x03R\x11maintainedUntilNs\x12\x14\n" +
 	"\x05waits\x18\x16 \x01(\bR\x05waits\x12$\n" +
-	"\x0eonly_lost_data\x18\x17 \x01(\bR\fonlyLostData\"@\n" +
+	"\x0eonly_lost_data\x18\x17 \x01(\bR\fonlyLostData\x12\x18\n" +
+	"\amachine\x18\x18 \x01(\tR\amachine\"@\n" +
 	"\n" +
 	"ServerList\x122\n" +
-	"\aservers\x18\x01 \x03(\v2\x18.curve.nbd.mds.v1.ServerR\aservers\"\xc2\x02\n" +
+	"\aservers\x18\x01 \x03(\v2\x18.curve.nbd.mds.v1.ServerR\aservers\"\xdc\x02\n" +
 	"\x0fRegisterRequest\x12\x12\n" +
 	"\x04uuid\x18\x01 \x01(\tR\x04uuid\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12!\n" +
@@ -7207,7 +7234,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\acluster\x18\t \x01(\tR\acluster\x126\n" +
 	"\bmetadata\x18\n" +
 	" \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12\x16\n" +
-	"\x06server\x18\x0f \x01(\rR\x06server\"\xb1\x03\n" +
+	"\x06server\x18\x0f \x01(\rR\x06server\x12\x18\n" +
+	"\amachine\x18\x10 \x01(\tR\amachine\"\xb1\x03\n" +
 	"\rReplicaReport\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -7231,7 +7259,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\fchunk_offset\x18\x03 \x01(\x03R\vchunkOffset\x12\x16\n" +
 	"\x06length\x18\x04 \x01(\x03R\x06length\x12\x12\n" +
 	"\x04name\x18\x05 \x01(\fR\x04name\x12#\n" +
-	"\rvolume_offset\x18\x06 \x01(\x03R\fvolumeOffset\"\xa4\x03\n" +
+	"\rvolume_offset\x18\x06 \x01(\x03R\fvolumeOffset\"\xbe\x03\n" +
 	"\x10HeartbeatRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x1d\n" +
@@ -7246,7 +7274,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x06number\x18\x0e \x01(\x04R\x06number\x126\n" +
 	"\bmetadata\x18\x0f \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12#\n" +
 	"\rreserve_bytes\x18\x14 \x01(\x03R\freserveBytes\x12$\n" +
-	"\x0eonly_lost_data\x18\x15 \x01(\bR\fonlyLostData\"n\n" +
+	"\x0eonly_lost_data\x18\x15 \x01(\bR\fonlyLostData\x12\x18\n" +
+	"\amachine\x18\x16 \x01(\tR\amachine\"n\n" +
 	"\bProgress\x12\x18\n" +
 	"\ahistory\x18\x01 \x01(\tR\ahistory\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1a\n" +

@@ -65,7 +65,7 @@ func TestMetadataIsTheSameBehindTheWire(t *testing.T) {
 	same("record without data", r, err, record)
 
 	server := backend.ServerInfo{
-		ID: 1, UUID: "u", Address: "a:1", PeerAddress: "a:2", Zone: "z", PID: 3, State: backend.ServerRetiring,
+		ID: 1, UUID: "u", Address: "a:1", PeerAddress: "a:2", Zone: "z", Machine: "m", PID: 3, State: backend.ServerRetiring,
 		UsedBytes: 4, FreeBytes: 5, Trouble: "t", Copysets: 6, Leaders: 7, Since: time.Unix(0, 8).UTC(), Silent: true,
 		UnreachedBy: "gw", UnreachedSince: time.Unix(0, 9).UTC(),
 	}
@@ -73,7 +73,7 @@ func TestMetadataIsTheSameBehindTheWire(t *testing.T) {
 		Copyset: 1, State: backend.ReplicaCatchingUp, Leader: 2, Term: 3,
 		Voters: []backend.ServerID{1, 2}, Learners: []backend.ServerID{3}, Committed: 4, Applied: 5, BehindSince: time.Unix(0, 6).UTC(),
 	}
-	report := backend.Report{Server: 1, UUID: "u", UsedBytes: 2, FreeBytes: 3, Trouble: "t", Draining: true, Replicas: []backend.ReplicaStatus{status}}
+	report := backend.Report{Server: 1, UUID: "u", UsedBytes: 2, FreeBytes: 3, Trouble: "t", Machine: "m", Draining: true, Replicas: []backend.ReplicaStatus{status}}
 	same("report", wire(t, HeartbeatOf(report)).ToBackend(), nil, report)
 	instructions := backend.Instructions{Servers: []backend.ServerInfo{server}, Replicas: []backend.Instruction{
 		{Copyset: 1, Peers: []backend.ServerID{1, 2, 3}, Founding: true},

@@ -48,7 +48,7 @@ func (m *Copyset) ToBackend() (backend.Copyset, error) {
 // ServerOf is a chunkserver as it goes over the wire.
 func ServerOf(s backend.ServerInfo) *Server {
 	return &Server{
-		Id: uint32(s.ID), Uuid: s.UUID, Address: s.Address, PeerAddress: s.PeerAddress, Zone: s.Zone, Pid: int64(s.PID),
+		Id: uint32(s.ID), Uuid: s.UUID, Address: s.Address, PeerAddress: s.PeerAddress, Zone: s.Zone, Machine: s.Machine, Pid: int64(s.PID),
 		State: string(s.State), UsedBytes: s.UsedBytes, FreeBytes: s.FreeBytes, Trouble: s.Trouble,
 		Copysets: int64(s.Copysets), Leaders: int64(s.Leaders), Older: s.Older, Cluster: s.Cluster, SinceNs: NsOf(s.Since), Silent: s.Silent,
 		UnreachedBy: s.UnreachedBy, UnreachedSinceNs: NsOf(s.UnreachedSince),
@@ -58,7 +58,7 @@ func ServerOf(s backend.ServerInfo) *Server {
 
 // RegisterOf is a chunkserver that registers, as it goes over the wire.
 func RegisterOf(s backend.ServerInfo) *RegisterRequest {
-	m := &RegisterRequest{Uuid: s.UUID, Address: s.Address, PeerAddress: s.PeerAddress, Zone: s.Zone, Pid: int64(s.PID), Cluster: s.Cluster, Server: uint32(s.ID), Metadata: ProgressOf(s.Metadata)}
+	m := &RegisterRequest{Uuid: s.UUID, Address: s.Address, PeerAddress: s.PeerAddress, Zone: s.Zone, Machine: s.Machine, Pid: int64(s.PID), Cluster: s.Cluster, Server: uint32(s.ID), Metadata: ProgressOf(s.Metadata)}
 	if s.Life != nil {
 		m.StartNumber, m.Starts, m.AsIs = s.Life.Number, s.Life.Starts, s.Life.AsIs
 	}
@@ -69,7 +69,7 @@ func RegisterOf(s backend.ServerInfo) *RegisterRequest {
 func (m *RegisterRequest) ToBackend() backend.ServerInfo {
 	s := backend.ServerInfo{
 		ID: backend.ServerID(m.GetServer()), UUID: m.GetUuid(), Address: m.GetAddress(), PeerAddress: m.GetPeerAddress(),
-		Zone: m.GetZone(), PID: int(m.GetPid()), Cluster: m.GetCluster(), Metadata: m.GetMetadata().ToBackend(),
+		Zone: m.GetZone(), Machine: m.GetMachine(), PID: int(m.GetPid()), Cluster: m.GetCluster(), Metadata: m.GetMetadata().ToBackend(),
 	}
 	if m.GetStartNumber() != 0 {
 		s.Life = &backend.Life{Number: m.GetStartNumber(), Starts: m.GetStarts(), AsIs: m.GetAsIs()}
@@ -90,7 +90,7 @@ func ServersOf(infos []backend.ServerInfo) []*Server {
 func (m *Server) ToBackend() (backend.ServerInfo, error) {
 	s := backend.ServerInfo{
 		ID: backend.ServerID(m.GetId()), UUID: m.GetUuid(), Address: m.GetAddress(), PeerAddress: m.GetPeerAddress(),
-		Zone: m.GetZone(), PID: int(m.GetPid()),
+		Zone: m.GetZone(), Machine: m.GetMachine(), PID: int(m.GetPid()),
 		State: backend.ServerState(m.GetState()), UsedBytes: m.GetUsedBytes(), FreeBytes: m.GetFreeBytes(), Trouble: m.GetTrouble(),
 		Copysets: int(m.GetCopysets()), Leaders: int(m.GetLeaders()), Older: m.GetOlder(), Cluster: m.GetCluster(), Since: TimeOf(m.GetSinceNs()), Silent: m.GetSilent(),
 		UnreachedBy: m.GetUnreachedBy(), UnreachedSince: TimeOf(m.GetUnreachedSinceNs()),
@@ -179,6 +179,7 @@ func HeartbeatOf(r backend.Report) *HeartbeatRequest {
 		// It may quote an operating system, and so have invalid UTF-8.
 		Trouble: strings.ToValidUTF8(r.Trouble, "?"), Draining: r.Draining, Replicas: make([]*ReplicaReport, len(r.Replicas)),
 		Process: r.Process, Number: r.Number, Metadata: ProgressOf(r.Metadata), ReserveBytes: r.ReserveBytes, OnlyLostData: r.OnlyLostData,
+		Machine: r.Machine,
 	}
 	for i, s := range r.Replicas {
 		m.Replicas[i] = ReplicaOf(s)
@@ -192,7 +193,7 @@ func (m *HeartbeatRequest) ToBackend() backend.Report {
 		Server: backend.ServerID(m.GetServer()), UUID: m.GetUuid(), UsedBytes: m.GetUsedBytes(), FreeBytes: m.GetFreeBytes(),
 		Trouble: m.GetTrouble(), Draining: m.GetDraining(), Replicas: make([]backend.ReplicaStatus, len(m.GetReplicas())),
 		Process: m.GetProcess(), Number: m.GetNumber(), Metadata: m.GetMetadata().ToBackend(), ReserveBytes: m.GetReserveBytes(),
-		OnlyLostData: m.GetOnlyLostData(),
+		OnlyLostData: m.GetOnlyLostData(), Machine: m.GetMachine(),
 	}
 	for i, s := range m.GetReplicas() {
 		r.Replicas[i] = s.ToBackend()

@@ -112,7 +112,7 @@ func (s *starter) serverArgs(m *member) []string {
 	args = append([]string{"chunkserver"}, append(args,
 		"--mds", strings.Join(s.file.mdsAddresses(), ","),
 		"--peer-listen", m.PeerAddress,
-		// Each is a machine of its own, as far as placement is concerned.
+		// They share this machine, so a zone for each keeps `cluster explain` from asking for moves.
 		"--zone", m.ID)...)
 	return append(args, s.file.ChunkserverFlags...)
 }

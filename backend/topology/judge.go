@@ -37,6 +37,7 @@ func timeText(t time.Time) string {
 // judge finds what is wrong.
 func (s *Status) judge() {
 	s.Problems = append(s.Problems, s.problems()...)
+	s.Warnings = s.machineWarnings()
 	for _, p := range s.Problems {
 		s.Reasons = append(s.Reasons, p.String())
 		s.State = "degraded"

@@ -46,7 +46,9 @@ func (s *Status) judgeCopysets() (found []Problem) {
 				unsafe = addProblem(unsafe, c, p)
 			}
 		}
-		if p, bad := servers.judgeZones(c); bad {
+		if p, bad := servers.judgeMachines(c); bad {
+			unsafe = addProblem(unsafe, c, p)
+		} else if p, bad := servers.judgeZones(c); bad {
 			unsafe = addProblem(unsafe, c, p)
 		}
 	}
@@ -120,13 +122,18 @@ func (c Copyset) copying(arriving []string, servers serverIndex) (ids []string) 
 type serverIndex struct {
 	byID  map[string]Chunkserver
 	zones map[string]bool
+	// machines has the zones of each machine with a chunkserver that reports and has not retired.
+	machines map[string][]string
 }
 
 func (s *Status) index() serverIndex {
-	x := serverIndex{map[string]Chunkserver{}, map[string]bool{}}
+	x := serverIndex{map[string]Chunkserver{}, map[string]bool{}, map[string][]string{}}
 	for _, c := range s.Chunkservers {
 		if x.byID[c.ID] = c; c.State == string(backend.ServerOnline) {
 			x.zones[c.Zone] = true
+		}
+		if c.Machine != "" && !c.Silent && c.State != string(backend.ServerRetired) && !slices.Contains(x.machines[c.Machine], c.Zone) {
+			x.machines[c.Machine] = append(x.machines[c.Machine], c.Zone)
 		}
 	}
 	return x

@@ -20,5 +20,5 @@ func RetirementWaits(id backend.ServerID, servers []backend.ServerInfo, copysets
 			return fmt.Sprintf("no chunkserver can take its replica of %v: it goes on serving until you start another one", c.ID)
 		}
 	}
-	return ""
+	return retirementCrowds(id, servers, copysets)
 }

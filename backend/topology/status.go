@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/machine"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -18,6 +19,8 @@ type Status struct {
 	Moves string `json:"moves"`
 	// Unprotected are the servers that answer without TLS. Look does not try that.
 	Unprotected []string `json:"unprotected,omitempty"`
+	// Warnings are limits of the failure domains that leave the cluster healthy.
+	Warnings []string `json:"warnings,omitempty"`
 	// Problems are the same with what they mean, and what helps.
 	Problems     []Problem     `json:"problems"`
 	MDS          []MDS         `json:"mds"`
@@ -50,6 +53,8 @@ type Chunkserver struct {
 	Address     string `json:"address"`
 	PeerAddress string `json:"peer_address"`
 	Zone        string `json:"zone"`
+	// Machine is the same for all chunkservers of one machine.
+	Machine string `json:"machine,omitempty"`
 	// State is the MDS's word for it, "down" when its process is known to be
 	// gone, "unknown" when no MDS answers.
 	State   string `json:"state"`
@@ -203,9 +208,10 @@ func viewMember(one backend.MDSInfo, pid int) MDS {
 // viewChunkservers is those that the MDS knows, and the caller's besides, by id.
 func (f *facts) viewChunkservers() []Chunkserver {
 	views := []Chunkserver{}
-	for _, s := range f.servers {
+	machines := machine.Names(f.servers)
+	for i, s := range f.servers {
 		views = append(views, Chunkserver{
-			ID: s.ID.Name(), PID: s.PID, Address: s.Address, PeerAddress: s.PeerAddress, Zone: s.Zone,
+			ID: s.ID.Name(), PID: s.PID, Address: s.Address, PeerAddress: s.PeerAddress, Zone: s.Zone, Machine: machines[i],
 			State: string(s.State), Trouble: s.Trouble, Leaders: s.Leaders, Copysets: s.Copysets,
 			UsedBytes: s.UsedBytes, FreeBytes: s.FreeBytes, Since: timeText(s.Since), Silent: s.Silent,
 			UnreachedBy: s.UnreachedBy, UnreachedSince: timeText(s.UnreachedSince),

@@ -86,7 +86,7 @@ func TestClusterStatusFindsWhatIsWrong(t *testing.T) {
 		{"two replicas in one of two zones", func(f *facts) { f.servers[0].Zone = "cs2" }, nil},
 		{"two replicas in one of three zones", func(f *facts) {
 			f.servers[0].Zone = "cs2"
-			f.servers = append(f.servers, backend.ServerInfo{ID: 4, Zone: "back", State: backend.ServerOnline})
+			f.servers = append(f.servers, backend.ServerInfo{ID: 4, Address: "127.0.0.1:6740", Zone: "back", State: backend.ServerOnline})
 		}, []string{"copyset 7 has most replicas in zone cs2"}},
 		{"silent since the MDS has started", func(f *facts) {
 			f.servers[0].State, f.servers[0].Silent = backend.ServerOffline, true

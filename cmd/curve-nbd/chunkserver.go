@@ -65,6 +65,10 @@ func chunkserverFlags() []cli.Flag {
 			Value: hostName(), DefaultText: "the host's name", EnvVars: env("zone"),
 		},
 		&cli.StringFlag{
+			Name: "machine", Usage: "it runs in a container or virtual machine on the host `NAME`: replicas go to different hosts",
+			DefaultText: "this host", EnvVars: env("machine"),
+		},
+		&cli.StringFlag{
 			Name: "log-sync", Usage: "sync the log while replicating (overlapped), or before (blocking): `overlapped|blocking`",
 			Value: "overlapped", EnvVars: env("log-sync"),
 		},
@@ -185,6 +189,7 @@ func chunkserverOptions(s *server) (chunkserver.Options, error) {
 	ctx := s.ctx
 	o := chunkserver.Options{
 		Zone:          ctx.String("zone"),
+		Machine:       ctx.String("machine"),
 		Advertise:     ctx.String("advertise"),
 		AdvertisePeer: ctx.String("advertise-peer"),
 		AcceptOlder:   ctx.Bool("accept-older"),

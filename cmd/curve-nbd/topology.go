@@ -240,6 +240,9 @@ func (s clusterStatus) table(t table.Writer) {
 	if len(s.Unprotected) > 0 {
 		t.AppendRow(table.Row{"Warning", strings.Join(s.Unprotected, ", ") + ": " + tlsWarning("off or accept")})
 	}
+	for _, warning := range s.Warnings {
+		t.AppendRow(table.Row{"Warning", warning})
+	}
 	if s.Moves != "" {
 		t.AppendRow(table.Row{"Moving", s.Moves})
 	}

@@ -57,6 +57,7 @@ func (o *obedient) round() {
 			continue
 		}
 		r := report(s)
+		r.Machine = s.Machine
 		if o.full[s.ID] {
 			r.FreeBytes, r.Trouble = 1<<20, "disk full"
 		}

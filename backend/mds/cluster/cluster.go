@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/machine"
 	"github.com/opencurve/curve-nbd/backend/mds/schedule"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
@@ -207,7 +208,7 @@ func (c *Cluster) Register(ctx context.Context, info backend.ServerInfo) (backen
 
 func (c *Cluster) register(ctx context.Context, info backend.ServerInfo) (backend.ServerInfo, error) {
 	record := store.Server{UUID: info.UUID, Address: info.Address, PeerAddress: info.PeerAddress, Zone: info.Zone, PID: info.PID}
-	if err := errors.Join(record.Check(), checkLife(info.Life)); err != nil {
+	if err := errors.Join(record.Check(), checkLife(info.Life), machine.Check(info.Machine)); err != nil {
 		return backend.ServerInfo{}, err
 	}
 	cluster, err := c.checkCluster(ctx, info)
@@ -259,7 +260,7 @@ func (c *Cluster) register(ctx context.Context, info backend.ServerInfo) (backen
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.seen(record.ID)
-	s.draining, s.trouble, s.reach = false, "", reach{}
+	s.draining, s.trouble, s.reach, s.machine = false, "", reach{}, info.Machine
 	if info.Life != nil && info.Life.AsIs {
 		c.forgetReports(record.ID, s)
 	}
@@ -341,7 +342,8 @@ func (c *Cluster) Servers(ctx context.Context) ([]backend.ServerInfo, error) {
 			v.servers[i].Waits = slices.Contains(waiting, v.servers[i].ID)
 		}
 	}
-	for i := range v.servers {
+	for i, name := range c.machinesOf(v.servers) {
+		v.servers[i].Machine = name
 		if s := &v.servers[i]; s.Silent && c.servers[s.ID] == nil { // it has not reported to this MDS
 			s.Copysets = len(c.stored.Load().on(s.ID))
 		}

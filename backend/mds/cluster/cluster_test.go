@@ -189,6 +189,7 @@ func TestBadServersAndReportsAreRefused(t *testing.T) {
 		"uuid is empty":     func(s *backend.ServerInfo) { s.UUID = "" },
 		"uuid of":           func(s *backend.ServerInfo) { s.UUID = strings.Repeat("u", 65) },
 		"zone":              func(s *backend.ServerInfo) { s.Zone = "a\n" },
+		"machine":           func(s *backend.ServerInfo) { s.Machine = "a\n" },
 		"address \"\"":      func(s *backend.ServerInfo) { s.Address = "" },
 		"address \":6800\"": func(s *backend.ServerInfo) { s.Address = ":6800" },
 		"address \"h:0\"":   func(s *backend.ServerInfo) { s.Address = "h:0" },

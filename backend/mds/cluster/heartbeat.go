@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/machine"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -28,6 +29,7 @@ type server struct {
 	reports    reportOrder
 	used, free int64
 	reserve    int64
+	machine    string // its identity, "" if it reports none
 	trouble    string
 	troubled   time.Time // since when there is trouble
 	onlyLost   bool      // see backend.ServerInfo.OnlyLostData
@@ -200,7 +202,7 @@ func checkReport(r *backend.Report) error {
 			return fmt.Errorf("%w: %s has %d voters and %d learners: at most %d of each", backend.ErrInvalid, s.Copyset, len(s.Voters), len(s.Learners), maxMembers)
 		}
 	}
-	return nil
+	return machine.Check(r.Machine)
 }
 
 // forgetReports forgets how far the replicas of a server had come. Call it with mu held.
@@ -231,7 +233,7 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 		s.heartbeat = c.heartbeats
 	}
 	s.used, s.free, s.reserve, s.draining = r.UsedBytes, r.FreeBytes, r.ReserveBytes, r.Draining
-	s.onlyLost = r.OnlyLostData
+	s.onlyLost, s.machine = r.OnlyLostData, r.Machine
 	s.trouble = strings.ToValidUTF8(r.Trouble[:min(len(r.Trouble), maxTroubleSize)], "")
 	if s.reach = c.nextReach(s.reach, r, s.at); s.reach.isCutOff(s.at) && s.trouble == "" {
 		s.trouble = cutOffTrouble

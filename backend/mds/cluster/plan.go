@@ -31,8 +31,9 @@ type lead struct {
 // situation is the cluster as the scheduler sees it. Call it with mu held; what it returns stays valid.
 func (c *Cluster) situation(v *view) schedule.View {
 	s := schedule.View{Now: c.now(), Servers: make([]schedule.Server, len(v.servers)), Copysets: make([]schedule.Copyset, len(v.copysets))}
-	for i := range v.servers {
+	for i, name := range c.machinesOf(v.servers) {
 		s.Servers[i] = serverFor(&v.servers[i])
+		s.Servers[i].Machine = name
 		if s.Servers[i].SilentSince.IsZero() {
 			s.Servers[i].SilentSince = c.start
 		}

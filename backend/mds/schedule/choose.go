@@ -45,7 +45,7 @@ func (p *planner) take(c *copyset, out, in *server, n Need) {
 	c.leader.sends++
 }
 
-// refusal is why a server cannot take a replica, "" if it can. Zones are another matter.
+// refusal is why a server cannot take a replica, "" if it can. Failure domains are another matter.
 func (s *server) refusal(c *copyset, limit int) string {
 	switch {
 	case slices.Contains(c.peers, s):
@@ -74,7 +74,7 @@ func (s *server) canTake(c *copyset, limit int) bool {
 }
 
 // rank is what speaks against a server for the place of a replica, the most important first: how many others share
-// its zone, how full it would be, in replicas, whether too many servers would share copysets, and how many
+// its machine and its zone, how full it would be, in replicas, whether too many servers would share copysets, and how many
 // of the peers do so already. The more servers share copysets, the more copy to replace a lost one; but the more
 // combinations of lost servers lose data, too. The last number is a different one for each copyset, so that the
 // replicas of a server's copysets are on many others.
@@ -82,7 +82,8 @@ type rank [5]int
 
 func (r rank) less(than rank) bool { return slices.Compare(r[:], than[:]) < 0 }
 
-// choose returns the best server for the place of out, of those that fit, nil if there is none.
+// choose returns the best server for the place of out, of those that fit, nil if there is none. A replica
+// waits for a busy server rather than share a machine.
 func (p *planner) choose(c *copyset, out *server, limit int, fits func(*server) bool) *server {
 	crowd := c.mayShare(out)
 	var best *server
@@ -91,8 +92,8 @@ func (p *planner) choose(c *copyset, out *server, limit int, fits func(*server) 
 		if !s.canTake(c, limit) || fits != nil && !fits(s) {
 			continue
 		}
-		r := rank{c.sharing(s, out), p.inReplicas(s.fillWith(c.weight))}
-		if r[0] > crowd || best != nil && slices.Compare(r[:2], least[:2]) > 0 {
+		r := rank{int(c.sharing(s, out)), p.inReplicas(s.fillWith(c.weight))}
+		if crowding(r[0]) > crowd || best != nil && slices.Compare(r[:2], least[:2]) > 0 {
 			continue
 		}
 		r[2], r[3] = p.acquaintance(s, c.peers, out)
@@ -101,6 +102,9 @@ func (p *planner) choose(c *copyset, out *server, limit int, fits func(*server) 
 			best, least = s, r
 		}
 	}
+	if n := crowding(least[0]).machines(); n > 0 && n > p.fewestOnMachine(c, out) {
+		return nil
+	}
 	return best
 }
 
@@ -108,40 +112,6 @@ func (p *planner) choose(c *copyset, out *server, limit int, fits func(*server) 
 func lot(c backend.CopysetID, s backend.ServerID) int {
 	n := (uint64(c)<<32 | uint64(s)) * 0x9e3779b97f4a7c15
 	return int((n ^ n>>32) & math.MaxUint32)
-}
-
-// mayShare is with how many replicas the one that takes the place of out may share its zone: no more than out
-// did, unless out has to go.
-func (c *copyset) mayShare(out *server) int {
-	if out.isGoing() {
-		return len(c.peers)
-	}
-	return c.sharing(out, out)
-}
-
-// sharing is how many replicas of c, without that of out, are in the zone of s.
-func (c *copyset) sharing(s, out *server) (n int) {
-	for _, peer := range c.peers {
-		if peer != out && peer != s && peer.zone == s.zone {
-			n++
-		}
-	}
-	return n
-}
-
-// apartFrom says of servers that they would be alone in their zone in the place of out.
-func (c *copyset) apartFrom(out *server) func(*server) bool {
-	return func(s *server) bool { return c.sharing(s, out) == 0 }
-}
-
-// crowded returns a peer that shares its zone with another one, nil if there is none.
-func (c *copyset) crowded() *server {
-	for i, s := range c.peers {
-		if slices.ContainsFunc(c.peers[:i], func(o *server) bool { return o.zone == s.zone }) {
-			return s
-		}
-	}
-	return nil
 }
 
 // inReplicas rounds, so that servers which differ by a part of a replica are equal.

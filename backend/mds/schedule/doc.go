@@ -8,7 +8,7 @@
 //
 //	repair  a replica is lost; copysets with the fewest good ones come first
 //	relief  a server is nearly full
-//	zones   two replicas share a zone
+//	apart   two replicas share a machine, or else a zone
 //	retire  a server shall be emptied
 //	space   a server is fuller than another would be with one more replica
 //	lead    a server leads more operations than another would with one more leadership
@@ -16,7 +16,9 @@
 // # What always holds
 //
 //   - A copyset changes one peer at a time, and only while its members are its peers. The new one is taken
-//     in before the old one goes: no step leaves fewer good replicas, or fewer zones.
+//     in before the old one goes: no step leaves fewer good replicas.
+//   - Only the replacement of a lost or retiring server can leave a copyset on fewer machines, and only if no other
+//     machine can take the replica. Apart from that, a step gives up a zone only to gain a machine.
 //   - Nothing goes to a server that would be above NoReplicas with all that is on its way.
 //   - A move for space leaves the server that gets the replica no fuller than the one that gives it. So the sum of
 //     the squares of how full servers are falls with each move: moves end, and nothing goes back and forth.

@@ -27,13 +27,14 @@ func Explain(v View, o Policy, id backend.CopysetID) (e backend.Explanation, err
 
 // needOf returns the replica that should move, and why; nil for none.
 func (p *planner) needOf(c *copyset) (out *server, need Need) {
+	crowded, apart := p.crowded(c)
 	for _, rule := range []struct {
 		need Need
 		bad  func(*server) bool
 	}{
 		{Repair, func(s *server) bool { return s.State == Gone }},
 		{Relief, func(s *server) bool { return s.needsRelief() }},
-		{Zones, func(s *server) bool { return s == c.crowded() }},
+		{apart, func(s *server) bool { return s == crowded }},
 		{Retire, func(s *server) bool { return s.State == Retiring }},
 	} {
 		if i := slices.IndexFunc(c.peers, rule.bad); i >= 0 {
@@ -84,12 +85,16 @@ func (p *planner) verdict(c *copyset, s, out *server, need Need) string {
 	if out == nil {
 		return p.noBetter(c, s)
 	}
-	if n := c.sharing(s, out); n > c.mayShare(out) || need == Zones && n > 0 {
-		return "another replica is in its zone " + s.Zone
-	}
 	var fits func(*server) bool
-	if need == Zones {
+	if need == Zones || need == Machines {
 		fits = c.apartFrom(out)
+	}
+	n := c.sharing(s, out)
+	if n > c.mayShare(out) || fits != nil && !fits(s) || n.machines() > p.fewestOnMachine(c, out) {
+		if n.machines() > 0 && p.machines > 1 {
+			return "another replica is on its machine " + s.Machine
+		}
+		return "another replica is in its zone " + s.Zone
 	}
 	if best := p.choose(c, out, limit, fits); best != nil && best != s {
 		return fmt.Sprintf("%s is better: it is emptier, in a zone of its own, or shares copysets with the others", best.ID.Name())

@@ -6,7 +6,7 @@ import "github.com/opencurve/curve-nbd/backend"
 // always gets the same answer. A replica goes to the server that is best by the first of these rules that
 // makes a difference:
 //
-//  1. Its zone has the fewest replicas of the copyset.
+//  1. Its machine, and then its zone, has the fewest replicas of the copyset.
 //  2. No server gets more than Policy.Scatter partners: then few combinations of lost servers lose data.
 //  3. It is the emptiest.
 //  4. It gets the most new partners: then many servers rebuild a lost one.
@@ -44,7 +44,7 @@ func (p *planner) join(c *copyset) *server {
 		if !s.canTake(c, anyCopies) {
 			continue
 		}
-		r := rank{c.sharing(s, nil)}
+		r := rank{int(c.sharing(s, nil))}
 		if best != nil && r[0] > least[0] {
 			continue
 		}

@@ -71,11 +71,11 @@ func (s *server) needsRelief() bool {
 	return s.keeps() && s.filledWith(-s.going) > NoChunks
 }
 
-// separate brings copysets into as many zones as there are.
+// separate brings copysets onto as many machines, and into as many zones, as there are.
 func (p *planner) separate() {
 	for _, c := range p.copysets {
-		if s := c.crowded(); s != nil && c.canSpare(s) {
-			p.replace(c, s, Zones, c.apartFrom(s))
+		if s, need := p.crowded(c); s != nil && c.canSpare(s) {
+			p.replace(c, s, need, c.apartFrom(s))
 		}
 	}
 }
@@ -100,6 +100,7 @@ type planner struct {
 	now      View
 	servers  []*server // by id
 	copysets []*copyset
+	machines int // how many machines the servers are on
 	// ordinary is the weight of an ordinary replica, and replica the part that it takes of an ordinary server.
 	ordinary, replica float64
 	// waits are servers that are not given up yet: see waiting.
@@ -115,6 +116,7 @@ type planner struct {
 type server struct {
 	Server
 	at, zone int // its place among all, -1 for one that is not known, and the number of its zone
+	machine  int // the number of its machine
 	// capacity is never 0, and weight is that of all copysets that it shall hold.
 	capacity, weight float64
 	copysets         []*copyset

@@ -46,6 +46,8 @@ type Server struct {
 	ID    backend.ServerID
 	Zone  string
 	State State
+	// Machine is the failure domain below the zone. A server without one counts as a machine of its own.
+	Machine string
 	// Capacity is in bytes, 0 for a server that has not said it. Filled is how much of it is used, from 0 to 1.
 	Capacity int64
 	Filled   float64
@@ -100,7 +102,7 @@ type Policy struct {
 	Confirmed time.Time
 }
 
-// Need is why a step is taken. The most urgent one comes first.
+// Need is why a step is taken. The package comment lists the needs by urgency.
 type Need uint8
 
 // The needs.
@@ -111,11 +113,12 @@ const (
 	Retire
 	Space
 	Lead
+	Machines
 )
 
 func (n Need) String() string {
 	return [...]string{"", "a replica is lost", "a server is nearly full", "two replicas share a zone", "a server retires",
-		"a server is fuller than others", "a server leads more than others"}[n]
+		"a server is fuller than others", "a server leads more than others", "two replicas share a machine"}[n]
 }
 
 // Step is a decision about one copyset.

@@ -14,12 +14,16 @@ const leastShare = 0.1
 // newPlanner begins a plan for a cluster that gets so many more replicas, without data yet.
 func newPlanner(v View, o Policy, more int) *planner {
 	p := &planner{Policy: o, now: v, servers: make([]*server, len(v.Servers)), copysets: make([]*copyset, len(v.Copysets))}
-	zones := map[string]int{}
+	zones, machines := map[string]int{}, map[string]int{}
 	for i, s := range v.Servers {
 		if _, known := zones[s.Zone]; !known {
 			zones[s.Zone] = len(zones)
 		}
-		p.servers[i] = &server{Server: s, at: i, zone: zones[s.Zone]}
+		if _, known := machines[s.Machine]; !known || s.Machine == "" {
+			machines[s.Machine] = p.machines
+			p.machines++
+		}
+		p.servers[i] = &server{Server: s, at: i, zone: zones[s.Zone], machine: machines[s.Machine]}
 	}
 	p.measure()
 	peers := make([]*server, 0, 3*len(v.Copysets))
@@ -50,7 +54,7 @@ func (p *planner) peer(id backend.ServerID) *server {
 	if s := p.server(id); s != nil {
 		return s
 	}
-	return &server{Server: Server{ID: id, State: Gone}, at: -1, zone: -1, capacity: 1}
+	return &server{Server: Server{ID: id, State: Gone}, at: -1, zone: -1, machine: -int(id), capacity: 1}
 }
 
 // measure sets the capacities. Servers that have not said theirs count as ordinary ones.

@@ -1,27 +1,35 @@
 package store
 
-import "github.com/opencurve/curve-nbd/backend"
+import (
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/machine"
+)
 
 // copyHolders is how many chunkservers keep a copy of the metadata. The loss of so many disks beside
 // those of all MDS loses volumes anyway.
 const copyHolders = 5
 
-// CopyHolders returns the chunkservers that shall keep a copy of the metadata, in as many zones as
-// possible.
+// CopyHolders returns the chunkservers that shall keep a copy of the metadata, in as many zones and on as
+// many machines as possible. The stored records tell machines apart by their addresses.
 func CopyHolders(servers []Server) []backend.ServerID {
-	var holders, more []backend.ServerID
-	zones := map[string]bool{}
+	var holders, otherMachine, more []backend.ServerID
+	zones, hosts := map[string]bool{}, map[string]bool{}
 	for _, s := range servers {
+		host := machine.Host(s.Address)
 		switch {
 		case s.Retiring, s.Forgotten:
-		case zones[s.Zone]:
+			continue
+		case hosts[host] && host != "":
 			more = append(more, s.ID)
+			continue
+		case zones[s.Zone]:
+			otherMachine = append(otherMachine, s.ID)
 		default:
-			zones[s.Zone] = true
 			holders = append(holders, s.ID)
 		}
+		zones[s.Zone], hosts[host] = true, true
 	}
-	holders = append(holders, more...)
+	holders = append(append(holders, otherMachine...), more...)
 	return holders[:min(len(holders), copyHolders)]
 }
 

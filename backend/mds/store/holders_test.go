@@ -29,3 +29,13 @@ func TestCopyHoldersAreInManyZones(t *testing.T) {
 		}
 	}
 }
+
+func TestCopyHoldersAreOnManyMachines(t *testing.T) {
+	var servers []Server
+	for i, host := range "aaaaaabbcc" {
+		servers = append(servers, Server{ID: backend.ServerID(i + 1), Zone: "rack", Address: string(host) + ":1"})
+	}
+	if got, want := CopyHolders(servers), []backend.ServerID{1, 7, 9, 2, 3}; !slices.Equal(got, want) {
+		t.Errorf("%v, want %v", got, want)
+	}
+}

@@ -1,0 +1,43 @@
+package cluster_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/cluster"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
+)
+
+// TestAnExistingClusterIsMended starts with copysets that were placed while nothing told the machines apart.
+func TestAnExistingClusterIsMended(t *testing.T) {
+	now := newClock()
+	o := newObedient(t, now, newCluster(t, store.NewMemory(), now, cluster.Options{}))
+	for range 6 {
+		o.add("rack-1")
+	}
+	createCopysets(t, o.m, 12, 3)
+	o.rounds(3)
+	machineOf := func(id backend.ServerID) string { return fmt.Sprint("node", int(id+1)/2) }
+	crowded := func() (n int) {
+		for _, v := range o.voters {
+			if a, b, c := machineOf(v[0]), machineOf(v[1]), machineOf(v[2]); a == b || b == c || a == c {
+				n++
+			}
+		}
+		return n
+	}
+	before := crowded()
+	for i, s := range o.servers {
+		o.servers[i].Machine = machineOf(s.ID) + "#boot"
+	}
+	o.rounds(300)
+	if before == 0 || crowded() != 0 {
+		t.Errorf("%d copysets shared a machine, and %d still do", before, crowded())
+	}
+	servers, err := o.m.Servers(context.Background())
+	if err != nil || servers[2].Machine != "node2" || servers[3].Machine != "node2" {
+		t.Errorf("%+v, %v", servers, err)
+	}
+}
