@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 )
 
 // A record is JSON with a checksum, in a file of its own, and is replaced as a whole. A new
@@ -110,7 +111,7 @@ func getRecord(fsys disk.FS, dir, name string, v any) (found bool, err error) {
 }
 
 func readSmall(fsys disk.FS, path string) ([]byte, error) {
-	f, err := fsys.Open(path)
+	f, err := filesys.OpenStored(fsys, path)
 	if err != nil {
 		return nil, disk.Error("open "+path, err)
 	}

@@ -64,7 +64,8 @@
 //
 // After a failed sync, the kernel may have dropped the data, and the next sync would succeed
 // without it. Such a chunk is poisoned: its changes and flushes fail with backend.ErrIO until the
-// store is opened again or the chunk is deleted. Reads go on, and verify checksums.
+// store is opened again or the chunk is deleted. Reads go on, and verify checksums. The next process
+// drops the cached pages of such a chunk before it reads them (writeback.go).
 //
 // # Fencing
 //

@@ -83,7 +83,7 @@ func (s *Store) load(c *chunk) error {
 		return err
 	}
 	var head [pageSize]byte
-	if err := c.readFile(head[:], 0); err != nil {
+	if err := c.readHead(&head); err != nil {
 		return err
 	}
 	want, _ := s.index.age(c.id)

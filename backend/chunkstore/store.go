@@ -109,15 +109,15 @@ func Open(fsys disk.FS, dir string, opts Options) (*Store, error) {
 	if err := s.makeDirs(); err != nil {
 		return nil, err
 	}
-	if !opts.planted.has(skipOpenSync) {
-		// This makes new directories durable, up to the root. It also flushes what a killed process
-		// left in the page cache: nobody knows which chunks that concerns.
-		if err := fsys.SyncAll(dir); err != nil {
-			return nil, disk.Error("sync what an earlier process may have left", err)
-		}
+	failedBefore, err := s.syncLeftovers()
+	if err != nil {
+		return nil, err
 	}
 	if err := s.scan(); err != nil {
 		return nil, err
+	}
+	if failedBefore && !opts.Replicated { // a replica makes its unflushed changes again from its log
+		s.poisonUnreported()
 	}
 	s.start()
 	return s, nil

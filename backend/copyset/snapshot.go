@@ -18,6 +18,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 )
 
 // snapshots is the raft.SnapshotStore of a replica.
@@ -305,7 +306,7 @@ func (s *snapshots) write(name string, meta *raft.SnapshotMeta, data, ages *piec
 
 // open checks a file and returns a reader of its state.
 func (s *snapshots) open(name string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	f, err := s.fs.Open(s.dir + "/" + name)
+	f, err := filesys.OpenStored(s.fs, s.dir+"/"+name)
 	if err != nil {
 		return nil, nil, disk.Error("open "+name, err)
 	}

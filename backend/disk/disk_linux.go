@@ -208,4 +208,12 @@ func (f *osFile) WriteOut(off, length int64) error {
 // call might succeed although data is lost.
 func (f *osFile) SyncData() error { return unix.Fdatasync(f.fd) }
 
+// DropCache implements filesys.DropCache.
+func (f *osFile) DropCache() error {
+	if err := unix.Fadvise(f.fd, 0, 0, unix.FADV_DONTNEED); err != unix.ENOSYS {
+		return err
+	}
+	return nil
+}
+
 func (f *osFile) Close() error { return errors.Join(f.direct.close(), unix.Close(f.fd)) }

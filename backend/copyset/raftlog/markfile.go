@@ -6,6 +6,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 )
 
 // markFile is the open file with the marks.
@@ -15,7 +16,7 @@ type markFile struct{ file disk.File }
 // none, the mark is zero.
 func openMarks(fsys disk.FS, dir string) (markFile, mark, error) {
 	path := dir + "/" + markName
-	f, err := fsys.Open(path)
+	f, err := filesys.OpenStored(fsys, path)
 	if disk.NotExist(err) {
 		f, err = fsys.Create(path)
 		if err == nil {

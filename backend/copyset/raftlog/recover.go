@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 )
 
 // Open opens the log in dir, or makes it. The parent of dir must exist. Open drops a batch at the
@@ -111,7 +112,7 @@ func (r *recovery) list() error {
 			continue
 		}
 		s := &segment{path: segmentPath(r.l.dir, number), number: number, size: r.l.opts.SegmentBytes}
-		if s.file, err = r.l.fs.Open(s.path); err != nil {
+		if s.file, err = filesys.OpenStored(r.l.fs, s.path); err != nil {
 			return diskError("open "+s.path, err)
 		}
 		f := segmentFile{segment: s}

@@ -18,6 +18,7 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
+	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
@@ -110,7 +111,11 @@ func openChecked(path string, readOnly bool) (db *bolt.DB, file *os.File, err er
 		InitialMmapSize: boltMapSize,
 		OpenFile: func(name string, flag int, mode os.FileMode) (*os.File, error) {
 			var err error
-			file, err = os.OpenFile(name, flag, mode)
+			if file, err = os.OpenFile(name, flag, mode); err == nil {
+				// After a failed fsync, the page cache may have a commit that the disk lacks. This is only
+				// advice, which some file systems refuse.
+				_ = unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED)
+			}
 			return file, err
 		},
 	})
