@@ -64,6 +64,11 @@ func (s *Store) Expect(id backend.ChunkID, age uint64) {
 	}
 }
 
+// lostFileError is the damage of a file that is missing, empty or older than expected.
+type lostFileError struct{ error }
+
+func (e lostFileError) Unwrap() error { return e.error }
+
 // Forgive takes back what Expect said of a chunk that was not used since.
 func (s *Store) Forgive(id backend.ChunkID) {
 	dir, name := chunkName(id)

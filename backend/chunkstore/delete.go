@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
 // Delete implements backend.Chunks. It deletes damaged chunks too. The caller must stop using the
@@ -55,6 +54,13 @@ func (s *Store) removeChunks(chunks []backend.ChunkRef) error {
 
 // removeFiles durably removes chunks in any state.
 func (s *Store) removeFiles(chunks []backend.ChunkRef) error {
+	ids := make([]backend.ChunkID, len(chunks))
+	for i, ref := range chunks {
+		ids[i] = ref.ID
+	}
+	if err := s.manifest.remove(ids...); err != nil { // one sync for all
+		return err
+	}
 	var touched [subdirs]bool
 	for _, ref := range chunks {
 		touched[uint8(ref.ID)] = true
@@ -92,11 +98,11 @@ func (s *Store) removeFile(id backend.ChunkID) error {
 	}
 	defer c.sync.Unlock()
 	defer c.mu.Unlock()
-	if err := s.fs.Remove(c.path); err != nil && !disk.NotExist(err) {
+	if err := s.unlink(c); err != nil {
 		if c == mine {
 			s.forget(c)
 		}
-		return disk.Error("remove "+id.String(), err)
+		return err
 	}
 	if s.index.setFile(id, false) {
 		s.counters.chunks.Add(-1)

@@ -30,6 +30,7 @@
 //
 // A file that is missing reads as zeros, and an old copy has matching checksums. So each file has an
 // age (age.go). Whoever knows which files there must be, and how old, tells the store with Expect.
+// With Options.Manifest, the store keeps that list itself (manifest.go).
 //
 // # Snapshots
 //

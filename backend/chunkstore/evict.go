@@ -111,6 +111,7 @@ func (s *Store) cleaner() {
 		case <-s.cleanTicker.C:
 			s.tick.Add(1)
 			s.cleanIdle(cleanTicks)
+			s.syncManifest()
 		}
 	}
 }

@@ -214,6 +214,7 @@ func (s *Store) flushEntry(c *chunk) error {
 		return s.poison(c, err)
 	}
 	c.entryDirty = false
+	s.relist(c)
 	return nil
 }
 

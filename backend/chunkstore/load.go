@@ -67,7 +67,7 @@ func (s *Store) openFile(c *chunk) error {
 		return err
 	})
 	if disk.NotExist(err) {
-		return fmt.Errorf("%w: file of %v is missing: %w", backend.ErrChecksum, c.id, err)
+		return lostFileError{fmt.Errorf("%w: file of %v is missing: %w%s", backend.ErrChecksum, c.id, err, s.cure())}
 	}
 	if err != nil {
 		return disk.Error("open "+c.id.String(), err)
@@ -91,6 +91,9 @@ func (s *Store) load(c *chunk) error {
 	if isZero(sector[:]) && want == 0 {
 		return s.discardLostCreation(c)
 	}
+	if isZero(sector[:]) {
+		return lostFileError{fmt.Errorf("%w: file %s of %v was flushed, but is empty now%s", backend.ErrChecksum, c.path, c.id, s.cure())}
+	}
 	h, err := decodeHeader(sector, headerMagic)
 	if err != nil {
 		return fmt.Errorf("%v: %w", c.id, err)
@@ -101,10 +104,13 @@ func (s *Store) load(c *chunk) error {
 	if h.size != c.lay.size {
 		return fmt.Errorf("%w: %v is of %d bytes, the operation says %d", backend.ErrInvalid, c.id, h.size, c.lay.size)
 	}
-	if age := decodeAge(head[ageOff:], c.id); age != 0 && age < want {
-		return fmt.Errorf("%w: file of %v is an old copy: its age is %d, it was %d before", backend.ErrChecksum, c.id, age, want)
-	} else if age > want {
-		s.index.expect(c.id, age)
+	age := decodeAge(head[ageOff:], c.id)
+	if age != 0 && age < want {
+		return lostFileError{fmt.Errorf("%w: file of %v is an old copy: the age of %s is %d, it was %d before%s", backend.ErrChecksum, c.id, c.path, age, want, s.cure())}
+	}
+	s.index.expect(c.id, age)
+	if !s.frozen.Load() {
+		s.manifest.add(c.id, max(age, 1))
 	}
 	c.vol = s.volumes.get(h.volume)
 	s.loadUnverified(c, &head)
@@ -141,8 +147,8 @@ func (s *Store) discardLostCreation(c *chunk) error {
 		s.clearAbsent(c)
 		return nil
 	}
-	if err := s.fs.Remove(c.path); err != nil && !disk.NotExist(err) {
-		return disk.Error("remove the unfinished file of "+c.id.String(), err)
+	if err := s.unlink(c); err != nil {
+		return err
 	}
 	s.closeFile(c)
 	s.clearAbsent(c)

@@ -33,6 +33,7 @@ func (s *Store) makeDirty(c *chunk) error {
 			return s.poison(c, err)
 		}
 		s.index.expect(c.id, age)
+		s.manifest.add(c.id, age)
 		s.counters.dirtyMarks.Add(1)
 	}
 	c.mu.Lock()
@@ -96,14 +97,26 @@ func (s *Store) undoCreate(c *chunk) {
 	s.clearAbsent(c)
 }
 
+// unlink removes the file of c, after its entry in the manifest. That takes a sync, unless the caller has
+// unlisted the file before it took mu.
+func (s *Store) unlink(c *chunk) error {
+	if err := s.manifest.remove(c.id); err != nil {
+		return err
+	}
+	if err := s.fs.Remove(c.path); err != nil && !disk.NotExist(err) {
+		return disk.Error("remove "+c.id.String(), err)
+	}
+	return nil
+}
+
 // erase removes the file. The removal is durable when the directory is synced. Caller holds both
 // locks.
 func (s *Store) erase(c *chunk) error {
 	if c.state == stateAbsent {
 		return nil
 	}
-	if err := s.fs.Remove(c.path); err != nil && !disk.NotExist(err) {
-		return disk.Error("remove "+c.id.String(), err)
+	if err := s.unlink(c); err != nil {
+		return err
 	}
 	s.closeFile(c)
 	s.clearAbsent(c)

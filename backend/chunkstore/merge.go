@@ -137,6 +137,9 @@ func (m *merge) up(ctx context.Context) error {
 	if err == nil {
 		err = m.copy(ctx, m.lower, m.upper, blocks)
 	}
+	if err == nil { // before clients have to wait for it
+		err = m.store.manifest.remove(m.layer(m.lower).ID)
+	}
 	m.stack.mu.Lock()
 	defer m.stack.mu.Unlock()
 	if m.stack.rising = false; err != nil {
@@ -161,6 +164,9 @@ func (m *merge) down(ctx context.Context) error {
 	}
 	for round := 1; ; round++ {
 		if err := m.copy(ctx, m.upper, m.lower, blocks); err != nil {
+			return err
+		}
+		if err := s.manifest.remove(upper.id); err != nil { // before clients have to wait for it
 			return err
 		}
 		m.stack.mu.Lock()

@@ -35,6 +35,10 @@ type Options struct {
 	// Inventory is that of the store that had the directory before, nil if unknown. With it, Open
 	// neither lists nor syncs the directory.
 	Inventory *Inventory
+	// Manifest is the path of a file in which the store lists its chunk files, "" for none. A listed file that
+	// is missing, empty or an old copy is damage, as after Expect. Open makes a missing manifest from the
+	// directory. Remove it if the directory was changed without it.
+	Manifest string
 	// ReadOnly opens the directory without ever writing to it. Changes fail with
 	// backend.ErrReadOnly.
 	ReadOnly bool

@@ -47,11 +47,14 @@ func smallOptions() chunkstore.Options {
 	return chunkstore.Options{
 		WriteWorkers: 2, ReadWorkers: 1, FlushWorkers: 1, SyncWorkers: 2, QueueDepth: 32, MaxOpenChunks: 4,
 		TableMemory: 3 * modelChunkSize / block * 4, // of three chunks
-		CleanAfter:  time.Hour, Logger: quiet, Layers: true,
+		CleanAfter:  time.Hour, Logger: quiet, Layers: true, Manifest: manifestPath,
 	}
 }
 
-const storeDir = "/data/chunks"
+const (
+	storeDir     = "/data/chunks"
+	manifestPath = "/data/manifest"
+)
 
 func newPowerCuts(seed uint64, unit int, bug string) *powerCuts {
 	p := &powerCuts{

@@ -29,6 +29,7 @@ type Store struct {
 	log  *slog.Logger
 
 	index      *index
+	manifest   *manifest
 	unverified unverifiedChunks
 	// versions and stacks are for volumes with snapshots. cutting is held to change versions.
 	versions atomic.Pointer[versions]
@@ -93,27 +94,12 @@ func Open(fsys disk.FS, dir string, opts Options) (*Store, error) {
 		opened:  clock{slot: ofFiles}, tables: clock{slot: ofTables},
 	}
 	s.maxOpen.Store(int64(opts.MaxOpenChunks))
-	if opts.ReadOnly {
-		s.frozen.Store(true)
-		if err := s.scan(); err != nil {
-			return nil, err
-		}
-		s.start()
-		return s, nil
-	}
-	if opts.Inventory != nil {
-		s.useInventory(opts.Inventory)
-		s.start()
-		return s, nil
-	}
-	if err := s.makeDirs(); err != nil {
-		return nil, err
-	}
-	failedBefore, err := s.syncLeftovers()
+	s.frozen.Store(opts.ReadOnly)
+	failedBefore, err := s.findFiles()
 	if err != nil {
 		return nil, err
 	}
-	if err := s.scan(); err != nil {
+	if err := s.useManifest(); err != nil {
 		return nil, err
 	}
 	if failedBefore && !opts.Replicated { // a replica makes its unflushed changes again from its log
@@ -121,6 +107,24 @@ func Open(fsys disk.FS, dir string, opts Options) (*Store, error) {
 	}
 	s.start()
 	return s, nil
+}
+
+// findFiles fills the index. For failedBefore see syncLeftovers.
+func (s *Store) findFiles() (failedBefore bool, err error) {
+	switch {
+	case s.opts.ReadOnly:
+		return false, s.scan()
+	case s.opts.Inventory != nil:
+		s.useInventory(s.opts.Inventory)
+		return false, nil
+	}
+	if err := s.makeDirs(); err != nil {
+		return false, err
+	}
+	if failedBefore, err = s.syncLeftovers(); err != nil {
+		return false, err
+	}
+	return failedBefore, s.scan()
 }
 
 func (s *Store) makeDirs() error {
@@ -235,7 +239,10 @@ func (s *Store) Close() error {
 	if !s.stop() {
 		return nil
 	}
-	if err := s.eachShard(s.closeShard); err != nil {
+	err := s.eachShard(s.closeShard)
+	s.syncManifest()
+	s.manifest.close()
+	if err != nil {
 		return fmt.Errorf("close chunk store: %w", err)
 	}
 	s.orderly = !s.frozen.Load()

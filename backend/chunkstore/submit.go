@@ -261,20 +261,32 @@ func (s *Store) freeChunk(op *backend.Op) (*chunk, error) {
 			return nil, err
 		}
 		c.sync.Lock()
-		c.mu.Lock()
 		if c.gone {
-			c.mu.Unlock()
 			c.sync.Unlock()
 			continue
 		}
-		if err = c.checkOwner(op.Chunk, op.Volume); err == nil {
-			err = c.vol.admit(op.Epoch)
-		}
-		if err == nil {
-			err = s.erase(c)
-		}
-		c.mu.Unlock()
+		err = s.eraseFor(c, op)
 		c.sync.Unlock()
 		return c, err
 	}
+}
+
+// eraseFor removes the file of c if op may do so. Caller holds sync.
+func (s *Store) eraseFor(c *chunk, op *backend.Op) error {
+	if err := c.checkOwner(op.Chunk, op.Volume); err != nil {
+		return err
+	}
+	if err := c.vol.admit(op.Epoch); err != nil {
+		return err
+	}
+	if err := s.manifest.remove(c.id); err != nil { // not under mu, because it syncs
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err := c.vol.admit(op.Epoch); err != nil { // a newer epoch has come meanwhile
+		s.relist(c)
+		return err
+	}
+	return s.erase(c)
 }

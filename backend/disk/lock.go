@@ -69,8 +69,12 @@ func ReleaseLock(f *os.File) error {
 }
 
 func writeLockText(f *os.File, text string) error {
-	text = text[:min(len(text), lockTextSize-1)]
-	_, err := f.WriteAt([]byte(text+strings.Repeat(" ", lockTextSize-1-len(text))+"\n"), 0)
+	// The last two bytes stay as they are: see filesys.Stamp. A new file has the stamp.
+	const room = lockTextSize - 2
+	end := []byte("\t\n")
+	_, _ = f.ReadAt(end, room)
+	text = text[:min(len(text), room)]
+	_, err := f.WriteAt(append([]byte(text+strings.Repeat(" ", room-len(text))), end...), 0)
 	return err
 }
 

@@ -7,6 +7,7 @@
 //	lock            locked by the process that has the directory open, and names it
 //	meta/meta.db    names, segments, leases, recycle bin (package mds)
 //	chunks/         chunk files (package chunkstore)
+//	chunks.manifest the chunk files that must exist; made from chunks/ if it is missing
 //
 // Open creates the data directory if it is missing or empty, or if its creation was interrupted. It
 // refuses any other directory without an identity. It changes nothing before it has the lock, which

@@ -113,6 +113,9 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 	if opts.Chunks.Logger == nil {
 		opts.Chunks.Logger = opts.Log
 	}
+	if opts.Chunks.Manifest, err = d.manifestFile(cmp.Or(opts.Log, slog.Default())); err != nil {
+		return nil, fmt.Errorf("data directory %s: %w", dir, err)
+	}
 	reserve := disk.NewReserve(dir)
 	opts.Chunks.ReadOnly, opts.Chunks.Reserve, opts.Chunks.Layers = as.readOnly, reserve, true
 	chunks, err := chunkstore.Open(as.fs(), d.chunksDir(), opts.Chunks)
