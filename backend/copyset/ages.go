@@ -221,7 +221,7 @@ func (r *Replica) noteDeletions(entry *raft.Log, stepped map[backend.VolumeID]bo
 // repairMissing repairs the chunks that had no file, once all entries are applied again. It tries only
 // once, so it waits for a leader: then a peer is in reach.
 func (r *Replica) repairMissing() {
-	if leader, _ := r.leader.Known(); leader == 0 || len(r.replay.missing) == 0 || r.applied.Load() < r.replay.last {
+	if leader, _ := r.node.Leader(); leader == 0 || len(r.replay.missing) == 0 || r.applied.Load() < r.replay.last {
 		return
 	}
 	for _, id := range r.replay.missing {

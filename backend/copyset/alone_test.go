@@ -55,7 +55,7 @@ func TestReplicasThatWereGivenUpElectNobody(t *testing.T) {
 
 	back := []*Replica{g.restart(1), g.restart(2)}
 	for _, r := range back {
-		g.until("it has heard of the survivor", func() bool { return r.raft.Load().CurrentTerm() >= chosen })
+		g.until("it has heard of the survivor", func() bool { return r.node.Term() >= chosen })
 	}
 	for end := time.Now().Add(3 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) { // some elections
 		for _, r := range back {
@@ -97,7 +97,7 @@ func TestReplicaThatWasGivenUpCountsAsDamaged(t *testing.T) {
 			t.Errorf("%+v should have given up %+v, and nothing of its own: %v", h, agreed, err)
 		}
 		old = g.restart(1)
-		g.must(survivor.raft.Load().AddNonvoter(raftnet.PeerID(1), raftnet.PeerAddress(1), 0, 0).Error())
+		g.must(survivor.node.AddLearner(t.Context(), 1, raftnet.PeerAddress(1)))
 		g.until("it has failed", func() bool { return old.failure() != nil })
 		if err := old.failure(); !errors.Is(err, ErrGivenUp) {
 			t.Errorf("log cut %v: %v", cut, err)

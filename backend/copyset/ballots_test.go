@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 )
 
 // The keys under which raft stores its term and its vote.
@@ -59,8 +60,7 @@ func newVoter(t *testing.T, dir string) *voter {
 	}
 	v := &voter{t: t, store: &waits{groupLog: l.Group(5)}}
 	_, v.net = raft.NewInmemTransport(raftnet.PeerAddress(1))
-	conf := (&Replica{opts: Options{Self: 1, Heartbeat: time.Hour}}).raftConfig()
-	conf.Logger = raftgroup.NewLogger(slog.New(slog.DiscardHandler))
+	conf := raftnode.Config(1, time.Hour, slog.New(slog.DiscardHandler))
 	snaps := raft.NewInmemSnapshotStore()
 	var first raft.Configuration
 	for id := range backend.ServerID(3) {

@@ -98,7 +98,7 @@ func (r *Replica) watchLeader(ctx context.Context, cancel context.CancelFunc) {
 			return
 		case <-t.C:
 		}
-		if heard := r.raft.Load().LastContact(); heard.After(last) {
+		if heard := r.node.LeaderHeard(); heard.After(last) {
 			last = heard
 		}
 		if time.Since(last) > limit {
@@ -210,8 +210,8 @@ func (r *Replica) throttle(ctx context.Context) error {
 
 // others are the servers to ask for blocks, the leader first.
 func (r *Replica) others() []backend.ServerID {
-	voters, learners := membersOf(r.raft.Load().GetConfiguration().Configuration())
-	leader, _ := r.leader.Known()
+	voters, learners := r.node.Members()
+	leader, _ := r.node.Leader()
 	var list []backend.ServerID
 	if leader != 0 && leader != r.opts.Self {
 		list = append(list, leader)

@@ -14,7 +14,7 @@ const claimTimeout = 2 * time.Second
 // claim has the leader transfer the leadership to this follower, and returns when it leads. It is
 // for clients that reach this replica, but not the leader.
 func (r *Replica) claim(ctx context.Context) error {
-	leader, term := r.leader.Known()
+	leader, term := r.node.Leader()
 	if leader == 0 || leader == r.opts.Self {
 		return r.notLeader()
 	}
@@ -24,8 +24,8 @@ func (r *Replica) claim(ctx context.Context) error {
 	if err := r.net.Claim(leader); err != nil {
 		return fmt.Errorf("%w: ask %v for the leadership of %v: %w", backend.ErrUnreachable, leader, r.opts.ID, err)
 	}
-	next, ok := r.awaitLeader(ctx, term)
-	if !ok || next != r.opts.Self {
+	next, err := r.node.AwaitLeader(ctx, term)
+	if err != nil || next != r.opts.Self {
 		return r.notLeader()
 	}
 	return nil

@@ -33,7 +33,7 @@ func storedNumber(log interface{ GetUint64([]byte) (uint64, error) }, key []byte
 func (r *Replica) loadCommitted() {
 	r.committed.Store(max(storedNumber(r.log, committedKey), r.applied.Load()))
 	if r.opts.Ahead {
-		r.held.Store(true)
+		r.node.Freeze()
 		r.fail(r.setBack(0, r.committed.Load()))
 	}
 }
@@ -73,6 +73,20 @@ func (r *Replica) runCommitted() {
 
 // storePatience is how long a replica that closes waits for a disk that may hang.
 const storePatience = time.Second
+
+// committedLog is a log from which raft cannot delete what the group had agreed upon.
+type committedLog struct {
+	groupLog
+	r *Replica
+}
+
+// DeleteRange implements raft.LogStore.
+func (l committedLog) DeleteRange(first, last uint64) error {
+	if err := l.r.checkTruncation(first, last); err != nil {
+		return err
+	}
+	return l.groupLog.DeleteRange(first, last)
+}
 
 // checkTruncation returns an error if entries are to be deleted that the group had agreed upon, and that no
 // raft snapshot stands for.

@@ -55,7 +55,7 @@ func (r *Replica) confirmAll() (well bool) {
 	well = true
 	for _, id := range r.store.UnverifiedChunks() {
 		info, ours := r.chunks.get(id)
-		if leader, _ := r.leader.Known(); !ours || leader == 0 || r.installing.Load() {
+		if leader, _ := r.node.Leader(); !ours || leader == 0 || r.installing.Load() {
 			continue
 		}
 		began := time.Now()
@@ -148,7 +148,7 @@ func (r *Replica) fingerprints(ctx context.Context, in chunkPart) ([]uint64, err
 func (r *Replica) askVoters(ctx context.Context, in chunkPart, p poll, how patience) verdicts {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
-	voters, _ := membersOf(r.raft.Load().GetConfiguration().Configuration())
+	voters := r.node.Voters()
 	others := slices.DeleteFunc(slices.Clone(voters), func(id backend.ServerID) bool { return id == r.opts.Self })
 	if len(voters) == 0 {
 		return verdicts{open: p.blocks} // a new replica that does not know its group yet

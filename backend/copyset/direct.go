@@ -71,7 +71,7 @@ func (r *Replica) awaitReadable(ctx context.Context, l *leadership) error {
 	}
 	both, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(l.ctx, cancel)()
+	defer context.AfterFunc(l.Ctx, cancel)()
 	if err := r.net.AwaitLease(both); err != nil {
 		if ctx.Err() != nil {
 			return ctx.Err()

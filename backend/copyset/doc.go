@@ -98,8 +98,8 @@
 //
 // # Goroutines
 //
-// Raft applies entries on one goroutine. A Replica has more: runLeadership, runReads (reads that
-// wait), runRepairs and runMerges. It starts short ones for transfers, probes and layers. Close ends all
+// Raft applies entries on one goroutine. A Replica has more: those of its raft node, runReads (reads that
+// wait), runRepairs and runMerges. It starts short ones for layers. Close ends all
 // and waits for them. There are limits for pending operations and their bytes, pending reads,
 // entries in flight, and operations that are applied at once.
 package copyset

@@ -62,7 +62,6 @@ func (f fsm) applyLogs(w *wave, logs []*raft.Log) error {
 			conf := raft.DecodeConfiguration(log.Data)
 			f.committedConf.Store(&conf)
 			f.confIndex.Store(log.Index)
-			f.configureNet()
 		case raft.LogCommand:
 			if err := f.gather(w, log); err != nil {
 				return fmt.Errorf("entry %d: %w", log.Index, err)

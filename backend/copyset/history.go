@@ -241,8 +241,8 @@ func (r *Replica) checkHistory(leader History) error {
 
 // leadersHistory asks the leader. A server of an older version knows of none.
 func (r *Replica) leadersHistory() (History, error) {
-	_, leader := r.raft.Load().LeaderWithID()
-	h, err := r.opts.Peers.History(r.ctx, raftnet.ParsePeer(leader), r.opts.ID)
+	leader, _ := r.node.Leader()
+	h, err := r.opts.Peers.History(r.ctx, leader, r.opts.ID)
 	if errors.Is(err, backend.ErrNotSupported) {
 		return History{Last: math.MaxUint64}, nil
 	}

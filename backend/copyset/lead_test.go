@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/opencurve/curve-nbd/backend"
 )
 
@@ -196,22 +194,6 @@ func TestTransferUnderLoadLosesNothing(t *testing.T) {
 	g.wantSameChunks()
 }
 
-// Raft tells of changes of its leader on several goroutines, so that an older one may
-// be heard of last.
-func TestLeaderIsKnownThoughAnOlderChangeIsHeardOfLast(t *testing.T) {
-	g := newRig(t, 3, nil)
-	m := g.leader()
-	r := m.replica.Load()
-	want, term := r.leader.Known()
-	if want == 0 {
-		t.Fatal("the leader does not know that it leads")
-	}
-	r.leader.Observe(&raft.Observation{Raft: r.raft.Load(), Data: raft.LeaderObservation{}})
-	if leader, now := r.leader.Known(); leader != want || now != term {
-		t.Errorf("%v leads in term %d, known is %v in term %d", want, term, leader, now)
-	}
-}
-
 func TestTransferToSomebodyElseIsRefused(t *testing.T) {
 	g := newRig(t, 3, nil)
 	l, f := g.leader(), g.follower()
@@ -354,7 +336,7 @@ func TestLeaderChangesAreReportedOncePerTerm(t *testing.T) {
 	g.until("member 1 knows", func() bool {
 		mu.Lock()
 		defer mu.Unlock()
-		_, term := l.replica.Load().leader.Known()
+		_, term := l.replica.Load().node.Leader()
 		return len(changes) > 0 && changes[len(changes)-1] == fmt.Sprintf("%d:%d", term, l.id)
 	})
 	mu.Lock()

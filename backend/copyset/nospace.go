@@ -59,7 +59,7 @@ func (r *Replica) freeIfDue() {
 // the one that waits for space, so without this, removing volumes would never help. Such a chunk is
 // then as of a later entry, like one that was pulled: the package comment says why that is right.
 func (r *Replica) freeAhead() error {
-	known, _ := r.leader.Known()
+	known, _ := r.node.Leader()
 	leader := known
 	if l := r.reported.Load(); l != nil && l.id != 0 && time.Now().Before(l.until) {
 		leader = l.id
@@ -82,7 +82,7 @@ func (r *Replica) freeAhead() error {
 		least = max(least, incoming.applied)
 	}
 	for _, id := range r.ChunkIDs() {
-		if now, _ := r.leader.Known(); now != known {
+		if now, _ := r.node.Leader(); now != known {
 			return nil // this replica may have to serve
 		}
 		info := r.infoOf(id)
@@ -136,7 +136,7 @@ func (r *Replica) infoOf(id backend.ChunkID) chunkInfo {
 
 // Leaderless says whether this replica knows of no leader that serves.
 func (r *Replica) Leaderless() bool {
-	leader, _ := r.leader.Known()
+	leader, _ := r.node.Leader()
 	return r.lead.Load() == nil && (leader == 0 || leader == r.opts.Self)
 }
 

@@ -5,8 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/opencurve/curve-nbd/backend"
 )
 
@@ -15,7 +13,7 @@ const (
 	// answered. It refuses more with ErrOverload.
 	maxPendingOps   = 8192
 	maxPendingBytes = 64 << 20
-	// maxInFlight is less than the depth of raft's queue (MaxAppendEntries), so that proposing an
+	// maxInFlight is less than the depth of raft's queue (raftnode.MaxBatch), so that proposing an
 	// entry never waits.
 	maxInFlight = 24
 	// smallEntry is the size in bytes below which an entry costs raft more than its payload does.
@@ -95,7 +93,7 @@ func (p *proposer) init(origin uint64, limit int, send func([]byte)) {
 // propose gives an entry to raft, and does not wait for the future: the state machine answers the
 // entries that are applied, deposed fails all others.
 func (r *Replica) propose(data []byte) {
-	r.raft.Load().ApplyLog(raft.Log{Data: data}, 0)
+	r.node.Propose(data)
 }
 
 var errOverload = fmt.Errorf("%w: too many changes wait in the copyset", backend.ErrOverload)

@@ -386,7 +386,7 @@ func (r *Replica) proposeFence(volume backend.VolumeID, epoch backend.Epoch) boo
 
 // renewLease waits for a lease on behalf of all parked reads.
 func (r *Replica) renewLease(l *leadership) {
-	if err := r.net.AwaitLease(l.ctx); err != nil && l.ctx.Err() == nil {
+	if err := r.net.AwaitLease(l.Ctx); err != nil && l.Ctx.Err() == nil {
 		r.slog.Debug("no lease", "err", err)
 		if r.sleep(leaseRetry) == nil {
 			r.reads.recheck()

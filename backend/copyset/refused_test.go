@@ -24,7 +24,7 @@ func TestEntryWithoutMeaningHasNoEffect(t *testing.T) {
 	g := newRig(t, 3, nil)
 	c := g.client(1)
 	c.write(1, 0, pattern(1, 4096))
-	if err := g.leader().replica.Load().raft.Load().Apply([]byte{commandVersion, 0xee, 1, 2, 3}, testTimeout).Error(); err != nil {
+	if _, err := g.leader().replica.Load().node.Commit([]byte{commandVersion, 0xee, 1, 2, 3}); err != nil {
 		t.Fatal(err)
 	}
 	g.wantAlive(c)

@@ -3,7 +3,6 @@ package copyset
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"math"
@@ -18,6 +17,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
+	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 )
 
 // groupLog is what a replica needs of its log. *raftlog.Group implements it.
@@ -46,17 +47,9 @@ func (l snapLog) GetLog(index uint64, entry *raft.Log) error {
 
 // groupNet is what a replica needs of its links. *raftnet.Group implements it.
 type groupNet interface {
-	raft.Transport
-	raft.WithPreVote
-	raft.WithClose
-	Configure(voters []backend.ServerID)
-	OnElectionTimeout(func(time.Duration))
-	Lead(term uint64)
-	Follow()
-	Resume()
+	raftnode.Links
 	LeaseUntil() time.Time
 	AwaitLease(ctx context.Context) error
-	Release(ctx context.Context)
 	OnClaim(func(follower backend.ServerID))
 	Claim(leader backend.ServerID) error
 }
@@ -68,7 +61,7 @@ type Replica struct {
 	log   groupLog
 	net   groupNet
 	slog  *slog.Logger
-	raft  atomic.Pointer[raft.Raft]
+	node  *raftnode.Node
 
 	// committedConf is the newest configuration that is applied: it is committed, and durable here.
 	committedConf atomic.Pointer[raft.Configuration]
@@ -97,11 +90,12 @@ type Replica struct {
 	laterBytes atomic.Int64
 
 	// lead is this replica's leadership while it is ready to serve, else nil.
-	lead   atomic.Pointer[leadership]
-	leader leaderState
+	lead atomic.Pointer[leadership]
+	// membersMu is held during a change of the members.
+	membersMu latch.Mutex
 
 	// applyMu is held while entries are applied, and during a repair.
-	applyMu sync.Mutex
+	applyMu latch.Mutex
 	// applied is the last entry whose changes are all in the store, applying the last one of
 	// which some may be. ceiling is the last one of which changes may have been copied from other
 	// replicas.
@@ -130,12 +124,9 @@ type Replica struct {
 	// nextFree is when freeAhead may run again. Guarded by applyMu.
 	nextFree time.Time
 
-	failOnce sync.Once
-	failed   atomic.Pointer[error]
-	closing  chan struct{}
-	// held: see hold. unlinked is closed when the links are.
-	held      atomic.Bool
-	unlinked  chan struct{}
+	failOnce  sync.Once
+	failed    atomic.Pointer[error]
+	closing   chan struct{}
 	closeOnce sync.Once
 	closeErr  error
 	// ctx ends with the replica, and tasks are its goroutines. taskMu keeps new ones from
@@ -199,23 +190,22 @@ func open(o Options, log groupLog, net groupNet) (*Replica, error) {
 	r := &Replica{
 		opts: o, store: o.Store, log: log, net: net, slog: o.Logger,
 		volumes: newVolumeTable(), chunks: newChunkSet(), layers: newLayerTable(), freed: make(map[backend.VolumeID]uint64),
-		foreign: make(map[backend.ChunkID]struct{}), closing: make(chan struct{}), unlinked: make(chan struct{}),
+		foreign: make(map[backend.ChunkID]struct{}), closing: make(chan struct{}),
 	}
 	r.ctx, r.stop = context.WithCancel(context.Background())
 	r.prop.init(rand.Uint64(), o.InFlight, r.propose)
 	r.reads.init()
 	r.repairs.init()
-	r.leader.init()
 	if err := r.restoreLocal(); err != nil {
 		return nil, fmt.Errorf("open %v: %w", o.ID, err)
 	}
 	r.log = snapLog{groupLog: log, snaps: r.snaps}
+	r.node = raftnode.New(r.nodeOptions(log))
 	r.loadCommitted()
 	net.OnClaim(func(follower backend.ServerID) { o.Claimed(o.ID, follower) })
 	if err := r.startRaft(); err != nil {
 		return nil, fmt.Errorf("open %v: %w", o.ID, err)
 	}
-	r.tasks.Go(r.runLeadership)
 	r.tasks.Go(r.runReads)
 	r.tasks.Go(r.runRepairs)
 	r.tasks.Go(r.runConfirm)
@@ -317,7 +307,7 @@ func finish(op *backend.Op, err error) {
 }
 
 func (r *Replica) notLeader() error {
-	leader, term := r.leader.Known()
+	leader, term := r.node.Leader()
 	if leader == r.opts.Self {
 		leader = 0 // this replica is not ready to serve yet, or no longer
 	}
@@ -343,7 +333,7 @@ func (r *Replica) fail(err error) {
 		r.slog.Error("replica failed: nothing is applied until a restart", "err", err)
 		r.spawn(func() {
 			r.opts.Failed(r.opts.ID, err)
-			r.resign()
+			r.node.StepDown()
 		})
 	})
 }
@@ -387,12 +377,7 @@ func (r *Replica) Close() error {
 		r.stop()
 		r.lead.Store(nil)
 		r.prop.close(errClosing, r.notLeader())
-		stopped := r.raft.Load().Shutdown()
-		// Close the net first: raft waits for its replication, which may wait in the net for a
-		// dead peer.
-		netErr := r.net.Close()
-		close(r.unlinked)
-		r.closeErr = errors.Join(stopped.Error(), netErr)
+		r.closeErr = r.node.Close()
 		r.tasks.Wait()
 		r.reads.close()
 	})

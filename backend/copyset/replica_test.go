@@ -38,7 +38,7 @@ func TestFollowersRefuseWithAHint(t *testing.T) {
 	c := g.client(1)
 	c.write(1, 0, pattern(1, 4096))
 	l, f := g.leader(), g.follower()
-	g.until("the follower knows", func() bool { id, _ := f.replica.Load().leader.Known(); return id == l.id })
+	g.until("the follower knows", func() bool { id, _ := f.replica.Load().node.Leader(); return id == l.id })
 	for _, op := range []backend.Op{c.readOp(1, 0, make([]byte, 512)), c.change(backend.OpTrim, 1, 0, nil, 512)} {
 		err := c.once(f, op)
 		var hint *backend.NotLeaderError

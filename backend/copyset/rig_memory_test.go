@@ -43,6 +43,8 @@ type memNet struct {
 
 func (n *memNet) Configure([]backend.ServerID)          {}
 func (n *memNet) OnElectionTimeout(func(time.Duration)) {}
+func (n *memNet) OnInstalled(func(func()))              {}
+func (n *memNet) LeaderHeard() time.Time                { return time.Time{} }
 func (n *memNet) Lead(uint64)                           { n.released.Store(false); n.leading.Store(true) }
 func (n *memNet) Follow()                               { n.leading.Store(false) }
 func (n *memNet) Resume()                               {}

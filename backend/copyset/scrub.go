@@ -126,7 +126,7 @@ func (r *Replica) digestsOf(ctx context.Context, chunk backend.ChunkID) (map[bac
 	}
 	index := r.applied.Load()
 	r.prop.sendCommitIndex()
-	voters, _ := membersOf(r.raft.Load().GetConfiguration().Configuration())
+	voters := r.node.Voters()
 	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
 	defer cancel()
 	all := make(map[backend.ServerID][]uint32, len(voters))
@@ -201,7 +201,7 @@ func (r *Replica) mendOdd(ctx context.Context, ref backend.ChunkRef, vol backend
 	if odd.undecided > 0 {
 		r.slog.Error("blocks of a chunk differ on all replicas: nobody knows which ones are right", "chunk", ref.ID, "volume", vol, "blocks", odd.undecided)
 	}
-	voters, _ := membersOf(r.raft.Load().GetConfiguration().Configuration())
+	voters := r.node.Voters()
 	right := slices.DeleteFunc(slices.Clone(voters), func(id backend.ServerID) bool { return len(odd.blocks[id]) > 0 })
 	slices.SortFunc(voters, func(a, b backend.ServerID) int {
 		switch r.opts.Self {

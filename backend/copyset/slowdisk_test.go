@@ -52,11 +52,11 @@ func TestALeaderIsReplacedOnSlowDisks(t *testing.T) {
 				c.write(1, int64(i)*512, pattern(byte(i), 512))
 			}
 			old := g.leader()
-			term := old.replica.Load().raft.Load().CurrentTerm()
+			term := old.replica.Load().node.Term()
 			g.stop(old.id)
 			start := time.Now()
 			next := g.leader()
-			took, terms := time.Since(start), next.replica.Load().raft.Load().CurrentTerm()-term
+			took, terms := time.Since(start), next.replica.Load().node.Term()-term
 			t.Logf("%v a sync: a leader after %v and %d terms", sync, took, terms)
 			if terms > 8 {
 				t.Errorf("%v a sync: %d terms for one leader", sync, terms)

@@ -417,11 +417,10 @@ func (r *Replica) Snapshot() error {
 	if r.installing.Load() && r.incoming.Load() != nil {
 		return fmt.Errorf("%w: %v is catching up", backend.ErrBusy, r.opts.ID)
 	}
-	rf := r.raft.Load()
-	if err := r.setTrailing(rf); err != nil {
+	if err := r.setTrailing(); err != nil {
 		return err
 	}
-	if err := rf.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
+	if err := r.node.Snapshot(); err != nil {
 		return err
 	}
 	return r.dropOld()

@@ -250,7 +250,7 @@ func TestTailBehindASnapshotIsReplaced(t *testing.T) {
 	g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
 	c := g.client(1)
 	c.write(1, 0, pattern(1, 512))
-	tailTerm := g.leader().replica.Load().raft.Load().CurrentTerm()
+	tailTerm := g.leader().replica.Load().node.Term()
 	if err := g.leader().replica.Load().TransferLeadership(t.Context(), 0); err != nil {
 		t.Fatal(err)
 	}

@@ -3,6 +3,7 @@ package copyset
 import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 )
 
 // LogEnd returns the index behind the last entry of a replica that is not open, 0 if that is not
@@ -22,26 +23,22 @@ func LogEnd(fsys disk.FS, dir string, log interface{ LastIndex() (uint64, error)
 func (r *Replica) Status() backend.ReplicaStatus {
 	s := backend.ReplicaStatus{Copyset: r.opts.ID, State: backend.ReplicaOK, Applied: r.applied.Load(), NewestChunk: r.chunks.newestID()}
 	s.LogFull, s.Lost = r.logFull.Load(), r.lost.ranges()
-	s.Leader, s.Term = r.leader.Known()
+	s.Leader, s.Term = r.node.Leader()
 	if r.installing.Load() || r.unfinished() || r.failed.Load() != nil {
 		s.State = backend.ReplicaCatchingUp
 	}
-	rf := r.raft.Load()
 	// Raft learns a little later than the state machine that a raft snapshot is installed.
-	s.Committed, s.LogEnd = rf.CommitIndex(), max(rf.LastIndex(), s.Applied)+1
+	s.Committed, s.LogEnd = r.node.CommitIndex(), max(r.node.LastIndex(), s.Applied)+1
 	// Not raft's own configuration, whose entry may not be committed and may be lost: the MDS has
 	// the replica of a removed member wiped, with all that it promised.
 	if conf := r.committedConf.Load(); conf != nil {
-		s.Voters, s.Learners = membersOf(*conf)
+		s.Voters, s.Learners = raftnode.MembersOf(*conf)
 	}
 	return s
 }
 
 // Alone says whether this replica is the only voter by the newest configuration in its log.
-func (r *Replica) Alone() bool {
-	voters, _ := membersOf(r.raft.Load().GetConfiguration().Configuration())
-	return len(voters) == 1 && voters[0] == r.opts.Self
-}
+func (r *Replica) Alone() bool { return r.node.Alone() }
 
 // loadCommittedConf sets committedConf from the newest raft snapshot.
 func (r *Replica) loadCommittedConf() {
@@ -58,9 +55,8 @@ func (r *Replica) unfinished() bool {
 	if !pending {
 		return false
 	}
-	rf := r.raft.Load()
-	leader, _ := r.leader.Known()
-	commit, applied := rf.CommitIndex(), rf.AppliedIndex()
+	leader, _ := r.node.Leader()
+	commit, applied := r.node.CommitIndex(), r.node.AppliedIndex()
 	if leader == 0 || commit == 0 || applied < commit || applied < index {
 		return true
 	}

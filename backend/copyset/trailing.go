@@ -1,13 +1,11 @@
 package copyset
 
-import "github.com/hashicorp/raft"
-
 // minTrailing is how many entries stay at least, unless they are old.
 const minTrailing = 16
 
 // setTrailing sets how many entries the snapshot leaves in the log for followers that are a little
 // behind. The limit is in bytes, because an entry may have a few hundred bytes or a megabyte.
-func (r *Replica) setTrailing(rf *raft.Raft) error {
+func (r *Replica) setTrailing() error {
 	first, err := r.log.FirstIndex()
 	if err != nil {
 		return err
@@ -20,10 +18,9 @@ func (r *Replica) setTrailing(rf *raft.Raft) error {
 	if r.opts.TrailingLogs != 0 || last <= first || bytes <= 0 {
 		return nil
 	}
-	conf := rf.ReloadableConfig()
 	keep := float64(r.opts.TrailingBytes()) / float64(bytes)
-	conf.TrailingLogs = max(minTrailing, uint64(float64(last-first+1)*keep))
-	return rf.ReloadConfig(conf)
+	r.node.SetTrailing(max(minTrailing, uint64(float64(last-first+1)*keep)))
+	return nil
 }
 
 // cutKey is the stable value that has the last entry which dropOld has dropped. Without it, a replica with an

@@ -1,6 +1,7 @@
 package raftgroup
 
 import (
+	"fmt"
 	"sync/atomic"
 
 	"github.com/hashicorp/raft"
@@ -63,10 +64,13 @@ func (b *Ballots) SetUint64(key []byte, val uint64) error {
 	return b.held(b.StableLog.SetUint64(key, val))
 }
 
-// setTerm is called on raft's main goroutine and on the one for heartbeats. What one of them has
-// stored counts only if the other has not stored a newer value meanwhile.
+// setTerm never lowers the stored term: a replica that forgets a term may vote in it twice, or accept
+// entries of a deposed leader.
 func (b *Ballots) setTerm(key []byte, term uint64) error {
-	if b.stored.Load() == term {
+	switch stored := b.stored.Load(); {
+	case term < stored:
+		return b.held(fmt.Errorf("raft tries to go back from term %d to term %d", stored, term))
+	case term == stored:
 		if now, err := b.GetUint64(key); err == nil && now == term {
 			return nil
 		}

@@ -2,10 +2,12 @@ package raftgroup
 
 import (
 	"github.com/hashicorp/raft"
+
+	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 )
 
-// Log is a log as raft sees it. It also has the last entry of the raft snapshot, with index and
-// term only. Raft itself looks for that entry only if the log is empty. Without Log, a follower
+// Log is a log as raft sees it. It also has the last entry of the raft snapshot, as a
+// raftnet.Placeholder. Raft itself looks for that entry only if the log is empty. Without Log, a follower
 // that has to drop all entries behind its raft snapshot would refuse the leader's entries for ever.
 type Log struct {
 	raft.LogStore
@@ -25,7 +27,7 @@ func (l Log) GetLog(index uint64, entry *raft.Log) error {
 		return err
 	}
 	if m := l.Snapshot(); m != nil && m.Index == index {
-		*entry = raft.Log{Index: index, Term: m.Term, Type: raft.LogNoop}
+		*entry = raftnet.Placeholder(index, m.Term)
 		return nil
 	}
 	return err

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
 const segmentSuffix = ".segment"
@@ -30,7 +31,7 @@ type pool struct {
 
 	// making is held while a segment is made, so that whoever needs one waits for it. It guards
 	// number.
-	making sync.Mutex
+	making latch.Mutex
 	number uint64 // of the newest file
 
 	mu     sync.Mutex // guards spares

@@ -17,6 +17,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -106,7 +107,7 @@ func newCluster(t testing.TB, servers, groups int, change func(*cluster)) *clust
 		change(c)
 	}
 	for _, id := range c.voters {
-		ln, err := net.Listen("tcp", "127.0.0.1:0")
+		ln, err := virtual.Listen("127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -140,7 +141,7 @@ func (c *cluster) book() map[backend.ServerID]string {
 }
 
 func (c *cluster) start(s *server, ln net.Listener) {
-	o := Options{Self: s.id, Cluster: "test", Listener: ln}
+	o := Options{Self: s.id, Cluster: "test", Listener: ln, Dial: virtual.Dial}
 	if c.dial != nil {
 		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
 			for _, to := range c.servers {
@@ -244,7 +245,7 @@ func (c *cluster) stop(s *server) {
 
 // restart brings a stopped server back, with its logs.
 func (c *cluster) restart(s *server) {
-	ln, err := net.Listen("tcp", s.address)
+	ln, err := virtual.Listen(s.address)
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -3,6 +3,7 @@ package raftnet
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -15,6 +16,8 @@ type following struct {
 	leader      backend.ServerID
 	incarnation uint64
 	term        uint64
+	// heard is when the last ping or request of that leader arrived.
+	heard instant
 	// promise is the newest one.
 	promise promise
 	// lastHeartbeat is when raft last got a heartbeat. heartbeatPending: raft is about to get one,
@@ -119,7 +122,6 @@ func (g *Group) pinged(l *link, seq uint64, e pingEntry) pingEntry {
 		f.promise.until = 0
 		g.changedLocked()
 	}
-	relay := false
 	wants := e.code == flagPromise
 	switch {
 	case e.term < g.term:
@@ -133,9 +135,9 @@ func (g *Group) pinged(l *link, seq uint64, e pingEntry) pingEntry {
 			// was elected.
 			f.promise = promise{max(f.promise.until, now.add(g.net.opts.Promise)), l.peer, l.incarnation, seq}
 		}
-		relay = !f.heartbeatPending && now-f.lastHeartbeat >= instant(heartbeatEvery)
-		if relay {
-			f.heartbeatPending, f.lastHeartbeat = true, now
+		f.heard = now
+		if now-f.lastHeartbeat >= instant(heartbeatEvery) && !g.leading.on {
+			g.queueHeartbeatLocked(nil, l.peer, e.term)
 		}
 	default:
 		g.askRaftLocked(l, seq, e)
@@ -145,9 +147,6 @@ func (g *Group) pinged(l *link, seq uint64, e pingEntry) pingEntry {
 	if freed {
 		g.deliverHeldVotes()
 	}
-	if relay {
-		g.net.queueHeartbeat(g)
-	}
 	return e
 }
 
@@ -155,15 +154,21 @@ func (g *Group) pinged(l *link, seq uint64, e pingEntry) pingEntry {
 // to the disk, so this is queued like any other request. The ping is answered when raft has
 // answered.
 func (g *Group) askRaftLocked(l *link, seq uint64, e pingEntry) {
+	g.follows.pendingPing = pendingPing{l, seq, e}
+	g.queueHeartbeatLocked(l, l.peer, e.term)
+}
+
+// queueHeartbeatLocked gives raft a heartbeat, unless one is waiting. from is the link of a leader that raft has
+// not accepted yet, or nil.
+func (g *Group) queueHeartbeatLocked(from *link, leader backend.ServerID, term uint64) {
 	f := &g.follows
-	f.pendingPing = pendingPing{l, seq, e}
 	if f.heartbeatPending {
 		return
 	}
-	in := g.net.newInbound(g, l, typeHeartbeat, 0)
-	in.term = e.term
-	in.rpc.Command = heartbeatFrom(l.peer, e.term)
-	f.heartbeatPending = g.inbox.put(in) == nil
+	in := g.net.newInbound(g, from, typeHeartbeat, 0)
+	in.term = term
+	in.rpc.Command = heartbeatFrom(leader, term)
+	f.heartbeatPending, f.lastHeartbeat = g.inbox.put(in) == nil, g.net.now()
 }
 
 // heartbeatFrom makes a heartbeat for the local raft.
@@ -184,14 +189,15 @@ func (g *Group) acceptedLocked(l *link, term uint64) {
 		return
 	}
 	f.leader, f.incarnation, f.term = l.peer, l.incarnation, term
-	f.lastHeartbeat = g.net.now()
+	f.heard = g.net.now()
+	f.lastHeartbeat = f.heard
 	g.stopCampaignLocked()
 	if p := g.net.peer(l.peer); p != nil && p.isDead(l.incarnation) {
 		g.leaderLostLocked() // raft was slow to answer
 	}
 }
 
-// heartbeatAnswered handles raft's answer to the heartbeat of askRaftLocked, and answers the ping.
+// heartbeatAnswered handles raft's answer to a heartbeat, and answers the ping that waits for it.
 func (g *Group) heartbeatAnswered(in *inbound, resp *raft.AppendEntriesResponse) {
 	g.mu.Lock()
 	f := &g.follows
@@ -199,7 +205,7 @@ func (g *Group) heartbeatAnswered(in *inbound, resp *raft.AppendEntriesResponse)
 	asked := f.pendingPing
 	f.pendingPing = pendingPing{}
 	if resp != nil {
-		if resp.Term <= in.term {
+		if resp.Term <= in.term && in.link != nil {
 			g.acceptedLocked(in.link, in.term)
 		} else {
 			g.observeLocked(resp.Term)
@@ -217,54 +223,13 @@ func (g *Group) heartbeatAnswered(in *inbound, resp *raft.AppendEntriesResponse)
 	asked.link.send(head{kind: typePong, id: asked.seq}, b)
 }
 
-// heartbeatQueue bounds the groups whose raft is to get a heartbeat. If it is full, a later ping
-// tries again.
-const heartbeatQueue = 4096
-
-func (n *Net) queueHeartbeat(g *Group) {
-	select {
-	case n.heartbeats <- g:
-	default:
-		g.mu.Lock()
-		g.follows.heartbeatPending = false
-		g.mu.Unlock()
-	}
-}
-
-// relayHeartbeats gives rafts the heartbeats of their leaders. It calls raft's heartbeat handler,
-// because raft's main goroutine may wait for the disk. The handler may write the term to the disk
-// too, so this has a goroutine of its own.
-func (n *Net) relayHeartbeats() {
-	for {
-		select {
-		case <-n.ctx.Done():
-			return
-		case g := <-n.heartbeats:
-			g.relayHeartbeat()
-		}
-	}
-}
-
-func (g *Group) relayHeartbeat() {
-	g.mu.Lock()
-	f := &g.follows
-	leader, term := f.leader, f.term
-	current := term == g.term && !g.leading.on && !g.isClosed
-	g.mu.Unlock()
-	var answer *raft.AppendEntriesResponse
-	if fn := g.heartbeat.Load(); current && fn != nil {
-		resp := make(chan raft.RPCResponse, 1)
-		(*fn)(raft.RPC{Command: heartbeatFrom(leader, term), RespChan: resp})
-		select {
-		case r := <-resp:
-			answer, _ = r.Response.(*raft.AppendEntriesResponse)
-		default: // raft does not answer while it shuts down
-		}
-	}
+// LeaderHeard returns when the leader that raft follows was last heard of, also while raft is too busy to
+// take heartbeats. It is zero if raft has followed no leader yet.
+func (g *Group) LeaderHeard() time.Time {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	f.heartbeatPending = false
-	if answer != nil {
-		g.observeLocked(answer.Term)
+	if g.follows.heard == 0 {
+		return time.Time{}
 	}
+	return g.net.time(g.follows.heard)
 }

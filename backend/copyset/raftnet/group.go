@@ -34,8 +34,9 @@ type Group struct {
 	closed    chan struct{}
 	closeOnce sync.Once
 	done      chan struct{}
-	heartbeat atomic.Pointer[func(raft.RPC)]
 	onClaim   atomic.Pointer[func(backend.ServerID)]
+	// onInstalled: see OnInstalled.
+	onInstalled atomic.Pointer[func(resume func())]
 	// lease is when the lease ends, 0 for none.
 	lease atomic.Int64
 	inbox inbox
@@ -214,5 +215,11 @@ func (g *Group) EncodePeer(_ raft.ServerID, addr raft.ServerAddress) []byte {
 // DecodePeer implements raft.Transport.
 func (g *Group) DecodePeer(b []byte) raft.ServerAddress { return raft.ServerAddress(b) }
 
-// SetHeartbeatHandler implements raft.Transport.
-func (g *Group) SetHeartbeatHandler(fn func(raft.RPC)) { g.heartbeat.Store(&fn) }
+// SetHeartbeatHandler implements raft.Transport. The handler is not used, which the interface allows: it runs
+// beside raft's main goroutine without a lock, and can store an older term over a newer one. Heartbeats go
+// through Consumer like all other requests.
+func (g *Group) SetHeartbeatHandler(func(raft.RPC)) {}
+
+// OnInstalled sets the function that is called when raft has installed a raft snapshot. Raft gets no further
+// request until resume is called. fn must not block.
+func (g *Group) OnInstalled(fn func(resume func())) { g.onInstalled.Store(&fn) }

@@ -22,6 +22,9 @@ type inbox struct {
 	// mu keeps both channels in the same order. closed: nobody answers requests any more.
 	mu     sync.Mutex
 	closed bool
+	// installing: raft has an InstallSnapshot. Later requests wait in deferred until resume is called.
+	installing bool
+	deferred   []*inbound
 
 	// answersMu guards answers: those that wait for the disk, in order.
 	answersMu sync.Mutex
@@ -90,13 +93,43 @@ func (b *inbox) put(in *inbound) error {
 	if b.closed {
 		return errGroupClosed
 	}
-	if len(b.pending) == cap(b.pending) || len(b.toRaft) == cap(b.toRaft) || in.size > 0 && b.bytes.Load()+in.size > inboxBytes {
+	if len(b.pending) == cap(b.pending) || len(b.toRaft)+len(b.deferred) == cap(b.toRaft) || in.size > 0 && b.bytes.Load()+in.size > inboxBytes {
 		return errInboxFull
 	}
 	b.bytes.Add(in.size)
 	b.pending <- in
-	b.toRaft <- in.rpc
+	b.passLocked(in)
 	return nil
+}
+
+func (b *inbox) passLocked(in *inbound) {
+	if b.installing {
+		b.deferred = append(b.deferred, in)
+		return
+	}
+	b.installing = in.kind == typeSnapshot
+	b.toRaft <- in.rpc
+}
+
+// resume gives raft the requests that arrived behind an InstallSnapshot.
+func (b *inbox) resume() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	waiting := b.deferred
+	b.installing, b.deferred = false, nil
+	for _, in := range waiting {
+		b.passLocked(in)
+	}
+}
+
+// installEnded handles raft's answer to an InstallSnapshot.
+func (g *Group) installEnded(r raft.RPCResponse) {
+	answer, _ := r.Response.(*raft.InstallSnapshotResponse)
+	if fn := g.onInstalled.Load(); fn != nil && answer != nil && answer.Success {
+		(*fn)(g.inbox.resume)
+		return
+	}
+	g.inbox.resume()
 }
 
 // request gives the request of a peer to its group.
@@ -109,6 +142,8 @@ func (in *inboundLink) request(h head, body []byte) error {
 		var a *raft.AppendEntriesRequest
 		if a, err = decodeAppend(body); err == nil {
 			a.RPCHeader = in.peer.header
+			// Raft would commit up to the end of its own log, which this request may not have compared.
+			a.LeaderCommitIndex = min(a.LeaderCommitIndex, a.PrevLogEntry+uint64(len(a.Entries)))
 			r.term, r.size, r.rpc.Command = a.Term, int64(len(body)), a
 		}
 	case typeSnapshot:
@@ -232,6 +267,9 @@ func (g *Group) orphan(in *inbound) {
 
 // sendAnswer sends one answer of raft.
 func (g *Group) sendAnswer(in *inbound, r raft.RPCResponse) {
+	if in.kind == typeSnapshot {
+		defer g.installEnded(r)
+	}
 	if r.Error != nil && in.kind != typeHeartbeat {
 		if in.kind == typeVote {
 			g.voteAnswered(in, false)

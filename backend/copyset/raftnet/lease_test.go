@@ -108,7 +108,6 @@ func (v *village) open(h *home) {
 	n.SetAddresses(book)
 	g := n.Group(1, nil)
 	g.Configure(v.voters)
-	g.SetHeartbeatHandler(func(r raft.RPC) { h.answer(r) })
 	h.mu.Lock()
 	h.net, h.group = n, g
 	h.mu.Unlock()

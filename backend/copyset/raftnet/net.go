@@ -31,11 +31,10 @@ type Net struct {
 	stats       stats
 	activity    activity
 
-	ctx        context.Context
-	cancel     context.CancelFunc
-	wg         sync.WaitGroup
-	clock      scheduler
-	heartbeats chan *Group
+	ctx    context.Context
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+	clock  scheduler
 	// inbounds is a pool of *inbound.
 	inbounds sync.Pool
 
@@ -58,7 +57,6 @@ func Start(o Options) (*Net, error) {
 		opts: o, incarnation: newIncarnation(), cluster: clusterHash(o.Cluster),
 		// One second ago, so that an instant shortly before now is still positive.
 		base:       time.Now().Add(-time.Second),
-		heartbeats: make(chan *Group, heartbeatQueue),
 		handshakes: map[net.Conn]struct{}{},
 	}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
@@ -66,7 +64,6 @@ func Start(o Options) (*Net, error) {
 	n.peers.Store(&map[backend.ServerID]*peer{})
 	n.clock.init()
 	n.wg.Go(n.accept)
-	n.wg.Go(n.relayHeartbeats)
 	if o.Rest > 0 {
 		n.wg.Go(n.tendPauses)
 	}

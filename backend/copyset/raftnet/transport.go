@@ -22,7 +22,24 @@ func (g *Group) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *raft
 	}
 	c := &call{append: resp}
 	commit := g.durableCommit(args.LeaderCommitIndex)
-	return g.roundTrip(l, typeAppend, c, appendTimeout, func(m *message) { putAppend(m, args, commit) })
+	err = g.roundTrip(l, typeAppend, c, appendTimeout, func(m *message) { putAppend(m, args, commit) })
+	if err == nil && resp.Term > args.Term {
+		g.adoptTerm(resp.Term)
+	}
+	return err
+}
+
+// adoptTerm makes raft go to a term that a follower has answered with. Raft only steps down for such an answer,
+// and learns terms from voters alone. So a learner in a much higher term would depose one leader after the
+// other. The message is a request for a vote with an empty log, which raft never grants.
+func (g *Group) adoptTerm(term uint64) {
+	in := g.net.newInbound(g, nil, typeVote, 0)
+	in.term = term
+	in.rpc.Command = &raft.RequestVoteRequest{RPCHeader: headerOf(g.net.opts.Self), Term: term, LeadershipTransfer: true}
+	g.mu.Lock()
+	g.votes.unanswered++
+	g.mu.Unlock()
+	g.deliver(in)
 }
 
 // durableCommit returns the commit index that followers may get. It is at most what is durable

@@ -26,11 +26,24 @@ func appendSize(logs []*raft.Log) int {
 	return n
 }
 
+// placeholderMark is in the extensions of a Placeholder. Real entries have no extensions.
+const placeholderMark = "placeholder"
+
+// Placeholder returns what stands for an entry of which only index and term are known. Raft may compare it,
+// but a Group refuses to send it: the follower would store it in place of the real entry.
+func Placeholder(index, term uint64) raft.Log {
+	return raft.Log{Index: index, Term: term, Type: raft.LogNoop, Extensions: []byte(placeholderMark)}
+}
+
 // fitAppend removes entries that would make the message too long. Raft looks at the request again
-// after the call, and sends the rest later.
+// after the call, and sends the rest later. A request with a Placeholder fails; on its next try, raft
+// finds the entries missing and sends its raft snapshot.
 func fitAppend(a *raft.AppendEntriesRequest) error {
 	size := appendHeadBytes
 	for i, l := range a.Entries {
+		if string(l.Extensions) == placeholderMark {
+			return fmt.Errorf("entry %d was compacted while it was read: %w", l.Index, raft.ErrLogNotFound)
+		}
 		size += appendEntryBytes + len(l.Data) + len(l.Extensions)
 		if i > 0 && (size > softAppendBody || i == maxLogEntries) {
 			a.Entries = a.Entries[:i]

@@ -37,7 +37,7 @@ func (m *Member) CopyTo(w io.Writer) error {
 
 // restoreTrouble says, in office, that what the metadata do not know is still there.
 func (m *Member) restoreTrouble() (what []backend.Trouble) {
-	if m.terms.office.Load() == nil {
+	if m.office.Load() == nil {
 		return nil
 	}
 	err := m.view(func(s *store.State) error {

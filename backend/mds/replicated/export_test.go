@@ -7,7 +7,7 @@ import (
 )
 
 // CutLog drops old entries now.
-func (m *Member) CutLog() error { return m.raft.Snapshot().Error() }
+func (m *Member) CutLog() error { return m.node.Snapshot() }
 
 // Pulls counts how often the file was pulled.
 func (m *Member) Pulls() int64 { return m.pulls.Load() }

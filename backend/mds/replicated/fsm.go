@@ -27,7 +27,6 @@ func (f fsm) Apply(log *raft.Log) any { return f.ApplyBatch([]*raft.Log{log})[0]
 // ApplyBatch implements raft.BatchingFSM. The entries that arrive together are one change of the
 // file.
 func (f fsm) ApplyBatch(logs []*raft.Log) []any {
-	f.starting.Wait()
 	responses := make([]any, len(logs))
 	if err := f.applyLogs(logs); err != nil {
 		err = fmt.Errorf("%w: %v", backend.ErrClosed, err)
@@ -52,11 +51,7 @@ func (f fsm) applyLogs(logs []*raft.Log) error {
 	}
 	var entries []store.LogEntry
 	for _, log := range logs {
-		switch log.Type {
-		case raft.LogConfiguration:
-			f.configure()
-			f.terms.Changed.Wake()
-		case raft.LogCommand:
+		if log.Type == raft.LogCommand {
 			entries = append(entries, store.LogEntry{Index: log.Index, Term: log.Term, Changes: log.Data})
 		}
 	}
@@ -79,7 +74,7 @@ func (f fsm) applyEntries(entries []store.LogEntry, last uint64) error {
 			return nil
 		case errors.Is(err, backend.ErrNoSpace):
 			f.trouble.Set("apply", "the disk is full: committed changes of the metadata wait for space")
-		case errors.Is(err, store.ErrDiverged) && len(votersOf(f.configuration())) > 1:
+		case errors.Is(err, store.ErrDiverged) && len(f.node.Voters()) > 1:
 			f.trouble.Set("apply", fmt.Sprintf("%v: copying them from another MDS", err))
 			if err := f.pull(f.life, last); err != nil && f.life.Err() == nil {
 				f.log.Warn("copying the metadata from another MDS", "err", err)
@@ -146,7 +141,6 @@ func (c cut) Release() {}
 
 // Restore implements raft.FSM.
 func (f fsm) Restore(from io.ReadCloser) error {
-	f.starting.Wait()
 	defer from.Close()
 	var b [8]byte
 	if _, err := io.ReadFull(from, b[:]); err != nil {

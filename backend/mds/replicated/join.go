@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
@@ -23,8 +23,6 @@ const (
 	joinEvery = 500 * time.Millisecond
 	// orphanAfter without a leader a member asks whether it was removed.
 	orphanAfter = 5 * time.Second
-	// memberTimeout bounds one change of the configuration.
-	memberTimeout = 10 * time.Second
 	// learnerLag is how many entries a learner may lack when it gets its vote.
 	learnerLag = 256
 	// learnerFresh is for how long a learner that has asked for a vote counts as being there.
@@ -74,7 +72,7 @@ func (m *Member) runJoin() {
 	led := time.Now()
 	said := ""
 	for {
-		if leader, _ := m.terms.Known(); leader != 0 {
+		if leader, _ := m.node.Leader(); leader != 0 {
 			led = time.Now()
 		}
 		if !m.settled() || time.Since(led) > orphanAfter {
@@ -100,13 +98,13 @@ func (m *Member) runJoin() {
 // settled says whether the group knows this member as a voter at its address.
 func (m *Member) settled() bool {
 	id := raftnet.PeerID(m.self.ID)
-	return slices.ContainsFunc(m.configuration().Servers, func(s raft.Server) bool {
+	return slices.ContainsFunc(m.node.Configuration().Servers, func(s raft.Server) bool {
 		return s.ID == id && s.Suffrage == raft.Voter && string(s.Address) == m.opts.Address
 	})
 }
 
 func (m *Member) askAgain() error {
-	if m.terms.office.Load() != nil { // the leader itself, at a new address
+	if m.office.Load() != nil { // the leader itself, at a new address
 		_, err := m.join(m.life, &pb.JoinRequest{Uuid: m.self.UUID, Address: m.opts.Address, Started: true, Applied: m.applied.Load()})
 		return err
 	}
@@ -151,7 +149,7 @@ func (l *learners) waits(id backend.ServerID) bool {
 
 // join takes a member in, on the leader. It may be repeated.
 func (m *Member) join(ctx context.Context, r *pb.JoinRequest) (*pb.JoinReply, error) {
-	t := m.terms.office.Load()
+	t := m.office.Load()
 	if t == nil {
 		return nil, backend.ErrClosed
 	}
@@ -167,7 +165,7 @@ func (m *Member) join(ctx context.Context, r *pb.JoinRequest) (*pb.JoinReply, er
 		}
 	}
 	reply := &pb.JoinReply{Id: uint32(one.ID), Cluster: m.self.Cluster}
-	for _, s := range m.configuration().Servers {
+	for _, s := range m.node.Configuration().Servers {
 		reply.Members = append(reply.Members, memberOf(s))
 	}
 	return reply, nil
@@ -217,11 +215,11 @@ func unspecified(address string) bool {
 // takeIn makes a member that has started a learner, and then a voter. Caller holds members.
 func (m *Member) takeIn(id backend.ServerID, r *pb.JoinRequest) error {
 	server := raft.Server{ID: raftnet.PeerID(id), Address: raft.ServerAddress(r.GetAddress())}
-	servers := m.configuration().Servers
+	servers := m.node.Configuration().Servers
 	i := slices.IndexFunc(servers, func(s raft.Server) bool { return s.ID == server.ID })
 	switch {
 	case i < 0:
-		err := m.changeMembers(func() raft.IndexFuture { return m.raft.AddNonvoter(server.ID, server.Address, 0, memberTimeout) })
+		err := membersError(m.node.AddLearner(m.life, id, server.Address))
 		if err != nil {
 			return err
 		}
@@ -229,9 +227,9 @@ func (m *Member) takeIn(id backend.ServerID, r *pb.JoinRequest) error {
 		if servers[i].Address == server.Address {
 			return nil
 		}
-		return m.changeMembers(func() raft.IndexFuture { return m.raft.AddVoter(server.ID, server.Address, 0, memberTimeout) })
+		return membersError(m.node.AddVoter(m.life, id, server.Address))
 	case servers[i].Address != server.Address:
-		return m.changeMembers(func() raft.IndexFuture { return m.raft.AddNonvoter(server.ID, server.Address, 0, memberTimeout) })
+		return membersError(m.node.AddLearner(m.life, id, server.Address))
 	}
 	if r.GetApplied()+learnerLag < m.applied.Load() {
 		return nil // it asks again
@@ -245,7 +243,7 @@ func (m *Member) takeIn(id backend.ServerID, r *pb.JoinRequest) error {
 func (m *Member) promote() error {
 	var ready []raft.Server
 	voters := 0
-	for _, s := range m.configuration().Servers {
+	for _, s := range m.node.Configuration().Servers {
 		if s.Suffrage == raft.Voter {
 			voters++
 		} else if m.learned.waits(raftnet.ParsePeer(s.ID)) && m.hasLog(s) {
@@ -262,7 +260,7 @@ func (m *Member) promote() error {
 		if !m.hasLog(s) { // it must know who has got a vote before it
 			return nil
 		}
-		if err := m.changeMembers(func() raft.IndexFuture { return m.raft.AddVoter(s.ID, s.Address, 0, memberTimeout) }); err != nil {
+		if err := membersError(m.node.AddVoter(m.life, raftnet.ParsePeer(s.ID), s.Address)); err != nil {
 			return err
 		}
 		m.log.Info("an MDS has its vote", "mds", s.ID, "address", s.Address)
@@ -273,7 +271,7 @@ func (m *Member) promote() error {
 // hasLog says whether a learner answers, and knows the newest configuration: its vote would count from now
 // on, and might be the one that the others need.
 func (m *Member) hasLog(learner raft.Server) bool {
-	newest := m.raft.GetConfiguration().Index()
+	newest := m.node.Configuration().Servers
 	ctx, cancel := context.WithTimeout(m.life, joinEvery)
 	defer cancel()
 	for {
@@ -281,7 +279,7 @@ func (m *Member) hasLog(learner raft.Server) bool {
 		if err != nil || backend.ServerID(who.GetSelf()) != raftnet.ParsePeer(learner.ID) {
 			return false
 		}
-		if who.GetConfiguration() >= newest {
+		if slices.EqualFunc(who.GetMembers(), newest, func(has *pb.Member, s raft.Server) bool { return proto.Equal(has, memberOf(s)) }) {
 			return true
 		}
 		select {
@@ -292,11 +290,9 @@ func (m *Member) hasLog(learner raft.Server) bool {
 	}
 }
 
-// changeMembers makes one change of the configuration. The links must know of it before the next:
-// majorities of neighbouring configurations meet, of others they may not.
-func (m *Member) changeMembers(change func() raft.IndexFuture) error {
-	defer m.configure()
-	if err := raftgroup.Await(m.life, change()); err != nil {
+// membersError makes a client repeat a change of the members that has failed, with the next leader.
+func membersError(err error) error {
+	if err != nil {
 		return fmt.Errorf("%w: change the members: %w", backend.ErrClosed, err)
 	}
 	return nil

@@ -10,11 +10,11 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -41,8 +41,13 @@ type Member struct {
 	snaps   snapshots
 	net     *raftnet.Net
 	links   *raftnet.Group
-	raft    *raft.Raft
-	terms   terms
+	node    *raftnode.Node
+	// office is the term that is being served, nil for none. changed wakes when it or the leader changes, and
+	// when this member fails.
+	office  atomic.Pointer[term]
+	changed raftgroup.Broadcast
+	// proposing has a token while an entry is in flight, and during a transfer.
+	proposing chan struct{}
 
 	// stateMu is held by those who use state, and by whoever replaces it.
 	stateMu sync.RWMutex
@@ -64,12 +69,6 @@ type Member struct {
 	members sync.Mutex
 	learned learners
 
-	// starting holds the state machine back until raft is set: a leader may send entries before NewRaft returns.
-	starting sync.WaitGroup
-
-	// unlinked is set when nothing that raft says can reach anybody.
-	unlinked atomic.Bool
-
 	failOnce sync.Once
 	failed   atomic.Pointer[error]
 	// life ends with the member; tasks are its goroutines.
@@ -90,10 +89,9 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 	if o, err = o.withDefaults(); err != nil {
 		return nil, err
 	}
-	m := &Member{opts: o, log: o.Logger, dir: dir}
+	m := &Member{opts: o, log: o.Logger, dir: dir, proposing: make(chan struct{}, 1)}
 	m.trouble = backend.Troubles{Log: m.log, Changed: func() {}}
 	m.life, m.stop = context.WithCancel(context.Background())
-	m.terms.init()
 	defer func() {
 		if err != nil {
 			m.stop()
@@ -117,7 +115,6 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 		return nil, fmt.Errorf("start the raft group of the metadata: %w", err)
 	}
 	m.startMetrics()
-	m.tasks.Go(m.runTerms)
 	m.tasks.Go(m.runWatch)
 	m.tasks.Go(m.runSpace)
 	m.tasks.Go(m.runJoin)
@@ -148,7 +145,7 @@ func (m *Member) fail(err error) {
 		err = advise(err)
 		m.failed.Store(&err)
 		m.trouble.Set("fatal", err.Error())
-		m.terms.Changed.Wake()
+		m.changed.Wake()
 		m.opts.Failed(err)
 	})
 }
@@ -174,25 +171,13 @@ func (m *Member) view(fn func(*store.State) error) error {
 func (m *Member) Close() error {
 	m.once.Do(func() {
 		m.stop()
-		// raft waits for its replication, which may wait in the links for a member that is gone.
-		stopped := m.raft.Shutdown()
-		m.ended = m.links.Close()
-		m.unlinked.Store(true)
 		m.raftLog.Leave() // or raft waits until a full disk has space again
-		m.ended = errors.Join(m.ended, stopped.Error())
+		m.ended = m.node.Close()
 		m.tasks.Wait()
 		m.stopMetrics()
 		m.ended = errors.Join(m.ended, m.release())
 	})
 	return m.ended
-}
-
-// unlessUnlinked keeps the errors of a closing log from raft, which would panic.
-func (m *Member) unlessUnlinked(err error) error {
-	if m.unlinked.Load() {
-		return nil
-	}
-	return err
 }
 
 // release gives back what Open took.

@@ -25,15 +25,15 @@ func (c collector) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (c collector) Collect(ch chan<- prometheus.Metric) {
 	leads := 0.
-	if c.terms.office.Load() != nil {
+	if c.office.Load() != nil {
 		leads = 1
 	}
-	_, term := c.terms.Known()
+	_, term := c.node.Leader()
 	gauge := func(d *prometheus.Desc, v float64) { ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v) }
 	gauge(leadsDesc, leads)
 	gauge(termDesc, float64(term))
 	gauge(appliedDesc, float64(c.applied.Load()))
-	gauge(membersDesc, float64(len(votersOf(c.configuration()))))
+	gauge(membersDesc, float64(len(c.node.Voters())))
 }
 
 func (m *Member) collectors() []prometheus.Collector {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
+	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -27,7 +28,7 @@ func (m *Member) checkPast(log raftgroup.Log) error {
 		return fmt.Errorf("%w: %s was lost, or is older than its log. %s", backend.ErrInvalid, FileName, toReplace)
 	}
 	_, none := raft.NewInmemTransport("")
-	conf, err := raft.GetConfiguration(m.raftConfig(), fsm{m}, log, &raftgroup.Ballots{StableLog: m.entries}, &m.snaps, none)
+	conf, err := raft.GetConfiguration(raftnode.Config(m.self.ID, m.opts.Heartbeat, memberLogger(m.log)), fsm{m}, log, &raftgroup.Ballots{StableLog: m.entries}, &m.snaps, none)
 	if err != nil {
 		return err
 	}
@@ -92,7 +93,7 @@ func (m *Member) progress() (p backend.Progress, err error) {
 func (m *Member) lacks(ctx context.Context, seen backend.Progress) (lacks bool, err error) {
 	err = m.view(func(s *store.State) error {
 		return s.View(ctx, func(tx store.Txn) (err error) {
-			if lacks, err = store.Lacks(tx, m.raft.CommitIndex(), seen); err == nil && !lacks {
+			if lacks, err = store.Lacks(tx, m.node.CommitIndex(), seen); err == nil && !lacks {
 				lacks, err = store.Dropped(tx, seen)
 			}
 			return err

@@ -50,7 +50,10 @@ func (m *Member) askWho(ctx context.Context, address string, r *pb.WhoRequest) (
 // leader is asked first.
 func (m *Member) pull(ctx context.Context, index uint64) error {
 	book := m.book()
-	leader, _ := m.terms.Known()
+	var leader backend.ServerID
+	if m.node != nil { // a new member pulls before it starts raft
+		leader, _ = m.node.Leader()
+	}
 	sources := slices.Sorted(maps.Keys(book))
 	slices.SortStableFunc(sources, func(a, b backend.ServerID) int {
 		switch {

@@ -1,41 +1,17 @@
 package replicated
 
 import (
-	"math"
-	"time"
-
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 )
 
 // trailingLogs is how many entries are left when the log is cut, for followers that are a little
 // behind.
 const trailingLogs = 128
-
-func (m *Member) raftConfig() *raft.Config {
-	return &raft.Config{
-		ProtocolVersion:    raft.ProtocolVersionMax,
-		LocalID:            raftnet.PeerID(m.self.ID),
-		HeartbeatTimeout:   m.opts.Heartbeat,
-		ElectionTimeout:    m.opts.Heartbeat,
-		LeaderLeaseTimeout: m.opts.Heartbeat,
-		CommitTimeout:      200 * time.Millisecond,
-		MaxAppendEntries:   64,
-		BatchApplyCh:       true,
-		ShutdownOnRemove:   false,
-		TrailingLogs:       trailingLogs,
-		// runWatch has the log cut.
-		SnapshotInterval:         24 * time.Hour,
-		SnapshotThreshold:        math.MaxUint64,
-		NoSnapshotRestoreOnStart: true,
-		NoLegacyTelemetry:        true,
-		NotifyCh:                 m.terms.notify,
-		Logger:                   raftgroup.NewLogger(memberLogger(m.log)),
-	}
-}
 
 func (m *Member) startRaft() error {
 	if err := m.snaps.open(m.entries); err != nil {
@@ -61,50 +37,32 @@ func (m *Member) startRaft() error {
 	m.net = n
 	m.net.SetAddresses(m.self.Peers)
 	m.links = m.net.Group(groupID, m.entries)
-	m.starting.Add(1)
-	m.raft, err = raft.NewRaft(m.raftConfig(), fsm{m}, log, &raftgroup.Ballots{StableLog: m.entries, Hold: m.unlessUnlinked}, &m.snaps, m.links)
-	m.starting.Done()
-	if err != nil {
+	m.node = raftnode.New(raftnode.Options{
+		Group: groupID, Self: m.self.ID, Heartbeat: m.opts.Heartbeat, Trailing: trailingLogs,
+		Machine: fsm{m}, Log: m.entries, Snapshots: &m.snaps, Links: m.links,
+		Role: &role{Member: m}, Configured: m.configured, Failed: m.logFailed, Logger: memberLogger(m.log),
+	})
+	if err := m.node.Start(); err != nil {
 		return err
 	}
-	m.raft.RegisterObserver(raft.NewObserver(nil, false, m.terms.observe))
-	m.links.OnElectionTimeout(m.setElectionTimeout)
-	m.terms.CatchUp(m.raft)
-	m.configure()
-	if voters := votersOf(m.configuration()); len(voters) == 1 && voters[0] == m.self.ID {
+	if m.node.Alone() {
 		m.links.Stand()
 	}
 	return nil
 }
 
-// setElectionTimeout sets how long an election waits for votes at least.
-func (m *Member) setElectionTimeout(d time.Duration) {
-	conf := m.raft.ReloadableConfig()
-	conf.ElectionTimeout = max(m.opts.Heartbeat, d)
-	if err := m.raft.ReloadConfig(conf); err != nil {
-		m.log.Error("cannot change raft's election timeout", "to", d, "err", err)
+// logFailed ignores the errors of a log that Close has left.
+func (m *Member) logFailed(err error) {
+	if m.life.Err() == nil {
+		m.fail(err)
 	}
 }
 
-// configuration is the newest one in the log, committed or not.
-func (m *Member) configuration() raft.Configuration { return m.raft.GetConfiguration().Configuration() }
-
-// configure tells the links who votes, and where the members are.
-func (m *Member) configure() {
-	conf := m.configuration()
-	m.links.Configure(votersOf(conf))
+// configured tells the links where the members are.
+func (m *Member) configured(conf raft.Configuration) {
 	if len(conf.Servers) > 0 {
 		m.net.SetAddresses(addressesOf(conf))
 	}
-}
-
-func votersOf(c raft.Configuration) (voters []backend.ServerID) {
-	for _, s := range c.Servers {
-		if s.Suffrage == raft.Voter {
-			voters = append(voters, raftnet.ParsePeer(s.ID))
-		}
-	}
-	return voters
 }
 
 // addressesOf is where clients and the others reach each member.
@@ -118,8 +76,8 @@ func addressesOf(c raft.Configuration) map[backend.ServerID]string {
 
 // book is addressesOf the newest configuration, or what is known before there is one.
 func (m *Member) book() map[backend.ServerID]string {
-	if m.raft != nil {
-		if conf := m.configuration(); len(conf.Servers) > 0 {
+	if m.node != nil {
+		if conf := m.node.Configuration(); len(conf.Servers) > 0 {
 			return addressesOf(conf)
 		}
 	}

@@ -2,15 +2,15 @@ package replicated
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -31,13 +31,12 @@ func memberOf(s raft.Server) *pb.Member {
 // Who implements pb.MembersServer. It does not wait for anything.
 func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, error) {
 	s.giveWay(r)
-	leader, term := s.terms.Known()
-	newest := s.raft.GetConfiguration()
+	leader, term := s.node.Leader()
 	list := &pb.MemberList{
-		Configuration: newest.Index(), Unused: s.unused(),
-		Self: uint32(s.self.ID), Cluster: s.self.Cluster, Applied: s.applied.Load(), Term: term,
+		Unused: s.unused(),
+		Self:   uint32(s.self.ID), Cluster: s.self.Cluster, Applied: s.applied.Load(), Term: term,
 	}
-	for _, one := range newest.Configuration().Servers {
+	for _, one := range s.node.Configuration().Servers {
 		list.Members = append(list.Members, memberOf(one))
 		if raftnet.ParsePeer(one.ID) == leader && !s.net.Lost(leader) {
 			list.Leader, list.LeaderAddress = uint32(leader), string(one.Address)
@@ -45,7 +44,7 @@ func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, er
 	}
 	s.addTroubles(list)
 	var err error
-	if seen := r.GetMetadata(); seen != nil && s.terms.office.Load() != nil {
+	if seen := r.GetMetadata(); seen != nil && s.office.Load() != nil {
 		list.Older, err = s.lacks(ctx, seen.ToBackend())
 	}
 	return list, err
@@ -71,7 +70,7 @@ func (s *service) HandOver(ctx context.Context, r *pb.HandOverRequest) (*pb.Hand
 // HandOver has another voter lead, 0 for whichever is most up to date, and returns when that one
 // leads. backend.ErrInvalid; backend.ErrBusy where there is no other, or none that is ready.
 func (m *Member) HandOver(ctx context.Context, to backend.ServerID) (backend.ServerID, error) {
-	voters := votersOf(m.configuration())
+	voters := m.node.Voters()
 	switch {
 	case to == m.self.ID:
 		return to, nil
@@ -80,41 +79,20 @@ func (m *Member) HandOver(ctx context.Context, to backend.ServerID) (backend.Ser
 	case len(voters) < 2:
 		return 0, fmt.Errorf("%w: there is no other MDS that could lead", backend.ErrBusy)
 	}
-	_, term := m.terms.Known()
-	if err := m.transfer(to); err != nil {
-		return 0, fmt.Errorf("%w: the other MDS has not taken over; `curve-nbd mds list` shows which ones run: %w", backend.ErrBusy, err)
+	leader, err := m.transfer(ctx, to, m.takeProposing)
+	if err != nil {
+		return 0, fmt.Errorf("%w: the other MDS has not taken over; `curve-nbd mds list` shows which ones run: %v", backend.ErrBusy, err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*m.opts.Heartbeat)
-	defer cancel()
-	for {
-		changed := m.terms.Changed.Wait()
-		if leader, now := m.terms.Known(); leader != 0 && now > term {
-			return leader, nil
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return 0, fmt.Errorf("%w: nobody has taken over yet: %w", backend.ErrBusy, ctx.Err())
-		}
-	}
+	return leader, nil
 }
 
-// transfer has raft hand over. That gives up the lease first: a member that goes on leading takes it again.
-func (m *Member) transfer(to backend.ServerID) error {
-	var over raft.Future
-	if to == 0 {
-		over = m.raft.LeadershipTransfer()
-	} else {
-		over = m.raft.LeadershipTransferToServer(raftnet.PeerID(to), raft.ServerAddress(m.book()[to]))
-	}
-	err := raftgroup.Await(m.life, over)
-	if err != nil && !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
-		select {
-		case m.terms.stays <- struct{}{}:
-		default:
-		}
-	}
-	return err
+// transferTimeout is more than all steps of a transfer may take, with the election after it.
+const transferTimeout = 4 * time.Second
+
+func (m *Member) transfer(ctx context.Context, to backend.ServerID, drain raftnode.Drain) (backend.ServerID, error) {
+	ctx, cancel := context.WithTimeout(ctx, transferTimeout+2*m.opts.Heartbeat)
+	defer cancel()
+	return m.node.Transfer(ctx, to, drain)
 }
 
 func names(ids []backend.ServerID) string {
@@ -134,12 +112,12 @@ func (s *service) RemoveMember(ctx context.Context, r *pb.RemoveMemberRequest) (
 	if err := s.Await(ctx); err != nil {
 		return nil, err
 	}
-	t := s.terms.office.Load()
+	t := s.office.Load()
 	if t == nil {
 		return nil, backend.ErrClosed
 	}
 	id := backend.ServerID(r.GetId())
-	conf := s.configuration()
+	conf := s.node.Configuration()
 	if err := s.checkRemoval(ctx, conf, id); err != nil {
 		return nil, err
 	}
@@ -156,15 +134,14 @@ func (s *service) RemoveMember(ctx context.Context, r *pb.RemoveMemberRequest) (
 		return nil, err
 	}
 	s.log.Info("an MDS is removed", "mds", id)
-	return &pb.RemoveMemberReply{}, s.changeMembers(func() raft.IndexFuture {
-		return s.raft.RemoveServer(raftnet.PeerID(id), 0, memberTimeout)
-	})
+	return &pb.RemoveMemberReply{}, membersError(s.node.Remove(t.life, id))
 }
 
 // checkRemoval refuses to remove what is not there, the last one, and one without which the others
 // that answer are no majority.
 func (s *service) checkRemoval(ctx context.Context, conf raft.Configuration, id backend.ServerID) error {
-	book, voters := addressesOf(conf), votersOf(conf)
+	book := addressesOf(conf)
+	voters, _ := raftnode.MembersOf(conf)
 	if _, ok := book[id]; !ok {
 		all := make([]backend.ServerID, 0, len(book))
 		for _, one := range conf.Servers {

@@ -40,7 +40,7 @@ func (o *onsets) of(id backend.ServerID) time.Time {
 
 // noteOnsets looks which members are lost, and which have no vote.
 func (m *Member) noteOnsets(now time.Time) {
-	for _, s := range m.configuration().Servers {
+	for _, s := range m.node.Configuration().Servers {
 		id := raftnet.ParsePeer(s.ID)
 		m.lostSince.note(id, m.net.Lost(id), now)
 		m.joiningSince.note(id, s.Suffrage != raft.Voter, now)

@@ -37,7 +37,7 @@ func (m *Member) runMissing() {
 		case <-m.life.Done():
 			return
 		}
-		book := addressesOf(m.configuration())
+		book := addressesOf(m.node.Configuration())
 		for id, address := range book {
 			if id == m.self.ID || m.net.Linked(id) {
 				continue
@@ -50,7 +50,7 @@ func (m *Member) runMissing() {
 				replaced = m.checkReplaced(book, address, who)
 			}
 			strangers.note(id, replaced != nil, time.Now())
-			if leader, _ := m.terms.Known(); replaced != nil && (leader == 0 || time.Since(strangers.of(id)) >= strangerFor) {
+			if leader, _ := m.node.Leader(); replaced != nil && (leader == 0 || time.Since(strangers.of(id)) >= strangerFor) {
 				m.fail(replaced)
 				return
 			}

@@ -1,15 +1,14 @@
 package replicated
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
+	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -34,9 +33,9 @@ var (
 	_ store.Leased = (*term)(nil)
 )
 
-func newTerm(m *Member, number uint64) *term {
-	t := &term{m: m, number: number}
-	t.life, t.cancel = context.WithCancel(m.life)
+func newTerm(m *Member, l *raftnode.Leadership) *term {
+	t := &term{m: m, number: l.Term}
+	t.life, t.cancel = context.WithCancel(l.Ctx)
 	t.queue = store.NewQueue(t.commit)
 	return t
 }
@@ -101,7 +100,7 @@ const aloneLease = 10 * time.Second
 // Lease implements store.Leased.
 func (t *term) Lease() (number uint64, left time.Duration) {
 	left = time.Until(t.m.links.LeaseUntil())
-	if len(votersOf(t.m.configuration())) == 1 {
+	if len(t.m.node.Voters()) == 1 {
 		left = aloneLease
 	}
 	if t.life.Err() != nil {
@@ -153,17 +152,27 @@ func (t *term) commit(group []*store.Pending) error {
 }
 
 func (t *term) propose(changes store.Changes) error {
-	if t.life.Err() != nil {
-		return t.over(t.life.Err())
-	}
-	entry := t.m.raft.ApplyLog(raft.Log{Data: changes}, 0)
-	if err := raftgroup.Await(t.m.life, entry); err != nil {
+	release, err := t.m.takeProposing(t.life)
+	defer release()
+	if err = cmp.Or(err, t.life.Err()); err != nil {
 		return t.over(err)
 	}
-	if err, _ := entry.Response().(error); err != nil {
-		return err
+	outcome, err := t.m.node.Commit(changes)
+	if err != nil {
+		return t.over(err)
 	}
-	return nil
+	return outcome
+}
+
+// takeProposing waits until no entry is in flight, and keeps others from proposing until release is called. It is
+// also the raftnode.Drain of a transfer.
+func (m *Member) takeProposing(ctx context.Context) (release func(), err error) {
+	select {
+	case m.proposing <- struct{}{}:
+		return func() { <-m.proposing }, nil
+	case <-ctx.Done():
+		return func() {}, ctx.Err()
+	}
 }
 
 // Close implements store.Store.

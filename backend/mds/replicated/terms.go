@@ -3,98 +3,33 @@ package replicated
 import (
 	"context"
 	"fmt"
-	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
+	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 )
 
-// A term of office:
-//
-//	elected ── links.Lead, a barrier ──► barrier applied: Begin ──► in office ──► deposed: end
-//
-// raft's NotifyCh never skips a change, so that every term that was begun is ended.
-type terms struct {
-	// Changed also wakes at changes of office, and when this member fails.
-	raftgroup.Leader
-	notify chan bool
-	// ready has terms whose barrier was applied.
-	ready chan *term
-	// stays says that a transfer has failed.
-	stays chan struct{}
-	// newest is the last term that was begun: raft ends it at once, and runTerms cleans up.
-	newest atomic.Pointer[term]
-	// office is the term that is being served, nil for none.
-	office atomic.Pointer[term]
+// role is the Member as the leader of its raft node. Its methods run on one goroutine.
+type role struct {
+	*Member
+	// current is the term of the present leadership.
+	current *term
 }
 
-// notifyDepth is more changes of leadership than there can be while a term begins or ends.
-const notifyDepth = 64
-
-func (t *terms) init() {
-	t.notify = make(chan bool, notifyDepth)
-	t.stays = make(chan struct{}, 1)
-	t.ready = make(chan *term, notifyDepth)
+// Elected implements raftnode.Role. It waits in the background until all that was acknowledged before is applied.
+func (r *role) Elected(l *raftnode.Leadership, applied func(error)) {
+	r.current = newTerm(r.Member, l)
+	r.tasks.Go(func() { applied(r.node.Barrier()) })
 }
 
-// observe is Observe, and ends the term at once when raft does.
-func (t *terms) observe(o *raft.Observation) bool {
-	if state, ok := o.Data.(raft.RaftState); ok && state != raft.Leader {
-		if last := t.newest.Load(); last != nil {
-			last.cancel()
-		}
-	}
-	return t.Observe(o)
-}
+// Serve implements raftnode.Role.
+func (r *role) Serve(*raftnode.Leadership) { r.begin(r.current) }
 
-// runTerms begins and ends terms of office.
-func (m *Member) runTerms() {
-	var current *term
-	end := func() {
-		if current != nil {
-			m.endTerm(current)
-			current = nil
-		}
-	}
-	defer end()
-	for {
-		select {
-		case leads := <-m.terms.notify:
-			end()
-			if leads {
-				current = m.elected()
-			}
-		case t := <-m.terms.ready:
-			if t == current {
-				m.begin(t)
-			}
-		case <-m.terms.stays:
-			if current != nil && current.life.Err() == nil {
-				m.links.Lead(current.number)
-			}
-		case <-m.life.Done():
-			return
-		}
-	}
-}
+// Deposed implements raftnode.Role.
+func (r *role) Deposed(*raftnode.Leadership) { r.endTerm(r.current) }
 
-// elected takes the lease, and waits in the background until all that was acknowledged before is
-// applied.
-func (m *Member) elected() *term {
-	t := newTerm(m, m.terms.Elected())
-	m.terms.newest.Store(t)
-	m.configure()
-	m.links.Lead(t.number)
-	m.tasks.Go(func() {
-		if err := raftgroup.Await(m.life, m.raft.Barrier(0)); err == nil {
-			m.terms.ready <- t // never more than notifyDepth: one per notice
-		}
-	})
-	return t
-}
+// LeaderChanged implements raftnode.Role.
+func (r *role) LeaderChanged() { r.changed.Wake() }
 
 func (m *Member) begin(t *term) {
 	begun := time.Now()
@@ -108,8 +43,8 @@ func (m *Member) begin(t *term) {
 		return
 	}
 	t.end = end
-	m.terms.office.Store(t)
-	m.terms.Changed.Wake()
+	m.office.Store(t)
+	m.changed.Wake()
 	m.log.Info("leads the MDS", "term", t.number, "loaded_in", time.Since(begun))
 }
 
@@ -122,8 +57,7 @@ func (m *Member) confirmed(t *term) bool {
 
 func (m *Member) endTerm(t *term) {
 	t.cancel()
-	m.links.Follow()
-	served := m.terms.office.Swap(nil) != nil
+	served := m.office.Swap(nil) != nil
 	if t.end == nil {
 		return
 	}
@@ -144,14 +78,14 @@ func (m *Member) Await(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, officeWait)
 	defer cancel()
 	for {
-		changed := m.terms.Changed.Wait()
-		if t := m.terms.office.Load(); t != nil && t.life.Err() == nil {
+		changed := m.changed.Wait()
+		if t := m.office.Load(); t != nil && t.life.Err() == nil {
 			return nil
 		}
 		if err := m.failure(); err != nil {
 			return fmt.Errorf("%w: this MDS has failed: %v", backend.ErrClosed, err)
 		}
-		leader, term := m.terms.Known()
+		leader, term := m.node.Leader()
 		if leader != 0 && leader != m.self.ID && !m.net.Lost(leader) {
 			return &backend.OtherMDSError{Address: m.book()[leader], Term: term}
 		}
@@ -169,10 +103,8 @@ func (m *Member) Await(ctx context.Context) error {
 // members that are not running yet.
 func (m *Member) Ready(ctx context.Context) error {
 	for {
-		changed := m.terms.Changed.Wait()
-		voters := votersOf(m.configuration())
-		alone := len(voters) == 1 && voters[0] == m.self.ID
-		if err := m.failure(); err != nil || !alone || m.terms.office.Load() != nil {
+		changed := m.changed.Wait()
+		if err := m.failure(); err != nil || !m.node.Alone() || m.office.Load() != nil {
 			return err
 		}
 		select {

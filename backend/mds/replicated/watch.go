@@ -5,8 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hashicorp/raft"
-
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
@@ -49,7 +48,7 @@ func (m *Member) runWatch() {
 			m.trouble.Set("disk", "")
 		} else {
 			m.trouble.Set("disk", fmt.Sprintf("a write to the disk hangs for %v", stall.Round(watchEvery)))
-			if m.raft.State() == raft.Leader && now.Sub(resigned) > resignEvery {
+			if m.node.Leading() && now.Sub(resigned) > resignEvery {
 				resigned = now
 				m.tasks.Go(m.resign)
 			}
@@ -72,11 +71,12 @@ func (m *Member) stalled(now time.Time) time.Duration {
 
 // resign hands over to whoever is most up to date.
 func (m *Member) resign() {
-	if len(votersOf(m.configuration())) < 2 {
+	if len(m.node.Voters()) < 2 {
 		return
 	}
 	m.log.Warn("handing over, since the disk hangs")
-	if err := m.transfer(0); err != nil && m.life.Err() == nil {
+	// The entry in flight waits for the disk, so the transfer does not wait for it.
+	if _, err := m.transfer(m.life, 0, nil); err != nil && !errors.Is(err, backend.ErrNotLeader) && m.life.Err() == nil {
 		m.log.Warn("handing over", "err", err)
 	}
 }
@@ -86,7 +86,7 @@ func (m *Member) cutLog() {
 	if m.entries.Bytes() < m.opts.LogLimit {
 		return
 	}
-	if err := m.raft.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) && m.life.Err() == nil {
+	if err := m.node.Snapshot(); err != nil && m.life.Err() == nil {
 		m.log.Warn("cutting the log of the metadata", "err", err)
 	}
 }

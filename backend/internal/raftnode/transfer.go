@@ -1,0 +1,205 @@
+package raftnode
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+)
+
+const (
+	// stepTimeout bounds each of the two waits of a transfer: for a follower that is behind, and for the
+	// entries in flight. It is also the time between two tries to step down.
+	stepTimeout = time.Second
+	// probeRetry is the time between two probes of a follower that is behind.
+	probeRetry = 2 * time.Millisecond
+)
+
+// Drain stops the proposals of a leader, and waits until none is in flight or ctx ends. resume is called in
+// either case.
+type Drain func(ctx context.Context) (resume func(), err error)
+
+// Transfer makes the voter to the leader, or any voter with the whole log if to is 0. It returns the new
+// leader. If it fails, this member goes on leading. drain may be nil where waiting for the proposals is
+// futile, as on a disk that hangs.
+func (n *Node) Transfer(ctx context.Context, to backend.ServerID, drain Drain) (backend.ServerID, error) {
+	select {
+	case n.leadership.transfer <- struct{}{}:
+		defer func() { <-n.leadership.transfer }()
+	case <-ctx.Done():
+		return 0, fmt.Errorf("%w: another transfer is under way: %w", backend.ErrBusy, ctx.Err())
+	}
+	l := n.leadership.current.Load()
+	if l == nil {
+		return 0, backend.ErrNotLeader
+	}
+	targets := []backend.ServerID{to}
+	if to == 0 {
+		targets = n.otherVoters()
+	}
+	if err := n.transfer(ctx, l, targets, drain); err != nil && l.Ctx.Err() == nil {
+		return 0, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(n.life, cancel)()
+	leader, err := n.AwaitLeader(ctx, l.Term)
+	if err != nil {
+		return 0, fmt.Errorf("the new leader is not known yet: %w", err)
+	}
+	return leader, nil
+}
+
+// transfer chooses a target that has the whole log. Another one would campaign and be refused, and the group
+// would have no leader for an election timeout.
+func (n *Node) transfer(ctx context.Context, l *Leadership, targets []backend.ServerID, drain Drain) error {
+	if len(targets) == 1 { // clients shall not wait for a follower that hangs, or is far behind
+		last := n.LastIndex()
+		keepingUp, cancel := l.within(ctx, stepTimeout)
+		defer cancel()
+		if !retry(keepingUp, func() bool { return n.HasEntry(keepingUp, l, targets[0], last, l.Term) }) {
+			return fmt.Errorf("%w: the follower does not answer, or is far behind", backend.ErrUnreachable)
+		}
+	}
+	ctx, cancel := l.within(ctx, stepTimeout)
+	defer cancel()
+	if drain != nil {
+		resume, err := drain(ctx)
+		defer resume()
+		if err != nil {
+			return fmt.Errorf("%w: changes are still in flight", backend.ErrBusy)
+		}
+	}
+	target, err := n.awaitUpToDate(ctx, l, targets)
+	if err != nil {
+		return err
+	}
+	if err = n.handOver(ctx, l, target); err != nil {
+		n.takeLease(l)
+	}
+	return err
+}
+
+// handOver gives up the lease, makes a follower campaign, and waits until it has deposed this member.
+func (n *Node) handOver(ctx context.Context, l *Leadership, to backend.ServerID) error {
+	n.opts.Links.Release(ctx)
+	req := &raft.TimeoutNowRequest{RPCHeader: n.header()}
+	if err := n.opts.Links.TimeoutNow(raftnet.PeerID(to), raftnet.PeerAddress(to), req, &raft.TimeoutNowResponse{}); err != nil {
+		return err
+	}
+	if sleep(l.Ctx, n.opts.Heartbeat) {
+		return fmt.Errorf("%w: the follower has not taken over within %v", backend.ErrUnreachable, n.opts.Heartbeat)
+	}
+	return nil
+}
+
+// StepDown is for a leader that cannot serve. It gives up the lease, and tries in the background to hand the
+// leadership over until it has ended.
+func (n *Node) StepDown() {
+	if l := n.leadership.current.Load(); l != nil {
+		n.stepDown(l)
+	}
+}
+
+func (n *Node) stepDown(l *Leadership) {
+	n.spawn(func() {
+		for again := l.Ctx.Err() == nil; again; again = sleep(l.Ctx, stepTimeout) {
+			ctx, cancel := l.within(n.life, stepTimeout)
+			n.opts.Links.Release(ctx)
+			if target, err := n.awaitUpToDate(ctx, l, n.otherVoters()); err == nil {
+				_ = n.handOver(ctx, l, target) // the loop goes on if this fails
+			}
+			cancel()
+		}
+	})
+}
+
+// awaitUpToDate waits until one of the targets has the whole log, and returns it. A leader's last entry is of
+// its own term.
+func (n *Node) awaitUpToDate(ctx context.Context, l *Leadership, targets []backend.ServerID) (backend.ServerID, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	found := make(chan backend.ServerID, len(targets))
+	for _, id := range targets {
+		n.spawn(func() {
+			if retry(ctx, func() bool {
+				last := n.LastIndex()
+				return n.HasEntry(ctx, l, id, last, l.Term) && n.LastIndex() == last
+			}) {
+				found <- id
+			}
+		})
+	}
+	select {
+	case id := <-found:
+		return id, nil
+	case <-ctx.Done():
+		return 0, fmt.Errorf("%w: no other voter answers and has the whole log", backend.ErrUnreachable)
+	}
+}
+
+// HasEntry says whether a member follows this leadership, and has an entry in its log. It sends an empty
+// AppendEntries after that entry, behind all that was sent before.
+func (n *Node) HasEntry(ctx context.Context, l *Leadership, member backend.ServerID, index, term uint64) bool {
+	req := &raft.AppendEntriesRequest{RPCHeader: n.header(), Term: l.Term, PrevLogEntry: index, PrevLogTerm: term}
+	answer := make(chan bool, 1)
+	n.spawn(func() {
+		var resp raft.AppendEntriesResponse
+		err := n.opts.Links.AppendEntries(raftnet.PeerID(member), raftnet.PeerAddress(member), req, &resp)
+		answer <- err == nil && resp.Success && resp.Term == l.Term
+	})
+	select {
+	case ok := <-answer:
+		return ok
+	case <-ctx.Done():
+	case <-l.Ctx.Done():
+	}
+	return false
+}
+
+func (n *Node) otherVoters() []backend.ServerID {
+	return slices.DeleteFunc(n.Voters(), func(id backend.ServerID) bool { return id == n.opts.Self })
+}
+
+func (n *Node) header() raft.RPCHeader {
+	id := raftnet.PeerID(n.opts.Self)
+	return raft.RPCHeader{
+		ProtocolVersion: raft.ProtocolVersionMax,
+		ID:              []byte(id), Addr: n.opts.Links.EncodePeer(id, raftnet.PeerAddress(n.opts.Self)),
+	}
+}
+
+// within returns a context that ends with ctx, with the leadership, or after the timeout.
+func (l *Leadership) within(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	stop := context.AfterFunc(l.Ctx, cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+	}
+}
+
+// retry calls probe until it returns true, or ctx ends.
+func retry(ctx context.Context, probe func() bool) bool {
+	for !probe() {
+		if !sleep(ctx, probeRetry) {
+			return false
+		}
+	}
+	return true
+}
+
+// sleep returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

@@ -1,0 +1,6 @@
+//go:build !planted
+
+package raftnode
+
+// instrument changes nothing in the product: see planted.go.
+func instrument(_ *Node, o Options) Options { return o }

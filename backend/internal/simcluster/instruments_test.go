@@ -1,0 +1,202 @@
+//go:build planted
+
+package simcluster
+
+import (
+	"io"
+	"sync"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+	"github.com/hashicorp/raft"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
+	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
+)
+
+func init() { raftnode.Instrument = instrument }
+
+// instrument puts the checks of invariants between a raft node and its parts.
+func instrument(n *raftnode.Node, o raftnode.Options) raftnode.Options {
+	r := &replica{process: o.Logger.Handler().(processLog).process, node: n, group: o.Group}
+	r.opened(o.Log)
+	o.Log, o.Machine, o.Role = watchedLog{o.Log, r}, &watchedMachine{BatchingFSM: o.Machine, r: r}, &watchedRole{Role: o.Role, r: r}
+	failed := o.Failed
+	o.Failed = func(err error) {
+		r.violate("the raft node of %v fails: %v", r.group, err)
+		failed(err)
+	}
+	o.Links = r.c.bug.plant(n, o.Links)
+	return o
+}
+
+// record is what the replicas of all processes have done.
+type record struct {
+	mu sync.Mutex
+	// stored has the content of every entry that was stored, applied the term of every entry that was applied.
+	stored  map[entryID]content
+	applied map[entryID]uint64
+	// terms has the highest term that each replica has stored.
+	terms map[replicaID]uint64
+	// installations and elections count that the runs are not tame.
+	installations, elections, memberChanges int
+}
+
+type entryID struct {
+	group       backend.CopysetID
+	index, term uint64
+}
+
+type content struct {
+	kind raft.LogType
+	sum  uint64
+}
+
+type replicaID struct {
+	host  string
+	group backend.CopysetID
+}
+
+func (r *record) init() {
+	r.stored, r.applied, r.terms = map[entryID]content{}, map[entryID]uint64{}, map[replicaID]uint64{}
+}
+
+// update calls fn under the lock, unless the process is dead.
+func (r *replica) update(fn func(*record)) {
+	r.c.record.mu.Lock()
+	defer r.c.record.mu.Unlock()
+	if r.life.Err() == nil {
+		fn(&r.c.record)
+	}
+}
+
+// replica is one raft node.
+type replica struct {
+	*process
+	node  *raftnode.Node
+	group backend.CopysetID
+}
+
+// opened checks the term that has survived a restart. A replica without one was removed, and is made anew.
+func (r *replica) opened(log raftnode.Log) {
+	term, err := log.GetUint64([]byte(raftgroup.KeyTerm))
+	if err != nil {
+		r.update(func(all *record) { delete(all.terms, replicaID{r.host, r.group}) })
+	}
+	r.termStored(term)
+}
+
+func (r *replica) termStored(term uint64) {
+	r.update(func(all *record) {
+		id := replicaID{r.host, r.group}
+		if term < all.terms[id] {
+			r.violate("the stored term of %v went back from %d to %d", r.group, all.terms[id], term)
+		}
+		all.terms[id] = term
+	})
+}
+
+// preempt delays the calling goroutine once in so many calls, as a busy machine may at any instruction.
+func (r *replica) preempt(oneIn int) {
+	if r.c.preempting.Load() && below(r.c, oneIn) == 0 {
+		time.Sleep(below(r.c, pick(r.c, 10*time.Millisecond, 1500*time.Millisecond)))
+	}
+}
+
+type watchedLog struct {
+	raftnode.Log
+	r *replica
+}
+
+func (l watchedLog) GetLog(index uint64, entry *raft.Log) error {
+	err := l.Log.GetLog(index, entry)
+	if last, _ := l.LastIndex(); index < last { // a follower catches up
+		l.r.preempt(4)
+	}
+	return err
+}
+
+func (l watchedLog) GetUint64(key []byte) (uint64, error) {
+	defer l.r.preempt(3)
+	return l.Log.GetUint64(key)
+}
+
+func (l watchedLog) SetUint64(key []byte, val uint64) error {
+	err := l.Log.SetUint64(key, val)
+	if err == nil && string(key) == raftgroup.KeyTerm {
+		l.r.termStored(val)
+	}
+	return err
+}
+
+func (l watchedLog) StoreLogs(entries []*raft.Log) error {
+	l.r.update(func(all *record) {
+		for _, e := range entries {
+			id, is := entryID{l.r.group, e.Index, e.Term}, content{e.Type, xxhash.Sum64(e.Data)}
+			if was, known := all.stored[id]; known && was != is {
+				l.r.violate("entry %d of term %d of %v differs: %v here, %v elsewhere", e.Index, e.Term, l.r.group, is.kind, was.kind)
+			}
+			all.stored[id] = is
+		}
+	})
+	return l.Log.StoreLogs(entries)
+}
+
+// maxInstallations in a row, without an entry in between, are more than faults can explain.
+const maxInstallations = 20
+
+type watchedMachine struct {
+	raft.BatchingFSM
+	r             *replica
+	installations int
+}
+
+func (m *watchedMachine) ApplyBatch(entries []*raft.Log) []any {
+	m.installations = 0
+	m.r.update(func(all *record) {
+		for _, e := range entries {
+			id := entryID{group: m.r.group, index: e.Index}
+			term, known := all.applied[id]
+			if known && term != e.Term {
+				m.r.violate("entry %d of %v is applied with term %d here, and with %d elsewhere", e.Index, m.r.group, e.Term, term)
+			}
+			if !known && e.Type == raft.LogConfiguration && e.Index > 1 {
+				all.memberChanges++
+			}
+			all.applied[id] = e.Term
+		}
+	})
+	return m.BatchingFSM.ApplyBatch(entries)
+}
+
+func (m *watchedMachine) Restore(from io.ReadCloser) error {
+	if err := m.BatchingFSM.Restore(from); err != nil {
+		return err
+	}
+	m.r.update(func(all *record) { all.installations++ })
+	if m.installations++; m.installations == maxInstallations {
+		m.r.violate("%v installs raft snapshots in a loop", m.r.group)
+	}
+	return nil
+}
+
+type watchedRole struct {
+	raftnode.Role
+	r    *replica
+	term uint64
+}
+
+func (w *watchedRole) Serve(l *raftnode.Leadership) {
+	w.r.update(func(all *record) { all.elections++ })
+	w.Role.Serve(l)
+}
+
+func (w *watchedRole) LeaderChanged() {
+	term := w.r.node.Term()
+	if term < w.term {
+		w.r.violate("the term of %v went back from %d to %d", w.r.group, w.term, term)
+	}
+	w.term = term
+	w.Role.LeaderChanged()
+}
