@@ -179,6 +179,7 @@ func (s *Server) reportOnce(registered *bool) error {
 		s.reportSoon() // the MDS serves once it knows that chunkservers follow it
 	}
 	s.startTasks(instructions, sent)
+	s.sweepWhenSettled(instructions.Replicas)
 	return nil
 }
 

@@ -57,12 +57,13 @@ type Server struct {
 	steering steering
 	metadata metadataSeen
 	// mdsAway is since when no MDS takes reports, in Unix nanoseconds, 0 if one does.
-	mdsAway  atomic.Int64
-	space    spaceGuard
-	loads    loads
-	snaps    snapshotter
-	scrubbed scrubCounts
-	metrics  *metrics
+	mdsAway   atomic.Int64
+	space     spaceGuard
+	loads     loads
+	snaps     snapshotter
+	scrubbed  scrubCounts
+	leftovers leftovers
+	metrics   *metrics
 
 	// twinSince is when the MDS first said that another server is alive under this identity. Only the
 	// goroutine that reports uses it.

@@ -3,6 +3,7 @@ package chunkstore
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"hash/crc32"
 	"time"
 
@@ -68,6 +69,20 @@ func (s *Store) Expect(id backend.ChunkID, age uint64) {
 type lostFileError struct{ error }
 
 func (e lostFileError) Unwrap() error { return e.error }
+
+func isLostFile(err error) bool {
+	_, lost := errors.AsType[lostFileError](err)
+	return lost
+}
+
+// ConfirmLoss counts and logs the error of a change that has found its file missing, empty or old. With
+// Options.Replicated the store leaves that to its caller: a replica that applies its log again also meets
+// files that later entries have removed. Other errors were counted already.
+func (s *Store) ConfirmLoss(err error) {
+	if s.opts.Replicated && isLostFile(err) {
+		s.countDamage(err)
+	}
+}
 
 // Forgive takes back what Expect said of a chunk that was not used since.
 func (s *Store) Forgive(id backend.ChunkID) {

@@ -21,6 +21,8 @@ type indexShard struct {
 	mu sync.RWMutex
 	// files has the ages of the files, 0 if not known. It also has files that are missing: see Expect.
 	files map[backend.ChunkID]uint64
+	// unused has the files that Open has found, until they are first used.
+	unused map[backend.ChunkID]struct{}
 	// chunks are those in memory.
 	chunks map[backend.ChunkID]*chunk
 }
@@ -29,6 +31,7 @@ func newIndex() *index {
 	x := &index{}
 	for i := range x.shards {
 		x.shards[i].files = make(map[backend.ChunkID]uint64)
+		x.shards[i].unused = make(map[backend.ChunkID]struct{})
 		x.shards[i].chunks = make(map[backend.ChunkID]*chunk)
 	}
 	return x
@@ -64,7 +67,29 @@ func (x *index) insert(c *chunk) (in *chunk, hasFile bool) {
 		return other, hasFile
 	}
 	sh.chunks[c.id] = c
+	delete(sh.unused, c.id)
 	return c, hasFile
+}
+
+// setUnused records a file that Open has found.
+func (x *index) setUnused(id backend.ChunkID) {
+	sh := x.shard(id)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	sh.unused[id] = struct{}{}
+}
+
+// insertIfUnused is insert for a chunk that has not been in memory since setUnused.
+func (x *index) insertIfUnused(c *chunk) bool {
+	sh := x.shard(c.id)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	_, unused := sh.unused[c.id]
+	if unused {
+		sh.chunks[c.id] = c
+		delete(sh.unused, c.id)
+	}
+	return unused
 }
 
 // remove removes c from the chunks in memory.

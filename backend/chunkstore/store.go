@@ -169,6 +169,9 @@ func (s *Store) scan() error {
 				continue
 			}
 			s.index.setFile(id, true)
+			if s.opts.Replicated {
+				s.index.setUnused(id)
+			}
 			s.foundFile(id)
 			s.counters.chunks.Add(1)
 		}

@@ -148,7 +148,9 @@ func nextWaiting(queue <-chan *backend.Op) *backend.Op {
 // change makes one change. It completes the operation, or adds it to due if it has FUA.
 func (s *Store) change(op *backend.Op, due *fuaBatch) {
 	c, err := s.doChange(op)
-	s.countDamage(err)
+	if !s.opts.Replicated || !isLostFile(err) { // see ConfirmLoss
+		s.countDamage(err)
+	}
 	if err == nil && c != nil && op.Flags.Has(backend.FlagFUA) {
 		due.add(op, c)
 		return

@@ -88,7 +88,7 @@ func TestMissingChunkIsRepairedBeforeSomebodyReadsIt(t *testing.T) {
 // If all servers lose their power after a chunk was deleted, its file is missing on all of them,
 // and no peer can help. The entries that are applied again must find that in order.
 func TestChunkThatTheLogDeletesAgainMayBeMissing(t *testing.T) {
-	g := newRig(t, 3, nil)
+	g := buildRig(t, 3, &rig{replicated: true})
 	c := g.client(1)
 	c.write(1, 0, pattern(1, 32<<10))
 	g.awaitAllApplied()
@@ -112,6 +112,28 @@ func TestChunkThatTheLogDeletesAgainMayBeMissing(t *testing.T) {
 		if what := m.replica.Load().Trouble(); what != "" {
 			t.Errorf("member %d: %s", id, what)
 		}
+		if n := m.store.Stats().ChecksumErrors; n != 0 {
+			t.Errorf("member %d reports damage %d times, and there is none", id, n)
+		}
+	}
+}
+
+func TestReplayReportsAFileThatIsReallyLost(t *testing.T) {
+	g := buildRig(t, 3, &rig{replicated: true})
+	c := g.client(1)
+	c.write(1, 0, pattern(1, 32<<10))
+	g.awaitAllApplied()
+	g.snapshotAll()
+	c.write(1, 512, pattern(2, 512))
+	g.awaitAllApplied()
+	m := g.follower()
+	path := chunkFile(t, m, 1)
+	g.stop(m.id)
+	g.must(os.Remove(path))
+	g.start(m, nil)
+	g.awaitAllApplied()
+	if m.store.Stats().ChecksumErrors == 0 {
+		t.Error("the loss is not reported")
 	}
 }
 

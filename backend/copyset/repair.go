@@ -150,6 +150,9 @@ func (j *repairJob) finish(err error) {
 // can be written to such a block. If it turns up later, it has the change from the replica that has
 // it. repairForApply reports whether op was shortened.
 func (f fsm) repairForApply(op *backend.Op) (shortened bool, err error) {
+	if !f.deletedAgain(op.Chunk.ID) {
+		f.store.ConfirmLoss(op.Err)
+	}
 	job := &repairJob{ref: op.Chunk, vol: op.Volume}
 	for begin := time.Now(); ; {
 		err := f.repairChunk(job)

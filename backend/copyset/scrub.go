@@ -32,6 +32,7 @@ func (r *Replica) Scrub(ctx context.Context, pace func(bytes int64) error) (Scru
 		}
 		ref := info.ref(id, r.opts.ID)
 		res.Chunks++
+		replaying := r.applied.Load() < r.replay.last
 		bad, err := r.store.Verify(ctx, ref, info.volume, nil, pace)
 		if len(bad) == 0 && !errors.Is(err, backend.ErrChecksum) {
 			if err != nil {
@@ -42,13 +43,19 @@ func (r *Replica) Scrub(ctx context.Context, pace func(bytes int64) error) (Scru
 			}
 			continue
 		}
-		res.Damaged++
+		// During a replay, a later entry may have removed the file. The repair finds out.
+		doubtful := replaying && len(bad) == 0
+		if !doubtful {
+			res.Damaged++
+		}
 		done := make(chan error, 1)
 		r.repairs.request(ref, info.volume, func(err error) { done <- err })
 		select {
 		case err := <-done:
-			if err == nil {
+			if err == nil && !doubtful {
 				res.Repaired++
+			} else if err != nil && doubtful {
+				res.Damaged++
 			}
 		case <-ctx.Done():
 			return res, ctx.Err()

@@ -1,0 +1,49 @@
+package chunkstore
+
+import (
+	"context"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// DeleteLeftovers deletes the files that Open has found, that nobody has used since, and that keep does not
+// claim. It returns their number. Operations may go on meanwhile: one that comes first keeps its file, and one
+// that comes later finds none. It deletes nothing without Options.Replicated.
+func (s *Store) DeleteLeftovers(ctx context.Context, keep func(backend.ChunkID) bool) (deleted int, err error) {
+	for _, id := range slices.DeleteFunc(s.index.ids(), keep) {
+		if err := s.use(ctx); err != nil {
+			return deleted, err
+		}
+		done, err := s.removeUnused(id)
+		s.gate.RUnlock()
+		if err != nil {
+			return deleted, err
+		}
+		if done {
+			deleted++
+		}
+	}
+	return deleted, nil
+}
+
+func (s *Store) removeUnused(id backend.ChunkID) (removed bool, err error) {
+	// A locked placeholder keeps others from opening the file while it is removed.
+	c := s.newChunk(backend.ChunkRef{ID: id, Size: backend.MinChunkSize}, nil)
+	c.sync.Lock()
+	defer c.sync.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !s.index.insertIfUnused(c) {
+		return false, nil
+	}
+	defer s.forget(c)
+	if err := s.unlink(c); err != nil {
+		return false, err
+	}
+	if s.index.setFile(id, false) {
+		s.counters.chunks.Add(-1)
+	}
+	// A replica that finds no file from now on relies on that, also after a crash.
+	return true, s.syncDir(id)
+}
