@@ -31,6 +31,7 @@ needs_test=(
   @/lib/systemd/systemd:systemd
   udevadm:udev
   mkfs.xfs:xfsprogs
+  mkfs.btrfs:btrfs-progs
   sfdisk:fdisk
   genisoimage:genisoimage
   dmsetup:dmsetup

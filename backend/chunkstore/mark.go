@@ -7,6 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 )
 
 // errChanged: the chunk changed while it was being cleaned, so it stays dirty.
@@ -24,6 +25,7 @@ func (s *Store) makeDirty(c *chunk) error {
 	if c.state == stateAbsent {
 		return s.create(c)
 	}
+	filesys.ExpectSize(c.file, c.lay.dataOff+c.lay.size) // the file may be of an older release
 	if !s.opts.planted.has(skipDirtyMark) {
 		age := s.nextAge(c.id)
 		if err := s.writeDirtyHeader(c, age); err != nil {
@@ -46,7 +48,7 @@ func (s *Store) makeDirty(c *chunk) error {
 // may remove the file with all its content. Table and seal get their space now, so that a later
 // flush cannot run out of it.
 func (s *Store) create(c *chunk) error {
-	if err := s.allow(c.lay.sealOff + pageSize); err != nil {
+	if err := s.allow(c.lay.sealOff+pageSize, mayWait); err != nil {
 		return err
 	}
 	var f disk.File
@@ -67,6 +69,7 @@ func (s *Store) create(c *chunk) error {
 	c.mu.Lock()
 	c.file = f
 	c.mu.Unlock()
+	filesys.ExpectSize(f, c.lay.dataOff+c.lay.size)
 	age := s.nextAge(c.id)
 	err = s.writeDirtyHeader(c, age)
 	if err == nil {

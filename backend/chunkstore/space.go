@@ -2,20 +2,49 @@ package chunkstore
 
 import (
 	"fmt"
+	"sync"
+	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 )
 
 var errReserved = fmt.Errorf("%w: the remaining space is reserved for metadata; blocks that have space can still be written", backend.ErrNoSpace)
 
-// allowBlocks returns an error unless Options.Reserve allows space for those blocks from first to
-// last that have none. Caller holds mu exclusively.
+var errCopied = fmt.Errorf("%w: the remaining space is reserved for metadata, and the file system needs new space to overwrite these blocks: "+
+	"remove volumes with --purge, or snapshots and reflinked copies of the data directory", backend.ErrNoSpace)
+
+// littleRoom is the room below which it is cheaper to ask about each overwrite than to count it.
+const littleRoom = 64 << 20
+
+// spaceRules says how the file system uses and reports space.
+type spaceRules struct {
+	// mayCopy: an overwrite may take new space. lags: data counts as used only after its writeback.
+	mayCopy, lags bool
+	// budget is the room at the last sync of a file system that lags, less what was allowed since.
+	budget atomic.Int64
+	// measuring is held to renew the budget.
+	measuring sync.Mutex
+}
+
+func (s *Store) learnSpaceRules() {
+	if s.opts.Reserve != nil {
+		s.space.mayCopy, s.space.lags = filesys.MayCopy(s.fs, s.dir), filesys.SpaceLags(s.fs, s.dir)
+		s.space.budget.Store(s.opts.Reserve.Room())
+	}
+}
+
+// allowBlocks returns an error unless Options.Reserve allows the space that a write of the blocks from first to
+// last takes. Caller holds mu exclusively.
 func (s *Store) allowBlocks(c *chunk, first, last int, how access) error {
 	if s.opts.Reserve == nil || c.merging {
 		return nil
 	}
-	err := s.allowLacking(c, first, last)
+	if err := s.allowOverwrite(c, first, last, how); err != nil {
+		return err
+	}
+	err := s.allow(c.lacking(first, last)*blockSize, how)
 	if err == nil || c.unchecked.next(first, last+1) > last {
 		return err
 	}
@@ -26,23 +55,81 @@ func (s *Store) allowBlocks(c *chunk, first, last int, how access) error {
 	if err := s.check(c, first, last); err != nil {
 		return err
 	}
-	return s.allowLacking(c, first, last)
+	if err := s.allowOverwrite(c, first, last, how); err != nil {
+		return err
+	}
+	return s.allow(c.lacking(first, last)*blockSize, how)
 }
 
-func (s *Store) allowLacking(c *chunk, first, last int) error {
-	lacking := int64(0)
+// lacking counts the blocks from first to last that have no space.
+func (c *chunk) lacking(first, last int) (n int64) {
 	for block := first; block <= last; block++ {
 		if c.table.entry(block) == 0 {
-			lacking++
+			n++
 		}
 	}
-	return s.allow(lacking * blockSize)
+	return n
+}
+
+// allowOverwrite counts blocks that have space against the reserve too, on a file system that may copy them on
+// write. Only on a nearly full disk does it ask whether these blocks would be copied.
+func (s *Store) allowOverwrite(c *chunk, first, last int, how access) error {
+	if !s.space.mayCopy {
+		return nil
+	}
+	blocks := int64(last - first + 1)
+	n := (blocks - c.lacking(first, last)) * blockSize
+	err := s.allow(n, noWait)
+	if err == nil {
+		return nil
+	}
+	if how == noWait {
+		return disk.ErrWouldBlock
+	}
+	inPlace := func() bool {
+		return filesys.WritesInPlace(c.file, c.lay.dataOff+int64(first)*blockSize, blocks*blockSize)
+	}
+	if s.opts.Reserve.Room() < littleRoom && inPlace() || s.allow(n, mayWait) == nil || inPlace() {
+		return nil
+	}
+	return errCopied
 }
 
 // allow returns an error unless Options.Reserve allows n more bytes.
-func (s *Store) allow(n int64) error {
-	if n == 0 || s.opts.Reserve == nil || s.opts.Reserve.Allow(n) {
+func (s *Store) allow(n int64, how access) error {
+	if n == 0 || s.opts.Reserve == nil {
 		return nil
 	}
-	return errReserved
+	if s.space.lags && s.space.budget.Add(-n) < 0 {
+		if how == noWait {
+			return disk.ErrWouldBlock
+		}
+		if !s.renewBudget(n) {
+			s.opts.Reserve.Allow(n) // so that it knows of the refusal, and reports a full disk
+			return errReserved
+		}
+	}
+	if !s.opts.Reserve.Allow(n) {
+		return errReserved
+	}
+	return nil
+}
+
+// renewBudget takes n bytes from a new budget. It syncs the file system first, so that its free space is true.
+func (s *Store) renewBudget(n int64) bool {
+	s.space.measuring.Lock()
+	defer s.space.measuring.Unlock()
+	if s.space.budget.Add(-n) >= 0 { // another writer has renewed it
+		return true
+	}
+	if s.opts.Reserve.Room() >= n {
+		_ = s.fs.SyncAll(s.dir) // the flush of each file reports its own errors
+	}
+	room := s.opts.Reserve.Room()
+	if room < n {
+		s.space.budget.Store(room)
+		return false
+	}
+	s.space.budget.Store(room - n)
+	return true
 }

@@ -30,6 +30,7 @@ type Store struct {
 
 	index      *index
 	manifest   *manifest
+	space      spaceRules
 	unverified unverifiedChunks
 	// versions and stacks are for volumes with snapshots. cutting is held to change versions.
 	versions atomic.Pointer[versions]
@@ -99,6 +100,7 @@ func Open(fsys disk.FS, dir string, opts Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.learnSpaceRules()
 	if err := s.useManifest(); err != nil {
 		return nil, err
 	}

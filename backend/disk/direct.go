@@ -77,3 +77,21 @@ func (f *osFile) WriteDirect(p []byte, off int64) (int, error) {
 func aligned(p []byte, off int64) bool {
 	return len(p)%directAlign == 0 && off%directAlign == 0 && uintptr(unsafe.Pointer(unsafe.SliceData(p)))%directAlign == 0
 }
+
+// DirectSector implements filesys.DirectSector. It tries a direct read, which works on every kernel. btrfs
+// accepts any alignment, but uses the page cache for less than its own block.
+func (f *osFile) DirectSector() int64 {
+	const large = 4096
+	if f.kind() == unix.BTRFS_SUPER_MAGIC {
+		return large
+	}
+	fd, err := unix.Open(fmt.Sprintf("/proc/self/fd/%d", f.fd), unix.O_RDONLY|unix.O_CLOEXEC|unix.O_DIRECT, 0)
+	if err != nil {
+		return directAlign
+	}
+	defer unix.Close(fd)
+	if _, err := unix.Pread(fd, AlignedBuffer(directAlign)[:directAlign], directAlign); err == unix.EINVAL {
+		return large
+	}
+	return directAlign
+}

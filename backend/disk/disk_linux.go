@@ -43,7 +43,11 @@ func (o *osFS) open(path string, flags int) (File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &osFile{fd: fd, fs: o}, nil
+	f := &osFile{fd: fd, fs: o}
+	if flags&unix.O_CREAT != 0 {
+		f.avoidCopying()
+	}
+	return f, nil
 }
 
 func openFile(path string, flags int) (int, error) {

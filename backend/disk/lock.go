@@ -14,7 +14,7 @@ import (
 )
 
 // lockTextSize is the size of the lock file, in bytes. It never changes, so that the file can be
-// rewritten on a full disk.
+// rewritten on a full disk. Where even that needs space, the lock works without its text.
 const lockTextSize = 128
 
 // TakeLock locks the file at path, which it creates if it is missing, and writes the process id and
@@ -32,7 +32,7 @@ func TakeLock(path, owner string) (*os.File, error) {
 		}
 		return nil, Error("lock "+path, err)
 	}
-	if err := writeLockText(f, fmt.Sprintf("pid %d (%s)", os.Getpid(), owner)); err != nil {
+	if err := writeLockText(f, fmt.Sprintf("pid %d (%s)", os.Getpid(), owner)); err != nil && !isFull(err) {
 		f.Close()
 		return nil, Error("write the lock "+path, err)
 	}
@@ -59,14 +59,16 @@ func ShareLock(path string) (*os.File, error) {
 	return f, nil
 }
 
-// ReleaseLock clears the lock file, unless its file system is read-only, and releases the lock.
+// ReleaseLock clears the lock file, unless its file system is read-only or full, and releases the lock.
 func ReleaseLock(f *os.File) error {
 	err := writeLockText(f, "")
-	if errors.Is(err, unix.EROFS) {
+	if errors.Is(err, unix.EROFS) || isFull(err) {
 		err = nil
 	}
 	return errors.Join(err, f.Close())
 }
+
+func isFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
 
 func writeLockText(f *os.File, text string) error {
 	// The last two bytes stay as they are: see filesys.Stamp. A new file has the stamp.

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"sync"
@@ -22,7 +23,14 @@ func SpaceOf(path string) (Space, error) {
 	if err := unix.Statfs(path, &st); err != nil {
 		return Space{}, fmt.Errorf("%w: statfs %s: %w", backend.ErrIO, path, err)
 	}
-	return Space{Free: int64(st.Bavail) * st.Bsize, Total: int64(st.Blocks) * st.Bsize}, nil
+	return spaceIn(&st), nil
+}
+
+// spaceIn converts the counts of statfs, whose unit is Frsize. Bsize is only the best size of a transfer: 1 MiB
+// on virtiofs.
+func spaceIn(st *unix.Statfs_t) Space {
+	unit := int64(cmp.Or(st.Frsize, st.Bsize))
+	return Space{Free: int64(st.Bavail) * unit, Total: int64(st.Blocks) * unit}
 }
 
 // ReserveShare is the share of a disk that is reserved for metadata: one fiftieth, 2 %.

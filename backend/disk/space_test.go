@@ -1,6 +1,10 @@
 package disk
 
-import "testing"
+import (
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
 
 func TestReserveKeepsTheLastOfADisk(t *testing.T) {
 	const mib = 1 << 20
@@ -42,5 +46,16 @@ func TestReserveKeepsTheLastOfADisk(t *testing.T) {
 	space = Space{}
 	if full, _, err := r.Full(); !r.Allow(mib) || full != "" || err != nil {
 		t.Errorf("a file system that does not tell its space counts as full: %q, %v", full, err)
+	}
+}
+
+func TestSpaceIsCountedInFragments(t *testing.T) {
+	for name, st := range map[string]unix.Statfs_t{
+		"virtiofs":         {Bsize: 1 << 20, Frsize: 4096, Blocks: 10, Bavail: 3},
+		"no fragment size": {Bsize: 4096, Blocks: 10, Bavail: 3},
+	} {
+		if got, want := spaceIn(&st), (Space{Free: 3 * 4096, Total: 10 * 4096}); got != want {
+			t.Errorf("%s: %+v, want %+v", name, got, want)
+		}
 	}
 }

@@ -115,7 +115,7 @@ func hasIdentity(path string) (bool, error) {
 		switch e.Name() {
 		case identityName:
 			return true, nil
-		case lockName, metaName, chunksName, manifestName, identityName + tmpSuffix, lostAndFound:
+		case lockName, metaName, chunksName, manifestName, ballastName, identityName + tmpSuffix, lostAndFound:
 		default:
 			foreign = append(foreign, e.Name())
 		}

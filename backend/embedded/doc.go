@@ -8,6 +8,7 @@
 //	meta/meta.db    names, segments, leases, recycle bin (package mds)
 //	chunks/         chunk files (package chunkstore)
 //	chunks.manifest the chunk files that must exist; made from chunks/ if it is missing
+//	ballast         on btrfs and XFS: space that is given up when the disk is full
 //
 // Open creates the data directory if it is missing or empty, or if its creation was interrupted. It
 // refuses any other directory without an identity. It changes nothing before it has the lock, which

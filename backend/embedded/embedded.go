@@ -100,6 +100,7 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 		return nil, err
 	}
 	opened = append(opened, d.close)
+	d.tendBallast()
 	db, err := as.openMeta(d.metaFile())
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
@@ -147,6 +148,9 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 		return b, nil
 	}
 	candidates, err := b.takeOver(chunks)
+	if errors.Is(err, backend.ErrNoSpace) {
+		err = fmt.Errorf("%w: free a few MiB on this disk, or enlarge it; serve --read-only needs none", err)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
 	}

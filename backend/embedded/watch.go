@@ -46,7 +46,7 @@ func (b *Backend) watch() {
 	}
 }
 
-// CheckDisk updates ReadOnly and Troubles. It takes three system calls.
+// CheckDisk updates ReadOnly and Troubles. It takes a few system calls.
 func (b *Backend) CheckDisk() {
 	switch {
 	case b.dir == nil, b.readOnly.Load():
@@ -55,6 +55,7 @@ func (b *Backend) CheckDisk() {
 		b.turnReadOnly()
 		return
 	}
+	b.dir.tendBallast()
 	full, reserve, err := b.reserve.Full()
 	if err != nil {
 		b.troubles.Set(troubleSpace, err.Error())

@@ -26,6 +26,7 @@ var mayImport = map[string][]string{
 	"backend/testkit/...":         {"backend", "backend/socket"},
 	"backend/beat":                {},
 	"backend/internal/filesys":    {"backend/disk"},
+	"backend/internal/looptest":   {},
 	"backend/internal/machine":    {"backend"},
 	"backend/disk":                {"backend"},
 	"backend/testkit/crashfs":     {"backend/disk"},
@@ -90,7 +91,7 @@ var mayImport = map[string][]string{
 }
 
 // testsOnly are the packages that only tests may import.
-var testsOnly = []string{"backend/internal/simnet", "backend/internal/virtual", "backend/testkit/...", "gateway/stream/streamtest", "nbd/nbdtest"}
+var testsOnly = []string{"backend/internal/looptest", "backend/internal/simnet", "backend/internal/virtual", "backend/testkit/...", "gateway/stream/streamtest", "nbd/nbdtest"}
 
 // mayUse says which of our packages may import a foreign module, for those that
 // belong to one part of the system.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 )
 
 // roll begins the next segment. The old one is synced first, because the header of the new one says
@@ -98,6 +99,7 @@ func (w *writer) startSegment(s *segment, prev position) error {
 	}
 	w.l.pool.firstDurable.Store(h.first)
 	w.head, w.end, w.last = s, dataStart, 0
+	w.sectors.begin(filesys.DirectSector(s.file))
 	w.synced = at(s.seq, dataStart)
 	w.l.mu.Lock()
 	w.l.segs = append(w.l.segs, s)

@@ -25,8 +25,9 @@ type writer struct {
 	// end is where the next batch goes in the head segment.
 	end int64
 	// buf is the batch under construction: space for its header, then count records.
-	buf   []byte
-	count uint32
+	buf     []byte
+	count   uint32
+	sectors sectorWriter
 	// promised is how many bytes of records must still go into this batch.
 	promised int64
 	// last is the position of the last batch in this segment. synced is how far the log was durable
@@ -210,7 +211,8 @@ func (w *writer) flush(flags uint8) error {
 	var zeros [sectorBytes]byte
 	w.buf = append(w.buf, zeros[:h.bytes()-int64(len(w.buf))]...)
 	w.dirty = true
-	if err := w.overwrite(disk.File.WriteDirect, w.head.file, w.head.path, w.buf, w.end); err != nil {
+	out, off := w.sectors.extend(w.buf, w.end)
+	if err := w.overwrite(disk.File.WriteDirect, w.head.file, w.head.path, out, off); err != nil {
 		return err
 	}
 	w.l.meters.batches.Inc()

@@ -28,3 +28,37 @@ func OpenStored(fsys disk.FS, path string) (disk.File, error) {
 	}
 	return f, nil
 }
+
+// MayCopy says whether an overwrite may take new space on the file system that holds path. The default is no.
+func MayCopy(fsys disk.FS, path string) bool {
+	kind, ok := fsys.(interface{ MayCopy(string) bool })
+	return ok && kind.MayCopy(path)
+}
+
+// SpaceLags says that the file system counts written data as used only after its writeback. The default is no.
+func SpaceLags(fsys disk.FS, path string) bool {
+	kind, ok := fsys.(interface{ SpaceLags(string) bool })
+	return ok && kind.SpaceLags(path)
+}
+
+// WritesInPlace says that overwriting a range takes no new space. It may read the disk. The default is yes.
+func WritesInPlace(f disk.File, off, length int64) bool {
+	kind, ok := f.(interface{ WritesInPlace(off, length int64) bool })
+	return !ok || kind.WritesInPlace(off, length)
+}
+
+// ExpectSize announces the size to which a sparse file may grow. The file may then have that size at once.
+func ExpectSize(f disk.File, size int64) {
+	if kind, ok := f.(interface{ ExpectSize(int64) }); ok {
+		kind.ExpectSize(size)
+	}
+}
+
+// DirectSector returns the alignment with which WriteDirect bypasses the page cache: 512, the default, or 4096.
+// The file must have at least 4096 bytes.
+func DirectSector(f disk.File) int64 {
+	if kind, ok := f.(interface{ DirectSector() int64 }); ok {
+		return kind.DirectSector()
+	}
+	return 512
+}

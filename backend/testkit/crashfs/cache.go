@@ -20,3 +20,6 @@ func (f *file) DropCache() error {
 	}
 	return nil
 }
+
+// DirectSector is the atomic unit of the disk.
+func (f *file) DirectSector() int64 { return int64(f.fs.disk.opts.Unit) }

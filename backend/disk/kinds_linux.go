@@ -1,0 +1,113 @@
+package disk
+
+import (
+	"slices"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// This file has what differs between file systems. Package filesys describes the exported methods.
+
+// Constants of Linux that package unix lacks.
+const (
+	zfsMagic = 0x2fc12fc1
+
+	flagNoCOW = 0x00800000 // FS_NOCOW_FL
+
+	iocFiemap    = 0xc020660b // FS_IOC_FIEMAP
+	extentLast   = 0x1        // FIEMAP_EXTENT_LAST
+	extentShared = 0x2000     // FIEMAP_EXTENT_SHARED
+)
+
+// copying are the file systems on which an overwrite may take new space.
+var copying = []uint32{unix.BTRFS_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BCACHEFS_SUPER_MAGIC, zfsMagic}
+
+// kind returns the magic number of the file's file system, 0 if it is not known.
+func (f *osFile) kind() uint32 {
+	var st unix.Statfs_t
+	if unix.Fstatfs(f.fd, &st) != nil {
+		return 0
+	}
+	return uint32(st.Type)
+}
+
+// MayCopy implements filesys.MayCopy.
+func (*osFS) MayCopy(path string) bool {
+	var st unix.Statfs_t
+	return unix.Statfs(path, &st) == nil && slices.Contains(copying, uint32(st.Type))
+}
+
+// SpaceLags implements filesys.SpaceLags.
+func (*osFS) SpaceLags(path string) bool {
+	var st unix.Statfs_t
+	return unix.Statfs(path, &st) == nil && uint32(st.Type) == unix.BTRFS_SUPER_MAGIC
+}
+
+// avoidCopying has btrfs overwrite an empty file in place. Otherwise each overwrite takes new space, and the old
+// extent is freed only when all of it is overwritten. btrfs then keeps no checksums of the file; stores have their own.
+// If it fails, the file works all the same, and WritesInPlace says what it does.
+func (f *osFile) avoidCopying() {
+	if f.kind() != unix.BTRFS_SUPER_MAGIC {
+		return
+	}
+	if flags, err := unix.IoctlGetUint32(f.fd, unix.FS_IOC_GETFLAGS); err == nil {
+		_ = unix.IoctlSetPointerInt(f.fd, unix.FS_IOC_SETFLAGS, int(flags|flagNoCOW))
+	}
+}
+
+// WritesInPlace implements filesys.WritesInPlace.
+func (f *osFile) WritesInPlace(off, length int64) bool {
+	switch kind := f.kind(); kind {
+	case unix.BTRFS_SUPER_MAGIC:
+		flags, err := unix.IoctlGetUint32(f.fd, unix.FS_IOC_GETFLAGS)
+		return err == nil && flags&flagNoCOW != 0 && f.isUnshared(off, length)
+	case unix.XFS_SUPER_MAGIC:
+		return f.isUnshared(off, length)
+	default:
+		return !slices.Contains(copying, kind)
+	}
+}
+
+// fiemap is struct fiemap with room for some extents.
+type fiemap struct {
+	start, length           uint64
+	flags, mapped, count, _ uint32
+	extents                 [32]struct {
+		logical, physical, length uint64
+		_                         [2]uint64
+		flags                     uint32
+		_                         [3]uint32
+	}
+}
+
+// isUnshared says that no reflinked copy and no snapshot shares an extent of the range.
+func (f *osFile) isUnshared(off, length int64) bool {
+	for from, end := uint64(off), uint64(off+length); from < end; {
+		m := fiemap{start: from, length: end - from, count: uint32(len(fiemap{}.extents))}
+		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(f.fd), iocFiemap, uintptr(unsafe.Pointer(&m))); errno != 0 {
+			return false
+		}
+		for _, e := range m.extents[:min(m.mapped, m.count)] {
+			if e.flags&extentShared != 0 {
+				return false
+			}
+			if from = e.logical + e.length; e.flags&extentLast != 0 {
+				return true
+			}
+		}
+		if m.mapped < m.count {
+			break
+		}
+	}
+	return true
+}
+
+// ExpectSize implements filesys.ExpectSize. XFS allocates ahead when a file grows, and keeps that space once a
+// later write lands beyond it: scattered writes of 4 KiB took 16 times their size. A file that has its size does not grow.
+func (f *osFile) ExpectSize(size int64) {
+	var st unix.Stat_t
+	if f.kind() == unix.XFS_SUPER_MAGIC && unix.Fstat(f.fd, &st) == nil && st.Size < size {
+		_ = unix.Ftruncate(f.fd, size) // it only saves space
+	}
+}
