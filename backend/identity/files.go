@@ -124,6 +124,9 @@ func replaceFile(path string, text []byte) error {
 func readFile(path string) ([]byte, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
+		if to, err := os.Readlink(path); err == nil { // the file may have revocations
+			return nil, fmt.Errorf("%w: %s is a link to %s, which is missing: put that back, or remove the link", backend.ErrInvalid, path, to)
+		}
 		return nil, nil
 	}
 	if err == nil && (!info.Mode().IsRegular() || info.Size() > maxFile) {
@@ -205,24 +208,6 @@ func parseCertificates(text []byte) (all []*x509.Certificate, err error) {
 		return nil, fmt.Errorf("%w: no certificate in it", backend.ErrInvalid)
 	}
 	return all, nil
-}
-
-// parseRevoked reads a revocation list that one of the authorities has signed.
-func parseRevoked(text []byte, authorities []*x509.Certificate) (*x509.RevocationList, error) {
-	der := text
-	if block, _ := pem.Decode(text); block != nil {
-		der = block.Bytes
-	}
-	list, err := x509.ParseRevocationList(der)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", backend.ErrInvalid, err)
-	}
-	for _, a := range authorities {
-		if list.CheckSignatureFrom(a) == nil {
-			return list, nil
-		}
-	}
-	return nil, fmt.Errorf("%w: no trusted authority has signed it: if %s was replaced, put the old files back, or begin with an empty directory", backend.ErrInvalid, authorityFile)
 }
 
 // readPair reads the certificate and the keys of a role. ErrNoCertificate.

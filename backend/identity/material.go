@@ -135,15 +135,11 @@ func (m *material) check(peer *x509.Certificate, allowed ...Role) error {
 
 // checkChains wants one verified chain without a revoked intermediate authority.
 func (m *material) checkChains(chains [][]*x509.Certificate) error {
-	revoked := func(c *x509.Certificate) bool {
-		// Authorities of other tools each count their serial numbers from 1.
-		ofItsIssuer := func(list *x509.RevocationList) bool { return bytes.Equal(list.RawIssuer, c.RawIssuer) }
-		return m.revoked[c.SerialNumber.String()] && !bytes.Equal(c.RawIssuer, c.RawSubject) && slices.ContainsFunc(m.lists, ofItsIssuer)
-	}
+	revoked := func(c *x509.Certificate) bool { return !bytes.Equal(c.RawIssuer, c.RawSubject) && m.revokedByIssuer(c) }
 	for _, chain := range chains {
 		if !slices.ContainsFunc(chain[1:], revoked) {
 			return nil
 		}
 	}
-	return errors.New("the authority that has signed the certificate is revoked")
+	return errIssuerRevoked
 }

@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -11,6 +12,7 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -56,6 +58,8 @@ type Source struct {
 	member bool
 	// refused says why the files are not in force, nil if they are.
 	refused atomic.Pointer[backend.Trouble]
+	// intermediates has the authorities of the chains that NBD clients have shown, by their DER.
+	intermediates sync.Map
 
 	// The goroutine that follows the files has the rest.
 
@@ -90,6 +94,7 @@ func (s *Source) ForClients() *tls.Config {
 			if err := s.current.Load().checkChains(state.VerifiedChains); err != nil {
 				return err
 			}
+			s.noteIntermediates(state.VerifiedChains)
 			return s.CheckClient(state.PeerCertificates[0])
 		}
 		return config, nil
@@ -103,7 +108,8 @@ func (s *Source) CheckClient(peer *x509.Certificate) error {
 			return err
 		}
 	}
-	return s.current.Load().check(peer, Client)
+	m := s.current.Load()
+	return cmp.Or(m.check(peer, Client), s.checkIssuers(m, peer))
 }
 
 // Follow looks at the files again and again until ctx ends, and renews the server's certificate
@@ -126,6 +132,9 @@ func repeat(ctx context.Context, do func()) {
 func (s *Source) refresh() {
 	before := s.current.Load()
 	err := s.update()
+	if err != nil {
+		s.addRevocations()
+	}
 	if err != nil && err.Error() != s.trouble {
 		s.opts.Logger.Warn("the old certificates stay in force", "directory", s.dir, "error", err)
 	}

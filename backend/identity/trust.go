@@ -96,11 +96,13 @@ func (f trustFiles) parse(dir string) (t *trust, err error) {
 		}
 	}
 	if f.Revoked != nil {
-		list, err := parseRevoked(f.Revoked, t.authorities)
+		lists, err := parseRevocations(f.Revoked, t.authorities)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", filepath.Join(dir, revokedFile), err)
 		}
-		t.add(list)
+		for _, list := range lists {
+			t.add(list)
+		}
 	}
 	return t, nil
 }
@@ -134,6 +136,9 @@ func (t *trust) isCurrent(c *x509.Certificate) bool {
 }
 
 func (t *trust) isRevoked(c *x509.Certificate) bool {
+	if t.cluster() == "" {
+		return t.revokedByIssuer(c)
+	}
 	serial := firstSerial(c)
 	return t.revoked[serial] || t.revoked[generationOf(serial)]
 }

@@ -133,3 +133,14 @@ func TestRulesThatAreNotUnderstoodLetNobodyIn(t *testing.T) {
 		}
 	}
 }
+
+func TestARecordThatSaysTwoThingsAllowsNothing(t *testing.T) {
+	for _, data := range []string{
+		`{"format":1,"rules":[{"volume":"v"}]}{"format":1,"rules":[]}`,
+		`{"format":1,"rules":[{"volume":"v"},{"volume":"v","read_only":true}]}`,
+	} {
+		if rules, err := decode(backend.Record{Key: keyPrefix + "vm1", Data: []byte(data)}); !errors.Is(err, backend.ErrIO) {
+			t.Errorf("%s: %v, %v", data, rules, err)
+		}
+	}
+}

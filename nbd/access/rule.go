@@ -90,16 +90,16 @@ func decode(record backend.Record) ([]Rule, error) {
 	var s storedRules
 	d := json.NewDecoder(strings.NewReader(string(record.Data)))
 	d.DisallowUnknownFields()
-	if err := d.Decode(&s); err != nil || s.Format != storedFormat {
+	if err := d.Decode(&s); err != nil || s.Format != storedFormat || !json.Valid(record.Data) {
 		return nil, fmt.Errorf("%w: record %q is damaged, or of a newer program (format %d)", backend.ErrIO, record.Key, s.Format)
 	}
-	rules := make([]Rule, len(s.Rules))
+	rules, seen := make([]Rule, len(s.Rules)), map[string]bool{}
 	for i, one := range s.Rules {
 		r := Rule{Client: client, Volume: one.Volume, ReadOnly: one.ReadOnly}
-		if checked, err := r.check(); err != nil || checked != r {
+		if checked, err := r.check(); err != nil || checked != r || seen[r.Volume] {
 			return nil, fmt.Errorf("%w: record %q has a rule for %q", backend.ErrIO, record.Key, one.Volume)
 		}
-		rules[i] = r
+		rules[i], seen[r.Volume] = r, true
 	}
 	return rules, nil
 }
