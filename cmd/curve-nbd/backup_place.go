@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -24,7 +25,7 @@ func placeFlags() []cli.Flag {
 		&cli.StringFlag{Name: "endpoint", Usage: "S3 is at `URL`", DefaultText: "$AWS_ENDPOINT_URL, or Amazon"},
 		&cli.StringFlag{Name: "region", Usage: "the bucket is in `REGION`", DefaultText: "$AWS_REGION, or ask S3"},
 		&cli.StringFlag{
-			Name: "secret-file", Usage: "read the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=... from `FILE`",
+			Name: "secret-file", Usage: "read AWS_ACCESS_KEY_ID=..., AWS_SECRET_ACCESS_KEY=... and optionally AWS_ENDPOINT_URL=... and AWS_REGION=... from `FILE`",
 			DefaultText: "from the environment",
 		},
 		&cli.StringFlag{Name: "key-file", Usage: "the backups are encrypted with the key in `FILE`: 64 random hex digits"},
@@ -41,6 +42,11 @@ func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err e
 		err = usagef("write the place as s3://BUCKET/PREFIX, with --endpoint for the server, or as a directory")
 	case strings.ContainsAny(dir, "/."):
 		p.Url, err = filepath.Abs(dir)
+		for _, name := range []string{"endpoint", "region", "secret-file"} {
+			if ctx.IsSet(name) {
+				fmt.Fprintf(ctx.App.ErrWriter, "warning: --%s is ignored, as the place is a directory; S3 is written s3://BUCKET/PREFIX\n", name)
+			}
+		}
 	default:
 		for _, f := range placeFlags() {
 			if name := f.Names()[0]; ctx.IsSet(name) {
@@ -55,42 +61,41 @@ func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err e
 	return p, err
 }
 
+// s3Place takes the endpoint and the region from a flag, else from --secret-file, else from the
+// environment. The credentials come from the file alone if there is one.
 func s3Place(ctx *cli.Context, url string) (*controlpb.BackupPlace, error) {
+	var file secretFile
 	get := os.Getenv
 	if ctx.IsSet("secret-file") {
 		text, err := readCredentialFile(ctx, "secret-file")
 		if err != nil {
 			return nil, err
 		}
-		values, err := parseCredentials(text)
-		if err != nil {
+		if file, err = parseCredentials(text); err != nil {
 			return nil, err
 		}
-		get = func(name string) string { return values[name] }
+		get = file.get
 	}
-	return &controlpb.BackupPlace{
+	p := &controlpb.BackupPlace{
 		Url:       strings.TrimRight(url, "/"),
-		Endpoint:  cmp.Or(ctx.String("endpoint"), os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL")),
-		Region:    cmp.Or(ctx.String("region"), os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")),
-		AccessKey: get("AWS_ACCESS_KEY_ID"), SecretKey: get("AWS_SECRET_ACCESS_KEY"), SessionToken: get("AWS_SESSION_TOKEN"),
-	}, nil
-}
-
-// parseCredentials reads variables as a shell sets them, or ~/.aws/credentials with one profile.
-func parseCredentials(text string) (map[string]string, error) {
-	values := map[string]string{}
-	for line := range strings.Lines(text) {
-		name, value, _ := strings.Cut(strings.TrimPrefix(line, "export "), "=")
-		name = strings.ToUpper(strings.TrimSpace(name))
-		if name == "AWS_ACCESS_KEY_ID" && values[name] != "" {
-			return nil, usagef("--secret-file has several access keys: give a file with one")
+		Endpoint:  cmp.Or(ctx.String("endpoint"), endpointOf(file.get), endpointOf(os.Getenv)),
+		Region:    cmp.Or(ctx.String("region"), regionOf(file.get), regionOf(os.Getenv)),
+		AccessKey: get(awsAccessKey), SecretKey: get(awsSecretKey), SessionToken: get(awsSessionToken),
+	}
+	if file.serverLine != 0 && p.Endpoint == "" {
+		return nil, usagef("--secret-file: line %d seems to name a server in a form that is not known, and the request would go to Amazon: "+
+			"write it as %s=URL, or remove it", file.serverLine, awsEndpoint)
+	}
+	for _, line := range file.unused {
+		fmt.Fprintf(ctx.App.ErrWriter, "warning: --secret-file: line %d has something that is ignored: only %s, %s, %s, %s and %s count\n",
+			line, awsAccessKey, awsSecretKey, awsSessionToken, awsEndpoint, awsRegion)
+	}
+	for variable, used := range map[string]string{awsS3Endpoint: p.Endpoint, awsEndpoint: p.Endpoint, awsRegion: p.Region, awsOtherRegion: p.Region} {
+		if value := file.get(variable); value != "" && value != used {
+			fmt.Fprintf(ctx.App.ErrWriter, "warning: --secret-file: its %s is ignored, as a flag or another line overrides it\n", variable)
 		}
-		values[name] = strings.Trim(value, " \t\r\n\"'")
 	}
-	if values["AWS_ACCESS_KEY_ID"] == "" || values["AWS_SECRET_ACCESS_KEY"] == "" {
-		return nil, usagef("--secret-file needs the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=...")
-	}
-	return values, nil
+	return p, nil
 }
 
 func readBackupKey(ctx *cli.Context) ([]byte, error) {

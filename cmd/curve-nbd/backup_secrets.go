@@ -1,0 +1,91 @@
+package main
+
+import (
+	"cmp"
+	"regexp"
+	"strings"
+)
+
+// The variables that describe access to S3.
+const (
+	awsAccessKey    = "AWS_ACCESS_KEY_ID"
+	awsSecretKey    = "AWS_SECRET_ACCESS_KEY"
+	awsSessionToken = "AWS_SESSION_TOKEN"
+	awsS3Endpoint   = "AWS_ENDPOINT_URL_S3"
+	awsEndpoint     = "AWS_ENDPOINT_URL"
+	awsRegion       = "AWS_REGION"
+	awsOtherRegion  = "AWS_DEFAULT_REGION"
+)
+
+// secretNames maps the names that --secret-file may set, in upper case, to their variables. The
+// short ones are those of ~/.aws/config.
+var secretNames = map[string]string{
+	awsAccessKey: awsAccessKey, awsSecretKey: awsSecretKey, awsSessionToken: awsSessionToken,
+	awsS3Endpoint: awsS3Endpoint, awsEndpoint: awsEndpoint, "ENDPOINT_URL": awsEndpoint,
+	awsRegion: awsRegion, awsOtherRegion: awsOtherRegion, "REGION": awsRegion,
+}
+
+// secretFile is what --secret-file says. Messages name its lines by number only: any part of a
+// line may be a secret.
+type secretFile struct {
+	values map[string]string // by variable
+	// unused are the lines with something that has no effect.
+	unused []int
+	// serverLine is the first of those that seems to name a server, or 0.
+	serverLine int
+}
+
+func endpointOf(get func(string) string) string { return cmp.Or(get(awsS3Endpoint), get(awsEndpoint)) }
+
+func regionOf(get func(string) string) string { return cmp.Or(get(awsRegion), get(awsOtherRegion)) }
+
+func (f secretFile) get(variable string) string { return f.values[variable] }
+
+// parseCredentials reads variables as a shell sets them, or one profile of ~/.aws/credentials.
+func parseCredentials(text string) (secretFile, error) {
+	var (
+		profileLine = regexp.MustCompile(`^\[[^\]]*\]\s*([#;].*)?$`)
+		// The groups are the name, the value in each of three forms, and the rest of the line. A value
+		// without quotes ends at a comment or at the next assignment.
+		assignment = regexp.MustCompile(`^(?:export\s+)?(\w+)\s*=\s*(?:"([^"]*)"|'([^']*)'|(.*?));?(\s+(?:#|(?:export\s+)?[A-Z][A-Z0-9_]*=).*|)$`)
+		server     = regexp.MustCompile(`(?i)://|endpoint|host|url`)
+	)
+	f := secretFile{values: map[string]string{}}
+	profile, profileInUse := 0, 0
+	for i, line := range strings.Split(strings.TrimPrefix(text, "\ufeff"), "\n") {
+		if line = strings.TrimSpace(line); profileLine.MatchString(line) {
+			profile++
+			continue
+		}
+		unused := ""
+		for line != "" && line[0] != '#' && line[0] != ';' {
+			m := assignment.FindStringSubmatch(line)
+			if m == nil {
+				unused += line
+				break
+			}
+			variable, value := secretNames[strings.ToUpper(m[1])], m[2]+m[3]+m[4]
+			old, repeated := f.values[variable]
+			switch line = strings.TrimSpace(m[5]); {
+			case variable == "":
+				unused += m[1] + "=" + value
+			case len(f.values) > 0 && profile != profileInUse:
+				return f, usagef("--secret-file: line %d belongs to a second profile: give a file with one", i+1)
+			case repeated && old != value:
+				return f, usagef("--secret-file: line %d sets %s again, to another value: keep one of the two", i+1, variable)
+			default:
+				f.values[variable], profileInUse = value, profile
+			}
+		}
+		if unused != "" {
+			f.unused = append(f.unused, i+1)
+		}
+		if f.serverLine == 0 && server.MatchString(unused) {
+			f.serverLine = i + 1
+		}
+	}
+	if f.get(awsAccessKey) == "" || f.get(awsSecretKey) == "" {
+		return f, usagef("--secret-file needs the lines %s=... and %s=...", awsAccessKey, awsSecretKey)
+	}
+	return f, nil
+}
