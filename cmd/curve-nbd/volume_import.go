@@ -50,7 +50,10 @@ import too.
 The first bytes tell the format. Whoever could write to a raw image, such as the user of a
 virtual machine, can make it look like another format: say --format raw for such an image.
 Images that need other files (a backing file, a parent, external data) are refused, as they
-could name any file that you may read. Damaged images are refused too.`,
+could name any file that you may read. Damaged images are refused too.
+
+Without --format raw, archives, web pages and text are refused, and --overwrite also refuses
+a raw image whose size is neither whole sectors nor that of the volume.`,
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{Name: formatFlag, Usage: "the image is `" + strings.Join(image.Formats(), "|") + "`", DefaultText: "by its first bytes"},
 			&cli.BoolFlag{Name: overwriteFlag, Usage: "write over what exists"},
@@ -164,6 +167,9 @@ func (in importing) overwrite(ctx context.Context, name string) (backend.VolumeI
 	if err != nil {
 		return v, err
 	}
+	if err := in.checkWholeSectors(v); err != nil {
+		return v, err
+	}
 	dst, err := in.open(ctx, v.Name)
 	if err != nil {
 		return v, err
@@ -183,6 +189,18 @@ func (in importing) overwrite(ctx context.Context, name string) (backend.VolumeI
 		return v, fmt.Errorf("%w: %s now has a part of the image, and the rest of its old data", orSignal(ctx, err), v.Name)
 	}
 	return v, dst.Close(ctx)
+}
+
+// checkWholeSectors protects the data of v from a file that is taken for raw only because its
+// format is unknown. Disks have whole sectors, and few other files do.
+func (in importing) checkWholeSectors(v backend.VolumeInfo) error {
+	const sector = 512
+	size := in.img.Size()
+	if in.img.Format != image.Raw || in.ctx.IsSet(formatFlag) || image.IsExport(in.ctx.Args().First()) || size < 0 || size%sector == 0 || size == v.Size {
+		return nil
+	}
+	return fmt.Errorf("%w: its %d bytes are no whole sectors, so it is probably no disk image, or cut short; %s is unchanged: to write it anyway, say --format raw",
+		backend.ErrInvalid, size, v.Name)
 }
 
 // idle returns a volume that nobody uses. ErrBusy if somebody has it open for longer than

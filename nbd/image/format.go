@@ -39,17 +39,6 @@ var formats = []format{
 	{"parallels", "WithouFreSpacExt", 0, nil, "hds"},
 }
 
-// packed are files that have an image inside, but cannot be read in place, or not be checked
-// for being whole.
-var packed = []struct{ magic, name, unpack string }{
-	{"\x1f\x8b", "gzip", "gzip -dc"},
-	{"\xfd7zXZ\x00", "xz", "xz -dc"},
-	{"\x28\xb5\x2f\xfd", "zstd", "zstd -dc"},
-	{"BZh", "bzip2", "bzip2 -dc"},
-	{"QFI\xfb\x00\x00\x00\x01", "qcow, which qcow2 has replaced", "qemu-img convert -O qcow2"},
-	{"# Disk DescriptorFile", "a description of other VMDK files", "qemu-img convert -O qcow2"},
-}
-
 // Formats are the names of the formats, Raw first.
 func Formats() []string {
 	names := []string{Raw}
@@ -88,10 +77,8 @@ func Detect(head []byte) (string, error) {
 			return f.name, nil
 		}
 	}
-	for _, p := range packed {
-		if bytes.HasPrefix(head, []byte(p.magic)) {
-			return "", fmt.Errorf("%w: this is %s: make an image of it first, with `%s`, or say that it is raw", backend.ErrInvalid, p.name, p.unpack)
-		}
+	if err := checkRawHead(head); err != nil {
+		return "", err
 	}
 	return Raw, nil
 }

@@ -2,6 +2,7 @@ package image
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,8 @@ type Image struct {
 	source Source // nil for a stream
 	stream *bufio.Reader
 	closes []func(context.Context) error
+	// declared is the media type that a web server has named.
+	declared string
 }
 
 // Stdin stands for what comes from standard input.
@@ -108,16 +111,29 @@ func (i *Image) openFile(ctx context.Context, f *os.File) error {
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	if err := i.judge(head[:n]); err != nil {
+	detect := i.Format == ""
+	if err := i.judge(head[:n], info.Size()); err != nil {
 		return err
+	}
+	if detect && i.Format == Raw {
+		if err := checkRawEnd(f, info.Size()); err != nil {
+			return err
+		}
 	}
 	return i.serve(ctx, f)
 }
 
-// judge detects or checks the format by the first bytes.
-func (i *Image) judge(head []byte) (err error) {
+// judge detects or checks the format by the first bytes. size is that of the file, or less than
+// that of head if it is not known.
+func (i *Image) judge(head []byte, size int64) (err error) {
+	if len(head) < HeadSize {
+		size = int64(len(head))
+	}
 	if i.Format == "" {
-		if i.Format, err = Detect(head); err != nil {
+		if i.Format, err = Detect(head); i.Format == Raw {
+			err = cmp.Or(checkMediaType(i.declared), checkRawText(head, size))
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -171,6 +187,7 @@ func (i *Image) openWeb(ctx context.Context, uri string) error {
 		return fmt.Errorf("%s: the server says %s", uri, resp.Status)
 	}
 	i.size = resp.ContentLength // -1 where it does not say
+	i.declared = resp.Header.Get("Content-Type")
 	return i.openStream(resp.Body)
 }
 
@@ -181,10 +198,10 @@ func (i *Image) openStream(r io.Reader) error {
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	if len(head) == 0 { // as when the program before the pipe has failed
-		i.size = 0
+	if len(head) < HeadSize { // all of it; none if the program before the pipe has failed
+		i.size = int64(len(head))
 	}
-	return i.judge(head)
+	return i.judge(head, i.size)
 }
 
 // MustFetch says that the image comes in a stream and is not raw: QEMU has to seek in it.

@@ -197,6 +197,10 @@ func TestImportOverAVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	g.must("volume", "import", small, "v", "--overwrite")
+	unknown := writeImage(t, 1<<20+1234, stretch{0, 1<<20 + 1234}) // such as an archive in a rare format
+	if o := g.cli("volume", "import", unknown, "v", "--overwrite"); o.code != 2 || !strings.Contains(o.stderr, "--format raw") {
+		t.Errorf("with a file that has no whole sectors: exit code %d, want 2: %s", o.code, o.stderr)
+	}
 	out := filepath.Join(t.TempDir(), "out.raw")
 	g.must("volume", "export", "v", out)
 	if err := os.Truncate(small, 8<<20); err != nil { // zeros behind it

@@ -1,0 +1,122 @@
+package image
+
+import (
+	"archive/tar"
+	"bytes"
+	"fmt"
+	"io"
+	"mime"
+	"net/http"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// A raw image has no signature, so nothing proves that a file is one. These checks refuse what is
+// recognizably something else. A caller who names the format Raw skips them.
+
+// sectorSize divides the size of every real disk.
+const sectorSize = 512
+
+const (
+	convertIt = "convert it first, with `qemu-img convert -O qcow2`"
+	extractIt = "extract the disk image from it first"
+	checkIt   = "check the path or the link"
+)
+
+func unpackIt(command string) string { return "unpack it first, with `" + command + "`" }
+
+// signatures are those of files that have an image inside, but cannot be read in place, or not be
+// checked for being whole.
+var signatures = []struct{ magic, name, cure string }{
+	{"\x1f\x8b", "gzip", unpackIt("gzip -dc")},
+	{"\xfd7zXZ\x00", "xz", unpackIt("xz -dc")},
+	{"\x28\xb5\x2f\xfd", "zstd", unpackIt("zstd -dc")},
+	{"BZh", "bzip2", unpackIt("bzip2 -dc")},
+	{"\x5d\x00\x00", "lzma", unpackIt("xz -dc")},
+	{"\x04\x22\x4d\x18", "lz4", unpackIt("lz4 -dc")},
+	{"\x02\x21\x4c\x18", "lz4", unpackIt("lz4 -dc")},
+	{"LZIP\x01", "lzip", unpackIt("lzip -dc")},
+	{"\x89LZO\x00", "lzop", unpackIt("lzop -dc")},
+	{"\x1f\x9d\x90", "compress", unpackIt("gzip -dc")},
+	{"7z\xbc\xaf\x27\x1c", "a 7z archive", extractIt},
+	{"070701", "a cpio archive", extractIt},
+	{"070702", "a cpio archive", extractIt},
+	{"070707", "a cpio archive", extractIt},
+	{"!<arch>\n", "an ar archive", extractIt},
+	{"MSCF\x00\x00\x00\x00", "a cabinet archive", extractIt},
+	{"MSWIM\x00\x00\x00", "a WIM archive", extractIt},
+	{"VMA\x00", "a Proxmox backup", extractIt},
+	{"partclone-image", "a Partclone image", "restore it to a file first"},
+	{"EVF\x09\x0d\x0a\xff\x00", "an EWF image", "convert it first, with `ewfexport`"},
+	{"EVF2\x0d\x0a\x81\x00", "an EWF image", "convert it first, with `ewfexport`"},
+	{"\x3a\xff\x26\xed", "an Android sparse image", "convert it first, with `simg2img`"},
+	{"QFI\xfb\x00\x00\x00\x01", "qcow, which qcow2 has replaced", convertIt},
+	{"# Disk DescriptorFile", "a description of other VMDK files", convertIt},
+	{"COWD", "a sparse VMDK of ESX", convertIt},
+	{"Bochs Virtual HD Image", "a Bochs image", convertIt},
+	{"#!/bin/sh\n#V2.0 Format", "a cloop image", convertIt},
+}
+
+// mediaTypes are those of documents and archives that a server may declare, or that
+// http.DetectContentType finds by a signature long enough not to occur by chance.
+var mediaTypes = map[string]struct{ name, cure string }{
+	"text/html":                    {"a web page", checkIt},
+	"application/xhtml+xml":        {"a web page", checkIt},
+	"text/xml":                     {"an XML document", checkIt},
+	"application/xml":              {"an XML document", checkIt},
+	"application/json":             {"a JSON document", checkIt},
+	"application/pdf":              {"a PDF document", checkIt},
+	"image/png":                    {"a picture", checkIt},
+	"image/jpeg":                   {"a picture", checkIt},
+	"image/gif":                    {"a picture", checkIt},
+	"application/zip":              {"a zip archive", extractIt},
+	"application/x-rar-compressed": {"a RAR archive", extractIt},
+}
+
+func noDisk(name, cure string) error {
+	return fmt.Errorf("%w: this is %s, not a disk image: %s, or say that it is raw (--format raw)", backend.ErrInvalid, name, cure)
+}
+
+// checkRawHead refuses by the first bytes.
+func checkRawHead(head []byte) error {
+	for _, s := range signatures {
+		if bytes.HasPrefix(head, []byte(s.magic)) {
+			return noDisk(s.name, s.cure)
+		}
+	}
+	if _, err := tar.NewReader(bytes.NewReader(head)).Next(); err == nil {
+		return noDisk("a tar archive, such as an .ova", extractIt)
+	}
+	return checkMediaType(http.DetectContentType(bytes.TrimPrefix(head, []byte("\ufeff"))))
+}
+
+func checkMediaType(contentType string) error {
+	name, _, _ := mime.ParseMediaType(contentType) // without a type nothing is known
+	if t, found := mediaTypes[name]; found {
+		return noDisk(t.name, t.cure)
+	}
+	return nil
+}
+
+// checkRawText refuses lines of text, such as an error message or a checksum file. A disk that is
+// filled with a printable pattern has whole sectors. size is -1 if it is unknown.
+func checkRawText(head []byte, size int64) error {
+	const shortest = 8 // fewer random bytes are printable too often
+	isBinary := func(r rune) bool { return r < ' ' && !strings.ContainsRune("\t\r\n", r) || r == utf8.RuneError }
+	if size >= shortest && size%sectorSize != 0 && !bytes.ContainsFunc(head[:len(head)-utf8.UTFMax], isBinary) {
+		return noDisk("text", checkIt)
+	}
+	return nil
+}
+
+// checkRawEnd refuses an Apple disk image, which has its signature in the last sector.
+func checkRawEnd(f io.ReaderAt, size int64) error {
+	const trailer = "koly\x00\x00\x00\x04\x00\x00\x02\x00"
+	found := make([]byte, len(trailer))
+	if _, err := f.ReadAt(found, size-sectorSize); err == nil && string(found) == trailer {
+		return noDisk("an Apple disk image", "convert it first, with `qemu-img convert -f dmg -O qcow2`")
+	}
+	return nil
+}
