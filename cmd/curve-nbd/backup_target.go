@@ -26,6 +26,7 @@ and schedules need one.
 			ArgsUsage: "NAME PLACE",
 			Description: `Stores the credentials and the key in the metadata. No command shows them again, so
 keep a copy of the key on another machine. To change the credentials, repeat the command.
+The target keeps its key, and its endpoint and region unless you give others.
 
    curve-nbd backup target add nas /mnt/backups
    curve-nbd backup target add offsite s3://bucket/prefix \

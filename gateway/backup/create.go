@@ -57,7 +57,7 @@ func (s *Service) LastScheduled(ctx context.Context, volume backend.VolumeInfo, 
 	defer repo.Close()
 	refs, err := repo.ListSeries(ctx, series)
 	for _, ref := range refs {
-		if ref.Scheduled() && ref.Begun().After(last) {
+		if ref.Scheduled() {
 			last = ref.Begun()
 		}
 	}
@@ -106,7 +106,9 @@ func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task
 	}
 	volume, snapshot, _ := backend.SplitSnapshot(v.Name)
 	a.Snapshot = repository.Snapshot{Volume: volume, Name: snapshot, ID: v.ID, Time: v.CreatedAt, Size: v.Size, Geometry: v.Geometry}
-	a.Ref = repo.NewRef(series, a.Snapshot, a.Keep != nil)
+	if a.Ref, err = repo.NextRef(ctx, series, a.Snapshot, a.Keep != nil, a.Own); err != nil {
+		return t, err
+	}
 	return s.tasks.Start(ctx, spec)
 }
 
@@ -172,8 +174,8 @@ func (s *Service) expire(ctx context.Context, repo *repository.Repository, a bac
 	if err != nil {
 		return err
 	}
-	// Those from the future must not displace the new one.
-	refs = slices.DeleteFunc(refs, func(f repository.Ref) bool { return !f.Scheduled() || f.ID > a.Ref.ID })
+	// Those that sort after the new one must not displace it.
+	refs = slices.DeleteFunc(refs[:slices.Index(refs, a.Ref)+1], func(f repository.Ref) bool { return !f.Scheduled() })
 	for _, ref := range schedule.Expired(*a.Keep, refs, repository.Ref.Time) {
 		if err := s.remove(ctx, repo, ref); err != nil && !errors.Is(err, backend.ErrBusy) { // then the next turn does it
 			return err

@@ -1,11 +1,14 @@
 package backup
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -49,7 +52,18 @@ func (s *Service) reach(ctx context.Context, t *Target, create bool) (_ *reposit
 		}
 		create = false
 	}
+	if create && len(t.Key) == 0 { // nor a plain one in the place of an encrypted target
+		known, err := s.Targets(ctx)
+		if err != nil {
+			return nil, err
+		}
+		create = !slices.ContainsFunc(known, func(other api.BackupTarget) bool { return other.Encrypted && t.isAt(other) })
+	}
 	return t.open(ctx, create)
+}
+
+func (t Target) isAt(other api.BackupTarget) bool {
+	return other.Endpoint == t.Endpoint && path.Clean(other.URL) == path.Clean(t.URL)
 }
 
 func checkTargetName(name string) error {
@@ -81,7 +95,7 @@ func namedTarget(ctx context.Context, meta backend.Meta, name string) (t Target,
 }
 
 // AddTarget checks a target, makes its repository if there is none, and stores it for all gateways. For the
-// same name and URL it replaces the credentials. ErrExists.
+// same name and URL it replaces the credentials, and keeps what t does not say. ErrExists.
 func (s *Service) AddTarget(ctx context.Context, t Target) error {
 	old, version, err := namedTarget(ctx, s.meta, t.Name)
 	if err == nil && old.URL != t.URL {
@@ -90,16 +104,24 @@ func (s *Service) AddTarget(ctx context.Context, t Target) error {
 	if err != nil && !errors.Is(err, backend.ErrNotFound) {
 		return err
 	}
+	if len(old.Key) > 0 && len(t.Key) > 0 && !bytes.Equal(old.Key, t.Key) {
+		return fmt.Errorf("%w: wrong key: backup target %s has another one: leave --key-file out to keep it, or remove the target first", backend.ErrDenied, t.Name)
+	}
+	keepsKey := len(old.Key) > 0 && len(t.Key) == 0
+	t.completeFrom(old)
 	known, err := s.Targets(ctx)
 	if err != nil {
 		return err
 	}
 	for _, other := range known { // their schedules would remove each other's backups
-		if other.Name != t.Name && other.Endpoint == t.Endpoint && path.Clean(other.URL) == path.Clean(t.URL) {
+		if other.Name != t.Name && t.isAt(other) {
 			return fmt.Errorf("%w: %s is the backup target %s: use that, or another place; one schedule can have several --keep rules", backend.ErrExists, t.URL, other.Name)
 		}
 	}
-	repo, err := t.open(ctx, true)
+	repo, err := t.open(ctx, !keepsKey)
+	if keepsKey && errors.Is(err, backend.ErrNotFound) {
+		err = fmt.Errorf("%w: mount its disk, or give --key-file to begin anew there", err)
+	}
 	if err != nil {
 		return err
 	}
@@ -109,6 +131,17 @@ func (s *Service) AddTarget(ctx context.Context, t Target) error {
 		_, err = s.meta.PutRecord(ctx, targetPrefix+t.Name, data, version)
 	}
 	return err
+}
+
+// completeFrom takes from the stored target what t does not say. A backup must not become plain, or go to
+// Amazon, because a flag was left out.
+func (t *Target) completeFrom(old Target) {
+	if len(t.Key) == 0 {
+		t.Key = old.Key
+	}
+	if t.Endpoint = cmp.Or(t.Endpoint, old.Endpoint); t.Endpoint == old.Endpoint {
+		t.Region = cmp.Or(t.Region, old.Region)
+	}
 }
 
 // RemoveTarget forgets a target with its secrets. The backups stay. ErrNotFound.

@@ -37,11 +37,11 @@ type Ref struct {
 	// NameHash stands for the name that the volume had.
 	NameHash string `json:"name_hash"`
 	Series   string `json:"series"`
-	// ID sorts by the time of the snapshot, and then by that of the backup.
+	// ID has the time of the snapshot, then that of the backup, and an era if a clock went back (order.go).
 	ID string `json:"id"`
 }
 
-// NewRef names a new backup.
+// NewRef names a new backup by the clock alone. NextRef also copes with a wrong clock.
 func (r *Repository) NewRef(series string, s Snapshot, scheduled bool) Ref {
 	id := s.Time.UTC().Format(timeLayout) + "-" + strconv.FormatInt(time.Now().UnixMicro(), 36)
 	if scheduled {
@@ -72,7 +72,8 @@ func (f Ref) Time() time.Time {
 
 // Begun is when NewRef was called.
 func (f Ref) Begun() time.Time {
-	micros, _ := strconv.ParseInt(strings.TrimSuffix(f.ID[len(timeLayout)+1:], scheduledMark), 36, 64)
+	begun, _ := f.parts()
+	micros, _ := strconv.ParseInt(begun, 36, 64)
 	return time.UnixMicro(micros)
 }
 
@@ -105,7 +106,7 @@ func (r *Repository) List(ctx context.Context) (refs []Ref, err error) {
 			refs = append(refs, ref)
 		}
 	}
-	slices.SortFunc(refs, func(a, b Ref) int { return strings.Compare(a.ID, b.ID) })
+	slices.SortFunc(refs, compareRefs)
 	return refs, nil
 }
 
@@ -165,6 +166,9 @@ func (r *Repository) Find(ctx context.Context, cluster, name string) (Ref, error
 		maker, _, _ := strings.Cut(ref.Series, "-")
 		if !InCluster(ref.Series, cluster) && slices.ContainsFunc(refs, func(f Ref) bool { return !strings.HasPrefix(f.Series, maker) }) {
 			return Ref{}, fmt.Errorf("%w: several clusters have backups of a volume %q here: give a name from `backup list`, such as %[2]s/%s", backend.ErrInvalid, volume, ref.ID)
+		}
+		if which == "latest" {
+			return ref, r.checkNewest(ctx, refs)
 		}
 		return ref, nil
 	}
