@@ -68,6 +68,7 @@ type Gateway struct {
 	metaWatch metaWatch
 	reach     reach
 	started   time.Time
+	borrowed  sync.Map // the loans under way, by the id of their volume
 
 	mu      sync.Mutex // guards all below
 	renewal renewal

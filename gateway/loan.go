@@ -30,6 +30,8 @@ func (g *Gateway) Borrow(ctx context.Context, v backend.VolumeInfo, work func(*L
 		return fmt.Errorf("this gateway is %w", backend.ErrReadOnly)
 	}
 	l := &Loan{gateway: g, name: v.Name, id: v.ID}
+	g.borrowed.Store(v.ID, l)
+	defer g.borrowed.CompareAndDelete(v.ID, l)
 	defer func() { err = cmp.Or(err, l.end(ctx)) }()
 	// Changes that wait for a leader end only when the volume is closed.
 	ended := make(chan error, 1)

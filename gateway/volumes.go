@@ -23,14 +23,19 @@ func (g *Gateway) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (ba
 	return v, err
 }
 
-// Volumes lists the volumes under dir, "" for all, by name.
+// Volumes lists the volumes under dir, "" for all, by name. An expired lease has no Owner.
 func (g *Gateway) Volumes(ctx context.Context, dir string) ([]backend.VolumeInfo, error) {
-	return g.meta.Volumes(ctx, dir)
+	volumes, err := g.meta.Volumes(ctx, dir)
+	g.dropExpiredOwners(ctx, volumes)
+	return volumes, err
 }
 
-// Volume looks one volume up.
+// Volume looks one volume up. An expired lease has no Owner.
 func (g *Gateway) Volume(ctx context.Context, name string) (backend.VolumeInfo, error) {
-	return g.meta.Volume(ctx, name)
+	v, err := g.meta.Volume(ctx, name)
+	one := []backend.VolumeInfo{v}
+	g.dropExpiredOwners(ctx, one)
+	return one[0], err
 }
 
 // ResizeVolume sets the size in bytes.
