@@ -369,3 +369,11 @@ func TestRegisterAtAllPortsWhereOthersHaveSome(t *testing.T) {
 	r.fails(r.a, cdb, list, 0, IllegalRequest, InvalidFieldInParameter)
 	r.pr(r.a, saRegister, 0, 0, keyA)
 }
+
+func TestReservationsThatAreOnlyPartlyUnderstoodAreRefused(t *testing.T) {
+	for _, stored := range []string{`{"fenced":["host2"]}`, `{}{}`} {
+		if r, err := DecodeReservations([]byte(stored)); err == nil {
+			t.Errorf("%s is read as %+v", stored, r)
+		}
+	}
+}

@@ -1,6 +1,8 @@
 package scsi
 
 import (
+	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -90,7 +92,9 @@ func DecodeReservations(b []byte) (Reservations, error) {
 	if len(b) > maxEncoded {
 		return r, fmt.Errorf("reservations of %d bytes: at most %d", len(b), maxEncoded)
 	}
-	if err := json.Unmarshal(b, &r); err != nil {
+	d := json.NewDecoder(bytes.NewReader(b))
+	d.DisallowUnknownFields() // such a field may keep an initiator out
+	if err := cmp.Or(json.Unmarshal(b, new(json.RawMessage)), d.Decode(&r)); err != nil {
 		return Reservations{}, fmt.Errorf("reservations: %w", err)
 	}
 	if err := r.validate(); err != nil {

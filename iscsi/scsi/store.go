@@ -4,8 +4,11 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
 )
 
 // ErrReservationsChanged: somebody else has changed the state since it was loaded.
@@ -56,8 +59,11 @@ func (s *MemoryStore) Durable() bool { return false }
 
 func load(ctx context.Context, s ReservationStore) (r Reservations, version uint64, err error) {
 	b, version, err := s.Load(ctx)
-	if err == nil {
-		r, err = DecodeReservations(b)
+	if err != nil {
+		return r, version, err
+	}
+	if r, err = DecodeReservations(b); err != nil {
+		err = fmt.Errorf("%w: %w", backend.ErrIO, err)
 	}
 	return r, version, err
 }

@@ -184,6 +184,7 @@ func (p *policy) OpenSession(r iscsi.SessionRequest) (uint16, error) {
 		if r.Discovery {
 			return nil
 		}
+		p.conn.server.sessions.awaitHangups(p.ctx, s)
 		return s.attachUnits(p.ctx)
 	})
 	if errors.Is(err, stream.ErrFull) {

@@ -90,8 +90,9 @@ func (t *unitTable) Units() []*scsi.Unit {
 }
 
 // set makes the table what the directory lets the session see. It detaches old units first, and
-// then attaches new ones, which may wait. A unit whose volume does not exist is logged and left
-// out, so that the session can use the others; one that cannot be opened now is an error.
+// then attaches new ones, which may wait. A unit that fails for a lasting reason of its own is
+// logged and left out, so that the session can use the others. Trouble that passes is an error:
+// the initiator repeats its login, and keeps its disks.
 func (t *unitTable) set(ctx context.Context) error {
 	t.change.Lock()
 	defer t.change.Unlock()
@@ -106,7 +107,7 @@ func (t *unitTable) set(ctx context.Context) error {
 		t.absent = t.attach(registry.Unit{Number: -1}, t.session.server.units.absent)
 	}
 	next := t.keep(want)
-	var trouble error
+	var trouble, broken error
 	for _, r := range want {
 		if slices.ContainsFunc(next, func(l *lun) bool { return l.Unit == r }) {
 			continue
@@ -117,13 +118,25 @@ func (t *unitTable) set(ctx context.Context) error {
 			next = append(next, t.attach(r, u))
 		case errors.Is(err, backend.ErrNotFound):
 			t.session.server.log.Error("a logical unit has no volume", "target", t.session.target, "error", err)
+		case isLasting(err):
+			t.session.server.log.Error("a logical unit cannot be served", "target", t.session.target, "error", err)
+			broken = errors.Join(broken, err)
 		default:
 			trouble = errors.Join(trouble, err)
 		}
 	}
+	if len(next) == 0 { // a session would be of no use
+		trouble = errors.Join(trouble, broken)
+	}
 	slices.SortFunc(next, func(a, b *lun) int { return a.Number - b.Number })
 	t.list.Store(&next)
 	return trouble
+}
+
+// isLasting says whether a unit would fail in the same way at the next login.
+func isLasting(err error) bool {
+	lasting := []error{backend.ErrIO, backend.ErrChecksum, backend.ErrInvalid, backend.ErrNotSupported, backend.ErrDenied}
+	return slices.ContainsFunc(lasting, func(kind error) bool { return errors.Is(err, kind) })
 }
 
 // keep detaches the units that are not wanted, and returns the others.

@@ -101,16 +101,16 @@ func (s *session) abortTask(r *iscsi.TaskRequest) {
 	}
 }
 
-// resetTarget resets every unit that the session sees; a cold reset then ends all
+// resetTarget resets every unit that the session sees; a cold reset also ends all
 // sessions with the target.
 func (s *session) resetTarget(r *iscsi.TaskRequest) {
 	cold := r.Function == iscsi.TargetColdReset
 	answer := s.taskAnswer(r, iscsi.TaskComplete)
 	if cold {
-		answer.after = func() {
-			for _, x := range s.server.sessions.of(s.target) {
-				x.conn.Conn.Drain()
-			}
+		// Before the answer: no command that follows it may be served by an old session, and no
+		// session that follows it may be ended.
+		for _, x := range s.server.sessions.of(s.target) {
+			x.conn.Conn.Drain()
 		}
 	}
 	luns := s.units.all()

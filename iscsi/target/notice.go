@@ -16,7 +16,6 @@ type notice struct {
 	data   []byte
 	// counted: it answers a request that counts in the command window, or as immediate.
 	counted, immediate bool
-	after              func()
 }
 
 func newNotice(encode func(*sender, *iscsi.BHS)) *notice { return &notice{encode: encode} }
@@ -39,9 +38,6 @@ func (n *notice) appendTo(o *sender) {
 func (n *notice) sent() {
 	if n.counted && n.immediate {
 		n.session.immediates.Add(-1)
-	}
-	if n.after != nil {
-		n.after()
 	}
 }
 

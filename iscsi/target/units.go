@@ -209,7 +209,8 @@ func (us *units) quit() {
 // errReplaced says that another volume has the name of the unit's.
 var errReplaced = fmt.Errorf("%w: the volume of this logical unit was removed, another has its name: remove the unit and add it again", backend.ErrNotFound)
 
-// start opens the volume and the unit. The unit is in standby if another gateway has the volume.
+// start opens the volume and the unit. The unit is in standby while the volume is busy: another
+// gateway has it, or it is being rolled back.
 func (u *unit) start(ctx context.Context, store scsi.ReservationStore) error {
 	v, err := u.server.gateway.Volume(ctx, u.from.Volume)
 	if err == nil && v.ID != u.from.ID {
@@ -231,8 +232,10 @@ func (u *unit) start(ctx context.Context, store scsi.ReservationStore) error {
 	case err == nil:
 		o.Medium = h
 		u.handle.Store(h)
-	case !errors.Is(err, backend.ErrBusy) || !u.server.opts.Shared:
+	case !errors.Is(err, backend.ErrBusy):
 		return fmt.Errorf("logical unit %d: %w", u.from.Number, err)
+	case errors.Is(err, backend.ErrRollingBack) || !u.server.opts.Shared:
+		u.server.log.Warn("the volume is busy: the logical unit is in standby", "volume", u.from.Volume, "reason", err)
 	default:
 		u.server.log.Info("another gateway has the volume: the logical unit is in standby", "volume", u.from.Volume, "reason", err)
 	}
@@ -243,7 +246,7 @@ func (u *unit) start(ctx context.Context, store scsi.ReservationStore) error {
 		return err
 	}
 	ctx, u.stop = context.WithCancel(context.Background())
-	if u.server.opts.Shared {
+	if u.server.opts.Shared || h == nil {
 		u.background.Go(func() { u.followVolume(ctx) })
 	}
 	if u.sharesReservations() {
@@ -310,7 +313,8 @@ func (u *unit) standBy(ctx context.Context) {
 		select {
 		case v := <-updates:
 			u.Resized(v.Volume.Size)
-			free, try = v.Free, v.Free
+			free = v.Free && v.Volume.State != backend.VolumeRollingBack
+			try = free
 		case <-u.free:
 		case <-again:
 		case <-ctx.Done():

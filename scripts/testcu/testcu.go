@@ -44,6 +44,18 @@ func (r Result) Family() string {
 	return family
 }
 
+// Output returns the lines of this test from all that its run said.
+func (r Result) Output(said string) string {
+	for _, suite := range sections(suiteLine, said) {
+		for _, test := range sections(testLine, suite.text) {
+			if suite.name+"."+test.name == r.Name {
+				return test.text
+			}
+		}
+	}
+	return ""
+}
+
 // Program is the one that the tests are in, where nothing else is said.
 const Program = "iscsi-test-cu"
 

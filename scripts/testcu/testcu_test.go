@@ -41,3 +41,10 @@ func TestEveryVerdictIsRead(t *testing.T) {
 		t.Errorf("family %q", f)
 	}
 }
+
+func TestTheLinesOfOneTestAreFound(t *testing.T) {
+	const want = "  Test: Simple ...FAILED\n    1. test.c:1  - CU_ASSERT_EQUAL(_r,0)\n"
+	if got := (Result{Name: "GetLBAStatus.Simple"}).Output(said); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

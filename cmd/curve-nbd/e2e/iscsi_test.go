@@ -114,33 +114,22 @@ func TestISCSIConformance(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	skipped := 0
+	var skipped []string // shown only if they are too many, so that they do not hide a failure
 	for _, r := range results {
-		if r.Outcome == testcu.Failed && strings.HasSuffix(r.Name, "NexusLoss") {
-			// It hangs up and goes on through another session at once, which on a busy
-			// machine may be before anybody can have seen the end of the first.
-			t.Logf("%s once more, alone: %s", r.Name, r.Reason)
-			again, _, err := testcu.Run{Test: r.Name, URL: u.url, Second: u.url, Limit: patience}.Do(t.Context())
-			if err != nil || len(again) != 1 {
-				t.Fatalf("%s: %v, %v", r.Name, again, err)
-			}
-			r = again[0]
-		}
 		switch {
 		case r.Outcome == testcu.Skipped:
-			skipped++
-			t.Logf("skipped %s: %s", r.Name, r.Reason)
+			skipped = append(skipped, r.Name+": "+r.Reason)
 		case r.Outcome != testcu.Passed && u.g == nil:
 			t.Logf("%s %s: %s", r.Outcome, r.Name, r.Reason)
 		case r.Outcome != testcu.Passed:
-			t.Errorf("%s %s: %s", r.Outcome, r.Name, r.Reason)
+			t.Errorf("%s %s: %s\n%s", r.Outcome, r.Name, r.Reason, r.Output(said))
 		}
 	}
 	if len(results) != len(names) {
 		t.Errorf("%d of %d tests were run; they said at last:\n%s", len(results), len(names), said[max(0, len(said)-2000):])
 	}
-	if skipped > maxSkips && u.g != nil {
-		t.Errorf("%d tests were skipped, at most %d may be", skipped, maxSkips)
+	if len(skipped) > maxSkips && u.g != nil {
+		t.Errorf("%d tests were skipped, at most %d may be:\n%s", len(skipped), maxSkips, strings.Join(skipped, "\n"))
 	}
 }
 
