@@ -19,6 +19,7 @@ needs_test=(
   qemu-img:qemu-utils
   fio:fio
   sqlite3:sqlite3
+  xz:xz-utils
   curl:curl
   mkfs.ext4:e2fsprogs
   mount:mount

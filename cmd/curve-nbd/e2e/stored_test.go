@@ -1,0 +1,233 @@
+package e2e
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+)
+
+// stored is a store that a release has written, unpacked. testdata/releases/make.sh describes it.
+type stored struct {
+	t   *testing.T
+	dir string
+}
+
+// unpack unpacks the stores of a release, or the named ones. tar restores the holes of the files.
+func unpack(t *testing.T, release int, stores ...string) string {
+	t.Helper()
+	nbdtest.NeedTools(t, "tar", "xz")
+	dir, archive := socketDir(t), fmt.Sprintf("testdata/releases/release-%d.tar.xz", release)
+	if out, err := exec.Command("tar", append([]string{"--no-same-owner", "-C", dir, "-xJf", archive}, stores...)...).CombinedOutput(); err != nil {
+		t.Fatalf("unpack %s: %v\n%s", archive, err, out)
+	}
+	return dir
+}
+
+func (s stored) path(name string) string { return filepath.Join(s.dir, name) }
+
+func (s stored) read(name string) []byte {
+	s.t.Helper()
+	data, err := os.ReadFile(s.path(name))
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return data
+}
+
+// What a release has stored opens whole.
+func TestStoresOfReleasesOpen(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		release int
+		store   string
+		open    func(stored)
+	}{
+		{1, "machine", stored.openMachine},
+		{1, "killed-cluster", stored.openCluster},
+		{2, "machine", stored.openMachine},
+		{2, "machine-with-snapshots", stored.openMachineAndBackups},
+		{2, "killed-cluster", stored.openCluster},
+		{2, "restored-cluster", stored.openServers},
+		{2, "restored-cluster", stored.restoreMetadata},
+	} {
+		t.Run(fmt.Sprintf("release %d %s", c.release, c.store), func(t *testing.T) {
+			t.Parallel()
+			c.open(stored{t, filepath.Join(unpack(t, c.release, c.store), c.store)})
+		})
+	}
+}
+
+func (s stored) serve(args ...string) *gateway {
+	s.t.Helper()
+	return serve(s.t, nil, append(args, "--nbd-listen", "unix:"+s.path("nbd.sock"), "--iscsi-listen", "127.0.0.1:0")...)
+}
+
+// openMachine keeps the recycle bin from expiring.
+func (s stored) openMachine() {
+	g := s.serve("--data-dir", s.path("data"), "--recycle-keep", "876000h")
+	s.compareShown(g)
+	g.must("volume", "recover", "recycled")
+	s.compareData(g)
+}
+
+func (s stored) openMachineAndBackups() {
+	g := s.serve("--data-dir", s.path("data"))
+	s.compare(g)
+	for place, flags := range map[string][]string{"plain": nil, "encrypted": {"--key-file", s.path("backup.key")}} {
+		for backup, image := range map[string]string{"base/first": "base@first", "base/latest": "base@second"} {
+			name := "from-" + place + "/" + backup
+			g.must(append([]string{"backup", "restore", s.path("backups/" + place), backup, name}, flags...)...)
+			s.compareVolume(g, name, image)
+		}
+	}
+	if listed := g.must("volume", "schedule", "list"); !strings.Contains(listed, "scheduled") {
+		s.t.Errorf("the schedule is gone:\n%s", listed)
+	}
+}
+
+// openCluster moves the servers to free ports first. A chunkserver notices that its directory is a
+// copy of one that had crashed, and uses it only with --accept-older.
+func (s stored) openCluster() {
+	const firstPort = 19700 // of make.sh
+	base, _ := strconv.Atoi(basePort(s.t))
+	moved := regexp.MustCompile(`:197\d\d`).ReplaceAllFunc(s.read("cluster/cluster.json"), func(old []byte) []byte {
+		port, _ := strconv.Atoi(string(old[1:]))
+		return fmt.Appendf(nil, ":%d", base+port-firstPort)
+	})
+	moved = bytes.Replace(moved, []byte("{"), []byte(`{"chunkserver_flags": ["--accept-older"],`), 1)
+	if err := os.WriteFile(s.path("cluster/cluster.json"), moved, 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+	c := &cluster{&playground.Cluster{Dir: s.path("cluster")}, s.t}
+	s.t.Cleanup(c.end)
+	c.must("cluster", "up", "--tls", "require")
+	s.compare(s.serve("--mds", "127.0.0.1:"+itoa(base), "--owner", "gateway"))
+}
+
+func (s stored) openServers() {
+	mds := launch(s.t, nil, "mds", "--data-dir", s.path("mds"), "--listen", freeAddress(s.t), "--replicas", "1", "--min-servers", "1").address("mds")
+	launch(s.t, nil, "chunkserver", "--data-dir", s.path("cs"), "--mds", mds, "--listen", freeAddress(s.t), "--peer-listen", freeAddress(s.t))
+	s.compare(s.serve("--mds", mds, "--owner", "gateway"))
+}
+
+func (s stored) restoreMetadata() {
+	if err := os.RemoveAll(s.path("mds")); err != nil {
+		s.t.Fatal(err)
+	}
+	if o := cli(s.t, nil, "mds", "restore", s.path("metadata.backup"), "--data-dir", s.path("mds")); o.code != 0 {
+		s.t.Fatalf("mds restore: %s", o.stderr)
+	}
+	s.openServers()
+}
+
+func (s stored) compare(g *gateway) {
+	s.compareShown(g)
+	s.compareData(g)
+}
+
+// compareData checks every byte of every volume, snapshot and unit.
+func (s stored) compareData(g *gateway) {
+	compared := 0
+	err := fs.WalkDir(os.DirFS(s.path("images")), ".", func(name string, d fs.DirEntry, err error) error {
+		if err == nil && !d.IsDir() {
+			s.compareVolume(g, name, name)
+			compared++
+		}
+		return err
+	})
+	if err != nil || compared == 0 {
+		s.t.Fatalf("%d images were compared: %v", compared, err)
+	}
+	targets := g.must("target", "list")
+	for target, image := range map[string]string{"shared": "plain", "bound": "clone"} {
+		if strings.Contains(targets, storedIQN+target) { // compareShown has checked that none is missing
+			s.compareUnit(g, target, image)
+		}
+	}
+}
+
+func (s stored) compareVolume(g *gateway, name, image string) {
+	s.t.Helper()
+	want, conn := s.read("images/"+image), g.open(name)
+	defer conn.Close()
+	if size := conn.Export().Size; size != uint64(len(want)) {
+		s.t.Fatalf("%s has %d bytes, want %d", name, size, len(want))
+	}
+	got := make([]byte, 1<<20)
+	for off := 0; off < len(want); off += len(got) {
+		if err := (nbdDevice{conn}).Read(s.t.Context(), got, int64(off)); err != nil || !bytes.Equal(got, want[off:off+len(got)]) {
+			s.t.Fatalf("%s differs in the MiB at %d: %v", name, off, err)
+		}
+	}
+}
+
+const storedIQN = "iqn.2026-11.io.curve:"
+
+// compareUnit reads a unit with the stored secret, and checks that the target still keeps others out.
+func (s stored) compareUnit(g *gateway, target, image string) {
+	s.t.Helper()
+	nbdtest.NeedTools(s.t, "qemu-img")
+	compare := func(initiator, secret string) ([]byte, error) {
+		unit := fmt.Sprintf("driver=iscsi,transport=tcp,portal=%s,target=%s,lun=0,initiator-name=%s,user=user,password-secret=s",
+			strings.TrimPrefix(g.address("iscsi"), "tcp:"), storedIQN+target, storedIQN+initiator)
+		return exec.CommandContext(s.t.Context(), "qemu-img", "compare", "--object", "secret,id=s,data="+secret,
+			"--image-opts", unit, "driver=file,filename="+s.path("images/"+image)).CombinedOutput()
+	}
+	if out, err := compare("host", "secret-of-the-user"); err != nil {
+		s.t.Errorf("target %s: %v\n%s", target, err, out)
+	}
+	for initiator, secret := range map[string]string{"host": "a-wrong-secret", "stranger": "secret-of-the-user"} {
+		if out, _ := compare(initiator, secret); !bytes.Contains(out, []byte("Failed to log in")) {
+			s.t.Errorf("target %s, for %s with %s: %s", target, initiator, secret, out)
+		}
+	}
+}
+
+// compareShown repeats the commands whose JSON the release has left.
+func (s stored) compareShown(g *gateway) {
+	s.t.Helper()
+	files, err := os.ReadDir(s.path("shown"))
+	if err != nil || len(files) == 0 {
+		s.t.Fatalf("no commands to repeat: %v", err)
+	}
+	for _, file := range files {
+		command, then, _ := bytes.Cut(s.read("shown/"+file.Name()), []byte("\n"))
+		var want any
+		if err := json.Unmarshal(then, &want); err != nil {
+			s.t.Fatal(err)
+		}
+		if got := mustJSON[any](g, strings.Fields(string(command))...); !jsonContains(got, want) {
+			s.t.Errorf("%s shows\n%v\nand the release showed\n%v", command, got, want)
+		}
+	}
+}
+
+// jsonContains allows further fields, and other values in the fields that say who has a volume open.
+func jsonContains(got, want any) bool {
+	switch want := want.(type) {
+	case map[string]any:
+		got, _ := got.(map[string]any)
+		for key, value := range want {
+			if key != "owner" && !jsonContains(got[key], value) {
+				return false
+			}
+		}
+		return true
+	case []any:
+		got, ok := got.([]any)
+		return ok && slices.EqualFunc(got, want, jsonContains)
+	}
+	return got == want
+}

@@ -1,0 +1,231 @@
+#!/usr/bin/env bash
+# make.sh NUMBER COMMIT: builds that release, has it write directories, and packs them into
+# release-NUMBER.tar.xz for stored_test.go. It needs root, qemu-utils and xz-utils.
+#
+# Each directory of the archive is a store, with what the test needs beside it:
+#   data/, cluster/, or mds/ and cs/   the store
+#   images/NAME    the bytes of a volume or snapshot, written by qemu-io to a plain file
+#   shown/N        a command, and the JSON that the release printed for it
+set -euo pipefail
+release=$1 here=$(dirname "$(readlink -f "$0")")
+
+if [[ $# == 2 ]]; then
+  build=$(mktemp -d)
+  trap 'rm -rf "$build"' EXIT
+  git -C "$(git -C "$here" rev-parse --show-toplevel)" archive "$2" | tar -x -C "$build"
+  (cd "$build" && go build -o curve-nbd ./cmd/curve-nbd)
+  (cd "$here" && go build -o "$build/ask" ask.go)
+  # Nothing of this machine gets into the data, and every server ends with the script.
+  unshare --net --mount --uts --pid --fork --mount-proc env -i PATH="$build:/usr/sbin:/usr/bin:/bin" "$0" "$release" "$2" inside
+  exit
+fi
+
+ip link set lo up
+hostname example
+mount -t tmpfs -o size=8G tmpfs /srv
+mount -t tmpfs tmpfs /run
+mkdir /srv/curve
+export CURVE_CONTROL=unix:/run/control.sock CURVE_CONFIG=/dev/null CURVE_TLS_DIR=/run/tls CURVE_TLS=off
+small=(--chunk-size 1M --segment-size 2M)
+iqn=iqn.2026-11.io.curve
+
+await() {
+  for _ in {1..300}; do "$@" >/dev/null 2>&1 && return; sleep 0.1; done
+  "$@"
+}
+
+begin() { mkdir -p "/srv/curve/$1"/{images,shown} && cd "/srv/curve/$1"; }
+
+serve() {
+  curve-nbd serve --nbd-listen unix:/run/nbd.sock "$@" 2>>/run/log &
+  gateway=$!
+  await curve-nbd status
+}
+
+create() { # NAME SIZE FLAG...
+  curve-nbd volume create "$1" --size "$2" "${@:3}"
+  mkdir -p "$(dirname "images/$1")"
+  truncate -s "$2" "images/$1"
+}
+
+change() { # NAME COMMAND: of qemu-io, to the volume and to its image
+  qemu-io -f raw -c "$2" "nbd+unix:///$1?socket=/run/nbd.sock"
+  qemu-io -f raw -c "$2" "images/$1"
+}
+
+writes=0
+put() { # NAME OFFSET...: 8 KiB at each, in lines that occur nowhere else
+  local offset
+  for offset in "${@:2}"; do
+    seq -f "write $((++writes)) line %0240g" 40 >/run/data
+    change "$1" "write -s /run/data $offset 8k"
+  done
+}
+
+snapshot() { curve-nbd volume snapshot create "$1" && cp "images/${1%@*}" "images/$1"; }
+
+rollback() { await curve-nbd volume snapshot rollback "$1" --discard && cp "images/$1" "images/${1%@*}"; }
+
+show() { { echo "$*"; curve-nbd "$@" -o json; } >"shown/$(find shown -type f -size +0 | wc -l)"; }
+
+volumes() {
+  create plain 20M
+  put plain 0 16380k 20472k
+  create db/striped 4M --chunk-size 1M --segment-size 4M --stripe-unit 64K --stripe-count 4 --block-size 512 --iops 90000
+  put db/striped 60k 1020k 3M
+  change db/striped "write -z -u 64k 4k"
+  curve-nbd target create $iqn:shared
+  curve-nbd lun add $iqn:shared plain
+  curve-nbd acl add $iqn:shared $iqn:host
+  curve-nbd chap set $iqn:shared --user user --secret-file - <<<secret-of-the-user
+}
+
+layers() {
+  create base 4M "${small[@]}"
+  put base 0 1020k
+  snapshot base@first
+  put base 4k 3M
+  snapshot base@second
+  curve-nbd volume clone base@first clone
+  cp images/base@first images/clone
+  put clone 4k 2M
+  put base 1M
+  rollback base@first
+  put base 8k
+}
+
+records() {
+  curve-nbd target create $iqn:bound
+  curve-nbd lun add $iqn:bound clone
+  curve-nbd acl add $iqn:bound any
+  curve-nbd chap set $iqn:bound --user user --initiator $iqn:host --secret-file - <<<secret-of-the-user
+  curve-nbd volume allow db/ --client vm1 --read-only
+}
+
+show_all() {
+  show volume list
+  show target list
+  [[ ! -e images/base ]] || show volume snapshot list base
+}
+
+machine() {
+  begin machine
+  serve --data-dir data
+  volumes
+  create recycled 2M "${small[@]}"
+  put recycled 4k
+  await curve-nbd volume rm recycled
+  show_all
+  kill $gateway && wait $gateway
+}
+
+machine_with_snapshots() {
+  begin machine-with-snapshots
+  serve --data-dir data
+  volumes
+  layers
+  records
+  create scheduled 1M "${small[@]}"
+  curve-nbd volume schedule set scheduled --every 24h --keep-last 2
+  od -An -N32 -tx1 /dev/urandom >backup.key
+  curve-nbd backup target add encrypted ./backups/encrypted --key-file backup.key
+  for name in base@first base@second; do
+    curve-nbd backup create $name --to ./backups/plain
+    curve-nbd backup create $name --to encrypted
+  done
+  show_all
+  show backup target list
+  show volume allowed
+  kill -9 $gateway
+}
+
+# Every copyset has a raft snapshot, and a log with more changes after it. Then all are killed.
+killed_cluster() {
+  begin killed-cluster
+  curve-nbd cluster up --copysets 3 --base-port 19700
+  serve --mds 127.0.0.1:19700 --owner gateway
+  if ((release > 1)); then # each on one copyset: a state with links, one with layers, one with neither
+    for name in reverted layered flat; do
+      create $name 1M --chunk-size 1M --segment-size 1M
+      put $name 0
+    done
+    snapshot layered@first
+    snapshot reverted@first
+    put reverted 4k
+    snapshot reverted@second
+    rollback reverted@first
+    put layered 4k
+    curve-nbd cluster speed fast
+  fi
+  volumes
+  for address in $(curve-nbd chunkserver list -o json | sed -n 's/.*"address": "\(.*\)".*/\1/p'); do
+    ask "$address" snapshot 1 2 3
+  done
+  if ((release > 1)); then
+    layers
+    records
+  fi
+  put plain 4k 8M
+  show_all
+  kill -9 $gateway $(sed -n 's/.*"pid": \([0-9]*\).*/\1/p' cluster/cluster.json)
+}
+
+# One copyset with more than 65,536 deleted volumes, and metadata from a backup that are not accepted yet.
+restored_cluster() {
+  begin restored-cluster
+  local mds first second
+  start_mds() {
+    curve-nbd mds --data-dir mds --listen 127.0.0.1:19800 --replicas 1 --min-servers 1 --copysets 1 2>>/run/log &
+    mds=$!
+  }
+  start_chunkserver() { curve-nbd chunkserver --data-dir "$1" --listen "127.0.0.1:$2" --peer-listen "127.0.0.1:$(($2 + 1))" 2>>/run/log & }
+  export CURVE_MDS=127.0.0.1:19800
+  start_mds
+  start_chunkserver /srv/first 19810
+  first=$!
+  await curve-nbd cluster status
+  serve --owner gateway
+  create plain 2M "${small[@]}"
+  put plain 0 1020k
+  ask 127.0.0.1:19810 delete 65537
+  # The log of the deletions takes megabytes. Push it out, and move the state to a new server.
+  create scratch 2M "${small[@]}"
+  for _ in {1..700}; do echo "write 0 1M"; done | qemu-io -f raw "nbd+unix:///scratch?socket=/run/nbd.sock"
+  await curve-nbd volume rm scratch --purge
+  rm images/scratch
+  ask 127.0.0.1:19810 snapshot 1
+  start_chunkserver cs 19820
+  second=$!
+  await curve-nbd chunkserver maintain cs2 --for 0
+  curve-nbd chunkserver retire cs1
+  await sh -c 'curve-nbd chunkserver list | grep -w retired'
+  kill $first && wait $first
+  curve-nbd chunkserver forget cs1
+  put plain 4k
+  show volume list
+  kill $gateway && wait $gateway
+  curve-nbd mds backup metadata.backup
+  kill $mds && wait $mds
+  rm -r mds
+  curve-nbd mds restore metadata.backup --data-dir mds
+  start_mds
+  await curve-nbd mds list
+  kill $second $mds && wait $second $mds
+  unset CURVE_MDS
+}
+
+trap 'tail -n 20 /run/log >&2' ERR
+set -E
+{
+  machine
+  killed_cluster
+  if ((release > 1)); then
+    machine_with_snapshots
+    restored_cluster
+  fi
+} >/dev/null
+sleep 1 # for the killed to end
+cd /srv/curve
+find . -maxdepth 4 -path "*/cluster/*.log" -delete
+find . -type f -size +32M -exec fallocate --dig-holes {} \; # the unused parts of raft logs
+tar --sparse --sort=name --owner=0 --group=0 --numeric-owner -cJf "$here/release-$release.tar.xz" -- *
