@@ -195,7 +195,7 @@ func (d *dataDir) initialise() error {
 	// It gets its name when it is complete, so that there is never an incomplete meta.db.
 	m, err := mds.Open(d.metaFile()+tmpSuffix, mds.Options{StoreID: d.identity.UUID})
 	if err != nil {
-		return err
+		return advise(err)
 	}
 	if err := m.Close(); err != nil {
 		return err
