@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
@@ -279,7 +278,7 @@ func (m *Member) hasLog(learner raft.Server) bool {
 		if err != nil || backend.ServerID(who.GetSelf()) != raftnet.ParsePeer(learner.ID) {
 			return false
 		}
-		if slices.EqualFunc(who.GetMembers(), newest, func(has *pb.Member, s raft.Server) bool { return proto.Equal(has, memberOf(s)) }) {
+		if slices.EqualFunc(who.GetMembers(), newest, sameMember) {
 			return true
 		}
 		select {
@@ -288,6 +287,10 @@ func (m *Member) hasLog(learner raft.Server) bool {
 		case <-time.After(joinEvery / 100):
 		}
 	}
+}
+
+func sameMember(has *pb.Member, want raft.Server) bool {
+	return backend.ServerID(has.GetId()) == raftnet.ParsePeer(want.ID) && has.GetVoter() == (want.Suffrage == raft.Voter)
 }
 
 // membersError makes a client repeat a change of the members that has failed, with the next leader.
