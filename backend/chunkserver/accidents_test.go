@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 // replicaOf is what a server last reported of a copyset.
@@ -73,83 +74,91 @@ func (c *cluster) flipRecord(i int, dir, name string) {
 }
 
 func TestDamagedAddressBookIsDropped(t *testing.T) {
-	c := startCluster(t, 3, 1, nil)
-	r := c.dial()
-	r.write(1, 100, 0, 7)
-	c.mds.await(t, "the address book to be stored", func(m *fakeMDS) bool { return m.beats[1] > 3 })
-	c.kill(0)
-	c.flipRecord(0, "/data", bookName)
-	c.start(0)
-	c.mds.await(t, "the server to follow the others", func(m *fakeMDS) bool {
-		return c.replicaOf(m, 1, 1).State == backend.ReplicaOK && c.replicaOf(m, 1, 1).Leader != 0
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, nil)
+		r := c.dial()
+		r.write(1, 100, 0, 7)
+		c.mds.await(t, "the address book to be stored", func(m *fakeMDS) bool { return m.beats[1] > 3 })
+		c.kill(0)
+		c.flipRecord(0, "/data", bookName)
+		c.start(0)
+		c.mds.await(t, "the server to follow the others", func(m *fakeMDS) bool {
+			return c.replicaOf(m, 1, 1).State == backend.ReplicaOK && c.replicaOf(m, 1, 1).Leader != 0
+		})
+		r.write(1, 100, 0, 8)
+		r.wantBlock(1, 100, 0, 8)
 	})
-	r.write(1, 100, 0, 8)
-	r.wantBlock(1, 100, 0, 8)
 }
 
 func TestDamagedIdentityIsReadFromItsCopy(t *testing.T) {
-	c := startCluster(t, 3, 1, nil)
-	r := c.dial()
-	r.write(1, 100, 0, 7)
-	for _, name := range []string{identityName, identityCopy} { // the first one is mended by then
-		uuid := c.uuids[0]
-		c.kill(0)
-		c.flipRecord(0, "/data", name)
-		if c.start(0); c.uuids[0] != uuid {
-			t.Errorf("without %s the server is %s, before it was %s", name, c.uuids[0], uuid)
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, nil)
+		r := c.dial()
+		r.write(1, 100, 0, 7)
+		for _, name := range []string{identityName, identityCopy} { // the first one is mended by then
+			uuid := c.uuids[0]
+			c.kill(0)
+			c.flipRecord(0, "/data", name)
+			if c.start(0); c.uuids[0] != uuid {
+				t.Errorf("without %s the server is %s, before it was %s", name, c.uuids[0], uuid)
+			}
 		}
-	}
-	r.wantBlock(1, 100, 0, 7)
+		r.wantBlock(1, 100, 0, 7)
+	})
 }
 
 // TestNoDamagedRecordKeepsAServerDown: what one of them has is known elsewhere, too.
 func TestNoDamagedRecordKeepsAServerDown(t *testing.T) {
-	c := startCluster(t, 3, 1, nil)
-	r := c.dial()
-	r.write(1, 100, 0, 7)
-	c.mds.edit(func(m *fakeMDS) { m.metadata = backend.Progress{History: "a", Index: 7} })
-	c.mds.await(t, "all records to be stored", func(m *fakeMDS) bool { return m.reports[1].Metadata.Index == 7 })
-	c.kill(0)
-	names, err := c.disks[0].ReadDir("/data")
-	if err != nil {
-		t.Fatal(err)
-	}
-	damaged := 0
-	for _, file := range names {
-		name, number, _ := strings.Cut(file, ".")
-		if _, err := strconv.ParseUint(number, 10, 64); err != nil {
-			continue
-		}
-		damaged++
-		t.Log(name)
-		c.flipRecord(0, "/data", name)
-		c.start(0)
-		c.mds.await(t, "the server to follow the others without "+name, func(m *fakeMDS) bool {
-			return c.replicaOf(m, 1, 1).State == backend.ReplicaOK && c.replicaOf(m, 1, 1).Leader != 0
-		})
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, nil)
+		r := c.dial()
+		r.write(1, 100, 0, 7)
+		c.mds.edit(func(m *fakeMDS) { m.metadata = backend.Progress{History: "a", Index: 7} })
+		c.mds.await(t, "all records to be stored", func(m *fakeMDS) bool { return m.reports[1].Metadata.Index == 7 })
 		c.kill(0)
-	}
-	if damaged < 6 {
-		t.Errorf("only %d records among %v", damaged, names)
-	}
-	c.start(0)
-	r.wantBlock(1, 100, 0, 7)
+		names, err := c.disks[0].ReadDir("/data")
+		if err != nil {
+			t.Fatal(err)
+		}
+		damaged := 0
+		for _, file := range names {
+			name, number, _ := strings.Cut(file, ".")
+			if _, err := strconv.ParseUint(number, 10, 64); err != nil {
+				continue
+			}
+			damaged++
+			t.Log(name)
+			c.flipRecord(0, "/data", name)
+			c.start(0)
+			c.mds.await(t, "the server to follow the others without "+name, func(m *fakeMDS) bool {
+				return c.replicaOf(m, 1, 1).State == backend.ReplicaOK && c.replicaOf(m, 1, 1).Leader != 0
+			})
+			c.kill(0)
+		}
+		if damaged < 6 {
+			t.Errorf("only %d records among %v", damaged, names)
+		}
+		c.start(0)
+		r.wantBlock(1, 100, 0, 7)
+	})
 }
 
 func TestDamagedRecordOfAReplicaConcernsThatReplicaOnly(t *testing.T) {
-	c := startCluster(t, 3, 2, nil)
-	r := c.dial()
-	r.write(1, 100, 0, 7)
-	r.write(2, 200, 0, 9)
-	c.kill(0)
-	c.flipRecord(0, c.copysetDir(1), hostedName)
-	c.start(0)
-	c.mds.await(t, "the other replica to run", func(m *fakeMDS) bool {
-		return c.replicaOf(m, 1, 2).State == backend.ReplicaOK && c.replicaOf(m, 1, 2).Leader != 0
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 2, nil)
+		r := c.dial()
+		r.write(1, 100, 0, 7)
+		r.write(2, 200, 0, 9)
+		c.kill(0)
+		c.flipRecord(0, c.copysetDir(1), hostedName)
+		c.start(0)
+		c.mds.await(t, "the other replica to run", func(m *fakeMDS) bool {
+			return c.replicaOf(m, 1, 2).State == backend.ReplicaOK && c.replicaOf(m, 1, 2).Leader != 0
+		})
+		c.rebuild(1, 1)
+		r.wantBlock(1, 100, 0, 7)
+		r.wantBlock(2, 200, 0, 9)
 	})
-	c.rebuild(1, 1)
-	r.wantBlock(1, 100, 0, 7)
-	r.wantBlock(2, 200, 0, 9)
 }
 
 func (c *cluster) copysetDir(id backend.CopysetID) string {

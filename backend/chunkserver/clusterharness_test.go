@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"slices"
 	"sync"
@@ -14,7 +15,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
@@ -229,11 +232,20 @@ func (c *cluster) awaitLeaders() {
 	})
 }
 
+func listenAt(t testing.TB, address string) net.Listener {
+	lis, err := virtual.Listen(address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return lis
+}
+
 // start starts server i, on a disk as it is.
 func (c *cluster) start(i int) *Server {
 	c.t.Helper()
 	o := Options{
 		Topology: c.mds, Listen: "127.0.0.1:0", PeerListen: "127.0.0.1:0", NoLock: true,
+		Net:         raftnet.Options{Dial: virtual.Dial},
 		Log:         raftlog.Options{SegmentBytes: 1 << 20},
 		Space:       func() (int64, int64, error) { return 100 << 30, 200 << 30, nil },
 		ReportEvery: 50 * time.Millisecond, Logger: testLogger(c.t),
@@ -242,6 +254,7 @@ func (c *cluster) start(i int) *Server {
 	if c.options != nil {
 		c.options(i, &o)
 	}
+	o.Listener, o.PeerListener = listenAt(c.t, o.Listen), listenAt(c.t, o.PeerListen)
 	fsys, path := disk.FS(c.disks[i]), "/data"
 	if c.dir != "" {
 		fsys, path = disk.OS(), fmt.Sprint(c.dir, "/", i)
@@ -285,7 +298,7 @@ type router struct {
 }
 
 func (c *cluster) dial() *router {
-	r := &router{Chunks: remote.NewChunks(c.mds, remote.Options{Client: "test", Logger: testLogger(c.t)}), t: c.t, mds: c.mds, leaders: newWatcher()}
+	r := &router{Chunks: remote.NewChunks(c.mds, remote.Options{Client: "test", Dial: virtual.Dial, Logger: testLogger(c.t)}), t: c.t, mds: c.mds, leaders: newWatcher()}
 	r.Watch(r.leaders)
 	c.t.Cleanup(func() { r.Close() })
 	return r

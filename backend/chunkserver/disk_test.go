@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
@@ -17,7 +18,7 @@ func troubleOf(m *fakeMDS, id backend.ServerID) string { return m.reports[id].Tr
 
 func TestHangingDiskLosesItsLeaderships(t *testing.T) {
 	for _, what := range []struct{ name, file string }{{"probe", "/data/" + probeName}, {"log", "/data/" + logName + "/"}} {
-		t.Run(what.name, func(t *testing.T) {
+		t.Run(what.name, virtual.Test(func(t *testing.T) {
 			c := startCluster(t, 3, 3, func(_ int, o *Options) {
 				o.StallLimit, o.HealthyFor = 200*time.Millisecond, 300*time.Millisecond
 			})
@@ -72,58 +73,60 @@ func TestHangingDiskLosesItsLeaderships(t *testing.T) {
 				r.wantBlock(id, backend.ChunkID(id), 0, 1)
 			}
 			r.wantBlock(1, 1, 0, 2)
-		})
+		}))
 	}
 }
 
 func TestFullDiskRefusesChangesAndRecoversByItself(t *testing.T) {
-	var free [3]atomic.Int64
-	for i := range free {
-		free[i].Store(10 << 30)
-	}
-	c := startCluster(t, 3, 1, func(i int, o *Options) {
-		o.Reserve = 4 << 30
-		o.Space = func() (int64, int64, error) { return free[i].Load(), 100 << 30, nil }
-	})
-	r := c.dial()
-	r.write(1, 100, 0, 1)
-	for i := range free {
-		free[i].Store(4<<30 - 1)
-	}
-	c.mds.await(t, "the full disks to be reported", func(m *fakeMDS) bool {
-		for id := backend.ServerID(1); id <= 3; id++ { // one that is not full would lead, and take changes
-			if !strings.Contains(troubleOf(m, id), "disk full") || m.reports[id].FreeBytes != 4<<30-1 {
-				return false
-			}
+	virtual.Run(t, func(t *testing.T) {
+		var free [3]atomic.Int64
+		for i := range free {
+			free[i].Store(10 << 30)
 		}
-		return true
-	})
-	leader := func() (id backend.ServerID) {
-		c.mds.await(t, "a leader", func(m *fakeMDS) bool { id = m.leaderOf(1); return id != 0 })
-		return id
-	}
-	op := r.op(backend.OpWrite, 1, 100, 4096, 4096)
-	attempt := func() error {
-		op.Server, op.Session, op.Seq, op.Low = leader(), 9, 1, 1
-		return start(r.Chunks, op).wait(t)
-	}
-	await(t, "changes to be refused", func() bool { return errors.Is(attempt(), backend.ErrNoSpace) })
-	r.wantBlock(1, 100, 0, 1) // reads go on
-	for i := range free {
-		free[i].Store(4<<30 + 1) // not enough more to come and go
-	}
-	c.mds.await(t, "the figures", func(m *fakeMDS) bool {
-		return m.reports[1].FreeBytes == 4<<30+1 && m.reports[2].FreeBytes == 4<<30+1 && m.reports[3].FreeBytes == 4<<30+1
-	})
-	if err := attempt(); !errors.Is(err, backend.ErrNoSpace) {
-		t.Errorf("with a byte more than the reserve free: %v", err)
-	}
-	for i := range free {
-		free[i].Store(6 << 30)
-	}
-	await(t, "changes to be taken again", func() bool { return attempt() == nil })
-	c.mds.await(t, "the trouble to be over", func(m *fakeMDS) bool {
-		return troubleOf(m, 1)+troubleOf(m, 2)+troubleOf(m, 3) == ""
+		c := startCluster(t, 3, 1, func(i int, o *Options) {
+			o.Reserve = 4 << 30
+			o.Space = func() (int64, int64, error) { return free[i].Load(), 100 << 30, nil }
+		})
+		r := c.dial()
+		r.write(1, 100, 0, 1)
+		for i := range free {
+			free[i].Store(4<<30 - 1)
+		}
+		c.mds.await(t, "the full disks to be reported", func(m *fakeMDS) bool {
+			for id := backend.ServerID(1); id <= 3; id++ { // one that is not full would lead, and take changes
+				if !strings.Contains(troubleOf(m, id), "disk full") || m.reports[id].FreeBytes != 4<<30-1 {
+					return false
+				}
+			}
+			return true
+		})
+		leader := func() (id backend.ServerID) {
+			c.mds.await(t, "a leader", func(m *fakeMDS) bool { id = m.leaderOf(1); return id != 0 })
+			return id
+		}
+		op := r.op(backend.OpWrite, 1, 100, 4096, 4096)
+		attempt := func() error {
+			op.Server, op.Session, op.Seq, op.Low = leader(), 9, 1, 1
+			return start(r.Chunks, op).wait(t)
+		}
+		await(t, "changes to be refused", func() bool { return errors.Is(attempt(), backend.ErrNoSpace) })
+		r.wantBlock(1, 100, 0, 1) // reads go on
+		for i := range free {
+			free[i].Store(4<<30 + 1) // not enough more to come and go
+		}
+		c.mds.await(t, "the figures", func(m *fakeMDS) bool {
+			return m.reports[1].FreeBytes == 4<<30+1 && m.reports[2].FreeBytes == 4<<30+1 && m.reports[3].FreeBytes == 4<<30+1
+		})
+		if err := attempt(); !errors.Is(err, backend.ErrNoSpace) {
+			t.Errorf("with a byte more than the reserve free: %v", err)
+		}
+		for i := range free {
+			free[i].Store(6 << 30)
+		}
+		await(t, "changes to be taken again", func() bool { return attempt() == nil })
+		c.mds.await(t, "the trouble to be over", func(m *fakeMDS) bool {
+			return troubleOf(m, 1)+troubleOf(m, 2)+troubleOf(m, 3) == ""
+		})
 	})
 }
 
@@ -140,36 +143,38 @@ func await(t testing.TB, what string, ok func() bool) {
 }
 
 func TestDamagedLogIsReportedAndTheReplicaMadeAgain(t *testing.T) {
-	c := startCluster(t, 3, 1, nil)
-	r := c.dial()
-	for i := range int64(64) {
-		r.write(1, 100, i*4096, byte(i+1))
-	}
-	var victim backend.ServerID
-	c.mds.edit(func(m *fakeMDS) { victim = m.leaderOf(1)%3 + 1 }) // a follower
-	i := int(victim) - 1
-	c.mds.await(t, "the follower to have applied", func(m *fakeMDS) bool {
-		return len(m.reports[victim].Replicas) == 1 && m.reports[victim].Replicas[0].Applied > 60
-	})
-	c.kill(i)
-	names, err := c.disks[i].ReadDir("/data/" + logName)
-	if err != nil {
-		t.Fatal(err)
-	}
-	flipped := 0
-	for _, name := range names {
-		for off := int64(64 << 10); off < 128<<10; off += 4096 {
-			if c.disks[i].Flip("/data/"+logName+"/"+name, off+100, 3) == nil {
-				flipped++
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, nil)
+		r := c.dial()
+		for i := range int64(64) {
+			r.write(1, 100, i*4096, byte(i+1))
+		}
+		var victim backend.ServerID
+		c.mds.edit(func(m *fakeMDS) { victim = m.leaderOf(1)%3 + 1 }) // a follower
+		i := int(victim) - 1
+		c.mds.await(t, "the follower to have applied", func(m *fakeMDS) bool {
+			return len(m.reports[victim].Replicas) == 1 && m.reports[victim].Replicas[0].Applied > 60
+		})
+		c.kill(i)
+		names, err := c.disks[i].ReadDir("/data/" + logName)
+		if err != nil {
+			t.Fatal(err)
+		}
+		flipped := 0
+		for _, name := range names {
+			for off := int64(64 << 10); off < 128<<10; off += 4096 {
+				if c.disks[i].Flip("/data/"+logName+"/"+name, off+100, 3) == nil {
+					flipped++
+				}
 			}
 		}
-	}
-	if flipped == 0 {
-		t.Fatalf("nothing in %v to damage", names)
-	}
-	c.start(i)
-	c.rebuild(1, victim)
-	for i := range int64(64) {
-		r.wantBlock(1, 100, i*4096, byte(i+1))
-	}
+		if flipped == 0 {
+			t.Fatalf("nothing in %v to damage", names)
+		}
+		c.start(i)
+		c.rebuild(1, victim)
+		for i := range int64(64) {
+			r.wantBlock(1, 100, i*4096, byte(i+1))
+		}
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
@@ -37,7 +38,7 @@ func TestLeaderWithSpaceRefusesChangesIfNoMajorityHasAny(t *testing.T) {
 		"both followers are full": func(_ *cluster, full *atomic.Bool) { full.Store(true) },
 		"one is full, one away":   func(c *cluster, _ *atomic.Bool) { c.kill(2) },
 	} {
-		t.Run(name, func(t *testing.T) {
+		t.Run(name, virtual.Test(func(t *testing.T) {
 			c, full := startFillable(t)
 			r := c.dial()
 			r.write(1, 100, 0, 1)
@@ -52,7 +53,7 @@ func TestLeaderWithSpaceRefusesChangesIfNoMajorityHasAny(t *testing.T) {
 			r.do(r.op(backend.OpTrim, 1, 100, 0, 4096))
 			full[1].Store(false)
 			r.write(1, 100, 0, 2)
-		})
+		}))
 	}
 }
 
@@ -107,104 +108,114 @@ func testFreeAhead(t *testing.T, path, trouble string, leader backend.ServerID) 
 }
 
 func TestReplicaIsRemovedFromADiskWithoutAByte(t *testing.T) {
-	c, full := startFillable(t)
-	r := c.dial()
-	r.write(1, 100, 0, 1)
-	full[2].Store(true)
-	c.noSpaceWhile(2, 100, "/data/")
-	await(t, "its log to wait", func() bool {
-		r.write(1, 101, 0, 2)
-		return strings.Contains(c.servers[2].Trouble(), "raft log hangs")
+	virtual.Run(t, func(t *testing.T) {
+		c, full := startFillable(t)
+		r := c.dial()
+		r.write(1, 100, 0, 1)
+		full[2].Store(true)
+		c.noSpaceWhile(2, 100, "/data/")
+		await(t, "its log to wait", func() bool {
+			r.write(1, 101, 0, 2)
+			return strings.Contains(c.servers[2].Trouble(), "raft log hangs")
+		})
+		c.mds.edit(func(m *fakeMDS) {
+			m.instructions[1], m.wipe[1] = backend.Instruction{Copyset: 1, Peers: []backend.ServerID{1, 2}}, 3
+		})
+		await(t, "the removal", func() bool { return !c.servers[2].hosts.has(1) })
+		if c.hasChunk(2, 100) || c.hasChunk(2, 101) {
+			t.Error("chunks are left")
+		}
 	})
-	c.mds.edit(func(m *fakeMDS) {
-		m.instructions[1], m.wipe[1] = backend.Instruction{Copyset: 1, Peers: []backend.ServerID{1, 2}}, 3
-	})
-	await(t, "the removal", func() bool { return !c.servers[2].hosts.has(1) })
-	if c.hasChunk(2, 100) || c.hasChunk(2, 101) {
-		t.Error("chunks are left")
-	}
 }
 
 func TestRemovalThatIsRepeatedStillFreesTheChunks(t *testing.T) {
-	c, _ := startFillable(t)
-	r := c.dial()
-	r.write(1, 100, 0, 1)
-	s := c.servers[2]
-	await(t, "the chunk", func() bool { return len(s.replicas.get(1).ChunkIDs()) == 1 })
-	s.awaitTask(1)
-	if err := s.remove(t.Context(), 1, true, time.Unix(1, 0)); !errors.Is(err, backend.ErrBusy) {
-		t.Fatalf("too late: %v", err)
-	}
-	if err := s.remove(t.Context(), 1, true, time.Time{}); err != nil || c.hasChunk(2, 100) {
-		t.Errorf("the chunk is left: %v", err)
-	}
+	virtual.Run(t, func(t *testing.T) {
+		c, _ := startFillable(t)
+		r := c.dial()
+		r.write(1, 100, 0, 1)
+		s := c.servers[2]
+		await(t, "the chunk", func() bool { return len(s.replicas.get(1).ChunkIDs()) == 1 })
+		s.awaitTask(1)
+		if err := s.remove(t.Context(), 1, true, time.Unix(1, 0)); !errors.Is(err, backend.ErrBusy) {
+			t.Fatalf("too late: %v", err)
+		}
+		if err := s.remove(t.Context(), 1, true, time.Time{}); err != nil || c.hasChunk(2, 100) {
+			t.Errorf("the chunk is left: %v", err)
+		}
+	})
 }
 
 func TestInterruptedRemovalFreesTheChunksAfterARestart(t *testing.T) {
-	c, _ := startFillable(t)
-	c.dial().write(1, 100, 0, 1)
-	c.mds.edit(func(m *fakeMDS) { delete(m.instructions, 1) })
-	s := c.servers[2]
-	await(t, "the chunk", func() bool { return len(s.replicas.get(1).ChunkIDs()) == 1 })
-	s.awaitTask(1)
-	interrupted, cancel := context.WithCancel(t.Context())
-	cancel()
-	if err := s.remove(interrupted, 1, true, time.Time{}); err == nil || !c.hasChunk(2, 100) {
-		t.Fatalf("the removal was not interrupted: %v", err)
-	}
-	c.kill(2)
-	if c.start(2); c.hasChunk(2, 100) {
-		t.Error("the chunk is left")
-	}
+	virtual.Run(t, func(t *testing.T) {
+		c, _ := startFillable(t)
+		c.dial().write(1, 100, 0, 1)
+		c.mds.edit(func(m *fakeMDS) { delete(m.instructions, 1) })
+		s := c.servers[2]
+		await(t, "the chunk", func() bool { return len(s.replicas.get(1).ChunkIDs()) == 1 })
+		s.awaitTask(1)
+		interrupted, cancel := context.WithCancel(t.Context())
+		cancel()
+		if err := s.remove(interrupted, 1, true, time.Time{}); err == nil || !c.hasChunk(2, 100) {
+			t.Fatalf("the removal was not interrupted: %v", err)
+		}
+		c.kill(2)
+		if c.start(2); c.hasChunk(2, 100) {
+			t.Error("the chunk is left")
+		}
+	})
 }
 
 func TestRemovalWithoutSpaceIsFinishedAfterARestart(t *testing.T) {
-	c, _ := startFillable(t)
-	c.dial().write(1, 100, 0, 1)
-	c.mds.edit(func(m *fakeMDS) { delete(m.instructions, 1) })
-	c.noSpaceWhile(2, 100, c.copysetDir(1)+"/"+hostedName)
-	if err := c.servers[2].markRemoving(1, nil); err != nil {
-		t.Fatal(err)
-	}
-	c.kill(2)
-	if s := c.start(2); s.hosts.has(1) || s.hasRemovingFile(1) {
-		t.Error("the replica is back, or its mark would remove the next one")
-	}
+	virtual.Run(t, func(t *testing.T) {
+		c, _ := startFillable(t)
+		c.dial().write(1, 100, 0, 1)
+		c.mds.edit(func(m *fakeMDS) { delete(m.instructions, 1) })
+		c.noSpaceWhile(2, 100, c.copysetDir(1)+"/"+hostedName)
+		if err := c.servers[2].markRemoving(1, nil); err != nil {
+			t.Fatal(err)
+		}
+		c.kill(2)
+		if s := c.start(2); s.hosts.has(1) || s.hasRemovingFile(1) {
+			t.Error("the replica is back, or its mark would remove the next one")
+		}
+	})
 }
 
 // A log that waits for space could not even note that its old entries may go.
 func TestFollowerWhoseLogCannotGrowGoesOnWithItsOldSegments(t *testing.T) {
-	c := startCluster(t, 3, 1, func(i int, o *Options) {
-		if i == 2 {
-			o.LogLimit = 64 << 10 // so a raft snapshot leaves little in the log
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, func(i int, o *Options) {
+			if i == 2 {
+				o.LogLimit = 64 << 10 // so a raft snapshot leaves little in the log
+			}
+		})
+		c.makeLeader(1)
+		r := c.dial()
+		r.write(1, 100, 0, 1)
+		var noSnapshots atomic.Bool
+		noSnapshots.Store(true)
+		c.disks[2].OnCall(func(call crashfs.Call) error {
+			if call.Op == crashfs.OpCreate && (strings.HasSuffix(call.Path, ".segment") || noSnapshots.Load() && strings.HasPrefix(call.Path, c.copysetDir(1))) {
+				return unix.ENOSPC
+			}
+			return nil
+		})
+		for i := range 100 { // more than its three segments
+			r.do(r.op(backend.OpWrite, 1, 100, 0, 32<<10))
+			if i == 64 { // what it lacks later must fit into two
+				r.write(1, 99, 0, 2)
+				await(t, "the follower", func() bool { return c.hasChunk(2, 99) })
+			}
 		}
+		r.write(1, 101, 0, 2)
+		noSnapshots.Store(false)
+		await(t, "the follower to catch up", func() bool { return c.hasChunk(2, 101) })
 	})
-	c.makeLeader(1)
-	r := c.dial()
-	r.write(1, 100, 0, 1)
-	var noSnapshots atomic.Bool
-	noSnapshots.Store(true)
-	c.disks[2].OnCall(func(call crashfs.Call) error {
-		if call.Op == crashfs.OpCreate && (strings.HasSuffix(call.Path, ".segment") || noSnapshots.Load() && strings.HasPrefix(call.Path, c.copysetDir(1))) {
-			return unix.ENOSPC
-		}
-		return nil
-	})
-	for i := range 100 { // more than its three segments
-		r.do(r.op(backend.OpWrite, 1, 100, 0, 32<<10))
-		if i == 64 { // what it lacks later must fit into two
-			r.write(1, 99, 0, 2)
-			await(t, "the follower", func() bool { return c.hasChunk(2, 99) })
-		}
-	}
-	r.write(1, 101, 0, 2)
-	noSnapshots.Store(false)
-	await(t, "the follower to catch up", func() bool { return c.hasChunk(2, 101) })
 }
 
 func TestNothingHangsWhenTheMajorityNeedsAFullLog(t *testing.T) {
 	for name, away := range map[string]int{"the leader is lost": 0, "a follower is lost": 1} {
-		t.Run(name, func(t *testing.T) {
+		t.Run(name, virtual.Test(func(t *testing.T) {
 			c, full := startFillable(t)
 			r := c.dial()
 			r.write(1, 100, 0, 1)
@@ -231,6 +242,6 @@ func TestNothingHangsWhenTheMajorityNeedsAFullLog(t *testing.T) {
 			r.wantBlock(1, 101, 0, 2)
 			c.disks[2].OnCall(func(crashfs.Call) error { return nil })
 			await(t, "the full one to catch up", func() bool { return c.hasChunk(2, 101) && c.servers[2].raftLog.Stalled() == 0 })
-		})
+		}))
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
@@ -60,53 +61,57 @@ func TestDirectoryKnowsThatItWasCopied(t *testing.T) {
 }
 
 func TestRestoredDirectoryNeitherVotesNorServes(t *testing.T) {
-	c := startCluster(t, 3, 1, nil)
-	r := c.dial()
-	r.write(1, 100, 0, 1)
-	c.kill(0)
-	backup := c.disks[0].Crash(1)
-	c.start(0)
-	c.mds.await(t, "the server to follow", func(m *fakeMDS) bool { return c.replicaOf(m, 1, 1).Leader != 0 })
-	c.kill(1)
-	r.write(1, 100, 0, 2) // acknowledged by the first and the third
-	c.kill(0)
-	c.kill(2)
-	c.disks[0] = backup
-	c.mds.edit(func(m *fakeMDS) { m.older = c.uuids[0] })
-	c.start(0)
-	c.start(1)
-	// These two have an old log each, and would be a majority.
-	c.mds.await(t, "the restored replica to count as damaged", func(m *fakeMDS) bool {
-		return m.beats[1] > 0 && c.replicaOf(m, 1, 1).State == backend.ReplicaDamaged
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, nil)
+		r := c.dial()
+		r.write(1, 100, 0, 1)
+		c.kill(0)
+		backup := c.disks[0].Crash(1)
+		c.start(0)
+		c.mds.await(t, "the server to follow", func(m *fakeMDS) bool { return c.replicaOf(m, 1, 1).Leader != 0 })
+		c.kill(1)
+		r.write(1, 100, 0, 2) // acknowledged by the first and the third
+		c.kill(0)
+		c.kill(2)
+		c.disks[0] = backup
+		c.mds.edit(func(m *fakeMDS) { m.older = c.uuids[0] })
+		c.start(0)
+		c.start(1)
+		// These two have an old log each, and would be a majority.
+		c.mds.await(t, "the restored replica to count as damaged", func(m *fakeMDS) bool {
+			return m.beats[1] > 0 && c.replicaOf(m, 1, 1).State == backend.ReplicaDamaged
+		})
+		enough := 0
+		c.mds.edit(func(m *fakeMDS) { enough = m.beats[2] + 40 }) // two seconds, in which others elect a leader
+		c.mds.await(t, "some time to pass", func(m *fakeMDS) bool {
+			if l := m.leaderOf(1); l != 0 {
+				t.Errorf("%v leads, though the newest replica is away", l)
+				return true
+			}
+			return m.beats[2] > enough
+		})
+		c.kill(0)
+		c.start(0) // and it does not forget that
+		c.start(2)
+		r.wantBlock(1, 100, 0, 2)
+		c.rebuild(1, 1)
+		r.wantBlock(1, 100, 0, 2)
 	})
-	enough := 0
-	c.mds.edit(func(m *fakeMDS) { enough = m.beats[2] + 40 }) // two seconds, in which others elect a leader
-	c.mds.await(t, "some time to pass", func(m *fakeMDS) bool {
-		if l := m.leaderOf(1); l != 0 {
-			t.Errorf("%v leads, though the newest replica is away", l)
-			return true
-		}
-		return m.beats[2] > enough
-	})
-	c.kill(0)
-	c.start(0) // and it does not forget that
-	c.start(2)
-	r.wantBlock(1, 100, 0, 2)
-	c.rebuild(1, 1)
-	r.wantBlock(1, 100, 0, 2)
 }
 
 func TestReplicaThatWentBackIsStopped(t *testing.T) {
-	c := startCluster(t, 3, 2, nil)
-	r := c.dial()
-	r.write(1, 100, 0, 1)
-	c.mds.edit(func(m *fakeMDS) { m.outdated[1] = 2 })
-	c.mds.await(t, "the replica to count as damaged", func(m *fakeMDS) bool {
-		return c.replicaOf(m, 2, 1).State == backend.ReplicaDamaged && c.replicaOf(m, 2, 2).State == backend.ReplicaOK
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 2, nil)
+		r := c.dial()
+		r.write(1, 100, 0, 1)
+		c.mds.edit(func(m *fakeMDS) { m.outdated[1] = 2 })
+		c.mds.await(t, "the replica to count as damaged", func(m *fakeMDS) bool {
+			return c.replicaOf(m, 2, 1).State == backend.ReplicaDamaged && c.replicaOf(m, 2, 2).State == backend.ReplicaOK
+		})
+		c.mds.edit(func(m *fakeMDS) { delete(m.outdated, 1) })
+		c.rebuild(1, 2)
+		r.wantBlock(1, 100, 0, 1)
 	})
-	c.mds.edit(func(m *fakeMDS) { delete(m.outdated, 1) })
-	c.rebuild(1, 2)
-	r.wantBlock(1, 100, 0, 1)
 }
 
 // movedFS is a file system on which every file has been copied since.
@@ -152,10 +157,12 @@ func TestCopiedDirectoryAsksTheMDSFirst(t *testing.T) {
 }
 
 func TestForgottenServerEnds(t *testing.T) {
-	var ended atomic.Bool
-	c := startCluster(t, 1, 1, func(_ int, o *Options) {
-		o.Fatal = func(err error) { ended.Store(errors.Is(err, backend.ErrNotFound)) }
+	virtual.Run(t, func(t *testing.T) {
+		var ended atomic.Bool
+		c := startCluster(t, 1, 1, func(_ int, o *Options) {
+			o.Fatal = func(err error) { ended.Store(errors.Is(err, backend.ErrNotFound)) }
+		})
+		c.mds.edit(func(m *fakeMDS) { m.servers, m.forgot = nil, true })
+		await(t, "its end", ended.Load)
 	})
-	c.mds.edit(func(m *fakeMDS) { m.servers, m.forgot = nil, true })
-	await(t, "its end", ended.Load)
 }

@@ -7,80 +7,85 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 // TestRotIsFoundWhereNobodyReads: a byte of a follower flips, which only its own disk knows.
 func TestRotIsFoundWhereNobodyReads(t *testing.T) {
-	c := startCluster(t, 3, 1, func(_ int, o *Options) { o.ScrubEvery = time.Second })
-	r := c.dial()
-	r.write(1, 100, 0, 7)
-	victim := 0
-	c.mds.await(t, "a leader", func(m *fakeMDS) bool {
-		victim = int(m.leaderOf(1)) % 3 // the one after it
-		return m.leaderOf(1) != 0
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, func(_ int, o *Options) { o.ScrubEvery = time.Second })
+		r := c.dial()
+		r.write(1, 100, 0, 7)
+		victim := 0
+		c.mds.await(t, "a leader", func(m *fakeMDS) bool {
+			victim = int(m.leaderOf(1)) % 3 // the one after it
+			return m.leaderOf(1) != 0
+		})
+		const header = 64 << 10
+		err := errors.New("never tried")
+		for late := time.Now().Add(20 * time.Second); err != nil; time.Sleep(10 * time.Millisecond) {
+			if err = c.disks[victim].Flip("/data/chunks/64/0000000000000064", header+100, 3); time.Now().After(late) {
+				t.Fatalf("the follower has no such chunk: %v", err)
+			}
+		}
+		for late := time.Now().Add(20 * time.Second); c.servers[victim].scrubbed.repaired.Load() == 0; time.Sleep(10 * time.Millisecond) {
+			if time.Now().After(late) {
+				t.Fatalf("nobody has found it: %d chunks were read, %d damaged", c.servers[victim].scrubbed.chunks.Load(), c.servers[victim].scrubbed.damaged.Load())
+			}
+		}
+		if n := c.servers[victim].scrubbed.damaged.Load(); n != 1 {
+			t.Errorf("%d chunks were damaged", n)
+		}
 	})
-	const header = 64 << 10
-	err := errors.New("never tried")
-	for late := time.Now().Add(20 * time.Second); err != nil; time.Sleep(10 * time.Millisecond) {
-		if err = c.disks[victim].Flip("/data/chunks/64/0000000000000064", header+100, 3); time.Now().After(late) {
-			t.Fatalf("the follower has no such chunk: %v", err)
-		}
-	}
-	for late := time.Now().Add(20 * time.Second); c.servers[victim].scrubbed.repaired.Load() == 0; time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(late) {
-			t.Fatalf("nobody has found it: %d chunks were read, %d damaged", c.servers[victim].scrubbed.chunks.Load(), c.servers[victim].scrubbed.damaged.Load())
-		}
-	}
-	if n := c.servers[victim].scrubbed.damaged.Load(); n != 1 {
-		t.Errorf("%d chunks were damaged", n)
-	}
 }
 
 // TestWhatOneReplicaAloneHasIsReplaced: its checksums match, so only the others can tell.
 func TestWhatOneReplicaAloneHasIsReplaced(t *testing.T) {
-	c := startCluster(t, 3, 1, func(_ int, o *Options) { o.ScrubEvery = time.Second })
-	r := c.dial()
-	r.write(1, 100, 0, 7)
-	victim := 0
-	c.mds.await(t, "a leader", func(m *fakeMDS) bool {
-		victim = int(m.leaderOf(1)) % 3 // the one after it
-		return m.leaderOf(1) != 0
-	})
-	store := c.servers[victim].store
-	block := func(kind backend.OpKind, p []byte) []byte {
-		t.Helper()
-		op := backend.Op{Kind: kind, Volume: 7, Epoch: 1, Chunk: backend.ChunkRef{ID: 100, Copyset: 1, Size: 1 << 20}, Len: int64(len(p)), Data: p}
-		done := make(chan struct{})
-		op.Done = completer(func() { close(done) })
-		store.Submit(&op)
-		if <-done; op.Err != nil {
-			t.Fatal(op.Err)
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, func(_ int, o *Options) { o.ScrubEvery = time.Second })
+		r := c.dial()
+		r.write(1, 100, 0, 7)
+		victim := 0
+		c.mds.await(t, "a leader", func(m *fakeMDS) bool {
+			victim = int(m.leaderOf(1)) % 3 // the one after it
+			return m.leaderOf(1) != 0
+		})
+		store := c.servers[victim].store
+		block := func(kind backend.OpKind, p []byte) []byte {
+			t.Helper()
+			op := backend.Op{Kind: kind, Volume: 7, Epoch: 1, Chunk: backend.ChunkRef{ID: 100, Copyset: 1, Size: 1 << 20}, Len: int64(len(p)), Data: p}
+			done := make(chan struct{})
+			op.Done = completer(func() { close(done) })
+			store.Submit(&op)
+			if <-done; op.Err != nil {
+				t.Fatal(op.Err)
+			}
+			return p
 		}
-		return p
-	}
-	for late := time.Now().Add(20 * time.Second); block(backend.OpRead, make([]byte, 4096))[0] != 7; time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(late) {
-			t.Fatal("the follower has not got the write")
+		for late := time.Now().Add(20 * time.Second); block(backend.OpRead, make([]byte, 4096))[0] != 7; time.Sleep(10 * time.Millisecond) {
+			if time.Now().After(late) {
+				t.Fatal("the follower has not got the write")
+			}
 		}
-	}
-	block(backend.OpWrite, bytes.Repeat([]byte{9}, 4096))
-	for late := time.Now().Add(20 * time.Second); block(backend.OpRead, make([]byte, 4096))[0] != 7; time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(late) {
-			t.Fatal("nobody has noticed")
+		block(backend.OpWrite, bytes.Repeat([]byte{9}, 4096))
+		for late := time.Now().Add(20 * time.Second); block(backend.OpRead, make([]byte, 4096))[0] != 7; time.Sleep(10 * time.Millisecond) {
+			if time.Now().After(late) {
+				t.Fatal("nobody has noticed")
+			}
 		}
-	}
-	mended := int64(0)
-	for _, s := range c.servers {
-		mended += s.scrubbed.repaired.Load()
-	}
-	for late := time.Now().Add(5 * time.Second); mended == 0 && time.Now().Before(late); time.Sleep(10 * time.Millisecond) {
+		mended := int64(0)
 		for _, s := range c.servers {
 			mended += s.scrubbed.repaired.Load()
 		}
-	}
-	if mended == 0 {
-		t.Error("it was not counted")
-	}
+		for late := time.Now().Add(5 * time.Second); mended == 0 && time.Now().Before(late); time.Sleep(10 * time.Millisecond) {
+			for _, s := range c.servers {
+				mended += s.scrubbed.repaired.Load()
+			}
+		}
+		if mended == 0 {
+			t.Error("it was not counted")
+		}
+	})
 }
 
 type completer func()
@@ -118,16 +123,18 @@ func TestScrubsAreSpread(t *testing.T) {
 
 // Leaderships move, so it may be that no replica leads when its turn comes.
 func TestReplicaThatWasScrubbedAsAFollowerComparesWhenItLeads(t *testing.T) {
-	c := startCluster(t, 3, 1, func(_ int, o *Options) { o.ScrubEvery = time.Hour })
-	c.dial().write(1, 100, 0, 7)
-	s, owed := c.servers[1], map[backend.CopysetID]bool{}
-	await(t, "a scrub that leaves the comparison for later", func() bool {
-		c.makeLeader(1)
-		return s.scrub(1, owed) && owed[1]
-	})
-	await(t, "the comparison", func() bool {
-		c.makeLeader(2)
-		s.compareOwed(owed)
-		return !owed[1]
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, func(_ int, o *Options) { o.ScrubEvery = time.Hour })
+		c.dial().write(1, 100, 0, 7)
+		s, owed := c.servers[1], map[backend.CopysetID]bool{}
+		await(t, "a scrub that leaves the comparison for later", func() bool {
+			c.makeLeader(1)
+			return s.scrub(1, owed) && owed[1]
+		})
+		await(t, "the comparison", func() bool {
+			c.makeLeader(2)
+			s.compareOwed(owed)
+			return !owed[1]
+		})
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 func TestGrownLogIsCutByRaftSnapshots(t *testing.T) {
@@ -20,7 +21,7 @@ func TestGrownLogIsCutByRaftSnapshots(t *testing.T) {
 		{"it is too large", func(o *Options) { o.LogLimit = 1 << 20 }},
 		{"it is time", func(o *Options) { o.SnapshotEvery, o.LogLimit = time.Second, 10<<20 }},
 	} {
-		t.Run(why.name, func(t *testing.T) {
+		t.Run(why.name, virtual.Test(func(t *testing.T) {
 			c := startCluster(t, 3, 1, func(_ int, o *Options) { why.set(o) })
 			r := c.dial()
 			// More than a raft snapshot leaves behind for slow followers.
@@ -41,7 +42,7 @@ func TestGrownLogIsCutByRaftSnapshots(t *testing.T) {
 			for i, b := range last {
 				r.wantBlock(1, 100, int64(i)*size, b)
 			}
-		})
+		}))
 	}
 }
 
@@ -74,28 +75,30 @@ func TestSnapshotsAreStaggered(t *testing.T) {
 }
 
 func TestMetricsAreGathered(t *testing.T) {
-	registry := prometheus.NewPedanticRegistry()
-	c := startCluster(t, 1, 1, func(_ int, o *Options) { o.Metrics = registry })
-	got, err := registry.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
-	want := map[string]float64{"curve_chunkserver_replicas": 1, "curve_chunkserver_leaders": 1, "curve_chunkserver_disk_full": 0, "curve_chunkserver_free_bytes": 100 << 30}
-	for _, family := range got {
-		if v, ok := want[family.GetName()]; ok {
-			if now := family.GetMetric()[0].GetGauge().GetValue(); now != v {
-				t.Errorf("%s is %v, want %v", family.GetName(), now, v)
-			}
-			delete(want, family.GetName())
+	virtual.Run(t, func(t *testing.T) {
+		registry := prometheus.NewPedanticRegistry()
+		c := startCluster(t, 1, 1, func(_ int, o *Options) { o.Metrics = registry })
+		got, err := registry.Gather()
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	if len(want) != 0 {
-		t.Errorf("missing are %v", want)
-	}
-	c.kill(0)
-	if got, err := registry.Gather(); err != nil || len(got) != 0 {
-		t.Errorf("after Close %d families are left (%v)", len(got), err)
-	}
+		want := map[string]float64{"curve_chunkserver_replicas": 1, "curve_chunkserver_leaders": 1, "curve_chunkserver_disk_full": 0, "curve_chunkserver_free_bytes": 100 << 30}
+		for _, family := range got {
+			if v, ok := want[family.GetName()]; ok {
+				if now := family.GetMetric()[0].GetGauge().GetValue(); now != v {
+					t.Errorf("%s is %v, want %v", family.GetName(), now, v)
+				}
+				delete(want, family.GetName())
+			}
+		}
+		if len(want) != 0 {
+			t.Errorf("missing are %v", want)
+		}
+		c.kill(0)
+		if got, err := registry.Gather(); err != nil || len(got) != 0 {
+			t.Errorf("after Close %d families are left (%v)", len(got), err)
+		}
+	})
 }
 
 // A raft snapshot left the last entries of a copyset in the log, however old they were. They kept every later
@@ -140,7 +143,7 @@ func TestOldEntriesDoNotKeepTheLogFromShrinking(t *testing.T) {
 			}
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
+		t.Run(name, virtual.Test(func(t *testing.T) {
 			c := startCluster(t, 3, 2, func(_ int, o *Options) { o.LogLimit = limit })
 			r := c.dial()
 			fill(r, 1, 4) // too much for the log to move by itself
@@ -155,71 +158,75 @@ func TestOldEntriesDoNotKeepTheLogFromShrinking(t *testing.T) {
 			for i, want := range []byte{8, 9, 7} {
 				r.wantBlock(1, 100, int64(i)*4096, want)
 			}
-		})
+		}))
 	}
 }
 
 // The copyset without a majority took every raft snapshot, in vain, and the others none.
 func TestACopysetWithoutAMajorityDoesNotMakeTheLogGrow(t *testing.T) {
-	const limit, size = 2 << 20, 256 << 10
-	c := startCluster(t, 3, 1, func(_ int, o *Options) { o.LogLimit = limit })
-	c.mds.edit(func(m *fakeMDS) { m.instructions[2] = backend.Instruction{Copyset: 2, Peers: []backend.ServerID{1}} })
-	c.awaitLeaders()
-	c.kill(1)
-	c.kill(2)
-	s := c.servers[0]
-	await(t, "the loss of the majority", func() bool { return s.replicas.get(1).Status().Leader == 0 })
-	stuck := s.raftLog.Group(1)
-	last, err := stuck.LastIndex()
-	if err == nil { // a write that was under way
-		err = stuck.StoreLog(&raft.Log{Index: last + 1, Term: s.replicas.get(1).Status().Term, Data: make([]byte, size)})
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	r := c.dial()
-	for i := range 100 {
-		op := r.op(backend.OpWrite, 2, 200, 0, size)
-		op.Data = bytes.Repeat([]byte{7}, size)
-		r.do(op)
-		if i == 12 { // from here on, only the first copyset needs the oldest segment
-			await(t, "a raft snapshot of the second", func() bool { return s.raftLog.Group(2).LastOld(limit) == 0 })
+	virtual.Run(t, func(t *testing.T) {
+		const limit, size = 2 << 20, 256 << 10
+		c := startCluster(t, 3, 1, func(_ int, o *Options) { o.LogLimit = limit })
+		c.mds.edit(func(m *fakeMDS) { m.instructions[2] = backend.Instruction{Copyset: 2, Peers: []backend.ServerID{1}} })
+		c.awaitLeaders()
+		c.kill(1)
+		c.kill(2)
+		s := c.servers[0]
+		await(t, "the loss of the majority", func() bool { return s.replicas.get(1).Status().Leader == 0 })
+		stuck := s.raftLog.Group(1)
+		last, err := stuck.LastIndex()
+		if err == nil { // a write that was under way
+			err = stuck.StoreLog(&raft.Log{Index: last + 1, Term: s.replicas.get(1).Status().Term, Data: make([]byte, size)})
 		}
-	}
-	await(t, "the log to shrink", func() bool { return s.logBytes() <= 16<<20 })
-	if now, err := stuck.LastIndex(); now != last+1 || err != nil {
-		t.Errorf("the last entry is %d, want %d: %v", now, last+1, err)
-	}
+		if err != nil {
+			t.Fatal(err)
+		}
+		r := c.dial()
+		for i := range 100 {
+			op := r.op(backend.OpWrite, 2, 200, 0, size)
+			op.Data = bytes.Repeat([]byte{7}, size)
+			r.do(op)
+			if i == 12 { // from here on, only the first copyset needs the oldest segment
+				await(t, "a raft snapshot of the second", func() bool { return s.raftLog.Group(2).LastOld(limit) == 0 })
+			}
+		}
+		await(t, "the log to shrink", func() bool { return s.logBytes() <= 16<<20 })
+		if now, err := stuck.LastIndex(); now != last+1 || err != nil {
+			t.Errorf("the last entry is %d, want %d: %v", now, last+1, err)
+		}
+	})
 }
 
 // With an empty log, the raft snapshot is all that a replica has. Without it, the replica would vote as one that
 // has never acknowledged anything.
 func TestAReplicaWithAnEmptyLogMissesItsRaftSnapshot(t *testing.T) {
-	const size = 64 << 10
-	c := startCluster(t, 3, 2, func(_ int, o *Options) { o.LogLimit = 2 << 20 })
-	r := c.dial()
-	for i := range int64(64) {
-		id := backend.CopysetID(min(1+i/4, 2)) // the first one gets four
-		op := r.op(backend.OpWrite, id, 100*backend.ChunkID(id), i%4*size, size)
-		op.Data = bytes.Repeat([]byte{7}, size)
-		r.do(op)
-	}
-	await(t, "the log to be cut", func() bool {
-		first, err := c.servers[0].raftLog.Group(1).FirstIndex()
-		return err == nil && first != 1 // 0, unless an election has added entries
-	})
-	c.kill(0)
-	dir, removed := c.copysetDir(1), 0
-	names, _ := c.disks[0].ReadDir(dir)
-	for _, name := range names {
-		if strings.HasPrefix(name, "snapshot-") && c.disks[0].Remove(dir+"/"+name) == nil {
-			removed++
+	virtual.Run(t, func(t *testing.T) {
+		const size = 64 << 10
+		c := startCluster(t, 3, 2, func(_ int, o *Options) { o.LogLimit = 2 << 20 })
+		r := c.dial()
+		for i := range int64(64) {
+			id := backend.CopysetID(min(1+i/4, 2)) // the first one gets four
+			op := r.op(backend.OpWrite, id, 100*backend.ChunkID(id), i%4*size, size)
+			op.Data = bytes.Repeat([]byte{7}, size)
+			r.do(op)
 		}
-	}
-	if removed == 0 {
-		t.Fatalf("no raft snapshot among %v", names)
-	}
-	c.start(0)
-	c.mds.await(t, "the replica to be damaged", func(m *fakeMDS) bool { return c.replicaOf(m, 1, 1).State == backend.ReplicaDamaged })
-	r.wantBlock(1, 100, 0, 7)
+		await(t, "the log to be cut", func() bool {
+			first, err := c.servers[0].raftLog.Group(1).FirstIndex()
+			return err == nil && first != 1 // 0, unless an election has added entries
+		})
+		c.kill(0)
+		dir, removed := c.copysetDir(1), 0
+		names, _ := c.disks[0].ReadDir(dir)
+		for _, name := range names {
+			if strings.HasPrefix(name, "snapshot-") && c.disks[0].Remove(dir+"/"+name) == nil {
+				removed++
+			}
+		}
+		if removed == 0 {
+			t.Fatalf("no raft snapshot among %v", names)
+		}
+		c.start(0)
+		c.mds.await(t, "the replica to be damaged", func(m *fakeMDS) bool { return c.replicaOf(m, 1, 1).State == backend.ReplicaDamaged })
+		r.wantBlock(1, 100, 0, 7)
+	})
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
@@ -74,56 +75,60 @@ func (c *cluster) makeLeader(id backend.ServerID) {
 }
 
 func TestLeaderWithAFullDiskHandsOver(t *testing.T) {
-	var full atomic.Bool
-	c := startCluster(t, 3, 1, func(i int, o *Options) {
-		o.Reserve = 4 << 30
-		o.Space = func() (int64, int64, error) {
-			if i == 0 && full.Load() {
-				return 1 << 30, 100 << 30, nil
+	virtual.Run(t, func(t *testing.T) {
+		var full atomic.Bool
+		c := startCluster(t, 3, 1, func(i int, o *Options) {
+			o.Reserve = 4 << 30
+			o.Space = func() (int64, int64, error) {
+				if i == 0 && full.Load() {
+					return 1 << 30, 100 << 30, nil
+				}
+				return 10 << 30, 100 << 30, nil
 			}
-			return 10 << 30, 100 << 30, nil
-		}
+		})
+		r := c.dial()
+		c.makeLeader(1)
+		r.write(1, 100, 0, 1)
+		full.Store(true)
+		began := time.Now()
+		c.leads("another leader", func(l backend.ServerID) bool { return l != 1 })
+		r.write(1, 100, 4096, 2) // fails the test if there is no space
+		t.Logf("another leader has taken a write after %v", time.Since(began).Round(time.Millisecond))
+		r.wantBlock(1, 100, 0, 1)
 	})
-	r := c.dial()
-	c.makeLeader(1)
-	r.write(1, 100, 0, 1)
-	full.Store(true)
-	began := time.Now()
-	c.leads("another leader", func(l backend.ServerID) bool { return l != 1 })
-	r.write(1, 100, 4096, 2) // fails the test if there is no space
-	t.Logf("another leader has taken a write after %v", time.Since(began).Round(time.Millisecond))
-	r.wantBlock(1, 100, 0, 1)
 }
 
 func TestLeaderWithAMuchSlowerDiskHandsOver(t *testing.T) {
-	c := startCluster(t, 3, 1, nil)
-	r := c.dial()
-	c.makeLeader(1)
-	c.disks[0].OnCall(func(call crashfs.Call) error {
-		if call.Op == crashfs.OpSyncData {
-			time.Sleep(80 * time.Millisecond)
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, nil)
+		r := c.dial()
+		c.makeLeader(1)
+		c.disks[0].OnCall(func(call crashfs.Call) error {
+			if call.Op == crashfs.OpSyncData {
+				time.Sleep(80 * time.Millisecond)
+			}
+			return nil
+		})
+		handedOver := make(chan struct{})
+		go func() {
+			defer close(handedOver)
+			c.leads("another leader", func(l backend.ServerID) bool { return l != 1 })
+		}()
+		for b := byte(0); ; b++ { // the log shows how slow it is only if it is used
+			r.write(1, 100, 0, b)
+			select {
+			case <-handedOver:
+				r.wantBlock(1, 100, 0, b)
+			default:
+				continue
+			}
+			break
 		}
-		return nil
+		// Operators hear of it for as long as it lasts, whether or not anybody writes.
+		c.mds.await(t, "the slow disk to be reported", func(m *fakeMDS) bool { return strings.Contains(troubleOf(m, 1), "the disk is slow") })
+		c.disks[0].OnCall(nil)
+		c.mds.await(t, "the report that it is mended", func(m *fakeMDS) bool { return troubleOf(m, 1) == "" })
 	})
-	handedOver := make(chan struct{})
-	go func() {
-		defer close(handedOver)
-		c.leads("another leader", func(l backend.ServerID) bool { return l != 1 })
-	}()
-	for b := byte(0); ; b++ { // the log shows how slow it is only if it is used
-		r.write(1, 100, 0, b)
-		select {
-		case <-handedOver:
-			r.wantBlock(1, 100, 0, b)
-		default:
-			continue
-		}
-		break
-	}
-	// Operators hear of it for as long as it lasts, whether or not anybody writes.
-	c.mds.await(t, "the slow disk to be reported", func(m *fakeMDS) bool { return strings.Contains(troubleOf(m, 1), "the disk is slow") })
-	c.disks[0].OnCall(nil)
-	c.mds.await(t, "the report that it is mended", func(m *fakeMDS) bool { return troubleOf(m, 1) == "" })
 }
 
 // lossyConn loses large packets while drop is set, and what follows them, as TCP sends nothing past
@@ -146,46 +151,50 @@ func (c *lossyConn) Write(b []byte) (int, error) {
 
 // Pings pass where the MTU is too small for data.
 func TestLeaderWhoseLargePacketsVanishHandsOver(t *testing.T) {
-	var drop atomic.Bool
-	c := startCluster(t, 3, 1, func(i int, o *Options) {
-		if i != 0 {
-			return
-		}
-		o.Net.Dial = func(ctx context.Context, address string) (net.Conn, error) {
-			conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
-			if err != nil {
-				return nil, err
+	virtual.Run(t, func(t *testing.T) {
+		var drop atomic.Bool
+		c := startCluster(t, 3, 1, func(i int, o *Options) {
+			if i != 0 {
+				return
 			}
-			return &lossyConn{Conn: conn, drop: &drop}, nil
+			o.Net.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+				conn, err := virtual.Dial(ctx, address)
+				if err != nil {
+					return nil, err
+				}
+				return &lossyConn{Conn: conn, drop: &drop}, nil
+			}
+		})
+		r := c.dial()
+		c.makeLeader(1)
+		r.write(1, 100, 0, 1)
+		drop.Store(true)
+		began := time.Now()
+		r.write(1, 100, 4096, 2)
+		if took := time.Since(began); took > 5*time.Second {
+			t.Errorf("the write took %v", took)
 		}
+		c.leads("another leader", func(l backend.ServerID) bool { return l != 1 })
+		r.wantBlock(1, 100, 0, 1)
+		r.wantBlock(1, 100, 4096, 2)
 	})
-	r := c.dial()
-	c.makeLeader(1)
-	r.write(1, 100, 0, 1)
-	drop.Store(true)
-	began := time.Now()
-	r.write(1, 100, 4096, 2)
-	if took := time.Since(began); took > 5*time.Second {
-		t.Errorf("the write took %v", took)
-	}
-	c.leads("another leader", func(l backend.ServerID) bool { return l != 1 })
-	r.wantBlock(1, 100, 0, 1)
-	r.wantBlock(1, 100, 4096, 2)
 }
 
 func TestFollowerTakesOverForAClientThatDoesNotReachTheLeader(t *testing.T) {
-	c := startCluster(t, 3, 1, nil)
-	r := c.dial()
-	c.makeLeader(1)
-	r.write(1, 100, 0, 1)
-	r.Claim(2, 1)
-	c.leads("the second to lead", func(l backend.ServerID) bool { return l == 2 })
-	r.wantBlock(1, 100, 0, 1)
-	// It does not go back and forth between two clients.
-	r.Claim(3, 1)
-	c.leads("the third to lead", func(l backend.ServerID) bool { return l == 3 })
-	c.makeLeader(1)
-	r.Claim(2, 1)
-	time.Sleep(200 * time.Millisecond)
-	c.leads("the first to keep it", func(l backend.ServerID) bool { return l == 1 })
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, nil)
+		r := c.dial()
+		c.makeLeader(1)
+		r.write(1, 100, 0, 1)
+		r.Claim(2, 1)
+		c.leads("the second to lead", func(l backend.ServerID) bool { return l == 2 })
+		r.wantBlock(1, 100, 0, 1)
+		// It does not go back and forth between two clients.
+		r.Claim(3, 1)
+		c.leads("the third to lead", func(l backend.ServerID) bool { return l == 3 })
+		c.makeLeader(1)
+		r.Claim(2, 1)
+		time.Sleep(200 * time.Millisecond)
+		c.leads("the first to keep it", func(l backend.ServerID) bool { return l == 1 })
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 func TestChunkFileThatIsNotWhatItWasIsRepaired(t *testing.T) {
@@ -20,7 +21,7 @@ func TestChunkFileThatIsNotWhatItWasIsRepaired(t *testing.T) {
 		{"cut to nothing", func(path string, _ []byte) error { return os.Truncate(path, 0) }},
 		{"cut short", func(path string, _ []byte) error { return os.Truncate(path, dataAt+4096) }},
 	} {
-		t.Run(tc.name, func(t *testing.T) {
+		t.Run(tc.name, virtual.Test(func(t *testing.T) {
 			g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
 			c := g.client(1)
 			c.write(1, 0, pattern(1, 32<<10))
@@ -50,14 +51,13 @@ func TestChunkFileThatIsNotWhatItWasIsRepaired(t *testing.T) {
 			}
 			c.want(1, 0, pattern(2, 32<<10))
 			g.wantSameChunks()
-		})
+		}))
 	}
 }
 
 func TestMissingChunkIsRepairedBeforeSomebodyReadsIt(t *testing.T) {
 	for name, alone := range map[string]bool{"its peers are there": false, "its peers come later": true} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		t.Run(name, virtual.Test(func(t *testing.T) {
 			g := newRig(t, 3, nil)
 			g.client(1).write(1, 0, pattern(1, 32<<10))
 			g.awaitAllApplied()
@@ -81,60 +81,64 @@ func TestMissingChunkIsRepairedBeforeSomebodyReadsIt(t *testing.T) {
 				g.start(other, nil)
 			}
 			g.until("the file is back", func() bool { _, err := os.Stat(path); return err == nil })
-		})
+		}))
 	}
 }
 
 // If all servers lose their power after a chunk was deleted, its file is missing on all of them,
 // and no peer can help. The entries that are applied again must find that in order.
 func TestChunkThatTheLogDeletesAgainMayBeMissing(t *testing.T) {
-	g := buildRig(t, 3, &rig{replicated: true})
-	c := g.client(1)
-	c.write(1, 0, pattern(1, 32<<10))
-	g.awaitAllApplied()
-	g.snapshotAll()
-	c.write(1, 512, pattern(2, 512)) // needs the rest of the block when it is applied again
-	if err := c.do(c.change(backend.OpTrim, 1, 0, nil, testChunkSize)); err != nil {
-		t.Fatal(err)
-	}
-	c.write(2, 0, pattern(3, 4096))
-	g.awaitAllApplied()
-	for id := range g.members {
-		g.stop(id)
-	}
-	for _, m := range g.members {
-		g.start(m, nil)
-	}
-	c.want(2, 0, pattern(3, 4096))
-	c.want(1, 0, make([]byte, 32<<10))
-	g.awaitAllApplied()
-	for id, m := range g.members {
-		if what := m.replica.Load().Trouble(); what != "" {
-			t.Errorf("member %d: %s", id, what)
+	virtual.Run(t, func(t *testing.T) {
+		g := buildRig(t, 3, &rig{replicated: true})
+		c := g.client(1)
+		c.write(1, 0, pattern(1, 32<<10))
+		g.awaitAllApplied()
+		g.snapshotAll()
+		c.write(1, 512, pattern(2, 512)) // needs the rest of the block when it is applied again
+		if err := c.do(c.change(backend.OpTrim, 1, 0, nil, testChunkSize)); err != nil {
+			t.Fatal(err)
 		}
-		if n := m.store.Stats().ChecksumErrors; n != 0 {
-			t.Errorf("member %d reports damage %d times, and there is none", id, n)
+		c.write(2, 0, pattern(3, 4096))
+		g.awaitAllApplied()
+		for id := range g.members {
+			g.stop(id)
 		}
-	}
+		for _, m := range g.members {
+			g.start(m, nil)
+		}
+		c.want(2, 0, pattern(3, 4096))
+		c.want(1, 0, make([]byte, 32<<10))
+		g.awaitAllApplied()
+		for id, m := range g.members {
+			if what := m.replica.Load().Trouble(); what != "" {
+				t.Errorf("member %d: %s", id, what)
+			}
+			if n := m.store.Stats().ChecksumErrors; n != 0 {
+				t.Errorf("member %d reports damage %d times, and there is none", id, n)
+			}
+		}
+	})
 }
 
 func TestReplayReportsAFileThatIsReallyLost(t *testing.T) {
-	g := buildRig(t, 3, &rig{replicated: true})
-	c := g.client(1)
-	c.write(1, 0, pattern(1, 32<<10))
-	g.awaitAllApplied()
-	g.snapshotAll()
-	c.write(1, 512, pattern(2, 512))
-	g.awaitAllApplied()
-	m := g.follower()
-	path := chunkFile(t, m, 1)
-	g.stop(m.id)
-	g.must(os.Remove(path))
-	g.start(m, nil)
-	g.awaitAllApplied()
-	if m.store.Stats().ChecksumErrors == 0 {
-		t.Error("the loss is not reported")
-	}
+	virtual.Run(t, func(t *testing.T) {
+		g := buildRig(t, 3, &rig{replicated: true})
+		c := g.client(1)
+		c.write(1, 0, pattern(1, 32<<10))
+		g.awaitAllApplied()
+		g.snapshotAll()
+		c.write(1, 512, pattern(2, 512))
+		g.awaitAllApplied()
+		m := g.follower()
+		path := chunkFile(t, m, 1)
+		g.stop(m.id)
+		g.must(os.Remove(path))
+		g.start(m, nil)
+		g.awaitAllApplied()
+		if m.store.Stats().ChecksumErrors == 0 {
+			t.Error("the loss is not reported")
+		}
+	})
 }
 
 func TestDamagedAgesAreNoticed(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 // setBack puts what copies has in the place of a member's directory.
@@ -48,7 +49,7 @@ func TestAMajorityThatWasSetBackTakesNothingAway(t *testing.T) {
 		"for longer than they lack, tell it":   {writes: 40, asked: true},
 		"and have cut their log, and tell it":  {writes: 40, cut: true, asked: true},
 	} {
-		t.Run(name, func(t *testing.T) {
+		t.Run(name, virtual.Test(func(t *testing.T) {
 			g := newRig(t, 3, func(o *Options) {
 				o.Leaderless = len(o.Founders) == 0 // as the chunkserver finds out
 				o.TrailingLogs = 1
@@ -119,6 +120,6 @@ func TestAMajorityThatWasSetBackTakesNothingAway(t *testing.T) {
 			if <-op.done; op.Err != nil || string(data) != string(pattern(21, 4096)) {
 				t.Errorf("it has lost the last write: %v", op.Err)
 			}
-		})
+		}))
 	}
 }

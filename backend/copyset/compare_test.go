@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 // crash ends a member as a power cut would that loses nothing of the page cache, and starts it again when change was
@@ -34,7 +35,7 @@ func (g *rig) crash(m *member, change func()) {
 // shows it. Only the other replicas do.
 func TestRotInAChunkThatWasDirtyAtACrashIsMended(t *testing.T) {
 	for _, who := range []string{"leader", "follower"} {
-		t.Run("on the "+who, func(t *testing.T) {
+		t.Run("on the "+who, virtual.Test(func(t *testing.T) {
 			g := newRig(t, 3, nil)
 			c := g.client(1)
 			c.write(1, 0, pattern(1, 32<<10))
@@ -66,49 +67,51 @@ func TestRotInAChunkThatWasDirtyAtACrashIsMended(t *testing.T) {
 			if found, err := g.leader().replica.Load().Compare(t.Context(), nil); err != nil || found != (ScrubResult{2, 0, 0}) {
 				t.Errorf("then %+v, %v", found, err)
 			}
-		})
+		}))
 	}
 }
 
 // TestSoundReplicasAreEqual: whatever clients do, also while the replicas are compared, and whether or not zeros take
 // space, there is nothing to mend.
 func TestSoundReplicasAreEqual(t *testing.T) {
-	g := newRig(t, 3, nil)
-	c := g.client(1)
-	c.write(1, 0, pattern(1, 32<<10))
-	c.write(1, 8192, make([]byte, 8192))
-	c.write(2, 0, make([]byte, 4096))
-	c.write(3, 512, pattern(5, 512))
-	for _, op := range []backend.Op{
-		c.change(backend.OpTrim, 1, 4096, nil, 4096), c.change(backend.OpZero, 1, 20480, nil, 4096), c.change(backend.OpZero, 3, 0, nil, testChunkSize),
-	} {
-		if err := c.do(op); err != nil {
-			t.Fatal(err)
-		}
-	}
-	g.restart(g.follower().id)
-	g.awaitAllApplied()
-	stop, done := make(chan struct{}), make(chan struct{})
-	go func() {
-		defer close(done)
-		for i := 0; ; i++ {
-			select {
-			case <-stop:
-				return
-			default:
-				c.write(backend.ChunkID(1+i%4), int64(i%16)*4096, pattern(byte(i), 4096))
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, nil)
+		c := g.client(1)
+		c.write(1, 0, pattern(1, 32<<10))
+		c.write(1, 8192, make([]byte, 8192))
+		c.write(2, 0, make([]byte, 4096))
+		c.write(3, 512, pattern(5, 512))
+		for _, op := range []backend.Op{
+			c.change(backend.OpTrim, 1, 4096, nil, 4096), c.change(backend.OpZero, 1, 20480, nil, 4096), c.change(backend.OpZero, 3, 0, nil, testChunkSize),
+		} {
+			if err := c.do(op); err != nil {
+				t.Fatal(err)
 			}
 		}
-	}()
-	for range 20 {
-		found, err := g.leader().replica.Load().Compare(t.Context(), nil)
-		if err != nil || found.Damaged > 0 || found.Chunks == 0 {
-			t.Errorf("found %+v, %v", found, err)
+		g.restart(g.follower().id)
+		g.awaitAllApplied()
+		stop, done := make(chan struct{}), make(chan struct{})
+		go func() {
+			defer close(done)
+			for i := 0; ; i++ {
+				select {
+				case <-stop:
+					return
+				default:
+					c.write(backend.ChunkID(1+i%4), int64(i%16)*4096, pattern(byte(i), 4096))
+				}
+			}
+		}()
+		for range 20 {
+			found, err := g.leader().replica.Load().Compare(t.Context(), nil)
+			if err != nil || found.Damaged > 0 || found.Chunks == 0 {
+				t.Errorf("found %+v, %v", found, err)
+			}
 		}
-	}
-	close(stop)
-	<-done
-	g.wantSameChunks()
+		close(stop)
+		<-done
+		g.wantSameChunks()
+	})
 }
 
 func TestTheMajorityIsRight(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 // brokenLog fails once it is told to.
@@ -61,7 +62,7 @@ func TestBrokenLogCostsOneReplicaOnly(t *testing.T) {
 			g.rejoin(l)
 		}, backend.ErrIO},
 	} {
-		t.Run(tc.name, func(t *testing.T) {
+		t.Run(tc.name, virtual.Test(func(t *testing.T) {
 			g := newFakeRig(t, 3, nil)
 			for id, m := range g.members {
 				g.stop(id)
@@ -88,6 +89,6 @@ func TestBrokenLogCostsOneReplicaOnly(t *testing.T) {
 			c.want(1, 0, pattern(2, 4096))
 			c.write(1, 0, pattern(3, 4096))
 			c.want(1, 0, pattern(3, 4096))
-		})
+		}))
 	}
 }

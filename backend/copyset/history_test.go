@@ -5,6 +5,8 @@ import (
 	"math"
 	"reflect"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 func TestHistoryKnowsItsEntries(t *testing.T) {
@@ -35,48 +37,50 @@ func TestHistoryKnowsItsEntries(t *testing.T) {
 // TestHistoryOutlivesTheLog: raft snapshots cut the log; the terms of what was cut are still known, also to a
 // replica that got the snapshot from its leader.
 func TestHistoryOutlivesTheLog(t *testing.T) {
-	g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
-	c := g.client(1)
-	var past []Entry
-	away := g.follower()
-	g.stop(away.id)
-	for i := range 5 {
-		c.write(1, 0, pattern(byte(1+i), 4096))
-		leader := g.leader()
-		r := leader.replica.Load()
-		e, err := r.entry(r.Applied())
-		if err != nil {
-			t.Fatal(err)
-		}
-		past = append(past, e)
-		g.awaitAllApplied()
-		for _, m := range g.members {
-			if r := m.replica.Load(); r != nil {
-				if err := r.Snapshot(); err != nil {
-					t.Fatal(err)
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
+		c := g.client(1)
+		var past []Entry
+		away := g.follower()
+		g.stop(away.id)
+		for i := range 5 {
+			c.write(1, 0, pattern(byte(1+i), 4096))
+			leader := g.leader()
+			r := leader.replica.Load()
+			e, err := r.entry(r.Applied())
+			if err != nil {
+				t.Fatal(err)
+			}
+			past = append(past, e)
+			g.awaitAllApplied()
+			for _, m := range g.members {
+				if r := m.replica.Load(); r != nil {
+					if err := r.Snapshot(); err != nil {
+						t.Fatal(err)
+					}
 				}
 			}
+			g.restart(leader.id) // so that there is another term
 		}
-		g.restart(leader.id) // so that there is another term
-	}
-	g.start(away, nil)
-	c.write(1, 0, pattern(9, 4096))
-	g.awaitAllApplied()
-	for id, m := range g.members {
-		h, err := m.replica.Load().History()
-		if err != nil {
-			t.Fatal(err)
-		}
-		first, _ := m.log.FirstIndex()
-		for _, e := range past {
-			if !h.Has(e) || h.Has(Entry{e.Index, e.Term + 1000}) {
-				t.Errorf("member %d, whose log begins at %d, does not know %+v: %+v", id, first, e, h)
+		g.start(away, nil)
+		c.write(1, 0, pattern(9, 4096))
+		g.awaitAllApplied()
+		for id, m := range g.members {
+			h, err := m.replica.Load().History()
+			if err != nil {
+				t.Fatal(err)
+			}
+			first, _ := m.log.FirstIndex()
+			for _, e := range past {
+				if !h.Has(e) || h.Has(Entry{e.Index, e.Term + 1000}) {
+					t.Errorf("member %d, whose log begins at %d, does not know %+v: %+v", id, first, e, h)
+				}
+			}
+			if first <= past[0].Index {
+				t.Errorf("the log of member %d still begins at %d", id, first)
 			}
 		}
-		if first <= past[0].Index {
-			t.Errorf("the log of member %d still begins at %d", id, first)
-		}
-	}
+	})
 }
 
 func FuzzDecodeHistory(f *testing.F) {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 func (g *rig) step(kind backend.StepKind, version uint32, keep ...uint32) (err error) {
@@ -83,92 +84,102 @@ func layerFile(m *member, version uint32) string {
 }
 
 func TestReplicaThatCaughtUpServesSnapshots(t *testing.T) {
-	g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
-	c, m := g.client(1), g.follower()
-	g.stop(m.id)
-	want := c.threeVersions()
-	g.snapshotAll()
-	g.start(m, nil)
-	g.wantSameChunks()
-	g.makeLeader(m)
-	c.wantVersions(want)
-	if st := m.replica.Load().Status(); st.NewestChunk != 1 {
-		t.Errorf("the MDS would hear of %v, which it has never given out", st.NewestChunk)
-	}
-	g.until("the volume is deleted", func() bool {
-		return g.leader().replica.Load().Delete(t.Context(), testVolume, []backend.ChunkRef{chunkRef(1)}) == nil
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
+		c, m := g.client(1), g.follower()
+		g.stop(m.id)
+		want := c.threeVersions()
+		g.snapshotAll()
+		g.start(m, nil)
+		g.wantSameChunks()
+		g.makeLeader(m)
+		c.wantVersions(want)
+		if st := m.replica.Load().Status(); st.NewestChunk != 1 {
+			t.Errorf("the MDS would hear of %v, which it has never given out", st.NewestChunk)
+		}
+		g.until("the volume is deleted", func() bool {
+			return g.leader().replica.Load().Delete(t.Context(), testVolume, []backend.ChunkRef{chunkRef(1)}) == nil
+		})
+		g.awaitAllApplied()
+		if files, _ := m.store.ChunkIDs(t.Context()); len(files) != 0 {
+			t.Errorf("a deleted chunk has left %v", files)
+		}
 	})
-	g.awaitAllApplied()
-	if files, _ := m.store.ChunkIDs(t.Context()); len(files) != 0 {
-		t.Errorf("a deleted chunk has left %v", files)
-	}
 }
 
 func TestDamagedLayersAreRepaired(t *testing.T) {
-	g := newRig(t, 3, nil)
-	c := g.client(1)
-	want := c.threeVersions()
-	g.snapshotAll()
-	rot(t, layerFile(g.leader(), 2), dataAt+7, 3)
-	c.wantVersions(want)
-	m := g.follower()
-	rot(t, layerFile(m, 3), dataAt+7, 3)
-	if res, err := m.replica.Load().Scrub(t.Context(), nil); err != nil || res.Chunks != 3 || res.Repaired == 0 {
-		t.Errorf("scrub: %+v, %v", res, err)
-	}
-	g.stop(m.id)
-	g.must(os.Remove(layerFile(m, 2)))
-	g.start(m, nil)
-	g.makeLeader(m)
-	c.wantVersions(want)
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, nil)
+		c := g.client(1)
+		want := c.threeVersions()
+		g.snapshotAll()
+		rot(t, layerFile(g.leader(), 2), dataAt+7, 3)
+		c.wantVersions(want)
+		m := g.follower()
+		rot(t, layerFile(m, 3), dataAt+7, 3)
+		if res, err := m.replica.Load().Scrub(t.Context(), nil); err != nil || res.Chunks != 3 || res.Repaired == 0 {
+			t.Errorf("scrub: %+v, %v", res, err)
+		}
+		g.stop(m.id)
+		g.must(os.Remove(layerFile(m, 2)))
+		g.start(m, nil)
+		g.makeLeader(m)
+		c.wantVersions(want)
+	})
 }
 
 // The replica is alone, so that it would lose what it takes for damaged.
 func TestReplayDoesNotMissMergedLayers(t *testing.T) {
-	g := newRig(t, 1, nil)
-	c := g.client(1)
-	want := c.threeVersions()
-	g.snapshotAll()
-	c.write(1, 10, want[0][10:20])
-	g.must(g.step(backend.StepKeep, 2, 1))
-	g.mergeNow()
-	r := g.restart(1)
-	g.must(errors.Join(c.shows(0, want[0]), c.shows(1, want[1])))
-	if err := c.shows(2, want[2]); !errors.Is(err, backend.ErrStaleEpoch) {
-		t.Errorf("a removed snapshot: %v", err)
-	}
-	if files, _ := r.store.ChunkIDs(t.Context()); len(files) != 2 || r.Trouble() != "" {
-		t.Errorf("files %v, trouble %q", files, r.Trouble())
-	}
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 1, nil)
+		c := g.client(1)
+		want := c.threeVersions()
+		g.snapshotAll()
+		c.write(1, 10, want[0][10:20])
+		g.must(g.step(backend.StepKeep, 2, 1))
+		g.mergeNow()
+		r := g.restart(1)
+		g.must(errors.Join(c.shows(0, want[0]), c.shows(1, want[1])))
+		if err := c.shows(2, want[2]); !errors.Is(err, backend.ErrStaleEpoch) {
+			t.Errorf("a removed snapshot: %v", err)
+		}
+		if files, _ := r.store.ChunkIDs(t.Context()); len(files) != 2 || r.Trouble() != "" {
+			t.Errorf("files %v, trouble %q", files, r.Trouble())
+		}
+	})
 }
 
 func TestSnapshotsCannotBeChanged(t *testing.T) {
-	c := newRig(t, 1, nil).client(1)
-	want := c.threeVersions()
-	op := c.change(backend.OpTrim, 1, 0, nil, BlockBytes)
-	op.Volume = op.Volume.At(1)
-	if err := c.do(op); !errors.Is(err, backend.ErrReadOnly) {
-		t.Errorf("by the id of the snapshot: %v", err)
-	}
-	if err := c.do(c.change(backend.OpTrim, layerID(1, 2), 0, nil, BlockBytes)); !errors.Is(err, backend.ErrInvalid) {
-		t.Errorf("by the id of a layer: %v", err)
-	}
-	c.wantVersions(want)
+	virtual.Run(t, func(t *testing.T) {
+		c := newRig(t, 1, nil).client(1)
+		want := c.threeVersions()
+		op := c.change(backend.OpTrim, 1, 0, nil, BlockBytes)
+		op.Volume = op.Volume.At(1)
+		if err := c.do(op); !errors.Is(err, backend.ErrReadOnly) {
+			t.Errorf("by the id of the snapshot: %v", err)
+		}
+		if err := c.do(c.change(backend.OpTrim, layerID(1, 2), 0, nil, BlockBytes)); !errors.Is(err, backend.ErrInvalid) {
+			t.Errorf("by the id of a layer: %v", err)
+		}
+		c.wantVersions(want)
+	})
 }
 
 func TestWritesGoOnIfTheCutDoesNotCome(t *testing.T) {
-	g := newRig(t, 1, nil)
-	began := time.Now()
-	g.must(g.step(backend.StepPrepare, 1))
-	g.client(1).write(1, 0, pattern(1, 512))
-	if took := time.Since(began); took < backend.SnapshotPause {
-		t.Errorf("the write has waited for %v only", took)
-	}
-	for _, kind := range []backend.StepKind{backend.StepPrepare, backend.StepCut} {
-		if err := g.step(kind, 1); !errors.Is(err, backend.ErrConflict) {
-			t.Errorf("step %d after the write: %v", kind, err)
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 1, nil)
+		began := time.Now()
+		g.must(g.step(backend.StepPrepare, 1))
+		g.client(1).write(1, 0, pattern(1, 512))
+		if took := time.Since(began); took < backend.SnapshotPause {
+			t.Errorf("the write has waited for %v only", took)
 		}
-	}
+		for _, kind := range []backend.StepKind{backend.StepPrepare, backend.StepCut} {
+			if err := g.step(kind, 1); !errors.Is(err, backend.ErrConflict) {
+				t.Errorf("step %d after the write: %v", kind, err)
+			}
+		}
+	})
 }
 
 func TestReadsAreRightWhileLayersComeAndGo(t *testing.T) {

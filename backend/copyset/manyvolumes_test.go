@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 // machine is the state machine without what it does to a store: it takes entries as
@@ -160,35 +161,37 @@ func (m *machine) install(t testing.TB, data *pieces) {
 
 // The raft snapshot is larger than a message between chunkservers.
 func TestLargeRaftSnapshotIsInstalled(t *testing.T) {
-	g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
-	c := g.client(1)
-	c.write(1, 0, pattern(1, 512))
-	g.snapshotAll()
-	m := g.follower()
-	g.stop(m.id)
-	const scattered = 20_000
-	for _, o := range g.members {
-		if r := o.replica.Load(); r != nil {
-			r.applyMu.Lock()
-			for i := range backend.VolumeID(scattered) {
-				r.volumes.delete(1000 + i*pageVolumes)
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
+		c := g.client(1)
+		c.write(1, 0, pattern(1, 512))
+		g.snapshotAll()
+		m := g.follower()
+		g.stop(m.id)
+		const scattered = 20_000
+		for _, o := range g.members {
+			if r := o.replica.Load(); r != nil {
+				r.applyMu.Lock()
+				for i := range backend.VolumeID(scattered) {
+					r.volumes.delete(1000 + i*pageVolumes)
+				}
+				for i := range backend.VolumeID(maxListed) {
+					r.volumes.delete(1000 + i)
+				}
+				r.applyMu.Unlock()
 			}
-			for i := range backend.VolumeID(maxListed) {
-				r.volumes.delete(1000 + i)
-			}
-			r.applyMu.Unlock()
 		}
-	}
-	for range 3 { // more than the leader's log keeps, also if the follower got an entry at the last moment
-		c.write(1, 512, pattern(2, 512))
-	}
-	g.snapshotAll()
-	if info, err := os.Stat(g.leader().dir + "/raft/" + g.leader().replica.Load().snaps.newest().ID); err != nil || info.Size() < 8<<20 {
-		t.Fatalf("%v, %v", info.Size(), err)
-	}
-	g.start(m, nil)
-	g.wantSameChunks()
-	if r := m.replica.Load(); r.volumes.epochOf(1000+7*pageVolumes) != deletedEpoch || r.volumes.epochOf(testVolume) != 1 {
-		t.Errorf("epoch %d of a deleted volume, %d of another", r.volumes.epochOf(1000+7*pageVolumes), r.volumes.epochOf(testVolume))
-	}
+		for range 3 { // more than the leader's log keeps, also if the follower got an entry at the last moment
+			c.write(1, 512, pattern(2, 512))
+		}
+		g.snapshotAll()
+		if info, err := os.Stat(g.leader().dir + "/raft/" + g.leader().replica.Load().snaps.newest().ID); err != nil || info.Size() < 8<<20 {
+			t.Fatalf("%v, %v", info.Size(), err)
+		}
+		g.start(m, nil)
+		g.wantSameChunks()
+		if r := m.replica.Load(); r.volumes.epochOf(1000+7*pageVolumes) != deletedEpoch || r.volumes.epochOf(testVolume) != 1 {
+			t.Errorf("epoch %d of a deleted volume, %d of another", r.volumes.epochOf(1000+7*pageVolumes), r.volumes.epochOf(testVolume))
+		}
+	})
 }

@@ -6,117 +6,126 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 func TestReconcileAddsAndRemovesMembers(t *testing.T) {
-	g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
-	c := g.client(1)
-	for i := range 8 {
-		c.write(1, int64(i)*8192, pattern(byte(i), 8192))
-	}
-	g.snapshotAll()
-	leave := g.follower().id // before there is a fourth to choose
-	g.start(g.add(4), nil)
-	want := []backend.ServerID{4}
-	for id := range backend.ServerID(3) {
-		if id+1 != leave {
-			want = append(want, id+1)
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
+		c := g.client(1)
+		for i := range 8 {
+			c.write(1, int64(i)*8192, pattern(byte(i), 8192))
 		}
-	}
-	reconcile := func(want, rebuild []backend.ServerID) {
-		t.Helper()
-		g.until("the configuration is as wanted", func() bool {
-			done, err := g.leader().replica.Load().Reconcile(t.Context(), want, rebuild)
-			if err != nil && !retriable(err) && !errors.Is(err, backend.ErrBusy) {
-				t.Logf("reconcile: %v", err)
+		g.snapshotAll()
+		leave := g.follower().id // before there is a fourth to choose
+		g.start(g.add(4), nil)
+		want := []backend.ServerID{4}
+		for id := range backend.ServerID(3) {
+			if id+1 != leave {
+				want = append(want, id+1)
 			}
-			return done
-		})
-	}
-	reconcile(want, nil)
-	g.stop(leave)
-	delete(g.members, leave)
-	st := g.leader().replica.Load().Status()
-	slices.Sort(st.Voters)
-	slices.Sort(want)
-	if !slices.Equal(st.Voters, want) || len(st.Learners) != 0 {
-		t.Errorf("voters %v and learners %v, expected %v", st.Voters, st.Learners, want)
-	}
-	if g.members[4].replica.Load().Pulled() == 0 {
-		t.Error("the new member has pulled nothing")
-	}
-	g.wantSameChunks()
+		}
+		reconcile := func(want, rebuild []backend.ServerID) {
+			t.Helper()
+			g.until("the configuration is as wanted", func() bool {
+				done, err := g.leader().replica.Load().Reconcile(t.Context(), want, rebuild)
+				if err != nil && !retriable(err) && !errors.Is(err, backend.ErrBusy) {
+					t.Logf("reconcile: %v", err)
+				}
+				return done
+			})
+		}
+		reconcile(want, nil)
+		g.stop(leave)
+		delete(g.members, leave)
+		st := g.leader().replica.Load().Status()
+		slices.Sort(st.Voters)
+		slices.Sort(want)
+		if !slices.Equal(st.Voters, want) || len(st.Learners) != 0 {
+			t.Errorf("voters %v and learners %v, expected %v", st.Voters, st.Learners, want)
+		}
+		if g.members[4].replica.Load().Pulled() == 0 {
+			t.Error("the new member has pulled nothing")
+		}
+		g.wantSameChunks()
 
-	// The leader itself is to go: it hands over and is then removed.
-	g.start(g.add(5), nil)
-	old := g.leader().id
-	want = append(slices.DeleteFunc(want, func(id backend.ServerID) bool { return id == old }), 5)
-	reconcile(want, nil)
-	if now := g.leader().id; now == old {
-		t.Error("the removed leader leads")
-	}
-	g.stop(old)
-	delete(g.members, old)
-	c.write(1, 0, pattern(99, 512))
-	c.want(1, 0, pattern(99, 512))
-	c.want(1, 8192, pattern(1, 8192))
-	g.wantSameChunks()
+		// The leader itself is to go: it hands over and is then removed.
+		g.start(g.add(5), nil)
+		old := g.leader().id
+		want = append(slices.DeleteFunc(want, func(id backend.ServerID) bool { return id == old }), 5)
+		reconcile(want, nil)
+		if now := g.leader().id; now == old {
+			t.Error("the removed leader leads")
+		}
+		g.stop(old)
+		delete(g.members, old)
+		c.write(1, 0, pattern(99, 512))
+		c.want(1, 0, pattern(99, 512))
+		c.want(1, 8192, pattern(1, 8192))
+		g.wantSameChunks()
+	})
 }
 
 // TestALostMemberDoesNotCountOnceItIsReplaced: with four voters, one of them lost, the copyset would
 // stand still when the new one is lost, too, although two of three have all data.
 func TestALostMemberDoesNotCountOnceItIsReplaced(t *testing.T) {
-	g := newRig(t, 3, nil)
-	c := g.client(1)
-	c.write(1, 0, pattern(1, 512))
-	g.awaitAllApplied()
-	lost := g.follower().id
-	g.stop(lost)
-	delete(g.members, lost)
-	g.start(g.add(4), nil)
-	want := slices.DeleteFunc([]backend.ServerID{1, 2, 3, 4}, func(id backend.ServerID) bool { return id == lost })
-	g.until("the new member has a vote", func() bool {
-		leader := g.leader().replica.Load()
-		if _, err := leader.Reconcile(t.Context(), want, nil); err != nil && !retriable(err) && !errors.Is(err, backend.ErrBusy) {
-			t.Logf("reconcile: %v", err)
-		}
-		return slices.Contains(leader.Status().Voters, 4)
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, nil)
+		c := g.client(1)
+		c.write(1, 0, pattern(1, 512))
+		g.awaitAllApplied()
+		lost := g.follower().id
+		g.stop(lost)
+		delete(g.members, lost)
+		g.start(g.add(4), nil)
+		want := slices.DeleteFunc([]backend.ServerID{1, 2, 3, 4}, func(id backend.ServerID) bool { return id == lost })
+		g.until("the new member has a vote", func() bool {
+			leader := g.leader().replica.Load()
+			if _, err := leader.Reconcile(t.Context(), want, nil); err != nil && !retriable(err) && !errors.Is(err, backend.ErrBusy) {
+				t.Logf("reconcile: %v", err)
+			}
+			return slices.Contains(leader.Status().Voters, 4)
+		})
+		g.stop(4)
+		delete(g.members, 4)
+		c.write(1, 0, pattern(2, 512))
+		c.want(1, 0, pattern(2, 512))
 	})
-	g.stop(4)
-	delete(g.members, 4)
-	c.write(1, 0, pattern(2, 512))
-	c.want(1, 0, pattern(2, 512))
 }
 
 func TestReconcileKeepsAMajority(t *testing.T) {
-	g := newRig(t, 3, nil)
-	c := g.client(1)
-	c.write(1, 0, pattern(1, 512))
-	g.awaitAllApplied()
-	down := g.follower()
-	g.stop(down.id)
-	other := g.follower()
-	_, err := g.leader().replica.Load().Reconcile(t.Context(), []backend.ServerID{1, 2, 3}, []backend.ServerID{other.id})
-	if !errors.Is(err, backend.ErrBusy) {
-		t.Errorf("removing one of two that are left: %v, expected ErrBusy", err)
-	}
-	if done, err := other.replica.Load().Reconcile(t.Context(), []backend.ServerID{1}, nil); done || err != nil {
-		t.Errorf("on a follower: %v, %v", done, err)
-	}
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, nil)
+		c := g.client(1)
+		c.write(1, 0, pattern(1, 512))
+		g.awaitAllApplied()
+		down := g.follower()
+		g.stop(down.id)
+		other := g.follower()
+		_, err := g.leader().replica.Load().Reconcile(t.Context(), []backend.ServerID{1, 2, 3}, []backend.ServerID{other.id})
+		if !errors.Is(err, backend.ErrBusy) {
+			t.Errorf("removing one of two that are left: %v, expected ErrBusy", err)
+		}
+		if done, err := other.replica.Load().Reconcile(t.Context(), []backend.ServerID{1}, nil); done || err != nil {
+			t.Errorf("on a follower: %v, %v", done, err)
+		}
+	})
 }
 
 func TestADeadLearnerDoesNotHoldUpAnotherOne(t *testing.T) {
-	g := newRig(t, 3, nil)
-	g.client(1).write(1, 0, pattern(1, 512))
-	g.start(g.add(4), nil)
-	g.stop(4)
-	delete(g.members, 4)
-	g.start(g.add(5), nil)
-	g.until("the one that runs has a vote", func() bool {
-		leader := g.leader().replica.Load()
-		if done, err := leader.Reconcile(t.Context(), []backend.ServerID{1, 2, 3, 4, 5}, nil); done {
-			t.Errorf("done without the dead one: %v", err)
-		}
-		return slices.Contains(leader.Status().Voters, 5)
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, nil)
+		g.client(1).write(1, 0, pattern(1, 512))
+		g.start(g.add(4), nil)
+		g.stop(4)
+		delete(g.members, 4)
+		g.start(g.add(5), nil)
+		g.until("the one that runs has a vote", func() bool {
+			leader := g.leader().replica.Load()
+			if done, err := leader.Reconcile(t.Context(), []backend.ServerID{1, 2, 3, 4, 5}, nil); done {
+				t.Errorf("done without the dead one: %v", err)
+			}
+			return slices.Contains(leader.Status().Voters, 5)
+		})
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
@@ -90,28 +91,30 @@ func (f *failingThrottle) WaitN(context.Context, int) error {
 }
 
 func TestChunksOfAnUnfinishedInstallationAreNotForgotten(t *testing.T) {
-	throttle := &failingThrottle{}
-	g := newRig(t, 3, func(o *Options) { o.TrailingLogs, o.Throttle = 1, throttle })
-	m := g.follower()
-	g.stop(m.id)
-	c := g.client(1)
-	for id := range backend.ChunkID(4) {
-		c.write(1+id, 0, pattern(1, 4096))
-	}
-	g.leaveBehind()
-	throttle.left.Store(2)
-	g.start(m, nil)
-	r := m.replica.Load()
-	g.until("the first chunk counts as one of the replica", func() bool { return slices.Contains(r.ChunkIDs(), 1) })
-	if err := c.do(c.change(backend.OpTrim, 1, 0, nil, testChunkSize)); err != nil {
-		t.Fatal(err)
-	}
-	if err := g.leader().replica.Load().Snapshot(); err != nil {
-		t.Fatal(err)
-	}
-	throttle.left.Store(1 << 30)
-	g.wantSameChunks()
-	if _, exists := r.store.Age(1); exists {
-		t.Error("the file of a deleted chunk is left")
-	}
+	virtual.Run(t, func(t *testing.T) {
+		throttle := &failingThrottle{}
+		g := newRig(t, 3, func(o *Options) { o.TrailingLogs, o.Throttle = 1, throttle })
+		m := g.follower()
+		g.stop(m.id)
+		c := g.client(1)
+		for id := range backend.ChunkID(4) {
+			c.write(1+id, 0, pattern(1, 4096))
+		}
+		g.leaveBehind()
+		throttle.left.Store(2)
+		g.start(m, nil)
+		r := m.replica.Load()
+		g.until("the first chunk counts as one of the replica", func() bool { return slices.Contains(r.ChunkIDs(), 1) })
+		if err := c.do(c.change(backend.OpTrim, 1, 0, nil, testChunkSize)); err != nil {
+			t.Fatal(err)
+		}
+		if err := g.leader().replica.Load().Snapshot(); err != nil {
+			t.Fatal(err)
+		}
+		throttle.left.Store(1 << 30)
+		g.wantSameChunks()
+		if _, exists := r.store.Age(1); exists {
+			t.Error("the file of a deleted chunk is left")
+		}
+	})
 }

@@ -1,6 +1,10 @@
 package copyset
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+)
 
 func TestIdleCopysetPausesAndGoesOn(t *testing.T) {
 	for _, tc := range []struct {
@@ -18,8 +22,7 @@ func TestIdleCopysetPausesAndGoesOn(t *testing.T) {
 			g.restart(leader.id)
 		}},
 	} {
-		t.Run(tc.name, func(t *testing.T) {
-			t.Parallel()
+		t.Run(tc.name, virtual.Test(func(t *testing.T) {
 			g := newRig(t, 3, nil)
 			c := g.client(1)
 			c.write(1, 0, pattern(1, 4096))
@@ -29,7 +32,7 @@ func TestIdleCopysetPausesAndGoesOn(t *testing.T) {
 			c.write(1, 0, pattern(2, 4096))
 			g.awaitAllApplied()
 			g.wantSameChunks()
-		})
+		}))
 	}
 }
 

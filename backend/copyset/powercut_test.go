@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
@@ -24,7 +25,7 @@ func TestAcknowledgedWritesSurviveAPowerCutOfAll(t *testing.T) {
 		rounds = 120
 	}
 	for round := range rounds {
-		t.Run(fmt.Sprintf("seed %d", round), func(t *testing.T) { powerCutRound(t, uint64(round)) })
+		t.Run(fmt.Sprintf("seed %d", round), virtual.Test(func(t *testing.T) { powerCutRound(t, uint64(round)) }))
 	}
 }
 

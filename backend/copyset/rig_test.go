@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"strings"
 	"sync"
@@ -19,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 const (
@@ -172,11 +172,11 @@ func (g *rig) startReal(m *member) {
 	if damaged := log.Damaged(); len(damaged) > 0 {
 		g.t.Fatalf("log of member %d is damaged: %v", m.id, damaged)
 	}
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := virtual.Listen("127.0.0.1:0")
 	if err != nil {
 		g.t.Fatal(err)
 	}
-	links, err := raftnet.Start(raftnet.Options{Self: m.id, Cluster: "test", Listener: listener, Rest: 200 * time.Millisecond})
+	links, err := raftnet.Start(raftnet.Options{Self: m.id, Cluster: "test", Listener: listener, Dial: virtual.Dial, Rest: 200 * time.Millisecond})
 	if err != nil {
 		g.t.Fatal(err)
 	}

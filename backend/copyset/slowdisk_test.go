@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 // slowDisk takes its time for each sync, once it is told to.
@@ -37,32 +38,34 @@ func (f *slowFile) SyncData() error {
 // A vote waits for the disk. Where that takes long, candidates wait longer for each
 // other, and for the votes.
 func TestALeaderIsReplacedOnSlowDisks(t *testing.T) {
-	trials := 2
-	if testing.Short() {
-		trials = 1
-	}
-	slow := &slowDisk{FS: disk.OS()}
-	g := buildRig(t, 3, &rig{fs: slow})
-	c := g.client(1)
-	c.write(1, 0, pattern(1, 4096))
-	for _, sync := range []time.Duration{20 * time.Millisecond, 200 * time.Millisecond} {
-		slow.sync.Store(int64(sync))
-		for range trials {
-			for i := range 10 { // by which the log learns how slow the disk is
-				c.write(1, int64(i)*512, pattern(byte(i), 512))
-			}
-			old := g.leader()
-			term := old.replica.Load().node.Term()
-			g.stop(old.id)
-			start := time.Now()
-			next := g.leader()
-			took, terms := time.Since(start), next.replica.Load().node.Term()-term
-			t.Logf("%v a sync: a leader after %v and %d terms", sync, took, terms)
-			if terms > 8 {
-				t.Errorf("%v a sync: %d terms for one leader", sync, terms)
-			}
-			c.write(1, 0, pattern(2, 512))
-			g.start(old, nil)
+	virtual.Run(t, func(t *testing.T) {
+		trials := 2
+		if testing.Short() {
+			trials = 1
 		}
-	}
+		slow := &slowDisk{FS: disk.OS()}
+		g := buildRig(t, 3, &rig{fs: slow})
+		c := g.client(1)
+		c.write(1, 0, pattern(1, 4096))
+		for _, sync := range []time.Duration{20 * time.Millisecond, 200 * time.Millisecond} {
+			slow.sync.Store(int64(sync))
+			for range trials {
+				for i := range 10 { // by which the log learns how slow the disk is
+					c.write(1, int64(i)*512, pattern(byte(i), 512))
+				}
+				old := g.leader()
+				term := old.replica.Load().node.Term()
+				g.stop(old.id)
+				start := time.Now()
+				next := g.leader()
+				took, terms := time.Since(start), next.replica.Load().node.Term()-term
+				t.Logf("%v a sync: a leader after %v and %d terms", sync, took, terms)
+				if terms > 8 {
+					t.Errorf("%v a sync: %d terms for one leader", sync, terms)
+				}
+				c.write(1, 0, pattern(2, 512))
+				g.start(old, nil)
+			}
+		}
+	})
 }

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"sync/atomic"
 
 	"github.com/hashicorp/raft"
@@ -19,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/filesys"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
 // snapshots is the raft.SnapshotStore of a replica.
@@ -28,7 +28,7 @@ type snapshots struct {
 	copyset backend.CopysetID
 
 	// mu guards the fields below, and is held while a file is written.
-	mu sync.Mutex
+	mu latch.Mutex
 	// meta describes the newest snapshot, nil for none. Its ID is the name of the file.
 	meta *raft.SnapshotMeta
 	// installing describes a snapshot from a leader whose chunks are not all here yet.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
@@ -213,89 +214,93 @@ func TestOlderSnapshotDoesNotReplaceANewerOne(t *testing.T) {
 
 // A replica whose raft snapshot rotted must not come up as one that knows nothing.
 func TestRottenSnapshotIsDamage(t *testing.T) {
-	g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
-	c := g.client(1)
-	for i := range 20 {
-		c.write(1, int64(i)*512, pattern(byte(i), 512))
-	}
-	g.awaitAllApplied()
-	m := g.follower()
-	if err := m.replica.Load().Snapshot(); err != nil {
-		t.Fatal(err)
-	}
-	g.stop(m.id)
-	names, err := os.ReadDir(m.dir + "/raft")
-	if err != nil {
-		t.Fatal(err)
-	}
-	i := slices.IndexFunc(names, func(e os.DirEntry) bool { _, ok := snapshotNumber(e.Name()); return ok })
-	path := m.dir + "/raft/" + names[i].Name()
-	raw, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	raw[len(raw)/2] ^= 1
-	if err := os.WriteFile(path, raw, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	g.prepare(m)
-	if err := g.open(m); !errors.Is(err, backend.ErrChecksum) {
-		t.Errorf("open: %v, expected ErrChecksum", err)
-	}
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
+		c := g.client(1)
+		for i := range 20 {
+			c.write(1, int64(i)*512, pattern(byte(i), 512))
+		}
+		g.awaitAllApplied()
+		m := g.follower()
+		if err := m.replica.Load().Snapshot(); err != nil {
+			t.Fatal(err)
+		}
+		g.stop(m.id)
+		names, err := os.ReadDir(m.dir + "/raft")
+		if err != nil {
+			t.Fatal(err)
+		}
+		i := slices.IndexFunc(names, func(e os.DirEntry) bool { _, ok := snapshotNumber(e.Name()); return ok })
+		path := m.dir + "/raft/" + names[i].Name()
+		raw, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		raw[len(raw)/2] ^= 1
+		if err := os.WriteFile(path, raw, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		g.prepare(m)
+		if err := g.open(m); !errors.Is(err, backend.ErrChecksum) {
+			t.Errorf("open: %v, expected ErrChecksum", err)
+		}
+	})
 }
 
 // A follower has a tail right behind its raft snapshot that nobody else has. Raft
 // itself would not find the entry before the tail.
 func TestTailBehindASnapshotIsReplaced(t *testing.T) {
-	g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
-	c := g.client(1)
-	c.write(1, 0, pattern(1, 512))
-	tailTerm := g.leader().replica.Load().node.Term()
-	if err := g.leader().replica.Load().TransferLeadership(t.Context(), 0); err != nil {
-		t.Fatal(err)
-	}
-	for i := range 10 {
-		c.write(1, int64(i)*512, pattern(byte(i), 512))
-	}
-	g.awaitAllApplied()
-	m := g.follower()
-	if err := m.replica.Load().Snapshot(); err != nil {
-		t.Fatal(err)
-	}
-	g.stop(m.id)
-	g.prepare(m)
-	last, err := m.log.LastIndex()
-	if err != nil {
-		t.Fatal(err)
-	}
-	s, _, err := openSnapshots(m.fs, m.dir+"/raft", 5, quiet())
-	if err != nil {
-		t.Fatal(err)
-	}
-	first, index := s.newest().Index+1, s.newest().Index
-	var tail []*raft.Log
-	for i := range uint64(5) {
-		tail = append(tail, &raft.Log{Index: first + i, Term: tailTerm, Type: raft.LogCommand, Data: sealed(newCommand(0), kindBarrier, 0)})
-	}
-	if last >= first {
-		if err := m.log.DeleteRange(first, last); err != nil {
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
+		c := g.client(1)
+		c.write(1, 0, pattern(1, 512))
+		tailTerm := g.leader().replica.Load().node.Term()
+		if err := g.leader().replica.Load().TransferLeadership(t.Context(), 0); err != nil {
 			t.Fatal(err)
 		}
-	}
-	if err := m.log.StoreLogs(tail); err != nil {
-		t.Fatal(err)
-	}
-	if from, _ := m.log.FirstIndex(); from <= index {
-		if err := m.log.DeleteRange(from, index); err != nil {
+		for i := range 10 {
+			c.write(1, int64(i)*512, pattern(byte(i), 512))
+		}
+		g.awaitAllApplied()
+		m := g.follower()
+		if err := m.replica.Load().Snapshot(); err != nil {
 			t.Fatal(err)
 		}
-	}
-	for range 10 {
-		c.write(1, 0, pattern(77, 512)) // none of the leader's entries there is of tailTerm
-	}
-	if err := g.open(m); err != nil {
-		t.Fatal(err)
-	}
-	c.write(1, 512, pattern(78, 512))
-	g.wantSameChunks()
+		g.stop(m.id)
+		g.prepare(m)
+		last, err := m.log.LastIndex()
+		if err != nil {
+			t.Fatal(err)
+		}
+		s, _, err := openSnapshots(m.fs, m.dir+"/raft", 5, quiet())
+		if err != nil {
+			t.Fatal(err)
+		}
+		first, index := s.newest().Index+1, s.newest().Index
+		var tail []*raft.Log
+		for i := range uint64(5) {
+			tail = append(tail, &raft.Log{Index: first + i, Term: tailTerm, Type: raft.LogCommand, Data: sealed(newCommand(0), kindBarrier, 0)})
+		}
+		if last >= first {
+			if err := m.log.DeleteRange(first, last); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := m.log.StoreLogs(tail); err != nil {
+			t.Fatal(err)
+		}
+		if from, _ := m.log.FirstIndex(); from <= index {
+			if err := m.log.DeleteRange(from, index); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for range 10 {
+			c.write(1, 0, pattern(77, 512)) // none of the leader's entries there is of tailTerm
+		}
+		if err := g.open(m); err != nil {
+			t.Fatal(err)
+		}
+		c.write(1, 512, pattern(78, 512))
+		g.wantSameChunks()
+	})
 }

@@ -39,7 +39,7 @@ var mayImport = map[string][]string{
 	"backend/mds/schedule":        {"backend"},
 	"backend/mds/keeper":          {"backend", "backend/mds/store", "backend/pb"},
 	"backend/mds/store":           {"backend", "backend/disk", "backend/internal/machine"},
-	"backend/mds/replicated":      {"backend", "backend/disk", "backend/mds/store", "backend/copyset/raftgroup", "backend/copyset/raftlog", "backend/copyset/raftnet", "backend/pb", "backend/socket", "backend/internal/raftnode"},
+	"backend/mds/replicated":      {"backend", "backend/disk", "backend/mds/store", "backend/copyset/raftgroup", "backend/copyset/raftlog", "backend/copyset/raftnet", "backend/pb", "backend/socket", "backend/internal/latch", "backend/internal/raftnode"},
 	"backend/pb":                  {"backend", "backend/socket"},
 	"backend/copyset":             {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/..."},
 	"backend/copyset/raftgroup":   {"backend", "backend/copyset/raftlog", "backend/copyset/raftnet"},

@@ -309,22 +309,24 @@ func (c *cluster) apply(s *server, i int, data []byte) error {
 }
 
 func TestGroupsElectReplicateAndLease(t *testing.T) {
-	c := newCluster(t, 3, 4, nil)
-	for i := range 4 {
-		l := c.leader(i)
-		for range 50 {
-			if err := c.apply(l, i, make([]byte, 4096)); err != nil {
-				t.Fatal(err)
+	virtual.Run(t, func(t *testing.T) {
+		c := newCluster(t, 3, 4, nil)
+		for i := range 4 {
+			l := c.leader(i)
+			for range 50 {
+				if err := c.apply(l, i, make([]byte, 4096)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			c.lease(l, i)
+			if left := time.Until(l.replicas[i].group.LeaseUntil()); left <= 0 || left > 150*time.Millisecond {
+				t.Fatalf("lease for another %v", left)
 			}
 		}
-		c.lease(l, i)
-		if left := time.Until(l.replicas[i].group.LeaseUntil()); left <= 0 || left > 150*time.Millisecond {
-			t.Fatalf("lease for another %v", left)
+		for _, s := range c.servers {
+			for i := range 4 {
+				eventually(t, "every replica applies everything", func() bool { return s.replicas[i].applied.Load() == 50 })
+			}
 		}
-	}
-	for _, s := range c.servers {
-		for i := range 4 {
-			eventually(t, "every replica applies everything", func() bool { return s.replicas[i].applied.Load() == 50 })
-		}
-	}
+	})
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 // newLeader waits until another server than old leads group i.
@@ -60,29 +61,31 @@ func spread(d []time.Duration) (low, median, p90, high time.Duration) {
 }
 
 func TestCrashedLeaderIsReplacedAtOnce(t *testing.T) {
-	trials := 20
-	if testing.Short() {
-		trials = 4
-	}
-	c := newCluster(t, 3, 1, nil)
-	var times []time.Duration
-	for range trials {
-		l := c.stableLeader(0)
-		start := time.Now()
-		l.net.Close()
-		next, _ := c.newLeader(l, 0)
-		times = append(times, time.Since(start))
-		c.stop(l)
-		if err := c.apply(next, 0, []byte("x")); err != nil {
-			t.Error("the new leader cannot commit:", err)
+	virtual.Run(t, func(t *testing.T) {
+		trials := 20
+		if testing.Short() {
+			trials = 4
 		}
-		c.restart(l)
-	}
-	low, median, p90, high := spread(times)
-	t.Logf("new leader after a crash: min %v, p50 %v, p90 %v, max %v of %d; term %d", low, median, p90, high, trials, c.leader(0).replicas[0].raft.CurrentTerm())
-	if median > 400*time.Millisecond {
-		t.Errorf("half of the elections took %v: the refused connections did not tell", median)
-	}
+		c := newCluster(t, 3, 1, nil)
+		var times []time.Duration
+		for range trials {
+			l := c.stableLeader(0)
+			start := time.Now()
+			l.net.Close()
+			next, _ := c.newLeader(l, 0)
+			times = append(times, time.Since(start))
+			c.stop(l)
+			if err := c.apply(next, 0, []byte("x")); err != nil {
+				t.Error("the new leader cannot commit:", err)
+			}
+			c.restart(l)
+		}
+		low, median, p90, high := spread(times)
+		t.Logf("new leader after a crash: min %v, p50 %v, p90 %v, max %v of %d; term %d", low, median, p90, high, trials, c.leader(0).replicas[0].raft.CurrentTerm())
+		if median > 400*time.Millisecond {
+			t.Errorf("half of the elections took %v: the refused connections did not tell", median)
+		}
+	})
 }
 
 // Voters whose disks take longer for a vote than candidates wait for each other do not
@@ -98,7 +101,7 @@ func TestElectionsEndOnSlowDisks(t *testing.T) {
 		{"300 ms a sync", 300 * time.Millisecond, 300 * time.Millisecond, 8},
 		{"100 ms a sync, but nobody knows", 100 * time.Millisecond, 0, 16},
 	} {
-		t.Run(disk.name, func(t *testing.T) {
+		t.Run(disk.name, virtual.Test(func(t *testing.T) {
 			trials := 2
 			if testing.Short() {
 				trials = 1
@@ -132,7 +135,7 @@ func TestElectionsEndOnSlowDisks(t *testing.T) {
 				}
 				c.restart(l)
 			}
-		})
+		}))
 	}
 }
 
@@ -171,131 +174,141 @@ func (c *cluster) oneLease(i int) (stop func()) {
 }
 
 func TestSilentLeaderIsReplacedAndItsLeaseEndsFirst(t *testing.T) {
-	trials := 8
-	if testing.Short() {
-		trials = 2
-	}
-	m := newMuffler()
-	c := newCluster(t, 3, 1, func(c *cluster) { c.dial = m.dial })
-	stop := c.oneLease(0)
-	defer stop()
-	var times []time.Duration
-	for range trials {
-		l := c.leader(0)
-		c.lease(l, 0)
-		m.silence(l.id, true)
-		next, took := c.newLeader(l, 0)
-		times = append(times, took)
-		if until := l.replicas[0].group.LeaseUntil(); until.After(time.Now()) {
-			t.Fatalf("%v leads while the old leader has its lease for another %v", next.id, time.Until(until))
+	virtual.Run(t, func(t *testing.T) {
+		trials := 8
+		if testing.Short() {
+			trials = 2
 		}
-		if err := c.apply(next, 0, []byte("x")); err != nil {
-			t.Error("the new leader cannot commit:", err)
+		m := newMuffler()
+		c := newCluster(t, 3, 1, func(c *cluster) { c.dial = m.dial })
+		stop := c.oneLease(0)
+		defer stop()
+		var times []time.Duration
+		for range trials {
+			l := c.leader(0)
+			c.lease(l, 0)
+			m.silence(l.id, true)
+			next, took := c.newLeader(l, 0)
+			times = append(times, took)
+			if until := l.replicas[0].group.LeaseUntil(); until.After(time.Now()) {
+				t.Fatalf("%v leads while the old leader has its lease for another %v", next.id, time.Until(until))
+			}
+			if err := c.apply(next, 0, []byte("x")); err != nil {
+				t.Error("the new leader cannot commit:", err)
+			}
+			m.silence(l.id, false)
+			eventually(t, "the old leader follows", func() bool {
+				r := l.replicas[0].raft
+				return r.State() == raft.Follower && r.AppliedIndex() == next.replicas[0].raft.AppliedIndex()
+			})
 		}
-		m.silence(l.id, false)
-		eventually(t, "the old leader follows", func() bool {
-			r := l.replicas[0].raft
-			return r.State() == raft.Follower && r.AppliedIndex() == next.replicas[0].raft.AppliedIndex()
-		})
-	}
-	low, median, p90, high := spread(times)
-	t.Logf("new leader after silence: min %v, p50 %v, p90 %v, max %v of %d", low, median, p90, high, trials)
+		low, median, p90, high := spread(times)
+		t.Logf("new leader after silence: min %v, p50 %v, p90 %v, max %v of %d", low, median, p90, high, trials)
+	})
 }
 
 // Raft's leader gives up where no answers come within its lease. They come late on a
 // starved machine, but they come.
 func TestLeaderOutlastsLateAnswers(t *testing.T) {
-	m := newMuffler()
-	c := newCluster(t, 3, 1, func(c *cluster) {
-		c.dial = m.dial
-		c.opts = func(o *Options) { o.Suspect = 2 * time.Second }
-		c.tune = func(conf *raft.Config) { // heartbeats every 200 to 400 ms
-			conf.HeartbeatTimeout, conf.ElectionTimeout = 2*time.Second, 2*time.Second
-			conf.LeaderLeaseTimeout = 500 * time.Millisecond
+	virtual.Run(t, func(t *testing.T) {
+		m := newMuffler()
+		c := newCluster(t, 3, 1, func(c *cluster) {
+			c.dial = m.dial
+			c.opts = func(o *Options) { o.Suspect = 2 * time.Second }
+			c.tune = func(conf *raft.Config) { // heartbeats every 200 to 400 ms
+				conf.HeartbeatTimeout, conf.ElectionTimeout = 2*time.Second, 2*time.Second
+				conf.LeaderLeaseTimeout = 500 * time.Millisecond
+			}
+		})
+		l := c.leader(0)
+		r := l.replicas[0].raft
+		term := r.CurrentTerm()
+		c.lease(l, 0)
+		m.slow(400 * time.Millisecond) // each way
+		<-time.After(3 * time.Second)  // six leases, in which nothing may happen
+		if r.State() != raft.Leader || r.CurrentTerm() != term {
+			t.Errorf("%v in term %d, which led term %d: late answers deposed it", r.State(), r.CurrentTerm(), term)
+		}
+		m.slow(0)
+		if err := c.apply(l, 0, []byte("x")); err != nil {
+			t.Error("the leader cannot commit any more:", err)
 		}
 	})
-	l := c.leader(0)
-	r := l.replicas[0].raft
-	term := r.CurrentTerm()
-	c.lease(l, 0)
-	m.slow(400 * time.Millisecond) // each way
-	<-time.After(3 * time.Second)  // six leases, in which nothing may happen
-	if r.State() != raft.Leader || r.CurrentTerm() != term {
-		t.Errorf("%v in term %d, which led term %d: late answers deposed it", r.State(), r.CurrentTerm(), term)
-	}
-	m.slow(0)
-	if err := c.apply(l, 0, []byte("x")); err != nil {
-		t.Error("the leader cannot commit any more:", err)
-	}
 }
 
 // Suspicion is enough for that: a silent link breaks much later.
 func TestLeaderThatHearsNobodyGivesUp(t *testing.T) {
-	m := newMuffler()
-	c := newCluster(t, 3, 1, func(c *cluster) {
-		c.dial = m.dial
-		c.opts = func(o *Options) { o.Suspect = time.Second }
-	})
-	l := c.leader(0)
-	m.silence(l.id, true)
-	took := eventually(t, "it gives up", func() bool { return l.replicas[0].raft.State() != raft.Leader })
-	t.Logf("gave up after %v", took)
-	for _, s := range c.servers {
-		if s != l && l.net.peer(s.id).control.Load() == nil {
-			t.Errorf("it led until its link to %v broke", s.id)
+	virtual.Run(t, func(t *testing.T) {
+		m := newMuffler()
+		c := newCluster(t, 3, 1, func(c *cluster) {
+			c.dial = m.dial
+			c.opts = func(o *Options) { o.Suspect = time.Second }
+		})
+		l := c.leader(0)
+		m.silence(l.id, true)
+		took := eventually(t, "it gives up", func() bool { return l.replicas[0].raft.State() != raft.Leader })
+		t.Logf("gave up after %v", took)
+		for _, s := range c.servers {
+			if s != l && l.net.peer(s.id).control.Load() == nil {
+				t.Errorf("it led until its link to %v broke", s.id)
+			}
 		}
-	}
+	})
 }
 
 func TestTransferReleasesTheLeaseAndTakesNoPromiseTime(t *testing.T) {
-	c := newCluster(t, 3, 1, nil)
-	stop := c.oneLease(0)
-	defer stop()
-	var times []time.Duration
-	for range 6 {
-		l := c.leader(0)
-		c.lease(l, 0)
-		// A raft that leads again may still be ending the transfer before.
-		eventually(t, "the last transfer is over", func() bool {
-			err := c.apply(l, 0, []byte("x"))
-			if err != nil && !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
+	virtual.Run(t, func(t *testing.T) {
+		c := newCluster(t, 3, 1, nil)
+		stop := c.oneLease(0)
+		defer stop()
+		var times []time.Duration
+		for range 6 {
+			l := c.leader(0)
+			c.lease(l, 0)
+			// A raft that leads again may still be ending the transfer before.
+			eventually(t, "the last transfer is over", func() bool {
+				err := c.apply(l, 0, []byte("x"))
+				if err != nil && !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
+					t.Fatal(err)
+				}
+				return err == nil
+			})
+			start := time.Now()
+			if err := l.replicas[0].raft.LeadershipTransfer().Error(); err != nil {
 				t.Fatal(err)
 			}
-			return err == nil
-		})
-		start := time.Now()
-		if err := l.replicas[0].raft.LeadershipTransfer().Error(); err != nil {
-			t.Fatal(err)
+			c.newLeader(l, 0)
+			times = append(times, time.Since(start))
 		}
-		c.newLeader(l, 0)
-		times = append(times, time.Since(start))
-	}
-	low, median, p90, high := spread(times)
-	t.Logf("new leader by transfer: min %v, p50 %v, p90 %v, max %v", low, median, p90, high)
+		low, median, p90, high := spread(times)
+		t.Logf("new leader by transfer: min %v, p50 %v, p90 %v, max %v", low, median, p90, high)
+	})
 }
 
 func TestIdleGroupsCostLittle(t *testing.T) {
-	const groups = 100
-	c := newCluster(t, 3, groups, nil)
-	for i := range groups {
-		c.leader(i)
-	}
-	busy := func() time.Duration {
-		var u syscall.Rusage
-		if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-			t.Fatal(err)
+	virtual.Run(t, func(t *testing.T) {
+		const groups = 100
+		c := newCluster(t, 3, groups, nil)
+		for i := range groups {
+			c.leader(i)
 		}
-		return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-	}
-	start, before := time.Now(), busy()
-	<-time.After(2 * time.Second)
-	share := float64(busy()-before) / float64(time.Since(start)) / 3
-	t.Logf("%d idle groups: %.2f %% of a core per server, raft included; %d goroutines in all", groups, 100*share, runtime.NumGoroutine())
-	for _, s := range c.servers {
-		st := s.net.Stats()
-		t.Logf("%v: %+v", s.id, st)
-		if st.Campaigns > 0 {
-			t.Errorf("%v stood for election with every leader alive", s.id)
+		busy := func() time.Duration {
+			var u syscall.Rusage
+			if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
+				t.Fatal(err)
+			}
+			return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 		}
-	}
+		start, before := time.Now(), busy()
+		<-time.After(2 * time.Second)
+		share := float64(busy()-before) / float64(time.Since(start)) / 3
+		t.Logf("%d idle groups: %.2f %% of a core per server, raft included; %d goroutines in all", groups, 100*share, runtime.NumGoroutine())
+		for _, s := range c.servers {
+			st := s.net.Stats()
+			t.Logf("%v: %+v", s.id, st)
+			if st.Campaigns > 0 {
+				t.Errorf("%v stood for election with every leader alive", s.id)
+			}
+		}
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 // muffler is a network that can be cut without anybody noticing: what is sent
@@ -36,8 +37,7 @@ func (m *muffler) silence(id backend.ServerID, on bool) {
 
 func (m *muffler) dial(from, to backend.ServerID) func(context.Context, string) (net.Conn, error) {
 	return func(ctx context.Context, address string) (net.Conn, error) {
-		var d net.Dialer
-		conn, err := d.DialContext(ctx, "tcp", address)
+		conn, err := virtual.Dial(ctx, address)
 		if err != nil {
 			return nil, err
 		}

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 // pausingCluster has one group, and a network that can be cut.
@@ -29,26 +31,27 @@ func (c *cluster) pausedLeader() (l *server) {
 }
 
 func TestLeaderStaysThroughAPause(t *testing.T) {
-	c, _ := pausingCluster(t)
-	// A busy machine may depose it now and then. If raft heard nothing during a pause, that would happen each time.
-	eventually(t, "a pause that lasts three times as long as raft waits for its followers", func() bool {
+	virtual.Run(t, func(t *testing.T) {
+		c, _ := pausingCluster(t)
 		l := c.pausedLeader()
-		l.net.activity.seen.Store(false)
-		l.net.activity.at.Store(-int64(time.Hour))
 		term := l.replicas[0].raft.CurrentTerm()
-		time.Sleep(3 * c.config(l.id).LeaderLeaseTimeout)
-		return l.net.Stats().Paused == 2 && l.replicas[0].raft.CurrentTerm() == term
+		time.Sleep(10 * c.config(l.id).LeaderLeaseTimeout)
+		if paused, now := l.net.Stats().Paused, l.replicas[0].raft.CurrentTerm(); paused != 2 || now != term {
+			t.Errorf("%d followers pause in term %d, want 2 in term %d", paused, now, term)
+		}
 	})
 }
 
 func TestLeaderThatIsCutOffDuringAPauseStepsDown(t *testing.T) {
-	c, m := pausingCluster(t)
-	l := c.pausedLeader()
-	m.silence(l.id, true)
-	defer m.silence(l.id, false)
-	eventually(t, "it steps down", func() bool { return l.replicas[0].raft.State() != raft.Leader && l.net.Stats().Paused == 0 })
-	next, _ := c.newLeader(l, 0)
-	c.lease(next, 0)
+	virtual.Run(t, func(t *testing.T) {
+		c, m := pausingCluster(t)
+		l := c.pausedLeader()
+		m.silence(l.id, true)
+		defer m.silence(l.id, false)
+		eventually(t, "it steps down", func() bool { return l.replicas[0].raft.State() != raft.Leader && l.net.Stats().Paused == 0 })
+		next, _ := c.newLeader(l, 0)
+		c.lease(next, 0)
+	})
 }
 
 func TestNoPauseBeforeTheFollowerKnowsOfEveryCommit(t *testing.T) {

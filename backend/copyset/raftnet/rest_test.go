@@ -3,6 +3,8 @@ package raftnet
 import (
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 func TestPingsSlowDownOnlyWhileNobodyNeedsThem(t *testing.T) {
@@ -30,26 +32,28 @@ func TestPingsSlowDownOnlyWhileNobodyNeedsThem(t *testing.T) {
 }
 
 func TestGroupThatRestsGetsALeaseAndSurvivesItsLeader(t *testing.T) {
-	m := newMuffler()
-	c := newCluster(t, 3, 1, func(c *cluster) {
-		c.dial, c.opts = m.dial, func(o *Options) { o.Rest = 200 * time.Millisecond }
-	})
-	resting := func() (l *server) {
-		eventually(t, "the lease runs out", func() bool {
-			for _, s := range c.servers {
-				s.net.activity.at.Store(-int64(time.Hour))
-				if until := instant(s.replicas[0].group.lease.Load()); until != 0 && until < s.net.now() {
-					l = s
-				}
-			}
-			return l != nil
+	virtual.Run(t, func(t *testing.T) {
+		m := newMuffler()
+		c := newCluster(t, 3, 1, func(c *cluster) {
+			c.dial, c.opts = m.dial, func(o *Options) { o.Rest = 200 * time.Millisecond }
 		})
-		return l
-	}
-	c.lease(resting(), 0)
-	l := resting()
-	m.silence(l.id, true)
-	next, _ := c.newLeader(l, 0)
-	c.lease(next, 0)
-	m.silence(l.id, false)
+		resting := func() (l *server) {
+			eventually(t, "the lease runs out", func() bool {
+				for _, s := range c.servers {
+					s.net.activity.at.Store(-int64(time.Hour))
+					if until := instant(s.replicas[0].group.lease.Load()); until != 0 && until < s.net.now() {
+						l = s
+					}
+				}
+				return l != nil
+			})
+			return l
+		}
+		c.lease(resting(), 0)
+		l := resting()
+		m.silence(l.id, true)
+		next, _ := c.newLeader(l, 0)
+		c.lease(next, 0)
+		m.silence(l.id, false)
+	})
 }

@@ -237,7 +237,9 @@ func testSnapshotAfterRefusedRequest(t *testing.T) {
 			}
 			return nil
 		},
-		getLog: func(index uint64, _ *raft.Log) (bool, error) { return compacted.CompareAndSwap(index, 0), raft.ErrLogNotFound },
+		getLog: func(index uint64, _ *raft.Log) (bool, error) {
+			return compacted.CompareAndSwap(index, 0), raft.ErrLogNotFound
+		},
 	})
 	b.lead()
 	b.must(b.Raft.Snapshot().Error())

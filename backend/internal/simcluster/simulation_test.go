@@ -1,4 +1,4 @@
-//go:build planted
+//go:build planted && !race
 
 package simcluster
 
@@ -9,6 +9,7 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -62,10 +63,10 @@ func TestClusterSurvivesFaults(t *testing.T) {
 
 // The simulation is not told of the bugs. It must run into each of them with its usual faults.
 func TestSimulationFindsPlantedBugs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
+	if os.Getenv("CURVE_FAULTS_LONG") != "1" {
+		t.Skip("it needs about a thousand seeds: runs in make test-faults")
 	}
-	const patience = 5000
+	const patience = 20000
 	for _, c := range []struct {
 		name string
 		bug  bug

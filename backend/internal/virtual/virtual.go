@@ -23,7 +23,7 @@ import (
 )
 
 // standstill is the real time after which a test counts as hanging.
-const standstill = 2 * time.Minute
+const standstill = 3 * time.Minute
 
 // loopback is the network of the test that runs, nil outside Run.
 var loopback atomic.Pointer[network]

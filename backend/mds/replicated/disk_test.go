@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/remote"
 )
 
@@ -58,38 +59,43 @@ func (f *hangingFile) WriteAt(p []byte, off int64) (int, error) {
 func (f *hangingFile) WriteDirect(p []byte, off int64) (int, error) { return f.WriteAt(p, off) }
 
 func TestAMemberWhoseLogWaitsForSpaceCanBeClosed(t *testing.T) {
-	d := &hangingDisk{FS: disk.OS()}
-	o := newOne(t)
-	o.fs = d
-	if err := o.start(); err != nil {
-		t.Fatal(err)
-	}
-	db := o.store()
-	if err := put(t.Context(), db, "a", "1"); err != nil {
-		t.Fatal(err)
-	}
-	d.full.Store(true)
-	answer := make(chan error, 1)
-	go func() { answer <- put(t.Context(), db, "b", "2") }()
-	eventually(t, "the log waits", func() bool { return d.refused.Load() > 1 })
-	o.stop()
-	if <-answer == nil {
-		t.Error("a change was acknowledged that is in no log")
-	}
-	if err := o.failure(); !errors.Is(err, backend.ErrNoSpace) || strings.Contains(err.Error(), "mds remove") {
-		t.Errorf("it says %v, want that the disk is full, and no advice to replace it", err)
-	}
-	d.full.Store(false)
-	if err := o.start(); err != nil {
-		t.Fatal(err)
-	}
-	if got := get(t, o.store(), "a"); got != "1" {
-		t.Errorf("after a restart, a is %q", got)
-	}
+	virtual.Run(t, func(t *testing.T) {
+		d := &hangingDisk{FS: disk.OS()}
+		o := newOne(t)
+		o.fs = d
+		if err := o.start(); err != nil {
+			t.Fatal(err)
+		}
+		db := o.store()
+		if err := put(t.Context(), db, "a", "1"); err != nil {
+			t.Fatal(err)
+		}
+		d.full.Store(true)
+		answer := make(chan error, 1)
+		go func() { answer <- put(t.Context(), db, "b", "2") }()
+		eventually(t, "the log waits", func() bool { return d.refused.Load() > 1 })
+		o.stop()
+		if <-answer == nil {
+			t.Error("a change was acknowledged that is in no log")
+		}
+		if err := o.failure(); !errors.Is(err, backend.ErrNoSpace) || strings.Contains(err.Error(), "mds remove") {
+			t.Errorf("it says %v, want that the disk is full, and no advice to replace it", err)
+		}
+		d.full.Store(false)
+		if err := o.start(); err != nil {
+			t.Fatal(err)
+		}
+		if got := get(t, o.store(), "a"); got != "1" {
+			t.Errorf("after a restart, a is %q", got)
+		}
+	})
 }
 
 // TestALeaderWhoseDiskHangsHandsOver has clients change records meanwhile.
 func TestALeaderWhoseDiskHangsHandsOver(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs in make test-all")
+	}
 	long := os.Getenv("CURVE_FAULTS_LONG") == "1"
 	trials := 1
 	if long {
@@ -109,7 +115,7 @@ func TestALeaderWhoseDiskHangsHandsOver(t *testing.T) {
 		g, addresses = append(g, o), append(addresses, o.address)
 	}
 	eventually(t, "all have a vote", func() bool { return g[0].voters() == 3 })
-	meta, err := remote.DialMeta(addresses, remote.MetaOptions{})
+	meta, err := remote.DialMeta(addresses, remote.MetaOptions{Dialer: virtual.Dial})
 	if err != nil {
 		t.Fatal(err)
 	}

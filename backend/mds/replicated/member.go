@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
@@ -66,7 +67,7 @@ type Member struct {
 	lostSince, joiningSince onsets
 
 	// members is held by whoever changes the members of the group.
-	members sync.Mutex
+	members latch.Mutex
 	learned learners
 
 	failOnce sync.Once

@@ -19,6 +19,9 @@ import (
 // The power of all three machines is cut at once, while writes, log cuts and leader changes are
 // under way. Every acknowledged write must be there afterwards.
 func TestAcknowledgedWritesSurviveAPowerCutOfAll(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs in make test-all")
+	}
 	rounds := 3
 	if os.Getenv("CURVE_FAULTS_LONG") == "1" {
 		rounds = 60

@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/mds/cluster"
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
@@ -53,7 +54,7 @@ func (o *one) start(join ...string) error {
 	if listen == "" {
 		listen = "127.0.0.1:0"
 	}
-	on, err := net.Listen("tcp", listen)
+	on, err := virtual.Listen(listen)
 	if err != nil {
 		return err
 	}
@@ -67,7 +68,7 @@ func (o *one) start(join ...string) error {
 		return mds.New(db, mds.Options{LeaseTTL: o.ttl, Log: log, Cluster: &cluster.Options{}, Survey: o.survey})
 	}}
 	opts := replicated.Options{
-		Address: o.address, Links: links, Join: join, Begin: o.terms.Begin, FS: o.fs, Logger: log,
+		Address: o.address, Links: links, Dial: virtual.Dial, Join: join, Begin: o.terms.Begin, FS: o.fs, Logger: log,
 		Failed: func(err error) {
 			o.mu.Lock()
 			defer o.mu.Unlock()
