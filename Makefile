@@ -7,11 +7,12 @@ GO ?= go
 PREFIX ?= /usr/local
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-faults test-kernel check vuln bench conformance fuzz build deb install gen clean
+.PHONY: help run test test-all test-faults test-kernel check vuln bench conformance fuzz build deb install gen clean
 
 help:
 	@echo 'make run     build, serve ./data with a demo volume, print what to try; Ctrl-C stops'
-	@echo 'make test    go vet and every test, with the race detector'
+	@echo 'make test    unit tests, simulations, the main job with real clients, one guest boot: 5 minutes'
+	@echo 'make test-all  every test, and the race detector: 30 minutes'
 	@echo 'make test-faults  the long form of the fault tests: hours of kills, hangs and cuts'
 	@echo 'make test-kernel  the long form of the kernel tests: an hour of /dev/nbdX and iSCSI in guests'
 	@echo 'make check   gofmt, vet, staticcheck, generated code, go.mod: what a commit must pass'
@@ -42,6 +43,11 @@ run:
 test:
 	@scripts/deps.sh test
 	@TEST_TIMEOUT=$(TEST_TIMEOUT) scripts/test.sh
+
+test-all:
+	@scripts/deps.sh test
+	@scripts/deps.sh qemu
+	@TEST_TIMEOUT=$(TEST_TIMEOUT) scripts/test.sh all
 
 test-faults:
 	@scripts/deps.sh test

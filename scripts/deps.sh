@@ -43,6 +43,7 @@ needs_test=(
   @/usr/share/bash-completion/bash_completion:bash-completion
   zsh:zsh
   fish:fish
+  groff:groff-base
 )
 needs_qemu=( # the guest that boots from a unit, beside what test needs
   qemu-system-x86_64:qemu-system-x86

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The long form of the fault tests: servers killed, stopped, cut off and restarted
-# under load that checks all it reads, for two hours or so. `make test` has the short
+# under load that checks all it reads, for two hours or so. `make test-all` has the short
 # form of the same tests. RUN narrows it down (go test -run), FAULTS_TIMEOUT bounds
 # it.
 set -euo pipefail
@@ -20,7 +20,7 @@ log=$(mktemp)
 trap 'rm -f "$log"' EXIT
 start=$SECONDS status=0
 # One package at a time: each loads the machine for itself. Tests that judge stalls run alone; the others are parallel.
-go test -v -count=1 -p 1 -parallel 4 -timeout "${FAULTS_TIMEOUT:-3h}" -run "${RUN:-.}" "${packages[@]}" 2>&1 |
+go test -tags planted -v -count=1 -p 1 -parallel 4 -timeout "${FAULTS_TIMEOUT:-3h}" -run "${RUN:-.}" "${packages[@]}" 2>&1 |
   tee "$log" | { grep --line-buffered -vE '^ *=== (RUN|PAUSE|CONT|NAME)' || true; } || status=$?
 
 scripts/summary.sh "make test-faults" "$status" $((SECONDS - start)) "$log"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The long form of the kernel tests: an hour of /dev/nbdX, iSCSI and systemd in guests
-# with a real Linux kernel. `make test` has the short form of the same tests.
+# with a real Linux kernel. `make test-all` has the short form of the same tests.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin" CURVE_REQUIRE_TOOLS=1 CURVE_KERNEL_LONG=1

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 func TestManualHasAllThatHelpSays(t *testing.T) {
@@ -34,11 +36,8 @@ func TestManualHasAllThatHelpSays(t *testing.T) {
 		}
 	})
 
-	groff, err := exec.LookPath("groff")
-	if err != nil {
-		t.Skip("SKIPPED: how the page looks: groff is not installed")
-	}
-	cmd := exec.Command(groff, "-man", "-Tutf8", "-ww", "-z")
+	nbdtest.NeedTools(t, "groff")
+	cmd := exec.Command("groff", "-man", "-Tutf8", "-ww", "-z")
 	cmd.Stdin = &page
 	if out, err := cmd.CombinedOutput(); err != nil || len(out) > 0 {
 		t.Errorf("groff: %v\n%s", err, out)

@@ -10,11 +10,14 @@ import (
 )
 
 // These tests search until they notice a bug. They compute all the time, so they are left
-// to the build without the race detector: `make test` runs this package in both.
+// to the build without the race detector: `make test-all` runs this package in both.
 
 // TestPowerCutTestNoticesPlantedBugs breaks the log in the ways that the test
 // above is there to notice.
 func TestPowerCutTestNoticesPlantedBugs(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs in make test-all")
+	}
 	for _, bug := range raftlog.PlantedBugs {
 		t.Run(bug, func(t *testing.T) {
 			t.Parallel()
@@ -36,6 +39,9 @@ func TestPowerCutTestNoticesPlantedBugs(t *testing.T) {
 // TestDamageTestNoticesPlantedBugs: without checksums, or without knowledge of
 // what was durable, damage goes unnoticed, and check says so.
 func TestDamageTestNoticesPlantedBugs(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs in make test-all")
+	}
 	w := writeLog(t, 4)
 	for _, bug := range []string{"skip checksums", "forget what was durable"} {
 		t.Run(bug, func(t *testing.T) {

@@ -126,22 +126,14 @@ func (f *fleet) awaitQuiet() {
 	})
 }
 
-// transfer hands a copyset over and waits until that is so. On a busy machine the
-// new leader may have lost it again before that was reported: then once more.
+// transfer hands a copyset over, and waits until the MDS knows it.
 func (f *fleet) transfer(id backend.CopysetID, to *fleetServer) {
 	f.t.Helper()
-	var said string
-	deadline := time.Now().Add(patience)
-	for f.leader(id) != to {
-		if time.Now().After(deadline) {
-			f.t.Fatalf("%v is not led by %s after %v; the last transfer said %q\n%s", id, to.name, patience, said, f.describe())
-		}
-		o := cli(f.t, f.variables(), "leader", "transfer", "--mds", f.mds.listen, "--copyset", fmt.Sprint(uint32(id)), "--to", fmt.Sprint(uint32(to.id)))
-		said = o.stderr
-		for until := time.Now().Add(reportEvery); o.code == 0 && f.leader(id) != to && time.Now().Before(until); {
-			time.Sleep(10 * time.Millisecond) // between two questions
-		}
+	o := cli(f.t, f.variables(), "leader", "transfer", "--mds", f.mds.listen, "--copyset", fmt.Sprint(uint32(id)), "--to", fmt.Sprint(uint32(to.id)))
+	if o.code != 0 {
+		f.t.Fatalf("the transfer of %v to %s says %q\n%s", id, to.name, o.stderr, f.describe())
 	}
+	f.await("the MDS to know the new leader", func(context.Context) bool { return f.leader(id) == to })
 }
 
 // follower is some chunkserver that does not lead the copyset.

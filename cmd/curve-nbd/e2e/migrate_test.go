@@ -3,12 +3,12 @@ package e2e
 import (
 	"context"
 	"encoding/binary"
-	"os/exec"
 	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 // TestVirtualMachineMovesBetweenHosts moves a guest that writes all the time between
@@ -16,9 +16,7 @@ import (
 // somebody writes at the other end by mistake.
 func TestVirtualMachineMovesBetweenHosts(t *testing.T) {
 	t.Parallel()
-	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
-		t.Skip("NOT RUN: no virtual machine moves, as qemu-system-x86_64 is not installed: scripts/deps.sh qemu")
-	}
+	nbdtest.NeedTools(t, "qemu-system-x86_64")
 	c := clusterUp(t)
 	a, b := c.serve("--owner", "host-a"), c.serve("--owner", "host-b")
 	a.must("volume", "create", "vm", "--size", "64M", "--block-size", "512")

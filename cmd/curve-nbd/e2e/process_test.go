@@ -136,17 +136,10 @@ func serve(t *testing.T, variables []string, args ...string) *gateway {
 
 func serveAt(t *testing.T, control string, variables []string, args ...string) *gateway {
 	t.Helper()
-	for begun := time.Now(); ; {
-		g := launch(t, variables, append([]string{"serve", "--control", control}, args...)...)
-		g.control = control
-		// On a busy machine, an MDS may answer later than a gateway waits for it. systemd would start
-		// the gateway again too.
-		if !g.says("listening nbd") && g.wait() == exitUnreachable && time.Since(begun) < patience {
-			continue
-		}
-		g.waitReady()
-		return g
-	}
+	g := launch(t, variables, append([]string{"serve", "--control", control}, args...)...)
+	g.control = control
+	g.waitReady()
+	return g
 }
 
 // exitUnreachable is the exit code of commands that reach no MDS.

@@ -32,11 +32,18 @@ type part struct {
 	test func(*testing.T)
 }
 
+// shortParts are the tests of the guest that `make test` boots.
+var shortParts = []string{"^life_of_an_ext4$", "^gateway_killed$"}
+
 // TestKernel boots a guest for itself, and is the tests within it.
 func TestKernel(t *testing.T) {
 	if os.Getenv("CURVE_IN_KERNEL") == "" {
 		t.Parallel()
-		inGuest(t)
+		if testing.Short() {
+			inGuest(t, shortParts...)
+		} else {
+			inGuest(t)
+		}
 		return
 	}
 	loadModule(t)
@@ -79,8 +86,8 @@ func deviceTests() []part {
 	return parts
 }
 
-// inGuest runs the tests in a guest, with flags of the script, and says so loudly where
-// there can be none. It returns what the guest has printed.
+// inGuest runs the tests in a guest, with flags of the script, and skips the test where there can be
+// none, unless CURVE_REQUIRE_TOOLS is set. It returns what the guest has printed.
 func inGuest(t *testing.T, flags ...string) string {
 	t.Helper()
 	if err := testkit.DependOnSources("../../.."); err != nil {
@@ -90,7 +97,7 @@ func inGuest(t *testing.T, flags ...string) string {
 	cmd.Dir = "../../.."
 	out, err := cmd.CombinedOutput()
 	var exit *exec.ExitError
-	if errors.As(err, &exit) && exit.ExitCode() == rigBroken {
+	if errors.As(err, &exit) && exit.ExitCode() == rigBroken && os.Getenv("CURVE_REQUIRE_TOOLS") == "" {
 		t.Skipf("NOT RUN: no test with a real kernel, as no guest can be booted here:\n%s", out)
 	}
 	for _, line := range strings.Split(strings.TrimSpace(string(out)), "\n") {

@@ -22,6 +22,9 @@ func TestSystemd(t *testing.T) {
 	var parts []part
 	switch os.Getenv("CURVE_BOOT") {
 	case "":
+		if testing.Short() {
+			t.Skip("runs in make test-all")
+		}
 		t.Parallel()
 		wantShutdownInOrder(t, inGuest(t, "-s"))
 		return
