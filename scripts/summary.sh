@@ -22,11 +22,13 @@ failed=$(count FAIL)
 failures=$(for log in "$@"; do
   awk '
     FNR == NR { if ($1 == "---" && $2 == "FAIL:") failed[$3] = 1; next }
-    $1 == "===" { test = $3; next }
+    $1 == "===" { test = $3; build = 0; next }
     $1 == "---" { test = ""; next }
     /^panic:|^fatal error:/ { panic = 1 }
     /^(ok|FAIL|PASS)($|[[:space:]])/ { test = "" }
-    panic || /^FAIL[[:space:]]+[^[:space:]]/ { print; next }
+    /^# [^ ]+\// { build = 1 }
+    /^(ok|FAIL|PASS)/ { build = 0 }
+    panic || build || /^FAIL[[:space:]]+[^[:space:]]/ { print; next }
     test in failed { if (test != last) print "\n--- " test; last = test; print }
   ' "$log" "$log"
 done)
@@ -36,13 +38,13 @@ echo
 awk -v long="$long" 'BEGIN { printf "%9s  %-6s  %s\n", "SECONDS", "RESULT", "TEST" }
   $1 >= long || $2 != "PASS" { printf "%9.1f  %-6s  %s\n", $1, $2, $3 }' <<<"$results"
 echo
-# Of each failure the first message and the last ones, which have the cause, without the logs in them.
+# Of each failure the first lines and the last ones, which have the cause.
 awk 'function brief(  i) {
-    for (i = 1; i <= n; i++) if (i <= 2 || i > n - 5) print substr(said[i], 1, 600)
+    for (i = 1; i <= n; i++) if (i <= 12 || i > n - 12) print substr(said[i], 1, 600)
     n = 0
   }
-  /^ *$/ || /^        / { next }
-  /^--- / { brief() }
+  /^ *$/ { next }
+  /^(--- |panic:|fatal error:|# )/ { brief() }
   { said[++n] = $0 }
   END { brief() }' <<<"$failures"
 echo "$name: $(count PASS) tests passed, $failed failed, $(count SKIP) skipped; $seconds s"

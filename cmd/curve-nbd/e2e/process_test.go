@@ -142,9 +142,6 @@ func serveAt(t *testing.T, control string, variables []string, args ...string) *
 	return g
 }
 
-// exitUnreachable is the exit code of commands that reach no MDS.
-const exitUnreachable = 6
-
 // launch starts a server of any role and does not wait for it.
 func launch(t *testing.T, variables []string, args ...string) *gateway {
 	t.Helper()
