@@ -150,6 +150,9 @@ func (g *Group) pong(from backend.ServerID, ping sentPing, e pingEntry) {
 	case e.code == statusUnknown || e.code == statusRefused && e.term > m.supports:
 		m.supports = 0
 	}
+	if e.code == statusRefused && d.on {
+		g.adoptTermLocked(e.term)
+	}
 	if len(m.waiters) > 0 {
 		g.answerWaitersLocked(m, ping.seq, e)
 	}

@@ -78,6 +78,24 @@ func TestLeaderAdoptsTheNewerTermOfALearner(t *testing.T) {
 	})
 }
 
+// An idle leader sends no request that the follower could refuse. Only its pings show the newer term.
+func TestIdleLeaderAdoptsTheNewerTermOfAFollower(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		c, _ := pausingCluster(t)
+		old := c.pausedLeader()
+		ahead := c.servers[old.id%3]
+		g := ahead.replicas[0].group
+		g.mu.Lock()
+		g.adoptTermLocked(g.term + 1) // as after an election whose requests were lost
+		g.mu.Unlock()
+		time.Sleep(time.Millisecond)
+		eventually(t, "all follow one leader", func() bool {
+			_, known := ahead.replicas[0].raft.LeaderWithID()
+			return known == PeerID(c.leader(0).id)
+		})
+	})
+}
+
 func TestFollowerCommitsNothingThatTheRequestHasNotCompared(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		r, oldLeader, newLeader := oneRaft(t)

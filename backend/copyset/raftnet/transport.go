@@ -24,22 +24,30 @@ func (g *Group) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *raft
 	commit := g.durableCommit(args.LeaderCommitIndex)
 	err = g.roundTrip(l, typeAppend, c, appendTimeout, func(m *message) { putAppend(m, args, commit) })
 	if err == nil && resp.Term > args.Term {
-		g.adoptTerm(resp.Term)
+		g.mu.Lock()
+		g.adoptTermLocked(resp.Term)
+		g.mu.Unlock()
 	}
 	return err
 }
 
-// adoptTerm makes raft go to a term that a follower has answered with. Raft only steps down for such an answer,
-// and learns terms from voters alone. So a learner in a much higher term would depose one leader after the
-// other. The message is a request for a vote with an empty log, which raft never grants.
-func (g *Group) adoptTerm(term uint64) {
+// adoptTermLocked makes raft go to a newer term that a follower has answered with. Raft ignores the term in
+// the answer to a heartbeat. For other answers it steps down, but learns terms from voters alone, so a learner
+// in a much higher term would depose one leader after the other. The message is a request for a vote with an
+// empty log, which raft never grants.
+func (g *Group) adoptTermLocked(term uint64) {
+	if term <= max(g.term, g.votes.adopted) {
+		return
+	}
 	in := g.net.newInbound(g, nil, typeVote, 0)
 	in.term = term
 	in.rpc.Command = &raft.RequestVoteRequest{RPCHeader: headerOf(g.net.opts.Self), Term: term, LeadershipTransfer: true}
-	g.mu.Lock()
+	if g.inbox.put(in) != nil {
+		in.free()
+		return
+	}
 	g.votes.unanswered++
-	g.mu.Unlock()
-	g.deliver(in)
+	g.votes.adopted = term
 }
 
 // durableCommit returns the commit index that followers may get. It is at most what is durable

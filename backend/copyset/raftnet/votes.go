@@ -24,6 +24,8 @@ type votes struct {
 	// term is the one in which raft last asked for votes, denied how many were not granted.
 	term   uint64
 	denied int
+	// adopted is the last term that adoptTermLocked has given raft.
+	adopted uint64
 }
 
 // votesHeldUntilLocked returns until when promises hold back votes, both to raft and from it: a

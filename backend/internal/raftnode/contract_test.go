@@ -33,7 +33,7 @@ var reliances = []struct {
 	{"heartbeats have no entry and no index, and their answers alone keep a leader in office", "raftnet.answerHeartbeat", testHeartbeatsKeepTheLeader},
 	{"a TimeoutNow from the member itself starts an election without a pre-vote", "raftnet's campaigns", testInjectedTimeoutNow},
 	{"a vote's answer with a newer term ends a candidacy at once", "raftnet.RequestVote", testNewerTermEndsCandidacy},
-	{"a request for a vote with an empty log raises the term and is not granted", "raftnet.adoptTerm", testAdoptedTerm},
+	{"a request for a vote with an empty log raises the term and is not granted", "raftnet.adoptTermLocked", testAdoptedTerm},
 	{"a follower compares a placeholder like an entry", "raftgroup.Log", testPlaceholderIsCompared},
 	{"a leader whose request fails reads its log again, and sends its raft snapshot", "raftnet.Placeholder", testSnapshotAfterRefusedRequest},
 	{"observers hear of a step down before the new term is stored", "Node.observe", testObserverComesFirst},

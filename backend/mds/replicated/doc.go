@@ -27,6 +27,6 @@
 //
 // # Goroutines
 //
-// runTerms begins and ends leaderships, runWatch looks after the disk and the log, and runJoin
+// The raft node begins and ends leaderships, runWatch looks after the disk and the log, and runJoin
 // sees to it that the member has its vote. Close ends them.
 package replicated
