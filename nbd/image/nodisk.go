@@ -101,11 +101,12 @@ func checkMediaType(contentType string) error {
 }
 
 // checkRawText refuses lines of text, such as an error message or a checksum file. A disk that is
-// filled with a printable pattern has whole sectors. size is -1 if it is unknown.
+// filled with a printable pattern has whole sectors, or is longer than any line. size is -1 if it is unknown.
 func checkRawText(head []byte, size int64) error {
 	const shortest = 8 // fewer random bytes are printable too often
 	isBinary := func(r rune) bool { return r < ' ' && !strings.ContainsRune("\t\r\n", r) || r == utf8.RuneError }
-	if size >= shortest && size%sectorSize != 0 && !bytes.ContainsFunc(head[:len(head)-utf8.UTFMax], isBinary) {
+	hasLines := size <= HeadSize || bytes.ContainsRune(head, '\n')
+	if hasLines && size >= shortest && size%sectorSize != 0 && !bytes.ContainsFunc(head[:len(head)-utf8.UTFMax], isBinary) {
 		return noDisk("text", checkIt)
 	}
 	return nil

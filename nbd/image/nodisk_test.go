@@ -87,6 +87,7 @@ func TestDisksWithoutASignatureAreRaw(t *testing.T) {
 	for name, data := range map[string][]byte{
 		"random": noise(2 * HeadSize), "zeros": make([]byte, 2*HeadSize), "an odd size": noise(1234),
 		"a printable pattern": bytes.Repeat([]byte("A"), 2*HeadSize), "one printable sector": bytes.Repeat([]byte("A"), sectorSize),
+		"a printable pattern of an odd size": bytes.Repeat([]byte("curve"), 200_001),
 	} {
 		if err := errors.Join(opens(t, data, "text/plain", "")); err != nil {
 			t.Errorf("%s: %v", name, err)
