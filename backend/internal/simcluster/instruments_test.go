@@ -154,6 +154,9 @@ type watchedMachine struct {
 
 func (m *watchedMachine) ApplyBatch(entries []*raft.Log) []any {
 	m.installations = 0
+	// Raft counts the leader's copy before it is durable, so an entry may still be lost when it arrives here.
+	// It is applied only when the state machine, which waits for the log, returns.
+	responses := m.BatchingFSM.ApplyBatch(entries)
 	m.r.update(func(all *record) {
 		for _, e := range entries {
 			id := entryID{group: m.r.group, index: e.Index}
@@ -167,7 +170,7 @@ func (m *watchedMachine) ApplyBatch(entries []*raft.Log) []any {
 			all.applied[id] = e.Term
 		}
 	})
-	return m.BatchingFSM.ApplyBatch(entries)
+	return responses
 }
 
 func (m *watchedMachine) Restore(from io.ReadCloser) error {
