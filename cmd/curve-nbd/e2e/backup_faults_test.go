@@ -47,7 +47,7 @@ func (u *s3User) hold(method string, nth int64) (reached, release func()) {
 
 // survive kills the gateway of a task at the nth request of each of its lives. moved counts the bytes of its work.
 func (u *s3User) survive(command, method string, nth int64, moved *atomic.Int64, size int) {
-	kills := inForm(2, 20)
+	kills := scaled(2, 5)
 	moved.Store(0)
 	reached, _ := u.hold(method, nth)
 	id := u.detach(command)

@@ -38,7 +38,7 @@ func firstMiBs(n uint64, seed byte) seededRuns {
 
 func TestFlattenOutlivesItsGateway(t *testing.T) {
 	parallelInShortForm(t)
-	u, data, kills := emptyMachine(t, s3test.Start(t)), firstMiBs(inForm[uint64](8, 2048), 1), inForm(2, 20)
+	u, data, kills := emptyMachine(t, s3test.Start(t)), firstMiBs(inForm[uint64](8, 2048), 1), scaled(2, 5)
 	u.do("volume create v --size 10G")
 	data.write(u.gateway, "v")
 	u.do("volume clone v k")

@@ -74,7 +74,7 @@ func (f *family) live(striped bool) {
 	f.content = map[string][]byte{"first": make([]byte, 900_001)}
 	f.use("first", nil)
 	steps := []func(){f.clone, f.clone, f.snapshot, f.snapshot, f.change, f.change, f.resize, f.diff, f.rollBack, f.flatten, f.crash, f.remove}
-	for range inForm(2, 8) {
+	for range scaled(2, 4) {
 		for _, step := range steps {
 			step()
 			f.check(f.pick(anyName))

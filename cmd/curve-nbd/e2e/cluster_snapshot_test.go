@@ -149,7 +149,7 @@ func TestClusterSnapshotsAreOneMomentWhileLeadersDie(t *testing.T) {
 	for _, one := range s.chains {
 		writers.Go(func() { one.run(t, volumes, &stop) })
 	}
-	for round := range inForm(2, 25) {
+	for round := range scaled(2, 8) {
 		victim := c.awaitHealthy().mostLeading()
 		s.create(fmt.Sprint("@before", round))
 		killer.Go(func() { c.cli("cluster", "stop", victim, "--kill") })

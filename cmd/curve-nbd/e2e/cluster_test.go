@@ -37,7 +37,7 @@ func TestVolumeOutlivesEveryServer(t *testing.T) {
 
 	t.Run("leader killed", func(t *testing.T) {
 		c := c.at(t)
-		for range rounds(50) {
+		for range scaled(1, 10) {
 			victim := c.awaitHealthy().mostLeading()
 			load.meter.Mark("kill -9 of the leader")
 			c.kill(victim)
@@ -116,14 +116,6 @@ func TestVolumeOutlivesEveryServer(t *testing.T) {
 		}
 		load.verify(c.serve())
 	})
-}
-
-// rounds is how often something is done: once, or long times in the long form.
-func rounds(long int) int {
-	if os.Getenv("CURVE_FAULTS_LONG") != "" {
-		return long
-	}
-	return 1
 }
 
 // TestClusterUpIsIdempotentAndGrows starts what is missing, and no more.

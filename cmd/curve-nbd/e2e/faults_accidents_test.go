@@ -55,7 +55,7 @@ func TestAccidents(t *testing.T) {
 	load := f.loadOn(g, "pg", f.newVolume(g, "pg", inForm(nil, []string{"--segment-size", "4M", "--chunk-size", "2M"})...))
 	seed := faultSeed(t)
 	rnd := rand.New(rand.NewPCG(seed, 0))
-	runs := inForm(len(accidents), 200)
+	runs := scaled(len(accidents), 40)
 	if s := os.Getenv("CURVE_FAULTS_RUNS"); s != "" {
 		runs, _ = strconv.Atoi(s)
 	}

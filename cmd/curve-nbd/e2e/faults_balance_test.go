@@ -33,7 +33,7 @@ func TestClusterBalancesItself(t *testing.T) {
 		d, err := open(ctx)
 		return &pacedDevice{d, rate.NewLimiter(150, 4), latencies}, err // half of what makes a small machine busy
 	}, f.newVolume(g, "pg"))
-	time.Sleep(inForm(time.Second, time.Minute)) // quiet, to compare with
+	time.Sleep(scaled(time.Second, 20*time.Second)) // quiet, to compare with
 	quiet := latencies.take()
 	t.Logf("quiet: p99 %v of %d", percentile(quiet, 99), len(quiet))
 	var all []time.Duration

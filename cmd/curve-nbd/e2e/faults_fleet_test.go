@@ -1,14 +1,17 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
@@ -29,6 +32,18 @@ func inForm[T any](short, long T) T {
 	}
 	return short
 }
+
+// faultScale is CURVE_FAULTS_SCALE, or 1. It turns the long form into a soak test.
+var faultScale = func() int {
+	scale, err := strconv.Atoi(cmp.Or(os.Getenv("CURVE_FAULTS_SCALE"), "1"))
+	if err != nil || scale < 1 {
+		panic("CURVE_FAULTS_SCALE must be a whole number of at least 1")
+	}
+	return scale
+}()
+
+// scaled is inForm for a number of trials or the length of an outage: the long value grows with faultScale.
+func scaled[T int | time.Duration](short, long T) T { return inForm(short, long*T(faultScale)) }
 
 // parallelInShortForm saves time where stalls are not judged.
 func parallelInShortForm(t *testing.T) {

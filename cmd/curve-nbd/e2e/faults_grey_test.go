@@ -39,7 +39,7 @@ func testGreyNetwork(f *fleet, g *gateway) {
 			f.net.Set("gateway", leader.name, faults.Rule{MTU: smallestMTU})
 		}, "", ""},
 	}
-	for range inForm(1, 5) {
+	for range scaled(1, 2) {
 		for _, way := range ways {
 			f.awaitHealthy()
 			leader := f.gather()
@@ -85,7 +85,7 @@ func testFlappingLink(f *fleet, g *gateway) {
 			}
 		}},
 	}
-	for range inForm(1, 3) {
+	for range scaled(1, 1) {
 		for _, way := range ways {
 			f.awaitHealthy()
 			f.gatherAt(leader)

@@ -109,7 +109,7 @@ func faultSeed(t *testing.T) uint64 {
 // A leader that slept through its own replacement must not answer from memory.
 func testSleepingLeader(f *fleet, g *gateway) {
 	load := f.startRegisters(g, faultSeed(f.t))
-	for range inForm(1, 20) {
+	for range scaled(1, 5) {
 		leader := f.gather()
 		load.meter.Mark("stop of the leader")
 		f.stop(leader)
@@ -136,7 +136,7 @@ func testLeaderCutOff(f *fleet, g *gateway) {
 		{"cannot hear its peers", func(leader, peer string) { f.net.Set(peer, leader, hold) }},
 		{"connections to its peers reset", f.net.Cut},
 	}
-	for range inForm(1, 15) {
+	for range scaled(1, 4) {
 		for _, way := range ways {
 			if longFaults {
 				f.awaitHealthy() // so that each stall is that of its own event
@@ -179,7 +179,7 @@ func testIdleFaults(f *fleet, g *gateway) {
 		{"idle leader hangs", f.stop, f.resume},
 		{"idle leader killed", f.kill, func(s *fleetServer) { f.start(s) }},
 	}
-	for round := range inForm(1, 6) {
+	for round := range scaled(1, 3) {
 		for _, way := range ways[:inForm(1, len(ways))] {
 			f.awaitHealthy()
 			leader := f.gather()
@@ -206,7 +206,7 @@ func testIdleFaults(f *fleet, g *gateway) {
 func testGatewayCutOff(f *fleet, g *gateway) {
 	load := f.startRegisters(g, faultSeed(f.t))
 	cut := inForm(500*time.Millisecond, 3*time.Second)
-	for range inForm(1, 10) {
+	for range scaled(1, 4) {
 		leader := f.gather()
 		load.meter.Mark("cut off from the leader")
 		f.net.Block("gateway", leader.name)
@@ -233,7 +233,7 @@ func TestRandomFaultsStayLinearizable(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, fleetOptions{copysets: 3})
 	g := f.serve()
-	runs := inForm(1, 100)
+	runs := scaled(1, 20)
 	if s := os.Getenv("CURVE_FAULTS_RUNS"); s != "" {
 		runs, _ = strconv.Atoi(s)
 	}

@@ -39,7 +39,7 @@ func TestAccidentsOfMDS(t *testing.T) {
 			return path + " is deleted", os.Remove(path)
 		},
 	}
-	for run := range inForm(len(harms), 50) {
+	for run := range scaled(len(harms), 15) {
 		i := rnd.IntN(3)
 		name, older := fmt.Sprint("mds", i+1), t.TempDir()+"/older"
 		id := c.awaitHealthy().MDS[i].ID

@@ -14,7 +14,7 @@ func TestVolumeWithoutMDS(t *testing.T) {
 	t.Parallel()
 	const deadline = 3 * time.Second
 	// Longer than a call to the MDS may take, and than a lease.
-	away := inForm(12*time.Second, 5*time.Minute)
+	away := scaled(12*time.Second, 2*time.Minute)
 	f := startFleet(t, fleetOptions{copysets: 6, defaultLease: true})
 	g, hasty := f.serve("--owner", "patient"), f.serve("--owner", "hasty", "--io-deadline", deadline.String())
 	v := g.newWideVolume(wideVolume{name: "pg", blocks: 1024, every: 8 << 20}, "--size", "10G")

@@ -36,7 +36,7 @@ func TestOpenVolumeMissesNoMDS(t *testing.T) {
 			load.g.eventually("another one leads", func() bool { return c.cli("mds", "transfer").code == 0 })
 		}},
 	}
-	for range inForm(1, 20) {
+	for range scaled(1, 10) {
 		for _, fault := range faults {
 			c.awaitHealthy()
 			load.meter.Mark(fault.name)

@@ -47,7 +47,7 @@ func TestAnotherMDSTakesOver(t *testing.T) {
 	} {
 		t.Run(fault.name, func(t *testing.T) {
 			var waits []time.Duration
-			for range inForm(2, 20) {
+			for range scaled(2, 10) {
 				u := startMDSUsers(c.at(t))
 				leader := u.leader()
 				u.progress()

@@ -16,7 +16,7 @@ func TestTakeOver(t *testing.T) {
 	for _, by := range []taking{byConnecting, byWriting} {
 		t.Run("by "+string(by), func(t *testing.T) {
 			c := f.at(t).newContest(by)
-			for range inForm(1, 5) {
+			for range scaled(1, 2) {
 				for _, way := range takeOvers {
 					if !t.Run(way.name, func(t *testing.T) { c.play(t, way.play) }) {
 						return

@@ -65,7 +65,7 @@ func checkStalls(t *testing.T, m *audit.Meter, bounds ...bound) {
 
 func testLeaderKilled(f *fleet, g *gateway) {
 	load := f.load(g)
-	for range inForm(2, 120) { // ten minutes
+	for range scaled(2, 25) {
 		f.awaitHealthy()
 		leader := f.gather()
 		begun := time.Now()
@@ -84,7 +84,7 @@ func testLeaderKilled(f *fleet, g *gateway) {
 
 func testLeaderHangs(f *fleet, g *gateway) {
 	load := f.load(g)
-	for range inForm(1, 50) {
+	for range scaled(1, 15) {
 		leader := f.gather()
 		load.meter.Mark("stop of the leader")
 		f.stop(leader)
@@ -99,7 +99,7 @@ func testLeaderHangs(f *fleet, g *gateway) {
 
 func testCalmEvents(f *fleet, g *gateway) {
 	load := f.load(g)
-	for range inForm(1, 50) {
+	for range scaled(1, 15) {
 		f.awaitHealthy()
 		leader := f.gather()
 		victim := f.follower(1)
@@ -135,7 +135,7 @@ func testNoMDS(f *fleet, g *gateway) {
 	load.meter.Mark("kill of the MDS")
 	f.kill(f.mds)
 	load.progress(500)
-	time.Sleep(inForm(0, 5*time.Minute)) // the fault itself
+	time.Sleep(scaled(0, time.Minute)) // the fault itself
 
 	// A leader dies while nobody can be asked who leads.
 	load.meter.Mark("kill of the leader, without an MDS")
@@ -155,7 +155,7 @@ func testNoMDS(f *fleet, g *gateway) {
 // Every server is killed at once: a power cut that the page cache survives.
 func testRestartOfEverything(f *fleet, g *gateway) {
 	load := f.load(g)
-	for range inForm(1, 100) {
+	for range scaled(1, 20) {
 		load.progress(100)
 		load.meter.Mark("kill of everything")
 		all := append(f.byName(), f.mds)

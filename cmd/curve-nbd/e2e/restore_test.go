@@ -83,7 +83,7 @@ func TestMetadataComeBackFromABackup(t *testing.T) {
 		t.Errorf("restore beside a living MDS: exit code %d: %s", o.code, o.stderr)
 	}
 	g.must("volume", "set", "busy", "--iops", "50") // other tests want the processors meanwhile
-	time.Sleep(inForm(0, 10*time.Minute))           // the backup grows old
+	time.Sleep(scaled(0, 2*time.Minute))            // the backup grows old
 	g.must("volume", "set", "busy", "--iops", "0")
 
 	c.kill("mds1")
