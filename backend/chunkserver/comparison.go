@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/beat"
+	"github.com/opencurve/curve-nbd/backend/chunkserver/internal/leadership"
 )
 
 // Troubles with which a server may still lead better than others: steering compares them.
@@ -35,7 +36,7 @@ func (s *Server) syncTime() time.Duration {
 	if s.raftLog.Idle() < logIdle {
 		usual = s.raftLog.SyncTime()
 	}
-	if stall := s.watch.probeStalled(); stall >= s.opts.StallLimit/muchFaster {
+	if stall := s.watch.probing.Running(); stall >= s.opts.StallLimit/leadership.MuchFaster {
 		return max(usual, stall)
 	}
 	return usual
@@ -55,7 +56,7 @@ func (s *Server) runComparison() {
 		if self >= slowSync {
 			others = s.syncTimeOfOthers()
 		}
-		if others == 0 || self < muchFaster*others {
+		if others == 0 || self < leadership.MuchFaster*others {
 			looks = 0
 		} else {
 			looks++

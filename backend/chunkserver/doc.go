@@ -38,7 +38,7 @@
 // # Disk failures
 //
 //   - The log or the disk hangs, or writes fail: the server transfers its leaderships, and leads
-//     again when the disk has been healthy for a while (watchdog.go).
+//     again when the disk has been healthy for a while (watchdog.go, steering.go).
 //   - The raft log or a replica has failed for good: Options.Fatal is called, and the process
 //     should end.
 //   - The disk is nearly full: changes fail with backend.ErrNoSpace until there is space

@@ -333,7 +333,7 @@ func (s *Server) leaderChanged(id backend.CopysetID, leader backend.ServerID, te
 	s.leaders.set(id, leader, term)
 	s.reportSoon()
 	if leader == s.ID() {
-		s.watch.checkNow()
+		s.steering.steerNow()
 	}
 }
 

@@ -104,7 +104,6 @@ func Open(fsys disk.FS, dir string, o Options) (_ *Server, err error) {
 	}
 	s.life, s.stop = context.WithCancel(context.Background())
 	s.hosts.init()
-	s.watch.init()
 	s.metadata.init()
 	s.steering.init()
 	s.pace.init()
@@ -219,7 +218,7 @@ func (s *Server) Start(ctx context.Context) error {
 	s.startService()
 	s.startMetrics()
 	for _, task := range []func(){
-		func() { s.runReports(registered) }, func() { s.recheckAhead(pasts) }, s.runWatchdog, s.runSteering, s.runComparison, s.runProbe,
+		func() { s.runReports(registered) }, func() { s.recheckAhead(pasts) }, s.runSteering, s.runComparison, s.runProbe,
 		s.runSpaceGuard, s.runUsage, s.runMajorityGuard, s.runPace, s.runSnapshots, s.runScrub, s.keepMetadataSeen,
 	} {
 		s.background.Go(task)

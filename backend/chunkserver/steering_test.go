@@ -13,47 +13,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
-func TestOnlyABetterServerIsMadeTheLeader(t *testing.T) {
-	const ms = time.Millisecond
-	well := func(sync time.Duration) condition { return condition{known: true, sync: sync} }
-	full := condition{known: true, sync: ms, full: true}
-	unwell := condition{known: true, sync: ms, unwell: true}
-	for _, c := range []struct {
-		name          string
-		why           reason
-		self          condition
-		second, third condition
-		want          backend.ServerID
-	}{
-		{"full, others have space", reasonFull, full, well(3 * ms), well(2 * ms), 3},
-		{"full, one has space", reasonFull, full, full, well(9 * ms), 3},
-		{"full, as all are", reasonFull, full, full, full, 0},
-		{"full, of an older version", reasonFull, full, well(0), unwell, 2},
-		{"stuck, others are well", reasonStuck, well(ms), well(ms), well(ms), 2},
-		{"stuck, others do not answer", reasonStuck, well(ms), condition{}, condition{}, 0},
-		{"stuck, because the others hang", reasonStuck, well(ms), well(2 * time.Second), well(3 * time.Second), 0},
-		{"slow, others are quick", reasonSlow, well(100 * ms), well(5 * ms), well(6 * ms), 2},
-		{"slow, as all are", reasonSlow, well(300 * ms), well(150 * ms), well(200 * ms), 0},
-		// With the second as the leader, changes would still wait for one of the slow disks.
-		{"slow, one other is quick", reasonSlow, well(100 * ms), well(5 * ms), well(100 * ms), 0},
-		{"slow, others of an older version", reasonSlow, well(100 * ms), well(0), well(0), 0},
-		{"slow, the quickest is unwell", reasonSlow, well(100 * ms), unwell, well(6 * ms), 3},
-	} {
-		if got := betterLeader(need{why: c.why, stuck: stuckAfter}, c.self, map[backend.ServerID]condition{2: c.second, 3: c.third}); got != c.want {
-			t.Errorf("%s: %v shall lead, want %v", c.name, got, c.want)
-		}
-	}
-}
-
-func TestStuckLeaderStaysLongerWhereAllDisksAreBusy(t *testing.T) {
-	busy := condition{known: true, sync: 100 * time.Millisecond}
-	for stuck, want := range map[time.Duration]backend.ServerID{2 * time.Second: 0, 4 * time.Second: 2} {
-		if got := betterLeader(need{why: reasonStuck, stuck: stuck}, busy, map[backend.ServerID]condition{2: busy, 3: busy}); got != want {
-			t.Errorf("stuck for %v: %v shall lead, want %v", stuck, got, want)
-		}
-	}
-}
-
 // leads waits until a server leads copyset 1, and has done so for a while.
 func (c *cluster) leads(what string, ok func(backend.ServerID) bool) {
 	c.t.Helper()

@@ -39,13 +39,13 @@ var mayImport = map[string][]string{
 	"backend/mds/schedule":        {"backend"},
 	"backend/mds/keeper":          {"backend", "backend/mds/store", "backend/pb"},
 	"backend/mds/store":           {"backend", "backend/disk", "backend/internal/machine"},
-	"backend/mds/replicated":      {"backend", "backend/disk", "backend/mds/store", "backend/copyset/raftgroup", "backend/copyset/raftlog", "backend/copyset/raftnet", "backend/pb", "backend/socket", "backend/internal/latch", "backend/internal/raftnode"},
+	"backend/mds/replicated":      {"backend", "backend/disk", "backend/mds/store", "backend/copyset/raftgroup", "backend/copyset/raftlog", "backend/copyset/raftnet", "backend/pb", "backend/socket", "backend/internal/latch", "backend/internal/raftnode", "backend/internal/stall"},
 	"backend/pb":                  {"backend", "backend/socket"},
 	"backend/copyset":             {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/..."},
 	"backend/copyset/raftgroup":   {"backend", "backend/copyset/raftlog", "backend/copyset/raftnet"},
 	"backend/copyset/raftlog":     {"backend", "backend/disk", "backend/internal/filesys", "backend/internal/latch"},
 	"backend/copyset/raftnet":     {"backend", "backend/beat", "backend/socket"},
-	"backend/chunkserver":         {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/machine", "backend/mds/keeper", "backend/pb", "backend/socket"},
+	"backend/chunkserver":         {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/machine", "backend/internal/raftnode", "backend/internal/stall", "backend/chunkserver/...", "backend/mds/keeper", "backend/pb", "backend/socket"},
 	"backend/remote":              {"backend", "backend/pb"},
 	"backend/memory":              {"backend"},
 	"backend/socket":              {},
@@ -82,12 +82,15 @@ var mayImport = map[string][]string{
 	"scripts/testcu":              {},
 	"cmd/curve-nbd":               {"backend/...", "volume", "gateway/...", "iscsi/...", "nbd/..."},
 	"backend/internal/latch":      {},
+	"backend/internal/stall":      {},
 	"backend/internal/simcluster": {},
 	"backend/internal/simnet":     {},
 	"backend/internal/virtual":    {"backend/internal/simnet"},
 	"backend/internal/raftnode":   {"backend", "backend/copyset/raftgroup", "backend/copyset/raftnet"},
 
 	"cmd/curve-nbd/internal/surface": {},
+
+	"backend/chunkserver/internal/leadership": {"backend"},
 }
 
 // testsOnly are the packages that only tests may import.
@@ -99,7 +102,7 @@ var mayUse = map[string][]string{
 	"github.com/urfave/cli/":       {"cmd/..."},
 	"github.com/jedib0t/go-pretty": {"cmd/..."},
 	"google.golang.org/grpc":       {"gateway/control/...", "backend/pb", "backend/chunkserver", "backend/mds", "backend/mds/replicated", "backend/remote", "cmd/..."},
-	"github.com/hashicorp/raft":    {"backend/copyset/...", "backend/chunkserver", "backend/internal/raftnode", "backend/mds/replicated"},
+	"github.com/hashicorp/raft":    {"backend/copyset/...", "backend/internal/raftnode", "backend/mds/replicated"},
 	"github.com/minio/":            {"gateway/backup/objects"},
 	"go.etcd.io/bbolt":             {"backend/mds/store"},
 	"github.com/mdlayher/":         {"nbd/kernel"},

@@ -88,14 +88,20 @@ func (n *Node) transfer(ctx context.Context, l *Leadership, targets []backend.Se
 // handOver gives up the lease, makes a follower campaign, and waits until it has deposed this member.
 func (n *Node) handOver(ctx context.Context, l *Leadership, to backend.ServerID) error {
 	n.opts.Links.Release(ctx)
-	req := &raft.TimeoutNowRequest{RPCHeader: n.header()}
-	if err := n.opts.Links.TimeoutNow(raftnet.PeerID(to), raftnet.PeerAddress(to), req, &raft.TimeoutNowResponse{}); err != nil {
+	if err := Campaign(n.opts.Links, n.opts.Self, to); err != nil {
 		return err
 	}
 	if sleep(l.Ctx, n.opts.Heartbeat) {
 		return fmt.Errorf("%w: the follower has not taken over within %v", backend.ErrUnreachable, n.opts.Heartbeat)
 	}
 	return nil
+}
+
+// Campaign makes a follower start an election at once. The leader self must have released its lease. Campaign
+// needs neither raft nor the disk of the leader, so it works while they hang.
+func Campaign(links raft.Transport, self, follower backend.ServerID) error {
+	req := &raft.TimeoutNowRequest{RPCHeader: header(links, self)}
+	return links.TimeoutNow(raftnet.PeerID(follower), raftnet.PeerAddress(follower), req, &raft.TimeoutNowResponse{})
 }
 
 // StepDown is for a leader that cannot serve. It gives up the lease, and tries in the background to hand the
@@ -146,7 +152,7 @@ func (n *Node) awaitUpToDate(ctx context.Context, l *Leadership, targets []backe
 // HasEntry says whether a member follows this leadership, and has an entry in its log. It sends an empty
 // AppendEntries after that entry, behind all that was sent before.
 func (n *Node) HasEntry(ctx context.Context, l *Leadership, member backend.ServerID, index, term uint64) bool {
-	req := &raft.AppendEntriesRequest{RPCHeader: n.header(), Term: l.Term, PrevLogEntry: index, PrevLogTerm: term}
+	req := &raft.AppendEntriesRequest{RPCHeader: header(n.opts.Links, n.opts.Self), Term: l.Term, PrevLogEntry: index, PrevLogTerm: term}
 	answer := make(chan bool, 1)
 	n.spawn(func() {
 		var resp raft.AppendEntriesResponse
@@ -166,11 +172,11 @@ func (n *Node) otherVoters() []backend.ServerID {
 	return slices.DeleteFunc(n.Voters(), func(id backend.ServerID) bool { return id == n.opts.Self })
 }
 
-func (n *Node) header() raft.RPCHeader {
-	id := raftnet.PeerID(n.opts.Self)
+func header(links raft.Transport, self backend.ServerID) raft.RPCHeader {
+	id := raftnet.PeerID(self)
 	return raft.RPCHeader{
 		ProtocolVersion: raft.ProtocolVersionMax,
-		ID:              []byte(id), Addr: n.opts.Links.EncodePeer(id, raftnet.PeerAddress(n.opts.Self)),
+		ID:              []byte(id), Addr: links.EncodePeer(id, raftnet.PeerAddress(self)),
 	}
 }
 

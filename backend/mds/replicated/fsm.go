@@ -64,8 +64,8 @@ func (f fsm) applyLogs(logs []*raft.Log) error {
 
 // applyEntries tries until the entries are applied: the group has agreed upon them.
 func (f fsm) applyEntries(entries []store.LogEntry, last uint64) error {
-	f.applying.Store(uint64(time.Now().UnixNano()))
-	defer f.applying.Store(0)
+	f.applying.Begin()
+	defer f.applying.End()
 	defer f.trouble.Set("apply", "")
 	for {
 		err := f.applyOnce(entries, last)

@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/internal/latch"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
+	"github.com/opencurve/curve-nbd/backend/internal/stall"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -53,9 +54,9 @@ type Member struct {
 	// stateMu is held by those who use state, and by whoever replaces it.
 	stateMu sync.RWMutex
 	state   *store.State
-	// applied is the last entry that the state has, applying the time since which the next ones
-	// are being written, in Unix nanoseconds, or 0.
-	applied, applying atomic.Uint64
+	// applied is the last entry that the state has. applying times the write of the next ones.
+	applied  atomic.Uint64
+	applying stall.Timer
 	// pulls counts how often the file was pulled.
 	pulls atomic.Int64
 	// pulledTo is the last change of a file that was pulled: it may be ahead of the log.

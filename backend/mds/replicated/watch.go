@@ -7,13 +7,11 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/stall"
 )
 
 const (
-	watchEvery = 250 * time.Millisecond
-	// watchLate between two looks means that this process did not run: what looks slow then says
-	// nothing of the disk.
-	watchLate = 3 * watchEvery
+	watchEvery = 200 * time.Millisecond
 	// cutEvery is how often the size of the log is looked at.
 	cutEvery = 10 * time.Second
 	// resignEvery is the time between two tries to hand over.
@@ -29,25 +27,21 @@ const (
 func (m *Member) runWatch() {
 	ticker := time.NewTicker(watchEvery)
 	defer ticker.Stop()
-	now := time.Now()
-	last, awake, cutAt, resigned := now, now, now, time.Time{}
+	var detector stall.Detector
+	cutAt, resigned := time.Now(), time.Time{}
 	for {
 		select {
 		case <-m.life.Done():
 			return
 		case <-ticker.C:
 		}
-		now = time.Now()
-		if now.Sub(last) > watchLate {
-			awake = now
-		}
-		last = now
+		now := time.Now()
+		detector.Tick(now)
 		m.noteOnsets(now)
-		stall := min(m.stalled(now), now.Sub(awake))
-		if stall < m.opts.StallLimit {
+		if hung := detector.Hung(max(m.raftLog.Stalled(), m.applying.Running()), m.opts.StallLimit); hung == 0 {
 			m.trouble.Set("disk", "")
 		} else {
-			m.trouble.Set("disk", fmt.Sprintf("a write to the disk hangs for %v", stall.Round(watchEvery)))
+			m.trouble.Set("disk", fmt.Sprintf("a write to the disk hangs for %v", hung.Round(watchEvery)))
 			if m.node.Leading() && now.Sub(resigned) > resignEvery {
 				resigned = now
 				m.tasks.Go(m.resign)
@@ -58,15 +52,6 @@ func (m *Member) runWatch() {
 			m.cutLog()
 		}
 	}
-}
-
-// stalled is for how long the write that is under way has been.
-func (m *Member) stalled(now time.Time) time.Duration {
-	stall := m.raftLog.Stalled()
-	if since := m.applying.Load(); since != 0 {
-		stall = max(stall, now.Sub(time.Unix(0, int64(since))))
-	}
-	return stall
 }
 
 // resign hands over to whoever is most up to date.
