@@ -12,12 +12,15 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
 // snapshots is the raft.SnapshotStore. There is one at a time, so small that it is a value in the
 // log.
 type snapshots struct {
 	log *raftlog.Group
+	// publishing is held while a snapshot is written to the log.
+	publishing latch.Mutex
 
 	mu     sync.Mutex // guards the fields below
 	latest *snapshot
@@ -124,7 +127,13 @@ func (s *snapshots) installed() error {
 	return s.publish(*one)
 }
 
+// publish stores a snapshot as the newest one. The index never goes back, since the log is compacted up to it.
 func (s *snapshots) publish(one snapshot) error {
+	s.publishing.Lock()
+	defer s.publishing.Unlock()
+	if m := s.newest(); m != nil && one.Meta.Index < m.Index {
+		return fmt.Errorf("%w: raft snapshot at %d was overtaken by one at %d", backend.ErrInvalid, one.Meta.Index, m.Index)
+	}
 	one.Meta.ID = localID
 	b, err := json.Marshal(one)
 	if err != nil {
