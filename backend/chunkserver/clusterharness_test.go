@@ -93,6 +93,13 @@ func (m *fakeMDS) Heartbeat(_ context.Context, r backend.Report) (backend.Instru
 	if !slices.ContainsFunc(m.servers, func(s backend.ServerInfo) bool { return s.ID == r.Server && s.UUID == r.UUID }) {
 		return backend.Instructions{}, fmt.Errorf("%w: %v", backend.ErrNotFound, r.Server)
 	}
+	seen := map[backend.CopysetID]bool{}
+	for _, st := range r.Replicas {
+		if seen[st.Copyset] {
+			panic(fmt.Sprintf("%v reports %v twice, which the real MDS refuses", r.Server, st.Copyset))
+		}
+		seen[st.Copyset] = true
+	}
 	m.reports[r.Server] = r
 	m.beats[r.Server]++
 	for _, st := range r.Replicas {

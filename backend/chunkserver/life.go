@@ -180,7 +180,8 @@ func (s *Server) compareLogs(ctx context.Context) error {
 	s.checkSpace()
 	r := s.makeReport()
 	for _, id := range ids {
-		if !slices.Contains(s.raftLog.Groups(), id) || s.damage(id) != nil {
+		// A replica that is known to be outdated is in the report already.
+		if s.hosts.has(id) || !slices.Contains(s.raftLog.Groups(), id) || s.damage(id) != nil {
 			continue
 		}
 		end := copyset.LogEnd(s.fs, s.dir.copysetDir(id), s.raftLog.Group(id))
