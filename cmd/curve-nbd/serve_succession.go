@@ -43,6 +43,9 @@ func checkSuccession(ctx *cli.Context, o serveOptions, log *slog.Logger) error {
 			return fmt.Errorf("the running gateway goes on: %w", err)
 		}
 	}
+	if err := checkCertificates(ctx, o.nbdOn, log); err != nil {
+		return fmt.Errorf("the running gateway goes on: %w", err)
+	}
 	for _, listener := range unserved(running.Listeners, addresses) {
 		log.Warn("the gateway that ran also listened here: its clients find nobody now. If that is wrong, start it again with the same --...-listen flags", "listener", listener)
 	}

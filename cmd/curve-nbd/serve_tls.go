@@ -3,9 +3,11 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -88,24 +90,62 @@ func (d *frontEnds) secure(listeners []net.Listener) error {
 	if len(addresses) == 0 {
 		return nil
 	}
-	dir, names := d.ctx.String("tls-dir"), d.ctx.StringSlice("tls-names")
-	_, unfounded := identity.Found(dir)
-	source, err := identity.Open(dir, identity.Options{
-		Role: identity.Gateway, Name: certificateName(hostName()), Logger: d.log, Cluster: d.links(),
-		Hosts: func() []string { return hostsOf(addresses, names) },
-	})
+	source, err := openCertificates(d.ctx, addresses, d.links(), d.log)
 	if err != nil {
-		return fmt.Errorf("certificates for NBD clients: %w (--tls-dir, or --nbd-tls off)", cmp.Or(unfounded, err))
+		return err
 	}
 	d.certificates.Store(source)
 	d.followCertificates(source.Follow)
 	for i, l := range listeners {
 		if offered, required := tlsFor(mode, l.Addr()); offered {
 			listeners[i] = nbd.WithTLS(l, nbd.Encryption{TLS: source.ForClients(), Check: source.CheckClient, Access: d.access.rules, Required: required})
-			d.log.Info("NBD clients may encrypt", "address", l.Addr().String(), "must", required, "certificates", dir)
+			d.log.Info("NBD clients may encrypt", "address", l.Addr().String(), "must", required, "certificates", d.ctx.String("tls-dir"))
 		}
 	}
 	return nil
+}
+
+// openCertificates reads, or makes, the certificates for NBD listeners on these addresses.
+func openCertificates(ctx *cli.Context, addresses []net.Addr, cluster *identity.Links, log *slog.Logger) (*identity.Source, error) {
+	dir, names := ctx.String("tls-dir"), ctx.StringSlice("tls-names")
+	_, unfounded := identity.Found(dir)
+	source, err := identity.Open(dir, identity.Options{
+		Role: identity.Gateway, Name: certificateName(hostName()), Logger: log, Cluster: cluster,
+		Hosts: func() []string { return hostsOf(addresses, names) },
+	})
+	if err != nil {
+		return nil, fmt.Errorf("certificates for NBD clients: %w (--tls-dir, or --nbd-tls off)", cmp.Or(unfounded, err))
+	}
+	return source, nil
+}
+
+// checkCertificates returns the error that secure would, without listening on the NBD addresses.
+func checkCertificates(ctx *cli.Context, nbdOn []string, log *slog.Logger) error {
+	mode := ctx.String("nbd-tls")
+	if err := checkTLSMode(mode); err != nil {
+		return err
+	}
+	var addresses []net.Addr
+	for _, text := range nbdOn {
+		var on net.Addr = &net.UnixAddr{}
+		if where, isTCP := strings.CutPrefix(text, "tcp:"); isTCP {
+			tcp, err := net.ResolveTCPAddr("tcp", where)
+			if err != nil {
+				return fmt.Errorf("%w: --nbd-listen: %w", backend.ErrInvalid, err)
+			}
+			if on = tcp; tcp.IP == nil {
+				tcp.IP = net.IPv6unspecified
+			}
+		}
+		if offered, _ := tlsFor(mode, on); offered {
+			addresses = append(addresses, on)
+		}
+	}
+	if len(addresses) == 0 {
+		return nil
+	}
+	_, err := openCertificates(ctx, addresses, nil, log)
+	return err
 }
 
 // links are those to the cluster, nil without one or without TLS.

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"net"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -18,6 +19,10 @@ func TestReplaceThatCannotWorkLeavesTheGatewayAlone(t *testing.T) {
 	defer taken.Close()
 	data, nbd := t.TempDir(), "unix:"+filepath.Join(socketDir(t), "nbd")
 	g := serve(t, nil, "--data-dir", data, "--nbd-listen", nbd)
+	certificates := t.TempDir()
+	if err := os.WriteFile(filepath.Join(certificates, "ca-cert.pem"), []byte("cut short"), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	for name, c := range map[string]struct {
 		flags []string
 		says  string
@@ -25,6 +30,7 @@ func TestReplaceThatCannotWorkLeavesTheGatewayAlone(t *testing.T) {
 		"another data directory": {[]string{"--data-dir", t.TempDir()}, data},
 		"volumes in RAM":         {[]string{"--memory"}, data},
 		"a cluster that is away": {[]string{"--mds", "127.0.0.1:1"}, "127.0.0.1:1"},
+		"damaged certificates":   {[]string{"--data-dir", data, "--nbd-tls", "require", "--tls-dir", certificates}, "ca-cert.pem"},
 		"a port that is taken":   {[]string{"--data-dir", data, "--http-listen", taken.Addr().String()}, taken.Addr().String()},
 		"an address of others":   {[]string{"--data-dir", data, "--nbd-listen", "tcp:192.0.2.1:0"}, "192.0.2.1"},
 	} {
