@@ -54,7 +54,7 @@ var causes = [causeCount]struct {
 }{
 	causeSpace:    {"no-space", "no space left on the disk", "free some: trim, or remove volumes with --purge", 5 * time.Second},
 	causeReadOnly: {"read-only", "the disk is read-only", "see the kernel's log", 5 * time.Second},
-	causeDamage:   {"checksum", "stored data does not match its checksum", "what is damaged can be written anew, such as from a backup", time.Minute},
+	causeDamage:   {"checksum", "stored data does not match its checksum", "a damaged block of an intact chunk file can be written anew, such as from a backup", time.Minute},
 	causeIO:       {"io", "the disk, or the cluster, fails", "see the logs of the kernel and the gateway, or `curve-nbd cluster status`", time.Minute},
 }
 

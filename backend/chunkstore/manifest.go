@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"path"
+	"slices"
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -22,6 +23,10 @@ type manifest struct {
 	fs   disk.FS
 	path string
 	log  *slog.Logger
+
+	// checking guards missing, the listed files that Open did not find. Lock it before mu.
+	checking sync.Mutex
+	missing  []backend.ChunkID
 
 	// syncing is held to sync, close or remove the file. Lock it before mu.
 	syncing sync.Mutex
@@ -267,19 +272,51 @@ func (s *Store) useManifest() (err error) {
 	for _, id := range s.index.ids() {
 		s.manifest.add(id, 0)
 	}
-	var missing []backend.ChunkID
 	for id, l := range s.manifest.listed {
 		if _, exists := s.index.age(id); !exists {
-			missing = append(missing, id)
+			s.manifest.missing = append(s.manifest.missing, id)
 			s.foundFile(id)
 		}
 		s.Expect(id, l.age)
 	}
-	if len(missing) > 0 {
-		dir, name := chunkName(missing[0])
-		s.log.Error("chunk files are missing, and their data cannot be read"+s.cure(), "files", len(missing), "example", s.dir+"/"+dir+"/"+name)
+	slices.Sort(s.manifest.missing)
+	for _, id := range s.manifest.missing[:min(len(s.manifest.missing), maxLoggedFiles)] {
+		s.log.Error("a chunk file is missing", "path", s.pathOf(id), "of", len(s.manifest.missing))
 	}
 	return nil
+}
+
+// maxLoggedFiles bounds the lines that a start writes about missing files.
+const maxLoggedFiles = 100
+
+func (s *Store) pathOf(id backend.ChunkID) string {
+	dir, name := chunkName(id)
+	return s.dir + "/" + dir + "/" + name
+}
+
+// MissingFiles describes the chunk files that Open did not find although the manifest lists them. It returns ""
+// once all of them are back or were freed. A call looks at about one file.
+func (s *Store) MissingFiles() string {
+	m := s.manifest
+	if m == nil {
+		return ""
+	}
+	m.checking.Lock()
+	defer m.checking.Unlock()
+	for ; len(m.missing) > 0; m.missing = m.missing[1:] {
+		m.mu.Lock()
+		_, listed := m.listed[m.missing[0]]
+		m.mu.Unlock()
+		what := s.pathOf(m.missing[0])
+		if _, err := s.fs.Allocated(what); !listed || !disk.NotExist(err) {
+			continue
+		}
+		if more := len(m.missing) - 1; more > 0 {
+			return fmt.Sprintf("chunk file %s is missing, and up to %d more%s", what, more, s.cure())
+		}
+		return fmt.Sprintf("chunk file %s is missing%s", what, s.cure())
+	}
+	return ""
 }
 
 // relist lists the file of c if it has a durable one. Caller holds sync.
@@ -294,8 +331,8 @@ func (s *Store) cure() string {
 	if s.opts.Manifest == "" {
 		return ""
 	}
-	return ": put the file back, or give up its data by trimming the whole chunk; to accept the chunk files as they are, " +
-		"stop the gateway and remove " + s.opts.Manifest
+	return ": its data can be neither read nor overwritten; put the file back, or restore the volume from a backup under a new name; " +
+		"to accept the files as they are, with zeros or older data in their volumes, snapshots and clones, stop the gateway and remove " + s.opts.Manifest
 }
 
 // syncManifest makes the entries of new files durable. An error loses no data.

@@ -56,6 +56,9 @@ func TestLostFileIsAnErrorThatNamesItsCure(t *testing.T) {
 				r.replaceFile(testChunkPath, left)
 				for range 2 { // a restart does not forget it
 					r.restart(r.fs)
+					if said := r.store.MissingFiles(); (loss == "missing") != strings.Contains(said, testChunkPath) {
+						t.Errorf("before any read, the missing files are %q", said)
+					}
 					_, err := r.read(0, block)
 					r.wantError("read", err, backend.ErrChecksum)
 					for _, part := range []string{loss, testChunkPath, "put the file back", manifestPath} {
@@ -77,6 +80,9 @@ func TestLostFileIsAnErrorThatNamesItsCure(t *testing.T) {
 					if loss == "old copy" {
 						want = content(1, block)
 					}
+				}
+				if said := r.store.MissingFiles(); said != "" && cure != "accept" {
+					t.Errorf("after the cure: %s", said)
 				}
 				r.reopen()
 				r.wantContent(0, want)

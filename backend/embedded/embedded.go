@@ -140,6 +140,7 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 	if err = errors.Join(err, b.loadVersions(b.background)); err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
 	}
+	b.reportMissingFiles()
 	if as.readOnly {
 		b.readOnly.Store(true)
 		if as.forced {

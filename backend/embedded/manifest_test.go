@@ -45,6 +45,17 @@ func TestMissingChunkFileIsAnError(t *testing.T) {
 	}
 }
 
+func TestMissingChunkFileIsTroubleBeforeAnyRead(t *testing.T) {
+	dir, _ := withoutChunkFile(t)
+	for _, opts := range []embedded.Options{{ReadOnly: true}, {}} {
+		b := openDir(t, dir, opts)
+		if troubles := b.Troubles(); len(troubles) != 1 || !strings.Contains(troubles[0].What, "is missing") {
+			t.Errorf("read-only %v: %v", opts.ReadOnly, troubles)
+		}
+		closeBackend(t, b)
+	}
+}
+
 // An older release trims the chunk, leaves the manifest as it is, and fills the lock file with spaces.
 func TestChunkThatAnOlderReleaseHasTrimmedIsAHole(t *testing.T) {
 	dir, chunk := withoutChunkFile(t)

@@ -23,6 +23,7 @@ const (
 	troubleReadOnly = "read-only"
 	troubleSpace    = "space"
 	troubleMetadata = "metadata"
+	troubleFiles    = "files"
 )
 
 // ReadOnly says whether volumes can only be read: because of Options.ReadOnly, or because the file
@@ -55,6 +56,7 @@ func (b *Backend) CheckDisk() {
 		b.turnReadOnly()
 		return
 	}
+	b.reportMissingFiles()
 	b.dir.tendBallast()
 	full, reserve, err := b.reserve.Full()
 	if err != nil {
@@ -67,6 +69,13 @@ func (b *Backend) CheckDisk() {
 	b.troubles.Set(troubleSpace, full)
 	if s, ok := b.db.(store.Preallocator); ok && full == "" {
 		_ = s.Preallocate(min(reserve, maxPreallocated)) // on an error, the next check tries again
+	}
+}
+
+// reportMissingFiles tells of lost chunk files before a client reads them.
+func (b *Backend) reportMissingFiles() {
+	if s, ok := b.chunks.(*chunkstore.Store); ok {
+		b.troubles.Set(troubleFiles, s.MissingFiles())
 	}
 }
 
