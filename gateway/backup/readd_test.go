@@ -5,10 +5,12 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 )
 
@@ -58,5 +60,24 @@ func TestNewCredentialsLeaveATargetItsServer(t *testing.T) {
 	again.completeFrom(Target{Location: at})
 	if at.SecretKey = "new"; again.Location != at {
 		t.Errorf("the location is %#v", again.Location)
+	}
+}
+
+func TestRepeatedAddDoesNotMoveATargetAwayFromItsBackups(t *testing.T) {
+	s := serviceInMemory(t)
+	at := func(endpoint string) Target {
+		return Target{Name: "t", Location: objects.Location{
+			URL: "s3://" + s3test.Bucket + "/p", Endpoint: endpoint, AccessKey: s3test.AccessKey, SecretKey: s3test.SecretKey,
+		}}
+	}
+	first, other := s3test.Start(t), s3test.Start(t)
+	succeed(t, s.AddTarget(t.Context(), at(first.URL)))
+	if err := s.AddTarget(t.Context(), at(other.URL)); !errors.Is(err, backend.ErrNotFound) || other.Puts.Load() > 0 {
+		t.Errorf("a server without the backups: %v, %d objects written", err, other.Puts.Load())
+	}
+	renamed := strings.Replace(first.URL, "127.0.0.1", "localhost", 1)
+	succeed(t, s.AddTarget(t.Context(), at(renamed)))
+	if list, err := s.Targets(t.Context()); err != nil || len(list) != 1 || list[0].Endpoint != renamed {
+		t.Errorf("the same server under another name: %v, %v", list, err)
 	}
 }

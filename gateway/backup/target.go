@@ -118,8 +118,15 @@ func (s *Service) AddTarget(ctx context.Context, t Target) error {
 			return fmt.Errorf("%w: %s is the backup target %s: use that, or another place; one schedule can have several --keep rules", backend.ErrExists, t.URL, other.Name)
 		}
 	}
-	repo, err := t.open(ctx, !keepsKey)
-	if keepsKey && errors.Is(err, backend.ErrNotFound) {
+	// A server may get a new address, but a stray AWS_ENDPOINT_URL must not move a target away from its backups.
+	moves := old.URL != "" && old.Endpoint != t.Endpoint
+	repo, err := t.open(ctx, !keepsKey && !moves)
+	switch {
+	case !errors.Is(err, backend.ErrNotFound):
+	case moves:
+		err = fmt.Errorf("%w: backup target %s is on another server than %s: check --endpoint and $AWS_ENDPOINT_URL, or remove the target first",
+			err, t.Name, t.Endpoint)
+	case keepsKey:
 		err = fmt.Errorf("%w: mount its disk, or give --key-file to begin anew there", err)
 	}
 	if err != nil {
