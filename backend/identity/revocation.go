@@ -29,7 +29,8 @@ func parseRevocations(text []byte, authorities []*x509.Certificate) (lists []*x5
 	return lists, err
 }
 
-// splitRevocations returns the DER of each list. Text between PEM blocks is allowed, as openssl writes it.
+// splitRevocations returns the DER of each list. Text before a PEM block is allowed, as openssl writes it.
+// After the last list only comments may stand: anything else may be the start of a list that was cut off.
 func splitRevocations(text []byte) (encoded [][]byte, err error) {
 	for {
 		list, err := x509.ParseRevocationList(text)
@@ -38,13 +39,18 @@ func splitRevocations(text []byte) (encoded [][]byte, err error) {
 		}
 		encoded, text = append(encoded, list.Raw), text[len(list.Raw):]
 	}
-	blocks := 0
+	blocks, tail := 0, text
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		encoded, blocks = append(encoded, block.Bytes), blocks+1
+		encoded, blocks, tail = append(encoded, block.Bytes), blocks+1, rest
+	}
+	cutOff := false
+	for line := range bytes.Lines(tail) {
+		line = bytes.TrimSpace(line)
+		cutOff = cutOff || len(line) > 0 && line[0] != '#'
 	}
 	// pem.Decode skips a damaged block without a word.
 	isBinary := func(b byte) bool { return b < ' ' && b != '\t' && b != '\r' && b != '\n' }
-	if len(encoded) == 0 || bytes.Count(text, []byte("-BEGIN")) != blocks || bytes.Count(text, []byte("-END")) != blocks || slices.ContainsFunc(text, isBinary) {
+	if len(encoded) == 0 || cutOff || bytes.Count(text, []byte("-BEGIN")) != blocks || bytes.Count(text, []byte("-END")) != blocks || slices.ContainsFunc(text, isBinary) {
 		err = fmt.Errorf("%w: it is empty, cut short, or has something that is no revocation list of version 2: write it again", backend.ErrInvalid)
 	}
 	return encoded, err

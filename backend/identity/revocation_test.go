@@ -119,6 +119,9 @@ func TestNoPartOfTheRevocationsIsSkipped(t *testing.T) {
 	second := encodeRevoked(der)
 	for name, rest := range map[string][]byte{
 		"cut short":         second[:len(second)/2],
+		"cut in its mark":   second[:8],
+		"cut in its text":   []byte("Certificate Revocation List (CRL):\n"),
+		"DER, cut at once":  der[:1],
 		"without its start": second[len(second)/2:],
 		"no base64":         bytes.Replace(second, []byte("\nM"), []byte("\n!"), 1),
 		"DER after PEM":     der,
