@@ -90,6 +90,10 @@ func s3Place(ctx *cli.Context, url string) (*controlpb.BackupPlace, error) {
 		fmt.Fprintf(ctx.App.ErrWriter, "warning: --secret-file: line %d has something that is ignored: only %s, %s, %s, %s and %s count\n",
 			line, awsAccessKey, awsSecretKey, awsSessionToken, awsEndpoint, awsRegion)
 	}
+	for _, line := range file.literal {
+		fmt.Fprintf(ctx.App.ErrWriter, "warning: --secret-file: the value in line %d is empty, or has $, a lone quote or a final \\, "+
+			"which no shell reads here: write the value itself\n", line)
+	}
 	for variable, used := range map[string]string{awsS3Endpoint: p.Endpoint, awsEndpoint: p.Endpoint, awsRegion: p.Region, awsOtherRegion: p.Region} {
 		if value := file.get(variable); value != "" && value != used {
 			fmt.Fprintf(ctx.App.ErrWriter, "warning: --secret-file: its %s is ignored, as a flag or another line overrides it\n", variable)

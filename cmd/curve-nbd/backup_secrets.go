@@ -31,6 +31,8 @@ type secretFile struct {
 	values map[string]string // by variable
 	// unused are the lines with something that has no effect.
 	unused []int
+	// literal are the lines with a value that is empty, or that a shell would expand or continue.
+	literal []int
 	// serverLine is the first of those that seems to name a server, or 0.
 	serverLine int
 }
@@ -47,8 +49,9 @@ func parseCredentials(text string) (secretFile, error) {
 		profileLine = regexp.MustCompile(`^\[[^\]]*\]\s*([#;].*)?$`)
 		// The groups are the name, the value in each of three forms, and the rest of the line. A value
 		// without quotes ends at a comment or at the next assignment.
-		assignment = regexp.MustCompile(`^(?:export\s+)?(\w+)\s*=\s*(?:"([^"]*)"|'([^']*)'|(.*?));?(\s+(?:#|(?:export\s+)?[A-Z][A-Z0-9_]*=).*|)$`)
-		server     = regexp.MustCompile(`(?i)://|endpoint|host|url`)
+		assignment  = regexp.MustCompile(`^(?:export\s+)?(\w+)\s*=\s*(?:"([^"]*)"|'([^']*)'|(.*?));?(\s+(?:#|(?:export\s+)?[A-Z][A-Z0-9_]*=).*|)$`)
+		shellSyntax = regexp.MustCompile(`^[$"'\x60]|\$[{(]|\\$`)
+		server      = regexp.MustCompile(`(?i)://|endpoint|host|url`)
 	)
 	f := secretFile{values: map[string]string{}}
 	profile, profileInUse := 0, 0
@@ -75,6 +78,9 @@ func parseCredentials(text string) (secretFile, error) {
 				return f, usagef("--secret-file: line %d sets %s again, to another value: keep one of the two", i+1, variable)
 			default:
 				f.values[variable], profileInUse = value, profile
+				if value == "" || shellSyntax.MatchString(m[2]+m[4]) {
+					f.literal = append(f.literal, i+1)
+				}
 			}
 		}
 		if unused != "" {
