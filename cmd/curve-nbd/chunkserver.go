@@ -65,7 +65,7 @@ func chunkserverFlags() []cli.Flag {
 			Value: hostName(), DefaultText: "the host's name", EnvVars: env("zone"),
 		},
 		&cli.StringFlag{
-			Name: "machine", Usage: "it runs in a container or virtual machine on the host `NAME`: replicas go to different hosts",
+			Name: "machine", Usage: "it runs in a container or virtual machine on the host `NAME`: replicas go to different hosts; chunkservers that advertise one IP address or host name count as one machine regardless",
 			DefaultText: "this host", EnvVars: env("machine"),
 		},
 		&cli.StringFlag{
