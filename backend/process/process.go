@@ -167,10 +167,10 @@ func Start(program string, args []string, dir, logPath string, env ...string) (*
 	c := &Child{Exited: exited}
 	// Until somebody waits for it, its pid is its own, even if it has ended.
 	c.ID, err = Identify(cmd.Process.Pid)
-	if err != nil && !errors.Is(err, ErrEnded) {
+	if errors.Is(err, ErrEnded) {
+		c.ID, err = ID{PID: cmd.Process.Pid}, nil // without a boot id it names no running process
+	} else if err != nil {
 		err = errors.Join(err, cmd.Process.Kill())
-	} else {
-		err = nil
 	}
 	// The goroutine ends with the child, or with this program.
 	go func() {
