@@ -75,6 +75,8 @@ func (g *Group) roundTrip(l *link, kind uint8, c *call, timeout time.Duration, p
 		return err
 	case <-g.closed:
 		err = raft.ErrTransportShutdown
+	case <-*g.retired.Load():
+		err = raft.ErrTransportShutdown
 	case <-timer.C:
 		err = fmt.Errorf("%w: %v did not answer for %v within %v", backend.ErrUnreachable, l.peer, g.id, timeout)
 	}

@@ -37,6 +37,8 @@ type Group struct {
 	onClaim   atomic.Pointer[func(backend.ServerID)]
 	// onInstalled: see OnInstalled.
 	onInstalled atomic.Pointer[func(resume func())]
+	// retired is closed when the present raft has installed a raft snapshot, which ends the waits of its calls.
+	retired atomic.Pointer[chan struct{}]
 	// lease is when the lease ends, 0 for none.
 	lease atomic.Int64
 	inbox inbox
@@ -104,6 +106,7 @@ func newGroup(n *Net, id backend.CopysetID, gate Gate) *Group {
 		turn: 1, turned: make(chan struct{}), onElectionTimeout: func(time.Duration) {},
 	}
 	g.inbox.init()
+	g.retired.Store(new(make(chan struct{})))
 	// An earlier Group of this copyset, or one before a restart, may have made a promise.
 	g.votes.startup = n.now().add(n.opts.Promise)
 	return g
@@ -220,6 +223,6 @@ func (g *Group) DecodePeer(b []byte) raft.ServerAddress { return raft.ServerAddr
 // through Consumer like all other requests.
 func (g *Group) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// OnInstalled sets the function that is called when raft has installed a raft snapshot. Raft gets no further
-// request until resume is called. fn must not block.
+// OnInstalled sets the function that is called when raft has installed a raft snapshot. Until resume is called, raft
+// gets no further request and its own calls fail at once, so that it can shut down. fn must not block.
 func (g *Group) OnInstalled(fn func(resume func())) { g.onInstalled.Store(&fn) }

@@ -126,7 +126,11 @@ func (b *inbox) resume() {
 func (g *Group) installEnded(r raft.RPCResponse) {
 	answer, _ := r.Response.(*raft.InstallSnapshotResponse)
 	if fn := g.onInstalled.Load(); fn != nil && answer != nil && answer.Success {
-		(*fn)(g.inbox.resume)
+		close(*g.retired.Load())
+		(*fn)(func() {
+			g.retired.Store(new(make(chan struct{})))
+			g.inbox.resume()
+		})
 		return
 	}
 	g.inbox.resume()

@@ -122,22 +122,28 @@ func (g *Group) voteAnswered(in *inbound, granted bool) {
 	}
 }
 
-// awaitPromises waits until no promise holds back votes.
-func (g *Group) awaitPromises() error {
+var errElectionOver = errors.New("vote request cancelled: this replica follows the winner")
+
+// awaitPromises waits until no promise holds back the votes of term.
+func (g *Group) awaitPromises(term uint64) error {
 	for {
 		g.mu.Lock()
 		wait := g.votesHeldUntilLocked() - g.net.now()
-		changed := g.changed
+		changed, over := g.changed, g.follows.term >= term
 		g.mu.Unlock()
-		if wait <= 0 {
+		switch {
+		case wait <= 0:
 			return nil
+		case over: // the winner would renew the promise for ever
+			return errElectionOver
 		}
 		timer := time.NewTimer(time.Duration(wait))
 		select {
 		case <-timer.C:
 		case <-changed:
 		case <-g.closed:
-			timer.Stop()
+			return raft.ErrTransportShutdown
+		case <-*g.retired.Load():
 			return raft.ErrTransportShutdown
 		}
 		timer.Stop()
@@ -152,7 +158,7 @@ func (g *Group) RequestVote(id raft.ServerID, _ raft.ServerAddress, args *raft.R
 		g.votes.term, g.votes.denied = args.Term, 0
 	}
 	g.mu.Unlock()
-	err := g.awaitPromises()
+	err := g.awaitPromises(args.Term)
 	if err != nil {
 		return err
 	}
@@ -205,6 +211,8 @@ func (g *Group) nobodyWon(term uint64) bool {
 	select {
 	case <-timer.C:
 	case <-g.closed:
+		return false
+	case <-*g.retired.Load():
 		return false
 	}
 	g.mu.Lock()
@@ -295,6 +303,8 @@ func (g *Group) awaitTurn(q *preVote) error {
 		}
 		select {
 		case <-turned:
+		case <-*g.retired.Load():
+			return raft.ErrTransportShutdown
 		case <-g.closed:
 			return raft.ErrTransportShutdown
 		}

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"runtime/pprof"
 	"slices"
 	"strings"
 	"testing"
@@ -104,12 +105,14 @@ func simulate(t *testing.T, seed uint64, planted bug) (out outcome) {
 			t.Fatal(err)
 		}
 		n := &nemesis{cluster: c}
+		var stacks strings.Builder // they show what a cluster that does not settle waits for
 		if err := n.exercise(); err != nil {
 			c.violate("%v", err)
+			_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1) // a strings.Builder does not fail
 		}
 		n.close()
 		loads = n.loads
-		out = outcome{c.violations, c.text.String(), c.record.installations, c.record.elections, c.record.memberChanges, 0}
+		out = outcome{c.violations, c.text.String() + stacks.String(), c.record.installations, c.record.elections, c.record.memberChanges, 0}
 	})
 	for _, l := range loads {
 		judgement := l.history.Check(time.Minute, "")
