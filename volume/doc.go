@@ -14,7 +14,7 @@
 // the changes, so that one that is sent again never undoes a newer one (window.go), and
 // reports stalls (stall.go). Another gateway may take the volume at any time: lease.go shows
 // what the volume may do without asking the cluster, and question.go how requests wait for
-// an answer. DESIGN.md has the reasons.
+// an answer. docs/design/volume.md has the reasons.
 //
 // # Contract
 //
