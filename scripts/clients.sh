@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tries NBD clients on a gateway and prints a table of what works, as nbd/README.md has it.
+# Tries NBD clients on a gateway and prints a table of what works, which docs/guide/nbd.md summarizes.
 #
 #   scripts/clients.sh [-k] [BINARY]
 #

@@ -31,7 +31,7 @@ DESTDIR=$root scripts/install.sh --prefix /usr "$binary"
 # dpkg's, which would ask about it: the package makes it when it is not there.
 install -D -m 0644 -t "$root/usr/share/curve-nbd" "$root/etc/curve/curvetab"
 rm "$root/etc/curve/curvetab"
-find README.md DESIGN.md backend cmd gateway iscsi nbd scripts volume -name '*.md' -exec install -D -m 0644 {} "$doc/{}" \;
+find README.md CHANGELOG.md CONTRIBUTING.md DESIGN.md docs -name '*.md' -exec install -D -m 0644 {} "$doc/{}" \;
 install -m 0644 scripts/debian/copyright "$doc/copyright"
 maintainer=${MAINTAINER:-OpenCurve <opencurve@users.noreply.github.com>}
 printf 'curve-nbd (%s) unstable; urgency=medium\n\n  * See the commits.\n\n -- %s  %s\n' "$version" "$maintainer" \

@@ -117,7 +117,7 @@ var vagueNames = []string{"util", "utils", "common", "helper", "helpers", "types
 // data come from make, cluster from `cluster up`; they are never committed.
 var topLevel = []string{
 	"go.mod", "go.sum", "backend", "cmd", "docs", "gateway", "iscsi", "nbd", "scripts", "volume",
-	"DESIGN.md", "LICENSE", "Makefile", "README.md", "bin", "cluster", "data",
+	"CHANGELOG.md", "CONTRIBUTING.md", "DESIGN.md", "LICENSE", "Makefile", "README.md", "bin", "cluster", "data",
 }
 
 // maxFileLines bounds what a reader has to hold in mind at once.
