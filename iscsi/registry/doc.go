@@ -11,6 +11,6 @@
 //
 // CHAP needs the secret itself, so it is stored in plain text, and whoever can read the
 // metadata can read it. The files of a data directory and of an MDS are readable by their
-// owner only. The connections between gateways and MDS are not encrypted. No error, log line
+// owner only. With --tls off, the secret crosses the network unencrypted. No error, log line
 // or listing shows a secret.
 package registry
