@@ -5,6 +5,8 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"strings"
 	"time"
 
@@ -22,6 +24,11 @@ func Found(dir string) (made bool, err error) {
 	err = locked(dir, func() error {
 		if _, err := loadTrust(dir); !errors.Is(err, ErrNoCertificate) {
 			return err
+		}
+		// Without certificates, a key is what an interrupted Found has left, and nobody relies on it.
+		if issued, _ := fs.Glob(os.DirFS(dir), "*-cert.pem"); len(issued) > 0 {
+			return fmt.Errorf("%w: %s has %s, but no %s, and a new authority would lock out every client: "+
+				"put that file back, of which clients have a copy, or begin with an empty directory", backend.ErrInvalid, dir, issued[0], authorityFile)
 		}
 		public, private, err := ed25519.GenerateKey(nil)
 		if err != nil {
