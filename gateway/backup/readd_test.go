@@ -75,6 +75,12 @@ func TestRepeatedAddDoesNotMoveATargetAwayFromItsBackups(t *testing.T) {
 	if err := s.AddTarget(t.Context(), at(other.URL)); !errors.Is(err, backend.ErrNotFound) || other.Puts.Load() > 0 {
 		t.Errorf("a server without the backups: %v, %d objects written", err, other.Puts.Load())
 	}
+	succeed(t, serviceInMemory(t).AddTarget(t.Context(), at(other.URL)))
+	if err := s.AddTarget(t.Context(), at(other.URL)); !errors.Is(err, backend.ErrNotFound) {
+		t.Errorf("a server with an empty repository: %v", err)
+	}
+	succeed(t, os.MkdirAll(filepath.Join(first.Dir, "p/backups"), 0o700))
+	succeed(t, os.WriteFile(filepath.Join(first.Dir, "p/backups/0123456789abcdef.0123456789abcdef-1-1.20260101-000000.000-a"), nil, 0o600))
 	renamed := strings.Replace(first.URL, "127.0.0.1", "localhost", 1)
 	succeed(t, s.AddTarget(t.Context(), at(renamed)))
 	if list, err := s.Targets(t.Context()); err != nil || len(list) != 1 || list[0].Endpoint != renamed {

@@ -121,21 +121,35 @@ func (s *Service) AddTarget(ctx context.Context, t Target) error {
 	// A server may get a new address, but a stray AWS_ENDPOINT_URL must not move a target away from its backups.
 	moves := old.URL != "" && old.Endpoint != t.Endpoint
 	repo, err := t.open(ctx, !keepsKey && !moves)
+	if err == nil {
+		defer repo.Close()
+		if moves {
+			err = hasBackups(ctx, repo)
+		}
+	}
 	switch {
 	case !errors.Is(err, backend.ErrNotFound):
 	case moves:
-		err = fmt.Errorf("%w: backup target %s is on another server than %s: check --endpoint and $AWS_ENDPOINT_URL, or remove the target first",
-			err, t.Name, t.Endpoint)
+		err = fmt.Errorf("%w: backup target %s is at %s, not at %s: check --endpoint and $AWS_ENDPOINT_URL, or remove the target first",
+			err, t.Name, cmp.Or(old.Endpoint, "Amazon"), t.Endpoint)
 	case keepsKey:
 		err = fmt.Errorf("%w: mount its disk, or give --key-file to begin anew there", err)
 	}
 	if err != nil {
 		return err
 	}
-	repo.Close()
 	data, err := json.Marshal(t)
 	if err == nil {
 		_, err = s.meta.PutRecord(ctx, targetPrefix+t.Name, data, version)
+	}
+	return err
+}
+
+// hasBackups returns ErrNotFound for a repository that is empty.
+func hasBackups(ctx context.Context, repo *repository.Repository) error {
+	backups, err := repo.List(ctx)
+	if err == nil && len(backups) == 0 {
+		err = fmt.Errorf("%w: the repository there has no backups", backend.ErrNotFound)
 	}
 	return err
 }
