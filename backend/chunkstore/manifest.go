@@ -331,7 +331,7 @@ func (s *Store) cure() string {
 	if s.opts.Manifest == "" {
 		return ""
 	}
-	return ": its data can be neither read nor overwritten; put the file back, or restore the volume from a backup under a new name; " +
+	return ": its data can be neither read nor overwritten; put the file back, or restore the volume from a backup under a new name and remove this one with --purge; " +
 		"to accept the files as they are, with zeros or older data in their volumes, snapshots and clones, stop the gateway and remove " + s.opts.Manifest
 }
 

@@ -30,7 +30,7 @@ func checkSuccession(ctx *cli.Context, o serveOptions, log *slog.Logger) error {
 		return nil
 	}
 	if err := sameVolumes(ctx, running); err != nil {
-		return fmt.Errorf("%w; it goes on", err)
+		return fmt.Errorf("the running gateway goes on: %w", err)
 	}
 	addresses := append([]string{}, o.nbdOn...)
 	for _, address := range append([]string{o.httpOn}, o.iscsiOn...) {
