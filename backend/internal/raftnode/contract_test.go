@@ -28,7 +28,7 @@ var reliances = []struct {
 	{"an entry is answered, sent or applied only after StoreLogs has returned", "raftlog returns before the fsync; raftnet.Gate and the state machines wait for it", testStoreComesFirst},
 	{"requests are answered one at a time, in order", "raftnet's inbox", testAnswersInOrder},
 	{"term and vote have known keys, are stored in a known order, and may be \"not found\"", "raftgroup.Ballots, raftlog", testKeysOfTermAndVote},
-	{"the transport may shorten the entries of a request", "raftnet.fitAppend", testShortenedRequests},
+	{"the transport may shorten the entries of a request", "raftnet.fitAppend, transport.AppendEntries", testShortenedRequests},
 	{"a pipeline's future counts by its response, and may be delivered again", "raftnet's pipeline and pauses", testFuturesCountByResponse},
 	{"heartbeats have no entry and no index, and their answers alone keep a leader in office", "raftnet.answerHeartbeat", testHeartbeatsKeepTheLeader},
 	{"a TimeoutNow from the member itself starts an election without a pre-vote", "raftnet's campaigns", testInjectedTimeoutNow},

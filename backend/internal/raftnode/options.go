@@ -43,7 +43,7 @@ type Log interface {
 	raftgroup.StableLog
 }
 
-// Transport is what raft itself uses of the links. It has no Close, because the links outlive a restart of raft.
+// Transport is what raft itself uses of the links.
 type Transport interface {
 	raft.Transport
 	raft.WithPreVote
