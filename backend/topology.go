@@ -223,6 +223,8 @@ type Instruction struct {
 	// Wipe: the server's own replica is out of the configuration. The server deletes it, and
 	// starts an empty one if it is among Peers.
 	Wipe bool
+	// RemovedAt comes with Wipe. Every log that reaches this position has the removal of the replica.
+	RemovedAt LogPosition
 	// Outdated: the server's replica has less than it had applied before, so it must neither vote nor
 	// serve. The server treats it as damaged.
 	Outdated bool
@@ -232,6 +234,14 @@ type Instruction struct {
 	Leader ServerID
 	// Patient: all replicas that there should be are good, so copies may wait for clients.
 	Patient bool
+}
+
+// LogPosition is a place in the raft log of a copyset.
+type LogPosition struct{ Term, Index uint64 }
+
+// Before says whether a log that ends at p is less up to date than one that ends at q, as raft compares them.
+func (p LogPosition) Before(q LogPosition) bool {
+	return p.Term < q.Term || p.Term == q.Term && p.Index < q.Index
 }
 
 // Instructions answer a Report.

@@ -111,6 +111,11 @@ func (m *fakeMDS) Heartbeat(_ context.Context, r backend.Report) (backend.Instru
 	for id, instruction := range m.instructions {
 		instruction.Founding = !m.started[id]
 		instruction.Wipe = m.wipe[id] == r.Server && slices.ContainsFunc(r.Replicas, func(st backend.ReplicaStatus) bool { return st.Copyset == id })
+		for _, st := range m.reports[m.leaderOf(id)].Replicas {
+			if instruction.Wipe && st.Copyset == id {
+				instruction.RemovedAt = backend.LogPosition{Term: st.Term, Index: st.Committed}
+			}
+		}
 		instruction.Outdated = m.outdated[id] == r.Server
 		o.Replicas = append(o.Replicas, instruction)
 	}

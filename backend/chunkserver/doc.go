@@ -14,8 +14,8 @@
 //	probe        what the watchdog writes
 //	log/         the raft log of all copysets (package raftlog)
 //	chunks/      the chunks of all copysets (package chunkstore)
-//	copysets/ID/ replica.N says that there is a replica, outdated that it must not be used; the
-//	             rest is package copyset's
+//	copysets/ID/ replica.N says that there is a replica, outdated that it must not be used,
+//	             removed-TERM-INDEX where an earlier one left the group; the rest is package copyset's
 //
 // Names ending in .N are records (record.go), replaced as a whole.
 //

@@ -136,10 +136,10 @@ func TestRemovalThatIsRepeatedStillFreesTheChunks(t *testing.T) {
 		s := c.servers[2]
 		await(t, "the chunk", func() bool { return len(s.replicas.get(1).ChunkIDs()) == 1 })
 		s.awaitTask(1)
-		if err := s.remove(t.Context(), 1, true, time.Unix(1, 0)); !errors.Is(err, backend.ErrBusy) {
+		if err := s.remove(t.Context(), 1, backend.LogPosition{Term: 2, Index: 9}, true, time.Unix(1, 0)); !errors.Is(err, backend.ErrBusy) {
 			t.Fatalf("too late: %v", err)
 		}
-		if err := s.remove(t.Context(), 1, true, time.Time{}); err != nil || c.hasChunk(2, 100) {
+		if err := s.remove(t.Context(), 1, backend.LogPosition{Term: 2, Index: 9}, true, time.Time{}); err != nil || c.hasChunk(2, 100) {
 			t.Errorf("the chunk is left: %v", err)
 		}
 	})
@@ -155,7 +155,7 @@ func TestInterruptedRemovalFreesTheChunksAfterARestart(t *testing.T) {
 		s.awaitTask(1)
 		interrupted, cancel := context.WithCancel(t.Context())
 		cancel()
-		if err := s.remove(interrupted, 1, true, time.Time{}); err == nil || !c.hasChunk(2, 100) {
+		if err := s.remove(interrupted, 1, backend.LogPosition{Term: 2, Index: 9}, true, time.Time{}); err == nil || !c.hasChunk(2, 100) {
 			t.Fatalf("the removal was not interrupted: %v", err)
 		}
 		c.kill(2)

@@ -225,11 +225,15 @@ func (s *Server) host(rec hostedRecord, p past) error {
 		return copyset.ErrGivenUp
 	}
 	id := rec.Copyset
+	removedAt, err := s.readTombstone(id)
+	if err != nil {
+		return err
+	}
 	group := s.raftLog.Group(id)
 	link := s.net.Group(id, group)
 	r, err := copyset.Open(copyset.Options{
 		ID: id, Self: s.ID(), Founders: rec.Founders,
-		Alone: p.alone, Ahead: p.ahead, Leaderless: !p.led,
+		Alone: p.alone, Ahead: p.ahead, Leaderless: !p.led, RemovedAt: removedAt,
 		Store: s.store, Log: group, Net: link,
 		FS: s.fs, Dir: s.dir.copysetDir(id), Peers: s.peers,
 		Heartbeat:     s.opts.Heartbeat,
@@ -299,6 +303,11 @@ func (s *Server) create(id backend.CopysetID, found []backend.ServerID) error {
 	}
 	if err := s.fs.SyncDir(s.dir.copysetsDir()); err != nil {
 		return disk.Error("sync "+s.dir.copysetsDir(), err)
+	}
+	if len(found) > 0 {
+		if err := s.dropTombstone(id); err != nil {
+			return err
+		}
 	}
 	rec := hostedRecord{Copyset: id, Founders: found}
 	if err := putRecord(s.fs, dir, hostedName, rec); err != nil {

@@ -99,7 +99,7 @@ func (s *Server) runTask(ctx context.Context, wanted backend.Instruction, wipeUn
 	case here && wanted.Wipe:
 		// A replica that comes back keeps its chunks: it compares them with the leader's
 		// block by block instead of copying all.
-		if err := s.remove(ctx, id, !peer, wipeUntil); err != nil {
+		if err := s.remove(ctx, id, wanted.RemovedAt, !peer, wipeUntil); err != nil {
 			return err
 		}
 		if peer {

@@ -15,10 +15,10 @@ import (
 // removingName is an empty file that stands for hostedRecord.Removing where there is no space for that.
 const removingName = "removing"
 
-// remove removes a replica with its log and votes, and its chunks if chunks is set.
+// remove removes a replica with its log and votes, and its chunks if chunks is set. It leaves a tombstone at at.
 // It does so only before until, unless that is zero: later, another MDS may want the replica, which
 // must not have forgotten its votes then. Once its links are closed, it cannot vote any more meanwhile.
-func (s *Server) remove(ctx context.Context, id backend.CopysetID, chunks bool, until time.Time) error {
+func (s *Server) remove(ctx context.Context, id backend.CopysetID, at backend.LogPosition, chunks bool, until time.Time) error {
 	awaitClosed := s.beginClose(id)
 	defer awaitClosed()
 	if !s.space.full.Load() { // else the replica may wait for the log, and the log for the space of its chunks
@@ -28,6 +28,9 @@ func (s *Server) remove(ctx context.Context, id backend.CopysetID, chunks bool, 
 		// It stays shut: the next instruction finds it closed, and is in time.
 		err := fmt.Errorf("%w: the instruction to remove %v came too late", backend.ErrBusy, id)
 		s.hosts.set(id, err)
+		return err
+	}
+	if err := s.putTombstone(id, at); err != nil {
 		return err
 	}
 	var doomed []backend.ChunkID
@@ -79,11 +82,18 @@ func (s *Server) markRemoving(id backend.CopysetID, chunks []backend.ChunkID) er
 	if !errors.Is(err, backend.ErrNoSpace) {
 		return err
 	}
-	f, err := s.fs.Create(dir + "/" + removingName)
+	return s.putEmptyFile(dir, removingName)
+}
+
+// putEmptyFile makes an empty file durable, unless it is there already. That needs no free block.
+func (s *Server) putEmptyFile(dir, name string) error {
+	f, err := s.fs.Create(dir + "/" + name)
 	if err == nil {
 		err = f.Close()
+	} else if _, missing := s.fs.Allocated(dir + "/" + name); missing == nil {
+		err = nil
 	}
-	if err == nil || s.hasRemovingFile(id) {
+	if err == nil {
 		err = s.fs.SyncDir(dir)
 	}
 	return disk.Error("mark "+dir, err)
@@ -113,9 +123,9 @@ func (s *Server) finishRemoval(id backend.CopysetID) error {
 	if err != nil {
 		return disk.Error("list "+dir, err)
 	}
-	kept := recordVersions(names, hostedName)
+	kept, tombstone := recordVersions(names, hostedName), tombstoneName(newestTombstone(names))
 	for _, name := range names {
-		if name == removingName || slices.ContainsFunc(kept, func(n uint64) bool { return recordPath(dir, hostedName, n) == dir+"/"+name }) {
+		if name == removingName || name == tombstone || slices.ContainsFunc(kept, func(n uint64) bool { return recordPath(dir, hostedName, n) == dir+"/"+name }) {
 			continue
 		}
 		if err := s.fs.Remove(dir + "/" + name); err != nil && !disk.NotExist(err) {

@@ -27,6 +27,9 @@ type Options struct {
 	// Leaderless: nobody leads the group now, as far as its other servers know. The replica then begins in a
 	// term that was never used: see history.go.
 	Leaderless bool
+	// RemovedAt is where an earlier replica of this server left the group, and zero if none did. This replica
+	// has its raft id but not its promises, so it accepts no older term and votes for no shorter log.
+	RemovedAt backend.LogPosition
 	// Store holds the chunks, together with those of the server's other copysets.
 	Store *chunkstore.Store
 	Log   *raftlog.Group

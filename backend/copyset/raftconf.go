@@ -31,12 +31,26 @@ func (r *Replica) startRaft() error {
 			return err
 		}
 	}
+	if err := r.inheritPromises(); err != nil {
+		return err
+	}
 	if r.opts.Alone {
 		if err := r.goOnAlone(); err != nil {
 			return err
 		}
 	}
 	return r.node.Start()
+}
+
+// inheritPromises keeps members that missed the removal of an earlier replica from counting on this one. With
+// their old configuration, they could form a quorum with it, and overwrite entries that were committed since.
+func (r *Replica) inheritPromises() error {
+	at, key := r.opts.RemovedAt, []byte(raftgroup.KeyTerm)
+	r.net.RequireLog(at)
+	if storedNumber(r.log, key) >= at.Term {
+		return nil
+	}
+	return r.log.SetUint64(key, at.Term)
 }
 
 // bootstrap writes the first configuration, unless the replica has a log already.

@@ -48,6 +48,7 @@ func (l snapLog) GetLog(index uint64, entry *raft.Log) error {
 // groupNet is what a replica needs of its links. *raftnet.Group implements it.
 type groupNet interface {
 	raftnode.Links
+	RequireLog(backend.LogPosition)
 	LeaseUntil() time.Time
 	AwaitLease(ctx context.Context) error
 	OnClaim(func(follower backend.ServerID))

@@ -50,6 +50,7 @@ func (n *memNet) Follow()                               { n.leading.Store(false)
 func (n *memNet) Resume()                               {}
 func (n *memNet) Release(context.Context)               { n.released.Store(true) }
 func (n *memNet) OnClaim(func(backend.ServerID))        {}
+func (*memNet) RequireLog(backend.LogPosition)          {}
 func (n *memNet) Claim(backend.ServerID) error          { return backend.ErrNotSupported }
 
 func (n *memNet) LeaseUntil() time.Time {

@@ -27,13 +27,14 @@ func (r *Replica) Status() backend.ReplicaStatus {
 	if r.installing.Load() || r.unfinished() || r.failed.Load() != nil {
 		s.State = backend.ReplicaCatchingUp
 	}
-	// Raft learns a little later than the state machine that a raft snapshot is installed.
-	s.Committed, s.LogEnd = r.node.CommitIndex(), max(r.node.LastIndex(), s.Applied)+1
 	// Not raft's own configuration, whose entry may not be committed and may be lost: the MDS has
 	// the replica of a removed member wiped, with all that it promised.
 	if conf := r.committedConf.Load(); conf != nil {
 		s.Voters, s.Learners = raftnode.MembersOf(*conf)
 	}
+	// These are read last, so that Committed includes the entry of that configuration. Raft learns a little
+	// later than the state machine that a raft snapshot is installed.
+	s.Committed, s.LogEnd = r.node.CommitIndex(), max(r.node.LastIndex(), s.Applied)+1
 	return s
 }
 

@@ -4044,16 +4044,19 @@ func (x *Progress) GetWriter() uint64 {
 
 // Instruction says how a copyset shall be, see backend.Instruction.
 type Instruction struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Copyset       uint32                 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
-	Peers         []uint32               `protobuf:"varint,2,rep,packed,name=peers,proto3" json:"peers,omitempty"`
-	Founding      bool                   `protobuf:"varint,3,opt,name=founding,proto3" json:"founding,omitempty"`
-	Rebuild       []uint32               `protobuf:"varint,4,rep,packed,name=rebuild,proto3" json:"rebuild,omitempty"`
-	Wipe          bool                   `protobuf:"varint,5,opt,name=wipe,proto3" json:"wipe,omitempty"`
-	Outdated      bool                   `protobuf:"varint,6,opt,name=outdated,proto3" json:"outdated,omitempty"`
-	Alone         bool                   `protobuf:"varint,7,opt,name=alone,proto3" json:"alone,omitempty"`
-	Leader        uint32                 `protobuf:"varint,8,opt,name=leader,proto3" json:"leader,omitempty"`
-	Patient       bool                   `protobuf:"varint,20,opt,name=patient,proto3" json:"patient,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Copyset  uint32                 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
+	Peers    []uint32               `protobuf:"varint,2,rep,packed,name=peers,proto3" json:"peers,omitempty"`
+	Founding bool                   `protobuf:"varint,3,opt,name=founding,proto3" json:"founding,omitempty"`
+	Rebuild  []uint32               `protobuf:"varint,4,rep,packed,name=rebuild,proto3" json:"rebuild,omitempty"`
+	Wipe     bool                   `protobuf:"varint,5,opt,name=wipe,proto3" json:"wipe,omitempty"`
+	Outdated bool                   `protobuf:"varint,6,opt,name=outdated,proto3" json:"outdated,omitempty"`
+	Alone    bool                   `protobuf:"varint,7,opt,name=alone,proto3" json:"alone,omitempty"`
+	Leader   uint32                 `protobuf:"varint,8,opt,name=leader,proto3" json:"leader,omitempty"`
+	Patient  bool                   `protobuf:"varint,20,opt,name=patient,proto3" json:"patient,omitempty"`
+	// See backend.Instruction.RemovedAt.
+	RemovedTerm   uint64 `protobuf:"varint,21,opt,name=removed_term,json=removedTerm,proto3" json:"removed_term,omitempty"`
+	RemovedIndex  uint64 `protobuf:"varint,22,opt,name=removed_index,json=removedIndex,proto3" json:"removed_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4149,6 +4152,20 @@ func (x *Instruction) GetPatient() bool {
 		return x.Patient
 	}
 	return false
+}
+
+func (x *Instruction) GetRemovedTerm() uint64 {
+	if x != nil {
+		return x.RemovedTerm
+	}
+	return 0
+}
+
+func (x *Instruction) GetRemovedIndex() uint64 {
+	if x != nil {
+		return x.RemovedIndex
+	}
+	return 0
 }
 
 type HeartbeatReply struct {
@@ -7280,7 +7297,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\ahistory\x18\x01 \x01(\tR\ahistory\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1a\n" +
 	"\brestores\x18\x03 \x01(\x04R\brestores\x12\x16\n" +
-	"\x06writer\x18\x04 \x01(\x06R\x06writer\"\xeb\x01\n" +
+	"\x06writer\x18\x04 \x01(\x06R\x06writer\"\xb3\x02\n" +
 	"\vInstruction\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x14\n" +
 	"\x05peers\x18\x02 \x03(\rR\x05peers\x12\x1a\n" +
@@ -7290,7 +7307,9 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\boutdated\x18\x06 \x01(\bR\boutdated\x12\x14\n" +
 	"\x05alone\x18\a \x01(\bR\x05alone\x12\x16\n" +
 	"\x06leader\x18\b \x01(\rR\x06leader\x12\x18\n" +
-	"\apatient\x18\x14 \x01(\bR\apatient\"\xf6\x01\n" +
+	"\apatient\x18\x14 \x01(\bR\apatient\x12!\n" +
+	"\fremoved_term\x18\x15 \x01(\x04R\vremovedTerm\x12#\n" +
+	"\rremoved_index\x18\x16 \x01(\x04R\fremovedIndex\"\xf6\x01\n" +
 	"\x0eHeartbeatReply\x122\n" +
 	"\aservers\x18\x01 \x03(\v2\x18.curve.nbd.mds.v1.ServerR\aservers\x12A\n" +
 	"\finstructions\x18\x02 \x03(\v2\x1d.curve.nbd.mds.v1.InstructionR\finstructions\x12\x1f\n" +

@@ -77,7 +77,7 @@ func TestMetadataIsTheSameBehindTheWire(t *testing.T) {
 	same("report", wire(t, HeartbeatOf(report)).ToBackend(), nil, report)
 	instructions := backend.Instructions{Servers: []backend.ServerInfo{server}, Replicas: []backend.Instruction{
 		{Copyset: 1, Peers: []backend.ServerID{1, 2, 3}, Founding: true},
-		{Copyset: 2, Peers: []backend.ServerID{1}, Rebuild: []backend.ServerID{4}, Wipe: true},
+		{Copyset: 2, Peers: []backend.ServerID{1}, Rebuild: []backend.ServerID{4}, Wipe: true, RemovedAt: backend.LogPosition{Term: 7, Index: 90}},
 	}}
 	o, err := wire(t, InstructionsOf(instructions)).ToBackend()
 	same("instructions", o, err, instructions)

@@ -211,6 +211,7 @@ func InstructionsOf(o backend.Instructions) *HeartbeatReply {
 		m.Instructions[i] = &Instruction{
 			Copyset: uint32(r.Copyset), Peers: idsOf(r.Peers), Founding: r.Founding, Rebuild: idsOf(r.Rebuild),
 			Wipe: r.Wipe, Outdated: r.Outdated, Alone: r.Alone, Leader: uint32(r.Leader), Patient: r.Patient,
+			RemovedTerm: r.RemovedAt.Term, RemovedIndex: r.RemovedAt.Index,
 		}
 	}
 	return m
@@ -234,6 +235,7 @@ func (m *HeartbeatReply) ToBackend() (backend.Instructions, error) {
 		o.Replicas[i] = backend.Instruction{
 			Copyset: backend.CopysetID(r.GetCopyset()), Peers: serverIDs(r.GetPeers()), Founding: r.GetFounding(),
 			Rebuild: serverIDs(r.GetRebuild()), Wipe: r.GetWipe(), Outdated: r.GetOutdated(), Alone: r.GetAlone(), Leader: backend.ServerID(r.GetLeader()), Patient: r.GetPatient(),
+			RemovedAt: backend.LogPosition{Term: r.GetRemovedTerm(), Index: r.GetRemovedIndex()},
 		}
 	}
 	return o, nil

@@ -39,6 +39,8 @@ type Group struct {
 	onInstalled atomic.Pointer[func(resume func())]
 	// retired is closed when the present raft has installed a raft snapshot, which ends the waits of its calls.
 	retired atomic.Pointer[chan struct{}]
+	// required: see RequireLog.
+	required atomic.Pointer[backend.LogPosition]
 	// lease is when the lease ends, 0 for none.
 	lease atomic.Int64
 	inbox inbox

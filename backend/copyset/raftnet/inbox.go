@@ -166,6 +166,10 @@ func (in *inboundLink) request(h head, body []byte) error {
 				r.refuse(errGivenUp)
 				return nil
 			}
+			if g != nil && g.lacksRequiredLog(v.LastLogTerm, v.LastLogIndex) {
+				r.refuse(errLogRequired)
+				return nil
+			}
 			v.RPCHeader = in.peer.header
 			r.term, r.rpc.Command = v.Term, v
 			if h.kind == typePreVote {

@@ -152,6 +152,9 @@ func (g *Group) awaitPromises(term uint64) error {
 
 // RequestVote implements raft.Transport.
 func (g *Group) RequestVote(id raft.ServerID, _ raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if g.lacksRequiredLog(args.LastLogTerm, args.LastLogIndex) {
+		return errLogRequired
+	}
 	g.mu.Lock()
 	g.observeLocked(args.Term)
 	if g.votes.term != args.Term {
@@ -236,6 +239,9 @@ func (c *call) termOr(none uint64) uint64 {
 // TimeoutNow. So during a campaign its pre-vote waits for this replica's turn, and is sent again
 // each turn.
 func (g *Group) RequestPreVote(id raft.ServerID, _ raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	if g.lacksRequiredLog(args.LastLogTerm, args.LastLogIndex) {
+		return errLogRequired
+	}
 	g.adjustElectionTimeout() // for raft's next try
 	q := g.newPreVote(ParsePeer(id), args.Term)
 	for {

@@ -78,6 +78,10 @@ func instructionFor(c store.Copyset, reported replicas, server backend.ServerID)
 	i.Outdated = mine != nil && mine.status.State != backend.ReplicaDamaged && (mine.outdated || slices.Contains(c.Lost, server))
 	i.Alone = c.Survivor == server
 	i.Wipe = mine != nil && mine.unwanted != 0 && mine.generation == c.Generation && reported.isRemoved(server)
+	if i.Wipe {
+		leader := reported.leader().status
+		i.RemovedAt = backend.LogPosition{Term: leader.Term, Index: leader.Committed}
+	}
 	return i, true
 }
 

@@ -34,12 +34,15 @@ func TestInstructions(t *testing.T) {
 	learning := func(v *replica, l ...backend.ServerID) *replica { v.status.Learners = l; return v }
 	dam := backend.ReplicaDamaged
 	plain := backend.Instruction{Copyset: 1, Peers: ids(1, 2, 3)}
+	removedAt := backend.LogPosition{Term: 4, Index: 77}
 	rebuild := func(wipe bool, which ...backend.ServerID) *backend.Instruction {
 		o := plain
-		o.Rebuild, o.Wipe = which, wipe
+		if o.Rebuild, o.Wipe = which, wipe; wipe {
+			o.RemovedAt = removedAt
+		}
 		return &o
 	}
-	wipe := &backend.Instruction{Copyset: 1, Peers: ids(1, 2, 3), Wipe: true}
+	wipe := &backend.Instruction{Copyset: 1, Peers: ids(1, 2, 3), Wipe: true, RemovedAt: removedAt}
 	for _, c := range []struct {
 		name   string
 		record store.Copyset
@@ -88,6 +91,9 @@ func TestInstructions(t *testing.T) {
 			views{1: reported(4, 1, 20, 1, 2, 3), 2: reported(4, 1, 21, 1, 2, 3), 4: unwanted(backend.ReplicaOK)}, 4, &plain},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			if leader := c.views.leader(); leader != nil {
+				leader.status.Committed = removedAt.Index
+			}
 			o, ok := instructionFor(c.record, c.views, c.server)
 			if ok != (c.want != nil) {
 				t.Fatalf("got %v: %+v, want %+v", ok, o, c.want)

@@ -1,0 +1,18 @@
+package raftnet
+
+import (
+	"errors"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+var errLogRequired = errors.New("the candidate's log ends before the removal of an earlier replica of this voter")
+
+// RequireLog keeps this replica from helping to elect any candidate, itself included, whose log ends before
+// the position. Call it before raft starts.
+func (g *Group) RequireLog(p backend.LogPosition) { g.required.Store(&p) }
+
+func (g *Group) lacksRequiredLog(lastTerm, lastIndex uint64) bool {
+	p := g.required.Load()
+	return p != nil && backend.LogPosition{Term: lastTerm, Index: lastIndex}.Before(*p)
+}
