@@ -69,6 +69,8 @@ type MDS struct {
 	stop       context.CancelFunc
 	running    sync.WaitGroup
 	wakePurger chan struct{} // holds a token when the purger shall look at the recycle bin
+	// purgedByCaller has the time of the last PurgeVolume for each volume, until PurgeDone.
+	purgedByCaller sync.Map
 }
 
 var (

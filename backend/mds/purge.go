@@ -18,7 +18,8 @@ const (
 	// PurgeAtOnce, as PurgeOptions.Keep, deletes removed volumes right away.
 	PurgeAtOnce = time.Duration(-1)
 
-	// purgeRetry is the pause after a failed purge.
+	// purgeRetry is the pause after a failed purge, and how long a caller of PurgeVolume has to finish
+	// before the purger does it.
 	purgeRetry = time.Minute
 	// purgeForever is the pause while the recycle bin is empty: WakePurger ends it.
 	purgeForever = time.Duration(math.MaxInt64)
@@ -114,14 +115,19 @@ func (p *Purger) purgeDue(ctx context.Context) (time.Duration, error) {
 		return 0, err
 	}
 	var failed []error
+	wait := purgeForever
 	for _, id := range due {
+		if began, ok := p.mds.purgedByCaller.Load(id); ok && now.Sub(began.(time.Time)) < purgeRetry {
+			wait = purgeRetry
+			continue
+		}
 		failed = append(failed, p.purge(ctx, id, now.Add(-p.keep)))
 	}
-	if next.IsZero() {
-		return purgeForever, errors.Join(failed...)
+	if !next.IsZero() {
+		// At most an hour: timers do not notice that the wall clock was set.
+		wait = min(wait, next.Add(p.keep).Sub(now), time.Hour)
 	}
-	// At most an hour: timers do not notice that the wall clock was set.
-	return min(next.Add(p.keep).Sub(now), time.Hour), errors.Join(failed...)
+	return wait, errors.Join(failed...)
 }
 
 // purge deletes one volume of the recycle bin. After a crash it can begin anew.

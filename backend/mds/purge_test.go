@@ -121,3 +121,31 @@ func allocate(t *testing.T, m *mds.MDS, l backend.Lease, i backend.SegmentIndex)
 	}
 	return s.Chunks
 }
+
+// Two purges of one volume would delete its chunks twice, and the slower one would fail.
+func TestPurgerLeavesAPurgeToItsCallerForAWhile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newMDS(t, store.NewMemory(), mds.Options{Log: quiet})
+		lease := openMany(t, m, "v", 1)
+		chunks := allocate(t, m, lease, 0)
+		if err := m.CloseVolume(t.Context(), lease.Volume.ID, lease.Epoch); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := m.RemoveVolume(t.Context(), "v"); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := m.PurgeVolume(t.Context(), lease.Volume.ID); err != nil {
+			t.Fatal(err)
+		}
+		bin := &chunkBin{deleted: map[backend.ChunkID]int{}}
+		defer m.StartPurger(mds.PurgeOptions{Delete: bin.delete}).Stop()
+		time.Sleep(50 * time.Second)
+		if segments, err := m.PurgeVolume(t.Context(), lease.Volume.ID); err != nil || len(segments) != 1 || bin.count() != 0 {
+			t.Fatalf("the caller gets %d segments, %v; the purger has deleted %d chunks", len(segments), err, bin.count())
+		}
+		time.Sleep(3 * time.Minute) // the caller has died
+		if infos, err := m.Recycled(t.Context()); err != nil || len(infos) != 0 || bin.count() != len(chunks) {
+			t.Errorf("bin %+v, %v; %d of %d chunks deleted", infos, err, bin.count(), len(chunks))
+		}
+	})
+}

@@ -111,7 +111,9 @@ func getRecycled(tx store.Txn, id backend.VolumeID) (*store.Volume, error) {
 // PurgeVolume implements backend.Meta. From here on the volume cannot be
 // recovered. It may be called again, until PurgeDone.
 func (m *MDS) PurgeVolume(ctx context.Context, id backend.VolumeID) ([]backend.Segment, error) {
+	m.purgedByCaller.Store(id, m.now()) // first, as the purger may see the mark at once
 	if err := m.markPurging(ctx, id, anyTime); err != nil {
+		m.purgedByCaller.Delete(id)
 		return nil, err
 	}
 	return m.Segments(ctx, id)
@@ -170,6 +172,7 @@ func (m *MDS) PurgeDone(ctx context.Context, id backend.VolumeID) error {
 			return fmt.Errorf("forget purged %s: %w", id, err)
 		}
 	}
+	m.purgedByCaller.Delete(id)
 	m.sourceReleased()
 	return nil
 }
