@@ -1,9 +1,9 @@
 // Package backend is the contract between a volume and the storage behind it.
 //
 // Every storage implements two interfaces: Chunks for data, and Meta for names, segments and
-// leases. The package also has their types: ids (ids.go), the geometry of a volume (geometry.go),
-// an operation on a chunk (op.go) and the errors (errors.go). It imports no other package of this
-// module.
+// leases. Its Traits say which optional interfaces it has too, and what it lacks. The package also has
+// their types: ids (ids.go), the geometry of a volume (geometry.go), an operation on a chunk (op.go)
+// and the errors (errors.go). It imports no other package of this module.
 //
 // # Durability
 //

@@ -10,7 +10,7 @@ import (
 
 // Baseline looks a snapshot up for Handle.Changes.
 func (g *Gateway) Baseline(ctx context.Context, snapshot string) (*volume.Baseline, error) {
-	if !isSnapshot(snapshot) {
+	if !g.isSnapshot(snapshot) {
 		return nil, fmt.Errorf("%w: write VOLUME@SNAPSHOT", backend.ErrInvalid)
 	}
 	return volume.NewBaseline(ctx, g.meta, snapshot)
@@ -18,8 +18,8 @@ func (g *Gateway) Baseline(ctx context.Context, snapshot string) (*volume.Baseli
 
 // EarlierSnapshots returns the names of the snapshots that an export can be compared with, oldest first.
 func (g *Gateway) EarlierSnapshots(ctx context.Context, export string) (names []string, err error) {
-	meta, ok := g.meta.(backend.Snapshots)
-	if !ok {
+	meta := g.traits.Snapshots
+	if meta == nil {
 		return nil, nil
 	}
 	of, _, _ := backend.SplitSnapshot(export)

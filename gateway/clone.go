@@ -11,11 +11,11 @@ import (
 // CloneVolume makes a volume that begins as the snapshot VOLUME@SNAPSHOT, or as a volume is now. It copies
 // nothing, and the clone can be opened at once.
 func (g *Gateway) CloneVolume(ctx context.Context, source, name string) (backend.VolumeInfo, error) {
-	meta, ok := g.meta.(backend.Clones)
+	meta := g.traits.Clones
 	switch {
-	case !ok:
+	case meta == nil:
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the volumes of this gateway cannot be cloned", backend.ErrNotSupported)
-	case isSnapshot(name):
+	case g.isSnapshot(name):
 		return backend.VolumeInfo{}, fmt.Errorf("%w: %.80q is the name of a snapshot: the source comes first, then the new volume", backend.ErrInvalid, name)
 	}
 	of, err := g.meta.Volume(ctx, source)
@@ -36,11 +36,10 @@ func (g *Gateway) CloneVolume(ctx context.Context, source, name string) (backend
 
 // CloneBackup is that of backend.Clones.
 func (g *Gateway) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
-	meta, ok := g.meta.(backend.Clones)
-	if _, layered := g.chunks.(backend.Layers); !ok || !layered {
+	if g.traits.Clones == nil || g.traits.Layers == nil {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the volumes of this gateway cannot read from a backup: leave --lazy out", backend.ErrNotSupported)
 	}
-	return meta.CloneBackup(ctx, spec, backup, access)
+	return g.traits.Clones.CloneBackup(ctx, spec, backup, access)
 }
 
 // clonePresent clones a new snapshot, and removes that: so it lives as long as the clone needs it.

@@ -140,6 +140,7 @@ func (e *export) info() Info {
 		Size:      e.volume().Size(),
 		BlockSize: e.volume().Geometry().BlockSize,
 		ReadOnly:  e.readOnly || e.gateway.readOnly(),
+		NoTrim:    e.gateway.traits.NoTrim,
 	}
 }
 

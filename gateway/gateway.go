@@ -56,6 +56,7 @@ const closeTimeout = 30 * time.Second
 type Gateway struct {
 	meta      backend.Meta
 	chunks    backend.Chunks
+	traits    backend.Traits
 	opts      Options
 	log       *slog.Logger
 	limits    *volume.Limits
@@ -99,6 +100,7 @@ func New(meta backend.Meta, chunks backend.Chunks, o Options) *Gateway {
 	g := &Gateway{
 		meta:    meta,
 		chunks:  chunks,
+		traits:  backend.TraitsOf(meta, chunks),
 		opts:    o,
 		log:     o.Logger,
 		limits:  volume.NewLimits(nil, o.MaxRequests, o.MaxBytes),
@@ -114,12 +116,17 @@ func New(meta backend.Meta, chunks backend.Chunks, o Options) *Gateway {
 	return g
 }
 
+// Traits are those of the gateway's backend.
+func (g *Gateway) Traits() backend.Traits { return g.traits }
+
 // Info describes an export without opening it.
 type Info struct {
 	Name      string
 	Size      int64
 	BlockSize int64
 	ReadOnly  bool
+	// NoTrim: the storage cannot free a part of a volume. Trims and fast zeroing are refused.
+	NoTrim bool
 }
 
 // Describe looks a volume up without opening it. ErrNotFound.
@@ -136,7 +143,8 @@ func (g *Gateway) Describe(ctx context.Context, name string) (Info, error) {
 	if err != nil {
 		return Info{}, err
 	}
-	return Info{Name: v.Name, Size: v.Size, BlockSize: v.Geometry.BlockSize, ReadOnly: g.readOnly() || v.State == backend.VolumeSnapshot}, nil
+	readOnly := g.readOnly() || v.State == backend.VolumeSnapshot
+	return Info{Name: v.Name, Size: v.Size, BlockSize: v.Geometry.BlockSize, ReadOnly: readOnly, NoTrim: g.traits.NoTrim}, nil
 }
 
 // List returns the names of all exports.
@@ -228,7 +236,7 @@ func (g *Gateway) acquireAlone(ctx context.Context, e *export) (*export, error) 
 
 // acquire returns the open export, with one more handle counted.
 func (g *Gateway) acquire(ctx context.Context, name string, readersOf backend.VolumeID, mayStandBy bool) (*export, error) {
-	key, readOnly := exportKey(name, readersOf), g.opts.ReadOnly || isSnapshot(name) || readersOf != 0
+	key, readOnly := exportKey(name, readersOf), g.opts.ReadOnly || g.isSnapshot(name) || readersOf != 0
 	for {
 		g.mu.Lock()
 		if g.closed {

@@ -29,7 +29,7 @@ func (e *export) whyLost() string {
 	if !e.isLost() {
 		return ""
 	}
-	if isSnapshot(e.name) {
+	if e.gateway.isSnapshot(e.name) {
 		return fmt.Sprintf("the snapshot was removed; what its clients ask of it fails: `volume disconnect %s` cuts them off", e.name)
 	}
 	if e.gone.Load() {

@@ -16,11 +16,8 @@ type reach struct {
 }
 
 // check asks the chunks of a cluster; others have no chunkservers.
-func (r *reach) check(ctx context.Context, chunks backend.Chunks) {
-	cluster, ok := chunks.(interface {
-		Unreached(ctx context.Context) []backend.Stall
-	})
-	if !ok {
+func (r *reach) check(ctx context.Context, cluster backend.Reach) {
+	if cluster == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)

@@ -44,8 +44,7 @@ func (g *Gateway) openToInspect(ctx context.Context, name string) (*Handle, erro
 
 // canFollow is false where an open excludes nobody.
 func (g *Gateway) canFollow(name string) bool {
-	_, shared := g.chunks.(backend.Replicas)
-	return shared && !isSnapshot(name)
+	return g.traits.Replicas != nil && !g.isSnapshot(name)
 }
 
 func (g *Gateway) joinReaders(ctx context.Context, info backend.VolumeInfo) (*Handle, error) {

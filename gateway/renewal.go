@@ -70,7 +70,7 @@ func (r *renewal) run(ctx context.Context, ended chan<- struct{}) {
 			return
 		}
 		began := time.Now()
-		r.gateway.reach.check(ctx, r.gateway.chunks)
+		r.gateway.reach.check(ctx, r.gateway.traits.Reach)
 		err := r.gateway.renew(ctx, r.gateway.toRenew())
 		switch {
 		case ctx.Err() != nil:

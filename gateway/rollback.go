@@ -89,7 +89,7 @@ func (g *Gateway) withRollback(ctx context.Context, name string, do func(rollbac
 	switch {
 	case err != nil:
 		return err
-	case !isSnapshot(name):
+	case !g.isSnapshot(name):
 		return fmt.Errorf("%w: write VOLUME@SNAPSHOT", backend.ErrInvalid)
 	case g.opts.ReadOnly || g.readOnly():
 		return fmt.Errorf("roll back: this gateway is %w", backend.ErrReadOnly)

@@ -10,14 +10,15 @@ import (
 
 // Snapshots are exports too, under the name VOLUME@SNAPSHOT, and read-only.
 
-func isSnapshot(name string) bool {
+// isSnapshot says whether a name is that of a snapshot. Without snapshots, '@' is a character like any other.
+func (g *Gateway) isSnapshot(name string) bool {
 	_, _, is := backend.SplitSnapshot(name)
-	return is
+	return is && g.traits.Snapshots != nil
 }
 
 // snapshots returns what keeps the snapshots. backend.ErrNotSupported.
 func (g *Gateway) snapshots() (backend.Snapshots, error) {
-	if meta, ok := g.meta.(backend.Snapshots); ok {
+	if meta := g.traits.Snapshots; meta != nil {
 		return meta, nil
 	}
 	return nil, fmt.Errorf("%w: the volumes of this gateway cannot have snapshots", backend.ErrNotSupported)

@@ -192,6 +192,9 @@ func (g *Gateway) Recycled(ctx context.Context) ([]backend.VolumeInfo, error) {
 // none, the one last removed under this name.
 func (g *Gateway) RecoverVolume(ctx context.Context, idOrName, newName string) (backend.VolumeInfo, error) {
 	bin, err := g.meta.Recycled(ctx)
+	if errors.Is(err, backend.ErrDenied) && g.traits.Recoverer != nil {
+		return g.traits.Recoverer.RecoverNamed(ctx, idOrName, newName)
+	}
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}

@@ -71,6 +71,7 @@ func (v *Volume) proceed(r *Request) {
 	case v.throttle.Load() != nil && !r.paid && r.Op != backend.OpFlush:
 		v.throttled.push(r)
 	case v.clone != nil && v.clone.divert(r):
+	case v.blocks != nil && v.blocks.divert(r):
 	case !v.submitWhole(r):
 		v.aio.push(r)
 	}

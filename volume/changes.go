@@ -58,8 +58,8 @@ func (v *Volume) changesSince(ctx context.Context, since *Baseline, segment back
 
 // chunkChanges is backend.Layers.Changes. On replicas it repeats that while there is no leader.
 func (v *Volume) chunkChanges(ctx context.Context, chunk backend.ChunkRef, since uint32) (changes []backend.Extent, err error) {
-	layers, ok := v.chunks.(backend.Layers)
-	if !ok {
+	layers := v.traits.Layers
+	if layers == nil {
 		return nil, fmt.Errorf("%w: this storage has no snapshots", backend.ErrNotSupported)
 	}
 	if v.router == nil {

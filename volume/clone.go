@@ -47,8 +47,8 @@ const blockSize = backend.ChecksumBlock
 
 // openClone opens the source of v, and so the source of that.
 func (v *Volume) openClone(ctx context.Context, info backend.VolumeInfo, o Options) (*clone, error) {
-	meta, ok := v.meta.(backend.Clones)
-	if !ok || info.Source == backend.FromBackup && o.Backup == nil {
+	meta := v.traits.Clones
+	if meta == nil || info.Source == backend.FromBackup && o.Backup == nil {
 		return nil, fmt.Errorf("%w: %q is a clone", backend.ErrNotSupported, v.name)
 	}
 	c := &clone{volume: v, owned: ownedBlocks{volume: v}}

@@ -38,7 +38,7 @@ func (v *Volume) detachAfter(ctx context.Context, fill func(*clone) error) error
 	c.flat.Store(true)
 	c.users.Lock()
 	defer c.users.Unlock()
-	return v.meta.(backend.Clones).DetachSource(ctx, v.id, v.epoch)
+	return v.traits.Clones.DetachSource(ctx, v.id, v.epoch)
 }
 
 func (c *clone) listSource(ctx context.Context, off, length int64) ([]backend.Extent, error) {

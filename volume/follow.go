@@ -19,7 +19,7 @@ var errFollows = fmt.Errorf("%w: another gateway has the volume open, this one o
 // follow it again. Try declines every valid request, as the caller may have to submit it to another
 // open. info says who has the volume open.
 func Follow(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name string, o Options) (v *Volume, info backend.VolumeInfo, err error) {
-	if _, ok := chunks.(backend.Replicas); !ok {
+	if backend.TraitsOf(meta, chunks).Replicas == nil {
 		return nil, info, fmt.Errorf("follow volume %q: %w: only one gateway can reach this storage", name, backend.ErrNotSupported)
 	}
 	if info, err = meta.Volume(ctx, name); err != nil {

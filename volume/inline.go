@@ -36,7 +36,7 @@ func (v *Volume) try(r *Request) bool {
 		return v.tryOp(r, op)
 	}
 	p := locate(v.geometry, r.Off, r.Off+r.Len)
-	if p.Len != r.Len || v.lengthens(r) {
+	if p.Len != r.Len || v.lengthens(r) || v.blocks != nil && r.Op.Changes() {
 		return false
 	}
 	segment := v.lease.segments.get(p.Segment)

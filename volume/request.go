@@ -58,6 +58,8 @@ type Request struct {
 	hides bool
 	// paid: the request has taken its tokens from the throttle.
 	paid bool
+	// lock is held on the blocks of a change until it is complete, nil for none; see blockWriter.
+	lock *rangeLock
 	// older and newer link the volume's queued requests (inflight.go).
 	older, newer *Request
 }
@@ -155,6 +157,10 @@ func (r *Request) complete() {
 		r.Done.RequestDone(r)
 		v.resolvers.Done()
 		return
+	}
+	if r.lock != nil {
+		v.blocks.locks.unlock(r.lock)
+		r.lock = nil
 	}
 	v.queued.remove(r)
 	v.exit()

@@ -20,8 +20,8 @@ const (
 // resumeSoon tells Meta of this open in the background: it was restored from a backup, and does not
 // know what has happened since.
 func (v *Volume) resumeSoon() {
-	meta, ok := v.meta.(backend.Resumer)
-	if !ok || v.router == nil || !v.enter() {
+	meta := v.traits.Resumer
+	if meta == nil || v.router == nil || !v.enter() {
 		return
 	}
 	if !v.resuming.CompareAndSwap(false, true) {

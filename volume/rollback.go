@@ -36,8 +36,8 @@ func (v *Volume) RollBack(ctx context.Context, snapshot *Volume, progress Progre
 
 // revert has the copysets roll back the chunks that a snapshot has, as far as they know how.
 func (v *Volume) revert(ctx context.Context, to *Baseline) error {
-	reverter, ok := v.chunks.(backend.Reverter)
-	if !ok || v.router == nil {
+	reverter := v.traits.Reverter
+	if reverter == nil || v.router == nil {
 		return nil
 	}
 	if err := v.fenceEarlier(ctx); err != nil { // a revert to another snapshot may still be on its way

@@ -61,7 +61,9 @@ type Volume struct {
 	size     atomic.Int64
 	meta     backend.Meta
 	chunks   backend.Chunks
-	router   *router // nil on a backend without replicas
+	traits   backend.Traits
+	blocks   *blockWriter // nil on a backend that lacks nothing
+	router   *router      // nil on a backend without replicas
 	lease    lease
 	limits   *Limits
 	stats    *Stats
@@ -109,8 +111,7 @@ func Open(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name st
 		return nil, err
 	}
 	v, err := newVolume(ctx, meta, chunks, lease, o)
-	_, replicated := chunks.(backend.Replicas)
-	claim := lease.Taken && replicated
+	claim := lease.Taken && backend.TraitsOf(meta, chunks).Replicas != nil
 	switch {
 	case err != nil && claim:
 		return nil, err // not closed, so that the next lease is Taken too
@@ -155,6 +156,7 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 		cloned:   lease.Volume.Cloned,
 		meta:     meta,
 		chunks:   chunks,
+		traits:   backend.TraitsOf(meta, chunks),
 		limits:   NewLimits(o.Limits, o.MaxRequests, o.MaxBytes),
 		stats:    o.Stats,
 		deadline: o.Deadline,
@@ -164,6 +166,7 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 		parked:   make(map[question]*waiters),
 		drained:  make(chan struct{}),
 	}
+	v.blocks = newBlockWriter(v)
 	v.lease.claimed = make(chan struct{})
 	for i := range segments {
 		v.lease.addSegment(&segments[i])
@@ -172,7 +175,7 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 	v.opened.Store(&lease.Volume)
 	v.size.Store(lease.Volume.Size)
 	v.ctx, v.cancel = context.WithCancel(context.Background())
-	if replicas, ok := chunks.(backend.Replicas); ok {
+	if replicas := v.traits.Replicas; replicas != nil {
 		if v.router, err = newRouter(replicas, meta, lease, o, v.dispatchPiece); err != nil {
 			v.cancel()
 			return nil, err
@@ -236,7 +239,13 @@ func (v *Volume) Check(r *Request) error {
 			// Keeping the space means writing zeros, which is never fast.
 			return backend.ErrNotSupported
 		}
+		if v.traits.NoTrim && r.Flags.Has(backend.FlagFastZero) {
+			return errNoFastZero
+		}
 	case backend.OpTrim:
+		if v.traits.NoTrim {
+			return errNoTrim
+		}
 	default:
 		return fmt.Errorf("%w: operation %d", backend.ErrInvalid, r.Op)
 	}

@@ -1,0 +1,59 @@
+package backend
+
+import "context"
+
+// Traits says what a backend can do beyond Meta and Chunks, and where it does less than they promise.
+// The zero value describes a backend with these two interfaces and nothing else.
+type Traits struct {
+	Lacks
+
+	// The optional interfaces are nil where the backend does not have them.
+	Replicas  Replicas
+	Layers    Layers
+	Reverter  Reverter
+	Reach     Reach
+	Snapshots Snapshots
+	Clones    Clones
+	Resumer   Resumer
+	Recoverer Recoverer
+}
+
+// Lacks lists the promises of Chunks that a backend cannot keep. Package volume makes up for them, or
+// refuses the request.
+type Lacks struct {
+	// WholeBlocks: a write must cover whole blocks of Geometry.BlockSize. Reads may have any range.
+	WholeBlocks bool
+	// NoTrim: the backend cannot free a part of a volume, and refuses OpTrim and OpZero. It sets
+	// Op.Hole only for a chunk that does not exist.
+	NoTrim bool
+}
+
+// Limited is Chunks that declares what it lacks.
+type Limited interface{ Lacks() Lacks }
+
+// Reach is Chunks that knows which chunkservers work, but cannot be reached from here.
+type Reach interface {
+	Unreached(ctx context.Context) []Stall
+}
+
+// Recoverer is a Meta that can recover a volume for a caller who may not list the recycle bin.
+type Recoverer interface {
+	// RecoverNamed is Meta.RecoverVolume for the newest volume that was removed under name.
+	RecoverNamed(ctx context.Context, name, newName string) (VolumeInfo, error)
+}
+
+// TraitsOf returns the traits of a backend.
+func TraitsOf(meta Meta, chunks Chunks) (t Traits) {
+	if limited, ok := chunks.(Limited); ok {
+		t.Lacks = limited.Lacks()
+	}
+	t.Replicas, _ = chunks.(Replicas)
+	t.Layers, _ = chunks.(Layers)
+	t.Reverter, _ = chunks.(Reverter)
+	t.Reach, _ = chunks.(Reach)
+	t.Snapshots, _ = meta.(Snapshots)
+	t.Clones, _ = meta.(Clones)
+	t.Resumer, _ = meta.(Resumer)
+	t.Recoverer, _ = meta.(Recoverer)
+	return t
+}

@@ -1,0 +1,197 @@
+package volume
+
+import (
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+var (
+	errNoTrim     = fmt.Errorf("%w: this storage cannot free a part of a volume, so it has no trim", backend.ErrNotSupported)
+	errNoFastZero = fmt.Errorf("%w: this storage zeroes a range by writing zeros, which is not fast", backend.ErrNotSupported)
+)
+
+const (
+	// maxPartialWrites bounds the blocks that are being read, modified and written, and so their memory.
+	maxPartialWrites = 256
+	// zeroWrites bounds the writes of zeros that one request has in flight.
+	zeroWrites = 8
+)
+
+// zeros is the payload of those writes.
+var zeros [1 << 20]byte
+
+// blockWriter makes up for what a backend lacks (backend.Lacks): it writes a part of a block by reading
+// the block first, and zeroes by writing zeros.
+//
+// Every change locks its blocks, also a change of whole blocks. Otherwise a partial write could put back
+// the bytes that it has read before. The lock also keeps a write that is sent again from undoing a later
+// one, on a backend that does not number changes.
+type blockWriter struct {
+	volume  *Volume
+	size    int64 // of a block
+	locks   rangeLocks
+	partial chan struct{} // has an element for each partial write
+}
+
+// newBlockWriter returns nil for a backend that lacks nothing.
+func newBlockWriter(v *Volume) *blockWriter {
+	if v.traits.Lacks == (backend.Lacks{}) {
+		return nil
+	}
+	return &blockWriter{volume: v, size: v.geometry.BlockSize, partial: make(chan struct{}, maxPartialWrites)}
+}
+
+func (b *blockWriter) down(off int64) int64 { return off &^ (b.size - 1) }
+func (b *blockWriter) up(off int64) int64   { return b.down(off + b.size - 1) }
+
+// divert locks the blocks of a change until it is complete. It returns false if the change can take the
+// usual way at once, and otherwise serves it.
+func (b *blockWriter) divert(r *Request) bool {
+	if r.own || r.lock != nil || !r.Op.Changes() {
+		return false
+	}
+	end := r.Off + r.Len
+	lock, earlier := b.locks.enqueue(b.down(r.Off), b.up(end))
+	r.lock = lock
+	if len(earlier) == 0 && r.Op == backend.OpWrite && (r.Off|end)%b.size == 0 {
+		return false
+	}
+	b.volume.resolvers.Go(func() {
+		for _, other := range earlier {
+			other.released.Wait()
+		}
+		if err := b.change(r); err != nil {
+			r.fail(err)
+		}
+		r.complete()
+	})
+	return true
+}
+
+// change serves r as a part of its first block, whole blocks, and a part of its last block.
+func (b *blockWriter) change(r *Request) error {
+	end := r.Off + r.Len
+	from := min(b.up(r.Off), end)
+	to := max(b.down(end), from)
+	if err := b.changePart(r, r.Off, from); err != nil {
+		return err
+	}
+	if err := b.changeBlocks(r, from, to); err != nil {
+		return err
+	}
+	return b.changePart(r, to, end)
+}
+
+// changePart changes a range within one block.
+func (b *blockWriter) changePart(r *Request, off, end int64) error {
+	if off == end {
+		return nil
+	}
+	b.partial <- struct{}{}
+	defer func() { <-b.partial }()
+	at, block := b.down(off), make([]byte, b.size)
+	hole, err := b.read(r, at, block)
+	if err != nil || hole && !b.volume.needsSpace(r) {
+		return err
+	}
+	if part := block[off-at : end-at]; r.Op == backend.OpWrite {
+		copy(part, r.Data[off-r.Off:])
+	} else {
+		clear(part)
+	}
+	return b.write(r, at, block)
+}
+
+func (b *blockWriter) changeBlocks(r *Request, off, end int64) error {
+	switch {
+	case off == end:
+		return nil
+	case r.Op == backend.OpWrite:
+		return b.write(r, off, r.Data[off-r.Off:end-r.Off])
+	case b.volume.traits.NoTrim:
+		return b.writeZeros(r, off, end)
+	}
+	all := parts{of: r}
+	part := all.add(r.Op, off, end-off, nil)
+	part.Flags = r.Flags
+	b.volume.submitPart(part)
+	return all.wait()
+}
+
+// writeZeros zeroes whole blocks. Unless r needs space, it skips chunks that do not exist.
+func (b *blockWriter) writeZeros(r *Request, off, end int64) error {
+	all := parts{of: r}
+	holes := missingChunks{writer: b, request: r, block: make([]byte, b.size)}
+	for sent := 0; off < end; {
+		p := locate(b.volume.geometry, off, end)
+		if !b.volume.needsSpace(r) {
+			to, err := holes.skip(p, end)
+			if err != nil {
+				_ = all.wait()
+				return err
+			}
+			if to > off {
+				off = to
+				continue
+			}
+		}
+		n := min(p.Len, int64(len(zeros)))
+		part := all.add(backend.OpWrite, off, n, zeros[:n])
+		part.Flags = r.Flags & backend.FlagFUA
+		b.volume.submitPart(part)
+		off += n
+		if sent++; sent%zeroWrites == 0 {
+			if err := all.wait(); err != nil {
+				return err
+			}
+		}
+	}
+	return all.wait()
+}
+
+// missingChunks finds the chunks that do not exist, segment by segment, on behalf of a request.
+type missingChunks struct {
+	writer  *blockWriter
+	request *Request
+	block   []byte
+	segment backend.SegmentIndex
+	missing map[int]bool // by the index in the segment
+}
+
+// skip returns the end of the hole at p, at most end. It returns p.Off if the chunk exists.
+func (m *missingChunks) skip(p place, end int64) (int64, error) {
+	if m.missing == nil || m.segment != p.Segment {
+		m.segment, m.missing = p.Segment, make(map[int]bool)
+	}
+	missing, known := m.missing[p.Chunk]
+	if !known {
+		var err error
+		if missing, err = m.writer.read(m.request, p.Off, m.block); err != nil {
+			return 0, err
+		}
+		m.missing[p.Chunk] = missing
+	}
+	switch v := m.writer.volume; {
+	case !missing:
+		return p.Off, nil
+	case v.lease.segments.get(p.Segment) == nil:
+		return max(p.Off+p.Len, v.holeEnd(p.Segment, end)), nil
+	}
+	return p.Off + p.Len, nil
+}
+
+func (b *blockWriter) read(r *Request, off int64, data []byte) (hole bool, err error) {
+	all := parts{of: r}
+	b.volume.submitPart(all.add(backend.OpRead, off, int64(len(data)), data))
+	err = all.wait()
+	return !all.data.Load(), err
+}
+
+func (b *blockWriter) write(r *Request, off int64, data []byte) error {
+	all := parts{of: r}
+	part := all.add(backend.OpWrite, off, int64(len(data)), data)
+	part.Flags = r.Flags & backend.FlagFUA
+	b.volume.submitPart(part)
+	return all.wait()
+}
