@@ -91,6 +91,11 @@ var mayImport = map[string][]string{
 	"cmd/curve-nbd/internal/surface": {},
 
 	"backend/chunkserver/internal/leadership": {"backend"},
+
+	"backend/internal/brpc":     {},
+	"backend/internal/curvepb":  {"backend/internal/brpc"},
+	"backend/curvebs":           {"backend", "backend/internal/brpc", "backend/internal/curvepb"},
+	"backend/testkit/curvetest": {"backend/internal/brpc", "backend/internal/curvepb"},
 }
 
 // testsOnly are the packages that only tests may import.

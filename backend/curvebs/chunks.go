@@ -1,0 +1,280 @@
+package curvebs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/brpc"
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+)
+
+// chunks is the backend.Replicas of a cluster. Each operation has a goroutine.
+type chunks struct {
+	*Cluster
+	leaders
+
+	inFlightMu sync.Mutex // guards inFlight
+	inFlight   map[*backend.Op]context.CancelFunc
+}
+
+var (
+	_ backend.Replicas = (*chunks)(nil)
+	_ backend.Limited  = (*chunks)(nil)
+)
+
+// Lacks implements backend.Limited.
+func (c *chunks) Lacks() backend.Lacks { return backend.Lacks{WholeBlocks: true, NoTrim: true} }
+
+// Try implements backend.Chunks.
+func (c *chunks) Try(*backend.Op) bool { return false }
+
+// Submit implements backend.Chunks.
+func (c *chunks) Submit(op *backend.Op) {
+	ctx, cancel := context.WithCancel(context.Background()) // closing the client breaks the connections
+	c.inFlightMu.Lock()
+	c.inFlight[op] = cancel
+	c.inFlightMu.Unlock()
+	op.Hole = false
+	if !c.life.start(func() { c.complete(op, c.serve(ctx, op)) }) {
+		c.complete(op, backend.ErrClosed)
+	}
+}
+
+func (c *chunks) complete(op *backend.Op, err error) {
+	c.inFlightMu.Lock()
+	cancel := c.inFlight[op]
+	delete(c.inFlight, op)
+	c.inFlightMu.Unlock()
+	cancel()
+	op.Err = err
+	op.Done.OpDone(op)
+}
+
+// Cancel implements backend.Replicas. The operation completes a moment after Cancel has returned.
+func (c *chunks) Cancel(op *backend.Op) {
+	c.inFlightMu.Lock()
+	defer c.inFlightMu.Unlock()
+	if cancel := c.inFlight[op]; cancel != nil {
+		cancel()
+	}
+}
+
+func (c *chunks) serve(ctx context.Context, op *backend.Op) error {
+	if err := op.Check(); err != nil {
+		return err
+	}
+	leader := c.topology.server(op.Server)
+	if leader == nil {
+		return fmt.Errorf("%w: the MDS has not named %v", backend.ErrNoCopyset, op.Server)
+	}
+	if op.Kind == backend.OpRead && op.Len > 0 {
+		return c.read(ctx, leader, op)
+	}
+	s, err := c.sessionOf(op.Volume, op.Epoch)
+	switch {
+	case err != nil:
+		return err
+	case op.Kind == backend.OpWrite:
+		return c.write(ctx, s, leader, op)
+	case op.Kind == backend.OpRead: // an empty read asks whether the open still owns the volume
+		return s.fence.prove(ctx, c.topology.peers(op.Chunk.Copyset).servers)
+	case op.Kind == backend.OpFlush:
+		return c.claim(ctx, s, leader, op.Chunk)
+	}
+	return fmt.Errorf("%w: CurveBS has no %v", backend.ErrNotSupported, op.Kind)
+}
+
+// request returns the message for a range of a chunk. With f, it names the source of a lazy clone.
+func request(op int32, f *file, chunk backend.ChunkRef, off, size int64) *curvepb.ChunkRequest {
+	r := &curvepb.ChunkRequest{Op: &op, Pool: poolOf(chunk.Copyset), Copyset: numberOf(chunk.Copyset),
+		Chunk: new(curveChunk(chunk.ID)), Offset: new(uint32(off)), Size: new(uint32(size))}
+	if source := f.sourceOf(chunk); source != nil {
+		r.CloneSource, r.CloneOffset = &source.path, new(uint64(chunkPosition(chunk.ID)*chunk.Size))
+	}
+	return r
+}
+
+// sourceOf returns the source that may have data for a chunk, or nil. f may be nil.
+func (f *file) sourceOf(chunk backend.ChunkRef) *cloneSource {
+	if f == nil {
+		return nil
+	}
+	if source := f.source.Load(); source.has(f.segmentOf(chunk)) {
+		return source
+	}
+	return nil
+}
+
+func (f *file) segmentOf(chunk backend.ChunkRef) backend.SegmentIndex {
+	return backend.SegmentIndex(chunkPosition(chunk.ID) * chunk.Size / f.geometry.SegmentSize)
+}
+
+// read reads whole blocks, and keeps the bytes that op asks for.
+func (c *chunks) read(ctx context.Context, leader *server, op *backend.Op) error {
+	f, err := c.files.get(op.Volume)
+	if err != nil {
+		return fmt.Errorf("%w: the volume was removed", backend.ErrStaleEpoch)
+	}
+	from := op.Off &^ (f.geometry.BlockSize - 1)
+	size := f.geometry.WholeBlocks(op.Off + op.Len - from)
+	var answer curvepb.StatusResponse
+	call := &brpc.Call{Method: curvepb.ReadChunk, Request: request(curvepb.OpRead, f, op.Chunk, from, size), Response: &answer,
+		Into: op.Data, Skip: int(op.Off - from)}
+	switch _, err := leader.do(ctx, call); {
+	case err != nil:
+		return callError(leader, err)
+	case answer.GetStatus() == curvepb.NoChunk:
+		clear(op.Data)
+		op.Hole = true
+		return c.checkMissing(ctx, f, op.Chunk)
+	case answer.GetStatus() != curvepb.OK:
+		return chunkError(leader, answer.GetStatus())
+	case call.Received != int(size):
+		return fmt.Errorf("%w: %v answers a read of %d bytes with %d", backend.ErrIO, leader, size, call.Received)
+	}
+	return nil
+}
+
+// checkMissing returns nil if a chunk that does not exist is a hole in its volume.
+func (c *chunks) checkMissing(ctx context.Context, f *file, chunk backend.ChunkRef) error {
+	if f.session.Load().live() {
+		return nil
+	}
+	return c.checkSegment(ctx, f, chunk)
+}
+
+func (c *chunks) write(ctx context.Context, s *session, leader *server, op *backend.Op) error {
+	if op.Len == 0 {
+		return nil
+	}
+	if block := s.file.geometry.BlockSize; (op.Off|op.Len)%block != 0 {
+		return fmt.Errorf("%w: a write of %d bytes at %d is not whole blocks of %d", backend.ErrInvalid, op.Len, op.Off, block)
+	}
+	r := request(curvepb.OpWrite, s.file, op.Chunk, op.Off, op.Len)
+	for {
+		conn, epoch, err := s.fence.admit(ctx, leader)
+		if err != nil {
+			return callError(leader, err)
+		}
+		r.Sn, r.FileId, r.Epoch = new(s.sn.Load()), new(uint64(op.Volume)), s.fence.wire(epoch)
+		var answer curvepb.StatusResponse
+		call := &brpc.Call{Method: curvepb.WriteChunk, Request: r, Response: &answer, Payload: op.Data}
+		if err := conn.Do(ctx, call); err != nil {
+			if _, answered := errors.AsType[*brpc.RemoteError](err); !answered && !errors.Is(err, brpc.ErrNotSent) {
+				s.fence.doubt(leader, epoch, func() bool { return conn.Settle(call, settleTime) })
+			}
+			return callError(leader, err)
+		}
+		switch status := answer.GetStatus(); status {
+		case curvepb.OK:
+			return nil
+		case curvepb.Redirected: // a leader that steps down gives this answer for writes that are in its log
+			return fmt.Errorf("%w: %v does not lead", backend.ErrOutcomeUnknown, leader)
+		case curvepb.WrongEpoch: // older or newer than its own
+			s.fence.tellAgain(leader, epoch)
+		case curvepb.OldSN:
+			if err := s.refreshSN(ctx, r.GetSn()); err != nil {
+				return err
+			}
+		default:
+			return chunkError(leader, status)
+		}
+	}
+}
+
+// claim returns once no earlier open can change a copyset. A chunkserver checks the epoch when a write arrives,
+// so a write that has passed may still be in its log. Reading a snapshot goes through the log, behind it.
+func (c *chunks) claim(ctx context.Context, s *session, leader *server, chunk backend.ChunkRef) error {
+	if _, _, err := s.fence.admit(ctx, leader); err != nil {
+		return callError(leader, err)
+	}
+	if err := s.fence.prove(ctx, c.topology.peers(chunk.Copyset).servers); err != nil {
+		return err
+	}
+	r := request(curvepb.OpReadSnapshot, nil, chunk, 0, defaultBlockSize)
+	r.Sn = new(uint64(0)) // no snapshot has it
+	var answer curvepb.StatusResponse
+	switch _, err := leader.do(ctx, &brpc.Call{Method: curvepb.ReadSnapshot, Request: r, Response: &answer}); {
+	case err != nil:
+		return callError(leader, err)
+	case answer.GetStatus() != curvepb.NoChunk && answer.GetStatus() != curvepb.OK:
+		return chunkError(leader, answer.GetStatus())
+	}
+	return nil
+}
+
+// exists says whether a chunk exists. It reads a block, as GetChunkInfo would also be answered by a leader
+// that has been deposed and does not know it.
+func (c *chunks) exists(ctx context.Context, chunk backend.ChunkRef) (exists bool, err error) {
+	err = c.atLeader(ctx, chunk.Copyset, func(ctx context.Context, s *server) error {
+		var answer curvepb.StatusResponse
+		call := &brpc.Call{Method: curvepb.ReadChunk, Request: request(curvepb.OpRead, nil, chunk, 0, defaultBlockSize), Response: &answer}
+		if _, err := s.do(ctx, call); err != nil {
+			return callError(s, err)
+		}
+		if exists = answer.GetStatus() == curvepb.OK; !exists && answer.GetStatus() != curvepb.NoChunk {
+			return chunkError(s, answer.GetStatus())
+		}
+		return nil
+	})
+	return exists, err
+}
+
+// Extents implements backend.Chunks. A chunk is a hole as a whole, or not at all.
+func (c *chunks) Extents(ctx context.Context, id backend.VolumeID, chunk backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {
+	if err := chunk.CheckRange(off, length); err != nil {
+		return dst, err
+	}
+	f, err := c.files.get(id)
+	if err != nil {
+		return dst, fmt.Errorf("%w: the volume was removed", backend.ErrStaleEpoch)
+	}
+	if f.sourceOf(chunk) != nil {
+		return backend.AppendExtent(dst, length, false), nil
+	}
+	exists, err := c.exists(ctx, chunk)
+	if err == nil && !exists {
+		err = c.checkMissing(ctx, f, chunk)
+	}
+	if err != nil {
+		return dst, err
+	}
+	return backend.AppendExtent(dst, length, !exists), nil
+}
+
+// electionTime is longer than an election in CurveBS takes.
+const electionTime = 5 * time.Second
+
+// Usage implements backend.Chunks. CurveBS gives every chunk its whole size, on each replica; one is counted.
+func (c *chunks) Usage(ctx context.Context, refs []backend.ChunkRef) (int64, error) {
+	var total atomic.Int64
+	calls, ctx := errgroup.WithContext(ctx)
+	calls.SetLimit(callsAtOnce)
+	for _, chunk := range refs {
+		calls.Go(func() error {
+			for began := time.Now(); ; {
+				exists, err := c.exists(ctx, chunk)
+				if exists {
+					total.Add(chunk.Size)
+				}
+				if !errors.Is(err, backend.ErrUnreachable) || time.Since(began) > electionTime || sleep(ctx, mdsPause) != nil {
+					return err
+				}
+			}
+		})
+	}
+	err := calls.Wait()
+	return total.Load(), err
+}
+
+// Delete implements backend.Chunks.
+func (c *chunks) Delete(context.Context, backend.VolumeID, []backend.ChunkRef) error {
+	return fmt.Errorf("%w: in CurveBS the MDS deletes chunks, when a volume is purged", backend.ErrNotSupported)
+}

@@ -1,0 +1,149 @@
+package curvebs
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+)
+
+// Root is the user who may use every volume, and the only user with a password.
+const Root = curvepb.Root
+
+// Options of Connect.
+type Options struct {
+	// MDS has the address of each MDS, as HOST:PORT. Required.
+	MDS []string
+	// User owns the volumes. Required. Password is required for Root, and refused for others.
+	User, Password string
+	// Owner is the name under which this client opens volumes. With it, the client recognises the volumes
+	// that it had open before a restart.
+	Owner string
+	// Records keeps the records of front ends. With nil there are none, and none can be stored.
+	Records backend.RecordStore
+	// Unfenced writes without epochs, as the releases of CurveBS that have none require. Then nothing keeps a
+	// former owner of a volume from writing.
+	Unfenced bool
+	// ForceTakeOver lets backend.OpenTakeOver go on even if the former owner cannot be fenced.
+	ForceTakeOver bool
+	// Limits applies the limits that the cluster has for each volume. Curve's client ignores them by default.
+	Limits bool
+	// Dial connects to a server; nil for TCP.
+	Dial func(ctx context.Context, address string) (net.Conn, error)
+	Log  *slog.Logger
+}
+
+// Cluster is a client of a CurveBS cluster. All methods may be called concurrently.
+type Cluster struct {
+	opts     Options
+	log      *slog.Logger
+	life     *lifetime
+	mds      *mdsClient
+	topology *topology
+	files    *fileTable
+	meta     *meta
+	chunks   *chunks
+}
+
+// Connect returns a client once an MDS has accepted the user. ErrInvalid, ErrUnreachable, ErrDenied.
+func Connect(ctx context.Context, o Options) (*Cluster, error) {
+	if err := o.check(); err != nil {
+		return nil, err
+	}
+	if o.Dial == nil {
+		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp4", address) // CurveBS has no IPv6
+		}
+	}
+	if o.Records == nil {
+		o.Records = noRecords{}
+	}
+	c := &Cluster{opts: o, log: cmp.Or(o.Log, slog.New(slog.DiscardHandler)), life: newLifetime(), files: newFileTable()}
+	c.mds = newMDSClient(o, c.life, c.log)
+	c.topology = newTopology(c.mds, o.Dial, c.life)
+	c.meta = &meta{Cluster: c, RecordStore: o.Records}
+	c.chunks = &chunks{Cluster: c, inFlight: make(map[*backend.Op]context.CancelFunc)}
+	if err := c.mds.checkUser(ctx); err != nil {
+		c.life.end()
+		return nil, err
+	}
+	return c, nil
+}
+
+func (o Options) check() error {
+	switch {
+	case len(o.MDS) == 0:
+		return fmt.Errorf("%w: no MDS of the CurveBS cluster is named: give HOST:PORT of each", backend.ErrInvalid)
+	case o.User == "":
+		return fmt.Errorf("%w: no user of the CurveBS cluster is named: give the owner of the volumes", backend.ErrInvalid)
+	case o.User == Root && o.Password == "":
+		return fmt.Errorf("%w: the CurveBS user %s needs a password: it is mds.auth.rootPassword in the cluster's mds.conf", backend.ErrInvalid, Root)
+	case o.User != Root && o.Password != "":
+		return fmt.Errorf("%w: in CurveBS only %s has a password: leave it out for %q", backend.ErrInvalid, Root, o.User)
+	}
+	for _, address := range o.MDS {
+		if host, port, err := net.SplitHostPort(address); err != nil || host == "" || port == "" {
+			return fmt.Errorf("%w: address %.80q of a CurveBS MDS: write HOST:PORT, such as 10.0.0.1:6666", backend.ErrInvalid, address)
+		}
+	}
+	return nil
+}
+
+// Meta returns the cluster's metadata. Closing it closes the client.
+func (c *Cluster) Meta() backend.Meta { return c.meta }
+
+// Chunks returns the cluster's chunks, a backend.Replicas. Closing it closes the client.
+func (c *Cluster) Chunks() backend.Chunks { return c.chunks }
+
+// Troubles reports open volumes that another client has too, or whose fence has a gap.
+func (c *Cluster) Troubles() (all []backend.Trouble) {
+	for _, s := range c.files.sessions() {
+		all = append(all, s.troubles()...)
+	}
+	return all
+}
+
+// Close fails the operations in flight and ends all connections. It does not close Options.Records, and it
+// may be repeated. A volume that is still open stays in the cluster's list of clients for 50 seconds.
+func (c *Cluster) Close() error {
+	c.life.end()
+	return nil
+}
+
+// lifetime has the goroutines of a client, and ends them.
+type lifetime struct {
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+
+	mu      sync.RWMutex // keeps goroutines from starting after the end
+	running sync.WaitGroup
+}
+
+func newLifetime() *lifetime {
+	l := new(lifetime)
+	l.ctx, l.cancel = context.WithCancelCause(context.Background())
+	return l
+}
+
+// start runs f on a new goroutine. It returns false if the client is closed.
+func (l *lifetime) start(f func()) bool {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	if l.ctx.Err() != nil {
+		return false
+	}
+	l.running.Go(f)
+	return true
+}
+
+func (l *lifetime) end() {
+	l.mu.Lock()
+	l.cancel(backend.ErrClosed)
+	l.mu.Unlock()
+	l.running.Wait()
+}

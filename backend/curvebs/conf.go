@@ -1,0 +1,82 @@
+package curvebs
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// Bounds of the files that are read. Curve's own client.conf has 7 KiB.
+const maxConfSize, maxPasswordSize = 1 << 20, 4 << 10
+
+// mdsKey is the setting of client.conf that has the addresses.
+const mdsKey = "mds.listen.addr"
+
+// ReadConf returns the addresses of the MDS in a client.conf of Curve's client. Its other settings tune that
+// client, and do not apply.
+func ReadConf(path string) (mds []string, err error) {
+	text, _, err := readText(path, maxConfSize)
+	if err != nil {
+		return nil, err
+	}
+	if mds = parseConf(text); len(mds) == 0 {
+		return nil, fmt.Errorf("%w: %s names no MDS: a client.conf of CurveBS has a line %s=HOST:PORT,HOST:PORT", backend.ErrInvalid, path, mdsKey)
+	}
+	if err := (Options{MDS: mds, User: "any"}).check(); err != nil {
+		return nil, fmt.Errorf("%s in %s: %w", mdsKey, path, err)
+	}
+	return mds, nil
+}
+
+// parseConf reads lines of KEY=VALUE # COMMENT. As in Curve's client, the last line for a key counts.
+func parseConf(text string) (mds []string) {
+	for line := range strings.Lines(text) {
+		line, _, _ = strings.Cut(line, "#")
+		if key, value, _ := strings.Cut(line, "="); strings.TrimSpace(key) == mdsKey {
+			mds = strings.FieldsFunc(value, func(r rune) bool { return strings.ContainsRune(", \t\r\n\"'", r) })
+		}
+	}
+	return mds
+}
+
+// ReadPassword returns the password in a file, which has one line and which only its owner may read.
+func ReadPassword(path string) (string, error) {
+	text, mode, err := readText(path, maxPasswordSize)
+	password := strings.TrimRight(text, "\r\n")
+	switch {
+	case err != nil:
+		return "", err
+	case mode.Perm()&0o077 != 0:
+		return "", fmt.Errorf("%w: other users may read or change the password file %s (mode %04o): run chmod 600 on it", backend.ErrInvalid, path, mode.Perm())
+	case password == "" || strings.ContainsAny(password, "\r\n"):
+		return "", fmt.Errorf("%w: %s must have the password, on one line, and nothing else", backend.ErrInvalid, path)
+	}
+	return password, nil
+}
+
+// readText reads a text file without its byte order mark.
+func readText(path string, limit int64) (string, os.FileMode, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return "", 0, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return "", 0, err
+	}
+	data, err := io.ReadAll(io.LimitReader(f, limit+1))
+	switch {
+	case err != nil:
+		return "", 0, err
+	case int64(len(data)) > limit:
+		return "", 0, fmt.Errorf("%w: %s has more than %d bytes: is it the right file?", backend.ErrInvalid, path, limit)
+	case bytes.IndexByte(data, 0) >= 0:
+		return "", 0, fmt.Errorf("%w: %s is not UTF-8 text: if it is UTF-16, save it as UTF-8", backend.ErrInvalid, path)
+	}
+	return strings.TrimPrefix(string(data), "\uFEFF"), info.Mode(), nil
+}

@@ -1,0 +1,22 @@
+// Package curvebs is a backend for an existing CurveBS cluster. It is a client like Curve's own, so nothing
+// is installed on the servers.
+//
+// Connect returns a Cluster, whose Meta and Chunks are for package volume or gateway. Meta asks the MDS
+// (mds.go) for names, leases and segments. Chunks is a backend.Replicas, so package volume finds the leaders
+// and retries.
+//
+// # Differences from the contract of package backend
+//
+//   - Names, sizes and geometry follow the cluster's rules. By default a volume has at least 10 GiB, in
+//     whole GiB, and blocks of 4096 bytes.
+//   - There is no trim, and a write must cover whole blocks: see backend.Lacks.
+//   - There are no snapshots and clones in our sense. A lazy clone that Curve's tools have made can be used.
+//   - The MDS has a list of clients instead of leases (lease.go). OpenMove and OpenBackground act as
+//     OpenExclusive.
+//   - Chunkservers do not recognise a write that is sent twice, so a fence keeps a late copy out (fence.go).
+//     The payload of a write is in use until the operation is complete.
+//   - Reads are not fenced. A reader that has lost the volume reads the new owner's data.
+//   - Records have no place in the cluster. They are kept where Options.Records says.
+//
+// docs/design/curvebs.md has the reasons.
+package curvebs

@@ -1,0 +1,367 @@
+package curvebs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/brpc"
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+)
+
+const (
+	// settleTime is how long a write that was cancelled may still be answered before its connection is reset.
+	settleTime = time.Second
+	// The pause between attempts to tell a chunkserver doubles from tellFirst to tellLast.
+	tellFirst, tellLast = 20 * time.Millisecond, 2 * time.Second
+)
+
+// fence keeps two kinds of writes out of a volume: writes of earlier opens, and late copies of this open's
+// writes. A chunkserver accepts only the epoch that it was last told, and any epoch if it was told none.
+//
+//   - Every chunkserver of the cluster is told the epoch, as any of them may come to lead. One that does not
+//     answer is told again and again.
+//   - A write goes to a chunkserver only on a connection on which it has confirmed the present epoch.
+//   - A write without an answer may still arrive, and would overwrite newer data. Its chunkserver gets no more
+//     writes until it has answered, has refused a connection, or has confirmed a higher epoch.
+//
+// So the epoch in CurveBS may rise while the volume is open. Package volume keeps the epoch of the open.
+type fence struct {
+	id   backend.VolumeID
+	name string
+	// off: the cluster gets no epochs; see Options.Unfenced.
+	off bool
+	// increase makes the MDS raise the epoch, which is from, and returns the new one and all chunkservers.
+	increase func(ctx context.Context, from uint64) (uint64, []*server, error)
+	life     *lifetime
+	// ctx ends when the volume is lost or opened again. Its cause is the error for all writes.
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	// raising has an element while the epoch is raised.
+	raising chan struct{}
+
+	mu      sync.Mutex // guards all below, and the gates
+	epoch   uint64
+	gates   map[*server]*gate
+	changed chan struct{} // is closed and replaced when a gate has changed
+}
+
+// gate is what the fence knows of one chunkserver.
+type gate struct {
+	// told is the epoch that the chunkserver has confirmed on conn.
+	told uint64
+	conn *brpc.Conn
+	// unsettled counts cancelled writes whose answer is awaited. doubted is the highest epoch of a write
+	// that has got none.
+	unsettled int
+	doubted   uint64
+	// err is why the last attempt to tell it has failed, and failingSince when the first has.
+	err          error
+	failingSince time.Time
+	// wake is not nil while keepTelling runs.
+	wake chan struct{}
+}
+
+// down says whether the chunkserver's process has ended. It asks the MDS for the epochs when it starts.
+func (g *gate) down() bool { return errors.Is(g.err, syscall.ECONNREFUSED) }
+
+func (f *fence) isOpen(g *gate) bool {
+	return g.told == f.epoch && g.told > g.doubted && !g.conn.Broken()
+}
+
+func (f *fence) present() uint64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.epoch
+}
+
+// wire returns an epoch as a request has it.
+func (f *fence) wire(epoch uint64) *uint64 {
+	if f.off {
+		return nil
+	}
+	return &epoch
+}
+
+// lose makes all writes fail, and returns their error.
+func (f *fence) lose(why string) error {
+	f.cancel(fmt.Errorf("%w: volume %q: %s", backend.ErrStaleEpoch, f.name, why))
+	return context.Cause(f.ctx)
+}
+
+// refused is called when a server has a higher epoch than sent. It returns nil if this open has raised it.
+func (f *fence) refused(ctx context.Context, sent uint64) error {
+	select {
+	case f.raising <- struct{}{}:
+		defer func() { <-f.raising }()
+	case <-ctx.Done():
+		return fmt.Errorf("%w: %w", backend.ErrUnreachable, context.Cause(ctx))
+	}
+	if f.present() > sent {
+		return nil
+	}
+	return f.lose("another client has raised its epoch")
+}
+
+// setEpoch begins to tell an epoch to chunkservers.
+func (f *fence) setEpoch(epoch uint64, servers []*server) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.epoch = epoch
+	for _, s := range servers {
+		f.tellLocked(s)
+	}
+}
+
+// gateLocked returns the gate of a chunkserver.
+func (f *fence) gateLocked(s *server) *gate {
+	g := f.gates[s]
+	if g == nil {
+		g = new(gate)
+		f.gates[s] = g
+	}
+	return g
+}
+
+// tellLocked makes sure that a chunkserver is being told the present epoch.
+func (f *fence) tellLocked(s *server) {
+	g := f.gateLocked(s)
+	if g.wake == nil {
+		wake := make(chan struct{}, 1)
+		g.wake = wake
+		f.life.start(func() { f.keepTelling(s, g, wake) })
+		return
+	}
+	select {
+	case g.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (f *fence) notifyLocked() {
+	close(f.changed)
+	f.changed = make(chan struct{})
+}
+
+// admit waits until a write may go to a chunkserver, and returns the connection and epoch for it.
+func (f *fence) admit(ctx context.Context, s *server) (*brpc.Conn, uint64, error) {
+	for {
+		if err := context.Cause(f.ctx); err != nil {
+			return nil, 0, err
+		}
+		f.mu.Lock()
+		g := f.gateLocked(s)
+		open, settled, conn, epoch, failed, changed := f.isOpen(g), g.unsettled == 0, g.conn, f.epoch, g.err, f.changed
+		if !open {
+			f.tellLocked(s)
+		}
+		f.mu.Unlock()
+		switch {
+		case open && settled:
+			return conn, epoch, nil
+		case !open && failed != nil:
+			return nil, 0, fmt.Errorf("%w: %w", brpc.ErrNotSent, failed)
+		}
+		select {
+		case <-changed:
+		case <-f.ctx.Done():
+		case <-ctx.Done():
+			return nil, 0, ctx.Err()
+		}
+	}
+}
+
+// doubt notes a write without an answer. settle waits for a late answer, and says whether it has come.
+func (f *fence) doubt(s *server, epoch uint64, settle func() bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	g := f.gateLocked(s)
+	g.unsettled++
+	f.life.start(func() {
+		answered := settle()
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		g.unsettled--
+		if !answered {
+			g.doubted = max(g.doubted, epoch)
+			f.tellLocked(s)
+		}
+		f.notifyLocked()
+	})
+}
+
+// tellAgain is called when a chunkserver has refused a write for its epoch.
+func (f *fence) tellAgain(s *server, sent uint64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if g := f.gateLocked(s); g.told == sent {
+		g.told = 0
+	}
+}
+
+// keepTelling runs until the gate of a chunkserver is open.
+func (f *fence) keepTelling(s *server, g *gate, wake <-chan struct{}) {
+	for pause := tellFirst; f.ctx.Err() == nil; {
+		conn, told, err := f.tellOnce(s, g)
+		f.mu.Lock()
+		if g.err == nil {
+			g.failingSince = time.Now()
+		}
+		if g.err = err; err == nil {
+			g.conn, g.told = conn, told
+		} else if g.down() {
+			g.doubted = 0
+		}
+		done := err == nil && f.isOpen(g)
+		if done {
+			g.wake = nil
+		}
+		f.notifyLocked()
+		f.mu.Unlock()
+		if done {
+			return
+		}
+		if err != nil {
+			_ = sleep(f.ctx, tellFirst)
+			select {
+			case <-time.After(pause - tellFirst):
+			case <-wake:
+			case <-f.ctx.Done():
+			}
+			pause = min(2*pause, tellLast)
+		}
+	}
+}
+
+// tellOnce tells a chunkserver the epoch, and raises it first if a write is in doubt. It connects before that:
+// after a crash of the chunkserver no new epoch is needed.
+func (f *fence) tellOnce(s *server, g *gate) (*brpc.Conn, uint64, error) {
+	if _, err := s.get(f.ctx); err != nil {
+		return nil, 0, err
+	}
+	f.mu.Lock()
+	doubted := g.doubted
+	f.mu.Unlock()
+	if err := f.raiseAbove(doubted); err != nil {
+		return nil, 0, err
+	}
+	ctx, cancel := context.WithTimeout(f.ctx, askTimeout)
+	defer cancel()
+	return f.tell(ctx, s)
+}
+
+func (f *fence) raiseAbove(doubted uint64) error {
+	if f.present() > doubted {
+		return nil
+	}
+	select {
+	case f.raising <- struct{}{}:
+		defer func() { <-f.raising }()
+	case <-f.ctx.Done():
+		return context.Cause(f.ctx)
+	}
+	from := f.present()
+	if from > doubted {
+		return nil
+	}
+	epoch, servers, err := f.increase(f.ctx, from)
+	if err == nil {
+		f.setEpoch(epoch, servers)
+	}
+	return err
+}
+
+// tell returns once a chunkserver has confirmed the present epoch. ErrStaleEpoch.
+func (f *fence) tell(ctx context.Context, s *server) (*brpc.Conn, uint64, error) {
+	for {
+		epoch := f.present()
+		if f.off {
+			conn, err := s.get(ctx)
+			return conn, epoch, err
+		}
+		var answer curvepb.StatusResponse
+		request := &curvepb.EpochRequest{FileId: new(uint64(f.id)), Epoch: &epoch}
+		conn, err := s.do(ctx, &brpc.Call{Method: curvepb.UpdateEpoch, Request: request, Response: &answer})
+		switch {
+		case err != nil:
+		case answer.GetStatus() == curvepb.WrongEpoch:
+			if err = f.refused(ctx, epoch); err == nil {
+				continue
+			}
+		case answer.GetStatus() != curvepb.OK:
+			err = chunkError(s, answer.GetStatus())
+		}
+		return conn, epoch, err
+	}
+}
+
+// prove returns nil if a quorum of a copyset's peers knows no newer epoch. A new owner has told a quorum too
+// before it serves, so there is none yet.
+func (f *fence) prove(ctx context.Context, peers []*server) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	answers := make(chan error, len(peers))
+	for _, s := range peers {
+		if !f.life.start(func() { _, _, err := f.tell(ctx, s); answers <- err }) {
+			return backend.ErrClosed
+		}
+	}
+	var failures []error
+	for confirmed := 0; confirmed <= len(peers)/2; {
+		if len(failures) >= (len(peers)+1)/2 {
+			return fmt.Errorf("%w: no quorum confirms the epoch: %v", backend.ErrUnreachable, failures)
+		}
+		if err := <-answers; err != nil {
+			failures = append(failures, err)
+		} else {
+			confirmed++
+		}
+		if err := context.Cause(f.ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// gaps returns the chunkservers that may run and do not know the epoch, and since when one has failed to answer.
+func (f *fence) gaps() (servers string, since time.Time, changed <-chan struct{}) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var names []string
+	for s, g := range f.gates {
+		if g.wake == nil || g.down() || g.told == f.epoch && g.told > g.doubted {
+			continue
+		}
+		names = append(names, s.String())
+		if g.err != nil && (since.IsZero() || g.failingSince.Before(since)) {
+			since = g.failingSince
+		}
+	}
+	slices.Sort(names)
+	return strings.Join(names, ", "), since, f.changed
+}
+
+// await waits for some time until every chunkserver knows the epoch or is down. It returns the others.
+func (f *fence) await(ctx context.Context, patience time.Duration) (gaps string) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	for {
+		gaps, _, changed := f.gaps()
+		if gaps == "" {
+			return ""
+		}
+		select {
+		case <-changed:
+		case <-f.ctx.Done():
+			return gaps
+		case <-ctx.Done():
+			return gaps
+		}
+	}
+}

@@ -1,0 +1,189 @@
+package curvebs
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+)
+
+// maxNameSize bounds a name with its directories, in bytes. NBD allows no longer names of exports.
+const maxNameSize = 4096
+
+// defaultBlockSize is the block size of a cluster that does not state one.
+const defaultBlockSize = 4096
+
+// pathOf returns the path in CurveBS of a volume or directory. Any bytes may be in a name. ErrInvalid.
+func pathOf(name string) (string, error) {
+	clean := strings.TrimPrefix(name, "/")
+	if len(clean) > maxNameSize {
+		return "", fmt.Errorf("%w: a name of %d bytes is too long: at most %d", backend.ErrInvalid, len(clean), maxNameSize)
+	}
+	for element := range strings.SplitSeq(clean, "/") {
+		if element == "" || element == "." || element == ".." || strings.ContainsRune(element, 0) {
+			return "", fmt.Errorf(`%w: name %.200q: write names with single '/' between them, without "." or ".." and without NUL`, backend.ErrInvalid, name)
+		}
+	}
+	if strings.HasPrefix("/"+clean+"/", curvepb.RecycleBin+"/") {
+		return "", fmt.Errorf("%w: %.200q is in the recycle bin of CurveBS: recover the volume, or choose another name", backend.ErrInvalid, name)
+	}
+	return "/" + clean, nil
+}
+
+// file is a volume that this client has seen. Package backend names volumes by id, and CurveBS by path.
+type file struct {
+	id       backend.VolumeID
+	geometry backend.Geometry
+	path     atomic.Pointer[string]
+	// source is nil unless the volume is a lazy clone, and its segments have been asked for.
+	source atomic.Pointer[cloneSource]
+	// session is the newest open of this client, nil for none.
+	session atomic.Pointer[session]
+	// opening has an element while the volume is being opened or closed.
+	opening chan struct{}
+	// checked has the time at which each segment was last compared with the MDS; see checkSegment.
+	checked sync.Map
+}
+
+func (f *file) name() string { return strings.TrimPrefix(*f.path.Load(), "/") }
+
+// fileTable has the volumes that this client has seen.
+type fileTable struct {
+	mu   sync.RWMutex // guards byID
+	byID map[backend.VolumeID]*file
+}
+
+func newFileTable() *fileTable { return &fileTable{byID: make(map[backend.VolumeID]*file)} }
+
+// note remembers the path of a volume.
+func (t *fileTable) note(path string, described *curvepb.File) *file {
+	id := backend.VolumeID(described.GetId())
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	f := t.byID[id]
+	if f == nil {
+		f = &file{id: id, geometry: geometryOf(described), opening: make(chan struct{}, 1)}
+		t.byID[id] = f
+	}
+	f.path.Store(&path)
+	if described.GetState() != curvepb.StateLazyClone {
+		f.source.Store(nil)
+	}
+	return f
+}
+
+// get returns a volume that was noted. ErrNotFound.
+func (t *fileTable) get(id backend.VolumeID) (*file, error) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if f := t.byID[id]; f != nil {
+		return f, nil
+	}
+	return nil, fmt.Errorf("%w: this client of CurveBS has not seen %v", backend.ErrNotFound, id)
+}
+
+func (t *fileTable) forget(id backend.VolumeID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.byID, id)
+}
+
+// all returns the volumes by id.
+func (t *fileTable) all() (files []*file) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, id := range slices.Sorted(maps.Keys(t.byID)) {
+		files = append(files, t.byID[id])
+	}
+	return files
+}
+
+// sessions returns the opens that are in use.
+func (t *fileTable) sessions() (live []*session) {
+	for _, f := range t.all() {
+		if s := f.session.Load(); s.live() {
+			live = append(live, s)
+		}
+	}
+	return live
+}
+
+func geometryOf(f *curvepb.File) backend.Geometry {
+	g := backend.Geometry{BlockSize: int64(f.GetBlockSize()), ChunkSize: int64(f.GetChunkSize()), SegmentSize: int64(f.GetSegmentSize())}
+	if g.BlockSize == 0 {
+		g.BlockSize = defaultBlockSize
+	}
+	if f.GetStripeCount() > 1 && f.GetStripeUnit() > 0 {
+		g.StripeUnit, g.StripeCount = int64(f.GetStripeUnit()), int64(f.GetStripeCount())
+	}
+	return g
+}
+
+// checkUsable returns why the data of a volume cannot be used, or nil.
+func checkUsable(name string, f *curvepb.File) error {
+	g := geometryOf(f)
+	switch err := g.Validate(); {
+	case err != nil:
+		return fmt.Errorf("%w: volume %q has a geometry that curve-nbd cannot use: %v", backend.ErrNotSupported, name, err)
+	case f.GetLength()/uint64(g.ChunkSize) > maxChunks:
+		return fmt.Errorf("%w: volume %q has more than %d chunks", backend.ErrNotSupported, name, maxChunks)
+	case f.GetState() == curvepb.StateCloning:
+		return fmt.Errorf("%w: CurveBS is still making the clone %q: try again when its task has ended", backend.ErrBusy, name)
+	}
+	return nil
+}
+
+// lookUp asks the MDS for the volume at a path. ErrNotFound.
+func (c *Cluster) lookUp(ctx context.Context, path string) (*file, *curvepb.File, error) {
+	var answer curvepb.FileResponse
+	err := c.mds.call(ctx, curvepb.GetFileInfo, &curvepb.FileRequest{Path: &path}, &answer)
+	if statusOf(err) == curvepb.NotDirectory || err == nil && answer.GetFile().GetType() != curvepb.TypeVolume {
+		err = c.mds.statusError(curvepb.NotFound)
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("volume %.200q: %w", path[1:], err)
+	}
+	return c.files.note(path, answer.File), answer.File, nil
+}
+
+// lookUpName is lookUp for a name of package backend.
+func (c *Cluster) lookUpName(ctx context.Context, name string) (*file, *curvepb.File, error) {
+	path, err := pathOf(name)
+	if err != nil {
+		return nil, nil, err
+	}
+	return c.lookUp(ctx, path)
+}
+
+// lookUpAgain asks for a volume that was seen before. ErrNotFound, also if another volume has its name now.
+func (c *Cluster) lookUpAgain(ctx context.Context, f *file) (*curvepb.File, error) {
+	now, described, err := c.lookUp(ctx, *f.path.Load())
+	if err == nil && now.id != f.id {
+		return nil, fmt.Errorf("%w: volume %q was removed or renamed, and another volume has its name", backend.ErrNotFound, f.name())
+	}
+	return described, err
+}
+
+// info describes a volume, without its owner.
+func (c *Cluster) info(path string, f *curvepb.File) backend.VolumeInfo {
+	info := backend.VolumeInfo{
+		ID:        backend.VolumeID(f.GetId()),
+		Name:      strings.TrimPrefix(path, "/"),
+		Size:      int64(min(f.GetLength(), backend.MaxVolumeSize)),
+		Geometry:  geometryOf(f),
+		State:     backend.VolumeActive,
+		Epoch:     backend.Epoch(f.GetEpoch()),
+		CreatedAt: time.UnixMicro(int64(f.GetCreated())),
+	}
+	if c.opts.Limits {
+		info.QoS = qosOf(f.GetLimits())
+	}
+	return info
+}

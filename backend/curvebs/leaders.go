@@ -1,0 +1,127 @@
+package curvebs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/brpc"
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+)
+
+// askTimeout is how long a chunkserver may take for a call that moves no data of a client.
+const askTimeout = time.Second
+
+// leaders has what this client believes of each copyset's leader. CurveBS does not tell terms, so a term here
+// counts the changes of belief. Only a server that names itself is believed.
+type leaders struct {
+	mu       sync.Mutex // guards all below; held while watchers are called
+	believed map[backend.CopysetID]leaderBelief
+	watchers []backend.RouteWatcher
+
+	asking sync.Map // has a leaderQuestion for each that is in flight
+}
+
+type leaderBelief struct {
+	server backend.ServerID
+	term   uint64
+}
+
+type leaderQuestion struct {
+	server  backend.ServerID
+	copyset backend.CopysetID
+}
+
+func (l *leaders) of(copyset backend.CopysetID) backend.ServerID {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.believed[copyset].server
+}
+
+func (l *leaders) believe(copyset backend.CopysetID, server backend.ServerID) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := l.believed[copyset]
+	if b.server != server {
+		b = leaderBelief{server, b.term + 1}
+		if l.believed == nil {
+			l.believed = make(map[backend.CopysetID]leaderBelief)
+		}
+		l.believed[copyset] = b
+	}
+	for _, w := range l.watchers {
+		w.LeaderIs(copyset, server, b.term)
+	}
+}
+
+// Watch implements backend.Replicas. Watchers hear of a lost server only by the errors of their operations.
+func (l *leaders) Watch(w backend.RouteWatcher) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.watchers = append(l.watchers, w)
+	for copyset, b := range l.believed {
+		w.LeaderIs(copyset, b.server, b.term)
+	}
+}
+
+// Unwatch implements backend.Replicas.
+func (l *leaders) Unwatch(w backend.RouteWatcher) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.watchers = slices.DeleteFunc(l.watchers, func(other backend.RouteWatcher) bool { return other == w })
+}
+
+// Claim implements backend.Replicas. It does nothing, as the MDS of CurveBS places the leaders.
+func (c *chunks) Claim(backend.ServerID, backend.CopysetID) {}
+
+// Ask implements backend.Replicas.
+func (c *chunks) Ask(id backend.ServerID, copyset backend.CopysetID) {
+	s, question := c.topology.server(id), leaderQuestion{id, copyset}
+	if s == nil {
+		return
+	}
+	if _, inFlight := c.asking.LoadOrStore(question, nil); inFlight {
+		return
+	}
+	c.life.start(func() {
+		defer c.asking.Delete(question)
+		ctx, cancel := context.WithTimeout(c.life.ctx, askTimeout)
+		defer cancel()
+		var answer curvepb.LeaderResponse
+		request := &curvepb.LeaderRequest{Pool: poolOf(copyset), Copyset: numberOf(copyset)}
+		_, err := s.do(ctx, &brpc.Call{Method: curvepb.GetLeader, Request: request, Response: &answer})
+		if err == nil && strings.HasPrefix(answer.GetLeader().GetAddress()+":", s.raftAddress+":") {
+			c.believe(copyset, id)
+		}
+	})
+}
+
+// atLeader makes a call at one peer of a copyset after the other, until the leader serves it.
+func (c *chunks) atLeader(ctx context.Context, copyset backend.CopysetID, call func(context.Context, *server) error) error {
+	peers, leader := slices.Clone(c.topology.peers(copyset).servers), c.of(copyset)
+	if i := slices.IndexFunc(peers, func(s *server) bool { return s.id == leader }); i > 0 {
+		peers[0], peers[i] = peers[i], peers[0]
+	}
+	var failures []error
+	for _, s := range peers {
+		try, cancel := context.WithTimeout(ctx, 3*askTimeout)
+		err := call(try, s)
+		cancel()
+		if err == nil && s.id != leader {
+			c.believe(copyset, s.id)
+		}
+		if err == nil || ctx.Err() != nil || errors.Is(err, backend.ErrClosed) {
+			return err
+		}
+		failures = append(failures, err)
+	}
+	if _, err := c.topology.freshPeers(ctx, copyset); err != nil { // for the next attempt
+		return err
+	}
+	return fmt.Errorf("%w: %v has no leader that answers: %v", backend.ErrUnreachable, copyset, failures)
+}

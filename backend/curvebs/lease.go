@@ -1,0 +1,278 @@
+package curvebs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"math/rand/v2"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+)
+
+const (
+	// tellPatience is how long an open waits for all chunkservers to confirm its epoch, and takeOverPatience how
+	// long a takeover does, which fails without them.
+	tellPatience, takeOverPatience = 300 * time.Millisecond, 10 * time.Second
+	// takeOverMargin is how long a takeover waits for writes that had passed the fence. A leader that is cut off
+	// steps down within 2 s.
+	takeOverMargin = 3 * time.Second
+	// unlistTimeout bounds the attempt to leave the list of a volume that is not open.
+	unlistTimeout = 2 * time.Second
+)
+
+// lock keeps other opens and closes of this client waiting, as they share entries in the volume's list.
+func (f *file) lock(ctx context.Context) (unlock func(), err error) {
+	select {
+	case f.opening <- struct{}{}:
+		return func() { <-f.opening }, nil
+	case <-ctx.Done():
+		return nil, fmt.Errorf("%w: volume %q is being opened or closed: %w", backend.ErrUnreachable, f.name(), context.Cause(ctx))
+	}
+}
+
+// OpenVolume implements backend.Leases. The client enters the volume's list before it looks for others, so
+// that of two that open at the same time, at least one sees the other.
+func (m *meta) OpenVolume(ctx context.Context, name, owner string, mode backend.OpenMode) (backend.Lease, error) {
+	f, _, err := m.lookUpName(ctx, name)
+	if err != nil {
+		return backend.Lease{}, err
+	}
+	unlock, err := f.lock(ctx)
+	if err != nil {
+		return backend.Lease{}, err
+	}
+	defer unlock()
+	described, err := m.inspect(ctx, f)
+	if err == nil {
+		described, err = m.open(ctx, f, described, owner, mode == backend.OpenTakeOver)
+	}
+	if err != nil {
+		m.leave(ctx, f, m.clientFor(owner))
+		return backend.Lease{}, fmt.Errorf("open volume %q: %w", f.name(), err)
+	}
+	info := m.info(*f.path.Load(), described)
+	info.Epoch, info.Owner = f.session.Load().opened, owner
+	// Taken, since a client that was cut off from the MDS for 50 s is in no list, and may still write.
+	return backend.Lease{Volume: info, Epoch: info.Epoch, Mode: mode, Session: backend.SessionID(rand.Uint64() | 1), Taken: true}, nil
+}
+
+func (m *meta) open(ctx context.Context, f *file, described *curvepb.File, owner string, takeOver bool) (*curvepb.File, error) {
+	us := m.clientFor(owner)
+	if _, err := m.list(ctx, f, us); err != nil {
+		return nil, err
+	}
+	listed, err := m.completeClientsOf(ctx, f)
+	others := without(listed, us)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(others) > 0 && !takeOver:
+		return nil, fmt.Errorf("%w: %s has it open, or had it open within the last 50 seconds: close it there, or serve --take-over",
+			backend.ErrBusy, describe(others))
+	case len(others) > 0 && (described.GetEpoch() == 0 || m.opts.Unfenced) && !m.opts.ForceTakeOver:
+		return nil, fmt.Errorf("%w: %s has it open and cannot be fenced, as no epoch is in use: stop that client, or add --curve-force-take-over",
+			backend.ErrBusy, describe(others))
+	}
+	s, described, err := m.beginSession(ctx, f, owner)
+	if err != nil {
+		return nil, err
+	}
+	if len(others) == 0 {
+		s.fence.await(ctx, tellPatience)
+	} else {
+		err = m.takeOver(ctx, s, others)
+	}
+	if err == nil {
+		err = m.allocateSource(ctx, f, described)
+	}
+	if err = cmp.Or(context.Cause(s.fence.ctx), err); err != nil {
+		s.closed.Store(true)
+	}
+	return described, err
+}
+
+// completeClientsOf is clientsOf, but gives the clients time to find an MDS that has just begun to lead.
+func (c *Cluster) completeClientsOf(ctx context.Context, f *file) ([]client, error) {
+	for {
+		listed, err := c.clientsOf(ctx, f)
+		wait := c.mds.listsIncompleteFor()
+		if err != nil || wait == 0 {
+			return listed, err
+		}
+		if err := sleep(ctx, wait); err != nil {
+			return nil, fmt.Errorf("%w: the MDS of CurveBS has just changed, and may not know all clients yet: %w", backend.ErrUnreachable, err)
+		}
+	}
+}
+
+// beginSession raises the epoch, and replaces this client's earlier open of the volume.
+func (m *meta) beginSession(ctx context.Context, f *file, owner string) (*session, *curvepb.File, error) {
+	var answer curvepb.FileResponse
+	var err error
+	if m.opts.Unfenced {
+		answer.File, err = m.lookUpAgain(ctx, f)
+	} else {
+		err = m.mds.call(ctx, curvepb.IncreaseEpoch, &curvepb.FileRequest{Path: f.path.Load()}, &answer)
+	}
+	switch {
+	case errors.Is(err, backend.ErrNotSupported):
+		return nil, nil, fmt.Errorf("%w: this release of CurveBS has no epochs, so nothing could keep a former owner from writing: "+
+			"upgrade it, use the volume read-only, or accept that risk with --curve-unfenced", backend.ErrNotSupported)
+	case err != nil:
+		return nil, nil, err
+	case answer.GetFile().GetId() != uint64(f.id):
+		return nil, nil, fmt.Errorf("%w: another volume has just got its name: try again", backend.ErrBusy)
+	}
+	epoch, former := answer.GetFile().GetEpoch(), f.session.Load()
+	if m.opts.Unfenced {
+		epoch++ // only to tell this client's opens apart
+	}
+	if former != nil {
+		_ = former.fence.lose("it was opened again")
+		if m.opts.Unfenced {
+			epoch = max(epoch, uint64(former.opened)+1)
+		}
+	}
+	s := newSession(m.Cluster, f, owner, answer.File, epoch)
+	s.fence.setEpoch(epoch, m.topology.note(answer.Chunkservers))
+	f.session.Store(s)
+	return s, answer.File, nil
+}
+
+// takeOver returns once the clients that had the volume can no longer write.
+func (m *meta) takeOver(ctx context.Context, s *session, others []client) error {
+	patience := takeOverPatience
+	if m.opts.ForceTakeOver {
+		patience = tellPatience
+	}
+	if gaps := s.fence.await(ctx, patience); gaps != "" && !m.opts.ForceTakeOver {
+		return fmt.Errorf("%w: %s has it open, and could still write through %s, which does not answer: "+
+			"bring that chunkserver back or stop it, or add --curve-force-take-over", backend.ErrBusy, describe(others), gaps)
+	}
+	if err := sleep(ctx, takeOverMargin); err != nil {
+		return fmt.Errorf("%w: waiting for the last writes of %s: %w", backend.ErrUnreachable, describe(others), err)
+	}
+	m.log.Warn("took the volume over", "volume", s.file.name(), "from", describe(others))
+	for _, other := range others { // a client that goes on enters the list again, and is then reported
+		if err := m.unlist(ctx, s.file, other); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// leave takes a client out of a volume's list, unless an open needs the entry. The caller has locked f.
+func (c *Cluster) leave(ctx context.Context, f *file, who client) {
+	if s := f.session.Load(); s.live() && s.client == who {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlistTimeout)
+	defer cancel()
+	if err := c.unlist(ctx, f, who); err != nil {
+		c.log.Warn("the MDS of CurveBS lists this client for up to 50 more seconds", "volume", f.name(), "error", err)
+	}
+}
+
+// CloseVolume implements backend.Leases. Chunkservers that do not know the epoch yet are still told, as they would
+// refuse the writes of Curve's client.
+func (m *meta) CloseVolume(ctx context.Context, id backend.VolumeID, epoch backend.Epoch) error {
+	s, lost := m.sessionOf(id, epoch)
+	if s == nil {
+		return lost
+	}
+	unlock, err := s.file.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	s.closed.Store(true)
+	m.leave(ctx, s.file, s.client)
+	return lost
+}
+
+// Renew implements backend.Leases.
+func (m *meta) Renew(ctx context.Context, opens []backend.Open) ([]backend.VolumeUpdate, error) {
+	all := make([]backend.VolumeUpdate, len(opens))
+	var calls errgroup.Group
+	calls.SetLimit(callsAtOnce)
+	for i, open := range opens {
+		calls.Go(func() (err error) {
+			u := backend.VolumeUpdate{Open: i, Volume: backend.VolumeInfo{ID: open.Volume}}
+			if open.Follows {
+				err = m.watch(ctx, &u)
+			} else {
+				err = m.renew(ctx, open.Epoch, &u)
+			}
+			if err == nil {
+				u.Mark = markOf(u)
+				all[i] = u
+			}
+			return err
+		})
+	}
+	err := calls.Wait()
+	var changed []backend.VolumeUpdate
+	for i, u := range all {
+		if u.Mark != 0 && u.Mark != opens[i].Mark {
+			changed = append(changed, u)
+		}
+	}
+	return changed, err
+}
+
+// renew fills in the update for an owner.
+func (m *meta) renew(ctx context.Context, epoch backend.Epoch, u *backend.VolumeUpdate) error {
+	s, err := m.sessionOf(u.Volume.ID, epoch)
+	if err == nil {
+		var described *curvepb.File
+		if described, err = s.renew(ctx); err == nil {
+			u.Volume = m.info(*s.file.path.Load(), described)
+			u.Volume.Epoch, u.Volume.Owner = epoch, s.owner
+			return nil
+		}
+	}
+	if !errors.Is(err, backend.ErrStaleEpoch) {
+		return err
+	}
+	if s != nil && !s.closed.Load() {
+		if err := m.CloseVolume(ctx, u.Volume.ID, epoch); !errors.Is(err, backend.ErrStaleEpoch) {
+			return err
+		}
+	}
+	err = m.watch(ctx, u)
+	u.Lost, u.Free = true, false
+	return err
+}
+
+// watch fills in the update for a client that does not own the volume. It stays out of the list, so that it
+// keeps no owner out. Its reads need no epoch, so it loses only a volume that is gone.
+func (m *meta) watch(ctx context.Context, u *backend.VolumeUpdate) error {
+	f, err := m.files.get(u.Volume.ID)
+	var described *curvepb.File
+	if err == nil {
+		described, err = m.lookUpAgain(ctx, f)
+	}
+	if errors.Is(err, backend.ErrNotFound) {
+		u.Lost = true
+		return nil
+	} else if err != nil {
+		return err
+	}
+	listed, err := m.clientsOf(ctx, f)
+	u.Volume = m.info(*f.path.Load(), described)
+	u.Volume.Owner = m.ownerOf(f, listed)
+	u.Free = len(without(listed, m.clientFor(m.opts.Owner))) == 0 && !f.session.Load().live() && m.mds.listsIncompleteFor() == 0
+	return err
+}
+
+func markOf(u backend.VolumeUpdate) uint64 {
+	h := fnv.New64a()
+	fmt.Fprintln(h, u.Volume.Name, u.Volume.Size, u.Volume.QoS, u.Volume.Epoch, u.Volume.Owner, u.Lost, u.Free)
+	return h.Sum64() | 1
+}

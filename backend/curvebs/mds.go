@@ -1,0 +1,214 @@
+package curvebs
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/brpc"
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+)
+
+const (
+	// mdsTryTimeout is how long one MDS may take before the next one is asked. It doubles with each timeout.
+	mdsTryTimeout = 1500 * time.Millisecond
+	// mdsPatience is how long a call looks for an MDS. A standby serves some 5 s after the leader has failed.
+	mdsPatience = 15 * time.Second
+	// mdsPause is the pause after no MDS has answered.
+	mdsPause = 100 * time.Millisecond
+	// relistTime is how long the clients of a volume need to find a new MDS and get into its list.
+	relistTime = 4 * time.Second
+)
+
+// errUnanswered is in the error of callOnce if the MDS may have served the call.
+var errUnanswered = errors.New("no answer")
+
+// mdsClient calls the MDS that leads. A standby refuses connections, and a leader that hangs accepts them.
+type mdsClient struct {
+	links          []*link
+	user, password string
+	life           *lifetime
+	log            *slog.Logger
+
+	mu      sync.Mutex // guards all below
+	current int        // the link to try first
+	// answeredOn is the connection of the last answer. newSince is when another MDS may have begun to lead.
+	answeredOn *brpc.Conn
+	newSince   time.Time
+	// ip is the address of this client in the lists of the MDS.
+	ip string
+}
+
+func newMDSClient(o Options, life *lifetime, log *slog.Logger) *mdsClient {
+	m := &mdsClient{user: o.User, password: o.Password, life: life, log: log}
+	for _, address := range o.MDS {
+		m.links = append(m.links, &link{address: address, dial: o.Dial, life: life})
+	}
+	return m
+}
+
+// response is an answer of the MDS.
+type response interface {
+	proto.Message
+	GetStatus() int32
+}
+
+// call makes a call that may be repeated. A status other than OK is a *statusError. ErrUnreachable.
+func (m *mdsClient) call(ctx context.Context, method brpc.Method, request proto.Message, answer response) error {
+	_, err := m.change(ctx, method, request, answer)
+	return err
+}
+
+// change is call, and says whether an earlier attempt may have been served too.
+func (m *mdsClient) change(ctx context.Context, method brpc.Method, request proto.Message, answer response) (repeated bool, err error) {
+	for search := newMDSSearch(); ; repeated = true {
+		if err = m.send(ctx, search, method, request, answer); !errors.Is(err, errUnanswered) || search.over(ctx) {
+			return repeated, err
+		}
+	}
+}
+
+// callOnce is call for a request that must not be served twice. errUnanswered.
+func (m *mdsClient) callOnce(ctx context.Context, method brpc.Method, request proto.Message, answer response) error {
+	return m.send(ctx, newMDSSearch(), method, request, answer)
+}
+
+// mdsSearch is the state of one call's search for the leader.
+type mdsSearch struct {
+	until    time.Time
+	timeout  time.Duration
+	failures int
+}
+
+func newMDSSearch() *mdsSearch {
+	return &mdsSearch{until: time.Now().Add(mdsPatience), timeout: mdsTryTimeout}
+}
+
+func (s *mdsSearch) over(ctx context.Context) bool {
+	return ctx.Err() != nil || time.Now().After(s.until)
+}
+
+// send tries one MDS after the other, until one may have got the request.
+func (m *mdsClient) send(ctx context.Context, search *mdsSearch, method brpc.Method, request proto.Message, answer response) error {
+	for {
+		if search.failures > 0 && search.failures%len(m.links) == 0 {
+			_ = sleep(ctx, mdsPause)
+		}
+		m.mu.Lock()
+		at := m.current
+		m.mu.Unlock()
+		m.sign(request)
+		try, cancel := context.WithTimeout(ctx, search.timeout)
+		conn, err := m.links[at].do(try, &brpc.Call{Method: method, Request: request, Response: answer})
+		cancel()
+		var remote *brpc.RemoteError
+		switch {
+		case err == nil:
+			m.answered(at, conn, search.failures >= len(m.links))
+			return m.statusError(answer.GetStatus())
+		case m.life.ctx.Err() != nil:
+			return backend.ErrClosed
+		case errors.Is(ctx.Err(), context.Canceled):
+			return fmt.Errorf("%w: %w", errUnanswered, ctx.Err())
+		case errors.As(err, &remote) && (remote.Code == brpc.CodeNoService || remote.Code == brpc.CodeNoMethod):
+			return fmt.Errorf("%w: the server at %s has no call %s: it is no MDS of CurveBS, or of a release without that call",
+				backend.ErrNotSupported, m.links[at].address, method.Name)
+		case errors.As(err, &remote) && remote.Code == brpc.CodeBadRequest:
+			return fmt.Errorf("%w: the MDS at %s cannot read a call of %s: %w", backend.ErrInvalid, m.links[at].address, method.Name, err)
+		case errors.Is(err, context.DeadlineExceeded):
+			search.timeout *= 2
+		}
+		m.failed(at)
+		search.failures++
+		sent := !errors.Is(err, brpc.ErrNotSent)
+		if !sent && !search.over(ctx) {
+			continue
+		}
+		if sent {
+			err = fmt.Errorf("%w from %s: %w", errUnanswered, m.links[at].address, err)
+		}
+		return fmt.Errorf("%w: no MDS of CurveBS answers at %s: check the addresses, and that one of them runs (%w)", backend.ErrUnreachable, m.addresses(), err)
+	}
+}
+
+func (m *mdsClient) addresses() string {
+	var all []string
+	for _, l := range m.links {
+		all = append(all, l.address)
+	}
+	return strings.Join(all, ", ")
+}
+
+// sign fills in the owner, date and signature of a request that has these fields.
+func (m *mdsClient) sign(request proto.Message) {
+	message := request.ProtoReflect()
+	fields := message.Descriptor().Fields()
+	if fields.ByName("owner") == nil {
+		return
+	}
+	date := uint64(time.Now().UnixMicro())
+	message.Set(fields.ByName("owner"), protoreflect.ValueOfString(m.user))
+	message.Set(fields.ByName("date"), protoreflect.ValueOfUint64(date))
+	if m.user == Root {
+		message.Set(fields.ByName("signature"), protoreflect.ValueOfString(curvepb.Signature(m.password, date)))
+	}
+}
+
+func (m *mdsClient) failed(at int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.current == at {
+		m.current = (at + 1) % len(m.links)
+	}
+}
+
+// answered notes an answer. waited: no MDS had answered just before.
+func (m *mdsClient) answered(at int, conn *brpc.Conn, waited bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.current = at
+	switch {
+	case conn == m.answeredOn:
+		return
+	case m.answeredOn == nil:
+		m.ip, _, _ = net.SplitHostPort(conn.LocalAddr().String())
+	default:
+		m.log.Info("connected to an MDS of CurveBS again", "mds", m.links[at].address)
+	}
+	if m.answeredOn != nil || waited {
+		m.newSince = time.Now()
+	}
+	m.answeredOn = conn
+}
+
+// listsIncompleteFor returns for how much longer the MDS may not know all clients: a new one begins with none.
+func (m *mdsClient) listsIncompleteFor() time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return max(0, time.Until(m.newSince.Add(relistTime)))
+}
+
+func (m *mdsClient) localIP() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.ip
+}
+
+// checkUser asks for a volume that nobody has. The MDS checks date and signature before it looks.
+func (m *mdsClient) checkUser(ctx context.Context) error {
+	err := m.call(ctx, curvepb.GetFileInfo, &curvepb.FileRequest{Path: new("/" + rand.Text())}, new(curvepb.FileResponse))
+	if statusOf(err) == curvepb.NotFound {
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,143 @@
+package curvebs
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+)
+
+var errBinIsRoots = fmt.Errorf("%w: in CurveBS only root may list the recycle bin and purge volumes; an owner can recover a volume by its name",
+	backend.ErrDenied)
+
+// RemoveVolume implements backend.Namespace.
+func (m *meta) RemoveVolume(ctx context.Context, name string) (backend.VolumeInfo, error) {
+	f, described, err := m.lookUpName(ctx, name)
+	if err != nil {
+		return backend.VolumeInfo{}, err
+	}
+	request := &curvepb.DeleteRequest{Path: f.path.Load(), Id: described.Id}
+	repeated, err := m.mds.change(ctx, curvepb.DeleteFile, request, new(curvepb.StatusResponse))
+	if err != nil && (!repeated || statusOf(err) != curvepb.NotFound) {
+		return backend.VolumeInfo{}, fmt.Errorf("remove volume %q: %w", f.name(), err)
+	}
+	m.files.forget(f.id)
+	info := m.info(request.GetPath(), described)
+	info.State, info.RecycledAt = backend.VolumeRecycled, time.Now()
+	return info, nil
+}
+
+// bin lists the recycle bin, without the volumes that are being purged.
+func (m *meta) bin(ctx context.Context) ([]*curvepb.File, error) {
+	if m.opts.User != Root {
+		return nil, errBinIsRoots
+	}
+	var answer curvepb.ListResponse
+	if err := m.mds.call(ctx, curvepb.ListDir, &curvepb.FileRequest{Path: new(curvepb.RecycleBin)}, &answer); err != nil {
+		return nil, fmt.Errorf("list the recycle bin: %w", err)
+	}
+	return slices.DeleteFunc(answer.Files, func(f *curvepb.File) bool { return f.GetState() == curvepb.StatePurging }), nil
+}
+
+func (m *meta) inBin(ctx context.Context, id backend.VolumeID) (*curvepb.File, error) {
+	bin, err := m.bin(ctx)
+	if i := slices.IndexFunc(bin, func(f *curvepb.File) bool { return f.GetId() == uint64(id) }); i >= 0 {
+		return bin[i], nil
+	}
+	return nil, cmp.Or(err, fmt.Errorf("%w: %v is not in the recycle bin", backend.ErrNotFound, id))
+}
+
+// Recycled implements backend.Namespace. ErrDenied for a user other than root.
+func (m *meta) Recycled(ctx context.Context) (all []backend.VolumeInfo, err error) {
+	bin, err := m.bin(ctx)
+	for _, f := range bin {
+		info := m.info(strings.ToValidUTF8(f.GetPathBeforeDeletion(), "\uFFFD"), f)
+		info.State, info.RecycledAt = backend.VolumeRecycled, removedAt(f)
+		all = append(all, info)
+	}
+	slices.SortFunc(all, func(a, b backend.VolumeInfo) int {
+		return cmp.Or(a.RecycledAt.Compare(b.RecycledAt), cmp.Compare(a.ID, b.ID))
+	})
+	return all, err
+}
+
+// removedAt takes the time from the name in the bin, NAME-ID-SECONDS. A volume that a rename has replaced
+// has none.
+func removedAt(f *curvepb.File) time.Time {
+	marker := fmt.Sprintf("-%d-", f.GetId())
+	if i := strings.LastIndex(f.GetName(), marker); i >= 0 {
+		if seconds, err := strconv.ParseInt(f.GetName()[i+len(marker):], 10, 64); err == nil {
+			return time.Unix(seconds, 0)
+		}
+	}
+	return time.UnixMicro(int64(f.GetCreated()))
+}
+
+// RecoverVolume implements backend.Namespace.
+func (m *meta) RecoverVolume(ctx context.Context, id backend.VolumeID, newName string) (backend.VolumeInfo, error) {
+	f, err := m.inBin(ctx, id)
+	if err != nil {
+		return backend.VolumeInfo{}, err
+	}
+	return m.recover(ctx, cmp.Or(newName, f.GetPathBeforeDeletion()), f.Id)
+}
+
+// RecoverNamed implements backend.Recoverer. The old name must be free, also with a new one.
+func (m *meta) RecoverNamed(ctx context.Context, name, newName string) (backend.VolumeInfo, error) {
+	if _, err := pathOf(cmp.Or(newName, name)); err != nil {
+		return backend.VolumeInfo{}, err
+	}
+	info, err := m.recover(ctx, name, nil)
+	switch {
+	case statusOf(err) == curvepb.Exists:
+		return info, fmt.Errorf("%w: rename the volume that has it first", err)
+	case err != nil || newName == "":
+		return info, err
+	}
+	if info, err = m.RenameVolume(ctx, info.ID, newName); err != nil {
+		return info, fmt.Errorf("the volume is recovered as %q: %w", name, err)
+	}
+	return info, nil
+}
+
+// recover gives a name to the removed volume with an id or, for nil, to the newest that had the name.
+func (m *meta) recover(ctx context.Context, name string, id *uint64) (backend.VolumeInfo, error) {
+	at, err := pathOf(name)
+	if err != nil {
+		return backend.VolumeInfo{}, err
+	}
+	call := func() error {
+		return m.mds.call(ctx, curvepb.RecoverFile, &curvepb.DeleteRequest{Path: &at, Id: id}, new(curvepb.StatusResponse))
+	}
+	if id == nil {
+		err = call() // "not found" may mean a wrong name, which must not leave directories behind
+	} else {
+		err = m.inDirectory(ctx, at, call)
+	}
+	if err != nil {
+		return backend.VolumeInfo{}, fmt.Errorf("recover volume %q: %w", at[1:], err)
+	}
+	return m.Volume(ctx, at)
+}
+
+// PurgeVolume implements backend.Namespace. It returns no segments, as the MDS deletes the chunks.
+func (m *meta) PurgeVolume(ctx context.Context, id backend.VolumeID) ([]backend.Segment, error) {
+	f, err := m.inBin(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	request := &curvepb.DeleteRequest{Path: new(curvepb.RecycleBin + "/" + f.GetName()), Id: f.Id, Purge: new(true)}
+	if err := m.mds.call(ctx, curvepb.DeleteFile, request, new(curvepb.StatusResponse)); err != nil {
+		return nil, fmt.Errorf("purge volume %q: %w", f.GetPathBeforeDeletion(), err)
+	}
+	return nil, nil
+}
+
+// PurgeDone implements backend.Namespace. PurgeVolume leaves nothing to do.
+func (m *meta) PurgeDone(context.Context, backend.VolumeID) error { return nil }
