@@ -158,8 +158,9 @@ func (c *chunks) write(ctx context.Context, s *session, leader *server, op *back
 		return fmt.Errorf("%w: a write of %d bytes at %d is not whole blocks of %d", backend.ErrInvalid, op.Len, op.Off, block)
 	}
 	r := request(curvepb.OpWrite, s.file, op.Chunk, op.Off, op.Len)
+	w := written{op.Chunk.ID, op.Off, op.Off + op.Len, op.Seq}
 	for {
-		conn, epoch, err := s.fence.admit(ctx, leader)
+		conn, epoch, err := s.fence.admit(ctx, leader, w)
 		if err != nil {
 			return callError(leader, err)
 		}
@@ -168,7 +169,7 @@ func (c *chunks) write(ctx context.Context, s *session, leader *server, op *back
 		call := &brpc.Call{Method: curvepb.WriteChunk, Request: r, Response: &answer, Payload: op.Data}
 		if err := conn.Do(ctx, call); err != nil {
 			if _, answered := errors.AsType[*brpc.RemoteError](err); !answered && !errors.Is(err, brpc.ErrNotSent) {
-				s.fence.doubt(leader, epoch, func() bool { return conn.Settle(call, settleTime) })
+				s.fence.doubt(leader, w, epoch, conn, call)
 			}
 			return callError(leader, err)
 		}
@@ -192,7 +193,7 @@ func (c *chunks) write(ctx context.Context, s *session, leader *server, op *back
 // claim returns once no earlier open can change a copyset. A chunkserver checks the epoch when a write arrives,
 // so a write that has passed may still be in its log. Reading a snapshot goes through the log, behind it.
 func (c *chunks) claim(ctx context.Context, s *session, leader *server, chunk backend.ChunkRef) error {
-	if _, _, err := s.fence.admit(ctx, leader); err != nil {
+	if _, _, err := s.fence.admit(ctx, leader, written{}); err != nil {
 		return callError(leader, err)
 	}
 	if err := s.fence.prove(ctx, c.topology.peers(chunk.Copyset).servers); err != nil {

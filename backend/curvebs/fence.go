@@ -15,12 +15,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 )
 
-const (
-	// settleTime is how long a write that was cancelled may still be answered before its connection is reset.
-	settleTime = time.Second
-	// The pause between attempts to tell a chunkserver doubles from tellFirst to tellLast.
-	tellFirst, tellLast = 20 * time.Millisecond, 2 * time.Second
-)
+// The pause between attempts to tell a chunkserver doubles from tellFirst to tellLast.
+const tellFirst, tellLast = 20 * time.Millisecond, 2 * time.Second
 
 // fence keeps two kinds of writes out of a volume: writes of earlier opens, and late copies of this open's
 // writes. A chunkserver accepts only the epoch that it was last told, and any epoch if it was told none.
@@ -29,7 +25,8 @@ const (
 //     answer is told again and again.
 //   - A write goes to a chunkserver only on a connection on which it has confirmed the present epoch.
 //   - A write without an answer may still arrive, and would overwrite newer data. Its chunkserver gets no more
-//     writes until it has answered, has refused a connection, or has confirmed a higher epoch.
+//     writes until it has answered, has refused a connection, or has confirmed a higher epoch. So long,
+//     later writes of the same blocks wait too, unless that chunkserver is silent (doubt.go).
 //
 // So the epoch in CurveBS may rise while the volume is open. Package volume keeps the epoch of the open.
 type fence struct {
@@ -49,6 +46,7 @@ type fence struct {
 	mu      sync.Mutex // guards all below, and the gates
 	epoch   uint64
 	gates   map[*server]*gate
+	doubts  []*doubt
 	changed chan struct{} // is closed and replaced when a gate has changed
 }
 
@@ -150,14 +148,15 @@ func (f *fence) notifyLocked() {
 }
 
 // admit waits until a write may go to a chunkserver, and returns the connection and epoch for it.
-func (f *fence) admit(ctx context.Context, s *server) (*brpc.Conn, uint64, error) {
+func (f *fence) admit(ctx context.Context, s *server, w written) (*brpc.Conn, uint64, error) {
 	for {
 		if err := context.Cause(f.ctx); err != nil {
 			return nil, 0, err
 		}
 		f.mu.Lock()
 		g := f.gateLocked(s)
-		open, settled, conn, epoch, failed, changed := f.isOpen(g), g.unsettled == 0, g.conn, f.epoch, g.err, f.changed
+		open, settled := f.isOpen(g), g.unsettled == 0 && !slices.ContainsFunc(f.doubts, w.follows)
+		conn, epoch, failed, changed := g.conn, f.epoch, g.err, f.changed
 		if !open {
 			f.tellLocked(s)
 		}
@@ -175,25 +174,6 @@ func (f *fence) admit(ctx context.Context, s *server) (*brpc.Conn, uint64, error
 			return nil, 0, ctx.Err()
 		}
 	}
-}
-
-// doubt notes a write without an answer. settle waits for a late answer, and says whether it has come.
-func (f *fence) doubt(s *server, epoch uint64, settle func() bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	g := f.gateLocked(s)
-	g.unsettled++
-	f.life.start(func() {
-		answered := settle()
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		g.unsettled--
-		if !answered {
-			g.doubted = max(g.doubted, epoch)
-			f.tellLocked(s)
-		}
-		f.notifyLocked()
-	})
 }
 
 // tellAgain is called when a chunkserver has refused a write for its epoch.
@@ -218,6 +198,7 @@ func (f *fence) keepTelling(s *server, g *gate, wake <-chan struct{}) {
 		} else if g.down() {
 			g.doubted = 0
 		}
+		f.dropDoubtsLocked(g)
 		done := err == nil && f.isOpen(g)
 		if done {
 			g.wake = nil

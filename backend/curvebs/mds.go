@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/brpc"
@@ -107,7 +106,7 @@ func (m *mdsClient) send(ctx context.Context, search *mdsSearch, method brpc.Met
 		m.mu.Lock()
 		at := m.current
 		m.mu.Unlock()
-		m.sign(request)
+		curvepb.Sign(request, m.user, m.password, time.Now())
 		try, cancel := context.WithTimeout(ctx, search.timeout)
 		conn, err := m.links[at].do(try, &brpc.Call{Method: method, Request: request, Response: answer})
 		cancel()
@@ -147,21 +146,6 @@ func (m *mdsClient) addresses() string {
 		all = append(all, l.address)
 	}
 	return strings.Join(all, ", ")
-}
-
-// sign fills in the owner, date and signature of a request that has these fields.
-func (m *mdsClient) sign(request proto.Message) {
-	message := request.ProtoReflect()
-	fields := message.Descriptor().Fields()
-	if fields.ByName("owner") == nil {
-		return
-	}
-	date := uint64(time.Now().UnixMicro())
-	message.Set(fields.ByName("owner"), protoreflect.ValueOfString(m.user))
-	message.Set(fields.ByName("date"), protoreflect.ValueOfUint64(date))
-	if m.user == Root {
-		message.Set(fields.ByName("signature"), protoreflect.ValueOfString(curvepb.Signature(m.password, date)))
-	}
 }
 
 func (m *mdsClient) failed(at int) {

@@ -95,7 +95,7 @@ var mayImport = map[string][]string{
 	"backend/internal/brpc":     {},
 	"backend/internal/curvepb":  {"backend/internal/brpc"},
 	"backend/curvebs":           {"backend", "backend/internal/brpc", "backend/internal/curvepb"},
-	"backend/testkit/curvetest": {"backend/internal/brpc", "backend/internal/curvepb"},
+	"backend/testkit/curvetest": {"backend/internal/brpc", "backend/internal/curvepb", "backend/internal/virtual"},
 }
 
 // testsOnly are the packages that only tests may import.

@@ -102,6 +102,20 @@ func (c *Conn) Broken() bool {
 	}
 }
 
+// SilentFor returns for how long calls have been waiting while none was answered.
+func (c *Conn) SilentFor() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.silentForLocked()
+}
+
+func (c *Conn) silentForLocked() time.Duration {
+	if c.silentSince.IsZero() {
+		return 0
+	}
+	return time.Since(c.silentSince)
+}
+
 // Close resets the connection, fails its calls, and waits for its goroutines.
 func (c *Conn) Close() {
 	c.fail(net.ErrClosed)
@@ -194,7 +208,7 @@ func (c *Conn) release(call *Call, abandon bool) (sent bool) {
 	if abandon && (!sent || len(call.Payload) == 0) { // nobody will call Settle
 		delete(c.calls, call.id)
 	}
-	if abandon && !c.silentSince.IsZero() && time.Since(c.silentSince) > deadAfter {
+	if abandon && c.silentForLocked() > deadAfter {
 		c.failLocked(errReset)
 	}
 	return sent

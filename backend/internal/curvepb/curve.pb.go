@@ -1853,6 +1853,266 @@ func (x *Chunk) GetCopyset() uint32 {
 	return 0
 }
 
+type FreeSegmentRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          *string                `protobuf:"bytes,1,req,name=path" json:"path,omitempty"`
+	Owner         *string                `protobuf:"bytes,2,req,name=owner" json:"owner,omitempty"`
+	Offset        *uint64                `protobuf:"varint,3,req,name=offset" json:"offset,omitempty"`
+	Signature     *string                `protobuf:"bytes,4,opt,name=signature" json:"signature,omitempty"`
+	Date          *uint64                `protobuf:"varint,5,req,name=date" json:"date,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FreeSegmentRequest) Reset() {
+	*x = FreeSegmentRequest{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FreeSegmentRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FreeSegmentRequest) ProtoMessage() {}
+
+func (x *FreeSegmentRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FreeSegmentRequest.ProtoReflect.Descriptor instead.
+func (*FreeSegmentRequest) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *FreeSegmentRequest) GetPath() string {
+	if x != nil && x.Path != nil {
+		return *x.Path
+	}
+	return ""
+}
+
+func (x *FreeSegmentRequest) GetOwner() string {
+	if x != nil && x.Owner != nil {
+		return *x.Owner
+	}
+	return ""
+}
+
+func (x *FreeSegmentRequest) GetOffset() uint64 {
+	if x != nil && x.Offset != nil {
+		return *x.Offset
+	}
+	return 0
+}
+
+func (x *FreeSegmentRequest) GetSignature() string {
+	if x != nil && x.Signature != nil {
+		return *x.Signature
+	}
+	return ""
+}
+
+func (x *FreeSegmentRequest) GetDate() uint64 {
+	if x != nil && x.Date != nil {
+		return *x.Date
+	}
+	return 0
+}
+
+type CloneRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          *string                `protobuf:"bytes,1,req,name=path" json:"path,omitempty"`
+	Type          *int32                 `protobuf:"varint,2,req,name=type" json:"type,omitempty"`
+	Length        *uint64                `protobuf:"varint,3,req,name=length" json:"length,omitempty"`
+	Sn            *uint64                `protobuf:"varint,4,req,name=sn" json:"sn,omitempty"`
+	ChunkSize     *uint32                `protobuf:"varint,5,req,name=chunk_size,json=chunkSize" json:"chunk_size,omitempty"`
+	Owner         *string                `protobuf:"bytes,6,req,name=owner" json:"owner,omitempty"`
+	Signature     *string                `protobuf:"bytes,7,opt,name=signature" json:"signature,omitempty"`
+	Date          *uint64                `protobuf:"varint,8,req,name=date" json:"date,omitempty"`
+	Source        *string                `protobuf:"bytes,9,req,name=source" json:"source,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CloneRequest) Reset() {
+	*x = CloneRequest{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CloneRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CloneRequest) ProtoMessage() {}
+
+func (x *CloneRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
+func (*CloneRequest) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *CloneRequest) GetPath() string {
+	if x != nil && x.Path != nil {
+		return *x.Path
+	}
+	return ""
+}
+
+func (x *CloneRequest) GetType() int32 {
+	if x != nil && x.Type != nil {
+		return *x.Type
+	}
+	return 0
+}
+
+func (x *CloneRequest) GetLength() uint64 {
+	if x != nil && x.Length != nil {
+		return *x.Length
+	}
+	return 0
+}
+
+func (x *CloneRequest) GetSn() uint64 {
+	if x != nil && x.Sn != nil {
+		return *x.Sn
+	}
+	return 0
+}
+
+func (x *CloneRequest) GetChunkSize() uint32 {
+	if x != nil && x.ChunkSize != nil {
+		return *x.ChunkSize
+	}
+	return 0
+}
+
+func (x *CloneRequest) GetOwner() string {
+	if x != nil && x.Owner != nil {
+		return *x.Owner
+	}
+	return ""
+}
+
+func (x *CloneRequest) GetSignature() string {
+	if x != nil && x.Signature != nil {
+		return *x.Signature
+	}
+	return ""
+}
+
+func (x *CloneRequest) GetDate() uint64 {
+	if x != nil && x.Date != nil {
+		return *x.Date
+	}
+	return 0
+}
+
+func (x *CloneRequest) GetSource() string {
+	if x != nil && x.Source != nil {
+		return *x.Source
+	}
+	return ""
+}
+
+type StateRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          *string                `protobuf:"bytes,1,req,name=path" json:"path,omitempty"`
+	State         *int32                 `protobuf:"varint,3,req,name=state" json:"state,omitempty"`
+	Owner         *string                `protobuf:"bytes,4,req,name=owner" json:"owner,omitempty"`
+	Signature     *string                `protobuf:"bytes,5,opt,name=signature" json:"signature,omitempty"`
+	Date          *uint64                `protobuf:"varint,6,req,name=date" json:"date,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StateRequest) Reset() {
+	*x = StateRequest{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StateRequest) ProtoMessage() {}
+
+func (x *StateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StateRequest.ProtoReflect.Descriptor instead.
+func (*StateRequest) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *StateRequest) GetPath() string {
+	if x != nil && x.Path != nil {
+		return *x.Path
+	}
+	return ""
+}
+
+func (x *StateRequest) GetState() int32 {
+	if x != nil && x.State != nil {
+		return *x.State
+	}
+	return 0
+}
+
+func (x *StateRequest) GetOwner() string {
+	if x != nil && x.Owner != nil {
+		return *x.Owner
+	}
+	return ""
+}
+
+func (x *StateRequest) GetSignature() string {
+	if x != nil && x.Signature != nil {
+		return *x.Signature
+	}
+	return ""
+}
+
+func (x *StateRequest) GetDate() uint64 {
+	if x != nil && x.Date != nil {
+		return *x.Date
+	}
+	return 0
+}
+
 type ClusterRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1861,7 +2121,7 @@ type ClusterRequest struct {
 
 func (x *ClusterRequest) Reset() {
 	*x = ClusterRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[26]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1873,7 +2133,7 @@ func (x *ClusterRequest) String() string {
 func (*ClusterRequest) ProtoMessage() {}
 
 func (x *ClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[26]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1886,7 +2146,7 @@ func (x *ClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterRequest.ProtoReflect.Descriptor instead.
 func (*ClusterRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{26}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{29}
 }
 
 type ClusterResponse struct {
@@ -1899,7 +2159,7 @@ type ClusterResponse struct {
 
 func (x *ClusterResponse) Reset() {
 	*x = ClusterResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[27]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1911,7 +2171,7 @@ func (x *ClusterResponse) String() string {
 func (*ClusterResponse) ProtoMessage() {}
 
 func (x *ClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[27]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1924,7 +2184,7 @@ func (x *ClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterResponse.ProtoReflect.Descriptor instead.
 func (*ClusterResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{27}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ClusterResponse) GetStatus() int32 {
@@ -1951,7 +2211,7 @@ type CopysetsRequest struct {
 
 func (x *CopysetsRequest) Reset() {
 	*x = CopysetsRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[28]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1963,7 +2223,7 @@ func (x *CopysetsRequest) String() string {
 func (*CopysetsRequest) ProtoMessage() {}
 
 func (x *CopysetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[28]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1976,7 +2236,7 @@ func (x *CopysetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetsRequest.ProtoReflect.Descriptor instead.
 func (*CopysetsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{28}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CopysetsRequest) GetPool() uint32 {
@@ -2003,7 +2263,7 @@ type CopysetsResponse struct {
 
 func (x *CopysetsResponse) Reset() {
 	*x = CopysetsResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[29]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2015,7 +2275,7 @@ func (x *CopysetsResponse) String() string {
 func (*CopysetsResponse) ProtoMessage() {}
 
 func (x *CopysetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[29]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2028,7 +2288,7 @@ func (x *CopysetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetsResponse.ProtoReflect.Descriptor instead.
 func (*CopysetsResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{29}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CopysetsResponse) GetStatus() int32 {
@@ -2055,7 +2315,7 @@ type Copyset struct {
 
 func (x *Copyset) Reset() {
 	*x = Copyset{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[30]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2067,7 +2327,7 @@ func (x *Copyset) String() string {
 func (*Copyset) ProtoMessage() {}
 
 func (x *Copyset) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[30]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2080,7 +2340,7 @@ func (x *Copyset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copyset.ProtoReflect.Descriptor instead.
 func (*Copyset) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{30}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Copyset) GetId() uint32 {
@@ -2109,7 +2369,7 @@ type Location struct {
 
 func (x *Location) Reset() {
 	*x = Location{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[31]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2121,7 +2381,7 @@ func (x *Location) String() string {
 func (*Location) ProtoMessage() {}
 
 func (x *Location) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[31]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2134,7 +2394,7 @@ func (x *Location) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Location.ProtoReflect.Descriptor instead.
 func (*Location) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{31}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Location) GetId() uint32 {
@@ -2175,7 +2435,7 @@ type LeaderRequest struct {
 
 func (x *LeaderRequest) Reset() {
 	*x = LeaderRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[32]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2187,7 +2447,7 @@ func (x *LeaderRequest) String() string {
 func (*LeaderRequest) ProtoMessage() {}
 
 func (x *LeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[32]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2200,7 +2460,7 @@ func (x *LeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderRequest.ProtoReflect.Descriptor instead.
 func (*LeaderRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{32}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *LeaderRequest) GetPool() uint32 {
@@ -2226,7 +2486,7 @@ type LeaderResponse struct {
 
 func (x *LeaderResponse) Reset() {
 	*x = LeaderResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[33]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2238,7 +2498,7 @@ func (x *LeaderResponse) String() string {
 func (*LeaderResponse) ProtoMessage() {}
 
 func (x *LeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[33]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2251,7 +2511,7 @@ func (x *LeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderResponse.ProtoReflect.Descriptor instead.
 func (*LeaderResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{33}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *LeaderResponse) GetLeader() *Peer {
@@ -2270,7 +2530,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[34]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2282,7 +2542,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[34]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2295,7 +2555,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{34}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Peer) GetAddress() string {
@@ -2324,7 +2584,7 @@ type ChunkRequest struct {
 
 func (x *ChunkRequest) Reset() {
 	*x = ChunkRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[35]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2336,7 +2596,7 @@ func (x *ChunkRequest) String() string {
 func (*ChunkRequest) ProtoMessage() {}
 
 func (x *ChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[35]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2349,7 +2609,7 @@ func (x *ChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRequest.ProtoReflect.Descriptor instead.
 func (*ChunkRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{35}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ChunkRequest) GetOp() int32 {
@@ -2439,7 +2699,7 @@ type EpochRequest struct {
 
 func (x *EpochRequest) Reset() {
 	*x = EpochRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[36]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2451,7 +2711,7 @@ func (x *EpochRequest) String() string {
 func (*EpochRequest) ProtoMessage() {}
 
 func (x *EpochRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[36]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2464,7 +2724,7 @@ func (x *EpochRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpochRequest.ProtoReflect.Descriptor instead.
 func (*EpochRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{36}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *EpochRequest) GetFileId() uint64 {
@@ -2629,7 +2889,30 @@ const file_backend_internal_curvepb_curve_proto_rawDesc = "" +
 	"\x06chunks\x18\x05 \x03(\v2\x17.curvenbd.curvebs.ChunkR\x06chunks\"1\n" +
 	"\x05Chunk\x12\x0e\n" +
 	"\x02id\x18\x02 \x02(\x04R\x02id\x12\x18\n" +
-	"\acopyset\x18\x03 \x02(\rR\acopyset\"\x10\n" +
+	"\acopyset\x18\x03 \x02(\rR\acopyset\"\x88\x01\n" +
+	"\x12FreeSegmentRequest\x12\x12\n" +
+	"\x04path\x18\x01 \x02(\tR\x04path\x12\x14\n" +
+	"\x05owner\x18\x02 \x02(\tR\x05owner\x12\x16\n" +
+	"\x06offset\x18\x03 \x02(\x04R\x06offset\x12\x1c\n" +
+	"\tsignature\x18\x04 \x01(\tR\tsignature\x12\x12\n" +
+	"\x04date\x18\x05 \x02(\x04R\x04date\"\xdd\x01\n" +
+	"\fCloneRequest\x12\x12\n" +
+	"\x04path\x18\x01 \x02(\tR\x04path\x12\x12\n" +
+	"\x04type\x18\x02 \x02(\x05R\x04type\x12\x16\n" +
+	"\x06length\x18\x03 \x02(\x04R\x06length\x12\x0e\n" +
+	"\x02sn\x18\x04 \x02(\x04R\x02sn\x12\x1d\n" +
+	"\n" +
+	"chunk_size\x18\x05 \x02(\rR\tchunkSize\x12\x14\n" +
+	"\x05owner\x18\x06 \x02(\tR\x05owner\x12\x1c\n" +
+	"\tsignature\x18\a \x01(\tR\tsignature\x12\x12\n" +
+	"\x04date\x18\b \x02(\x04R\x04date\x12\x16\n" +
+	"\x06source\x18\t \x02(\tR\x06source\"\x80\x01\n" +
+	"\fStateRequest\x12\x12\n" +
+	"\x04path\x18\x01 \x02(\tR\x04path\x12\x14\n" +
+	"\x05state\x18\x03 \x02(\x05R\x05state\x12\x14\n" +
+	"\x05owner\x18\x04 \x02(\tR\x05owner\x12\x1c\n" +
+	"\tsignature\x18\x05 \x01(\tR\tsignature\x12\x12\n" +
+	"\x04date\x18\x06 \x02(\x04R\x04date\"\x10\n" +
 	"\x0eClusterRequest\"9\n" +
 	"\x0fClusterResponse\x12\x16\n" +
 	"\x06status\x18\x01 \x02(\x11R\x06status\x12\x0e\n" +
@@ -2684,51 +2967,54 @@ func file_backend_internal_curvepb_curve_proto_rawDescGZIP() []byte {
 	return file_backend_internal_curvepb_curve_proto_rawDescData
 }
 
-var file_backend_internal_curvepb_curve_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_backend_internal_curvepb_curve_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_backend_internal_curvepb_curve_proto_goTypes = []any{
-	(*File)(nil),              // 0: curvenbd.curvebs.File
-	(*Limits)(nil),            // 1: curvenbd.curvebs.Limits
-	(*Limit)(nil),             // 2: curvenbd.curvebs.Limit
-	(*StatusResponse)(nil),    // 3: curvenbd.curvebs.StatusResponse
-	(*FileRequest)(nil),       // 4: curvenbd.curvebs.FileRequest
-	(*FileResponse)(nil),      // 5: curvenbd.curvebs.FileResponse
-	(*ListResponse)(nil),      // 6: curvenbd.curvebs.ListResponse
-	(*CreateRequest)(nil),     // 7: curvenbd.curvebs.CreateRequest
-	(*ExtendRequest)(nil),     // 8: curvenbd.curvebs.ExtendRequest
-	(*DeleteRequest)(nil),     // 9: curvenbd.curvebs.DeleteRequest
-	(*RenameRequest)(nil),     // 10: curvenbd.curvebs.RenameRequest
-	(*LimitRequest)(nil),      // 11: curvenbd.curvebs.LimitRequest
-	(*OpenRequest)(nil),       // 12: curvenbd.curvebs.OpenRequest
-	(*OpenResponse)(nil),      // 13: curvenbd.curvebs.OpenResponse
-	(*SourceSegments)(nil),    // 14: curvenbd.curvebs.SourceSegments
-	(*RefreshRequest)(nil),    // 15: curvenbd.curvebs.RefreshRequest
-	(*RefreshResponse)(nil),   // 16: curvenbd.curvebs.RefreshResponse
-	(*CloseRequest)(nil),      // 17: curvenbd.curvebs.CloseRequest
-	(*PathRequest)(nil),       // 18: curvenbd.curvebs.PathRequest
-	(*ClientsResponse)(nil),   // 19: curvenbd.curvebs.ClientsResponse
-	(*Client)(nil),            // 20: curvenbd.curvebs.Client
-	(*AllocatedResponse)(nil), // 21: curvenbd.curvebs.AllocatedResponse
-	(*SegmentRequest)(nil),    // 22: curvenbd.curvebs.SegmentRequest
-	(*SegmentResponse)(nil),   // 23: curvenbd.curvebs.SegmentResponse
-	(*Segment)(nil),           // 24: curvenbd.curvebs.Segment
-	(*Chunk)(nil),             // 25: curvenbd.curvebs.Chunk
-	(*ClusterRequest)(nil),    // 26: curvenbd.curvebs.ClusterRequest
-	(*ClusterResponse)(nil),   // 27: curvenbd.curvebs.ClusterResponse
-	(*CopysetsRequest)(nil),   // 28: curvenbd.curvebs.CopysetsRequest
-	(*CopysetsResponse)(nil),  // 29: curvenbd.curvebs.CopysetsResponse
-	(*Copyset)(nil),           // 30: curvenbd.curvebs.Copyset
-	(*Location)(nil),          // 31: curvenbd.curvebs.Location
-	(*LeaderRequest)(nil),     // 32: curvenbd.curvebs.LeaderRequest
-	(*LeaderResponse)(nil),    // 33: curvenbd.curvebs.LeaderResponse
-	(*Peer)(nil),              // 34: curvenbd.curvebs.Peer
-	(*ChunkRequest)(nil),      // 35: curvenbd.curvebs.ChunkRequest
-	(*EpochRequest)(nil),      // 36: curvenbd.curvebs.EpochRequest
+	(*File)(nil),               // 0: curvenbd.curvebs.File
+	(*Limits)(nil),             // 1: curvenbd.curvebs.Limits
+	(*Limit)(nil),              // 2: curvenbd.curvebs.Limit
+	(*StatusResponse)(nil),     // 3: curvenbd.curvebs.StatusResponse
+	(*FileRequest)(nil),        // 4: curvenbd.curvebs.FileRequest
+	(*FileResponse)(nil),       // 5: curvenbd.curvebs.FileResponse
+	(*ListResponse)(nil),       // 6: curvenbd.curvebs.ListResponse
+	(*CreateRequest)(nil),      // 7: curvenbd.curvebs.CreateRequest
+	(*ExtendRequest)(nil),      // 8: curvenbd.curvebs.ExtendRequest
+	(*DeleteRequest)(nil),      // 9: curvenbd.curvebs.DeleteRequest
+	(*RenameRequest)(nil),      // 10: curvenbd.curvebs.RenameRequest
+	(*LimitRequest)(nil),       // 11: curvenbd.curvebs.LimitRequest
+	(*OpenRequest)(nil),        // 12: curvenbd.curvebs.OpenRequest
+	(*OpenResponse)(nil),       // 13: curvenbd.curvebs.OpenResponse
+	(*SourceSegments)(nil),     // 14: curvenbd.curvebs.SourceSegments
+	(*RefreshRequest)(nil),     // 15: curvenbd.curvebs.RefreshRequest
+	(*RefreshResponse)(nil),    // 16: curvenbd.curvebs.RefreshResponse
+	(*CloseRequest)(nil),       // 17: curvenbd.curvebs.CloseRequest
+	(*PathRequest)(nil),        // 18: curvenbd.curvebs.PathRequest
+	(*ClientsResponse)(nil),    // 19: curvenbd.curvebs.ClientsResponse
+	(*Client)(nil),             // 20: curvenbd.curvebs.Client
+	(*AllocatedResponse)(nil),  // 21: curvenbd.curvebs.AllocatedResponse
+	(*SegmentRequest)(nil),     // 22: curvenbd.curvebs.SegmentRequest
+	(*SegmentResponse)(nil),    // 23: curvenbd.curvebs.SegmentResponse
+	(*Segment)(nil),            // 24: curvenbd.curvebs.Segment
+	(*Chunk)(nil),              // 25: curvenbd.curvebs.Chunk
+	(*FreeSegmentRequest)(nil), // 26: curvenbd.curvebs.FreeSegmentRequest
+	(*CloneRequest)(nil),       // 27: curvenbd.curvebs.CloneRequest
+	(*StateRequest)(nil),       // 28: curvenbd.curvebs.StateRequest
+	(*ClusterRequest)(nil),     // 29: curvenbd.curvebs.ClusterRequest
+	(*ClusterResponse)(nil),    // 30: curvenbd.curvebs.ClusterResponse
+	(*CopysetsRequest)(nil),    // 31: curvenbd.curvebs.CopysetsRequest
+	(*CopysetsResponse)(nil),   // 32: curvenbd.curvebs.CopysetsResponse
+	(*Copyset)(nil),            // 33: curvenbd.curvebs.Copyset
+	(*Location)(nil),           // 34: curvenbd.curvebs.Location
+	(*LeaderRequest)(nil),      // 35: curvenbd.curvebs.LeaderRequest
+	(*LeaderResponse)(nil),     // 36: curvenbd.curvebs.LeaderResponse
+	(*Peer)(nil),               // 37: curvenbd.curvebs.Peer
+	(*ChunkRequest)(nil),       // 38: curvenbd.curvebs.ChunkRequest
+	(*EpochRequest)(nil),       // 39: curvenbd.curvebs.EpochRequest
 }
 var file_backend_internal_curvepb_curve_proto_depIdxs = []int32{
 	1,  // 0: curvenbd.curvebs.File.limits:type_name -> curvenbd.curvebs.Limits
 	2,  // 1: curvenbd.curvebs.Limits.limits:type_name -> curvenbd.curvebs.Limit
 	0,  // 2: curvenbd.curvebs.FileResponse.file:type_name -> curvenbd.curvebs.File
-	31, // 3: curvenbd.curvebs.FileResponse.chunkservers:type_name -> curvenbd.curvebs.Location
+	34, // 3: curvenbd.curvebs.FileResponse.chunkservers:type_name -> curvenbd.curvebs.Location
 	0,  // 4: curvenbd.curvebs.ListResponse.files:type_name -> curvenbd.curvebs.File
 	2,  // 5: curvenbd.curvebs.LimitRequest.limit:type_name -> curvenbd.curvebs.Limit
 	0,  // 6: curvenbd.curvebs.OpenResponse.file:type_name -> curvenbd.curvebs.File
@@ -2737,9 +3023,9 @@ var file_backend_internal_curvepb_curve_proto_depIdxs = []int32{
 	20, // 9: curvenbd.curvebs.ClientsResponse.clients:type_name -> curvenbd.curvebs.Client
 	24, // 10: curvenbd.curvebs.SegmentResponse.segment:type_name -> curvenbd.curvebs.Segment
 	25, // 11: curvenbd.curvebs.Segment.chunks:type_name -> curvenbd.curvebs.Chunk
-	30, // 12: curvenbd.curvebs.CopysetsResponse.copysets:type_name -> curvenbd.curvebs.Copyset
-	31, // 13: curvenbd.curvebs.Copyset.chunkservers:type_name -> curvenbd.curvebs.Location
-	34, // 14: curvenbd.curvebs.LeaderResponse.leader:type_name -> curvenbd.curvebs.Peer
+	33, // 12: curvenbd.curvebs.CopysetsResponse.copysets:type_name -> curvenbd.curvebs.Copyset
+	34, // 13: curvenbd.curvebs.Copyset.chunkservers:type_name -> curvenbd.curvebs.Location
+	37, // 14: curvenbd.curvebs.LeaderResponse.leader:type_name -> curvenbd.curvebs.Peer
 	15, // [15:15] is the sub-list for method output_type
 	15, // [15:15] is the sub-list for method input_type
 	15, // [15:15] is the sub-list for extension type_name
@@ -2758,7 +3044,7 @@ func file_backend_internal_curvepb_curve_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_internal_curvepb_curve_proto_rawDesc), len(file_backend_internal_curvepb_curve_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   37,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

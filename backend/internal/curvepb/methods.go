@@ -7,6 +7,10 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/opencurve/curve-nbd/backend/internal/brpc"
 )
@@ -36,6 +40,14 @@ var (
 	IncreaseEpoch  = brpc.Method{Service: namespace, Name: "IncreaseFileEpoch"}
 	GetCluster     = brpc.Method{Service: topology, Name: "GetClusterInfo"}
 	GetCopysets    = brpc.Method{Service: topology, Name: "GetChunkServerListInCopySets"}
+)
+
+// Methods of an MDS that only Curve's own tools call.
+var (
+	FreeSegment    = brpc.Method{Service: namespace, Name: "DeAllocateSegment"}
+	CreateSnapshot = brpc.Method{Service: namespace, Name: "CreateSnapShot"}
+	CreateClone    = brpc.Method{Service: namespace, Name: "CreateCloneFile"}
+	SetCloneState  = brpc.Method{Service: namespace, Name: "SetCloneFileStatus"}
 )
 
 // Methods of a chunkserver.
@@ -68,6 +80,8 @@ const (
 	BeingPurged   = 131
 	BadLength     = 132
 	HasClones     = 133
+	OldClient     = 134
+	TooEarly      = 135
 	LazyInBin     = 138
 	OldEpoch      = 140
 	StorageError  = 501
@@ -132,6 +146,21 @@ func Signature(password string, date uint64) string {
 	mac := hmac.New(sha256.New, []byte(password))
 	fmt.Fprintf(mac, "%d:%s", date, Root)
 	return base64.StdEncoding.EncodeToString(mac.Sum(nil))
+}
+
+// Sign fills in the owner, date and signature of a request that has these fields.
+func Sign(request proto.Message, user, password string, at time.Time) {
+	message := request.ProtoReflect()
+	fields := message.Descriptor().Fields()
+	if fields.ByName("owner") == nil {
+		return
+	}
+	date := uint64(at.UnixMicro())
+	message.Set(fields.ByName("owner"), protoreflect.ValueOfString(user))
+	message.Set(fields.ByName("date"), protoreflect.ValueOfUint64(date))
+	if user == Root {
+		message.Set(fields.ByName("signature"), protoreflect.ValueOfString(Signature(password, date)))
+	}
 }
 
 // PayloadSize implements brpc.Sized. A chunkserver logs a write before it looks at the payload. If the

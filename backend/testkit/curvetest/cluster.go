@@ -1,0 +1,132 @@
+// Package curvetest is a CurveBS cluster for tests: an MDS, perhaps a standby, and three chunkservers, in the
+// test's process. It works in virtual time too. Its own test holds it against recordings of real servers.
+//
+// It has the behaviours that a client can get wrong: a list of clients that is no lock, epochs that each
+// chunkserver checks by itself and only on arrival, a log between the arrival of a write and its effect, and
+// elections of 2 seconds. All replicas share one copy of the data.
+package curvetest
+
+import (
+	"math/rand/v2"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// RootPassword is the password of the user root.
+const RootPassword = "root_password"
+
+// The sizes are the defaults of CurveBS.
+const (
+	blockSize   = 4096
+	chunkSize   = 16 << 20
+	segmentSize = 1 << 30
+	minLength   = 10 << 30
+	freeSpace   = 1 << 40
+)
+
+const (
+	pool = 1
+	// Chunkservers are numbered from 0 here, and from 1 on the wire. Copysets are numbered from 1.
+	Chunkservers, Copysets = 3, 4
+)
+
+// Real returns the MDS of the real cluster that CURVEBS_MDS names as HOST:PORT,..., or nil. Its root must have
+// RootPassword. Tests leave volumes there.
+func Real() []string {
+	return strings.FieldsFunc(os.Getenv("CURVEBS_MDS"), func(r rune) bool { return r == ',' })
+}
+
+// MDS returns the addresses of the real cluster's MDS, or else those of a cluster that it starts for the test.
+func MDS(t testing.TB) []string {
+	if real := Real(); len(real) > 0 {
+		return real
+	}
+	return Start(t, Options{}).MDS()
+}
+
+// Options of Start.
+type Options struct {
+	// Standby adds a second MDS.
+	Standby bool
+	// NoEpochs leaves the calls for epochs out, as releases 1.0, 1.1, 1.3 and 2.0 to 2.3 do.
+	NoEpochs bool
+	// Seed chooses the winners of elections, and which unanswered writes of a former leader take effect. With 0,
+	// all of them do.
+	Seed uint64
+}
+
+// Cluster is a running cluster. All methods may be called concurrently.
+type Cluster struct {
+	t       testing.TB
+	opts    Options
+	running sync.WaitGroup
+
+	mu     sync.Mutex // guards all below, and all that the servers have
+	closed bool
+	random *rand.Rand
+	timers []*time.Timer
+	mds    []*server
+	names  namespace
+	store  store
+}
+
+// Start starts a cluster on loopback addresses, which ends with the test.
+func Start(t testing.TB, o Options) *Cluster {
+	c := &Cluster{t: t, opts: o, random: rand.New(rand.NewPCG(o.Seed, 0))}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	t.Cleanup(c.close)
+	c.names.init(c)
+	c.store.init(c)
+	c.mds = []*server{c.newServer(c.names.handlers())}
+	if o.Standby {
+		c.mds = append(c.mds, c.newServer(c.names.handlers()))
+		c.mds[1].kill() // a standby refuses connections
+	}
+	return c
+}
+
+// MDS returns the address of each MDS.
+func (c *Cluster) MDS() (addresses []string) {
+	for _, s := range c.mds {
+		addresses = append(addresses, s.address)
+	}
+	return addresses
+}
+
+// Chunkserver returns the address of a chunkserver.
+func (c *Cluster) Chunkserver(i int) string { return c.store.servers[i].address }
+
+func (c *Cluster) close() {
+	c.locked(func() {
+		c.closed = true
+		for _, timer := range c.timers {
+			timer.Stop()
+		}
+		for _, s := range c.mds {
+			s.kill()
+		}
+		for _, s := range c.store.servers {
+			s.kill()
+		}
+	})
+	c.running.Wait()
+}
+
+// locked makes a change, and then does what follows from it for the copysets.
+func (c *Cluster) locked(change func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.closed {
+		change()
+		c.store.advance()
+	}
+}
+
+// after makes a change later. The caller holds mu.
+func (c *Cluster) after(d time.Duration, change func()) {
+	c.timers = append(c.timers, time.AfterFunc(d, func() { c.locked(change) }))
+}

@@ -1,0 +1,94 @@
+package curvetest
+
+import (
+	"slices"
+	"time"
+)
+
+// mdsFailover is how long a standby needs until it serves.
+const mdsFailover = 5 * time.Second
+
+// Kill ends the process of a chunkserver.
+func (c *Cluster) Kill(chunkserver int) { c.locked(c.store.servers[chunkserver].kill) }
+
+// Restart starts a chunkserver that was killed. It gets the present epochs from the MDS.
+func (c *Cluster) Restart(chunkserver int) {
+	c.locked(func() {
+		s := c.store.servers[chunkserver]
+		s.epochs = c.names.epochs()
+		s.listen()
+	})
+}
+
+// Hang stops a chunkserver, like SIGSTOP. It still accepts connections.
+func (c *Cluster) Hang(chunkserver int) { c.locked(c.store.servers[chunkserver].hang) }
+
+// Resume lets a chunkserver go on.
+func (c *Cluster) Resume(chunkserver int) { c.locked(c.store.servers[chunkserver].resume) }
+
+// DelayWrites keeps the writes that are sent to a chunkserver from arriving until deliver is called. They
+// arrive then even if their connection has ended.
+func (c *Cluster) DelayWrites(chunkserver int) (stop, deliver func()) {
+	s := c.store.servers[chunkserver]
+	var delayed []func()
+	c.locked(func() { s.delay = func(arrive func()) { delayed = append(delayed, arrive) } })
+	stop = func() { c.locked(func() { s.delay = nil }) }
+	return stop, func() {
+		stop()
+		c.locked(func() {
+			for _, arrive := range delayed {
+				arrive()
+			}
+			delayed = nil
+		})
+	}
+}
+
+// HoldLogs keeps all writes that have arrived from taking effect, as slow followers do, or lets them go on.
+func (c *Cluster) HoldLogs(hold bool) { c.locked(func() { c.store.logsHeld = hold }) }
+
+// SetOverloaded makes a chunkserver refuse reads and writes as too many, or ends that.
+func (c *Cluster) SetOverloaded(chunkserver int, is bool) {
+	c.locked(func() { c.store.servers[chunkserver].overloaded = is })
+}
+
+// SetCatchingUp makes a chunkserver redirect even where it is named as the leader, or ends that.
+func (c *Cluster) SetCatchingUp(chunkserver int, is bool) {
+	c.locked(func() { c.store.servers[chunkserver].catchingUp = is })
+}
+
+// Lead makes a running chunkserver the leader of some copysets at once, or of all.
+func (c *Cluster) Lead(chunkserver int, copysets ...int) {
+	c.locked(func() {
+		for id, set := range c.store.copysets {
+			if len(copysets) == 0 || slices.Contains(copysets, id+1) {
+				c.store.setLeader(set, c.store.servers[chunkserver])
+			}
+		}
+	})
+}
+
+// FailMDS kills the MDS that leads, or makes it hang. Five seconds later the standby serves or, without one,
+// the same MDS again. It knows no clients.
+func (c *Cluster) FailMDS(hang bool) {
+	c.locked(func() {
+		failed := c.mds[c.names.leader]
+		c.names.leader = (c.names.leader + 1) % len(c.mds)
+		next := c.mds[c.names.leader]
+		if hang {
+			failed.hang()
+		} else {
+			failed.kill()
+		}
+		c.after(mdsFailover, func() {
+			next.kill()
+			next.listen()
+			c.names.restart()
+		})
+	})
+}
+
+// LoseAnswers makes the MDS serve the next n calls of a method, and end their connections without an answer.
+func (c *Cluster) LoseAnswers(method string, n int) {
+	c.locked(func() { c.mds[c.names.leader].losing = map[string]int{method: n} })
+}

@@ -1,0 +1,245 @@
+package curvetest
+
+import (
+	"net"
+	"slices"
+	"strconv"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+)
+
+const electionTime = 2 * time.Second
+
+// store is the chunkservers with their copysets and chunks.
+type store struct {
+	cluster  *Cluster
+	servers  []*chunkserver
+	copysets []*copyset
+	chunks   map[uint64]*chunk
+	logsHeld bool
+}
+
+type chunkserver struct {
+	*server
+	epochs                 map[uint64]uint64 // by volume
+	overloaded, catchingUp bool
+	// delay gets the arrival of each write; nil if writes arrive at once.
+	delay func(arrive func())
+}
+
+type copyset struct {
+	leader *chunkserver // nil for none
+	// log has the entries that are not applied yet.
+	log      []*entry
+	electing bool
+}
+
+type entry struct {
+	apply func() int32
+	call  *call // nil once it is answered
+}
+
+type chunk struct {
+	sn     uint64
+	blocks map[uint32][]byte // by offset
+	// source has the blocks that were not written, from sourceOffset on; "" for none.
+	source       string
+	sourceOffset uint64
+}
+
+func status(code int32) *curvepb.StatusResponse { return &curvepb.StatusResponse{Status: &code} }
+
+func (st *store) init(c *Cluster) {
+	st.cluster, st.chunks = c, make(map[uint64]*chunk)
+	for range Chunkservers {
+		s := &chunkserver{epochs: make(map[uint64]uint64)}
+		request := decoding(func(r *curvepb.ChunkRequest, c *call) { st.arrive(s, r, c) })
+		h := handlers{
+			curvepb.GetLeader:    decoding(st.getLeader),
+			curvepb.ReadChunk:    request,
+			curvepb.ReadSnapshot: request,
+			curvepb.WriteChunk: func(c *call) {
+				if s.delay == nil {
+					request(c)
+					return
+				}
+				process := s.listener
+				s.delay(func() {
+					if s.listener == process { // no connection outlives its process
+						request(c)
+					}
+				})
+			},
+		}
+		if !c.opts.NoEpochs {
+			h[curvepb.UpdateEpoch] = answering(s.updateEpoch)
+		}
+		s.server = c.newServer(h)
+		st.servers = append(st.servers, s)
+	}
+	for i := range Copysets {
+		st.copysets = append(st.copysets, &copyset{leader: st.servers[i%Chunkservers]})
+	}
+}
+
+func (st *store) locations() (all []*curvepb.Location) {
+	for i, s := range st.servers {
+		ip, text, _ := net.SplitHostPort(s.address)
+		port, _ := strconv.Atoi(text)
+		all = append(all, &curvepb.Location{Id: new(uint32(i + 1)), Ip: &ip, Port: new(uint32(port)), ExternalIp: &ip})
+	}
+	return all
+}
+
+func (st *store) copyset(inPool, id uint32) *copyset {
+	if inPool != pool || id < 1 || id > Copysets {
+		return nil
+	}
+	return st.copysets[id-1]
+}
+
+func (st *store) active() []*chunkserver {
+	return slices.DeleteFunc(slices.Clone(st.servers), func(s *chunkserver) bool { return !s.active() })
+}
+
+func (st *store) works(set *copyset) bool {
+	return set.leader != nil && set.leader.active() && len(st.active()) > Chunkservers/2
+}
+
+// advance applies the logs of the copysets that work, and begins elections in the others.
+func (st *store) advance() {
+	for _, set := range st.copysets {
+		if set.leader != nil && set.leader.listener == nil {
+			st.setLeader(set, nil)
+		}
+		switch {
+		case st.cluster.closed:
+		case st.works(set) && !st.logsHeld:
+			set.applyLog()
+		case !st.works(set) && !set.electing && (set.leader != nil || len(st.active()) > Chunkservers/2):
+			set.electing = true
+			st.cluster.after(electionTime, func() { st.elect(set) })
+		}
+	}
+}
+
+func (set *copyset) applyLog() {
+	for _, e := range set.log {
+		if code := e.apply(); e.call != nil {
+			e.call.answer(status(code), nil)
+		}
+	}
+	set.log = nil
+}
+
+func (st *store) elect(set *copyset) {
+	set.electing = false
+	if active := st.active(); len(active) <= Chunkservers/2 {
+		st.setLeader(set, nil)
+	} else if !st.works(set) {
+		st.setLeader(set, active[st.cluster.random.IntN(len(active))])
+	}
+}
+
+// setLeader answers what is in the log with "redirected". A new leader applies a part of it before it serves.
+func (st *store) setLeader(set *copyset, leader *chunkserver) {
+	if set.leader == leader {
+		return
+	}
+	for _, e := range set.log {
+		if e.call != nil {
+			e.call.answer(status(curvepb.Redirected), nil)
+			e.call = nil
+		}
+	}
+	if set.leader = leader; leader != nil {
+		if st.cluster.opts.Seed != 0 {
+			set.log = set.log[:st.cluster.random.IntN(len(set.log)+1)]
+		}
+		set.applyLog()
+	}
+}
+
+func (st *store) getLeader(r *curvepb.LeaderRequest, c *call) {
+	switch set := st.copyset(r.GetPool(), r.GetCopyset()); {
+	case set == nil:
+		c.refuse(curvepb.LeaderNoCopyset, "No nodes in group")
+	case set.leader == nil:
+		c.refuse(curvepb.LeaderUnknown, "Unknown leader")
+	default:
+		c.answer(&curvepb.LeaderResponse{Leader: &curvepb.Peer{Address: new(set.leader.address + ":0")}}, nil)
+	}
+}
+
+func (s *chunkserver) updateEpoch(r *curvepb.EpochRequest) proto.Message {
+	if s.epochs[r.GetFileId()] > r.GetEpoch() {
+		return status(curvepb.WrongEpoch)
+	}
+	s.epochs[r.GetFileId()] = r.GetEpoch()
+	return status(curvepb.OK)
+}
+
+func (st *store) arrive(s *chunkserver, r *curvepb.ChunkRequest, c *call) {
+	set := st.copyset(r.GetPool(), r.GetCopyset())
+	epoch, told := s.epochs[r.GetFileId()]
+	switch isWrite := r.GetOp() == curvepb.OpWrite; {
+	case s.overloaded:
+		c.answer(status(curvepb.Overloaded), nil)
+	case isWrite && told && r.FileId != nil && r.Epoch != nil && r.GetEpoch() != epoch:
+		c.answer(status(curvepb.WrongEpoch), nil)
+	case (r.GetOffset()|r.GetSize())%blockSize != 0 || uint64(r.GetOffset())+uint64(r.GetSize()) > chunkSize:
+		c.answer(status(curvepb.Invalid), nil)
+	case set == nil:
+		c.answer(status(curvepb.NoCopyset), nil)
+	case set.leader != s || s.catchingUp:
+		c.answer(status(curvepb.Redirected), nil)
+	case isWrite && len(c.payload) != int(r.GetSize()):
+		st.cluster.t.Errorf("a write of %d bytes has a payload of %d: this ends every real chunkserver of the copyset", r.GetSize(), len(c.payload))
+	case isWrite:
+		set.log = append(set.log, &entry{func() int32 { return st.write(r, c.payload) }, c})
+	case r.GetOp() == curvepb.OpReadSnapshot: // the contents of snapshots are not kept
+		set.log = append(set.log, &entry{func() int32 { return curvepb.NoChunk }, c})
+	case st.chunks[r.GetChunk()] == nil && r.CloneSource == nil:
+		c.answer(status(curvepb.NoChunk), nil)
+	default:
+		c.answer(status(curvepb.OK), st.read(r))
+	}
+}
+
+func (st *store) chunkFor(r *curvepb.ChunkRequest) *chunk {
+	if existing := st.chunks[r.GetChunk()]; existing != nil {
+		return existing
+	}
+	return &chunk{blocks: make(map[uint32][]byte), source: r.GetCloneSource(), sourceOffset: r.GetCloneOffset()}
+}
+
+func (st *store) write(r *curvepb.ChunkRequest, payload []byte) int32 {
+	ch := st.chunkFor(r)
+	switch {
+	case r.GetSn() == 0:
+		return curvepb.Failed
+	case r.GetSn() < ch.sn:
+		return curvepb.OldSN
+	}
+	ch.sn, st.chunks[r.GetChunk()] = r.GetSn(), ch
+	for i := uint32(0); i < r.GetSize(); i += blockSize {
+		ch.blocks[r.GetOffset()+i] = payload[i : i+blockSize]
+	}
+	return curvepb.OK
+}
+
+func (st *store) read(r *curvepb.ChunkRequest) []byte {
+	ch, data := st.chunkFor(r), make([]byte, r.GetSize())
+	source := st.chunks[st.cluster.names.chunkAt(ch.source, ch.sourceOffset)]
+	for i := uint32(0); i < r.GetSize(); i += blockSize {
+		block := ch.blocks[r.GetOffset()+i]
+		if block == nil && source != nil {
+			block = source.blocks[r.GetOffset()+i]
+		}
+		copy(data[i:], block)
+	}
+	return data
+}

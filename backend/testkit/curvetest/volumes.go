@@ -1,0 +1,199 @@
+package curvetest
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+)
+
+// These are the calls of the MDS for volumes that are in use: clients, epochs, segments, snapshots and clones.
+
+// freeDelay is how long the chunks of a segment stay after it was freed.
+const freeDelay = 10 * time.Second
+
+type client struct {
+	ip   string
+	port uint32
+}
+
+type listing struct {
+	version string
+	seen    time.Time
+}
+
+func (n *namespace) listed(at string) map[client]listing {
+	maps.DeleteFunc(n.clients[at], func(_ client, l listing) bool { return time.Since(l.seen) > clientExpiry })
+	return n.clients[at]
+}
+
+func (n *namespace) open(r *curvepb.OpenRequest) proto.Message {
+	f, code := n.find(r)
+	if f != nil && f.GetType() != curvepb.TypeVolume {
+		return status(curvepb.NotSupported)
+	}
+	answer := &curvepb.OpenResponse{Status: &code, File: f.described()}
+	if f.described().GetState() == curvepb.StateLazyClone {
+		source := n.files[f.GetCloneSource()]
+		if source == nil {
+			return status(curvepb.NotFound)
+		}
+		answer.Source = &curvepb.SourceSegments{SegmentSize: new(uint64(segmentSize)), Offsets: slices.Sorted(maps.Keys(source.segments))}
+	}
+	return answer
+}
+
+func (n *namespace) refresh(r *curvepb.RefreshRequest) proto.Message {
+	f, code := n.find(r)
+	if f != nil {
+		if n.clients[r.GetPath()] == nil {
+			n.clients[r.GetPath()] = make(map[client]listing)
+		}
+		n.clients[r.GetPath()][client{cmp.Or(r.GetIp(), "127.0.0.1"), r.GetPort()}] = listing{r.GetVersion(), time.Now()}
+	}
+	return &curvepb.RefreshResponse{Status: &code, File: f.described()}
+}
+
+func (n *namespace) close(r *curvepb.CloseRequest) int32 {
+	f, code := n.find(r)
+	if f != nil {
+		delete(n.clients[r.GetPath()], client{r.GetIp(), r.GetPort()})
+	}
+	return code
+}
+
+func (n *namespace) findClients(r *curvepb.PathRequest) proto.Message {
+	listed := n.listed(r.GetPath())
+	if listed == nil {
+		return status(curvepb.NotFound)
+	}
+	answer := &curvepb.ClientsResponse{Status: new(int32(curvepb.OK))}
+	for _, c := range slices.SortedFunc(maps.Keys(listed), func(a, b client) int { return cmp.Compare(a.port, b.port) }) {
+		answer.Clients = append(answer.Clients, &curvepb.Client{Ip: &c.ip, Port: &c.port})
+	}
+	return answer
+}
+
+func (n *namespace) increaseEpoch(r *curvepb.FileRequest) proto.Message {
+	f, code := n.find(r)
+	if f == nil {
+		return status(code)
+	}
+	f.Epoch = new(f.GetEpoch() + 1)
+	return &curvepb.FileResponse{Status: &code, File: f.File, Chunkservers: n.cluster.store.locations()}
+}
+
+func (n *namespace) epochs() map[uint64]uint64 {
+	all := make(map[uint64]uint64)
+	for _, f := range n.files {
+		if f.Epoch != nil {
+			all[f.GetId()] = f.GetEpoch()
+		}
+	}
+	return all
+}
+
+func (n *namespace) getAllocated(r *curvepb.PathRequest) proto.Message {
+	f := n.files[r.GetPath()]
+	if f == nil {
+		return status(curvepb.NotFound)
+	}
+	return &curvepb.AllocatedResponse{Status: new(int32(curvepb.OK)), Bytes: new(uint64(len(f.segments)) * segmentSize)}
+}
+
+func (n *namespace) getSegment(r *curvepb.SegmentRequest) proto.Message {
+	f, code := n.find(r)
+	switch off := r.GetOffset(); {
+	case f == nil:
+		return status(code)
+	case r.GetAllocate() && r.Epoch != nil && r.GetEpoch() < f.GetEpoch():
+		return status(curvepb.OldEpoch)
+	case off%segmentSize != 0 || off >= f.GetLength():
+		return status(curvepb.BadArgument)
+	case f.segments[off] == nil && !r.GetAllocate():
+		return status(curvepb.NotAllocated)
+	case f.segments[off] == nil:
+		for range segmentSize / chunkSize {
+			n.lastChunk++
+			f.segments[off] = append(f.segments[off], &curvepb.Chunk{Id: new(n.lastChunk), Copyset: new(uint32(n.lastChunk%Copysets + 1))})
+		}
+	}
+	return &curvepb.SegmentResponse{Status: &code, Segment: &curvepb.Segment{Pool: new(uint32(pool)), Offset: r.Offset, Chunks: f.segments[r.GetOffset()]}}
+}
+
+// chunkAt returns the id of the chunk at an offset of a volume that is not striped, 0 for none.
+func (n *namespace) chunkAt(at string, off uint64) uint64 {
+	if f := n.files[at]; f != nil && f.segments[off-off%segmentSize] != nil {
+		return f.segments[off-off%segmentSize][off%segmentSize/chunkSize].GetId()
+	}
+	return 0
+}
+
+func (n *namespace) freeSegment(r *curvepb.FreeSegmentRequest) int32 {
+	f, code := n.find(r)
+	switch {
+	case f == nil:
+		return code
+	case f.segments[r.GetOffset()] == nil:
+		return curvepb.NotAllocated
+	case f.hasSnapshot:
+		return curvepb.HasSnapshot
+	}
+	chunks := f.segments[r.GetOffset()]
+	delete(f.segments, r.GetOffset())
+	n.cluster.after(freeDelay, func() {
+		for _, c := range chunks {
+			delete(n.cluster.store.chunks, c.GetId())
+		}
+	})
+	return curvepb.OK
+}
+
+func (n *namespace) createSnapshot(r *curvepb.FileRequest) int32 {
+	f, code := n.find(r)
+	if f == nil {
+		return code
+	} else if time.Since(n.started) < clientExpiry {
+		return curvepb.TooEarly
+	}
+	for _, l := range n.listed(r.GetPath()) {
+		if l.version < "0.0.5.3" {
+			return curvepb.OldClient
+		}
+	}
+	f.hasSnapshot, f.Sn = true, new(f.GetSn()+1)
+	return curvepb.OK
+}
+
+func (n *namespace) createClone(r *curvepb.CloneRequest) int32 {
+	code := n.checkDirectories(r, r.GetPath())
+	if code == curvepb.OK {
+		f := n.add(r.GetPath(), r.GetOwner(), curvepb.TypeVolume)
+		f.Length, f.CloneSource, f.State = r.Length, r.Source, new(int32(curvepb.StateCloning))
+	}
+	return code
+}
+
+func (n *namespace) setCloneState(r *curvepb.StateRequest) int32 {
+	f, code := n.find(r)
+	if f != nil {
+		f.State = r.State
+	}
+	return code
+}
+
+func (n *namespace) getCopysets(r *curvepb.CopysetsRequest) proto.Message {
+	answer := &curvepb.CopysetsResponse{Status: new(int32(0))}
+	for _, id := range r.Copysets {
+		if n.cluster.store.copyset(r.GetPool(), id) == nil {
+			answer.Status = new(int32(-11))
+			break
+		}
+		answer.Copysets = append(answer.Copysets, &curvepb.Copyset{Id: &id, Chunkservers: n.cluster.store.locations()})
+	}
+	return answer
+}
