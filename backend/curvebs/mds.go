@@ -87,6 +87,8 @@ type mdsSearch struct {
 	until    time.Time
 	timeout  time.Duration
 	failures int
+	// refusal is the last error of an MDS that could not be reached.
+	refusal error
 }
 
 func newMDSSearch() *mdsSearch {
@@ -130,11 +132,14 @@ func (m *mdsClient) send(ctx context.Context, search *mdsSearch, method brpc.Met
 		m.failed(at)
 		search.failures++
 		sent := !errors.Is(err, brpc.ErrNotSent)
-		if !sent && !search.over(ctx) {
-			continue
-		}
-		if sent {
+		switch {
+		case sent:
 			err = fmt.Errorf("%w from %s: %w", errUnanswered, m.links[at].address, err)
+		case !search.over(ctx):
+			search.refusal = err
+			continue
+		case search.refusal != nil: // it says more than the end of ctx
+			err = search.refusal
 		}
 		return fmt.Errorf("%w: no MDS of CurveBS answers at %s: check the addresses, and that one of them runs (%w)", backend.ErrUnreachable, m.addresses(), err)
 	}

@@ -1,0 +1,136 @@
+package curvebs_test
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/backend/testkit/audit"
+	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
+)
+
+var seeds = flag.Int("seeds", 100, "how many seeds the simulation runs")
+
+func TestHistoryIsLinearizableThroughFaultsAndTakeOvers(t *testing.T) {
+	for seed := range uint64(testkit.Steps(*seeds)) {
+		if verdict := simulate(t, seed+1); verdict.Answer != audit.Linearizable || t.Failed() {
+			t.Fatalf("seed %d: %v", seed+1, verdict)
+		}
+	}
+}
+
+func TestSimulationFailsWithTheFenceOff(t *testing.T) {
+	for seed := range uint64(100) {
+		if simulate(t, seed+1, unfenced, forced).Answer == audit.Violated {
+			return
+		}
+	}
+	t.Error("no seed has found a violation")
+}
+
+// simulate runs three owners, one after the other, while servers fail. Each goes on until it hears that it
+// has lost the volume.
+func simulate(t *testing.T, seed uint64, options ...option) (verdict audit.Judgement) {
+	simulated(t, curvetest.Options{Standby: true, Seed: seed}, func(r *rig) {
+		random, history := rand.New(rand.NewPCG(seed, 1)), audit.NewHistory()
+		r.host("admin").create("v")
+		ctx, stop := context.WithCancel(r.Context())
+		var loads sync.WaitGroup
+		var wall *firewall
+		var walls []*firewall
+		var last disk
+		for owner := range 3 {
+			if wall != nil && random.IntN(2) == 0 {
+				wall.block(r.MDS...)
+			}
+			wall = new(firewall)
+			walls = append(walls, wall)
+			last = r.host(fmt.Sprint(owner), append(options, takingOver, wall.install)...).open("v")
+			r.must(last.AwaitClaim(ctx))
+			history.Fence(owner * 1000)
+			load := audit.Registers{Open: last.device, Clients: 3, First: owner * 1000, Seed: seed, Reads: 0.5, Pause: 150 * time.Millisecond, History: history,
+				Blocks: []int64{0, 1, chunk / block, 2 * chunk / block, int64(1+seed%9) * segment / block}}
+			loads.Go(func() {
+				if n, err := load.Run(ctx); n > 0 && owner == 2 {
+					r.Errorf("seed %d: the last owner has %d errors: %v", seed, n, err)
+				}
+			})
+			for range 3 {
+				injectFault(r, random, wall)
+			}
+		}
+		stop()
+		last.put(9*segment+chunk, 1)
+		for _, w := range walls {
+			w.block()
+		}
+		loads.Wait()
+		verdict = history.Check(time.Minute, "")
+	})
+	return verdict
+}
+
+// injectFault breaks something for some seconds, and mends it.
+func injectFault(r *rig, random *rand.Rand, wall *firewall) {
+	c, s := r.fake, random.IntN(curvetest.Chunkservers)
+	pause := func() { time.Sleep(time.Duration(random.IntN(4000)) * time.Millisecond) }
+	switch random.IntN(7) {
+	case 0:
+		c.Kill(s)
+		pause()
+		c.Restart(s)
+	case 1:
+		c.Hang(s)
+		pause()
+		c.Resume(s)
+	case 2: // writes arrive long after they were sent again, and when their chunkserver leads again
+		stop, deliver := c.DelayWrites(s)
+		pause()
+		stop()
+		c.Lead(random.IntN(curvetest.Chunkservers))
+		pause()
+		c.Lead(s)
+		deliver()
+	case 3:
+		c.HoldLogs(true)
+		pause()
+		c.Lead(s)
+		c.HoldLogs(false)
+	case 4:
+		c.FailMDS(random.IntN(2) == 0)
+		pause()
+		c.Kill(s)
+		time.Sleep(5 * time.Second)
+		c.Restart(s)
+	case 5:
+		wall.block(c.Chunkserver(s))
+		pause()
+		wall.block()
+	case 6:
+		c.LoseAnswers("IncreaseFileEpoch", 1)
+		c.SetOverloaded(s, true)
+		pause()
+		c.SetOverloaded(s, false)
+	}
+	pause()
+}
+
+// device is a disk for a load of package audit. It is not opened again once it is lost.
+type device struct{ disk }
+
+func (d disk) device(ctx context.Context, _ int) (audit.Device, error) {
+	if err := d.ProveOwner(ctx); errors.Is(err, backend.ErrStaleEpoch) {
+		<-ctx.Done()
+		return nil, err
+	}
+	return device{d}, nil
+}
+
+func (device) Close() error { return nil }

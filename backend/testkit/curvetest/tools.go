@@ -1,0 +1,98 @@
+package curvetest
+
+import (
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/opencurve/curve-nbd/backend/internal/brpc"
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+)
+
+// Tools does what Curve's own client and tools do to a cluster, real or not, as root. A call that fails ends
+// the test.
+type Tools struct {
+	T   testing.TB
+	MDS []string
+}
+
+// call makes a call at the first server that accepts a connection.
+func (t Tools) call(addresses []string, call *brpc.Call) {
+	t.T.Helper()
+	curvepb.Sign(call.Request, curvepb.Root, RootPassword, time.Now())
+	for _, address := range addresses {
+		raw, err := virtual.Dial(t.T.Context(), address)
+		if err != nil {
+			continue
+		}
+		conn := brpc.NewConn(raw)
+		defer conn.Close()
+		if err := conn.Do(t.T.Context(), call); err != nil {
+			t.T.Fatalf("%s: %v", call.Method.Name, err)
+		}
+		if code := call.Response.(interface{ GetStatus() int32 }).GetStatus(); code != curvepb.OK {
+			t.T.Fatalf("%s of %v: status %d", call.Method.Name, call.Request, code)
+		}
+		return
+	}
+	t.T.Fatalf("no server of CurveBS is at %v", addresses)
+}
+
+func (t Tools) callMDS(method brpc.Method, request proto.Message) {
+	t.T.Helper()
+	t.call(t.MDS, &brpc.Call{Method: method, Request: request, Response: new(curvepb.StatusResponse)})
+}
+
+// The address of the client that Hold and Release act as.
+const foreignIP, foreignPort = "127.0.0.1", 9000
+
+// Hold puts Curve's client, as 127.0.0.1:9000, into the list of a volume for 50 seconds.
+func (t Tools) Hold(path string) {
+	t.T.Helper()
+	t.callMDS(curvepb.RefreshSession, &curvepb.RefreshRequest{Path: &path, Token: new(""), Version: new("2.5.0"), Ip: new(foreignIP), Port: new(uint32(foreignPort))})
+}
+
+// Release takes it out again.
+func (t Tools) Release(path string) {
+	t.T.Helper()
+	t.callMDS(curvepb.CloseFile, &curvepb.CloseRequest{Path: &path, Token: new(""), Ip: new(foreignIP), Port: new(uint32(foreignPort))})
+}
+
+// RaiseEpoch raises the epoch of a volume at the MDS only.
+func (t Tools) RaiseEpoch(path string) {
+	t.T.Helper()
+	t.callMDS(curvepb.IncreaseEpoch, &curvepb.FileRequest{Path: &path})
+}
+
+// Remove moves a volume to the recycle bin.
+func (t Tools) Remove(path string) {
+	t.T.Helper()
+	t.callMDS(curvepb.DeleteFile, &curvepb.DeleteRequest{Path: &path})
+}
+
+// FreeSegment frees the segment at an offset, as Curve's client does after trims.
+func (t Tools) FreeSegment(path string, off int64) {
+	t.T.Helper()
+	t.callMDS(curvepb.FreeSegment, &curvepb.FreeSegmentRequest{Path: &path, Offset: new(uint64(off))})
+}
+
+// Snapshot begins a snapshot. The volume cannot be removed afterwards.
+func (t Tools) Snapshot(path string) {
+	t.T.Helper()
+	t.callMDS(curvepb.CreateSnapshot, &curvepb.FileRequest{Path: &path})
+}
+
+// BeginClone creates a clone of 10 GiB that belongs to root, and cannot be used yet.
+func (t Tools) BeginClone(source, path string) {
+	t.T.Helper()
+	t.callMDS(curvepb.CreateClone, &curvepb.CloneRequest{Path: &path, Source: &source, Type: new(int32(curvepb.TypeVolume)),
+		Length: new(uint64(minLength)), Sn: new(uint64(1)), ChunkSize: new(uint32(chunkSize))})
+}
+
+// FinishLazyClone lets the clone be used, while its source still has the data.
+func (t Tools) FinishLazyClone(path string) {
+	t.T.Helper()
+	t.callMDS(curvepb.SetCloneState, &curvepb.StateRequest{Path: &path, State: new(int32(curvepb.StateLazyClone))})
+}
