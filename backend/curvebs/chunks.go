@@ -133,21 +133,16 @@ func (c *chunks) read(ctx context.Context, leader *server, op *backend.Op) error
 	case answer.GetStatus() == curvepb.NoChunk:
 		clear(op.Data)
 		op.Hole = true
-		return c.checkMissing(ctx, f, op.Chunk)
+		if s := f.session.Load(); s.live() && s.opened == op.Epoch {
+			return nil // the segments of an owner stay as they are
+		}
+		return c.checkSegment(ctx, f, op.Chunk)
 	case answer.GetStatus() != curvepb.OK:
 		return chunkError(leader, answer.GetStatus())
 	case call.Received != int(size):
 		return fmt.Errorf("%w: %v answers a read of %d bytes with %d", backend.ErrIO, leader, size, call.Received)
 	}
 	return nil
-}
-
-// checkMissing returns nil if a chunk that does not exist is a hole in its volume.
-func (c *chunks) checkMissing(ctx context.Context, f *file, chunk backend.ChunkRef) error {
-	if f.session.Load().live() {
-		return nil
-	}
-	return c.checkSegment(ctx, f, chunk)
 }
 
 func (c *chunks) write(ctx context.Context, s *session, leader *server, op *backend.Op) error {
@@ -242,7 +237,7 @@ func (c *chunks) Extents(ctx context.Context, id backend.VolumeID, chunk backend
 	}
 	exists, err := c.exists(ctx, chunk)
 	if err == nil && !exists {
-		err = c.checkMissing(ctx, f, chunk)
+		err = c.checkSegment(ctx, f, chunk)
 	}
 	if err != nil {
 		return dst, err

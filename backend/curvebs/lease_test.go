@@ -268,3 +268,18 @@ func TestReleaseWithoutEpochsIsWrittenOnlyOnRequest(t *testing.T) {
 		h.follow("v").has(0, 2)
 	})
 }
+
+func TestWrongClockIsReportedAndFailsNoWrite(t *testing.T) {
+	simulated(t, curvetest.Options{}, func(r *rig) {
+		h := r.host("a")
+		d := h.newDisk()
+		r.fake.SetClock(20 * time.Second)
+		write := d.putLater(0, 1)
+		r.eventually("the report", func() bool { return h.troubled("clock") })
+		_, err := curvebs.Connect(r.Context(), curvebs.Options{MDS: r.MDS, User: r.user, Dial: virtual.Dial})
+		r.fails(err, backend.ErrDenied, "clock")
+		r.fake.SetClock(10 * time.Second)
+		r.must(<-write)
+		r.eventually("the end of the report", func() bool { return !h.troubled("") })
+	})
+}

@@ -21,6 +21,8 @@ import (
 const (
 	// mdsTryTimeout is how long one MDS may take before the next one is asked. It doubles with each timeout.
 	mdsTryTimeout = 1500 * time.Millisecond
+	// mdsOnceTimeout is longer, for a call that cannot simply be repeated.
+	mdsOnceTimeout = 5 * time.Second
 	// mdsPatience is how long a call looks for an MDS. A standby serves some 5 s after the leader has failed.
 	mdsPatience = 15 * time.Second
 	// mdsPause is the pause after no MDS has answered.
@@ -79,7 +81,9 @@ func (m *mdsClient) change(ctx context.Context, method brpc.Method, request prot
 
 // callOnce is call for a request that must not be served twice. errUnanswered.
 func (m *mdsClient) callOnce(ctx context.Context, method brpc.Method, request proto.Message, answer response) error {
-	return m.send(ctx, newMDSSearch(), method, request, answer)
+	search := newMDSSearch()
+	search.timeout = mdsOnceTimeout
+	return m.send(ctx, search, method, request, answer)
 }
 
 // mdsSearch is the state of one call's search for the leader.

@@ -211,7 +211,7 @@ func (m *meta) AllocateSegment(ctx context.Context, id backend.VolumeID, epoch b
 			err = s.fence.lose("it was removed or renamed")
 		}
 		if err != nil {
-			return backend.Segment{}, err
+			return backend.Segment{}, awaited(err)
 		}
 		return *segment, nil
 	}

@@ -31,14 +31,14 @@ type session struct {
 	// sn is the volume's snapshot number, which each write must have.
 	sn     atomic.Uint64
 	closed atomic.Bool
-	// unsure: the MDS may have raised the epoch for a call whose answer was lost. Guarded by fence.raising.
-	unsure bool
 
 	mu      sync.Mutex // guards all below
 	renewed time.Time
 	// others are the other clients in the volume's list, and othersSince when the first was seen.
 	others      []client
 	othersSince time.Time
+	// denied is why the MDS refuses renewals, if it does.
+	denied backend.Trouble
 }
 
 func newSession(c *Cluster, f *file, owner string, described *curvepb.File, epoch uint64) *session {
@@ -97,7 +97,7 @@ func (s *session) refreshSN(ctx context.Context, sent uint64) error {
 		return nil
 	}
 	if _, err := s.refresh(ctx); err != nil || s.sn.Load() > sent {
-		return err
+		return awaited(err)
 	}
 	return fmt.Errorf("%w: a chunk of volume %q has a newer snapshot than the MDS knows", backend.ErrIO, s.file.name())
 }
@@ -108,6 +108,7 @@ func (s *session) renew(ctx context.Context) (*curvepb.File, error) {
 	s.renewed = time.Now()
 	s.mu.Unlock()
 	described, err := s.refresh(ctx)
+	s.noteDenial(err)
 	if err != nil {
 		return nil, err
 	}
@@ -124,8 +125,22 @@ func (s *session) renew(ctx context.Context) (*curvepb.File, error) {
 	return described, nil
 }
 
+func (s *session) noteDenial(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case err == nil:
+		s.denied = backend.Trouble{}
+	case errors.Is(err, backend.ErrDenied) && s.denied.What == "":
+		s.denied = backend.Trouble{Since: time.Now(), What: fmt.Sprintf("the first write to each GiB waits, as the lease cannot be renewed: %v", err)}
+	}
+}
+
 // increase raises the epoch of an open volume. The MDS does not compare it with ours, so an open that has lost
 // the volume would take it back. That is why the epoch is checked before and after.
+//
+// Once an answer is lost, increase does not return before it knows the outcome: the rest of the session would
+// take the new epoch for another client's.
 func (s *session) increase(ctx context.Context, from uint64) (uint64, []*server, error) {
 	if s.closed.Load() {
 		return 0, nil, s.fence.lose("it is closed")
@@ -133,58 +148,65 @@ func (s *session) increase(ctx context.Context, from uint64) (uint64, []*server,
 	if s.fence.off { // only time can make a late write unlikely
 		return from + 1, nil, sleep(ctx, takeOverMargin)
 	}
-	for {
-		before, err := s.epochBefore(ctx, from)
-		if err != nil {
-			return 0, nil, err
-		}
+	for unanswered := uint64(0); ; {
 		var answer curvepb.FileResponse
-		err = s.cluster.mds.callOnce(ctx, curvepb.IncreaseEpoch, &curvepb.FileRequest{Path: s.file.path.Load()}, &answer)
-		switch after := answer.GetFile(); {
-		case errors.Is(err, errUnanswered) || statusOf(err) == curvepb.StorageError:
-			s.unsure, from = true, before
-			_ = sleep(ctx, mdsPause)
-		case err != nil:
-			return 0, nil, err
-		case after.GetId() != uint64(s.file.id) || after.GetEpoch() != before+1:
-			return 0, nil, s.fence.lose("another client has raised its epoch at the same time")
-		default:
-			s.unsure = false
-			s.cluster.log.Info("raised the epoch, to keep out a write that a chunkserver has not answered", "volume", s.file.name(), "epoch", before+1)
-			return before + 1, s.cluster.topology.note(answer.Chunkservers), nil
+		before, err := s.cluster.lookUpAgain(ctx, s.file)
+		if err == nil {
+			err = s.checkOurs(ctx, before, from, unanswered)
+		}
+		if err == nil {
+			err = s.cluster.mds.callOnce(ctx, curvepb.IncreaseEpoch, &curvepb.FileRequest{Path: s.file.path.Load()}, &answer)
+			if err == nil {
+				err = s.checkOurs(ctx, answer.GetFile(), from+1, unanswered)
+			}
+			if err != nil && (answer.File != nil || errors.Is(err, errUnanswered) || statusOf(err) == curvepb.StorageError) {
+				unanswered++
+			}
+		}
+		switch {
+		case err == nil:
+			epoch := answer.File.GetEpoch()
+			s.cluster.log.Info("raised the epoch, to keep out a write that a chunkserver has not answered", "volume", s.file.name(), "epoch", epoch)
+			return epoch, s.cluster.topology.note(answer.Chunkservers), nil
+		case errors.Is(err, backend.ErrNotFound):
+			return 0, nil, s.fence.lose("it was removed or renamed")
+		case unanswered == 0 || sleep(ctx, mdsPause) != nil:
+			return 0, nil, awaited(err)
 		}
 	}
 }
 
-// epochBefore returns the epoch of the MDS if this open has made it, and waits for an MDS. ErrStaleEpoch.
-func (s *session) epochBefore(ctx context.Context, ours uint64) (uint64, error) {
-	for {
-		described, err := s.cluster.lookUpAgain(ctx, s.file)
-		var listed []client
-		if err == nil && s.unsure && described.GetEpoch() == ours+1 {
-			// Another client that had raised it would be in the list.
-			if listed, err = s.cluster.completeClientsOf(ctx, s.file); err == nil && len(without(listed, s.client)) == 0 {
-				return ours + 1, nil
-			}
-		}
-		switch {
-		case errors.Is(err, backend.ErrNotFound):
-			return 0, s.fence.lose("it was removed or renamed")
-		case err == nil && described.GetEpoch() != ours:
-			return 0, s.fence.lose("another client has raised its epoch")
-		case err == nil || !s.unsure:
-			return ours, err
-		}
-		// While it is unsure, the fence must stay locked: others would take the new epoch for another client's.
-		if err := sleep(ctx, mdsPause); err != nil {
-			return 0, err
+// checkOurs returns nil if this open has made the epoch of the MDS. It expects an epoch, plus at most one for each
+// call whose answer was lost. Another client that had raised the epoch would be in the list. ErrStaleEpoch.
+func (s *session) checkOurs(ctx context.Context, described *curvepb.File, expected, unanswered uint64) error {
+	switch epoch := described.GetEpoch(); {
+	case described.GetId() != uint64(s.file.id):
+		return s.fence.lose("it was removed or renamed")
+	case epoch == expected:
+		return nil
+	case epoch > expected && epoch <= expected+unanswered:
+		if listed, err := s.cluster.completeClientsOf(ctx, s.file); err != nil || len(without(listed, s.client)) == 0 {
+			return err
 		}
 	}
+	return s.fence.lose("another client has raised its epoch")
+}
+
+// awaited makes the IO of an open volume wait instead of fail if the MDS denies a call. The volume was opened as
+// the same user, so a clock has gone wrong.
+func awaited(err error) error {
+	if errors.Is(err, backend.ErrDenied) {
+		return fmt.Errorf("%w: %v", backend.ErrUnreachable, err)
+	}
+	return err
 }
 
 func (s *session) troubles() (all []backend.Trouble) {
 	s.mu.Lock()
 	others, since := s.others, s.othersSince
+	if s.denied.What != "" {
+		all = append(all, s.denied)
+	}
 	s.mu.Unlock()
 	if len(others) > 0 && time.Since(since) >= gapPatience { // an open that is refused is in the list for a moment
 		all = append(all, backend.Trouble{Since: since, What: fmt.Sprintf(

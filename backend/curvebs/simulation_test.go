@@ -134,3 +134,55 @@ func (d disk) device(ctx context.Context, _ int) (audit.Device, error) {
 }
 
 func (device) Close() error { return nil }
+
+func TestNoWriteOfAFormerOwnerIsSeenAfterATakeOver(t *testing.T) {
+	anywhere(t, func(r *rig) {
+		if verdict := takeTurns(r, 20); verdict.Answer != audit.Linearizable {
+			r.Error(verdict)
+		} else {
+			r.Log(verdict)
+		}
+	})
+}
+
+func TestTakeOverCheckFailsWithTheFenceOff(t *testing.T) {
+	anywhere(t, func(r *rig) {
+		if verdict := takeTurns(r, 2, unfenced, forced); verdict.Answer != audit.Violated {
+			r.Error(verdict)
+		}
+	})
+}
+
+// takeTurns has two gateways take a volume from each other. Each former owner is cut off from the MDS, so that it
+// does not hear of the takeover, and goes on writing.
+func takeTurns(r *rig, takeOvers int, options ...option) audit.Judgement {
+	var walls [2]firewall
+	var hosts [2]*host
+	for i := range hosts {
+		hosts[i] = r.host(fmt.Sprint(i), append(options, takingOver, walls[i].install)...)
+	}
+	hosts[0].create("v")
+	history, stopFormer := audit.NewHistory(), func() {}
+	for turn := range takeOvers + 1 {
+		walls[turn%2].block()
+		d := hosts[turn%2].open("v")
+		r.must(d.AwaitClaim(r.Context()))
+		history.Fence(turn * 1000)
+		ctx, cancel := context.WithCancel(r.Context())
+		var load sync.WaitGroup
+		load.Go(func() {
+			_, _ = audit.Registers{Open: d.device, First: turn * 1000, Seed: 1, Reads: 0.5, Pause: 10 * time.Millisecond, History: history,
+				Blocks: []int64{0, 1, chunk / block, 2 * chunk / block, 3 * chunk / block}}.Run(ctx)
+		})
+		d.put(4*chunk, byte(turn))
+		time.Sleep(500 * time.Millisecond)
+		walls[(turn+1)%2].block()
+		stopFormer()
+		stopFormer = func() { cancel(); load.Wait(); d.Release() }
+		if turn < takeOvers {
+			walls[turn%2].block(r.MDS...)
+		}
+	}
+	stopFormer()
+	return history.Check(time.Minute, "")
+}

@@ -25,6 +25,7 @@ const (
 type namespace struct {
 	cluster           *Cluster
 	leader            int
+	clockAhead        time.Duration
 	started           time.Time
 	files             map[string]*file // by path
 	lastID, lastChunk uint64
@@ -119,7 +120,7 @@ func (n *namespace) checkDirectories(r signed, at string) int32 {
 	switch {
 	case !strings.HasPrefix(at, "/") || path.Clean(at) != at:
 		return curvepb.BadArgument
-	case time.Since(time.UnixMicro(int64(r.GetDate()))).Abs() > clockTolerance,
+	case (time.Since(time.UnixMicro(int64(r.GetDate()))) + n.clockAhead).Abs() > clockTolerance,
 		root && r.GetSignature() != curvepb.Signature(RootPassword, r.GetDate()), !root && at == "/":
 		return curvepb.Denied
 	}
