@@ -110,6 +110,7 @@ func (s *session) resetTarget(r *iscsi.TaskRequest) {
 		// Before the answer: no command that follows it may be served by an old session, and no
 		// session that follows it may be ended.
 		for _, x := range s.server.sessions.of(s.target) {
+			x.wasReset.Store(true) // Drain does not stop a read that has begun
 			x.conn.Conn.Drain()
 		}
 	}

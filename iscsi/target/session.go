@@ -41,10 +41,12 @@ type session struct {
 	expCmdSN atomic.Uint32
 	// immediates counts the immediate commands under way.
 	immediates atomic.Int32
-	traffic    traffic
-	writer     stream.Writer[reply]
-	sender     sender
-	units      unitTable
+	// wasReset: a cold reset has ended the session, and no further PDU may be served.
+	wasReset atomic.Bool
+	traffic  traffic
+	writer   stream.Writer[reply]
+	sender   sender
+	units    unitTable
 
 	mu      sync.Mutex // guards all below
 	tasks   map[uint32]*task

@@ -68,6 +68,9 @@ func (s *session) transmit() error {
 // serveBuffered serves the complete PDUs in the read buffer.
 func (s *session) serveBuffered() (served int, err error) {
 	for {
+		if s.wasReset.Load() {
+			return served, stream.ErrDraining
+		}
 		p, complete, err := s.next()
 		if err != nil || !complete {
 			return served, err

@@ -3,6 +3,7 @@ package target_test
 import (
 	"fmt"
 	"net"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -113,6 +114,62 @@ func TestAColdResetEndsTheSessionsBeforeItsAnswerAndNoLaterOnes(t *testing.T) {
 	later := p.loginAs(t, otherName)
 	i.wantClosed()
 	later.alive()
+}
+
+// pausingListener gives connections whose reads pause after they have checked their deadline, while pause is set.
+type pausingListener struct {
+	net.Listener
+	pause *atomic.Pointer[func()]
+}
+
+func (l pausingListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return pausingConn{c.(*net.TCPConn), l.pause}, nil
+}
+
+type pausingConn struct {
+	*net.TCPConn
+	pause *atomic.Pointer[func()]
+}
+
+func (c pausingConn) SyscallConn() (syscall.RawConn, error) {
+	raw, err := c.TCPConn.SyscallConn()
+	return pausingRaw{raw, c.pause}, err
+}
+
+type pausingRaw struct {
+	syscall.RawConn
+	pause *atomic.Pointer[func()]
+}
+
+func (r pausingRaw) Read(f func(uintptr) bool) error {
+	return r.RawConn.Read(func(fd uintptr) bool {
+		if pause := r.pause.Swap(nil); pause != nil {
+			(*pause)()
+		}
+		return f(fd)
+	})
+}
+
+func TestAReadThatHasBegunBeforeAColdResetBringsNoCommand(t *testing.T) {
+	var pause atomic.Pointer[func()]
+	p := serve(t, setup{listen: func(l net.Listener) net.Listener { return pausingListener{l, &pause} }})
+	other := p.loginAs(t, otherName)
+	paused, resume := make(chan struct{}), make(chan struct{})
+	pause.Store(new(func() { close(paused); <-resume }))
+	pdu := other.frames(&command{cdb: testUnitReady()})
+	other.raw(pdu[:1]) // so that a read begins
+	<-paused
+	i := p.login(t)
+	got := i.managed(i.manage(iscsi.TaskRequest{Function: iscsi.TargetColdReset}))
+	other.raw(pdu[1:])
+	close(resume)
+	if _, err := other.read(); err == nil || got != iscsi.TaskComplete {
+		t.Errorf("result %d; the other session answers after the reset: %v", got, err == nil)
+	}
 }
 
 func TestALoginMeetsNothingOfASessionThatWasClosedBefore(t *testing.T) {
