@@ -13,7 +13,7 @@ package backend
 //   - Changes of a chunk that are in flight at the same time may take effect in any order.
 //   - The Data of a change belongs to the caller again as soon as Submit returns.
 //
-// Package volume has a table of what it does about each error (retry.go).
+// Package volume has a table of what it does about each error (internal/route/retry.go).
 type Replicas interface {
 	Chunks
 

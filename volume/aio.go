@@ -18,8 +18,8 @@ import (
 // A request within one chunk of a known segment needs no split. Submit sends it to the
 // backend on the caller's goroutine, which saves two thread switches (submitWhole).
 //
-// On replicas, the router stands between dispatch and backend (router.go). It puts
-// operations that must be sent again into the dispatch queue.
+// On replicas, the router stands between dispatch and backend (package route). It puts
+// operations that must be sent again into the dispatch queue (dispatch.go).
 //
 // No stage waits for the MDS or a disk. A request whose segment is not known is parked until
 // the MDS has answered (question.go).
@@ -44,7 +44,7 @@ func (v *Volume) Submit(r *Request) {
 		r.Done.RequestDone(r)
 		return
 	}
-	if err := v.checkData(r); err != nil || v.nothingToDo(r) || v.router != nil && v.needsNoIO(r, &err) {
+	if err := v.checkData(r); err != nil || v.nothingToDo(r) || v.Replicated() && v.needsNoIO(r, &err) {
 		r.Err = err
 		v.exit()
 		r.Done.RequestDone(r)
@@ -93,18 +93,14 @@ func (v *Volume) submitWhole(r *Request) bool {
 	p := &r.first
 	op.Volume, op.Epoch, op.Done = v.id, v.epoch, p
 	*p = piece{op: op, req: r, dispatchedAt: r.Arrived, sentAt: r.Arrived}
-	if v.router != nil {
-		v.router.submit(p)
-		return true
-	}
-	v.chunks.Submit(&p.op)
+	v.submitPiece(p)
 	return true
 }
 
 // needsNoIO says whether a request on replicas is complete without IO: any request once the
 // volume is lost, and every flush, since acknowledged changes are durable.
 func (v *Volume) needsNoIO(r *Request, err *error) bool {
-	*err = v.router.fatal()
+	*err = v.router.Fatal()
 	if *err == nil && v.follows && r.Op.Changes() {
 		*err = errFollows
 	}
@@ -205,49 +201,11 @@ func (v *Volume) placeOp(r *Request, segment *backend.Segment, p place) backend.
 		Len:   p.Len,
 	}
 	// Restored metadata may not know of a flatten. Then only the layers keep the source from hiding later writes.
-	if v.router != nil && (v.clone != nil && r.Op.Changes() || v.cloned && r.Op == backend.OpWrite) {
+	if v.Replicated() && (v.clone != nil && r.Op.Changes() || v.cloned && r.Op == backend.OpWrite) {
 		op.Flags |= backend.FlagClone
 	}
 	if r.Data != nil {
 		op.Data = r.Data[p.Off-r.Off:][:p.Len]
 	}
 	return op
-}
-
-// send counts a piece and puts it into its dispatch worker's queue.
-func (v *Volume) send(r *Request, p *piece, op backend.Op) {
-	op.Volume, op.Epoch, op.Done = v.id, v.epoch, p
-	*p = piece{op: op, req: r, dispatchedAt: Now()}
-	r.pending.Add(1)
-	v.dispatchPiece(p)
-}
-
-// dispatchPiece puts a piece into the queue of the worker that owns its copyset.
-func (v *Volume) dispatchPiece(p *piece) {
-	v.dispatch[int(p.op.Chunk.Copyset)%len(v.dispatch)].push(p)
-}
-
-// dispatchRun is a dispatch worker. It sends the pieces of its copysets to the backend, in
-// order.
-func (v *Volume) dispatchRun(q *queue[*piece]) {
-	var batch []*piece
-	for {
-		if batch = q.pop(batch, 0); len(batch) == 0 {
-			return
-		}
-		sent := Now()
-		for i, p := range batch {
-			batch[i] = nil
-			if p.operation != nil {
-				v.router.resubmit(p.operation)
-				continue
-			}
-			p.sentAt = sent
-			if v.router != nil {
-				v.router.submit(p)
-				continue
-			}
-			v.chunks.Submit(&p.op)
-		}
-	}
 }

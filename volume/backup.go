@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
 // Backup is what a volume has to become that is used while it is restored. It has zeros beyond its end. Methods
@@ -123,7 +124,7 @@ func (b *backupSource) ask(wanted context.Context, arrived time.Time, call func(
 			return cmp.Or(gone, err)
 		}
 		select {
-		case <-time.After(doubled(backupPauseFirst, n, backupPauseLast)):
+		case <-time.After(route.Doubled(backupPauseFirst, n, backupPauseLast)):
 		case <-ctx.Done():
 			return cmp.Or(wanted.Err(), fmt.Errorf("%w: gave up waiting for the backup of %q: %v", backend.ErrIO, v.name, err))
 		}

@@ -62,10 +62,7 @@ func (v *Volume) chunkChanges(ctx context.Context, chunk backend.ChunkRef, since
 	if layers == nil {
 		return nil, fmt.Errorf("%w: this storage has no snapshots", backend.ErrNotSupported)
 	}
-	if v.router == nil {
-		return layers.Changes(ctx, v.id, since, chunk)
-	}
-	err = v.router.retry(ctx, func() (err error) {
+	err = v.router.Retry(ctx, func() (err error) {
 		changes, err = layers.Changes(ctx, v.id, since, chunk)
 		return err
 	})

@@ -9,10 +9,9 @@
 //	         (QoS only)  (bounded    (look up,  (a worker owns
 //	                      by permits) then cut)  its copysets)
 //
-// On backend.Replicas, a router stands between dispatch and backend (router.go). It knows
-// the leader of each copyset (route.go), decides what to do about errors (retry.go), numbers
-// the changes, so that one that is sent again never undoes a newer one (window.go), and
-// reports stalls (stall.go). Another gateway may take the volume at any time: lease.go shows
+// On backend.Replicas, a router stands between dispatch and backend (internal/route).
+// It finds the leaders, and sends operations again when they change.
+// Another gateway may take the volume at any time: lease.go shows
 // what the volume may do without asking the cluster, and question.go how requests wait for
 // an answer. docs/design/volume.md has the reasons.
 //

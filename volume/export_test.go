@@ -1,3 +1,5 @@
 package volume
 
-func init() { illegalMovePanics = true }
+import "github.com/opencurve/curve-nbd/volume/internal/route"
+
+func init() { route.IllegalMovePanics = true }

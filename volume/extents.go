@@ -34,7 +34,7 @@ func (v *Volume) Extents(ctx context.Context, off, length int64, maxExtents int,
 
 // ownExtents is Extents without a source.
 func (v *Volume) ownExtents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
-	if g := v.geometry; v.router != nil && g.Striped() && length > g.StripeUnit*g.StripeCount {
+	if g := v.geometry; v.Replicated() && g.Striped() && length > g.StripeUnit*g.StripeCount {
 		return v.walk(ctx, off, length, maxExtents, dst, v.byWholeChunks(func(_ backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
 			return v.chunkExtents(ctx, chunk, place{Len: chunk.Size}, nil)
 		}))
@@ -158,10 +158,7 @@ func (v *Volume) checkKnown(ctx context.Context, hole backend.SegmentIndex) erro
 // chunkExtents asks the backend for the extents of one place. On replicas it repeats that while
 // there is no leader.
 func (v *Volume) chunkExtents(ctx context.Context, chunk backend.ChunkRef, p place, dst []backend.Extent) ([]backend.Extent, error) {
-	if v.router == nil {
-		return v.chunks.Extents(ctx, v.id, chunk, p.ChunkOff, p.Len, dst)
-	}
-	err := v.router.retry(ctx, func() (err error) {
+	err := v.router.Retry(ctx, func() (err error) {
 		dst, err = v.chunks.Extents(ctx, v.id, chunk, p.ChunkOff, p.Len, dst[:0])
 		return err
 	})

@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write what testdata/failover/*.txt do as what they are expected to do")
@@ -60,9 +61,9 @@ func TestFailover(t *testing.T) {
 			}
 		})
 	}
-	for _, row := range append(retryTable, retryRow{reason: reasonCancelled}) {
-		if row.action != retryNever && row.action != retryLost && reasons[row.reason] == 0 {
-			t.Errorf("no script sends an operation again for %q", row.reason)
+	for _, reason := range route.RetryReasons() {
+		if reasons[reason] == 0 {
+			t.Errorf("no script sends an operation again for %q", reason)
 		}
 	}
 }
@@ -94,7 +95,7 @@ func playScript(t *testing.T, text string, reasons map[string]float64) string {
 		}
 	}
 	p.end()
-	for reason, c := range p.stats.retries {
+	for reason, c := range p.stats.route.Retries {
 		reasons[reason] += testutil.ToFloat64(c)
 	}
 	return out.String()
@@ -317,21 +318,19 @@ func (p *player) close(within string) {
 // show tells the state of the used copysets and the counters that are not zero.
 func (p *player) show() {
 	for id := backend.CopysetID(1); id <= 2; id++ {
-		if c := p.volume.router.copysets.Load().byID[id]; c != nil {
-			c.mu.Lock()
-			p.trace.add(kindLog, "copyset %d: %v; %d operations; low %d given %d", id, &c.route, c.count, c.window.low(), c.window.last)
-			c.mu.Unlock()
+		if state := p.volume.router.Describe(id); state != "" {
+			p.trace.add(kindLog, "copyset %d: %s", id, state)
 		}
 	}
-	counts := fmt.Sprintf("redirects %v timeouts %v searches %v leader changes %v", testutil.ToFloat64(p.stats.redirects),
-		testutil.ToFloat64(p.stats.timeouts), testutil.ToFloat64(p.stats.searches), testutil.ToFloat64(p.stats.leaderChanges))
-	for _, row := range append(retryTable, retryRow{reason: reasonCancelled}) {
-		if n := testutil.ToFloat64(p.stats.retries[row.reason]); n > 0 {
-			counts += fmt.Sprintf("; retries %s %v", row.reason, n)
+	counts := fmt.Sprintf("redirects %v timeouts %v searches %v leader changes %v", testutil.ToFloat64(p.stats.route.Redirects),
+		testutil.ToFloat64(p.stats.route.Timeouts), testutil.ToFloat64(p.stats.route.Searches), testutil.ToFloat64(p.stats.route.LeaderChanges))
+	for _, reason := range route.RetryReasons() {
+		if n := testutil.ToFloat64(p.stats.route.Retries[reason]); n > 0 {
+			counts += fmt.Sprintf("; retries %s %v", reason, n)
 		}
 	}
-	g := p.stats.gauges()
-	p.trace.add(kindLog, "%s; parked %d leaderless %d longest %v", counts, g.parked, g.leaderless, g.longest)
+	g := p.stats.route.Gauges()
+	p.trace.add(kindLog, "%s; parked %d leaderless %d longest %v", counts, g.Parked, g.Leaderless, g.Longest)
 }
 
 var scriptErrors = map[string]error{

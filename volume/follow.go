@@ -30,6 +30,7 @@ func Follow(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name 
 	}
 	// Sessions number changes. As there are none, any session will do.
 	lease := backend.Lease{Volume: info, Epoch: info.Epoch, Session: 1}
+	o.follows = true
 	v, err = newVolume(ctx, meta, chunks, lease, o)
 	if info.Source != 0 && errors.Is(err, backend.ErrNotFound) { // its owner may just have flattened it
 		if now, err := meta.Volume(ctx, name); err == nil && now.Source == 0 {
@@ -39,7 +40,6 @@ func Follow(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name 
 	if err != nil {
 		return nil, info, err
 	}
-	v.follows, v.router.follows = true, true
 	v.claimed() // there is nothing to claim
 	v.start()
 	return v, info, nil

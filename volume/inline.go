@@ -22,7 +22,7 @@ func (v *Volume) try(r *Request) bool {
 	if r.Err = v.checkData(r); r.Err != nil || v.nothingToDo(r) {
 		return true
 	}
-	if v.router != nil {
+	if v.Replicated() {
 		if v.follows || !v.lease.sole.Load() {
 			return false // another open may have to serve it, or it must wait
 		}
@@ -40,7 +40,7 @@ func (v *Volume) try(r *Request) bool {
 		return false
 	}
 	segment := v.lease.segments.get(p.Segment)
-	if segment == nil && (v.needsSpace(r) || v.router != nil && !v.knowsHoles(Now())) {
+	if segment == nil && (v.needsSpace(r) || v.Replicated() && !v.knowsHoles(Now())) {
 		return false
 	}
 	if t := v.throttle.Load(); t != nil && !r.paid {
@@ -50,7 +50,7 @@ func (v *Volume) try(r *Request) bool {
 		r.paid = true
 	}
 	if v.clone != nil && v.clone.concerns(r) {
-		return v.router == nil && v.clone.try(r, segment, p)
+		return !v.Replicated() && v.clone.try(r, segment, p)
 	}
 	if segment == nil {
 		if r.Op == backend.OpRead {
@@ -59,7 +59,7 @@ func (v *Volume) try(r *Request) bool {
 		}
 		return true
 	}
-	if v.router != nil {
+	if v.Replicated() {
 		return false // replicas never serve inline
 	}
 	*op = v.placeOp(r, segment, p)

@@ -103,8 +103,8 @@ func (v *Volume) ApplyUpdate(u backend.VolumeUpdate) {
 		return
 	}
 	v.lease.mark.Store(u.Mark)
-	if u.Lost && v.router != nil {
-		v.router.failAll(backend.ErrStaleEpoch)
+	if u.Lost && v.Replicated() {
+		v.router.FailAll(backend.ErrStaleEpoch)
 		return
 	}
 	v.SetInfo(u.Volume)
@@ -128,7 +128,7 @@ func (v *Volume) SetInfo(info backend.VolumeInfo) {
 // holeAt says whether a segment that is not in the table was a hole at now, a time that has
 // just passed.
 func (v *Volume) holeAt(now time.Time) bool {
-	if v.router == nil || v.isSource {
+	if !v.Replicated() || v.isSource {
 		return true // nobody else can reach the chunks, or change them
 	}
 	proven := v.lease.proven.Load()
@@ -154,7 +154,7 @@ const maxProvers = 64
 // prove is ProveOwner for callers that keep the volume open. It asks one copyset. If there is no
 // answer, it asks Meta and more and more copysets.
 func (v *Volume) prove(ctx context.Context) error {
-	if v.router == nil || v.follows {
+	if !v.Replicated() || v.follows {
 		return nil
 	}
 	began := Now()
@@ -163,7 +163,7 @@ func (v *Volume) prove(ctx context.Context) error {
 	defer context.AfterFunc(v.ctx, cancel)()
 	answers := make(completions, maxProvers+1)
 	askMeta := sync.OnceFunc(func() { v.resolvers.Go(func() { v.askMeta(ctx, answers) }) })
-	retry := time.NewTicker(v.router.tryTimeout)
+	retry := time.NewTicker(v.tryTimeout)
 	defer retry.Stop()
 	for asked := 0; ; {
 		witnesses := v.lease.witnessesFrom(asked, min(max(asked, 1), maxProvers-asked))
@@ -182,7 +182,7 @@ func (v *Volume) prove(ctx context.Context) error {
 				v.lease.proven.Store(int64(began.Sub(clockStart)))
 				return nil
 			case errors.Is(r.Err, backend.ErrStaleEpoch):
-				v.router.failAll(r.Err)
+				v.router.FailAll(r.Err)
 				return r.Err
 			}
 		case <-retry.C:
@@ -200,7 +200,7 @@ func (v *Volume) submitOwn(ctx context.Context, kind backend.OpKind, chunk backe
 	op := backend.Op{Kind: kind, Volume: v.id, Epoch: v.epoch, Chunk: chunk, Done: &r.first}
 	r.first = piece{op: op, req: r, dispatchedAt: r.Arrived, sentAt: r.Arrived}
 	v.resolvers.Add(1) // until it is complete
-	v.router.submit(&r.first)
+	v.submitPiece(&r.first)
 }
 
 // askMeta asks whether there is a newer open, until there is an answer.
@@ -245,7 +245,7 @@ func (v *Volume) claim() {
 				left = append(left, r.first.op.Chunk)
 			}
 		}
-		if v.ctx.Err() != nil || v.router.fatal() != nil {
+		if v.ctx.Err() != nil || v.Lost() != nil {
 			return
 		}
 	}

@@ -157,8 +157,9 @@ func TestHolesNeedAProofThatTheVolumeIsOurs(t *testing.T) {
 		if r := submit(v, backend.OpRead, 1); !errors.Is(r.Err, backend.ErrStaleEpoch) {
 			t.Errorf("read of what was a hole: %v", r.Err)
 		}
-		v.router.fatalErr.Store(nil) // closes as if nothing had happened
-		replicas.will(serve)
+		if err := v.Close(ctx); !errors.Is(err, backend.ErrStaleEpoch) {
+			t.Errorf("close: %v", err)
+		}
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
 // A request that needs an answer of the cluster before it can proceed is parked under its
@@ -130,8 +131,8 @@ func (v *Volume) find(q question) (segment *backend.Segment, err error) {
 		segment, err = v.lookUp(v.ctx, q)
 		return err
 	})
-	if errors.Is(err, backend.ErrStaleEpoch) && v.router != nil {
-		v.router.failAll(err)
+	if errors.Is(err, backend.ErrStaleEpoch) {
+		v.router.FailAll(err)
 	}
 	return segment, err
 }
@@ -163,7 +164,7 @@ func (v *Volume) retryMeta(wanted func() bool, call func() error) error {
 			return err
 		}
 		select {
-		case <-time.After(doubled(overloadFirst, n, overloadLast)):
+		case <-time.After(route.Pause(n)):
 		case <-v.ctx.Done():
 		}
 	}
@@ -209,7 +210,7 @@ func (v *Volume) checkParked() {
 	}
 	// resolvers.Go is safe here: parked requests keep the volume open, and Close waits for
 	// resolvers only after them.
-	if metaSilent && v.router != nil && !v.checkingOwner {
+	if metaSilent && v.Replicated() && !v.checkingOwner {
 		v.checkingOwner = true
 		v.resolvers.Go(v.checkOwner)
 	}

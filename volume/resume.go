@@ -21,7 +21,7 @@ const (
 // know what has happened since.
 func (v *Volume) resumeSoon() {
 	meta := v.traits.Resumer
-	if meta == nil || v.router == nil || !v.enter() {
+	if meta == nil || !v.Replicated() || !v.enter() {
 		return
 	}
 	if !v.resuming.CompareAndSwap(false, true) {
@@ -37,7 +37,7 @@ func (v *Volume) resumeSoon() {
 		case err == nil:
 			v.log.Info("the MDS was restored, and knows again that the volume is open here", "volume", v.name)
 		case errors.Is(err, backend.ErrStaleEpoch):
-			v.router.failAll(err)
+			v.router.FailAll(err)
 		case ctx.Err() == nil:
 			v.log.Warn("the MDS was restored, and cannot be told yet that the volume is open here", "volume", v.name, "error", err)
 		}

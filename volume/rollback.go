@@ -37,7 +37,7 @@ func (v *Volume) RollBack(ctx context.Context, snapshot *Volume, progress Progre
 // revert has the copysets roll back the chunks that a snapshot has, as far as they know how.
 func (v *Volume) revert(ctx context.Context, to *Baseline) error {
 	reverter := v.traits.Reverter
-	if reverter == nil || v.router == nil {
+	if reverter == nil || !v.Replicated() {
 		return nil
 	}
 	if err := v.fenceEarlier(ctx); err != nil { // a revert to another snapshot may still be on its way
@@ -57,7 +57,7 @@ func (v *Volume) revert(ctx context.Context, to *Baseline) error {
 	for copyset, all := range chunks {
 		calls.Go(func() error {
 			for some := range slices.Chunk(all, backend.MaxRevertChunks) {
-				err := v.router.retry(ctx, func() error {
+				err := v.router.Retry(ctx, func() error {
 					return reverter.Revert(ctx, copyset, backend.Revert{Snapshot: to.info.ID, Epoch: v.epoch, Chunks: some})
 				})
 				if errors.Is(err, backend.ErrNotSupported) || errors.Is(err, backend.ErrDenied) {

@@ -148,7 +148,7 @@ func simulate(t *testing.T, seed uint64, numbered bool, deadline time.Duration, 
 		if err := v.Close(ctx); err != nil {
 			t.Errorf("seed %d: close: %v", seed, err)
 		}
-		if n := testutil.ToFloat64(stats.illegalMoves); n != 0 {
+		if n := testutil.ToFloat64(stats.route.IllegalMoves); n != 0 {
 			t.Errorf("seed %d: %v illegal moves", seed, n)
 		}
 		cluster.close()

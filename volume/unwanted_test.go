@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
 // On a full disk a write waits for a replica with space, but not longer than its client.
@@ -24,7 +25,7 @@ func TestWriteOnAFullDiskFailsOnceNobodyWaits(t *testing.T) {
 			v.Submit(r)
 			requests = append(requests, r)
 		}
-		time.Sleep(spacePatience - time.Second)
+		time.Sleep(route.SpacePatience - time.Second)
 		if n, _ := v.Queued(); n != 3 {
 			t.Errorf("%d writes wait, want 3", n)
 		}
@@ -58,10 +59,10 @@ func TestWritesFailWhereNoReplicaHasSpace(t *testing.T) {
 		}
 		for range 2 {
 			full.Store(true)
-			if took, err := write(); !errors.Is(err, backend.ErrNoSpace) || took < spacePatience || took > spacePatience+5*time.Second {
+			if took, err := write(); !errors.Is(err, backend.ErrNoSpace) || took < route.SpacePatience || took > route.SpacePatience+5*time.Second {
 				t.Errorf("the first write: %v after %v", err, took)
 			}
-			if took, err := write(); !errors.Is(err, backend.ErrNoSpace) || took > spaceTry+2*time.Second {
+			if took, err := write(); !errors.Is(err, backend.ErrNoSpace) || took > route.SpaceTry+2*time.Second {
 				t.Errorf("the next write: %v after %v", err, took)
 			}
 			full.Store(false)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
 // Options of Open.
@@ -39,7 +40,11 @@ type Options struct {
 	TryTimeout time.Duration
 
 	jitterSeed uint64 // of back-offs; 0 for a random one
+	follows    bool   // see Follow
 }
+
+// DefaultTryTimeout is how long a leader may take before others are asked.
+const DefaultTryTimeout = 300 * time.Millisecond
 
 // Limits of a volume that asks for no others.
 const (
@@ -49,27 +54,28 @@ const (
 
 // Volume is an open volume. All methods may be called concurrently.
 type Volume struct {
-	id       backend.VolumeID
-	name     string
-	epoch    backend.Epoch
-	follows  bool   // see Follow
-	partial  bool   // see backend.VolumeInfo
-	cloned   bool   // see backend.VolumeInfo
-	isSource bool   // it is the snapshot below a clone
-	clone    *clone // nil for a volume that was opened without a source
-	geometry backend.Geometry
-	size     atomic.Int64
-	meta     backend.Meta
-	chunks   backend.Chunks
-	traits   backend.Traits
-	blocks   *blockWriter // nil on a backend that lacks nothing
-	router   *router      // nil on a backend without replicas
-	lease    lease
-	limits   *Limits
-	stats    *Stats
-	deadline time.Duration // see Options
-	owner    string        // see Options
-	log      *slog.Logger
+	id         backend.VolumeID
+	name       string
+	epoch      backend.Epoch
+	follows    bool   // see Follow
+	partial    bool   // see backend.VolumeInfo
+	cloned     bool   // see backend.VolumeInfo
+	isSource   bool   // it is the snapshot below a clone
+	clone      *clone // nil for a volume that was opened without a source
+	geometry   backend.Geometry
+	size       atomic.Int64
+	meta       backend.Meta
+	chunks     backend.Chunks
+	traits     backend.Traits
+	blocks     *blockWriter  // nil on a backend that lacks nothing
+	router     *route.Router // nil, and still usable, on a backend without replicas
+	lease      lease
+	limits     *Limits
+	stats      *Stats
+	deadline   time.Duration // see Options
+	tryTimeout time.Duration // see Options
+	owner      string        // see Options
+	log        *slog.Logger
 
 	qos       backend.QoS              // at the open
 	limitMu   sync.Mutex               // serialises limit
@@ -148,23 +154,25 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 		o.TryTimeout = DefaultTryTimeout
 	}
 	v := &Volume{
-		id:       lease.Volume.ID,
-		name:     lease.Volume.Name,
-		epoch:    lease.Epoch,
-		geometry: lease.Volume.Geometry,
-		partial:  lease.Volume.Partial,
-		cloned:   lease.Volume.Cloned,
-		meta:     meta,
-		chunks:   chunks,
-		traits:   backend.TraitsOf(meta, chunks),
-		limits:   NewLimits(o.Limits, o.MaxRequests, o.MaxBytes),
-		stats:    o.Stats,
-		deadline: o.Deadline,
-		owner:    o.Owner,
-		log:      o.Log,
-		aio:      newQueue[*Request](),
-		parked:   make(map[question]*waiters),
-		drained:  make(chan struct{}),
+		id:         lease.Volume.ID,
+		name:       lease.Volume.Name,
+		epoch:      lease.Epoch,
+		follows:    o.follows,
+		geometry:   lease.Volume.Geometry,
+		partial:    lease.Volume.Partial,
+		cloned:     lease.Volume.Cloned,
+		meta:       meta,
+		chunks:     chunks,
+		traits:     backend.TraitsOf(meta, chunks),
+		limits:     NewLimits(o.Limits, o.MaxRequests, o.MaxBytes),
+		stats:      o.Stats,
+		deadline:   o.Deadline,
+		tryTimeout: o.TryTimeout,
+		owner:      o.Owner,
+		log:        o.Log,
+		aio:        newQueue[*Request](),
+		parked:     make(map[question]*waiters),
+		drained:    make(chan struct{}),
 	}
 	v.blocks = newBlockWriter(v)
 	v.lease.claimed = make(chan struct{})
@@ -175,13 +183,14 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 	v.opened.Store(&lease.Volume)
 	v.size.Store(lease.Volume.Size)
 	v.ctx, v.cancel = context.WithCancel(context.Background())
-	if replicas := v.traits.Replicas; replicas != nil {
-		if v.router, err = newRouter(replicas, meta, lease, o, v.dispatchPiece); err != nil {
-			v.cancel()
-			return nil, err
-		}
+	v.router, err = route.New(v.traits.Replicas, meta, lease, route.Options{TryTimeout: o.TryTimeout, Deadline: o.Deadline,
+		Follows: o.follows, Now: Now, Metrics: o.Stats.route, Log: o.Log, JitterSeed: o.jitterSeed})
+	if err != nil {
+		v.cancel()
+		return nil, err
 	}
 	if lease.Volume.Source != 0 {
+		o.follows = false // a source is read under its own epoch
 		if v.clone, err = v.openClone(ctx, lease.Volume, o); err != nil {
 			v.cancel()
 			return nil, err
@@ -200,9 +209,7 @@ func (v *Volume) start() {
 		v.dispatch = append(v.dispatch, q)
 		v.senders.Go(func() { v.dispatchRun(q) })
 	}
-	if v.router != nil {
-		v.router.start()
-	}
+	v.router.Start()
 }
 
 // ID, Name, Epoch, Geometry and Size describe the volume. Size is in bytes, and may grow.
@@ -289,12 +296,7 @@ func (v *Volume) Replicated() bool { return v.router != nil }
 
 // Lost returns the error that every request fails with, once another gateway has opened the
 // volume; nil before.
-func (v *Volume) Lost() error {
-	if v.router == nil {
-		return nil
-	}
-	return v.router.fatal()
-}
+func (v *Volume) Lost() error { return v.router.Fatal() }
 
 // Close waits for the requests in flight, flushes the volume and closes the lease. When ctx
 // ends first, requests that wait for the MDS, the throttle or a leader fail. Close still
@@ -322,7 +324,7 @@ func (v *Volume) Close(ctx context.Context) error {
 	err := v.flushNow()
 	// If changes were given up, or an earlier opener is not shut out, some of their changes
 	// may still take effect. Then the lease stays open, so that the next open is Taken.
-	if v.router == nil || clean {
+	if !v.Replicated() || clean {
 		err = cmp.Or(err, v.meta.CloseVolume(context.WithoutCancel(ctx), v.id, v.epoch))
 	}
 	if err != nil {
@@ -334,9 +336,7 @@ func (v *Volume) Close(ctx context.Context) error {
 // giveUp fails the requests that wait, also for a source.
 func (v *Volume) giveUp(err error) {
 	v.cancel()
-	if v.router != nil {
-		v.router.failAll(err)
-	}
+	v.router.FailAll(err)
 	if v.clone != nil {
 		v.clone.source.giveUp(err)
 	}
@@ -345,9 +345,7 @@ func (v *Volume) giveUp(err error) {
 // stop ends the stages in the order in which requests pass them.
 func (v *Volume) stop() {
 	v.cancel() // also ends the volume's own questions
-	if v.router != nil {
-		v.router.wake()
-	}
+	v.router.Wake()
 	if v.throttled != nil {
 		v.throttled.close()
 		v.throttler.Wait()
@@ -359,9 +357,7 @@ func (v *Volume) stop() {
 		q.close()
 	}
 	v.senders.Wait()
-	if v.router != nil {
-		v.router.stop()
-	}
+	v.router.Stop()
 	if v.clone != nil {
 		v.clone.source.stop() // it has no lease, and no requests but those of v
 	}
@@ -369,8 +365,8 @@ func (v *Volume) stop() {
 
 // flushNow flushes without the stages.
 func (v *Volume) flushNow() error {
-	if v.router != nil {
-		return v.router.fatal()
+	if v.Replicated() {
+		return v.Lost()
 	}
 	done := make(flushed, 1)
 	v.chunks.Submit(&backend.Op{Kind: backend.OpFlush, Volume: v.id, Epoch: v.epoch, Done: done})

@@ -1,4 +1,4 @@
-package volume
+package route
 
 import (
 	"sync"
@@ -28,12 +28,23 @@ const (
 	opGivenUp
 )
 
-// operation is a piece on its way through the router, from its submission to its outcome,
+// Caller wants one backend.Op served.
+type Caller interface {
+	// Unwanted says whether nobody waits for the outcome any more.
+	Unwanted() bool
+	// Requeue has a dispatch worker call o.Resubmit. It must not block.
+	Requeue(o *Operation)
+	// Finished is called once, when the Op has its outcome, on any goroutine. It must not block.
+	Finished(now time.Time)
+}
+
+// Operation is a backend.Op on its way through the router, from its submission to its outcome,
 // however often it is sent. Guarded by copyset.mu, except pin.
-type operation struct {
-	router  *router
+type Operation struct {
+	router  *Router
 	copyset *copyset
-	piece   *piece
+	op      *backend.Op
+	caller  Caller
 	state   opState
 	// entered is when it was submitted, sentAt when it was last sent, and version that of
 	// the route at that time.
@@ -48,7 +59,7 @@ type operation struct {
 	// finalErr is what the operation will fail with, nil while it is tried.
 	finalErr error
 	// older and newer link the operations of the copyset, in order of submission.
-	older, newer *operation
+	older, newer *Operation
 
 	// pin keeps the operation from being reused while Submit or Cancel works with it. The
 	// last of OpDone and unpin handles the outcome.
@@ -60,51 +71,50 @@ const (
 	pinDone             // OpDone was called
 )
 
-var operations = sync.Pool{New: func() any { return new(operation) }}
+var operations = sync.Pool{New: func() any { return new(Operation) }}
 
 // changes says whether the operation needs a number.
-func (o *operation) changes() bool { return o.piece.op.Kind.Changes() }
+func (o *Operation) changes() bool { return o.op.Kind.Changes() }
 
 // unpin is called after Submit or Cancel. The caller must not touch the operation
 // afterwards.
-func (o *operation) unpin() {
+func (o *Operation) unpin() {
 	if o.pin.And(^uint32(pinBusy))&pinDone != 0 {
-		o.answered(Now())
+		o.answered(o.router.now())
 	}
 }
 
 // OpDone implements backend.Completer.
-func (o *operation) OpDone(*backend.Op) {
+func (o *Operation) OpDone(*backend.Op) {
 	if o.pin.Or(pinDone)&pinBusy == 0 {
-		o.answered(Now())
+		o.answered(o.router.now())
 	}
 }
 
 // answered completes an operation that succeeded, and leaves one that failed to the
 // router.
-func (o *operation) answered(now time.Time) {
+func (o *Operation) answered(now time.Time) {
 	r, c := o.router, o.copyset
 	c.mu.Lock()
-	if o.piece.op.Err != nil {
+	if o.op.Err != nil {
 		o.state = opFailed
 		c.mu.Unlock()
-		r.wake()
+		r.Wake()
 		return
 	}
 	wake := c.succeeded(o, now)
 	c.mu.Unlock()
 	o.complete(now)
 	if wake {
-		r.wake()
+		r.Wake()
 	}
 }
 
-// complete completes the piece. The copyset has removed the operation before.
-func (o *operation) complete(now time.Time) {
-	p := o.piece
-	o.router, o.copyset, o.piece = nil, nil, nil
+// complete tells the caller. The copyset has removed the operation before.
+func (o *Operation) complete(now time.Time) {
+	caller := o.caller
+	o.router, o.copyset, o.op, o.caller = nil, nil, nil, nil
 	o.lastErr, o.finalErr = nil, nil
 	operations.Put(o)
-	p.operation = nil
-	p.req.pieceDone(p, now)
+	caller.Finished(now)
 }

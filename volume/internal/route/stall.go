@@ -1,4 +1,4 @@
-package volume
+package route
 
 import (
 	"cmp"
@@ -83,7 +83,7 @@ func (c *copyset) watchStall(clock *sweepClock, out *actions) {
 }
 
 // mayLog keeps the log short where many copysets stall at once.
-func (r *router) mayLog(now time.Time) bool {
+func (r *Router) mayLog(now time.Time) bool {
 	if r.logLimit.AllowN(now, 1) {
 		return true
 	}
@@ -91,7 +91,7 @@ func (r *router) mayLog(now time.Time) bool {
 	return false
 }
 
-func (r *router) logStall(c *copyset, n stallNote) {
+func (r *Router) logStall(c *copyset, n stallNote) {
 	log := r.log.With("copyset", uint32(c.id))
 	if r.unlogged > 0 {
 		log = log.With(slog.Int("stalls_not_logged", r.unlogged))
@@ -110,7 +110,7 @@ func (r *router) logStall(c *copyset, n stallNote) {
 }
 
 // waitsFor describes what an operation waits for.
-func (c *copyset) waitsFor(o *operation) string {
+func (c *copyset) waitsFor(o *Operation) string {
 	switch {
 	case o.state == opBackOff:
 		return fmt.Sprintf("another try after: %v", o.lastErr)
@@ -126,8 +126,11 @@ func (c *copyset) waitsFor(o *operation) string {
 	return fmt.Sprintf("a leader, asking chunkservers %v", c.search.peers)
 }
 
-// stalls lists the copysets that have given no answer for a try timeout.
-func (r *router) stalls(now time.Time) []Stall {
+// Stalls lists the copysets that have given no answer for a try timeout, by id.
+func (r *Router) Stalls(now time.Time) []Stall {
+	if r == nil {
+		return nil
+	}
 	var found []Stall
 	for _, c := range r.copysets.Load().inOrder {
 		c.mu.Lock()
@@ -141,57 +144,34 @@ func (r *router) stalls(now time.Time) []Stall {
 	return found
 }
 
-// Stalls lists the copysets that have not answered operations for a while, by id. Without
-// replicas there are none.
-func (v *Volume) Stalls() []Stall {
-	if v.router == nil {
-		return nil
+// Describe returns the state of a copyset in words, "" if the volume has not used it.
+func (r *Router) Describe(id backend.CopysetID) string {
+	c := r.copysets.Load().byID[id]
+	if c == nil {
+		return ""
 	}
-	stalls := v.router.stalls(time.Now())
-	if v.clone != nil {
-		for _, s := range v.clone.source.Stalls() {
-			if !slices.ContainsFunc(stalls, func(own Stall) bool { return own.Copyset == s.Copyset }) {
-				stalls = append(stalls, s)
-			}
-		}
-	}
-	return stalls
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return fmt.Sprintf("%v; %d operations; low %d given %d", &c.route, c.count, c.window.low(), c.window.last)
 }
 
-// longStall is longer than any change of leaders takes.
-const longStall = 3 * time.Second
-
-// longStalls is for the MDS, which tells operators.
-func (v *Volume) longStalls() (long []backend.Stall) {
-	if v.router == nil || v.clone == nil && !v.router.awake.Load() {
-		return nil // there are no operations
-	}
-	now := time.Now()
-	for _, s := range v.Stalls() {
-		if now.Sub(s.Since) >= longStall {
-			long = append(long, backend.Stall{Copyset: s.Copyset, Since: s.Since})
-		}
-	}
-	return long
+// Gauges are sums over the copysets of a volume.
+type Gauges struct {
+	Parked, Leaderless int
+	Longest            time.Duration
 }
 
-// routeGauges are sums over the copysets of a volume.
-type routeGauges struct {
-	parked, leaderless int
-	longest            time.Duration
-}
-
-func (r *router) gauges(now time.Time, g *routeGauges) {
+func (r *Router) gauges(now time.Time, g *Gauges) {
 	for _, c := range r.copysets.Load().inOrder {
 		c.mu.Lock()
 		if c.count > 0 {
-			g.longest = max(g.longest, now.Sub(c.oldest.entered))
+			g.Longest = max(g.Longest, now.Sub(c.oldest.entered))
 			if c.route.leaderless() {
-				g.leaderless++
+				g.Leaderless++
 			}
 			for o := c.oldest; o != nil; o = o.newer {
 				if o.state != opSent && o.state != opQueued {
-					g.parked++
+					g.Parked++
 				}
 			}
 		}

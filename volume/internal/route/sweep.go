@@ -1,4 +1,4 @@
-package volume
+package route
 
 import (
 	"errors"
@@ -39,9 +39,9 @@ const pinnedAgain = 5 * time.Millisecond
 type actions struct {
 	ask    []backend.ServerID // who leads
 	claim  backend.ServerID   // shall lead, 0 for nobody
-	cancel []*operation       // pinned
-	send   []*piece
-	fail   []*operation // with finalErr
+	cancel []*Operation       // pinned
+	send   []*Operation
+	fail   []*Operation // with finalErr
 	fetch  bool         // the peers
 	notes  []stallNote
 }
@@ -104,13 +104,13 @@ func (c *copyset) updateRoute(now time.Time) {
 func (c *copyset) leaderIs(leader backend.ServerID, term uint64, now time.Time) {
 	known := c.route.leader != 0
 	if c.route.leaderIs(leader, term, now) && known {
-		c.router.stats.leaderChanges.Inc()
+		c.router.metrics.LeaderChanges.Inc()
 	}
 }
 
 // handleError decides what to do about an operation that came back with an error.
-func (c *copyset) handleError(o *operation, now time.Time) {
-	err := o.piece.op.Err
+func (c *copyset) handleError(o *Operation, now time.Time) {
+	err := o.op.Err
 	row := retryFor(err)
 	c.heardError(o, row, now)
 	o.lastErr = err
@@ -126,14 +126,14 @@ func (c *copyset) handleError(o *operation, now time.Time) {
 		return
 	}
 	if o.cancelled && row.action == retrySearch {
-		c.router.stats.retries[reasonCancelled].Inc()
+		c.router.metrics.Retries[reasonCancelled].Inc()
 		return
 	}
 	// An error from an earlier leader says nothing about the present one.
 	current := o.version == c.route.version
 	switch row.action {
 	case retryLost:
-		c.router.failAll(err)
+		c.router.FailAll(err)
 		o.finalErr = err
 		c.giveUp(o)
 		return
@@ -161,7 +161,7 @@ func (c *copyset) handleError(o *operation, now time.Time) {
 	case retrySearch:
 		c.leaderFailed(row, current, now)
 	}
-	c.router.stats.retries[row.reason].Inc()
+	c.router.metrics.Retries[row.reason].Inc()
 }
 
 // redirect follows a hint. It reports whether the route has changed.
@@ -174,7 +174,7 @@ func (c *copyset) redirect(leader backend.ServerID, term uint64, current bool, n
 	if c.route.version == version {
 		return false
 	}
-	c.router.stats.redirects.Inc()
+	c.router.metrics.Redirects.Inc()
 	return true
 }
 
@@ -189,7 +189,7 @@ func (c *copyset) leaderFailed(row *retryRow, current bool, now time.Time) {
 }
 
 // advance does the next step of one operation, if it is time.
-func (c *copyset) advance(o *operation, clock *sweepClock, out *actions) {
+func (c *copyset) advance(o *Operation, clock *sweepClock, out *actions) {
 	if o.finalErr == nil {
 		o.finalErr = c.expired(o, clock)
 	}
@@ -221,15 +221,15 @@ func (c *copyset) advance(o *operation, clock *sweepClock, out *actions) {
 }
 
 // expired returns the error of an operation that must not be tried any longer, or nil.
-func (c *copyset) expired(o *operation, clock *sweepClock) error {
-	if err := c.router.fatal(); err != nil {
+func (c *copyset) expired(o *Operation, clock *sweepClock) error {
+	if err := c.router.Fatal(); err != nil {
 		return err
 	}
-	if (!o.changes() || errors.Is(o.lastErr, backend.ErrNoSpace)) && o.piece.req.Unwanted() {
+	if (!o.changes() || errors.Is(o.lastErr, backend.ErrNoSpace)) && o.caller.Unwanted() {
 		return c.expiredError(o, "nobody waits for it")
 	}
 	if c.isFull(o, clock) {
-		return c.expiredError(o, "no replica has taken a change for "+spacePatience.String())
+		return c.expiredError(o, "no replica has taken a change for "+SpacePatience.String())
 	}
 	if d := c.router.deadline; d > 0 && clock.due(o.entered.Add(d)) {
 		return c.expiredError(o, fmt.Sprintf("gave up after %v", d))
@@ -237,25 +237,25 @@ func (c *copyset) expired(o *operation, clock *sweepClock) error {
 	return nil
 }
 
-// On a full disk, a change waits for another replica with space to lead. If none does for spacePatience, changes
-// fail after spaceTry: whoever waits for ever cannot free anything.
+// On a full disk, a change waits for another replica with space to lead. If none does for SpacePatience, changes
+// fail after SpaceTry: whoever waits for ever cannot free anything.
 const (
-	spacePatience = 10 * time.Second
-	spaceTry      = 2 * time.Second
+	SpacePatience = 10 * time.Second
+	SpaceTry      = 2 * time.Second
 )
 
 // isFull says whether an operation has no chance to find space soon.
-func (c *copyset) isFull(o *operation, clock *sweepClock) bool {
+func (c *copyset) isFull(o *Operation, clock *sweepClock) bool {
 	return errors.Is(o.lastErr, backend.ErrNoSpace) && !c.fullSince.IsZero() &&
-		clock.due(c.fullSince.Add(spacePatience)) && clock.due(o.entered.Add(spaceTry))
+		clock.due(c.fullSince.Add(SpacePatience)) && clock.due(o.entered.Add(SpaceTry))
 }
 
-func (c *copyset) expiredError(o *operation, why string) error {
+func (c *copyset) expiredError(o *Operation, why string) error {
 	class := backend.ErrIO
 	if errors.Is(o.lastErr, backend.ErrNoSpace) {
 		class = backend.ErrNoSpace // the client may know what to do about that
 	}
-	err := fmt.Errorf("%w: %v on %v: %s: waited for %s", class, o.piece.op.Kind, c.id, why, c.waitsFor(o))
+	err := fmt.Errorf("%w: %v on %v: %s: waited for %s", class, o.op.Kind, c.id, why, c.waitsFor(o))
 	if o.lastErr != nil {
 		err = fmt.Errorf("%w; last answer: %v", err, o.lastErr)
 	}
@@ -266,8 +266,8 @@ func (c *copyset) expiredError(o *operation, why string) error {
 // changes. The reason: a change without an answer may still reach the replicas. They refuse
 // it once they have seen a Low above its number. The client may write anew as soon as this
 // change has failed, so the next change must carry such a Low.
-func (c *copyset) failInTurn(o *operation, out *actions) {
-	if o.changes() && o.piece.op.Seq != 0 && o.piece.op.Seq != c.window.low() && c.router.fatal() == nil {
+func (c *copyset) failInTurn(o *Operation, out *actions) {
+	if o.changes() && o.op.Seq != 0 && o.op.Seq != c.window.low() && c.router.Fatal() == nil {
 		return
 	}
 	c.remove(o)
@@ -276,9 +276,9 @@ func (c *copyset) failInTurn(o *operation, out *actions) {
 
 // checkSent cancels an operation that must not stay with its server, and notices when the
 // server does not answer.
-func (c *copyset) checkSent(o *operation, clock *sweepClock, out *actions) {
+func (c *copyset) checkSent(o *Operation, clock *sweepClock, out *actions) {
 	moved := o.version != c.route.version && (c.route.open() || c.route.state == routeProbing)
-	unanswered := clock.due(o.sentAt.Add(doubled(unansweredTries*c.router.tryTimeout, o.unanswered, unansweredLast)))
+	unanswered := clock.due(o.sentAt.Add(Doubled(unansweredTries*c.router.tryTimeout, o.unanswered, unansweredLast)))
 	if o.finalErr != nil || unanswered || moved && clock.due(c.route.cancelOld) {
 		c.cancel(o, clock, out, unanswered)
 		return
@@ -287,13 +287,13 @@ func (c *copyset) checkSent(o *operation, clock *sweepClock, out *actions) {
 		return
 	}
 	o.timedOut = true
-	c.router.stats.timeouts.Inc()
+	c.router.metrics.Timeouts.Inc()
 	if o.version == c.route.version && c.lastAnswer.Before(o.sentAt) {
 		c.route.silent()
 	}
 }
 
-func (c *copyset) cancel(o *operation, clock *sweepClock, out *actions, unanswered bool) {
+func (c *copyset) cancel(o *Operation, clock *sweepClock, out *actions, unanswered bool) {
 	switch {
 	case o.pin.CompareAndSwap(0, pinBusy):
 		o.cancelled = true
@@ -307,14 +307,14 @@ func (c *copyset) cancel(o *operation, clock *sweepClock, out *actions, unanswer
 }
 
 // forward sends a parked operation to its dispatch worker, if there is a leader.
-func (c *copyset) forward(o *operation, out *actions) {
+func (c *copyset) forward(o *Operation, out *actions) {
 	if c.route.state == routeProbing && c.probe == nil {
 		c.probe = o
 	} else if !c.route.open() {
 		return
 	}
 	o.state = opQueued
-	out.send = append(out.send, o.piece)
+	out.send = append(out.send, o)
 }
 
 // serverLost notes that the connection to a server broke.

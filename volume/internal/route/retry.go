@@ -1,7 +1,9 @@
-package volume
+package route
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -70,6 +72,16 @@ var retryTable = []retryRow{
 // send them elsewhere or anew.
 const reasonCancelled = "taken-back"
 
+// RetryReasons lists the reasons for which an operation is sent again, as metrics name them.
+func RetryReasons() (reasons []string) {
+	for _, row := range retryTable {
+		if row.action != retryNever && row.action != retryLost {
+			reasons = append(reasons, row.reason)
+		}
+	}
+	return append(reasons, reasonCancelled)
+}
+
 // retryFor finds the row of an error.
 func retryFor(err error) *retryRow {
 	last := len(retryTable) - 1
@@ -93,6 +105,37 @@ func hint(err error) (leader backend.ServerID, term uint64) {
 // backOff returns the wait before the n-th retry, counted from 0. spread, in [0, 1), takes up
 // to half of it away, so that operations that failed together do not return together.
 func (row *retryRow) backOff(n int, spread float64) time.Duration {
-	d := doubled(row.first, n, row.last)
+	d := Doubled(row.first, n, row.last)
 	return (d - time.Duration(spread*float64(d)/2)).Truncate(100 * time.Microsecond)
+}
+
+// Pause is the wait before the n-th repetition of a call, counted from 0.
+func Pause(n int) time.Duration { return Doubled(overloadFirst, n, overloadLast) }
+
+// Retry repeats a call of the backend, one that is no operation, while its errors may pass:
+// until ctx ends, the deadline has passed, or the volume is lost or closed.
+func (r *Router) Retry(ctx context.Context, call func() error) error {
+	if r == nil {
+		return call()
+	}
+	began := time.Now()
+	for n := 0; ; n++ {
+		if err := r.Fatal(); err != nil {
+			return err
+		}
+		err := call()
+		if err == nil || ctx.Err() != nil || retryFor(err).action == retryNever || retryFor(err).action == retryLost {
+			return err
+		}
+		if r.deadline > 0 && time.Since(began) >= r.deadline {
+			return fmt.Errorf("gave up after %v: %w", r.deadline, err)
+		}
+		select {
+		case <-time.After(Pause(n)):
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
+		case <-r.ctx.Done():
+			return backend.ErrClosed
+		}
+	}
 }

@@ -1,4 +1,4 @@
-package volume
+package route
 
 import (
 	"sync/atomic"
@@ -51,7 +51,7 @@ func (c *copyset) claimLeadership(clock *sweepClock, out *actions, overdue bool)
 	if s.term != c.route.term {
 		*s = claims{term: c.route.term, heard: clock.now}
 	}
-	if c.count == 0 || c.route.leader == 0 || c.router.fatal() != nil {
+	if c.count == 0 || c.route.leader == 0 || c.router.Fatal() != nil {
 		return
 	}
 	quiet := c.quietSince()
@@ -77,14 +77,14 @@ func (c *copyset) claimLeadership(clock *sweepClock, out *actions, overdue bool)
 	if len(followers) > 0 {
 		out.claim = followers[s.count%len(followers)]
 	}
-	s.next = clock.now.Add(doubled(claimAgain, s.count, claimAgainMax))
+	s.next = clock.now.Add(Doubled(claimAgain, s.count, claimAgainMax))
 	clock.due(s.next)
 	s.count++
 }
 
 // heardError notes that the present leader has answered, if only with an error, or that the back-off
 // after that is over. ErrOverload may come from the queue to a leader that does not answer.
-func (c *copyset) heardError(o *operation, row *retryRow, now time.Time) {
+func (c *copyset) heardError(o *Operation, row *retryRow, now time.Time) {
 	if o.version == c.route.version && row.action != retrySearch && row.err != backend.ErrOverload {
 		c.claims.heard = now
 	}

@@ -1,4 +1,4 @@
-package volume
+package route
 
 import (
 	"sync"
@@ -11,18 +11,18 @@ import (
 // outcome yet, and the numbers of its changes. Submit and OpDone add and remove operations.
 // All other changes are made by sweep, on the router's goroutine.
 type copyset struct {
-	router *router
+	router *Router
 	id     backend.CopysetID
 
 	mu     sync.Mutex // guards all below; never held across a call to the backend
 	route  route
 	window sendWindow
 	// All operations, oldest first.
-	oldest, newest *operation
+	oldest, newest *Operation
 	count          int
 	unnumbered     int // of them, those in opUnnumbered
 	// probe is the operation that was sent to a leader in routeProbing.
-	probe *operation
+	probe *Operation
 
 	// What has happened since the last sweep.
 	answered bool // by the present leader
@@ -54,10 +54,10 @@ func (r *leaderReport) update(leader backend.ServerID, term uint64) {
 
 // admit adds a new operation. It reports whether the caller must send it now, and whether
 // to wake the router.
-func (c *copyset) admit(o *operation, now time.Time) (send, wake bool, err error) {
+func (c *copyset) admit(o *Operation, now time.Time) (send, wake bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err := c.router.fatal(); err != nil {
+	if err := c.router.Fatal(); err != nil {
 		return false, false, err
 	}
 	o.entered, o.backOffs, o.unanswered = now, 0, 0
@@ -75,14 +75,14 @@ func (c *copyset) admit(o *operation, now time.Time) (send, wake bool, err error
 }
 
 // number gives a change its number, which it keeps.
-func (c *copyset) number(o *operation) {
-	op := &o.piece.op
+func (c *copyset) number(o *Operation) {
+	op := o.op
 	op.Session, op.Seq = c.router.session, c.window.number()
 }
 
 // prepareSend addresses an operation to the leader and pins it. Without a leader it parks
 // the operation and returns false.
-func (c *copyset) prepareSend(o *operation, now time.Time) bool {
+func (c *copyset) prepareSend(o *Operation, now time.Time) bool {
 	if !c.route.open() && (c.route.state != routeProbing || c.probe != o) {
 		if c.probe == o {
 			c.probe = nil
@@ -90,7 +90,7 @@ func (c *copyset) prepareSend(o *operation, now time.Time) bool {
 		o.state = opParked
 		return false
 	}
-	op := &o.piece.op
+	op := o.op
 	op.Server, op.Grant = c.route.leader, c.router.grant
 	if o.changes() {
 		op.Low = c.window.low()
@@ -102,7 +102,7 @@ func (c *copyset) prepareSend(o *operation, now time.Time) bool {
 }
 
 // prepareResend is prepareSend for an operation that comes from the dispatch queue.
-func (c *copyset) prepareResend(o *operation, now time.Time) bool {
+func (c *copyset) prepareResend(o *Operation, now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if o.finalErr != nil {
@@ -113,13 +113,13 @@ func (c *copyset) prepareResend(o *operation, now time.Time) bool {
 }
 
 // succeeded removes an operation that was served. It reports whether to wake the router.
-func (c *copyset) succeeded(o *operation, now time.Time) (wake bool) {
+func (c *copyset) succeeded(o *Operation, now time.Time) (wake bool) {
 	c.lastAnswer = now
 	c.router.wait.note(now.Sub(o.sentAt))
 	if o.version == c.route.version && c.route.state != routeKnown {
 		c.answered, wake = true, true
 	}
-	if o.piece.op.Kind == backend.OpWrite {
+	if o.op.Kind == backend.OpWrite {
 		c.fullSince = time.Time{}
 	}
 	c.remove(o)
@@ -127,7 +127,7 @@ func (c *copyset) succeeded(o *operation, now time.Time) (wake bool) {
 }
 
 // giveUp makes an operation that is not sent fail in its turn; see failInTurn.
-func (c *copyset) giveUp(o *operation) {
+func (c *copyset) giveUp(o *Operation) {
 	if o.state == opUnnumbered {
 		c.unnumbered--
 	}
@@ -135,8 +135,8 @@ func (c *copyset) giveUp(o *operation) {
 }
 
 // remove forgets an operation that has an outcome.
-func (c *copyset) remove(o *operation) {
-	if seq := o.piece.op.Seq; seq != 0 && o.changes() {
+func (c *copyset) remove(o *Operation) {
+	if seq := o.op.Seq; seq != 0 && o.changes() {
 		c.window.acknowledge(seq)
 	}
 	if c.probe == o {
@@ -145,7 +145,7 @@ func (c *copyset) remove(o *operation) {
 	c.unlink(o)
 }
 
-func (c *copyset) link(o *operation) {
+func (c *copyset) link(o *Operation) {
 	o.older, o.newer = c.newest, nil
 	if c.newest != nil {
 		c.newest.newer = o
@@ -156,7 +156,7 @@ func (c *copyset) link(o *operation) {
 	c.count++
 }
 
-func (c *copyset) unlink(o *operation) {
+func (c *copyset) unlink(o *Operation) {
 	if o.older != nil {
 		o.older.newer = o.newer
 	} else {

@@ -1,4 +1,4 @@
-package volume
+package route
 
 import (
 	"context"
@@ -43,13 +43,13 @@ type search struct {
 func (c *copyset) askPeers(clock *sweepClock, out *actions, overdue bool) {
 	s := &c.search
 	searching := c.route.state == routeSearching
-	needed := c.count > 0 && (searching || overdue || c.route.state == routeSuspect) && c.router.fatal() == nil
+	needed := c.count > 0 && (searching || overdue || c.route.state == routeSuspect) && c.router.Fatal() == nil
 	switch {
 	case !needed:
 		s.since = time.Time{}
 	case s.since.IsZero():
 		s.since, s.nextAsk = clock.now, clock.now
-		c.router.stats.searches.Inc()
+		c.router.metrics.Searches.Inc()
 	}
 	if needed && clock.due(s.nextAsk) {
 		out.ask = append(out.ask, s.peers...)
@@ -84,13 +84,13 @@ func askEvery(searched time.Duration) time.Duration {
 
 // fetchPeers asks Meta for a copyset's peers, on a goroutine of its own, as that may take
 // long.
-func (r *router) fetchPeers(c *copyset) {
+func (r *Router) fetchPeers(c *copyset) {
 	r.fetchers.Go(func() {
 		ctx, cancel := context.WithTimeout(r.ctx, fetchTimeout)
 		defer cancel()
 		found, err := r.meta.Copyset(ctx, c.id)
 		c.setPeers(found.Peers, err)
-		r.wake()
+		r.Wake()
 	})
 }
 
@@ -102,7 +102,7 @@ func (c *copyset) setPeers(peers []backend.ServerID, err error) {
 	now := time.Now()
 	if err != nil {
 		s.refresh = true
-		s.fetchAt = now.Add(doubled(fetchFirst, s.fetchFail, fetchLast))
+		s.fetchAt = now.Add(Doubled(fetchFirst, s.fetchFail, fetchLast))
 		s.fetchFail++
 		return
 	}

@@ -1,4 +1,4 @@
-package volume
+package route
 
 import (
 	"cmp"
@@ -18,12 +18,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// router sends operations to the leaders of their copysets. When a leader changes, it sends
+// Router sends operations to the leaders of their copysets. When a leader changes, it sends
 // them to the next one: clients only wait longer. It stands between dispatch and
 // backend.Replicas.
 //
 //	         route known
-//	submit ───────────────────────────────► Replicas.Submit ──► OpDone ──► done
+//	Submit ───────────────────────────────► Replicas.Submit ──► OpDone ──► done
 //	  │ park                                     ▲                │
 //	  ▼                                          │                │ error
 //	copyset ◄── LeaderIs, ServerLost      dispatch worker         │
@@ -33,20 +33,22 @@ import (
 //
 // The router's goroutine decides, and never waits: it calls Ask and Cancel itself. Submit
 // may wait for a server that hangs, so the dispatch workers call it.
-type router struct {
+//
+// A backend without replicas has a nil *Router. It has nothing to start, stop or wake, never fails
+// or stalls, and retries nothing. Only Submit needs a real one.
+type Router struct {
 	replicas   backend.Replicas
 	meta       backend.Meta
 	volume     backend.VolumeID
 	session    backend.SessionID
 	grant      backend.Grant
-	follows    bool // see Follow
+	follows    bool // see Options
 	tryTimeout time.Duration
 	deadline   time.Duration
-	stats      *Stats
+	now        func() time.Time
+	metrics    *Metrics
 	log        *slog.Logger
 	logLimit   *rate.Limiter
-	// dispatch has a dispatch worker call resubmit.
-	dispatch func(*piece)
 
 	// copysets is replaced, never changed: readers take no lock.
 	copysets atomic.Pointer[copysets]
@@ -57,7 +59,7 @@ type router struct {
 	// wait is how long answers take, of all copysets: a stream of writes visits each one seldom.
 	wait usualWait
 
-	// fatalErr is what every operation fails with; see failAll.
+	// fatalErr is what every operation fails with; see FailAll.
 	fatalErr atomic.Pointer[error]
 
 	wakeup chan struct{}
@@ -85,21 +87,38 @@ func (s *copysets) with(c *copyset) *copysets {
 	return grown
 }
 
-// DefaultTryTimeout is how long a leader may take before others are asked.
-const DefaultTryTimeout = 300 * time.Millisecond
-
 // Bounds of the log: lines about stalls, per second and at once.
 const (
 	linesPerSecond = 1
 	linesAtOnce    = 8
 )
 
-func newRouter(replicas backend.Replicas, meta backend.Meta, lease backend.Lease, o Options, dispatch func(*piece)) (*router, error) {
+// Options of New. All are required, unless a comment says what zero means.
+type Options struct {
+	// TryTimeout is how long a leader may take before others are asked.
+	TryTimeout time.Duration
+	// Deadline is how long an operation is tried before it fails; 0 for ever.
+	Deadline time.Duration
+	// Follows: the lease is another gateway's, so its end is not worth a line in the log.
+	Follows bool
+	// Now is the clock that is read for each answer.
+	Now     func() time.Time
+	Metrics *Metrics
+	Log     *slog.Logger
+	// JitterSeed is that of back-offs; 0 for a random one.
+	JitterSeed uint64
+}
+
+// New returns the router of an open volume, nil if replicas is nil.
+func New(replicas backend.Replicas, meta backend.Meta, lease backend.Lease, o Options) (*Router, error) {
+	if replicas == nil {
+		return nil, nil
+	}
 	if lease.Session == 0 {
 		return nil, fmt.Errorf("%w: the lease of volume %q has no session: changes could not be told apart from another opener's",
 			backend.ErrInvalid, lease.Volume.Name)
 	}
-	r := &router{
+	r := &Router{
 		replicas:   replicas,
 		meta:       meta,
 		volume:     lease.Volume.ID,
@@ -107,14 +126,15 @@ func newRouter(replicas backend.Replicas, meta backend.Meta, lease backend.Lease
 		grant:      lease.Volume.Grant,
 		tryTimeout: o.TryTimeout,
 		deadline:   o.Deadline,
-		stats:      o.Stats,
+		follows:    o.Follows,
+		now:        o.Now,
+		metrics:    o.Metrics,
 		log:        o.Log.With("volume", lease.Volume.Name),
 		logLimit:   rate.NewLimiter(linesPerSecond, linesAtOnce),
-		dispatch:   dispatch,
 		reports:    make(map[backend.CopysetID]leaderReport),
 		wakeup:     make(chan struct{}, 1),
 	}
-	seed := o.jitterSeed
+	seed := o.JitterSeed
 	if seed == 0 {
 		seed = rand.Uint64()
 	}
@@ -124,54 +144,63 @@ func newRouter(replicas backend.Replicas, meta backend.Meta, lease backend.Lease
 	return r, nil
 }
 
-func (r *router) start() {
-	r.stats.watch(r)
+// Start starts the router's goroutine.
+func (r *Router) Start() {
+	if r == nil {
+		return
+	}
+	r.metrics.watch(r)
 	r.runs.Go(r.run)
 	r.replicas.Watch(r)
 }
 
-// stop ends the router, which has no operations left.
-func (r *router) stop() {
+// Stop ends the router, which has no operations left.
+func (r *Router) Stop() {
+	if r == nil {
+		return
+	}
 	r.replicas.Unwatch(r)
 	r.cancel()
 	r.runs.Wait() // before the fetchers, which it starts
 	r.fetchers.Wait()
-	r.stats.unwatch(r)
+	r.metrics.unwatch(r)
 }
 
-// submit sends a new operation to its leader, now or as soon as there is one.
-func (r *router) submit(p *piece) {
-	o := operations.Get().(*operation)
-	c := r.copyset(p.op.Chunk.Copyset)
-	o.router, o.copyset, o.piece = r, c, p
-	p.operation, p.op.Done = o, o
-	send, wake, err := c.admit(o, p.sentAt)
+// Submit sends a new operation to its leader, now or as soon as there is one. It sets op.Done.
+// now is a time that has just passed.
+func (r *Router) Submit(op *backend.Op, caller Caller, now time.Time) {
+	o := operations.Get().(*Operation)
+	c := r.copyset(op.Chunk.Copyset)
+	o.router, o.copyset, o.op, o.caller = r, c, op, caller
+	op.Done = o
+	send, wake, err := c.admit(o, now)
 	if err != nil {
-		p.op.Err = err
+		op.Err = err
 		o.complete(time.Now())
 		return
 	}
 	if send {
-		r.replicas.Submit(&p.op)
+		r.replicas.Submit(op)
 		o.unpin()
 	}
 	if wake || !r.awake.Load() {
-		r.wake()
+		r.Wake()
 	}
 }
 
-// resubmit sends an operation that has waited, or was sent before.
-func (r *router) resubmit(o *operation) {
+// Resubmit sends an operation that has waited, or was sent before.
+func (o *Operation) Resubmit() {
+	r := o.router
 	if o.copyset.prepareResend(o, time.Now()) {
-		r.replicas.Submit(&o.piece.op)
+		r.replicas.Submit(o.op)
 		o.unpin()
 		return
 	}
-	r.wake()
+	r.Wake()
 }
 
 // copyset returns what the volume knows of a copyset, which it may use for the first time.
-func (r *router) copyset(id backend.CopysetID) *copyset {
+func (r *Router) copyset(id backend.CopysetID) *copyset {
 	if c := r.copysets.Load().byID[id]; c != nil {
 		return c
 	}
@@ -187,12 +216,12 @@ func (r *router) copyset(id backend.CopysetID) *copyset {
 	c.search.refresh = true
 	delete(r.reports, id)
 	r.copysets.Store(old.with(c))
-	r.wake()
+	r.Wake()
 	return c
 }
 
 // LeaderIs implements backend.RouteWatcher.
-func (r *router) LeaderIs(id backend.CopysetID, leader backend.ServerID, term uint64) {
+func (r *Router) LeaderIs(id backend.CopysetID, leader backend.ServerID, term uint64) {
 	r.mu.Lock()
 	c := r.copysets.Load().byID[id]
 	if c == nil {
@@ -206,19 +235,25 @@ func (r *router) LeaderIs(id backend.CopysetID, leader backend.ServerID, term ui
 	c.mu.Lock()
 	c.reported.update(leader, term)
 	c.mu.Unlock()
-	r.wake()
+	r.Wake()
 }
 
 // ServerLost implements backend.RouteWatcher.
-func (r *router) ServerLost(server backend.ServerID) {
+func (r *Router) ServerLost(server backend.ServerID) {
 	for _, c := range r.copysets.Load().inOrder {
 		c.serverLost(server)
 	}
-	r.wake()
+	r.Wake()
 }
 
-// wake makes the router sweep.
-func (r *router) wake() {
+// Idle says whether the router has no operations.
+func (r *Router) Idle() bool { return r == nil || !r.awake.Load() }
+
+// Wake makes the router sweep.
+func (r *Router) Wake() {
+	if r == nil {
+		return
+	}
 	select {
 	case r.wakeup <- struct{}{}:
 	default:
@@ -226,7 +261,7 @@ func (r *router) wake() {
 }
 
 // run sweeps when something has happened or is due.
-func (r *router) run() {
+func (r *Router) run() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	logged := false
@@ -238,7 +273,7 @@ func (r *router) run() {
 			return
 		}
 		next := r.sweep(time.Now())
-		if err := r.fatal(); err != nil && !logged && !r.follows {
+		if err := r.Fatal(); err != nil && !logged && !r.follows {
 			logged = true
 			r.logFatal(err)
 		}
@@ -255,7 +290,7 @@ const minSweepPause = time.Millisecond
 
 // sweep does what is due for every copyset. It returns when the next sweep is due, zero for
 // never.
-func (r *router) sweep(now time.Time) time.Time {
+func (r *Router) sweep(now time.Time) time.Time {
 	r.awake.Store(true)
 	clock := sweepClock{now: now}
 	if busy := r.sweepAll(&clock); busy {
@@ -270,7 +305,7 @@ func (r *router) sweep(now time.Time) time.Time {
 		busy := c.count > 0
 		c.mu.Unlock()
 		if busy {
-			r.wake()
+			r.Wake()
 			break
 		}
 	}
@@ -278,7 +313,7 @@ func (r *router) sweep(now time.Time) time.Time {
 }
 
 // sweepAll reports whether there are operations.
-func (r *router) sweepAll(clock *sweepClock) (busy bool) {
+func (r *Router) sweepAll(clock *sweepClock) (busy bool) {
 	for _, c := range r.copysets.Load().inOrder {
 		c.sweep(clock, &r.actions)
 		r.carryOut(c, &r.actions)
@@ -290,9 +325,9 @@ func (r *router) sweepAll(clock *sweepClock) (busy bool) {
 }
 
 // carryOut does what a sweep decided.
-func (r *router) carryOut(c *copyset, a *actions) {
+func (r *Router) carryOut(c *copyset, a *actions) {
 	for _, o := range a.cancel {
-		r.replicas.Cancel(&o.piece.op)
+		r.replicas.Cancel(o.op)
 		o.unpin()
 	}
 	for _, server := range a.ask {
@@ -301,11 +336,11 @@ func (r *router) carryOut(c *copyset, a *actions) {
 	if a.claim != 0 {
 		r.replicas.Claim(a.claim, c.id)
 	}
-	for _, p := range a.send {
-		r.dispatch(p)
+	for _, o := range a.send {
+		o.caller.Requeue(o)
 	}
 	for _, o := range a.fail {
-		o.piece.op.Err = o.finalErr
+		o.op.Err = o.finalErr
 		o.complete(time.Now())
 	}
 	if a.fetch {
@@ -317,50 +352,28 @@ func (r *router) carryOut(c *copyset, a *actions) {
 	a.reset()
 }
 
-// retry repeats a call of the backend, one that is no operation, while its errors may pass:
-// until ctx ends, the deadline has passed, or the volume is lost or closed.
-func (r *router) retry(ctx context.Context, call func() error) error {
-	began := time.Now()
-	for n := 0; ; n++ {
-		if err := r.fatal(); err != nil {
-			return err
-		}
-		err := call()
-		if err == nil || ctx.Err() != nil || retryFor(err).action == retryNever || retryFor(err).action == retryLost {
-			return err
-		}
-		if r.deadline > 0 && time.Since(began) >= r.deadline {
-			return fmt.Errorf("gave up after %v: %w", r.deadline, err)
-		}
-		select {
-		case <-time.After(doubled(overloadFirst, n, overloadLast)):
-		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
-		case <-r.ctx.Done():
-			return backend.ErrClosed
-		}
-	}
-}
-
 // jitter is a number in [0, 1).
-func (r *router) jitter() float64 { return r.random.Float64() }
+func (r *Router) jitter() float64 { return r.random.Float64() }
 
-// failAll makes every operation fail with err from now on.
-func (r *router) failAll(err error) {
-	if r.fatalErr.CompareAndSwap(nil, &err) {
-		r.wake()
+// FailAll makes every operation fail with err from now on.
+func (r *Router) FailAll(err error) {
+	if r != nil && r.fatalErr.CompareAndSwap(nil, &err) {
+		r.Wake()
 	}
 }
 
-// fatal returns the error that every operation fails with, or nil.
-func (r *router) fatal() error {
+// Fatal returns the error that every operation fails with, or nil.
+func (r *Router) Fatal() error {
+	if r == nil {
+		return nil
+	}
 	if err := r.fatalErr.Load(); err != nil {
 		return *err
 	}
 	return nil
 }
 
-func (r *router) logFatal(err error) {
+func (r *Router) logFatal(err error) {
 	if errors.Is(err, backend.ErrStaleEpoch) {
 		r.log.Warn("another gateway has taken the volume over: requests of clients here fail", "error", err)
 		return
@@ -369,13 +382,13 @@ func (r *router) logFatal(err error) {
 }
 
 // illegalMove reports a bug. The volume stays in service.
-func (r *router) illegalMove(from, to routeState) {
-	r.stats.illegalMoves.Inc()
-	if illegalMovePanics {
+func (r *Router) illegalMove(from, to routeState) {
+	r.metrics.IllegalMoves.Inc()
+	if IllegalMovePanics {
 		panic(fmt.Sprintf("route went from %v to %v", from, to))
 	}
 	r.log.Error("bug: a route made a change that is not allowed", "from", from, "to", to)
 }
 
-// illegalMovePanics is set by tests.
-var illegalMovePanics = false
+// IllegalMovePanics is set by tests.
+var IllegalMovePanics = false

@@ -1,4 +1,4 @@
-package volume
+package route
 
 import (
 	"testing"

@@ -1,4 +1,4 @@
-package volume
+package route
 
 import (
 	"fmt"
@@ -181,7 +181,7 @@ func (r *route) leaderFailed(now time.Time, longest time.Duration) {
 	r.failures++
 	r.resume, r.next = now, 0
 	if r.failures > 1 {
-		r.resume = now.Add(doubled(firstPause, r.failures-2, longest))
+		r.resume = now.Add(Doubled(firstPause, r.failures-2, longest))
 	}
 	r.move(routeSearching)
 }
@@ -209,8 +209,8 @@ func (r *route) String() string {
 	return fmt.Sprintf("%v chunkserver %d term %d", r.state, uint32(r.leader), r.term)
 }
 
-// doubled is d doubled n times, at most longest.
-func doubled(d time.Duration, n int, longest time.Duration) time.Duration {
+// Doubled is d doubled n times, at most longest.
+func Doubled(d time.Duration, n int, longest time.Duration) time.Duration {
 	for ; n > 0 && d < longest; n-- {
 		d *= 2
 	}
