@@ -63,9 +63,7 @@ func (v *Volume) throttleRun() {
 				continue
 			}
 			r.paid = true
-			if v.clone == nil || !v.clone.divert(r) {
-				v.aio.push(r)
-			}
+			v.proceed(r)
 		}
 	}
 }
