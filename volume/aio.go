@@ -112,6 +112,7 @@ func (v *Volume) needsNoIO(r *Request, err *error) bool {
 func (v *Volume) splitRun() {
 	var batch []*Request
 	var places []place
+	var out outbox
 	for {
 		if batch = v.aio.pop(batch, burst); len(batch) == 0 {
 			return
@@ -119,18 +120,23 @@ func (v *Volume) splitRun() {
 		begun := Now()
 		for _, r := range batch {
 			v.stats.aio.Observe(begun.Sub(r.Arrived).Seconds())
-			places = v.split(r, begun, places[:0])
+			places = v.split(r, begun, places[:0], &out)
+			if out.count >= burst {
+				v.handOver(&out, Now())
+			}
 		}
-		v.stats.split.Observe(Now().Sub(begun).Seconds() / float64(len(batch)))
+		ended := Now()
+		v.handOver(&out, ended)
+		v.stats.split.Observe(ended.Sub(begun).Seconds() / float64(len(batch)))
 	}
 }
 
-// split sends the next window of r's pieces to dispatch. now is a time after r was submitted;
+// split puts the next window of r's pieces into out. now is a time after r was submitted;
 // places is a buffer for reuse.
-func (v *Volume) split(r *Request, now time.Time, places []place) []place {
+func (v *Volume) split(r *Request, now time.Time, places []place, out *outbox) []place {
 	r.pending.Store(1) // split's own count, dropped at the end
 	if r.Op == backend.OpFlush {
-		v.send(r, &r.first, backend.Op{Kind: backend.OpFlush})
+		v.send(r, &r.first, backend.Op{Kind: backend.OpFlush}, out)
 		r.windowDone()
 		return places
 	}
@@ -155,7 +161,7 @@ func (v *Volume) split(r *Request, now time.Time, places []place) []place {
 		switch {
 		case segment != nil:
 			for _, p := range places {
-				v.sendPlace(r, segment, p)
+				v.sendPlace(r, segment, p, out)
 			}
 			sent += len(places)
 		case r.Op == backend.OpRead:
@@ -183,12 +189,12 @@ func (v *Volume) holeEnd(index backend.SegmentIndex, end int64) int64 {
 }
 
 // sendPlace sends the part of r at p to dispatch.
-func (v *Volume) sendPlace(r *Request, segment *backend.Segment, p place) {
+func (v *Volume) sendPlace(r *Request, segment *backend.Segment, p place, out *outbox) {
 	pc := &r.first
 	if p.Len != r.Len {
 		pc = pieces.Get().(*piece)
 	}
-	v.send(r, pc, v.placeOp(r, segment, p))
+	v.send(r, pc, v.placeOp(r, segment, p), out)
 }
 
 // placeOp returns the backend operation for the part of r at p.

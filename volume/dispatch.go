@@ -7,17 +7,39 @@ import (
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
-// send counts a piece and puts it into its dispatch worker's queue.
-func (v *Volume) send(r *Request, p *piece, op backend.Op) {
-	op.Volume, op.Epoch, op.Done = v.id, v.epoch, p
-	*p = piece{op: op, req: r, dispatchedAt: Now()}
-	r.pending.Add(1)
-	v.dispatchPiece(p)
+// outbox has the pieces that a split worker has made, by dispatch worker. They are handed over
+// together, so that a burst takes one reading of the clock, and one lock and wake-up for each worker.
+type outbox struct {
+	pieces [dispatchWorkers][]*piece
+	count  int
 }
 
-// dispatchPiece puts a piece into the queue of the worker that owns its copyset.
-func (v *Volume) dispatchPiece(p *piece) {
-	v.dispatch[int(p.op.Chunk.Copyset)%len(v.dispatch)].push(p)
+// worker is the dispatch worker that owns the piece's copyset.
+func (p *piece) worker() int { return int(p.op.Chunk.Copyset % dispatchWorkers) }
+
+// send counts a piece and puts it into out.
+func (v *Volume) send(r *Request, p *piece, op backend.Op, out *outbox) {
+	op.Volume, op.Epoch, op.Done = v.id, v.epoch, p
+	*p = piece{op: op, req: r}
+	r.pending.Add(1)
+	out.pieces[p.worker()] = append(out.pieces[p.worker()], p)
+	out.count++
+}
+
+// handOver moves the pieces of out into the queues of their dispatch workers.
+func (v *Volume) handOver(out *outbox, now time.Time) {
+	for worker, some := range out.pieces {
+		if len(some) == 0 {
+			continue
+		}
+		for _, p := range some {
+			p.dispatchedAt = now
+		}
+		v.dispatch[worker].push(some...)
+		clear(some)
+		out.pieces[worker] = some[:0]
+	}
+	out.count = 0
 }
 
 // dispatchRun is a dispatch worker. It sends the pieces of its copysets to the backend, in
@@ -54,7 +76,7 @@ func (v *Volume) submitPiece(p *piece) {
 // Requeue implements route.Caller.
 func (p *piece) Requeue(o *route.Operation) {
 	p.again = o
-	p.req.volume.dispatchPiece(p)
+	p.req.volume.dispatch[p.worker()].push(p)
 }
 
 // Unwanted implements route.Caller.

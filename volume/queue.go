@@ -18,11 +18,15 @@ func newQueue[T any]() *queue[T] {
 	return q
 }
 
-func (q *queue[T]) push(item T) {
+// push wakes a reader only for the first items. That reader takes later ones too, or wakes another.
+func (q *queue[T]) push(items ...T) {
 	q.mu.Lock()
-	q.items = append(q.items, item)
+	first := len(q.items) == 0
+	q.items = append(q.items, items...)
 	q.mu.Unlock()
-	q.ready.Signal()
+	if first {
+		q.ready.Signal()
+	}
 }
 
 // pop waits for items, and moves up to max of them into buf[:0]; for max 0, all. It returns an
