@@ -19,7 +19,7 @@ import (
 // backend on the caller's goroutine, which saves two thread switches (submitWhole).
 //
 // On replicas, the router stands between dispatch and backend (package route). It puts
-// operations that must be sent again into the dispatch queue (dispatch.go).
+// operations that must be sent again into dispatch queues of their own (dispatch.go).
 //
 // No stage waits for the MDS or a disk. A request whose segment is not known is parked until
 // the MDS has answered (question.go).

@@ -7,6 +7,31 @@ import (
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
+// startDispatch starts the dispatch workers.
+func (v *Volume) startDispatch() {
+	for range dispatchWorkers {
+		q := newQueue[*piece]()
+		v.dispatch = append(v.dispatch, q)
+		v.senders.Go(func() { v.dispatchRun(q) })
+		if v.Replicated() {
+			again := newQueue[*route.Operation]()
+			v.resend = append(v.resend, again)
+			v.senders.Go(func() { resendRun(again) })
+		}
+	}
+}
+
+// stopDispatch ends them, after the last piece is complete.
+func (v *Volume) stopDispatch() {
+	for _, q := range v.dispatch {
+		q.close()
+	}
+	for _, q := range v.resend {
+		q.close()
+	}
+	v.senders.Wait()
+}
+
 // outbox has the pieces that a split worker has made, by dispatch worker. They are handed over
 // together, so that a burst takes one reading of the clock, and one lock and wake-up for each worker.
 type outbox struct {
@@ -53,13 +78,22 @@ func (v *Volume) dispatchRun(q *queue[*piece]) {
 		sent := Now()
 		for i, p := range batch {
 			batch[i] = nil
-			if o := p.again; o != nil {
-				p.again = nil
-				o.Resubmit()
-				continue
-			}
 			p.sentAt = sent
 			v.submitPiece(p)
+		}
+	}
+}
+
+// resendRun is a dispatch worker for operations that have waited in the router. They have workers of
+// their own, since that of new pieces may be waiting for the very server that has lost the leadership.
+func resendRun(q *queue[*route.Operation]) {
+	var batch []*route.Operation
+	for {
+		if batch = q.pop(batch, 0); len(batch) == 0 {
+			return
+		}
+		for _, o := range batch {
+			o.Resubmit()
 		}
 	}
 }
@@ -74,10 +108,7 @@ func (v *Volume) submitPiece(p *piece) {
 }
 
 // Requeue implements route.Caller.
-func (p *piece) Requeue(o *route.Operation) {
-	p.again = o
-	p.req.volume.dispatch[p.worker()].push(p)
-}
+func (p *piece) Requeue(o *route.Operation) { p.req.volume.resend[p.worker()].push(o) }
 
 // Unwanted implements route.Caller.
 func (p *piece) Unwanted() bool { return p.req.Unwanted() }

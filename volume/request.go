@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
 // ErrOutOfRange: the request ends past the end of the volume.
@@ -103,8 +102,6 @@ type piece struct {
 	// dispatchedAt is when the piece entered the dispatch queue, sentAt when it went to the
 	// backend.
 	dispatchedAt, sentAt time.Time
-	// again is the piece in the router, while it is in the dispatch queue to be sent again.
-	again *route.Operation
 }
 
 var pieces = sync.Pool{New: func() any { return new(piece) }}

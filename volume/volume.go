@@ -83,6 +83,7 @@ type Volume struct {
 	throttled *queue[*Request]         // nil before the first throttle
 	aio       *queue[*Request]
 	dispatch  []*queue[*piece]
+	resend    []*queue[*route.Operation] // on replicas
 
 	queued inflight
 
@@ -204,11 +205,7 @@ func (v *Volume) start() {
 	for range splitWorkers {
 		v.splitters.Go(v.splitRun)
 	}
-	for range dispatchWorkers {
-		q := newQueue[*piece]()
-		v.dispatch = append(v.dispatch, q)
-		v.senders.Go(func() { v.dispatchRun(q) })
-	}
+	v.startDispatch()
 	v.router.Start()
 }
 
@@ -353,10 +350,7 @@ func (v *Volume) stop() {
 	v.resolvers.Wait()
 	v.aio.close()
 	v.splitters.Wait()
-	for _, q := range v.dispatch {
-		q.close()
-	}
-	v.senders.Wait()
+	v.stopDispatch()
 	v.router.Stop()
 	if v.clone != nil {
 		v.clone.source.stop() // it has no lease, and no requests but those of v
