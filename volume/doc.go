@@ -1,7 +1,7 @@
 // Package volume serves block requests on a volume. It cuts each request into operations on
 // chunks, sends them to the backend, and completes the request.
 //
-// The stages of a request (details in aio.go):
+// The stages of a request (details in aio.go). Try serves inline, and Submit always queues:
 //
 //	Try ──────────────────────────────────────────────┐ one chunk, nothing to wait for:
 //	                                                   ▼ runs on the caller's goroutine
