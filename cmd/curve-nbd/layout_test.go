@@ -89,6 +89,11 @@ var mayImport = map[string][]string{
 	"backend/internal/virtual":    {"backend/internal/simnet"},
 	"backend/internal/raftnode":   {"backend", "backend/copyset/raftgroup", "backend/copyset/raftnet"},
 
+	"gateway/vdisk":                   {"backend", "backend/curvebs", "backend/embedded", "backend/identity", "backend/remote", "gateway", "volume"},
+	"gateway/vdisk/examples/...":      {"backend", "gateway/vdisk"},
+	"gateway/vdisk/internal/qemutest": {"gateway/vdisk"},
+	"scripts/vdiskbench":              {"backend", "backend/curvebs", "gateway/vdisk"},
+
 	"cmd/curve-nbd/internal/surface": {},
 
 	"backend/chunkserver/internal/leadership": {"backend"},
@@ -100,7 +105,7 @@ var mayImport = map[string][]string{
 }
 
 // testsOnly are the packages that only tests may import.
-var testsOnly = []string{"backend/internal/looptest", "backend/internal/simnet", "backend/internal/virtual", "backend/testkit/...", "gateway/stream/streamtest", "nbd/nbdtest"}
+var testsOnly = []string{"backend/internal/looptest", "backend/internal/simnet", "backend/internal/virtual", "backend/testkit/...", "gateway/stream/streamtest", "gateway/vdisk/internal/qemutest", "nbd/nbdtest"}
 
 // mayUse says which of our packages may import a foreign module, for those that
 // belong to one part of the system.
@@ -112,7 +117,7 @@ var mayUse = map[string][]string{
 	"github.com/minio/":            {"gateway/backup/objects"},
 	"go.etcd.io/bbolt":             {"backend/mds/store"},
 	"github.com/mdlayher/":         {"nbd/kernel"},
-	"github.com/gostor/gotgt":      {"scripts/bench"},
+	"github.com/gostor/gotgt":      {"scripts/bench", "gateway/vdisk/examples/gotgt"},
 	"github.com/sirupsen/logrus":   {"scripts/bench"},
 }
 
