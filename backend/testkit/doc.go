@@ -3,4 +3,7 @@
 // without a test here is a gap.
 //
 // The function open returns an empty store for each test.
+//
+// TestSnapshots, TestLayers, TestClones and TestReplicas test the optional interfaces of backend.Traits.
+// They need Meta and Chunks together, and get them from a WithBackend.
 package testkit
