@@ -136,21 +136,22 @@ func (d *Disk) transfer(op backend.OpKind, p []byte, off int64) (n int, err erro
 // call is a request that a goroutine waits for.
 type call struct {
 	volume.Request
-	done chan struct{}
+	done sync.WaitGroup // a pooled channel would break callers that test with testing/synctest
 }
 
-var calls = sync.Pool{New: func() any { return &call{done: make(chan struct{}, 1)} }}
+var calls = sync.Pool{New: func() any { return new(call) }}
 
 // RequestDone implements volume.Completer.
-func (c *call) RequestDone(*volume.Request) { c.done <- struct{}{} }
+func (c *call) RequestDone(*volume.Request) { c.done.Done() }
 
 // do serves one request. It takes no gateway.Buffer, as the memory is the caller's.
 func (d *Disk) do(op backend.OpKind, off, length int64, data []byte) error {
 	c := calls.Get().(*call)
 	c.Op, c.Off, c.Len, c.Data, c.Done = op, off, length, data, c
 	if !d.handle.Try(&c.Request) {
+		c.done.Add(1)
 		d.handle.Submit(&c.Request)
-		<-c.done
+		c.done.Wait()
 	}
 	err := c.Err
 	c.Reset()
