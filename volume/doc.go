@@ -9,9 +9,8 @@
 //	         (QoS only)  (bounded    (look up,  (a worker owns
 //	                      by permits) then cut)  its copysets)
 //
-// On backend.Replicas, a router stands between dispatch and backend (internal/route).
-// It finds the leaders, and sends operations again when they change.
-// Another gateway may take the volume at any time: lease.go shows
+// On backend.Replicas, a router stands between dispatch and backend (internal/route), which
+// finds the leaders and retries. Another gateway may take the volume at any time: lease.go shows
 // what the volume may do without asking the cluster, and question.go how requests wait for
 // an answer. docs/design/volume.md has the reasons.
 //
