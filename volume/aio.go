@@ -15,11 +15,11 @@ import (
 //	backend ─► piece.OpDone ─► last piece of the window? ─► Request.Done, or the
 //	                           aio queue again for the next window of pieces
 //
-// A request within one chunk of a known segment needs no split. Submit sends it to the
-// backend on the caller's goroutine, which saves two thread switches (submitWhole).
+// Every submitted request that needs IO takes this way. Only Try serves on the caller's
+// goroutine (inline.go).
 //
-// On replicas, the router stands between dispatch and backend (router.go). It puts
-// operations that must be sent again into the dispatch queue.
+// On replicas, the router stands between dispatch and backend (package route). It puts
+// operations that must be sent again into dispatch queues of their own (dispatch.go).
 //
 // No stage waits for the MDS or a disk. A request whose segment is not known is parked until
 // the MDS has answered (question.go).
@@ -35,7 +35,7 @@ const (
 )
 
 // Submit starts r. It calls r.Done when r is complete, possibly before it returns. It never
-// waits for IO, only for room in the backend's queue.
+// waits for IO, or for the backend.
 func (v *Volume) Submit(r *Request) {
 	r.volume = v
 	r.cursor, r.hole = r.Off, noHole
@@ -44,7 +44,7 @@ func (v *Volume) Submit(r *Request) {
 		r.Done.RequestDone(r)
 		return
 	}
-	if err := v.checkData(r); err != nil || v.nothingToDo(r) || v.router != nil && v.needsNoIO(r, &err) {
+	if err := v.checkData(r); err != nil || v.nothingToDo(r) || v.Replicated() && v.needsNoIO(r, &err) {
 		r.Err = err
 		v.exit()
 		r.Done.RequestDone(r)
@@ -72,39 +72,15 @@ func (v *Volume) proceed(r *Request) {
 		v.throttled.push(r)
 	case v.clone != nil && v.clone.divert(r):
 	case v.blocks != nil && v.blocks.divert(r):
-	case !v.submitWhole(r):
+	default:
 		v.aio.push(r)
 	}
-}
-
-// submitWhole sends a request to the backend, unless it needs a split.
-func (v *Volume) submitWhole(r *Request) bool {
-	op := backend.Op{Kind: backend.OpFlush}
-	if r.Op != backend.OpFlush {
-		p := locate(v.geometry, r.Off, r.Off+r.Len)
-		segment := v.lease.segments.get(p.Segment)
-		if segment == nil || p.Len != r.Len {
-			return false
-		}
-		op = v.placeOp(r, segment, p)
-	}
-	r.cursor = r.Off + r.Len
-	r.pending.Store(1)
-	p := &r.first
-	op.Volume, op.Epoch, op.Done = v.id, v.epoch, p
-	*p = piece{op: op, req: r, dispatchedAt: r.Arrived, sentAt: r.Arrived}
-	if v.router != nil {
-		v.router.submit(p)
-		return true
-	}
-	v.chunks.Submit(&p.op)
-	return true
 }
 
 // needsNoIO says whether a request on replicas is complete without IO: any request once the
 // volume is lost, and every flush, since acknowledged changes are durable.
 func (v *Volume) needsNoIO(r *Request, err *error) bool {
-	*err = v.router.fatal()
+	*err = v.router.Fatal()
 	if *err == nil && v.follows && r.Op.Changes() {
 		*err = errFollows
 	}
@@ -116,6 +92,7 @@ func (v *Volume) needsNoIO(r *Request, err *error) bool {
 func (v *Volume) splitRun() {
 	var batch []*Request
 	var places []place
+	var out outbox
 	for {
 		if batch = v.aio.pop(batch, burst); len(batch) == 0 {
 			return
@@ -123,18 +100,23 @@ func (v *Volume) splitRun() {
 		begun := Now()
 		for _, r := range batch {
 			v.stats.aio.Observe(begun.Sub(r.Arrived).Seconds())
-			places = v.split(r, begun, places[:0])
+			places = v.split(r, begun, places[:0], &out)
+			if out.count >= burst {
+				v.handOver(&out, Now())
+			}
 		}
-		v.stats.split.Observe(Now().Sub(begun).Seconds() / float64(len(batch)))
+		ended := Now()
+		v.handOver(&out, ended)
+		v.stats.split.Observe(ended.Sub(begun).Seconds() / float64(len(batch)))
 	}
 }
 
-// split sends the next window of r's pieces to dispatch. now is a time after r was submitted;
+// split puts the next window of r's pieces into out. now is a time after r was submitted;
 // places is a buffer for reuse.
-func (v *Volume) split(r *Request, now time.Time, places []place) []place {
+func (v *Volume) split(r *Request, now time.Time, places []place, out *outbox) []place {
 	r.pending.Store(1) // split's own count, dropped at the end
 	if r.Op == backend.OpFlush {
-		v.send(r, &r.first, backend.Op{Kind: backend.OpFlush})
+		v.send(r, &r.first, backend.Op{Kind: backend.OpFlush}, out)
 		r.windowDone()
 		return places
 	}
@@ -159,7 +141,7 @@ func (v *Volume) split(r *Request, now time.Time, places []place) []place {
 		switch {
 		case segment != nil:
 			for _, p := range places {
-				v.sendPlace(r, segment, p)
+				v.sendPlace(r, segment, p, out)
 			}
 			sent += len(places)
 		case r.Op == backend.OpRead:
@@ -187,12 +169,12 @@ func (v *Volume) holeEnd(index backend.SegmentIndex, end int64) int64 {
 }
 
 // sendPlace sends the part of r at p to dispatch.
-func (v *Volume) sendPlace(r *Request, segment *backend.Segment, p place) {
+func (v *Volume) sendPlace(r *Request, segment *backend.Segment, p place, out *outbox) {
 	pc := &r.first
 	if p.Len != r.Len {
 		pc = pieces.Get().(*piece)
 	}
-	v.send(r, pc, v.placeOp(r, segment, p))
+	v.send(r, pc, v.placeOp(r, segment, p), out)
 }
 
 // placeOp returns the backend operation for the part of r at p.
@@ -205,49 +187,11 @@ func (v *Volume) placeOp(r *Request, segment *backend.Segment, p place) backend.
 		Len:   p.Len,
 	}
 	// Restored metadata may not know of a flatten. Then only the layers keep the source from hiding later writes.
-	if v.router != nil && (v.clone != nil && r.Op.Changes() || v.cloned && r.Op == backend.OpWrite) {
+	if v.Replicated() && (v.clone != nil && r.Op.Changes() || v.cloned && r.Op == backend.OpWrite) {
 		op.Flags |= backend.FlagClone
 	}
 	if r.Data != nil {
 		op.Data = r.Data[p.Off-r.Off:][:p.Len]
 	}
 	return op
-}
-
-// send counts a piece and puts it into its dispatch worker's queue.
-func (v *Volume) send(r *Request, p *piece, op backend.Op) {
-	op.Volume, op.Epoch, op.Done = v.id, v.epoch, p
-	*p = piece{op: op, req: r, dispatchedAt: Now()}
-	r.pending.Add(1)
-	v.dispatchPiece(p)
-}
-
-// dispatchPiece puts a piece into the queue of the worker that owns its copyset.
-func (v *Volume) dispatchPiece(p *piece) {
-	v.dispatch[int(p.op.Chunk.Copyset)%len(v.dispatch)].push(p)
-}
-
-// dispatchRun is a dispatch worker. It sends the pieces of its copysets to the backend, in
-// order.
-func (v *Volume) dispatchRun(q *queue[*piece]) {
-	var batch []*piece
-	for {
-		if batch = q.pop(batch, 0); len(batch) == 0 {
-			return
-		}
-		sent := Now()
-		for i, p := range batch {
-			batch[i] = nil
-			if p.operation != nil {
-				v.router.resubmit(p.operation)
-				continue
-			}
-			p.sentAt = sent
-			if v.router != nil {
-				v.router.submit(p)
-				continue
-			}
-			v.chunks.Submit(&p.op)
-		}
-	}
 }
