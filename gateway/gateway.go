@@ -40,6 +40,8 @@ type Options struct {
 	Troubles func() []backend.Trouble
 	// Version, DataDir and ClusterTLS are shown by Status.
 	Version, DataDir, ClusterTLS string
+	// CurveBS is shown by Status; nil on other backends.
+	CurveBS *CurveBS
 }
 
 // Limits of a gateway that asks for no others.

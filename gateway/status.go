@@ -19,7 +19,9 @@ type Status struct {
 	DataDir   string
 	// ClusterTLS is the --tls of a gateway of a cluster, else "".
 	ClusterTLS string
-	Listeners  []string
+	// CurveBS is nil unless the volumes are on a CurveBS cluster.
+	CurveBS   *CurveBS
+	Listeners []string
 	// OpenNBD are the addresses at which NBD clients from the network need no certificate.
 	OpenNBD []string
 	// InFlightRequests and InFlightBytes are in buffers that are lent.
@@ -31,6 +33,14 @@ type Status struct {
 	ReadOnly bool
 	// Troubles are failures that no client has caused.
 	Troubles []Trouble
+}
+
+// CurveBS is the CurveBS cluster of a gateway, and its user there.
+type CurveBS struct {
+	MDS             []string
+	ClusterID, User string
+	// Unfenced: writes carry no epoch.
+	Unfenced bool
 }
 
 // ExportStatus is one open export.
@@ -71,6 +81,7 @@ func (g *Gateway) Status() Status {
 		StartedAt:  g.started,
 		DataDir:    g.opts.DataDir,
 		ClusterTLS: g.opts.ClusterTLS,
+		CurveBS:    g.opts.CurveBS,
 		Listeners:  append([]string(nil), g.listeners...),
 		OpenNBD:    append([]string(nil), g.openNBD...),
 	}

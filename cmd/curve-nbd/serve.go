@@ -40,6 +40,12 @@ exits with 0. A second signal, a second or more later, stops it at once, with 1.
    curve-nbd serve --memory --nbd-listen tcp:127.0.0.1:0   # a scratch gateway
    curve-nbd serve --iscsi-listen 127.0.0.1:3260           # targets too: see curve-nbd target
 
+With --curve-mds or --curve-conf it offers the volumes of a CurveBS cluster instead. Then
+--data-dir keeps only the iSCSI targets and access rules; with --mds, gateways share them.
+
+   curve-nbd serve --curve-mds 10.0.0.1:6666,10.0.0.2:6666 --curve-user alice
+   curve-nbd serve --curve-conf /etc/curve/client.conf --curve-user alice
+
 To upgrade a gateway, start the new program with the same flags and --replace: the running one
 finishes what it has in flight, hands its block devices over and exits, and
 their users notice a pause of some milliseconds.
@@ -59,7 +65,7 @@ to a unix socket is up to the umask, or to what stands behind its path:
 NBD clients from the network encrypt and need a certificate: see curve-nbd cert. On
 unix sockets and 127.0.0.1, who reaches a listener may use every volume, unless --nbd-tls
 says otherwise. iSCSI has access lists and CHAP, and no encryption.`,
-		Flags: slices.Concat(serveFlags(), tlsFlags(), []cli.Flag{linkModeFlag(), tokenFlag("join")}, logFlags()),
+		Flags: slices.Concat(serveFlags(), curveFlags(), tlsFlags(), []cli.Flag{linkModeFlag(), tokenFlag("join")}, logFlags()),
 		Action: func(ctx *cli.Context) error {
 			if _, err := arguments(ctx); err != nil {
 				return err
@@ -171,8 +177,11 @@ func serve(ctx *cli.Context) error {
 				return err
 			}
 		}
-		if _, ok := store.(*clusterStore); ok {
+		if _, ok := ownCluster(store); ok {
 			opts.gateway.ClusterTLS = ctx.String("tls")
+		}
+		if curve, ok := store.(*curveStore); ok {
+			opts.gateway.CurveBS = &curve.about
 		}
 		if d, ok := store.(gateway.Disk); ok {
 			opts.gateway.Disk = d

@@ -48,6 +48,13 @@ type inventoryStore interface {
 // checkBackend refuses flags of different backends together.
 func checkBackend(ctx *cli.Context) error {
 	mds := ctx.StringSlice("mds")
+	if onCurveBS(ctx) {
+		if _, err := curveOptions(ctx); err != nil || len(mds) == 0 {
+			return err
+		}
+	} else if err := checkNoCurveFlags(ctx); err != nil {
+		return err
+	}
 	switch {
 	case len(mds) == 0 && (ctx.Bool("take-over") || ctx.IsSet("owner")):
 		return usagef("--owner and --take-over are for a cluster: give --mds too; a data directory has one gateway anyway")
@@ -64,9 +71,17 @@ func checkBackend(ctx *cli.Context) error {
 // openBackend opens the backend that the flags name. inventory is from the process that had it
 // before, nil if there is none.
 func openBackend(ctx *cli.Context, log *slog.Logger, metrics prometheus.Registerer, inventory []byte) (store, error) {
+	if onCurveBS(ctx) {
+		return openCurveBS(ctx, log)
+	}
 	if mds := ctx.StringSlice("mds"); len(mds) > 0 {
 		return connectCluster(ctx, mds, log)
 	}
+	return openEmbedded(ctx, log, metrics, inventory)
+}
+
+// openEmbedded opens the data directory, or a store in memory.
+func openEmbedded(ctx *cli.Context, log *slog.Logger, metrics prometheus.Registerer, inventory []byte) (store, error) {
 	opts := embedded.Options{Log: log, Metrics: metrics, RecycleKeep: ctx.Duration("recycle-keep"), Inventory: inventory}
 	if opts.RecycleKeep == 0 {
 		opts.RecycleKeep = embedded.PurgeAtOnce
@@ -89,7 +104,7 @@ func openBackend(ctx *cli.Context, log *slog.Logger, metrics prometheus.Register
 // on this machine. A data directory has no others; there the default is the
 // gateway's.
 func gatewayOwner(ctx *cli.Context) string {
-	if len(ctx.StringSlice("mds")) == 0 {
+	if len(ctx.StringSlice("mds")) == 0 && !onCurveBS(ctx) {
 		return ""
 	}
 	if owner := ctx.String("owner"); owner != "" {

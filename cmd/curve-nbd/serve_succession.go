@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -86,6 +87,12 @@ func statusOf(ctx context.Context, address string) (*controlpb.Status, error) {
 
 // sameVolumes says whether this gateway is to serve what the running one does.
 func sameVolumes(ctx *cli.Context, running *controlpb.Status) error {
+	if err := sameCurveBS(ctx, running.GetCurvebs()); err != nil {
+		return err
+	}
+	if running.GetCurvebs() != nil && running.DataDir == "" && ctx.Bool("read-only") && len(ctx.StringSlice("mds")) == 0 {
+		return nil // it may have no directory, see openRecordHome
+	}
 	here, what := "", "those of a cluster"
 	switch mds := ctx.StringSlice("mds"); {
 	case len(mds) > 0:
@@ -108,12 +115,40 @@ func sameVolumes(ctx *cli.Context, running *controlpb.Status) error {
 	if running.DataDir == here || sameFile(running.DataDir, here) {
 		return nil
 	}
+	if running.GetCurvebs() != nil {
+		return fmt.Errorf("%w: the running gateway keeps its iSCSI targets and access rules in another place (%s): stop it first, or correct --data-dir or --mds",
+			backend.ErrInvalid, cmp.Or(running.DataDir, "not in a directory"))
+	}
 	theirs := "others"
 	if running.DataDir != "" {
 		theirs = "those in " + running.DataDir
 	}
 	return fmt.Errorf("%w: the running gateway serves other volumes (%s) than this one would (%s): stop it first, or correct --data-dir or --mds",
 		backend.ErrInvalid, theirs, what)
+}
+
+// sameCurveBS says whether both gateways have the same CurveBS cluster and user, or both none.
+func sameCurveBS(ctx *cli.Context, running *controlpb.CurveBS) error {
+	switch {
+	case running == nil && !onCurveBS(ctx):
+		return nil
+	case running == nil:
+		return fmt.Errorf("%w: the running gateway does not serve CurveBS, and this one would: stop it first, or leave the --curve flags out", backend.ErrInvalid)
+	case onCurveBS(ctx):
+		o, err := curveOptions(ctx)
+		if err != nil {
+			return err
+		}
+		cluster, about, err := connectCurveBS(ctx.Context, o)
+		if err != nil {
+			return err
+		}
+		if err := cluster.Close(); err != nil || about.ClusterID == running.ClusterId && about.User == running.User {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: the running gateway serves other volumes (those of user %q on the CurveBS cluster at %s): stop it first, or correct --curve-mds, --curve-conf or --curve-user",
+		backend.ErrInvalid, running.User, strings.Join(running.Mds, ","))
 }
 
 func sameFile(a, b string) bool {

@@ -16,7 +16,7 @@ import (
 // prepareTasks makes the runner, with all kinds of work.
 func (d *frontEnds) prepareTasks() {
 	o := task.Options{Owner: cmp.Or(d.opts.gateway.Owner, "this gateway"), ReadOnly: d.opts.gateway.ReadOnly, Logger: d.log}
-	if _, shared := d.store.(*clusterStore); shared { // a data directory takes its tasks along to another machine
+	if _, shared := ownCluster(d.store); shared { // a data directory takes its tasks along to another machine
 		o.Host, _ = os.Hostname()
 	}
 	d.tasks = task.New(d.store.Meta(), o)
@@ -30,6 +30,9 @@ func (d *frontEnds) prepareTasks() {
 // troubles are those that the gateway cannot see by itself. Metrics may ask before there is a scheduler.
 func (d *frontEnds) troubles() []backend.Trouble {
 	all := d.certificateTroubles()
+	if curve, ok := d.store.(*curveStore); ok {
+		all = append(all, curve.Troubles()...)
+	}
 	if schedules := d.schedules.Load(); schedules != nil {
 		all = append(all, schedules.Troubles()...)
 	}

@@ -150,7 +150,7 @@ func checkCertificates(ctx *cli.Context, nbdOn []string, log *slog.Logger) error
 
 // links are those to the cluster, nil without one or without TLS.
 func (d *frontEnds) links() *identity.Links {
-	if cluster, ok := d.store.(*clusterStore); ok {
+	if cluster, ok := ownCluster(d.store); ok {
 		return cluster.links
 	}
 	return nil

@@ -80,6 +80,12 @@ func (s statusView) table(t table.Writer) {
 	t.AppendRow(table.Row{"Version", s.Version})
 	t.AppendRow(table.Row{"PID", s.PID})
 	t.AppendRow(table.Row{"Started", s.StartedAt})
+	if c := s.CurveBS; c != nil {
+		t.AppendRow(table.Row{"CurveBS", fmt.Sprintf("user %s at %s", c.User, strings.Join(c.MDS, ","))})
+		if c.Unfenced {
+			t.AppendRow(table.Row{"Warning", "--curve-unfenced: a former owner of a volume can still write to it"})
+		}
+	}
 	t.AppendRow(table.Row{"Data directory", orDash(s.DataDir)})
 	if warning := tlsWarning(s.ClusterTLS); warning != "" {
 		t.AppendRow(table.Row{"Warning", warning})

@@ -27,9 +27,20 @@ type Status struct {
 	OpenNBD []string `json:"open_nbd,omitempty"`
 	// ClusterTLS is the --tls of a gateway of a cluster.
 	ClusterTLS string `json:"cluster_tls,omitempty"`
+	// CurveBS is nil unless the volumes are on a CurveBS cluster.
+	CurveBS *CurveBS `json:"curvebs,omitempty"`
 	// ReadOnly: no volume can be written.
 	ReadOnly bool      `json:"read_only"`
 	Troubles []Trouble `json:"troubles"`
+}
+
+// CurveBS is the CurveBS cluster of a gateway, and its user there.
+type CurveBS struct {
+	MDS       []string `json:"mds"`
+	ClusterID string   `json:"cluster_id"`
+	User      string   `json:"user"`
+	// Unfenced: writes carry no epoch.
+	Unfenced bool `json:"unfenced"`
 }
 
 // Trouble is a problem that no client has caused.
@@ -123,8 +134,15 @@ func StatusOf(s *controlpb.Status, targets []*controlpb.Target) Status {
 		Listeners:        append([]string{}, s.Listeners...),
 		InFlightRequests: s.InFlightRequests, InFlightBytes: s.InFlightBytes, BufferBytes: s.BufferBytes,
 		Exports: each(s.Exports, exportOf), Sessions: SessionsOf(targets),
-		ReadOnly: s.ReadOnly, Troubles: each(s.Troubles, troubleOf),
+		ReadOnly: s.ReadOnly, Troubles: each(s.Troubles, troubleOf), CurveBS: curveBSOf(s.Curvebs),
 	}
+}
+
+func curveBSOf(c *controlpb.CurveBS) *CurveBS {
+	if c == nil {
+		return nil
+	}
+	return &CurveBS{MDS: c.Mds, ClusterID: c.ClusterId, User: c.User, Unfenced: c.Unfenced}
 }
 
 func troubleOf(t *controlpb.Trouble) Trouble {

@@ -15,6 +15,9 @@ func StatusOf(s gateway.Status) *controlpb.Status {
 		InFlightRequests: s.InFlightRequests, InFlightBytes: s.InFlightBytes, BufferBytes: s.BufferBytes, ReadOnly: s.ReadOnly,
 		ClusterTls: s.ClusterTLS, OpenNbd: s.OpenNBD,
 	}
+	if c := s.CurveBS; c != nil {
+		m.Curvebs = &controlpb.CurveBS{Mds: c.MDS, ClusterId: c.ClusterID, User: c.User, Unfenced: c.Unfenced}
+	}
 	for _, t := range s.Troubles {
 		m.Troubles = append(m.Troubles, &controlpb.Trouble{
 			Volume: t.Volume, Requests: t.Requests, SinceNs: pb.NsOf(t.Since),

@@ -1034,7 +1034,9 @@ type Status struct {
 	// Its --tls, empty without a cluster.
 	ClusterTls string `protobuf:"bytes,52,opt,name=cluster_tls,json=clusterTls,proto3" json:"cluster_tls,omitempty"`
 	// Addresses at which NBD clients from the network need no certificate.
-	OpenNbd       []string `protobuf:"bytes,53,rep,name=open_nbd,json=openNbd,proto3" json:"open_nbd,omitempty"`
+	OpenNbd []string `protobuf:"bytes,53,rep,name=open_nbd,json=openNbd,proto3" json:"open_nbd,omitempty"`
+	// Absent unless the volumes are on a CurveBS cluster.
+	Curvebs       *CurveBS `protobuf:"bytes,54,opt,name=curvebs,proto3" json:"curvebs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1160,6 +1162,83 @@ func (x *Status) GetOpenNbd() []string {
 	return nil
 }
 
+func (x *Status) GetCurvebs() *CurveBS {
+	if x != nil {
+		return x.Curvebs
+	}
+	return nil
+}
+
+// CurveBS is the CurveBS cluster of a gateway, and its user there.
+type CurveBS struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Mds       []string               `protobuf:"bytes,1,rep,name=mds,proto3" json:"mds,omitempty"`
+	ClusterId string                 `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	User      string                 `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	// Writes carry no epoch.
+	Unfenced      bool `protobuf:"varint,4,opt,name=unfenced,proto3" json:"unfenced,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CurveBS) Reset() {
+	*x = CurveBS{}
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CurveBS) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CurveBS) ProtoMessage() {}
+
+func (x *CurveBS) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CurveBS.ProtoReflect.Descriptor instead.
+func (*CurveBS) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *CurveBS) GetMds() []string {
+	if x != nil {
+		return x.Mds
+	}
+	return nil
+}
+
+func (x *CurveBS) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *CurveBS) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *CurveBS) GetUnfenced() bool {
+	if x != nil {
+		return x.Unfenced
+	}
+	return false
+}
+
 type Trouble struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The volume whose requests fail; empty for a problem of the whole gateway.
@@ -1174,7 +1253,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[16]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1265,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[16]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1278,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{16}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Trouble) GetVolume() string {
@@ -1246,15 +1325,17 @@ type Device struct {
 	AttachedAtNs      int64  `protobuf:"varint,10,opt,name=attached_at_ns,json=attachedAtNs,proto3" json:"attached_at_ns,omitempty"`
 	Pid               int64  `protobuf:"varint,11,opt,name=pid,proto3" json:"pid,omitempty"`
 	// Attached by ioctl: the device ends with its gateway.
-	Ioctl         bool  `protobuf:"varint,12,opt,name=ioctl,proto3" json:"ioctl,omitempty"`
-	BlockBytes    int64 `protobuf:"varint,13,opt,name=block_bytes,json=blockBytes,proto3" json:"block_bytes,omitempty"`
+	Ioctl      bool  `protobuf:"varint,12,opt,name=ioctl,proto3" json:"ioctl,omitempty"`
+	BlockBytes int64 `protobuf:"varint,13,opt,name=block_bytes,json=blockBytes,proto3" json:"block_bytes,omitempty"`
+	// That of the request that mapped it.
+	Image         string `protobuf:"bytes,14,opt,name=image,proto3" json:"image,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[17]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1266,7 +1347,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[17]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1279,7 +1360,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{17}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Device) GetPath() string {
@@ -1373,6 +1454,13 @@ func (x *Device) GetBlockBytes() int64 {
 	return 0
 }
 
+func (x *Device) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
+}
+
 type DeviceList struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Devices       []*Device              `protobuf:"bytes,1,rep,name=devices,proto3" json:"devices,omitempty"`
@@ -1382,7 +1470,7 @@ type DeviceList struct {
 
 func (x *DeviceList) Reset() {
 	*x = DeviceList{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[18]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1482,7 @@ func (x *DeviceList) String() string {
 func (*DeviceList) ProtoMessage() {}
 
 func (x *DeviceList) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[18]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1495,7 @@ func (x *DeviceList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceList.ProtoReflect.Descriptor instead.
 func (*DeviceList) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{18}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DeviceList) GetDevices() []*Device {
@@ -1435,14 +1523,16 @@ type MapVolumeRequest struct {
 	// Attach it by ioctl where the kernel has no netlink interface.
 	TryIoctl bool `protobuf:"varint,10,opt,name=try_ioctl,json=tryIoctl,proto3" json:"try_ioctl,omitempty"`
 	// The size of a logical block; 0 for what suits the volume.
-	BlockBytes    int64 `protobuf:"varint,11,opt,name=block_bytes,json=blockBytes,proto3" json:"block_bytes,omitempty"`
+	BlockBytes int64 `protobuf:"varint,11,opt,name=block_bytes,json=blockBytes,proto3" json:"block_bytes,omitempty"`
+	// The volume in Curve's spelling, cbd:..., if it was named so.
+	Image         string `protobuf:"bytes,12,opt,name=image,proto3" json:"image,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MapVolumeRequest) Reset() {
 	*x = MapVolumeRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[19]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1454,7 +1544,7 @@ func (x *MapVolumeRequest) String() string {
 func (*MapVolumeRequest) ProtoMessage() {}
 
 func (x *MapVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[19]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1467,7 +1557,7 @@ func (x *MapVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapVolumeRequest.ProtoReflect.Descriptor instead.
 func (*MapVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{19}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MapVolumeRequest) GetVolume() string {
@@ -1547,6 +1637,13 @@ func (x *MapVolumeRequest) GetBlockBytes() int64 {
 	return 0
 }
 
+func (x *MapVolumeRequest) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
+}
+
 // The target is a device, or the volume that is mapped to it. With force it is unmapped
 // even if it is in use.
 type UnmapDeviceRequest struct {
@@ -1559,7 +1656,7 @@ type UnmapDeviceRequest struct {
 
 func (x *UnmapDeviceRequest) Reset() {
 	*x = UnmapDeviceRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[20]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1571,7 +1668,7 @@ func (x *UnmapDeviceRequest) String() string {
 func (*UnmapDeviceRequest) ProtoMessage() {}
 
 func (x *UnmapDeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[20]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1584,7 +1681,7 @@ func (x *UnmapDeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmapDeviceRequest.ProtoReflect.Descriptor instead.
 func (*UnmapDeviceRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{20}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *UnmapDeviceRequest) GetTarget() string {
@@ -1609,7 +1706,7 @@ type ListDevicesRequest struct {
 
 func (x *ListDevicesRequest) Reset() {
 	*x = ListDevicesRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[21]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1621,7 +1718,7 @@ func (x *ListDevicesRequest) String() string {
 func (*ListDevicesRequest) ProtoMessage() {}
 
 func (x *ListDevicesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[21]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1634,7 +1731,7 @@ func (x *ListDevicesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDevicesRequest.ProtoReflect.Descriptor instead.
 func (*ListDevicesRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{21}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{22}
 }
 
 // Target is an iSCSI target.
@@ -1654,7 +1751,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[22]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1666,7 +1763,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[22]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1679,7 +1776,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{22}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Target) GetName() string {
@@ -1746,7 +1843,7 @@ type Unit struct {
 
 func (x *Unit) Reset() {
 	*x = Unit{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[23]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1758,7 +1855,7 @@ func (x *Unit) String() string {
 func (*Unit) ProtoMessage() {}
 
 func (x *Unit) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[23]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1771,7 +1868,7 @@ func (x *Unit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unit.ProtoReflect.Descriptor instead.
 func (*Unit) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{23}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Unit) GetNumber() int32 {
@@ -1828,7 +1925,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[24]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1840,7 +1937,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[24]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1853,7 +1950,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{24}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Access) GetInitiator() string {
@@ -1891,7 +1988,7 @@ type Login struct {
 
 func (x *Login) Reset() {
 	*x = Login{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[25]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1903,7 +2000,7 @@ func (x *Login) String() string {
 func (*Login) ProtoMessage() {}
 
 func (x *Login) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[25]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1916,7 +2013,7 @@ func (x *Login) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Login.ProtoReflect.Descriptor instead.
 func (*Login) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{25}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Login) GetUsers() []string {
@@ -1957,7 +2054,7 @@ type Session struct {
 
 func (x *Session) Reset() {
 	*x = Session{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[26]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1969,7 +2066,7 @@ func (x *Session) String() string {
 func (*Session) ProtoMessage() {}
 
 func (x *Session) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[26]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1982,7 +2079,7 @@ func (x *Session) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Session.ProtoReflect.Descriptor instead.
 func (*Session) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{26}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Session) GetInitiator() string {
@@ -2050,7 +2147,7 @@ type TargetList struct {
 
 func (x *TargetList) Reset() {
 	*x = TargetList{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[27]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2062,7 +2159,7 @@ func (x *TargetList) String() string {
 func (*TargetList) ProtoMessage() {}
 
 func (x *TargetList) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[27]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2075,7 +2172,7 @@ func (x *TargetList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TargetList.ProtoReflect.Descriptor instead.
 func (*TargetList) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{27}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *TargetList) GetTargets() []*Target {
@@ -2095,7 +2192,7 @@ type CreateTargetRequest struct {
 
 func (x *CreateTargetRequest) Reset() {
 	*x = CreateTargetRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[28]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2107,7 +2204,7 @@ func (x *CreateTargetRequest) String() string {
 func (*CreateTargetRequest) ProtoMessage() {}
 
 func (x *CreateTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[28]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2120,7 +2217,7 @@ func (x *CreateTargetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTargetRequest.ProtoReflect.Descriptor instead.
 func (*CreateTargetRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{28}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CreateTargetRequest) GetName() string {
@@ -2145,7 +2242,7 @@ type ListTargetsRequest struct {
 
 func (x *ListTargetsRequest) Reset() {
 	*x = ListTargetsRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[29]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2157,7 +2254,7 @@ func (x *ListTargetsRequest) String() string {
 func (*ListTargetsRequest) ProtoMessage() {}
 
 func (x *ListTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[29]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2170,7 +2267,7 @@ func (x *ListTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{29}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{30}
 }
 
 type GetTargetRequest struct {
@@ -2182,7 +2279,7 @@ type GetTargetRequest struct {
 
 func (x *GetTargetRequest) Reset() {
 	*x = GetTargetRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[30]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2194,7 +2291,7 @@ func (x *GetTargetRequest) String() string {
 func (*GetTargetRequest) ProtoMessage() {}
 
 func (x *GetTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[30]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2207,7 +2304,7 @@ func (x *GetTargetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTargetRequest.ProtoReflect.Descriptor instead.
 func (*GetTargetRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{30}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetTargetRequest) GetName() string {
@@ -2228,7 +2325,7 @@ type RemoveTargetRequest struct {
 
 func (x *RemoveTargetRequest) Reset() {
 	*x = RemoveTargetRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[31]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2240,7 +2337,7 @@ func (x *RemoveTargetRequest) String() string {
 func (*RemoveTargetRequest) ProtoMessage() {}
 
 func (x *RemoveTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[31]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2253,7 +2350,7 @@ func (x *RemoveTargetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveTargetRequest.ProtoReflect.Descriptor instead.
 func (*RemoveTargetRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{31}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RemoveTargetRequest) GetName() string {
@@ -2278,7 +2375,7 @@ type RemoveTargetReply struct {
 
 func (x *RemoveTargetReply) Reset() {
 	*x = RemoveTargetReply{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[32]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2290,7 +2387,7 @@ func (x *RemoveTargetReply) String() string {
 func (*RemoveTargetReply) ProtoMessage() {}
 
 func (x *RemoveTargetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[32]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2303,7 +2400,7 @@ func (x *RemoveTargetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveTargetReply.ProtoReflect.Descriptor instead.
 func (*RemoveTargetReply) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{32}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{33}
 }
 
 // A number of -1 asks for the lowest free one, physical blocks of 0 for the default.
@@ -2321,7 +2418,7 @@ type AddUnitRequest struct {
 
 func (x *AddUnitRequest) Reset() {
 	*x = AddUnitRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[33]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2333,7 +2430,7 @@ func (x *AddUnitRequest) String() string {
 func (*AddUnitRequest) ProtoMessage() {}
 
 func (x *AddUnitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[33]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2346,7 +2443,7 @@ func (x *AddUnitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddUnitRequest.ProtoReflect.Descriptor instead.
 func (*AddUnitRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{33}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *AddUnitRequest) GetTarget() string {
@@ -2404,7 +2501,7 @@ type RemoveUnitRequest struct {
 
 func (x *RemoveUnitRequest) Reset() {
 	*x = RemoveUnitRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[34]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2416,7 +2513,7 @@ func (x *RemoveUnitRequest) String() string {
 func (*RemoveUnitRequest) ProtoMessage() {}
 
 func (x *RemoveUnitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[34]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2429,7 +2526,7 @@ func (x *RemoveUnitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveUnitRequest.ProtoReflect.Descriptor instead.
 func (*RemoveUnitRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{34}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RemoveUnitRequest) GetTarget() string {
@@ -2463,7 +2560,7 @@ type AllowInitiatorRequest struct {
 
 func (x *AllowInitiatorRequest) Reset() {
 	*x = AllowInitiatorRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[35]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2475,7 +2572,7 @@ func (x *AllowInitiatorRequest) String() string {
 func (*AllowInitiatorRequest) ProtoMessage() {}
 
 func (x *AllowInitiatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[35]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2488,7 +2585,7 @@ func (x *AllowInitiatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowInitiatorRequest.ProtoReflect.Descriptor instead.
 func (*AllowInitiatorRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{35}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *AllowInitiatorRequest) GetTarget() string {
@@ -2515,7 +2612,7 @@ type DisallowInitiatorRequest struct {
 
 func (x *DisallowInitiatorRequest) Reset() {
 	*x = DisallowInitiatorRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[36]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2527,7 +2624,7 @@ func (x *DisallowInitiatorRequest) String() string {
 func (*DisallowInitiatorRequest) ProtoMessage() {}
 
 func (x *DisallowInitiatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[36]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2540,7 +2637,7 @@ func (x *DisallowInitiatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisallowInitiatorRequest.ProtoReflect.Descriptor instead.
 func (*DisallowInitiatorRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{36}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DisallowInitiatorRequest) GetTarget() string {
@@ -2568,7 +2665,7 @@ type GetLoginRequest struct {
 
 func (x *GetLoginRequest) Reset() {
 	*x = GetLoginRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[37]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2580,7 +2677,7 @@ func (x *GetLoginRequest) String() string {
 func (*GetLoginRequest) ProtoMessage() {}
 
 func (x *GetLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[37]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2593,7 +2690,7 @@ func (x *GetLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLoginRequest.ProtoReflect.Descriptor instead.
 func (*GetLoginRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{37}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetLoginRequest) GetTarget() string {
@@ -2617,7 +2714,7 @@ type SetCredentialRequest struct {
 
 func (x *SetCredentialRequest) Reset() {
 	*x = SetCredentialRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[38]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2629,7 +2726,7 @@ func (x *SetCredentialRequest) String() string {
 func (*SetCredentialRequest) ProtoMessage() {}
 
 func (x *SetCredentialRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[38]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2642,7 +2739,7 @@ func (x *SetCredentialRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCredentialRequest.ProtoReflect.Descriptor instead.
 func (*SetCredentialRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{38}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SetCredentialRequest) GetTarget() string {
@@ -2691,7 +2788,7 @@ type RemoveCredentialRequest struct {
 
 func (x *RemoveCredentialRequest) Reset() {
 	*x = RemoveCredentialRequest{}
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[39]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2703,7 +2800,7 @@ func (x *RemoveCredentialRequest) String() string {
 func (*RemoveCredentialRequest) ProtoMessage() {}
 
 func (x *RemoveCredentialRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_control_proto_msgTypes[39]
+	mi := &file_gateway_control_controlpb_control_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2716,7 +2813,7 @@ func (x *RemoveCredentialRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveCredentialRequest.ProtoReflect.Descriptor instead.
 func (*RemoveCredentialRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{39}
+	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RemoveCredentialRequest) GetTarget() string {
@@ -2823,7 +2920,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\awaiting\x18\x03 \x01(\x03R\awaiting\x12\x10\n" +
 	"\x03for\x18\x04 \x01(\tR\x03for\x12\x16\n" +
 	"\x06leader\x18\x05 \x01(\rR\x06leader\x12\x12\n" +
-	"\x04term\x18\x06 \x01(\x04R\x04term\"\xd6\x03\n" +
+	"\x04term\x18\x06 \x01(\x04R\x04term\"\x8f\x04\n" +
 	"\x06Status\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x03R\x03pid\x12\"\n" +
@@ -2838,12 +2935,19 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\tread_only\x183 \x01(\bR\breadOnly\x12\x1f\n" +
 	"\vcluster_tls\x184 \x01(\tR\n" +
 	"clusterTls\x12\x19\n" +
-	"\bopen_nbd\x185 \x03(\tR\aopenNbd\"l\n" +
+	"\bopen_nbd\x185 \x03(\tR\aopenNbd\x127\n" +
+	"\acurvebs\x186 \x01(\v2\x1d.curve.nbd.control.v1.CurveBSR\acurvebs\"j\n" +
+	"\aCurveBS\x12\x10\n" +
+	"\x03mds\x18\x01 \x03(\tR\x03mds\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12\x1a\n" +
+	"\bunfenced\x18\x04 \x01(\bR\bunfenced\"l\n" +
 	"\aTrouble\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x1a\n" +
 	"\brequests\x18\x03 \x01(\x04R\brequests\x12\x19\n" +
-	"\bsince_ns\x18\x04 \x01(\x03R\asinceNs\"\x80\x03\n" +
+	"\bsince_ns\x18\x04 \x01(\x03R\asinceNs\"\x96\x03\n" +
 	"\x06Device\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x14\n" +
@@ -2861,10 +2965,11 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\x03pid\x18\v \x01(\x03R\x03pid\x12\x14\n" +
 	"\x05ioctl\x18\f \x01(\bR\x05ioctl\x12\x1f\n" +
 	"\vblock_bytes\x18\r \x01(\x03R\n" +
-	"blockBytes\"D\n" +
+	"blockBytes\x12\x14\n" +
+	"\x05image\x18\x0e \x01(\tR\x05image\"D\n" +
 	"\n" +
 	"DeviceList\x126\n" +
-	"\adevices\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.DeviceR\adevices\"\xdc\x02\n" +
+	"\adevices\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.DeviceR\adevices\"\xf2\x02\n" +
 	"\x10MapVolumeRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x1b\n" +
@@ -2879,7 +2984,8 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\ttry_ioctl\x18\n" +
 	" \x01(\bR\btryIoctl\x12\x1f\n" +
 	"\vblock_bytes\x18\v \x01(\x03R\n" +
-	"blockBytes\"B\n" +
+	"blockBytes\x12\x14\n" +
+	"\x05image\x18\f \x01(\tR\x05image\"B\n" +
 	"\x12UnmapDeviceRequest\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x14\n" +
@@ -3010,7 +3116,7 @@ func file_gateway_control_controlpb_control_proto_rawDescGZIP() []byte {
 	return file_gateway_control_controlpb_control_proto_rawDescData
 }
 
-var file_gateway_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_gateway_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_gateway_control_controlpb_control_proto_goTypes = []any{
 	(*Permission)(nil),               // 0: curve.nbd.control.v1.Permission
 	(*PermissionList)(nil),           // 1: curve.nbd.control.v1.PermissionList
@@ -3028,125 +3134,127 @@ var file_gateway_control_controlpb_control_proto_goTypes = []any{
 	(*DisconnectClientsRequest)(nil), // 13: curve.nbd.control.v1.DisconnectClientsRequest
 	(*Stall)(nil),                    // 14: curve.nbd.control.v1.Stall
 	(*Status)(nil),                   // 15: curve.nbd.control.v1.Status
-	(*Trouble)(nil),                  // 16: curve.nbd.control.v1.Trouble
-	(*Device)(nil),                   // 17: curve.nbd.control.v1.Device
-	(*DeviceList)(nil),               // 18: curve.nbd.control.v1.DeviceList
-	(*MapVolumeRequest)(nil),         // 19: curve.nbd.control.v1.MapVolumeRequest
-	(*UnmapDeviceRequest)(nil),       // 20: curve.nbd.control.v1.UnmapDeviceRequest
-	(*ListDevicesRequest)(nil),       // 21: curve.nbd.control.v1.ListDevicesRequest
-	(*Target)(nil),                   // 22: curve.nbd.control.v1.Target
-	(*Unit)(nil),                     // 23: curve.nbd.control.v1.Unit
-	(*Access)(nil),                   // 24: curve.nbd.control.v1.Access
-	(*Login)(nil),                    // 25: curve.nbd.control.v1.Login
-	(*Session)(nil),                  // 26: curve.nbd.control.v1.Session
-	(*TargetList)(nil),               // 27: curve.nbd.control.v1.TargetList
-	(*CreateTargetRequest)(nil),      // 28: curve.nbd.control.v1.CreateTargetRequest
-	(*ListTargetsRequest)(nil),       // 29: curve.nbd.control.v1.ListTargetsRequest
-	(*GetTargetRequest)(nil),         // 30: curve.nbd.control.v1.GetTargetRequest
-	(*RemoveTargetRequest)(nil),      // 31: curve.nbd.control.v1.RemoveTargetRequest
-	(*RemoveTargetReply)(nil),        // 32: curve.nbd.control.v1.RemoveTargetReply
-	(*AddUnitRequest)(nil),           // 33: curve.nbd.control.v1.AddUnitRequest
-	(*RemoveUnitRequest)(nil),        // 34: curve.nbd.control.v1.RemoveUnitRequest
-	(*AllowInitiatorRequest)(nil),    // 35: curve.nbd.control.v1.AllowInitiatorRequest
-	(*DisallowInitiatorRequest)(nil), // 36: curve.nbd.control.v1.DisallowInitiatorRequest
-	(*GetLoginRequest)(nil),          // 37: curve.nbd.control.v1.GetLoginRequest
-	(*SetCredentialRequest)(nil),     // 38: curve.nbd.control.v1.SetCredentialRequest
-	(*RemoveCredentialRequest)(nil),  // 39: curve.nbd.control.v1.RemoveCredentialRequest
-	(*pb.Geometry)(nil),              // 40: curve.nbd.mds.v1.Geometry
-	(*pb.Qos)(nil),                   // 41: curve.nbd.mds.v1.Qos
-	(*pb.ListVolumesRequest)(nil),    // 42: curve.nbd.mds.v1.ListVolumesRequest
-	(*pb.GetVolumeRequest)(nil),      // 43: curve.nbd.mds.v1.GetVolumeRequest
-	(*pb.ResizeVolumeRequest)(nil),   // 44: curve.nbd.mds.v1.ResizeVolumeRequest
-	(*pb.SetQosRequest)(nil),         // 45: curve.nbd.mds.v1.SetQosRequest
-	(*pb.ListRecycledRequest)(nil),   // 46: curve.nbd.mds.v1.ListRecycledRequest
-	(*pb.Volume)(nil),                // 47: curve.nbd.mds.v1.Volume
-	(*pb.VolumePage)(nil),            // 48: curve.nbd.mds.v1.VolumePage
+	(*CurveBS)(nil),                  // 16: curve.nbd.control.v1.CurveBS
+	(*Trouble)(nil),                  // 17: curve.nbd.control.v1.Trouble
+	(*Device)(nil),                   // 18: curve.nbd.control.v1.Device
+	(*DeviceList)(nil),               // 19: curve.nbd.control.v1.DeviceList
+	(*MapVolumeRequest)(nil),         // 20: curve.nbd.control.v1.MapVolumeRequest
+	(*UnmapDeviceRequest)(nil),       // 21: curve.nbd.control.v1.UnmapDeviceRequest
+	(*ListDevicesRequest)(nil),       // 22: curve.nbd.control.v1.ListDevicesRequest
+	(*Target)(nil),                   // 23: curve.nbd.control.v1.Target
+	(*Unit)(nil),                     // 24: curve.nbd.control.v1.Unit
+	(*Access)(nil),                   // 25: curve.nbd.control.v1.Access
+	(*Login)(nil),                    // 26: curve.nbd.control.v1.Login
+	(*Session)(nil),                  // 27: curve.nbd.control.v1.Session
+	(*TargetList)(nil),               // 28: curve.nbd.control.v1.TargetList
+	(*CreateTargetRequest)(nil),      // 29: curve.nbd.control.v1.CreateTargetRequest
+	(*ListTargetsRequest)(nil),       // 30: curve.nbd.control.v1.ListTargetsRequest
+	(*GetTargetRequest)(nil),         // 31: curve.nbd.control.v1.GetTargetRequest
+	(*RemoveTargetRequest)(nil),      // 32: curve.nbd.control.v1.RemoveTargetRequest
+	(*RemoveTargetReply)(nil),        // 33: curve.nbd.control.v1.RemoveTargetReply
+	(*AddUnitRequest)(nil),           // 34: curve.nbd.control.v1.AddUnitRequest
+	(*RemoveUnitRequest)(nil),        // 35: curve.nbd.control.v1.RemoveUnitRequest
+	(*AllowInitiatorRequest)(nil),    // 36: curve.nbd.control.v1.AllowInitiatorRequest
+	(*DisallowInitiatorRequest)(nil), // 37: curve.nbd.control.v1.DisallowInitiatorRequest
+	(*GetLoginRequest)(nil),          // 38: curve.nbd.control.v1.GetLoginRequest
+	(*SetCredentialRequest)(nil),     // 39: curve.nbd.control.v1.SetCredentialRequest
+	(*RemoveCredentialRequest)(nil),  // 40: curve.nbd.control.v1.RemoveCredentialRequest
+	(*pb.Geometry)(nil),              // 41: curve.nbd.mds.v1.Geometry
+	(*pb.Qos)(nil),                   // 42: curve.nbd.mds.v1.Qos
+	(*pb.ListVolumesRequest)(nil),    // 43: curve.nbd.mds.v1.ListVolumesRequest
+	(*pb.GetVolumeRequest)(nil),      // 44: curve.nbd.mds.v1.GetVolumeRequest
+	(*pb.ResizeVolumeRequest)(nil),   // 45: curve.nbd.mds.v1.ResizeVolumeRequest
+	(*pb.SetQosRequest)(nil),         // 46: curve.nbd.mds.v1.SetQosRequest
+	(*pb.ListRecycledRequest)(nil),   // 47: curve.nbd.mds.v1.ListRecycledRequest
+	(*pb.Volume)(nil),                // 48: curve.nbd.mds.v1.Volume
+	(*pb.VolumePage)(nil),            // 49: curve.nbd.mds.v1.VolumePage
 }
 var file_gateway_control_controlpb_control_proto_depIdxs = []int32{
 	0,  // 0: curve.nbd.control.v1.PermissionList.permissions:type_name -> curve.nbd.control.v1.Permission
-	40, // 1: curve.nbd.control.v1.CreateVolumeRequest.geometry:type_name -> curve.nbd.mds.v1.Geometry
-	41, // 2: curve.nbd.control.v1.CreateVolumeRequest.qos:type_name -> curve.nbd.mds.v1.Qos
+	41, // 1: curve.nbd.control.v1.CreateVolumeRequest.geometry:type_name -> curve.nbd.mds.v1.Geometry
+	42, // 2: curve.nbd.control.v1.CreateVolumeRequest.qos:type_name -> curve.nbd.mds.v1.Qos
 	14, // 3: curve.nbd.control.v1.Export.stalls:type_name -> curve.nbd.control.v1.Stall
 	11, // 4: curve.nbd.control.v1.Export.clients:type_name -> curve.nbd.control.v1.Client
 	11, // 5: curve.nbd.control.v1.ClientList.clients:type_name -> curve.nbd.control.v1.Client
 	10, // 6: curve.nbd.control.v1.Status.exports:type_name -> curve.nbd.control.v1.Export
-	16, // 7: curve.nbd.control.v1.Status.troubles:type_name -> curve.nbd.control.v1.Trouble
-	17, // 8: curve.nbd.control.v1.DeviceList.devices:type_name -> curve.nbd.control.v1.Device
-	23, // 9: curve.nbd.control.v1.Target.units:type_name -> curve.nbd.control.v1.Unit
-	24, // 10: curve.nbd.control.v1.Target.access:type_name -> curve.nbd.control.v1.Access
-	25, // 11: curve.nbd.control.v1.Target.login:type_name -> curve.nbd.control.v1.Login
-	26, // 12: curve.nbd.control.v1.Target.sessions:type_name -> curve.nbd.control.v1.Session
-	22, // 13: curve.nbd.control.v1.TargetList.targets:type_name -> curve.nbd.control.v1.Target
-	24, // 14: curve.nbd.control.v1.AllowInitiatorRequest.access:type_name -> curve.nbd.control.v1.Access
-	3,  // 15: curve.nbd.control.v1.Control.CreateVolume:input_type -> curve.nbd.control.v1.CreateVolumeRequest
-	42, // 16: curve.nbd.control.v1.Control.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
-	43, // 17: curve.nbd.control.v1.Control.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	44, // 18: curve.nbd.control.v1.Control.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
-	45, // 19: curve.nbd.control.v1.Control.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
-	4,  // 20: curve.nbd.control.v1.Control.RenameVolume:input_type -> curve.nbd.control.v1.RenameVolumeRequest
-	5,  // 21: curve.nbd.control.v1.Control.RemoveVolume:input_type -> curve.nbd.control.v1.RemoveVolumeRequest
-	46, // 22: curve.nbd.control.v1.Control.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
-	6,  // 23: curve.nbd.control.v1.Control.RecoverVolume:input_type -> curve.nbd.control.v1.RecoverVolumeRequest
-	7,  // 24: curve.nbd.control.v1.Control.CreateSnapshots:input_type -> curve.nbd.control.v1.CreateSnapshotsRequest
-	43, // 25: curve.nbd.control.v1.Control.ListSnapshots:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	43, // 26: curve.nbd.control.v1.Control.RemoveSnapshot:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	43, // 27: curve.nbd.control.v1.Control.GetUsage:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	9,  // 28: curve.nbd.control.v1.Control.GetStatus:input_type -> curve.nbd.control.v1.GetStatusRequest
-	13, // 29: curve.nbd.control.v1.Control.DisconnectClients:input_type -> curve.nbd.control.v1.DisconnectClientsRequest
-	0,  // 30: curve.nbd.control.v1.Control.AllowClient:input_type -> curve.nbd.control.v1.Permission
-	0,  // 31: curve.nbd.control.v1.Control.DisallowClient:input_type -> curve.nbd.control.v1.Permission
-	2,  // 32: curve.nbd.control.v1.Control.ListPermissions:input_type -> curve.nbd.control.v1.ListPermissionsRequest
-	19, // 33: curve.nbd.control.v1.Control.MapVolume:input_type -> curve.nbd.control.v1.MapVolumeRequest
-	20, // 34: curve.nbd.control.v1.Control.UnmapDevice:input_type -> curve.nbd.control.v1.UnmapDeviceRequest
-	21, // 35: curve.nbd.control.v1.Control.ListDevices:input_type -> curve.nbd.control.v1.ListDevicesRequest
-	28, // 36: curve.nbd.control.v1.Control.CreateTarget:input_type -> curve.nbd.control.v1.CreateTargetRequest
-	29, // 37: curve.nbd.control.v1.Control.ListTargets:input_type -> curve.nbd.control.v1.ListTargetsRequest
-	30, // 38: curve.nbd.control.v1.Control.GetTarget:input_type -> curve.nbd.control.v1.GetTargetRequest
-	31, // 39: curve.nbd.control.v1.Control.RemoveTarget:input_type -> curve.nbd.control.v1.RemoveTargetRequest
-	33, // 40: curve.nbd.control.v1.Control.AddUnit:input_type -> curve.nbd.control.v1.AddUnitRequest
-	34, // 41: curve.nbd.control.v1.Control.RemoveUnit:input_type -> curve.nbd.control.v1.RemoveUnitRequest
-	35, // 42: curve.nbd.control.v1.Control.AllowInitiator:input_type -> curve.nbd.control.v1.AllowInitiatorRequest
-	36, // 43: curve.nbd.control.v1.Control.DisallowInitiator:input_type -> curve.nbd.control.v1.DisallowInitiatorRequest
-	37, // 44: curve.nbd.control.v1.Control.GetLogin:input_type -> curve.nbd.control.v1.GetLoginRequest
-	38, // 45: curve.nbd.control.v1.Control.SetCredential:input_type -> curve.nbd.control.v1.SetCredentialRequest
-	39, // 46: curve.nbd.control.v1.Control.RemoveCredential:input_type -> curve.nbd.control.v1.RemoveCredentialRequest
-	47, // 47: curve.nbd.control.v1.Control.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
-	48, // 48: curve.nbd.control.v1.Control.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
-	47, // 49: curve.nbd.control.v1.Control.GetVolume:output_type -> curve.nbd.mds.v1.Volume
-	47, // 50: curve.nbd.control.v1.Control.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
-	47, // 51: curve.nbd.control.v1.Control.SetQos:output_type -> curve.nbd.mds.v1.Volume
-	47, // 52: curve.nbd.control.v1.Control.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
-	47, // 53: curve.nbd.control.v1.Control.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
-	48, // 54: curve.nbd.control.v1.Control.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
-	47, // 55: curve.nbd.control.v1.Control.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
-	48, // 56: curve.nbd.control.v1.Control.CreateSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	48, // 57: curve.nbd.control.v1.Control.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	47, // 58: curve.nbd.control.v1.Control.RemoveSnapshot:output_type -> curve.nbd.mds.v1.Volume
-	8,  // 59: curve.nbd.control.v1.Control.GetUsage:output_type -> curve.nbd.control.v1.Usage
-	15, // 60: curve.nbd.control.v1.Control.GetStatus:output_type -> curve.nbd.control.v1.Status
-	12, // 61: curve.nbd.control.v1.Control.DisconnectClients:output_type -> curve.nbd.control.v1.ClientList
-	1,  // 62: curve.nbd.control.v1.Control.AllowClient:output_type -> curve.nbd.control.v1.PermissionList
-	1,  // 63: curve.nbd.control.v1.Control.DisallowClient:output_type -> curve.nbd.control.v1.PermissionList
-	1,  // 64: curve.nbd.control.v1.Control.ListPermissions:output_type -> curve.nbd.control.v1.PermissionList
-	17, // 65: curve.nbd.control.v1.Control.MapVolume:output_type -> curve.nbd.control.v1.Device
-	17, // 66: curve.nbd.control.v1.Control.UnmapDevice:output_type -> curve.nbd.control.v1.Device
-	18, // 67: curve.nbd.control.v1.Control.ListDevices:output_type -> curve.nbd.control.v1.DeviceList
-	22, // 68: curve.nbd.control.v1.Control.CreateTarget:output_type -> curve.nbd.control.v1.Target
-	27, // 69: curve.nbd.control.v1.Control.ListTargets:output_type -> curve.nbd.control.v1.TargetList
-	22, // 70: curve.nbd.control.v1.Control.GetTarget:output_type -> curve.nbd.control.v1.Target
-	32, // 71: curve.nbd.control.v1.Control.RemoveTarget:output_type -> curve.nbd.control.v1.RemoveTargetReply
-	23, // 72: curve.nbd.control.v1.Control.AddUnit:output_type -> curve.nbd.control.v1.Unit
-	23, // 73: curve.nbd.control.v1.Control.RemoveUnit:output_type -> curve.nbd.control.v1.Unit
-	22, // 74: curve.nbd.control.v1.Control.AllowInitiator:output_type -> curve.nbd.control.v1.Target
-	22, // 75: curve.nbd.control.v1.Control.DisallowInitiator:output_type -> curve.nbd.control.v1.Target
-	25, // 76: curve.nbd.control.v1.Control.GetLogin:output_type -> curve.nbd.control.v1.Login
-	25, // 77: curve.nbd.control.v1.Control.SetCredential:output_type -> curve.nbd.control.v1.Login
-	25, // 78: curve.nbd.control.v1.Control.RemoveCredential:output_type -> curve.nbd.control.v1.Login
-	47, // [47:79] is the sub-list for method output_type
-	15, // [15:47] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	17, // 7: curve.nbd.control.v1.Status.troubles:type_name -> curve.nbd.control.v1.Trouble
+	16, // 8: curve.nbd.control.v1.Status.curvebs:type_name -> curve.nbd.control.v1.CurveBS
+	18, // 9: curve.nbd.control.v1.DeviceList.devices:type_name -> curve.nbd.control.v1.Device
+	24, // 10: curve.nbd.control.v1.Target.units:type_name -> curve.nbd.control.v1.Unit
+	25, // 11: curve.nbd.control.v1.Target.access:type_name -> curve.nbd.control.v1.Access
+	26, // 12: curve.nbd.control.v1.Target.login:type_name -> curve.nbd.control.v1.Login
+	27, // 13: curve.nbd.control.v1.Target.sessions:type_name -> curve.nbd.control.v1.Session
+	23, // 14: curve.nbd.control.v1.TargetList.targets:type_name -> curve.nbd.control.v1.Target
+	25, // 15: curve.nbd.control.v1.AllowInitiatorRequest.access:type_name -> curve.nbd.control.v1.Access
+	3,  // 16: curve.nbd.control.v1.Control.CreateVolume:input_type -> curve.nbd.control.v1.CreateVolumeRequest
+	43, // 17: curve.nbd.control.v1.Control.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
+	44, // 18: curve.nbd.control.v1.Control.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	45, // 19: curve.nbd.control.v1.Control.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
+	46, // 20: curve.nbd.control.v1.Control.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
+	4,  // 21: curve.nbd.control.v1.Control.RenameVolume:input_type -> curve.nbd.control.v1.RenameVolumeRequest
+	5,  // 22: curve.nbd.control.v1.Control.RemoveVolume:input_type -> curve.nbd.control.v1.RemoveVolumeRequest
+	47, // 23: curve.nbd.control.v1.Control.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
+	6,  // 24: curve.nbd.control.v1.Control.RecoverVolume:input_type -> curve.nbd.control.v1.RecoverVolumeRequest
+	7,  // 25: curve.nbd.control.v1.Control.CreateSnapshots:input_type -> curve.nbd.control.v1.CreateSnapshotsRequest
+	44, // 26: curve.nbd.control.v1.Control.ListSnapshots:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	44, // 27: curve.nbd.control.v1.Control.RemoveSnapshot:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	44, // 28: curve.nbd.control.v1.Control.GetUsage:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	9,  // 29: curve.nbd.control.v1.Control.GetStatus:input_type -> curve.nbd.control.v1.GetStatusRequest
+	13, // 30: curve.nbd.control.v1.Control.DisconnectClients:input_type -> curve.nbd.control.v1.DisconnectClientsRequest
+	0,  // 31: curve.nbd.control.v1.Control.AllowClient:input_type -> curve.nbd.control.v1.Permission
+	0,  // 32: curve.nbd.control.v1.Control.DisallowClient:input_type -> curve.nbd.control.v1.Permission
+	2,  // 33: curve.nbd.control.v1.Control.ListPermissions:input_type -> curve.nbd.control.v1.ListPermissionsRequest
+	20, // 34: curve.nbd.control.v1.Control.MapVolume:input_type -> curve.nbd.control.v1.MapVolumeRequest
+	21, // 35: curve.nbd.control.v1.Control.UnmapDevice:input_type -> curve.nbd.control.v1.UnmapDeviceRequest
+	22, // 36: curve.nbd.control.v1.Control.ListDevices:input_type -> curve.nbd.control.v1.ListDevicesRequest
+	29, // 37: curve.nbd.control.v1.Control.CreateTarget:input_type -> curve.nbd.control.v1.CreateTargetRequest
+	30, // 38: curve.nbd.control.v1.Control.ListTargets:input_type -> curve.nbd.control.v1.ListTargetsRequest
+	31, // 39: curve.nbd.control.v1.Control.GetTarget:input_type -> curve.nbd.control.v1.GetTargetRequest
+	32, // 40: curve.nbd.control.v1.Control.RemoveTarget:input_type -> curve.nbd.control.v1.RemoveTargetRequest
+	34, // 41: curve.nbd.control.v1.Control.AddUnit:input_type -> curve.nbd.control.v1.AddUnitRequest
+	35, // 42: curve.nbd.control.v1.Control.RemoveUnit:input_type -> curve.nbd.control.v1.RemoveUnitRequest
+	36, // 43: curve.nbd.control.v1.Control.AllowInitiator:input_type -> curve.nbd.control.v1.AllowInitiatorRequest
+	37, // 44: curve.nbd.control.v1.Control.DisallowInitiator:input_type -> curve.nbd.control.v1.DisallowInitiatorRequest
+	38, // 45: curve.nbd.control.v1.Control.GetLogin:input_type -> curve.nbd.control.v1.GetLoginRequest
+	39, // 46: curve.nbd.control.v1.Control.SetCredential:input_type -> curve.nbd.control.v1.SetCredentialRequest
+	40, // 47: curve.nbd.control.v1.Control.RemoveCredential:input_type -> curve.nbd.control.v1.RemoveCredentialRequest
+	48, // 48: curve.nbd.control.v1.Control.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
+	49, // 49: curve.nbd.control.v1.Control.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
+	48, // 50: curve.nbd.control.v1.Control.GetVolume:output_type -> curve.nbd.mds.v1.Volume
+	48, // 51: curve.nbd.control.v1.Control.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
+	48, // 52: curve.nbd.control.v1.Control.SetQos:output_type -> curve.nbd.mds.v1.Volume
+	48, // 53: curve.nbd.control.v1.Control.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
+	48, // 54: curve.nbd.control.v1.Control.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
+	49, // 55: curve.nbd.control.v1.Control.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
+	48, // 56: curve.nbd.control.v1.Control.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
+	49, // 57: curve.nbd.control.v1.Control.CreateSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	49, // 58: curve.nbd.control.v1.Control.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	48, // 59: curve.nbd.control.v1.Control.RemoveSnapshot:output_type -> curve.nbd.mds.v1.Volume
+	8,  // 60: curve.nbd.control.v1.Control.GetUsage:output_type -> curve.nbd.control.v1.Usage
+	15, // 61: curve.nbd.control.v1.Control.GetStatus:output_type -> curve.nbd.control.v1.Status
+	12, // 62: curve.nbd.control.v1.Control.DisconnectClients:output_type -> curve.nbd.control.v1.ClientList
+	1,  // 63: curve.nbd.control.v1.Control.AllowClient:output_type -> curve.nbd.control.v1.PermissionList
+	1,  // 64: curve.nbd.control.v1.Control.DisallowClient:output_type -> curve.nbd.control.v1.PermissionList
+	1,  // 65: curve.nbd.control.v1.Control.ListPermissions:output_type -> curve.nbd.control.v1.PermissionList
+	18, // 66: curve.nbd.control.v1.Control.MapVolume:output_type -> curve.nbd.control.v1.Device
+	18, // 67: curve.nbd.control.v1.Control.UnmapDevice:output_type -> curve.nbd.control.v1.Device
+	19, // 68: curve.nbd.control.v1.Control.ListDevices:output_type -> curve.nbd.control.v1.DeviceList
+	23, // 69: curve.nbd.control.v1.Control.CreateTarget:output_type -> curve.nbd.control.v1.Target
+	28, // 70: curve.nbd.control.v1.Control.ListTargets:output_type -> curve.nbd.control.v1.TargetList
+	23, // 71: curve.nbd.control.v1.Control.GetTarget:output_type -> curve.nbd.control.v1.Target
+	33, // 72: curve.nbd.control.v1.Control.RemoveTarget:output_type -> curve.nbd.control.v1.RemoveTargetReply
+	24, // 73: curve.nbd.control.v1.Control.AddUnit:output_type -> curve.nbd.control.v1.Unit
+	24, // 74: curve.nbd.control.v1.Control.RemoveUnit:output_type -> curve.nbd.control.v1.Unit
+	23, // 75: curve.nbd.control.v1.Control.AllowInitiator:output_type -> curve.nbd.control.v1.Target
+	23, // 76: curve.nbd.control.v1.Control.DisallowInitiator:output_type -> curve.nbd.control.v1.Target
+	26, // 77: curve.nbd.control.v1.Control.GetLogin:output_type -> curve.nbd.control.v1.Login
+	26, // 78: curve.nbd.control.v1.Control.SetCredential:output_type -> curve.nbd.control.v1.Login
+	26, // 79: curve.nbd.control.v1.Control.RemoveCredential:output_type -> curve.nbd.control.v1.Login
+	48, // [48:80] is the sub-list for method output_type
+	16, // [16:48] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_gateway_control_controlpb_control_proto_init() }
@@ -3160,7 +3268,7 @@ func file_gateway_control_controlpb_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_control_controlpb_control_proto_rawDesc), len(file_gateway_control_controlpb_control_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   40,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
