@@ -10,6 +10,9 @@ import (
 
 // Baseline looks a snapshot up for Handle.Changes.
 func (g *Gateway) Baseline(ctx context.Context, snapshot string) (*volume.Baseline, error) {
+	if _, err := g.snapshots(); err != nil {
+		return nil, err
+	}
 	if !g.isSnapshot(snapshot) {
 		return nil, fmt.Errorf("%w: write VOLUME@SNAPSHOT", backend.ErrInvalid)
 	}

@@ -14,7 +14,7 @@ func (g *Gateway) CloneVolume(ctx context.Context, source, name string) (backend
 	meta := g.traits.Clones
 	switch {
 	case meta == nil:
-		return backend.VolumeInfo{}, fmt.Errorf("%w: the volumes of this gateway cannot be cloned", backend.ErrNotSupported)
+		return backend.VolumeInfo{}, g.lacks("be cloned")
 	case g.isSnapshot(name):
 		return backend.VolumeInfo{}, fmt.Errorf("%w: %.80q is the name of a snapshot: the source comes first, then the new volume", backend.ErrInvalid, name)
 	}

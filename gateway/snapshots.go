@@ -21,7 +21,23 @@ func (g *Gateway) snapshots() (backend.Snapshots, error) {
 	if meta := g.traits.Snapshots; meta != nil {
 		return meta, nil
 	}
-	return nil, fmt.Errorf("%w: the volumes of this gateway cannot have snapshots", backend.ErrNotSupported)
+	return nil, g.lacks("have snapshots")
+}
+
+// CheckSnapshots returns backend.ErrNotSupported if the volumes cannot have snapshots, and so cannot do
+// something that needs them, such as "be backed up".
+func (g *Gateway) CheckSnapshots(toDo string) error {
+	if g.traits.Snapshots != nil {
+		return nil
+	}
+	return g.lacks(toDo)
+}
+
+func (g *Gateway) lacks(toDo string) error {
+	if g.opts.CurveBS != nil {
+		return fmt.Errorf("%w: volumes on CurveBS cannot %s here: use Curve's own tools, or `volume copy`, `export` and `import`", backend.ErrNotSupported, toDo)
+	}
+	return fmt.Errorf("%w: the volumes of this gateway cannot %s", backend.ErrNotSupported, toDo)
 }
 
 // CreateSnapshots makes snapshots with the names VOLUME@SNAPSHOT, all of one moment. The volumes may

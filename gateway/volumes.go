@@ -139,6 +139,9 @@ func (g *Gateway) shutOut(ctx context.Context, v backend.VolumeInfo) error {
 // RemoveVolume moves a volume to the recycle bin and, with purge, on out of it.
 func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (backend.VolumeInfo, error) {
 	old, err := g.meta.Volume(ctx, name)
+	if err == nil && purge {
+		err = g.mayPurge(ctx)
+	}
 	if err == nil {
 		err = g.shutOut(ctx, old)
 	}
@@ -162,6 +165,17 @@ func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (ba
 		return v, fmt.Errorf("it is in the recycle bin, but its space was not freed: %w", err)
 	}
 	return v, nil
+}
+
+// mayPurge refuses a user who may not use the recycle bin, before the volume is moved there. ErrDenied.
+func (g *Gateway) mayPurge(ctx context.Context) error {
+	if g.traits.Recoverer == nil {
+		return nil
+	}
+	if _, err := g.meta.Recycled(ctx); errors.Is(err, backend.ErrDenied) {
+		return fmt.Errorf("%w. Nothing was removed: leave --purge out", err)
+	}
+	return nil
 }
 
 // purge frees the chunks of a recycled volume. Whatever interrupts it, the

@@ -336,7 +336,10 @@ func (n *negotiation) transmissionFlags(info gateway.Info) uint16 {
 	if info.ReadOnly {
 		flags |= flagReadOnly
 	} else {
-		flags |= flagSendFUA | flagSendTrim | flagSendWriteZeroes | flagSendFastZero
+		flags |= flagSendFUA | flagSendWriteZeroes
+		if !info.NoTrim {
+			flags |= flagSendTrim | flagSendFastZero
+		}
 	}
 	if n.format.structured || n.format.extended {
 		flags |= flagSendDF

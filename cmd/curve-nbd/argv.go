@@ -82,9 +82,12 @@ func (l *commandLine) takeFlag(word string, rest []string) ([]string, error) {
 	case name == "help" || name == "h":
 		l.help = true
 		return rest, nil
-	case name == "version" && len(l.path) == 0:
+	case (name == "version" || name == "v") && len(l.path) == 0:
 		l.version = true
 		return rest, nil
+	}
+	if ours := l.curveFlagName(name); ours != name {
+		word, name = strings.Replace(word, name, ours, 1), ours
 	}
 	known := l.anyFlag[name]
 	if known == nil && isNumber(word) {
@@ -121,6 +124,9 @@ func (l *commandLine) tidy(program string) ([]string, error) {
 			}
 		}
 		return nil, usagef("missing command: %s has %s; see %s --help", l.name(), commandNames(subs), l.name())
+	}
+	if err := l.translateTimeout(); err != nil {
+		return nil, err
 	}
 	own := l.path[len(l.path)-1].Flags
 	for _, f := range l.flags {

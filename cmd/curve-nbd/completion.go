@@ -320,7 +320,8 @@ func completeFrom(ctx *cli.Context, ask func(context.Context, *control.Client) [
 		return
 	}
 	defer gw.Close()
-	if names := ask(deadline, gw); len(names) > 0 {
+	notText := func(name string) bool { return plainName(name) != name }
+	if names := slices.DeleteFunc(ask(deadline, gw), notText); len(names) > 0 {
 		fmt.Fprintln(ctx.App.Writer, strings.Join(names, "\n"))
 	}
 }

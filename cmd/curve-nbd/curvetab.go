@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
@@ -27,7 +29,7 @@ import (
 //
 // A "-" cancels the "+" lines of its device before it. The table is read as a log and
 // written without the lines that were cancelled. Fields are separated by white space, and
-// what a line has beyond the fourth is kept.
+// what a line has beyond the fourth is kept. A name has \xNN for white space and backslashes.
 type curvetab struct{ lines []tabLine }
 
 // tabLine is an entry, or, with a text, a comment or an empty line.
@@ -69,7 +71,7 @@ func readTab(path string) (*curvetab, error) {
 func parseTab(text string) (*curvetab, error) {
 	t := &curvetab{}
 	for i, line := range strings.Split(strings.TrimSuffix(text, "\n"), "\n") {
-		fields := strings.Fields(line)
+		fields := tabFields(line)
 		switch {
 		case len(fields) == 0 || strings.HasPrefix(fields[0], "#"):
 			if text != "" {
@@ -79,13 +81,41 @@ func parseTab(text string) (*curvetab, error) {
 			t.remove(func(e tabLine) bool { return e.device == fields[1] })
 		case fields[0] == "+" && len(fields) >= 4:
 			t.lines = append(t.lines, tabLine{
-				device: fields[1], image: fields[2], options: fields[3], behind: strings.Join(fields[4:], "\t"),
+				device: fields[1], image: unescape(fields[2]), options: fields[3], behind: strings.Join(fields[4:], "\t"),
 			})
 		default:
 			return nil, fmt.Errorf("%w: line %d: %q: write it as + DEVICE VOLUME OPTIONS", backend.ErrInvalid, i+1, line)
 		}
 	}
 	return t, nil
+}
+
+func endsField(r rune) bool { return r == '\\' || unicode.IsSpace(r) || !unicode.IsGraphic(r) }
+
+// tabFields splits a line. Curve's tool puts tabs between fields, and writes a name with spaces as it is.
+func tabFields(line string) []string {
+	fields, columns := strings.Fields(line), strings.Split(line, "\t")
+	if len(columns) < 4 || len(fields) < 4 || columns[0] != fields[0] || columns[1] != fields[1] {
+		return fields
+	}
+	if _, cut := parseImage(fields[2]); cut != nil {
+		if name, _ := parseImage(columns[2]); name.isCurves() {
+			return append(columns[:3:3], strings.Fields(strings.Join(columns[3:], " "))...)
+		}
+	}
+	return fields
+}
+
+// put replaces the entries of a device and, if only is set, all of its volume. The volume keeps its mount point.
+func (t *curvetab) put(entry tabLine, only bool) {
+	t.remove(func(e tabLine) bool {
+		goes := e.device == entry.device || only && e.image == entry.image
+		if goes && e.image == entry.image {
+			entry.behind = cmp.Or(e.behind, entry.behind)
+		}
+		return goes
+	})
+	t.lines = append(t.lines, entry)
 }
 
 func (t *curvetab) remove(which func(tabLine) bool) {
@@ -114,7 +144,7 @@ func (t *curvetab) String() string {
 		case l.image == "":
 			b.WriteString(l.text)
 		default:
-			fmt.Fprintf(&b, "+\t%s\t%s\t%s", l.device, l.image, l.options)
+			fmt.Fprintf(&b, "+\t%s\t%s\t%s", l.device, escape(l.image, endsField), l.options)
 			if l.behind != "" {
 				b.WriteString("\t" + l.behind)
 			}
@@ -149,13 +179,16 @@ func editTab(path string, edit func(*curvetab)) error {
 	return renameio.WriteFile(path, []byte(t.String()), 0o644)
 }
 
-// request is the request that maps an entry.
-func (e tabLine) request() (*controlpb.MapVolumeRequest, error) {
-	volume, err := volumeName(e.image)
+// request is the request that maps an entry. With asCurve, a timeout without a unit has Curve's meaning.
+func (e tabLine) request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
+	image, err := parseImage(e.image)
 	if err != nil {
 		return nil, err
 	}
-	req := &controlpb.MapVolumeRequest{Volume: volume, Device: e.device}
+	req := &controlpb.MapVolumeRequest{Volume: image.volume, Device: e.device}
+	if image.isCurves() {
+		req.Image = e.image
+	}
 	for _, option := range strings.Split(e.options, ",") {
 		name, value, _ := strings.Cut(option, "=")
 		switch name = strings.ReplaceAll(name, "_", "-"); name {
@@ -180,6 +213,10 @@ func (e tabLine) request() (*controlpb.MapVolumeRequest, error) {
 			req.Connections = int32(n)
 		case "timeout":
 			req.TimeoutNs, err = tabDuration(value)
+			if seconds, hasUnit := strconv.ParseUint(value, 10, 31); asCurve && hasUnit == nil {
+				resend, fail := curveTimeouts(int64(seconds))
+				req.TimeoutNs, req.ReattachTimeoutNs = int64(resend), cmp.Or(req.ReattachTimeoutNs, int64(fail))
+			}
 		case "reattach-timeout":
 			req.ReattachTimeoutNs, err = tabDuration(value)
 		default:
@@ -213,5 +250,5 @@ func lineOf(d *controlpb.Device, asked *controlpb.MapVolumeRequest) tabLine {
 	if asked.TryIoctl {
 		options += ",try-ioctl"
 	}
-	return tabLine{device: d.Path, image: d.Volume, options: strings.TrimPrefix(options, "defaults,")}
+	return tabLine{device: d.Path, image: imageName{volume: d.Volume}.String(), options: strings.TrimPrefix(options, "defaults,")}
 }

@@ -39,7 +39,7 @@ func TestTabEntriesBecomeRequests(t *testing.T) {
 		line string
 		want *controlpb.MapVolumeRequest
 	}{
-		{"+ /dev/nbd0 cbd:pool//team/db-1_user_ defaults", &controlpb.MapVolumeRequest{Volume: "team/db-1", Device: "/dev/nbd0"}},
+		{"+ /dev/nbd0 cbd:pool//team/db-1_user_ defaults", &controlpb.MapVolumeRequest{Volume: "team/db-1", Device: "/dev/nbd0", Image: "cbd:pool//team/db-1_user_"}},
 		{"+ /dev/nbd0 a read-only,block-size=512,connections=4,timeout=7s,reattach-timeout=60,no-exclusive",
 			&controlpb.MapVolumeRequest{Volume: "a", Device: "/dev/nbd0", ReadOnly: true, BlockBytes: 512, Connections: 4, TimeoutNs: 7e9, ReattachTimeoutNs: 60e9, Shared: true}},
 		{"+ /dev/nbd0 a nbds_max=8,max_part=4,device=/dev/nbd2,try-netlink,nebd-conf=/x",
@@ -49,12 +49,12 @@ func TestTabEntriesBecomeRequests(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, err := tab.entries()[0].request(); err != nil || !proto.Equal(got, c.want) {
+		if got, err := tab.entries()[0].request(false); err != nil || !proto.Equal(got, c.want) {
 			t.Errorf("%s: %+v, %v; want %+v", c.line, got, err, c.want)
 		}
 	}
 	for _, options := range []string{"nonsense", "timeout=soon", "connections=many"} {
-		if _, err := (tabLine{device: "/dev/nbd0", image: "a", options: options}).request(); !errors.Is(err, backend.ErrInvalid) {
+		if _, err := (tabLine{device: "/dev/nbd0", image: "a", options: options}).request(false); !errors.Is(err, backend.ErrInvalid) {
 			t.Errorf("%s: %v", options, err)
 		}
 	}
@@ -73,7 +73,7 @@ func TestMappedDevicesCanBeWrittenToTheTab(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, err := again.entries()[0].request(); err != nil || !proto.Equal(got, asked) {
+		if got, err := again.entries()[0].request(false); err != nil || !proto.Equal(got, asked) {
 			t.Errorf("%q becomes %+v, %v", tab, got, err)
 		}
 	}
@@ -110,7 +110,8 @@ func TestVolumeNamesInCurvesSpelling(t *testing.T) {
 		"pg-data": "pg-data", "team/a_b": "team/a_b", "cbd:pool//pg-data_user_": "pg-data", "cbd:pool1//dir/a_b_user_": "dir/a_b",
 		"cbd:pool//a_u_:/etc/curve/client.conf": "a", "cbd:pool//a": "", "cbd:a_u_": "", "cbd:pool//_u_": "", "cbd:pool//a__": "",
 	} {
-		got, err := volumeName(text)
+		name, err := parseImage(text)
+		got := name.volume
 		if want == "" && !errors.Is(err, errUsage) || want != "" && (err != nil || got != want) {
 			t.Errorf("%q: %q, %v; want %q", text, got, err, want)
 		}
@@ -129,7 +130,7 @@ func FuzzTab(f *testing.F) {
 			t.Fatalf("%q is written as %q and read as %q, %v", text, tab, again, err)
 		}
 		for _, e := range tab.entries() {
-			_, _ = e.request()
+			_, _ = e.request(false)
 		}
 	})
 }

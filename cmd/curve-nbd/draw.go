@@ -42,11 +42,11 @@ type listing struct {
 // draw draws a result for people, in lines of at most so many columns if that is not 0.
 func draw(r result, columns int) string {
 	s := newSheet()
-	r.table(s)
+	r.table(plainTable{s})
 	drawn := s.render(columns)
 	if whole, ok := r.(interface{ listings() []listing }); ok {
 		for _, part := range whole.listings() {
-			drawn += "\n\n" + part.title + "\n" + draw(part.result, columns)
+			drawn += "\n\n" + plainName(part.title) + "\n" + draw(part.result, columns)
 		}
 	}
 	return drawn

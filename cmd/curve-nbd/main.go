@@ -30,7 +30,7 @@ func run(ctx context.Context, argv []string, stdout, stderr io.Writer) int {
 		err = app.RunContext(ctx, tidied)
 	}
 	if err != nil {
-		fmt.Fprintf(stderr, "%s: %v\n", app.Name, err)
+		fmt.Fprintf(stderr, "%s: %s\n", app.Name, plainLines(err.Error()))
 	}
 	return exitCode(err)
 }
@@ -135,7 +135,7 @@ func named(ctx *cli.Context, err error) error {
 	}
 	words := strings.TrimPrefix(ctx.Command.HelpName, ctx.App.Name+" ")
 	if arg := ctx.Args().First(); arg != "" {
-		words += " " + withoutSecrets(arg)
+		words += " " + plainName(withoutSecrets(arg))
 	}
 	return fmt.Errorf("%s: %w", words, err)
 }

@@ -1,11 +1,15 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
+	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
@@ -42,8 +46,14 @@ a network of their own do not see it: --try-ioctl attaches the device by ioctl t
 device ends with its gateway, "serve --replace" is refused while there is one, and --timeout
 has no effect.
 
-Curve's spelling cbd:pool//pg-data_user_ names the volume pg-data. Exit code 5 means that
-the volume is mapped already, 4 that the device is taken or the volume is open elsewhere.`,
+Curve's spelling cbd:pool//pg-data_alice_[:CLIENT.CONF] names the volume pg-data of the user
+alice on CurveBS. A gateway that map starts for it serves that user, and the cluster of that
+file, of the settings, or of /etc/curve/client.conf. A gateway of another user or cluster is
+refused. As with Curve's tool, such a device is mapped at boot too, and --timeout without a
+unit is --reattach-timeout in seconds.
+
+Exit code 5 means that the volume is mapped already, 4 that the device is taken or the volume
+is open elsewhere.`,
 		Flags: append([]cli.Flag{
 			&cli.StringFlag{Name: "device", Usage: "use `/dev/nbdN`", DefaultText: "any that is free"},
 			&cli.BoolFlag{Name: "read-only", Usage: "refuse writes"},
@@ -66,6 +76,8 @@ the volume is mapped already, 4 that the device is taken or the volume is open e
 			tabFlag(),
 			&cli.BoolFlag{Name: "no-start", Usage: "do not start a gateway when none runs"},
 			&cli.BoolFlag{Name: "try-ioctl", Usage: "attach by ioctl if the kernel has no netlink interface for nbd"},
+			&cli.BoolFlag{Name: "try-netlink", Usage: "Curve's name for --try-ioctl: netlink first, then ioctl"},
+			&cli.StringFlag{Name: "nebd-conf", Usage: "accept Curve's `FILE`, and ignore it: there is no NEBD"},
 			&cli.BoolFlag{Name: "no-exclusive", Usage: "allow a volume more than one device"},
 			&cli.StringFlag{Name: "nbds_max", Aliases: []string{"nbds-max"}, Usage: "load the nbd module with `N` devices, if it is not loaded yet"},
 			&cli.StringFlag{Name: "max_part", Aliases: []string{"max-part"}, Usage: "load the nbd module with `N` partitions a device, if it is not loaded yet"},
@@ -90,7 +102,7 @@ func mapVolume(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	name, err := volumeName(args[0])
+	name, err := parseImage(args[0])
 	if err != nil {
 		return err
 	}
@@ -102,53 +114,50 @@ func mapVolume(ctx *cli.Context) error {
 	if ctx.Int("connections") < 1 {
 		return usagef("--connections %d: give 1 or more", ctx.Int("connections"))
 	}
+	if ctx.IsSet("nebd-conf") {
+		fmt.Fprintln(ctx.App.ErrWriter, "note: --nebd-conf is ignored, as there is no NEBD: to choose a cluster, write :CLIENT.CONF behind the cbd: name")
+	}
 	if !ctx.Bool("no-start") {
-		if err := ensureGateway(ctx); err != nil {
+		if err := ensureGateway(ctx, name); err != nil {
 			return err
 		}
 	}
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
+		asCurve, err := name.checkGateway(deadline, ctx, gw)
+		if err != nil {
+			return err
+		}
 		asked := &controlpb.MapVolumeRequest{
-			Volume: name, Device: ctx.String("device"), ReadOnly: ctx.Bool("read-only"), Connections: int32(ctx.Int("connections")),
-			BlockBytes: ctx.Int64("block-size"), Shared: ctx.Bool("no-exclusive"), TryIoctl: ctx.Bool("try-ioctl"),
+			Volume: name.volume, Device: ctx.String("device"), ReadOnly: ctx.Bool("read-only"), Connections: int32(ctx.Int("connections")),
+			BlockBytes: ctx.Int64("block-size"), Shared: ctx.Bool("no-exclusive"), TryIoctl: ctx.Bool("try-ioctl") || ctx.Bool("try-netlink"),
 			TimeoutNs: int64(ctx.Duration("timeout")), ReattachTimeoutNs: int64(ctx.Duration("reattach-timeout")),
 			NbdsMax: ctx.String("nbds_max"), MaxPart: ctx.String("max_part"),
+		}
+		if name.isCurves() {
+			asked.Image = args[0]
 		}
 		d, err := gw.MapVolume(deadline, asked)
 		if err != nil {
 			return err
 		}
-		if ctx.Bool("boot") {
+		if ctx.Bool("boot") || asCurve {
 			entry := lineOf(d, asked)
-			err = editTab(ctx.String("tab"), func(t *curvetab) {
-				t.remove(func(e tabLine) bool { return e.device == d.Path })
-				t.lines = append(t.lines, entry)
-			})
+			if asCurve {
+				entry.image = name.anywhere().String()
+			}
+			err = editTab(ctx.String("tab"), func(t *curvetab) { t.put(entry, asCurve && !asked.Shared) })
 			if err != nil {
 				err = fmt.Errorf("%s is mapped to %s, but will not be at boot: %w", d.Volume, d.Path, err)
+			}
+			if err != nil && !ctx.Bool("boot") { // the user has asked only for the device
+				fmt.Fprintln(ctx.App.ErrWriter, "warning:", plainLines(err.Error()))
+				err = nil
 			}
 		}
 		awaitUdev(deadline, deviceLink(d.Volume))
 		_, printErr := fmt.Fprintln(ctx.App.Writer, d.Path)
 		return errors.Join(err, printErr)
 	})
-}
-
-// volumeName takes a volume's name, or Curve's spelling of it: cbd:POOL//NAME_USER_, and
-// perhaps :CONFIG. Pools, users and client configurations mean nothing here.
-func volumeName(text string) (string, error) {
-	rest, ok := strings.CutPrefix(text, "cbd:")
-	if !ok {
-		return text, nil
-	}
-	rest, _, _ = strings.Cut(rest, ":")
-	_, path, ok := strings.Cut(rest, "//")
-	path, suffixed := strings.CutSuffix(path, "_")
-	user := strings.LastIndex(path, "_")
-	if !ok || !suffixed || user <= 0 || user == len(path)-1 {
-		return "", usagef("volume %q: write it as NAME, or as cbd:POOL//NAME_USER_", text)
-	}
-	return path[:user], nil
 }
 
 func unmapCommand() *cli.Command {
@@ -173,13 +182,41 @@ A device that is unmapped by its name, or by its volume's, is not mapped at boot
 			&cli.BoolFlag{Name: "unmount", Usage: "unmount its file systems first, and wait until nobody uses them"},
 			&cli.BoolFlag{Name: "force", Aliases: []string{"f"}, Usage: "detach it even if it is in use, and lose what is not written back"},
 			&cli.BoolFlag{Name: "missing-ok", Usage: "succeed when there is nothing to unmap"},
+			&cli.UintFlag{Name: "retry_times", Aliases: []string{"retry-times"}, Usage: "as Curve's tool, wait `N` times --sleep_ms for the device to go, if that is longer than --control-timeout", Value: 25},
+			&cli.UintFlag{Name: "sleep_ms", Aliases: []string{"sleep-ms"}, Usage: "see --retry_times; `N` milliseconds", Value: 200},
 		}, clientFlags()...),
 		BashComplete: completeMapped,
 		Action:       unmapDevice,
 	}
 }
 
+// waitAsCurve extends --control-timeout to the time that Curve's flags allow for unmap.
+func waitAsCurve(ctx *cli.Context) error {
+	ms := min(float64(ctx.Uint("retry_times"))*float64(ctx.Uint("sleep_ms")), float64(device.MaxReattach.Milliseconds()))
+	if wait := time.Duration(ms) * time.Millisecond; (ctx.IsSet("retry_times") || ctx.IsSet("sleep_ms")) && wait > ctx.Duration("control-timeout") {
+		return ctx.Set("control-timeout", wait.String())
+	}
+	return nil
+}
+
+// checkUnmap refuses a name in Curve's spelling that is of another user or cluster. The name that a device was
+// mapped by is always right, whatever has become of its client.conf.
+func checkUnmap(deadline context.Context, ctx *cli.Context, gw *control.Client, name imageName) error {
+	if !name.isCurves() {
+		return nil
+	}
+	list, err := gw.ListDevices(deadline, &controlpb.ListDevicesRequest{})
+	if err != nil || slices.ContainsFunc(list.Devices, func(d *controlpb.Device) bool { return d.Image == name.String() }) {
+		return err
+	}
+	_, err = name.checkGateway(deadline, ctx, gw)
+	return err
+}
+
 func unmapDevice(ctx *cli.Context) error {
+	if err := waitAsCurve(ctx); err != nil {
+		return err
+	}
 	if ctx.Bool("all") {
 		if _, err := arguments(ctx); err != nil {
 			return err
@@ -190,11 +227,15 @@ func unmapDevice(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	target, err := volumeName(deviceOf(args[0]))
+	name, err := parseImage(deviceOf(args[0]))
 	if err != nil {
 		return err
 	}
+	target := name.volume
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
+		if err := checkUnmap(deadline, ctx, gw, name); err != nil {
+			return err
+		}
 		if ctx.Bool("unmount") {
 			if err := unmountTarget(deadline, gw, target); err != nil {
 				return err
@@ -207,7 +248,7 @@ func unmapDevice(ctx *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(ctx.App.ErrWriter, "unmapped %s from %s\n", d.Volume, d.Path)
+		fmt.Fprintf(ctx.App.ErrWriter, "unmapped %s from %s\n", plainName(d.Volume), d.Path)
 		if _, err := os.Stat(ctx.String("tab")); err != nil {
 			return nil // nothing is mapped at boot
 		}
@@ -259,10 +300,10 @@ func mapOptions(d api.Device) string {
 		list = append(list, fmt.Sprintf("connections=%d", d.Connections))
 	}
 	if d.TimeoutSeconds != device.DefaultTimeout(d.Connections).Seconds() {
-		list = append(list, fmt.Sprintf("timeout=%gs", d.TimeoutSeconds))
+		list = append(list, "timeout="+strconv.FormatFloat(d.TimeoutSeconds, 'f', -1, 64)+"s")
 	}
 	if d.ReattachSeconds != device.DefaultReattach.Seconds() {
-		list = append(list, fmt.Sprintf("reattach-timeout=%gs", d.ReattachSeconds))
+		list = append(list, "reattach-timeout="+strconv.FormatFloat(d.ReattachSeconds, 'f', -1, 64)+"s")
 	}
 	if len(list) == 0 {
 		return "defaults"
@@ -279,6 +320,6 @@ func (l mappedList) table(t table.Writer) {
 		if d.Problem != "" {
 			state += ": " + d.Problem
 		}
-		t.AppendRow(table.Row{d.PID, d.Volume, d.Path, mapOptions(d), state, sizeText(d.SizeBytes), d.AttachedSince, d.AttachedBy})
+		t.AppendRow(table.Row{d.PID, plainName(cmp.Or(d.Image, d.Volume)), d.Path, mapOptions(d), state, sizeText(d.SizeBytes), d.AttachedSince, d.AttachedBy})
 	}
 }

@@ -31,7 +31,8 @@ func mapAll(ctx *cli.Context) error {
 		return nil
 	}
 	if !ctx.Bool("no-start") {
-		if err := ensureGateway(ctx); err != nil {
+		first, _ := parseImage(entries[0].image) // mapEntry says what is wrong
+		if err := ensureGateway(ctx, first); err != nil {
 			return err
 		}
 	}
@@ -66,23 +67,50 @@ func comesAndGoes(err error) bool {
 	return code == exitUnreachable || code == exitBusy || errors.Is(err, context.DeadlineExceeded)
 }
 
+// mapEntry maps an entry unless it is mapped, and mounts it if it has a mount point.
 func mapEntry(ctx *cli.Context, e tabLine) error {
-	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		req, err := e.request()
+	name, err := parseImage(e.image)
+	if err != nil {
+		return err
+	}
+	var path string
+	err = withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
+		asCurve, err := name.checkGateway(deadline, ctx, gw)
+		if err != nil {
+			return fmt.Errorf("%s: %w", e.image, err)
+		}
+		req, err := e.request(asCurve)
 		if err != nil {
 			return err
 		}
 		d, err := gw.MapVolume(deadline, req)
 		if exitCode(err) == exitExists { // as it should be
-			return nil
+			path, err = devicePathOf(deadline, gw, name.volume)
+			return err
 		}
 		if err != nil {
 			return err
 		}
 		awaitUdev(deadline, deviceLink(d.Volume))
+		path = d.Path
 		_, err = fmt.Fprintln(ctx.App.Writer, d.Path)
 		return err
 	})
+	if err != nil || path == "" {
+		return err
+	}
+	return e.mount(ctx.Context, path) // without a deadline: it may replay a journal
+}
+
+// devicePathOf returns a device of a volume, "" if it has none.
+func devicePathOf(ctx context.Context, gw *control.Client, volume string) (string, error) {
+	list, err := gw.ListDevices(ctx, &controlpb.ListDevicesRequest{})
+	for _, d := range list.GetDevices() {
+		if d.Volume == strings.TrimPrefix(volume, "/") {
+			return d.Path, nil
+		}
+	}
+	return "", err
 }
 
 // unmapAll unmaps all devices, even if some fail.
@@ -105,7 +133,7 @@ func unmapAll(ctx *cli.Context) error {
 			}
 			gone, err := unmapIdle(deadline, gw, d.Path, ctx.Bool("force"))
 			if err == nil {
-				fmt.Fprintf(ctx.App.ErrWriter, "unmapped %s from %s\n", gone.Volume, gone.Path)
+				fmt.Fprintf(ctx.App.ErrWriter, "unmapped %s from %s\n", plainName(gone.Volume), gone.Path)
 			}
 			return err
 		}))

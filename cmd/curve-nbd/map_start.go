@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/backend/process"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
@@ -22,8 +24,9 @@ const (
 )
 
 // ensureGateway starts a gateway in the background if none answers on the control socket.
-// It has the environment and the configuration file of this command.
-func ensureGateway(ctx *cli.Context) error {
+// It has the environment and the configuration file of this command, and the user and cluster
+// of a name in Curve's spelling.
+func ensureGateway(ctx *cli.Context, name imageName) error {
 	address := ctx.String("control")
 	path, err := control.SocketPath(address)
 	if err != nil {
@@ -47,13 +50,57 @@ func ensureGateway(ctx *cli.Context) error {
 	if config := ctx.String("config"); ctx.IsSet("config") {
 		args = append(args, "--config", config)
 	}
+	forName, err := curveArguments(ctx, name, path)
+	if err != nil {
+		return err
+	}
+	args = append(args, forName...)
 	logPath := path + ".log"
 	child, err := process.Start(program, args, dir, logPath, gatewayEnv(os.Environ())...)
 	if err != nil {
 		return fmt.Errorf("start a gateway: %w", err)
 	}
 	fmt.Fprintf(ctx.App.ErrWriter, "started a gateway, pid %d, that logs to %s\n", child.PID, logPath)
+	if forName != nil {
+		fmt.Fprintf(ctx.App.ErrWriter, "it serves CurveBS: %s\n", plainName(strings.Join(forName, " ")))
+	}
 	return awaitGateway(ctx.Context, address, child, logPath)
+}
+
+// curveArguments returns the flags of serve that a name in Curve's spelling stands for. They beat the settings.
+// It returns nil if nothing names a CurveBS cluster, so that the gateway has volumes of its own.
+func curveArguments(ctx *cli.Context, name imageName, controlPath string) (args []string, err error) {
+	if !name.isCurves() {
+		return nil, nil
+	}
+	set := func(flags ...string) bool {
+		return slices.ContainsFunc(flags, func(flag string) bool { return !slices.Contains([]string{"", "false", "0"}, serveSetting(ctx, flag)) })
+	}
+	mds, conf, err := name.anywhere().cluster(ctx)
+	switch configured := set("curve-mds", "curve-conf"); {
+	case name.conf == "" && configured: // serve reads the same settings
+	case err != nil && !configured && set("data-dir", "mds", "memory"): // see checkCluster
+		return nil, nil
+	case err != nil:
+		return nil, usagef("the cluster of the name: %v", err)
+	case len(mds) == 0, name.conf == "" && set("mds", "memory"):
+		return nil, nil
+	case set("curve-mds"):
+		args = []string{"--curve-conf=" + conf, "--curve-mds="}
+	default:
+		args = []string{"--curve-conf=" + conf}
+	}
+	args = append(args, "--curve-user="+name.user)
+	switch password := set("curve-password-file"); {
+	case name.user == curvebs.Root && !password:
+		return nil, usagef("the CurveBS user root has a password: name its file in %s, or as curve_password_file in the configuration file", env("curve-password-file")[0])
+	case name.user != curvebs.Root && password:
+		args = append(args, "--curve-password-file=")
+	}
+	if !set("data-dir", "mds") { // not ./data, wherever a script happens to run
+		args = append(args, "--data-dir="+controlPath+".data")
+	}
+	return args, nil
 }
 
 // gatewayEnv are the variables that set this program's flags.

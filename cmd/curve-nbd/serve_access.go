@@ -13,7 +13,11 @@ type permissions struct{ rules *access.Rules }
 // startAccess opens the rules for NBD clients. They are there without TLS too: another gateway of the
 // cluster may have it.
 func (d *frontEnds) startAccess() {
-	d.access = permissions{access.New(watchedMeta{d.store.Meta(), d.recordsChanged}, d.log)}
+	open := access.New
+	if d.opts.gateway.CurveBS != nil {
+		open = access.NewVerbatim
+	}
+	d.access = permissions{open(watchedMeta{d.store.Meta(), d.recordsChanged}, d.log)}
 	d.running.push("rules for NBD clients", closeTimeout, func(context.Context) error { return d.access.rules.Close() })
 }
 

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -29,9 +30,14 @@ func curveFlags() []cli.Flag {
 	}
 }
 
+// curveMDS returns the addresses of --curve-mds. An empty flag cancels the setting.
+func curveMDS(ctx *cli.Context) []string {
+	return slices.DeleteFunc(slices.Clone(ctx.StringSlice("curve-mds")), func(address string) bool { return address == "" })
+}
+
 // onCurveBS says whether the flags name a CurveBS cluster.
 func onCurveBS(ctx *cli.Context) bool {
-	return len(ctx.StringSlice("curve-mds")) > 0 || ctx.String("curve-conf") != ""
+	return len(curveMDS(ctx)) > 0 || ctx.String("curve-conf") != ""
 }
 
 // checkNoCurveFlags refuses flags for CurveBS on another backend.
@@ -48,7 +54,7 @@ func checkNoCurveFlags(ctx *cli.Context) error {
 // curveOptions reads the flags for CurveBS, and the files that they name.
 func curveOptions(ctx *cli.Context) (o curvebs.Options, err error) {
 	o = curvebs.Options{
-		MDS: ctx.StringSlice("curve-mds"), User: ctx.String("curve-user"), Owner: gatewayOwner(ctx),
+		MDS: curveMDS(ctx), User: ctx.String("curve-user"), Owner: gatewayOwner(ctx),
 		Unfenced: ctx.Bool("curve-unfenced"), ForceTakeOver: ctx.Bool("curve-force-take-over"), Limits: ctx.Bool("curve-limits"),
 	}
 	conf, passwordFile := ctx.String("curve-conf"), ctx.String("curve-password-file")

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,13 +17,16 @@ import (
 
 // targets is the gateway's side of the commands for iSCSI targets. Names and
 // numbers are checked below.
-type targets struct{ registry *registry.Registry }
+type targets struct {
+	registry *registry.Registry
+	curveBS  bool // the volumes are on a CurveBS cluster
+}
 
 // startTargets opens the registry of targets. It is there without any listener for
 // iSCSI too: another gateway may have one. It waits for nothing: where metadata of an
 // older program keep no records, a gateway serves NBD as ever.
 func (f *frontEnds) startTargets() {
-	f.targets = &targets{registry: registry.New(f.store.Meta(), registry.Options{Logger: f.log})}
+	f.targets = &targets{registry: registry.New(f.store.Meta(), registry.Options{Logger: f.log}), curveBS: f.opts.gateway.CurveBS != nil}
 	f.running.push("iSCSI targets", closeTimeout, func(context.Context) error { return f.targets.registry.Close() })
 }
 
@@ -73,8 +77,15 @@ func (t *targets) RemoveTarget(ctx context.Context, req *controlpb.RemoveTargetR
 }
 
 func (t *targets) AddUnit(ctx context.Context, req *controlpb.AddUnitRequest) (*controlpb.Unit, error) {
+	logical := req.LogicalBlockBytes
+	if t.curveBS { // the cluster has one block size for all volumes, mostly 4096, from which few images boot
+		logical = cmp.Or(logical, 512)
+	} else if logical != 0 {
+		return nil, fmt.Errorf("%w: --block-size is for volumes on CurveBS: here a unit has the blocks that `volume create` gave its volume", backend.ErrInvalid)
+	}
 	u, err := t.registry.AddUnit(ctx, req.Target, registry.Unit{
 		Volume: req.Volume, Number: int(req.Number), ReadOnly: req.ReadOnly, Removable: req.Removable, PhysicalBlock: req.PhysicalBlockBytes,
+		LogicalBlock: logical,
 	})
 	return unitMessage(u), err
 }
@@ -211,7 +222,7 @@ func (t *targets) message(target *registry.Target, err error) (*controlpb.Target
 func unitMessage(u registry.Unit) *controlpb.Unit {
 	return &controlpb.Unit{
 		Number: int32(u.Number), Volume: u.Volume, VolumeId: uint64(u.ID),
-		ReadOnly: u.ReadOnly, Removable: u.Removable, PhysicalBlockBytes: u.PhysicalBlock,
+		ReadOnly: u.ReadOnly, Removable: u.Removable, PhysicalBlockBytes: u.PhysicalBlock, LogicalBlockBytes: u.LogicalBlock,
 	}
 }
 

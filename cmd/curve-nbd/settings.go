@@ -93,6 +93,24 @@ func applySettings(ctx *cli.Context) error {
 	return nil
 }
 
+// serveSetting returns a setting of serve for a command that does not have its flag; "" if it is not set, and
+// a list with commas.
+func serveSetting(ctx *cli.Context, flag string) string {
+	if value := os.Getenv(env(flag)[0]); value != "" {
+		return value
+	}
+	file, _ := readConfig(ctx.String("config"), false) // applySettings has reported what is wrong
+	values, isList := file[settingKey(flag)].([]any)
+	if value := file[settingKey(flag)]; !isList && value != nil {
+		values = []any{value}
+	}
+	var texts []string
+	for _, v := range values {
+		texts = append(texts, fmt.Sprint(v))
+	}
+	return strings.Join(texts, ",")
+}
+
 // readConfig reads the file at path; without one there are no settings, unless
 // it was asked for by name.
 func readConfig(path string, required bool) (map[string]any, error) {

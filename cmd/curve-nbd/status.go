@@ -147,7 +147,7 @@ type exportList []api.Export
 func (list exportList) table(t table.Writer) {
 	t.AppendHeader(table.Row{"Name", minor("Size"), "Clients", "Queued", "Waiting", minor("Reads"), "Read", minor("Writes"), "Written", "Errors"})
 	for _, e := range list {
-		t.AppendRow(table.Row{e.Name, sizeText(e.SizeBytes), e.Connections, e.Queued, e.Oldest().Round(time.Millisecond),
+		t.AppendRow(table.Row{plainName(e.Name), sizeText(e.SizeBytes), e.Connections, e.Queued, e.Oldest().Round(time.Millisecond),
 			e.Reads, sizeText(int64(e.ReadBytes)), e.Writes, sizeText(int64(e.WriteBytes)), e.Errors})
 	}
 }

@@ -185,7 +185,7 @@ func (v targetView) table(t table.Writer) {
 	}
 	rows("Units", "-", len(v.Units), func(i int) string {
 		u := v.Units[i]
-		text := fmt.Sprintf("%d: %s, %s", u.Number, u.Volume, unitSizeText(u))
+		text := fmt.Sprintf("%d: %s, %s", u.Number, plainName(u.Volume), unitSizeText(u))
 		if u.ReadOnly {
 			text += ", read-only"
 		}

@@ -59,12 +59,15 @@ Some initiators refuse such a unit: give it --physical-block 512.
 
 A --removable unit is a drive whose medium initiators can eject. Then nobody can read or
 write it through iSCSI until an initiator loads it again, the last initiator logs out, or
-another gateway serves it. Both settings are the same for all units of a volume.`,
+another gateway serves it. Both settings are the same for all units of a volume.
+
+A unit has the logical blocks of its volume. On CurveBS it has 512 bytes, or --block-size.`,
 		Flags: append([]cli.Flag{
 			&cli.IntFlag{Name: lunFlag, Usage: "use number `N`", DefaultText: "the lowest that is free"},
 			&cli.BoolFlag{Name: "read-only", Usage: "refuse writes"},
 			&cli.BoolFlag{Name: "removable", Usage: "let initiators eject and load the volume like a medium"},
 			&cli.StringFlag{Name: physicalFlag, Usage: "report physical blocks of `512|4096` bytes", DefaultText: "4096"},
+			&cli.StringFlag{Name: "block-size", Usage: "on CurveBS, logical blocks of `512|4096` bytes", DefaultText: "512"},
 			outputFlag(),
 		}, clientFlags()...),
 		BashComplete: func(ctx *cli.Context) {
@@ -83,6 +86,11 @@ another gateway serves it. Both settings are the same for all units of a volume.
 			}
 			if ctx.IsSet(physicalFlag) {
 				if req.PhysicalBlockBytes, err = parseSize(physicalFlag, ctx.String(physicalFlag)); err != nil {
+					return err
+				}
+			}
+			if ctx.IsSet("block-size") {
+				if req.LogicalBlockBytes, err = parseSize("--block-size", ctx.String("block-size")); err != nil {
 					return err
 				}
 			}
@@ -182,7 +190,7 @@ the unit.
 				if err != nil {
 					return sayForce(err)
 				}
-				fmt.Fprintf(ctx.App.ErrWriter, "removed unit %d of %s; volume %s stays\n", gone.Number, args[0], gone.Volume)
+				fmt.Fprintf(ctx.App.ErrWriter, "removed unit %d of %s; volume %s stays\n", gone.Number, args[0], plainName(gone.Volume))
 				return nil
 			})
 		},
@@ -292,7 +300,7 @@ func addSizes(ctx context.Context, gw *control.Client, lists ...[]api.Unit) erro
 	}
 	if slices.ContainsFunc(slices.Concat(lists...), func(u api.Unit) bool { return strings.Contains(u.Volume, "@") }) {
 		snapshots, err := gw.Snapshots(ctx, "")
-		if err != nil {
+		if err != nil && !errors.Is(err, backend.ErrNotSupported) {
 			return err
 		}
 		found = append(found, snapshots...)
@@ -303,7 +311,12 @@ func addSizes(ctx context.Context, gw *control.Client, lists ...[]api.Unit) erro
 	}
 	for _, list := range lists {
 		for i := range list {
-			if v, ok := byID[list[i].VolumeID]; ok && v.Name == list[i].Volume {
+			v, ok := byID[list[i].VolumeID]
+			if !ok && list[i].LogicalBlock != 0 { // CurveBS does not list every volume
+				v, err = gw.Volume(ctx, list[i].Volume)
+				ok = err == nil && uint64(v.ID) == list[i].VolumeID
+			}
+			if ok && v.Name == list[i].Volume {
 				list[i].SizeBytes = v.Size
 			}
 		}
@@ -328,6 +341,6 @@ func (list unitList) table(t table.Writer) {
 		if u.Removable {
 			access += ", removable"
 		}
-		t.AppendRow(table.Row{u.Target, u.Number, u.Volume, unitSizeText(u), u.PhysicalBlock, access})
+		t.AppendRow(table.Row{u.Target, u.Number, plainName(u.Volume), unitSizeText(u), u.PhysicalBlock, access})
 	}
 }

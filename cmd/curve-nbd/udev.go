@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/opencurve/curve-nbd/nbd/device"
 )
 
 // udevPatience bounds how long a command waits for udev, which may be at work on
@@ -20,7 +22,7 @@ const udevPatience = 10 * time.Second
 const udevSocket = "/run/udev/control"
 
 // deviceLink is the name that our rule has udev give to the device of a volume.
-func deviceLink(volume string) string { return filepath.Join("/dev/curve", volume) }
+func deviceLink(volume string) string { return filepath.Join("/dev/curve", device.LinkName(volume)) }
 
 // deviceOf follows a link, such as udev makes, to the device. What is no link stays.
 func deviceOf(text string) string {

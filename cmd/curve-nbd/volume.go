@@ -56,7 +56,7 @@ type volumeView api.Volume
 func viewOf(v backend.VolumeInfo) volumeView { return volumeView(api.VolumeOf(v)) }
 
 func (v volumeView) table(t table.Writer) {
-	t.AppendRow(table.Row{"Name", v.Name})
+	t.AppendRow(table.Row{"Name", plainName(v.Name)})
 	t.AppendRow(table.Row{"ID", v.ID})
 	t.AppendRow(table.Row{"Size", sizeAndBytes(v.SizeBytes)})
 	if v.AllocatedBytes != nil {
@@ -96,7 +96,7 @@ type volumeList []api.Volume
 func (list volumeList) table(t table.Writer) {
 	t.AppendHeader(table.Row{"Name", "ID", "Size", minor("Block"), "State", "Open by", minor("Created"), minor("Limits")})
 	for _, v := range list {
-		t.AppendRow(table.Row{v.Name, v.ID, sizeText(v.SizeBytes), v.BlockSize, v.State, orDash(v.Owner), v.CreatedAt, limitsText(v)})
+		t.AppendRow(table.Row{plainName(v.Name), v.ID, sizeText(v.SizeBytes), v.BlockSize, v.State, orDash(v.Owner), v.CreatedAt, limitsText(v)})
 	}
 }
 

@@ -140,6 +140,6 @@ type permissionList []api.Permission
 func (list permissionList) table(t table.Writer) {
 	t.AppendHeader(table.Row{"Volume", "Client", "May"})
 	for _, p := range list {
-		t.AppendRow(table.Row{p.Volume, p.Client, mayText(p.ReadOnly)})
+		t.AppendRow(table.Row{plainName(p.Volume), p.Client, mayText(p.ReadOnly)})
 	}
 }

@@ -89,9 +89,9 @@ func removeVolume(ctx *cli.Context) error {
 			return err
 		}
 		if purge {
-			fmt.Fprintf(ctx.App.ErrWriter, "removed %s for good%s\n", v.Name, keptForClones(v))
+			fmt.Fprintf(ctx.App.ErrWriter, "removed %s for good%s\n", plainName(v.Name), keptForClones(v))
 		} else {
-			fmt.Fprintf(ctx.App.ErrWriter, "moved %s to the recycle bin; `%s volume recover %d` brings it back\n", v.Name, ctx.App.Name, v.ID)
+			fmt.Fprintf(ctx.App.ErrWriter, "moved %s to the recycle bin; `%s volume recover %s` brings it back\n", plainName(v.Name), ctx.App.Name, recoverAs(deadline, gw, v))
 		}
 		// For people the line above says it all.
 		if ctx.String("output") == "table" {

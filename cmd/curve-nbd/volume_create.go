@@ -61,7 +61,11 @@ func createVolume(ctx *cli.Context) error {
 		return err
 	}
 	return showVolume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-		return gw.CreateVolume(deadline, spec)
+		v, err := gw.CreateVolume(deadline, spec)
+		if err == nil {
+			noteBlockSize(ctx, v, spec.Geometry.BlockSize)
+		}
+		return v, err
 	})
 }
 

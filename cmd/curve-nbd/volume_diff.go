@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
@@ -44,7 +45,7 @@ func diffSnapshot(ctx *cli.Context) error {
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
 		// The deadline finds a gateway that does not answer. A large volume takes as long as it needs.
 		if _, err := gw.Volume(deadline, diff.From); err != nil {
-			return err
+			return cmp.Or(checkSnapshots(deadline, gw, volume, err), err)
 		}
 		for off := int64(0); ; {
 			page, err := gw.Layers().ListChanges(ctx.Context, &controlpb.ListChangesRequest{Snapshot: diff.From, Later: diff.To, Offset: off})
@@ -60,6 +61,18 @@ func diffSnapshot(ctx *cli.Context) error {
 			}
 		}
 	})
+}
+
+// checkSnapshots returns backend.ErrNotSupported if the volumes of a gateway cannot have snapshots. It does not
+// ask if an earlier call has failed to reach the gateway or its MDS.
+func checkSnapshots(ctx context.Context, gw *control.Client, volume string, earlier error) error {
+	if exitCode(earlier) == exitUnreachable {
+		return nil
+	}
+	if _, err := gw.Snapshots(ctx, volume); errors.Is(err, backend.ErrNotSupported) {
+		return err
+	}
+	return nil
 }
 
 type diffView api.Diff

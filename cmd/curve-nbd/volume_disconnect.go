@@ -41,7 +41,7 @@ devices use unmap, for iSCSI initiators acl rm.
 					return err
 				}
 				if len(cut.Clients) == 0 {
-					fmt.Fprintf(ctx.App.ErrWriter, "no NBD client has %s open here\n", args[0])
+					fmt.Fprintf(ctx.App.ErrWriter, "no NBD client has %s open here\n", plainName(args[0]))
 					if ctx.String("output") == "table" {
 						return nil
 					}

@@ -71,7 +71,7 @@ func exportVolume(ctx *cli.Context) error {
 		return err
 	}
 	if out.where != image.Stdin {
-		fmt.Fprintf(ctx.App.ErrWriter, "exported %s, %s, to %s\n", v.Name, sizeText(src.Size()), out.where)
+		fmt.Fprintf(ctx.App.ErrWriter, "exported %s, %s, to %s\n", plainName(v.Name), sizeText(src.Size()), out.where)
 	}
 	return src.Close(working)
 }
@@ -80,7 +80,7 @@ func exportVolume(ctx *cli.Context) error {
 func openSource(working context.Context, ctx *cli.Context, gw gatewayAt, name string) (*image.Export, backend.VolumeInfo, error) {
 	v, err := gw.idle(working, name)
 	if errors.Is(err, backend.ErrBusy) {
-		fmt.Fprintf(ctx.App.ErrWriter, "note: %s is in use: of what is written meanwhile the copy may lack some\n", v.Name)
+		fmt.Fprintf(ctx.App.ErrWriter, "note: %s is in use: of what is written meanwhile the copy may lack some\n", plainName(v.Name))
 	} else if err != nil {
 		return nil, v, err
 	}

@@ -61,18 +61,23 @@ type filling struct {
 	name string // when it is complete
 	now  backend.VolumeInfo
 	data *image.Export
+	// roundsUp: the size is the next one that CurveBS allows.
+	roundsUp bool
 }
 
 // makeVolume creates a volume, has fill write its data, and gives it its name when the data
 // is durable. If that fails, it removes the volume.
-func (g gatewayAt) makeVolume(ctx context.Context, spec backend.VolumeSpec, fill func(*filling) error) (v backend.VolumeInfo, err error) {
+func (g gatewayAt) makeVolume(ctx context.Context, spec backend.VolumeSpec, roundsUp bool, fill func(*filling) error) (v backend.VolumeInfo, err error) {
 	if err := g.clearName(ctx, spec.Name); err != nil {
 		return v, err
 	}
-	f := &filling{gatewayAt: g, name: spec.Name}
+	f := &filling{gatewayAt: g, name: spec.Name, roundsUp: roundsUp}
 	spec.Name += fmt.Sprintf("%s%08x", partialMark, rand.Uint32())
 	f.now.Name = spec.Name
 	made, err := g.volume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		if roundsUp {
+			return createAtLeast(deadline, gw, spec)
+		}
 		return gw.CreateVolume(deadline, spec)
 	})
 	if ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) { // it may have been made
@@ -116,6 +121,9 @@ func (f *filling) grow(ctx context.Context, size int64) error {
 	if size <= f.now.Size {
 		return nil
 	}
+	if f.roundsUp {
+		size = curveSize(size)
+	}
 	v, err := f.volume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		return gw.ResizeVolume(deadline, f.now.Name, size)
 	})
@@ -141,7 +149,7 @@ func (g gatewayAt) whenClosed(ctx context.Context, limit time.Duration, ask func
 // remove removes the volume, even after a signal.
 func (f *filling) remove() error {
 	remove := func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-		return gw.RemoveVolume(deadline, f.now.Name, true)
+		return discard(deadline, gw, f.now.Name)
 	}
 	_, err := f.whenClosed(context.Background(), closeLimit, remove)
 	// The copy may have failed because another gateway replaces this one.
@@ -153,6 +161,15 @@ func (f *filling) remove() error {
 		return fmt.Errorf("and half a volume is left: remove it with `volume rm --purge %s`: %w", f.now.Name, err)
 	}
 	return nil
+}
+
+// discard purges a volume. A user of CurveBS who may not do that moves it to the recycle bin.
+func discard(ctx context.Context, gw *control.Client, name string) (backend.VolumeInfo, error) {
+	v, err := gw.RemoveVolume(ctx, name, true)
+	if errors.Is(err, backend.ErrDenied) {
+		return gw.RemoveVolume(ctx, name, false)
+	}
+	return v, err
 }
 
 // clearName removes volumes that killed commands have left half full for this name.
@@ -179,7 +196,7 @@ func (g gatewayAt) clearName(ctx context.Context, name string) error {
 			case v.Owner != "":
 				return fmt.Errorf("%w: another command fills it already, as %s", backend.ErrBusy, v.Name)
 			case time.Since(v.CreatedAt) > partialAge:
-				if _, err := gw.RemoveVolume(deadline, v.Name, true); err != nil {
+				if _, err := discard(deadline, gw, v.Name); err != nil {
 					return fmt.Errorf("remove what an earlier command left: %w", err)
 				}
 			}

@@ -74,6 +74,9 @@ func devicesToFreeze(ctx context.Context, gw *control.Client, snapshots []string
 		if !ok {
 			return nil, usagef("%q: write VOLUME@SNAPSHOT", name)
 		}
+		if err := checkSnapshots(ctx, gw, volume, nil); err != nil { // before anything is frozen
+			return nil, err
+		}
 		before := len(paths)
 		for _, d := range mapped.Devices {
 			if d.Volume == volume && !d.ReadOnly {

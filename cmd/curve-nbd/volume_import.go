@@ -117,7 +117,11 @@ type importing struct {
 }
 
 func (in importing) create(ctx context.Context, spec backend.VolumeSpec) (v backend.VolumeInfo, err error) {
-	size := in.img.Size()
+	curveBS, err := in.curveBS(ctx)
+	if err != nil {
+		return v, err
+	}
+	size, roundsUp := in.img.Size(), curveBS != nil && spec.Size == 0
 	if spec.Size == 0 {
 		spec.Size = size
 	} else if err := room(spec.Size)(ctx, size); err != nil {
@@ -132,14 +136,21 @@ func (in importing) create(ctx context.Context, spec backend.VolumeSpec) (v back
 	if grows { // with the data
 		spec.Size = 1
 	}
-	return in.makeVolume(ctx, spec, func(f *filling) error {
+	v, err = in.makeVolume(ctx, spec, roundsUp, func(f *filling) (err error) {
 		grow := f.grow
 		if !grows {
 			grow = room(spec.Size)
 		}
-		_, err := in.copy(ctx, f.data, true, grow)
+		size, err = in.copy(ctx, f.data, true, grow)
 		return err
 	})
+	if err != nil {
+		return v, err
+	}
+	if noteBlockSize(in.ctx, v, spec.Geometry.BlockSize); roundsUp {
+		noteLarger(in.ctx, v, size)
+	}
+	return v, nil
 }
 
 // room checks that the image fits, for a volume whose size is given.

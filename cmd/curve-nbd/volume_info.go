@@ -57,7 +57,7 @@ type usageView api.Usage
 
 func (u usageView) table(t table.Writer) {
 	t.AppendHeader(table.Row{"Name", "Size", "Allocated"})
-	t.AppendRow(table.Row{u.Name, sizeText(u.SizeBytes), sizeText(u.AllocatedBytes)})
+	t.AppendRow(table.Row{plainName(u.Name), sizeText(u.SizeBytes), sizeText(u.AllocatedBytes)})
 }
 
 func volumeAndUsage(ctx *cli.Context, view func(backend.VolumeInfo, int64) result) error {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
@@ -63,6 +64,9 @@ func listVolumes(ctx *cli.Context) error {
 		if err != nil {
 			return err
 		}
+		if strings.Trim(ctx.Args().First(), "/") == "" {
+			defer noteUnlisted(deadline, ctx, gw)
+		}
 		return show(ctx, volumeList(api.VolumesOf(vs)))
 	})
 }
@@ -83,6 +87,6 @@ type recycledList []api.Volume
 func (list recycledList) table(t table.Writer) {
 	t.AppendHeader(table.Row{"Name", "ID", "Size", "Recycled"})
 	for _, v := range list {
-		t.AppendRow(table.Row{v.Name, v.ID, sizeText(v.SizeBytes), v.RecycledAt})
+		t.AppendRow(table.Row{plainName(v.Name), v.ID, sizeText(v.SizeBytes), v.RecycledAt})
 	}
 }

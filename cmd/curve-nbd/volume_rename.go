@@ -3,11 +3,13 @@ package main
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
 func volumeRenameCommand() *cli.Command {
@@ -41,11 +43,15 @@ func renameVolume(ctx *cli.Context) error {
 		if err != nil {
 			return err
 		}
+		served, err := curveBSOf(deadline, gw)
+		if err != nil {
+			return err
+		}
 		v, err := gw.RenameVolume(deadline, args[0], args[1])
 		if err != nil {
 			return err
 		}
-		if err := renameInTab(ctx.String("tab"), before, v); err != nil {
+		if err := renameInTab(deadline, ctx, served, before, v); err != nil {
 			return fmt.Errorf("it is %s now, but will be looked for under its old name at boot: %w", v.Name, err)
 		}
 		return show(ctx, viewOf(v))
@@ -54,10 +60,19 @@ func renameVolume(ctx *cli.Context) error {
 
 // renameInTab renames the volume in the table of devices to map at boot. It writes only a
 // table that has the volume: most users may not write it.
-func renameInTab(path string, before, after backend.VolumeInfo) error {
+func renameInTab(deadline context.Context, ctx *cli.Context, served *controlpb.CurveBS, before, after backend.VolumeInfo) error {
+	path := ctx.String("tab")
 	has := func(e tabLine) bool {
-		name, err := volumeName(e.image)
-		return err == nil && name == before.Name
+		name, err := parseImage(e.image)
+		return err == nil && strings.TrimPrefix(name.volume, "/") == before.Name && (!name.isCurves() || name.checkCluster(deadline, ctx, served) == nil)
+	}
+	renamed := func(e tabLine) string {
+		var name imageName
+		if served != nil { // user and cluster stay
+			name, _ = parseImage(e.image)
+		}
+		name.volume = after.Name
+		return name.String()
 	}
 	t, err := readTab(path)
 	if err != nil {
@@ -68,7 +83,7 @@ func renameInTab(path string, before, after backend.VolumeInfo) error {
 			return editTab(path, func(t *curvetab) {
 				for i, e := range t.lines {
 					if e.image != "" && has(e) {
-						t.lines[i].image = after.Name
+						t.lines[i].image = renamed(e)
 					}
 				}
 			})

@@ -24,6 +24,8 @@ type Device struct {
 	AttachedSince   string  `json:"attached_since"`
 	// AttachedBy is netlink or ioctl.
 	AttachedBy string `json:"attached_by"`
+	// Image is the volume in Curve's spelling, cbd:..., if it was mapped by that name.
+	Image string `json:"image,omitempty"`
 }
 
 // DeviceOf describes a device.
@@ -37,7 +39,7 @@ func DeviceOf(d *controlpb.Device) Device {
 		SizeBytes: d.SizeBytes, BlockBytes: d.BlockBytes, ReadOnly: d.ReadOnly, Connections: int(d.Connections),
 		TimeoutSeconds:  time.Duration(d.TimeoutNs).Seconds(),
 		ReattachSeconds: time.Duration(d.ReattachTimeoutNs).Seconds(),
-		AttachedSince:   timeOf(d.AttachedAtNs), AttachedBy: by,
+		AttachedSince:   timeOf(d.AttachedAtNs), AttachedBy: by, Image: d.Image,
 	}
 }
 

@@ -28,6 +28,8 @@ type Unit struct {
 	ReadOnly      bool   `json:"read_only"`
 	Removable     bool   `json:"removable"`
 	PhysicalBlock int64  `json:"physical_block_bytes"`
+	// LogicalBlock is 0 where the unit has the blocks of its volume.
+	LogicalBlock int64 `json:"logical_block_bytes,omitempty"`
 	// SizeBytes is the size of the volume, 0 if that is gone.
 	SizeBytes int64 `json:"size_bytes"`
 }
@@ -80,7 +82,7 @@ func TargetOf(t *controlpb.Target) Target {
 func UnitOf(target string, u *controlpb.Unit) Unit {
 	return Unit{
 		Target: strings.ToLower(target), Number: u.Number, Volume: u.Volume, VolumeID: u.VolumeId,
-		ReadOnly: u.ReadOnly, Removable: u.Removable, PhysicalBlock: u.PhysicalBlockBytes,
+		ReadOnly: u.ReadOnly, Removable: u.Removable, PhysicalBlock: u.PhysicalBlockBytes, LogicalBlock: u.LogicalBlockBytes,
 	}
 }
 

@@ -76,6 +76,9 @@ func (s *Service) seriesOf(ctx context.Context, v backend.VolumeInfo) (_ string,
 }
 
 func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task.Task, err error) {
+	if err := s.gw.CheckSnapshots("be backed up"); err != nil {
+		return task.Task{}, err
+	}
 	v, err := s.gw.Volume(ctx, name)
 	if err != nil {
 		return t, err

@@ -55,6 +55,9 @@ type lazyArgs struct {
 // the volume reads from the backup what it lacks. It stays if the task fails or is cancelled, as clients may have
 // written to it. Another call goes on then, and may name another place or other credentials. ErrNotFound, ErrExists.
 func (s *Service) RestoreLazily(ctx context.Context, from Target, backup, name string, skipDamaged bool) (t task.Task, err error) {
+	if err := s.gw.CheckSnapshots("be restored from a backup"); err != nil {
+		return task.Task{}, err
+	}
 	if err := s.tasks.CheckFree(ctx, "name "+strings.TrimPrefix(name, "/")); err != nil {
 		return t, err
 	}

@@ -27,6 +27,9 @@ var errPartial = fmt.Errorf("%w: a restore is filling it: wait for that, or rest
 
 // Restore starts to copy a backup into a new volume. ErrNotFound, ErrExists.
 func (s *Service) Restore(ctx context.Context, from Target, backup, volume string, skipDamaged bool) (t task.Task, err error) {
+	if err := s.gw.CheckSnapshots("be restored from a backup"); err != nil {
+		return task.Task{}, err
+	}
 	a := restoreArgs{From: from, Volume: strings.TrimPrefix(volume, "/"), SkipDamaged: skipDamaged}
 	if err := s.checkNameFree(ctx, a.Volume); err != nil {
 		return t, err

@@ -76,6 +76,9 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 	if err := want.check(); err != nil {
 		return err
 	}
+	if _, err := s.opts.Snapshots.Snapshots(ctx, want.Volume); errors.Is(err, backend.ErrNotSupported) {
+		return fmt.Errorf("every schedule makes snapshots: %w", err)
+	}
 	r, err := s.find(ctx, want.Volume, want.Target)
 	if err != nil {
 		return err

@@ -44,6 +44,9 @@ type Flattened struct {
 
 // StartFlatten has a clone made independent of its source. For other volumes the task has nothing to do.
 func (s *Service) StartFlatten(ctx context.Context, name string) (task.Task, error) {
+	if err := s.gateway.CheckSnapshots("be flattened"); err != nil {
+		return task.Task{}, err
+	}
 	v, err := s.gateway.Volume(ctx, name)
 	if err == nil && v.State == backend.VolumeSnapshot {
 		err = fmt.Errorf("%w: a snapshot cannot change: `volume clone --full` makes an independent volume of it", backend.ErrInvalid)
@@ -137,6 +140,9 @@ func (r rollbackArgs) wayBack() string {
 // StartRollback is gateway.BeginRollback, and has a task do the rest. So a rollback that is refused is never
 // done later.
 func (s *Service) StartRollback(ctx context.Context, name string, discard bool) (task.Task, error) {
+	if err := s.gateway.CheckSnapshots("be rolled back"); err != nil {
+		return task.Task{}, err
+	}
 	snapshot, err := s.gateway.Volume(ctx, name)
 	if err != nil {
 		return task.Task{}, err

@@ -168,7 +168,7 @@ func (r *Registry) AddUnit(ctx context.Context, target string, unit Unit) (Unit,
 	}
 	unit.Volume, unit.ID, unit.PhysicalBlock = info.Name, info.ID, cmp.Or(unit.PhysicalBlock, DefaultPhysicalBlock)
 	unit.ReadOnly = unit.ReadOnly || info.State == backend.VolumeSnapshot
-	if block := info.Geometry.BlockSize; unit.PhysicalBlock < block {
+	if block := cmp.Or(unit.LogicalBlock, info.Geometry.BlockSize); unit.PhysicalBlock < block {
 		return Unit{}, fmt.Errorf("%w: physical blocks of %d bytes: volume %q has blocks of %d", backend.ErrInvalid, unit.PhysicalBlock, volume, block)
 	}
 	_ = r.Refresh(ctx) // it has said so itself; what is known is good enough for this

@@ -67,15 +67,26 @@ func (t *Target) checkUnits() error {
 			return fmt.Errorf("%w: units %d and %d are the same volume %q", backend.ErrInvalid, other, u.Number, u.Volume)
 		case u.PhysicalBlock != 512 && u.PhysicalBlock != DefaultPhysicalBlock:
 			return fmt.Errorf("%w: unit %d with physical blocks of %d bytes: use 512 or %d", backend.ErrInvalid, u.Number, u.PhysicalBlock, DefaultPhysicalBlock)
+		case u.LogicalBlock != 0 && u.LogicalBlock != 512 && u.LogicalBlock != DefaultPhysicalBlock:
+			return fmt.Errorf("%w: unit %d with logical blocks of %d bytes: use 512 or %d", backend.ErrInvalid, u.Number, u.LogicalBlock, DefaultPhysicalBlock)
 		case u.ID == 0:
 			return fmt.Errorf("%w: unit %d has no volume", backend.ErrInvalid, u.Number)
 		}
-		if err := checkText("volume", u.Volume, maxVolumeName); err != nil {
+		if err := checkText("volume", u.plainVolume(), maxVolumeName); err != nil {
 			return err
 		}
 		volumes[u.ID], last = u.Number, u.Number
 	}
 	return nil
+}
+
+// plainVolume is the name of the volume for checkText. On CurveBS, where a unit has a LogicalBlock, a name may
+// have any character.
+func (u Unit) plainVolume() string {
+	if u.LogicalBlock == 0 {
+		return u.Volume
+	}
+	return strings.Repeat("x", len(u.Volume))
 }
 
 // maxVolumeName bounds the name of a volume. The metadata have checked the rest.

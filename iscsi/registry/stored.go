@@ -54,6 +54,8 @@ type storedUnit struct {
 	// it is the default.
 	Removable     bool  `json:"removable,omitempty"`
 	PhysicalBlock int64 `json:"physical_block,omitempty"`
+	// LogicalBlock is in the records for CurveBS only, which older programs do not read.
+	LogicalBlock int64 `json:"logical_block,omitempty"`
 }
 
 // storedAccess tells null, all units, from [], none.

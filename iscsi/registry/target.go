@@ -36,6 +36,8 @@ type Unit struct {
 	// PhysicalBlock is the size of a physical block that initiators see, in bytes:
 	// DefaultPhysicalBlock, or the logical block of the volume.
 	PhysicalBlock int64
+	// LogicalBlock is the size of a logical block, 512 or 4096; 0 for that of the volume.
+	LogicalBlock int64
 }
 
 // DefaultPhysicalBlock is the size that volumes are written in most efficiently.
@@ -44,7 +46,7 @@ const DefaultPhysicalBlock = backend.ChecksumBlock
 // Alike says whether two units of one volume have the same settings. They must, as they are
 // one logical unit.
 func (u Unit) Alike(v Unit) bool {
-	return u.Removable == v.Removable && u.PhysicalBlock == v.PhysicalBlock
+	return u.Removable == v.Removable && u.PhysicalBlock == v.PhysicalBlock && u.LogicalBlock == v.LogicalBlock
 }
 
 // nature has the settings that must be the same.
@@ -52,6 +54,9 @@ func (u Unit) nature() string {
 	kind := "fixed"
 	if u.Removable {
 		kind = "removable"
+	}
+	if u.LogicalBlock != 0 {
+		kind += fmt.Sprintf(", with logical blocks of %d", u.LogicalBlock)
 	}
 	return fmt.Sprintf("%s, with physical blocks of %d", kind, u.PhysicalBlock)
 }

@@ -16,7 +16,7 @@ func notSupported() *Sense { return sense(IllegalRequest, UnitNotSupported) }
 
 // planAbsent is plan for a unit that does not exist, and so has no state.
 func (u *Unit) planAbsent(c *Command) *Sense {
-	op, _ := find(c.CDB)
+	op, _ := u.find(c.CDB)
 	if op == nil || !op.quiet {
 		return notSupported()
 	}

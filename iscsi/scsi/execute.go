@@ -37,7 +37,7 @@ func (u *Unit) plan(c *Command) *Sense {
 	if u.absent {
 		return u.planAbsent(c)
 	}
-	op, s := find(c.CDB)
+	op, s := u.find(c.CDB)
 	if s != nil {
 		return s
 	}

@@ -96,6 +96,9 @@ func (u *Unit) vitalPage(n *Nexus, page byte) ([]byte, bool) {
 		b[3] = 0x40 // WABEREQ: what SANITIZE has erased can be read
 		return b, true
 	case vpdProvisioning:
+		if u.noTrim {
+			return make([]byte, 4), true // fully provisioned
+		}
 		const unmapAndSame, zeros, thin = 0xe0, 0x04, 2
 		return []byte{0, unmapAndSame | zeros, thin, 0}, true
 	}
@@ -113,6 +116,10 @@ func (u *Unit) limitsPage() []byte {
 	binary.BigEndian.PutUint16(b[2:], uint16(grain))
 	put(8, uint32(u.maxTransfer()))
 	put(12, uint32(optimalTransferBytes/u.blockSize))
+	binary.BigEndian.PutUint64(b[32:], u.maxSame())
+	if u.noTrim {
+		return b
+	}
 	put(20, 0xffffffff) // blocks of an UNMAP: any number
 	put(24, maxUnmaps)
 	// A grain of one block goes unsaid: QEMU 7.2 would keep a map of them, and abort as
@@ -121,7 +128,6 @@ func (u *Unit) limitsPage() []byte {
 		put(28, grain)
 	}
 	put(32, 1<<31) // unmap alignment 0 is valid
-	binary.BigEndian.PutUint64(b[32:], u.maxSame())
 	return b
 }
 
@@ -148,7 +154,9 @@ func executeReadCapacity16(u *Unit, c *Command) verdict {
 	for n := u.physical / u.blockSize; n > 1; n /= 2 {
 		b[13]++ // logical blocks per physical block, as an exponent
 	}
-	b[14] = 0xc0 // LBPME, LBPRZ
+	if !u.noTrim {
+		b[14] = 0xc0 // LBPME, LBPRZ
+	}
 	return c.reply(b[:])
 }
 

@@ -33,9 +33,12 @@ func executeLBAStatus(u *Unit, c *Command) verdict {
 	off := int64(c.lba) * u.blockSize
 	length := min(u.size.Load()-off, maxStatusBytes)
 	most := min(max((c.Transfer-8)/statusSize, 1), maxStatuses)
-	extents, err := c.medium.Extents(u.ctx, off, length, int(most), nil)
-	if err != nil {
-		return c.fail(c.failure(backend.OpRead, err))
+	extents := []backend.Extent{{Length: length}} // every block of a fully provisioned unit is mapped
+	if !u.noTrim {
+		var err error
+		if extents, err = c.medium.Extents(u.ctx, off, length, int(most), nil); err != nil {
+			return c.fail(c.failure(backend.OpRead, err))
+		}
 	}
 	b := make([]byte, 8, 8+statusSize*len(extents))
 	lba := c.lba

@@ -92,8 +92,8 @@ func (m *medium) failed(err error) {
 // changes made through another gateway are enforced from the first command on.
 func (u *Unit) Activate(ctx context.Context, m Medium) error {
 	info := m.Info()
-	if info.BlockSize != u.blockSize {
-		return fmt.Errorf("%w: medium has blocks of %d bytes, the unit %d", backend.ErrInvalid, info.BlockSize, u.blockSize)
+	if info.BlockSize != u.mediumBlock {
+		return fmt.Errorf("%w: medium has blocks of %d bytes, the unit %d", backend.ErrInvalid, info.BlockSize, u.mediumBlock)
 	}
 	u.changing.Lock()
 	defer u.changing.Unlock()

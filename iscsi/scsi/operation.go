@@ -31,6 +31,7 @@ type operation struct {
 	full     bool // needs the medium, and works in standby
 	empty    bool // works though the medium is ejected
 	calm     bool // works during a SANITIZE, as quiet ones do
+	thin     bool // is missing on a unit without trim
 	lock     lockMode
 	seconds  uint32 // to allow for it
 
@@ -62,12 +63,21 @@ func init() {
 	}
 }
 
+// operationsOf returns the operations of a code that the unit has.
+func (u *Unit) operationsOf(code byte) []*operation {
+	all := operations[code]
+	if u.noTrim && len(all) > 0 && all[0].thin {
+		return nil
+	}
+	return all
+}
+
 // find looks the operation of a CDB up.
-func find(cdb []byte) (*operation, *Sense) {
+func (u *Unit) find(cdb []byte) (*operation, *Sense) {
 	if len(cdb) == 0 {
 		return nil, sense(IllegalRequest, InvalidOpcode)
 	}
-	candidates := operations[cdb[0]]
+	candidates := u.operationsOf(cdb[0])
 	switch {
 	case len(candidates) == 0:
 		return nil, &Sense{Key: IllegalRequest, Code: InvalidOpcode, pointer: true, bit: noBit}

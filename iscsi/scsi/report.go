@@ -18,7 +18,7 @@ func executeReportOpcodes(u *Unit, c *Command) verdict {
 		return c.reply(u.everyOperation(timeouts))
 	}
 	code, action := c.cdb[3], int(binary.BigEndian.Uint16(c.cdb[4:]))
-	candidates := operations[code]
+	candidates := u.operationsOf(code)
 	actions := len(candidates) > 0 && candidates[0].action != noAction
 	switch option := c.cdb[2] & 7; {
 	case option > reportEither:
@@ -39,8 +39,8 @@ func executeReportOpcodes(u *Unit, c *Command) verdict {
 
 func (u *Unit) everyOperation(timeouts bool) []byte {
 	b := make([]byte, 4)
-	for _, candidates := range operations {
-		for _, op := range candidates {
+	for code := range operations {
+		for _, op := range u.operationsOf(byte(code)) {
 			var flags byte
 			action := uint16(0)
 			if op.action != noAction {

@@ -94,7 +94,7 @@ func (s *sanitizing) run() error {
 	defer s.timer.Stop()
 	var err error
 	if s.pattern == nil {
-		err = s.sweep(backend.OpTrim, size, erasePiece, nil, 0)
+		err = s.sweep(s.unit.eraseOp(), size, erasePiece, nil, 0)
 	} else {
 		data := make([]byte, sanitizePiece)
 		for pass := int64(0); pass < s.passes && err == nil; pass++ {

@@ -1,6 +1,7 @@
 package scsi
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -16,6 +17,11 @@ type Options struct {
 	Medium Medium
 	// Size and BlockSize are those of the volume, for a unit without Medium.
 	Size, BlockSize int64
+	// NoTrim is that of the volume's gateway.Info, for a unit without Medium. Such a unit is fully
+	// provisioned: it has no UNMAP, and writes zeros where another would free blocks.
+	NoTrim bool
+	// LogicalBlock is the size of the unit's blocks, 0 for BlockSize. A medium serves any range of bytes.
+	LogicalBlock int64
 	// ReadOnly protects the unit, even where the medium could be written.
 	ReadOnly bool
 	// Removable lets initiators eject and load the medium.
@@ -54,19 +60,21 @@ type Options struct {
 
 // Unit is one logical unit. All methods may be called concurrently.
 type Unit struct {
-	medium    atomic.Pointer[medium] // nil while there is no medium
-	names     names
-	enforced  func(context.Context, uint64) bool
-	lost      func()
-	busy      func() func()
-	protected bool
-	elsewhere bool // Options.PortsElsewhere
-	removable bool
-	ejected   atomic.Bool // the medium; changed with mu held
-	physical  int64
-	absent    bool // NewAbsent
-	blockSize int64
-	size      atomic.Int64 // as last seen
+	medium      atomic.Pointer[medium] // nil while there is no medium
+	names       names
+	enforced    func(context.Context, uint64) bool
+	lost        func()
+	busy        func() func()
+	protected   bool
+	elsewhere   bool // Options.PortsElsewhere
+	removable   bool
+	ejected     atomic.Bool // the medium; changed with mu held
+	physical    int64
+	absent      bool // NewAbsent
+	blockSize   int64
+	mediumBlock int64 // Options.BlockSize
+	noTrim      bool
+	size        atomic.Int64 // as last seen
 
 	worker   *worker
 	sanitize sanitizer
@@ -104,8 +112,10 @@ type Unit struct {
 func New(ctx context.Context, o Options) (*Unit, error) {
 	if o.Medium != nil {
 		info := o.Medium.Info()
-		o.Size, o.BlockSize = info.Size, info.BlockSize
+		o.Size, o.BlockSize, o.NoTrim = info.Size, info.BlockSize, info.NoTrim
 	}
+	mediumBlock := o.BlockSize
+	o.BlockSize = cmp.Or(o.LogicalBlock, o.BlockSize)
 	if o.BlockSize <= 0 || o.Size <= 0 {
 		return nil, fmt.Errorf("%w: unit of %d bytes in blocks of %d", backend.ErrInvalid, o.Size, o.BlockSize)
 	}
@@ -125,6 +135,8 @@ func New(ctx context.Context, o Options) (*Unit, error) {
 		removable:    o.Removable,
 		physical:     o.PhysicalBlock,
 		blockSize:    o.BlockSize,
+		mediumBlock:  mediumBlock,
+		noTrim:       o.NoTrim,
 		groups:       o.Groups,
 		reservations: o.Reservations,
 	}

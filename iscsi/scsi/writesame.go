@@ -47,11 +47,19 @@ func executeWriteSame(u *Unit, c *Command) verdict {
 	}
 	c.final = true
 	if c.cdb[1]&sameUnmap != 0 {
-		return c.want(backend.OpTrim, off, n, nil, changeDone)
+		return c.want(u.eraseOp(), off, n, nil, changeDone)
 	}
 	// Without UNMAP the blocks stay mapped.
 	c.flags |= backend.FlagNoHole
 	return c.want(backend.OpZero, off, n, nil, changeDone)
+}
+
+// eraseOp makes blocks read as zeros, and frees them if the medium can.
+func (u *Unit) eraseOp() backend.OpKind {
+	if u.noTrim {
+		return backend.OpZero
+	}
+	return backend.OpTrim
 }
 
 var samePattern = withBulk(func(u *Unit, c *Command) verdict {

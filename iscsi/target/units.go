@@ -221,6 +221,7 @@ func (u *unit) start(ctx context.Context, store scsi.ReservationStore) error {
 	}
 	o := scsi.Options{
 		Size: v.Size, BlockSize: v.Geometry.BlockSize, ReadOnly: u.key.readOnly,
+		NoTrim: u.server.gateway.Traits().NoTrim, LogicalBlock: u.from.LogicalBlock,
 		Identity:  fmt.Sprintf("cluster %s volume %d", u.server.opts.Cluster, v.ID),
 		Removable: u.from.Removable, PhysicalBlock: u.from.PhysicalBlock, Busy: u.sanitize,
 		Groups: u.server.groups(), Enforced: u.isEnforced,

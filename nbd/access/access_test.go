@@ -139,7 +139,7 @@ func TestARecordThatSaysTwoThingsAllowsNothing(t *testing.T) {
 		`{"format":1,"rules":[{"volume":"v"}]}{"format":1,"rules":[]}`,
 		`{"format":1,"rules":[{"volume":"v"},{"volume":"v","read_only":true}]}`,
 	} {
-		if rules, err := decode(backend.Record{Key: keyPrefix + "vm1", Data: []byte(data)}); !errors.Is(err, backend.ErrIO) {
+		if rules, err := decode(backend.Record{Key: keyPrefix + "vm1", Data: []byte(data)}, false); !errors.Is(err, backend.ErrIO) {
 			t.Errorf("%s: %v, %v", data, rules, err)
 		}
 	}

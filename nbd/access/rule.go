@@ -18,11 +18,15 @@ type Rule struct {
 	// are.
 	Volume   string
 	ReadOnly bool
+
+	verbatim bool // see NewVerbatim
 }
 
 // covers says whether the rule is for that volume, or for its snapshot.
 func (r Rule) covers(volume string) bool {
-	volume, _, _ = strings.Cut(strings.TrimPrefix(volume, "/"), "@")
+	if volume = strings.TrimPrefix(volume, "/"); !r.verbatim {
+		volume, _, _ = strings.Cut(volume, "@")
+	}
 	dir, isDir := strings.CutSuffix(r.Volume, "/")
 	if !isDir {
 		return volume == r.Volume
@@ -43,12 +47,14 @@ func (r Rule) check() (Rule, error) {
 		r.Volume = strings.TrimPrefix(r.Volume, "/")
 	}
 	for what, text := range map[string]string{"client": r.Client, "volume": r.Volume} {
-		unfit := func(c rune) bool { return unicode.IsSpace(c) || !unicode.IsPrint(c) }
+		unfit := func(c rune) bool {
+			return (what == "client" || !r.verbatim) && (unicode.IsSpace(c) || !unicode.IsPrint(c))
+		}
 		if text == "" || len(text) > map[string]int{"client": maxClient, "volume": maxVolume}[what] || !utf8.ValidString(text) || strings.ContainsFunc(text, unfit) {
 			return r, fmt.Errorf("%w: %s %q: give a name without spaces", backend.ErrInvalid, what, text)
 		}
 	}
-	if strings.Contains(r.Volume, "@") {
+	if strings.Contains(r.Volume, "@") && !r.verbatim {
 		return r, fmt.Errorf("%w: %q: who may use a volume may read its snapshots: name the volume", backend.ErrInvalid, r.Volume)
 	}
 	if strings.Contains(r.Client, "/") {
@@ -85,7 +91,7 @@ func encode(rules []Rule) ([]byte, error) {
 }
 
 // decode refuses what it does not know: that may be a restriction.
-func decode(record backend.Record) ([]Rule, error) {
+func decode(record backend.Record, verbatim bool) ([]Rule, error) {
 	client := strings.TrimPrefix(record.Key, keyPrefix)
 	var s storedRules
 	d := json.NewDecoder(strings.NewReader(string(record.Data)))
@@ -95,7 +101,7 @@ func decode(record backend.Record) ([]Rule, error) {
 	}
 	rules, seen := make([]Rule, len(s.Rules)), map[string]bool{}
 	for i, one := range s.Rules {
-		r := Rule{Client: client, Volume: one.Volume, ReadOnly: one.ReadOnly}
+		r := Rule{Client: client, Volume: one.Volume, ReadOnly: one.ReadOnly, verbatim: verbatim}
 		if checked, err := r.check(); err != nil || checked != r || seen[r.Volume] {
 			return nil, fmt.Errorf("%w: record %q has a rule for %q", backend.ErrIO, record.Key, one.Volume)
 		}

@@ -35,8 +35,9 @@ type Meta interface {
 
 // Rules are those of a cluster.
 type Rules struct {
-	meta Meta
-	log  *slog.Logger
+	meta     Meta
+	log      *slog.Logger
+	verbatim bool // see NewVerbatim
 	// clients has the rules of each; it is replaced, never changed.
 	clients atomic.Pointer[map[string][]Rule]
 
@@ -50,8 +51,14 @@ type Rules struct {
 }
 
 // New returns the rules, which it starts to read at once. Close it before the metadata.
-func New(meta Meta, log *slog.Logger) *Rules {
-	r := &Rules{meta: meta, log: log, turn: make(chan struct{}, 1)}
+func New(meta Meta, log *slog.Logger) *Rules { return start(meta, log, false) }
+
+// NewVerbatim is New for a store without snapshots, whose names may have any character. There a rule for the
+// volume "a" does not cover "a@b", which is another volume.
+func NewVerbatim(meta Meta, log *slog.Logger) *Rules { return start(meta, log, true) }
+
+func start(meta Meta, log *slog.Logger, verbatim bool) *Rules {
+	r := &Rules{meta: meta, log: log, verbatim: verbatim, turn: make(chan struct{}, 1)}
 	r.clients.Store(&map[string][]Rule{})
 	ctx, stop := context.WithCancel(context.Background())
 	r.stop = stop
@@ -115,6 +122,7 @@ func (r *Rules) List(ctx context.Context) []Rule {
 
 // Allow adds a rule, or replaces the one for the same client and volume. backend.ErrInvalid.
 func (r *Rules) Allow(ctx context.Context, rule Rule) error {
+	rule.verbatim = r.verbatim
 	rule, err := rule.check()
 	if err != nil {
 		return err
@@ -128,7 +136,7 @@ func (r *Rules) Allow(ctx context.Context, rule Rule) error {
 
 // Disallow removes a rule. backend.ErrNotFound.
 func (r *Rules) Disallow(ctx context.Context, client, volume string) error {
-	rule, err := Rule{Client: client, Volume: volume}.check()
+	rule, err := Rule{Client: client, Volume: volume, verbatim: r.verbatim}.check()
 	if err != nil {
 		return err
 	}
@@ -153,7 +161,7 @@ func (r *Rules) edit(ctx context.Context, client string, fn func([]Rule) ([]Rule
 		var rules []Rule
 		switch {
 		case err == nil:
-			rules, err = decode(record)
+			rules, err = decode(record, r.verbatim)
 		case errors.Is(err, backend.ErrNotFound):
 			err = nil
 		}
@@ -208,7 +216,7 @@ func (r *Rules) refresh(ctx context.Context) error {
 	}
 	clients := make(map[string][]Rule, len(records))
 	for _, record := range records {
-		rules, err := decode(record)
+		rules, err := decode(record, r.verbatim)
 		if err != nil {
 			r.log.Error("the rules of an NBD client do not count", "error", err)
 			continue

@@ -95,8 +95,9 @@ type Device struct {
 	Reattach        time.Duration
 	Since           time.Time
 	PID             int
-	// Ioctl: see Spec.
+	// Ioctl and Image: see Spec.
 	Ioctl bool
+	Image string
 }
 
 func (m *mapping) device() Device {
@@ -106,7 +107,7 @@ func (m *mapping) device() Device {
 	return Device{
 		Path: m.path(), Volume: r.Volume, State: m.state, Problem: m.problem, Size: m.size, BlockSize: r.BlockSize, ReadOnly: r.ReadOnly,
 		Connections: r.Connections, Timeout: r.Timeout, Reattach: r.Reattach, Since: r.Since, PID: os.Getpid(),
-		Ioctl: r.Ioctl,
+		Ioctl: r.Ioctl, Image: r.Image,
 	}
 }
 
@@ -126,7 +127,7 @@ func (m *Manager) Map(ctx context.Context, spec Spec) (Device, error) {
 	d := newMapping(m, record{
 		Index: spec.Index, Volume: info.Name, Backend: backendID(info.Name), ReadOnly: spec.ReadOnly || info.ReadOnly,
 		BlockSize: spec.BlockSize, Connections: spec.Connections, Timeout: spec.Timeout, Reattach: spec.Reattach, Since: time.Now().UTC().Truncate(time.Second),
-		Ioctl: spec.Ioctl,
+		Ioctl: spec.Ioctl, Image: spec.Image,
 	}, StateConnecting)
 	if err := m.add(d, spec.Shared); err != nil {
 		return Device{}, err
@@ -150,8 +151,8 @@ func (m *Manager) Map(ctx context.Context, spec Spec) (Device, error) {
 
 // backendID makes the identifier that the kernel shows of a mapping: a prefix for all
 // gateways, a random text for this mapping, and the volume, from which udev makes the
-// device's name. Names of volumes have no spaces, nor anything else that udev would change.
-func backendID(volume string) string { return backendPrefix + rand.Text() + " " + volume }
+// device's name.
+func backendID(volume string) string { return backendPrefix + rand.Text() + " " + LinkName(volume) }
 
 const backendPrefix = "curve-nbd "
 

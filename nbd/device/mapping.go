@@ -97,7 +97,7 @@ func (m *mapping) config(s *sockets) kernel.Config {
 	c := kernel.Config{
 		Index: m.record.Index, ReadOnly: m.record.ReadOnly, BlockSize: m.record.BlockSize,
 		Timeout: m.giveUp, DeadTimeout: m.record.Reattach,
-		Backend: m.record.Backend, Sockets: s.ends,
+		Backend: m.record.Backend, Sockets: s.ends, NoTrim: m.manager.gateway.Traits().NoTrim,
 	}
 	if m.waitsForOnly() {
 		c.Timeout = 0

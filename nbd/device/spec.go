@@ -48,6 +48,8 @@ type Spec struct {
 	Shared bool
 	// Ioctl attaches the device by ioctl, without netlink: it ends with the gateway.
 	Ioctl bool
+	// Image is another name that the user has given for the volume. It is only shown.
+	Image string
 }
 
 // complete sets the defaults.

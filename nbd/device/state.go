@@ -46,6 +46,8 @@ type record struct {
 	Since       time.Time     `json:"since"`
 	// Ioctl: the device has ended with the gateway that wrote this.
 	Ioctl bool `json:"ioctl,omitempty"`
+	// Image is that of the Spec.
+	Image string `json:"image,omitempty"`
 }
 
 func (r record) valid() bool {

@@ -57,6 +57,8 @@ type Config struct {
 	// Size of the device and of its logical blocks, in bytes.
 	Size, BlockSize int64
 	ReadOnly        bool
+	// NoTrim makes a device without discard.
+	NoTrim bool
 	// Timeout is how long a request may take, in whole seconds. Then the driver gives its
 	// socket up and sends it again on another. With 0 it waits for ever, which works with
 	// one socket only: see Change.Resend.
@@ -182,7 +184,10 @@ func (d *Driver) Disconnect(index int) error {
 }
 
 func serverFlags(c Config) uint64 {
-	flags := uint64(flagHasFlags | flagSendFlush | flagSendFUA | flagSendTrim | flagSendWriteZeroes)
+	flags := uint64(flagHasFlags | flagSendFlush | flagSendFUA | flagSendWriteZeroes)
+	if !c.NoTrim {
+		flags |= flagSendTrim
+	}
 	if c.ReadOnly {
 		flags |= flagReadOnly
 	}

@@ -1837,8 +1837,10 @@ type Unit struct {
 	ReadOnly           bool                   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	Removable          bool                   `protobuf:"varint,5,opt,name=removable,proto3" json:"removable,omitempty"`
 	PhysicalBlockBytes int64                  `protobuf:"varint,6,opt,name=physical_block_bytes,json=physicalBlockBytes,proto3" json:"physical_block_bytes,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// 0 for the block size of the volume.
+	LogicalBlockBytes int64 `protobuf:"varint,7,opt,name=logical_block_bytes,json=logicalBlockBytes,proto3" json:"logical_block_bytes,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Unit) Reset() {
@@ -1909,6 +1911,13 @@ func (x *Unit) GetRemovable() bool {
 func (x *Unit) GetPhysicalBlockBytes() int64 {
 	if x != nil {
 		return x.PhysicalBlockBytes
+	}
+	return 0
+}
+
+func (x *Unit) GetLogicalBlockBytes() int64 {
+	if x != nil {
+		return x.LogicalBlockBytes
 	}
 	return 0
 }
@@ -2412,8 +2421,10 @@ type AddUnitRequest struct {
 	ReadOnly           bool                   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	Removable          bool                   `protobuf:"varint,5,opt,name=removable,proto3" json:"removable,omitempty"`
 	PhysicalBlockBytes int64                  `protobuf:"varint,6,opt,name=physical_block_bytes,json=physicalBlockBytes,proto3" json:"physical_block_bytes,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// For a volume on CurveBS; 0 for 512.
+	LogicalBlockBytes int64 `protobuf:"varint,7,opt,name=logical_block_bytes,json=logicalBlockBytes,proto3" json:"logical_block_bytes,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *AddUnitRequest) Reset() {
@@ -2484,6 +2495,13 @@ func (x *AddUnitRequest) GetRemovable() bool {
 func (x *AddUnitRequest) GetPhysicalBlockBytes() int64 {
 	if x != nil {
 		return x.PhysicalBlockBytes
+	}
+	return 0
+}
+
+func (x *AddUnitRequest) GetLogicalBlockBytes() int64 {
+	if x != nil {
+		return x.LogicalBlockBytes
 	}
 	return 0
 }
@@ -2997,14 +3015,15 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\x05units\x18\x04 \x03(\v2\x1a.curve.nbd.control.v1.UnitR\x05units\x124\n" +
 	"\x06access\x18\x05 \x03(\v2\x1c.curve.nbd.control.v1.AccessR\x06access\x121\n" +
 	"\x05login\x18\x06 \x01(\v2\x1b.curve.nbd.control.v1.LoginR\x05login\x129\n" +
-	"\bsessions\x18\a \x03(\v2\x1d.curve.nbd.control.v1.SessionR\bsessions\"\xc0\x01\n" +
+	"\bsessions\x18\a \x03(\v2\x1d.curve.nbd.control.v1.SessionR\bsessions\"\xf0\x01\n" +
 	"\x04Unit\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x05R\x06number\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x1b\n" +
 	"\tvolume_id\x18\x03 \x01(\x04R\bvolumeId\x12\x1b\n" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x1c\n" +
 	"\tremovable\x18\x05 \x01(\bR\tremovable\x120\n" +
-	"\x14physical_block_bytes\x18\x06 \x01(\x03R\x12physicalBlockBytes\"Y\n" +
+	"\x14physical_block_bytes\x18\x06 \x01(\x03R\x12physicalBlockBytes\x12.\n" +
+	"\x13logical_block_bytes\x18\a \x01(\x03R\x11logicalBlockBytes\"Y\n" +
 	"\x06Access\x12\x1c\n" +
 	"\tinitiator\x18\x01 \x01(\tR\tinitiator\x12\x1b\n" +
 	"\tall_units\x18\x02 \x01(\bR\ballUnits\x12\x14\n" +
@@ -3039,14 +3058,15 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\x13RemoveTargetRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x13\n" +
-	"\x11RemoveTargetReply\"\xc5\x01\n" +
+	"\x11RemoveTargetReply\"\xf5\x01\n" +
 	"\x0eAddUnitRequest\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06number\x18\x03 \x01(\x05R\x06number\x12\x1b\n" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x1c\n" +
 	"\tremovable\x18\x05 \x01(\bR\tremovable\x120\n" +
-	"\x14physical_block_bytes\x18\x06 \x01(\x03R\x12physicalBlockBytes\"U\n" +
+	"\x14physical_block_bytes\x18\x06 \x01(\x03R\x12physicalBlockBytes\x12.\n" +
+	"\x13logical_block_bytes\x18\a \x01(\x03R\x11logicalBlockBytes\"U\n" +
 	"\x11RemoveUnitRequest\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x12\n" +
 	"\x04unit\x18\x02 \x01(\tR\x04unit\x12\x14\n" +

@@ -1,0 +1,54 @@
+package main
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/nbd/device"
+)
+
+// Scripts for Curve's own curve-nbd spell some things in ways that are no flags here.
+
+// curveFlagName returns our name of a flag that has '_' for '-'.
+func (l *commandLine) curveFlagName(name string) string {
+	if ours := strings.ReplaceAll(name, "_", "-"); l.anyFlag[name] == nil && l.anyFlag[ours] != nil {
+		return ours
+	}
+	return name
+}
+
+// translateTimeout gives `map --timeout 7200`, without a unit, Curve's meaning: seconds until IO fails.
+func (l *commandLine) translateTimeout() error {
+	at := slices.IndexFunc(l.flags, func(f givenFlag) bool { return f.is("timeout") })
+	if at < 0 || l.name() != l.app.Name+" map" {
+		return nil
+	}
+	seconds, err := strconv.ParseUint(l.flags[at].value, 10, 32)
+	if err != nil {
+		return nil
+	}
+	if slices.ContainsFunc(l.flags, func(f givenFlag) bool { return f.is("reattach-timeout") }) {
+		return usagef("--timeout %d, without a unit, means --reattach-timeout %[1]ds: give one of them, or write --timeout %[1]ds", seconds)
+	}
+	l.flags = slices.Delete(l.flags, at, at+1)
+	resend, fail := curveTimeouts(int64(seconds))
+	for name, d := range map[string]time.Duration{"timeout": resend, "reattach-timeout": fail} {
+		if d > 0 {
+			l.flags = append(l.flags, givenFlag{name: "--" + name, flag: l.anyFlag[name], value: d.String()})
+		}
+	}
+	return nil
+}
+
+func (f givenFlag) is(name string) bool { return f.flag != nil && f.flag.Names()[0] == name }
+
+// curveTimeouts returns the timeouts of a device for Curve's timeout; 0 is the default of each.
+func curveTimeouts(seconds int64) (resend, fail time.Duration) {
+	fail = min(time.Duration(seconds)*time.Second, device.MaxReattach)
+	if fail < device.DefaultTimeout(device.MaxConnections) { // requests must be sent again before they fail
+		resend = min(fail, device.DefaultTimeout(1))
+	}
+	return resend, fail
+}
