@@ -34,11 +34,13 @@ func (l *commandLine) translateTimeout() error {
 	}
 	l.flags = slices.Delete(l.flags, at, at+1)
 	resend, fail := curveTimeouts(int64(seconds))
-	for name, d := range map[string]time.Duration{"timeout": resend, "reattach-timeout": fail} {
+	add := func(name string, d time.Duration) {
 		if d > 0 {
 			l.flags = append(l.flags, givenFlag{name: "--" + name, flag: l.anyFlag[name], value: d.String()})
 		}
 	}
+	add("timeout", resend)
+	add("reattach-timeout", fail)
 	return nil
 }
 

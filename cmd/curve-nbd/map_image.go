@@ -10,7 +10,6 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -87,23 +86,23 @@ func (n imageName) checkGateway(deadline context.Context, ctx *cli.Context, gw *
 	return served != nil, err
 }
 
-// checkCluster is checkGateway for a gateway that serves a cluster, or for nil none. backend.ErrConflict.
+// checkCluster is checkGateway for a gateway that serves a cluster, or for nil none.
 func (n imageName) checkCluster(deadline context.Context, ctx *cli.Context, served *controlpb.CurveBS) error {
 	const help = "a gateway has one cluster and one user: give --control unix:PATH of another one, which map starts if it does not run"
 	mds, source, err := n.cluster(ctx)
 	switch {
 	case served == nil && n.conf != "" && err == nil:
-		return fmt.Errorf("%w: %s names a CurveBS cluster, and this gateway serves volumes of its own: write only the name for one of those; %s",
-			backend.ErrConflict, n.conf, help)
+		return fmt.Errorf("%s names a CurveBS cluster, and this gateway serves volumes of its own: write only the name for one of those; %s",
+			n.conf, help)
 	case served == nil: // scripts may keep Curve's spelling after a move to our own store
 		return nil
 	case err != nil:
 		return usagef("the cluster of the name: %v", err)
 	case n.user != served.User:
-		return fmt.Errorf("%w: the name is of user %q, and this gateway serves user %q; %s", backend.ErrConflict, n.user, served.User, help)
+		return fmt.Errorf("the name is of user %q, and this gateway serves user %q; %s", n.user, served.User, help)
 	case len(mds) > 0 && !isCluster(deadline, mds, served):
-		return fmt.Errorf("%w: by %s the name is on the cluster at %s, and this gateway serves the one at %s; %s",
-			backend.ErrConflict, source, strings.Join(mds, ","), strings.Join(served.Mds, ","), help)
+		return fmt.Errorf("by %s the name is on the cluster at %s, and this gateway serves the one at %s; %s",
+			source, strings.Join(mds, ","), strings.Join(served.Mds, ","), help)
 	}
 	return nil
 }

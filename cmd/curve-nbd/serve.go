@@ -181,7 +181,7 @@ func serve(ctx *cli.Context) error {
 			opts.gateway.ClusterTLS = ctx.String("tls")
 		}
 		if curve, ok := store.(*curveStore); ok {
-			opts.gateway.CurveBS = &curve.about
+			opts.gateway.CurveBS, fronts.opts.gateway.CurveBS = &curve.about, &curve.about
 		}
 		if d, ok := store.(gateway.Disk); ok {
 			opts.gateway.Disk = d

@@ -65,6 +65,9 @@ func (u *Unit) oneOperation(op *operation, timeouts bool) []byte {
 	if op.code == opStartStopUnit && !u.removable {
 		usage[4] &^= loadEject
 	}
+	if u.noTrim && (op.code == opWriteSame10 || op.code == opWriteSame16) {
+		usage[1] &^= sameUnmap
+	}
 	b := append([]byte{0, supported, 0, byte(op.size)}, usage...)
 	if timeouts {
 		b[1] |= 0x80

@@ -31,6 +31,9 @@ func decodeWriteSame(u *Unit, c *Command, blocks uint64) *Sense {
 	if c.count == 0 { // WSNZ: "to the end" may be more than is meant
 		return badCDB(c.op.countField(), noBit)
 	}
+	if u.noTrim && c.cdb[1]&sameUnmap != 0 { // LBPWS is 0
+		return badCDB(1, 3)
+	}
 	c.flags = u.writeFlags(false)
 	if c.cdb[1]&sameNoData == 0 {
 		c.Direction, c.Transfer, c.exact = DataOut, u.blockSize, true
@@ -47,19 +50,11 @@ func executeWriteSame(u *Unit, c *Command) verdict {
 	}
 	c.final = true
 	if c.cdb[1]&sameUnmap != 0 {
-		return c.want(u.eraseOp(), off, n, nil, changeDone)
+		return c.want(backend.OpTrim, off, n, nil, changeDone)
 	}
 	// Without UNMAP the blocks stay mapped.
 	c.flags |= backend.FlagNoHole
 	return c.want(backend.OpZero, off, n, nil, changeDone)
-}
-
-// eraseOp makes blocks read as zeros, and frees them if the medium can.
-func (u *Unit) eraseOp() backend.OpKind {
-	if u.noTrim {
-		return backend.OpZero
-	}
-	return backend.OpTrim
 }
 
 var samePattern = withBulk(func(u *Unit, c *Command) verdict {

@@ -46,6 +46,8 @@ type setup struct {
 	listen func(net.Listener) net.Listener
 	// leaky: the test cannot look for leaked goroutines.
 	leaky bool
+	// lacks are those of the store.
+	lacks backend.Lacks
 }
 
 // portal is a server under test.
@@ -78,7 +80,7 @@ func serve(t testing.TB, s setup) *portal {
 
 // newPortal is a gateway that does not listen yet.
 func newPortal(meta backend.Meta, chunks backend.Chunks, s setup) *portal {
-	p := &portal{meta: meta, chunks: &gatedChunks{Chunks: chunks}, size: cmp.Or(s.size, volumeSize)}
+	p := &portal{meta: meta, chunks: &gatedChunks{Chunks: chunks, lacks: s.lacks}, size: cmp.Or(s.size, volumeSize)}
 	p.gateway = gateway.New(meta, p.chunks, s.gateway)
 	p.registry = registry.New(meta, registry.Options{Poll: time.Hour, Logger: slog.New(slog.DiscardHandler)})
 	return p
@@ -157,6 +159,8 @@ func (p *portal) addVolume(t testing.TB, lun int) {
 // gatedChunks holds operations back while it is shut, like a backend that stalls.
 type gatedChunks struct {
 	backend.Chunks
+	lacks backend.Lacks
+
 	mu   sync.Mutex // guards all below
 	shut bool
 	only backend.VolumeID // the one that stalls, 0 for all

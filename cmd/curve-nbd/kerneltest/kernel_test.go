@@ -63,6 +63,7 @@ func deviceTests() []part {
 		{"blktests", testBlktests},
 		{"map starts a gateway", testMapStartsAGateway},
 		{"table of what boots", testBootTable},
+		{"Curve's scripts on CurveBS", testCurvesScripts},
 		{"read-only", testReadOnly},
 		{"disk images", testDiskImages},
 		{"snapshot of a frozen file system", testFreeze},

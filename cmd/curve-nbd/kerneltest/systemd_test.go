@@ -34,6 +34,7 @@ func TestSystemd(t *testing.T) {
 		parts = []part{
 			{"package", testPackage},
 			{"names of devices", testNames},
+			{"names on CurveBS", testCurveBSLinks},
 			{"D12: stopping the unit unmaps", testUnitUnmaps},
 			{"watchdog", testWatchdog},
 			{"reload and upgrade", testReload},

@@ -1,0 +1,256 @@
+package e2e
+
+import (
+	"bytes"
+	"crypto/rand"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/nbd/client"
+)
+
+// curveUser is a user of a CurveBS cluster whom no other test knows.
+type curveUser struct {
+	t               *testing.T
+	name, mds, conf string
+}
+
+func newCurveUser(t *testing.T) curveUser {
+	mds := strings.Join(curvetest.MDS(t), ",")
+	return curveUser{t: t, name: "u" + rand.Text()[:8], mds: mds, conf: writeSecret(t, "mds.listen.addr="+mds)}
+}
+
+func writeSecret(t *testing.T, line string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(path, []byte(line+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func (u curveUser) flags(dir string) []string {
+	return []string{"--curve-conf", u.conf, "--curve-user", u.name, "--data-dir", dir}
+}
+
+func (u curveUser) serve(more ...string) *gateway {
+	u.t.Helper()
+	return serve(u.t, nil, append(u.flags(u.t.TempDir()), more...)...)
+}
+
+// wantExit checks the exit code of a command, and what it says on stderr.
+func wantExit(t *testing.T, o outcome, code int, says string) {
+	t.Helper()
+	if o.code != code || !strings.Contains(o.stderr, says) {
+		t.Errorf("exit code %d and %q, want %d and %q", o.code, o.stderr, code, says)
+	}
+}
+
+func TestCurveBSFlagsThatCannotWork(t *testing.T) {
+	t.Parallel()
+	u, dir := newCurveUser(t), filepath.Join(t.TempDir(), "data")
+	at := "--curve-mds " + u.mds + " --curve-user "
+	for _, c := range []struct {
+		flags string
+		code  int
+		says  string
+	}{
+		{"--curve-user a", 2, "--curve-mds or --curve-conf"},
+		{"--curve-limits", 2, "--curve-mds or --curve-conf"},
+		{"--curve-mds " + u.mds, 2, "give --curve-user"},
+		{at + "a --curve-conf " + u.conf, 2, "give one"},
+		{at + "a --memory", 2, "give one"},
+		{at + "a --mds " + freeAddress(t), 2, "give one"},
+		{at + "a --curve-force-take-over", 2, "give both"},
+		{at + "root", 2, "--curve-password-file"},
+		{at + "a --curve-password-file " + u.conf, 2, "no password"},
+		{at + "root --curve-password-file " + writeSecret(t, "wrong"), 1, "password is right"},
+		{"--curve-user a --curve-conf " + writeSecret(t, "a=b"), 2, "names no MDS"},
+		{"--curve-user a --curve-mds no-port", 2, "HOST:PORT"},
+		{"--curve-user a --curve-mds " + freeAddress(t), 6, "no MDS is there"},
+	} {
+		args := append([]string{"serve", "--data-dir", dir, "--control", "unix:" + socketDir(t) + "/c"}, strings.Fields(c.flags)...)
+		wantExit(t, cli(t, nil, args...), c.code, c.says)
+	}
+	if _, err := os.Stat(dir); err == nil {
+		t.Error("a gateway that did not start has made its data directory")
+	}
+}
+
+func TestCurveBSOverNBD(t *testing.T) {
+	t.Parallel()
+	u := newCurveUser(t)
+	g := u.serve()
+	name := u.name + "/a b@c+\x1b[31m\n"
+	g.must("volume", "create", name, "--size", "10G")
+	conn := g.open(name)
+	if f := conn.Export().Flags; f.Has(client.SendTrim) || f.Has(client.SendFastZero) || !f.Has(client.SendWriteZeroes) || f.Has(client.ReadOnly) {
+		t.Errorf("transmission flags %#x", f)
+	}
+	want := bytes.Repeat([]byte{7}, 10000)
+	if err := conn.Write(t.Context(), want, 100, 0); err != nil {
+		t.Fatal(err)
+	}
+	if conn.Trim(t.Context(), 0, 8192, 0) == nil || conn.WriteZeroes(t.Context(), 0, 8192, client.FlagFastZero) == nil {
+		t.Error("a trim or a fast zero has succeeded")
+	}
+	if err := conn.WriteZeroes(t.Context(), 600, 9000, 0); err != nil {
+		t.Fatal(err)
+	}
+	clear(want[500:9500])
+	got := make([]byte, len(want))
+	if err := conn.Read(t.Context(), got, 100, 0); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("wrong data, %v", err)
+	}
+	for _, args := range [][]string{{"volume", "list"}, {"volume", "info", name}, {"status"}, {"volume", "rm", name}} {
+		if o := g.cli(args...); strings.Contains(o.stdout+o.stderr, "\x1b") || !strings.Contains(o.stdout+o.stderr, `a b@c+\x1b[31m\x0a`) {
+			t.Errorf("%q shows %q", args, o.stdout+o.stderr)
+		}
+	}
+	wantExit(t, g.cli("volume", "list"), 0, "only root")
+}
+
+func TestCurveBSRefusesWhatNeedsSnapshots(t *testing.T) {
+	t.Parallel()
+	u := newCurveUser(t)
+	g, v, place := u.serve(), u.name+"/v", filepath.Join(t.TempDir(), "backups")
+	g.must("volume", "create", v, "--size", "10G")
+	for _, line := range []string{
+		"volume snapshot create V@a", "volume snapshot create --freeze V@a", "volume snapshot diff V@a", "volume snapshot rollback V@a",
+		"volume clone V V2", "volume flatten V", "volume schedule set V --every 1h --keep-last 1",
+		"backup create V --to PLACE", "backup restore PLACE a V2", "backup restore --lazy PLACE a V2",
+	} {
+		wantExit(t, g.cli(strings.Fields(strings.NewReplacer("V", v, "PLACE", place).Replace(line))...), 1, "volumes on CurveBS cannot")
+	}
+	if left := g.must("task", "list", "-o", "json") + g.must("volume", "schedule", "list", "-o", "json"); left != "[]\n[]\n" {
+		t.Errorf("work is left for later: %s", left)
+	}
+}
+
+func TestCurveBSRecycleBinIsRoots(t *testing.T) {
+	t.Parallel()
+	u := newCurveUser(t)
+	g, v := u.serve(), u.name+"/v"
+	g.must("volume", "create", v, "--size", "10G")
+	wantExit(t, g.cli("volume", "rm", "--purge", v), 1, "Nothing was removed")
+	wantExit(t, g.cli("volume", "rm", v), 0, "volume recover "+v)
+	wantExit(t, g.cli("volume", "recycled"), 1, "only root")
+	g.must("volume", "recover", v)
+	root := serve(t, []string{"CURVE_CURVE_MDS=" + u.mds, "CURVE_CURVE_USER=root", "CURVE_CURVE_PASSWORD_FILE=" + writeSecret(t, curvetest.RootPassword)},
+		"--data-dir", t.TempDir())
+	root.must("volume", "rm", "--purge", v)
+	wantExit(t, g.cli("volume", "recover", v), 3, "")
+}
+
+func TestCurveBSImportAndCopy(t *testing.T) {
+	t.Parallel()
+	u := newCurveUser(t)
+	g, own, v := u.serve(), serve(t, nil, "--memory"), u.name+"/v"
+	image := writeImage(t, 20<<20, stretch{512, 5000}, stretch{17 << 20, 1 << 20})
+	wantExit(t, g.cli("volume", "import", image, v, "--size", "1G"), 2, "at least 10 GiB")
+	wantExit(t, g.cli("volume", "import", image, v), 0, "has 10GiB")
+	if out := mustJSON[volumeJSON](g, "volume", "copy", v, "out", "--to", own.control); out.BlockSize != 512 {
+		t.Errorf("the copy has blocks of %d bytes, which the image did not ask for", out.BlockSize)
+	}
+	own.must("volume", "set", "out", "--iops", "100000")
+	wantExit(t, g.cli("volume", "copy", "out", v+"2", "--from", own.control), 0, "limits are not copied")
+	own.must("volume", "create", "odd", "--size", "10241M", "--chunk-size", "4M")
+	if in := mustJSON[volumeJSON](g, "volume", "copy", "odd", v+"3", "--from", own.control); in.SizeBytes != 11<<30 {
+		t.Errorf("10241 MiB have become %d bytes", in.SizeBytes)
+	}
+	back := filepath.Join(t.TempDir(), "back.raw")
+	g.must("volume", "export", v+"2", back)
+	if err := os.Truncate(image, 10<<30); err != nil {
+		t.Fatal(err)
+	}
+	wantSameData(t, back, image)
+}
+
+func TestCurveBSRecordsStayApartFromADirectorysOwn(t *testing.T) {
+	t.Parallel()
+	const iqn = "iqn.2026-11.io.curve:vm"
+	u, dir := newCurveUser(t), t.TempDir()
+	stop := func(g *gateway) {
+		g.signal(syscall.SIGTERM)
+		g.wait()
+	}
+	wantUnit := func(g *gateway, volume string, size int64) {
+		t.Helper()
+		if units := mustJSON[[]api.Unit](g, "lun", "list"); len(units) != 1 || units[0].Volume != volume || units[0].SizeBytes != size {
+			t.Errorf("units %+v, want %s", units, volume)
+		}
+	}
+	addUnit := func(g *gateway, volume, size string) {
+		g.must("volume", "create", volume, "--size", size)
+		g.must("target", "create", iqn)
+		g.must("lun", "add", iqn, volume)
+	}
+	g := serve(t, nil, "--data-dir", dir)
+	addUnit(g, "local", "1G")
+	wantExit(t, g.cli(append([]string{"serve", "--replace"}, u.flags(dir)...)...), 2, "does not serve CurveBS")
+	stop(g)
+
+	g = serve(t, nil, u.flags(dir)...)
+	g.awaitLog("are not served")
+	remote := u.name + "-top@a b" // outside the directory that the user can list
+	addUnit(g, remote, "10G")
+	wantExit(t, g.cli("serve", "--replace", "--data-dir", dir), 2, "serves other volumes")
+	wantExit(t, g.cli(append(append([]string{"serve", "--replace"}, u.flags(dir)...), "--curve-user", "other")...), 2, "serves other volumes")
+	next := launch(t, nil, append([]string{"serve", "--replace", "--control", g.control, "--iscsi-listen", "127.0.0.1:0"}, u.flags(dir)...)...)
+	next.control = g.control
+	g.wait()
+	next.waitReady()
+	wantUnit(next, remote, 10<<30)
+	stop(next)
+
+	wantUnit(serve(t, nil, "--data-dir", dir), "local", 1<<30)
+}
+
+func TestCurveBSGatewaysShareTargetsThroughAnMDS(t *testing.T) {
+	t.Parallel()
+	const iqn = "iqn.2026-11.io.curve:vm"
+	u, c := newCurveUser(t), clusterUp(t, "--copysets", "3")
+	status, _ := c.status()
+	flags := []string{"--curve-conf", u.conf, "--curve-user", u.name, "--mds", status.MDS[0].Address}
+	a, b := serve(t, nil, flags...), serve(t, nil, append(flags, "--take-over")...)
+	v := u.name + "/v"
+	a.must("volume", "create", v, "--size", "10G")
+	a.must("target", "create", iqn)
+	a.must("lun", "add", iqn, v)
+	if units := mustJSON[[]api.Unit](b, "lun", "list"); len(units) != 1 || units[0].LogicalBlock != 512 {
+		t.Errorf("the other gateway has the units %+v", units)
+	}
+}
+
+func TestCurveBSNamesChooseUserAndCluster(t *testing.T) {
+	t.Parallel()
+	u := newCurveUser(t)
+	otherConf := writeSecret(t, "mds.listen.addr="+strings.Join(curvetest.Start(t, curvetest.Options{}).MDS(), ","))
+	name := "cbd:pool//nosuch_" + u.name + "_"
+	g := &gateway{t: t, control: "unix:" + filepath.Join(socketDir(t), "c")}
+	wantExit(t, g.cli("map", name+":/no/such.conf"), 2, "no such file")
+
+	// The name beats the settings. Nothing is mapped, as there is no such volume.
+	o := cli(t, []string{"CURVE_CONTROL=" + g.control, "CURVE_CURVE_MDS=" + freeAddress(t), "CURVE_CURVE_USER=other"}, "map", name+":"+u.conf)
+	status := mustJSON[api.Status](g, "status")
+	t.Cleanup(func() { _ = syscall.Kill(int(status.PID), syscall.SIGKILL) })
+	if c := status.CurveBS; o.code == 2 || c == nil || c.User != u.name || strings.Join(c.MDS, ",") != u.mds {
+		t.Fatalf("map has started a gateway for %+v: %s", c, o.stderr)
+	}
+	for _, verb := range []string{"map", "unmap"} {
+		wantExit(t, g.cli(verb, "cbd:pool//nosuch_bob_"), 1, `is of user "bob"`)
+		wantExit(t, g.cli(verb, name+":"+otherConf), 1, "this gateway serves the one at")
+		wantExit(t, cli(t, []string{"CURVE_CONTROL=" + g.control, "CURVE_CURVE_CONF=" + otherConf}, verb, name), 1, "this gateway serves the one at")
+	}
+	sameCluster := writeSecret(t, "mds.listen.addr="+strings.ReplaceAll(u.mds, "127.0.0.1", "localhost"))
+	wantExit(t, g.cli("unmap", name+":"+sameCluster), 3, "not mapped")
+
+	own := serve(t, nil, "--memory")
+	wantExit(t, own.cli("map", name+":"+u.conf), 1, "volumes of its own")
+	wantExit(t, own.cli("unmap", name), 3, "means its own volume nosuch")
+}

@@ -1,0 +1,45 @@
+package target_test
+
+import (
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/iscsi/registry"
+	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/scripts/testcu"
+)
+
+// Lacks implements backend.Limited.
+func (g *gatedChunks) Lacks() backend.Lacks { return g.lacks }
+
+// The unit is like one on CurveBS, but small enough for the tests of SANITIZE.
+func TestLibiscsiPassesOnAUnitWithoutTrim(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs in make test-all")
+	}
+	nbdtest.NeedTools(t, testcu.Program)
+	b, err := embedded.OpenMemory(embedded.Options{})
+	must(t, err)
+	s := setup{luns: []int{}, lacks: backend.Lacks{WholeBlocks: true, NoTrim: true}}
+	p := newPortal(b.Meta(), b.Chunks(), s)
+	p.makeTarget(t, s)
+	_, err = p.gateway.CreateVolume(t.Context(), backend.VolumeSpec{Name: "v", Size: 128 * mib, Geometry: backend.Geometry{BlockSize: 4096}})
+	must(t, err)
+	_, err = p.registry.AddUnit(t.Context(), targetName, registry.Unit{Volume: "v", LogicalBlock: 512, Removable: true})
+	must(t, err)
+	p.listen(t, s, b.Close)
+
+	url := "iscsi://" + p.address + "/" + targetName + "/0"
+	results, said, err := testcu.Run{Test: testcu.Others, URL: url, Second: url, Limit: 2 * patience}.Do(t.Context())
+	must(t, err)
+	count := map[testcu.Outcome]int{}
+	for _, r := range results {
+		if count[r.Outcome]++; r.Outcome != testcu.Passed && r.Outcome != testcu.Skipped {
+			t.Errorf("%s %s: %s\n%s", r.Outcome, r.Name, r.Reason, r.Output(said))
+		}
+	}
+	if t.Log(count); count[testcu.Passed] < 180 {
+		t.Error("too few tests have passed")
+	}
+}
