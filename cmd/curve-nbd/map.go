@@ -39,7 +39,7 @@ configuration file.
    curve-nbd map pg-data --device /dev/nbd3 --connections 4
    curve-nbd map image --block-size 4096   # for an MBR with sectors of that size
    curve-nbd map pg-data --boot   # map it at every boot, too
-   curve-nbd map --all            # all that are mapped at boot
+   curve-nbd map --all            # all that are mapped at boot, with their mounts
 
 Kernels before Linux 4.12 have no netlink interface for the nbd driver, and containers with
 a network of their own do not see it: --try-ioctl attaches the device by ioctl there. Such a

@@ -39,6 +39,8 @@ images need only this program. All other formats (qcow2, vmdk, vhdx, vpc, which 
 qed and parallels) need the package qemu-utils, and space below TMPDIR if they come from
 stdin or the web. Holes and zeros take no space in the volume.
 
+On CurveBS, a volume without --size gets the next size that the cluster allows.
+
 The volume gets its name when it is complete; an import that fails, or that you stop with
 Ctrl-C, leaves nothing behind. Exit code 5 means that the name is taken: --overwrite writes
 to that volume instead, if nobody uses it, and fills the rest of it with zeros.

@@ -44,7 +44,7 @@ func TestUnitWithoutTrimIsFullyProvisioned(t *testing.T) {
 
 func TestUnitWithoutTrimWritesZeros(t *testing.T) {
 	r := noTrimRig(t)
-	want := filled(32*testBlock, 7)
+	want := filled(32, 7)
 	r.good(r.a, span16(opWrite16, 0, 0, 32), want, 0)
 	check := func(after string) {
 		t.Helper()

@@ -6,6 +6,11 @@
 data_dir: /var/lib/curve-nbd
 # mds: [10.0.0.1:6700]
 
+# Volumes of a CurveBS cluster instead. data_dir, or mds, then keeps only iSCSI targets
+# and access rules.
+# curve_conf: /etc/curve/client.conf
+# curve_user: alice
+
 # nbd_listen: [unix:/run/curve-nbd/nbd.sock, tcp:127.0.0.1:10809]
 # iscsi_listen: [127.0.0.1:3260]
 # http_listen: 127.0.0.1:9480

@@ -230,7 +230,7 @@ func TestCurveBSGatewaysShareTargetsThroughAnMDS(t *testing.T) {
 func TestCurveBSNamesChooseUserAndCluster(t *testing.T) {
 	t.Parallel()
 	u := newCurveUser(t)
-	otherConf := writeSecret(t, "mds.listen.addr="+strings.Join(curvetest.Start(t, curvetest.Options{}).MDS(), ","))
+	otherConf := writeSecret(t, "mds.listen.addr="+freeAddress(t))
 	name := "cbd:pool//nosuch_" + u.name + "_"
 	g := &gateway{t: t, control: "unix:" + filepath.Join(socketDir(t), "c")}
 	wantExit(t, g.cli("map", name+":/no/such.conf"), 2, "no such file")
