@@ -57,7 +57,9 @@ func TestUnitWithoutTrimWritesZeros(t *testing.T) {
 	r.good(r.a, span16(opWriteSame16, 0, 3, 18), make([]byte, testBlock), 0)
 	clear(want[3*testBlock : 21*testBlock])
 	check("WRITE SAME")
-	r.good(r.a, sanitizeCDB(saBlockErase, 0, 0), nil, 0)
+	r.fails(r.a, sanitizeCDB(saBlockErase, 0, 0), nil, 0, IllegalRequest, InvalidFieldInCDB)
+	cdb, list := overwrite(0, 1, 0, 0, 0, 0)
+	r.good(r.a, cdb, list, 0)
 	clear(want)
 	check("SANITIZE")
 }

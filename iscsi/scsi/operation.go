@@ -31,7 +31,6 @@ type operation struct {
 	full     bool // needs the medium, and works in standby
 	empty    bool // works though the medium is ejected
 	calm     bool // works during a SANITIZE, as quiet ones do
-	thin     bool // is missing on a unit without trim
 	lock     lockMode
 	seconds  uint32 // to allow for it
 
@@ -52,7 +51,7 @@ const (
 )
 
 // operations by code; more than one where there are service actions.
-var operations [256][]*operation
+var operations, operationsWithoutTrim [256][]*operation
 
 func init() {
 	for i := range table {
@@ -60,16 +59,23 @@ func init() {
 		op.mask[0] = 0xff
 		op.refuse[op.size-1] |= 0x04 // NACA: there is no ACA
 		operations[op.code] = append(operations[op.code], op)
+		if !op.thin() {
+			operationsWithoutTrim[op.code] = append(operationsWithoutTrim[op.code], op)
+		}
 	}
+}
+
+// thin says that the operation frees blocks, which a fully provisioned unit cannot do.
+func (op *operation) thin() bool {
+	return op.code == opUnmap || op.code == opSanitize && op.action == saBlockErase
 }
 
 // operationsOf returns the operations of a code that the unit has.
 func (u *Unit) operationsOf(code byte) []*operation {
-	all := operations[code]
-	if u.noTrim && len(all) > 0 && all[0].thin {
-		return nil
+	if u.noTrim {
+		return operationsWithoutTrim[code]
 	}
-	return all
+	return operations[code]
 }
 
 // find looks the operation of a CDB up.

@@ -93,9 +93,7 @@ func (s *sanitizing) run() error {
 	s.timer = time.NewTimer(0)
 	defer s.timer.Stop()
 	var err error
-	if s.pattern == nil && s.unit.noTrim {
-		err = s.sweep(backend.OpZero, size, erasePiece, nil, 0)
-	} else if s.pattern == nil {
+	if s.pattern == nil {
 		err = s.sweep(backend.OpTrim, size, erasePiece, nil, 0)
 	} else {
 		data := make([]byte, sanitizePiece)

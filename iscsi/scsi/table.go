@@ -148,7 +148,7 @@ var table = []operation{
 	rw("WRITE SAME(16)", opWriteSame16, 16, operation{mask: spanMask(16, 0x09), refuse: bitsAt(1, protect|0x16), kind: backend.OpWrite,
 		access: accessWrite, lock: lockShared, decode: decodeWriteSame, execute: executeWriteSame}),
 	rw("UNMAP", opUnmap, 10, operation{mask: bitsAt(7, 0xff, 8, 0xff), refuse: bitsAt(1, 1), kind: backend.OpTrim,
-		access: accessWrite, thin: true, decode: decodeUnmap, execute: executeUnmap}),
+		access: accessWrite, decode: decodeUnmap, execute: executeUnmap}),
 
 	sanitizes("SANITIZE: OVERWRITE", saOverwrite, sanitizeExit, decodeOverwrite, executeOverwrite),
 	sanitizes("SANITIZE: BLOCK ERASE", saBlockErase, sanitizeExit, decodeErase, executeErase),

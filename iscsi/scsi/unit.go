@@ -18,7 +18,7 @@ type Options struct {
 	// Size and BlockSize are those of the volume, for a unit without Medium.
 	Size, BlockSize int64
 	// NoTrim is that of the volume's gateway.Info, for a unit without Medium. Such a unit is fully
-	// provisioned: it has no UNMAP, and writes zeros where another would free blocks.
+	// provisioned: it has no UNMAP, no WRITE SAME with UNMAP, and no SANITIZE with BLOCK ERASE.
 	NoTrim bool
 	// LogicalBlock is the size of the unit's blocks, 0 for BlockSize. A medium serves any range of bytes.
 	LogicalBlock int64
