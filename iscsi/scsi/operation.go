@@ -51,7 +51,7 @@ const (
 )
 
 // operations by code; more than one where there are service actions.
-var operations [256][]*operation
+var operations, operationsWithoutTrim [256][]*operation
 
 func init() {
 	for i := range table {
@@ -59,15 +59,31 @@ func init() {
 		op.mask[0] = 0xff
 		op.refuse[op.size-1] |= 0x04 // NACA: there is no ACA
 		operations[op.code] = append(operations[op.code], op)
+		if !op.thin() {
+			operationsWithoutTrim[op.code] = append(operationsWithoutTrim[op.code], op)
+		}
 	}
 }
 
+// thin says that the operation frees blocks, which a fully provisioned unit cannot do.
+func (op *operation) thin() bool {
+	return op.code == opUnmap || op.code == opSanitize && op.action == saBlockErase
+}
+
+// operationsOf returns the operations of a code that the unit has.
+func (u *Unit) operationsOf(code byte) []*operation {
+	if u.noTrim {
+		return operationsWithoutTrim[code]
+	}
+	return operations[code]
+}
+
 // find looks the operation of a CDB up.
-func find(cdb []byte) (*operation, *Sense) {
+func (u *Unit) find(cdb []byte) (*operation, *Sense) {
 	if len(cdb) == 0 {
 		return nil, sense(IllegalRequest, InvalidOpcode)
 	}
-	candidates := operations[cdb[0]]
+	candidates := u.operationsOf(cdb[0])
 	switch {
 	case len(candidates) == 0:
 		return nil, &Sense{Key: IllegalRequest, Code: InvalidOpcode, pointer: true, bit: noBit}

@@ -31,6 +31,9 @@ func decodeWriteSame(u *Unit, c *Command, blocks uint64) *Sense {
 	if c.count == 0 { // WSNZ: "to the end" may be more than is meant
 		return badCDB(c.op.countField(), noBit)
 	}
+	if u.noTrim && c.cdb[1]&sameUnmap != 0 { // LBPWS is 0
+		return badCDB(1, 3)
+	}
 	c.flags = u.writeFlags(false)
 	if c.cdb[1]&sameNoData == 0 {
 		c.Direction, c.Transfer, c.exact = DataOut, u.blockSize, true
