@@ -11,7 +11,7 @@ package backend
 //   - Every acknowledged change is durable on a majority of the replicas, so FUA has no effect. An
 //     OpFlush only makes them refuse older epochs.
 //   - Changes of a chunk that are in flight at the same time may take effect in any order.
-//   - The Data of a change belongs to the caller again as soon as Submit returns.
+//   - A read without length moves no data, and succeeds only under the newest epoch.
 //
 // Package volume has a table of what it does about each error (internal/route/retry.go).
 type Replicas interface {
@@ -29,8 +29,9 @@ type Replicas interface {
 	// answer here. It does not wait. Every RouteWatcher hears of a new leader.
 	Claim(server ServerID, copyset CopysetID)
 
-	// Cancel completes a submitted operation with ErrOutcomeUnknown before it returns, unless the
-	// operation is just completing.
+	// Cancel completes a submitted operation with ErrOutcomeUnknown, unless the operation is just
+	// completing. It does not wait for the chunkserver, but may return a moment before the operation
+	// is complete.
 	Cancel(op *Op)
 }
 

@@ -14,7 +14,6 @@
 //   - The MDS has a list of clients instead of leases (lease.go). OpenMove and OpenBackground act as
 //     OpenExclusive.
 //   - Chunkservers do not recognise a write that is sent twice, so a fence keeps a late copy out (fence.go).
-//     The payload of a write is in use until the operation is complete.
 //   - Reads are not fenced. A reader that has lost the volume reads the new owner's data.
 //   - Records have no place in the cluster. They are kept where Options.Records says.
 //

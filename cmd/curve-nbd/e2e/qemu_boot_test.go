@@ -43,6 +43,8 @@ type bootTarget struct {
 	// control and portal stay the same.
 	control, portal string
 	secret          string // file
+	// storage has the flags that name the volumes' place; nil for c.
+	storage []string
 }
 
 const (
@@ -54,27 +56,39 @@ const (
 // startBootTarget gives it a unit that takes root.img, in blocks of so many bytes.
 func startBootTarget(t *testing.T, blockSize int) *bootTarget {
 	t.Helper()
-	b := &bootTarget{t: t, c: clusterUp(t, "--copysets", "3"), control: "unix:" + filepath.Join(socketDir(t), "control.sock"), portal: "127.0.0.1:0"}
+	b := &bootTarget{t: t, c: clusterUp(t, "--copysets", "3")}
+	b.c.awaitHealthy()
+	b.offer("disk", "--size", "256M", "--block-size", fmt.Sprint(blockSize))
+	return b
+}
+
+// offer starts the gateway, and creates the volume and its target.
+func (b *bootTarget) offer(volume string, flags ...string) {
+	t := b.t
+	t.Helper()
+	b.control, b.portal = "unix:"+filepath.Join(socketDir(t), "control.sock"), "127.0.0.1:0"
 	b.secret = filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(b.secret, []byte("a-secret-of-16-b"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	b.c.awaitHealthy()
 	b.start()
 	b.portal = strings.TrimPrefix(b.g.address("iscsi"), "tcp:")
-	b.g.must("volume", "create", "disk", "--size", "256M", "--block-size", fmt.Sprint(blockSize))
+	b.g.must(append([]string{"volume", "create", volume}, flags...)...)
 	b.g.must("target", "create", bootIQN)
-	b.g.must("lun", "add", bootIQN, "disk")
+	b.g.must("lun", "add", bootIQN, volume)
 	b.g.must("acl", "add", bootIQN, bootInitiator)
 	b.g.must("chap", "set", bootIQN, "--user", bootUser, "--secret-file", b.secret)
-	return b
 }
 
 func (b *bootTarget) start() {
 	b.t.Helper()
-	v, _ := b.c.status()
-	b.g = serveAt(b.t, b.control, nil, "--mds", v.MDS[0].Address, "--iscsi-listen", b.portal,
-		"--nbd-listen", "unix:"+strings.TrimPrefix(b.control, "unix:")+".nbd")
+	storage := b.storage
+	if storage == nil {
+		v, _ := b.c.status()
+		storage = []string{"--mds", v.MDS[0].Address}
+	}
+	b.g = serveAt(b.t, b.control, nil, append(slices.Clone(storage), "--iscsi-listen", b.portal,
+		"--nbd-listen", "unix:"+strings.TrimPrefix(b.control, "unix:")+".nbd")...)
 }
 
 // tool runs a program, which must succeed.
@@ -147,6 +161,30 @@ func TestQemuBootsFromAUnit(t *testing.T) {
 			b.wantSound()
 		})
 	}
+}
+
+func TestQemuBootsFromAUnitOnCurveBS(t *testing.T) {
+	t.Parallel()
+	files, u := makeGuest(t), newCurveUser(t)
+	b := &bootTarget{t: t, storage: u.flags(t.TempDir())}
+	b.offer(u.name+"/disk", "--size", "10G")
+	b.tool("qemu-img", "convert", "--object", b.object(), "-n", "-f", "raw", "--target-image-opts", files.root(), b.drive())
+	written, disk := map[string]string{}, b.disk("-device", "virtio-scsi-pci", "-device", "scsi-hd,drive=disk")
+	g := files.boot(t, "/dev/sda", written, disk...)
+	g.load()
+	for _, d := range disturbances[1:3] { // of the gateway
+		d.on(g, b)
+	}
+	g.rest()
+	g.verify()
+	g.noComplaints()
+	g.powerOff()
+
+	g = files.boot(t, "/dev/sda", written, disk...)
+	g.verify()
+	g.noComplaints()
+	g.powerOff()
+	b.wantSound()
 }
 
 // idle is how long a guest does nothing, in which QEMU and the target ask each other
