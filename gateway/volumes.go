@@ -14,8 +14,20 @@ import (
 // Operations on volumes, by name. Meta does them, and the gateway updates its open exports.
 // Errors are those of backend.Meta.
 
+// checkNotReadOnly keeps a read-only gateway from changing the volumes of a CurveBS cluster, which has no
+// read-only users.
+func (g *Gateway) checkNotReadOnly() error {
+	if g.opts.ReadOnly && g.opts.CurveBS != nil {
+		return fmt.Errorf("this gateway is %w", backend.ErrReadOnly)
+	}
+	return nil
+}
+
 // CreateVolume makes an empty volume; it can be opened at once.
 func (g *Gateway) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
+	if err := g.checkNotReadOnly(); err != nil {
+		return backend.VolumeInfo{}, err
+	}
 	v, err := g.meta.CreateVolume(ctx, spec)
 	if err == nil {
 		g.log.Info("volume created", "volume", v.Name, "id", uint64(v.ID), "size", v.Size)
@@ -40,6 +52,9 @@ func (g *Gateway) Volume(ctx context.Context, name string) (backend.VolumeInfo, 
 
 // ResizeVolume sets the size in bytes.
 func (g *Gateway) ResizeVolume(ctx context.Context, name string, size int64) (backend.VolumeInfo, error) {
+	if err := g.checkNotReadOnly(); err != nil {
+		return backend.VolumeInfo{}, err
+	}
 	v, err := g.meta.ResizeVolume(ctx, name, size)
 	if err != nil {
 		return v, err
@@ -50,6 +65,9 @@ func (g *Gateway) ResizeVolume(ctx context.Context, name string, size int64) (ba
 
 // SetQoS sets the limits of the volume's load.
 func (g *Gateway) SetQoS(ctx context.Context, name string, qos backend.QoS) (backend.VolumeInfo, error) {
+	if err := g.checkNotReadOnly(); err != nil {
+		return backend.VolumeInfo{}, err
+	}
 	v, err := g.meta.SetQoS(ctx, name, qos)
 	if err != nil {
 		return v, err
@@ -74,6 +92,9 @@ func (g *Gateway) update(ctx context.Context, v backend.VolumeInfo) error {
 
 // RenameVolume gives a volume another name. ErrBusy while it is open.
 func (g *Gateway) RenameVolume(ctx context.Context, name, newName string) (backend.VolumeInfo, error) {
+	if err := g.checkNotReadOnly(); err != nil {
+		return backend.VolumeInfo{}, err
+	}
 	old, err := g.meta.Volume(ctx, name)
 	if err != nil {
 		return old, err
@@ -138,6 +159,9 @@ func (g *Gateway) shutOut(ctx context.Context, v backend.VolumeInfo) error {
 
 // RemoveVolume moves a volume to the recycle bin and, with purge, on out of it.
 func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (backend.VolumeInfo, error) {
+	if err := g.checkNotReadOnly(); err != nil {
+		return backend.VolumeInfo{}, err
+	}
 	old, err := g.meta.Volume(ctx, name)
 	if err == nil && purge {
 		err = g.mayPurge(ctx)
@@ -205,6 +229,9 @@ func (g *Gateway) Recycled(ctx context.Context) ([]backend.VolumeInfo, error) {
 // RecoverVolume brings back the recycled volume with this id or, when there is
 // none, the one last removed under this name.
 func (g *Gateway) RecoverVolume(ctx context.Context, idOrName, newName string) (backend.VolumeInfo, error) {
+	if err := g.checkNotReadOnly(); err != nil {
+		return backend.VolumeInfo{}, err
+	}
 	bin, err := g.meta.Recycled(ctx)
 	if errors.Is(err, backend.ErrDenied) && g.traits.Recoverer != nil {
 		return g.traits.Recoverer.RecoverNamed(ctx, idOrName, newName)

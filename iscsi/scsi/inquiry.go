@@ -92,8 +92,10 @@ func (u *Unit) vitalPage(n *Nexus, page byte) ([]byte, bool) {
 		return u.limitsPage(), true
 	case vpdCharacteristics:
 		b := make([]byte, 60)
-		b[1] = 1    // does not rotate
-		b[3] = 0x40 // WABEREQ: what SANITIZE has erased can be read
+		b[1] = 1 // does not rotate
+		if !u.noTrim {
+			b[3] = 0x40 // WABEREQ: what SANITIZE has erased can be read
+		}
 		return b, true
 	case vpdProvisioning:
 		if u.noTrim {

@@ -147,6 +147,32 @@ func TestCurveBSRecycleBinIsRoots(t *testing.T) {
 	wantExit(t, g.cli("volume", "recover", v), 3, "")
 }
 
+func TestCurveBSGatewaysOfOneVolume(t *testing.T) {
+	t.Parallel()
+	u := newCurveUser(t)
+	first, v := u.serve("--owner", "first"), u.name+"/v"
+	first.must("volume", "create", v, "--size", "10G")
+	old, block := first.open(v), bytes.Repeat([]byte{1}, 4096)
+	if err := old.Write(t.Context(), block, 0, 0); err != nil {
+		t.Fatal(err)
+	}
+
+	reader := u.serve("--read-only", "--curve-unfenced")
+	reader.awaitLog("writes carry no epoch")
+	got := make([]byte, len(block))
+	if err := reader.open(v).Read(t.Context(), got, 0, 0); err != nil || !bytes.Equal(got, block) {
+		t.Errorf("a read-only gateway reads other data, %v", err)
+	}
+	wantExit(t, reader.cli("volume", "resize", v, "11G"), 1, "read-only")
+
+	if err := u.serve("--take-over").open(v).Write(t.Context(), block, 0, 0); err != nil {
+		t.Fatal(err)
+	}
+	if old.Write(t.Context(), block, 0, 0) == nil {
+		t.Error("the former owner still writes")
+	}
+}
+
 func TestCurveBSImportAndCopy(t *testing.T) {
 	t.Parallel()
 	u := newCurveUser(t)
