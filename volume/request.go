@@ -102,8 +102,6 @@ type piece struct {
 	// dispatchedAt is when the piece entered the dispatch queue, sentAt when it went to the
 	// backend.
 	dispatchedAt, sentAt time.Time
-	// operation is the piece in the router, nil without replicas.
-	operation *operation
 }
 
 var pieces = sync.Pool{New: func() any { return new(piece) }}
