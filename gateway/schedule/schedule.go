@@ -76,8 +76,10 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 	if err := want.check(); err != nil {
 		return err
 	}
-	if _, err := s.opts.Snapshots.Snapshots(ctx, want.Volume); errors.Is(err, backend.ErrNotSupported) {
-		return fmt.Errorf("every schedule makes snapshots: %w", err)
+	if gateway, ok := s.opts.Snapshots.(interface{ CheckSnapshots(string) error }); ok {
+		if err := gateway.CheckSnapshots("have schedules"); err != nil { // every turn makes a snapshot
+			return err
+		}
 	}
 	r, err := s.find(ctx, want.Volume, want.Target)
 	if err != nil {

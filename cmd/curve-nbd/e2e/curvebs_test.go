@@ -190,7 +190,8 @@ func TestCurveBSImportAndCopy(t *testing.T) {
 		t.Errorf("10241 MiB have become %d bytes", in.SizeBytes)
 	}
 	back := filepath.Join(t.TempDir(), "back.raw")
-	g.must("volume", "export", v+"2", back)
+	g.must("volume", "copy", v+"2", v+"4")
+	g.must("volume", "export", v+"4", back)
 	if err := os.Truncate(image, 10<<30); err != nil {
 		t.Fatal(err)
 	}
