@@ -88,7 +88,7 @@ func (b *bootTarget) start() {
 		storage = []string{"--mds", v.MDS[0].Address}
 	}
 	b.g = serveAt(b.t, b.control, nil, append(slices.Clone(storage), "--iscsi-listen", b.portal,
-		"--nbd-listen", "unix:"+strings.TrimPrefix(b.control, "unix:")+".nbd")...)
+		"--nbd-listen", b.control+".clients")...)
 }
 
 // tool runs a program, which must succeed.
