@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
-	"os"
 	"slices"
 	"time"
 
@@ -155,10 +153,9 @@ func openRecordHome(ctx *cli.Context, log *slog.Logger) (home store, err error) 
 	if mds := ctx.StringSlice("mds"); len(mds) > 0 {
 		place = "the cluster of --mds"
 		home, err = connectCluster(ctx, mds, log)
-	} else if _, missing := os.Stat(place); ctx.Bool("read-only") && errors.Is(missing, fs.ErrNotExist) {
-		home, err = embedded.OpenMemory(embedded.Options{Log: log}) // --read-only creates no directory
-	} else {
-		home, err = openEmbedded(ctx, log, nil, nil)
+	} else if home, err = openEmbedded(ctx, log, nil, nil); ctx.Bool("read-only") && errors.Is(err, backend.ErrNotFound) {
+		log.Info("--read-only creates no data directory: iSCSI targets and access rules are kept until the exit", "dir", place)
+		home, err = embedded.OpenMemory(embedded.Options{Log: log})
 	}
 	if err != nil {
 		return nil, fmt.Errorf("iSCSI targets and access rules of CurveBS volumes are kept in %s: %w", place, err)
