@@ -1,6 +1,7 @@
 package curvetest
 
 import (
+	"crypto/rand"
 	"fmt"
 	"maps"
 	"path"
@@ -23,6 +24,7 @@ const (
 
 // namespace is what the MDS know.
 type namespace struct {
+	id                string
 	cluster           *Cluster
 	leader            int
 	clockAhead        time.Duration
@@ -49,6 +51,7 @@ type signed interface {
 
 func (n *namespace) init(c *Cluster) {
 	n.cluster, n.files, n.clients = c, make(map[string]*file), make(map[string]map[client]listing)
+	n.id = rand.Text()
 	n.add("/", curvepb.Root, curvepb.TypeDirectory)
 	n.add(curvepb.RecycleBin, curvepb.Root, curvepb.TypeDirectory)
 }
@@ -80,7 +83,7 @@ func (n *namespace) handlers() handlers {
 		curvepb.SetCloneState:  answering(onlyStatus(n.setCloneState)),
 		curvepb.GetCopysets:    answering(n.getCopysets),
 		curvepb.GetCluster: answering(func(*curvepb.ClusterRequest) proto.Message {
-			return &curvepb.ClusterResponse{Status: new(int32(0)), Id: new("0e5b0c1c-6d4f-4c57-9f0a-3a1d5c7e9b21")}
+			return &curvepb.ClusterResponse{Status: new(int32(0)), Id: &n.id}
 		}),
 	}
 	if !n.cluster.opts.NoEpochs {
