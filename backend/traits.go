@@ -1,6 +1,9 @@
 package backend
 
-import "context"
+import (
+	"context"
+	"time"
+)
 
 // Traits says what a backend can do beyond Meta and Chunks, and where it does less than they promise.
 // The zero value describes a backend with these two interfaces and nothing else.
@@ -18,14 +21,19 @@ type Traits struct {
 	Recoverer Recoverer
 }
 
-// Lacks lists the promises of Chunks that a backend cannot keep. Package volume makes up for them, or
-// refuses the request.
+// Lacks lists the promises that a backend cannot keep. Packages volume and gateway make up for them, or
+// refuse the request.
 type Lacks struct {
 	// WholeBlocks: a write must cover whole blocks of Geometry.BlockSize. Reads may have any range.
 	WholeBlocks bool
 	// NoTrim: the backend cannot free a part of a volume, and refuses OpTrim and OpZero. It sets
 	// Op.Hole only for a chunk that does not exist.
 	NoTrim bool
+	// OtherWriters: programs that take no lease can allocate segments while the volume is open. So only
+	// Meta.Segment can tell that a segment is a hole, also to the owner.
+	OtherWriters bool
+	// MDSFailover is how long no MDS may answer after one has failed, if that is longer than a moment.
+	MDSFailover time.Duration
 }
 
 // Limited is Chunks that declares what it lacks.

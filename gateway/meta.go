@@ -33,15 +33,25 @@ func (w *metaWatch) note(began time.Time, err error) {
 	}
 }
 
-// CheckMeta asks Meta for something small. It returns backend.ErrUnreachable if no MDS answers.
+// CheckMeta asks Meta for something small. It returns backend.ErrUnreachable if no MDS answers, and has not for
+// longer than a failover of the backend's MDS takes.
 func (g *Gateway) CheckMeta(ctx context.Context) error {
 	began := time.Now()
 	_, err := g.meta.ClusterID(ctx)
 	g.metaWatch.note(began, err)
-	if errors.Is(err, backend.ErrUnreachable) {
+	if errors.Is(err, backend.ErrUnreachable) && g.metaWatch.silentFor() >= g.traits.MDSFailover {
 		return err
 	}
 	return nil
+}
+
+func (w *metaWatch) silentFor() time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.since.IsZero() {
+		return 0
+	}
+	return time.Since(w.since)
 }
 
 // checkMetaNow is CheckMeta for those who look at the gateway. It takes a moment if no MDS answers.

@@ -34,9 +34,9 @@ type blockWriter struct {
 	partial chan struct{} // has an element for each partial write
 }
 
-// newBlockWriter returns nil for a backend that lacks nothing.
+// newBlockWriter returns nil for a backend that needs none.
 func newBlockWriter(v *Volume) *blockWriter {
-	if v.traits.Lacks == (backend.Lacks{}) {
+	if !v.traits.WholeBlocks && !v.traits.NoTrim {
 		return nil
 	}
 	return &blockWriter{volume: v, size: v.geometry.BlockSize, partial: make(chan struct{}, maxPartialWrites)}
@@ -176,7 +176,7 @@ func (m *missingChunks) skip(p place, end int64) (int64, error) {
 	case !missing:
 		return p.Off, nil
 	case v.lease.segments.get(p.Segment) == nil:
-		return max(p.Off+p.Len, v.holeEnd(p.Segment, end)), nil
+		return min(end, (int64(p.Segment)+1)*v.geometry.SegmentSize), nil
 	}
 	return p.Off + p.Len, nil
 }

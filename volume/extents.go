@@ -120,7 +120,10 @@ func (v *Volume) walk(ctx context.Context, off, length int64, maxExtents int, ds
 // returns, every segment that is not in the table is a hole.
 func (v *Volume) findHoles(ctx context.Context, from backend.SegmentIndex) (to int64, err error) {
 	if v.partial {
-		_, err := v.lookUp(ctx, question{topicSegment, from})
+		err := v.retryMeta(func() bool { return ctx.Err() == nil }, func() error {
+			_, err := v.lookUp(ctx, question{topicSegment, from})
+			return err
+		})
 		return int64(from) + 1, err
 	}
 	if !v.follows {

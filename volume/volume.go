@@ -58,7 +58,7 @@ type Volume struct {
 	name       string
 	epoch      backend.Epoch
 	follows    bool   // see Follow
-	partial    bool   // see backend.VolumeInfo
+	partial    bool   // only Meta knows the holes: see backend.VolumeInfo and backend.Lacks
 	cloned     bool   // see backend.VolumeInfo
 	isSource   bool   // it is the snapshot below a clone
 	clone      *clone // nil for a volume that was opened without a source
@@ -175,6 +175,7 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 		parked:     make(map[question]*waiters),
 		drained:    make(chan struct{}),
 	}
+	v.partial = v.partial || v.traits.OtherWriters
 	v.blocks = newBlockWriter(v)
 	v.lease.claimed = make(chan struct{})
 	for i := range segments {

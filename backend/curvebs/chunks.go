@@ -30,7 +30,9 @@ var (
 )
 
 // Lacks implements backend.Limited.
-func (c *chunks) Lacks() backend.Lacks { return backend.Lacks{WholeBlocks: true, NoTrim: true} }
+func (c *chunks) Lacks() backend.Lacks {
+	return backend.Lacks{WholeBlocks: true, NoTrim: true, OtherWriters: true, MDSFailover: MDSFailover}
+}
 
 // Try implements backend.Chunks.
 func (c *chunks) Try(*backend.Op) bool { return false }
@@ -120,7 +122,7 @@ func (f *file) segmentOf(chunk backend.ChunkRef) backend.SegmentIndex {
 func (c *chunks) read(ctx context.Context, leader *server, op *backend.Op) error {
 	f, err := c.files.get(op.Volume)
 	if err != nil {
-		return fmt.Errorf("%w: the volume was removed", backend.ErrStaleEpoch)
+		return errRemoved
 	}
 	from := op.Off &^ (f.geometry.BlockSize - 1)
 	size := f.geometry.WholeBlocks(op.Off + op.Len - from)
@@ -134,7 +136,7 @@ func (c *chunks) read(ctx context.Context, leader *server, op *backend.Op) error
 		clear(op.Data)
 		op.Hole = true
 		if s := f.session.Load(); s.live() && s.opened == op.Epoch {
-			return nil // the segments of an owner stay as they are
+			return nil // an owner must not wait for the MDS here
 		}
 		return c.checkSegment(ctx, f, op.Chunk)
 	case answer.GetStatus() != curvepb.OK:
@@ -230,7 +232,7 @@ func (c *chunks) Extents(ctx context.Context, id backend.VolumeID, chunk backend
 	}
 	f, err := c.files.get(id)
 	if err != nil {
-		return dst, fmt.Errorf("%w: the volume was removed", backend.ErrStaleEpoch)
+		return dst, errRemoved
 	}
 	if f.sourceOf(chunk) != nil {
 		return backend.AppendExtent(dst, length, false), nil

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
@@ -14,6 +15,9 @@ import (
 
 // Root is the user who may use every volume, and the only user with a password.
 const Root = curvepb.Root
+
+// MDSFailover is longer than a standby MDS needs until it serves. Until then it refuses connections.
+const MDSFailover = 8 * time.Second
 
 // Options of Connect.
 type Options struct {

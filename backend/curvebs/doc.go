@@ -15,6 +15,7 @@
 //     OpenExclusive.
 //   - Chunkservers do not recognise a write that is sent twice, so a fence keeps a late copy out (fence.go).
 //   - Reads are not fenced. A reader that has lost the volume reads the new owner's data.
+//   - Curve's own client takes no lease. So even an owner asks the MDS before it reads a segment as a hole.
 //   - Records have no place in the cluster. They are kept where Options.Records says.
 //
 // docs/design/curvebs.md has the reasons.

@@ -26,6 +26,9 @@ func pathOf(name string) (string, error) {
 	if len(clean) > maxNameSize {
 		return "", fmt.Errorf("%w: a name of %d bytes is too long: at most %d", backend.ErrInvalid, len(clean), maxNameSize)
 	}
+	if strings.HasPrefix(clean, "cbd:") && strings.Contains(clean, "//") {
+		return "", fmt.Errorf("%w: name %.200q: only map and unmap take Curve's spelling; for cbd:pool//alice/db_alice_ write alice/db", backend.ErrInvalid, name)
+	}
 	for element := range strings.SplitSeq(clean, "/") {
 		if element == "" || element == "." || element == ".." || strings.ContainsRune(element, 0) {
 			return "", fmt.Errorf(`%w: name %.200q: write names with single '/' between them, without "." or ".." and without NUL`, backend.ErrInvalid, name)
@@ -144,8 +147,10 @@ func checkUsable(name string, f *curvepb.File) error {
 func (c *Cluster) lookUp(ctx context.Context, path string) (*file, *curvepb.File, error) {
 	var answer curvepb.FileResponse
 	err := c.mds.call(ctx, curvepb.GetFileInfo, &curvepb.FileRequest{Path: &path}, &answer)
-	if statusOf(err) == curvepb.NotDirectory || err == nil && answer.GetFile().GetType() != curvepb.TypeVolume {
+	if statusOf(err) == curvepb.NotDirectory {
 		err = c.mds.statusError(curvepb.NotFound)
+	} else if err == nil && answer.GetFile().GetType() != curvepb.TypeVolume {
+		err = fmt.Errorf("%w: it is a directory, which only Curve's tools remove or rename", backend.ErrNotFound)
 	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("volume %.200q: %w", path[1:], err)

@@ -204,3 +204,23 @@ func TestWriteWithAnOldSnapshotNumberIsRepeated(t *testing.T) {
 		d.has(0, 3)
 	})
 }
+
+// An unfenced client with the same owner name acts as Curve's own: it writes without asking, and is not seen.
+func TestOwnerSeesWhatCurvesClientWritesIntoAHole(t *testing.T) {
+	anywhere(t, func(r *rig) {
+		d := r.host("a").newDisk()
+		foreign := r.host("a", unfenced).open("v")
+		for i := range int64(4) {
+			d.has(i*segment, 0)
+			foreign.put(i*segment, 7)
+		}
+		d.has(0, 7)
+		r.must(d.Write(r.Context(), filled(1, 512), segment))
+		foreign.want(segment, append(filled(1, 512), filled(7, block-512)...))
+		r.must(d.do(backend.OpZero, 0, 2*segment, block))
+		foreign.has(2*segment, 0)
+		if got := d.allocated(); len(got) != 8 {
+			r.Errorf("data are between %v, want four chunks", got)
+		}
+	})
+}

@@ -16,9 +16,8 @@ import (
 )
 
 const (
-	// tellPatience is how long an open waits for all chunkservers to confirm its epoch, and takeOverPatience how
-	// long a takeover does, which fails without them.
-	tellPatience, takeOverPatience = 300 * time.Millisecond, 10 * time.Second
+	// tellPatience is how long an open waits for all chunkservers to confirm its epoch, unless it needs them.
+	tellPatience = 300 * time.Millisecond
 	// takeOverMargin is how long a takeover waits for writes that had passed the fence. A leader that is cut off
 	// steps down within 2 s.
 	takeOverMargin = 3 * time.Second
@@ -147,13 +146,10 @@ func (m *meta) beginSession(ctx context.Context, f *file, owner string) (*sessio
 
 // takeOver returns once the clients that had the volume can no longer write.
 func (m *meta) takeOver(ctx context.Context, s *session, others []client) error {
-	patience := takeOverPatience
 	if m.opts.ForceTakeOver {
-		patience = tellPatience
-	}
-	if gaps := s.fence.await(ctx, patience); gaps != "" && !m.opts.ForceTakeOver {
-		return fmt.Errorf("%w: %s has it open, and could still write through %s, which does not answer: "+
-			"bring that chunkserver back or stop it, or add --curve-force-take-over", backend.ErrBusy, describe(others), gaps)
+		s.fence.await(ctx, tellPatience)
+	} else if err := m.awaitFence(ctx, s, others); err != nil {
+		return err
 	}
 	if err := sleep(ctx, takeOverMargin); err != nil {
 		return fmt.Errorf("%w: waiting for the last writes of %s: %w", backend.ErrUnreachable, describe(others), err)
@@ -165,6 +161,27 @@ func (m *meta) takeOver(ctx context.Context, s *session, others []client) error 
 		}
 	}
 	return nil
+}
+
+// awaitFence waits until every chunkserver that may run knows the epoch, for as long as ctx allows.
+func (m *meta) awaitFence(ctx context.Context, s *session, others []client) error {
+	for warned := false; ; warned = true {
+		gaps := s.fence.await(ctx, gapPatience)
+		if gaps == "" {
+			return nil
+		}
+		why := fmt.Sprintf("%s has it open, and could still write through %s, which does not answer: "+
+			"bring that chunkserver back or stop it, or add --curve-force-take-over", describe(others), gaps)
+		if ctx.Err() != nil {
+			return fmt.Errorf("%w: %s", backend.ErrUnreachable, why)
+		}
+		if !warned {
+			m.log.Warn("the takeover waits", "volume", s.file.name(), "why", why)
+		}
+		if _, err := s.renew(ctx); errors.Is(err, backend.ErrStaleEpoch) { // which keeps this client in the list
+			return err
+		}
+	}
 }
 
 // leave takes a client out of a volume's list, unless an open needs the entry. The caller has locked f.

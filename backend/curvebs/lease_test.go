@@ -103,8 +103,7 @@ func TestTakeOverFencesAnOwnerThatDoesNotHearOfIt(t *testing.T) {
 		wall.block(r.MDS...)
 		d := r.host("b", takingOver).open("v")
 		d.put(0, 2)
-		d.put(5*segment, 2)
-		r.fails(old.Read(r.Context(), make([]byte, block), 5*segment), backend.ErrStaleEpoch) // it was a hole
+		r.fails(old.ProveOwner(r.Context()), backend.ErrStaleEpoch)
 		r.fails(<-old.putLater(0, 3), backend.ErrStaleEpoch)
 		d.has(0, 2)
 	})
@@ -176,8 +175,10 @@ func TestVolumeThatIsRemovedBehindItsOwnerIsLost(t *testing.T) {
 		time.Sleep(time.Minute)
 		r.Remove(r.path("v"))
 		other := r.host("b", unfenced).newDisk()
+		other.put(segment, 2)
 		waiting := d.putLater(0, 1)
 		wall.block()
+		r.fails(d.Read(r.Context(), make([]byte, block), segment), backend.ErrStaleEpoch)
 		r.fails(<-waiting, backend.ErrStaleEpoch)
 		other.has(0, 0)
 	})
@@ -190,7 +191,9 @@ func TestTakeOverNeedsEveryChunkserverThatMayRun(t *testing.T) {
 		old.put(0, 1)
 		wall.block(r.MDS...)
 		r.fake.Hang(2)
-		r.fails(errOf(r.host("b", takingOver).Open(r.Context(), r.name("v"))), backend.ErrBusy, r.fake.Chunkserver(2), "--curve-force-take-over")
+		ctx, cancel := context.WithTimeout(r.Context(), 20*time.Second)
+		defer cancel()
+		r.fails(errOf(r.host("b", takingOver).Open(ctx, r.name("v"))), backend.ErrUnreachable, r.fake.Chunkserver(2), "--curve-force-take-over")
 
 		b := r.host("b", takingOver, forced)
 		d := b.open("v")
@@ -201,7 +204,8 @@ func TestTakeOverNeedsEveryChunkserverThatMayRun(t *testing.T) {
 		r.fake.Lead(2)
 		r.fails(<-old.putLater(0, 3), backend.ErrStaleEpoch)
 
-		r.fake.Kill(0) // it learns the epoch when it starts
+		r.fake.Hang(0)
+		time.AfterFunc(2*time.Minute, func() { r.fake.Kill(0) }) // it learns the epoch when it starts
 		r.host("c", takingOver).open("v").has(0, 2)
 	})
 }
@@ -214,9 +218,9 @@ func TestNewMDSDoesNotMakeAVolumeFree(t *testing.T) {
 			r.fake.FailMDS(hang)
 			began := time.Now()
 			d.put(0, 2)
-			d.has(segment, 0)
+			d.has(chunk, 0)
 			if took := time.Since(began); took > 100*time.Millisecond {
-				r.Errorf("known segments and holes took %v without an MDS", took)
+				r.Errorf("a known segment took %v without an MDS", took)
 			}
 			allocating := d.putLater(segment, 3)
 			r.fails(errOf(b.Open(r.Context(), r.name("v"))), backend.ErrBusy)
@@ -281,5 +285,24 @@ func TestWrongClockIsReportedAndFailsNoWrite(t *testing.T) {
 		r.fake.SetClock(10 * time.Second)
 		r.must(<-write)
 		r.eventually("the end of the report", func() bool { return !h.troubled("") })
+	})
+}
+
+func TestCommandsWaitForAFailoverOfTheMDSButNotForEver(t *testing.T) {
+	simulated(t, curvetest.Options{Standby: true}, func(r *rig) {
+		var wall firewall
+		h := r.host("a", wall.install)
+		list := func() error {
+			return backend.WhileMetaAnswers(r.Context(), h.CheckMeta, func(ctx context.Context) error { return errOf(h.List(ctx)) })
+		}
+		r.fake.FailMDS(false)
+		r.must(list())
+		r.must(h.CheckMeta(r.Context()))
+		wall.block(r.MDS...)
+		began := time.Now()
+		r.fails(list(), backend.ErrUnreachable)
+		if took := time.Since(began); took > curvebs.MDSFailover+3*time.Second {
+			r.Errorf("it has failed after %v", took)
+		}
 	})
 }

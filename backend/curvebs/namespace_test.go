@@ -124,7 +124,8 @@ func TestOwnerRecoversByNameAndRootByID(t *testing.T) {
 		d.has(0, 7)
 		d.Release()
 
-		r.fails(errOf(h.RemoveVolume(ctx, r.name("w"), true)), backend.ErrDenied, "it is in the recycle bin")
+		r.fails(errOf(h.RemoveVolume(ctx, r.name("w"), true)), backend.ErrDenied, "Nothing was removed")
+		r.must(errOf(h.RemoveVolume(ctx, r.name("w"), false)))
 		inBin := func() bool {
 			bin, err := root.Recycled(ctx)
 			r.must(err)

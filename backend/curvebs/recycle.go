@@ -96,7 +96,9 @@ func (m *meta) RecoverNamed(ctx context.Context, name, newName string) (backend.
 	info, err := m.recover(ctx, name, nil)
 	switch {
 	case statusOf(err) == curvepb.Exists:
-		return info, fmt.Errorf("%w: rename the volume that has it first", err)
+		return info, fmt.Errorf("%w: rename the volume that has it first; only root can recover a volume whose name is taken", err)
+	case statusOf(err) == curvepb.NotFound:
+		return info, fmt.Errorf("%w: give the name that it had; only root can recover a volume by its id", err)
 	case err != nil || newName == "":
 		return info, err
 	}

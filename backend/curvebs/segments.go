@@ -175,19 +175,25 @@ func (m *meta) SegmentsFrom(ctx context.Context, id backend.VolumeID, from backe
 	return found, len(found) > 0 && found[len(found)-1].Index+1 < count, err
 }
 
-// Segment implements backend.Segments.
+// Segment implements backend.Segments. A hole takes one call, as every read of one comes here.
 func (m *meta) Segment(ctx context.Context, id backend.VolumeID, index backend.SegmentIndex) (backend.Segment, error) {
-	f, count, err := m.segmentsOf(ctx, id)
+	f, err := m.files.get(id)
 	if err != nil {
-		return backend.Segment{}, err
+		return backend.Segment{}, errRemoved
 	}
-	found, err := m.askSegments(ctx, f, index, min(index+1, count), 1, true)
-	if err != nil {
-		return backend.Segment{}, err
-	} else if len(found) == 0 {
+	segment, err := m.askSegment(ctx, f, index, f.source.Load().has(index), nil)
+	if err == nil && segment != nil {
+		err = m.confirm(ctx, f, *segment)
+	}
+	switch {
+	case errors.Is(err, backend.ErrNotFound):
+		return backend.Segment{}, errRemoved
+	case statusOf(err) == curvepb.BadArgument, err == nil && segment == nil: // the first is past the end
 		return backend.Segment{}, fmt.Errorf("%w: segment %d of volume %q is not allocated", backend.ErrNotFound, index, f.name())
+	case err != nil:
+		return backend.Segment{}, awaited(err)
 	}
-	return found[0], nil
+	return *segment, nil
 }
 
 // AllocateSegment implements backend.Segments.

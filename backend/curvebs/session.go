@@ -132,7 +132,7 @@ func (s *session) noteDenial(err error) {
 	case err == nil:
 		s.denied = backend.Trouble{}
 	case errors.Is(err, backend.ErrDenied) && s.denied.What == "":
-		s.denied = backend.Trouble{Since: time.Now(), What: fmt.Sprintf("the first write to each GiB waits, as the lease cannot be renewed: %v", err)}
+		s.denied = backend.Trouble{Since: time.Now(), What: fmt.Sprintf("IO to each GiB that has no data yet waits, as the lease cannot be renewed: %v", err)}
 	}
 }
 

@@ -10,6 +10,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 )
 
+// errRemoved is for the IO of a volume that is gone. ErrNotFound would stand for a hole.
+var errRemoved = fmt.Errorf("%w: the volume was removed or renamed", backend.ErrStaleEpoch)
+
 // meaning is what a status of CurveBS means in the terms of package backend.
 type meaning struct {
 	class error

@@ -81,14 +81,15 @@ func (n imageName) checkGateway(deadline context.Context, ctx *cli.Context, gw *
 		err = n.checkCluster(deadline, ctx, served)
 	}
 	if err == nil && served == nil {
-		fmt.Fprintf(ctx.App.ErrWriter, "note: this gateway does not serve CurveBS, so the name means its own volume %s\n", plainName(n.volume))
+		fmt.Fprintf(ctx.App.ErrWriter, "note: this gateway does not serve CurveBS, so the name means its own volume %s; "+
+			"for CurveBS, stop it, and write :CLIENT.CONF behind the name or put the file at %s\n", plainName(n.volume), defaultCurveConf)
 	}
 	return served != nil, err
 }
 
 // checkCluster is checkGateway for a gateway that serves a cluster, or for nil none.
 func (n imageName) checkCluster(deadline context.Context, ctx *cli.Context, served *controlpb.CurveBS) error {
-	const help = "a gateway has one cluster and one user: give --control unix:PATH of another one, which map starts if it does not run"
+	const help = "a gateway has one cluster and one user: stop this one if it is not needed (`status` shows its PID), or give --control unix:PATH of another one, which map starts if it does not run"
 	mds, source, err := n.cluster(ctx)
 	switch {
 	case served == nil && n.conf != "" && err == nil:

@@ -131,7 +131,13 @@ func connectCurveBS(ctx context.Context, o curvebs.Options) (cluster *curvebs.Cl
 		defer time.AfterFunc(sayAfter, func() { o.Log.Warn("waiting for an answer of the MDS of CurveBS", "mds", o.MDS) }).Stop()
 	}
 	about = gateway.CurveBS{MDS: o.MDS, User: o.User, Unfenced: o.Unfenced}
-	there := func(ctx context.Context) error { return anyListens(ctx, o.MDS) }
+	began := time.Now()
+	there := func(ctx context.Context) error {
+		if time.Since(began) < curvebs.MDSFailover {
+			return nil
+		}
+		return anyListens(ctx, o.MDS)
+	}
 	err = backend.WhileMetaAnswers(ctx, there, func(ctx context.Context) (err error) {
 		if cluster, err = curvebs.Connect(ctx, o); err == nil {
 			about.ClusterID, err = cluster.Meta().ClusterID(ctx)

@@ -18,8 +18,10 @@ import (
 	"github.com/opencurve/curve-nbd/nbd/device"
 )
 
-// replaceTimeout bounds how long the gateway that is replaced may take to let go.
-const replaceTimeout = 60 * time.Second
+// replaceTimeout bounds how long the gateway that is replaced may take to let go. It ends in any case once it has
+// been asked, so to give up early would leave no gateway. While its cluster stalls, it takes twice the drain
+// timeout.
+const replaceTimeout = 4 * defaultDrainTimeout
 
 // replacePath is the socket beside the control socket on which a gateway waits for
 // its successor. Who may use the control socket may use it.
@@ -59,6 +61,7 @@ func takeOver(ctx context.Context, controlPath string, log *slog.Logger) (got ha
 	if _, err := io.WriteString(conn, replaceRequest); err != nil {
 		return got, fmt.Errorf("ask the running gateway to hand over: %w", err)
 	}
+	defer time.AfterFunc(requestTimeout, func() { log.Warn("waiting for the running gateway to finish its requests") }).Stop()
 	got.devices, err = device.Receive(conn.(*net.UnixConn))
 	if err != nil {
 		if errors.Is(err, backend.ErrBusy) {

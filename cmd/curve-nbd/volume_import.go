@@ -222,7 +222,7 @@ func (g gatewayAt) idle(ctx context.Context, name string) (backend.VolumeInfo, e
 	return g.whenClosed(ctx, idleLimit, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		v, err := gw.Volume(deadline, name)
 		if err == nil && v.Owner != "" {
-			err = fmt.Errorf("%w: it is open by %s; if that gateway was killed, try again when its lease has expired (10 s by default)", backend.ErrBusy, v.Owner)
+			err = fmt.Errorf("%w: it is open by %s; if that gateway was killed, try again when its lease has expired (10 s by default, 50 s on CurveBS)", backend.ErrBusy, v.Owner)
 		}
 		return v, err
 	})

@@ -30,16 +30,20 @@ func HealthOf(s Status, serving bool, stallAfter time.Duration) Health {
 			bad("export %s is lost: %s", e.Name, e.Lost)
 		}
 		if oldest := e.Oldest(); oldest > stallAfter {
-			bad("export %s stalls: its oldest of %d requests has waited for %s%s", e.Name, e.Queued, oldest.Round(time.Millisecond), stallText(e.Stalls))
+			bad("export %s stalls: its oldest of %d requests has waited for %s%s", e.Name, e.Queued, oldest.Round(time.Millisecond), stallText(e.Stalls, s.CurveBS != nil))
 		}
 	}
 	return h
 }
 
 // stallText says what the requests of a cluster's volume wait for.
-func stallText(stalls []Stall) (text string) {
+func stallText(stalls []Stall, onCurveBS bool) (text string) {
+	servers := "`curve-nbd cluster status`"
+	if onCurveBS {
+		servers = "what Curve's tools say of its servers"
+	}
 	if len(stalls) == 0 {
-		return "; it waits for the disk, or for the MDS to allocate space: see the log of the kernel, or `curve-nbd cluster status`"
+		return "; it waits for the disk, or for the MDS to allocate space: see the log of the kernel, or " + servers
 	}
 	for _, s := range stalls[:min(len(stalls), maxStallsTold)] {
 		text += fmt.Sprintf("; copyset %d gives no answer since %s: %d wait for %s", s.Copyset, s.Since, s.Requests, s.For)
@@ -47,7 +51,7 @@ func stallText(stalls []Stall) (text string) {
 	if more := len(stalls) - maxStallsTold; more > 0 {
 		text += fmt.Sprintf("; and %d more copysets", more)
 	}
-	return text + "; no acknowledged write is lost; see `curve-nbd cluster status`"
+	return text + "; no acknowledged write is lost; see " + servers
 }
 
 // maxStallsTold keeps a reason short where many copysets stall at once.
