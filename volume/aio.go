@@ -15,8 +15,9 @@ import (
 //	backend ─► piece.OpDone ─► last piece of the window? ─► Request.Done, or the
 //	                           aio queue again for the next window of pieces
 //
-// Every submitted request that needs IO takes this way. Only Try serves on the caller's
-// goroutine (inline.go).
+// A request within one chunk of a known segment needs no split. Submit sends it to the
+// backend on the caller's goroutine, which saves two thread switches (submitWhole).
+// curve_volume_shortcut_requests_total counts these requests.
 //
 // On replicas, the router stands between dispatch and backend (package route). It puts
 // operations that must be sent again into dispatch queues of their own (dispatch.go).
@@ -35,7 +36,7 @@ const (
 )
 
 // Submit starts r. It calls r.Done when r is complete, possibly before it returns. It never
-// waits for IO, or for the backend.
+// waits for IO, only for room in the backend's queue.
 func (v *Volume) Submit(r *Request) {
 	r.volume = v
 	r.cursor, r.hole = r.Off, noHole
@@ -72,9 +73,30 @@ func (v *Volume) proceed(r *Request) {
 		v.throttled.push(r)
 	case v.clone != nil && v.clone.divert(r):
 	case v.blocks != nil && v.blocks.divert(r):
-	default:
+	case !v.submitWhole(r):
 		v.aio.push(r)
 	}
+}
+
+// submitWhole sends a request to the backend, unless it needs a split.
+func (v *Volume) submitWhole(r *Request) bool {
+	op := backend.Op{Kind: backend.OpFlush}
+	if r.Op != backend.OpFlush {
+		p := locate(v.geometry, r.Off, r.Off+r.Len)
+		segment := v.lease.segments.get(p.Segment)
+		if segment == nil || p.Len != r.Len {
+			return false
+		}
+		op = v.placeOp(r, segment, p)
+	}
+	r.cursor = r.Off + r.Len
+	r.pending.Store(1)
+	p := &r.first
+	op.Volume, op.Epoch, op.Done = v.id, v.epoch, p
+	*p = piece{op: op, req: r, sentAt: r.Arrived}
+	v.stats.shortcuts.Inc()
+	v.submitPiece(p)
+	return true
 }
 
 // needsNoIO says whether a request on replicas is complete without IO: any request once the

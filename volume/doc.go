@@ -1,13 +1,16 @@
 // Package volume serves block requests on a volume. It cuts each request into operations on
 // chunks, sends them to the backend, and completes the request.
 //
-// The stages of a request (details in aio.go). Try serves inline, and Submit always queues:
+// The stages of a request (details in aio.go):
 //
-//	Try ──────────────────────────────────────────────┐ one chunk, nothing to wait for:
-//	                                                   ▼ runs on the caller's goroutine
-//	Submit → throttle → aio queue → split → dispatch → backend.Chunks
-//	         (QoS only)  (bounded    (look up,  (a worker owns
-//	                      by permits) then cut)  its copysets)
+//	Try ── one chunk, nothing to wait for: served on the caller ────┐
+//	                                                                ▼
+//	Submit → throttle ─┬→ aio queue → split → dispatch ─┬→ backend.Chunks
+//	         (QoS only)└─ shortcut: one known chunk ────┘
+//
+// The shortcut sends a request that needs no split on the caller's goroutine, and
+// curve_volume_shortcut_requests_total counts it. Other requests are queued, bounded by permits.
+// Split cuts them into pieces, and each dispatch worker sends those of its copysets.
 //
 // On backend.Replicas, a router stands between dispatch and backend (internal/route), which
 // finds the leaders and retries. Another gateway may take the volume at any time: lease.go shows

@@ -157,7 +157,7 @@ func TestRouteMetricsRegister(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(families) != 10 {
+	if len(families) != 11 {
 		t.Errorf("%d metrics", len(families))
 	}
 }
@@ -266,7 +266,7 @@ func TestCompletionsMeetCancelsAndSubmits(t *testing.T) {
 			for range 60 {
 				r.Reset()
 				r.Op, r.Len, r.Data, r.Done = backend.OpWrite, 8192, make([]byte, 8192), done
-				// Some lie on two chunks.
+				// Some lie on two chunks, and so go through split and dispatch.
 				r.Off = scriptGeometry.ChunkSize*random.Int64N(8) + []int64{0, 4096, scriptGeometry.ChunkSize - 4096}[random.IntN(3)]
 				v.Submit(&r)
 				<-done

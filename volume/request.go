@@ -99,8 +99,8 @@ func (r *Request) Unwanted() bool { return r.Wanted != nil && r.Wanted.Err() != 
 type piece struct {
 	op  backend.Op
 	req *Request
-	// dispatchedAt is when the piece entered the dispatch queue, sentAt when it went to the
-	// backend.
+	// dispatchedAt is when the piece entered the dispatch queue, zero if it took the shortcut.
+	// sentAt is when it went to the backend.
 	dispatchedAt, sentAt time.Time
 }
 
