@@ -15,13 +15,13 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 )
 
-// chunks is the backend.Replicas of a cluster. Each operation has a goroutine.
+// chunks is the backend.Replicas of a cluster. Each operation has a goroutine, except for the usual read (read.go).
 type chunks struct {
 	*Cluster
 	leaders
 
-	inFlightMu sync.Mutex // guards inFlight
-	inFlight   map[*backend.Op]context.CancelFunc
+	inFlightMu sync.Mutex             // guards inFlight
+	inFlight   map[*backend.Op]func() // cancels
 }
 
 var (
@@ -39,31 +39,41 @@ func (c *chunks) Try(*backend.Op) bool { return false }
 
 // Submit implements backend.Chunks.
 func (c *chunks) Submit(op *backend.Op) {
-	ctx, cancel := context.WithCancel(context.Background()) // closing the client breaks the connections
-	c.inFlightMu.Lock()
-	c.inFlight[op] = cancel
-	c.inFlightMu.Unlock()
 	op.Hole = false
-	if !c.life.start(func() { c.complete(op, c.serve(ctx, op)) }) {
+	if !c.startRead(op) {
+		c.goServe(op, func(ctx context.Context) error { return c.serve(ctx, op) })
+	}
+}
+
+// goServe completes an operation on a goroutine of its own.
+func (c *chunks) goServe(op *backend.Op, serve func(context.Context) error) {
+	ctx, cancel := context.WithCancel(context.Background()) // closing the client breaks the connections
+	c.onCancel(op, cancel)
+	if !c.life.start(func() { c.complete(op, serve(ctx)) }) {
 		c.complete(op, backend.ErrClosed)
 	}
 }
 
+func (c *chunks) onCancel(op *backend.Op, cancel func()) {
+	c.inFlightMu.Lock()
+	defer c.inFlightMu.Unlock()
+	c.inFlight[op] = cancel
+}
+
 func (c *chunks) complete(op *backend.Op, err error) {
 	c.inFlightMu.Lock()
-	cancel := c.inFlight[op]
 	delete(c.inFlight, op)
 	c.inFlightMu.Unlock()
-	cancel()
 	op.Err = err
 	op.Done.OpDone(op)
 }
 
-// Cancel implements backend.Replicas. The operation completes a moment after Cancel has returned.
+// Cancel implements backend.Replicas.
 func (c *chunks) Cancel(op *backend.Op) {
 	c.inFlightMu.Lock()
-	defer c.inFlightMu.Unlock()
-	if cancel := c.inFlight[op]; cancel != nil {
+	cancel := c.inFlight[op]
+	c.inFlightMu.Unlock()
+	if cancel != nil {
 		cancel()
 	}
 }
@@ -116,35 +126,6 @@ func (f *file) sourceOf(chunk backend.ChunkRef) *cloneSource {
 
 func (f *file) segmentOf(chunk backend.ChunkRef) backend.SegmentIndex {
 	return backend.SegmentIndex(chunkPosition(chunk.ID) * chunk.Size / f.geometry.SegmentSize)
-}
-
-// read reads whole blocks, and keeps the bytes that op asks for.
-func (c *chunks) read(ctx context.Context, leader *server, op *backend.Op) error {
-	f, err := c.files.get(op.Volume)
-	if err != nil {
-		return errRemoved
-	}
-	from := op.Off &^ (f.geometry.BlockSize - 1)
-	size := f.geometry.WholeBlocks(op.Off + op.Len - from)
-	var answer curvepb.StatusResponse
-	call := &brpc.Call{Method: curvepb.ReadChunk, Request: request(curvepb.OpRead, f, op.Chunk, from, size), Response: &answer,
-		Into: op.Data, Skip: int(op.Off - from)}
-	switch _, err := leader.do(ctx, call); {
-	case err != nil:
-		return callError(leader, err)
-	case answer.GetStatus() == curvepb.NoChunk:
-		clear(op.Data)
-		op.Hole = true
-		if s := f.session.Load(); s.live() && s.opened == op.Epoch {
-			return nil // an owner must not wait for the MDS here
-		}
-		return c.checkSegment(ctx, f, op.Chunk)
-	case answer.GetStatus() != curvepb.OK:
-		return chunkError(leader, answer.GetStatus())
-	case call.Received != int(size):
-		return fmt.Errorf("%w: %v answers a read of %d bytes with %d", backend.ErrIO, leader, size, call.Received)
-	}
-	return nil
 }
 
 func (c *chunks) write(ctx context.Context, s *session, leader *server, op *backend.Op) error {

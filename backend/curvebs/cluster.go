@@ -71,7 +71,7 @@ func Connect(ctx context.Context, o Options) (*Cluster, error) {
 	c.mds = newMDSClient(o, c.life, c.log)
 	c.topology = newTopology(c.mds, o.Dial, c.life)
 	c.meta = &meta{Cluster: c, RecordStore: o.Records}
-	c.chunks = &chunks{Cluster: c, inFlight: make(map[*backend.Op]context.CancelFunc)}
+	c.chunks = &chunks{Cluster: c, inFlight: make(map[*backend.Op]func())}
 	if err := c.mds.checkUser(ctx); err != nil {
 		c.life.end()
 		return nil, err

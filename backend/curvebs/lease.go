@@ -208,7 +208,7 @@ func (m *meta) CloseVolume(ctx context.Context, id backend.VolumeID, epoch backe
 		return err
 	}
 	defer unlock()
-	s.closed.Store(true)
+	s.close()
 	m.leave(ctx, s.file, s.client)
 	return lost
 }

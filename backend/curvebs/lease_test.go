@@ -306,3 +306,14 @@ func TestCommandsWaitForAFailoverOfTheMDSButNotForEver(t *testing.T) {
 		}
 	})
 }
+
+func TestRenewalInFlightDoesNotKeepAClosedVolumeBusy(t *testing.T) {
+	simulated(t, curvetest.Options{}, func(r *rig) {
+		d := r.host("a").newDisk()
+		r.fake.SlowDown("RefreshSession", 500*time.Millisecond)
+		time.Sleep(1200 * time.Millisecond)
+		d.Release()
+		time.Sleep(time.Second)
+		r.host("b").open("v")
+	})
+}

@@ -33,6 +33,16 @@ type dialAttempt struct {
 	err  error
 }
 
+// ready returns the connection if there is one, and otherwise nil.
+func (l *link) ready() *brpc.Conn {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.conn == nil || l.conn.Broken() {
+		return nil
+	}
+	return l.conn
+}
+
 // get returns the connection. Its errors have brpc.ErrNotSent, or backend.ErrClosed.
 func (l *link) get(ctx context.Context) (*brpc.Conn, error) {
 	l.mu.Lock()

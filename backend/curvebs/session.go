@@ -31,6 +31,8 @@ type session struct {
 	// sn is the volume's snapshot number, which each write must have.
 	sn     atomic.Uint64
 	closed atomic.Bool
+	// listing has an element while the open is being put into the volume's list.
+	listing chan struct{}
 
 	mu      sync.Mutex // guards all below
 	renewed time.Time
@@ -43,6 +45,7 @@ type session struct {
 
 func newSession(c *Cluster, f *file, owner string, described *curvepb.File, epoch uint64) *session {
 	s := &session{cluster: c, file: f, owner: owner, client: c.clientFor(owner), opened: backend.Epoch(epoch), renewed: time.Now()}
+	s.listing = make(chan struct{}, 1)
 	s.sn.Store(described.GetSn())
 	s.fence = &fence{id: f.id, name: f.name(), off: c.opts.Unfenced, increase: s.increase, life: c.life, epoch: epoch,
 		raising: make(chan struct{}, 1), gates: make(map[*server]*gate), changed: make(chan struct{})}
@@ -70,10 +73,35 @@ func (s *session) live() bool {
 	return time.Since(s.renewed) < abandonedAfter
 }
 
+// list puts the open into the volume's list, unless it is closed.
+func (s *session) list(ctx context.Context) (*curvepb.File, error) {
+	select {
+	case s.listing <- struct{}{}:
+		defer func() { <-s.listing }()
+	case <-ctx.Done():
+		return nil, fmt.Errorf("%w: %w", backend.ErrUnreachable, context.Cause(ctx))
+	}
+	if s.closed.Load() {
+		return nil, fmt.Errorf("%w: it is closed", backend.ErrStaleEpoch)
+	}
+	return s.cluster.list(ctx, s.file, s.client)
+}
+
+// close returns once no call of list is in flight. The MDS could serve it after the call that leaves the list, and
+// the volume would then be busy for 50 s.
+func (s *session) close() {
+	s.closed.Store(true)
+	select {
+	case s.listing <- struct{}{}:
+		<-s.listing
+	case <-time.After(unlistTimeout):
+	}
+}
+
 // refresh keeps the open in the volume's list, and returns the volume. ErrStaleEpoch.
 func (s *session) refresh(ctx context.Context) (*curvepb.File, error) {
 	present := s.fence.present()
-	described, err := s.cluster.list(ctx, s.file, s.client)
+	described, err := s.list(ctx)
 	switch {
 	case statusOf(err) == curvepb.NotFound, err == nil && described.GetId() != uint64(s.file.id):
 		return nil, s.fence.lose("it was removed or renamed")

@@ -164,6 +164,33 @@ func TestSettleResetsTheConnectionOnlyWithoutAnAnswer(t *testing.T) {
 	})
 }
 
+func TestStartedCallEndsExactlyOnce(t *testing.T) {
+	for name, c := range map[string]struct {
+		meanwhile func(p peer, answer []byte)
+		succeeds  bool
+	}{
+		"answered":      {func(p peer, answer []byte) { p.send(answer) }, true},
+		"unanswered":    {func(peer, []byte) {}, false},
+		"half answered": {func(p peer, answer []byte) { p.send(answer[:len(answer)-2]) }, false},
+		"broken":        {func(p peer, _ []byte) { p.server.Close() }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withPeer(t, func(p peer) {
+				call, outcomes := readCall(4), make(chan error, 3)
+				p.client.Start(call, func(err error) { outcomes <- err })
+				c.meanwhile(p, answerFrame(p.receive(), []byte("data")))
+				synctest.Wait()
+				p.client.Cancel(call)
+				synctest.Wait()
+				p.client.Cancel(call)
+				if n := len(outcomes); n != 1 || (<-outcomes == nil) != c.succeeds {
+					p.Errorf("%d outcomes, or the wrong one", n)
+				}
+			})
+		})
+	}
+}
+
 func TestBadAnswersFailTheCall(t *testing.T) {
 	good := answerFrame(1, []byte("data"))
 	withSizes := func(all, meta uint32) []byte {

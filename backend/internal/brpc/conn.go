@@ -1,11 +1,9 @@
 package brpc
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"slices"
 	"sync"
@@ -42,8 +40,9 @@ type Call struct {
 
 	id    int64
 	frame []byte
-	// done receives the outcome, also after the call was given up.
+	// done receives the outcome of Do, also after the call was given up. then gets that of Start.
 	done chan error
+	then func(error)
 	// Guarded by Conn.mu:
 	state     callState
 	abandoned bool
@@ -72,9 +71,11 @@ type Conn struct {
 	err      error
 	lastID   int64
 	queue    []*Call
+	sending  bool // a goroutine writes to conn
 	calls    map[int64]*Call
 	// silentSince is when the first call was started since the last answer, zero for none.
 	silentSince time.Time
+	heard       bool // there has been an answer
 }
 
 // NewConn starts a client on a connection, which it owns from now on.
@@ -126,6 +127,7 @@ func (c *Conn) Close() {
 // has returned. Unless the error is a *RemoteError or has ErrNotSent, the server may serve the call, now or
 // later.
 func (c *Conn) Do(ctx context.Context, call *Call) error {
+	call.done = make(chan error, 1)
 	if err := c.start(call); err != nil {
 		return fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
@@ -139,6 +141,26 @@ func (c *Conn) Do(ctx context.Context, call *Call) error {
 		return fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
 	}
 	return context.Cause(ctx)
+}
+
+// Start is Do for a call without a payload, but does not wait, which saves two switches of goroutines. It calls
+// then once with the outcome, on any goroutine. then must not block.
+func (c *Conn) Start(call *Call, then func(error)) {
+	call.then = then
+	if err := c.start(call); err != nil {
+		then(fmt.Errorf("%w: %w", ErrNotSent, err))
+	}
+}
+
+// Cancel gives up a call after Start has returned. Unless it is complete by then, it fails.
+func (c *Conn) Cancel(call *Call) {
+	c.mu.Lock()
+	waits := c.calls[call.id] == call
+	c.releaseLocked(call, true)
+	c.mu.Unlock()
+	if waits {
+		call.then(context.Canceled)
+	}
 }
 
 // Settle waits for the late answer to a call with a payload that Do has given up, and says whether it has
@@ -156,34 +178,54 @@ func (c *Conn) Settle(call *Call, patience time.Duration) (answered bool) {
 	return false
 }
 
-func (c *Conn) start(call *Call) (err error) {
-	room := 160
-	if len(call.Payload) <= copyUpTo {
+func (c *Conn) start(call *Call) error {
+	alone, err := c.enqueue(call)
+	if alone {
+		_, err := c.conn.Write(call.frame)
+		c.sent(nil, err)
+	}
+	return err
+}
+
+// enqueue makes the frame of a call. If no other call is in flight, the socket has room for a small frame. Then
+// the caller sends it, which saves waking the writer.
+func (c *Conn) enqueue(call *Call) (alone bool, err error) {
+	small, room := len(call.Payload) <= copyUpTo, 160
+	if small {
 		room += len(call.Payload)
 	}
-	call.frame, call.done = make([]byte, 0, room), make(chan error, 1)
+	call.frame = make([]byte, 0, room)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.err != nil {
-		return c.err
+		return false, c.err
 	}
 	c.lastID++
 	call.id = c.lastID
 	if call.frame, err = AppendRequest(call.frame, call.Method, call.id, call.Request, call.Payload); err != nil {
-		return err
+		return false, err
 	}
-	if len(call.Payload) <= copyUpTo {
+	if small {
 		call.frame = append(call.frame, call.Payload...)
 	}
+	alone = small && len(c.calls) == 0 && !c.sending && c.silentSince.IsZero() && c.heard
 	if c.silentSince.IsZero() {
 		c.silentSince = time.Now()
 	}
-	c.calls[call.id], c.queue = call, append(c.queue, call)
+	if c.calls[call.id] = call; alone {
+		call.state, c.sending = callSent, true
+	} else {
+		c.queue = append(c.queue, call)
+		c.wake()
+	}
+	return alone, nil
+}
+
+func (c *Conn) wake() {
 	select {
 	case c.wakeup <- struct{}{}:
 	default:
 	}
-	return nil
 }
 
 // release returns once neither the writer nor the reader uses the call's buffers. It says whether a byte of
@@ -191,6 +233,10 @@ func (c *Conn) start(call *Call) (err error) {
 func (c *Conn) release(call *Call, abandon bool) (sent bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	return c.releaseLocked(call, abandon)
+}
+
+func (c *Conn) releaseLocked(call *Call, abandon bool) (sent bool) {
 	call.abandoned = abandon
 	sent = call.state != callQueued
 	if !sent {
@@ -231,135 +277,15 @@ func (c *Conn) failLocked(err error) {
 	_ = c.conn.Close()
 	close(c.broken)
 	for _, call := range c.calls {
+		outcome := err
 		if call.state == callQueued {
-			call.done <- fmt.Errorf("%w: %w", ErrNotSent, err)
+			outcome = fmt.Errorf("%w: %w", ErrNotSent, err)
+		}
+		if call.then != nil {
+			c.running.Go(func() { call.then(outcome) }) // not under the lock
 		} else {
-			call.done <- err
+			call.done <- outcome
 		}
 	}
 	c.calls, c.queue = nil, nil
-}
-
-// write sends the queued calls in batches, until the connection fails.
-func (c *Conn) write() error {
-	var buffers net.Buffers
-	for {
-		var lender *Call
-		if buffers, lender = c.nextBatch(buffers[:0]); len(buffers) == 0 {
-			select {
-			case <-c.wakeup:
-				continue
-			case <-c.broken:
-				return nil
-			}
-		}
-		unsent := buffers
-		_, err := unsent.WriteTo(c.conn)
-		clear(buffers)
-		if lender != nil {
-			c.returnPayload(lender, err)
-		}
-		if err != nil {
-			return err
-		}
-	}
-}
-
-// nextBatch takes calls from the queue, up to the first one whose payload is not in its frame.
-func (c *Conn) nextBatch(buffers net.Buffers) (_ net.Buffers, lender *Call) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	taken := 0
-	for ; taken < len(c.queue) && lender == nil; taken++ {
-		call := c.queue[taken]
-		call.state, buffers = callSent, append(buffers, call.frame)
-		if len(call.Payload) > copyUpTo {
-			call.state, buffers, lender = callWriting, append(buffers, call.Payload), call
-		}
-	}
-	c.queue = slices.Delete(c.queue, 0, taken)
-	return buffers, lender
-}
-
-func (c *Conn) returnPayload(call *Call, err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if err != nil {
-		c.failLocked(err)
-	} else if call.abandoned {
-		_ = c.conn.SetWriteDeadline(time.Time{})
-	}
-	call.state = callSent
-	c.released.Broadcast()
-}
-
-// read delivers answers until the connection fails.
-func (c *Conn) read() error {
-	r := bufio.NewReaderSize(c.conn, readBuffer)
-	var meta Meta
-	for {
-		message, err := ReadFrame(r, &meta)
-		if err != nil {
-			return err
-		}
-		left := int(meta.GetPayloadSize())
-		if call := c.answered(meta.GetCallId()); call != nil {
-			if left, err = c.deliver(call, &meta, message, r); err != nil {
-				return err
-			}
-		}
-		if _, err := r.Discard(left); err != nil {
-			return err
-		}
-	}
-}
-
-// answered returns the call that waits for the answer with an id, or nil.
-func (c *Conn) answered(id int64) *Call {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.silentSince = time.Time{}
-	call := c.calls[id]
-	for call != nil && call.state == callWriting { // the answer can come before the writer has noticed that it is done
-		c.released.Wait()
-		call = c.calls[id]
-	}
-	if call == nil || call.state == callQueued {
-		return nil
-	}
-	delete(c.calls, id)
-	if call.abandoned {
-		call.done <- nil
-		return nil
-	}
-	call.state = callReading
-	return call
-}
-
-// deliver completes a call. It returns how many bytes of the payload it has left in r.
-func (c *Conn) deliver(call *Call, meta *Meta, message []byte, r *bufio.Reader) (left int, err error) {
-	var outcome error
-	if code := meta.GetResponse().GetCode(); code != 0 {
-		outcome = &RemoteError{Code: code, Text: meta.GetResponse().GetText()}
-	} else if bad := proto.Unmarshal(message, call.Response); bad != nil {
-		outcome = fmt.Errorf("%w: the answer to %s: %v", ErrProtocol, call.Method.Name, bad)
-	}
-	call.Received = int(meta.GetPayloadSize())
-	left = call.Received
-	if outcome == nil && len(call.Into) > 0 && left >= call.Skip+len(call.Into) {
-		var skipped, read int
-		if skipped, err = r.Discard(call.Skip); err == nil {
-			read, err = io.ReadFull(r, call.Into)
-		}
-		left, outcome = left-skipped-read, err
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if call.abandoned && c.err == nil { // release has interrupted the read
-		err = c.conn.SetReadDeadline(time.Time{})
-	}
-	call.state = callOver
-	call.done <- outcome
-	c.released.Broadcast()
-	return left, err
 }

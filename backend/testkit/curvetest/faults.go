@@ -91,6 +91,11 @@ func (c *Cluster) FailMDS(hang bool) {
 // SetClock puts the clock of the MDS ahead of that of its clients, or behind it.
 func (c *Cluster) SetClock(ahead time.Duration) { c.locked(func() { c.names.clockAhead = ahead }) }
 
+// SlowDown makes the MDS serve the calls of a method late. Later calls overtake them, as on its threads.
+func (c *Cluster) SlowDown(method string, by time.Duration) {
+	c.locked(func() { c.mds[c.names.leader].slow = map[string]time.Duration{method: by} })
+}
+
 // LoseAnswers makes the MDS serve the next n calls of a method, and end their connections without an answer.
 func (c *Cluster) LoseAnswers(method string, n int) {
 	c.locked(func() { c.mds[c.names.leader].losing = map[string]int{method: n} })

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -54,6 +55,8 @@ type server struct {
 	hung     bool
 	// losing counts the answers that are to be lost, by method.
 	losing map[string]int
+	// slow has how long each method waits before it is served.
+	slow map[string]time.Duration
 	// changed tells the goroutines of the connections to look again.
 	changed sync.Cond
 }
@@ -167,10 +170,13 @@ func (s *server) serve(conn *connection, meta *brpc.Meta, c *call) {
 	}
 	c.answer = func(message proto.Message, payload []byte) { reply(nil, message, payload) }
 	c.refuse = func(code int32, text string) { reply(&brpc.RemoteError{Code: code, Text: text}, nil, nil) }
-	if handle := s.handlers[method]; handle != nil {
-		handle(c)
-	} else {
+	switch handle := s.handlers[method]; {
+	case handle == nil:
 		c.refuse(brpc.CodeNoMethod, "Fail to find method")
+	case s.slow[method.Name] > 0:
+		s.cluster.after(s.slow[method.Name], func() { handle(c) })
+	default:
+		handle(c)
 	}
 }
 
