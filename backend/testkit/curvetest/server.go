@@ -70,7 +70,9 @@ type connection struct {
 func (c *Cluster) newServer(h handlers) *server {
 	s := &server{cluster: c, address: "127.0.0.1:0", handlers: h, conns: make(map[*connection]bool)}
 	s.changed.L = &c.mu
-	s.listen()
+	if s.listen(); s.listener != nil {
+		s.address = s.listener.Addr().String() // it stays, so it can be read without the lock
+	}
 	return s
 }
 
@@ -82,7 +84,7 @@ func (s *server) listen() {
 		s.cluster.t.Errorf("test server of CurveBS: %v", err)
 		return
 	}
-	s.listener, s.address = l, l.Addr().String()
+	s.listener = l
 	s.cluster.running.Go(func() {
 		for {
 			conn, err := l.Accept()

@@ -1,3 +1,7 @@
+// gotgt v0.2.2 has data races between the goroutines of a connection.
+
+//go:build !race
+
 package main
 
 import (
