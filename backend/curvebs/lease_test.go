@@ -226,7 +226,7 @@ func TestNewMDSDoesNotMakeAVolumeFree(t *testing.T) {
 			r.fails(errOf(b.Open(r.Context(), r.name("v"))), backend.ErrBusy)
 			r.must(<-allocating)
 			b.create("w")
-			r.fails(errOf(b.RemoveVolume(r.Context(), r.name("w"), false)), backend.ErrBusy, "first minute")
+			r.fails(errOf(b.RemoveVolume(r.Context(), r.name("w"), false)), backend.ErrBusy, "begun to lead")
 		})
 	}
 }

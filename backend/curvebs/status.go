@@ -31,7 +31,7 @@ var mdsStatuses = map[int32]meaning{
 		"and no more than the cluster has free"},
 	curvepb.NotAllocated: {backend.ErrNotFound, "the segment is not allocated"},
 	curvepb.CannotPlace:  {backend.ErrNoSpace, "CurveBS finds no pool with space for the segment"},
-	curvepb.NotSupported: {backend.ErrBusy, "CurveBS refuses this in the first minute after an MDS has begun to lead: try again later"},
+	curvepb.NotSupported: {backend.ErrBusy, "CurveBS refuses this just after an MDS has begun to lead: try again in a minute"},
 	curvepb.NotEmpty:     {backend.ErrBusy, "the directory is not empty"},
 	curvepb.HasSnapshot:  {backend.ErrBusy, "CurveBS is making a snapshot of it: try again when that has ended"},
 	curvepb.InUse:        {backend.ErrBusy, "a client has it open, or had it open within the last 50 seconds and has not closed it"},
