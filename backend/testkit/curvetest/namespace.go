@@ -17,8 +17,8 @@ import (
 const (
 	// clockTolerance is how far the date of a request may be off.
 	clockTolerance = 15 * time.Second
-	// clientExpiry is how long a silent client stays in the list. For as long after its start, an MDS removes and
-	// renames nothing.
+	// clientExpiry is how long a silent client stays in the list. For as long after its start, an MDS makes no
+	// snapshot, and here also removes and renames nothing; a real one refuses these two for 5 s only.
 	clientExpiry = 50 * time.Second
 )
 
