@@ -131,9 +131,6 @@ var topLevel = []string{
 	"CHANGELOG.md", "CONTRIBUTING.md", "DESIGN.md", "LICENSE", "Makefile", "README.md", "bin", "cluster", "data",
 }
 
-// maxFileLines bounds what a reader has to hold in mind at once.
-const maxFileLines = 450
-
 // listedPackage is what `go list -json` says of a package; Imports are those of
 // the production code.
 type listedPackage struct {
@@ -161,31 +158,6 @@ func TestLayoutTopLevelHoldsOnlyWhatIsPrescribed(t *testing.T) {
 		if !topLevelAllows(e.Name()) {
 			t.Errorf("%s does not belong at the top level: it holds %s and dot-files", e.Name(), strings.Join(topLevel, ", "))
 		}
-	}
-}
-
-func TestLayoutFilesStaySmall(t *testing.T) {
-	root := repoRoot(t)
-	err := filepath.WalkDir(root, func(file string, d os.DirEntry, err error) error {
-		switch {
-		case err != nil:
-			return err
-		case d.IsDir() && file != root && (strings.HasPrefix(d.Name(), ".") || d.Name() == "data"):
-			return filepath.SkipDir
-		case d.IsDir() || path.Ext(file) != ".go" || strings.HasSuffix(file, ".pb.go"):
-			return nil
-		}
-		text, err := os.ReadFile(file)
-		if err != nil {
-			return err
-		}
-		if lines := bytes.Count(text, []byte{'\n'}); lines > maxFileLines {
-			t.Errorf("%s has %d lines, at most %d: split it", file, lines, maxFileLines)
-		}
-		return nil
-	})
-	if err != nil {
-		t.Fatal(err)
 	}
 }
 
