@@ -32,10 +32,10 @@ func (s *Server) askConditions(copysets []backend.CopysetID) map[backend.ServerI
 			}
 			asked = append(asked, v)
 			asking.Go(func() {
-				c := s.peers.condition(ctx, v)
+				answer := s.peers.condition(ctx, v)
 				mu.Lock()
 				defer mu.Unlock()
-				known[v] = c
+				known[v] = answer
 			})
 		}
 	}

@@ -1,13 +1,13 @@
 package copyset
 
 import (
-	"bufio"
 	"hash/crc32"
 	"io"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
@@ -28,7 +28,7 @@ const (
 	agesMagic      = "CurveAgs"
 	agesVersion    = 1
 	agesHeaderSize = 16
-	maxAgesBytes   = maxChunks * 16
+	maxAgesBytes   = state.MaxChunks * 16
 )
 
 type chunkAge struct {
@@ -37,29 +37,29 @@ type chunkAge struct {
 }
 
 // encodeAges encodes the ages of the chunk files. Call it between two waves.
-func (r *Replica) encodeAges(chunks *chunkSet) *pieces {
+func (c *core) encodeAges(chunks *state.Chunks) *state.Encoder {
 	var ages []chunkAge
-	for _, id := range chunks.ids() {
-		if age, exists := r.store.Age(id); exists {
+	for _, id := range chunks.Ids() {
+		if age, exists := c.store.Age(id); exists {
 			ages = append(ages, chunkAge{id, age})
 		}
 	}
-	to := new(pieces)
-	to.uvarint(uint64(len(ages)))
+	to := new(state.Encoder)
+	to.Uvarint(uint64(len(ages)))
 	last := uint64(0)
 	for _, a := range ages {
-		to.uvarint(uint64(a.id) - last)
-		to.uvarint(a.age)
+		to.Uvarint(uint64(a.id) - last)
+		to.Uvarint(a.age)
 		last = uint64(a.id)
 	}
 	return to
 }
 
-func writeAges(to io.Writer, list *pieces) error {
+func writeAges(to io.Writer, list *state.Encoder) error {
 	header := make([]byte, agesHeaderSize)
 	copy(header, agesMagic)
-	le.PutUint32(header[8:], agesVersion)
-	le.PutUint32(header[12:], uint32(list.len()))
+	byteOrder.PutUint32(header[8:], agesVersion)
+	byteOrder.PutUint32(header[12:], uint32(list.Len()))
 	sum := crc32.New(castagnoli)
 	both := io.MultiWriter(to, sum)
 	if _, err := both.Write(header); err != nil {
@@ -68,7 +68,7 @@ func writeAges(to io.Writer, list *pieces) error {
 	if _, err := list.WriteTo(both); err != nil {
 		return err
 	}
-	_, err := to.Write(le.AppendUint32(nil, sum.Sum32()))
+	_, err := to.Write(byteOrder.AppendUint32(nil, sum.Sum32()))
 	return err
 }
 
@@ -80,8 +80,8 @@ func readAges(from io.ReaderAt, off int64) ([]chunkAge, error) {
 	} else if n < len(header) {
 		return nil, badSnapshot("the ages of the chunks are cut short (%v)", err)
 	}
-	size := int64(le.Uint32(header[12:]))
-	if string(header[:8]) != agesMagic || le.Uint32(header[8:]) != agesVersion || size > maxAgesBytes {
+	size := int64(byteOrder.Uint32(header[12:]))
+	if string(header[:8]) != agesMagic || byteOrder.Uint32(header[8:]) != agesVersion || size > maxAgesBytes {
 		return nil, badSnapshot("ages of the chunks begin with %x", header)
 	}
 	sum, stored := crc32.New(castagnoli), make([]byte, 4)
@@ -91,20 +91,20 @@ func readAges(from io.ReaderAt, off int64) ([]chunkAge, error) {
 	if _, err := io.Copy(sum, io.NewSectionReader(from, off, agesHeaderSize+size)); err != nil {
 		return nil, err
 	}
-	if want := le.Uint32(stored); sum.Sum32() != want {
+	if want := byteOrder.Uint32(stored); sum.Sum32() != want {
 		return nil, badSnapshot("ages of the chunks have sum %#x, expected %#x", sum.Sum32(), want)
 	}
-	d := &decoder{from: bufio.NewReaderSize(io.NewSectionReader(from, off+agesHeaderSize, size), 64<<10)}
+	d := state.NewDecoder(io.NewSectionReader(from, off+agesHeaderSize, size))
 	var ages []chunkAge
 	id := uint64(0)
-	for range d.count("ages", maxChunks) {
-		id += d.uvarint("chunk")
-		ages = append(ages, chunkAge{backend.ChunkID(id), d.uvarint("age")})
-		if d.err != nil {
-			return nil, d.err
+	for range d.Count("ages", state.MaxChunks) {
+		id += d.Uvarint("chunk")
+		ages = append(ages, chunkAge{backend.ChunkID(id), d.Uvarint("age")})
+		if d.Err != nil {
+			return nil, d.Err
 		}
 	}
-	return ages, d.err
+	return ages, d.Err
 }
 
 // ages returns the ages that the newest snapshot has.
@@ -131,6 +131,8 @@ func (s *snapshots) ages() ([]chunkAge, error) {
 
 // replay is what a replica knows of the entries that it applies again after it was opened.
 type replay struct {
+	*core
+	storage *raftStorage
 	// last is the last one in the log at that time.
 	last uint64
 	// missing are chunks that had no file.
@@ -142,21 +144,21 @@ type replay struct {
 }
 
 // expectChunks tells the store which files there must be.
-func (r *Replica) expectChunks() error {
-	ages, err := r.snaps.ages()
+func (r *replay) expectChunks() error {
+	ages, err := r.storage.snaps.ages()
 	if err != nil {
 		r.slog.Warn("the ages of the chunk files are not readable: old copies of them would not be noticed", "err", err)
 	}
-	if r.replay.last, err = r.log.LastIndex(); err != nil {
+	if r.last, err = r.storage.log.LastIndex(); err != nil {
 		return err
 	}
-	_, interrupted := r.snaps.pending() // an installation, which may have deleted chunks
+	_, interrupted := r.storage.snaps.pending() // an installation, which may have deleted chunks
 	for _, a := range ages {
 		if _, exists := r.store.Age(a.id); !exists {
 			if interrupted {
 				continue
 			}
-			r.replay.missing = append(r.replay.missing, a.id)
+			r.missing = append(r.missing, a.id)
 		}
 		r.store.Expect(a.id, max(a.age, 1))
 	}
@@ -165,69 +167,55 @@ func (r *Replica) expectChunks() error {
 
 // deletedAgain says whether an entry that is still to be applied again deletes the chunk. Caller
 // holds applyMu.
-func (r *Replica) deletedAgain(id backend.ChunkID) bool {
-	if r.applied.Load() >= r.replay.last {
+func (r *replay) deletedAgain(id backend.ChunkID) bool {
+	if r.applied.Load() >= r.last {
 		return false
 	}
-	if r.replay.deleted == nil {
-		r.replay.deleted = make(map[backend.ChunkID]struct{})
+	if r.deleted == nil {
+		r.deleted = make(map[backend.ChunkID]struct{})
 		stepped := make(map[backend.VolumeID]bool)
-		for index := r.applied.Load() + 1; index <= r.replay.last; index++ {
+		for index := r.applied.Load() + 1; index <= r.last; index++ {
 			var entry raft.Log
-			if err := r.log.GetLog(index, &entry); err != nil {
+			if err := r.storage.log.GetLog(index, &entry); err != nil {
 				r.slog.Warn("cannot look for deletions in the log", "entry", index, "err", err)
 				break
 			}
 			r.noteDeletions(&entry, stepped)
 		}
 	}
-	chunk, _ := splitLayerID(id)
-	_, itself := r.replay.deleted[id]
-	_, withChunk := r.replay.deleted[chunk]
+	chunk, _ := state.SplitLayerID(id)
+	_, itself := r.deleted[id]
+	_, withChunk := r.deleted[chunk]
 	return itself || withChunk
 }
 
 // noteDeletions notes the files that an entry removes. stepped has the volumes of the steps before it: from
 // its first step on, a trim removes no file of a volume.
-func (r *Replica) noteDeletions(entry *raft.Log, stepped map[backend.VolumeID]bool) {
+func (r *replay) noteDeletions(entry *raft.Log, stepped map[backend.VolumeID]bool) {
 	if entry.Type != raft.LogCommand {
 		return
 	}
-	c, err := decodeCommand(entry.Data)
+	c, err := state.DecodeCommand(entry.Data)
 	if err != nil {
 		return
 	}
-	switch c.kind {
-	case kindStep:
-		step, _ := c.step()
+	switch c.Kind {
+	case state.KindStep:
+		step, _ := c.Step()
 		stepped[step.Volume] = true
-	case kindDelete:
-		for i := range c.count {
-			r.replay.deleted[c.deleted(i).ID] = struct{}{}
+	case state.KindDelete:
+		for i := range c.Count {
+			r.deleted[c.Deleted(i).ID] = struct{}{}
 		}
-	case kindBatch:
-		rest := c.body
-		for range c.count {
+	case state.KindBatch:
+		rest := c.Body
+		for range c.Count {
 			var op backend.Op
-			rest, _ = decodeOp(rest, &op)
-			_, layered := r.layers.versionsOf(op.Volume)
-			if freesSpace(&op) && op.Len == op.Chunk.Size && !layered && !stepped[op.Volume] {
-				r.replay.deleted[op.Chunk.ID] = struct{}{}
+			rest, _ = state.DecodeOp(rest, &op)
+			_, layered := r.state.Layers.VersionsOf(op.Volume)
+			if state.FreesSpace(&op) && op.Len == op.Chunk.Size && !layered && !stepped[op.Volume] {
+				r.deleted[op.Chunk.ID] = struct{}{}
 			}
 		}
 	}
-}
-
-// repairMissing repairs the chunks that had no file, once all entries are applied again. It tries only
-// once, so it waits for a leader: then a peer is in reach.
-func (r *Replica) repairMissing() {
-	if leader, _ := r.node.Leader(); leader == 0 || len(r.replay.missing) == 0 || r.applied.Load() < r.replay.last {
-		return
-	}
-	for _, id := range r.replay.missing {
-		if info, exists := r.chunks.get(id); exists {
-			r.repairs.request(info.ref(id, r.opts.ID), info.volume, func(error) {})
-		}
-	}
-	r.replay.missing = nil
 }

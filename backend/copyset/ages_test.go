@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
@@ -142,9 +143,9 @@ func TestReplayReportsAFileThatIsReallyLost(t *testing.T) {
 }
 
 func TestDamagedAgesAreNoticed(t *testing.T) {
-	list := new(pieces)
+	list := new(state.Encoder)
 	for _, v := range []uint64{2, 5, 1000, 7, 1001} {
-		list.uvarint(v)
+		list.Uvarint(v)
 	}
 	b := bytes.NewBufferString("snapshot")
 	if err := writeAges(b, list); err != nil {
@@ -177,7 +178,7 @@ func FuzzReadAges(f *testing.F) {
 	f.Add([]byte{2, 5, 100, 7, 101})
 	f.Add([]byte{0xff, 0xff, 0xff, 0x7f})
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		list, b := new(pieces), new(bytes.Buffer)
+		list, b := new(state.Encoder), new(bytes.Buffer)
 		if _, err := list.Write(raw); err != nil {
 			t.Fatal(err)
 		}

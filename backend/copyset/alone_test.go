@@ -88,8 +88,8 @@ func TestReplicaThatWasGivenUpCountsAsDamaged(t *testing.T) {
 			}
 			g.awaitAllApplied()
 			old := g.members[1].replica.Load()
-			agreed, err := old.entry(old.Applied())
-			g.must(errors.Join(err, old.log.SetUint64(committedKey, agreed.Index)))
+			agreed, err := old.storage.entry(old.Applied())
+			g.must(errors.Join(err, old.storage.log.SetUint64(committedKey, agreed.Index)))
 			g.stop(1)
 			g.stop(2)
 			alone = true

@@ -15,7 +15,7 @@ const maxBacklogPause = 250 * time.Millisecond
 // snapshot, but all entries. That is a copy like any other, and follows the same pace.
 type pacedNet struct {
 	groupNet
-	r *Replica
+	members *membership
 }
 
 // AppendEntries implements raft.Transport. Raft uses no pipeline before a follower has caught up.
@@ -24,10 +24,10 @@ func (n pacedNet) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *ra
 	if err != nil || !resp.Success {
 		return err
 	}
-	if left := n.r.backlogBytes(id, req.Entries); left > 0 {
-		ctx, cancel := context.WithTimeout(n.r.ctx, maxBacklogPause)
+	if left := n.members.backlogBytes(id, req.Entries); left > 0 {
+		ctx, cancel := context.WithTimeout(n.members.ctx, maxBacklogPause)
 		defer cancel()
-		for left > 0 && n.r.throttle(ctx) == nil {
+		for left > 0 && n.members.throttle(ctx) == nil {
 			left -= BlockBytes
 		}
 	}
@@ -36,13 +36,13 @@ func (n pacedNet) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *ra
 
 // backlogBytes is the size of the entries from before a learner was added. Newer ones are never delayed, so that
 // it catches up however fast clients write.
-func (r *Replica) backlogBytes(id raft.ServerID, entries []*raft.Log) (bytes int) {
-	conf := r.committedConf.Load()
+func (m *membership) backlogBytes(id raft.ServerID, entries []*raft.Log) (bytes int) {
+	conf := m.committedConf.Load()
 	if conf == nil || slices.ContainsFunc(conf.Servers, func(s raft.Server) bool { return s.ID == id && s.Suffrage == raft.Voter }) {
 		return 0
 	}
 	for _, e := range entries {
-		if e.Index < r.confIndex.Load() {
+		if e.Index < m.confIndex.Load() {
 			bytes += len(e.Data)
 		}
 	}

@@ -21,14 +21,14 @@ func (agreeingNet) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, _ *raft.
 func TestOnlyOldEntriesForALearnerArePaced(t *testing.T) {
 	for to, want := range map[raft.ServerID]int{"voter": 0, "learner": 2 * BlockBytes} {
 		var paced countedBytes
-		r := &Replica{ctx: t.Context(), opts: Options{Throttle: &paced}}
-		r.committedConf.Store(&raft.Configuration{Servers: []raft.Server{{ID: "voter"}, {ID: "learner", Suffrage: raft.Nonvoter}}})
-		r.confIndex.Store(3)
+		r := newReplica(Options{Throttle: &paced}, nil, nil)
+		r.members.committedConf.Store(&raft.Configuration{Servers: []raft.Server{{ID: "voter"}, {ID: "learner", Suffrage: raft.Nonvoter}}})
+		r.members.confIndex.Store(3)
 		var req raft.AppendEntriesRequest
 		for i := range uint64(5) {
 			req.Entries = append(req.Entries, &raft.Log{Index: i + 1, Data: make([]byte, BlockBytes)})
 		}
-		if err := (pacedNet{agreeingNet{}, r}).AppendEntries(to, "", &req, new(raft.AppendEntriesResponse)); err != nil || paced.n != want {
+		if err := (pacedNet{agreeingNet{}, r.members}).AppendEntries(to, "", &req, new(raft.AppendEntriesResponse)); err != nil || paced.n != want {
 			t.Errorf("%s: %d bytes were paced, want %d: %v", to, paced.n, want, err)
 		}
 	}

@@ -6,11 +6,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
+	"os"
 	"testing"
 
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
@@ -61,7 +63,7 @@ func (g *rig) wantSameChunks() {
 func contentOf(t testing.TB, m *member, id backend.ChunkID) []byte {
 	t.Helper()
 	p := make([]byte, testChunkSize)
-	op := backend.Op{Kind: backend.OpRead, Volume: testVolume, Epoch: storeEpoch, Chunk: chunkRef(id), Len: testChunkSize, Data: p}
+	op := backend.Op{Kind: backend.OpRead, Volume: testVolume, Epoch: state.StoreEpoch, Chunk: chunkRef(id), Len: testChunkSize, Data: p}
 	if err := m.replica.Load().do(&op); err != nil {
 		t.Fatalf("chunk %d of member %d: %v", id, m.id, err)
 	}
@@ -250,7 +252,7 @@ func TestChunkLeftByAnEarlierLifeDoesNotShowThrough(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		g := newRig(t, 3, nil)
 		for _, m := range g.members { // a stale file that the log knows nothing of
-			op := backend.Op{Kind: backend.OpWrite, Volume: testVolume, Epoch: storeEpoch, Chunk: chunkRef(1), Off: 8192, Len: 4096, Data: pattern(66, 4096)}
+			op := backend.Op{Kind: backend.OpWrite, Volume: testVolume, Epoch: state.StoreEpoch, Chunk: chunkRef(1), Off: 8192, Len: 4096, Data: pattern(66, 4096)}
 			if err := m.replica.Load().do(&op); err != nil {
 				t.Fatal(err)
 			}
@@ -264,5 +266,42 @@ func TestChunkLeftByAnEarlierLifeDoesNotShowThrough(t *testing.T) {
 		c.write(1, 0, pattern(1, 512))
 		c.want(1, 8192, make([]byte, 4096))
 		g.wantSameChunks()
+	})
+}
+
+// The raft snapshot is larger than a message between chunkservers.
+func TestLargeRaftSnapshotIsInstalled(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
+		c := g.client(1)
+		c.write(1, 0, pattern(1, 512))
+		g.snapshotAll()
+		m := g.follower()
+		g.stop(m.id)
+		const scattered = 20_000
+		for _, o := range g.members {
+			if r := o.replica.Load(); r != nil {
+				r.applyMu.Lock()
+				for i := range backend.VolumeID(scattered) {
+					r.state.Volumes.Delete(1000 + i*4096)
+				}
+				for i := range backend.VolumeID(1 << 16) { // so many are stored as a bit set, in pages of 4096 ids
+					r.state.Volumes.Delete(1000 + i)
+				}
+				r.applyMu.Unlock()
+			}
+		}
+		for range 3 { // more than the leader's log keeps, also if the follower got an entry at the last moment
+			c.write(1, 512, pattern(2, 512))
+		}
+		g.snapshotAll()
+		if info, err := os.Stat(g.leader().dir + "/raft/" + g.leader().replica.Load().storage.snaps.newest().ID); err != nil || info.Size() < 8<<20 {
+			t.Fatalf("%v, %v", info.Size(), err)
+		}
+		g.start(m, nil)
+		g.wantSameChunks()
+		if r := m.replica.Load(); r.state.Volumes.EpochOf(1000+7*4096) != state.DeletedEpoch || r.state.Volumes.EpochOf(testVolume) != 1 {
+			t.Errorf("epoch %d of a deleted volume, %d of another", r.state.Volumes.EpochOf(1000+7*4096), r.state.Volumes.EpochOf(testVolume))
+		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 )
 
 // call is an operation that is waited for.
@@ -118,4 +119,16 @@ func pattern(seed byte, n int) []byte {
 		p = append(p, bytes.Repeat([]byte{max(1, seed+byte(i)*7)}, 512)...)
 	}
 	return p[:n:n]
+}
+
+func sealed(data []byte, kind state.Kind, count int) []byte {
+	return state.SealCommand(data, kind, count, 9, 10)
+}
+
+func sampleBatch(ops ...backend.Op) []byte {
+	data := state.NewCommand(0)
+	for i := range ops {
+		data = state.AppendOp(data, &ops[i])
+	}
+	return sealed(data, state.KindBatch, len(ops))
 }

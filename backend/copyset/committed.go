@@ -30,26 +30,26 @@ func storedNumber(log interface{ GetUint64([]byte) (uint64, error) }, key []byte
 }
 
 // loadCommitted also refuses to follow a leader that lacks what was agreed upon: see Options.Ahead.
-func (r *Replica) loadCommitted() {
-	r.committed.Store(max(storedNumber(r.log, committedKey), r.applied.Load()))
-	if r.opts.Ahead {
-		r.node.Freeze()
-		r.fail(r.setBack(0, r.committed.Load()))
+func (s *raftStorage) loadCommitted() {
+	s.committed.Store(max(storedNumber(s.log, committedKey), s.applied.Load()))
+	if s.opts.Ahead {
+		s.node.Freeze()
+		s.fail(s.setBack(0, s.committed.Load()))
 	}
 }
 
 // runCommitted stores how far the group has agreed, and once more at the end.
-func (r *Replica) runCommitted() {
+func (s *raftStorage) runCommitted() {
 	stored := make(chan struct{}) // closed when the last number is; a disk may hang for long
 	close(stored)
 	for closing := false; !closing; {
 		select {
 		case <-beat.Next(storeCommittedEvery):
-		case <-r.closing:
+		case <-s.ctx.Done():
 			closing = true
 		}
-		now := r.applied.Load()
-		if now <= r.committed.Load() || r.failure() != nil {
+		now := s.applied.Load()
+		if now <= s.committed.Load() || s.failure() != nil {
 			continue
 		}
 		select {
@@ -60,8 +60,8 @@ func (r *Replica) runCommitted() {
 		stored = make(chan struct{})
 		go func(stored chan<- struct{}) {
 			defer close(stored)
-			if r.log.SetUint64(committedKey, now) == nil { // else whoever writes to the log finds out
-				r.committed.Store(now)
+			if s.log.SetUint64(committedKey, now) == nil { // else whoever writes to the log finds out
+				s.committed.Store(now)
 			}
 		}(stored)
 		select {
@@ -77,12 +77,12 @@ const storePatience = time.Second
 // committedLog is a log from which raft cannot delete what the group had agreed upon.
 type committedLog struct {
 	groupLog
-	r *Replica
+	storage *raftStorage
 }
 
 // DeleteRange implements raft.LogStore.
 func (l committedLog) DeleteRange(first, last uint64) error {
-	if err := l.r.checkTruncation(first, last); err != nil {
+	if err := l.storage.checkTruncation(first, last); err != nil {
 		return err
 	}
 	return l.groupLog.DeleteRange(first, last)
@@ -90,16 +90,16 @@ func (l committedLog) DeleteRange(first, last uint64) error {
 
 // checkTruncation returns an error if entries are to be deleted that the group had agreed upon, and that no
 // raft snapshot stands for.
-func (r *Replica) checkTruncation(first, last uint64) error {
-	if m := r.snaps.newest(); m != nil {
+func (s *raftStorage) checkTruncation(first, last uint64) error {
+	if m := s.snaps.newest(); m != nil {
 		first = max(first, m.Index+1)
 	}
-	agreed := max(r.committed.Load(), r.applied.Load())
+	agreed := max(s.committed.Load(), s.applied.Load())
 	if first > min(last, agreed) {
 		return nil
 	}
-	err := r.setBack(first, agreed)
-	r.fail(err)
+	err := s.setBack(first, agreed)
+	s.fail(err)
 	return err
 }
 
@@ -107,17 +107,17 @@ func (r *Replica) checkTruncation(first, last uint64) error {
 var ErrGivenUp = fmt.Errorf("%w: the replica was given up when its copyset was recovered", backend.ErrChecksum)
 
 // missedRecovery says whether this replica has heard of an era of which it has no entry.
-func (r *Replica) missedRecovery() bool {
-	h, err := r.History()
-	return err == nil && len(h.Terms) > 0 && storedNumber(r.log, []byte(raftgroup.KeyTerm))/raftnet.EraTerms > h.era()
+func (s *raftStorage) missedRecovery() bool {
+	h, err := s.history()
+	return err == nil && len(h.Terms) > 0 && storedNumber(s.log, []byte(raftgroup.KeyTerm))/raftnet.EraTerms > h.era()
 }
 
 // setBack returns why the leader lacks changes that were agreed upon here.
-func (r *Replica) setBack(first, agreed uint64) error {
-	if r.missedRecovery() {
+func (s *raftStorage) setBack(first, agreed uint64) error {
+	if s.missedRecovery() {
 		return ErrGivenUp
 	}
-	r.slog.Error("the others lack changes that they had agreed upon", "from", first, "to", agreed)
+	s.slog.Error("the others lack changes that they had agreed upon", "from", first, "to", agreed)
 	return fmt.Errorf("%w: it has changes that the others have lost: they were set back to older copies. "+
-		"To go on from this one, stop their chunkservers, and use `curve-nbd copyset recover %d`", backend.ErrInvalid, uint32(r.opts.ID))
+		"To go on from this one, stop their chunkservers, and use `curve-nbd copyset recover %d`", backend.ErrInvalid, uint32(s.opts.ID))
 }

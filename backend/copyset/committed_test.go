@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
@@ -115,7 +116,7 @@ func TestAMajorityThatWasSetBackTakesNothingAway(t *testing.T) {
 				t.Errorf("it is %+v: the MDS would have it made again", got)
 			}
 			data := make([]byte, 4096)
-			op := newCall(backend.Op{Kind: backend.OpRead, Volume: testVolume, Epoch: storeEpoch, Chunk: chunkRef(1), Len: 4096, Data: data})
+			op := newCall(backend.Op{Kind: backend.OpRead, Volume: testVolume, Epoch: state.StoreEpoch, Chunk: chunkRef(1), Len: 4096, Data: data})
 			third.store.Submit(&op.Op)
 			if <-op.done; op.Err != nil || string(data) != string(pattern(21, 4096)) {
 				t.Errorf("it has lost the last write: %v", op.Err)

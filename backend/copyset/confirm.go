@@ -2,7 +2,6 @@ package copyset
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -39,8 +38,15 @@ func wholeChunk(ref backend.ChunkRef, vol backend.VolumeID) chunkPart {
 	return chunkPart{ref, vol, 0, int(ref.Size / BlockBytes)}
 }
 
-// runConfirm compares unverified blocks while the other replicas are still there.
-func (r *Replica) runConfirm() {
+// verifier compares unverified blocks with the other voters. Its goroutine does so in the background.
+type verifier struct {
+	*core
+	prop    *proposer
+	repairs *repairer
+}
+
+// run compares unverified blocks while the other replicas are still there.
+func (r *verifier) run() {
 	for pause := confirmEvery; r.sleep(beat.Until(pause)) == nil; {
 		if r.confirmAll() {
 			pause = confirmEvery
@@ -51,46 +57,21 @@ func (r *Replica) runConfirm() {
 }
 
 // confirmAll returns false if it is of no use to try again soon.
-func (r *Replica) confirmAll() (well bool) {
+func (r *verifier) confirmAll() (well bool) {
 	well = true
 	for _, id := range r.store.UnverifiedChunks() {
-		info, ours := r.chunks.get(id)
+		info, ours := r.state.Chunks.Get(id)
 		if leader, _ := r.node.Leader(); !ours || leader == 0 || r.installing.Load() {
 			continue
 		}
 		began := time.Now()
-		v, err := r.confirm(r.ctx, wholeChunk(info.ref(id, r.opts.ID), info.volume), askAll)
+		v, err := r.confirm(r.ctx, wholeChunk(info.Ref(id, r.opts.ID), info.Volume), askAll)
 		well = well && err == nil && len(v.likely)+len(v.open) == 0
 		if r.sleep(confirmRest*time.Since(began)) != nil {
 			break
 		}
 	}
 	return well
-}
-
-// confirm starts a read again when its unverified blocks can be read.
-func (n *readQuery) confirm() {
-	first, last := int(n.q.Off/BlockBytes), int((n.q.Off+n.q.Len-1)/BlockBytes)
-	r := n.r
-	_, err := r.confirm(r.ctx, chunkPart{n.q.Chunk, n.q.Volume, first, last + 1 - first}, askEnough)
-	if err != nil && r.lead.Load() == n.lead {
-		n.answer(fmt.Errorf("%w: compare %v with its other replicas: %v", backend.ErrIO, n.q.Chunk.ID, err))
-		return
-	}
-	r.park(n)
-}
-
-// fileExtents appends the extents of a chunk or layer. If it had to confirm holes, it returns errParked instead.
-func (r *Replica) fileExtents(ctx context.Context, vol backend.VolumeID, file backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {
-	dst, err := r.store.Extents(ctx, vol, file, off, length, dst)
-	if !errors.Is(err, chunkstore.ErrUnverified) {
-		return dst, err
-	}
-	in := blocksOf(&backend.Op{Off: off, Len: length})
-	if _, err := r.confirm(ctx, chunkPart{file, vol, in.first, in.last + 1 - in.first}, askEnough); err != nil {
-		return dst, fmt.Errorf("%w: compare %v with its other replicas: %v", backend.ErrIO, file.ID, err)
-	}
-	return dst, errParked
 }
 
 // patience says when to stop waiting for peers.
@@ -107,7 +88,7 @@ const (
 
 // confirm compares the unverified blocks of a range with those of the peers, and replaces the wrong ones.
 // Those that nobody can judge stay unverified, but can be read.
-func (r *Replica) confirm(ctx context.Context, in chunkPart, how patience) (verdicts, error) {
+func (r *verifier) confirm(ctx context.Context, in chunkPart, how patience) (verdicts, error) {
 	blocks, err := r.store.Unverified(ctx, in.ref, in.vol, in.first, in.count)
 	if err != nil {
 		return verdicts{}, err
@@ -135,7 +116,7 @@ func (r *Replica) confirm(ctx context.Context, in chunkPart, how patience) (verd
 	return v, r.replaceWrong(ctx, in, own, v)
 }
 
-func (r *Replica) fingerprints(ctx context.Context, in chunkPart) ([]uint64, error) {
+func (r *verifier) fingerprints(ctx context.Context, in chunkPart) ([]uint64, error) {
 	all := make([]uint64, in.count)
 	_, err := r.store.Blocks(ctx, in.ref, in.vol, in.first, in.count, nil, true, func(block int, data []byte) error {
 		all[block-in.first] = chunkstore.Fingerprint(data)
@@ -145,7 +126,7 @@ func (r *Replica) fingerprints(ctx context.Context, in chunkPart) ([]uint64, err
 }
 
 // askVoters asks all other voters at once, so that one that hangs delays nothing.
-func (r *Replica) askVoters(ctx context.Context, in chunkPart, p poll, how patience) verdicts {
+func (r *verifier) askVoters(ctx context.Context, in chunkPart, p poll, how patience) verdicts {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	voters := r.node.Voters()
@@ -182,7 +163,7 @@ func (r *Replica) askVoters(ctx context.Context, in chunkPart, p poll, how patie
 }
 
 // askPeer returns nil if there is no answer. Only blocks that differ cross the network.
-func (r *Replica) askPeer(ctx context.Context, server backend.ServerID, req ExportRequest) *peerCopy {
+func (r *verifier) askPeer(ctx context.Context, server backend.ServerID, req ExportRequest) *peerCopy {
 	c := &peerCopy{server: server, prints: slices.Clone(req.Have)}
 	var err error
 	c.ExportInfo, err = r.opts.Peers.Export(ctx, server, r.opts.ID, req, func(b Block) error {
@@ -204,7 +185,7 @@ func (r *Replica) askPeer(ctx context.Context, server backend.ServerID, req Expo
 
 // replaceWrong copies blocks from the peers that are right. Most differ only because a peer was further, so
 // it first lets the log write them.
-func (r *Replica) replaceWrong(ctx context.Context, in chunkPart, before []uint64, v verdicts) error {
+func (r *verifier) replaceWrong(ctx context.Context, in chunkPart, before []uint64, v verdicts) error {
 	patient, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	if err := r.awaitApplied(patient, v.upTo); err != nil {
@@ -224,7 +205,7 @@ func (r *Replica) replaceWrong(ctx context.Context, in chunkPart, before []uint6
 			continue
 		}
 		from := append([]backend.ServerID{server}, r.others()...)
-		if err := r.Mend(ctx, MendRequest{Chunk: in.ref, Volume: in.vol, Blocks: blocks, From: from}); err != nil {
+		if err := r.repairs.mend(ctx, MendRequest{Chunk: in.ref, Volume: in.vol, Blocks: blocks, From: from}); err != nil {
 			return err
 		}
 		rotten = rotten || slices.ContainsFunc(blocks, func(block int) bool { return now[block-in.first] == before[block-in.first] })
@@ -234,4 +215,17 @@ func (r *Replica) replaceWrong(ctx context.Context, in chunkPart, before []uint6
 		r.opts.Mended()
 	}
 	return nil
+}
+
+// isDisputed confirms the unverified blocks of a chunk, and reports whether the replicas cannot agree on some.
+func (r *verifier) isDisputed(ctx context.Context, in chunkPart) bool {
+	if blocks, _ := r.store.Unverified(ctx, in.ref, in.vol, in.first, in.count); len(blocks) == 0 {
+		return false
+	}
+	v, err := r.confirm(ctx, in, askAll)
+	if err != nil || !v.complete || len(v.open) == 0 {
+		return false // run goes on with what is left
+	}
+	r.slog.Error("blocks of a chunk differ on all replicas: nobody knows which ones are right", "chunk", in.ref.ID, "volume", in.vol, "blocks", len(v.open))
+	return true
 }

@@ -72,7 +72,7 @@ func (g *rottenRig) wantAllMended() {
 	g.t.Helper()
 	for id, m := range g.members {
 		g.until("all is verified", func() bool {
-			m.replica.Load().confirmAll()
+			m.replica.Load().verifier.confirmAll()
 			return len(g.unverified(id)) == 0
 		})
 		if !bytes.HasPrefix(contentOf(g.t, m, 1), g.good) {
@@ -119,7 +119,7 @@ func TestCopiedRotDoesNotOutvoteTheGoodReplica(t *testing.T) {
 	r := g.members[2].replica.Load()
 	r.installing.Store(true) // as a new replica, it has no say
 	r.applyMu.Lock()
-	err := r.pullFrom(t.Context(), 1, chunkRef(1), testVolume, 0, false)
+	err := r.installs.pullFrom(t.Context(), 1, chunkRef(1), testVolume, 0, false)
 	r.applyMu.Unlock()
 	r.installing.Store(false)
 	if err != nil {
@@ -176,7 +176,7 @@ func TestMergeDoesNotSpreadRot(t *testing.T) {
 	g.must(g.step(backend.StepKeep, 1))
 	g.mergeNow()
 	g.mute.Store(0)
-	g.until("the layer is gone", func() bool { return len(g.leader().replica.Load().layers.shown(1)) == 0 })
+	g.until("the layer is gone", func() bool { return len(g.leader().replica.Load().state.Layers.Shown(1)) == 0 })
 	g.client(2).want(1, 0, g.good)
 }
 

@@ -5,9 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"pgregory.net/rapid"
-
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
@@ -135,59 +134,12 @@ func TestEpochOfDeletedVolumesIsNobodys(t *testing.T) {
 		c := g.client(1)
 		c.write(1, 0, pattern(1, 512))
 		for _, kind := range []backend.OpKind{backend.OpFlush, backend.OpWrite, backend.OpRead} {
-			op := backend.Op{Kind: kind, Volume: testVolume, Epoch: deletedEpoch, Session: 1, Seq: 2, Low: 1, Chunk: chunkRef(1), Len: 512, Data: make([]byte, 512)}
+			op := backend.Op{Kind: kind, Volume: testVolume, Epoch: state.DeletedEpoch, Session: 1, Seq: 2, Low: 1, Chunk: chunkRef(1), Len: 512, Data: make([]byte, 512)}
 			if err := c.do(op); !errors.Is(err, backend.ErrInvalid) {
 				t.Errorf("%v: %v, expected ErrInvalid", kind, err)
 			}
 		}
 		c.want(1, 0, pattern(1, 512))
-	})
-}
-
-// While servers of two versions are in a group, both decide alike: to the older one the
-// deletion of a volume is one more open of it. This is what it makes of the log.
-func TestDeletionIsAnEpochToOlderServers(t *testing.T) {
-	newer, older := newVolumeTable(), newVolumeTable()
-	op := backend.Op{Volume: 7, Epoch: 2, Session: 3, Seq: 5, Low: 1}
-	newer.decide(&op)
-	older.decide(&op)
-	newer.delete(7)
-	v := older.byID[7]
-	v.sessions, v.forgotten = nil, 0
-	v.epoch.Store(uint64(deletedEpoch))
-	for _, epoch := range []backend.Epoch{1, 2, 3, deletedEpoch - 1} {
-		for _, seq := range []uint64{5, 6} {
-			op := backend.Op{Volume: 7, Epoch: epoch, Session: 4, Seq: seq, Low: 1}
-			if a, b := newer.decide(&op), older.decide(&op); a != b {
-				t.Errorf("epoch %d, seq %d: verdict %d, of an older server %d", epoch, seq, a, b)
-			}
-		}
-	}
-	if a, b := tableBytes(newer, true), tableBytes(older, true); !slices.Equal(a, b) {
-		t.Errorf("raft snapshot\n%x, of an older server\n%x", a, b)
-	}
-	if again := recode(t, older, true); again.epochOf(7) != deletedEpoch || len(again.byID) != 0 {
-		t.Errorf("epoch %d, %d volumes remembered from an older server's raft snapshot", again.epochOf(7), len(again.byID))
-	}
-}
-
-func TestVolumeSetIsASet(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		var s volumeSet
-		want := map[backend.VolumeID]bool{}
-		ids := rapid.SliceOf(rapid.OneOf(rapid.Uint64Range(1, 300), rapid.Uint64Range(4000, 9000), rapid.Uint64())).Draw(t, "ids")
-		for _, id := range ids {
-			s.add(backend.VolumeID(id))
-			want[backend.VolumeID(id)] = true
-		}
-		if s.len() != len(want) || len(s.ids()) != len(want) || !slices.IsSorted(s.ids()) {
-			t.Fatalf("%d ids, %d listed, expected %d", s.len(), len(s.ids()), len(want))
-		}
-		for id := range want {
-			if !s.has(id) || s.has(id+1) != want[id+1] {
-				t.Fatalf("wrong about %d or the one after", id)
-			}
-		}
 	})
 }
 

@@ -1,7 +1,6 @@
 package copyset
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -12,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
@@ -38,12 +38,12 @@ func chosenTerm(last uint64) uint64 {
 }
 
 // skipUsedTerms: see Options.Leaderless.
-func (r *Replica) skipUsedTerms() error {
-	last, err := r.log.GetUint64([]byte(raftgroup.KeyTerm))
+func (s *raftStorage) skipUsedTerms() error {
+	last, err := s.log.GetUint64([]byte(raftgroup.KeyTerm))
 	if err != nil {
 		return nil // it has no past
 	}
-	return r.log.SetUint64([]byte(raftgroup.KeyTerm), unusedTerm(last))
+	return s.log.SetUint64([]byte(raftgroup.KeyTerm), unusedTerm(last))
 }
 
 // Entry names one of a group's log.
@@ -96,23 +96,23 @@ var historyKey = []byte("terms")
 // maxTerms bounds the terms that are remembered, and so the size of the value.
 const maxTerms = 2048
 
-// History returns the replica's own.
-func (r *Replica) History() (History, error) {
+// history implements Replica.History.
+func (s *raftStorage) history() (History, error) {
 	var h History
-	if stored, err := r.log.Get(historyKey); err == nil {
+	if stored, err := s.log.Get(historyKey); err == nil {
 		if h, err = decodeHistory(stored); err != nil {
 			return h, err
 		}
 	}
-	first, err := r.log.FirstIndex()
+	first, err := s.log.FirstIndex()
 	if err != nil {
 		return h, err
 	}
-	last, err := r.log.LastIndex()
+	last, err := s.log.LastIndex()
 	if err != nil {
 		return h, err
 	}
-	if m := r.snaps.newest(); m != nil && last <= m.Index {
+	if m := s.snaps.newest(); m != nil && last <= m.Index {
 		h = h.until(m.Index)
 		h.add(Entry{m.Index, m.Term})
 		h.Last = m.Index
@@ -121,12 +121,12 @@ func (r *Replica) History() (History, error) {
 	h = h.until(max(first, 1) - 1)
 	h.Last = last
 	for index := first; index <= last && last > 0; {
-		e, err := r.entry(index)
+		e, err := s.entry(index)
 		if err != nil {
 			return h, err
 		}
 		h.add(e)
-		index, err = r.endOfTerm(e, last)
+		index, err = s.endOfTerm(e, last)
 		if err != nil {
 			return h, err
 		}
@@ -152,54 +152,52 @@ func (r *Replica) LeaderHistory(ctx context.Context) (History, error) {
 
 // endOfTerm returns the index behind the last entry of e's term. Terms only grow, so it is found in a few
 // steps.
-func (r *Replica) endOfTerm(e Entry, last uint64) (uint64, error) {
+func (s *raftStorage) endOfTerm(e Entry, last uint64) (uint64, error) {
 	var failed error
 	same := sort.Search(int(last-e.Index), func(i int) bool {
-		next, err := r.entry(e.Index + 1 + uint64(i))
+		next, err := s.entry(e.Index + 1 + uint64(i))
 		failed = errors.Join(failed, err)
 		return next.Term != e.Term
 	})
 	return e.Index + 1 + uint64(same), failed
 }
 
-func (r *Replica) entry(index uint64) (Entry, error) {
+func (s *raftStorage) entry(index uint64) (Entry, error) {
 	var log raft.Log
-	err := r.log.GetLog(index, &log)
+	err := s.log.GetLog(index, &log)
 	return Entry{log.Index, log.Term}, err
 }
 
 // storeHistory notes the terms up to an entry, behind which the log may then be cut.
-func (r *Replica) storeHistory(h History, index uint64) error {
+func (s *raftStorage) storeHistory(h History, index uint64) error {
 	value := encodeHistory(h.until(index))
-	if was, err := r.log.Get(historyKey); err == nil && bytes.Equal(was, value) {
+	if was, err := s.log.Get(historyKey); err == nil && bytes.Equal(was, value) {
 		return nil
 	}
-	return r.log.Set(historyKey, value)
+	return s.log.Set(historyKey, value)
 }
 
 func encodeHistory(h History) []byte {
 	terms := h.Terms[max(0, len(h.Terms)-maxTerms):]
-	to, last := new(pieces), Entry{}
-	to.uvarint(uint64(len(terms)))
+	to, last := new(state.Encoder), Entry{}
+	to.Uvarint(uint64(len(terms)))
 	for _, e := range terms {
-		to.uvarint(e.Index - last.Index)
-		to.uvarint(e.Term - last.Term)
+		to.Uvarint(e.Index - last.Index)
+		to.Uvarint(e.Term - last.Term)
 		last = e
 	}
-	var value bytes.Buffer
-	_, _ = to.WriteTo(&value) // never fails
-	return value.Bytes()
+	return to.Bytes()
 }
 
 func decodeHistory(value []byte) (h History, err error) {
-	d := &decoder{from: bufio.NewReader(bytes.NewReader(value))}
+	d := state.NewDecoder(bytes.NewReader(value))
 	e := Entry{}
-	for range d.count("terms", maxTerms) {
-		e = Entry{e.Index + d.uvarint("entry"), e.Term + d.uvarint("term")}
+	for range d.Count("terms", maxTerms) {
+		e = Entry{e.Index + d.Uvarint("entry"), e.Term + d.Uvarint("term")}
 		h.Terms = append(h.Terms, e)
 	}
 	h.Last = e.Index
-	return h, d.err
+	return h, d.Err
 }
 
 // Past returns the newest entry of which a replica that is not open knows that the group had agreed upon it.
@@ -219,12 +217,12 @@ func Past(fsys disk.FS, dir string, log interface {
 
 // checkHistory returns an error if the leader, whose raft snapshot is to be installed, lacks what the group
 // had agreed upon.
-func (r *Replica) checkHistory(leader History) error {
-	index := max(r.committed.Load(), r.applied.Load())
+func (s *raftStorage) checkHistory(leader History) error {
+	index := max(s.committed.Load(), s.applied.Load())
 	if index == 0 {
 		return nil
 	}
-	mine, err := r.entry(index)
+	mine, err := s.entry(index)
 	if errors.Is(err, raft.ErrLogNotFound) {
 		return nil // it lost its log, and is made again
 	}
@@ -234,15 +232,15 @@ func (r *Replica) checkHistory(leader History) error {
 	if leader.Has(mine) {
 		return nil
 	}
-	err = r.setBack(index, index)
-	r.fail(err)
+	err = s.setBack(index, index)
+	s.fail(err)
 	return err
 }
 
 // leadersHistory asks the leader. A server of an older version knows of none.
-func (r *Replica) leadersHistory() (History, error) {
-	leader, _ := r.node.Leader()
-	h, err := r.opts.Peers.History(r.ctx, leader, r.opts.ID)
+func (s *raftStorage) leadersHistory() (History, error) {
+	leader, _ := s.node.Leader()
+	h, err := s.opts.Peers.History(s.ctx, leader, s.opts.ID)
 	if errors.Is(err, backend.ErrNotSupported) {
 		return History{Last: math.MaxUint64}, nil
 	}

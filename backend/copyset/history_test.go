@@ -47,7 +47,7 @@ func TestHistoryOutlivesTheLog(t *testing.T) {
 			c.write(1, 0, pattern(byte(1+i), 4096))
 			leader := g.leader()
 			r := leader.replica.Load()
-			e, err := r.entry(r.Applied())
+			e, err := r.storage.entry(r.Applied())
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -3,79 +3,48 @@ package copyset
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 )
-
-// splitView returns the volume of an id, and the newest version that it shows.
-func splitView(id backend.VolumeID) (volume backend.VolumeID, upTo uint32) {
-	volume, snapshot := id.Split()
-	return volume, cmp.Or(snapshot, present)
-}
-
-func isSnapshot(id backend.VolumeID) bool {
-	_, version := id.Split()
-	return version != 0
-}
-
-// checkAddress refuses operations that would get around the layers.
-func checkAddress(op *backend.Op) error {
-	if isLayer(op.Chunk.ID) {
-		return fmt.Errorf("%w: the id of %v is reserved for layers", backend.ErrInvalid, op.Chunk.ID)
-	}
-	if isSnapshot(op.Volume) && op.Kind.Changes() {
-		return fmt.Errorf("a snapshot is %w", backend.ErrReadOnly)
-	}
-	return nil
-}
-
-// epochFor returns the epoch that op must have. A snapshot has no owner: any epoch will do until it is
-// removed, and none after that.
-func (r *Replica) epochFor(op *backend.Op) backend.Epoch {
-	volume, snapshot := op.Volume.Split()
-	if snapshot == 0 {
-		return r.volumes.epochOf(volume)
-	}
-	if v, _ := r.layers.versionsOf(volume); v.has(snapshot) {
-		return op.Epoch
-	}
-	return deletedEpoch
-}
 
 // belowFloor says whether a repair has put blocks into a chunk, or one of its layers, that are newer
 // than what is applied.
-func (r *Replica) belowFloor(id backend.ChunkID) bool {
-	if !r.reads.floored() {
+func (r *reader) belowFloor(id backend.ChunkID) bool {
+	if !r.gate.floored() {
 		return false
 	}
 	applied := r.applied.Load()
-	return r.reads.below(id, applied) ||
-		slices.ContainsFunc(r.layers.shown(id), func(l layer) bool { return r.reads.below(layerID(id, l.version), applied) })
+	return r.gate.below(id, applied) ||
+		slices.ContainsFunc(r.state.Layers.Shown(id), func(l state.Layer) bool { return r.gate.below(state.LayerID(id, l.Version), applied) })
 }
 
 // eachPart calls do for the parts of the range of op, with the file that shows each. It returns errParked
 // if a layer of s was removed meanwhile: a file that is gone reads as zeros.
-func (r *Replica) eachPart(s stack, op *backend.Op, do func(file backend.ChunkRef, p part) error) (err error) {
-	if len(s) > 0 && len(s[0].blocks) != mapWords(op.Chunk.Size) {
+func (r *reader) eachPart(s state.Stack, op *backend.Op, do func(file backend.ChunkRef, p state.Part) error) (err error) {
+	if len(s) > 0 && len(s[0].Blocks) != state.MapWords(op.Chunk.Size) {
 		return fmt.Errorf("%w: %v is not of %d bytes", backend.ErrInvalid, op.Chunk.ID, op.Chunk.Size)
 	}
-	_, upTo := splitView(op.Volume)
-	for p := range s.parts(upTo, op.Off, op.Len) {
-		if err = do(layerRef(op.Chunk, p.version), p); err != nil {
+	_, upTo := state.SplitView(op.Volume)
+	for p := range s.Parts(upTo, op.Off, op.Len) {
+		if err = do(state.LayerRef(op.Chunk, p.Version), p); err != nil {
 			break
 		}
 	}
 	if r.belowFloor(op.Chunk.ID) {
 		return errParked // now, as the floor of a layer does not count once it is removed
 	}
-	now := r.layers.shown(op.Chunk.ID)
+	now := r.state.Layers.Shown(op.Chunk.ID)
 	if len(s) > 0 && len(now) == len(s) && &now[0] == &s[0] { // a stack is never changed, but replaced
 		return err
 	}
 	for _, l := range s {
-		if _, stays := now.find(l.version); !stays {
+		if _, stays := now.Find(l.Version); !stays {
 			return errParked
 		}
 	}
@@ -84,10 +53,10 @@ func (r *Replica) eachPart(s stack, op *backend.Op, do func(file backend.ChunkRe
 
 // readLayers serves op from the layers of s, with q for each part. q has the outcome; after an error, it
 // is the read that failed.
-func (r *Replica) readLayers(s stack, op, q *backend.Op, read func(*backend.Op) error) {
+func (r *reader) readLayers(s state.Stack, op, q *backend.Op, read func(*backend.Op) error) {
 	hole := true
-	q.Err = r.eachPart(s, op, func(file backend.ChunkRef, p part) error {
-		q.Chunk, q.Off, q.Len, q.Data = file, p.off, p.length, op.Data[p.off-op.Off:][:p.length]
+	q.Err = r.eachPart(s, op, func(file backend.ChunkRef, p state.Part) error {
+		q.Chunk, q.Off, q.Len, q.Data = file, p.Off, p.Length, op.Data[p.Off-op.Off:][:p.Length]
 		err := read(q)
 		hole = hole && q.Hole
 		return err
@@ -96,8 +65,8 @@ func (r *Replica) readLayers(s stack, op, q *backend.Op, read func(*backend.Op) 
 }
 
 // tryRead serves op with q if that needs no waiting.
-func (r *Replica) tryRead(op, q *backend.Op) bool {
-	s := r.layers.shown(op.Chunk.ID)
+func (r *reader) tryRead(op, q *backend.Op) bool {
+	s := r.state.Layers.Shown(op.Chunk.ID)
 	if len(s) == 0 {
 		return r.readHole(q) || r.store.Try(q) && q.Err == nil
 	}
@@ -111,49 +80,139 @@ func (r *Replica) tryRead(op, q *backend.Op) bool {
 }
 
 // extents appends the extents of the range of op.
-func (r *Replica) extents(ctx context.Context, op *backend.Op, dst []backend.Extent) ([]backend.Extent, error) {
-	if !r.chunks.shown(op.Chunk.ID) {
+func (r *reader) extents(ctx context.Context, op *backend.Op, dst []backend.Extent) ([]backend.Extent, error) {
+	if !r.state.Chunks.Shown(op.Chunk.ID) {
 		return backend.AppendExtent(dst, op.Len, true), nil
 	}
 	volume, _ := op.Volume.Split()
-	s := r.layers.shown(op.Chunk.ID)
+	s := r.state.Layers.Shown(op.Chunk.ID)
 	if len(s) == 0 {
 		return r.fileExtents(ctx, volume, op.Chunk, op.Off, op.Len, dst)
 	}
-	err := r.eachPart(s, op, func(file backend.ChunkRef, p part) (err error) {
-		dst, err = r.fileExtents(ctx, volume, file, p.off, p.length, dst)
+	err := r.eachPart(s, op, func(file backend.ChunkRef, p state.Part) (err error) {
+		dst, err = r.fileExtents(ctx, volume, file, p.Off, p.Length, dst)
 		return err
 	})
 	return dst, err
 }
 
 // changes appends extents in whose holes the view of op has not changed since a version.
-func (r *Replica) changes(op *backend.Op, since uint32, dst []backend.Extent) ([]backend.Extent, error) {
+func (r *reader) changes(op *backend.Op, since uint32, dst []backend.Extent) ([]backend.Extent, error) {
 	volume, _ := op.Volume.Split()
-	s := r.layers.shown(op.Chunk.ID)
+	s := r.state.Layers.Shown(op.Chunk.ID)
 	// After the stack was taken: the layers above a snapshot are merged only once it is gone.
-	if v, _ := r.layers.versionsOf(volume); since != 0 && !v.has(since) {
+	if v, _ := r.state.Layers.VersionsOf(volume); since != 0 && !v.Has(since) {
 		return dst, fmt.Errorf("%w: the snapshot to compare with was removed: %v", backend.ErrInvalid, volume.At(since))
 	}
-	if len(s) > 0 && !r.isChunkOf(&backend.Op{Volume: volume, Chunk: op.Chunk}) {
+	if len(s) > 0 && !r.state.IsChunkOf(&backend.Op{Volume: volume, Chunk: op.Chunk}) {
 		return dst, fmt.Errorf("%w: %v is not of %v", backend.ErrInvalid, op.Chunk.ID, volume)
 	}
-	err := r.eachPart(s, op, func(_ backend.ChunkRef, p part) error {
-		for then := range s.parts(since, p.off, p.length) { // after a revert, that may be the newer layer
-			dst = backend.AppendExtent(dst, then.length, then.version == p.version)
+	err := r.eachPart(s, op, func(_ backend.ChunkRef, p state.Part) error {
+		for then := range s.Parts(since, p.Off, p.Length) { // after a revert, that may be the newer layer
+			dst = backend.AppendExtent(dst, then.Length, then.Version == p.Version)
 		}
 		return nil
 	})
 	return dst, err
 }
 
-// withLayers adds the layers of chunks.
-func (r *Replica) withLayers(chunks []backend.ChunkRef) []backend.ChunkRef {
-	files := slices.Clip(chunks)
-	for _, ref := range chunks {
-		for _, l := range r.layers.shown(ref.ID) {
-			files = append(files, layerRef(ref, l.version))
+// fileExtents appends the extents of a chunk or layer. If it had to confirm holes, it returns errParked instead.
+func (r *reader) fileExtents(ctx context.Context, vol backend.VolumeID, file backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {
+	dst, err := r.store.Extents(ctx, vol, file, off, length, dst)
+	if !errors.Is(err, chunkstore.ErrUnverified) {
+		return dst, err
+	}
+	in := state.BlocksOf(&backend.Op{Off: off, Len: length})
+	if _, err := r.verifier.confirm(ctx, chunkPart{file, vol, in.First, in.Last + 1 - in.First}, askEnough); err != nil {
+		return dst, fmt.Errorf("%w: compare %v with its other replicas: %v", backend.ErrIO, file.ID, err)
+	}
+	return dst, errParked
+}
+
+// leadersExtents calls find when the range of probe could be read.
+func (r *reader) leadersExtents(ctx context.Context, probe backend.Op, dst []backend.Extent,
+	find func(context.Context, *backend.Op, []backend.Extent) ([]backend.Extent, error),
+) ([]backend.Extent, error) {
+	if err := cmp.Or(probe.Chunk.CheckRange(probe.Off, probe.Len), state.CheckAddress(&probe)); err != nil {
+		return dst, err
+	}
+	kept := len(dst)
+	for {
+		l := r.lead.Load()
+		if l == nil {
+			return dst[:kept], r.notLeader()
+		}
+		redo := r.gate.redo.Load()
+		probe.Epoch = r.state.Volumes.EpochOf(probe.Volume)
+		err := r.readable(&probe, l, redo)
+		if err == nil {
+			dst, err = find(ctx, &probe, dst[:kept])
+		}
+		if err == nil {
+			err = r.readable(&probe, l, redo)
+		}
+		switch {
+		case err == nil:
+			return dst, nil
+		case !errors.Is(err, errParked) && (state.IsSnapshot(probe.Volume) || !errors.Is(err, backend.ErrStaleEpoch)):
+			return dst[:kept], err
+		}
+		if err := r.awaitReadable(ctx, l); err != nil {
+			return dst[:kept], err
 		}
 	}
-	return files
+}
+
+// awaitReadable waits a little for the lease, or for whatever else keeps this replica from
+// reading.
+func (r *reader) awaitReadable(ctx context.Context, l *leadership) error {
+	if time.Now().Before(r.net.LeaseUntil()) {
+		t := time.NewTimer(time.Millisecond)
+		defer t.Stop()
+		select {
+		case <-t.C:
+		case <-ctx.Done():
+		}
+		return ctx.Err()
+	}
+	both, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(l.Ctx, cancel)()
+	if err := r.net.AwaitLease(both); err != nil {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		return r.sleep(leaseRetry)
+	}
+	return nil
+}
+
+// readConfirmed reads one block. It refuses an unverified one that no peer has too, while one that may know better
+// is silent: a move would replace the good copies.
+func (r *reader) readConfirmed(op *backend.Op) error {
+	volume, upTo := state.SplitView(op.Volume)
+	block := int(op.Off / BlockBytes)
+	file := state.LayerRef(op.Chunk, r.state.Layers.Shown(op.Chunk.ID).Source(block, upTo))
+	if blocks, _ := r.store.Unverified(r.ctx, file, volume, block, 1); len(blocks) > 0 { // the read repairs damage
+		if v, err := r.verifier.confirm(r.ctx, chunkPart{file, volume, block, 1}, askEnough); err != nil || len(v.open) > 0 && !v.complete {
+			return chunkstore.ErrUnverified
+		}
+	}
+	return r.readAsClient(op)
+}
+
+// readAsClient reads under the lease, and repairs what is damaged.
+func (r *reader) readAsClient(op *backend.Op) error {
+	if r.try(op) {
+		return nil
+	}
+	done := make(waiter)
+	op.Done = done
+	r.submit(op)
+	select {
+	case <-done:
+		return op.Err
+	case <-r.ctx.Done(): // Close answers parked reads only after this goroutine has ended
+		return errClosing
+	}
 }

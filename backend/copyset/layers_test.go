@@ -2,7 +2,6 @@ package copyset
 
 import (
 	"bytes"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"os"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
@@ -40,7 +40,7 @@ func (g *rig) mergeNow() {
 	g.until("the layers are merged", func() bool {
 		r := g.leader().replica.Load()
 		l := r.lead.Load()
-		return l != nil && r.mergeAll(l) == nil && r.lead.Load() == l
+		return l != nil && r.merges.mergeAll(l) == nil && r.lead.Load() == l
 	})
 }
 
@@ -80,7 +80,7 @@ func (c *client) wantVersions(want [3][]byte) {
 }
 
 func layerFile(m *member, version uint32) string {
-	return fmt.Sprintf("%s/chunks/01/%016x", m.dir, uint64(layerID(1, version)))
+	return fmt.Sprintf("%s/chunks/01/%016x", m.dir, uint64(state.LayerID(1, version)))
 }
 
 func TestReplicaThatCaughtUpServesSnapshots(t *testing.T) {
@@ -158,7 +158,7 @@ func TestSnapshotsCannotBeChanged(t *testing.T) {
 		if err := c.do(op); !errors.Is(err, backend.ErrReadOnly) {
 			t.Errorf("by the id of the snapshot: %v", err)
 		}
-		if err := c.do(c.change(backend.OpTrim, layerID(1, 2), 0, nil, BlockBytes)); !errors.Is(err, backend.ErrInvalid) {
+		if err := c.do(c.change(backend.OpTrim, state.LayerID(1, 2), 0, nil, BlockBytes)); !errors.Is(err, backend.ErrInvalid) {
 			t.Errorf("by the id of a layer: %v", err)
 		}
 		c.wantVersions(want)
@@ -207,34 +207,5 @@ func TestReadsAreRightWhileLayersComeAndGo(t *testing.T) {
 		}
 		g.must(g.step(backend.StepKeep, version))
 		g.mergeNow()
-	}
-}
-
-func layeredState() *state {
-	st := &state{volumes: newVolumeTable(), chunks: newChunkSet(), layers: newLayerTable()}
-	st.layers.setVersions(7, versions{newest: 4, prepared: true, snapshots: []uint32{2}, serial: 9})
-	st.layers.stacks[1] = stack{{version: 3, blocks: blockMap{0, ^uint64(0), 5, 0}}}
-	for _, id := range []backend.ChunkID{1, layerID(1, 3)} {
-		st.chunks.create(id, chunkInfo{volume: 7, size: 1 << 20})
-	}
-	return st
-}
-
-func TestFormatsOfSnapshotsStay(t *testing.T) {
-	step := encodeStep(backend.SnapshotStep{Kind: backend.StepKeep, Volume: 7, Version: 4, Keep: []uint32{2}})
-	moved := (&move{view: 7, serial: 9, chunk: 1, blocks: []Block{{Index: 3, Hole: true}}}).encode()
-	revert := encodeRevert(backend.Revert{Snapshot: backend.VolumeID(7).At(2), Epoch: 5, Chunks: []backend.ChunkID{1}})
-	linked := layeredState()
-	linked.layers.stacks[1][0].link = 1
-	for want, got := range map[string][]byte{
-		"070000000002000005000000000000000100000000000000":                                     revert[commandHeaderSize:],
-		"040000000000020107148080808080e08080800107140107040109010200010205000000000000000001": linked.bytes(),
-		"0700000000000000040000000302000000":                                                   step[commandHeaderSize:],
-		"07000000000000000900000000000000010000000000000003000080":                             moved[commandHeaderSize:],
-		"030000000000020107148080808080e080808001071401070401090102000102050000000000000000":   layeredState().bytes(),
-	} {
-		if hex.EncodeToString(got) != want {
-			t.Errorf("got %x, want %s", got, want)
-		}
 	}
 }

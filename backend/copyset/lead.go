@@ -15,9 +15,10 @@ type leadership = raftnode.Leadership
 // operations that it never proposed.
 const hintWait = 50 * time.Millisecond
 
-// role is the Replica as the leader of its raft node. Its methods run on one goroutine.
+// role reacts to changes of the leadership. Its methods run on one goroutine of the raft node.
 type role struct {
-	*Replica
+	*core
+	prop            *proposer
 	announcedLeader backend.ServerID
 	announcedTerm   uint64
 }
@@ -44,7 +45,7 @@ func (r *role) Serve(l *leadership) {
 func (r *role) Deposed(l *leadership) {
 	wasReady := r.lead.Swap(nil) != nil
 	unsent := r.prop.depose(backend.ErrOutcomeUnknown)
-	r.reads.recheck()
+	r.gate.recheck()
 	if wasReady {
 		r.slog.Info("leads no longer", "term", l.Term)
 		r.announce(0, l.Term)
@@ -53,7 +54,7 @@ func (r *role) Deposed(l *leadership) {
 		ctx, cancel := context.WithTimeout(r.ctx, hintWait)
 		defer cancel()
 		_, _ = r.node.AwaitLeader(ctx, l.Term) // without one, the error has no hint
-		r.prop.fail(unsent, r.notLeader())
+		r.prop.reject(unsent, r.notLeader())
 	}
 	if len(unsent) > 0 && !r.spawn(answer) {
 		answer() // closing: it does not wait

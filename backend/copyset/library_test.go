@@ -153,11 +153,11 @@ func TestMadeUpEntryIsNeverSent(t *testing.T) {
 		if err := l.disklog.Group(6).WaitDurable(64); err != nil {
 			t.Fatal(err)
 		}
-		index := r.snaps.newest().Index
+		index := r.storage.snaps.newest().Index
 		cut := func(read uint64) {
 			if read == index-1 {
 				within.Store(1 << 20)
-				if err := r.dropOld(); err != nil {
+				if err := r.storage.dropOld(); err != nil {
 					t.Error(err)
 				}
 			}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 )
 
 const (
@@ -38,7 +39,7 @@ type lostError struct {
 	why        error
 }
 
-func (r *Replica) newLostError(job *repairJob, found *copies) *lostError {
+func (r *repairer) newLostError(job *repairJob, found *copies) *lostError {
 	e := &lostError{chunk: job.ref.ID, blocks: found.left, found: found, everywhere: !found.silent, why: errors.Join(found.errs...)}
 	if len(found.left) > 0 && e.everywhere {
 		r.lost.note(job, found.left)
@@ -63,7 +64,7 @@ func (e *lostError) Unwrap() error {
 }
 
 // giveUp writes LostBlock to blocks that nobody has.
-func (r *Replica) giveUp(job *repairJob, lost *lostError) error {
+func (r *repairer) giveUp(job *repairJob, lost *lostError) error {
 	r.slog.Error("blocks are lost: no replica has a good copy", "chunk", job.ref.ID, "volume", job.vol, "blocks", len(lost.blocks))
 	r.lost.note(job, lost.blocks)
 	if lost.whole {
@@ -175,7 +176,7 @@ func (l *lostChunks) describe() string {
 // ranges returns the first runs of lost blocks.
 func (l *lostChunks) ranges() (all []backend.LostRange) {
 	for _, c := range l.list() {
-		chunk, _ := splitLayerID(c.ref.ID)
+		chunk, _ := state.SplitLayerID(c.ref.ID)
 		for i, block := range c.blocks {
 			switch {
 			case i > 0 && block == c.blocks[i-1]+1:
@@ -191,7 +192,7 @@ func (l *lostChunks) ranges() (all []backend.LostRange) {
 }
 
 // checkLost forgets blocks that were written anew, and now and then asks the peers for the others.
-func (r *Replica) checkLost() {
+func (r *repairer) checkLost() {
 	for _, c := range r.lost.list() {
 		ctx, cancel := context.WithTimeout(r.ctx, repairTimeout)
 		damaged, err := r.store.StillDamaged(ctx, c.ref, c.vol, c.blocks)
@@ -201,7 +202,7 @@ func (r *Replica) checkLost() {
 			r.lost.forget(c.ref.ID)
 			r.slog.Info("lost blocks were written anew", "chunk", c.ref.ID, "volume", c.vol)
 		case time.Since(c.asked) > lostAskAgain:
-			r.repairs.request(c.ref, c.vol, func(error) {})
+			r.request(c.ref, c.vol, func(error) {})
 		}
 	}
 }

@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
 const (
@@ -19,74 +21,94 @@ const (
 	probeTimeout  = 500 * time.Millisecond
 )
 
-// termOf is the term of an entry.
-func (r *Replica) termOf(index uint64) (uint64, error) {
-	var entry raft.Log
-	if err := r.log.GetLog(index, &entry); err != nil {
-		return 0, fmt.Errorf("entry %d: %w", index, err)
-	}
-	return entry.Term, nil
+// membership changes the raft configuration and moves the leadership.
+type membership struct {
+	*core
+	storage *raftStorage
+	prop    *proposer
+	// committedConf is the newest configuration that is applied: it is committed, and durable here.
+	committedConf atomic.Pointer[raft.Configuration]
+	// confIndex is its entry, if that was applied here.
+	confIndex atomic.Uint64
+	// mu is held during a change of the members.
+	mu latch.Mutex
 }
 
-// TransferLeadership makes a voter the leader, and returns when it leads. 0 chooses the voter
-// whose log is most up to date. A follower can only get the leadership itself: it asks the leader.
-func (r *Replica) TransferLeadership(ctx context.Context, to backend.ServerID) error {
-	if to == r.opts.Self && r.lead.Load() == nil {
-		return r.claim(ctx)
+// loadCommittedConf sets committedConf from the newest raft snapshot.
+func (m *membership) loadCommittedConf() {
+	if meta := m.storage.snaps.newest(); meta != nil {
+		conf := meta.Configuration.Clone()
+		m.committedConf.Store(&conf)
 	}
-	if r.lead.Load() == nil {
-		return r.notLeader()
+}
+
+// transfer implements Replica.TransferLeadership.
+func (m *membership) transfer(ctx context.Context, to backend.ServerID) error {
+	if to == m.opts.Self && m.lead.Load() == nil {
+		return m.claim(ctx)
 	}
-	voters := r.node.Voters()
+	if m.lead.Load() == nil {
+		return m.notLeader()
+	}
+	voters := m.node.Voters()
 	if to != 0 && !slices.Contains(voters, to) {
-		return fmt.Errorf("%w: %v is not a voter of %v, which are %v", backend.ErrInvalid, to, r.opts.ID, voters)
+		return fmt.Errorf("%w: %v is not a voter of %v, which are %v", backend.ErrInvalid, to, m.opts.ID, voters)
 	}
-	if to == r.opts.Self {
+	if to == m.opts.Self {
 		return nil
 	}
-	leader, err := r.node.Transfer(ctx, to, r.drain)
+	leader, err := m.node.Transfer(ctx, to, m.prop.drain)
 	switch {
 	case errors.Is(err, backend.ErrNotLeader):
-		return r.notLeader()
+		return m.notLeader()
 	case err != nil:
-		r.reads.recheck() // they may have waited for the lease
-		return fmt.Errorf("transfer the leadership of %v: %w", r.opts.ID, err)
+		m.gate.recheck() // they may have waited for the lease
+		return fmt.Errorf("transfer the leadership of %v: %w", m.opts.ID, err)
 	case to != 0 && leader != to:
-		return fmt.Errorf("%v is led by %v now, not by %v", r.opts.ID, leader, to)
+		return fmt.Errorf("%v is led by %v now, not by %v", m.opts.ID, leader, to)
 	}
 	return nil
 }
 
-// drain is a raftnode.Drain. Operations that arrive meanwhile wait.
-func (r *Replica) drain(ctx context.Context) (resume func(), err error) {
-	r.prop.pause(true)
-	select {
-	case <-r.prop.drained():
-	case <-ctx.Done():
-		err = ctx.Err()
+// claimTimeout bounds how long a follower waits for the leadership that it has asked for.
+const claimTimeout = 2 * time.Second
+
+// claim has the leader transfer the leadership to this follower, and returns when it leads. It is
+// for clients that reach this replica, but not the leader.
+func (m *membership) claim(ctx context.Context) error {
+	leader, term := m.node.Leader()
+	if leader == 0 || leader == m.opts.Self {
+		return m.notLeader()
 	}
-	return func() { r.prop.pause(false) }, err
+	ctx, cancel := context.WithTimeout(ctx, claimTimeout)
+	defer cancel()
+	m.slog.Info("asks for the leadership: a client cannot reach the leader", "leader", uint32(leader), "term", term)
+	if err := m.net.Claim(leader); err != nil {
+		return fmt.Errorf("%w: ask %v for the leadership of %v: %w", backend.ErrUnreachable, leader, m.opts.ID, err)
+	}
+	next, err := m.node.AwaitLeader(ctx, term)
+	if err != nil || next != m.opts.Self {
+		return m.notLeader()
+	}
+	return nil
 }
 
-// Reconcile takes the raft configuration one step towards want. It first removes the members in
-// rebuild. Then it adds missing members as learners, and promotes them when they have caught up.
-// Then it removes members that are not wanted, itself last, after a transfer; those that do not answer
-// go before a learner is promoted. done says that nothing is left to do. Only the leader does anything.
-func (r *Replica) Reconcile(ctx context.Context, want, rebuild []backend.ServerID) (done bool, err error) {
-	l := r.lead.Load()
+// reconcile implements Replica.Reconcile.
+func (m *membership) reconcile(ctx context.Context, want, rebuild []backend.ServerID) (done bool, err error) {
+	l := m.lead.Load()
 	if l == nil || len(want) == 0 {
 		return false, nil
 	}
-	r.membersMu.Lock()
-	defer r.membersMu.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
-	voters, learners := r.node.Members()
+	voters, learners := m.node.Members()
 	members := append(slices.Clone(voters), learners...)
 	has := func(list []backend.ServerID, id backend.ServerID) bool { return slices.Contains(list, id) }
 	for _, id := range rebuild {
-		if has(members, id) && id != r.opts.Self {
-			return false, r.remove(ctx, l, id, voters, want)
+		if has(members, id) && id != m.opts.Self {
+			return false, m.remove(ctx, l, id, voters, want)
 		}
 	}
 	behind := false
@@ -94,32 +116,32 @@ func (r *Replica) Reconcile(ctx context.Context, want, rebuild []backend.ServerI
 		switch {
 		case has(rebuild, id), has(voters, id):
 		case has(learners, id):
-			if r.hasApplied(ctx, l, id) {
-				return false, r.promote(ctx, l, id, voters, want)
+			if m.hasApplied(ctx, l, id) {
+				return false, m.promote(ctx, l, id, voters, want)
 			}
 			behind = true // it may be dead: the others do not wait for it
 		default:
-			return false, r.node.AddLearner(l.Ctx, id, raftnet.PeerAddress(id))
+			return false, m.node.AddLearner(l.Ctx, id, raftnet.PeerAddress(id))
 		}
 	}
 	if behind {
 		return false, nil // the next call looks again
 	}
 	for _, id := range members {
-		if !has(want, id) && id != r.opts.Self {
-			return false, r.remove(ctx, l, id, voters, want)
+		if !has(want, id) && id != m.opts.Self {
+			return false, m.remove(ctx, l, id, voters, want)
 		}
 	}
-	if !has(want, r.opts.Self) {
-		return false, r.TransferLeadership(ctx, r.successor(voters, want))
+	if !has(want, m.opts.Self) {
+		return false, m.transfer(ctx, m.successor(voters, want))
 	}
 	return !slices.ContainsFunc(want, func(id backend.ServerID) bool { return !has(voters, id) }), nil
 }
 
 // successor returns another voter that is wanted, 0 for none.
-func (r *Replica) successor(voters, want []backend.ServerID) backend.ServerID {
+func (m *membership) successor(voters, want []backend.ServerID) backend.ServerID {
 	for _, id := range voters {
-		if id != r.opts.Self && slices.Contains(want, id) {
+		if id != m.opts.Self && slices.Contains(want, id) {
 			return id
 		}
 	}
@@ -129,33 +151,33 @@ func (r *Replica) successor(voters, want []backend.ServerID) backend.ServerID {
 // promote makes a voter of a learner that has caught up. Before, it removes voters that
 // are not wanted and do not answer. They would count for the majority: if the new member were lost,
 // too, the copyset would stand still for good with two of four, although two of three are enough.
-func (r *Replica) promote(ctx context.Context, l *leadership, id backend.ServerID, voters, want []backend.ServerID) error {
+func (m *membership) promote(ctx context.Context, l *leadership, id backend.ServerID, voters, want []backend.ServerID) error {
 	for _, gone := range voters {
-		if gone == r.opts.Self || slices.Contains(want, gone) || r.hasApplied(ctx, l, gone) {
+		if gone == m.opts.Self || slices.Contains(want, gone) || m.hasApplied(ctx, l, gone) {
 			continue
 		}
-		if err := r.remove(ctx, l, gone, voters, want); err != nil {
+		if err := m.remove(ctx, l, gone, voters, want); err != nil {
 			return err
 		}
 	}
-	return r.node.AddVoter(l.Ctx, id, raftnet.PeerAddress(id))
+	return m.node.AddVoter(l.Ctx, id, raftnet.PeerAddress(id))
 }
 
 // hasApplied says whether a member's log has all that is applied here.
-func (r *Replica) hasApplied(ctx context.Context, l *leadership, id backend.ServerID) bool {
+func (m *membership) hasApplied(ctx context.Context, l *leadership, id backend.ServerID) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	index := r.applied.Load()
-	term, err := r.termOf(index)
-	return err == nil && r.node.HasEntry(ctx, l, id, index, term)
+	index := m.applied.Load()
+	term, err := m.storage.termOf(index)
+	return err == nil && m.node.HasEntry(ctx, l, id, index, term)
 }
 
 // remove removes a member if the remaining members that answer are a majority of want.
-func (r *Replica) remove(ctx context.Context, l *leadership, id backend.ServerID, voters, want []backend.ServerID) error {
+func (m *membership) remove(ctx context.Context, l *leadership, id backend.ServerID, voters, want []backend.ServerID) error {
 	if slices.Contains(voters, id) {
 		healthy := 1 // this one
 		for _, v := range voters {
-			if v != r.opts.Self && v != id && r.hasApplied(ctx, l, v) {
+			if v != m.opts.Self && v != id && m.hasApplied(ctx, l, v) {
 				healthy++
 			}
 		}
@@ -163,5 +185,5 @@ func (r *Replica) remove(ctx context.Context, l *leadership, id backend.ServerID
 			return fmt.Errorf("%w: without %v only %d of %v would be left and answer, expected %d", backend.ErrBusy, id, healthy, voters, need)
 		}
 	}
-	return r.node.Remove(l.Ctx, id)
+	return m.node.Remove(l.Ctx, id)
 }

@@ -2,8 +2,7 @@ package copyset
 
 import (
 	"context"
-	"fmt"
-	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -25,18 +24,26 @@ type reportedLeader struct {
 	until time.Time
 }
 
+// reclaimer makes space on a follower with a full disk, by deleting chunks ahead of the log.
+type reclaimer struct {
+	*core
+	storage *raftStorage
+	// reported: see FreeAhead.
+	reported atomic.Pointer[reportedLeader]
+	// nextFree is when freeAhead may run again. Guarded by applyMu.
+	nextFree time.Time
+	// foreign are the chunks whose files belong to other volumes, and must stay. Guarded by applyMu.
+	foreign map[backend.ChunkID]struct{}
+}
+
 // awaitSpace returns when it is worth trying again to write. Caller holds applyMu.
-func (r *Replica) awaitSpace() error {
+func (r *reclaimer) awaitSpace() error {
 	r.freeIfDue()
 	return r.sleep(waitForSpace)
 }
 
-// FreeAhead has a follower delete the chunks that its leader no longer has. Call it regularly while the
-// log has no space for the entries that say so. It does not block.
-//
-// A log that stands still cannot store a new term, so raft does not learn of a new leader. Then name the
-// server that says that it leads, otherwise 0.
-func (r *Replica) FreeAhead(leader backend.ServerID) {
+// freeSoon implements Replica.FreeAhead.
+func (r *reclaimer) freeSoon(leader backend.ServerID) {
 	r.reported.Store(&reportedLeader{leader, time.Now().Add(reportedFor)})
 	r.spawn(func() {
 		if r.applyMu.TryLock() {
@@ -46,7 +53,7 @@ func (r *Replica) FreeAhead(leader backend.ServerID) {
 	})
 }
 
-func (r *Replica) freeIfDue() {
+func (r *reclaimer) freeIfDue() {
 	if began := time.Now(); began.After(r.nextFree) {
 		if err := r.freeAhead(); err != nil {
 			r.slog.Debug("cannot find out which chunks the leader has freed", "err", err)
@@ -58,7 +65,7 @@ func (r *Replica) freeIfDue() {
 // freeAhead deletes the chunks that the leader no longer has. The entries that delete them are behind
 // the one that waits for space, so without this, removing volumes would never help. Such a chunk is
 // then as of a later entry, like one that was pulled: the package comment says why that is right.
-func (r *Replica) freeAhead() error {
+func (r *reclaimer) freeAhead() error {
 	known, _ := r.node.Leader()
 	leader := known
 	if l := r.reported.Load(); l != nil && l.id != 0 && time.Now().Before(l.until) {
@@ -73,7 +80,7 @@ func (r *Replica) freeAhead() error {
 	if err != nil {
 		return err
 	}
-	if err := r.checkHistory(history); err != nil {
+	if err := r.storage.checkHistory(history); err != nil {
 		return err
 	}
 	// A leader that is not as far may lack a chunk because it has not made it yet.
@@ -81,12 +88,12 @@ func (r *Replica) freeAhead() error {
 	if incoming != nil {
 		least = max(least, incoming.applied)
 	}
-	for _, id := range r.ChunkIDs() {
+	for _, id := range r.chunkIDs() {
 		if now, _ := r.node.Leader(); now != known {
 			return nil // this replica may have to serve
 		}
 		info := r.infoOf(id)
-		req := ExportRequest{Chunk: info.ref(id, r.opts.ID), Volume: info.volume, MinApplied: least, Count: 1, Lost: true}
+		req := ExportRequest{Chunk: info.Ref(id, r.opts.ID), Volume: info.Volume, MinApplied: least, Count: 1, Lost: true}
 		if err := r.freeIfGone(leader, req); err != nil {
 			return err
 		}
@@ -94,7 +101,7 @@ func (r *Replica) freeAhead() error {
 	return nil
 }
 
-func (r *Replica) freeIfGone(leader backend.ServerID, req ExportRequest) error {
+func (r *reclaimer) freeIfGone(leader backend.ServerID, req ExportRequest) error {
 	_, foreign := r.foreign[req.Chunk.ID]
 	if _, exists := r.store.Age(req.Chunk.ID); !exists || foreign {
 		return nil
@@ -107,49 +114,4 @@ func (r *Replica) freeIfGone(leader backend.ServerID, req ExportRequest) error {
 	}
 	raise(&r.ceiling, there.Applied)
 	return r.store.Delete(ctx, req.Volume, []backend.ChunkRef{req.Chunk})
-}
-
-// ChunkIDs lists the chunks and layers of the copyset, with those that an unfinished installation has pulled.
-func (r *Replica) ChunkIDs() []backend.ChunkID {
-	incoming := r.incoming.Load()
-	ids := r.chunks.ids()
-	if incoming == nil {
-		return ids
-	}
-	for id := range incoming.chunks {
-		if _, exists := r.store.Age(id); exists {
-			ids = append(ids, id)
-		}
-	}
-	slices.Sort(ids)
-	return slices.Compact(ids)
-}
-
-// infoOf describes one of ChunkIDs. Caller holds applyMu.
-func (r *Replica) infoOf(id backend.ChunkID) chunkInfo {
-	info, known := r.chunks.get(id)
-	if incoming := r.incoming.Load(); !known && incoming != nil {
-		return incoming.chunks[id]
-	}
-	return info
-}
-
-// Leaderless says whether this replica knows of no leader that serves.
-func (r *Replica) Leaderless() bool {
-	leader, _ := r.node.Leader()
-	return r.lead.Load() == nil && (leader == 0 || leader == r.opts.Self)
-}
-
-// LogFull sets whether the group cannot agree on anything, because the disks that it needs for a majority have
-// no space for the log. Then all that needs an entry gets ErrNoSpace, instead of waiting.
-func (r *Replica) LogFull(full bool) {
-	if r.logFull.Swap(full) != full && full {
-		r.reads.recheck()
-		r.logFilled.Wake()
-	}
-}
-
-func (r *Replica) errLogFull() error {
-	return fmt.Errorf("%w: %v has no majority with space for its log: start its chunkservers that are away, or enlarge the full disks",
-		backend.ErrNoSpace, r.opts.ID)
 }

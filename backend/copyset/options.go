@@ -2,11 +2,14 @@ package copyset
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
+	"math"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
@@ -90,7 +93,7 @@ type Source interface {
 }
 
 // BlockBytes is the unit of checksums, catch-up and repair.
-const BlockBytes = 4096
+const BlockBytes = state.BlockBytes
 
 // ExportRequest asks for a chunk's blocks.
 type ExportRequest struct {
@@ -123,4 +126,42 @@ type ExportInfo struct {
 	Applied uint64
 	// Unverified are the blocks, sent or not, that the replica cannot vouch for, in order: see confirm.go.
 	Unverified []int
+}
+
+func (o *Options) setDefaults() error {
+	if o.ID == 0 || o.Self == 0 || o.Store == nil || o.FS == nil || o.Dir == "" || o.Peers == nil {
+		return fmt.Errorf("%w: a replica needs ID, Self, Store, FS, Dir and Peers", backend.ErrInvalid)
+	}
+	if o.Heartbeat == 0 {
+		o.Heartbeat = 500 * time.Millisecond
+	}
+	if o.InFlight == 0 {
+		o.InFlight = 4
+	}
+	if o.InFlight < 1 || o.InFlight > maxInFlight {
+		return fmt.Errorf("%w: %d entries in flight: use 1 to %d", backend.ErrInvalid, o.InFlight, maxInFlight)
+	}
+	if o.TrailingBytes == nil {
+		o.TrailingBytes = func() int64 { return 16 << 20 }
+	}
+	if o.TrailingWithin == nil {
+		o.TrailingWithin = func() int64 { return math.MaxInt64 }
+	}
+	if o.LeaderChanged == nil {
+		o.LeaderChanged = func(backend.CopysetID, backend.ServerID, uint64) {}
+	}
+	if o.Claimed == nil {
+		o.Claimed = func(backend.CopysetID, backend.ServerID) {}
+	}
+	if o.Failed == nil {
+		o.Failed = func(backend.CopysetID, error) {}
+	}
+	if o.Mended == nil {
+		o.Mended = func() {}
+	}
+	if o.Logger == nil {
+		o.Logger = slog.Default()
+	}
+	o.Logger = o.Logger.With("copyset", uint32(o.ID))
+	return nil
 }

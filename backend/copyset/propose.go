@@ -1,11 +1,13 @@
 package copyset
 
 import (
+	"context"
 	"fmt"
 	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 )
 
 const (
@@ -23,7 +25,7 @@ const (
 // proposal is a raft entry that this replica builds, queues, has in flight, and at last applies.
 type proposal struct {
 	number uint64
-	kind   commandKind
+	kind   state.Kind
 	data   []byte
 	// ops are the operations of a batch, in order.
 	ops []*backend.Op
@@ -52,14 +54,12 @@ func (p *proposal) finish(err error) {
 }
 
 // proposer batches operations into raft entries. There is no timer: it proposes an entry as soon
-// as fewer than limit are in flight, a small one as soon as none is. Operations that come meanwhile
+// as fewer than Options.InFlight are in flight, a small one as soon as none is. Operations that come meanwhile
 // share the next one.
 type proposer struct {
-	// send hands an entry to raft.
-	send func(data []byte)
+	*core
 	// origin tags this process's commands.
 	origin uint64
-	limit  int
 
 	// mu guards the fields below.
 	mu sync.Mutex
@@ -71,9 +71,9 @@ type proposer struct {
 	queue    []*proposal
 	building *proposal
 	inflight []*proposal
-	// progress is when a change was last committed or answered, or when the first one came after all
+	// lastProgress is when a change was last committed or answered, or when the first one came after all
 	// were answered.
-	progress time.Time
+	lastProgress time.Time
 	// ops and bytes count the operations that are accepted and not answered.
 	ops   int
 	bytes int64
@@ -85,59 +85,11 @@ type proposer struct {
 	delays map[backend.VolumeID]delay
 }
 
-func (p *proposer) init(origin uint64, limit int, send func([]byte)) {
-	p.origin, p.limit, p.send = origin, limit, send
-	p.delays = make(map[backend.VolumeID]delay)
-}
-
-// propose gives an entry to raft, and does not wait for the future: the state machine answers the
-// entries that are applied, deposed fails all others.
-func (r *Replica) propose(data []byte) {
-	r.node.Propose(data)
-}
-
 var errOverload = fmt.Errorf("%w: too many changes wait in the copyset", backend.ErrOverload)
-
-// submitChange accepts a change. The caller has checked that this replica is ready.
-func (r *Replica) submitChange(op *backend.Op) {
-	if err := checkChange(op); err != nil {
-		finish(op, err)
-		return
-	}
-	if op.Epoch < r.volumes.epochOf(op.Volume) && !r.opts.Unfenced {
-		finish(op, r.staleEpoch(op.Volume, op.Epoch))
-		return
-	}
-	if r.logFull.Load() {
-		finish(op, r.errLogFull())
-		return
-	}
-	if r.full.Load() && !freesSpace(op) {
-		finish(op, fmt.Errorf("%w: %v takes no changes until space is freed on its chunkservers", backend.ErrNoSpace, r.opts.ID))
-		return
-	}
-	if len(r.lacking(op)) > 0 {
-		r.submitLater(op)
-		return
-	}
-	switch err := r.prop.add(op); err {
-	case nil:
-	case errDelayed:
-		r.submitLater(op)
-	case backend.ErrNotLeader:
-		finish(op, r.notLeader())
-	default:
-		finish(op, err)
-	}
-}
-
-func freesSpace(op *backend.Op) bool {
-	return op.Kind == backend.OpTrim || op.Kind == backend.OpZero && !op.Flags.Has(backend.FlagNoHole)
-}
 
 // add copies op into the entry under construction.
 func (p *proposer) add(op *backend.Op) error {
-	size := encodedOp(op)
+	size := state.EncodedOp(op)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
@@ -149,24 +101,24 @@ func (p *proposer) add(op *backend.Op) error {
 		return errDelayed
 	}
 	b := p.building
-	if b != nil && (len(b.ops) >= maxBatchOps || len(b.data)+size > maxBatchBytes) {
+	if b != nil && (len(b.ops) >= state.MaxBatchOps || len(b.data)+size > state.MaxBatchBytes) {
 		p.queue = append(p.queue, b)
 		b = nil
 	}
 	if b == nil {
 		b = proposals.Get().(*proposal)
-		b.kind = kindBatch
+		b.kind = state.KindBatch
 		room := size
-		if p.paused || len(p.inflight) >= p.limit || len(p.inflight) > 0 && size < smallEntry { // more will follow
-			room = max(room, min(p.lastSize, maxBatchBytes))
+		if p.paused || len(p.inflight) >= p.opts.InFlight || len(p.inflight) > 0 && size < smallEntry { // more will follow
+			room = max(room, min(p.lastSize, state.MaxBatchBytes))
 		}
-		b.data = newCommand(room)
+		b.data = state.NewCommand(room)
 		p.building = b
 	}
 	if p.ops == 0 && len(p.inflight) == 0 {
-		p.progress = time.Now()
+		p.lastProgress = time.Now()
 	}
-	b.data = appendOp(b.data, op)
+	b.data = state.AppendOp(b.data, op)
 	b.ops = append(b.ops, op)
 	p.ops++
 	p.bytes += payload(op)
@@ -177,7 +129,7 @@ func (p *proposer) add(op *backend.Op) error {
 func payload(op *backend.Op) int64 { return int64(len(op.Data)) }
 
 // command accepts a command that is not a batch. done gets its outcome.
-func (p *proposer) command(kind commandKind, count int, data []byte, done func(error)) error {
+func (p *proposer) command(kind state.Kind, count int, data []byte, done func(error)) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.opened {
@@ -200,7 +152,7 @@ func (p *proposer) begin(done func(error)) {
 	defer p.mu.Unlock()
 	p.leading = true
 	b := proposals.Get().(*proposal)
-	b.kind, b.data, b.done = kindBarrier, newCommand(0), done
+	b.kind, b.data, b.done = state.KindBarrier, state.NewCommand(0), done
 	p.proposeOne(b)
 }
 
@@ -213,7 +165,7 @@ func (p *proposer) sendCommitIndex() {
 		return
 	}
 	b := proposals.Get().(*proposal)
-	b.kind, b.data = kindBarrier, newCommand(0)
+	b.kind, b.data = state.KindBarrier, state.NewCommand(0)
 	p.proposeOne(b)
 }
 
@@ -226,7 +178,7 @@ func (p *proposer) open() {
 
 // proposeQueued proposes as many entries as may be in flight. Caller holds mu.
 func (p *proposer) proposeQueued() {
-	for !p.paused && len(p.inflight) < p.limit {
+	for !p.paused && len(p.inflight) < p.opts.InFlight {
 		var b *proposal
 		switch {
 		case len(p.queue) > 0:
@@ -250,35 +202,36 @@ func (p *proposer) proposeOne(b *proposal) {
 	p.number++
 	b.number = p.number
 	count := b.count
-	if b.kind == kindBatch {
+	if b.kind == state.KindBatch {
 		count = len(b.ops)
 		p.lastSize = len(b.data)
 	}
-	sealCommand(b.data, b.kind, count, p.origin, b.number)
+	state.SealCommand(b.data, b.kind, count, p.origin, b.number)
 	if p.ops == 0 && len(p.inflight) == 0 {
-		p.progress = time.Now()
+		p.lastProgress = time.Now()
 	}
 	p.inflight = append(p.inflight, b)
-	p.send(b.data)
+	// The future is not awaited: the state machine answers the entries that are applied, and depose all others.
+	p.node.Propose(b.data)
 }
 
 // committed returns the proposal of a command that raft has committed, nil if it is not in flight
 // here. The next entry may then be proposed.
-func (p *proposer) committed(c *command) *proposal {
-	if c.origin != p.origin {
+func (p *proposer) committed(c *state.Command) *proposal {
+	if c.Origin != p.origin {
 		return nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i, b := range p.inflight {
-		if b.number != c.number {
+		if b.number != c.Number {
 			continue
 		}
 		last := len(p.inflight) - 1
 		p.inflight[i], p.inflight[last] = p.inflight[last], nil
 		p.inflight = p.inflight[:last]
 		b.data = nil // raft's now
-		p.progress = time.Now()
+		p.lastProgress = time.Now()
 		p.proposeQueued()
 		p.signalIdle()
 		return b
@@ -296,7 +249,7 @@ func (p *proposer) signalIdle() {
 // answered subtracts completed operations from ops and bytes.
 func (p *proposer) answered(ops int, bytes int64) {
 	p.mu.Lock()
-	p.progress = time.Now()
+	p.lastProgress = time.Now()
 	p.ops -= ops
 	p.bytes -= bytes
 	p.mu.Unlock()
@@ -337,12 +290,12 @@ func (p *proposer) depose(err error) (unsent []*proposal) {
 	p.inflight, p.queue, p.building = nil, nil, nil
 	p.signalIdle()
 	p.mu.Unlock()
-	p.fail(sent, err)
+	p.reject(sent, err)
 	return unsent
 }
 
-// fail answers proposals that will not be applied here.
-func (p *proposer) fail(list []*proposal, err error) {
+// reject answers proposals that will not be applied here.
+func (p *proposer) reject(list []*proposal, err error) {
 	for _, b := range list {
 		ops, bytes := len(b.ops), int64(0)
 		for _, op := range b.ops {
@@ -354,4 +307,56 @@ func (p *proposer) fail(list []*proposal, err error) {
 }
 
 // close fails all proposals: those in flight with unknown, the others with undone.
-func (p *proposer) close(unknown, undone error) { p.fail(p.depose(unknown), undone) }
+func (p *proposer) close(unknown, undone error) { p.reject(p.depose(unknown), undone) }
+
+// stuck implements Replica.Stuck.
+func (p *proposer) stuck() time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.leading || p.ops == 0 && len(p.inflight) == 0 {
+		return 0
+	}
+	return time.Since(p.lastProgress)
+}
+
+// drain is a raftnode.Drain. Operations that arrive meanwhile wait.
+func (p *proposer) drain(ctx context.Context) (resume func(), err error) {
+	p.pause(true)
+	select {
+	case <-p.drained():
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	return func() { p.pause(false) }, err
+}
+
+// commit proposes a command, waits until it is applied, and returns its outcome.
+func (p *proposer) commit(ctx context.Context, kind state.Kind, count int, data []byte) error {
+	done, err := p.beginCommand(kind, count, data)
+	if err != nil {
+		return err
+	}
+	return p.awaitCommand(ctx, done)
+}
+
+func (p *proposer) beginCommand(kind state.Kind, count int, data []byte) (<-chan error, error) {
+	if p.logFull.Load() {
+		return nil, p.errLogFull()
+	}
+	done := make(chan error, 1)
+	if err := p.command(kind, count, data, func(err error) { done <- err }); err != nil {
+		return nil, p.notLeader()
+	}
+	return done, nil
+}
+
+func (p *proposer) awaitCommand(ctx context.Context, done <-chan error) error {
+	select {
+	case err := <-done:
+		return err
+	case <-p.logFilled.Wait():
+		return fmt.Errorf("%w: the entry waits for space in the log", backend.ErrOutcomeUnknown)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}

@@ -9,13 +9,14 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 )
 
 // The leader reads from its own chunks. Before and after it does, it checks that it still has the
 // lease and the same leadership, that no repair has put blocks into the chunk that are newer than
-// what is applied, that no changes are being repeated (see redo), and that it knows no newer
-// epoch of the volume. If one of these fails, the read is parked. runReads starts it again when
+// what is applied, that no changes are being repeated (see readGate), and that it knows no newer
+// epoch of the volume. If one of these fails, the read is parked. The reader starts it again when
 // the reason is gone, and refuses it when the leadership has ended.
 
 const (
@@ -27,9 +28,6 @@ const (
 	leaseRetry = 10 * time.Millisecond
 )
 
-// noFloor is the floor while it is not known how new the chunk's blocks are.
-const noFloor = ^uint64(0)
-
 var (
 	errParked   = errors.New("read waits")
 	errTooMany  = fmt.Errorf("%w: too many reads wait in the copyset", backend.ErrOverload)
@@ -40,7 +38,7 @@ var (
 // it.
 type readQuery struct {
 	q       backend.Op
-	r       *Replica
+	r       *reader
 	op      *backend.Op
 	lead    *leadership
 	redo    uint64
@@ -48,78 +46,33 @@ type readQuery struct {
 	next    *readQuery
 }
 
-// readers has the parked reads, and what they wait for.
-type readers struct {
-	// open counts the reads that are not answered. While the replica closes, answered wakes close
-	// for each that is.
+// reader serves the leader's reads. Its goroutine restarts the parked ones.
+type reader struct {
+	*core
+	prop     *proposer
+	repairs  *repairer
+	verifier *verifier
+
+	// open counts the reads that are not answered. While draining, answered wakes close for each that is.
 	open     atomic.Int32
-	closing  atomic.Bool
+	draining atomic.Bool
 	answered raftgroup.Broadcast
 
-	mu sync.Mutex
-	// parked is the list of reads that wait. recheck makes runReads look at them again.
+	// mu guards the fields below.
+	mu     sync.Mutex
 	parked *readQuery
-	wake   chan struct{}
 	closed bool
-	// floors are the chunks with blocks that may be newer than what is applied. Reads wait until
-	// applied has reached the floor.
-	floors    map[backend.ChunkID]uint64
-	hasFloors atomic.Bool
 	// fences has the epoch of the fence command that is under way for a volume.
 	fences map[backend.VolumeID]backend.Epoch
 }
 
-func (s *readers) init() {
-	s.wake = make(chan struct{}, 1)
-	s.floors = make(map[backend.ChunkID]uint64)
-	s.fences = make(map[backend.VolumeID]backend.Epoch)
-}
-
-// recheck makes runReads check the parked reads again.
-func (s *readers) recheck() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
-
-func (s *readers) floored() bool { return s.hasFloors.Load() }
-
-// setFloor makes reads of a chunk wait until an index is applied, or with noFloor until the next
-// setFloor.
-func (s *readers) setFloor(id backend.ChunkID, floor uint64) {
-	s.mu.Lock()
-	s.floors[id] = floor
-	s.hasFloors.Store(true)
-	s.mu.Unlock()
-}
-
-// below says whether a chunk's floor is above applied, and forgets one that is not.
-func (s *readers) below(id backend.ChunkID, applied uint64) bool {
-	if !s.hasFloors.Load() {
-		return false
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	floor, ok := s.floors[id]
-	if !ok {
-		return false
-	}
-	if floor > applied {
-		return true
-	}
-	delete(s.floors, id)
-	s.hasFloors.Store(len(s.floors) > 0)
-	return false
-}
-
-// Try serves a read if that needs no waiting. Otherwise it returns false and does nothing.
-func (r *Replica) Try(op *backend.Op) bool {
+// try implements Replica.Try.
+func (r *reader) try(op *backend.Op) bool {
 	l := r.lead.Load()
-	if op.Kind != backend.OpRead || l == nil || op.Check() != nil || isLayer(op.Chunk.ID) || op.Epoch == deletedEpoch {
+	if op.Kind != backend.OpRead || l == nil || op.Check() != nil || state.IsLayer(op.Chunk.ID) || op.Epoch == state.DeletedEpoch {
 		return false
 	}
-	redo := r.redo.Load()
+	redo := r.gate.redo.Load()
 	if r.readable(op, l, redo) != nil {
 		return false
 	}
@@ -136,15 +89,15 @@ func (r *Replica) Try(op *backend.Op) bool {
 func (n *readQuery) prepare(op *backend.Op) {
 	volume, _ := op.Volume.Split()
 	n.q = backend.Op{
-		Kind: backend.OpRead, Volume: volume, Epoch: storeEpoch,
+		Kind: backend.OpRead, Volume: volume, Epoch: state.StoreEpoch,
 		Chunk: op.Chunk, Off: op.Off, Len: op.Len, Data: op.Data,
 	}
 }
 
 // readHole serves a read of a chunk that does not exist according to the log, even if the store has
 // a file of it.
-func (r *Replica) readHole(q *backend.Op) bool {
-	if r.chunks.shown(q.Chunk.ID) {
+func (r *reader) readHole(q *backend.Op) bool {
+	if r.state.Chunks.Shown(q.Chunk.ID) {
 		return false
 	}
 	clear(q.Data)
@@ -159,18 +112,18 @@ func (n *readQuery) free() {
 
 // readable says whether a read may begin, or may return what it has read. It returns nil,
 // errParked, or the error for the client.
-func (r *Replica) readable(op *backend.Op, l *leadership, redo uint64) error {
-	switch epoch := r.epochFor(op); {
+func (r *reader) readable(op *backend.Op, l *leadership, redo uint64) error {
+	switch epoch := r.state.EpochFor(op); {
 	case r.lead.Load() != l:
 		return r.notLeader()
-	case isSnapshot(op.Volume) && !time.Now().Before(r.net.LeaseUntil()):
+	case state.IsSnapshot(op.Volume) && !time.Now().Before(r.net.LeaseUntil()):
 		return errParked // another leader may have made the snapshot
 	case epoch > op.Epoch && !r.opts.Unfenced:
-		return r.staleEpoch(op.Volume, op.Epoch)
+		return r.state.StaleEpoch(op.Volume, op.Epoch)
 	case r.logFull.Load() && (epoch < op.Epoch || r.belowFloor(op.Chunk.ID)):
 		return r.errLogFull()
 	case epoch < op.Epoch && !r.opts.Unfenced,
-		redo%2 == 1, r.redo.Load() != redo,
+		redo%2 == 1, r.gate.redo.Load() != redo,
 		r.belowFloor(op.Chunk.ID),
 		!time.Now().Before(r.net.LeaseUntil()):
 		return errParked
@@ -178,44 +131,26 @@ func (r *Replica) readable(op *backend.Op, l *leadership, redo uint64) error {
 	return nil
 }
 
-func (r *Replica) submitRead(op *backend.Op) {
-	if r.reads.open.Add(1) > maxReads {
-		r.reads.open.Add(-1)
+func (r *reader) submit(op *backend.Op) {
+	if r.open.Add(1) > maxReads {
+		r.open.Add(-1)
 		finish(op, errTooMany)
 		return
 	}
 	n := readQueries.Get().(*readQuery)
 	n.r, n.op = r, op
-	r.startRead(n)
+	r.start(n)
 }
 
-// submitBarrier completes operations that have nothing to do once their epoch is admitted:
-// flushes, because everything acknowledged is durable, and changes of length 0.
-func (r *Replica) submitBarrier(op *backend.Op) {
-	switch epoch := r.volumes.epochOf(op.Volume); {
-	case r.opts.Unfenced || op.Epoch == epoch || isSnapshot(op.Volume):
-		finish(op, nil)
-	case op.Epoch < epoch:
-		finish(op, r.staleEpoch(op.Volume, op.Epoch))
-	case r.logFull.Load():
-		finish(op, r.errLogFull())
-	default:
-		err := r.prop.command(kindFence, 0, encodeFence(op.Volume, op.Epoch), func(err error) { finish(op, err) })
-		if err != nil {
-			finish(op, r.notLeader())
-		}
-	}
-}
-
-// startRead sends a read to the store if it is readable, and otherwise parks or answers it. It
+// start sends a read to the store if it is readable, and otherwise parks or answers it. It
 // may wait for the store's queue.
-func (r *Replica) startRead(n *readQuery) {
+func (r *reader) start(n *readQuery) {
 	l := r.lead.Load()
 	if l == nil {
 		n.answer(r.notLeader())
 		return
 	}
-	n.lead, n.redo = l, r.redo.Load()
+	n.lead, n.redo = l, r.gate.redo.Load()
 	switch err := r.readable(n.op, l, n.redo); err {
 	case nil:
 		n.read()
@@ -230,9 +165,9 @@ func (r *Replica) startRead(n *readQuery) {
 func (n *readQuery) read() {
 	r := n.r
 	n.prepare(n.op)
-	switch s := r.layers.shown(n.op.Chunk.ID); {
+	switch s := r.state.Layers.Shown(n.op.Chunk.ID); {
 	case len(s) > 0:
-		go func() { // readers.open counts it
+		go func() { // reader.open counts it
 			r.readLayers(s, n.op, &n.q, r.do)
 			n.OpDone(&n.q)
 		}()
@@ -257,8 +192,8 @@ func (n *readQuery) OpDone(*backend.Op) {
 	case err == errParked:
 		r.park(n)
 	case errors.Is(err, chunkstore.ErrUnverified):
-		go n.confirm() // readers.open counts it
-	case n.q.Err != nil && errors.Is(n.q.Err, backend.ErrChecksum) && r.lost.covers(&n.q):
+		go n.confirm() // reader.open counts it
+	case n.q.Err != nil && errors.Is(n.q.Err, backend.ErrChecksum) && r.repairs.lost.covers(&n.q):
 		n.answer(n.q.Err)
 	case n.q.Err != nil && repairable(n.q.Err) && n.repairs < maxRepairs:
 		n.repairs++
@@ -281,63 +216,62 @@ func (n *readQuery) answer(err error) {
 	r, op := n.r, n.op
 	n.free()
 	finish(op, err)
-	if r.reads.open.Add(-1) == 0 && r.reads.closing.Load() {
-		r.reads.answered.Wake()
+	if r.open.Add(-1) == 0 && r.draining.Load() {
+		r.answered.Wake()
 	}
 }
 
 // park keeps a read until the next recheck. It also calls recheck itself, because the reason to
 // wait may just have gone.
-func (r *Replica) park(n *readQuery) {
-	s := &r.reads
-	s.mu.Lock()
-	if s.closed {
-		s.mu.Unlock()
+func (r *reader) park(n *readQuery) {
+	r.mu.Lock()
+	if r.closed {
+		r.mu.Unlock()
 		n.answer(errClosing)
 		return
 	}
-	n.next, s.parked = s.parked, n
-	s.mu.Unlock()
-	s.recheck()
+	n.next, r.parked = r.parked, n
+	r.mu.Unlock()
+	r.gate.recheck()
 }
 
-func (s *readers) takeParked() *readQuery {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	list := s.parked
-	s.parked = nil
+func (r *reader) takeParked() *readQuery {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	list := r.parked
+	r.parked = nil
 	return list
 }
 
-// runReads starts parked reads again.
-func (r *Replica) runReads() {
+// run starts parked reads again.
+func (r *reader) run() {
 	for {
 		select {
-		case <-r.reads.wake:
-		case <-r.closing:
+		case <-r.gate.wake:
+		case <-r.ctx.Done():
 			return
 		}
 		l := r.lead.Load()
 		if l != nil && !time.Now().Before(r.net.LeaseUntil()) {
 			r.renewLease(l)
 		}
-		r.restart(r.reads.takeParked(), l)
+		r.restart(r.takeParked(), l)
 	}
 }
 
 // restart starts the reads of a list that wait for nothing but the lease. It parks the others
 // again, without a recheck.
-func (r *Replica) restart(list *readQuery, l *leadership) {
+func (r *reader) restart(list *readQuery, l *leadership) {
 	for list != nil {
 		n := list
 		list, n.next = n.next, nil
 		if l == nil || r.lead.Load() != l || !r.waits(n) {
-			r.startRead(n)
+			r.start(n)
 			continue
 		}
-		r.reads.mu.Lock()
-		n.next, r.reads.parked = r.reads.parked, n
-		r.reads.mu.Unlock()
+		r.mu.Lock()
+		n.next, r.parked = r.parked, n
+		r.mu.Unlock()
 	}
 	// If the reason to wait has gone meanwhile, there was a recheck, and the wake channel still has
 	// its token.
@@ -345,73 +279,84 @@ func (r *Replica) restart(list *readQuery, l *leadership) {
 
 // waits says whether a read waits for something that ends with a recheck. If that is a fence
 // command, waits proposes it.
-func (r *Replica) waits(n *readQuery) bool {
+func (r *reader) waits(n *readQuery) bool {
 	switch {
-	case r.redo.Load()%2 == 1:
+	case r.gate.redo.Load()%2 == 1:
 		return true
 	case r.logFull.Load():
 		return false // it is refused
 	case r.belowFloor(n.op.Chunk.ID):
 		return true
 	}
-	if r.opts.Unfenced || r.epochFor(n.op) >= n.op.Epoch {
+	if r.opts.Unfenced || r.state.EpochFor(n.op) >= n.op.Epoch {
 		return false
 	}
 	return r.proposeFence(n.op.Volume, n.op.Epoch)
 }
 
 // proposeFence proposes a fence command for the epoch, unless one is under way.
-func (r *Replica) proposeFence(volume backend.VolumeID, epoch backend.Epoch) bool {
-	s := &r.reads
-	s.mu.Lock()
-	if s.fences[volume] >= epoch {
-		s.mu.Unlock()
+func (r *reader) proposeFence(volume backend.VolumeID, epoch backend.Epoch) bool {
+	r.mu.Lock()
+	if r.fences[volume] >= epoch {
+		r.mu.Unlock()
 		return true
 	}
-	s.fences[volume] = epoch
-	s.mu.Unlock()
+	r.fences[volume] = epoch
+	r.mu.Unlock()
 	done := func(error) {
-		s.mu.Lock()
-		if s.fences[volume] == epoch {
-			delete(s.fences, volume)
+		r.mu.Lock()
+		if r.fences[volume] == epoch {
+			delete(r.fences, volume)
 		}
-		s.mu.Unlock()
-		s.recheck()
+		r.mu.Unlock()
+		r.gate.recheck()
 	}
-	if err := r.prop.command(kindFence, 0, encodeFence(volume, epoch), done); err != nil {
+	if err := r.prop.command(state.KindFence, 0, state.EncodeFence(volume, epoch), done); err != nil {
 		done(err)
 	}
 	return true
 }
 
 // renewLease waits for a lease on behalf of all parked reads.
-func (r *Replica) renewLease(l *leadership) {
+func (r *reader) renewLease(l *leadership) {
 	if err := r.net.AwaitLease(l.Ctx); err != nil && l.Ctx.Err() == nil {
 		r.slog.Debug("no lease", "err", err)
 		if r.sleep(leaseRetry) == nil {
-			r.reads.recheck()
+			r.gate.recheck()
 		}
 	}
 }
 
 // close answers the parked reads, and waits for those that the store is serving.
-func (s *readers) close() {
-	s.mu.Lock()
-	s.closed = true
-	list := s.parked
-	s.parked = nil
-	s.mu.Unlock()
+func (r *reader) close() {
+	r.mu.Lock()
+	r.closed = true
+	list := r.parked
+	r.parked = nil
+	r.mu.Unlock()
 	for list != nil {
 		n := list
 		list = n.next
 		n.answer(errClosing)
 	}
-	s.closing.Store(true)
+	r.draining.Store(true)
 	for {
-		answered := s.answered.Wait()
-		if s.open.Load() == 0 {
+		answered := r.answered.Wait()
+		if r.open.Load() == 0 {
 			return
 		}
 		<-answered
 	}
+}
+
+// confirm starts a read again when its unverified blocks can be read.
+func (n *readQuery) confirm() {
+	first, last := int(n.q.Off/BlockBytes), int((n.q.Off+n.q.Len-1)/BlockBytes)
+	r := n.r
+	_, err := r.verifier.confirm(r.ctx, chunkPart{n.q.Chunk, n.q.Volume, first, last + 1 - first}, askEnough)
+	if err != nil && r.lead.Load() == n.lead {
+		n.answer(fmt.Errorf("%w: compare %v with its other replicas: %v", backend.ErrIO, n.q.Chunk.ID, err))
+		return
+	}
+	r.park(n)
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
@@ -26,7 +27,7 @@ func TestEntryWithoutMeaningHasNoEffect(t *testing.T) {
 		g := newRig(t, 3, nil)
 		c := g.client(1)
 		c.write(1, 0, pattern(1, 4096))
-		if _, err := g.leader().replica.Load().node.Commit([]byte{commandVersion, 0xee, 1, 2, 3}); err != nil {
+		if _, err := g.leader().replica.Load().node.Commit([]byte{state.CommandVersion, 0xee, 1, 2, 3}); err != nil {
 			t.Fatal(err)
 		}
 		g.wantAlive(c)
@@ -45,7 +46,7 @@ func TestChunkWhoseIDIsTakenIsRefused(t *testing.T) {
 		const taken, stranger = 3, testVolume + 1
 		old := pattern(5, 4096)
 		for id, m := range g.members {
-			op := newCall(backend.Op{Kind: backend.OpWrite, Volume: stranger, Epoch: storeEpoch, Chunk: chunkRef(taken), Len: 4096, Data: old})
+			op := newCall(backend.Op{Kind: backend.OpWrite, Volume: stranger, Epoch: state.StoreEpoch, Chunk: chunkRef(taken), Len: 4096, Data: old})
 			m.store.Submit(&op.Op)
 			if <-op.done; op.Err != nil {
 				t.Fatalf("member %d: %v", id, op.Err)
@@ -85,7 +86,7 @@ func TestChunkWhoseIDIsTakenIsRefused(t *testing.T) {
 			if o == m {
 				continue
 			}
-			op := newCall(backend.Op{Kind: backend.OpRead, Volume: stranger, Epoch: storeEpoch, Chunk: chunkRef(taken), Len: 4096, Data: got})
+			op := newCall(backend.Op{Kind: backend.OpRead, Volume: stranger, Epoch: state.StoreEpoch, Chunk: chunkRef(taken), Len: 4096, Data: got})
 			o.store.Submit(&op.Op)
 			if <-op.done; op.Err != nil || string(got) != string(old) {
 				t.Errorf("member %d has lost the old chunk: %v", id, op.Err)

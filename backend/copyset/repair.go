@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -29,7 +28,7 @@ func repairable(err error) bool {
 	return errors.Is(err, backend.ErrChecksum) || errors.Is(err, backend.ErrIO)
 }
 
-// repairQueue has the chunks that runRepairs is to repair, one at a time.
+// repairQueue has the chunks to repair, one at a time.
 type repairQueue struct {
 	mu     sync.Mutex
 	jobs   map[backend.ChunkID]*repairJob
@@ -47,11 +46,6 @@ type repairJob struct {
 	differ []int
 	from   []backend.ServerID
 	done   []func(error)
-}
-
-func (q *repairQueue) init() {
-	q.jobs = make(map[backend.ChunkID]*repairJob)
-	q.wake = make(chan struct{}, 1)
 }
 
 // request queues a chunk for repair. done gets the outcome.
@@ -106,22 +100,32 @@ func (q *repairQueue) close() []*repairJob {
 	return left
 }
 
-func (r *Replica) runRepairs() {
+// repairer replaces damaged blocks by copies from peers. Its goroutine works through the queue.
+type repairer struct {
+	*core
+	repairQueue
+	prop   *proposer
+	replay *replay
+	space  *reclaimer
+	lost   lostChunks
+}
+
+func (r *repairer) run() {
 	lost := beat.Next(lostCheck)
 	for {
 		select {
-		case <-r.repairs.wake:
+		case <-r.wake:
 		case <-lost:
 			lost = beat.Next(lostCheck)
 			r.checkLost()
 			r.repairMissing()
-		case <-r.closing:
-			for _, job := range r.repairs.close() {
+		case <-r.ctx.Done():
+			for _, job := range r.close() {
 				job.finish(errClosing)
 			}
 			return
 		}
-		for job := r.repairs.next(); job != nil; job = r.repairs.next() {
+		for job := r.next(); job != nil; job = r.next() {
 			r.applyMu.Lock()
 			err := r.repairChunk(job)
 			r.applyMu.Unlock()
@@ -129,7 +133,7 @@ func (r *Replica) runRepairs() {
 				r.slog.Error("cannot repair a chunk", "chunk", job.ref.ID, "err", err)
 			}
 			if err != nil && job.whole && r.sleep(repairRetry) == nil {
-				r.repairs.add(job, func(error) {}) // nothing of it may be read until then
+				r.add(job, func(error) {}) // nothing of it may be read until then
 				continue
 			}
 			job.finish(err)
@@ -149,28 +153,28 @@ func (j *repairJob) finish(err error) {
 // op leaves them alone where it covers them in part: without the rest of its content, nothing true
 // can be written to such a block. If it turns up later, it has the change from the replica that has
 // it. repairForApply reports whether op was shortened.
-func (f fsm) repairForApply(op *backend.Op) (shortened bool, err error) {
-	if !f.deletedAgain(op.Chunk.ID) {
-		f.store.ConfirmLoss(op.Err)
+func (r *repairer) repairForApply(op *backend.Op) (shortened bool, err error) {
+	if !r.replay.deletedAgain(op.Chunk.ID) {
+		r.store.ConfirmLoss(op.Err)
 	}
 	job := &repairJob{ref: op.Chunk, vol: op.Volume}
 	for begin := time.Now(); ; {
-		err := f.repairChunk(job)
+		err := r.repairChunk(job)
 		var lost *lostError
 		switch {
 		case err == nil:
 			return false, nil
-		case errors.As(err, &lost) && lost.whole && len(f.others()) == 0:
+		case errors.As(err, &lost) && lost.whole && len(r.others()) == 0:
 			op.Len, op.Data = 0, nil // the only file there is: somebody may still save its content
 			return true, nil
 		case errors.As(err, &lost) && (lost.everywhere || time.Since(begin) > repairPatience):
-			if err := f.giveUp(job, lost); err != nil {
+			if err := r.giveUp(job, lost); err != nil {
 				return false, err
 			}
 			return cutLost(op, lost.blocks), nil
 		}
-		f.setTrouble(fmt.Sprintf("a damaged chunk cannot be repaired: %v", err))
-		if err := f.sleep(repairRetry); err != nil {
+		r.setTrouble(fmt.Sprintf("a damaged chunk cannot be repaired: %v", err))
+		if err := r.sleep(repairRetry); err != nil {
 			return false, err
 		}
 	}
@@ -180,7 +184,7 @@ func (f fsm) repairForApply(op *backend.Op) (shortened bool, err error) {
 // least what is applied here. If it has applied more, reads of the chunk wait until this replica has
 // done so too. If no peer has a good copy of a block, repairChunk returns a *lostError. Caller holds
 // applyMu.
-func (r *Replica) repairChunk(job *repairJob) error {
+func (r *repairer) repairChunk(job *repairJob) error {
 	ctx, cancel := context.WithTimeout(r.ctx, repairTimeout)
 	defer cancel()
 	bad, whole, err := r.damage(ctx, job)
@@ -206,11 +210,11 @@ func (r *Replica) repairChunk(job *repairJob) error {
 	if whole {
 		err = r.replaceFile(ctx, job, &found)
 	} else {
-		r.reads.setFloor(job.ref.ID, noFloor)
+		r.gate.setFloor(job.ref.ID, noFloor)
 		raise(&r.ceiling, found.upTo)
 		err = r.patch(job, bad, &found)
-		r.reads.setFloor(job.ref.ID, found.upTo)
-		r.reads.recheck()
+		r.gate.setFloor(job.ref.ID, found.upTo)
+		r.gate.recheck()
 	}
 	switch {
 	case err != nil:
@@ -224,26 +228,26 @@ func (r *Replica) repairChunk(job *repairJob) error {
 
 // replaceFile makes the file of a chunk anew from what was found. If that fails, nobody may read the
 // chunk until a later repair succeeds.
-func (r *Replica) replaceFile(ctx context.Context, job *repairJob, found *copies) error {
-	r.reads.setFloor(job.ref.ID, noFloor)
-	r.rewrites.Add(1) // for exports that have not seen the floor
+func (r *repairer) replaceFile(ctx context.Context, job *repairJob, found *copies) error {
+	r.gate.setFloor(job.ref.ID, noFloor)
+	r.gate.rewrites.Add(1) // for exports that have not seen the floor
 	raise(&r.ceiling, found.upTo)
 	if err := r.rewrite(ctx, job, found); err != nil {
 		job.whole = true
 		return err
 	}
 	job.whole = false
-	r.reads.setFloor(job.ref.ID, found.upTo)
-	r.reads.recheck()
+	r.gate.setFloor(job.ref.ID, found.upTo)
+	r.gate.recheck()
 	return nil
 }
 
 // damage finds the blocks that have to be replaced. whole says that the file is of no use.
-func (r *Replica) damage(ctx context.Context, job *repairJob) (blocks []int, whole bool, err error) {
-	whole = job.whole || r.reads.unknown(job.ref.ID) // or an earlier try was interrupted
+func (r *repairer) damage(ctx context.Context, job *repairJob) (blocks []int, whole bool, err error) {
+	whole = job.whole || r.gate.unknown(job.ref.ID) // or an earlier try was interrupted
 	if !whole {
 		blocks, err = r.store.Damaged(ctx, job.ref, job.vol, nil)
-		if errors.Is(err, backend.ErrChecksum) && r.deletedAgain(job.ref.ID) {
+		if errors.Is(err, backend.ErrChecksum) && r.replay.deletedAgain(job.ref.ID) {
 			r.store.Forgive(job.ref.ID)
 			blocks, err = r.store.Damaged(ctx, job.ref, job.vol, nil)
 		}
@@ -276,7 +280,7 @@ type copies struct {
 }
 
 // fetch reads the blocks that are left from one peer after the other, into memory.
-func (r *Replica) fetch(ctx context.Context, job *repairJob, c *copies) {
+func (r *repairer) fetch(ctx context.Context, job *repairJob, c *copies) {
 	from := job.from
 	if len(from) == 0 {
 		from = r.others()
@@ -293,7 +297,7 @@ func (r *Replica) fetch(ctx context.Context, job *repairJob, c *copies) {
 	}
 }
 
-func (r *Replica) fetchFrom(ctx context.Context, server backend.ServerID, job *repairJob, c *copies) error {
+func (r *repairer) fetchFrom(ctx context.Context, server backend.ServerID, job *repairJob, c *copies) error {
 	for at := 0; at < len(c.left); {
 		first, n := c.left[at], 1
 		for at+n < len(c.left) && c.left[at+n] == first+n {
@@ -328,8 +332,8 @@ func (r *Replica) fetchFrom(ctx context.Context, server backend.ServerID, job *r
 }
 
 // patch replaces those of the bad blocks that were found.
-func (r *Replica) patch(job *repairJob, bad []int, found *copies) error {
-	w := blockWriter{r: r, ref: job.ref, vol: job.vol}
+func (r *repairer) patch(job *repairJob, bad []int, found *copies) error {
+	w := blockWriter{space: r.space, ref: job.ref, vol: job.vol}
 	for _, block := range bad {
 		data, ok := found.data[block]
 		if !ok {
@@ -347,7 +351,7 @@ func (r *Replica) patch(job *repairJob, bad []int, found *copies) error {
 
 // rewrite makes the file of a chunk anew. Until that is durable, a mark says that the file is not
 // complete. Blocks that nobody has are lost.
-func (r *Replica) rewrite(ctx context.Context, job *repairJob, found *copies) error {
+func (r *repairer) rewrite(ctx context.Context, job *repairJob, found *copies) error {
 	if err := r.setRepairMark(job, true); err != nil {
 		return err
 	}
@@ -357,7 +361,7 @@ func (r *Replica) rewrite(ctx context.Context, job *repairJob, found *copies) er
 	for _, block := range found.left {
 		found.data[block] = chunkstore.LostBlock
 	}
-	w := blockWriter{r: r, ref: job.ref, vol: job.vol}
+	w := blockWriter{space: r.space, ref: job.ref, vol: job.vol}
 	for block := range int(job.ref.Size / BlockBytes) {
 		if data := found.data[block]; data != nil {
 			if err := w.put(Block{Index: block, Data: data}); err != nil {
@@ -377,18 +381,48 @@ func (r *Replica) rewrite(ctx context.Context, job *repairJob, found *copies) er
 	return r.setRepairMark(job, false)
 }
 
-// unknown says that it is not known how new the blocks of a chunk are.
-func (s *readers) unknown(id backend.ChunkID) bool {
-	if !s.hasFloors.Load() {
-		return false
+// repairMissing repairs the chunks that had no file, once all entries are applied again. It tries only
+// once, so it waits for a leader: then a peer is in reach.
+func (r *repairer) repairMissing() {
+	if leader, _ := r.node.Leader(); leader == 0 || len(r.replay.missing) == 0 || r.applied.Load() < r.replay.last {
+		return
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.floors[id] == noFloor
+	for _, id := range r.replay.missing {
+		if info, exists := r.state.Chunks.Get(id); exists {
+			r.request(info.Ref(id, r.opts.ID), info.Volume, func(error) {})
+		}
+	}
+	r.replay.missing = nil
 }
 
-// raise sets a to v if that is more.
-func raise(a *atomic.Uint64, v uint64) {
-	for old := a.Load(); old < v && !a.CompareAndSwap(old, v); old = a.Load() {
+// MendRequest names blocks that differ from those of most replicas, though they match their checksums.
+type MendRequest struct {
+	Chunk  backend.ChunkRef
+	Volume backend.VolumeID
+	Blocks []int
+	// From are the replicas that have the right ones.
+	From []backend.ServerID
+}
+
+// mend implements Replica.Mend.
+func (r *repairer) mend(ctx context.Context, req MendRequest) error {
+	if err := req.Chunk.CheckRange(0, 0); err != nil {
+		return err
+	}
+	for _, block := range req.Blocks {
+		if block < 0 || int64(block) >= req.Chunk.Size/BlockBytes {
+			return fmt.Errorf("%w: block %d of %v, which has %d", backend.ErrInvalid, block, req.Chunk.ID, req.Chunk.Size/BlockBytes)
+		}
+	}
+	if info, exists := r.state.Chunks.Get(req.Chunk.ID); !exists || info.Volume != req.Volume {
+		return nil // it was deleted meanwhile
+	}
+	done := make(chan error, 1)
+	r.add(&repairJob{ref: req.Chunk, vol: req.Volume, differ: req.Blocks, from: req.From}, func(err error) { done <- err })
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
 	}
 }

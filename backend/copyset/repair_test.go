@@ -123,14 +123,14 @@ func TestRepairCutShortByACrashIsDoneAgain(t *testing.T) {
 		g.snapshotAll()
 		// As a crash leaves it: the mark is there, the file has lost its content.
 		job := &repairJob{ref: chunkRef(1), vol: testVolume, whole: true}
-		if err := m.replica.Load().setRepairMark(job, true); err != nil {
+		if err := m.replica.Load().repairs.setRepairMark(job, true); err != nil {
 			t.Fatal(err)
 		}
 		if err := m.store.Delete(t.Context(), testVolume, []backend.ChunkRef{chunkRef(1)}); err != nil {
 			t.Fatal(err)
 		}
 		r := g.restart(m.id)
-		g.until("the repair is done", func() bool { return !r.reads.unknown(1) })
+		g.until("the repair is done", func() bool { return !r.gate.unknown(1) })
 		g.wantSameChunks()
 	})
 }
@@ -147,7 +147,7 @@ func TestExportThatARepairOvertakesIsRefused(t *testing.T) {
 		_, err := r.Export(t.Context(), req, func(Block) error {
 			r.applyMu.Lock()
 			defer r.applyMu.Unlock()
-			return r.replaceFile(t.Context(), &repairJob{ref: chunkRef(1), vol: testVolume}, &copies{data: map[int][]byte{0: data}})
+			return r.repairs.replaceFile(t.Context(), &repairJob{ref: chunkRef(1), vol: testVolume}, &copies{data: map[int][]byte{0: data}})
 		})
 		if !errors.Is(err, backend.ErrBusy) {
 			t.Errorf("during the repair: %v, want ErrBusy", err)
@@ -206,7 +206,7 @@ func TestReadsOfARepairedChunkWaitForTheFloor(t *testing.T) {
 		c.write(1, 0, pattern(1, 4096))
 		c.write(2, 0, pattern(2, 4096))
 		r := g.leader().replica.Load()
-		r.reads.setFloor(1, r.Applied()+1)
+		r.gate.setFloor(1, r.Applied()+1)
 		read := newCall(c.readOp(1, 0, make([]byte, 512)))
 		if r.Try(&read.Op) {
 			t.Fatal("Try served a read below the floor")

@@ -33,7 +33,7 @@ func parseRepairMark(name string) (*repairJob, bool) {
 }
 
 // setRepairMark makes or removes the mark of a chunk, durably.
-func (r *Replica) setRepairMark(job *repairJob, set bool) error {
+func (r *repairer) setRepairMark(job *repairJob, set bool) error {
 	path := r.opts.Dir + "/" + job.markName()
 	if set {
 		f, err := r.opts.FS.Create(path)
@@ -55,7 +55,7 @@ func (r *Replica) setRepairMark(job *repairJob, set bool) error {
 }
 
 // loadRepairMarks queues the repairs that a crash has interrupted.
-func (r *Replica) loadRepairMarks() error {
+func (r *repairer) loadRepairMarks() error {
 	names, err := r.opts.FS.ReadDir(r.opts.Dir)
 	if err != nil {
 		return disk.Error("list "+r.opts.Dir, err)
@@ -66,8 +66,8 @@ func (r *Replica) loadRepairMarks() error {
 			continue
 		}
 		job.ref.Copyset = r.opts.ID
-		r.reads.setFloor(job.ref.ID, noFloor)
-		r.repairs.add(job, func(error) {})
+		r.gate.setFloor(job.ref.ID, noFloor)
+		r.add(job, func(error) {})
 	}
 	return nil
 }

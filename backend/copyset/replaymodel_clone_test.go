@@ -4,6 +4,7 @@ import (
 	"bytes"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 )
 
 // In some runs of the model the volume is a clone. It must never forget that it has changed a block.
@@ -22,7 +23,7 @@ func (m *replayModel) markClone(op *backend.Op) {
 	}
 	for _, border := range [2]int64{op.Off, op.Off + op.Len} {
 		block := int(border / BlockBytes)
-		if border%BlockBytes != 0 && m.leader.layers.shown(op.Chunk.ID).source(block, present) == 0 {
+		if border%BlockBytes != 0 && m.leader.state.Layers.Shown(op.Chunk.ID).Source(block, state.Present) == 0 {
 			fill := m.client.change(backend.OpWrite, op.Chunk.ID, int64(block)*BlockBytes, bytes.Repeat([]byte{sourceByte}, BlockBytes), BlockBytes)
 			fill.Flags, fill.Low = backend.FlagClone, op.Low
 			m.commit(sampleBatch(fill))
@@ -36,7 +37,7 @@ func (m *replayModel) showSource(n *modelNode, op *backend.Op) {
 	if !m.clone {
 		return
 	}
-	changes, err := n.changes(op, 0, nil)
+	changes, err := n.reads.changes(op, 0, nil)
 	m.fail(err)
 	rest := op.Data
 	for _, e := range changes {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
@@ -118,18 +119,18 @@ func (m *replayModel) checkMerged() {
 	for len(m.want) > 1 {
 		m.remove()
 	}
-	for m.err == nil && slices.ContainsFunc(m.leader.layers.chunkIDs(), m.leader.hasMerge) {
+	for m.err == nil && slices.ContainsFunc(m.leader.state.Layers.ChunkIDs(), m.leader.hasMerge) {
 		m.merge()
 	}
 	m.powerCut()
 	m.check(m.follower)
-	if files, _ := m.leader.store.ChunkIDs(m.t.Context()); !m.clone && slices.ContainsFunc(files, isLayer) {
+	if files, _ := m.leader.store.ChunkIDs(m.t.Context()); !m.clone && slices.ContainsFunc(files, state.IsLayer) {
 		m.fail(fmt.Errorf("without snapshots there are the files %v", files))
 	}
 }
 
 func (n *modelNode) hasMerge(id backend.ChunkID) bool {
-	_, some := n.nextMerge(id)
+	_, some := n.state.NextMerge(id)
 	return some
 }
 
@@ -146,7 +147,7 @@ func (m *replayModel) fail(err error) {
 }
 
 func (m *replayModel) newNode() *modelNode {
-	n := &modelNode{disk: crashfs.New(crashfs.Options{}), saved: (&state{volumes: newVolumeTable(), chunks: newChunkSet()}).bytes()}
+	n := &modelNode{disk: crashfs.New(crashfs.Options{}), saved: encoded(state.NewMachine(5, false).At(0, 0))}
 	m.boot(n)
 	return n
 }
@@ -154,30 +155,29 @@ func (m *replayModel) newNode() *modelNode {
 func (m *replayModel) boot(n *modelNode) {
 	store, err := chunkstore.Open(n.disk, "/chunks", chunkstore.Options{WriteWorkers: 1, ReadWorkers: 1, SyncWorkers: 1, FlushWorkers: 1, Logger: quiet()})
 	m.must(err)
-	n.Replica = &Replica{opts: Options{ID: 5, Peers: m}, store: store, slog: quiet(), layers: newLayerTable(), freed: map[backend.VolumeID]uint64{}}
+	n.Replica = newReplica(Options{ID: 5, Peers: m, Store: store, Logger: quiet()}, nil, nil)
 	n.load(m.decode(n.saved))
 }
 
-func (m *replayModel) decode(saved []byte) *state {
-	st, err := decodeState(bytes.NewReader(saved))
+func (m *replayModel) decode(saved []byte) *state.State {
+	st, err := state.Decode(bytes.NewReader(saved))
 	m.must(err)
 	return st
 }
 
-func (n *modelNode) load(st *state) {
-	n.volumes, n.chunks = st.volumes, st.chunks
-	n.layers.replace(st.layers)
-	n.applied.Store(st.applied)
+func (n *modelNode) load(st *state.State) {
+	n.state.Load(st)
+	n.applied.Store(st.Applied)
 }
 
 func (n *modelNode) encode() []byte {
-	return (&state{volumes: n.volumes, chunks: n.chunks, layers: n.layers, applied: n.Applied()}).bytes()
+	return encoded(n.state.At(n.Applied(), 0))
 }
 
 func (n *modelNode) read(op *backend.Op) error {
 	var query readQuery
-	if query.prepare(op); !n.readHole(&query.q) {
-		n.readLayers(n.layers.shown(op.Chunk.ID), op, &query.q, n.do)
+	if query.prepare(op); !n.reads.readHole(&query.q) {
+		n.reads.readLayers(n.state.Layers.Shown(op.Chunk.ID), op, &query.q, n.do)
 	}
 	op.Hole = query.q.Hole
 	return query.q.Err
@@ -208,11 +208,11 @@ func (m *replayModel) apply(n *modelNode, upTo int) {
 	defer w.reset()
 	logs := m.log[n.Applied():upTo]
 	if m.fault == noFault {
-		m.must(fsm{n.Replica}.applyLogs(w, logs))
+		m.must(n.fsm.applyLogs(w, logs))
 		return
 	}
 	for _, entry := range logs {
-		m.must(fsm{n.Replica}.applyLogs(w, []*raft.Log{m.fault.plant(n.Replica, n.read, *entry)}))
+		m.must(n.fsm.applyLogs(w, []*raft.Log{m.fault.plant(n.Replica, n.read, *entry)}))
 	}
 }
 
@@ -274,8 +274,8 @@ func (m *replayModel) change() {
 	op := m.randomChange()
 	m.markClone(&op)
 	for made := false; !made; {
-		m.move(testVolume, op.Chunk, m.leader.lacking(&op))
-		made = len(m.leader.lacking(&op)) == 0
+		m.move(testVolume, op.Chunk, m.leader.state.Lacking(&op))
+		made = len(m.leader.state.Lacking(&op)) == 0
 		m.commit(sampleBatch(op))
 	}
 	m.propose(sampleBatch(op)) // a repetition
@@ -286,9 +286,9 @@ func (m *replayModel) change() {
 
 func (m *replayModel) move(view backend.VolumeID, chunk backend.ChunkRef, blocks []int) {
 	if len(blocks) > 0 {
-		moved, err := m.leader.readMove(view, chunk, blocks, m.leader.read)
+		moved, err := m.leader.state.ReadMove(view, chunk, blocks, m.leader.read)
 		m.must(err)
-		m.propose(sealed(moved.encode(), kindMove, len(moved.blocks)))
+		m.propose(sealed(moved.Encode(), state.KindMove, len(moved.Blocks)))
 	}
 }
 
@@ -296,7 +296,7 @@ func (m *replayModel) step(kind backend.StepKind, keep []uint32) []byte {
 	if m.clone && kind == backend.StepKeep {
 		keep = append([]uint32{backend.CloneBase}, keep...)
 	}
-	return sealed(encodeStep(backend.SnapshotStep{Kind: kind, Volume: testVolume, Version: m.version, Keep: keep}), kindStep, len(keep))
+	return sealed(state.EncodeStep(backend.SnapshotStep{Kind: kind, Volume: testVolume, Version: m.version, Keep: keep}), state.KindStep, len(keep))
 }
 
 func (m *replayModel) cut() {
@@ -310,7 +310,7 @@ func (m *replayModel) cut() {
 	}
 	m.commit(m.step(backend.StepCut, nil))
 	m.propose(m.step(backend.StepCut, nil))
-	if v, _ := m.leader.layers.versionsOf(testVolume); v.has(m.version) {
+	if v, _ := m.leader.state.Layers.VersionsOf(testVolume); v.Has(m.version) {
 		m.want[m.version] = m.prepared
 	} else if !disturbed {
 		m.fail(errors.New("a snapshot was refused for no reason"))
@@ -335,7 +335,7 @@ func (m *replayModel) revert() {
 	}
 	to := snapshots[m.rng.IntN(len(snapshots))]
 	revert := backend.Revert{Snapshot: backend.VolumeID(testVolume).At(to), Epoch: m.client.epoch + 1, Chunks: []backend.ChunkID{0, 1}}
-	entry := sealed(encodeRevert(revert), kindRevert, len(revert.Chunks))
+	entry := sealed(state.EncodeRevert(revert), state.KindRevert, len(revert.Chunks))
 	m.commit(entry)
 	m.propose(entry)
 	m.client.epoch += 2
@@ -343,11 +343,11 @@ func (m *replayModel) revert() {
 }
 
 func (m *replayModel) merge() {
-	switch work, some := m.leader.nextMerge(backend.ChunkID(m.rng.IntN(modelChunks))); {
-	case len(work.blocks) > 0:
-		m.move(work.view, work.chunk, work.blocks[:min(len(work.blocks), 1+m.rng.IntN(16))])
+	switch work, some := m.leader.state.NextMerge(backend.ChunkID(m.rng.IntN(modelChunks))); {
+	case len(work.Blocks) > 0:
+		m.move(work.View, work.Chunk, work.Blocks[:min(len(work.Blocks), 1+m.rng.IntN(16))])
 	case some:
-		m.propose(sealed(work.encodeDelete(), kindDelete, 1))
+		m.propose(sealed(work.EncodeDelete(), state.KindDelete, 1))
 	}
 }
 
@@ -388,20 +388,20 @@ func (m *replayModel) powerCut() {
 // catchUp installs the leader's raft snapshot as Replica.install does, unless the power fails first.
 func (m *replayModel) catchUp() {
 	n, st := m.follower, m.decode(m.leader.saved)
-	if st.applied <= n.Applied() {
+	if st.Applied <= n.Applied() {
 		return
 	}
 	for _, id := range n.ChunkIDs() {
-		if _, keep := st.chunks.get(id); !keep {
+		if _, keep := st.Chunks.Get(id); !keep {
 			m.must(n.store.Delete(m.t.Context(), testVolume, []backend.ChunkRef{chunkRef(id)}))
 		}
 	}
-	for _, id := range st.chunks.ids() {
+	for _, id := range st.Chunks.Ids() {
 		if m.lead(); m.rng.IntN(30) == 0 {
 			m.powerCut()
 			return
 		}
-		if m.fault != layersUnpulled || !isLayer(id) {
+		if m.fault != layersUnpulled || !state.IsLayer(id) {
 			m.pull(id)
 		}
 	}
@@ -410,7 +410,7 @@ func (m *replayModel) catchUp() {
 }
 
 func (m *replayModel) pull(id backend.ChunkID) {
-	m.must(m.follower.pullFrom(m.t.Context(), 1, chunkRef(id), testVolume, 0, false))
+	m.must(m.follower.installs.pullFrom(m.t.Context(), 1, chunkRef(id), testVolume, 0, false))
 }
 
 // Export implements Source.

@@ -291,7 +291,7 @@ func (g *rig) dump() string {
 		first, _ := m.log.FirstIndex()
 		last, _ := m.log.LastIndex()
 		snapshot := uint64(0)
-		if meta := r.snaps.newest(); meta != nil {
+		if meta := r.storage.snaps.newest(); meta != nil {
 			snapshot = meta.Index
 		}
 		st := r.Status()

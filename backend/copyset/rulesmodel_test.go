@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 )
 
 // This is the replay model without a chunk store, and so quick enough for a million seeds. The state machine is
@@ -94,10 +95,10 @@ func (c cells) after(op *backend.Op) cells {
 }
 
 func (n *ruleNode) show(view backend.VolumeID) (c cells) {
-	_, upTo := splitView(view)
-	s := n.layers.shown(0)
-	for i := 0; i < len(c) && n.chunks.shown(0); i++ {
-		c[i] = n.file(layerID(0, s.source(i/2, upTo)))[i]
+	_, upTo := state.SplitView(view)
+	s := n.state.Layers.Shown(0)
+	for i := 0; i < len(c) && n.state.Chunks.Shown(0); i++ {
+		c[i] = n.file(state.LayerID(0, s.Source(i/2, upTo)))[i]
 	}
 	return c
 }
@@ -150,9 +151,7 @@ func runRules(seed uint64, planted fault) error {
 func (m *rulesModel) fail(err error) { m.err = cmp.Or(m.err, err) }
 
 func (m *rulesModel) newNode() *ruleNode {
-	n := &ruleNode{files: map[backend.ChunkID][]cells{}, Replica: &Replica{
-		opts: Options{ID: 5}, slog: quiet(), volumes: newVolumeTable(), chunks: newChunkSet(), layers: newLayerTable(), freed: map[backend.VolumeID]uint64{},
-	}}
+	n := &ruleNode{files: map[backend.ChunkID][]cells{}, Replica: newReplica(Options{ID: 5, Logger: quiet()}, nil, nil)}
 	m.save(n)
 	return n
 }
@@ -171,7 +170,7 @@ func (m *rulesModel) checkChanges() {
 	for _, since := range m.snapshots {
 		for i, now := range m.want[0] {
 			op := &backend.Op{Volume: testVolume, Chunk: chunkRef(0), Off: int64(i) * cellBytes, Len: cellBytes}
-			if changes, err := m.leader.changes(op, since, nil); err != nil || changes[0].Hole && now != m.want[since][i] {
+			if changes, err := m.leader.reads.changes(op, since, nil); err != nil || changes[0].Hole && now != m.want[since][i] {
 				m.fail(fmt.Errorf("%w: the change of cell %d since version %d is not listed (%v)", errWrongData, i, since, err))
 			}
 		}
@@ -180,12 +179,12 @@ func (m *rulesModel) checkChanges() {
 
 // apply makes the changes of each entry itself, so that the state machine finds none for the store.
 func (m *rulesModel) apply(n *ruleNode, upTo int) {
-	f, w := fsm{n.Replica}, m.wave
+	f, w := n.fsm, m.wave
 	for _, data := range m.log[n.Applied():upTo] {
 		w.last = n.Applied() + 1
 		m.fail(f.gather(w, m.fault.plant(n.Replica, n.readBlock, raft.Log{Index: w.last, Data: data})))
-		for i := range w.n {
-			n.put(w.ops[i].Chunk.ID, n.file(w.ops[i].Chunk.ID).after(&w.ops[i]))
+		for i := range w.N {
+			n.put(w.Ops[i].Chunk.ID, n.file(w.Ops[i].Chunk.ID).after(&w.Ops[i]))
 		}
 		w.made()
 		m.fail(f.finishWave(w))
@@ -246,21 +245,21 @@ func (m *rulesModel) change() {
 			op.Data[i*cellBytes] = byte(m.rng.Uint32())
 		}
 	}
-	for len(m.leader.lacking(&op)) > 0 {
-		m.move(testVolume, m.leader.lacking(&op))
+	for len(m.leader.state.Lacking(&op)) > 0 {
+		m.move(testVolume, m.leader.state.Lacking(&op))
 	}
 	m.send(sampleBatch(op))
 	m.want[0] = m.want[0].after(&op)
 }
 
 func (m *rulesModel) move(view backend.VolumeID, blocks []int) {
-	moved, err := m.leader.readMove(view, chunkRef(0), blocks, m.leader.readBlock)
+	moved, err := m.leader.state.ReadMove(view, chunkRef(0), blocks, m.leader.readBlock)
 	m.fail(err)
-	m.propose(sealed(moved.encode(), kindMove, len(moved.blocks)))
+	m.propose(sealed(moved.Encode(), state.KindMove, len(moved.Blocks)))
 }
 
 func (m *rulesModel) step(kind backend.StepKind, keep []uint32) {
-	m.send(sealed(encodeStep(backend.SnapshotStep{Kind: kind, Volume: testVolume, Version: m.version, Keep: keep}), kindStep, len(keep)))
+	m.send(sealed(state.EncodeStep(backend.SnapshotStep{Kind: kind, Volume: testVolume, Version: m.version, Keep: keep}), state.KindStep, len(keep)))
 }
 
 func (m *rulesModel) cut() {
@@ -273,7 +272,7 @@ func (m *rulesModel) cut() {
 		m.revert()
 	}
 	m.step(backend.StepCut, nil)
-	if v, _ := m.leader.layers.versionsOf(testVolume); v.has(m.version) {
+	if v, _ := m.leader.state.Layers.VersionsOf(testVolume); v.Has(m.version) {
 		m.want[m.version], m.snapshots = prepared, append(m.snapshots, m.version)
 	}
 }
@@ -287,17 +286,17 @@ func (m *rulesModel) remove() {
 
 func (m *rulesModel) revert() {
 	to := m.snapshots[m.rng.IntN(len(m.snapshots))]
-	m.send(sealed(encodeRevert(backend.Revert{Snapshot: backend.VolumeID(testVolume).At(to), Epoch: m.client.epoch + 1, Chunks: []backend.ChunkID{0}}), kindRevert, 1))
+	m.send(sealed(state.EncodeRevert(backend.Revert{Snapshot: backend.VolumeID(testVolume).At(to), Epoch: m.client.epoch + 1, Chunks: []backend.ChunkID{0}}), state.KindRevert, 1))
 	m.client.epoch += 2
 	m.want[0] = m.want[to]
 }
 
 func (m *rulesModel) merge() bool {
-	work, some := m.leader.nextMerge(0)
-	if len(work.blocks) > 0 {
-		m.move(work.view, work.blocks[:1+m.rng.IntN(len(work.blocks))])
+	work, some := m.leader.state.NextMerge(0)
+	if len(work.Blocks) > 0 {
+		m.move(work.View, work.Blocks[:1+m.rng.IntN(len(work.Blocks))])
 	} else if some {
-		m.propose(sealed(work.encodeDelete(), kindDelete, 1))
+		m.propose(sealed(work.EncodeDelete(), state.KindDelete, 1))
 	}
 	return some
 }
@@ -334,14 +333,14 @@ func (m *rulesModel) save(n *ruleNode) {
 
 func (m *rulesModel) load(saved []byte) {
 	ruleReader.Reset(bytes.NewReader(saved))
-	st, err := decodeState(ruleReader)
+	st, err := state.Decode(ruleReader)
 	if m.fail(err); err != nil {
 		return
 	}
-	for i := 0; m.fault == linksForgotten && i < len(st.layers.stacks[0]); i++ {
-		st.layers.stacks[0][i].link = 0
-	}
 	(&modelNode{Replica: m.follower.Replica}).load(st)
+	for i, s := 0, m.follower.state.Layers.Shown(0); m.fault == linksForgotten && i < len(s); i++ {
+		s[i].Link = 0
+	}
 }
 
 // ruleReader spares decodeState a buffer of its own.
@@ -368,7 +367,7 @@ func (m *rulesModel) catchUp() {
 	had := n.ChunkIDs()
 	m.load(m.leader.saved)
 	for _, id := range had {
-		if _, keep := n.chunks.get(id); !keep {
+		if _, keep := n.state.Chunks.Get(id); !keep {
 			n.put(id, cells{})
 		}
 	}
@@ -377,7 +376,7 @@ func (m *rulesModel) catchUp() {
 			m.powerCut()
 			return
 		}
-		if m.fault != layersUnpulled || !isLayer(id) {
+		if m.fault != layersUnpulled || !state.IsLayer(id) {
 			n.put(id, m.leader.file(id))
 		}
 	}
@@ -389,30 +388,30 @@ func (f fault) plant(n *Replica, read func(*backend.Op) error, entry raft.Log) *
 	if f == noFault {
 		return &entry
 	}
-	c, _ := decodeCommand(entry.Data)
-	v, _ := n.layers.versionsOf(testVolume)
-	if f == cutsAnyway && c.kind == kindStep {
-		v.prepared = !v.has(v.newest)
-		n.layers.setVersions(testVolume, v)
+	c, _ := state.DecodeCommand(entry.Data)
+	v, _ := n.state.Layers.VersionsOf(testVolume)
+	if f == cutsAnyway && c.Kind == state.KindStep {
+		v.Prepared = !v.Has(v.Newest)
+		n.state.Layers.SetVersions(testVolume, v)
 	}
-	if f == lateReverts && c.kind == kindRevert {
-		revert, _ := c.revert()
-		revert.Epoch = max(revert.Epoch, n.volumes.epochOf(testVolume))
-		entry.Data = sealed(encodeRevert(revert), kindRevert, c.count)
+	if f == lateReverts && c.Kind == state.KindRevert {
+		revert, _ := c.Revert()
+		revert.Epoch = max(revert.Epoch, n.state.Volumes.EpochOf(testVolume))
+		entry.Data = sealed(state.EncodeRevert(revert), state.KindRevert, c.Count)
 	}
-	if c.kind != kindMove {
+	if c.Kind != state.KindMove {
 		return &entry
 	}
-	moved, _ := c.move()
+	moved, _ := c.Move()
 	switch f {
 	case lateMoves:
-		moved.serial = v.serial
+		moved.Serial = v.Serial
 	case copiesLocally:
-		for i, b := range moved.blocks {
-			own, _ := n.readMove(moved.view, chunkRef(moved.chunk), []int{b.Index}, read)
-			moved.blocks[i] = own.blocks[0]
+		for i, b := range moved.Blocks {
+			own, _ := n.state.ReadMove(moved.View, chunkRef(moved.Chunk), []int{b.Index}, read)
+			moved.Blocks[i] = own.Blocks[0]
 		}
 	}
-	entry.Data = sealed(moved.encode(), kindMove, c.count)
+	entry.Data = sealed(moved.Encode(), state.KindMove, c.Count)
 	return &entry
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 )
 
 // ScrubResult counts the chunks that a scrub looked at, found damaged, and repaired.
@@ -18,27 +19,36 @@ type ScrubResult struct{ Chunks, Damaged, Repaired int }
 // clients wait for its entry, and for the answers to be made.
 const compareShare = 16
 
-// Scrub reads and verifies every chunk, and repairs damaged ones from peers. pace is called with the number of
-// bytes after each small step, nil for no bound.
-func (r *Replica) Scrub(ctx context.Context, pace func(bytes int64) error) (ScrubResult, error) {
+// scrubber verifies chunks against their checksums, and against the other replicas.
+type scrubber struct {
+	*core
+	prop     *proposer
+	replay   *replay
+	repairs  *repairer
+	verifier *verifier
+	digests  digests
+}
+
+// scrub implements Replica.Scrub.
+func (s *scrubber) scrub(ctx context.Context, pace func(bytes int64) error) (ScrubResult, error) {
 	if pace == nil {
 		pace = func(int64) error { return nil }
 	}
 	var res ScrubResult
-	for _, id := range r.chunks.ids() {
-		info, exists := r.chunks.get(id)
+	for _, id := range s.state.Chunks.Ids() {
+		info, exists := s.state.Chunks.Get(id)
 		if !exists {
 			continue
 		}
-		ref := info.ref(id, r.opts.ID)
+		ref := info.Ref(id, s.opts.ID)
 		res.Chunks++
-		replaying := r.applied.Load() < r.replay.last
-		bad, err := r.store.Verify(ctx, ref, info.volume, nil, pace)
+		replaying := s.applied.Load() < s.replay.last
+		bad, err := s.store.Verify(ctx, ref, info.Volume, nil, pace)
 		if len(bad) == 0 && !errors.Is(err, backend.ErrChecksum) {
 			if err != nil {
 				return res, err
 			}
-			if r.isDisputed(ctx, wholeChunk(ref, info.volume)) {
+			if s.verifier.isDisputed(ctx, wholeChunk(ref, info.Volume)) {
 				res.Damaged++
 			}
 			continue
@@ -49,7 +59,7 @@ func (r *Replica) Scrub(ctx context.Context, pace func(bytes int64) error) (Scru
 			res.Damaged++
 		}
 		done := make(chan error, 1)
-		r.repairs.request(ref, info.volume, func(err error) { done <- err })
+		s.repairs.request(ref, info.Volume, func(err error) { done <- err })
 		select {
 		case err := <-done:
 			if err == nil && !doubtful {
@@ -64,43 +74,27 @@ func (r *Replica) Scrub(ctx context.Context, pace func(bytes int64) error) (Scru
 	return res, nil
 }
 
-// isDisputed confirms the unverified blocks of a chunk, and reports whether the replicas cannot agree on some.
-func (r *Replica) isDisputed(ctx context.Context, in chunkPart) bool {
-	if blocks, _ := r.store.Unverified(ctx, in.ref, in.vol, in.first, in.count); len(blocks) == 0 {
-		return false
-	}
-	v, err := r.confirm(ctx, in, askAll)
-	if err != nil || !v.complete || len(v.open) == 0 {
-		return false // runConfirm goes on with what is left
-	}
-	r.slog.Error("blocks of a chunk differ on all replicas: nobody knows which ones are right", "chunk", in.ref.ID, "volume", in.vol, "blocks", len(v.open))
-	return true
-}
-
-// Compare finds blocks that match their checksums, but are not the same on all replicas. A write that the disk has
-// dropped looks like that, and rot that an older program took for a write. Through the log, every replica notes the
-// checksums of a chunk at the same moment; the majority is right, and the others copy its blocks. Only the
-// leader can do this, and only when all replicas know such entries. pace is as for Scrub.
-func (r *Replica) Compare(ctx context.Context, pace func(bytes int64) error) (ScrubResult, error) {
+// compare implements Replica.Compare.
+func (s *scrubber) compare(ctx context.Context, pace func(bytes int64) error) (ScrubResult, error) {
 	var res ScrubResult
-	for _, id := range r.chunks.ids() {
-		info, exists := r.chunks.get(id)
+	for _, id := range s.state.Chunks.Ids() {
+		info, exists := s.state.Chunks.Get(id)
 		if !exists {
 			continue
 		}
-		ref := info.ref(id, r.opts.ID)
+		ref := info.Ref(id, s.opts.ID)
 		if pace != nil {
 			if err := pace(ref.Size / compareShare); err != nil {
 				return res, err
 			}
 		}
-		sums, err := r.digestsOf(ctx, id)
+		sums, err := s.digestsOf(ctx, id)
 		if errors.Is(err, backend.ErrNotLeader) || ctx.Err() != nil {
 			return res, err
 		}
 		if err != nil {
 			// A replica is away, or copies the chunk: the next scrub looks again.
-			r.slog.Info("cannot compare a chunk with the other replicas now", "chunk", id, "err", err)
+			s.slog.Info("cannot compare a chunk with the other replicas now", "chunk", id, "err", err)
 			continue
 		}
 		res.Chunks++
@@ -109,7 +103,7 @@ func (r *Replica) Compare(ctx context.Context, pace func(bytes int64) error) (Sc
 			continue
 		}
 		res.Damaged++
-		if r.mendOdd(ctx, ref, info.volume, odd) {
+		if s.mendOdd(ctx, ref, info.Volume, odd) {
 			res.Repaired++
 		}
 	}
@@ -117,10 +111,10 @@ func (r *Replica) Compare(ctx context.Context, pace func(bytes int64) error) (Sc
 }
 
 // digestsOf returns the checksums that a chunk has on each replica at the same entry.
-func (r *Replica) digestsOf(ctx context.Context, chunk backend.ChunkID) (map[backend.ServerID][]uint32, error) {
+func (s *scrubber) digestsOf(ctx context.Context, chunk backend.ChunkID) (map[backend.ServerID][]uint32, error) {
 	tag := rand.Uint64() | 1
 	applied := make(chan error, 1)
-	if err := r.prop.command(kindDigest, 0, encodeDigest(tag, chunk), func(err error) { applied <- err }); err != nil {
+	if err := s.prop.command(state.KindDigest, 0, state.EncodeDigest(tag, chunk), func(err error) { applied <- err }); err != nil {
 		return nil, err
 	}
 	select {
@@ -131,18 +125,18 @@ func (r *Replica) digestsOf(ctx context.Context, chunk backend.ChunkID) (map[bac
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	index := r.applied.Load()
-	r.prop.sendCommitIndex()
-	voters := r.node.Voters()
+	index := s.applied.Load()
+	s.prop.sendCommitIndex()
+	voters := s.node.Voters()
 	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
 	defer cancel()
 	all := make(map[backend.ServerID][]uint32, len(voters))
 	for _, server := range voters {
 		var err error
-		if server == r.opts.Self {
-			all[server], err = r.Digest(ctx, tag, index)
+		if server == s.opts.Self {
+			all[server], err = s.digest(ctx, tag, index)
 		} else {
-			all[server], err = r.opts.Peers.Digest(ctx, server, r.opts.ID, tag, index)
+			all[server], err = s.opts.Peers.Digest(ctx, server, s.opts.ID, tag, index)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%v: %w", server, err)
@@ -204,14 +198,14 @@ func compareSums(sums map[backend.ServerID][]uint32) oddBlocks {
 
 // mendOdd has the replicas in the minority copy the blocks of the others, this one first. It reports whether
 // all are the same then.
-func (r *Replica) mendOdd(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, odd oddBlocks) bool {
+func (s *scrubber) mendOdd(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, odd oddBlocks) bool {
 	if odd.undecided > 0 {
-		r.slog.Error("blocks of a chunk differ on all replicas: nobody knows which ones are right", "chunk", ref.ID, "volume", vol, "blocks", odd.undecided)
+		s.slog.Error("blocks of a chunk differ on all replicas: nobody knows which ones are right", "chunk", ref.ID, "volume", vol, "blocks", odd.undecided)
 	}
-	voters := r.node.Voters()
+	voters := s.node.Voters()
 	right := slices.DeleteFunc(slices.Clone(voters), func(id backend.ServerID) bool { return len(odd.blocks[id]) > 0 })
 	slices.SortFunc(voters, func(a, b backend.ServerID) int {
-		switch r.opts.Self {
+		switch s.opts.Self {
 		case a:
 			return -1
 		case b:
@@ -225,16 +219,16 @@ func (r *Replica) mendOdd(ctx context.Context, ref backend.ChunkRef, vol backend
 		if len(blocks) == 0 {
 			continue
 		}
-		r.slog.Warn("blocks of a chunk differ from those of most replicas: they are copied from them", "chunk", ref.ID, "volume", vol, "on", uint32(server), "blocks", len(blocks))
+		s.slog.Warn("blocks of a chunk differ from those of most replicas: they are copied from them", "chunk", ref.ID, "volume", vol, "on", uint32(server), "blocks", len(blocks))
 		req := MendRequest{Chunk: ref, Volume: vol, Blocks: blocks, From: right}
 		var err error
-		if server == r.opts.Self {
-			err = r.Mend(ctx, req)
+		if server == s.opts.Self {
+			err = s.repairs.mend(ctx, req)
 		} else {
-			err = r.opts.Peers.Mend(ctx, server, r.opts.ID, req)
+			err = s.opts.Peers.Mend(ctx, server, s.opts.ID, req)
 		}
 		if err != nil {
-			r.slog.Error("cannot mend a replica", "chunk", ref.ID, "on", uint32(server), "err", err)
+			s.slog.Error("cannot mend a replica", "chunk", ref.ID, "on", uint32(server), "err", err)
 			mended = false
 		}
 	}

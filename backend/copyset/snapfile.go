@@ -1,6 +1,7 @@
 package copyset
 
 import (
+	"encoding/binary"
 	"fmt"
 	"hash/crc32"
 	"io"
@@ -9,6 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
@@ -42,17 +45,17 @@ const (
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // writeSnapshot writes a whole file.
-func writeSnapshot(to io.Writer, id backend.CopysetID, meta *raft.SnapshotMeta, data *pieces) error {
+func writeSnapshot(to io.Writer, id backend.CopysetID, meta *raft.SnapshotMeta, data *state.Encoder) error {
 	conf := raft.EncodeConfiguration(meta.Configuration)
 	header := make([]byte, snapshotHeaderSize, snapshotHeaderSize+len(conf))
 	copy(header, snapshotMagic)
-	le.PutUint32(header[8:], snapshotVersion)
-	le.PutUint32(header[12:], uint32(id))
-	le.PutUint64(header[16:], meta.Index)
-	le.PutUint64(header[24:], meta.Term)
-	le.PutUint64(header[32:], meta.ConfigurationIndex)
-	le.PutUint32(header[40:], uint32(len(conf)))
-	le.PutUint32(header[44:], uint32(data.len()))
+	byteOrder.PutUint32(header[8:], snapshotVersion)
+	byteOrder.PutUint32(header[12:], uint32(id))
+	byteOrder.PutUint64(header[16:], meta.Index)
+	byteOrder.PutUint64(header[24:], meta.Term)
+	byteOrder.PutUint64(header[32:], meta.ConfigurationIndex)
+	byteOrder.PutUint32(header[40:], uint32(len(conf)))
+	byteOrder.PutUint32(header[44:], uint32(data.Len()))
 	sum := crc32.New(castagnoli)
 	both := io.MultiWriter(to, sum)
 	if _, err := both.Write(append(header, conf...)); err != nil {
@@ -61,7 +64,7 @@ func writeSnapshot(to io.Writer, id backend.CopysetID, meta *raft.SnapshotMeta, 
 	if _, err := data.WriteTo(both); err != nil {
 		return err
 	}
-	_, err := to.Write(le.AppendUint32(nil, sum.Sum32()))
+	_, err := to.Write(byteOrder.AppendUint32(nil, sum.Sum32()))
 	return err
 }
 
@@ -71,14 +74,14 @@ func badSnapshot(format string, args ...any) error {
 
 // snapshotSizes checks a header and says how long configuration and state are.
 func snapshotSizes(header []byte) (conf, data int64, err error) {
-	conf, data = int64(le.Uint32(header[40:])), int64(le.Uint32(header[44:]))
+	conf, data = int64(byteOrder.Uint32(header[40:])), int64(byteOrder.Uint32(header[44:]))
 	switch {
 	case string(header[:8]) != snapshotMagic:
 		err = badSnapshot("magic %q, expected %q", header[:8], snapshotMagic)
-	case le.Uint32(header[8:]) != snapshotVersion:
-		err = badSnapshot("version %d, this server knows %d", le.Uint32(header[8:]), snapshotVersion)
-	case conf > maxConfigBytes || data > maxStateBytes:
-		err = badSnapshot("configuration of %d bytes and state of %d, at most %d and %d", conf, data, maxConfigBytes, maxStateBytes)
+	case byteOrder.Uint32(header[8:]) != snapshotVersion:
+		err = badSnapshot("version %d, this server knows %d", byteOrder.Uint32(header[8:]), snapshotVersion)
+	case conf > maxConfigBytes || data > state.MaxBytes:
+		err = badSnapshot("configuration of %d bytes and state of %d, at most %d and %d", conf, data, maxConfigBytes, state.MaxBytes)
 	}
 	return conf, data, err
 }
@@ -101,7 +104,7 @@ func readSnapshot(from io.ReaderAt) (backend.CopysetID, *raft.SnapshotMeta, *io.
 	if _, err := io.Copy(sum, io.NewSectionReader(from, 0, end)); err != nil {
 		return 0, nil, nil, err
 	}
-	if want := le.Uint32(stored); sum.Sum32() != want {
+	if want := byteOrder.Uint32(stored); sum.Sum32() != want {
 		return 0, nil, nil, badSnapshot("sum %#x, expected %#x", sum.Sum32(), want)
 	}
 	raw := make([]byte, confSize)
@@ -112,9 +115,9 @@ func readSnapshot(from io.ReaderAt) (backend.CopysetID, *raft.SnapshotMeta, *io.
 	if err != nil {
 		return 0, nil, nil, err
 	}
-	return backend.CopysetID(le.Uint32(header[12:])), &raft.SnapshotMeta{
+	return backend.CopysetID(byteOrder.Uint32(header[12:])), &raft.SnapshotMeta{
 		Version: raft.SnapshotVersionMax,
-		Index:   le.Uint64(header[16:]), Term: le.Uint64(header[24:]), ConfigurationIndex: le.Uint64(header[32:]),
+		Index:   byteOrder.Uint64(header[16:]), Term: byteOrder.Uint64(header[24:]), ConfigurationIndex: byteOrder.Uint64(header[32:]),
 		Configuration: conf, Size: size,
 	}, io.NewSectionReader(from, end-size, size), nil
 }
@@ -151,7 +154,7 @@ func snapshotEntry(fsys disk.FS, path string) Entry {
 	if _, _, err := snapshotSizes(header); err != nil {
 		return Entry{}
 	}
-	return Entry{Index: le.Uint64(header[16:]), Term: le.Uint64(header[24:])}
+	return Entry{Index: byteOrder.Uint64(header[16:]), Term: byteOrder.Uint64(header[24:])}
 }
 
 func readFull(from io.ReaderAt, p []byte, off int64) error {
@@ -174,3 +177,7 @@ func decodeConfiguration(raw []byte) (conf raft.Configuration, err error) {
 	}()
 	return raft.DecodeConfiguration(raw), nil
 }
+
+const _ = uint(raftnet.MaxSnapshotBytes - state.MaxBytes) // it can be sent
+
+var byteOrder = binary.LittleEndian

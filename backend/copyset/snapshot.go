@@ -1,14 +1,11 @@
 package copyset
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -16,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 	"github.com/opencurve/curve-nbd/backend/internal/latch"
@@ -49,7 +47,7 @@ var _ raft.SnapshotStore = (*snapshots)(nil)
 
 // openSnapshots loads the newest snapshot, and removes all other files except that of an
 // unfinished installation.
-func openSnapshots(fsys disk.FS, dir string, id backend.CopysetID, log *slog.Logger) (*snapshots, *state, error) {
+func openSnapshots(fsys disk.FS, dir string, id backend.CopysetID, log *slog.Logger) (*snapshots, *state.State, error) {
 	s := &snapshots{fs: fsys, dir: dir, copyset: id}
 	if err := fsys.MkdirAll(dir); err != nil {
 		return nil, nil, disk.Error("make "+dir, err)
@@ -62,7 +60,7 @@ func openSnapshots(fsys disk.FS, dir string, id backend.CopysetID, log *slog.Log
 	if err != nil {
 		return nil, nil, disk.Error("list "+dir, err)
 	}
-	var best *state
+	var best *state.State
 	for _, name := range names {
 		if strings.HasPrefix(name, installingPrefix) {
 			s.leftover = true
@@ -93,13 +91,13 @@ func openSnapshots(fsys disk.FS, dir string, id backend.CopysetID, log *slog.Log
 }
 
 // load reads a snapshot with its state.
-func (s *snapshots) load(name string) (*raft.SnapshotMeta, *state, error) {
+func (s *snapshots) load(name string) (*raft.SnapshotMeta, *state.State, error) {
 	meta, data, err := s.open(name)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer data.Close()
-	st, err := decodeState(data)
+	st, err := state.Decode(data)
 	return meta, st, err
 }
 
@@ -167,7 +165,7 @@ func (s *snapshots) Create(_ raft.SnapshotVersion, index, term uint64, conf raft
 	return &sink{s: s, meta: raft.SnapshotMeta{
 		Version: raft.SnapshotVersionMax, ID: fmt.Sprintf("%s%016x", installingPrefix, s.number),
 		Index: index, Term: term, Configuration: conf, ConfigurationIndex: confIndex,
-	}, number: s.number, data: new(pieces)}, nil
+	}, number: s.number, data: new(state.Encoder)}, nil
 }
 
 // sink receives the state of a snapshot. When it is closed, a snapshot from a leader becomes an
@@ -177,23 +175,23 @@ type sink struct {
 	meta   raft.SnapshotMeta
 	number uint64
 	local  bool
-	data   *pieces
+	data   *state.Encoder
 	// ages are those of the chunk files, if local.
-	ages *pieces
+	ages *state.Encoder
 }
 
 func (k *sink) ID() string    { return k.meta.ID }
 func (k *sink) Cancel() error { return nil }
 
 func (k *sink) Write(p []byte) (int, error) {
-	if k.data.len()+int64(len(p)) > maxStateBytes {
-		return 0, fmt.Errorf("%w: raft snapshot of more than %d bytes", backend.ErrInvalid, maxStateBytes)
+	if k.data.Len()+int64(len(p)) > state.MaxBytes {
+		return 0, fmt.Errorf("%w: raft snapshot of more than %d bytes", backend.ErrInvalid, state.MaxBytes)
 	}
 	return k.data.Write(p)
 }
 
 func (k *sink) Close() error {
-	k.meta.Size = k.data.len()
+	k.meta.Size = k.data.Len()
 	if k.local {
 		return k.s.publish(&k.meta, k.data, k.ages, k.number)
 	}
@@ -208,7 +206,7 @@ func (k *sink) Close() error {
 }
 
 // installed makes the installation under way the newest snapshot.
-func (s *snapshots) installed(data, ages *pieces) error {
+func (s *snapshots) installed(data, ages *state.Encoder) error {
 	s.mu.Lock()
 	if s.installing == nil {
 		s.mu.Unlock()
@@ -222,13 +220,13 @@ func (s *snapshots) installed(data, ages *pieces) error {
 }
 
 // publish makes a snapshot the newest, durably, and removes all others.
-func (s *snapshots) publish(meta *raft.SnapshotMeta, data, ages *pieces, number uint64) error {
+func (s *snapshots) publish(meta *raft.SnapshotMeta, data, ages *state.Encoder, number uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.meta != nil && meta.Index < s.meta.Index {
 		return fmt.Errorf("%w: raft snapshot at %d was overtaken by one at %d", backend.ErrInvalid, meta.Index, s.meta.Index)
 	}
-	meta.ID, meta.Size = fmt.Sprintf("%s%016x", snapshotPrefix, number), data.len()
+	meta.ID, meta.Size = fmt.Sprintf("%s%016x", snapshotPrefix, number), data.Len()
 	if err := s.write(meta.ID, meta, data, ages); err != nil {
 		return err
 	}
@@ -282,7 +280,7 @@ func (s *snapshots) caughtUp(index uint64) error {
 }
 
 // write makes a durable file. ages may be nil.
-func (s *snapshots) write(name string, meta *raft.SnapshotMeta, data, ages *pieces) error {
+func (s *snapshots) write(name string, meta *raft.SnapshotMeta, data, ages *state.Encoder) error {
 	f, err := s.fs.Create(s.dir + "/" + name)
 	if err != nil {
 		return disk.Error("create "+name, err)
@@ -332,9 +330,9 @@ func (s *snapshots) open(name string) (*raft.SnapshotMeta, io.ReadCloser, error)
 
 // capture is the encoded state at one index, for a snapshot.
 type capture struct {
-	r       *Replica
-	data    *pieces
-	ages    *pieces
+	storage *raftStorage
+	data    *state.Encoder
+	ages    *state.Encoder
 	volumes []backend.VolumeID
 }
 
@@ -345,20 +343,20 @@ func (c *capture) Persist(to raft.SnapshotSink) error {
 		return fmt.Errorf("%w: raft snapshot into a foreign sink", backend.ErrInvalid)
 	}
 	k.local = true
-	if err := c.r.flush(c.volumes); err != nil {
+	if err := c.storage.flush(c.volumes); err != nil {
 		if errors.Is(err, backend.ErrIO) {
-			c.r.fail(fmt.Errorf("flush the chunks: %w", err))
+			c.storage.fail(fmt.Errorf("flush the chunks: %w", err))
 		}
 		return err
 	}
-	if err := c.r.log.WaitDurable(k.meta.Index); err != nil {
+	if err := c.storage.log.WaitDurable(k.meta.Index); err != nil {
 		return err
 	}
-	history, err := c.r.History()
+	history, err := c.storage.history()
 	if err != nil {
 		return err
 	}
-	if err := c.r.storeHistory(history, k.meta.Index); err != nil {
+	if err := c.storage.storeHistory(history, k.meta.Index); err != nil {
 		return err
 	}
 	k.data, k.ages = c.data, c.ages
@@ -366,82 +364,3 @@ func (c *capture) Persist(to raft.SnapshotSink) error {
 }
 
 func (c *capture) Release() {}
-
-// unflushed lists the volumes that may have changes which are not durable in the store: those
-// that were written, those that have chunks, and those that lost some since the last snapshot.
-func (r *Replica) unflushed(st *state) []backend.VolumeID {
-	volumes := st.chunks.volumes()
-	for _, id := range st.volumes.volumeIDs() {
-		volumes[id] = struct{}{}
-	}
-	for id := range r.freed {
-		volumes[id] = struct{}{}
-	}
-	return slices.Collect(maps.Keys(volumes))
-}
-
-// flush makes the chunks of volumes durable.
-func (r *Replica) flush(volumes []backend.VolumeID) error {
-	for _, id := range volumes {
-		if err := r.do(&backend.Op{Kind: backend.OpFlush, Volume: id, Epoch: storeEpoch}); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// waiter waits for one operation.
-type waiter chan struct{}
-
-// OpDone implements backend.Completer.
-func (w waiter) OpDone(*backend.Op) { close(w) }
-
-// do runs an operation on the store and waits for it.
-func (r *Replica) do(op *backend.Op) error {
-	if r.store.Try(op) {
-		return op.Err
-	}
-	done := make(waiter)
-	op.Done = done
-	r.store.Submit(op)
-	<-done
-	return op.Err
-}
-
-// Snapshot takes a raft snapshot: it syncs the chunks and drops the older entries of the log.
-// ErrBusy while the replica pulls the chunks of its leader's, which may take hours.
-func (r *Replica) Snapshot() error {
-	if err := r.failure(); err != nil {
-		return err
-	}
-	if r.installing.Load() && r.incoming.Load() != nil {
-		return fmt.Errorf("%w: %v is catching up", backend.ErrBusy, r.opts.ID)
-	}
-	if err := r.setTrailing(); err != nil {
-		return err
-	}
-	if err := r.node.Snapshot(); err != nil {
-		return err
-	}
-	return r.dropOld()
-}
-
-// awaitApplied waits until the replica has applied index.
-func (r *Replica) awaitApplied(ctx context.Context, index uint64) error {
-	for {
-		changed := r.appliedChanged.Wait()
-		if r.applied.Load() >= index {
-			return nil
-		}
-		if err := r.failure(); err != nil {
-			return err
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return fmt.Errorf("%v has applied %d, not yet %d: %w", r.opts.Self, r.applied.Load(), index, ctx.Err())
-		case <-r.closing:
-			return errClosing
-		}
-	}
-}

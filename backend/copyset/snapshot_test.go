@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
@@ -24,9 +25,9 @@ func sampleMeta() *raft.SnapshotMeta {
 	}}
 }
 
-func snapshotFile(t testing.TB, id backend.CopysetID, meta *raft.SnapshotMeta, st *state) []byte {
+func snapshotFile(t testing.TB, id backend.CopysetID, meta *raft.SnapshotMeta, st *state.State) []byte {
 	t.Helper()
-	data, err := st.encode()
+	data, err := st.Encode()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,8 +38,16 @@ func snapshotFile(t testing.TB, id backend.CopysetID, meta *raft.SnapshotMeta, s
 	return b.Bytes()
 }
 
+func encoded(st *state.State) []byte {
+	data, err := st.Encode()
+	if err != nil {
+		panic(err)
+	}
+	return data.Bytes()
+}
+
 func TestSnapshotFileIsGolden(t *testing.T) {
-	raw := snapshotFile(t, 5, sampleMeta(), &state{volumes: newVolumeTable(), chunks: newChunkSet(), applied: 10})
+	raw := snapshotFile(t, 5, sampleMeta(), state.NewMachine(5, false).At(10, 0))
 	want := "4375727665525" + "36e0100000005000000" + "0b00000000000000" + "0300000000000000" + "0200000000000000"
 	if got := hex.EncodeToString(raw); got[:len(want)] != want {
 		t.Errorf("header is\n%s, expected\n%s", got[:len(want)], want)
@@ -47,45 +56,42 @@ func TestSnapshotFileIsGolden(t *testing.T) {
 	if err != nil || id != 5 || meta.Index != 11 || meta.Term != 3 || meta.ConfigurationIndex != 2 || len(meta.Configuration.Servers) != 2 {
 		t.Fatalf("%v %+v %v", id, meta, err)
 	}
-	if data, err := io.ReadAll(from); err != nil || !bytes.Equal(data, []byte{stateVersionListed, 10, 0, 0, 0, 0}) {
+	if data, err := io.ReadAll(from); err != nil || !bytes.Equal(data, []byte{1, 10, 0, 0, 0, 0}) {
 		t.Errorf("state %x", data)
 	}
 }
 
 // olderFile was written before deleted volumes were forgotten.
-const olderFile = "437572766552536e01000000050000000b00000000000000030000000000000002000000000000003e0000003d000000" +
+var olderFile, _ = hex.DecodeString("437572766552536e01000000050000000b00000000000000030000000000000002000000000000003e0000003d000000" +
 	"81a7536572766572739283a741646472657373a131a24944a131a853756666726167650083a741646472657373a132a24944a132a8537566667261676501" +
 	"01647843020702000109014304499224499224499224499224499224499224499224499224490000000000000008" +
-	"03000002050710fbffffffff1f08189ab21aee"
+	"03000002050710fbffffffff1f08189ab21aee")
 
 func TestFilesOfOlderServersAreReadAndWritten(t *testing.T) {
-	raw, err := hex.DecodeString(olderFile)
-	if err != nil {
-		t.Fatal(err)
-	}
+	raw := olderFile
 	id, meta, from, err := readSnapshot(bytes.NewReader(raw))
 	if err != nil {
 		t.Fatal(err)
 	}
-	st, err := decodeState(from)
+	st, err := state.Decode(from)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if again := snapshotFile(t, id, meta, st); !bytes.Equal(again, raw) {
 		t.Errorf("written again it is\n%x, expected\n%x", again, raw)
 	}
-	for seq, want := range map[uint64]verdict{1: verdictDone, 2: verdictApply, 199: verdictDone, 201: verdictApply} {
-		if got := st.volumes.decide(&backend.Op{Volume: 7, Epoch: 2, Session: 9, Seq: seq, Low: 1}); got != want {
+	for seq, want := range map[uint64]state.Verdict{1: state.VerdictDone, 2: state.VerdictApply, 199: state.VerdictDone, 201: state.VerdictApply} {
+		if got := st.Volumes.Decide(&backend.Op{Volume: 7, Epoch: 2, Session: 9, Seq: seq, Low: 1}); got != want {
 			t.Errorf("seq %d: verdict %d, expected %d", seq, got, want)
 		}
 	}
-	if len(st.chunks.byID) != 2 || st.volumes.epochOf(8) != 3 {
-		t.Errorf("%d chunks, epoch %d", len(st.chunks.byID), st.volumes.epochOf(8))
+	if len(st.Chunks.Ids()) != 2 || st.Volumes.EpochOf(8) != 3 {
+		t.Errorf("%d chunks, epoch %d", len(st.Chunks.Ids()), st.Volumes.EpochOf(8))
 	}
 }
 
 func TestEveryFlippedByteOfASnapshotIsNoticed(t *testing.T) {
-	raw := snapshotFile(t, 5, sampleMeta(), sampleState())
+	raw := olderFile
 	for i := range raw {
 		bad := bytes.Clone(raw)
 		bad[i] ^= 0x10
@@ -96,13 +102,13 @@ func TestEveryFlippedByteOfASnapshotIsNoticed(t *testing.T) {
 }
 
 func FuzzDecodeSnapshot(f *testing.F) {
-	f.Add(snapshotFile(f, 5, sampleMeta(), sampleState()))
+	f.Add(olderFile)
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		id, meta, from, err := readSnapshot(bytes.NewReader(raw))
 		if err != nil {
 			return
 		}
-		data := new(pieces)
+		data := new(state.Encoder)
 		if n, err := io.Copy(data, from); err != nil || n != meta.Size {
 			t.Fatalf("state of %d bytes, expected %d: %v", n, meta.Size, err)
 		}
@@ -126,8 +132,7 @@ func takeSnapshot(t *testing.T, s *snapshots, index uint64) error {
 		return err
 	}
 	to.(*sink).local = true
-	st := state{volumes: newVolumeTable(), chunks: newChunkSet(), applied: index}
-	if _, err := to.Write(st.bytes()); err != nil {
+	if _, err := to.Write(encoded(state.NewMachine(5, false).At(index, 0))); err != nil {
 		return err
 	}
 	return to.Close()
@@ -177,8 +182,8 @@ func TestSnapshotsSurviveEveryPowerCut(t *testing.T) {
 		got := uint64(0)
 		if st != nil {
 			got = s.newest().Index
-			if st.applied != got {
-				t.Fatalf("cut %d: state of %d in the snapshot of %d", cut, st.applied, got)
+			if st.Applied != got {
+				t.Fatalf("cut %d: state of %d in the snapshot of %d", cut, st.Applied, got)
 			}
 		}
 		if got < reported || got > begun {
@@ -279,7 +284,7 @@ func TestTailBehindASnapshotIsReplaced(t *testing.T) {
 		first, index := s.newest().Index+1, s.newest().Index
 		var tail []*raft.Log
 		for i := range uint64(5) {
-			tail = append(tail, &raft.Log{Index: first + i, Term: tailTerm, Type: raft.LogCommand, Data: sealed(newCommand(0), kindBarrier, 0)})
+			tail = append(tail, &raft.Log{Index: first + i, Term: tailTerm, Type: raft.LogCommand, Data: sealed(state.NewCommand(0), state.KindBarrier, 0)})
 		}
 		if last >= first {
 			if err := m.log.DeleteRange(first, last); err != nil {

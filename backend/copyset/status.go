@@ -21,15 +21,15 @@ func LogEnd(fsys disk.FS, dir string, log interface{ LastIndex() (uint64, error)
 
 // Status returns what the chunkserver reports to the MDS. It does not wait for the disk.
 func (r *Replica) Status() backend.ReplicaStatus {
-	s := backend.ReplicaStatus{Copyset: r.opts.ID, State: backend.ReplicaOK, Applied: r.applied.Load(), NewestChunk: r.chunks.newestID()}
-	s.LogFull, s.Lost = r.logFull.Load(), r.lost.ranges()
+	s := backend.ReplicaStatus{Copyset: r.opts.ID, State: backend.ReplicaOK, Applied: r.applied.Load(), NewestChunk: r.state.Chunks.NewestID()}
+	s.LogFull, s.Lost = r.logFull.Load(), r.repairs.lost.ranges()
 	s.Leader, s.Term = r.node.Leader()
-	if r.installing.Load() || r.unfinished() || r.failed.Load() != nil {
+	if r.installing.Load() || r.installs.unfinished() || r.failed.Load() != nil {
 		s.State = backend.ReplicaCatchingUp
 	}
 	// Not raft's own configuration, whose entry may not be committed and may be lost: the MDS has
 	// the replica of a removed member wiped, with all that it promised.
-	if conf := r.committedConf.Load(); conf != nil {
+	if conf := r.members.committedConf.Load(); conf != nil {
 		s.Voters, s.Learners = raftnode.MembersOf(*conf)
 	}
 	// These are read last, so that Committed includes the entry of that configuration. Raft learns a little
@@ -41,34 +41,6 @@ func (r *Replica) Status() backend.ReplicaStatus {
 // Alone says whether this replica is the only voter by the newest configuration in its log.
 func (r *Replica) Alone() bool { return r.node.Alone() }
 
-// loadCommittedConf sets committedConf from the newest raft snapshot.
-func (r *Replica) loadCommittedConf() {
-	if m := r.snaps.newest(); m != nil {
-		conf := m.Configuration.Clone()
-		r.committedConf.Store(&conf)
-	}
-}
-
-// unfinished says that an installation was interrupted, and that neither another one nor the log
-// has brought the replica up to date since.
-func (r *Replica) unfinished() bool {
-	index, pending := r.snaps.pending()
-	if !pending {
-		return false
-	}
-	leader, _ := r.node.Leader()
-	commit, applied := r.node.CommitIndex(), r.node.AppliedIndex()
-	if leader == 0 || commit == 0 || applied < commit || applied < index {
-		return true
-	}
-	r.spawn(func() {
-		if err := r.snaps.caughtUp(applied); err != nil {
-			r.slog.Warn("removing the mark of an unfinished installation", "err", err)
-		}
-	})
-	return false
-}
-
 // Trouble describes what keeps this replica from applying entries, or what data is lost, "" for
 // nothing.
 func (r *Replica) Trouble() string {
@@ -78,20 +50,14 @@ func (r *Replica) Trouble() string {
 	if p := r.trouble.Load(); p != nil {
 		return *p
 	}
-	return r.lost.describe()
+	return r.repairs.lost.describe()
 }
 
 // Works says that nothing keeps this replica from applying entries. It may have lost data.
 func (r *Replica) Works() bool { return r.failed.Load() == nil && r.trouble.Load() == nil }
 
-func (r *Replica) setTrouble(what string) {
-	if what == "" {
-		if r.trouble.Swap(nil) != nil {
-			r.slog.Info("trouble is over")
-		}
-		return
-	}
-	if p := r.trouble.Swap(&what); p == nil || *p != what {
-		r.slog.Warn("in trouble", "what", what)
-	}
+// Leaderless says whether this replica knows of no leader that serves.
+func (r *Replica) Leaderless() bool {
+	leader, _ := r.node.Leader()
+	return r.lead.Load() == nil && (leader == 0 || leader == r.opts.Self)
 }

@@ -16,21 +16,21 @@ import (
 const nobody = ^backend.VolumeID(0)
 
 // refuseForeign takes the effect from a change of a chunk whose id is taken.
-func (f fsm) refuseForeign(op *backend.Op, err error) {
-	if _, known := f.foreign[op.Chunk.ID]; !known {
-		f.foreign[op.Chunk.ID] = struct{}{}
-		f.slog.Error("a chunk cannot be stored: its id is taken", "chunk", op.Chunk.ID, "volume", op.Volume, "err", err)
+func (r *reclaimer) refuseForeign(op *backend.Op, err error) {
+	if _, known := r.foreign[op.Chunk.ID]; !known {
+		r.foreign[op.Chunk.ID] = struct{}{}
+		r.slog.Error("a chunk cannot be stored: its id is taken", "chunk", op.Chunk.ID, "volume", op.Volume, "err", err)
 	}
 	op.Len, op.Data = 0, nil
 }
 
 // takeID makes a new replica refuse a chunk as all others do: else it would have changes that they lack.
-func (r *Replica) takeID(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID) error {
-	r.slog.Error("a chunk is refused, as on the other replicas: its id is taken", "chunk", ref.ID, "volume", vol)
-	if err := r.store.Delete(ctx, vol, []backend.ChunkRef{ref}); err != nil {
+func (n *installer) takeID(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID) error {
+	n.slog.Error("a chunk is refused, as on the other replicas: its id is taken", "chunk", ref.ID, "volume", vol)
+	if err := n.store.Delete(ctx, vol, []backend.ChunkRef{ref}); err != nil {
 		return err
 	}
-	w := blockWriter{r: r, ref: ref, vol: nobody}
+	w := blockWriter{space: n.space, ref: ref, vol: nobody}
 	return errors.Join(w.put(Block{Data: make([]byte, BlockBytes)}), w.flush())
 }
 

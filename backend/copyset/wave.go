@@ -6,14 +6,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
-)
-
-const (
-	// batchSlots is how many operations a batch adds to a wave at most: before each change, a chunk and
-	// a layer may be emptied.
-	batchSlots = 3 * maxBatchOps
-	// waveOps is how many operations a wave has room for.
-	waveOps = 2*maxBatchOps + batchSlots
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 )
 
 // inlineBytes is the largest change that the applying goroutine makes itself, if it need not
@@ -23,12 +16,9 @@ const inlineBytes = 32 << 10
 // wave is a group of changes that are made together. The store makes those of one chunk in order,
 // and those of different chunks at the same time.
 type wave struct {
-	ops [waveOps]backend.Op
-	n   int
+	state.Writes
 	// high is how many of ops may refer to payloads.
 	high int
-	// touched has the chunks that the wave makes or frees.
-	touched []backend.ChunkID
 	// last is the last entry of the wave.
 	last     uint64
 	outcomes []outcome
@@ -61,26 +51,12 @@ func (w *wave) OpDone(*backend.Op) {
 	}
 }
 
-func (w *wave) add(op backend.Op) {
-	w.ops[w.n] = op
-	w.n++
-}
-
-// empty removes the file of a chunk that is made or deleted.
-func (w *wave) empty(volume backend.VolumeID, ref backend.ChunkRef) {
-	w.touched = append(w.touched, ref.ID)
-	w.add(backend.Op{Kind: backend.OpTrim, Volume: volume, Epoch: storeEpoch, Chunk: ref, Len: ref.Size})
-}
-
-// full says that the next batch may not fit.
-func (w *wave) full() bool { return w.n+batchSlots > len(w.ops) }
-
-// run makes all changes and waits for them.
-func (w *wave) run(store *chunkstore.Store) {
+// write makes all changes and waits for them.
+func (w *wave) write(store *chunkstore.Store) {
 	w.left.Store(1)
-	w.high = min(max(w.high, w.n+1), len(w.ops)) // the next slot may have been decoded into too
-	for i := range w.n {
-		op := &w.ops[i]
+	w.high = min(max(w.high, w.N+1), len(w.Ops)) // the next slot may have been decoded into too
+	for i := range w.N {
+		op := &w.Ops[i]
 		op.Err, op.Done = nil, nil
 		if op.Len <= inlineBytes && store.Try(op) {
 			continue
@@ -108,7 +84,7 @@ func (w *wave) made() {
 	for i := range w.outcomes {
 		w.outcomes[i].slot = -1
 	}
-	w.n = 0
+	w.N = 0
 }
 
 // answer completes the local operations and proposals of the wave, with err if it is not nil.
@@ -140,6 +116,6 @@ func (w *wave) answer(p *proposer, err error) {
 }
 
 func (w *wave) reset() {
-	clear(w.ops[:w.high]) // so that the payloads can be freed
-	w.n, w.high, w.last, w.touched = 0, 0, 0, w.touched[:0]
+	w.Writes.Reset(w.high)
+	w.high, w.last = 0, 0
 }

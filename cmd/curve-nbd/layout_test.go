@@ -97,6 +97,7 @@ var mayImport = map[string][]string{
 	"cmd/curve-nbd/internal/surface": {},
 
 	"backend/chunkserver/internal/leadership": {"backend"},
+	"backend/copyset/internal/state":          {"backend"},
 
 	"backend/internal/brpc":     {},
 	"backend/internal/curvepb":  {"backend/internal/brpc"},

@@ -1,4 +1,4 @@
-package copyset
+package state
 
 import (
 	"fmt"
@@ -10,34 +10,34 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// versions is what the log says about the snapshots of a volume.
-type versions struct {
-	// newest is the highest version that a step has named. No snapshot gets it, or a lower one, again.
-	newest uint32
-	// prepared: newest is announced, and the volume has not changed since.
-	prepared bool
+// Versions is what the log says about the snapshots of a volume.
+type Versions struct {
+	// Newest is the highest version that a step has named. No snapshot gets it, or a lower one, again.
+	Newest uint32
+	// Prepared: newest is announced, and the volume has not changed since.
+	Prepared bool
 	// snapshots are in ascending order, and replaced as a whole. serial counts how often, and changes of links.
 	snapshots []uint32
-	serial    uint64
+	Serial    uint64
 }
 
-func (v versions) has(snapshot uint32) bool {
+func (v Versions) Has(snapshot uint32) bool {
 	_, has := slices.BinarySearch(v.snapshots, snapshot)
 	return has
 }
 
 // withCloneBase adds the snapshot that a clone begins with. A copyset hears of it with the clone's first
 // change there, so that making a clone, or a segment of it, needs no step.
-func (v versions) withCloneBase() versions {
+func (v Versions) withCloneBase() Versions {
 	v.snapshots = append([]uint32{backend.CloneBase}, v.snapshots...)
-	v.newest = max(v.newest, backend.CloneBase)
-	v.serial++
+	v.Newest = max(v.Newest, backend.CloneBase)
+	v.Serial++
 	return v
 }
 
 // spanOf returns the span that a version is in.
-func (v versions) spanOf(version uint32) span {
-	in := span{upTo: present}
+func (v Versions) spanOf(version uint32) Span {
+	in := Span{upTo: Present}
 	i, _ := slices.BinarySearch(v.snapshots, version)
 	if i > 0 {
 		in.from = v.snapshots[i-1] + 1
@@ -52,48 +52,48 @@ func (v versions) spanOf(version uint32) span {
 const maxLiving = 4 * backend.MaxSnapshots
 
 // after returns the versions after a step.
-func (v versions) after(s backend.SnapshotStep) (versions, error) {
-	prepared := v.prepared && v.newest == s.Version
+func (v Versions) after(s backend.SnapshotStep) (Versions, error) {
+	prepared := v.Prepared && v.Newest == s.Version
 	switch {
 	case s.Kind == backend.StepKeep:
 		v.snapshots = slices.DeleteFunc(slices.Clone(v.snapshots), func(version uint32) bool {
 			return version <= s.Version && !slices.Contains(s.Keep, version)
 		})
-		v.serial++
-		if s.Version >= v.newest {
-			v.newest, v.prepared = s.Version, false
+		v.Serial++
+		if s.Version >= v.Newest {
+			v.Newest, v.Prepared = s.Version, false
 		}
-	case s.Kind == backend.StepPrepare && prepared, s.Kind == backend.StepCut && v.has(s.Version):
+	case s.Kind == backend.StepPrepare && prepared, s.Kind == backend.StepCut && v.Has(s.Version):
 		// A repetition.
-	case s.Kind == backend.StepPrepare && s.Version > v.newest:
-		v.newest, v.prepared = s.Version, true
+	case s.Kind == backend.StepPrepare && s.Version > v.Newest:
+		v.Newest, v.Prepared = s.Version, true
 	case s.Kind == backend.StepCut && prepared && len(v.snapshots) < maxLiving-1: // one is for withCloneBase
-		v.snapshots, v.prepared = append(slices.Clip(v.snapshots), s.Version), false
-		v.serial++
+		v.snapshots, v.Prepared = append(slices.Clip(v.snapshots), s.Version), false
+		v.Serial++
 	default:
 		return v, fmt.Errorf("%w: %v has changed while its snapshot was made", backend.ErrConflict, s.Volume)
 	}
 	return v, nil
 }
 
-// layerTable has the versions of the volumes that have, or had, snapshots, and the layers of their
+// Layers has the versions of the volumes that have, or had, snapshots, and the layers of their
 // chunks. It depends on nothing but the log. Only the state machine changes it.
-type layerTable struct {
+type Layers struct {
 	// used spares copysets without snapshots the lock.
 	used atomic.Bool
 	// mu guards volumes and stacks.
 	mu      sync.RWMutex
-	volumes map[backend.VolumeID]versions
-	stacks  map[backend.ChunkID]stack
+	volumes map[backend.VolumeID]Versions
+	stacks  map[backend.ChunkID]Stack
 	// pending has the stacks that the present wave changes. Reads see them when the store has the data.
-	pending map[backend.ChunkID]stack
+	pending map[backend.ChunkID]Stack
 }
 
-func newLayerTable() *layerTable {
-	return &layerTable{volumes: map[backend.VolumeID]versions{}, stacks: map[backend.ChunkID]stack{}, pending: map[backend.ChunkID]stack{}}
+func newLayerTable() *Layers {
+	return &Layers{volumes: map[backend.VolumeID]Versions{}, stacks: map[backend.ChunkID]Stack{}, pending: map[backend.ChunkID]Stack{}}
 }
 
-func (t *layerTable) versionsOf(id backend.VolumeID) (v versions, some bool) {
+func (t *Layers) VersionsOf(id backend.VolumeID) (v Versions, some bool) {
 	if t.used.Load() {
 		t.mu.RLock()
 		v, some = t.volumes[id]
@@ -102,7 +102,18 @@ func (t *layerTable) versionsOf(id backend.VolumeID) (v versions, some bool) {
 	return v, some
 }
 
-func (t *layerTable) setVersions(id backend.VolumeID, v versions) {
+// NewestVersions returns for each volume the highest version that a step has named.
+func (t *Layers) NewestVersions() map[backend.VolumeID]uint32 {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	newest := make(map[backend.VolumeID]uint32, len(t.volumes))
+	for id, v := range t.volumes {
+		newest[id] = v.Newest
+	}
+	return newest
+}
+
+func (t *Layers) SetVersions(id backend.VolumeID, v Versions) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.volumes[id] = v
@@ -110,14 +121,14 @@ func (t *layerTable) setVersions(id backend.VolumeID, v versions) {
 }
 
 // forget forgets the snapshots of a deleted volume. Its layers go with its chunks.
-func (t *layerTable) forget(id backend.VolumeID) {
+func (t *Layers) forget(id backend.VolumeID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.volumes, id)
 }
 
-// shown returns the stack of a chunk for reads.
-func (t *layerTable) shown(id backend.ChunkID) (s stack) {
+// Shown returns the stack of a chunk for reads.
+func (t *Layers) Shown(id backend.ChunkID) (s Stack) {
 	if t.used.Load() {
 		t.mu.RLock()
 		s = t.stacks[id]
@@ -127,15 +138,15 @@ func (t *layerTable) shown(id backend.ChunkID) (s stack) {
 }
 
 // get returns the stack of a chunk for the state machine.
-func (t *layerTable) get(id backend.ChunkID) stack {
+func (t *Layers) get(id backend.ChunkID) Stack {
 	if s, changed := t.pending[id]; changed {
 		return s
 	}
-	return t.shown(id)
+	return t.Shown(id)
 }
 
 // publish shows the pending stacks.
-func (t *layerTable) publish() {
+func (t *Layers) publish() {
 	if len(t.pending) == 0 {
 		return
 	}
@@ -149,18 +160,18 @@ func (t *layerTable) publish() {
 	clear(t.pending)
 }
 
-// chunkIDs lists the chunks that have layers, in order.
-func (t *layerTable) chunkIDs() []backend.ChunkID {
+// ChunkIDs lists the chunks that have layers, in order.
+func (t *Layers) ChunkIDs() []backend.ChunkID {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return slices.Sorted(maps.Keys(t.stacks))
 }
 
 // empty is for the state machine.
-func (t *layerTable) empty() bool { return t == nil || len(t.volumes)+len(t.stacks) == 0 }
+func (t *Layers) empty() bool { return t == nil || len(t.volumes)+len(t.stacks) == 0 }
 
 // hasLinks is for the state machine.
-func (t *layerTable) hasLinks() bool {
+func (t *Layers) hasLinks() bool {
 	for _, s := range t.stacks {
 		if s.hasLinks() {
 			return true
@@ -169,7 +180,7 @@ func (t *layerTable) hasLinks() bool {
 	return false
 }
 
-func (t *layerTable) replace(other *layerTable) {
+func (t *Layers) replace(other *Layers) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.volumes, t.stacks = other.volumes, other.stacks

@@ -1,4 +1,4 @@
-package copyset
+package state
 
 import (
 	"encoding/binary"
@@ -43,45 +43,45 @@ import (
 // The replica that proposed a command finds the waiting operations by origin and number. They
 // have no other use.
 const (
-	commandVersion    = 3
+	CommandVersion    = 3
 	commandHeaderSize = 24
 	opHeaderSize      = 64
 	fenceBodySize     = 16
 	deleteRefSize     = 16
 	digestBodySize    = 16
 
-	// maxBatchOps and maxBatchBytes bound a batch. An operation larger than maxBatchBytes gets an
+	// MaxBatchOps and maxBatchBytes bound a batch. An operation larger than maxBatchBytes gets an
 	// entry of its own.
-	maxBatchOps   = 64
-	maxBatchBytes = 512 << 10
+	MaxBatchOps   = 64
+	MaxBatchBytes = 512 << 10
 	// maxPayload bounds one write.
 	maxPayload = 16 << 20
 	// maxCommandBytes is the largest command.
 	maxCommandBytes = commandHeaderSize + opHeaderSize + maxPayload
-	// maxDeleteRefs bounds the chunks of one delete, because other entries wait until it is
+	// MaxDeleteRefs bounds the chunks of one delete, because other entries wait until it is
 	// applied.
-	maxDeleteRefs = 4096
+	MaxDeleteRefs = 4096
 )
 
-type commandKind uint8
+type Kind uint8
 
 const (
-	kindBatch commandKind = iota + 1
-	kindFence
-	kindDelete
-	kindBarrier
-	kindDigest
-	kindStep
-	kindMove
-	kindRevert
+	KindBatch Kind = iota + 1
+	KindFence
+	KindDelete
+	KindBarrier
+	KindDigest
+	KindStep
+	KindMove
+	KindRevert
 )
 
 // version is the oldest that has the kind.
-func (k commandKind) version() byte {
+func (k Kind) version() byte {
 	switch {
-	case k >= kindRevert:
-		return commandVersion
-	case k >= kindStep:
+	case k >= KindRevert:
+		return CommandVersion
+	case k >= KindStep:
 		return 2
 	}
 	return 1
@@ -89,43 +89,44 @@ func (k commandKind) version() byte {
 
 var le = binary.LittleEndian
 
-// command is a decoded header with its body, which is valid.
-type command struct {
-	kind   commandKind
-	count  int
-	origin uint64
-	number uint64
-	body   []byte
+// Command is a decoded header with its body, which is valid.
+type Command struct {
+	Kind   Kind
+	Count  int
+	Origin uint64
+	Number uint64
+	Body   []byte
 }
 
 func badCommand(format string, args ...any) error {
 	return fmt.Errorf("%w: raft entry: %s", backend.ErrInvalid, fmt.Sprintf(format, args...))
 }
 
-// newCommand starts a command with room for its header.
-func newCommand(capacity int) []byte {
+// NewCommand starts a command with room for its header.
+func NewCommand(capacity int) []byte {
 	return make([]byte, commandHeaderSize, commandHeaderSize+capacity)
 }
 
-// sealCommand writes the header.
-func sealCommand(data []byte, kind commandKind, count int, origin, number uint64) {
+// SealCommand writes the header, and returns data.
+func SealCommand(data []byte, kind Kind, count int, origin, number uint64) []byte {
 	data[0], data[1] = kind.version(), byte(kind)
 	le.PutUint16(data[2:], uint16(count))
 	le.PutUint32(data[4:], 0)
 	le.PutUint64(data[8:], origin)
 	le.PutUint64(data[16:], number)
+	return data
 }
 
-// encodedOp is how many bytes op takes in a batch.
-func encodedOp(op *backend.Op) int {
+// EncodedOp is how many bytes op takes in a batch.
+func EncodedOp(op *backend.Op) int {
 	if op.Kind == backend.OpWrite {
 		return opHeaderSize + len(op.Data)
 	}
 	return opHeaderSize
 }
 
-// appendOp appends an operation that has passed checkChange.
-func appendOp(dst []byte, op *backend.Op) []byte {
+// AppendOp appends an operation that has passed checkChange.
+func AppendOp(dst []byte, op *backend.Op) []byte {
 	var h [opHeaderSize]byte
 	h[0], h[1] = byte(op.Kind), byte(op.Flags)
 	le.PutUint32(h[4:], uint32(op.Chunk.Size))
@@ -144,14 +145,14 @@ func appendOp(dst []byte, op *backend.Op) []byte {
 	return dst
 }
 
-func encodeFence(volume backend.VolumeID, epoch backend.Epoch) []byte {
-	data := newCommand(fenceBodySize)
+func EncodeFence(volume backend.VolumeID, epoch backend.Epoch) []byte {
+	data := NewCommand(fenceBodySize)
 	data = le.AppendUint64(data, uint64(volume))
 	return le.AppendUint64(data, uint64(epoch))
 }
 
-func encodeDelete(volume backend.VolumeID, chunks []backend.ChunkRef) []byte {
-	data := newCommand(8 + len(chunks)*deleteRefSize)
+func EncodeDelete(volume backend.VolumeID, chunks []backend.ChunkRef) []byte {
+	data := NewCommand(8 + len(chunks)*deleteRefSize)
 	data = le.AppendUint64(data, uint64(volume))
 	for _, ref := range chunks {
 		data = le.AppendUint64(data, uint64(ref.ID))
@@ -160,52 +161,52 @@ func encodeDelete(volume backend.VolumeID, chunks []backend.ChunkRef) []byte {
 	return data
 }
 
-// decodeCommand reads the header and checks the whole body, so that an invalid command is refused
+// DecodeCommand reads the header and checks the whole body, so that an invalid command is refused
 // before any of it is applied.
-func decodeCommand(data []byte) (command, error) {
-	var c command
+func DecodeCommand(data []byte) (Command, error) {
+	var c Command
 	switch {
 	case len(data) < commandHeaderSize:
 		return c, badCommand("%d bytes, a header takes %d", len(data), commandHeaderSize)
 	case len(data) > maxCommandBytes:
 		return c, badCommand("%d bytes, at most %d", len(data), maxCommandBytes)
-	case data[0] > commandVersion:
-		return c, badCommand("version %d, this server knows %d: upgrade it", data[0], commandVersion)
-	case data[0] != commandKind(data[1]).version():
+	case data[0] > CommandVersion:
+		return c, badCommand("version %d, this server knows %d: upgrade it", data[0], CommandVersion)
+	case data[0] != Kind(data[1]).version():
 		return c, badCommand("kind %d in version %d", data[1], data[0])
 	case le.Uint32(data[4:]) != 0:
 		return c, badCommand("reserved bytes %#x, expected 0", le.Uint32(data[4:]))
 	}
-	c = command{
-		kind: commandKind(data[1]), count: int(le.Uint16(data[2:])),
-		origin: le.Uint64(data[8:]), number: le.Uint64(data[16:]),
-		body: data[commandHeaderSize:],
+	c = Command{
+		Kind: Kind(data[1]), Count: int(le.Uint16(data[2:])),
+		Origin: le.Uint64(data[8:]), Number: le.Uint64(data[16:]),
+		Body: data[commandHeaderSize:],
 	}
-	switch c.kind {
-	case kindBatch:
+	switch c.Kind {
+	case KindBatch:
 		return c, c.checkBatch()
-	case kindFence:
-		if c.count != 0 || len(c.body) != fenceBodySize {
-			return c, badCommand("fence of count %d and %d bytes, expected 0 and %d", c.count, len(c.body), fenceBodySize)
+	case KindFence:
+		if c.Count != 0 || len(c.Body) != fenceBodySize {
+			return c, badCommand("fence of count %d and %d bytes, expected 0 and %d", c.Count, len(c.Body), fenceBodySize)
 		}
-	case kindDelete:
+	case KindDelete:
 		return c, c.checkDelete()
-	case kindStep:
-		_, err := c.step()
+	case KindStep:
+		_, err := c.Step()
 		return c, err
-	case kindMove:
-		_, err := c.move()
+	case KindMove:
+		_, err := c.Move()
 		return c, err
-	case kindRevert:
-		_, err := c.revert()
+	case KindRevert:
+		_, err := c.Revert()
 		return c, err
-	case kindBarrier:
-		if c.count != 0 || len(c.body) != 0 {
-			return c, badCommand("barrier of count %d and %d bytes, expected none", c.count, len(c.body))
+	case KindBarrier:
+		if c.Count != 0 || len(c.Body) != 0 {
+			return c, badCommand("barrier of count %d and %d bytes, expected none", c.Count, len(c.Body))
 		}
-	case kindDigest:
-		if c.count != 0 || len(c.body) != digestBodySize {
-			return c, badCommand("digest of count %d and %d bytes, expected 0 and %d", c.count, len(c.body), digestBodySize)
+	case KindDigest:
+		if c.Count != 0 || len(c.Body) != digestBodySize {
+			return c, badCommand("digest of count %d and %d bytes, expected 0 and %d", c.Count, len(c.Body), digestBodySize)
 		}
 	default:
 		return c, badCommand("kind %d", data[1])
@@ -213,29 +214,29 @@ func decodeCommand(data []byte) (command, error) {
 	return c, nil
 }
 
-func (c *command) checkBatch() error {
-	if c.count < 1 || c.count > maxBatchOps {
-		return badCommand("batch of %d operations, expected 1 to %d", c.count, maxBatchOps)
+func (c *Command) checkBatch() error {
+	if c.Count < 1 || c.Count > MaxBatchOps {
+		return badCommand("batch of %d operations, expected 1 to %d", c.Count, MaxBatchOps)
 	}
-	if c.count > 1 && len(c.body) > maxBatchBytes+maxBatchOps*opHeaderSize {
-		return badCommand("batch of %d operations in %d bytes, at most %d", c.count, len(c.body), maxBatchBytes)
+	if c.Count > 1 && len(c.Body) > MaxBatchBytes+MaxBatchOps*opHeaderSize {
+		return badCommand("batch of %d operations in %d bytes, at most %d", c.Count, len(c.Body), MaxBatchBytes)
 	}
-	rest := c.body
-	for i := range c.count {
+	rest := c.Body
+	for i := range c.Count {
 		var op backend.Op
 		var err error
-		if rest, err = decodeOp(rest, &op); err != nil {
-			return fmt.Errorf("operation %d of %d: %w", i, c.count, err)
+		if rest, err = DecodeOp(rest, &op); err != nil {
+			return fmt.Errorf("operation %d of %d: %w", i, c.Count, err)
 		}
 	}
 	if len(rest) != 0 {
-		return badCommand("%d bytes after the last of %d operations", len(rest), c.count)
+		return badCommand("%d bytes after the last of %d operations", len(rest), c.Count)
 	}
 	return nil
 }
 
-// decodeOp reads an operation into op and returns the rest of data. op.Data refers to data.
-func decodeOp(data []byte, op *backend.Op) ([]byte, error) {
+// DecodeOp reads an operation into op and returns the rest of data. op.Data refers to data.
+func DecodeOp(data []byte, op *backend.Op) ([]byte, error) {
 	if len(data) < opHeaderSize {
 		return nil, badCommand("%d bytes left, an operation takes %d", len(data), opHeaderSize)
 	}
@@ -259,13 +260,13 @@ func decodeOp(data []byte, op *backend.Op) ([]byte, error) {
 		}
 		op.Data, data = data[:op.Len:op.Len], data[op.Len:]
 	}
-	return data, checkChange(op)
+	return data, CheckChange(op)
 }
 
 const knownFlags = backend.FlagFUA | backend.FlagNoHole | backend.FlagFastZero | backend.FlagClone
 
-// checkChange refuses a change that is invalid in any state, before it gets into the log.
-func checkChange(op *backend.Op) error {
+// CheckChange refuses a change that is invalid in any state, before it gets into the log.
+func CheckChange(op *backend.Op) error {
 	if !op.Kind.Changes() {
 		return fmt.Errorf("%w: %v is not a change", backend.ErrInvalid, op.Kind)
 	}
@@ -283,39 +284,39 @@ func checkChange(op *backend.Op) error {
 	return checkNumbers(op)
 }
 
-func (c *command) fence() (backend.VolumeID, backend.Epoch) {
-	return backend.VolumeID(le.Uint64(c.body)), backend.Epoch(le.Uint64(c.body[8:]))
+func (c *Command) fence() (backend.VolumeID, backend.Epoch) {
+	return backend.VolumeID(le.Uint64(c.Body)), backend.Epoch(le.Uint64(c.Body[8:]))
 }
 
-func encodeDigest(tag uint64, chunk backend.ChunkID) []byte {
-	data := newCommand(digestBodySize)
+func EncodeDigest(tag uint64, chunk backend.ChunkID) []byte {
+	data := NewCommand(digestBodySize)
 	data = le.AppendUint64(data, tag)
 	return le.AppendUint64(data, uint64(chunk))
 }
 
-func (c *command) digest() (tag uint64, chunk backend.ChunkID) {
-	return le.Uint64(c.body), backend.ChunkID(le.Uint64(c.body[8:]))
+func (c *Command) Digest() (tag uint64, chunk backend.ChunkID) {
+	return le.Uint64(c.Body), backend.ChunkID(le.Uint64(c.Body[8:]))
 }
 
-func (c *command) checkDelete() error {
-	if c.count < 1 || c.count > maxDeleteRefs {
-		return badCommand("delete of %d chunks, expected 1 to %d", c.count, maxDeleteRefs)
+func (c *Command) checkDelete() error {
+	if c.Count < 1 || c.Count > MaxDeleteRefs {
+		return badCommand("delete of %d chunks, expected 1 to %d", c.Count, MaxDeleteRefs)
 	}
-	if want := 8 + c.count*deleteRefSize; len(c.body) != want {
-		return badCommand("delete of %d chunks in %d bytes, expected %d", c.count, len(c.body), want)
+	if want := 8 + c.Count*deleteRefSize; len(c.Body) != want {
+		return badCommand("delete of %d chunks in %d bytes, expected %d", c.Count, len(c.Body), want)
 	}
-	for i := range c.count {
-		if ref := c.deleted(i); !backend.ValidChunkSize(ref.Size) {
+	for i := range c.Count {
+		if ref := c.Deleted(i); !backend.ValidChunkSize(ref.Size) {
 			return badCommand("delete of a chunk of %d bytes", ref.Size)
 		}
 	}
 	return nil
 }
 
-func (c *command) deleteVolume() backend.VolumeID { return backend.VolumeID(le.Uint64(c.body)) }
+func (c *Command) deleteVolume() backend.VolumeID { return backend.VolumeID(le.Uint64(c.Body)) }
 
-// deleted is the i-th chunk of a delete.
-func (c *command) deleted(i int) backend.ChunkRef {
-	at := c.body[8+i*deleteRefSize:]
+// Deleted is the i-th chunk of a delete.
+func (c *Command) Deleted(i int) backend.ChunkRef {
+	at := c.Body[8+i*deleteRefSize:]
 	return backend.ChunkRef{ID: backend.ChunkID(le.Uint64(at)), Size: int64(le.Uint64(at[8:]))}
 }

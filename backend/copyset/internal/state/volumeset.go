@@ -1,4 +1,4 @@
-package copyset
+package state
 
 import (
 	"maps"
@@ -59,10 +59,10 @@ func (s *volumeSet) ids() []backend.VolumeID {
 
 // encode writes the number of pages. For each, in order, it writes the page's number and its
 // words of 8 bytes. The numbers are uvarints.
-func (s *volumeSet) encode(to *pieces) {
-	to.uvarint(uint64(len(s.pages)))
+func (s *volumeSet) encode(to *Encoder) {
+	to.Uvarint(uint64(len(s.pages)))
 	for _, page := range slices.Sorted(maps.Keys(s.pages)) {
-		to.uvarint(page)
+		to.Uvarint(page)
 		for _, word := range s.pages[page] {
 			to.uint64(word)
 		}
@@ -70,12 +70,12 @@ func (s *volumeSet) encode(to *pieces) {
 }
 
 // maxVolumePages is how many pages a raft snapshot has room for.
-const maxVolumePages = maxStateBytes / (pageVolumes / 8)
+const maxVolumePages = MaxBytes / (pageVolumes / 8)
 
 func (s *volumeSet) decode(d *decoder) {
 	last := uint64(0)
-	for i := range d.count("pages of deleted volumes", maxVolumePages) {
-		page := d.uvarint("page of deleted volumes")
+	for i := range d.Count("pages of deleted volumes", maxVolumePages) {
+		page := d.Uvarint("page of deleted volumes")
 		if i > 0 && page <= last || page > ^uint64(0)/pageVolumes {
 			d.fail("page %d of deleted volumes after %d", page, last)
 		}
@@ -88,7 +88,7 @@ func (s *volumeSet) decode(d *decoder) {
 		if n == 0 {
 			d.fail("page %d of deleted volumes has none", page)
 		}
-		if d.err != nil {
+		if d.Err != nil {
 			return
 		}
 		if s.pages == nil {

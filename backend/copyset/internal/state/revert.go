@@ -1,7 +1,6 @@
-package copyset
+package state
 
 import (
-	"context"
 	"fmt"
 	"slices"
 
@@ -18,94 +17,86 @@ import (
 // Both ends of a link divide spans as snapshots do, so nothing is written or merged across them. A layer that
 // nothing reaches any more is deleted, and a link that skips nothing is dropped.
 
-// Revert is that of backend.Reverter. Only the leader serves it.
-func (r *Replica) Revert(ctx context.Context, revert backend.Revert) error {
-	if err := revert.Check(); err != nil {
-		return err
-	}
-	return r.command(ctx, kindRevert, len(revert.Chunks), encodeRevert(revert))
-}
-
-// gatherRevert applies a revert. It drops what was written since the newest snapshot.
-func (f fsm) gatherRevert(w *wave, revert backend.Revert) (outcome, err error) {
+// applyRevert applies a revert. It drops what was written since the newest snapshot.
+func (m *Machine) applyRevert(w *Writes, revert backend.Revert) (outcome, err error) {
 	volume, to := revert.Snapshot.Split()
-	if f.volumes.raise(volume, revert.Epoch) == nil {
-		return f.staleEpoch(volume, revert.Epoch), nil
+	if m.Volumes.raise(volume, revert.Epoch) == nil {
+		return m.StaleEpoch(volume, revert.Epoch), nil
 	}
-	v, _ := f.layers.versionsOf(volume)
-	if !v.has(to) {
+	v, _ := m.Layers.VersionsOf(volume)
+	if !v.Has(to) {
 		return fmt.Errorf("%w: the snapshot to go back to was removed: %v", backend.ErrInvalid, revert.Snapshot), nil
 	}
 	var homes []backend.ChunkRef
 	for _, id := range revert.Chunks {
-		info, _ := f.chunks.get(id)
-		if s := f.layers.get(id); info.volume == volume && len(s) > 0 && s[len(s)-1].version > to {
-			home := s.home(s.spanOf(v, present))
-			f.layers.pending[id] = s.reverted(home, to)
-			homes = append(homes, layerRef(info.ref(id, f.opts.ID), home))
+		info, _ := m.Chunks.Get(id)
+		if s := m.Layers.get(id); info.Volume == volume && len(s) > 0 && s[len(s)-1].Version > to {
+			home := s.home(s.spanOf(v, Present))
+			m.Layers.pending[id] = s.reverted(home, to)
+			homes = append(homes, LayerRef(info.Ref(id, m.id), home))
 		}
 	}
-	v.prepared = false
-	if err := f.publishLinks(w, volume, v); err != nil {
+	v.Prepared = false
+	if err := m.publishLinks(w, volume, v); err != nil {
 		return nil, err
 	}
 	for _, home := range homes {
-		f.addToLayer(w, backend.Op{Kind: backend.OpTrim, Volume: volume, Epoch: storeEpoch, Chunk: home, Len: home.Size})
-		if err := f.makeRoom(w); err != nil {
+		m.addToLayer(w, backend.Op{Kind: backend.OpTrim, Volume: volume, Epoch: StoreEpoch, Chunk: home, Len: home.Size})
+		if err := w.makeRoom(); err != nil {
 			return nil, err
 		}
 	}
-	f.mergeDue.Store(true)
+	m.MergeDue.Store(true)
 	return nil, nil
 }
 
 // publishLinks shows stacks whose spans have changed, and voids the moves that were read before. In this
 // order: a move with the new serial must not have been read from the old stacks.
-func (f fsm) publishLinks(w *wave, volume backend.VolumeID, v versions) error {
-	if err := f.runWave(w); err != nil {
+func (m *Machine) publishLinks(w *Writes, volume backend.VolumeID, v Versions) error {
+	if err := w.run(); err != nil {
 		return err
 	}
-	v.serial++
-	f.layers.setVersions(volume, v)
+	v.Serial++
+	m.Layers.SetVersions(volume, v)
 	return nil
 }
 
 // reverted returns a stack whose layers from home on are empty, and lie on those of the version to.
-func (s stack) reverted(home, to uint32) stack {
-	none := make(blockMap, len(s[0].blocks))
+func (s Stack) reverted(home, to uint32) Stack {
+	none := make(BlockMap, len(s[0].Blocks))
 	s = slices.Clone(s)
-	i, exists := s.find(home)
+	i, exists := s.Find(home)
 	if !exists {
-		s = slices.Insert(s, i, layer{version: home})
+		s = slices.Insert(s, i, Layer{Version: home})
 	}
-	for s[i].link = to; i < len(s); i++ {
-		s[i].blocks = none
+	for s[i].Link = to; i < len(s); i++ {
+		s[i].Blocks = none
 	}
 	s.dropIdleLinks()
 	return s
 }
 
 // dropIdleLinks drops the links that skip no layer, in a stack that nobody else has yet.
-func (s stack) dropIdleLinks() {
+func (s Stack) dropIdleLinks() {
 	for i := range s {
-		if i == 0 || s[i-1].version <= s[i].link {
-			s[i].link = 0
+		if i == 0 || s[i-1].Version <= s[i].Link {
+			s[i].Link = 0
 		}
 	}
 }
 
-func (s stack) hasLinks() bool {
-	return slices.ContainsFunc(s, func(l layer) bool { return l.link != 0 })
+func (s Stack) hasLinks() bool {
+	return slices.ContainsFunc(s, func(l Layer) bool { return l.Link != 0 })
 }
 
 // spanOf returns the span that a version is in, for this chunk.
-func (s stack) spanOf(v versions, version uint32) span {
+func (s Stack) spanOf(v Versions, version uint32) Span {
 	in := v.spanOf(version)
 	for _, l := range s {
-		if l.link == 0 {
+		if l.Link == 0 {
 			continue
 		}
-		for _, last := range [2]uint32{l.link, l.version - 1} {
+		for _, last := range [2]uint32{l.Link, l.Version - 1} {
 			if last < version {
 				in.from = max(in.from, last+1)
 			} else {
@@ -118,13 +109,13 @@ func (s stack) spanOf(v versions, version uint32) span {
 
 // unreached returns the layers that the volume and all its snapshots skip. That is for good: a new snapshot, or
 // a revert, reaches only what one of these does.
-func (s stack) unreached(v versions) (layers []uint32) {
+func (s Stack) unreached(v Versions) (layers []uint32) {
 	if !s.hasLinks() {
 		return nil
 	}
 	reached := make([]bool, len(s))
 	enter := func(upTo uint32) {
-		if above, _ := s.find(upTo + 1); above > 0 {
+		if above, _ := s.Find(upTo + 1); above > 0 {
 			reached[above-1] = true
 		}
 	}
@@ -136,7 +127,7 @@ func (s stack) unreached(v versions) (layers []uint32) {
 		if reached[i] {
 			enter(l.below())
 		} else {
-			layers = append(layers, l.version)
+			layers = append(layers, l.Version)
 		}
 	}
 	return layers

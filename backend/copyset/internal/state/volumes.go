@@ -1,4 +1,4 @@
-package copyset
+package state
 
 import (
 	"cmp"
@@ -10,14 +10,14 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// verdict is what the volume table decides about a change.
-type verdict uint8
+// Verdict is what the volume table decides about a change.
+type Verdict uint8
 
 const (
-	// verdictApply: the change is new. The table has noted it.
-	verdictApply verdict = iota
-	// verdictDone: the change was applied before. It must not be applied again.
-	verdictDone
+	// VerdictApply: the change is new. The table has noted it.
+	VerdictApply Verdict = iota
+	// VerdictDone: the change was applied before. It must not be applied again.
+	VerdictDone
 	// verdictStale: the change is of an older epoch.
 	verdictStale
 )
@@ -29,15 +29,15 @@ const (
 	// last epoch. Older servers can read that; they do not know the set of deleted volumes.
 	maxListed = 1 << 16
 
-	// deletedEpoch is the epoch of a deleted volume. No open ever gets it. A fence command raises
+	// DeletedEpoch is the epoch of a deleted volume. No open ever gets it. A fence command raises
 	// the volume to it before its chunks are deleted. To older servers it is an epoch like any
 	// other, which fences all opens too.
-	deletedEpoch = ^backend.Epoch(0)
+	DeletedEpoch = ^backend.Epoch(0)
 )
 
-// volumeTable ensures that each change is applied once, and only if it comes from the volume's
+// Volumes ensures that each change is applied once, and only if it comes from the volume's
 // owner. It depends on nothing but the log. One goroutine changes it; any may call epochOf.
-type volumeTable struct {
+type Volumes struct {
 	// mu guards byID and deleted. The epochs of volumes are read without it.
 	mu   sync.RWMutex
 	byID map[backend.VolumeID]*volumeEntry
@@ -57,27 +57,27 @@ type volumeEntry struct {
 	forgotten backend.SessionID
 }
 
-func newVolumeTable() *volumeTable {
-	return &volumeTable{byID: make(map[backend.VolumeID]*volumeEntry)}
+func newVolumeTable() *Volumes {
+	return &Volumes{byID: make(map[backend.VolumeID]*volumeEntry)}
 }
 
-// epochOf returns the newest epoch of a volume, 0 for none.
-func (t *volumeTable) epochOf(id backend.VolumeID) backend.Epoch {
+// EpochOf returns the newest epoch of a volume, 0 for none.
+func (t *Volumes) EpochOf(id backend.VolumeID) backend.Epoch {
 	t.mu.RLock()
 	v := t.byID[id]
 	deleted := v == nil && t.deleted.has(id)
 	t.mu.RUnlock()
 	switch {
 	case deleted:
-		return deletedEpoch
+		return DeletedEpoch
 	case v == nil:
 		return 0
 	}
 	return backend.Epoch(v.epoch.Load())
 }
 
-// delete fences all opens of a volume for good, and forgets everything else about it.
-func (t *volumeTable) delete(id backend.VolumeID) {
+// Delete fences all opens of a volume for good, and forgets everything else about it.
+func (t *Volumes) Delete(id backend.VolumeID) {
 	t.mu.Lock()
 	delete(t.byID, id)
 	t.deleted.add(id)
@@ -86,9 +86,9 @@ func (t *volumeTable) delete(id backend.VolumeID) {
 
 // raise fences the epochs before epoch. It returns nil if epoch itself is older than the newest,
 // or if the volume is deleted.
-func (t *volumeTable) raise(id backend.VolumeID, epoch backend.Epoch) *volumeEntry {
+func (t *Volumes) raise(id backend.VolumeID, epoch backend.Epoch) *volumeEntry {
 	v := t.byID[id]
-	if epoch == deletedEpoch || v == nil && t.deleted.has(id) {
+	if epoch == DeletedEpoch || v == nil && t.deleted.has(id) {
 		return nil
 	}
 	if v == nil {
@@ -107,9 +107,9 @@ func (t *volumeTable) raise(id backend.VolumeID, epoch backend.Epoch) *volumeEnt
 	return v
 }
 
-// decide says what to do with a change that has passed checkChange. It notes a change that is to
+// Decide says what to do with a change that has passed checkChange. It notes a change that is to
 // be applied.
-func (t *volumeTable) decide(op *backend.Op) verdict {
+func (t *Volumes) Decide(op *backend.Op) Verdict {
 	v := t.raise(op.Volume, op.Epoch)
 	if v == nil {
 		return verdictStale
@@ -126,15 +126,15 @@ func (t *volumeTable) decide(op *backend.Op) verdict {
 	s.used = t.clock
 	s.advance(op.Low)
 	if op.Seq < s.low {
-		return verdictDone
+		return VerdictDone
 	}
 	s.reach(op.Seq)
 	word, bit := op.Seq%s.size()/64, uint64(1)<<(op.Seq%64)
 	if s.ring[word]&bit != 0 {
-		return verdictDone
+		return VerdictDone
 	}
 	s.ring[word] |= bit
-	return verdictApply
+	return VerdictApply
 }
 
 // find returns the index of a session, or where to insert it.
@@ -161,14 +161,14 @@ func (v *volumeEntry) add(id backend.SessionID) int {
 }
 
 // replace replaces the content by that of another table.
-func (t *volumeTable) replace(other *volumeTable) {
+func (t *Volumes) replace(other *Volumes) {
 	t.mu.Lock()
 	t.byID, t.deleted, t.clock = other.byID, other.deleted, other.clock
 	t.mu.Unlock()
 }
 
 // volumeIDs lists the volumes in the table that are not deleted.
-func (t *volumeTable) volumeIDs() []backend.VolumeID {
+func (t *Volumes) volumeIDs() []backend.VolumeID {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return slices.Sorted(maps.Keys(t.byID))
@@ -183,25 +183,25 @@ func (t *volumeTable) volumeIDs() []backend.VolumeID {
 //
 // Numbers are uvarints. If listed, the deleted volumes are among the volumes. Otherwise the set
 // of them follows.
-func (t *volumeTable) encode(to *pieces, listed bool) {
+func (t *Volumes) encode(to *Encoder, listed bool) {
 	ids := t.volumeIDs()
 	if listed {
 		ids = append(ids, t.deleted.ids()...)
 		slices.Sort(ids)
 	}
 	deleted := &volumeEntry{}
-	deleted.epoch.Store(uint64(deletedEpoch))
-	to.uvarint(t.clock)
-	to.uvarint(uint64(len(ids)))
+	deleted.epoch.Store(uint64(DeletedEpoch))
+	to.Uvarint(t.clock)
+	to.Uvarint(uint64(len(ids)))
 	for _, id := range ids {
 		v := t.byID[id]
 		if v == nil {
 			v = deleted
 		}
-		to.uvarint(uint64(id))
-		to.uvarint(v.epoch.Load())
-		to.uvarint(uint64(v.forgotten))
-		to.uvarint(uint64(len(v.sessions)))
+		to.Uvarint(uint64(id))
+		to.Uvarint(v.epoch.Load())
+		to.Uvarint(uint64(v.forgotten))
+		to.Uvarint(uint64(len(v.sessions)))
 		for _, s := range v.sessions {
 			s.encode(to)
 		}
@@ -212,25 +212,25 @@ func (t *volumeTable) encode(to *pieces, listed bool) {
 }
 
 // decodeVolumeTable reads what encode wrote.
-func decodeVolumeTable(d *decoder, listed bool) (*volumeTable, error) {
+func decodeVolumeTable(d *decoder, listed bool) (*Volumes, error) {
 	t := newVolumeTable()
-	t.clock = d.uvarint("clock")
-	n := d.count("volumes", maxVolumes)
+	t.clock = d.Uvarint("clock")
+	n := d.Count("volumes", maxVolumes)
 	last := backend.VolumeID(0)
 	for i := range n {
-		id := backend.VolumeID(d.uvarint("volume"))
+		id := backend.VolumeID(d.Uvarint("volume"))
 		if i > 0 && id <= last {
 			d.fail("%v after %v", id, last)
 		}
 		last = id
 		v := &volumeEntry{}
-		v.epoch.Store(d.uvarint("epoch"))
-		v.forgotten = backend.SessionID(d.uvarint("forgotten session"))
+		v.epoch.Store(d.Uvarint("epoch"))
+		v.forgotten = backend.SessionID(d.Uvarint("forgotten session"))
 		v.decodeSessions(d, t.clock)
-		if d.err != nil {
-			return nil, d.err
+		if d.Err != nil {
+			return nil, d.Err
 		}
-		if v.epoch.Load() == uint64(deletedEpoch) {
+		if v.epoch.Load() == uint64(DeletedEpoch) {
 			t.deleted.add(id)
 			continue
 		}
@@ -239,17 +239,17 @@ func decodeVolumeTable(d *decoder, listed bool) (*volumeTable, error) {
 	if !listed {
 		t.deleted.decode(d)
 	}
-	return t, d.err
+	return t, d.Err
 }
 
 func (v *volumeEntry) decodeSessions(d *decoder, clock uint64) {
 	last := backend.SessionID(0)
-	for range d.count("sessions", maxSessions) {
+	for range d.Count("sessions", maxSessions) {
 		s := decodeSession(d, clock)
 		if s.id <= last {
 			d.fail("session %d after %d", s.id, last)
 		}
-		if d.err != nil {
+		if d.Err != nil {
 			return
 		}
 		last = s.id

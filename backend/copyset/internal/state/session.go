@@ -1,4 +1,4 @@
-package copyset
+package state
 
 import (
 	"fmt"
@@ -100,13 +100,13 @@ func (s *session) note(words []uint64) {
 	}
 }
 
-func (s *session) encode(to *pieces) {
+func (s *session) encode(to *Encoder) {
 	var words [windowWords]uint64
 	n := s.above(&words)
-	to.uvarint(uint64(s.id))
-	to.uvarint(s.low)
-	to.uvarint(s.used)
-	to.uvarint(uint64(n))
+	to.Uvarint(uint64(s.id))
+	to.Uvarint(s.low)
+	to.Uvarint(s.used)
+	to.Uvarint(uint64(n))
 	for _, word := range words[:n] {
 		to.uint64(word)
 	}
@@ -114,11 +114,11 @@ func (s *session) encode(to *pieces) {
 
 // decodeSession reads what encode wrote. clock is the clock of the table.
 func decodeSession(d *decoder, clock uint64) *session {
-	s := &session{id: backend.SessionID(d.uvarint("session")), low: d.uvarint("low"), used: d.uvarint("last use")}
+	s := &session{id: backend.SessionID(d.Uvarint("session")), low: d.Uvarint("low"), used: d.Uvarint("last use")}
 	if s.low == 0 || s.used > clock {
 		d.fail("session with low %d, used at %d of %d", s.low, s.used, clock)
 	}
-	words := make([]uint64, d.count("words", windowWords))
+	words := make([]uint64, d.Count("words", windowWords))
 	for w := range words {
 		words[w] = d.uint64("word")
 	}

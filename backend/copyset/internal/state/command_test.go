@@ -1,4 +1,4 @@
-package copyset
+package state
 
 import (
 	"bytes"
@@ -9,44 +9,44 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
+const testChunkSize = 64 << 10
+
+func sealed(data []byte, kind Kind, count int) []byte {
+	return SealCommand(data, kind, count, 9, 10)
+}
+
+func sampleBatch(ops ...backend.Op) []byte {
+	data := NewCommand(0)
+	for i := range ops {
+		data = AppendOp(data, &ops[i])
+	}
+	return sealed(data, KindBatch, len(ops))
+}
+
 func sampleOp(kind backend.OpKind, n int) backend.Op {
 	op := backend.Op{
 		Kind: kind, Flags: backend.FlagFUA, Volume: 3, Epoch: 4, Session: 5, Seq: 7, Low: 6,
 		Chunk: backend.ChunkRef{ID: 8, Size: testChunkSize}, Off: 512, Len: int64(n),
 	}
 	if kind == backend.OpWrite {
-		op.Data = pattern(1, n)
+		op.Data = bytes.Repeat([]byte{1, 2}, n/2)
 	}
 	return op
 }
 
-func sampleBatch(ops ...backend.Op) []byte {
-	data := newCommand(0)
-	for i := range ops {
-		data = appendOp(data, &ops[i])
-	}
-	sealCommand(data, kindBatch, len(ops), 9, 10)
-	return data
-}
-
-func sealed(data []byte, kind commandKind, count int) []byte {
-	sealCommand(data, kind, count, 9, 10)
-	return data
-}
-
 func TestBatchComesBackAsItWas(t *testing.T) {
 	want := []backend.Op{sampleOp(backend.OpWrite, 512), sampleOp(backend.OpTrim, 1024), sampleOp(backend.OpZero, 4096), sampleOp(backend.OpWrite, 4096)}
-	c, err := decodeCommand(sampleBatch(want...))
+	c, err := DecodeCommand(sampleBatch(want...))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.kind != kindBatch || c.count != len(want) || c.origin != 9 || c.number != 10 {
+	if c.Kind != KindBatch || c.Count != len(want) || c.Origin != 9 || c.Number != 10 {
 		t.Errorf("header %+v", c)
 	}
-	rest := c.body
+	rest := c.Body
 	for i := range want {
 		var got backend.Op
-		if rest, err = decodeOp(rest, &got); err != nil {
+		if rest, err = DecodeOp(rest, &got); err != nil {
 			t.Fatal(err)
 		}
 		w := want[i]
@@ -69,15 +69,15 @@ func TestCommandBytesAreGolden(t *testing.T) {
 	}{
 		{"batch", sampleBatch(sampleOp(backend.OpTrim, 1024)), "01010100000000000900000000000000" + "0a00000000000000" +
 			"04010000000001000300000000000000040000000000000005000000000000000700000000000000060000000000000008000000000000000002000000040000"},
-		{"fence", sealed(encodeFence(3, 4), kindFence, 0), "010200000000000009000000000000000a0000000000000003000000000000000400000000000000"},
-		{"delete", sealed(encodeDelete(3, []backend.ChunkRef{{ID: 8, Size: testChunkSize}}), kindDelete, 1),
+		{"fence", sealed(EncodeFence(3, 4), KindFence, 0), "010200000000000009000000000000000a0000000000000003000000000000000400000000000000"},
+		{"delete", sealed(EncodeDelete(3, []backend.ChunkRef{{ID: 8, Size: testChunkSize}}), KindDelete, 1),
 			"010301000000000009000000000000000a00000000000000030000000000000008000000000000000000010000000000"},
-		{"barrier", sealed(newCommand(0), kindBarrier, 0), "010400000000000009000000000000000a00000000000000"},
+		{"barrier", sealed(NewCommand(0), KindBarrier, 0), "010400000000000009000000000000000a00000000000000"},
 	} {
 		if got := hex.EncodeToString(tc.data); got != tc.want {
 			t.Errorf("%s:\n%s, expected\n%s", tc.name, got, tc.want)
 		}
-		if _, err := decodeCommand(tc.data); err != nil {
+		if _, err := DecodeCommand(tc.data); err != nil {
 			t.Errorf("%s: %v", tc.name, err)
 		}
 	}
@@ -114,15 +114,15 @@ func TestMalformedCommandsAreRefused(t *testing.T) {
 		{"no session", with(commandHeaderSize+24, 0)},
 		{"seq 0", with(commandHeaderSize+32, 0)},
 		{"low above seq", with(commandHeaderSize+40, 200)},
-		{"fence of another length", sealed(append(encodeFence(1, 2), 0), kindFence, 0)},
-		{"fence with a count", sealed(encodeFence(1, 2), kindFence, 1)},
-		{"delete of fewer than it says", sealed(encodeDelete(1, []backend.ChunkRef{{ID: 1, Size: testChunkSize}}), kindDelete, 2)},
-		{"delete of nothing", sealed(encodeDelete(1, nil), kindDelete, 0)},
-		{"delete of an odd chunk", sealed(encodeDelete(1, []backend.ChunkRef{{ID: 1, Size: 5}}), kindDelete, 1)},
-		{"barrier with a body", sealed(append(newCommand(0), 1), kindBarrier, 0)},
+		{"fence of another length", sealed(append(EncodeFence(1, 2), 0), KindFence, 0)},
+		{"fence with a count", sealed(EncodeFence(1, 2), KindFence, 1)},
+		{"delete of fewer than it says", sealed(EncodeDelete(1, []backend.ChunkRef{{ID: 1, Size: testChunkSize}}), KindDelete, 2)},
+		{"delete of nothing", sealed(EncodeDelete(1, nil), KindDelete, 0)},
+		{"delete of an odd chunk", sealed(EncodeDelete(1, []backend.ChunkRef{{ID: 1, Size: 5}}), KindDelete, 1)},
+		{"barrier with a body", sealed(append(NewCommand(0), 1), KindBarrier, 0)},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			if _, err := decodeCommand(tc.data); !errors.Is(err, backend.ErrInvalid) {
+			if _, err := DecodeCommand(tc.data); !errors.Is(err, backend.ErrInvalid) {
 				t.Errorf("%v, expected ErrInvalid", err)
 			}
 		})
@@ -132,12 +132,12 @@ func TestMalformedCommandsAreRefused(t *testing.T) {
 func TestWriteOfMoreThanAnEntryTakesIsRefused(t *testing.T) {
 	op := sampleOp(backend.OpWrite, maxPayload+512)
 	op.Chunk.Size = backend.MaxChunkSize
-	if err := checkChange(&op); !errors.Is(err, backend.ErrInvalid) {
+	if err := CheckChange(&op); !errors.Is(err, backend.ErrInvalid) {
 		t.Errorf("%v", err)
 	}
 	op.Len -= 512
 	op.Data = op.Data[:op.Len]
-	if err := checkChange(&op); err != nil {
+	if err := CheckChange(&op); err != nil {
 		t.Error(err)
 	}
 	if data := sampleBatch(op); len(data) != maxCommandBytes {
@@ -148,49 +148,49 @@ func TestWriteOfMoreThanAnEntryTakesIsRefused(t *testing.T) {
 // Whatever decodes, encodes to the same bytes: there is one encoding each.
 func FuzzDecodeCommand(f *testing.F) {
 	f.Add(sampleBatch(sampleOp(backend.OpWrite, 512), sampleOp(backend.OpTrim, 1024)))
-	f.Add(sealed(encodeFence(3, 4), kindFence, 0))
-	f.Add(sealed(encodeDelete(3, []backend.ChunkRef{{ID: 8, Size: testChunkSize}}), kindDelete, 1))
-	f.Add(sealed(newCommand(0), kindBarrier, 0))
-	f.Add(sealed(encodeStep(backend.SnapshotStep{Kind: backend.StepKeep, Volume: 3, Version: 9, Keep: []uint32{2, 5}}), kindStep, 2))
-	f.Add(sealed((&move{view: 3, serial: 4, chunk: 8, blocks: []Block{{Index: 1, Hole: true}, {Index: 2, Data: pattern(1, BlockBytes)}}}).encode(), kindMove, 2))
-	f.Add(sealed(encodeRevert(backend.Revert{Snapshot: backend.VolumeID(testVolume).At(2), Epoch: 4, Chunks: []backend.ChunkID{8}}), kindRevert, 1))
+	f.Add(sealed(EncodeFence(3, 4), KindFence, 0))
+	f.Add(sealed(EncodeDelete(3, []backend.ChunkRef{{ID: 8, Size: testChunkSize}}), KindDelete, 1))
+	f.Add(sealed(NewCommand(0), KindBarrier, 0))
+	f.Add(sealed(EncodeStep(backend.SnapshotStep{Kind: backend.StepKeep, Volume: 3, Version: 9, Keep: []uint32{2, 5}}), KindStep, 2))
+	f.Add(sealed((&Move{View: 3, Serial: 4, Chunk: 8, Blocks: []Block{{Index: 1, Hole: true}, {Index: 2, Data: bytes.Repeat([]byte{1, 2}, BlockBytes/2)}}}).Encode(), KindMove, 2))
+	f.Add(sealed(EncodeRevert(backend.Revert{Snapshot: backend.VolumeID(7).At(2), Epoch: 4, Chunks: []backend.ChunkID{8}}), KindRevert, 1))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		c, err := decodeCommand(data)
+		c, err := DecodeCommand(data)
 		if err != nil {
 			return
 		}
-		again := newCommand(len(c.body))
-		switch c.kind {
-		case kindBatch:
-			rest := c.body
-			for range c.count {
+		again := NewCommand(len(c.Body))
+		switch c.Kind {
+		case KindBatch:
+			rest := c.Body
+			for range c.Count {
 				var op backend.Op
-				if rest, err = decodeOp(rest, &op); err != nil {
+				if rest, err = DecodeOp(rest, &op); err != nil {
 					t.Fatal(err)
 				}
-				again = appendOp(again, &op)
+				again = AppendOp(again, &op)
 			}
-		case kindFence:
-			again = encodeFence(c.fence())
-		case kindDigest:
-			again = encodeDigest(c.digest())
-		case kindStep:
-			step, _ := c.step()
-			again = encodeStep(step)
-		case kindRevert:
-			r, _ := c.revert()
-			again = encodeRevert(r)
-		case kindMove:
-			m, _ := c.move()
-			again = m.encode()
-		case kindDelete:
+		case KindFence:
+			again = EncodeFence(c.fence())
+		case KindDigest:
+			again = EncodeDigest(c.Digest())
+		case KindStep:
+			step, _ := c.Step()
+			again = EncodeStep(step)
+		case KindRevert:
+			r, _ := c.Revert()
+			again = EncodeRevert(r)
+		case KindMove:
+			m, _ := c.Move()
+			again = m.Encode()
+		case KindDelete:
 			var refs []backend.ChunkRef
-			for i := range c.count {
-				refs = append(refs, c.deleted(i))
+			for i := range c.Count {
+				refs = append(refs, c.Deleted(i))
 			}
-			again = encodeDelete(c.deleteVolume(), refs)
+			again = EncodeDelete(c.deleteVolume(), refs)
 		}
-		sealCommand(again, c.kind, c.count, c.origin, c.number)
+		SealCommand(again, c.Kind, c.Count, c.Origin, c.Number)
 		if !bytes.Equal(again, data) {
 			t.Errorf("%x encodes again to %x", data, again)
 		}

@@ -1,0 +1,116 @@
+package copyset
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+)
+
+// Export sends the blocks of a chunk to another replica.
+func (r *Replica) Export(ctx context.Context, req ExportRequest, emit func(Block) error) (ExportInfo, error) {
+	installing := r.installing.Load() // do not wait for that: it may wait for the one who asks
+	if !installing {
+		if err := r.awaitApplied(ctx, req.MinApplied); err != nil {
+			return ExportInfo{}, err
+		}
+	}
+	rewrites := r.gate.rewrites.Load()
+	switch {
+	case installing || r.installing.Load():
+		return ExportInfo{}, fmt.Errorf("%w: %v is itself catching up", backend.ErrBusy, r.opts.Self)
+	case r.gate.unknown(req.Chunk.ID):
+		return ExportInfo{}, fmt.Errorf("%w: %v is being repaired on %v", backend.ErrBusy, req.Chunk.ID, r.opts.Self)
+	}
+	if err := req.Chunk.CheckRange(0, 0); err != nil {
+		return ExportInfo{}, err
+	}
+	if !r.state.Chunks.Shown(req.Chunk.ID) {
+		return ExportInfo{Applied: r.upTo()}, nil
+	}
+	count := req.Count
+	if count == 0 {
+		count = int(req.Chunk.Size/BlockBytes) - req.First
+	}
+	// Before the blocks are read: one that is mended in between must not pass for verified.
+	unverified, err := r.store.Unverified(ctx, req.Chunk, req.Volume, req.First, count)
+	if err == nil && len(unverified) > 0 && req.Count == 0 {
+		// A replica is being made, and may take the place of one that knows better.
+		if _, err := r.verifier.confirm(ctx, wholeChunk(req.Chunk, req.Volume), askEnough); err != nil {
+			return ExportInfo{}, err
+		}
+		unverified, err = r.store.Unverified(ctx, req.Chunk, req.Volume, req.First, count)
+	}
+	if err != nil {
+		return ExportInfo{}, asTaken(err)
+	}
+	exists, err := r.store.Blocks(ctx, req.Chunk, req.Volume, req.First, count, req.Have, req.Lost, func(block int, data []byte) error {
+		return emit(Block{Index: block, Hole: data == nil, Data: data})
+	})
+	if r.gate.rewrites.Load() != rewrites { // the chunk may have looked empty, or deleted
+		return ExportInfo{}, fmt.Errorf("%w: %v has begun a repair while it sent %v", backend.ErrBusy, r.opts.Self, req.Chunk.ID)
+	}
+	return ExportInfo{Exists: exists, Applied: r.upTo(), Unverified: unverified}, asTaken(err)
+}
+
+// blockWriter writes whole blocks to a chunk, and joins neighbours into one write.
+type blockWriter struct {
+	space *reclaimer
+	ref   backend.ChunkRef
+	vol   backend.VolumeID
+	// first is the index of the first block in data.
+	first int
+	data  []byte
+}
+
+// writerBlocks is how many blocks are written at once.
+const writerBlocks = 64
+
+func (w *blockWriter) put(b Block) error {
+	switch {
+	case b.Index < 0 || int64(b.Index) >= w.ref.Size/BlockBytes:
+		return fmt.Errorf("%w: block %d of %v, which has %d", backend.ErrInvalid, b.Index, w.ref.ID, w.ref.Size/BlockBytes)
+	case !b.Hole && len(b.Data) != BlockBytes:
+		return fmt.Errorf("%w: block %d of %v has %d bytes, expected %d", backend.ErrInvalid, b.Index, w.ref.ID, len(b.Data), BlockBytes)
+	}
+	if len(w.data) > 0 && (b.Hole || b.Index != w.first+len(w.data)/BlockBytes || len(w.data) >= writerBlocks*BlockBytes) {
+		if err := w.flush(); err != nil {
+			return err
+		}
+	}
+	if b.Hole {
+		return w.change(backend.OpTrim, int64(b.Index)*BlockBytes, BlockBytes, nil)
+	}
+	if len(w.data) == 0 {
+		w.first = b.Index
+	}
+	w.data = append(w.data, b.Data...)
+	return nil
+}
+
+func (w *blockWriter) flush() error {
+	if len(w.data) == 0 {
+		return nil
+	}
+	err := w.change(backend.OpWrite, int64(w.first)*BlockBytes, int64(len(w.data)), w.data)
+	w.data = w.data[:0]
+	return err
+}
+
+// change makes one change of whole blocks, waiting while the disk is full.
+func (w *blockWriter) change(kind backend.OpKind, off, length int64, data []byte) error {
+	for {
+		err := w.space.do(&backend.Op{
+			Kind: kind, Volume: w.vol, Epoch: state.StoreEpoch, Chunk: w.ref, Off: off, Len: length, Data: data,
+		})
+		if !errors.Is(err, backend.ErrNoSpace) {
+			return err
+		}
+		w.space.setTrouble("the disk is full: copying blocks waits for space")
+		if err := w.space.awaitSpace(); err != nil {
+			return err
+		}
+	}
+}

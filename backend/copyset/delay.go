@@ -1,0 +1,61 @@
+package copyset
+
+import (
+	"context"
+	"errors"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// delay keeps the changes of a volume out of the log between the two steps of a snapshot. It only makes
+// success likely: if a change gets through, as with a new leader, the log refuses the second step.
+type delay struct {
+	version uint32
+	over    <-chan struct{}
+	end     context.CancelFunc
+}
+
+var errDelayed = errors.New("change waits")
+
+func (p *proposer) delay(ctx context.Context, s backend.SnapshotStep) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.delays[s.Volume].version >= s.Version {
+		return
+	}
+	ctx, end := context.WithTimeout(ctx, backend.SnapshotPause)
+	p.delays[s.Volume] = delay{s.Version, ctx.Done(), end}
+}
+
+func (p *proposer) endDelay(s backend.SnapshotStep) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if d, some := p.delays[s.Volume]; some && d.version <= s.Version {
+		d.end()
+		delete(p.delays, s.Volume)
+	}
+}
+
+// delayedLocked says whether the changes of a volume have to wait.
+func (p *proposer) delayedLocked(volume backend.VolumeID) bool {
+	d, some := p.delays[volume]
+	if !some {
+		return false
+	}
+	select {
+	case <-d.over:
+		delete(p.delays, volume)
+		return false
+	default:
+		return true
+	}
+}
+
+func (p *proposer) awaitDelay(volume backend.VolumeID) {
+	p.mu.Lock()
+	d, some := p.delays[volume]
+	p.mu.Unlock()
+	if some {
+		<-d.over
+	}
+}

@@ -1,0 +1,168 @@
+package state
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// The state machine's part in snapshots. Nothing here reads a file: what is written, and where, follows
+// from the log alone. So a replay over newer files is as right as without snapshots.
+
+// ErrOvertaken makes a client send its change again.
+var ErrOvertaken = fmt.Errorf("%w: a snapshot was made or removed meanwhile", backend.ErrOverload)
+
+// applyStep returns the outcome of a step. All earlier writes are made: reads see all changes before it.
+func (m *Machine) applyStep(s backend.SnapshotStep) error {
+	if m.Volumes.EpochOf(s.Volume) == DeletedEpoch {
+		return m.StaleEpoch(s.Volume, 0)
+	}
+	v, _ := m.Layers.VersionsOf(s.Volume)
+	v, err := v.after(s)
+	m.Layers.SetVersions(s.Volume, v)
+	if s.Kind == backend.StepKeep {
+		m.MergeDue.Store(true)
+	}
+	return err
+}
+
+// IsChunkOf says whether the chunk of op exists as op describes it.
+func (m *Machine) IsChunkOf(op *backend.Op) bool {
+	info, exists := m.Chunks.Get(op.Chunk.ID)
+	return exists && info.Volume == op.Volume && info.size == op.Chunk.Size
+}
+
+// checkLayered refuses a change that cannot be made in a layer. It comes before the session notes the
+// change, so that it can be sent again.
+func (m *Machine) checkLayered(v Versions, op *backend.Op) error {
+	if op.Chunk.ID > backend.MaxLayeredChunk && len(v.snapshots) > 0 {
+		return fmt.Errorf("%w: the id of %v is too high for a volume with snapshots: remove them", backend.ErrInvalid, op.Chunk.ID)
+	}
+	if s := m.Layers.get(op.Chunk.ID); m.IsChunkOf(op) && len(s.lacking(s.spanOf(v, Present), op)) > 0 {
+		return ErrOvertaken
+	}
+	return nil
+}
+
+// addLayered adds a change of a volume that has, or had, snapshots to w.
+func (m *Machine) addLayered(w *Writes, v Versions, op backend.Op) {
+	if v.Prepared {
+		v.Prepared = false
+		m.Layers.SetVersions(op.Volume, v)
+	}
+	m.ensureChunk(w, op.Volume, op.Chunk)
+	m.addAtHome(w, m.Layers.get(op.Chunk.ID).spanOf(v, Present), op)
+}
+
+// addAtHome adds a change of the home of a span to w.
+func (m *Machine) addAtHome(w *Writes, in Span, op backend.Op) {
+	s := m.Layers.get(op.Chunk.ID)
+	if !s.atHome(in, BlocksOf(&op)) {
+		m.Layers.pending[op.Chunk.ID] = s.written(in, &op)
+	}
+	op.Chunk = LayerRef(op.Chunk, s.home(in))
+	m.addToLayer(w, op)
+}
+
+// addToLayer adds a change of the layer op.Chunk to w.
+func (m *Machine) addToLayer(w *Writes, op backend.Op) {
+	m.ensureChunk(w, op.Volume, op.Chunk)
+	if FreesSpace(&op) && op.Len == op.Chunk.Size {
+		// In halves, so that the file stays. The entry does not name the layer, so a replay could not
+		// tell a file that it has removed from one that is lost: see deletedAgain in package copyset.
+		op.Len /= 2
+		w.add(op)
+		op.Off = op.Len
+	}
+	w.add(op)
+}
+
+// applyMove writes those blocks of a move that are not at home yet. While the snapshots of the volume
+// stay the same, every change brings its blocks home for good. So the others are as they were read.
+func (m *Machine) applyMove(w *Writes, mv Move) (outcome, err error) {
+	volume, upTo := SplitView(mv.View)
+	v, some := m.Layers.VersionsOf(volume)
+	info, exists := m.Chunks.Get(mv.Chunk)
+	s := m.Layers.get(mv.Chunk)
+	in := s.spanOf(v, upTo)
+	if !some || v.Serial != mv.Serial || in.upTo != upTo || !exists || info.Volume != volume {
+		return ErrOvertaken, nil
+	}
+	blocks := slices.DeleteFunc(mv.Blocks, func(b Block) bool {
+		return int64(b.Index) >= info.size/BlockBytes || s.atHome(in, BlockRange{b.Index, b.Index})
+	})
+	for len(blocks) > 0 {
+		op := firstChange(blocks)
+		op.Volume, op.Epoch, op.Chunk = volume, StoreEpoch, info.Ref(mv.Chunk, m.id)
+		if err := w.makeRoom(); err != nil {
+			return nil, err
+		}
+		m.addAtHome(w, in, op)
+		blocks = blocks[op.Len/BlockBytes:]
+	}
+	return nil, nil
+}
+
+// firstChange writes the first of the blocks, or frees it together with the holes that follow it.
+func firstChange(blocks []Block) backend.Op {
+	first := blocks[0]
+	op := backend.Op{Kind: backend.OpWrite, Off: int64(first.Index) * BlockBytes, Len: BlockBytes, Data: first.Data}
+	if first.Hole {
+		op.Kind = backend.OpTrim
+		for n := 1; n < len(blocks) && blocks[n].Hole && blocks[n].Index == first.Index+n; n++ {
+			op.Len += BlockBytes
+		}
+	}
+	return op
+}
+
+// unstack returns the files that go when id is deleted: a chunk with all its layers, or one layer if it
+// shows nothing. Reads stop using them first.
+func (m *Machine) unstack(w *Writes, volume backend.VolumeID, id backend.ChunkID) (files []backend.ChunkID, err error) {
+	chunk, version := SplitLayerID(id)
+	s := m.Layers.get(chunk)
+	if version == 0 {
+		files = append(files, id)
+	}
+	if len(s) == 0 {
+		return files, nil
+	}
+	v, living := m.Layers.VersionsOf(volume)
+	unreached := slices.Contains(s.unreached(v), version)
+	var left Stack
+	for _, l := range s {
+		if version == 0 || l.Version == version && (unreached || l.Link == 0 && l.Blocks.empty()) {
+			files = append(files, LayerID(chunk, l.Version))
+		} else {
+			left = append(left, l)
+		}
+	}
+	left.dropIdleLinks()
+	m.Layers.pending[chunk] = left
+	if living && s.hasLinks() {
+		return files, m.publishLinks(w, volume, v)
+	}
+	return files, w.run()
+}
+
+// Lacking returns the blocks that have to be moved before a change can be made.
+func (m *Machine) Lacking(op *backend.Op) []int {
+	v, some := m.Layers.VersionsOf(op.Volume)
+	if !some || op.Chunk.ID > backend.MaxLayeredChunk || !m.IsChunkOf(op) {
+		return nil
+	}
+	s := m.Layers.Shown(op.Chunk.ID)
+	return s.lacking(s.spanOf(v, Present), op)
+}
+
+// WithLayers adds the layers of chunks.
+func (m *Machine) WithLayers(chunks []backend.ChunkRef) []backend.ChunkRef {
+	files := slices.Clip(chunks)
+	for _, ref := range chunks {
+		for _, l := range m.Layers.Shown(ref.ID) {
+			files = append(files, LayerRef(ref, l.Version))
+		}
+	}
+	return files
+}

@@ -1,0 +1,65 @@
+package state
+
+import "github.com/opencurve/curve-nbd/backend"
+
+// MergeWork is a layer that is not the home of its span, or that nothing reaches. view shows that span.
+type MergeWork struct {
+	View    backend.VolumeID
+	Chunk   backend.ChunkRef
+	version uint32
+	Blocks  []int
+}
+
+func (m *Machine) NextMerge(id backend.ChunkID) (work MergeWork, some bool) {
+	info, _ := m.Chunks.Get(id)
+	s := m.Layers.Shown(id) // first: versions that are older than a layer would not know its span
+	v, some := m.Layers.VersionsOf(info.Volume)
+	if unreached := s.unreached(v); some && len(unreached) > 0 {
+		return MergeWork{View: info.Volume, Chunk: info.Ref(id, m.id), version: unreached[0]}, true
+	}
+	for _, l := range s {
+		in := s.spanOf(v, l.Version)
+		readable := in.upTo == Present || v.Has(in.upTo) // not if only a link ends there
+		if !some || !readable || s.home(in) == l.Version {
+			continue
+		}
+		work = MergeWork{View: info.Volume, Chunk: info.Ref(id, m.id), version: l.Version}
+		if in.upTo != Present {
+			work.View = info.Volume.At(in.upTo)
+		}
+		for block := range len(l.Blocks) * 64 {
+			if l.Blocks.has(block) {
+				work.Blocks = append(work.Blocks, block)
+			}
+		}
+		return work, true
+	}
+	return work, false
+}
+
+func (w MergeWork) EncodeDelete() []byte {
+	volume, _ := w.View.Split()
+	return EncodeDelete(volume, []backend.ChunkRef{LayerRef(w.Chunk, w.version)})
+}
+
+func (m *Machine) ReadMove(view backend.VolumeID, chunk backend.ChunkRef, blocks []int, read func(*backend.Op) error) (Move, error) {
+	volume, _ := view.Split()
+	v, _ := m.Layers.VersionsOf(volume)
+	mv := Move{View: view, Serial: v.Serial, Chunk: chunk.ID}
+	room := make([]byte, min(len(blocks), maxMoveData)*BlockBytes)
+	for i := 0; i < min(len(blocks), maxMoveBlocks) && len(room) > 0; i++ {
+		op := &backend.Op{
+			Kind: backend.OpRead, Volume: view, Epoch: m.Volumes.EpochOf(volume),
+			Chunk: chunk, Off: int64(blocks[i]) * BlockBytes, Len: BlockBytes, Data: room[:BlockBytes],
+		}
+		if err := read(op); err != nil {
+			return mv, err
+		}
+		b := Block{Index: blocks[i], Hole: op.Hole}
+		if !b.Hole {
+			b.Data, room = op.Data, room[BlockBytes:]
+		}
+		mv.Blocks = append(mv.Blocks, b)
+	}
+	return mv, nil
+}

@@ -1,0 +1,121 @@
+package copyset
+
+import (
+	"fmt"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
+)
+
+// groupLog is what a replica needs of its log. *raftlog.Group implements it.
+type groupLog interface {
+	raft.LogStore
+	raft.StableStore
+	raft.MonotonicLogStore
+	SetAll(...raftlog.Pair) error
+	WaitDurable(index uint64) error
+	// Bytes is the size of the entries.
+	Bytes() int64
+	// LastOld is the newest entry that lies more than bytes back in the log that all copysets share.
+	LastOld(bytes int64) uint64
+}
+
+// snapLog is the log as raft sees it: see raftgroup.Log.
+type snapLog struct {
+	groupLog
+	snaps *snapshots
+}
+
+// GetLog implements raft.LogStore.
+func (l snapLog) GetLog(index uint64, entry *raft.Log) error {
+	return raftgroup.Log{LogStore: l.groupLog, Snapshot: l.snaps.newest}.GetLog(index, entry)
+}
+
+// raftStorage is what a replica stores for raft: the log, the raft snapshots, and the commit index. Its
+// goroutine stores the commit index (committed.go).
+type raftStorage struct {
+	*core
+	log   groupLog
+	snaps *snapshots
+	// committed is the last entry that is durably recorded as committed.
+	committed atomic.Uint64
+}
+
+// checkUnreadable refuses to open the replica if an unreadable raft snapshot had data that is
+// nowhere else. That is not so if a power cut interrupted the writing: then the snapshot before is
+// there, or the log begins with the first entry, or the leader sends the snapshot again.
+func (s *raftStorage) checkUnreadable(first uint64) error {
+	from := uint64(0)
+	if m := s.snaps.newest(); m != nil {
+		from = m.Index
+	}
+	if cut := storedNumber(s.log, cutKey); first == 0 && cut != 0 {
+		first = cut + 1
+	}
+	if first > from+1 {
+		return fmt.Errorf("%w: the log begins at entry %d, the newest readable raft snapshot is of entry %d: the entries between are lost (%v)",
+			backend.ErrChecksum, first, from, s.snaps.unreadable)
+	}
+	if s.snaps.unreadable != nil && from == 0 && first == 0 && !s.snaps.leftover {
+		return fmt.Errorf("the only raft snapshot: %w", s.snaps.unreadable)
+	}
+	return nil
+}
+
+// termOf is the term of an entry.
+func (s *raftStorage) termOf(index uint64) (uint64, error) {
+	var entry raft.Log
+	if err := s.log.GetLog(index, &entry); err != nil {
+		return 0, fmt.Errorf("entry %d: %w", index, err)
+	}
+	return entry.Term, nil
+}
+
+// minTrailing is how many entries stay at least, unless they are old.
+const minTrailing = 16
+
+// setTrailing sets how many entries the snapshot leaves in the log for followers that are a little
+// behind. The limit is in bytes, because an entry may have a few hundred bytes or a megabyte.
+func (s *raftStorage) setTrailing() error {
+	first, err := s.log.FirstIndex()
+	if err != nil {
+		return err
+	}
+	last, err := s.log.LastIndex()
+	if err != nil {
+		return err
+	}
+	bytes := s.log.Bytes()
+	if s.opts.TrailingLogs != 0 || last <= first || bytes <= 0 {
+		return nil
+	}
+	keep := float64(s.opts.TrailingBytes()) / float64(bytes)
+	s.node.SetTrailing(max(minTrailing, uint64(float64(last-first+1)*keep)))
+	return nil
+}
+
+// cutKey is the stable value that has the last entry which dropOld has dropped. Without it, a replica with an
+// empty log would not notice that it has lost its raft snapshot.
+var cutKey = []byte("LogCutAt")
+
+// dropOld drops the trailing entries that lie too far back. One of them keeps all later segments in use, whatever
+// other copysets have put there. Raft cannot be asked for that: after a start it waits for a new entry.
+func (s *raftStorage) dropOld() error {
+	newest := s.snaps.newest()
+	if newest == nil {
+		return nil
+	}
+	upTo := min(newest.Index, s.log.LastOld(s.opts.TrailingWithin()))
+	first, err := s.log.FirstIndex()
+	if err != nil || first == 0 || upTo < first {
+		return err
+	}
+	if err := s.log.SetUint64(cutKey, upTo); err != nil {
+		return err
+	}
+	return s.log.DeleteRange(first, upTo)
+}

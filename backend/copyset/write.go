@@ -1,0 +1,97 @@
+package copyset
+
+import (
+	"bytes"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+)
+
+// writer checks the leader's changes and hands them to the proposer.
+type writer struct {
+	*core
+	prop   *proposer
+	reads  *reader
+	merges *merger
+	// full: see Replica.Full.
+	full atomic.Bool
+	// laterBytes weighs the changes that wait in submitLater.
+	laterBytes atomic.Int64
+}
+
+// submitChange accepts a change. The caller has checked that this replica is ready.
+func (w *writer) submitChange(op *backend.Op) {
+	if err := state.CheckChange(op); err != nil {
+		finish(op, err)
+		return
+	}
+	if op.Epoch < w.state.Volumes.EpochOf(op.Volume) && !w.opts.Unfenced {
+		finish(op, w.state.StaleEpoch(op.Volume, op.Epoch))
+		return
+	}
+	if w.logFull.Load() {
+		finish(op, w.errLogFull())
+		return
+	}
+	if w.full.Load() && !state.FreesSpace(op) {
+		finish(op, fmt.Errorf("%w: %v takes no changes until space is freed on its chunkservers", backend.ErrNoSpace, w.opts.ID))
+		return
+	}
+	if len(w.state.Lacking(op)) > 0 {
+		w.submitLater(op)
+		return
+	}
+	switch err := w.prop.add(op); err {
+	case nil:
+	case errDelayed:
+		w.submitLater(op)
+	case backend.ErrNotLeader:
+		finish(op, w.notLeader())
+	default:
+		finish(op, err)
+	}
+}
+
+// submitLater submits a change when its delay is over, and the blocks that it covers in part are at home.
+func (w *writer) submitLater(op *backend.Op) {
+	weight := max(payload(op), maxPendingBytes/maxPendingOps)
+	if w.laterBytes.Add(weight) > maxPendingBytes {
+		w.laterBytes.Add(-weight)
+		finish(op, errOverload)
+		return
+	}
+	op.Data = bytes.Clone(op.Data)
+	started := w.spawn(func() {
+		w.prop.awaitDelay(op.Volume)
+		err := w.merges.moveHome(op.Volume, op.Chunk, w.state.Lacking(op), w.reads.readAsClient)
+		w.laterBytes.Add(-weight)
+		if err != nil {
+			finish(op, err)
+			return
+		}
+		w.submitChange(op)
+	})
+	if !started {
+		finish(op, errClosing)
+	}
+}
+
+// submitBarrier completes operations that have nothing to do once their epoch is admitted:
+// flushes, because everything acknowledged is durable, and changes of length 0.
+func (w *writer) submitBarrier(op *backend.Op) {
+	switch epoch := w.state.Volumes.EpochOf(op.Volume); {
+	case w.opts.Unfenced || op.Epoch == epoch || state.IsSnapshot(op.Volume):
+		finish(op, nil)
+	case op.Epoch < epoch:
+		finish(op, w.state.StaleEpoch(op.Volume, op.Epoch))
+	case w.logFull.Load():
+		finish(op, w.errLogFull())
+	default:
+		err := w.prop.command(state.KindFence, 0, state.EncodeFence(op.Volume, op.Epoch), func(err error) { finish(op, err) })
+		if err != nil {
+			finish(op, w.notLeader())
+		}
+	}
+}
