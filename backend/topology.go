@@ -176,6 +176,8 @@ type Report struct {
 	Metadata Progress
 	// Machine is the identity of the server's machine, as for Register.
 	Machine string
+	// Version is that of the server's program, 0 up to release 2.
+	Version uint32
 	// Follows: that MDS has answered within FollowsFor. Only who asks the server hears this: a heartbeat leaves it out.
 	Follows bool
 }
@@ -256,6 +258,8 @@ type Instructions struct {
 	// Metadata is how far the metadata have come.
 	Metadata Progress
 	Speed    Speed
+	// Version is the cluster version: the lowest Report.Version of all chunkservers. It is 0 if that is not known.
+	Version uint32
 }
 
 // Speed is how much of the disks copies may take that replicas are made from.

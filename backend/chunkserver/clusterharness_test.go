@@ -39,6 +39,7 @@ type fakeMDS struct {
 	started     map[backend.CopysetID]bool
 	// metadata is what it says of its own.
 	metadata backend.Progress
+	version  uint32
 	heard    chan struct{} // closed and replaced at each report
 }
 
@@ -107,7 +108,7 @@ func (m *fakeMDS) Heartbeat(_ context.Context, r backend.Report) (backend.Instru
 			m.started[st.Copyset] = true
 		}
 	}
-	o := backend.Instructions{Servers: slices.Clone(m.servers), Metadata: m.metadata}
+	o := backend.Instructions{Servers: slices.Clone(m.servers), Metadata: m.metadata, Version: m.version}
 	for id, instruction := range m.instructions {
 		instruction.Founding = !m.started[id]
 		instruction.Wipe = m.wipe[id] == r.Server && slices.ContainsFunc(r.Replicas, func(st backend.ReplicaStatus) bool { return st.Copyset == id })

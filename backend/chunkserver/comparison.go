@@ -31,12 +31,12 @@ const (
 
 // syncTime returns how long a sync takes at present. While the log is not used, the probe shows that:
 // a disk that was mended must not look slow until somebody writes.
-func (s *Server) syncTime() time.Duration {
-	usual := max(time.Duration(s.watch.probed.Load()), s.raftLog.Stalled())
-	if s.raftLog.Idle() < logIdle {
-		usual = s.raftLog.SyncTime()
+func (w *watchdog) syncTime() time.Duration {
+	usual := max(time.Duration(w.probed.Load()), w.raftLog.Stalled())
+	if w.raftLog.Idle() < logIdle {
+		usual = w.raftLog.SyncTime()
 	}
-	if stall := s.watch.probing.Running(); stall >= s.opts.StallLimit/leadership.MuchFaster {
+	if stall := w.probing.Running(); stall >= w.opts.StallLimit/leadership.MuchFaster {
 		return max(usual, stall)
 	}
 	return usual
@@ -44,17 +44,17 @@ func (s *Server) syncTime() time.Duration {
 
 // runComparison finds out whether the disk is much slower than those of the others. Then others should
 // lead, and operators are told: clients hardly notice it any more, and would after the next fault.
-func (s *Server) runComparison() {
+func (w *watchdog) runComparison() {
 	looks := 0
 	for {
 		select {
-		case <-s.life.Done():
+		case <-w.life.Done():
 			return
 		case <-beat.Next(compareEvery):
 		}
-		self, others := s.syncTime(), time.Duration(0)
+		self, others := w.syncTime(), time.Duration(0)
 		if self >= slowSync {
-			others = s.syncTimeOfOthers()
+			others = w.syncTimeOfOthers()
 		}
 		if others == 0 || self < leadership.MuchFaster*others {
 			looks = 0
@@ -65,16 +65,16 @@ func (s *Server) runComparison() {
 		if looks >= slowLooks && self >= sickSync {
 			what = fmt.Sprintf("the disk is slow: a sync takes %v, on other chunkservers %v", self.Round(time.Millisecond), others.Round(100*time.Microsecond))
 		}
-		s.trouble.Set(troubleSlow, what)
-		s.steering.slow.Store(looks >= slowLooks)
+		w.trouble.Set(troubleSlow, what)
+		w.slow.Store(looks >= slowLooks)
 	}
 }
 
 // syncTimeOfOthers returns how long a sync takes on most other servers that share copysets with this
 // one, 0 if that is not known.
-func (s *Server) syncTimeOfOthers() time.Duration {
+func (w *watchdog) syncTimeOfOthers() time.Duration {
 	var syncs []time.Duration
-	for _, c := range s.askConditions(s.replicas.ids()) {
+	for _, c := range w.askConditions(w.replicas.ids()) {
 		if c.known && c.sync > 0 {
 			syncs = append(syncs, c.sync)
 		}

@@ -14,15 +14,15 @@ import (
 const briefTimeout = 300 * time.Millisecond
 
 // askConditions asks the other voters of some copysets how they are.
-func (s *Server) askConditions(copysets []backend.CopysetID) map[backend.ServerID]condition {
+func (c *core) askConditions(copysets []backend.CopysetID) map[backend.ServerID]condition {
 	var mu sync.Mutex // guards known
 	known := make(map[backend.ServerID]condition)
-	ctx, cancel := context.WithTimeout(s.life, briefTimeout)
+	ctx, cancel := context.WithTimeout(c.life, briefTimeout)
 	defer cancel()
 	var asking sync.WaitGroup
-	asked := []backend.ServerID{s.ID()}
+	asked := []backend.ServerID{c.id()}
 	for _, id := range copysets {
-		r := s.replicas.get(id)
+		r := c.replicas.get(id)
 		if r == nil {
 			continue
 		}
@@ -32,7 +32,7 @@ func (s *Server) askConditions(copysets []backend.CopysetID) map[backend.ServerI
 			}
 			asked = append(asked, v)
 			asking.Go(func() {
-				answer := s.peers.condition(ctx, v)
+				answer := c.peers.condition(ctx, v)
 				mu.Lock()
 				defer mu.Unlock()
 				known[v] = answer
@@ -51,12 +51,8 @@ type condition struct {
 	full, unwell bool
 	// free is the free space of its disk.
 	free int64
-	// digests: it knows entries that ask for digests.
-	digests bool
-	// snapshots: it knows those of volumes.
-	snapshots bool
-	// reverts: it knows entries that revert chunks.
-	reverts bool
+	// version is that of its program, as far as its status shows.
+	version uint32
 }
 
 // condition asks a chunkserver how it is.
@@ -69,11 +65,46 @@ func (p *peers) condition(ctx context.Context, server backend.ServerID) conditio
 	if err != nil {
 		return condition{}
 	}
-	c := condition{known: true, sync: time.Duration(st.GetSyncNs()), full: st.GetFull(), unwell: st.GetDraining() || st.GetUnwell()}
-	c.digests, c.snapshots, c.reverts = st.GetDigests(), st.GetSnapshots(), st.GetReverts()
-	c.free = st.GetFreeBytes()
-	if c.sync == 0 { // an older server only describes what is wrong
-		c.unwell = c.unwell || st.GetTrouble() != ""
+	return condition{
+		known: true, sync: time.Duration(st.GetSyncNs()), full: st.GetFull(), free: st.GetFreeBytes(),
+		unwell: st.GetDraining() || st.GetUnwell() || unwellInRelease1(st), version: announcedVersion(st),
 	}
-	return c
+}
+
+// askLeaders asks the other chunkservers for the copysets that they lead. Those that do not answer soon are
+// left out.
+func (c *core) askLeaders(ctx context.Context) map[backend.CopysetID]backend.ServerID {
+	ctx, cancel := context.WithTimeout(ctx, briefTimeout)
+	defer cancel()
+	var mu sync.Mutex // guards newest
+	newest := map[backend.CopysetID]backend.ReplicaStatus{}
+	var asking sync.WaitGroup
+	for _, id := range c.book.ids() {
+		if id == c.id() {
+			continue
+		}
+		asking.Go(func() {
+			client, err := c.peers.client(id)
+			if err != nil {
+				return
+			}
+			status, err := client.GetServerStatus(ctx, &pb.GetServerStatusRequest{})
+			if err != nil {
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			for _, r := range status.ToBackend().Replicas {
+				if r.Leader == id && r.Term >= newest[r.Copyset].Term {
+					newest[r.Copyset] = r
+				}
+			}
+		})
+	}
+	asking.Wait()
+	leaders := map[backend.CopysetID]backend.ServerID{}
+	for id, r := range newest {
+		leaders[id] = r.Leader
+	}
+	return leaders
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -25,10 +26,8 @@ type control struct {
 	status func(brief bool) *pb.ServerStatus
 	// mayClaim returns why this server shall not ask for a leadership; nil if it may.
 	mayClaim func(to backend.ServerID) error
-	// checkPeers returns why a copyset cannot have snapshots; nil if it can.
-	checkPeers func(backend.CopysetID) error
-	// checkReverts does the same for reverts.
-	checkReverts func(backend.CopysetID) error
+	// require returns why a copyset cannot use a feature; nil if it can.
+	require func(version.Feature, backend.ReplicaStatus) error
 	// pace waits until so many bytes of a copyset may be copied.
 	pace func(ctx context.Context, id backend.CopysetID, bytes int) error
 	// scrub verifies a replica, and compares it with the others if it leads.
@@ -292,12 +291,7 @@ func (c *control) ExportChunk(m *pb.ExportChunkRequest, stream pb.Chunk_ExportCh
 func exportRequest(m *pb.ExportChunkRequest) (copyset.ExportRequest, error) {
 	req := copyset.ExportRequest{
 		Chunk: refOf(m.GetChunk()), Volume: backend.VolumeID(m.GetVolume()), MinApplied: m.GetMinApplied(),
-		First: int(m.GetFirstBlock()), Count: int(m.GetBlockCount()), Have: m.GetFingerprints(), Lost: m.GetLost(),
-	}
-	if len(req.Have) == 0 { // from an older server: only holes will match
-		for _, sum := range m.GetHave() {
-			req.Have = append(req.Have, uint64(sum))
-		}
+		First: int(m.GetFirstBlock()), Count: int(m.GetBlockCount()), Have: fingerprintsIn(m), Lost: m.GetLost(),
 	}
 	if !backend.ValidChunkSize(req.Chunk.Size) {
 		return req, fmt.Errorf("%w: export of a chunk of size %d", backend.ErrInvalid, req.Chunk.Size)

@@ -27,6 +27,22 @@
 // instructions in the answers (instructions.go). Drain transfers all leaderships and closes;
 // Close only closes.
 //
+// # Parts
+//
+// A Server consists of parts that each own their fields, lock and goroutines. All build on core, and each names the
+// others that it uses (newServer):
+//
+//	registrar       registers this start with the MDS                  register.go, life.go
+//	reporter        heartbeats and status                              heartbeat.go, status.go
+//	executor        carries out the instructions of the MDS            instructions.go
+//	replicaManager  opens, creates and removes replicas                manager.go, removal.go, pasts.go
+//	spaceGuard      refuses changes while disks are full               full.go, majority.go
+//	watchdog        notices a hung or slow disk                        watchdog.go, comparison.go
+//	steering        moves leaderships away                             steering.go, transfer.go, drain.go
+//	snapshotter     takes raft snapshots                               snapshots.go
+//	scrubber        schedules scrubs                                   scrub.go
+//	clusterVersion  says which features may be used                    version.go, compat.go
+//
 // # Block IO
 //
 // Each client has a stream of frames (package pb) with two goroutines. One receives operations

@@ -40,30 +40,20 @@ func (s *Server) Drain(ctx context.Context) error {
 	s.draining.Store(true)
 	s.health.SetServingStatus("", grpc_health_v1.HealthCheckResponse_NOT_SERVING)
 	var reported errgroup.Group
-	reported.Go(func() error { s.reportDraining(ctx); return nil })
-	err := s.transferAll(ctx)
+	reported.Go(func() error { s.reporter.reportDraining(ctx); return nil })
+	err := s.steering.transferAll(ctx)
 	reported.Wait()
 	return errors.Join(err, s.Close())
-}
-
-// reportDraining reports to the MDS at once, because the server may have stopped before the next
-// report.
-func (s *Server) reportDraining(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, drainReport)
-	defer cancel()
-	if _, err := s.opts.Topology.Heartbeat(ctx, s.makeReport()); err != nil {
-		s.log.Warn("cannot report to the MDS that this chunkserver is draining", "err", err)
-	}
 }
 
 // transferAll transfers leaderships until this server leads nothing: it may get one while it
 // transfers another. It gives up on a copyset that comes back too often. Otherwise servers that
 // stop together would pass it round for ever.
-func (s *Server) transferAll(ctx context.Context) error {
+func (s *steering) transferAll(ctx context.Context) error {
 	var last error
 	attempts := make(map[backend.CopysetID]int)
 	for round := 0; ; round++ {
-		led := slices.DeleteFunc(s.leaders.ledBy(s.ID()), func(l ledCopyset) bool {
+		led := slices.DeleteFunc(s.leaders.ledBy(s.id()), func(l ledCopyset) bool {
 			return s.alone(l.id) || attempts[l.id] == drainAttempts
 		})
 		if len(led) == 0 {
@@ -93,7 +83,7 @@ func (s *Server) transferAll(ctx context.Context) error {
 	}
 }
 
-func (s *Server) transfer(ctx context.Context, id backend.CopysetID) error {
+func (s *steering) transfer(ctx context.Context, id backend.CopysetID) error {
 	r := s.replicas.get(id)
 	if r == nil {
 		s.leaders.forget(id)
@@ -105,7 +95,7 @@ func (s *Server) transfer(ctx context.Context, id backend.CopysetID) error {
 }
 
 // alone says whether a copyset has no other voter.
-func (s *Server) alone(id backend.CopysetID) bool {
+func (s *steering) alone(id backend.CopysetID) bool {
 	r := s.replicas.get(id)
 	return r != nil && len(r.Status().Voters) < 2
 }

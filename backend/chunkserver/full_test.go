@@ -100,7 +100,7 @@ func testFreeAhead(t *testing.T, path, trouble string, leader backend.ServerID) 
 	r.write(1, 102, 0, 4)
 	await(t, "the follower to go on", func() bool { return c.hasChunk(2, 102) })
 	full[2].Store(false)
-	await(t, "its trouble to end", func() bool { return c.servers[2].mayClaim(3) == nil })
+	await(t, "its trouble to end", func() bool { return c.servers[2].steering.mayClaim(3) == nil })
 	c.makeLeader(3)
 	for chunk, want := range map[backend.ChunkID]byte{99: 1, 100: 0, 101: 3, 102: 4} {
 		r.wantBlock(1, chunk, 0, want)
@@ -135,11 +135,11 @@ func TestRemovalThatIsRepeatedStillFreesTheChunks(t *testing.T) {
 		r.write(1, 100, 0, 1)
 		s := c.servers[2]
 		await(t, "the chunk", func() bool { return len(s.replicas.get(1).ChunkIDs()) == 1 })
-		s.awaitTask(1)
-		if err := s.remove(t.Context(), 1, backend.LogPosition{Term: 2, Index: 9}, true, time.Unix(1, 0)); !errors.Is(err, backend.ErrBusy) {
+		s.hosts.awaitTask(1)
+		if err := s.manager.remove(t.Context(), 1, backend.LogPosition{Term: 2, Index: 9}, true, time.Unix(1, 0)); !errors.Is(err, backend.ErrBusy) {
 			t.Fatalf("too late: %v", err)
 		}
-		if err := s.remove(t.Context(), 1, backend.LogPosition{Term: 2, Index: 9}, true, time.Time{}); err != nil || c.hasChunk(2, 100) {
+		if err := s.manager.remove(t.Context(), 1, backend.LogPosition{Term: 2, Index: 9}, true, time.Time{}); err != nil || c.hasChunk(2, 100) {
 			t.Errorf("the chunk is left: %v", err)
 		}
 	})
@@ -152,10 +152,10 @@ func TestInterruptedRemovalFreesTheChunksAfterARestart(t *testing.T) {
 		c.mds.edit(func(m *fakeMDS) { delete(m.instructions, 1) })
 		s := c.servers[2]
 		await(t, "the chunk", func() bool { return len(s.replicas.get(1).ChunkIDs()) == 1 })
-		s.awaitTask(1)
+		s.hosts.awaitTask(1)
 		interrupted, cancel := context.WithCancel(t.Context())
 		cancel()
-		if err := s.remove(interrupted, 1, backend.LogPosition{Term: 2, Index: 9}, true, time.Time{}); err == nil || !c.hasChunk(2, 100) {
+		if err := s.manager.remove(interrupted, 1, backend.LogPosition{Term: 2, Index: 9}, true, time.Time{}); err == nil || !c.hasChunk(2, 100) {
 			t.Fatalf("the removal was not interrupted: %v", err)
 		}
 		c.kill(2)
@@ -171,11 +171,11 @@ func TestRemovalWithoutSpaceIsFinishedAfterARestart(t *testing.T) {
 		c.dial().write(1, 100, 0, 1)
 		c.mds.edit(func(m *fakeMDS) { delete(m.instructions, 1) })
 		c.noSpaceWhile(2, 100, c.copysetDir(1)+"/"+hostedName)
-		if err := c.servers[2].markRemoving(1, nil); err != nil {
+		if err := c.servers[2].dir.markRemoving(1, nil); err != nil {
 			t.Fatal(err)
 		}
 		c.kill(2)
-		if s := c.start(2); s.hosts.has(1) || s.hasRemovingFile(1) {
+		if s := c.start(2); s.hosts.has(1) || s.dir.hasRemovingFile(1) {
 			t.Error("the replica is back, or its mark would remove the next one")
 		}
 	})

@@ -16,57 +16,69 @@ const (
 	taskTimeout = 30 * time.Second
 )
 
+// executor carries out the instructions of the MDS.
+type executor struct {
+	*core
+	manager *replicaManager
+	pace    *pace
+	// slots has a token for each task.
+	slots chan struct{}
+	// next is the index of the instruction that the next heartbeat begins with. Only the
+	// goroutine that reports uses it.
+	next int
+}
+
 // startTasks carries the instructions of the MDS out in the background, one task at a time for
 // each copyset. What does not fit now comes first at the next heartbeat, which brings all
 // instructions again. sent is when the heartbeat was sent that they answer.
-func (s *Server) startTasks(in backend.Instructions, sent time.Time) {
+func (e *executor) startTasks(in backend.Instructions, sent time.Time) {
 	var wipeUntil time.Time
 	if in.WipeWithin > 0 {
 		wipeUntil = sent.Add(in.WipeWithin)
 	}
-	s.pace.instruct(&in)
-	if s.book.update(in.Servers) {
-		s.net.SetAddresses(s.book.peerAddresses())
-		if err := s.book.save(s.dir); err != nil {
-			s.log.Error("cannot save the address book", "err", err)
+	e.pace.instruct(&in)
+	if e.book.update(in.Servers) {
+		e.net.SetAddresses(e.book.peerAddresses())
+		if err := e.book.save(e.dir); err != nil {
+			e.log.Error("cannot save the address book", "err", err)
 		}
 	}
 	n := len(in.Replicas)
 	for i := range n {
-		at := (s.hosts.next + i) % n
+		at := (e.next + i) % n
 		wanted := in.Replicas[at]
-		if !s.needsTask(wanted) || !s.hosts.beginTask(wanted.Copyset) {
+		if !e.needsTask(wanted) || !e.hosts.beginTask(wanted.Copyset) {
 			continue
 		}
 		select {
-		case s.hosts.slots <- struct{}{}:
+		case e.slots <- struct{}{}:
 		default:
-			s.hosts.endTask(wanted.Copyset)
-			s.hosts.next = at
+			e.hosts.endTask(wanted.Copyset)
+			e.next = at
 			return
 		}
-		s.background.Go(func() {
-			defer func() { <-s.hosts.slots; s.hosts.endTask(wanted.Copyset) }()
-			ctx, cancel := context.WithTimeout(s.life, taskTimeout)
+		e.background.Go(func() {
+			defer func() { <-e.slots; e.hosts.endTask(wanted.Copyset) }()
+			ctx, cancel := context.WithTimeout(e.life, taskTimeout)
 			defer cancel()
-			if err := s.runTask(ctx, wanted, wipeUntil); err != nil && s.life.Err() == nil {
-				s.log.Warn("cannot carry out an instruction of the MDS yet; it will be tried again", "copyset", uint32(wanted.Copyset), "err", err)
+			if err := e.runTask(ctx, wanted, wipeUntil); err != nil && e.life.Err() == nil {
+				e.log.Warn("cannot carry out an instruction of the MDS yet; it will be tried again", "copyset", uint32(wanted.Copyset), "err", err)
 			}
 		})
 	}
 }
 
 // needsTask says, cheaply, whether a copyset may differ from what the MDS wants.
-func (s *Server) needsTask(wanted backend.Instruction) bool {
-	r := s.replicas.get(wanted.Copyset)
+func (e *executor) needsTask(wanted backend.Instruction) bool {
+	r := e.replicas.get(wanted.Copyset)
 	if wanted.Outdated && r != nil {
 		return true
 	}
 	if r == nil {
-		return wanted.Wipe || slices.Contains(wanted.Peers, s.ID()) && !s.hosts.has(wanted.Copyset)
+		return wanted.Wipe || slices.Contains(wanted.Peers, e.id()) && !e.hosts.has(wanted.Copyset)
 	}
 	st := r.Status()
-	return wanted.Wipe || wanted.Alone && !r.Alone() || st.Leader == s.ID() && (s.shallHandOver(wanted) || len(wanted.Rebuild) > 0 || len(st.Learners) > 0 || !sameServers(st.Voters, wanted.Peers))
+	return wanted.Wipe || wanted.Alone && !r.Alone() || st.Leader == e.id() && (e.shallHandOver(wanted) || len(wanted.Rebuild) > 0 || len(st.Learners) > 0 || !sameServers(st.Voters, wanted.Peers))
 }
 
 // sameServers compares two lists without duplicates, in any sequence.
@@ -83,49 +95,49 @@ func sameServers(a, b []backend.ServerID) bool {
 //	no            yes    any   create it
 //	yes, leads    any    no    reconcile the raft configuration, then let another one lead if it shall
 //	otherwise                  nothing
-func (s *Server) runTask(ctx context.Context, wanted backend.Instruction, wipeUntil time.Time) error {
-	id, peer := wanted.Copyset, slices.Contains(wanted.Peers, s.ID())
-	switch here := s.hosts.has(id); {
-	case here && wanted.Outdated && s.replicas.get(id) != nil:
-		if err := s.setOutdated(id); err != nil {
+func (e *executor) runTask(ctx context.Context, wanted backend.Instruction, wipeUntil time.Time) error {
+	id, peer := wanted.Copyset, slices.Contains(wanted.Peers, e.id())
+	switch here := e.hosts.has(id); {
+	case here && wanted.Outdated && e.replicas.get(id) != nil:
+		if err := e.manager.setOutdated(id); err != nil {
 			return err
 		}
-		s.reportSoon()
-	case here && wanted.Alone && s.replicas.get(id) != nil && !s.replicas.get(id).Alone():
-		if err := s.goOnAlone(id); err != nil {
+		e.reportSoon()
+	case here && wanted.Alone && e.replicas.get(id) != nil && !e.replicas.get(id).Alone():
+		if err := e.manager.goOnAlone(id); err != nil {
 			return err
 		}
-		s.reportSoon()
+		e.reportSoon()
 	case here && wanted.Wipe:
 		// A replica that comes back keeps its chunks: it compares them with the leader's
 		// block by block instead of copying all.
-		if err := s.remove(ctx, id, wanted.RemovedAt, !peer, wipeUntil); err != nil {
+		if err := e.manager.remove(ctx, id, wanted.RemovedAt, !peer, wipeUntil); err != nil {
 			return err
 		}
 		if peer {
-			if err := s.create(id, nil); err != nil {
+			if err := e.manager.create(id, nil); err != nil {
 				return err
 			}
 		}
-		s.reportSoon()
+		e.reportSoon()
 	case !here && peer:
 		var founders []backend.ServerID
 		if wanted.Founding {
 			founders = wanted.Peers
 		}
-		if err := s.create(id, founders); err != nil {
+		if err := e.manager.create(id, founders); err != nil {
 			return err
 		}
-		s.reportSoon()
+		e.reportSoon()
 	case here:
-		r := s.replicas.get(id)
-		if r == nil || r.Status().Leader != s.ID() {
+		r := e.replicas.get(id)
+		if r == nil || r.Status().Leader != e.id() {
 			return nil
 		}
-		if _, err := r.Reconcile(ctx, wanted.Peers, wanted.Rebuild); err != nil || !s.shallHandOver(wanted) {
+		if _, err := r.Reconcile(ctx, wanted.Peers, wanted.Rebuild); err != nil || !e.shallHandOver(wanted) {
 			return err
 		}
-		s.log.Info("another server shall lead", "copyset", uint32(id), "to", uint32(wanted.Leader), "because", "it leads fewer copysets")
+		e.log.Info("another server shall lead", "copyset", uint32(id), "to", uint32(wanted.Leader), "because", "it leads fewer copysets")
 		ctx, cancel := context.WithTimeout(ctx, patientTransfer)
 		defer cancel()
 		return r.TransferLeadership(ctx, wanted.Leader)
@@ -133,6 +145,6 @@ func (s *Server) runTask(ctx context.Context, wanted backend.Instruction, wipeUn
 	return nil
 }
 
-func (s *Server) shallHandOver(wanted backend.Instruction) bool {
-	return wanted.Leader != 0 && wanted.Leader != s.ID()
+func (e *executor) shallHandOver(wanted backend.Instruction) bool {
+	return wanted.Leader != 0 && wanted.Leader != e.id()
 }

@@ -13,7 +13,8 @@ import (
 // leadingServer leads copysets 1 to n, each of which is scripted.
 func leadingServer(t *testing.T, n int, script func(backend.CopysetID, *scripted)) *Server {
 	t.Helper()
-	s := &Server{replicas: newReplicaSet(), dir: &dataDir{}, report: make(chan struct{}, 1), log: slog.New(slog.DiscardHandler)}
+	s := newServer(nil, Options{Logger: slog.New(slog.DiscardHandler)})
+	s.dir = &dataDir{}
 	s.dir.identity.Server = 1
 	s.hosts.init()
 	s.life, s.stop = context.WithCancel(t.Context())
@@ -49,7 +50,7 @@ func TestInstructionsTakeTurns(t *testing.T) {
 		}
 	})
 	for range 6 {
-		s.startTasks(instructionsFor(n, 1, 2, 3), time.Now())
+		s.executor.startTasks(instructionsFor(n, 1, 2, 3), time.Now())
 		s.background.Wait()
 	}
 	if len(tried) != n {
@@ -76,7 +77,7 @@ func TestOnlyWhatDiffersFromTheInstructionsIsATask(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			s := leadingServer(t, 1, func(_ backend.CopysetID, r *scripted) { tc.script(r) })
 			tc.wanted.Copyset = 1
-			if got := s.needsTask(tc.wanted); got != tc.want {
+			if got := s.executor.needsTask(tc.wanted); got != tc.want {
 				t.Errorf("needsTask: %v, want %v", got, tc.want)
 			}
 		})

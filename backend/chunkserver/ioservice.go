@@ -72,11 +72,6 @@ func (s *ioService) serveData(ctx context.Context, conn net.Conn) {
 	}
 }
 
-// serveGRPC serves a client that is too old for a data connection.
-func (s *ioService) serveGRPC(ctx context.Context, stream pb.Stream) error {
-	return s.newStream(stream, pb.Caller(ctx)).serve(ctx)
-}
-
 func (s *ioService) newStream(stream pb.Stream, from backend.Peer) *ioStream {
 	st := &ioStream{
 		ioService: s, stream: stream, updates: make(map[backend.CopysetID]struct{}),

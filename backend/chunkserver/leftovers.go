@@ -12,6 +12,8 @@ import (
 // applies again. It never learns of the others if it installs a raft snapshot first, if an installation was
 // interrupted, or if it is removed before it has applied its log. Only the goroutine that reports uses this type.
 type leftovers struct {
+	*core
+	space *spaceGuard
 	// started: the sweep is running or done.
 	started bool
 	// replayed has the entry that each replica must have applied.
@@ -20,29 +22,28 @@ type leftovers struct {
 
 // sweepWhenSettled begins the sweep when every replica that is here, or that the MDS wants here, knows its
 // files. Until then a file may belong to a replica that is damaged, or may save a new one a copy.
-func (s *Server) sweepWhenSettled(wanted []backend.Instruction) {
-	l := &s.leftovers
+func (l *leftovers) sweepWhenSettled(wanted []backend.Instruction) {
 	if l.started {
 		return
 	}
 	if l.replayed == nil {
 		l.replayed = map[backend.CopysetID]uint64{}
 	}
-	hosted, settled := s.hosts.ids(), true
+	hosted, settled := l.hosts.ids(), true
 	for _, one := range wanted {
-		settled = settled && (!slices.Contains(one.Peers, s.ID()) || s.hosts.has(one.Copyset))
+		settled = settled && (!slices.Contains(one.Peers, l.id()) || l.hosts.has(one.Copyset))
 	}
 	var replicas []replica
 	for _, id := range hosted {
-		r := s.replicas.get(id)
-		settled = r != nil && l.hasReplayed(id, r.Status(), s.ID()) && settled
+		r := l.replicas.get(id)
+		settled = r != nil && l.hasReplayed(id, r.Status(), l.id()) && settled
 		replicas = append(replicas, r)
 	}
-	if !settled || len(hosted) == 0 || !slices.Equal(hosted, s.hosts.ids()) {
+	if !settled || len(hosted) == 0 || !slices.Equal(hosted, l.hosts.ids()) {
 		return
 	}
 	l.started = true
-	s.background.Go(func() { s.sweep(replicas) })
+	l.background.Go(func() { l.sweep(replicas) })
 }
 
 // hasReplayed says whether a replica is a voter that has applied the log with which it was first seen. A new
@@ -58,19 +59,19 @@ func (l *leftovers) hasReplayed(id backend.CopysetID, st backend.ReplicaStatus, 
 
 // sweep deletes the files that none of the replicas has. A replica uses a file before it relies on it, and the
 // store keeps each file that was used. So the replicas need not stand still.
-func (s *Server) sweep(replicas []replica) {
+func (l *leftovers) sweep(replicas []replica) {
 	claimed := map[backend.ChunkID]bool{}
 	for _, r := range replicas {
 		for _, id := range r.ChunkIDs() {
 			claimed[id] = true
 		}
 	}
-	deleted, err := s.store.DeleteLeftovers(s.life, func(id backend.ChunkID) bool { return claimed[id] })
-	if err != nil && s.life.Err() == nil {
-		s.log.Warn("cannot delete the chunk files that belong to no replica; the next start tries again", "err", err)
+	deleted, err := l.store.DeleteLeftovers(l.life, func(id backend.ChunkID) bool { return claimed[id] })
+	if err != nil && l.life.Err() == nil {
+		l.log.Warn("cannot delete the chunk files that belong to no replica; the next start tries again", "err", err)
 	}
 	if deleted > 0 {
-		s.log.Info("deleted chunk files that belong to no replica", "files", deleted)
-		s.sumUsage()
+		l.log.Info("deleted chunk files that belong to no replica", "files", deleted)
+		l.space.sumUsage()
 	}
 }

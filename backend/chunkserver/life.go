@@ -5,12 +5,10 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/copyset"
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
@@ -21,8 +19,6 @@ const (
 	// busyLimit is how long another chunkserver may be alive under this one's identity. One that was
 	// killed counts as alive for some seconds.
 	busyLimit = 15 * time.Second
-	// taskPoll is the time between two looks whether a task of a copyset has ended.
-	taskPoll = 10 * time.Millisecond
 	// oldName is an empty file in the directory of a replica that has less than it had acknowledged.
 	oldName = "outdated"
 )
@@ -109,110 +105,76 @@ func (d *dataDir) saveLife(settled bool) error {
 // beginLife records this start, and registers before anything is served: the MDS gives a new
 // chunkserver its id, and says whether the directory has lost a part of its past. Only a directory
 // that is where it was may serve without an answer.
-func (s *Server) beginLife(ctx context.Context) (registered bool, err error) {
-	moved, err := s.dir.loadLife()
+func (r *registrar) beginLife(ctx context.Context) (registered bool, err error) {
+	moved, err := r.dir.loadLife()
 	if err != nil {
 		return false, err
 	}
 	var number [8]byte
 	rand.Read(number[:])
-	before := s.dir.life
-	l := &s.dir.life
+	before := r.dir.life
+	l := &r.dir.life
 	l.Number++
 	l.Starts = append(l.Starts, binary.LittleEndian.Uint64(number[:]))
 	l.Starts = slices.Clone(l.Starts[max(0, len(l.Starts)-keptStarts):])
 	torn := moved && !l.Ended && !l.AsIs
-	if s.opts.AcceptOlder {
-		if err := s.acceptOlder(); err != nil {
+	if r.opts.AcceptOlder {
+		if err := r.acceptOlder(); err != nil {
 			return false, err
 		}
 		l.AsIs, torn = true, false
 	}
 	if torn {
-		s.dir.older = "it was copied while its chunkserver ran, or had crashed"
+		r.dir.older = "it was copied while its chunkserver ran, or had crashed"
 	}
 	l.Ended = l.Ended && moved
-	if err := s.dir.saveLife(!moved); errors.Is(err, backend.ErrNoSpace) {
-		s.log.Warn("this start is not recorded, as the disk is full", "err", err)
+	if err := r.dir.saveLife(!moved); errors.Is(err, backend.ErrNoSpace) {
+		r.log.Warn("this start is not recorded, as the disk is full", "err", err)
 		*l = before // to the MDS, it is the one before
 	} else if err != nil {
 		return false, err
 	}
 	if moved {
-		s.log.Warn("the data directory was copied or restored: it serves when the MDS has confirmed that it is not outdated", "dir", s.dir.path)
+		r.log.Warn("the data directory was copied or restored: it serves when the MDS has confirmed that it is not outdated", "dir", r.dir.path)
 	}
-	if registered, err = s.registerFirst(ctx, s.ID() == 0 || moved || l.AsIs); err != nil || !registered {
+	if registered, err = r.registerFirst(ctx, r.id() == 0 || moved || l.AsIs); err != nil || !registered {
 		return false, err
 	}
-	return true, s.settle()
+	return true, r.settle()
 }
 
 // settle notes that the MDS knows this start.
-func (s *Server) settle() error {
-	s.dir.life.AsIs, s.dir.life.Ended = false, false
-	err := s.dir.saveLife(true)
+func (r *registrar) settle() error {
+	r.dir.life.AsIs, r.dir.life.Ended = false, false
+	err := r.dir.saveLife(true)
 	if errors.Is(err, backend.ErrNoSpace) {
-		s.log.Warn("cannot record that the MDS knows this start, so the next one asks it again", "err", err)
+		r.log.Warn("cannot record that the MDS knows this start, so the next one asks it again", "err", err)
 		return nil
 	}
 	return err
 }
 
 // endLife notes that the chunkserver has ended in good order.
-func (s *Server) endLife() error {
-	if s.dir == nil || !s.dir.settled {
+func (r *registrar) endLife() error {
+	if r.dir == nil || !r.dir.settled {
 		return nil
 	}
-	s.dir.life.Ended = true
-	if err := s.dir.saveLife(true); !errors.Is(err, backend.ErrNoSpace) {
+	r.dir.life.Ended = true
+	if err := r.dir.saveLife(true); !errors.Is(err, backend.ErrNoSpace) {
 		return err
-	}
-	return nil
-}
-
-// compareLogs reports to the MDS where the logs end, before any replica may vote: a machine that was
-// set back as a whole has no other sign of it. Without an MDS the server starts all the same.
-func (s *Server) compareLogs(ctx context.Context) error {
-	ids, err := s.copysetsHere()
-	if err != nil {
-		return err
-	}
-	s.checkSpace()
-	r := s.makeReport()
-	for _, id := range ids {
-		// A replica that is known to be outdated is in the report already.
-		if s.hosts.has(id) || !slices.Contains(s.raftLog.Groups(), id) || s.damage(id) != nil {
-			continue
-		}
-		end := copyset.LogEnd(s.fs, s.dir.copysetDir(id), s.raftLog.Group(id))
-		r.Replicas = append(r.Replicas, backend.ReplicaStatus{Copyset: id, State: backend.ReplicaCatchingUp, LogEnd: end})
-	}
-	ctx, cancel := context.WithTimeout(ctx, firstAnswer)
-	defer cancel()
-	answer, err := s.opts.Topology.Heartbeat(ctx, r)
-	if err != nil {
-		s.log.Warn("the MDS does not say whether the replicas are outdated", "err", err)
-		return nil
-	}
-	for _, wanted := range answer.Replicas {
-		if wanted.Outdated && slices.Contains(ids, wanted.Copyset) {
-			if err := s.setOutdated(wanted.Copyset); err != nil {
-				return err
-			}
-		}
 	}
 	return nil
 }
 
 // acceptOlder takes back what setOutdated has done.
-func (s *Server) acceptOlder() error {
-	ids, err := s.copysetsHere()
+func (r *registrar) acceptOlder() error {
+	ids, err := r.copysetsHere()
 	if err != nil {
 		return err
 	}
 	for _, id := range ids {
-		dir := s.dir.copysetDir(id)
-		if err := s.fs.Remove(dir + "/" + oldName); err != nil && !disk.NotExist(err) {
+		dir := r.dir.copysetDir(id)
+		if err := r.fs.Remove(dir + "/" + oldName); err != nil && !disk.NotExist(err) {
 			return disk.Error("accept an outdated replica in "+dir, err)
 		}
 	}
@@ -221,58 +183,29 @@ func (s *Server) acceptOlder() error {
 
 // outdated is called when the directory is older than what it has acknowledged. All replicas in it, and
 // those that it has lost, count as damaged from now on.
-func (s *Server) outdated(ctx context.Context) error {
-	s.log.Error("the data directory may be older than what it has acknowledged: its replicas are made again from the others. If those are lost, start with --accept-older", "dir", s.dir.path, "why", s.dir.older)
-	ids, err := s.copysetsHere()
+func (r *registrar) outdated(ctx context.Context) error {
+	r.log.Error("the data directory may be older than what it has acknowledged: its replicas are made again from the others. If those are lost, start with --accept-older", "dir", r.dir.path, "why", r.dir.older)
+	ids, err := r.copysetsHere()
 	if err != nil {
 		return err
 	}
-	copysets, err := s.opts.Topology.Copysets(ctx)
+	copysets, err := r.opts.Topology.Copysets(ctx)
 	if err != nil {
 		return err
 	}
 	for _, c := range copysets {
-		if slices.Contains(c.Peers, s.ID()) && !slices.Contains(ids, c.ID) {
+		if slices.Contains(c.Peers, r.id()) && !slices.Contains(ids, c.ID) {
 			ids = append(ids, c.ID)
 		}
 	}
 	for _, id := range ids {
-		s.awaitTask(id)
-		err := s.setOutdated(id)
-		s.hosts.endTask(id)
+		r.hosts.awaitTask(id)
+		err := r.manager.setOutdated(id)
+		r.hosts.endTask(id)
 		if err != nil {
 			return err
 		}
 	}
-	s.dir.life.AsIs, s.dir.older = true, ""
-	return s.dir.saveLife(false)
-}
-
-// setOutdated marks a replica, durably, and stops it if it runs.
-func (s *Server) setOutdated(id backend.CopysetID) error {
-	dir := s.dir.copysetDir(id)
-	if err := s.fs.MkdirAll(dir); err != nil {
-		return disk.Error("make "+dir, err)
-	}
-	f, err := s.fs.Create(dir + "/" + oldName)
-	if err == nil {
-		err = f.Close()
-	} else if s.isOutdated(id) {
-		err = nil
-	}
-	if err == nil {
-		err = errors.Join(s.fs.SyncDir(dir), s.fs.SyncDir(s.dir.copysetsDir()))
-	}
-	if err != nil {
-		return disk.Error("mark an outdated replica in "+dir, err)
-	}
-	s.shut(id, errOutdated)
-	return nil
-}
-
-var errOutdated = fmt.Errorf("%w: the replica has less than it had acknowledged", backend.ErrChecksum)
-
-func (s *Server) isOutdated(id backend.CopysetID) bool {
-	names, err := s.fs.ReadDir(s.dir.copysetDir(id))
-	return err == nil && slices.Contains(names, oldName)
+	r.dir.life.AsIs, r.dir.older = true, ""
+	return r.dir.saveLife(false)
 }

@@ -15,30 +15,30 @@ const majorityEvery = 500 * time.Millisecond
 // runMajorityGuard finds the copysets that are led here and depend on a full follower. They refuse
 // changes as if this disk were full. A follower stores what it is sent: once its reserve is used up, no
 // majority could agree on anything, not even on freeing space or on moving a replica.
-func (s *Server) runMajorityGuard() {
+func (g *spaceGuard) runMajorityGuard() {
 	refuses := false
 	var stalled map[backend.CopysetID]int
-	s.repeat(majorityEvery, func() {
-		stalled = s.checkLogs(stalled)
-		s.freeAhead()
-		if refuses || s.raftLog.Idle() < logIdle { // else nothing is sent to the followers
-			cramped := s.findCramped()
-			s.space.cramped.Store(&cramped)
+	g.repeat(majorityEvery, func() {
+		stalled = g.checkLogs(stalled)
+		g.freeAhead()
+		if refuses || g.raftLog.Idle() < logIdle { // else nothing is sent to the followers
+			cramped := g.findCramped()
+			g.cramped.Store(&cramped)
 			refuses = len(cramped) > 0
 		}
 	})
 }
 
-func (s *Server) findCramped() map[backend.CopysetID]bool {
+func (g *spaceGuard) findCramped() map[backend.CopysetID]bool {
 	var ids []backend.CopysetID
-	for _, led := range s.leaders.ledBy(s.ID()) {
+	for _, led := range g.leaders.ledBy(g.id()) {
 		ids = append(ids, led.id)
 	}
-	known := s.askConditions(ids)
-	known[s.ID()] = condition{known: true} // checkSpace knows better
+	known := g.askConditions(ids)
+	known[g.id()] = condition{known: true} // checkSpace knows better
 	cramped := map[backend.CopysetID]bool{}
 	for _, id := range ids {
-		if r := s.replicas.get(id); r != nil && isCramped(r.Status().Voters, known, s.space.isCramped(id)) {
+		if r := g.replicas.get(id); r != nil && isCramped(r.Status().Voters, known, g.isCramped(id)) {
 			cramped[id] = true
 		}
 	}
@@ -67,11 +67,11 @@ const (
 
 // checkLogs finds the copysets that stand still because a full server has used up its reserve while it was not
 // needed, and now is. It takes and returns for how many looks each one has stood still.
-func (s *Server) checkLogs(before map[backend.CopysetID]int) map[backend.CopysetID]int {
+func (g *spaceGuard) checkLogs(before map[backend.CopysetID]int) map[backend.CopysetID]int {
 	stalled := map[backend.CopysetID]int{}
 	suspects := map[backend.CopysetID]*copyset.Replica{}
-	for _, id := range s.replicas.ids() {
-		r, ok := s.replicas.get(id).(*copyset.Replica)
+	for _, id := range g.replicas.ids() {
+		r, ok := g.replicas.get(id).(*copyset.Replica)
 		if !ok {
 			continue
 		}
@@ -87,8 +87,8 @@ func (s *Server) checkLogs(before map[backend.CopysetID]int) map[backend.Copyset
 	if len(suspects) == 0 {
 		return stalled
 	}
-	known := s.askConditions(slices.Collect(maps.Keys(suspects)))
-	known[s.ID()] = condition{known: true, full: s.space.full.Load(), free: s.space.free.Load()}
+	known := g.askConditions(slices.Collect(maps.Keys(suspects)))
+	known[g.id()] = condition{known: true, full: g.full.Load(), free: g.free.Load()}
 	for _, r := range suspects {
 		status := r.Status()
 		r.LogFull(lacksLogSpace(status.Voters, known, status.LogFull))

@@ -2,18 +2,16 @@ package chunkserver
 
 import (
 	"errors"
-	"log/slog"
 	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/mds/keeper"
-	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
 // metadataSeen remembers how far the metadata of the cluster had come. An MDS that starts with less
 // finds out by it that somebody gave it an old copy. It is stored, as both may have been down.
 type metadataSeen struct {
+	*core
 	mu  sync.Mutex
 	far backend.Progress
 	// at is when an MDS said so last.
@@ -30,14 +28,12 @@ type metadataRecord struct {
 	Writer   uint64 `json:"writer,omitempty"`
 }
 
-func (m *metadataSeen) init() { m.changed = make(chan struct{}, 1) }
-
 // load reads what is stored. Other chunkservers know it too, so a damaged record is the same as none.
-func (m *metadataSeen) load(d *dataDir, log *slog.Logger) error {
+func (m *metadataSeen) load() error {
 	var r metadataRecord
-	_, err := getRecord(d.fs, d.path, metadataName, &r)
+	_, err := getRecord(m.fs, m.dir.path, metadataName, &r)
 	if errors.Is(err, backend.ErrChecksum) {
-		log.Warn("the record of how far the metadata of the cluster had come is damaged: the MDS will say so again", "err", err)
+		m.log.Warn("the record of how far the metadata of the cluster had come is damaged: the MDS will say so again", "err", err)
 		r, err = metadataRecord{}, nil
 	}
 	if err != nil {
@@ -80,33 +76,20 @@ func (m *metadataSeen) newest() backend.Progress {
 	return m.far
 }
 
-// keepMetadataSeen stores what see notes. Reports do not wait for it: the disk may hang.
-func (s *Server) keepMetadataSeen() {
+// run stores what see notes. Reports do not wait for it: the disk may hang.
+func (m *metadataSeen) run() {
 	for {
 		select {
-		case <-s.metadata.changed:
-		case <-s.life.Done():
+		case <-m.changed:
+		case <-m.life.Done():
 			select {
-			case <-s.metadata.changed:
+			case <-m.changed:
 			default:
 				return
 			}
 		}
-		if err := putRecord(s.fs, s.dir.path, metadataName, metadataRecord(s.metadata.newest())); err != nil {
-			s.log.Error("cannot note how far the metadata of the cluster are", "err", err)
+		if err := putRecord(m.fs, m.dir.path, metadataName, metadataRecord(m.newest())); err != nil {
+			m.log.Error("cannot note how far the metadata of the cluster are", "err", err)
 		}
 	}
-}
-
-// startKeeper has a copy of the metadata kept in the data directory, and served.
-func (s *Server) startKeeper() {
-	if s.opts.Metadata == nil {
-		return
-	}
-	k := keeper.New(keeper.Options{
-		Dir: s.dir.path, Server: s.ID(), MDS: s.opts.Metadata, Chunkservers: s.book.addresses, Log: s.log,
-		Follows: func() string { return s.metadata.newest().History },
-	})
-	pb.RegisterMetadataCopiesServer(s.grpc, k.Service())
-	s.background.Go(func() { k.Run(s.life) })
 }

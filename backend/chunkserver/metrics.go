@@ -52,8 +52,8 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 	gauge(descUsed, used)
 	flag(descFull, s.space.full.Load())
 	flag(descUnhealthy, s.watch.unhealthy.Load())
-	damaged, repaired := s.scrubbed.damaged.Load(), s.scrubbed.repaired.Load()
-	for found, n := range map[string]int64{"good": s.scrubbed.chunks.Load() - damaged, "repaired": repaired, "damaged": damaged - repaired} {
+	damaged, repaired := s.scrubs.damaged.Load(), s.scrubs.repaired.Load()
+	for found, n := range map[string]int64{"good": s.scrubs.chunks.Load() - damaged, "repaired": repaired, "damaged": damaged - repaired} {
 		ch <- prometheus.MustNewConstMetric(descScrubbed, prometheus.CounterValue, float64(n), found)
 	}
 	ch <- prometheus.MustNewConstMetric(descRefused, prometheus.CounterValue, float64(s.io.admission.refused.Load()))

@@ -91,12 +91,11 @@ type copyPace struct {
 // WaitN implements copyset.Throttle.
 func (p copyPace) WaitN(ctx context.Context, bytes int) error { return p.wait(ctx, p.id, bytes) }
 
-// runPace looks at the clients regularly.
-func (s *Server) runPace() {
-	p := &s.pace
+// run looks at the clients regularly.
+func (p *pace) run(ctx context.Context) {
 	for {
 		select {
-		case <-s.life.Done():
+		case <-ctx.Done():
 			return
 		case <-beat.Next(paceEvery):
 		}

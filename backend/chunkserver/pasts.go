@@ -2,11 +2,13 @@ package chunkserver
 
 import (
 	"context"
-	"sync"
+	"fmt"
+	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset"
+	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -25,25 +27,25 @@ type past struct {
 }
 
 // comparePasts compares what is here with what the leaders have.
-func (s *Server) comparePasts(ctx context.Context) (map[backend.CopysetID]past, error) {
-	ids, err := s.copysetsHere()
+func (m *replicaManager) comparePasts(ctx context.Context) (map[backend.CopysetID]past, error) {
+	ids, err := m.copysetsHere()
 	if err != nil || len(ids) == 0 {
 		return nil, err
 	}
 	pasts := make(map[backend.CopysetID]past, len(ids))
-	leaders := s.askLeaders(ctx)
+	leaders := m.askLeaders(ctx)
 	ctx, cancel := context.WithTimeout(ctx, briefTimeout)
 	defer cancel()
 	for _, id := range ids {
 		leader := leaders[id]
 		pasts[id] = past{led: leader != 0}
-		agreed := copyset.Past(s.fs, s.dir.copysetDir(id), s.raftLog.Group(id))
+		agreed := copyset.Past(m.fs, m.dir.copysetDir(id), m.raftLog.Group(id))
 		if leader == 0 || agreed.Index == 0 {
 			continue
 		}
-		switch history, err := s.peers.history(ctx, leader, &pb.GetHistoryRequest{Copyset: uint32(id), Leading: true}); {
+		switch history, err := m.peers.history(ctx, leader, &pb.GetHistoryRequest{Copyset: uint32(id), Leading: true}); {
 		case err != nil:
-			s.log.Info("the leader does not tell its past", "copyset", uint32(id), "err", err)
+			m.log.Info("the leader does not tell its past", "copyset", uint32(id), "err", err)
 		case history.GaveUp(agreed):
 			pasts[id] = past{led: true, givenUp: true}
 		case !history.Has(agreed):
@@ -63,7 +65,7 @@ const (
 
 // recheckAhead opens replicas again that did not follow a leader which lacked their changes, once that one does
 // not lead any more.
-func (s *Server) recheckAhead(pasts map[backend.CopysetID]past) {
+func (m *replicaManager) recheckAhead(pasts map[backend.CopysetID]past) {
 	waiting := map[backend.CopysetID]int{} // how often in a row nobody led
 	for id, p := range pasts {
 		if p.ahead {
@@ -72,16 +74,16 @@ func (s *Server) recheckAhead(pasts map[backend.CopysetID]past) {
 	}
 	for len(waiting) > 0 {
 		select {
-		case <-s.life.Done():
+		case <-m.life.Done():
 			return
 		case <-time.After(recheckEvery):
 		}
-		now, err := s.comparePasts(s.life)
+		now, err := m.comparePasts(m.life)
 		if err != nil {
 			continue
 		}
 		for id := range waiting {
-			r := s.replicas.get(id)
+			r := m.replicas.get(id)
 			switch p := now[id]; {
 			case r == nil || r.Alone():
 				delete(waiting, id) // somebody has chosen
@@ -91,66 +93,46 @@ func (s *Server) recheckAhead(pasts map[backend.CopysetID]past) {
 				waiting[id]++
 			default:
 				delete(waiting, id)
-				s.reopen(id, p)
+				m.reopen(id, p)
 			}
 		}
 	}
 }
 
 // reopen closes a replica and opens it again.
-func (s *Server) reopen(id backend.CopysetID, p past) {
-	s.awaitTask(id)
-	defer s.hosts.endTask(id)
-	r := s.replicas.get(id)
-	if r == nil {
+func (m *replicaManager) reopen(id backend.CopysetID, p past) {
+	m.hosts.awaitTask(id)
+	defer m.hosts.endTask(id)
+	if !m.closeReplica(id) {
 		return
 	}
-	s.log.Info("whoever lacked changes that are here leads no more", "copyset", uint32(id))
-	s.replicas.set(id, nil)
-	if err := r.Close(); err != nil {
-		s.log.Warn("cannot close a replica", "copyset", uint32(id), "err", err)
+	m.log.Info("the diverged leader is gone: reopening the replica", "copyset", uint32(id))
+	if err := m.host(hostedRecord{Copyset: id}, p); err != nil {
+		m.markDamaged(id, err)
 	}
-	if err := s.host(hostedRecord{Copyset: id}, p); err != nil {
-		s.markDamaged(id, err)
-	}
-	s.trouble.Set("replica "+id.String(), "")
-	s.reportSoon()
+	m.trouble.Set("replica "+id.String(), "")
+	m.reportSoon()
 }
 
-// askLeaders asks the other chunkservers for the copysets that they lead. Those that do not answer soon are
-// left out.
-func (s *Server) askLeaders(ctx context.Context) map[backend.CopysetID]backend.ServerID {
-	ctx, cancel := context.WithTimeout(ctx, briefTimeout)
-	defer cancel()
-	var mu sync.Mutex // guards newest
-	newest := map[backend.CopysetID]backend.ReplicaStatus{}
-	var asking sync.WaitGroup
-	for _, id := range s.book.ids() {
-		if id == s.ID() {
-			continue
-		}
-		asking.Go(func() {
-			client, err := s.peers.client(id)
-			if err != nil {
-				return
-			}
-			status, err := client.GetServerStatus(ctx, &pb.GetServerStatusRequest{})
-			if err != nil {
-				return
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			for _, r := range status.ToBackend().Replicas {
-				if r.Leader == id && r.Term >= newest[r.Copyset].Term {
-					newest[r.Copyset] = r
-				}
-			}
-		})
+// setOutdated marks a replica, durably, and stops it if it runs.
+func (m *replicaManager) setOutdated(id backend.CopysetID) error {
+	dir := m.dir.copysetDir(id)
+	if err := m.fs.MkdirAll(dir); err != nil {
+		return disk.Error("make "+dir, err)
 	}
-	asking.Wait()
-	leaders := map[backend.CopysetID]backend.ServerID{}
-	for id, r := range newest {
-		leaders[id] = r.Leader
+	if err := m.dir.putEmptyFile(dir, oldName); err != nil {
+		return err
 	}
-	return leaders
+	if err := m.fs.SyncDir(m.dir.copysetsDir()); err != nil {
+		return disk.Error("mark an outdated replica in "+dir, err)
+	}
+	m.shut(id, errOutdated)
+	return nil
+}
+
+var errOutdated = fmt.Errorf("%w: the replica has less than it had acknowledged", backend.ErrChecksum)
+
+func (d *dataDir) isOutdated(id backend.CopysetID) bool {
+	names, err := d.fs.ReadDir(d.copysetDir(id))
+	return err == nil && slices.Contains(names, oldName)
 }

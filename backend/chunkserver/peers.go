@@ -227,15 +227,3 @@ func (p *peers) close() {
 		c.conn.Close()
 	}
 }
-
-// holesOf has an older server send every block that is not a hole on both sides.
-func holesOf(fingerprints []uint64) []uint32 {
-	const noChecksum = 2 // 1 is that of blocks whose CRC is 0
-	have := make([]uint32, len(fingerprints))
-	for i, f := range fingerprints {
-		if f != 0 {
-			have[i] = noChecksum
-		}
-	}
-	return have
-}

@@ -107,6 +107,15 @@ func (s *replicaSet) set(id backend.CopysetID, r replica) {
 	s.all.Store(&next)
 }
 
+// each yields the replicas in the order of their copysets.
+func (s *replicaSet) each(yield func(backend.CopysetID, replica) bool) {
+	for _, id := range s.ids() {
+		if r := s.get(id); r != nil && !yield(id, r) {
+			return
+		}
+	}
+}
+
 // ids lists the copysets in order.
 func (s *replicaSet) ids() []backend.CopysetID {
 	return slices.Sorted(maps.Keys(*s.all.Load()))

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 )
 
 const (
@@ -29,9 +29,18 @@ type scrubRecord struct {
 	At map[backend.CopysetID]int64 `json:"at"`
 }
 
-// runScrub reads and verifies all that is stored here, one replica at a time: bits rot where nobody reads,
+// scrubber has the replicas verify their chunks, regularly and on request.
+type scrubber struct {
+	*core
+	space   *spaceGuard
+	version *clusterVersion
+	// chunks, damaged and repaired count chunks since the start.
+	chunks, damaged, repaired atomic.Int64
+}
+
+// run reads and verifies all that is stored here, one replica at a time: bits rot where nobody reads,
 // and are found when the other replicas are gone.
-func (s *Server) runScrub() {
+func (s *scrubber) run() {
 	if s.opts.ScrubEvery < 0 {
 		return
 	}
@@ -80,13 +89,13 @@ func (r *scrubRecord) due(here []backend.CopysetID, now time.Time, every time.Du
 }
 
 // scrub has a replica read and verify its chunks. It returns false if it was interrupted.
-func (s *Server) scrub(id backend.CopysetID, owed map[backend.CopysetID]bool) bool {
+func (s *scrubber) scrub(id backend.CopysetID, owed map[backend.CopysetID]bool) bool {
 	r := s.replicas.get(id)
 	if r == nil {
 		return false
 	}
 	result, _ := s.paced(id, r.Scrub)
-	s.scrubbed.chunks.Add(int64(result.Chunks))
+	s.chunks.Add(int64(result.Chunks))
 	owed[id] = true
 	s.compareOwed(owed)
 	return s.life.Err() == nil
@@ -94,12 +103,12 @@ func (s *Server) scrub(id backend.CopysetID, owed map[backend.CopysetID]bool) bo
 
 // compareOwed has those that lead compare their chunks with those of the others: that finds what each one alone
 // takes for right.
-func (s *Server) compareOwed(owed map[backend.CopysetID]bool) {
+func (s *scrubber) compareOwed(owed map[backend.CopysetID]bool) {
 	for id := range owed {
 		switch r := s.replicas.get(id); {
 		case r == nil:
 			delete(owed, id)
-		case r.Status().Leader == s.ID() && s.allKnowDigests(r.Status()):
+		case r.Status().Leader == s.id() && s.version.require(version.Digests, r.Status()) == nil:
 			if _, err := s.paced(id, r.Compare); !errors.Is(err, backend.ErrNotLeader) {
 				delete(owed, id)
 			}
@@ -111,7 +120,7 @@ func (s *Server) compareOwed(owed map[backend.CopysetID]bool) {
 type scrubPass func(ctx context.Context, pace func(bytes int64) error) (copyset.ScrubResult, error)
 
 // paced runs a pass at the pace of a scrub, and counts the damage.
-func (s *Server) paced(id backend.CopysetID, pass scrubPass) (copyset.ScrubResult, error) {
+func (s *scrubber) paced(id backend.CopysetID, pass scrubPass) (copyset.ScrubResult, error) {
 	ctx, cancel := context.WithTimeout(s.life, s.opts.ScrubEvery) // a repair waits for its peers
 	defer cancel()
 	used, _ := s.space.usage()
@@ -122,8 +131,8 @@ func (s *Server) paced(id backend.CopysetID, pass scrubPass) (copyset.ScrubResul
 		}
 		return err
 	})
-	s.scrubbed.damaged.Add(int64(result.Damaged))
-	s.scrubbed.repaired.Add(int64(result.Repaired))
+	s.damaged.Add(int64(result.Damaged))
+	s.repaired.Add(int64(result.Repaired))
 	if err != nil && s.life.Err() == nil && !errors.Is(err, backend.ErrNotLeader) || result.Damaged > 0 {
 		s.log.Warn("scrubbed a replica", "copyset", uint32(id), "chunks", result.Chunks, "damaged", result.Damaged, "repaired", result.Repaired, "err", err)
 	}
@@ -131,9 +140,9 @@ func (s *Server) paced(id backend.CopysetID, pass scrubPass) (copyset.ScrubResul
 }
 
 // verify is a scrub on request: both passes at once, the second one only if the replica leads.
-func (s *Server) verify(ctx context.Context, r replica, pace func(bytes int64) error) (copyset.ScrubResult, error) {
+func (s *scrubber) verify(ctx context.Context, r replica, pace func(bytes int64) error) (copyset.ScrubResult, error) {
 	result, err := r.Scrub(ctx, pace)
-	if err != nil || r.Status().Leader != s.ID() || !s.allKnowDigests(r.Status()) {
+	if err != nil || r.Status().Leader != s.id() || s.version.require(version.Digests, r.Status()) != nil {
 		return result, err
 	}
 	compared, err := r.Compare(ctx, pace)
@@ -145,19 +154,8 @@ func (s *Server) verify(ctx context.Context, r replica, pace func(bytes int64) e
 	return result, err
 }
 
-// allKnowDigests says whether all members know entries that ask for digests. Others would only log an error.
-func (s *Server) allKnowDigests(st backend.ReplicaStatus) bool {
-	known := s.askConditions([]backend.CopysetID{st.Copyset})
-	return !slices.ContainsFunc(append(slices.Clone(st.Voters), st.Learners...), func(id backend.ServerID) bool {
-		return id != s.ID() && !known[id].digests
-	})
-}
-
-// scrubCounts are chunks since the start.
-type scrubCounts struct{ chunks, damaged, repaired atomic.Int64 }
-
 // countMended is copyset.Options.Mended.
-func (c *scrubCounts) countMended() {
-	c.damaged.Add(1)
-	c.repaired.Add(1)
+func (s *scrubber) countMended() {
+	s.damaged.Add(1)
+	s.repaired.Add(1)
 }

@@ -28,12 +28,12 @@ func TestRotIsFoundWhereNobodyReads(t *testing.T) {
 				t.Fatalf("the follower has no such chunk: %v", err)
 			}
 		}
-		for late := time.Now().Add(20 * time.Second); c.servers[victim].scrubbed.repaired.Load() == 0; time.Sleep(10 * time.Millisecond) {
+		for late := time.Now().Add(20 * time.Second); c.servers[victim].scrubs.repaired.Load() == 0; time.Sleep(10 * time.Millisecond) {
 			if time.Now().After(late) {
-				t.Fatalf("nobody has found it: %d chunks were read, %d damaged", c.servers[victim].scrubbed.chunks.Load(), c.servers[victim].scrubbed.damaged.Load())
+				t.Fatalf("nobody has found it: %d chunks were read, %d damaged", c.servers[victim].scrubs.chunks.Load(), c.servers[victim].scrubs.damaged.Load())
 			}
 		}
-		if n := c.servers[victim].scrubbed.damaged.Load(); n != 1 {
+		if n := c.servers[victim].scrubs.damaged.Load(); n != 1 {
 			t.Errorf("%d chunks were damaged", n)
 		}
 	})
@@ -75,11 +75,11 @@ func TestWhatOneReplicaAloneHasIsReplaced(t *testing.T) {
 		}
 		mended := int64(0)
 		for _, s := range c.servers {
-			mended += s.scrubbed.repaired.Load()
+			mended += s.scrubs.repaired.Load()
 		}
 		for late := time.Now().Add(5 * time.Second); mended == 0 && time.Now().Before(late); time.Sleep(10 * time.Millisecond) {
 			for _, s := range c.servers {
-				mended += s.scrubbed.repaired.Load()
+				mended += s.scrubs.repaired.Load()
 			}
 		}
 		if mended == 0 {
@@ -129,11 +129,11 @@ func TestReplicaThatWasScrubbedAsAFollowerComparesWhenItLeads(t *testing.T) {
 		s, owed := c.servers[1], map[backend.CopysetID]bool{}
 		await(t, "a scrub that leaves the comparison for later", func() bool {
 			c.makeLeader(1)
-			return s.scrub(1, owed) && owed[1]
+			return s.scrubs.scrub(1, owed) && owed[1]
 		})
 		await(t, "the comparison", func() bool {
 			c.makeLeader(2)
-			s.compareOwed(owed)
+			s.scrubs.compareOwed(owed)
 			return !owed[1]
 		})
 	})

@@ -79,7 +79,7 @@ const (
 
 // scrubDuring repeats a pass until ctx ends. Outside of its phase, it uses up its pace and does nothing.
 func scrubDuring(ctx context.Context, s *Server, pass scrubPass, phase *atomic.Int32, its int32) {
-	_, _ = s.paced(1, func(_ context.Context, pace func(int64) error) (result copyset.ScrubResult, err error) {
+	_, _ = s.scrubs.paced(1, func(_ context.Context, pace func(int64) error) (result copyset.ScrubResult, err error) {
 		for err == nil {
 			result, err = pass(ctx, func(bytes int64) error {
 				for {

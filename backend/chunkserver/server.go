@@ -5,12 +5,10 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"net"
 	"os"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -22,70 +20,59 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/mds/keeper"
+	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
-// Server is one chunkserver.
+// Server is one chunkserver. It wires the parts together, and starts and stops them.
 type Server struct {
-	opts Options
-	log  *slog.Logger
-	fs   disk.FS
-	lock *os.File
-	dir  *dataDir
+	*core
+	pace      *pace
+	metadata  *metadataSeen
+	version   *clusterVersion
+	space     *spaceGuard
+	watch     *watchdog
+	snaps     *snapshotter
+	scrubs    *scrubber
+	steering  *steering
+	manager   *replicaManager
+	registrar *registrar
+	executor  *executor
+	reporter  *reporter
 
+	lock                   *os.File
 	listener, peerListener net.Listener
-	address, peerAddress   string
+	io                     *ioService
+	grpc                   *grpc.Server
+	health                 *health.Server
+	serving                sync.WaitGroup
+	metrics                *metrics
+	started                bool
+}
 
-	store   *chunkstore.Store
-	raftLog *raftlog.Log
-	// logBytes is raftLog.Bytes.
-	logBytes func() int64
-	net      *raftnet.Net // from Start on
-	peers    *peers
-	book     book
+// newServer makes the parts, each from those above it. It opens nothing.
+func newServer(fsys disk.FS, o Options) *Server {
+	c := &core{opts: o, log: o.Logger, fs: fsys, replicas: newReplicaSet(), leaders: newLeaders(), report: make(chan struct{}, 1)}
+	c.life, c.stop = context.WithCancel(context.Background())
+	c.hosts.init()
+	c.trouble = backend.Troubles{Log: c.log, Changed: c.reportSoon}
+	c.peers = newPeers(c.book.address, c.book.uuid, o.Net.Dial)
 
-	io      *ioService
-	grpc    *grpc.Server
-	health  *health.Server
-	serving sync.WaitGroup
-
-	replicas *replicaSet
-	hosts    hosting
-	leaders  *leaders
-	trouble  backend.Troubles
-	pace     pace
-	watch    watchdog
-	steering steering
-	metadata metadataSeen
-	// mdsAway is since when no MDS takes reports, in Unix nanoseconds, 0 if one does.
-	mdsAway   atomic.Int64
-	space     spaceGuard
-	loads     loads
-	snaps     snapshotter
-	scrubbed  scrubCounts
-	leftovers leftovers
-	metrics   *metrics
-
-	// twinSince is when the MDS first said that another server is alive under this identity. Only the
-	// goroutine that reports uses it.
-	twinSince time.Time
-	// refused: a peer has said so, and the MDS was not asked since.
-	refused atomic.Bool
-	// process and reports are the numbers in the reports to the MDS.
-	process uint64
-	reports atomic.Uint64
-	// report has a token when the next report to the MDS should start now.
-	report   chan struct{}
-	draining atomic.Bool
-	fatal    sync.Once
-
-	// life ends with Close. background are the Server's goroutines.
-	life       context.Context
-	stop       context.CancelFunc
-	background sync.WaitGroup
-
-	// mu guards started and closed.
-	mu              sync.Mutex
-	started, closed bool
+	s := &Server{core: c, pace: new(pace), version: &clusterVersion{core: c}, space: &spaceGuard{core: c}, watch: &watchdog{core: c}}
+	s.pace.init()
+	s.metadata = &metadataSeen{core: c, changed: make(chan struct{}, 1)}
+	s.snaps = &snapshotter{core: c, space: s.space}
+	s.scrubs = &scrubber{core: c, space: s.space, version: s.version}
+	s.steering = &steering{core: c, space: s.space, watch: s.watch}
+	s.steering.init()
+	s.manager = &replicaManager{core: c, pace: s.pace, space: s.space, snaps: s.snaps, scrubs: s.scrubs, steering: s.steering}
+	s.registrar = &registrar{core: c, manager: s.manager, metadata: s.metadata}
+	s.executor = &executor{core: c, manager: s.manager, pace: s.pace, slots: make(chan struct{}, tasksAtOnce)}
+	s.reporter = &reporter{
+		core: c, registrar: s.registrar, manager: s.manager, executor: s.executor, leftovers: &leftovers{core: c, space: s.space},
+		metadata: s.metadata, space: s.space, watch: s.watch, version: s.version, incarnation: rand.Uint64(), process: rand.Uint64(),
+	}
+	return s
 }
 
 // Open opens the listeners and the data directory dir, which it makes if it is missing or empty.
@@ -98,17 +85,7 @@ func Open(fsys disk.FS, dir string, o Options) (_ *Server, err error) {
 	if o, err = o.withDefaults(); err != nil {
 		return nil, err
 	}
-	s := &Server{
-		opts: o, log: o.Logger, fs: fsys,
-		replicas: newReplicaSet(), leaders: newLeaders(), process: rand.Uint64(), report: make(chan struct{}, 1),
-	}
-	s.life, s.stop = context.WithCancel(context.Background())
-	s.hosts.init()
-	s.metadata.init()
-	s.steering.init()
-	s.pace.init()
-	s.trouble = backend.Troubles{Log: s.log, Changed: s.reportSoon}
-	s.peers = newPeers(s.book.address, s.book.uuid, s.opts.Net.Dial)
+	s := newServer(fsys, o)
 	defer func() {
 		if err != nil {
 			s.closeParts()
@@ -125,7 +102,7 @@ func Open(fsys disk.FS, dir string, o Options) (_ *Server, err error) {
 	if seed := s.dir.identity.Key; seed != nil && o.Prove != nil {
 		o.Prove(ed25519.NewKeyFromSeed(seed))
 	}
-	if err := errors.Join(s.book.load(s.dir, s.log), s.metadata.load(s.dir, s.log)); err != nil {
+	if err := errors.Join(s.book.load(s.dir, s.log), s.metadata.load()); err != nil {
 		return nil, err
 	}
 	if err := s.openListeners(); err != nil {
@@ -169,7 +146,7 @@ func (s *Server) openDisk() (err error) {
 }
 
 // ID returns the chunkserver's id. It is 0 until the first Start has got one from the MDS.
-func (s *Server) ID() backend.ServerID { return s.dir.identity.Server }
+func (s *Server) ID() backend.ServerID { return s.id() }
 
 // UUID returns the UUID of the data directory.
 func (s *Server) UUID() string { return s.dir.identity.UUID }
@@ -179,6 +156,12 @@ func (s *Server) Address() string { return s.address }
 
 // PeerAddress returns the address of the raft links.
 func (s *Server) PeerAddress() string { return s.peerAddress }
+
+// Trouble describes what is wrong with the server and its replicas, "" for nothing.
+func (s *Server) Trouble() string {
+	text, _ := s.reporter.describeTrouble()
+	return text
+}
 
 // Start serves, and returns when the server is ready. A new chunkserver waits for its id from the
 // MDS, until ctx is done, and one whose directory was copied or restored for its consent; others wait
@@ -195,31 +178,31 @@ func (s *Server) Start(ctx context.Context) error {
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
 
-	registered, err := s.beginLife(ctx)
+	registered, err := s.registrar.beginLife(ctx)
 	if err != nil {
 		return err
 	}
 	s.log = s.log.With("server", uint32(s.ID()))
-	if registered {
-		if err := s.compareLogs(ctx); err != nil {
+	if s.registrar.registered = registered; registered {
+		if err := s.reporter.compareLogs(ctx); err != nil {
 			return err
 		}
 	}
-	pasts, err := s.comparePasts(ctx)
+	pasts, err := s.manager.comparePasts(ctx)
 	if err != nil {
 		return err
 	}
 	if err := s.startNet(); err != nil {
 		return err
 	}
-	if err := s.openReplicas(pasts); err != nil {
+	if err := s.manager.openReplicas(pasts); err != nil {
 		return err
 	}
 	s.startService()
 	s.startMetrics()
 	for _, task := range []func(){
-		func() { s.runReports(registered) }, func() { s.recheckAhead(pasts) }, s.runSteering, s.runComparison, s.runProbe,
-		s.runSpaceGuard, s.runUsage, s.runMajorityGuard, s.runPace, s.runSnapshots, s.runScrub, s.keepMetadataSeen,
+		s.reporter.run, func() { s.manager.recheckAhead(pasts) }, s.steering.run, s.watch.runComparison, s.watch.runProbe,
+		s.space.runSpaceGuard, s.space.runUsage, s.space.runMajorityGuard, func() { s.pace.run(s.life) }, s.snaps.run, s.scrubs.run, s.metadata.run,
 	} {
 		s.background.Go(task)
 	}
@@ -233,7 +216,7 @@ const restingPing = 200 * time.Millisecond
 
 func (s *Server) startNet() error {
 	o := s.opts.Net
-	o.Self, o.Listener, o.Logger, o.Twin = s.ID(), s.peerListener, s.log, s.refusedByPeer
+	o.Self, o.Listener, o.Logger, o.Twin = s.ID(), s.peerListener, s.log, s.registrar.refusedByPeer
 	o.UUID = s.book.uuid
 	if o.Ping == 0 && s.opts.Heartbeat == 0 {
 		o.Rest = restingPing
@@ -249,13 +232,13 @@ func (s *Server) startNet() error {
 
 func (s *Server) startService() {
 	s.io = &ioService{
-		self: s.ID(), incarnation: rand.Uint64(), cluster: s.dir.identity.Cluster,
+		self: s.ID(), incarnation: s.reporter.incarnation, cluster: s.dir.identity.Cluster,
 		maxStreams: s.opts.MaxStreams, replicas: s.replicas, leaders: s.leaders, clients: &s.pace.clients,
 		admission: &admission{maxOps: s.opts.MaxOps, maxBytes: s.opts.MaxBytes}, verify: s.opts.Verify, log: s.log,
 	}
 	s.grpc, s.health = newGRPC(s.io, &control{
-		replicas: s.replicas, status: s.statusMessage, mayClaim: s.mayClaim, checkPeers: s.peersKnowSnapshots, checkReverts: s.peersKnowReverts,
-		pace: s.pace.wait, scrub: s.verify, verify: s.opts.Verify,
+		replicas: s.replicas, status: s.reporter.statusMessage, mayClaim: s.steering.mayClaim, require: s.version.require,
+		pace: s.pace.wait, scrub: s.scrubs.verify, verify: s.opts.Verify,
 	})
 	s.startKeeper()
 	s.health.SetServingStatus("", grpc_health_v1.HealthCheckResponse_NOT_SERVING)
@@ -266,28 +249,17 @@ func (s *Server) startService() {
 	})
 }
 
-// logFailed is raftlog.Options.Failed. Nobody may rely on this server any more.
-func (s *Server) logFailed(err error) {
-	s.fail(fmt.Errorf("the raft log cannot be written: %w", err))
-}
-
-// fail calls Options.Fatal, once. It does not block.
-func (s *Server) fail(err error) {
-	s.fatal.Do(func() {
-		s.spawn(func() {
-			s.trouble.Set("fatal", err.Error())
-			s.opts.Fatal(err)
-		})
-	})
-}
-
-// spawn starts a goroutine of the server, unless it is closed.
-func (s *Server) spawn(task func()) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.closed {
-		s.background.Go(task)
+// startKeeper has a copy of the metadata kept in the data directory, and served.
+func (s *Server) startKeeper() {
+	if s.opts.Metadata == nil {
+		return
 	}
+	k := keeper.New(keeper.Options{
+		Dir: s.dir.path, Server: s.ID(), MDS: s.opts.Metadata, Chunkservers: s.book.addresses, Log: s.log,
+		Follows: func() string { return s.metadata.newest().History },
+	})
+	pb.RegisterMetadataCopiesServer(s.grpc, k.Service())
+	s.background.Go(func() { k.Run(s.life) })
 }
 
 // Close stops serving at once, without transferring leaderships. A second Close does nothing.
@@ -308,7 +280,7 @@ func (s *Server) Close() error {
 	}
 	s.raftLog.Leave()
 	s.background.Wait()
-	err := s.closeReplicas()
+	err := s.manager.closeReplicas()
 	if s.io != nil {
 		s.io.requests.Wait()
 	}
@@ -337,7 +309,7 @@ func (s *Server) closeParts() error {
 		}
 	}
 	if err == nil {
-		err = s.endLife()
+		err = s.registrar.endLife()
 	}
 	return errors.Join(err, unlockDir(s.lock))
 }

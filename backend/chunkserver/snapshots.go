@@ -19,8 +19,11 @@ const (
 // snapshotter takes raft snapshots: regularly of each copyset, at different times so that they do
 // not all sync at once; and, when the log is too large, of the copyset that needs its oldest part.
 type snapshotter struct {
+	*core
+	space *spaceGuard
+
 	// due is when the next raft snapshot of each copyset is due, applied how far it had applied at
-	// the last one. Only runSnapshots uses them.
+	// the last one. Only run uses them.
 	due     map[backend.CopysetID]time.Time
 	applied map[backend.CopysetID]uint64
 
@@ -33,41 +36,40 @@ type snapshotter struct {
 	done chan struct{}
 }
 
-// runSnapshots takes raft snapshots when they are due.
-func (s *Server) runSnapshots() {
+// run takes raft snapshots when they are due.
+func (s *snapshotter) run() {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
-	n := &s.snaps
-	n.due = make(map[backend.CopysetID]time.Time)
-	n.applied = make(map[backend.CopysetID]uint64)
-	n.futile = make(map[backend.CopysetID]time.Time)
-	n.done = make(chan struct{}, 1)
+	s.due = make(map[backend.CopysetID]time.Time)
+	s.applied = make(map[backend.CopysetID]uint64)
+	s.futile = make(map[backend.CopysetID]time.Time)
+	s.done = make(chan struct{}, 1)
 	for {
 		select {
 		case <-s.life.Done():
 			return
 		case <-beat.Next(snapshotTick):
-		case <-n.done: // take the next one at once while the log is too large
+		case <-s.done: // take the next one at once while the log is too large
 			if !s.logIsTooLarge() {
 				continue
 			}
 		}
 		id, ok := s.nextSnapshot(time.Now())
-		if !ok || !n.begin() {
+		if !ok || !s.begin() {
 			continue
 		}
 		r := s.replicas.get(id)
 		if r == nil {
-			n.end(false)
+			s.end(false)
 			continue
 		}
-		n.applied[id] = r.Status().Applied
-		tasks.Go(func() { n.end(s.takeSnapshot(id, r)) })
+		s.applied[id] = r.Status().Applied
+		tasks.Go(func() { s.end(s.takeSnapshot(id, r)) })
 	}
 }
 
 // takeSnapshot reports whether it has made way for that of another copyset.
-func (s *Server) takeSnapshot(id backend.CopysetID, r replica) bool {
+func (s *snapshotter) takeSnapshot(id backend.CopysetID, r replica) bool {
 	begin, pinning, wasOld, applied := time.Now(), s.pinning(), s.hasOldEntries(id), r.Status().Applied
 	if err := r.Snapshot(); err == nil {
 		s.log.Debug("raft snapshot", "copyset", uint32(id), "took", time.Since(begin))
@@ -76,51 +78,49 @@ func (s *Server) takeSnapshot(id backend.CopysetID, r replica) bool {
 	}
 	old := s.hasOldEntries(id)
 	futile := wasOld && old && r.Status().Applied == applied
-	n := &s.snaps
-	n.mu.Lock()
-	delete(n.futile, id)
+	s.mu.Lock()
+	delete(s.futile, id)
 	if futile {
-		n.futile[id] = time.Now()
+		s.futile[id] = time.Now()
 	}
-	n.mu.Unlock()
+	s.mu.Unlock()
 	return futile || wasOld && !old || s.pinning() != pinning
 }
 
 // hasOldEntries says whether a copyset needs more of the log than its limit allows.
-func (s *Server) hasOldEntries(id backend.CopysetID) bool {
+func (s *snapshotter) hasOldEntries(id backend.CopysetID) bool {
 	return s.raftLog.Group(id).LastOld(s.trailingWithin()) != 0
 }
 
 // worthTrying says whether a raft snapshot of a copyset may free something.
-func (s *Server) worthTrying(id backend.CopysetID, now time.Time) bool {
-	n := &s.snaps
-	n.mu.Lock()
-	futile := n.futile[id]
-	n.mu.Unlock()
+func (s *snapshotter) worthTrying(id backend.CopysetID, now time.Time) bool {
+	s.mu.Lock()
+	futile := s.futile[id]
+	s.mu.Unlock()
 	r := s.replicas.get(id)
-	return r != nil && (now.Sub(futile) >= futileRest || r.Status().Applied != n.applied[id])
+	return r != nil && (now.Sub(futile) >= futileRest || r.Status().Applied != s.applied[id])
 }
 
-func (n *snapshotter) begin() bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.running {
+func (s *snapshotter) begin() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.running {
 		return false
 	}
-	n.running = true
+	s.running = true
 	return true
 }
 
 // end allows the next raft snapshot, and asks for it at once if this one has made way.
-func (n *snapshotter) end(helped bool) {
-	n.mu.Lock()
-	n.running = false
-	n.mu.Unlock()
+func (s *snapshotter) end(helped bool) {
+	s.mu.Lock()
+	s.running = false
+	s.mu.Unlock()
 	if !helped {
 		return
 	}
 	select {
-	case n.done <- struct{}{}:
+	case s.done <- struct{}{}:
 	default:
 	}
 }
@@ -130,12 +130,12 @@ const maxTrailing = 16 << 20
 
 // trailingBytes returns how much of the log each copyset may keep, so that all together need at
 // most half of its limit.
-func (s *Server) trailingBytes() int64 {
+func (s *snapshotter) trailingBytes() int64 {
 	return min(maxTrailing, s.opts.LogLimit/int64(2*max(1, len(s.replicas.ids()))))
 }
 
 // trailingWithin returns how far back in the log these entries may lie.
-func (s *Server) trailingWithin() int64 {
+func (s *snapshotter) trailingWithin() int64 {
 	if s.space.logFull.Load() {
 		return min(s.opts.LogLimit, s.logBytes()-1) // not in the oldest segment, which is needed again
 	}
@@ -143,19 +143,18 @@ func (s *Server) trailingWithin() int64 {
 }
 
 // pinning returns the copyset that needs the oldest part of the log, 0 for none.
-func (s *Server) pinning() backend.CopysetID {
+func (s *snapshotter) pinning() backend.CopysetID {
 	id, _ := s.raftLog.Pinning()
 	return id
 }
 
 // logIsTooLarge says whether the log is above its limit, or has to use old segments because it gets no new ones.
-func (s *Server) logIsTooLarge() bool {
+func (s *snapshotter) logIsTooLarge() bool {
 	return s.logBytes() > s.opts.LogLimit || s.space.logFull.Load()
 }
 
 // nextSnapshot chooses the copyset that takes a raft snapshot now.
-func (s *Server) nextSnapshot(now time.Time) (backend.CopysetID, bool) {
-	n := &s.snaps
+func (s *snapshotter) nextSnapshot(now time.Time) (backend.CopysetID, bool) {
 	ids := s.replicas.ids()
 	if s.logIsTooLarge() {
 		// Several copysets may need the oldest segment. It is free when all have taken one.
@@ -170,17 +169,17 @@ func (s *Server) nextSnapshot(now time.Time) (backend.CopysetID, bool) {
 		}
 	}
 	for i, id := range ids {
-		due, known := n.due[id]
+		due, known := s.due[id]
 		if !known {
 			// Spread the copysets evenly over the period.
-			n.due[id] = now.Add(s.opts.SnapshotEvery * time.Duration(i+1) / time.Duration(len(ids)))
+			s.due[id] = now.Add(s.opts.SnapshotEvery * time.Duration(i+1) / time.Duration(len(ids)))
 			continue
 		}
 		if now.Before(due) {
 			continue
 		}
-		n.due[id] = now.Add(s.opts.SnapshotEvery)
-		if r := s.replicas.get(id); r != nil && r.Status().Applied != n.applied[id] {
+		s.due[id] = now.Add(s.opts.SnapshotEvery)
+		if r := s.replicas.get(id); r != nil && r.Status().Applied != s.applied[id] {
 			return id, true
 		}
 	}

@@ -47,7 +47,7 @@ func TestGrownLogIsCutByRaftSnapshots(t *testing.T) {
 }
 
 func TestSnapshotsAreStaggered(t *testing.T) {
-	s := &Server{opts: Options{SnapshotEvery: time.Minute, LogLimit: 1 << 62}, replicas: newReplicaSet()}
+	s := newServer(nil, Options{SnapshotEvery: time.Minute, LogLimit: 1 << 62})
 	s.snaps.due, s.snaps.applied = make(map[backend.CopysetID]time.Time), make(map[backend.CopysetID]uint64)
 	for id := backend.CopysetID(1); id <= 6; id++ {
 		s.replicas.set(id, &scripted{status: backend.ReplicaStatus{Applied: 5}})
@@ -58,7 +58,7 @@ func TestSnapshotsAreStaggered(t *testing.T) {
 	when := make(map[backend.CopysetID][]int)
 	for second := range 121 {
 		now := begin.Add(time.Duration(second) * time.Second)
-		if id, ok := s.nextSnapshot(now); ok {
+		if id, ok := s.snaps.nextSnapshot(now); ok {
 			when[id] = append(when[id], second)
 		}
 	}

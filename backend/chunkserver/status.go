@@ -1,9 +1,14 @@
 package chunkserver
 
 import (
+	"fmt"
 	"os"
 	"strings"
+	"time"
 
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -12,17 +17,18 @@ const briefTrouble = 200
 
 // statusMessage returns the status of the server for GetServerStatus, without the replicas if it
 // shall be brief.
-func (s *Server) statusMessage(brief bool) *pb.ServerStatus {
+func (s *reporter) statusMessage(brief bool) *pb.ServerStatus {
 	used, free := s.space.usage()
+	trouble, _ := s.describeTrouble()
 	m := &pb.ServerStatus{
-		Server: uint32(s.ID()), Uuid: s.UUID(), Incarnation: s.io.incarnation, Zone: s.opts.Zone,
-		Pid: int64(os.Getpid()), Trouble: s.Trouble(), Draining: s.draining.Load(),
+		Server: uint32(s.id()), Uuid: s.dir.identity.UUID, Incarnation: s.incarnation, Zone: s.opts.Zone,
+		Pid: int64(os.Getpid()), Trouble: trouble, Draining: s.draining.Load(),
 		UsedBytes: used, FreeBytes: free, LogBytes: s.raftLog.Bytes(),
-		SyncNs: int64(max(s.syncTime(), 1)), Full: s.space.full.Load(),
+		SyncNs: int64(max(s.watch.syncTime(), 1)), Full: s.space.full.Load(),
 		MdsAwaySinceNs: s.mdsAway.Load(), Metadata: pb.ProgressOf(s.metadata.newest()), Follows: s.metadata.isFresh(),
-		Digests: true, Snapshots: true, Clones: true, Reverts: true,
 		Unwell: s.trouble.Except(troubleSpace, troubleSlow, troubleProgress),
 	}
+	announceFeatures(m)
 	if brief {
 		m.Trouble = m.Trouble[:min(len(m.Trouble), briefTrouble)]
 		m.Trouble = strings.ToValidUTF8(m.Trouble, "")
@@ -32,4 +38,54 @@ func (s *Server) statusMessage(brief bool) *pb.ServerStatus {
 		m.Replicas = append(m.Replicas, pb.ReplicaOf(s.replicaStatus(id)))
 	}
 	return m
+}
+
+func (s *reporter) makeReport() backend.Report {
+	number := s.reports.Add(1) // first: nothing in the report is older than its number
+	used, free := s.space.usage()
+	r := backend.Report{
+		Server: s.id(), UUID: s.dir.identity.UUID, Process: s.process, Number: number, UsedBytes: used, FreeBytes: free,
+		ReserveBytes: s.space.reserved.Load(), Machine: s.opts.Machine,
+		Draining: s.draining.Load(), Metadata: s.metadata.newest(), Version: version.Current,
+	}
+	r.Trouble, r.OnlyLostData = s.describeTrouble()
+	s.loads.update(time.Now(), s.replicas.operations())
+	for _, id := range s.hosts.ids() {
+		r.Replicas = append(r.Replicas, s.replicaStatus(id))
+	}
+	return r
+}
+
+// replicaStatus returns the status of a replica, which may be one that does not serve.
+func (s *reporter) replicaStatus(id backend.CopysetID) backend.ReplicaStatus {
+	if r := s.replicas.get(id); r != nil {
+		st := r.Status()
+		st.Copyset, st.Bytes, st.Load = id, s.space.usageOf(id), s.loads.of(id)
+		// Pulled is optional, because test replicas have none.
+		if p, ok := r.(interface{ Pulled() int64 }); ok && st.State == backend.ReplicaCatchingUp {
+			st.Bytes = max(st.Bytes, p.Pulled()*copyset.BlockBytes)
+		}
+		return st
+	}
+	return backend.ReplicaStatus{Copyset: id, State: backend.ReplicaDamaged}
+}
+
+func (s *reporter) describeTrouble() (text string, onlyLostData bool) {
+	text = s.trouble.String()
+	works := text == ""
+	for _, id := range s.replicas.ids() {
+		// Trouble is optional, because test replicas have none.
+		r, ok := s.replicas.get(id).(*copyset.Replica)
+		if !ok {
+			continue
+		}
+		if what := r.Trouble(); what != "" {
+			works = works && r.Works()
+			if text != "" {
+				text += "; "
+			}
+			text += fmt.Sprintf("%v: %s", id, what)
+		}
+	}
+	return text, works && text != ""
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -21,10 +20,12 @@ const steerEvery = 100 * time.Millisecond
 // steering is the one loop that moves leaderships away from this server. Each round checks the disk, gathers
 // what package leadership needs to know, and starts the transfers that it decides on.
 type steering struct {
+	*core
+	space *spaceGuard
+	watch *watchdog
+
 	// wake has a token when the next round should start now.
 	wake chan struct{}
-	// slow: the disk is much slower than those of others.
-	slow atomic.Bool
 
 	// mu guards claims, which has the follower that has asked for each copyset since the last round.
 	mu     sync.Mutex
@@ -50,51 +51,51 @@ type candidate struct {
 	why     leadership.Reason
 }
 
-func (st *steering) init() {
-	st.wake = make(chan struct{}, 1)
-	st.claims = make(map[backend.CopysetID]backend.ServerID)
-	st.histories = make(map[backend.CopysetID]*steered)
-	st.transfers.init()
+func (s *steering) init() {
+	s.wake = make(chan struct{}, 1)
+	s.claims = make(map[backend.CopysetID]backend.ServerID)
+	s.histories = make(map[backend.CopysetID]*steered)
+	s.transfers.init()
 }
 
-func (st *steering) steerNow() {
+func (s *steering) steerNow() {
 	select {
-	case st.wake <- struct{}{}:
+	case s.wake <- struct{}{}:
 	default:
 	}
 }
 
 // claimed is copyset.Options.Claimed.
-func (st *steering) claimed(id backend.CopysetID, follower backend.ServerID) {
-	st.mu.Lock()
-	st.claims[id] = follower
-	st.mu.Unlock()
-	st.steerNow()
+func (s *steering) claimed(id backend.CopysetID, follower backend.ServerID) {
+	s.mu.Lock()
+	s.claims[id] = follower
+	s.mu.Unlock()
+	s.steerNow()
 }
 
-func (st *steering) takeClaims() map[backend.CopysetID]backend.ServerID {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	if len(st.claims) == 0 {
+func (s *steering) takeClaims() map[backend.CopysetID]backend.ServerID {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.claims) == 0 {
 		return nil
 	}
-	claims := maps.Clone(st.claims)
-	clear(st.claims)
+	claims := maps.Clone(s.claims)
+	clear(s.claims)
 	return claims
 }
 
-func (st *steering) history(id backend.CopysetID) *steered {
-	if st.histories[id] == nil {
-		st.histories[id] = &steered{}
+func (s *steering) history(id backend.CopysetID) *steered {
+	if s.histories[id] == nil {
+		s.histories[id] = &steered{}
 	}
-	return st.histories[id]
+	return s.histories[id]
 }
 
 // mayClaim returns an error if this server should not lead. Only claims of its own need that: to is
 // whom a client wants to lead.
-func (s *Server) mayClaim(to backend.ServerID) error {
+func (s *steering) mayClaim(to backend.ServerID) error {
 	switch {
-	case to != s.ID():
+	case to != s.id():
 		return nil
 	case s.space.full.Load(), s.watch.unhealthy.Load(), s.draining.Load():
 		return fmt.Errorf("%w: %v should not lead now: %s", backend.ErrBusy, to, s.trouble.String())
@@ -102,28 +103,27 @@ func (s *Server) mayClaim(to backend.ServerID) error {
 	return nil
 }
 
-func (s *Server) runSteering() {
-	st := &s.steering
-	defer st.transfers.tasks.Wait()
+func (s *steering) run() {
+	defer s.transfers.tasks.Wait()
 	for due := beat.Next(steerEvery); ; {
 		select {
 		case <-s.life.Done():
 			return
-		case <-st.wake:
+		case <-s.wake:
 		case <-due:
 			due = beat.Next(steerEvery) // before the work, so that the detector sees no gap after a long round
 		}
 		now := time.Now()
-		st.detector.Tick(now)
-		hung, changed := s.checkDisk(&st.detector, now)
+		s.detector.Tick(now)
+		hung, changed := s.watch.checkDisk(&s.detector, now)
 		if changed {
-			clear(st.histories) // no earlier wait may keep a leadership on a disk that has just begun to hang
+			clear(s.histories) // no earlier wait may keep a leadership on a disk that has just begun to hang
 		}
 		self := leadership.Leader{
-			Sync: s.syncTime(), Unhealthy: s.watch.unhealthy.Load(), Stall: hung,
+			Sync: s.watch.syncTime(), Unhealthy: s.watch.unhealthy.Load(), Stall: hung,
 			// Idle followers see a stall only with their probes, up to probeEvery later.
 			FreshStall: hung > 0 && hung < s.opts.StallLimit+probeEvery/2,
-			Full:       s.space.full.Load(), Slow: st.slow.Load(), Draining: s.draining.Load(),
+			Full:       s.space.full.Load(), Slow: s.watch.slow.Load(), Draining: s.draining.Load(),
 		}
 		if candidates := s.findCandidates(self, now); len(candidates) > 0 {
 			s.steer(self, candidates)
@@ -132,18 +132,17 @@ func (s *Server) runSteering() {
 }
 
 // findCandidates looks at the copysets that are led here, and reports the stuck ones as trouble.
-func (s *Server) findCandidates(self leadership.Leader, now time.Time) []candidate {
-	st := &s.steering
-	claims := st.takeClaims()
+func (s *steering) findCandidates(self leadership.Leader, now time.Time) []candidate {
+	claims := s.takeClaims()
 	var candidates []candidate
 	var stuck []string
-	for _, led := range s.leaders.ledBy(s.ID()) {
+	for _, led := range s.leaders.ledBy(s.id()) {
 		r := s.replicas.get(led.id)
 		if r == nil {
 			continue
 		}
-		h := st.history(led.id)
-		state := leadership.Copyset{Stuck: st.detector.Observed(stuckFor(r)), Claimant: claims[led.id], SharedStall: h.sharedStall}
+		h := s.history(led.id)
+		state := leadership.Copyset{Stuck: s.detector.Observed(stuckFor(r)), Claimant: claims[led.id], SharedStall: h.sharedStall}
 		if state.Stuck >= 2*leadership.StuckAfter && !s.space.isCramped(led.id) { // else the full ones report it
 			stuck = append(stuck, led.id.String())
 		}
@@ -152,7 +151,7 @@ func (s *Server) findCandidates(self leadership.Leader, now time.Time) []candida
 			continue
 		}
 		h.backoff.Observe(why, state, r.Status(), now)
-		if h.backoff.Due(now) && st.transfers.possible(led) {
+		if h.backoff.Due(now) && s.transfers.possible(led) {
 			candidates = append(candidates, candidate{led, r, state, why})
 		}
 	}
@@ -174,7 +173,7 @@ func stuckFor(r replica) time.Duration {
 }
 
 // steer asks the followers of the candidates how they are, and carries out the decisions.
-func (s *Server) steer(self leadership.Leader, candidates []candidate) {
+func (s *steering) steer(self leadership.Leader, candidates []candidate) {
 	var ask []backend.CopysetID
 	for _, c := range candidates {
 		if c.why != leadership.Claimed {
@@ -186,16 +185,16 @@ func (s *Server) steer(self leadership.Leader, candidates []candidate) {
 		status := c.replica.Status()
 		followers := make(map[backend.ServerID]leadership.Follower)
 		for _, id := range status.Voters {
-			if f := known[id]; id != s.ID() {
+			if f := known[id]; id != s.id() {
 				followers[id] = leadership.Follower{Answered: f.known, Sync: f.sync, Full: f.full, Unwell: f.unwell}
 			}
 		}
-		d, h := leadership.Decide(self, c.state, followers), s.steering.history(c.id)
+		d, h := leadership.Decide(self, c.state, followers), s.history(c.id)
 		if h.sharedStall = d.SharedStall; !d.Transfer {
 			continue
 		}
 		h.backoff.Transferred(status.Applied, time.Now())
 		s.log.Warn("another server shall lead", "copyset", uint32(c.id), "to", uint32(d.To), "because", c.why.String())
-		s.steering.transfers.start(s, c.replica, c.ledCopyset, d)
+		s.transfers.start(s, c.replica, c.ledCopyset, d)
 	}
 }

@@ -26,26 +26,26 @@ func newestTombstone(names []string) (newest backend.LogPosition) {
 	return newest
 }
 
-func (s *Server) readTombstone(id backend.CopysetID) (backend.LogPosition, error) {
-	names, err := s.fs.ReadDir(s.dir.copysetDir(id))
-	return newestTombstone(names), disk.Error("list "+s.dir.copysetDir(id), err)
+func (d *dataDir) readTombstone(id backend.CopysetID) (backend.LogPosition, error) {
+	names, err := d.fs.ReadDir(d.copysetDir(id))
+	return newestTombstone(names), disk.Error("list "+d.copysetDir(id), err)
 }
 
 // putTombstone makes a tombstone durable. An MDS of release 2 gives no position.
-func (s *Server) putTombstone(id backend.CopysetID, p backend.LogPosition) error {
+func (d *dataDir) putTombstone(id backend.CopysetID, p backend.LogPosition) error {
 	if p == (backend.LogPosition{}) {
 		return nil
 	}
-	return s.putEmptyFile(s.dir.copysetDir(id), tombstoneName(p))
+	return d.putEmptyFile(d.copysetDir(id), tombstoneName(p))
 }
 
 // dropTombstone is for a copyset that is founded anew, as after a restore of old metadata: no log would ever
 // reach the position.
-func (s *Server) dropTombstone(id backend.CopysetID) error {
-	p, err := s.readTombstone(id)
+func (d *dataDir) dropTombstone(id backend.CopysetID) error {
+	p, err := d.readTombstone(id)
 	if err != nil || p == (backend.LogPosition{}) {
 		return err
 	}
-	path := s.dir.copysetDir(id) + "/" + tombstoneName(p)
-	return disk.Error("remove "+path, s.fs.Remove(path)) // the replica's record syncs the directory
+	path := d.copysetDir(id) + "/" + tombstoneName(p)
+	return disk.Error("remove "+path, d.fs.Remove(path)) // the replica's record syncs the directory
 }

@@ -45,7 +45,7 @@ func (t *transfers) possible(led ledCopyset) bool {
 }
 
 // start begins a transfer that is possible.
-func (t *transfers) start(s *Server, r replica, led ledCopyset, d leadership.Decision) {
+func (t *transfers) start(s *steering, r replica, led ledCopyset, d leadership.Decision) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.running[led.id] = true
@@ -61,7 +61,7 @@ func (t *transfers) start(s *Server, r replica, led ledCopyset, d leadership.Dec
 }
 
 // carryOut moves one leadership, and says whether it had to force an election.
-func (s *Server) carryOut(r replica, led ledCopyset, d leadership.Decision) (forced bool) {
+func (s *steering) carryOut(r replica, led ledCopyset, d leadership.Decision) (forced bool) {
 	timeout := patientTransfer
 	if d.Force {
 		timeout = transferTimeout
@@ -91,7 +91,7 @@ func (s *Server) carryOut(r replica, led ledCopyset, d leadership.Decision) (for
 //
 // This is done once in a term, because a raft that hangs does not notice a newer term, and goes on
 // saying that it leads.
-func (s *Server) forceElection(id backend.CopysetID, term uint64, voters []backend.ServerID, why error) {
+func (s *steering) forceElection(id backend.CopysetID, term uint64, voters []backend.ServerID, why error) {
 	link := s.hosts.link(id)
 	if link == nil {
 		return
@@ -101,13 +101,13 @@ func (s *Server) forceElection(id backend.CopysetID, term uint64, voters []backe
 	link.Release(ctx)
 	cancel()
 	link.Follow()
-	others := slices.DeleteFunc(voters, func(v backend.ServerID) bool { return v == s.ID() })
+	others := slices.DeleteFunc(voters, func(v backend.ServerID) bool { return v == s.id() })
 	for _, to := range others {
 		if led, known := s.leaders.route(id); known > term && led != 0 || s.hasNewerLeader(id, term, others) {
 			return
 		}
 		s.log.Warn("cannot transfer a leadership: making a follower campaign", "copyset", uint32(id), "follower", uint32(to), "err", why)
-		if err := raftnode.Campaign(link, s.ID(), to); err != nil {
+		if err := raftnode.Campaign(link, s.id(), to); err != nil {
 			s.log.Warn("cannot make a follower campaign", "copyset", uint32(id), "follower", uint32(to), "err", err)
 			continue
 		}
@@ -123,7 +123,7 @@ func (s *Server) forceElection(id backend.CopysetID, term uint64, voters []backe
 
 // hasNewerLeader asks the other voters whether they know a leader in a newer term. This server's
 // own raft may hang, and not have heard of it.
-func (s *Server) hasNewerLeader(id backend.CopysetID, term uint64, others []backend.ServerID) bool {
+func (s *steering) hasNewerLeader(id backend.CopysetID, term uint64, others []backend.ServerID) bool {
 	ctx, cancel := context.WithTimeout(s.life, askTimeout)
 	defer cancel()
 	found := make(chan bool, len(others))

@@ -25,6 +25,7 @@ const (
 //	                      Options.StallLimit, or the probe fails
 //	unhealthy → healthy   nothing of that for Options.HealthyFor
 type watchdog struct {
+	*core
 	// probing times the present write of the probe.
 	probing stall.Timer
 	// probeFailed is the error of the last probe, nil if it succeeded.
@@ -33,39 +34,41 @@ type watchdog struct {
 	probed atomic.Int64
 	// unhealthy is set while the server should not lead.
 	unhealthy atomic.Bool
+	// slow: the disk is much slower than those of others.
+	slow atomic.Bool
 	// lastTrouble is when a check last found the disk bad. Only checkDisk uses it.
 	lastTrouble time.Time
 }
 
 // runProbe writes a small file regularly, in the same way as chunks are written.
-func (s *Server) runProbe() {
+func (w *watchdog) runProbe() {
 	var n byte
 	for {
 		n++
-		s.watch.probing.Begin()
-		err := s.probe(n)
-		s.watch.probed.Store(int64(s.watch.probing.End()))
+		w.probing.Begin()
+		err := w.dir.probe(n)
+		w.probed.Store(int64(w.probing.End()))
 		if errors.Is(err, backend.ErrNoSpace) {
 			err = nil // the space guard reports that, and the log still works
 		}
 		if err != nil {
-			s.watch.probeFailed.Store(&err)
+			w.probeFailed.Store(&err)
 		} else {
-			s.watch.probeFailed.Store(nil)
+			w.probeFailed.Store(nil)
 		}
 		select {
-		case <-s.life.Done():
+		case <-w.life.Done():
 			return
 		case <-beat.Next(probeEvery):
 		}
 	}
 }
 
-func (s *Server) probe(n byte) error {
-	path := s.dir.probeFile()
-	f, err := s.fs.Open(path)
+func (d *dataDir) probe(n byte) error {
+	path := d.probeFile()
+	f, err := d.fs.Open(path)
 	if disk.NotExist(err) {
-		f, err = s.fs.Create(path)
+		f, err = d.fs.Create(path)
 	}
 	if err != nil {
 		return disk.Error("open "+path, err)
@@ -82,30 +85,29 @@ func (s *Server) probe(n byte) error {
 }
 
 // diskTrouble describes what is wrong with the disk now, "" for nothing, and says how long a write takes.
-func (s *Server) diskTrouble(d *stall.Detector) (string, time.Duration) {
-	if t := d.Hung(s.raftLog.Stalled(), s.opts.StallLimit); t > 0 {
+func (w *watchdog) diskTrouble(d *stall.Detector) (string, time.Duration) {
+	if t := d.Hung(w.raftLog.Stalled(), w.opts.StallLimit); t > 0 {
 		return fmt.Sprintf("a write to the raft log hangs for %v", t.Round(100*time.Millisecond)), t
 	}
-	if t := d.Hung(s.watch.probing.Running(), s.opts.StallLimit); t > 0 {
+	if t := d.Hung(w.probing.Running(), w.opts.StallLimit); t > 0 {
 		return fmt.Sprintf("a write to the disk hangs for %v", t.Round(100*time.Millisecond)), t
 	}
-	if err := s.watch.probeFailed.Load(); err != nil {
+	if err := w.probeFailed.Load(); err != nil {
 		return fmt.Sprintf("writes to the disk fail: %v", *err), math.MaxInt64
 	}
 	return "", 0
 }
 
 // checkDisk updates watchdog.unhealthy, and says whether that has changed. hung is how long a write hangs.
-func (s *Server) checkDisk(d *stall.Detector, now time.Time) (hung time.Duration, changed bool) {
-	w := &s.watch
-	trouble, hung := s.diskTrouble(d)
+func (w *watchdog) checkDisk(d *stall.Detector, now time.Time) (hung time.Duration, changed bool) {
+	trouble, hung := w.diskTrouble(d)
 	switch {
 	case trouble != "":
 		w.lastTrouble = now
-	case !w.unhealthy.Load() || now.Sub(w.lastTrouble) < s.opts.HealthyFor:
+	case !w.unhealthy.Load() || now.Sub(w.lastTrouble) < w.opts.HealthyFor:
 		return 0, false
 	}
 	changed = w.unhealthy.Swap(trouble != "") != (trouble != "")
-	s.trouble.Set("disk", trouble)
+	w.trouble.Set("disk", trouble)
 	return hung, changed
 }

@@ -3,6 +3,25 @@
 // leads, brings replicas up to date, and repairs damaged chunks. Raft is hashicorp/raft.
 // Package raftlog stores its log; package raftnet has its links and the leaders' leases.
 //
+// # Parts
+//
+// Package internal/state decides what each entry does. A Replica consists of parts that each own their fields, lock
+// and goroutine. All build on core, and each names the others that it uses (newReplica):
+//
+//	raftStorage   the log, raft snapshots and the commit index     storage.go, history.go, committed.go
+//	proposer      batches changes into entries                     propose.go
+//	membership    the raft configuration, leadership transfers     member.go
+//	writer        admits the leader's changes                      write.go
+//	reader        serves the leader's reads                        read.go, layerread.go
+//	fsm           applies entries to the chunk store               fsm.go, wave.go
+//	installer     catches up from a raft snapshot                  catchup.go
+//	repairer      replaces damaged blocks                          repair.go, lost.go
+//	verifier      compares unverified blocks after a crash         confirm.go
+//	scrubber      verifies and compares all chunks                 scrub.go, digest.go
+//	merger        merges the layers of removed snapshots           merge.go
+//	reclaimer     frees space ahead of a log that is stuck         nospace.go
+//	replay        knows what the entries of a restart will delete  ages.go
+//
 // # Changes
 //
 // Submit copies a change into the next raft entry (propose.go). The leader proposes an entry as
@@ -14,8 +33,8 @@
 //
 // # Fence and sessions
 //
-// The state machine keeps the newest epoch of each volume (volumes.go). For each session of that
-// epoch it keeps the numbers of the changes that were applied (session.go). It decides in log
+// The state machine keeps the newest epoch of each volume. For each session of that
+// epoch it keeps the numbers of the changes that were applied. It decides in log
 // order, so all replicas decide alike:
 //
 //   - It refuses a change of an older epoch. That is the fence.
@@ -92,14 +111,14 @@
 //
 // # Snapshots of volumes
 //
-// Step makes and removes them (cut.go). After a snapshot, changes of a chunk go to a layer, which is a
-// chunk of its own (stack.go). All that is said above holds for layers, because no entry takes anything
+// Step makes and removes them. After a snapshot, changes of a chunk go to a layer, which is a
+// chunk of its own. All that is said above holds for layers, because no entry takes anything
 // from a file. A read with the id of a snapshot needs no epoch, and fails once the snapshot is removed.
 //
 // # Goroutines
 //
-// Raft applies entries on one goroutine. A Replica has more: those of its raft node, runReads (reads that
-// wait), runRepairs and runMerges. It starts short ones for layers. Close ends all
+// Raft applies entries on one goroutine. A Replica has more: those of its raft node, one for each
+// part with a run method, and short ones for layers. Close ends all
 // and waits for them. There are limits for pending operations and their bytes, pending reads,
 // entries in flight, and operations that are applied at once.
 package copyset

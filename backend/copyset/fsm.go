@@ -153,7 +153,7 @@ func (f *fsm) finishWave(w *wave) error {
 
 // runWave makes the changes of the wave, again and again until all succeed. It always repeats the
 // whole wave, in order, because a later change of the same blocks may have succeeded. Reads do
-// not see the states in between (see redo).
+// not see the states in between (see readGate).
 func (f *fsm) runWave(w *wave) error {
 	for again := false; w.N > 0; again = true {
 		if again {

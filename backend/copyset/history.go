@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/lineage"
 )
 
 // To raft, two entries with the same index and term are the same, as a term has one leader. That fails once
@@ -58,16 +59,25 @@ type History struct {
 }
 
 // Has says whether an entry is part of the history. It is if that is not known.
-func (h History) Has(e Entry) bool {
-	if e.Index > h.Last {
-		return false
-	}
-	newer := sort.Search(len(h.Terms), func(i int) bool { return h.Terms[i].Index > e.Index })
-	return newer == 0 || h.Terms[newer-1].Term == e.Term
-}
+func (h History) Has(e Entry) bool { return h.action(e) == lineage.Trust }
 
 // GaveUp says whether the history lacks an entry because an operator has chosen to go on without it.
-func (h History) GaveUp(e Entry) bool { return !h.Has(e) && h.era() > e.Term/raftnet.EraTerms }
+func (h History) GaveUp(e Entry) bool { return h.action(e) == lineage.Discard }
+
+func (h History) action(e Entry) lineage.Action {
+	l := lineage.History{Since: math.MaxUint64, Last: h.Last, Era: h.era()}
+	for i, term := range h.Terms {
+		run := lineage.Run{Writer: term.Term, First: term.Index, Last: h.Last}
+		if i == 0 {
+			l.Since, run.First = term.Index, 0 // the term may have begun before a raft snapshot
+		}
+		if i+1 < len(h.Terms) {
+			run.Last = min(h.Last, h.Terms[i+1].Index-1)
+		}
+		l.Runs = append(l.Runs, run)
+	}
+	return lineage.Compare(l, lineage.Mark{Index: e.Index, Writer: e.Term, Era: e.Term / raftnet.EraTerms}).Action()
+}
 
 // era is that of the newest entry.
 func (h History) era() uint64 {

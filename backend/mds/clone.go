@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
@@ -102,31 +100,6 @@ func replaceBackupRecord(tx store.Txn, clone backend.VolumeID, next *backend.Rec
 
 // checkPatience is how long a new clone waits for a chunkserver to say what it knows.
 const checkPatience = 500 * time.Millisecond
-
-// checkServersKnowClones names a chunkserver whose replicas would stop at the first change of a clone. One
-// that is away does not keep clones from being made.
-func (m *MDS) checkServersKnowClones(ctx context.Context) error {
-	if m.snapshots == nil {
-		return nil
-	}
-	servers, err := m.Servers(ctx)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, checkPatience)
-	defer cancel()
-	var calls errgroup.Group
-	calls.SetLimit(stepsAtOnce)
-	for _, s := range servers {
-		calls.Go(func() error {
-			if err := m.snapshots.CheckClones(ctx, s.ID); errors.Is(err, backend.ErrNotSupported) {
-				return err
-			}
-			return nil
-		})
-	}
-	return calls.Wait()
-}
 
 // retainSource counts one more clone of a snapshot.
 func retainSource(tx store.Txn, id backend.VolumeID) (backend.VolumeInfo, error) {

@@ -201,15 +201,6 @@ func (m *MDS) ReleaseAll(ctx context.Context) (int, error) {
 	return released, nil
 }
 
-// KeepAlive renews all opens of an owner. Gateways of older versions send it instead of Renew.
-func (m *MDS) KeepAlive(ctx context.Context, owner string) error {
-	if err := store.CheckOwner(owner); err != nil {
-		return fmt.Errorf("keep alive: %w", err)
-	}
-	m.renewals.owners.see(owner)
-	return m.usable(ctx)
-}
-
 // maxRenewal bounds the opens of one Renew.
 const maxRenewal = 64 << 10
 

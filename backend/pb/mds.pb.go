@@ -3844,7 +3844,9 @@ type HeartbeatRequest struct {
 	// Lost blocks are all its trouble.
 	OnlyLostData bool `protobuf:"varint,21,opt,name=only_lost_data,json=onlyLostData,proto3" json:"only_lost_data,omitempty"`
 	// The identity of its machine, empty from older programs.
-	Machine       string `protobuf:"bytes,22,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine string `protobuf:"bytes,22,opt,name=machine,proto3" json:"machine,omitempty"`
+	// See backend.Report.
+	Version       uint32 `protobuf:"varint,23,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3968,6 +3970,13 @@ func (x *HeartbeatRequest) GetMachine() string {
 		return x.Machine
 	}
 	return ""
+}
+
+func (x *HeartbeatRequest) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
 }
 
 // Progress is how far metadata have come. Those that are restored, or that turn out to be older than
@@ -4176,7 +4185,9 @@ type HeartbeatReply struct {
 	WipeWithin int64     `protobuf:"varint,3,opt,name=wipe_within,json=wipeWithin,proto3" json:"wipe_within,omitempty"`
 	Metadata   *Progress `protobuf:"bytes,15,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	// See backend.Speed.
-	Speed         string `protobuf:"bytes,20,opt,name=speed,proto3" json:"speed,omitempty"`
+	Speed string `protobuf:"bytes,20,opt,name=speed,proto3" json:"speed,omitempty"`
+	// See backend.Instructions.
+	Version       uint32 `protobuf:"varint,21,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4244,6 +4255,13 @@ func (x *HeartbeatReply) GetSpeed() string {
 		return x.Speed
 	}
 	return ""
+}
+
+func (x *HeartbeatReply) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
 }
 
 type ListServersRequest struct {
@@ -7276,7 +7294,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\fchunk_offset\x18\x03 \x01(\x03R\vchunkOffset\x12\x16\n" +
 	"\x06length\x18\x04 \x01(\x03R\x06length\x12\x12\n" +
 	"\x04name\x18\x05 \x01(\fR\x04name\x12#\n" +
-	"\rvolume_offset\x18\x06 \x01(\x03R\fvolumeOffset\"\xbe\x03\n" +
+	"\rvolume_offset\x18\x06 \x01(\x03R\fvolumeOffset\"\xd8\x03\n" +
 	"\x10HeartbeatRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x1d\n" +
@@ -7292,7 +7310,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\bmetadata\x18\x0f \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12#\n" +
 	"\rreserve_bytes\x18\x14 \x01(\x03R\freserveBytes\x12$\n" +
 	"\x0eonly_lost_data\x18\x15 \x01(\bR\fonlyLostData\x12\x18\n" +
-	"\amachine\x18\x16 \x01(\tR\amachine\"n\n" +
+	"\amachine\x18\x16 \x01(\tR\amachine\x12\x18\n" +
+	"\aversion\x18\x17 \x01(\rR\aversion\"n\n" +
 	"\bProgress\x12\x18\n" +
 	"\ahistory\x18\x01 \x01(\tR\ahistory\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1a\n" +
@@ -7309,14 +7328,15 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x06leader\x18\b \x01(\rR\x06leader\x12\x18\n" +
 	"\apatient\x18\x14 \x01(\bR\apatient\x12!\n" +
 	"\fremoved_term\x18\x15 \x01(\x04R\vremovedTerm\x12#\n" +
-	"\rremoved_index\x18\x16 \x01(\x04R\fremovedIndex\"\xf6\x01\n" +
+	"\rremoved_index\x18\x16 \x01(\x04R\fremovedIndex\"\x90\x02\n" +
 	"\x0eHeartbeatReply\x122\n" +
 	"\aservers\x18\x01 \x03(\v2\x18.curve.nbd.mds.v1.ServerR\aservers\x12A\n" +
 	"\finstructions\x18\x02 \x03(\v2\x1d.curve.nbd.mds.v1.InstructionR\finstructions\x12\x1f\n" +
 	"\vwipe_within\x18\x03 \x01(\x03R\n" +
 	"wipeWithin\x126\n" +
 	"\bmetadata\x18\x0f \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12\x14\n" +
-	"\x05speed\x18\x14 \x01(\tR\x05speed\"\x14\n" +
+	"\x05speed\x18\x14 \x01(\tR\x05speed\x12\x18\n" +
+	"\aversion\x18\x15 \x01(\rR\aversion\"\x14\n" +
 	"\x12ListServersRequest\"\x15\n" +
 	"\x13ListCopysetsRequest\"\xe1\x03\n" +
 	"\x12CopysetDescription\x123\n" +

@@ -179,7 +179,7 @@ func HeartbeatOf(r backend.Report) *HeartbeatRequest {
 		// It may quote an operating system, and so have invalid UTF-8.
 		Trouble: strings.ToValidUTF8(r.Trouble, "?"), Draining: r.Draining, Replicas: make([]*ReplicaReport, len(r.Replicas)),
 		Process: r.Process, Number: r.Number, Metadata: ProgressOf(r.Metadata), ReserveBytes: r.ReserveBytes, OnlyLostData: r.OnlyLostData,
-		Machine: r.Machine,
+		Machine: r.Machine, Version: r.Version,
 	}
 	for i, s := range r.Replicas {
 		m.Replicas[i] = ReplicaOf(s)
@@ -193,7 +193,7 @@ func (m *HeartbeatRequest) ToBackend() backend.Report {
 		Server: backend.ServerID(m.GetServer()), UUID: m.GetUuid(), UsedBytes: m.GetUsedBytes(), FreeBytes: m.GetFreeBytes(),
 		Trouble: m.GetTrouble(), Draining: m.GetDraining(), Replicas: make([]backend.ReplicaStatus, len(m.GetReplicas())),
 		Process: m.GetProcess(), Number: m.GetNumber(), Metadata: m.GetMetadata().ToBackend(), ReserveBytes: m.GetReserveBytes(),
-		OnlyLostData: m.GetOnlyLostData(), Machine: m.GetMachine(),
+		OnlyLostData: m.GetOnlyLostData(), Machine: m.GetMachine(), Version: m.GetVersion(),
 	}
 	for i, s := range m.GetReplicas() {
 		r.Replicas[i] = s.ToBackend()
@@ -205,7 +205,7 @@ func (m *HeartbeatRequest) ToBackend() backend.Report {
 func InstructionsOf(o backend.Instructions) *HeartbeatReply {
 	m := &HeartbeatReply{
 		Servers: ServersOf(o.Servers), Instructions: make([]*Instruction, len(o.Replicas)), WipeWithin: int64(o.WipeWithin),
-		Metadata: ProgressOf(o.Metadata), Speed: string(o.Speed),
+		Metadata: ProgressOf(o.Metadata), Speed: string(o.Speed), Version: o.Version,
 	}
 	for i, r := range o.Replicas {
 		m.Instructions[i] = &Instruction{
@@ -226,7 +226,7 @@ func (m *HeartbeatReply) ToBackend() (backend.Instructions, error) {
 	}
 	o := backend.Instructions{
 		Servers: servers, Replicas: make([]backend.Instruction, len(m.GetInstructions())), WipeWithin: time.Duration(m.GetWipeWithin()),
-		Metadata: m.GetMetadata().ToBackend(), Speed: backend.Speed(m.GetSpeed()),
+		Metadata: m.GetMetadata().ToBackend(), Speed: backend.Speed(m.GetSpeed()), Version: m.GetVersion(),
 	}
 	for i, r := range m.GetInstructions() {
 		if r.GetCopyset() == 0 || len(r.GetPeers()) == 0 {

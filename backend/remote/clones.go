@@ -2,9 +2,9 @@ package remote
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -42,7 +42,7 @@ func (c *Chunks) CheckClones(ctx context.Context, id backend.ServerID) error {
 		return err
 	})
 	if err == nil && !status.GetClones() {
-		err = fmt.Errorf("%w: %v does not know clones: upgrade it", backend.ErrNotSupported, id)
+		err = version.Clones.Missing(id)
 	}
 	return err
 }

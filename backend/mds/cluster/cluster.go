@@ -96,6 +96,9 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 			return err
 		}
 		t.last = backend.CopysetID(last)
+		if t.version, err = store.ClusterVersion(tx); err != nil {
+			return err
+		}
 		t.orders, err = store.GetOrders(tx)
 		return err
 	})
@@ -111,6 +114,8 @@ type topology struct {
 	// last is the highest id of a copyset that was given out.
 	last   backend.CopysetID
 	orders store.Orders
+	// version is the cluster version, 0 while a chunkserver reports none.
+	version uint32
 }
 
 func serverIndex(servers []store.Server, id backend.ServerID) (int, bool) {
@@ -131,7 +136,7 @@ func (t *topology) copyset(id backend.CopysetID) (store.Copyset, bool) {
 
 // with returns a topology with new or changed servers and copysets.
 func (t *topology) with(servers []store.Server, copysets []store.Copyset) *topology {
-	next := &topology{servers: slices.Clone(t.servers), copysets: slices.Clone(t.copysets), last: t.last, orders: t.orders}
+	next := &topology{servers: slices.Clone(t.servers), copysets: slices.Clone(t.copysets), last: t.last, orders: t.orders, version: t.version}
 	for _, s := range servers {
 		i, known := serverIndex(next.servers, s.ID)
 		if !known {

@@ -30,6 +30,7 @@ type server struct {
 	used, free int64
 	reserve    int64
 	machine    string // its identity, "" if it reports none
+	version    uint32 // see backend.Report
 	trouble    string
 	troubled   time.Time // since when there is trouble
 	onlyLost   bool      // see backend.ServerInfo.OnlyLostData
@@ -144,7 +145,7 @@ func (c *Cluster) heartbeat(ctx context.Context, r backend.Report) (backend.Inst
 		return backend.Instructions{}, err
 	}
 	if c.keepReport(known, &r) {
-		if err := errors.Join(c.saveChanges(ctx, &r), c.adopt(ctx, &r)); err != nil {
+		if err := errors.Join(c.saveChanges(ctx, &r), c.adopt(ctx, &r), c.updateVersion(ctx)); err != nil {
 			return backend.Instructions{}, err
 		}
 	}
@@ -156,7 +157,7 @@ func (c *Cluster) heartbeat(ctx context.Context, r backend.Report) (backend.Inst
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	v := c.view()
-	answer := backend.Instructions{Servers: v.servers, Replicas: v.instructions(r.Server), Metadata: far}
+	answer := backend.Instructions{Servers: v.servers, Replicas: v.instructions(r.Server), Metadata: far, Version: c.ClusterVersion()}
 	c.limitWipes(&answer)
 	c.addWishes(&answer)
 	c.addPace(&answer)
@@ -230,7 +231,7 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 	previous := s.heartbeat
 	if heartbeat {
 		c.heartbeats++
-		s.heartbeat = c.heartbeats
+		s.heartbeat, s.version = c.heartbeats, r.Version
 	}
 	s.used, s.free, s.reserve, s.draining = r.UsedBytes, r.FreeBytes, r.ReserveBytes, r.Draining
 	s.onlyLost, s.machine = r.OnlyLostData, r.Machine

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/lineage"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -20,14 +21,14 @@ func checkLife(l *backend.Life) error {
 // isOlder says whether a data directory lacks the start of it that the MDS knows. If the directory
 // has forgotten a start so long ago, the MDS is the one that is old: it was restored from a backup.
 func isOlder(known store.Server, l *backend.Life) bool {
-	switch {
-	case l == nil || l.AsIs || known.StartNumber == 0:
+	if l == nil || l.AsIs || known.StartNumber == 0 {
 		return false
-	case l.Number < known.StartNumber:
-		return true
 	}
-	i := len(l.Starts) - 1 - int(min(l.Number-known.StartNumber, maxStarts))
-	return i >= 0 && l.Starts[i] != known.Start
+	h := lineage.History{Since: l.Number + 1 - uint64(len(l.Starts)), Last: l.Number}
+	for i, start := range l.Starts {
+		h.Runs = append(h.Runs, lineage.Run{Writer: start, First: h.Since + uint64(i), Last: h.Since + uint64(i)})
+	}
+	return lineage.Compare(h, lineage.Mark{Index: known.StartNumber, Writer: known.Start}).Action() != lineage.Trust
 }
 
 // noteStart records the present start of a server. An older program does not tell it.

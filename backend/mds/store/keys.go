@@ -29,6 +29,7 @@ import (
 //	m history                                History
 //	m writers                                the last Writers
 //	m orders                                 Orders
+//	m version                                the cluster version
 //
 // The root directory is 0. Other directories have no record, only their name.
 const (
@@ -53,6 +54,7 @@ const (
 	keyHistory   = "mhistory"
 	keyWriters   = "mwriters"
 	keyOrders    = "morders"
+	keyVersion   = "mversion"
 )
 
 // errDamaged: the checksum of a record is right, but its content makes no sense.

@@ -1,9 +1,11 @@
 package store
 
 import (
+	"math"
 	"math/rand/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/lineage"
 )
 
 const (
@@ -88,15 +90,12 @@ func Dropped(tx Txn, seen backend.Progress) (bool, error) {
 	if err != nil || len(all) == 0 || seen.Writer == 0 {
 		return false, err
 	}
-	last := all[0].After // of writers that are not in the list any more
+	h := lineage.History{Since: all[0].After + 1, Last: math.MaxUint64}
 	for i, w := range all {
-		switch {
-		case w.ID != seen.Writer:
-		case i == len(all)-1:
-			return false, nil
-		default:
-			last = all[i+1].After
+		h.Runs = append(h.Runs, lineage.Run{Writer: w.ID, Last: h.Last}) // no First: a restore numbers the changes anew
+		if i > 0 {
+			h.Runs[i-1].Last = w.After
 		}
 	}
-	return seen.Index > last, nil
+	return lineage.Compare(h, lineage.Mark{Index: seen.Index, Writer: seen.Writer}).Action() != lineage.Trust, nil
 }

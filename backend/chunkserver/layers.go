@@ -2,24 +2,23 @@ package chunkserver
 
 import (
 	"context"
-	"fmt"
 	"math"
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
 // GetVersions implements pb.ChunkServer.
 func (c *control) GetVersions(ctx context.Context, req *pb.GetVersionsRequest) (*pb.GetVersionsReply, error) {
-	id := backend.CopysetID(req.GetCopyset())
-	r, err := c.replicas.find(id)
+	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))
 	if err != nil {
 		return nil, pb.ToStatus(err)
 	}
 	newest, err := r.Versions(ctx)
 	if err == nil {
-		err = c.checkPeers(id)
+		err = c.require(version.Snapshots, r.Status())
 	}
 	if err != nil {
 		return nil, pb.ToStatus(stopping(err))
@@ -32,17 +31,6 @@ func (c *control) GetVersions(ctx context.Context, req *pb.GetVersionsRequest) (
 		}
 	}
 	return reply, nil
-}
-
-// peersKnowSnapshots names a member whose replica would stop at the first step of a snapshot. One that is
-// away does not keep snapshots from being made.
-func (s *Server) peersKnowSnapshots(id backend.CopysetID) error {
-	for server, c := range s.askConditions([]backend.CopysetID{id}) {
-		if server != s.ID() && c.known && !c.snapshots {
-			return fmt.Errorf("%w: %v does not know snapshots: upgrade it", backend.ErrNotSupported, server)
-		}
-	}
-	return nil
 }
 
 // StepSnapshot implements pb.ChunkServer.
@@ -61,23 +49,11 @@ func (c *control) StepSnapshot(ctx context.Context, req *pb.StepSnapshotRequest)
 	return &pb.StepSnapshotReply{}, nil
 }
 
-// peersKnowReverts names a member whose replica might stop at a revert. One that is away counts too, since the
-// caller can copy instead.
-func (s *Server) peersKnowReverts(id backend.CopysetID) error {
-	for server, c := range s.askConditions([]backend.CopysetID{id}) {
-		if !c.reverts {
-			return fmt.Errorf("%w: %v is away, or does not know reverts", backend.ErrNotSupported, server)
-		}
-	}
-	return nil
-}
-
 // RevertChunks implements pb.ChunkServer.
 func (c *control) RevertChunks(ctx context.Context, req *pb.RevertChunksRequest) (*pb.RevertChunksReply, error) {
-	id := backend.CopysetID(req.GetCopyset())
-	r, err := c.replicas.find(id)
+	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))
 	if err == nil {
-		err = c.checkReverts(id)
+		err = c.require(version.Reverts, r.Status())
 	}
 	if err != nil {
 		return nil, pb.ToStatus(err)

@@ -1,0 +1,43 @@
+// Package version numbers what the chunkservers of a cluster can do.
+//
+// Each chunkserver reports Current to the MDS. The cluster version is the lowest version of all chunkservers: the
+// MDS stores it, and sends it with its instructions. A feature that puts something new into a raft log may be used
+// once the cluster version has reached Feature.Since.
+package version
+
+import (
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// The versions.
+const (
+	// Release1 is also assumed of a chunkserver that reports no version.
+	Release1 = 1
+	// Release2 has snapshots, clones, reverts and digests. It reports no version either.
+	Release2 = 2
+	// Current is the version of this program.
+	Current = 3
+)
+
+// Feature is something that a replica of an earlier version cannot apply.
+type Feature struct {
+	Name  string
+	Since uint32
+	// Optional features have a fallback, so they are not used while a server of unknown version is away.
+	Optional bool
+}
+
+// The features.
+var (
+	Snapshots = Feature{Name: "snapshots", Since: Release2}
+	Clones    = Feature{Name: "clones", Since: Release2}
+	Reverts   = Feature{Name: "reverts", Since: Release2, Optional: true}
+	Digests   = Feature{Name: "digests", Since: Release2, Optional: true}
+)
+
+// Missing returns the error for a server that lacks the feature.
+func (f Feature) Missing(server backend.ServerID) error {
+	return fmt.Errorf("%w: %v does not know %s: upgrade it", backend.ErrNotSupported, server, f.Name)
+}

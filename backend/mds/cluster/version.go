@@ -1,0 +1,57 @@
+package cluster
+
+import (
+	"context"
+
+	"github.com/opencurve/curve-nbd/backend/internal/version"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
+)
+
+// ClusterVersion returns the cluster version: see package version. It is 0 while that is not known, and on one machine.
+func (c *Cluster) ClusterVersion() uint32 {
+	if c == nil {
+		return 0
+	}
+	return c.stored.Load().version
+}
+
+// lowestVersion returns the version that all chunkservers have. A server that has not reported to this MDS has
+// the stored one.
+func (c *Cluster) lowestVersion() uint32 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	stored, lowest := c.stored.Load(), uint32(version.Current)
+	for _, record := range stored.servers {
+		switch s := c.servers[record.ID]; {
+		case record.Forgotten:
+		case s == nil || s.heartbeat == 0:
+			lowest = min(lowest, stored.version)
+		default:
+			lowest = min(lowest, s.version)
+		}
+	}
+	return lowest
+}
+
+// updateVersion raises the cluster version when all chunkservers have a newer one. It lowers the version when an
+// earlier release joins, so that features ask that server again.
+func (c *Cluster) updateVersion(ctx context.Context) error {
+	if c.lowestVersion() == c.ClusterVersion() {
+		return nil
+	}
+	unlock, err := c.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	next := *c.stored.Load()
+	if next.version = c.lowestVersion(); next.version == c.ClusterVersion() {
+		return nil
+	}
+	if err := c.db.Update(context.WithoutCancel(ctx), func(tx store.Txn) error { return store.PutClusterVersion(tx, next.version) }); err != nil {
+		return err
+	}
+	c.stored.Store(&next)
+	c.log.Info("the cluster version has changed", "version", next.version)
+	return nil
+}

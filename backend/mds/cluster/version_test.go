@@ -1,0 +1,40 @@
+package cluster_test
+
+import (
+	"path/filepath"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend/internal/version"
+	"github.com/opencurve/curve-nbd/backend/mds"
+	"github.com/opencurve/curve-nbd/backend/mds/cluster"
+)
+
+func TestClusterVersionIsThatOfTheOldestChunkserver(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "meta.db")
+	open := func() *mds.MDS {
+		m, err := mds.Open(path, mds.Options{Log: quiet, Cluster: &cluster.Options{}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { m.Close() })
+		return m
+	}
+	m := open()
+	servers := registerMany(t, m, 3)
+	reports := func(when string, server int, own, want uint32) {
+		t.Helper()
+		r := report(servers[server])
+		r.Version = own
+		if got := beat(t, m, r).Version; got != want {
+			t.Errorf("%s: cluster version %d, want %d", when, got, want)
+		}
+	}
+	reports("two have not reported", 0, version.Current, 0)
+	reports("one is of release 2", 1, 0, 0)
+	reports("one is still of release 2", 2, version.Current+1, 0)
+	reports("all are upgraded", 1, version.Current, version.Current)
+	m.Close()
+	m = open()
+	reports("the MDS has restarted, and two are away", 0, version.Current, version.Current)
+	reports("one has gone back", 1, 0, 0)
+}
