@@ -1,11 +1,9 @@
 package chunkstore
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
@@ -45,13 +43,6 @@ func decodeAge(src []byte, id backend.ChunkID) uint64 {
 	return le.Uint64(src[16:])
 }
 
-// nextAge returns the age of a chunk that gets its dirty mark now. Time makes it grow across
-// deletions and restarts too.
-func (s *Store) nextAge(id backend.ChunkID) uint64 {
-	last, _ := s.index.age(id)
-	return max(last+1, uint64(time.Now().UnixMilli()))
-}
-
 // Age returns the age of a chunk's file, 0 if it is not known. It reports whether there is a file,
 // or should be one.
 func (s *Store) Age(id backend.ChunkID) (age uint64, exists bool) { return s.index.age(id) }
@@ -59,11 +50,7 @@ func (s *Store) Age(id backend.ChunkID) (age uint64, exists bool) { return s.ind
 // Expect says that a chunk has a file of at least this age. If the file is missing or younger, each
 // use of the chunk fails with backend.ErrChecksum, until the chunk is deleted or freed as a whole.
 // Call it before the first use of the chunk.
-func (s *Store) Expect(id backend.ChunkID, age uint64) {
-	if s.index.expect(id, age) {
-		s.counters.chunks.Add(1)
-	}
-}
+func (s *Store) Expect(id backend.ChunkID, age uint64) { s.index.expect(id, age) }
 
 // lostFileError is the damage of a file that is missing, empty or older than expected.
 type lostFileError struct{ error }
@@ -86,11 +73,8 @@ func (s *Store) ConfirmLoss(err error) {
 
 // Forgive takes back what Expect said of a chunk that was not used since.
 func (s *Store) Forgive(id backend.ChunkID) {
-	dir, name := chunkName(id)
-	_, err := s.fs.Allocated(s.dir + "/" + dir + "/" + name)
-	if s.index.forgive(id, !disk.NotExist(err)) {
-		s.counters.chunks.Add(-1)
-	}
+	_, err := s.dir.allocated(id)
+	s.index.forgive(id, !disk.NotExist(err))
 }
 
 // lostText is in every block whose content is lost.
@@ -112,15 +96,4 @@ var lostSum = blockSum(LostBlock)
 // isLost says whether a block, whose checksum is right, has the content LostBlock.
 func isLost(sum uint32, block []byte) bool {
 	return sum == lostSum && string(block) == string(LostBlock)
-}
-
-// StillDamaged says whether one of the blocks does not match its checksum, or is lost.
-func (s *Store) StillDamaged(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int) (bool, error) {
-	for _, block := range blocks {
-		_, err := s.Blocks(ctx, ref, vol, block, 1, nil, false, func(int, []byte) error { return nil })
-		if err != nil {
-			return isDamage(err), err
-		}
-	}
-	return false, nil
 }

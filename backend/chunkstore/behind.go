@@ -1,6 +1,8 @@
 package chunkstore
 
 import (
+	"sync"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
@@ -17,28 +19,53 @@ const (
 	fewChanges   = 16
 )
 
+// writeBehind spreads the writeback of a store with Options.WriteBehind, so that no flush has much to write at
+// once. It never makes anything durable.
+type writeBehind struct {
+	*common
+	syncer *syncer
+
+	written chan writtenRange // nil without Options.WriteBehind
+	worker  sync.WaitGroup
+	// writingOut lets one chunk at a time be written out. Lock it before the chunk.
+	writingOut sync.Mutex
+}
+
+func (b *writeBehind) start() {
+	if b.opts.WriteBehind {
+		b.written = make(chan writtenRange, maxBehind)
+		b.worker.Go(b.run)
+	}
+}
+
+func (b *writeBehind) stop() {
+	if b.written != nil {
+		close(b.written)
+		b.worker.Wait()
+	}
+}
+
 // writtenRange is a part of a chunk file that has been written.
 type writtenRange struct {
 	c           *chunk
 	off, length int64
 }
 
-// noteWritten queues a large write for writeBehind.
-func (s *Store) noteWritten(c *chunk, op *backend.Op) {
-	if s.behind == nil || op.Len < behindBytes {
+// noteWritten queues a large write for run.
+func (b *writeBehind) noteWritten(c *chunk, op *backend.Op) {
+	if b.written == nil || op.Len < behindBytes {
 		return
 	}
 	select {
-	case s.behind <- writtenRange{c, c.lay.dataOff + op.Off, op.Len}:
+	case b.written <- writtenRange{c, c.lay.dataOff + op.Off, op.Len}:
 	default:
 	}
 }
 
-// writeBehind begins to write what has been queued. Without it, the flush of a raft snapshot has
+// run begins to write what has been queued. Without it, the flush of a raft snapshot has
 // hundreds of megabytes to write at once, and delays everybody who uses the disk.
-func (s *Store) writeBehind() {
-	defer s.behindDone.Done()
-	for w := range s.behind {
+func (b *writeBehind) run() {
+	for w := range b.written {
 		if !w.c.sync.TryLock() {
 			continue // it is being flushed, or closed
 		}
@@ -51,23 +78,23 @@ func (s *Store) writeBehind() {
 
 // writeOut writes the changes of c to the disk piece by piece, before it is synced. A sync alone queues thousands
 // of scattered blocks at once, and the raft log waits behind them. An error poisons c, so that the flush fails.
-func (s *Store) writeOut(c *chunk) {
+func (b *writeBehind) writeOut(c *chunk) {
 	changes := c.unflushedChanges()
 	if changes < fewChanges {
 		return
 	}
-	s.writingOut.Lock()
-	defer s.writingOut.Unlock()
+	b.writingOut.Lock()
+	defer b.writingOut.Unlock()
 	c.sync.Lock()
 	defer c.sync.Unlock()
 	piece := alignUp(c.lay.size/(1+changes/pieceChanges)+1, pieceChanges*blockSize)
 	for off := int64(0); c.file != nil && off < c.lay.size; off += piece {
 		if err := c.file.WriteOut(c.lay.dataOff+off, min(piece, c.lay.size-off)); err != nil {
-			_ = s.poison(c, disk.Error("write out "+c.id.String(), err))
+			_ = b.syncer.poison(c, disk.Error("write out "+c.id.String(), err))
 			return
 		}
 	}
-	if s.opts.planted.has(trustWriteOut) {
+	if b.opts.planted.has(trustWriteOut) {
 		c.flushedGen += uint64(changes)
 	}
 }

@@ -18,15 +18,25 @@ const exportStep = 64
 // verifyBlocks is how many blocks are verified at once. A client may wait for that.
 const verifyBlocks = 16
 
+// scrubber reads, verifies and marks single blocks, so that replicas can be compared and repaired. It ignores
+// epochs and layers, and holds a chunk's lock only for a few blocks at a time.
+type scrubber struct {
+	*common
+	gate     *gate
+	syncer   *syncer
+	recovery *recovery
+	cache    *chunkCache
+}
+
 // Sums appends the checksums of a chunk's blocks to dst, 0 for a block without space, and reports
 // whether the chunk has a file. The checksums are those of the table: they say what the blocks
 // should be. If the table is damaged, Sums fails with backend.ErrChecksum.
-func (s *Store) Sums(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, dst []uint32) (sums []uint32, exists bool, err error) {
+func (s *scrubber) Sums(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, dst []uint32) (sums []uint32, exists bool, err error) {
 	c, err := s.lockForBlocks(ctx, ref, vol, 0, int(ref.Size/blockSize))
 	if err != nil || c == nil {
 		return dst, false, err
 	}
-	defer s.gate.RUnlock()
+	defer s.gate.leave()
 	defer c.mu.RUnlock()
 	if c.state == stateAbsent {
 		return dst, false, nil
@@ -51,7 +61,7 @@ func Fingerprint(block []byte) uint64 {
 
 // Fingerprints reads a chunk, and returns a number for each block: 0 for one without space. It returns none
 // if the chunk has no file. If the table is damaged, it fails with backend.ErrChecksum.
-func (s *Store) Fingerprints(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID) (all []uint64, exists bool, err error) {
+func (s *scrubber) Fingerprints(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID) (all []uint64, exists bool, err error) {
 	if err := ref.CheckRange(0, 0); err != nil {
 		return nil, false, err
 	}
@@ -68,18 +78,18 @@ func (s *Store) Fingerprints(ctx context.Context, ref backend.ChunkRef, vol back
 
 // lockForBlocks returns the chunk with mu and the store's gate held shared. If the chunk has no
 // file, it returns nil and holds neither. The entries of the blocks [first, first+count) can be relied on.
-func (s *Store) lockForBlocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int) (*chunk, error) {
-	if err := s.use(ctx); err != nil {
+func (s *scrubber) lockForBlocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int) (*chunk, error) {
+	if err := s.gate.use(ctx); err != nil {
 		return nil, err
 	}
 	off, length := int64(first)*blockSize, int64(count)*blockSize
 	err := ref.CheckRange(off, length)
 	var c *chunk
 	if err == nil {
-		c, err = s.lockForRead(ref, vol, min(off, ref.Size-1), length)
+		c, err = s.cache.lockForRead(ref, vol, min(off, ref.Size-1), length)
 	}
 	if err != nil || c == nil {
-		s.gate.RUnlock()
+		s.gate.leave()
 		return nil, err
 	}
 	return c, nil
@@ -91,7 +101,7 @@ func (s *Store) lockForBlocks(ctx context.Context, ref backend.ChunkRef, vol bac
 // chunk may change between two calls. At a damaged block, Blocks fails with backend.ErrChecksum; or,
 // with lost, emit gets LostBlock. Blocks reports whether the chunk has a file; without one it is all
 // holes.
-func (s *Store) Blocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int, have []uint64, lost bool,
+func (s *scrubber) Blocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int, have []uint64, lost bool,
 	emit func(block int, data []byte) error) (exists bool, err error) {
 	blocks := int(ref.Size / blockSize)
 	if first < 0 || count < 0 || first > blocks || count > blocks-first {
@@ -129,7 +139,7 @@ type blockStep struct {
 	lost bool
 }
 
-func (s *Store) copyBlocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int, have []uint64, step *blockStep) (bool, error) {
+func (s *scrubber) copyBlocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int, have []uint64, step *blockStep) (bool, error) {
 	step.n = 0
 	c, err := s.lockForBlocks(ctx, ref, vol, first, count)
 	if err != nil {
@@ -137,7 +147,7 @@ func (s *Store) copyBlocks(ctx context.Context, ref backend.ChunkRef, vol backen
 	}
 	exists := c != nil
 	if exists {
-		defer s.gate.RUnlock()
+		defer s.gate.leave()
 		defer c.mu.RUnlock()
 		exists = c.state != stateAbsent
 	}
@@ -179,12 +189,12 @@ func (s *Store) copyBlocks(ctx context.Context, ref backend.ChunkRef, vol backen
 
 // Damaged reads all blocks of a chunk, and appends to dst those that do not match their checksum or
 // cannot be read. If the header or the table is damaged, it fails with backend.ErrChecksum.
-func (s *Store) Damaged(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, dst []int) ([]int, error) {
+func (s *scrubber) Damaged(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, dst []int) ([]int, error) {
 	return s.Verify(ctx, ref, vol, dst, func(int64) error { return nil })
 }
 
 // Verify is Damaged in small steps. pace is called after each one with the number of bytes that were read.
-func (s *Store) Verify(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, dst []int, pace func(bytes int64) error) ([]int, error) {
+func (s *scrubber) Verify(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, dst []int, pace func(bytes int64) error) ([]int, error) {
 	buf := make([]byte, verifyBlocks*blockSize)
 	for first := 0; first < int(ref.Size/blockSize); first += verifyBlocks {
 		read, err := s.verifyStep(ctx, ref, vol, first, buf, &dst)
@@ -198,13 +208,13 @@ func (s *Store) Verify(ctx context.Context, ref backend.ChunkRef, vol backend.Vo
 	return dst, nil
 }
 
-func (s *Store) verifyStep(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first int, buf []byte, dst *[]int) (read int64, err error) {
+func (s *scrubber) verifyStep(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first int, buf []byte, dst *[]int) (read int64, err error) {
 	end := min(first+len(buf)/blockSize, int(ref.Size/blockSize))
 	c, err := s.lockForBlocks(ctx, ref, vol, first, end-first)
 	if err != nil || c == nil {
 		return 0, err
 	}
-	defer s.gate.RUnlock()
+	defer s.gate.leave()
 	defer c.mu.RUnlock()
 	if c.state == stateAbsent {
 		return 0, nil
@@ -225,4 +235,15 @@ func (s *Store) verifyStep(ctx context.Context, ref backend.ChunkRef, vol backen
 		block += n
 	}
 	return read, nil
+}
+
+// StillDamaged says whether one of the blocks does not match its checksum, or is lost.
+func (s *scrubber) StillDamaged(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int) (bool, error) {
+	for _, block := range blocks {
+		_, err := s.Blocks(ctx, ref, vol, block, 1, nil, false, func(int, []byte) error { return nil })
+		if err != nil {
+			return isDamage(err), err
+		}
+	}
+	return false, nil
 }

@@ -7,10 +7,17 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// After a crash, the entries of a chunk with the dirty mark may not match its data. A block is checked
-// when somebody needs its entry. A write that replaces the whole block does not: so a server that comes
-// back takes writes at once, and need not read 16 MiB for each chunk. What is left is checked when the
-// chunk is idle.
+// recovery makes tables match their data after a crash, when the entries of a chunk with the dirty mark may be
+// wrong. A block is checked when an operation needs its entry. A write that replaces the whole block does not: so
+// a restarted server takes writes at once, and need not read 16 MiB for each chunk. The other blocks are checked
+// when the chunk is idle. On a replica, recovery also tracks the blocks that got a new checksum (unverified.go).
+type recovery struct {
+	*common
+	tables *tableCache
+	syncer *syncer
+
+	unverified unverifiedChunks
+}
 
 // blockSet is a set of the blocks of a chunk. The zero value is empty.
 type blockSet struct {
@@ -82,7 +89,7 @@ var checkBufs = sync.Pool{New: func() any { return new([checkBytes]byte) }}
 
 // check makes the entries of the blocks from first to last match their data. Caller holds mu
 // exclusively, and table and file are there.
-func (s *Store) check(c *chunk, first, last int) error {
+func (r *recovery) check(c *chunk, first, last int) error {
 	if c.unchecked.next(first, last+1) > last {
 		return nil
 	}
@@ -108,18 +115,18 @@ func (s *Store) check(c *chunk, first, last int) error {
 			c.setEntry(first, sum)
 			if sum != was {
 				adopted++
-				if s.opts.Replicated {
+				if r.opts.Replicated {
 					c.distrust(first)
 				}
 			}
 		}
-		if adopted > 0 && !s.frozen.Load() { // a frozen store would count it as a change that is lost
+		if adopted > 0 && !r.frozen.Load() { // a frozen store would count it as a change that is lost
 			c.gen++
 		}
-		s.counters.adopted.Add(int64(adopted))
-		if adopted > 0 && s.opts.Replicated {
-			if err := s.saveUnverified(c); err != nil {
-				s.log.Warn("a restart would take unverified blocks for right", "err", err)
+		r.counters.adopted.Add(int64(adopted))
+		if adopted > 0 && r.opts.Replicated {
+			if err := r.saveUnverified(c); err != nil {
+				r.log.Warn("a restart would take unverified blocks for right", "err", err)
 			}
 		}
 	}
@@ -133,14 +140,14 @@ func (c *chunk) needsCheck(op *backend.Op, block int) bool {
 }
 
 // checkForChange checks the blocks whose entries op needs. Caller holds mu exclusively.
-func (s *Store) checkForChange(c *chunk, op *backend.Op) error {
+func (r *recovery) checkForChange(c *chunk, op *backend.Op) error {
 	first, last := blocksOf(op.Off, op.Len)
 	for block := c.unchecked.next(first, last+1); block <= last; block = c.unchecked.next(block+1, last+1) {
 		end := block
 		for end <= last && c.needsCheck(op, end) {
 			end++
 		}
-		if err := s.check(c, block, end-1); err != nil {
+		if err := r.check(c, block, end-1); err != nil {
 			return err
 		}
 	}
@@ -159,35 +166,90 @@ func (c *chunk) canChange(op *backend.Op) bool {
 }
 
 // checkForRead checks a range that is about to be read.
-func (s *Store) checkForRead(c *chunk, off, length int64) error {
+func (r *recovery) checkForRead(c *chunk, off, length int64) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.gone || c.tableEvicted() {
 		return nil // the caller looks again
 	}
 	first, last := blocksOf(off, length)
-	return s.check(c, first, last)
+	return r.check(c, first, last)
 }
 
 // checkIdle checks what is left of an idle chunk, a part at a time so that nobody waits for long. Caller
 // holds sync.
-func (s *Store) checkIdle(c *chunk) error {
+func (r *recovery) checkIdle(c *chunk) error {
 	for first := 0; first < c.lay.blocks; first += checkBytes / blockSize {
-		if err := s.checkPart(c, first, min(first+checkBytes/blockSize, c.lay.blocks)-1); err != nil {
+		if err := r.checkPart(c, first, min(first+checkBytes/blockSize, c.lay.blocks)-1); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *Store) checkPart(c *chunk, first, last int) error {
+func (r *recovery) checkPart(c *chunk, first, last int) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.unchecked.next(first, last+1) > last {
 		return nil
 	}
-	if err := s.restoreTableLocked(c); err != nil {
+	if err := r.tables.restoreLocked(c); err != nil {
 		return err
 	}
-	return s.check(c, first, last)
+	return r.check(c, first, last)
+}
+
+// reconcile sees to it that the table matches the data after a crash. The data is on the disk already.
+// If another crash loses the new table, the mark is still set, and the table is computed again.
+func (r *recovery) reconcile(c *chunk) error {
+	c.state = stateDirty
+	c.touched.Store(r.tick.Load())
+	var seal [sectorSize]byte
+	if err := c.readFile(seal[:], c.lay.sealOff); err != nil {
+		return err
+	}
+	c.sealed = !isZero(seal[:])
+	if r.opts.planted.has(skipReconcile) {
+		return nil
+	}
+	r.counters.reconciled.Add(1)
+	c.unchecked = allBlocks(c.lay.blocks)
+	if !c.upper && !r.frozen.Load() {
+		return nil // each block is checked when it is needed
+	}
+	if err := r.check(c, 0, c.lay.blocks-1); err != nil {
+		return err
+	}
+	if r.frozen.Load() {
+		// Nothing can be written, so the chunk counts as clean and may be removed from memory.
+		c.state, c.dirtyPages, c.duePages, c.newBlocks = stateClean, 0, 0, false
+		return nil
+	}
+	return r.keepNewBlocks(c)
+}
+
+// keepNewBlocks makes the entries of new blocks durable, whose data is. If such a block was freed
+// before that, a crash could show those below again. Caller holds both locks.
+func (r *recovery) keepNewBlocks(c *chunk) error {
+	if !c.newBlocks {
+		return nil
+	}
+	if err := r.tables.writeTable(c); err != nil {
+		return err
+	}
+	if err := r.syncer.syncFile(c); err != nil {
+		return err
+	}
+	c.newBlocks, c.synced = false, true
+	return nil
+}
+
+// adoptedSum returns the table entry that matches the content of a block. Zeros become a hole,
+// unless the old entry says that they are zeros with space. If an upper layer had the block, it was
+// freed there, and goes on hiding those below.
+func adoptedSum(entry uint32, block []byte, upper bool) uint32 {
+	if isZero(block) && entry != zeroBlockSum && (entry == 0 || !upper) {
+		return 0
+	}
+	return entryOf(block, upper)
 }

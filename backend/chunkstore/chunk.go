@@ -121,12 +121,6 @@ func (p *poisonError) Error() string {
 
 func (p *poisonError) Unwrap() []error { return []error{backend.ErrIO, p.err} }
 
-func (s *Store) newChunk(ref backend.ChunkRef, vol *volume) *chunk {
-	dir, name := chunkName(ref.ID)
-	return &chunk{id: ref.ID, lay: layoutOf(ref.Size), path: s.dir + "/" + dir + "/" + name, vol: vol, dirtyPos: -1,
-		upper: s.opts.Layers && ref.ID>>layerShift != 0}
-}
-
 // checkOwner refuses an operation if volume or chunk size are not the chunk's. Caller holds mu.
 func (c *chunk) checkOwner(ref backend.ChunkRef, vol backend.VolumeID) error {
 	if c.vol.id != vol {
@@ -163,14 +157,9 @@ func (c *chunk) setEntry(block int, sum uint32) {
 	}
 }
 
-// changed records a change of content. Caller holds mu exclusively.
-func (s *Store) changed(c *chunk) {
-	c.gen++
-	if c.hiding.some {
-		s.writeHiding(c)
-	}
-	c.touched.Store(s.tick.Load())
-	if !c.queued {
+// queue adds c to the dirty chunks of its volume. Caller holds mu exclusively, or shared together with sync.
+func (c *chunk) queue() {
+	if !c.queued && !c.gone {
 		c.queued = true
 		c.vol.addDirty(c)
 	}
@@ -182,15 +171,4 @@ func (c *chunk) touch() {
 	if !c.used.Load() {
 		c.used.Store(true)
 	}
-}
-
-// clearAbsent makes c a chunk without a file. Caller holds both locks.
-func (s *Store) clearAbsent(c *chunk) {
-	s.dropTable(c)
-	c.file, c.state, c.dirtyPages, c.duePages = nil, stateAbsent, 0, 0
-	c.synced, c.sealed, c.newBlocks = false, false, false
-	c.unverified, c.withheld = blockSet{}, blockSet{}
-	s.unverified.set(c.id, false)
-	c.hiding, c.unchecked, c.uncopied = blockRange{}, blockSet{}, nil
-	c.poison.Store(nil)
 }

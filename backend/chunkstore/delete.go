@@ -5,15 +5,16 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
 // Delete implements backend.Chunks. It deletes damaged chunks too. The caller must stop using the
 // volume first: a change still in flight would make a deleted chunk again.
 func (s *Store) Delete(ctx context.Context, vol backend.VolumeID, chunks []backend.ChunkRef) error {
-	if err := s.use(ctx); err != nil {
+	if err := s.gate.use(ctx); err != nil {
 		return err
 	}
-	defer s.gate.RUnlock()
+	defer s.gate.leave()
 	// Delete in steps, so that ctx can stop the deletion of a large volume. The caller repeats the
 	// call for the rest.
 	const step = 1024
@@ -22,7 +23,7 @@ func (s *Store) Delete(ctx context.Context, vol backend.VolumeID, chunks []backe
 			return err
 		}
 		n := min(step, len(chunks))
-		if err := s.removeChunks(chunks[:n]); err != nil {
+		if err := s.layers.removeChunks(chunks[:n]); err != nil {
 			return fmt.Errorf("delete chunks of %v: %w", vol, err)
 		}
 		chunks = chunks[n:]
@@ -31,40 +32,40 @@ func (s *Store) Delete(ctx context.Context, vol backend.VolumeID, chunks []backe
 }
 
 // removeChunks durably removes chunks with all their layers.
-func (s *Store) removeChunks(chunks []backend.ChunkRef) error {
-	s.merging.Lock()
-	defer s.merging.Unlock()
+func (l *layers) removeChunks(chunks []backend.ChunkRef) error {
+	l.merging.Lock()
+	defer l.merging.Unlock()
 	var files []backend.ChunkRef
 	for _, ref := range chunks {
-		files = append(files, s.files(ref)...)
+		files = append(files, l.filesOf(ref)...)
 	}
-	if err := s.removeFiles(files); err != nil {
+	if err := l.cache.removeFiles(files); err != nil {
 		return err
 	}
 	for _, ref := range chunks {
-		if st := s.stacks.lookup(ref.ID); st != nil {
+		if st := l.stacks.lookup(ref.ID); st != nil {
 			st.mu.Lock()
-			s.setLayers(st, []uint32{0})
+			l.setLayers(st, []uint32{0})
 			st.mu.Unlock()
 		}
-		s.stacks.remove(ref.ID)
+		l.stacks.remove(ref.ID)
 	}
 	return nil
 }
 
 // removeFiles durably removes chunks in any state.
-func (s *Store) removeFiles(chunks []backend.ChunkRef) error {
+func (cc *chunkCache) removeFiles(chunks []backend.ChunkRef) error {
 	ids := make([]backend.ChunkID, len(chunks))
 	for i, ref := range chunks {
 		ids[i] = ref.ID
 	}
-	if err := s.manifest.remove(ids...); err != nil { // one sync for all
+	if err := cc.manifest.remove(ids...); err != nil { // one sync for all
 		return err
 	}
 	var touched [subdirs]bool
 	for _, ref := range chunks {
 		touched[uint8(ref.ID)] = true
-		if err := s.removeFile(ref.ID); err != nil {
+		if err := cc.removeFile(ref.ID); err != nil {
 			return err
 		}
 	}
@@ -72,19 +73,19 @@ func (s *Store) removeFiles(chunks []backend.ChunkRef) error {
 		if !yes {
 			continue
 		}
-		if err := s.syncDir(backend.ChunkID(i)); err != nil {
+		if err := cc.files.syncDir(backend.ChunkID(i)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *Store) removeFile(id backend.ChunkID) error {
+func (cc *chunkCache) removeFile(id backend.ChunkID) error {
 	// A locked placeholder keeps others from opening the file while it is removed.
-	mine := s.newChunk(backend.ChunkRef{ID: id, Size: backend.MinChunkSize}, nil)
+	mine := cc.newChunk(backend.ChunkRef{ID: id, Size: backend.MinChunkSize}, nil)
 	mine.sync.Lock()
 	mine.mu.Lock()
-	c, _ := s.index.insert(mine)
+	c, _ := cc.index.insert(mine)
 	if c != mine {
 		mine.mu.Unlock()
 		mine.sync.Unlock()
@@ -93,21 +94,49 @@ func (s *Store) removeFile(id backend.ChunkID) error {
 		if c.gone {
 			c.mu.Unlock()
 			c.sync.Unlock()
-			return s.removeFile(id)
+			return cc.removeFile(id)
 		}
 	}
 	defer c.sync.Unlock()
 	defer c.mu.Unlock()
-	if err := s.unlink(c); err != nil {
+	if err := cc.unlink(c); err != nil {
 		if c == mine {
-			s.forget(c)
+			cc.forget(c)
 		}
 		return err
 	}
-	if s.index.setFile(id, false) {
-		s.counters.chunks.Add(-1)
+	cc.index.removeFile(id)
+	cc.recovery.unverified.set(id, false)
+	cc.forget(c)
+	return nil
+}
+
+// unlink removes the file of c, after its entry in the manifest. That takes a sync, unless the caller has
+// unlisted the file before it took mu.
+func (cc *chunkCache) unlink(c *chunk) error {
+	if err := cc.manifest.remove(c.id); err != nil {
+		return err
 	}
-	s.unverified.set(id, false)
-	s.forget(c)
+	if err := cc.dir.fs.Remove(c.path); err != nil && !disk.NotExist(err) {
+		return disk.Error("remove "+c.id.String(), err)
+	}
+	return nil
+}
+
+// erase removes the file. The removal is durable when the directory is synced. Caller holds both
+// locks.
+func (cc *chunkCache) erase(c *chunk) error {
+	if c.state == stateAbsent {
+		return nil
+	}
+	if err := cc.unlink(c); err != nil {
+		return err
+	}
+	cc.files.closeFile(c)
+	cc.clearAbsent(c)
+	cc.files.opened.add(c) // its file may have been evicted
+	c.entryDirty = true
+	cc.index.removeFile(c.id)
+	cc.syncer.changed(c)
 	return nil
 }

@@ -76,13 +76,13 @@ func (o Options) WithBug(name string) Options {
 }
 
 // CleanIdle does what the cleaner does to chunks that have been idle for Options.CleanAfter.
-func (s *Store) CleanIdle() { s.cleanIdle(0) }
+func (s *Store) CleanIdle() { s.marks.cleanIdle(0) }
 
 // EvictAll puts every chunk that it can out of memory.
 func (s *Store) EvictAll() {
 	for i := range s.index.shards {
 		for _, c := range s.index.appendChunks(nil, i) {
-			s.evict(c, syncFirst)
+			s.cache.evict(c, syncFirst)
 		}
 	}
 }
@@ -93,17 +93,17 @@ const CatchUps = catchUps
 // MergeDuring begins a merge, and keeps it from the layers of the chunk while the volume goes over to v and
 // writes data at 0.
 func (s *Store) MergeDuring(ref backend.ChunkRef, v Versions, data []byte) error {
-	st, merged := s.stacks.get(ref.ID), make(chan error)
+	st, merged := s.layers.stacks.get(ref.ID), make(chan error)
 	st.mu.RLock()
 	go func() { merged <- s.Merge(context.Background(), 1, ref) }()
 	for st.mu.TryRLock() { // until the merge waits for it
 		st.mu.RUnlock()
 		runtime.Gosched()
 	}
-	s.publish(map[backend.VolumeID]Versions{1: v})
-	s.setLayers(st, append(st.layers, v.Head))
+	s.layers.publish(map[backend.VolumeID]Versions{1: v})
+	s.layers.setLayers(st, append(st.layers, v.Head))
 	all := st.viewOf(ref, 1)
-	_, err := s.changeLayer(&backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: all.layer(v.Head), Len: int64(len(data)), Data: data}, all.below())
+	_, err := s.layers.changeLayer(&backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: all.layer(v.Head), Len: int64(len(data)), Data: data}, all.below())
 	st.mu.RUnlock()
 	return errors.Join(err, <-merged)
 }

@@ -1,8 +1,13 @@
 package chunkstore
 
 import (
+	"context"
+	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -14,6 +19,8 @@ const indexShards = 64
 // look at the disk.
 type index struct {
 	shards [indexShards]indexShard
+	// count is the number of entries in the files of all shards.
+	count atomic.Int64
 }
 
 type indexShard struct {
@@ -102,19 +109,8 @@ func (x *index) remove(c *chunk) {
 	}
 }
 
-// setFile records whether the chunk has a file, and returns whether that changed.
-func (x *index) setFile(id backend.ChunkID, has bool) bool {
-	sh := x.shard(id)
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	age, had := sh.files[id]
-	if has {
-		sh.files[id] = age
-	} else {
-		delete(sh.files, id)
-	}
-	return had != has
-}
+// removeFile records that the chunk has no file.
+func (x *index) removeFile(id backend.ChunkID) { x.forgive(id, false) }
 
 // age returns the age of a chunk's file, and whether it has one.
 func (x *index) age(id backend.ChunkID) (age uint64, hasFile bool) {
@@ -125,30 +121,29 @@ func (x *index) age(id backend.ChunkID) (age uint64, hasFile bool) {
 	return age, hasFile
 }
 
-// expect records that the chunk has a file of at least this age, and returns whether it had none.
-func (x *index) expect(id backend.ChunkID, age uint64) (isNew bool) {
+// expect records that the chunk has a file of at least this age.
+func (x *index) expect(id backend.ChunkID, age uint64) {
 	sh := x.shard(id)
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	was, had := sh.files[id]
 	sh.files[id] = max(was, age)
-	return !had
+	if !had {
+		x.count.Add(1)
+	}
 }
 
-// forgive forgets the age of a chunk's file. Without hasFile, it forgets the file too, and returns
-// whether it was known.
-func (x *index) forgive(id backend.ChunkID, hasFile bool) (removed bool) {
+// forgive forgets the age of a chunk's file. Without hasFile, it forgets the file too.
+func (x *index) forgive(id backend.ChunkID, hasFile bool) {
 	sh := x.shard(id)
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	if _, known := sh.files[id]; hasFile || !known {
-		if known {
-			sh.files[id] = 0
-		}
-		return false
+	if _, known := sh.files[id]; known && hasFile {
+		sh.files[id] = 0
+	} else if known {
+		delete(sh.files, id)
+		x.count.Add(-1)
 	}
-	delete(sh.files, id)
-	return true
 }
 
 // appendChunks appends the chunks in memory of shard i.
@@ -175,4 +170,27 @@ func (x *index) ids() []backend.ChunkID {
 	}
 	slices.Sort(ids)
 	return ids
+}
+
+// eachChunk calls work for all chunks in memory, on at most so many goroutines, and joins the errors. It stops
+// early when ctx ends.
+func (x *index) eachChunk(ctx context.Context, workers int, work func(*chunk) error) error {
+	var errs [indexShards]error
+	var shards errgroup.Group
+	shards.SetLimit(workers)
+	for i := range x.shards {
+		shards.Go(func() error {
+			var failed []error
+			for _, c := range x.appendChunks(nil, i) {
+				if errs[i] = ctx.Err(); errs[i] != nil {
+					return nil
+				}
+				failed = append(failed, work(c))
+			}
+			errs[i] = errors.Join(failed...)
+			return nil
+		})
+	}
+	_ = shards.Wait() // the errors are in errs
+	return errors.Join(errs[:]...)
 }

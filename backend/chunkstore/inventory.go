@@ -3,7 +3,6 @@ package chunkstore
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"hash/crc32"
 
@@ -22,25 +21,15 @@ const MaxInventory = 64 << 20
 // Inventory returns the inventory of a closed store. It returns nil if Close failed, or if the
 // inventory is larger than MaxInventory.
 func (s *Store) Inventory() *Inventory {
-	if !s.orderly || 8*s.counters.chunks.Load() > MaxInventory {
+	if !s.orderly || 8*s.index.count.Load() > MaxInventory {
 		return nil
 	}
-	for i := range s.dirFailed {
-		if s.dirFailed[i].Load() != nil {
+	for i := range s.dir.failed {
+		if s.dir.failed[i].Load() != nil {
 			return nil
 		}
 	}
 	return &Inventory{ids: s.index.ids()}
-}
-
-// useInventory fills the index from an inventory.
-func (s *Store) useInventory(inv *Inventory) {
-	for _, id := range inv.ids {
-		s.foundFile(id)
-		if s.index.setFile(id, true) {
-			s.counters.chunks.Add(1)
-		}
-	}
 }
 
 // Encode appends the ids of the chunks, 8 bytes each in network order, and a CRC32C of them.
@@ -68,25 +57,12 @@ func DecodeInventory(b []byte) (*Inventory, error) {
 // CleanAll flushes all chunks and removes their dirty marks, while the store is in use. It leaves
 // little to do for Close.
 func (s *Store) CleanAll(ctx context.Context) error {
-	if err := s.use(ctx); err != nil {
+	if err := s.gate.use(ctx); err != nil {
 		return err
 	}
-	defer s.gate.RUnlock()
+	defer s.gate.leave()
 	if s.frozen.Load() {
 		return nil
 	}
-	return s.eachShard(func(shard int) error {
-		var errs []error
-		for _, c := range s.index.appendChunks(nil, shard) {
-			if ctx.Err() != nil {
-				return ctx.Err()
-			}
-			c.sync.Lock()
-			if err := s.clean(c); !errors.Is(err, errChanged) {
-				errs = append(errs, err)
-			}
-			c.sync.Unlock()
-		}
-		return errors.Join(errs...)
-	})
+	return s.index.eachChunk(ctx, s.opts.SyncWorkers, s.marks.cleanOnce)
 }

@@ -3,57 +3,81 @@ package chunkstore
 import (
 	"fmt"
 	"slices"
+	"sync"
+	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
+
+// layers serves volumes that have snapshots. It knows their versions and the stack of each chunk, picks the
+// layers that an operation reads or changes (view.go), and merges layers (merge.go). Lock a stack before its layers.
+type layers struct {
+	*common
+	index    *index
+	manifest *manifest
+	volumes  *volumes
+	tables   *tableCache
+	syncer   *syncer
+	cache    *chunkCache
+	writer   *writer
+
+	// versions is replaced as a whole, with publishing held.
+	versions   atomic.Pointer[versions]
+	publishing sync.Mutex
+	stacks     stacks
+	// merging is held to merge layers, or to delete chunks: a merge would make a deleted one again.
+	merging sync.Mutex
+	// shortcutBytes is the memory of all shortcuts.
+	shortcutBytes atomic.Int64
+}
 
 var errSnapshot = fmt.Errorf("a snapshot is %w", backend.ErrReadOnly)
 
 // lockTop returns the layer that changes go to, with the stack's mu held shared. If a snapshot shows
 // the newest one, it adds one.
-func (s *Store) lockTop(st *stack, volume backend.VolumeID) (top uint32) {
+func (l *layers) lockTop(st *stack, volume backend.VolumeID) (top uint32) {
 	for {
 		st.mu.RLock()
 		// Under the lock, so that SetVersions can wait for this change.
-		if !s.versionsOf(volume).shown(st.top()) {
+		if !l.versionsOf(volume).shown(st.top()) {
 			return st.top()
 		}
 		st.mu.RUnlock()
 		st.mu.Lock()
-		if v := s.versionsOf(volume); v.shown(st.top()) {
-			s.setLayers(st, append(slices.Clip(st.layers), v.Head))
+		if v := l.versionsOf(volume); v.shown(st.top()) {
+			l.setLayers(st, append(slices.Clip(st.layers), v.Head))
 		}
 		st.mu.Unlock()
 	}
 }
 
-// changeLayers makes a change of a volume that has versions. It returns the changed layer, nil if
-// there is none, as doChange does.
-func (s *Store) changeLayers(op *backend.Op) (*chunk, error) {
+// change makes a change of a volume that has versions. It returns the changed layer, nil if
+// there is none, as writer.apply does.
+func (l *layers) change(op *backend.Op) (*chunk, error) {
 	volume, snapshot := op.Volume.Split()
 	if snapshot != 0 {
 		return nil, errSnapshot
 	}
 	if op.Len == 0 {
-		return nil, s.volumes.get(volume).admit(op.Epoch)
+		return nil, l.volumes.get(volume).admit(op.Epoch)
 	}
-	st := s.stacks.get(op.Chunk.ID)
-	top := s.lockTop(st, volume)
+	st := l.stacks.get(op.Chunk.ID)
+	top := l.lockTop(st, volume)
 	defer st.mu.RUnlock()
 	all := st.viewOf(op.Chunk, volume)
 	in := *op
 	in.Chunk = all.layer(top)
 	in.Volume = volume
 	if op.Kind != backend.OpWrite && !op.Flags.Has(backend.FlagNoHole) {
-		return s.freeInView(&in, all)
+		return l.freeInView(&in, all)
 	}
 	var err error
-	c := s.writeToSink(in, all)
+	c := l.writeToSink(in, all)
 	if c == nil {
-		c, err = s.changeLayer(&in, all.below())
+		c, err = l.changeLayer(&in, all.below())
 	}
-	if err == nil && s.tableBytes.Load() > s.opts.TableMemory {
-		err = s.flushNow(c) // the table of a layer with new blocks cannot be evicted
+	if err == nil && l.tables.overLimit() {
+		err = l.syncer.flushNow(c) // the table of a layer with new blocks cannot be evicted
 	}
 	return c, err
 }
@@ -61,26 +85,26 @@ func (s *Store) changeLayers(op *backend.Op) (*chunk, error) {
 // sinkOf returns the layer below the newest one, if no snapshot shows it any more and op writes whole blocks.
 // It gets those that the newest one lacks. Otherwise clients could add to that one faster than it is merged.
 // Caller holds the stack's mu.
-func (s *Store) sinkOf(st *stack, op *backend.Op) (sink uint32, some bool) {
+func (l *layers) sinkOf(st *stack, op *backend.Op) (sink uint32, some bool) {
 	if len(st.layers) < 2 || st.rising || op.Kind != backend.OpWrite || op.Off%blockSize != 0 || op.Len%blockSize != 0 {
 		return 0, false
 	}
 	sink = st.layers[len(st.layers)-2]
-	if s.versionsOf(op.Volume).shown(sink) && !s.opts.planted.has(sinkShown) {
+	if l.versionsOf(op.Volume).shown(sink) && !l.opts.planted.has(sinkShown) {
 		return 0, false
 	}
 	chunk, _ := splitLayerID(op.Chunk.ID)
-	_, some = s.index.age(layerID(chunk, sink))
+	_, some = l.index.age(layerID(chunk, sink))
 	return sink, some
 }
 
 // writeToSink returns nil unless it has made the write. After a failure the newest layer can still take it.
-func (s *Store) writeToSink(op backend.Op, all view) *chunk {
-	sink, some := s.sinkOf(all.stack, &op)
+func (l *layers) writeToSink(op backend.Op, all view) *chunk {
+	sink, some := l.sinkOf(all.stack, &op)
 	if !some {
 		return nil
 	}
-	top, _ := s.lockLayer(all, all.stack.top(), mayWait)
+	top, _ := l.lockLayer(all, all.stack.top(), mayWait)
 	if top == nil {
 		return nil
 	}
@@ -89,7 +113,7 @@ func (s *Store) writeToSink(op backend.Op, all view) *chunk {
 		return nil
 	}
 	op.Chunk = all.layer(sink)
-	if c, err := s.changeLayer(&op, all.below().below()); err == nil {
+	if c, err := l.changeLayer(&op, all.below().below()); err == nil {
 		return c
 	}
 	return nil
@@ -97,40 +121,40 @@ func (s *Store) writeToSink(op backend.Op, all view) *chunk {
 
 // freeInView frees a range. If all of it shows as a hole already, it changes nothing,
 // except in a clone.
-func (s *Store) freeInView(op *backend.Op, all view) (*chunk, error) {
+func (l *layers) freeInView(op *backend.Op, all view) (*chunk, error) {
 	whole := op.Len == op.Chunk.Size
-	clone := s.versionsOf(op.Volume).Clone
-	shown, err := s.showsData(all, op.Off, op.Len)
+	clone := l.versionsOf(op.Volume).Clone
+	shown, err := l.showsData(all, op.Off, op.Len)
 	switch {
 	case isDamage(err) && whole:
 		// Freeing the chunk ends the damage, also that of the newest layer's file.
-		if err := s.volumes.get(op.Volume).admit(op.Epoch); err != nil {
+		if err := l.volumes.get(op.Volume).admit(op.Epoch); err != nil {
 			return nil, err
 		}
-		if err := s.removeFiles([]backend.ChunkRef{op.Chunk}); err != nil {
+		if err := l.cache.removeFiles([]backend.ChunkRef{op.Chunk}); err != nil {
 			return nil, err
 		}
 	case err != nil:
 		return nil, err
 	case !shown && !clone:
-		if err := s.volumes.get(op.Volume).admit(op.Epoch); err != nil || !op.Flags.Has(backend.FlagFUA) {
+		if err := l.volumes.get(op.Volume).admit(op.Epoch); err != nil || !op.Flags.Has(backend.FlagFUA) {
 			return nil, err
 		}
-		return nil, s.flushLayers(all) // one of them may have been freed lately
+		return nil, l.flushLayers(all) // one of them may have been freed lately
 	}
-	if whole && !clone && !s.anyFile(all.below()) {
+	if whole && !clone && !l.anyFile(all.below()) {
 		// If one was removed lately, a crash must not bring only that one back.
-		if err := s.flushLayers(all.below()); err != nil {
+		if err := l.flushLayers(all.below()); err != nil {
 			return nil, err
 		}
-		return s.freeChunk(op)
+		return l.writer.freeChunk(op)
 	}
-	return s.changeLayer(op, all.below())
+	return l.changeLayer(op, all.below())
 }
 
-func (s *Store) showsData(v view, off, length int64) (bool, error) {
+func (l *layers) showsData(v view, off, length int64) (bool, error) {
 	for length > 0 {
-		c, n, err := s.find(v, off, length, mayWait)
+		c, n, err := l.find(v, off, length, mayWait)
 		if c != nil {
 			c.mu.RUnlock()
 		}
@@ -143,9 +167,9 @@ func (s *Store) showsData(v view, off, length int64) (bool, error) {
 }
 
 // anyFile says whether one of the layers has a file.
-func (s *Store) anyFile(v view) bool {
+func (l *layers) anyFile(v view) bool {
 	for _, version := range v.layers {
-		if _, has := s.index.age(layerID(v.chunk.ID, version)); has {
+		if _, has := l.index.age(layerID(v.chunk.ID, version)); has {
 			return true
 		}
 	}
@@ -153,10 +177,10 @@ func (s *Store) anyFile(v view) bool {
 }
 
 // flushLayers makes all layers durable.
-func (s *Store) flushLayers(v view) error {
+func (l *layers) flushLayers(v view) error {
 	for _, version := range v.layers {
-		if c, _ := s.index.lookup(layerID(v.chunk.ID, version)); c != nil {
-			if err := s.flushNow(c); err != nil {
+		if c, _ := l.index.lookup(layerID(v.chunk.ID, version)); c != nil {
+			if err := l.syncer.flushNow(c); err != nil {
 				return err
 			}
 		}
@@ -165,13 +189,13 @@ func (s *Store) flushLayers(v view) error {
 }
 
 // changeLayer changes one layer. op.Chunk refers to it, and below has those below it.
-func (s *Store) changeLayer(op *backend.Op, below view) (*chunk, error) {
-	parts, err := s.inheritedParts(op, below)
+func (l *layers) changeLayer(op *backend.Op, below view) (*chunk, error) {
+	parts, err := l.inheritedParts(op, below)
 	if err != nil {
 		return nil, err
 	}
 	defer parts.release()
-	c, err := s.lockForChange(op)
+	c, err := l.writer.lockForChange(op)
 	if err != nil {
 		return nil, err
 	}
@@ -181,14 +205,14 @@ func (s *Store) changeLayer(op *backend.Op, below view) (*chunk, error) {
 		if buf == nil || c.table.entry(parts.block[i]) != 0 {
 			continue
 		}
-		if err := s.write(c, buf[:], int64(parts.block[i])*blockSize, mayWait); err != nil {
+		if err := l.writer.write(c, buf[:], int64(parts.block[i])*blockSize, mayWait); err != nil {
 			return nil, err
 		}
 	}
 	if op.Kind == backend.OpWrite {
-		err = s.write(c, op.Data, op.Off, mayWait)
+		err = l.writer.write(c, op.Data, op.Off, mayWait)
 	} else {
-		err = s.zero(c, op.Off, op.Len, op.Flags.Has(backend.FlagNoHole))
+		err = l.writer.zero(c, op.Off, op.Len, op.Flags.Has(backend.FlagNoHole))
 	}
 	return c, err
 }
@@ -222,15 +246,15 @@ func partBlocks(off, length int64) [2]int {
 	return parts
 }
 
-func (s *Store) inheritedParts(op *backend.Op, below view) (p blockParts, err error) {
+func (l *layers) inheritedParts(op *backend.Op, below view) (p blockParts, err error) {
 	p.block = partBlocks(op.Off, op.Len)
 	for i, block := range p.block {
-		if block < 0 || len(below.layers) == 0 || s.opts.planted.has(skipInherited) {
+		if block < 0 || len(below.layers) == 0 || l.opts.planted.has(skipInherited) {
 			continue
 		}
 		// Only changes give the layer a block, and they are made one after the other.
 		has := inherited
-		c, err := s.lockForRead(op.Chunk, op.Volume, 0, op.Chunk.Size)
+		c, err := l.cache.lockForRead(op.Chunk, op.Volume, 0, op.Chunk.Size)
 		if c != nil {
 			has, _ = c.contentAt(int64(block)*blockSize, blockSize)
 			c.mu.RUnlock()
@@ -243,7 +267,7 @@ func (s *Store) inheritedParts(op *backend.Op, below view) (p blockParts, err er
 			continue
 		}
 		buf := blockBufs.Get().(*blockBuf)
-		hole, err := s.readView(below, buf[:], int64(block)*blockSize, mayWait)
+		hole, err := l.readView(below, buf[:], int64(block)*blockSize, mayWait)
 		if err != nil || hole {
 			blockBufs.Put(buf)
 		} else {
@@ -255,36 +279,6 @@ func (s *Store) inheritedParts(op *backend.Op, below view) (p blockParts, err er
 		}
 	}
 	return p, nil
-}
-
-// tryWriteLayers writes to the newest layer if that needs nothing from the layers below.
-func (s *Store) tryWriteLayers(op *backend.Op) bool {
-	volume, snapshot := op.Volume.Split()
-	if snapshot != 0 {
-		return s.finishTry(op, errSnapshot)
-	}
-	st := s.stacks.get(op.Chunk.ID)
-	if !st.mu.TryRLock() {
-		return false
-	}
-	defer st.mu.RUnlock()
-	if s.versionsOf(volume).shown(st.top()) {
-		return false
-	}
-	if sink, some := s.sinkOf(st, op); some {
-		top, err := s.lockLayer(st.viewOf(op.Chunk, volume), st.top(), noWait)
-		if top == nil || err != nil {
-			return false
-		}
-		if !top.anyData(op.Off, op.Len) {
-			defer top.mu.RUnlock() // so that this stays true
-			c, _ := s.index.lookup(layerID(op.Chunk.ID, sink))
-			return c != nil && c.poison.Load() == nil && s.tryWriteTo(c, op, st)
-		}
-		top.mu.RUnlock()
-	}
-	c, _ := s.index.lookup(layerID(op.Chunk.ID, st.top()))
-	return c != nil && s.tryWriteTo(c, op, st)
 }
 
 // inheritsPart says whether c inherits a block that a change covers in part. Caller holds mu.

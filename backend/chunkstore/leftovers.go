@@ -12,11 +12,11 @@ import (
 // that comes later finds none. It deletes nothing without Options.Replicated.
 func (s *Store) DeleteLeftovers(ctx context.Context, keep func(backend.ChunkID) bool) (deleted int, err error) {
 	for _, id := range slices.DeleteFunc(s.index.ids(), keep) {
-		if err := s.use(ctx); err != nil {
+		if err := s.gate.use(ctx); err != nil {
 			return deleted, err
 		}
-		done, err := s.removeUnused(id)
-		s.gate.RUnlock()
+		done, err := s.cache.removeUnused(id)
+		s.gate.leave()
 		if err != nil {
 			return deleted, err
 		}
@@ -27,23 +27,21 @@ func (s *Store) DeleteLeftovers(ctx context.Context, keep func(backend.ChunkID) 
 	return deleted, nil
 }
 
-func (s *Store) removeUnused(id backend.ChunkID) (removed bool, err error) {
+func (cc *chunkCache) removeUnused(id backend.ChunkID) (removed bool, err error) {
 	// A locked placeholder keeps others from opening the file while it is removed.
-	c := s.newChunk(backend.ChunkRef{ID: id, Size: backend.MinChunkSize}, nil)
+	c := cc.newChunk(backend.ChunkRef{ID: id, Size: backend.MinChunkSize}, nil)
 	c.sync.Lock()
 	defer c.sync.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !s.index.insertIfUnused(c) {
+	if !cc.index.insertIfUnused(c) {
 		return false, nil
 	}
-	defer s.forget(c)
-	if err := s.unlink(c); err != nil {
+	defer cc.forget(c)
+	if err := cc.unlink(c); err != nil {
 		return false, err
 	}
-	if s.index.setFile(id, false) {
-		s.counters.chunks.Add(-1)
-	}
+	cc.index.removeFile(id)
 	// A replica that finds no file from now on relies on that, also after a crash.
-	return true, s.syncDir(id)
+	return true, cc.files.syncDir(id)
 }

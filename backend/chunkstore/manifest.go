@@ -14,7 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 )
 
-// manifest is the durable list of the chunk files that must exist: see Options.Manifest. A nil manifest
+// manifest is the durable list of the chunk files that must exist: see Options.Manifest. Until it is opened, it
 // lists nothing.
 //
 // It may lag behind the directory, but never claims more than the disk has. So a file is listed after it is
@@ -48,35 +48,38 @@ type listing struct {
 	slot uint32
 }
 
-// openManifest reads the manifest. Unless readOnly, it begins a new one if there is none, or none that is valid.
-func openManifest(fsys disk.FS, name string, readOnly bool, log *slog.Logger) (*manifest, error) {
-	m := &manifest{fs: fsys, path: name, log: log, listed: map[backend.ChunkID]listing{}, slots: 1}
-	f, err := filesys.OpenStored(fsys, name)
+func newManifest(fsys disk.FS, name string, log *slog.Logger) *manifest {
+	return &manifest{fs: fsys, path: name, log: log, listed: map[backend.ChunkID]listing{}, slots: 1}
+}
+
+// open reads the manifest. Unless readOnly, it begins a new one if there is none, or none that is valid.
+func (m *manifest) open(readOnly bool) error {
+	f, err := filesys.OpenStored(m.fs, m.path)
 	if err == nil {
 		if err = m.read(f); err == nil && !readOnly {
 			m.file = f
-			return m, nil
+			return nil
 		}
 		_ = f.Close() // nothing was written
 	}
 	switch {
 	case errors.Is(err, backend.ErrNotSupported):
-		return nil, fmt.Errorf("chunk manifest %s: %w", name, err)
+		return fmt.Errorf("chunk manifest %s: %w", m.path, err)
 	case errors.Is(err, backend.ErrChecksum):
-		log.Warn("the chunk manifest is damaged: chunk files that are missing now cannot be noticed", "path", name, "err", err)
+		m.log.Warn("the chunk manifest is damaged: chunk files that are missing now cannot be noticed", "path", m.path, "err", err)
 	case err != nil && !disk.NotExist(err):
-		return nil, disk.Error("read the chunk manifest "+name+" (remove it to have a new one made)", err)
+		return disk.Error("read the chunk manifest "+m.path+" (remove it to have a new one made)", err)
 	}
 	if readOnly {
-		return m, nil
+		return nil
 	}
 	clear(m.listed)
 	m.free, m.slots = nil, 1
 	if err := m.removeFile(); err != nil {
-		return nil, err
+		return err
 	}
 	m.create()
-	return m, nil
+	return nil
 }
 
 // read reads all slots. A damaged slot counts as free.
@@ -147,9 +150,6 @@ func (m *manifest) removeFile() error {
 // add lists a file, or raises its age. Name and age must be durable. If there is no space for the entry, the
 // next call or the next start tries again.
 func (m *manifest) add(id backend.ChunkID, age uint64) {
-	if m == nil {
-		return
-	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	l, known := m.listed[id]
@@ -181,9 +181,6 @@ func (m *manifest) write(at uint32, content slot) error {
 // remove durably unlists files. Calls at the same time share a sync. If the manifest cannot be written, remove
 // gives it up, because chunks must be removable on a full disk.
 func (m *manifest) remove(ids ...backend.ChunkID) error {
-	if m == nil {
-		return nil
-	}
 	m.mu.Lock()
 	for _, id := range ids {
 		if l, known := m.listed[id]; known && m.file != nil {
@@ -205,9 +202,6 @@ func (m *manifest) remove(ids ...backend.ChunkID) error {
 
 // sync makes all entries durable.
 func (m *manifest) sync() error {
-	if m == nil {
-		return nil
-	}
 	m.mu.Lock()
 	needed := m.changes
 	m.mu.Unlock()
@@ -248,9 +242,6 @@ func (m *manifest) syncTo(needed uint64) error {
 
 // close closes the file, without a sync.
 func (m *manifest) close() {
-	if m == nil {
-		return
-	}
 	m.syncing.Lock()
 	defer m.syncing.Unlock()
 	m.mu.Lock()
@@ -262,11 +253,11 @@ func (m *manifest) close() {
 }
 
 // useManifest compares the files that Open has found with the manifest, and lists the new ones.
-func (s *Store) useManifest() (err error) {
+func (s *Store) useManifest() error {
 	if s.opts.Manifest == "" {
 		return nil
 	}
-	if s.manifest, err = openManifest(s.fs, s.opts.Manifest, s.opts.ReadOnly, s.log); err != nil {
+	if err := s.manifest.open(s.opts.ReadOnly); err != nil {
 		return err
 	}
 	for _, id := range s.index.ids() {
@@ -275,13 +266,13 @@ func (s *Store) useManifest() (err error) {
 	for id, l := range s.manifest.listed {
 		if _, exists := s.index.age(id); !exists {
 			s.manifest.missing = append(s.manifest.missing, id)
-			s.foundFile(id)
+			s.layers.foundFile(id)
 		}
-		s.Expect(id, l.age)
+		s.index.expect(id, l.age)
 	}
 	slices.Sort(s.manifest.missing)
 	for _, id := range s.manifest.missing[:min(len(s.manifest.missing), maxLoggedFiles)] {
-		s.log.Error("a chunk file is missing", "path", s.pathOf(id), "of", len(s.manifest.missing))
+		s.log.Error("a chunk file is missing", "path", s.dir.pathOf(id), "of", len(s.manifest.missing))
 	}
 	return nil
 }
@@ -289,58 +280,34 @@ func (s *Store) useManifest() (err error) {
 // maxLoggedFiles bounds the lines that a start writes about missing files.
 const maxLoggedFiles = 100
 
-func (s *Store) pathOf(id backend.ChunkID) string {
-	dir, name := chunkName(id)
-	return s.dir + "/" + dir + "/" + name
-}
-
 // MissingFiles describes the chunk files that Open did not find although the manifest lists them. It returns ""
 // once all of them are back or were freed. A call looks at about one file.
-func (s *Store) MissingFiles() string {
-	m := s.manifest
-	if m == nil {
-		return ""
-	}
+func (s *Store) MissingFiles() string { return s.manifest.describeMissing(s.dir) }
+
+func (m *manifest) describeMissing(dir *directory) string {
 	m.checking.Lock()
 	defer m.checking.Unlock()
 	for ; len(m.missing) > 0; m.missing = m.missing[1:] {
 		m.mu.Lock()
 		_, listed := m.listed[m.missing[0]]
 		m.mu.Unlock()
-		what := s.pathOf(m.missing[0])
-		if _, err := s.fs.Allocated(what); !listed || !disk.NotExist(err) {
+		what := dir.pathOf(m.missing[0])
+		if _, err := m.fs.Allocated(what); !listed || !disk.NotExist(err) {
 			continue
 		}
 		if more := len(m.missing) - 1; more > 0 {
-			return fmt.Sprintf("chunk file %s is missing, and up to %d more%s", what, more, s.cure())
+			return fmt.Sprintf("chunk file %s is missing, and up to %d more%s", what, more, m.cure())
 		}
-		return fmt.Sprintf("chunk file %s is missing%s", what, s.cure())
+		return fmt.Sprintf("chunk file %s is missing%s", what, m.cure())
 	}
 	return ""
 }
 
-// relist lists the file of c if it has a durable one. Caller holds sync.
-func (s *Store) relist(c *chunk) {
-	if age, exists := s.index.age(c.id); exists && !c.gone && c.state != stateAbsent && !c.entryDirty {
-		s.manifest.add(c.id, age)
-	}
-}
-
 // cure says what helps against a lost chunk file. A store without a manifest is repaired from other replicas.
-func (s *Store) cure() string {
-	if s.opts.Manifest == "" {
+func (m *manifest) cure() string {
+	if m.path == "" {
 		return ""
 	}
 	return ": its data can be neither read nor overwritten; put the file back, or restore the volume from a backup under a new name and remove this one with --purge; " +
-		"to accept the files as they are, with zeros or older data in their volumes, snapshots and clones, stop the gateway and remove " + s.opts.Manifest
-}
-
-// syncManifest makes the entries of new files durable. An error loses no data.
-func (s *Store) syncManifest() {
-	if s.frozen.Load() {
-		return
-	}
-	if err := s.manifest.sync(); err != nil {
-		s.log.Warn("cannot sync the chunk manifest", "err", err)
-	}
+		"to accept the files as they are, with zeros or older data in their volumes, snapshots and clones, stop the gateway and remove " + m.path
 }

@@ -4,18 +4,39 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"sync"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 )
 
+// dirtyMarks sets a chunk's dirty mark before the first change, and clears it when the chunk is idle or the store
+// is closed. The mark is durable before a change, and data and table are durable before the mark is cleared. One
+// goroutine, the cleaner, looks for idle chunks and syncs the manifest.
+type dirtyMarks struct {
+	*common
+	index    *index
+	manifest *manifest
+	dir      *directory
+	files    *openFiles
+	tables   *tableCache
+	syncer   *syncer
+	recovery *recovery
+	cache    *chunkCache
+	space    *space
+
+	stopClean chan struct{}
+	cleanDone sync.WaitGroup
+}
+
 // errChanged: the chunk changed while it was being cleaned, so it stays dirty.
 var errChanged = errors.New("chunk changed meanwhile")
 
 // makeDirty prepares c for changes: it creates the file of an absent chunk, and durably marks a
 // clean one. Caller holds sync.
-func (s *Store) makeDirty(c *chunk) error {
+func (m *dirtyMarks) makeDirty(c *chunk) error {
 	if c.gone || c.state == stateDirty {
 		return nil
 	}
@@ -23,20 +44,20 @@ func (s *Store) makeDirty(c *chunk) error {
 		return p
 	}
 	if c.state == stateAbsent {
-		return s.create(c)
+		return m.create(c)
 	}
 	filesys.ExpectSize(c.file, c.lay.dataOff+c.lay.size) // the file may be of an older release
-	if !s.opts.planted.has(skipDirtyMark) {
-		age := s.nextAge(c.id)
-		if err := s.writeDirtyHeader(c, age); err != nil {
+	if !m.opts.planted.has(skipDirtyMark) {
+		age := m.nextAge(c.id)
+		if err := m.writeDirtyHeader(c, age); err != nil {
 			return err
 		}
-		if err := s.syncFile(c); err != nil {
-			return s.poison(c, err)
+		if err := m.syncer.syncFile(c); err != nil {
+			return m.syncer.poison(c, err)
 		}
-		s.index.expect(c.id, age)
-		s.manifest.add(c.id, age)
-		s.counters.dirtyMarks.Add(1)
+		m.index.expect(c.id, age)
+		m.manifest.add(c.id, age)
+		m.counters.dirtyMarks.Add(1)
 	}
 	c.mu.Lock()
 	c.state = stateDirty
@@ -47,20 +68,20 @@ func (s *Store) makeDirty(c *chunk) error {
 // create creates the file with the dirty mark set. It syncs nothing: until the first flush, a crash
 // may remove the file with all its content. Table and seal get their space now, so that a later
 // flush cannot run out of it.
-func (s *Store) create(c *chunk) error {
-	if err := s.allow(c.lay.sealOff+pageSize, mayWait); err != nil {
+func (m *dirtyMarks) create(c *chunk) error {
+	if err := m.space.allow(c.lay.sealOff+pageSize, mayWait); err != nil {
 		return err
 	}
 	var f disk.File
 	create := func() (err error) {
-		f, err = s.fs.Create(c.path)
+		f, err = m.dir.fs.Create(c.path)
 		return err
 	}
-	err := s.withFile(create)
+	err := m.files.withFile(create)
 	if errors.Is(err, fs.ErrExist) {
 		// An earlier create failed, and so did the removal of its file.
-		if err = s.fs.Remove(c.path); err == nil {
-			err = s.withFile(create)
+		if err = m.dir.fs.Remove(c.path); err == nil {
+			err = m.files.withFile(create)
 		}
 	}
 	if err != nil {
@@ -70,8 +91,8 @@ func (s *Store) create(c *chunk) error {
 	c.file = f
 	c.mu.Unlock()
 	filesys.ExpectSize(f, c.lay.dataOff+c.lay.size)
-	age := s.nextAge(c.id)
-	err = s.writeDirtyHeader(c, age)
+	age := m.nextAge(c.id)
+	err = m.writeDirtyHeader(c, age)
 	if err == nil {
 		if _, werr := f.WriteAt(zeros[:c.lay.sealOff+pageSize-tableOff], tableOff); werr != nil {
 			err = disk.Error("create "+c.id.String(), werr)
@@ -81,61 +102,29 @@ func (s *Store) create(c *chunk) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err != nil {
-		s.undoCreate(c)
+		m.undoCreate(c)
 		return err
 	}
-	s.allocTable(c)
+	m.tables.allocTable(c)
 	clear(c.table)
 	c.tableSum = 0
 	c.state = stateDirty
-	s.Expect(c.id, age)
+	m.index.expect(c.id, age)
 	return nil
 }
 
 // undoCreate removes the file after create has failed. Caller holds both locks.
-func (s *Store) undoCreate(c *chunk) {
-	if err := errors.Join(s.fs.Remove(c.path), c.file.Close()); err != nil {
-		s.log.Warn("cannot remove a chunk file whose creation failed", "chunk", c.id, "err", err)
+func (m *dirtyMarks) undoCreate(c *chunk) {
+	if err := errors.Join(m.dir.fs.Remove(c.path), c.file.Close()); err != nil {
+		m.log.Warn("cannot remove a chunk file whose creation failed", "chunk", c.id, "err", err)
 	}
-	s.clearAbsent(c)
-}
-
-// unlink removes the file of c, after its entry in the manifest. That takes a sync, unless the caller has
-// unlisted the file before it took mu.
-func (s *Store) unlink(c *chunk) error {
-	if err := s.manifest.remove(c.id); err != nil {
-		return err
-	}
-	if err := s.fs.Remove(c.path); err != nil && !disk.NotExist(err) {
-		return disk.Error("remove "+c.id.String(), err)
-	}
-	return nil
-}
-
-// erase removes the file. The removal is durable when the directory is synced. Caller holds both
-// locks.
-func (s *Store) erase(c *chunk) error {
-	if c.state == stateAbsent {
-		return nil
-	}
-	if err := s.unlink(c); err != nil {
-		return err
-	}
-	s.closeFile(c)
-	s.clearAbsent(c)
-	s.opened.add(c) // its file may have been evicted
-	c.entryDirty = true
-	if s.index.setFile(c.id, false) {
-		s.counters.chunks.Add(-1)
-	}
-	s.changed(c)
-	return nil
+	m.cache.clearAbsent(c)
 }
 
 // clean flushes c and removes the dirty mark. The mark stays if some blocks have to be checked, because
 // Close must not wait for that. clean returns errChanged if c changes meanwhile. Caller holds sync.
-func (s *Store) clean(c *chunk) error {
-	if err := s.flushWhole(c); err != nil {
+func (m *dirtyMarks) clean(c *chunk) error {
+	if err := m.syncer.flushWhole(c); err != nil {
 		return err
 	}
 	c.mu.Lock()
@@ -147,7 +136,7 @@ func (s *Store) clean(c *chunk) error {
 		c.mu.Unlock()
 		return errChanged
 	}
-	if err := s.reopenFile(c); err != nil {
+	if err := m.files.reopenFile(c); err != nil {
 		c.mu.Unlock()
 		return err
 	}
@@ -158,13 +147,13 @@ func (s *Store) clean(c *chunk) error {
 	sum := c.tableSum
 	c.mu.Unlock()
 
-	err := s.writeSeal(c)
+	err := m.syncer.writeSeal(c)
 	if err == nil {
-		err = s.writeCleanHeader(c, sum)
+		err = m.writeCleanHeader(c, sum)
 	}
 	if err == nil {
-		if err = s.syncFile(c); err != nil {
-			err = s.poison(c, err)
+		if err = m.syncer.syncFile(c); err != nil {
+			err = m.syncer.poison(c, err)
 		}
 	}
 	// After an error too the header on the disk may say clean, which is true. So the state
@@ -173,13 +162,13 @@ func (s *Store) clean(c *chunk) error {
 	c.state = stateClean
 	c.mu.Unlock()
 	if err == nil {
-		s.counters.cleans.Add(1)
+		m.counters.cleans.Add(1)
 	}
 	return err
 }
 
 // writeDirtyHeader writes the header with the dirty mark, and the age. Caller holds sync.
-func (s *Store) writeDirtyHeader(c *chunk, age uint64) error {
+func (m *dirtyMarks) writeDirtyHeader(c *chunk, age uint64) error {
 	var head [2 * sectorSize]byte
 	header{mark: markDirty, chunk: c.id, volume: c.vol.id, size: c.lay.size}.encode((*[sectorSize]byte)(head[:]), headerMagic)
 	encodeAge(head[ageOff:], c.id, age)
@@ -187,7 +176,7 @@ func (s *Store) writeDirtyHeader(c *chunk, age uint64) error {
 }
 
 // writeCleanHeader writes the header without the mark. Caller holds sync.
-func (s *Store) writeCleanHeader(c *chunk, tableSum uint32) error {
+func (m *dirtyMarks) writeCleanHeader(c *chunk, tableSum uint32) error {
 	var sector [sectorSize]byte
 	header{mark: markClean, chunk: c.id, volume: c.vol.id, size: c.lay.size, tableSum: tableSum}.encode(&sector, headerMagic)
 	return c.writeHead(sector[:])
@@ -200,43 +189,9 @@ func (c *chunk) writeHead(b []byte) error {
 	return nil
 }
 
-// writeSeal writes the seal, if the header is durable and there is no seal yet. Caller holds sync.
-func (s *Store) writeSeal(c *chunk) error {
-	if c.sealed || !c.synced {
-		return nil
-	}
-	var sector [sectorSize]byte
-	header{mark: markNone, chunk: c.id, volume: c.vol.id, size: c.lay.size}.encode(&sector, sealMagic)
-	if _, err := c.file.WriteAt(sector[:], c.lay.sealOff); err != nil {
-		return disk.Error(fmt.Sprintf("write the seal of %v", c.id), err)
-	}
-	c.sealed = true
-	return nil
-}
-
-// syncFile makes the content of the file durable. Caller holds sync.
-func (s *Store) syncFile(c *chunk) error {
-	if s.opts.planted.has(skipDataSync) {
-		return nil
-	}
-	if err := c.file.SyncData(); err != nil {
-		return disk.Error(fmt.Sprintf("sync %v", c.id), err)
-	}
-	return nil
-}
-
-// poison records a failed sync, and returns the error for the flush.
-func (s *Store) poison(c *chunk, err error) error {
-	p := &poisonError{err: err}
-	if c.poison.CompareAndSwap(nil, p) {
-		s.counters.poisoned.Add(1)
-		s.log.Error("a sync failed: changes and flushes of this chunk fail from now on", "chunk", c.id, "volume", c.vol.id, "err", err)
-	}
-	c.mu.Lock()
-	if !c.queued && !c.gone {
-		c.queued = true
-		c.vol.addDirty(c)
-	}
-	c.mu.Unlock()
-	return fmt.Errorf("%w: %w", backend.ErrIO, err)
+// nextAge returns the age of a chunk that gets its dirty mark now. Time makes it grow across
+// deletions and restarts too.
+func (m *dirtyMarks) nextAge(id backend.ChunkID) uint64 {
+	last, _ := m.index.age(id)
+	return max(last+1, uint64(time.Now().UnixMilli()))
 }

@@ -21,17 +21,21 @@ const catchUps = 4
 // that every snapshot shows both of, or neither. The chunk can be used meanwhile. After a crash, or
 // an error, call it again.
 func (s *Store) Merge(ctx context.Context, volume backend.VolumeID, ref backend.ChunkRef) error {
-	if err := s.use(ctx); err != nil {
+	if err := s.gate.use(ctx); err != nil {
 		return err
 	}
-	defer s.gate.RUnlock()
-	s.merging.Lock()
-	defer s.merging.Unlock()
-	st := s.stacks.lookup(ref.ID)
+	defer s.gate.leave()
+	return s.layers.mergeAll(ctx, volume, ref)
+}
+
+func (l *layers) mergeAll(ctx context.Context, volume backend.VolumeID, ref backend.ChunkRef) error {
+	l.merging.Lock()
+	defer l.merging.Unlock()
+	st := l.stacks.lookup(ref.ID)
 	if st == nil {
 		return nil
 	}
-	m := merge{store: s, stack: st, volume: volume, chunk: ref}
+	m := merge{layers: l, stack: st, volume: volume, chunk: ref}
 	for m.findPair() {
 		if err := m.run(ctx); err != nil {
 			return fmt.Errorf("merge layers %d and %d of %v: %w", m.lower, m.upper, ref.ID, err)
@@ -43,7 +47,7 @@ func (s *Store) Merge(ctx context.Context, volume backend.VolumeID, ref backend.
 // merge makes one layer of two neighbours. The one with fewer blocks of its own is copied into the
 // other.
 type merge struct {
-	store        *Store
+	*layers
 	stack        *stack
 	volume       backend.VolumeID
 	chunk        backend.ChunkRef
@@ -59,15 +63,15 @@ func (m *merge) findPair() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	// Under the lock: older versions would not know the snapshot below a layer that has come since.
-	versions := m.store.versionsOf(m.volume)
+	versions := m.versionsOf(m.volume)
 	if versions == nil {
 		return false
 	}
 	hasFile := func(version uint32) bool {
-		_, has := m.store.index.age(layerID(m.chunk.ID, version))
+		_, has := m.index.age(layerID(m.chunk.ID, version))
 		return has
 	}
-	m.store.setLayers(st, slices.DeleteFunc(slices.Clone(st.layers), func(v uint32) bool { return v != 0 && !hasFile(v) }))
+	m.setLayers(st, slices.DeleteFunc(slices.Clone(st.layers), func(v uint32) bool { return v != 0 && !hasFile(v) }))
 	for i, upper := range st.layers[1:] {
 		m.lower, m.upper = st.layers[i], upper
 		if hasFile(m.lower) && !versions.apart(m.lower, m.upper) {
@@ -112,7 +116,7 @@ func (m *merge) run(ctx context.Context) error {
 // blocksOf says of each block whether a layer has it.
 func (m *merge) blocksOf(version uint32) ([]bool, error) {
 	has := make([]bool, m.chunk.Size/blockSize)
-	c, err := m.store.lockForRead(m.layer(version), m.volume, 0, m.chunk.Size)
+	c, err := m.cache.lockForRead(m.layer(version), m.volume, 0, m.chunk.Size)
 	if c != nil {
 		defer c.mu.RUnlock()
 		for block := range has {
@@ -138,7 +142,7 @@ func (m *merge) up(ctx context.Context) error {
 		err = m.copy(ctx, m.lower, m.upper, blocks)
 	}
 	if err == nil { // before clients have to wait for it
-		err = m.store.manifest.remove(m.layer(m.lower).ID)
+		err = m.manifest.remove(m.layer(m.lower).ID)
 	}
 	m.stack.mu.Lock()
 	defer m.stack.mu.Unlock()
@@ -151,8 +155,7 @@ func (m *merge) up(ctx context.Context) error {
 // down copies the upper layer into the lower one, where it is hidden meanwhile, and removes the upper
 // one. What clients write meanwhile is copied again.
 func (m *merge) down(ctx context.Context) error {
-	s := m.store
-	upper, err := s.open(m.layer(m.upper), s.volumes.get(m.volume))
+	upper, err := m.cache.open(m.layer(m.upper), m.volumes.get(m.volume))
 	if err != nil {
 		return err
 	}
@@ -166,7 +169,7 @@ func (m *merge) down(ctx context.Context) error {
 		if err := m.copy(ctx, m.upper, m.lower, blocks); err != nil {
 			return err
 		}
-		if err := s.manifest.remove(upper.id); err != nil { // before clients have to wait for it
+		if err := m.manifest.remove(upper.id); err != nil { // before clients have to wait for it
 			return err
 		}
 		m.stack.mu.Lock()
@@ -199,12 +202,12 @@ func (m *merge) finishDown(ctx context.Context, blocks []bool) error {
 			return err
 		}
 	}
-	if err := m.remove(m.upper); err != nil || m.store.opts.planted.has(mergeForgotten) {
+	if err := m.remove(m.upper); err != nil || m.opts.planted.has(mergeForgotten) {
 		return err
 	}
 	// A crash must not bring the upper layer back over what is written to the lower one from now on.
 	// Both are in one directory, which the next flush of either syncs.
-	return m.store.withLayer(m.layer(m.lower), m.volume, func(c *chunk) error {
+	return m.cache.withLocks(m.layer(m.lower), m.volume, func(c *chunk) error {
 		c.entryDirty = true
 		return nil
 	})
@@ -212,7 +215,6 @@ func (m *merge) finishDown(ctx context.Context, blocks []bool) error {
 
 // copy copies blocks of one layer into another, and makes that durable.
 func (m *merge) copy(ctx context.Context, from, to uint32, blocks []bool) error {
-	s := m.store
 	for first := 0; first < len(blocks); first++ {
 		if !blocks[first] {
 			continue
@@ -229,15 +231,15 @@ func (m *merge) copy(ctx context.Context, from, to uint32, blocks []bool) error 
 			return err
 		}
 	}
-	if c, _ := s.index.lookup(m.layer(to).ID); c != nil && !s.opts.planted.has(mergeUnsynced) {
-		return s.flushNow(c) // if it is gone from memory, it is durable
+	if c, _ := m.index.lookup(m.layer(to).ID); c != nil && !m.opts.planted.has(mergeUnsynced) {
+		return m.syncer.flushNow(c) // if it is gone from memory, it is durable
 	}
 	return nil
 }
 
 // read returns some of the wanted blocks from first on, as far as the layer has them.
 func (m *merge) read(from uint32, first int, wanted []bool) ([]byte, error) {
-	c, err := m.store.lockForRead(m.layer(from), m.volume, 0, m.chunk.Size)
+	c, err := m.cache.lockForRead(m.layer(from), m.volume, 0, m.chunk.Size)
 	if c == nil {
 		return nil, err
 	}
@@ -248,14 +250,13 @@ func (m *merge) read(from uint32, first int, wanted []bool) ([]byte, error) {
 	}
 	m.buf = slices.Grow(m.buf[:0], (end-first)*blockSize)[:(end-first)*blockSize]
 	_, err = c.read(m.buf, int64(first)*blockSize, mayWait)
-	m.store.countDamage(err)
+	m.countDamage(err)
 	return m.buf, err
 }
 
 // put writes blocks to a layer. The upper one keeps those that it has.
 func (m *merge) put(to uint32, first int, content []byte) error {
-	s := m.store
-	c, err := s.lockOwn(&backend.Op{Volume: m.volume, Chunk: m.layer(to), Off: int64(first) * blockSize, Len: int64(len(content))})
+	c, err := m.writer.lockOwn(&backend.Op{Volume: m.volume, Chunk: m.layer(to), Off: int64(first) * blockSize, Len: int64(len(content))})
 	if err != nil {
 		return err
 	}
@@ -266,59 +267,27 @@ func (m *merge) put(to uint32, first int, content []byte) error {
 		switch block, off := content[i*blockSize:][:blockSize], int64(first+i)*blockSize; {
 		case to == m.upper && c.table.entry(first+i) != 0:
 		case isZero(block):
-			err = s.zero(c, off, blockSize, false)
+			err = m.writer.zero(c, off, blockSize, false)
 		default:
-			err = s.write(c, block, off, mayWait)
+			err = m.writer.write(c, block, off, mayWait)
 		}
 	}
 	return err
 }
 
-// lockOwn is lockForChange for a change that the store makes itself, whoever has the volume open.
-func (s *Store) lockOwn(op *backend.Op) (*chunk, error) {
-	for {
-		op.Epoch = s.volumes.get(op.Volume).fence.Newest()
-		c, err := s.lockForChange(op)
-		if !errors.Is(err, backend.ErrStaleEpoch) {
-			return c, err
-		}
-	}
-}
-
 // remove removes a layer. Caller holds the stack's mu exclusively.
 func (m *merge) remove(version uint32) error {
-	err := m.store.withLayer(m.layer(version), m.volume, func(c *chunk) error {
+	err := m.cache.withLocks(m.layer(version), m.volume, func(c *chunk) error {
 		m.removed, c.file = c.file, nil
-		err := m.store.erase(c)
+		err := m.cache.erase(c)
 		if err != nil {
 			m.removed, c.file = nil, m.removed
 		}
 		return err
 	})
-	m.store.dropShortcuts(m.stack) // also for version 0, which stays among the layers without its file
+	m.dropShortcuts(m.stack) // also for version 0, which stays among the layers without its file
 	if err == nil && version != 0 {
-		m.store.setLayers(m.stack, slices.DeleteFunc(slices.Clone(m.stack.layers), func(v uint32) bool { return v == version }))
+		m.setLayers(m.stack, slices.DeleteFunc(slices.Clone(m.stack.layers), func(v uint32) bool { return v == version }))
 	}
 	return err
-}
-
-// withLayer calls fn with both locks of a layer held.
-func (s *Store) withLayer(ref backend.ChunkRef, volume backend.VolumeID, fn func(*chunk) error) error {
-	for {
-		c, err := s.open(ref, s.volumes.get(volume))
-		if err != nil {
-			return err
-		}
-		c.sync.Lock()
-		c.mu.Lock()
-		gone := c.gone
-		if !gone {
-			err = fn(c)
-		}
-		c.mu.Unlock()
-		c.sync.Unlock()
-		if !gone {
-			return err
-		}
-	}
 }

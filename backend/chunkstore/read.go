@@ -23,6 +23,95 @@ const (
 	noWait access = true
 )
 
+// read serves a read of a volume without versions.
+func (cc *chunkCache) read(op *backend.Op) error {
+	op.Hole = false
+	c, err := cc.lockForRead(op.Chunk, op.Volume, op.Off, op.Len)
+	if err != nil {
+		return err
+	}
+	if c == nil {
+		if err := cc.volumes.get(op.Volume).admit(op.Epoch); err != nil {
+			return err
+		}
+		clear(op.Data)
+		op.Hole = true
+		return nil
+	}
+	defer c.mu.RUnlock()
+	if err := c.vol.admit(op.Epoch); err != nil {
+		return err
+	}
+	op.Hole, err = c.read(op.Data, op.Off, mayWait)
+	return err
+}
+
+// lockForRead returns the chunk with mu held shared, or nil if the chunk has no file. The entries of the
+// range can be relied on.
+func (cc *chunkCache) lockForRead(ref backend.ChunkRef, vol backend.VolumeID, off, length int64) (*chunk, error) {
+	for {
+		c, hasFile := cc.index.lookup(ref.ID)
+		if c == nil && !hasFile {
+			return nil, nil
+		}
+		if c == nil {
+			var err error
+			if c, err = cc.open(ref, cc.volumes.get(vol)); err != nil {
+				return nil, err
+			}
+		}
+		c.touch()
+		c.mu.RLock()
+		if c.gone {
+			c.mu.RUnlock()
+			continue
+		}
+		if err := c.checkOwner(ref, vol); err != nil {
+			c.mu.RUnlock()
+			return nil, err
+		}
+		if c.tableEvicted() {
+			c.mu.RUnlock()
+			if err := cc.tables.restore(c); err != nil {
+				return nil, err
+			}
+			continue
+		}
+		if c.anyUnchecked(off, length) {
+			c.mu.RUnlock()
+			if err := cc.recovery.checkForRead(c, off, length); err != nil {
+				return nil, err
+			}
+			continue
+		}
+		return c, nil
+	}
+}
+
+// tryLockForRead locks mu shared if c can be read at once.
+func (cc *chunkCache) tryLockForRead(c *chunk) bool {
+	if !c.mu.TryRLock() {
+		return false
+	}
+	if !c.gone && !c.tableEvicted() {
+		return true
+	}
+	c.mu.RUnlock()
+	if !c.mu.TryLock() {
+		return false
+	}
+	awake := !c.gone && cc.tables.tryRestore(c)
+	c.mu.Unlock()
+	if !awake || !c.mu.TryRLock() {
+		return false
+	}
+	if c.gone || c.tableEvicted() {
+		c.mu.RUnlock()
+		return false
+	}
+	return true
+}
+
 // read fills p from the chunk, and verifies every block. It reports whether no block of the range
 // has space. Caller holds mu.
 func (c *chunk) read(p []byte, off int64, how access) (hole bool, err error) {

@@ -17,7 +17,7 @@ var errReadOnly = fmt.Errorf("the disk is %w", backend.ErrReadOnly)
 func (s *Store) Freeze() { s.frozen.Store(true) }
 
 // refuses says whether op is a change and the store is read-only.
-func (s *Store) refuses(op *backend.Op) bool { return op.Kind.Changes() && s.frozen.Load() }
+func (s *common) refuses(op *backend.Op) bool { return op.Kind.Changes() && s.frozen.Load() }
 
 // lostChanges returns an error if a chunk of a frozen store has changes that were never flushed.
 // Caller holds sync.

@@ -47,7 +47,7 @@ func (st *stack) skip(i int, off, n int64) (next int, length int64, learn bool) 
 }
 
 // learn adds c, the layer at index i, to the shortcuts. Caller holds the mu of both.
-func (s *Store) learn(st *stack, i int, c *chunk) {
+func (l *layers) learn(st *stack, i int, c *chunk) {
 	x := &st.shortcuts
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -55,11 +55,11 @@ func (s *Store) learn(st *stack, i int, c *chunk) {
 		return // another read was first
 	}
 	if x.lacking == nil {
-		if s.shortcutBytes.Load() > s.opts.TableMemory/shortcutShare {
+		if l.shortcutBytes.Load() > l.opts.TableMemory/shortcutShare {
 			return
 		}
 		x.lacking = make([]uint8, c.lay.blocks)
-		s.shortcutBytes.Add(int64(len(x.lacking)))
+		l.shortcutBytes.Add(int64(len(x.lacking)))
 	}
 	for block, lacking := range x.lacking {
 		if lacking == x.known && (c.state == stateAbsent || c.table.entry(block) == 0) {
@@ -81,15 +81,15 @@ func (st *stack) unlearn(op *backend.Op) {
 }
 
 // setLayers replaces the layers of a stack. Caller holds its mu exclusively.
-func (s *Store) setLayers(st *stack, layers []uint32) {
+func (l *layers) setLayers(st *stack, layers []uint32) {
 	if !slices.Equal(st.layers, layers) {
 		st.layers = layers
-		s.dropShortcuts(st)
+		l.dropShortcuts(st)
 	}
 }
 
 // dropShortcuts forgets all that was learnt. Caller holds the stack's mu exclusively.
-func (s *Store) dropShortcuts(st *stack) {
-	s.shortcutBytes.Add(-int64(len(st.shortcuts.lacking)))
+func (l *layers) dropShortcuts(st *stack) {
+	l.shortcutBytes.Add(-int64(len(st.shortcuts.lacking)))
 	st.shortcuts = shortcuts{}
 }

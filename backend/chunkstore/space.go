@@ -18,8 +18,13 @@ var errCopied = fmt.Errorf("%w: the remaining space is reserved for metadata, an
 // littleRoom is the room below which it is cheaper to ask about each overwrite than to count it.
 const littleRoom = 64 << 20
 
-// spaceRules says how the file system uses and reports space.
-type spaceRules struct {
+// space refuses writes that would take space from Options.Reserve. It knows how the file system uses and reports
+// space.
+type space struct {
+	*common
+	dir      *directory
+	recovery *recovery
+
 	// mayCopy: an overwrite may take new space. lags: data counts as used only after its writeback.
 	mayCopy, lags bool
 	// budget is the room at the last sync of a file system that lags, less what was allowed since.
@@ -28,23 +33,23 @@ type spaceRules struct {
 	measuring sync.Mutex
 }
 
-func (s *Store) learnSpaceRules() {
-	if s.opts.Reserve != nil {
-		s.space.mayCopy, s.space.lags = filesys.MayCopy(s.fs, s.dir), filesys.SpaceLags(s.fs, s.dir)
-		s.space.budget.Store(s.opts.Reserve.Room())
+func (sp *space) learnRules() {
+	if sp.opts.Reserve != nil {
+		sp.mayCopy, sp.lags = filesys.MayCopy(sp.dir.fs, sp.dir.path), filesys.SpaceLags(sp.dir.fs, sp.dir.path)
+		sp.budget.Store(sp.opts.Reserve.Room())
 	}
 }
 
 // allowBlocks returns an error unless Options.Reserve allows the space that a write of the blocks from first to
 // last takes. Caller holds mu exclusively.
-func (s *Store) allowBlocks(c *chunk, first, last int, how access) error {
-	if s.opts.Reserve == nil || c.merging {
+func (sp *space) allowBlocks(c *chunk, first, last int, how access) error {
+	if sp.opts.Reserve == nil || c.merging {
 		return nil
 	}
-	if err := s.allowOverwrite(c, first, last, how); err != nil {
+	if err := sp.allowOverwrite(c, first, last, how); err != nil {
 		return err
 	}
-	err := s.allow(c.lacking(first, last)*blockSize, how)
+	err := sp.allow(c.lacking(first, last)*blockSize, how)
 	if err == nil || c.unchecked.next(first, last+1) > last {
 		return err
 	}
@@ -52,13 +57,13 @@ func (s *Store) allowBlocks(c *chunk, first, last int, how access) error {
 	if how == noWait {
 		return disk.ErrWouldBlock
 	}
-	if err := s.check(c, first, last); err != nil {
+	if err := sp.recovery.check(c, first, last); err != nil {
 		return err
 	}
-	if err := s.allowOverwrite(c, first, last, how); err != nil {
+	if err := sp.allowOverwrite(c, first, last, how); err != nil {
 		return err
 	}
-	return s.allow(c.lacking(first, last)*blockSize, how)
+	return sp.allow(c.lacking(first, last)*blockSize, how)
 }
 
 // lacking counts the blocks from first to last that have no space.
@@ -73,13 +78,13 @@ func (c *chunk) lacking(first, last int) (n int64) {
 
 // allowOverwrite counts blocks that have space against the reserve too, on a file system that may copy them on
 // write. Only on a nearly full disk does it ask whether these blocks would be copied.
-func (s *Store) allowOverwrite(c *chunk, first, last int, how access) error {
-	if !s.space.mayCopy {
+func (sp *space) allowOverwrite(c *chunk, first, last int, how access) error {
+	if !sp.mayCopy {
 		return nil
 	}
 	blocks := int64(last - first + 1)
 	n := (blocks - c.lacking(first, last)) * blockSize
-	err := s.allow(n, noWait)
+	err := sp.allow(n, noWait)
 	if err == nil {
 		return nil
 	}
@@ -89,47 +94,47 @@ func (s *Store) allowOverwrite(c *chunk, first, last int, how access) error {
 	inPlace := func() bool {
 		return filesys.WritesInPlace(c.file, c.lay.dataOff+int64(first)*blockSize, blocks*blockSize)
 	}
-	if s.opts.Reserve.Room() < littleRoom && inPlace() || s.allow(n, mayWait) == nil || inPlace() {
+	if sp.opts.Reserve.Room() < littleRoom && inPlace() || sp.allow(n, mayWait) == nil || inPlace() {
 		return nil
 	}
 	return errCopied
 }
 
 // allow returns an error unless Options.Reserve allows n more bytes.
-func (s *Store) allow(n int64, how access) error {
-	if n == 0 || s.opts.Reserve == nil {
+func (sp *space) allow(n int64, how access) error {
+	if n == 0 || sp.opts.Reserve == nil {
 		return nil
 	}
-	if s.space.lags && s.space.budget.Add(-n) < 0 {
+	if sp.lags && sp.budget.Add(-n) < 0 {
 		if how == noWait {
 			return disk.ErrWouldBlock
 		}
-		if !s.renewBudget(n) {
-			s.opts.Reserve.Allow(n) // so that it knows of the refusal, and reports a full disk
+		if !sp.renewBudget(n) {
+			sp.opts.Reserve.Allow(n) // so that it knows of the refusal, and reports a full disk
 			return errReserved
 		}
 	}
-	if !s.opts.Reserve.Allow(n) {
+	if !sp.opts.Reserve.Allow(n) {
 		return errReserved
 	}
 	return nil
 }
 
 // renewBudget takes n bytes from a new budget. It syncs the file system first, so that its free space is true.
-func (s *Store) renewBudget(n int64) bool {
-	s.space.measuring.Lock()
-	defer s.space.measuring.Unlock()
-	if s.space.budget.Add(-n) >= 0 { // another writer has renewed it
+func (sp *space) renewBudget(n int64) bool {
+	sp.measuring.Lock()
+	defer sp.measuring.Unlock()
+	if sp.budget.Add(-n) >= 0 { // another writer has renewed it
 		return true
 	}
-	if s.opts.Reserve.Room() >= n {
-		_ = s.fs.SyncAll(s.dir) // the flush of each file reports its own errors
+	if sp.opts.Reserve.Room() >= n {
+		_ = sp.dir.fs.SyncAll(sp.dir.path) // the flush of each file reports its own errors
 	}
-	room := s.opts.Reserve.Room()
+	room := sp.opts.Reserve.Room()
 	if room < n {
-		s.space.budget.Store(room)
+		sp.budget.Store(room)
 		return false
 	}
-	s.space.budget.Store(room - n)
+	sp.budget.Store(room - n)
 	return true
 }

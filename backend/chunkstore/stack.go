@@ -39,27 +39,6 @@ func (r *blockRange) add(block int) {
 	r.first, r.last = min(r.first, block), max(r.last, block)
 }
 
-// writeHiding writes the entries of blocks that became zeros to the page cache. If the process dies,
-// the next one cannot tell from the data that they hide what is below. Entries of other new blocks
-// wait for their data: see newBlocks. Caller holds mu exclusively.
-func (s *Store) writeHiding(c *chunk) {
-	blocks := c.hiding
-	c.hiding = blockRange{}
-	for first := blocks.first; first <= blocks.last; first++ {
-		end := first
-		for end <= blocks.last && c.table.entry(end) == zeroBlockSum {
-			end++
-		}
-		if end == first || s.opts.planted.has(lateHiding) {
-			continue
-		}
-		if _, err := c.file.WriteAt(c.table[first*entrySize:end*entrySize], int64(tableOff+first*entrySize)); err != nil {
-			c.poison.CompareAndSwap(nil, &poisonError{err: err})
-		}
-		first = end
-	}
-}
-
 // stack has the layers of a chunk. Lock it before any of them.
 type stack struct {
 	// mu is held shared while layers are read or changed, and exclusively to add or remove one.
@@ -107,12 +86,12 @@ func (x *stacks) lookup(id backend.ChunkID) *stack {
 }
 
 // foundFile notes a file that Open has found.
-func (s *Store) foundFile(file backend.ChunkID) {
+func (l *layers) foundFile(file backend.ChunkID) {
 	id, version := splitLayerID(file)
-	if version == 0 || !s.opts.Layers {
+	if version == 0 || !l.opts.Layers {
 		return
 	}
-	st := s.stacks.get(id)
+	st := l.stacks.get(id)
 	if i, known := slices.BinarySearch(st.layers, version); !known {
 		st.layers = slices.Insert(st.layers, i, version)
 	}
@@ -125,9 +104,9 @@ func (x *stacks) remove(id backend.ChunkID) {
 	delete(x.of, id)
 }
 
-// files refers to all layers of a chunk.
-func (s *Store) files(ref backend.ChunkRef) []backend.ChunkRef {
-	st := s.stacks.lookup(ref.ID)
+// filesOf refers to all layers of a chunk.
+func (l *layers) filesOf(ref backend.ChunkRef) []backend.ChunkRef {
+	st := l.stacks.lookup(ref.ID)
 	if st == nil {
 		return []backend.ChunkRef{ref}
 	}

@@ -28,7 +28,6 @@ type Stats struct {
 
 type counters struct {
 	inline, queued                  atomic.Int64
-	chunks                          atomic.Int64
 	opens, evictions, cleans        atomic.Int64
 	dirtyMarks, fileSyncs, dirSyncs atomic.Int64
 	flushRuns, flushOps             atomic.Int64
@@ -41,7 +40,7 @@ func (s *Store) Stats() Stats {
 	n := &s.counters
 	return Stats{
 		Inline: n.inline.Load(), Queued: n.queued.Load(),
-		OpenChunks: int64(s.opened.len()), Chunks: n.chunks.Load(),
+		OpenChunks: int64(s.files.opened.len()), Chunks: s.index.count.Load(),
 		Opens: n.opens.Load(), Evictions: n.evictions.Load(), Cleans: n.cleans.Load(),
 		DirtyMarks: n.dirtyMarks.Load(), FileSyncs: n.fileSyncs.Load(), DirSyncs: n.dirSyncs.Load(),
 		FlushRuns: n.flushRuns.Load(), FlushOps: n.flushOps.Load(),

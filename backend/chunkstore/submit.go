@@ -1,40 +1,86 @@
 package chunkstore
 
 import (
+	"sync"
+	"sync/atomic"
+
 	"github.com/opencurve/curve-nbd/backend"
 )
 
+// pendingSlots is a power of two, and large enough that two busy chunks rarely share a slot. If
+// they do, Try only fails more often.
+const pendingSlots = 1024
+
+// queues runs submitted reads and changes on a fixed number of goroutines. All changes of a chunk go to the same
+// write worker, in order. Any read worker may serve a read. Operations may be sent only inside the store's gate.
+type queues struct {
+	*common
+	index  *index
+	syncer *syncer
+	cache  *chunkCache
+	writer *writer
+	layers *layers
+
+	writers []chan *backend.Op
+	readers chan *backend.Op
+	workers sync.WaitGroup
+	// pending counts the submitted changes in flight, by hashed chunk id. Try does not touch a
+	// chunk that has one.
+	pending [pendingSlots]atomic.Int32
+}
+
+func (q *queues) start() {
+	q.readers = make(chan *backend.Op, q.opts.QueueDepth)
+	for range q.opts.ReadWorkers {
+		q.workers.Go(q.readWorker)
+	}
+	for range q.opts.WriteWorkers {
+		queue := make(chan *backend.Op, q.opts.QueueDepth)
+		q.writers = append(q.writers, queue)
+		q.workers.Go(func() { q.writeWorker(queue) })
+	}
+}
+
+// stop waits for the operations in the queues, and ends the workers.
+func (q *queues) stop() {
+	for _, queue := range q.writers {
+		close(queue)
+	}
+	close(q.readers)
+	q.workers.Wait()
+}
+
 // Submit implements backend.Chunks.
 func (s *Store) Submit(op *backend.Op) {
-	if err := op.Check(); err != nil {
+	switch err := op.Check(); {
+	case err != nil:
 		s.finish(op, err)
-		return
-	}
-	if s.refuses(op) {
+	case s.refuses(op):
 		s.finish(op, errReadOnly)
-		return
-	}
-	s.gate.RLock()
-	if s.closed.Load() {
-		s.gate.RUnlock()
+	case !s.gate.enter():
 		s.finish(op, errClosed)
+	case op.Kind == backend.OpFlush:
+		s.flusher.enqueue(op)
+		s.gate.leave()
+	default:
+		s.queues.enqueue(op)
+		s.gate.leave()
+	}
+}
+
+// enqueue queues a read or a change. It waits while the queue is full.
+func (q *queues) enqueue(op *backend.Op) {
+	if op.Kind == backend.OpRead {
+		q.readers <- op
 		return
 	}
-	switch {
-	case op.Kind == backend.OpFlush:
-		s.enqueueFlush(op)
-	case op.Kind == backend.OpRead:
-		s.readers <- op
-	default:
-		h := hashChunk(op.Chunk.ID)
-		s.pending[h%pendingSlots].Add(1)
-		s.writers[h%uint32(len(s.writers))] <- op
-	}
-	s.gate.RUnlock()
+	h := hashChunk(op.Chunk.ID)
+	q.pending[h%pendingSlots].Add(1)
+	q.writers[h%uint32(len(q.writers))] <- op
 }
 
 // finish completes a submitted operation. The caller must not use op afterwards.
-func (s *Store) finish(op *backend.Op, err error) {
+func (s *common) finish(op *backend.Op, err error) {
 	s.counters.queued.Add(1)
 	op.Err = err
 	if op.Done != nil {
@@ -42,96 +88,32 @@ func (s *Store) finish(op *backend.Op, err error) {
 	}
 }
 
-func (s *Store) readWorker() {
-	defer s.readDone.Done()
-	for op := range s.readers {
-		err := s.doRead(op)
-		s.countDamage(err)
-		s.finish(op, err)
-	}
-}
-
-func (s *Store) doRead(op *backend.Op) error {
-	if s.versionsOf(op.Volume) != nil {
-		return s.readLayers(op)
-	}
-	op.Hole = false
-	c, err := s.lockForRead(op.Chunk, op.Volume, op.Off, op.Len)
-	if err != nil {
-		return err
-	}
-	if c == nil {
-		if err := s.volumes.get(op.Volume).admit(op.Epoch); err != nil {
-			return err
+func (q *queues) readWorker() {
+	for op := range q.readers {
+		var err error
+		if q.layers.versionsOf(op.Volume) != nil {
+			err = q.layers.read(op)
+		} else {
+			err = q.cache.read(op)
 		}
-		clear(op.Data)
-		op.Hole = true
-		return nil
-	}
-	defer c.mu.RUnlock()
-	if err := c.vol.admit(op.Epoch); err != nil {
-		return err
-	}
-	op.Hole, err = c.read(op.Data, op.Off, mayWait)
-	return err
-}
-
-// lockForRead returns the chunk with mu held shared, or nil if the chunk has no file. The entries of the
-// range can be relied on.
-func (s *Store) lockForRead(ref backend.ChunkRef, vol backend.VolumeID, off, length int64) (*chunk, error) {
-	for {
-		c, hasFile := s.index.lookup(ref.ID)
-		if c == nil && !hasFile {
-			return nil, nil
-		}
-		if c == nil {
-			var err error
-			if c, err = s.open(ref, s.volumes.get(vol)); err != nil {
-				return nil, err
-			}
-		}
-		c.touch()
-		c.mu.RLock()
-		if c.gone {
-			c.mu.RUnlock()
-			continue
-		}
-		if err := c.checkOwner(ref, vol); err != nil {
-			c.mu.RUnlock()
-			return nil, err
-		}
-		if c.tableEvicted() {
-			c.mu.RUnlock()
-			if err := s.restoreTable(c); err != nil {
-				return nil, err
-			}
-			continue
-		}
-		if c.anyUnchecked(off, length) {
-			c.mu.RUnlock()
-			if err := s.checkForRead(c, off, length); err != nil {
-				return nil, err
-			}
-			continue
-		}
-		return c, nil
+		q.countDamage(err)
+		q.finish(op, err)
 	}
 }
 
 // writeWorker makes changes in the order of the queue. It collects waiting changes with FUA into a
 // batch, so that one sync of a chunk serves all of them.
-func (s *Store) writeWorker(queue <-chan *backend.Op) {
-	defer s.writeDone.Done()
+func (q *queues) writeWorker(queue <-chan *backend.Op) {
 	var due fuaBatch
 	for op := range queue {
 		for taken := 1; op != nil; taken++ {
-			s.change(op, &due)
+			q.change(op, &due)
 			if taken == len(due.ops) {
 				break
 			}
 			op = nextWaiting(queue)
 		}
-		s.syncDue(&due)
+		q.syncDue(&due)
 	}
 }
 
@@ -146,21 +128,27 @@ func nextWaiting(queue <-chan *backend.Op) *backend.Op {
 }
 
 // change makes one change. It completes the operation, or adds it to due if it has FUA.
-func (s *Store) change(op *backend.Op, due *fuaBatch) {
-	c, err := s.doChange(op)
-	if !s.opts.Replicated || !isLostFile(err) { // see ConfirmLoss
-		s.countDamage(err)
+func (q *queues) change(op *backend.Op, due *fuaBatch) {
+	var c *chunk
+	var err error
+	if q.layers.versionsOf(op.Volume) != nil {
+		c, err = q.layers.change(op)
+	} else {
+		c, err = q.writer.apply(op)
+	}
+	if !q.opts.Replicated || !isLostFile(err) { // see ConfirmLoss
+		q.countDamage(err)
 	}
 	if err == nil && c != nil && op.Flags.Has(backend.FlagFUA) {
 		due.add(op, c)
 		return
 	}
-	s.changeDone(op, err)
+	q.changeDone(op, err)
 }
 
-func (s *Store) changeDone(op *backend.Op, err error) {
-	s.pending[hashChunk(op.Chunk.ID)%pendingSlots].Add(-1)
-	s.finish(op, err)
+func (q *queues) changeDone(op *backend.Op, err error) {
+	q.pending[hashChunk(op.Chunk.ID)%pendingSlots].Add(-1)
+	q.finish(op, err)
 }
 
 // fuaBatch has changes with FUA that are made, but not durable yet.
@@ -176,119 +164,46 @@ func (b *fuaBatch) add(op *backend.Op, c *chunk) {
 }
 
 // syncDue makes the changes of a batch durable and completes them.
-func (s *Store) syncDue(b *fuaBatch) {
+func (q *queues) syncDue(b *fuaBatch) {
 	for i, c := range b.chunks[:b.n] {
 		if c == nil {
 			continue // done with an earlier one of the same chunk
 		}
-		err := s.flushNow(c)
-		s.countDamage(err)
+		err := q.syncer.flushNow(c)
+		q.countDamage(err)
 		for j := i; j < b.n; j++ {
 			if b.chunks[j] == c {
 				op := b.ops[j]
 				b.ops[j], b.chunks[j] = nil, nil
-				s.changeDone(op, err)
+				q.changeDone(op, err)
 			}
 		}
 	}
 	b.n = 0
 }
 
-// doChange makes a change and returns its chunk, nil if there is none.
-func (s *Store) doChange(op *backend.Op) (c *chunk, err error) {
-	if s.versionsOf(op.Volume) != nil {
-		return s.changeLayers(op)
-	}
-	if op.Len == 0 {
-		return nil, s.volumes.get(op.Volume).admit(op.Epoch)
-	}
-	switch keep := op.Flags.Has(backend.FlagNoHole); {
-	case op.Kind == backend.OpWrite:
-		if c, err = s.lockForChange(op); err == nil {
-			err = s.write(c, op.Data, op.Off, mayWait)
-			c.mu.Unlock()
-			s.noteWritten(c, op)
-		}
-	case op.Kind == backend.OpZero && keep:
-		if c, err = s.lockForChange(op); err == nil {
-			err = s.zero(c, op.Off, op.Len, true)
-			c.mu.Unlock()
-		}
-	case op.Len == op.Chunk.Size:
-		c, err = s.freeChunk(op)
-	default:
-		c, err = s.freeRange(op)
-	}
-	return c, err
+// hasPending says whether a submitted change of the chunk is in flight.
+func (q *queues) hasPending(id backend.ChunkID) bool {
+	return q.pending[hashChunk(id)%pendingSlots].Load() != 0
 }
 
-// freeRange frees part of a chunk. If no block of it has space, it changes nothing, and sets no
-// dirty mark.
-func (s *Store) freeRange(op *backend.Op) (*chunk, error) {
-	c, err := s.lockForRead(op.Chunk, op.Volume, op.Off, op.Len)
-	if err != nil {
-		return nil, err
+// awaitChanges returns when every change is made that had begun before.
+func (q *queues) awaitChanges() {
+	var done changesMade
+	done.Add(len(q.writers))
+	for _, queue := range q.writers {
+		op := &backend.Op{Kind: backend.OpTrim, Done: &done} // of no bytes
+		q.pending[hashChunk(op.Chunk.ID)%pendingSlots].Add(1)
+		queue <- op
 	}
-	if c == nil {
-		return nil, s.volumes.get(op.Volume).admit(op.Epoch)
-	}
-	some := c.anyData(op.Off, op.Len)
-	err = c.vol.admit(op.Epoch)
-	c.mu.RUnlock()
-	if err != nil || !some {
-		return c, err
-	}
-	if c, err = s.lockForChange(op); err != nil {
-		return nil, err
-	}
-	defer c.mu.Unlock()
-	return c, s.zero(c, op.Off, op.Len, false)
-}
-
-// freeChunk removes the file of a chunk, even of a damaged one.
-func (s *Store) freeChunk(op *backend.Op) (*chunk, error) {
-	vol := s.volumes.get(op.Volume)
-	for {
-		if c, hasFile := s.index.lookup(op.Chunk.ID); c == nil && !hasFile {
-			return nil, vol.admit(op.Epoch)
+	done.Wait()
+	for i := range q.index.shards { // those of Try
+		for _, c := range q.index.appendChunks(nil, i) {
+			awaitHolders(&c.mu)
 		}
-		c, err := s.open(op.Chunk, vol)
-		if isDamage(err) {
-			if err := vol.admit(op.Epoch); err != nil {
-				return nil, err
-			}
-			return nil, s.removeFiles([]backend.ChunkRef{op.Chunk})
-		}
-		if err != nil {
-			return nil, err
-		}
-		c.sync.Lock()
-		if c.gone {
-			c.sync.Unlock()
-			continue
-		}
-		err = s.eraseFor(c, op)
-		c.sync.Unlock()
-		return c, err
 	}
 }
 
-// eraseFor removes the file of c if op may do so. Caller holds sync.
-func (s *Store) eraseFor(c *chunk, op *backend.Op) error {
-	if err := c.checkOwner(op.Chunk, op.Volume); err != nil {
-		return err
-	}
-	if err := c.vol.admit(op.Epoch); err != nil {
-		return err
-	}
-	if err := s.manifest.remove(c.id); err != nil { // not under mu, because it syncs
-		return err
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if err := c.vol.admit(op.Epoch); err != nil { // a newer epoch has come meanwhile
-		s.relist(c)
-		return err
-	}
-	return s.erase(c)
-}
+type changesMade struct{ sync.WaitGroup }
+
+func (c *changesMade) OpDone(*backend.Op) { c.Done() }

@@ -3,46 +3,61 @@ package chunkstore
 import (
 	"fmt"
 	"math/bits"
+	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
-// Chunks share the memory for their tables. An evicted table is in the chunk's file, though perhaps
-// only in the page cache, and is read again when it is needed.
+// tableCache keeps the tables of all chunks within Options.TableMemory. An evicted table is in the chunk's file,
+// though perhaps only in the page cache, and is read again when it is needed.
+type tableCache struct {
+	*common
+	files *openFiles
+
+	// forget removes a chunk from memory. Caller holds both locks.
+	forget func(*chunk)
+
+	// loaded has the chunks with a table in memory, and bytes is the memory of these tables.
+	loaded clock
+	bytes  atomic.Int64
+}
+
+// overLimit says whether the tables take more memory than they may.
+func (t *tableCache) overLimit() bool { return t.bytes.Load() > t.opts.TableMemory }
 
 // tableEvicted says that the table must be read again before c is read or changed. Caller holds mu.
 func (c *chunk) tableEvicted() bool { return c.table == nil && c.state != stateAbsent }
 
-// restoreTable reads an evicted table again, unless c is gone.
-func (s *Store) restoreTable(c *chunk) error {
+// restore reads an evicted table again, unless c is gone.
+func (t *tableCache) restore(c *chunk) error {
 	c.sync.Lock()
 	defer c.sync.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return s.restoreTableLocked(c)
+	return t.restoreLocked(c)
 }
 
-func (s *Store) restoreTableLocked(c *chunk) error {
+func (t *tableCache) restoreLocked(c *chunk) error {
 	if c.gone || !c.tableEvicted() {
 		return nil
 	}
-	if err := s.reopenFile(c); err != nil {
+	if err := t.files.reopenFile(c); err != nil {
 		return err
 	}
-	return s.readTable(c, mayWait)
+	return t.readTable(c, mayWait)
 }
 
-// tryRestoreTable is restoreTable without waiting. It reports whether the table is in memory.
+// tryRestore is restore without waiting. It reports whether the table is in memory.
 // Caller holds mu exclusively.
-func (s *Store) tryRestoreTable(c *chunk) bool {
-	return !c.tableEvicted() || c.file != nil && s.readTable(c, noWait) == nil
+func (t *tableCache) tryRestore(c *chunk) bool {
+	return !c.tableEvicted() || c.file != nil && t.readTable(c, noWait) == nil
 }
 
 // readTable reads the table from the file, and checks that it is the one that was evicted. Caller
 // holds mu exclusively.
-func (s *Store) readTable(c *chunk, how access) error {
-	s.allocTable(c)
+func (t *tableCache) readTable(c *chunk, how access) error {
+	t.allocTable(c)
 	var err error
 	if how == noWait {
 		_, err = c.file.TryReadAt(c.table, tableOff)
@@ -53,26 +68,26 @@ func (s *Store) readTable(c *chunk, how access) error {
 		err = fmt.Errorf("%w: table of %v has sum %#x, expected %#x", backend.ErrChecksum, c.id, sum, c.tableSum)
 	}
 	if err != nil {
-		s.dropTable(c)
+		t.dropTable(c)
 	}
 	return err
 }
 
 // allocTable gives c memory for its table. The content is undefined. Caller holds mu exclusively.
-func (s *Store) allocTable(c *chunk) {
-	s.tables.add(c)
-	s.tableBytes.Add(c.lay.tableBytes)
-	if c.table = s.freeTableMemory(); int64(len(c.table)) != c.lay.tableBytes {
+func (t *tableCache) allocTable(c *chunk) {
+	t.loaded.add(c)
+	t.bytes.Add(c.lay.tableBytes)
+	if c.table = t.freeTableMemory(); int64(len(c.table)) != c.lay.tableBytes {
 		c.table = make(table, c.lay.tableBytes)
 	}
 }
 
 // freeTableMemory evicts tables that were not used lately, until the limit is kept or all others
 // are in use. It returns the last one, so that its memory can be used again.
-func (s *Store) freeTableMemory() (spare table) {
-	for tries := 2 * s.tables.len(); tries > 0 && s.tableBytes.Load() > s.opts.TableMemory; tries-- {
-		if other := s.tables.next(); other != nil {
-			if taken := s.evictTable(other); taken != nil {
+func (t *tableCache) freeTableMemory() (spare table) {
+	for tries := 2 * t.loaded.len(); tries > 0 && t.overLimit(); tries-- {
+		if other := t.loaded.next(); other != nil {
+			if taken := t.evictTable(other); taken != nil {
 				spare = taken
 			}
 		}
@@ -82,7 +97,7 @@ func (s *Store) freeTableMemory() (spare table) {
 
 // evictTable writes the table of c to the file, and returns its memory, or nil if c is in use. The
 // table of a poisoned chunk stays, because the kernel may have dropped what was written.
-func (s *Store) evictTable(c *chunk) table {
+func (t *tableCache) evictTable(c *chunk) table {
 	if !c.sync.TryLock() {
 		return nil
 	}
@@ -91,24 +106,24 @@ func (s *Store) evictTable(c *chunk) table {
 		return nil
 	}
 	defer c.mu.Unlock()
-	if c.table == nil || c.poison.Load() != nil || c.newBlocks || s.frozen.Load() && c.state == stateDirty {
+	if c.table == nil || c.poison.Load() != nil || c.newBlocks || t.frozen.Load() && c.state == stateDirty {
 		return nil
 	}
 	taken := c.table
-	if s.frozen.Load() {
-		s.forget(c) // the file may not have this table: reconcile may have computed it
-	} else if err := s.writeTable(c); err != nil {
-		s.log.Error("cannot write the table of a chunk, which stays in memory", "chunk", c.id, "err", err)
+	if t.frozen.Load() {
+		t.forget(c) // the file may not have this table: reconcile may have computed it
+	} else if err := t.writeTable(c); err != nil {
+		t.log.Error("cannot write the table of a chunk, which stays in memory", "chunk", c.id, "err", err)
 		return nil
 	} else {
-		s.dropTable(c)
+		t.dropTable(c)
 	}
 	return taken
 }
 
 // writeTable writes the dirty pages of the table to the file, without a sync, and sets tableSum.
 // Caller holds both locks.
-func (s *Store) writeTable(c *chunk) error {
+func (t *tableCache) writeTable(c *chunk) error {
 	if c.dirtyPages == 0 && c.tableSum != 0 {
 		return nil
 	}
@@ -124,11 +139,11 @@ func (s *Store) writeTable(c *chunk) error {
 }
 
 // dropTable removes the table from memory. Caller holds mu exclusively.
-func (s *Store) dropTable(c *chunk) {
+func (t *tableCache) dropTable(c *chunk) {
 	if c.table == nil {
 		return
 	}
 	c.table = nil
-	s.tables.remove(c)
-	s.tableBytes.Add(-c.lay.tableBytes)
+	t.loaded.remove(c)
+	t.bytes.Add(-c.lay.tableBytes)
 }

@@ -13,7 +13,7 @@ func (s *Store) Try(op *backend.Op) bool {
 	if err := op.Check(); err != nil {
 		return s.finishTry(op, err)
 	}
-	if s.closed.Load() {
+	if s.gate.closed.Load() {
 		return s.finishTry(op, errClosed)
 	}
 	if s.refuses(op) {
@@ -21,56 +21,64 @@ func (s *Store) Try(op *backend.Op) bool {
 	}
 	switch op.Kind {
 	case backend.OpRead:
-		return s.tryRead(op)
+		return s.inline.tryRead(op)
 	case backend.OpWrite:
-		return s.tryWrite(op)
+		return s.inline.tryWrite(op)
 	case backend.OpFlush:
-		return s.tryFlush(op)
+		return s.inline.tryFlush(op)
 	}
 	return false
 }
 
-func (s *Store) finishTry(op *backend.Op, err error) bool {
+// inline serves operations on the caller's goroutine. It never waits for the disk, or for a lock that is held
+// during disk IO. If a method returns false, it has changed nothing.
+type inline struct {
+	*common
+	index   *index
+	volumes *volumes
+	tables  *tableCache
+	cache   *chunkCache
+	writer  *writer
+	layers  *layers
+	queues  *queues
+}
+
+func (s *common) finishTry(op *backend.Op, err error) bool {
 	s.counters.inline.Add(1)
 	op.Err = err
 	return true
 }
 
-// hasPending says whether a submitted change of the chunk is in flight.
-func (s *Store) hasPending(id backend.ChunkID) bool {
-	return s.pending[hashChunk(id)%pendingSlots].Load() != 0
-}
-
-func (s *Store) tryRead(op *backend.Op) bool {
-	if s.hasPending(op.Chunk.ID) {
+func (t *inline) tryRead(op *backend.Op) bool {
+	if t.queues.hasPending(op.Chunk.ID) {
 		return false
 	}
-	if s.versionsOf(op.Volume) != nil {
-		return s.tryReadLayers(op)
+	if t.layers.versionsOf(op.Volume) != nil {
+		return t.tryReadLayers(op)
 	}
 	op.Hole = false
-	c, hasFile := s.index.lookup(op.Chunk.ID)
+	c, hasFile := t.index.lookup(op.Chunk.ID)
 	if c == nil && hasFile {
 		return false
 	}
 	if c == nil {
-		err := s.volumes.get(op.Volume).admit(op.Epoch)
+		err := t.volumes.get(op.Volume).admit(op.Epoch)
 		if err == nil {
 			clear(op.Data)
 			op.Hole = true
 		}
-		return s.finishTry(op, err)
+		return t.finishTry(op, err)
 	}
 	c.touch()
-	if !s.tryLockForRead(c) {
+	if !t.cache.tryLockForRead(c) {
 		return false
 	}
 	defer c.mu.RUnlock()
 	if err := c.checkOwner(op.Chunk, op.Volume); err != nil {
-		return s.finishTry(op, err)
+		return t.finishTry(op, err)
 	}
 	if err := c.vol.admit(op.Epoch); err != nil {
-		return s.finishTry(op, err)
+		return t.finishTry(op, err)
 	}
 	if c.anyUnchecked(op.Off, op.Len) {
 		return false
@@ -80,64 +88,40 @@ func (s *Store) tryRead(op *backend.Op) bool {
 		return false
 	}
 	op.Hole = hole
-	s.countDamage(err)
-	return s.finishTry(op, err)
+	t.countDamage(err)
+	return t.finishTry(op, err)
 }
 
-// tryLockForRead locks mu shared if c can be read at once.
-func (s *Store) tryLockForRead(c *chunk) bool {
-	if !c.mu.TryRLock() {
+func (t *inline) tryWrite(op *backend.Op) bool {
+	if op.Flags.Has(backend.FlagFUA) || op.Len == 0 || t.queues.hasPending(op.Chunk.ID) {
 		return false
 	}
-	if !c.gone && !c.tableEvicted() {
-		return true
+	if t.layers.versionsOf(op.Volume) != nil {
+		return t.tryWriteLayers(op)
 	}
-	c.mu.RUnlock()
-	if !c.mu.TryLock() {
-		return false
-	}
-	awake := !c.gone && s.tryRestoreTable(c)
-	c.mu.Unlock()
-	if !awake || !c.mu.TryRLock() {
-		return false
-	}
-	if c.gone || c.tableEvicted() {
-		c.mu.RUnlock()
-		return false
-	}
-	return true
-}
-
-func (s *Store) tryWrite(op *backend.Op) bool {
-	if op.Flags.Has(backend.FlagFUA) || op.Len == 0 || s.hasPending(op.Chunk.ID) {
-		return false
-	}
-	if s.versionsOf(op.Volume) != nil {
-		return s.tryWriteLayers(op)
-	}
-	c, _ := s.index.lookup(op.Chunk.ID)
-	return c != nil && s.tryWriteTo(c, op, nil)
+	c, _ := t.index.lookup(op.Chunk.ID)
+	return c != nil && t.tryWriteTo(c, op, nil)
 }
 
 // tryWriteTo writes to c, a layer of a stack. Without versions there is none.
-func (s *Store) tryWriteTo(c *chunk, op *backend.Op, st *stack) bool {
+func (t *inline) tryWriteTo(c *chunk, op *backend.Op, st *stack) bool {
 	c.touch()
 	if !c.mu.TryLock() {
 		return false
 	}
 	defer c.mu.Unlock()
-	if c.gone || c.state != stateDirty || !s.tryRestoreTable(c) {
+	if c.gone || c.state != stateDirty || !t.tables.tryRestore(c) {
 		return false
 	}
-	if st == nil && s.versionsOf(op.Volume) != nil {
+	if st == nil && t.layers.versionsOf(op.Volume) != nil {
 		return false // the first snapshot came between
 	}
 	// A change that was submitted meanwhile may have looked at c already.
-	if st != nil && len(st.layers) > 1 && (c.inheritsPart(op) || s.hasPending(op.Chunk.ID)) {
+	if st != nil && len(st.layers) > 1 && (c.inheritsPart(op) || t.queues.hasPending(op.Chunk.ID)) {
 		return false
 	}
-	if err := s.checkChange(c, op); err != nil {
-		return s.finishTry(op, err)
+	if err := t.writer.checkChange(c, op); err != nil {
+		return t.finishTry(op, err)
 	}
 	if !c.canChange(op) {
 		return false
@@ -145,30 +129,80 @@ func (s *Store) tryWriteTo(c *chunk, op *backend.Op, st *stack) bool {
 	if st != nil {
 		st.unlearn(op)
 	}
-	err := s.write(c, op.Data, op.Off, noWait)
+	err := t.writer.write(c, op.Data, op.Off, noWait)
 	if err == disk.ErrWouldBlock {
 		return false
 	}
-	s.countDamage(err)
-	return s.finishTry(op, err)
+	t.countDamage(err)
+	return t.finishTry(op, err)
 }
 
-func (s *Store) tryFlush(op *backend.Op) bool {
-	vol := s.volumes.get(op.Volume)
+// tryReadLayers is layers.read for Try.
+func (t *inline) tryReadLayers(op *backend.Op) bool {
+	op.Hole = false
+	if err := t.layers.admitRead(op); err != nil {
+		return t.finishTry(op, err)
+	}
+	st := t.layers.stacks.get(op.Chunk.ID)
+	if !st.mu.TryRLock() {
+		return false
+	}
+	defer st.mu.RUnlock()
+	hole, err := t.layers.readView(st.viewOf(op.Chunk, op.Volume), op.Data, op.Off, noWait)
+	if errors.Is(err, disk.ErrWouldBlock) {
+		return false
+	}
+	op.Hole = hole
+	t.countDamage(err)
+	return t.finishTry(op, err)
+}
+
+// tryWriteLayers writes to the newest layer if that needs nothing from the layers below.
+func (t *inline) tryWriteLayers(op *backend.Op) bool {
+	volume, snapshot := op.Volume.Split()
+	if snapshot != 0 {
+		return t.finishTry(op, errSnapshot)
+	}
+	st := t.layers.stacks.get(op.Chunk.ID)
+	if !st.mu.TryRLock() {
+		return false
+	}
+	defer st.mu.RUnlock()
+	if t.layers.versionsOf(volume).shown(st.top()) {
+		return false
+	}
+	if sink, some := t.layers.sinkOf(st, op); some {
+		top, err := t.layers.lockLayer(st.viewOf(op.Chunk, volume), st.top(), noWait)
+		if top == nil || err != nil {
+			return false
+		}
+		if !top.anyData(op.Off, op.Len) {
+			defer top.mu.RUnlock() // so that this stays true
+			c, _ := t.index.lookup(layerID(op.Chunk.ID, sink))
+			return c != nil && c.poison.Load() == nil && t.tryWriteTo(c, op, st)
+		}
+		top.mu.RUnlock()
+	}
+	c, _ := t.index.lookup(layerID(op.Chunk.ID, st.top()))
+	return c != nil && t.tryWriteTo(c, op, st)
+}
+
+func (t *inline) tryFlush(op *backend.Op) bool {
+	vol := t.volumes.get(op.Volume)
 	if err := vol.admit(op.Epoch); err != nil {
-		return s.finishTry(op, err)
+		return t.finishTry(op, err)
 	}
 	if !vol.idle() {
 		return false
 	}
-	return s.finishTry(op, nil)
+	return t.finishTry(op, nil)
 }
 
 func isDamage(err error) bool { return errors.Is(err, backend.ErrChecksum) }
 
 // countDamage counts damage that a read has found. It logs the 1st, 2nd, 4th, 8th and so on,
 // because a client that retries must not fill the log.
-func (s *Store) countDamage(err error) {
+func (s *common) countDamage(err error) {
 	if err == nil || !isDamage(err) {
 		return
 	}

@@ -42,19 +42,21 @@ func (u *unverifiedChunks) set(id backend.ChunkID, some bool) {
 }
 
 // UnverifiedChunks lists the chunks that wait for Confirm, of those that were used since Open.
-func (s *Store) UnverifiedChunks() []backend.ChunkID {
-	s.unverified.mu.Lock()
-	defer s.unverified.mu.Unlock()
-	return slices.Sorted(maps.Keys(s.unverified.ids))
+func (s *Store) UnverifiedChunks() []backend.ChunkID { return s.recovery.unverified.list() }
+
+func (u *unverifiedChunks) list() []backend.ChunkID {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return slices.Sorted(maps.Keys(u.ids))
 }
 
 // Unverified lists the unverified blocks among [first, first+count).
-func (s *Store) Unverified(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int) (blocks []int, err error) {
+func (s *scrubber) Unverified(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int) (blocks []int, err error) {
 	c, err := s.lockForBlocks(ctx, ref, vol, first, count)
 	if err != nil || c == nil {
 		return nil, err
 	}
-	defer s.gate.RUnlock()
+	defer s.gate.leave()
 	defer c.mu.RUnlock()
 	end := first + count
 	for block := c.unverified.next(first, end); block < end; block = c.unverified.next(block+1, end) {
@@ -64,17 +66,17 @@ func (s *Store) Unverified(ctx context.Context, ref backend.ChunkRef, vol backen
 }
 
 // Confirm says that blocks are right. After a crash they may be unverified again.
-func (s *Store) Confirm(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int) error {
+func (s *scrubber) Confirm(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int) error {
 	return s.withChunk(ctx, ref, vol, blocks, func(c *chunk) error {
 		for _, block := range blocks {
 			c.trust(block)
 		}
-		return s.saveUnverified(c)
+		return s.recovery.saveUnverified(c)
 	})
 }
 
 // Tolerate lets blocks be read although they stay unverified, for as long as the chunk is in memory.
-func (s *Store) Tolerate(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int) error {
+func (s *scrubber) Tolerate(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int) error {
 	return s.withChunk(ctx, ref, vol, blocks, func(c *chunk) error {
 		for _, block := range blocks {
 			c.withheld.remove(block)
@@ -84,7 +86,7 @@ func (s *Store) Tolerate(ctx context.Context, ref backend.ChunkRef, vol backend.
 }
 
 // Distrust makes blocks unverified, because they are copies of such blocks. The next flush makes that durable.
-func (s *Store) Distrust(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int) error {
+func (s *scrubber) Distrust(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int) error {
 	if len(blocks) == 0 {
 		return nil
 	}
@@ -92,13 +94,13 @@ func (s *Store) Distrust(ctx context.Context, ref backend.ChunkRef, vol backend.
 		for _, block := range blocks {
 			c.distrust(block)
 		}
-		s.changed(c)
-		return s.saveUnverified(c)
+		s.syncer.changed(c)
+		return s.recovery.saveUnverified(c)
 	})
 }
 
 // withChunk calls do with mu held exclusively and the file open, if the chunk has one, and has these blocks.
-func (s *Store) withChunk(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int, do func(*chunk) error) error {
+func (s *scrubber) withChunk(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int, do func(*chunk) error) error {
 	for _, block := range blocks {
 		if err := ref.CheckRange(int64(block)*blockSize, blockSize); err != nil {
 			return err
@@ -116,7 +118,7 @@ func (s *Store) withChunk(ctx context.Context, ref backend.ChunkRef, vol backend
 			err = do(c)
 		}
 		c.mu.Unlock()
-		s.gate.RUnlock()
+		s.gate.leave()
 		if !evicted {
 			return err
 		}
@@ -145,20 +147,20 @@ func (c *chunk) trust(block int) {
 }
 
 // saveUnverified writes the bits, without a sync. Caller holds mu exclusively.
-func (s *Store) saveUnverified(c *chunk) error {
+func (r *recovery) saveUnverified(c *chunk) error {
 	bitmap := make([]byte, c.lay.blocks/8)
 	for i := 0; i < len(bitmap) && c.unverified.n > 0; i++ {
 		bitmap[i] = byte(c.unverified.words[i/8] >> (i % 8 * 8))
 	}
-	s.unverified.set(c.id, c.unverified.n > 0)
+	r.unverified.set(c.id, c.unverified.n > 0)
 	_, err := c.file.WriteAt(bitmap, unverifiedOff)
 	return disk.Error("note the unverified blocks of "+c.id.String(), err)
 }
 
 // loadUnverified takes the bits from the first page of the file. Caller holds mu exclusively.
-func (s *Store) loadUnverified(c *chunk, page *[pageSize]byte) {
+func (r *recovery) loadUnverified(c *chunk, page *[pageSize]byte) {
 	bitmap := page[unverifiedOff:][:c.lay.blocks/8]
-	if !s.opts.Replicated || isZero(bitmap) {
+	if !r.opts.Replicated || isZero(bitmap) {
 		return
 	}
 	for block := range c.lay.blocks {
@@ -166,5 +168,5 @@ func (s *Store) loadUnverified(c *chunk, page *[pageSize]byte) {
 			c.distrust(block)
 		}
 	}
-	s.unverified.set(c.id, true)
+	r.unverified.set(c.id, true)
 }

@@ -37,8 +37,8 @@ func (v *Versions) apart(lower, upper uint32) bool {
 type versions map[backend.VolumeID]*Versions
 
 // versionsOf returns nil for a volume that never had a snapshot. id may be that of a snapshot.
-func (s *Store) versionsOf(id backend.VolumeID) *Versions {
-	all := s.versions.Load()
+func (l *layers) versionsOf(id backend.VolumeID) *Versions {
+	all := l.versions.Load()
 	if all == nil {
 		return nil
 	}
@@ -54,57 +54,45 @@ func (s *Store) SetVersions(ctx context.Context, of map[backend.VolumeID]Version
 	if !s.opts.Layers {
 		return fmt.Errorf("%w: a chunk store without layers has no versions", backend.ErrNotSupported)
 	}
-	if err := s.use(ctx); err != nil {
+	if err := s.gate.use(ctx); err != nil {
 		return err
 	}
-	defer s.gate.RUnlock()
-	s.cutting.Lock()
-	defer s.cutting.Unlock()
+	defer s.gate.leave()
+	s.layers.setVersions(of, s.queues.awaitChanges)
+	return nil
+}
+
+// setVersions is Store.SetVersions. drain must return when every change that has begun is made.
+func (l *layers) setVersions(of map[backend.VolumeID]Versions, drain func()) {
+	l.publishing.Lock()
+	defer l.publishing.Unlock()
 	first := make(map[backend.VolumeID]Versions)
 	for id := range of {
-		if s.versionsOf(id) == nil {
+		if l.versionsOf(id) == nil {
 			first[id] = Versions{Head: 1}
 		}
 	}
 	if len(first) > 0 {
 		// Changes that do not look at layers are still under way. Until they are made, there is
 		// only one layer to write to.
-		s.publish(first)
-		s.awaitChanges()
+		l.publish(first)
+		drain()
 	}
-	s.publish(of)
+	l.publish(of)
 	// Whoever has one now may have seen the versions of before.
-	s.stacks.each(func(st *stack) { awaitHolders(&st.mu) })
-	return nil
+	l.stacks.each(func(st *stack) { awaitHolders(&st.mu) })
 }
 
-func (s *Store) publish(of map[backend.VolumeID]Versions) {
+func (l *layers) publish(of map[backend.VolumeID]Versions) {
 	fresh := make(versions)
-	if old := s.versions.Load(); old != nil {
+	if old := l.versions.Load(); old != nil {
 		maps.Copy(fresh, *old)
 	}
 	for id, v := range of {
 		v.Snapshots = slices.Clone(v.Snapshots)
 		fresh[id] = &v
 	}
-	s.versions.Store(&fresh)
-}
-
-// awaitChanges returns when every change is made that had begun before.
-func (s *Store) awaitChanges() {
-	var done changesMade
-	done.Add(len(s.writers))
-	for _, queue := range s.writers {
-		op := &backend.Op{Kind: backend.OpTrim, Done: &done} // of no bytes
-		s.pending[hashChunk(op.Chunk.ID)%pendingSlots].Add(1)
-		queue <- op
-	}
-	done.Wait()
-	for i := range s.index.shards { // those of Try
-		for _, c := range s.index.appendChunks(nil, i) {
-			awaitHolders(&c.mu)
-		}
-	}
+	l.versions.Store(&fresh)
 }
 
 // awaitHolders waits for those who hold a lock now.
@@ -112,10 +100,6 @@ func awaitHolders(l sync.Locker) {
 	l.Lock()
 	defer l.Unlock()
 }
-
-type changesMade struct{ sync.WaitGroup }
-
-func (c *changesMade) OpDone(*backend.Op) { c.Done() }
 
 // FlushVolume makes every change of a volume durable that was acknowledged before, whoever has it
 // open.

@@ -2,7 +2,6 @@ package chunkstore
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -77,16 +76,16 @@ func (c *chunk) contentAt(off, n int64) (content, int64) {
 
 // find returns the layer that shows the data at off, with mu held shared, and for how many of n
 // bytes that is so. It returns nil where nothing shows, or zeros.
-func (s *Store) find(v view, off, n int64, how access) (*chunk, int64, error) {
+func (l *layers) find(v view, off, n int64, how access) (*chunk, int64, error) {
 	for i := len(v.layers) - 1; i >= 0; i-- {
 		var learn bool
 		i, n, learn = v.stack.skip(i, off, n)
-		c, err := s.lockLayer(v, v.layers[i], how)
+		c, err := l.lockLayer(v, v.layers[i], how)
 		if err != nil {
 			return nil, 0, err
 		}
 		if learn && c != nil {
-			s.learn(v.stack, i, c)
+			l.learn(v.stack, i, c)
 		}
 		if c == nil {
 			continue
@@ -104,15 +103,15 @@ func (s *Store) find(v view, off, n int64, how access) (*chunk, int64, error) {
 }
 
 // lockLayer returns a layer with mu held shared, or nil if it has no file.
-func (s *Store) lockLayer(v view, version uint32, how access) (*chunk, error) {
+func (l *layers) lockLayer(v view, version uint32, how access) (*chunk, error) {
 	if how == mayWait {
-		return s.lockForRead(v.layer(version), v.volume, 0, v.chunk.Size)
+		return l.cache.lockForRead(v.layer(version), v.volume, 0, v.chunk.Size)
 	}
-	c, hasFile := s.index.lookup(layerID(v.chunk.ID, version))
+	c, hasFile := l.index.lookup(layerID(v.chunk.ID, version))
 	if c == nil && !hasFile {
 		return nil, nil
 	}
-	if c == nil || !s.tryLockForRead(c) {
+	if c == nil || !l.cache.tryLockForRead(c) {
 		return nil, disk.ErrWouldBlock
 	}
 	if c.unchecked.n > 0 {
@@ -128,10 +127,10 @@ func (s *Store) lockLayer(v view, version uint32, how access) (*chunk, error) {
 }
 
 // readView fills p. It reports whether nothing of the range has space.
-func (s *Store) readView(v view, p []byte, off int64, how access) (hole bool, err error) {
+func (l *layers) readView(v view, p []byte, off int64, how access) (hole bool, err error) {
 	hole = true
 	for len(p) > 0 {
-		c, n, err := s.find(v, off, int64(len(p)), how)
+		c, n, err := l.find(v, off, int64(len(p)), how)
 		if err != nil {
 			return false, err
 		}
@@ -150,56 +149,36 @@ func (s *Store) readView(v view, p []byte, off int64, how access) (hole bool, er
 	return hole, nil
 }
 
-// readLayers serves a read of a volume that has versions.
-func (s *Store) readLayers(op *backend.Op) (err error) {
+// read serves a read of a volume that has versions.
+func (l *layers) read(op *backend.Op) (err error) {
 	op.Hole = false
-	if err := s.admitRead(op); err != nil {
+	if err := l.admitRead(op); err != nil {
 		return err
 	}
-	st := s.stacks.get(op.Chunk.ID)
+	st := l.stacks.get(op.Chunk.ID)
 	st.mu.RLock()
 	defer st.mu.RUnlock()
-	op.Hole, err = s.readView(st.viewOf(op.Chunk, op.Volume), op.Data, op.Off, mayWait)
+	op.Hole, err = l.readView(st.viewOf(op.Chunk, op.Volume), op.Data, op.Off, mayWait)
 	return err
 }
 
-// tryReadLayers is readLayers for Try.
-func (s *Store) tryReadLayers(op *backend.Op) bool {
-	op.Hole = false
-	if err := s.admitRead(op); err != nil {
-		return s.finishTry(op, err)
-	}
-	st := s.stacks.get(op.Chunk.ID)
-	if !st.mu.TryRLock() {
-		return false
-	}
-	defer st.mu.RUnlock()
-	hole, err := s.readView(st.viewOf(op.Chunk, op.Volume), op.Data, op.Off, noWait)
-	if errors.Is(err, disk.ErrWouldBlock) {
-		return false
-	}
-	op.Hole = hole
-	s.countDamage(err)
-	return s.finishTry(op, err)
-}
-
 // admitRead checks the epoch of a read. A snapshot has no owner, since it cannot change.
-func (s *Store) admitRead(op *backend.Op) error {
+func (l *layers) admitRead(op *backend.Op) error {
 	volume, snapshot := op.Volume.Split()
 	if snapshot != 0 {
 		return nil
 	}
-	return s.volumes.get(volume).admit(op.Epoch)
+	return l.volumes.get(volume).admit(op.Epoch)
 }
 
-// viewExtents appends the extents of what a volume or a snapshot shows.
-func (s *Store) viewExtents(id backend.VolumeID, ref backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {
-	st := s.stacks.get(ref.ID)
+// extents appends the extents of what a volume or a snapshot shows.
+func (l *layers) extents(id backend.VolumeID, ref backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {
+	st := l.stacks.get(ref.ID)
 	st.mu.RLock()
 	defer st.mu.RUnlock()
 	v := st.viewOf(ref, id)
 	for length > 0 {
-		c, n, err := s.find(v, off, length, mayWait)
+		c, n, err := l.find(v, off, length, mayWait)
 		if err != nil {
 			return dst, err
 		}
@@ -216,21 +195,26 @@ var _ backend.Layers = (*Store)(nil)
 
 // Changes implements backend.Layers.
 func (s *Store) Changes(ctx context.Context, id backend.VolumeID, since uint32, ref backend.ChunkRef) (changes []backend.Extent, err error) {
-	if err := s.use(ctx); err != nil {
+	if err := s.gate.use(ctx); err != nil {
 		return nil, err
 	}
-	defer s.gate.RUnlock()
-	st := s.stacks.get(ref.ID)
+	defer s.gate.leave()
+	return s.layers.changes(id, since, ref)
+}
+
+// changes returns the blocks that the layers newer than a snapshot have, as extents.
+func (l *layers) changes(id backend.VolumeID, since uint32, ref backend.ChunkRef) (changes []backend.Extent, err error) {
+	st := l.stacks.get(ref.ID)
 	st.mu.RLock()
 	defer st.mu.RUnlock()
 	all := st.viewOf(ref, id)
-	if v := s.versionsOf(id); since != 0 && (v == nil || !slices.Contains(v.Snapshots, since)) {
+	if v := l.versionsOf(id); since != 0 && (v == nil || !slices.Contains(v.Snapshots, since)) {
 		return nil, fmt.Errorf("%w: the snapshot to compare with was removed: %v", backend.ErrInvalid, all.volume.At(since))
 	}
 	newer, _ := slices.BinarySearch(all.layers, since+1)
 	changed := make([]bool, ref.Size/blockSize)
 	for _, version := range all.layers[newer:] {
-		c, err := s.lockLayer(all, version, mayWait)
+		c, err := l.lockLayer(all, version, mayWait)
 		if err != nil {
 			return nil, err
 		}

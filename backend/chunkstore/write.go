@@ -1,14 +1,58 @@
 package chunkstore
 
 import (
+	"errors"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
+// writer changes the data and the table of one chunk or layer, on the caller's goroutine. Each change locks the
+// chunk with its dirty mark set and its epoch checked (lockForChange), writes to the page cache (write, zero),
+// and records the change for the next flush. The caller makes the changes of a chunk one at a time.
+type writer struct {
+	*common
+	index    *index
+	manifest *manifest
+	volumes  *volumes
+	tables   *tableCache
+	syncer   *syncer
+	recovery *recovery
+	cache    *chunkCache
+	space    *space
+	marks    *dirtyMarks
+	behind   *writeBehind
+}
+
+// apply makes a change of a volume without versions, and returns its chunk, nil if there is none.
+func (w *writer) apply(op *backend.Op) (c *chunk, err error) {
+	if op.Len == 0 {
+		return nil, w.volumes.get(op.Volume).admit(op.Epoch)
+	}
+	switch keep := op.Flags.Has(backend.FlagNoHole); {
+	case op.Kind == backend.OpWrite:
+		if c, err = w.lockForChange(op); err == nil {
+			err = w.write(c, op.Data, op.Off, mayWait)
+			c.mu.Unlock()
+			w.behind.noteWritten(c, op)
+		}
+	case op.Kind == backend.OpZero && keep:
+		if c, err = w.lockForChange(op); err == nil {
+			err = w.zero(c, op.Off, op.Len, true)
+			c.mu.Unlock()
+		}
+	case op.Len == op.Chunk.Size:
+		c, err = w.freeChunk(op)
+	default:
+		c, err = w.freeRange(op)
+	}
+	return c, err
+}
+
 // write stores p at off. If p covers a block in part, the rest of the block is read and verified
 // first, so that no new checksum hides damage. If write returns disk.ErrWouldBlock, nothing was
 // changed. Caller holds mu exclusively, and the state is dirty.
-func (s *Store) write(c *chunk, p []byte, off int64, how access) error {
+func (w *writer) write(c *chunk, p []byte, off int64, how access) error {
 	end := off + int64(len(p))
 	first, last := int(off/blockSize), int((end-1)/blockSize)
 	headFrom, tailTo := off%blockSize, (end-1)%blockSize+1
@@ -25,11 +69,11 @@ func (s *Store) write(c *chunk, p []byte, off int64, how access) error {
 			return err
 		}
 	}
-	if err := s.allowBlocks(c, first, last, how); err != nil {
+	if err := w.space.allowBlocks(c, first, last, how); err != nil {
 		return err
 	}
 	if _, err := c.file.WriteAt(p, c.lay.dataOff+off); err != nil {
-		return s.adoptAfter(c, first, last, "write", err)
+		return w.adoptAfter(c, first, last, "write", err)
 	}
 	for block := first; block <= last; block++ {
 		switch at := int64(block)*blockSize - off; {
@@ -42,7 +86,7 @@ func (s *Store) write(c *chunk, p []byte, off int64, how access) error {
 			c.trust(block)
 		}
 	}
-	s.changed(c)
+	w.syncer.changed(c)
 	return nil
 }
 
@@ -68,7 +112,7 @@ func (c *chunk) readOrZero(buf *blockBuf, block int, how access) error {
 // adoptAfter handles a change that failed part-way: it makes the table entries match what the file
 // has now. A block that cannot be read keeps its old entry, and later reads report a mismatch. The
 // error is cause, wrapped.
-func (s *Store) adoptAfter(c *chunk, first, last int, what string, cause error) error {
+func (w *writer) adoptAfter(c *chunk, first, last int, what string, cause error) error {
 	buf := blockBufs.Get().(*blockBuf)
 	defer blockBufs.Put(buf)
 	changed := false
@@ -82,29 +126,29 @@ func (s *Store) adoptAfter(c *chunk, first, last int, what string, cause error) 
 		changed = changed || err != nil
 	}
 	if changed {
-		s.changed(c)
+		w.syncer.changed(c)
 	}
 	return disk.Error(what+" "+c.id.String(), cause)
 }
 
 // lockForChange returns the chunk with mu held exclusively and the state dirty, ready for op.
-func (s *Store) lockForChange(op *backend.Op) (*chunk, error) {
-	vol := s.volumes.get(op.Volume)
+func (w *writer) lockForChange(op *backend.Op) (*chunk, error) {
+	vol := w.volumes.get(op.Volume)
 	for {
-		c, err := s.open(op.Chunk, vol)
+		c, err := w.cache.open(op.Chunk, vol)
 		if err != nil {
 			return nil, err
 		}
 		c.touch()
 		c.mu.Lock()
 		if !c.gone && c.state != stateDirty {
-			if err := s.checkChange(c, op); err != nil {
+			if err := w.checkChange(c, op); err != nil {
 				c.mu.Unlock()
 				return nil, err
 			}
 			c.mu.Unlock()
 			c.sync.Lock()
-			err := s.makeDirty(c)
+			err := w.marks.makeDirty(c)
 			c.mu.Lock() // before sync is unlocked, so that nobody cleans it first
 			c.sync.Unlock()
 			if err != nil {
@@ -118,14 +162,14 @@ func (s *Store) lockForChange(op *backend.Op) (*chunk, error) {
 		}
 		if c.tableEvicted() {
 			c.mu.Unlock()
-			if err := s.restoreTable(c); err != nil {
+			if err := w.tables.restore(c); err != nil {
 				return nil, err
 			}
 			continue
 		}
-		err = s.checkChange(c, op)
+		err = w.checkChange(c, op)
 		if err == nil {
-			err = s.checkForChange(c, op)
+			err = w.recovery.checkForChange(c, op)
 		}
 		if err != nil {
 			c.mu.Unlock()
@@ -135,9 +179,20 @@ func (s *Store) lockForChange(op *backend.Op) (*chunk, error) {
 	}
 }
 
+// lockOwn is lockForChange for a change that the store makes itself, whoever has the volume open.
+func (w *writer) lockOwn(op *backend.Op) (*chunk, error) {
+	for {
+		op.Epoch = w.volumes.get(op.Volume).fence.Newest()
+		c, err := w.lockForChange(op)
+		if !errors.Is(err, backend.ErrStaleEpoch) {
+			return c, err
+		}
+	}
+}
+
 // checkChange checks a change under the chunk's lock. So no newer epoch can be admitted before the
 // change is made. Caller holds mu.
-func (s *Store) checkChange(c *chunk, op *backend.Op) error {
+func (w *writer) checkChange(c *chunk, op *backend.Op) error {
 	if err := c.checkOwner(op.Chunk, op.Volume); err != nil {
 		return err
 	}

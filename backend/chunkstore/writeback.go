@@ -13,28 +13,27 @@ import (
 // syncLeftovers makes new directories durable, up to the root, and flushes what a killed process left in
 // the page cache. Linux reports an earlier writeback error of any file to the next syncfs, once, even if its
 // cause is over. So only a second failure is an error; failedBefore reports the first.
-func (s *Store) syncLeftovers() (failedBefore bool, err error) {
-	if s.opts.planted.has(skipOpenSync) {
+func (d *directory) syncLeftovers() (failedBefore bool, err error) {
+	if d.opts.planted.has(skipOpenSync) {
 		return false, nil
 	}
-	first := s.fs.SyncAll(s.dir)
+	first := d.fs.SyncAll(d.path)
 	if first == nil {
 		return false, nil
 	}
-	if err := s.fs.SyncAll(s.dir); err != nil {
+	if err := d.fs.SyncAll(d.path); err != nil {
 		return true, disk.Error("sync what an earlier process may have left", err)
 	}
-	s.log.Error("the file system failed to write data before this start: writes that were not flushed may be lost; see the kernel's log",
-		"dir", s.dir, "err", first)
+	d.log.Error("the file system failed to write data before this start: writes that were not flushed may be lost; see the kernel's log",
+		"dir", d.path, "err", first)
 	return true, nil
 }
 
 // poisonUnreported poisons the chunks with a writeback error that no fsync has reported yet. Their writes were
 // acknowledged, so the next flush must fail, as it would have in the earlier process.
-func (s *Store) poisonUnreported() {
-	for _, id := range s.index.ids() {
-		dir, name := chunkName(id)
-		f, err := s.fs.Open(s.dir + "/" + dir + "/" + name)
+func (cc *chunkCache) poisonUnreported() {
+	for _, id := range cc.index.ids() {
+		f, err := cc.dir.fs.Open(cc.dir.pathOf(id))
 		if err != nil {
 			continue // the first use of the chunk reports it
 		}
@@ -46,8 +45,8 @@ func (s *Store) poisonUnreported() {
 		_ = f.Close() // nothing was written
 		if h, err := decodeHeader(&sector, headerMagic); err == nil {
 			// An error here is damage, which every use of the chunk reports.
-			if c, err := s.open(backend.ChunkRef{ID: id, Size: h.size}, s.volumes.get(h.volume)); err == nil {
-				_ = s.poison(c, disk.Error(fmt.Sprintf("write %v before this start", id), failed))
+			if c, err := cc.open(backend.ChunkRef{ID: id, Size: h.size}, cc.volumes.get(h.volume)); err == nil {
+				_ = cc.syncer.poison(c, disk.Error(fmt.Sprintf("write %v before this start", id), failed))
 			}
 		}
 	}

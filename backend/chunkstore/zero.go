@@ -4,6 +4,8 @@ import (
 	"errors"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/backend"
 )
 
 // zeros is written where zeros must have space.
@@ -24,19 +26,19 @@ func (c *chunk) anyData(off, length int64) bool {
 
 // zero makes the range read as zeros. It frees whole blocks, or with keep writes zeros to them.
 // Blocks that are covered in part are merged. Caller holds mu exclusively, and the state is dirty.
-func (s *Store) zero(c *chunk, off, length int64, keep bool) error {
+func (w *writer) zero(c *chunk, off, length int64, keep bool) error {
 	end := off + length
 	if in := off % blockSize; in != 0 {
 		to := min(blockSize, in+length)
-		if err := s.zeroPart(c, int(off/blockSize), in, to, keep); err != nil {
+		if err := w.zeroPart(c, int(off/blockSize), in, to, keep); err != nil {
 			return err
 		}
 		off += to - in
 	}
 	if whole := (end - off) / blockSize; whole > 0 {
-		do := s.freeBlocks
+		do := w.freeBlocks
 		if keep {
-			do = s.writeZeros
+			do = w.writeZeros
 		}
 		if err := do(c, int(off/blockSize), int(whole)); err != nil {
 			return err
@@ -44,16 +46,16 @@ func (s *Store) zero(c *chunk, off, length int64, keep bool) error {
 		off += whole * blockSize
 	}
 	if off < end {
-		return s.zeroPart(c, int(off/blockSize), 0, end-off, keep)
+		return w.zeroPart(c, int(off/blockSize), 0, end-off, keep)
 	}
 	return nil
 }
 
 // zeroPart zeros the bytes [from, to) of a block.
-func (s *Store) zeroPart(c *chunk, block int, from, to int64, keep bool) error {
+func (w *writer) zeroPart(c *chunk, block int, from, to int64, keep bool) error {
 	if c.table.entry(block) == 0 {
 		if keep {
-			return s.writeZeros(c, block, 1)
+			return w.writeZeros(c, block, 1)
 		}
 		return nil
 	}
@@ -64,19 +66,19 @@ func (s *Store) zeroPart(c *chunk, block int, from, to int64, keep bool) error {
 	}
 	clear(buf[from:to])
 	if !keep && isZero(buf[:]) {
-		return s.freeBlocks(c, block, 1)
+		return w.freeBlocks(c, block, 1)
 	}
 	off := c.lay.dataOff + int64(block)*blockSize
 	if _, err := c.file.WriteAt(buf[from:to], off+from); err != nil {
-		return s.adoptAfter(c, block, block, "zero", err)
+		return w.adoptAfter(c, block, block, "zero", err)
 	}
 	c.setEntry(block, entryOf(buf[:], c.upper))
-	s.changed(c)
+	w.syncer.changed(c)
 	return nil
 }
 
 // freeBlocks frees the space of whole blocks.
-func (s *Store) freeBlocks(c *chunk, first, count int) error {
+func (w *writer) freeBlocks(c *chunk, first, count int) error {
 	for count > 0 {
 		blocks, data := c.runOf(first, count)
 		if data {
@@ -84,17 +86,17 @@ func (s *Store) freeBlocks(c *chunk, first, count int) error {
 			err := c.file.PunchHole(off, int64(blocks)*blockSize)
 			if errors.Is(err, errors.ErrUnsupported) || errors.Is(err, unix.ENOSPC) {
 				// On a full disk there may be no space for the metadata of another hole.
-				err = s.writeZeros(c, first, blocks)
+				err = w.writeZeros(c, first, blocks)
 				if err != nil {
 					return err
 				}
 			} else if err != nil {
-				return s.adoptAfter(c, first, first+blocks-1, "free blocks of", err)
+				return w.adoptAfter(c, first, first+blocks-1, "free blocks of", err)
 			} else {
-				s.setFreed(c, first, blocks)
+				w.setFreed(c, first, blocks)
 			}
 		} else if c.upper {
-			s.setFreed(c, first, blocks)
+			w.setFreed(c, first, blocks)
 		}
 		first, count = first+blocks, count-blocks
 	}
@@ -102,33 +104,104 @@ func (s *Store) freeBlocks(c *chunk, first, count int) error {
 }
 
 // setFreed records that blocks have no space. In an upper layer, they must hide those below.
-func (s *Store) setFreed(c *chunk, first, count int) {
+func (w *writer) setFreed(c *chunk, first, count int) {
 	entry := uint32(0)
-	if c.upper && !s.opts.planted.has(skipHiding) {
+	if c.upper && !w.opts.planted.has(skipHiding) {
 		entry = zeroBlockSum
 	}
 	for block := first; block < first+count; block++ {
 		c.setEntry(block, entry)
 	}
-	s.changed(c)
+	w.syncer.changed(c)
 }
 
 // writeZeros writes zeros to whole blocks, which so have space.
-func (s *Store) writeZeros(c *chunk, first, count int) error {
+func (w *writer) writeZeros(c *chunk, first, count int) error {
 	for count > 0 {
 		blocks := min(count, len(zeros)/blockSize)
-		if err := s.allowBlocks(c, first, first+blocks-1, mayWait); err != nil {
+		if err := w.space.allowBlocks(c, first, first+blocks-1, mayWait); err != nil {
 			return err
 		}
 		off := c.lay.dataOff + int64(first)*blockSize
 		if _, err := c.file.WriteAt(zeros[:blocks*blockSize], off); err != nil {
-			return s.adoptAfter(c, first, first+blocks-1, "zero", err)
+			return w.adoptAfter(c, first, first+blocks-1, "zero", err)
 		}
 		for block := first; block < first+blocks; block++ {
 			c.setEntry(block, zeroBlockSum)
 		}
-		s.changed(c)
+		w.syncer.changed(c)
 		first, count = first+blocks, count-blocks
 	}
 	return nil
+}
+
+// freeRange frees part of a chunk. If no block of it has space, it changes nothing, and sets no
+// dirty mark.
+func (w *writer) freeRange(op *backend.Op) (*chunk, error) {
+	c, err := w.cache.lockForRead(op.Chunk, op.Volume, op.Off, op.Len)
+	if err != nil {
+		return nil, err
+	}
+	if c == nil {
+		return nil, w.volumes.get(op.Volume).admit(op.Epoch)
+	}
+	some := c.anyData(op.Off, op.Len)
+	err = c.vol.admit(op.Epoch)
+	c.mu.RUnlock()
+	if err != nil || !some {
+		return c, err
+	}
+	if c, err = w.lockForChange(op); err != nil {
+		return nil, err
+	}
+	defer c.mu.Unlock()
+	return c, w.zero(c, op.Off, op.Len, false)
+}
+
+// freeChunk removes the file of a chunk, even of a damaged one.
+func (w *writer) freeChunk(op *backend.Op) (*chunk, error) {
+	vol := w.volumes.get(op.Volume)
+	for {
+		if c, hasFile := w.index.lookup(op.Chunk.ID); c == nil && !hasFile {
+			return nil, vol.admit(op.Epoch)
+		}
+		c, err := w.cache.open(op.Chunk, vol)
+		if isDamage(err) {
+			if err := vol.admit(op.Epoch); err != nil {
+				return nil, err
+			}
+			return nil, w.cache.removeFiles([]backend.ChunkRef{op.Chunk})
+		}
+		if err != nil {
+			return nil, err
+		}
+		c.sync.Lock()
+		if c.gone {
+			c.sync.Unlock()
+			continue
+		}
+		err = w.eraseFor(c, op)
+		c.sync.Unlock()
+		return c, err
+	}
+}
+
+// eraseFor removes the file of c if op may do so. Caller holds sync.
+func (w *writer) eraseFor(c *chunk, op *backend.Op) error {
+	if err := c.checkOwner(op.Chunk, op.Volume); err != nil {
+		return err
+	}
+	if err := c.vol.admit(op.Epoch); err != nil {
+		return err
+	}
+	if err := w.manifest.remove(c.id); err != nil { // not under mu, because it syncs
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err := c.vol.admit(op.Epoch); err != nil { // a newer epoch has come meanwhile
+		w.syncer.relist(c)
+		return err
+	}
+	return w.cache.erase(c)
 }

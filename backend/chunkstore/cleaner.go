@@ -1,0 +1,106 @@
+package chunkstore
+
+import (
+	"errors"
+	"time"
+)
+
+// cleanTicks is how many ticks of the cleaner make up Options.CleanAfter.
+const cleanTicks = 4
+
+// start starts the cleaner, which removes the dirty mark of idle chunks.
+func (m *dirtyMarks) start() {
+	m.stopClean = make(chan struct{})
+	ticker := time.NewTicker(max(m.opts.CleanAfter/cleanTicks, 1))
+	m.cleanDone.Go(func() {
+		defer ticker.Stop()
+		for {
+			select {
+			case <-m.stopClean:
+				return
+			case <-ticker.C:
+				m.tick.Add(1)
+				m.cleanIdle(cleanTicks)
+				m.syncManifest()
+			}
+		}
+	})
+}
+
+func (m *dirtyMarks) stop() {
+	close(m.stopClean)
+	m.cleanDone.Wait()
+}
+
+// cleanIdle cleans the dirty chunks that have not changed for a number of ticks.
+func (m *dirtyMarks) cleanIdle(ticks uint32) {
+	var batch []*chunk
+	for i := range m.index.shards {
+		batch = m.index.appendChunks(batch[:0], i)
+		for _, c := range batch {
+			select {
+			case <-m.stopClean:
+				return
+			default:
+			}
+			if m.tick.Load()-c.touched.Load() >= ticks {
+				m.cleanIfIdle(c)
+			}
+		}
+		clear(batch)
+	}
+}
+
+func (m *dirtyMarks) cleanIfIdle(c *chunk) {
+	c.sync.Lock()
+	defer c.sync.Unlock()
+	if c.gone || c.state != stateDirty || c.poison.Load() != nil || m.frozen.Load() {
+		return
+	}
+	err := m.recovery.checkIdle(c)
+	if err == nil {
+		err = m.clean(c)
+	}
+	if err != nil && !errors.Is(err, errChanged) {
+		m.log.Error("cannot clean an idle chunk", "chunk", c.id, "err", err)
+	}
+}
+
+// syncManifest makes the entries of new files durable. An error loses no data.
+func (m *dirtyMarks) syncManifest() {
+	if m.frozen.Load() {
+		return
+	}
+	if err := m.manifest.sync(); err != nil {
+		m.log.Warn("cannot sync the chunk manifest", "err", err)
+	}
+}
+
+// cleanOnce cleans c, unless c changes meanwhile.
+func (m *dirtyMarks) cleanOnce(c *chunk) error {
+	c.sync.Lock()
+	defer c.sync.Unlock()
+	if err := m.clean(c); !errors.Is(err, errChanged) {
+		return err
+	}
+	return nil
+}
+
+// closeChunk cleans c and removes it from memory. On a frozen store it reports lost changes instead of cleaning.
+func (m *dirtyMarks) closeChunk(c *chunk) (err error) {
+	c.sync.Lock()
+	defer c.sync.Unlock()
+	if m.frozen.Load() {
+		err = c.lostChanges()
+	} else {
+		for err = errChanged; errors.Is(err, errChanged); {
+			err = m.clean(c)
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.gone {
+		m.cache.forget(c)
+	}
+	return err
+}
