@@ -1,12 +1,15 @@
 package volume
 
 import (
+	"fmt"
+	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// The stages of a queued request, in the order it meets them:
+// pipeline takes a request from Submit to its completion, and owns the aio queue and the split workers. The
+// stages, in the order in which a request meets them:
 //
 //	Submit ─► [throttle] ─► aio queue ─► split ─► dispatch queue ─► dispatch ─► backend
 //	caller     1 goroutine    FIFO       splitWorkers   FIFO a       dispatchWorkers
@@ -24,6 +27,22 @@ import (
 //
 // No stage waits for the MDS or a disk. A request whose segment is not known is parked until
 // the MDS has answered (question.go).
+type pipeline struct {
+	*common
+	gate       *gate
+	segments   *segmentMap
+	throttler  *throttler
+	attributes *attributes
+	lease      *lease
+	parking    *parking
+	dispatcher *dispatcher
+	clone      *clone       // nil for a volume that was opened without a source
+	blocks     *blockWriter // nil on a backend that lacks nothing
+
+	aio       *queue[*Request]
+	splitters sync.WaitGroup
+	queued    inflight
+}
 
 const (
 	splitWorkers    = 2
@@ -35,75 +54,122 @@ const (
 	burst = 64
 )
 
+func (pl *pipeline) start() {
+	for range splitWorkers {
+		pl.splitters.Go(pl.splitRun)
+	}
+	pl.dispatcher.start()
+}
+
+// stop ends the workers. No request may be in flight.
+func (pl *pipeline) stop() {
+	pl.aio.close()
+	pl.splitters.Wait()
+	pl.dispatcher.stop()
+}
+
 // Submit starts r. It calls r.Done when r is complete, possibly before it returns. It never
 // waits for IO, only for room in the backend's queue.
-func (v *Volume) Submit(r *Request) {
-	r.volume = v
+func (v *Volume) Submit(r *Request) { v.pipeline.submit(r) }
+
+func (pl *pipeline) submit(r *Request) {
+	r.pipeline = pl
 	r.cursor, r.hole = r.Off, noHole
-	if !v.enter() {
+	if !pl.gate.enter() {
 		r.Err = backend.ErrClosed
 		r.Done.RequestDone(r)
 		return
 	}
-	if err := v.checkData(r); err != nil || v.nothingToDo(r) || v.Replicated() && v.needsNoIO(r, &err) {
+	if err := pl.checkData(r); err != nil || r.nothingToDo() || pl.replicated() && pl.needsNoIO(r, &err) {
 		r.Err = err
-		v.exit()
+		pl.gate.exit()
 		r.Done.RequestDone(r)
 		return
 	}
 	if r.Arrived.IsZero() {
 		r.Arrived = Now()
 	}
-	v.queued.add(r)
+	pl.queued.add(r)
 	switch {
-	case !v.lease.sole.Load():
+	case !pl.lease.sole.Load():
 		r.pending.Store(1) // as split does
-		v.park(question{topic: topicClaim}, r)
+		pl.parking.park(question{topic: topicClaim}, r)
 	default:
-		v.proceed(r)
+		pl.proceed(r)
 	}
 }
 
+// checkData is check, and checks the length of the data.
+func (pl *pipeline) checkData(r *Request) error {
+	if (r.Op == backend.OpRead || r.Op == backend.OpWrite) && int64(len(r.Data)) != r.Len {
+		return fmt.Errorf("%w: buffer of %d bytes for a %v of %d", backend.ErrInvalid, len(r.Data), r.Op, r.Len)
+	}
+	return pl.check(r)
+}
+
+func (pl *pipeline) check(r *Request) error {
+	switch r.Op {
+	case backend.OpFlush:
+		return nil
+	case backend.OpRead, backend.OpWrite:
+	case backend.OpZero:
+		if r.Flags.Has(backend.FlagNoHole | backend.FlagFastZero) {
+			// Keeping the space means writing zeros, which is never fast.
+			return backend.ErrNotSupported
+		}
+		if pl.traits.NoTrim && r.Flags.Has(backend.FlagFastZero) {
+			return errNoFastZero
+		}
+	case backend.OpTrim:
+		if pl.traits.NoTrim {
+			return errNoTrim
+		}
+	default:
+		return fmt.Errorf("%w: operation %d", backend.ErrInvalid, r.Op)
+	}
+	return pl.attributes.checkRange(r.Off, r.Len)
+}
+
 // proceed sends a request to the stage that it needs next.
-func (v *Volume) proceed(r *Request) {
+func (pl *pipeline) proceed(r *Request) {
 	switch {
-	case v.lengthens(r):
-		v.lengthen(r)
-	case v.throttle.Load() != nil && !r.paid && r.Op != backend.OpFlush:
-		v.throttled.push(r)
-	case v.clone != nil && v.clone.divert(r):
-	case v.blocks != nil && v.blocks.divert(r):
-	case !v.submitWhole(r):
-		v.aio.push(r)
+	case pl.attributes.lengthens(r):
+		pl.lengthen(r)
+	case pl.throttler.throttle.Load() != nil && !r.paid && r.Op != backend.OpFlush:
+		pl.throttler.throttled.push(r)
+	case pl.clone != nil && pl.clone.divert(r):
+	case pl.blocks != nil && pl.blocks.divert(r):
+	case !pl.submitWhole(r):
+		pl.aio.push(r)
 	}
 }
 
 // submitWhole sends a request to the backend, unless it needs a split.
-func (v *Volume) submitWhole(r *Request) bool {
+func (pl *pipeline) submitWhole(r *Request) bool {
 	op := backend.Op{Kind: backend.OpFlush}
 	if r.Op != backend.OpFlush {
-		p := locate(v.geometry, r.Off, r.Off+r.Len)
-		segment := v.lease.segments.get(p.Segment)
+		p := locate(pl.geometry, r.Off, r.Off+r.Len)
+		segment := pl.segments.get(p.Segment)
 		if segment == nil || p.Len != r.Len {
 			return false
 		}
-		op = v.placeOp(r, segment, p)
+		op = pl.placeOp(r, segment, p)
 	}
 	r.cursor = r.Off + r.Len
 	r.pending.Store(1)
 	p := &r.first
-	op.Volume, op.Epoch, op.Done = v.id, v.epoch, p
+	op.Volume, op.Epoch, op.Done = pl.id, pl.epoch, p
 	*p = piece{op: op, req: r, sentAt: r.Arrived}
-	v.stats.shortcuts.Inc()
-	v.submitPiece(p)
+	pl.stats.shortcuts.Inc()
+	pl.dispatcher.submitPiece(p)
 	return true
 }
 
 // needsNoIO says whether a request on replicas is complete without IO: any request once the
 // volume is lost, and every flush, since acknowledged changes are durable.
-func (v *Volume) needsNoIO(r *Request, err *error) bool {
-	*err = v.router.Fatal()
-	if *err == nil && v.follows && r.Op.Changes() {
+func (pl *pipeline) needsNoIO(r *Request, err *error) bool {
+	*err = pl.router.Fatal()
+	if *err == nil && pl.follows && r.Op.Changes() {
 		*err = errFollows
 	}
 	return *err != nil || r.Op == backend.OpFlush
@@ -111,34 +177,34 @@ func (v *Volume) needsNoIO(r *Request, err *error) bool {
 
 // splitRun is a split worker. It sends the pieces of the requests in the aio queue to the dispatch
 // workers.
-func (v *Volume) splitRun() {
+func (pl *pipeline) splitRun() {
 	var batch []*Request
 	var places []place
 	var out outbox
 	for {
-		if batch = v.aio.pop(batch, burst); len(batch) == 0 {
+		if batch = pl.aio.pop(batch, burst); len(batch) == 0 {
 			return
 		}
 		begun := Now()
 		for _, r := range batch {
-			v.stats.aio.Observe(begun.Sub(r.Arrived).Seconds())
-			places = v.split(r, begun, places[:0], &out)
+			pl.stats.aio.Observe(begun.Sub(r.Arrived).Seconds())
+			places = pl.split(r, begun, places[:0], &out)
 			if out.count >= burst {
-				v.handOver(&out, Now())
+				pl.dispatcher.handOver(&out, Now())
 			}
 		}
 		ended := Now()
-		v.handOver(&out, ended)
-		v.stats.split.Observe(ended.Sub(begun).Seconds() / float64(len(batch)))
+		pl.dispatcher.handOver(&out, ended)
+		pl.stats.split.Observe(ended.Sub(begun).Seconds() / float64(len(batch)))
 	}
 }
 
 // split puts the next window of r's pieces into out. now is a time after r was submitted;
 // places is a buffer for reuse.
-func (v *Volume) split(r *Request, now time.Time, places []place, out *outbox) []place {
+func (pl *pipeline) split(r *Request, now time.Time, places []place, out *outbox) []place {
 	r.pending.Store(1) // split's own count, dropped at the end
 	if r.Op == backend.OpFlush {
-		v.send(r, &r.first, backend.Op{Kind: backend.OpFlush}, out)
+		pl.dispatcher.send(r, &r.first, backend.Op{Kind: backend.OpFlush}, out)
 		r.windowDone()
 		return places
 	}
@@ -146,15 +212,15 @@ func (v *Volume) split(r *Request, now time.Time, places []place, out *outbox) [
 	for sent := 0; r.cursor < end && sent < windowPieces; {
 		var next int64
 		if r.Op == backend.OpRead || r.Op == backend.OpWrite {
-			p := locate(v.geometry, r.cursor, end)
+			p := locate(pl.geometry, r.cursor, end)
 			places, next = append(places[:0], p), r.cursor+p.Len
 		} else {
-			places, next = locateSpan(v.geometry, r.cursor, end, places[:0])
+			places, next = locateSpan(pl.geometry, r.cursor, end, places[:0])
 		}
-		segment := v.lease.segments.get(places[0].Segment)
+		segment := pl.segments.get(places[0].Segment)
 		if segment == nil {
-			if q, asks := v.questionFor(r, places[0].Segment, now); asks && sent == 0 {
-				v.park(q, r)
+			if q, asks := pl.parking.questionFor(r, places[0].Segment, now); asks && sent == 0 {
+				pl.parking.park(q, r)
 				return places
 			} else if asks {
 				break // the next window begins here
@@ -163,13 +229,13 @@ func (v *Volume) split(r *Request, now time.Time, places []place, out *outbox) [
 		switch {
 		case segment != nil:
 			for _, p := range places {
-				v.sendPlace(r, segment, p, out)
+				pl.sendPlace(r, segment, p, out)
 			}
 			sent += len(places)
 		case r.Op == backend.OpRead:
 			clear(r.Data[places[0].Off-r.Off:][:places[0].Len])
 		default: // zeroing or trimming nothing
-			next = max(next, v.holeEnd(places[0].Segment, end))
+			next = max(next, pl.segments.holeEnd(places[0].Segment, end))
 		}
 		r.cursor = next
 	}
@@ -177,30 +243,17 @@ func (v *Volume) split(r *Request, now time.Time, places []place, out *outbox) [
 	return places
 }
 
-// needsSpace says whether r allocates segments.
-func (v *Volume) needsSpace(r *Request) bool {
-	return r.hides || r.Op == backend.OpWrite || (r.Op == backend.OpZero && r.Flags.Has(backend.FlagNoHole))
-}
-
-// holeEnd returns the end of the hole that covers an unallocated segment, at most end.
-func (v *Volume) holeEnd(index backend.SegmentIndex, end int64) int64 {
-	if next := v.lease.segments.next(index); next != nil {
-		return min(end, int64(next.Index)*v.geometry.SegmentSize)
-	}
-	return end
-}
-
 // sendPlace sends the part of r at p to dispatch.
-func (v *Volume) sendPlace(r *Request, segment *backend.Segment, p place, out *outbox) {
+func (pl *pipeline) sendPlace(r *Request, segment *backend.Segment, p place, out *outbox) {
 	pc := &r.first
 	if p.Len != r.Len {
 		pc = pieces.Get().(*piece)
 	}
-	v.send(r, pc, v.placeOp(r, segment, p), out)
+	pl.dispatcher.send(r, pc, pl.placeOp(r, segment, p), out)
 }
 
 // placeOp returns the backend operation for the part of r at p.
-func (v *Volume) placeOp(r *Request, segment *backend.Segment, p place) backend.Op {
+func (v *common) placeOp(r *Request, segment *backend.Segment, p place) backend.Op {
 	op := backend.Op{
 		Kind:  r.Op,
 		Flags: r.Flags,
@@ -209,7 +262,7 @@ func (v *Volume) placeOp(r *Request, segment *backend.Segment, p place) backend.
 		Len:   p.Len,
 	}
 	// Restored metadata may not know of a flatten. Then only the layers keep the source from hiding later writes.
-	if v.Replicated() && (v.clone != nil && r.Op.Changes() || v.cloned && r.Op == backend.OpWrite) {
+	if v.replicated() && (v.hasSource && r.Op.Changes() || v.cloned && r.Op == backend.OpWrite) {
 		op.Flags |= backend.FlagClone
 	}
 	if r.Data != nil {

@@ -41,7 +41,11 @@ const (
 
 // backupSource is the source of a clone that has backend.FromBackup.
 type backupSource struct {
-	clone    *clone
+	*common
+	lease *lease
+	// store is clone.store, for the blocks that clients have read.
+	store func(ctx context.Context, data []byte, off int64) error
+
 	backup   Backup
 	size     int64 // of the volume at its open, which covers the backup
 	readOnly bool
@@ -50,7 +54,7 @@ type backupSource struct {
 }
 
 func newBackupSource(c *clone, info backend.VolumeInfo, o Options) *backupSource {
-	return &backupSource{clone: c, backup: o.Backup(info), size: info.Size, readOnly: o.ReadOnly, keeping: semaphore.NewWeighted(keepLimit)}
+	return &backupSource{common: c.common, lease: c.lease, store: c.store, backup: o.Backup(info), size: info.Size, readOnly: o.ReadOnly, keeping: semaphore.NewWeighted(keepLimit)}
 }
 
 func (b *backupSource) Size() int64     { return b.size }
@@ -64,7 +68,7 @@ func (b *backupSource) stop() {
 }
 
 func (b *backupSource) allocatedRun(off, end int64) (to int64, allocated bool) {
-	segment := b.clone.volume.geometry.SegmentSize
+	segment := b.geometry.SegmentSize
 	to = min(end, (off/segment+1)*segment)
 	return to, off < b.size && !b.backup.Empty(off, to)
 }
@@ -74,7 +78,7 @@ func (b *backupSource) Submit(r *Request) {
 		off, end := r.Off, r.Off+r.Len
 		err := b.ask(cmp.Or(r.Wanted, context.Background()), r.Arrived, func(ctx context.Context) error { return b.backup.Read(ctx, r.Data, off) })
 		r.Err, r.Hole = err, err == nil && b.backup.Empty(off, end)
-		keep := err == nil && !r.Hole && !b.readOnly && !b.clone.volume.follows
+		keep := err == nil && !r.Hole && !b.readOnly && !b.follows
 		r.Done.RequestDone(r)
 		if keep {
 			b.keep(off/keepUnit*keepUnit, min((end+keepUnit-1)/keepUnit*keepUnit, b.size))
@@ -84,14 +88,14 @@ func (b *backupSource) Submit(r *Request) {
 
 // keep only saves time, so it ignores errors: the restore meets them too.
 func (b *backupSource) keep(off, end int64) {
-	v := b.clone.volume
 	if !b.keeping.TryAcquire(end - off) {
 		return
 	}
 	defer b.keeping.Release(end - off)
 	data := make([]byte, end-off)
-	if b.backup.Read(v.ctx, data, off) == nil {
-		_ = v.Fill(v.ctx, data, off)
+	if b.backup.Read(b.ctx, data, off) == nil && b.lease.enter(b.ctx) == nil {
+		defer b.lease.gate.exit()
+		_ = b.store(b.ctx, data, off)
 	}
 }
 
@@ -108,37 +112,35 @@ func (b *backupSource) Extents(ctx context.Context, off, length int64, maxExtent
 
 // ask waits for a backup that is away as requests wait for a leader.
 func (b *backupSource) ask(wanted context.Context, arrived time.Time, call func(context.Context) error) error {
-	v := b.clone.volume
 	ctx, cancel := context.WithCancel(wanted)
 	defer cancel()
-	defer context.AfterFunc(v.ctx, cancel)()
-	if v.deadline > 0 {
-		defer time.AfterFunc(v.deadline-Now().Sub(arrived), cancel).Stop()
+	defer context.AfterFunc(b.ctx, cancel)()
+	if b.deadline > 0 {
+		defer time.AfterFunc(b.deadline-Now().Sub(arrived), cancel).Stop()
 	}
 	for n := 0; ; n++ {
 		err := call(ctx)
 		if err == nil {
 			return nil
 		}
-		if gone := cmp.Or(v.Lost(), b.checkNeeded(ctx)); gone != nil || !errors.Is(err, backend.ErrUnreachable) {
+		if gone := cmp.Or(b.router.Fatal(), b.checkNeeded(ctx)); gone != nil || !errors.Is(err, backend.ErrUnreachable) {
 			return cmp.Or(gone, err)
 		}
 		select {
 		case <-time.After(route.Doubled(backupPauseFirst, n, backupPauseLast)):
 		case <-ctx.Done():
-			return cmp.Or(wanted.Err(), fmt.Errorf("%w: gave up waiting for the backup of %q: %v", backend.ErrIO, v.name, err))
+			return cmp.Or(wanted.Err(), fmt.Errorf("%w: gave up waiting for the backup of %q: %v", backend.ErrIO, b.name, err))
 		}
 	}
 }
 
 // checkNeeded has a volume followed anew if its owner has finished the restore: then the backup may be gone.
 func (b *backupSource) checkNeeded(ctx context.Context) error {
-	v := b.clone.volume
-	if !v.follows {
+	if !b.follows {
 		return nil
 	}
-	if now, err := v.meta.Volume(ctx, v.name); err == nil && now.Source == 0 {
-		return fmt.Errorf("%w: the restore of %q is done", backend.ErrStaleEpoch, v.name)
+	if now, err := b.meta.Volume(ctx, b.name); err == nil && now.Source == 0 {
+		return fmt.Errorf("%w: the restore of %q is done", backend.ErrStaleEpoch, b.name)
 	}
 	return nil
 }
@@ -147,14 +149,16 @@ func (b *backupSource) checkNeeded(ctx context.Context) error {
 // is at the border of a block, and so is the end, unless it is that of the backup. The caller has fetched the data,
 // so no request waits for that. A volume without a source takes nothing.
 func (v *Volume) Fill(ctx context.Context, data []byte, off int64) error {
-	c, end := v.clone, off+int64(len(data))
-	if err := v.AwaitClaim(ctx); err != nil {
+	if err := v.lease.enter(ctx); err != nil {
 		return err
 	}
-	if !v.enter() {
-		return backend.ErrClosed
-	}
-	defer v.exit()
+	defer v.gate.exit()
+	return v.clone.store(ctx, data, off)
+}
+
+// store is Volume.Fill for a caller that has entered the gate. c may be nil.
+func (c *clone) store(ctx context.Context, data []byte, off int64) error {
+	end := off + int64(len(data))
 	if !c.enter() {
 		return nil
 	}

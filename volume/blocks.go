@@ -28,18 +28,21 @@ var zeros [1 << 20]byte
 // the bytes that it has read before. The lock also keeps a write that is sent again from undoing a later
 // one, on a backend that does not number changes.
 type blockWriter struct {
-	volume  *Volume
+	*common
+	segments   *segmentMap
+	submitPart func(*Request) // see pipeline.submitPart
+
 	size    int64 // of a block
 	locks   rangeLocks
 	partial chan struct{} // has an element for each partial write
 }
 
 // newBlockWriter returns nil for a backend that needs none.
-func newBlockWriter(v *Volume) *blockWriter {
+func newBlockWriter(v *common, segments *segmentMap, submitPart func(*Request)) *blockWriter {
 	if !v.traits.WholeBlocks && !v.traits.NoTrim {
 		return nil
 	}
-	return &blockWriter{volume: v, size: v.geometry.BlockSize, partial: make(chan struct{}, maxPartialWrites)}
+	return &blockWriter{common: v, segments: segments, submitPart: submitPart, size: v.geometry.BlockSize, partial: make(chan struct{}, maxPartialWrites)}
 }
 
 func (b *blockWriter) down(off int64) int64 { return off &^ (b.size - 1) }
@@ -57,7 +60,7 @@ func (b *blockWriter) divert(r *Request) bool {
 	if len(earlier) == 0 && r.Op == backend.OpWrite && (r.Off|end)%b.size == 0 {
 		return false
 	}
-	b.volume.resolvers.Go(func() {
+	b.resolvers.Go(func() {
 		for _, other := range earlier {
 			other.released.Wait()
 		}
@@ -92,7 +95,7 @@ func (b *blockWriter) changePart(r *Request, off, end int64) error {
 	defer func() { <-b.partial }()
 	at, block := b.down(off), make([]byte, b.size)
 	hole, err := b.read(r, at, block)
-	if err != nil || hole && !b.volume.needsSpace(r) {
+	if err != nil || hole && !r.needsSpace() {
 		return err
 	}
 	if part := block[off-at : end-at]; r.Op == backend.OpWrite {
@@ -109,13 +112,13 @@ func (b *blockWriter) changeBlocks(r *Request, off, end int64) error {
 		return nil
 	case r.Op == backend.OpWrite:
 		return b.write(r, off, r.Data[off-r.Off:end-r.Off])
-	case b.volume.traits.NoTrim:
+	case b.traits.NoTrim:
 		return b.writeZeros(r, off, end)
 	}
 	all := parts{of: r}
 	part := all.add(r.Op, off, end-off, nil)
 	part.Flags = r.Flags
-	b.volume.submitPart(part)
+	b.submitPart(part)
 	return all.wait()
 }
 
@@ -124,8 +127,8 @@ func (b *blockWriter) writeZeros(r *Request, off, end int64) error {
 	all := parts{of: r}
 	holes := missingChunks{writer: b, request: r, block: make([]byte, b.size)}
 	for sent := 0; off < end; {
-		p := locate(b.volume.geometry, off, end)
-		if !b.volume.needsSpace(r) {
+		p := locate(b.geometry, off, end)
+		if !r.needsSpace() {
 			to, err := holes.skip(p, end)
 			if err != nil {
 				_ = all.wait()
@@ -139,7 +142,7 @@ func (b *blockWriter) writeZeros(r *Request, off, end int64) error {
 		n := min(p.Len, int64(len(zeros)))
 		part := all.add(backend.OpWrite, off, n, zeros[:n])
 		part.Flags = r.Flags & backend.FlagFUA
-		b.volume.submitPart(part)
+		b.submitPart(part)
 		off += n
 		if sent++; sent%zeroWrites == 0 {
 			if err := all.wait(); err != nil {
@@ -172,10 +175,10 @@ func (m *missingChunks) skip(p place, end int64) (int64, error) {
 		}
 		m.missing[p.Chunk] = missing
 	}
-	switch v := m.writer.volume; {
+	switch v := m.writer; {
 	case !missing:
 		return p.Off, nil
-	case v.lease.segments.get(p.Segment) == nil:
+	case v.segments.get(p.Segment) == nil:
 		return min(end, (int64(p.Segment)+1)*v.geometry.SegmentSize), nil
 	}
 	return p.Off + p.Len, nil
@@ -183,7 +186,7 @@ func (m *missingChunks) skip(p place, end int64) (int64, error) {
 
 func (b *blockWriter) read(r *Request, off int64, data []byte) (hole bool, err error) {
 	all := parts{of: r}
-	b.volume.submitPart(all.add(backend.OpRead, off, int64(len(data)), data))
+	b.submitPart(all.add(backend.OpRead, off, int64(len(data)), data))
 	err = all.wait()
 	return !all.data.Load(), err
 }
@@ -192,6 +195,6 @@ func (b *blockWriter) write(r *Request, off int64, data []byte) error {
 	all := parts{of: r}
 	part := all.add(backend.OpWrite, off, int64(len(data)), data)
 	part.Flags = r.Flags & backend.FlagFUA
-	b.volume.submitPart(part)
+	b.submitPart(part)
 	return all.wait()
 }

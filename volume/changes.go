@@ -37,33 +37,33 @@ func (v *Volume) Changes(ctx context.Context, since *Baseline, off, length int64
 	if !since.info.ID.Precedes(v.id) {
 		return dst, fmt.Errorf("%w: %q is no earlier snapshot of %q", backend.ErrInvalid, since.info.Name, v.name)
 	}
-	return v.walk(ctx, off, length, maxExtents, dst, v.byWholeChunks(func(segment backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
-		return v.changesSince(ctx, since, segment, chunk)
+	return v.walker.walk(ctx, off, length, maxExtents, dst, v.walker.byWholeChunks(func(segment backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
+		return v.walker.changesSince(ctx, since, segment, chunk)
 	}))
 }
 
-func (v *Volume) changesSince(ctx context.Context, since *Baseline, segment backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
+func (w *walker) changesSince(ctx context.Context, since *Baseline, segment backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
 	if since.segments.get(segment) != nil {
 		_, version := since.info.ID.Split()
-		return v.chunkChanges(ctx, chunk, version)
+		return w.chunkChanges(ctx, chunk, version)
 	}
 	// The copyset of a newer segment may not know the snapshot. All that the chunk has is new.
-	layered, err := v.chunkChanges(ctx, chunk, 0)
+	layered, err := w.chunkChanges(ctx, chunk, 0)
 	if err != nil {
 		return nil, err
 	}
-	allocated, err := v.chunkExtents(ctx, chunk, place{Len: chunk.Size}, nil)
+	allocated, err := w.chunkExtents(ctx, chunk, place{Len: chunk.Size}, nil)
 	return union(layered, allocated), err
 }
 
 // chunkChanges is backend.Layers.Changes. On replicas it repeats that while there is no leader.
-func (v *Volume) chunkChanges(ctx context.Context, chunk backend.ChunkRef, since uint32) (changes []backend.Extent, err error) {
-	layers := v.traits.Layers
+func (w *walker) chunkChanges(ctx context.Context, chunk backend.ChunkRef, since uint32) (changes []backend.Extent, err error) {
+	layers := w.traits.Layers
 	if layers == nil {
 		return nil, fmt.Errorf("%w: this storage has no snapshots", backend.ErrNotSupported)
 	}
-	err = v.router.Retry(ctx, func() (err error) {
-		changes, err = layers.Changes(ctx, v.id, since, chunk)
+	err = w.router.Retry(ctx, func() (err error) {
+		changes, err = layers.Changes(ctx, w.id, since, chunk)
 		return err
 	})
 	return changes, err

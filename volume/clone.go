@@ -20,9 +20,15 @@ import (
 // Fills and such changes lock their blocks, so that no fill lands on newer data. Requests for the clone's own
 // blocks take the usual way.
 type clone struct {
-	volume *Volume
+	*common
+	gate       *gate
+	lease      *lease
+	parking    *parking
+	walker     *walker
+	submitPart func(*Request) // see pipeline.submitPart
+
 	source source
-	owned  ownedBlocks
+	owned  *ownedBlocks
 	locks  rangeLocks
 
 	// flat: the clone has all data of the source, and no new request looks at that.
@@ -45,16 +51,14 @@ type source interface {
 
 const blockSize = backend.ChecksumBlock
 
-// openClone opens the source of v, and so the source of that.
-func (v *Volume) openClone(ctx context.Context, info backend.VolumeInfo, o Options) (*clone, error) {
+// openSource opens the source of v, and so the source of that.
+func (v *Volume) openSource(ctx context.Context, info backend.VolumeInfo, o Options) (source, error) {
 	meta := v.traits.Clones
 	if meta == nil || info.Source == backend.FromBackup && o.Backup == nil {
 		return nil, fmt.Errorf("%w: %q is a clone", backend.ErrNotSupported, v.name)
 	}
-	c := &clone{volume: v, owned: ownedBlocks{volume: v}}
 	if info.Source == backend.FromBackup {
-		c.source = newBackupSource(c, info, o)
-		return c, nil
+		return newBackupSource(v.clone, info, o), nil
 	}
 	var snapshot *Volume
 	of, err := meta.Source(ctx, info.Source)
@@ -66,10 +70,9 @@ func (v *Volume) openClone(ctx context.Context, info backend.VolumeInfo, o Optio
 		return nil, fmt.Errorf("open %q, the source of %q: %w", info.SourceName, v.name, err)
 	}
 	snapshot.isSource = true
-	snapshot.claimed()
+	snapshot.lease.markClaimed()
 	snapshot.start()
-	c.source = snapshot
-	return c, nil
+	return snapshot, nil
 }
 
 // enter says whether the source is still in use. If so, it stays so until exit. c may be nil.
@@ -107,8 +110,8 @@ func (c *clone) try(r *Request, segment *backend.Segment, p place) bool {
 	}
 	lock, earlier := c.locks.enqueue(r.Off, end)
 	defer c.locks.unlock(lock)
-	r.first.op = c.volume.placeOp(r, segment, p)
-	if len(earlier) > 0 || !c.volume.tryOp(r, &r.first.op) {
+	r.first.op = c.placeOp(r, segment, p)
+	if len(earlier) > 0 || !c.tryOp(r, &r.first.op) {
 		return false
 	}
 	if r.Err == nil {
@@ -119,20 +122,19 @@ func (c *clone) try(r *Request, segment *backend.Segment, p place) bool {
 
 // divert takes a request over if it may touch a block of the source.
 func (c *clone) divert(r *Request) bool {
-	v := c.volume
 	if !c.concerns(r) {
 		return false
 	}
 	// The source does not know who owns the clone, so reading it needs the same proof as reading a hole.
-	if r.Op == backend.OpRead && !v.follows && r.hole != allHoles && !v.holeAt(Now()) {
+	if r.Op == backend.OpRead && !c.follows && r.hole != allHoles && !c.lease.holeAt(Now()) {
 		r.pending.Store(1) // as split does
-		v.park(question{topic: topicOwner}, r)
+		c.parking.park(question{topic: topicOwner}, r)
 		return true
 	}
 	if !c.enter() {
 		return false
 	}
-	v.resolvers.Go(func() {
+	c.resolvers.Go(func() {
 		serve := c.change
 		if r.Op == backend.OpRead {
 			serve = c.read
@@ -158,7 +160,7 @@ func (c *clone) read(r *Request) error {
 		if run.Hole {
 			c.readSource(&all, data, off)
 		} else {
-			c.volume.submitPart(all.add(backend.OpRead, off, run.Length, data))
+			c.submitPart(all.add(backend.OpRead, off, run.Length, data))
 		}
 		off += run.Length
 	}
@@ -189,13 +191,13 @@ func (c *clone) change(r *Request) error {
 	}
 	for off := r.Off; off < end; {
 		to, hides := end, false
-		if !c.volume.needsSpace(r) {
+		if !r.needsSpace() {
 			to, hides = c.source.allocatedRun(off, end)
 		}
 		all := parts{of: r}
 		part := all.add(r.Op, off, to-off, r.Data)
 		part.Flags, part.hides = r.Flags, hides
-		c.volume.submitPart(part)
+		c.submitPart(part)
 		if err := all.wait(); err != nil {
 			return err
 		}
@@ -210,12 +212,12 @@ func (c *clone) change(r *Request) error {
 func (v *Volume) allocatedRun(off, end int64) (to int64, allocated bool) {
 	index := backend.SegmentIndex(off / v.geometry.SegmentSize)
 	switch {
-	case v.lease.segments.get(index) != nil:
+	case v.segments.get(index) != nil:
 		return min(end, (int64(index)+1)*v.geometry.SegmentSize), true
 	case v.clone != nil:
-		return v.clone.source.allocatedRun(off, v.holeEnd(index, end))
+		return v.clone.source.allocatedRun(off, v.segments.holeEnd(index, end))
 	}
-	return v.holeEnd(index, end), false
+	return v.segments.holeEnd(index, end), false
 }
 
 // fill copies the blocks of a range from the source that are not the clone's own, on behalf of r. Zeros need
@@ -244,7 +246,7 @@ func (c *clone) put(r *Request, data []byte, off int64) error {
 		return nil
 	}
 	all := parts{of: r}
-	c.volume.submitPart(all.add(backend.OpWrite, off, int64(len(data)), data))
+	c.submitPart(all.add(backend.OpWrite, off, int64(len(data)), data))
 	if err := all.wait(); err != nil {
 		return err
 	}
@@ -276,15 +278,14 @@ func (c *clone) sourceExtents(ctx context.Context, off, length int64, maxExtents
 
 // extents returns all extents of a range: the clone's where it owns the blocks, else the source's.
 func (c *clone) extents(ctx context.Context, off, length int64) ([]backend.Extent, error) {
-	v := c.volume
 	// In this order, a block that is written meanwhile is not taken for a hole.
-	runs, err := v.walk(ctx, off, length, math.MaxInt, nil, v.byWholeChunks(func(_ backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
+	runs, err := c.walker.walk(ctx, off, length, math.MaxInt, nil, c.walker.byWholeChunks(func(_ backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
 		return c.owned.chunkRuns(ctx, chunk, place{Len: chunk.Size}, nil)
 	}))
 	if err != nil {
 		return nil, err
 	}
-	own, err := v.ownExtents(ctx, off, length, math.MaxInt, nil)
+	own, err := c.walker.ownExtents(ctx, off, length, math.MaxInt, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -1,35 +1,45 @@
 package volume
 
 import (
+	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
-// startDispatch starts the dispatch workers.
-func (v *Volume) startDispatch() {
+// dispatcher sends pieces to the backend. Each worker owns some copysets, and sends their pieces in order. On
+// replicas, further workers resend the operations that the router retries.
+type dispatcher struct {
+	*common
+	dispatch []*queue[*piece]
+	resend   []*queue[*route.Operation] // on replicas
+	senders  sync.WaitGroup
+}
+
+// start starts the dispatch workers.
+func (d *dispatcher) start() {
 	for range dispatchWorkers {
 		q := newQueue[*piece]()
-		v.dispatch = append(v.dispatch, q)
-		v.senders.Go(func() { v.dispatchRun(q) })
-		if v.Replicated() {
+		d.dispatch = append(d.dispatch, q)
+		d.senders.Go(func() { d.dispatchRun(q) })
+		if d.replicated() {
 			again := newQueue[*route.Operation]()
-			v.resend = append(v.resend, again)
-			v.senders.Go(func() { resendRun(again) })
+			d.resend = append(d.resend, again)
+			d.senders.Go(func() { resendRun(again) })
 		}
 	}
 }
 
-// stopDispatch ends them, after the last piece is complete.
-func (v *Volume) stopDispatch() {
-	for _, q := range v.dispatch {
+// stop ends the workers, after the last piece is complete.
+func (d *dispatcher) stop() {
+	for _, q := range d.dispatch {
 		q.close()
 	}
-	for _, q := range v.resend {
+	for _, q := range d.resend {
 		q.close()
 	}
-	v.senders.Wait()
+	d.senders.Wait()
 }
 
 // outbox has the pieces that a split worker has made, by dispatch worker. They are handed over
@@ -43,8 +53,8 @@ type outbox struct {
 func (p *piece) worker() int { return int(p.op.Chunk.Copyset % dispatchWorkers) }
 
 // send counts a piece and puts it into out.
-func (v *Volume) send(r *Request, p *piece, op backend.Op, out *outbox) {
-	op.Volume, op.Epoch, op.Done = v.id, v.epoch, p
+func (d *dispatcher) send(r *Request, p *piece, op backend.Op, out *outbox) {
+	op.Volume, op.Epoch, op.Done = d.id, d.epoch, p
 	*p = piece{op: op, req: r}
 	r.pending.Add(1)
 	out.pieces[p.worker()] = append(out.pieces[p.worker()], p)
@@ -52,7 +62,7 @@ func (v *Volume) send(r *Request, p *piece, op backend.Op, out *outbox) {
 }
 
 // handOver moves the pieces of out into the queues of their dispatch workers.
-func (v *Volume) handOver(out *outbox, now time.Time) {
+func (d *dispatcher) handOver(out *outbox, now time.Time) {
 	for worker, some := range out.pieces {
 		if len(some) == 0 {
 			continue
@@ -60,7 +70,7 @@ func (v *Volume) handOver(out *outbox, now time.Time) {
 		for _, p := range some {
 			p.dispatchedAt = now
 		}
-		v.dispatch[worker].push(some...)
+		d.dispatch[worker].push(some...)
 		clear(some)
 		out.pieces[worker] = some[:0]
 	}
@@ -69,7 +79,7 @@ func (v *Volume) handOver(out *outbox, now time.Time) {
 
 // dispatchRun is a dispatch worker. It sends the pieces of its copysets to the backend, in
 // order.
-func (v *Volume) dispatchRun(q *queue[*piece]) {
+func (d *dispatcher) dispatchRun(q *queue[*piece]) {
 	var batch []*piece
 	for {
 		if batch = q.pop(batch, 0); len(batch) == 0 {
@@ -79,7 +89,7 @@ func (v *Volume) dispatchRun(q *queue[*piece]) {
 		for i, p := range batch {
 			batch[i] = nil
 			p.sentAt = sent
-			v.submitPiece(p)
+			d.submitPiece(p)
 		}
 	}
 }
@@ -99,16 +109,16 @@ func resendRun(q *queue[*route.Operation]) {
 }
 
 // submitPiece sends a new piece to the backend, on replicas through the router.
-func (v *Volume) submitPiece(p *piece) {
-	if v.Replicated() {
-		v.router.Submit(&p.op, p, p.sentAt)
+func (d *dispatcher) submitPiece(p *piece) {
+	if d.replicated() {
+		d.router.Submit(&p.op, p, p.sentAt)
 		return
 	}
-	v.chunks.Submit(&p.op)
+	d.chunks.Submit(&p.op)
 }
 
 // Requeue implements route.Caller.
-func (p *piece) Requeue(o *route.Operation) { p.req.volume.resend[p.worker()].push(o) }
+func (p *piece) Requeue(o *route.Operation) { p.req.pipeline.dispatcher.resend[p.worker()].push(o) }
 
 // Unwanted implements route.Caller.
 func (p *piece) Unwanted() bool { return p.req.Unwanted() }

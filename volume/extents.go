@@ -14,15 +14,15 @@ import (
 func (v *Volume) Extents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
 	c := v.clone
 	if !c.enter() {
-		return v.ownExtents(ctx, off, length, maxExtents, dst)
+		return v.walker.ownExtents(ctx, off, length, maxExtents, dst)
 	}
 	defer c.exit()
-	if !v.holeAt(Now()) { // see clone.divert
+	if !v.lease.holeAt(Now()) { // see clone.divert
 		if err := v.ProveOwner(ctx); err != nil {
 			return dst, err
 		}
 	}
-	return v.walk(ctx, off, length, maxExtents, dst, func(chunk *backend.ChunkRef, p place, _ []backend.Extent) ([]backend.Extent, error) {
+	return v.walker.walk(ctx, off, length, maxExtents, dst, func(chunk *backend.ChunkRef, p place, _ []backend.Extent) ([]backend.Extent, error) {
 		if chunk == nil {
 			return c.sourceExtents(ctx, p.Off, p.Len, maxExtents)
 		}
@@ -32,18 +32,28 @@ func (v *Volume) Extents(ctx context.Context, off, length int64, maxExtents int,
 	})
 }
 
+// walker lists extents of the volume's own chunks: which blocks have space, or have changed since a snapshot
+// (changes.go). It reports a hole only with a proof of ownership, and retries while a copyset has no leader.
+type walker struct {
+	*common
+	gate       *gate
+	segments   *segmentMap
+	attributes *attributes
+	lease      *lease
+}
+
 // ownExtents is Extents without a source.
-func (v *Volume) ownExtents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
-	if g := v.geometry; v.Replicated() && g.Striped() && length > g.StripeUnit*g.StripeCount {
-		return v.walk(ctx, off, length, maxExtents, dst, v.byWholeChunks(func(_ backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
-			return v.chunkExtents(ctx, chunk, place{Len: chunk.Size}, nil)
+func (w *walker) ownExtents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
+	if g := w.geometry; w.replicated() && g.Striped() && length > g.StripeUnit*g.StripeCount {
+		return w.walk(ctx, off, length, maxExtents, dst, w.byWholeChunks(func(_ backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
+			return w.chunkExtents(ctx, chunk, place{Len: chunk.Size}, nil)
 		}))
 	}
-	return v.walk(ctx, off, length, maxExtents, dst, func(chunk *backend.ChunkRef, p place, room []backend.Extent) ([]backend.Extent, error) {
+	return w.walk(ctx, off, length, maxExtents, dst, func(chunk *backend.ChunkRef, p place, room []backend.Extent) ([]backend.Extent, error) {
 		if chunk == nil {
 			return backend.AppendExtent(room, p.Len, true), nil
 		}
-		return v.chunkExtents(ctx, *chunk, p, room)
+		return w.chunkExtents(ctx, *chunk, p, room)
 	})
 }
 
@@ -52,14 +62,14 @@ func (v *Volume) ownExtents(ctx context.Context, off, length int64, maxExtents i
 type describer func(chunk *backend.ChunkRef, p place, room []backend.Extent) ([]backend.Extent, error)
 
 // byWholeChunks asks once for each chunk, though a striped volume comes back to it again and again.
-func (v *Volume) byWholeChunks(ask func(backend.SegmentIndex, backend.ChunkRef) ([]backend.Extent, error)) describer {
+func (w *walker) byWholeChunks(ask func(backend.SegmentIndex, backend.ChunkRef) ([]backend.Extent, error)) describer {
 	known := make(map[backend.ChunkID][]backend.Extent)
 	return func(chunk *backend.ChunkRef, p place, room []backend.Extent) (_ []backend.Extent, err error) {
 		if chunk == nil {
 			return backend.AppendExtent(room, p.Len, true), nil
 		}
 		if known[chunk.ID] == nil {
-			if int64(len(known)) >= v.geometry.StripeCount {
+			if int64(len(known)) >= w.geometry.StripeCount {
 				clear(known)
 			}
 			known[chunk.ID], err = ask(p.Segment, *chunk)
@@ -69,37 +79,37 @@ func (v *Volume) byWholeChunks(ask func(backend.SegmentIndex, backend.ChunkRef) 
 }
 
 // walk puts extents together, place by place, as Extents describes it.
-func (v *Volume) walk(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent, describe describer) ([]backend.Extent, error) {
-	if !v.enter() {
+func (w *walker) walk(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent, describe describer) ([]backend.Extent, error) {
+	if !w.gate.enter() {
 		return dst, backend.ErrClosed
 	}
-	defer v.exit()
-	if err := v.checkRange(off, length); err != nil {
+	defer w.gate.exit()
+	if err := w.attributes.checkRange(off, length); err != nil {
 		return dst, err
 	}
-	if err := v.AwaitClaim(ctx); err != nil {
+	if err := w.lease.awaitClaim(ctx); err != nil {
 		return dst, err
 	}
 	// Segments below knownTo that are not in the table are holes.
 	knownTo := int64(0)
-	if v.knowsHoles(Now()) {
+	if w.lease.knowsHoles(Now()) {
 		knownTo = math.MaxInt64
 	}
 	for end := off + length; off < end; {
-		p := locate(v.geometry, off, end)
-		if v.lease.segments.get(p.Segment) == nil && int64(p.Segment) >= knownTo {
+		p := locate(w.geometry, off, end)
+		if w.segments.get(p.Segment) == nil && int64(p.Segment) >= knownTo {
 			var err error
-			if knownTo, err = v.findHoles(ctx, p.Segment); err != nil {
+			if knownTo, err = w.findHoles(ctx, p.Segment); err != nil {
 				return dst, err
 			}
 		}
 		var chunk *backend.ChunkRef
-		if segment := v.lease.segments.get(p.Segment); segment != nil {
+		if segment := w.segments.get(p.Segment); segment != nil {
 			chunk = &segment.Chunks[p.Chunk]
-		} else if knownTo <= (end-1)/v.geometry.SegmentSize {
-			p.Len = v.holeEnd(p.Segment, knownTo*v.geometry.SegmentSize) - off
+		} else if knownTo <= (end-1)/w.geometry.SegmentSize {
+			p.Len = w.segments.holeEnd(p.Segment, knownTo*w.geometry.SegmentSize) - off
 		} else {
-			p.Len = v.holeEnd(p.Segment, end) - off
+			p.Len = w.segments.holeEnd(p.Segment, end) - off
 		}
 		// Use the rest of dst as a buffer, so that a caller who reuses dst saves an allocation.
 		runs, err := describe(chunk, p, dst[len(dst):])
@@ -118,30 +128,30 @@ func (v *Volume) walk(ctx context.Context, off, length int64, maxExtents int, ds
 
 // findHoles asks the cluster which segments are holes, from an index on. Below the index that it
 // returns, every segment that is not in the table is a hole.
-func (v *Volume) findHoles(ctx context.Context, from backend.SegmentIndex) (to int64, err error) {
-	if v.partial {
-		err := v.retryMeta(func() bool { return ctx.Err() == nil }, func() error {
-			_, err := v.lookUp(ctx, question{topicSegment, from})
+func (w *walker) findHoles(ctx context.Context, from backend.SegmentIndex) (to int64, err error) {
+	if w.partial {
+		err := w.retryMeta(func() bool { return ctx.Err() == nil }, func() error {
+			_, err := w.segments.lookUp(ctx, question{topicSegment, from})
 			return err
 		})
 		return int64(from) + 1, err
 	}
-	if !v.follows {
-		return math.MaxInt64, v.prove(ctx)
+	if !w.follows {
+		return math.MaxInt64, w.lease.prove(ctx)
 	}
 	// An MDS may be restored, and be told what it lacks, before or after it lists the segments.
-	if err := v.checkKnown(ctx, from); err != nil {
+	if err := w.checkKnown(ctx, from); err != nil {
 		return 0, err
 	}
-	segments, more, err := v.meta.SegmentsFrom(ctx, v.id, from)
+	segments, more, err := w.meta.SegmentsFrom(ctx, w.id, from)
 	if err == nil {
-		err = v.checkKnown(ctx, from)
+		err = w.checkKnown(ctx, from)
 	}
 	if err == nil {
-		err = v.checkExists(ctx)
+		err = w.segments.checkExists(ctx)
 	}
 	for i := range segments {
-		v.lease.addSegment(&segments[i])
+		w.segments.addSegment(&segments[i])
 	}
 	if more && len(segments) > 0 {
 		return int64(segments[len(segments)-1].Index) + 1, err
@@ -150,8 +160,8 @@ func (v *Volume) findHoles(ctx context.Context, from backend.SegmentIndex) (to i
 }
 
 // checkKnown returns ErrStaleEpoch if Meta may lack segments that the owner has.
-func (v *Volume) checkKnown(ctx context.Context, hole backend.SegmentIndex) error {
-	_, err := v.meta.Segment(ctx, v.id, hole)
+func (w *walker) checkKnown(ctx context.Context, hole backend.SegmentIndex) error {
+	_, err := w.meta.Segment(ctx, w.id, hole)
 	if errors.Is(err, backend.ErrNotFound) {
 		return nil
 	}
@@ -160,9 +170,9 @@ func (v *Volume) checkKnown(ctx context.Context, hole backend.SegmentIndex) erro
 
 // chunkExtents asks the backend for the extents of one place. On replicas it repeats that while
 // there is no leader.
-func (v *Volume) chunkExtents(ctx context.Context, chunk backend.ChunkRef, p place, dst []backend.Extent) ([]backend.Extent, error) {
-	err := v.router.Retry(ctx, func() (err error) {
-		dst, err = v.chunks.Extents(ctx, v.id, chunk, p.ChunkOff, p.Len, dst[:0])
+func (w *walker) chunkExtents(ctx context.Context, chunk backend.ChunkRef, p place, dst []backend.Extent) ([]backend.Extent, error) {
+	err := w.router.Retry(ctx, func() (err error) {
+		dst, err = w.chunks.Extents(ctx, w.id, chunk, p.ChunkOff, p.Len, dst[:0])
 		return err
 	})
 	return dst, err

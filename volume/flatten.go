@@ -42,18 +42,18 @@ func (v *Volume) detachAfter(ctx context.Context, fill func(*clone) error) error
 }
 
 func (c *clone) listSource(ctx context.Context, off, length int64) ([]backend.Extent, error) {
-	if !c.volume.enter() {
+	if !c.gate.enter() {
 		return nil, backend.ErrClosed
 	}
-	defer c.volume.exit()
+	defer c.gate.exit()
 	return c.sourceExtents(ctx, off, length, bulkPage)
 }
 
 func (c *clone) fillPiece(ctx context.Context, off, end int64) error {
-	if !c.volume.enter() {
+	if !c.gate.enter() {
 		return backend.ErrClosed
 	}
-	defer c.volume.exit()
+	defer c.gate.exit()
 	off, end = roundDown(off), roundUp(end)
 	defer c.locks.unlock(c.locks.lock(off, end))
 	return c.fill(&Request{Op: backend.OpWrite, Off: off, Arrived: Now(), Wanted: ctx}, off, end)

@@ -40,20 +40,20 @@ func Follow(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name 
 	if err != nil {
 		return nil, info, err
 	}
-	v.claimed() // there is nothing to claim
+	v.lease.markClaimed() // there is nothing to claim
 	v.start()
 	return v, info, nil
 }
 
 // checkExists returns ErrStaleEpoch if a volume that is followed was removed, which no lease prevents. After
 // a purge, Meta finds none of its segments, but they are no holes.
-func (v *Volume) checkExists(ctx context.Context) error {
-	if !v.follows {
+func (m *segmentMap) checkExists(ctx context.Context) error {
+	if !m.follows {
 		return nil
 	}
-	updates, err := v.meta.Renew(ctx, []backend.Open{{Volume: v.id, Epoch: v.epoch, Follows: true}})
+	updates, err := m.meta.Renew(ctx, []backend.Open{{Volume: m.id, Epoch: m.epoch, Follows: true}})
 	if len(updates) == 1 && (updates[0].Volume.Size == 0 || updates[0].Volume.State == backend.VolumeRecycled) {
-		return fmt.Errorf("%w: volume %q was removed", backend.ErrStaleEpoch, v.name)
+		return fmt.Errorf("%w: volume %q was removed", backend.ErrStaleEpoch, m.name)
 	}
 	return err
 }

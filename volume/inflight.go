@@ -2,6 +2,7 @@ package volume
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -50,3 +51,38 @@ func (l *inflight) oldest() (int, time.Duration) {
 	}
 	return l.requestCount, time.Since(l.first.Arrived)
 }
+
+// gate counts the calls and requests in flight, and refuses new ones once the volume is closing.
+type gate struct {
+	state   atomic.Int64  // closedBit, and the count in the lower bits
+	drained chan struct{} // closed when the gate is closed and the count is 0
+	drain   sync.Once     // an enter that is refused also exits, and so can reach 0 again
+}
+
+const closedBit = 1 << 62
+
+// enter counts a request, unless the volume is closing. Every success needs one exit.
+func (g *gate) enter() bool {
+	if g.state.Add(1)&closedBit == 0 {
+		return true
+	}
+	g.exit()
+	return false
+}
+
+func (g *gate) exit() {
+	if g.state.Add(-1) == closedBit {
+		g.signalDrained()
+	}
+}
+
+// close returns false if the gate was closed already.
+func (g *gate) close() bool {
+	before := g.state.Or(closedBit)
+	if before == 0 {
+		g.signalDrained()
+	}
+	return before&closedBit == 0
+}
+
+func (g *gate) signalDrained() { g.drain.Do(func() { close(g.drained) }) }

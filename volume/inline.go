@@ -9,48 +9,48 @@ import "github.com/opencurve/curve-nbd/backend"
 //
 // For a small request, the thread switches of Submit cost more than the work itself.
 func (v *Volume) Try(r *Request) bool {
-	if !v.enter() {
+	if !v.gate.enter() {
 		r.Err = backend.ErrClosed
 		return !v.follows
 	}
-	done := v.try(r)
-	v.exit()
+	done := v.pipeline.try(r)
+	v.gate.exit()
 	return done
 }
 
-func (v *Volume) try(r *Request) bool {
-	if r.Err = v.checkData(r); r.Err != nil || v.nothingToDo(r) {
+func (pl *pipeline) try(r *Request) bool {
+	if r.Err = pl.checkData(r); r.Err != nil || r.nothingToDo() {
 		return true
 	}
-	if v.Replicated() {
-		if v.follows || !v.lease.sole.Load() {
+	if pl.replicated() {
+		if pl.follows || !pl.lease.sole.Load() {
 			return false // another open may have to serve it, or it must wait
 		}
-		if v.needsNoIO(r, &r.Err) {
+		if pl.needsNoIO(r, &r.Err) {
 			return true
 		}
 	}
 	op := &r.first.op
 	if r.Op == backend.OpFlush {
 		*op = backend.Op{Kind: backend.OpFlush}
-		return v.tryOp(r, op)
+		return pl.tryOp(r, op)
 	}
-	p := locate(v.geometry, r.Off, r.Off+r.Len)
-	if p.Len != r.Len || v.lengthens(r) || v.blocks != nil && r.Op.Changes() {
+	p := locate(pl.geometry, r.Off, r.Off+r.Len)
+	if p.Len != r.Len || pl.attributes.lengthens(r) || pl.blocks != nil && r.Op.Changes() {
 		return false
 	}
-	segment := v.lease.segments.get(p.Segment)
-	if segment == nil && (v.needsSpace(r) || v.Replicated() && !v.knowsHoles(Now())) {
+	segment := pl.segments.get(p.Segment)
+	if segment == nil && (r.needsSpace() || pl.replicated() && !pl.lease.knowsHoles(Now())) {
 		return false
 	}
-	if t := v.throttle.Load(); t != nil && !r.paid {
+	if t := pl.throttler.throttle.Load(); t != nil && !r.paid {
 		if !t.allow(r) {
 			return false
 		}
 		r.paid = true
 	}
-	if v.clone != nil && v.clone.concerns(r) {
-		return !v.Replicated() && v.clone.try(r, segment, p)
+	if pl.clone != nil && pl.clone.concerns(r) {
+		return !pl.replicated() && pl.clone.try(r, segment, p)
 	}
 	if segment == nil {
 		if r.Op == backend.OpRead {
@@ -59,14 +59,14 @@ func (v *Volume) try(r *Request) bool {
 		}
 		return true
 	}
-	if v.Replicated() {
+	if pl.replicated() {
 		return false // replicas never serve inline
 	}
-	*op = v.placeOp(r, segment, p)
-	return v.tryOp(r, op)
+	*op = pl.placeOp(r, segment, p)
+	return pl.tryOp(r, op)
 }
 
-func (v *Volume) tryOp(r *Request, op *backend.Op) bool {
+func (v *common) tryOp(r *Request, op *backend.Op) bool {
 	op.Volume, op.Epoch = v.id, v.epoch
 	if !v.chunks.Try(op) {
 		return false

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -36,9 +35,15 @@ const (
 	askMetaAgain = 200 * time.Millisecond
 )
 
-// lease is what an open knows of its volume.
+// lease enforces these rules for one open: it gets proofs of ownership, and claims the volume from earlier opens.
 type lease struct {
-	segments segmentTable
+	*common
+	gate      *gate
+	segments  *segmentMap
+	submitOwn ownSubmitter
+	// stalls lists the stalled copysets, for the MDS.
+	stalls func() []backend.Stall
+
 	// disk: see backend.Open.
 	disk atomic.Bool
 	mark atomic.Uint64 // of the last backend.VolumeUpdate
@@ -47,50 +52,13 @@ type lease struct {
 	// claimed is closed when no earlier open can serve the volume any more.
 	claimed chan struct{}
 	sole    atomic.Bool // claimed is closed
-
-	mu sync.Mutex // guards all below
-	// witnesses has one chunk of each copyset of the volume. The first is on the copyset that
-	// gave the last proof.
-	witnesses []backend.ChunkRef
-	copysets  map[backend.CopysetID]struct{}
-}
-
-// addSegment adds an allocated segment.
-func (l *lease) addSegment(s *backend.Segment) {
-	l.segments.add(s)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.copysets == nil {
-		l.copysets = make(map[backend.CopysetID]struct{})
-	}
-	for _, chunk := range s.Chunks {
-		if _, known := l.copysets[chunk.Copyset]; !known {
-			l.copysets[chunk.Copyset] = struct{}{}
-			l.witnesses = append(l.witnesses, chunk)
-		}
-	}
-}
-
-// witnessesFrom returns at most n witnesses, from the i-th on.
-func (l *lease) witnessesFrom(i, n int) []backend.ChunkRef {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	i = min(i, len(l.witnesses))
-	return slices.Clone(l.witnesses[i:min(i+n, len(l.witnesses))])
-}
-
-// prefer puts the witness on a copyset first.
-func (l *lease) prefer(id backend.CopysetID) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if i := slices.IndexFunc(l.witnesses, func(w backend.ChunkRef) bool { return w.Copyset == id }); i > 0 {
-		l.witnesses[0], l.witnesses[i] = l.witnesses[i], l.witnesses[0]
-	}
 }
 
 // State returns what backend.Meta.Renew needs to renew this open.
-func (v *Volume) State() backend.Open {
-	return backend.Open{Volume: v.id, Epoch: v.epoch, Follows: v.follows, Disk: v.lease.disk.Load(), Mark: v.lease.mark.Load(), Stalls: v.longStalls()}
+func (v *Volume) State() backend.Open { return v.lease.state() }
+
+func (l *lease) state() backend.Open {
+	return backend.Open{Volume: l.id, Epoch: l.epoch, Follows: l.follows, Disk: l.disk.Load(), Mark: l.mark.Load(), Stalls: l.stalls()}
 }
 
 // SetDisk notes that the volume is used as a disk; see backend.Open.
@@ -99,7 +67,7 @@ func (v *Volume) SetDisk() { v.lease.disk.Store(true) }
 // ApplyUpdate applies an update that backend.Meta.Renew has returned for this open.
 func (v *Volume) ApplyUpdate(u backend.VolumeUpdate) {
 	if u.Resume {
-		v.resumeSoon()
+		v.resumer.resumeSoon()
 		return
 	}
 	v.lease.mark.Store(u.Mark)
@@ -112,77 +80,68 @@ func (v *Volume) ApplyUpdate(u backend.VolumeUpdate) {
 
 // SetInfo applies the size and the QoS that Meta has recorded. It ignores a size below the
 // present one, as volumes do not shrink.
-func (v *Volume) SetInfo(info backend.VolumeInfo) {
-	for {
-		old := v.size.Load()
-		if info.Size <= old || v.size.CompareAndSwap(old, info.Size) {
-			break
-		}
-	}
-	v.limit(info.QoS)
-	opened := *v.opened.Load()
-	opened.QoS = info.QoS
-	v.opened.Store(&opened)
-}
+func (v *Volume) SetInfo(info backend.VolumeInfo) { v.attributes.setInfo(info) }
 
 // holeAt says whether a segment that is not in the table was a hole at now, a time that has
 // just passed.
-func (v *Volume) holeAt(now time.Time) bool {
-	if !v.Replicated() || v.isSource {
+func (l *lease) holeAt(now time.Time) bool {
+	if !l.replicated() || l.isSource {
 		return true // nobody else can reach the chunks, or change them
 	}
-	proven := v.lease.proven.Load()
+	proven := l.proven.Load()
 	return proven != 0 && now.Sub(clockStart)-time.Duration(proven) < proofLasts
 }
 
 // knowsHoles says whether each segment that is not in the table was a hole at now.
-func (v *Volume) knowsHoles(now time.Time) bool { return !v.follows && !v.partial && v.holeAt(now) }
+func (l *lease) knowsHoles(now time.Time) bool { return !l.follows && !l.partial && l.holeAt(now) }
 
 // ProveOwner returns nil if this open still owned the volume at some time during the call.
 // ErrStaleEpoch, ErrClosed.
-func (v *Volume) ProveOwner(ctx context.Context) error {
-	if !v.enter() {
+func (v *Volume) ProveOwner(ctx context.Context) error { return v.lease.proveOwner(ctx) }
+
+func (l *lease) proveOwner(ctx context.Context) error {
+	if !l.gate.enter() {
 		return backend.ErrClosed
 	}
-	defer v.exit()
-	return v.prove(ctx)
+	defer l.gate.exit()
+	return l.prove(ctx)
 }
 
 // maxProvers bounds the copysets that are asked for one proof.
 const maxProvers = 64
 
-// prove is ProveOwner for callers that keep the volume open. It asks one copyset. If there is no
+// prove is proveOwner for callers that keep the volume open. It asks one copyset. If there is no
 // answer, it asks Meta and more and more copysets.
-func (v *Volume) prove(ctx context.Context) error {
-	if !v.Replicated() || v.follows {
+func (l *lease) prove(ctx context.Context) error {
+	if !l.replicated() || l.follows {
 		return nil
 	}
 	began := Now()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(v.ctx, cancel)()
+	defer context.AfterFunc(l.ctx, cancel)()
 	answers := make(completions, maxProvers+1)
-	askMeta := sync.OnceFunc(func() { v.resolvers.Go(func() { v.askMeta(ctx, answers) }) })
-	retry := time.NewTicker(v.tryTimeout)
+	askMeta := sync.OnceFunc(func() { l.resolvers.Go(func() { l.askMeta(ctx, answers) }) })
+	retry := time.NewTicker(l.tryTimeout)
 	defer retry.Stop()
 	for asked := 0; ; {
-		witnesses := v.lease.witnessesFrom(asked, min(max(asked, 1), maxProvers-asked))
+		witnesses := l.segments.witnessesFrom(asked, min(max(asked, 1), maxProvers-asked))
 		if asked > 0 || len(witnesses) == 0 {
 			askMeta()
 		}
 		for _, chunk := range witnesses {
-			v.submitOwn(ctx, backend.OpRead, chunk, answers)
+			l.submitOwn(ctx, backend.OpRead, chunk, answers)
 		}
 		asked += len(witnesses)
 		select {
 		case r := <-answers:
 			switch {
 			case r.Err == nil:
-				v.lease.prefer(r.first.op.Chunk.Copyset)
-				v.lease.proven.Store(int64(began.Sub(clockStart)))
+				l.segments.prefer(r.first.op.Chunk.Copyset)
+				l.proven.Store(int64(began.Sub(clockStart)))
 				return nil
 			case errors.Is(r.Err, backend.ErrStaleEpoch):
-				v.router.FailAll(r.Err)
+				l.router.FailAll(r.Err)
 				return r.Err
 			}
 		case <-retry.C:
@@ -192,23 +151,12 @@ func (v *Volume) prove(ctx context.Context) error {
 	}
 }
 
-// submitOwn submits an operation of the volume itself, which succeeds only under the newest epoch.
-// It moves no data. When ctx ends, it is given up.
-func (v *Volume) submitOwn(ctx context.Context, kind backend.OpKind, chunk backend.ChunkRef, answers completions) {
-	r := &Request{Op: kind, Arrived: Now(), Wanted: ctx, Done: answers, volume: v, own: true}
-	r.pending.Store(1)
-	op := backend.Op{Kind: kind, Volume: v.id, Epoch: v.epoch, Chunk: chunk, Done: &r.first}
-	r.first = piece{op: op, req: r, dispatchedAt: r.Arrived, sentAt: r.Arrived}
-	v.resolvers.Add(1) // until it is complete
-	v.submitPiece(&r.first)
-}
-
 // askMeta asks whether there is a newer open, until there is an answer.
-func (v *Volume) askMeta(ctx context.Context, answers completions) {
-	state := v.State()
+func (l *lease) askMeta(ctx context.Context, answers completions) {
+	state := l.state()
 	state.Mark = 0 // so that there is an update in any case
 	for {
-		updates, err := v.meta.Renew(ctx, []backend.Open{state})
+		updates, err := l.meta.Renew(ctx, []backend.Open{state})
 		if err == nil && len(updates) == 1 && !updates[0].Resume {
 			r := new(Request)
 			if updates[0].Lost {
@@ -232,11 +180,11 @@ func (c completions) RequestDone(r *Request) { c <- r }
 
 // claim makes every copyset of the volume refuse earlier opens. It waits for copysets that have no
 // leader. New chunks need no claim, as Meta allocates them only for the newest open.
-func (v *Volume) claim() {
-	for left := v.lease.witnessesFrom(0, math.MaxInt32); len(left) > 0; {
+func (l *lease) claim() {
+	for left := l.segments.witnessesFrom(0, math.MaxInt32); len(left) > 0; {
 		answers := make(completions, len(left))
 		for _, chunk := range left {
-			v.submitOwn(v.ctx, backend.OpFlush, chunk, answers)
+			l.submitOwn(l.ctx, backend.OpFlush, chunk, answers)
 		}
 		asked := len(left)
 		left = left[:0]
@@ -245,41 +193,68 @@ func (v *Volume) claim() {
 				left = append(left, r.first.op.Chunk)
 			}
 		}
-		if v.ctx.Err() != nil || v.Lost() != nil {
+		if l.ctx.Err() != nil || l.router.Fatal() != nil {
 			return
 		}
 	}
 	select {
 	case <-time.After(proofLasts + proofMargin):
-		v.claimed()
-	case <-v.ctx.Done():
+		l.markClaimed()
+	case <-l.ctx.Done():
 	}
 }
 
-// claimed lets requests proceed.
-func (v *Volume) claimed() {
-	v.lease.sole.Store(true)
-	close(v.lease.claimed)
+// markClaimed lets requests proceed.
+func (l *lease) markClaimed() {
+	l.sole.Store(true)
+	close(l.claimed)
 }
 
 // AwaitClaim returns once no earlier open can serve or change the volume any more.
 // ErrStaleEpoch, ErrClosed.
-func (v *Volume) AwaitClaim(ctx context.Context) error {
-	if v.lease.sole.Load() {
-		return v.Lost()
+func (v *Volume) AwaitClaim(ctx context.Context) error { return v.lease.awaitClaim(ctx) }
+
+func (l *lease) awaitClaim(ctx context.Context) error {
+	if l.sole.Load() {
+		return l.router.Fatal()
 	}
 	tick := time.NewTicker(checkParkedEvery)
 	defer tick.Stop()
 	for {
 		select {
-		case <-v.lease.claimed:
-			return v.Lost()
+		case <-l.claimed:
+			return l.router.Fatal()
 		case <-ctx.Done():
-			return fmt.Errorf("take over volume %q: %w", v.name, ctx.Err())
+			return fmt.Errorf("take over volume %q: %w", l.name, ctx.Err())
 		case <-tick.C:
-			if err := v.Lost(); err != nil || v.ctx.Err() != nil {
+			if err := l.router.Fatal(); err != nil || l.ctx.Err() != nil {
 				return cmp.Or(err, backend.ErrClosed)
 			}
 		}
 	}
+}
+
+// fenceEarlier has every copyset refuse earlier opens, also those that were closed in order.
+func (l *lease) fenceEarlier(ctx context.Context) (err error) {
+	if !l.gate.enter() {
+		return backend.ErrClosed
+	}
+	defer l.gate.exit()
+	witnesses := l.segments.witnessesFrom(0, math.MaxInt32)
+	answers := make(completions, len(witnesses))
+	for _, chunk := range witnesses {
+		l.submitOwn(ctx, backend.OpFlush, chunk, answers)
+	}
+	for range witnesses {
+		err = cmp.Or(err, (<-answers).Err)
+	}
+	return err
+}
+
+// enter waits for the claim, and then enters the gate. After a success the caller must exit the gate.
+func (l *lease) enter(ctx context.Context) error {
+	if err := l.awaitClaim(ctx); err != nil || l.gate.enter() {
+		return err
+	}
+	return backend.ErrClosed
 }

@@ -15,7 +15,10 @@ const maxOwnedMaps = 8192
 // ownedBlocks knows which blocks a clone has changed or filled. It is only a cache: the layers of the chunks
 // have the truth, so there is nothing to save, and a crash loses nothing. A block that is owned stays so.
 type ownedBlocks struct {
-	volume *Volume
+	*common
+	segments  *segmentMap
+	walker    *walker
+	submitOwn ownSubmitter
 
 	mu   sync.Mutex // guards maps, and their bits
 	maps map[backend.ChunkID]*ownedMap
@@ -75,8 +78,8 @@ func (o *ownedBlocks) all(off, end int64) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for off < end {
-		p := locate(o.volume.geometry, off, end)
-		segment := o.volume.lease.segments.get(p.Segment)
+		p := locate(o.geometry, off, end)
+		segment := o.segments.get(p.Segment)
 		if segment == nil {
 			return false
 		}
@@ -98,12 +101,11 @@ func (o *ownedBlocks) none(chunk backend.ChunkRef, p place) bool {
 
 // add notes a change that was made, before it is acknowledged.
 func (o *ownedBlocks) add(off, end int64) {
-	v := o.volume
 	for places := make([]place, 0, 1); off < end; {
-		places, off = locateSpan(v.geometry, off, end, places[:0])
-		segment := v.lease.segments.get(places[0].Segment)
+		places, off = locateSpan(o.geometry, off, end, places[:0])
+		segment := o.segments.get(places[0].Segment)
 		if segment == nil {
-			off = max(off, v.holeEnd(places[0].Segment, end))
+			off = max(off, o.segments.holeEnd(places[0].Segment, end))
 			continue
 		}
 		o.mu.Lock()
@@ -116,21 +118,20 @@ func (o *ownedBlocks) add(off, end int64) {
 
 // runs returns extents of a range whose holes are not owned, on behalf of r.
 func (o *ownedBlocks) runs(r *Request, off, end int64) (runs []backend.Extent, err error) {
-	v := o.volume
-	wanted := func() bool { return v.waitsTooLong(r, question{topic: topicSegment}) == nil }
+	wanted := func() bool { return o.waitsTooLong(r, question{topic: topicSegment}) == nil }
 	for off < end && err == nil {
-		p := locate(v.geometry, off, end)
-		segment := v.lease.segments.get(p.Segment)
-		if segment == nil && (v.follows || v.partial) {
-			err = v.retryMeta(wanted, func() (err error) {
-				segment, err = v.lookUp(v.ctx, question{topicSegment, p.Segment})
+		p := locate(o.geometry, off, end)
+		segment := o.segments.get(p.Segment)
+		if segment == nil && (o.follows || o.partial) {
+			err = o.retryMeta(wanted, func() (err error) {
+				segment, err = o.segments.lookUp(o.ctx, question{topicSegment, p.Segment})
 				return err
 			})
 		}
 		if segment == nil {
 			runs = backend.AppendExtent(runs, p.Len, true)
 		} else {
-			runs, err = o.chunkRuns(cmp.Or(r.Wanted, v.ctx), segment.Chunks[p.Chunk], p, runs)
+			runs, err = o.chunkRuns(cmp.Or(r.Wanted, o.ctx), segment.Chunks[p.Chunk], p, runs)
 		}
 		off += p.Len
 	}
@@ -156,8 +157,7 @@ func (o *ownedBlocks) chunkRuns(ctx context.Context, chunk backend.ChunkRef, p p
 
 // load adds what the backend knows. A change that this misses ends later, and so finds m.
 func (o *ownedBlocks) load(ctx context.Context, chunk backend.ChunkRef, m *ownedMap) error {
-	v := o.volume
-	if !v.follows {
+	if !o.follows {
 		m.loading.Lock()
 		defer m.loading.Unlock()
 	}
@@ -166,12 +166,12 @@ func (o *ownedBlocks) load(ctx context.Context, chunk backend.ChunkRef, m *owned
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(v.ctx, cancel)()
-	changes, err := v.chunkChanges(ctx, chunk, 0)
-	if err == nil && v.follows {
+	defer context.AfterFunc(o.ctx, cancel)()
+	changes, err := o.walker.chunkChanges(ctx, chunk, 0)
+	if err == nil && o.follows {
 		// Under a later epoch the clone may be flat, and its changes no longer in layers.
 		answer := make(completions, 1)
-		v.submitOwn(ctx, backend.OpRead, chunk, answer)
+		o.submitOwn(ctx, backend.OpRead, chunk, answer)
 		err = (<-answer).Err
 	}
 	if err != nil {
@@ -182,6 +182,6 @@ func (o *ownedBlocks) load(ctx context.Context, chunk backend.ChunkRef, m *owned
 	for off, end := range rangesOf(changes, 0, false) {
 		m.set(off, end)
 	}
-	m.complete.Store(!v.follows)
+	m.complete.Store(!o.follows)
 	return nil
 }

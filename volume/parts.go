@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"context"
 	"sync"
 	"sync/atomic"
 
@@ -42,8 +43,22 @@ func (p *parts) wait() error {
 }
 
 // submitPart starts r on the volume's own chunks, also while it is closing. The caller has entered it.
-func (v *Volume) submitPart(r *Request) {
-	r.volume, r.cursor, r.hole, r.own, r.paid = v, r.Off, noHole, true, true
-	v.resolvers.Add(1) // until it is complete
-	v.proceed(r)
+func (pl *pipeline) submitPart(r *Request) {
+	r.pipeline, r.cursor, r.hole, r.own, r.paid = pl, r.Off, noHole, true, true
+	pl.resolvers.Add(1) // until it is complete
+	pl.proceed(r)
+}
+
+// ownSubmitter is pipeline.submitOwn.
+type ownSubmitter func(ctx context.Context, kind backend.OpKind, chunk backend.ChunkRef, answers completions)
+
+// submitOwn submits an operation of the volume itself, which succeeds only under the newest epoch.
+// It moves no data. When ctx ends, it is given up.
+func (pl *pipeline) submitOwn(ctx context.Context, kind backend.OpKind, chunk backend.ChunkRef, answers completions) {
+	r := &Request{Op: kind, Arrived: Now(), Wanted: ctx, Done: answers, pipeline: pl, own: true}
+	r.pending.Store(1)
+	op := backend.Op{Kind: kind, Volume: pl.id, Epoch: pl.epoch, Chunk: chunk, Done: &r.first}
+	r.first = piece{op: op, req: r, dispatchedAt: r.Arrived, sentAt: r.Arrived}
+	pl.resolvers.Add(1) // until it is complete
+	pl.dispatcher.submitPiece(&r.first)
 }

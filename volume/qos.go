@@ -2,6 +2,8 @@ package volume
 
 import (
 	"context"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -30,52 +32,72 @@ func newThrottle(q backend.QoS) *throttle {
 	return t
 }
 
+// throttler holds requests back until the volume's throttle has tokens for them. Its queue and its goroutine exist
+// from the first QoS on.
+type throttler struct {
+	ctx     context.Context // ends all waits
+	proceed func(*Request)  // gets each request that has its tokens
+
+	mu        sync.Mutex               // serialises limit
+	throttle  atomic.Pointer[throttle] // nil for none
+	throttled *queue[*Request]         // nil before the first throttle
+	running   sync.WaitGroup
+}
+
+// stop ends the goroutine, when its queue is empty.
+func (th *throttler) stop() {
+	if th.throttled != nil {
+		th.throttled.close()
+		th.running.Wait()
+	}
+}
+
 // limit sets the volume's QoS, also for the requests that wait.
-func (v *Volume) limit(q backend.QoS) {
-	v.limitMu.Lock()
-	defer v.limitMu.Unlock()
-	old := v.throttle.Load()
+func (th *throttler) limit(q backend.QoS) {
+	th.mu.Lock()
+	defer th.mu.Unlock()
+	old := th.throttle.Load()
 	if old == nil && q == (backend.QoS{}) || old != nil && old.qos == q {
 		return
 	}
 	next := newThrottle(q)
-	if next != nil && v.throttled == nil {
-		v.throttled = newQueue[*Request]()
-		v.throttler.Go(v.throttleRun)
+	if next != nil && th.throttled == nil {
+		th.throttled = newQueue[*Request]()
+		th.running.Go(th.run)
 	}
-	v.throttle.Store(next)
+	th.throttle.Store(next)
 	if old != nil {
 		old.replace()
 	}
 }
 
-// throttleRun delays requests, in order of arrival.
-func (v *Volume) throttleRun() {
+// run delays requests, in order of arrival.
+func (th *throttler) run() {
 	var batch []*Request
 	for {
-		if batch = v.throttled.pop(batch, 0); len(batch) == 0 {
+		if batch = th.throttled.pop(batch, 0); len(batch) == 0 {
 			return
 		}
 		for _, r := range batch {
-			if err := v.awaitTokens(r); err != nil {
+			if err := th.awaitTokens(r); err != nil {
 				r.fail(backend.ErrClosed)
 				r.complete()
 				continue
 			}
 			r.paid = true
-			v.proceed(r)
+			th.proceed(r)
 		}
 	}
 }
 
 // awaitTokens waits until r may proceed.
-func (v *Volume) awaitTokens(r *Request) error {
+func (th *throttler) awaitTokens(r *Request) error {
 	for {
-		t := v.throttle.Load()
+		t := th.throttle.Load()
 		if t == nil {
 			return nil
 		}
-		if err := t.wait(v.ctx, r); err == nil || t.replaced.Err() == nil || v.ctx.Err() != nil {
+		if err := t.wait(th.ctx, r); err == nil || t.replaced.Err() == nil || th.ctx.Err() != nil {
 			return err
 		}
 	}

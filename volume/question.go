@@ -5,16 +5,27 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
-// A request that needs an answer of the cluster before it can proceed is parked under its
-// question. However many requests wait for the same answer, the question is asked once at a time,
-// and again until there is an answer. A request waits no longer than Options.Deadline, and only
-// while its client wants the outcome.
+// parking holds requests that need an answer of the cluster, each under its question. However many requests wait
+// for the same answer, the question is asked once at a time, and again until there is an answer. A request waits
+// no longer than Options.Deadline, and only while its client wants the outcome.
+type parking struct {
+	*common
+	segments *segmentMap
+	lease    *lease
+	proceed  func(*Request) // gets each request that has its answer
+
+	mu            sync.Mutex // guards all below
+	parked        map[question]*waiters
+	timer         *time.Timer // runs while requests are parked
+	checkingOwner bool        // checkOwner runs
+}
 
 // question is what parked requests wait to know.
 type question struct {
@@ -57,51 +68,51 @@ const (
 
 // questionFor returns the question that r must wait for at a segment that is not in the table. It
 // returns false if the segment is known to be a hole, which r can serve.
-func (v *Volume) questionFor(r *Request, index backend.SegmentIndex, now time.Time) (question, bool) {
+func (pk *parking) questionFor(r *Request, index backend.SegmentIndex, now time.Time) (question, bool) {
 	switch {
-	case v.needsSpace(r):
+	case r.needsSpace():
 		return question{topicSpace, index}, true
-	case r.hole == allHoles, r.hole == int64(index), v.knowsHoles(now):
+	case r.hole == allHoles, r.hole == int64(index), pk.lease.knowsHoles(now):
 		return question{}, false
-	case v.follows, v.partial:
+	case pk.follows, pk.partial:
 		return question{topicSegment, index}, true
 	}
 	return question{topic: topicOwner}, true
 }
 
 // park makes r wait for the answer to q.
-func (v *Volume) park(q question, r *Request) {
-	v.parkedMu.Lock()
-	defer v.parkedMu.Unlock()
-	if w := v.parked[q]; w != nil {
+func (pk *parking) park(q question, r *Request) {
+	pk.mu.Lock()
+	defer pk.mu.Unlock()
+	if w := pk.parked[q]; w != nil {
 		w.late = append(w.late, r)
 		return
 	}
-	v.parked[q] = &waiters{now: []*Request{r}}
-	if len(v.parked) == 1 {
-		v.scheduleCheck()
+	pk.parked[q] = &waiters{now: []*Request{r}}
+	if len(pk.parked) == 1 {
+		pk.scheduleCheck()
 	}
-	v.resolvers.Go(func() {
-		for v.answer(q) {
+	pk.resolvers.Go(func() {
+		for pk.answer(q) {
 		}
 	})
 }
 
 // answer gets the answer, and lets the requests proceed that waited for it. It returns whether to
 // ask again, for later ones.
-func (v *Volume) answer(q question) (again bool) {
-	segment, err := v.find(q)
-	v.parkedMu.Lock()
-	w := v.parked[q]
+func (pk *parking) answer(q question) (again bool) {
+	segment, err := pk.find(q)
+	pk.mu.Lock()
+	w := pk.parked[q]
 	answered := w.now
 	w.now, w.late = w.late, nil
 	if err != nil || segment != nil || q.topic == topicClaim {
 		answered, w.now = append(answered, w.now...), nil // the answer will not change
 	}
 	if again = len(w.now) > 0; !again {
-		delete(v.parked, q)
+		delete(pk.parked, q)
 	}
-	v.parkedMu.Unlock()
+	pk.mu.Unlock()
 	for _, r := range answered {
 		if err != nil {
 			r.fail(err)
@@ -114,50 +125,31 @@ func (v *Volume) answer(q question) (again bool) {
 		case q.topic == topicSegment && segment == nil:
 			r.hole = int64(q.segment)
 		}
-		v.proceed(r)
+		pk.proceed(r)
 	}
 	return again
 }
 
 // find gets the answer, while requests wait for it.
-func (v *Volume) find(q question) (segment *backend.Segment, err error) {
+func (pk *parking) find(q question) (segment *backend.Segment, err error) {
 	switch q.topic {
 	case topicClaim:
-		return nil, v.AwaitClaim(v.ctx)
+		return nil, pk.lease.awaitClaim(pk.ctx)
 	case topicOwner:
-		return nil, v.prove(v.ctx)
+		return nil, pk.lease.prove(pk.ctx)
 	}
-	err = v.retryMeta(func() bool { return v.hasWaiters(q) }, func() (err error) {
-		segment, err = v.lookUp(v.ctx, q)
+	err = pk.retryMeta(func() bool { return pk.hasWaiters(q) }, func() (err error) {
+		segment, err = pk.segments.lookUp(pk.ctx, q)
 		return err
 	})
 	if errors.Is(err, backend.ErrStaleEpoch) {
-		v.router.FailAll(err)
+		pk.router.FailAll(err)
 	}
 	return segment, err
 }
 
-// lookUp asks Meta for a segment. It returns nil if the segment is not allocated.
-func (v *Volume) lookUp(ctx context.Context, q question) (*backend.Segment, error) {
-	var s backend.Segment
-	var err error
-	if q.topic == topicSpace {
-		s, err = v.meta.AllocateSegment(ctx, v.id, v.epoch, q.segment)
-	} else {
-		s, err = v.meta.Segment(ctx, v.id, q.segment)
-	}
-	switch {
-	case q.topic == topicSegment && errors.Is(err, backend.ErrNotFound):
-		return nil, v.checkExists(ctx)
-	case err != nil:
-		return nil, fmt.Errorf("segment %d of %v: %w", q.segment, v.id, err)
-	}
-	v.lease.addSegment(&s)
-	return &s, nil
-}
-
 // retryMeta repeats a call of Meta while Meta cannot be reached and the result is wanted.
-func (v *Volume) retryMeta(wanted func() bool, call func() error) error {
+func (v *common) retryMeta(wanted func() bool, call func() error) error {
 	for n := 0; ; n++ {
 		err := call()
 		if !errors.Is(err, backend.ErrUnreachable) || v.ctx.Err() != nil || !wanted() {
@@ -170,32 +162,32 @@ func (v *Volume) retryMeta(wanted func() bool, call func() error) error {
 	}
 }
 
-func (v *Volume) hasWaiters(q question) bool {
-	v.parkedMu.Lock()
-	defer v.parkedMu.Unlock()
-	w := v.parked[q]
+func (pk *parking) hasWaiters(q question) bool {
+	pk.mu.Lock()
+	defer pk.mu.Unlock()
+	w := pk.parked[q]
 	return len(w.now)+len(w.late) > 0
 }
 
-// scheduleCheck makes checkParked run after checkParkedEvery. The caller holds parkedMu.
-func (v *Volume) scheduleCheck() {
-	if v.parkedTimer == nil {
-		v.parkedTimer = time.AfterFunc(checkParkedEvery, v.checkParked)
+// scheduleCheck makes checkParked run after checkParkedEvery. The caller holds mu.
+func (pk *parking) scheduleCheck() {
+	if pk.timer == nil {
+		pk.timer = time.AfterFunc(checkParkedEvery, pk.checkParked)
 	} else {
-		v.parkedTimer.Reset(checkParkedEvery)
+		pk.timer.Reset(checkParkedEvery)
 	}
 }
 
 // checkParked fails the requests that must not wait any longer. If one has waited for Meta for
 // checkOwnerAfter, it also starts checkOwner.
-func (v *Volume) checkParked() {
+func (pk *parking) checkParked() {
 	var expired []*Request
 	metaSilent := false
-	v.parkedMu.Lock()
-	for q, w := range v.parked {
+	pk.mu.Lock()
+	for q, w := range pk.parked {
 		expire := func(r *Request) bool {
 			metaSilent = metaSilent || q.topic == topicSpace && Now().Sub(r.Arrived) > checkOwnerAfter
-			err := v.waitsTooLong(r, q)
+			err := pk.waitsTooLong(r, q)
 			if err == nil {
 				return false
 			}
@@ -205,37 +197,37 @@ func (v *Volume) checkParked() {
 		}
 		w.now, w.late = slices.DeleteFunc(w.now, expire), slices.DeleteFunc(w.late, expire)
 	}
-	if len(v.parked) > 0 {
-		v.scheduleCheck()
+	if len(pk.parked) > 0 {
+		pk.scheduleCheck()
 	}
 	// resolvers.Go is safe here: parked requests keep the volume open, and Close waits for
 	// resolvers only after them.
-	if metaSilent && v.Replicated() && !v.checkingOwner {
-		v.checkingOwner = true
-		v.resolvers.Go(v.checkOwner)
+	if metaSilent && pk.replicated() && !pk.checkingOwner {
+		pk.checkingOwner = true
+		pk.resolvers.Go(pk.checkOwner)
 	}
-	v.parkedMu.Unlock()
+	pk.mu.Unlock()
 	for _, r := range expired {
 		r.windowDone() // split's count
 	}
 }
 
 // checkOwner makes all requests fail if another gateway has taken the volume over; see prove.
-func (v *Volume) checkOwner() {
-	ctx, cancel := context.WithTimeout(v.ctx, checkOwnerAfter)
+func (pk *parking) checkOwner() {
+	ctx, cancel := context.WithTimeout(pk.ctx, checkOwnerAfter)
 	defer cancel()
-	_ = v.prove(ctx)
-	v.parkedMu.Lock()
-	defer v.parkedMu.Unlock()
-	v.checkingOwner = false
+	_ = pk.lease.prove(ctx)
+	pk.mu.Lock()
+	defer pk.mu.Unlock()
+	pk.checkingOwner = false
 }
 
 // waitsTooLong returns the error of a request that must not wait any longer, or nil.
-func (v *Volume) waitsTooLong(r *Request, q question) error {
+func (v *common) waitsTooLong(r *Request, q question) error {
 	why := ""
 	switch d := v.deadline; {
-	case v.Lost() != nil:
-		return v.Lost()
+	case v.router.Fatal() != nil:
+		return v.router.Fatal()
 	case r.Unwanted():
 		why = "its client is gone"
 	case d > 0 && Now().Sub(r.Arrived) >= d:

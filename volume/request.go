@@ -37,7 +37,7 @@ type Request struct {
 	// Hole is set by a read if its whole range is known to be unallocated.
 	Hole bool
 
-	volume *Volume
+	pipeline *pipeline
 	// cursor is the volume offset up to which pieces were sent. A request of many pieces, such as
 	// a trim of a terabyte, goes through split once for each window of pieces.
 	cursor int64
@@ -76,7 +76,7 @@ type Completer interface{ RequestDone(*Request) }
 func (r *Request) Reset() {
 	r.Op, r.Flags, r.Off, r.Len, r.Data = 0, 0, 0, 0, nil
 	r.Err, r.Hole, r.Wanted = nil, false, nil
-	r.volume, r.cursor, r.hole, r.paid = nil, 0, 0, false
+	r.pipeline, r.cursor, r.hole, r.paid = nil, 0, 0, false
 	r.pending.Store(0)
 	r.failed.Store(nil)
 	r.data.Store(false)
@@ -94,6 +94,14 @@ func (r *Request) Renew() {
 
 // Unwanted says whether nobody wants the outcome any more.
 func (r *Request) Unwanted() bool { return r.Wanted != nil && r.Wanted.Err() != nil }
+
+// nothingToDo says whether r has no bytes to serve.
+func (r *Request) nothingToDo() bool { return r.Len == 0 && r.Op != backend.OpFlush }
+
+// needsSpace says whether r allocates segments.
+func (r *Request) needsSpace() bool {
+	return r.hides || r.Op == backend.OpWrite || (r.Op == backend.OpZero && r.Flags.Has(backend.FlagNoHole))
+}
 
 // piece is the part of a request on one chunk.
 type piece struct {
@@ -117,7 +125,7 @@ func (r *Request) pieceDone(p *piece, now time.Time) {
 	if !p.op.Hole {
 		r.data.Store(true)
 	}
-	r.volume.stats.piece(p, now)
+	r.pipeline.stats.piece(p, now)
 	if p == &r.first && p.op.Len == r.Len {
 		r.Ended = now
 	}
@@ -138,7 +146,7 @@ func (r *Request) windowDone() {
 		return
 	}
 	if r.cursor < r.Off+r.Len && r.failed.Load() == nil {
-		r.volume.aio.push(r)
+		r.pipeline.aio.push(r)
 		return
 	}
 	r.complete()
@@ -150,17 +158,17 @@ func (r *Request) complete() {
 		r.Err = *errp
 	}
 	r.Hole = r.Op == backend.OpRead && r.Err == nil && !r.data.Load()
-	v := r.volume
+	pl := r.pipeline
 	if r.own {
 		r.Done.RequestDone(r)
-		v.resolvers.Done()
+		pl.resolvers.Done()
 		return
 	}
 	if r.lock != nil {
-		v.blocks.locks.unlock(r.lock)
+		pl.blocks.locks.unlock(r.lock)
 		r.lock = nil
 	}
-	v.queued.remove(r)
-	v.exit()
+	pl.queued.remove(r)
+	pl.gate.exit()
 	r.Done.RequestDone(r)
 }

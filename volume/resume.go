@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -17,48 +18,61 @@ const (
 	resumedAtOnce = 256
 )
 
+// resumer tells a restored MDS about this open and its segments, one attempt at a time.
+type resumer struct {
+	*common
+	gate       *gate
+	segments   *segmentMap
+	attributes *attributes
+	lease      *lease
+	clone      *clone
+
+	owner    string      // see Options
+	resuming atomic.Bool // resume runs
+}
+
 // resumeSoon tells Meta of this open in the background: it was restored from a backup, and does not
 // know what has happened since.
-func (v *Volume) resumeSoon() {
-	meta := v.traits.Resumer
-	if meta == nil || !v.Replicated() || !v.enter() {
+func (rs *resumer) resumeSoon() {
+	meta := rs.traits.Resumer
+	if meta == nil || !rs.replicated() || !rs.gate.enter() {
 		return
 	}
-	if !v.resuming.CompareAndSwap(false, true) {
-		v.exit()
+	if !rs.resuming.CompareAndSwap(false, true) {
+		rs.gate.exit()
 		return
 	}
-	v.resolvers.Go(func() {
-		defer v.exit()
-		defer v.resuming.Store(false)
-		ctx, cancel := context.WithTimeout(v.ctx, resumeTimeout)
+	rs.resolvers.Go(func() {
+		defer rs.gate.exit()
+		defer rs.resuming.Store(false)
+		ctx, cancel := context.WithTimeout(rs.ctx, resumeTimeout)
 		defer cancel()
-		switch err := v.resume(ctx, meta); {
+		switch err := rs.resume(ctx, meta); {
 		case err == nil:
-			v.log.Info("the MDS was restored, and knows again that the volume is open here", "volume", v.name)
+			rs.log.Info("the MDS was restored, and knows again that the volume is open here", "volume", rs.name)
 		case errors.Is(err, backend.ErrStaleEpoch):
-			v.router.FailAll(err)
+			rs.router.FailAll(err)
 		case ctx.Err() == nil:
-			v.log.Warn("the MDS was restored, and cannot be told yet that the volume is open here", "volume", v.name, "error", err)
+			rs.log.Warn("the MDS was restored, and cannot be told yet that the volume is open here", "volume", rs.name, "error", err)
 		}
 	})
 }
 
 // resume has Meta take this open and its segments back.
-func (v *Volume) resume(ctx context.Context, meta backend.Resumer) error {
+func (rs *resumer) resume(ctx context.Context, meta backend.Resumer) error {
 	// The copysets know whether there was a later open. Without segments, nothing can be lost.
-	if len(v.lease.witnessesFrom(0, 1)) > 0 {
-		if err := v.prove(ctx); err != nil {
+	if len(rs.segments.witnessesFrom(0, 1)) > 0 {
+		if err := rs.lease.prove(ctx); err != nil {
 			return err
 		}
 	}
-	known, err := v.meta.Segments(ctx, v.id)
+	known, err := rs.meta.Segments(ctx, rs.id)
 	if err != nil && !errors.Is(err, backend.ErrNotFound) { // the volume may be newer than the backup
 		return err
 	}
-	r := backend.Resumption{Volume: v.id, Epoch: v.epoch, Owner: v.owner, Size: v.Size(), Opened: *v.opened.Load()}
-	r.Flattened = v.clone != nil && v.clone.flat.Load()
-	missing := v.lease.segments.without(known)
+	r := backend.Resumption{Volume: rs.id, Epoch: rs.epoch, Owner: rs.owner, Size: rs.attributes.size.Load(), Opened: *rs.attributes.opened.Load()}
+	r.Flattened = rs.clone != nil && rs.clone.flat.Load()
+	missing := rs.segments.without(known)
 	for page := range slices.Chunk(missing, resumedAtOnce) {
 		r.Segments, r.More = page, true
 		if err := meta.ResumeVolume(ctx, r); err != nil {

@@ -40,7 +40,7 @@ func (v *Volume) revert(ctx context.Context, to *Baseline) error {
 	if reverter == nil || !v.Replicated() {
 		return nil
 	}
-	if err := v.fenceEarlier(ctx); err != nil { // a revert to another snapshot may still be on its way
+	if err := v.lease.fenceEarlier(ctx); err != nil { // a revert to another snapshot may still be on its way
 		return err
 	}
 	if to.info.Source != 0 {
@@ -72,23 +72,6 @@ func (v *Volume) revert(ctx context.Context, to *Baseline) error {
 	return calls.Wait()
 }
 
-// fenceEarlier has every copyset refuse earlier opens, also those that were closed in order.
-func (v *Volume) fenceEarlier(ctx context.Context) (err error) {
-	if !v.enter() {
-		return backend.ErrClosed
-	}
-	defer v.exit()
-	witnesses := v.lease.witnessesFrom(0, math.MaxInt32)
-	answers := make(completions, len(witnesses))
-	for _, chunk := range witnesses {
-		v.submitOwn(ctx, backend.OpFlush, chunk, answers)
-	}
-	for range witnesses {
-		err = cmp.Or(err, (<-answers).Err)
-	}
-	return err
-}
-
 // layerBytes is about what a new layer of a chunk takes, apart from its data.
 const layerBytes = 32 << 10
 
@@ -100,7 +83,7 @@ func (v *Volume) RollbackSpace(ctx context.Context, snapshot *Volume, newest str
 	if err == nil && newest != "" {
 		unshared, err = NewBaseline(ctx, v.meta, newest)
 	}
-	for s := v.lease.segments.next(0); s != nil && err == nil; s = v.lease.segments.next(s.Index + 1) {
+	for s := v.segments.next(0); s != nil && err == nil; s = v.segments.next(s.Index + 1) {
 		var n int64
 		n, err = v.segmentRollbackSpace(ctx, s, snapshot, since, unshared)
 		bytes += n

@@ -1,11 +1,84 @@
 package volume
 
 import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
+
+// segmentMap has the segments that an open knows, and the copysets that they are on. It only grows.
+type segmentMap struct {
+	*common
+	segmentTable
+
+	mu sync.Mutex // guards all below
+	// witnesses has one chunk of each copyset of the volume. The first is on the copyset that
+	// gave the last proof.
+	witnesses []backend.ChunkRef
+	copysets  map[backend.CopysetID]struct{}
+}
+
+// addSegment adds an allocated segment.
+func (m *segmentMap) addSegment(s *backend.Segment) {
+	m.add(s)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, chunk := range s.Chunks {
+		if _, known := m.copysets[chunk.Copyset]; !known {
+			m.copysets[chunk.Copyset] = struct{}{}
+			m.witnesses = append(m.witnesses, chunk)
+		}
+	}
+}
+
+// witnessesFrom returns at most n witnesses, from the i-th on.
+func (m *segmentMap) witnessesFrom(i, n int) []backend.ChunkRef {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	i = min(i, len(m.witnesses))
+	return slices.Clone(m.witnesses[i:min(i+n, len(m.witnesses))])
+}
+
+// prefer puts the witness on a copyset first.
+func (m *segmentMap) prefer(id backend.CopysetID) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if i := slices.IndexFunc(m.witnesses, func(w backend.ChunkRef) bool { return w.Copyset == id }); i > 0 {
+		m.witnesses[0], m.witnesses[i] = m.witnesses[i], m.witnesses[0]
+	}
+}
+
+// lookUp asks Meta for a segment. It returns nil if the segment is not allocated.
+func (m *segmentMap) lookUp(ctx context.Context, q question) (*backend.Segment, error) {
+	var s backend.Segment
+	var err error
+	if q.topic == topicSpace {
+		s, err = m.meta.AllocateSegment(ctx, m.id, m.epoch, q.segment)
+	} else {
+		s, err = m.meta.Segment(ctx, m.id, q.segment)
+	}
+	switch {
+	case q.topic == topicSegment && errors.Is(err, backend.ErrNotFound):
+		return nil, m.checkExists(ctx)
+	case err != nil:
+		return nil, fmt.Errorf("segment %d of %v: %w", q.segment, m.id, err)
+	}
+	m.addSegment(&s)
+	return &s, nil
+}
+
+// holeEnd returns the end of the hole that covers an unallocated segment, at most end.
+func (m *segmentMap) holeEnd(index backend.SegmentIndex, end int64) int64 {
+	if next := m.next(index); next != nil {
+		return min(end, int64(next.Index)*m.geometry.SegmentSize)
+	}
+	return end
+}
 
 // segmentTable has the allocated segments of a volume, and needs memory only for those. It is a
 // tree whose nodes have 64 branches, as high as the largest index needs. Readers take no lock, as

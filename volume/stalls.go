@@ -15,10 +15,12 @@ type Stall = route.Stall
 
 // Stalls lists the copysets that have not answered operations for a while, by id. Without
 // replicas there are none.
-func (v *Volume) Stalls() []Stall {
-	stalls := v.router.Stalls(time.Now())
-	if v.clone != nil {
-		for _, s := range v.clone.source.Stalls() {
+func (v *Volume) Stalls() []Stall { return v.pipeline.stalls() }
+
+func (pl *pipeline) stalls() []Stall {
+	stalls := pl.router.Stalls(time.Now())
+	if pl.clone != nil {
+		for _, s := range pl.clone.source.Stalls() {
 			if !slices.ContainsFunc(stalls, func(own Stall) bool { return own.Copyset == s.Copyset }) {
 				stalls = append(stalls, s)
 			}
@@ -31,12 +33,12 @@ func (v *Volume) Stalls() []Stall {
 const longStall = 3 * time.Second
 
 // longStalls is for the MDS, which tells operators.
-func (v *Volume) longStalls() (long []backend.Stall) {
-	if v.clone == nil && v.router.Idle() {
+func (pl *pipeline) longStalls() (long []backend.Stall) {
+	if pl.clone == nil && pl.router.Idle() {
 		return nil // there are no operations
 	}
 	now := time.Now()
-	for _, s := range v.Stalls() {
+	for _, s := range pl.stalls() {
 		if now.Sub(s.Since) >= longStall {
 			long = append(long, backend.Stall{Copyset: s.Copyset, Since: s.Since})
 		}

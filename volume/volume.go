@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -54,61 +53,46 @@ const (
 
 // Volume is an open volume. All methods may be called concurrently.
 type Volume struct {
+	*common
+	limits     *Limits
+	gate       *gate
+	segments   *segmentMap
+	throttler  *throttler
+	attributes *attributes
+	lease      *lease
+	walker     *walker
+	resumer    *resumer
+	pipeline   *pipeline
+	clone      *clone // nil for a volume that was opened without a source
+}
+
+// common is what all parts of an open volume share: its identity, its backend and its lifetime. The fields do not
+// change once the volume has started.
+type common struct {
 	id         backend.VolumeID
 	name       string
 	epoch      backend.Epoch
-	follows    bool   // see Follow
-	partial    bool   // only Meta knows the holes: see backend.VolumeInfo and backend.Lacks
-	cloned     bool   // see backend.VolumeInfo
-	isSource   bool   // it is the snapshot below a clone
-	clone      *clone // nil for a volume that was opened without a source
 	geometry   backend.Geometry
-	size       atomic.Int64
+	follows    bool // see Follow
+	partial    bool // only Meta knows the holes: see backend.VolumeInfo and backend.Lacks
+	cloned     bool // see backend.VolumeInfo
+	hasSource  bool // it was opened as a clone
+	isSource   bool // it is the snapshot below a clone
 	meta       backend.Meta
 	chunks     backend.Chunks
 	traits     backend.Traits
-	blocks     *blockWriter  // nil on a backend that lacks nothing
 	router     *route.Router // nil, and still usable, on a backend without replicas
-	lease      lease
-	limits     *Limits
 	stats      *Stats
 	deadline   time.Duration // see Options
 	tryTimeout time.Duration // see Options
-	owner      string        // see Options
 	log        *slog.Logger
-
-	qos       backend.QoS              // at the open
-	limitMu   sync.Mutex               // serialises limit
-	throttle  atomic.Pointer[throttle] // nil for none
-	throttled *queue[*Request]         // nil before the first throttle
-	aio       *queue[*Request]
-	dispatch  []*queue[*piece]
-	resend    []*queue[*route.Operation] // on replicas
-
-	queued inflight
-
-	parkedMu      sync.Mutex // guards all below
-	parked        map[question]*waiters
-	parkedTimer   *time.Timer // runs while requests are parked
-	checkingOwner bool        // checkOwner runs
-
-	resuming atomic.Bool                        // resume runs
-	opened   atomic.Pointer[backend.VolumeInfo] // see backend.Resumption
-
-	// tailMu serialises growTo.
-	tailMu sync.Mutex
-
-	// gate counts requests in flight; see enter.
-	gate    atomic.Int64
-	drained chan struct{} // closed when the gate is, and no request is in flight
 
 	ctx       context.Context // ends waits for the MDS and the throttle
 	cancel    context.CancelFunc
-	throttler sync.WaitGroup
-	splitters sync.WaitGroup
 	resolvers sync.WaitGroup // goroutines that ask the backend, and their operations
-	senders   sync.WaitGroup
 }
+
+func (v *common) replicated() bool { return v.router != nil }
 
 // Open opens the volume under a new lease. If another gateway had it, and may not know that
 // it has lost it, requests wait until the storage refuses that gateway; see claim.
@@ -126,9 +110,9 @@ func Open(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name st
 		return nil, errors.Join(err, meta.CloseVolume(context.WithoutCancel(ctx), lease.Volume.ID, lease.Epoch))
 	case claim:
 		v.start()
-		v.resolvers.Go(v.claim)
+		v.resolvers.Go(v.lease.claim)
 	default:
-		v.claimed()
+		v.lease.markClaimed()
 		v.start()
 	}
 	return v, nil
@@ -154,46 +138,26 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 	if o.TryTimeout <= 0 {
 		o.TryTimeout = DefaultTryTimeout
 	}
-	v := &Volume{
-		id:         lease.Volume.ID,
-		name:       lease.Volume.Name,
-		epoch:      lease.Epoch,
-		follows:    o.follows,
-		geometry:   lease.Volume.Geometry,
-		partial:    lease.Volume.Partial,
-		cloned:     lease.Volume.Cloned,
-		meta:       meta,
-		chunks:     chunks,
-		traits:     backend.TraitsOf(meta, chunks),
-		limits:     NewLimits(o.Limits, o.MaxRequests, o.MaxBytes),
-		stats:      o.Stats,
-		deadline:   o.Deadline,
-		tryTimeout: o.TryTimeout,
-		owner:      o.Owner,
-		log:        o.Log,
-		aio:        newQueue[*Request](),
-		parked:     make(map[question]*waiters),
-		drained:    make(chan struct{}),
-	}
-	v.partial = v.partial || v.traits.OtherWriters
-	v.blocks = newBlockWriter(v)
-	v.lease.claimed = make(chan struct{})
-	for i := range segments {
-		v.lease.addSegment(&segments[i])
-	}
-	v.qos = lease.Volume.QoS
-	v.opened.Store(&lease.Volume)
-	v.size.Store(lease.Volume.Size)
-	v.ctx, v.cancel = context.WithCancel(context.Background())
-	v.router, err = route.New(v.traits.Replicas, meta, lease, route.Options{TryTimeout: o.TryTimeout, Deadline: o.Deadline,
+	info, traits := lease.Volume, backend.TraitsOf(meta, chunks)
+	router, err := route.New(traits.Replicas, meta, lease, route.Options{TryTimeout: o.TryTimeout, Deadline: o.Deadline,
 		Follows: o.follows, Now: Now, Metrics: o.Stats.route, Log: o.Log, JitterSeed: o.jitterSeed})
 	if err != nil {
-		v.cancel()
 		return nil, err
 	}
-	if lease.Volume.Source != 0 {
+	v := assemble(&common{
+		id: info.ID, name: info.Name, epoch: lease.Epoch, geometry: info.Geometry,
+		follows: o.follows, partial: info.Partial || traits.OtherWriters, cloned: info.Cloned, hasSource: info.Source != 0,
+		meta: meta, chunks: chunks, traits: traits, router: router,
+		stats: o.Stats, deadline: o.Deadline, tryTimeout: o.TryTimeout, log: o.Log,
+	}, o)
+	for i := range segments {
+		v.segments.addSegment(&segments[i])
+	}
+	v.attributes.opened.Store(&info)
+	v.attributes.size.Store(info.Size)
+	if v.hasSource {
 		o.follows = false // a source is read under its own epoch
-		if v.clone, err = v.openClone(ctx, lease.Volume, o); err != nil {
+		if v.clone.source, err = v.openSource(ctx, info, o); err != nil {
 			v.cancel()
 			return nil, err
 		}
@@ -201,12 +165,37 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 	return v, nil
 }
 
-func (v *Volume) start() {
-	v.limit(v.qos)
-	for range splitWorkers {
-		v.splitters.Go(v.splitRun)
+// assemble wires the parts together. The pipeline uses the other parts. They return requests to it, and submit
+// their own, only through the functions that they get here.
+func assemble(common *common, o Options) *Volume {
+	common.ctx, common.cancel = context.WithCancel(context.Background())
+	p := new(pipeline)
+	gate := &gate{drained: make(chan struct{})}
+	segments := &segmentMap{common: common, copysets: make(map[backend.CopysetID]struct{})}
+	throttler := &throttler{ctx: common.ctx, proceed: p.proceed}
+	attributes := &attributes{common: common, throttler: throttler}
+	lease := &lease{common: common, gate: gate, segments: segments, submitOwn: p.submitOwn, stalls: p.longStalls, claimed: make(chan struct{})}
+	parking := &parking{common: common, segments: segments, lease: lease, proceed: p.proceed, parked: make(map[question]*waiters)}
+	walker := &walker{common: common, gate: gate, segments: segments, attributes: attributes, lease: lease}
+	var c *clone
+	if common.hasSource {
+		owned := &ownedBlocks{common: common, segments: segments, walker: walker, submitOwn: p.submitOwn}
+		c = &clone{common: common, gate: gate, lease: lease, parking: parking, walker: walker, owned: owned, submitPart: p.submitPart}
 	}
-	v.startDispatch()
+	*p = pipeline{
+		common: common, gate: gate, segments: segments, throttler: throttler, attributes: attributes, lease: lease, parking: parking,
+		dispatcher: &dispatcher{common: common}, clone: c, blocks: newBlockWriter(common, segments, p.submitPart), aio: newQueue[*Request](),
+	}
+	return &Volume{
+		common: common, limits: NewLimits(o.Limits, o.MaxRequests, o.MaxBytes), gate: gate, segments: segments, throttler: throttler,
+		attributes: attributes, lease: lease, walker: walker, pipeline: p, clone: c,
+		resumer: &resumer{common: common, gate: gate, segments: segments, attributes: attributes, lease: lease, clone: c, owner: o.Owner},
+	}
+}
+
+func (v *Volume) start() {
+	v.throttler.limit(v.attributes.opened.Load().QoS)
+	v.pipeline.start()
 	v.router.Start()
 }
 
@@ -215,82 +204,21 @@ func (v *Volume) ID() backend.VolumeID       { return v.id }
 func (v *Volume) Name() string               { return v.name }
 func (v *Volume) Epoch() backend.Epoch       { return v.epoch }
 func (v *Volume) Geometry() backend.Geometry { return v.geometry }
-func (v *Volume) Size() int64                { return v.size.Load() }
+func (v *Volume) Size() int64                { return v.attributes.size.Load() }
 
 // Queued returns the number of submitted requests that are not complete, and the age of the
 // oldest.
-func (v *Volume) Queued() (requests int, oldest time.Duration) { return v.queued.oldest() }
+func (v *Volume) Queued() (requests int, oldest time.Duration) { return v.pipeline.queued.oldest() }
 
 // Limits are the volume's permits.
 func (v *Volume) Limits() *Limits { return v.limits }
 
-// checkData is Check, and checks the length of the data.
-func (v *Volume) checkData(r *Request) error {
-	if (r.Op == backend.OpRead || r.Op == backend.OpWrite) && int64(len(r.Data)) != r.Len {
-		return fmt.Errorf("%w: buffer of %d bytes for a %v of %d", backend.ErrInvalid, len(r.Data), r.Op, r.Len)
-	}
-	return v.Check(r)
-}
-
 // Check returns why the volume would refuse a request, or nil. It ignores the data: a front
 // end may serve a request in pieces, but must refuse it as a whole.
-func (v *Volume) Check(r *Request) error {
-	switch r.Op {
-	case backend.OpFlush:
-		return nil
-	case backend.OpRead, backend.OpWrite:
-	case backend.OpZero:
-		if r.Flags.Has(backend.FlagNoHole | backend.FlagFastZero) {
-			// Keeping the space means writing zeros, which is never fast.
-			return backend.ErrNotSupported
-		}
-		if v.traits.NoTrim && r.Flags.Has(backend.FlagFastZero) {
-			return errNoFastZero
-		}
-	case backend.OpTrim:
-		if v.traits.NoTrim {
-			return errNoTrim
-		}
-	default:
-		return fmt.Errorf("%w: operation %d", backend.ErrInvalid, r.Op)
-	}
-	return v.checkRange(r.Off, r.Len)
-}
-
-// nothingToDo says whether r has no bytes to serve.
-func (v *Volume) nothingToDo(r *Request) bool { return r.Len == 0 && r.Op != backend.OpFlush }
-
-// closedBit of the gate keeps new requests out. The lower bits count those in flight.
-const closedBit = 1 << 62
-
-// enter counts a request, unless the volume is closing. Every success needs one exit.
-func (v *Volume) enter() bool {
-	if v.gate.Add(1)&closedBit == 0 {
-		return true
-	}
-	v.exit()
-	return false
-}
-
-func (v *Volume) exit() {
-	if v.gate.Add(-1) == closedBit {
-		v.signalDrained()
-	}
-}
-
-// signalDrained may be called more than once: a late enter that is refused also exits.
-func (v *Volume) signalDrained() {
-	v.parkedMu.Lock()
-	defer v.parkedMu.Unlock()
-	select {
-	case <-v.drained:
-	default:
-		close(v.drained)
-	}
-}
+func (v *Volume) Check(r *Request) error { return v.pipeline.check(r) }
 
 // Replicated says whether the volume has replicas. Then other gateways can reach it too.
-func (v *Volume) Replicated() bool { return v.router != nil }
+func (v *Volume) Replicated() bool { return v.replicated() }
 
 // Lost returns the error that every request fails with, once another gateway has opened the
 // volume; nil before.
@@ -300,20 +228,16 @@ func (v *Volume) Lost() error { return v.router.Fatal() }
 // ends first, requests that wait for the MDS, the throttle or a leader fail. Close still
 // waits for those in the backend, which uses their buffers; replicas cancel them.
 func (v *Volume) Close(ctx context.Context) error {
-	before := v.gate.Or(closedBit)
-	if before&closedBit != 0 {
+	if !v.gate.close() {
 		return fmt.Errorf("volume %q: %w", v.name, backend.ErrClosed)
-	}
-	if before == 0 {
-		v.signalDrained()
 	}
 	clean := false
 	select {
-	case <-v.drained:
+	case <-v.gate.drained:
 		clean = v.lease.sole.Load()
 	case <-ctx.Done():
 		v.giveUp(fmt.Errorf("%w: volume %q was closed before its requests were served", backend.ErrIO, v.name))
-		<-v.drained
+		<-v.gate.drained
 	}
 	v.stop()
 	if v.follows {
@@ -344,14 +268,9 @@ func (v *Volume) giveUp(err error) {
 func (v *Volume) stop() {
 	v.cancel() // also ends the volume's own questions
 	v.router.Wake()
-	if v.throttled != nil {
-		v.throttled.close()
-		v.throttler.Wait()
-	}
+	v.throttler.stop()
 	v.resolvers.Wait()
-	v.aio.close()
-	v.splitters.Wait()
-	v.stopDispatch()
+	v.pipeline.stop()
 	v.router.Stop()
 	if v.clone != nil {
 		v.clone.source.stop() // it has no lease, and no requests but those of v
