@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"sync"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -150,7 +150,7 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 	defer cancel()
 	defer context.AfterFunc(m.life, cancel)()
 
-	wait := metaBackoff
+	waits := backoff.ExponentialBackOff{InitialInterval: metaBackoff, Multiplier: 2, MaxInterval: metaBackoffMax, RandomizationFactor: 0.5}
 	var last error // what gRPC could not do, if it was not too slow only
 	for tries, hops := 1, 0; ; tries++ {
 		if ctx.Err() != nil {
@@ -178,8 +178,7 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 		select {
 		case <-ctx.Done():
 			return m.unanswered(ctx, last)
-		case <-time.After(wait/2 + rand.N(wait)):
-			wait = min(2*wait, metaBackoffMax)
+		case <-time.After(waits.NextBackOff()):
 		}
 	}
 }

@@ -9,8 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
+	grpcbackoff "google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/keepalive"
@@ -94,7 +95,7 @@ func (s *server) connectSoon() {
 // run keeps the server connected while it is wanted, until Close.
 func (s *server) run() {
 	ctx := s.c.life
-	backoff := minBackoff
+	pauses := backoff.ExponentialBackOff{InitialInterval: minBackoff, Multiplier: 2, MaxInterval: maxBackoff}
 	for ctx.Err() == nil {
 		begin := time.Now()
 		for _, l := range s.lanes {
@@ -102,7 +103,7 @@ func (s *server) run() {
 		}
 		link, err := s.connect(ctx)
 		if err == nil {
-			backoff = minBackoff
+			pauses.Reset()
 			s.c.log.Debug("chunkserver connected", "server", s.id, "address", link.address)
 			err = link.serve()
 			s.lastUse.Store(time.Now().UnixNano())
@@ -112,8 +113,7 @@ func (s *server) run() {
 		} else {
 			s.lost(err)
 		}
-		s.await(ctx, begin, backoff)
-		backoff = min(2*backoff, maxBackoff)
+		s.await(ctx, begin, pauses.NextBackOff())
 	}
 	s.lost(errClosed)
 }
@@ -141,7 +141,7 @@ func (s *server) lost(err error) {
 }
 
 // await waits until the next attempt to connect, the last of which began at begin.
-func (s *server) await(ctx context.Context, begin time.Time, backoff time.Duration) {
+func (s *server) await(ctx context.Context, begin time.Time, pause time.Duration) {
 	timer := time.NewTimer(time.Until(begin.Add(minBackoff)))
 	defer timer.Stop()
 	select {
@@ -151,7 +151,7 @@ func (s *server) await(ctx context.Context, begin time.Time, backoff time.Durati
 	}
 	var again <-chan time.Time
 	if time.Since(time.Unix(0, s.lastUse.Load())) < wantedFor {
-		timer.Reset(max(0, time.Until(begin.Add(backoff))))
+		timer.Reset(max(0, time.Until(begin.Add(pause))))
 		again = timer.C
 	}
 	select {
@@ -231,7 +231,7 @@ func (s *server) connect(ctx context.Context) (*link, error) {
 
 // clientOptions are gRPC's.
 func clientOptions(o Options, dial DialFunc) []grpc.DialOption {
-	again := backoff.Config{BaseDelay: minBackoff, Multiplier: 2, MaxDelay: maxBackoff}
+	again := grpcbackoff.Config{BaseDelay: minBackoff, Multiplier: 2, MaxDelay: maxBackoff}
 	return []grpc.DialOption{
 		grpc.WithContextDialer(dial),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: again, MinConnectTimeout: o.ConnectTimeout}),

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -28,7 +30,9 @@ func (m *Meta) CreateSnapshots(ctx context.Context, names []string) ([]backend.V
 	ctx, cancel := context.WithTimeout(ctx, snapshotPatience)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
-	for pause := snapshotBackoff; ; pause *= 2 {
+	pauses := backoff.ExponentialBackOff{InitialInterval: snapshotBackoff, Multiplier: 2, MaxInterval: snapshotPatience}
+	for {
+		pause := pauses.NextBackOff()
 		page, err := ask(ctx, m, pb.MetaClient.CutSnapshots, req)
 		if err == nil {
 			return pb.VolumeInfos(page.GetVolumes())

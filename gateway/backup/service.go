@@ -15,6 +15,8 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
@@ -71,8 +73,10 @@ func mayPass(err error) error {
 
 // whenClosed makes a call that is refused while an interrupted request keeps the volume open.
 func whenClosed(ctx context.Context, call func() (backend.VolumeInfo, error)) error {
-	for wait := time.Millisecond; ; wait *= 2 {
+	waits := backoff.ExponentialBackOff{InitialInterval: time.Millisecond, Multiplier: 2, MaxInterval: time.Minute}
+	for {
 		_, err := call()
+		wait := waits.NextBackOff()
 		if !errors.Is(err, backend.ErrBusy) || wait > 2*time.Second {
 			return err
 		}

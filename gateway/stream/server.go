@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
 	"golang.org/x/time/rate"
 )
 
@@ -94,11 +95,11 @@ func (s *Server) Serve(nl net.Listener) error {
 	}
 	s.listeners = append(s.listeners, l)
 	s.mu.Unlock()
-	pause := time.Millisecond
+	pauses := backoff.ExponentialBackOff{InitialInterval: time.Millisecond, Multiplier: 2, MaxInterval: time.Second}
 	for {
 		nc, err := l.Accept()
 		if err == nil {
-			pause = time.Millisecond
+			pauses.Reset()
 			s.accept(l, nc)
 			continue
 		}
@@ -109,9 +110,9 @@ func (s *Server) Serve(nl net.Listener) error {
 		if !errors.As(err, &temporary) || !temporary.Temporary() {
 			return err
 		}
+		pause := pauses.NextBackOff()
 		s.opts.Logger.Warn("cannot accept a connection", "error", err, "retry_in", pause)
 		time.Sleep(pause)
-		pause = min(2*pause, time.Second)
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
+
 	"github.com/opencurve/curve-nbd/backend"
 )
 
@@ -210,12 +212,13 @@ func (r *Run) freeSlot() {
 
 func (r *Run) retry(ctx context.Context, attempt func() error) error {
 	silence := r.runner.opts.Silence
-	for wait := silence / 40; ; wait = min(2*wait, 3*silence) {
+	waits := backoff.ExponentialBackOff{InitialInterval: silence / 40, Multiplier: 2, MaxInterval: 3 * silence}
+	for {
 		err := attempt()
 		if !errors.Is(err, backend.ErrUnreachable) || ctx.Err() != nil {
 			return err
 		}
-		if r.noteTrouble(err); !pause(ctx, wait) {
+		if r.noteTrouble(err); !pause(ctx, waits.NextBackOff()) {
 			return err
 		}
 	}

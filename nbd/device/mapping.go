@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/nbd"
@@ -229,7 +231,7 @@ func (m *mapping) keep() {
 	defer check.Stop()
 	retry := time.NewTimer(0)
 	defer retry.Stop()
-	wait := retryFirst
+	waits := backoff.ExponentialBackOff{InitialInterval: retryFirst, Multiplier: 2, MaxInterval: retryMost}
 	for {
 		select {
 		case <-m.life.Done():
@@ -250,13 +252,12 @@ func (m *mapping) keep() {
 		}
 		if err == nil {
 			m.update()
-			wait = retryFirst
+			waits.Reset()
 			m.set(StateAttached, m.reduced())
 			continue
 		}
 		m.set(StateReattaching, err)
-		retry.Reset(wait)
-		wait = min(2*wait, retryMost)
+		retry.Reset(waits.NextBackOff())
 	}
 }
 

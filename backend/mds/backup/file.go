@@ -15,6 +15,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/google/renameio/v2"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
@@ -59,30 +61,21 @@ func Write(path string, overwrite bool, d Description, fill func(io.Writer) erro
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, err
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
+	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithPermissions(0o600))
 	if err != nil {
 		return 0, fmt.Errorf("make a backup: %w", err)
 	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, f.Close(), os.Remove(f.Name()))
-		}
-	}()
 	buffered := bufio.NewWriterSize(f, 1<<20)
 	if size, err = write(buffered, d, fill); err == nil {
 		err = buffered.Flush()
 	}
 	if err == nil {
-		err = f.Sync()
-	}
-	if err == nil {
-		err = os.Rename(f.Name(), path)
+		err = f.CloseAtomicallyReplace()
 	}
 	if err != nil {
-		return 0, fmt.Errorf("write backup %s: %w", path, err)
+		return 0, errors.Join(fmt.Errorf("write backup %s: %w", path, err), f.Cleanup())
 	}
-	// It has its name now, and stays.
-	return size, errors.Join(f.Close(), disk.OS().SyncDir(filepath.Dir(path)))
+	return size, disk.OS().SyncDir(filepath.Dir(path))
 }
 
 func write(to io.Writer, d Description, fill func(io.Writer) error) (int64, error) {
