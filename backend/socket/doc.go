@@ -4,7 +4,7 @@
 // A Conn writes many buffers together, with or without TLS. It can also write without waiting for the
 // peer. So the goroutine that has a message sends it, and wakes a writer only if the socket is full.
 //
-// Split lets two protocols share a port.
+// Split lets two protocols share a port. Seal and Shutdown also serve the gateway's own listeners.
 package socket
 
 import "net"

@@ -93,13 +93,20 @@ func (t *TLS) WriteNow(v [][]byte) (all bool) {
 	return all && r.err == nil
 }
 
-// seal encrypts a batch, and returns the rest of v. Small buffers share a record. Large ones are not
-// copied first.
+// seal encrypts a batch, and returns the rest of v.
 func (t *TLS) seal(v [][]byte) [][]byte {
-	t.below.collect()
+	if t.below.collect(); t.below.err == nil {
+		v, t.below.err = Seal(t.Conn, v, batchSize/recordSize)
+	}
+	return v
+}
+
+// Seal writes v to c in full TLS records, at most maxRecords, and returns the rest. Small buffers share a record.
+// Large ones are not copied first. It may change v, but not the bytes.
+func Seal(c *tls.Conn, v [][]byte, maxRecords int) (rest [][]byte, err error) {
 	joined := joins.Get().(*[recordSize]byte)
 	defer joins.Put(joined)
-	for size := 0; len(v) > 0 && size < batchSize && t.below.err == nil; size += recordSize {
+	for ; len(v) > 0 && maxRecords > 0 && err == nil; maxRecords-- {
 		record := v[0][:min(len(v[0]), recordSize)]
 		if v = skip(v, len(record)); len(record) < recordSize && len(v) > 0 {
 			n := copy(joined[:], record)
@@ -109,9 +116,9 @@ func (t *TLS) seal(v [][]byte) [][]byte {
 			}
 			record = joined[:n]
 		}
-		_, t.below.err = t.Conn.Write(record)
+		_, err = c.Write(record)
 	}
-	return v
+	return v, err
 }
 
 // records is the connection as crypto/tls sees it.

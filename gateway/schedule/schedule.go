@@ -9,11 +9,11 @@ package schedule
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/records"
 )
 
 const (
@@ -85,9 +85,6 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 	if err != nil {
 		return err
 	}
-	if r.Every, r.Keep, r.Next = want.Every, want.Keep, time.Now(); r.version != 0 {
-		r.Next = r.nextTurn()
-	}
 	if r.Target != "" {
 		local, err := s.opts.Backups.IsLocal(ctx, r.Target)
 		if err != nil {
@@ -97,9 +94,12 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 			r.Host = s.opts.Host
 		}
 	}
-	if err = s.put(ctx, r); errors.Is(err, backend.ErrConflict) { // with a turn
-		return s.Set(ctx, want)
-	}
+	_, err = records.Update(ctx, s.opts.Meta, r.key(), func(old backend.Record) ([]byte, error) {
+		if r.Every, r.Keep, r.Next = want.Every, want.Keep, time.Now(); old.Version != 0 {
+			r.Next = r.nextTurn()
+		}
+		return json.Marshal(r)
+	})
 	s.Wake()
 	return err
 }
@@ -107,28 +107,27 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 // Remove removes a schedule. What it has made stays. ErrNotFound.
 func (s *Scheduler) Remove(ctx context.Context, volume, target string) error {
 	defer s.Wake()
-	for {
-		r, err := s.find(ctx, volume, target)
-		if err != nil {
-			return err
-		}
-		if r.version == 0 {
-			return fmt.Errorf("%w: no such schedule: `volume schedule list` shows them, and one for backups needs --to", backend.ErrNotFound)
-		}
-		if err := s.opts.Meta.DeleteRecord(ctx, r.key(), r.version); !errors.Is(err, backend.ErrConflict) {
-			return err
-		}
+	r, err := s.find(ctx, volume, target)
+	if err != nil {
+		return err
 	}
+	_, err = records.Update(ctx, s.opts.Meta, r.key(), func(old backend.Record) ([]byte, error) {
+		if old.Version == 0 {
+			return nil, fmt.Errorf("%w: no such schedule: `volume schedule list` shows them, and one for backups needs --to", backend.ErrNotFound)
+		}
+		return nil, nil
+	})
+	return err
 }
 
 // List returns the schedules, by volume, without those of volumes in the recycle bin.
 func (s *Scheduler) List(ctx context.Context) (list []Schedule, err error) {
-	records, err := s.records(ctx)
+	all, err := s.records(ctx)
 	if err != nil {
 		return nil, err
 	}
 	of := map[backend.VolumeID][]Schedule{}
-	for _, r := range records {
+	for _, r := range all {
 		of[r.ID] = append(of[r.ID], r.Schedule)
 	}
 	volumes, err := s.opts.Meta.Volumes(ctx, "")
@@ -141,7 +140,7 @@ func (s *Scheduler) List(ctx context.Context) (list []Schedule, err error) {
 	return list, err
 }
 
-// find returns a record with only its key and its version, which is 0 if it does not exist.
+// find returns a record with only its key.
 func (s *Scheduler) find(ctx context.Context, volume, target string) (*record, error) {
 	if _, _, is := backend.SplitSnapshot(volume); is {
 		return nil, fmt.Errorf("%w: name a volume, not a snapshot", backend.ErrInvalid)
@@ -150,12 +149,7 @@ func (s *Scheduler) find(ctx context.Context, volume, target string) (*record, e
 	if err != nil {
 		return nil, err
 	}
-	r := &record{Format: format, ID: v.ID, Schedule: Schedule{Volume: v.Name, Target: target}}
-	stored, err := s.opts.Meta.Record(ctx, r.key())
-	if r.version = stored.Version; errors.Is(err, backend.ErrNotFound) {
-		return r, nil
-	}
-	return r, err
+	return &record{Format: format, ID: v.ID, Schedule: Schedule{Volume: v.Name, Target: target}}, nil
 }
 
 func (s *Scheduler) records(ctx context.Context) (all []*record, err error) {

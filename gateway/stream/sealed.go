@@ -4,10 +4,13 @@ import (
 	"crypto/tls"
 	"errors"
 	"io"
+	"math"
 	"net"
 	"os"
 	"sync"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/socket"
 )
 
 // TLS makes a record of each message and wants a system call for each record. So the sockets of
@@ -27,10 +30,7 @@ const (
 	sealedBatch  = batchedRecords * (recordSize + recordMargin)
 )
 
-var (
-	plainRecords  = sync.Pool{New: func() any { return new([recordSize]byte) }}
-	sealedBatches = sync.Pool{New: func() any { return new([sealedBatch]byte) }}
-)
+var sealedBatches = sync.Pool{New: func() any { return new([sealedBatch]byte) }}
 
 // ErrPlainAhead ends a connection whose peer sent more before encryption had begun: somebody on
 // the way may have added it.
@@ -193,25 +193,10 @@ func (out *Output) writeSealed() {
 	s.releaseLocked()
 }
 
-// seal encrypts what is pending, in full records: small answers share one, and the payload of
-// a large one is not copied before.
+// seal encrypts what is pending.
 func (out *Output) seal() {
-	record := plainRecords.Get().(*[recordSize]byte)
-	defer plainRecords.Put(record)
-	for len(out.pending) > 0 && out.err == nil {
-		part := out.pending[0]
-		if whole := len(part) - len(part)%recordSize; whole > 0 {
-			_, out.err = out.nc.Write(part[:whole])
-			out.advance(whole)
-			continue
-		}
-		n := 0
-		for len(out.pending) > 0 && n < recordSize {
-			part := copy(record[n:], out.pending[0])
-			out.advance(part)
-			n += part
-		}
-		_, out.err = out.nc.Write(record[:n])
+	if out.err == nil {
+		out.pending, out.err = socket.Seal(out.below.tls, out.pending, math.MaxInt)
 	}
 }
 

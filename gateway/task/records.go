@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/records"
 )
 
 // waitPoll is how often Wait looks at a task, which another gateway may have.
@@ -136,11 +137,15 @@ func (r *Runner) records(ctx context.Context) (all []*record, err error) {
 
 func (r *Runner) get(ctx context.Context, id string) (*record, error) {
 	stored, err := r.meta.Record(ctx, keyPrefix+id)
-	if errors.Is(err, backend.ErrNotFound) {
-		return nil, fmt.Errorf("%w: no task %q: `task list` shows them", backend.ErrNotFound, id)
-	}
-	if err != nil {
+	if err != nil && !errors.Is(err, backend.ErrNotFound) {
 		return nil, err
+	}
+	return decodeExisting(id, stored)
+}
+
+func decodeExisting(id string, stored backend.Record) (*record, error) {
+	if stored.Version == 0 {
+		return nil, fmt.Errorf("%w: no task %q: `task list` shows them", backend.ErrNotFound, id)
 	}
 	return decode(stored)
 }
@@ -154,17 +159,18 @@ func (r *Runner) put(ctx context.Context, rec *record) error {
 }
 
 // edit changes a record with fn, which may be called more than once.
-func (r *Runner) edit(ctx context.Context, id string, fn func(*record) error) (*record, error) {
-	for {
-		rec, err := r.get(ctx, id)
-		if err == nil {
+func (r *Runner) edit(ctx context.Context, id string, fn func(*record) error) (rec *record, err error) {
+	version, err := records.Update(ctx, r.meta, keyPrefix+id, func(stored backend.Record) (_ []byte, err error) {
+		if rec, err = decodeExisting(id, stored); err == nil {
 			err = fn(rec)
 		}
-		if err == nil {
-			err = r.put(ctx, rec)
+		if err != nil {
+			return nil, err
 		}
-		if !errors.Is(err, backend.ErrConflict) {
-			return rec, err
-		}
+		return json.Marshal(rec)
+	})
+	if err == nil {
+		rec.version = version
 	}
+	return rec, err
 }

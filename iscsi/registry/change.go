@@ -1,7 +1,6 @@
 package registry
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -12,11 +11,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/records"
 	"github.com/opencurve/curve-nbd/iscsi"
 )
-
-// maxRaces bounds how often a change is tried while others change the record, too.
-const maxRaces = 32
 
 // parseTarget is iscsi.ParseName for a caller's argument.
 func parseTarget(name string) (string, error) {
@@ -57,35 +54,20 @@ func (r *Registry) Remove(ctx context.Context, name string, force bool) error {
 	if err != nil {
 		return err
 	}
-	for range maxRaces {
-		record, err := r.targetRecord(ctx, name)
-		if err != nil {
-			return err
+	removed, err := records.Edit(ctx, r.meta, targetKey(name), tooManyRaces(name), func(old backend.Record) ([]byte, error) {
+		switch {
+		case old.Version == 0:
+			return nil, fmt.Errorf("%w: no target %s", backend.ErrNotFound, name)
+		case !force:
+			return nil, r.inUse(name, func(string) bool { return true })
 		}
-		if !force {
-			if err := r.inUse(name, func(string) bool { return true }); err != nil {
-				return err
-			}
-		}
-		err = r.meta.DeleteRecord(ctx, record.Key, record.Version)
-		if errors.Is(err, backend.ErrConflict) {
-			continue
-		}
-		if err == nil {
-			r.log.Info("iSCSI target removed", "target", name, "forced", force)
-			r.changed(ctx)
-		}
-		return err
+		return nil, nil
+	})
+	if removed {
+		r.log.Info("iSCSI target removed", "target", name, "forced", force)
+		r.changed(ctx)
 	}
-	return tooManyRaces(name)
-}
-
-func (r *Registry) targetRecord(ctx context.Context, name string) (backend.Record, error) {
-	record, err := r.meta.Record(ctx, targetKey(name))
-	if errors.Is(err, backend.ErrNotFound) {
-		return record, fmt.Errorf("%w: no target %s", backend.ErrNotFound, name)
-	}
-	return record, err
+	return err
 }
 
 func tooManyRaces(what string) error {
@@ -128,26 +110,11 @@ func (r *Registry) note(err error, what string, args ...any) {
 
 // editRecord replaces a record by the result of fn.
 func (r *Registry) editRecord(ctx context.Context, key string, fn func(data []byte, exists bool) ([]byte, error)) error {
-	for range maxRaces {
-		record, err := r.meta.Record(ctx, key)
-		exists := err == nil
-		if err != nil && !errors.Is(err, backend.ErrNotFound) {
-			return err
-		}
-		data, err := fn(record.Data, exists)
-		if err != nil || exists && bytes.Equal(data, record.Data) {
-			return err
-		}
-		_, err = r.meta.PutRecord(ctx, key, data, record.Version)
-		if errors.Is(err, backend.ErrConflict) {
-			continue
-		}
-		if err == nil {
-			r.changed(ctx)
-		}
-		return err
+	changed, err := records.Edit(ctx, r.meta, key, tooManyRaces(key), func(old backend.Record) ([]byte, error) { return fn(old.Data, old.Version != 0) })
+	if changed {
+		r.changed(ctx)
 	}
-	return tooManyRaces(key)
+	return err
 }
 
 // AnyNumber asks for the lowest free number.

@@ -3,7 +3,6 @@ package registry
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/records"
 )
 
 // DefaultPoll is how often a Registry looks for what others have changed.
@@ -48,22 +48,15 @@ type Login struct {
 type Registry struct {
 	meta Meta
 	log  *slog.Logger
-	poll time.Duration
+	// watch calls apply and health.
+	watch *records.Watcher
 
 	picture  atomic.Pointer[picture]
 	sessions atomic.Pointer[Sessions]
 
-	// turn is a lock on refreshing, so that an older listing never replaces a newer one.
-	turn    chan struct{}
-	trouble bool   // guarded by turn: the last refresh failed
-	mark    uint64 // guarded by turn: up to which changes the picture is
-
 	mu       sync.Mutex
 	watchers map[int]func(names []string) // guarded by mu
 	watcher  int                          // guarded by mu: the last one's number
-
-	stop    context.CancelFunc
-	polling sync.WaitGroup
 }
 
 // picture is a copy of all records at one moment. It is never changed.
@@ -78,36 +71,16 @@ type picture struct {
 // New returns a Registry, which starts its first Refresh at once. Until that is over it has no
 // targets. Close it before the metadata.
 func New(meta Meta, o Options) *Registry {
-	r := &Registry{
-		meta: meta, poll: cmp.Or(o.Poll, DefaultPoll), log: cmp.Or(o.Logger, slog.Default()),
-		turn: make(chan struct{}, 1), watchers: make(map[int]func([]string)),
-	}
+	r := &Registry{meta: meta, log: cmp.Or(o.Logger, slog.Default()), watchers: make(map[int]func([]string))}
 	r.picture.Store(&picture{})
-	ctx, stop := context.WithCancel(context.Background())
-	r.stop = stop
-	r.polling.Go(func() { r.pollUntil(ctx) })
+	r.watch = records.Watch(meta, keyPrefix, cmp.Or(o.Poll, DefaultPoll), r.apply, r.health)
 	return r
 }
 
 // Close ends the polling. The targets stay readable.
 func (r *Registry) Close() error {
-	r.stop()
-	r.polling.Wait()
+	r.watch.Close()
 	return nil
-}
-
-func (r *Registry) pollUntil(ctx context.Context) {
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-timer.C:
-			_ = r.Refresh(ctx) // it has said so itself
-			timer.Reset(r.poll)
-		}
-	}
 }
 
 // Target returns a target by its name in the form of iscsi.ParseName. It does no
@@ -143,46 +116,29 @@ func (r *Registry) OnChange(fn func(names []string)) (cancel func()) {
 // Refresh loads the records that have changed. After an error the targets are as before. A
 // record that cannot be decoded is no error: it is logged, and its target does not exist.
 func (r *Registry) Refresh(ctx context.Context) error {
-	select {
-	case r.turn <- struct{}{}:
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	defer func() { <-r.turn }()
-	records, mark, err := r.list(ctx)
-	if err != nil {
-		if !r.trouble && !errors.Is(err, context.Canceled) {
-			r.trouble = true
-			r.log.Log(ctx, r.weight(slog.LevelWarn), "iSCSI targets cannot be read from the metadata: they stay as they were", "error", err)
-		}
+	if err := r.watch.Refresh(ctx); err != nil {
 		return fmt.Errorf("iSCSI targets: %w", err)
-	}
-	if r.trouble {
-		r.trouble = false
-		r.log.Log(ctx, r.weight(slog.LevelInfo), "iSCSI targets can be read from the metadata again")
-	}
-	if mark == r.mark && mark != 0 {
-		return nil
-	}
-	r.mark = mark
-	old := r.picture.Load()
-	now := r.paint(old, records)
-	r.picture.Store(now)
-	if changed := changes(old, now); len(changed) > 0 {
-		r.notify(changed)
 	}
 	return nil
 }
 
-// list returns all records and their mark, or none if the picture has that mark already. With
-// turn held.
-func (r *Registry) list(ctx context.Context) ([]backend.Record, uint64, error) {
-	records, mark, err := r.meta.RecordChanges(ctx, keyPrefix, r.mark)
-	if err == nil && mark != r.mark && r.mark != 0 {
-		// All of them, as RecordChanges does not list deleted ones.
-		records, mark, err = r.meta.RecordChanges(ctx, keyPrefix, 0)
+// apply replaces the picture, and notifies the watchers.
+func (r *Registry) apply(all []backend.Record) {
+	old := r.picture.Load()
+	now := r.paint(old, all)
+	r.picture.Store(now)
+	if changed := changes(old, now); len(changed) > 0 {
+		r.notify(changed)
 	}
-	return records, mark, err
+}
+
+// health logs that the records cannot be read, or can be read again.
+func (r *Registry) health(err error) {
+	if err != nil {
+		r.log.Log(context.Background(), r.weight(slog.LevelWarn), "iSCSI targets cannot be read from the metadata: they stay as they were", "error", err)
+	} else {
+		r.log.Log(context.Background(), r.weight(slog.LevelInfo), "iSCSI targets can be read from the metadata again")
+	}
 }
 
 // weight lowers the level of a log line while no targets are known.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/records"
 	"github.com/opencurve/curve-nbd/gateway"
 )
 
@@ -71,7 +72,7 @@ func (u *unit) askEnforced(ctx context.Context, version uint64) (bool, error) {
 	h := u.handle.Load()
 	if h == nil || h.Epoch() < v.Epoch {
 		u.lostBy(h)
-		e, _, err := u.server.enforcementOf(ctx, u.key.volume)
+		e, err := u.server.enforcementOf(ctx, u.key.volume)
 		return err == nil && e.Epoch == v.Epoch && e.Version >= version, err
 	}
 	// The volume is open here, and this unit enforced the change before it asked.
@@ -132,37 +133,34 @@ func (u *unit) enforceChanges(ctx context.Context, recorded *enforcement) error 
 	return err
 }
 
-// enforcementOf returns the record of a volume, and its version: 0 if there is none.
-func (s *Server) enforcementOf(ctx context.Context, id backend.VolumeID) (e enforcement, version uint64, err error) {
+// enforcementOf returns the record of a volume, or the zero value if there is none.
+func (s *Server) enforcementOf(ctx context.Context, id backend.VolumeID) (enforcement, error) {
 	r, err := s.opts.Records.Record(ctx, fmt.Sprint(enforcedPrefix, uint64(id)))
-	if errors.Is(err, backend.ErrNotFound) {
-		return e, 0, nil
+	if err != nil && !errors.Is(err, backend.ErrNotFound) {
+		return enforcement{}, err
 	}
-	if err == nil {
+	return decodeEnforcement(r)
+}
+
+func decodeEnforcement(r backend.Record) (e enforcement, err error) {
+	if r.Version != 0 {
 		err = json.Unmarshal(r.Data, &e)
 	}
-	return e, r.Version, err
+	return e, err
 }
 
 // recordEnforcement writes the record. ErrStaleEpoch if a later open of the volume has.
 func (s *Server) recordEnforcement(ctx context.Context, id backend.VolumeID, now enforcement) error {
-	b, err := json.Marshal(now)
-	if err != nil {
-		return err
-	}
-	for {
-		old, version, err := s.enforcementOf(ctx, id)
-		switch {
+	_, err := records.Update(ctx, s.opts.Records, fmt.Sprint(enforcedPrefix, uint64(id)), func(stored backend.Record) ([]byte, error) {
+		switch old, err := decodeEnforcement(stored); {
 		case err != nil:
-			return err
+			return nil, err
 		case old.Epoch > now.Epoch:
-			return fmt.Errorf("%w: epoch %d of %v, another gateway enforces reservations under %d", backend.ErrStaleEpoch, now.Epoch, id, old.Epoch)
+			return nil, fmt.Errorf("%w: epoch %d of %v, another gateway enforces reservations under %d", backend.ErrStaleEpoch, now.Epoch, id, old.Epoch)
 		}
-		_, err = s.opts.Records.PutRecord(ctx, fmt.Sprint(enforcedPrefix, uint64(id)), b, version)
-		if !errors.Is(err, backend.ErrConflict) {
-			return err
-		}
-	}
+		return json.Marshal(now)
+	})
+	return err
 }
 
 // watchReservations has units look at reservations that were changed, until ctx ends.
@@ -182,12 +180,12 @@ func (s *Server) watchReservations(ctx context.Context) {
 		if !s.units.any() {
 			continue // one that opens looks for itself
 		}
-		records, next, err := s.opts.Records.RecordChanges(ctx, reservationPrefix, mark)
+		changed, next, err := s.opts.Records.RecordChanges(ctx, reservationPrefix, mark)
 		if err != nil {
 			continue // the next time
 		}
 		mark = next
-		for _, r := range records {
+		for _, r := range changed {
 			if id, ok := volumeOfRecord(r.Key); ok {
 				s.units.reservationsChanged(id)
 			}

@@ -3,7 +3,6 @@ package target
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/records"
 	"github.com/opencurve/curve-nbd/iscsi"
 )
 
@@ -49,12 +49,12 @@ func (c *conn) portals() []iscsi.Portal {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, portalPatience)
 	defer cancel()
-	records, err := c.server.opts.Records.Records(ctx, portalPrefix)
+	stored, err := c.server.opts.Records.Records(ctx, portalPrefix)
 	if err != nil {
 		c.server.log.Warn("the other portals are not known", "error", err)
 	}
 	now := time.Now()
-	for _, r := range records {
+	for _, r := range stored {
 		if p, err := decodePortals(r.Data); err == nil && p.Group != own.Group && now.Sub(p.Updated) < portalLife {
 			portals = append(portals, p.portals()...)
 		}
@@ -139,20 +139,9 @@ func (s *Server) announcePortal(ctx context.Context, key string) (uint64, error)
 	if len(addresses) == 0 {
 		return 0, nil
 	}
-	b, err := json.Marshal(portalRecord{Group: s.opts.PortalGroup, Addresses: addresses, Updated: time.Now().UTC()})
-	if err != nil {
-		return 0, err
-	}
-	for {
-		old, err := s.opts.Records.Record(ctx, key)
-		if err != nil && !errors.Is(err, backend.ErrNotFound) {
-			return 0, err
-		}
-		version, err := s.opts.Records.PutRecord(ctx, key, b, old.Version)
-		if !errors.Is(err, backend.ErrConflict) {
-			return version, err
-		}
-	}
+	return records.Update(ctx, s.opts.Records, key, func(backend.Record) ([]byte, error) {
+		return json.Marshal(portalRecord{Group: s.opts.PortalGroup, Addresses: addresses, Updated: time.Now().UTC()})
+	})
 }
 
 // addresses are those of all listeners; one that listens everywhere has those of the

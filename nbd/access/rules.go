@@ -1,19 +1,17 @@
 package access
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/records"
 )
 
 const (
@@ -21,8 +19,6 @@ const (
 	pollEvery = 2 * time.Second
 	// lookAgain bounds a look at the metadata that somebody waits for.
 	lookAgain = 2 * time.Second
-	// maxRaces bounds how often a change is tried while others change the same record.
-	maxRaces = 32
 )
 
 // Meta is what Rules need of backend.Meta.
@@ -40,14 +36,7 @@ type Rules struct {
 	verbatim bool // see NewVerbatim
 	// clients has the rules of each; it is replaced, never changed.
 	clients atomic.Pointer[map[string][]Rule]
-
-	// turn is a lock on refreshing, so that an older listing never replaces a newer one.
-	turn    chan struct{}
-	mark    uint64 // guarded by turn: up to which changes clients is
-	trouble bool   // guarded by turn: the last refresh failed
-
-	stop    context.CancelFunc
-	polling sync.WaitGroup
+	watch   *records.Watcher
 }
 
 // New returns the rules, which it starts to read at once. Close it before the metadata.
@@ -58,19 +47,11 @@ func New(meta Meta, log *slog.Logger) *Rules { return start(meta, log, false) }
 func NewVerbatim(meta Meta, log *slog.Logger) *Rules { return start(meta, log, true) }
 
 func start(meta Meta, log *slog.Logger, verbatim bool) *Rules {
-	r := &Rules{meta: meta, log: log, verbatim: verbatim, turn: make(chan struct{}, 1)}
+	r := &Rules{meta: meta, log: log, verbatim: verbatim}
 	r.clients.Store(&map[string][]Rule{})
-	ctx, stop := context.WithCancel(context.Background())
-	r.stop = stop
-	r.polling.Go(func() {
-		ticker := time.NewTicker(pollEvery)
-		defer ticker.Stop()
-		for ctx.Err() == nil {
-			_ = r.refresh(ctx) // it has said so itself
-			select {
-			case <-ctx.Done():
-			case <-ticker.C:
-			}
+	r.watch = records.Watch(meta, keyPrefix, pollEvery, r.apply, func(err error) {
+		if err != nil {
+			log.Debug("the rules for NBD clients cannot be read: they stay as they were", "error", err)
 		}
 	})
 	return r
@@ -78,8 +59,7 @@ func start(meta Meta, log *slog.Logger, verbatim bool) *Rules {
 
 // Close ends the polling.
 func (r *Rules) Close() error {
-	r.stop()
-	r.polling.Wait()
+	r.watch.Close()
 	return nil
 }
 
@@ -106,7 +86,7 @@ func Deciding(rules []Rule, volume string) (found Rule, ok bool) {
 func (r *Rules) LookAgain(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, lookAgain)
 	defer cancel()
-	_ = r.refresh(ctx)
+	_ = r.watch.Refresh(ctx)
 }
 
 // List returns all rules, by client and volume.
@@ -155,67 +135,30 @@ func (r *Rules) Disallow(ctx context.Context, client, volume string) error {
 
 // edit changes the rules of a client with fn, which may be called more than once.
 func (r *Rules) edit(ctx context.Context, client string, fn func([]Rule) ([]Rule, error)) error {
-	key := keyPrefix + client
-	for range maxRaces {
-		record, err := r.meta.Record(ctx, key)
+	busy := fmt.Errorf("%w: the rules of client %s are being changed by others all the time: try again", backend.ErrBusy, client)
+	_, err := records.Edit(ctx, r.meta, keyPrefix+client, busy, func(old backend.Record) (_ []byte, err error) {
 		var rules []Rule
-		switch {
-		case err == nil:
-			rules, err = decode(record, r.verbatim)
-		case errors.Is(err, backend.ErrNotFound):
-			err = nil
+		if old.Version != 0 {
+			rules, err = decode(old, r.verbatim)
 		}
 		if err == nil {
 			rules, err = fn(rules)
 		}
-		if err != nil {
-			return err
+		if err != nil || len(rules) == 0 {
+			return nil, err
 		}
-		data, err := encode(rules)
-		switch {
-		case err != nil:
-		case len(rules) == 0:
-			err = r.meta.DeleteRecord(ctx, key, record.Version)
-		case !bytes.Equal(data, record.Data):
-			_, err = r.meta.PutRecord(ctx, key, data, record.Version)
-		}
-		if errors.Is(err, backend.ErrConflict) {
-			continue
-		}
-		if err == nil {
-			r.LookAgain(context.WithoutCancel(ctx))
-		}
-		return err
+		return encode(rules)
+	})
+	if err == nil {
+		r.LookAgain(context.WithoutCancel(ctx))
 	}
-	return fmt.Errorf("%w: the rules of client %s are being changed by others all the time: try again", backend.ErrBusy, client)
+	return err
 }
 
-// refresh reads the rules if they have changed.
-func (r *Rules) refresh(ctx context.Context) error {
-	select {
-	case r.turn <- struct{}{}:
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	defer func() { <-r.turn }()
-	records, mark, err := r.meta.RecordChanges(ctx, keyPrefix, r.mark)
-	if err == nil && mark != r.mark && r.mark != 0 {
-		// All of them, as RecordChanges does not list deleted ones.
-		records, mark, err = r.meta.RecordChanges(ctx, keyPrefix, 0)
-	}
-	if err != nil {
-		if !r.trouble && !errors.Is(err, context.Canceled) {
-			r.trouble = true
-			r.log.Debug("the rules for NBD clients cannot be read: they stay as they were", "error", err)
-		}
-		return err
-	}
-	r.trouble = false
-	if mark == r.mark && mark != 0 {
-		return nil
-	}
-	clients := make(map[string][]Rule, len(records))
-	for _, record := range records {
+// apply replaces the rules of all clients.
+func (r *Rules) apply(all []backend.Record) {
+	clients := make(map[string][]Rule, len(all))
+	for _, record := range all {
 		rules, err := decode(record, r.verbatim)
 		if err != nil {
 			r.log.Error("the rules of an NBD client do not count", "error", err)
@@ -223,7 +166,5 @@ func (r *Rules) refresh(ctx context.Context) error {
 		}
 		clients[record.Key[len(keyPrefix):]] = rules
 	}
-	r.mark = mark
 	r.clients.Store(&clients)
-	return nil
 }

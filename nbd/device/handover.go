@@ -25,14 +25,7 @@ func closeHanded(list []Handed) {
 // HandOver closes the manager, and returns the sockets of its devices. All requests that
 // were read from them are answered.
 func (m *Manager) HandOver() []Handed {
-	m.mu.Lock()
-	m.closed = true
-	all := slices.Clone(m.all)
-	m.mu.Unlock()
-	for _, d := range all {
-		d.stop()
-	}
-	m.awaitDriver()
+	all := m.stopAll()
 	handed := make([]Handed, len(all))
 	var detaching sync.WaitGroup
 	for i, d := range all {

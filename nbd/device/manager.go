@@ -304,9 +304,8 @@ func (m *Manager) find(backendID string) (int, error) {
 	return kernel.AnyDevice, nil
 }
 
-// Close stops looking after the devices. The next gateway gets them, but for those that are
-// attached by ioctl, which Close disconnects. Call it before the server's Shutdown.
-func (m *Manager) Close() error {
+// stopAll refuses new devices, tells all mappings to stop, and returns them.
+func (m *Manager) stopAll() []*mapping {
 	m.mu.Lock()
 	m.closed = true
 	all := slices.Clone(m.all)
@@ -315,6 +314,13 @@ func (m *Manager) Close() error {
 		d.stop()
 	}
 	m.awaitDriver()
+	return all
+}
+
+// Close stops looking after the devices. The next gateway gets them, but for those that are
+// attached by ioctl, which Close disconnects. Call it before the server's Shutdown.
+func (m *Manager) Close() error {
+	all := m.stopAll()
 	ctx, cancel := context.WithTimeout(context.Background(), endTimeout)
 	defer cancel()
 	var errs []error
