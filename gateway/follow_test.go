@@ -12,9 +12,7 @@ func TestWhoFollowsAVolumeIsToldWhatBecomesOfIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hosts := newHosts(t)
 		dead, err := hosts.meta.OpenVolume(ctx, "v", "dead", backend.OpenExclusive)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		news, stop := hosts.b.Follow(dead.Volume.ID)
 		defer stop()
 		var here, there *Handle
@@ -59,9 +57,7 @@ func TestWhoFollowsTakesNoCallOfItsOwn(t *testing.T) {
 		g, meta := pulseGateway(t, Options{})
 		h := mustOpen(t, g, "v")
 		v, err := g.Volume(ctx, "v")
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		var stops []func()
 		for range 10 {
 			_, stop := g.Follow(v.ID)

@@ -21,6 +21,13 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var ctx = context.Background()
@@ -30,15 +37,12 @@ const (
 	mib = 1 << 20
 )
 
-// newGateway is a gateway in RAM with a volume "v" of 64 MiB.
-func newGateway(t *testing.T, o Options) *Gateway {
+// ramGateway is a gateway with real metadata and chunks in RAM.
+func ramGateway(t *testing.T, o Options) *Gateway {
 	t.Helper()
 	meta, err := mds.New(store.NewMemory(), mds.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	chunks := memory.New()
-	o.Owner = "test"
 	g := New(meta, chunks, o)
 	t.Cleanup(func() {
 		if err := g.Close(ctx); err != nil {
@@ -47,12 +51,19 @@ func newGateway(t *testing.T, o Options) *Gateway {
 		if n, b := g.limits.InFlight(); n != 0 || b != 0 {
 			t.Errorf("%d permits of %d bytes were not given back", n, b)
 		}
-		_ = chunks.Close()
-		_ = meta.Close()
+		if err := errors.Join(chunks.Close(), meta.Close()); err != nil {
+			t.Error(err)
+		}
 	})
-	if _, err := g.CreateVolume(ctx, backend.VolumeSpec{Name: "v", Size: 64 * mib}); err != nil {
-		t.Fatal(err)
-	}
+	return g
+}
+
+// newGateway is a ramGateway with a volume "v" of 64 MiB.
+func newGateway(t *testing.T, o Options) *Gateway {
+	t.Helper()
+	o.Owner = "test"
+	g := ramGateway(t, o)
+	mustCreate(t, g, "v", 64*mib)
 	return g
 }
 
@@ -145,9 +156,7 @@ func TestOpenOfWhatCannotBeHad(t *testing.T) {
 func TestClosedGatewayRefusesHandles(t *testing.T) {
 	g := newGateway(t, Options{})
 	h := mustOpen(t, g, "v")
-	if err := g.Close(ctx); err != nil {
-		t.Fatal(err)
-	}
+	must(t, g.Close(ctx))
 	r := volume.Request{Op: backend.OpRead, Len: 4096, Data: make([]byte, 4096)}
 	if !h.Try(&r) || !errors.Is(r.Err, backend.ErrClosed) {
 		t.Errorf("request after close: %v", r.Err)

@@ -13,9 +13,7 @@ import (
 func succeeds(t *testing.T) func(any, error) {
 	return func(_ any, err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 	}
 }
 

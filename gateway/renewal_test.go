@@ -41,9 +41,7 @@ func (m *pulseMeta) OpenVolume(ctx context.Context, name, owner string, mode bac
 func pulseGateway(t *testing.T, o Options) (*Gateway, *pulseMeta) {
 	t.Helper()
 	m, err := mds.New(store.NewMemory(), mds.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	meta := &pulseMeta{Meta: m}
 	chunks := memory.New()
 	g := New(meta, chunks, o)
@@ -128,9 +126,7 @@ func TestWhatIsSetElsewhereIsSeen(t *testing.T) {
 		}
 		began := time.Now()
 		for range 3 {
-			if err := serve(h, backend.OpRead, 0, make([]byte, 4096)); err != nil {
-				t.Fatal(err)
-			}
+			must(t, serve(h, backend.OpRead, 0, make([]byte, 4096)))
 		}
 		if took := time.Since(began); took < 2*time.Second || took > 3*time.Second {
 			t.Errorf("3 reads at one a second took %v", took)

@@ -21,9 +21,7 @@ func (h *hosts) backup(t *testing.T) (c oldCopy) {
 			return true, nil
 		})
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return c
 }
 
@@ -43,9 +41,7 @@ func (h *hosts) restore(t *testing.T, c oldCopy) {
 		}
 		return errors.Join(err, store.SkipIDs(tx, 1, 0, 1))
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 }
 
 // readLater reads a block, which may have to wait.

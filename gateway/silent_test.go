@@ -17,9 +17,7 @@ import (
 func cutOffHosts(t *testing.T) (a, b *Gateway, client *Handle) {
 	t.Helper()
 	m, err := mds.New(store.NewMemory(), mds.Options{LeaseTTL: time.Millisecond})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	chunks := sharedStore{memory.New()}
 	cut := &silentMeta{Meta: m}
 	a, b = New(cut, chunks, Options{Owner: "a"}), New(m, chunks, Options{Owner: "b"})

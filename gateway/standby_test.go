@@ -59,9 +59,7 @@ func newHosts(t *testing.T) *hosts {
 	t.Helper()
 	h := &hosts{db: store.NewMemory()}
 	m, err := mds.New(h.db, mds.Options{LeaseTTL: leaseTTL, Now: func() time.Time { return time.Now().Add(time.Duration(h.later.Load())) }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	h.meta = &unreachableMeta{Meta: m}
 	chunks := sharedStore{memory.New()}
 	h.a = New(m, chunks, Options{Owner: "a"})
@@ -87,9 +85,7 @@ func newHosts(t *testing.T) *hosts {
 func (h *hosts) owner(t *testing.T) string {
 	t.Helper()
 	v, err := h.a.Volume(ctx, "v")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return v.Owner
 }
 
@@ -97,9 +93,7 @@ func (h *hosts) owner(t *testing.T) string {
 func openVM(t *testing.T, g *Gateway) *Handle {
 	t.Helper()
 	h, err := g.OpenOrStandBy(ctx, "v")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return h
 }
 
@@ -181,9 +175,7 @@ func TestFirstChangeTakesTheVolumeOver(t *testing.T) {
 			if op == backend.OpWrite {
 				data, want = block(3), 3
 			}
-			if err := serve(target, op, 0, data); err != nil {
-				t.Fatal(err)
-			}
+			must(t, serve(target, op, 0, data))
 			if err := serve(source, backend.OpWrite, 4096, block(4)); !errors.Is(err, backend.ErrStaleEpoch) {
 				t.Errorf("write of the former owner: %v, want ErrStaleEpoch", err)
 			}

@@ -37,9 +37,7 @@ func TestDiskOfAnOddVolumeWritesItsLastBlock(t *testing.T) {
 		t.Errorf("reading made it %d bytes long", size)
 	}
 	want := bytes.Repeat([]byte{7}, 512)
-	if err := do(backend.OpWrite, last, want); err != nil {
-		t.Fatal(err)
-	}
+	must(t, do(backend.OpWrite, last, want))
 	if err := do(backend.OpRead, last, got); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("the last block does not keep what is written: %v", err)
 	}

@@ -10,44 +10,20 @@ import (
 	"testing/synctest"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/mds"
-	"github.com/opencurve/curve-nbd/backend/mds/store"
-	"github.com/opencurve/curve-nbd/backend/memory"
 	"github.com/opencurve/curve-nbd/volume"
 )
-
-// ramGateway is a gateway with real metadata and chunks in RAM.
-func ramGateway(t *testing.T) *Gateway {
-	t.Helper()
-	meta, err := mds.New(store.NewMemory(), mds.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	chunks := memory.New()
-	g := New(meta, chunks, Options{})
-	t.Cleanup(func() {
-		if err := errors.Join(g.Close(context.Background()), chunks.Close(), meta.Close()); err != nil {
-			t.Error(err)
-		}
-	})
-	return g
-}
 
 func mustCreate(t *testing.T, g *Gateway, name string, size int64) backend.VolumeInfo {
 	t.Helper()
 	v, err := g.CreateVolume(context.Background(), backend.VolumeSpec{Name: name, Size: size})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return v
 }
 
 func mustOpen(t *testing.T, g *Gateway, name string) *Handle {
 	t.Helper()
 	h, err := g.Open(context.Background(), name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return h
 }
 
@@ -68,7 +44,7 @@ func do(t *testing.T, h *Handle, op backend.OpKind, off int64, data []byte) erro
 }
 
 func TestResizeReachesTheOpenExport(t *testing.T) {
-	g := ramGateway(t)
+	g := ramGateway(t, Options{})
 	mustCreate(t, g, "pg", 1<<20)
 	h := mustOpen(t, g, "pg")
 	defer h.Release()
@@ -102,7 +78,7 @@ func (m slowOpen) OpenVolume(ctx context.Context, name, owner string, mode backe
 
 func TestResizeDuringOpenIsNotLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := ramGateway(t)
+		g := ramGateway(t, Options{})
 		mustCreate(t, g, "pg", 1<<20)
 		slow := slowOpen{Meta: g.meta, read: make(chan struct{}), goOn: make(chan struct{})}
 		g.meta = slow
@@ -125,9 +101,7 @@ func TestResizeDuringOpenIsNotLost(t *testing.T) {
 		close(slow.goOn)
 		h := <-opened
 		defer h.Release()
-		if err := <-resized; err != nil {
-			t.Fatal(err)
-		}
+		must(t, <-resized)
 		if size := h.Info().Size; size != 2<<20 {
 			t.Errorf("export has %d bytes, want %d", size, 2<<20)
 		}
@@ -135,7 +109,7 @@ func TestResizeDuringOpenIsNotLost(t *testing.T) {
 }
 
 func TestResizeGivesUpWaitingForAnOpenWithItsContext(t *testing.T) {
-	g := ramGateway(t)
+	g := ramGateway(t, Options{})
 	mustCreate(t, g, "pg", 1<<20)
 	slow := slowOpen{Meta: g.meta, read: make(chan struct{}), goOn: make(chan struct{})}
 	g.meta = slow
@@ -155,7 +129,7 @@ func TestResizeGivesUpWaitingForAnOpenWithItsContext(t *testing.T) {
 }
 
 func TestOpenVolumeIsNotRemoved(t *testing.T) {
-	g := ramGateway(t)
+	g := ramGateway(t, Options{})
 	mustCreate(t, g, "pg", 1<<20)
 	h := mustOpen(t, g, "pg")
 	for _, purge := range []bool{false, true} {
@@ -170,14 +144,12 @@ func TestOpenVolumeIsNotRemoved(t *testing.T) {
 }
 
 func TestUsageCountsAndPurgeFrees(t *testing.T) {
-	g := ramGateway(t)
+	g := ramGateway(t, Options{})
 	ctx := context.Background()
 	v := mustCreate(t, g, "pg", 1<<30)
 	h := mustOpen(t, g, "pg")
 	data := bytes.Repeat([]byte{1}, 1<<20)
-	if err := do(t, h, backend.OpWrite, 0, data); err != nil {
-		t.Fatal(err)
-	}
+	must(t, do(t, h, backend.OpWrite, 0, data))
 	h.Release()
 	if used, err := g.Usage(ctx, "pg"); err != nil || used < int64(len(data)) || used > 2*int64(len(data)) {
 		t.Errorf("usage %d, %v; want about %d", used, err, len(data))
@@ -198,13 +170,11 @@ func TestUsageCountsAndPurgeFrees(t *testing.T) {
 }
 
 func TestRecoverFindsByIDAndByNameTheLastRemoved(t *testing.T) {
-	g := ramGateway(t)
+	g := ramGateway(t, Options{})
 	ctx := context.Background()
 	remove := func(name string) backend.VolumeInfo {
 		v, err := g.RemoveVolume(ctx, name, false)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return v
 	}
 	mustCreate(t, g, "pg", 1<<20)

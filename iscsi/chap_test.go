@@ -186,9 +186,7 @@ func TestSecretIsNeverShown(t *testing.T) {
 	var log bytes.Buffer
 	slog.New(slog.NewJSONHandler(&log, nil)).Info("x", "secret", s, "access", struct{ S Secret }{s})
 	encoded, err := json.Marshal(map[string]any{"s": s, "p": &s})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	shown := fmt.Sprintf("%v %+v %#v %s %q %x %d %v %+v", s, s, s, s, s, s, s, access, &s) + log.String() + string(encoded)
 	for _, leak := range []string{userSecret, hex.EncodeToString([]byte(userSecret)), "105 110 105"} {
 		if strings.Contains(shown, leak) {

@@ -132,6 +132,13 @@ var conversations = []struct {
 	}},
 }
 
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 // request is the PDU of an exchange.
 func (e exchange) request(t testing.TB) *BHS {
 	b := bhs(t, e.header)
@@ -146,13 +153,9 @@ func TestLoginConversations(t *testing.T) {
 			var step LoginStep
 			for i, e := range c.exchanges {
 				b := e.request(t)
-				if err := b.Check(LoginLimits); err != nil {
-					t.Fatal(err)
-				}
+				must(t, b.Check(LoginLimits))
 				var r LoginRequest
-				if err := r.Decode(b); err != nil {
-					t.Fatal(err)
-				}
+				must(t, r.Decode(b))
 				step = login.Receive(&r, []byte(e.text))
 				checkStep(t, &r, step)
 				var answer BHS
@@ -173,9 +176,7 @@ func TestLoginConversations(t *testing.T) {
 // of the recording the responses have to be those of the recording.
 func TestLoginConversationMutualCHAP(t *testing.T) {
 	challenge, err := hex.DecodeString("71bcff3eb81e3f6323e63cd875107c81")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	login := testLogin(chapPolicy())
 	login.options.Random = bytes.NewReader(append([]byte{164}, challenge...))
 	var last LoginStep
@@ -201,9 +202,7 @@ func TestLoginConversationMutualCHAP(t *testing.T) {
 		0x87,
 	}} {
 		var r LoginRequest
-		if err := r.Decode(e.request(t)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, r.Decode(e.request(t)))
 		last = login.Receive(&r, []byte(e.text))
 		checkStep(t, &r, last)
 		var answer BHS

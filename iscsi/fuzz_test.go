@@ -90,9 +90,7 @@ func FuzzText(f *testing.F) {
 		for len(rest) > 0 {
 			var segment []byte
 			segment, rest = CutText(rest, int(cut%512)+1)
-			if err := buffer.Add(segment); err != nil {
-				t.Fatal(err)
-			}
+			must(t, buffer.Add(segment))
 		}
 		if again, err := buffer.Pairs(); err != nil || len(again) != len(pairs) || len(pairs) > 0 && !reflect.DeepEqual(again, pairs) {
 			t.Fatalf("%q comes back as %q, %v", pairs, again, err)
@@ -159,9 +157,7 @@ func FuzzNegotiate(f *testing.F) {
 		}
 		n.Declare()
 		p, err := n.Parameters()
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		checkParameters(t, p, s)
 	})
 }

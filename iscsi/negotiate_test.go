@@ -147,9 +147,7 @@ func TestNegotiateDiscoveryMakesKeysIrrelevant(t *testing.T) {
 	n := NewNegotiation(DefaultSettings(), true)
 	// The type decides though it comes last.
 	answers, err := n.Receive(PhaseOperational, pairsOf(irrelevant+" HeaderDigest=None DefaultTime2Wait=2 DefaultTime2Retain=20 ErrorRecoveryLevel=0 SessionType=Discovery"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, a := range answers {
 		want := strings.Contains(irrelevant, a.Key)
 		if (a.Value == ValueIrrelevant) != want {
@@ -239,9 +237,7 @@ func TestNegotiateFullFeature(t *testing.T) {
 
 func TestSettingsCheck(t *testing.T) {
 	good := DefaultSettings()
-	if err := good.Check(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, good.Check())
 	for name, spoil := range map[string]func(*Settings){
 		"MaxRecvDataSegmentLength": func(s *Settings) { s.MaxRecvDataSegmentLength = 511 },
 		"MaxBurstLength":           func(s *Settings) { s.MaxBurstLength = 1 << 24 },

@@ -94,9 +94,7 @@ func TestPDUGoldenBytes(t *testing.T) {
 				t.Errorf("encoded\n%x, want\n%x", got, *want)
 			}
 			decoded := reflect.New(reflect.TypeOf(c.pdu).Elem()).Interface().(codec)
-			if err := decoded.Decode(want); err != nil {
-				t.Fatal(err)
-			}
+			must(t, decoded.Decode(want))
 			if !reflect.DeepEqual(decoded, c.pdu) {
 				t.Errorf("decoded\n%+v, want\n%+v", decoded, c.pdu)
 			}
@@ -118,9 +116,7 @@ func TestPDUDecodeRefusesAnotherOpcode(t *testing.T) {
 
 func TestSnackDecode(t *testing.T) {
 	var s Snack
-	if err := s.Decode(bhs(t, "10810000 00000000 "+lun5+" 00000007 00000009 00000000 00000011 00000000 00000000 00000002 00000003")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.Decode(bhs(t, "10810000 00000000 "+lun5+" 00000007 00000009 00000000 00000011 00000000 00000000 00000002 00000003")))
 	if want := (Snack{Type: 1, LUN: LUN{1: 5}, InitiatorTaskTag: 7, TargetTransferTag: 9, ExpStatSN: 0x11, BegRun: 2, RunLength: 3}); s != want {
 		t.Errorf("got %+v, want %+v", s, want)
 	}

@@ -60,9 +60,7 @@ func TestTextGoesOnOverPDUs(t *testing.T) {
 			if len(segment) > most {
 				t.Fatalf("segment of %d bytes, most %d", len(segment), most)
 			}
-			if err := buffer.Add(segment); err != nil {
-				t.Fatal(err)
-			}
+			must(t, buffer.Add(segment))
 		}
 		if got, err := buffer.Pairs(); err != nil || !reflect.DeepEqual(got, pairs) {
 			t.Fatalf("in pieces of %d: %v, %v", most, got, err)

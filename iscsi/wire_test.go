@@ -81,9 +81,7 @@ func TestParseCommandAHS(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			raw, err := hex.DecodeString(strings.ReplaceAll(c.ahs, " ", ""))
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			got, err := ParseCommandAHS(raw)
 			if (err == nil) != (c.want != nil) {
 				t.Fatalf("got %+v, %v", got, err)

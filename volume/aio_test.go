@@ -13,9 +13,7 @@ import (
 func passed(t *testing.T, reg prometheus.Gatherer) map[string]uint64 {
 	t.Helper()
 	families, err := reg.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	counts := make(map[string]uint64)
 	for _, family := range families {
 		if family.GetName() == "curve_volume_shortcut_requests_total" {

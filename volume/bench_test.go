@@ -28,16 +28,22 @@ func TestInlineServiceAllocatesNothing(t *testing.T) {
 
 func TestSubmitAllocatesNothing(t *testing.T) {
 	f := open(t, plain, false, backend.QoS{}, Options{})
-	data := make([]byte, 4096)
-	if _, err := f.do(backend.OpWrite, 0, 4096, data); err != nil {
+	if _, err := f.do(backend.OpWrite, 0, 4096, make([]byte, 4096)); err != nil {
 		t.Fatal(err)
 	}
+	wantNoAllocation(t, f.Volume, backend.OpRead)
+}
+
+// wantNoAllocation submits requests of one block.
+func wantNoAllocation(t *testing.T, v *Volume, op backend.OpKind) {
+	t.Helper()
+	data := make([]byte, 4096)
 	done := make(signal, 1)
 	var r Request
-	if n := testing.AllocsPerRun(200, func() {
+	if n := testing.AllocsPerRun(500, func() {
 		r.Reset()
-		r.Op, r.Len, r.Data, r.Done = backend.OpRead, 4096, data, done
-		f.Submit(&r)
+		r.Op, r.Len, r.Data, r.Done = op, 4096, data, done
+		v.Submit(&r)
 		<-done
 	}); n > 0.1 {
 		t.Errorf("%v allocations per request", n)

@@ -47,15 +47,11 @@ func TestFailover(t *testing.T) {
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
 			text, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			var got string
 			synctest.Test(t, func(t *testing.T) { got = playScript(t, string(text), reasons) })
 			if *rewrite {
-				if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
-					t.Fatal(err)
-				}
+				must(t, os.WriteFile(file, []byte(got), 0o644))
 			} else if got != string(text) {
 				t.Errorf("%s: want\n%s\ngot\n%s\n(after a look at it, -rewrite makes it the expectation)", file, text, got)
 			}

@@ -17,6 +17,13 @@ import (
 	"github.com/opencurve/curve-nbd/backend/memory"
 )
 
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var ctx = context.Background()
@@ -114,9 +121,7 @@ func open(t testing.TB, g backend.Geometry, inline bool, q backend.QoS, o Option
 	t.Helper()
 	o.Owner = "test"
 	m, err := mds.New(store.NewMemory(), mds.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	f := &fixture{meta: &countingMeta{Meta: m}, chunks: &slowChunks{Chunks: memory.New(), inline: inline}}
 	if _, err := m.CreateVolume(ctx, backend.VolumeSpec{Name: "v", Size: testSize, Geometry: g, QoS: q}); err != nil {
 		t.Fatal(err)

@@ -37,9 +37,7 @@ func TestOldNewsOfASegmentDoNotAnswerANewRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		meta, replicas := &lateMeta{deliver: make(chan struct{})}, &promptReplicas{}
 		v, _, err := Follow(ctx, meta, replicas, "v", Options{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		defer v.Close(ctx)
 		first := submit(v, backend.OpRead, 0)
 		meta.allocated.Store(true) // and written
@@ -62,9 +60,7 @@ func TestFollowNeedsReplicas(t *testing.T) {
 func TestFollowedVolumeTakesNoChanges(t *testing.T) {
 	replicas := &promptReplicas{}
 	v, _, err := Follow(ctx, followedMeta{}, replicas, "v", Options{Owner: "test"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer v.Close(ctx)
 	r := Request{Op: backend.OpWrite, Len: 4096, Data: make([]byte, 4096), Done: make(signal, 1)}
 	if v.Try(&r) {
@@ -80,9 +76,7 @@ func TestFollowedVolumeTakesNoChanges(t *testing.T) {
 func TestExtentsOfAFollowedVolume(t *testing.T) {
 	meta := followedMeta{size: 100 << 30}
 	v, _, err := Follow(ctx, meta, &promptReplicas{extents: func() error { return nil }}, "v", Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer v.Close(ctx)
 	exts, err := v.Extents(ctx, 5<<30+4096, 41<<30, 100, nil)
 	want := []backend.Extent{{Length: 5<<30 - 4096, Hole: true}, {Length: 1 << 30}, {Length: 9 << 30, Hole: true}, {Length: 1 << 30},

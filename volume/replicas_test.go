@@ -57,9 +57,7 @@ func openWith(t testing.TB, meta *scriptedMeta, replicas backend.Replicas, o Opt
 	o.Owner = "test"
 	meta.trace, meta.peers = &trace{}, []backend.ServerID{1, 2, 3}
 	v, err := Open(ctx, meta, replicas, "v", o)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() {
 		if err := v.Close(ctx); err != nil && !errors.Is(err, backend.ErrClosed) && !meta.lost {
 			t.Errorf("close: %v", err)
@@ -69,18 +67,7 @@ func openWith(t testing.TB, meta *scriptedMeta, replicas backend.Replicas, o Opt
 }
 
 func TestSubmitToAKnownLeaderAllocatesNothing(t *testing.T) {
-	v := openOn(t, &promptReplicas{}, Options{})
-	data := make([]byte, 4096)
-	done := make(signal, 1)
-	var r Request
-	if n := testing.AllocsPerRun(500, func() {
-		r.Reset()
-		r.Op, r.Len, r.Data, r.Done = backend.OpWrite, 4096, data, done
-		v.Submit(&r)
-		<-done
-	}); n > 0.1 {
-		t.Errorf("%v allocations per request", n)
-	}
+	wantNoAllocation(t, openOn(t, &promptReplicas{}, Options{}), backend.OpWrite)
 }
 
 func TestFlushOnReplicasNeedsNoIO(t *testing.T) {
@@ -154,9 +141,7 @@ func TestRouteMetricsRegister(t *testing.T) {
 	s := NewStats(reg)
 	openOn(t, &promptReplicas{}, Options{Stats: s})
 	families, err := reg.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if len(families) != 11 {
 		t.Errorf("%d metrics", len(families))
 	}

@@ -122,9 +122,7 @@ func simulate(t *testing.T, seed uint64, numbered bool, deadline time.Duration, 
 		stats := NewStats(nil)
 		v, err := Open(ctx, &scriptedMeta{trace: tr, peers: []backend.ServerID{1, 2, 3}}, cluster, "v",
 			Options{Owner: "test", Stats: stats, Deadline: deadline, jitterSeed: seed + 1})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		var clients sync.WaitGroup
 		var recorder simRecorder
 		end := time.Now().Add(simTime)

@@ -22,9 +22,7 @@ func (w wholeBlocks) Submit(op *backend.Op) {
 
 func TestThrottledWriteIsMadeOfWholeBlocks(t *testing.T) {
 	f := open(t, plain, false, backend.QoS{IOPS: 1000}, Options{})
-	if err := f.Close(ctx); err != nil {
-		t.Fatal(err)
-	}
+	must(t, f.Close(ctx))
 	var err error
 	if f.Volume, err = Open(ctx, f.meta, wholeBlocks{f.chunks}, "v", Options{Owner: "test"}); err != nil {
 		t.Fatal(err)

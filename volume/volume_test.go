@@ -271,9 +271,7 @@ func TestCloseWaitsForWhatIsInFlightAndRefusesTheRest(t *testing.T) {
 	default:
 	}
 	f.chunks.release(true)
-	if err := <-closed; err != nil {
-		t.Fatal(err)
-	}
+	must(t, <-closed)
 	<-inFlight.done
 	if _, err := f.meta.OpenVolume(ctx, "v", "other", backend.OpenExclusive); err != nil {
 		t.Errorf("the lease was not given back: %v", err)
@@ -286,9 +284,7 @@ func TestCloseDeadlineEndsWaitsForTheMDS(t *testing.T) {
 	r, c := f.start(backend.OpWrite, 0, 0, 4096, make([]byte, 4096))
 	short, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
 	defer cancel()
-	if err := f.Close(short); err != nil {
-		t.Fatal(err)
-	}
+	must(t, f.Close(short))
 	<-c.done
 	if r.Err == nil {
 		t.Error("a write that was never allocated succeeded")

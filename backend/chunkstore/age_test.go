@@ -14,9 +14,7 @@ import (
 func readWhole(t *testing.T, fs *crashfs.FS, path string) []byte {
 	t.Helper()
 	f, err := fs.Open(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer f.Close()
 	b := make([]byte, 1<<20)
 	n, err := f.ReadAt(b, 0)
@@ -29,19 +27,13 @@ func readWhole(t *testing.T, fs *crashfs.FS, path string) []byte {
 // replaceFile does what a restore from a backup does.
 func replaceFile(t *testing.T, fs *crashfs.FS, path string, content []byte) {
 	t.Helper()
-	if err := fs.Remove(path); err != nil {
-		t.Fatal(err)
-	}
+	must(t, fs.Remove(path))
 	f, err := fs.Create(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if _, err := f.WriteAt(content, 0); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(f.SyncData(), f.Close()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(f.SyncData(), f.Close()))
 }
 
 func TestFileThatIsNotWhatItWasIsDamage(t *testing.T) {
@@ -50,9 +42,7 @@ func TestFileThatIsNotWhatItWasIsDamage(t *testing.T) {
 		damage func(*testing.T, *crashfs.FS, []byte)
 	}{
 		{"missing", func(t *testing.T, fs *crashfs.FS, _ []byte) {
-			if err := fs.Remove(testChunkPath); err != nil {
-				t.Fatal(err)
-			}
+			must(t, fs.Remove(testChunkPath))
 		}},
 		{"an old copy", func(t *testing.T, fs *crashfs.FS, old []byte) { replaceFile(t, fs, testChunkPath, old) }},
 		{"empty", func(t *testing.T, fs *crashfs.FS, _ []byte) { replaceFile(t, fs, testChunkPath, nil) }},
@@ -71,9 +61,7 @@ func TestFileThatIsNotWhatItWasIsDamage(t *testing.T) {
 			r.store.Expect(testChunk.ID, age)
 			r.wantContent(0, content(2, 4*block)) // as it was left
 
-			if err := r.store.Close(); err != nil {
-				t.Fatal(err)
-			}
+			must(t, r.store.Close())
 			tc.damage(t, r.fs, old)
 			r.reopen()
 			r.store.Expect(testChunk.ID, age)
@@ -101,13 +89,9 @@ func TestLostBlockStaysLostUntilItIsWritten(t *testing.T) {
 		if bad, err := r.store.Damaged(t.Context(), testChunk, 1, nil); err != nil || len(bad) != 1 || bad[0] != 1 {
 			t.Errorf("damaged are %v, %v", bad, err)
 		}
-		if err := r.flush(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, r.flush())
 		after := r.fs.Crash(1) // the dirty mark makes the next store compute the checksums
-		if err := r.store.Close(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, r.store.Close())
 		r.fs = after
 		r.open()
 	}

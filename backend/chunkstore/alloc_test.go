@@ -12,9 +12,7 @@ import (
 
 func openOnDisk(tb testing.TB) *chunkstore.Store {
 	s, err := chunkstore.Open(disk.OS(), tb.TempDir(), chunkstore.Options{Logger: quiet})
-	if err != nil {
-		tb.Fatal(err)
-	}
+	must(tb, err)
 	tb.Cleanup(func() {
 		if err := s.Close(); err != nil {
 			tb.Error(err)
@@ -33,9 +31,7 @@ func (w wakeup) OpDone(*backend.Op) { w <- struct{}{} }
 func readsWithoutWaiting(t *testing.T) bool {
 	t.Helper()
 	var fs unix.Statfs_t
-	if err := unix.Statfs(t.TempDir(), &fs); err != nil {
-		t.Fatal(err)
-	}
+	must(t, unix.Statfs(t.TempDir(), &fs))
 	return fs.Type != unix.TMPFS_MAGIC
 }
 

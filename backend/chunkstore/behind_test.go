@@ -57,15 +57,11 @@ func TestFlushGivesTheDiskSmallWritesPieceByPiece(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			fs := &startedFS{FS: crashfs.New(crashfs.Options{}), broken: tc.broken}
 			s, err := chunkstore.Open(fs, storeDir, chunkstore.Options{Logger: quiet, WriteBehind: tc.behind})
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			defer s.Close()
 			for i := range tc.writes {
 				write := &backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: backend.ChunkRef{ID: 1, Size: size}, Off: i * block, Len: block, Data: content(1, block)}
-				if err := testkit.SubmitAndWait(s, write); err != nil {
-					t.Fatal(err)
-				}
+				must(t, testkit.SubmitAndWait(s, write))
 			}
 			for range 2 {
 				if err := testkit.SubmitAndWait(s, &backend.Op{Kind: backend.OpFlush, Volume: 1}); !errors.Is(err, tc.want) {
@@ -83,18 +79,12 @@ func TestFlushGivesTheDiskSmallWritesPieceByPiece(t *testing.T) {
 func TestLargeWritesGoToTheDiskAtOnce(t *testing.T) {
 	fs := &startedFS{FS: crashfs.New(crashfs.Options{})}
 	s, err := chunkstore.Open(fs, storeDir, chunkstore.Options{Logger: quiet, WriteBehind: true})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, blocks := range []int64{1, 16} {
 		write := &backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: testChunk, Len: blocks * block, Data: content(1, int(blocks*block))}
-		if err := testkit.SubmitAndWait(s, write); err != nil {
-			t.Fatal(err)
-		}
+		must(t, testkit.SubmitAndWait(s, write))
 	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.Close())
 	if n := fs.started.Load(); n != 16*block {
 		t.Errorf("StartSync for %d bytes, expected the %d of the large write", n, 16*block)
 	}

@@ -36,9 +36,7 @@ func TestBlocksLeavesOutWhatTheReaderHas(t *testing.T) {
 	have := r.fingerprints()
 	r.write(block, content(2, block))
 	r.write(8*block, content(3, block))
-	if err := r.do(backend.OpTrim, 2*block, make([]byte, block), 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.do(backend.OpTrim, 2*block, make([]byte, block), 0))
 	got, exists, err := r.blocks(0, modelChunkSize/block, have)
 	if err != nil || !exists {
 		t.Fatal(exists, err)
@@ -87,9 +85,7 @@ func TestDamagedNamesTheBlocks(t *testing.T) {
 	r.write(0, content(1, 10*block))
 	tableOff, _, dataOff := chunkstore.Layout(modelChunkSize)
 	for _, i := range []int64{2, 3, 9} {
-		if err := r.fs.Flip(testChunkPath, dataOff+i*block+100, 3); err != nil {
-			t.Fatal(err)
-		}
+		must(t, r.fs.Flip(testChunkPath, dataOff+i*block+100, 3))
 	}
 	bad, err := r.store.Damaged(t.Context(), testChunk, 1, nil)
 	if err != nil || !slices.Equal(bad, []int{2, 3, 9}) {
@@ -102,16 +98,12 @@ func TestDamagedNamesTheBlocks(t *testing.T) {
 		t.Errorf("sound blocks beside them: %d, %v", len(got), err)
 	}
 	r.write(2*block, content(2, 2*block)) // whole blocks are written without a look at what was there
-	if err := r.do(backend.OpTrim, 9*block, make([]byte, block), 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.do(backend.OpTrim, 9*block, make([]byte, block), 0))
 	if bad, err = r.store.Damaged(t.Context(), testChunk, 1, nil); err != nil || len(bad) != 0 {
 		t.Errorf("after the repair: %v, %v", bad, err)
 	}
 	r.reopen()
-	if err := r.fs.Flip(testChunkPath, tableOff, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.fs.Flip(testChunkPath, tableOff, 0))
 	if _, err = r.store.Damaged(t.Context(), testChunk, 1, nil); !errors.Is(err, backend.ErrChecksum) {
 		t.Errorf("damaged table: %v", err)
 	}

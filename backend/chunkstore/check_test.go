@@ -24,14 +24,10 @@ func (r *rig) dataRead() *atomic.Int64 {
 // crash cuts the power in the middle of writes to all blocks of a chunk.
 func (r *rig) crash() {
 	r.write(0, content(1, int(testChunk.Size)))
-	if err := r.flush(); err != nil {
-		r.Fatal(err)
-	}
+	must(r, r.flush())
 	r.write(0, content(2, int(testChunk.Size)))
 	survivor := r.fs.Crash(1)
-	if err := r.store.Close(); err != nil {
-		r.Fatal(err)
-	}
+	must(r, r.store.Close())
 	r.fs = survivor
 	r.open()
 }
@@ -63,9 +59,7 @@ func TestAfterACrashIdleChunksAreChecked(t *testing.T) {
 	r := newRig(t, crashfs.Options{})
 	r.crash()
 	r.write(0, content(3, block))
-	if err := r.store.CleanAll(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.store.CleanAll(t.Context()))
 	if n := r.store.Stats().Cleans; n != 0 {
 		t.Errorf("CleanAll removed the mark of %d chunks with blocks that nobody has checked", n)
 	}

@@ -26,9 +26,7 @@ var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 func TestConformanceOnDisk(t *testing.T) {
 	testkit.TestChunks(t, func(t *testing.T) backend.Chunks {
 		s, err := chunkstore.Open(disk.OS(), t.TempDir(), chunkstore.Options{Logger: quiet})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return s
 	})
 }
@@ -47,9 +45,7 @@ func TestConformanceInMemory(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			testkit.TestChunks(t, func(t *testing.T) backend.Chunks {
 				s, err := chunkstore.Open(crashfs.New(crashfs.Options{MissEvery: 3}), storeDir, tc.opts)
-				if err != nil {
-					t.Fatal(err)
-				}
+				must(t, err)
 				return s
 			})
 		})

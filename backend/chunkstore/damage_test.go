@@ -16,9 +16,7 @@ func TestBitRotInCleanChunkIsNeverReturned(t *testing.T) {
 	r.write(0, data)
 	r.reopen()
 	_, _, dataOff := chunkstore.Layout(modelChunkSize)
-	if err := r.fs.Flip(testChunkPath, dataOff+block+100, 3); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.fs.Flip(testChunkPath, dataOff+block+100, 3))
 	for _, at := range []struct{ off, length int64 }{{0, 4 * block}, {block, block}, {block + 512, 512}} {
 		got, err := r.read(at.off, at.length)
 		r.wantError("read of a damaged block", err, backend.ErrChecksum)
@@ -56,18 +54,14 @@ func TestDamagedMetadataOfCleanChunkIsNoticed(t *testing.T) {
 			r := newRig(t, crashfs.Options{})
 			r.write(0, content(1, 4*block))
 			r.reopen()
-			if err := tc.damage(r.fs); err != nil {
-				t.Fatal(err)
-			}
+			must(t, tc.damage(r.fs))
 			for range 2 {
 				_, err := r.read(0, block)
 				r.wantError("read", err, backend.ErrChecksum)
 				r.wantError("write", r.do(backend.OpWrite, 0, content(2, block), 0), backend.ErrChecksum)
 			}
 			// Trimming all of it is the way to get rid of it.
-			if err := r.do(backend.OpTrim, 0, make([]byte, modelChunkSize), 0); err != nil {
-				t.Fatal(err)
-			}
+			must(t, r.do(backend.OpTrim, 0, make([]byte, modelChunkSize), 0))
 			r.wantContent(0, make([]byte, modelChunkSize))
 			r.write(0, content(3, block))
 			r.reopen()
@@ -78,9 +72,7 @@ func TestDamagedMetadataOfCleanChunkIsNoticed(t *testing.T) {
 		r := newRig(t, crashfs.Options{})
 		r.write(0, content(1, block))
 		r.reopen()
-		if err := r.fs.Wipe(testChunkPath, sealOff, 512); err != nil {
-			t.Fatal(err)
-		}
+		must(t, r.fs.Wipe(testChunkPath, sealOff, 512))
 		r.wantContent(0, content(1, block))
 	})
 }

@@ -67,9 +67,7 @@ func TestFlushWritesNothingIntoAChunkBeingWritten(t *testing.T) {
 		}
 		return nil
 	})
-	if err := r.flush(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.flush())
 	if writes != 0 {
 		t.Errorf("the flush wrote %d times", writes)
 	}
@@ -114,16 +112,10 @@ func TestWhatHasSpaceIsKnownAfterAPowerCut(t *testing.T) {
 			for seed := range uint64(8) {
 				r := newRig(t, crashfs.Options{})
 				r.write(4*block, content(9, block)) // so that the chunk has a file
-				if err := tc.change(r); err != nil {
-					t.Fatal(err)
-				}
-				if err := r.flush(); err != nil {
-					t.Fatal(err)
-				}
+				must(t, tc.change(r))
+				must(t, r.flush())
 				after, err := chunkstore.Open(r.fs.Crash(seed), storeDir, smallOptions())
-				if err != nil {
-					t.Fatal(err)
-				}
+				must(t, err)
 				defer after.Close()
 				op := &backend.Op{Kind: backend.OpRead, Volume: 1, Chunk: testChunk, Len: block, Data: make([]byte, block)}
 				if err := testkit.Do(after, op); err != nil || !bytes.Equal(op.Data, zeros) {

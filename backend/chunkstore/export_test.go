@@ -32,46 +32,24 @@ const ForgottenMerge = "forget a merge"
 // TrustedWriteOut is a bug that needs Options.WriteBehind.
 const TrustedWriteOut = "write out instead of a sync"
 
+var bugNamed = map[string]plantedBugs{
+	"": 0, TrustedWriteOut: trustWriteOut, ForgottenMerge: mergeForgotten,
+	PlantedBugs[0]: skipDirtyMark, PlantedBugs[1]: skipTableWrite, PlantedBugs[2]: skipDirSync, PlantedBugs[3]: skipOpenSync,
+	PlantedBugs[4]: skipDataSync, PlantedBugs[5]: skipReconcile, PlantedBugs[6]: closeUnsynced,
+	LayerBugs[0]: skipInherited, LayerBugs[1]: skipHiding, LayerBugs[2]: entriesFirst,
+	LayerBugs[3]: mergeUnsynced, LayerBugs[4]: lateHiding, LayerBugs[5]: sinkShown,
+}
+
 // WithBug breaks the store on purpose.
 func (o Options) WithBug(name string) Options {
 	if name != "" && !plantable {
 		panic("bugs can be planted only with the build tag planted")
 	}
-	switch name {
-	case "":
-	case PlantedBugs[0]:
-		o.planted |= skipDirtyMark
-	case PlantedBugs[1]:
-		o.planted |= skipTableWrite
-	case PlantedBugs[2]:
-		o.planted |= skipDirSync
-	case PlantedBugs[3]:
-		o.planted |= skipOpenSync
-	case PlantedBugs[4]:
-		o.planted |= skipDataSync
-	case PlantedBugs[5]:
-		o.planted |= skipReconcile
-	case PlantedBugs[6]:
-		o.planted |= closeUnsynced
-	case LayerBugs[0]:
-		o.planted |= skipInherited
-	case LayerBugs[1]:
-		o.planted |= skipHiding
-	case LayerBugs[2]:
-		o.planted |= entriesFirst
-	case LayerBugs[3]:
-		o.planted |= mergeUnsynced
-	case LayerBugs[4]:
-		o.planted |= lateHiding
-	case LayerBugs[5]:
-		o.planted |= sinkShown
-	case TrustedWriteOut:
-		o.planted |= trustWriteOut
-	case ForgottenMerge:
-		o.planted |= mergeForgotten
-	default:
+	bug, known := bugNamed[name]
+	if !known {
 		panic(fmt.Sprintf("no bug named %q", name))
 	}
+	o.planted |= bug
 	return o
 }
 

@@ -29,6 +29,13 @@ type rig struct {
 	store *chunkstore.Store
 }
 
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 func newRig(t *testing.T, opts crashfs.Options) *rig {
 	r := &rig{T: t, fs: crashfs.New(opts)}
 	r.open()
@@ -42,18 +49,14 @@ func newRig(t *testing.T, opts crashfs.Options) *rig {
 func (r *rig) open() {
 	r.Helper()
 	s, err := chunkstore.Open(r.fs, storeDir, smallOptions())
-	if err != nil {
-		r.Fatal(err)
-	}
+	must(r, err)
 	r.store = s
 }
 
 // reopen closes cleanly and opens again.
 func (r *rig) reopen() {
 	r.Helper()
-	if err := r.store.Close(); err != nil {
-		r.Fatal(err)
-	}
+	must(r, r.store.Close())
 	r.open()
 }
 
@@ -63,9 +66,7 @@ func (r *rig) do(kind backend.OpKind, off int64, data []byte, flags backend.Flag
 
 func (r *rig) write(off int64, data []byte) {
 	r.Helper()
-	if err := r.do(backend.OpWrite, off, data, 0); err != nil {
-		r.Fatal(err)
-	}
+	must(r, r.do(backend.OpWrite, off, data, 0))
 }
 
 func (r *rig) flush() error { return r.do(backend.OpFlush, 0, nil, 0) }
@@ -161,9 +162,7 @@ func TestFailedWritebackIsNotLostByEviction(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			r := newRig(t, crashfs.Options{})
 			r.write(0, content(1, block))
-			if err := r.flush(); err != nil {
-				t.Fatal(err)
-			}
+			must(t, r.flush())
 			r.write(0, content(2, block))
 			tc.before(r)
 			r.fs.FailWriteback(testChunkPath, unix.EIO)
@@ -188,9 +187,7 @@ func (r *rig) useOthers() {
 	r.Helper()
 	for id := range backend.ChunkID(3 * smallOptions().MaxOpenChunks) {
 		op := &backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: backend.ChunkRef{ID: id, Size: modelChunkSize}, Len: block, Data: content(9, block)}
-		if err := testkit.Do(r.store, op); err != nil {
-			r.Fatal(err)
-		}
+		must(r, testkit.Do(r.store, op))
 	}
 }
 
@@ -260,9 +257,7 @@ func TestPartialWriteKeepsTableAndDataTogether(t *testing.T) {
 				want := bytes.Clone(old)
 				copy(want[off:], fresh[:stored])
 				r.wantContent(0, want)
-				if err := r.flush(); err != nil {
-					t.Fatal(err)
-				}
+				must(t, r.flush())
 				r.reopen()
 				r.wantContent(0, want)
 			})
@@ -288,20 +283,14 @@ func TestPartialPunchKeepsTableAndDataTogether(t *testing.T) {
 func TestTrimThatReachedTheDiskBeforeItsTableIsAHole(t *testing.T) {
 	r := newRig(t, crashfs.Options{Unit: 4096})
 	r.write(0, content(1, block))
-	if err := r.flush(); err != nil {
-		t.Fatal(err)
-	}
-	if err := r.do(backend.OpTrim, 0, make([]byte, block), 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.flush())
+	must(t, r.do(backend.OpTrim, 0, make([]byte, block), 0))
 	seen := make(map[bool]int)
 	for seed := range uint64(50) {
 		after := &rig{T: t, fs: r.fs.Crash(seed)}
 		after.open()
 		op := &backend.Op{Kind: backend.OpRead, Volume: 1, Chunk: testChunk, Len: block, Data: make([]byte, block)}
-		if err := testkit.Do(after.store, op); err != nil {
-			t.Fatal(err)
-		}
+		must(t, testkit.Do(after.store, op))
 		freed := bytes.Equal(op.Data, make([]byte, block))
 		if op.Hole != freed {
 			t.Errorf("seed %d: the block is zeros: %v, Hole: %v", seed, freed, op.Hole)
@@ -394,9 +383,7 @@ func TestRandomFaultsNeverMakeChecksumErrors(t *testing.T) {
 func TestChunksGiveDescriptorsUpForClients(t *testing.T) {
 	r := newRig(t, crashfs.Options{})
 	r.useOthers() // as many are open as may be
-	if err := r.flush(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.flush())
 	before := r.store.Stats().OpenChunks
 	// There is a descriptor once two chunks fewer are open.
 	r.fs.OnCall(func(c crashfs.Call) error {

@@ -14,29 +14,21 @@ import (
 func TestInventoryIsOfStoresThatWereClosedInOrder(t *testing.T) {
 	fs := crashfs.New(crashfs.Options{})
 	s, err := chunkstore.Open(fs, storeDir, chunkstore.Options{Logger: quiet})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	write := &backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: testChunk, Len: block, Data: content(1, block)}
-	if err := testkit.Do(s, write); err != nil {
-		t.Fatal(err)
-	}
+	must(t, testkit.Do(s, write))
 	if s.Inventory() != nil {
 		t.Error("of an open store")
 	}
 	// What was not flushed is durable by the time there is an inventory.
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.Close())
 	inventory := s.Inventory()
 	if inventory == nil {
 		t.Fatal("none of a closed store")
 	}
 	for name, machine := range map[string]*crashfs.FS{"at once": fs, "after a power cut": fs.Crash(1)} {
 		next, err := chunkstore.Open(machine, storeDir, chunkstore.Options{Logger: quiet, Inventory: inventory})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if n := next.Stats().Chunks; n != 1 {
 			t.Errorf("%s: %d chunks", name, n)
 		}
@@ -53,21 +45,13 @@ func TestInventoryIsOfStoresThatWereClosedInOrder(t *testing.T) {
 func TestCleanAllMakesDurableWhatIsInMemory(t *testing.T) {
 	fs := crashfs.New(crashfs.Options{})
 	s, err := chunkstore.Open(fs, storeDir, chunkstore.Options{Logger: quiet, CleanAfter: time.Hour})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer s.Close()
 	write := &backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: testChunk, Len: block, Data: content(1, block)}
-	if err := testkit.Do(s, write); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.CleanAll(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, testkit.Do(s, write))
+	must(t, s.CleanAll(t.Context()))
 	after, err := chunkstore.Open(fs.Crash(1), storeDir, chunkstore.Options{Logger: quiet})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer after.Close()
 	read := &backend.Op{Kind: backend.OpRead, Volume: 1, Chunk: testChunk, Len: block, Data: make([]byte, block)}
 	if err := testkit.Do(after, read); err != nil || !bytes.Equal(read.Data, write.Data) {

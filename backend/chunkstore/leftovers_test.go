@@ -14,20 +14,20 @@ func TestDeleteLeftoversSparesWhatIsClaimedOrUsed(t *testing.T) {
 	const claimed, used, leftover, created = 1, 2, 3, 4
 	r := newRig(t, crashfs.Options{})
 	do := func(kind backend.OpKind, id backend.ChunkID) {
-		r.must(testkit.Do(r.store, &backend.Op{Kind: kind, Volume: 1, Chunk: backend.ChunkRef{ID: id, Size: modelChunkSize}, Len: block, Data: content(1, block)}))
+		must(r, testkit.Do(r.store, &backend.Op{Kind: kind, Volume: 1, Chunk: backend.ChunkRef{ID: id, Size: modelChunkSize}, Len: block, Data: content(1, block)}))
 	}
 	for _, id := range []backend.ChunkID{claimed, used, leftover} {
 		do(backend.OpWrite, id)
 	}
-	r.must(r.store.Close())
+	must(r, r.store.Close())
 	var err error
 	r.store, err = chunkstore.Open(r.fs, storeDir, chunkstore.Options{Replicated: true, Logger: quiet})
-	r.must(err)
+	must(r, err)
 	do(backend.OpRead, used)
 	do(backend.OpWrite, created)
 	r.store.EvictAll()
 	n, err := r.store.DeleteLeftovers(t.Context(), func(id backend.ChunkID) bool { return id == claimed })
-	r.must(err)
+	must(r, err)
 	if ids, _ := r.store.ChunkIDs(t.Context()); n != 1 || !slices.Equal(ids, []backend.ChunkID{claimed, used, created}) {
 		t.Errorf("deleted %d files, left %v", n, ids)
 	}

@@ -18,15 +18,11 @@ func TestIdleChunkIsCleanedInTheBackground(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := crashfs.New(crashfs.Options{})
 		s, err := chunkstore.Open(fs, storeDir, chunkstore.Options{Logger: quiet, CleanAfter: 20 * time.Second})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		defer s.Close()
 		write := func() {
 			op := &backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: testChunk, Len: block, Data: content(1, block)}
-			if err := testkit.Do(s, op); err != nil {
-				t.Fatal(err)
-			}
+			must(t, testkit.Do(s, op))
 		}
 		for range 10 { // busy: never idle for as long as 20 s
 			write()
@@ -48,9 +44,7 @@ func TestIdleChunkIsCleanedInTheBackground(t *testing.T) {
 		}
 		// Clean on the disk too: after a power cut there is nothing to reconcile.
 		after, err := chunkstore.Open(fs.Crash(1), storeDir, chunkstore.Options{Logger: quiet})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		defer after.Close()
 		read := &backend.Op{Kind: backend.OpRead, Volume: 1, Chunk: testChunk, Len: block, Data: make([]byte, block)}
 		if err := testkit.Do(after, read); err != nil || !bytes.Equal(read.Data, content(1, block)) {
@@ -120,16 +114,12 @@ func TestFlushSyncsOnlyItsVolumeAndOnlyOnce(t *testing.T) {
 	for vol := range backend.VolumeID(2) {
 		for i := range backend.ChunkID(3) {
 			op := &backend.Op{Kind: backend.OpWrite, Volume: vol + 1, Chunk: backend.ChunkRef{ID: backend.ChunkID(vol)*10 + i, Size: modelChunkSize}, Len: block, Data: content(1, block)}
-			if err := testkit.Do(r.store, op); err != nil {
-				t.Fatal(err)
-			}
+			must(t, testkit.Do(r.store, op))
 		}
 	}
 	before := r.store.Stats().FileSyncs
 	for range 3 {
-		if err := r.flush(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, r.flush())
 	}
 	// Two of the six chunks were evicted, so some need no sync any more.
 	if n := r.store.Stats().FileSyncs - before; n > 3 {
@@ -141,9 +131,7 @@ func TestSubmitWaitsWhileTheQueueIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := crashfs.New(crashfs.Options{})
 		s, err := chunkstore.Open(fs, storeDir, chunkstore.Options{Logger: quiet, WriteWorkers: 1, QueueDepth: 2})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		g := newGate(crashfs.OpWrite)
 		fs.OnCall(g.hook)
 		var done batchDone
@@ -174,9 +162,7 @@ func TestOpenChunksAreBounded(t *testing.T) {
 	for round := range uint64(3) {
 		for id := range backend.ChunkID(20) {
 			op := &backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: backend.ChunkRef{ID: id, Size: modelChunkSize}, Len: block, Data: content(round*100+uint64(id)+1, block)}
-			if err := testkit.Do(r.store, op); err != nil {
-				t.Fatal(err)
-			}
+			must(t, testkit.Do(r.store, op))
 			if n := r.store.Stats().OpenChunks; n > int64(smallOptions().MaxOpenChunks) {
 				t.Fatalf("%d chunks open, the limit is %d", n, smallOptions().MaxOpenChunks)
 			}

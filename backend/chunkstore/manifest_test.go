@@ -11,17 +11,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
-func (r *rig) must(err error) {
-	r.Helper()
-	if err != nil {
-		r.Fatal(err)
-	}
-}
-
 func (r *rig) fileContent(path string) []byte {
 	r.Helper()
 	f, err := r.fs.Open(path)
-	r.must(err)
+	must(r, err)
 	b := make([]byte, 1<<20)
 	n, _ := f.ReadAt(b, 0)
 	return b[:n]
@@ -33,9 +26,9 @@ func (r *rig) replaceFile(path string, with []byte) {
 	_ = r.fs.Remove(path) // it may be missing
 	if with != nil {
 		f, err := r.fs.Create(path)
-		r.must(err)
+		must(r, err)
 		_, err = f.WriteAt(with, 0)
-		r.must(err)
+		must(r, err)
 	}
 }
 
@@ -50,7 +43,7 @@ func TestLostFileIsAnErrorThatNamesItsCure(t *testing.T) {
 				r.reopen()
 				left := map[string][]byte{"empty": {}, "old copy": r.fileContent(testChunkPath)}[loss]
 				r.write(0, content(2, block))
-				r.must(r.flush())
+				must(r, r.flush())
 				good := r.fileContent(testChunkPath)
 				r.fs = r.fs.Kill()
 				r.replaceFile(testChunkPath, left)
@@ -74,7 +67,7 @@ func TestLostFileIsAnErrorThatNamesItsCure(t *testing.T) {
 					r.replaceFile(testChunkPath, good)
 					want = content(2, block)
 				case "trim":
-					r.must(r.trimChunk())
+					must(r, r.trimChunk())
 				case "accept":
 					r.replaceFile(manifestPath, nil)
 					if loss == "old copy" {
@@ -94,13 +87,13 @@ func TestLostFileIsAnErrorThatNamesItsCure(t *testing.T) {
 func TestLostLayerDoesNotShowOlderData(t *testing.T) {
 	r := newRig(t, crashfs.Options{})
 	snapshot := func() {
-		r.must(r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: {Head: 2, Snapshots: []uint32{1}}}))
+		must(r, r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: {Head: 2, Snapshots: []uint32{1}}}))
 	}
 	r.write(0, content(1, block))
 	snapshot()
 	r.write(0, content(2, block))
-	r.must(r.store.Close())
-	r.must(r.fs.Remove(storeDir + "/34/0000020000001234"))
+	must(r, r.store.Close())
+	must(r, r.fs.Remove(storeDir+"/34/0000020000001234"))
 	r.open()
 	snapshot()
 	_, err := r.read(0, block)
@@ -113,10 +106,10 @@ func TestManifestIsMadeFromTheDirectory(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, crashfs.Options{})
 			r.write(0, content(1, block))
-			r.must(r.store.Close())
+			must(r, r.store.Close())
 			r.replaceFile(manifestPath, was)
 			r.open()
-			r.must(r.store.Close())
+			must(r, r.store.Close())
 			good := r.fileContent(testChunkPath)
 			r.replaceFile(testChunkPath, nil)
 			r.open()
@@ -139,8 +132,8 @@ func TestChunksCanBeRemovedWhenTheManifestCannotBeWritten(t *testing.T) {
 			}
 			return nil
 		})
-		r.must(r.trimChunk())
-		r.must(r.flush())
+		must(r, r.trimChunk())
+		must(r, r.flush())
 		machine := r.fs
 		for seed := range uint64(8) {
 			r.restart(machine.Crash(seed))

@@ -19,9 +19,7 @@ func openLayers(t *testing.T, fs *crashfs.FS, v chunkstore.Versions) *rig {
 	opts := smallOptions()
 	opts.MaxOpenChunks, opts.TableMemory = 1000, 0
 	s, err := chunkstore.Open(fs, storeDir, opts)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { _ = s.Close() })
 	r := &rig{T: t, fs: fs, store: s}
 	r.setVersions(v)
@@ -29,9 +27,7 @@ func openLayers(t *testing.T, fs *crashfs.FS, v chunkstore.Versions) *rig {
 }
 
 func (r *rig) setVersions(v chunkstore.Versions) {
-	if err := r.store.SetVersions(r.Context(), map[backend.VolumeID]chunkstore.Versions{1: v}); err != nil {
-		r.Fatal(err)
-	}
+	must(r, r.store.SetVersions(r.Context(), map[backend.VolumeID]chunkstore.Versions{1: v}))
 }
 
 func (r *rig) merge() {
@@ -49,9 +45,7 @@ func TestMergeCatchesUpWithDurableWrites(t *testing.T) {
 	r.write(0, want[:block])
 	r.setVersions(removed)
 	r.write(block, want[block:]) // these must not add to the upper layer
-	if err := r.flush(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.flush())
 	var writing atomic.Bool
 	writes, seed := 0, uint64(0)
 	cut := func() {

@@ -20,9 +20,7 @@ func TestMetricsShowWhatTheStoreDid(t *testing.T) {
 		{Kind: backend.OpWrite, Volume: 1, Chunk: ref, Len: 4096, Data: make([]byte, 4096)},
 		{Kind: backend.OpFlush, Volume: 1},
 	} {
-		if err := testkit.Do(s, op); err != nil {
-			t.Fatal(err)
-		}
+		must(t, testkit.Do(s, op))
 	}
 	want := `# HELP curve_chunkstore_checksum_errors_total Damage met: data that does not match its checksum. Alert on any.
 # TYPE curve_chunkstore_checksum_errors_total counter

@@ -23,9 +23,7 @@ import (
 func openIn(t *testing.T, dir string) *chunkstore.Store {
 	t.Helper()
 	s, err := chunkstore.Open(disk.OS(), dir, chunkstore.Options{Logger: quiet})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return s
 }
 
@@ -35,9 +33,7 @@ func diskOp(kind backend.OpKind, off int64, data []byte) *backend.Op {
 
 func mustDo(t *testing.T, s *chunkstore.Store, op *backend.Op) {
 	t.Helper()
-	if err := testkit.Do(s, op); err != nil {
-		t.Fatal(err)
-	}
+	must(t, testkit.Do(s, op))
 }
 
 func TestTrimReturnsSpaceToTheFileSystem(t *testing.T) {
@@ -49,9 +45,7 @@ func TestTrimReturnsSpaceToTheFileSystem(t *testing.T) {
 	mustDo(t, s, diskOp(backend.OpFlush, 0, nil))
 	used := func() int64 {
 		var st unix.Stat_t
-		if err := unix.Stat(path, &st); err != nil {
-			t.Fatal(err)
-		}
+		must(t, unix.Stat(path, &st))
 		return st.Blocks * 512
 	}
 	before := used()
@@ -79,13 +73,9 @@ func TestTryDeclinesBlocksOutsideTheCache(t *testing.T) {
 		t.Skip("SKIPPED: this file system cannot read without waiting, so Try always declines")
 	}
 	f, err := os.Open(filepath.Join(dir, "77", "0000000000000077"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer f.Close()
-	if err := unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED); err != nil {
-		t.Fatal(err)
-	}
+	must(t, unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED))
 	if s.Try(read) {
 		t.Skip("SKIPPED: this file system keeps its cache (tmpfs?)")
 	}
@@ -115,12 +105,8 @@ func mountSmall(t *testing.T, kind string) string {
 		run("mount", "-t", "tmpfs", "-o", "size=6m", "tmpfs", dir)
 	case "ext4":
 		image := filepath.Join(t.TempDir(), "image")
-		if err := os.WriteFile(image, nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.Truncate(image, 12<<20); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(image, nil, 0o600))
+		must(t, os.Truncate(image, 12<<20))
 		run("mkfs.ext4", "-q", "-F", image)
 		run("mount", "-o", "loop", image, dir)
 	}
@@ -163,14 +149,10 @@ func TestFullFileSystemRefusesAndRecovers(t *testing.T) {
 			mustDo(t, s, diskOp(backend.OpTrim, 0, make([]byte, 2*step)))
 			mustDo(t, s, diskOp(backend.OpFlush, 0, nil))
 			mustDo(t, s, diskOp(backend.OpWrite, n*step, content(99, step/2)))
-			if err := s.Close(); err != nil {
-				t.Fatal(err)
-			}
+			must(t, s.Close())
 			s = openIn(t, dir)
 			check()
-			if err := s.Close(); err != nil {
-				t.Fatal(err)
-			}
+			must(t, s.Close())
 		})
 	}
 }
@@ -190,21 +172,15 @@ func TestKilledProcessLosesNothingAcknowledged(t *testing.T) {
 		cmd := exec.Command(os.Args[0], "-test.run=^TestKilledProcessLosesNothingAcknowledged$")
 		cmd.Env = append(os.Environ(), killedChildDir+"="+dir)
 		out, err := cmd.StdoutPipe()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
+		must(t, cmd.Start())
 		acked := int64(-1)
 		for lines := bufio.NewScanner(out); acked < next+200 && lines.Scan(); {
 			if n, ok := strings.CutPrefix(lines.Text(), "acked "); ok {
 				acked, _ = strconv.ParseInt(n, 10, 64)
 			}
 		}
-		if err := cmd.Process.Kill(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, cmd.Process.Kill())
 		_ = cmd.Wait() // killed: its exit code says nothing
 		if acked < next {
 			t.Fatalf("the process acknowledged nothing new: %d after %d", acked, next)
@@ -220,9 +196,7 @@ func TestKilledProcessLosesNothingAcknowledged(t *testing.T) {
 		if n := s.Stats().ReconciledChunks; n != 1 {
 			t.Errorf("%d chunks reconciled, expected the one that was open", n)
 		}
-		if err := s.Close(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.Close())
 		next = acked
 	}
 }

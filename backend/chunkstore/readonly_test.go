@@ -28,9 +28,7 @@ func TestReadOnlyStoreReadsWhatACrashLeftAndWritesNothing(t *testing.T) {
 		r := newRig(t, crashfs.Options{})
 		flushed := content(1, 3*block)
 		r.write(0, flushed)
-		if err := r.flush(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, r.flush())
 		r.write(5*block, content(2, block)) // may be lost
 		young := &backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: backend.ChunkRef{ID: 7, Size: modelChunkSize}, Len: block, Data: content(3, block)}
 		mustDo(t, r.store, young)
@@ -45,9 +43,7 @@ func TestReadOnlyStoreReadsWhatACrashLeftAndWritesNothing(t *testing.T) {
 		opts := smallOptions()
 		opts.ReadOnly = true
 		s, err := chunkstore.Open(machine, storeDir, opts)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		after := &rig{T: t, fs: machine, store: s}
 		for range 2 { // loaded, put out of memory, and loaded again
 			after.wantContent(0, flushed)
@@ -79,9 +75,7 @@ func TestFrozenStoreTellsWhatWasLost(t *testing.T) {
 			r := newRig(t, crashfs.Options{})
 			r.write(0, content(1, block))
 			if c.flushed {
-				if err := r.flush(); err != nil {
-					t.Fatal(err)
-				}
+				must(t, r.flush())
 			}
 			r.fs.OnCall(func(c crashfs.Call) error {
 				if c.Op.Changes() {
@@ -108,9 +102,7 @@ func TestReserveIsKeptFromNewBlocksOnly(t *testing.T) {
 	opts := smallOptions()
 	opts.Reserve = disk.NewReserveOf(func() (disk.Space, error) { return disk.Space{Free: free.Load(), Total: 100 << 20}, nil })
 	r := newRig(t, crashfs.Options{})
-	if err := r.store.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.store.Close())
 	var err error
 	if r.store, err = chunkstore.Open(r.fs, storeDir, opts); err != nil {
 		t.Fatal(err)

@@ -54,9 +54,7 @@ func (p *pairs) start() {
 // numbers returns what each writer has written last, as a volume or a snapshot shows it.
 func (p *pairs) numbers(t *testing.T, volume backend.VolumeID) (n [pairWriters]uint64) {
 	data := make([]byte, block)
-	if err := testkit.Do(p.store, &backend.Op{Kind: backend.OpRead, Volume: volume, Chunk: pairChunk(volume), Len: block, Data: data}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, testkit.Do(p.store, &backend.Op{Kind: backend.OpRead, Volume: volume, Chunk: pairChunk(volume), Len: block, Data: data}))
 	for i := range n {
 		n[i] = binary.LittleEndian.Uint64(data[i*512:])
 	}
@@ -69,9 +67,7 @@ func TestSnapshotsAreOfOneMoment(t *testing.T) {
 	for name, together := range map[string]bool{"together": true, "one after the other": false} {
 		t.Run(name, func(t *testing.T) {
 			s, err := chunkstore.Open(crashfs.New(crashfs.Options{}), storeDir, smallOptions())
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			p := &pairs{store: s}
 			p.start()
 			defer func() {
@@ -93,9 +89,7 @@ func TestSnapshotsAreOfOneMoment(t *testing.T) {
 					for last := p.numbers(t, 1); i > 0 && p.numbers(t, 1) == last; {
 						runtime.Gosched() // until more is written
 					}
-					if err := s.SetVersions(context.Background(), of); err != nil {
-						t.Fatal(err)
-					}
+					must(t, s.SetVersions(context.Background(), of))
 				}
 				first, second := p.numbers(t, backend.VolumeID(1).At(version)), p.numbers(t, backend.VolumeID(2).At(version))
 				for i := range first {
@@ -116,17 +110,13 @@ func TestSnapshotsAreOfOneMoment(t *testing.T) {
 func layered(t *testing.T, written []byte) (*rig, backend.VolumeID) {
 	r := newRig(t, crashfs.Options{})
 	r.write(0, written)
-	if err := r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: {Head: 2, Snapshots: []uint32{1}}}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: {Head: 2, Snapshots: []uint32{1}}}))
 	return r, backend.VolumeID(1).At(1)
 }
 
 func (r *rig) show(t *testing.T, volume backend.VolumeID, length int64) []byte {
 	data := make([]byte, length)
-	if err := testkit.Do(r.store, &backend.Op{Kind: backend.OpRead, Volume: volume, Chunk: testChunk, Len: length, Data: data}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, testkit.Do(r.store, &backend.Op{Kind: backend.OpRead, Volume: volume, Chunk: testChunk, Len: length, Data: data}))
 	return data
 }
 
@@ -150,9 +140,7 @@ func TestSnapshotCannotBeWritten(t *testing.T) {
 func TestFreedBlocksAreHolesAboveASnapshot(t *testing.T) {
 	r, snapshot := layered(t, content(1, 4*block))
 	op := &backend.Op{Kind: backend.OpTrim, Volume: 1, Chunk: testChunk, Off: block, Len: 2 * block}
-	if err := testkit.Do(r.store, op); err != nil {
-		t.Fatal(err)
-	}
+	must(t, testkit.Do(r.store, op))
 	for volume, want := range map[backend.VolumeID][]backend.Extent{
 		1:        {{Length: block}, {Length: 2 * block, Hole: true}, {Length: block}},
 		snapshot: {{Length: 4 * block}},
@@ -179,18 +167,12 @@ func TestRemovedSnapshotsGiveSpaceBack(t *testing.T) {
 			before := r.show(t, 1, 16*block)
 			used := func() int64 {
 				n, err := r.store.Usage(t.Context(), []backend.ChunkRef{testChunk})
-				if err != nil {
-					t.Fatal(err)
-				}
+				must(t, err)
 				return n
 			}
 			with := used()
-			if err := r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: {Head: 2}}); err != nil {
-				t.Fatal(err)
-			}
-			if err := r.store.Merge(t.Context(), 1, testChunk); err != nil {
-				t.Fatal(err)
-			}
+			must(t, r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: {Head: 2}}))
+			must(t, r.store.Merge(t.Context(), 1, testChunk))
 			if n := r.store.Stats().Chunks; n != 1 {
 				t.Errorf("the chunk has %d files", n)
 			}
@@ -219,31 +201,19 @@ func losesWriteAfterMerge(t *testing.T, bug string) bool {
 		if err == nil {
 			err = s.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: versions})
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		t.Cleanup(func() { _ = s.Close() })
 		return &rig{T: t, fs: fs, store: s}
 	}
 	r := open(fs, chunkstore.Versions{Head: 1})
 	r.write(0, content(1, 16*block))
-	if err := r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: {Head: 2, Snapshots: []uint32{1}}}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: {Head: 2, Snapshots: []uint32{1}}}))
 	r.write(0, content(2, block))
-	if err := r.flush(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.flush())
 	removed := chunkstore.Versions{Head: 2}
-	if err := r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: removed}); err != nil {
-		t.Fatal(err)
-	}
-	if err := r.store.Merge(t.Context(), 1, testChunk); err != nil {
-		t.Fatal(err)
-	}
-	if err := r.do(backend.OpWrite, 0, content(3, block), backend.FlagFUA); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: removed}))
+	must(t, r.store.Merge(t.Context(), 1, testChunk))
+	must(t, r.do(backend.OpWrite, 0, content(3, block), backend.FlagFUA))
 	lost := false
 	for seed := range uint64(20) {
 		lost = lost || !bytes.Equal(open(fs.Crash(seed), removed).show(t, 1, block), content(3, block))

@@ -30,12 +30,8 @@ func wantErr(t *testing.T, err, want error, words ...string) {
 
 func put(t *testing.T, path, content string) {
 	t.Helper()
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.MkdirAll(filepath.Dir(path), 0o700))
+	must(t, os.WriteFile(path, []byte(content), 0o600))
 }
 
 // tree lists a directory with the sizes of its files.
@@ -52,9 +48,7 @@ func tree(t *testing.T, dir string) []string {
 		}
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return list
 }
 
@@ -150,9 +144,7 @@ func TestInitialisationCutShortIsDoneAgain(t *testing.T) {
 	made := t.TempDir()
 	closeBackend(t, openDir(t, made, embedded.Options{}))
 	metaFile, err := os.ReadFile(filepath.Join(made, "meta", "meta.db"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	// What a crash may leave, in the order it comes about.
 	for name, remains := range map[string]map[string]string{
 		"lock only":        {"lock": ""},
@@ -166,9 +158,7 @@ func TestInitialisationCutShortIsDoneAgain(t *testing.T) {
 			dir := t.TempDir()
 			for path, content := range remains {
 				if strings.HasSuffix(path, "/") {
-					if err := os.MkdirAll(filepath.Join(dir, path), 0o700); err != nil {
-						t.Fatal(err)
-					}
+					must(t, os.MkdirAll(filepath.Join(dir, path), 0o700))
 					continue
 				}
 				put(t, filepath.Join(dir, path), content)
@@ -190,14 +180,10 @@ func TestVolumesOfADirectoryThatLostItsIdentityAreNotDiscarded(t *testing.T) {
 	createVolume(t, b, "v", 1) // no chunk was ever written
 	closeBackend(t, b)
 	identity := filepath.Join(dir, "curve-nbd.json")
-	if err := os.Rename(identity, identity+".bak"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Rename(identity, identity+".bak"))
 	_, err := embedded.Open(dir, embedded.Options{Log: quiet})
 	wantErr(t, err, backend.ErrInvalid, "curve-nbd.json.bak")
-	if err := os.Rename(identity+".bak", filepath.Join(t.TempDir(), "kept")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Rename(identity+".bak", filepath.Join(t.TempDir(), "kept")))
 	_, err = embedded.Open(dir, embedded.Options{Log: quiet})
 	wantErr(t, err, backend.ErrInvalid, "curve-nbd.json is missing", "1 volumes")
 }
@@ -249,9 +235,7 @@ func TestReadOnlyDirectoryIsRefused(t *testing.T) {
 func fillDisk(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.Create(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer f.Close()
 	for off, size := int64(0), int64(1<<20); size > 0; {
 		switch err := unix.Fallocate(int(f.Fd()), 0, off, size); {
@@ -268,15 +252,11 @@ func fillDisk(t *testing.T, path string) {
 func TestFullDiskIsRefusedForANewDirectory(t *testing.T) {
 	mount := mountTmpfs(t, "size=1m")
 	path := filepath.Join(mount, "data")
-	if err := os.Mkdir(path, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Mkdir(path, 0o700))
 	fillDisk(t, filepath.Join(mount, "filler"))
 	_, err := embedded.Open(path, embedded.Options{Log: quiet})
 	wantErr(t, err, backend.ErrNoSpace, path, "free some")
-	if err := os.Remove(filepath.Join(mount, "filler")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Remove(filepath.Join(mount, "filler")))
 	b := openDir(t, path, embedded.Options{}) // and nothing broken was left
 	createVolume(t, b, "v", 1)
 	closeBackend(t, b)
@@ -296,9 +276,7 @@ func TestDiskThatFillsUpRecoversWithoutARestart(t *testing.T) {
 		}
 	}
 	wantErr(t, err, backend.ErrNoSpace)
-	if err := os.Remove(filepath.Join(mount, "filler")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Remove(filepath.Join(mount, "filler")))
 	createVolume(t, b, "after", 1)
 	path := b.Dir()
 	closeBackend(t, b)
@@ -322,9 +300,7 @@ func TestDirectoryOnAFullDiskStillOpens(t *testing.T) {
 				openVolume(t, b, "v")
 			}
 			slack := filepath.Join(mount, "slack")
-			if err := os.WriteFile(slack, make([]byte, 128<<10), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(slack, make([]byte, 128<<10), 0o600))
 			fillDisk(t, filepath.Join(mount, "filler"))
 			for i := 0; crashed; i++ {
 				_, err := b.Meta().CreateVolume(t.Context(), backend.VolumeSpec{Name: fmt.Sprintf("v%d", i), Size: 4096})
@@ -336,9 +312,7 @@ func TestDirectoryOnAFullDiskStillOpens(t *testing.T) {
 			closeBackend(t, b)
 			// A metadata file that is full to its last page may lack the pages for any
 			// change, removals too: then a little must be freed by hand.
-			if err := os.Remove(slack); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.Remove(slack))
 			b = openDir(t, path, embedded.Options{})
 			// Space is got back by removing volumes: that must work now.
 			openVolume(t, b, "v")

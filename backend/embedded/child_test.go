@@ -32,9 +32,7 @@ type child struct {
 func startChild(t *testing.T, role, dir string) *child {
 	t.Helper()
 	exe, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	c := &child{Cmd: exec.Command(exe)}
 	c.Env = append(os.Environ(), childRole+"="+role, childDir+"="+dir)
 	c.Stderr = os.Stderr
@@ -42,13 +40,9 @@ func startChild(t *testing.T, role, dir string) *child {
 		t.Fatal(err)
 	}
 	out, err := c.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	c.lines = bufio.NewScanner(out)
-	if err := c.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, c.Start())
 	t.Cleanup(c.kill)
 	return c
 }

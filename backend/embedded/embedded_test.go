@@ -42,9 +42,7 @@ func openMemory(t *testing.T, opts embedded.Options) *embedded.Backend {
 	t.Helper()
 	opts.Log = quiet
 	b, err := embedded.OpenMemory(opts)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { b.Close() })
 	return b
 }
@@ -62,34 +60,26 @@ var smallGeometry = backend.Geometry{BlockSize: 4096, ChunkSize: 64 << 10, Segme
 func createVolume(t *testing.T, b *embedded.Backend, name string, segments int64) backend.VolumeInfo {
 	t.Helper()
 	v, err := b.Meta().CreateVolume(t.Context(), backend.VolumeSpec{Name: name, Size: segments * smallGeometry.SegmentSize, Geometry: smallGeometry})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return v
 }
 
 func openVolume(t *testing.T, b *embedded.Backend, name string) backend.Lease {
 	t.Helper()
 	lease, err := b.Meta().OpenVolume(t.Context(), name, "gw", backend.OpenExclusive)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return lease
 }
 
 func closeVolume(t *testing.T, b *embedded.Backend, lease backend.Lease) {
 	t.Helper()
-	if err := b.Meta().CloseVolume(t.Context(), lease.Volume.ID, lease.Epoch); err != nil {
-		t.Fatal(err)
-	}
+	must(t, b.Meta().CloseVolume(t.Context(), lease.Volume.ID, lease.Epoch))
 }
 
 func allocate(t *testing.T, b *embedded.Backend, lease backend.Lease, index backend.SegmentIndex) backend.Segment {
 	t.Helper()
 	seg, err := b.Meta().AllocateSegment(t.Context(), lease.Volume.ID, lease.Epoch, index)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return seg
 }
 
@@ -114,9 +104,7 @@ func write(b *embedded.Backend, lease backend.Lease, chunk backend.ChunkRef, fil
 func read(t *testing.T, b *embedded.Backend, lease backend.Lease, chunk backend.ChunkRef) string {
 	t.Helper()
 	data := make([]byte, 4096)
-	if err := do(b, backend.Op{Kind: backend.OpRead, Volume: lease.Volume.ID, Epoch: lease.Epoch, Chunk: chunk, Len: 4096, Data: data}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, do(b, backend.Op{Kind: backend.OpRead, Volume: lease.Volume.ID, Epoch: lease.Epoch, Chunk: chunk, Len: 4096, Data: data}))
 	return string(data)
 }
 
@@ -127,15 +115,11 @@ func TestDataAndIdentityOutliveReopening(t *testing.T) {
 		t.Errorf("Dir is %q, want %q", b.Dir(), dir)
 	}
 	identity, err := os.ReadFile(filepath.Join(dir, "curve-nbd.json"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	createVolume(t, b, "v", 1)
 	lease := openVolume(t, b, "v")
 	chunk := allocate(t, b, lease, 0).Chunks[2]
-	if err := write(b, lease, chunk, "kept"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, write(b, lease, chunk, "kept"))
 	closeBackend(t, b) // with the volume still open, as a crash would
 
 	b = openDir(t, dir, embedded.Options{})
@@ -163,9 +147,7 @@ func TestOldEpochIsRefusedBeforeTheNewOwnersFirstOperation(t *testing.T) {
 			createVolume(t, b, "v", 1)
 			old := openVolume(t, b, "v")
 			chunk := allocate(t, b, old, 0).Chunks[0]
-			if err := write(b, old, chunk, "old!"); err != nil {
-				t.Fatal(err)
-			}
+			must(t, write(b, old, chunk, "old!"))
 			fresh := openVolume(t, b, "v")
 			if err := write(b, old, chunk, "late"); !errors.Is(err, backend.ErrStaleEpoch) {
 				t.Errorf("write under the old epoch: %v, want ErrStaleEpoch", err)
@@ -217,9 +199,7 @@ func TestUsageIsWhatTheChunksTake(t *testing.T) {
 					t.Errorf("usage with %d chunks written is %d, %v, was %d", index, used, err, last)
 				}
 				last = used + 4096
-				if err := write(b, lease, allocate(t, b, lease, index).Chunks[0], "data"); err != nil {
-					t.Fatal(err)
-				}
+				must(t, write(b, lease, allocate(t, b, lease, index).Chunks[0], "data"))
 			}
 			if _, err := b.Usage(t.Context(), 99); !errors.Is(err, backend.ErrNotFound) {
 				t.Errorf("usage of no volume: %v, want ErrNotFound", err)
@@ -234,9 +214,7 @@ func TestCloseIsRepeatableAndEndsEverything(t *testing.T) {
 	createVolume(t, b, "v", 1)
 	lease := openVolume(t, b, "v")
 	chunk := allocate(t, b, lease, 0).Chunks[0]
-	if err := write(b, lease, chunk, "data"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, write(b, lease, chunk, "data"))
 	for range 2 {
 		closeBackend(t, b)
 	}

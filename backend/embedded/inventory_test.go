@@ -52,9 +52,7 @@ func TestInventoryIsUsedOnlyWhileItIsValid(t *testing.T) {
 			closeBackend(t, b)
 			inventory := c.between(t, dir, b.Inventory())
 			unknown := filepath.Join(dir, "chunks", "ff", "00000000000000ff")
-			if err := os.WriteFile(unknown, nil, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(unknown, nil, 0o600))
 			next := openDir(t, dir, embedded.Options{Inventory: inventory})
 			ids, err := next.Chunks().(interface {
 				ChunkIDs(ctx context.Context) ([]backend.ChunkID, error)

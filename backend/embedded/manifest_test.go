@@ -18,9 +18,7 @@ func withoutChunkFile(t *testing.T) (dir string, chunk backend.ChunkRef) {
 	createVolume(t, b, "v", 1)
 	lease := openVolume(t, b, "v")
 	chunk = allocate(t, b, lease, 0).Chunks[0]
-	if err := write(b, lease, chunk, "data"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, write(b, lease, chunk, "data"))
 	closeBackend(t, b)
 	files, _ := filepath.Glob(filepath.Join(dir, "chunks", "*", "*"))
 	if len(files) != 1 || os.RemoveAll(filepath.Dir(files[0])) != nil {
@@ -60,9 +58,7 @@ func TestMissingChunkFileIsTroubleBeforeAnyRead(t *testing.T) {
 func TestChunkThatAnOlderReleaseHasTrimmedIsAHole(t *testing.T) {
 	dir, chunk := withoutChunkFile(t)
 	lock := filepath.Join(dir, "lock")
-	if err := os.WriteFile(lock, []byte(strings.Repeat(" ", 127)+"\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(lock, []byte(strings.Repeat(" ", 127)+"\n"), 0o600))
 	for _, opts := range []embedded.Options{{ReadOnly: true}, {}, {}} {
 		if err := readAfterOpen(t, dir, opts, chunk); err != nil {
 			t.Errorf("read-only %v: %v", opts.ReadOnly, err)

@@ -24,12 +24,8 @@ func crashedDir(t *testing.T, dir string) string {
 	createVolume(t, b, "v", 2)
 	lease := openVolume(t, b, "v")
 	chunk := allocate(t, b, lease, 0).Chunks[0]
-	if err := write(b, lease, chunk, "precious"); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.CopyFS(dir, os.DirFS(b.Dir())); err != nil {
-		t.Fatal(err)
-	}
+	must(t, write(b, lease, chunk, "precious"))
+	must(t, os.CopyFS(dir, os.DirFS(b.Dir())))
 	return read(t, b, lease, chunk)
 }
 
@@ -55,9 +51,7 @@ func fingerprint(t *testing.T, dir string) (all []string) {
 		all = append(all, fmt.Sprint(path, info.Mode(), info.ModTime(), sum))
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return all
 }
 
@@ -75,9 +69,7 @@ func wantRescued(t *testing.T, b *embedded.Backend, want string) {
 	_, err := b.Meta().OpenVolume(t.Context(), "v", "another", backend.OpenExclusive)
 	wantErr(t, err, backend.ErrBusy, "gw")
 	segment, err := b.Meta().Segment(t.Context(), lease.Volume.ID, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if got := read(t, b, lease, segment.Chunks[0]); got != want {
 		t.Errorf("read %.20q, want %.20q", got, want)
 	}
@@ -95,9 +87,7 @@ func TestCopyIsReadAndLeftAlone(t *testing.T) {
 			dir := filepath.Join(t.TempDir(), "copy")
 			want := crashedDir(t, dir)
 			if c.without != "" {
-				if err := os.Remove(filepath.Join(dir, c.without)); err != nil {
-					t.Fatal(err)
-				}
+				must(t, os.Remove(filepath.Join(dir, c.without)))
 			}
 			before := fingerprint(t, dir)
 			b := openDir(t, dir, embedded.Options{ReadOnly: true})
@@ -164,9 +154,7 @@ func TestVolumesAreOpenedAndRemovedWhileTheDiskIsFull(t *testing.T) {
 				t.Fatalf("of %d volumes: %v", volumes, err)
 			}
 		}
-		if err := os.Remove(filler); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.Remove(filler))
 		b.CheckDisk()
 		if troubles := b.Troubles(); len(troubles) > 0 {
 			t.Errorf("troubles are %v though there is space", troubles)

@@ -18,32 +18,24 @@ func removeWritten(t *testing.T, b *embedded.Backend, name string) (backend.Volu
 	createVolume(t, b, name, 2)
 	lease := openVolume(t, b, name)
 	chunk := allocate(t, b, lease, 1).Chunks[0]
-	if err := write(b, lease, chunk, "data"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, write(b, lease, chunk, "data"))
 	closeVolume(t, b, lease)
 	v, err := b.Meta().RemoveVolume(t.Context(), name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return v, chunk
 }
 
 func chunkUsage(t *testing.T, b *embedded.Backend, chunk backend.ChunkRef) int64 {
 	t.Helper()
 	n, err := b.Chunks().Usage(t.Context(), []backend.ChunkRef{chunk})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return n
 }
 
 func binSize(t *testing.T, b *embedded.Backend) int {
 	t.Helper()
 	infos, err := b.Meta().Recycled(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return len(infos)
 }
 
@@ -158,9 +150,7 @@ func TestOrphanChunksAreDeletedOnOpen(t *testing.T) {
 	lease := openVolume(t, b, "v")
 	chunk := allocate(t, b, lease, 0).Chunks[0]
 	_, orphan := removeWritten(t, b, "gone")
-	if err := write(b, lease, chunk, "kept"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, write(b, lease, chunk, "kept"))
 	if chunkUsage(t, b, orphan) == 0 {
 		t.Fatal("the chunk to be orphaned takes nothing already")
 	}
@@ -178,16 +168,12 @@ func TestOrphanChunksAreDeletedOnOpen(t *testing.T) {
 func purgeInMetadataOnly(t *testing.T, b *embedded.Backend) {
 	t.Helper()
 	bin, err := b.Meta().Recycled(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, v := range bin {
 		if _, err := b.Meta().PurgeVolume(t.Context(), v.ID); err != nil {
 			t.Fatal(err)
 		}
-		if err := b.Meta().PurgeDone(t.Context(), v.ID); err != nil {
-			t.Fatal(err)
-		}
+		must(t, b.Meta().PurgeDone(t.Context(), v.ID))
 	}
 }
 
@@ -196,20 +182,14 @@ func TestOlderMetadataPutBackReusesNoChunk(t *testing.T) {
 	closeBackend(t, openDir(t, dir, embedded.Options{}))
 	metaFile := filepath.Join(dir, "meta", "meta.db")
 	old, err := os.ReadFile(metaFile)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	b := openDir(t, dir, embedded.Options{})
 	createVolume(t, b, "v", 1)
 	lease := openVolume(t, b, "v")
 	chunk := allocate(t, b, lease, 0).Chunks[3]
-	if err := write(b, lease, chunk, "lost"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, write(b, lease, chunk, "lost"))
 	closeBackend(t, b)
-	if err := os.WriteFile(metaFile, old, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(metaFile, old, 0o600))
 
 	b = openDir(t, dir, embedded.Options{})
 	createVolume(t, b, "w", 1)
@@ -235,9 +215,7 @@ func TestMetadataOfAnotherDirectoryIsRefused(t *testing.T) {
 	a, b := t.TempDir(), t.TempDir()
 	closeBackend(t, openDir(t, a, embedded.Options{}))
 	closeBackend(t, openDir(t, b, embedded.Options{}))
-	if err := os.Rename(filepath.Join(a, "meta", "meta.db"), filepath.Join(b, "meta", "meta.db")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Rename(filepath.Join(a, "meta", "meta.db"), filepath.Join(b, "meta", "meta.db")))
 	_, err := embedded.Open(b, embedded.Options{Log: quiet})
 	wantErr(t, err, backend.ErrInvalid, b, "put the right metadata file back")
 }

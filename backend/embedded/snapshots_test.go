@@ -15,9 +15,7 @@ func snapshots(b *embedded.Backend) backend.Snapshots { return b.Meta().(backend
 func takeSnapshots(t *testing.T, b *embedded.Backend, names ...string) {
 	t.Helper()
 	made, err := snapshots(b).CreateSnapshots(t.Context(), names)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for i, info := range made {
 		if info.Name != names[i] || info.State != backend.VolumeSnapshot {
 			t.Errorf("made %+v, asked for %s", info, names[i])
@@ -31,9 +29,7 @@ func writtenVolume(t *testing.T, b *embedded.Backend, name, content string) (bac
 	createVolume(t, b, name, 1)
 	lease := openVolume(t, b, name)
 	chunk := allocate(t, b, lease, 0).Chunks[0]
-	if err := write(b, lease, chunk, content); err != nil {
-		t.Fatal(err)
-	}
+	must(t, write(b, lease, chunk, content))
 	return lease, chunk
 }
 
@@ -49,9 +45,7 @@ func TestSnapshotsOutliveTheirGateway(t *testing.T) {
 	b := openDir(t, dir, embedded.Options{})
 	lease, chunk := writtenVolume(t, b, "v", "old.")
 	takeSnapshots(t, b, "v@a")
-	if err := write(b, lease, chunk, "new!"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, write(b, lease, chunk, "new!"))
 	for _, opts := range []embedded.Options{{}, {}, {ReadOnly: true}} {
 		wantContent(t, b, openVolume(t, b, "v@a"), chunk, "old.")
 		wantContent(t, b, openVolume(t, b, "v"), chunk, "new!")
@@ -66,9 +60,7 @@ func TestSnapshotGoesWithItsVolume(t *testing.T) {
 	b := openDir(t, t.TempDir(), embedded.Options{})
 	lease, chunk := writtenVolume(t, b, "v", "old.")
 	takeSnapshots(t, b, "v@a")
-	if err := write(b, lease, chunk, "new!"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, write(b, lease, chunk, "new!"))
 	closeVolume(t, b, lease)
 	shown := openVolume(t, b, "v@a")
 	_, err := b.Meta().RemoveVolume(t.Context(), "v")
@@ -90,9 +82,7 @@ func TestRemovedSnapshotGivesItsSpaceBack(t *testing.T) {
 	lease, chunk := writtenVolume(t, b, "v", "old.")
 	before := chunkUsage(t, b, chunk)
 	takeSnapshots(t, b, "v@a")
-	if err := write(b, lease, chunk, "new!"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, write(b, lease, chunk, "new!"))
 	shown := openVolume(t, b, "v@a")
 	_, err := snapshots(b).RemoveSnapshot(t.Context(), "v@a")
 	wantErr(t, err, backend.ErrBusy, "open")

@@ -53,9 +53,7 @@ func (s *seat) believes(leader *seat, term uint64) {
 func takeSeat(t *testing.T) *seat {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	s := &seat{addr: l.Addr().String()}
 	server := grpc.NewServer()
 	pb.RegisterMetaServer(server, s)

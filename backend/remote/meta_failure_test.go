@@ -33,6 +33,13 @@ type forgetful struct {
 	lost atomic.Int64
 }
 
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 // losing calls, and fails as a connection does that breaks before the answer.
 func losing[Req fmt.Stringer, Resp any](f *forgetful, ctx context.Context, call func(context.Context, Req, ...grpc.CallOption) (Resp, error), req Req) (Resp, error) {
 	resp, err := call(ctx, req)
@@ -80,16 +87,12 @@ func (f *forgetful) DeleteRecord(ctx context.Context, r *pb.DeleteRecordRequest)
 func serveForgetful(t *testing.T, mdsAddr string) (*forgetful, string) {
 	t.Helper()
 	conn, err := grpc.NewClient(mdsAddr, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	f := &forgetful{to: pb.NewMetaClient(conn), seen: map[string]int{}}
 	server := grpc.NewServer()
 	pb.RegisterMetaServer(server, f)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(l) }()
 	t.Cleanup(func() {
@@ -112,9 +115,7 @@ func TestLostAnswersDoNothingTwice(t *testing.T) {
 	if err != nil || a.Epoch != 1 {
 		t.Fatalf("lease %+v, %v", a, err)
 	}
-	if err := m.CloseVolume(t.Context(), v.ID, a.Epoch); err != nil {
-		t.Fatal(err)
-	}
+	must(t, m.CloseVolume(t.Context(), v.ID, a.Epoch))
 	if removed, err := m.RemoveVolume(t.Context(), "v"); err != nil || removed.ID != v.ID { // would be ErrNotFound
 		t.Fatalf("remove: %+v, %v", removed, err)
 	}
@@ -122,19 +123,13 @@ func TestLostAnswersDoNothingTwice(t *testing.T) {
 		t.Fatalf("recover: %+v, %v", back, err)
 	}
 	first, err := m.PutRecord(t.Context(), "k", []byte("one"), 0) // would be ErrConflict, as the next two
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	second, err := m.PutRecord(t.Context(), "k", []byte("two"), first)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if r, err := s.mds.Record(t.Context(), "k"); err != nil || string(r.Data) != "two" || r.Version != second {
 		t.Errorf("record %+v, %v, want version %d", r, err, second)
 	}
-	if err := m.DeleteRecord(t.Context(), "k", second); err != nil {
-		t.Fatal(err)
-	}
+	must(t, m.DeleteRecord(t.Context(), "k", second))
 	if n := f.lost.Load(); n != 8 {
 		t.Errorf("%d answers were lost, want one of each of the 8 calls", n)
 	}
@@ -144,9 +139,7 @@ func TestLostAnswersDoNothingTwice(t *testing.T) {
 func closedPort(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer l.Close()
 	return l.Addr().String()
 }
@@ -155,9 +148,7 @@ func closedPort(t *testing.T) string {
 func silentPort(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	var conns []net.Conn
 	done := make(chan struct{})
 	go func() {

@@ -28,16 +28,12 @@ type metaServer struct {
 func serveMDS(t *testing.T, db store.Store, addr string, opts mds.Options) *metaServer {
 	t.Helper()
 	m, err := mds.New(db, opts)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if addr == "" {
 		addr = "127.0.0.1:0"
 	}
 	l, err := net.Listen("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	s := &metaServer{mds: m, server: mds.NewServer(m), addr: l.Addr().String(), served: make(chan error, 1)}
 	go func() { s.served <- s.server.Serve(l) }()
 	return s
@@ -60,9 +56,7 @@ func (s *metaServer) stop(t *testing.T) {
 func dialMeta(t *testing.T, o remote.MetaOptions, addrs ...string) *remote.Meta {
 	t.Helper()
 	m, err := remote.DialMeta(addrs, o)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() {
 		if err := m.Close(); err != nil {
 			t.Errorf("close: %v", err)
@@ -74,9 +68,7 @@ func dialMeta(t *testing.T, o remote.MetaOptions, addrs ...string) *remote.Meta 
 func openBolt(t *testing.T, path string) store.Store {
 	t.Helper()
 	db, err := store.OpenBolt(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return db
 }
 
@@ -128,9 +120,7 @@ func TestMDSOverTheNetworkOutlivesReopening(t *testing.T) {
 func createVolume(t *testing.T, m backend.Meta, name string) backend.VolumeInfo {
 	t.Helper()
 	v, err := m.CreateVolume(t.Context(), backend.VolumeSpec{Name: name, Size: 1 << 30})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return v
 }
 

@@ -22,9 +22,7 @@ func register(t *testing.T, m *remote.Meta, from, to int) []backend.ServerInfo {
 		s, err := m.Register(t.Context(), backend.ServerInfo{
 			UUID: fmt.Sprint("uuid-", i), Address: fmt.Sprintf("cs%d:6800", i), PeerAddress: fmt.Sprintf("cs%d:6801", i), Zone: fmt.Sprint("z", i), PID: i,
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		servers = append(servers, s)
 	}
 	return servers
@@ -36,9 +34,7 @@ func TestTopologyOverTheNetworkIsTheMDSs(t *testing.T) {
 	t.Cleanup(func() { s.stop(t) })
 	m := dialMeta(t, remote.MetaOptions{}, s.addr)
 	servers := register(t, m, 1, 3)
-	if err := m.CreateCopysets(t.Context(), 2, 3); err != nil {
-		t.Fatal(err)
-	}
+	must(t, m.CreateCopysets(t.Context(), 2, 3))
 	if err := m.CreateCopysets(t.Context(), 2, 9); !errors.Is(err, backend.ErrInvalid) {
 		t.Errorf("9 replicas: %v, want ErrInvalid", err)
 	}
@@ -93,9 +89,7 @@ func TestKnownAddressesAndCopysetsServeWhileTheMDSIsAway(t *testing.T) {
 	s := serveMDS(t, db, "", opts)
 	m := dialMeta(t, remote.MetaOptions{Fresh: time.Nanosecond}, s.addr)
 	servers := register(t, m, 1, 3)
-	if err := m.CreateCopysets(t.Context(), 2, 3); err != nil {
-		t.Fatal(err)
-	}
+	must(t, m.CreateCopysets(t.Context(), 2, 3))
 	copyset, err := m.Copyset(t.Context(), 1)
 	if err != nil || len(copyset.Peers) != 3 {
 		t.Fatalf("copyset %+v, %v", copyset, err)
@@ -156,19 +150,13 @@ func TestLongListsComeInPages(t *testing.T) {
 
 	g := backend.Geometry{BlockSize: 4096, ChunkSize: 64 << 10, SegmentSize: 256 << 20} // 4096 chunks
 	v, err := m.CreateVolume(t.Context(), backend.VolumeSpec{Name: "long", Size: 40 * g.SegmentSize, Geometry: g})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	lease, err := m.OpenVolume(t.Context(), "long", "gw", backend.OpenExclusive)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	var want []backend.Segment
 	for i := range backend.SegmentIndex(40) {
 		seg, err := m.AllocateSegment(t.Context(), v.ID, lease.Epoch, i)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		want = append(want, seg)
 	}
 	if got, err := m.Segments(t.Context(), v.ID); err != nil || !reflect.DeepEqual(got, want) {

@@ -22,15 +22,20 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // realGateway is a gateway with real metadata and chunks, both in RAM.
 func realGateway(t *testing.T) *gateway.Gateway {
 	t.Helper()
 	meta, err := mds.New(store.NewMemory(), mds.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	chunks := memory.New()
 	gw := gateway.New(meta, chunks, gateway.Options{Version: "v1", DataDir: "/somewhere"})
 	t.Cleanup(func() {
@@ -61,9 +66,7 @@ func serve(t *testing.T, gw Gateway) (addr string, server *Server) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "control.sock")
 	listener, err := ListenUnix(path, SocketMode)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	server = NewServer(gw, noDevices{}, nil, nil)
 	var serving sync.WaitGroup
 	serving.Go(func() {
@@ -85,9 +88,7 @@ func serve(t *testing.T, gw Gateway) (addr string, server *Server) {
 func dial(t *testing.T, addr string) *Client {
 	t.Helper()
 	client, err := Dial(context.Background(), addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { client.Close() })
 	return client
 }
@@ -104,20 +105,14 @@ func TestClientSeesTheGatewayAsItIs(t *testing.T) {
 		QoS:      backend.QoS{IOPS: 1, IOPSBurst: 2, BPS: 3, BPSBurst: 4},
 	}
 	created, err := client.CreateVolume(ctx, spec)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if created.Name != spec.Name || created.Size != spec.Size || created.Geometry != spec.Geometry || created.QoS != spec.QoS {
 		t.Errorf("created %+v from %+v", created, spec)
 	}
 	direct, err := gw.Volume(ctx, spec.Name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	got, err := client.Volume(ctx, spec.Name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	assertSameVolume(t, got, direct)
 
 	if list, err := client.Volumes(ctx, "team"); err != nil || len(list) != 1 {
@@ -209,9 +204,7 @@ func TestUnreachableGatewaySaysWhereAndWhatToDo(t *testing.T) {
 func TestGatewayThatGoesAwayIsUnreachable(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "c.sock")
 	listener, err := ListenUnix(path, SocketMode)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	server := NewServer(realGateway(t), noDevices{}, nil, nil)
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = server.Serve(listener) })
@@ -219,9 +212,7 @@ func TestGatewayThatGoesAwayIsUnreachable(t *testing.T) {
 	if _, err := client.GetStatus(context.Background(), &controlpb.GetStatusRequest{}); err != nil {
 		t.Fatal(err)
 	}
-	if err := server.Shutdown(context.Background()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, server.Shutdown(context.Background()))
 	serving.Wait()
 	if _, err := client.GetStatus(context.Background(), &controlpb.GetStatusRequest{}); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("got %v, want ErrUnreachable", err)
@@ -254,9 +245,7 @@ func TestShutdownCutsCallsThatOutlastIt(t *testing.T) {
 	entered := make(chan struct{})
 	path := filepath.Join(t.TempDir(), "c.sock")
 	listener, err := ListenUnix(path, SocketMode)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	server := NewServer(stuckGateway{entered: entered}, noDevices{}, nil, nil)
 	var running sync.WaitGroup
 	running.Go(func() { _ = server.Serve(listener) })

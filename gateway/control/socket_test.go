@@ -15,14 +15,10 @@ import (
 func TestSocketIsPrivateInADirectoryOfItsOwn(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "a", "b", "control.sock")
 	listener, err := ListenUnix(path, SocketMode)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer listener.Close()
 	info, err := os.Stat(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if info.Mode().Perm() != SocketMode {
 		t.Errorf("mode %v, want %v", info.Mode().Perm(), SocketMode)
 	}
@@ -31,18 +27,14 @@ func TestSocketIsPrivateInADirectoryOfItsOwn(t *testing.T) {
 func TestSocketOfADeadProcessIsReplaced(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "c.sock")
 	dead, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	dead.SetUnlinkOnClose(false) // as after kill -9
 	dead.Close()
 	if _, err := os.Lstat(path); err != nil {
 		t.Fatalf("the stale socket is not there: %v", err)
 	}
 	listener, err := ListenUnix(path, SocketMode)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	listener.Close()
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("closing left the socket behind: %v", err)
@@ -52,9 +44,7 @@ func TestSocketOfADeadProcessIsReplaced(t *testing.T) {
 func TestLiveSocketIsRefusedAndLeftAlone(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "c.sock")
 	live, err := ListenUnix(path, SocketMode)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer live.Close()
 	if _, err := ListenUnix(path, SocketMode); !errors.Is(err, backend.ErrBusy) || !strings.Contains(err.Error(), path) {
 		t.Errorf("got %v, want ErrBusy that names %s", err, path)
@@ -68,9 +58,7 @@ func TestLiveSocketIsRefusedAndLeftAlone(t *testing.T) {
 
 func TestFileThatIsNoSocketIsRefusedAndKept(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "precious")
-	if err := os.WriteFile(path, []byte("data"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(path, []byte("data"), 0o600))
 	if _, err := ListenUnix(path, SocketMode); !errors.Is(err, backend.ErrInvalid) {
 		t.Errorf("got %v, want ErrInvalid", err)
 	}

@@ -59,9 +59,7 @@ func TestRefreshListsNothingWhereNothingHasChanged(t *testing.T) {
 			refresh := func() int64 {
 				t.Helper()
 				before := count.listed.Load()
-				if err := r.Refresh(t.Context()); err != nil {
-					t.Fatal(err)
-				}
+				must(t, r.Refresh(t.Context()))
 				return count.listed.Load() - before
 			}
 			refresh()
@@ -73,9 +71,7 @@ func TestRefreshListsNothingWhereNothingHasChanged(t *testing.T) {
 			if got := known(t, r); len(got.Units) != 1 {
 				t.Errorf("after a change elsewhere: %+v", got)
 			}
-			if err := other.Remove(t.Context(), vm1, false); err != nil {
-				t.Fatal(err)
-			}
+			must(t, other.Remove(t.Context(), vm1, false))
 			refresh()
 			if left := r.Targets(); len(left) != 1 || left[0].Name != vm1+"-other" {
 				t.Errorf("after a removal elsewhere there are %v", left)
@@ -96,9 +92,7 @@ func TestWhatIsKnownServesWhileTheMetadataAreAway(t *testing.T) {
 	known(t, r)
 	mustAdd(t, r, "pg", 0) // the change is made, the picture comes later
 	meta.gone.Store(false)
-	if err := r.Refresh(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.Refresh(t.Context()))
 	if got := known(t, r); len(got.Units) != 1 {
 		t.Errorf("after it came back: %+v", got)
 	}

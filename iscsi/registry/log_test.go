@@ -39,9 +39,7 @@ func TestChangesAreLogged(t *testing.T) {
 		{func() error { return r.Remove(t.Context(), vm1, false) }, []string{"target removed"}},
 	} {
 		text.Reset()
-		if err := c.do(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, c.do())
 		for _, w := range append(c.words, "target="+vm1) {
 			if !strings.Contains(text.String(), w) {
 				t.Errorf("the log does not say %q: %s", w, text.String())

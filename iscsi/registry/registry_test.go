@@ -26,12 +26,17 @@ const (
 	secretText = "open-sesame-1234"
 )
 
-func openMeta(t *testing.T) backend.Meta {
+func must(t testing.TB, err error) {
 	t.Helper()
-	b, err := embedded.OpenMemory(embedded.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+func openMeta(t *testing.T) backend.Meta {
+	t.Helper()
+	b, err := embedded.OpenMemory(embedded.Options{})
+	must(t, err)
 	t.Cleanup(func() {
 		if err := b.Close(); err != nil {
 			t.Error(err)
@@ -55,9 +60,7 @@ func open(t *testing.T, meta registry.Meta, o registry.Options) *registry.Regist
 	}
 	r := registry.New(meta, o)
 	t.Cleanup(func() { r.Close() })
-	if err := r.Refresh(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.Refresh(t.Context()))
 	return r
 }
 
@@ -71,9 +74,7 @@ func mustCreate(t *testing.T, r *registry.Registry, name string) {
 func mustAdd(t *testing.T, r *registry.Registry, volume string, number int) registry.Unit {
 	t.Helper()
 	u, err := r.AddUnit(t.Context(), vm1, registry.Unit{Volume: volume, Number: number})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return u
 }
 
@@ -150,9 +151,7 @@ func TestLifeOfATarget(t *testing.T) {
 	if _, allowed := known(t, r).Sees(host2); allowed {
 		t.Error("let in after all that")
 	}
-	if err := r.Remove(t.Context(), vm1, false); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.Remove(t.Context(), vm1, false))
 	if left := r.Targets(); len(left) != 0 {
 		t.Errorf("left: %v", left)
 	}
@@ -317,17 +316,13 @@ func TestGatewaysSeeEachOthersChanges(t *testing.T) {
 	if got := next(); len(got.Units) != 1 || got.Units[0].Number != 1 {
 		t.Errorf("with a unit: %+v", got)
 	}
-	if err := a.Remove(t.Context(), vm1, false); err != nil {
-		t.Fatal(err)
-	}
+	must(t, a.Remove(t.Context(), vm1, false))
 	if got := next(); got != nil {
 		t.Errorf("removed: %+v", got)
 	}
 	cancel()
 	mustCreate(t, a, vm1)
-	if err := b.Refresh(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, b.Refresh(t.Context()))
 	select {
 	case names := <-told:
 		t.Errorf("told of %v after cancel", names)
@@ -351,9 +346,7 @@ func TestChangesAtOnceAreAllThere(t *testing.T) {
 	}
 	all.Wait()
 	for _, r := range gateways {
-		if err := r.Refresh(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		must(t, r.Refresh(t.Context()))
 		if got := len(known(t, r).Access); got != n {
 			t.Errorf("%d initiators, want %d", got, n)
 		}
@@ -374,17 +367,13 @@ func TestRecordsThatCannotBeReadAreNotServed(t *testing.T) {
 			mustCreate(t, r, vm1)
 			mustCreate(t, r, vm1+"-other")
 			record, err := meta.Record(t.Context(), "iscsi/target/"+vm1)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			for key, version := range map[string]uint64{record.Key: record.Version, "iscsi/discovery": 0} {
 				if _, err := meta.PutRecord(t.Context(), key, []byte(c.data), version); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if err := r.Refresh(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			must(t, r.Refresh(t.Context()))
 			if left := r.Targets(); len(left) != 1 || left[0].Name != vm1+"-other" {
 				t.Errorf("serves %v", left)
 			}

@@ -286,10 +286,8 @@ func TestCopyUnderWay(t *testing.T) {
 	}
 }
 
-// A VERIFY of the whole disk keeps no COMPARE AND WRITE from its blocks, nor from
-// the memory that it needs.
-func TestLongCommandsKeepNobodyOut(t *testing.T) {
-	held := make(chan *volume.Request, scratchMax)
+// holdingLongReads returns a rig that sends the pieces of long commands to held instead of serving them.
+func holdingLongReads(t *testing.T, held chan<- *volume.Request) *rig {
 	f := &faulty{}
 	f.hold = func(q *volume.Request) bool {
 		if q.Len != scratchSize {
@@ -298,7 +296,14 @@ func TestLongCommandsKeepNobodyOut(t *testing.T) {
 		held <- q
 		return true
 	}
-	r := newRig(t, rigOptions{wrap: func(m Medium) Medium { f.Medium = m; return f }})
+	return newRig(t, rigOptions{wrap: func(m Medium) Medium { f.Medium = m; return f }})
+}
+
+// A VERIFY of the whole disk keeps no COMPARE AND WRITE from its blocks, nor from
+// the memory that it needs.
+func TestLongCommandsKeepNobodyOut(t *testing.T) {
+	held := make(chan *volume.Request, scratchMax)
+	r := holdingLongReads(t, held)
 	var verifies []finished
 	for range scratchMax {
 		_, done := r.start(r.a, span16(opVerify16, 0, 0, testCount), nil)
@@ -319,15 +324,7 @@ func TestLongCommandsKeepNobodyOut(t *testing.T) {
 // that wait with blocks in hand.
 func TestLongCommandsTakeTurns(t *testing.T) {
 	held := make(chan *volume.Request, 2*scratchMax)
-	f := &faulty{}
-	f.hold = func(q *volume.Request) bool {
-		if q.Len != scratchSize {
-			return false
-		}
-		held <- q
-		return true
-	}
-	r := newRig(t, rigOptions{wrap: func(m Medium) Medium { f.Medium = m; return f }})
+	r := holdingLongReads(t, held)
 	ended := make(finished, scratchMax)
 	for range scratchMax {
 		c := &Command{CDB: span16(opVerify16, 0, 0, testCount), Nexus: r.a, Done: ended}

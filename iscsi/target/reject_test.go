@@ -127,6 +127,12 @@ func TestAnnouncementsThatCannotBeTrustedEndTheConnection(t *testing.T) {
 func TestAbortPlugsTheGapOfARejectedCommand(t *testing.T) {
 	p := serve(t, setup{})
 	i := p.login(t)
+	rejectAndAbort(t, i)
+}
+
+// rejectAndAbort sends a command that is rejected, aborts it, and returns its tag.
+func rejectAndAbort(t *testing.T, i *initiator) uint32 {
+	t.Helper()
 	c := command{cdb: testUnitReady()}
 	b := i.header(&c)
 	b[1] |= 7
@@ -136,6 +142,7 @@ func TestAbortPlugsTheGapOfARejectedCommand(t *testing.T) {
 		t.Fatalf("abort says %d", got)
 	}
 	i.alive()
+	return c.tag
 }
 
 // countingHandler counts lines of a log.

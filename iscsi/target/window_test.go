@@ -177,16 +177,7 @@ func TestSerialNumbersStartAgain(t *testing.T) {
 		for i.cmdSN != 0xffffffff {
 			i.alive()
 		}
-		c := command{cdb: testUnitReady()}
-		b := i.header(&c)
-		b[1] |= 7
-		i.send(b, nil)
-		i.wantReject(iscsi.RejectInvalidField, b)
-		if got := i.abort(c.tag, i.cmdSN-1); got != iscsi.TaskComplete {
-			t.Fatalf("abort says %d", got)
-		}
-		i.alive()
-		if got := i.abort(c.tag, 0xffffffff); got != iscsi.TaskUnknown {
+		if got := i.abort(rejectAndAbort(t, i), 0xffffffff); got != iscsi.TaskUnknown {
 			t.Fatalf("abort of what is over says %d", got)
 		}
 	})

@@ -22,14 +22,12 @@ func newRules(t *testing.T, meta Meta) *Rules {
 func openMeta(t *testing.T) backend.Meta {
 	t.Helper()
 	b, err := embedded.OpenMemory(embedded.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { b.Close() })
 	return b.Meta()
 }
 
-func must(t *testing.T, err error) {
+func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)

@@ -187,16 +187,12 @@ func TestBlockSizeSuitsTheVolume(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRig(t)
 			_, err := r.gateway.CreateVolume(t.Context(), backend.VolumeSpec{Name: "v", Size: 1<<20 + 1, Geometry: backend.Geometry{BlockSize: c.volume}})
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			if c.gptAt >= 0 {
 				raw := spec("v")
 				raw.BlockSize = 512
 				r.mapped(raw)
-				if err := request(r.kernel.devices[0].sockets[0], 1, c.gptAt, []byte(gpt)); err != nil {
-					t.Fatal(err)
-				}
+				must(t, request(r.kernel.devices[0].sockets[0], 1, c.gptAt, []byte(gpt)))
 				if _, err := r.Unmap(t.Context(), "v", false); err != nil {
 					t.Fatal(err)
 				}
@@ -221,17 +217,13 @@ func TestBlockSizeStays(t *testing.T) {
 		t.Fatalf("%+v, %v", records, err)
 	}
 	records[0].BlockSize = 0 // as older gateways have written it
-	if err := saveState(r.path, records); err != nil {
-		t.Fatal(err)
-	}
+	must(t, saveState(r.path, records))
 	r.restart()
 	r.until("the device works again", r.attached)
 	if _, err := r.gateway.ResizeVolume(t.Context(), "a", 16<<20+1); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.Sync(t.Context(), "a"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.Sync(t.Context(), "a"))
 	if d := r.Devices()[0]; d.BlockSize != 4096 || d.Size != 16<<20+4096 {
 		t.Errorf("after a restart and a resize: %+v", d)
 	}

@@ -46,6 +46,13 @@ type fakeDevice struct {
 	resend  time.Duration
 }
 
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 func newFakeKernel() *fakeKernel {
 	return &fakeKernel{devices: make(map[int]*fakeDevice), announced: make(map[int]string)}
 }
@@ -307,9 +314,7 @@ type rig struct {
 func newRig(t *testing.T) *rig {
 	r := &rig{t: t, dir: t.TempDir(), kernel: newFakeKernel()}
 	store, err := embedded.OpenMemory(embedded.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { store.Close() })
 	r.store = store
 	r.chunks = &stallable{Chunks: store.Chunks()}

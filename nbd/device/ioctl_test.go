@@ -70,9 +70,7 @@ func TestDeviceByIoctlOfADeadGatewayIsForgotten(t *testing.T) {
 		t.Fatal(records, err)
 	}
 	r.end()
-	if err := saveState(r.path, records); err != nil {
-		t.Fatal(err)
-	}
+	must(t, saveState(r.path, records))
 	r.kernel.devices[0] = &fakeDevice{} // somebody else's by now
 	r.restart()
 	if len(r.Devices()) != 0 || r.kernel.devices[0] == nil {
@@ -106,9 +104,7 @@ func TestDevicesByIoctlAreNotHandedOver(t *testing.T) {
 		t.Errorf("a device by ioctl: %v", reason)
 	}
 	server, client := transferPair(t)
-	if err := errors.Join(Refuse(server, reason), server.Close()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(Refuse(server, reason), server.Close()))
 	if list, err := Receive(client); !errors.Is(err, backend.ErrBusy) || list != nil || !strings.Contains(err.Error(), reason.Error()) {
 		t.Errorf("received %v, %v", list, err)
 	}

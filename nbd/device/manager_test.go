@@ -149,9 +149,7 @@ func TestDevicesAreHandedOver(t *testing.T) {
 		t.Fatalf("handed over: %+v, %v", got, err)
 	}
 	r.start()
-	if err := r.Restore(got); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.Restore(got))
 	r.until("the device works on", r.attached)
 	for i, s := range r.kernel.devices[0].sockets {
 		if s != sockets[i] {
@@ -198,9 +196,7 @@ func TestDeviceOfUnknownNumberIsFoundAgain(t *testing.T) {
 	never := lost
 	never.Backend = "curve-nbd never connected"
 	r.end()
-	if err := saveState(r.path, []record{lost, never}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, saveState(r.path, []record{lost, never}))
 	r.restart()
 	r.until("the device works again, and there is no other", r.attached)
 }
@@ -216,9 +212,7 @@ func TestDevicesOfOlderGatewaysAreTakenUp(t *testing.T) {
 	}
 	records[0].Backend = "curve-nbd ABCDEF"
 	r.kernel.devices[0].config.Backend = records[0].Backend
-	if err := saveState(r.path, records); err != nil {
-		t.Fatal(err)
-	}
+	must(t, saveState(r.path, records))
 	r.restart()
 	r.until("the device works again", r.attached)
 }
@@ -276,9 +270,7 @@ func TestResizeReachesTheDevice(t *testing.T) {
 	if _, err := r.gateway.ResizeVolume(t.Context(), "a", 16<<20); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.Sync(t.Context(), "a"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.Sync(t.Context(), "a"))
 	if st, _ := r.kernel.State(0); st.Size != 16<<20 {
 		t.Errorf("the device has %d bytes", st.Size)
 	}
@@ -307,9 +299,7 @@ func TestDeviceIsNotGivenAnotherVolumeOfItsName(t *testing.T) {
 	}
 	mine := records[0].Identity
 	records[0].Identity = "elsewhere/1"
-	if err := saveState(r.path, records); err != nil {
-		t.Fatal(err)
-	}
+	must(t, saveState(r.path, records))
 	r.restart()
 	r.until("the device waits, and says why", func() bool { return strings.Contains(r.Devices()[0].Problem, "not the one") })
 	if r.attached() {
@@ -317,9 +307,7 @@ func TestDeviceIsNotGivenAnotherVolumeOfItsName(t *testing.T) {
 	}
 	r.end()
 	records[0].Identity = mine
-	if err := saveState(r.path, records); err != nil {
-		t.Fatal(err)
-	}
+	must(t, saveState(r.path, records))
 	r.restart()
 	r.until("the device works again", r.attached)
 }
@@ -329,17 +317,13 @@ func TestGatewayStartsWhereNothingCanBeWrittenDown(t *testing.T) {
 	r := newRig(t)
 	r.mapped(spec("a"))
 	state, err := os.ReadFile(r.path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	run := filepath.Dir(r.path)
 	if err := unix.Mount("none", run, "tmpfs", 0, "nr_inodes=2"); err != nil { // the directory and one file
 		t.Skipf("SKIPPED, NOT TESTED: only root can mount: %v", err)
 	}
 	defer unix.Unmount(run, unix.MNT_DETACH)
-	if err := os.WriteFile(r.path, state, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(r.path, state, 0o600))
 	if err := saveState(r.path, nil); err == nil {
 		t.Fatal("there is room for another file")
 	}

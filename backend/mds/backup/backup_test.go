@@ -21,6 +21,13 @@ import (
 
 var cluster = backup.Description{Cluster: "c1", Members: []string{"10.0.0.1:6700"}, At: time.Unix(1_700_000_000, 0).UTC()}
 
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 // metadata writes the file of a group with one volume, and what it has given out.
 func metadata(t *testing.T) func(io.Writer) error {
 	t.Helper()
@@ -30,9 +37,7 @@ func metadata(t *testing.T) func(io.Writer) error {
 func metadataAt(t *testing.T, path string) func(io.Writer) error {
 	t.Helper()
 	s, err := store.OpenState(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { s.Close() })
 	if _, err := s.Found("first"); err != nil {
 		t.Fatal(err)
@@ -48,9 +53,7 @@ func metadataAt(t *testing.T, path string) func(io.Writer) error {
 	if err == nil {
 		err = s.Apply([]store.LogEntry{{Index: 2, Term: 1, Changes: changes}})
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return func(w io.Writer) error {
 		_, err := s.WriteTo(w)
 		return err
@@ -63,21 +66,15 @@ func TestRestoredMetadataGiveNoIDTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	b, err := backup.Open(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer b.Close()
 	if b.Cluster != cluster.Cluster || !b.At.Equal(cluster.At) || !slices.Equal(b.Members, cluster.Members) {
 		t.Errorf("it says that it is of %+v, want %+v", b.Description, cluster)
 	}
 	path := filepath.Join(t.TempDir(), "new", "meta.db")
-	if err := backup.Restore(b, path, time.Now()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, backup.Restore(b, path, time.Now()))
 	s, err := store.OpenState(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer s.Close()
 	founder, err := s.Found("second") // it starts as the first of a new group
 	if err != nil || founder.ID <= 1 {
@@ -114,14 +111,10 @@ func TestWhatIsNoWholeBackupIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	whole, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	refused := func(what string, content []byte, want ...error) {
 		t.Helper()
-		if err := os.WriteFile(file, content, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(file, content, 0o600))
 		b, err := backup.Open(file)
 		if err == nil {
 			b.Close()
@@ -152,15 +145,11 @@ func TestRestoreChangesNothingWhereItIsRefused(t *testing.T) {
 		t.Errorf("a backup over another: %v", err)
 	}
 	b, err := backup.Open(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer b.Close()
 	for _, name := range []string{"meta.db", "log", "photo.jpg"} {
 		dir := t.TempDir()
-		if err := os.WriteFile(filepath.Join(dir, name), []byte("mine"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(dir, name), []byte("mine"), 0o600))
 		if err := backup.Restore(b, filepath.Join(dir, "meta.db"), time.Now()); !errors.Is(err, backend.ErrExists) {
 			t.Errorf("restore beside %s: %v", name, err)
 		}
@@ -175,9 +164,7 @@ func TestRestoreChangesNothingWhereItIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	foreign, err := backup.Open(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer foreign.Close()
 	dir := filepath.Join(t.TempDir(), "new")
 	if err := backup.Restore(foreign, filepath.Join(dir, "meta.db"), time.Now()); err == nil {
@@ -246,13 +233,9 @@ func TestDamagedMetadataMakeNoBackup(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "meta.db")
 	fill := metadataAt(t, path)
 	content, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer f.Close()
 	if _, err := f.Write(bytes.ReplaceAll(content, []byte(`"pg"`), []byte(`"px"`))); err != nil {
 		t.Fatal(err)
