@@ -15,7 +15,8 @@
 // On backend.Replicas, a router stands between dispatch and backend (internal/route), which
 // finds the leaders and retries. Another gateway may take the volume at any time: lease.go shows
 // what the volume may do without asking the cluster, and question.go how requests wait for
-// an answer. docs/design/volume.md has the reasons.
+// an answer. Volume only wires its parts together (assemble), and each part's type has its contract.
+// docs/design/volume.md has the reasons.
 //
 // # Contract
 //

@@ -102,7 +102,7 @@ type chunk struct {
 	// poison is set when a sync fails, and cleared when the file is removed.
 	poison atomic.Pointer[poisonError]
 
-	// touched is the store's tick at the last change.
+	// touched is common.tick at the last change.
 	touched atomic.Uint32
 	// used says that the chunk was used since a clock last came by.
 	used atomic.Bool

@@ -74,7 +74,10 @@
 // operation under the chunk's lock. So once a newer open has looked at a chunk, no change of an
 // older one can reach it.
 //
-// # Goroutines
+// # Parts and goroutines
+//
+// Store only wires its parts together (newStore), and each part's type has its contract. A write goes from
+// inline or queues to writer.write, through layers if its volume has snapshots.
 //
 // Try works on the caller's goroutine. It returns false rather than wait for the disk, or for a
 // lock that is held during disk IO. Submit hands the operation to one of a fixed number of
