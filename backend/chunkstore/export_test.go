@@ -32,57 +32,35 @@ const ForgottenMerge = "forget a merge"
 // TrustedWriteOut is a bug that needs Options.WriteBehind.
 const TrustedWriteOut = "write out instead of a sync"
 
+var bugNamed = map[string]plantedBugs{
+	"": 0, TrustedWriteOut: trustWriteOut, ForgottenMerge: mergeForgotten,
+	PlantedBugs[0]: skipDirtyMark, PlantedBugs[1]: skipTableWrite, PlantedBugs[2]: skipDirSync, PlantedBugs[3]: skipOpenSync,
+	PlantedBugs[4]: skipDataSync, PlantedBugs[5]: skipReconcile, PlantedBugs[6]: closeUnsynced,
+	LayerBugs[0]: skipInherited, LayerBugs[1]: skipHiding, LayerBugs[2]: entriesFirst,
+	LayerBugs[3]: mergeUnsynced, LayerBugs[4]: lateHiding, LayerBugs[5]: sinkShown,
+}
+
 // WithBug breaks the store on purpose.
 func (o Options) WithBug(name string) Options {
 	if name != "" && !plantable {
 		panic("bugs can be planted only with the build tag planted")
 	}
-	switch name {
-	case "":
-	case PlantedBugs[0]:
-		o.planted |= skipDirtyMark
-	case PlantedBugs[1]:
-		o.planted |= skipTableWrite
-	case PlantedBugs[2]:
-		o.planted |= skipDirSync
-	case PlantedBugs[3]:
-		o.planted |= skipOpenSync
-	case PlantedBugs[4]:
-		o.planted |= skipDataSync
-	case PlantedBugs[5]:
-		o.planted |= skipReconcile
-	case PlantedBugs[6]:
-		o.planted |= closeUnsynced
-	case LayerBugs[0]:
-		o.planted |= skipInherited
-	case LayerBugs[1]:
-		o.planted |= skipHiding
-	case LayerBugs[2]:
-		o.planted |= entriesFirst
-	case LayerBugs[3]:
-		o.planted |= mergeUnsynced
-	case LayerBugs[4]:
-		o.planted |= lateHiding
-	case LayerBugs[5]:
-		o.planted |= sinkShown
-	case TrustedWriteOut:
-		o.planted |= trustWriteOut
-	case ForgottenMerge:
-		o.planted |= mergeForgotten
-	default:
+	bug, known := bugNamed[name]
+	if !known {
 		panic(fmt.Sprintf("no bug named %q", name))
 	}
+	o.planted |= bug
 	return o
 }
 
 // CleanIdle does what the cleaner does to chunks that have been idle for Options.CleanAfter.
-func (s *Store) CleanIdle() { s.cleanIdle(0) }
+func (s *Store) CleanIdle() { s.marks.cleanIdle(0) }
 
 // EvictAll puts every chunk that it can out of memory.
 func (s *Store) EvictAll() {
 	for i := range s.index.shards {
 		for _, c := range s.index.appendChunks(nil, i) {
-			s.evict(c, syncFirst)
+			s.cache.evict(c, syncFirst)
 		}
 	}
 }
@@ -93,17 +71,17 @@ const CatchUps = catchUps
 // MergeDuring begins a merge, and keeps it from the layers of the chunk while the volume goes over to v and
 // writes data at 0.
 func (s *Store) MergeDuring(ref backend.ChunkRef, v Versions, data []byte) error {
-	st, merged := s.stacks.get(ref.ID), make(chan error)
+	st, merged := s.layers.stacks.get(ref.ID), make(chan error)
 	st.mu.RLock()
 	go func() { merged <- s.Merge(context.Background(), 1, ref) }()
 	for st.mu.TryRLock() { // until the merge waits for it
 		st.mu.RUnlock()
 		runtime.Gosched()
 	}
-	s.publish(map[backend.VolumeID]Versions{1: v})
-	s.setLayers(st, append(st.layers, v.Head))
+	s.layers.publish(map[backend.VolumeID]Versions{1: v})
+	s.layers.setLayers(st, append(st.layers, v.Head))
 	all := st.viewOf(ref, 1)
-	_, err := s.changeLayer(&backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: all.layer(v.Head), Len: int64(len(data)), Data: data}, all.below())
+	_, err := s.layers.changeLayer(&backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: all.layer(v.Head), Len: int64(len(data)), Data: data}, all.below())
 	st.mu.RUnlock()
 	return errors.Join(err, <-merged)
 }
