@@ -8,6 +8,9 @@ import (
 	"testing"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func TestFlagsMayStandAnywhere(t *testing.T) {
@@ -43,7 +46,7 @@ func TestFlagsMayStandAnywhere(t *testing.T) {
 		{"empty value", "volume list --control=", "volume list --control="},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			got, err := tidyArgv(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd "+c.line))
+			got, err := cmdline.Tidy(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd "+c.line))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -74,8 +77,8 @@ func TestMistakesOnTheCommandLineAreNamed(t *testing.T) {
 		{"value missing", "volume create pg --size", "--size needs a value"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			_, err := tidyArgv(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd "+c.line))
-			if !errors.Is(err, errUsage) || !strings.Contains(err.Error(), c.says) {
+			_, err := cmdline.Tidy(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd "+c.line))
+			if !errors.Is(err, usage.Err) || !strings.Contains(err.Error(), c.says) {
 				t.Errorf("got %v, want a usage error that says %q", err, c.says)
 			}
 		})
@@ -87,23 +90,23 @@ func TestNothingIsSuggestedThatIsNotNear(t *testing.T) {
 	for _, line := range []string{
 		"frobnicate", "volume explode", "volume x", "cluster remove", "volume list --colour", "volume list -x", "--nonsense", "chunkserver pg-data",
 	} {
-		_, err := tidyArgv(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd "+line))
-		if !errors.Is(err, errUsage) || strings.Contains(err.Error(), "Did you mean") {
+		_, err := cmdline.Tidy(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd "+line))
+		if !errors.Is(err, usage.Err) || strings.Contains(err.Error(), "Did you mean") {
 			t.Errorf("%s: got %v, want a usage error without a hint", line, err)
 		}
 	}
-	if _, err := tidyArgv(newApp(io.Discard, io.Discard), []string{"curve-nbd", "", "--é"}); !errors.Is(err, errUsage) {
+	if _, err := cmdline.Tidy(newApp(io.Discard, io.Discard), []string{"curve-nbd", "", "--é"}); !errors.Is(err, usage.Err) {
 		t.Errorf("an empty word: got %v, want a usage error", err)
 	}
 }
 
-// tidyArgv reads a flag before it knows the command, so a name must always be
+// cmdline.Tidy reads a flag before it knows the command, so a name must always be
 // the same kind of flag; and a command either has subcommands or an action.
 func TestCommandTreeIsUnambiguous(t *testing.T) {
 	app := newApp(io.Discard, io.Discard)
 	kinds := map[string]bool{}
 	both := []string{"chunkserver", "mds"} // a server by itself; its subcommands ask about all
-	eachCommand(app.Commands, func(c *cli.Command) {
+	cmdline.EachCommand(app.Commands, func(c *cli.Command) {
 		if (c.Action == nil) == (len(c.Subcommands) == 0) && !slices.Contains(both, c.Name) {
 			t.Errorf("%s must have an action or subcommands, not both or neither", c.Name)
 		}
@@ -112,10 +115,10 @@ func TestCommandTreeIsUnambiguous(t *testing.T) {
 		}
 		for _, f := range c.Flags {
 			for _, name := range f.Names() {
-				if kind, seen := kinds[name]; seen && kind != takesValue(f) && name != "data" {
+				if kind, seen := kinds[name]; seen && kind != cmdline.TakesValue(f) && name != "data" {
 					t.Errorf("flag %s takes a value in one command and none in another", name)
 				}
-				kinds[name] = takesValue(f)
+				kinds[name] = cmdline.TakesValue(f)
 			}
 		}
 	})
@@ -126,16 +129,37 @@ func FuzzTidyArgv(f *testing.F) {
 	f.Add("--version help -- -5 --=")
 	f.Add("volume rm --purge=x -h --")
 	f.Fuzz(func(t *testing.T, line string) {
-		got, err := tidyArgv(newApp(io.Discard, io.Discard), append([]string{"curve-nbd"}, strings.Fields(line)...))
+		got, err := cmdline.Tidy(newApp(io.Discard, io.Discard), append([]string{"curve-nbd"}, strings.Fields(line)...))
 		if err != nil {
-			if !errors.Is(err, errUsage) {
+			if !errors.Is(err, usage.Err) {
 				t.Fatalf("%q: %v is not a usage error", line, err)
 			}
 			return
 		}
-		again, err := tidyArgv(newApp(io.Discard, io.Discard), slices.Clone(got))
+		again, err := cmdline.Tidy(newApp(io.Discard, io.Discard), slices.Clone(got))
 		if err != nil || !slices.Equal(got, again) {
 			t.Fatalf("%q became %q, and that %q (%v): tidying must end after once", line, got, again, err)
 		}
 	})
+}
+
+func TestCurvesFlags(t *testing.T) {
+	for line, want := range map[string]string{
+		"-v":                                     "version",
+		"--read_only --try_netlink map v":        "map --read-only --try-netlink -- v",
+		"map v --nebd_conf=/a_b --nbds-max 4":    "map --nebd-conf=/a_b --nbds_max=4 -- v",
+		"unmap --retry-times 3 --sleep_ms 100 v": "unmap --retry_times=3 --sleep_ms=100 -- v",
+		"map v --timeout 7200":                   "map --reattach-timeout=2h0m0s -- v",
+		"map v --timeout 10":                     "map --timeout=5s --reattach-timeout=10s -- v",
+		"map v --timeout 0":                      "map -- v",
+		"map v --timeout 7200s":                  "map --timeout=7200s -- v",
+	} {
+		got, err := cmdline.Tidy(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd "+line))
+		if err != nil || strings.Join(got[1:], " ") != want {
+			t.Errorf("%s: %q, %v; want %s", line, got, err, want)
+		}
+	}
+	if _, err := cmdline.Tidy(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd map v --timeout 9 --reattach-timeout 1h")); !errors.Is(err, usage.Err) {
+		t.Errorf("two times until IO fails: %v", err)
+	}
 }

@@ -12,6 +12,10 @@ import (
 	"github.com/urfave/cli/v2"
 	"google.golang.org/grpc"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -61,12 +65,12 @@ The first backup to a place decides whether all are encrypted there.
 		}, placeFlags(), taskFlags()),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "VOLUME[@SNAPSHOT]")
+			args, err := cmdline.Arguments(ctx, "VOLUME[@SNAPSHOT]")
 			if err != nil {
 				return err
 			}
 			if ctx.String("to") == "" {
-				return usagef("give --to with s3://BUCKET/PREFIX, a directory, or a backup target")
+				return usage.Errorf("give --to with s3://BUCKET/PREFIX, a directory, or a backup target")
 			}
 			place, err := backupPlace(ctx, ctx.String("to"))
 			if err != nil {
@@ -142,7 +146,7 @@ now on, for good: check its file system. Close the volume and cancel its task fi
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
 			if !ctx.Bool("yes") {
-				return usagef("this turns all that was not copied into zeros: if the backup is lost for good, add --yes")
+				return usage.Errorf("this turns all that was not copied into zeros: if the backup is lost for good, add --yes")
 			}
 			return showDocument(ctx, &volumeView{}, controlpb.BackupsClient.AbandonBackup, &controlpb.AbandonBackupRequest{Volume: ctx.Args().First()})
 		},
@@ -156,7 +160,7 @@ func skippedError(t *controlpb.Task) error {
 		return nil
 	}
 	return fmt.Errorf("%w: %s has zeros in place of %s: check its file system; `curve-nbd task wait %s -o json` lists the ranges",
-		errDegraded, made.Volume, sizeText(made.SkippedBytes), t.Id)
+		errDegraded, made.Volume, plain.Size(made.SkippedBytes), t.Id)
 }
 
 func backupVerifyCommand() *cli.Command {
@@ -217,20 +221,10 @@ volumes that are being backed up, and those of other clusters and data directori
 	}
 }
 
-// checkArguments goes by the command's ArgsUsage, whose last word may be optional.
-func checkArguments(ctx *cli.Context) error {
-	names := strings.Fields(ctx.Command.ArgsUsage)
-	if n := len(names); ctx.NArg() < n && strings.HasPrefix(names[n-1], "[") {
-		names = names[:n-1]
-	}
-	_, err := arguments(ctx, names...)
-	return err
-}
-
 // atPlace is the action of a command that has an argument PLACE.
 func atPlace(do func(*cli.Context, *controlpb.BackupPlace) error) cli.ActionFunc {
 	return func(ctx *cli.Context) error {
-		if err := checkArguments(ctx); err != nil {
+		if err := cmdline.CheckArguments(ctx); err != nil {
 			return err
 		}
 		place, err := backupPlace(ctx, ctx.Args().Get(slices.Index(strings.Fields(ctx.Command.ArgsUsage), "PLACE")))
@@ -245,8 +239,8 @@ func atPlace(do func(*cli.Context, *controlpb.BackupPlace) error) cli.ActionFunc
 type documentCall[R any] func(controlpb.BackupsClient, context.Context, R, ...grpc.CallOption) (*controlpb.Document, error)
 
 // showDocument makes a call, decodes the answer into the pointer view, and shows it.
-func showDocument[R any](ctx *cli.Context, view result, call documentCall[R], req R) error {
-	if err := checkArguments(ctx); err != nil {
+func showDocument[R any](ctx *cli.Context, view render.Result, call documentCall[R], req R) error {
+	if err := cmdline.CheckArguments(ctx); err != nil {
 		return err
 	}
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
@@ -269,29 +263,29 @@ type (
 	prunedView   api.Pruned
 )
 
-func (list backupList) table(t table.Writer) {
+func (list backupList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Backup", "Snapshot", "Size", "Data", "Added"})
 	for _, b := range list {
 		if b.Unreadable {
 			t.AppendRow(table.Row{b.Name, "(damaged)", "", "", ""})
 		} else {
-			t.AppendRow(table.Row{b.Name, b.Snapshot, sizeText(b.SizeBytes), sizeText(b.DataBytes), sizeText(b.AddedBytes)})
+			t.AppendRow(table.Row{b.Name, b.Snapshot, plain.Size(b.SizeBytes), plain.Size(b.DataBytes), plain.Size(b.AddedBytes)})
 		}
 	}
 }
 
-func (v backupView) table(t table.Writer) { backupList{api.Backup(v)}.table(t) }
+func (v backupView) Table(t table.Writer) { backupList{api.Backup(v)}.Table(t) }
 
-func (v restoredView) table(t table.Writer) {
+func (v restoredView) Table(t table.Writer) {
 	var skipped []string
 	for _, r := range v.Skipped {
 		skipped = append(skipped, fmt.Sprintf("%d bytes at %d", r.Length, r.Offset))
 	}
 	t.AppendHeader(table.Row{"Volume", "Size", "Restored from", "Skipped"})
-	t.AppendRow(table.Row{v.Volume, sizeText(v.SizeBytes), v.Backup, cmp.Or(strings.Join(skipped, "\n"), "nothing")})
+	t.AppendRow(table.Row{v.Volume, plain.Size(v.SizeBytes), v.Backup, cmp.Or(strings.Join(skipped, "\n"), "nothing")})
 }
 
-func (v verifiedView) table(t table.Writer) {
+func (v verifiedView) Table(t table.Writer) {
 	checked := "that all objects are there"
 	if v.Data {
 		checked = "every byte"
@@ -300,7 +294,7 @@ func (v verifiedView) table(t table.Writer) {
 	t.AppendRow(table.Row{v.Backups, checked})
 }
 
-func (v prunedView) table(t table.Writer) {
+func (v prunedView) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Deleted objects", "Freed", "Skipped volumes"})
-	t.AppendRow(table.Row{v.Objects, sizeText(v.FreedBytes), fmt.Sprintf("%d busy, %d of other clusters", v.BusyVolumes, v.ForeignVolumes)})
+	t.AppendRow(table.Row{v.Objects, plain.Size(v.FreedBytes), fmt.Sprintf("%d busy, %d of other clusters", v.BusyVolumes, v.ForeignVolumes)})
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
@@ -39,7 +40,7 @@ func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err e
 	case strings.HasPrefix(text, "s3://"):
 		p, err = s3Place(ctx, text)
 	case strings.Contains(dir, ":/"), strings.HasPrefix(text, "s3:"):
-		err = usagef("write the place as s3://BUCKET/PREFIX, with --endpoint for the server, or as a directory")
+		err = usage.Errorf("write the place as s3://BUCKET/PREFIX, with --endpoint for the server, or as a directory")
 	case strings.ContainsAny(dir, "/."):
 		p.Url, err = filepath.Abs(dir)
 		for _, name := range []string{"endpoint", "region", "secret-file"} {
@@ -50,7 +51,7 @@ func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err e
 	default:
 		for _, f := range placeFlags() {
 			if name := f.Names()[0]; ctx.IsSet(name) {
-				return nil, usagef("--%s does not go with the name of a target, which has its own; a directory is written ./%s", name, text)
+				return nil, usage.Errorf("--%s does not go with the name of a target, which has its own; a directory is written ./%s", name, text)
 			}
 		}
 		p.Name = text
@@ -83,7 +84,7 @@ func s3Place(ctx *cli.Context, url string) (*controlpb.BackupPlace, error) {
 		AccessKey: get(awsAccessKey), SecretKey: get(awsSecretKey), SessionToken: get(awsSessionToken),
 	}
 	if file.serverLine != 0 && p.Endpoint == "" {
-		return nil, usagef("--secret-file: line %d seems to name a server in a form that is not known, and the request would go to Amazon: "+
+		return nil, usage.Errorf("--secret-file: line %d seems to name a server in a form that is not known, and the request would go to Amazon: "+
 			"write it as %s=URL, or remove it", file.serverLine, awsEndpoint)
 	}
 	for _, line := range file.unused {
@@ -109,7 +110,7 @@ func readBackupKey(ctx *cli.Context) ([]byte, error) {
 	}
 	key, err := hex.DecodeString(strings.Join(strings.Fields(text), ""))
 	if err != nil || len(key) != repository.KeySize {
-		return nil, usagef("--key-file needs 64 hex digits: make a new key with `openssl rand -hex 32`")
+		return nil, usage.Errorf("--key-file needs 64 hex digits: make a new key with `openssl rand -hex 32`")
 	}
 	return key, nil
 }
@@ -123,10 +124,10 @@ func readCredentialFile(ctx *cli.Context, flag string) (string, error) {
 		data, err = io.ReadAll(io.LimitReader(f, maxCredentialBytes+1))
 	}
 	if err != nil {
-		return "", usagef("--%s: %v", flag, errors.Unwrap(err))
+		return "", usage.Errorf("--%s: %v", flag, errors.Unwrap(err))
 	}
 	if len(data) > maxCredentialBytes {
-		return "", usagef("--%s has more than %d bytes: is it the right file?", flag, maxCredentialBytes)
+		return "", usage.Errorf("--%s has more than %d bytes: is it the right file?", flag, maxCredentialBytes)
 	}
 	return string(data), nil
 }

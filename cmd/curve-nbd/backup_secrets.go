@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"regexp"
 	"strings"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 // The variables that describe access to S3.
@@ -73,9 +75,9 @@ func parseCredentials(text string) (secretFile, error) {
 			case variable == "":
 				unused += m[1] + "=" + value
 			case len(f.values) > 0 && profile != profileInUse:
-				return f, usagef("--secret-file: line %d belongs to a second profile: give a file with one", i+1)
+				return f, usage.Errorf("--secret-file: line %d belongs to a second profile: give a file with one", i+1)
 			case repeated && old != value:
-				return f, usagef("--secret-file: line %d sets %s again, to another value: keep one of the two", i+1, variable)
+				return f, usage.Errorf("--secret-file: line %d sets %s again, to another value: keep one of the two", i+1, variable)
 			default:
 				f.values[variable], profileInUse = value, profile
 				if value == "" || shellSyntax.MatchString(m[2]+m[4]) {
@@ -91,7 +93,7 @@ func parseCredentials(text string) (secretFile, error) {
 		}
 	}
 	if f.get(awsAccessKey) == "" || f.get(awsSecretKey) == "" {
-		return f, usagef("--secret-file needs the lines %s=... and %s=...", awsAccessKey, awsSecretKey)
+		return f, usage.Errorf("--secret-file needs the lines %s=... and %s=...", awsAccessKey, awsSecretKey)
 	}
 	return f, nil
 }

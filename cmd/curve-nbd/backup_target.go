@@ -6,6 +6,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
@@ -61,7 +62,7 @@ The target keeps its key, and its endpoint and region unless you give others.
 
 func addBackupTarget(ctx *cli.Context, place *controlpb.BackupPlace) error {
 	if place.Url == "" {
-		return usagef("write the place as s3://BUCKET/PREFIX, or as a directory such as ./%s", place.Name)
+		return usage.Errorf("write the place as s3://BUCKET/PREFIX, or as a directory such as ./%s", place.Name)
 	}
 	place.Name = ctx.Args().First()
 	return showDocument(ctx, &backupTargetList{}, controlpb.BackupsClient.AddBackupTarget, place)
@@ -69,7 +70,7 @@ func addBackupTarget(ctx *cli.Context, place *controlpb.BackupPlace) error {
 
 type backupTargetList []api.BackupTarget
 
-func (list backupTargetList) table(t table.Writer) {
+func (list backupTargetList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Target", "Place", "Endpoint", "Encrypted"})
 	for _, one := range list {
 		t.AppendRow(table.Row{one.Name, one.URL, one.Endpoint, one.Encrypted})

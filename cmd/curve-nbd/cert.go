@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 )
 
 func certCommand() *cli.Command {
@@ -49,7 +50,7 @@ want, into the directory NAME or that of --to. Without tls-certificates in its U
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "to", Usage: "write into `DIR`", DefaultText: "NAME"},
 			&cli.IntFlag{Name: "days", Usage: "expires after `N` days", Value: int(identity.ClientLife / (24 * time.Hour))},
-			tlsDirFlag(), outputFlag(), configFlag(),
+			tlsDirFlag(), outputFlag(), cmdline.ConfigFlag(),
 		},
 		Action: func(ctx *cli.Context) error {
 			life, err := certificateLife(ctx)
@@ -81,7 +82,7 @@ shorter.
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "role", Usage: "it is a `admin|viewer|chunkserver|gateway` (required)"},
 			&cli.StringFlag{Name: "to", Usage: "write into `DIR`", DefaultText: "NAME"},
-			tlsNamesFlag(), tlsDirFlag(), outputFlag(), configFlag(),
+			tlsNamesFlag(), tlsDirFlag(), outputFlag(), cmdline.ConfigFlag(),
 		},
 		Action: func(ctx *cli.Context) error {
 			return issueCertificate(ctx, func(name, to string) (identity.Issued, error) {
@@ -93,7 +94,7 @@ shorter.
 
 // issueCertificate runs issue with the argument and with --to.
 func issueCertificate(ctx *cli.Context, issue func(name, to string) (identity.Issued, error)) error {
-	args, err := arguments(ctx, "NAME")
+	args, err := cmdline.Arguments(ctx, "NAME")
 	if err != nil {
 		return err
 	}
@@ -125,9 +126,9 @@ func certListCommand() *cli.Command {
 		Description: `Lists what curve-nbd cert client and cert server have made, and who has joined with a token.
 
    curve-nbd cert list`,
-		Flags: []cli.Flag{tlsDirFlag(), outputFlag(), configFlag()},
+		Flags: []cli.Flag{tlsDirFlag(), outputFlag(), cmdline.ConfigFlag()},
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := cmdline.Arguments(ctx); err != nil {
 				return err
 			}
 			return showCertificates(ctx)
@@ -146,7 +147,7 @@ it, and end its connections. The name "local" stands for copies of the admin cer
    curve-nbd cert revoke vm1`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "force", Usage: "also if this directory lists no certificate of NAME"},
-			tlsDirFlag(), outputFlag(), configFlag(),
+			tlsDirFlag(), outputFlag(), cmdline.ConfigFlag(),
 		},
 		BashComplete: func(ctx *cli.Context) {
 			all, _ := identity.List(identity.DefaultDir())
@@ -157,7 +158,7 @@ it, and end its connections. The name "local" stands for copies of the admin cer
 			}
 		},
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "NAME")
+			args, err := cmdline.Arguments(ctx, "NAME")
 			if err != nil {
 				return err
 			}
@@ -184,10 +185,10 @@ authority forgotten. That is refused while it would lock somebody out. Connectio
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "forget", Usage: "trust the old authority no more, nor the certificates that it gave out"},
 			&cli.BoolFlag{Name: "force", Usage: "with --forget: lock out those who have no new certificate"},
-			tlsDirFlag(), configFlag(),
+			tlsDirFlag(), cmdline.ConfigFlag(),
 		},
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := cmdline.Arguments(ctx); err != nil {
 				return err
 			}
 			if ctx.Bool("forget") {
@@ -232,7 +233,7 @@ func certificateOf(c identity.Issued) certificate {
 
 type certificateList []certificate
 
-func (list certificateList) table(t table.Writer) {
+func (list certificateList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Name", "Role", "Expires", "Revoked", "Serial"})
 	for _, c := range list {
 		revoked := ""

@@ -15,6 +15,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 const defaultChunkserverDir = "./chunkserver"
@@ -47,53 +50,53 @@ On another machine than the MDS, its first start needs --join TOKEN: see curve-n
 
 func chunkserverFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "data-dir", Usage: "keep chunks and log in `DIR`", Value: defaultChunkserverDir, EnvVars: env("data-dir")},
+		&cli.StringFlag{Name: "data-dir", Usage: "keep chunks and log in `DIR`", Value: defaultChunkserverDir, EnvVars: cmdline.Env("data-dir")},
 		mdsFlag("join the cluster whose MDS is at `ADDR`,... (HOST:PORT)"),
 		tokenFlag("join"),
-		&cli.StringFlag{Name: "listen", Usage: "serve gateways on `HOST:PORT`", Value: "127.0.0.1:6710", EnvVars: env("listen")},
-		&cli.StringFlag{Name: "peer-listen", Usage: "hear other chunkservers on `HOST:PORT`", Value: "127.0.0.1:6711", EnvVars: env("peer-listen")},
+		&cli.StringFlag{Name: "listen", Usage: "serve gateways on `HOST:PORT`", Value: "127.0.0.1:6710", EnvVars: cmdline.Env("listen")},
+		&cli.StringFlag{Name: "peer-listen", Usage: "hear other chunkservers on `HOST:PORT`", Value: "127.0.0.1:6711", EnvVars: cmdline.Env("peer-listen")},
 		&cli.StringFlag{
 			Name: "advertise", Usage: "tell gateways to connect to `HOST:PORT`",
-			DefaultText: "where it listens", EnvVars: env("advertise"),
+			DefaultText: "where it listens", EnvVars: cmdline.Env("advertise"),
 		},
 		&cli.StringFlag{
 			Name: "advertise-peer", Usage: "tell other chunkservers to connect to `HOST:PORT`",
-			DefaultText: "where it listens", EnvVars: env("advertise-peer"),
+			DefaultText: "where it listens", EnvVars: cmdline.Env("advertise-peer"),
 		},
 		&cli.StringFlag{
 			Name: "zone", Usage: "it shares its fate (rack, power) with the others in zone `NAME`: replicas go to different ones",
-			Value: hostName(), DefaultText: "the host's name", EnvVars: env("zone"),
+			Value: hostName(), DefaultText: "the host's name", EnvVars: cmdline.Env("zone"),
 		},
 		&cli.StringFlag{
 			Name: "machine", Usage: "it runs in a container or virtual machine on the host `NAME`: replicas go to different hosts; chunkservers that advertise one IP address or host name count as one machine regardless",
-			DefaultText: "this host", EnvVars: env("machine"),
+			DefaultText: "this host", EnvVars: cmdline.Env("machine"),
 		},
 		&cli.StringFlag{
 			Name: "log-sync", Usage: "sync the log while replicating (overlapped), or before (blocking): `overlapped|blocking`",
-			Value: "overlapped", EnvVars: env("log-sync"),
+			Value: "overlapped", EnvVars: cmdline.Env("log-sync"),
 		},
-		&cli.StringFlag{Name: "http-listen", Usage: "serve metrics and health on `HOST:PORT`", DefaultText: "off", EnvVars: env("http-listen")},
+		&cli.StringFlag{Name: "http-listen", Usage: "serve metrics and health on `HOST:PORT`", DefaultText: "off", EnvVars: cmdline.Env("http-listen")},
 		&cli.DurationFlag{
 			Name: "drain-timeout", Usage: "stop without having handed all leaderships over `D` after the signal",
-			Value: defaultDrainTimeout, EnvVars: env("drain-timeout"),
+			Value: defaultDrainTimeout, EnvVars: cmdline.Env("drain-timeout"),
 		},
 		&cli.StringFlag{
 			Name: "reserve", Usage: "take no more changes with less than `SIZE` of the disk free",
-			DefaultText: "3 % of the disk, at least 1GiB", EnvVars: env("reserve"),
+			DefaultText: "3 % of the disk, at least 1GiB", EnvVars: cmdline.Env("reserve"),
 		},
 		&cli.DurationFlag{
 			Name: "scrub-every", Usage: "read and verify everything once in `D`, and repair what is damaged; 0 for never",
-			Value: 7 * 24 * time.Hour, EnvVars: env("scrub-every"),
+			Value: 7 * 24 * time.Hour, EnvVars: cmdline.Env("scrub-every"),
 		},
 		&cli.BoolFlag{
 			Name: "accept-older", Usage: "use a data directory from a backup though the cluster went on since: only if all other replicas are lost",
-			EnvVars: env("accept-older"),
+			EnvVars: cmdline.Env("accept-older"),
 		},
 		openChunksFlag(),
 		// For tests. The first shows that they notice a store that applies late duplicates.
 		&cli.BoolFlag{Name: "unfenced", Hidden: true},
 		&cli.DurationFlag{Name: "snapshot-every", Hidden: true},
-		configFlag(),
+		cmdline.ConfigFlag(),
 	}
 }
 
@@ -103,12 +106,12 @@ func advertised(flag, given string, on net.Addr) (string, error) {
 	if given != "" {
 		host, port, err := net.SplitHostPort(given)
 		if err != nil || host == "" || port == "" || port == "0" {
-			return "", usagef("--%s %q: write it as HOST:PORT, such as 10.0.0.2:6710", flag, given)
+			return "", usage.Errorf("--%s %q: write it as HOST:PORT, such as 10.0.0.2:6710", flag, given)
 		}
 		return given, nil
 	}
 	if tcp, ok := on.(*net.TCPAddr); ok && tcp.IP.IsUnspecified() {
-		return "", usagef("it listens on %s, which tells others nothing: give the address of this machine with --%s", on, flag)
+		return "", usage.Errorf("it listens on %s, which tells others nothing: give the address of this machine with --%s", on, flag)
 	}
 	return on.String(), nil
 }
@@ -121,12 +124,12 @@ func blockingLog(ctx *cli.Context) (bool, error) {
 	case "blocking":
 		return true, nil
 	default:
-		return false, usagef("--log-sync %q: use overlapped or blocking", sync)
+		return false, usage.Errorf("--log-sync %q: use overlapped or blocking", sync)
 	}
 }
 
 func runChunkserver(ctx *cli.Context) error {
-	if _, err := arguments(ctx); err != nil {
+	if _, err := cmdline.Arguments(ctx); err != nil {
 		return err
 	}
 	return runServer(ctx, func(s *server) error {
@@ -201,13 +204,13 @@ func chunkserverOptions(s *server) (chunkserver.Options, error) {
 	}
 	mds := ctx.StringSlice("mds")
 	if len(mds) == 0 {
-		return o, usagef("a chunkserver belongs to a cluster: name its MDS with --mds HOST:PORT")
+		return o, usage.Errorf("a chunkserver belongs to a cluster: name its MDS with --mds HOST:PORT")
 	}
 	if err := checkMDSAddresses(mds); err != nil {
 		return o, err
 	}
 	if timeout := ctx.Duration("drain-timeout"); timeout <= 0 {
-		return o, usagef("--drain-timeout %s: give a time above zero", timeout)
+		return o, usage.Errorf("--drain-timeout %s: give a time above zero", timeout)
 	}
 	if o.ScrubEvery = ctx.Duration("scrub-every"); o.ScrubEvery <= 0 {
 		o.ScrubEvery = -1
@@ -220,7 +223,7 @@ func chunkserverOptions(s *server) (chunkserver.Options, error) {
 		return o, err
 	}
 	if text := ctx.String("reserve"); text != "" {
-		if o.Reserve, err = parseSize("--reserve", text); err != nil {
+		if o.Reserve, err = plain.ParseSize("--reserve", text); err != nil {
 			return o, err
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"net"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func TestAdvertisedAddressIsOneThatOthersCanUse(t *testing.T) {
@@ -25,7 +27,7 @@ func TestAdvertisedAddressIsOneThatOthersCanUse(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got, err := advertised("advertise", c.given, addr(c.on))
-			if got != c.want || (err != nil) != (c.want == "") || err != nil && !errors.Is(err, errUsage) {
+			if got != c.want || (err != nil) != (c.want == "") || err != nil && !errors.Is(err, usage.Err) {
 				t.Errorf("got %q, %v; want %q", got, err, c.want)
 			}
 		})

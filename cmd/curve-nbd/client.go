@@ -11,6 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/nbd/image"
@@ -69,4 +71,45 @@ func (g gatewayAt) open(ctx context.Context, volume string) (*image.Export, erro
 		return nil, fmt.Errorf("%w: no gateway serves data at unix:%s: is it of an older version?", control.ErrUnreachable, control.DataPath(path))
 	}
 	return e, err
+}
+
+// outputFlag is a flag of every command that shows a result.
+func outputFlag() cli.Flag {
+	return &cli.StringFlag{
+		Name: "output", Aliases: []string{"o"}, Usage: "print the result as `table|json|yaml`",
+		Value: "table", EnvVars: cmdline.Env("output"),
+		Action: func(_ *cli.Context, format string) error { return render.CheckFormat(format) },
+	}
+}
+
+// show prints a result alone on stdout in the format the user chose.
+func show(ctx *cli.Context, r render.Result) error {
+	return render.Write(ctx.App.Writer, ctx.String("output"), r)
+}
+
+// measured does a copy of that many bytes with a progress bar.
+func measured(ctx *cli.Context, what string, size int64, work func(image.Options) error) error {
+	bar := render.StartProgress(ctx.App.ErrWriter, what, size)
+	err := work(image.Options{Progress: bar.Add})
+	bar.Finish(err)
+	return err
+}
+
+// clientFlags are what every command takes that asks a gateway.
+func clientFlags() []cli.Flag {
+	return []cli.Flag{
+		controlFlag("ask the gateway at `unix:PATH`"),
+		&cli.DurationFlag{
+			Name: "control-timeout", Usage: "give up when the gateway has not answered for `D`",
+			Value: 30 * time.Second, EnvVars: cmdline.Env("control-timeout"),
+		},
+		cmdline.ConfigFlag(),
+	}
+}
+
+func controlFlag(usage string) cli.Flag {
+	return &cli.StringFlag{
+		Name: "control", Usage: usage, Value: defaultControl(), EnvVars: cmdline.Env("control"),
+		DefaultText: "of root unix:/run/curve-nbd/control.sock, of others below $XDG_RUNTIME_DIR",
+	}
 }

@@ -10,6 +10,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 const (
@@ -51,22 +53,22 @@ chunkserver.
 
 // clusterFlags are what every command takes that works on a cluster directory.
 func clusterFlags() []cli.Flag {
-	return []cli.Flag{dirFlag(), configFlag()}
+	return []cli.Flag{dirFlag(), cmdline.ConfigFlag()}
 }
 
 func dirFlag() cli.Flag {
-	return &cli.StringFlag{Name: "dir", Usage: "the cluster's directory is `DIR`", Value: defaultClusterDir, EnvVars: env("dir")}
+	return &cli.StringFlag{Name: "dir", Usage: "the cluster's directory is `DIR`", Value: defaultClusterDir, EnvVars: cmdline.Env("dir")}
 }
 
 func timeoutFlag(usage string, value time.Duration) cli.Flag {
-	return &cli.DurationFlag{Name: "timeout", Usage: usage, Value: value, EnvVars: env("timeout")}
+	return &cli.DurationFlag{Name: "timeout", Usage: usage, Value: value, EnvVars: cmdline.Env("timeout")}
 }
 
 // withTimeout bounds a command by its --timeout.
 func withTimeout(ctx *cli.Context) (context.Context, context.CancelFunc, error) {
 	timeout := ctx.Duration("timeout")
 	if timeout <= 0 {
-		return nil, nil, usagef("--timeout %s: give a time above zero", timeout)
+		return nil, nil, usage.Errorf("--timeout %s: give a time above zero", timeout)
 	}
 	deadline, cancel := context.WithTimeout(ctx.Context, timeout)
 	return deadline, cancel, nil
@@ -127,7 +129,7 @@ func onServers(do func(c *playground.Cluster, deadline context.Context, ids ...s
 		ids := ctx.Args().Slice()
 		if len(ids) > 0 {
 			var err error
-			if ids, err = arguments(ctx, "ID"); err != nil {
+			if ids, err = cmdline.Arguments(ctx, "ID"); err != nil {
 				return err
 			}
 		}
@@ -168,11 +170,11 @@ volume: cluster up goes on from there. --purge removes it, for good.
 }
 
 func clusterDown(ctx *cli.Context) (err error) {
-	if _, err := arguments(ctx); err != nil {
+	if _, err := cmdline.Arguments(ctx); err != nil {
 		return err
 	}
 	if ctx.Bool("keep") && ctx.Bool("purge") {
-		return usagef("--keep and --purge contradict each other: give one")
+		return usage.Errorf("--keep and --purge contradict each other: give one")
 	}
 	deadline, cancel, err := withTimeout(ctx)
 	if err != nil {

@@ -10,6 +10,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 const maxCopysets = 10000
@@ -31,8 +34,8 @@ on if they are free. The servers encrypt, and let in only gateways and commands 
 			&cli.IntFlag{Name: "chunkservers", Usage: "run `N` chunkservers", Value: playground.DefaultChunkservers},
 			// Strings of other commands are addresses; here it is how many.
 			&cli.StringFlag{Name: "mds", Usage: "run `N` MDS: 1, 3 or 5; an even number survives no more losses than one less", Value: "1"},
-			&cli.IntFlag{Name: "copysets", Usage: "make `N` copysets; 0 for two per chunkserver (new clusters only)", EnvVars: env("copysets")},
-			&cli.IntFlag{Name: "base-port", Usage: "listen on `PORT` and above if they are free (new servers only)", Value: playground.DefaultPort, EnvVars: env("base-port")},
+			&cli.IntFlag{Name: "copysets", Usage: "make `N` copysets; 0 for two per chunkserver (new clusters only)", EnvVars: cmdline.Env("copysets")},
+			&cli.IntFlag{Name: "base-port", Usage: "listen on `PORT` and above if they are free (new servers only)", Value: playground.DefaultPort, EnvVars: cmdline.Env("base-port")},
 			&cli.StringSliceFlag{Name: "chunkserver-flag", Usage: "start every chunkserver with `FLAG`, such as --chunkserver-flag=--log-level=debug (new clusters only)"},
 			linkModeFlag(), tlsDirFlag(),
 			&cli.BoolFlag{Name: "metrics", Usage: "let everybody on this machine read the servers' metrics over HTTP: the ports are in cluster.json"},
@@ -44,10 +47,10 @@ on if they are free. The servers encrypt, and let in only gateways and commands 
 }
 
 func clusterUp(ctx *cli.Context) error {
-	if _, err := arguments(ctx); err != nil {
+	if _, err := cmdline.Arguments(ctx); err != nil {
 		return err
 	}
-	if err := checkOutput(ctx.String("output")); err != nil {
+	if err := render.CheckFormat(ctx.String("output")); err != nil {
 		return err
 	}
 	options, err := upOptions(ctx)
@@ -90,15 +93,15 @@ func upOptions(ctx *cli.Context) (o playground.Options, err error) {
 	o.MDS, err = strconv.Atoi(ctx.String("mds"))
 	switch {
 	case err != nil || o.MDS < 1 || o.MDS > playground.MaxMDS:
-		return o, usagef("--mds %s: give 1, 3 or %d", ctx.String("mds"), playground.MaxMDS)
+		return o, usage.Errorf("--mds %s: give 1, 3 or %d", ctx.String("mds"), playground.MaxMDS)
 	case o.MDS%2 == 0:
-		return o, usagef("--mds %d: give an odd number: %d MDS survive no more failures than %d", o.MDS, o.MDS, o.MDS-1)
+		return o, usage.Errorf("--mds %d: give an odd number: %d MDS survive no more failures than %d", o.MDS, o.MDS, o.MDS-1)
 	case o.Chunkservers < 1 || o.Chunkservers > playground.MaxChunkservers:
-		return o, usagef("--chunkservers %d: give 1 to %d", o.Chunkservers, playground.MaxChunkservers)
+		return o, usage.Errorf("--chunkservers %d: give 1 to %d", o.Chunkservers, playground.MaxChunkservers)
 	case o.Copysets < 0 || o.Copysets > maxCopysets:
-		return o, usagef("--copysets %d: give 1 to %d, or 0 for two per chunkserver", o.Copysets, maxCopysets)
+		return o, usage.Errorf("--copysets %d: give 1 to %d, or 0 for two per chunkserver", o.Copysets, maxCopysets)
 	case o.Port < 1 || o.Port > playground.MaxPort:
-		return o, usagef("--base-port %d: give 1 to %d; the ports above are those of outgoing connections", o.Port, playground.MaxPort)
+		return o, usage.Errorf("--base-port %d: give 1 to %d; the ports above are those of outgoing connections", o.Port, playground.MaxPort)
 	}
 	if !ctx.IsSet("mds") {
 		o.MDS = 0 // as many as it has

@@ -16,6 +16,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
@@ -77,8 +78,8 @@ func defaultNBD(controlPath string) string {
 // findGateway sets --control to where the user's gateway is, if nobody has set it, and says
 // whether it looked for one in vain. A gateway that starts has the default.
 func findGateway(ctx *cli.Context) (none bool, err error) {
-	starts := hasFlagNamed(ctx.Command.Flags, "replace") && !ctx.Bool("replace")
-	if starts || !hasFlagNamed(ctx.Command.Flags, "control") || ctx.IsSet("control") {
+	starts := cmdline.HasFlag(ctx.Command.Flags, "replace") && !ctx.Bool("replace")
+	if starts || !cmdline.HasFlag(ctx.Command.Flags, "control") || ctx.IsSet("control") {
 		return false, nil
 	}
 	for _, dir := range runtimeDirs() {

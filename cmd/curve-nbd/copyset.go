@@ -13,6 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 )
 
 func copysetCommand() *cli.Command {
@@ -34,7 +36,7 @@ func copysetListCommand() *cli.Command {
    curve-nbd copyset list
    curve-nbd copyset list -o json --mds 10.0.0.1:6700`,
 		Flags:  append([]cli.Flag{outputFlag()}, topologyFlags()...),
-		Action: showPart(func(s topology.Status) result { return copysetList(s.Copysets) }),
+		Action: showPart(func(s topology.Status) render.Result { return copysetList(s.Copysets) }),
 	}
 }
 
@@ -58,7 +60,7 @@ then nothing is missing.
 }
 
 func recoverCopyset(ctx *cli.Context) error {
-	args, err := arguments(ctx, "COPYSET")
+	args, err := cmdline.Arguments(ctx, "COPYSET")
 	if err != nil {
 		return err
 	}

@@ -2,11 +2,11 @@ package main
 
 import (
 	"errors"
-	"fmt"
 	"syscall"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
@@ -22,10 +22,6 @@ const (
 	exitDegraded    = 7
 )
 
-// errUsage: the command line, the environment or the configuration file is
-// wrong; nothing was done.
-var errUsage = errors.New("usage")
-
 // errDegraded: it works, but not as it should.
 var errDegraded = errors.New("degraded")
 
@@ -35,7 +31,7 @@ var exitTable = []struct {
 	err  error
 	code int
 }{
-	{errUsage, exitUsage},
+	{usage.Err, exitUsage},
 	{errDegraded, exitDegraded},
 	{playground.ErrNotReady, exitDegraded},
 	{control.ErrUnreachable, exitUnreachable},
@@ -65,14 +61,4 @@ func exitCode(err error) int {
 		}
 	}
 	return exitFailure
-}
-
-// usageError is errUsage that says only what is wrong.
-type usageError struct{ text string }
-
-func (e *usageError) Error() string { return e.text }
-func (e *usageError) Unwrap() error { return errUsage }
-
-func usagef(format string, args ...any) error {
-	return &usageError{text: fmt.Sprintf(format, args...)}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
@@ -27,7 +28,7 @@ func TestExitCodes(t *testing.T) {
 		{backend.ErrNoSpace, 1},
 		{backend.ErrReadOnly, 1},
 		{context.DeadlineExceeded, 1},
-		{usagef("flag"), 2},
+		{usage.Errorf("flag"), 2},
 		{backend.ErrInvalid, 2},
 		{backend.ErrNotFound, 3},
 		{backend.ErrBusy, 4},

@@ -9,6 +9,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -32,7 +33,7 @@ a volume over. How the servers of a cluster are, only 'cluster status' says.
 		Flags: append([]cli.Flag{
 			&cli.DurationFlag{
 				Name: "stall-after", Usage: "call a request that waits longer than `D` a stall",
-				Value: defaultStallAfter, EnvVars: env("stall-after"),
+				Value: defaultStallAfter, EnvVars: cmdline.Env("stall-after"),
 			},
 			outputFlag(),
 		}, clientFlags()...),
@@ -42,7 +43,7 @@ a volume over. How the servers of a cluster are, only 'cluster status' says.
 
 type healthView api.Health
 
-func (h healthView) table(t table.Writer) {
+func (h healthView) Table(t table.Writer) {
 	t.AppendRow(table.Row{h.State})
 	for _, r := range h.Reasons {
 		t.AppendRow(table.Row{"  " + r})
@@ -50,7 +51,7 @@ func (h healthView) table(t table.Writer) {
 }
 
 func checkHealth(ctx *cli.Context) error {
-	if _, err := arguments(ctx); err != nil {
+	if _, err := cmdline.Arguments(ctx); err != nil {
 		return err
 	}
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {

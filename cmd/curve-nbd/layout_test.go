@@ -15,7 +15,10 @@ import (
 	"testing"
 )
 
-const modulePath = "github.com/opencurve/curve-nbd"
+const (
+	modulePath = "github.com/opencurve/curve-nbd"
+	internal   = "cmd/curve-nbd/internal/"
+)
 
 // mayImport says which of our packages each of our packages may import: always
 // further down, and an implementation of a backend never from above. A pattern
@@ -81,7 +84,7 @@ var mayImport = map[string][]string{
 	"scripts/iscsi-conformance":   {"scripts/iscsitarget", "scripts/testcu"},
 	"scripts/iscsitarget":         {},
 	"scripts/testcu":              {},
-	"cmd/curve-nbd":               {"backend/...", "volume", "gateway/...", "iscsi/...", "nbd/..."},
+	"cmd/curve-nbd":               {"backend/...", "volume", "gateway/...", "iscsi/...", "nbd/...", internal + "..."},
 	"backend/internal/latch":      {},
 	"backend/internal/stall":      {},
 	"backend/internal/simcluster": {},
@@ -95,6 +98,12 @@ var mayImport = map[string][]string{
 	"scripts/vdiskbench":              {"backend", "backend/curvebs", "gateway/vdisk"},
 
 	"cmd/curve-nbd/internal/surface": {},
+	internal + "usage":               {},
+	internal + "plain":               {"backend"},
+	internal + "render":              {internal + "plain", internal + "usage"},
+	internal + "cmdline":             {internal + "curvetab", internal + "usage"},
+	internal + "bench":               {"backend", "backend/embedded", "backend/memory", "gateway", "volume", internal + "plain"},
+	internal + "curvetab":            {"backend", "gateway/api", "gateway/control/controlpb", "nbd/device", "nbd/kernel", internal + "plain", internal + "usage"},
 
 	"backend/chunkserver/internal/leadership": {"backend"},
 
@@ -110,8 +119,8 @@ var testsOnly = []string{"backend/internal/looptest", "backend/internal/simnet",
 // mayUse says which of our packages may import a foreign module, for those that
 // belong to one part of the system.
 var mayUse = map[string][]string{
-	"github.com/urfave/cli/":       {"cmd/..."},
-	"github.com/jedib0t/go-pretty": {"cmd/..."},
+	"github.com/urfave/cli/":       {"cmd/curve-nbd", internal + "cmdline"},
+	"github.com/jedib0t/go-pretty": {"cmd/curve-nbd", internal + "render"},
 	"google.golang.org/grpc":       {"gateway/control/...", "backend/pb", "backend/chunkserver", "backend/mds", "backend/mds/replicated", "backend/remote", "cmd/..."},
 	"github.com/hashicorp/raft":    {"backend/copyset/...", "backend/internal/raftnode", "backend/mds/replicated"},
 	"github.com/minio/":            {"gateway/backup/objects"},

@@ -15,6 +15,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func leaderCommand() *cli.Command {
@@ -45,12 +47,12 @@ error. Without --to it is whichever follower is most up to date.
 }
 
 func transferLeader(ctx *cli.Context) error {
-	if _, err := arguments(ctx); err != nil {
+	if _, err := cmdline.Arguments(ctx); err != nil {
 		return err
 	}
 	id := ctx.Uint64("copyset")
 	if id == 0 || id > math.MaxUint32 {
-		return usagef("--copyset %d: give the number of a copyset; `curve-nbd copyset list` shows them", id)
+		return usage.Errorf("--copyset %d: give the number of a copyset; `curve-nbd copyset list` shows them", id)
 	}
 	var to backend.ServerID
 	if ctx.IsSet("to") {
@@ -111,5 +113,5 @@ func parseServer(what, text string) (backend.ServerID, error) {
 	if server := backend.ServerID(id); err == nil && id > 0 && (server.Name() == text || fmt.Sprint(id) == text) {
 		return server, nil
 	}
-	return 0, usagef("%s %q: give a chunkserver as cs2 or 2", what, text)
+	return 0, usage.Errorf("%s %q: give a chunkserver as cs2 or 2", what, text)
 }

@@ -16,6 +16,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 // certificatePoll is how often a server that waits for its first certificate looks for it.
@@ -27,7 +29,7 @@ func linkFlags() []cli.Flag { return []cli.Flag{linkModeFlag(), tlsDirFlag()} }
 func linkModeFlag() cli.Flag {
 	return &cli.StringFlag{
 		Name: "tls", Usage: "encrypt between the servers of a cluster, and let in only those with a certificate: `off|accept|require`",
-		Value: string(identity.ModeRequire), EnvVars: env("tls"),
+		Value: string(identity.ModeRequire), EnvVars: cmdline.Env("tls"),
 	}
 }
 
@@ -113,7 +115,7 @@ func foundOrJoin(ctx context.Context, flags *cli.Context, mds []string, o identi
 	case err != nil:
 		return err
 	case token != "" && len(mds) == 0:
-		return usagef("--token is for joining a cluster: name one of its MDS with --join HOST:PORT")
+		return usage.Errorf("--token is for joining a cluster: name one of its MDS with --join HOST:PORT")
 	case token != "":
 		return identity.Join(ctx, dir, token, mds, o)
 	case len(mds) > 0:

@@ -4,12 +4,15 @@ import (
 	"log/slog"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func logFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "log-level", Usage: "log `debug|info|warn|error` and above", Value: "info", EnvVars: env("log-level")},
-		&cli.StringFlag{Name: "log-format", Usage: "log as `text|json`", Value: "text", EnvVars: env("log-format")},
+		&cli.StringFlag{Name: "log-level", Usage: "log `debug|info|warn|error` and above", Value: "info", EnvVars: cmdline.Env("log-level")},
+		&cli.StringFlag{Name: "log-format", Usage: "log as `text|json`", Value: "text", EnvVars: cmdline.Env("log-format")},
 	}
 }
 
@@ -26,7 +29,7 @@ func newLogger(ctx *cli.Context) (*slog.Logger, error) {
 	case "error":
 		opts.Level = slog.LevelError
 	default:
-		return nil, usagef("log level %q: use debug, info, warn or error", level)
+		return nil, usage.Errorf("log level %q: use debug, info, warn or error", level)
 	}
 	switch format := ctx.String("log-format"); format {
 	case "text":
@@ -34,6 +37,6 @@ func newLogger(ctx *cli.Context) (*slog.Logger, error) {
 	case "json":
 		return slog.New(slog.NewJSONHandler(ctx.App.ErrWriter, &opts)), nil
 	default:
-		return nil, usagef("log format %q: use text or json", format)
+		return nil, usage.Errorf("log format %q: use text or json", format)
 	}
 }

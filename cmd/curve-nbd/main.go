@@ -6,9 +6,12 @@ import (
 	"io"
 	"os"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func main() {
@@ -20,17 +23,17 @@ func main() {
 
 // run runs one command line and returns the exit code.
 func run(ctx context.Context, argv []string, stdout, stderr io.Writer) int {
-	if len(argv) > 1 && argv[1] == completionRequest {
+	if len(argv) > 1 && argv[1] == cmdline.CompletionRequest {
 		answerCompletion(ctx, argv[2:], stdout)
 		return exitOK
 	}
 	app := newApp(stdout, stderr)
-	tidied, err := tidyArgv(app, argv)
+	tidied, err := cmdline.Tidy(app, argv)
 	if err == nil {
 		err = app.RunContext(ctx, tidied)
 	}
 	if err != nil {
-		fmt.Fprintf(stderr, "%s: %s\n", app.Name, plainLines(err.Error()))
+		fmt.Fprintf(stderr, "%s: %s\n", app.Name, plain.Lines(err.Error()))
 	}
 	return exitCode(err)
 }
@@ -91,12 +94,12 @@ Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 busy, 5 exists,
 			copysetCommand(),
 			leaderCommand(),
 			benchCommand(),
-			completionCommand(),
-			manCommand(),
+			cmdline.CompletionCommand(),
+			cmdline.ManCommand(),
 			versionCommand(),
 		},
 	}
-	eachCommand(app.Commands, finishCommand)
+	cmdline.EachCommand(app.Commands, finishCommand)
 	return app
 }
 
@@ -109,7 +112,7 @@ func finishCommand(c *cli.Command) {
 	}
 	action := c.Action
 	c.Action = func(ctx *cli.Context) error {
-		if err := applySettings(ctx); err != nil {
+		if err := cmdline.ApplySettings(ctx); err != nil {
 			return err
 		}
 		none, err := findGateway(ctx)
@@ -125,7 +128,7 @@ func finishCommand(c *cli.Command) {
 
 // onUsageError gets what cli finds wrong with a flag's value.
 func onUsageError(_ *cli.Context, err error, _ bool) error {
-	return usagef("%v", err)
+	return usage.Errorf("%v", err)
 }
 
 // named puts the command and its first argument before an error's words.
@@ -135,25 +138,7 @@ func named(ctx *cli.Context, err error) error {
 	}
 	words := strings.TrimPrefix(ctx.Command.HelpName, ctx.App.Name+" ")
 	if arg := ctx.Args().First(); arg != "" {
-		words += " " + plainName(withoutSecrets(arg))
+		words += " " + plain.Name(withoutSecrets(arg))
 	}
 	return fmt.Errorf("%s: %w", words, err)
-}
-
-// arguments returns the arguments of a command that takes exactly the named
-// ones.
-func arguments(ctx *cli.Context, names ...string) ([]string, error) {
-	args := ctx.Args().Slice()
-	switch {
-	case len(args) < len(names):
-		return nil, usagef("missing argument %s; see %s --help", names[len(args)], ctx.Command.HelpName)
-	case len(args) > len(names):
-		return nil, usagef("unexpected argument %q; see %s --help", args[len(names)], ctx.Command.HelpName)
-	}
-	for i, arg := range args {
-		if !utf8.ValidString(arg) { // what goes to a gateway as a string has to be
-			return nil, usagef("%s %q is not UTF-8", names[i], arg)
-		}
-	}
-	return args, nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
@@ -18,7 +19,7 @@ func TestManualHasAllThatHelpSays(t *testing.T) {
 		t.Fatalf("exit code %d: %s", code, &trouble)
 	}
 	text := strings.ReplaceAll(page.String(), `\-`, "-")
-	eachCommand(newApp(io.Discard, io.Discard).Commands, func(c *cli.Command) {
+	cmdline.EachCommand(newApp(io.Discard, io.Discard).Commands, func(c *cli.Command) {
 		if c.Hidden {
 			return
 		}

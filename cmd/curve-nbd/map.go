@@ -7,13 +7,16 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/curvetab"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -88,31 +91,31 @@ is open elsewhere.`,
 }
 
 func tabFlag() cli.Flag {
-	return &cli.StringFlag{Name: "tab", Usage: "the table of devices to map at boot is `FILE`", Value: defaultTab, EnvVars: env("tab")}
+	return &cli.StringFlag{Name: "tab", Usage: "the table of devices to map at boot is `FILE`", Value: curvetab.DefaultPath, EnvVars: cmdline.Env("tab")}
 }
 
 func mapVolume(ctx *cli.Context) error {
 	if ctx.Bool("all") {
-		if _, err := arguments(ctx); err != nil {
+		if _, err := cmdline.Arguments(ctx); err != nil {
 			return err
 		}
 		return mapAll(ctx)
 	}
-	args, err := arguments(ctx, "VOLUME")
+	args, err := cmdline.Arguments(ctx, "VOLUME")
 	if err != nil {
 		return err
 	}
-	name, err := parseImage(args[0])
+	name, err := curvetab.ParseImage(args[0])
 	if err != nil {
 		return err
 	}
 	for _, flag := range []string{"timeout", "reattach-timeout"} {
 		if d := ctx.Duration(flag); ctx.IsSet(flag) && d <= 0 || d > device.MaxReattach {
-			return usagef("--%s %v: give more than 0, at most %v", flag, d, device.MaxReattach)
+			return usage.Errorf("--%s %v: give more than 0, at most %v", flag, d, device.MaxReattach)
 		}
 	}
 	if ctx.Int("connections") < 1 {
-		return usagef("--connections %d: give 1 or more", ctx.Int("connections"))
+		return usage.Errorf("--connections %d: give 1 or more", ctx.Int("connections"))
 	}
 	if ctx.IsSet("nebd-conf") {
 		fmt.Fprintln(ctx.App.ErrWriter, "note: --nebd-conf is ignored, as there is no NEBD: to choose a cluster, write :CLIENT.CONF behind the cbd: name")
@@ -123,17 +126,17 @@ func mapVolume(ctx *cli.Context) error {
 		}
 	}
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		asCurve, err := name.checkGateway(deadline, ctx, gw)
+		asCurve, err := checkGateway(deadline, ctx, name, gw)
 		if err != nil {
 			return err
 		}
 		asked := &controlpb.MapVolumeRequest{
-			Volume: name.volume, Device: ctx.String("device"), ReadOnly: ctx.Bool("read-only"), Connections: int32(ctx.Int("connections")),
+			Volume: name.Volume, Device: ctx.String("device"), ReadOnly: ctx.Bool("read-only"), Connections: int32(ctx.Int("connections")),
 			BlockBytes: ctx.Int64("block-size"), Shared: ctx.Bool("no-exclusive"), TryIoctl: ctx.Bool("try-ioctl") || ctx.Bool("try-netlink"),
 			TimeoutNs: int64(ctx.Duration("timeout")), ReattachTimeoutNs: int64(ctx.Duration("reattach-timeout")),
 			NbdsMax: ctx.String("nbds_max"), MaxPart: ctx.String("max_part"),
 		}
-		if name.isCurves() {
+		if name.IsCurves() {
 			asked.Image = args[0]
 		}
 		d, err := gw.MapVolume(deadline, asked)
@@ -141,16 +144,16 @@ func mapVolume(ctx *cli.Context) error {
 			return err
 		}
 		if ctx.Bool("boot") || asCurve {
-			entry := lineOf(d, asked)
+			entry := curvetab.EntryOf(d, asked)
 			if asCurve {
-				entry.image = name.anywhere().String()
+				entry.Image = name.Absolute().String()
 			}
-			err = editTab(ctx.String("tab"), func(t *curvetab) { t.put(entry, asCurve && !asked.Shared) })
+			err = curvetab.Edit(ctx.String("tab"), func(t *curvetab.Table) { t.Put(entry, asCurve && !asked.Shared) })
 			if err != nil {
 				err = fmt.Errorf("%s is mapped to %s, but will not be at boot: %w", d.Volume, d.Path, err)
 			}
 			if err != nil && !ctx.Bool("boot") { // the user has asked only for the device
-				fmt.Fprintln(ctx.App.ErrWriter, "warning:", plainLines(err.Error()))
+				fmt.Fprintln(ctx.App.ErrWriter, "warning:", plain.Lines(err.Error()))
 				err = nil
 			}
 		}
@@ -201,15 +204,15 @@ func waitAsCurve(ctx *cli.Context) error {
 
 // checkUnmap refuses a name in Curve's spelling that is of another user or cluster. The name that a device was
 // mapped by is always right, whatever has become of its client.conf.
-func checkUnmap(deadline context.Context, ctx *cli.Context, gw *control.Client, name imageName) error {
-	if !name.isCurves() {
+func checkUnmap(deadline context.Context, ctx *cli.Context, gw *control.Client, name curvetab.Image) error {
+	if !name.IsCurves() {
 		return nil
 	}
 	list, err := gw.ListDevices(deadline, &controlpb.ListDevicesRequest{})
 	if err != nil || slices.ContainsFunc(list.Devices, func(d *controlpb.Device) bool { return d.Image == name.String() }) {
 		return err
 	}
-	_, err = name.checkGateway(deadline, ctx, gw)
+	_, err = checkGateway(deadline, ctx, name, gw)
 	return err
 }
 
@@ -218,20 +221,20 @@ func unmapDevice(ctx *cli.Context) error {
 		return err
 	}
 	if ctx.Bool("all") {
-		if _, err := arguments(ctx); err != nil {
+		if _, err := cmdline.Arguments(ctx); err != nil {
 			return err
 		}
 		return unmapAll(ctx)
 	}
-	args, err := arguments(ctx, "DEVICE|VOLUME")
+	args, err := cmdline.Arguments(ctx, "DEVICE|VOLUME")
 	if err != nil {
 		return err
 	}
-	name, err := parseImage(deviceOf(args[0]))
+	name, err := curvetab.ParseImage(deviceOf(args[0]))
 	if err != nil {
 		return err
 	}
-	target := name.volume
+	target := name.Volume
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
 		if err := checkUnmap(deadline, ctx, gw, name); err != nil {
 			return err
@@ -248,12 +251,12 @@ func unmapDevice(ctx *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(ctx.App.ErrWriter, "unmapped %s from %s\n", plainName(d.Volume), d.Path)
+		fmt.Fprintf(ctx.App.ErrWriter, "unmapped %s from %s\n", plain.Name(d.Volume), d.Path)
 		if _, err := os.Stat(ctx.String("tab")); err != nil {
 			return nil // nothing is mapped at boot
 		}
-		err = editTab(ctx.String("tab"), func(t *curvetab) {
-			t.remove(func(e tabLine) bool { return e.device == d.Path })
+		err = curvetab.Edit(ctx.String("tab"), func(t *curvetab.Table) {
+			t.Remove(func(e curvetab.Entry) bool { return e.Device == d.Path })
 		})
 		if err != nil {
 			return fmt.Errorf("%s is unmapped, but will be mapped again at boot: %w", d.Volume, err)
@@ -273,7 +276,7 @@ and the list says for what.
    curve-nbd list-mapped -o json`,
 		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := cmdline.Arguments(ctx); err != nil {
 				return err
 			}
 			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
@@ -287,39 +290,15 @@ and the list says for what.
 	}
 }
 
-// mapOptions are those that differ from map's defaults, as its flags.
-func mapOptions(d api.Device) string {
-	var list []string
-	if d.ReadOnly {
-		list = append(list, "read-only")
-	}
-	if d.BlockBytes != device.DefaultBlockSize {
-		list = append(list, fmt.Sprintf("block-size=%d", d.BlockBytes))
-	}
-	if d.Connections != device.DefaultConnections {
-		list = append(list, fmt.Sprintf("connections=%d", d.Connections))
-	}
-	if d.TimeoutSeconds != device.DefaultTimeout(d.Connections).Seconds() {
-		list = append(list, "timeout="+strconv.FormatFloat(d.TimeoutSeconds, 'f', -1, 64)+"s")
-	}
-	if d.ReattachSeconds != device.DefaultReattach.Seconds() {
-		list = append(list, "reattach-timeout="+strconv.FormatFloat(d.ReattachSeconds, 'f', -1, 64)+"s")
-	}
-	if len(list) == 0 {
-		return "defaults"
-	}
-	return strings.Join(list, ",")
-}
-
 type mappedList []api.Device
 
-func (l mappedList) table(t table.Writer) {
-	t.AppendHeader(table.Row{"pid", "image", "device", "options", "state", "size", minor("attached since"), "by"})
+func (l mappedList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"pid", "image", "device", "options", "state", "size", render.Minor("attached since"), "by"})
 	for _, d := range l {
 		state := d.State
 		if d.Problem != "" {
 			state += ": " + d.Problem
 		}
-		t.AppendRow(table.Row{d.PID, plainName(cmp.Or(d.Image, d.Volume)), d.Path, mapOptions(d), state, sizeText(d.SizeBytes), d.AttachedSince, d.AttachedBy})
+		t.AppendRow(table.Row{d.PID, plain.Name(cmp.Or(d.Image, d.Volume)), d.Path, curvetab.Options(d), state, plain.Size(d.SizeBytes), d.AttachedSince, d.AttachedBy})
 	}
 }

@@ -10,6 +10,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/curvetab"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/nbd/device"
@@ -22,16 +24,16 @@ const mapAllPause = time.Second
 // mapAll maps all entries of the table, even if some fail. With --retry it tries those
 // again: at boot the gateway or its cluster may come later.
 func mapAll(ctx *cli.Context) error {
-	t, err := readTab(ctx.String("tab"))
+	t, err := curvetab.Read(ctx.String("tab"))
 	if err != nil {
 		return err
 	}
-	entries := t.entries()
+	entries := t.Entries()
 	if len(entries) == 0 {
 		return nil
 	}
 	if !ctx.Bool("no-start") {
-		first, _ := parseImage(entries[0].image) // mapEntry says what is wrong
+		first, _ := curvetab.ParseImage(entries[0].Image) // mapEntry says what is wrong
 		if err := ensureGateway(ctx, first); err != nil {
 			return err
 		}
@@ -39,7 +41,7 @@ func mapAll(ctx *cli.Context) error {
 	deadline := time.Now().Add(ctx.Duration("retry"))
 	var lasting []error
 	for {
-		var failed []tabLine
+		var failed []curvetab.Entry
 		var passing []error
 		for _, e := range entries {
 			switch err := mapEntry(ctx, e); {
@@ -68,24 +70,24 @@ func comesAndGoes(err error) bool {
 }
 
 // mapEntry maps an entry unless it is mapped, and mounts it if it has a mount point.
-func mapEntry(ctx *cli.Context, e tabLine) error {
-	name, err := parseImage(e.image)
+func mapEntry(ctx *cli.Context, e curvetab.Entry) error {
+	name, err := curvetab.ParseImage(e.Image)
 	if err != nil {
 		return err
 	}
 	var path string
 	err = withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		asCurve, err := name.checkGateway(deadline, ctx, gw)
+		asCurve, err := checkGateway(deadline, ctx, name, gw)
 		if err != nil {
-			return fmt.Errorf("%s: %w", e.image, err)
+			return fmt.Errorf("%s: %w", e.Image, err)
 		}
-		req, err := e.request(asCurve)
+		req, err := e.Request(asCurve)
 		if err != nil {
 			return err
 		}
 		d, err := gw.MapVolume(deadline, req)
 		if exitCode(err) == exitExists { // as it should be
-			path, err = devicePathOf(deadline, gw, name.volume)
+			path, err = devicePathOf(deadline, gw, name.Volume)
 			return err
 		}
 		if err != nil {
@@ -99,7 +101,7 @@ func mapEntry(ctx *cli.Context, e tabLine) error {
 	if err != nil || path == "" {
 		return err
 	}
-	return e.mount(ctx.Context, path) // without a deadline: it may replay a journal
+	return e.Mount(ctx.Context, path) // without a deadline: it may replay a journal
 }
 
 // devicePathOf returns a device of a volume, "" if it has none.
@@ -133,7 +135,7 @@ func unmapAll(ctx *cli.Context) error {
 			}
 			gone, err := unmapIdle(deadline, gw, d.Path, ctx.Bool("force"))
 			if err == nil {
-				fmt.Fprintf(ctx.App.ErrWriter, "unmapped %s from %s\n", plainName(gone.Volume), gone.Path)
+				fmt.Fprintf(ctx.App.ErrWriter, "unmapped %s from %s\n", plain.Name(gone.Volume), gone.Path)
 			}
 			return err
 		}))

@@ -14,6 +14,10 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/backend/process"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/curvetab"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
@@ -26,7 +30,7 @@ const (
 // ensureGateway starts a gateway in the background if none answers on the control socket.
 // It has the environment and the configuration file of this command, and the user and cluster
 // of a name in Curve's spelling.
-func ensureGateway(ctx *cli.Context, name imageName) error {
+func ensureGateway(ctx *cli.Context, name curvetab.Image) error {
 	address := ctx.String("control")
 	path, err := control.SocketPath(address)
 	if err != nil {
@@ -62,39 +66,41 @@ func ensureGateway(ctx *cli.Context, name imageName) error {
 	}
 	fmt.Fprintf(ctx.App.ErrWriter, "started a gateway, pid %d, that logs to %s\n", child.PID, logPath)
 	if forName != nil {
-		fmt.Fprintf(ctx.App.ErrWriter, "it serves CurveBS: %s\n", plainName(strings.Join(forName, " ")))
+		fmt.Fprintf(ctx.App.ErrWriter, "it serves CurveBS: %s\n", plain.Name(strings.Join(forName, " ")))
 	}
 	return awaitGateway(ctx.Context, address, child, logPath)
 }
 
 // curveArguments returns the flags of serve that a name in Curve's spelling stands for. They beat the settings.
 // It returns nil if nothing names a CurveBS cluster, so that the gateway has volumes of its own.
-func curveArguments(ctx *cli.Context, name imageName, controlPath string) (args []string, err error) {
-	if !name.isCurves() {
+func curveArguments(ctx *cli.Context, name curvetab.Image, controlPath string) (args []string, err error) {
+	if !name.IsCurves() {
 		return nil, nil
 	}
 	set := func(flags ...string) bool {
-		return slices.ContainsFunc(flags, func(flag string) bool { return !slices.Contains([]string{"", "false", "0"}, serveSetting(ctx, flag)) })
+		return slices.ContainsFunc(flags, func(flag string) bool {
+			return !slices.Contains([]string{"", "false", "0"}, cmdline.Setting(ctx, flag))
+		})
 	}
-	mds, conf, err := name.anywhere().cluster(ctx)
+	mds, conf, err := clusterOfName(ctx, name.Absolute())
 	switch configured := set("curve-mds", "curve-conf"); {
-	case name.conf == "" && configured: // serve reads the same settings
+	case name.Conf == "" && configured: // serve reads the same settings
 	case err != nil && !configured && set("data-dir", "mds", "memory"): // see checkCluster
 		return nil, nil
 	case err != nil:
-		return nil, usagef("the cluster of the name: %v", err)
-	case len(mds) == 0, name.conf == "" && set("mds", "memory"):
+		return nil, usage.Errorf("the cluster of the name: %v", err)
+	case len(mds) == 0, name.Conf == "" && set("mds", "memory"):
 		return nil, nil
 	case set("curve-mds"):
 		args = []string{"--curve-conf=" + conf, "--curve-mds="}
 	default:
 		args = []string{"--curve-conf=" + conf}
 	}
-	args = append(args, "--curve-user="+name.user)
+	args = append(args, "--curve-user="+name.User)
 	switch password := set("curve-password-file"); {
-	case name.user == curvebs.Root && !password:
-		return nil, usagef("the CurveBS user root has a password: name its file in %s, or as curve_password_file in the configuration file", env("curve-password-file")[0])
-	case name.user != curvebs.Root && password:
+	case name.User == curvebs.Root && !password:
+		return nil, usage.Errorf("the CurveBS user root has a password: name its file in %s, or as curve_password_file in the configuration file", cmdline.Env("curve-password-file")[0])
+	case name.User != curvebs.Root && password:
 		args = append(args, "--curve-password-file=")
 	}
 	if !set("data-dir", "mds") { // not ./data, wherever a script happens to run

@@ -7,6 +7,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/mds/cluster"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 const (
@@ -55,28 +57,28 @@ curve-nbd token create.`,
 
 func mdsFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "data-dir", Usage: "keep the metadata in `DIR`", Value: defaultMDSDir, EnvVars: env("data-dir")},
-		&cli.StringFlag{Name: "listen", Usage: "serve on `HOST:PORT`", Value: defaultMDSAddress, EnvVars: env("listen")},
+		&cli.StringFlag{Name: "data-dir", Usage: "keep the metadata in `DIR`", Value: defaultMDSDir, EnvVars: cmdline.Env("data-dir")},
+		&cli.StringFlag{Name: "listen", Usage: "serve on `HOST:PORT`", Value: defaultMDSAddress, EnvVars: cmdline.Env("listen")},
 		&cli.StringFlag{
 			Name: "advertise", Usage: "tell clients and the other MDS to connect to `HOST:PORT`",
-			DefaultText: "where it listens", EnvVars: env("advertise"),
+			DefaultText: "where it listens", EnvVars: cmdline.Env("advertise"),
 		},
 		&cli.StringSliceFlag{
 			Name: "join", Usage: "with an empty directory, join the MDS at `ADDR`,... (HOST:PORT) rather than begin a new cluster; later it changes nothing",
-			EnvVars: env("join"),
+			EnvVars: cmdline.Env("join"),
 		},
 		tokenFlag(),
-		&cli.IntFlag{Name: "copysets", Usage: "make `N` copysets in all; 0 for as many as the disks need", EnvVars: env("copysets")},
-		&cli.IntFlag{Name: "replicas", Usage: "keep `N` replicas of each chunk", Value: defaultReplicas, EnvVars: env("replicas")},
-		&cli.IntFlag{Name: "min-servers", Usage: "make copysets once `N` chunkservers have joined", Value: defaultReplicas, EnvVars: env("min-servers")},
-		&cli.DurationFlag{Name: "lease-ttl", Usage: "let others have the volumes of a gateway that was silent for `D`", Value: defaultLeaseTTL, EnvVars: env("lease-ttl")},
-		&cli.DurationFlag{Name: "offline-after", Usage: "make the replicas of a chunkserver again elsewhere when it was silent for `D`", DefaultText: "5m", EnvVars: env("offline-after")},
+		&cli.IntFlag{Name: "copysets", Usage: "make `N` copysets in all; 0 for as many as the disks need", EnvVars: cmdline.Env("copysets")},
+		&cli.IntFlag{Name: "replicas", Usage: "keep `N` replicas of each chunk", Value: defaultReplicas, EnvVars: cmdline.Env("replicas")},
+		&cli.IntFlag{Name: "min-servers", Usage: "make copysets once `N` chunkservers have joined", Value: defaultReplicas, EnvVars: cmdline.Env("min-servers")},
+		&cli.DurationFlag{Name: "lease-ttl", Usage: "let others have the volumes of a gateway that was silent for `D`", Value: defaultLeaseTTL, EnvVars: cmdline.Env("lease-ttl")},
+		&cli.DurationFlag{Name: "offline-after", Usage: "make the replicas of a chunkserver again elsewhere when it was silent for `D`", DefaultText: "5m", EnvVars: cmdline.Env("offline-after")},
 		&cli.DurationFlag{
 			Name: "recycle-keep", Usage: "keep removed volumes for `D`; 0 frees them at once",
-			Value: mds.DefaultRecycleKeep, EnvVars: env("recycle-keep"),
+			Value: mds.DefaultRecycleKeep, EnvVars: cmdline.Env("recycle-keep"),
 		},
-		&cli.StringFlag{Name: "http-listen", Usage: "serve metrics and health on `HOST:PORT`", DefaultText: "off", EnvVars: env("http-listen")},
-		configFlag(),
+		&cli.StringFlag{Name: "http-listen", Usage: "serve metrics and health on `HOST:PORT`", DefaultText: "off", EnvVars: cmdline.Env("http-listen")},
+		cmdline.ConfigFlag(),
 	}
 }
 
@@ -90,20 +92,20 @@ func mdsOptions(ctx *cli.Context) (mds.Options, error) {
 	}
 	for flag, value := range map[string]int{"replicas": ctx.Int("replicas"), "min-servers": ctx.Int("min-servers")} {
 		if value < 1 {
-			return o, usagef("--%s %d: give 1 or more", flag, value)
+			return o, usage.Errorf("--%s %d: give 1 or more", flag, value)
 		}
 	}
 	switch n := ctx.Int("copysets"); {
 	case n < 0 || n > maxCopysets:
-		return o, usagef("--copysets %d: give 1 to %d, or 0 for as many as the disks need", n, maxCopysets)
+		return o, usage.Errorf("--copysets %d: give 1 to %d, or 0 for as many as the disks need", n, maxCopysets)
 	case ctx.Int("min-servers") < ctx.Int("replicas"):
-		return o, usagef("--min-servers %d is below --replicas %d: each replica needs a chunkserver of its own", ctx.Int("min-servers"), ctx.Int("replicas"))
+		return o, usage.Errorf("--min-servers %d is below --replicas %d: each replica needs a chunkserver of its own", ctx.Int("min-servers"), ctx.Int("replicas"))
 	case o.LeaseTTL <= 0:
-		return o, usagef("--lease-ttl %s: give a time above zero", o.LeaseTTL)
+		return o, usage.Errorf("--lease-ttl %s: give a time above zero", o.LeaseTTL)
 	case o.Cluster.OfflineAfter < 0 || ctx.IsSet("offline-after") && o.Cluster.OfflineAfter == 0:
-		return o, usagef("--offline-after %s: give a time above zero", o.Cluster.OfflineAfter)
+		return o, usage.Errorf("--offline-after %s: give a time above zero", o.Cluster.OfflineAfter)
 	case ctx.Duration("recycle-keep") < 0:
-		return o, usagef("--recycle-keep %s: give 0 or more", ctx.Duration("recycle-keep"))
+		return o, usage.Errorf("--recycle-keep %s: give 0 or more", ctx.Duration("recycle-keep"))
 	}
 	return o, nil
 }

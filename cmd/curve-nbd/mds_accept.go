@@ -12,6 +12,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 )
 
 func mdsAcceptRestoreCommand() *cli.Command {
@@ -30,7 +32,7 @@ If newer chunks have the only data of such a clone, --yes frees nothing, and say
    curve-nbd mds accept-restore --yes    # free it, for good`,
 		Flags: append([]cli.Flag{&cli.BoolFlag{Name: "yes", Usage: "free what is listed; there is no way back"}, outputFlag()}, topologyFlags()...),
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := cmdline.Arguments(ctx); err != nil {
 				return err
 			}
 			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
@@ -92,10 +94,10 @@ func newerThan(r backend.Restore) newerVolumes {
 	return list
 }
 
-func (list newerVolumes) table(t table.Writer) {
+func (list newerVolumes) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Volume", "ID", "Chunks", "Size", "Since the backup"})
 	for _, n := range list {
-		t.AppendRow(table.Row{orDash(n.Name), n.ID, n.Chunks, sizeText(n.Bytes), n.change()})
+		t.AppendRow(table.Row{orDash(n.Name), n.ID, n.Chunks, plain.Size(n.Bytes), n.change()})
 	}
 }
 

@@ -19,6 +19,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
 	metastore "github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 const (
@@ -31,9 +34,9 @@ const (
 
 func backupFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "backup-dir", Usage: "make backups of the metadata in `DIR`, on another disk", DefaultText: "no backups", EnvVars: env("backup-dir")},
-		&cli.DurationFlag{Name: "backup-every", Usage: "make one every `D`", Value: defaultBackupEvery, EnvVars: env("backup-every")},
-		&cli.IntFlag{Name: "backup-keep", Usage: "keep the last `N` backups", Value: defaultBackupKeep, EnvVars: env("backup-keep")},
+		&cli.StringFlag{Name: "backup-dir", Usage: "make backups of the metadata in `DIR`, on another disk", DefaultText: "no backups", EnvVars: cmdline.Env("backup-dir")},
+		&cli.DurationFlag{Name: "backup-every", Usage: "make one every `D`", Value: defaultBackupEvery, EnvVars: cmdline.Env("backup-every")},
+		&cli.IntFlag{Name: "backup-keep", Usage: "keep the last `N` backups", Value: defaultBackupKeep, EnvVars: cmdline.Env("backup-keep")},
 	}
 }
 
@@ -53,9 +56,9 @@ func startBackups(s *server, member *replicated.Member) error {
 	case schedule.Dir == "":
 		return nil
 	case schedule.Every < time.Second:
-		return usagef("--backup-every %s: give a second or more", schedule.Every)
+		return usage.Errorf("--backup-every %s: give a second or more", schedule.Every)
 	case schedule.Keep < 1:
-		return usagef("--backup-keep %d: give 1 or more", schedule.Keep)
+		return usage.Errorf("--backup-keep %d: give 1 or more", schedule.Keep)
 	}
 	working, end := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -84,7 +87,7 @@ it is complete and on stable storage. Exit code 5 means that it exists.
 An MDS makes backups by itself when it has --backup-dir.`,
 		Flags: append([]cli.Flag{&cli.BoolFlag{Name: overwriteFlag, Usage: "write over what exists"}}, topologyFlags()...),
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "FILE")
+			args, err := cmdline.Arguments(ctx, "FILE")
 			if err != nil {
 				return err
 			}
@@ -100,7 +103,7 @@ An MDS makes backups by itself when it has --backup-dir.`,
 				if err != nil {
 					return err
 				}
-				fmt.Fprintf(ctx.App.ErrWriter, "backup of mds%d, %s, in %s\n", from.ID, sizeText(size), args[0])
+				fmt.Fprintf(ctx.App.ErrWriter, "backup of mds%d, %s, in %s\n", from.ID, plain.Size(size), args[0])
 				return nil
 			})
 		},
@@ -127,12 +130,12 @@ chunks are kept until you accept the restore.
 DIR is the directory of an MDS that is stopped, such as the last one of three. It serves as
 the backup, and its metadata stay as they are.`,
 		Flags: append(linkFlags(),
-			&cli.StringFlag{Name: "data-dir", Aliases: []string{"data"}, Usage: "put the metadata into `DIR`, which is new or empty", Value: defaultMDSDir, EnvVars: env("data-dir")},
+			&cli.StringFlag{Name: "data-dir", Aliases: []string{"data"}, Usage: "put the metadata into `DIR`, which is new or empty", Value: defaultMDSDir, EnvVars: cmdline.Env("data-dir")},
 			mdsFlag("make sure that no MDS runs at `ADDR`,... (HOST:PORT), beside those that the backup knows"),
-			configFlag(),
+			cmdline.ConfigFlag(),
 		),
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "FILE")
+			args, err := cmdline.Arguments(ctx, "FILE")
 			if err != nil {
 				return err
 			}

@@ -12,6 +12,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func mdsListCommand() *cli.Command {
@@ -25,7 +27,7 @@ func mdsListCommand() *cli.Command {
 since only an odd number of MDS votes.`,
 		Flags: append([]cli.Flag{outputFlag()}, topologyFlags()...),
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := cmdline.Arguments(ctx); err != nil {
 				return err
 			}
 			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
@@ -41,7 +43,7 @@ since only an odd number of MDS votes.`,
 
 type mdsMembers []topology.Member
 
-func (list mdsMembers) table(t table.Writer) {
+func (list mdsMembers) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"ID", "Address", "State", "Term", "Applied", "Trouble"})
 	for _, m := range list {
 		t.AppendRow(table.Row{m.ID, m.Address, m.State, m.Term, m.Applied, orDash(m.Trouble)})
@@ -63,7 +65,7 @@ an MDS that gets SIGTERM does it by itself.
 		Action: func(ctx *cli.Context) error {
 			var to backend.ServerID
 			if ctx.Args().Present() {
-				args, err := arguments(ctx, "MDS")
+				args, err := cmdline.Arguments(ctx, "MDS")
 				if err != nil {
 					return err
 				}
@@ -95,7 +97,7 @@ place. The MDS itself ends, and its directory is of no use any more.
    curve-nbd mds --data-dir /var/lib/curve-mds-new --listen 10.0.0.2:6700 --join 10.0.0.1:6700`,
 		Flags: topologyFlags(),
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "MDS")
+			args, err := cmdline.Arguments(ctx, "MDS")
 			if err != nil {
 				return err
 			}
@@ -122,7 +124,7 @@ place. The MDS itself ends, and its directory is of no use any more.
 func parseMDS(text string) (backend.ServerID, error) {
 	id, err := strconv.ParseUint(strings.TrimPrefix(text, "mds"), 10, 32)
 	if err != nil || id == 0 {
-		return 0, usagef("MDS %q: give an MDS as mds2 or 2; `curve-nbd mds list` shows them", text)
+		return 0, usage.Errorf("MDS %q: give an MDS as mds2 or 2; `curve-nbd mds list` shows them", text)
 	}
 	return backend.ServerID(id), nil
 }

@@ -19,6 +19,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/backup"
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 // silentFor is how long no MDS may have answered a chunkserver before another one takes its place.
@@ -41,25 +43,25 @@ Give the MDS an address that the chunkservers and gateways know, then have other
 What was created in the last seconds may be missing. Its chunks are kept until you accept
 that. If no chunkserver has a copy, use "mds restore" with a backup.`,
 		Flags: append(linkFlags(),
-			&cli.StringFlag{Name: "data-dir", Aliases: []string{"data"}, Usage: "put the metadata into `DIR`, which is new or empty", Value: defaultMDSDir, EnvVars: env("data-dir")},
-			&cli.StringSliceFlag{Name: "chunkserver", Usage: "ask the chunkserver at `ADDR`,... (HOST:PORT), and all that it knows", EnvVars: env("chunkserver")},
+			&cli.StringFlag{Name: "data-dir", Aliases: []string{"data"}, Usage: "put the metadata into `DIR`, which is new or empty", Value: defaultMDSDir, EnvVars: cmdline.Env("data-dir")},
+			&cli.StringSliceFlag{Name: "chunkserver", Usage: "ask the chunkserver at `ADDR`,... (HOST:PORT), and all that it knows", EnvVars: cmdline.Env("chunkserver")},
 			&cli.BoolFlag{Name: "dry-run", Usage: "only show which copies there are"},
 			&cli.BoolFlag{Name: "before-restore", Usage: "take a copy from before a restore that nobody has accepted"},
 			mdsFlag("make sure that no MDS runs at `ADDR`,... (HOST:PORT), beside those that the chunkservers know"),
 			outputFlag(),
-			configFlag(),
+			cmdline.ConfigFlag(),
 		),
 		Action: rebuildMDS,
 	}
 }
 
 func rebuildMDS(ctx *cli.Context) error {
-	if _, err := arguments(ctx); err != nil {
+	if _, err := cmdline.Arguments(ctx); err != nil {
 		return err
 	}
 	addresses := ctx.StringSlice("chunkserver")
 	if len(addresses) == 0 {
-		return usagef("which chunkservers have the metadata? Name one that runs with --chunkserver HOST:PORT")
+		return usage.Errorf("which chunkservers have the metadata? Name one that runs with --chunkserver HOST:PORT")
 	}
 	working, stop := untilSignal(ctx)
 	defer stop()
@@ -169,7 +171,7 @@ func copiesOf(found []remote.MetadataCopy) metadataCopies {
 	return list
 }
 
-func (list metadataCopies) table(t table.Writer) {
+func (list metadataCopies) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Chunkserver", "Address", "Copy of", "Volumes", "Changes", "Remark"})
 	for _, c := range list {
 		remark := []string{}

@@ -14,6 +14,7 @@ import (
 	"github.com/goccy/go-yaml"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
@@ -57,15 +58,15 @@ func troubledStatus() gateway.Status {
 	}
 }
 
-func goldenResults() map[string]result {
+func goldenResults() map[string]render.Result {
 	allocated := int64(123 << 20)
 	info := viewOf(sampleVolume())
 	info.AllocatedBytes = &allocated
-	plain := viewOf(backend.VolumeInfo{ID: 1, Name: "v", Size: 4096, Geometry: backend.DefaultGeometry(), State: backend.VolumeActive})
-	results := map[string]result{
+	bare := viewOf(backend.VolumeInfo{ID: 1, Name: "v", Size: 4096, Geometry: backend.DefaultGeometry(), State: backend.VolumeActive})
+	results := map[string]render.Result{
 		"volume-info":     info,
 		"volume-list":     volumeList(api.VolumesOf([]backend.VolumeInfo{sampleVolume()})),
-		"volume-plain":    plain,
+		"volume-plain":    bare,
 		"volume-recycled": recycledList(api.VolumesOf([]backend.VolumeInfo{sampleVolume()})),
 		"volume-none":     volumeList(api.VolumesOf(nil)),
 		"volume-du":       usageView{Name: "pg", SizeBytes: 10 << 30, AllocatedBytes: 5 << 20},
@@ -124,7 +125,7 @@ func TestOutputIsFrozen(t *testing.T) {
 		for format, ext := range map[string]string{"json": ".json", "table": ".txt"} {
 			t.Run(name+ext, func(t *testing.T) {
 				var out bytes.Buffer
-				if err := write(&out, format, r); err != nil {
+				if err := render.Write(&out, format, r); err != nil {
 					t.Fatal(err)
 				}
 				path := filepath.Join("testdata", "golden", name+ext)
@@ -149,10 +150,10 @@ func TestYAMLSaysWhatJSONSays(t *testing.T) {
 	for name, r := range goldenResults() {
 		t.Run(name, func(t *testing.T) {
 			var asJSON, asYAML bytes.Buffer
-			if err := write(&asJSON, "json", r); err != nil {
+			if err := render.Write(&asJSON, "json", r); err != nil {
 				t.Fatal(err)
 			}
-			if err := write(&asYAML, "yaml", r); err != nil {
+			if err := render.Write(&asYAML, "yaml", r); err != nil {
 				t.Fatal(err)
 			}
 			back, err := yaml.YAMLToJSON(asYAML.Bytes())
@@ -179,7 +180,7 @@ func TestYAMLSaysWhatJSONSays(t *testing.T) {
 func TestYAMLKeepsTextAndNumbersApart(t *testing.T) {
 	for _, name := range []string{"1e3", "0x10", "007", "1.5", "null", "true", "yes", "-", ".", "~", "pg-data", "2026-01-02", "-.inf", "1_000"} {
 		var out bytes.Buffer
-		if err := write(&out, "yaml", usageView{Name: name, SizeBytes: 1<<60 - 1}); err != nil {
+		if err := render.Write(&out, "yaml", usageView{Name: name, SizeBytes: 1<<60 - 1}); err != nil {
 			t.Fatal(err)
 		}
 		var back map[string]any

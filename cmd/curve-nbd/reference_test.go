@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 )
 
 var rewriteReference = flag.Bool("rewrite-reference", false, "rewrite the generated parts of docs/reference")
@@ -168,7 +170,7 @@ func settingReference(app *cli.App) string {
 		top, _, _ := strings.Cut(name, " ")
 		link := fmt.Sprintf("[%s](commands.md#%s)", top, top)
 		for _, f := range c.VisibleFlags() {
-			if flag := f.Names()[0]; isSetting(f) && flag != "config" && !slices.Contains(readers[flag], link) {
+			if flag := f.Names()[0]; cmdline.IsSetting(f) && flag != "config" && !slices.Contains(readers[flag], link) {
 				readers[flag] = append(readers[flag], link)
 			}
 		}
@@ -180,7 +182,7 @@ func settingReference(app *cli.App) string {
 		if len(readers[flag]) >= sharedFlagUses {
 			by = "[many commands](commands.md#common-options)"
 		}
-		fmt.Fprintf(&page, "| `%s` | `%s` | %s |\n", settingKey(flag), env(flag)[0], by)
+		fmt.Fprintf(&page, "| `%s` | `%s` | %s |\n", cmdline.SettingKey(flag), cmdline.Env(flag)[0], by)
 	}
 	return page.String()
 }

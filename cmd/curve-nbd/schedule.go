@@ -13,6 +13,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func chunkserverMaintainCommand() *cli.Command {
@@ -27,10 +30,10 @@ It is refused if a copyset would have no majority without this chunkserver.
    curve-nbd chunkserver maintain cs2 --for 1h
    curve-nbd chunkserver maintain cs2 --for 0     # it is back earlier`,
 		Flags: append([]cli.Flag{
-			&cli.DurationFlag{Name: "for", Usage: "it ends by itself after `D`; 0 ends it now", Value: time.Hour, EnvVars: env("for")},
+			&cli.DurationFlag{Name: "for", Usage: "it ends by itself after `D`; 0 ends it now", Value: time.Hour, EnvVars: cmdline.Env("for")},
 		}, topologyFlags()...),
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "CHUNKSERVER")
+			args, err := cmdline.Arguments(ctx, "CHUNKSERVER")
 			if err != nil {
 				return err
 			}
@@ -40,7 +43,7 @@ It is refused if a copyset would have no majority without this chunkserver.
 			}
 			d := ctx.Duration("for")
 			if d < 0 {
-				return usagef("--for %s: give a time above zero, or 0 to end the maintenance", d)
+				return usage.Errorf("--for %s: give a time above zero, or 0 to end the maintenance", d)
 			}
 			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
 				if err := meta.Maintain(deadline, id, d); err != nil {
@@ -80,7 +83,7 @@ a replica there.
    curve-nbd cluster explain 3`,
 		Flags: append([]cli.Flag{outputFlag()}, topologyFlags()...),
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "COPYSET")
+			args, err := cmdline.Arguments(ctx, "COPYSET")
 			if err != nil {
 				return err
 			}
@@ -107,7 +110,7 @@ a replica there.
 func parseCopyset(text string) (backend.CopysetID, error) {
 	n, err := strconv.ParseUint(text, 10, 32)
 	if err != nil || n == 0 || n > math.MaxUint32 {
-		return 0, usagef("COPYSET %q: give the number of a copyset; `curve-nbd copyset list` shows them", text)
+		return 0, usage.Errorf("COPYSET %q: give the number of a copyset; `curve-nbd copyset list` shows them", text)
 	}
 	return backend.CopysetID(n), nil
 }
@@ -123,15 +126,15 @@ type verdict struct {
 	Why string `json:"why"`
 }
 
-func (e explanation) table(t table.Writer) { t.AppendRow(table.Row{"Plan", e.Plan}) }
+func (e explanation) Table(t table.Writer) { t.AppendRow(table.Row{"Plan", e.Plan}) }
 
-func (e explanation) listings() []listing {
-	return []listing{{"Chunkservers", verdicts(e.Chunkservers)}}
+func (e explanation) Listings() []render.Listing {
+	return []render.Listing{{Title: "Chunkservers", Result: verdicts(e.Chunkservers)}}
 }
 
 type verdicts []verdict
 
-func (list verdicts) table(t table.Writer) {
+func (list verdicts) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"ID", "Why"})
 	for _, v := range list {
 		t.AppendRow(table.Row{v.ID, v.Why})
@@ -155,13 +158,13 @@ prints the present speed.
 		Action: func(ctx *cli.Context) error {
 			wanted := backend.Speed("")
 			if ctx.Args().Present() {
-				args, err := arguments(ctx, "SPEED")
+				args, err := cmdline.Arguments(ctx, "SPEED")
 				if err != nil {
 					return err
 				}
 				wanted = backend.Speed(args[0])
 				if wanted != backend.SpeedQuiet && wanted != backend.SpeedNormal && wanted != backend.SpeedFast {
-					return usagef("speed %q: use quiet, normal or fast", args[0])
+					return usage.Errorf("speed %q: use quiet, normal or fast", args[0])
 				}
 			}
 			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
@@ -189,7 +192,7 @@ before you say so. Without --go this command only says which ones wait.
 			&cli.BoolFlag{Name: "go", Usage: "make their replicas again on others now"},
 		}, topologyFlags()...),
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := cmdline.Arguments(ctx); err != nil {
 				return err
 			}
 			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {

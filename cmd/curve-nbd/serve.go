@@ -11,6 +11,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/backup"
@@ -67,7 +69,7 @@ unix sockets and 127.0.0.1, who reaches a listener may use every volume, unless 
 says otherwise. iSCSI has access lists and CHAP, and no encryption.`,
 		Flags: slices.Concat(serveFlags(), curveFlags(), tlsFlags(), []cli.Flag{linkModeFlag(), tokenFlag("join")}, logFlags()),
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := cmdline.Arguments(ctx); err != nil {
 				return err
 			}
 			if ctx.Bool(backgroundFlag) {
@@ -80,64 +82,64 @@ says otherwise. iSCSI has access lists and CHAP, and no encryption.`,
 
 func serveFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "data-dir", Usage: "keep volumes in `DIR`", Value: defaultDataDir, EnvVars: env("data-dir")},
+		&cli.StringFlag{Name: "data-dir", Usage: "keep volumes in `DIR`", Value: defaultDataDir, EnvVars: cmdline.Env("data-dir")},
 		mdsFlag("keep volumes in the cluster whose MDS is at `ADDR`,... (instead of --data-dir)"),
 		&cli.StringFlag{
 			Name: "owner", Usage: "hold volumes of a cluster as `NAME`, unique to this gateway",
-			DefaultText: "host and control socket", EnvVars: env("owner"),
+			DefaultText: "host and control socket", EnvVars: cmdline.Env("owner"),
 		},
-		&cli.BoolFlag{Name: "take-over", Usage: "open volumes of a cluster even if another gateway has them open, which loses them", EnvVars: env("take-over")},
+		&cli.BoolFlag{Name: "take-over", Usage: "open volumes of a cluster even if another gateway has them open, which loses them", EnvVars: cmdline.Env("take-over")},
 		&cli.DurationFlag{
 			Name: "io-deadline", Usage: "fail a request that a cluster has not served after `D`; 0 waits for as long as it takes",
-			DefaultText: "0", EnvVars: env("io-deadline"),
+			DefaultText: "0", EnvVars: cmdline.Env("io-deadline"),
 		},
-		&cli.BoolFlag{Name: "memory", Usage: "keep volumes in RAM, lost at exit (instead of --data-dir)", EnvVars: env("memory")},
+		&cli.BoolFlag{Name: "memory", Usage: "keep volumes in RAM, lost at exit (instead of --data-dir)", EnvVars: cmdline.Env("memory")},
 		&cli.DurationFlag{
 			Name: "recycle-keep", Usage: "keep removed volumes for `D`; 0 frees them at once",
-			Value: embedded.DefaultRecycleKeep, EnvVars: env("recycle-keep"),
+			Value: embedded.DefaultRecycleKeep, EnvVars: cmdline.Env("recycle-keep"),
 		},
 		&cli.StringSliceFlag{
 			Name: "nbd-listen", Usage: "serve NBD on `ADDR`,...: unix:PATH[?mode=M&group=G] or tcp:HOST:PORT",
-			DefaultText: "nbd.sock beside the control socket", EnvVars: env("nbd-listen"),
+			DefaultText: "nbd.sock beside the control socket", EnvVars: cmdline.Env("nbd-listen"),
 		},
 		&cli.StringSliceFlag{
-			Name: "iscsi-listen", Usage: "serve iSCSI targets on `HOST:PORT`,...; 0.0.0.0 is all of IPv4, [::] all there is", DefaultText: "off", EnvVars: env("iscsi-listen"),
+			Name: "iscsi-listen", Usage: "serve iSCSI targets on `HOST:PORT`,...; 0.0.0.0 is all of IPv4, [::] all there is", DefaultText: "off", EnvVars: cmdline.Env("iscsi-listen"),
 		},
 		&cli.IntFlag{
 			Name: "iscsi-portal-group", Usage: "be portal group `N`; each gateway of a cluster has its own",
-			Value: 1, EnvVars: env("iscsi-portal-group"),
+			Value: 1, EnvVars: cmdline.Env("iscsi-portal-group"),
 		},
-		&cli.StringFlag{Name: "http-listen", Usage: "serve metrics and health on `HOST:PORT`", DefaultText: "off", EnvVars: env("http-listen")},
+		&cli.StringFlag{Name: "http-listen", Usage: "serve metrics and health on `HOST:PORT`", DefaultText: "off", EnvVars: cmdline.Env("http-listen")},
 		controlFlag("listen for the other commands on `unix:PATH`"),
 		&cli.BoolFlag{Name: "replace", Usage: "take over from the gateway that runs on the control socket, if one does"},
 		&cli.BoolFlag{Name: backgroundFlag, Usage: "return once the gateway serves, as a process of its own; it logs to stderr or, if that is a pipe, beside the control socket"},
-		&cli.BoolFlag{Name: "read-only", Usage: "refuse every write, and write nothing to the data directory, which may be on a read-only disk", EnvVars: env("read-only")},
+		&cli.BoolFlag{Name: "read-only", Usage: "refuse every write, and write nothing to the data directory, which may be on a read-only disk", EnvVars: cmdline.Env("read-only")},
 		openChunksFlag(),
 		&cli.IntFlag{
 			Name: "max-connections", Usage: "at most `N` clients on each address",
-			Value: nbd.DefaultMaxConnections, EnvVars: env("max-connections"),
+			Value: nbd.DefaultMaxConnections, EnvVars: cmdline.Env("max-connections"),
 		},
 		&cli.Int64Flag{
 			Name: "max-inflight-requests", Usage: "at most `N` requests in flight, all clients together",
-			Value: gateway.DefaultMaxRequests, EnvVars: env("max-inflight-requests"),
+			Value: gateway.DefaultMaxRequests, EnvVars: cmdline.Env("max-inflight-requests"),
 		},
 		&cli.StringFlag{
 			Name: "max-inflight-bytes", Usage: "at most `SIZE` of payload in flight, all clients together",
-			Value: sizeText(gateway.DefaultMaxBytes), EnvVars: env("max-inflight-bytes"),
+			Value: plain.Size(gateway.DefaultMaxBytes), EnvVars: cmdline.Env("max-inflight-bytes"),
 		},
 		&cli.DurationFlag{
 			Name: "handshake-timeout", Usage: "drop an NBD client that is silent for `D` in the handshake, and an initiator that has not logged in by then",
-			Value: nbd.DefaultHandshakeTimeout, EnvVars: env("handshake-timeout"),
+			Value: nbd.DefaultHandshakeTimeout, EnvVars: cmdline.Env("handshake-timeout"),
 		},
 		&cli.DurationFlag{
 			Name: "stall-timeout", Usage: "drop a client that makes no progress in mid-message for `D`",
-			Value: nbd.DefaultStallTimeout, EnvVars: env("stall-timeout"),
+			Value: nbd.DefaultStallTimeout, EnvVars: cmdline.Env("stall-timeout"),
 		},
 		&cli.DurationFlag{
 			Name: "drain-timeout", Usage: "cut clients off when requests are still in flight `D` after the signal",
-			Value: defaultDrainTimeout, EnvVars: env("drain-timeout"),
+			Value: defaultDrainTimeout, EnvVars: cmdline.Env("drain-timeout"),
 		},
-		configFlag(),
+		cmdline.ConfigFlag(),
 	}
 }
 

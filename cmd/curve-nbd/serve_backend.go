@@ -17,6 +17,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 const (
@@ -57,13 +59,13 @@ func checkBackend(ctx *cli.Context) error {
 	}
 	switch {
 	case len(mds) == 0 && (ctx.Bool("take-over") || ctx.IsSet("owner")):
-		return usagef("--owner and --take-over are for a cluster: give --mds too; a data directory has one gateway anyway")
+		return usage.Errorf("--owner and --take-over are for a cluster: give --mds too; a data directory has one gateway anyway")
 	case len(mds) == 0:
 		return nil
 	case ctx.Bool("memory"):
-		return usagef("--mds and --memory name two places for the volumes: give one")
+		return usage.Errorf("--mds and --memory name two places for the volumes: give one")
 	case ctx.IsSet("data-dir"):
-		return usagef("--mds and --data-dir name two places for the volumes: give one (the second may be %s or a line of the configuration file)", env("data-dir")[0])
+		return usage.Errorf("--mds and --data-dir name two places for the volumes: give one (the second may be %s or a line of the configuration file)", cmdline.Env("data-dir")[0])
 	}
 	return checkMDSAddresses(mds)
 }

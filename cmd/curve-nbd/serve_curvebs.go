@@ -13,18 +13,20 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway"
 )
 
 func curveFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringSliceFlag{Name: "curve-mds", Usage: "serve the volumes of the CurveBS cluster whose MDS are at `HOST:PORT`,...", EnvVars: env("curve-mds")},
-		&cli.StringFlag{Name: "curve-conf", Usage: "serve the volumes of the CurveBS cluster that Curve's client.conf at `FILE` names", EnvVars: env("curve-conf")},
-		&cli.StringFlag{Name: "curve-user", Usage: "use CurveBS as `USER`, the owner of the volumes", EnvVars: env("curve-user")},
-		&cli.StringFlag{Name: "curve-password-file", Usage: "read the password of the CurveBS user root from `FILE`, of mode 0600", EnvVars: env("curve-password-file")},
-		&cli.BoolFlag{Name: "curve-unfenced", Usage: "write to CurveBS without epochs, for releases that have none; nothing then stops a former owner", EnvVars: env("curve-unfenced")},
-		&cli.BoolFlag{Name: "curve-force-take-over", Usage: "take a CurveBS volume over even if its former owner cannot be fenced", EnvVars: env("curve-force-take-over")},
-		&cli.BoolFlag{Name: "curve-limits", Usage: "apply the limits of IOPS and bandwidth that CurveBS has for each volume", EnvVars: env("curve-limits")},
+		&cli.StringSliceFlag{Name: "curve-mds", Usage: "serve the volumes of the CurveBS cluster whose MDS are at `HOST:PORT`,...", EnvVars: cmdline.Env("curve-mds")},
+		&cli.StringFlag{Name: "curve-conf", Usage: "serve the volumes of the CurveBS cluster that Curve's client.conf at `FILE` names", EnvVars: cmdline.Env("curve-conf")},
+		&cli.StringFlag{Name: "curve-user", Usage: "use CurveBS as `USER`, the owner of the volumes", EnvVars: cmdline.Env("curve-user")},
+		&cli.StringFlag{Name: "curve-password-file", Usage: "read the password of the CurveBS user root from `FILE`, of mode 0600", EnvVars: cmdline.Env("curve-password-file")},
+		&cli.BoolFlag{Name: "curve-unfenced", Usage: "write to CurveBS without epochs, for releases that have none; nothing then stops a former owner", EnvVars: cmdline.Env("curve-unfenced")},
+		&cli.BoolFlag{Name: "curve-force-take-over", Usage: "take a CurveBS volume over even if its former owner cannot be fenced", EnvVars: cmdline.Env("curve-force-take-over")},
+		&cli.BoolFlag{Name: "curve-limits", Usage: "apply the limits of IOPS and bandwidth that CurveBS has for each volume", EnvVars: cmdline.Env("curve-limits")},
 	}
 }
 
@@ -42,8 +44,8 @@ func onCurveBS(ctx *cli.Context) bool {
 func checkNoCurveFlags(ctx *cli.Context) error {
 	for _, f := range curveFlags() {
 		name := f.Names()[0]
-		if value := ctx.Value(name); value == true || takesValue(f) && name != "curve-mds" && value != "" {
-			return usagef("--%s is for a CurveBS cluster: name it with --curve-mds or --curve-conf", name)
+		if value := ctx.Value(name); value == true || cmdline.TakesValue(f) && name != "curve-mds" && value != "" {
+			return usage.Errorf("--%s is for a CurveBS cluster: name it with --curve-mds or --curve-conf", name)
 		}
 	}
 	return nil
@@ -58,28 +60,28 @@ func curveOptions(ctx *cli.Context) (o curvebs.Options, err error) {
 	conf, passwordFile := ctx.String("curve-conf"), ctx.String("curve-password-file")
 	switch {
 	case len(o.MDS) > 0 && conf != "":
-		return o, usagef("--curve-mds and --curve-conf both name the CurveBS cluster: give one (the other may be in the environment or the configuration file)")
+		return o, usage.Errorf("--curve-mds and --curve-conf both name the CurveBS cluster: give one (the other may be in the environment or the configuration file)")
 	case ctx.Bool("memory"):
-		return o, usagef("--memory and a CurveBS cluster are two places for the volumes: give one")
+		return o, usage.Errorf("--memory and a CurveBS cluster are two places for the volumes: give one")
 	case len(ctx.StringSlice("mds")) > 0 && ctx.IsSet("data-dir"):
-		return o, usagef("--mds and --data-dir name two places for the iSCSI targets and access rules of CurveBS volumes: give one (the second may be %s or a line of the configuration file)", env("data-dir")[0])
+		return o, usage.Errorf("--mds and --data-dir name two places for the iSCSI targets and access rules of CurveBS volumes: give one (the second may be %s or a line of the configuration file)", cmdline.Env("data-dir")[0])
 	case o.ForceTakeOver && !ctx.Bool("take-over"):
-		return o, usagef("--curve-force-take-over changes what --take-over does: give both")
+		return o, usage.Errorf("--curve-force-take-over changes what --take-over does: give both")
 	case o.User == "":
-		return o, usagef("give --curve-user, the owner of the CurveBS volumes: in cbd:pool//vol_alice_ it is alice")
+		return o, usage.Errorf("give --curve-user, the owner of the CurveBS volumes: in cbd:pool//vol_alice_ it is alice")
 	case o.User == curvebs.Root && passwordFile == "":
-		return o, usagef("--curve-user root needs --curve-password-file: the password is mds.auth.rootPassword in the cluster's mds.conf")
+		return o, usage.Errorf("--curve-user root needs --curve-password-file: the password is mds.auth.rootPassword in the cluster's mds.conf")
 	case o.User != curvebs.Root && passwordFile != "":
-		return o, usagef("--curve-password-file is for --curve-user root: other users of CurveBS have no password")
+		return o, usage.Errorf("--curve-password-file is for --curve-user root: other users of CurveBS have no password")
 	}
 	if conf != "" {
 		if o.MDS, err = curvebs.ReadConf(conf); err != nil {
-			return o, usagef("--curve-conf: %v", err)
+			return o, usage.Errorf("--curve-conf: %v", err)
 		}
 	}
 	if passwordFile != "" {
 		if o.Password, err = curvebs.ReadPassword(passwordFile); err != nil {
-			return o, usagef("--curve-password-file: %v", err)
+			return o, usage.Errorf("--curve-password-file: %v", err)
 		}
 	}
 	return o, nil

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/nbd/device"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
@@ -43,7 +44,7 @@ kernel cannot be killed, and must not be the one that serves it.
 
    curve-nbd claim-device /dev/nbd0`,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "DEVICE")
+			args, err := cmdline.Arguments(ctx, "DEVICE")
 			if err != nil {
 				return err
 			}
@@ -65,7 +66,7 @@ and who waits in the kernel cannot be killed.
 
    curve-nbd change-device '{"Index": 0, "Backend": "curve-nbd ID pg-data", "Size": 1073741824}'`,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "CHANGE")
+			args, err := cmdline.Arguments(ctx, "CHANGE")
 			if err != nil {
 				return err
 			}

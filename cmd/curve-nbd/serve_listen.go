@@ -14,6 +14,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/backup"
 	"github.com/opencurve/curve-nbd/gateway/control"
@@ -49,14 +51,14 @@ func gatewayOptions(ctx *cli.Context, s *server) (serveOptions, error) {
 		httpOn:  ctx.String("http-listen"),
 	}
 	if len(o.nbdOn) > maxListeners {
-		return o, usagef("--nbd-listen names %d addresses, at most %d", len(o.nbdOn), maxListeners)
+		return o, usage.Errorf("--nbd-listen names %d addresses, at most %d", len(o.nbdOn), maxListeners)
 	}
 	if len(o.iscsiOn) > maxListeners {
-		return o, usagef("--iscsi-listen names %d addresses, at most %d", len(o.iscsiOn), maxListeners)
+		return o, usage.Errorf("--iscsi-listen names %d addresses, at most %d", len(o.iscsiOn), maxListeners)
 	}
 	group := ctx.Int("iscsi-portal-group")
 	if group < 1 || group > 65535 {
-		return o, usagef("--iscsi-portal-group %d: give 1 to 65535, another one for each gateway of a cluster", group)
+		return o, usage.Errorf("--iscsi-portal-group %d: give 1 to 65535, another one for each gateway of a cluster", group)
 	}
 	var err error
 	if o.controlOn, err = control.SocketPath(ctx.String("control")); err != nil {
@@ -65,7 +67,7 @@ func gatewayOptions(ctx *cli.Context, s *server) (serveOptions, error) {
 	if len(o.nbdOn) == 0 {
 		o.nbdOn = []string{defaultNBD(o.controlOn)}
 	}
-	maxBytes, err := parseSize("--max-inflight-bytes", ctx.String("max-inflight-bytes"))
+	maxBytes, err := plain.ParseSize("--max-inflight-bytes", ctx.String("max-inflight-bytes"))
 	if err != nil {
 		return o, err
 	}
@@ -104,14 +106,14 @@ func gatewayOptions(ctx *cli.Context, s *server) (serveOptions, error) {
 func checkServeNumbers(ctx *cli.Context) error {
 	for _, flag := range []string{"max-connections", "max-inflight-requests", "handshake-timeout", "stall-timeout", "drain-timeout"} {
 		if text := fmt.Sprint(ctx.Value(flag)); strings.HasPrefix(text, "-") || strings.HasPrefix(text, "0") {
-			return usagef("--%s %s: give a value above zero", flag, text)
+			return usage.Errorf("--%s %s: give a value above zero", flag, text)
 		}
 	}
 	if deadline := ctx.Duration("io-deadline"); deadline < 0 {
-		return usagef("--io-deadline %s: give 0, for never, or more", deadline)
+		return usage.Errorf("--io-deadline %s: give 0, for never, or more", deadline)
 	}
 	if keep := ctx.Duration("recycle-keep"); keep < 0 {
-		return usagef("--recycle-keep %s: give 0 or more", keep)
+		return usage.Errorf("--recycle-keep %s: give 0 or more", keep)
 	}
 	return nil
 }

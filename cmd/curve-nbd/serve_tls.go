@@ -14,6 +14,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/nbd"
 )
 
@@ -31,7 +33,7 @@ func tlsFlags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
 			Name: "nbd-tls", Usage: "let NBD clients encrypt (on), make them (require), or neither: `off|on|require`",
-			DefaultText: "require, off for unix sockets and loopback", EnvVars: env("nbd-tls"),
+			DefaultText: "require, off for unix sockets and loopback", EnvVars: cmdline.Env("nbd-tls"),
 			Action: func(_ *cli.Context, mode string) error { return checkTLSMode(mode) },
 		},
 		tlsDirFlag(),
@@ -40,12 +42,12 @@ func tlsFlags() []cli.Flag {
 }
 
 func tlsNamesFlag() cli.Flag {
-	return &cli.StringSliceFlag{Name: "tls-names", Usage: "NBD clients reach the gateway as `HOST`,... too", EnvVars: env("tls-names")}
+	return &cli.StringSliceFlag{Name: "tls-names", Usage: "NBD clients reach the gateway as `HOST`,... too", EnvVars: cmdline.Env("tls-names")}
 }
 
 func tlsDirFlag() cli.Flag {
 	return &cli.StringFlag{
-		Name: "tls-dir", Usage: "certificates are in `DIR`, and are made there", Value: identity.DefaultDir(), EnvVars: env("tls-dir"),
+		Name: "tls-dir", Usage: "certificates are in `DIR`, and are made there", Value: identity.DefaultDir(), EnvVars: cmdline.Env("tls-dir"),
 		DefaultText: "of root /etc/curve/tls, of others ~/.config/curve-nbd/tls",
 	}
 }
@@ -211,7 +213,7 @@ func ownAddresses() (own []string) {
 func certificateLife(ctx *cli.Context) (time.Duration, error) {
 	days := ctx.Int("days")
 	if longest := int(identity.ClientLife / (24 * time.Hour)); days < 1 || days > longest {
-		return 0, usagef("--days %d: give 1 to %d", days, longest)
+		return 0, usage.Errorf("--days %d: give 1 to %d", days, longest)
 	}
 	return time.Duration(days) * 24 * time.Hour, nil
 }

@@ -10,6 +10,9 @@ import (
 	"testing"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 // settingsSeen runs a command line of serve and returns what reached it.
@@ -21,7 +24,7 @@ func settingsSeen(t *testing.T, args ...string) (seen map[string]string, listen 
 			continue
 		}
 		c.Action = func(ctx *cli.Context) error {
-			if err := applySettings(ctx); err != nil {
+			if err := cmdline.ApplySettings(ctx); err != nil {
 				return err
 			}
 			seen = map[string]string{
@@ -32,7 +35,7 @@ func settingsSeen(t *testing.T, args ...string) (seen map[string]string, listen 
 			return nil
 		}
 	}
-	argv, err := tidyArgv(app, append([]string{"curve-nbd", "serve"}, args...))
+	argv, err := cmdline.Tidy(app, append([]string{"curve-nbd", "serve"}, args...))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -105,39 +108,25 @@ func TestBadConfigurationIsNamed(t *testing.T) {
 		{"not YAML", "data_dir: [\n", "want YAML"},
 		{"not a map", "- a\n- b\n", "want YAML"},
 		{"duplicate key", "data_dir: a\ndata_dir: b\n", "want YAML"},
-		{"too large", strings.Repeat("#", maxConfigBytes+1), "larger than"},
+		{"too large", strings.Repeat("#", 1<<20+1), "larger than"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			path := configFile(t, c.text)
 			_, _, err := settingsSeen(t, "--config", path)
-			if !errors.Is(err, errUsage) || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), path) {
+			if !errors.Is(err, usage.Err) || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), path) {
 				t.Errorf("got %v, want a usage error that says %q and names the file", err, c.says)
 			}
 		})
 	}
 	t.Run("missing file that was named", func(t *testing.T) {
-		if _, _, err := settingsSeen(t, "--config", "/no/such/file"); !errors.Is(err, errUsage) {
+		if _, _, err := settingsSeen(t, "--config", "/no/such/file"); !errors.Is(err, usage.Err) {
 			t.Errorf("got %v, want a usage error", err)
 		}
 	})
 	t.Run("bad environment", func(t *testing.T) {
 		t.Setenv("CURVE_DRAIN_TIMEOUT", "soon")
-		if _, _, err := settingsSeen(t); !errors.Is(err, errUsage) || !strings.Contains(err.Error(), "CURVE_DRAIN_TIMEOUT") {
+		if _, _, err := settingsSeen(t); !errors.Is(err, usage.Err) || !strings.Contains(err.Error(), "CURVE_DRAIN_TIMEOUT") {
 			t.Errorf("got %v, want a usage error that names the variable", err)
-		}
-	})
-}
-
-func FuzzParseConfig(f *testing.F) {
-	f.Add([]byte("data_dir: x\nnbd_listen: [a, b]\n"))
-	f.Add([]byte("a: &a [*a]\n"))
-	f.Add([]byte("? {}\n: -\n"))
-	f.Fuzz(func(t *testing.T, text []byte) {
-		if len(text) > 4096 {
-			return // readConfig bounds the size; a slow parse of large input finds nothing new
-		}
-		if _, err := parseConfig("file", text); err != nil && !errors.Is(err, errUsage) {
-			t.Fatalf("%q: %v is not a usage error", text, err)
 		}
 	})
 }

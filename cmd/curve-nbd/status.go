@@ -13,6 +13,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -34,7 +37,7 @@ fail through no fault of their clients.
    curve-nbd status -o json`,
 		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := cmdline.Arguments(ctx); err != nil {
 				return err
 			}
 			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
@@ -76,7 +79,7 @@ func troubled(troubles []api.Trouble) error {
 // statusView is a gateway as a table.
 type statusView api.Status
 
-func (s statusView) table(t table.Writer) {
+func (s statusView) Table(t table.Writer) {
 	t.AppendRow(table.Row{"Version", s.Version})
 	t.AppendRow(table.Row{"PID", s.PID})
 	t.AppendRow(table.Row{"Started", s.StartedAt})
@@ -100,8 +103,8 @@ func (s statusView) table(t table.Writer) {
 		t.AppendRow(table.Row{"Trouble", trouble})
 	}
 	t.AppendRow(table.Row{"Listeners", orDash(strings.Join(s.Listeners, "\n"))})
-	t.AppendRow(table.Row{"In flight", fmt.Sprintf("%d requests, %s", s.InFlightRequests, sizeText(s.InFlightBytes))})
-	t.AppendRow(table.Row{"Buffers", sizeText(s.BufferBytes)})
+	t.AppendRow(table.Row{"In flight", fmt.Sprintf("%d requests, %s", s.InFlightRequests, plain.Size(s.InFlightBytes))})
+	t.AppendRow(table.Row{"Buffers", plain.Size(s.BufferBytes)})
 	if len(s.Exports) == 0 {
 		t.AppendRow(table.Row{"Exports open", "-"})
 	}
@@ -126,28 +129,28 @@ func standbyText(e api.Export) string {
 	return fmt.Sprintf("%s: clients here read, %q has it:\nthe first write here takes it over", e.Name, e.HeldBy)
 }
 
-// listings are the exports that are open, and the initiators.
-func (s statusView) listings() (parts []listing) {
+// Listings are the exports that are open, and the initiators.
+func (s statusView) Listings() (parts []render.Listing) {
 	if len(s.Exports) > 0 {
-		parts = append(parts, listing{"Exports open", exportList(s.Exports)})
+		parts = append(parts, render.Listing{Title: "Exports open", Result: exportList(s.Exports)})
 	}
 	for _, e := range s.Exports {
 		if len(e.Clients) > 0 {
-			parts = append(parts, listing{"Clients of " + e.Name, clientList(e.Clients)})
+			parts = append(parts, render.Listing{Title: "Clients of " + e.Name, Result: clientList(e.Clients)})
 		}
 	}
 	if len(s.Sessions) > 0 {
-		parts = append(parts, listing{"Initiators", initiatorList(s.Sessions)})
+		parts = append(parts, render.Listing{Title: "Initiators", Result: initiatorList(s.Sessions)})
 	}
 	return parts
 }
 
 type exportList []api.Export
 
-func (list exportList) table(t table.Writer) {
-	t.AppendHeader(table.Row{"Name", minor("Size"), "Clients", "Queued", "Waiting", minor("Reads"), "Read", minor("Writes"), "Written", "Errors"})
+func (list exportList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Name", render.Minor("Size"), "Clients", "Queued", "Waiting", render.Minor("Reads"), "Read", render.Minor("Writes"), "Written", "Errors"})
 	for _, e := range list {
-		t.AppendRow(table.Row{plainName(e.Name), sizeText(e.SizeBytes), e.Connections, e.Queued, e.Oldest().Round(time.Millisecond),
-			e.Reads, sizeText(int64(e.ReadBytes)), e.Writes, sizeText(int64(e.WriteBytes)), e.Errors})
+		t.AppendRow(table.Row{plain.Name(e.Name), plain.Size(e.SizeBytes), e.Connections, e.Queued, e.Oldest().Round(time.Millisecond),
+			e.Reads, plain.Size(int64(e.ReadBytes)), e.Writes, plain.Size(int64(e.WriteBytes)), e.Errors})
 	}
 }

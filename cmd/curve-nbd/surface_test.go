@@ -11,6 +11,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/surface"
 )
 
@@ -78,8 +79,8 @@ func commandSurface(commands []*cli.Command, parent string) (lines []string) {
 			for _, variable := range f.(cli.DocGenerationFlag).GetEnvVars() {
 				lines = append(lines, at+" env "+variable)
 			}
-			if isSetting(f) && name != "config" && hasFlagNamed(c.Flags, "config") {
-				lines = append(lines, at+" key "+settingKey(name))
+			if cmdline.IsSetting(f) && name != "config" && cmdline.HasFlag(c.Flags, "config") {
+				lines = append(lines, at+" key "+cmdline.SettingKey(name))
 			}
 		}
 		lines = append(lines, commandSurface(c.Subcommands, path+" ")...)

@@ -9,6 +9,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -54,7 +56,7 @@ it; eui. and naa. names work too. Capital letters become small ones.
 			outputFlag(),
 		}, clientFlags()...),
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "IQN")
+			args, err := cmdline.Arguments(ctx, "IQN")
 			if err != nil {
 				return err
 			}
@@ -89,7 +91,7 @@ func targetListCommand() *cli.Command {
    curve-nbd target list -o json`,
 		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := cmdline.Arguments(ctx); err != nil {
 				return err
 			}
 			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
@@ -125,7 +127,7 @@ are logged in at this gateway. It never shows secrets.
 		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
 		BashComplete: completeTargets,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "IQN")
+			args, err := cmdline.Arguments(ctx, "IQN")
 			if err != nil {
 				return err
 			}
@@ -151,7 +153,7 @@ at other gateways are not counted, and lose the target.
 		}, clientFlags()...),
 		BashComplete: completeTargets,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "IQN")
+			args, err := cmdline.Arguments(ctx, "IQN")
 			if err != nil {
 				return err
 			}
@@ -170,7 +172,7 @@ at other gateways are not counted, and lose the target.
 // targetView is a target as a table.
 type targetView api.Target
 
-func (v targetView) table(t table.Writer) {
+func (v targetView) Table(t table.Writer) {
 	t.AppendRow(table.Row{"Name", v.Name})
 	t.AppendRow(table.Row{"Alias", orDash(v.Alias)})
 	t.AppendRow(table.Row{"Created", v.CreatedAt})
@@ -185,7 +187,7 @@ func (v targetView) table(t table.Writer) {
 	}
 	rows("Units", "-", len(v.Units), func(i int) string {
 		u := v.Units[i]
-		text := fmt.Sprintf("%d: %s, %s", u.Number, plainName(u.Volume), unitSizeText(u))
+		text := fmt.Sprintf("%d: %s, %s", u.Number, plain.Name(u.Volume), unitSizeText(u))
 		if u.ReadOnly {
 			text += ", read-only"
 		}
@@ -209,7 +211,7 @@ func (v targetView) table(t table.Writer) {
 // targetList is a listing; as JSON an array, [] when there is none.
 type targetList []api.Target
 
-func (list targetList) table(t table.Writer) {
+func (list targetList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Name", "Units", "Lets in", "CHAP", "Logged in", "Alias"})
 	for _, v := range list {
 		lets := fmt.Sprint(len(v.Access))

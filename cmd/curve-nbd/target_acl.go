@@ -10,6 +10,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -63,7 +65,7 @@ is iqn.2008-11.org.linux-kvm:NAME by default.
 			}
 		},
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "IQN", "INITIATOR|any")
+			args, err := cmdline.Arguments(ctx, "IQN", "INITIATOR|any")
 			if err != nil {
 				return err
 			}
@@ -71,7 +73,7 @@ is iqn.2008-11.org.linux-kvm:NAME by default.
 			for _, text := range ctx.StringSlice(lunFlag) {
 				n, err := strconv.ParseUint(strings.TrimSpace(text), 10, 31)
 				if err != nil {
-					return usagef("--lun %q: give numbers of units, as in --lun 0,2", text)
+					return usage.Errorf("--lun %q: give numbers of units, as in --lun 0,2", text)
 				}
 				access.Units = append(access.Units, int32(n))
 			}
@@ -95,7 +97,7 @@ func aclListCommand() *cli.Command {
 		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
 		BashComplete: completeTargets,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "IQN")
+			args, err := cmdline.Arguments(ctx, "IQN")
 			if err != nil {
 				return err
 			}
@@ -123,7 +125,7 @@ in, it is disconnected at once: see curve-nbd target sessions, and log it out fi
 			}
 		},
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "IQN", "INITIATOR|any")
+			args, err := cmdline.Arguments(ctx, "IQN", "INITIATOR|any")
 			if err != nil {
 				return err
 			}
@@ -165,7 +167,7 @@ func unitsText(a api.Access) string {
 
 type accessList []api.Access
 
-func (list accessList) table(t table.Writer) {
+func (list accessList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Target", "Initiator", "LUNs"})
 	for _, a := range list {
 		t.AppendRow(table.Row{a.Target, a.Initiator, unitsText(a)})

@@ -12,6 +12,8 @@ import (
 	"github.com/urfave/cli/v2"
 	"golang.org/x/term"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -78,11 +80,11 @@ to be another host on the access list.
 			}
 			for _, flag := range []string{"user", "secret-file"} {
 				if ctx.String(flag) == "" {
-					return usagef("missing flag --%s; see %s --help", flag, ctx.Command.HelpName)
+					return usage.Errorf("missing flag --%s; see %s --help", flag, ctx.Command.HelpName)
 				}
 			}
 			if ctx.Bool("mutual") && ctx.String("initiator") != "" {
-				return usagef("--initiator is for users; the target proves itself to all that ask (--mutual)")
+				return usage.Errorf("--initiator is for users; the target proves itself to all that ask (--mutual)")
 			}
 			secret, err := readSecret(ctx, ctx.String("secret-file"))
 			if err != nil {
@@ -143,7 +145,7 @@ the access list alone decides who may log in.
 				return err
 			}
 			if (ctx.String("user") == "") != ctx.Bool("mutual") {
-				return usagef("say what to remove: --user NAME or --mutual, one of them")
+				return usage.Errorf("say what to remove: --user NAME or --mutual, one of them")
 			}
 			return showLogin(ctx, target, func(deadline context.Context, gw *control.Client) (*controlpb.Login, error) {
 				return gw.RemoveCredential(deadline, &controlpb.RemoveCredentialRequest{Target: target, Mutual: ctx.Bool("mutual"), User: ctx.String("user")})
@@ -155,10 +157,10 @@ the access list alone decides who may log in.
 // chapTarget is the argument, "" for --discovery.
 func chapTarget(ctx *cli.Context) (string, error) {
 	if ctx.Bool("discovery") {
-		_, err := arguments(ctx)
+		_, err := cmdline.Arguments(ctx)
 		return "", err
 	}
-	args, err := arguments(ctx, "IQN")
+	args, err := cmdline.Arguments(ctx, "IQN")
 	switch {
 	case err != nil:
 		if ctx.NArg() == 0 {
@@ -166,7 +168,7 @@ func chapTarget(ctx *cli.Context) (string, error) {
 		}
 		return "", err
 	case args[0] == "":
-		return "", usagef("the target's name is empty")
+		return "", usage.Errorf("the target's name is empty")
 	}
 	return args[0], nil
 }
@@ -186,7 +188,7 @@ func readSecret(ctx *cli.Context, path string) ([]byte, error) {
 	} else {
 		file, err := os.Open(path)
 		if err != nil {
-			return nil, usagef("--secret-file: %v", err)
+			return nil, usage.Errorf("--secret-file: %v", err)
 		}
 		defer file.Close()
 		in, name = file, path
@@ -196,10 +198,10 @@ func readSecret(ctx *cli.Context, path string) ([]byte, error) {
 	}
 	text, err := io.ReadAll(io.LimitReader(in, maxSecretFile+1))
 	if err != nil {
-		return nil, usagef("--secret-file: read %s: %v", name, err)
+		return nil, usage.Errorf("--secret-file: read %s: %v", name, err)
 	}
 	if len(text) > maxSecretFile {
-		return nil, usagef("--secret-file: %s has more than %d bytes: is it the right file?", name, maxSecretFile)
+		return nil, usage.Errorf("--secret-file: %s has more than %d bytes: is it the right file?", name, maxSecretFile)
 	}
 	return checkSecret(bytes.TrimSuffix(bytes.TrimSuffix(text, []byte("\n")), []byte("\r")), name)
 }
@@ -210,7 +212,7 @@ func typedSecret(ctx *cli.Context, terminal *os.File) ([]byte, error) {
 	secret, err := term.ReadPassword(int(terminal.Fd()))
 	fmt.Fprintln(ctx.App.ErrWriter)
 	if err != nil {
-		return nil, usagef("--secret-file: read the terminal: %v", err)
+		return nil, usage.Errorf("--secret-file: read the terminal: %v", err)
 	}
 	return checkSecret(secret, "what was typed")
 }
@@ -218,16 +220,16 @@ func typedSecret(ctx *cli.Context, terminal *os.File) ([]byte, error) {
 func checkSecret(secret []byte, name string) ([]byte, error) {
 	switch {
 	case len(secret) == 0:
-		return nil, usagef("--secret-file: %s is empty", name)
+		return nil, usage.Errorf("--secret-file: %s is empty", name)
 	case bytes.ContainsAny(secret, "\r\n"):
-		return nil, usagef("--secret-file: %s has more than one line: give the secret alone", name)
+		return nil, usage.Errorf("--secret-file: %s has more than one line: give the secret alone", name)
 	}
 	return secret, nil
 }
 
 type loginView api.Login
 
-func (v loginView) table(t table.Writer) {
+func (v loginView) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"User", "Proves"})
 	for i, u := range v.Users {
 		t.AppendRow(table.Row{u, cmp.Or(v.Initiators[i], "any initiator")})

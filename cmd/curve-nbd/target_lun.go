@@ -11,6 +11,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -77,7 +81,7 @@ A unit has the logical blocks of its volume. On CurveBS it has 512 bytes, or --b
 			}
 		},
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "IQN", "VOLUME")
+			args, err := cmdline.Arguments(ctx, "IQN", "VOLUME")
 			if err != nil {
 				return err
 			}
@@ -85,19 +89,19 @@ A unit has the logical blocks of its volume. On CurveBS it has 512 bytes, or --b
 				Target: args[0], Volume: args[1], Number: registry.AnyNumber, ReadOnly: ctx.Bool("read-only"), Removable: ctx.Bool("removable"),
 			}
 			if ctx.IsSet(physicalFlag) {
-				if req.PhysicalBlockBytes, err = parseSize(physicalFlag, ctx.String(physicalFlag)); err != nil {
+				if req.PhysicalBlockBytes, err = plain.ParseSize(physicalFlag, ctx.String(physicalFlag)); err != nil {
 					return err
 				}
 			}
 			if ctx.IsSet("block-size") {
-				if req.LogicalBlockBytes, err = parseSize("--block-size", ctx.String("block-size")); err != nil {
+				if req.LogicalBlockBytes, err = plain.ParseSize("--block-size", ctx.String("block-size")); err != nil {
 					return err
 				}
 			}
 			if ctx.IsSet(lunFlag) {
 				n := ctx.Int(lunFlag)
 				if n < 0 || n > iscsi.MaxLUN {
-					return usagef("--lun %d: give a number from 0 to %d", n, iscsi.MaxLUN)
+					return usage.Errorf("--lun %d: give a number from 0 to %d", n, iscsi.MaxLUN)
 				}
 				req.Number = int32(n)
 			}
@@ -131,7 +135,7 @@ volume or remove the unit.
 		BashComplete: completeTargets,
 		Action: func(ctx *cli.Context) error {
 			if ctx.NArg() > 1 {
-				_, err := arguments(ctx, "IQN")
+				_, err := cmdline.Arguments(ctx, "IQN")
 				return err
 			}
 			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
@@ -181,7 +185,7 @@ the unit.
 		}, clientFlags()...),
 		BashComplete: completeUnits,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "IQN", "N|VOLUME")
+			args, err := cmdline.Arguments(ctx, "IQN", "N|VOLUME")
 			if err != nil {
 				return err
 			}
@@ -190,7 +194,7 @@ the unit.
 				if err != nil {
 					return sayForce(err)
 				}
-				fmt.Fprintf(ctx.App.ErrWriter, "removed unit %d of %s; volume %s stays\n", gone.Number, args[0], plainName(gone.Volume))
+				fmt.Fprintf(ctx.App.ErrWriter, "removed unit %d of %s; volume %s stays\n", gone.Number, args[0], plain.Name(gone.Volume))
 				return nil
 			})
 		},
@@ -238,11 +242,11 @@ iscsiadm -m session --rescan.
 		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
 		BashComplete: completeUnits,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "IQN", "N|VOLUME", "SIZE")
+			args, err := cmdline.Arguments(ctx, "IQN", "N|VOLUME", "SIZE")
 			if err != nil {
 				return err
 			}
-			size, err := parseSize("size", args[2])
+			size, err := plain.ParseSize("size", args[2])
 			if err != nil {
 				return err
 			}
@@ -328,11 +332,11 @@ func unitSizeText(u api.Unit) string {
 	if u.SizeBytes == 0 {
 		return "volume is gone"
 	}
-	return sizeText(u.SizeBytes)
+	return plain.Size(u.SizeBytes)
 }
 
-func (list unitList) table(t table.Writer) {
-	t.AppendHeader(table.Row{"Target", "LUN", "Volume", "Size", minor("Physical block"), "Access"})
+func (list unitList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Target", "LUN", "Volume", "Size", render.Minor("Physical block"), "Access"})
 	for _, u := range list {
 		access := "read-write"
 		if u.ReadOnly {
@@ -341,6 +345,6 @@ func (list unitList) table(t table.Writer) {
 		if u.Removable {
 			access += ", removable"
 		}
-		t.AppendRow(table.Row{u.Target, u.Number, plainName(u.Volume), unitSizeText(u), u.PhysicalBlock, access})
+		t.AppendRow(table.Row{u.Target, u.Number, plain.Name(u.Volume), unitSizeText(u), u.PhysicalBlock, access})
 	}
 }

@@ -6,6 +6,9 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
@@ -25,7 +28,7 @@ numbers of a busy initiator stand still, curve-nbd status shows what its volume 
 		BashComplete: completeTargets,
 		Action: func(ctx *cli.Context) error {
 			if ctx.NArg() > 1 {
-				_, err := arguments(ctx, "IQN")
+				_, err := cmdline.Arguments(ctx, "IQN")
 				return err
 			}
 			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
@@ -41,23 +44,23 @@ numbers of a busy initiator stand still, curve-nbd status shows what its volume 
 
 type sessionList []api.Session
 
-func (list sessionList) table(t table.Writer) {
-	t.AppendHeader(table.Row{"Initiator", "Target", "From", "User", "Since", minor("Reads"), "Read", minor("Writes"), "Written"})
+func (list sessionList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Initiator", "Target", "From", "User", "Since", render.Minor("Reads"), "Read", render.Minor("Writes"), "Written"})
 	list.rows(t)
 }
 
 func (list sessionList) rows(t table.Writer) {
 	for _, s := range list {
 		t.AppendRow(table.Row{s.Initiator, s.Target, s.Address, orDash(s.User), s.Since,
-			s.Reads, sizeText(int64(s.ReadBytes)), s.Writes, sizeText(int64(s.WriteBytes))})
+			s.Reads, plain.Size(int64(s.ReadBytes)), s.Writes, plain.Size(int64(s.WriteBytes))})
 	}
 }
 
 // initiatorList is the same, for status: on a narrow terminal the names are enough.
 type initiatorList sessionList
 
-func (list initiatorList) table(t table.Writer) {
+func (list initiatorList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Initiator", "Target", "From",
-		minor("User"), minor("Since"), minor("Reads"), minor("Read"), minor("Writes"), minor("Written")})
+		render.Minor("User"), render.Minor("Since"), render.Minor("Reads"), render.Minor("Read"), render.Minor("Writes"), render.Minor("Written")})
 	sessionList(list).rows(t)
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
@@ -28,11 +29,11 @@ func goldenTarget() *controlpb.Target {
 }
 
 // goldenTargets are what the commands for iSCSI show, for TestOutputIsFrozen.
-func goldenTargets() map[string]result {
+func goldenTargets() map[string]render.Result {
 	full := api.TargetOf(goldenTarget())
 	full.Units[0].SizeBytes = 10 << 30
 	fresh := api.TargetOf(&controlpb.Target{Name: "eui.0123456789abcdef", CreatedAtNs: 1700000000e9})
-	return map[string]result{
+	return map[string]render.Result{
 		"target-info":   targetView(full),
 		"target-fresh":  targetView(fresh),
 		"target-list":   targetList{full, fresh},

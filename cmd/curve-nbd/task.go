@@ -8,6 +8,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -59,7 +60,7 @@ with an error is being tried again.
 }
 
 func listTasks(ctx *cli.Context) error {
-	if _, err := arguments(ctx); err != nil {
+	if _, err := cmdline.Arguments(ctx); err != nil {
 		return err
 	}
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
@@ -72,7 +73,7 @@ func listTasks(ctx *cli.Context) error {
 }
 
 func waitForTask(ctx *cli.Context) error {
-	args, err := arguments(ctx, "ID")
+	args, err := cmdline.Arguments(ctx, "ID")
 	if err != nil {
 		return err
 	}
@@ -80,7 +81,7 @@ func waitForTask(ctx *cli.Context) error {
 }
 
 func cancelTask(ctx *cli.Context) error {
-	args, err := arguments(ctx, "ID")
+	args, err := cmdline.Arguments(ctx, "ID")
 	if err != nil {
 		return err
 	}
@@ -111,11 +112,11 @@ func completeTasks(ctx *cli.Context) {
 
 type taskView api.Task
 
-func (v taskView) table(t table.Writer) { taskList{api.Task(v)}.table(t) }
+func (v taskView) Table(t table.Writer) { taskList{api.Task(v)}.Table(t) }
 
 type taskList []api.Task
 
-func (list taskList) table(t table.Writer) {
+func (list taskList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Task", "Work", "State", "Gateway", "Created", "Error"})
 	for _, one := range list {
 		state := one.State

@@ -10,6 +10,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -46,7 +47,7 @@ func (g gatewayAt) task(ctx context.Context, call taskCall) (t *controlpb.Task, 
 
 // runTask starts a task and waits for it. It decodes the task's result into the pointer outcome, and
 // shows it. With --detach, or if outcome is nil, it shows the task.
-func runTask(ctx *cli.Context, outcome result, start taskCall) error {
+func runTask(ctx *cli.Context, outcome render.Result, start taskCall) error {
 	t, err := followTask(ctx, start)
 	if err == nil {
 		err = taskError(t)
@@ -85,24 +86,24 @@ func followTask(ctx *cli.Context, first taskCall) (*controlpb.Task, error) {
 	if err != nil || ctx.Bool("detach") {
 		return t, err
 	}
-	bar := startProgress(ctx, t.Kind, t.TotalBytes)
+	bar := render.StartProgress(ctx.App.ErrWriter, t.Kind, t.TotalBytes)
 	for heard, told := time.Now(), ""; !task.State(t.State).Ended(); {
 		now, err := g.task(wanted, lookAtTask(t.Id))
 		switch {
 		case err == nil:
 			t, heard = now, time.Now()
-			bar.set(t.PositionBytes, t.TotalBytes)
+			bar.Set(t.PositionBytes, t.TotalBytes)
 		case wanted.Err() == nil && time.Since(heard) < g.timeout && (exitCode(err) == exitUnreachable || errors.Is(err, context.Canceled)):
 			time.Sleep(restartPoll)
 		default:
-			bar.finish(err)
+			bar.Finish(err)
 			return nil, fmt.Errorf("%w; the task goes on: see `curve-nbd task wait %s`, or `curve-nbd task cancel %[2]s`", orSignal(wanted, err), t.Id)
 		}
 		if t.Trouble != "" && t.Trouble != told {
 			told = t.Trouble
-			bar.say(ctx, "trying again: "+told)
+			bar.Say("trying again: " + told)
 		}
 	}
-	bar.finish(taskError(t))
+	bar.Finish(taskError(t))
 	return t, nil
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 // maxTokenFile is far above a token, in bytes.
@@ -42,14 +44,14 @@ can see command lines, give the server a file with the token, or set CURVE_TOKEN
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "role", Usage: "it is for a `mds|chunkserver|gateway` (required)"},
 			&cli.DurationFlag{Name: "ttl", Usage: "it expires after `D`", Value: time.Hour},
-			tlsDirFlag(), configFlag(),
+			tlsDirFlag(), cmdline.ConfigFlag(),
 		},
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := cmdline.Arguments(ctx); err != nil {
 				return err
 			}
 			if ctx.Duration("ttl") <= 0 {
-				return usagef("--ttl %s: give a time above zero", ctx.Duration("ttl"))
+				return usage.Errorf("--ttl %s: give a time above zero", ctx.Duration("ttl"))
 			}
 			token, err := identity.NewToken(ctx.String("tls-dir"), identity.Role(ctx.String("role")), ctx.Duration("ttl"))
 			if err == nil {
@@ -62,7 +64,7 @@ can see command lines, give the server a file with the token, or set CURVE_TOKEN
 
 func tokenFlag(aliases ...string) cli.Flag {
 	return &cli.StringFlag{
-		Name: "token", Aliases: aliases, EnvVars: env("token"),
+		Name: "token", Aliases: aliases, EnvVars: cmdline.Env("token"),
 		Usage: "get the first certificate with `TOKEN`, or with the one in that file: see curve-nbd token create",
 	}
 }
@@ -75,7 +77,7 @@ func tokenOf(ctx *cli.Context) (string, error) {
 	}
 	file, err := os.Open(given)
 	if err != nil {
-		return "", usagef("the token does not begin with %q, and is no file either (%v): give the whole line that `curve-nbd token create` has printed",
+		return "", usage.Errorf("the token does not begin with %q, and is no file either (%v): give the whole line that `curve-nbd token create` has printed",
 			identity.TokenPrefix, errors.Unwrap(err))
 	}
 	defer file.Close()

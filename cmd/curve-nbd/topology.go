@@ -14,6 +14,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 const (
@@ -28,22 +32,22 @@ func topologyFlags() []cli.Flag {
 		mdsFlag("ask the MDS at `ADDR`,... (HOST:PORT) rather than that of --dir"),
 		dirFlag(),
 		timeoutFlag("give up when there is no answer after `D`", defaultMDSTimeout),
-		configFlag(),
+		cmdline.ConfigFlag(),
 	)
 }
 
 func mdsFlag(usage string) cli.Flag {
-	return &cli.StringSliceFlag{Name: "mds", Usage: usage, EnvVars: env("mds")}
+	return &cli.StringSliceFlag{Name: "mds", Usage: usage, EnvVars: cmdline.Env("mds")}
 }
 
 // checkMDSAddresses refuses what can be no address.
 func checkMDSAddresses(addresses []string) error {
 	for _, a := range addresses {
 		if strings.HasPrefix(a, identity.TokenPrefix) && !strings.Contains(a, ":") {
-			return usagef("a token stands where the address of an MDS belongs: give it with --token")
+			return usage.Errorf("a token stands where the address of an MDS belongs: give it with --token")
 		}
 		if host, port, err := net.SplitHostPort(a); err != nil || host == "" || port == "" {
-			return usagef("--mds %q: write it as HOST:PORT, such as %s", a, defaultMDSAddress)
+			return usage.Errorf("--mds %q: write it as HOST:PORT, such as %s", a, defaultMDSAddress)
 		}
 	}
 	return nil
@@ -89,7 +93,7 @@ func withMeta(ctx *cli.Context, ask func(deadline context.Context, meta *remote.
 
 // askStatus asks how the cluster is.
 func askStatus(ctx *cli.Context) (status topology.Status, err error) {
-	if _, err := arguments(ctx); err != nil {
+	if _, err := cmdline.Arguments(ctx); err != nil {
 		return status, err
 	}
 	mds, chunkservers, err := knownServers(ctx)
@@ -141,7 +145,7 @@ itself.
 }
 
 // showPart is the action of a command that lists a part of what the MDS knows.
-func showPart(part func(topology.Status) result) cli.ActionFunc {
+func showPart(part func(topology.Status) render.Result) cli.ActionFunc {
 	return func(ctx *cli.Context) error {
 		status, err := askStatus(ctx)
 		if err != nil {
@@ -161,7 +165,7 @@ func chunkserverListCommand() *cli.Command {
 		Description: `   curve-nbd chunkserver list
    curve-nbd chunkserver list -o json --mds 10.0.0.1:6700`,
 		Flags:  append([]cli.Flag{outputFlag()}, topologyFlags()...),
-		Action: showPart(func(s topology.Status) result { return chunkserverList(s.Chunkservers) }),
+		Action: showPart(func(s topology.Status) render.Result { return chunkserverList(s.Chunkservers) }),
 	}
 }
 
@@ -177,7 +181,7 @@ chunkserver list shows it as retired, it can be stopped for good. There is no wa
    curve-nbd chunkserver list`,
 		Flags: topologyFlags(),
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "CHUNKSERVER")
+			args, err := cmdline.Arguments(ctx, "CHUNKSERVER")
 			if err != nil {
 				return err
 			}
@@ -214,7 +218,7 @@ start on an empty data directory.
    curve-nbd chunkserver forget cs2`,
 		Flags: topologyFlags(),
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "CHUNKSERVER")
+			args, err := cmdline.Arguments(ctx, "CHUNKSERVER")
 			if err != nil {
 				return err
 			}
@@ -235,7 +239,7 @@ type (
 	copysetList     []topology.Copyset
 )
 
-func (s clusterStatus) table(t table.Writer) {
+func (s clusterStatus) Table(t table.Writer) {
 	t.AppendRow(table.Row{"State", s.State})
 	if len(s.Unprotected) > 0 {
 		t.AppendRow(table.Row{"Warning", strings.Join(s.Unprotected, ", ") + ": " + tlsWarning("off or accept")})
@@ -253,33 +257,33 @@ func (s clusterStatus) table(t table.Writer) {
 	}
 }
 
-func (s clusterStatus) listings() []listing {
-	return []listing{
-		{"MDS", mdsList(s.MDS)},
-		{"Chunkservers", chunkserverList(s.Chunkservers)},
-		{"Copysets", copysetList(s.Copysets)},
+func (s clusterStatus) Listings() []render.Listing {
+	return []render.Listing{
+		{Title: "MDS", Result: mdsList(s.MDS)},
+		{Title: "Chunkservers", Result: chunkserverList(s.Chunkservers)},
+		{Title: "Copysets", Result: copysetList(s.Copysets)},
 	}
 }
 
-func (list mdsList) table(t table.Writer) {
+func (list mdsList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"ID", "PID", "Address", "State"})
 	for _, m := range list {
 		t.AppendRow(table.Row{m.ID, pidText(m.PID), m.Address, m.State})
 	}
 }
 
-func (list chunkserverList) table(t table.Writer) {
-	t.AppendHeader(table.Row{"ID", minor("PID"), "Address", "Zone", "State", "Leaders", "Copysets", "Used", "Free"})
+func (list chunkserverList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"ID", render.Minor("PID"), "Address", "Zone", "State", "Leaders", "Copysets", "Used", "Free"})
 	for _, c := range list {
 		if c.MaintainedUntil != "" {
 			c.State += ", in maintenance"
 		}
 		t.AppendRow(table.Row{c.ID, pidText(c.PID), c.Address, orDash(c.Zone), c.State, c.Leaders, c.Copysets,
-			sizeText(c.UsedBytes), sizeText(c.FreeBytes)})
+			plain.Size(c.UsedBytes), plain.Size(c.FreeBytes)})
 	}
 }
 
-func (list copysetList) table(t table.Writer) {
+func (list copysetList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"ID", "Leader", "Peers", "Term", "Applied", "Lag", "Chunks", "Not OK"})
 	for _, c := range list {
 		var notOK []string

@@ -9,6 +9,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 // goldenCluster is what the golden file of that name says: package topology tests how a
@@ -21,9 +23,9 @@ func goldenCluster(name string) (s topology.Status) {
 	return s
 }
 
-func goldenClusters() map[string]result {
+func goldenClusters() map[string]render.Result {
 	healthy := goldenCluster("cluster")
-	return map[string]result{
+	return map[string]render.Result{
 		"cluster":        clusterStatus(healthy),
 		"cluster-down":   clusterStatus(goldenCluster("cluster-down")),
 		"cluster-remote": clusterStatus(goldenCluster("cluster-remote")),
@@ -41,7 +43,7 @@ func TestChunkserverNames(t *testing.T) {
 		{"", 0}, {"cs", 0}, {"cs0", 0}, {"0", 0}, {"cs-1", 0}, {"mds1", 0}, {"cs2x", 0}, {"2 ", 0}, {"cs02", 0}, {"+2", 0}, {"4294967296", 0},
 	} {
 		got, err := parseServer("--to", c.text)
-		if got != c.want || (err != nil) != (c.want == 0) || err != nil && !errors.Is(err, errUsage) {
+		if got != c.want || (err != nil) != (c.want == 0) || err != nil && !errors.Is(err, usage.Err) {
 			t.Errorf("%q: %d, %v; want %d", c.text, got, err, c.want)
 		}
 	}

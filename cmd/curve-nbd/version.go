@@ -6,6 +6,8 @@ import (
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 )
 
 func versionCommand() *cli.Command {
@@ -15,7 +17,7 @@ func versionCommand() *cli.Command {
 		Description: "   curve-nbd version\n   curve-nbd version -o json",
 		Flags:       []cli.Flag{outputFlag()},
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := cmdline.Arguments(ctx); err != nil {
 				return err
 			}
 			return show(ctx, buildVersion())
@@ -53,7 +55,7 @@ func buildVersion() versionView {
 	return v
 }
 
-func (v versionView) table(t table.Writer) {
+func (v versionView) Table(t table.Writer) {
 	commit := orDash(v.Commit)
 	if v.Modified {
 		commit += " (modified)"

@@ -9,6 +9,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
@@ -55,24 +57,24 @@ type volumeView api.Volume
 
 func viewOf(v backend.VolumeInfo) volumeView { return volumeView(api.VolumeOf(v)) }
 
-func (v volumeView) table(t table.Writer) {
-	t.AppendRow(table.Row{"Name", plainName(v.Name)})
+func (v volumeView) Table(t table.Writer) {
+	t.AppendRow(table.Row{"Name", plain.Name(v.Name)})
 	t.AppendRow(table.Row{"ID", v.ID})
 	t.AppendRow(table.Row{"Size", sizeAndBytes(v.SizeBytes)})
 	if v.AllocatedBytes != nil {
 		t.AppendRow(table.Row{"Allocated", sizeAndBytes(*v.AllocatedBytes)})
 	}
 	t.AppendRow(table.Row{"Block size", v.BlockSize})
-	t.AppendRow(table.Row{"Chunk size", sizeText(v.ChunkSize)})
-	t.AppendRow(table.Row{"Segment size", sizeText(v.SegmentSize)})
+	t.AppendRow(table.Row{"Chunk size", plain.Size(v.ChunkSize)})
+	t.AppendRow(table.Row{"Segment size", plain.Size(v.SegmentSize)})
 	if v.StripeCount > 1 {
-		t.AppendRow(table.Row{"Striping", fmt.Sprintf("%s over %d chunks", sizeText(v.StripeUnit), v.StripeCount)})
+		t.AppendRow(table.Row{"Striping", fmt.Sprintf("%s over %d chunks", plain.Size(v.StripeUnit), v.StripeCount)})
 	}
 	if v.IOPS > 0 {
 		t.AppendRow(table.Row{"IOPS limit", limitText(fmt.Sprint(v.IOPS), v.IOPSBurst, fmt.Sprint(v.IOPSBurst))})
 	}
 	if v.BPS > 0 {
-		t.AppendRow(table.Row{"Bandwidth limit", limitText(sizeText(v.BPS)+"/s", v.BPSBurst, sizeText(v.BPSBurst))})
+		t.AppendRow(table.Row{"Bandwidth limit", limitText(plain.Size(v.BPS)+"/s", v.BPSBurst, plain.Size(v.BPSBurst))})
 	}
 	if v.Restoring {
 		t.AppendRow(table.Row{"Still reads from backup", v.Source})
@@ -93,10 +95,10 @@ func (v volumeView) table(t table.Writer) {
 
 type volumeList []api.Volume
 
-func (list volumeList) table(t table.Writer) {
-	t.AppendHeader(table.Row{"Name", "ID", "Size", minor("Block"), "State", "Open by", minor("Created"), minor("Limits")})
+func (list volumeList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Name", "ID", "Size", render.Minor("Block"), "State", "Open by", render.Minor("Created"), render.Minor("Limits")})
 	for _, v := range list {
-		t.AppendRow(table.Row{plainName(v.Name), v.ID, sizeText(v.SizeBytes), v.BlockSize, v.State, orDash(v.Owner), v.CreatedAt, limitsText(v)})
+		t.AppendRow(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.BlockSize, v.State, orDash(v.Owner), v.CreatedAt, limitsText(v)})
 	}
 }
 
@@ -107,7 +109,7 @@ func limitsText(v api.Volume) string {
 		all = append(all, fmt.Sprintf("%d IOPS", v.IOPS))
 	}
 	if v.BPS > 0 {
-		all = append(all, sizeText(v.BPS)+"/s")
+		all = append(all, plain.Size(v.BPS)+"/s")
 	}
 	return orDash(strings.Join(all, ", "))
 }
@@ -125,7 +127,7 @@ func showVolume(ctx *cli.Context, ask func(context.Context, *control.Client) (ba
 
 // sizeAndBytes is a size for people who also need the exact figure.
 func sizeAndBytes(bytes int64) string {
-	return fmt.Sprintf("%s (%d bytes)", sizeText(bytes), bytes)
+	return fmt.Sprintf("%s (%d bytes)", plain.Size(bytes), bytes)
 }
 
 func limitText(limit string, burst int64, burstText string) string {

@@ -7,6 +7,9 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -94,7 +97,7 @@ func volumeAllowedCommand() *cli.Command {
    curve-nbd volume allowed -o json`,
 		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := cmdline.Arguments(ctx); err != nil {
 				return err
 			}
 			return showPermissions(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.PermissionList, error) {
@@ -108,13 +111,13 @@ type permissionCall func(*cli.Context, *controlpb.Permission, context.Context, *
 
 func changePermission(call permissionCall) cli.ActionFunc {
 	return func(ctx *cli.Context) error {
-		args, err := arguments(ctx, "VOLUME")
+		args, err := cmdline.Arguments(ctx, "VOLUME")
 		if err != nil {
 			return err
 		}
 		client := ctx.String(clientFlag)
 		if client == "" {
-			return usagef("missing flag --%s; see %s --help", clientFlag, ctx.Command.HelpName)
+			return usage.Errorf("missing flag --%s; see %s --help", clientFlag, ctx.Command.HelpName)
 		}
 		return showPermissions(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.PermissionList, error) {
 			return call(ctx, &controlpb.Permission{Client: client, Volume: args[0]}, deadline, gw)
@@ -137,9 +140,9 @@ func showPermissions(ctx *cli.Context, ask func(context.Context, *control.Client
 
 type permissionList []api.Permission
 
-func (list permissionList) table(t table.Writer) {
+func (list permissionList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Volume", "Client", "May"})
 	for _, p := range list {
-		t.AppendRow(table.Row{plainName(p.Volume), p.Client, mayText(p.ReadOnly)})
+		t.AppendRow(table.Row{plain.Name(p.Volume), p.Client, mayText(p.ReadOnly)})
 	}
 }

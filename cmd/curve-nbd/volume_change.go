@@ -8,6 +8,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
@@ -35,7 +37,7 @@ func resizeVolume(ctx *cli.Context) error {
 	if ctx.IsSet("size") {
 		names = names[:1]
 	}
-	args, err := arguments(ctx, names...)
+	args, err := cmdline.Arguments(ctx, names...)
 	if err != nil {
 		return err
 	}
@@ -43,7 +45,7 @@ func resizeVolume(ctx *cli.Context) error {
 	if len(args) == 2 {
 		text = args[1]
 	}
-	size, err := parseSize("size", text)
+	size, err := plain.ParseSize("size", text)
 	if err != nil {
 		return err
 	}
@@ -74,7 +76,7 @@ which one, or while the volume is a unit of an iSCSI target.
 }
 
 func removeVolume(ctx *cli.Context) error {
-	args, err := arguments(ctx, "NAME")
+	args, err := cmdline.Arguments(ctx, "NAME")
 	if err != nil {
 		return err
 	}
@@ -89,9 +91,9 @@ func removeVolume(ctx *cli.Context) error {
 			return err
 		}
 		if purge {
-			fmt.Fprintf(ctx.App.ErrWriter, "removed %s for good%s\n", plainName(v.Name), keptForClones(v))
+			fmt.Fprintf(ctx.App.ErrWriter, "removed %s for good%s\n", plain.Name(v.Name), keptForClones(v))
 		} else {
-			fmt.Fprintf(ctx.App.ErrWriter, "moved %s to the recycle bin; `%s volume recover %s` brings it back\n", plainName(v.Name), ctx.App.Name, recoverAs(deadline, gw, v))
+			fmt.Fprintf(ctx.App.ErrWriter, "moved %s to the recycle bin; `%s volume recover %s` brings it back\n", plain.Name(v.Name), ctx.App.Name, recoverAs(deadline, gw, v))
 		}
 		// For people the line above says it all.
 		if ctx.String("output") == "table" {
@@ -123,7 +125,7 @@ func recoverVolume(ctx *cli.Context) error {
 	if ctx.NArg() < 2 {
 		names = names[:1]
 	}
-	args, err := arguments(ctx, names...)
+	args, err := cmdline.Arguments(ctx, names...)
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -36,12 +38,12 @@ volume is now. You may remove the source: its data stays while a clone needs it.
 }
 
 func cloneVolume(ctx *cli.Context) error {
-	args, err := arguments(ctx, "VOLUME[@SNAPSHOT]", "NAME")
+	args, err := cmdline.Arguments(ctx, "VOLUME[@SNAPSHOT]", "NAME")
 	if err != nil {
 		return err
 	}
 	if ctx.Bool("detach") && !ctx.Bool("full") {
-		return usagef("--detach is for --full: without that, there is nothing to wait for")
+		return usage.Errorf("--detach is for --full: without that, there is nothing to wait for")
 	}
 	v, err := gatewayOf(ctx, "control").volume(ctx.Context, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		return gw.CloneVolume(deadline, args[0], args[1])
@@ -79,7 +81,7 @@ Snapshots that the clone had before need the source until you remove them.
 		Flags:        taskFlags(),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "NAME")
+			args, err := cmdline.Arguments(ctx, "NAME")
 			if err != nil {
 				return err
 			}
@@ -96,7 +98,7 @@ func startFlatten(name string) taskCall {
 
 type flattened volumetask.Flattened
 
-func (f flattened) table(t table.Writer) {
+func (f flattened) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Flattened", "Snapshots that still need the source"})
 	t.AppendRow(table.Row{f.Volume, orDash(strings.Join(f.Dependent, ", "))})
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/nbd/image"
 )
 
@@ -43,7 +44,7 @@ command warns you; unmount the volume first for a consistent copy.`,
 }
 
 func copyVolume(ctx *cli.Context) error {
-	args, err := arguments(ctx, "NAME", "NEW-NAME")
+	args, err := cmdline.Arguments(ctx, "NAME", "NEW-NAME")
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
@@ -49,12 +52,12 @@ func settingFlags() []cli.Flag {
 }
 
 func createVolume(ctx *cli.Context) error {
-	args, err := arguments(ctx, "NAME")
+	args, err := cmdline.Arguments(ctx, "NAME")
 	if err != nil {
 		return err
 	}
 	if !ctx.IsSet("size") {
-		return usagef("missing flag --size: say how large the volume is, as in --size 10G")
+		return usage.Errorf("missing flag --size: say how large the volume is, as in --size 10G")
 	}
 	spec, err := volumeSpec(ctx, args[0])
 	if err != nil {
@@ -89,7 +92,7 @@ func volumeSpec(ctx *cli.Context, name string) (spec backend.VolumeSpec, err err
 		if !ctx.IsSet(s.flag) {
 			continue
 		}
-		if *s.into, err = parseSize("--"+s.flag, ctx.String(s.flag)); err != nil {
+		if *s.into, err = plain.ParseSize("--"+s.flag, ctx.String(s.flag)); err != nil {
 			return backend.VolumeSpec{}, err
 		}
 	}
@@ -106,7 +109,7 @@ func volumeSpec(ctx *cli.Context, name string) (spec backend.VolumeSpec, err err
 			continue
 		}
 		if *c.into = ctx.Int64(c.flag); *c.into <= 0 {
-			return backend.VolumeSpec{}, usagef("--%s %d: give a number above zero", c.flag, *c.into)
+			return backend.VolumeSpec{}, usage.Errorf("--%s %d: give a number above zero", c.flag, *c.into)
 		}
 	}
 	return spec, nil

@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/nbd/image"
@@ -49,7 +50,7 @@ func createAtLeast(ctx context.Context, gw *control.Client, spec backend.VolumeS
 func noteLarger(ctx *cli.Context, v backend.VolumeInfo, data int64) {
 	if v.Size > data {
 		fmt.Fprintf(ctx.App.ErrWriter, "note: the data has %s, and %s has %s, the next size that CurveBS allows. The rest reads as zeros\n",
-			sizeText(data), plainName(v.Name), sizeText(v.Size))
+			plain.Size(data), plain.Name(v.Name), plain.Size(v.Size))
 	}
 }
 
@@ -90,14 +91,14 @@ func adaptCopy(working context.Context, ctx *cli.Context, spec *backend.VolumeSp
 func noteUnlisted(deadline context.Context, ctx *cli.Context, gw *control.Client) {
 	if served, _ := curveBSOf(deadline, gw); served != nil && served.User != curvebs.Root {
 		fmt.Fprintf(ctx.App.ErrWriter, "note: CurveBS lets only root list /. These are the volumes in %s/, and others that this gateway has seen. "+
-			"`volume list DIRECTORY` and `volume info NAME` find more\n", plainName(served.User))
+			"`volume list DIRECTORY` and `volume info NAME` find more\n", plain.Name(served.User))
 	}
 }
 
 // recoverAs returns the argument of `volume recover` for a removed volume. On CurveBS only root can use its id.
 func recoverAs(deadline context.Context, gw *control.Client, v backend.VolumeInfo) string {
 	if served, _ := curveBSOf(deadline, gw); served != nil && served.User != curvebs.Root {
-		return plainName(v.Name)
+		return plain.Name(v.Name)
 	}
 	return fmt.Sprint(uint64(v.ID))
 }

@@ -9,6 +9,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -36,7 +38,7 @@ func diffSnapshot(ctx *cli.Context) error {
 	if ctx.NArg() > 1 {
 		names = append(names, "VOLUME@LATER")
 	}
-	args, err := arguments(ctx, names...)
+	args, err := cmdline.Arguments(ctx, names...)
 	if err != nil {
 		return err
 	}
@@ -77,10 +79,10 @@ func checkSnapshots(ctx context.Context, gw *control.Client, volume string, earl
 
 type diffView api.Diff
 
-func (d diffView) table(t table.Writer) {
+func (d diffView) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Offset", "Length"})
 	for _, r := range d.Ranges {
 		t.AppendRow(table.Row{r.Offset, r.Length})
 	}
-	t.AppendRow(table.Row{"in all", sizeText(d.ChangedBytes)})
+	t.AppendRow(table.Row{"in all", plain.Size(d.ChangedBytes)})
 }

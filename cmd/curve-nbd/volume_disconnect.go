@@ -8,6 +8,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -31,7 +33,7 @@ devices use unmap, for iSCSI initiators acl rm.
 		}, clientFlags()...),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "NAME")
+			args, err := cmdline.Arguments(ctx, "NAME")
 			if err != nil {
 				return err
 			}
@@ -41,7 +43,7 @@ devices use unmap, for iSCSI initiators acl rm.
 					return err
 				}
 				if len(cut.Clients) == 0 {
-					fmt.Fprintf(ctx.App.ErrWriter, "no NBD client has %s open here\n", plainName(args[0]))
+					fmt.Fprintf(ctx.App.ErrWriter, "no NBD client has %s open here\n", plain.Name(args[0]))
 					if ctx.String("output") == "table" {
 						return nil
 					}
@@ -54,14 +56,14 @@ devices use unmap, for iSCSI initiators acl rm.
 
 type clientList []api.Client
 
-func (list clientList) table(t table.Writer) {
+func (list clientList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"ID", "From", "For", "Read", "Written", "Now", "Idle"})
 	for _, c := range list {
 		from := c.Address
 		if c.PID != 0 {
 			from += fmt.Sprintf(" uid:%d", c.UID)
 		}
-		t.AppendRow(table.Row{c.ID, from, ageText(c.Age), sizeText(int64(c.ReadBytes)), sizeText(int64(c.WriteBytes)), c.InFlight, ageText(c.Idle)})
+		t.AppendRow(table.Row{c.ID, from, ageText(c.Age), plain.Size(int64(c.ReadBytes)), plain.Size(int64(c.WriteBytes)), c.InFlight, ageText(c.Idle)})
 	}
 }
 

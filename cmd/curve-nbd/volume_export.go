@@ -12,6 +12,9 @@ import (
 	"golang.org/x/term"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/nbd/image"
 )
@@ -49,7 +52,7 @@ command warns you; unmount the volume first for a consistent copy.`,
 }
 
 func exportVolume(ctx *cli.Context) error {
-	args, err := arguments(ctx, "NAME", "FILE|URI|-")
+	args, err := cmdline.Arguments(ctx, "NAME", "FILE|URI|-")
 	if err != nil {
 		return err
 	}
@@ -71,7 +74,7 @@ func exportVolume(ctx *cli.Context) error {
 		return err
 	}
 	if out.where != image.Stdin {
-		fmt.Fprintf(ctx.App.ErrWriter, "exported %s, %s, to %s\n", plainName(v.Name), sizeText(src.Size()), out.where)
+		fmt.Fprintf(ctx.App.ErrWriter, "exported %s, %s, to %s\n", plain.Name(v.Name), plain.Size(src.Size()), out.where)
 	}
 	return src.Close(working)
 }
@@ -80,7 +83,7 @@ func exportVolume(ctx *cli.Context) error {
 func openSource(working context.Context, ctx *cli.Context, gw gatewayAt, name string) (*image.Export, backend.VolumeInfo, error) {
 	v, err := gw.idle(working, name)
 	if errors.Is(err, backend.ErrBusy) {
-		fmt.Fprintf(ctx.App.ErrWriter, "note: %s is in use: of what is written meanwhile the copy may lack some\n", plainName(v.Name))
+		fmt.Fprintf(ctx.App.ErrWriter, "note: %s is in use: of what is written meanwhile the copy may lack some\n", plain.Name(v.Name))
 	} else if err != nil {
 		return nil, v, err
 	}
@@ -100,7 +103,7 @@ type exporting struct {
 func (out exporting) write(ctx context.Context) error {
 	if out.where == image.Stdin {
 		if term.IsTerminal(int(os.Stdout.Fd())) {
-			return usagef("stdout is a terminal: redirect it to a file or a program")
+			return usage.Errorf("stdout is a terminal: redirect it to a file or a program")
 		}
 		return out.toStream(ctx, os.Stdout)
 	}
@@ -128,7 +131,7 @@ func (out exporting) write(ctx context.Context) error {
 // rawOnly refuses formats that need a file.
 func (out exporting) rawOnly() error {
 	if out.format != image.Raw {
-		return usagef("--%s %s: %s takes only a raw image: export to a file first", formatFlag, out.format, out.where)
+		return usage.Errorf("--%s %s: %s takes only a raw image: export to a file first", formatFlag, out.format, out.where)
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -72,7 +73,7 @@ func devicesToFreeze(ctx context.Context, gw *control.Client, snapshots []string
 	for _, name := range snapshots {
 		volume, _, ok := backend.SplitSnapshot(name)
 		if !ok {
-			return nil, usagef("%q: write VOLUME@SNAPSHOT", name)
+			return nil, usage.Errorf("%q: write VOLUME@SNAPSHOT", name)
 		}
 		if err := checkSnapshots(ctx, gw, volume, nil); err != nil { // before anything is frozen
 			return nil, err
@@ -84,7 +85,7 @@ func devicesToFreeze(ctx context.Context, gw *control.Client, snapshots []string
 			}
 		}
 		if len(paths) == before {
-			return nil, usagef("this gateway has not mapped %q for writing: run the command where it is mounted, or leave --freeze out", volume)
+			return nil, usage.Errorf("this gateway has not mapped %q for writing: run the command where it is mounted, or leave --freeze out", volume)
 		}
 	}
 	return paths, nil

@@ -10,6 +10,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/nbd/image"
 )
@@ -67,7 +69,7 @@ a raw image whose size is neither whole sectors nor that of the volume.`,
 }
 
 func importVolume(ctx *cli.Context) error {
-	args, err := arguments(ctx, "FILE|URI|-", "NAME")
+	args, err := cmdline.Arguments(ctx, "FILE|URI|-", "NAME")
 	if err != nil {
 		return err
 	}
@@ -80,7 +82,7 @@ func importVolume(ctx *cli.Context) error {
 	defer stop()
 	if ctx.Bool(overwriteFlag) {
 		if spec != (backend.VolumeSpec{Name: spec.Name}) {
-			return usagef("--%s leaves a volume its size and settings: `volume resize` can make it larger", overwriteFlag)
+			return usage.Errorf("--%s leaves a volume its size and settings: `volume resize` can make it larger", overwriteFlag)
 		}
 	} else if err := gw.clearName(working, spec.Name); err != nil { // before anything is fetched
 		return err

@@ -8,6 +8,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
@@ -24,7 +27,7 @@ func volumeInfoCommand() *cli.Command {
 		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
-			return volumeAndUsage(ctx, func(v backend.VolumeInfo, allocated int64) result {
+			return volumeAndUsage(ctx, func(v backend.VolumeInfo, allocated int64) render.Result {
 				view := viewOf(v)
 				view.AllocatedBytes = &allocated
 				return view
@@ -46,7 +49,7 @@ Trimmed data takes no space.
 		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
-			return volumeAndUsage(ctx, func(v backend.VolumeInfo, allocated int64) result {
+			return volumeAndUsage(ctx, func(v backend.VolumeInfo, allocated int64) render.Result {
 				return usageView{Name: v.Name, SizeBytes: v.Size, AllocatedBytes: allocated}
 			})
 		},
@@ -55,13 +58,13 @@ Trimmed data takes no space.
 
 type usageView api.Usage
 
-func (u usageView) table(t table.Writer) {
+func (u usageView) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Name", "Size", "Allocated"})
-	t.AppendRow(table.Row{plainName(u.Name), sizeText(u.SizeBytes), sizeText(u.AllocatedBytes)})
+	t.AppendRow(table.Row{plain.Name(u.Name), plain.Size(u.SizeBytes), plain.Size(u.AllocatedBytes)})
 }
 
-func volumeAndUsage(ctx *cli.Context, view func(backend.VolumeInfo, int64) result) error {
-	args, err := arguments(ctx, "NAME")
+func volumeAndUsage(ctx *cli.Context, view func(backend.VolumeInfo, int64) render.Result) error {
+	args, err := cmdline.Arguments(ctx, "NAME")
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
@@ -40,7 +42,7 @@ func volumeRecycledCommand() *cli.Command {
    curve-nbd volume recover pg-data`,
 		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := cmdline.Arguments(ctx); err != nil {
 				return err
 			}
 			return listRecycled(ctx)
@@ -50,13 +52,13 @@ func volumeRecycledCommand() *cli.Command {
 
 func listVolumes(ctx *cli.Context) error {
 	if ctx.Bool("recycled") {
-		if _, err := arguments(ctx); err != nil {
+		if _, err := cmdline.Arguments(ctx); err != nil {
 			return err
 		}
 		return listRecycled(ctx)
 	}
 	if ctx.NArg() > 1 {
-		_, err := arguments(ctx, "DIRECTORY")
+		_, err := cmdline.Arguments(ctx, "DIRECTORY")
 		return err
 	}
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
@@ -84,9 +86,9 @@ func listRecycled(ctx *cli.Context) error {
 // recycledList is the recycle bin: the same JSON as any listing.
 type recycledList []api.Volume
 
-func (list recycledList) table(t table.Writer) {
+func (list recycledList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Name", "ID", "Size", "Recycled"})
 	for _, v := range list {
-		t.AppendRow(table.Row{plainName(v.Name), v.ID, sizeText(v.SizeBytes), v.RecycledAt})
+		t.AppendRow(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.RecycledAt})
 	}
 }

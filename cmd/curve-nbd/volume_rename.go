@@ -8,6 +8,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/curvetab"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
@@ -34,7 +36,7 @@ The table of devices to map at boot gets the new name too. Other places that say
 }
 
 func renameVolume(ctx *cli.Context) error {
-	args, err := arguments(ctx, "NAME", "NEW-NAME")
+	args, err := cmdline.Arguments(ctx, "NAME", "NEW-NAME")
 	if err != nil {
 		return err
 	}
@@ -61,33 +63,19 @@ func renameVolume(ctx *cli.Context) error {
 // renameInTab renames the volume in the table of devices to map at boot. It writes only a
 // table that has the volume: most users may not write it.
 func renameInTab(deadline context.Context, ctx *cli.Context, served *controlpb.CurveBS, before, after backend.VolumeInfo) error {
-	path := ctx.String("tab")
-	has := func(e tabLine) bool {
-		name, err := parseImage(e.image)
-		return err == nil && strings.TrimPrefix(name.volume, "/") == before.Name && (!name.isCurves() || name.checkCluster(deadline, ctx, served) == nil)
-	}
-	renamed := func(e tabLine) string {
-		var name imageName
-		if served != nil { // user and cluster stay
-			name, _ = parseImage(e.image)
+	rename := func(image string) string {
+		name, err := curvetab.ParseImage(image)
+		if err != nil || strings.TrimPrefix(name.Volume, "/") != before.Name || name.IsCurves() && checkCluster(deadline, ctx, name, served) != nil {
+			return image
 		}
-		name.volume = after.Name
+		if served == nil { // on CurveBS, user and cluster stay
+			name = curvetab.Image{}
+		}
+		name.Volume = after.Name
 		return name.String()
 	}
-	t, err := readTab(path)
-	if err != nil {
+	if t, err := curvetab.Read(ctx.String("tab")); err != nil || !t.Rename(rename) {
 		return err
 	}
-	for _, e := range t.entries() {
-		if has(e) {
-			return editTab(path, func(t *curvetab) {
-				for i, e := range t.lines {
-					if e.image != "" && has(e) {
-						t.lines[i].image = renamed(e)
-					}
-				}
-			})
-		}
-	}
-	return nil
+	return curvetab.Edit(ctx.String("tab"), func(t *curvetab.Table) { t.Rename(rename) })
 }

@@ -83,7 +83,7 @@ func scheduleAction(call documentCall[*controlpb.ScheduleRequest]) cli.ActionFun
 
 type scheduleList []api.Schedule
 
-func (list scheduleList) table(t table.Writer) {
+func (list scheduleList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Volume", "Makes", "Every", "Keeps", "Next", "Error"})
 	for _, s := range list {
 		makes := "snapshots"

@@ -7,6 +7,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
@@ -36,7 +39,7 @@ requests that already wait.
 }
 
 func setVolume(ctx *cli.Context) error {
-	args, err := arguments(ctx, "NAME")
+	args, err := cmdline.Arguments(ctx, "NAME")
 	if err != nil {
 		return err
 	}
@@ -67,7 +70,7 @@ func givenLimits(ctx *cli.Context) (limits, error) {
 			continue
 		}
 		if given[flag] = ctx.Int64(flag); given[flag] < 0 {
-			return nil, usagef("--%s %d: give a number, 0 for no limit", flag, given[flag])
+			return nil, usage.Errorf("--%s %d: give a number, 0 for no limit", flag, given[flag])
 		}
 	}
 	for _, flag := range []string{"bps", "bps-burst"} {
@@ -80,12 +83,12 @@ func givenLimits(ctx *cli.Context) (limits, error) {
 			continue
 		}
 		var err error
-		if given[flag], err = parseSize("--"+flag, text); err != nil {
+		if given[flag], err = plain.ParseSize("--"+flag, text); err != nil {
 			return nil, err
 		}
 	}
 	if len(given) == 0 {
-		return nil, usagef("nothing to change: give --iops, --bps, --iops-burst or --bps-burst")
+		return nil, usage.Errorf("nothing to change: give --iops, --bps, --iops-burst or --bps-burst")
 	}
 	return given, nil
 }
@@ -105,7 +108,7 @@ func (l limits) change(q backend.QoS) (backend.QoS, error) {
 		burst, ok := l[c.flag+"-burst"]
 		switch {
 		case *c.rate == 0 && burst > 0:
-			return q, usagef("--%s-burst: the volume has no limit to go with it: give --%[1]s too", c.flag)
+			return q, usage.Errorf("--%s-burst: the volume has no limit to go with it: give --%[1]s too", c.flag)
 		case *c.rate == 0:
 			*c.burst = 0
 		case ok:

@@ -7,6 +7,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -61,7 +63,7 @@ The volumes must be mapped by this gateway and mounted, and you must be root.
 func createSnapshots(ctx *cli.Context) error {
 	names := ctx.Args().Slice()
 	if len(names) == 0 {
-		_, err := arguments(ctx, "VOLUME@SNAPSHOT")
+		_, err := cmdline.Arguments(ctx, "VOLUME@SNAPSHOT")
 		return err
 	}
 	if ctx.Bool("freeze") {
@@ -90,7 +92,7 @@ func snapshotListCommand() *cli.Command {
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
 			if ctx.NArg() > 1 {
-				_, err := arguments(ctx, "VOLUME")
+				_, err := cmdline.Arguments(ctx, "VOLUME")
 				return err
 			}
 			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
@@ -125,7 +127,7 @@ again, to any snapshot.
 }
 
 func rollBack(ctx *cli.Context) error {
-	args, err := arguments(ctx, "VOLUME@SNAPSHOT")
+	args, err := cmdline.Arguments(ctx, "VOLUME@SNAPSHOT")
 	if err != nil {
 		return err
 	}
@@ -136,7 +138,7 @@ func rollBack(ctx *cli.Context) error {
 
 type rolledBack volumetask.RolledBack
 
-func (r rolledBack) table(t table.Writer) {
+func (r rolledBack) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Rolled back to", "To undo it, roll back to"})
 	t.AppendRow(table.Row{r.Snapshot, r.Kept})
 }
@@ -154,7 +156,7 @@ has it open.
 		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
 		BashComplete: completeSnapshots,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "VOLUME@SNAPSHOT")
+			args, err := cmdline.Arguments(ctx, "VOLUME@SNAPSHOT")
 			if err != nil {
 				return err
 			}
@@ -177,9 +179,9 @@ has it open.
 // snapshotList is snapshots as a table.
 type snapshotList []api.Volume
 
-func (list snapshotList) table(t table.Writer) {
+func (list snapshotList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Snapshot", "Size", "Created", "Clones"})
 	for _, s := range list {
-		t.AppendRow(table.Row{s.Name, sizeText(s.SizeBytes), s.CreatedAt, s.Clones})
+		t.AppendRow(table.Row{s.Name, plain.Size(s.SizeBytes), s.CreatedAt, s.Clones})
 	}
 }

@@ -13,7 +13,7 @@ import (
 
 func TestStatusWarnsOfOpenNBD(t *testing.T) {
 	w := table.NewWriter()
-	statusViewOf(gateway.Status{OpenNBD: []string{"10.0.0.1:10809"}}, nil).table(w)
+	statusViewOf(gateway.Status{OpenNBD: []string{"10.0.0.1:10809"}}, nil).Table(w)
 	if got := w.Render(); !strings.Contains(got, "10.0.0.1:10809: NBD is open") {
 		t.Error(got)
 	}

@@ -8,14 +8,14 @@ import (
 	"strings"
 )
 
-// results lists the JSON of what commands print: the types of package main with a method table.
+// results lists the JSON of what commands print: the types of package main with a method Table.
 func (l *lister) results() {
 	if l.Name != "main" {
 		return
 	}
 	scope := l.Types.Scope()
 	for _, name := range scope.Names() {
-		if o, ok := scope.Lookup(name).(*types.TypeName); ok && !types.IsInterface(o.Type()) && l.hasMethod(o.Type(), "table") {
+		if o, ok := scope.Lookup(name).(*types.TypeName); ok && !types.IsInterface(o.Type()) && l.hasMethod(o.Type(), "Table") {
 			l.jsonValue(name+" ", o.Type(), "", nil)
 		}
 	}

@@ -20,7 +20,7 @@ type view struct {
 	Secret string `json:"-"`
 }
 
-func (view) table() {}
+func (view) Table() {}
 
 func main() {
 	desc := func(name string, labels ...string) { prometheus.NewDesc("sample_"+name, "", labels, nil) }

@@ -1,4 +1,7 @@
-package main
+// Package render writes the results of commands as tables, JSON or YAML, and draws progress bars.
+//
+// A table is complete in a pipe, and fitted to the width of a terminal. Control characters in its cells are escaped.
+package render
 
 import (
 	"encoding/json"
@@ -7,45 +10,34 @@ import (
 
 	"github.com/goccy/go-yaml"
 	"github.com/jedib0t/go-pretty/v6/table"
-	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
-// outputFlag is a flag of every command that shows a result.
-func outputFlag() cli.Flag {
-	return &cli.StringFlag{
-		Name: "output", Aliases: []string{"o"}, Usage: "print the result as `table|json|yaml`",
-		Value: "table", EnvVars: env("output"),
-		Action: func(_ *cli.Context, format string) error { return checkOutput(format) },
-	}
-}
-
-func checkOutput(format string) error {
+// CheckFormat returns a usage error for an unknown output format.
+func CheckFormat(format string) error {
 	switch format {
 	case "table", "json", "yaml":
 		return nil
 	}
-	return usagef("output format %q: use table, json or yaml", format)
+	return usage.Errorf("output format %q: use table, json or yaml", format)
 }
 
-// result is something that a command shows. Encoded as JSON it is a contract, with the
+// Result is something that a command shows. Encoded as JSON it is a contract, with the
 // rules of package api.
-type result interface {
-	// table fills a table for people.
-	table(t table.Writer)
+type Result interface {
+	// Table fills a table for people.
+	Table(t table.Writer)
 }
 
-// show prints a result alone on stdout in the format the user chose.
-func show(ctx *cli.Context, r result) error {
-	return write(ctx.App.Writer, ctx.String("output"), r)
-}
-
-func write(w io.Writer, format string, r result) error {
+// Write writes a result in a format: table, json or yaml.
+func Write(w io.Writer, format string, r Result) error {
 	// Checked again: the configuration file is read after the flag's Action.
-	if err := checkOutput(format); err != nil {
+	if err := CheckFormat(format); err != nil {
 		return err
 	}
 	if format == "table" {
-		_, err := fmt.Fprintln(w, draw(r, columnsOf(w)))
+		_, err := fmt.Fprintln(w, Draw(r, columnsOf(w)))
 		return err
 	}
 	var encoded []byte

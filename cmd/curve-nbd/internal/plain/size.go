@@ -1,4 +1,4 @@
-package main
+package plain
 
 import (
 	"fmt"
@@ -10,9 +10,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// parseSize reads a size in bytes: 512M, 10G, 10GiB, 1.5T, or plain bytes. All
+// ParseSize reads a size in bytes: 512M, 10G, 10GiB, 1.5T, or plain bytes. All
 // units are powers of 1024, as in qemu-img and lvcreate: 10G is 10 GiB.
-func parseSize(what, text string) (int64, error) {
+func ParseSize(what, text string) (int64, error) {
 	bad := func(why string) error {
 		return fmt.Errorf("%w: %s %q %s: give a size like 512M, 10G, 10GiB, 1.5T, or bytes", backend.ErrInvalid, what, text, why)
 	}
@@ -39,5 +39,5 @@ func parseSize(what, text string) (int64, error) {
 	return n, nil
 }
 
-// sizeText is a size for people: 10GiB.
-func sizeText(bytes int64) string { return units.BytesSize(float64(bytes)) }
+// Size is a size for people: 10GiB.
+func Size(bytes int64) string { return units.BytesSize(float64(bytes)) }

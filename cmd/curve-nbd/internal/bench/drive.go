@@ -1,4 +1,4 @@
-package main
+package bench
 
 import (
 	"context"
@@ -14,8 +14,8 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// benchCase is one row to measure.
-type benchCase struct {
+// testCase is one row to measure.
+type testCase struct {
 	op        backend.OpKind
 	blockSize int64
 	depth     int
@@ -29,49 +29,49 @@ const (
 	latencyDigits = 3
 )
 
-// benchDriver does what a front end's connection does: it takes a buffer, tries
+// driver does what a front end's connection does: it takes a buffer, tries
 // the request inline, and submits it if that would block. It keeps up to a
 // fixed number of requests in flight. One goroutine uses it.
-type benchDriver struct {
+type driver struct {
 	handle *gateway.Handle
 	op     backend.OpKind
-	free   []*benchRequest
+	free   []*request
 	// done receives the completed ones; it has room for all of them.
-	done     chan *benchRequest
+	done     chan *request
 	inFlight int
 	inline   int64
 	latency  *hdrhistogram.Histogram
 	err      error
 }
 
-// benchRequest is a request and its clock.
-type benchRequest struct {
+// request is a request and its clock.
+type request struct {
 	volume.Request
-	driver   *benchDriver
+	driver   *driver
 	buffer   *gateway.Buffer
 	started  time.Time
 	finished time.Time
 }
 
 // RequestDone implements volume.Completer.
-func (r *benchRequest) RequestDone(*volume.Request) {
+func (r *request) RequestDone(*volume.Request) {
 	r.finished = time.Now()
 	r.driver.done <- r
 }
 
-func newBenchDriver(handle *gateway.Handle, op backend.OpKind, depth int) *benchDriver {
-	d := &benchDriver{
-		handle: handle, op: op, done: make(chan *benchRequest, depth),
+func newDriver(handle *gateway.Handle, op backend.OpKind, depth int) *driver {
+	d := &driver{
+		handle: handle, op: op, done: make(chan *request, depth),
 		latency: hdrhistogram.New(1, int64(maxLatency), latencyDigits),
 	}
 	for range depth {
-		d.free = append(d.free, &benchRequest{driver: d})
+		d.free = append(d.free, &request{driver: d})
 	}
 	return d
 }
 
 // one starts a request, waiting for another to end when all are in flight.
-func (d *benchDriver) one(ctx context.Context, off, length int64) error {
+func (d *driver) one(ctx context.Context, off, length int64) error {
 	for len(d.free) == 0 {
 		d.harvest()
 	}
@@ -107,13 +107,13 @@ func (d *benchDriver) one(ctx context.Context, off, length int64) error {
 }
 
 // harvest waits for one submitted request.
-func (d *benchDriver) harvest() {
+func (d *driver) harvest() {
 	r := <-d.done
 	d.inFlight--
 	d.finish(r)
 }
 
-func (d *benchDriver) finish(r *benchRequest) {
+func (d *driver) finish(r *request) {
 	if r.Err != nil && d.err == nil {
 		d.err = r.Err
 	}
@@ -125,7 +125,7 @@ func (d *benchDriver) finish(r *benchRequest) {
 }
 
 // drain waits for all requests in flight and returns the first error of any.
-func (d *benchDriver) drain() error {
+func (d *driver) drain() error {
 	for d.inFlight > 0 {
 		d.harvest()
 	}
@@ -133,43 +133,43 @@ func (d *benchDriver) drain() error {
 }
 
 // close leaves nothing in flight, whatever happened before.
-func (d *benchDriver) close() { _ = d.drain() }
+func (d *driver) close() { _ = d.drain() }
 
 // measure runs one case at random aligned offsets.
-func measure(ctx context.Context, handle *gateway.Handle, c benchCase) (benchRow, error) {
-	d := newBenchDriver(handle, c.op, c.depth)
+func measure(ctx context.Context, handle *gateway.Handle, c testCase) (Row, error) {
+	d := newDriver(handle, c.op, c.depth)
 	defer d.close()
 	blocks := handle.Info().Size / c.blockSize
 	random := rand.New(rand.NewPCG(1, uint64(c.depth))) // the same offsets in every run
 
 	runtime.GC()
-	before, err := takeUsage()
+	before, err := usedResources()
 	if err != nil {
-		return benchRow{}, err
+		return Row{}, err
 	}
 	for end := before.at.Add(c.time); time.Now().Before(end) && ctx.Err() == nil; {
 		if err := d.one(ctx, random.Int64N(blocks)*c.blockSize, c.blockSize); err != nil {
-			return benchRow{}, err
+			return Row{}, err
 		}
 	}
 	if err := d.drain(); err != nil {
-		return benchRow{}, err
+		return Row{}, err
 	}
-	after, err := takeUsage()
+	after, err := usedResources()
 	if err != nil {
-		return benchRow{}, err
+		return Row{}, err
 	}
 	if err := ctx.Err(); err != nil {
-		return benchRow{}, err
+		return Row{}, err
 	}
 	return d.row(c, before, after), nil
 }
 
-func (d *benchDriver) row(c benchCase, before, after usage) benchRow {
+func (d *driver) row(c testCase, before, after resources) Row {
 	seconds := after.at.Sub(before.at).Seconds()
 	n := d.latency.TotalCount()
 	iops := float64(n) / seconds
-	return benchRow{
+	return Row{
 		Op: c.op.String(), BlockSize: c.blockSize, Depth: c.depth,
 		Seconds: seconds, Requests: n, Inline: d.inline,
 		IOPS: iops, BytesPerSecond: iops * float64(c.blockSize),
@@ -180,21 +180,21 @@ func (d *benchDriver) row(c benchCase, before, after usage) benchRow {
 	}
 }
 
-// usage is what the process has used up to a moment.
-type usage struct {
+// resources is what the process has used up to a moment.
+type resources struct {
 	at     time.Time
 	cpu    time.Duration
 	allocs uint64
 }
 
-func takeUsage() (usage, error) {
+func usedResources() (resources, error) {
 	var r unix.Rusage
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &r); err != nil {
-		return usage{}, err
+		return resources{}, err
 	}
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	return usage{
+	return resources{
 		at:     time.Now(),
 		cpu:    time.Duration(unix.TimevalToNsec(r.Utime) + unix.TimevalToNsec(r.Stime)),
 		allocs: m.Mallocs,

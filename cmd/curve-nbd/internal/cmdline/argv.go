@@ -1,13 +1,20 @@
-package main
+// Package cmdline adds to urfave/cli what the commands need: flags in any position, suggestions for mistyped
+// words, settings from a configuration file, shell completion and a manual page.
+//
+// It works on the command tree that it is given. A wrong command line or setting is a usage.Err.
+package cmdline
 
 import (
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
-// tidyArgv rewrites a command line so that cli, which stops looking for flags
+// Tidy rewrites a command line so that cli, which stops looking for flags
 // at the first argument, sees every flag:
 //
 //	volume create pg --size 10G -o json   ->   volume create --size=10G --output=json -- pg
@@ -16,7 +23,7 @@ import (
 // value takes the next word whatever it looks like; after "--" all words are
 // arguments; a word like -5 that is no flag is an argument. What cli would call
 // wrong in its own words (unknown flag, unknown command) is found here.
-func tidyArgv(app *cli.App, argv []string) ([]string, error) {
+func Tidy(app *cli.App, argv []string) ([]string, error) {
 	if len(argv) == 0 {
 		return argv, nil
 	}
@@ -95,9 +102,9 @@ func (l *commandLine) takeFlag(word string, rest []string) ([]string, error) {
 		return rest, nil
 	}
 	given := givenFlag{name: word, flag: known, value: value, bare: !hasValue}
-	if known != nil && takesValue(known) && !hasValue {
+	if known != nil && TakesValue(known) && !hasValue {
 		if len(rest) == 0 {
-			return nil, usagef("flag %s needs a value; see %s --help", word, l.name())
+			return nil, usage.Errorf("flag %s needs a value; see %s --help", word, l.name())
 		}
 		given.value, given.bare, rest = rest[0], false, rest[1:]
 	}
@@ -123,7 +130,7 @@ func (l *commandLine) tidy(program string) ([]string, error) {
 				return nil, l.unknownFlag(f.name, []cli.Flag{cli.VersionFlag})
 			}
 		}
-		return nil, usagef("missing command: %s has %s; see %s --help", l.name(), commandNames(subs), l.name())
+		return nil, usage.Errorf("missing command: %s has %s; see %s --help", l.name(), commandNames(subs), l.name())
 	}
 	if err := l.translateTimeout(); err != nil {
 		return nil, err
@@ -171,12 +178,12 @@ func (l *commandLine) name() string {
 }
 
 func (l *commandLine) unknownCommand(word string) error {
-	return usagef("unknown command %q. %s%s has %s", word, didYouMean(l.suggestCommand(word)), l.name(), commandNames(l.subcommands()))
+	return usage.Errorf("unknown command %q. %s%s has %s", word, didYouMean(l.suggestCommand(word)), l.name(), commandNames(l.subcommands()))
 }
 
 func (l *commandLine) unknownFlag(word string, own []cli.Flag) error {
 	name, _, _ := strings.Cut(word, "=")
-	return usagef("unknown flag %s. %sSee %s --help", name, didYouMean(suggestFlag(name, own)), l.name())
+	return usage.Errorf("unknown flag %s. %sSee %s --help", name, didYouMean(suggestFlag(name, own)), l.name())
 }
 
 func commandNames(commands []*cli.Command) string { return strings.Join(visibleNames(commands), ", ") }
@@ -186,7 +193,7 @@ func commandNames(commands []*cli.Command) string { return strings.Join(visibleN
 // holds the tree to that. Only --data differs, so behind a command its own flags win.
 func flagsOf(app *cli.App) map[string]cli.Flag {
 	all := map[string]cli.Flag{}
-	eachCommand(app.Commands, func(c *cli.Command) { addFlags(all, c) })
+	EachCommand(app.Commands, func(c *cli.Command) { addFlags(all, c) })
 	return all
 }
 
@@ -198,19 +205,21 @@ func addFlags(to map[string]cli.Flag, c *cli.Command) {
 	}
 }
 
-// eachCommand visits the commands and all below them.
-func eachCommand(commands []*cli.Command, visit func(*cli.Command)) {
+// EachCommand visits the commands and all below them.
+func EachCommand(commands []*cli.Command, visit func(*cli.Command)) {
 	for _, c := range commands {
 		visit(c)
-		eachCommand(c.Subcommands, visit)
+		EachCommand(c.Subcommands, visit)
 	}
 }
 
-func hasFlagNamed(flags []cli.Flag, name string) bool {
+// HasFlag reports whether a flag has the name or alias.
+func HasFlag(flags []cli.Flag, name string) bool {
 	return slices.ContainsFunc(flags, func(f cli.Flag) bool { return slices.Contains(f.Names(), name) })
 }
 
-func takesValue(f cli.Flag) bool {
+// TakesValue is false for a switch.
+func TakesValue(f cli.Flag) bool {
 	doc, ok := f.(cli.DocGenerationFlag)
 	return ok && doc.TakesValue()
 }
@@ -221,4 +230,32 @@ func isFlag(word string) bool { return len(word) > 1 && word[0] == '-' }
 func isNumber(word string) bool {
 	rest := word[1:]
 	return rest != "" && (rest[0] >= '0' && rest[0] <= '9' || rest[0] == '.')
+}
+
+// Arguments returns the arguments of a command that takes exactly the named
+// ones.
+func Arguments(ctx *cli.Context, names ...string) ([]string, error) {
+	args := ctx.Args().Slice()
+	switch {
+	case len(args) < len(names):
+		return nil, usage.Errorf("missing argument %s; see %s --help", names[len(args)], ctx.Command.HelpName)
+	case len(args) > len(names):
+		return nil, usage.Errorf("unexpected argument %q; see %s --help", args[len(names)], ctx.Command.HelpName)
+	}
+	for i, arg := range args {
+		if !utf8.ValidString(arg) { // what goes to a gateway as a string has to be
+			return nil, usage.Errorf("%s %q is not UTF-8", names[i], arg)
+		}
+	}
+	return args, nil
+}
+
+// CheckArguments goes by the command's ArgsUsage, whose last word may be optional.
+func CheckArguments(ctx *cli.Context) error {
+	names := strings.Fields(ctx.Command.ArgsUsage)
+	if n := len(names); ctx.NArg() < n && strings.HasPrefix(names[n-1], "[") {
+		names = names[:n-1]
+	}
+	_, err := Arguments(ctx, names...)
+	return err
 }

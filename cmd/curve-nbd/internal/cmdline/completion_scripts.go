@@ -1,12 +1,15 @@
-package main
+package cmdline
 
 import (
 	"fmt"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
-func completionCommand() *cli.Command {
+// CompletionCommand prints the completion script for a shell.
+func CompletionCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "completion",
 		Usage:     "print the shell's completion script",
@@ -18,13 +21,13 @@ make install do):
    curve-nbd completion zsh > "${fpath[1]}/_curve-nbd"
    curve-nbd completion fish > ~/.config/fish/completions/curve-nbd.fish`,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "bash|zsh|fish")
+			args, err := Arguments(ctx, "bash|zsh|fish")
 			if err != nil {
 				return err
 			}
 			script, ok := completionScripts[args[0]]
 			if !ok {
-				return usagef("shell %q: use bash, zsh or fish", args[0])
+				return usage.Errorf("shell %q: use bash, zsh or fish", args[0])
 			}
 			_, err = fmt.Fprint(ctx.App.Writer, script)
 			return err
@@ -32,7 +35,7 @@ make install do):
 	}
 }
 
-// The scripts give the words up to the cursor to completionRequest, which knows the rest
+// The scripts give the words up to the cursor to CompletionRequest, which knows the rest
 // (completion.go), and leave paths to the shell.
 var completionScripts = map[string]string{"bash": bashCompletion, "zsh": zshCompletion, "fish": fishCompletion}
 
@@ -54,7 +57,7 @@ _curve_nbd() {
   local current=${words[-1]} last=${COMP_WORDS[COMP_CWORD]}
   [[ $last =~ $breaks ]] && last=
   local kept=${current%"$last"}
-  mapfile -t answers < <("${words[0]/#\~\//$HOME/}" ` + completionRequest + ` "${words[@]:1}" 2>/dev/null)
+  mapfile -t answers < <("${words[0]/#\~\//$HOME/}" ` + CompletionRequest + ` "${words[@]:1}" 2>/dev/null)
 
   COMPREPLY=()
   local kind skip
@@ -87,7 +90,7 @@ const zshCompletion = `#compdef curve-nbd
 _curve-nbd() {
   local -a answers candidates
   local line
-  answers=("${(@f)$("${words[1]/#\~\//$HOME/}" ` + completionRequest + ` "${(@Q)words[2,CURRENT]}" 2>/dev/null)}")
+  answers=("${(@f)$("${words[1]/#\~\//$HOME/}" ` + CompletionRequest + ` "${(@Q)words[2,CURRENT]}" 2>/dev/null)}")
   case ${answers[1]} in
     files*) compset -p "${answers[1]#* }"; _files ;;
     dirs*) compset -p "${answers[1]#* }"; _files -/ ;;
@@ -112,7 +115,7 @@ const fishCompletion = `# fish completion for curve-nbd
 function __curve_nbd_complete
     set -l words (commandline -opc) (commandline -ct)
     set -l program (string replace -r '^~/' "$HOME/" -- $words[1])
-    set -l answers ($program ` + completionRequest + ` $words[2..-1] 2>/dev/null)
+    set -l answers ($program ` + CompletionRequest + ` $words[2..-1] 2>/dev/null)
     set -l kind (string split ' ' -- $answers[1])
     switch "$kind[1]"
         case words

@@ -1,4 +1,4 @@
-package main
+package cmdline
 
 import (
 	"errors"
@@ -9,64 +9,44 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/goccy/go-yaml"
 	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 // A setting is a flag that may also stand in the environment and in the
 // configuration file: --data-dir is CURVE_DATA_DIR and data_dir. A flag is a
 // setting if it has an environment variable; cli reads that one, and
-// applySettings the file. The flag beats the variable beats the file.
+// ApplySettings the file. The flag beats the variable beats the file.
 
 const (
 	defaultConfigFile = "/etc/curve/curve-nbd.yaml"
 	// maxConfigBytes is far above any real file and keeps a wrong path (a disk
 	// image, /dev/zero) from being read to its end.
 	maxConfigBytes = 1 << 20
-
-	defaultControlTimeout = 30 * time.Second
 )
 
-// env names the environment variable of a setting.
-func env(flag string) []string {
+// Env names the environment variable of a setting.
+func Env(flag string) []string {
 	return []string{"CURVE_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))}
 }
 
-// settingKey names the setting in the configuration file.
-func settingKey(flag string) string { return strings.ReplaceAll(flag, "-", "_") }
+// SettingKey names the setting in the configuration file.
+func SettingKey(flag string) string { return strings.ReplaceAll(flag, "-", "_") }
 
-// configFlag is what every command with settings takes.
-func configFlag() cli.Flag {
+// ConfigFlag is what every command with settings takes.
+func ConfigFlag() cli.Flag {
 	return &cli.StringFlag{
-		Name: "config", Usage: "read settings from `FILE`", Value: defaultConfigFile, EnvVars: env("config"),
+		Name: "config", Usage: "read settings from `FILE`", Value: defaultConfigFile, EnvVars: Env("config"),
 	}
 }
 
-// clientFlags are what every command takes that asks a gateway.
-func clientFlags() []cli.Flag {
-	return []cli.Flag{
-		controlFlag("ask the gateway at `unix:PATH`"),
-		&cli.DurationFlag{
-			Name: "control-timeout", Usage: "give up when the gateway has not answered for `D`",
-			Value: defaultControlTimeout, EnvVars: env("control-timeout"),
-		},
-		configFlag(),
-	}
-}
-
-func controlFlag(usage string) cli.Flag {
-	return &cli.StringFlag{
-		Name: "control", Usage: usage, Value: defaultControl(), EnvVars: env("control"),
-		DefaultText: "of root unix:/run/curve-nbd/control.sock, of others below $XDG_RUNTIME_DIR",
-	}
-}
-
-// applySettings fills the command's settings that neither flag nor environment
+// ApplySettings fills the command's settings that neither flag nor environment
 // gave from the configuration file.
-func applySettings(ctx *cli.Context) error {
-	if !hasFlagNamed(ctx.Command.Flags, "config") {
+func ApplySettings(ctx *cli.Context) error {
+	if !HasFlag(ctx.Command.Flags, "config") {
 		return nil
 	}
 	path := ctx.String("config")
@@ -77,31 +57,31 @@ func applySettings(ctx *cli.Context) error {
 	known := settingsOf(ctx.App)
 	for _, key := range slices.Sorted(maps.Keys(file)) {
 		if !known[key] {
-			return usagef("%s: unknown key %q: the keys are %s", path, key, strings.Join(slices.Sorted(maps.Keys(known)), ", "))
+			return usage.Errorf("%s: unknown key %q: the keys are %s", path, key, strings.Join(slices.Sorted(maps.Keys(known)), ", "))
 		}
 	}
 	for _, f := range ctx.Command.Flags {
 		name := f.Names()[0]
-		value, given := file[settingKey(name)]
-		if !given || !isSetting(f) || ctx.IsSet(name) {
+		value, given := file[SettingKey(name)]
+		if !given || !IsSetting(f) || ctx.IsSet(name) {
 			continue
 		}
 		if err := setFrom(ctx, name, value); err != nil {
-			return usagef("%s: key %s: %v", path, settingKey(name), err)
+			return usage.Errorf("%s: key %s: %v", path, SettingKey(name), err)
 		}
 	}
 	return nil
 }
 
-// serveSetting returns a setting of serve for a command that does not have its flag; "" if it is not set, and
+// Setting returns a setting for a command that does not have its flag; "" if it is not set, and
 // a list with commas.
-func serveSetting(ctx *cli.Context, flag string) string {
-	if value := os.Getenv(env(flag)[0]); value != "" {
+func Setting(ctx *cli.Context, flag string) string {
+	if value := os.Getenv(Env(flag)[0]); value != "" {
 		return value
 	}
-	file, _ := readConfig(ctx.String("config"), false) // applySettings has reported what is wrong
-	values, isList := file[settingKey(flag)].([]any)
-	if value := file[settingKey(flag)]; !isList && value != nil {
+	file, _ := readConfig(ctx.String("config"), false) // ApplySettings has reported what is wrong
+	values, isList := file[SettingKey(flag)].([]any)
+	if value := file[SettingKey(flag)]; !isList && value != nil {
 		values = []any{value}
 	}
 	var texts []string
@@ -119,15 +99,15 @@ func readConfig(path string, required bool) (map[string]any, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, usagef("configuration file: %v", err)
+		return nil, usage.Errorf("configuration file: %v", err)
 	}
 	defer file.Close()
 	text, err := io.ReadAll(io.LimitReader(file, maxConfigBytes+1))
 	switch {
 	case err != nil:
-		return nil, usagef("configuration file: %v", err)
+		return nil, usage.Errorf("configuration file: %v", err)
 	case len(text) > maxConfigBytes:
-		return nil, usagef("configuration file %s is larger than %d bytes: is it the right file?", path, maxConfigBytes)
+		return nil, usage.Errorf("configuration file %s is larger than %d bytes: is it the right file?", path, maxConfigBytes)
 	}
 	return parseConfig(path, text)
 }
@@ -135,7 +115,7 @@ func readConfig(path string, required bool) (map[string]any, error) {
 func parseConfig(path string, text []byte) (map[string]any, error) {
 	var values map[string]any
 	if err := yaml.Unmarshal(text, &values); err != nil {
-		return nil, usagef("configuration file %s: want YAML lines like `data_dir: PATH`: %s",
+		return nil, usage.Errorf("configuration file %s: want YAML lines like `data_dir: PATH`: %s",
 			path, strings.TrimSpace(yaml.FormatError(err, false, false)))
 	}
 	return values, nil
@@ -164,17 +144,18 @@ func setFrom(ctx *cli.Context, name string, value any) error {
 // one file.
 func settingsOf(app *cli.App) map[string]bool {
 	keys := map[string]bool{}
-	eachCommand(app.Commands, func(c *cli.Command) {
+	EachCommand(app.Commands, func(c *cli.Command) {
 		for _, f := range c.Flags {
-			if isSetting(f) && f.Names()[0] != "config" {
-				keys[settingKey(f.Names()[0])] = true
+			if IsSetting(f) && f.Names()[0] != "config" {
+				keys[SettingKey(f.Names()[0])] = true
 			}
 		}
 	})
 	return keys
 }
 
-func isSetting(f cli.Flag) bool {
+// IsSetting reports whether a flag may also stand in the environment and in the configuration file.
+func IsSetting(f cli.Flag) bool {
 	doc, ok := f.(cli.DocGenerationFlag)
 	return ok && len(doc.GetEnvVars()) > 0
 }

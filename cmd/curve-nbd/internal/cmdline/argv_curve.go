@@ -1,4 +1,4 @@
-package main
+package cmdline
 
 import (
 	"slices"
@@ -6,7 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencurve/curve-nbd/nbd/device"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/curvetab"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 // Scripts for Curve's own curve-nbd spell some things in ways that are no flags here.
@@ -30,10 +31,10 @@ func (l *commandLine) translateTimeout() error {
 		return nil
 	}
 	if slices.ContainsFunc(l.flags, func(f givenFlag) bool { return f.is("reattach-timeout") }) {
-		return usagef("--timeout %d, without a unit, means --reattach-timeout %[1]ds: give one of them, or write --timeout %[1]ds", seconds)
+		return usage.Errorf("--timeout %d, without a unit, means --reattach-timeout %[1]ds: give one of them, or write --timeout %[1]ds", seconds)
 	}
 	l.flags = slices.Delete(l.flags, at, at+1)
-	resend, fail := curveTimeouts(int64(seconds))
+	resend, fail := curvetab.CurveTimeouts(int64(seconds))
 	add := func(name string, d time.Duration) {
 		if d > 0 {
 			l.flags = append(l.flags, givenFlag{name: "--" + name, flag: l.anyFlag[name], value: d.String()})
@@ -45,12 +46,3 @@ func (l *commandLine) translateTimeout() error {
 }
 
 func (f givenFlag) is(name string) bool { return f.flag != nil && f.flag.Names()[0] == name }
-
-// curveTimeouts returns the timeouts of a device for Curve's timeout; 0 is the default of each.
-func curveTimeouts(seconds int64) (resend, fail time.Duration) {
-	fail = min(time.Duration(seconds)*time.Second, device.MaxReattach)
-	if fail < device.DefaultTimeout(device.MaxConnections) { // requests must be sent again before they fail
-		resend = min(fail, device.DefaultTimeout(1))
-	}
-	return resend, fail
-}

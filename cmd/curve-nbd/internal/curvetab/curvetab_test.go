@@ -1,15 +1,19 @@
-package main
+package curvetab
 
 import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
@@ -49,12 +53,12 @@ func TestTabEntriesBecomeRequests(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, err := tab.entries()[0].request(false); err != nil || !proto.Equal(got, c.want) {
+		if got, err := tab.Entries()[0].Request(false); err != nil || !proto.Equal(got, c.want) {
 			t.Errorf("%s: %+v, %v; want %+v", c.line, got, err, c.want)
 		}
 	}
 	for _, options := range []string{"nonsense", "timeout=soon", "connections=many"} {
-		if _, err := (tabLine{device: "/dev/nbd0", image: "a", options: options}).request(false); !errors.Is(err, backend.ErrInvalid) {
+		if _, err := (Entry{Device: "/dev/nbd0", Image: "a", options: options}).Request(false); !errors.Is(err, backend.ErrInvalid) {
 			t.Errorf("%s: %v", options, err)
 		}
 	}
@@ -68,12 +72,12 @@ func TestMappedDevicesCanBeWrittenToTheTab(t *testing.T) {
 			Shared: true, TryIoctl: true,
 		}
 		d := &controlpb.Device{Path: "/dev/nbd3", Volume: "a/b", ReadOnly: true, BlockBytes: blockSize, Connections: 2, TimeoutNs: 9e9, ReattachTimeoutNs: 3600e9}
-		tab := &curvetab{lines: []tabLine{lineOf(d, asked)}}
+		tab := &Table{lines: []Entry{EntryOf(d, asked)}}
 		again, err := parseTab(tab.String())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, err := again.entries()[0].request(false); err != nil || !proto.Equal(got, asked) {
+		if got, err := again.Entries()[0].Request(false); err != nil || !proto.Equal(got, asked) {
 			t.Errorf("%q becomes %+v, %v", tab, got, err)
 		}
 	}
@@ -84,8 +88,8 @@ func TestTabIsEditedByOneAtATime(t *testing.T) {
 	var editing sync.WaitGroup
 	for i := range 20 {
 		editing.Go(func() {
-			err := editTab(path, func(tab *curvetab) {
-				tab.lines = append(tab.lines, lineOf(&controlpb.Device{Path: "/dev/nbd" + string(rune('a'+i)), Volume: "v"}, &controlpb.MapVolumeRequest{}))
+			err := Edit(path, func(tab *Table) {
+				tab.lines = append(tab.lines, EntryOf(&controlpb.Device{Path: "/dev/nbd" + string(rune('a'+i)), Volume: "v"}, &controlpb.MapVolumeRequest{}))
 			})
 			if err != nil {
 				t.Error(err)
@@ -93,14 +97,14 @@ func TestTabIsEditedByOneAtATime(t *testing.T) {
 		})
 	}
 	editing.Wait()
-	tab, err := readTab(path)
-	if err != nil || len(tab.entries()) != 20 {
-		t.Errorf("%d of 20 entries, %v", len(tab.entries()), err)
+	tab, err := Read(path)
+	if err != nil || len(tab.Entries()) != 20 {
+		t.Errorf("%d of 20 entries, %v", len(tab.Entries()), err)
 	}
 	if err := os.Truncate(path, maxTabBytes+1); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := readTab(path); !errors.Is(err, backend.ErrInvalid) {
+	if _, err := Read(path); !errors.Is(err, backend.ErrInvalid) {
 		t.Errorf("a table of a megabyte: %v", err)
 	}
 }
@@ -110,9 +114,9 @@ func TestVolumeNamesInCurvesSpelling(t *testing.T) {
 		"pg-data": "pg-data", "team/a_b": "team/a_b", "cbd:pool//pg-data_user_": "pg-data", "cbd:pool1//dir/a_b_user_": "dir/a_b",
 		"cbd:pool//a_u_:/etc/curve/client.conf": "a", "cbd:pool//a": "", "cbd:a_u_": "", "cbd:pool//_u_": "", "cbd:pool//a__": "",
 	} {
-		name, err := parseImage(text)
-		got := name.volume
-		if want == "" && !errors.Is(err, errUsage) || want != "" && (err != nil || got != want) {
+		name, err := ParseImage(text)
+		got := name.Volume
+		if want == "" && !errors.Is(err, usage.Err) || want != "" && (err != nil || got != want) {
 			t.Errorf("%q: %q, %v; want %q", text, got, err, want)
 		}
 	}
@@ -129,8 +133,61 @@ func FuzzTab(f *testing.F) {
 		if err != nil || again.String() != tab.String() {
 			t.Fatalf("%q is written as %q and read as %q, %v", text, tab, again, err)
 		}
-		for _, e := range tab.entries() {
-			_, _ = e.request(false)
+		for _, e := range tab.Entries() {
+			_, _ = e.Request(false)
 		}
 	})
+}
+
+func TestImageNamesHaveUserAndCluster(t *testing.T) {
+	for text, want := range map[string]Image{
+		"cbd:p//d/a_b_alice_":       {pool: "p", Volume: "d/a_b", User: "alice"},
+		"cbd:p//a:b @+_u_:/etc/c_":  {pool: "p", Volume: "a:b @+", User: "u", Conf: "/etc/c_"},
+		"not-cbd:p//a_u_:/etc/conf": {Volume: "not-cbd:p//a_u_:/etc/conf"},
+	} {
+		if got, err := ParseImage(text); err != nil || got != want || got.String() != text {
+			t.Errorf("%s: %#v, %v", text, got, err)
+		}
+	}
+}
+
+func TestTabKeepsAnyName(t *testing.T) {
+	for _, image := range []string{"a b", "a\n+ /dev/nbd1 b defaults", `a\x20b`, "cbd:p//a\t\x1b\u00a0#_u_:/my conf"} {
+		text := (&Table{lines: []Entry{{Device: "/dev/nbd0", Image: image, options: "defaults"}}}).String()
+		tab, err := parseTab(text)
+		if err != nil || len(tab.lines) != 1 || tab.lines[0].Image != image || plain.Lines(text) != text {
+			t.Errorf("%q is written as %q, and read as %+v, %v", image, text, tab, err)
+		}
+	}
+}
+
+func TestTabAsCurveWritesIt(t *testing.T) {
+	tab, err := parseTab("+\t/dev/nbd0\tcbd:pool//a b_u_\ttry-netlink,timeout=7200\t/mnt\t-t ext4 -o noatime\n")
+	if err != nil {
+		t.Fatal(err)
+	}
+	e := tab.Entries()[0]
+	if req, err := e.Request(true); err != nil || req.Volume != "a b" || req.TimeoutNs != 0 || req.ReattachTimeoutNs != int64(2*time.Hour) {
+		t.Errorf("on CurveBS: %v, %v", req, err)
+	}
+	if req, err := e.Request(false); err != nil || req.TimeoutNs != int64(2*time.Hour) || req.ReattachTimeoutNs != 0 {
+		t.Errorf("on our own store: %v, %v", req, err)
+	}
+	tab.Put(Entry{Device: "/dev/nbd3", Image: e.Image, options: "defaults"}, true)
+	if got := tab.Entries(); len(got) != 1 || got[0].Device != "/dev/nbd3" || got[0].behind != e.behind {
+		t.Errorf("a volume that is mapped again must have one line, with its mount point: %+v", got)
+	}
+}
+
+func TestMountColumn(t *testing.T) {
+	for behind, want := range map[string][]string{
+		"": nil, "# note": nil, "none": nil,
+		`/my\x20disk # note`:      {"DEV", "/my disk"},
+		"/mnt rw,noatime":         {"-o", "rw,noatime", "DEV", "/mnt"},
+		"/mnt -t ext4 -o noatime": {"-t", "ext4", "-o", "noatime", "DEV", "/mnt"},
+	} {
+		if got := (Entry{behind: behind}).mountArguments("DEV"); !slices.Equal(got, want) {
+			t.Errorf("%q: mount %q, want %q", behind, got, want)
+		}
+	}
 }

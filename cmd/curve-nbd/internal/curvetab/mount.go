@@ -1,4 +1,4 @@
-package main
+package curvetab
 
 import (
 	"context"
@@ -7,12 +7,13 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
 // mountArguments returns those of mount(8) for the fifth and later fields of an entry, nil if it has no mount
 // point. Curve's table has flags of mount behind the mount point; a word like rw,noatime is taken for -o.
-func (e tabLine) mountArguments(device string) []string {
+func (e Entry) mountArguments(device string) []string {
 	fields := strings.Fields(e.behind)
 	if comment := slices.IndexFunc(fields, func(f string) bool { return f[0] == '#' }); comment >= 0 {
 		fields = fields[:comment]
@@ -20,15 +21,15 @@ func (e tabLine) mountArguments(device string) []string {
 	if len(fields) == 0 || fields[0][0] != '/' {
 		return nil
 	}
-	point, options := unescape(fields[0]), fields[1:]
+	point, options := plain.Unescape(fields[0]), fields[1:]
 	if len(options) > 0 && options[0][0] != '-' {
 		options = append([]string{"-o"}, options...)
 	}
 	return append(options, device, point)
 }
 
-// mount mounts the device of an entry, unless it has no mount point or is mounted already.
-func (e tabLine) mount(ctx context.Context, device string) error {
+// Mount mounts the device of an entry, unless it has no mount point or is mounted already.
+func (e Entry) Mount(ctx context.Context, device string) error {
 	args := e.mountArguments(device)
 	if args == nil {
 		return nil
@@ -41,7 +42,7 @@ func (e tabLine) mount(ctx context.Context, device string) error {
 		return err
 	}
 	if said, err := exec.CommandContext(ctx, "mount", args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s is mapped, but `mount %s` fails: %w: %s", e.image, strings.Join(args, " "), err, strings.TrimSpace(string(said)))
+		return fmt.Errorf("%s is mapped, but `mount %s` fails: %w: %s", e.Image, strings.Join(args, " "), err, strings.TrimSpace(string(said)))
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-package main
+package render
 
 import (
 	"fmt"
@@ -10,6 +10,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/jedib0t/go-pretty/v6/text"
 	"golang.org/x/term"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 )
 
 const (
@@ -33,20 +35,20 @@ func columnsOf(w io.Writer) int {
 	return usualColumns
 }
 
-// listing is a result that is drawn below another one, under a title.
-type listing struct {
-	title string
-	result
+// Listing is drawn under a title, below a Result whose method Listings returns it.
+type Listing struct {
+	Title  string
+	Result Result
 }
 
-// draw draws a result for people, in lines of at most so many columns if that is not 0.
-func draw(r result, columns int) string {
+// Draw draws a result for people, in lines of at most so many columns if that is not 0.
+func Draw(r Result, columns int) string {
 	s := newSheet()
-	r.table(plainTable{s})
+	r.Table(plainTable{s})
 	drawn := s.render(columns)
-	if whole, ok := r.(interface{ listings() []listing }); ok {
-		for _, part := range whole.listings() {
-			drawn += "\n\n" + plainName(part.title) + "\n" + draw(part.result, columns)
+	if whole, ok := r.(interface{ Listings() []Listing }); ok {
+		for _, part := range whole.Listings() {
+			drawn += "\n\n" + plain.Name(part.Title) + "\n" + Draw(part.Result, columns)
 		}
 	}
 	return drawn
@@ -83,8 +85,8 @@ func (s *sheet) AppendRow(row table.Row, config ...table.RowConfig) {
 	s.Writer.AppendRow(row, config...)
 }
 
-// minor is the title of a column that is left out on a terminal too narrow for all.
-type minor string
+// Minor is the title of a column that is left out on a terminal too narrow for all.
+type Minor string
 
 // render makes a table that is too wide narrower: names that are very long get lines of
 // their own, minor columns go, and what then is too wide for its column is broken into
@@ -139,7 +141,7 @@ func (s *sheet) withoutLongNames(columns int) (rest *sheet, names []string) {
 // minorColumn is the first that is minor, or -1.
 func (s *sheet) minorColumn() int {
 	return slices.IndexFunc(s.header, func(title any) bool {
-		_, ok := title.(minor)
+		_, ok := title.(Minor)
 		return ok
 	})
 }
@@ -221,4 +223,16 @@ func (s *sheet) paragraphs() *sheet {
 		}
 	}
 	return p
+}
+
+// plainTable applies plain.Lines to every cell.
+type plainTable struct{ table.Writer }
+
+func (t plainTable) AppendRow(row table.Row, config ...table.RowConfig) {
+	for i, cell := range row {
+		if text := fmt.Sprint(cell); plain.Lines(text) != text {
+			row[i] = plain.Lines(text)
+		}
+	}
+	t.Writer.AppendRow(row, config...)
 }

@@ -1,4 +1,12 @@
-package main
+// Package curvetab reads and writes the table of the devices that are mapped at boot, in Curve's format:
+//
+//	"+ /dev/nbd0 cbd:pool//pg-data_user_ read-only,timeout=5s [MOUNTPOINT OPTIONS]"
+//	"- /dev/nbd0"
+//
+// A "-" cancels the earlier "+" lines of its device. The table is read as a log and
+// written without the lines that were cancelled. Fields are separated by white space, and
+// what a line has beyond the fourth is kept. A name has \xNN for white space and backslashes.
+package curvetab
 
 import (
 	"bytes"
@@ -17,39 +25,33 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/nbd/device"
 )
 
-// curvetab is the table of what is mapped at boot, in the format of Curve's:
-//
-//   - /dev/nbd0	cbd:pool//pg-data_user_	read-only,timeout=5s	[mount point	mount options]
-//   - /dev/nbd0
-//
-// A "-" cancels the "+" lines of its device before it. The table is read as a log and
-// written without the lines that were cancelled. Fields are separated by white space, and
-// what a line has beyond the fourth is kept. A name has \xNN for white space and backslashes.
-type curvetab struct{ lines []tabLine }
+// Table is the table of the devices that are mapped at boot.
+type Table struct{ lines []Entry }
 
-// tabLine is an entry, or, with a text, a comment or an empty line.
-type tabLine struct {
+// Entry is an entry, or, with a text, a comment or an empty line.
+type Entry struct {
 	text            string
-	device, image   string
+	Device, Image   string
 	options, behind string
 }
 
 // maxTabBytes is far more than a table of a thousand devices takes.
 const maxTabBytes = 1 << 20
 
-// defaultTab is where Curve's own curve-nbd has it.
-const defaultTab = "/etc/curve/curvetab"
+// DefaultPath is where Curve's own curve-nbd has it.
+const DefaultPath = "/etc/curve/curvetab"
 
-// readTab reads a table; one that is missing is empty.
-func readTab(path string) (*curvetab, error) {
+// Read reads a table; one that is missing is empty.
+func Read(path string) (*Table, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return &curvetab{}, nil
+		return &Table{}, nil
 	}
 	if err != nil {
 		return nil, err
@@ -68,20 +70,20 @@ func readTab(path string) (*curvetab, error) {
 	return t, nil
 }
 
-func parseTab(text string) (*curvetab, error) {
-	t := &curvetab{}
+func parseTab(text string) (*Table, error) {
+	t := &Table{}
 	for i, line := range strings.Split(strings.TrimSuffix(text, "\n"), "\n") {
 		fields := tabFields(line)
 		switch {
 		case len(fields) == 0 || strings.HasPrefix(fields[0], "#"):
 			if text != "" {
-				t.lines = append(t.lines, tabLine{text: line})
+				t.lines = append(t.lines, Entry{text: line})
 			}
 		case fields[0] == "-" && len(fields) >= 2:
-			t.remove(func(e tabLine) bool { return e.device == fields[1] })
+			t.Remove(func(e Entry) bool { return e.Device == fields[1] })
 		case fields[0] == "+" && len(fields) >= 4:
-			t.lines = append(t.lines, tabLine{
-				device: fields[1], image: unescape(fields[2]), options: fields[3], behind: strings.Join(fields[4:], "\t"),
+			t.lines = append(t.lines, Entry{
+				Device: fields[1], Image: plain.Unescape(fields[2]), options: fields[3], behind: strings.Join(fields[4:], "\t"),
 			})
 		default:
 			return nil, fmt.Errorf("%w: line %d: %q: write it as + DEVICE VOLUME OPTIONS", backend.ErrInvalid, i+1, line)
@@ -98,19 +100,19 @@ func tabFields(line string) []string {
 	if len(columns) < 4 || len(fields) < 4 || columns[0] != fields[0] || columns[1] != fields[1] {
 		return fields
 	}
-	if _, cut := parseImage(fields[2]); cut != nil {
-		if name, _ := parseImage(columns[2]); name.isCurves() {
+	if _, cut := ParseImage(fields[2]); cut != nil {
+		if name, _ := ParseImage(columns[2]); name.IsCurves() {
 			return append(columns[:3:3], strings.Fields(strings.Join(columns[3:], " "))...)
 		}
 	}
 	return fields
 }
 
-// put replaces the entries of a device and, if only is set, all of its volume. The volume keeps its mount point.
-func (t *curvetab) put(entry tabLine, only bool) {
-	t.remove(func(e tabLine) bool {
-		goes := e.device == entry.device || only && e.image == entry.image
-		if goes && e.image == entry.image {
+// Put replaces the entries of a device and, if only is set, all of its volume. The volume keeps its mount point.
+func (t *Table) Put(entry Entry, only bool) {
+	t.Remove(func(e Entry) bool {
+		goes := e.Device == entry.Device || only && e.Image == entry.Image
+		if goes && e.Image == entry.Image {
 			entry.behind = cmp.Or(e.behind, entry.behind)
 		}
 		return goes
@@ -118,33 +120,35 @@ func (t *curvetab) put(entry tabLine, only bool) {
 	t.lines = append(t.lines, entry)
 }
 
-func (t *curvetab) remove(which func(tabLine) bool) {
-	var kept []tabLine
+// Remove removes the entries that which selects.
+func (t *Table) Remove(which func(Entry) bool) {
+	var kept []Entry
 	for _, l := range t.lines {
-		if l.image == "" || !which(l) {
+		if l.Image == "" || !which(l) {
 			kept = append(kept, l)
 		}
 	}
 	t.lines = kept
 }
 
-func (t *curvetab) entries() (list []tabLine) {
+// Entries returns the lines that map a device.
+func (t *Table) Entries() (list []Entry) {
 	for _, l := range t.lines {
-		if l.image != "" {
+		if l.Image != "" {
 			list = append(list, l)
 		}
 	}
 	return list
 }
 
-func (t *curvetab) String() string {
+func (t *Table) String() string {
 	var b bytes.Buffer
 	for _, l := range t.lines {
 		switch {
-		case l.image == "":
+		case l.Image == "":
 			b.WriteString(l.text)
 		default:
-			fmt.Fprintf(&b, "+\t%s\t%s\t%s", l.device, escape(l.image, endsField), l.options)
+			fmt.Fprintf(&b, "+\t%s\t%s\t%s", l.Device, plain.Escape(l.Image, endsField), l.options)
 			if l.behind != "" {
 				b.WriteString("\t" + l.behind)
 			}
@@ -154,9 +158,9 @@ func (t *curvetab) String() string {
 	return b.String()
 }
 
-// editTab changes a table. A lock keeps other curve-nbd commands out, and a crash leaves
+// Edit changes a table. A lock keeps other curve-nbd commands out, and a crash leaves
 // the old table or the new one.
-func editTab(path string, edit func(*curvetab)) error {
+func Edit(path string, edit func(*Table)) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
@@ -168,7 +172,7 @@ func editTab(path string, edit func(*curvetab)) error {
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
 		return fmt.Errorf("lock %s: %w", path, err)
 	}
-	t, err := readTab(path)
+	t, err := Read(path)
 	if err != nil {
 		return err
 	}
@@ -179,15 +183,15 @@ func editTab(path string, edit func(*curvetab)) error {
 	return renameio.WriteFile(path, []byte(t.String()), 0o644)
 }
 
-// request is the request that maps an entry. With asCurve, a timeout without a unit has Curve's meaning.
-func (e tabLine) request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
-	image, err := parseImage(e.image)
+// Request is the request that maps an entry. With asCurve, a timeout without a unit has Curve's meaning.
+func (e Entry) Request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
+	image, err := ParseImage(e.Image)
 	if err != nil {
 		return nil, err
 	}
-	req := &controlpb.MapVolumeRequest{Volume: image.volume, Device: e.device}
-	if image.isCurves() {
-		req.Image = e.image
+	req := &controlpb.MapVolumeRequest{Volume: image.Volume, Device: e.Device}
+	if image.IsCurves() {
+		req.Image = e.Image
 	}
 	for _, option := range strings.Split(e.options, ",") {
 		name, value, _ := strings.Cut(option, "=")
@@ -214,7 +218,7 @@ func (e tabLine) request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
 		case "timeout":
 			req.TimeoutNs, err = tabDuration(value)
 			if seconds, hasUnit := strconv.ParseUint(value, 10, 31); asCurve && hasUnit == nil {
-				resend, fail := curveTimeouts(int64(seconds))
+				resend, fail := CurveTimeouts(int64(seconds))
 				req.TimeoutNs, req.ReattachTimeoutNs = int64(resend), cmp.Or(req.ReattachTimeoutNs, int64(fail))
 			}
 		case "reattach-timeout":
@@ -223,7 +227,7 @@ func (e tabLine) request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
 			err = errors.New("there is no such option")
 		}
 		if err != nil {
-			return nil, fmt.Errorf("%w: option %q of %s: %w", backend.ErrInvalid, option, e.image, err)
+			return nil, fmt.Errorf("%w: option %q of %s: %w", backend.ErrInvalid, option, e.Image, err)
 		}
 	}
 	return req, nil
@@ -238,9 +242,9 @@ func tabDuration(text string) (int64, error) {
 	return int64(d), err
 }
 
-// lineOf is the entry that maps the device again, with the options it was asked for.
-func lineOf(d *controlpb.Device, asked *controlpb.MapVolumeRequest) tabLine {
-	options := mapOptions(api.DeviceOf(d))
+// EntryOf is the entry that maps the device again, with the options it was asked for.
+func EntryOf(d *controlpb.Device, asked *controlpb.MapVolumeRequest) Entry {
+	options := Options(api.DeviceOf(d))
 	if asked.BlockBytes == device.DefaultBlockSize { // which options leaves out
 		options += fmt.Sprintf(",block-size=%d", device.DefaultBlockSize)
 	}
@@ -250,5 +254,49 @@ func lineOf(d *controlpb.Device, asked *controlpb.MapVolumeRequest) tabLine {
 	if asked.TryIoctl {
 		options += ",try-ioctl"
 	}
-	return tabLine{device: d.Path, image: imageName{volume: d.Volume}.String(), options: strings.TrimPrefix(options, "defaults,")}
+	return Entry{Device: d.Path, Image: Image{Volume: d.Volume}.String(), options: strings.TrimPrefix(options, "defaults,")}
+}
+
+// Options are those that differ from map's defaults, as its flags.
+func Options(d api.Device) string {
+	var list []string
+	if d.ReadOnly {
+		list = append(list, "read-only")
+	}
+	if d.BlockBytes != device.DefaultBlockSize {
+		list = append(list, fmt.Sprintf("block-size=%d", d.BlockBytes))
+	}
+	if d.Connections != device.DefaultConnections {
+		list = append(list, fmt.Sprintf("connections=%d", d.Connections))
+	}
+	if d.TimeoutSeconds != device.DefaultTimeout(d.Connections).Seconds() {
+		list = append(list, "timeout="+strconv.FormatFloat(d.TimeoutSeconds, 'f', -1, 64)+"s")
+	}
+	if d.ReattachSeconds != device.DefaultReattach.Seconds() {
+		list = append(list, "reattach-timeout="+strconv.FormatFloat(d.ReattachSeconds, 'f', -1, 64)+"s")
+	}
+	if len(list) == 0 {
+		return "defaults"
+	}
+	return strings.Join(list, ",")
+}
+
+// CurveTimeouts returns the timeouts of a device for Curve's timeout; 0 is the default of each.
+func CurveTimeouts(seconds int64) (resend, fail time.Duration) {
+	fail = min(time.Duration(seconds)*time.Second, device.MaxReattach)
+	if fail < device.DefaultTimeout(device.MaxConnections) { // requests must be sent again before they fail
+		resend = min(fail, device.DefaultTimeout(1))
+	}
+	return resend, fail
+}
+
+// Rename gives each entry the image that rename returns for it, and reports whether any has changed.
+func (t *Table) Rename(rename func(image string) string) (changed bool) {
+	for i, e := range t.lines {
+		if e.Image != "" {
+			t.lines[i].Image = rename(e.Image)
+			changed = changed || t.lines[i] != e
+		}
+	}
+	return changed
 }

@@ -1,4 +1,4 @@
-package main
+package cmdline
 
 import (
 	"fmt"
@@ -8,7 +8,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-func manCommand() *cli.Command {
+// ManCommand prints the help of all commands as a manual page.
+func ManCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "man",
 		Usage: "print the manual page",
@@ -17,7 +18,7 @@ func manCommand() *cli.Command {
    curve-nbd man | man -l -
    curve-nbd man > /usr/local/share/man/man8/curve-nbd.8`,
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+			if _, err := Arguments(ctx); err != nil {
 				return err
 			}
 			var page manPage

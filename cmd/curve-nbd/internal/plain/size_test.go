@@ -1,4 +1,4 @@
-package main
+package plain
 
 import (
 	"errors"
@@ -30,7 +30,7 @@ func TestSizes(t *testing.T) {
 		{"9007199254740993", 1<<53 + 1},
 	} {
 		t.Run(c.text, func(t *testing.T) {
-			if got, err := parseSize("--size", c.text); err != nil || got != c.want {
+			if got, err := ParseSize("--size", c.text); err != nil || got != c.want {
 				t.Errorf("got %d, %v; want %d", got, err, c.want)
 			}
 		})
@@ -62,7 +62,7 @@ func TestBadSizesSayWhatIsWrong(t *testing.T) {
 		{"99999999999999999999999999P", "above the limit"},
 	} {
 		t.Run(c.text, func(t *testing.T) {
-			got, err := parseSize("--size", c.text)
+			got, err := ParseSize("--size", c.text)
 			if !errors.Is(err, backend.ErrInvalid) || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), "--size") {
 				t.Errorf("got %d, %v; want an error that says %q", got, err, c.says)
 			}
@@ -75,7 +75,7 @@ func FuzzParseSize(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		n, err := parseSize("size", text)
+		n, err := ParseSize("size", text)
 		if err == nil && (n <= 0 || n > backend.MaxVolumeSize) {
 			t.Fatalf("%q became %d", text, n)
 		}

@@ -1,4 +1,4 @@
-package main
+package bench
 
 import (
 	"context"
@@ -11,8 +11,8 @@ import (
 	"github.com/opencurve/curve-nbd/gateway"
 )
 
-// benchBackends are the backends that can be measured.
-var benchBackends = []string{"null", "memory", "embedded"}
+// Backends are the backends that can be measured.
+var Backends = []string{"null", "memory", "embedded"}
 
 // benchVolume is the volume that is measured, benchFill what it is filled with,
 // a request at a time.
@@ -21,15 +21,15 @@ const (
 	benchFill   = 1 << 20
 )
 
-// benchTarget is an open export on a backend of its own.
-type benchTarget struct {
+// target is an open export on a backend of its own.
+type target struct {
 	handle *gateway.Handle
 	// undo is what close does, in reverse order.
 	undo []func() error
 }
 
-func openBenchTarget(ctx context.Context, name, dir string, size int64) (t *benchTarget, err error) {
-	t = &benchTarget{}
+func openTarget(ctx context.Context, name, dir string, size int64) (t *target, err error) {
+	t = &target{}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, t.close())
@@ -58,7 +58,7 @@ func openBenchTarget(ctx context.Context, name, dir string, size int64) (t *benc
 	return t, t.fill(ctx)
 }
 
-func (t *benchTarget) openDir(parent string) (backend.Meta, backend.Chunks, error) {
+func (t *target) openDir(parent string) (backend.Meta, backend.Chunks, error) {
 	dir, err := os.MkdirTemp(parent, "curve-nbd-bench-")
 	if err != nil {
 		return nil, nil, err
@@ -72,7 +72,7 @@ func (t *benchTarget) openDir(parent string) (backend.Meta, backend.Chunks, erro
 	return store.Meta(), store.Chunks(), nil
 }
 
-func (t *benchTarget) openMemory(null bool) (backend.Meta, backend.Chunks, error) {
+func (t *target) openMemory(null bool) (backend.Meta, backend.Chunks, error) {
 	store, err := embedded.OpenMemory(embedded.Options{})
 	if err != nil {
 		return nil, nil, err
@@ -86,9 +86,9 @@ func (t *benchTarget) openMemory(null bool) (backend.Meta, backend.Chunks, error
 
 // fill writes the whole volume and flushes it, so that reads find data and
 // writes find space.
-func (t *benchTarget) fill(ctx context.Context) error {
+func (t *target) fill(ctx context.Context) error {
 	size := t.handle.Info().Size
-	d := newBenchDriver(t.handle, backend.OpWrite, 1)
+	d := newDriver(t.handle, backend.OpWrite, 1)
 	defer d.close()
 	for off := int64(0); off < size; off += benchFill {
 		if err := d.one(ctx, off, min(benchFill, size-off)); err != nil {
@@ -98,7 +98,7 @@ func (t *benchTarget) fill(ctx context.Context) error {
 	if err := d.drain(); err != nil {
 		return err
 	}
-	flush := newBenchDriver(t.handle, backend.OpFlush, 1)
+	flush := newDriver(t.handle, backend.OpFlush, 1)
 	defer flush.close()
 	if err := flush.one(ctx, 0, 0); err != nil {
 		return err
@@ -106,7 +106,7 @@ func (t *benchTarget) fill(ctx context.Context) error {
 	return flush.drain()
 }
 
-func (t *benchTarget) close() error {
+func (t *target) close() error {
 	var errs []error
 	for i := len(t.undo) - 1; i >= 0; i-- {
 		errs = append(errs, t.undo[i]())
