@@ -163,3 +163,21 @@ func TestCurvesFlags(t *testing.T) {
 		t.Errorf("two times until IO fails: %v", err)
 	}
 }
+
+func TestBackgroundFlagIsTakenOut(t *testing.T) {
+	for _, c := range []struct {
+		name       string
+		given, got []string
+	}{
+		{"as it is written", []string{"serve", "--replace", "--background"}, []string{"serve", "--replace"}},
+		{"with one dash", []string{"serve", "-background", "--memory"}, []string{"serve", "--memory"}},
+		{"with a value", []string{"serve", "--background=true"}, []string{"serve"}},
+		{"what only looks like it", []string{"serve", "--data-dir", "background", "--backgrounds"}, []string{"serve", "--data-dir", "background", "--backgrounds"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			if got := withoutBackground(c.given); !slices.Equal(got, c.got) {
+				t.Errorf("%q, want %q", got, c.got)
+			}
+		})
+	}
+}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func certCommand() *cli.Command {
@@ -242,4 +243,13 @@ func (list certificateList) Table(t table.Writer) {
 		}
 		t.AppendRow(table.Row{c.Name, c.Role, c.ExpiresAt[:len(time.DateOnly)], revoked, c.Serial})
 	}
+}
+
+// certificateLife is the flag --days, checked.
+func certificateLife(ctx *cli.Context) (time.Duration, error) {
+	days := ctx.Int("days")
+	if longest := int(identity.ClientLife / (24 * time.Hour)); days < 1 || days > longest {
+		return 0, usage.Errorf("--days %d: give 1 to %d", days, longest)
+	}
+	return time.Duration(days) * 24 * time.Hour, nil
 }

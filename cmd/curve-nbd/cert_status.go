@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/x509"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -96,4 +97,30 @@ func lostAuthority(servers []certified, now time.Time) []topology.Problem {
 		Means: "nothing is lost, but other servers may fail to store revocations and to renew their certificates",
 		Do:    "put a newer backup of it there, or run `curve-nbd cert renew` where an MDS runs",
 	}}
+}
+
+// unprotected tries each server as a stranger would, and returns those that answer.
+func unprotected(ctx context.Context, status topology.Status) []string {
+	if status.Err != nil {
+		return nil // the operator has waited long enough
+	}
+	ctx, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
+	defer cancel()
+	open := make([]string, len(status.MDS)+len(status.Chunkservers))
+	var trying sync.WaitGroup
+	try := func(i int, id, address string) {
+		trying.Go(func() {
+			if identity.AnswersStrangers(ctx, address) {
+				open[i] = id
+			}
+		})
+	}
+	for i, m := range status.MDS {
+		try(i, m.ID, m.Address)
+	}
+	for i, c := range status.Chunkservers {
+		try(len(status.MDS)+i, c.ID, c.Address)
+	}
+	trying.Wait()
+	return slices.DeleteFunc(open, func(id string) bool { return id == "" })
 }

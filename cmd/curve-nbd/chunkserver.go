@@ -2,20 +2,15 @@ package main
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"log/slog"
-	"net"
 	"slices"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend/chunkserver"
-	"github.com/opencurve/curve-nbd/backend/disk"
-	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
@@ -65,7 +60,7 @@ func chunkserverFlags() []cli.Flag {
 		},
 		&cli.StringFlag{
 			Name: "zone", Usage: "it shares its fate (rack, power) with the others in zone `NAME`: replicas go to different ones",
-			Value: hostName(), DefaultText: "the host's name", EnvVars: cmdline.Env("zone"),
+			Value: certs.HostName(), DefaultText: "the host's name", EnvVars: cmdline.Env("zone"),
 		},
 		&cli.StringFlag{
 			Name: "machine", Usage: "it runs in a container or virtual machine on the host `NAME`: replicas go to different hosts; chunkservers that advertise one IP address or host name count as one machine regardless",
@@ -78,7 +73,7 @@ func chunkserverFlags() []cli.Flag {
 		&cli.StringFlag{Name: "http-listen", Usage: "serve metrics and health on `HOST:PORT`", DefaultText: "off", EnvVars: cmdline.Env("http-listen")},
 		&cli.DurationFlag{
 			Name: "drain-timeout", Usage: "stop without having handed all leaderships over `D` after the signal",
-			Value: defaultDrainTimeout, EnvVars: cmdline.Env("drain-timeout"),
+			Value: daemon.DefaultDrainTimeout, EnvVars: cmdline.Env("drain-timeout"),
 		},
 		&cli.StringFlag{
 			Name: "reserve", Usage: "take no more changes with less than `SIZE` of the disk free",
@@ -100,165 +95,39 @@ func chunkserverFlags() []cli.Flag {
 	}
 }
 
-// advertised is where others find a listener: what the flag says, or else where it
-// listens. An address that means "everywhere here" is none that others can use.
-func advertised(flag, given string, on net.Addr) (string, error) {
-	if given != "" {
-		host, port, err := net.SplitHostPort(given)
-		if err != nil || host == "" || port == "" || port == "0" {
-			return "", usage.Errorf("--%s %q: write it as HOST:PORT, such as 10.0.0.2:6710", flag, given)
-		}
-		return given, nil
-	}
-	if tcp, ok := on.(*net.TCPAddr); ok && tcp.IP.IsUnspecified() {
-		return "", usage.Errorf("it listens on %s, which tells others nothing: give the address of this machine with --%s", on, flag)
-	}
-	return on.String(), nil
-}
-
-// blockingLog reads --log-sync.
-func blockingLog(ctx *cli.Context) (bool, error) {
-	switch sync := ctx.String("log-sync"); sync {
-	case "overlapped":
-		return false, nil
-	case "blocking":
-		return true, nil
-	default:
-		return false, usage.Errorf("--log-sync %q: use overlapped or blocking", sync)
-	}
-}
-
 func runChunkserver(ctx *cli.Context) error {
 	if _, err := cmdline.Arguments(ctx); err != nil {
 		return err
 	}
-	return runServer(ctx, func(s *server) error {
-		opts, err := chunkserverOptions(s)
-		if err != nil {
+	return runServer(ctx, func(running context.Context, shared daemon.Config) (err error) {
+		c := daemon.ChunkserverConfig{
+			Config: shared, DataDir: ctx.String("data-dir"), MDS: ctx.StringSlice("mds"),
+			Listen: ctx.String("listen"), PeerListen: ctx.String("peer-listen"), DrainTimeout: ctx.Duration("drain-timeout"),
+		}
+		if c.DrainTimeout <= 0 {
+			return usage.Errorf("--drain-timeout %s: give a time above zero", c.DrainTimeout)
+		}
+		if c.Options, err = chunkserverOptions(ctx); err != nil {
 			return err
 		}
-		links, err := serverLinks(s.starting, ctx, identity.Chunkserver, ctx.StringSlice("mds"), s.log)
-		if err != nil {
-			return err
-		}
-		opts.Net.Dial, opts.Verify, opts.Prove = links.Dial(identity.Chunkserver), links.Verifier(), links.Prove
-		meta, err := remote.DialMeta(ctx.StringSlice("mds"), remote.MetaOptions{Dialer: links.Dial(identity.MDS)})
-		if err != nil {
-			return fmt.Errorf("--mds: %w", err)
-		}
-		s.running.push("MDS connection", closeTimeout, func(context.Context) error { return meta.Close() })
-		opts.Topology, opts.Metadata = meta, meta
-		if err := listenChunkserver(ctx, &opts); err != nil {
-			return err
-		}
-		opts.Listener = links.Listen(opts.Listener, identity.Members...)
-		opts.PeerListener = links.Listen(opts.PeerListener, identity.Chunkserver)
-		chunks, err := chunkserver.Open(disk.OS(), ctx.String("data-dir"), opts)
-		if err != nil {
-			// Open may have failed before they were its own; twice does no harm.
-			opts.Listener.Close()
-			opts.PeerListener.Close()
-			return err
-		}
-		// Not before Open: a connection to the MDS would lack the proof.
-		s.followCertificates(func(ctx context.Context) { links.Follow(ctx, meta.Addresses) })
-		started := false
-		s.running.push("chunkserver", ctx.Duration("drain-timeout")+closeTimeout, func(context.Context) error {
-			if !started {
-				return chunks.Close()
-			}
-			return drainChunkserver(ctx, s.log, chunks)
-		})
-		// A new chunkserver waits here for an MDS, as long as it takes.
-		if err := chunks.Start(s.starting); err != nil {
-			return err
-		}
-		started = true
-		s.unwell = func() []string {
-			if trouble := chunks.Trouble(); trouble != "" {
-				return []string{trouble}
-			}
-			return nil
-		}
-		s.lines = append(s.lines,
-			[2]string{"peers", opts.PeerListener.Addr().String()},
-			[2]string{"chunkserver", opts.Listener.Addr().String()})
-		return s.startHTTPOn(ctx.String("http-listen"))
+		return daemon.RunChunkserver(running, c)
 	})
 }
 
-// chunkserverOptions are the flags, checked; all but what has to be opened.
-func chunkserverOptions(s *server) (chunkserver.Options, error) {
-	ctx := s.ctx
-	o := chunkserver.Options{
-		Zone:          ctx.String("zone"),
-		Machine:       ctx.String("machine"),
-		Advertise:     ctx.String("advertise"),
-		AdvertisePeer: ctx.String("advertise-peer"),
-		AcceptOlder:   ctx.Bool("accept-older"),
-		Unfenced:      ctx.Bool("unfenced"),
-		SnapshotEvery: ctx.Duration("snapshot-every"),
-		Logger:        s.log,
-		Metrics:       s.metrics,
-		Fatal:         func(err error) { s.report("chunkserver", err) },
-	}
-	mds := ctx.StringSlice("mds")
-	if len(mds) == 0 {
-		return o, usage.Errorf("a chunkserver belongs to a cluster: name its MDS with --mds HOST:PORT")
-	}
-	if err := checkMDSAddresses(mds); err != nil {
-		return o, err
-	}
-	if timeout := ctx.Duration("drain-timeout"); timeout <= 0 {
-		return o, usage.Errorf("--drain-timeout %s: give a time above zero", timeout)
+func chunkserverOptions(ctx *cli.Context) (o chunkserver.Options, err error) {
+	o = chunkserver.Options{
+		Zone: ctx.String("zone"), Machine: ctx.String("machine"), Advertise: ctx.String("advertise"), AdvertisePeer: ctx.String("advertise-peer"),
+		AcceptOlder: ctx.Bool("accept-older"), Unfenced: ctx.Bool("unfenced"), SnapshotEvery: ctx.Duration("snapshot-every"),
 	}
 	if o.ScrubEvery = ctx.Duration("scrub-every"); o.ScrubEvery <= 0 {
 		o.ScrubEvery = -1
 	}
-	var err error
-	if o.Log.Blocking, err = blockingLog(ctx); err != nil {
-		return o, err
+	sync := ctx.String("log-sync")
+	if o.Log.Blocking = sync == "blocking"; !o.Log.Blocking && sync != "overlapped" {
+		return o, usage.Errorf("--log-sync %q: use overlapped or blocking", sync)
 	}
-	if o.Chunks.MaxOpenChunks, err = maxOpenChunks(ctx); err != nil {
-		return o, err
+	if o.Chunks.MaxOpenChunks, err = maxOpenChunks(ctx); err == nil && ctx.String("reserve") != "" {
+		o.Reserve, err = plain.ParseSize("--reserve", ctx.String("reserve"))
 	}
-	if text := ctx.String("reserve"); text != "" {
-		if o.Reserve, err = plain.ParseSize("--reserve", text); err != nil {
-			return o, err
-		}
-	}
-	if o.Unfenced {
-		s.log.Warn("former owners of volumes and late duplicates of writes are let through; this is for tests only")
-	}
-	return o, nil
-}
-
-// listenChunkserver opens both listeners.
-func listenChunkserver(ctx *cli.Context, o *chunkserver.Options) (err error) {
-	if o.Listener, err = listenTCP(ctx.String("listen")); err != nil {
-		return fmt.Errorf("--listen: %w", err)
-	}
-	if o.PeerListener, err = listenTCP(ctx.String("peer-listen")); err != nil {
-		return errors.Join(fmt.Errorf("--peer-listen: %w", err), o.Listener.Close())
-	}
-	if o.Advertise, err = advertised("advertise", o.Advertise, o.Listener.Addr()); err == nil {
-		o.AdvertisePeer, err = advertised("advertise-peer", o.AdvertisePeer, o.PeerListener.Addr())
-	}
-	if err != nil {
-		return errors.Join(err, o.Listener.Close(), o.PeerListener.Close())
-	}
-	return nil
-}
-
-// drainChunkserver hands the leaderships over, as far as time allows, and stops.
-func drainChunkserver(ctx *cli.Context, log *slog.Logger, chunks *chunkserver.Server) error {
-	drain, cancel := context.WithTimeout(context.Background(), ctx.Duration("drain-timeout"))
-	defer cancel()
-	err := chunks.Drain(drain)
-	if errors.Is(err, context.DeadlineExceeded) {
-		// Whoever takes over finds out by itself: this costs time, not data.
-		log.Warn("not every leadership was handed over", "error", err)
-		return nil
-	}
-	return err
+	return o, err
 }

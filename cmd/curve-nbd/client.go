@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/nbd/client"
@@ -109,7 +110,20 @@ func clientFlags() []cli.Flag {
 
 func controlFlag(usage string) cli.Flag {
 	return &cli.StringFlag{
-		Name: "control", Usage: usage, Value: defaultControl(), EnvVars: cmdline.Env("control"),
+		Name: "control", Usage: usage, Value: endpoint.DefaultControl(), EnvVars: cmdline.Env("control"),
 		DefaultText: "of root unix:/run/curve-nbd/control.sock, of others below $XDG_RUNTIME_DIR",
 	}
+}
+
+// findGateway sets --control to where the user's gateway is, if nobody has set it, and says
+// whether it looked for one in vain. A gateway that starts has the default.
+func findGateway(ctx *cli.Context) (none bool, err error) {
+	starts := cmdline.HasFlag(ctx.Command.Flags, "replace") && !ctx.Bool("replace")
+	if starts || !cmdline.HasFlag(ctx.Command.Flags, "control") || ctx.IsSet("control") {
+		return false, nil
+	}
+	if address := endpoint.FindControl(); address != "" {
+		return false, ctx.Set("control", address)
+	}
+	return true, nil
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/background"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
@@ -51,9 +52,9 @@ func exitCode(err error) int {
 	if errors.As(err, &server) && server.Code > exitFailure {
 		return server.Code // what ended a server ends the command that started it
 	}
-	var gateway *endedError
-	if errors.As(err, &gateway) && gateway.code > exitFailure {
-		return gateway.code
+	var gateway *background.EndedError
+	if errors.As(err, &gateway) && gateway.Code > exitFailure {
+		return gateway.Code
 	}
 	for _, row := range exitTable {
 		if errors.Is(err, row.err) {

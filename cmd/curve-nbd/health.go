@@ -4,19 +4,16 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
-
-// defaultStallAfter is far above what any healthy disk takes for one request.
-const defaultStallAfter = 5 * time.Second
 
 func healthCommand() *cli.Command {
 	return &cli.Command{
@@ -33,7 +30,7 @@ a volume over. How the servers of a cluster are, only 'cluster status' says.
 		Flags: append([]cli.Flag{
 			&cli.DurationFlag{
 				Name: "stall-after", Usage: "call a request that waits longer than `D` a stall",
-				Value: defaultStallAfter, EnvVars: cmdline.Env("stall-after"),
+				Value: daemon.DefaultStallAfter, EnvVars: cmdline.Env("stall-after"),
 			},
 			outputFlag(),
 		}, clientFlags()...),

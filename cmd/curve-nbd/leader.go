@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
@@ -70,7 +71,7 @@ func transferLeader(ctx *cli.Context) error {
 			return err
 		}
 		chunks := remote.NewChunks(meta, remote.Options{
-			Client: "leader transfer on " + hostName(), Dial: links.Dial(identity.Chunkserver), Logger: slog.New(slog.DiscardHandler),
+			Client: "leader transfer on " + certs.HostName(), Dial: links.Dial(identity.Chunkserver), Logger: slog.New(slog.DiscardHandler),
 		})
 		defer chunks.Close()
 		if to != 0 { // the leader would wait for a dead one, and get the blame

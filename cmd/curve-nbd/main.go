@@ -10,14 +10,16 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/background"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func main() {
-	starter := findStarter()
+	starter := background.FindStarter()
 	code := run(context.Background(), os.Args, os.Stdout, os.Stderr)
-	starter.tell(code)
+	starter.Tell(code)
 	os.Exit(code)
 }
 
@@ -120,7 +122,7 @@ func finishCommand(c *cli.Command) {
 			return err
 		}
 		if err = action(ctx); none {
-			err = withPlaces(err)
+			err = endpoint.WithPlaces(err)
 		}
 		return named(ctx, err)
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/nbd/device"
+	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
 func mapCommand() *cli.Command {
@@ -300,5 +301,43 @@ func (l mappedList) Table(t table.Writer) {
 			state += ": " + d.Problem
 		}
 		t.AppendRow(table.Row{d.PID, plain.Name(cmp.Or(d.Image, d.Volume)), d.Path, curvetab.Options(d), state, plain.Size(d.SizeBytes), d.AttachedSince, d.AttachedBy})
+	}
+}
+
+// claimDeviceCommand is for the gateway's own use.
+func claimDeviceCommand() *cli.Command {
+	return &cli.Command{
+		Name: "claim-device", Hidden: true, ArgsUsage: "DEVICE",
+		Usage: "claim a block device, write its cache back, and hold it until stdin ends",
+		Description: `The gateway has it done by a process of its own: one that waits for a device in the
+kernel cannot be killed, and must not be the one that serves it.
+
+   curve-nbd claim-device /dev/nbd0`,
+		Action: func(ctx *cli.Context) error {
+			args, err := cmdline.Arguments(ctx, "DEVICE")
+			if err != nil {
+				return err
+			}
+			return kernel.Claim(args[0], ctx.App.Reader, ctx.App.Writer)
+		},
+	}
+}
+
+// changeDeviceCommand is for the gateway's own use.
+func changeDeviceCommand() *cli.Command {
+	return &cli.Command{
+		Name: "change-device", Hidden: true, ArgsUsage: "CHANGE",
+		Usage: "change a block device of the gateway, such as its size",
+		Description: `The gateway has it done by a process of its own: the kernel may wait for the device,
+and who waits in the kernel cannot be killed.
+
+   curve-nbd change-device '{"Index": 0, "Backend": "curve-nbd ID pg-data", "Size": 1073741824}'`,
+		Action: func(ctx *cli.Context) error {
+			args, err := cmdline.Arguments(ctx, "CHANGE")
+			if err != nil {
+				return err
+			}
+			return kernel.System{}.Apply(args[0])
+		},
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/curvetab"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -91,6 +92,6 @@ func isCluster(ctx context.Context, mds []string, served *controlpb.CurveBS) boo
 		return true
 	}
 	// The same MDS may have other addresses. Every user may ask for the id, and only root needs a password.
-	cluster, about, err := connectCurveBS(ctx, curvebs.Options{MDS: mds, User: "nobody"})
+	cluster, about, err := store.ConnectCurveBS(ctx, curvebs.Options{MDS: mds, User: "nobody"})
 	return err == nil && cluster.Close() == nil && about.ClusterID == served.ClusterId
 }

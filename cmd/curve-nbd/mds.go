@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"slices"
 
 	"github.com/urfave/cli/v2"
@@ -8,6 +9,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/mds/cluster"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
@@ -58,7 +61,7 @@ curve-nbd token create.`,
 func mdsFlags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "data-dir", Usage: "keep the metadata in `DIR`", Value: defaultMDSDir, EnvVars: cmdline.Env("data-dir")},
-		&cli.StringFlag{Name: "listen", Usage: "serve on `HOST:PORT`", Value: defaultMDSAddress, EnvVars: cmdline.Env("listen")},
+		&cli.StringFlag{Name: "listen", Usage: "serve on `HOST:PORT`", Value: endpoint.DefaultMDS, EnvVars: cmdline.Env("listen")},
 		&cli.StringFlag{
 			Name: "advertise", Usage: "tell clients and the other MDS to connect to `HOST:PORT`",
 			DefaultText: "where it listens", EnvVars: cmdline.Env("advertise"),
@@ -82,30 +85,34 @@ func mdsFlags() []cli.Flag {
 	}
 }
 
-func mdsOptions(ctx *cli.Context) (mds.Options, error) {
-	o := mds.Options{LeaseTTL: ctx.Duration("lease-ttl")}
-	o.Cluster = &cluster.Options{
-		OfflineAfter: ctx.Duration("offline-after"),
-		Auto: cluster.AutoCopysets{
-			Count: ctx.Int("copysets"), Replicas: ctx.Int("replicas"), MinServers: ctx.Int("min-servers"),
-		},
+func runMDS(ctx *cli.Context) error {
+	if _, err := cmdline.Arguments(ctx); err != nil {
+		return err
 	}
-	for flag, value := range map[string]int{"replicas": ctx.Int("replicas"), "min-servers": ctx.Int("min-servers")} {
-		if value < 1 {
-			return o, usage.Errorf("--%s %d: give 1 or more", flag, value)
+	return runServer(ctx, func(running context.Context, shared daemon.Config) (err error) {
+		auto := cluster.AutoCopysets{Count: ctx.Int("copysets"), Replicas: ctx.Int("replicas"), MinServers: ctx.Int("min-servers")}
+		c := daemon.MDSConfig{
+			Config: shared, DataDir: ctx.String("data-dir"), Listen: ctx.String("listen"), Advertise: ctx.String("advertise"), Join: ctx.StringSlice("join"),
+			LeaseTTL: ctx.Duration("lease-ttl"), Cluster: cluster.Options{OfflineAfter: ctx.Duration("offline-after"), Auto: auto},
+			BackupDir: ctx.String("backup-dir"), BackupEvery: ctx.Duration("backup-every"), BackupKeep: ctx.Int("backup-keep"),
 		}
-	}
-	switch n := ctx.Int("copysets"); {
-	case n < 0 || n > maxCopysets:
-		return o, usage.Errorf("--copysets %d: give 1 to %d, or 0 for as many as the disks need", n, maxCopysets)
-	case ctx.Int("min-servers") < ctx.Int("replicas"):
-		return o, usage.Errorf("--min-servers %d is below --replicas %d: each replica needs a chunkserver of its own", ctx.Int("min-servers"), ctx.Int("replicas"))
-	case o.LeaseTTL <= 0:
-		return o, usage.Errorf("--lease-ttl %s: give a time above zero", o.LeaseTTL)
-	case o.Cluster.OfflineAfter < 0 || ctx.IsSet("offline-after") && o.Cluster.OfflineAfter == 0:
-		return o, usage.Errorf("--offline-after %s: give a time above zero", o.Cluster.OfflineAfter)
-	case ctx.Duration("recycle-keep") < 0:
-		return o, usage.Errorf("--recycle-keep %s: give 0 or more", ctx.Duration("recycle-keep"))
-	}
-	return o, nil
+		switch {
+		case auto.Replicas < 1:
+			return usage.Errorf("--replicas %d: give 1 or more", auto.Replicas)
+		case auto.MinServers < 1:
+			return usage.Errorf("--min-servers %d: give 1 or more", auto.MinServers)
+		case auto.Count < 0 || auto.Count > maxCopysets:
+			return usage.Errorf("--copysets %d: give 1 to %d, or 0 for as many as the disks need", auto.Count, maxCopysets)
+		case auto.MinServers < auto.Replicas:
+			return usage.Errorf("--min-servers %d is below --replicas %d: each replica needs a chunkserver of its own", auto.MinServers, auto.Replicas)
+		case c.LeaseTTL <= 0:
+			return usage.Errorf("--lease-ttl %s: give a time above zero", c.LeaseTTL)
+		case ctx.IsSet("offline-after") && c.Cluster.OfflineAfter <= 0:
+			return usage.Errorf("--offline-after %s: give a time above zero", c.Cluster.OfflineAfter)
+		}
+		if c.RecycleKeep, err = recycleKeep(ctx); err != nil {
+			return err
+		}
+		return daemon.RunMDS(running, c)
+	})
 }

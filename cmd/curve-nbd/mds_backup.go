@@ -20,8 +20,8 @@ import (
 	metastore "github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 const (
@@ -38,40 +38,6 @@ func backupFlags() []cli.Flag {
 		&cli.DurationFlag{Name: "backup-every", Usage: "make one every `D`", Value: defaultBackupEvery, EnvVars: cmdline.Env("backup-every")},
 		&cli.IntFlag{Name: "backup-keep", Usage: "keep the last `N` backups", Value: defaultBackupKeep, EnvVars: cmdline.Env("backup-keep")},
 	}
-}
-
-// startBackups makes backups on a schedule, if --backup-dir asks for them.
-func startBackups(s *server, member *replicated.Member) error {
-	ctx := s.ctx
-	schedule := backup.Schedule{
-		Dir: ctx.String("backup-dir"), Every: ctx.Duration("backup-every"), Keep: ctx.Int("backup-keep"),
-		Make: func(path string) error {
-			of := backup.Description{Cluster: member.Cluster(), Members: member.Addresses(), At: time.Now().UTC()}
-			_, err := backup.Write(path, false, of, member.CopyTo)
-			return err
-		},
-		Trouble: func(what string) { member.SetTrouble("backup", what) }, Log: s.log,
-	}
-	switch {
-	case schedule.Dir == "":
-		return nil
-	case schedule.Every < time.Second:
-		return usage.Errorf("--backup-every %s: give a second or more", schedule.Every)
-	case schedule.Keep < 1:
-		return usage.Errorf("--backup-keep %d: give 1 or more", schedule.Keep)
-	}
-	working, end := context.WithCancel(context.Background())
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		schedule.Run(working)
-	}()
-	s.running.push("backups", closeTimeout, func(context.Context) error {
-		end()
-		<-done
-		return nil
-	})
-	return nil
 }
 
 func mdsBackupCommand() *cli.Command {
@@ -223,7 +189,7 @@ func checkAbandoned(ctx *cli.Context, state *metastore.State) error {
 // truths.
 func checkNoneLives(ctx *cli.Context, cluster string, members []string) error {
 	given := ctx.StringSlice("mds")
-	if err := checkMDSAddresses(given); err != nil {
+	if err := endpoint.CheckMDS(given); err != nil {
 		return err
 	}
 	for _, address := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(given, members)))) {
@@ -249,7 +215,7 @@ func checkNoneLives(ctx *cli.Context, cluster string, members []string) error {
 func checkCanAsk(ctx *cli.Context, address string) error {
 	asking, cancel := context.WithTimeout(ctx.Context, livingTimeout)
 	defer cancel()
-	if anyListens(asking, []string{address}) != nil {
+	if endpoint.AnyMDSListens(asking, []string{address}) != nil {
 		return nil
 	}
 	links, err := commandLinks(ctx)

@@ -2,28 +2,24 @@ package main
 
 import (
 	"context"
-	"net"
-	"path/filepath"
+	"fmt"
+	"os"
 	"slices"
-	"time"
+	"strings"
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/background"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/gateway/backup"
-	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/nbd"
 )
 
-const (
-	defaultDataDir      = "./data"
-	defaultDrainTimeout = 30 * time.Second
-)
+const defaultDataDir = "./data"
 
 func serveCommand() *cli.Command {
 	return &cli.Command{
@@ -73,9 +69,15 @@ says otherwise. iSCSI has access lists and CHAP, and no encryption.`,
 				return err
 			}
 			if ctx.Bool(backgroundFlag) {
-				return serveInBackground(ctx)
+				return background.Serve(ctx.Context, withoutBackground(os.Args[1:]), ctx.String("control"), ctx.App.ErrWriter)
 			}
-			return serve(ctx)
+			return runServer(ctx, func(running context.Context, shared daemon.Config) error {
+				c, err := gatewayConfig(ctx, shared)
+				if err != nil {
+					return err
+				}
+				return daemon.RunGateway(running, c)
+			})
 		},
 	}
 }
@@ -137,71 +139,50 @@ func serveFlags() []cli.Flag {
 		},
 		&cli.DurationFlag{
 			Name: "drain-timeout", Usage: "cut clients off when requests are still in flight `D` after the signal",
-			Value: defaultDrainTimeout, EnvVars: cmdline.Env("drain-timeout"),
+			Value: daemon.DefaultDrainTimeout, EnvVars: cmdline.Env("drain-timeout"),
 		},
 		cmdline.ConfigFlag(),
 	}
 }
 
-// serve starts everything from the backend up, waits for a signal, and stops in
-// reverse order.
-func serve(ctx *cli.Context) error {
-	return runServer(ctx, func(s *server) error {
-		if err := checkBackend(ctx); err != nil {
-			return err
+// gatewayConfig reads the flags of serve.
+func gatewayConfig(ctx *cli.Context, shared daemon.Config) (c daemon.GatewayConfig, err error) {
+	group := ctx.Int("iscsi-portal-group")
+	c = daemon.GatewayConfig{
+		Config: shared, Control: ctx.String("control"), Replace: ctx.Bool("replace"), TakeOver: ctx.Bool("take-over"), Version: buildVersion().Version,
+		NBDListen: ctx.StringSlice("nbd-listen"), NBDTLS: ctx.String("nbd-tls"), ISCSIListen: ctx.StringSlice("iscsi-listen"), PortalGroup: uint16(group),
+		MaxConnections: ctx.Int("max-connections"), MaxRequests: ctx.Int64("max-inflight-requests"), IODeadline: ctx.Duration("io-deadline"),
+		HandshakeTimeout: ctx.Duration("handshake-timeout"), StallTimeout: ctx.Duration("stall-timeout"), DrainTimeout: ctx.Duration("drain-timeout"),
+	}
+	if c.Store, err = storeOf(ctx); err != nil {
+		return c, err
+	}
+	if group < 1 || group > 65535 {
+		return c, usage.Errorf("--iscsi-portal-group %d: give 1 to 65535, another one for each gateway of a cluster", group)
+	}
+	if c.MaxBytes, err = plain.ParseSize("--max-inflight-bytes", ctx.String("max-inflight-bytes")); err != nil {
+		return c, err
+	}
+	// The daemon would take 0 for the default.
+	for _, flag := range []string{"max-connections", "max-inflight-requests", "handshake-timeout", "stall-timeout", "drain-timeout"} {
+		if text := fmt.Sprint(ctx.Value(flag)); strings.HasPrefix(text, "-") || strings.HasPrefix(text, "0") {
+			return c, usage.Errorf("--%s %s: give a value above zero", flag, text)
 		}
-		opts, err := gatewayOptions(ctx, s)
-		if err != nil {
-			return err
-		}
-		s.alive = func(ctx context.Context) error { return answers(ctx, "unix:"+opts.controlOn) }
-		fronts := &frontEnds{server: s, opts: opts, successor: &successor{came: s.replaced}}
-		if ctx.Bool("replace") {
-			if err := checkSuccession(ctx, opts, s.log); err != nil {
-				return err
-			}
-			giveBack := s.becomeMain()
-			if fronts.received, err = takeOver(s.starting, opts.controlOn, s.log); err != nil {
-				giveBack()
-				return err
-			}
-		}
-		s.running.push("successor", closeTimeout, fronts.successor.send)
-		store, err := openBackend(ctx, s.log, s.metrics, fronts.received.inventory)
-		if err != nil {
-			return err
-		}
-		fronts.store = store
-		s.running.push("backend", closeTimeout, func(context.Context) error { return fronts.closeStore() })
-		if dir := store.Dir(); dir != "" {
-			// Whoever asks for the status may stand in another directory.
-			if opts.gateway.DataDir, err = filepath.Abs(dir); err != nil {
-				return err
-			}
-		}
-		if _, ok := ownCluster(store); ok {
-			opts.gateway.ClusterTLS = ctx.String("tls")
-		}
-		if curve, ok := store.(*curveStore); ok {
-			opts.gateway.CurveBS, fronts.opts.gateway.CurveBS = &curve.about, &curve.about
-		}
-		if d, ok := store.(gateway.Disk); ok {
-			opts.gateway.Disk = d
-		}
-		readers := backup.NewReaders(store.Meta(), s.log)
-		opts.gateway.Backup = readers.Open
-		opts.gateway.Troubles = func() []backend.Trouble { return append(fronts.troubles(), readers.Troubles()...) }
-		gw := gateway.New(store.Meta(), store.Chunks(), opts.gateway)
-		s.running.push("gateway", closeTimeout, gw.Close)
-		fronts.gw = gw
-		s.unwell = func() []string {
-			return api.HealthOf(api.StatusOf(control.StatusOf(gw.Status()), nil), true, defaultStallAfter).Reasons
-		}
-		return fronts.start()
-	})
+	}
+	if c.IODeadline < 0 {
+		return c, usage.Errorf("--io-deadline %s: give 0, for never, or more", c.IODeadline)
+	}
+	return c, nil
 }
 
-func isLoopback(addr net.Addr) bool {
-	tcp, ok := addr.(*net.TCPAddr)
-	return !ok || tcp.IP.IsLoopback()
+const backgroundFlag = "background"
+
+// withoutBackground is a command line of serve without the flag that brought it here.
+func withoutBackground(words []string) (rest []string) {
+	for _, word := range words {
+		if name, _, _ := strings.Cut(strings.TrimLeft(word, "-"), "="); !strings.HasPrefix(word, "-") || name != backgroundFlag {
+			rest = append(rest, word)
+		}
+	}
+	return rest
 }

@@ -2,192 +2,146 @@ package main
 
 import (
 	"cmp"
-	"context"
-	"errors"
-	"fmt"
-	"log/slog"
-	"net"
-	"path/filepath"
+	"slices"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/urfave/cli/v2"
+	"golang.org/x/sys/unix"
 
-	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
-	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/backend/curvebs"
+	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
-const (
-	// startPatience is how long a gateway that starts waits for an MDS that is there, but does not answer
-	// yet: it may be busy, or about to lead.
-	startPatience = 30 * time.Second
-	// joinPatience is how long it waits for its first certificate.
-	joinPatience = 5 * time.Second
-	// sayAfter is when it says that it waits.
-	sayAfter = time.Second
-)
-
-// store is what serve needs of a backend.
-type store interface {
-	Meta() backend.Meta
-	Chunks() backend.Chunks
-	// Dir is where the data is, "" if it is not in a directory here.
-	Dir() string
-	Close() error
-}
-
-// inventoryStore is a store whose inventory lets the next process open it quickly.
-type inventoryStore interface {
-	// Sync leaves little to do for Close. Inventory is for the next process; call it after Close.
-	Sync(context.Context) error
-	Inventory() []byte
-}
-
-// checkBackend refuses flags of different backends together.
-func checkBackend(ctx *cli.Context) error {
-	mds := ctx.StringSlice("mds")
-	if onCurveBS(ctx) {
-		if _, err := curveOptions(ctx); err != nil || len(mds) == 0 {
-			return err
-		}
-	} else if err := checkNoCurveFlags(ctx); err != nil {
-		return err
+// storeOf reads the flags that select a backend, and refuses flags of different backends together.
+func storeOf(ctx *cli.Context) (c store.Config, err error) {
+	c = store.Config{
+		MDS: ctx.StringSlice("mds"), Memory: ctx.Bool("memory"), DataDir: ctx.String("data-dir"),
+		Owner: ctx.String("owner"), ReadOnly: ctx.Bool("read-only"),
+	}
+	if len(curveMDS(ctx)) > 0 || ctx.String("curve-conf") != "" {
+		c.CurveBS, err = curveOptions(ctx)
+	} else {
+		err = checkNoCurveFlags(ctx)
 	}
 	switch {
-	case len(mds) == 0 && (ctx.Bool("take-over") || ctx.IsSet("owner")):
-		return usage.Errorf("--owner and --take-over are for a cluster: give --mds too; a data directory has one gateway anyway")
-	case len(mds) == 0:
-		return nil
-	case ctx.Bool("memory"):
-		return usage.Errorf("--mds and --memory name two places for the volumes: give one")
+	case err != nil:
+	case !c.HasCluster() && c.CurveBS == nil && (ctx.Bool("take-over") || ctx.IsSet("owner")):
+		err = usage.Errorf("--owner and --take-over are for a cluster: give --mds too; a data directory has one gateway anyway")
+	case !c.HasCluster():
+		c.MaxOpenChunks, err = maxOpenChunks(ctx)
+	case c.Memory:
+		err = usage.Errorf("--mds and --memory name two places for the volumes: give one")
 	case ctx.IsSet("data-dir"):
-		return usage.Errorf("--mds and --data-dir name two places for the volumes: give one (the second may be %s or a line of the configuration file)", cmdline.Env("data-dir")[0])
+		err = usage.Errorf("--mds and --data-dir name two places for the volumes: give one (the second may be %s or a line of the configuration file)", cmdline.Env("data-dir")[0])
+	default:
+		err = endpoint.CheckMDS(c.MDS)
 	}
-	return checkMDSAddresses(mds)
+	if err == nil {
+		c.RecycleKeep, err = recycleKeep(ctx)
+	}
+	return c, err
 }
 
-// openBackend opens the backend that the flags name. inventory is from the process that had it
-// before, nil if there is none.
-func openBackend(ctx *cli.Context, log *slog.Logger, metrics prometheus.Registerer, inventory []byte) (store, error) {
-	if onCurveBS(ctx) {
-		return openCurveBS(ctx, log)
+// recycleKeep reads --recycle-keep; 0 is the default.
+func recycleKeep(ctx *cli.Context) (time.Duration, error) {
+	switch keep := ctx.Duration("recycle-keep"); {
+	case !ctx.IsSet("recycle-keep"):
+		return 0, nil
+	case keep < 0:
+		return 0, usage.Errorf("--recycle-keep %s: give 0 or more", keep)
+	default:
+		return cmp.Or(keep, mds.PurgeAtOnce), nil
 	}
-	if mds := ctx.StringSlice("mds"); len(mds) > 0 {
-		return connectCluster(ctx, mds, log)
-	}
-	return openEmbedded(ctx, log, metrics, inventory)
 }
 
-// openEmbedded opens the data directory, or a store in memory.
-func openEmbedded(ctx *cli.Context, log *slog.Logger, metrics prometheus.Registerer, inventory []byte) (store, error) {
-	opts := embedded.Options{Log: log, Metrics: metrics, RecycleKeep: ctx.Duration("recycle-keep"), Inventory: inventory}
-	if opts.RecycleKeep == 0 {
-		opts.RecycleKeep = embedded.PurgeAtOnce
+func curveFlags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringSliceFlag{Name: "curve-mds", Usage: "serve the volumes of the CurveBS cluster whose MDS are at `HOST:PORT`,...", EnvVars: cmdline.Env("curve-mds")},
+		&cli.StringFlag{Name: "curve-conf", Usage: "serve the volumes of the CurveBS cluster that Curve's client.conf at `FILE` names", EnvVars: cmdline.Env("curve-conf")},
+		&cli.StringFlag{Name: "curve-user", Usage: "use CurveBS as `USER`, the owner of the volumes", EnvVars: cmdline.Env("curve-user")},
+		&cli.StringFlag{Name: "curve-password-file", Usage: "read the password of the CurveBS user root from `FILE`, of mode 0600", EnvVars: cmdline.Env("curve-password-file")},
+		&cli.BoolFlag{Name: "curve-unfenced", Usage: "write to CurveBS without epochs, for releases that have none; nothing then stops a former owner", EnvVars: cmdline.Env("curve-unfenced")},
+		&cli.BoolFlag{Name: "curve-force-take-over", Usage: "take a CurveBS volume over even if its former owner cannot be fenced", EnvVars: cmdline.Env("curve-force-take-over")},
+		&cli.BoolFlag{Name: "curve-limits", Usage: "apply the limits of IOPS and bandwidth that CurveBS has for each volume", EnvVars: cmdline.Env("curve-limits")},
 	}
-	var err error
-	if opts.Chunks.MaxOpenChunks, err = maxOpenChunks(ctx); err != nil {
-		return nil, err
-	}
-	opts.ReadOnly, opts.OrReadOnly = ctx.Bool("read-only"), true
-	if ctx.Bool("memory") {
-		log.Warn("volumes are in RAM and will be lost at exit")
-		return embedded.OpenMemory(opts)
-	}
-	return embedded.Open(ctx.String("data-dir"), opts)
 }
 
-// gatewayOwner names this gateway to others that want its volumes. The same
-// gateway, started again after a crash, gets its own volumes back at once, so by
-// default the name is what no other gateway that runs can have: the control socket
-// on this machine. A data directory has no others; there the default is the
-// gateway's.
-func gatewayOwner(ctx *cli.Context) string {
-	if len(ctx.StringSlice("mds")) == 0 && !onCurveBS(ctx) {
-		return ""
-	}
-	if owner := ctx.String("owner"); owner != "" {
-		return owner
-	}
-	control := ctx.String("control")
-	if path, err := filepath.Abs(control[min(len(control), len("unix:")):]); err == nil {
-		control = path
-	}
-	return fmt.Sprintf("gateway %s %s", hostName(), control)
+// curveMDS returns the addresses of --curve-mds. An empty flag cancels the setting.
+func curveMDS(ctx *cli.Context) []string {
+	return slices.DeleteFunc(slices.Clone(ctx.StringSlice("curve-mds")), func(address string) bool { return address == "" })
 }
 
-// clusterStore is volumes on chunkservers.
-type clusterStore struct {
-	meta   *remote.Meta
-	chunks *remote.Chunks
-	links  *identity.Links
-	// unfollow ends looking after the certificates.
-	unfollow func()
-}
-
-// connectCluster returns the cluster of the MDS at addresses, once one has
-// answered. backend.ErrUnreachable, soon.
-func connectCluster(flags *cli.Context, addresses []string, log *slog.Logger) (store, error) {
-	joining, joined := context.WithTimeout(flags.Context, joinPatience)
-	defer joined()
-	links, err := serverLinks(joining, flags, identity.Gateway, addresses, cmp.Or(log, slog.New(slog.DiscardHandler)))
-	if err != nil {
-		return nil, err
-	}
-	meta, err := remote.DialMeta(addresses, remote.MetaOptions{Dialer: links.Dial(identity.MDS)})
-	if err != nil {
-		return nil, fmt.Errorf("--mds: %w", err)
-	}
-	ctx, cancel := context.WithTimeout(flags.Context, startPatience)
-	defer cancel()
-	if log != nil {
-		defer time.AfterFunc(sayAfter, func() { log.Warn("waiting for an answer of the MDS", "mds", addresses) }).Stop()
-	}
-	there := func(ctx context.Context) error { return anyListens(ctx, addresses) }
-	err = backend.WhileMetaAnswers(ctx, there, func(ctx context.Context) error {
-		_, err := meta.Servers(ctx)
-		return err
-	})
-	if err != nil {
-		return nil, errors.Join(err, meta.Close())
-	}
-	links.CatchUp(ctx, meta.Addresses())
-	chunks := remote.NewChunks(meta, remote.Options{Client: gatewayOwner(flags), Dial: links.Dial(identity.Chunkserver), Logger: log})
-	unfollow := inBackground(func(ctx context.Context) { links.Follow(ctx, meta.Addresses) })
-	return &clusterStore{meta: meta, chunks: chunks, links: links, unfollow: unfollow}, nil
-}
-
-// anyListens returns backend.ErrUnreachable if no address can be connected to. A busy MDS still can: its
-// kernel accepts.
-func anyListens(ctx context.Context, addresses []string) error {
-	answers := make(chan error, len(addresses))
-	for _, address := range addresses {
-		go func() {
-			conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
-			if err == nil {
-				err = conn.Close()
-			}
-			answers <- err
-		}()
-	}
-	var failed []error
-	for range addresses {
-		err := <-answers
-		if err == nil {
-			return nil
+// checkNoCurveFlags refuses flags for CurveBS on another backend.
+func checkNoCurveFlags(ctx *cli.Context) error {
+	for _, f := range curveFlags() {
+		name := f.Names()[0]
+		if value := ctx.Value(name); value == true || cmdline.TakesValue(f) && name != "curve-mds" && value != "" {
+			return usage.Errorf("--%s is for a CurveBS cluster: name it with --curve-mds or --curve-conf", name)
 		}
-		failed = append(failed, err)
 	}
-	return fmt.Errorf("%w: no MDS is there: %w", backend.ErrUnreachable, errors.Join(failed...))
+	return nil
 }
 
-func (s *clusterStore) Meta() backend.Meta     { return s.meta }
-func (s *clusterStore) Chunks() backend.Chunks { return s.chunks }
-func (s *clusterStore) Dir() string            { return "" }
-func (s *clusterStore) Close() error {
-	defer s.unfollow()
-	return errors.Join(s.chunks.Close(), s.meta.Close())
+// curveOptions reads the flags for CurveBS, and the files that they name.
+func curveOptions(ctx *cli.Context) (o *curvebs.Options, err error) {
+	o = &curvebs.Options{
+		MDS: curveMDS(ctx), User: ctx.String("curve-user"),
+		Unfenced: ctx.Bool("curve-unfenced"), ForceTakeOver: ctx.Bool("curve-force-take-over"), Limits: ctx.Bool("curve-limits"),
+	}
+	conf, passwordFile := ctx.String("curve-conf"), ctx.String("curve-password-file")
+	switch {
+	case len(o.MDS) > 0 && conf != "":
+		return o, usage.Errorf("--curve-mds and --curve-conf both name the CurveBS cluster: give one (the other may be in the environment or the configuration file)")
+	case ctx.Bool("memory"):
+		return o, usage.Errorf("--memory and a CurveBS cluster are two places for the volumes: give one")
+	case len(ctx.StringSlice("mds")) > 0 && ctx.IsSet("data-dir"):
+		return o, usage.Errorf("--mds and --data-dir name two places for the iSCSI targets and access rules of CurveBS volumes: give one (the second may be %s or a line of the configuration file)", cmdline.Env("data-dir")[0])
+	case o.ForceTakeOver && !ctx.Bool("take-over"):
+		return o, usage.Errorf("--curve-force-take-over changes what --take-over does: give both")
+	case o.User == "":
+		return o, usage.Errorf("give --curve-user, the owner of the CurveBS volumes: in cbd:pool//vol_alice_ it is alice")
+	case o.User == curvebs.Root && passwordFile == "":
+		return o, usage.Errorf("--curve-user root needs --curve-password-file: the password is mds.auth.rootPassword in the cluster's mds.conf")
+	case o.User != curvebs.Root && passwordFile != "":
+		return o, usage.Errorf("--curve-password-file is for --curve-user root: other users of CurveBS have no password")
+	}
+	if conf != "" {
+		if o.MDS, err = curvebs.ReadConf(conf); err != nil {
+			return o, usage.Errorf("--curve-conf: %v", err)
+		}
+	}
+	if passwordFile != "" {
+		if o.Password, err = curvebs.ReadPassword(passwordFile); err != nil {
+			return o, usage.Errorf("--curve-password-file: %v", err)
+		}
+	}
+	return o, nil
+}
+
+// openChunksFlag is what every process takes that keeps chunks in files.
+func openChunksFlag() cli.Flag {
+	return &cli.IntFlag{
+		Name: "max-open-chunks", Usage: "keep the files of at most `N` chunks, 16 MiB each, open; work spread over more than that is slower",
+		DefaultText: "half the limit of open files (ulimit -n), at most 65536", EnvVars: cmdline.Env("max-open-chunks"),
+	}
+}
+
+// maxOpenChunks reads the flag; 0 is the default.
+func maxOpenChunks(ctx *cli.Context) (int, error) {
+	n := ctx.Int("max-open-chunks")
+	if !ctx.IsSet("max-open-chunks") {
+		return 0, nil
+	}
+	if n < 1 {
+		return 0, usage.Errorf("--max-open-chunks %d: give 1 or more", n)
+	}
+	var limit unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err == nil && uint64(n) >= limit.Cur {
+		return 0, usage.Errorf("--max-open-chunks %d: this process may open %d files, and needs some for clients: raise the limit (ulimit -Hn, LimitNOFILE= of systemd) or give less", n, limit.Cur)
+	}
+	return n, nil
 }

@@ -13,7 +13,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
@@ -90,11 +92,11 @@ func (s statusView) Table(t table.Writer) {
 		}
 	}
 	t.AppendRow(table.Row{"Data directory", orDash(s.DataDir)})
-	if warning := tlsWarning(s.ClusterTLS); warning != "" {
+	if warning := certs.Warning(s.ClusterTLS); warning != "" {
 		t.AppendRow(table.Row{"Warning", warning})
 	}
 	for _, address := range s.OpenNBD {
-		t.AppendRow(table.Row{"Warning", address + ": " + openNBDWarning})
+		t.AppendRow(table.Row{"Warning", address + ": " + daemon.OpenNBDWarning})
 	}
 	if s.ReadOnly {
 		t.AppendRow(table.Row{"Volumes", "read-only"})

@@ -1,11 +1,7 @@
 package main
 
 import (
-	"errors"
 	"fmt"
-	"io"
-	"os"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -14,9 +10,6 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
-
-// maxTokenFile is far above a token, in bytes.
-const maxTokenFile = 4096
 
 func tokenCommand() *cli.Command {
 	return &cli.Command{
@@ -67,20 +60,4 @@ func tokenFlag(aliases ...string) cli.Flag {
 		Name: "token", Aliases: aliases, EnvVars: cmdline.Env("token"),
 		Usage: "get the first certificate with `TOKEN`, or with the one in that file: see curve-nbd token create",
 	}
-}
-
-// tokenOf returns "" if there is none. Its errors do not repeat the flag, which may be most of a secret.
-func tokenOf(ctx *cli.Context) (string, error) {
-	given := strings.TrimSpace(ctx.String("token"))
-	if given == "" || strings.HasPrefix(given, identity.TokenPrefix) {
-		return given, nil
-	}
-	file, err := os.Open(given)
-	if err != nil {
-		return "", usage.Errorf("the token does not begin with %q, and is no file either (%v): give the whole line that `curve-nbd token create` has printed",
-			identity.TokenPrefix, errors.Unwrap(err))
-	}
-	defer file.Close()
-	text, err := io.ReadAll(io.LimitReader(file, maxTokenFile))
-	return strings.TrimSpace(string(text)), err
 }

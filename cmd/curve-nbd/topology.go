@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
 	"strings"
 	"time"
 
@@ -14,17 +13,15 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
-const (
-	defaultMDSAddress = "127.0.0.1:6700"
-	// defaultMDSTimeout is how long an operator's question to the MDS may take.
-	defaultMDSTimeout = 10 * time.Second
-)
+// defaultMDSTimeout is how long an operator's question to the MDS may take.
+const defaultMDSTimeout = 10 * time.Second
 
 // topologyFlags are what every command takes that asks the MDS about servers.
 func topologyFlags() []cli.Flag {
@@ -40,23 +37,10 @@ func mdsFlag(usage string) cli.Flag {
 	return &cli.StringSliceFlag{Name: "mds", Usage: usage, EnvVars: cmdline.Env("mds")}
 }
 
-// checkMDSAddresses refuses what can be no address.
-func checkMDSAddresses(addresses []string) error {
-	for _, a := range addresses {
-		if strings.HasPrefix(a, identity.TokenPrefix) && !strings.Contains(a, ":") {
-			return usage.Errorf("a token stands where the address of an MDS belongs: give it with --token")
-		}
-		if host, port, err := net.SplitHostPort(a); err != nil || host == "" || port == "" {
-			return usage.Errorf("--mds %q: write it as HOST:PORT, such as %s", a, defaultMDSAddress)
-		}
-	}
-	return nil
-}
-
 // knownServers is what --mds says, or else what the cluster in --dir says.
 func knownServers(ctx *cli.Context) (mds, chunkservers []topology.Server, err error) {
 	if addresses := ctx.StringSlice("mds"); len(addresses) > 0 {
-		return topology.At(addresses), nil, checkMDSAddresses(addresses)
+		return topology.At(addresses), nil, endpoint.CheckMDS(addresses)
 	}
 	return clusterOf(ctx).Servers()
 }
@@ -242,7 +226,7 @@ type (
 func (s clusterStatus) Table(t table.Writer) {
 	t.AppendRow(table.Row{"State", s.State})
 	if len(s.Unprotected) > 0 {
-		t.AppendRow(table.Row{"Warning", strings.Join(s.Unprotected, ", ") + ": " + tlsWarning("off or accept")})
+		t.AppendRow(table.Row{"Warning", strings.Join(s.Unprotected, ", ") + ": " + certs.Warning("off or accept")})
 	}
 	for _, warning := range s.Warnings {
 		t.AppendRow(table.Row{"Warning", warning})

@@ -1,0 +1,246 @@
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/handover"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/backup"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/nbd"
+	"github.com/opencurve/curve-nbd/nbd/device"
+)
+
+// maxListeners bounds NBDListen and ISCSIListen; each may report one failure.
+const maxListeners = 64
+
+// GatewayConfig has the settings of a gateway. It needs Control and a Store; other zero values are the defaults.
+type GatewayConfig struct {
+	Config
+	Store store.Config
+	// Control is the control socket, as unix:PATH. The gateway keeps further sockets and files beside it.
+	Control string
+	// Replace takes the block devices and listeners over from the gateway that runs on Control, if one does.
+	Replace bool
+	// TakeOver opens volumes of a cluster even if another gateway has them open.
+	TakeOver bool
+	// Version is shown in the status.
+	Version string
+
+	// NBDListen has addresses as unix:PATH or tcp:HOST:PORT. The default is a socket beside Control.
+	NBDListen []string
+	// NBDTLS is off, on or require. By default, only clients from the network must encrypt.
+	NBDTLS string
+	// ISCSIListen has addresses as HOST:PORT. Each gateway of a cluster needs a PortalGroup of its own.
+	ISCSIListen []string
+	PortalGroup uint16
+
+	// MaxConnections counts for each address. MaxRequests and MaxBytes bound what all clients have in flight.
+	MaxConnections        int
+	MaxRequests, MaxBytes int64
+	// HandshakeTimeout and StallTimeout drop a client that is silent at its login, or in the middle of a message.
+	HandshakeTimeout, StallTimeout time.Duration
+	// IODeadline fails a request that a cluster has not served; 0 waits for ever.
+	IODeadline time.Duration
+	// DrainTimeout is how long requests in flight may take at a stop.
+	DrainTimeout time.Duration
+
+	controlPath string // of Control
+}
+
+// RunGateway runs a gateway until ctx ends or another gateway replaces it. To map volumes, the program must have the
+// hidden commands claim-device and change-device.
+func RunGateway(ctx context.Context, c GatewayConfig) (err error) {
+	switch {
+	case len(c.NBDListen) > maxListeners:
+		return usage.Errorf("--nbd-listen names %d addresses, at most %d", len(c.NBDListen), maxListeners)
+	case len(c.ISCSIListen) > maxListeners:
+		return usage.Errorf("--iscsi-listen names %d addresses, at most %d", len(c.ISCSIListen), maxListeners)
+	}
+	if c.controlPath, err = control.SocketPath(c.Control); err != nil {
+		return fmt.Errorf("--control: %w", err)
+	}
+	if len(c.NBDListen) == 0 {
+		c.NBDListen = []string{endpoint.DefaultNBD(c.controlPath)}
+	}
+	c.DrainTimeout, c.Store.Owner = cmp.Or(c.DrainTimeout, DefaultDrainTimeout), c.owner()
+	return runServer(ctx, c.Config, c.start)
+}
+
+// owner names this gateway to others that want its volumes. A gateway that restarts after a crash gets its volumes
+// back at once if it has the same name. So the default is stable, and no other running gateway can have it: the host
+// and the control socket. A data directory has no other gateways, and needs no name.
+func (c *GatewayConfig) owner() string {
+	if c.Store.Owner != "" || !c.Store.HasCluster() && c.Store.CurveBS == nil {
+		return c.Store.Owner
+	}
+	path, _ := filepath.Abs(c.controlPath)
+	return fmt.Sprintf("gateway %s %s", certs.HostName(), cmp.Or(path, c.Control))
+}
+
+// start starts everything from the backend up.
+func (c *GatewayConfig) start(ctx context.Context, s *server) error {
+	s.alive = func(ctx context.Context) error { return answers(ctx, c.Control) }
+	received, err := c.replace(ctx)
+	if err != nil {
+		return err
+	}
+	successor := handover.NewSuccessor()
+	s.replaced = successor.Came()
+	s.running.push("successor", closeTimeout, successor.Send)
+
+	// Opening is not interrupted: it has timeouts of its own.
+	st, err := store.Open(context.WithoutCancel(ctx), c.Store, c.TLS, s.log, s.metrics, received.Inventory)
+	if err != nil {
+		return err
+	}
+	s.running.pushClose("backend", func() error {
+		err := st.Close()
+		if st.Local != nil && successor.Asked() {
+			successor.State.Inventory = st.Local.Inventory()
+		}
+		return err
+	})
+	p := &gatewayParts{config: c, store: st, successor: successor}
+	if err := p.openExports(s); err != nil {
+		return err
+	}
+	return p.start(ctx, s, received.Devices)
+}
+
+// gatewayParts connects the parts of a gateway, and sets the order in which they start and stop.
+type gatewayParts struct {
+	config    *GatewayConfig
+	store     *store.Store
+	successor *handover.Successor
+	gw        *gateway.Gateway
+	nbd       *nbd.Server
+	devices   *devices
+	tasks     tasks
+	tls       nbdTLS
+}
+
+// openExports starts the exports that all front ends share.
+func (p *gatewayParts) openExports(s *server) (err error) {
+	c, readers := p.config, backup.NewReaders(p.store.Meta, s.log)
+	o := gateway.Options{
+		ReadOnly: c.Store.ReadOnly, MaxRequests: c.MaxRequests, MaxBytes: c.MaxBytes, Owner: c.Store.Owner, TakeOver: c.TakeOver,
+		Deadline: c.IODeadline, Logger: s.log, Metrics: s.metrics, Version: c.Version, CurveBS: p.store.CurveInfo, Backup: readers.Open,
+		Troubles: func() []backend.Trouble { return append(p.troubles(), readers.Troubles()...) },
+	}
+	if p.store.Dir != "" {
+		// The reader of the status may have another working directory.
+		if o.DataDir, err = filepath.Abs(p.store.Dir); err != nil {
+			return err
+		}
+	}
+	if c.Store.HasCluster() {
+		o.ClusterTLS = string(c.TLS.Mode)
+	}
+	if p.store.Local != nil {
+		o.Disk = p.store.Local
+	}
+	p.gw = gateway.New(p.store.Meta, p.store.Chunks, o)
+	s.running.push("gateway", closeTimeout, p.gw.Close)
+	s.unwell = func() []string {
+		return api.HealthOf(api.StatusOf(control.StatusOf(p.gw.Status()), nil), true, DefaultStallAfter).Reasons
+	}
+	return nil
+}
+
+// troubles reports health problems of certificates, CurveBS and schedules.
+func (p *gatewayParts) troubles() []backend.Trouble {
+	all := p.tls.troubles(p.store.Links)
+	if p.store.Curve != nil {
+		all = append(all, p.store.Curve.Troubles()...)
+	}
+	return append(all, p.tasks.troubles()...)
+}
+
+// start brings the front ends up last: a wrong address is found out before a client got in.
+func (p *gatewayParts) start(ctx context.Context, s *server, handed []device.Handed) error {
+	c := p.config
+	p.nbd = nbd.NewServer(p.gw, nbd.Options{MaxConnections: c.MaxConnections, HandshakeTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, Logger: s.log})
+	p.devices = newDevices(p.gw, p.nbd, c.controlPath+".devices", s.log)
+	s.running.pushClose("device keepers", p.devices.close)
+	// First, as they wait: the devices of the last gateway on this control socket.
+	if err := p.devices.manager.Restore(handed); err != nil {
+		return fmt.Errorf("devices that were mapped: %w", err)
+	}
+	targets := openTargets(p.store, s.log)
+	s.running.pushClose("iSCSI targets", targets.registry.Close)
+	p.tasks.prepare(p.gw, p.store.Meta, c.Store, s.log)
+	access := openPermissions(p.store, p.tasks.wake, s.log)
+	s.running.pushClose("rules for NBD clients", access.rules.Close)
+	if err := p.startControl(s, targets, access); err != nil {
+		return err
+	}
+	if err := s.startHTTP(); err != nil {
+		return err
+	}
+	if err := p.startNBD(s, access.rules); err != nil {
+		return err
+	}
+	iscsi, err := p.startISCSI(ctx, s, targets.registry)
+	if err != nil {
+		return err
+	}
+	s.running.push("devices", c.DrainTimeout+closeTimeout, p.stopDevices)
+	if iscsi != nil { // stopped first of all: nobody waits for initiators to leave while devices stand still
+		s.running.push("iscsi initiators", c.DrainTimeout, iscsi.Drain)
+	}
+	if err := p.awaitSuccessor(s); err != nil {
+		return err
+	}
+	for _, l := range s.listeners {
+		p.gw.AddListener(l.Kind + " " + l.Address)
+	}
+	return nil
+}
+
+func (p *gatewayParts) startControl(s *server, targets *targets, access permissions) error {
+	on, err := control.ListenUnix(p.config.controlPath, control.SocketMode)
+	if err != nil {
+		return fmt.Errorf("control socket: %w (--control unix:PATH, for its commands too)", err)
+	}
+	// Tasks need the control socket: it shows that no other gateway has the same name.
+	s.running.push("tasks", closeTimeout, p.tasks.start(p.config.Store.ReadOnly))
+	server := control.NewServer(volumesOfUnits{p.gw, targets}, p.devices, targets, access)
+	server.AddLayers(p.gw, p.tasks.volumes)
+	server.AddTasks(p.tasks.runner)
+	server.AddBackups(p.tasks.backups, p.tasks.schedules.Load(), p.tasks.runner)
+	s.ready.also = server.SetServing
+	s.announce("control", "unix:"+on.Addr().String())
+	s.run("control", on, server.Serve, server.Shutdown)
+	return nil
+}
+
+// answers is the self-check of a gateway: its control socket takes a connection, and
+// the volumes and the devices can be looked at. That a volume waits for its cluster is
+// no reason to fail: a restart would not help.
+func answers(ctx context.Context, address string) error {
+	client, err := control.Dial(ctx, address)
+	if err != nil {
+		return err
+	}
+	_, err = client.GetStatus(ctx, &controlpb.GetStatusRequest{})
+	if err == nil {
+		_, err = client.ListDevices(ctx, &controlpb.ListDevicesRequest{})
+	}
+	return errors.Join(err, client.Close())
+}
+
+// DefaultStallAfter is far above what any healthy disk takes for one request.
+const DefaultStallAfter = 5 * time.Second

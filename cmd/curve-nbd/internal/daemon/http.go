@@ -1,0 +1,158 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/pprof"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/gateway/control"
+)
+
+// Limits of the HTTP listener. It has no write deadline: a CPU profile takes as
+// long as it was asked to.
+const (
+	httpHeaderTimeout  = 5 * time.Second
+	httpIdleTimeout    = 2 * time.Minute
+	httpMaxHeaderBytes = 16 << 10
+	httpMaxConns       = 64
+)
+
+// readiness says whether the gateway takes new work.
+type readiness struct {
+	ready atomic.Bool
+	// also is told of every change.
+	also func(bool)
+}
+
+func (r *readiness) set(ready bool) {
+	r.ready.Store(ready)
+	if r.also != nil {
+		r.also(ready)
+	}
+}
+
+// startHTTP serves metrics, health and profiles, if Config.HTTPListen asks for it.
+func (s *server) startHTTP() error {
+	if s.config.HTTPListen == "" {
+		return nil
+	}
+	on, err := endpoint.ListenTCP(s.config.HTTPListen)
+	if err != nil {
+		return fmt.Errorf("--http-listen: %w", err)
+	}
+	s.announce("http", on.Addr().String())
+	s.serveHTTP("http", on, httpHandler(s.metrics, &s.ready, s.unwell))
+	s.startDebug(debugPath(on.Addr()))
+	return nil
+}
+
+func (s *server) serveHTTP(name string, on net.Listener, handler http.Handler) {
+	server := &http.Server{
+		Handler:           handler,
+		ReadHeaderTimeout: httpHeaderTimeout,
+		IdleTimeout:       httpIdleTimeout,
+		MaxHeaderBytes:    httpMaxHeaderBytes,
+		ConnState:         quietestMakesRoom(),
+		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelWarn),
+	}
+	s.run(name, on,
+		func(on net.Listener) error {
+			if err := server.Serve(on); !errors.Is(err, http.ErrServerClosed) {
+				return err
+			}
+			return nil
+		},
+		func(context.Context) error {
+			// Nobody loses data with a scrape or a profile cut short.
+			return server.Close()
+		})
+}
+
+// quietestMakesRoom closes the connection that has been quiet for longest, when there are too many. They must
+// not take the files that the server needs. If new ones had to wait instead, a flood would fail health checks.
+func quietestMakesRoom() func(net.Conn, http.ConnState) {
+	open, _ := lru.NewWithEvict(httpMaxConns, func(conn net.Conn, _ struct{}) { conn.Close() }) // fails for a size of 0
+	return func(conn net.Conn, state http.ConnState) {
+		if state == http.StateClosed {
+			open.Remove(conn)
+		} else {
+			open.Add(conn, struct{}{})
+		}
+	}
+}
+
+func httpHandler(metrics prometheus.Gatherer, ready *readiness, unwell func() []string) http.Handler {
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
+	// Whatever is wrong, the status is 200 while the process lives: who restarts what is
+	// not healthy would add an outage, and mend no disk. Nor does /readyz fail for it:
+	// what can be served is served here or nowhere.
+	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
+		var wrong []string
+		if unwell != nil {
+			wrong = unwell()
+		}
+		if len(wrong) == 0 {
+			fmt.Fprintln(w, "ok")
+		}
+		for _, what := range wrong {
+			fmt.Fprintln(w, "degraded:", what)
+		}
+	})
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
+		if !ready.ready.Load() {
+			http.Error(w, "starting or shutting down", http.StatusServiceUnavailable)
+			return
+		}
+		fmt.Fprintln(w, "ready")
+	})
+	return mux
+}
+
+// debugPath is the socket for profiles of the server whose HTTP is on that address.
+func debugPath(http net.Addr) string {
+	return filepath.Join(endpoint.RuntimeDirs()[0], fmt.Sprintf("debug-%d.sock", http.(*net.TCPAddr).Port))
+}
+
+// removeDeadSockets removes what killed servers have left: the next ones may have other ports.
+func removeDeadSockets(pattern string) {
+	found, _ := filepath.Glob(pattern)
+	for _, path := range found {
+		if errors.Is(endpoint.Listening("unix:"+path), syscall.ECONNREFUSED) {
+			_ = os.Remove(path)
+		}
+	}
+}
+
+// startDebug serves profiles, on a socket for the server's own user: they say much of what it
+// does, and take as much of the processor as whoever asks wants. A server without them serves on.
+func (s *server) startDebug(path string) {
+	removeDeadSockets(filepath.Join(filepath.Dir(path), "debug-*.sock"))
+	on, err := control.ListenUnix(path, control.SocketMode)
+	if err != nil {
+		s.log.Warn("there is no socket for profiles", "error", err)
+		return
+	}
+	mux := http.NewServeMux()
+	mux.HandleFunc("/debug/pprof/", pprof.Index)
+	mux.HandleFunc("/debug/pprof/cmdline", pprof.Cmdline)
+	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
+	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
+	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
+	s.log.Debug("profiles", "socket", path)
+	s.serveHTTP("debug", on, mux)
+}

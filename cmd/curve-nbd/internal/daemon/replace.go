@@ -1,0 +1,221 @@
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/curvebs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/handover"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+)
+
+// replace takes over from the running gateway, if Replace asks for it. It checks the settings first: once the old
+// gateway has let go, there is none to go back to.
+func (c *GatewayConfig) replace(ctx context.Context) (received handover.State, err error) {
+	if !c.Replace {
+		return received, nil
+	}
+	if err := c.checkSuccession(context.WithoutCancel(ctx)); err != nil {
+		return received, fmt.Errorf("the running gateway goes on: %w", err)
+	}
+	giveBack := c.Systemd.BecomeMain(ctx, handover.StartLimit)
+	if received, err = handover.TakeOver(ctx, c.controlPath, c.Log); err != nil {
+		giveBack()
+	}
+	return received, err
+}
+
+// checkSuccession refuses what would leave the volumes of the running gateway without
+// one. Where none answers there is nothing to lose.
+func (c *GatewayConfig) checkSuccession(ctx context.Context) error {
+	running, err := statusOf(ctx, c.Control)
+	if err != nil {
+		return nil
+	}
+	if err := c.sameVolumes(ctx, running); err != nil {
+		return err
+	}
+	addresses := append([]string{}, c.NBDListen...)
+	for _, address := range append([]string{c.HTTPListen}, c.ISCSIListen...) {
+		if address != "" {
+			addresses = append(addresses, "tcp:"+strings.TrimPrefix(address, "tcp:"))
+		}
+	}
+	for _, address := range addresses {
+		if err := canListen(address, running.Listeners); err != nil {
+			return err
+		}
+	}
+	if err := c.checkCertificates(); err != nil {
+		return err
+	}
+	for _, listener := range unserved(running.Listeners, addresses) {
+		c.Log.Warn("the gateway that ran also listened here: its clients find nobody now. If that is wrong, start it again with the same --...-listen flags", "listener", listener)
+	}
+	return nil
+}
+
+// unserved returns the listeners of the running gateway that have no counterpart among the
+// addresses of its successor.
+func unserved(theirs, addresses []string) (left []string) {
+	for _, line := range theirs {
+		kind, address, _ := strings.Cut(line, " ")
+		if kind != "control" && !slices.ContainsFunc(addresses, func(ours string) bool { return strings.HasSuffix(address, endOf(ours)) }) {
+			left = append(left, line)
+		}
+	}
+	return left
+}
+
+// endOf returns the part of an address that does not depend on how the host is written.
+func endOf(address string) string {
+	address, _, _ = strings.Cut(address, "?") // the mode of a socket
+	if _, port, err := net.SplitHostPort(strings.TrimPrefix(address, "tcp:")); err == nil {
+		return ":" + port
+	}
+	return strings.TrimPrefix(address, "unix:")
+}
+
+func statusOf(ctx context.Context, address string) (*controlpb.Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	client, err := control.Dial(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	return client.GetStatus(ctx, &controlpb.GetStatusRequest{})
+}
+
+// sameVolumes says whether this gateway is to serve what the running one does.
+func (c *GatewayConfig) sameVolumes(ctx context.Context, running *controlpb.Status) error {
+	if err := sameCurveBS(ctx, c.Store.CurveBS, running.GetCurvebs()); err != nil {
+		return err
+	}
+	if running.GetCurvebs() != nil && running.DataDir == "" && c.Store.ReadOnly && !c.Store.HasCluster() {
+		return nil // a read-only gateway of CurveBS creates no data directory
+	}
+	here, what := "", "those of a cluster"
+	switch {
+	case c.Store.HasCluster():
+		cluster, err := store.ConnectCluster(ctx, c.Store, c.TLS, slog.New(slog.DiscardHandler))
+		if err != nil {
+			return err
+		}
+		if err := cluster.Close(); err != nil {
+			return err
+		}
+	case c.Store.Memory:
+		what = "none yet, in RAM"
+	default:
+		dir, err := filepath.Abs(c.Store.DataDir)
+		if err != nil {
+			return err
+		}
+		here, what = dir, "those in "+dir
+	}
+	if running.DataDir == here || sameFile(running.DataDir, here) {
+		return nil
+	}
+	if running.GetCurvebs() != nil {
+		return fmt.Errorf("%w: the running gateway keeps its iSCSI targets and access rules in another place (%s): stop it first, or correct --data-dir or --mds",
+			backend.ErrInvalid, cmp.Or(running.DataDir, "not in a directory"))
+	}
+	theirs := "others"
+	if running.DataDir != "" {
+		theirs = "those in " + running.DataDir
+	}
+	return fmt.Errorf("%w: the running gateway serves other volumes (%s) than this one would (%s): stop it first, or correct --data-dir or --mds",
+		backend.ErrInvalid, theirs, what)
+}
+
+// sameCurveBS says whether both gateways have the same CurveBS cluster and user, or both none.
+func sameCurveBS(ctx context.Context, ours *curvebs.Options, running *controlpb.CurveBS) error {
+	switch {
+	case running == nil && ours == nil:
+		return nil
+	case running == nil:
+		return fmt.Errorf("%w: the running gateway does not serve CurveBS, and this one would: stop it first, or leave the --curve flags out", backend.ErrInvalid)
+	case ours != nil:
+		cluster, about, err := store.ConnectCurveBS(ctx, *ours)
+		if err != nil {
+			return err
+		}
+		if err := cluster.Close(); err != nil || about.ClusterID == running.ClusterId && about.User == running.User {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: the running gateway serves other volumes (those of user %q on the CurveBS cluster at %s): stop it first, or correct --curve-mds, --curve-conf or --curve-user",
+		backend.ErrInvalid, running.User, strings.Join(running.Mds, ","))
+}
+
+func sameFile(a, b string) bool {
+	x, errX := os.Stat(a)
+	y, errY := os.Stat(b)
+	return errX == nil && errY == nil && os.SameFile(x, y)
+}
+
+// canListen tries an address, which the running gateway may have now.
+func canListen(address string, theirs []string) error {
+	l, err := endpoint.Listen(address)
+	if err == nil {
+		return l.Close()
+	}
+	if !errors.Is(err, backend.ErrBusy) {
+		return err
+	}
+	for _, line := range theirs {
+		if strings.HasSuffix(line, endOf(address)) {
+			return nil
+		}
+	}
+	return err
+}
+
+// awaitSuccessor opens the socket on which another gateway can ask to replace this one.
+func (p *gatewayParts) awaitSuccessor(s *server) error {
+	l, err := control.ListenUnix(handover.Path(p.config.controlPath), control.SocketMode)
+	if err != nil {
+		return fmt.Errorf("socket for a gateway that replaces this one: %w", err)
+	}
+	wait := func(l net.Listener) error { return p.successor.Wait(l, p.devices.manager.MayHandOver) }
+	s.run("replace", l, wait, func(context.Context) error {
+		if err := l.Close(); !errors.Is(err, net.ErrClosed) {
+			return err
+		}
+		return nil
+	})
+	return nil
+}
+
+// stopDevices leaves the devices to the next gateway. A successor has their sockets,
+// and they stand still from HandOver until it serves them: what can be done before is.
+func (p *gatewayParts) stopDevices(ctx context.Context) error {
+	if !p.successor.Asked() {
+		return p.devices.manager.Close()
+	}
+	draining, cancel := context.WithTimeout(ctx, p.config.DrainTimeout)
+	defer cancel()
+	err := p.nbd.Drain(draining)
+	if p.store.Local != nil { // leaves little to do for Close
+		// What fails here fails again, and is reported, when the backend is closed.
+		if err := p.store.Local.Sync(ctx); err != nil {
+			p.config.Log.Warn("sync before the hand-over", "error", err)
+		}
+	}
+	p.successor.State.Devices = p.devices.manager.HandOver()
+	return err
+}

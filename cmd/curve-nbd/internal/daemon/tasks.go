@@ -1,0 +1,87 @@
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"os"
+	"sync"
+	"sync/atomic"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/backup"
+	"github.com/opencurve/curve-nbd/gateway/schedule"
+	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/gateway/volumetask"
+)
+
+// tasks is the background work of a gateway: flattening, rollbacks, backups and their schedules.
+type tasks struct {
+	runner    *task.Runner
+	volumes   *volumetask.Service
+	backups   *backup.Service
+	schedules atomic.Pointer[schedule.Scheduler] // metrics may ask for troubles before prepare
+}
+
+// prepare makes the runner, with all kinds of work.
+func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, log *slog.Logger) {
+	o := task.Options{Owner: cmp.Or(c.Owner, "this gateway"), ReadOnly: c.ReadOnly, Logger: log}
+	if c.HasCluster() { // a data directory takes its tasks along to another machine
+		o.Host, _ = os.Hostname()
+	}
+	t.runner = task.New(meta, o)
+	t.volumes = volumetask.New(gw, t.runner)
+	t.backups = backup.New(gw, meta, t.runner, log)
+	t.schedules.Store(schedule.New(schedule.Options{
+		Meta: meta, Snapshots: gw, Backups: t.backups, Host: o.Host, Logger: log, TaskErrors: t.runner.Errors,
+	}))
+}
+
+func (t *tasks) troubles() []backend.Trouble {
+	if schedules := t.schedules.Load(); schedules != nil {
+		return schedules.Troubles()
+	}
+	return nil
+}
+
+// start runs tasks, and schedules unless the gateway is read-only, until stop.
+func (t *tasks) start(readOnly bool) (stop func(context.Context) error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var serving sync.WaitGroup
+	serving.Go(func() { t.runner.Serve(ctx) })
+	if !readOnly {
+		serving.Go(func() { t.schedules.Load().Serve(ctx) })
+	}
+	return func(deadline context.Context) error {
+		cancel()
+		stopped := make(chan struct{})
+		go func() { serving.Wait(); close(stopped) }()
+		select {
+		case <-stopped:
+			return nil
+		case <-deadline.Done(): // a directory of backups may hang, and the volumes still need their flush
+			return deadline.Err()
+		}
+	}
+}
+
+func (t *tasks) wake() {
+	t.runner.Wake()
+	t.schedules.Load().Wake()
+}
+
+// watchedMeta tells when a poll finds that any record has changed. So tasks need no poll of their own.
+type watchedMeta struct {
+	backend.Meta
+	changed func()
+}
+
+func (m watchedMeta) RecordChanges(ctx context.Context, prefix string, mark uint64) ([]backend.Record, uint64, error) {
+	records, next, err := m.Meta.RecordChanges(ctx, prefix, mark)
+	if err == nil && next != mark {
+		m.changed()
+	}
+	return records, next, err
+}
