@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
@@ -67,7 +68,7 @@ func clusterUp(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	status.Unprotected = unprotected(ctx.Context, status)
+	status.Unprotected = admin.Unprotected(ctx.Context, status)
 	if err := show(ctx, clusterStatus(status)); err != nil {
 		return err
 	}

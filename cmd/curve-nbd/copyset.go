@@ -4,15 +4,14 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
-	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 )
@@ -73,7 +72,7 @@ func recoverCopyset(ctx *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		volumes, err := volumesOn(deadline, meta, id)
+		volumes, err := admin.VolumesOn(deadline, meta, id)
 		if err != nil {
 			return err
 		}
@@ -82,10 +81,11 @@ func recoverCopyset(ctx *cli.Context) error {
 			fmt.Fprintln(ctx.App.ErrWriter, "nothing was changed; --yes does it")
 			return nil
 		}
-		if _, err := meta.Recover(deadline, id, true); err != nil {
-			return err
+		leader, err := admin.RecoverCopyset(deadline, meta, id, found.Lost)
+		if err == nil {
+			fmt.Fprintf(ctx.App.ErrWriter, "copyset %d is led by %s\n", id, leader.Name())
 		}
-		return awaitSurvivor(deadline, ctx.App.ErrWriter, meta, id, found.Lost)
+		return err
 	})
 }
 
@@ -105,65 +105,4 @@ func describeRecovery(to io.Writer, id backend.CopysetID, r backend.Recovery, vo
 	if len(volumes) > 0 {
 		fmt.Fprintf(to, "it has parts of these volumes; check their file systems: %s\n", strings.Join(volumes, ", "))
 	}
-}
-
-// maxNamedVolumes bounds the volumes that are named.
-const maxNamedVolumes = 20
-
-// volumesOn names the volumes that have chunks on a copyset.
-func volumesOn(ctx context.Context, meta *remote.Meta, id backend.CopysetID) (names []string, err error) {
-	volumes, err := meta.Volumes(ctx, "")
-	if err != nil {
-		return nil, err
-	}
-	more := 0
-	for _, v := range volumes {
-		segments, err := meta.Segments(ctx, v.ID)
-		if err != nil {
-			return nil, err
-		}
-		on := func(c backend.ChunkRef) bool { return c.Copyset == id }
-		if !slices.ContainsFunc(segments, func(s backend.Segment) bool { return slices.ContainsFunc(s.Chunks, on) }) {
-			continue
-		}
-		if len(names) < maxNamedVolumes {
-			names = append(names, v.Name)
-		} else {
-			more++
-		}
-	}
-	if more > 0 {
-		names = append(names, fmt.Sprintf("%d more", more))
-	}
-	return names, nil
-}
-
-// awaitSurvivor waits until the copyset has a leader again.
-func awaitSurvivor(ctx context.Context, to io.Writer, meta *remote.Meta, id backend.CopysetID, lost []backend.ServerID) error {
-	for {
-		copysets, err := meta.Copysets(ctx)
-		if err != nil {
-			return err
-		}
-		i := slices.IndexFunc(copysets, func(c backend.CopysetInfo) bool { return c.ID == id })
-		if i >= 0 {
-			if c := copysets[i]; isLedWithout(c, lost) {
-				fmt.Fprintf(to, "copyset %d is led by %s\n", id, c.Leader.Name())
-				return nil
-			}
-		}
-		select {
-		case <-time.After(200 * time.Millisecond):
-		case <-ctx.Done():
-			return fmt.Errorf("copyset %d has no leader yet, but will have: %w", id, ctx.Err())
-		}
-	}
-}
-
-// isLedWithout says whether a copyset has a leader that does not count on the lost replicas. Of a leader that is
-// no peer, the MDS only tells that it leads.
-func isLedWithout(c backend.CopysetInfo, lost []backend.ServerID) bool {
-	isLost := func(id backend.ServerID) bool { return slices.Contains(lost, id) }
-	r, peer := c.Replicas[c.Leader]
-	return c.Leader != 0 && (!peer || r.Leader == c.Leader && len(r.Voters) > 0 && !slices.ContainsFunc(r.Voters, isLost))
 }

@@ -99,6 +99,7 @@ var mayImport = map[string][]string{
 
 	"cmd/curve-nbd/internal/surface": {},
 	internal + "usage":               {},
+	internal + "admin":               {"backend/...", "gateway/...", "nbd/...", internal + "certs", internal + "curvetab", internal + "endpoint", internal + "plain", internal + "store", internal + "usage"},
 	internal + "endpoint":            {"backend", "backend/identity", "gateway/control", internal + "usage"},
 	internal + "certs":               {"backend", "backend/identity", internal + "usage"},
 	internal + "store":               {"backend/...", "gateway", internal + "certs", internal + "endpoint"},
@@ -195,6 +196,8 @@ func TestLayoutCheckerFindsPlantedViolations(t *testing.T) {
 		{"testing in production", foreign("volume", "testing"), "volume must not import testing"},
 		{"cli outside cmd", foreign("gateway", "github.com/urfave/cli/v2"), "gateway must not import github.com/urfave/cli/v2"},
 		{"cli in the daemons", foreign(internal+"daemon", "github.com/urfave/cli/v2"), "daemon must not import github.com/urfave/cli/v2"},
+		{"tables in the operations", planted(internal+"admin", internal+"render"), "admin must not import " + internal + "render"},
+		{"cli in the operations", foreign(internal+"admin", "github.com/urfave/cli/v2"), "admin must not import github.com/urfave/cli/v2"},
 		{"gRPC on the IO path", foreign("volume", "google.golang.org/grpc/codes"), "volume must not import google.golang.org/grpc/codes"},
 		{"a package without a row", planted("gateway/proxy"), "gateway/proxy has no row"},
 		{"a vague directory", planted("nbd/util"), `"util"`},

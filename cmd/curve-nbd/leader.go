@@ -4,18 +4,15 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"log/slog"
 	"math"
-	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
@@ -63,49 +60,16 @@ func transferLeader(ctx *cli.Context) error {
 		}
 	}
 	return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
-		if err := checkPeer(deadline, meta, backend.CopysetID(id), to); err != nil {
-			return err
-		}
 		links, err := commandLinks(ctx)
 		if err != nil {
 			return err
 		}
-		chunks := remote.NewChunks(meta, remote.Options{
-			Client: "leader transfer on " + certs.HostName(), Dial: links.Dial(identity.Chunkserver), Logger: slog.New(slog.DiscardHandler),
-		})
-		defer chunks.Close()
-		if to != 0 { // the leader would wait for a dead one, and get the blame
-			if _, err := chunks.ServerStatus(deadline, to); err != nil {
-				return fmt.Errorf("%s does not answer, so it cannot lead: start it, or leave --to out: %w", to.Name(), err)
-			}
-		}
-		if err := chunks.TransferLeader(deadline, backend.CopysetID(id), to); err != nil {
+		if err := admin.TransferLeader(deadline, meta, links, backend.CopysetID(id), to); err != nil {
 			return err
 		}
 		fmt.Fprintf(ctx.App.ErrWriter, "copyset %d is led by %s\n", id, cmp.Or(to.Name(), "another chunkserver"))
 		return nil
 	})
-}
-
-// checkPeer fails for a copyset that does not exist, and for a chunkserver, other than
-// none, that does not hold it. backend.ErrNotFound.
-func checkPeer(ctx context.Context, meta *remote.Meta, id backend.CopysetID, to backend.ServerID) error {
-	copysets, err := meta.Copysets(ctx)
-	if err != nil {
-		return err
-	}
-	i := slices.IndexFunc(copysets, func(c backend.CopysetInfo) bool { return c.ID == id })
-	if i < 0 {
-		return fmt.Errorf("%w: the cluster has no copyset %d; `curve-nbd copyset list` shows them", backend.ErrNotFound, id)
-	}
-	if to == 0 || slices.Contains(copysets[i].Peers, to) {
-		return nil
-	}
-	var names []string
-	for _, peer := range copysets[i].Peers {
-		names = append(names, peer.Name())
-	}
-	return fmt.Errorf("%w: copyset %d is on %s, not on %s", backend.ErrNotFound, id, strings.Join(names, ", "), to.Name())
 }
 
 // parseServer reads the name of a chunkserver: cs2, or 2.

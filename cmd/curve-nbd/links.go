@@ -8,7 +8,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
@@ -51,15 +50,6 @@ func commandTLS(ctx *cli.Context) (mode identity.Mode, dir string) {
 		dir = itsDir
 	}
 	return mode, dir
-}
-
-// dialMeta returns a client of the MDS at addresses, for a command.
-func dialMeta(ctx *cli.Context, addresses []string) (*remote.Meta, error) {
-	links, err := commandLinks(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return remote.DialMeta(addresses, remote.MetaOptions{Dialer: links.Dial(identity.MDS)})
 }
 
 func tlsFlags() []cli.Flag {

@@ -3,15 +3,13 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"os"
-	"slices"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/curvetab"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
@@ -95,18 +93,31 @@ func tabFlag() cli.Flag {
 	return &cli.StringFlag{Name: "tab", Usage: "the table of devices to map at boot is `FILE`", Value: curvetab.DefaultPath, EnvVars: cmdline.Env("tab")}
 }
 
+// hostOf reads the settings of this machine for block devices.
+func hostOf(ctx *cli.Context) admin.Host {
+	h := admin.Host{Tab: ctx.String("tab"), Setting: func(flag string) string { return cmdline.Setting(ctx, flag) }}
+	if ctx.IsSet("config") {
+		h.ConfigFile = ctx.String("config")
+	}
+	return h
+}
+
 func mapVolume(ctx *cli.Context) error {
+	g := gatewayOf(ctx, "control")
+	o := admin.MapOptions{
+		Host: hostOf(ctx), Start: !ctx.Bool("no-start"), Boot: ctx.Bool("boot"), Retry: ctx.Duration("retry"),
+		Mapped: func(d *controlpb.Device) error {
+			_, err := fmt.Fprintln(ctx.App.Writer, d.Path)
+			return err
+		},
+	}
 	if ctx.Bool("all") {
 		if _, err := cmdline.Arguments(ctx); err != nil {
 			return err
 		}
-		return mapAll(ctx)
+		return admin.MapAll(ctx.Context, g, o)
 	}
 	args, err := cmdline.Arguments(ctx, "VOLUME")
-	if err != nil {
-		return err
-	}
-	name, err := curvetab.ParseImage(args[0])
 	if err != nil {
 		return err
 	}
@@ -121,47 +132,13 @@ func mapVolume(ctx *cli.Context) error {
 	if ctx.IsSet("nebd-conf") {
 		fmt.Fprintln(ctx.App.ErrWriter, "note: --nebd-conf is ignored, as there is no NEBD: to choose a cluster, write :CLIENT.CONF behind the cbd: name")
 	}
-	if !ctx.Bool("no-start") {
-		if err := ensureGateway(ctx, name); err != nil {
-			return err
-		}
-	}
-	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		asCurve, err := checkGateway(deadline, ctx, name, gw)
-		if err != nil {
-			return err
-		}
-		asked := &controlpb.MapVolumeRequest{
-			Volume: name.Volume, Device: ctx.String("device"), ReadOnly: ctx.Bool("read-only"), Connections: int32(ctx.Int("connections")),
-			BlockBytes: ctx.Int64("block-size"), Shared: ctx.Bool("no-exclusive"), TryIoctl: ctx.Bool("try-ioctl") || ctx.Bool("try-netlink"),
-			TimeoutNs: int64(ctx.Duration("timeout")), ReattachTimeoutNs: int64(ctx.Duration("reattach-timeout")),
-			NbdsMax: ctx.String("nbds_max"), MaxPart: ctx.String("max_part"),
-		}
-		if name.IsCurves() {
-			asked.Image = args[0]
-		}
-		d, err := gw.MapVolume(deadline, asked)
-		if err != nil {
-			return err
-		}
-		if ctx.Bool("boot") || asCurve {
-			entry := curvetab.EntryOf(d, asked)
-			if asCurve {
-				entry.Image = name.Absolute().String()
-			}
-			err = curvetab.Edit(ctx.String("tab"), func(t *curvetab.Table) { t.Put(entry, asCurve && !asked.Shared) })
-			if err != nil {
-				err = fmt.Errorf("%s is mapped to %s, but will not be at boot: %w", d.Volume, d.Path, err)
-			}
-			if err != nil && !ctx.Bool("boot") { // the user has asked only for the device
-				fmt.Fprintln(ctx.App.ErrWriter, "warning:", plain.Lines(err.Error()))
-				err = nil
-			}
-		}
-		awaitUdev(deadline, deviceLink(d.Volume))
-		_, printErr := fmt.Fprintln(ctx.App.Writer, d.Path)
-		return errors.Join(err, printErr)
-	})
+	_, err = admin.Map(ctx.Context, g, &controlpb.MapVolumeRequest{
+		Volume: args[0], Device: ctx.String("device"), ReadOnly: ctx.Bool("read-only"), Connections: int32(ctx.Int("connections")),
+		BlockBytes: ctx.Int64("block-size"), Shared: ctx.Bool("no-exclusive"), TryIoctl: ctx.Bool("try-ioctl") || ctx.Bool("try-netlink"),
+		TimeoutNs: int64(ctx.Duration("timeout")), ReattachTimeoutNs: int64(ctx.Duration("reattach-timeout")),
+		NbdsMax: ctx.String("nbds_max"), MaxPart: ctx.String("max_part"),
+	}, o)
+	return err
 }
 
 func unmapCommand() *cli.Command {
@@ -203,67 +180,23 @@ func waitAsCurve(ctx *cli.Context) error {
 	return nil
 }
 
-// checkUnmap refuses a name in Curve's spelling that is of another user or cluster. The name that a device was
-// mapped by is always right, whatever has become of its client.conf.
-func checkUnmap(deadline context.Context, ctx *cli.Context, gw *control.Client, name curvetab.Image) error {
-	if !name.IsCurves() {
-		return nil
-	}
-	list, err := gw.ListDevices(deadline, &controlpb.ListDevicesRequest{})
-	if err != nil || slices.ContainsFunc(list.Devices, func(d *controlpb.Device) bool { return d.Image == name.String() }) {
-		return err
-	}
-	_, err = checkGateway(deadline, ctx, name, gw)
-	return err
-}
-
 func unmapDevice(ctx *cli.Context) error {
 	if err := waitAsCurve(ctx); err != nil {
 		return err
 	}
+	g := gatewayOf(ctx, "control")
+	o := admin.UnmapOptions{Host: hostOf(ctx), Unmount: ctx.Bool("unmount"), Force: ctx.Bool("force"), MissingOK: ctx.Bool("missing-ok")}
 	if ctx.Bool("all") {
 		if _, err := cmdline.Arguments(ctx); err != nil {
 			return err
 		}
-		return unmapAll(ctx)
+		return admin.UnmapAll(ctx.Context, g, o)
 	}
 	args, err := cmdline.Arguments(ctx, "DEVICE|VOLUME")
 	if err != nil {
 		return err
 	}
-	name, err := curvetab.ParseImage(deviceOf(args[0]))
-	if err != nil {
-		return err
-	}
-	target := name.Volume
-	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		if err := checkUnmap(deadline, ctx, gw, name); err != nil {
-			return err
-		}
-		if ctx.Bool("unmount") {
-			if err := unmountTarget(deadline, gw, target); err != nil {
-				return err
-			}
-		}
-		d, err := unmapIdle(deadline, gw, target, ctx.Bool("force"))
-		if exitCode(err) == exitNotFound && ctx.Bool("missing-ok") {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		fmt.Fprintf(ctx.App.ErrWriter, "unmapped %s from %s\n", plain.Name(d.Volume), d.Path)
-		if _, err := os.Stat(ctx.String("tab")); err != nil {
-			return nil // nothing is mapped at boot
-		}
-		err = curvetab.Edit(ctx.String("tab"), func(t *curvetab.Table) {
-			t.Remove(func(e curvetab.Entry) bool { return e.Device == d.Path })
-		})
-		if err != nil {
-			return fmt.Errorf("%s is unmapped, but will be mapped again at boot: %w", d.Volume, err)
-		}
-		return nil
-	})
+	return admin.Unmap(ctx.Context, g, args[0], o)
 }
 
 func listMappedCommand() *cli.Command {

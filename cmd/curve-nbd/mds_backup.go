@@ -2,34 +2,23 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"net"
-	"os"
-	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/mds/backup"
-	"github.com/opencurve/curve-nbd/backend/mds/replicated"
-	metastore "github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 )
 
 const (
 	defaultBackupEvery = time.Hour
 	defaultBackupKeep  = 24
-	// livingTimeout is how long a restore waits for an MDS of the cluster to answer: there should
-	// be none.
-	livingTimeout = 2 * time.Second
 )
 
 func backupFlags() []cli.Flag {
@@ -106,11 +95,7 @@ the backup, and its metadata stay as they are.`,
 				return err
 			}
 			dir := ctx.String("data-dir")
-			restore := restoreBackup
-			if info, err := os.Stat(args[0]); err == nil && info.IsDir() {
-				restore = restoreDirectory
-			}
-			at, err := restore(ctx, args[0], filepath.Join(dir, replicated.FileName))
+			at, err := admin.RestoreMDS(ctx.Context, args[0], restoreOptions(ctx))
 			if err != nil {
 				return err
 			}
@@ -122,111 +107,7 @@ the backup, and its metadata stay as they are.`,
 	}
 }
 
-// restoreBackup makes the metadata file path from a backup, and says when that was made.
-func restoreBackup(ctx *cli.Context, file, path string) (at time.Time, err error) {
-	b, err := backup.Open(file)
-	if err != nil {
-		return at, err
-	}
-	defer b.Close()
-	if err := checkNoneLives(ctx, b.Cluster, b.Members); err != nil {
-		return at, err
-	}
-	return b.At, backup.Restore(b, path, time.Now())
-}
-
-// restoreDirectory is restoreBackup for the directory of an MDS.
-func restoreDirectory(ctx *cli.Context, dir, path string) (at time.Time, err error) {
-	file := filepath.Join(dir, replicated.FileName)
-	info, err := os.Stat(file)
-	if err != nil {
-		return at, fmt.Errorf("%w: %v: give a backup, or the directory of an MDS", backend.ErrInvalid, err)
-	}
-	state, err := metastore.OpenState(file)
-	if err != nil {
-		return at, err
-	}
-	defer state.Close()
-	if err := checkAbandoned(ctx, state); err != nil {
-		return at, err
-	}
-	return info.ModTime(), backup.RestoreCopy(info.ModTime(), path, time.Now(), func(w io.Writer) error {
-		_, err := state.WriteTo(w)
-		return err
-	})
-}
-
-// checkAbandoned is checkNoneLives for a metadata file. It names no MDS, but its chunkservers do.
-func checkAbandoned(ctx *cli.Context, state *metastore.State) error {
-	var cluster string
-	var addresses []string
-	err := state.View(ctx.Context, func(tx metastore.Txn) error {
-		servers, err := metastore.Servers(tx)
-		for _, s := range servers {
-			addresses = append(addresses, s.Address)
-		}
-		if err == nil {
-			cluster, err = metastore.ClusterID(tx)
-		}
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	links, err := commandLinks(ctx)
-	if err != nil {
-		return err
-	}
-	dial := links.Dial(identity.Chunkserver)
-	copies := remote.FindCopies(ctx.Context, addresses, dial)
-	if err := checkNoneLives(ctx, cluster, copies.MDS); err != nil {
-		return err
-	}
-	return awaitSilence(ctx.Context, ctx.App.ErrWriter, addresses, dial, copies)
-}
-
-// checkNoneLives refuses to restore the metadata of a cluster that has an MDS: there would be two
-// truths.
-func checkNoneLives(ctx *cli.Context, cluster string, members []string) error {
-	given := ctx.StringSlice("mds")
-	if err := endpoint.CheckMDS(given); err != nil {
-		return err
-	}
-	for _, address := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(given, members)))) {
-		if err := checkCanAsk(ctx, address); err != nil {
-			return err
-		}
-		meta, err := dialMeta(ctx, []string{address})
-		if err != nil {
-			continue // nobody can have this address
-		}
-		asking, cancel := context.WithTimeout(ctx.Context, livingTimeout)
-		source, err := meta.MetadataSource(asking)
-		cancel()
-		if err := errors.Join(err, meta.Close()); err == nil && source.Cluster == cluster {
-			return fmt.Errorf("%w: mds%d of this cluster runs at %s: to add an MDS, start one with --join %s; to go back to a copy, stop all MDS first",
-				backend.ErrBusy, source.ID, source.Address, source.Address)
-		}
-	}
-	return nil
-}
-
-// checkCanAsk refuses where a server listens that this machine has no certificate for: it may be an MDS.
-func checkCanAsk(ctx *cli.Context, address string) error {
-	asking, cancel := context.WithTimeout(ctx.Context, livingTimeout)
-	defer cancel()
-	if endpoint.AnyMDSListens(asking, []string{address}) != nil {
-		return nil
-	}
-	links, err := commandLinks(ctx)
-	if links != nil {
-		var conn net.Conn
-		if conn, err = links.Dial(identity.MDS)(asking, address); err == nil {
-			conn.Close()
-		}
-	}
-	if err == nil {
-		return nil
-	}
-	return fmt.Errorf("%w: an MDS of this cluster may run at %s (%v): stop it; if it is something else, use --tls off", backend.ErrBusy, address, err)
+func restoreOptions(ctx *cli.Context) admin.RestoreOptions {
+	links := func() (*identity.Links, error) { return commandLinks(ctx) }
+	return admin.RestoreOptions{DataDir: ctx.String("data-dir"), MDS: ctx.StringSlice("mds"), Links: links, Notes: notesOf(ctx)}
 }

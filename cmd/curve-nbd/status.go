@@ -1,18 +1,15 @@
 package main
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
@@ -20,7 +17,6 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
 func statusCommand() *cli.Command {
@@ -43,7 +39,7 @@ fail through no fault of their clients.
 				return err
 			}
 			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				status, targets, err := askGateway(deadline, gw)
+				status, targets, err := admin.Status(deadline, gw)
 				if err != nil {
 					return err
 				}
@@ -55,19 +51,6 @@ fail through no fault of their clients.
 			})
 		},
 	}
-}
-
-// askGateway asks for both at once: each takes up to a second while the MDS is away.
-func askGateway(ctx context.Context, gw *control.Client) (status *controlpb.Status, targets *controlpb.TargetList, err error) {
-	var asking sync.WaitGroup
-	var targetsErr error
-	asking.Go(func() { targets, targetsErr = gw.ListTargets(ctx, &controlpb.ListTargetsRequest{}) })
-	status, err = gw.GetStatus(ctx, &controlpb.GetStatusRequest{})
-	asking.Wait()
-	if errors.Is(targetsErr, backend.ErrNotSupported) {
-		targetsErr = nil
-	}
-	return status, targets, cmp.Or(err, targetsErr)
 }
 
 // troubled is errDegraded where anything is wrong.

@@ -9,6 +9,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/api"
@@ -105,7 +106,7 @@ func targetListCommand() *cli.Command {
 					list[i] = api.TargetOf(t)
 					units[i] = list[i].Units
 				}
-				if err := addSizes(deadline, gw, units...); err != nil {
+				if err := admin.AddSizes(deadline, gw, units...); err != nil {
 					return err
 				}
 				return show(ctx, list)
@@ -246,7 +247,7 @@ func showTarget(ctx *cli.Context, ask func(context.Context, *control.Client) (*c
 			return err
 		}
 		view := targetView(api.TargetOf(t))
-		if err := addSizes(deadline, gw, view.Units); err != nil {
+		if err := admin.AddSizes(deadline, gw, view.Units); err != nil {
 			return err
 		}
 		return show(ctx, view)

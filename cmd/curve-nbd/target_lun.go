@@ -4,13 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
@@ -111,7 +110,7 @@ A unit has the logical blocks of its volume. On CurveBS it has 512 bytes, or --b
 					return err
 				}
 				list := unitList{api.UnitOf(args[0], u)}
-				if err := addSizes(deadline, gw, list); err != nil {
+				if err := admin.AddSizes(deadline, gw, list); err != nil {
 					return err
 				}
 				return show(ctx, list)
@@ -139,7 +138,7 @@ volume or remove the unit.
 				return err
 			}
 			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				found, err := someTargets(deadline, gw, ctx.Args().First())
+				found, err := admin.Targets(deadline, gw, ctx.Args().First())
 				if err != nil {
 					return err
 				}
@@ -149,23 +148,13 @@ volume or remove the unit.
 						list = append(list, api.UnitOf(t.Name, u))
 					}
 				}
-				if err := addSizes(deadline, gw, list); err != nil {
+				if err := admin.AddSizes(deadline, gw, list); err != nil {
 					return err
 				}
 				return show(ctx, list)
 			})
 		},
 	}
-}
-
-// someTargets is the target of that name, or all for "".
-func someTargets(ctx context.Context, gw *control.Client, name string) ([]*controlpb.Target, error) {
-	if name == "" {
-		all, err := gw.ListTargets(ctx, &controlpb.ListTargetsRequest{})
-		return all.GetTargets(), err
-	}
-	t, err := gw.GetTarget(ctx, &controlpb.GetTargetRequest{Name: name})
-	return []*controlpb.Target{t}, err
 }
 
 func lunRmCommand() *cli.Command {
@@ -251,82 +240,13 @@ iscsiadm -m session --rescan.
 				return err
 			}
 			return showVolume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-				t, err := gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: args[0]})
-				if err != nil {
-					return backend.VolumeInfo{}, err
-				}
-				u := findUnit(t, args[1])
-				if u == nil {
-					return backend.VolumeInfo{}, fmt.Errorf("%w: target %s has no unit %q: see lun list", backend.ErrNotFound, t.Name, args[1])
-				}
-				return resizeUnit(deadline, gw, u, size)
+				return admin.ResizeUnit(deadline, gw, args[0], args[1], size)
 			})
 		},
 	}
 }
 
-// findUnit is the unit of a number or, if there is none, of a volume; nil for none.
-func findUnit(t *controlpb.Target, ref string) *controlpb.Unit {
-	ref = strings.TrimPrefix(ref, "/")
-	for _, is := range []func(*controlpb.Unit) bool{
-		func(u *controlpb.Unit) bool { return fmt.Sprint(u.Number) == ref },
-		func(u *controlpb.Unit) bool { return u.Volume == ref },
-	} {
-		if i := slices.IndexFunc(t.Units, is); i >= 0 {
-			return t.Units[i]
-		}
-	}
-	return nil
-}
-
-// resizeUnit resizes the unit's volume, and not another one of that name.
-func resizeUnit(ctx context.Context, gw *control.Client, u *controlpb.Unit, size int64) (backend.VolumeInfo, error) {
-	v, err := gw.Volume(ctx, u.Volume)
-	if err != nil {
-		return v, err
-	}
-	if uint64(v.ID) != u.VolumeId {
-		return v, fmt.Errorf("%w: the volume of unit %d was removed, and %q is another one since", backend.ErrNotFound, u.Number, u.Volume)
-	}
-	return gw.ResizeVolume(ctx, u.Volume, size)
-}
-
 type unitList []api.Unit
-
-// addSizes adds the sizes of their volumes to units.
-func addSizes(ctx context.Context, gw *control.Client, lists ...[]api.Unit) error {
-	if !slices.ContainsFunc(lists, func(list []api.Unit) bool { return len(list) > 0 }) {
-		return nil
-	}
-	found, err := gw.Volumes(ctx, "")
-	if err != nil {
-		return err
-	}
-	if slices.ContainsFunc(slices.Concat(lists...), func(u api.Unit) bool { return strings.Contains(u.Volume, "@") }) {
-		snapshots, err := gw.Snapshots(ctx, "")
-		if err != nil && !errors.Is(err, backend.ErrNotSupported) {
-			return err
-		}
-		found = append(found, snapshots...)
-	}
-	byID := make(map[uint64]backend.VolumeInfo, len(found))
-	for _, v := range found {
-		byID[uint64(v.ID)] = v
-	}
-	for _, list := range lists {
-		for i := range list {
-			v, ok := byID[list[i].VolumeID]
-			if !ok && list[i].LogicalBlock != 0 { // CurveBS does not list every volume
-				v, err = gw.Volume(ctx, list[i].Volume)
-				ok = err == nil && uint64(v.ID) == list[i].VolumeID
-			}
-			if ok && v.Name == list[i].Volume {
-				list[i].SizeBytes = v.Size
-			}
-		}
-	}
-	return nil
-}
 
 func unitSizeText(u api.Unit) string {
 	if u.SizeBytes == 0 {

@@ -6,6 +6,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
@@ -32,7 +33,7 @@ numbers of a busy initiator stand still, curve-nbd status shows what its volume 
 				return err
 			}
 			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				found, err := someTargets(deadline, gw, ctx.Args().First())
+				found, err := admin.Targets(deadline, gw, ctx.Args().First())
 				if err != nil {
 					return err
 				}

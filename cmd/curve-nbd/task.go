@@ -1,14 +1,18 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -77,7 +81,7 @@ func waitForTask(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	return runTask(ctx, nil, lookAtTask(args[0]))
+	return runTask(ctx, nil, admin.LookAtTask(args[0]))
 }
 
 func cancelTask(ctx *cli.Context) error {
@@ -125,4 +129,45 @@ func (list taskList) Table(t table.Writer) {
 		}
 		t.AppendRow(table.Row{one.ID, one.Kind + " " + one.Subject, state, one.Owner, one.CreatedAt, one.Error})
 	}
+}
+
+// taskFlags are those of every command that starts a task.
+func taskFlags() []cli.Flag {
+	return append([]cli.Flag{
+		&cli.BoolFlag{Name: "detach", Usage: "show the task and return at once; see curve-nbd task"},
+		outputFlag(),
+	}, clientFlags()...)
+}
+
+// runTask starts a task and waits for it. It decodes the task's result into the pointer outcome, and
+// shows it. With --detach, or if outcome is nil, it shows the task.
+func runTask(ctx *cli.Context, outcome render.Result, start admin.TaskCall) error {
+	t, err := followTask(ctx, start)
+	if err == nil {
+		err = admin.TaskError(t)
+	}
+	if err != nil {
+		return err
+	}
+	if ctx.Bool("detach") {
+		return show(ctx, taskView(api.TaskOf(t)))
+	}
+	if outcome == nil {
+		outcome = taskView(api.TaskOf(t))
+	} else if err := json.Unmarshal(t.ResultJson, outcome); err != nil {
+		return fmt.Errorf("task %s is done, but its result is of another version: %w", t.Id, err)
+	}
+	return cmp.Or(show(ctx, outcome), skippedError(t))
+}
+
+// followTask returns the task of a call when it has ended, or at once with --detach.
+func followTask(ctx *cli.Context, first admin.TaskCall) (*controlpb.Task, error) {
+	wanted, stop := untilSignal(ctx)
+	defer stop()
+	g := gatewayOf(ctx, "control")
+	t, err := admin.Call(ctx.Context, g, first) // not interrupted: the user has to learn of the task
+	if err != nil || ctx.Bool("detach") {
+		return t, err
+	}
+	return admin.FollowTask(wanted, g, t)
 }

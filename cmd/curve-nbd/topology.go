@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
@@ -62,7 +63,7 @@ func withMeta(ctx *cli.Context, ask func(deadline context.Context, meta *remote.
 	for _, m := range mds {
 		addresses = append(addresses, m.Address)
 	}
-	meta, err := dialMeta(ctx, addresses)
+	meta, err := admin.DialMeta(addresses, func() (*identity.Links, error) { return commandLinks(ctx) })
 	if err != nil {
 		return err
 	}
@@ -116,7 +117,9 @@ itself.
 			if len(status.Chunkservers) == 0 && status.Err != nil {
 				return status.Err // nothing is known at all
 			}
-			inspectLinks(ctx, &status)
+			if links, err := commandLinks(ctx); err == nil {
+				admin.InspectLinks(ctx.Context, links, &status)
+			}
 			if err := show(ctx, clusterStatus(status)); err != nil {
 				return err
 			}

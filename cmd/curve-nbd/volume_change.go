@@ -8,6 +8,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/curvebs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/control"
@@ -136,4 +138,12 @@ func recoverVolume(ctx *cli.Context) error {
 	return showVolume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		return gw.RecoverVolume(deadline, args[0], newName)
 	})
+}
+
+// recoverAs returns the argument of `volume recover` for a removed volume. On CurveBS only root can use its id.
+func recoverAs(deadline context.Context, gw *control.Client, v backend.VolumeInfo) string {
+	if served, _ := admin.CurveBSOf(deadline, gw); served != nil && served.User != curvebs.Root {
+		return plain.Name(v.Name)
+	}
+	return fmt.Sprint(uint64(v.ID))
 }

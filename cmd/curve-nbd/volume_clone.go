@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
@@ -45,7 +46,7 @@ func cloneVolume(ctx *cli.Context) error {
 	if ctx.Bool("detach") && !ctx.Bool("full") {
 		return usage.Errorf("--detach is for --full: without that, there is nothing to wait for")
 	}
-	v, err := gatewayOf(ctx, "control").volume(ctx.Context, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+	v, err := admin.Call(ctx.Context, gatewayOf(ctx, "control"), func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		return gw.CloneVolume(deadline, args[0], args[1])
 	})
 	if err != nil {
@@ -54,7 +55,7 @@ func cloneVolume(ctx *cli.Context) error {
 	if ctx.Bool("full") {
 		t, err := followTask(ctx, startFlatten(v.Name))
 		if err == nil {
-			err = taskError(t)
+			err = admin.TaskError(t)
 		}
 		if err != nil {
 			return fmt.Errorf("%s can be used, but needs its source until it is flattened: %w", v.Name, err)
@@ -90,7 +91,7 @@ Snapshots that the clone had before need the source until you remove them.
 	}
 }
 
-func startFlatten(name string) taskCall {
+func startFlatten(name string) admin.TaskCall {
 	return func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
 		return gw.Layers().StartFlatten(deadline, &pb.GetVolumeRequest{Name: []byte(name)})
 	}

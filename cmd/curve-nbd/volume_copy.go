@@ -1,14 +1,12 @@
 package main
 
 import (
-	"context"
 	"errors"
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/nbd/image"
 )
 
 func volumeCopyCommand() *cli.Command {
@@ -57,39 +55,9 @@ func copyVolume(ctx *cli.Context) error {
 	}
 	working, stop := untilSignal(ctx)
 	defer stop()
-	src, v, err := openSource(working, ctx, from, args[0])
-	if err != nil {
+	made, err := admin.Copy(working, from, to, args[0], args[1])
+	if made == nil {
 		return err
 	}
-	made, err := fillCopy(working, ctx, from, to, src, backend.VolumeSpec{Name: args[1], Size: src.Size(), Geometry: v.Geometry, QoS: v.QoS})
-	if err != nil {
-		src.Abandon()
-		return err
-	}
-	return errors.Join(show(ctx, viewOf(made)), src.Close(working))
-}
-
-// fillCopy makes a volume like spec, as far as its store allows, with the data of src.
-func fillCopy(working context.Context, ctx *cli.Context, from, to gatewayAt, src *image.Export, spec backend.VolumeSpec) (made backend.VolumeInfo, err error) {
-	source, err := from.curveBS(working)
-	if err != nil {
-		return made, err
-	}
-	target, err := to.curveBS(working)
-	if err != nil {
-		return made, err
-	}
-	if err := adaptCopy(working, ctx, &spec, src, source != nil, target != nil); err != nil {
-		return made, err
-	}
-	made, err = to.makeVolume(working, spec, target != nil, func(f *filling) error {
-		return measured(ctx, "copy", src.Size(), func(o image.Options) error {
-			o.Blank = true
-			return image.Copy(working, f.data, src, o)
-		})
-	})
-	if err == nil && target != nil {
-		noteLarger(ctx, made, src.Size())
-	}
-	return made, err
+	return errors.Join(show(ctx, viewOf(*made)), err)
 }

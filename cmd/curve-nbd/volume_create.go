@@ -1,16 +1,15 @@
 package main
 
 import (
-	"context"
 	"slices"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
-	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
 func volumeCreateCommand() *cli.Command {
@@ -63,13 +62,11 @@ func createVolume(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	return showVolume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-		v, err := gw.CreateVolume(deadline, spec)
-		if err == nil {
-			noteBlockSize(ctx, v, spec.Geometry.BlockSize)
-		}
-		return v, err
-	})
+	v, err := admin.Create(ctx.Context, gatewayOf(ctx, "control"), spec)
+	if err != nil {
+		return err
+	}
+	return show(ctx, viewOf(v))
 }
 
 // volumeSpec reads the flags of a new volume. Whether the sizes go together, the gateway

@@ -2,11 +2,14 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend/curvebs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/api"
@@ -90,5 +93,13 @@ func (list recycledList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Name", "ID", "Size", "Recycled"})
 	for _, v := range list {
 		t.AppendRow(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.RecycledAt})
+	}
+}
+
+// noteUnlisted says that the list of all volumes may lack some.
+func noteUnlisted(deadline context.Context, ctx *cli.Context, gw *control.Client) {
+	if served, _ := admin.CurveBSOf(deadline, gw); served != nil && served.User != curvebs.Root {
+		fmt.Fprintf(ctx.App.ErrWriter, "note: CurveBS lets only root list /. These are the volumes in %s/, and others that this gateway has seen. "+
+			"`volume list DIRECTORY` and `volume info NAME` find more\n", plain.Name(served.User))
 	}
 }

@@ -3,16 +3,19 @@ package main
 import (
 	"context"
 	"fmt"
+	"os"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/gateway/volumetask"
+	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
 func volumeSnapshotCommand() *cli.Command {
@@ -66,16 +69,11 @@ func createSnapshots(ctx *cli.Context) error {
 		_, err := cmdline.Arguments(ctx, "VOLUME@SNAPSHOT")
 		return err
 	}
-	if ctx.Bool("freeze") {
-		return createFrozen(ctx, names)
+	made, err := admin.CreateSnapshots(ctx.Context, gatewayOf(ctx, "control"), names, ctx.Bool("freeze"))
+	if err != nil {
+		return err
 	}
-	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		made, err := gw.CreateSnapshots(deadline, names)
-		if err != nil {
-			return err
-		}
-		return show(ctx, snapshotList(api.VolumesOf(made)))
-	})
+	return show(ctx, snapshotList(api.VolumesOf(made)))
 }
 
 func snapshotListCommand() *cli.Command {
@@ -183,5 +181,19 @@ func (list snapshotList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Snapshot", "Size", "Created", "Clones"})
 	for _, s := range list {
 		t.AppendRow(table.Row{s.Name, plain.Size(s.SizeBytes), s.CreatedAt, s.Clones})
+	}
+}
+
+func holdFrozenCommand() *cli.Command {
+	return &cli.Command{
+		Name: "hold-frozen", Hidden: true, ArgsUsage: "MOUNTPOINT ...",
+		Usage: "keep file systems frozen for a snapshot",
+		Description: `Started by volume snapshot create --freeze, which passes the file systems as
+descriptors 3 and up. Thaws them when its input ends, or after 10 s.
+
+   curve-nbd hold-frozen /mnt/data`,
+		Action: func(ctx *cli.Context) error {
+			return kernel.HoldFrozen(ctx.Args().Slice(), os.Stdin, ctx.App.Writer)
+		},
 	}
 }

@@ -1,4 +1,4 @@
-package main
+package admin
 
 import (
 	"crypto/x509"

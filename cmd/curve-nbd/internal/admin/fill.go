@@ -1,18 +1,13 @@
-package main
+package admin
 
 import (
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"os/signal"
 	"path"
 	"strings"
-	"syscall"
 	"time"
-
-	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/control"
@@ -37,18 +32,8 @@ const (
 	replaceLimit = 10 * time.Second
 )
 
-// untilSignal returns a context that ends at the first signal to stop, so that the command
-// can clean up. A signal that comes more than a second later ends the process; some
-// programs, such as timeout, send the first one twice.
-func untilSignal(ctx *cli.Context) (context.Context, context.CancelFunc) {
-	signals, stop := signal.NotifyContext(ctx.Context, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
-	context.AfterFunc(signals, func() { time.AfterFunc(time.Second, stop) })
-	return signals, stop
-}
-
-// orSignal returns the signal that ended the work, if one did, rather than the error that
-// it caused.
-func orSignal(ctx context.Context, err error) error {
+// orCause returns why ctx has ended, such as a signal, in place of the error that this has caused.
+func orCause(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -57,7 +42,7 @@ func orSignal(ctx context.Context, err error) error {
 
 // filling is a new volume that gets its data, and then its name.
 type filling struct {
-	gatewayAt
+	Gateway
 	name string // when it is complete
 	now  backend.VolumeInfo
 	data *image.Export
@@ -67,28 +52,28 @@ type filling struct {
 
 // makeVolume creates a volume, has fill write its data, and gives it its name when the data
 // is durable. If that fails, it removes the volume.
-func (g gatewayAt) makeVolume(ctx context.Context, spec backend.VolumeSpec, roundsUp bool, fill func(*filling) error) (v backend.VolumeInfo, err error) {
+func (g Gateway) makeVolume(ctx context.Context, spec backend.VolumeSpec, roundsUp bool, fill func(*filling) error) (v backend.VolumeInfo, err error) {
 	if err := g.clearName(ctx, spec.Name); err != nil {
 		return v, err
 	}
-	f := &filling{gatewayAt: g, name: spec.Name, roundsUp: roundsUp}
+	f := &filling{Gateway: g, name: spec.Name, roundsUp: roundsUp}
 	spec.Name += fmt.Sprintf("%s%08x", partialMark, rand.Uint32())
 	f.now.Name = spec.Name
-	made, err := g.volume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+	made, err := Call(ctx, g, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		if roundsUp {
 			return createAtLeast(deadline, gw, spec)
 		}
 		return gw.CreateVolume(deadline, spec)
 	})
 	if ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) { // it may have been made
-		return v, errors.Join(orSignal(ctx, err), f.remove())
+		return v, errors.Join(orCause(ctx, err), f.remove())
 	}
 	if err != nil {
 		return v, err
 	}
 	f.now = made
 	if err := f.fill(ctx, fill); err != nil {
-		return v, errors.Join(orSignal(ctx, err), f.remove())
+		return v, errors.Join(orCause(ctx, err), f.remove())
 	}
 	// It is complete: a signal comes too late.
 	v, err = f.whenClosed(context.WithoutCancel(ctx), closeLimit, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
@@ -124,7 +109,7 @@ func (f *filling) grow(ctx context.Context, size int64) error {
 	if f.roundsUp {
 		size = curveSize(size)
 	}
-	v, err := f.volume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+	v, err := Call(ctx, f.Gateway, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		return gw.ResizeVolume(deadline, f.now.Name, size)
 	})
 	f.now.Size = v.Size
@@ -132,9 +117,9 @@ func (f *filling) grow(ctx context.Context, size int64) error {
 }
 
 // whenClosed makes a call that a gateway refuses while it still closes the volume.
-func (g gatewayAt) whenClosed(ctx context.Context, limit time.Duration, ask func(context.Context, *control.Client) (backend.VolumeInfo, error)) (v backend.VolumeInfo, err error) {
+func (g Gateway) whenClosed(ctx context.Context, limit time.Duration, ask func(context.Context, *control.Client) (backend.VolumeInfo, error)) (v backend.VolumeInfo, err error) {
 	for late := time.Now().Add(limit); ; {
-		v, err = g.volume(ctx, ask)
+		v, err = Call(ctx, g, ask)
 		if !errors.Is(err, backend.ErrBusy) || time.Now().After(late) {
 			return v, err
 		}
@@ -174,8 +159,8 @@ func discard(ctx context.Context, gw *control.Client, name string) (backend.Volu
 
 // clearName removes volumes that killed commands have left half full for this name.
 // ErrExists if the name is taken, ErrBusy while another command fills a volume for it.
-func (g gatewayAt) clearName(ctx context.Context, name string) error {
-	return g.ask(ctx, func(deadline context.Context, gw *control.Client) error {
+func (g Gateway) clearName(ctx context.Context, name string) error {
+	return g.Ask(ctx, func(deadline context.Context, gw *control.Client) error {
 		name := strings.TrimPrefix(name, "/")
 		_, err := gw.Volume(deadline, name)
 		if err == nil {
@@ -202,5 +187,67 @@ func (g gatewayAt) clearName(ctx context.Context, name string) error {
 			}
 		}
 		return nil
+	})
+}
+
+// idle returns a volume that nobody uses. ErrBusy if somebody has it open for longer than
+// a gateway takes to close it.
+func (g Gateway) idle(ctx context.Context, name string) (backend.VolumeInfo, error) {
+	return g.whenClosed(ctx, idleLimit, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		v, err := gw.Volume(deadline, name)
+		if err == nil && v.Owner != "" {
+			err = fmt.Errorf("%w: it is open by %s; if that gateway was killed, try again when its lease has expired (10 s by default, 50 s on CurveBS)", backend.ErrBusy, v.Owner)
+		}
+		return v, err
+	})
+}
+
+// Copy copies a volume with its settings, as far as the target's backend allows. The gateways may be the same. It
+// returns the copy if that is complete, even with an error from closing the source.
+func Copy(ctx context.Context, from, to Gateway, name, newName string) (*backend.VolumeInfo, error) {
+	src, v, err := from.openSource(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	made, err := to.fillCopy(ctx, from, src, backend.VolumeSpec{Name: newName, Size: src.Size(), Geometry: v.Geometry, QoS: v.QoS})
+	if err != nil {
+		src.Abandon()
+		return nil, err
+	}
+	return &made, src.Close(ctx)
+}
+
+func (g Gateway) fillCopy(ctx context.Context, from Gateway, src *image.Export, spec backend.VolumeSpec) (made backend.VolumeInfo, err error) {
+	source, err := Call(ctx, from, CurveBSOf)
+	if err != nil {
+		return made, err
+	}
+	target, err := Call(ctx, g, CurveBSOf)
+	if err != nil {
+		return made, err
+	}
+	if err := g.adaptCopy(ctx, &spec, src, source != nil, target != nil); err != nil {
+		return made, err
+	}
+	made, err = g.makeVolume(ctx, spec, target != nil, func(f *filling) error {
+		return g.measured("copy", src.Size(), func(o image.Options) error {
+			o.Blank = true
+			return image.Copy(ctx, f.data, src, o)
+		})
+	})
+	if err == nil && target != nil {
+		g.noteLarger(made, src.Size())
+	}
+	return made, err
+}
+
+// Create creates an empty volume.
+func Create(ctx context.Context, g Gateway, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
+	return Call(ctx, g, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		v, err := gw.CreateVolume(deadline, spec)
+		if err == nil {
+			g.noteBlockSize(v, spec.Geometry.BlockSize)
+		}
+		return v, err
 	})
 }

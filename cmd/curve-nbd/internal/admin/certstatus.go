@@ -1,4 +1,4 @@
-package main
+package admin
 
 import (
 	"context"
@@ -8,8 +8,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-
-	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
@@ -23,10 +21,9 @@ type certified struct {
 	shown       *x509.Certificate
 }
 
-// inspectLinks adds to a status what only new connections tell: old ones outlive their certificates.
-func inspectLinks(flags *cli.Context, status *topology.Status) {
-	links, err := commandLinks(flags)
-	if err != nil || status.Err != nil {
+// InspectLinks adds to a status what only new connections tell: old ones outlive their certificates.
+func InspectLinks(ctx context.Context, links *identity.Links, status *topology.Status) {
+	if status.Err != nil {
 		return
 	}
 	var servers []certified
@@ -36,13 +33,13 @@ func inspectLinks(flags *cli.Context, status *topology.Status) {
 	for _, c := range status.Chunkservers {
 		servers = append(servers, certified{id: c.ID, address: c.Address, role: identity.Chunkserver})
 	}
-	ctx, cancel := context.WithTimeout(flags.Context, backend.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
 	defer cancel()
 	var asking sync.WaitGroup
 	for i, s := range servers {
 		asking.Go(func() { servers[i].shown = links.Shown(ctx, s.role, s.address) })
 	}
-	status.Unprotected = unprotected(ctx, *status)
+	status.Unprotected = Unprotected(ctx, *status)
 	asking.Wait()
 	for _, s := range servers {
 		if s.shown != nil {
@@ -99,8 +96,8 @@ func lostAuthority(servers []certified, now time.Time) []topology.Problem {
 	}}
 }
 
-// unprotected tries each server as a stranger would, and returns those that answer.
-func unprotected(ctx context.Context, status topology.Status) []string {
+// Unprotected tries each server as a stranger would, and returns the IDs of the servers that answer.
+func Unprotected(ctx context.Context, status topology.Status) []string {
 	if status.Err != nil {
 		return nil // the operator has waited long enough
 	}
