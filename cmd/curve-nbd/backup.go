@@ -12,7 +12,6 @@ import (
 	"github.com/urfave/cli/v2"
 	"google.golang.org/grpc"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
@@ -65,10 +64,6 @@ The first backup to a place decides whether all are encrypted there.
 		}, placeFlags(), taskFlags()),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "VOLUME[@SNAPSHOT]")
-			if err != nil {
-				return err
-			}
 			if ctx.String("to") == "" {
 				return usage.Errorf("give --to with s3://BUCKET/PREFIX, a directory, or a backup target")
 			}
@@ -77,7 +72,7 @@ The first backup to a place decides whether all are encrypted there.
 				return err
 			}
 			return runTask(ctx, &backupView{}, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
-				return gw.Backups().CreateBackup(deadline, &controlpb.CreateBackupRequest{Place: place, VolumeOrSnapshot: args[0]})
+				return gw.Backups().CreateBackup(deadline, &controlpb.CreateBackupRequest{Place: place, VolumeOrSnapshot: ctx.Args().First()})
 			})
 		},
 	}
@@ -224,9 +219,7 @@ volumes that are being backed up, and those of other clusters and data directori
 // atPlace is the action of a command that has an argument PLACE.
 func atPlace(do func(*cli.Context, *controlpb.BackupPlace) error) cli.ActionFunc {
 	return func(ctx *cli.Context) error {
-		if err := cmdline.CheckArguments(ctx); err != nil {
-			return err
-		}
+
 		place, err := backupPlace(ctx, ctx.Args().Get(slices.Index(strings.Fields(ctx.Command.ArgsUsage), "PLACE")))
 		if err != nil {
 			return err
@@ -240,18 +233,13 @@ type documentCall[R any] func(controlpb.BackupsClient, context.Context, R, ...gr
 
 // showDocument makes a call, decodes the answer into the pointer view, and shows it.
 func showDocument[R any](ctx *cli.Context, view render.Result, call documentCall[R], req R) error {
-	if err := cmdline.CheckArguments(ctx); err != nil {
-		return err
-	}
+
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
 		answer, err := call(gw.Backups(), deadline, req)
 		if err == nil {
 			err = json.Unmarshal(answer.Json, view)
 		}
-		if err != nil {
-			return err
-		}
-		return show(ctx, view)
+		return showOrFail(ctx, view, err)
 	})
 }
 

@@ -12,7 +12,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/bench"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
@@ -55,9 +54,6 @@ gateway does it: from a volatile cache, without a flush.
 }
 
 func runBench(ctx *cli.Context) error {
-	if _, err := cmdline.Arguments(ctx); err != nil {
-		return err
-	}
 	plan, err := benchPlanOf(ctx)
 	if err != nil {
 		return err
@@ -68,10 +64,7 @@ func runBench(ctx *cli.Context) error {
 				row.Backend, row.Op, plain.Size(row.BlockSize), row.Depth, row.IOPS)
 		}
 	})
-	if err != nil {
-		return err
-	}
-	return show(ctx, benchRows(rows))
+	return showOrFail(ctx, benchRows(rows), err)
 }
 
 func benchPlanOf(ctx *cli.Context) (bench.Plan, error) {

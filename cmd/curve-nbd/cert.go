@@ -95,20 +95,16 @@ shorter.
 
 // issueCertificate runs issue with the argument and with --to.
 func issueCertificate(ctx *cli.Context, issue func(name, to string) (identity.Issued, error)) error {
-	args, err := cmdline.Arguments(ctx, "NAME")
-	if err != nil {
-		return err
-	}
-	to, err := filepath.Abs(cmp.Or(ctx.String("to"), args[0]))
+	to, err := filepath.Abs(cmp.Or(ctx.String("to"), ctx.Args().First()))
 	if err != nil {
 		return err
 	}
 	consultOtherMDS(ctx)
-	issued, err := issue(args[0], to)
+	issued, err := issue(ctx.Args().First(), to)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(ctx.App.ErrWriter, "copy %s there: whoever has it is %s\n", to, args[0])
+	fmt.Fprintf(ctx.App.ErrWriter, "copy %s there: whoever has it is %s\n", to, ctx.Args().First())
 	return show(ctx, certificateList{certificateOf(issued)})
 }
 
@@ -127,13 +123,8 @@ func certListCommand() *cli.Command {
 		Description: `Lists what curve-nbd cert client and cert server have made, and who has joined with a token.
 
    curve-nbd cert list`,
-		Flags: []cli.Flag{tlsDirFlag(), outputFlag(), cmdline.ConfigFlag()},
-		Action: func(ctx *cli.Context) error {
-			if _, err := cmdline.Arguments(ctx); err != nil {
-				return err
-			}
-			return showCertificates(ctx)
-		},
+		Flags:  []cli.Flag{tlsDirFlag(), outputFlag(), cmdline.ConfigFlag()},
+		Action: showCertificates,
 	}
 }
 
@@ -159,12 +150,8 @@ it, and end its connections. The name "local" stands for copies of the admin cer
 			}
 		},
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "NAME")
-			if err != nil {
-				return err
-			}
 			consultOtherMDS(ctx)
-			if err := identity.Revoke(ctx.String("tls-dir"), args[0], ctx.Bool("force")); err != nil {
+			if err := identity.Revoke(ctx.String("tls-dir"), ctx.Args().First(), ctx.Bool("force")); err != nil {
 				return err
 			}
 			fmt.Fprintln(ctx.App.ErrWriter, "other machines of a cluster learn of it from the MDS of this one: if that is down, revoke it at another MDS too")
@@ -189,9 +176,6 @@ authority forgotten. That is refused while it would lock somebody out. Connectio
 			tlsDirFlag(), cmdline.ConfigFlag(),
 		},
 		Action: func(ctx *cli.Context) error {
-			if _, err := cmdline.Arguments(ctx); err != nil {
-				return err
-			}
 			if ctx.Bool("forget") {
 				err := identity.Forget(ctx.String("tls-dir"), ctx.Bool("force"))
 				if err == nil {
@@ -252,4 +236,52 @@ func certificateLife(ctx *cli.Context) (time.Duration, error) {
 		return 0, usage.Errorf("--days %d: give 1 to %d", days, longest)
 	}
 	return time.Duration(days) * 24 * time.Hour, nil
+}
+
+func tokenCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "token",
+		Usage:     "let another machine join a cluster",
+		UsageText: "curve-nbd token create [command options]",
+		Description: `The servers of a cluster let in only those with a certificate. A server on another machine gets
+its first one with a token, and renews it by itself.
+
+   curve-nbd token create --role chunkserver`,
+		Subcommands: []*cli.Command{tokenCreateCommand()},
+	}
+}
+
+func tokenCreateCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "create",
+		Usage: "print a token for one server",
+		Description: `Run it on the machine of an MDS. The token works once; until then it is a secret. Where others
+can see command lines, give the server a file with the token, or set CURVE_TOKEN.
+
+   curve-nbd token create --role chunkserver
+   curve-nbd chunkserver --mds 10.0.0.1:6700 --join TOKEN ...   # on the new machine
+   curve-nbd mds --join 10.0.0.1:6700 --token TOKEN ...         # with one of --role mds`,
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "role", Usage: "it is for a `mds|chunkserver|gateway` (required)"},
+			&cli.DurationFlag{Name: "ttl", Usage: "it expires after `D`", Value: time.Hour},
+			tlsDirFlag(), cmdline.ConfigFlag(),
+		},
+		Action: func(ctx *cli.Context) error {
+			if ctx.Duration("ttl") <= 0 {
+				return usage.Errorf("--ttl %s: give a time above zero", ctx.Duration("ttl"))
+			}
+			token, err := identity.NewToken(ctx.String("tls-dir"), identity.Role(ctx.String("role")), ctx.Duration("ttl"))
+			if err == nil {
+				_, err = fmt.Fprintln(ctx.App.Writer, token)
+			}
+			return err
+		},
+	}
+}
+
+func tokenFlag(aliases ...string) cli.Flag {
+	return &cli.StringFlag{
+		Name: "token", Aliases: aliases, EnvVars: cmdline.Env("token"),
+		Usage: "get the first certificate with `TOKEN`, or with the one in that file: see curve-nbd token create",
+	}
 }

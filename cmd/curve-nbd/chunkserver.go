@@ -96,9 +96,6 @@ func chunkserverFlags() []cli.Flag {
 }
 
 func runChunkserver(ctx *cli.Context) error {
-	if _, err := cmdline.Arguments(ctx); err != nil {
-		return err
-	}
 	return runServer(ctx, func(running context.Context, shared daemon.Config) (err error) {
 		c := daemon.ChunkserverConfig{
 			Config: shared, DataDir: ctx.String("data-dir"), MDS: ctx.StringSlice("mds"),

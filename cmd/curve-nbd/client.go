@@ -90,3 +90,18 @@ func untilSignal(ctx *cli.Context) (context.Context, context.CancelFunc) {
 	context.AfterFunc(signals, func() { time.AfterFunc(time.Second, stop) })
 	return signals, stop
 }
+
+// showOrFail shows the result of a call, unless the call has failed.
+func showOrFail(ctx *cli.Context, r render.Result, err error) error {
+	if err != nil {
+		return err
+	}
+	return show(ctx, r)
+}
+
+// atGateway is the action of a command that only asks the gateway.
+func atGateway(ask func(ctx *cli.Context, deadline context.Context, gw *control.Client) error) cli.ActionFunc {
+	return func(ctx *cli.Context) error {
+		return withGateway(ctx, func(deadline context.Context, gw *control.Client) error { return ask(ctx, deadline, gw) })
+	}
+}

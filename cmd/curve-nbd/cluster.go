@@ -126,19 +126,12 @@ was acknowledged is lost either way.
 // onServers is the action of a command that takes one server, or none for all.
 func onServers(do func(c *playground.Cluster, deadline context.Context, ids ...string) error) cli.ActionFunc {
 	return func(ctx *cli.Context) error {
-		ids := ctx.Args().Slice()
-		if len(ids) > 0 {
-			var err error
-			if ids, err = cmdline.Arguments(ctx, "ID"); err != nil {
-				return err
-			}
-		}
 		deadline, cancel, err := withTimeout(ctx)
 		if err != nil {
 			return err
 		}
 		defer cancel()
-		return do(clusterOf(ctx), deadline, ids...)
+		return do(clusterOf(ctx), deadline, ctx.Args().Slice()...)
 	}
 }
 
@@ -170,9 +163,6 @@ volume: cluster up goes on from there. --purge removes it, for good.
 }
 
 func clusterDown(ctx *cli.Context) (err error) {
-	if _, err := cmdline.Arguments(ctx); err != nil {
-		return err
-	}
 	if ctx.Bool("keep") && ctx.Bool("purge") {
 		return usage.Errorf("--keep and --purge contradict each other: give one")
 	}

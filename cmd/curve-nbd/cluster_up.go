@@ -48,9 +48,6 @@ on if they are free. The servers encrypt, and let in only gateways and commands 
 }
 
 func clusterUp(ctx *cli.Context) error {
-	if _, err := cmdline.Arguments(ctx); err != nil {
-		return err
-	}
 	if err := render.CheckFormat(ctx.String("output")); err != nil {
 		return err
 	}

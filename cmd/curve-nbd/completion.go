@@ -10,6 +10,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/control"
@@ -28,57 +30,34 @@ func answerCompletion(ctx context.Context, words []string, w io.Writer) {
 // completionTimeout bounds how long the Tab key may take to ask a gateway for names.
 const completionTimeout = time.Second
 
-// completeVolumes offers the names of volumes, and nothing when no gateway
-// answers.
-func completeVolumes(ctx *cli.Context) {
-	completeFrom(ctx, func(deadline context.Context, gw *control.Client) (names []string) {
-		vs, err := gw.Volumes(deadline, "")
-		if err != nil {
-			return nil
-		}
-		for _, v := range vs {
-			names = append(names, v.Name)
-		}
-		return names
+// completeVolumes offers the names of volumes, completeSnapshots of snapshots, and completeRecycled of removed volumes.
+var (
+	completeVolumes = completeNames(func(gw *control.Client, ctx context.Context) ([]backend.VolumeInfo, error) {
+		return gw.Volumes(ctx, "")
 	})
-}
+	completeSnapshots = completeNames(func(gw *control.Client, ctx context.Context) ([]backend.VolumeInfo, error) {
+		return gw.Snapshots(ctx, "")
+	})
+	completeRecycled = completeNames((*control.Client).Recycled)
+)
 
-// completeSnapshots offers the names of snapshots.
-func completeSnapshots(ctx *cli.Context) {
-	completeFrom(ctx, func(deadline context.Context, gw *control.Client) (names []string) {
-		snapshots, err := gw.Snapshots(deadline, "")
-		if err != nil {
-			return nil
-		}
-		for _, s := range snapshots {
-			names = append(names, s.Name)
-		}
-		return names
-	})
-}
-
-// completeRecycled offers the names of volumes in the recycle bin.
-func completeRecycled(ctx *cli.Context) {
-	completeFrom(ctx, func(deadline context.Context, gw *control.Client) (names []string) {
-		vs, err := gw.Recycled(deadline)
-		if err != nil {
-			return nil
-		}
-		for _, v := range vs {
-			names = append(names, v.Name)
-		}
-		return names
-	})
+func completeNames(list func(*control.Client, context.Context) ([]backend.VolumeInfo, error)) cli.BashCompleteFunc {
+	return func(ctx *cli.Context) {
+		completeFrom(ctx, func(deadline context.Context, gw *control.Client) (names []string) {
+			volumes, _ := list(gw, deadline)
+			for _, v := range volumes {
+				names = append(names, v.Name)
+			}
+			return names
+		})
+	}
 }
 
 // completeMapped offers devices and the volumes on them.
 func completeMapped(ctx *cli.Context) {
 	completeFrom(ctx, func(deadline context.Context, gw *control.Client) (names []string) {
-		list, err := gw.ListDevices(deadline, &controlpb.ListDevicesRequest{})
-		if err != nil {
-			return nil
-		}
-		for _, d := range list.Devices {
+		list, _ := gw.ListDevices(deadline, &controlpb.ListDevicesRequest{})
+		for _, d := range list.GetDevices() {
 			names = append(names, d.Path, d.Volume)
 		}
 		return names
@@ -87,15 +66,9 @@ func completeMapped(ctx *cli.Context) {
 
 // completeFrom offers what a gateway answers, and nothing when none does.
 func completeFrom(ctx *cli.Context, ask func(context.Context, *control.Client) []string) {
-	deadline, cancel := context.WithTimeout(ctx.Context, completionTimeout)
-	defer cancel()
-	gw, err := control.Dial(deadline, ctx.String("control"))
-	if err != nil {
-		return
-	}
-	defer gw.Close()
-	notText := func(name string) bool { return plain.Name(name) != name }
-	if names := slices.DeleteFunc(ask(deadline, gw), notText); len(names) > 0 {
+	g := admin.Gateway{Address: ctx.String("control"), Timeout: completionTimeout}
+	names, _ := admin.Call(ctx.Context, g, func(deadline context.Context, gw *control.Client) ([]string, error) { return ask(deadline, gw), nil })
+	if names = slices.DeleteFunc(names, func(name string) bool { return plain.Name(name) != name }); len(names) > 0 {
 		fmt.Fprintln(ctx.App.Writer, strings.Join(names, "\n"))
 	}
 }

@@ -45,9 +45,9 @@ func run(ctx context.Context, argv []string, stdout, stderr io.Writer) int {
 func newApp(stdout, stderr io.Writer) *cli.App {
 	app := &cli.App{
 		Name:      "curve-nbd",
-		Usage:     "Curve volumes as network block devices",
+		Usage:     "Curve volumes as network block devices and iSCSI targets",
 		UsageText: "curve-nbd COMMAND [command options] [arguments]",
-		Description: `A gateway that offers volumes over NBD, and the store behind them.
+		Description: `A gateway that offers volumes over NBD and iSCSI, and the store behind them.
 
 Start a gateway, make a volume, look at it:
    curve-nbd serve --data-dir ./data --nbd-listen tcp:127.0.0.1:10809
@@ -120,6 +120,9 @@ func finishCommand(c *cli.Command) {
 		none, err := findGateway(ctx)
 		if err != nil {
 			return err
+		}
+		if err := cmdline.CheckArguments(ctx); err != nil {
+			return named(ctx, err)
 		}
 		if err = action(ctx); none {
 			err = endpoint.WithPlaces(err)

@@ -27,6 +27,7 @@ func mapCommand() *cli.Command {
 		Name:      "map",
 		Usage:     "attach a volume as a block device",
 		ArgsUsage: "VOLUME | --all",
+		Args:      true,
 		Description: `Attaches a volume to the kernel as /dev/nbdN, and prints that name, alone on stdout,
 once the device is usable. If the udev rule of curve-nbd is installed, the device is also
 /dev/curve/VOLUME, and its first partition /dev/curve/VOLUME-part1. It stays until unmap:
@@ -146,6 +147,7 @@ func unmapCommand() *cli.Command {
 		Name:      "unmap",
 		Usage:     "detach the block device of a volume",
 		ArgsUsage: "DEVICE|VOLUME | --all",
+		Args:      true,
 		Description: `Writes the kernel's cache of the device back, detaches the device, and returns when it
 is gone. Fails with exit code 4 while the device is in use, and says by what: mounts of it
 or its partitions, swap, device mapper, md, or processes that have it open.
@@ -209,18 +211,10 @@ and the list says for what.
    curve-nbd list-mapped
    curve-nbd list-mapped -o json`,
 		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
-		Action: func(ctx *cli.Context) error {
-			if _, err := cmdline.Arguments(ctx); err != nil {
-				return err
-			}
-			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				list, err := gw.ListDevices(deadline, &controlpb.ListDevicesRequest{})
-				if err != nil {
-					return err
-				}
-				return show(ctx, mappedList(api.DevicesOf(list.Devices)))
-			})
-		},
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			list, err := gw.ListDevices(deadline, &controlpb.ListDevicesRequest{})
+			return showOrFail(ctx, mappedList(api.DevicesOf(list.GetDevices())), err)
+		}),
 	}
 }
 
@@ -247,11 +241,7 @@ kernel cannot be killed, and must not be the one that serves it.
 
    curve-nbd claim-device /dev/nbd0`,
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "DEVICE")
-			if err != nil {
-				return err
-			}
-			return kernel.Claim(args[0], ctx.App.Reader, ctx.App.Writer)
+			return kernel.Claim(ctx.Args().First(), ctx.App.Reader, ctx.App.Writer)
 		},
 	}
 }
@@ -266,11 +256,7 @@ and who waits in the kernel cannot be killed.
 
    curve-nbd change-device '{"Index": 0, "Backend": "curve-nbd ID pg-data", "Size": 1073741824}'`,
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "CHANGE")
-			if err != nil {
-				return err
-			}
-			return kernel.System{}.Apply(args[0])
+			return kernel.System{}.Apply(ctx.Args().First())
 		},
 	}
 }

@@ -35,8 +35,10 @@ chunkservers hold what, until SIGTERM. Volumes that are open go on without it.
 Run three, and the cluster survives the loss of any one, with its disk. One leads, and
 another takes over if it fails. Give all three the same options but for the addresses:
 
-   curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.2:6700 --join 10.0.0.1:6700
-   curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.3:6700 --join 10.0.0.1:6700
+   curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.2:6700 \
+      --join 10.0.0.1:6700 --token TOKEN
+   curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.3:6700 \
+      --join 10.0.0.1:6700 --token TOKEN
    curve-nbd serve --mds 10.0.0.1:6700,10.0.0.2:6700,10.0.0.3:6700 ...
    curve-nbd mds list --mds 10.0.0.1:6700
 
@@ -86,9 +88,6 @@ func mdsFlags() []cli.Flag {
 }
 
 func runMDS(ctx *cli.Context) error {
-	if _, err := cmdline.Arguments(ctx); err != nil {
-		return err
-	}
 	return runServer(ctx, func(running context.Context, shared daemon.Config) (err error) {
 		auto := cluster.AutoCopysets{Count: ctx.Int("copysets"), Replicas: ctx.Int("replicas"), MinServers: ctx.Int("min-servers")}
 		c := daemon.MDSConfig{

@@ -12,7 +12,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
@@ -26,18 +25,10 @@ func mdsListCommand() *cli.Command {
 "joining" is one that has no vote yet: it copies the metadata, or waits for another one,
 since only an odd number of MDS votes.`,
 		Flags: append([]cli.Flag{outputFlag()}, topologyFlags()...),
-		Action: func(ctx *cli.Context) error {
-			if _, err := cmdline.Arguments(ctx); err != nil {
-				return err
-			}
-			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
-				all, err := meta.MDS(deadline)
-				if err != nil {
-					return err
-				}
-				return show(ctx, mdsMembers(topology.MembersOf(all)))
-			})
-		},
+		Action: atMDS(func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
+			all, err := meta.MDS(deadline)
+			return showOrFail(ctx, mdsMembers(topology.MembersOf(all)), err)
+		}),
 	}
 }
 
@@ -65,11 +56,8 @@ an MDS that gets SIGTERM does it by itself.
 		Action: func(ctx *cli.Context) error {
 			var to backend.ServerID
 			if ctx.Args().Present() {
-				args, err := cmdline.Arguments(ctx, "MDS")
-				if err != nil {
-					return err
-				}
-				if to, err = parseMDS(args[0]); err != nil {
+				var err error
+				if to, err = parseMDS(ctx.Args().First()); err != nil {
 					return err
 				}
 			}
@@ -94,14 +82,11 @@ func mdsRemoveCommand() *cli.Command {
 place. The MDS itself ends, and its directory is of no use any more.
 
    curve-nbd mds remove mds2
-   curve-nbd mds --data-dir /var/lib/curve-mds-new --listen 10.0.0.2:6700 --join 10.0.0.1:6700`,
+   curve-nbd mds --data-dir /var/lib/curve-mds-new --listen 10.0.0.2:6700 \
+      --join 10.0.0.1:6700 --token TOKEN`,
 		Flags: topologyFlags(),
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "MDS")
-			if err != nil {
-				return err
-			}
-			id, err := parseMDS(args[0])
+			id, err := parseMDS(ctx.Args().First())
 			if err != nil {
 				return err
 			}

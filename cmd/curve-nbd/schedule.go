@@ -33,11 +33,7 @@ It is refused if a copyset would have no majority without this chunkserver.
 			&cli.DurationFlag{Name: "for", Usage: "it ends by itself after `D`; 0 ends it now", Value: time.Hour, EnvVars: cmdline.Env("for")},
 		}, topologyFlags()...),
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "CHUNKSERVER")
-			if err != nil {
-				return err
-			}
-			id, err := parseServer("CHUNKSERVER", args[0])
+			id, err := parseServer("CHUNKSERVER", ctx.Args().First())
 			if err != nil {
 				return err
 			}
@@ -83,11 +79,7 @@ a replica there.
    curve-nbd cluster explain 3`,
 		Flags: append([]cli.Flag{outputFlag()}, topologyFlags()...),
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "COPYSET")
-			if err != nil {
-				return err
-			}
-			id, err := parseCopyset(args[0])
+			id, err := parseCopyset(ctx.Args().First())
 			if err != nil {
 				return err
 			}
@@ -146,6 +138,7 @@ func clusterSpeedCommand() *cli.Command {
 		Name:      "speed",
 		Usage:     "say how much of the disks copies may take",
 		ArgsUsage: "[quiet|normal|fast]",
+		Args:      true,
 		Description: `Replicas are copied when chunkservers join, retire or are lost. Without an argument it
 prints the present speed.
 
@@ -191,30 +184,25 @@ before you say so. Without --go this command only says which ones wait.
 		Flags: append([]cli.Flag{
 			&cli.BoolFlag{Name: "go", Usage: "make their replicas again on others now"},
 		}, topologyFlags()...),
-		Action: func(ctx *cli.Context) error {
-			if _, err := cmdline.Arguments(ctx); err != nil {
+		Action: atMDS(func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
+			waiting, err := meta.RepairLost(deadline, ctx.Bool("go"))
+			if err != nil {
 				return err
 			}
-			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
-				waiting, err := meta.RepairLost(deadline, ctx.Bool("go"))
-				if err != nil {
-					return err
-				}
-				var names []string
-				for _, id := range waiting {
-					names = append(names, id.Name())
-				}
-				to, all := ctx.App.ErrWriter, strings.Join(names, ", ")
-				switch {
-				case len(waiting) == 0:
-					fmt.Fprintln(to, "no repair waits: what is lost is made again by itself")
-				case ctx.Bool("go"):
-					fmt.Fprintf(to, "the replicas of %s are made again on others\n", all)
-				default:
-					fmt.Fprintf(to, "these fell silent at once, and their replicas are not made again yet: %s\nnothing was changed; --go does it\n", all)
-				}
-				return nil
-			})
-		},
+			var names []string
+			for _, id := range waiting {
+				names = append(names, id.Name())
+			}
+			to, all := ctx.App.ErrWriter, strings.Join(names, ", ")
+			switch {
+			case len(waiting) == 0:
+				fmt.Fprintln(to, "no repair waits: what is lost is made again by itself")
+			case ctx.Bool("go"):
+				fmt.Fprintf(to, "the replicas of %s are made again on others\n", all)
+			default:
+				fmt.Fprintf(to, "these fell silent at once, and their replicas are not made again yet: %s\nnothing was changed; --go does it\n", all)
+			}
+			return nil
+		}),
 	}
 }

@@ -65,9 +65,6 @@ unix sockets and 127.0.0.1, who reaches a listener may use every volume, unless 
 says otherwise. iSCSI has access lists and CHAP, and no encryption.`,
 		Flags: slices.Concat(serveFlags(), curveFlags(), tlsFlags(), []cli.Flag{linkModeFlag(), tokenFlag("join")}, logFlags()),
 		Action: func(ctx *cli.Context) error {
-			if _, err := cmdline.Arguments(ctx); err != nil {
-				return err
-			}
 			if ctx.Bool(backgroundFlag) {
 				return background.Serve(ctx.Context, withoutBackground(os.Args[1:]), ctx.String("control"), ctx.App.ErrWriter)
 			}

@@ -12,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -57,12 +58,8 @@ it; eui. and naa. names work too. Capital letters become small ones.
 			outputFlag(),
 		}, clientFlags()...),
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "IQN")
-			if err != nil {
-				return err
-			}
 			return showTarget(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Target, error) {
-				t, err := gw.CreateTarget(deadline, &controlpb.CreateTargetRequest{Name: args[0], Alias: ctx.String("alias")})
+				t, err := gw.CreateTarget(deadline, &controlpb.CreateTargetRequest{Name: ctx.Args().First(), Alias: ctx.String("alias")})
 				if err == nil {
 					sayNotServed(ctx, deadline, gw)
 				}
@@ -91,27 +88,19 @@ func targetListCommand() *cli.Command {
    curve-nbd target list
    curve-nbd target list -o json`,
 		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
-		Action: func(ctx *cli.Context) error {
-			if _, err := cmdline.Arguments(ctx); err != nil {
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			found, err := gw.ListTargets(deadline, &controlpb.ListTargetsRequest{})
+			if err != nil {
 				return err
 			}
-			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				found, err := gw.ListTargets(deadline, &controlpb.ListTargetsRequest{})
-				if err != nil {
-					return err
-				}
-				list := make(targetList, len(found.Targets))
-				units := make([][]api.Unit, len(found.Targets))
-				for i, t := range found.Targets {
-					list[i] = api.TargetOf(t)
-					units[i] = list[i].Units
-				}
-				if err := admin.AddSizes(deadline, gw, units...); err != nil {
-					return err
-				}
-				return show(ctx, list)
-			})
-		},
+			list := make(targetList, len(found.Targets))
+			units := make([][]api.Unit, len(found.Targets))
+			for i, t := range found.Targets {
+				list[i] = api.TargetOf(t)
+				units[i] = list[i].Units
+			}
+			return showOrFail(ctx, list, admin.AddSizes(deadline, gw, units...))
+		}),
 	}
 }
 
@@ -128,12 +117,8 @@ are logged in at this gateway. It never shows secrets.
 		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
 		BashComplete: completeTargets,
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "IQN")
-			if err != nil {
-				return err
-			}
 			return showTarget(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Target, error) {
-				return gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: args[0]})
+				return gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: ctx.Args().First()})
 			})
 		},
 	}
@@ -153,20 +138,14 @@ at other gateways are not counted, and lose the target.
 			&cli.BoolFlag{Name: "force", Aliases: []string{"f"}, Usage: "disconnect the initiators that are logged in"},
 		}, clientFlags()...),
 		BashComplete: completeTargets,
-		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "IQN")
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			_, err := gw.RemoveTarget(deadline, &controlpb.RemoveTargetRequest{Name: ctx.Args().First(), Force: ctx.Bool("force")})
 			if err != nil {
-				return err
+				return sayForce(err)
 			}
-			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				_, err := gw.RemoveTarget(deadline, &controlpb.RemoveTargetRequest{Name: args[0], Force: ctx.Bool("force")})
-				if err != nil {
-					return sayForce(err)
-				}
-				fmt.Fprintf(ctx.App.ErrWriter, "removed target %s; its volumes stay\n", args[0])
-				return nil
-			})
-		},
+			fmt.Fprintf(ctx.App.ErrWriter, "removed target %s; its volumes stay\n", ctx.Args().First())
+			return nil
+		}),
 	}
 }
 
@@ -247,10 +226,7 @@ func showTarget(ctx *cli.Context, ask func(context.Context, *control.Client) (*c
 			return err
 		}
 		view := targetView(api.TargetOf(t))
-		if err := admin.AddSizes(deadline, gw, view.Units); err != nil {
-			return err
-		}
-		return show(ctx, view)
+		return showOrFail(ctx, view, admin.AddSizes(deadline, gw, view.Units))
 	})
 }
 
@@ -260,13 +236,60 @@ func completeTargets(ctx *cli.Context) {
 		return
 	}
 	completeFrom(ctx, func(deadline context.Context, gw *control.Client) (names []string) {
-		found, err := gw.ListTargets(deadline, &controlpb.ListTargetsRequest{})
-		if err != nil {
-			return nil
-		}
-		for _, t := range found.Targets {
+		found, _ := gw.ListTargets(deadline, &controlpb.ListTargetsRequest{})
+		for _, t := range found.GetTargets() {
 			names = append(names, t.Name)
 		}
 		return names
 	})
+}
+
+func targetSessionsCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "sessions",
+		Usage:     "list the initiators that are logged in",
+		ArgsUsage: "[IQN]",
+		Args:      true,
+		Description: `Lists the initiators that are logged in at this gateway, to one target or to any: their
+address, their CHAP user, since when, and how much they have read and written. When the
+numbers of a busy initiator stand still, curve-nbd status shows what its volume waits for.
+
+   curve-nbd target sessions
+   curve-nbd target sessions iqn.2026-11.io.curve:vm1 -o json`,
+		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		BashComplete: completeTargets,
+		Action: func(ctx *cli.Context) error {
+			if ctx.NArg() > 1 {
+				_, err := cmdline.Arguments(ctx, "IQN")
+				return err
+			}
+			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
+				found, err := admin.Targets(deadline, gw, ctx.Args().First())
+				return showOrFail(ctx, sessionList(api.SessionsOf(found)), err)
+			})
+		},
+	}
+}
+
+type sessionList []api.Session
+
+func (list sessionList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Initiator", "Target", "From", "User", "Since", render.Minor("Reads"), "Read", render.Minor("Writes"), "Written"})
+	list.rows(t)
+}
+
+func (list sessionList) rows(t table.Writer) {
+	for _, s := range list {
+		t.AppendRow(table.Row{s.Initiator, s.Target, s.Address, orDash(s.User), s.Since,
+			s.Reads, plain.Size(int64(s.ReadBytes)), s.Writes, plain.Size(int64(s.WriteBytes))})
+	}
+}
+
+// initiatorList is the same, for status: on a narrow terminal the names are enough.
+type initiatorList sessionList
+
+func (list initiatorList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Initiator", "Target", "From",
+		render.Minor("User"), render.Minor("Since"), render.Minor("Reads"), render.Minor("Read"), render.Minor("Writes"), render.Minor("Written")})
+	sessionList(list).rows(t)
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
@@ -65,11 +64,7 @@ is iqn.2008-11.org.linux-kvm:NAME by default.
 			}
 		},
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "IQN", "INITIATOR|any")
-			if err != nil {
-				return err
-			}
-			access := &controlpb.Access{Initiator: args[1], AllUnits: !ctx.IsSet(lunFlag)}
+			access := &controlpb.Access{Initiator: ctx.Args().Get(1), AllUnits: !ctx.IsSet(lunFlag)}
 			for _, text := range ctx.StringSlice(lunFlag) {
 				n, err := strconv.ParseUint(strings.TrimSpace(text), 10, 31)
 				if err != nil {
@@ -78,7 +73,7 @@ is iqn.2008-11.org.linux-kvm:NAME by default.
 				access.Units = append(access.Units, int32(n))
 			}
 			return showAccess(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Target, error) {
-				return gw.AllowInitiator(deadline, &controlpb.AllowInitiatorRequest{Target: args[0], Access: access})
+				return gw.AllowInitiator(deadline, &controlpb.AllowInitiatorRequest{Target: ctx.Args().First(), Access: access})
 			})
 		},
 	}
@@ -97,12 +92,8 @@ func aclListCommand() *cli.Command {
 		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
 		BashComplete: completeTargets,
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "IQN")
-			if err != nil {
-				return err
-			}
 			return showAccess(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Target, error) {
-				return gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: args[0]})
+				return gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: ctx.Args().First()})
 			})
 		},
 	}
@@ -125,12 +116,8 @@ in, it is disconnected at once: see curve-nbd target sessions, and log it out fi
 			}
 		},
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "IQN", "INITIATOR|any")
-			if err != nil {
-				return err
-			}
 			return showAccess(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Target, error) {
-				return gw.DisallowInitiator(deadline, &controlpb.DisallowInitiatorRequest{Target: args[0], Initiator: args[1]})
+				return gw.DisallowInitiator(deadline, &controlpb.DisallowInitiatorRequest{Target: ctx.Args().First(), Initiator: ctx.Args().Get(1)})
 			})
 		},
 	}
@@ -139,11 +126,8 @@ in, it is disconnected at once: see curve-nbd target sessions, and log it out fi
 // completeInitiators offers who is in a target's list.
 func completeInitiators(ctx *cli.Context) {
 	completeFrom(ctx, func(deadline context.Context, gw *control.Client) (names []string) {
-		t, err := gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: ctx.Args().First()})
-		if err != nil {
-			return nil
-		}
-		for _, a := range t.Access {
+		t, _ := gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: ctx.Args().First()})
+		for _, a := range t.GetAccess() {
 			names = append(names, a.Initiator)
 		}
 		return names

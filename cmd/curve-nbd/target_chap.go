@@ -55,6 +55,7 @@ func chapSetCommand() *cli.Command {
 		Name:      "set",
 		Usage:     "add a user, or change a secret",
 		ArgsUsage: "IQN|--discovery",
+		Args:      true,
 		Description: `Reads the secret from a file, or with - from stdin; a terminal does not show it. It never
 stands on the command line, which others can see. One newline at its end is dropped.
 Initiators that are logged in stay logged in, and need the new secret at the next login.
@@ -105,6 +106,7 @@ func chapListCommand() *cli.Command {
 		Aliases:   []string{"ls"},
 		Usage:     "list the users of a target",
 		ArgsUsage: "IQN|--discovery",
+		Args:      true,
 		Description: `Lists the users of a target, and the target's own name if it has a secret. It shows no
 secrets.
 
@@ -129,6 +131,7 @@ func chapRmCommand() *cli.Command {
 		Name:      "rm",
 		Usage:     "remove a user, or the target's own secret",
 		ArgsUsage: "IQN|--discovery",
+		Args:      true,
 		Description: `Removes a user, or with --mutual the target's own secret. When the last user is gone,
 the access list alone decides who may log in.
 

@@ -80,13 +80,10 @@ A unit has the logical blocks of its volume. On CurveBS it has 512 bytes, or --b
 			}
 		},
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "IQN", "VOLUME")
-			if err != nil {
-				return err
-			}
 			req := &controlpb.AddUnitRequest{
-				Target: args[0], Volume: args[1], Number: registry.AnyNumber, ReadOnly: ctx.Bool("read-only"), Removable: ctx.Bool("removable"),
+				Target: ctx.Args().First(), Volume: ctx.Args().Get(1), Number: registry.AnyNumber, ReadOnly: ctx.Bool("read-only"), Removable: ctx.Bool("removable"),
 			}
+			var err error
 			if ctx.IsSet(physicalFlag) {
 				if req.PhysicalBlockBytes, err = plain.ParseSize(physicalFlag, ctx.String(physicalFlag)); err != nil {
 					return err
@@ -109,11 +106,8 @@ A unit has the logical blocks of its volume. On CurveBS it has 512 bytes, or --b
 				if err != nil {
 					return err
 				}
-				list := unitList{api.UnitOf(args[0], u)}
-				if err := admin.AddSizes(deadline, gw, list); err != nil {
-					return err
-				}
-				return show(ctx, list)
+				list := unitList{api.UnitOf(ctx.Args().First(), u)}
+				return showOrFail(ctx, list, admin.AddSizes(deadline, gw, list))
 			})
 		},
 	}
@@ -125,6 +119,7 @@ func lunListCommand() *cli.Command {
 		Aliases:   []string{"ls"},
 		Usage:     "list units",
 		ArgsUsage: "[IQN]",
+		Args:      true,
 		Description: `Lists the units of a target, or of all targets. If a unit's volume is gone, recover the
 volume or remove the unit.
 
@@ -148,10 +143,7 @@ volume or remove the unit.
 						list = append(list, api.UnitOf(t.Name, u))
 					}
 				}
-				if err := admin.AddSizes(deadline, gw, list); err != nil {
-					return err
-				}
-				return show(ctx, list)
+				return showOrFail(ctx, list, admin.AddSizes(deadline, gw, list))
 			})
 		},
 	}
@@ -173,20 +165,14 @@ the unit.
 			&cli.BoolFlag{Name: "force", Aliases: []string{"f"}, Usage: "remove it even if initiators are logged in"},
 		}, clientFlags()...),
 		BashComplete: completeUnits,
-		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "IQN", "N|VOLUME")
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			gone, err := gw.RemoveUnit(deadline, &controlpb.RemoveUnitRequest{Target: ctx.Args().First(), Unit: ctx.Args().Get(1), Force: ctx.Bool("force")})
 			if err != nil {
-				return err
+				return sayForce(err)
 			}
-			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				gone, err := gw.RemoveUnit(deadline, &controlpb.RemoveUnitRequest{Target: args[0], Unit: args[1], Force: ctx.Bool("force")})
-				if err != nil {
-					return sayForce(err)
-				}
-				fmt.Fprintf(ctx.App.ErrWriter, "removed unit %d of %s; volume %s stays\n", gone.Number, args[0], plain.Name(gone.Volume))
-				return nil
-			})
-		},
+			fmt.Fprintf(ctx.App.ErrWriter, "removed unit %d of %s; volume %s stays\n", gone.Number, ctx.Args().First(), plain.Name(gone.Volume))
+			return nil
+		}),
 	}
 }
 
@@ -197,11 +183,8 @@ func completeUnits(ctx *cli.Context) {
 		return
 	}
 	completeFrom(ctx, func(deadline context.Context, gw *control.Client) (refs []string) {
-		t, err := gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: ctx.Args().First()})
-		if err != nil {
-			return nil
-		}
-		for _, u := range t.Units {
+		t, _ := gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: ctx.Args().First()})
+		for _, u := range t.GetUnits() {
 			refs = append(refs, fmt.Sprint(u.Number), u.Volume)
 		}
 		return refs
@@ -231,16 +214,12 @@ iscsiadm -m session --rescan.
 		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
 		BashComplete: completeUnits,
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "IQN", "N|VOLUME", "SIZE")
-			if err != nil {
-				return err
-			}
-			size, err := plain.ParseSize("size", args[2])
+			size, err := plain.ParseSize("size", ctx.Args().Get(2))
 			if err != nil {
 				return err
 			}
 			return showVolume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-				return admin.ResizeUnit(deadline, gw, args[0], args[1], size)
+				return admin.ResizeUnit(deadline, gw, ctx.Args().First(), ctx.Args().Get(1), size)
 			})
 		},
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
@@ -38,7 +37,7 @@ with an error is being tried again.
 
    curve-nbd task list -o json`,
 			Flags:  append([]cli.Flag{outputFlag()}, clientFlags()...),
-			Action: listTasks,
+			Action: atGateway(listTasks),
 		}, {
 			Name:      "wait",
 			Usage:     "wait until a task has ended",
@@ -63,34 +62,18 @@ with an error is being tried again.
 	}
 }
 
-func listTasks(ctx *cli.Context) error {
-	if _, err := cmdline.Arguments(ctx); err != nil {
-		return err
-	}
-	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		list, err := gw.Tasks().ListTasks(deadline, &controlpb.ListTasksRequest{})
-		if err != nil {
-			return err
-		}
-		return show(ctx, taskList(api.TasksOf(list)))
-	})
+func listTasks(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+	list, err := gw.Tasks().ListTasks(deadline, &controlpb.ListTasksRequest{})
+	return showOrFail(ctx, taskList(api.TasksOf(list)), err)
 }
 
 func waitForTask(ctx *cli.Context) error {
-	args, err := cmdline.Arguments(ctx, "ID")
-	if err != nil {
-		return err
-	}
-	return runTask(ctx, nil, admin.LookAtTask(args[0]))
+	return runTask(ctx, nil, admin.LookAtTask(ctx.Args().First()))
 }
 
 func cancelTask(ctx *cli.Context) error {
-	args, err := cmdline.Arguments(ctx, "ID")
-	if err != nil {
-		return err
-	}
 	t, err := followTask(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
-		return gw.Tasks().CancelTask(deadline, &controlpb.TaskRequest{Id: args[0]})
+		return gw.Tasks().CancelTask(deadline, &controlpb.TaskRequest{Id: ctx.Args().First()})
 	})
 	if err != nil {
 		return err

@@ -78,9 +78,7 @@ func withMeta(ctx *cli.Context, ask func(deadline context.Context, meta *remote.
 
 // askStatus asks how the cluster is.
 func askStatus(ctx *cli.Context) (status topology.Status, err error) {
-	if _, err := cmdline.Arguments(ctx); err != nil {
-		return status, err
-	}
+
 	mds, chunkservers, err := knownServers(ctx)
 	if err != nil {
 		return status, err
@@ -168,11 +166,7 @@ chunkserver list shows it as retired, it can be stopped for good. There is no wa
    curve-nbd chunkserver list`,
 		Flags: topologyFlags(),
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "CHUNKSERVER")
-			if err != nil {
-				return err
-			}
-			id, err := parseServer("CHUNKSERVER", args[0])
+			id, err := parseServer("CHUNKSERVER", ctx.Args().First())
 			if err != nil {
 				return err
 			}
@@ -205,11 +199,7 @@ start on an empty data directory.
    curve-nbd chunkserver forget cs2`,
 		Flags: topologyFlags(),
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "CHUNKSERVER")
-			if err != nil {
-				return err
-			}
-			id, err := parseServer("CHUNKSERVER", args[0])
+			id, err := parseServer("CHUNKSERVER", ctx.Args().First())
 			if err != nil {
 				return err
 			}
@@ -289,4 +279,11 @@ func pidText(pid int) string {
 		return "-"
 	}
 	return fmt.Sprint(pid)
+}
+
+// atMDS is the action of a command that only asks the MDS.
+func atMDS(ask func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error) cli.ActionFunc {
+	return func(ctx *cli.Context) error {
+		return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error { return ask(ctx, deadline, meta) })
+	}
 }

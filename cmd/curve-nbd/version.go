@@ -6,8 +6,6 @@ import (
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
-
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 )
 
 func versionCommand() *cli.Command {
@@ -17,9 +15,6 @@ func versionCommand() *cli.Command {
 		Description: "   curve-nbd version\n   curve-nbd version -o json",
 		Flags:       []cli.Flag{outputFlag()},
 		Action: func(ctx *cli.Context) error {
-			if _, err := cmdline.Arguments(ctx); err != nil {
-				return err
-			}
 			return show(ctx, buildVersion())
 		},
 	}

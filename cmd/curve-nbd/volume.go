@@ -118,10 +118,7 @@ func limitsText(v api.Volume) string {
 func showVolume(ctx *cli.Context, ask func(context.Context, *control.Client) (backend.VolumeInfo, error)) error {
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
 		v, err := ask(deadline, gw)
-		if err != nil {
-			return err
-		}
-		return show(ctx, viewOf(v))
+		return showOrFail(ctx, viewOf(v), err)
 	})
 }
 

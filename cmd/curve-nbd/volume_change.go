@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/urfave/cli/v2"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
@@ -20,6 +22,7 @@ func volumeResizeCommand() *cli.Command {
 		Name:      "resize",
 		Usage:     "make a volume larger",
 		ArgsUsage: "NAME SIZE",
+		Args:      true,
 		Description: `Sets the size of a volume, which may be in use. Volumes only grow: shrinking would
 lose data.
 
@@ -78,13 +81,9 @@ which one, or while the volume is a unit of an iSCSI target.
 }
 
 func removeVolume(ctx *cli.Context) error {
-	args, err := cmdline.Arguments(ctx, "NAME")
-	if err != nil {
-		return err
-	}
 	purge := ctx.Bool("purge")
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		v, err := gw.RemoveVolume(deadline, args[0], purge)
+		v, err := gw.RemoveVolume(deadline, ctx.Args().First(), purge)
 		if purge && errors.Is(err, backend.ErrNotFound) {
 			// Not by itself: a command that is repeated would destroy an older volume of that name.
 			return fmt.Errorf("%w; if it is in the recycle bin, `%s volume recover` it first", err, ctx.App.Name)
@@ -123,20 +122,9 @@ this name. Give a NEW-NAME if the old name is taken.
 }
 
 func recoverVolume(ctx *cli.Context) error {
-	names := []string{"NAME|ID", "NEW-NAME"}
-	if ctx.NArg() < 2 {
-		names = names[:1]
-	}
-	args, err := cmdline.Arguments(ctx, names...)
-	if err != nil {
-		return err
-	}
-	newName := ""
-	if len(args) == 2 {
-		newName = args[1]
-	}
+
 	return showVolume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-		return gw.RecoverVolume(deadline, args[0], newName)
+		return gw.RecoverVolume(deadline, ctx.Args().First(), ctx.Args().Get(1))
 	})
 }
 
@@ -146,4 +134,131 @@ func recoverAs(deadline context.Context, gw *control.Client, v backend.VolumeInf
 		return plain.Name(v.Name)
 	}
 	return fmt.Sprint(uint64(v.ID))
+}
+
+func volumeRenameCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "rename",
+		Aliases:   []string{"mv"},
+		Usage:     "give a volume another name",
+		ArgsUsage: "NAME NEW-NAME",
+		Description: `Data, size and settings stay as they are. Fails with exit code 4 while a client has the
+volume open, while it is mapped to a device, and while it is a unit of an iSCSI target;
+with exit code 5 when NEW-NAME is taken.
+
+   curve-nbd volume rename pg-data pg-data-old
+   curve-nbd volume rename pg-data archive/2026/pg-data
+
+The table of devices to map at boot gets the new name too. Other places that say
+/dev/curve/NAME, such as /etc/fstab, you must change yourself.`,
+		Flags:        append([]cli.Flag{tabFlag(), outputFlag()}, clientFlags()...),
+		BashComplete: completeVolumes,
+		Action:       renameVolume,
+	}
+}
+
+func renameVolume(ctx *cli.Context) error {
+	v, err := admin.Rename(ctx.Context, gatewayOf(ctx, "control"), hostOf(ctx), ctx.Args().First(), ctx.Args().Get(1))
+	return showOrFail(ctx, viewOf(v), err)
+}
+
+func volumeSetCommand() *cli.Command {
+	const unchanged = "as it is"
+	return &cli.Command{
+		Name:      "set",
+		Usage:     "change the limits of a volume",
+		ArgsUsage: "NAME",
+		Description: `Limits the load on a volume. A limit without a flag stays as it is; 0 removes a limit
+and its burst. New limits hold within seconds, for clients of every gateway and for
+requests that already wait.
+
+   curve-nbd volume set pg-data --iops 5000 --bps 200M
+   curve-nbd volume set pg-data --bps-burst 1G   # at once, after a pause
+   curve-nbd volume set pg-data --iops 0         # no limit any more`,
+		Flags: slices.Concat([]cli.Flag{
+			&cli.Int64Flag{Name: "iops", Usage: "at most `N` requests a second, 0 for no limit", DefaultText: unchanged},
+			&cli.Int64Flag{Name: "iops-burst", Usage: "allow `N` requests at once after a pause, 0 for one second's worth", DefaultText: unchanged},
+			&cli.StringFlag{Name: "bps", Usage: "at most `SIZE` a second, 0 for no limit", DefaultText: unchanged},
+			&cli.StringFlag{Name: "bps-burst", Usage: "allow `SIZE` at once after a pause, 0 for one second's worth", DefaultText: unchanged},
+			outputFlag(),
+		}, clientFlags()),
+		BashComplete: completeVolumes,
+		Action:       setVolume,
+	}
+}
+
+func setVolume(ctx *cli.Context) error {
+	given, err := givenLimits(ctx)
+	if err != nil {
+		return err
+	}
+	return showVolume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		v, err := gw.Volume(deadline, ctx.Args().First())
+		if err != nil {
+			return v, err
+		}
+		qos, err := given.change(v.QoS)
+		if err != nil {
+			return v, err
+		}
+		return gw.SetQoS(deadline, ctx.Args().First(), qos)
+	})
+}
+
+// limits are the values of the flags that are given, by flag.
+type limits map[string]int64
+
+func givenLimits(ctx *cli.Context) (limits, error) {
+	given := limits{}
+	for _, flag := range []string{"iops", "iops-burst"} {
+		if !ctx.IsSet(flag) {
+			continue
+		}
+		if given[flag] = ctx.Int64(flag); given[flag] < 0 {
+			return nil, usage.Errorf("--%s %d: give a number, 0 for no limit", flag, given[flag])
+		}
+	}
+	for _, flag := range []string{"bps", "bps-burst"} {
+		text := ctx.String(flag)
+		if !ctx.IsSet(flag) {
+			continue
+		}
+		given[flag] = 0
+		if text == "0" {
+			continue
+		}
+		var err error
+		if given[flag], err = plain.ParseSize("--"+flag, text); err != nil {
+			return nil, err
+		}
+	}
+	if len(given) == 0 {
+		return nil, usage.Errorf("nothing to change: give --iops, --bps, --iops-burst or --bps-burst")
+	}
+	return given, nil
+}
+
+// change returns q with these limits.
+func (l limits) change(q backend.QoS) (backend.QoS, error) {
+	for _, c := range []struct {
+		flag        string
+		rate, burst *int64
+	}{
+		{"iops", &q.IOPS, &q.IOPSBurst},
+		{"bps", &q.BPS, &q.BPSBurst},
+	} {
+		if n, ok := l[c.flag]; ok {
+			*c.rate = n
+		}
+		burst, ok := l[c.flag+"-burst"]
+		switch {
+		case *c.rate == 0 && burst > 0:
+			return q, usage.Errorf("--%s-burst: the volume has no limit to go with it: give --%[1]s too", c.flag)
+		case *c.rate == 0:
+			*c.burst = 0
+		case ok:
+			*c.burst = burst
+		}
+	}
+	return q, nil
 }

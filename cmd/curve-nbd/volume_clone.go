@@ -11,7 +11,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
@@ -39,15 +38,11 @@ volume is now. You may remove the source: its data stays while a clone needs it.
 }
 
 func cloneVolume(ctx *cli.Context) error {
-	args, err := cmdline.Arguments(ctx, "VOLUME[@SNAPSHOT]", "NAME")
-	if err != nil {
-		return err
-	}
 	if ctx.Bool("detach") && !ctx.Bool("full") {
 		return usage.Errorf("--detach is for --full: without that, there is nothing to wait for")
 	}
 	v, err := admin.Call(ctx.Context, gatewayOf(ctx, "control"), func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-		return gw.CloneVolume(deadline, args[0], args[1])
+		return gw.CloneVolume(deadline, ctx.Args().First(), ctx.Args().Get(1))
 	})
 	if err != nil {
 		return err
@@ -82,11 +77,7 @@ Snapshots that the clone had before need the source until you remove them.
 		Flags:        taskFlags(),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "NAME")
-			if err != nil {
-				return err
-			}
-			return runTask(ctx, new(flattened), startFlatten(args[0]))
+			return runTask(ctx, new(flattened), startFlatten(ctx.Args().First()))
 		},
 	}
 }

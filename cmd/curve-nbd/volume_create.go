@@ -7,7 +7,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
@@ -51,22 +50,15 @@ func settingFlags() []cli.Flag {
 }
 
 func createVolume(ctx *cli.Context) error {
-	args, err := cmdline.Arguments(ctx, "NAME")
-	if err != nil {
-		return err
-	}
 	if !ctx.IsSet("size") {
 		return usage.Errorf("missing flag --size: say how large the volume is, as in --size 10G")
 	}
-	spec, err := volumeSpec(ctx, args[0])
+	spec, err := volumeSpec(ctx, ctx.Args().First())
 	if err != nil {
 		return err
 	}
 	v, err := admin.Create(ctx.Context, gatewayOf(ctx, "control"), spec)
-	if err != nil {
-		return err
-	}
-	return show(ctx, viewOf(v))
+	return showOrFail(ctx, viewOf(v), err)
 }
 
 // volumeSpec reads the flags of a new volume. Whether the sizes go together, the gateway

@@ -8,10 +8,13 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
+	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
@@ -22,6 +25,7 @@ func volumeListCommand() *cli.Command {
 		Aliases:   []string{"ls"},
 		Usage:     "list volumes",
 		ArgsUsage: "[DIRECTORY]",
+		Args:      true,
 		Description: `Lists the volumes under a directory, or all.
 
    curve-nbd volume list
@@ -43,13 +47,8 @@ func volumeRecycledCommand() *cli.Command {
 
    curve-nbd volume recycled
    curve-nbd volume recover pg-data`,
-		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
-		Action: func(ctx *cli.Context) error {
-			if _, err := cmdline.Arguments(ctx); err != nil {
-				return err
-			}
-			return listRecycled(ctx)
-		},
+		Flags:  append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Action: listRecycled,
 	}
 }
 
@@ -79,10 +78,7 @@ func listVolumes(ctx *cli.Context) error {
 func listRecycled(ctx *cli.Context) error {
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
 		vs, err := gw.Recycled(deadline)
-		if err != nil {
-			return err
-		}
-		return show(ctx, recycledList(api.VolumesOf(vs)))
+		return showOrFail(ctx, recycledList(api.VolumesOf(vs)), err)
 	})
 }
 
@@ -102,4 +98,63 @@ func noteUnlisted(deadline context.Context, ctx *cli.Context, gw *control.Client
 		fmt.Fprintf(ctx.App.ErrWriter, "note: CurveBS lets only root list /. These are the volumes in %s/, and others that this gateway has seen. "+
 			"`volume list DIRECTORY` and `volume info NAME` find more\n", plain.Name(served.User))
 	}
+}
+
+func volumeInfoCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "info",
+		Usage:     "show one volume",
+		ArgsUsage: "NAME",
+		Description: `Shows everything about a volume, and the disk space that it takes.
+
+   curve-nbd volume info pg-data
+   curve-nbd volume info pg-data -o json`,
+		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		BashComplete: completeVolumes,
+		Action: func(ctx *cli.Context) error {
+			return volumeAndUsage(ctx, func(v backend.VolumeInfo, allocated int64) render.Result {
+				view := viewOf(v)
+				view.AllocatedBytes = &allocated
+				return view
+			})
+		},
+	}
+}
+
+func volumeDuCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "du",
+		Usage:     "show the disk space that a volume takes",
+		ArgsUsage: "NAME",
+		Description: `Shows the size of a volume and the disk space that it takes, including metadata.
+Trimmed data takes no space.
+
+   curve-nbd volume du pg-data
+   curve-nbd volume du pg-data -o json`,
+		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		BashComplete: completeVolumes,
+		Action: func(ctx *cli.Context) error {
+			return volumeAndUsage(ctx, func(v backend.VolumeInfo, allocated int64) render.Result {
+				return usageView{Name: v.Name, SizeBytes: v.Size, AllocatedBytes: allocated}
+			})
+		},
+	}
+}
+
+type usageView api.Usage
+
+func (u usageView) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Name", "Size", "Allocated"})
+	t.AppendRow(table.Row{plain.Name(u.Name), plain.Size(u.SizeBytes), plain.Size(u.AllocatedBytes)})
+}
+
+func volumeAndUsage(ctx *cli.Context, view func(backend.VolumeInfo, int64) render.Result) error {
+	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
+		v, err := gw.Volume(deadline, ctx.Args().First())
+		if err != nil {
+			return err
+		}
+		used, err := gw.GetUsage(deadline, &pb.GetVolumeRequest{Name: []byte(ctx.Args().First())})
+		return showOrFail(ctx, view(v, used.GetAllocatedBytes()), err)
+	})
 }

@@ -43,6 +43,7 @@ func snapshotCreateCommand() *cli.Command {
 		Name:      "create",
 		Usage:     "make a snapshot, of several volumes at one moment",
 		ArgsUsage: "VOLUME@SNAPSHOT ...",
+		Args:      true,
 		Description: `The volumes may be in use. A snapshot is what a power cut at that moment would have
 left: it has all that was acknowledged, and file systems and databases recover from it.
 On a cluster, any gateway can make it, and writes wait for a moment meanwhile.
@@ -70,10 +71,7 @@ func createSnapshots(ctx *cli.Context) error {
 		return err
 	}
 	made, err := admin.CreateSnapshots(ctx.Context, gatewayOf(ctx, "control"), names, ctx.Bool("freeze"))
-	if err != nil {
-		return err
-	}
-	return show(ctx, snapshotList(api.VolumesOf(made)))
+	return showOrFail(ctx, snapshotList(api.VolumesOf(made)), err)
 }
 
 func snapshotListCommand() *cli.Command {
@@ -82,6 +80,7 @@ func snapshotListCommand() *cli.Command {
 		Aliases:   []string{"ls"},
 		Usage:     "list snapshots, oldest first",
 		ArgsUsage: "[VOLUME]",
+		Args:      true,
 		Description: `Lists the snapshots of a volume, or of all.
 
    curve-nbd volume snapshot list pg-data
@@ -95,10 +94,7 @@ func snapshotListCommand() *cli.Command {
 			}
 			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
 				found, err := gw.Snapshots(deadline, ctx.Args().First())
-				if err != nil {
-					return err
-				}
-				return show(ctx, snapshotList(api.VolumesOf(found)))
+				return showOrFail(ctx, snapshotList(api.VolumesOf(found)), err)
 			})
 		},
 	}
@@ -125,12 +121,8 @@ again, to any snapshot.
 }
 
 func rollBack(ctx *cli.Context) error {
-	args, err := cmdline.Arguments(ctx, "VOLUME@SNAPSHOT")
-	if err != nil {
-		return err
-	}
 	return runTask(ctx, new(rolledBack), func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
-		return gw.Layers().StartRollback(deadline, &controlpb.StartRollbackRequest{Snapshot: args[0], Discard: ctx.Bool("discard")})
+		return gw.Layers().StartRollback(deadline, &controlpb.StartRollbackRequest{Snapshot: ctx.Args().First(), Discard: ctx.Bool("discard")})
 	})
 }
 
@@ -153,24 +145,18 @@ has it open.
    curve-nbd volume snapshot rm pg-data@monday`,
 		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
 		BashComplete: completeSnapshots,
-		Action: func(ctx *cli.Context) error {
-			args, err := cmdline.Arguments(ctx, "VOLUME@SNAPSHOT")
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			removed, err := gw.RemoveSnapshot(deadline, ctx.Args().First())
 			if err != nil {
 				return err
 			}
-			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				removed, err := gw.RemoveSnapshot(deadline, args[0])
-				if err != nil {
-					return err
-				}
-				fmt.Fprintf(ctx.App.ErrWriter, "removed %s%s\n", removed.Name, keptForClones(removed))
-				// For people the line above says it all.
-				if ctx.String("output") == "table" {
-					return nil
-				}
-				return show(ctx, viewOf(removed))
-			})
-		},
+			fmt.Fprintf(ctx.App.ErrWriter, "removed %s%s\n", removed.Name, keptForClones(removed))
+			// For people the line above says it all.
+			if ctx.String("output") == "table" {
+				return nil
+			}
+			return show(ctx, viewOf(removed))
+		}),
 	}
 }
 
@@ -187,6 +173,7 @@ func (list snapshotList) Table(t table.Writer) {
 func holdFrozenCommand() *cli.Command {
 	return &cli.Command{
 		Name: "hold-frozen", Hidden: true, ArgsUsage: "MOUNTPOINT ...",
+		Args:  true,
 		Usage: "keep file systems frozen for a snapshot",
 		Description: `Started by volume snapshot create --freeze, which passes the file systems as
 descriptors 3 and up. Thaws them when its input ends, or after 10 s.
@@ -196,4 +183,37 @@ descriptors 3 and up. Thaws them when its input ends, or after 10 s.
 			return kernel.HoldFrozen(ctx.Args().Slice(), os.Stdin, ctx.App.Writer)
 		},
 	}
+}
+
+func snapshotDiffCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "diff",
+		Usage:     "list what has changed since a snapshot",
+		ArgsUsage: "VOLUME@SNAPSHOT [VOLUME@LATER]",
+		Description: `Lists the ranges of bytes that were written or trimmed after a snapshot, up to a
+later one or up to now. It counts in blocks of 4 KiB, and reads no data. NBD clients
+get the same from the meta context qemu:dirty-bitmap:SNAPSHOT.
+
+   curve-nbd volume snapshot diff pg-data@monday
+   curve-nbd volume snapshot diff pg-data@monday pg-data@tuesday -o json`,
+		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		BashComplete: completeSnapshots,
+		Action:       diffSnapshot,
+	}
+}
+
+func diffSnapshot(ctx *cli.Context) error {
+
+	diff, err := admin.Diff(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First(), ctx.Args().Get(1))
+	return showOrFail(ctx, diffView(diff), err)
+}
+
+type diffView api.Diff
+
+func (d diffView) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Offset", "Length"})
+	for _, r := range d.Ranges {
+		t.AppendRow(table.Row{r.Offset, r.Length})
+	}
+	t.AppendRow(table.Row{"in all", plain.Size(d.ChangedBytes)})
 }

@@ -132,3 +132,8 @@ func Status(ctx context.Context, gw *control.Client) (status *controlpb.Status, 
 	}
 	return status, targets, cmp.Or(err, targetsErr)
 }
+
+// GetStatus asks for the status alone.
+func GetStatus(ctx context.Context, gw *control.Client) (*controlpb.Status, error) {
+	return gw.GetStatus(ctx, &controlpb.GetStatusRequest{})
+}

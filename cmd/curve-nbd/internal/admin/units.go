@@ -20,7 +20,10 @@ func Targets(ctx context.Context, gw *control.Client, name string) ([]*controlpb
 		return all.GetTargets(), err
 	}
 	t, err := gw.GetTarget(ctx, &controlpb.GetTargetRequest{Name: name})
-	return []*controlpb.Target{t}, err
+	if err != nil {
+		return nil, err
+	}
+	return []*controlpb.Target{t}, nil
 }
 
 // AddSizes adds the sizes of their volumes to units.

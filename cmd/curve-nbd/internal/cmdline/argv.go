@@ -250,11 +250,18 @@ func Arguments(ctx *cli.Context, names ...string) ([]string, error) {
 	return args, nil
 }
 
-// CheckArguments goes by the command's ArgsUsage, whose last word may be optional.
+// CheckArguments checks the arguments against the command's ArgsUsage, whose last word may be [OPTIONAL]. It leaves
+// that to a command that has Args set, because its flags decide or its messages differ.
 func CheckArguments(ctx *cli.Context) error {
+	if ctx.Command.Args {
+		return nil
+	}
 	names := strings.Fields(ctx.Command.ArgsUsage)
-	if n := len(names); ctx.NArg() < n && strings.HasPrefix(names[n-1], "[") {
-		names = names[:n-1]
+	if last := len(names) - 1; last >= 0 && names[last][0] == '[' {
+		names[last] = strings.Trim(names[last], "[]")
+		if ctx.NArg() <= last {
+			names = names[:last]
+		}
 	}
 	_, err := Arguments(ctx, names...)
 	return err

@@ -243,6 +243,7 @@ func (l *halfLine) ask(ctx context.Context, completer cli.BashCompleteFunc) []st
 		completer(ctx)
 		return nil
 	}
+	l.path[len(l.path)-1].Args = true // the arguments are incomplete
 	l.Finish(l.path[len(l.path)-1])
 	if err := l.app.RunContext(ctx, argv); err != nil {
 		return nil

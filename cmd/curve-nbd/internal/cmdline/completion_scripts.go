@@ -21,15 +21,11 @@ make install do):
    curve-nbd completion zsh > "${fpath[1]}/_curve-nbd"
    curve-nbd completion fish > ~/.config/fish/completions/curve-nbd.fish`,
 		Action: func(ctx *cli.Context) error {
-			args, err := Arguments(ctx, "bash|zsh|fish")
-			if err != nil {
-				return err
-			}
-			script, ok := completionScripts[args[0]]
+			script, ok := completionScripts[ctx.Args().First()]
 			if !ok {
-				return usage.Errorf("shell %q: use bash, zsh or fish", args[0])
+				return usage.Errorf("shell %q: use bash, zsh or fish", ctx.Args().First())
 			}
-			_, err = fmt.Fprint(ctx.App.Writer, script)
+			_, err := fmt.Fprint(ctx.App.Writer, script)
 			return err
 		},
 	}

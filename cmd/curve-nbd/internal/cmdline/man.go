@@ -18,9 +18,6 @@ func ManCommand() *cli.Command {
    curve-nbd man | man -l -
    curve-nbd man > /usr/local/share/man/man8/curve-nbd.8`,
 		Action: func(ctx *cli.Context) error {
-			if _, err := Arguments(ctx); err != nil {
-				return err
-			}
 			var page manPage
 			page.app(ctx.App)
 			_, err := io.WriteString(ctx.App.Writer, page.String())

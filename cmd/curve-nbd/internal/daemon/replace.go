@@ -15,6 +15,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/handover"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
@@ -41,7 +42,7 @@ func (c *GatewayConfig) replace(ctx context.Context) (received handover.State, e
 // checkSuccession refuses what would leave the volumes of the running gateway without
 // one. Where none answers there is nothing to lose.
 func (c *GatewayConfig) checkSuccession(ctx context.Context) error {
-	running, err := statusOf(ctx, c.Control)
+	running, err := admin.Call(ctx, admin.Gateway{Address: c.Control, Timeout: time.Second}, admin.GetStatus)
 	if err != nil {
 		return nil
 	}
@@ -87,17 +88,6 @@ func endOf(address string) string {
 		return ":" + port
 	}
 	return strings.TrimPrefix(address, "unix:")
-}
-
-func statusOf(ctx context.Context, address string) (*controlpb.Status, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	client, err := control.Dial(ctx, address)
-	if err != nil {
-		return nil, err
-	}
-	defer client.Close()
-	return client.GetStatus(ctx, &controlpb.GetStatusRequest{})
 }
 
 // sameVolumes says whether this gateway is to serve what the running one does.

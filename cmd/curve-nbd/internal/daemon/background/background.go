@@ -18,10 +18,10 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/process"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/handover"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/systemd"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
 // poll is how often Serve asks whether the gateway serves.
@@ -125,18 +125,12 @@ func spawnOrphan(args []string, log *os.File) (o orphan, err error) {
 
 // servesAs says that the process serves on a control socket.
 func servesAs(ctx context.Context, address string, pid int) bool {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	client, err := control.Dial(ctx, address)
-	if err != nil {
-		return false
-	}
-	defer client.Close()
-	status, err := client.GetStatus(ctx, &controlpb.GetStatusRequest{})
-	if err != nil || status.Pid != int64(pid) {
-		return false
-	}
-	serving, err := client.Serving(ctx)
+	serving, err := admin.Call(ctx, admin.Gateway{Address: address, Timeout: time.Second}, func(ctx context.Context, gw *control.Client) (bool, error) {
+		if status, err := admin.GetStatus(ctx, gw); err != nil || status.Pid != int64(pid) {
+			return false, err
+		}
+		return gw.Serving(ctx)
+	})
 	return err == nil && serving
 }
 

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
@@ -23,6 +24,7 @@ func volumeAllowCommand() *cli.Command {
 		Name:      "allow",
 		Usage:     "let an NBD client with a certificate use a volume",
 		ArgsUsage: "VOLUME|DIRECTORY/",
+		Args:      true,
 		Description: `Lets the client whose certificate has that name use a volume and read its snapshots, or all
 in a directory, whose name ends with a slash. This replaces what it was allowed before for
 the same name. Of several rules for a volume, that with the longest name counts.
@@ -49,6 +51,7 @@ func volumeDisallowCommand() *cli.Command {
 		Name:      "disallow",
 		Usage:     "take back what volume allow has allowed",
 		ArgsUsage: "VOLUME|DIRECTORY/",
+		Args:      true,
 		Description: `Removes a line of curve-nbd volume allowed. A client that is connected, and may no longer use
 its volume, loses the connection within seconds.
 
@@ -97,9 +100,6 @@ func volumeAllowedCommand() *cli.Command {
    curve-nbd volume allowed -o json`,
 		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
 		Action: func(ctx *cli.Context) error {
-			if _, err := cmdline.Arguments(ctx); err != nil {
-				return err
-			}
 			return showPermissions(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.PermissionList, error) {
 				return gw.ListPermissions(deadline, &controlpb.ListPermissionsRequest{})
 			})
@@ -145,4 +145,63 @@ func (list permissionList) Table(t table.Writer) {
 	for _, p := range list {
 		t.AppendRow(table.Row{plain.Name(p.Volume), p.Client, mayText(p.ReadOnly)})
 	}
+}
+
+func volumeDisconnectCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "disconnect",
+		Usage:     "disconnect the NBD clients of a volume",
+		ArgsUsage: "NAME",
+		Description: `Closes the connections of all NBD clients of a volume, or of one, and returns when they
+no longer have it open. They may connect again. curve-nbd status lists them. For block
+devices use unmap, for iSCSI initiators acl rm.
+
+   curve-nbd volume disconnect pg-data
+   curve-nbd volume disconnect pg-data --client 10.0.0.9:40000
+   curve-nbd volume disconnect pg-data --client 3`,
+		Flags: append([]cli.Flag{
+			&cli.StringFlag{Name: "client", Usage: "only the client with this `ADDRESS|ID`"},
+			outputFlag(),
+		}, clientFlags()...),
+		BashComplete: completeVolumes,
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			cut, err := gw.DisconnectClients(deadline, &controlpb.DisconnectClientsRequest{Volume: ctx.Args().First(), Client: ctx.String("client")})
+			if err != nil {
+				return err
+			}
+			if len(cut.Clients) == 0 {
+				fmt.Fprintf(ctx.App.ErrWriter, "no NBD client has %s open here\n", plain.Name(ctx.Args().First()))
+				if ctx.String("output") == "table" {
+					return nil
+				}
+			}
+			return show(ctx, clientList(api.ClientsOf(cut.Clients, time.Now())))
+		}),
+	}
+}
+
+type clientList []api.Client
+
+func (list clientList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"ID", "From", "For", "Read", "Written", "Now", "Idle"})
+	for _, c := range list {
+		from := c.Address
+		if c.PID != 0 {
+			from += fmt.Sprintf(" uid:%d", c.UID)
+		}
+		t.AppendRow(table.Row{c.ID, from, ageText(c.Age), plain.Size(int64(c.ReadBytes)), plain.Size(int64(c.WriteBytes)), c.InFlight, ageText(c.Idle)})
+	}
+}
+
+// ageText is a duration in its largest unit, for a narrow column.
+func ageText(d time.Duration) string {
+	switch {
+	case d < time.Minute:
+		return fmt.Sprintf("%ds", max(0, d)/time.Second)
+	case d < time.Hour:
+		return fmt.Sprintf("%dm", d/time.Minute)
+	case d < 48*time.Hour:
+		return fmt.Sprintf("%dh", d/time.Hour)
+	}
+	return fmt.Sprintf("%dd", d/(24*time.Hour))
 }

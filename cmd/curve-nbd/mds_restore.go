@@ -1,0 +1,295 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/mds"
+	"github.com/opencurve/curve-nbd/backend/mds/backup"
+	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+)
+
+const (
+	defaultBackupEvery = time.Hour
+	defaultBackupKeep  = 24
+)
+
+func backupFlags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "backup-dir", Usage: "make backups of the metadata in `DIR`, on another disk", DefaultText: "no backups", EnvVars: cmdline.Env("backup-dir")},
+		&cli.DurationFlag{Name: "backup-every", Usage: "make one every `D`", Value: defaultBackupEvery, EnvVars: cmdline.Env("backup-every")},
+		&cli.IntFlag{Name: "backup-keep", Usage: "keep the last `N` backups", Value: defaultBackupKeep, EnvVars: cmdline.Env("backup-keep")},
+	}
+}
+
+func mdsBackupCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "backup",
+		Usage:     "write the metadata of a cluster to a file",
+		ArgsUsage: "FILE",
+		Description: `Any MDS that answers will do, even if there is no majority. The file gets its name when
+it is complete and on stable storage. Exit code 5 means that it exists.
+
+   curve-nbd mds backup /backup/today.backup --mds 10.0.0.1:6700
+
+An MDS makes backups by itself when it has --backup-dir.`,
+		Flags: append([]cli.Flag{&cli.BoolFlag{Name: overwriteFlag, Usage: "write over what exists"}}, topologyFlags()...),
+		Action: atMDS(func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
+			from, err := meta.MetadataSource(deadline)
+			if err != nil {
+				return err
+			}
+			working, stop := untilSignal(ctx)
+			defer stop()
+			of := backup.Description{Cluster: from.Cluster, Members: from.Members, At: time.Now().UTC()}
+			size, err := backup.Write(ctx.Args().First(), ctx.Bool(overwriteFlag), of, func(w io.Writer) error { return from.Copy(working, w) })
+			if err != nil {
+				return err
+			}
+			fmt.Fprintf(ctx.App.ErrWriter, "backup of mds%d, %s, in %s\n", from.ID, plain.Size(size), ctx.Args().First())
+			return nil
+		}),
+	}
+}
+
+func mdsRestoreCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "restore",
+		Usage:     "make the directory of an MDS from a backup, when all MDS are lost",
+		ArgsUsage: "FILE|DIR",
+		Args:      true,
+		Description: `Do this only when no MDS is left that could go on: one that has lost its disk joins the
+others with an empty directory. Stop those that still run.
+
+   curve-nbd mds restore /backup/today.backup --data-dir /var/lib/curve-mds
+   curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.1:6700
+   curve-nbd mds accept-restore --mds 10.0.0.1:6700
+
+Give the MDS an address that the chunkservers and gateways know, then have others join.
+What was created after the backup is not there: new volumes, and parts of older ones that
+were written for the first time. Gateways give back what they have open. The other
+chunks are kept until you accept the restore.
+
+DIR is the directory of an MDS that is stopped, such as the last one of three. It serves as
+the backup, and its metadata stay as they are.`,
+		Flags: append(linkFlags(),
+			&cli.StringFlag{Name: "data-dir", Aliases: []string{"data"}, Usage: "put the metadata into `DIR`, which is new or empty", Value: defaultMDSDir, EnvVars: cmdline.Env("data-dir")},
+			mdsFlag("make sure that no MDS runs at `ADDR`,... (HOST:PORT), beside those that the backup knows"),
+			cmdline.ConfigFlag(),
+		),
+		Action: func(ctx *cli.Context) error {
+			args, err := cmdline.Arguments(ctx, "FILE")
+			if err != nil {
+				return err
+			}
+			dir := ctx.String("data-dir")
+			at, err := admin.RestoreMDS(ctx.Context, args[0], restoreOptions(ctx))
+			if err != nil {
+				return err
+			}
+			fmt.Fprintf(ctx.App.ErrWriter, "%s has the metadata of %s: start an MDS with it (curve-nbd mds --data-dir %s)\n", dir, at.Format(time.RFC3339), dir)
+			fmt.Fprintln(ctx.App.ErrWriter, "access that was taken away since then is back: check `volume allowed`, and the access lists and CHAP secrets of iSCSI targets")
+			fmt.Fprintln(ctx.App.ErrWriter, "restore on this machine only, and have other MDS --join")
+			return nil
+		},
+	}
+}
+
+func restoreOptions(ctx *cli.Context) admin.RestoreOptions {
+	links := func() (*identity.Links, error) { return commandLinks(ctx) }
+	return admin.RestoreOptions{DataDir: ctx.String("data-dir"), MDS: ctx.StringSlice("mds"), Links: links, Notes: notesOf(ctx)}
+}
+
+func mdsRebuildCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "rebuild",
+		Usage: "make the directory of an MDS from what the chunkservers know, when all MDS are lost",
+		Description: `Some chunkservers keep a copy of the metadata, a few seconds old: names, sizes, and where
+everything is. Name any that run; they know the others. Stop all MDS first.
+
+   curve-nbd mds rebuild --chunkserver 10.0.0.2:6710 --dry-run
+   curve-nbd mds rebuild --chunkserver 10.0.0.2:6710 --data-dir /var/lib/curve-mds
+   curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.1:6700
+   curve-nbd mds accept-restore --mds 10.0.0.1:6700
+
+Give the MDS an address that the chunkservers and gateways know, then have others join.
+What was created in the last seconds may be missing. Its chunks are kept until you accept
+that. If no chunkserver has a copy, use "mds restore" with a backup.`,
+		Flags: append(linkFlags(),
+			&cli.StringFlag{Name: "data-dir", Aliases: []string{"data"}, Usage: "put the metadata into `DIR`, which is new or empty", Value: defaultMDSDir, EnvVars: cmdline.Env("data-dir")},
+			&cli.StringSliceFlag{Name: "chunkserver", Usage: "ask the chunkserver at `ADDR`,... (HOST:PORT), and all that it knows", EnvVars: cmdline.Env("chunkserver")},
+			&cli.BoolFlag{Name: "dry-run", Usage: "only show which copies there are"},
+			&cli.BoolFlag{Name: "before-restore", Usage: "take a copy from before a restore that nobody has accepted"},
+			mdsFlag("make sure that no MDS runs at `ADDR`,... (HOST:PORT), beside those that the chunkservers know"),
+			outputFlag(),
+			cmdline.ConfigFlag(),
+		),
+		Action: rebuildMDS,
+	}
+}
+
+func rebuildMDS(ctx *cli.Context) error {
+	addresses := ctx.StringSlice("chunkserver")
+	if len(addresses) == 0 {
+		return usage.Errorf("which chunkservers have the metadata? Name one that runs with --chunkserver HOST:PORT")
+	}
+	working, stop := untilSignal(ctx)
+	defer stop()
+	links, err := commandLinks(ctx)
+	if err != nil {
+		return err
+	}
+	copies := remote.FindCopies(working, addresses, links.Dial(identity.Chunkserver))
+	for _, address := range slices.Sorted(maps.Keys(copies.Silent)) {
+		fmt.Fprintf(ctx.App.ErrWriter, "no answer: %v\n", copies.Silent[address])
+	}
+	if ctx.Bool("dry-run") && len(copies.Found) > 0 {
+		return show(ctx, copiesOf(copies.Found))
+	}
+	c, err := admin.RebuildMDS(working, addresses, copies, ctx.Bool("before-restore"), restoreOptions(ctx))
+	if err == nil {
+		fmt.Fprintf(ctx.App.ErrWriter, "%s has the metadata of %s, with %d volumes, from %s: start an MDS with it (curve-nbd mds --data-dir %[1]s)\n",
+			ctx.String("data-dir"), c.At.Format(time.RFC3339), c.Volumes, c.Server.Name())
+	}
+	return err
+}
+
+// metadataCopies are copies of the metadata, the newest first.
+type metadataCopies []metadataCopy
+
+type metadataCopy struct {
+	Chunkserver string    `json:"chunkserver"`
+	Address     string    `json:"address"`
+	At          time.Time `json:"at"`
+	Volumes     int64     `json:"volumes"`
+	Changes     uint64    `json:"changes"`
+	// BeforeRestore: nobody has accepted the restore that took its place.
+	BeforeRestore bool `json:"before_restore"`
+}
+
+func copiesOf(found []remote.MetadataCopy) metadataCopies {
+	list := make(metadataCopies, len(found))
+	for i, c := range found {
+		list[i] = metadataCopy{c.Server.Name(), c.Address, c.At, c.Volumes, c.Progress.Index, c.Replaced}
+	}
+	return list
+}
+
+func (list metadataCopies) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Chunkserver", "Address", "Copy of", "Volumes", "Changes", "Remark"})
+	for _, c := range list {
+		remark := []string{}
+		if c.BeforeRestore {
+			remark = append(remark, "before a restore")
+		}
+		t.AppendRow(table.Row{c.Chunkserver, c.Address, c.At.Format(time.RFC3339), c.Volumes, c.Changes, orDash(strings.Join(remark, ", "))})
+	}
+}
+
+func mdsAcceptRestoreCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "accept-restore",
+		Usage: "after a restore: list what is newer than the backup, and free it with --yes",
+		Description: `Restored metadata do not know what was created after the backup. The chunkservers keep
+it, and removed volumes are not purged, until you say that it can go. Gateways get back
+what their open volumes use: --yes waits for them until the MDS has run for 15 s.
+
+Volumes and snapshots that were deleted after the backup are listed too, and --yes takes
+them off the lists. A clone that was flattened since is detached from its deleted source.
+If newer chunks have the only data of such a clone, --yes frees nothing, and says what helps.
+
+   curve-nbd mds accept-restore          # what is there, by volume
+   curve-nbd mds accept-restore --yes    # free it, for good`,
+		Flags: append([]cli.Flag{&cli.BoolFlag{Name: "yes", Usage: "free what is listed; there is no way back"}, outputFlag()}, topologyFlags()...),
+		Action: atMDS(func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
+			r, err := meta.Restore(deadline)
+			if err != nil {
+				return explainSlowRestore(ctx.Context, meta, err)
+			}
+			if err := show(ctx, newerThan(r)); err != nil || !ctx.Bool("yes") {
+				return err
+			}
+			accepting, cancel := context.WithTimeout(ctx.Context, mds.ResumeWithin+ctx.Duration("timeout"))
+			defer cancel()
+			if err := meta.AcceptRestore(accepting); err != nil {
+				return explainSlowRestore(ctx.Context, meta, err)
+			}
+			fmt.Fprintln(ctx.App.ErrWriter, "accepted: removed volumes are purged again, when their time has run once more. See whether `volume recycled` lists one that you had recovered")
+			return nil
+		}),
+	}
+}
+
+// explainSlowRestore keeps the blame for a timeout from an MDS that answers.
+func explainSlowRestore(ctx context.Context, meta *remote.Meta, err error) error {
+	ctx, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
+	defer cancel()
+	if !errors.Is(err, context.DeadlineExceeded) || meta.Check(ctx) != nil {
+		return err
+	}
+	return fmt.Errorf("%w: the MDS serves, but not all copysets have answered it in time: start the chunkservers that `curve-nbd cluster status` misses, and try again",
+		backend.ErrUnreachable)
+}
+
+// newerVolumes are the volumes and snapshots of which the chunkservers know more than restored metadata.
+type newerVolumes []newerVolume
+
+type newerVolume struct {
+	ID uint64 `json:"id"`
+	// Name is "" if the whole volume is newer.
+	Name   string `json:"name"`
+	Chunks int    `json:"chunks"`
+	Bytes  int64  `json:"bytes"`
+	// Fate is "" unless its record is obsolete.
+	Fate backend.Fate `json:"fate"`
+}
+
+func newerThan(r backend.Restore) newerVolumes {
+	list := make(newerVolumes, len(r.Newer))
+	for i, n := range r.Newer {
+		list[i] = newerVolume{ID: uint64(n.Volume), Name: n.Name, Chunks: n.Chunks, Bytes: n.Bytes}
+	}
+	for _, o := range r.Obsolete {
+		if i := slices.IndexFunc(list, func(n newerVolume) bool { return n.ID == uint64(o.Volume) }); i >= 0 {
+			list[i].Fate = o.Fate
+		} else {
+			list = append(list, newerVolume{ID: uint64(o.Volume), Name: o.Name, Fate: o.Fate})
+		}
+	}
+	return list
+}
+
+func (list newerVolumes) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Volume", "ID", "Chunks", "Size", "Since the backup"})
+	for _, n := range list {
+		t.AppendRow(table.Row{orDash(n.Name), n.ID, n.Chunks, plain.Size(n.Bytes), n.change()})
+	}
+}
+
+// change says what has happened since the backup.
+func (n newerVolume) change() string {
+	switch {
+	case n.Fate == backend.FateFlattened && n.Chunks > 0:
+		return "flattened: no source has this data any more"
+	case n.Fate != "":
+		return string(n.Fate)
+	case n.Name == "":
+		return "created"
+	}
+	return "written"
+}

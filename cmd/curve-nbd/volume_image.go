@@ -1,0 +1,173 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/nbd/image"
+)
+
+const (
+	formatFlag    = "format"
+	overwriteFlag = "overwrite"
+)
+
+func volumeImportCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "import",
+		Usage:     "create a volume from a disk image",
+		ArgsUsage: "FILE|URI|- NAME",
+		Description: `Creates a volume as large as the image and copies the image into it. When the command
+succeeds, all data is on stable storage.
+
+   curve-nbd volume import debian-12-generic-amd64.qcow2 vm1 --size 20G
+   curve-nbd volume import https://example.org/images/disk.raw vm2
+   curve-nbd volume import nbd://10.0.0.9/old-disk pg-data --iops 5000
+   curve-nbd volume import /dev/vg0/pg pg-data
+   xz -dc disk.raw.xz | curve-nbd volume import - vm3
+   curve-nbd volume import disk.raw vm3 --overwrite
+
+An image is a file, a block device, stdin (-), an NBD export or a URL of the web. Raw
+images need only this program. All other formats (qcow2, vmdk, vhdx, vpc, which is VHD, vdi,
+qed and parallels) need the package qemu-utils, and space below TMPDIR if they come from
+stdin or the web. Holes and zeros take no space in the volume.
+
+On CurveBS, a volume without --size gets the next size that the cluster allows.
+
+The volume gets its name when it is complete; an import that fails, or that you stop with
+Ctrl-C, leaves nothing behind. Exit code 5 means that the name is taken: --overwrite writes
+to that volume instead, if nobody uses it, and fills the rest of it with zeros.
+
+Block devices and iSCSI units of the volume have sectors of 512 bytes, or of 4096 if the
+image has a GPT for those; --block-size sets the size. Limits such as --bps hold for the
+import too.
+
+The first bytes tell the format. Whoever could write to a raw image, such as the user of a
+virtual machine, can make it look like another format: say --format raw for such an image.
+Images that need other files (a backing file, a parent, external data) are refused, as they
+could name any file that you may read. Damaged images are refused too.
+
+Without --format raw, archives, web pages and text are refused, and --overwrite also refuses
+a raw image whose size is neither whole sectors nor that of the volume.`,
+		Flags: slices.Concat([]cli.Flag{
+			&cli.StringFlag{Name: formatFlag, Usage: "the image is `" + strings.Join(image.Formats(), "|") + "`", DefaultText: "by its first bytes"},
+			&cli.BoolFlag{Name: overwriteFlag, Usage: "write over what exists"},
+			&cli.StringFlag{Name: "size", Aliases: []string{"s"}, Usage: "`SIZE` of the volume, if larger than the image", DefaultText: "the image's"},
+			&cli.StringFlag{Name: "block-size", Usage: "logical block, 512 or 4096 `BYTES`", DefaultText: "what the image needs"},
+		}, settingFlags(), []cli.Flag{outputFlag()}, clientFlags()),
+		Action: importVolume,
+	}
+}
+
+func importVolume(ctx *cli.Context) error {
+	spec, err := volumeSpec(ctx, ctx.Args().Get(1))
+	if err != nil {
+		return err
+	}
+	working, stop := untilSignal(ctx)
+	defer stop()
+	v, err := admin.Import(working, gatewayOf(ctx, "control"), admin.ImportOptions{
+		Source: ctx.Args().First(), Format: ctx.String(formatFlag), Volume: spec, Overwrite: ctx.Bool(overwriteFlag),
+	})
+	return showOrFail(ctx, viewOf(v), err)
+}
+
+func volumeExportCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "export",
+		Usage:     "write a volume to a disk image",
+		ArgsUsage: "NAME FILE|URI|-",
+		Description: `Copies a volume to a file, a block device, an NBD export or stdout (-). Parts without
+data become holes in the file.
+
+   curve-nbd volume export pg-data pg-data.raw
+   curve-nbd volume export vm1 vm1.qcow2
+   curve-nbd volume export vm1 vm1.img --format vmdk
+   curve-nbd volume export pg-data - | zstd > pg-data.raw.zst
+   curve-nbd volume export pg-data nbd://10.0.0.9/spare --overwrite
+
+The file's name tells the format (.qcow2, .vmdk, .vhdx, .vhd, .vdi); any other name means
+raw. All formats but raw need the package qemu-utils.
+
+The file gets its name when it is complete and on stable storage; an export that fails, or
+that you stop with Ctrl-C, leaves nothing behind. Exit code 5 means that the file exists:
+--overwrite replaces it. Devices and NBD exports always need --overwrite.
+
+A volume that is in use keeps changing, and the copy has only some of the changes. The
+command warns you; unmount the volume first for a consistent copy.`,
+		Flags: append([]cli.Flag{
+			&cli.StringFlag{Name: formatFlag, Usage: "make a `" + strings.Join(image.Formats(), "|") + "` image", DefaultText: "by the file's name"},
+			&cli.BoolFlag{Name: overwriteFlag, Usage: "write over what exists"},
+		}, clientFlags()...),
+		BashComplete: completeVolumes,
+		Action:       exportVolume,
+	}
+}
+
+func exportVolume(ctx *cli.Context) error {
+	working, stop := untilSignal(ctx)
+	defer stop()
+	v, err := admin.Export(working, gatewayOf(ctx, "control"), admin.ExportOptions{
+		Volume: ctx.Args().First(), To: ctx.Args().Get(1), Stdout: os.Stdout, Format: ctx.String(formatFlag), Overwrite: ctx.Bool(overwriteFlag),
+	})
+	if v != nil && ctx.Args().Get(1) != image.Stdin {
+		fmt.Fprintf(ctx.App.ErrWriter, "exported %s, %s, to %s\n", plain.Name(v.Name), plain.Size(v.Size), ctx.Args().Get(1))
+	}
+	return err
+}
+
+func volumeCopyCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "copy",
+		Aliases:   []string{"cp"},
+		Usage:     "copy a volume, also between gateways",
+		ArgsUsage: "NAME NEW-NAME",
+		Description: `Copies a volume with its size, settings and data. Parts without data take no space in
+the copy either. The copy gets its name when it is complete and on stable storage; one
+that fails, or that you stop with Ctrl-C, leaves nothing behind.
+
+   curve-nbd volume copy pg-data pg-data-test
+
+To copy between a data directory and a cluster, run a gateway for each on this machine,
+and name the control socket of the other one:
+
+   curve-nbd serve --mds 10.0.0.1:6700 --control unix:/run/cluster/control.sock \
+       --nbd-listen unix:/run/cluster/nbd.sock &
+   curve-nbd volume copy pg-data pg-data --to unix:/run/cluster/control.sock     # into it
+   curve-nbd volume copy pg-data pg-data --from unix:/run/cluster/control.sock   # back
+
+A volume that is in use keeps changing, and the copy has only some of the changes. The
+command warns you; unmount the volume first for a consistent copy.`,
+		Flags: append([]cli.Flag{
+			&cli.StringFlag{Name: "from", Usage: "copy from the gateway at `unix:PATH`", DefaultText: "that of --control"},
+			&cli.StringFlag{Name: "to", Usage: "copy to the gateway at `unix:PATH`", DefaultText: "that of --control"},
+			outputFlag(),
+		}, clientFlags()...),
+		BashComplete: completeVolumes,
+		Action:       copyVolume,
+	}
+}
+
+func copyVolume(ctx *cli.Context) error {
+	from, to := gatewayOf(ctx, "control"), gatewayOf(ctx, "control")
+	if ctx.IsSet("from") {
+		from = gatewayOf(ctx, "from")
+	}
+	if ctx.IsSet("to") {
+		to = gatewayOf(ctx, "to")
+	}
+	working, stop := untilSignal(ctx)
+	defer stop()
+	made, err := admin.Copy(working, from, to, ctx.Args().First(), ctx.Args().Get(1))
+	if made == nil {
+		return err
+	}
+	return errors.Join(show(ctx, viewOf(*made)), err)
+}
