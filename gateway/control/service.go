@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -47,6 +48,9 @@ type Devices interface {
 
 // Targets is what the server needs of whoever keeps the iSCSI targets: the calls of
 // control.proto for them. Errors wrap the sentinels of package backend.
+//
+// If it also has a method Unused(context.Context, backend.VolumeID) error, the server removes or renames a volume
+// only if that returns nil.
 type Targets interface {
 	CreateTarget(context.Context, *controlpb.CreateTargetRequest) (*controlpb.Target, error)
 	ListTargets(context.Context, *controlpb.ListTargetsRequest) (*controlpb.TargetList, error)
@@ -114,19 +118,42 @@ func (s *service) SetQos(ctx context.Context, req *pb.SetQosRequest) (*pb.Volume
 	return pb.VolumeOf(v), err
 }
 
-// RenameVolume refuses a volume that is mapped, though its device may wait for it to be
-// opened: a device finds its volume by name.
-func (s *service) RenameVolume(ctx context.Context, req *controlpb.RenameVolumeRequest) (*pb.Volume, error) {
-	for _, d := range s.devices.Devices() {
-		if d.GetVolume() == strings.TrimPrefix(req.GetName(), "/") {
-			return nil, fmt.Errorf("%w: it is mapped to %s: unmap it first", backend.ErrBusy, d.GetPath())
+// checkUnused returns backend.ErrBusy if a volume is in use in a way that the gateway's exports do not show. Initiators
+// would learn only at their next login that the volume of a unit is gone. Units and devices find their volume by
+// name, so neither survives a rename, even while it does not have the volume open.
+func (s *service) checkUnused(ctx context.Context, name string, renaming bool) error {
+	if renaming {
+		for _, d := range s.devices.Devices() {
+			if d.GetVolume() == strings.TrimPrefix(name, "/") {
+				return fmt.Errorf("%w: it is mapped to %s: unmap it first", backend.ErrBusy, d.GetPath())
+			}
 		}
+	}
+	units, ok := s.Targets.(interface {
+		Unused(context.Context, backend.VolumeID) error
+	})
+	if !ok {
+		return nil
+	}
+	v, err := s.gw.Volume(ctx, name)
+	if err != nil {
+		return err
+	}
+	return units.Unused(ctx, v.ID)
+}
+
+func (s *service) RenameVolume(ctx context.Context, req *controlpb.RenameVolumeRequest) (*pb.Volume, error) {
+	if err := s.checkUnused(ctx, req.GetName(), true); err != nil {
+		return nil, err
 	}
 	v, err := s.gw.RenameVolume(ctx, req.GetName(), req.GetNewName())
 	return pb.VolumeOf(v), err
 }
 
 func (s *service) RemoveVolume(ctx context.Context, req *controlpb.RemoveVolumeRequest) (*pb.Volume, error) {
+	if err := s.checkUnused(ctx, req.GetName(), false); err != nil {
+		return nil, err
+	}
 	v, err := s.gw.RemoveVolume(ctx, req.GetName(), req.GetPurge())
 	return pb.VolumeOf(v), err
 }
@@ -152,6 +179,10 @@ func (s *service) ListSnapshots(ctx context.Context, req *pb.GetVolumeRequest) (
 }
 
 func (s *service) RemoveSnapshot(ctx context.Context, req *pb.GetVolumeRequest) (*pb.Volume, error) {
+	// For other errors, the gateway has better messages.
+	if err := s.checkUnused(ctx, string(req.GetName()), false); errors.Is(err, backend.ErrBusy) {
+		return nil, err
+	}
 	removed, err := s.gw.RemoveSnapshot(ctx, string(req.GetName()))
 	return pb.VolumeOf(removed), err
 }

@@ -3,7 +3,6 @@ package daemon
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"time"
@@ -11,7 +10,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
-	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
@@ -152,43 +150,10 @@ func orDiscovery(target string) string {
 	return target
 }
 
-// volumesOfUnits is a gateway that keeps the volumes that are units: initiators would
-// find their disk gone, of which they would learn at their next login.
-type volumesOfUnits struct {
-	*gateway.Gateway
-	targets *targets
-}
-
-func (g volumesOfUnits) RemoveVolume(ctx context.Context, name string, purge bool) (backend.VolumeInfo, error) {
-	if err := g.noUnit(ctx, name); err != nil {
-		return backend.VolumeInfo{}, err
-	}
-	return g.Gateway.RemoveVolume(ctx, name, purge)
-}
-
-func (g volumesOfUnits) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error) {
-	if err := g.noUnit(ctx, name); errors.Is(err, backend.ErrBusy) { // for all else, the gateway has better words
-		return backend.VolumeInfo{}, err
-	}
-	return g.Gateway.RemoveSnapshot(ctx, name)
-}
-
-// RenameVolume is refused too: a unit finds its volume by name.
-func (g volumesOfUnits) RenameVolume(ctx context.Context, name, newName string) (backend.VolumeInfo, error) {
-	if err := g.noUnit(ctx, name); err != nil {
-		return backend.VolumeInfo{}, err
-	}
-	return g.Gateway.RenameVolume(ctx, name, newName)
-}
-
-// noUnit reports, as backend.ErrBusy, that a volume is a unit.
-func (g volumesOfUnits) noUnit(ctx context.Context, name string) error {
-	v, err := g.Gateway.Volume(ctx, name)
-	if err != nil {
-		return err
-	}
-	g.targets.refresh(ctx)
-	return g.targets.registry.Unused(v.ID)
+// Unused returns backend.ErrBusy if a volume is a unit. See control.Targets.
+func (t *targets) Unused(ctx context.Context, id backend.VolumeID) error {
+	t.refresh(ctx)
+	return t.registry.Unused(id)
 }
 
 // message is a target as the control protocol has it: with who is logged in, and without
