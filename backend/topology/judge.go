@@ -236,8 +236,10 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 		}
 	}
 	switch {
-	case len(s.Copysets) == 0 && s.Err != nil:
+	case held == 0 && s.Err != nil: // all replicas of its copysets may be silent
 		p.Means = "no server that answers knows what it holds"
+	case held == 0 && c.Silent && c.Copysets > 0: // the count is from its last report
+		p.Means = fmt.Sprintf("it holds no data that is still needed: other chunkservers have replaced its replicas (copysets: %d)", c.Copysets)
 	case held == 0:
 		p.Means = "it holds no data"
 	case unsure && (c.Silent || c.State == stateDown):

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -227,6 +228,22 @@ func TestClusterStatusNamesTheCommandThatHelps(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestStatusSaysWhatADeadChunkserverHolds(t *testing.T) {
+	for want, change := range map[string]func(*facts){
+		"one replica less":                         func(f *facts) { f.copysets[0].Peers[2] = 4 },
+		"have replaced its replicas (copysets: 6)": func(*facts) {},
+		"no server that answers knows":             func(f *facts) { f.err = backend.ErrUnreachable },
+	} {
+		f := healthyFacts()
+		f.servers = append(f.servers, backend.ServerInfo{ID: 4, State: backend.ServerOffline, Silent: true, Copysets: 6})
+		change(f)
+		problems := f.status().Problems
+		if i := slices.IndexFunc(problems, func(p Problem) bool { return strings.Contains(p.What, "cs4") }); i < 0 || !strings.Contains(problems[i].Means, want) {
+			t.Errorf("problems %#v, want %q of cs4", problems, want)
+		}
 	}
 }
 
