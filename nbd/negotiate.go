@@ -182,6 +182,10 @@ func (n *negotiation) refuse(option uint32, name string, err error) error {
 	if name == "" {
 		return n.reply(option, kind, "there is no default export: name a volume")
 	}
+	// Only for GO: clients ask for information first, and would get several lines for one attempt.
+	if option == optGo && kind == repErrPolicy && n.server.strangers.Allow() {
+		n.server.log.Warn("client refused", "remote", n.Remote(), "client", n.client, "volume", name, "reason", err)
+	}
 	return n.reply(option, kind, "export %q: %v", name, err)
 }
 

@@ -2,6 +2,7 @@ package nbd_test
 
 import (
 	"context"
+	"log/slog"
 	"strings"
 	"sync"
 	"testing"
@@ -48,7 +49,9 @@ func TestAClientUsesTheVolumesThatItMay(t *testing.T) {
 	for _, name := range []string{testVolume, "looks", "new", "secret"} {
 		volumes = append(volumes, backend.VolumeSpec{Name: name, Size: testSize, Geometry: testGeometry(testBlock)})
 	}
-	tg := serve(t, setup{network: "tcp", tls: tlsRequired, access: access, volumes: volumes, nbd: nbd.Options{StallTimeout: time.Second}})
+	log := &syncBuffer{}
+	options := nbd.Options{StallTimeout: time.Second, Logger: slog.New(slog.NewTextHandler(log, nil))}
+	tg := serve(t, setup{network: "tcp", tls: tlsRequired, access: access, volumes: volumes, nbd: options})
 
 	h := dial(t, tg)
 	listed, err := h.List(within(t))
@@ -68,6 +71,9 @@ func TestAClientUsesTheVolumesThatItMay(t *testing.T) {
 			if !strings.Contains(err.Error(), "volume allow "+name+" --client vm1") {
 				t.Errorf("refused with %v", err)
 			}
+		}
+		if said := log.String(); strings.Count(said, "volume="+name+" reason=") != 1 || !strings.Contains(said, "volume allow "+name) {
+			t.Errorf("the log must say once why %s was refused:\n%s", name, said)
 		}
 	}
 
