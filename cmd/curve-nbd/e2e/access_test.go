@@ -1,9 +1,7 @@
 package e2e
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -27,9 +25,7 @@ func TestASecretIsOfOneInitiator(t *testing.T) {
 	g.must("lun", "add", vm1, "pg")
 	const host2 = "iqn.1993-08.org.debian:01:host2"
 	secret := filepath.Join(t.TempDir(), "secret")
-	if err := os.WriteFile(secret, []byte(sesame), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(secret, []byte(sesame), 0o600))
 	for _, host := range []string{host1, host2} {
 		g.must("acl", "add", vm1, host)
 	}
@@ -62,9 +58,7 @@ func TestProfilesAreOnASocket(t *testing.T) {
 	runtime := socketDir(t)
 	g := serve(t, []string{"XDG_RUNTIME_DIR=" + runtime}, "--memory", "--nbd-listen", "tcp:127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--log-level", "debug")
 	answer, err := http.Get("http://" + g.address("http") + "/debug/pprof/")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	answer.Body.Close()
 	if answer.StatusCode != http.StatusNotFound {
 		t.Errorf("the open port answers %s", answer.Status)
@@ -91,14 +85,5 @@ func TestProfilesAreOnASocket(t *testing.T) {
 // runTool runs a program of others', which may fail.
 func runTool(t *testing.T, name string, args ...string) outcome {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	var stdout, stderr bytes.Buffer
-	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	err := cmd.Run()
-	if exit := new(exec.ExitError); err != nil && !errors.As(err, &exit) || ctx.Err() != nil {
-		t.Fatalf("%s %s: %v\n%s", name, strings.Join(args, " "), err, stderr.String())
-	}
-	return outcome{stdout: stdout.String(), stderr: stderr.String(), code: cmd.ProcessState.ExitCode()}
+	return finish(t, exec.Command(name, args...))
 }

@@ -72,9 +72,7 @@ func (g *gateway) scribble(volume string, model []byte, rng *rand.Rand) {
 			copy(part, seededRun(0, byte(1+rng.IntN(255))))
 			err = conn.Write(ctx, part, uint64(off), 0)
 		}
-		if err != nil {
-			g.t.Fatal(err)
-		}
+		must(g.t, err)
 		off, n = pick()
 		g.wantBytes(conn, model[off:off+n], off)
 	}
@@ -104,9 +102,7 @@ func TestVolumeIsUsedWhileItIsRestored(t *testing.T) {
 				copy(model[off:], seededRun(off, seed))
 			}
 			model[size-1] = 7
-			if err := old.open("v").Write(t.Context(), model[size-1:], size-1, 0); err != nil {
-				t.Fatal(err)
-			}
+			must(t, old.open("v").Write(t.Context(), model[size-1:], size-1, 0))
 			old.do("backup create v --to " + bucketURL + key)
 
 			u := &s3User{start(t), old.s3}
@@ -181,9 +177,7 @@ func TestLazyRestoreGoesOnFromAnotherPlace(t *testing.T) {
 	u.expect(exitExists, first, "backup restore --lazy "+bucketURL+" v/latest w")
 
 	moved := filepath.Join(t.TempDir(), "moved")
-	if err := os.Rename(filepath.Join(u.s3.Dir, "prefix"), moved); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Rename(filepath.Join(u.s3.Dir, "prefix"), moved))
 	waiting, read := make([]byte, 1<<20), make(chan error, 1)
 	go func() { read <- conn.Read(t.Context(), waiting, 5<<30, 0) }()
 	u.awaitLog("reads wait for a backup")
@@ -203,9 +197,7 @@ func TestDamagedBackupFailsReadsUntilItIsSkipped(t *testing.T) {
 		content, _ := os.ReadFile(pack)
 		if at := bytes.Index(content, seededRun(1<<30, 1)[:64]); at >= 0 {
 			content[at] ^= 1
-			if err := os.WriteFile(pack, content, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(pack, content, 0o600))
 		}
 	}
 	u.expect(exitFailure, "--skip-damaged", "task wait "+u.detach("backup restore --lazy "+bucketURL+" v/latest w"))
@@ -231,9 +223,7 @@ func TestVolumeOutlivesTheBackupThatItReadsFrom(t *testing.T) {
 	u.expect(exitBusy, id, "backup abandon w --yes")
 	u.do("task cancel " + id)
 	seededRuns{1 << 20: 2}.write(u.gateway, "w")
-	if err := os.RemoveAll(filepath.Join(u.s3.Dir, "prefix")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.RemoveAll(filepath.Join(u.s3.Dir, "prefix")))
 	conn := u.open("w")
 	u.expect(exitBusy, "open", "backup abandon w --yes")
 	conn.Close()
@@ -308,9 +298,7 @@ func TestLazyRestoreFollowsItsVolumeToAnotherGateway(t *testing.T) {
 	id := first.detach("backup restore --lazy " + bucketURL + " v/latest w")
 	conn := second.open("w")
 	data[5<<30] = 2
-	if err := conn.Write(t.Context(), seededRun(5<<30, 2), 5<<30, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.Write(t.Context(), seededRun(5<<30, 2), 5<<30, 0))
 	follower := c.serve("--read-only").open("w")
 	first.wantBytes(follower, seededRun(1<<30, 1), 1<<30)
 

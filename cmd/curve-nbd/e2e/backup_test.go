@@ -43,9 +43,7 @@ func (runs seededRuns) write(g *gateway, volume string) {
 		} else {
 			err = conn.Write(g.t.Context(), seededRun(off, seed), off, 0)
 		}
-		if err != nil {
-			g.t.Fatal(err)
-		}
+		must(g.t, err)
 	}
 }
 
@@ -93,9 +91,7 @@ func (u *s3User) do(command string) { u.t.Helper(); u.expect(0, "", command) }
 func (u *s3User) detach(command string) string {
 	u.t.Helper()
 	var started api.Task
-	if err := json.Unmarshal([]byte(u.expect(0, "", command+" --detach -o json")), &started); err != nil {
-		u.t.Fatal(err)
-	}
+	must(u.t, json.Unmarshal([]byte(u.expect(0, "", command+" --detach -o json")), &started))
 	return started.ID
 }
 
@@ -114,9 +110,7 @@ func (u *s3User) expectVolumes(volumes, snapshots int) {
 
 func keyFlag(t *testing.T, key string) string {
 	file := filepath.Join(t.TempDir(), "key")
-	if err := os.WriteFile(file, []byte(key+"\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, []byte(key+"\n"), 0o600))
 	return " --key-file " + file
 }
 
@@ -231,9 +225,7 @@ func TestBackupMistakesAndDamage(t *testing.T) {
 		pack[200_000]++
 		err = os.WriteFile(u.packs()[0], pack, 0o600)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	u.expect(exitFailure, "131072+131072", "backup verify far --data")
 	u.expect(exitFailure, "--skip-damaged", "backup restore far v/latest w")
 	u.s3.SetFault(func(w http.ResponseWriter, r *http.Request) bool {

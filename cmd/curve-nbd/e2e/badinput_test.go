@@ -93,20 +93,14 @@ func TestBadInputOfClientCommands(t *testing.T) {
 func TestBadInputOfServe(t *testing.T) {
 	t.Parallel()
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer tcp.Close()
 	dir := socketDir(t)
 	unix, err := net.Listen("unix", filepath.Join(dir, "taken.sock"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer unix.Close()
 	foreign := t.TempDir()
-	if err := os.WriteFile(filepath.Join(foreign, "holiday.jpg"), []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(filepath.Join(foreign, "holiday.jpg"), []byte("x"), 0o600))
 	file := filepath.Join(foreign, "holiday.jpg")
 	control := "unix:" + filepath.Join(dir, "control.sock")
 	for _, c := range []struct {
@@ -179,9 +173,7 @@ func TestUnusableDataDirectoriesSayWhy(t *testing.T) {
 				}
 			}()
 			if c.name == "read-only" {
-				if err := syscall.Mount("", dir, "", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""); err != nil {
-					t.Fatal(err)
-				}
+				must(t, syscall.Mount("", dir, "", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""))
 			}
 			control := "unix:" + filepath.Join(socketDir(t), "c.sock")
 			o := cli(t, nil, "serve", "--data-dir", dir, "--nbd-listen", "tcp:127.0.0.1:0", "--control", control)

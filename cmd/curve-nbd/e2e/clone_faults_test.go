@@ -22,9 +22,7 @@ func (g *gateway) allocated(volume string) int64 {
 func (g *gateway) written() int {
 	proc, err1 := procfs.NewProc(g.cmd.Process.Pid)
 	counts, err2 := proc.IO()
-	if err := errors.Join(err1, err2); err != nil {
-		g.t.Fatal(err)
-	}
+	must(g.t, errors.Join(err1, err2))
 	return int(counts.WChar)
 }
 
@@ -104,9 +102,7 @@ func TestFullDiskLeavesNoHalfRollback(t *testing.T) {
 	u.eventually("nothing is copied", func() bool { return u.allocated("v") > 12<<20+256<<10 })
 	var disk syscall.Statfs_t
 	filler := filepath.Join(small, "filler")
-	if err := errors.Join(syscall.Statfs(small, &disk), os.WriteFile(filler, make([]byte, int64(disk.Bavail)*disk.Bsize-1<<20), 0o600)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(syscall.Statfs(small, &disk), os.WriteFile(filler, make([]byte, int64(disk.Bavail)*disk.Bsize-1<<20), 0o600)))
 	u.do("volume set v --bps 0 --bps-burst 0")
 	u.signal(syscall.SIGKILL)
 	u.wait()
@@ -118,9 +114,7 @@ func TestFullDiskLeavesNoHalfRollback(t *testing.T) {
 
 	u.eventually("the volume stays open", func() bool { return u.cli("volume", "snapshot", "rollback", "v@old").code != exitBusy })
 	u.expect(exitFailure, "Nothing was changed", "volume snapshot rollback v@old")
-	if err := os.Remove(filler); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Remove(filler))
 	u.do("volume snapshot rollback v@old")
 	old.check(u.gateway, "v")
 }

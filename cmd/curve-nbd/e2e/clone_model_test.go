@@ -112,12 +112,6 @@ func (f *family) newName() string {
 
 func (f *family) gateway() *gateway { return f.gateways[f.rng.IntN(len(f.gateways))] }
 
-func (f *family) ok(err error) {
-	if f.t.Helper(); err != nil {
-		f.t.Fatal(err)
-	}
-}
-
 // try runs a command of `volume`, and again while a gateway is still closing what it needs.
 func (f *family) try(args ...string) (o outcome) {
 	f.t.Log(args)
@@ -141,13 +135,13 @@ func (f *family) run(args ...string) string {
 func (f *family) settle() {
 	for _, g := range f.gateways {
 		gw, err := control.Dial(f.t.Context(), g.control)
-		f.ok(err)
+		must(f.t, err)
 		g.eventually("a volume stays open", func() bool {
 			status, err := gw.GetStatus(f.t.Context(), &controlpb.GetStatusRequest{})
 			all, listErr := gw.Volumes(f.t.Context(), "")
 			return err == nil && listErr == nil && len(status.Exports) == 0 && !slices.ContainsFunc(all, func(v backend.VolumeInfo) bool { return v.Owner != "" })
 		})
-		f.ok(gw.Close())
+		must(f.t, gw.Close())
 	}
 }
 
@@ -187,7 +181,7 @@ func (f *family) diff() {
 	old := f.pick(isSnapshot)
 	later := f.pick(func(name string) bool { return volumeOf(name) == volumeOf(old) && (isVolume(name) || name > old) })
 	var diff api.Diff
-	f.ok(json.Unmarshal([]byte(f.run("snapshot", "diff", old, later, "-o", "json")), &diff))
+	must(f.t, json.Unmarshal([]byte(f.run("snapshot", "diff", old, later, "-o", "json")), &diff))
 	got := make([]byte, len(f.content[later]))
 	copy(got, f.content[old])
 	for _, r := range diff.Ranges {
@@ -215,7 +209,7 @@ func (f *family) change() { f.use(f.pick(isVolume), nil) }
 
 func (f *family) startFlatten(name string) (id string) {
 	var started api.Task
-	f.ok(json.Unmarshal([]byte(f.run("flatten", name, "--detach", "-o", "json")), &started))
+	must(f.t, json.Unmarshal([]byte(f.run("flatten", name, "--detach", "-o", "json")), &started))
 	return started.ID
 }
 
@@ -276,7 +270,7 @@ func (f *family) use(name string, meanwhile func(*client.Conn)) {
 	f.scribble(name, writer)
 	f.compare(name, reader)
 	f.compare(name, writer)
-	f.ok(errors.Join(reader.Close(), writer.Close()))
+	must(f.t, errors.Join(reader.Close(), writer.Close()))
 	f.settle()
 }
 
@@ -306,7 +300,7 @@ func (f *family) scribble(name string, conn *client.Conn) {
 			all.Go(func() error { return conn.Write(ctx, data, at, 0) })
 		}
 	}
-	f.ok(all.Wait())
+	must(f.t, all.Wait())
 }
 
 func (f *family) check(name string) { f.checkAt(f.gateway(), name) }
@@ -314,7 +308,7 @@ func (f *family) check(name string) { f.checkAt(f.gateway(), name) }
 func (f *family) checkAt(g *gateway, name string) {
 	conn := g.open(name)
 	f.compare(name, conn)
-	f.ok(conn.Close())
+	must(f.t, conn.Close())
 	f.settle()
 }
 
@@ -324,11 +318,11 @@ func (f *family) compare(name string, conn *client.Conn) {
 	got := make([]byte, len(want))
 	for off, n := 0, 0; off < len(got); off += n {
 		n = min(len(got)-off, 1+f.rng.IntN(1<<(12+f.rng.IntN(9))))
-		f.ok(conn.Read(f.t.Context(), got[off:off+n], uint64(off), 0))
+		must(f.t, conn.Read(f.t.Context(), got[off:off+n], uint64(off), 0))
 	}
 	f.same(name, got, want)
 	extents, err := conn.BlockStatus(f.t.Context(), 0, uint64(len(got)), 0)
-	f.ok(err)
+	must(f.t, err)
 	rest := got
 	for _, e := range extents {
 		if e.Flags != 0 {

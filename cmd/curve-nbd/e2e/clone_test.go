@@ -41,9 +41,7 @@ func useDirtyBitmaps(t *testing.T, g *gateway) {
 	g.must("volume", "snapshot", "create", "test@monday")
 	err = errors.Join(err, conn.Trim(ctx, 8192, 4096, 0), write(16<<20-1, 2), write(1<<30, 512))
 	g.must("volume", "snapshot", "create", "test@tuesday")
-	if err := errors.Join(err, write(1<<30+8192, 4096)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(err, write(1<<30+8192, 4096)))
 	all := []api.Range{{Offset: 8192, Length: 4096}, {Offset: 16<<20 - 4096, Length: 8192}, {Offset: 1 << 30, Length: 4096}, {Offset: 1<<30 + 8192, Length: 4096}}
 	uri := func(export string) string {
 		return "nbd+unix:///" + export + "?socket=" + strings.TrimPrefix(g.address("nbd"), "unix:")

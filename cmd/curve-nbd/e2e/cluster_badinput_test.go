@@ -12,9 +12,7 @@ import (
 func deadAddress(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer l.Close()
 	return l.Addr().String()
 }
@@ -51,13 +49,9 @@ func TestBadInputOfClusterCommands(t *testing.T) {
 	t.Parallel()
 	foreign := t.TempDir()
 	file := filepath.Join(foreign, "holiday.jpg")
-	if err := os.WriteFile(file, []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, []byte("x"), 0o600))
 	damaged := t.TempDir()
-	if err := os.WriteFile(filepath.Join(damaged, "cluster.json"), []byte(`{"format":1`), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(filepath.Join(damaged, "cluster.json"), []byte(`{"format":1`), 0o600))
 	none := filepath.Join(t.TempDir(), "none")
 	nobody := deadAddress(t)
 	line := strings.Fields
@@ -101,9 +95,7 @@ func TestBadInputOfClusterCommands(t *testing.T) {
 func TestBadInputOfServers(t *testing.T) {
 	t.Parallel()
 	foreign := t.TempDir()
-	if err := os.WriteFile(filepath.Join(foreign, "holiday.jpg"), []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(filepath.Join(foreign, "holiday.jpg"), []byte("x"), 0o600))
 	file := filepath.Join(foreign, "holiday.jpg")
 	taken, nobody := takenPort(t), deadAddress(t)
 	fresh := func() string { return filepath.Join(t.TempDir(), "fresh") }

@@ -47,9 +47,7 @@ func clusterUp(t *testing.T, args ...string) *cluster {
 func basePort(t *testing.T) string {
 	t.Helper()
 	port, err := faults.ReservePorts()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return itoa(port)
 }
 
@@ -174,9 +172,7 @@ func (c *cluster) kill(id string) {
 func (c *cluster) serve(args ...string) *gateway {
 	c.t.Helper()
 	mds, _, err := c.Servers()
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, err)
 	socket := filepath.Join(socketDir(c.t), "nbd.sock")
 	return serve(c.t, nil, append([]string{"--mds", mds[0].Address, "--nbd-listen", "unix:" + socket}, args...)...)
 }
@@ -216,9 +212,7 @@ func (g *gateway) startLoad(name string) *verifiedLoad {
 	g.t.Helper()
 	g.must("volume", "create", name, "--size", fmt.Sprint(loadVolume))
 	log, err := audit.NewLog(audit.LogOptions{Volume: 1, Blocks: loadVolume / audit.BlockBytes, Seed: uint64(time.Now().UnixNano())})
-	if err != nil {
-		g.t.Fatal(err)
-	}
+	must(g.t, err)
 	l := &verifiedLoad{t: g.t, g: g, name: name, address: g.address("nbd"), probe: g.open(name), log: log, meter: audit.NewMeter(), done: make(chan error, 1)}
 	work := audit.Workload{
 		Open:    func(ctx context.Context, _ int) (audit.Device, error) { return l.connect(ctx) },
@@ -275,9 +269,7 @@ func (l *verifiedLoad) progress(n int) {
 	l.t.Helper()
 	block := make([]byte, 4096)
 	for i := range n {
-		if err := l.probe.Read(context.Background(), block, uint64(i)*4096, 0); err != nil {
-			l.t.Fatal(err)
-		}
+		must(l.t, l.probe.Read(context.Background(), block, uint64(i)*4096, 0))
 	}
 }
 
@@ -285,9 +277,7 @@ func (l *verifiedLoad) progress(n int) {
 func takenPort(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { l.Close() })
 	return l.Addr().String()
 }

@@ -195,9 +195,7 @@ func TestClusterSnapshotsOutliveTheMDSAndTheirReplicas(t *testing.T) {
 	pg.write(0, 3)
 
 	c.kill("mds1")
-	if err := os.RemoveAll(dir); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.RemoveAll(dir))
 	c.must("mds", "restore", backup, "--data-dir", dir)
 	c.must("cluster", "start", "mds1")
 	g.awaitLog("knows again that the volume is open here")

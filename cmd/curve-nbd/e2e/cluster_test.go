@@ -148,17 +148,13 @@ func TestClusterUpStartsAllThatCan(t *testing.T) {
 	t.Parallel()
 	c := clusterUp(t, "--mds", "3")
 	c.must("cluster", "stop", "--kill")
-	if err := os.WriteFile(c.Path("mds2", "meta.db"), make([]byte, 8192), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(c.Path("mds2", "meta.db"), make([]byte, 8192), 0o600))
 	for _, command := range []string{"up", "start"} {
 		if o := c.cli("cluster", command); o.code == 0 || !strings.Contains(o.stderr, "mds2 ended with exit code") {
 			t.Errorf("cluster %s: exit code %d, want it to say why mds2 does not run: %s", command, o.code, o.stderr)
 		}
 		mds, chunkservers, err := c.Servers()
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		for _, s := range append(mds, chunkservers...) {
 			if runs := s.PID != 0; runs != (s.ID != "mds2") {
 				t.Errorf("after cluster %s, %s runs: %t", command, s.ID, runs)
@@ -199,9 +195,7 @@ func TestServersAfterARestore(t *testing.T) {
 	backup := filepath.Join(t.TempDir(), "backup")
 	c.must("mds", "backup", backup)
 	c.must("cluster", "stop", "mds1")
-	if err := os.RemoveAll(c.Path("mds1")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.RemoveAll(c.Path("mds1")))
 	c.must("mds", "restore", backup, "--data-dir", c.Path("mds1"))
 	c.must("cluster", "start", "mds1")
 	c.must("mds", "accept-restore", "--yes")
@@ -214,9 +208,7 @@ func TestServersAfterARestore(t *testing.T) {
 		t.Errorf("cs1002 was not restarted: %+v, then %+v", v, now)
 	}
 	_, chunkservers, err := c.Servers()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	port := func(s topology.Server) int {
 		_, port, _ := strings.Cut(s.Address, ":")
 		n, _ := strconv.Atoi(port)
@@ -287,9 +279,7 @@ func TestSecondGatewayMayTakeAVolumeOver(t *testing.T) {
 	conn := first.open("pg")
 	ctx := context.Background()
 	mine := bytes.Repeat([]byte{1}, 4096)
-	if err := conn.Write(ctx, mine, 0, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.Write(ctx, mine, 0, 0))
 	polite := c.serve("--owner", "second")
 	target := polite.open("pg")
 	got := make([]byte, 4096)
@@ -304,9 +294,7 @@ func TestSecondGatewayMayTakeAVolumeOver(t *testing.T) {
 		t.Errorf("the owner cannot write while another gateway has the volume in standby: %v", err)
 	}
 	theirs := bytes.Repeat([]byte{2}, 4096)
-	if err := target.Write(ctx, theirs, 0, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, target.Write(ctx, theirs, 0, 0))
 	if err := conn.Write(ctx, mine, 0, 0); err == nil {
 		t.Error("the first gateway still writes")
 	}
@@ -316,9 +304,7 @@ func TestSecondGatewayMayTakeAVolumeOver(t *testing.T) {
 	rude := c.serve("--owner", "third", "--take-over")
 	theirs = bytes.Repeat([]byte{3}, 4096)
 	other := rude.open("pg")
-	if err := other.Write(ctx, theirs, 0, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, other.Write(ctx, theirs, 0, 0))
 	if err := target.Write(ctx, mine, 0, 0); err == nil {
 		t.Error("the second gateway still writes")
 	}
@@ -344,9 +330,7 @@ func TestServerThatHangsCanBeStopped(t *testing.T) {
 	t.Parallel()
 	c := clusterUp(t, "--chunkservers", "1")
 	v := c.awaitHealthy()
-	if err := syscall.Kill(v.pid("cs1"), syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	must(t, syscall.Kill(v.pid("cs1"), syscall.SIGSTOP))
 	c.must("cluster", "stop", "cs1")
 	if v, _ := c.status(); v.pid("cs1") != 0 {
 		t.Errorf("cs1 still runs: %+v", v)
@@ -377,9 +361,7 @@ func TestServersByHandAsOnManyMachines(t *testing.T) {
 	g := serve(t, nil, "--mds", address, "--nbd-listen", "tcp:127.0.0.1:0")
 	g.must("volume", "create", "pg", "--size", "8M")
 	conn := g.open("pg")
-	if err := conn.Write(context.Background(), make([]byte, 4096), 0, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.Write(context.Background(), make([]byte, 4096), 0, 0))
 	if o := ask.cli("chunkserver", "retire", "cs9", "--mds", address); o.code != exitNotFound {
 		t.Errorf("exit code %d, want %d: %s", o.code, exitNotFound, o.stderr)
 	}

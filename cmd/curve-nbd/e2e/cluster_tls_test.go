@@ -171,9 +171,7 @@ func (m *machines) checkNoSecretIn(name, said string) {
 func TestClusterLetsInItsOwn(t *testing.T) {
 	t.Parallel()
 	mds, chunkservers, err := clusterUp(t, "--copysets", "1").Servers()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	client, gateway, chunkserver := showing(t, "client", "client"), showing(t, identity.Gateway, "server"), showing(t, identity.Chunkserver, "chunkserver")
 	table := fmt.Sprintf("%-21s %-10s %-15s %-11s %s\n", "port", "plain", "no certificate", "wrong role", "right role")
 	for _, s := range append(mds, chunkservers...) {
@@ -233,9 +231,7 @@ func showing(t *testing.T, role identity.Role, prefix string) *tls.Config {
 func answerOf(t *testing.T, address string, config *tls.Config) string {
 	t.Helper()
 	conn, err := net.Dial("tcp", address)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(patience))
 	if config != nil {

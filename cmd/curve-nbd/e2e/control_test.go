@@ -13,9 +13,7 @@ func TestCommandsFindTheirUsersGateway(t *testing.T) {
 	t.Parallel()
 	n := arrive(t)
 	session := filepath.Join(n.home, "session")
-	if err := os.Mkdir(session, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Mkdir(session, 0o700))
 	n.own(session)
 	inSession, inAnothers := []string{"XDG_RUNTIME_DIR=" + session}, []string{"XDG_RUNTIME_DIR=/"}
 

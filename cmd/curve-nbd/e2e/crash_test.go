@@ -86,9 +86,7 @@ func TestFlushedBlocksSurviveKill9(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(seed, 0))
 	dataDir := t.TempDir()
 	log, err := audit.NewLog(audit.LogOptions{Blocks: crashBlocks, Seed: seed, Cached: true})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for kill := range kills + 1 {
 		g := serve(t, nil, "--data-dir", dataDir, "--nbd-listen", "unix:"+socketDir(t)+"/nbd.sock")
 		if kill == 0 {

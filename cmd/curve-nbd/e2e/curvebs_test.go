@@ -28,9 +28,7 @@ func newCurveUser(t *testing.T) curveUser {
 func writeSecret(t *testing.T, line string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "file")
-	if err := os.WriteFile(path, []byte(line+"\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(path, []byte(line+"\n"), 0o600))
 	return path
 }
 
@@ -93,15 +91,11 @@ func TestCurveBSOverNBD(t *testing.T) {
 		t.Errorf("transmission flags %#x", f)
 	}
 	want := bytes.Repeat([]byte{7}, 10000)
-	if err := conn.Write(t.Context(), want, 100, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.Write(t.Context(), want, 100, 0))
 	if conn.Trim(t.Context(), 0, 8192, 0) == nil || conn.WriteZeroes(t.Context(), 0, 8192, client.FlagFastZero) == nil {
 		t.Error("a trim or a fast zero has succeeded")
 	}
-	if err := conn.WriteZeroes(t.Context(), 600, 9000, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.WriteZeroes(t.Context(), 600, 9000, 0))
 	clear(want[500:9500])
 	got := make([]byte, len(want))
 	if err := conn.Read(t.Context(), got, 100, 0); err != nil || !bytes.Equal(got, want) {
@@ -153,9 +147,7 @@ func TestCurveBSGatewaysOfOneVolume(t *testing.T) {
 	first, v := u.serve("--owner", "first"), u.name+"/v"
 	first.must("volume", "create", v, "--size", "10G")
 	old, block := first.open(v), bytes.Repeat([]byte{1}, 4096)
-	if err := old.Write(t.Context(), block, 0, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, old.Write(t.Context(), block, 0, 0))
 
 	reader := u.serve("--read-only", "--curve-unfenced")
 	reader.awaitLog("writes carry no epoch")
@@ -165,9 +157,7 @@ func TestCurveBSGatewaysOfOneVolume(t *testing.T) {
 	}
 	wantExit(t, reader.cli("volume", "resize", v, "11G"), 1, "read-only")
 
-	if err := u.serve("--take-over").open(v).Write(t.Context(), block, 0, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, u.serve("--take-over").open(v).Write(t.Context(), block, 0, 0))
 	if old.Write(t.Context(), block, 0, 0) == nil {
 		t.Error("the former owner still writes")
 	}
@@ -192,9 +182,7 @@ func TestCurveBSImportAndCopy(t *testing.T) {
 	back := filepath.Join(t.TempDir(), "back.raw")
 	g.must("volume", "copy", v+"2", v+"4")
 	g.must("volume", "export", v+"4", back)
-	if err := os.Truncate(image, 10<<30); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Truncate(image, 10<<30))
 	wantSameData(t, back, image)
 }
 

@@ -61,13 +61,9 @@ func TestServiceManagerIsTold(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(socketDir(t), "notify.sock")
 	notify, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer notify.Close()
-	if err := notify.SetReadDeadline(time.Now().Add(patience)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, notify.SetReadDeadline(time.Now().Add(patience)))
 	g := serve(t, []string{"NOTIFY_SOCKET=" + path}, "--memory", "--nbd-listen", "tcp:127.0.0.1:0")
 	told := func(want string) {
 		t.Helper()

@@ -86,9 +86,7 @@ func (f *fleet) scrub() {
 	chunks := remote.NewChunks(f.meta, remote.Options{Client: "scrub", Dial: dialAs(f.t, identity.Admin, identity.Chunkserver)})
 	defer chunks.Close()
 	copysets, err := f.meta.Copysets(f.t.Context())
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
 	for _, c := range copysets {
 		for _, server := range c.Peers {
 			said := ""
@@ -126,12 +124,8 @@ func restoreOlder(f *fleet, load *faultLoad, rnd *rand.Rand, s *fleetServer) {
 	}
 	load.progress(200)
 	f.kill(s)
-	if err := os.RemoveAll(f.dataDir(s)); err != nil {
-		f.t.Fatal(err)
-	}
-	if err := os.Rename(backup, f.dataDir(s)); err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, os.RemoveAll(f.dataDir(s)))
+	must(f.t, os.Rename(backup, f.dataDir(s)))
 	f.start(s)
 }
 
@@ -153,9 +147,7 @@ func startCopy(f *fleet, load *faultLoad, _ *rand.Rand, s *fleetServer) {
 
 func wipeDirectory(f *fleet, _ *faultLoad, _ *rand.Rand, s *fleetServer) {
 	f.kill(s)
-	if err := os.RemoveAll(f.dataDir(s)); err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, os.RemoveAll(f.dataDir(s)))
 	lost := s.id
 	f.start(s)
 	f.await("others in the place of the lost replicas", func(ctx context.Context) bool {
@@ -178,9 +170,7 @@ func (f *fleet) harm(rnd *rand.Rand, s *fleetServer, below string, do func(path 
 	f.terminate(s)
 	path, size := f.anyFile(rnd, filepath.Join(f.dataDir(s), below))
 	f.t.Logf("%s: %s of %d bytes", s.name, strings.TrimPrefix(path, f.dir), size)
-	if err := do(path, size); err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, do(path, size))
 	f.start(s)
 }
 
@@ -231,9 +221,7 @@ func restoreChunk(f *fleet, load *faultLoad, rnd *rand.Rand, s *fleetServer) {
 	load.progress(500)
 	f.terminate(s)
 	if _, err := os.Stat(path); err == nil { // it may have been deleted and made again
-		if err := os.Rename(old, path); err != nil {
-			f.t.Fatal(err)
-		}
+		must(f.t, os.Rename(old, path))
 	}
 	f.start(s)
 }

@@ -58,9 +58,7 @@ func (f *fleet) newContest(by taking) *contest {
 	})
 	d := connect(f.t, c.volume.opener(c.rivals[0].gateway))
 	defer d.Close()
-	if err := d.Write(f.t.Context(), make([]byte, c.volume.blocks*audit.BlockBytes), 0); err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, d.Write(f.t.Context(), make([]byte, c.volume.blocks*audit.BlockBytes), 0))
 	return c
 }
 
@@ -87,9 +85,7 @@ func (c *contest) takeOver() {
 	}
 	c.owner, c.former = c.newTenure(next), c.owner
 	if c.by == byWriting {
-		if err := beginWrite(c.owner.idle, spareBlock).wait(c.f.t); err != nil {
-			c.f.t.Fatal(err)
-		}
+		must(c.f.t, beginWrite(c.owner.idle, spareBlock).wait(c.f.t))
 	}
 	c.history.Fence(c.owner.first)
 }
@@ -152,9 +148,7 @@ func (c *contest) newTenure(r *rival) *tenure {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	idle, err := r.opener(c.volume.name)(ctx)
-	if err != nil {
-		c.f.t.Fatal(err)
-	}
+	must(c.f.t, err)
 	return &tenure{
 		rival: r, c: c, first: c.tenures * tenureNumbers, idle: idle,
 		meter: audit.NewMeter(), done: make(chan error, 1), failed: make(chan struct{}, tenureClients),

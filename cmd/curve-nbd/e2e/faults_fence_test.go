@@ -73,9 +73,7 @@ func (f *fleet) newDuplicates(g *gateway, volume string) *duplicates {
 	f.t.Helper()
 	g.must("volume", "create", volume, "--size", "64M")
 	log, err := audit.NewLog(audit.LogOptions{Volume: 1, Blocks: faultVolume / audit.BlockBytes, Seed: uint64(time.Now().UnixNano())})
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
 	return &duplicates{f: f, conn: g.open(volume), log: log}
 }
 
@@ -125,9 +123,7 @@ func (d *duplicates) run(block int64, late func(*duplicates, int64) *faults.Kept
 // write makes a write that succeeds.
 func (d *duplicates) write(block int64) {
 	d.f.t.Helper()
-	if err := d.tryWrite(block); err != nil {
-		d.f.t.Fatal(err)
-	}
+	must(d.f.t, d.tryWrite(block))
 }
 
 // tryWrite may run on any goroutine.
@@ -152,15 +148,11 @@ func (d *duplicates) read(block int64) error {
 	d.f.t.Helper()
 	data := make([]byte, audit.BlockBytes)
 	read, err := d.log.BeginRead(block, 1)
-	if err != nil {
-		d.f.t.Fatal(err)
-	}
+	must(d.f.t, err)
 	call := d.history.Read(0, block)
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	if err := d.conn.Read(ctx, data, uint64(block)*audit.BlockBytes, 0); err != nil {
-		d.f.t.Fatal(err)
-	}
+	must(d.f.t, d.conn.Read(ctx, data, uint64(block)*audit.BlockBytes, 0))
 	call.Saw(audit.ValueOf(data, d.stamp(block)))
 	return read.Verify(data)
 }
@@ -193,9 +185,7 @@ func (d *duplicates) keep(leader *fleetServer, block int64, action faults.Action
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	before, err := leader.streams.AwaitKept(ctx, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	d.intercept(leader, block, action)
 	done := make(chan error, 1)
 	go func() { done <- d.tryWrite(block) }()
@@ -219,9 +209,7 @@ func (d *duplicates) succeed(done <-chan error) {
 	d.f.t.Helper()
 	select {
 	case err := <-done:
-		if err != nil {
-			d.f.t.Fatal(err)
-		}
+		must(d.f.t, err)
 	case <-time.After(patience):
 		d.f.t.Fatal("the write does not succeed")
 	}

@@ -109,9 +109,7 @@ type fleetServer struct {
 func freeAddress(t *testing.T) string {
 	t.Helper()
 	address, err := faults.FreeAddress()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return address
 }
 

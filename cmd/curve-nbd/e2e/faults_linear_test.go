@@ -86,9 +86,7 @@ func violationDir(t *testing.T) string {
 		dir = os.TempDir()
 	}
 	dir, err := os.MkdirTemp(dir, "curve-nbd-history-")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { _ = os.Remove(dir) }) // goes if it is empty
 	return dir
 }

@@ -57,12 +57,8 @@ func (f *fleet) newVolume(g *gateway, volume string, flags ...string) *audit.Log
 	f.t.Helper()
 	g.must(append([]string{"volume", "create", volume, "--size", fmt.Sprint(faultVolume)}, flags...)...)
 	log, err := audit.NewLog(audit.LogOptions{Volume: 1, Blocks: faultVolume / audit.BlockBytes, Seed: uint64(time.Now().UnixNano())})
-	if err != nil {
-		f.t.Fatal(err)
-	}
-	if err := oneWrite(g.open(volume), log, log.Options().Blocks-1); err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
+	must(f.t, oneWrite(g.open(volume), log, log.Options().Blocks-1))
 	return log
 }
 
@@ -133,9 +129,7 @@ func (l *faultLoad) end() {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	dev, err := l.open(ctx)
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	defer dev.Close()
 	if err := audit.VerifyAll(ctx, l.log, dev); err != nil {
 		l.t.Error(err)

@@ -50,9 +50,7 @@ func TestAccidentsOfMDS(t *testing.T) {
 		})
 		c.kill(name)
 		what, err := harms[run%len(harms)](c.Path(name), older)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		t.Logf("%2d: %s: %s", run+1, id, what)
 		if o := c.cli("cluster", "start", name); o.code != 0 {
 			if !strings.Contains(o.stderr, "mds remove") {
@@ -64,9 +62,7 @@ func TestAccidentsOfMDS(t *testing.T) {
 		g.eventually("it leads, and has all volumes", func() bool {
 			return c.cli("mds", "transfer", id).code == 0 && strings.Count(g.cli("volume", "list").stdout, "made") == run+1
 		})
-		if err := os.RemoveAll(older); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.RemoveAll(older))
 	}
 	load.end()
 	load.verify(g)
@@ -82,8 +78,6 @@ func (c *cluster) replaceMDS(g *gateway, name, id string) {
 		code := c.cli("mds", "remove", id).code
 		return code == 0 || code == exitNotFound
 	})
-	if err := os.RemoveAll(c.Path(name)); err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, os.RemoveAll(c.Path(name)))
 	c.must("cluster", "start", name)
 }

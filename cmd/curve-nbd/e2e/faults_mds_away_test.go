@@ -54,18 +54,10 @@ func fill(t *testing.T, d audit.Device, log *audit.Log) {
 	defer cancel()
 	data := make([]byte, log.Options().Blocks*audit.BlockBytes)
 	change, err := log.Write(1000, 0, data)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := d.Write(ctx, data, 0); err != nil {
-		t.Fatal(err)
-	}
-	if err := log.Acknowledge(change, false); err != nil {
-		t.Fatal(err)
-	}
-	if err := d.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, d.Write(ctx, data, 0))
+	must(t, log.Acknowledge(change, false))
+	must(t, d.Close())
 }
 
 // openHalf opens a volume for a load that begins without an MDS, when no client can
@@ -76,9 +68,7 @@ func (v wideVolume) openHalf(t *testing.T, g *gateway) func(ctx context.Context)
 	for range faultWorkers {
 		ready <- connect(t, v.opener(g))
 	}
-	if err := connect(t, v.opener(g)).Read(t.Context(), make([]byte, v.blocks/2*audit.BlockBytes), 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, connect(t, v.opener(g)).Read(t.Context(), make([]byte, v.blocks/2*audit.BlockBytes), 0))
 	return func(ctx context.Context) (audit.Device, error) {
 		select {
 		case d := <-ready:

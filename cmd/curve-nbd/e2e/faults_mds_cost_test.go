@@ -61,13 +61,9 @@ func TestIdleMDSCostsLittle(t *testing.T) {
 	const idle = 30 * time.Second
 	stat := func(pid int) procfs.ProcStat {
 		p, err := procfs.NewProc(pid)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		s, err := p.Stat()
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return s
 	}
 	all := clusterUp(t, "--mds", "3").awaitHealthy().MDS

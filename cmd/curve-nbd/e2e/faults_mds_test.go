@@ -110,17 +110,13 @@ func startMDSUsers(c *cluster) *mdsUsers {
 	run := mdsRun.Add(1)
 	var addresses []string
 	mds, _, err := c.Servers()
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, err)
 	for _, m := range mds {
 		addresses = append(addresses, m.Address)
 	}
 	for range mdsWorkers {
 		meta, err := remote.DialMeta(addresses, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(c.t, identity.Gateway, identity.MDS)}) // the machine may be busy
-		if err != nil {
-			c.t.Fatal(err)
-		}
+		must(c.t, err)
 		u.metas = append(u.metas, meta)
 	}
 	for _, name := range []string{fmt.Sprint("open", run), fmt.Sprint("grow", run)} {
@@ -326,9 +322,7 @@ func (u *mdsUsers) end() {
 
 func (u *mdsUsers) signal(pid int, s syscall.Signal) {
 	u.t.Helper()
-	if err := syscall.Kill(pid, s); err != nil {
-		u.t.Fatal(err)
-	}
+	must(u.t, syscall.Kill(pid, s))
 }
 
 type mdsLeader struct {

@@ -62,9 +62,7 @@ func (r *storedReplica) load(ctx context.Context, chunk backend.ChunkID) error {
 func (f *fleet) compareReplicas() {
 	f.t.Helper()
 	volumes, err := f.chunkOwners()
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
 	f.awaitQuiet()
 	for _, s := range f.byName() {
 		f.terminate(s)
@@ -72,16 +70,12 @@ func (f *fleet) compareReplicas() {
 	var replicas []audit.Replica
 	for _, s := range f.byName() {
 		store, err := chunkstore.Open(disk.OS(), filepath.Join(f.dir, s.name, "chunks"), chunkstore.Options{})
-		if err != nil {
-			f.t.Fatal(err)
-		}
+		must(f.t, err)
 		f.t.Cleanup(func() { store.Close() })
 		replicas = append(replicas, &storedReplica{name: s.name, store: store, volumes: volumes, chunkSize: f.o.chunkSize})
 	}
 	c, err := audit.Compare(f.t.Context(), replicas)
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
 	if f.t.Logf("replicas: %d chunks, %d blocks", c.Chunks, c.Blocks); !c.Equal() || c.Chunks == 0 {
 		f.t.Error(c)
 	}
@@ -110,9 +104,7 @@ func TestReplicaCompareSeesABlockThatDiffers(t *testing.T) {
 	var replicas []audit.Replica
 	for i, name := range []string{"a", "b", "c"} {
 		store, err := chunkstore.Open(disk.OS(), filepath.Join(t.TempDir(), "chunks"), chunkstore.Options{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		t.Cleanup(func() { store.Close() })
 		block := make([]byte, 4096)
 		block[7] = byte(i / 2) // c differs
@@ -127,9 +119,7 @@ func TestReplicaCompareSeesABlockThatDiffers(t *testing.T) {
 		replicas = append(replicas, &storedReplica{name: name, store: store, volumes: map[backend.ChunkID]backend.VolumeID{5: 1}})
 	}
 	c, err := audit.Compare(t.Context(), replicas)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if len(c.Differences) != 1 || c.Differences[0].Chunk != 5 || c.Differences[0].Block != 3 || c.Differences[0].Blocks != 1 {
 		t.Errorf("%v", c)
 	}

@@ -32,9 +32,7 @@ func TestFormerOwnerForgetsEmptySegments(t *testing.T) {
 			// Segments that no other part uses.
 			used, empty := int64(2*i)*disk.every, int64(2*i+1)*disk.every
 			nbd, iscsi := connect(t, former.opener(disk.name)), former.login(t, host1)
-			if err := beginWrite(nbd, used).wait(t); err != nil {
-				t.Fatal(err)
-			}
+			must(t, beginWrite(nbd, used).wait(t))
 			zeros, news, data := make([]byte, 512), bytes.Repeat([]byte("news"), 512/4), make([]byte, 512)
 			if err := nbd.Read(t.Context(), data, empty); err != nil || !bytes.Equal(data, zeros) {
 				t.Fatalf("%.8x, %v where nobody has written", data, err)
@@ -44,9 +42,7 @@ func TestFormerOwnerForgetsEmptySegments(t *testing.T) {
 
 			c.begin()
 			now := connect(t, owner.opener(disk.name))
-			if err := now.Write(t.Context(), news, empty); err != nil {
-				t.Fatal(err)
-			}
+			must(t, now.Write(t.Context(), news, empty))
 			c.end()
 			// Without an MDS it may take a refusal by the chunkservers until it knows.
 			read := begin(func() error { return nbd.Read(t.Context(), data, empty) })

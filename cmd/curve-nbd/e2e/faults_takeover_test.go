@@ -23,9 +23,7 @@ func testTakeOver(f *fleet, g *gateway) {
 	// there.
 	data := make([]byte, audit.BlockBytes)
 	for i := range uint64(chunks) {
-		if err := conn.Read(t.Context(), data, i*backend.DefaultChunkSize, 0); err != nil {
-			t.Fatal(err)
-		}
+		must(t, conn.Read(t.Context(), data, i*backend.DefaultChunkSize, 0))
 	}
 	// Nobody stopped the load on the older one: it must fail.
 	if err := load.outcome(); err == nil {
@@ -34,9 +32,7 @@ func testTakeOver(f *fleet, g *gateway) {
 		t.Logf("the load on the older gateway ended with: %.200v", err)
 	}
 	// All that was acknowledged, by whichever time, is there.
-	if err := audit.RecoverAll(t.Context(), load.log, nbdDevice{conn}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, audit.RecoverAll(t.Context(), load.log, nbdDevice{conn}))
 	for i := range int64(chunks) {
 		block := i * backend.DefaultChunkSize / audit.BlockBytes
 		if err := oneWrite(old, load.log, block); err == nil {

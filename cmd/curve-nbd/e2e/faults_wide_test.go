@@ -37,9 +37,7 @@ func (g *gateway) newManySegments(name string) wideVolume {
 func (v wideVolume) newLog(t *testing.T) *audit.Log {
 	t.Helper()
 	log, err := audit.NewLog(audit.LogOptions{Volume: 1, Blocks: v.blocks, Seed: faultSeed(t)})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return log
 }
 
@@ -96,9 +94,7 @@ func (f *fleet) rival(name string, flags ...string) *rival {
 	f.t.Helper()
 	r := &rival{f: f, name: name, mds: "mds of " + name}
 	proxy, err := f.net.Listen(r.mds, f.mds.listen)
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
 	socket := "unix:" + socketDir(f.t) + "/nbd.sock"
 	r.gateway = serve(f.t, nil, append([]string{"--mds", proxy.Addr(), "--nbd-listen", socket, "--owner", name}, flags...)...)
 	f.net.Identify(r.cmd.Process.Pid, name)

@@ -29,9 +29,7 @@ func TestSilentConnectionsLeaveAServerItsFiles(t *testing.T) {
 	knock := func(t *testing.T, address string) { identity.AnswersStrangers(t.Context(), address) }
 	askHealth := func(t *testing.T, address string) {
 		answer, err := (&http.Client{Timeout: patience}).Get("http://" + address + "/healthz")
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		answer.Body.Close()
 	}
 	for port, queueUp := range map[string]func(*testing.T, string){"chunkserver": knock, "peers": knock, "http": askHealth} {
@@ -39,9 +37,7 @@ func TestSilentConnectionsLeaveAServerItsFiles(t *testing.T) {
 		t.Run(port, func(t *testing.T) {
 			for range flood {
 				conn, err := net.Dial("tcp", address)
-				if err != nil {
-					t.Fatal(err)
-				}
+				must(t, err)
 				defer conn.Close()
 			}
 			queueUp(t, address)

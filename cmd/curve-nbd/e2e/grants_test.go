@@ -26,9 +26,7 @@ func (f *fleet) rawGateway(name string) *rawGateway {
 	}
 	links := linksOf(f.t, dir, identity.Gateway)
 	meta, err := remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: patience, Dialer: links.Dial(identity.MDS)})
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
 	g := &rawGateway{meta, remote.NewChunks(meta, remote.Options{Dial: links.Dial(identity.Chunkserver)}), make(chan struct{}, 1)}
 	f.t.Cleanup(func() { g.chunks.Close(); meta.Close() })
 	return g
@@ -50,13 +48,9 @@ func (g *rawGateway) send(f *fleet, op backend.Op) error {
 // open returns the first write of a new open.
 func (g *rawGateway) open(t *testing.T, name string, content byte) backend.Op {
 	lease, err := g.meta.OpenVolume(t.Context(), name, "raw", backend.OpenExclusive)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	segment, err := g.meta.AllocateSegment(t.Context(), lease.Volume.ID, lease.Epoch, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return backend.Op{
 		Kind: backend.OpWrite, Volume: lease.Volume.ID, Epoch: lease.Epoch, Session: lease.Session, Seq: 1, Low: 1, Grant: lease.Volume.Grant,
 		Chunk: segment.Chunks[0], Len: 4096, Data: bytes.Repeat([]byte{content}, 4096),
@@ -73,9 +67,7 @@ func TestOnlyAGrantRaisesAFence(t *testing.T) {
 	before, mine := thief.open(t, "theirs", 6), thief.open(t, "mine", 6)
 	theirs := owner.open(t, "theirs", 1)
 	follows, err := thief.meta.Volume(t.Context(), "theirs")
-	if err := errors.Join(err, owner.send(f, theirs), thief.send(f, mine)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(err, owner.send(f, theirs), thief.send(f, mine)))
 	for _, c := range []struct {
 		name   string
 		change func(*backend.Op)

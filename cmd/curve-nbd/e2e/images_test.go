@@ -24,13 +24,9 @@ type stretch struct{ at, length int64 }
 func writeImage(t *testing.T, size int64, data ...stretch) string {
 	t.Helper()
 	f, err := os.Create(filepath.Join(t.TempDir(), "disk.raw"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer f.Close()
-	if err := f.Truncate(size); err != nil {
-		t.Fatal(err)
-	}
+	must(t, f.Truncate(size))
 	random := rand.NewChaCha8([32]byte{byte(size)})
 	for _, s := range data {
 		b := make([]byte, s.length)
@@ -92,9 +88,7 @@ func TestImagesComeBackAsTheyWere(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			info, err := os.Stat(c.path)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			v := mustJSON[volumeJSON](g, "volume", "import", c.path, "i/"+c.name)
 			if v.SizeBytes != info.Size() || v.BlockSize != c.block || v.Name != "i/"+c.name {
 				t.Errorf("imported: %+v, want %d bytes in blocks of %d", v, info.Size(), c.block)
@@ -193,9 +187,7 @@ func TestImportOverAVolume(t *testing.T) {
 	if o := g.cli("volume", "import", small, "v", "--overwrite"); o.code != 4 {
 		t.Errorf("over a volume in use: exit code %d, want 4: %s", o.code, o.stderr)
 	}
-	if err := conn.Disconnect(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.Disconnect(t.Context()))
 	g.must("volume", "import", small, "v", "--overwrite")
 	unknown := writeImage(t, 1<<20+1234, stretch{0, 1<<20 + 1234}) // such as an archive in a rare format
 	if o := g.cli("volume", "import", unknown, "v", "--overwrite"); o.code != 2 || !strings.Contains(o.stderr, "--format raw") {
@@ -222,12 +214,8 @@ func TestStoppedImportLeavesNothing(t *testing.T) {
 			var stderr bytes.Buffer
 			cmd.Stderr = &stderr
 			stdin, err := cmd.StdinPipe()
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := cmd.Start(); err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
+			must(t, cmd.Start())
 			// Enough that the volume has grown, and no end.
 			if _, err := stdin.Write(bytes.Repeat([]byte{1}, 40<<20)); err != nil {
 				t.Fatal(err)
@@ -238,9 +226,7 @@ func TestStoppedImportLeavesNothing(t *testing.T) {
 				t.Error("half a volume has the name of a whole one")
 			}
 			for range 2 { // as timeout does
-				if err := cmd.Process.Signal(c.signal); err != nil {
-					t.Fatal(err)
-				}
+				must(t, cmd.Process.Signal(c.signal))
 			}
 			_ = cmd.Wait() // the code is in ProcessState
 			if code := cmd.ProcessState.ExitCode(); code == 0 || c.left == 0 && code != 1 {

@@ -25,13 +25,9 @@ func TestAChunkserverCannotPoseAsAnother(t *testing.T) {
 	const refusal = "does not have the data directory"
 	f := startFleet(t, fleetOptions{copysets: 1, anonymous: true})
 	victim, err := f.meta.Server(t.Context(), 1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	thief, err := remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(t, identity.Chunkserver, identity.MDS)})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer thief.Close()
 	_, registering := thief.Register(t.Context(), victim)
 	_, reporting := thief.Heartbeat(t.Context(), backend.Report{Server: victim.ID, UUID: victim.UUID})

@@ -46,9 +46,7 @@ func (r scsiResult) isUnitAttention() bool {
 func (g *gateway) login(t testing.TB, name string) *initiator {
 	t.Helper()
 	nc, err := net.Dial("tcp", strings.TrimPrefix(g.address("iscsi"), "tcp:"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { nc.Close() })
 	i := &initiator{t: t, nc: nc, r: bufio.NewReader(nc), cmdSN: 1}
 	i.loginStage(iscsi.StageSecurity, iscsi.StageOperational, "InitiatorName="+name, "TargetName="+vm1, "SessionType=Normal", "AuthMethod=None")
@@ -88,9 +86,7 @@ func (i *initiator) receive() (b iscsi.BHS, data []byte) {
 		data = make([]byte, iscsi.Padded(b.DataLength()))
 		_, err = io.ReadFull(i.r, data)
 	}
-	if err != nil {
-		i.t.Fatal(err)
-	}
+	must(i.t, err)
 	return b, data[:b.DataLength()]
 }
 
@@ -117,18 +113,14 @@ func (i *initiator) finish() (r scsiResult) {
 		switch b.Opcode() {
 		case iscsi.OpDataIn:
 			var d iscsi.DataIn
-			if err := d.Decode(&b); err != nil {
-				i.t.Fatal(err)
-			}
+			must(i.t, d.Decode(&b))
 			if r.data = append(r.data, data...); d.HasStatus {
 				i.expSN, r.status = binary.BigEndian.Uint32(b[24:])+1, d.Status
 				return r
 			}
 		case iscsi.OpScsiResponse:
 			var s iscsi.ScsiResponse
-			if err := s.Decode(&b); err != nil {
-				i.t.Fatal(err)
-			}
+			must(i.t, s.Decode(&b))
 			i.expSN, r.status = binary.BigEndian.Uint32(b[24:])+1, s.Status
 			if len(data) > 2 {
 				r.sense = data[2:]
@@ -136,9 +128,7 @@ func (i *initiator) finish() (r scsiResult) {
 			return r
 		case iscsi.OpNopIn: // whether it is there
 			var n iscsi.NopIn
-			if err := n.Decode(&b); err != nil {
-				i.t.Fatal(err)
-			}
+			must(i.t, n.Decode(&b))
 			if n.TargetTransferTag != iscsi.ReservedTag {
 				a := iscsi.NopOut{Immediate: true, InitiatorTaskTag: iscsi.ReservedTag, TargetTransferTag: n.TargetTransferTag, CmdSN: i.cmdSN, ExpStatSN: i.expSN}
 				var h iscsi.BHS

@@ -39,18 +39,14 @@ func (i installation) files() (list []string) {
 		}
 		return err
 	})
-	if err != nil {
-		i.t.Fatal(err)
-	}
+	must(i.t, err)
 	return list
 }
 
 func (i installation) read(path string) string {
 	i.t.Helper()
 	text, err := os.ReadFile(filepath.Join(i.root, path))
-	if err != nil {
-		i.t.Fatal(err)
-	}
+	must(i.t, err)
 	return string(text)
 }
 
@@ -79,9 +75,7 @@ func TestInstallScript(t *testing.T) {
 
 	const mine = "# mine\n"
 	for _, path := range settings {
-		if err := os.WriteFile(filepath.Join(i.root, path), []byte(mine), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(i.root, path), []byte(mine), 0o644))
 	}
 	i.must("--prefix=/opt/curve", program)
 	if got := i.files(); !slices.Equal(got, want) {

@@ -46,9 +46,7 @@ func serveUnitAs(t *testing.T, o iscsitarget.Options, tools ...string) *unit {
 	if os.Getenv(peerEnv) == "tgt" {
 		o.Dir = socketDir(t)
 		target, err := iscsitarget.Tgt(o)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		t.Cleanup(target.Stop)
 		u.url = target.URLs[0]
 	} else {
@@ -106,14 +104,10 @@ func TestISCSIConformance(t *testing.T) {
 	u := serveUnitAs(t, iscsitarget.Options{MiB: 256, Removable: true, PhysicalBytes: 512}, "iscsi-test-cu")
 	t.Parallel() // most of its time it waits
 	names, err := testcu.List(testcu.Program)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	names = slices.DeleteFunc(names, func(n string) bool { return n == testcu.Apart })
 	results, said, err := testcu.Run{Test: testcu.Others, URL: u.url, Second: u.url, Limit: 2 * patience}.Do(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	var skipped []string // shown only if they are too many, so that they do not hide a failure
 	for _, r := range results {
 		switch {

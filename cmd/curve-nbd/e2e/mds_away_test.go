@@ -62,13 +62,9 @@ func TestCommandsSayThatTheMDSIsAway(t *testing.T) {
 		g.open(busy)
 	}
 	image, secret := filepath.Join(t.TempDir(), "image"), filepath.Join(t.TempDir(), "secret")
-	if err := errors.Join(os.WriteFile(image, make([]byte, 4096), 0o600), os.WriteFile(secret, []byte("twelve-bytes-or-more"), 0o600)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(os.WriteFile(image, make([]byte, 4096), 0o600), os.WriteFile(secret, []byte("twelve-bytes-or-more"), 0o600)))
 	pid := c.awaitHealthy().pid("mds1")
-	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	must(t, syscall.Kill(pid, syscall.SIGSTOP))
 	for _, how := range []string{"hangs", "killed"} {
 		if how == "killed" {
 			c.kill("mds1")

@@ -21,9 +21,7 @@ func TestVirtualMachineMovesBetweenHosts(t *testing.T) {
 	a, b := c.serve("--owner", "host-a"), c.serve("--owner", "host-b")
 	a.must("volume", "create", "vm", "--size", "64M", "--block-size", "512")
 	disk := guestDisk{t, a.open("vm")}
-	if err := disk.conn.Write(t.Context(), countingBootSector, 0, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, disk.conn.Write(t.Context(), countingBootSector, 0, 0))
 	disk.conn.Close()
 	uri := "unix:" + filepath.Join(socketDir(t), "migration")
 
@@ -58,9 +56,7 @@ func TestVirtualMachineMovesBetweenHosts(t *testing.T) {
 
 	// Somebody writes at host b, by mistake: the guest must not go on writing too.
 	stranger := b.open("vm")
-	if err := stranger.Write(t.Context(), make([]byte, 512), 0, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, stranger.Write(t.Context(), make([]byte, 512), 0, 0))
 	back.awaitFailedWrite()
 	a.awaitLog("another gateway has taken the volume over")
 	guestDisk{t, stranger}.wantAllNumbers()
@@ -77,9 +73,7 @@ func (d guestDisk) number(sector uint64) uint32 {
 	ctx, cancel := context.WithTimeout(d.t.Context(), patience)
 	defer cancel()
 	b := make([]byte, 512)
-	if err := d.conn.Read(ctx, b, sector*512, 0); err != nil {
-		d.t.Fatal(err)
-	}
+	must(d.t, d.conn.Read(ctx, b, sector*512, 0))
 	return binary.LittleEndian.Uint32(b)
 }
 

@@ -80,9 +80,7 @@ func startMachine(t *testing.T, g *gateway, export string, args ...string) *mach
 		"-device", "virtio-blk-pci,drive=disk",
 	}, args...)...)
 	m.cmd.Stderr = &m.stderr
-	if err := m.cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, m.cmd.Start())
 	go func() {
 		defer close(m.exited)
 		_ = m.cmd.Wait()

@@ -6,7 +6,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -47,9 +46,7 @@ func arrive(t *testing.T) *newcomer {
 func (n *newcomer) install(from, to string) {
 	n.t.Helper()
 	text, err := os.ReadFile(from)
-	if err != nil {
-		n.t.Fatal(err)
-	}
+	must(n.t, err)
 	testkit.InstallProgram(n.t, to, text)
 }
 
@@ -61,9 +58,7 @@ func (n *newcomer) own(dir string) {
 		}
 		return os.Chown(path, n.uid, -1)
 	})
-	if err != nil {
-		n.t.Fatal(err)
-	}
+	must(n.t, err)
 }
 
 // command is a command of the newcomer's, in the home, and a process group of its own as
@@ -84,14 +79,7 @@ func (n *newcomer) command(variables []string, name string, args ...string) *exe
 // cli runs curve-nbd to its end.
 func (n *newcomer) cli(variables []string, args ...string) outcome {
 	n.t.Helper()
-	cmd := n.command(variables, filepath.Join(n.home, "curve-nbd"), args...)
-	var stdout, stderr strings.Builder
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	err := cmd.Run()
-	if cmd.ProcessState == nil {
-		n.t.Fatal(err)
-	}
-	return outcome{stdout: stdout.String(), stderr: stderr.String(), code: cmd.ProcessState.ExitCode()}
+	return finish(n.t, n.command(variables, filepath.Join(n.home, "curve-nbd"), args...))
 }
 
 // serve starts a gateway of the newcomer's, and waits until it serves.

@@ -14,9 +14,7 @@ func connect(t *testing.T, open func(ctx context.Context) (audit.Device, error))
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	d, err := open(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { d.Close() })
 	return d
 }

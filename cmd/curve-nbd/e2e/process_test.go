@@ -2,8 +2,6 @@ package e2e
 
 import (
 	"bufio"
-	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -69,16 +67,21 @@ type outcome struct {
 // CURVE_* variables are not passed on.
 func cli(t *testing.T, variables []string, args ...string) outcome {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, program, args...)
+	cmd := exec.Command(program, args...)
 	cmd.Env = append(cleanEnv(), variables...)
-	var stdout, stderr bytes.Buffer
+	return finish(t, cmd)
+}
+
+// finish runs a program, which may fail, to its end.
+func finish(t *testing.T, cmd *exec.Cmd) outcome {
+	t.Helper()
+	var stdout, stderr strings.Builder
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	err := cmd.Run()
-	var exit *exec.ExitError
-	if err != nil && !errors.As(err, &exit) || ctx.Err() != nil {
-		t.Fatalf("curve-nbd %s: %v\n%s", strings.Join(args, " "), err, stderr.String())
+	must(t, cmd.Start())
+	late := time.AfterFunc(patience, func() { _ = cmd.Process.Kill() })
+	err := cmd.Wait()
+	if exit := new(exec.ExitError); !late.Stop() || err != nil && !errors.As(err, &exit) {
+		t.Fatalf("%s: %v\n%s", strings.Join(cmd.Args, " "), err, &stderr)
 	}
 	return outcome{stdout: stdout.String(), stderr: stderr.String(), code: cmd.ProcessState.ExitCode()}
 }
@@ -106,9 +109,7 @@ func dialAs(t *testing.T, role, to identity.Role) remote.DialFunc {
 func linksOf(t *testing.T, dir string, role identity.Role) *identity.Links {
 	t.Helper()
 	links, err := identity.OpenLinks(dir, identity.ModeAccept, identity.Options{Role: role, Name: "test", Logger: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return links
 }
 
@@ -158,12 +159,8 @@ func start(t *testing.T, cmd *exec.Cmd) *gateway {
 		watch: map[string]chan struct{}{}, exited: make(chan struct{}),
 	}
 	stderr, err := g.cmd.StderrPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := g.cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, g.cmd.Start())
 	go func() {
 		defer close(g.exited)
 		for lines := bufio.NewScanner(stderr); lines.Scan(); {
@@ -185,9 +182,7 @@ func start(t *testing.T, cmd *exec.Cmd) *gateway {
 func socketDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "e2e-")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	return dir
 }
@@ -295,9 +290,7 @@ func mustJSON[T any](g *gateway, args ...string) T {
 
 func (g *gateway) signal(s syscall.Signal) {
 	g.t.Helper()
-	if err := g.cmd.Process.Signal(s); err != nil {
-		g.t.Fatal(err)
-	}
+	must(g.t, g.cmd.Process.Signal(s))
 }
 
 // standStill stops the process, and returns when none of its threads runs any more: the
@@ -311,9 +304,7 @@ func (g *gateway) standStill() {
 	}
 	for end := time.Now().Add(patience); time.Now().Before(end); {
 		threads, err := procfs.AllThreads(g.cmd.Process.Pid)
-		if err != nil {
-			g.t.Fatal(err)
-		}
+		must(g.t, err)
 		if !slices.ContainsFunc(threads, running) {
 			return
 		}
@@ -339,5 +330,11 @@ func (g *gateway) stop() {
 	g.signal(syscall.SIGTERM)
 	if code := g.wait(); code != 0 {
 		g.t.Fatalf("exit code %d after SIGTERM, want 0:\n%s", code, g.said())
+	}
+}
+
+func must(t testing.TB, err error) {
+	if t.Helper(); err != nil {
+		t.Fatal(err)
 	}
 }

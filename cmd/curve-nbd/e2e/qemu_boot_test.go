@@ -68,9 +68,7 @@ func (b *bootTarget) offer(volume string, flags ...string) {
 	t.Helper()
 	b.control, b.portal = "unix:"+filepath.Join(socketDir(t), "control.sock"), "127.0.0.1:0"
 	b.secret = filepath.Join(t.TempDir(), "secret")
-	if err := os.WriteFile(b.secret, []byte("a-secret-of-16-b"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(b.secret, []byte("a-secret-of-16-b"), 0o600))
 	b.start()
 	b.portal = strings.TrimPrefix(b.g.address("iscsi"), "tcp:")
 	b.g.must(append([]string{"volume", "create", volume}, flags...)...)

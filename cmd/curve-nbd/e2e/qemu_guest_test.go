@@ -60,16 +60,12 @@ func (f guestFiles) boot(t *testing.T, root string, written map[string]string, d
 	}, disk...)...)
 	g.cmd.Stderr = &g.stderr
 	out, err := g.cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if g.in, err = g.cmd.StdinPipe(); err != nil {
 		t.Fatal(err)
 	}
 	begun := time.Now()
-	if err := g.cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, g.cmd.Start())
 	go func() {
 		defer close(g.exited)
 		for lines := bufio.NewScanner(out); lines.Scan(); {

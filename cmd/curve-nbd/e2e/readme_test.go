@@ -30,9 +30,7 @@ func (b codeBlock) typed() bool { return b.kind == "sh" }
 func codeBlocks(t *testing.T, page string) (blocks []codeBlock) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(root, page))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	inside := false
 	for line := range strings.Lines(string(text)) {
 		kind, border := strings.CutPrefix(line, "```")
@@ -56,17 +54,13 @@ func codeBlocks(t *testing.T, page string) (blocks []codeBlock) {
 // takes the program that is built already.
 func (n *newcomer) checkout() (path string) {
 	n.t.Helper()
-	if err := os.CopyFS(filepath.Join(n.home, "scripts"), os.DirFS(filepath.Join(root, "scripts"))); err != nil {
-		n.t.Fatal(err)
-	}
+	must(n.t, os.CopyFS(filepath.Join(n.home, "scripts"), os.DirFS(filepath.Join(root, "scripts"))))
 	for _, file := range []string{"Makefile", "README.md"} {
 		n.install(filepath.Join(root, file), filepath.Join(n.home, file))
 	}
 	tools := filepath.Join(n.home, "go", "bin")
 	compiler := filepath.Join(tools, "go")
-	if err := os.MkdirAll(tools, 0o755); err != nil {
-		n.t.Fatal(err)
-	}
+	must(n.t, os.MkdirAll(tools, 0o755))
 	testkit.InstallProgram(n.t, compiler, []byte("#!/bin/sh\nmkdir -p bin && mv curve-nbd bin/\n"))
 	n.own(n.home)
 	return tools + ":/usr/bin:/bin"
@@ -163,9 +157,7 @@ func pages(t *testing.T) (found []string) {
 			}
 			return err
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 	}
 	return found
 }

@@ -51,9 +51,7 @@ func (v *randomVolume) fill(g *gateway) {
 			g.t.Fatalf("write %s: %v", v.Name, err)
 		}
 	}
-	if err := conn.Disconnect(g.t.Context()); err != nil {
-		g.t.Fatal(err)
-	}
+	must(g.t, conn.Disconnect(g.t.Context()))
 }
 
 func (v *randomVolume) check(g *gateway) {
@@ -111,9 +109,7 @@ func (c *cluster) rebuild(args ...string) outcome {
 func spoil(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer f.Close()
 	info, err := f.Stat()
 	for off := int64(30); err == nil && off < info.Size(); off += 1000 {
@@ -122,9 +118,7 @@ func spoil(t *testing.T, path string) {
 			_, err = f.WriteAt([]byte{b[0] ^ 4}, off)
 		}
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 }
 
 // TestMetadataComeBackFromTheChunkservers loses the only MDS with its disk. There is no backup, one
@@ -135,9 +129,7 @@ func TestMetadataComeBackFromTheChunkservers(t *testing.T) {
 	c.awaitHealthy()
 	g := c.serve("--owner", "first")
 	gw, err := control.Dial(t.Context(), g.control)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer gw.Close()
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -167,9 +159,7 @@ func TestMetadataComeBackFromTheChunkservers(t *testing.T) {
 	}
 	volumes = append(volumes[:3], volumes[4:]...)
 	_, chunkservers, err := c.Servers()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	known, dir := chunkservers[1].Address, c.Path("mds1")
 	g.must("volume", "create", "live", "--size", "4G")
 	live := marked{g.open("live"), t}
@@ -182,9 +172,7 @@ func TestMetadataComeBackFromTheChunkservers(t *testing.T) {
 	live.write(1<<30, 2) // in a segment that no copy may know yet
 	c.kill("mds1")
 	c.kill("cs3")
-	if err := os.RemoveAll(dir); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.RemoveAll(dir))
 	spoil(t, c.Path("cs2", "metadata.db"))
 	o := c.rebuild("--chunkserver", known, "--data-dir", dir)
 	if o.code != 0 || !strings.Contains(o.stderr, "100 volumes") || !strings.Contains(o.stderr, chunkservers[2].Address) {
@@ -224,9 +212,7 @@ func TestRebuildUndoesARestore(t *testing.T) {
 	c := clusterUp(t, "--copysets", "3")
 	c.awaitHealthy()
 	_, chunkservers, err := c.Servers()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	known, dir := chunkservers[0].Address, c.Path("mds1")
 	backup := filepath.Join(t.TempDir(), "old.backup")
 	c.must("mds", "backup", backup)
@@ -238,9 +224,7 @@ func TestRebuildUndoesARestore(t *testing.T) {
 	replace := func(how func()) {
 		t.Helper()
 		c.kill("mds1")
-		if err := os.RemoveAll(dir); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.RemoveAll(dir))
 		how()
 		c.must("cluster", "start", "mds1")
 	}

@@ -13,9 +13,7 @@ func TestRename(t *testing.T) {
 	const iqn = "iqn.2026-11.io.curve:rename"
 	tab := filepath.Join(t.TempDir(), "curvetab")
 	line := "+\t/dev/nbd7\tcbd:pool//db/logs_user_\ttimeout=5s\t/mnt\n"
-	if err := os.WriteFile(tab, []byte("# ours\n"+line), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(tab, []byte("# ours\n"+line), 0o644))
 	g := serve(t, []string{"CURVE_TAB=" + tab}, "--memory", "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock"))
 	rename := func(name, newName string) outcome {
 		return cli(t, []string{"CURVE_CONTROL=" + g.control, "CURVE_TAB=" + tab}, "volume", "rename", name, newName)
@@ -31,9 +29,7 @@ func TestRename(t *testing.T) {
 		}
 	}
 	refused("open", "db/logs", "logs", 4, "open")
-	if err := conn.Disconnect(context.Background()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.Disconnect(context.Background()))
 	g.awaitNoExports()
 	g.must("target", "create", iqn)
 	g.must("lun", "add", iqn, "db/logs")

@@ -13,16 +13,12 @@ import (
 func TestReplaceThatCannotWorkLeavesTheGatewayAlone(t *testing.T) {
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer taken.Close()
 	data, nbd := t.TempDir(), "unix:"+filepath.Join(socketDir(t), "nbd")
 	g := serve(t, nil, "--data-dir", data, "--nbd-listen", nbd)
 	certificates := t.TempDir()
-	if err := os.WriteFile(filepath.Join(certificates, "ca-cert.pem"), []byte("cut short"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(filepath.Join(certificates, "ca-cert.pem"), []byte("cut short"), 0o600))
 	for name, c := range map[string]struct {
 		flags []string
 		says  string

@@ -87,9 +87,7 @@ func TestMetadataComeBackFromABackup(t *testing.T) {
 	g.must("volume", "set", "busy", "--iops", "0")
 
 	c.kill("mds1")
-	if err := os.RemoveAll(dir); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.RemoveAll(dir))
 	if o := c.cli("mds", "restore", backup, "--data-dir", dir); o.code != 0 || !strings.Contains(o.stderr, "volume allowed") {
 		t.Fatalf("restore: exit code %d: %s", o.code, o.stderr)
 	}
@@ -175,9 +173,7 @@ func TestCommandsBlameTheChunkserversThatAreDown(t *testing.T) {
 	says("cs3 does not answer", "leader", "transfer", "--copyset", "1", "--to", "cs3")
 	c.kill("cs2")
 	c.kill("mds1")
-	if err := os.RemoveAll(c.Path("mds1")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.RemoveAll(c.Path("mds1")))
 	c.must("mds", "restore", backup, "--data-dir", c.Path("mds1"))
 	c.must("cluster", "start", "mds1")
 	says("start the chunkservers", "mds", "accept-restore")
@@ -193,9 +189,7 @@ func TestAHastyAcceptWaitsForTheGateways(t *testing.T) {
 	pg := marked{g.open("pg"), t}
 	pg.write(1<<30, 2)
 	c.kill("mds1")
-	if err := os.RemoveAll(dir); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.RemoveAll(dir))
 	c.must("mds", "restore", backup, "--data-dir", dir)
 	g.standStill()
 	defer time.AfterFunc(3*time.Second, func() { _ = g.cmd.Process.Signal(syscall.SIGCONT) }).Stop() // the fault itself
@@ -227,9 +221,7 @@ func TestOldMetadataHideNoWritesToAFlattenedClone(t *testing.T) {
 	g.awaitNoExports()
 
 	c.kill("mds1")
-	if err := os.RemoveAll(dir); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.RemoveAll(dir))
 	c.must("mds", "restore", backup, "--data-dir", dir)
 	c.must("cluster", "start", "mds1")
 	data.check(g, "k")

@@ -21,20 +21,14 @@ import (
 func (f *fleet) rot(s *fleetServer, block []byte) {
 	f.t.Helper()
 	files, err := filepath.Glob(filepath.Join(f.dataDir(s), "chunks", "*", "*"))
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, err)
 	hit := false
 	for _, path := range files {
 		data, err := os.ReadFile(path)
-		if err != nil {
-			f.t.Fatal(err)
-		}
+		must(f.t, err)
 		if at := bytes.Index(data, block); at >= 0 {
 			hit = true
-			if err := flipByte(path, int64(at)+9); err != nil {
-				f.t.Fatal(err)
-			}
+			must(f.t, flipByte(path, int64(at)+9))
 		}
 	}
 	if !hit {
@@ -52,9 +46,7 @@ func TestBlockThatIsDamagedOnAllReplicas(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	block := bytes.Repeat([]byte("precious"), 512)
-	if err := conn.Write(ctx, block, 8192, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.Write(ctx, block, 8192, 0))
 	f.awaitQuiet()
 	chunks := remote.NewChunks(f.meta, remote.Options{Client: "test", Dial: dialAs(t, identity.Admin, identity.Chunkserver)})
 	defer chunks.Close()
@@ -102,9 +94,7 @@ func TestScrubMendsAChunkThatWasDirtyAtACrash(t *testing.T) {
 	conn := g.open("v")
 	block := bytes.Repeat([]byte("precious"), 512)
 	write := func(p []byte, off uint64) {
-		if err := conn.Write(t.Context(), p, off, 0); err != nil {
-			t.Fatal(err)
-		}
+		must(t, conn.Write(t.Context(), p, off, 0))
 	}
 	victim := f.follower(1)
 	awaitStored := func(what string, p []byte) {

@@ -47,9 +47,7 @@ func TestTermStopsWithZeroAndRemovesTheSockets(t *testing.T) {
 			g := serve(t, nil, "--memory", "--nbd-listen", "unix:"+socket)
 			g.must("volume", "create", "pg", "--size", "1M")
 			conn := g.open("pg") // an idle client does not keep it
-			if err := conn.Write(context.Background(), make([]byte, 4096), 0, 0); err != nil {
-				t.Fatal(err)
-			}
+			must(t, conn.Write(context.Background(), make([]byte, 4096), 0, 0))
 			g.signal(s)
 			if code := g.wait(); code != 0 {
 				t.Errorf("exit code %d, want 0", code)
@@ -72,9 +70,7 @@ func throttledGateway(t *testing.T, args ...string) *gateway {
 	conn := g.open("slow")
 	for range 2 {
 		r := &client.Request{Command: client.CmdWrite, Length: 1 << 19, Data: make([]byte, 1<<19)}
-		if err := conn.Start(context.Background(), r); err != nil {
-			t.Fatal(err)
-		}
+		must(t, conn.Start(context.Background(), r))
 	}
 	g.awaitQueued()
 	return g
@@ -141,9 +137,7 @@ func TestKilledGatewayStartsAgainOnTheSameSockets(t *testing.T) {
 	g := serveAt(t, control, nil, "--data-dir", dataDir, "--nbd-listen", nbd)
 	g.must("volume", "create", "pg", "--size", "1M")
 	conn := g.open("pg")
-	if err := conn.Write(context.Background(), make([]byte, 4096), 0, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.Write(context.Background(), make([]byte, 4096), 0, 0))
 	g.signal(syscall.SIGKILL)
 	g.wait()
 	if o := g.cli("status"); o.code != exitNoServer {
@@ -159,9 +153,7 @@ func TestHTTPShowsMetricsAndReadiness(t *testing.T) {
 	g := serve(t, nil, "--memory", "--nbd-listen", "tcp:127.0.0.1:0", "--http-listen", "127.0.0.1:0")
 	g.must("volume", "create", "pg", "--size", "1M")
 	conn := g.open("pg")
-	if err := conn.Read(context.Background(), make([]byte, 4096), 0, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.Read(context.Background(), make([]byte, 4096), 0, 0))
 	for _, c := range []struct{ path, says string }{
 		{"/healthz", "ok"},
 		{"/readyz", "ready"},
@@ -170,9 +162,7 @@ func TestHTTPShowsMetricsAndReadiness(t *testing.T) {
 	} {
 		t.Run(c.path, func(t *testing.T) {
 			answer, err := http.Get("http://" + g.address("http") + c.path)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			defer answer.Body.Close()
 			body, err := io.ReadAll(answer.Body)
 			if err != nil || answer.StatusCode != http.StatusOK || !strings.Contains(string(body), c.says) {
@@ -197,9 +187,7 @@ func TestFlagsBeatEnvironmentBeatsFile(t *testing.T) {
 	file := filepath.Join(dir, "curve-nbd.yaml")
 	fromFile, fromEnv, fromFlag := filepath.Join(dir, "file"), filepath.Join(dir, "env"), filepath.Join(dir, "flag")
 	text := fmt.Sprintf("data_dir: %s\nnbd_listen: [\"tcp:127.0.0.1:0\"]\nlog_format: json\n", fromFile)
-	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, []byte(text), 0o600))
 	for _, c := range []struct {
 		name      string
 		variables []string

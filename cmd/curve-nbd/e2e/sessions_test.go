@@ -32,9 +32,7 @@ func (u *unit) stay() {
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()
 	for _, err := range []error{inErr, outErr, cmd.Start()} {
-		if err != nil {
-			u.t.Fatal(err)
-		}
+		must(u.t, err)
 	}
 	u.t.Cleanup(func() {
 		cancel()

@@ -78,18 +78,14 @@ func homeForShell(t *testing.T, shell, place, start string) string {
 	t.Helper()
 	home := socketDir(t)
 	script, err := exec.Command(program, "completion", shell).Output()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for name, text := range map[string]string{
 		place: string(script), "start": start, ".zshrc": start, "settings.yaml": "", "socket": "", "volumes.txt": "", "volumes/x": "", "spaced name/x": "",
 		".local/share/fish/generated_completions/x": "", // else fish makes them, of all manual pages
 		"curve-nbd": "#!/bin/sh\ncase $1 in __complete) exec '" + program + "' \"$@\" ;; esac\necho \"[[$*]]\"\n",
 	} {
 		path := filepath.Join(home, name)
-		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.MkdirAll(filepath.Dir(path), 0o755))
 		testkit.InstallProgram(t, path, []byte(text))
 	}
 	return home

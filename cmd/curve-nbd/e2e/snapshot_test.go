@@ -36,9 +36,7 @@ func useSnapshot(t *testing.T, g *gateway) {
 	if len(made) != 1 || made[0].Name != "db/pg@monday" || made[0].SizeBytes != 64<<20 || made[0].State != "snapshot" {
 		t.Errorf("made %+v", made)
 	}
-	if err := client.Write(ctx, fresh, 16<<20-1<<19, 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, client.Write(ctx, fresh, 16<<20-1<<19, 0))
 
 	shown := g.open("db/pg@monday")
 	got := make([]byte, len(old))
@@ -51,9 +49,7 @@ func useSnapshot(t *testing.T, g *gateway) {
 	if o := g.cli("volume", "snapshot", "rm", "db/pg@monday"); o.code != exitBusy || !strings.Contains(o.stderr, "pid:") {
 		t.Errorf("rm of an open snapshot: exit code %d, %s", o.code, o.stderr)
 	}
-	if err := shown.Disconnect(ctx); err != nil {
-		t.Fatal(err)
-	}
+	must(t, shown.Disconnect(ctx))
 
 	// Tools read it by its name, and a copy of it is a volume.
 	uri := "nbd+unix:///db/pg@monday?socket=" + strings.TrimPrefix(g.address("nbd"), "unix:")

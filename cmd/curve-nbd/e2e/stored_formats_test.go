@@ -29,9 +29,7 @@ func (v versions) note(format string, version any) { v[fmt.Sprint(format, " ", v
 func TestStoresOfReleasesHaveEveryFormat(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile(filepath.Join(root, "docs/reference/formats.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	archives, _ := filepath.Glob("testdata/releases/release-*.tar.xz")
 	listed, found := versions{}, versions{}
 	rows := regexp.MustCompile(`(?m)^\| ([^|]+) \| (\d+) \| release (\d+) \|`).FindAllStringSubmatch(string(page), -1)
@@ -47,9 +45,7 @@ func TestStoresOfReleasesHaveEveryFormat(t *testing.T) {
 			}
 			return found.scanFile(path)
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if !maps.Equal(found, listed) {
 			t.Errorf("up to release %d, the data lack %q, and the page lacks %q", release, listed.without(found), found.without(listed))
 		}

@@ -40,9 +40,7 @@ func (s stored) path(name string) string { return filepath.Join(s.dir, name) }
 func (s stored) read(name string) []byte {
 	s.t.Helper()
 	data, err := os.ReadFile(s.path(name))
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	must(s.t, err)
 	return data
 }
 
@@ -107,9 +105,7 @@ func (s stored) openCluster() {
 		return fmt.Appendf(nil, ":%d", base+port-firstPort)
 	})
 	moved = bytes.Replace(moved, []byte("{"), []byte(`{"chunkserver_flags": ["--accept-older"],`), 1)
-	if err := os.WriteFile(s.path("cluster/cluster.json"), moved, 0o600); err != nil {
-		s.t.Fatal(err)
-	}
+	must(s.t, os.WriteFile(s.path("cluster/cluster.json"), moved, 0o600))
 	c := &cluster{&playground.Cluster{Dir: s.path("cluster")}, s.t}
 	s.t.Cleanup(c.end)
 	c.must("cluster", "up", "--tls", "require")
@@ -123,9 +119,7 @@ func (s stored) openServers() {
 }
 
 func (s stored) restoreMetadata() {
-	if err := os.RemoveAll(s.path("mds")); err != nil {
-		s.t.Fatal(err)
-	}
+	must(s.t, os.RemoveAll(s.path("mds")))
 	if o := cli(s.t, nil, "mds", "restore", s.path("metadata.backup"), "--data-dir", s.path("mds")); o.code != 0 {
 		s.t.Fatalf("mds restore: %s", o.stderr)
 	}
@@ -205,9 +199,7 @@ func (s stored) compareShown(g *gateway) {
 	for _, file := range files {
 		command, then, _ := bytes.Cut(s.read("shown/"+file.Name()), []byte("\n"))
 		var want any
-		if err := json.Unmarshal(then, &want); err != nil {
-			s.t.Fatal(err)
-		}
+		must(s.t, json.Unmarshal(then, &want))
 		if got := mustJSON[any](g, strings.Fields(string(command))...); !jsonContains(got, want) {
 			s.t.Errorf("%s shows\n%v\nand the release showed\n%v", command, got, want)
 		}

@@ -39,17 +39,11 @@ func newManager(t *testing.T) *manager {
 	t.Helper()
 	m := &manager{t: t, path: filepath.Join(socketDir(t), "notify")}
 	on, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: m.path, Net: "unixgram"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	raw, err := on.SyscallConn()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_PASSCRED, 1) })
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { on.Close() })
 	go m.hear(on)
 	return m
@@ -119,9 +113,7 @@ func (m *manager) variables() []string {
 func (m *manager) reload(args ...string) (code int, said string) {
 	m.t.Helper()
 	log, err := os.Create(filepath.Join(m.t.TempDir(), "log"))
-	if err != nil {
-		m.t.Fatal(err)
-	}
+	must(m.t, err)
 	defer log.Close()
 	cmd := exec.Command(program, args...)
 	cmd.Env, cmd.Stderr = append(append(cleanEnv(), m.variables()...), "WATCHDOG_PID=1"), log
@@ -130,9 +122,7 @@ func (m *manager) reload(args ...string) (code int, said string) {
 		m.t.Fatal(err)
 	}
 	text, err := os.ReadFile(log.Name())
-	if err != nil {
-		m.t.Fatal(err)
-	}
+	must(m.t, err)
 	return cmd.ProcessState.ExitCode(), string(text)
 }
 
@@ -178,9 +168,7 @@ func TestSystemdFollowsAReplacement(t *testing.T) {
 		t.Errorf("heard %s, want %s", got, want)
 	}
 	m.until("the successor pings", func() bool { return m.pings(status.PID) > 3 })
-	if err := syscall.Kill(status.PID, syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
+	must(t, syscall.Kill(status.PID, syscall.SIGTERM))
 	m.until("it is gone", func() bool {
 		_, err := os.Stat(strings.TrimPrefix(g.control, "unix:"))
 		return os.IsNotExist(err)
@@ -194,9 +182,7 @@ func TestSystemdKeepsAGatewayThatGoesOn(t *testing.T) {
 	m := newManager(t)
 	dir := socketDir(t)
 	on, err := net.Listen("unix", filepath.Join(dir, "control.sock.replace"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { on.Close() })
 	go func() {
 		for {
@@ -224,9 +210,7 @@ func TestMapAllWaitsForItsGateway(t *testing.T) {
 	t.Parallel()
 	dir := socketDir(t)
 	tab, control := filepath.Join(dir, "tab"), "unix:"+filepath.Join(dir, "control.sock")
-	if err := os.WriteFile(tab, []byte("+ /dev/nbd0 nothing-here defaults\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(tab, []byte("+ /dev/nbd0 nothing-here defaults\n"), 0o600))
 	args := []string{"map", "--all", "--no-start", "--tab", tab, "--control", control}
 	const noGateway = "no gateway answers"
 	if o := cli(t, nil, args...); o.code != 6 || !strings.Contains(o.stderr, noGateway) {

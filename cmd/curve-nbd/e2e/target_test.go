@@ -2,8 +2,6 @@ package e2e
 
 import (
 	"bytes"
-	"context"
-	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -58,18 +56,9 @@ type loginJSON struct {
 // cliIn is cli with something on stdin.
 func (g *gateway) cliIn(stdin string, args ...string) outcome {
 	g.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Env = append(cleanEnv(), "CURVE_CONTROL="+g.control)
-	var stdout, stderr bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &stdout, &stderr
-	err := cmd.Run()
-	var exit *exec.ExitError
-	if err != nil && !errors.As(err, &exit) || ctx.Err() != nil {
-		g.t.Fatalf("curve-nbd %s: %v\n%s", strings.Join(args, " "), err, stderr.String())
-	}
-	return outcome{stdout: stdout.String(), stderr: stderr.String(), code: cmd.ProcessState.ExitCode()}
+	cmd := exec.Command(program, args...)
+	cmd.Env, cmd.Stdin = append(cleanEnv(), "CURVE_CONTROL="+g.control), strings.NewReader(stdin)
+	return finish(g.t, cmd)
 }
 
 func TestLifeOfATarget(t *testing.T) {
@@ -162,15 +151,11 @@ func TestSecretsStayWhereTheyBelong(t *testing.T) {
 	}
 	do(0, sesame+"\n", "chap", "set", vm1, "--user", "u", "--secret-file", "-")
 	file := filepath.Join(dir, "secret")
-	if err := os.WriteFile(file, []byte("another-secret\r\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, []byte("another-secret\r\n"), 0o600))
 	if o := do(0, "", "chap", "set", vm1, "--user", "t", "--secret-file", file, "--mutual", "-o", "json"); strings.Contains(o.stderr, "warning") {
 		t.Errorf("warns of a private file: %s", o.stderr)
 	}
-	if err := os.Chmod(file, 0o644); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Chmod(file, 0o644))
 	if o := do(0, "", "chap", "set", "--discovery", "--user", "d", "--secret-file", file); !strings.Contains(o.stderr, "chmod 600") {
 		t.Errorf("does not warn of a file that others may read: %s", o.stderr)
 	}
@@ -208,9 +193,7 @@ func TestSecretsStayWhereTheyBelong(t *testing.T) {
 		}
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if info, err := os.Stat(dataDir); err != nil || info.Mode().Perm() != 0o700 {
 		t.Errorf("the data directory has mode %v, %v", info.Mode(), err)
 	}
@@ -258,9 +241,7 @@ func TestBadInputOfTargetCommands(t *testing.T) {
 	g.must("lun", "add", vm1, "pg")
 	g.must("target", "create", vm1+"-other")
 	file := filepath.Join(t.TempDir(), "empty")
-	if err := os.WriteFile(file, []byte("\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, []byte("\n"), 0o600))
 	for _, c := range []struct {
 		name, line string
 		code       int

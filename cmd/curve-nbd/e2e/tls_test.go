@@ -76,9 +76,7 @@ func TestClientsWithACertificate(t *testing.T) {
 	g.stop()
 	for _, file := range []string{filepath.Join(dir, "tls", "ca-key.pem"), filepath.Join(dir, "tls", "server-key.pem"), filepath.Join(vm1, "client-key.pem")} {
 		key, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		secret := strings.Split(string(key), "\n")[1]
 		if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 || len(secret) < 40 || strings.Contains(said+g.said(), secret) {
 			t.Errorf("%s: mode %v, %v; or it was shown", file, info.Mode(), err)

@@ -35,9 +35,7 @@ func newLoopDisk(t *testing.T, size int64) *loopDisk {
 	}
 	nbdtest.NeedTools(t, "losetup", "mkfs.ext4", "e2fsck")
 	image := filepath.Join(t.TempDir(), "image")
-	if err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, size)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, size)))
 	out, err := exec.Command("losetup", "--show", "--find", image).CombinedOutput()
 	if err != nil {
 		t.Skipf("SKIPPED, NOT TESTED: no loop device: %v: %s", err, out)
@@ -59,9 +57,7 @@ func (d *loopDisk) run(name string, args ...string) {
 
 func (d *loopDisk) mount(flags uintptr) {
 	d.t.Helper()
-	if err := syscall.Mount(d.device, d.dir, "ext4", flags, "errors=remount-ro"); err != nil {
-		d.t.Fatal(err)
-	}
+	must(d.t, syscall.Mount(d.device, d.dir, "ext4", flags, "errors=remount-ro"))
 }
 
 func (d *loopDisk) unmount() {
@@ -73,22 +69,16 @@ func (d *loopDisk) unmount() {
 // fail makes the kernel find an error in the file system, which turns read-only.
 func (d *loopDisk) fail() {
 	d.t.Helper()
-	if err := os.WriteFile("/sys/fs/ext4/"+filepath.Base(d.device)+"/trigger_fs_error", []byte("1"), 0); err != nil {
-		d.t.Fatal(err)
-	}
+	must(d.t, os.WriteFile("/sys/fs/ext4/"+filepath.Base(d.device)+"/trigger_fs_error", []byte("1"), 0))
 }
 
 func (g *gateway) get(path string) (status int, body string) {
 	g.t.Helper()
 	answer, err := http.Get("http://" + g.address("http") + path)
-	if err != nil {
-		g.t.Fatal(err)
-	}
+	must(g.t, err)
 	defer answer.Body.Close()
 	b, err := io.ReadAll(answer.Body)
-	if err != nil {
-		g.t.Fatal(err)
-	}
+	must(g.t, err)
 	return answer.StatusCode, string(b)
 }
 
@@ -170,9 +160,7 @@ func TestFullDiskIsToldAndCanBeEmptied(t *testing.T) {
 	wantOutcome(t, "flush", conn.Flush(ctx), nil)
 	wantOutcome(t, "trim", conn.Trim(ctx, 0, 8*mib, client.FlagFUA), nil)
 	wantOutcome(t, "write after trim", conn.Write(ctx, data, 500*mib, 0), nil)
-	if err := old.Disconnect(ctx); err != nil {
-		t.Fatal(err)
-	}
+	must(t, old.Disconnect(ctx))
 	g.eventually("the volume cannot be removed", func() bool { return g.cli("volume", "rm", "old", "--purge").code == 0 })
 	for off := range uint64(12) {
 		wantOutcome(t, "write after purge", conn.Write(ctx, data, (501+off)*mib, 0), nil)

@@ -30,9 +30,7 @@ func (g *gateway) open(volume string) *client.Conn {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	conn, err := client.Open(ctx, client.Target{Network: network, Address: address, Export: volume}, client.Options{})
-	if err != nil {
-		g.t.Fatal(err)
-	}
+	must(g.t, err)
 	g.t.Cleanup(func() { conn.Close() })
 	return conn
 }
@@ -51,12 +49,8 @@ func TestLifeOfAVolume(t *testing.T) {
 	data := bytes.Repeat([]byte("curve"), 4096*2)[:4096*8]
 	ctx := context.Background()
 	conn := g.open("team/pg-data")
-	if err := conn.Write(ctx, data, 1<<20, 0); err != nil {
-		t.Fatal(err)
-	}
-	if err := conn.Flush(ctx); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.Write(ctx, data, 1<<20, 0))
+	must(t, conn.Flush(ctx))
 	if info := mustJSON[volumeJSON](g, "volume", "info", "team/pg-data"); info.AllocatedBytes < int64(len(data)) || info.Epoch == 0 {
 		t.Errorf("after a write: %+v", info)
 	}
@@ -72,9 +66,7 @@ func TestLifeOfAVolume(t *testing.T) {
 	if err := conn.Write(ctx, data, 127<<20, 0); err != nil {
 		t.Errorf("write into the new part of an open volume: %v", err)
 	}
-	if err := conn.Disconnect(ctx); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.Disconnect(ctx))
 
 	g.removeWhenClosed("team/pg-data")
 	if list := mustJSON[[]volumeJSON](g, "volume", "list"); len(list) != 0 {
@@ -100,9 +92,7 @@ func TestLifeOfAVolume(t *testing.T) {
 			t.Errorf("data at %d is not what was written (%v)", off, err)
 		}
 	}
-	if err := conn.Disconnect(ctx); err != nil {
-		t.Fatal(err)
-	}
+	must(t, conn.Disconnect(ctx))
 	g.removeWhenClosed("pg", "--purge")
 	if bin := g.must("volume", "recycled", "-o", "json"); strings.TrimSpace(bin) != "[]" {
 		t.Errorf("after --purge the recycle bin holds %s", bin)

@@ -17,9 +17,7 @@ func TestEmptySpaceCostsNothing(t *testing.T) {
 	parallelInShortForm(t)
 	f := startFleet(t, fleetOptions{copysets: 2, streams: true})
 	mds, err := faults.NewStreams(f.mds.listen)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(mds.Close)
 	var calls, extents atomic.Int64
 	for _, s := range f.servers {
@@ -86,8 +84,6 @@ func (g *gateway) writeEnds(t *testing.T, volume string, size int64) {
 	t.Helper()
 	d := connect(t, g.opener(volume))
 	for _, off := range []int64{0, size - audit.BlockBytes} {
-		if err := beginWrite(d, off).wait(t); err != nil {
-			t.Fatal(err)
-		}
+		must(t, beginWrite(d, off).wait(t))
 	}
 }
