@@ -226,7 +226,7 @@ func (h Host) clusterOfName(n curvetab.Image) (mds []string, source string, err 
 	return mds, conf, err
 }
 
-// isCluster says whether the addresses are known to be those of a gateway's cluster.
+// isCluster says whether the addresses are known to belong to a gateway's cluster.
 func isCluster(ctx context.Context, mds []string, served *controlpb.CurveBS) bool {
 	if slices.ContainsFunc(mds, func(address string) bool { return slices.Contains(served.Mds, address) }) {
 		return true

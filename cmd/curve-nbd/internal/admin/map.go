@@ -279,7 +279,7 @@ func (g Gateway) unmapIdle(ctx context.Context, gw *control.Client, target strin
 	return d, err
 }
 
-// unmountTarget is unmountDevice for a device or for those of a volume. If nothing is
+// unmountTarget is unmountDevice for one device, or for all devices of a volume. If nothing is
 // mapped, it leaves the error to unmap.
 func unmountTarget(ctx context.Context, gw *control.Client, target string) error {
 	list, err := gw.ListDevices(ctx, &controlpb.ListDevicesRequest{})

@@ -123,7 +123,7 @@ func (o RestoreOptions) checkNoneLives(ctx context.Context, cluster string, memb
 				backend.ErrBusy, source.ID, source.Address, source.Address)
 		}
 	}
-	return nil
+	return ctx.Err() // a cancelled probe proves nothing
 }
 
 // checkCanAsk refuses where a server listens that this machine has no certificate for: it may be an MDS.
@@ -201,7 +201,7 @@ func (o RestoreOptions) awaitSilence(ctx context.Context, cluster string, addres
 	if copies.Heard > 0 && copies.Heard < silentFor {
 		return fmt.Errorf("%w: an MDS has answered %s %s ago: stop all MDS first; to add one, start it with --join", backend.ErrBusy, copies.HeardBy.Name(), copies.Heard.Round(100*time.Millisecond))
 	}
-	return nil
+	return ctx.Err()
 }
 
 // checkOneCluster refuses to choose between clusters.

@@ -154,7 +154,7 @@ func usageOf(f cli.Flag) string {
 // which several may be given.
 var choices = regexp.MustCompile(`^[a-z0-9]+([|,][a-z0-9]+)+$`)
 
-// values are those of a flag of this command, by the placeholder in its usage. What stands
+// values completes the value of a flag of this command, by the placeholder in its usage. What stands
 // before the value in the word is prefix.
 func (l *halfLine) values(ctx context.Context, name, prefix, value string) completions {
 	name = strings.TrimLeft(name, "-")
@@ -191,7 +191,7 @@ func (l *halfLine) values(ctx context.Context, name, prefix, value string) compl
 	return l.placeholder(ctx, placeholder, prefix, nil)
 }
 
-// arguments are those that may come next, by the placeholder in the command's usage.
+// arguments completes the next argument, by the placeholder in the command's usage.
 func (l *halfLine) arguments(ctx context.Context) completions {
 	c := l.path[len(l.path)-1]
 	usage, _, _ := strings.Cut(c.ArgsUsage, " | ")

@@ -81,7 +81,7 @@ _curve_nbd() {
 complete -F _curve_nbd curve-nbd
 `
 
-// zsh runs the whole file as the function that has its name, once: that one defines itself.
+// zsh runs the whole file as the function that has its name, once: the function then redefines itself.
 const zshCompletion = `#compdef curve-nbd
 _curve-nbd() {
   local -a answers candidates

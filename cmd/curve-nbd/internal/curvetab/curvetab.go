@@ -1,7 +1,8 @@
 // Package curvetab reads and writes the table of the devices that are mapped at boot, in Curve's format:
 //
-//	"+ /dev/nbd0 cbd:pool//pg-data_user_ read-only,timeout=5s [MOUNTPOINT OPTIONS]"
-//	"- /dev/nbd0"
+//	SIGN  DEVICE     VOLUME                   OPTIONS               [MOUNTPOINT OPTIONS]
+//	+     /dev/nbd0  cbd:pool//pg-data_user_  read-only,timeout=5s
+//	-     /dev/nbd0
 //
 // A "-" cancels the earlier "+" lines of its device. The table is read as a log and
 // written without the lines that were cancelled. Fields are separated by white space, and
@@ -34,7 +35,7 @@ import (
 // Table is the table of the devices that are mapped at boot.
 type Table struct{ lines []Entry }
 
-// Entry is an entry, or, with a text, a comment or an empty line.
+// Entry is a line that maps a device. Comments and empty lines are entries with only a text.
 type Entry struct {
 	text            string
 	Device, Image   string
@@ -257,7 +258,7 @@ func EntryOf(d *controlpb.Device, asked *controlpb.MapVolumeRequest) Entry {
 	return Entry{Device: d.Path, Image: Image{Volume: d.Volume}.String(), options: strings.TrimPrefix(options, "defaults,")}
 }
 
-// Options are those that differ from map's defaults, as its flags.
+// Options lists the settings of a device that differ from map's defaults, spelled as its flags.
 func Options(d api.Device) string {
 	var list []string
 	if d.ReadOnly {

@@ -11,7 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
-// mountArguments returns those of mount(8) for the fifth and later fields of an entry, nil if it has no mount
+// mountArguments returns the arguments of mount(8) for the fifth and later fields of an entry, nil if it has no mount
 // point. Curve's table has flags of mount behind the mount point; a word like rw,noatime is taken for -o.
 func (e Entry) mountArguments(device string) []string {
 	fields := strings.Fields(e.behind)

@@ -98,8 +98,8 @@ func quietestMakesRoom() func(net.Conn, http.ConnState) {
 func httpHandler(metrics prometheus.Gatherer, ready *readiness, unwell func() []string) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
-	// Whatever is wrong, the status is 200 while the process lives: who restarts what is
-	// not healthy would add an outage, and mend no disk. Nor does /readyz fail for it:
+	// Whatever is wrong, the status is 200 while the process lives: a supervisor that restarts an
+	// unhealthy server would add an outage, and mend no disk. Nor does /readyz fail for it:
 	// what can be served is served here or nowhere.
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
 		var wrong []string
@@ -139,7 +139,7 @@ func removeDeadSockets(pattern string) {
 }
 
 // startDebug serves profiles, on a socket for the server's own user: they say much of what it
-// does, and take as much of the processor as whoever asks wants. A server without them serves on.
+// does, and take as much of the processor as the client asks for. A server without them serves on.
 func (s *server) startDebug(path string) {
 	removeDeadSockets(filepath.Join(filepath.Dir(path), "debug-*.sock"))
 	on, err := control.ListenUnix(path, control.SocketMode)

@@ -15,7 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/nbd/access"
 )
 
-// Values of --nbd-tls. Without one, clients from the network must encrypt, and those of this
+// Values of --nbd-tls. Without one, clients from the network must encrypt, and clients on this
 // machine need no certificates.
 const (
 	tlsOff     = "off"
@@ -53,6 +53,7 @@ type nbdTLS struct {
 }
 
 // secure wraps the listeners that offer TLS in this mode. It calls exposed for each that lets the network in without.
+// It reads certificates only if a listener needs them.
 func (t *nbdTLS) secure(s *server, mode string, listeners []net.Listener, cluster *identity.Links, rules *access.Rules, exposed func(address string)) error {
 	if err := CheckNBDTLS(mode); err != nil {
 		return err

@@ -156,7 +156,7 @@ func (t *targets) Unused(ctx context.Context, id backend.VolumeID) error {
 	return t.registry.Unused(id)
 }
 
-// message is a target as the control protocol has it: with who is logged in, and without
+// message is a target as the control protocol has it: with its sessions, and without
 // secrets.
 func (t *targets) message(target *registry.Target, err error) (*controlpb.Target, error) {
 	if err != nil {

@@ -34,8 +34,8 @@ const (
 	lookTimeout = time.Second
 )
 
-// RuntimeDirs are the directories in which the user's gateway may have its sockets, that
-// of one which starts now first.
+// RuntimeDirs are the directories in which the user's gateway may have its sockets. A gateway
+// that starts now uses the first.
 func RuntimeDirs() []string {
 	if os.Getuid() == 0 {
 		return []string{systemRuntimeDir}
@@ -47,8 +47,7 @@ func RuntimeDirs() []string {
 	return userRuntimeDirs(os.Getuid(), os.Getenv("XDG_RUNTIME_DIR"), cache)
 }
 
-// userRuntimeDirs leaves out what is not the user's: su keeps the variables of whom it
-// was called by.
+// userRuntimeDirs leaves out what is not the user's: su keeps its caller's variables.
 func userRuntimeDirs(uid int, session, cache string) (dirs []string) {
 	for _, dir := range []string{session, filepath.Join("/run/user", strconv.Itoa(uid))} {
 		if owner, err := ownerOf(dir); err == nil && owner == uid {
@@ -105,8 +104,7 @@ func WithPlaces(err error) error {
 	return err
 }
 
-// othersRuntimeDirs are those of root for a user, and for root those of whom sudo was
-// called by.
+// othersRuntimeDirs returns root's directory for a user, and for root the directories of the user who called sudo.
 func othersRuntimeDirs() []string {
 	if os.Getuid() != 0 {
 		return []string{systemRuntimeDir}

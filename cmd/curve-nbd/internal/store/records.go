@@ -10,7 +10,7 @@ import (
 )
 
 // prefixedRecords is the part of a store whose keys begin with a prefix. Targets and access rules name volumes,
-// so those of a CurveBS cluster must be apart from those of the store's own volumes, and of other clusters.
+// so the records of a CurveBS cluster must not mix with the store's own, or with another cluster's.
 type prefixedRecords struct {
 	store  backend.RecordStore
 	prefix string

@@ -36,8 +36,8 @@ const sendTimeout = 30 * time.Second
 // its successor. It has the same permissions.
 func Path(controlPath string) string { return controlPath + ".replace" }
 
-// replaceRequest is what a successor says: a mere connection, of somebody who looks
-// whether anybody listens, must not stop a gateway.
+// replaceRequest is what a successor says: a mere connection, such as a probe
+// of the socket, must not stop a gateway.
 const replaceRequest = "replace 1\n"
 
 // requestTimeout bounds how long a successor may take to say it.
