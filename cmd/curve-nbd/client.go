@@ -31,6 +31,8 @@ func outputFlag() cli.Flag {
 	}
 }
 
+type listing = render.Listing
+
 // show prints a result alone on stdout in the format the user chose.
 func show(ctx *cli.Context, r render.Result) error {
 	return render.Write(ctx.App.Writer, ctx.String("output"), r)

@@ -4,7 +4,7 @@
 // operations that take several calls. Its own contract is what scripts rely on:
 //
 //   - Results alone go to stdout, everything else to stderr.
-//   - Exit codes are those of exit.go.
+//   - Exit codes are listed in exit.go.
 //   - Flags may stand before or after arguments, and before or after the command (package cmdline).
 //   - Flags beat CURVE_* variables beat the configuration file (package cmdline).
 //   - Commands find the gateway of their user (package endpoint).

@@ -14,7 +14,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
@@ -120,8 +119,8 @@ type verdict struct {
 
 func (e explanation) Table(t table.Writer) { t.AppendRow(table.Row{"Plan", e.Plan}) }
 
-func (e explanation) Listings() []render.Listing {
-	return []render.Listing{{Title: "Chunkservers", Result: verdicts(e.Chunkservers)}}
+func (e explanation) Listings() []listing {
+	return []listing{{Title: "Chunkservers", Result: verdicts(e.Chunkservers)}}
 }
 
 type verdicts []verdict

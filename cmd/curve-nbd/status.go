@@ -111,17 +111,17 @@ func standbyText(e api.Export) string {
 }
 
 // Listings are the exports that are open, and the initiators.
-func (s statusView) Listings() (parts []render.Listing) {
+func (s statusView) Listings() (parts []listing) {
 	if len(s.Exports) > 0 {
-		parts = append(parts, render.Listing{Title: "Exports open", Result: exportList(s.Exports)})
+		parts = append(parts, listing{Title: "Exports open", Result: exportList(s.Exports)})
 	}
 	for _, e := range s.Exports {
 		if len(e.Clients) > 0 {
-			parts = append(parts, render.Listing{Title: "Clients of " + e.Name, Result: clientList(e.Clients)})
+			parts = append(parts, listing{Title: "Clients of " + e.Name, Result: clientList(e.Clients)})
 		}
 	}
 	if len(s.Sessions) > 0 {
-		parts = append(parts, render.Listing{Title: "Initiators", Result: initiatorList(s.Sessions)})
+		parts = append(parts, listing{Title: "Initiators", Result: initiatorList(s.Sessions)})
 	}
 	return parts
 }

@@ -234,8 +234,8 @@ func (s clusterStatus) Table(t table.Writer) {
 	}
 }
 
-func (s clusterStatus) Listings() []render.Listing {
-	return []render.Listing{
+func (s clusterStatus) Listings() []listing {
+	return []listing{
 		{Title: "MDS", Result: mdsList(s.MDS)},
 		{Title: "Chunkservers", Result: chunkserverList(s.Chunkservers)},
 		{Title: "Copysets", Result: copysetList(s.Copysets)},

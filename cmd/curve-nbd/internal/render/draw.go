@@ -35,10 +35,10 @@ func columnsOf(w io.Writer) int {
 	return usualColumns
 }
 
-// Listing is drawn under a title, below a Result whose method Listings returns it.
+// Listing is drawn under a title, below a Result whose method Listings returns it. It is never encoded.
 type Listing struct {
-	Title  string
-	Result Result
+	Title  string `json:"-"`
+	Result `json:"-"`
 }
 
 // Draw draws a result for people, in lines of at most so many columns if that is not 0.
