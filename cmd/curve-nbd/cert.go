@@ -10,6 +10,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func certCommand() *cli.Command {
@@ -49,7 +51,7 @@ want, into the directory NAME or that of --to. Without tls-certificates in its U
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "to", Usage: "write into `DIR`", DefaultText: "NAME"},
 			&cli.IntFlag{Name: "days", Usage: "expires after `N` days", Value: int(identity.ClientLife / (24 * time.Hour))},
-			tlsDirFlag(), outputFlag(), configFlag(),
+			tlsDirFlag(), outputFlag(), cmdline.ConfigFlag(),
 		},
 		Action: func(ctx *cli.Context) error {
 			life, err := certificateLife(ctx)
@@ -81,7 +83,7 @@ shorter.
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "role", Usage: "it is a `admin|viewer|chunkserver|gateway` (required)"},
 			&cli.StringFlag{Name: "to", Usage: "write into `DIR`", DefaultText: "NAME"},
-			tlsNamesFlag(), tlsDirFlag(), outputFlag(), configFlag(),
+			tlsNamesFlag(), tlsDirFlag(), outputFlag(), cmdline.ConfigFlag(),
 		},
 		Action: func(ctx *cli.Context) error {
 			return issueCertificate(ctx, func(name, to string) (identity.Issued, error) {
@@ -93,20 +95,16 @@ shorter.
 
 // issueCertificate runs issue with the argument and with --to.
 func issueCertificate(ctx *cli.Context, issue func(name, to string) (identity.Issued, error)) error {
-	args, err := arguments(ctx, "NAME")
-	if err != nil {
-		return err
-	}
-	to, err := filepath.Abs(cmp.Or(ctx.String("to"), args[0]))
+	to, err := filepath.Abs(cmp.Or(ctx.String("to"), ctx.Args().First()))
 	if err != nil {
 		return err
 	}
 	consultOtherMDS(ctx)
-	issued, err := issue(args[0], to)
+	issued, err := issue(ctx.Args().First(), to)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(ctx.App.ErrWriter, "copy %s there: whoever has it is %s\n", to, args[0])
+	fmt.Fprintf(ctx.App.ErrWriter, "copy %s there: whoever has it is %s\n", to, ctx.Args().First())
 	return show(ctx, certificateList{certificateOf(issued)})
 }
 
@@ -125,13 +123,8 @@ func certListCommand() *cli.Command {
 		Description: `Lists what curve-nbd cert client and cert server have made, and who has joined with a token.
 
    curve-nbd cert list`,
-		Flags: []cli.Flag{tlsDirFlag(), outputFlag(), configFlag()},
-		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
-				return err
-			}
-			return showCertificates(ctx)
-		},
+		Flags:  []cli.Flag{tlsDirFlag(), outputFlag(), cmdline.ConfigFlag()},
+		Action: showCertificates,
 	}
 }
 
@@ -146,7 +139,7 @@ it, and end its connections. The name "local" stands for copies of the admin cer
    curve-nbd cert revoke vm1`,
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "force", Usage: "also if this directory lists no certificate of NAME"},
-			tlsDirFlag(), outputFlag(), configFlag(),
+			tlsDirFlag(), outputFlag(), cmdline.ConfigFlag(),
 		},
 		BashComplete: func(ctx *cli.Context) {
 			all, _ := identity.List(identity.DefaultDir())
@@ -157,12 +150,8 @@ it, and end its connections. The name "local" stands for copies of the admin cer
 			}
 		},
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "NAME")
-			if err != nil {
-				return err
-			}
 			consultOtherMDS(ctx)
-			if err := identity.Revoke(ctx.String("tls-dir"), args[0], ctx.Bool("force")); err != nil {
+			if err := identity.Revoke(ctx.String("tls-dir"), ctx.Args().First(), ctx.Bool("force")); err != nil {
 				return err
 			}
 			fmt.Fprintln(ctx.App.ErrWriter, "other machines of a cluster learn of it from the MDS of this one: if that is down, revoke it at another MDS too")
@@ -184,12 +173,9 @@ authority forgotten. That is refused while it would lock somebody out. Connectio
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "forget", Usage: "trust the old authority no more, nor the certificates that it gave out"},
 			&cli.BoolFlag{Name: "force", Usage: "with --forget: lock out those who have no new certificate"},
-			tlsDirFlag(), configFlag(),
+			tlsDirFlag(), cmdline.ConfigFlag(),
 		},
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
-				return err
-			}
 			if ctx.Bool("forget") {
 				err := identity.Forget(ctx.String("tls-dir"), ctx.Bool("force"))
 				if err == nil {
@@ -232,7 +218,7 @@ func certificateOf(c identity.Issued) certificate {
 
 type certificateList []certificate
 
-func (list certificateList) table(t table.Writer) {
+func (list certificateList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Name", "Role", "Expires", "Revoked", "Serial"})
 	for _, c := range list {
 		revoked := ""
@@ -240,5 +226,62 @@ func (list certificateList) table(t table.Writer) {
 			revoked = "yes"
 		}
 		t.AppendRow(table.Row{c.Name, c.Role, c.ExpiresAt[:len(time.DateOnly)], revoked, c.Serial})
+	}
+}
+
+// certificateLife is the flag --days, checked.
+func certificateLife(ctx *cli.Context) (time.Duration, error) {
+	days := ctx.Int("days")
+	if longest := int(identity.ClientLife / (24 * time.Hour)); days < 1 || days > longest {
+		return 0, usage.Errorf("--days %d: give 1 to %d", days, longest)
+	}
+	return time.Duration(days) * 24 * time.Hour, nil
+}
+
+func tokenCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "token",
+		Usage:     "let another machine join a cluster",
+		UsageText: "curve-nbd token create [command options]",
+		Description: `The servers of a cluster let in only those with a certificate. A server on another machine gets
+its first one with a token, and renews it by itself.
+
+   curve-nbd token create --role chunkserver`,
+		Subcommands: []*cli.Command{tokenCreateCommand()},
+	}
+}
+
+func tokenCreateCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "create",
+		Usage: "print a token for one server",
+		Description: `Run it on the machine of an MDS. The token works once; until then it is a secret. Where others
+can see command lines, give the server a file with the token, or set CURVE_TOKEN.
+
+   curve-nbd token create --role chunkserver
+   curve-nbd chunkserver --mds 10.0.0.1:6700 --join TOKEN ...   # on the new machine
+   curve-nbd mds --join 10.0.0.1:6700 --token TOKEN ...         # with one of --role mds`,
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "role", Usage: "it is for a `mds|chunkserver|gateway` (required)"},
+			&cli.DurationFlag{Name: "ttl", Usage: "it expires after `D`", Value: time.Hour},
+			tlsDirFlag(), cmdline.ConfigFlag(),
+		},
+		Action: func(ctx *cli.Context) error {
+			if ctx.Duration("ttl") <= 0 {
+				return usage.Errorf("--ttl %s: give a time above zero", ctx.Duration("ttl"))
+			}
+			token, err := identity.NewToken(ctx.String("tls-dir"), identity.Role(ctx.String("role")), ctx.Duration("ttl"))
+			if err == nil {
+				_, err = fmt.Fprintln(ctx.App.Writer, token)
+			}
+			return err
+		},
+	}
+}
+
+func tokenFlag(aliases ...string) cli.Flag {
+	return &cli.StringFlag{
+		Name: "token", Aliases: aliases, EnvVars: cmdline.Env("token"),
+		Usage: "get the first certificate with `TOKEN`, or with the one in that file: see curve-nbd token create",
 	}
 }

@@ -2,71 +2,108 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
+	"os"
+	"os/signal"
 	"syscall"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/nbd/client"
-	"github.com/opencurve/curve-nbd/nbd/image"
 )
 
 // withGateway runs ask with the gateway of --control, within --control-timeout.
 func withGateway(ctx *cli.Context, ask func(context.Context, *control.Client) error) error {
-	return gatewayOf(ctx, "control").ask(ctx.Context, ask)
+	return gatewayOf(ctx, "control").Ask(ctx.Context, ask)
 }
 
-// gatewayAt is a gateway that a command calls several times.
-type gatewayAt struct {
-	address string
-	timeout time.Duration // of each call
+// outputFlag is a flag of every command that shows a result.
+func outputFlag() cli.Flag {
+	return &cli.StringFlag{
+		Name: "output", Aliases: []string{"o"}, Usage: "print the result as `table|json|yaml`",
+		Value: "table", EnvVars: cmdline.Env("output"),
+		Action: func(_ *cli.Context, format string) error { return render.CheckFormat(format) },
+	}
 }
 
-// gatewayOf is the gateway that a flag names.
-func gatewayOf(ctx *cli.Context, flag string) gatewayAt {
-	return gatewayAt{address: ctx.String(flag), timeout: ctx.Duration("control-timeout")}
+type listing = render.Listing
+
+// show prints a result alone on stdout in the format the user chose.
+func show(ctx *cli.Context, r render.Result) error {
+	return render.Write(ctx.App.Writer, ctx.String("output"), r)
 }
 
-func (g gatewayAt) ask(ctx context.Context, ask func(context.Context, *control.Client) error) (err error) {
-	deadline, cancel := context.WithTimeout(ctx, g.timeout)
-	defer cancel()
-	gw, err := control.Dial(deadline, g.address)
+// clientFlags are what every command takes that asks a gateway.
+func clientFlags() []cli.Flag {
+	return []cli.Flag{
+		controlFlag("ask the gateway at `unix:PATH`"),
+		&cli.DurationFlag{
+			Name: "control-timeout", Usage: "give up when the gateway has not answered for `D`",
+			Value: 30 * time.Second, EnvVars: cmdline.Env("control-timeout"),
+		},
+		cmdline.ConfigFlag(),
+	}
+}
+
+func controlFlag(usage string) cli.Flag {
+	return &cli.StringFlag{
+		Name: "control", Usage: usage, Value: endpoint.DefaultControl(), EnvVars: cmdline.Env("control"),
+		DefaultText: "of root unix:/run/curve-nbd/control.sock, of others below $XDG_RUNTIME_DIR",
+	}
+}
+
+// findGateway sets --control to where the user's gateway is, if nobody has set it, and says
+// whether it looked for one in vain. A gateway that starts has the default.
+func findGateway(ctx *cli.Context) (none bool, err error) {
+	starts := cmdline.HasFlag(ctx.Command.Flags, "replace") && !ctx.Bool("replace")
+	if starts || !cmdline.HasFlag(ctx.Command.Flags, "control") || ctx.IsSet("control") {
+		return false, nil
+	}
+	if address := endpoint.FindControl(); address != "" {
+		return false, ctx.Set("control", address)
+	}
+	return true, nil
+}
+
+// gatewayOf is the gateway that a flag names. Notes and progress go to stderr.
+func gatewayOf(ctx *cli.Context, flag string) admin.Gateway {
+	return admin.Gateway{
+		Address: ctx.String(flag), Timeout: ctx.Duration("control-timeout"), Notes: notesOf(ctx),
+		Progress: func(what string, size int64) admin.Progress {
+			return render.StartProgress(ctx.App.ErrWriter, what, size)
+		},
+	}
+}
+
+func notesOf(ctx *cli.Context) admin.Notes {
+	return func(line string) { fmt.Fprintln(ctx.App.ErrWriter, line) }
+}
+
+// untilSignal returns a context that ends at the first signal to stop, so that the command
+// can clean up. A signal that comes more than a second later ends the process; some
+// programs, such as timeout, send the first one twice.
+func untilSignal(ctx *cli.Context) (context.Context, context.CancelFunc) {
+	signals, stop := signal.NotifyContext(ctx.Context, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+	context.AfterFunc(signals, func() { time.AfterFunc(time.Second, stop) })
+	return signals, stop
+}
+
+// showOrFail shows the result of a call, unless the call has failed.
+func showOrFail(ctx *cli.Context, r render.Result, err error) error {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, gw.Close()) }()
-	return ask(deadline, gw)
+	return show(ctx, r)
 }
 
-// volume makes a call that answers with a volume.
-func (g gatewayAt) volume(ctx context.Context, ask func(context.Context, *control.Client) (backend.VolumeInfo, error)) (v backend.VolumeInfo, err error) {
-	err = g.ask(ctx, func(deadline context.Context, gw *control.Client) error {
-		v, err = ask(deadline, gw)
-		return err
-	})
-	return v, err
-}
-
-// open opens a volume to read and write its data. ErrBusy if another gateway has it.
-func (g gatewayAt) open(ctx context.Context, volume string) (*image.Export, error) {
-	path, err := control.SocketPath(g.address)
-	if err != nil {
-		return nil, err
+// atGateway is the action of a command that only asks the gateway.
+func atGateway(ask func(ctx *cli.Context, deadline context.Context, gw *control.Client) error) cli.ActionFunc {
+	return func(ctx *cli.Context) error {
+		return withGateway(ctx, func(deadline context.Context, gw *control.Client) error { return ask(ctx, deadline, gw) })
 	}
-	deadline, cancel := context.WithTimeout(ctx, g.timeout)
-	defer cancel()
-	e, err := image.OpenExport(deadline, client.Target{Network: "unix", Address: control.DataPath(path), Export: volume})
-	refused := new(client.OptionError)
-	switch {
-	case errors.As(err, &refused) && refused.Reply == client.RepErrPolicy:
-		return nil, fmt.Errorf("%w: %s", backend.ErrBusy, refused.Message)
-	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
-		return nil, fmt.Errorf("%w: no gateway serves data at unix:%s: is it of an older version?", control.ErrUnreachable, control.DataPath(path))
-	}
-	return e, err
 }

@@ -1,18 +1,22 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
-	"slices"
+	"math"
+	"strconv"
 	"strings"
-	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func copysetCommand() *cli.Command {
@@ -34,7 +38,7 @@ func copysetListCommand() *cli.Command {
    curve-nbd copyset list
    curve-nbd copyset list -o json --mds 10.0.0.1:6700`,
 		Flags:  append([]cli.Flag{outputFlag()}, topologyFlags()...),
-		Action: showPart(func(s topology.Status) result { return copysetList(s.Copysets) }),
+		Action: showPart(func(s topology.Status) render.Result { return copysetList(s.Copysets) }),
 	}
 }
 
@@ -58,11 +62,7 @@ then nothing is missing.
 }
 
 func recoverCopyset(ctx *cli.Context) error {
-	args, err := arguments(ctx, "COPYSET")
-	if err != nil {
-		return err
-	}
-	id, err := parseCopyset(args[0])
+	id, err := parseCopyset(ctx.Args().First())
 	if err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func recoverCopyset(ctx *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		volumes, err := volumesOn(deadline, meta, id)
+		volumes, err := admin.VolumesOn(deadline, meta, id)
 		if err != nil {
 			return err
 		}
@@ -80,10 +80,11 @@ func recoverCopyset(ctx *cli.Context) error {
 			fmt.Fprintln(ctx.App.ErrWriter, "nothing was changed; --yes does it")
 			return nil
 		}
-		if _, err := meta.Recover(deadline, id, true); err != nil {
-			return err
+		leader, err := admin.RecoverCopyset(deadline, meta, id, found.Lost)
+		if err == nil {
+			fmt.Fprintf(ctx.App.ErrWriter, "copyset %d is led by %s\n", id, leader.Name())
 		}
-		return awaitSurvivor(deadline, ctx.App.ErrWriter, meta, id, found.Lost)
+		return err
 	})
 }
 
@@ -105,63 +106,63 @@ func describeRecovery(to io.Writer, id backend.CopysetID, r backend.Recovery, vo
 	}
 }
 
-// maxNamedVolumes bounds the volumes that are named.
-const maxNamedVolumes = 20
-
-// volumesOn names the volumes that have chunks on a copyset.
-func volumesOn(ctx context.Context, meta *remote.Meta, id backend.CopysetID) (names []string, err error) {
-	volumes, err := meta.Volumes(ctx, "")
-	if err != nil {
-		return nil, err
+func leaderCommand() *cli.Command {
+	return &cli.Command{
+		Name:        "leader",
+		Usage:       "move the leadership of copysets",
+		UsageText:   "curve-nbd leader COMMAND [command options] ...",
+		Description: "   curve-nbd leader transfer --copyset 3 --to cs2",
+		Subcommands: []*cli.Command{leaderTransferCommand()},
 	}
-	more := 0
-	for _, v := range volumes {
-		segments, err := meta.Segments(ctx, v.ID)
-		if err != nil {
-			return nil, err
-		}
-		on := func(c backend.ChunkRef) bool { return c.Copyset == id }
-		if !slices.ContainsFunc(segments, func(s backend.Segment) bool { return slices.ContainsFunc(s.Chunks, on) }) {
-			continue
-		}
-		if len(names) < maxNamedVolumes {
-			names = append(names, v.Name)
-		} else {
-			more++
-		}
-	}
-	if more > 0 {
-		names = append(names, fmt.Sprintf("%d more", more))
-	}
-	return names, nil
 }
 
-// awaitSurvivor waits until the copyset has a leader again.
-func awaitSurvivor(ctx context.Context, to io.Writer, meta *remote.Meta, id backend.CopysetID, lost []backend.ServerID) error {
-	for {
-		copysets, err := meta.Copysets(ctx)
+func leaderTransferCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "transfer",
+		Usage: "hand the leadership of a copyset over to another chunkserver",
+		Description: `Waits until the other one leads. Clients see a pause of some milliseconds, and no
+error. Without --to it is whichever follower is most up to date.
+
+   curve-nbd leader transfer --copyset 3 --to cs2
+   curve-nbd leader transfer --copyset 3 --mds 10.0.0.1:6700`,
+		Flags: append([]cli.Flag{
+			&cli.Uint64Flag{Name: "copyset", Usage: "the copyset's number is `ID`; `copyset list` shows them"},
+			&cli.StringFlag{Name: "to", Usage: "the new leader is `CHUNKSERVER`: cs2, or 2"},
+		}, topologyFlags()...),
+		Action: transferLeader,
+	}
+}
+
+func transferLeader(ctx *cli.Context) error {
+	id := ctx.Uint64("copyset")
+	if id == 0 || id > math.MaxUint32 {
+		return usage.Errorf("--copyset %d: give the number of a copyset; `curve-nbd copyset list` shows them", id)
+	}
+	var to backend.ServerID
+	if ctx.IsSet("to") {
+		var err error
+		if to, err = parseServer("--to", ctx.String("to")); err != nil {
+			return err
+		}
+	}
+	return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
+		links, err := commandLinks(ctx)
 		if err != nil {
 			return err
 		}
-		i := slices.IndexFunc(copysets, func(c backend.CopysetInfo) bool { return c.ID == id })
-		if i >= 0 {
-			if c := copysets[i]; isLedWithout(c, lost) {
-				fmt.Fprintf(to, "copyset %d is led by %s\n", id, c.Leader.Name())
-				return nil
-			}
+		if err := admin.TransferLeader(deadline, meta, links, backend.CopysetID(id), to); err != nil {
+			return err
 		}
-		select {
-		case <-time.After(200 * time.Millisecond):
-		case <-ctx.Done():
-			return fmt.Errorf("copyset %d has no leader yet, but will have: %w", id, ctx.Err())
-		}
-	}
+		fmt.Fprintf(ctx.App.ErrWriter, "copyset %d is led by %s\n", id, cmp.Or(to.Name(), "another chunkserver"))
+		return nil
+	})
 }
 
-// isLedWithout says whether a copyset has a leader that does not count on the lost replicas. Of a leader that is
-// no peer, the MDS only tells that it leads.
-func isLedWithout(c backend.CopysetInfo, lost []backend.ServerID) bool {
-	isLost := func(id backend.ServerID) bool { return slices.Contains(lost, id) }
-	r, peer := c.Replicas[c.Leader]
-	return c.Leader != 0 && (!peer || r.Leader == c.Leader && len(r.Voters) > 0 && !slices.ContainsFunc(r.Voters, isLost))
+// parseServer reads the name of a chunkserver: cs2, or 2.
+func parseServer(what, text string) (backend.ServerID, error) {
+	id, err := strconv.ParseUint(strings.TrimPrefix(text, "cs"), 10, 32)
+	if server := backend.ServerID(id); err == nil && id > 0 && (server.Name() == text || fmt.Sprint(id) == text) {
+		return server, nil
+	}
+	return 0, usage.Errorf("%s %q: give a chunkserver as cs2 or 2", what, text)
 }

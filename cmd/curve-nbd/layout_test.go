@@ -15,7 +15,10 @@ import (
 	"testing"
 )
 
-const modulePath = "github.com/opencurve/curve-nbd"
+const (
+	modulePath = "github.com/opencurve/curve-nbd"
+	internal   = "cmd/curve-nbd/internal/"
+)
 
 // mayImport says which of our packages each of our packages may import: always
 // further down, and an implementation of a backend never from above. A pattern
@@ -83,7 +86,7 @@ var mayImport = map[string][]string{
 	"scripts/iscsi-conformance":   {"scripts/iscsitarget", "scripts/testcu"},
 	"scripts/iscsitarget":         {},
 	"scripts/testcu":              {},
-	"cmd/curve-nbd":               {"backend/...", "volume", "gateway/...", "iscsi/...", "nbd/..."},
+	"cmd/curve-nbd":               {"backend/...", "volume", "gateway/...", "iscsi/...", "nbd/...", internal + "..."},
 	"backend/internal/latch":      {},
 	"backend/internal/stall":      {},
 	"backend/internal/simcluster": {},
@@ -97,6 +100,20 @@ var mayImport = map[string][]string{
 	"scripts/vdiskbench":              {"backend", "backend/curvebs", "gateway/vdisk"},
 
 	"cmd/curve-nbd/internal/surface": {},
+	internal + "usage":               {},
+	internal + "admin":               {"backend/...", "gateway/...", "nbd/...", internal + "certs", internal + "curvetab", internal + "endpoint", internal + "plain", internal + "store", internal + "usage"},
+	internal + "endpoint":            {"backend", "backend/identity", "gateway/control", internal + "usage"},
+	internal + "certs":               {"backend", "backend/identity", internal + "usage"},
+	internal + "store":               {"backend/...", "gateway", internal + "certs", internal + "endpoint"},
+	internal + "daemon":              {"backend/...", "gateway/...", "iscsi/...", "nbd/...", internal + "admin", internal + "certs", internal + "daemon/...", internal + "endpoint", internal + "store", internal + "usage"},
+	internal + "daemon/systemd":      {},
+	internal + "daemon/handover":     {"backend", "backend/embedded", "nbd/device"},
+	internal + "daemon/background":   {"backend/process", "gateway/control", internal + "admin", internal + "daemon/handover", internal + "daemon/systemd"},
+	internal + "plain":               {"backend"},
+	internal + "render":              {internal + "plain", internal + "usage"},
+	internal + "cmdline":             {internal + "curvetab", internal + "usage"},
+	internal + "bench":               {"backend", "backend/embedded", "backend/memory", "gateway", "volume", internal + "plain"},
+	internal + "curvetab":            {"backend", "gateway/api", "gateway/control/controlpb", "nbd/device", "nbd/kernel", internal + "plain", internal + "usage"},
 
 	"backend/chunkserver/internal/leadership": {"backend"},
 	"backend/copyset/internal/state":          {"backend"},
@@ -116,8 +133,8 @@ var testsOnly = []string{"backend/internal/looptest", "backend/internal/simnet",
 // mayUse says which of our packages may import a foreign module, for those that
 // belong to one part of the system.
 var mayUse = map[string][]string{
-	"github.com/urfave/cli/":       {"cmd/..."},
-	"github.com/jedib0t/go-pretty": {"cmd/..."},
+	"github.com/urfave/cli/":       {"cmd/curve-nbd", internal + "cmdline"},
+	"github.com/jedib0t/go-pretty": {"cmd/curve-nbd", internal + "render"},
 	"google.golang.org/grpc":       {"gateway/control/...", "backend/pb", "backend/chunkserver", "backend/mds", "backend/mds/replicated", "backend/remote", "cmd/..."},
 	"github.com/hashicorp/raft":    {"backend/copyset/...", "backend/internal/raftnode", "backend/mds/replicated"},
 	"github.com/minio/":            {"gateway/backup/objects"},
@@ -184,6 +201,9 @@ func TestLayoutCheckerFindsPlantedViolations(t *testing.T) {
 		{"a test double in production", planted("cmd/curve-nbd", "backend/testkit/crashfs"), "only tests may import backend/testkit/crashfs"},
 		{"testing in production", foreign("volume", "testing"), "volume must not import testing"},
 		{"cli outside cmd", foreign("gateway", "github.com/urfave/cli/v2"), "gateway must not import github.com/urfave/cli/v2"},
+		{"cli in the daemons", foreign(internal+"daemon", "github.com/urfave/cli/v2"), "daemon must not import github.com/urfave/cli/v2"},
+		{"tables in the operations", planted(internal+"admin", internal+"render"), "admin must not import " + internal + "render"},
+		{"cli in the operations", foreign(internal+"admin", "github.com/urfave/cli/v2"), "admin must not import github.com/urfave/cli/v2"},
 		{"gRPC on the IO path", foreign("volume", "google.golang.org/grpc/codes"), "volume must not import google.golang.org/grpc/codes"},
 		{"a package without a row", planted("gateway/proxy"), "gateway/proxy has no row"},
 		{"a vague directory", planted("nbd/util"), `"util"`},

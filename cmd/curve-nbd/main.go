@@ -6,31 +6,36 @@ import (
 	"io"
 	"os"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/background"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func main() {
-	starter := findStarter()
+	starter := background.FindStarter()
 	code := run(context.Background(), os.Args, os.Stdout, os.Stderr)
-	starter.tell(code)
+	starter.Tell(code)
 	os.Exit(code)
 }
 
 // run runs one command line and returns the exit code.
 func run(ctx context.Context, argv []string, stdout, stderr io.Writer) int {
-	if len(argv) > 1 && argv[1] == completionRequest {
+	if len(argv) > 1 && argv[1] == cmdline.CompletionRequest {
 		answerCompletion(ctx, argv[2:], stdout)
 		return exitOK
 	}
 	app := newApp(stdout, stderr)
-	tidied, err := tidyArgv(app, argv)
+	tidied, err := cmdline.Tidy(app, argv)
 	if err == nil {
 		err = app.RunContext(ctx, tidied)
 	}
 	if err != nil {
-		fmt.Fprintf(stderr, "%s: %s\n", app.Name, plainLines(err.Error()))
+		fmt.Fprintf(stderr, "%s: %s\n", app.Name, plain.Lines(err.Error()))
 	}
 	return exitCode(err)
 }
@@ -40,9 +45,9 @@ func run(ctx context.Context, argv []string, stdout, stderr io.Writer) int {
 func newApp(stdout, stderr io.Writer) *cli.App {
 	app := &cli.App{
 		Name:      "curve-nbd",
-		Usage:     "Curve volumes as network block devices",
+		Usage:     "Curve volumes as network block devices and iSCSI targets",
 		UsageText: "curve-nbd COMMAND [command options] [arguments]",
-		Description: `A gateway that offers volumes over NBD, and the store behind them.
+		Description: `A gateway that offers volumes over NBD and iSCSI, and the store behind them.
 
 Start a gateway, make a volume, look at it:
    curve-nbd serve --data-dir ./data --nbd-listen tcp:127.0.0.1:10809
@@ -91,12 +96,12 @@ Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 busy, 5 exists,
 			copysetCommand(),
 			leaderCommand(),
 			benchCommand(),
-			completionCommand(),
-			manCommand(),
+			cmdline.CompletionCommand(),
+			cmdline.ManCommand(),
 			versionCommand(),
 		},
 	}
-	eachCommand(app.Commands, finishCommand)
+	cmdline.EachCommand(app.Commands, finishCommand)
 	return app
 }
 
@@ -109,15 +114,18 @@ func finishCommand(c *cli.Command) {
 	}
 	action := c.Action
 	c.Action = func(ctx *cli.Context) error {
-		if err := applySettings(ctx); err != nil {
+		if err := cmdline.ApplySettings(ctx); err != nil {
 			return err
 		}
 		none, err := findGateway(ctx)
 		if err != nil {
 			return err
 		}
+		if err := cmdline.CheckArguments(ctx); err != nil {
+			return named(ctx, err)
+		}
 		if err = action(ctx); none {
-			err = withPlaces(err)
+			err = endpoint.WithPlaces(err)
 		}
 		return named(ctx, err)
 	}
@@ -125,7 +133,7 @@ func finishCommand(c *cli.Command) {
 
 // onUsageError gets what cli finds wrong with a flag's value.
 func onUsageError(_ *cli.Context, err error, _ bool) error {
-	return usagef("%v", err)
+	return usage.Errorf("%v", err)
 }
 
 // named puts the command and its first argument before an error's words.
@@ -135,25 +143,7 @@ func named(ctx *cli.Context, err error) error {
 	}
 	words := strings.TrimPrefix(ctx.Command.HelpName, ctx.App.Name+" ")
 	if arg := ctx.Args().First(); arg != "" {
-		words += " " + plainName(withoutSecrets(arg))
+		words += " " + plain.Name(withoutSecrets(arg))
 	}
 	return fmt.Errorf("%s: %w", words, err)
-}
-
-// arguments returns the arguments of a command that takes exactly the named
-// ones.
-func arguments(ctx *cli.Context, names ...string) ([]string, error) {
-	args := ctx.Args().Slice()
-	switch {
-	case len(args) < len(names):
-		return nil, usagef("missing argument %s; see %s --help", names[len(args)], ctx.Command.HelpName)
-	case len(args) > len(names):
-		return nil, usagef("unexpected argument %q; see %s --help", args[len(names)], ctx.Command.HelpName)
-	}
-	for i, arg := range args {
-		if !utf8.ValidString(arg) { // what goes to a gateway as a string has to be
-			return nil, usagef("%s %q is not UTF-8", names[i], arg)
-		}
-	}
-	return args, nil
 }

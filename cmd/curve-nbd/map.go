@@ -3,21 +3,23 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"os"
-	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/curvetab"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/nbd/device"
+	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
 func mapCommand() *cli.Command {
@@ -25,6 +27,7 @@ func mapCommand() *cli.Command {
 		Name:      "map",
 		Usage:     "attach a volume as a block device",
 		ArgsUsage: "VOLUME | --all",
+		Args:      true,
 		Description: `Attaches a volume to the kernel as /dev/nbdN, and prints that name, alone on stdout,
 once the device is usable. If the udev rule of curve-nbd is installed, the device is also
 /dev/curve/VOLUME, and its first partition /dev/curve/VOLUME-part1. It stays until unmap:
@@ -88,76 +91,55 @@ is open elsewhere.`,
 }
 
 func tabFlag() cli.Flag {
-	return &cli.StringFlag{Name: "tab", Usage: "the table of devices to map at boot is `FILE`", Value: defaultTab, EnvVars: env("tab")}
+	return &cli.StringFlag{Name: "tab", Usage: "the table of devices to map at boot is `FILE`", Value: curvetab.DefaultPath, EnvVars: cmdline.Env("tab")}
+}
+
+// hostOf reads the settings of this machine for block devices.
+func hostOf(ctx *cli.Context) admin.Host {
+	h := admin.Host{Tab: ctx.String("tab"), Setting: func(flag string) string { return cmdline.Setting(ctx, flag) }}
+	if ctx.IsSet("config") {
+		h.ConfigFile = ctx.String("config")
+	}
+	return h
 }
 
 func mapVolume(ctx *cli.Context) error {
+	g := gatewayOf(ctx, "control")
+	o := admin.MapOptions{
+		Host: hostOf(ctx), Start: !ctx.Bool("no-start"), Boot: ctx.Bool("boot"), Retry: ctx.Duration("retry"),
+		Mapped: func(d *controlpb.Device) error {
+			_, err := fmt.Fprintln(ctx.App.Writer, d.Path)
+			return err
+		},
+	}
 	if ctx.Bool("all") {
-		if _, err := arguments(ctx); err != nil {
+		if _, err := cmdline.Arguments(ctx); err != nil {
 			return err
 		}
-		return mapAll(ctx)
+		return admin.MapAll(ctx.Context, g, o)
 	}
-	args, err := arguments(ctx, "VOLUME")
-	if err != nil {
-		return err
-	}
-	name, err := parseImage(args[0])
+	args, err := cmdline.Arguments(ctx, "VOLUME")
 	if err != nil {
 		return err
 	}
 	for _, flag := range []string{"timeout", "reattach-timeout"} {
 		if d := ctx.Duration(flag); ctx.IsSet(flag) && d <= 0 || d > device.MaxReattach {
-			return usagef("--%s %v: give more than 0, at most %v", flag, d, device.MaxReattach)
+			return usage.Errorf("--%s %v: give more than 0, at most %v", flag, d, device.MaxReattach)
 		}
 	}
 	if ctx.Int("connections") < 1 {
-		return usagef("--connections %d: give 1 or more", ctx.Int("connections"))
+		return usage.Errorf("--connections %d: give 1 or more", ctx.Int("connections"))
 	}
 	if ctx.IsSet("nebd-conf") {
 		fmt.Fprintln(ctx.App.ErrWriter, "note: --nebd-conf is ignored, as there is no NEBD: to choose a cluster, write :CLIENT.CONF behind the cbd: name")
 	}
-	if !ctx.Bool("no-start") {
-		if err := ensureGateway(ctx, name); err != nil {
-			return err
-		}
-	}
-	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		asCurve, err := name.checkGateway(deadline, ctx, gw)
-		if err != nil {
-			return err
-		}
-		asked := &controlpb.MapVolumeRequest{
-			Volume: name.volume, Device: ctx.String("device"), ReadOnly: ctx.Bool("read-only"), Connections: int32(ctx.Int("connections")),
-			BlockBytes: ctx.Int64("block-size"), Shared: ctx.Bool("no-exclusive"), TryIoctl: ctx.Bool("try-ioctl") || ctx.Bool("try-netlink"),
-			TimeoutNs: int64(ctx.Duration("timeout")), ReattachTimeoutNs: int64(ctx.Duration("reattach-timeout")),
-			NbdsMax: ctx.String("nbds_max"), MaxPart: ctx.String("max_part"),
-		}
-		if name.isCurves() {
-			asked.Image = args[0]
-		}
-		d, err := gw.MapVolume(deadline, asked)
-		if err != nil {
-			return err
-		}
-		if ctx.Bool("boot") || asCurve {
-			entry := lineOf(d, asked)
-			if asCurve {
-				entry.image = name.anywhere().String()
-			}
-			err = editTab(ctx.String("tab"), func(t *curvetab) { t.put(entry, asCurve && !asked.Shared) })
-			if err != nil {
-				err = fmt.Errorf("%s is mapped to %s, but will not be at boot: %w", d.Volume, d.Path, err)
-			}
-			if err != nil && !ctx.Bool("boot") { // the user has asked only for the device
-				fmt.Fprintln(ctx.App.ErrWriter, "warning:", plainLines(err.Error()))
-				err = nil
-			}
-		}
-		awaitUdev(deadline, deviceLink(d.Volume))
-		_, printErr := fmt.Fprintln(ctx.App.Writer, d.Path)
-		return errors.Join(err, printErr)
-	})
+	_, err = admin.Map(ctx.Context, g, &controlpb.MapVolumeRequest{
+		Volume: args[0], Device: ctx.String("device"), ReadOnly: ctx.Bool("read-only"), Connections: int32(ctx.Int("connections")),
+		BlockBytes: ctx.Int64("block-size"), Shared: ctx.Bool("no-exclusive"), TryIoctl: ctx.Bool("try-ioctl") || ctx.Bool("try-netlink"),
+		TimeoutNs: int64(ctx.Duration("timeout")), ReattachTimeoutNs: int64(ctx.Duration("reattach-timeout")),
+		NbdsMax: ctx.String("nbds_max"), MaxPart: ctx.String("max_part"),
+	}, o)
+	return err
 }
 
 func unmapCommand() *cli.Command {
@@ -165,6 +147,7 @@ func unmapCommand() *cli.Command {
 		Name:      "unmap",
 		Usage:     "detach the block device of a volume",
 		ArgsUsage: "DEVICE|VOLUME | --all",
+		Args:      true,
 		Description: `Writes the kernel's cache of the device back, detaches the device, and returns when it
 is gone. Fails with exit code 4 while the device is in use, and says by what: mounts of it
 or its partitions, swap, device mapper, md, or processes that have it open.
@@ -199,67 +182,23 @@ func waitAsCurve(ctx *cli.Context) error {
 	return nil
 }
 
-// checkUnmap refuses a name in Curve's spelling that is of another user or cluster. The name that a device was
-// mapped by is always right, whatever has become of its client.conf.
-func checkUnmap(deadline context.Context, ctx *cli.Context, gw *control.Client, name imageName) error {
-	if !name.isCurves() {
-		return nil
-	}
-	list, err := gw.ListDevices(deadline, &controlpb.ListDevicesRequest{})
-	if err != nil || slices.ContainsFunc(list.Devices, func(d *controlpb.Device) bool { return d.Image == name.String() }) {
-		return err
-	}
-	_, err = name.checkGateway(deadline, ctx, gw)
-	return err
-}
-
 func unmapDevice(ctx *cli.Context) error {
 	if err := waitAsCurve(ctx); err != nil {
 		return err
 	}
+	g := gatewayOf(ctx, "control")
+	o := admin.UnmapOptions{Host: hostOf(ctx), Unmount: ctx.Bool("unmount"), Force: ctx.Bool("force"), MissingOK: ctx.Bool("missing-ok")}
 	if ctx.Bool("all") {
-		if _, err := arguments(ctx); err != nil {
+		if _, err := cmdline.Arguments(ctx); err != nil {
 			return err
 		}
-		return unmapAll(ctx)
+		return admin.UnmapAll(ctx.Context, g, o)
 	}
-	args, err := arguments(ctx, "DEVICE|VOLUME")
+	args, err := cmdline.Arguments(ctx, "DEVICE|VOLUME")
 	if err != nil {
 		return err
 	}
-	name, err := parseImage(deviceOf(args[0]))
-	if err != nil {
-		return err
-	}
-	target := name.volume
-	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		if err := checkUnmap(deadline, ctx, gw, name); err != nil {
-			return err
-		}
-		if ctx.Bool("unmount") {
-			if err := unmountTarget(deadline, gw, target); err != nil {
-				return err
-			}
-		}
-		d, err := unmapIdle(deadline, gw, target, ctx.Bool("force"))
-		if exitCode(err) == exitNotFound && ctx.Bool("missing-ok") {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		fmt.Fprintf(ctx.App.ErrWriter, "unmapped %s from %s\n", plainName(d.Volume), d.Path)
-		if _, err := os.Stat(ctx.String("tab")); err != nil {
-			return nil // nothing is mapped at boot
-		}
-		err = editTab(ctx.String("tab"), func(t *curvetab) {
-			t.remove(func(e tabLine) bool { return e.device == d.Path })
-		})
-		if err != nil {
-			return fmt.Errorf("%s is unmapped, but will be mapped again at boot: %w", d.Volume, err)
-		}
-		return nil
-	})
+	return admin.Unmap(ctx.Context, g, args[0], o)
 }
 
 func listMappedCommand() *cli.Command {
@@ -272,54 +211,52 @@ and the list says for what.
    curve-nbd list-mapped
    curve-nbd list-mapped -o json`,
 		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
-		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
-				return err
-			}
-			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				list, err := gw.ListDevices(deadline, &controlpb.ListDevicesRequest{})
-				if err != nil {
-					return err
-				}
-				return show(ctx, mappedList(api.DevicesOf(list.Devices)))
-			})
-		},
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			list, err := gw.ListDevices(deadline, &controlpb.ListDevicesRequest{})
+			return showOrFail(ctx, mappedList(api.DevicesOf(list.GetDevices())), err)
+		}),
 	}
-}
-
-// mapOptions are those that differ from map's defaults, as its flags.
-func mapOptions(d api.Device) string {
-	var list []string
-	if d.ReadOnly {
-		list = append(list, "read-only")
-	}
-	if d.BlockBytes != device.DefaultBlockSize {
-		list = append(list, fmt.Sprintf("block-size=%d", d.BlockBytes))
-	}
-	if d.Connections != device.DefaultConnections {
-		list = append(list, fmt.Sprintf("connections=%d", d.Connections))
-	}
-	if d.TimeoutSeconds != device.DefaultTimeout(d.Connections).Seconds() {
-		list = append(list, "timeout="+strconv.FormatFloat(d.TimeoutSeconds, 'f', -1, 64)+"s")
-	}
-	if d.ReattachSeconds != device.DefaultReattach.Seconds() {
-		list = append(list, "reattach-timeout="+strconv.FormatFloat(d.ReattachSeconds, 'f', -1, 64)+"s")
-	}
-	if len(list) == 0 {
-		return "defaults"
-	}
-	return strings.Join(list, ",")
 }
 
 type mappedList []api.Device
 
-func (l mappedList) table(t table.Writer) {
-	t.AppendHeader(table.Row{"pid", "image", "device", "options", "state", "size", minor("attached since"), "by"})
+func (l mappedList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"pid", "image", "device", "options", "state", "size", render.Minor("attached since"), "by"})
 	for _, d := range l {
 		state := d.State
 		if d.Problem != "" {
 			state += ": " + d.Problem
 		}
-		t.AppendRow(table.Row{d.PID, plainName(cmp.Or(d.Image, d.Volume)), d.Path, mapOptions(d), state, sizeText(d.SizeBytes), d.AttachedSince, d.AttachedBy})
+		t.AppendRow(table.Row{d.PID, plain.Name(cmp.Or(d.Image, d.Volume)), d.Path, curvetab.Options(d), state, plain.Size(d.SizeBytes), d.AttachedSince, d.AttachedBy})
+	}
+}
+
+// claimDeviceCommand is for the gateway's own use.
+func claimDeviceCommand() *cli.Command {
+	return &cli.Command{
+		Name: "claim-device", Hidden: true, ArgsUsage: "DEVICE",
+		Usage: "claim a block device, write its cache back, and hold it until stdin ends",
+		Description: `The gateway has it done by a process of its own: one that waits for a device in the
+kernel cannot be killed, and must not be the one that serves it.
+
+   curve-nbd claim-device /dev/nbd0`,
+		Action: func(ctx *cli.Context) error {
+			return kernel.Claim(ctx.Args().First(), ctx.App.Reader, ctx.App.Writer)
+		},
+	}
+}
+
+// changeDeviceCommand is for the gateway's own use.
+func changeDeviceCommand() *cli.Command {
+	return &cli.Command{
+		Name: "change-device", Hidden: true, ArgsUsage: "CHANGE",
+		Usage: "change a block device of the gateway, such as its size",
+		Description: `The gateway has it done by a process of its own: the kernel may wait for the device,
+and who waits in the kernel cannot be killed.
+
+   curve-nbd change-device '{"Index": 0, "Backend": "curve-nbd ID pg-data", "Size": 1073741824}'`,
+		Action: func(ctx *cli.Context) error {
+			return kernel.System{}.Apply(ctx.Args().First())
+		},
 	}
 }

@@ -1,12 +1,17 @@
 package main
 
 import (
+	"context"
 	"slices"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/mds/cluster"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 const (
@@ -30,8 +35,10 @@ chunkservers hold what, until SIGTERM. Volumes that are open go on without it.
 Run three, and the cluster survives the loss of any one, with its disk. One leads, and
 another takes over if it fails. Give all three the same options but for the addresses:
 
-   curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.2:6700 --join 10.0.0.1:6700
-   curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.3:6700 --join 10.0.0.1:6700
+   curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.2:6700 \
+      --join 10.0.0.1:6700 --token TOKEN
+   curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.3:6700 \
+      --join 10.0.0.1:6700 --token TOKEN
    curve-nbd serve --mds 10.0.0.1:6700,10.0.0.2:6700,10.0.0.3:6700 ...
    curve-nbd mds list --mds 10.0.0.1:6700
 
@@ -55,55 +62,56 @@ curve-nbd token create.`,
 
 func mdsFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "data-dir", Usage: "keep the metadata in `DIR`", Value: defaultMDSDir, EnvVars: env("data-dir")},
-		&cli.StringFlag{Name: "listen", Usage: "serve on `HOST:PORT`", Value: defaultMDSAddress, EnvVars: env("listen")},
+		&cli.StringFlag{Name: "data-dir", Usage: "keep the metadata in `DIR`", Value: defaultMDSDir, EnvVars: cmdline.Env("data-dir")},
+		&cli.StringFlag{Name: "listen", Usage: "serve on `HOST:PORT`", Value: endpoint.DefaultMDS, EnvVars: cmdline.Env("listen")},
 		&cli.StringFlag{
 			Name: "advertise", Usage: "tell clients and the other MDS to connect to `HOST:PORT`",
-			DefaultText: "where it listens", EnvVars: env("advertise"),
+			DefaultText: "where it listens", EnvVars: cmdline.Env("advertise"),
 		},
 		&cli.StringSliceFlag{
 			Name: "join", Usage: "with an empty directory, join the MDS at `ADDR`,... (HOST:PORT) rather than begin a new cluster; later it changes nothing",
-			EnvVars: env("join"),
+			EnvVars: cmdline.Env("join"),
 		},
 		tokenFlag(),
-		&cli.IntFlag{Name: "copysets", Usage: "make `N` copysets in all; 0 for as many as the disks need", EnvVars: env("copysets")},
-		&cli.IntFlag{Name: "replicas", Usage: "keep `N` replicas of each chunk", Value: defaultReplicas, EnvVars: env("replicas")},
-		&cli.IntFlag{Name: "min-servers", Usage: "make copysets once `N` chunkservers have joined", Value: defaultReplicas, EnvVars: env("min-servers")},
-		&cli.DurationFlag{Name: "lease-ttl", Usage: "let others have the volumes of a gateway that was silent for `D`", Value: defaultLeaseTTL, EnvVars: env("lease-ttl")},
-		&cli.DurationFlag{Name: "offline-after", Usage: "make the replicas of a chunkserver again elsewhere when it was silent for `D`", DefaultText: "5m", EnvVars: env("offline-after")},
+		&cli.IntFlag{Name: "copysets", Usage: "make `N` copysets in all; 0 for as many as the disks need", EnvVars: cmdline.Env("copysets")},
+		&cli.IntFlag{Name: "replicas", Usage: "keep `N` replicas of each chunk", Value: defaultReplicas, EnvVars: cmdline.Env("replicas")},
+		&cli.IntFlag{Name: "min-servers", Usage: "make copysets once `N` chunkservers have joined", Value: defaultReplicas, EnvVars: cmdline.Env("min-servers")},
+		&cli.DurationFlag{Name: "lease-ttl", Usage: "let others have the volumes of a gateway that was silent for `D`", Value: defaultLeaseTTL, EnvVars: cmdline.Env("lease-ttl")},
+		&cli.DurationFlag{Name: "offline-after", Usage: "make the replicas of a chunkserver again elsewhere when it was silent for `D`", DefaultText: "5m", EnvVars: cmdline.Env("offline-after")},
 		&cli.DurationFlag{
 			Name: "recycle-keep", Usage: "keep removed volumes for `D`; 0 frees them at once",
-			Value: mds.DefaultRecycleKeep, EnvVars: env("recycle-keep"),
+			Value: mds.DefaultRecycleKeep, EnvVars: cmdline.Env("recycle-keep"),
 		},
-		&cli.StringFlag{Name: "http-listen", Usage: "serve metrics and health on `HOST:PORT`", DefaultText: "off", EnvVars: env("http-listen")},
-		configFlag(),
+		&cli.StringFlag{Name: "http-listen", Usage: "serve metrics and health on `HOST:PORT`", DefaultText: "off", EnvVars: cmdline.Env("http-listen")},
+		cmdline.ConfigFlag(),
 	}
 }
 
-func mdsOptions(ctx *cli.Context) (mds.Options, error) {
-	o := mds.Options{LeaseTTL: ctx.Duration("lease-ttl")}
-	o.Cluster = &cluster.Options{
-		OfflineAfter: ctx.Duration("offline-after"),
-		Auto: cluster.AutoCopysets{
-			Count: ctx.Int("copysets"), Replicas: ctx.Int("replicas"), MinServers: ctx.Int("min-servers"),
-		},
-	}
-	for flag, value := range map[string]int{"replicas": ctx.Int("replicas"), "min-servers": ctx.Int("min-servers")} {
-		if value < 1 {
-			return o, usagef("--%s %d: give 1 or more", flag, value)
+func runMDS(ctx *cli.Context) error {
+	return runServer(ctx, func(running context.Context, shared daemon.Config) (err error) {
+		auto := cluster.AutoCopysets{Count: ctx.Int("copysets"), Replicas: ctx.Int("replicas"), MinServers: ctx.Int("min-servers")}
+		c := daemon.MDSConfig{
+			Config: shared, DataDir: ctx.String("data-dir"), Listen: ctx.String("listen"), Advertise: ctx.String("advertise"), Join: ctx.StringSlice("join"),
+			LeaseTTL: ctx.Duration("lease-ttl"), Cluster: cluster.Options{OfflineAfter: ctx.Duration("offline-after"), Auto: auto},
+			BackupDir: ctx.String("backup-dir"), BackupEvery: ctx.Duration("backup-every"), BackupKeep: ctx.Int("backup-keep"),
 		}
-	}
-	switch n := ctx.Int("copysets"); {
-	case n < 0 || n > maxCopysets:
-		return o, usagef("--copysets %d: give 1 to %d, or 0 for as many as the disks need", n, maxCopysets)
-	case ctx.Int("min-servers") < ctx.Int("replicas"):
-		return o, usagef("--min-servers %d is below --replicas %d: each replica needs a chunkserver of its own", ctx.Int("min-servers"), ctx.Int("replicas"))
-	case o.LeaseTTL <= 0:
-		return o, usagef("--lease-ttl %s: give a time above zero", o.LeaseTTL)
-	case o.Cluster.OfflineAfter < 0 || ctx.IsSet("offline-after") && o.Cluster.OfflineAfter == 0:
-		return o, usagef("--offline-after %s: give a time above zero", o.Cluster.OfflineAfter)
-	case ctx.Duration("recycle-keep") < 0:
-		return o, usagef("--recycle-keep %s: give 0 or more", ctx.Duration("recycle-keep"))
-	}
-	return o, nil
+		switch {
+		case auto.Replicas < 1:
+			return usage.Errorf("--replicas %d: give 1 or more", auto.Replicas)
+		case auto.MinServers < 1:
+			return usage.Errorf("--min-servers %d: give 1 or more", auto.MinServers)
+		case auto.Count < 0 || auto.Count > maxCopysets:
+			return usage.Errorf("--copysets %d: give 1 to %d, or 0 for as many as the disks need", auto.Count, maxCopysets)
+		case auto.MinServers < auto.Replicas:
+			return usage.Errorf("--min-servers %d is below --replicas %d: each replica needs a chunkserver of its own", auto.MinServers, auto.Replicas)
+		case c.LeaseTTL <= 0:
+			return usage.Errorf("--lease-ttl %s: give a time above zero", c.LeaseTTL)
+		case ctx.IsSet("offline-after") && c.Cluster.OfflineAfter <= 0:
+			return usage.Errorf("--offline-after %s: give a time above zero", c.Cluster.OfflineAfter)
+		}
+		if c.RecycleKeep, err = recycleKeep(ctx); err != nil {
+			return err
+		}
+		return daemon.RunMDS(running, c)
+	})
 }

@@ -13,6 +13,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func chunkserverMaintainCommand() *cli.Command {
@@ -27,20 +29,16 @@ It is refused if a copyset would have no majority without this chunkserver.
    curve-nbd chunkserver maintain cs2 --for 1h
    curve-nbd chunkserver maintain cs2 --for 0     # it is back earlier`,
 		Flags: append([]cli.Flag{
-			&cli.DurationFlag{Name: "for", Usage: "it ends by itself after `D`; 0 ends it now", Value: time.Hour, EnvVars: env("for")},
+			&cli.DurationFlag{Name: "for", Usage: "it ends by itself after `D`; 0 ends it now", Value: time.Hour, EnvVars: cmdline.Env("for")},
 		}, topologyFlags()...),
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "CHUNKSERVER")
-			if err != nil {
-				return err
-			}
-			id, err := parseServer("CHUNKSERVER", args[0])
+			id, err := parseServer("CHUNKSERVER", ctx.Args().First())
 			if err != nil {
 				return err
 			}
 			d := ctx.Duration("for")
 			if d < 0 {
-				return usagef("--for %s: give a time above zero, or 0 to end the maintenance", d)
+				return usage.Errorf("--for %s: give a time above zero, or 0 to end the maintenance", d)
 			}
 			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
 				if err := meta.Maintain(deadline, id, d); err != nil {
@@ -80,11 +78,7 @@ a replica there.
    curve-nbd cluster explain 3`,
 		Flags: append([]cli.Flag{outputFlag()}, topologyFlags()...),
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "COPYSET")
-			if err != nil {
-				return err
-			}
-			id, err := parseCopyset(args[0])
+			id, err := parseCopyset(ctx.Args().First())
 			if err != nil {
 				return err
 			}
@@ -107,7 +101,7 @@ a replica there.
 func parseCopyset(text string) (backend.CopysetID, error) {
 	n, err := strconv.ParseUint(text, 10, 32)
 	if err != nil || n == 0 || n > math.MaxUint32 {
-		return 0, usagef("COPYSET %q: give the number of a copyset; `curve-nbd copyset list` shows them", text)
+		return 0, usage.Errorf("COPYSET %q: give the number of a copyset; `curve-nbd copyset list` shows them", text)
 	}
 	return backend.CopysetID(n), nil
 }
@@ -123,15 +117,15 @@ type verdict struct {
 	Why string `json:"why"`
 }
 
-func (e explanation) table(t table.Writer) { t.AppendRow(table.Row{"Plan", e.Plan}) }
+func (e explanation) Table(t table.Writer) { t.AppendRow(table.Row{"Plan", e.Plan}) }
 
-func (e explanation) listings() []listing {
-	return []listing{{"Chunkservers", verdicts(e.Chunkservers)}}
+func (e explanation) Listings() []listing {
+	return []listing{{Title: "Chunkservers", Result: verdicts(e.Chunkservers)}}
 }
 
 type verdicts []verdict
 
-func (list verdicts) table(t table.Writer) {
+func (list verdicts) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"ID", "Why"})
 	for _, v := range list {
 		t.AppendRow(table.Row{v.ID, v.Why})
@@ -143,6 +137,7 @@ func clusterSpeedCommand() *cli.Command {
 		Name:      "speed",
 		Usage:     "say how much of the disks copies may take",
 		ArgsUsage: "[quiet|normal|fast]",
+		Args:      true,
 		Description: `Replicas are copied when chunkservers join, retire or are lost. Without an argument it
 prints the present speed.
 
@@ -155,13 +150,13 @@ prints the present speed.
 		Action: func(ctx *cli.Context) error {
 			wanted := backend.Speed("")
 			if ctx.Args().Present() {
-				args, err := arguments(ctx, "SPEED")
+				args, err := cmdline.Arguments(ctx, "SPEED")
 				if err != nil {
 					return err
 				}
 				wanted = backend.Speed(args[0])
 				if wanted != backend.SpeedQuiet && wanted != backend.SpeedNormal && wanted != backend.SpeedFast {
-					return usagef("speed %q: use quiet, normal or fast", args[0])
+					return usage.Errorf("speed %q: use quiet, normal or fast", args[0])
 				}
 			}
 			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
@@ -188,30 +183,25 @@ before you say so. Without --go this command only says which ones wait.
 		Flags: append([]cli.Flag{
 			&cli.BoolFlag{Name: "go", Usage: "make their replicas again on others now"},
 		}, topologyFlags()...),
-		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+		Action: atMDS(func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
+			waiting, err := meta.RepairLost(deadline, ctx.Bool("go"))
+			if err != nil {
 				return err
 			}
-			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
-				waiting, err := meta.RepairLost(deadline, ctx.Bool("go"))
-				if err != nil {
-					return err
-				}
-				var names []string
-				for _, id := range waiting {
-					names = append(names, id.Name())
-				}
-				to, all := ctx.App.ErrWriter, strings.Join(names, ", ")
-				switch {
-				case len(waiting) == 0:
-					fmt.Fprintln(to, "no repair waits: what is lost is made again by itself")
-				case ctx.Bool("go"):
-					fmt.Fprintf(to, "the replicas of %s are made again on others\n", all)
-				default:
-					fmt.Fprintf(to, "these fell silent at once, and their replicas are not made again yet: %s\nnothing was changed; --go does it\n", all)
-				}
-				return nil
-			})
-		},
+			var names []string
+			for _, id := range waiting {
+				names = append(names, id.Name())
+			}
+			to, all := ctx.App.ErrWriter, strings.Join(names, ", ")
+			switch {
+			case len(waiting) == 0:
+				fmt.Fprintln(to, "no repair waits: what is lost is made again by itself")
+			case ctx.Bool("go"):
+				fmt.Fprintf(to, "the replicas of %s are made again on others\n", all)
+			default:
+				fmt.Fprintf(to, "these fell silent at once, and their replicas are not made again yet: %s\nnothing was changed; --go does it\n", all)
+			}
+			return nil
+		}),
 	}
 }

@@ -1,18 +1,20 @@
 package main
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -33,36 +35,18 @@ fail through no fault of their clients.
    curve-nbd status
    curve-nbd status -o json`,
 		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
-		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			status, targets, err := admin.Status(deadline, gw)
+			if err != nil {
 				return err
 			}
-			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				status, targets, err := askGateway(deadline, gw)
-				if err != nil {
-					return err
-				}
-				s := api.StatusOf(status, targets.GetTargets())
-				if err := show(ctx, statusView(s)); err != nil {
-					return err
-				}
-				return troubled(s.Troubles)
-			})
-		},
+			s := api.StatusOf(status, targets.GetTargets())
+			if err := show(ctx, statusView(s)); err != nil {
+				return err
+			}
+			return troubled(s.Troubles)
+		}),
 	}
-}
-
-// askGateway asks for both at once: each takes up to a second while the MDS is away.
-func askGateway(ctx context.Context, gw *control.Client) (status *controlpb.Status, targets *controlpb.TargetList, err error) {
-	var asking sync.WaitGroup
-	var targetsErr error
-	asking.Go(func() { targets, targetsErr = gw.ListTargets(ctx, &controlpb.ListTargetsRequest{}) })
-	status, err = gw.GetStatus(ctx, &controlpb.GetStatusRequest{})
-	asking.Wait()
-	if errors.Is(targetsErr, backend.ErrNotSupported) {
-		targetsErr = nil
-	}
-	return status, targets, cmp.Or(err, targetsErr)
 }
 
 // troubled is errDegraded where anything is wrong.
@@ -76,7 +60,7 @@ func troubled(troubles []api.Trouble) error {
 // statusView is a gateway as a table.
 type statusView api.Status
 
-func (s statusView) table(t table.Writer) {
+func (s statusView) Table(t table.Writer) {
 	t.AppendRow(table.Row{"Version", s.Version})
 	t.AppendRow(table.Row{"PID", s.PID})
 	t.AppendRow(table.Row{"Started", s.StartedAt})
@@ -87,11 +71,11 @@ func (s statusView) table(t table.Writer) {
 		}
 	}
 	t.AppendRow(table.Row{"Data directory", orDash(s.DataDir)})
-	if warning := tlsWarning(s.ClusterTLS); warning != "" {
+	if warning := certs.Warning(s.ClusterTLS); warning != "" {
 		t.AppendRow(table.Row{"Warning", warning})
 	}
 	for _, address := range s.OpenNBD {
-		t.AppendRow(table.Row{"Warning", address + ": " + openNBDWarning})
+		t.AppendRow(table.Row{"Warning", address + ": " + daemon.OpenNBDWarning})
 	}
 	if s.ReadOnly {
 		t.AppendRow(table.Row{"Volumes", "read-only"})
@@ -100,8 +84,8 @@ func (s statusView) table(t table.Writer) {
 		t.AppendRow(table.Row{"Trouble", trouble})
 	}
 	t.AppendRow(table.Row{"Listeners", orDash(strings.Join(s.Listeners, "\n"))})
-	t.AppendRow(table.Row{"In flight", fmt.Sprintf("%d requests, %s", s.InFlightRequests, sizeText(s.InFlightBytes))})
-	t.AppendRow(table.Row{"Buffers", sizeText(s.BufferBytes)})
+	t.AppendRow(table.Row{"In flight", fmt.Sprintf("%d requests, %s", s.InFlightRequests, plain.Size(s.InFlightBytes))})
+	t.AppendRow(table.Row{"Buffers", plain.Size(s.BufferBytes)})
 	if len(s.Exports) == 0 {
 		t.AppendRow(table.Row{"Exports open", "-"})
 	}
@@ -126,28 +110,79 @@ func standbyText(e api.Export) string {
 	return fmt.Sprintf("%s: clients here read, %q has it:\nthe first write here takes it over", e.Name, e.HeldBy)
 }
 
-// listings are the exports that are open, and the initiators.
-func (s statusView) listings() (parts []listing) {
+// Listings are the exports that are open, and the initiators.
+func (s statusView) Listings() (parts []listing) {
 	if len(s.Exports) > 0 {
-		parts = append(parts, listing{"Exports open", exportList(s.Exports)})
+		parts = append(parts, listing{Title: "Exports open", Result: exportList(s.Exports)})
 	}
 	for _, e := range s.Exports {
 		if len(e.Clients) > 0 {
-			parts = append(parts, listing{"Clients of " + e.Name, clientList(e.Clients)})
+			parts = append(parts, listing{Title: "Clients of " + e.Name, Result: clientList(e.Clients)})
 		}
 	}
 	if len(s.Sessions) > 0 {
-		parts = append(parts, listing{"Initiators", initiatorList(s.Sessions)})
+		parts = append(parts, listing{Title: "Initiators", Result: initiatorList(s.Sessions)})
 	}
 	return parts
 }
 
 type exportList []api.Export
 
-func (list exportList) table(t table.Writer) {
-	t.AppendHeader(table.Row{"Name", minor("Size"), "Clients", "Queued", "Waiting", minor("Reads"), "Read", minor("Writes"), "Written", "Errors"})
+func (list exportList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Name", render.Minor("Size"), "Clients", "Queued", "Waiting", render.Minor("Reads"), "Read", render.Minor("Writes"), "Written", "Errors"})
 	for _, e := range list {
-		t.AppendRow(table.Row{plainName(e.Name), sizeText(e.SizeBytes), e.Connections, e.Queued, e.Oldest().Round(time.Millisecond),
-			e.Reads, sizeText(int64(e.ReadBytes)), e.Writes, sizeText(int64(e.WriteBytes)), e.Errors})
+		t.AppendRow(table.Row{plain.Name(e.Name), plain.Size(e.SizeBytes), e.Connections, e.Queued, e.Oldest().Round(time.Millisecond),
+			e.Reads, plain.Size(int64(e.ReadBytes)), e.Writes, plain.Size(int64(e.WriteBytes)), e.Errors})
 	}
+}
+
+func healthCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "health",
+		Usage: "tell by exit code whether a gateway is healthy",
+		Description: `Exit code 0 means healthy, 6 that no gateway answers, and 7 degraded, for reasons that
+are printed: the gateway starts or drains, the disk is full or read-only, the MDS is away,
+a chunkserver works but is not reached from here, requests fail through no fault of their
+clients, a request has waited for longer than --stall-after, or another gateway has taken
+a volume over. How the servers of a cluster are, only 'cluster status' says.
+
+   curve-nbd health
+   curve-nbd health --stall-after 30s || alert`,
+		Flags: append([]cli.Flag{
+			&cli.DurationFlag{
+				Name: "stall-after", Usage: "call a request that waits longer than `D` a stall",
+				Value: daemon.DefaultStallAfter, EnvVars: cmdline.Env("stall-after"),
+			},
+			outputFlag(),
+		}, clientFlags()...),
+		Action: atGateway(checkHealth),
+	}
+}
+
+type healthView api.Health
+
+func (h healthView) Table(t table.Writer) {
+	t.AppendRow(table.Row{h.State})
+	for _, r := range h.Reasons {
+		t.AppendRow(table.Row{"  " + r})
+	}
+}
+
+func checkHealth(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+	serving, err := gw.Serving(deadline)
+	if err != nil {
+		return err
+	}
+	s, err := gw.GetStatus(deadline, &controlpb.GetStatusRequest{})
+	if err != nil {
+		return err
+	}
+	health := api.HealthOf(api.StatusOf(s, nil), serving, ctx.Duration("stall-after"))
+	if err := show(ctx, healthView(health)); err != nil {
+		return err
+	}
+	if len(health.Reasons) > 0 {
+		return fmt.Errorf("%w: %s", errDegraded, strings.Join(health.Reasons, "; "))
+	}
+	return nil
 }

@@ -4,13 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -77,27 +80,24 @@ A unit has the logical blocks of its volume. On CurveBS it has 512 bytes, or --b
 			}
 		},
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "IQN", "VOLUME")
-			if err != nil {
-				return err
-			}
 			req := &controlpb.AddUnitRequest{
-				Target: args[0], Volume: args[1], Number: registry.AnyNumber, ReadOnly: ctx.Bool("read-only"), Removable: ctx.Bool("removable"),
+				Target: ctx.Args().First(), Volume: ctx.Args().Get(1), Number: registry.AnyNumber, ReadOnly: ctx.Bool("read-only"), Removable: ctx.Bool("removable"),
 			}
+			var err error
 			if ctx.IsSet(physicalFlag) {
-				if req.PhysicalBlockBytes, err = parseSize(physicalFlag, ctx.String(physicalFlag)); err != nil {
+				if req.PhysicalBlockBytes, err = plain.ParseSize(physicalFlag, ctx.String(physicalFlag)); err != nil {
 					return err
 				}
 			}
 			if ctx.IsSet("block-size") {
-				if req.LogicalBlockBytes, err = parseSize("--block-size", ctx.String("block-size")); err != nil {
+				if req.LogicalBlockBytes, err = plain.ParseSize("--block-size", ctx.String("block-size")); err != nil {
 					return err
 				}
 			}
 			if ctx.IsSet(lunFlag) {
 				n := ctx.Int(lunFlag)
 				if n < 0 || n > iscsi.MaxLUN {
-					return usagef("--lun %d: give a number from 0 to %d", n, iscsi.MaxLUN)
+					return usage.Errorf("--lun %d: give a number from 0 to %d", n, iscsi.MaxLUN)
 				}
 				req.Number = int32(n)
 			}
@@ -106,11 +106,8 @@ A unit has the logical blocks of its volume. On CurveBS it has 512 bytes, or --b
 				if err != nil {
 					return err
 				}
-				list := unitList{api.UnitOf(args[0], u)}
-				if err := addSizes(deadline, gw, list); err != nil {
-					return err
-				}
-				return show(ctx, list)
+				list := unitList{api.UnitOf(ctx.Args().First(), u)}
+				return showOrFail(ctx, list, admin.AddSizes(deadline, gw, list))
 			})
 		},
 	}
@@ -122,6 +119,7 @@ func lunListCommand() *cli.Command {
 		Aliases:   []string{"ls"},
 		Usage:     "list units",
 		ArgsUsage: "[IQN]",
+		Args:      true,
 		Description: `Lists the units of a target, or of all targets. If a unit's volume is gone, recover the
 volume or remove the unit.
 
@@ -131,11 +129,11 @@ volume or remove the unit.
 		BashComplete: completeTargets,
 		Action: func(ctx *cli.Context) error {
 			if ctx.NArg() > 1 {
-				_, err := arguments(ctx, "IQN")
+				_, err := cmdline.Arguments(ctx, "IQN")
 				return err
 			}
 			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				found, err := someTargets(deadline, gw, ctx.Args().First())
+				found, err := admin.Targets(deadline, gw, ctx.Args().First())
 				if err != nil {
 					return err
 				}
@@ -145,23 +143,10 @@ volume or remove the unit.
 						list = append(list, api.UnitOf(t.Name, u))
 					}
 				}
-				if err := addSizes(deadline, gw, list); err != nil {
-					return err
-				}
-				return show(ctx, list)
+				return showOrFail(ctx, list, admin.AddSizes(deadline, gw, list))
 			})
 		},
 	}
-}
-
-// someTargets is the target of that name, or all for "".
-func someTargets(ctx context.Context, gw *control.Client, name string) ([]*controlpb.Target, error) {
-	if name == "" {
-		all, err := gw.ListTargets(ctx, &controlpb.ListTargetsRequest{})
-		return all.GetTargets(), err
-	}
-	t, err := gw.GetTarget(ctx, &controlpb.GetTargetRequest{Name: name})
-	return []*controlpb.Target{t}, err
 }
 
 func lunRmCommand() *cli.Command {
@@ -180,20 +165,14 @@ the unit.
 			&cli.BoolFlag{Name: "force", Aliases: []string{"f"}, Usage: "remove it even if initiators are logged in"},
 		}, clientFlags()...),
 		BashComplete: completeUnits,
-		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "IQN", "N|VOLUME")
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			gone, err := gw.RemoveUnit(deadline, &controlpb.RemoveUnitRequest{Target: ctx.Args().First(), Unit: ctx.Args().Get(1), Force: ctx.Bool("force")})
 			if err != nil {
-				return err
+				return sayForce(err)
 			}
-			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				gone, err := gw.RemoveUnit(deadline, &controlpb.RemoveUnitRequest{Target: args[0], Unit: args[1], Force: ctx.Bool("force")})
-				if err != nil {
-					return sayForce(err)
-				}
-				fmt.Fprintf(ctx.App.ErrWriter, "removed unit %d of %s; volume %s stays\n", gone.Number, args[0], plainName(gone.Volume))
-				return nil
-			})
-		},
+			fmt.Fprintf(ctx.App.ErrWriter, "removed unit %d of %s; volume %s stays\n", gone.Number, ctx.Args().First(), plain.Name(gone.Volume))
+			return nil
+		}),
 	}
 }
 
@@ -204,11 +183,8 @@ func completeUnits(ctx *cli.Context) {
 		return
 	}
 	completeFrom(ctx, func(deadline context.Context, gw *control.Client) (refs []string) {
-		t, err := gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: ctx.Args().First()})
-		if err != nil {
-			return nil
-		}
-		for _, u := range t.Units {
+		t, _ := gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: ctx.Args().First()})
+		for _, u := range t.GetUnits() {
 			refs = append(refs, fmt.Sprint(u.Number), u.Volume)
 		}
 		return refs
@@ -238,101 +214,28 @@ iscsiadm -m session --rescan.
 		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
 		BashComplete: completeUnits,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "IQN", "N|VOLUME", "SIZE")
-			if err != nil {
-				return err
-			}
-			size, err := parseSize("size", args[2])
+			size, err := plain.ParseSize("size", ctx.Args().Get(2))
 			if err != nil {
 				return err
 			}
 			return showVolume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-				t, err := gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: args[0]})
-				if err != nil {
-					return backend.VolumeInfo{}, err
-				}
-				u := findUnit(t, args[1])
-				if u == nil {
-					return backend.VolumeInfo{}, fmt.Errorf("%w: target %s has no unit %q: see lun list", backend.ErrNotFound, t.Name, args[1])
-				}
-				return resizeUnit(deadline, gw, u, size)
+				return admin.ResizeUnit(deadline, gw, ctx.Args().First(), ctx.Args().Get(1), size)
 			})
 		},
 	}
 }
 
-// findUnit is the unit of a number or, if there is none, of a volume; nil for none.
-func findUnit(t *controlpb.Target, ref string) *controlpb.Unit {
-	ref = strings.TrimPrefix(ref, "/")
-	for _, is := range []func(*controlpb.Unit) bool{
-		func(u *controlpb.Unit) bool { return fmt.Sprint(u.Number) == ref },
-		func(u *controlpb.Unit) bool { return u.Volume == ref },
-	} {
-		if i := slices.IndexFunc(t.Units, is); i >= 0 {
-			return t.Units[i]
-		}
-	}
-	return nil
-}
-
-// resizeUnit resizes the unit's volume, and not another one of that name.
-func resizeUnit(ctx context.Context, gw *control.Client, u *controlpb.Unit, size int64) (backend.VolumeInfo, error) {
-	v, err := gw.Volume(ctx, u.Volume)
-	if err != nil {
-		return v, err
-	}
-	if uint64(v.ID) != u.VolumeId {
-		return v, fmt.Errorf("%w: the volume of unit %d was removed, and %q is another one since", backend.ErrNotFound, u.Number, u.Volume)
-	}
-	return gw.ResizeVolume(ctx, u.Volume, size)
-}
-
 type unitList []api.Unit
-
-// addSizes adds the sizes of their volumes to units.
-func addSizes(ctx context.Context, gw *control.Client, lists ...[]api.Unit) error {
-	if !slices.ContainsFunc(lists, func(list []api.Unit) bool { return len(list) > 0 }) {
-		return nil
-	}
-	found, err := gw.Volumes(ctx, "")
-	if err != nil {
-		return err
-	}
-	if slices.ContainsFunc(slices.Concat(lists...), func(u api.Unit) bool { return strings.Contains(u.Volume, "@") }) {
-		snapshots, err := gw.Snapshots(ctx, "")
-		if err != nil && !errors.Is(err, backend.ErrNotSupported) {
-			return err
-		}
-		found = append(found, snapshots...)
-	}
-	byID := make(map[uint64]backend.VolumeInfo, len(found))
-	for _, v := range found {
-		byID[uint64(v.ID)] = v
-	}
-	for _, list := range lists {
-		for i := range list {
-			v, ok := byID[list[i].VolumeID]
-			if !ok && list[i].LogicalBlock != 0 { // CurveBS does not list every volume
-				v, err = gw.Volume(ctx, list[i].Volume)
-				ok = err == nil && uint64(v.ID) == list[i].VolumeID
-			}
-			if ok && v.Name == list[i].Volume {
-				list[i].SizeBytes = v.Size
-			}
-		}
-	}
-	return nil
-}
 
 func unitSizeText(u api.Unit) string {
 	if u.SizeBytes == 0 {
 		return "volume is gone"
 	}
-	return sizeText(u.SizeBytes)
+	return plain.Size(u.SizeBytes)
 }
 
-func (list unitList) table(t table.Writer) {
-	t.AppendHeader(table.Row{"Target", "LUN", "Volume", "Size", minor("Physical block"), "Access"})
+func (list unitList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Target", "LUN", "Volume", "Size", render.Minor("Physical block"), "Access"})
 	for _, u := range list {
 		access := "read-write"
 		if u.ReadOnly {
@@ -341,6 +244,6 @@ func (list unitList) table(t table.Writer) {
 		if u.Removable {
 			access += ", removable"
 		}
-		t.AppendRow(table.Row{u.Target, u.Number, plainName(u.Volume), unitSizeText(u), u.PhysicalBlock, access})
+		t.AppendRow(table.Row{u.Target, u.Number, plain.Name(u.Volume), unitSizeText(u), u.PhysicalBlock, access})
 	}
 }

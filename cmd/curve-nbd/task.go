@@ -1,13 +1,17 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -33,7 +37,7 @@ with an error is being tried again.
 
    curve-nbd task list -o json`,
 			Flags:  append([]cli.Flag{outputFlag()}, clientFlags()...),
-			Action: listTasks,
+			Action: atGateway(listTasks),
 		}, {
 			Name:      "wait",
 			Usage:     "wait until a task has ended",
@@ -58,34 +62,18 @@ with an error is being tried again.
 	}
 }
 
-func listTasks(ctx *cli.Context) error {
-	if _, err := arguments(ctx); err != nil {
-		return err
-	}
-	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		list, err := gw.Tasks().ListTasks(deadline, &controlpb.ListTasksRequest{})
-		if err != nil {
-			return err
-		}
-		return show(ctx, taskList(api.TasksOf(list)))
-	})
+func listTasks(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+	list, err := gw.Tasks().ListTasks(deadline, &controlpb.ListTasksRequest{})
+	return showOrFail(ctx, taskList(api.TasksOf(list)), err)
 }
 
 func waitForTask(ctx *cli.Context) error {
-	args, err := arguments(ctx, "ID")
-	if err != nil {
-		return err
-	}
-	return runTask(ctx, nil, lookAtTask(args[0]))
+	return runTask(ctx, nil, admin.LookAtTask(ctx.Args().First()))
 }
 
 func cancelTask(ctx *cli.Context) error {
-	args, err := arguments(ctx, "ID")
-	if err != nil {
-		return err
-	}
 	t, err := followTask(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
-		return gw.Tasks().CancelTask(deadline, &controlpb.TaskRequest{Id: args[0]})
+		return gw.Tasks().CancelTask(deadline, &controlpb.TaskRequest{Id: ctx.Args().First()})
 	})
 	if err != nil {
 		return err
@@ -111,11 +99,11 @@ func completeTasks(ctx *cli.Context) {
 
 type taskView api.Task
 
-func (v taskView) table(t table.Writer) { taskList{api.Task(v)}.table(t) }
+func (v taskView) Table(t table.Writer) { taskList{api.Task(v)}.Table(t) }
 
 type taskList []api.Task
 
-func (list taskList) table(t table.Writer) {
+func (list taskList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Task", "Work", "State", "Gateway", "Created", "Error"})
 	for _, one := range list {
 		state := one.State
@@ -124,4 +112,45 @@ func (list taskList) table(t table.Writer) {
 		}
 		t.AppendRow(table.Row{one.ID, one.Kind + " " + one.Subject, state, one.Owner, one.CreatedAt, one.Error})
 	}
+}
+
+// taskFlags are those of every command that starts a task.
+func taskFlags() []cli.Flag {
+	return append([]cli.Flag{
+		&cli.BoolFlag{Name: "detach", Usage: "show the task and return at once; see curve-nbd task"},
+		outputFlag(),
+	}, clientFlags()...)
+}
+
+// runTask starts a task and waits for it. It decodes the task's result into the pointer outcome, and
+// shows it. With --detach, or if outcome is nil, it shows the task.
+func runTask(ctx *cli.Context, outcome render.Result, start admin.TaskCall) error {
+	t, err := followTask(ctx, start)
+	if err == nil {
+		err = admin.TaskError(t)
+	}
+	if err != nil {
+		return err
+	}
+	if ctx.Bool("detach") {
+		return show(ctx, taskView(api.TaskOf(t)))
+	}
+	if outcome == nil {
+		outcome = taskView(api.TaskOf(t))
+	} else if err := json.Unmarshal(t.ResultJson, outcome); err != nil {
+		return fmt.Errorf("task %s is done, but its result is of another version: %w", t.Id, err)
+	}
+	return cmp.Or(show(ctx, outcome), skippedError(t))
+}
+
+// followTask returns the task of a call when it has ended, or at once with --detach.
+func followTask(ctx *cli.Context, first admin.TaskCall) (*controlpb.Task, error) {
+	wanted, stop := untilSignal(ctx)
+	defer stop()
+	g := gatewayOf(ctx, "control")
+	t, err := admin.Call(ctx.Context, g, first) // not interrupted: the user has to learn of the task
+	if err != nil || ctx.Bool("detach") {
+		return t, err
+	}
+	return admin.FollowTask(wanted, g, t)
 }

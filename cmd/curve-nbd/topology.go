@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
 	"strings"
 	"time"
 
@@ -14,13 +13,16 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 )
 
-const (
-	defaultMDSAddress = "127.0.0.1:6700"
-	// defaultMDSTimeout is how long an operator's question to the MDS may take.
-	defaultMDSTimeout = 10 * time.Second
-)
+// defaultMDSTimeout is how long an operator's question to the MDS may take.
+const defaultMDSTimeout = 10 * time.Second
 
 // topologyFlags are what every command takes that asks the MDS about servers.
 func topologyFlags() []cli.Flag {
@@ -28,31 +30,18 @@ func topologyFlags() []cli.Flag {
 		mdsFlag("ask the MDS at `ADDR`,... (HOST:PORT) rather than that of --dir"),
 		dirFlag(),
 		timeoutFlag("give up when there is no answer after `D`", defaultMDSTimeout),
-		configFlag(),
+		cmdline.ConfigFlag(),
 	)
 }
 
 func mdsFlag(usage string) cli.Flag {
-	return &cli.StringSliceFlag{Name: "mds", Usage: usage, EnvVars: env("mds")}
-}
-
-// checkMDSAddresses refuses what can be no address.
-func checkMDSAddresses(addresses []string) error {
-	for _, a := range addresses {
-		if strings.HasPrefix(a, identity.TokenPrefix) && !strings.Contains(a, ":") {
-			return usagef("a token stands where the address of an MDS belongs: give it with --token")
-		}
-		if host, port, err := net.SplitHostPort(a); err != nil || host == "" || port == "" {
-			return usagef("--mds %q: write it as HOST:PORT, such as %s", a, defaultMDSAddress)
-		}
-	}
-	return nil
+	return &cli.StringSliceFlag{Name: "mds", Usage: usage, EnvVars: cmdline.Env("mds")}
 }
 
 // knownServers is what --mds says, or else what the cluster in --dir says.
 func knownServers(ctx *cli.Context) (mds, chunkservers []topology.Server, err error) {
 	if addresses := ctx.StringSlice("mds"); len(addresses) > 0 {
-		return topology.At(addresses), nil, checkMDSAddresses(addresses)
+		return topology.At(addresses), nil, endpoint.CheckMDS(addresses)
 	}
 	return clusterOf(ctx).Servers()
 }
@@ -74,7 +63,7 @@ func withMeta(ctx *cli.Context, ask func(deadline context.Context, meta *remote.
 	for _, m := range mds {
 		addresses = append(addresses, m.Address)
 	}
-	meta, err := dialMeta(ctx, addresses)
+	meta, err := admin.DialMeta(addresses, func() (*identity.Links, error) { return commandLinks(ctx) })
 	if err != nil {
 		return err
 	}
@@ -89,9 +78,7 @@ func withMeta(ctx *cli.Context, ask func(deadline context.Context, meta *remote.
 
 // askStatus asks how the cluster is.
 func askStatus(ctx *cli.Context) (status topology.Status, err error) {
-	if _, err := arguments(ctx); err != nil {
-		return status, err
-	}
+
 	mds, chunkservers, err := knownServers(ctx)
 	if err != nil {
 		return status, err
@@ -128,7 +115,9 @@ itself.
 			if len(status.Chunkservers) == 0 && status.Err != nil {
 				return status.Err // nothing is known at all
 			}
-			inspectLinks(ctx, &status)
+			if links, err := commandLinks(ctx); err == nil {
+				admin.InspectLinks(ctx.Context, links, &status)
+			}
 			if err := show(ctx, clusterStatus(status)); err != nil {
 				return err
 			}
@@ -141,7 +130,7 @@ itself.
 }
 
 // showPart is the action of a command that lists a part of what the MDS knows.
-func showPart(part func(topology.Status) result) cli.ActionFunc {
+func showPart(part func(topology.Status) render.Result) cli.ActionFunc {
 	return func(ctx *cli.Context) error {
 		status, err := askStatus(ctx)
 		if err != nil {
@@ -161,7 +150,7 @@ func chunkserverListCommand() *cli.Command {
 		Description: `   curve-nbd chunkserver list
    curve-nbd chunkserver list -o json --mds 10.0.0.1:6700`,
 		Flags:  append([]cli.Flag{outputFlag()}, topologyFlags()...),
-		Action: showPart(func(s topology.Status) result { return chunkserverList(s.Chunkservers) }),
+		Action: showPart(func(s topology.Status) render.Result { return chunkserverList(s.Chunkservers) }),
 	}
 }
 
@@ -177,11 +166,7 @@ chunkserver list shows it as retired, it can be stopped for good. There is no wa
    curve-nbd chunkserver list`,
 		Flags: topologyFlags(),
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "CHUNKSERVER")
-			if err != nil {
-				return err
-			}
-			id, err := parseServer("CHUNKSERVER", args[0])
+			id, err := parseServer("CHUNKSERVER", ctx.Args().First())
 			if err != nil {
 				return err
 			}
@@ -214,11 +199,7 @@ start on an empty data directory.
    curve-nbd chunkserver forget cs2`,
 		Flags: topologyFlags(),
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "CHUNKSERVER")
-			if err != nil {
-				return err
-			}
-			id, err := parseServer("CHUNKSERVER", args[0])
+			id, err := parseServer("CHUNKSERVER", ctx.Args().First())
 			if err != nil {
 				return err
 			}
@@ -235,10 +216,10 @@ type (
 	copysetList     []topology.Copyset
 )
 
-func (s clusterStatus) table(t table.Writer) {
+func (s clusterStatus) Table(t table.Writer) {
 	t.AppendRow(table.Row{"State", s.State})
 	if len(s.Unprotected) > 0 {
-		t.AppendRow(table.Row{"Warning", strings.Join(s.Unprotected, ", ") + ": " + tlsWarning("off or accept")})
+		t.AppendRow(table.Row{"Warning", strings.Join(s.Unprotected, ", ") + ": " + certs.Warning("off or accept")})
 	}
 	for _, warning := range s.Warnings {
 		t.AppendRow(table.Row{"Warning", warning})
@@ -253,33 +234,33 @@ func (s clusterStatus) table(t table.Writer) {
 	}
 }
 
-func (s clusterStatus) listings() []listing {
+func (s clusterStatus) Listings() []listing {
 	return []listing{
-		{"MDS", mdsList(s.MDS)},
-		{"Chunkservers", chunkserverList(s.Chunkservers)},
-		{"Copysets", copysetList(s.Copysets)},
+		{Title: "MDS", Result: mdsList(s.MDS)},
+		{Title: "Chunkservers", Result: chunkserverList(s.Chunkservers)},
+		{Title: "Copysets", Result: copysetList(s.Copysets)},
 	}
 }
 
-func (list mdsList) table(t table.Writer) {
+func (list mdsList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"ID", "PID", "Address", "State"})
 	for _, m := range list {
 		t.AppendRow(table.Row{m.ID, pidText(m.PID), m.Address, m.State})
 	}
 }
 
-func (list chunkserverList) table(t table.Writer) {
-	t.AppendHeader(table.Row{"ID", minor("PID"), "Address", "Zone", "State", "Leaders", "Copysets", "Used", "Free"})
+func (list chunkserverList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"ID", render.Minor("PID"), "Address", "Zone", "State", "Leaders", "Copysets", "Used", "Free"})
 	for _, c := range list {
 		if c.MaintainedUntil != "" {
 			c.State += ", in maintenance"
 		}
 		t.AppendRow(table.Row{c.ID, pidText(c.PID), c.Address, orDash(c.Zone), c.State, c.Leaders, c.Copysets,
-			sizeText(c.UsedBytes), sizeText(c.FreeBytes)})
+			plain.Size(c.UsedBytes), plain.Size(c.FreeBytes)})
 	}
 }
 
-func (list copysetList) table(t table.Writer) {
+func (list copysetList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"ID", "Leader", "Peers", "Term", "Applied", "Lag", "Chunks", "Not OK"})
 	for _, c := range list {
 		var notOK []string
@@ -298,4 +279,11 @@ func pidText(pid int) string {
 		return "-"
 	}
 	return fmt.Sprint(pid)
+}
+
+// atMDS is the action of a command that only asks the MDS.
+func atMDS(ask func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error) cli.ActionFunc {
+	return func(ctx *cli.Context) error {
+		return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error { return ask(ctx, deadline, meta) })
+	}
 }

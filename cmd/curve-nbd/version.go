@@ -15,9 +15,6 @@ func versionCommand() *cli.Command {
 		Description: "   curve-nbd version\n   curve-nbd version -o json",
 		Flags:       []cli.Flag{outputFlag()},
 		Action: func(ctx *cli.Context) error {
-			if _, err := arguments(ctx); err != nil {
-				return err
-			}
 			return show(ctx, buildVersion())
 		},
 	}
@@ -53,7 +50,7 @@ func buildVersion() versionView {
 	return v
 }
 
-func (v versionView) table(t table.Writer) {
+func (v versionView) Table(t table.Writer) {
 	commit := orDash(v.Commit)
 	if v.Modified {
 		commit += " (modified)"

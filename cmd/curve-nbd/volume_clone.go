@@ -10,6 +10,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -36,15 +38,11 @@ volume is now. You may remove the source: its data stays while a clone needs it.
 }
 
 func cloneVolume(ctx *cli.Context) error {
-	args, err := arguments(ctx, "VOLUME[@SNAPSHOT]", "NAME")
-	if err != nil {
-		return err
-	}
 	if ctx.Bool("detach") && !ctx.Bool("full") {
-		return usagef("--detach is for --full: without that, there is nothing to wait for")
+		return usage.Errorf("--detach is for --full: without that, there is nothing to wait for")
 	}
-	v, err := gatewayOf(ctx, "control").volume(ctx.Context, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-		return gw.CloneVolume(deadline, args[0], args[1])
+	v, err := admin.Call(ctx.Context, gatewayOf(ctx, "control"), func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		return gw.CloneVolume(deadline, ctx.Args().First(), ctx.Args().Get(1))
 	})
 	if err != nil {
 		return err
@@ -52,7 +50,7 @@ func cloneVolume(ctx *cli.Context) error {
 	if ctx.Bool("full") {
 		t, err := followTask(ctx, startFlatten(v.Name))
 		if err == nil {
-			err = taskError(t)
+			err = admin.TaskError(t)
 		}
 		if err != nil {
 			return fmt.Errorf("%s can be used, but needs its source until it is flattened: %w", v.Name, err)
@@ -79,16 +77,12 @@ Snapshots that the clone had before need the source until you remove them.
 		Flags:        taskFlags(),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
-			args, err := arguments(ctx, "NAME")
-			if err != nil {
-				return err
-			}
-			return runTask(ctx, new(flattened), startFlatten(args[0]))
+			return runTask(ctx, new(flattened), startFlatten(ctx.Args().First()))
 		},
 	}
 }
 
-func startFlatten(name string) taskCall {
+func startFlatten(name string) admin.TaskCall {
 	return func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
 		return gw.Layers().StartFlatten(deadline, &pb.GetVolumeRequest{Name: []byte(name)})
 	}
@@ -96,7 +90,7 @@ func startFlatten(name string) taskCall {
 
 type flattened volumetask.Flattened
 
-func (f flattened) table(t table.Writer) {
+func (f flattened) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Flattened", "Snapshots that still need the source"})
 	t.AppendRow(table.Row{f.Volume, orDash(strings.Join(f.Dependent, ", "))})
 }

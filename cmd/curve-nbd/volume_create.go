@@ -1,13 +1,14 @@
 package main
 
 import (
-	"context"
 	"slices"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
 func volumeCreateCommand() *cli.Command {
@@ -49,24 +50,15 @@ func settingFlags() []cli.Flag {
 }
 
 func createVolume(ctx *cli.Context) error {
-	args, err := arguments(ctx, "NAME")
-	if err != nil {
-		return err
-	}
 	if !ctx.IsSet("size") {
-		return usagef("missing flag --size: say how large the volume is, as in --size 10G")
+		return usage.Errorf("missing flag --size: say how large the volume is, as in --size 10G")
 	}
-	spec, err := volumeSpec(ctx, args[0])
+	spec, err := volumeSpec(ctx, ctx.Args().First())
 	if err != nil {
 		return err
 	}
-	return showVolume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-		v, err := gw.CreateVolume(deadline, spec)
-		if err == nil {
-			noteBlockSize(ctx, v, spec.Geometry.BlockSize)
-		}
-		return v, err
-	})
+	v, err := admin.Create(ctx.Context, gatewayOf(ctx, "control"), spec)
+	return showOrFail(ctx, viewOf(v), err)
 }
 
 // volumeSpec reads the flags of a new volume. Whether the sizes go together, the gateway
@@ -89,7 +81,7 @@ func volumeSpec(ctx *cli.Context, name string) (spec backend.VolumeSpec, err err
 		if !ctx.IsSet(s.flag) {
 			continue
 		}
-		if *s.into, err = parseSize("--"+s.flag, ctx.String(s.flag)); err != nil {
+		if *s.into, err = plain.ParseSize("--"+s.flag, ctx.String(s.flag)); err != nil {
 			return backend.VolumeSpec{}, err
 		}
 	}
@@ -106,7 +98,7 @@ func volumeSpec(ctx *cli.Context, name string) (spec backend.VolumeSpec, err err
 			continue
 		}
 		if *c.into = ctx.Int64(c.flag); *c.into <= 0 {
-			return backend.VolumeSpec{}, usagef("--%s %d: give a number above zero", c.flag, *c.into)
+			return backend.VolumeSpec{}, usage.Errorf("--%s %d: give a number above zero", c.flag, *c.into)
 		}
 	}
 	return spec, nil
