@@ -17,7 +17,7 @@ help:
 	@echo 'make test-kernel  the long form of the kernel tests: an hour of /dev/nbdX and iSCSI in guests'
 	@echo 'make check   gofmt, vet, staticcheck, generated code, go.mod: what a commit must pass'
 	@echo 'make vuln    known vulnerabilities in what the program calls; run it before a release'
-	@echo 'make bench   compare with nbdkit, qemu-nbd, go-nbd, tgt and gotgt'
+	@echo 'make bench   compare with Ceph, nbdkit, qemu-nbd, go-nbd, tgt and gotgt, and draw bin/benchmarks.svg'
 	@echo 'make conformance  libiscsi'"'"'s tests of iSCSI targets, ours beside tgt'
 	@echo 'make fuzz    every fuzz target for FUZZTIME ($(FUZZTIME)) each'
 	@echo 'make build   bin/curve-nbd'
@@ -67,8 +67,9 @@ vuln:
 
 bench:
 	@scripts/deps.sh bench
+	@scripts/deps.sh ceph
 	@$(MAKE) --no-print-directory build
-	@scripts/bench.sh
+	@scripts/bench.sh -set sustained,file,memory,tls,iscsi-file,iscsi-memory -chart bin/benchmarks.svg
 
 conformance:
 	@scripts/iscsi-conformance.sh

@@ -30,6 +30,7 @@ type config struct {
 	workload    string
 	server      string
 	jsonFile    string
+	chartFile   string
 	copysets    int
 	tls, oldTLS identity.Mode
 	// given has the names of the flags that were set.
@@ -47,9 +48,9 @@ func main() {
 	flag.StringVar(&c.bin, "bin", "bin/curve-nbd", "the curve-nbd to measure")
 	flag.StringVar(&c.old, "old", "", "another curve-nbd to measure in turn with it, such as that of the parent commit")
 	flag.StringVar(&c.dir, "dir", "", "where the files of the file servers go (default: a new directory in .cache)")
-	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 16384")
-	flag.IntVar(&c.rounds, "rounds", 5, "times that each server runs each workload")
-	flag.DurationVar(&c.runtime, "time", 2*time.Second, "length of one run; default of the set sustained: 1m, and a quarter of it for reads")
+	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 4096")
+	flag.IntVar(&c.rounds, "rounds", 3, "times that each server runs each workload")
+	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 12s, and a quarter of it for reads")
 	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file", "which comparisons: memory, file, wide, tls, cluster, sustained, aged, growth, snapshots, iscsi-memory, iscsi-file")
 	flag.DurationVar(&c.age, "age", 10*time.Minute, "how long the set aged kills and restarts servers before it measures")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
@@ -58,6 +59,7 @@ func main() {
 	flag.StringVar(&c.workload, "workload", "", "only workloads whose name contains this; in the set snapshots some of cut,first,read,clone,rollback,rm")
 	flag.StringVar(&c.server, "server", "", "only servers whose name contains one of these words, divided by commas")
 	flag.StringVar(&c.jsonFile, "json", "", "write every single result to this file too")
+	flag.StringVar(&c.chartFile, "chart", "", "draw the ratios to the fastest peers in this SVG file")
 	flag.Parse()
 	c.given = make(map[string]bool)
 	flag.Visit(func(f *flag.Flag) { c.given[f.Name] = true })
@@ -92,6 +94,7 @@ func run(c config) error {
 	interrupted := make(chan os.Signal, 1)
 	signal.Notify(interrupted, os.Interrupt, syscall.SIGTERM)
 
+	var comparisons []*results
 	for _, set := range strings.Split(c.set, ",") {
 		if strings.HasPrefix(set, "iscsi-") && c.wants("curve-nbd") && !servesISCSI(c.bin) {
 			fmt.Fprintf(os.Stderr, "%s: NOT RUN: this curve-nbd has no serve --iscsi-listen\n", set)
@@ -132,7 +135,9 @@ func run(c config) error {
 		if len(servers) == 0 {
 			return fmt.Errorf("no server of %s is called %q", set, c.server)
 		}
-		err = compare(c, set, servers, fill, interrupted)
+		results := newResults(set, servers)
+		comparisons = append(comparisons, results)
+		err = compare(c, results, fill, interrupted)
 		for _, s := range servers {
 			s.stop()
 		}
@@ -140,7 +145,10 @@ func run(c config) error {
 			return err
 		}
 	}
-	return nil
+	if c.chartFile == "" {
+		return nil
+	}
+	return writeChart(c.chartFile, comparisons)
 }
 
 func (c config) wants(server string) bool {
@@ -149,7 +157,8 @@ func (c config) wants(server string) bool {
 
 // compare starts the servers of a set, fills their exports and runs every
 // workload on each in turn.
-func compare(c config, set string, servers []*server, fill workload, interrupted <-chan os.Signal) error {
+func compare(c config, results *results, fill workload, interrupted <-chan os.Signal) error {
+	set, servers := results.set, results.servers
 	for _, s := range servers {
 		if err := s.start(); err != nil {
 			return fmt.Errorf("%s: %w", s.name, err)
@@ -170,7 +179,6 @@ func compare(c config, set string, servers []*server, fill workload, interrupted
 			fmt.Fprintf(os.Stderr, "%s: the disk may be measured too, as the page cache cannot be kept: %v\n", set, err)
 		}
 	}
-	results := newResults(set, servers)
 	for _, w := range workloads(set, c.workload) {
 		for round := range c.rounds {
 			for i := range servers {
@@ -186,7 +194,7 @@ func compare(c config, set string, servers []*server, fill workload, interrupted
 					return fmt.Errorf("%s on %s: %w", w.name, s.name, err)
 				}
 				results.add(w, s, r)
-				if s.steady { // it takes an hour
+				if s.steady { // its runs are long
 					fmt.Fprintf(os.Stderr, "%s: %s: %.0f IOPS, p99.9 %.1f ms\n", w.name, s.name, r.IOPS, r.P999Millis)
 				}
 			}

@@ -19,10 +19,10 @@ import (
 // sustained returns c with the defaults of this set.
 func (c config) sustained() config {
 	if !c.given["size"] {
-		c.sizeMiB = 16 << 10
+		c.sizeMiB = 4 << 10
 	}
 	if !c.given["time"] {
-		c.runtime = time.Minute
+		c.runtime = 12 * time.Second
 	}
 	return c
 }
