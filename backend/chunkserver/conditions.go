@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
 // briefTimeout bounds the question to the other servers how they are.
@@ -57,12 +56,8 @@ type condition struct {
 
 // condition asks a chunkserver how it is.
 func (p *peers) condition(ctx context.Context, server backend.ServerID) condition {
-	client, err := p.client(server)
-	if err != nil {
-		return condition{}
-	}
-	st, err := client.GetServerStatus(ctx, &pb.GetServerStatusRequest{Brief: true})
-	if err != nil {
+	st := p.status(ctx, server, true)
+	if st == nil {
 		return condition{}
 	}
 	return condition{
@@ -84,12 +79,8 @@ func (c *core) askLeaders(ctx context.Context) map[backend.CopysetID]backend.Ser
 			continue
 		}
 		asking.Go(func() {
-			client, err := c.peers.client(id)
-			if err != nil {
-				return
-			}
-			status, err := client.GetServerStatus(ctx, &pb.GetServerStatusRequest{})
-			if err != nil {
+			status := c.peers.status(ctx, id, false)
+			if status == nil {
 				return
 			}
 			mu.Lock()

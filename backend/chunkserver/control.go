@@ -4,6 +4,9 @@ import (
 	"context"
 	"fmt"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset"
 	"github.com/opencurve/curve-nbd/backend/internal/version"
@@ -17,7 +20,7 @@ const (
 	exportBlocks = 32
 )
 
-// control serves the unary calls of chunk.proto.
+// control serves the calls of chunk.proto. withStatus converts the errors of the unary ones.
 type control struct {
 	pb.UnimplementedChunkServer
 	replicas *replicaSet
@@ -32,6 +35,23 @@ type control struct {
 	pace func(ctx context.Context, id backend.CopysetID, bytes int) error
 	// scrub verifies a replica, and compares it with the others if it leads.
 	scrub func(ctx context.Context, r replica, pace func(bytes int64) error) (copyset.ScrubResult, error)
+}
+
+// withStatus is a grpc.UnaryServerInterceptor that turns the error of a handler into a status.
+func withStatus(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	reply, err := handler(ctx, req)
+	if _, isStatus := err.(interface{ GRPCStatus() *status.Status }); err == nil || isStatus {
+		return reply, err
+	}
+	return nil, pb.ToStatus(stopping(err))
+}
+
+// convert converts ids or block numbers to another integer type.
+func convert[To, From ~int | ~uint32 | ~uint64](from []From) (to []To) {
+	for _, n := range from {
+		to = append(to, To(n))
+	}
+	return to
 }
 
 func refOf(m *pb.ChunkRef) backend.ChunkRef {
@@ -56,11 +76,11 @@ func refsOf(messages []*pb.ChunkRef, id backend.CopysetID) ([]backend.ChunkRef, 
 func (c *control) GetExtents(ctx context.Context, req *pb.GetExtentsRequest) (*pb.GetExtentsReply, error) {
 	ref := refOf(req.GetChunk())
 	if err := ref.CheckRange(req.GetOffset(), req.GetLength()); err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	r, err := c.replicas.find(ref.Copyset)
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	var extents []backend.Extent
 	if req.GetChanges() {
@@ -69,14 +89,11 @@ func (c *control) GetExtents(ctx context.Context, req *pb.GetExtentsRequest) (*p
 	} else {
 		extents, err = r.Extents(ctx, backend.VolumeID(req.GetVolume()), ref, req.GetOffset(), req.GetLength(), nil)
 	}
-	if err != nil {
-		return nil, pb.ToStatus(stopping(err))
-	}
 	reply := &pb.GetExtentsReply{FirstHole: len(extents) > 0 && extents[0].Hole, KnowsUpTo: true}
 	for _, e := range extents {
 		reply.Lengths = append(reply.Lengths, e.Length)
 	}
-	return reply, nil
+	return reply, err
 }
 
 // GetUsage implements pb.ChunkServer.
@@ -84,96 +101,73 @@ func (c *control) GetUsage(ctx context.Context, req *pb.GetUsageRequest) (*pb.Ge
 	id := backend.CopysetID(req.GetCopyset())
 	refs, err := refsOf(req.GetChunks(), id)
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	r, err := c.replicas.find(id)
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	n, err := r.Usage(ctx, refs)
-	if err != nil {
-		return nil, pb.ToStatus(stopping(err))
-	}
-	return &pb.GetUsageReply{Bytes: n}, nil
+	return &pb.GetUsageReply{Bytes: n}, err
 }
 
 // DeleteChunks implements pb.ChunkServer.
 func (c *control) DeleteChunks(ctx context.Context, req *pb.DeleteChunksRequest) (*pb.DeleteChunksReply, error) {
 	if err := c.checkDelete(ctx, req); err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	id := backend.CopysetID(req.GetCopyset())
 	refs, err := refsOf(req.GetChunks(), id)
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	r, err := c.replicas.find(id)
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	if epoch := backend.Epoch(req.GetEpoch()); epoch != 0 {
 		err = r.DeleteBefore(ctx, backend.VolumeID(req.GetVolume()), epoch, refs)
 	} else {
 		err = r.Delete(ctx, backend.VolumeID(req.GetVolume()), refs)
 	}
-	if err != nil {
-		return nil, pb.ToStatus(stopping(err))
-	}
-	return &pb.DeleteChunksReply{}, nil
+	return &pb.DeleteChunksReply{}, err
 }
 
 // ListChunks implements pb.ChunkServer.
 func (c *control) ListChunks(_ context.Context, req *pb.ListChunksRequest) (*pb.ListChunksReply, error) {
 	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	chunks, more, err := r.List(backend.ChunkID(req.GetAfter()), backend.ChunkID(req.GetUpTo()), maxChunksPerCall)
-	if err != nil {
-		return nil, pb.ToStatus(stopping(err))
-	}
 	reply := &pb.ListChunksReply{More: more}
 	for _, one := range chunks {
 		reply.Chunks = append(reply.Chunks, &pb.ChunkRef{Id: uint64(one.ID), Copyset: uint32(one.Copyset), Size: one.Size})
 		reply.Volumes = append(reply.Volumes, uint64(one.Volume))
 	}
-	return reply, nil
+	return reply, err
 }
 
 // FindDeleted implements pb.ChunkServer.
 func (c *control) FindDeleted(ctx context.Context, req *pb.FindDeletedRequest) (*pb.FindDeletedReply, error) {
 	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
-	var ids []backend.VolumeID
-	for _, id := range req.GetVolumes() {
-		ids = append(ids, backend.VolumeID(id))
-	}
-	deleted, err := r.FindDeleted(ctx, ids)
-	if err != nil {
-		return nil, pb.ToStatus(stopping(err))
-	}
-	reply := new(pb.FindDeletedReply)
-	for _, id := range deleted {
-		reply.Volumes = append(reply.Volumes, uint64(id))
-	}
-	return reply, nil
+	deleted, err := r.FindDeleted(ctx, convert[backend.VolumeID](req.GetVolumes()))
+	return &pb.FindDeletedReply{Volumes: convert[uint64](deleted)}, err
 }
 
 // TransferLeader implements pb.ChunkServer.
 func (c *control) TransferLeader(ctx context.Context, req *pb.TransferLeaderRequest) (*pb.TransferLeaderReply, error) {
 	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	if err := c.mayClaim(backend.ServerID(req.GetTo())); err != nil && r.Status().Leader != backend.ServerID(req.GetTo()) {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
-	if err := r.TransferLeadership(ctx, backend.ServerID(req.GetTo())); err != nil {
-		return nil, pb.ToStatus(stopping(err))
-	}
-	return &pb.TransferLeaderReply{}, nil
+	return &pb.TransferLeaderReply{}, r.TransferLeadership(ctx, backend.ServerID(req.GetTo()))
 }
 
 // GetServerStatus implements pb.ChunkServer.
@@ -185,32 +179,26 @@ func (c *control) GetServerStatus(_ context.Context, req *pb.GetServerStatusRequ
 func (c *control) SnapshotCopyset(_ context.Context, req *pb.SnapshotCopysetRequest) (*pb.SnapshotCopysetReply, error) {
 	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
-	if err := r.Snapshot(); err != nil {
-		return nil, pb.ToStatus(stopping(err))
-	}
-	return &pb.SnapshotCopysetReply{}, nil
+	return &pb.SnapshotCopysetReply{}, r.Snapshot()
 }
 
 // ScrubCopyset implements pb.ChunkServer.
 func (c *control) ScrubCopyset(ctx context.Context, req *pb.ScrubCopysetRequest) (*pb.ScrubCopysetReply, error) {
 	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	result, err := c.scrub(ctx, r, nil)
-	if err != nil {
-		return nil, pb.ToStatus(stopping(err))
-	}
-	return &pb.ScrubCopysetReply{Chunks: int64(result.Chunks), Damaged: int64(result.Damaged), Repaired: int64(result.Repaired)}, nil
+	return &pb.ScrubCopysetReply{Chunks: int64(result.Chunks), Damaged: int64(result.Damaged), Repaired: int64(result.Repaired)}, err
 }
 
 // GetHistory implements pb.ChunkServer.
 func (c *control) GetHistory(ctx context.Context, req *pb.GetHistoryRequest) (*pb.GetHistoryReply, error) {
 	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	var h copyset.History
 	if req.GetLeading() {
@@ -218,27 +206,21 @@ func (c *control) GetHistory(ctx context.Context, req *pb.GetHistoryRequest) (*p
 	} else {
 		h, err = r.History()
 	}
-	if err != nil {
-		return nil, pb.ToStatus(stopping(err))
-	}
 	reply := &pb.GetHistoryReply{Last: h.Last}
 	for _, e := range h.Terms {
 		reply.Terms = append(reply.Terms, &pb.LogEntry{Index: e.Index, Term: e.Term})
 	}
-	return reply, nil
+	return reply, err
 }
 
 // GetDigest implements pb.ChunkServer.
 func (c *control) GetDigest(ctx context.Context, req *pb.GetDigestRequest) (*pb.Digest, error) {
 	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	sums, err := r.Digest(ctx, req.GetTag(), req.GetMinApplied())
-	if err != nil {
-		return nil, pb.ToStatus(stopping(err))
-	}
-	return &pb.Digest{Sums: sums}, nil
+	return &pb.Digest{Sums: sums}, err
 }
 
 // MendChunk implements pb.ChunkServer.
@@ -246,18 +228,10 @@ func (c *control) MendChunk(ctx context.Context, req *pb.MendChunkRequest) (*pb.
 	m := copyset.MendRequest{Chunk: refOf(req.GetChunk()), Volume: backend.VolumeID(req.GetVolume())}
 	r, err := c.replicas.find(m.Chunk.Copyset)
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
-	for _, block := range req.GetBlocks() {
-		m.Blocks = append(m.Blocks, int(block))
-	}
-	for _, from := range req.GetFrom() {
-		m.From = append(m.From, backend.ServerID(from))
-	}
-	if err := r.Mend(ctx, m); err != nil {
-		return nil, pb.ToStatus(stopping(err))
-	}
-	return &pb.MendChunkReply{}, nil
+	m.Blocks, m.From = convert[int](req.GetBlocks()), convert[backend.ServerID](req.GetFrom())
+	return &pb.MendChunkReply{}, r.Mend(ctx, m)
 }
 
 // ExportChunk implements pb.ChunkServer.
@@ -281,10 +255,7 @@ func (c *control) ExportChunk(m *pb.ExportChunkRequest, stream pb.Chunk_ExportCh
 	if err != nil {
 		return pb.ToStatus(stopping(err))
 	}
-	done := &pb.ExportChunkReply_Done{Exists: info.Exists, Applied: info.Applied}
-	for _, block := range info.Unverified {
-		done.Unverified = append(done.Unverified, uint32(block))
-	}
+	done := &pb.ExportChunkReply_Done{Exists: info.Exists, Applied: info.Applied, Unverified: convert[uint32](info.Unverified)}
 	return stream.Send(&pb.ExportChunkReply{Done: done})
 }
 

@@ -166,14 +166,14 @@ func TestRequestsAreChecked(t *testing.T) {
 		},
 		"export past the end": func() error {
 			_, err := exportRequest(&pb.ExportChunkRequest{Chunk: good, FirstBlock: 200, BlockCount: 57})
-			return pb.ToStatus(err)
+			return err
 		},
 		"export with too many checksums": func() error {
 			_, err := exportRequest(&pb.ExportChunkRequest{Chunk: good, FirstBlock: 255, Have: make([]uint32, 2)})
-			return pb.ToStatus(err)
+			return err
 		},
 	} {
-		if err := pb.FromStatus("", call()); !errors.Is(err, backend.ErrInvalid) {
+		if err := call(); !errors.Is(err, backend.ErrInvalid) {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}

@@ -14,14 +14,14 @@ import (
 func (c *control) GetVersions(ctx context.Context, req *pb.GetVersionsRequest) (*pb.GetVersionsReply, error) {
 	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	newest, err := r.Versions(ctx)
 	if err == nil {
 		err = c.require(version.Snapshots, r.Status())
 	}
 	if err != nil {
-		return nil, pb.ToStatus(stopping(err))
+		return nil, err
 	}
 	wanted := slices.Sorted(slices.Values(req.GetVolumes()))
 	reply := &pb.GetVersionsReply{Newest: map[uint64]uint32{}}
@@ -37,16 +37,13 @@ func (c *control) GetVersions(ctx context.Context, req *pb.GetVersionsRequest) (
 func (c *control) StepSnapshot(ctx context.Context, req *pb.StepSnapshotRequest) (*pb.StepSnapshotReply, error) {
 	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	err = r.Step(ctx, backend.SnapshotStep{
 		Kind: backend.StepKind(min(req.GetKind(), math.MaxUint8)), Volume: backend.VolumeID(req.GetVolume()),
 		Version: req.GetVersion(), Keep: req.GetKeep(),
 	})
-	if err != nil {
-		return nil, pb.ToStatus(stopping(err))
-	}
-	return &pb.StepSnapshotReply{}, nil
+	return &pb.StepSnapshotReply{}, err
 }
 
 // RevertChunks implements pb.ChunkServer.
@@ -56,14 +53,9 @@ func (c *control) RevertChunks(ctx context.Context, req *pb.RevertChunksRequest)
 		err = c.require(version.Reverts, r.Status())
 	}
 	if err != nil {
-		return nil, pb.ToStatus(err)
+		return nil, err
 	}
 	revert := backend.Revert{Snapshot: backend.VolumeID(req.GetSnapshot()), Epoch: backend.Epoch(req.GetEpoch())}
-	for _, chunk := range req.GetChunks() {
-		revert.Chunks = append(revert.Chunks, backend.ChunkID(chunk))
-	}
-	if err := r.Revert(ctx, revert); err != nil {
-		return nil, pb.ToStatus(stopping(err))
-	}
-	return &pb.RevertChunksReply{}, nil
+	revert.Chunks = convert[backend.ChunkID](req.GetChunks())
+	return &pb.RevertChunksReply{}, r.Revert(ctx, revert)
 }

@@ -40,7 +40,7 @@ func newGRPC(io *ioService, c *control) (*grpc.Server, *health.Server) {
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: keepaliveMin, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: keepaliveAfter, Timeout: keepaliveTimeout}),
 		experimental.BufferPool(pb.Pool),
-		grpc.UnaryInterceptor(pb.AuthorizeUnary),
+		grpc.ChainUnaryInterceptor(pb.AuthorizeUnary, withStatus),
 		grpc.StreamInterceptor(pb.AuthorizeStream),
 		grpc.WaitForHandlers(true), // Stop ends their contexts; the replicas close after it
 	)

@@ -206,17 +206,15 @@ func (m *replicaManager) create(id backend.CopysetID, found []backend.ServerID) 
 
 // closeReplicas closes all replicas at the same time.
 func (m *replicaManager) closeReplicas() error {
-	var mu sync.Mutex
-	var errs []error
+	ids := m.replicas.ids()
+	errs := make([]error, len(ids))
 	var closing sync.WaitGroup
-	for _, id := range m.replicas.ids() {
+	for i, id := range ids {
 		r := m.replicas.get(id)
 		m.replicas.set(id, nil)
 		closing.Go(func() {
 			if err := r.Close(); err != nil {
-				mu.Lock()
-				defer mu.Unlock()
-				errs = append(errs, fmt.Errorf("close %v: %w", id, err))
+				errs[i] = fmt.Errorf("close %v: %w", id, err)
 			}
 		})
 	}

@@ -108,7 +108,7 @@ func (p *peers) Export(ctx context.Context, server backend.ServerID, id backend.
 			return copyset.ExportInfo{}, pb.FromStatus(server.String(), err)
 		}
 		if done := m.GetDone(); done != nil {
-			return exportInfo(done), nil
+			return copyset.ExportInfo{Exists: done.GetExists(), Applied: done.GetApplied(), Unverified: convert[int](done.GetUnverified())}, nil
 		}
 		for _, b := range m.GetBlocks() {
 			block, err := exportedBlock(b, req)
@@ -120,14 +120,6 @@ func (p *peers) Export(ctx context.Context, server backend.ServerID, id backend.
 			}
 		}
 	}
-}
-
-func exportInfo(done *pb.ExportChunkReply_Done) copyset.ExportInfo {
-	info := copyset.ExportInfo{Exists: done.GetExists(), Applied: done.GetApplied()}
-	for _, block := range done.GetUnverified() {
-		info.Unverified = append(info.Unverified, int(block))
-	}
-	return info
 }
 
 // History implements copyset.Source.
@@ -173,29 +165,26 @@ func (p *peers) Mend(ctx context.Context, server backend.ServerID, id backend.Co
 		return err
 	}
 	m := &pb.MendChunkRequest{Volume: uint64(req.Volume), Chunk: &pb.ChunkRef{Id: uint64(req.Chunk.ID), Copyset: uint32(id), Size: req.Chunk.Size}}
-	for _, block := range req.Blocks {
-		m.Blocks = append(m.Blocks, uint32(block))
-	}
-	for _, from := range req.From {
-		m.From = append(m.From, uint32(from))
-	}
+	m.Blocks, m.From = convert[uint32](req.Blocks), convert[uint32](req.From)
 	if _, err := client.MendChunk(ctx, m); err != nil {
 		return pb.FromStatus(server.String(), err)
 	}
 	return nil
 }
 
-// knowsNewerLeader says whether a chunkserver knows a leader of the copyset in a newer term.
-func (p *peers) knowsNewerLeader(ctx context.Context, server backend.ServerID, id backend.CopysetID, term uint64) bool {
+// status asks a chunkserver for its status. It returns nil if there is no answer.
+func (p *peers) status(ctx context.Context, server backend.ServerID, brief bool) *pb.ServerStatus {
 	client, err := p.client(server)
 	if err != nil {
-		return false
+		return nil
 	}
-	st, err := client.GetServerStatus(ctx, &pb.GetServerStatusRequest{})
-	if err != nil {
-		return false
-	}
-	for _, r := range st.GetReplicas() {
+	st, _ := client.GetServerStatus(ctx, &pb.GetServerStatusRequest{Brief: brief})
+	return st
+}
+
+// knowsNewerLeader says whether a chunkserver knows a leader of the copyset in a newer term.
+func (p *peers) knowsNewerLeader(ctx context.Context, server backend.ServerID, id backend.CopysetID, term uint64) bool {
+	for _, r := range p.status(ctx, server, false).GetReplicas() {
 		if r.GetCopyset() == uint32(id) {
 			return r.GetTerm() > term && r.GetLeader() != 0
 		}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
 )
@@ -43,7 +42,7 @@ type watchdog struct {
 // runProbe writes a small file regularly, in the same way as chunks are written.
 func (w *watchdog) runProbe() {
 	var n byte
-	for {
+	w.repeat(probeEvery, func() {
 		n++
 		w.probing.Begin()
 		err := w.dir.probe(n)
@@ -56,12 +55,7 @@ func (w *watchdog) runProbe() {
 		} else {
 			w.probeFailed.Store(nil)
 		}
-		select {
-		case <-w.life.Done():
-			return
-		case <-beat.Next(probeEvery):
-		}
-	}
+	})
 }
 
 func (d *dataDir) probe(n byte) error {

@@ -10,7 +10,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
@@ -245,14 +244,4 @@ func (s *raftStorage) checkHistory(leader History) error {
 	err = s.setBack(index, index)
 	s.fail(err)
 	return err
-}
-
-// leadersHistory asks the leader. A server of an older version knows of none.
-func (s *raftStorage) leadersHistory() (History, error) {
-	leader, _ := s.node.Leader()
-	h, err := s.opts.Peers.History(s.ctx, leader, s.opts.ID)
-	if errors.Is(err, backend.ErrNotSupported) {
-		return History{Last: math.MaxUint64}, nil
-	}
-	return h, err
 }

@@ -237,7 +237,7 @@ func (r *Replica) Scrub(ctx context.Context, pace func(bytes int64) error) (Scru
 }
 
 // Compare finds blocks that match their checksums, but are not the same on all replicas. A write that the disk has
-// dropped looks like that, and rot that an older program took for a write. Through the log, every replica notes the
+// dropped looks like that, and rot that release 1 took for a write. Through the log, every replica notes the
 // checksums of a chunk at the same moment; the majority is right, and the others copy its blocks. Only the
 // leader can do this, and only when all replicas know such entries. pace is as for Scrub.
 func (r *Replica) Compare(ctx context.Context, pace func(bytes int64) error) (ScrubResult, error) {

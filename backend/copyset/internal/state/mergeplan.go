@@ -2,7 +2,7 @@ package state
 
 import "github.com/opencurve/curve-nbd/backend"
 
-// MergeWork is a layer that is not the home of its span, or that nothing reaches. view shows that span.
+// MergeWork is a layer that is not the home of its span, or that nothing reaches. View shows that span.
 type MergeWork struct {
 	View    backend.VolumeID
 	Chunk   backend.ChunkRef
@@ -10,6 +10,7 @@ type MergeWork struct {
 	Blocks  []int
 }
 
+// NextMerge returns a layer of a chunk that can be merged or deleted, if there is one.
 func (m *Machine) NextMerge(id backend.ChunkID) (work MergeWork, some bool) {
 	info, _ := m.Chunks.Get(id)
 	s := m.Layers.Shown(id) // first: versions that are older than a layer would not know its span
@@ -37,11 +38,13 @@ func (m *Machine) NextMerge(id backend.ChunkID) (work MergeWork, some bool) {
 	return work, false
 }
 
+// EncodeDelete returns the command that deletes the layer.
 func (w MergeWork) EncodeDelete() []byte {
 	volume, _ := w.View.Split()
 	return EncodeDelete(volume, []backend.ChunkRef{LayerRef(w.Chunk, w.version)})
 }
 
+// ReadMove reads as many of the blocks as fit into one Move.
 func (m *Machine) ReadMove(view backend.VolumeID, chunk backend.ChunkRef, blocks []int, read func(*backend.Op) error) (Move, error) {
 	volume, _ := view.Split()
 	v, _ := m.Layers.VersionsOf(volume)

@@ -46,6 +46,7 @@ func (w *Writes) makeRoom() error {
 	return nil
 }
 
+// FreesSpace says whether a change makes a hole.
 func FreesSpace(op *backend.Op) bool {
 	return op.Kind == backend.OpTrim || op.Kind == backend.OpZero && !op.Flags.Has(backend.FlagNoHole)
 }
