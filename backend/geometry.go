@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"fmt"
 	"math/bits"
 )
@@ -48,15 +49,9 @@ func DefaultGeometry() Geometry {
 // WithDefaults replaces the sizes that are zero with the defaults.
 func (g Geometry) WithDefaults() Geometry {
 	d := DefaultGeometry()
-	if g.BlockSize == 0 {
-		g.BlockSize = d.BlockSize
-	}
-	if g.ChunkSize == 0 {
-		g.ChunkSize = d.ChunkSize
-	}
-	if g.SegmentSize == 0 {
-		g.SegmentSize = d.SegmentSize
-	}
+	g.BlockSize = cmp.Or(g.BlockSize, d.BlockSize)
+	g.ChunkSize = cmp.Or(g.ChunkSize, d.ChunkSize)
+	g.SegmentSize = cmp.Or(g.SegmentSize, d.SegmentSize)
 	return g
 }
 

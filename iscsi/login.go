@@ -1,6 +1,7 @@
 package iscsi
 
 import (
+	"cmp"
 	"crypto/rand"
 	"io"
 )
@@ -132,12 +133,8 @@ func NewLogin(o LoginOptions) *Login {
 	if o.Text == (TextLimits{}) {
 		o.Text = DefaultTextLimits
 	}
-	if o.MaxRounds == 0 {
-		o.MaxRounds = defaultLoginRounds
-	}
-	if o.MaxBytes == 0 {
-		o.MaxBytes = defaultLoginBytes
-	}
+	o.MaxRounds = cmp.Or(o.MaxRounds, defaultLoginRounds)
+	o.MaxBytes = cmp.Or(o.MaxBytes, defaultLoginBytes)
 	o.Window = max(o.Window, 1)
 	return &Login{options: o, text: NewTextBuffer(o.Text)}
 }

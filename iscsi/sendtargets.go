@@ -1,6 +1,7 @@
 package iscsi
 
 import (
+	"cmp"
 	"net"
 	"strconv"
 	"strings"
@@ -24,9 +25,7 @@ const DefaultPort = 3260
 // String is the value of a TargetAddress: host[:port],group (RFC 7143 13.8).
 func (p Portal) String() string {
 	port := p.Port
-	if port == 0 {
-		port = DefaultPort
-	}
+	port = cmp.Or(port, DefaultPort)
 	return net.JoinHostPort(strings.Trim(p.Host, "[]"), strconv.Itoa(port)) + "," + strconv.Itoa(int(p.Group))
 }
 

@@ -132,9 +132,7 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 	if o.Stats == nil {
 		o.Stats = NewStats(nil)
 	}
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	if o.TryTimeout <= 0 {
 		o.TryTimeout = DefaultTryTimeout
 	}

@@ -1,6 +1,7 @@
 package chunkstore
 
 import (
+	"cmp"
 	"log/slog"
 	"time"
 
@@ -82,8 +83,6 @@ func (o Options) withDefaults() Options {
 	if o.CleanAfter <= 0 {
 		o.CleanAfter = 30 * time.Second
 	}
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
+	o.Logger = cmp.Or(o.Logger, slog.Default())
 	return o
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 )
 
 // The MDS has a list of clients for each volume. RefreshSession puts a client in, and CloseFile or 50 s of
@@ -78,10 +79,7 @@ func without(all []client, one client) []client {
 }
 
 func describe(clients []client) string {
-	var names []string
-	for _, c := range clients[:min(len(clients), 4)] {
-		names = append(names, c.String())
-	}
+	names := each.Map(clients[:min(len(clients), 4)], client.String)
 	if len(clients) > len(names) {
 		names = append(names, fmt.Sprintf("%d more", len(clients)-len(names)))
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/internal/brpc"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 )
@@ -136,10 +137,7 @@ func (f *fence) tellLocked(s *server) {
 		f.life.start(func() { f.keepTelling(s, g, wake) })
 		return
 	}
-	select {
-	case g.wake <- struct{}{}:
-	default:
-	}
+	await.Wake(g.wake)
 }
 
 func (f *fence) notifyLocked() {

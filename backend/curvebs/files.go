@@ -1,6 +1,7 @@
 package curvebs
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -120,9 +121,7 @@ func (t *fileTable) sessions() (live []*session) {
 
 func geometryOf(f *curvepb.File) backend.Geometry {
 	g := backend.Geometry{BlockSize: int64(f.GetBlockSize()), ChunkSize: int64(f.GetChunkSize()), SegmentSize: int64(f.GetSegmentSize())}
-	if g.BlockSize == 0 {
-		g.BlockSize = defaultBlockSize
-	}
+	g.BlockSize = cmp.Or(g.BlockSize, defaultBlockSize)
 	if f.GetStripeCount() > 1 && f.GetStripeUnit() > 0 {
 		g.StripeUnit, g.StripeCount = int64(f.GetStripeUnit()), int64(f.GetStripeCount())
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/internal/brpc"
 )
 
@@ -102,13 +103,8 @@ func (l *link) do(ctx context.Context, call *brpc.Call) (*brpc.Conn, error) {
 
 // sleep waits for d, and returns an error if ctx ends first.
 func sleep(ctx context.Context, d time.Duration) error {
-	if d <= 0 {
+	if d <= 0 || await.Sleep(ctx, d) {
 		return nil
 	}
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
+	return context.Cause(ctx)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/brpc"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 )
 
 const (
@@ -150,11 +151,7 @@ func (m *mdsClient) send(ctx context.Context, search *mdsSearch, method brpc.Met
 }
 
 func (m *mdsClient) addresses() string {
-	var all []string
-	for _, l := range m.links {
-		all = append(all, l.address)
-	}
-	return strings.Join(all, ", ")
+	return strings.Join(each.Map(m.links, func(l *link) string { return l.address }), ", ")
 }
 
 func (m *mdsClient) failed(at int) {

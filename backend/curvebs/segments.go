@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 )
 
 // A backend.ChunkID has the chunk's position in its volume above Curve's id, as a read of a lazy clone must
@@ -268,9 +269,5 @@ type checkedSegment struct {
 // Copyset implements backend.Segments.
 func (m *meta) Copyset(ctx context.Context, id backend.CopysetID) (backend.Copyset, error) {
 	peers, err := m.topology.freshPeers(ctx, id)
-	found := backend.Copyset{ID: id}
-	for _, s := range peers {
-		found.Peers = append(found.Peers, s.id)
-	}
-	return found, err
+	return backend.Copyset{ID: id, Peers: each.Map(peers, func(s *server) backend.ServerID { return s.id })}, err
 }

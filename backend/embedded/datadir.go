@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 	"github.com/opencurve/curve-nbd/backend/mds"
 )
 
@@ -259,15 +261,10 @@ func refuseVolumes(metaFile string) error {
 }
 
 func writeDurably(path string, content []byte) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return osError(err)
-	}
-	_, err = f.Write(content)
-	if err == nil {
-		err = f.Sync()
-	}
-	return osError(errors.Join(err, f.Close()))
+	return osError(filesys.WriteSynced(path, func(w io.Writer) error {
+		_, err := w.Write(content)
+		return err
+	}))
 }
 
 func renameDurably(from, to string) error {

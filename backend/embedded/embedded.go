@@ -111,9 +111,7 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
 	}
-	if opts.Chunks.Logger == nil {
-		opts.Chunks.Logger = opts.Log
-	}
+	opts.Chunks.Logger = cmp.Or(opts.Chunks.Logger, opts.Log)
 	if opts.Chunks.Manifest, err = d.manifestFile(cmp.Or(opts.Log, slog.Default())); err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
 	}
@@ -176,9 +174,7 @@ func OpenMemory(opts Options) (*Backend, error) {
 func newBackend(m *mds.MDS, chunks backend.Chunks, opts Options) *Backend {
 	ctx, stop := context.WithCancel(context.Background())
 	b := &Backend{mds: m, chunks: chunks, log: opts.Log, background: ctx, stop: stop}
-	if b.log == nil {
-		b.log = slog.Default()
-	}
+	b.log = cmp.Or(b.log, slog.Default())
 	b.troubles.Log = b.log
 	return b
 }

@@ -11,6 +11,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 )
 
 var _ backend.Snapshots = fencingMeta{}
@@ -70,10 +72,7 @@ func (m fencingMeta) CreateSnapshots(ctx context.Context, names []string) ([]bac
 	if err != nil {
 		return nil, err
 	}
-	ids := make([]backend.VolumeID, len(infos))
-	for i, info := range infos {
-		ids[i] = info.ID
-	}
+	ids := each.Map(infos, func(info backend.VolumeInfo) backend.VolumeID { return info.ID })
 	ctx = context.WithoutCancel(ctx) // what has begun must end
 	// From here on, all volumes are written under new versions.
 	if err = b.loadVersions(ctx); err == nil {
@@ -249,13 +248,8 @@ func (b *Backend) mergeAll(store *chunkstore.Store) (first error) {
 
 // rest waits, unless that is too short to matter.
 func (b *Backend) rest(d time.Duration) error {
-	if d < time.Millisecond {
-		return b.background.Err()
+	if d >= time.Millisecond {
+		await.Sleep(b.background, d)
 	}
-	select {
-	case <-b.background.Done():
-		return b.background.Err()
-	case <-time.After(d):
-		return nil
-	}
+	return b.background.Err()
 }

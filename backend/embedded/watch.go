@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -35,15 +36,8 @@ func (b *Backend) Troubles() []backend.Trouble { return b.troubles.List() }
 
 // watch checks the disk regularly until Close.
 func (b *Backend) watch() {
-	ticker := time.NewTicker(checkDiskEvery)
-	defer ticker.Stop()
-	for {
+	for range await.NowAndTicks(b.background, checkDiskEvery) {
 		b.CheckDisk()
-		select {
-		case <-b.background.Done():
-			return
-		case <-ticker.C:
-		}
 	}
 }
 

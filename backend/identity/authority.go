@@ -16,6 +16,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 )
 
 const (
@@ -123,10 +125,7 @@ func firstSerial(c *x509.Certificate) string {
 // a certificate.
 func renewalOf(old *x509.Certificate, hosts []string) request {
 	r := request{role: nameIn(old).Role, name: nameIn(old).Name, life: serverLife, first: firstSerial(old)}
-	hosts = slices.Concat(hosts, old.DNSNames)
-	for _, ip := range old.IPAddresses {
-		hosts = append(hosts, ip.String())
-	}
+	hosts = slices.Concat(hosts, old.DNSNames, each.Map(old.IPAddresses, net.IP.String))
 	for _, host := range hosts {
 		if len(r.hosts) < maxHosts && !slices.Contains(r.hosts, host) {
 			r.hosts = append(r.hosts, host)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 )
 
 // Issued is a certificate that a client got, or a server that cannot make its own.
@@ -170,10 +171,7 @@ func List(dir string) (all []Issued, err error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, c := range certificates {
-		all = append(all, t.describe(c))
-	}
-	return all, nil
+	return each.Map(certificates, t.describe), nil
 }
 
 // Revoke makes all certificates worthless that somebody has got so far, also from other MDS.

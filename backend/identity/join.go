@@ -23,6 +23,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 const (
@@ -116,10 +117,8 @@ func (t token) redeem(ctx context.Context, dir string, addresses []string, o Opt
 			return err
 		}
 		say.Do(func() { o.Logger.Warn("waiting for an MDS that takes the token", "error", err) })
-		select {
-		case <-ctx.Done():
+		if !await.Sleep(ctx, joinPause) {
 			return fmt.Errorf("%w: %w: %w", backend.ErrUnreachable, err, ctx.Err())
-		case <-time.After(joinPause):
 		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/socket"
 )
 
@@ -108,11 +109,11 @@ func (k *Links) Follow(ctx context.Context, mds func() []string) {
 		return
 	}
 	say := rate.Sometimes{Interval: time.Hour}
-	repeat(ctx, func() {
+	for range await.NowAndTicks(ctx, refreshEvery) {
 		if err := k.refresh(ctx, mds()); err != nil && ctx.Err() == nil && k.source.due(k.source.current.Load()) {
 			say.Do(func() { k.source.opts.Logger.Warn("cannot renew the certificate", "error", err) })
 		}
-	})
+	}
 }
 
 func (k *Links) refresh(ctx context.Context, mds []string) error {

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // refreshEvery is how often a server looks at its files, and asks an MDS for newer ones.
@@ -114,18 +115,9 @@ func (s *Source) CheckClient(peer *x509.Certificate) error {
 
 // Follow looks at the files again and again until ctx ends, and renews the server's certificate
 // in time if the directory can sign.
-func (s *Source) Follow(ctx context.Context) { repeat(ctx, s.refresh) }
-
-func repeat(ctx context.Context, do func()) {
-	ticker := time.NewTicker(refreshEvery)
-	defer ticker.Stop()
-	for {
-		do()
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
+func (s *Source) Follow(ctx context.Context) {
+	for range await.NowAndTicks(ctx, refreshEvery) {
+		s.refresh()
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 )
 
 // trustFiles are the files that all machines of a cluster have in common, in PEM. Only MDS have Keys.
@@ -170,10 +171,7 @@ func (t *trust) save(dir string) (err error) {
 	if f.Revoked, err = t.revocationList(); err != nil {
 		return err
 	}
-	var keys []crypto.Signer
-	for _, a := range t.authorities {
-		keys = append(keys, keyOf(t.keys, a.PublicKey))
-	}
+	keys := each.Map(t.authorities, func(a *x509.Certificate) crypto.Signer { return keyOf(t.keys, a.PublicKey) })
 	if f.Keys, err = encodeKeys(append(keys, keyOf(t.keys, grantKeyIn(t.authorities[0])))...); err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package mds
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/cluster"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -84,9 +86,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	if opts.Now == nil {
 		opts.Now = time.Now
 	}
-	if opts.Log == nil {
-		opts.Log = slog.Default()
-	}
+	opts.Log = cmp.Or(opts.Log, slog.Default())
 	if opts.LeaseTTL < 0 {
 		return nil, fmt.Errorf("%w: lease time %s: use 0 for leases that do not end", backend.ErrInvalid, opts.LeaseTTL)
 	}
@@ -108,11 +108,9 @@ func New(db store.Store, opts Options) (*MDS, error) {
 		m.Cluster, err = cluster.Open(db, of, opts.Now, opts.Log)
 	}
 	if _, leased := db.(store.Leased); err == nil && leased {
-		err = db.View(context.Background(), func(tx store.Txn) error {
-			sessions, err := store.SessionIDs.Last(tx)
-			m.firstEpoch = backend.Epoch(sessions)
-			return err
-		})
+		var sessions uint64
+		sessions, err = txn.Read(context.Background(), db, store.SessionIDs.Last)
+		m.firstEpoch = backend.Epoch(sessions)
 	}
 	if err == nil && opts.Cluster == nil && ofCluster {
 		err = fmt.Errorf("%w: it belongs to a cluster of chunkservers: serve it with `curve-nbd mds`", backend.ErrInvalid)
@@ -175,10 +173,7 @@ func (m *MDS) Copyset(ctx context.Context, id backend.CopysetID) (backend.Copyse
 
 // ClusterID implements backend.Meta.
 func (m *MDS) ClusterID(ctx context.Context) (id string, err error) {
-	err = m.db.View(ctx, func(tx store.Txn) (err error) {
-		id, err = store.ClusterID(tx)
-		return err
-	})
+	id, err = txn.Read(ctx, m.db, store.ClusterID)
 	if err != nil {
 		return "", fmt.Errorf("id of the cluster: %w", err)
 	}

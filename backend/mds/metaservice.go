@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -73,11 +74,7 @@ func pageAfter(infos []backend.VolumeInfo, behind func(backend.VolumeInfo) bool)
 		return &pb.VolumePage{}
 	}
 	infos = infos[first:]
-	page := &pb.VolumePage{More: len(infos) > volumePage}
-	for _, v := range infos[:min(len(infos), volumePage)] {
-		page.Volumes = append(page.Volumes, pb.VolumeOf(v))
-	}
-	return page
+	return &pb.VolumePage{Volumes: each.Map(infos[:min(len(infos), volumePage)], pb.VolumeOf), More: len(infos) > volumePage}
 }
 
 func (s *metaService) ResizeVolume(ctx context.Context, r *pb.ResizeVolumeRequest) (*pb.Volume, error) {
@@ -174,11 +171,7 @@ func (s *metaService) ListSegments(ctx context.Context, r *pb.ListSegmentsReques
 	if err != nil {
 		return nil, err
 	}
-	page := &pb.SegmentPage{Segments: make([]*pb.Segment, len(segments)), More: more}
-	for i, seg := range segments {
-		page.Segments[i] = pb.SegmentOf(seg)
-	}
-	return page, nil
+	return &pb.SegmentPage{Segments: each.Map(segments, pb.SegmentOf), More: more}, nil
 }
 
 func (s *metaService) GetCopyset(ctx context.Context, r *pb.GetCopysetRequest) (*pb.Copyset, error) {

@@ -5,11 +5,13 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"time"
 
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 const (
@@ -74,10 +76,7 @@ func (p *Purger) Stop() {
 // WakePurger has the purger look at the recycle bin now. Callers of RemoveVolume call it once
 // the last opener of the volume cannot write any more.
 func (m *MDS) WakePurger() {
-	select {
-	case m.wakePurger <- struct{}{}:
-	default: // it is awake, or about to be
-	}
+	await.Wake(m.wakePurger)
 }
 
 func (p *Purger) run(ctx context.Context) {
@@ -161,15 +160,13 @@ func (p *Purger) purge(ctx context.Context, id backend.VolumeID, cutoff time.Tim
 
 // DeletePaced deletes chunks at the pace of background work.
 func (p *Purger) DeletePaced(ctx context.Context, id backend.VolumeID, chunks []backend.ChunkRef) error {
-	for len(chunks) > 0 {
-		n := min(len(chunks), purgeBatch)
-		if err := p.pace.WaitN(ctx, n); err != nil {
+	for batch := range slices.Chunk(chunks, purgeBatch) {
+		if err := p.pace.WaitN(ctx, len(batch)); err != nil {
 			return err
 		}
-		if err := p.delete(ctx, id, chunks[:n]); err != nil {
+		if err := p.delete(ctx, id, batch); err != nil {
 			return err
 		}
-		chunks = chunks[n:]
 	}
 	return nil
 }

@@ -8,6 +8,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -55,10 +58,7 @@ func (m *MDS) DropSnapshot(ctx context.Context, id backend.VolumeID) error {
 func (m *MDS) Reapable() <-chan struct{} { return m.reaperWanted }
 
 func (m *MDS) wakeReaper() {
-	select {
-	case m.reaperWanted <- struct{}{}:
-	default: // it is awake, or about to be
-	}
+	await.Wake(m.reaperWanted)
 }
 
 func (m *MDS) runReaper() {
@@ -83,11 +83,7 @@ func (m *MDS) runReaper() {
 
 // reapAll goes on with the other volumes if one fails, and returns the last error.
 func (m *MDS) reapAll(ctx context.Context) (failed error) {
-	var due []backend.VolumeID
-	err := m.db.View(ctx, func(tx store.Txn) (err error) {
-		due, err = store.VolumesToReap(tx)
-		return err
-	})
+	due, err := txn.Read(ctx, m.db, store.VolumesToReap)
 	if err != nil || len(due) == 0 {
 		return err
 	}
@@ -172,10 +168,7 @@ func (m *MDS) abandonNewer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var ids []backend.CopysetID
-	for _, c := range copysets {
-		ids = append(ids, c.ID)
-	}
+	ids := each.Map(copysets, func(c backend.CopysetInfo) backend.CopysetID { return c.ID })
 	used, err := m.usedVersions(ctx, ids, nil)
 	if err != nil && !errors.Is(err, backend.ErrNotSupported) { // then there are none
 		return fmt.Errorf("find newer snapshots: %w", err)

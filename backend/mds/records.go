@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -13,10 +14,7 @@ func (m *MDS) Record(ctx context.Context, key string) (r backend.Record, err err
 	if err := backend.CheckRecordKey(key); err != nil {
 		return backend.Record{}, err
 	}
-	err = m.db.View(ctx, func(tx store.Txn) (err error) {
-		r, err = store.GetRecord(tx, key)
-		return err
-	})
+	r, err = txn.Read(ctx, m.db, func(tx store.Txn) (backend.Record, error) { return store.GetRecord(tx, key) })
 	switch {
 	case err != nil:
 		return backend.Record{}, fmt.Errorf("record %q: %w", key, err)

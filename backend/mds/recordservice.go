@@ -3,6 +3,7 @@ package mds
 import (
 	"context"
 
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -15,11 +16,7 @@ func (s *metaService) ListRecords(ctx context.Context, r *pb.ListRecordsRequest)
 	if err != nil {
 		return nil, err
 	}
-	page := &pb.RecordPage{Records: make([]*pb.Record, len(p.records)), More: p.more, Mark: p.mark}
-	for i, record := range p.records {
-		page.Records[i] = pb.RecordOf(record)
-	}
-	return page, nil
+	return &pb.RecordPage{Records: each.Map(p.records, pb.RecordOf), More: p.more, Mark: p.mark}, nil
 }
 
 func (s *metaService) PutRecord(ctx context.Context, r *pb.PutRecordRequest) (*pb.PutRecordReply, error) {

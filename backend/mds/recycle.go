@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -51,14 +53,11 @@ func (m *MDS) RemoveVolume(ctx context.Context, name string) (backend.VolumeInfo
 // Recycled implements backend.Meta. A volume stays in the list until PurgeDone.
 func (m *MDS) Recycled(ctx context.Context) ([]backend.VolumeInfo, error) {
 	volumes, err := m.recycled(ctx)
-	return infosOf(volumes), err
+	return each.Map(volumes, (*store.Volume).Info), err
 }
 
 func (m *MDS) recycled(ctx context.Context) (volumes []*store.Volume, err error) {
-	err = m.db.View(ctx, func(tx store.Txn) error {
-		volumes, err = store.Recycled(tx)
-		return err
-	})
+	volumes, err = txn.Read(ctx, m.db, store.Recycled)
 	if err != nil {
 		return nil, fmt.Errorf("list the recycle bin: %w", err)
 	}

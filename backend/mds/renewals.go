@@ -2,6 +2,7 @@ package mds
 
 import (
 	"fmt"
+	"maps"
 	"sync"
 	"time"
 
@@ -106,11 +107,7 @@ func (l *lastSeen[K]) see(key K) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.ttl > 0 && len(l.at) >= l.pruneAt {
-		for k, at := range l.at {
-			if now.Sub(at) >= l.ttl {
-				delete(l.at, k)
-			}
-		}
+		maps.DeleteFunc(l.at, func(_ K, at time.Time) bool { return now.Sub(at) >= l.ttl })
 		l.pruneAt = max(2*len(l.at), minPruneAt)
 	}
 	l.at[key] = now

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -38,19 +40,10 @@ func newerOf(all []newer, id backend.VolumeID) *newer {
 	return nil
 }
 
-// restored returns what there is to accept, nil for nothing.
-func (m *MDS) restored(ctx context.Context) (r *store.Restored, err error) {
-	err = m.db.View(ctx, func(tx store.Txn) (err error) {
-		r, err = store.GetRestored(tx)
-		return err
-	})
-	return r, err
-}
-
 // Restore says whether the metadata are those of an older copy, and what the chunkservers have that
 // is newer. Zero if there is nothing to accept.
 func (m *MDS) Restore(ctx context.Context) (answer backend.Restore, err error) {
-	r, err := m.restored(ctx)
+	r, err := txn.Read(ctx, m.db, store.GetRestored)
 	if err != nil || r == nil {
 		return answer, err
 	}
@@ -81,15 +74,11 @@ func (m *MDS) Restore(ctx context.Context) (answer backend.Restore, err error) {
 // time since would read as zeros. Who restores a backup has chosen to go on with the rest. Nobody has chosen an
 // old copy, so that the volume is not opened: ErrIO.
 func (m *MDS) isPartial(ctx context.Context, name string) (bool, error) {
-	r, err := m.restored(ctx)
+	r, err := txn.Read(ctx, m.db, store.GetRestored)
 	if err != nil || r == nil || m.chunks == nil {
 		return false, err
 	}
-	var v *store.Volume
-	err = m.db.View(ctx, func(tx store.Txn) error {
-		v, err = findVolume(tx, name)
-		return err
-	})
+	v, err := txn.Read(ctx, m.db, func(tx store.Txn) (*store.Volume, error) { return findVolume(tx, name) })
 	if err != nil || !v.Restored { // it was looked at before, or the gateway that has it knows all
 		return false, err
 	}
@@ -154,13 +143,8 @@ func (m *MDS) findNewer(ctx context.Context, r *store.Restored) ([]newer, error)
 	var all []newer
 	for _, id := range slices.Sorted(maps.Keys(byVolume)) {
 		n := byVolume[id]
-		err := m.db.View(ctx, func(tx store.Txn) (err error) {
-			if n.known, err = store.GetVolume(tx, id); errors.Is(err, backend.ErrNotFound) {
-				err = nil
-			}
-			return err
-		})
-		if err != nil {
+		n.known, err = txn.Read(ctx, m.db, func(tx store.Txn) (*store.Volume, error) { return store.GetVolume(tx, id) })
+		if err != nil && !errors.Is(err, backend.ErrNotFound) {
 			return nil, err
 		}
 		all = append(all, *n)
@@ -174,7 +158,7 @@ const ResumeWithin = 15 * time.Second
 // AcceptRestore frees what is newer than the restored metadata, corrects obsolete records, and has volumes
 // purged again. It may be repeated. ErrBusy: see checkFlattened.
 func (m *MDS) AcceptRestore(ctx context.Context) error {
-	r, err := m.restored(ctx)
+	r, err := txn.Read(ctx, m.db, store.GetRestored)
 	if err != nil || r == nil {
 		return err
 	}
@@ -183,12 +167,10 @@ func (m *MDS) AcceptRestore(ctx context.Context) error {
 		return err
 	}
 	if wait := time.Until(m.resumeBy); wait > 0 && len(all) > 0 { // gateways may have these chunks in use
-		select {
-		case <-time.After(wait):
-			return m.AcceptRestore(ctx)
-		case <-ctx.Done():
+		if !await.Sleep(ctx, wait) {
 			return ctx.Err()
 		}
+		return m.AcceptRestore(ctx)
 	}
 	obsolete, err := m.findObsolete(ctx, all)
 	if err = cmp.Or(err, checkFlattened(obsolete, all)); err != nil {

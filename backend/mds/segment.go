@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -213,12 +214,8 @@ func (m *MDS) SkippedChunkIDs(ctx context.Context) (backend.ChunkID, error) {
 }
 
 func (m *MDS) lastChunkID(ctx context.Context, counter store.Counter) (last backend.ChunkID, err error) {
-	err = m.db.View(ctx, func(tx store.Txn) error {
-		n, err := counter.Last(tx)
-		last = backend.ChunkID(n)
-		return err
-	})
-	return last, err
+	n, err := txn.Read(ctx, m.db, counter.Last)
+	return backend.ChunkID(n), err
 }
 
 // SkipChunkIDs makes sure that no id up to last is given out, for callers who found chunks

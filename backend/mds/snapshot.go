@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -247,11 +248,7 @@ func (m *MDS) Versions(ctx context.Context) (of map[backend.VolumeID]Versions, e
 // None may be being made.
 func (m *MDS) ForgetUnfinished(ctx context.Context) error {
 	for { // one of them may have been the last to need a source that was removed
-		var ids []backend.VolumeID
-		err := m.db.View(ctx, func(tx store.Txn) (err error) {
-			ids, err = store.SnapshotsToReap(tx)
-			return err
-		})
+		ids, err := txn.Read(ctx, m.db, store.SnapshotsToReap)
 		if err != nil || len(ids) == 0 {
 			return err
 		}

@@ -4,14 +4,12 @@ import (
 	"context"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
 func (s *metaService) CutSnapshots(ctx context.Context, r *pb.CutSnapshotsRequest) (*pb.VolumePage, error) {
-	var names []string
-	for _, name := range r.GetNames() {
-		names = append(names, string(name))
-	}
+	names := each.Map(r.GetNames(), func(name []byte) string { return string(name) })
 	infos, err := s.mds.CutSnapshots(ctx, names)
 	if err != nil {
 		return nil, err

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -72,11 +74,7 @@ func (m *MDS) Volume(ctx context.Context, name string) (backend.VolumeInfo, erro
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
-	var v *store.Volume
-	err = m.db.View(ctx, func(tx store.Txn) error {
-		v, err = findVolume(tx, name)
-		return err
-	})
+	v, err := txn.Read(ctx, m.db, func(tx store.Txn) (*store.Volume, error) { return findVolume(tx, name) })
 	if err != nil {
 		return backend.VolumeInfo{}, fmt.Errorf("volume %q: %w", name, err)
 	}
@@ -107,17 +105,9 @@ func (m *MDS) Volumes(ctx context.Context, dir string) ([]backend.VolumeInfo, er
 	if err != nil {
 		return nil, fmt.Errorf("list volumes under %q: %w", dir, err)
 	}
-	infos := infosOf(volumes)
+	infos := each.Map(volumes, (*store.Volume).Info)
 	slices.SortFunc(infos, func(a, b backend.VolumeInfo) int { return strings.Compare(a.Name, b.Name) })
 	return infos, nil
-}
-
-func infosOf(volumes []*store.Volume) []backend.VolumeInfo {
-	var infos []backend.VolumeInfo
-	for _, v := range volumes {
-		infos = append(infos, v.Info())
-	}
-	return infos
 }
 
 // changeVolume changes an active volume. change says whether there is anything to store.

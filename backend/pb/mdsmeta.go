@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 )
 
 // VolumeOf is a volume as it goes over the wire.
@@ -35,14 +36,7 @@ func (m *Volume) ToBackend() (backend.VolumeInfo, error) {
 
 // VolumeInfos is ToBackend for each.
 func VolumeInfos(page []*Volume) ([]backend.VolumeInfo, error) {
-	infos := make([]backend.VolumeInfo, len(page))
-	for i, m := range page {
-		var err error
-		if infos[i], err = m.ToBackend(); err != nil {
-			return nil, err
-		}
-	}
-	return infos, nil
+	return each.Try(page, (*Volume).ToBackend)
 }
 
 // GeometryOf is a geometry as it goes over the wire.
@@ -226,9 +220,7 @@ func ResumeVolumeRequestOf(r backend.Resumption) *ResumeVolumeRequest {
 	if r.Opened.ID != 0 {
 		m.Opened, m.Flattened = VolumeOf(r.Opened), r.Flattened
 	}
-	for _, s := range r.Segments {
-		m.Segments = append(m.Segments, SegmentOf(s))
-	}
+	m.Segments = each.Map(r.Segments, SegmentOf)
 	return m
 }
 

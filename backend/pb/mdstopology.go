@@ -6,39 +6,17 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 )
-
-// idsOf are chunkservers as they go over the wire.
-func idsOf(ids []backend.ServerID) []uint32 {
-	if len(ids) == 0 {
-		return nil
-	}
-	wire := make([]uint32, len(ids))
-	for i, id := range ids {
-		wire[i] = uint32(id)
-	}
-	return wire
-}
-
-func serverIDs(wire []uint32) []backend.ServerID {
-	if len(wire) == 0 {
-		return nil
-	}
-	ids := make([]backend.ServerID, len(wire))
-	for i, id := range wire {
-		ids[i] = backend.ServerID(id)
-	}
-	return ids
-}
 
 // CopysetOf is a copyset as it goes over the wire.
 func CopysetOf(c backend.Copyset) *Copyset {
-	return &Copyset{Id: uint32(c.ID), Peers: idsOf(c.Peers)}
+	return &Copyset{Id: uint32(c.ID), Peers: each.ID[uint32](c.Peers)}
 }
 
 // ToBackend converts the copyset. ErrIO if it is not valid.
 func (m *Copyset) ToBackend() (backend.Copyset, error) {
-	c := backend.Copyset{ID: backend.CopysetID(m.GetId()), Peers: serverIDs(m.GetPeers())}
+	c := backend.Copyset{ID: backend.CopysetID(m.GetId()), Peers: each.ID[backend.ServerID](m.GetPeers())}
 	if c.ID == 0 || len(c.Peers) == 0 {
 		return backend.Copyset{}, fmt.Errorf("%w: the MDS answered with %s of %d peers", backend.ErrIO, c.ID, len(c.Peers))
 	}
@@ -79,11 +57,7 @@ func (m *RegisterRequest) ToBackend() backend.ServerInfo {
 
 // ServersOf is ServerOf for each.
 func ServersOf(infos []backend.ServerInfo) []*Server {
-	wire := make([]*Server, len(infos))
-	for i, s := range infos {
-		wire[i] = ServerOf(s)
-	}
-	return wire
+	return each.Map(infos, ServerOf)
 }
 
 // ToBackend converts the chunkserver. ErrIO if it is not valid.
@@ -104,21 +78,14 @@ func (m *Server) ToBackend() (backend.ServerInfo, error) {
 
 // ServerInfos is ToBackend for each.
 func ServerInfos(wire []*Server) ([]backend.ServerInfo, error) {
-	infos := make([]backend.ServerInfo, len(wire))
-	for i, m := range wire {
-		var err error
-		if infos[i], err = m.ToBackend(); err != nil {
-			return nil, err
-		}
-	}
-	return infos, nil
+	return each.Try(wire, (*Server).ToBackend)
 }
 
 // ReplicaOf is a replica's status as it goes over the wire.
 func ReplicaOf(s backend.ReplicaStatus) *ReplicaReport {
 	return &ReplicaReport{
 		Copyset: uint32(s.Copyset), State: string(s.State), Leader: uint32(s.Leader), Term: s.Term,
-		Voters: idsOf(s.Voters), Learners: idsOf(s.Learners), Committed: s.Committed, Applied: s.Applied, LogEnd: s.LogEnd,
+		Voters: each.ID[uint32](s.Voters), Learners: each.ID[uint32](s.Learners), Committed: s.Committed, Applied: s.Applied, LogEnd: s.LogEnd,
 		NewestChunk: uint64(s.NewestChunk), BehindSinceNs: NsOf(s.BehindSince), Bytes: s.Bytes, Load: s.Load, LogFull: s.LogFull, Lost: lostRangesOf(s.Lost),
 	}
 }
@@ -128,7 +95,7 @@ func (m *ReplicaReport) ToBackend() backend.ReplicaStatus {
 	return backend.ReplicaStatus{
 		Copyset: backend.CopysetID(m.GetCopyset()), State: backend.ReplicaState(m.GetState()),
 		Leader: backend.ServerID(m.GetLeader()), Term: m.GetTerm(),
-		Voters: serverIDs(m.GetVoters()), Learners: serverIDs(m.GetLearners()),
+		Voters: each.ID[backend.ServerID](m.GetVoters()), Learners: each.ID[backend.ServerID](m.GetLearners()),
 		Committed: m.GetCommitted(), Applied: m.GetApplied(), LogEnd: m.GetLogEnd(),
 		NewestChunk: backend.ChunkID(m.GetNewestChunk()), BehindSince: TimeOf(m.GetBehindSinceNs()),
 		Bytes: m.GetBytes(), Load: m.GetLoad(), LogFull: m.GetLogFull(), Lost: lostRanges(m.GetLost()),
@@ -174,31 +141,23 @@ func (m *Restore) ToBackend() backend.Restore {
 
 // HeartbeatOf is a report as it goes over the wire.
 func HeartbeatOf(r backend.Report) *HeartbeatRequest {
-	m := &HeartbeatRequest{
+	return &HeartbeatRequest{
 		Server: uint32(r.Server), Uuid: r.UUID, UsedBytes: r.UsedBytes, FreeBytes: r.FreeBytes,
 		// It may quote an operating system, and so have invalid UTF-8.
-		Trouble: strings.ToValidUTF8(r.Trouble, "?"), Draining: r.Draining, Replicas: make([]*ReplicaReport, len(r.Replicas)),
+		Trouble: strings.ToValidUTF8(r.Trouble, "?"), Draining: r.Draining, Replicas: each.Map(r.Replicas, ReplicaOf),
 		Process: r.Process, Number: r.Number, Metadata: ProgressOf(r.Metadata), ReserveBytes: r.ReserveBytes, OnlyLostData: r.OnlyLostData,
 		Machine: r.Machine, Version: r.Version,
 	}
-	for i, s := range r.Replicas {
-		m.Replicas[i] = ReplicaOf(s)
-	}
-	return m
 }
 
 // ToBackend converts the report, unchecked.
 func (m *HeartbeatRequest) ToBackend() backend.Report {
-	r := backend.Report{
+	return backend.Report{
 		Server: backend.ServerID(m.GetServer()), UUID: m.GetUuid(), UsedBytes: m.GetUsedBytes(), FreeBytes: m.GetFreeBytes(),
-		Trouble: m.GetTrouble(), Draining: m.GetDraining(), Replicas: make([]backend.ReplicaStatus, len(m.GetReplicas())),
+		Trouble: m.GetTrouble(), Draining: m.GetDraining(), Replicas: each.Map(m.GetReplicas(), (*ReplicaReport).ToBackend),
 		Process: m.GetProcess(), Number: m.GetNumber(), Metadata: m.GetMetadata().ToBackend(), ReserveBytes: m.GetReserveBytes(),
 		OnlyLostData: m.GetOnlyLostData(), Machine: m.GetMachine(), Version: m.GetVersion(),
 	}
-	for i, s := range m.GetReplicas() {
-		r.Replicas[i] = s.ToBackend()
-	}
-	return r
 }
 
 // InstructionsOf are instructions as they go over the wire.
@@ -209,7 +168,7 @@ func InstructionsOf(o backend.Instructions) *HeartbeatReply {
 	}
 	for i, r := range o.Replicas {
 		m.Instructions[i] = &Instruction{
-			Copyset: uint32(r.Copyset), Peers: idsOf(r.Peers), Founding: r.Founding, Rebuild: idsOf(r.Rebuild),
+			Copyset: uint32(r.Copyset), Peers: each.ID[uint32](r.Peers), Founding: r.Founding, Rebuild: each.ID[uint32](r.Rebuild),
 			Wipe: r.Wipe, Outdated: r.Outdated, Alone: r.Alone, Leader: uint32(r.Leader), Patient: r.Patient,
 			RemovedTerm: r.RemovedAt.Term, RemovedIndex: r.RemovedAt.Index,
 		}
@@ -233,8 +192,8 @@ func (m *HeartbeatReply) ToBackend() (backend.Instructions, error) {
 			return backend.Instructions{}, fmt.Errorf("%w: the MDS wants copyset %d to have %d peers", backend.ErrIO, r.GetCopyset(), len(r.GetPeers()))
 		}
 		o.Replicas[i] = backend.Instruction{
-			Copyset: backend.CopysetID(r.GetCopyset()), Peers: serverIDs(r.GetPeers()), Founding: r.GetFounding(),
-			Rebuild: serverIDs(r.GetRebuild()), Wipe: r.GetWipe(), Outdated: r.GetOutdated(), Alone: r.GetAlone(), Leader: backend.ServerID(r.GetLeader()), Patient: r.GetPatient(),
+			Copyset: backend.CopysetID(r.GetCopyset()), Peers: each.ID[backend.ServerID](r.GetPeers()), Founding: r.GetFounding(),
+			Rebuild: each.ID[backend.ServerID](r.GetRebuild()), Wipe: r.GetWipe(), Outdated: r.GetOutdated(), Alone: r.GetAlone(), Leader: backend.ServerID(r.GetLeader()), Patient: r.GetPatient(),
 			RemovedAt: backend.LogPosition{Term: r.GetRemovedTerm(), Index: r.GetRemovedIndex()},
 		}
 	}
@@ -248,7 +207,7 @@ func CopysetsOf(infos []backend.CopysetInfo) *CopysetList {
 		d := &CopysetDescription{
 			Copyset: CopysetOf(c.Copyset), Leader: uint32(c.Leader), Term: c.Term, Applied: c.Applied,
 			Replicas: make([]*ReplicaReport, len(c.Peers)), Chunks: c.Chunks, LeaderlessSinceNs: NsOf(c.LeaderlessSince),
-			StalledGateway: c.StalledGateway, StalledSinceNs: NsOf(c.StalledSince), Leaving: idsOf(c.Leaving),
+			StalledGateway: c.StalledGateway, StalledSinceNs: NsOf(c.StalledSince), Leaving: each.ID[uint32](c.Leaving),
 			ReadyInNs: int64(c.ReadyIn), LeftBytes: c.LeftBytes, MoveReason: c.MoveReason,
 		}
 		for j, p := range c.Peers {
@@ -273,7 +232,7 @@ func (m *CopysetList) ToBackend() ([]backend.CopysetInfo, error) {
 		infos[i] = backend.CopysetInfo{
 			Copyset: c, Leader: backend.ServerID(d.GetLeader()), Term: d.GetTerm(), Applied: d.GetApplied(),
 			Replicas: make(map[backend.ServerID]backend.ReplicaStatus, len(c.Peers)), Chunks: d.GetChunks(), LeaderlessSince: TimeOf(d.GetLeaderlessSinceNs()),
-			StalledGateway: d.GetStalledGateway(), StalledSince: TimeOf(d.GetStalledSinceNs()), Leaving: serverIDs(d.GetLeaving()),
+			StalledGateway: d.GetStalledGateway(), StalledSince: TimeOf(d.GetStalledSinceNs()), Leaving: each.ID[backend.ServerID](d.GetLeaving()),
 			ReadyIn: time.Duration(d.GetReadyInNs()), LeftBytes: d.GetLeftBytes(), MoveReason: d.GetMoveReason(),
 		}
 		for j, p := range c.Peers {
@@ -296,12 +255,12 @@ func (s *ServerStatus) ToBackend() backend.Report {
 
 // RecoveryOf is a recovery as it goes over the wire.
 func RecoveryOf(r backend.Recovery) *Recovery {
-	return &Recovery{Survivor: uint32(r.Survivor), Lost: idsOf(r.Lost), Has: r.Has, Known: r.Known}
+	return &Recovery{Survivor: uint32(r.Survivor), Lost: each.ID[uint32](r.Lost), Has: r.Has, Known: r.Known}
 }
 
 // ToBackend converts the recovery.
 func (m *Recovery) ToBackend() backend.Recovery {
-	return backend.Recovery{Survivor: backend.ServerID(m.GetSurvivor()), Lost: serverIDs(m.GetLost()), Has: m.GetHas(), Known: m.GetKnown()}
+	return backend.Recovery{Survivor: backend.ServerID(m.GetSurvivor()), Lost: each.ID[backend.ServerID](m.GetLost()), Has: m.GetHas(), Known: m.GetKnown()}
 }
 
 // ExplanationOf is an explanation as it goes over the wire.
@@ -323,10 +282,14 @@ func (m *Explanation) ToBackend() backend.Explanation {
 }
 
 // LostOf are the chunkservers in a RepairLostReply.
-func LostOf(ids []backend.ServerID) *RepairLostReply { return &RepairLostReply{Servers: idsOf(ids)} }
+func LostOf(ids []backend.ServerID) *RepairLostReply {
+	return &RepairLostReply{Servers: each.ID[uint32](ids)}
+}
 
 // ToBackend converts the chunkservers.
-func (m *RepairLostReply) ToBackend() []backend.ServerID { return serverIDs(m.GetServers()) }
+func (m *RepairLostReply) ToBackend() []backend.ServerID {
+	return each.ID[backend.ServerID](m.GetServers())
+}
 
 func lostRangesOf(all []backend.LostRange) (messages []*LostRange) {
 	for _, l := range all {

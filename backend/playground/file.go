@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/process"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
@@ -145,10 +146,7 @@ func (f *file) of(role memberRole) []*member {
 // selection returns the members with these ids, or all if there are none.
 // backend.ErrNotFound.
 func (f *file) selection(ids []string) ([]*member, error) {
-	var all []string
-	for _, m := range f.Members {
-		all = append(all, m.ID)
-	}
+	all := each.Map(f.Members, func(m member) string { return m.ID })
 	if len(ids) == 0 {
 		ids = all
 	}
@@ -181,11 +179,7 @@ func (f *file) servers() (mds, chunkservers []topology.Server) {
 
 // mdsAddresses is where clients find the metadata.
 func (f *file) mdsAddresses() []string {
-	var addresses []string
-	for _, m := range f.of(roleMDS) {
-		addresses = append(addresses, m.Address)
-	}
-	return addresses
+	return each.Map(f.of(roleMDS), func(m *member) string { return m.Address })
 }
 
 // dial prepares to ask the MDS; it does not wait for one.

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/process"
 )
 
@@ -195,7 +196,7 @@ func (s *starter) awaitReady(ctx context.Context, m started) error {
 		if err := s.exited(m); err != nil {
 			return err
 		}
-		if err := pause(ctx, readyPoll); err != nil {
+		if !await.Sleep(ctx, readyPoll) {
 			return notInTime(ctx, fmt.Sprintf("%s is not ready: it said %q; see %s", m.ID, lastLine(log), s.logFile(m.member)))
 		}
 	}
@@ -224,18 +225,6 @@ func notInTime(ctx context.Context, what string) error {
 		return fmt.Errorf("%w: %s", ErrNotReady, what)
 	}
 	return fmt.Errorf("%w: %s", ctx.Err(), what)
-}
-
-// pause waits for d or until ctx ends.
-func pause(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // readTail reads a log from an offset on, or its end if that is too much.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
 )
@@ -276,7 +277,7 @@ func (s *starter) awaitRegistered(ctx context.Context, meta *remote.Meta, m star
 		if err := s.exited(m); err != nil {
 			return err
 		}
-		if err := pause(ctx, readyPoll); err != nil {
+		if !await.Sleep(ctx, readyPoll) {
 			return notInTime(ctx, fmt.Sprintf("%s has not registered with the MDS; see %s", m.ID, s.logFile(m.member)))
 		}
 	}
@@ -307,7 +308,7 @@ func (s *starter) awaitLeaders(ctx context.Context) (topology.Status, error) {
 				return status, nil
 			}
 		}
-		if err := pause(ctx, readyPoll); err != nil {
+		if !await.Sleep(ctx, readyPoll) {
 			what := fmt.Sprintf("%d of %d copysets have a leader; see the logs in %s", led, s.file.Copysets, s.Path())
 			if status.Err != nil {
 				what += fmt.Sprintf(" (%v)", status.Err)

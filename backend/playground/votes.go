@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/remote"
 )
 
@@ -45,7 +46,7 @@ func (s *starter) awaitVotes(ctx context.Context, meta *remote.Meta, mds []start
 			said = true
 			s.note("waiting: %d of %d MDS have a vote", voters, len(mds))
 		}
-		if err := pause(ctx, readyPoll); err != nil {
+		if !await.Sleep(ctx, readyPoll) {
 			return notInTime(ctx, fmt.Sprintf("%d of %d MDS have a vote; see the logs in %s", voters, len(mds), s.Path()))
 		}
 	}
@@ -60,7 +61,7 @@ func (s *starter) awaitLearned(ctx context.Context, mds []started) error {
 	if !slices.ContainsFunc(mds, ran) || !slices.ContainsFunc(mds, joined) {
 		return nil
 	}
-	if err := pause(ctx, 2*remote.LearnsWithin); err != nil {
+	if !await.Sleep(ctx, 2*remote.LearnsWithin) {
 		return notInTime(ctx, "the MDS have joined just now")
 	}
 	return nil

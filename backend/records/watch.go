@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // lister is what a Watcher needs of backend.RecordStore.
@@ -39,10 +40,7 @@ func Watch(s lister, prefix string, interval time.Duration, apply func([]backend
 	w.polling.Go(func() {
 		for ctx.Err() == nil {
 			_ = w.Refresh(ctx) // health has the error
-			select {
-			case <-ctx.Done():
-			case <-time.After(interval):
-			}
+			await.Sleep(ctx, interval)
 		}
 	})
 	return w

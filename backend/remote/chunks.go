@@ -1,9 +1,11 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -47,31 +49,16 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	if o.Streams <= 0 {
-		o.Streams = 1
-	}
-	if o.MaxOps <= 0 {
-		o.MaxOps = 8192
-	}
+	o.Streams = positive(o.Streams, 1)
+	o.MaxOps = positive(o.MaxOps, 8192)
 	o.MaxOps = min(o.MaxOps, maxSlots)
-	if o.MaxBytes <= 0 {
-		o.MaxBytes = 64 << 20
-	}
-	if o.ConnectTimeout <= 0 {
-		o.ConnectTimeout = 2 * time.Second
-	}
-	if o.CloseTimeout <= 0 {
-		o.CloseTimeout = 5 * time.Second
-	}
+	o.MaxBytes = positive(o.MaxBytes, 64<<20)
+	o.ConnectTimeout = positive(o.ConnectTimeout, 2*time.Second)
+	o.CloseTimeout = positive(o.CloseTimeout, 5*time.Second)
 	if o.Dial == nil {
-		var d net.Dialer
-		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
-			return d.DialContext(ctx, "tcp", address)
-		}
+		o.Dial = dialTCP
 	}
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
+	o.Logger = cmp.Or(o.Logger, slog.Default())
 	return o
 }
 
@@ -119,10 +106,7 @@ func (c *Chunks) server(id backend.ServerID) *server {
 		return s
 	}
 	s := newServer(c, id)
-	next := make(map[backend.ServerID]*server, len(old)+1)
-	for k, v := range old {
-		next[k] = v
-	}
+	next := maps.Clone(old)
 	next[id] = s
 	c.servers.Store(&next)
 	c.running.Go(s.run)

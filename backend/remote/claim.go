@@ -31,10 +31,7 @@ func (c *Chunks) Claim(id backend.ServerID, copyset backend.CopysetID) {
 	c.running.Go(func() {
 		ctx, cancel := context.WithTimeout(c.life, claimTimeout)
 		defer cancel()
-		err := c.call(ctx, id, func(ctx context.Context, client pb.ChunkClient) error {
-			_, err := client.TransferLeader(ctx, &pb.TransferLeaderRequest{Copyset: uint32(copyset), To: uint32(id)})
-			return err
-		})
+		_, err := askServer(ctx, c, id, pb.ChunkClient.TransferLeader, &pb.TransferLeaderRequest{Copyset: uint32(copyset), To: uint32(id)})
 		if c.life.Err() == nil {
 			c.log.Info("asked a chunkserver to lead, because the leader is not reached from here", "copyset", uint32(copyset), "server", id, "err", err)
 		}

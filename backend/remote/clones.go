@@ -12,20 +12,20 @@ var _ backend.Clones = (*Meta)(nil)
 
 // CloneVolume implements backend.Clones.
 func (m *Meta) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
-	return askVolume(ctx, m, pb.MetaClient.CloneVolume, &pb.CloneVolumeRequest{RequestId: newRequestID(), Snapshot: uint64(snapshot), Name: []byte(name)})
+	return converted(ask(ctx, m, pb.MetaClient.CloneVolume, &pb.CloneVolumeRequest{RequestId: newRequestID(), Snapshot: uint64(snapshot), Name: []byte(name)}))
 }
 
 // CloneBackup implements backend.Clones.
 func (m *Meta) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
-	return askVolume(ctx, m, pb.MetaClient.CloneBackup, &pb.CloneBackupRequest{
+	return converted(ask(ctx, m, pb.MetaClient.CloneBackup, &pb.CloneBackupRequest{
 		RequestId: newRequestID(), Name: []byte(spec.Name), SizeBytes: spec.Size, Geometry: pb.GeometryOf(spec.Geometry),
 		Backup: []byte(backup), Access: access,
-	})
+	}))
 }
 
 // Source implements backend.Clones.
 func (m *Meta) Source(ctx context.Context, snapshot backend.VolumeID) (backend.VolumeInfo, error) {
-	return askVolume(ctx, m, pb.MetaClient.GetSource, &pb.GetSourceRequest{Snapshot: uint64(snapshot)})
+	return converted(ask(ctx, m, pb.MetaClient.GetSource, &pb.GetSourceRequest{Snapshot: uint64(snapshot)}))
 }
 
 // DetachSource implements backend.Clones.
@@ -36,11 +36,7 @@ func (m *Meta) DetachSource(ctx context.Context, id backend.VolumeID, epoch back
 
 // CheckClones returns ErrNotSupported if a chunkserver does not know clones.
 func (c *Chunks) CheckClones(ctx context.Context, id backend.ServerID) error {
-	var status *pb.ServerStatus
-	err := c.call(ctx, id, func(ctx context.Context, client pb.ChunkClient) (err error) {
-		status, err = client.GetServerStatus(ctx, &pb.GetServerStatusRequest{Brief: true})
-		return err
-	})
+	status, err := askServer(ctx, c, id, pb.ChunkClient.GetServerStatus, &pb.GetServerStatusRequest{Brief: true})
 	if err == nil && !status.GetClones() {
 		err = version.Clones.Missing(id)
 	}

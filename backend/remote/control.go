@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -143,15 +145,13 @@ func (c *Chunks) askAll(ctx context.Context, copyset backend.CopysetID, changed 
 	for _, id := range group.Peers {
 		c.Ask(id, copyset)
 	}
-	timer := time.NewTimer(askEvery)
-	defer timer.Stop()
 	select {
 	case <-ctx.Done():
 		return c.ended(ctx)
 	case <-c.life.Done():
 		return errClosed
 	case <-changed:
-	case <-timer.C:
+	case <-time.After(askEvery):
 	}
 	return nil
 }
@@ -176,11 +176,7 @@ func (c *Chunks) extents(ctx context.Context, ref backend.ChunkRef, req *pb.GetE
 	if err := ref.CheckRange(req.Offset, req.Length); err != nil {
 		return dst, err
 	}
-	var reply *pb.GetExtentsReply
-	err := c.onLeader(ctx, ref.Copyset, func(ctx context.Context, client pb.ChunkClient) (err error) {
-		reply, err = client.GetExtents(ctx, req)
-		return err
-	})
+	reply, err := askLeader(ctx, c, ref.Copyset, pb.ChunkClient.GetExtents, req)
 	if err != nil {
 		return dst, err
 	}
@@ -221,12 +217,10 @@ func (c *Chunks) byCopyset(ctx context.Context, chunks []backend.ChunkRef, do fu
 	work.SetLimit(callsAtOnce)
 	for copyset, refs := range groups {
 		work.Go(func() error {
-			for len(refs) > 0 {
-				n := min(chunksPerCall, len(refs))
-				if err := do(ctx, copyset, refs[:n]); err != nil {
+			for page := range slices.Chunk(refs, chunksPerCall) {
+				if err := do(ctx, copyset, page); err != nil {
 					return err
 				}
-				refs = refs[n:]
 			}
 			return nil
 		})
@@ -236,18 +230,13 @@ func (c *Chunks) byCopyset(ctx context.Context, chunks []backend.ChunkRef, do fu
 
 // Usage implements backend.Chunks: what the chunks take on their leaders' disks.
 func (c *Chunks) Usage(ctx context.Context, chunks []backend.ChunkRef) (int64, error) {
-	var mu sync.Mutex
-	var total int64
+	var total atomic.Int64
 	err := c.byCopyset(ctx, chunks, func(ctx context.Context, copyset backend.CopysetID, refs []*pb.ChunkRef) error {
-		return c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) error {
-			reply, err := client.GetUsage(ctx, &pb.GetUsageRequest{Copyset: uint32(copyset), Chunks: refs})
-			mu.Lock()
-			defer mu.Unlock()
-			total += reply.GetBytes()
-			return err
-		})
+		reply, err := askLeader(ctx, c, copyset, pb.ChunkClient.GetUsage, &pb.GetUsageRequest{Copyset: uint32(copyset), Chunks: refs})
+		total.Add(reply.GetBytes())
+		return err
 	})
-	return total, err
+	return total.Load(), err
 }
 
 // Delete implements backend.Chunks. If the chunkservers want a grant, it gets one from the MDS.
@@ -274,21 +263,15 @@ func (c *Chunks) DeleteBefore(ctx context.Context, vol backend.VolumeID, epoch b
 
 func (c *Chunks) delete(ctx context.Context, vol backend.VolumeID, epoch backend.Epoch, grant []byte, chunks []backend.ChunkRef) error {
 	return c.byCopyset(ctx, chunks, func(ctx context.Context, copyset backend.CopysetID, refs []*pb.ChunkRef) error {
-		return c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) error {
-			_, err := client.DeleteChunks(ctx, &pb.DeleteChunksRequest{Copyset: uint32(copyset), Volume: uint64(vol), Epoch: uint64(epoch), Chunks: refs, Grant: grant})
-			return err
-		})
+		_, err := askLeader(ctx, c, copyset, pb.ChunkClient.DeleteChunks, &pb.DeleteChunksRequest{Copyset: uint32(copyset), Volume: uint64(vol), Epoch: uint64(epoch), Chunks: refs, Grant: grant})
+		return err
 	})
 }
 
 // List lists the chunks that a copyset has with ids above after and up to upTo.
 func (c *Chunks) List(ctx context.Context, copyset backend.CopysetID, after, upTo backend.ChunkID) (chunks []backend.OwnedChunk, err error) {
 	for more := true; more; {
-		var reply *pb.ListChunksReply
-		err := c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) (err error) {
-			reply, err = client.ListChunks(ctx, &pb.ListChunksRequest{Copyset: uint32(copyset), After: uint64(after), UpTo: uint64(upTo)})
-			return err
-		})
+		reply, err := askLeader(ctx, c, copyset, pb.ChunkClient.ListChunks, &pb.ListChunksRequest{Copyset: uint32(copyset), After: uint64(after), UpTo: uint64(upTo)})
 		if err != nil {
 			return nil, err
 		}
@@ -308,17 +291,9 @@ func (c *Chunks) List(ctx context.Context, copyset backend.CopysetID, after, upT
 // FindDeleted returns those of some volumes and snapshots that a copyset has deleted.
 func (c *Chunks) FindDeleted(ctx context.Context, copyset backend.CopysetID, ids []backend.VolumeID) (deleted []backend.VolumeID, err error) {
 	for page := range slices.Chunk(ids, chunksPerCall) {
-		req := &pb.FindDeletedRequest{Copyset: uint32(copyset)}
-		for _, id := range page {
-			req.Volumes = append(req.Volumes, uint64(id))
-		}
-		err := c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) error {
-			reply, err := client.FindDeleted(ctx, req)
-			for _, id := range reply.GetVolumes() {
-				deleted = append(deleted, backend.VolumeID(id))
-			}
-			return err
-		})
+		req := &pb.FindDeletedRequest{Copyset: uint32(copyset), Volumes: each.ID[uint64](page)}
+		reply, err := askLeader(ctx, c, copyset, pb.ChunkClient.FindDeleted, req)
+		deleted = append(deleted, each.ID[backend.VolumeID](reply.GetVolumes())...)
 		if err != nil {
 			return nil, err
 		}
@@ -329,36 +304,42 @@ func (c *Chunks) FindDeleted(ctx context.Context, copyset backend.CopysetID, ids
 // TransferLeader makes a server the leader of a copyset, 0 for the most up-to-date one, and returns
 // when it leads.
 func (c *Chunks) TransferLeader(ctx context.Context, copyset backend.CopysetID, to backend.ServerID) error {
-	return c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) error {
-		_, err := client.TransferLeader(ctx, &pb.TransferLeaderRequest{Copyset: uint32(copyset), To: uint32(to)})
-		return err
-	})
+	_, err := askLeader(ctx, c, copyset, pb.ChunkClient.TransferLeader, &pb.TransferLeaderRequest{Copyset: uint32(copyset), To: uint32(to)})
+	return err
 }
 
 // ServerStatus returns what a chunkserver reports about itself.
 func (c *Chunks) ServerStatus(ctx context.Context, id backend.ServerID) (*pb.ServerStatus, error) {
-	var reply *pb.ServerStatus
-	err := c.call(ctx, id, func(ctx context.Context, client pb.ChunkClient) (err error) {
-		reply, err = client.GetServerStatus(ctx, &pb.GetServerStatusRequest{})
-		return err
-	})
-	return reply, err
+	return askServer(ctx, c, id, pb.ChunkClient.GetServerStatus, &pb.GetServerStatusRequest{})
 }
 
 // Snapshot makes a chunkserver take a raft snapshot of its replica of a copyset.
 func (c *Chunks) Snapshot(ctx context.Context, id backend.ServerID, copyset backend.CopysetID) error {
-	return c.call(ctx, id, func(ctx context.Context, client pb.ChunkClient) error {
-		_, err := client.SnapshotCopyset(ctx, &pb.SnapshotCopysetRequest{Copyset: uint32(copyset)})
-		return err
-	})
+	_, err := askServer(ctx, c, id, pb.ChunkClient.SnapshotCopyset, &pb.SnapshotCopysetRequest{Copyset: uint32(copyset)})
+	return err
 }
 
 // Scrub makes a chunkserver verify its replica of a copyset.
 func (c *Chunks) Scrub(ctx context.Context, id backend.ServerID, copyset backend.CopysetID) (*pb.ScrubCopysetReply, error) {
-	var reply *pb.ScrubCopysetReply
-	err := c.call(ctx, id, func(ctx context.Context, client pb.ChunkClient) (err error) {
-		reply, err = client.ScrubCopyset(ctx, &pb.ScrubCopysetRequest{Copyset: uint32(copyset)})
+	return askServer(ctx, c, id, pb.ChunkClient.ScrubCopyset, &pb.ScrubCopysetRequest{Copyset: uint32(copyset)})
+}
+
+type chunkCall[Req, Resp any] func(pb.ChunkClient, context.Context, Req, ...grpc.CallOption) (Resp, error)
+
+// askServer makes one call to a chunkserver.
+func askServer[Req, Resp any](ctx context.Context, c *Chunks, id backend.ServerID, method chunkCall[Req, Resp], req Req) (resp Resp, err error) {
+	err = c.call(ctx, id, func(ctx context.Context, client pb.ChunkClient) (err error) {
+		resp, err = method(client, ctx, req)
 		return err
 	})
-	return reply, err
+	return resp, err
+}
+
+// askLeader makes a call to the leader of a copyset, with the retries of onLeader.
+func askLeader[Req, Resp any](ctx context.Context, c *Chunks, copyset backend.CopysetID, method chunkCall[Req, Resp], req Req) (resp Resp, err error) {
+	err = c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) (err error) {
+		resp, err = method(client, ctx, req)
+		return err
+	})
+	return resp, err
 }

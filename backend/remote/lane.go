@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -117,7 +118,7 @@ func (l *lane) submit(op *backend.Op, frame *[]byte) error {
 		l.sendLocked(false)
 	}
 	if l.pendingLocked() {
-		l.poke()
+		await.Wake(l.wake)
 	}
 	return nil
 }
@@ -145,13 +146,6 @@ func (l *lane) sendLocked(wait bool) {
 	clear(l.buffers)
 	l.mu.Lock()
 	l.sending, l.begun = false, !all
-}
-
-func (l *lane) poke() {
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
 }
 
 // send is the sender's loop, for one stream.
@@ -217,7 +211,7 @@ func (l *lane) controlLocked(frame []byte) {
 		return
 	}
 	l.controls = append(l.controls, frame)
-	l.poke()
+	await.Wake(l.wake)
 }
 
 // cancel takes op out of its slot; the caller completes it. False when it is not
@@ -280,7 +274,7 @@ func (l *lane) up(stream pb.Stream, encrypted bool) {
 	if encrypted {
 		l.shown = map[backend.Grant]bool{}
 	}
-	l.poke()
+	await.Wake(l.wake)
 }
 
 // down takes the stream away; everything in flight completes. The stream must have

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -126,14 +127,7 @@ func (k *link) serve() error {
 
 // watch returns when the link ends, or a stream has been silent for too long.
 func (k *link) watch() error {
-	ticker := time.NewTicker(watchEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-k.life.Done():
-			return errClosed
-		case <-ticker.C:
-		}
+	for range await.Ticks(k.life, watchEvery) {
 		for i, st := range k.streams {
 			switch st.silent.Add(1) {
 			case askAfter:
@@ -143,6 +137,7 @@ func (k *link) watch() error {
 			}
 		}
 	}
+	return errClosed
 }
 
 // noCopyset is the id of none. A server answers the question for its leader all the same.

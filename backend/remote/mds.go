@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -93,14 +95,8 @@ func (c *mdsConns) next() (at *mdsConn, of int) {
 func (c *mdsConns) skip(at *mdsConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.current != at {
-		return
-	}
-	for i, one := range c.all {
-		if one == at {
-			c.current = c.all[(i+1)%len(c.all)]
-			return
-		}
+	if c.current == at {
+		c.current = c.all[(slices.Index(c.all, at)+1)%len(c.all)]
 	}
 }
 
@@ -133,10 +129,7 @@ func (c *mdsConns) leadLocked(address string) bool {
 func (c *mdsConns) addresses() (all []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, one := range c.all {
-		all = append(all, one.address)
-	}
-	return all
+	return each.Map(c.all, func(one *mdsConn) string { return one.address })
 }
 
 // Addresses returns those of all MDS that the client knows by now.
@@ -224,10 +217,7 @@ func (m *Meta) learn(at *mdsConn) {
 				}
 			}
 			if again = len(c.addresses()) == 1 || c.ownCluster() == ""; again {
-				select {
-				case <-time.After(LearnsWithin):
-				case <-m.life.Done():
-				}
+				await.Sleep(m.life, LearnsWithin)
 			}
 		}
 		c.mu.Lock()
@@ -254,10 +244,7 @@ func (m *Meta) seek() {
 			return
 		}
 		c.mu.Unlock()
-		select {
-		case <-m.life.Done():
-		case <-time.After(hedgeEvery):
-		}
+		await.Sleep(m.life, hedgeEvery)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -82,9 +83,7 @@ func DialMeta(addrs []string, o MetaOptions) (_ *Meta, err error) {
 	o.AttemptTimeout = positive(o.AttemptTimeout, 3*time.Second)
 	o.Fresh = positive(o.Fresh, time.Second)
 	if o.Dialer == nil {
-		o.Dialer = func(ctx context.Context, address string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", address)
-		}
+		o.Dialer = dialTCP
 	}
 	m := &Meta{opts: o, mds: mdsConns{dial: o.dialMDS, slow: map[*slowCall]struct{}{}}}
 	for _, addr := range addrs {
@@ -106,11 +105,11 @@ func DialMeta(addrs []string, o MetaOptions) (_ *Meta, err error) {
 	return m, nil
 }
 
-func positive(d, byDefault time.Duration) time.Duration {
-	if d <= 0 {
+func positive[T ~int | ~int64](n, byDefault T) T {
+	if n <= 0 {
 		return byDefault
 	}
-	return d
+	return n
 }
 
 // Close implements backend.Meta. Calls in progress fail with backend.ErrClosed.
@@ -175,20 +174,15 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 		if tries%of != 0 {
 			continue
 		}
-		select {
-		case <-ctx.Done():
+		if !await.Sleep(ctx, waits.NextBackOff()) {
 			return m.unanswered(ctx, last)
-		case <-time.After(waits.NextBackOff()):
 		}
 	}
 }
 
 // leaderElsewhere returns what an MDS that does not lead has answered, nil for anything else.
 func leaderElsewhere(err error) *backend.OtherMDSError {
-	other := (*backend.OtherMDSError)(nil)
-	if err == nil || !errors.As(pb.ServiceError(err), &other) {
-		return nil
-	}
+	other, _ := errors.AsType[*backend.OtherMDSError](pb.ServiceError(err))
 	return other
 }
 
@@ -225,4 +219,8 @@ func (m *Meta) unanswered(ctx context.Context, last error) error {
 	}
 	return fmt.Errorf("%w: no MDS answers (tried %q): is it running, with the same --tls? last: %s: %w",
 		backend.ErrUnreachable, m.mds.addresses(), status.Convert(last).Message(), context.DeadlineExceeded)
+}
+
+func dialTCP(ctx context.Context, address string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp", address)
 }

@@ -80,9 +80,7 @@ func (a *answers[K, V]) get(ctx context.Context, key K, maxAge time.Duration) (V
 
 	patience := (<-chan time.Time)(nil)
 	if have {
-		timer := time.NewTimer(staleWait)
-		defer timer.Stop()
-		patience = timer.C
+		patience = time.After(staleWait)
 	}
 	select {
 	case <-q.done:

@@ -11,18 +11,11 @@ import (
 
 // Record implements backend.Meta.
 func (m *Meta) Record(ctx context.Context, key string) (backend.Record, error) {
-	resp, err := ask(ctx, m, pb.MetaClient.GetRecord, &pb.GetRecordRequest{Key: []byte(key)})
-	if err != nil {
-		return backend.Record{}, err
-	}
-	r, err := resp.ToBackend()
+	r, err := converted(ask(ctx, m, pb.MetaClient.GetRecord, &pb.GetRecordRequest{Key: []byte(key)}))
 	if err == nil && r.Key != key {
-		err = fmt.Errorf("%w: the MDS answered with record %.80q, asked for %q", backend.ErrIO, r.Key, key)
+		return backend.Record{}, fmt.Errorf("%w: the MDS answered with record %.80q, asked for %q", backend.ErrIO, r.Key, key)
 	}
-	if err != nil {
-		return backend.Record{}, err
-	}
-	return r, nil
+	return r, err
 }
 
 // Records implements backend.Meta, in pages.
@@ -89,9 +82,5 @@ func (m *Meta) DeleteRecord(ctx context.Context, key string, version uint64) err
 
 // ClusterID implements backend.Meta.
 func (m *Meta) ClusterID(ctx context.Context) (string, error) {
-	resp, err := ask(ctx, m, pb.MetaClient.GetClusterID, &pb.GetClusterIDRequest{})
-	if err != nil {
-		return "", err
-	}
-	return resp.ToBackend()
+	return converted(ask(ctx, m, pb.MetaClient.GetClusterID, &pb.GetClusterIDRequest{}))
 }

@@ -24,20 +24,12 @@ func askTopology[Req, Resp any](ctx context.Context, m *Meta, method topologyCal
 
 // Register implements backend.Topology.
 func (m *Meta) Register(ctx context.Context, info backend.ServerInfo) (backend.ServerInfo, error) {
-	resp, err := askTopology(ctx, m, pb.TopologyClient.Register, pb.RegisterOf(info))
-	if err != nil {
-		return backend.ServerInfo{}, err
-	}
-	return resp.ToBackend()
+	return converted(askTopology(ctx, m, pb.TopologyClient.Register, pb.RegisterOf(info)))
 }
 
 // Heartbeat implements backend.Topology.
 func (m *Meta) Heartbeat(ctx context.Context, r backend.Report) (backend.Instructions, error) {
-	resp, err := askTopology(ctx, m, pb.TopologyClient.Heartbeat, pb.HeartbeatOf(r))
-	if err != nil {
-		return backend.Instructions{}, err
-	}
-	return resp.ToBackend()
+	return converted(askTopology(ctx, m, pb.TopologyClient.Heartbeat, pb.HeartbeatOf(r)))
 }
 
 // Servers implements backend.Topology.
@@ -51,11 +43,7 @@ func (m *Meta) Servers(ctx context.Context) ([]backend.ServerInfo, error) {
 
 // Copysets implements backend.Topology.
 func (m *Meta) Copysets(ctx context.Context) ([]backend.CopysetInfo, error) {
-	resp, err := askTopology(ctx, m, pb.TopologyClient.ListCopysets, &pb.ListCopysetsRequest{})
-	if err != nil {
-		return nil, err
-	}
-	return resp.ToBackend()
+	return converted(askTopology(ctx, m, pb.TopologyClient.ListCopysets, &pb.ListCopysetsRequest{}))
 }
 
 // CreateCopysets implements backend.Topology.
@@ -75,10 +63,7 @@ func (m *Meta) Retire(ctx context.Context, id backend.ServerID) error {
 // replica is left.
 func (m *Meta) Recover(ctx context.Context, id backend.CopysetID, confirmed bool) (backend.Recovery, error) {
 	resp, err := askTopology(ctx, m, pb.TopologyClient.RecoverCopyset, &pb.RecoverCopysetRequest{Copyset: uint32(id), Confirmed: confirmed})
-	if err != nil {
-		return backend.Recovery{}, err
-	}
-	return resp.ToBackend(), nil
+	return resp.ToBackend(), err
 }
 
 // Forget takes a chunkserver off the list that is gone for good. To repeat it is no error. ErrNotFound;
@@ -98,10 +83,7 @@ func (m *Meta) Maintain(ctx context.Context, id backend.ServerID, d time.Duratio
 // Explain says what is planned for a copyset, and for each chunkserver what speaks for or against it. ErrNotFound.
 func (m *Meta) Explain(ctx context.Context, id backend.CopysetID) (backend.Explanation, error) {
 	resp, err := askTopology(ctx, m, pb.TopologyClient.ExplainCopyset, &pb.ExplainCopysetRequest{Copyset: uint32(id)})
-	if err != nil {
-		return backend.Explanation{}, err
-	}
-	return resp.ToBackend(), nil
+	return resp.ToBackend(), err
 }
 
 // Speed sets how much of the disks copies may take, unless it is "", and returns it.
@@ -147,10 +129,7 @@ func (m *Meta) askServers(ctx context.Context, _ struct{}) (map[backend.ServerID
 // Restore says whether the metadata were restored, and what is newer than they are.
 func (m *Meta) Restore(ctx context.Context) (backend.Restore, error) {
 	resp, err := askTopology(ctx, m, pb.TopologyClient.GetRestore, &pb.GetRestoreRequest{})
-	if err != nil {
-		return backend.Restore{}, err
-	}
-	return resp.ToBackend(), nil
+	return resp.ToBackend(), err
 }
 
 // AcceptRestore frees what is newer than restored metadata, for good.

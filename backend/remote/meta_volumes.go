@@ -24,26 +24,25 @@ func ask[Req, Resp any](ctx context.Context, m *Meta, method metaCall[Req, Resp]
 	return resp, err
 }
 
-// askVolume is ask for calls that answer with a volume.
-func askVolume[Req any](ctx context.Context, m *Meta, method metaCall[Req, *pb.Volume], req Req) (backend.VolumeInfo, error) {
-	resp, err := ask(ctx, m, method, req)
+// converted returns the reply of a call in the types of package backend, or the error of the call.
+func converted[V any, Resp interface{ ToBackend() (V, error) }](resp Resp, err error) (none V, _ error) {
 	if err != nil {
-		return backend.VolumeInfo{}, err
+		return none, err
 	}
 	return resp.ToBackend()
 }
 
 // CreateVolume implements backend.Meta.
 func (m *Meta) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
-	return askVolume(ctx, m, pb.MetaClient.CreateVolume, &pb.CreateVolumeRequest{
+	return converted(ask(ctx, m, pb.MetaClient.CreateVolume, &pb.CreateVolumeRequest{
 		RequestId: newRequestID(), Name: []byte(spec.Name), SizeBytes: spec.Size,
 		Geometry: pb.GeometryOf(spec.Geometry), Qos: pb.QosOf(spec.QoS),
-	})
+	}))
 }
 
 // Volume implements backend.Meta.
 func (m *Meta) Volume(ctx context.Context, name string) (backend.VolumeInfo, error) {
-	return askVolume(ctx, m, pb.MetaClient.GetVolume, &pb.GetVolumeRequest{Name: []byte(name), KnowsClones: true})
+	return converted(ask(ctx, m, pb.MetaClient.GetVolume, &pb.GetVolumeRequest{Name: []byte(name), KnowsClones: true}))
 }
 
 // askPages is askVolume for calls that answer with pages of volumes. next changes req so that it
@@ -74,22 +73,22 @@ func (m *Meta) Volumes(ctx context.Context, dir string) ([]backend.VolumeInfo, e
 
 // ResizeVolume implements backend.Meta.
 func (m *Meta) ResizeVolume(ctx context.Context, name string, size int64) (backend.VolumeInfo, error) {
-	return askVolume(ctx, m, pb.MetaClient.ResizeVolume, &pb.ResizeVolumeRequest{Name: []byte(name), SizeBytes: size})
+	return converted(ask(ctx, m, pb.MetaClient.ResizeVolume, &pb.ResizeVolumeRequest{Name: []byte(name), SizeBytes: size}))
 }
 
 // SetQoS implements backend.Meta.
 func (m *Meta) SetQoS(ctx context.Context, name string, qos backend.QoS) (backend.VolumeInfo, error) {
-	return askVolume(ctx, m, pb.MetaClient.SetQos, &pb.SetQosRequest{Name: []byte(name), Qos: pb.QosOf(qos)})
+	return converted(ask(ctx, m, pb.MetaClient.SetQos, &pb.SetQosRequest{Name: []byte(name), Qos: pb.QosOf(qos)}))
 }
 
 // RenameVolume implements backend.Meta.
 func (m *Meta) RenameVolume(ctx context.Context, id backend.VolumeID, newName string) (backend.VolumeInfo, error) {
-	return askVolume(ctx, m, pb.MetaClient.RenameVolume, &pb.RenameVolumeRequest{Volume: uint64(id), NewName: []byte(newName)})
+	return converted(ask(ctx, m, pb.MetaClient.RenameVolume, &pb.RenameVolumeRequest{Volume: uint64(id), NewName: []byte(newName)}))
 }
 
 // RemoveVolume implements backend.Meta.
 func (m *Meta) RemoveVolume(ctx context.Context, name string) (backend.VolumeInfo, error) {
-	return askVolume(ctx, m, pb.MetaClient.RemoveVolume, &pb.RemoveVolumeRequest{RequestId: newRequestID(), Name: []byte(name)})
+	return converted(ask(ctx, m, pb.MetaClient.RemoveVolume, &pb.RemoveVolumeRequest{RequestId: newRequestID(), Name: []byte(name)}))
 }
 
 // Recycled implements backend.Meta.
@@ -102,9 +101,9 @@ func (m *Meta) Recycled(ctx context.Context) ([]backend.VolumeInfo, error) {
 
 // RecoverVolume implements backend.Meta.
 func (m *Meta) RecoverVolume(ctx context.Context, id backend.VolumeID, newName string) (backend.VolumeInfo, error) {
-	return askVolume(ctx, m, pb.MetaClient.RecoverVolume, &pb.RecoverVolumeRequest{
+	return converted(ask(ctx, m, pb.MetaClient.RecoverVolume, &pb.RecoverVolumeRequest{
 		RequestId: newRequestID(), Volume: uint64(id), NewName: []byte(newName),
-	})
+	}))
 }
 
 // PurgeVolume implements backend.Meta.
@@ -123,13 +122,9 @@ func (m *Meta) PurgeDone(ctx context.Context, id backend.VolumeID) error {
 
 // OpenVolume implements backend.Meta.
 func (m *Meta) OpenVolume(ctx context.Context, name, owner string, mode backend.OpenMode) (backend.Lease, error) {
-	resp, err := ask(ctx, m, pb.MetaClient.OpenVolume, &pb.OpenVolumeRequest{
+	return converted(ask(ctx, m, pb.MetaClient.OpenVolume, &pb.OpenVolumeRequest{
 		RequestId: newRequestID(), Name: []byte(name), Owner: []byte(owner), Mode: pb.OpenModeOf(mode),
-	})
-	if err != nil {
-		return backend.Lease{}, err
-	}
-	return resp.ToBackend()
+	}))
 }
 
 // renewalPage is how many opens one call renews: updates for all of them fit maxMetaAnswer.
@@ -139,11 +134,7 @@ const renewalPage = 8192
 func (m *Meta) Renew(ctx context.Context, opens []backend.Open) (updates []backend.VolumeUpdate, err error) {
 	for begin := 0; begin < len(opens); begin += renewalPage {
 		page := opens[begin:min(begin+renewalPage, len(opens))]
-		resp, err := ask(ctx, m, pb.MetaClient.Renew, pb.RenewRequestOf(page))
-		if err != nil {
-			return nil, err
-		}
-		found, err := resp.ToBackend()
+		found, err := converted(ask(ctx, m, pb.MetaClient.Renew, pb.RenewRequestOf(page)))
 		if err != nil {
 			return nil, err
 		}
@@ -177,17 +168,11 @@ func (m *Meta) AllocateSegment(ctx context.Context, id backend.VolumeID, epoch b
 // checkedSegment takes an answer for a segment that was asked for by its index.
 func checkedSegment(want backend.SegmentIndex) func(*pb.Segment, error) (backend.Segment, error) {
 	return func(resp *pb.Segment, err error) (backend.Segment, error) {
-		if err != nil {
-			return backend.Segment{}, err
-		}
-		s, err := resp.ToBackend()
+		s, err := converted(resp, err)
 		if err == nil && s.Index != want {
-			err = fmt.Errorf("%w: the MDS answered with segment %d, asked for %d", backend.ErrIO, s.Index, want)
+			return backend.Segment{}, fmt.Errorf("%w: the MDS answered with segment %d, asked for %d", backend.ErrIO, s.Index, want)
 		}
-		if err != nil {
-			return backend.Segment{}, err
-		}
-		return s, nil
+		return s, err
 	}
 }
 
@@ -233,11 +218,7 @@ func (m *Meta) Copyset(ctx context.Context, id backend.CopysetID) (backend.Copys
 }
 
 func (m *Meta) askCopyset(ctx context.Context, id backend.CopysetID) (backend.Copyset, error) {
-	resp, err := ask(ctx, m, pb.MetaClient.GetCopyset, &pb.GetCopysetRequest{Copyset: uint32(id)})
-	if err != nil {
-		return backend.Copyset{}, err
-	}
-	return resp.ToBackend()
+	return converted(ask(ctx, m, pb.MetaClient.GetCopyset, &pb.GetCopysetRequest{Copyset: uint32(id)}))
 }
 
 // ResumeVolume implements backend.Resumer.

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -40,9 +41,7 @@ func (m *Meta) MetadataSource(ctx context.Context) (*MetadataSource, error) {
 			continue
 		}
 		newest = &MetadataSource{ID: backend.ServerID(who.GetSelf()), Address: one.address, Cluster: who.GetCluster(), applied: who.GetApplied(), conn: one}
-		for _, member := range who.GetMembers() {
-			newest.Members = append(newest.Members, member.GetAddress())
-		}
+		newest.Members = each.Map(who.GetMembers(), (*pb.Member).GetAddress)
 	}
 	if newest == nil {
 		return nil, fmt.Errorf("%w: no MDS answers", backend.ErrUnreachable)

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -86,10 +87,7 @@ func (s *server) lane(copyset backend.CopysetID) *lane {
 // wanted has a server that is down tried again now.
 func (s *server) connectSoon() {
 	s.lastUse.Store(time.Now().UnixNano())
-	select {
-	case s.kick <- struct{}{}:
-	default:
-	}
+	await.Wake(s.kick)
 }
 
 // run keeps the server connected while it is wanted, until Close.
@@ -142,17 +140,12 @@ func (s *server) lost(err error) {
 
 // await waits until the next attempt to connect, the last of which began at begin.
 func (s *server) await(ctx context.Context, begin time.Time, pause time.Duration) {
-	timer := time.NewTimer(time.Until(begin.Add(minBackoff)))
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
+	if !await.Sleep(ctx, time.Until(begin.Add(minBackoff))) {
 		return
-	case <-timer.C:
 	}
 	var again <-chan time.Time
 	if time.Since(time.Unix(0, s.lastUse.Load())) < wantedFor {
-		timer.Reset(max(0, time.Until(begin.Add(pause))))
-		again = timer.C
+		again = time.After(time.Until(begin.Add(pause)))
 	}
 	select {
 	case <-ctx.Done():

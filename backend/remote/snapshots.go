@@ -8,6 +8,8 @@ import (
 	"github.com/cenkalti/backoff/v5"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -23,10 +25,7 @@ const (
 // CreateSnapshots implements backend.Snapshots. A try fails if a leader changes meanwhile, so it makes
 // several.
 func (m *Meta) CreateSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error) {
-	req := &pb.CutSnapshotsRequest{RequestId: newRequestID()}
-	for _, name := range names {
-		req.Names = append(req.Names, []byte(name))
-	}
+	req := &pb.CutSnapshotsRequest{RequestId: newRequestID(), Names: each.Map(names, func(name string) []byte { return []byte(name) })}
 	ctx, cancel := context.WithTimeout(ctx, snapshotPatience)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
@@ -41,9 +40,7 @@ func (m *Meta) CreateSnapshots(ctx context.Context, names []string) ([]backend.V
 		if !errors.Is(err, backend.ErrUnreachable) || time.Until(deadline) < pause+m.opts.AttemptTimeout {
 			return nil, err
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !await.Sleep(ctx, pause) {
 			return nil, err
 		}
 	}
@@ -75,40 +72,27 @@ func (m *Meta) MarkRollback(ctx context.Context, id backend.VolumeID, epoch back
 // Versions returns the highest versions that a copyset has heard of, of some volumes or of all.
 // ErrNotSupported if one of its chunkservers does not know snapshots.
 func (c *Chunks) Versions(ctx context.Context, copyset backend.CopysetID, volumes []backend.VolumeID) (map[backend.VolumeID]uint32, error) {
-	req := &pb.GetVersionsRequest{Copyset: uint32(copyset)}
-	for _, id := range volumes {
-		req.Volumes = append(req.Volumes, uint64(id))
-	}
+	req := &pb.GetVersionsRequest{Copyset: uint32(copyset), Volumes: each.ID[uint64](volumes)}
 	newest := map[backend.VolumeID]uint32{}
-	err := c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) error {
-		reply, err := client.GetVersions(ctx, req)
-		for id, version := range reply.GetNewest() {
-			newest[backend.VolumeID(id)] = min(version, backend.MaxVersion-1)
-		}
-		return err
-	})
+	reply, err := askLeader(ctx, c, copyset, pb.ChunkClient.GetVersions, req)
+	for id, version := range reply.GetNewest() {
+		newest[backend.VolumeID(id)] = min(version, backend.MaxVersion-1)
+	}
 	return newest, err
 }
 
 // Step has a copyset make or remove snapshots.
 func (c *Chunks) Step(ctx context.Context, copyset backend.CopysetID, s backend.SnapshotStep) error {
 	req := &pb.StepSnapshotRequest{Copyset: uint32(copyset), Kind: uint32(s.Kind), Volume: uint64(s.Volume), Version: s.Version, Keep: s.Keep}
-	return c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) error {
-		_, err := client.StepSnapshot(ctx, req)
-		return err
-	})
+	_, err := askLeader(ctx, c, copyset, pb.ChunkClient.StepSnapshot, req)
+	return err
 }
 
 var _ backend.Reverter = (*Chunks)(nil)
 
 // Revert implements backend.Reverter.
 func (c *Chunks) Revert(ctx context.Context, copyset backend.CopysetID, r backend.Revert) error {
-	req := &pb.RevertChunksRequest{Copyset: uint32(copyset), Snapshot: uint64(r.Snapshot), Epoch: uint64(r.Epoch)}
-	for _, id := range r.Chunks {
-		req.Chunks = append(req.Chunks, uint64(id))
-	}
-	return c.onLeader(ctx, copyset, func(ctx context.Context, client pb.ChunkClient) error {
-		_, err := client.RevertChunks(ctx, req)
-		return err
-	})
+	req := &pb.RevertChunksRequest{Copyset: uint32(copyset), Snapshot: uint64(r.Snapshot), Epoch: uint64(r.Epoch), Chunks: each.ID[uint64](r.Chunks)}
+	_, err := askLeader(ctx, c, copyset, pb.ChunkClient.RevertChunks, req)
+	return err
 }

@@ -119,9 +119,7 @@ func New(ctx context.Context, o Options) (*Unit, error) {
 	if o.BlockSize <= 0 || o.Size <= 0 {
 		return nil, fmt.Errorf("%w: unit of %d bytes in blocks of %d", backend.ErrInvalid, o.Size, o.BlockSize)
 	}
-	if o.PhysicalBlock == 0 {
-		o.PhysicalBlock = backend.ChecksumBlock
-	}
+	o.PhysicalBlock = cmp.Or(o.PhysicalBlock, backend.ChecksumBlock)
 	if o.PhysicalBlock != o.BlockSize && o.PhysicalBlock != backend.ChecksumBlock {
 		return nil, fmt.Errorf("%w: physical blocks of %d bytes with logical ones of %d", backend.ErrInvalid, o.PhysicalBlock, o.BlockSize)
 	}

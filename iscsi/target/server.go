@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
@@ -146,17 +147,13 @@ func (o *Options) setDefaults() {
 	if o.MaxConnections <= 0 {
 		o.MaxConnections = DefaultMaxConnections
 	}
-	if o.PortalGroup == 0 {
-		o.PortalGroup = 1
-	}
+	o.PortalGroup = cmp.Or(o.PortalGroup, 1)
 	if o.Settings.MaxBurstLength == 0 {
 		o.Settings = iscsi.DefaultSettings()
 	}
 	// What comes unasked has to fit the shortest piece.
 	o.Settings.FirstBurstLength = min(o.Settings.FirstBurstLength, gateway.MaxBuffer)
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 }
 
 // Serve accepts connections until Drain or Shutdown, then returns nil, or until the

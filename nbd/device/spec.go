@@ -1,6 +1,7 @@
 package device
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -54,18 +55,12 @@ type Spec struct {
 
 // complete sets the defaults.
 func (m *Manager) complete(s Spec) Spec {
-	if s.Connections == 0 {
-		s.Connections = DefaultConnections
-	}
+	s.Connections = cmp.Or(s.Connections, DefaultConnections)
 	if s.Connections == 1 && !s.Ioctl && !m.system.WaitsForOnly() {
 		s.Connections = 2 // the driver forgives one of several
 	}
-	if s.Timeout == 0 {
-		s.Timeout = DefaultTimeout(s.Connections)
-	}
-	if s.Reattach == 0 {
-		s.Reattach = DefaultReattach
-	}
+	s.Timeout = cmp.Or(s.Timeout, DefaultTimeout(s.Connections))
+	s.Reattach = cmp.Or(s.Reattach, DefaultReattach)
 	return s
 }
 

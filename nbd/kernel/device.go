@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -57,9 +58,7 @@ type System struct {
 
 func (s System) path(elem ...string) string {
 	root := s.root
-	if root == "" {
-		root = "/"
-	}
+	root = cmp.Or(root, "/")
 	return filepath.Join(append([]string{root}, elem...)...)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // Log is an open log directory.
@@ -304,10 +305,7 @@ func (l *Log) push(g *Group, it item) {
 }
 
 func (l *Log) wakeWriter() {
-	select {
-	case l.wake <- struct{}{}:
-	default: // it is awake already
-	}
+	await.Wake(l.wake)
 }
 
 // roundDone returns a channel that is closed when the round is durable. It returns nil if the round

@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"time"
@@ -73,15 +74,9 @@ func (o Options) withDefaults() (Options, error) {
 	defaults(&o.SegmentBytes, 64<<20)
 	defaults(&o.CacheBytes, 64<<20)
 	defaults(&o.QueueBytes, 64<<20)
-	if o.Reserve == 0 {
-		o.Reserve = 2
-	}
-	if o.idle == 0 {
-		o.idle = markIdle
-	}
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
+	o.Reserve = cmp.Or(o.Reserve, 2)
+	o.idle = cmp.Or(o.idle, markIdle)
+	o.Logger = cmp.Or(o.Logger, slog.Default())
 	if o.Failed == nil {
 		o.Failed = func(error) {}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
@@ -55,10 +56,7 @@ func (p *pool) start() {
 }
 
 func (p *pool) wake() {
-	select {
-	case p.woken <- struct{}{}:
-	default:
-	}
+	await.Wake(p.woken)
 }
 
 // run keeps the reserve complete, and removes spare segments that are too many.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // leading is the state of a group as the leader.
@@ -144,7 +145,7 @@ func (g *Group) peers() []backend.ServerID {
 func (n *Net) pingNow(ids []backend.ServerID) {
 	for _, id := range ids {
 		if p := n.peer(id); p != nil {
-			wake(p.pingNow)
+			await.Wake(p.pingNow)
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // instant is a time in nanoseconds since the Net started, by the monotonic
@@ -214,12 +215,10 @@ func (n *Net) accept() {
 		}
 		if err != nil {
 			n.opts.Logger.Error("raft links: accept", "err", err)
-			select {
-			case <-n.ctx.Done():
+			if !await.Sleep(n.ctx, redialMin) { // out of descriptors, most likely
 				return
-			case <-time.After(redialMin): // out of descriptors, most likely
-				continue
 			}
+			continue
 		}
 		select {
 		case limit <- struct{}{}:

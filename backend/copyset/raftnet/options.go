@@ -1,6 +1,7 @@
 package raftnet
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -45,14 +46,10 @@ type Options struct {
 }
 
 func (o *Options) setDefaults() error {
-	for _, d := range []struct {
-		field *time.Duration
-		value time.Duration
-	}{{&o.Ping, 30 * time.Millisecond}, {&o.Lease, 150 * time.Millisecond}, {&o.Promise, 220 * time.Millisecond}, {&o.Suspect, 350 * time.Millisecond}} {
-		if *d.field == 0 {
-			*d.field = d.value
-		}
-	}
+	o.Ping = cmp.Or(o.Ping, 30*time.Millisecond)
+	o.Lease = cmp.Or(o.Lease, 150*time.Millisecond)
+	o.Promise = cmp.Or(o.Promise, 220*time.Millisecond)
+	o.Suspect = cmp.Or(o.Suspect, 350*time.Millisecond)
 	switch {
 	case o.Self == 0:
 		return fmt.Errorf("%w: raft links of chunkserver 0: ids start at 1", backend.ErrInvalid)
@@ -71,9 +68,7 @@ func (o *Options) setDefaults() error {
 	if o.Twin == nil {
 		o.Twin = func(backend.ServerID) {}
 	}
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.Dial == nil {
 		var d net.Dialer
 		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // peer is another chunkserver. Two goroutines keep a link each to it and read the answers; another
@@ -78,13 +79,6 @@ func newPeer(n *Net, id backend.ServerID) *peer {
 	return p
 }
 
-func wake(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
-}
-
 // setAddress changes the address of the peer; "" means that it has none. A link that is up stays.
 func (p *peer) setAddress(address string) {
 	p.mu.Lock()
@@ -104,8 +98,8 @@ func (p *peer) setAddress(address string) {
 			}
 		}
 	}
-	wake(p.redial[0])
-	wake(p.redial[1])
+	await.Wake(p.redial[0])
+	await.Wake(p.redial[1])
 }
 
 var errNoAddress = errors.New("not in the address book any more")
@@ -219,7 +213,7 @@ func (p *peer) run(l *link, slot *atomic.Pointer[link]) {
 		l.close(n.ctx.Err()) // Close may have missed it
 	}
 	n.wg.Go(l.write)
-	wake(p.pingNow)
+	await.Wake(p.pingNow)
 	err := l.read(0, func(h head, body []byte) error {
 		p.heard.Store(int64(n.now()))
 		if h.kind == typePong {
@@ -343,8 +337,8 @@ func (p *peer) attachInbound(l *link) bool {
 	}
 	p.inbound[l] = struct{}{}
 	if p.control.Load() == nil { // it is there, whoever was at its address before
-		wake(p.redial[0])
-		wake(p.redial[1])
+		await.Wake(p.redial[0])
+		await.Wake(p.redial[1])
 	}
 	return true
 }

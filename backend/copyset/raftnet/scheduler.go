@@ -4,6 +4,8 @@ import (
 	"container/heap"
 	"sync"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // scheduler calls groups at certain times: to deliver held votes, or to stand for election. It has
@@ -38,7 +40,7 @@ func (s *scheduler) at(t instant, g *Group) {
 	first := s.heap[0].group == g && s.heap[0].at == t
 	s.mu.Unlock()
 	if first {
-		wake(s.wake)
+		await.Wake(s.wake)
 	}
 }
 

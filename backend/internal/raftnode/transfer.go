@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 const (
@@ -91,7 +92,7 @@ func (n *Node) handOver(ctx context.Context, l *Leadership, to backend.ServerID)
 	if err := Campaign(n.opts.Links, n.opts.Self, to); err != nil {
 		return err
 	}
-	if sleep(l.Ctx, n.opts.Heartbeat) {
+	if await.Sleep(l.Ctx, n.opts.Heartbeat) {
 		return fmt.Errorf("%w: the follower has not taken over within %v", backend.ErrUnreachable, n.opts.Heartbeat)
 	}
 	return nil
@@ -114,7 +115,7 @@ func (n *Node) StepDown() {
 
 func (n *Node) stepDown(l *Leadership) {
 	n.spawn(func() {
-		for again := l.Ctx.Err() == nil; again; again = sleep(l.Ctx, stepTimeout) {
+		for again := l.Ctx.Err() == nil; again; again = await.Sleep(l.Ctx, stepTimeout) {
 			ctx, cancel := l.within(n.life, stepTimeout)
 			n.opts.Links.Release(ctx)
 			if target, err := n.awaitUpToDate(ctx, l, n.otherVoters()); err == nil {
@@ -193,19 +194,9 @@ func (l *Leadership) within(ctx context.Context, timeout time.Duration) (context
 // retry calls probe until it returns true, or ctx ends.
 func retry(ctx context.Context, probe func() bool) bool {
 	for !probe() {
-		if !sleep(ctx, probeRetry) {
+		if !await.Sleep(ctx, probeRetry) {
 			return false
 		}
 	}
 	return true
-}
-
-// sleep returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

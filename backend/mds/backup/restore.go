@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -38,14 +39,12 @@ func RestoreCopy(at time.Time, path string, now time.Time, fill func(io.Writer) 
 		if err == nil {
 			return
 		}
-		if gone := os.Remove(path + unfinished); gone != nil && !errors.Is(gone, fs.ErrNotExist) {
-			err = errors.Join(err, gone)
-		}
+		err = errors.Join(err, filesys.RemoveIfThere(path+unfinished))
 		if made {
 			err = errors.Join(err, os.Remove(dir))
 		}
 	}()
-	if err := unpack(fill, path+unfinished); err != nil {
+	if err := filesys.WriteSynced(path+unfinished, fill); err != nil {
 		return fmt.Errorf("restore the metadata: %w", err)
 	}
 	s, err := store.OpenState(path + unfinished)
@@ -81,16 +80,4 @@ func claim(dir, path string) (made bool, err error) {
 		}
 	}
 	return false, nil
-}
-
-func unpack(fill func(io.Writer) error, path string) error {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	err = fill(f)
-	if err == nil {
-		err = f.Sync()
-	}
-	return errors.Join(err, f.Close())
 }

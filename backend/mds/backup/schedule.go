@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 const (
@@ -48,10 +50,8 @@ func (s *Schedule) Run(ctx context.Context) {
 		} else {
 			s.Trouble("")
 		}
-		select {
-		case <-ctx.Done():
+		if !await.Sleep(ctx, wait) {
 			return
-		case <-time.After(wait):
 		}
 	}
 }

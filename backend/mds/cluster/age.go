@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -49,15 +50,11 @@ func (c *Cluster) isOld(ctx context.Context, seen evidence) (old bool, now backe
 	if err != nil || now.History == "" {
 		return false, now, err
 	}
-	last := seen.chunk
+	var last uint64
 	if seen.chunk != 0 {
-		err = c.db.View(ctx, func(tx store.Txn) error {
-			n, err := store.ChunkIDs.Last(tx)
-			last = backend.ChunkID(n)
-			return err
-		})
+		last, err = txn.Read(ctx, c.db, store.ChunkIDs.Last)
 	}
-	return lacks || last < seen.chunk, now, err
+	return lacks || backend.ChunkID(last) < seen.chunk, now, err
 }
 
 // checkAge compares the metadata with what a chunkserver knows of them. If it knows later changes,
@@ -146,11 +143,7 @@ func (c *Cluster) adopt(ctx context.Context, r *backend.Report) error {
 		return err
 	}
 	defer unlock()
-	var restored *store.Restored
-	err = c.db.View(ctx, func(tx store.Txn) (err error) {
-		restored, err = store.GetRestored(tx)
-		return err
-	})
+	restored, err := txn.Read(ctx, c.db, store.GetRestored)
 	found := c.stored.Load().unknown(r)
 	if err != nil || restored == nil || len(found) == 0 {
 		return err

@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/machine"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/schedule"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
@@ -278,10 +279,7 @@ func (c *Cluster) register(ctx context.Context, info backend.ServerInfo) (backen
 // checkCluster returns the id of this cluster. It refuses a chunkserver of another one: its replicas would
 // be taken for those of copysets with the same ids.
 func (c *Cluster) checkCluster(ctx context.Context, info backend.ServerInfo) (id string, err error) {
-	err = c.db.View(ctx, func(tx store.Txn) (err error) {
-		id, err = store.ClusterID(tx)
-		return err
-	})
+	id, err = txn.Read(ctx, c.db, store.ClusterID)
 	if err == nil && info.Cluster != "" && info.Cluster != id {
 		err = fmt.Errorf("%w: the chunkserver belongs to cluster %.40q, and this is %q, another one or one that has lost its metadata: "+
 			"give the MDS its metadata back, or start the chunkserver on an empty directory", backend.ErrInvalid, info.Cluster, id)

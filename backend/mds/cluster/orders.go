@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -119,10 +120,7 @@ func (c *Cluster) Speed(ctx context.Context, speed backend.Speed) (backend.Speed
 }
 
 func (t *topology) speed() backend.Speed {
-	if t.orders.Speed == "" {
-		return backend.SpeedNormal
-	}
-	return t.orders.Speed
+	return cmp.Or(t.orders.Speed, backend.SpeedNormal)
 }
 
 // RepairLost returns the chunkservers whose replicas are not made again because too many fell silent at once. If

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -26,15 +28,8 @@ var errReplaced = fmt.Errorf("%w: the chunkservers follow another MDS of this cl
 // WatchRivals asks the chunkservers whom they follow, whenever half of them do not report here. It returns
 // backend.ErrExists when this MDS has to end since more follow another one, and nil when ctx ends.
 func (c *Cluster) WatchRivals(ctx context.Context) error {
-	ticker := time.NewTicker(watchEvery)
-	defer ticker.Stop()
 	var since time.Time
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-ticker.C:
-		}
+	for range await.Ticks(ctx, watchEvery) {
 		began := c.now()
 		outvoted := (!since.IsZero() || c.missesHalf()) && c.isOutvoted(ctx)
 		c.witnesses.change(func() { c.witnesses.outvoted = outvoted })
@@ -49,6 +44,7 @@ func (c *Cluster) WatchRivals(ctx context.Context) error {
 			return errReplaced
 		}
 	}
+	return nil
 }
 
 // checkAfterSilence asks the chunkservers before the first heartbeat after a silence counts. It may have waited in
@@ -115,11 +111,7 @@ func (c *Cluster) checkNoRival(ctx context.Context, own backend.Progress, seen e
 // checkNotReplaced is for metadata from before a restore, whose MDS may only be restarting. They go on if an
 // operator has just chosen them, or if half of the chunkservers have stayed with them.
 func (c *Cluster) checkNotReplaced(ctx context.Context, own backend.Progress, answers map[backend.ServerID]backend.Report) error {
-	var restored *store.Restored
-	err := c.db.View(ctx, func(tx store.Txn) (err error) {
-		restored, err = store.GetRestored(tx)
-		return err
-	})
+	restored, err := txn.Read(ctx, c.db, store.GetRestored)
 	if err != nil || restored != nil && restored.BackupAt != 0 {
 		return err
 	}

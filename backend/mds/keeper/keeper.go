@@ -13,6 +13,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -101,10 +104,8 @@ func (k *Keeper) Run(ctx context.Context) {
 			said = err.Error()
 			k.opts.Log.Warn("the copy of the metadata is not up to date", "err", err)
 		}
-		select {
-		case <-ctx.Done():
+		if !await.Sleep(ctx, wait) {
 			return
-		case <-time.After(wait):
 		}
 	}
 }
@@ -139,14 +140,7 @@ func survive(fn func() error) (err error) {
 
 // abandon gives up a copy that cannot be closed any more. It is fetched again.
 func (k *Keeper) abandon() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.state != nil {
-		if err := k.state.Abandon(); err != nil {
-			k.opts.Log.Warn("close a damaged copy of the metadata", "err", err)
-		}
-		k.state = nil
-	}
+	k.release((*store.State).Abandon, "close a damaged copy of the metadata")
 }
 
 // reopen finds out what the disk holds after an error.
@@ -156,11 +150,15 @@ func (k *Keeper) reopen() {
 }
 
 func (k *Keeper) close() {
+	k.release((*store.State).Close, "close the copy of the metadata")
+}
+
+func (k *Keeper) release(end func(*store.State) error, what string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.state != nil {
-		if err := k.state.Close(); err != nil {
-			k.opts.Log.Warn("close the copy of the metadata", "err", err)
+		if err := end(k.state); err != nil {
+			k.opts.Log.Warn(what, "err", err)
 		}
 		k.state = nil
 	}
@@ -286,24 +284,16 @@ func (k *Keeper) fetch(ctx context.Context) error {
 	path := k.path(pulledName)
 	fresh, err := k.download(ctx, path)
 	if err != nil {
-		return errors.Join(err, removeIfThere(path))
+		return errors.Join(err, filesys.RemoveIfThere(path))
 	}
 	if err := k.replace(ctx, fresh); err != nil {
-		return errors.Join(err, fresh.Close(), removeIfThere(path))
+		return errors.Join(err, fresh.Close(), filesys.RemoveIfThere(path))
 	}
 	return k.dropAccepted()
 }
 
 func (k *Keeper) download(ctx context.Context, path string) (*store.State, error) {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	err = k.opts.MDS.CopyMetadata(ctx, f)
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
+	if err := filesys.WriteSynced(path, func(w io.Writer) error { return k.opts.MDS.CopyMetadata(ctx, w) }); err != nil {
 		return nil, err
 	}
 	return store.OpenState(path)
@@ -358,28 +348,17 @@ func (k *Keeper) setAside() error {
 
 // dropAccepted deletes the copy from before a restore, once that was accepted.
 func (k *Keeper) dropAccepted() error {
-	var restored *store.Restored
-	err := k.state.View(context.Background(), func(tx store.Txn) (err error) {
-		restored, err = store.GetRestored(tx)
-		return err
-	})
+	restored, err := txn.Read(context.Background(), k.state, store.GetRestored)
 	if err != nil || restored != nil {
 		return err
 	}
-	return removeIfThere(k.path(ReplacedName))
+	return filesys.RemoveIfThere(k.path(ReplacedName))
 }
 
 // drop deletes the copy, which others keep.
 func (k *Keeper) drop() error {
 	k.close()
-	return errors.Join(removeIfThere(k.path(FileName)), removeIfThere(k.path(ReplacedName)))
-}
-
-func removeIfThere(path string) error {
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return errors.Join(filesys.RemoveIfThere(k.path(FileName)), filesys.RemoveIfThere(k.path(ReplacedName)))
 }
 
 // description says what a copy is of.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -33,10 +34,7 @@ func (s *service) ListCopies(ctx context.Context, _ *pb.ListCopiesRequest) (*pb.
 				return err
 			}
 			one := &pb.MetadataCopy{Cluster: of.cluster, Progress: pb.ProgressOf(of.progress), At: at.UnixNano(), Replaced: replaced}
-			err = state.View(ctx, func(tx store.Txn) (err error) {
-				one.Volumes, err = store.CountVolumes(tx)
-				return err
-			})
+			one.Volumes, err = txn.Read(ctx, state, store.CountVolumes)
 			if err == nil {
 				list.Copies = append(list.Copies, one)
 			}

@@ -2,6 +2,7 @@ package replicated
 
 import (
 	"io"
+	"maps"
 	"slices"
 	"time"
 
@@ -19,12 +20,7 @@ func (m *Member) Others() []string {
 
 // Addresses are those of all members.
 func (m *Member) Addresses() []string {
-	var all []string
-	for _, address := range m.book() {
-		all = append(all, address)
-	}
-	slices.Sort(all)
-	return all
+	return slices.Sorted(maps.Values(m.book()))
 }
 
 // CopyTo writes the metadata file as it is now: a backup.
@@ -40,21 +36,16 @@ func (m *Member) restoreTrouble() (what []backend.Trouble) {
 	if m.office.Load() == nil {
 		return nil
 	}
-	err := m.view(func(s *store.State) error {
-		return s.View(m.life, func(tx store.Txn) error {
-			r, err := store.GetRestored(tx)
-			if r != nil {
-				// Only who was not asked for an old copy wants newer metadata back.
-				of, more := "an older copy", ". To get newer metadata back, stop all MDS and use `curve-nbd mds rebuild --before-restore`"
-				if r.BackupAt != 0 {
-					of, more = "a copy of "+time.Unix(0, r.BackupAt).UTC().Format(time.RFC3339), ""
-				}
-				text := "the metadata are those of " + of + ": what is newer is kept, but cannot be read, and nothing is purged, before `curve-nbd mds accept-restore`" + more
-				what = []backend.Trouble{{What: text, Since: time.Unix(0, r.At)}}
-			}
-			return err
-		})
-	})
+	r, err := read(m.life, m, store.GetRestored)
+	if r != nil {
+		// Only who was not asked for an old copy wants newer metadata back.
+		of, more := "an older copy", ". To get newer metadata back, stop all MDS and use `curve-nbd mds rebuild --before-restore`"
+		if r.BackupAt != 0 {
+			of, more = "a copy of "+time.Unix(0, r.BackupAt).UTC().Format(time.RFC3339), ""
+		}
+		text := "the metadata are those of " + of + ": what is newer is kept, but cannot be read, and nothing is purged, before `curve-nbd mds accept-restore`" + more
+		what = []backend.Trouble{{What: text, Since: time.Unix(0, r.At)}}
+	}
 	if err != nil && m.life.Err() == nil {
 		m.log.Warn("look for a restore in the metadata", "err", err)
 	}

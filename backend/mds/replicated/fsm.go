@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -84,18 +85,15 @@ func (f fsm) applyEntries(entries []store.LogEntry, last uint64) error {
 			f.fail(err)
 			return err
 		}
-		select {
-		case <-f.life.Done():
+		if !await.Sleep(f.life, applyRetry) {
 			return f.life.Err()
-		case <-time.After(applyRetry):
 		}
 	}
 }
 
 // applyOnce skips entries that the file has. store.ErrDiverged if it has others in their place.
 func (f fsm) applyOnce(entries []store.LogEntry, last uint64) error {
-	var mark store.Mark
-	err := f.view(func(s *store.State) error { mark = s.Mark(); return nil })
+	mark, err := f.mark()
 	if err == nil && last <= mark.Index {
 		var strayed bool
 		if strayed, err = f.strayed(); err == nil && strayed {
@@ -117,12 +115,8 @@ func (f fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if err := f.failure(); err != nil {
 		return nil, err
 	}
-	var c cut
-	err := f.view(func(s *store.State) error {
-		c.index = s.Mark().Index
-		return nil
-	})
-	return c, err
+	mark, err := f.mark()
+	return cut{mark.Index}, err
 }
 
 // Persist implements raft.FSMSnapshot. The file has been durable since Apply.
@@ -147,12 +141,12 @@ func (f fsm) Restore(from io.ReadCloser) error {
 		return fmt.Errorf("%w: raft snapshot of the metadata: %w", backend.ErrInvalid, err)
 	}
 	index := binary.BigEndian.Uint64(b[:])
-	var have uint64
-	if err := f.view(func(s *store.State) error { have = s.Mark().Index; return nil }); err != nil {
+	have, err := f.mark()
+	if err != nil {
 		return err
 	}
-	if have < index {
-		f.log.Info("this MDS lacks entries that the others have dropped: it copies the metadata", "has", have, "needs", index)
+	if have.Index < index {
+		f.log.Info("this MDS lacks entries that the others have dropped: it copies the metadata", "has", have.Index, "needs", index)
 		if err := f.pull(f.life, index); err != nil {
 			return err
 		}

@@ -13,6 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -69,10 +71,7 @@ func (m *Member) found() error {
 		return err
 	}
 	m.self = identity{ID: founder.ID, UUID: founder.UUID}
-	err = m.state.View(m.life, func(tx store.Txn) (err error) {
-		m.self.Cluster, err = store.ClusterID(tx)
-		return err
-	})
+	m.self.Cluster, err = txn.Read(m.life, m.state, store.ClusterID)
 	if err != nil {
 		return err
 	}
@@ -154,10 +153,7 @@ func (m *Member) joinNew(ctx context.Context) error {
 			said = err.Error()
 			m.log.Warn("waiting for the other MDS, to join them", "at", m.opts.Join, "err", err)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(joinEvery):
-		}
+		await.Sleep(ctx, joinEvery)
 	}
 	m.self = identity{ID: backend.ServerID(reply.GetId()), UUID: string(uuid), Cluster: reply.GetCluster(), Peers: map[backend.ServerID]string{}}
 	for _, p := range reply.GetMembers() {
@@ -166,11 +162,7 @@ func (m *Member) joinNew(ctx context.Context) error {
 	if err := m.pull(ctx, 1); err != nil {
 		return fmt.Errorf("copy the metadata: %w", err)
 	}
-	var cluster string
-	err = m.state.View(ctx, func(tx store.Txn) (err error) {
-		cluster, err = store.ClusterID(tx)
-		return err
-	})
+	cluster, err := txn.Read(ctx, m.state, store.ClusterID)
 	if err == nil && cluster != m.self.Cluster {
 		err = fmt.Errorf("%w: the metadata are of cluster %q, expected %q", backend.ErrInvalid, cluster, m.self.Cluster)
 	}

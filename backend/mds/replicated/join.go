@@ -13,6 +13,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -66,11 +68,9 @@ func final(err error) bool {
 // runJoin sees to it that this member has a vote, and that the others know its address; and finds
 // out whether it was removed, which the others do not tell who is gone.
 func (m *Member) runJoin() {
-	ticker := time.NewTicker(joinEvery)
-	defer ticker.Stop()
 	led := time.Now()
 	said := ""
-	for {
+	for range await.NowAndTicks(m.life, joinEvery) {
 		if leader, _ := m.node.Leader(); leader != 0 {
 			led = time.Now()
 		}
@@ -85,11 +85,6 @@ func (m *Member) runJoin() {
 				said = err.Error()
 				m.log.Info("asking the other MDS for a vote", "answer", err)
 			}
-		}
-		select {
-		case <-ticker.C:
-		case <-m.life.Done():
-			return
 		}
 	}
 }
@@ -163,11 +158,7 @@ func (m *Member) join(ctx context.Context, r *pb.JoinRequest) (*pb.JoinReply, er
 			return nil, err
 		}
 	}
-	reply := &pb.JoinReply{Id: uint32(one.ID), Cluster: m.self.Cluster}
-	for _, s := range m.node.Configuration().Servers {
-		reply.Members = append(reply.Members, memberOf(s))
-	}
-	return reply, nil
+	return &pb.JoinReply{Id: uint32(one.ID), Cluster: m.self.Cluster, Members: each.Map(m.node.Configuration().Servers, memberOf)}, nil
 }
 
 // recordMember finds the member with that uuid, or gives a new one its id.
@@ -281,10 +272,8 @@ func (m *Member) hasLog(learner raft.Server) bool {
 		if slices.EqualFunc(who.GetMembers(), newest, sameMember) {
 			return true
 		}
-		select {
-		case <-ctx.Done():
+		if !await.Sleep(ctx, joinEvery/100) {
 			return false
-		case <-time.After(joinEvery / 100):
 		}
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -14,9 +13,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 	"github.com/opencurve/curve-nbd/backend/internal/latch"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -100,7 +102,7 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 			err = errors.Join(advise(err), m.release())
 		}
 	}()
-	if err := os.Remove(m.path(PulledName)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := filesys.RemoveIfThere(m.path(PulledName)); err != nil {
 		return nil, fmt.Errorf("remove what is left of a copy: %w", err)
 	}
 	if m.state, err = store.OpenState(m.path(FileName)); err != nil {
@@ -169,6 +171,21 @@ func (m *Member) view(fn func(*store.State) error) error {
 	return fn(m.state)
 }
 
+// read returns the result of get on this member's metadata, which may be stale.
+func read[T any](ctx context.Context, m *Member, get func(store.Txn) (T, error)) (found T, err error) {
+	err = m.view(func(s *store.State) (err error) {
+		found, err = txn.Read(ctx, s, get)
+		return err
+	})
+	return found, err
+}
+
+// mark returns the last entry that the metadata have.
+func (m *Member) mark() (mark store.Mark, err error) {
+	err = m.view(func(s *store.State) error { mark = s.Mark(); return nil })
+	return mark, err
+}
+
 // Close ends the member without handing over: see HandOver.
 func (m *Member) Close() error {
 	m.once.Do(func() {
@@ -206,10 +223,7 @@ func (m *Member) release() error {
 
 // Trouble says what is wrong with this member, nil for nothing.
 func (m *Member) Trouble() (what []string) {
-	for _, one := range m.troubles() {
-		what = append(what, one.What)
-	}
-	return what
+	return each.Map(m.troubles(), func(t backend.Trouble) string { return t.What })
 }
 
 func (m *Member) troubles() []backend.Trouble { return append(m.trouble.List(), m.restoreTrouble()...) }

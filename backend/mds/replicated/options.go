@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -52,31 +53,15 @@ type Options struct {
 }
 
 func (o Options) withDefaults() (Options, error) {
-	for _, d := range []struct {
-		field *time.Duration
-		value time.Duration
-	}{
-		// Slower than a chunkserver's: an idle MDS shall cost next to nothing.
-		{&o.Ping, 100 * time.Millisecond},
-		{&o.Lease, 250 * time.Millisecond},
-		{&o.Promise, 300 * time.Millisecond},
-		{&o.Suspect, 400 * time.Millisecond},
-		{&o.Heartbeat, time.Second},
-		{&o.StallLimit, time.Second},
-	} {
-		if *d.field == 0 {
-			*d.field = d.value
-		}
-	}
-	if o.LogLimit == 0 {
-		o.LogLimit = 64 << 20
-	}
-	if o.FS == nil {
-		o.FS = disk.OS()
-	}
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
+	o.Ping = cmp.Or(o.Ping, 100*time.Millisecond)
+	o.Lease = cmp.Or(o.Lease, 250*time.Millisecond)
+	o.Promise = cmp.Or(o.Promise, 300*time.Millisecond)
+	o.Suspect = cmp.Or(o.Suspect, 400*time.Millisecond)
+	o.Heartbeat = cmp.Or(o.Heartbeat, time.Second)
+	o.StallLimit = cmp.Or(o.StallLimit, time.Second)
+	o.LogLimit = cmp.Or(o.LogLimit, 64<<20)
+	o.FS = cmp.Or(o.FS, disk.OS())
+	o.Logger = cmp.Or(o.Logger, slog.Default())
 	if o.Failed == nil {
 		o.Failed = func(error) {}
 	}

@@ -79,35 +79,26 @@ func (m *Member) checkOlder(address string, who *pb.MemberList) error {
 
 // progress says how far the file has come.
 func (m *Member) progress() (p backend.Progress, err error) {
-	err = m.view(func(s *store.State) error {
-		return s.View(m.life, func(tx store.Txn) (err error) {
-			p, err = store.ProgressAt(tx, s.Mark().Index)
-			return err
-		})
-	})
-	return p, err
+	return read(m.life, m, func(tx store.Txn) (backend.Progress, error) { return store.ProgressAt(tx, m.state.Mark().Index) })
 }
 
 // lacks says, in office, whether the group lacks changes that somebody has seen. What it has agreed upon
 // counts, even if this file has yet to get it.
 func (m *Member) lacks(ctx context.Context, seen backend.Progress) (lacks bool, err error) {
-	err = m.view(func(s *store.State) error {
-		return s.View(ctx, func(tx store.Txn) (err error) {
-			if lacks, err = store.Lacks(tx, m.node.CommitIndex(), seen); err == nil && !lacks {
-				lacks, err = store.Dropped(tx, seen)
-			}
-			return err
-		})
+	return read(ctx, m, func(tx store.Txn) (bool, error) {
+		if lacks, err := store.Lacks(tx, m.node.CommitIndex(), seen); err != nil || lacks {
+			return lacks, err
+		}
+		return store.Dropped(tx, seen)
 	})
-	return lacks, err
 }
 
 // strayed says whether the file has changes that the log lacks, though it was not pulled: the others have
 // agreed upon different ones since. That is so when a majority was set back to old copies of its
 // directories. raft takes entries back then that were applied here, and does not say so.
 func (m *Member) strayed() (bool, error) {
-	var mark store.Mark
-	if err := m.view(func(s *store.State) error { mark = s.Mark(); return nil }); err != nil {
+	mark, err := m.mark()
+	if err != nil {
 		return false, err
 	}
 	if mark.Index == m.pulledTo.Load() { // the log has yet to catch up

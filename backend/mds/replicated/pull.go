@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
-	"os"
 	"slices"
 	"time"
 
@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -55,15 +57,9 @@ func (m *Member) pull(ctx context.Context, index uint64) error {
 		leader, _ = m.node.Leader()
 	}
 	sources := slices.Sorted(maps.Keys(book))
-	slices.SortStableFunc(sources, func(a, b backend.ServerID) int {
-		switch {
-		case a == leader && b != leader:
-			return -1
-		case b == leader && a != leader:
-			return 1
-		}
-		return 0
-	})
+	if i := slices.Index(sources, leader); i > 0 {
+		sources = slices.Insert(slices.Delete(sources, i, i+1), 0, leader)
+	}
 	err := fmt.Errorf("%w: no other MDS is known", backend.ErrUnreachable)
 	for _, id := range sources {
 		if id == m.self.ID {
@@ -81,14 +77,14 @@ func (m *Member) pullFrom(ctx context.Context, address string, index uint64) err
 	begun := time.Now()
 	size, err := m.download(ctx, address, index, path)
 	if err != nil {
-		return errors.Join(err, removeIfThere(path))
+		return errors.Join(err, filesys.RemoveIfThere(path))
 	}
 	fresh, err := store.OpenState(path)
 	if err != nil {
-		return errors.Join(err, removeIfThere(path))
+		return errors.Join(err, filesys.RemoveIfThere(path))
 	}
 	if mark := fresh.Mark(); mark.Index == 0 {
-		return errors.Join(fmt.Errorf("%w: the MDS at %s sent metadata that belong to no group", backend.ErrInvalid, address), fresh.Close(), removeIfThere(path))
+		return errors.Join(fmt.Errorf("%w: the MDS at %s sent metadata that belong to no group", backend.ErrInvalid, address), fresh.Close(), filesys.RemoveIfThere(path))
 	}
 	m.stateMu.Lock()
 	defer m.stateMu.Unlock()
@@ -107,27 +103,15 @@ func (m *Member) pullFrom(ctx context.Context, address string, index uint64) err
 	return err
 }
 
-func removeIfThere(path string) error {
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	return nil
-}
-
 // download makes a durable copy of another member's file at path.
 func (m *Member) download(ctx context.Context, address string, index uint64, path string) (size int64, err error) {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return 0, err
-	}
-	err = m.askMember(ctx, address, func(ctx context.Context, c pb.MembersClient) (err error) {
-		size, err = pb.CopyFile(pb.ForCluster(ctx, m.self.Cluster), c, index, f)
-		return err
+	err = filesys.WriteSynced(path, func(w io.Writer) error {
+		return m.askMember(ctx, address, func(ctx context.Context, c pb.MembersClient) (err error) {
+			size, err = pb.CopyFile(pb.ForCluster(ctx, m.self.Cluster), c, index, w)
+			return err
+		})
 	})
-	if err == nil {
-		err = f.Sync()
-	}
-	return size, errors.Join(err, f.Close())
+	return size, err
 }
 
 // upload sends the file, once it has the entry at index.
@@ -135,10 +119,8 @@ func (m *Member) upload(ctx context.Context, index uint64, send func(*pb.FilePar
 	wait, cancel := context.WithTimeout(ctx, entryPatience)
 	defer cancel()
 	for m.applied.Load() < index {
-		select {
-		case <-wait.Done():
+		if !await.Sleep(wait, applyRetry/10) {
 			return fmt.Errorf("%w: this MDS has applied entry %d, and %d was asked for", backend.ErrBusy, m.applied.Load(), index)
-		case <-time.After(applyRetry / 10):
 		}
 	}
 	return pb.SendFile(send, m.CopyTo)

@@ -4,12 +4,14 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
@@ -96,14 +98,7 @@ func (m *Member) transfer(ctx context.Context, to backend.ServerID, drain raftno
 }
 
 func names(ids []backend.ServerID) string {
-	text := ""
-	for i, id := range ids {
-		if i > 0 {
-			text += ", "
-		}
-		text += fmt.Sprintf("mds%d", id)
-	}
-	return text
+	return strings.Join(each.Map(ids, func(id backend.ServerID) string { return fmt.Sprintf("mds%d", id) }), ", ")
 }
 
 // RemoveMember implements pb.MembersServer. The record goes first: a member without one is not
@@ -143,10 +138,7 @@ func (s *service) checkRemoval(ctx context.Context, conf raft.Configuration, id 
 	book := addressesOf(conf)
 	voters, _ := raftnode.MembersOf(conf)
 	if _, ok := book[id]; !ok {
-		all := make([]backend.ServerID, 0, len(book))
-		for _, one := range conf.Servers {
-			all = append(all, raftnet.ParsePeer(one.ID))
-		}
+		all := each.Map(conf.Servers, func(s raft.Server) backend.ServerID { return raftnet.ParsePeer(s.ID) })
 		return fmt.Errorf("%w: the cluster has no mds%d: it has %s", backend.ErrNotFound, id, names(all))
 	}
 	if !slices.Contains(voters, id) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -28,15 +29,8 @@ const strangerFor = 10 * time.Second
 
 // runMissing looks for strangers at the addresses of members that are missing.
 func (m *Member) runMissing() {
-	ticker := time.NewTicker(missEvery)
-	defer ticker.Stop()
 	var strangers onsets
-	for {
-		select {
-		case <-ticker.C:
-		case <-m.life.Done():
-			return
-		}
+	for range await.Ticks(m.life, missEvery) {
 		book := addressesOf(m.node.Configuration())
 		for id, address := range book {
 			if id == m.self.ID || m.net.Linked(id) {
@@ -88,13 +82,7 @@ func (m *Member) unused() bool {
 	if m.used.Load() {
 		return false
 	}
-	var copysets uint64
-	err := m.view(func(s *store.State) error {
-		return s.View(m.life, func(tx store.Txn) (err error) {
-			copysets, err = store.CopysetIDs.Last(tx)
-			return err
-		})
-	})
+	copysets, err := read(m.life, m, store.CopysetIDs.Last)
 	if copysets > 0 {
 		m.used.Store(true)
 	}

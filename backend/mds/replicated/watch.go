@@ -7,6 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
 )
 
@@ -25,16 +26,9 @@ const (
 // runWatch hands over when the disk hangs, which raft alone would never notice, because its
 // heartbeats need no disk; and has the log cut when it is long.
 func (m *Member) runWatch() {
-	ticker := time.NewTicker(watchEvery)
-	defer ticker.Stop()
 	var detector stall.Detector
 	cutAt, resigned := time.Now(), time.Time{}
-	for {
-		select {
-		case <-m.life.Done():
-			return
-		case <-ticker.C:
-		}
+	for range await.Ticks(m.life, watchEvery) {
 		now := time.Now()
 		detector.Tick(now)
 		m.noteOnsets(now)
@@ -79,14 +73,7 @@ func (m *Member) cutLog() {
 // runSpace tells of a full disk while the space that was reserved still lasts. runWatch cannot: it must not
 // wait for the disk.
 func (m *Member) runSpace() {
-	ticker := time.NewTicker(spaceEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-m.life.Done():
-			return
-		case <-ticker.C:
-		}
+	for range await.Ticks(m.life, spaceEvery) {
 		what := ""
 		if space, err := disk.SpaceOf(m.dir); err == nil && space.Total > 0 && space.Free < leastFree {
 			what = "its disk is full, and soon the metadata cannot be changed: free some space"

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	bolt "go.etcd.io/bbolt"
@@ -95,14 +96,12 @@ func (q *Queue) commitUntil(u *Pending) {
 func (q *Queue) withdraw(u *Pending) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for i, w := range q.waiting {
-		if w == u {
-			// A fresh slice: the group that is being committed shares the array.
-			q.waiting = append(append([]*Pending(nil), q.waiting[:i]...), q.waiting[i+1:]...)
-			return true
-		}
+	i := slices.Index(q.waiting, u)
+	if i >= 0 {
+		// A fresh slice: the group that is being committed shares the array.
+		q.waiting = slices.Concat(q.waiting[:i], q.waiting[i+1:])
 	}
-	return false
+	return i >= 0
 }
 
 // Update implements Store.

@@ -22,18 +22,12 @@ func memberKey(id backend.ServerID) []byte {
 
 // Members returns all members, by id.
 func Members(tx Txn) (members []Member, err error) {
-	err = tx.Scan([]byte{keyMember}, nil, func(_, value []byte) (bool, error) {
-		var m Member
-		if err := decodeJSON(value, memberVersion, maxTopologyRecord, "member", &m); err != nil {
-			return false, err
+	return scanAll(tx, []byte{keyMember}, func(value []byte) (m Member, err error) {
+		if err = decodeJSON(value, memberVersion, maxTopologyRecord, "member", &m); err == nil && (m.ID == 0 || m.UUID == "") {
+			err = fmt.Errorf("%w: member %d, uuid %q", errDamaged, m.ID, m.UUID)
 		}
-		if m.ID == 0 || m.UUID == "" {
-			return false, fmt.Errorf("%w: member %d, uuid %q", errDamaged, m.ID, m.UUID)
-		}
-		members = append(members, m)
-		return true, nil
+		return m, err
 	})
-	return members, err
 }
 
 // AddMember stores a new member and returns it with its id, which no other ever gets.
@@ -46,11 +40,7 @@ func AddMember(tx Txn, uuid string) (Member, error) {
 		return Member{}, err
 	}
 	m := Member{ID: backend.ServerID(id), UUID: uuid}
-	b, err := encodeJSON(memberVersion, m)
-	if err != nil {
-		return Member{}, err
-	}
-	return m, tx.Put(memberKey(m.ID), b)
+	return m, putJSON(tx, memberKey(m.ID), memberVersion, m)
 }
 
 // RemoveMember forgets a member.

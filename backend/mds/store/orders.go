@@ -15,18 +15,10 @@ type Orders struct {
 
 // GetOrders returns the orders. There are none at first.
 func GetOrders(tx Txn) (o Orders, err error) {
-	b, err := tx.Get([]byte(keyOrders))
-	if err != nil || b == nil {
-		return o, err
-	}
-	return o, decodeJSON(b, ordersVersion, maxTopologyRecord, "orders", &o)
+	return getJSON[Orders](tx, keyOrders, ordersVersion, "orders")
 }
 
 // PutOrders stores the orders. ErrInvalid if they are too many.
 func PutOrders(tx Txn, o Orders) error {
-	b, err := encodeJSON(ordersVersion, o)
-	if err != nil {
-		return err
-	}
-	return tx.Put([]byte(keyOrders), b)
+	return putJSON(tx, []byte(keyOrders), ordersVersion, o)
 }

@@ -33,12 +33,7 @@ type Restored struct {
 
 // GetRestored returns what is known of a restore, nil if there was none or it was accepted.
 func GetRestored(tx Txn) (*Restored, error) {
-	b, err := tx.Get([]byte(keyRestored))
-	if err != nil || b == nil {
-		return nil, err
-	}
-	r := new(Restored)
-	return r, decodeJSON(b, restoredVersion, maxTopologyRecord, "restore", r)
+	return getJSON[*Restored](tx, keyRestored, restoredVersion, "restore")
 }
 
 // PutRestored stores it; nil means that the restore is accepted.
@@ -46,11 +41,7 @@ func PutRestored(tx Txn, r *Restored) error {
 	if r == nil {
 		return tx.Delete([]byte(keyRestored))
 	}
-	b, err := encodeJSON(restoredVersion, r)
-	if err != nil {
-		return err
-	}
-	return tx.Put([]byte(keyRestored), b)
+	return putJSON(tx, []byte(keyRestored), restoredVersion, r)
 }
 
 // How many ids a restore skips, for each history that it leaves behind. Nobody knows how many were
@@ -223,11 +214,7 @@ type History struct {
 
 // GetHistory returns a zero History for metadata that have no group.
 func GetHistory(tx Txn) (h History, err error) {
-	b, err := tx.Get([]byte(keyHistory))
-	if err != nil || b == nil {
-		return h, err
-	}
-	return h, decodeJSON(b, historyVersion, maxTopologyRecord, "history", &h)
+	return getJSON[History](tx, keyHistory, historyVersion, "history")
 }
 
 func ensureHistory(tx Txn) error {
@@ -238,11 +225,7 @@ func ensureHistory(tx Txn) error {
 }
 
 func beginHistory(tx Txn, restores uint64) error {
-	b, err := encodeJSON(historyVersion, History{ID: rand.Text(), Restores: restores})
-	if err != nil {
-		return err
-	}
-	return tx.Put([]byte(keyHistory), b)
+	return putJSON(tx, []byte(keyHistory), historyVersion, History{ID: rand.Text(), Restores: restores})
 }
 
 // maxLeftBehind keeps a wrong number from using up the ids.

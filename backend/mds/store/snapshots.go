@@ -110,12 +110,7 @@ func decodeSnapshot(b []byte) (Snapshot, error) {
 
 // SnapshotsOf returns the snapshots of a volume, oldest first.
 func SnapshotsOf(tx Txn, id backend.VolumeID) (snapshots []Snapshot, err error) {
-	err = tx.Scan(snapshotsKey(id), nil, func(_, value []byte) (bool, error) {
-		s, err := decodeSnapshot(value)
-		snapshots = append(snapshots, s)
-		return true, err
-	})
-	return snapshots, err
+	return scanAll(tx, snapshotsKey(id), decodeSnapshot)
 }
 
 // GetSnapshot returns the snapshot of an id, and its volume. backend.ErrNotFound.

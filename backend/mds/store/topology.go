@@ -10,6 +10,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"unicode"
 	"unicode/utf8"
 
@@ -81,12 +82,7 @@ func checkAddress(what, address string) error {
 }
 
 func printable(s string) bool {
-	for _, r := range s {
-		if !unicode.IsPrint(r) {
-			return false
-		}
-	}
-	return true
+	return !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
 // Copyset is what is stored about a copyset.
@@ -130,11 +126,7 @@ func (c Copyset) ReplacePeer(out, in backend.ServerID) Copyset {
 
 // PutServer stores a chunkserver, and reserves its id.
 func PutServer(tx Txn, s Server) error {
-	b, err := encodeJSON(serverVersion, s)
-	if err != nil {
-		return err
-	}
-	if err := tx.Put(serverKey(s.ID), b); err != nil {
+	if err := putJSON(tx, serverKey(s.ID), serverVersion, s); err != nil {
 		return err
 	}
 	return ServerIDs.Skip(tx, uint64(s.ID))
@@ -142,11 +134,7 @@ func PutServer(tx Txn, s Server) error {
 
 // PutCopyset stores a copyset, and reserves its id.
 func PutCopyset(tx Txn, c Copyset) error {
-	b, err := encodeJSON(copysetVersion, c)
-	if err != nil {
-		return err
-	}
-	if err := tx.Put(copysetKey(c.ID), b); err != nil {
+	if err := putJSON(tx, copysetKey(c.ID), copysetVersion, c); err != nil {
 		return err
 	}
 	return CopysetIDs.Skip(tx, uint64(c.ID))
@@ -154,22 +142,12 @@ func PutCopyset(tx Txn, c Copyset) error {
 
 // Servers returns all chunkservers, by id.
 func Servers(tx Txn) (servers []Server, err error) {
-	err = tx.Scan([]byte{keyServer}, nil, func(_, value []byte) (bool, error) {
-		s, err := decodeServer(value)
-		servers = append(servers, s)
-		return true, err
-	})
-	return servers, err
+	return scanAll(tx, []byte{keyServer}, decodeServer)
 }
 
 // Copysets returns all copysets, by id.
 func Copysets(tx Txn) (copysets []Copyset, err error) {
-	err = tx.Scan([]byte{keyCopyset}, nil, func(_, value []byte) (bool, error) {
-		c, err := decodeCopyset(value)
-		copysets = append(copysets, c)
-		return true, err
-	})
-	return copysets, err
+	return scanAll(tx, []byte{keyCopyset}, decodeCopyset)
 }
 
 // ChunkCount returns the number of chunks on a copyset.
@@ -196,6 +174,33 @@ func encodeJSON(version byte, record any) ([]byte, error) {
 		return nil, fmt.Errorf("%w: metadata record of %d bytes: at most %d", backend.ErrInvalid, len(body), maxTopologyRecord)
 	}
 	return append([]byte{version}, body...), nil
+}
+
+func putJSON(tx Txn, key []byte, version byte, record any) error {
+	b, err := encodeJSON(version, record)
+	if err != nil {
+		return err
+	}
+	return tx.Put(key, b)
+}
+
+// getJSON returns the zero value if the key is missing.
+func getJSON[T any](tx Txn, key string, version byte, what string) (record T, err error) {
+	b, err := tx.Get([]byte(key))
+	if err == nil && b != nil {
+		err = decodeJSON(b, version, maxTopologyRecord, what, &record)
+	}
+	return record, err
+}
+
+// scanAll decodes the values of all keys with a prefix.
+func scanAll[T any](tx Txn, prefix []byte, decode func([]byte) (T, error)) (all []T, err error) {
+	err = tx.Scan(prefix, nil, func(_, value []byte) (bool, error) {
+		one, err := decode(value)
+		all = append(all, one)
+		return true, err
+	})
+	return all, err
 }
 
 func decodeServer(b []byte) (Server, error) {

@@ -25,11 +25,7 @@ type Writer struct {
 }
 
 func writers(tx Txn) (all []Writer, err error) {
-	b, err := tx.Get([]byte(keyWriters))
-	if err != nil || b == nil {
-		return nil, err
-	}
-	return all, decodeJSON(b, writersVersion, maxTopologyRecord, "writers", &all)
+	return getJSON[[]Writer](tx, keyWriters, writersVersion, "writers")
 }
 
 // skippedByTerm bounds the random number of sessions that each term skips. Chunkservers do not know yet of
@@ -51,11 +47,7 @@ func BeginTerm(tx Txn, after uint64) error {
 		return err
 	}
 	all = append(all, Writer{ID: rand.Uint64() | 1, After: after}) // 0 stands for none
-	b, err := encodeJSON(writersVersion, all[max(0, len(all)-maxWriters):])
-	if err != nil {
-		return err
-	}
-	return tx.Put([]byte(keyWriters), b)
+	return putJSON(tx, []byte(keyWriters), writersVersion, all[max(0, len(all)-maxWriters):])
 }
 
 // ProgressAt says how far the metadata have come with the change at index, which is their last. It is zero

@@ -1,0 +1,24 @@
+// Package txn runs transactions of the metadata store that have a result.
+package txn
+
+import (
+	"context"
+
+	"github.com/opencurve/curve-nbd/backend/mds/store"
+)
+
+type viewer interface {
+	View(ctx context.Context, fn func(store.Txn) error) error
+}
+
+// Read returns the result of get in a read-only transaction, or the zero value and an error.
+func Read[T any](ctx context.Context, db viewer, get func(store.Txn) (T, error)) (found T, err error) {
+	err = db.View(ctx, func(tx store.Txn) (err error) {
+		found, err = get(tx)
+		return err
+	})
+	if err != nil {
+		return *new(T), err
+	}
+	return found, nil
+}
