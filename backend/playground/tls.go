@@ -19,16 +19,13 @@ func (c *Cluster) TLS() (mode identity.Mode, dir string, err error) {
 	return f.mode(), f.tlsDir(), nil
 }
 
-// mode is ModeAccept for the cluster of an older program, whose servers may still run.
-func (f *file) mode() identity.Mode { return cmp.Or(f.TLS, identity.ModeAccept) }
-
 // tlsDir is by default outside of the cluster's directory: a gateway that is only told --mds has to find it.
 func (f *file) tlsDir() string { return cmp.Or(f.TLSDir, identity.DefaultDir()) }
 
 // links are those of a command.
 func (f *file) links() (*identity.Links, error) { return identity.CommandLinks(f.tlsDir(), f.mode()) }
 
-// tlsSettings prepares the certificates for a server. Its settings are variables, which an older program
+// tlsSettings prepares the certificates for a server. Its settings are variables, which release 1
 // ignores.
 func (f *file) tlsSettings() (variables []string, err error) {
 	if f.mode() != identity.ModeOff {

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -31,14 +30,5 @@ func (m *Meta) Source(ctx context.Context, snapshot backend.VolumeID) (backend.V
 // DetachSource implements backend.Clones.
 func (m *Meta) DetachSource(ctx context.Context, id backend.VolumeID, epoch backend.Epoch) error {
 	_, err := ask(ctx, m, pb.MetaClient.DetachSource, &pb.DetachSourceRequest{Volume: uint64(id), Epoch: uint64(epoch)})
-	return err
-}
-
-// CheckClones returns ErrNotSupported if a chunkserver does not know clones.
-func (c *Chunks) CheckClones(ctx context.Context, id backend.ServerID) error {
-	status, err := askServer(ctx, c, id, pb.ChunkClient.GetServerStatus, &pb.GetServerStatusRequest{Brief: true})
-	if err == nil && !status.GetClones() {
-		err = version.Clones.Missing(id)
-	}
 	return err
 }

@@ -77,11 +77,7 @@ func (k *link) openStream(limit context.Context) error {
 	context.AfterFunc(k.life, func() { raw.Close() })
 	st := new(stream)
 	_, st.encrypted = raw.RemoteAddr().(backend.Peer)
-	if st.Stream, err = pb.OpenData(raw); errors.Is(err, pb.ErrOnlyGRPC) {
-		raw.Close()
-		st.Stream, err = pb.OpenIO(k.life, k.conn)
-	}
-	if err != nil {
+	if st.Stream, err = k.openFrames(raw); err != nil {
 		return err
 	}
 	// If that fails, Receive has the reason.

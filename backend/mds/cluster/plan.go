@@ -39,7 +39,7 @@ func (c *Cluster) situation(v *view) schedule.View {
 		}
 		s.Servers[i].Excused = c.maintained(v.servers[i].ID, s.Servers[i].SilentSince)
 	}
-	sizes := !slices.ContainsFunc(v.servers, isOlderProgram)
+	sizes := !slices.ContainsFunc(v.servers, isRelease1)
 	for i, record := range v.copysets {
 		s.Copysets[i] = copysetFor(record, v.reported[record.ID], c.heardAt(s.Now))
 		if !sizes {
@@ -54,12 +54,6 @@ func (c *Cluster) situation(v *view) schedule.View {
 	}
 	s.Spread = c.spread
 	return s
-}
-
-// isOlderProgram says whether a chunkserver does not tell what copysets take. While some do and some do not, those that
-// do would seem to be fuller.
-func isOlderProgram(s backend.ServerInfo) bool {
-	return !s.Silent && s.State != backend.ServerOffline && s.ReserveBytes == 0
 }
 
 func serverFor(s *backend.ServerInfo) schedule.Server {

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// Older programs send their frames as the messages of a gRPC stream. Both sides still can, so that a
+// Release 1 sends its frames as the messages of a gRPC stream. Both sides still can, so that a
 // cluster is upgraded one process at a time.
 const (
 	ioService = "curve.nbd.chunk.v1.IO"
