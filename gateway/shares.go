@@ -7,8 +7,7 @@ import (
 
 // shares wakes clients that wait for their share of the buffers to grow.
 type shares struct {
-	mu      sync.Mutex // guards all below
-	waiters int
+	mu      sync.Mutex    // guards all below
 	changed chan struct{} // closed at the next release
 }
 
@@ -17,14 +16,6 @@ func (s *shares) wait(ctx context.Context, grown func() bool) error {
 	if grown() {
 		return nil
 	}
-	s.mu.Lock()
-	s.waiters++
-	s.mu.Unlock()
-	defer func() {
-		s.mu.Lock()
-		s.waiters--
-		s.mu.Unlock()
-	}()
 	for {
 		s.mu.Lock()
 		if s.changed == nil {
@@ -46,7 +37,7 @@ func (s *shares) wait(ctx context.Context, grown func() bool) error {
 // released is called after a buffer came back.
 func (s *shares) released() {
 	s.mu.Lock()
-	if s.waiters > 0 && s.changed != nil {
+	if s.changed != nil {
 		close(s.changed)
 		s.changed = nil
 	}

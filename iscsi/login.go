@@ -3,6 +3,7 @@ package iscsi
 import (
 	"cmp"
 	"crypto/rand"
+	"errors"
 	"io"
 )
 
@@ -307,7 +308,7 @@ func (l *Login) fail(r *LoginRequest, err error) LoginStep {
 	l.over = true
 	s := LoginStep{Response: l.response(r), Outcome: LoginFailed, Err: e}
 	s.Response.Status = e.Status
-	if moved := redirect(e); moved != nil {
+	if moved, ok := errors.AsType[*Redirect](e); ok {
 		s.Text = AppendText(nil, Pair{keyTargetAddress, moved.To.String()})
 		s.Response.DataLength = len(s.Text)
 	}

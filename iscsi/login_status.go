@@ -113,12 +113,10 @@ var statuses = []struct {
 }
 
 func loginError(err error) *LoginError {
-	var already *LoginError
-	if errors.As(err, &already) {
+	if already, ok := errors.AsType[*LoginError](err); ok {
 		return already
 	}
-	var moved *Redirect
-	if errors.As(err, &moved) {
+	if moved, ok := errors.AsType[*Redirect](err); ok {
 		if moved.Permanent {
 			return &LoginError{StatusMovedPermanently, err}
 		}

@@ -1,7 +1,6 @@
 package iscsi
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -147,10 +146,4 @@ func (l *Login) declarations() []Pair {
 		pairs = append(pairs, l.negotiation.Declare()...)
 	}
 	return pairs
-}
-
-func redirect(err error) *Redirect {
-	var moved *Redirect
-	errors.As(err, &moved)
-	return moved
 }

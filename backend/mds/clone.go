@@ -62,24 +62,10 @@ func (m *MDS) createClone(ctx context.Context, name string, describe func(store.
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
-	info, err := m.updateVolumeOnce(ctx, store.CreateRequest, func(tx store.Txn) (*store.Volume, error) {
-		id, err := store.VolumeIDs.Take(tx, 1)
-		if err != nil {
-			return nil, err
-		}
-		v := &store.Volume{ID: backend.VolumeID(id), Name: name, State: backend.VolumeActive, CreatedAt: m.now().UnixNano(), Version: backend.CloneBase + 1}
-		if err := describe(tx, v); err != nil {
-			return nil, err
-		}
-		if err := link(tx, name, v.ID); err != nil {
-			return nil, err
-		}
-		return v, store.PutVolume(tx, v)
+	return m.create(ctx, "clone", name, func(tx store.Txn, v *store.Volume) error {
+		v.Version = backend.CloneBase + 1
+		return describe(tx, v)
 	})
-	if err != nil {
-		return info, fmt.Errorf("create clone %q: %w", name, err)
-	}
-	return info, nil
 }
 
 // replaceBackupRecord stores the data of next as the backend.BackupRecord of a clone; nil deletes the record.

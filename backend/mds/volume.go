@@ -27,14 +27,22 @@ func (m *MDS) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backen
 	if err := m.AwaitWitnesses(ctx); err != nil { // it may find that ids have to be skipped
 		return backend.VolumeInfo{}, err
 	}
+	return m.create(ctx, "volume", name, func(_ store.Txn, v *store.Volume) error {
+		v.Size, v.Geometry, v.QoS = spec.Size, geometry, spec.QoS
+		return nil
+	})
+}
+
+// create adds a volume or a clone under a clean name. describe fills in the rest of its record.
+func (m *MDS) create(ctx context.Context, kind, name string, describe func(store.Txn, *store.Volume) error) (backend.VolumeInfo, error) {
 	info, err := m.updateVolumeOnce(ctx, store.CreateRequest, func(tx store.Txn) (*store.Volume, error) {
 		id, err := store.VolumeIDs.Take(tx, 1)
 		if err != nil {
 			return nil, err
 		}
-		v := &store.Volume{
-			ID: backend.VolumeID(id), Name: name, Size: spec.Size, Geometry: geometry, QoS: spec.QoS,
-			State: backend.VolumeActive, CreatedAt: m.now().UnixNano(),
+		v := &store.Volume{ID: backend.VolumeID(id), Name: name, State: backend.VolumeActive, CreatedAt: m.now().UnixNano()}
+		if err := describe(tx, v); err != nil {
+			return nil, err
 		}
 		if err := link(tx, name, v.ID); err != nil {
 			return nil, err
@@ -42,7 +50,7 @@ func (m *MDS) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backen
 		return v, store.PutVolume(tx, v)
 	})
 	if err != nil {
-		return info, fmt.Errorf("create volume %q: %w", name, err)
+		return info, fmt.Errorf("create %s %q: %w", kind, name, err)
 	}
 	return info, nil
 }

@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -28,7 +29,7 @@ const (
 // stored and after it was loaded.
 func (t *Target) check() error {
 	if name, err := iscsi.ParseName(t.Name); err != nil || name != t.Name {
-		return fmt.Errorf("%w: target name %q: %w", backend.ErrInvalid, t.Name, orNotLower(err))
+		return fmt.Errorf("%w: target name %q: %w", backend.ErrInvalid, t.Name, cmp.Or(err, errNotLower))
 	}
 	if err := checkText("alias", t.Alias, MaxAlias); err != nil && t.Alias != "" {
 		return err
@@ -43,13 +44,6 @@ func (t *Target) check() error {
 }
 
 var errNotLower = fmt.Errorf("%w: write it in lower case", iscsi.ErrName)
-
-func orNotLower(err error) error {
-	if err == nil {
-		return errNotLower
-	}
-	return err
-}
 
 func (t *Target) checkUnits() error {
 	if len(t.Units) > MaxUnits {

@@ -3,6 +3,7 @@ package target
 import (
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
@@ -36,11 +37,7 @@ func (s *session) nopOut(p *pdu) error {
 		DataLength: len(data), LUN: n.LUN,
 		InitiatorTaskTag: n.InitiatorTaskTag, TargetTransferTag: iscsi.ReservedTag,
 	}
-	answer := newNotice(func(o *sender, b *iscsi.BHS) {
-		reply.Window = o.window(true)
-		reply.Encode(b)
-	})
-	answer.data = data
+	answer := newNotice(&reply, &reply.Window, data)
 	return s.answer(s.answering(n.Immediate, answer), iscsi.BHSSize+len(data))
 }
 
@@ -86,23 +83,15 @@ func (s *session) keepAlive(clock int64) {
 // ping is a NOP-In that wants an answer. It takes no StatSN (11.19.3).
 func (s *session) ping() *notice {
 	s.mu.Lock()
-	if s.transfer++; s.transfer == iscsi.ReservedTag {
-		s.transfer = 1
-	}
-	tag := s.transfer
-	s.mu.Unlock()
-	return newNotice(func(o *sender, b *iscsi.BHS) {
-		n := iscsi.NopIn{InitiatorTaskTag: iscsi.ReservedTag, TargetTransferTag: tag, Window: o.window(false)}
-		n.Encode(b)
-	})
+	defer s.mu.Unlock()
+	n := iscsi.NopIn{InitiatorTaskTag: iscsi.ReservedTag, TargetTransferTag: s.nextTransferTag()}
+	return &notice{pdu: &n, window: &n.Window}
 }
 
 // askLogout asks the initiator to log out, as the target is going away (11.9.1).
 func (s *session) askLogout() {
-	s.post(newNotice(func(o *sender, b *iscsi.BHS) {
-		a := iscsi.AsyncMessage{Event: iscsi.AsyncLogoutRequested, Parameter3: 1, Window: o.window(true)}
-		a.Encode(b)
-	}))
+	a := iscsi.AsyncMessage{Event: iscsi.AsyncLogoutRequested, Parameter3: 1}
+	s.post(newNotice(&a, &a.Window, nil))
 }
 
 // lunsEvent reports that the list of units has changed (11.9.1, event 0), to initiators
@@ -110,12 +99,8 @@ func (s *session) askLogout() {
 func (s *session) lunsEvent() *notice {
 	code := scsi.LUNsChanged
 	sense := []byte{0, 18, 0x70, 0, byte(scsi.UnitAttention), 0, 0, 0, 0, 10, 0, 0, 0, 0, byte(code >> 8), byte(code), 0, 0, 0, 0}
-	n := newNotice(func(o *sender, b *iscsi.BHS) {
-		a := iscsi.AsyncMessage{Event: iscsi.AsyncScsiEvent, DataLength: len(sense), Window: o.window(true)}
-		a.Encode(b)
-	})
-	n.data = sense
-	return n
+	a := iscsi.AsyncMessage{Event: iscsi.AsyncScsiEvent, DataLength: len(sense)}
+	return newNotice(&a, &a.Window, sense)
 }
 
 // logoutRequest ends the session (11.14). It is answered when no command is in execution.
@@ -147,10 +132,7 @@ func (s *session) logoutRequest(p *pdu) error {
 
 func logoutAnswer(l *iscsi.LogoutRequest, result iscsi.LogoutResult) *notice {
 	r := iscsi.LogoutResponse{Result: result, InitiatorTaskTag: l.InitiatorTaskTag}
-	return newNotice(func(o *sender, b *iscsi.BHS) {
-		r.Window = o.window(true)
-		r.Encode(b)
-	})
+	return newNotice(&r, &r.Window, nil)
 }
 
 // answerLogout sends the last PDU of a session.
@@ -249,12 +231,7 @@ func (s *session) textAnswer(r *iscsi.TextRequest) *notice {
 		x.tag++
 		answer.TargetTransferTag = x.tag
 	}
-	n := newNotice(func(o *sender, b *iscsi.BHS) {
-		answer.Window = o.window(true)
-		answer.Encode(b)
-	})
-	n.data = data
-	return n
+	return newNotice(&answer, &answer.Window, data)
 }
 
 // sendTargets lists all targets that the initiator may use, in a discovery session, else its own
@@ -277,11 +254,6 @@ func (s *session) sendTargets(which string) []iscsi.DiscoveredTarget {
 			found = append(found, iscsi.DiscoveredTarget{Name: t.Name, Portals: portals})
 		}
 	}
-	slices.SortFunc(found, func(a, b iscsi.DiscoveredTarget) int {
-		if a.Name < b.Name {
-			return -1
-		}
-		return 1
-	})
+	slices.SortFunc(found, func(a, b iscsi.DiscoveredTarget) int { return strings.Compare(a.Name, b.Name) })
 	return found
 }

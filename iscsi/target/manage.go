@@ -64,10 +64,7 @@ func (s *session) taskRequest(p *pdu) error {
 
 func (s *session) taskAnswer(r *iscsi.TaskRequest, result iscsi.TaskResult) *notice {
 	a := iscsi.TaskResponse{Result: result, InitiatorTaskTag: r.InitiatorTaskTag}
-	return s.answering(r.Immediate, newNotice(func(o *sender, b *iscsi.BHS) {
-		a.Window = o.window(true)
-		a.Encode(b)
-	}))
+	return s.answering(r.Immediate, newNotice(&a, &a.Window, nil))
 }
 
 // abortTask aborts one command. The caller has called writer.Begin.

@@ -11,25 +11,30 @@ import (
 // notice is any reply but that of a SCSI command: one PDU.
 type notice struct {
 	session *session
-	// encode writes the header, with the window as it is when the PDU goes out.
-	encode func(*sender, *iscsi.BHS)
+	pdu     header
+	// window is in pdu, and is filled in when the PDU goes out. status says that the PDU takes a StatSN.
+	window *iscsi.Window
+	status bool
 	data   []byte
 	// counted: it answers a request that counts in the command window, or as immediate.
 	counted, immediate bool
 }
 
-func newNotice(encode func(*sender, *iscsi.BHS)) *notice { return &notice{encode: encode} }
+type header interface{ Encode(*iscsi.BHS) }
+
+// newNotice returns a notice that takes a StatSN. The window must be that of pdu.
+func newNotice(pdu header, window *iscsi.Window, data []byte) *notice {
+	return &notice{pdu: pdu, window: window, status: true, data: data}
+}
 
 // appendTo implements reply.
 func (n *notice) appendTo(o *sender) {
 	if n.counted && !n.immediate {
 		o.maxCmdSN.Add(1)
 	}
-	if n.encode == nil {
-		return
-	}
 	b := o.head()
-	n.encode(o, b)
+	*n.window = o.window(n.status)
+	n.pdu.Encode(b)
 	o.headDone(b)
 	o.data([][]byte{n.data}, 0, int64(len(n.data)))
 }
@@ -66,12 +71,7 @@ func (s *session) answering(immediate bool, n *notice) *notice {
 // newReject refuses a PDU, whose header it repeats (11.17).
 func newReject(bhs *iscsi.BHS, reason iscsi.RejectReason) *notice {
 	r := iscsi.Reject{Reason: reason, DataLength: iscsi.BHSSize}
-	n := newNotice(func(o *sender, b *iscsi.BHS) {
-		r.Window = o.window(true)
-		r.Encode(b)
-	})
-	n.data = slices.Clone(bhs[:])
-	return n
+	return newNotice(&r, &r.Window, slices.Clone(bhs[:]))
 }
 
 // complain logs a fault of the initiator as a warning, once a second at most, so that no initiator

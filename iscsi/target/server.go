@@ -163,10 +163,7 @@ func (s *Server) Serve(l net.Listener) error {
 		s.mu.Lock()
 		s.portals = append(s.portals, a)
 		s.mu.Unlock()
-		select {
-		case s.listening <- struct{}{}:
-		default: // somebody looks anyway
-		}
+		signal(s.listening)
 	}
 	return s.Server.Serve(l)
 }

@@ -110,10 +110,7 @@ func (s *session) afterData(t *task) error {
 // nextR2T asks for the next sequence of data. With session.mu held.
 func (t *task) nextR2T() *notice {
 	s := t.session
-	if s.transfer++; s.transfer == iscsi.ReservedTag {
-		s.transfer = 1
-	}
-	t.tag = s.transfer
+	t.tag = s.nextTransferTag()
 	n := min(s.params.MaxBurstLength, t.to-t.received)
 	t.end, t.dataSN = t.received+n, 0
 	t.await()
@@ -122,10 +119,7 @@ func (t *task) nextR2T() *notice {
 		R2TSN: t.r2ts, BufferOffset: t.received, DesiredLength: n,
 	}
 	t.r2ts++
-	return newNotice(func(o *sender, b *iscsi.BHS) {
-		r.Window = o.window(false)
-		r.Encode(b)
-	})
+	return &notice{pdu: &r, window: &r.Window}
 }
 
 // dataOut serves a Data-Out PDU.
@@ -185,4 +179,12 @@ func (s *session) unregister(t *task) {
 	defer s.mu.Unlock()
 	delete(s.tasks, t.itt)
 	t.phase = phaseNew
+}
+
+// nextTransferTag needs s.mu.
+func (s *session) nextTransferTag() uint32 {
+	if s.transfer++; s.transfer == iscsi.ReservedTag {
+		s.transfer = 1
+	}
+	return s.transfer
 }

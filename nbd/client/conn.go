@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"net"
+	"slices"
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -168,10 +170,7 @@ func (c *Conn) read(in *replies) {
 		}
 	}
 	c.mu.Lock()
-	left := make([]*Request, 0, len(c.pending))
-	for _, r := range c.pending {
-		left = append(left, r)
-	}
+	left := slices.Collect(maps.Values(c.pending))
 	reason := c.err
 	c.mu.Unlock()
 	for _, r := range left {

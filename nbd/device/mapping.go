@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -324,13 +325,8 @@ func (m *mapping) missing() int { return m.record.Connections - int(m.live.Load(
 
 // busyError is backend.ErrBusy that names the users of a device.
 func busyError(what string, users []string) error {
-	text := what
-	for i, u := range users {
-		sep := ", "
-		if i == 0 {
-			sep = ": "
-		}
-		text += sep + u
+	if len(users) > 0 {
+		what += ": " + strings.Join(users, ", ")
 	}
-	return fmt.Errorf("%w: %s", backend.ErrBusy, text)
+	return fmt.Errorf("%w: %s", backend.ErrBusy, what)
 }

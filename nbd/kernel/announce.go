@@ -16,19 +16,19 @@ func (s System) Announce(index int) error {
 	}
 	var errs []error
 	for _, n := range nodes {
-		if err := announce(n); !errors.Is(err, fs.ErrNotExist) { // a partition that went meanwhile
+		if err := writeAttribute(filepath.Join(n.dir, "uevent"), "change"); !errors.Is(err, fs.ErrNotExist) { // a partition that went meanwhile
 			errs = append(errs, err)
 		}
 	}
 	return errors.Join(errs...)
 }
 
-func announce(n node) error {
-	// Without O_CREATE: where the file is missing, the device is gone.
-	f, err := os.OpenFile(filepath.Join(n.dir, "uevent"), os.O_WRONLY, 0)
+// writeAttribute writes to a file of sysfs, and never creates one.
+func writeAttribute(path, value string) error {
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteString("change")
+	_, err = f.WriteString(value)
 	return errors.Join(err, f.Close())
 }

@@ -3,9 +3,7 @@ package kernel
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"strconv"
 	"strings"
@@ -81,12 +79,7 @@ func (s System) Apply(text string) error {
 
 // setTimer sets the timer of requests: the driver looks at each that is not answered by then.
 func (s System) setTimer(index int, d time.Duration) error {
-	f, err := os.OpenFile(s.block(index, "queue/io_timeout"), os.O_WRONLY, 0) // sysfs has it, or nobody
-	if err != nil {
-		return err
-	}
-	_, err = f.WriteString(strconv.FormatInt(d.Milliseconds(), 10))
-	return errors.Join(err, f.Close())
+	return writeAttribute(s.block(index, "queue/io_timeout"), strconv.FormatInt(d.Milliseconds(), 10))
 }
 
 // WaitsForOnly says whether the driver can wait for a slow server on the only socket of a

@@ -57,9 +57,7 @@ type System struct {
 }
 
 func (s System) path(elem ...string) string {
-	root := s.root
-	root = cmp.Or(root, "/")
-	return filepath.Join(append([]string{root}, elem...)...)
+	return filepath.Join(append([]string{cmp.Or(s.root, "/")}, elem...)...)
 }
 
 func (s System) block(index int, elem ...string) string {

@@ -26,10 +26,11 @@ func Open(fsys disk.FS, dir string, opts Options) (*Log, error) {
 		return nil, diskError("make "+dir, err)
 	}
 	l := &Log{
-		fs: fsys, dir: dir, opts: opts, pool: newPool(fsys, dir, opts), meters: newMeters(), opened: time.Now(),
+		fs: fsys, dir: dir, opts: opts, pool: newPool(fsys, dir, opts), opened: time.Now(),
 		groups: make(map[backend.CopysetID]*Group), cache: cache{limit: opts.CacheBytes}, round: 1,
 		wake: make(chan struct{}, 1), leaving: make(chan struct{}), dead: make(chan struct{}), stopped: make(chan struct{}),
 	}
+	l.meters = newMeters(l)
 	l.room = sync.NewCond(&l.mu)
 	r := &recovery{l: l, fresh: true}
 	w := &writer{l: l}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -120,25 +119,10 @@ func (m *Member) askAgain() error {
 	return err
 }
 
-// learners are members without a vote that have asked for one.
-type learners struct {
-	mu    sync.Mutex
-	asked map[backend.ServerID]time.Time
-}
-
-func (l *learners) note(id backend.ServerID) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.asked == nil {
-		l.asked = make(map[backend.ServerID]time.Time)
-	}
-	l.asked[id] = time.Now()
-}
-
-func (l *learners) waits(id backend.ServerID) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return time.Since(l.asked[id]) < learnerFresh
+// wantsVote says whether a learner has asked for a vote lately.
+func (m *Member) wantsVote(id backend.ServerID) bool {
+	at, asked := m.learned.Load(id)
+	return asked && time.Since(at.(time.Time)) < learnerFresh
 }
 
 // join takes a member in, on the leader. It may be repeated.
@@ -224,7 +208,7 @@ func (m *Member) takeIn(id backend.ServerID, r *pb.JoinRequest) error {
 	if r.GetApplied()+learnerLag < m.applied.Load() {
 		return nil // it asks again
 	}
-	m.learned.note(id)
+	m.learned.Store(id, time.Now())
 	return m.promote()
 }
 
@@ -236,7 +220,7 @@ func (m *Member) promote() error {
 	for _, s := range m.node.Configuration().Servers {
 		if s.Suffrage == raft.Voter {
 			voters++
-		} else if m.learned.waits(raftnet.ParsePeer(s.ID)) && m.hasLog(s) {
+		} else if m.wantsVote(raftnet.ParsePeer(s.ID)) && m.hasLog(s) {
 			ready = append(ready, s)
 		}
 	}

@@ -71,7 +71,8 @@ type Member struct {
 
 	// members is held by whoever changes the members of the group.
 	members latch.Mutex
-	learned learners
+	// learned has the time at which each learner last asked for a vote, by its id.
+	learned sync.Map
 
 	failOnce sync.Once
 	failed   atomic.Pointer[error]

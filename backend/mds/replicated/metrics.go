@@ -4,40 +4,26 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// collector has what is worth watching about a member. The counters of the log and the links are
-// their own.
-type collector struct{ *Member }
-
-var (
-	leadsDesc   = prometheus.NewDesc("curve_mds_leads", "1 on the MDS that leads.", nil, nil)
-	termDesc    = prometheus.NewDesc("curve_mds_term", "Term of the newest leader that is known.", nil, nil)
-	appliedDesc = prometheus.NewDesc("curve_mds_applied_index", "Last log entry that the metadata have.", nil, nil)
-	membersDesc = prometheus.NewDesc("curve_mds_voters", "MDS that vote.", nil, nil)
-)
-
-// Describe implements prometheus.Collector.
-func (c collector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{leadsDesc, termDesc, appliedDesc, membersDesc} {
-		ch <- d
-	}
-}
-
-// Collect implements prometheus.Collector.
-func (c collector) Collect(ch chan<- prometheus.Metric) {
-	leads := 0.
-	if c.office.Load() != nil {
-		leads = 1
-	}
-	_, term := c.node.Leader()
-	gauge := func(d *prometheus.Desc, v float64) { ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v) }
-	gauge(leadsDesc, leads)
-	gauge(termDesc, float64(term))
-	gauge(appliedDesc, float64(c.applied.Load()))
-	gauge(membersDesc, float64(len(c.node.Voters())))
-}
-
+// collectors has what is worth watching about a member. The counters of the log and the links are their own.
 func (m *Member) collectors() []prometheus.Collector {
-	return []prometheus.Collector{collector{m}, m.raftLog, m.net}
+	gauge := func(name, help string, value func() float64) prometheus.Collector {
+		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, value)
+	}
+	return []prometheus.Collector{
+		gauge("curve_mds_leads", "1 on the MDS that leads.", func() float64 {
+			if m.office.Load() != nil {
+				return 1
+			}
+			return 0
+		}),
+		gauge("curve_mds_term", "Term of the newest leader that is known.", func() float64 {
+			_, term := m.node.Leader()
+			return float64(term)
+		}),
+		gauge("curve_mds_applied_index", "Last log entry that the metadata have.", func() float64 { return float64(m.applied.Load()) }),
+		gauge("curve_mds_voters", "MDS that vote.", func() float64 { return float64(len(m.node.Voters())) }),
+		m.raftLog, m.net,
+	}
 }
 
 func (m *Member) startMetrics() {
