@@ -62,17 +62,11 @@ func (c *conn) tooLong() uint32 {
 // offset is the command's offset for the volume. One that does not fit becomes the largest,
 // which is past the end of every volume.
 func (cmd *command) offset() int64 {
-	if cmd.Offset > math.MaxInt64 {
-		return math.MaxInt64
-	}
-	return int64(cmd.Offset)
+	return int64(min(cmd.Offset, math.MaxInt64))
 }
 
 func (cmd *command) length() int64 {
-	if cmd.Length > math.MaxInt64 {
-		return math.MaxInt64
-	}
-	return int64(cmd.Length)
+	return int64(min(cmd.Length, math.MaxInt64))
 }
 
 // opOf is the volume's operation for a command.

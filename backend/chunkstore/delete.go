@@ -3,6 +3,7 @@ package chunkstore
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
@@ -18,15 +19,13 @@ func (s *Store) Delete(ctx context.Context, vol backend.VolumeID, chunks []backe
 	// Delete in steps, so that ctx can stop the deletion of a large volume. The caller repeats the
 	// call for the rest.
 	const step = 1024
-	for len(chunks) > 0 {
+	for some := range slices.Chunk(chunks, step) {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		n := min(step, len(chunks))
-		if err := s.layers.removeChunks(chunks[:n]); err != nil {
+		if err := s.layers.removeChunks(some); err != nil {
 			return fmt.Errorf("delete chunks of %v: %w", vol, err)
 		}
-		chunks = chunks[n:]
 	}
 	return nil
 }

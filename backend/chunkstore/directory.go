@@ -1,6 +1,7 @@
 package chunkstore
 
 import (
+	"slices"
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -36,13 +37,9 @@ func (d *directory) makeDirs() error {
 	if err != nil {
 		return disk.Error("list the chunk directory "+d.path, err)
 	}
-	found := make(map[string]bool, len(have))
-	for _, name := range have {
-		found[name] = true
-	}
 	for i := range subdirs {
 		dir, _ := chunkName(backend.ChunkID(i))
-		if found[dir] {
+		if slices.Contains(have, dir) {
 			continue
 		}
 		if err := d.fs.MkdirAll(d.path + "/" + dir); err != nil {

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"strconv"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -54,21 +55,20 @@ const (
 	sectorSize = 512
 	pageSize   = 4096
 
-	tableOff        = pageSize
-	entrySize       = 4
-	entriesPerPage  = pageSize / entrySize
-	maxBlocks       = backend.MaxChunkSize / blockSize
-	maxTablePages   = maxBlocks / entriesPerPage
-	dataAlign       = 64 << 10
-	formatVersion   = 1
-	headerSumOff    = 508
-	headerReserved  = 44
-	headerMagic     = "CurveChk"
-	sealMagic       = "CurveSea"
-	markNone        = 0
-	markDirty       = 1
-	markClean       = 2
-	chunkNameDigits = 16
+	tableOff       = pageSize
+	entrySize      = 4
+	entriesPerPage = pageSize / entrySize
+	maxBlocks      = backend.MaxChunkSize / blockSize
+	maxTablePages  = maxBlocks / entriesPerPage
+	dataAlign      = 64 << 10
+	formatVersion  = 1
+	headerSumOff   = 508
+	headerReserved = 44
+	headerMagic    = "CurveChk"
+	sealMagic      = "CurveSea"
+	markNone       = 0
+	markDirty      = 1
+	markClean      = 2
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -199,20 +199,7 @@ func chunkName(id backend.ChunkID) (dir, name string) {
 }
 
 func parseChunkName(dir, name string) (backend.ChunkID, bool) {
-	if len(name) != chunkNameDigits {
-		return 0, false
-	}
-	var id uint64
-	for _, c := range []byte(name) {
-		switch {
-		case c >= '0' && c <= '9':
-			id = id<<4 | uint64(c-'0')
-		case c >= 'a' && c <= 'f':
-			id = id<<4 | uint64(c-'a'+10)
-		default:
-			return 0, false
-		}
-	}
-	wantDir, _ := chunkName(backend.ChunkID(id))
-	return backend.ChunkID(id), dir == wantDir
+	id, err := strconv.ParseUint(name, 16, 64)
+	wantDir, wantName := chunkName(backend.ChunkID(id))
+	return backend.ChunkID(id), err == nil && dir == wantDir && name == wantName
 }

@@ -3,6 +3,7 @@ package chunkstore
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -151,10 +152,7 @@ func (x *index) appendChunks(dst []*chunk, i int) []*chunk {
 	sh := &x.shards[i]
 	sh.mu.RLock()
 	defer sh.mu.RUnlock()
-	for _, c := range sh.chunks {
-		dst = append(dst, c)
-	}
-	return dst
+	return slices.AppendSeq(dst, maps.Values(sh.chunks))
 }
 
 // ids returns the chunks that have a file, in order.
@@ -163,9 +161,7 @@ func (x *index) ids() []backend.ChunkID {
 	for i := range x.shards {
 		sh := &x.shards[i]
 		sh.mu.RLock()
-		for id := range sh.files {
-			ids = append(ids, id)
-		}
+		ids = slices.AppendSeq(ids, maps.Keys(sh.files))
 		sh.mu.RUnlock()
 	}
 	slices.Sort(ids)

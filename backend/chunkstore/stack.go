@@ -1,6 +1,7 @@
 package chunkstore
 
 import (
+	"maps"
 	"slices"
 	"sync"
 
@@ -123,10 +124,7 @@ func (l *layers) filesOf(ref backend.ChunkRef) []backend.ChunkRef {
 // each calls fn for all stacks.
 func (x *stacks) each(fn func(*stack)) {
 	x.mu.RLock()
-	all := make([]*stack, 0, len(x.of))
-	for _, st := range x.of {
-		all = append(all, st)
-	}
+	all := slices.Collect(maps.Values(x.of))
 	x.mu.RUnlock()
 	for _, st := range all {
 		fn(st)

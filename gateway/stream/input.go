@@ -68,8 +68,7 @@ type Input struct {
 	n         int
 	err       error
 
-	deadline              time.Time // of SetDeadline
-	first                 [64]byte  // for reads without a descriptor
+	first                 [64]byte // for reads without a descriptor
 	draining, interrupted atomic.Bool
 
 	// waiting is the server's clock when the reader began to wait for the rest of a
@@ -122,7 +121,6 @@ func (in *Input) stalled(before int64) bool {
 
 // SetDeadline sets the deadline of all reads that follow; the zero time is none.
 func (in *Input) SetDeadline(t time.Time) {
-	in.deadline = t
 	_ = in.nc.SetReadDeadline(t)
 	if in.draining.Load() { // that has just replaced the deadline of Drain
 		_ = in.nc.SetReadDeadline(time.Now())

@@ -147,11 +147,7 @@ func (g *Group) dropPrefix(high uint64) {
 	if g.slots.n == 0 || high < g.first {
 		return
 	}
-	for g.slots.n > 0 && g.first <= high {
-		g.releaseSlot(g.slots.at(0))
-		g.slots.popFront()
-		g.first++
-	}
+	g.releaseThrough(high)
 	g.cached = max(g.cached, g.first)
 	g.parent.push(g, item{kind: recordPrefix, index: high, size: recordHeadLen})
 }
@@ -162,17 +158,28 @@ func (g *Group) dropSuffix(low uint64) {
 	if g.slots.n == 0 || low > g.last {
 		return
 	}
-	for g.slots.n > 0 && g.last >= low {
-		g.releaseSlot(g.slots.at(g.slots.n - 1))
-		g.slots.popBack()
-		g.last--
-	}
+	g.releaseFrom(low)
 	g.cached = min(g.cached, g.last+1)
 	g.clamp(g.last)
 	if g.parent.opts.planted.has(skipTruncateRecord) {
 		return
 	}
 	g.parent.push(g, item{kind: recordSuffix, index: low, size: recordHeadLen})
+}
+
+// releaseThrough forgets the entries up to high, and releaseFrom those from low on. They write no record.
+func (g *Group) releaseThrough(high uint64) {
+	for ; g.slots.n > 0 && g.first <= high; g.first++ {
+		g.releaseSlot(g.slots.at(0))
+		g.slots.popFront()
+	}
+}
+
+func (g *Group) releaseFrom(low uint64) {
+	for ; g.slots.n > 0 && g.last >= low; g.last-- {
+		g.releaseSlot(g.slots.at(g.slots.n - 1))
+		g.slots.popBack()
+	}
 }
 
 // releaseSlot subtracts a slot that is removed from all sums.
@@ -276,10 +283,7 @@ func (g *Group) changeDurably(queue func() error) error {
 
 // clear removes everything that the group has in memory.
 func (g *Group) clear() {
-	for g.slots.n > 0 {
-		g.releaseSlot(g.slots.at(g.slots.n - 1))
-		g.slots.popBack()
-	}
+	g.releaseFrom(0)
 	for key, v := range g.stable {
 		if v.seg != nil {
 			g.parent.dropLive(v.seg, v.size)

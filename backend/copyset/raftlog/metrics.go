@@ -38,7 +38,7 @@ func newMeters(l *Log) *meters {
 		of("cached_bytes", "Bytes of entries kept in memory.", locked(func() int64 { return l.cache.bytes })),
 		of("segments", "Segments in use.", locked(func() int64 { return int64(len(l.segs)) })),
 		of("live_bytes", "Bytes of records that are needed.", locked(l.liveBytes)),
-		of("damaged_groups", "Groups that must be rebuilt. Alert on any.", locked(l.damagedGroups)),
+		of("damaged_groups", "Groups that must be rebuilt. Alert on any.", func() float64 { return float64(len(l.Damaged())) }),
 		of("spare_segments", "Segments ready for use.", func() float64 { return float64(l.pool.count()) }),
 		of("stalled_seconds", "How long the write under way has been running.", func() float64 { return l.Stalled().Seconds() }),
 	}
@@ -49,16 +49,6 @@ func (l *Log) liveBytes() int64 {
 	var n int64
 	for _, s := range l.segs {
 		n += s.live
-	}
-	return n
-}
-
-func (l *Log) damagedGroups() int64 {
-	var n int64
-	for _, g := range l.groups {
-		if g.damage != nil {
-			n++
-		}
 	}
 	return n
 }

@@ -66,14 +66,9 @@ const (
 )
 
 func (o Options) withDefaults() (Options, error) {
-	defaults := func(v *int64, d int64) {
-		if *v == 0 {
-			*v = d
-		}
-	}
-	defaults(&o.SegmentBytes, 64<<20)
-	defaults(&o.CacheBytes, 64<<20)
-	defaults(&o.QueueBytes, 64<<20)
+	o.SegmentBytes = cmp.Or(o.SegmentBytes, 64<<20)
+	o.CacheBytes = cmp.Or(o.CacheBytes, 64<<20)
+	o.QueueBytes = cmp.Or(o.QueueBytes, 64<<20)
 	o.Reserve = cmp.Or(o.Reserve, 2)
 	o.idle = cmp.Or(o.idle, markIdle)
 	o.Logger = cmp.Or(o.Logger, slog.Default())

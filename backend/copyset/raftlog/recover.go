@@ -284,13 +284,9 @@ func (r *recovery) startWriting(w *writer, end position) error {
 		end = r.used[n-1].head.prev
 		l.segs = l.segs[:n-1]
 	}
-	inUse := make(map[*segment]bool)
-	for _, s := range l.segs {
-		inUse[s] = true
-	}
 	l.pool.firstDurable.Store(^uint32(0)) // segments that are not in use are not needed
 	for _, f := range r.files {
-		if inUse[f.segment] {
+		if slices.Contains(l.segs, f.segment) {
 			continue
 		}
 		if complete(l.fs, f.segment) {

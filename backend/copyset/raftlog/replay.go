@@ -139,17 +139,9 @@ func (r *recovery) apply(g *Group, s *segment, off uint32, rec record) error {
 		g.appendSlot(slot{seg: s, off: off, size: uint32(rec.size), term: rec.term})
 		s.live += rec.size
 	case recordPrefix:
-		for g.slots.n > 0 && g.first <= rec.index {
-			g.releaseSlot(g.slots.at(0))
-			g.slots.popFront()
-			g.first++
-		}
+		g.releaseThrough(rec.index)
 	case recordSuffix:
-		for g.slots.n > 0 && g.last >= rec.index {
-			g.releaseSlot(g.slots.at(g.slots.n - 1))
-			g.slots.popBack()
-			g.last--
-		}
+		g.releaseFrom(rec.index)
 	case recordSet:
 		v := &value{key: string(rec.head), val: append([]byte(nil), rec.data...), seg: s, off: off, size: rec.size}
 		if old := g.stable[v.key]; old != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"net"
 	"sync"
@@ -63,7 +64,7 @@ func Start(o Options) (*Net, error) {
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	n.groups.Store(&map[backend.CopysetID]*Group{})
 	n.peers.Store(&map[backend.ServerID]*peer{})
-	n.clock.init()
+	n.clock.wake = make(chan struct{}, 1)
 	n.wg.Go(n.accept)
 	if o.Rest > 0 {
 		n.wg.Go(n.tendPauses)
@@ -109,10 +110,7 @@ func (n *Net) addPeer(id backend.ServerID) *peer {
 		return nil
 	}
 	p := newPeer(n, id)
-	peers := make(map[backend.ServerID]*peer, len(old)+1)
-	for k, v := range old {
-		peers[k] = v
-	}
+	peers := maps.Clone(old)
 	peers[id] = p
 	n.peers.Store(&peers)
 	return p
@@ -154,11 +152,7 @@ func (n *Net) Group(id backend.CopysetID, gate Gate) *Group {
 
 // setGroupLocked sets the Group of a copyset, or removes it if g is nil.
 func (n *Net) setGroupLocked(id backend.CopysetID, g *Group) {
-	old := *n.groups.Load()
-	groups := make(map[backend.CopysetID]*Group, len(old)+1)
-	for k, v := range old {
-		groups[k] = v
-	}
+	groups := maps.Clone(*n.groups.Load())
 	if groups[id] = g; g == nil {
 		delete(groups, id)
 	}
@@ -197,7 +191,6 @@ func (n *Net) Close() error {
 	for _, p := range *n.peers.Load() {
 		p.breakLinks(context.Canceled)
 	}
-	n.clock.stop()
 	n.wg.Wait()
 	return err
 }

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -92,11 +94,7 @@ func (p *peer) setAddress(address string) {
 		return
 	}
 	if address == "" {
-		for _, l := range []*link{p.control.Load(), p.data.Load()} {
-			if l != nil {
-				l.close(errNoAddress)
-			}
-		}
+		closeLinks(errNoAddress, p.control.Load(), p.data.Load())
 	}
 	await.Wake(p.redial[0])
 	await.Wake(p.redial[1])
@@ -354,10 +352,13 @@ func (p *peer) detachInbound(l *link) {
 func (p *peer) breakLinks(err error) {
 	p.mu.Lock()
 	links := []*link{p.control.Load(), p.data.Load()}
-	for l := range p.inbound {
-		links = append(links, l)
-	}
+	links = slices.AppendSeq(links, maps.Keys(p.inbound))
 	p.mu.Unlock()
+	closeLinks(err, links...)
+}
+
+// closeLinks closes those of links that are not nil.
+func closeLinks(err error, links ...*link) {
 	for _, l := range links {
 		if l != nil {
 			l.close(err)

@@ -14,17 +14,11 @@ type scheduler struct {
 	mu   sync.Mutex
 	heap alarms
 	wake chan struct{}
-	end  chan struct{}
-	once sync.Once
 }
 
 type alarm struct {
 	at    instant
 	group *Group
-}
-
-func (s *scheduler) init() {
-	s.wake, s.end = make(chan struct{}, 1), make(chan struct{})
 }
 
 // at calls g.alarm at time t, or soon after. A group has at most one alarm for each time.
@@ -68,15 +62,13 @@ func (s *scheduler) run(n *Net) {
 		}
 		timer.Reset(wait)
 		select {
-		case <-s.end:
+		case <-n.ctx.Done():
 			return
 		case <-s.wake:
 		case <-timer.C:
 		}
 	}
 }
-
-func (s *scheduler) stop() { s.once.Do(func() { close(s.end) }) }
 
 // alarm does what is due in the group.
 func (g *Group) alarm() {

@@ -69,10 +69,6 @@ func (p *peer) watch(last, now instant, period time.Duration) {
 		g.failHeartbeats(p.id, false)
 	}
 	if silence > instant(breakFactor*n.opts.Suspect) {
-		for _, l := range []*link{p.control.Load(), p.data.Load()} {
-			if l != nil {
-				l.close(errSilent)
-			}
-		}
+		closeLinks(errSilent, p.control.Load(), p.data.Load())
 	}
 }

@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -19,12 +20,7 @@ const (
 // Waiting returns the servers that are gone, and whose replicas are not made again yet, because too many fell
 // silent at once.
 func Waiting(v View, o Policy) []backend.ServerID {
-	var ids []backend.ServerID
-	for id := range newPlanner(v, o, 0).waits {
-		ids = append(ids, id)
-	}
-	slices.Sort(ids)
-	return ids
+	return slices.Sorted(maps.Keys(newPlanner(v, o, 0).waits))
 }
 
 // waiting is Waiting for the planner. Servers without replicas do not count.

@@ -39,7 +39,6 @@ import (
 type Router struct {
 	replicas   backend.Replicas
 	meta       backend.Meta
-	volume     backend.VolumeID
 	session    backend.SessionID
 	grant      backend.Grant
 	follows    bool // see Options
@@ -121,7 +120,6 @@ func New(replicas backend.Replicas, meta backend.Meta, lease backend.Lease, o Op
 	r := &Router{
 		replicas:   replicas,
 		meta:       meta,
-		volume:     lease.Volume.ID,
 		session:    lease.Session,
 		grant:      lease.Volume.Grant,
 		tryTimeout: o.TryTimeout,

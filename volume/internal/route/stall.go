@@ -1,10 +1,8 @@
 package route
 
 import (
-	"cmp"
 	"fmt"
 	"log/slog"
-	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -140,7 +138,6 @@ func (r *Router) Stalls(now time.Time) []Stall {
 		}
 		c.mu.Unlock()
 	}
-	slices.SortFunc(found, func(a, b Stall) int { return cmp.Compare(a.Copyset, b.Copyset) })
 	return found
 }
 
