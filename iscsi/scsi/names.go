@@ -70,8 +70,8 @@ func (u *Unit) identification(n *Nexus) []byte {
 	b = designator(b, codeASCII, ofUnit|designatorT10, append(fixed(vendor, 8), u.names.serial...))
 	b = designator(b, codeUTF8, ofUnit|designatorName, nameString("naa."+hex.EncodeToString(naa[:])))
 	b = designator(b, codeBinary, ofPort|designatorPort, []byte{0, 0, byte(n.port.ID >> 8), byte(n.port.ID)})
-	if group, ok := u.groupOf(n.port.ID); ok {
-		b = designator(b, codeBinary, ofPort|designatorGroup, []byte{0, 0, byte(group >> 8), byte(group)})
+	if g := groupWith(u.allGroups(), n.port.ID); g != nil {
+		b = designator(b, codeBinary, ofPort|designatorGroup, []byte{0, 0, byte(g.ID >> 8), byte(g.ID)})
 	}
 	if n.port.Name != "" {
 		b = designator(b, codeUTF8, ofPort|designatorName, nameString(n.port.Name))

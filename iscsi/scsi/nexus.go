@@ -1,6 +1,7 @@
 package scsi
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 )
@@ -197,12 +198,7 @@ func (a *attentions) add(code Code) {
 	if code>>8 == PowerOnReset>>8 {
 		a.codes = a.codes[:0]
 	}
-	for _, c := range a.codes {
-		if c == code {
-			return
-		}
-	}
-	if len(a.codes) == maxAttentions {
+	if slices.Contains(a.codes, code) || len(a.codes) == maxAttentions {
 		return
 	}
 	a.codes = append(a.codes, code)
@@ -245,11 +241,6 @@ func (a *attentions) drop(code Code) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for i, c := range a.codes {
-		if c == code {
-			a.codes = append(a.codes[:i], a.codes[i+1:]...)
-			break
-		}
-	}
+	a.codes = slices.DeleteFunc(a.codes, func(c Code) bool { return c == code })
 	a.count.Store(int32(len(a.codes)))
 }

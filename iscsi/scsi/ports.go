@@ -1,5 +1,7 @@
 package scsi
 
+import "slices"
+
 // AccessState is the asymmetric access state of a target port group.
 type AccessState byte
 
@@ -48,10 +50,8 @@ func (u *Unit) stateOf(groups []PortGroup, port uint16) AccessState {
 
 func groupWith(groups []PortGroup, port uint16) *PortGroup {
 	for i := range groups {
-		for _, id := range groups[i].Ports {
-			if id == port {
-				return &groups[i]
-			}
+		if slices.Contains(groups[i].Ports, port) {
+			return &groups[i]
 		}
 	}
 	return nil
@@ -68,13 +68,6 @@ func (u *Unit) allGroups() []PortGroup {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.groups
-}
-
-func (u *Unit) groupOf(port uint16) (uint16, bool) {
-	if g := groupWith(u.allGroups(), port); g != nil {
-		return g.ID, true
-	}
-	return 0, false
 }
 
 // executeReportGroups answers REPORT TARGET PORT GROUPS. Without groups there

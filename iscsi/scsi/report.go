@@ -21,11 +21,9 @@ func executeReportOpcodes(u *Unit, c *Command) verdict {
 	candidates := u.operationsOf(code)
 	actions := len(candidates) > 0 && candidates[0].action != noAction
 	switch option := c.cdb[2] & 7; {
-	case option > reportEither:
-		return c.fail(badCDB(2, 2))
-	case option == reportCode && actions:
-		return c.fail(badCDB(2, 2))
-	case option == reportAction && len(candidates) > 0 && !actions:
+	case option > reportEither,
+		option == reportCode && actions,
+		option == reportAction && len(candidates) > 0 && !actions:
 		return c.fail(badCDB(2, 2))
 	}
 	for _, op := range candidates {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -207,12 +208,7 @@ func (u *Unit) Attach(initiator string, port Port, target Target) *Nexus {
 // called once none of its commands is in execution.
 func (u *Unit) Detach(n *Nexus, done func()) {
 	u.mu.Lock()
-	for i := range u.nexuses {
-		if u.nexuses[i] == n {
-			u.nexuses = append(u.nexuses[:i], u.nexuses[i+1:]...)
-			break
-		}
-	}
+	u.nexuses = slices.DeleteFunc(u.nexuses, func(p *Nexus) bool { return p == n })
 	if u.reserved == n {
 		u.reserved = nil
 	}

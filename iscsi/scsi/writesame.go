@@ -83,15 +83,7 @@ func sameWritten(u *Unit, c *Command) verdict {
 }
 
 func allZero(b []byte) bool {
-	var zero [512]byte
-	for len(b) > 0 {
-		n := min(len(b), len(zero))
-		if !bytes.Equal(b[:n], zero[:n]) {
-			return false
-		}
-		b = b[n:]
-	}
-	return true
+	return bytes.Count(b, []byte{0}) == len(b)
 }
 
 // maxUnmaps bounds the descriptors of one UNMAP.
