@@ -1,7 +1,9 @@
 package iscsi
 
 import (
+	"cmp"
 	"crypto/rand"
+	"errors"
 	"io"
 )
 
@@ -132,12 +134,8 @@ func NewLogin(o LoginOptions) *Login {
 	if o.Text == (TextLimits{}) {
 		o.Text = DefaultTextLimits
 	}
-	if o.MaxRounds == 0 {
-		o.MaxRounds = defaultLoginRounds
-	}
-	if o.MaxBytes == 0 {
-		o.MaxBytes = defaultLoginBytes
-	}
+	o.MaxRounds = cmp.Or(o.MaxRounds, defaultLoginRounds)
+	o.MaxBytes = cmp.Or(o.MaxBytes, defaultLoginBytes)
 	o.Window = max(o.Window, 1)
 	return &Login{options: o, text: NewTextBuffer(o.Text)}
 }
@@ -310,7 +308,7 @@ func (l *Login) fail(r *LoginRequest, err error) LoginStep {
 	l.over = true
 	s := LoginStep{Response: l.response(r), Outcome: LoginFailed, Err: e}
 	s.Response.Status = e.Status
-	if moved := redirect(e); moved != nil {
+	if moved, ok := errors.AsType[*Redirect](e); ok {
 		s.Text = AppendText(nil, Pair{keyTargetAddress, moved.To.String()})
 		s.Response.DataLength = len(s.Text)
 	}

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -25,14 +27,22 @@ func (m *MDS) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backen
 	if err := m.AwaitWitnesses(ctx); err != nil { // it may find that ids have to be skipped
 		return backend.VolumeInfo{}, err
 	}
+	return m.create(ctx, "volume", name, func(_ store.Txn, v *store.Volume) error {
+		v.Size, v.Geometry, v.QoS = spec.Size, geometry, spec.QoS
+		return nil
+	})
+}
+
+// create adds a volume or a clone under a clean name. describe fills in the rest of its record.
+func (m *MDS) create(ctx context.Context, kind, name string, describe func(store.Txn, *store.Volume) error) (backend.VolumeInfo, error) {
 	info, err := m.updateVolumeOnce(ctx, store.CreateRequest, func(tx store.Txn) (*store.Volume, error) {
 		id, err := store.VolumeIDs.Take(tx, 1)
 		if err != nil {
 			return nil, err
 		}
-		v := &store.Volume{
-			ID: backend.VolumeID(id), Name: name, Size: spec.Size, Geometry: geometry, QoS: spec.QoS,
-			State: backend.VolumeActive, CreatedAt: m.now().UnixNano(),
+		v := &store.Volume{ID: backend.VolumeID(id), Name: name, State: backend.VolumeActive, CreatedAt: m.now().UnixNano()}
+		if err := describe(tx, v); err != nil {
+			return nil, err
 		}
 		if err := link(tx, name, v.ID); err != nil {
 			return nil, err
@@ -40,7 +50,7 @@ func (m *MDS) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backen
 		return v, store.PutVolume(tx, v)
 	})
 	if err != nil {
-		return info, fmt.Errorf("create volume %q: %w", name, err)
+		return info, fmt.Errorf("create %s %q: %w", kind, name, err)
 	}
 	return info, nil
 }
@@ -72,11 +82,7 @@ func (m *MDS) Volume(ctx context.Context, name string) (backend.VolumeInfo, erro
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
-	var v *store.Volume
-	err = m.db.View(ctx, func(tx store.Txn) error {
-		v, err = findVolume(tx, name)
-		return err
-	})
+	v, err := txn.Read(ctx, m.db, func(tx store.Txn) (*store.Volume, error) { return findVolume(tx, name) })
 	if err != nil {
 		return backend.VolumeInfo{}, fmt.Errorf("volume %q: %w", name, err)
 	}
@@ -107,17 +113,9 @@ func (m *MDS) Volumes(ctx context.Context, dir string) ([]backend.VolumeInfo, er
 	if err != nil {
 		return nil, fmt.Errorf("list volumes under %q: %w", dir, err)
 	}
-	infos := infosOf(volumes)
+	infos := each.Map(volumes, (*store.Volume).Info)
 	slices.SortFunc(infos, func(a, b backend.VolumeInfo) int { return strings.Compare(a.Name, b.Name) })
 	return infos, nil
-}
-
-func infosOf(volumes []*store.Volume) []backend.VolumeInfo {
-	var infos []backend.VolumeInfo
-	for _, v := range volumes {
-		infos = append(infos, v.Info())
-	}
-	return infos
 }
 
 // changeVolume changes an active volume. change says whether there is anything to store.

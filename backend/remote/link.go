@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -76,11 +77,7 @@ func (k *link) openStream(limit context.Context) error {
 	context.AfterFunc(k.life, func() { raw.Close() })
 	st := new(stream)
 	_, st.encrypted = raw.RemoteAddr().(backend.Peer)
-	if st.Stream, err = pb.OpenData(raw); errors.Is(err, pb.ErrOnlyGRPC) {
-		raw.Close()
-		st.Stream, err = pb.OpenIO(k.life, k.conn)
-	}
-	if err != nil {
+	if st.Stream, err = k.openFrames(raw); err != nil {
 		return err
 	}
 	// If that fails, Receive has the reason.
@@ -126,14 +123,7 @@ func (k *link) serve() error {
 
 // watch returns when the link ends, or a stream has been silent for too long.
 func (k *link) watch() error {
-	ticker := time.NewTicker(watchEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-k.life.Done():
-			return errClosed
-		case <-ticker.C:
-		}
+	for range await.Ticks(k.life, watchEvery) {
 		for i, st := range k.streams {
 			switch st.silent.Add(1) {
 			case askAfter:
@@ -143,6 +133,7 @@ func (k *link) watch() error {
 			}
 		}
 	}
+	return errClosed
 }
 
 // noCopyset is the id of none. A server answers the question for its leader all the same.

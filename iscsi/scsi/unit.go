@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -119,9 +120,7 @@ func New(ctx context.Context, o Options) (*Unit, error) {
 	if o.BlockSize <= 0 || o.Size <= 0 {
 		return nil, fmt.Errorf("%w: unit of %d bytes in blocks of %d", backend.ErrInvalid, o.Size, o.BlockSize)
 	}
-	if o.PhysicalBlock == 0 {
-		o.PhysicalBlock = backend.ChecksumBlock
-	}
+	o.PhysicalBlock = cmp.Or(o.PhysicalBlock, backend.ChecksumBlock)
 	if o.PhysicalBlock != o.BlockSize && o.PhysicalBlock != backend.ChecksumBlock {
 		return nil, fmt.Errorf("%w: physical blocks of %d bytes with logical ones of %d", backend.ErrInvalid, o.PhysicalBlock, o.BlockSize)
 	}
@@ -209,12 +208,7 @@ func (u *Unit) Attach(initiator string, port Port, target Target) *Nexus {
 // called once none of its commands is in execution.
 func (u *Unit) Detach(n *Nexus, done func()) {
 	u.mu.Lock()
-	for i := range u.nexuses {
-		if u.nexuses[i] == n {
-			u.nexuses = append(u.nexuses[:i], u.nexuses[i+1:]...)
-			break
-		}
-	}
+	u.nexuses = slices.DeleteFunc(u.nexuses, func(p *Nexus) bool { return p == n })
 	if u.reserved == n {
 		u.reserved = nil
 	}

@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -56,11 +57,7 @@ type System struct {
 }
 
 func (s System) path(elem ...string) string {
-	root := s.root
-	if root == "" {
-		root = "/"
-	}
-	return filepath.Join(append([]string{root}, elem...)...)
+	return filepath.Join(append([]string{cmp.Or(s.root, "/")}, elem...)...)
 }
 
 func (s System) block(index int, elem ...string) string {

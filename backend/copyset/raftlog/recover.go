@@ -26,10 +26,11 @@ func Open(fsys disk.FS, dir string, opts Options) (*Log, error) {
 		return nil, diskError("make "+dir, err)
 	}
 	l := &Log{
-		fs: fsys, dir: dir, opts: opts, pool: newPool(fsys, dir, opts), meters: newMeters(), opened: time.Now(),
+		fs: fsys, dir: dir, opts: opts, pool: newPool(fsys, dir, opts), opened: time.Now(),
 		groups: make(map[backend.CopysetID]*Group), cache: cache{limit: opts.CacheBytes}, round: 1,
 		wake: make(chan struct{}, 1), leaving: make(chan struct{}), dead: make(chan struct{}), stopped: make(chan struct{}),
 	}
+	l.meters = newMeters(l)
 	l.room = sync.NewCond(&l.mu)
 	r := &recovery{l: l, fresh: true}
 	w := &writer{l: l}
@@ -283,13 +284,9 @@ func (r *recovery) startWriting(w *writer, end position) error {
 		end = r.used[n-1].head.prev
 		l.segs = l.segs[:n-1]
 	}
-	inUse := make(map[*segment]bool)
-	for _, s := range l.segs {
-		inUse[s] = true
-	}
 	l.pool.firstDurable.Store(^uint32(0)) // segments that are not in use are not needed
 	for _, f := range r.files {
-		if inUse[f.segment] {
+		if slices.Contains(l.segs, f.segment) {
 			continue
 		}
 		if complete(l.fs, f.segment) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"net"
 	"sync"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // instant is a time in nanoseconds since the Net started, by the monotonic
@@ -62,7 +64,7 @@ func Start(o Options) (*Net, error) {
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	n.groups.Store(&map[backend.CopysetID]*Group{})
 	n.peers.Store(&map[backend.ServerID]*peer{})
-	n.clock.init()
+	n.clock.wake = make(chan struct{}, 1)
 	n.wg.Go(n.accept)
 	if o.Rest > 0 {
 		n.wg.Go(n.tendPauses)
@@ -108,10 +110,7 @@ func (n *Net) addPeer(id backend.ServerID) *peer {
 		return nil
 	}
 	p := newPeer(n, id)
-	peers := make(map[backend.ServerID]*peer, len(old)+1)
-	for k, v := range old {
-		peers[k] = v
-	}
+	peers := maps.Clone(old)
 	peers[id] = p
 	n.peers.Store(&peers)
 	return p
@@ -153,11 +152,7 @@ func (n *Net) Group(id backend.CopysetID, gate Gate) *Group {
 
 // setGroupLocked sets the Group of a copyset, or removes it if g is nil.
 func (n *Net) setGroupLocked(id backend.CopysetID, g *Group) {
-	old := *n.groups.Load()
-	groups := make(map[backend.CopysetID]*Group, len(old)+1)
-	for k, v := range old {
-		groups[k] = v
-	}
+	groups := maps.Clone(*n.groups.Load())
 	if groups[id] = g; g == nil {
 		delete(groups, id)
 	}
@@ -196,7 +191,6 @@ func (n *Net) Close() error {
 	for _, p := range *n.peers.Load() {
 		p.breakLinks(context.Canceled)
 	}
-	n.clock.stop()
 	n.wg.Wait()
 	return err
 }
@@ -214,12 +208,10 @@ func (n *Net) accept() {
 		}
 		if err != nil {
 			n.opts.Logger.Error("raft links: accept", "err", err)
-			select {
-			case <-n.ctx.Done():
+			if !await.Sleep(n.ctx, redialMin) { // out of descriptors, most likely
 				return
-			case <-time.After(redialMin): // out of descriptors, most likely
-				continue
 			}
+			continue
 		}
 		select {
 		case limit <- struct{}{}:

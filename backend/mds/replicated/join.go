@@ -6,13 +6,14 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -66,11 +67,9 @@ func final(err error) bool {
 // runJoin sees to it that this member has a vote, and that the others know its address; and finds
 // out whether it was removed, which the others do not tell who is gone.
 func (m *Member) runJoin() {
-	ticker := time.NewTicker(joinEvery)
-	defer ticker.Stop()
 	led := time.Now()
 	said := ""
-	for {
+	for range await.NowAndTicks(m.life, joinEvery) {
 		if leader, _ := m.node.Leader(); leader != 0 {
 			led = time.Now()
 		}
@@ -85,11 +84,6 @@ func (m *Member) runJoin() {
 				said = err.Error()
 				m.log.Info("asking the other MDS for a vote", "answer", err)
 			}
-		}
-		select {
-		case <-ticker.C:
-		case <-m.life.Done():
-			return
 		}
 	}
 }
@@ -125,25 +119,10 @@ func (m *Member) askAgain() error {
 	return err
 }
 
-// learners are members without a vote that have asked for one.
-type learners struct {
-	mu    sync.Mutex
-	asked map[backend.ServerID]time.Time
-}
-
-func (l *learners) note(id backend.ServerID) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.asked == nil {
-		l.asked = make(map[backend.ServerID]time.Time)
-	}
-	l.asked[id] = time.Now()
-}
-
-func (l *learners) waits(id backend.ServerID) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return time.Since(l.asked[id]) < learnerFresh
+// wantsVote says whether a learner has asked for a vote lately.
+func (m *Member) wantsVote(id backend.ServerID) bool {
+	at, asked := m.learned.Load(id)
+	return asked && time.Since(at.(time.Time)) < learnerFresh
 }
 
 // join takes a member in, on the leader. It may be repeated.
@@ -163,11 +142,7 @@ func (m *Member) join(ctx context.Context, r *pb.JoinRequest) (*pb.JoinReply, er
 			return nil, err
 		}
 	}
-	reply := &pb.JoinReply{Id: uint32(one.ID), Cluster: m.self.Cluster}
-	for _, s := range m.node.Configuration().Servers {
-		reply.Members = append(reply.Members, memberOf(s))
-	}
-	return reply, nil
+	return &pb.JoinReply{Id: uint32(one.ID), Cluster: m.self.Cluster, Members: each.Map(m.node.Configuration().Servers, memberOf)}, nil
 }
 
 // recordMember finds the member with that uuid, or gives a new one its id.
@@ -233,7 +208,7 @@ func (m *Member) takeIn(id backend.ServerID, r *pb.JoinRequest) error {
 	if r.GetApplied()+learnerLag < m.applied.Load() {
 		return nil // it asks again
 	}
-	m.learned.note(id)
+	m.learned.Store(id, time.Now())
 	return m.promote()
 }
 
@@ -245,7 +220,7 @@ func (m *Member) promote() error {
 	for _, s := range m.node.Configuration().Servers {
 		if s.Suffrage == raft.Voter {
 			voters++
-		} else if m.learned.waits(raftnet.ParsePeer(s.ID)) && m.hasLog(s) {
+		} else if m.wantsVote(raftnet.ParsePeer(s.ID)) && m.hasLog(s) {
 			ready = append(ready, s)
 		}
 	}
@@ -281,10 +256,8 @@ func (m *Member) hasLog(learner raft.Server) bool {
 		if slices.EqualFunc(who.GetMembers(), newest, sameMember) {
 			return true
 		}
-		select {
-		case <-ctx.Done():
+		if !await.Sleep(ctx, joinEvery/100) {
 			return false
-		case <-time.After(joinEvery / 100):
 		}
 	}
 }
