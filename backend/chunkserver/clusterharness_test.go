@@ -146,7 +146,7 @@ func (m *fakeMDS) Copyset(_ context.Context, id backend.CopysetID) (c backend.Co
 	return c, nil
 }
 
-// await waits until ok holds of what was reported.
+// eventually waits until ok holds of what was reported.
 func (m *fakeMDS) await(t testing.TB, what string, ok func(*fakeMDS) bool) {
 	t.Helper()
 	deadline := time.After(patience)

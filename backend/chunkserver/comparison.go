@@ -7,6 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkserver/internal/leadership"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // Troubles with which a server may still lead better than others: steering compares them.
@@ -46,12 +47,7 @@ func (w *watchdog) syncTime() time.Duration {
 // lead, and operators are told: clients hardly notice it any more, and would after the next fault.
 func (w *watchdog) runComparison() {
 	looks := 0
-	for {
-		select {
-		case <-w.life.Done():
-			return
-		case <-beat.Next(compareEvery):
-		}
+	for await.Sleep(w.life, beat.Until(compareEvery)) {
 		self, others := w.syncTime(), time.Duration(0)
 		if self >= slowSync {
 			others = w.syncTimeOfOthers()

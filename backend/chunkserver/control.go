@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -44,14 +45,6 @@ func withStatus(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler g
 		return reply, err
 	}
 	return nil, pb.ToStatus(stopping(err))
-}
-
-// convert converts ids or block numbers to another integer type.
-func convert[To, From ~int | ~uint32 | ~uint64](from []From) (to []To) {
-	for _, n := range from {
-		to = append(to, To(n))
-	}
-	return to
 }
 
 func refOf(m *pb.ChunkRef) backend.ChunkRef {
@@ -154,8 +147,8 @@ func (c *control) FindDeleted(ctx context.Context, req *pb.FindDeletedRequest) (
 	if err != nil {
 		return nil, err
 	}
-	deleted, err := r.FindDeleted(ctx, convert[backend.VolumeID](req.GetVolumes()))
-	return &pb.FindDeletedReply{Volumes: convert[uint64](deleted)}, err
+	deleted, err := r.FindDeleted(ctx, each.ID[backend.VolumeID](req.GetVolumes()))
+	return &pb.FindDeletedReply{Volumes: each.ID[uint64](deleted)}, err
 }
 
 // TransferLeader implements pb.ChunkServer.
@@ -230,7 +223,7 @@ func (c *control) MendChunk(ctx context.Context, req *pb.MendChunkRequest) (*pb.
 	if err != nil {
 		return nil, err
 	}
-	m.Blocks, m.From = convert[int](req.GetBlocks()), convert[backend.ServerID](req.GetFrom())
+	m.Blocks, m.From = each.ID[int](req.GetBlocks()), each.ID[backend.ServerID](req.GetFrom())
 	return &pb.MendChunkReply{}, r.Mend(ctx, m)
 }
 
@@ -255,7 +248,7 @@ func (c *control) ExportChunk(m *pb.ExportChunkRequest, stream pb.Chunk_ExportCh
 	if err != nil {
 		return pb.ToStatus(stopping(err))
 	}
-	done := &pb.ExportChunkReply_Done{Exists: info.Exists, Applied: info.Applied, Unverified: convert[uint32](info.Unverified)}
+	done := &pb.ExportChunkReply_Done{Exists: info.Exists, Applied: info.Applied, Unverified: each.ID[uint32](info.Unverified)}
 	return stream.Send(&pb.ExportChunkReply{Done: done})
 }
 

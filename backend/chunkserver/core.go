@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // core is what all parts of a server build on: its disk, its connections, its replicas and its goroutines. It
@@ -58,12 +59,7 @@ type core struct {
 func (c *core) id() backend.ServerID { return c.dir.identity.Server }
 
 // reportSoon starts the next report now. It does not block.
-func (c *core) reportSoon() {
-	select {
-	case c.report <- struct{}{}:
-	default:
-	}
-}
+func (c *core) reportSoon() { await.Wake(c.report) }
 
 // logFailed is raftlog.Options.Failed. Nobody may rely on this server any more.
 func (c *core) logFailed(err error) {
@@ -91,13 +87,8 @@ func (c *core) spawn(task func()) {
 
 // repeat does something now, and then regularly until the server ends.
 func (c *core) repeat(every time.Duration, do func()) {
-	for {
+	for do(); await.Sleep(c.life, beat.Until(every)); {
 		do()
-		select {
-		case <-c.life.Done():
-			return
-		case <-beat.Next(every):
-		}
 	}
 }
 

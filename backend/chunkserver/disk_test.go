@@ -109,7 +109,7 @@ func TestFullDiskRefusesChangesAndRecoversByItself(t *testing.T) {
 			op.Server, op.Session, op.Seq, op.Low = leader(), 9, 1, 1
 			return start(r.Chunks, op).wait(t)
 		}
-		await(t, "changes to be refused", func() bool { return errors.Is(attempt(), backend.ErrNoSpace) })
+		eventually(t, "changes to be refused", func() bool { return errors.Is(attempt(), backend.ErrNoSpace) })
 		r.wantBlock(1, 100, 0, 1) // reads go on
 		for i := range free {
 			free[i].Store(4<<30 + 1) // not enough more to come and go
@@ -123,15 +123,15 @@ func TestFullDiskRefusesChangesAndRecoversByItself(t *testing.T) {
 		for i := range free {
 			free[i].Store(6 << 30)
 		}
-		await(t, "changes to be taken again", func() bool { return attempt() == nil })
+		eventually(t, "changes to be taken again", func() bool { return attempt() == nil })
 		c.mds.await(t, "the trouble to be over", func(m *fakeMDS) bool {
 			return troubleOf(m, 1)+troubleOf(m, 2)+troubleOf(m, 3) == ""
 		})
 	})
 }
 
-// await polls what has no event to wait for.
-func await(t testing.TB, what string, ok func() bool) {
+// eventually polls what has no event to wait for.
+func eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	deadline := time.Now().Add(patience)
 	for !ok() {

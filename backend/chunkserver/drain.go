@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 const (
@@ -63,12 +64,7 @@ func (s *steering) transferAll(ctx context.Context) error {
 			return nil
 		}
 		if round > 0 {
-			timer := time.NewTimer(drainRetry)
-			select {
-			case <-ctx.Done():
-			case <-timer.C:
-			}
-			timer.Stop()
+			await.Sleep(ctx, drainRetry)
 		}
 		if err := ctx.Err(); err != nil {
 			return fmt.Errorf("drain: %d copysets are still led here: %w; last: %w", len(led), err, last)

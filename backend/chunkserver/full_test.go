@@ -44,7 +44,7 @@ func TestLeaderWithSpaceRefusesChangesIfNoMajorityHasAny(t *testing.T) {
 			r.write(1, 100, 0, 1)
 			full[1].Store(true)
 			third(c, &full[2])
-			await(t, "changes to be refused because of the follower", func() bool {
+			eventually(t, "changes to be refused because of the follower", func() bool {
 				op := r.op(backend.OpWrite, 1, 100, 4096, 4096)
 				op.Server, op.Session, op.Seq, op.Low = 1, 9, 1, 1
 				return errors.Is(start(r.Chunks, op).wait(t), backend.ErrNoSpace)
@@ -59,7 +59,7 @@ func TestLeaderWithSpaceRefusesChangesIfNoMajorityHasAny(t *testing.T) {
 
 // noSpaceWhile refuses all writes of a server below a path for as long as it has a chunk.
 func (c *cluster) noSpaceWhile(i int, chunk backend.ChunkID, path string) {
-	await(c.t, "the chunk", func() bool { return c.hasChunk(i, chunk) })
+	eventually(c.t, "the chunk", func() bool { return c.hasChunk(i, chunk) })
 	var freed atomic.Bool
 	c.disks[i].OnCall(func(call crashfs.Call) error {
 		if call.Op == crashfs.OpRemove && strings.HasSuffix(call.Path, fmt.Sprintf("%016x", uint64(chunk))) {
@@ -94,13 +94,13 @@ func testFreeAhead(t *testing.T, path, trouble string, leader backend.ServerID) 
 	full[2].Store(true)
 	c.noSpaceWhile(2, 100, path)
 	r.write(1, 101, 0, 3)
-	await(t, "the follower to wait", func() bool { return strings.Contains(c.servers[2].Trouble(), trouble) })
+	eventually(t, "the follower to wait", func() bool { return strings.Contains(c.servers[2].Trouble(), trouble) })
 	c.makeLeader(leader)
 	r.do(r.op(backend.OpTrim, 1, 100, 0, 1<<20))
 	r.write(1, 102, 0, 4)
-	await(t, "the follower to go on", func() bool { return c.hasChunk(2, 102) })
+	eventually(t, "the follower to go on", func() bool { return c.hasChunk(2, 102) })
 	full[2].Store(false)
-	await(t, "its trouble to end", func() bool { return c.servers[2].steering.mayClaim(3) == nil })
+	eventually(t, "its trouble to end", func() bool { return c.servers[2].steering.mayClaim(3) == nil })
 	c.makeLeader(3)
 	for chunk, want := range map[backend.ChunkID]byte{99: 1, 100: 0, 101: 3, 102: 4} {
 		r.wantBlock(1, chunk, 0, want)
@@ -114,14 +114,14 @@ func TestReplicaIsRemovedFromADiskWithoutAByte(t *testing.T) {
 		r.write(1, 100, 0, 1)
 		full[2].Store(true)
 		c.noSpaceWhile(2, 100, "/data/")
-		await(t, "its log to wait", func() bool {
+		eventually(t, "its log to wait", func() bool {
 			r.write(1, 101, 0, 2)
 			return strings.Contains(c.servers[2].Trouble(), "raft log hangs")
 		})
 		c.mds.edit(func(m *fakeMDS) {
 			m.instructions[1], m.wipe[1] = backend.Instruction{Copyset: 1, Peers: []backend.ServerID{1, 2}}, 3
 		})
-		await(t, "the removal", func() bool { return !c.servers[2].hosts.has(1) })
+		eventually(t, "the removal", func() bool { return !c.servers[2].hosts.has(1) })
 		if c.hasChunk(2, 100) || c.hasChunk(2, 101) {
 			t.Error("chunks are left")
 		}
@@ -134,7 +134,7 @@ func TestRemovalThatIsRepeatedStillFreesTheChunks(t *testing.T) {
 		r := c.dial()
 		r.write(1, 100, 0, 1)
 		s := c.servers[2]
-		await(t, "the chunk", func() bool { return len(s.replicas.get(1).ChunkIDs()) == 1 })
+		eventually(t, "the chunk", func() bool { return len(s.replicas.get(1).ChunkIDs()) == 1 })
 		s.hosts.awaitTask(1)
 		if err := s.manager.remove(t.Context(), 1, backend.LogPosition{Term: 2, Index: 9}, true, time.Unix(1, 0)); !errors.Is(err, backend.ErrBusy) {
 			t.Fatalf("too late: %v", err)
@@ -151,7 +151,7 @@ func TestInterruptedRemovalFreesTheChunksAfterARestart(t *testing.T) {
 		c.dial().write(1, 100, 0, 1)
 		c.mds.edit(func(m *fakeMDS) { delete(m.instructions, 1) })
 		s := c.servers[2]
-		await(t, "the chunk", func() bool { return len(s.replicas.get(1).ChunkIDs()) == 1 })
+		eventually(t, "the chunk", func() bool { return len(s.replicas.get(1).ChunkIDs()) == 1 })
 		s.hosts.awaitTask(1)
 		interrupted, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -204,12 +204,12 @@ func TestFollowerWhoseLogCannotGrowGoesOnWithItsOldSegments(t *testing.T) {
 			r.do(r.op(backend.OpWrite, 1, 100, 0, 32<<10))
 			if i == 64 { // what it lacks later must fit into two
 				r.write(1, 99, 0, 2)
-				await(t, "the follower", func() bool { return c.hasChunk(2, 99) })
+				eventually(t, "the follower", func() bool { return c.hasChunk(2, 99) })
 			}
 		}
 		r.write(1, 101, 0, 2)
 		noSnapshots.Store(false)
-		await(t, "the follower to catch up", func() bool { return c.hasChunk(2, 101) })
+		eventually(t, "the follower to catch up", func() bool { return c.hasChunk(2, 101) })
 	})
 }
 
@@ -221,27 +221,27 @@ func TestNothingHangsWhenTheMajorityNeedsAFullLog(t *testing.T) {
 			r.write(1, 100, 0, 1)
 			full[2].Store(true)
 			c.noSpaceWhile(2, 100, "/data/")
-			await(t, "its log to wait", func() bool {
+			eventually(t, "its log to wait", func() bool {
 				r.write(1, 101, 0, 2)
 				return strings.Contains(c.servers[2].Trouble(), "raft log hangs")
 			})
 			c.kill(away)
 			left := c.servers[1-away]
 			for _, kind := range []backend.OpKind{backend.OpRead, backend.OpTrim} {
-				await(t, fmt.Sprint("ENOSPC for a ", kind, " of a new open"), func() bool {
+				eventually(t, fmt.Sprint("ENOSPC for a ", kind, " of a new open"), func() bool {
 					op := r.op(kind, 1, 102, 0, 4096)
 					op.Volume, op.Server, op.Session, op.Seq, op.Low = 8, left.ID(), 9, 1, 1
 					return errors.Is(start(r.Chunks, op).wait(t), backend.ErrNoSpace)
 				})
 			}
-			await(t, "ENOSPC for a purge", func() bool {
+			eventually(t, "ENOSPC for a purge", func() bool {
 				return errors.Is(left.replicas.get(1).Delete(t.Context(), 8, []backend.ChunkRef{{ID: 102, Size: 1 << 20}}), backend.ErrNoSpace)
 			})
 			c.start(away)
 			r.write(1, 100, 0, 3)
 			r.wantBlock(1, 101, 0, 2)
 			c.disks[2].OnCall(func(crashfs.Call) error { return nil })
-			await(t, "the full one to catch up", func() bool { return c.hasChunk(2, 101) && c.servers[2].raftLog.Stalled() == 0 })
+			eventually(t, "the full one to catch up", func() bool { return c.hasChunk(2, 101) && c.servers[2].raftLog.Stalled() == 0 })
 		}))
 	}
 }

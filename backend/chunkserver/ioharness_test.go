@@ -303,7 +303,7 @@ func (w *watcher) bang() {
 	w.heard = make(chan struct{})
 }
 
-// await waits until ok holds of what was heard.
+// eventually waits until ok holds of what was heard.
 func (w *watcher) await(t testing.TB, what string, ok func(*watcher) bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -189,10 +190,7 @@ func (st *ioStream) wakeLocked() {
 	if st.sending {
 		return // whoever is sending checks again afterwards
 	}
-	select {
-	case st.wake <- struct{}{}:
-	default:
-	}
+	await.Wake(st.wake)
 }
 
 // pendingLocked says whether there is something to send, and nobody does.
@@ -259,10 +257,7 @@ func (st *ioStream) sendLocked(wait bool) {
 	st.mu.Lock()
 	st.sending, st.begun = false, !all
 	st.unsent -= size
-	select {
-	case st.room <- struct{}{}:
-	default:
-	}
+	await.Wake(st.room)
 }
 
 // idle says that nobody is sending. Once serve has returned, that stays so.

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -56,6 +57,6 @@ func (c *control) RevertChunks(ctx context.Context, req *pb.RevertChunksRequest)
 		return nil, err
 	}
 	revert := backend.Revert{Snapshot: backend.VolumeID(req.GetSnapshot()), Epoch: backend.Epoch(req.GetEpoch())}
-	revert.Chunks = convert[backend.ChunkID](req.GetChunks())
+	revert.Chunks = each.ID[backend.ChunkID](req.GetChunks())
 	return &pb.RevertChunksReply{}, r.Revert(ctx, revert)
 }

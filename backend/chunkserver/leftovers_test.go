@@ -16,7 +16,7 @@ func TestFilesOfNoReplicaAreDeletedOnceAllReplicasKnowTheirs(t *testing.T) {
 	const kept, leftover = 1, 99
 	c := startCluster(t, 3, 1, nil)
 	c.dial().write(1, kept, 0, 7)
-	await(t, "the write", func() bool { return c.hasChunk(2, kept) })
+	eventually(t, "the write", func() bool { return c.hasChunk(2, kept) })
 	if err := c.servers[2].replicas.get(1).Snapshot(); err != nil { // so that no replay uses the file
 		t.Fatal(err)
 	}
@@ -41,7 +41,7 @@ func TestFilesOfNoReplicaAreDeletedOnceAllReplicasKnowTheirs(t *testing.T) {
 	}
 	c.start(0)
 	c.start(1)
-	await(t, "the sweep", func() bool { return !c.hasChunk(2, leftover) })
+	eventually(t, "the sweep", func() bool { return !c.hasChunk(2, leftover) })
 	if !c.hasChunk(2, kept) {
 		t.Error("the file of the replica was deleted")
 	}

@@ -163,6 +163,6 @@ func TestForgottenServerEnds(t *testing.T) {
 			o.Fatal = func(err error) { ended.Store(errors.Is(err, backend.ErrNotFound)) }
 		})
 		c.mds.edit(func(m *fakeMDS) { m.servers, m.forgot = nil, true })
-		await(t, "its end", ended.Load)
+		eventually(t, "its end", ended.Load)
 	})
 }

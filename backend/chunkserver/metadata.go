@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // metadataSeen remembers how far the metadata of the cluster had come. An MDS that starts with less
@@ -55,10 +56,7 @@ func (m *metadataSeen) see(p backend.Progress) (anew bool) {
 	before := m.far
 	m.far, m.at = p, time.Now()
 	if p != before {
-		select {
-		case m.changed <- struct{}{}:
-		default:
-		}
+		await.Wake(m.changed)
 	}
 	return before.History != "" && before.History != p.History
 }

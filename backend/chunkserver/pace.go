@@ -10,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/copyset"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 const (
@@ -93,12 +94,7 @@ func (p copyPace) WaitN(ctx context.Context, bytes int) error { return p.wait(ct
 
 // run looks at the clients regularly.
 func (p *pace) run(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-beat.Next(paceEvery):
-		}
+	for await.Sleep(ctx, beat.Until(paceEvery)) {
 		seen := p.clients.take()
 		r := p.governor.look(&seen, p.copied.Swap(0))
 		if p.chosenSpeed() == backend.SpeedQuiet {

@@ -9,6 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -72,12 +73,7 @@ func (m *replicaManager) recheckAhead(pasts map[backend.CopysetID]past) {
 			waiting[id] = 0
 		}
 	}
-	for len(waiting) > 0 {
-		select {
-		case <-m.life.Done():
-			return
-		case <-time.After(recheckEvery):
-		}
+	for len(waiting) > 0 && await.Sleep(m.life, recheckEvery) {
 		now, err := m.comparePasts(m.life)
 		if err != nil {
 			continue

@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -108,7 +109,7 @@ func (p *peers) Export(ctx context.Context, server backend.ServerID, id backend.
 			return copyset.ExportInfo{}, pb.FromStatus(server.String(), err)
 		}
 		if done := m.GetDone(); done != nil {
-			return copyset.ExportInfo{Exists: done.GetExists(), Applied: done.GetApplied(), Unverified: convert[int](done.GetUnverified())}, nil
+			return copyset.ExportInfo{Exists: done.GetExists(), Applied: done.GetApplied(), Unverified: each.ID[int](done.GetUnverified())}, nil
 		}
 		for _, b := range m.GetBlocks() {
 			block, err := exportedBlock(b, req)
@@ -165,7 +166,7 @@ func (p *peers) Mend(ctx context.Context, server backend.ServerID, id backend.Co
 		return err
 	}
 	m := &pb.MendChunkRequest{Volume: uint64(req.Volume), Chunk: &pb.ChunkRef{Id: uint64(req.Chunk.ID), Copyset: uint32(id), Size: req.Chunk.Size}}
-	m.Blocks, m.From = convert[uint32](req.Blocks), convert[uint32](req.From)
+	m.Blocks, m.From = each.ID[uint32](req.Blocks), each.ID[uint32](req.From)
 	if _, err := client.MendChunk(ctx, m); err != nil {
 		return pb.FromStatus(server.String(), err)
 	}

@@ -116,22 +116,11 @@ func readSmall(fsys disk.FS, path string) ([]byte, error) {
 		return nil, disk.Error("open "+path, err)
 	}
 	defer f.Close()
-	b := make([]byte, 4096)
-	n := 0
-	for {
-		m, err := f.ReadAt(b[n:], int64(n))
-		n += m
-		if errors.Is(err, io.EOF) {
-			return b[:n], nil
-		}
-		if err != nil {
-			return nil, disk.Error("read "+path, err)
-		}
-		if n > maxRecord {
-			return nil, fmt.Errorf("%w: %s is larger than %d bytes", backend.ErrInvalid, path, maxRecord)
-		}
-		b = append(b, make([]byte, len(b))...)
+	b, err := io.ReadAll(io.NewSectionReader(f, 0, maxRecord+1))
+	if len(b) > maxRecord {
+		return nil, fmt.Errorf("%w: %s is larger than %d bytes", backend.ErrInvalid, path, maxRecord)
 	}
+	return b, disk.Error("read "+path, err)
 }
 
 // putRecord replaces the record name in dir, durably.

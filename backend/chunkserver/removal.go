@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 )
 
 // removingName is an empty file that stands for hostedRecord.Removing where there is no space for that.
@@ -105,14 +106,6 @@ func (d *dataDir) hasRemovingFile(id backend.CopysetID) bool {
 	return err == nil
 }
 
-func chunkRefs(id backend.CopysetID, chunks []backend.ChunkID) []backend.ChunkRef {
-	refs := make([]backend.ChunkRef, len(chunks))
-	for i, c := range chunks {
-		refs[i] = backend.ChunkRef{ID: c, Copyset: id}
-	}
-	return refs
-}
-
 // finishRemoval removes what is left of a replica, the marks of its removal last.
 func (m *replicaManager) finishRemoval(id backend.CopysetID) error {
 	if err := m.raftLog.Group(id).Delete(); err != nil {
@@ -146,4 +139,8 @@ func (m *replicaManager) finishRemoval(id backend.CopysetID) error {
 	m.hosts.remove(id)
 	m.log.Info("replica removed", "copyset", uint32(id))
 	return nil
+}
+
+func chunkRefs(id backend.CopysetID, chunks []backend.ChunkID) []backend.ChunkRef {
+	return each.Map(chunks, func(c backend.ChunkID) backend.ChunkRef { return backend.ChunkRef{ID: c, Copyset: id} })
 }

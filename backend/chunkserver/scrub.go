@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 )
 
@@ -48,16 +49,9 @@ func (s *scrubber) run() {
 	if _, err := getRecord(s.fs, s.dir.path, scrubName, &r); err != nil {
 		s.log.Warn("when the replicas were scrubbed is not known: they begin anew", "err", err)
 	}
-	ticker := time.NewTicker(min(scrubLook, s.opts.ScrubEvery/10))
-	defer ticker.Stop()
 	// owed are the replicas that were not compared with the others at their turn: only a leader can do that.
 	owed := map[backend.CopysetID]bool{}
-	for {
-		select {
-		case <-s.life.Done():
-			return
-		case <-ticker.C:
-		}
+	for range await.Ticks(s.life, min(scrubLook, s.opts.ScrubEvery/10)) {
 		s.compareOwed(owed)
 		if id := r.due(s.replicas.ids(), time.Now(), s.opts.ScrubEvery); id != 0 && s.scrub(id, owed) {
 			r.At[id] = time.Now().Unix()

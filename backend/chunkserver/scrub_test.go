@@ -127,11 +127,11 @@ func TestReplicaThatWasScrubbedAsAFollowerComparesWhenItLeads(t *testing.T) {
 		c := startCluster(t, 3, 1, func(_ int, o *Options) { o.ScrubEvery = time.Hour })
 		c.dial().write(1, 100, 0, 7)
 		s, owed := c.servers[1], map[backend.CopysetID]bool{}
-		await(t, "a scrub that leaves the comparison for later", func() bool {
+		eventually(t, "a scrub that leaves the comparison for later", func() bool {
 			c.makeLeader(1)
 			return s.scrubs.scrub(1, owed) && owed[1]
 		})
-		await(t, "the comparison", func() bool {
+		eventually(t, "the comparison", func() bool {
 			c.makeLeader(2)
 			s.scrubs.compareOwed(owed)
 			return !owed[1]

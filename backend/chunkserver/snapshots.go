@@ -7,6 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/beat"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 const (
@@ -119,10 +120,7 @@ func (s *snapshotter) end(helped bool) {
 	if !helped {
 		return
 	}
-	select {
-	case s.done <- struct{}{}:
-	default:
-	}
+	await.Wake(s.done)
 }
 
 // maxTrailing bounds the entries that a raft snapshot leaves in the log, in bytes.

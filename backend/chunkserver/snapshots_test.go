@@ -34,7 +34,7 @@ func TestGrownLogIsCutByRaftSnapshots(t *testing.T) {
 				r.do(op)
 			}
 			for _, s := range c.servers {
-				await(t, "the log to be cut", func() bool {
+				eventually(t, "the log to be cut", func() bool {
 					first, err := s.raftLog.Group(1).FirstIndex()
 					return err == nil && first > 1
 				})
@@ -129,7 +129,7 @@ func TestOldEntriesDoNotKeepTheLogFromShrinking(t *testing.T) {
 			i := int(leader) % len(c.servers)
 			want := c.servers[leader-1].replicas.get(1).Status().Applied
 			follower := c.servers[i].replicas.get(1)
-			await(c.t, "the follower to apply all", func() bool { return follower.Status().Applied >= want })
+			eventually(c.t, "the follower to apply all", func() bool { return follower.Status().Applied >= want })
 			if err := follower.Snapshot(); err != nil {
 				c.t.Fatal(err)
 			}
@@ -149,7 +149,7 @@ func TestOldEntriesDoNotKeepTheLogFromShrinking(t *testing.T) {
 			fill(r, 1, 4) // too much for the log to move by itself
 			then(c, r)
 			for _, s := range c.servers {
-				await(t, "the log to be within its limit", func() bool { return s.logBytes() <= limit })
+				eventually(t, "the log to be within its limit", func() bool { return s.logBytes() <= limit })
 			}
 			// The quiet copyset may have no entry left. It goes on, with and without a restart.
 			r.write(1, 100, 0, 8)
@@ -172,7 +172,7 @@ func TestACopysetWithoutAMajorityDoesNotMakeTheLogGrow(t *testing.T) {
 		c.kill(1)
 		c.kill(2)
 		s := c.servers[0]
-		await(t, "the loss of the majority", func() bool { return s.replicas.get(1).Status().Leader == 0 })
+		eventually(t, "the loss of the majority", func() bool { return s.replicas.get(1).Status().Leader == 0 })
 		stuck := s.raftLog.Group(1)
 		last, err := stuck.LastIndex()
 		if err == nil { // a write that was under way
@@ -187,10 +187,10 @@ func TestACopysetWithoutAMajorityDoesNotMakeTheLogGrow(t *testing.T) {
 			op.Data = bytes.Repeat([]byte{7}, size)
 			r.do(op)
 			if i == 12 { // from here on, only the first copyset needs the oldest segment
-				await(t, "a raft snapshot of the second", func() bool { return s.raftLog.Group(2).LastOld(limit) == 0 })
+				eventually(t, "a raft snapshot of the second", func() bool { return s.raftLog.Group(2).LastOld(limit) == 0 })
 			}
 		}
-		await(t, "the log to shrink", func() bool { return s.logBytes() <= 16<<20 })
+		eventually(t, "the log to shrink", func() bool { return s.logBytes() <= 16<<20 })
 		if now, err := stuck.LastIndex(); now != last+1 || err != nil {
 			t.Errorf("the last entry is %d, want %d: %v", now, last+1, err)
 		}
@@ -210,7 +210,7 @@ func TestAReplicaWithAnEmptyLogMissesItsRaftSnapshot(t *testing.T) {
 			op.Data = bytes.Repeat([]byte{7}, size)
 			r.do(op)
 		}
-		await(t, "the log to be cut", func() bool {
+		eventually(t, "the log to be cut", func() bool {
 			first, err := c.servers[0].raftLog.Group(1).FirstIndex()
 			return err == nil && first != 1 // 0, unless an election has added entries
 		})

@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkserver/internal/leadership"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
 )
 
@@ -58,12 +59,7 @@ func (s *steering) init() {
 	s.transfers.init()
 }
 
-func (s *steering) steerNow() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
+func (s *steering) steerNow() { await.Wake(s.wake) }
 
 // claimed is copyset.Options.Claimed.
 func (s *steering) claimed(id backend.CopysetID, follower backend.ServerID) {

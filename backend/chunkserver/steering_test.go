@@ -22,7 +22,7 @@ func (c *cluster) leads(what string, ok func(backend.ServerID) bool) {
 // makeLeader has a server lead copyset 1.
 func (c *cluster) makeLeader(id backend.ServerID) {
 	c.t.Helper()
-	await(c.t, "the leadership", func() bool {
+	eventually(c.t, "the leadership", func() bool {
 		for _, s := range c.servers {
 			if l, _ := s.leaders.route(1); l == s.ID() && s.replicas.get(1).TransferLeadership(c.t.Context(), id) == nil {
 				return true

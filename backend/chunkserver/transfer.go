@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkserver/internal/leadership"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 )
 
@@ -111,12 +112,8 @@ func (s *steering) forceElection(id backend.CopysetID, term uint64, voters []bac
 			s.log.Warn("cannot make a follower campaign", "copyset", uint32(id), "follower", uint32(to), "err", err)
 			continue
 		}
-		timer := time.NewTimer(forceEvery)
-		select {
-		case <-s.life.Done():
-			timer.Stop()
+		if !await.Sleep(s.life, forceEvery) {
 			return
-		case <-timer.C:
 		}
 	}
 }

@@ -11,10 +11,10 @@ import (
 func TestFeaturesAskTheMembersUntilTheClusterHasAVersion(t *testing.T) {
 	c := startCluster(t, 3, 1, nil)
 	s := c.servers[0]
-	await(t, "the members", func() bool { return len(s.replicas.get(1).Status().Voters) == 3 })
+	eventually(t, "the members", func() bool { return len(s.replicas.get(1).Status().Voters) == 3 })
 	members := s.replicas.get(1).Status()
 	future := version.Feature{Name: "the future", Since: version.Current}
-	await(t, "the members to answer", func() bool {
+	eventually(t, "the members to answer", func() bool {
 		return s.version.require(version.Reverts, members) == nil && errors.Is(s.version.require(future, members), backend.ErrNotSupported)
 	})
 	c.kill(2)
@@ -25,7 +25,7 @@ func TestFeaturesAskTheMembersUntilTheClusterHasAVersion(t *testing.T) {
 		t.Errorf("a revert while a server of unknown version is away: %v", err)
 	}
 	c.mds.edit(func(m *fakeMDS) { m.version = version.Current })
-	await(t, "the cluster version", func() bool {
+	eventually(t, "the cluster version", func() bool {
 		return s.version.require(version.Reverts, members) == nil && s.version.require(future, members) == nil
 	})
 }

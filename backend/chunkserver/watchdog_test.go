@@ -31,11 +31,11 @@ func TestStallOfAllDisksMovesNoLeadership(t *testing.T) {
 			})
 		}
 		for _, s := range c.servers {
-			await(t, "the stall to be noticed", func() bool { return strings.Contains(s.Trouble(), "hangs") })
+			eventually(t, "the stall to be noticed", func() bool { return strings.Contains(s.Trouble(), "hangs") })
 		}
 		thaw()
 		for _, s := range c.servers {
-			await(t, "the trouble to end", func() bool { return !s.watch.unhealthy.Load() })
+			eventually(t, "the trouble to end", func() bool { return !s.watch.unhealthy.Load() })
 		}
 		if st := c.servers[0].replicas.get(1).Status(); st.Term != before {
 			t.Errorf("%v leads in term %d, want the first server in term %d", st.Leader, st.Term, before)
@@ -62,7 +62,7 @@ func TestDiskThatHangsInARaftSnapshotLosesItsLeaderships(t *testing.T) {
 			return nil
 		})
 		snapshot.Go(func() { _ = c.servers[0].replicas.get(1).Snapshot() })
-		await(t, "the disk to hang", hangs.Load)
+		eventually(t, "the disk to hang", hangs.Load)
 		c.leads("another leader", func(l backend.ServerID) bool { return l > 1 })
 	})
 }
@@ -80,7 +80,7 @@ func TestShortStallOfOneDiskMovesAnIdleLeadership(t *testing.T) {
 			}
 			return nil
 		})
-		await(t, "the stall to be noticed", c.servers[0].watch.unhealthy.Load)
+		eventually(t, "the stall to be noticed", c.servers[0].watch.unhealthy.Load)
 		thaw()
 		c.leads("another leader", func(l backend.ServerID) bool { return l > 1 })
 	})

@@ -1,7 +1,6 @@
 package copyset
 
 import (
-	"hash/crc32"
 	"io"
 
 	"github.com/hashicorp/raft"
@@ -23,7 +22,7 @@ import (
 //	    its file; all uvarints
 //	..  sum      u32  crc32c of all before
 //
-// Older programs ignore it, and write none.
+// Release 1 ignores it, and writes none.
 const (
 	agesMagic      = "CurveAgs"
 	agesVersion    = 1
@@ -60,16 +59,7 @@ func writeAges(to io.Writer, list *state.Encoder) error {
 	copy(header, agesMagic)
 	byteOrder.PutUint32(header[8:], agesVersion)
 	byteOrder.PutUint32(header[12:], uint32(list.Len()))
-	sum := crc32.New(castagnoli)
-	both := io.MultiWriter(to, sum)
-	if _, err := both.Write(header); err != nil {
-		return err
-	}
-	if _, err := list.WriteTo(both); err != nil {
-		return err
-	}
-	_, err := to.Write(byteOrder.AppendUint32(nil, sum.Sum32()))
-	return err
+	return writeSummed(to, header, list)
 }
 
 // readAges reads the ages that follow a raft snapshot, which ends at off. There may be none.
@@ -84,15 +74,8 @@ func readAges(from io.ReaderAt, off int64) ([]chunkAge, error) {
 	if string(header[:8]) != agesMagic || byteOrder.Uint32(header[8:]) != agesVersion || size > maxAgesBytes {
 		return nil, badSnapshot("ages of the chunks begin with %x", header)
 	}
-	sum, stored := crc32.New(castagnoli), make([]byte, 4)
-	if err := readFull(from, stored, off+agesHeaderSize+size); err != nil {
+	if err := checkSummed(from, off, agesHeaderSize+size, "the ages of the chunks"); err != nil {
 		return nil, err
-	}
-	if _, err := io.Copy(sum, io.NewSectionReader(from, off, agesHeaderSize+size)); err != nil {
-		return nil, err
-	}
-	if want := byteOrder.Uint32(stored); sum.Sum32() != want {
-		return nil, badSnapshot("ages of the chunks have sum %#x, expected %#x", sum.Sum32(), want)
 	}
 	d := state.NewDecoder(io.NewSectionReader(from, off+agesHeaderSize, size))
 	var ages []chunkAge

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // maxMissedHeartbeats is how many heartbeats may be missing before an installation is cancelled.
@@ -99,14 +100,7 @@ func (n *installer) install(from io.Reader) error {
 func (n *installer) watchLeader(ctx context.Context, cancel context.CancelFunc) {
 	limit := maxMissedHeartbeats * n.opts.Heartbeat
 	last := time.Now()
-	t := time.NewTicker(n.opts.Heartbeat / 2)
-	defer t.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-t.C:
-		}
+	for range await.Ticks(ctx, n.opts.Heartbeat/2) {
 		if heard := n.node.LeaderHeard(); heard.After(last) {
 			last = heard
 		}

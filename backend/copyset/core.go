@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/internal/latch"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 )
@@ -248,12 +249,8 @@ func (l *lifetime) end() {
 
 // sleep returns errClosing if the replica closes meanwhile.
 func (l *lifetime) sleep(d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-l.ctx.Done():
+	if !await.Sleep(l.ctx, d) {
 		return errClosing
 	}
+	return nil
 }

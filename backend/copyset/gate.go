@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // readGate holds reads back while chunks may differ from what the applied entries say. The state machine and
@@ -28,12 +29,7 @@ type readGate struct {
 const noFloor = ^uint64(0)
 
 // recheck makes the reader check the parked reads again.
-func (g *readGate) recheck() {
-	select {
-	case g.wake <- struct{}{}:
-	default:
-	}
-}
+func (g *readGate) recheck() { await.Wake(g.wake) }
 
 func (g *readGate) floored() bool { return g.hasFloors.Load() }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // belowFloor says whether a repair has put blocks into a chunk, or one of its layers, that are newer
@@ -167,12 +168,7 @@ func (r *reader) leadersExtents(ctx context.Context, probe backend.Op, dst []bac
 // reading.
 func (r *reader) awaitReadable(ctx context.Context, l *leadership) error {
 	if time.Now().Before(r.net.LeaseUntil()) {
-		t := time.NewTimer(time.Millisecond)
-		defer t.Stop()
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-		}
+		await.Sleep(ctx, time.Millisecond)
 		return ctx.Err()
 	}
 	both, cancel := context.WithCancel(ctx)

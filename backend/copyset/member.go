@@ -167,9 +167,8 @@ func (m *membership) promote(ctx context.Context, l *leadership, id backend.Serv
 func (m *membership) hasApplied(ctx context.Context, l *leadership, id backend.ServerID) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	index := m.applied.Load()
-	term, err := m.storage.termOf(index)
-	return err == nil && m.node.HasEntry(ctx, l, id, index, term)
+	e, err := m.storage.entry(m.applied.Load())
+	return err == nil && m.node.HasEntry(ctx, l, id, e.Index, e.Term)
 }
 
 // remove removes a member if the remaining members that answer are a majority of want.

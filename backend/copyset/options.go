@@ -1,6 +1,7 @@
 package copyset
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -132,12 +133,7 @@ func (o *Options) setDefaults() error {
 	if o.ID == 0 || o.Self == 0 || o.Store == nil || o.FS == nil || o.Dir == "" || o.Peers == nil {
 		return fmt.Errorf("%w: a replica needs ID, Self, Store, FS, Dir and Peers", backend.ErrInvalid)
 	}
-	if o.Heartbeat == 0 {
-		o.Heartbeat = 500 * time.Millisecond
-	}
-	if o.InFlight == 0 {
-		o.InFlight = 4
-	}
+	o.Heartbeat, o.InFlight = cmp.Or(o.Heartbeat, 500*time.Millisecond), cmp.Or(o.InFlight, 4)
 	if o.InFlight < 1 || o.InFlight > maxInFlight {
 		return fmt.Errorf("%w: %d entries in flight: use 1 to %d", backend.ErrInvalid, o.InFlight, maxInFlight)
 	}
@@ -159,9 +155,6 @@ func (o *Options) setDefaults() error {
 	if o.Mended == nil {
 		o.Mended = func() {}
 	}
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
-	o.Logger = o.Logger.With("copyset", uint32(o.ID))
+	o.Logger = cmp.Or(o.Logger, slog.Default()).With("copyset", uint32(o.ID))
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 const (
@@ -53,6 +54,18 @@ func (q *repairQueue) request(ref backend.ChunkRef, vol backend.VolumeID, done f
 	q.add(&repairJob{ref: ref, vol: vol}, done)
 }
 
+// repairNow queues a repair and waits for its outcome.
+func (q *repairQueue) repairNow(ctx context.Context, job *repairJob) error {
+	done := make(chan error, 1)
+	q.add(job, func(err error) { done <- err })
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
 func (q *repairQueue) add(job *repairJob, done func(error)) {
 	q.mu.Lock()
 	if q.closed {
@@ -71,10 +84,7 @@ func (q *repairQueue) add(job *repairJob, done func(error)) {
 	}
 	job.done = append(job.done, done)
 	q.mu.Unlock()
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
+	await.Wake(q.wake)
 }
 
 // next removes the next job. A request from now on makes a new one: its damage may be newer than
@@ -417,12 +427,5 @@ func (r *repairer) mend(ctx context.Context, req MendRequest) error {
 	if info, exists := r.state.Chunks.Get(req.Chunk.ID); !exists || info.Volume != req.Volume {
 		return nil // it was deleted meanwhile
 	}
-	done := make(chan error, 1)
-	r.add(&repairJob{ref: req.Chunk, vol: req.Volume, differ: req.Blocks, from: req.From}, func(err error) { done <- err })
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return r.repairNow(ctx, &repairJob{ref: req.Chunk, vol: req.Volume, differ: req.Blocks, from: req.From})
 }

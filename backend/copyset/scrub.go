@@ -58,17 +58,13 @@ func (s *scrubber) scrub(ctx context.Context, pace func(bytes int64) error) (Scr
 		if !doubtful {
 			res.Damaged++
 		}
-		done := make(chan error, 1)
-		s.repairs.request(ref, info.Volume, func(err error) { done <- err })
-		select {
-		case err := <-done:
-			if err == nil && !doubtful {
-				res.Repaired++
-			} else if err != nil && doubtful {
-				res.Damaged++
-			}
-		case <-ctx.Done():
+		switch err := s.repairs.repairNow(ctx, &repairJob{ref: ref, vol: info.Volume}); {
+		case err != nil && ctx.Err() != nil:
 			return res, ctx.Err()
+		case err == nil && !doubtful:
+			res.Repaired++
+		case err != nil && doubtful:
+			res.Damaged++
 		}
 	}
 	return res, nil

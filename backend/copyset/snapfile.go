@@ -56,16 +56,36 @@ func writeSnapshot(to io.Writer, id backend.CopysetID, meta *raft.SnapshotMeta, 
 	byteOrder.PutUint64(header[32:], meta.ConfigurationIndex)
 	byteOrder.PutUint32(header[40:], uint32(len(conf)))
 	byteOrder.PutUint32(header[44:], uint32(data.Len()))
+	return writeSummed(to, append(header, conf...), data)
+}
+
+// writeSummed writes a header, a body, and the checksum of both.
+func writeSummed(to io.Writer, header []byte, body *state.Encoder) error {
 	sum := crc32.New(castagnoli)
 	both := io.MultiWriter(to, sum)
-	if _, err := both.Write(append(header, conf...)); err != nil {
+	if _, err := both.Write(header); err != nil {
 		return err
 	}
-	if _, err := data.WriteTo(both); err != nil {
+	if _, err := body.WriteTo(both); err != nil {
 		return err
 	}
 	_, err := to.Write(byteOrder.AppendUint32(nil, sum.Sum32()))
 	return err
+}
+
+// checkSummed verifies what writeSummed wrote at off. size is that of header and body.
+func checkSummed(from io.ReaderAt, off, size int64, what string) error {
+	sum, stored := crc32.New(castagnoli), make([]byte, 4)
+	if err := readFull(from, stored, off+size); err != nil {
+		return err
+	}
+	if _, err := io.Copy(sum, io.NewSectionReader(from, off, size)); err != nil {
+		return err
+	}
+	if want := byteOrder.Uint32(stored); sum.Sum32() != want {
+		return badSnapshot("the sum of %s is %#x, expected %#x", what, sum.Sum32(), want)
+	}
+	return nil
 }
 
 func badSnapshot(format string, args ...any) error {
@@ -97,15 +117,8 @@ func readSnapshot(from io.ReaderAt) (backend.CopysetID, *raft.SnapshotMeta, *io.
 		return 0, nil, nil, err
 	}
 	end := snapshotHeaderSize + confSize + size
-	sum, stored := crc32.New(castagnoli), make([]byte, 4)
-	if err := readFull(from, stored, end); err != nil {
+	if err := checkSummed(from, 0, end, "the state"); err != nil {
 		return 0, nil, nil, err
-	}
-	if _, err := io.Copy(sum, io.NewSectionReader(from, 0, end)); err != nil {
-		return 0, nil, nil, err
-	}
-	if want := byteOrder.Uint32(stored); sum.Sum32() != want {
-		return 0, nil, nil, badSnapshot("sum %#x, expected %#x", sum.Sum32(), want)
 	}
 	raw := make([]byte, confSize)
 	if err := readFull(from, raw, snapshotHeaderSize); err != nil {

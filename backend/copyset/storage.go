@@ -66,15 +66,6 @@ func (s *raftStorage) checkUnreadable(first uint64) error {
 	return nil
 }
 
-// termOf is the term of an entry.
-func (s *raftStorage) termOf(index uint64) (uint64, error) {
-	var entry raft.Log
-	if err := s.log.GetLog(index, &entry); err != nil {
-		return 0, fmt.Errorf("entry %d: %w", index, err)
-	}
-	return entry.Term, nil
-}
-
 // minTrailing is how many entries stay at least, unless they are old.
 const minTrailing = 16
 

@@ -48,7 +48,7 @@ var mayImport = map[string][]string{
 	"backend/copyset/raftgroup":   {"backend", "backend/copyset/raftlog", "backend/copyset/raftnet"},
 	"backend/copyset/raftlog":     {"backend", "backend/disk", "backend/internal/filesys", "backend/internal/latch", "backend/internal/await"},
 	"backend/copyset/raftnet":     {"backend", "backend/beat", "backend/socket", "backend/internal/await"},
-	"backend/chunkserver":         {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/machine", "backend/internal/raftnode", "backend/internal/stall", "backend/chunkserver/...", "backend/mds/keeper", "backend/pb", "backend/socket", "backend/internal/version"},
+	"backend/chunkserver":         {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/machine", "backend/internal/raftnode", "backend/internal/stall", "backend/chunkserver/...", "backend/mds/keeper", "backend/pb", "backend/socket", "backend/internal/version", "backend/internal/await", "backend/internal/each"},
 	"backend/remote":              {"backend", "backend/pb", "backend/internal/version", "backend/internal/each", "backend/internal/await"},
 	"backend/memory":              {"backend"},
 	"backend/socket":              {},

@@ -24,7 +24,9 @@ func Try[From, To any](all []From, convert func(From) (To, error)) (converted []
 	return converted, nil
 }
 
-// ID converts IDs to or from the integers of a message.
-func ID[To, From ~uint32 | ~uint64](ids []From) []To {
+// ID converts IDs or block numbers to or from the integers of a message.
+func ID[To, From ~int | ~uint32 | ~uint64](ids []From) []To {
 	return Map(ids, func(id From) To { return To(id) })
 }
+
+
