@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 	"google.golang.org/grpc"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
@@ -22,9 +23,8 @@ import (
 
 func backupCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "backup",
-		Usage:     "copy volumes to S3 or a directory, and back",
-		UsageText: "curve-nbd backup COMMAND [command options] ...",
+		Name:  "backup",
+		Usage: "copy volumes to S3 or a directory, and back",
 		Description: `A backup is a copy of a snapshot that outlives the machine or the cluster. Later
 backups send only what has changed, yet each can be restored or removed on its own.
 
@@ -71,9 +71,7 @@ The first backup to a place decides whether all are encrypted there.
 			if err != nil {
 				return err
 			}
-			return runTask(ctx, &backupView{}, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
-				return gw.Backups().CreateBackup(deadline, &controlpb.CreateBackupRequest{Place: place, VolumeOrSnapshot: ctx.Args().First()})
-			})
+			return runTask(ctx, &backupView{}, backupRequest(controlpb.BackupsClient.CreateBackup, &controlpb.CreateBackupRequest{Place: place, VolumeOrSnapshot: ctx.Args().First()}))
 		},
 	}
 }
@@ -87,7 +85,7 @@ func backupListCommand() *cli.Command {
 		Description: `Data is what a restore copies. Added is what the backup has sent, after compression.
 
    curve-nbd backup list s3://bucket/prefix pg-data`,
-		Flags: slices.Concat(placeFlags(), []cli.Flag{outputFlag()}, clientFlags()),
+		Flags: resultFlags(placeFlags()...),
 		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
 			return showDocument(ctx, &backupList{}, controlpb.BackupsClient.ListBackups, &controlpb.ListBackupsRequest{Place: place, Volume: ctx.Args().Get(1)})
 		}),
@@ -119,11 +117,9 @@ backup what the task has not copied yet. If the task ends early, repeat the comm
 					return err
 				}
 			}
-			return runTask(ctx, &restoredView{}, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
-				return gw.Backups().RestoreBackup(deadline, &controlpb.RestoreBackupRequest{
-					Place: place, Backup: ctx.Args().Get(1), Volume: ctx.Args().Get(2), SkipDamaged: ctx.Bool("skip-damaged"), Lazy: ctx.Bool("lazy"),
-				})
-			})
+			return runTask(ctx, &restoredView{}, backupRequest(controlpb.BackupsClient.RestoreBackup, &controlpb.RestoreBackupRequest{
+				Place: place, Backup: ctx.Args().Get(1), Volume: ctx.Args().Get(2), SkipDamaged: ctx.Bool("skip-damaged"), Lazy: ctx.Bool("lazy"),
+			}))
 		}),
 	}
 }
@@ -137,7 +133,7 @@ func backupAbandonCommand() *cli.Command {
 now on, for good: check its file system. Close the volume and cancel its task first.
 
    curve-nbd backup abandon pg-data-3 --yes`,
-		Flags:        append([]cli.Flag{&cli.BoolFlag{Name: "yes", Usage: "give up what was not copied"}, outputFlag()}, clientFlags()...),
+		Flags:        resultFlags(&cli.BoolFlag{Name: "yes", Usage: "give up what was not copied"}),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
 			if !ctx.Bool("yes") {
@@ -170,9 +166,7 @@ it names backups and ranges, and fails. The next backup sends that data again.
    curve-nbd backup verify s3://bucket/prefix pg-data/latest --data`,
 		Flags: slices.Concat([]cli.Flag{&cli.BoolFlag{Name: "data", Usage: "download and check every byte"}}, placeFlags(), taskFlags()),
 		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
-			return runTask(ctx, &verifiedView{}, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
-				return gw.Backups().VerifyBackups(deadline, &controlpb.VerifyBackupsRequest{Place: place, Backup: ctx.Args().Get(1), Data: ctx.Bool("data")})
-			})
+			return runTask(ctx, &verifiedView{}, backupRequest(controlpb.BackupsClient.VerifyBackups, &controlpb.VerifyBackupsRequest{Place: place, Backup: ctx.Args().Get(1), Data: ctx.Bool("data")}))
 		}),
 	}
 }
@@ -185,13 +179,10 @@ func backupRmCommand() *cli.Command {
 		Description: `Removes a backup for good. All others stay complete. The space comes back with prune.
 
    curve-nbd backup rm s3://bucket/prefix pg-data/monday`,
-		Flags: slices.Concat(placeFlags(), []cli.Flag{outputFlag()}, clientFlags()),
+		Flags: resultFlags(placeFlags()...),
 		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
 			err := showDocument(ctx, &backupView{}, controlpb.BackupsClient.RemoveBackup, &controlpb.RemoveBackupRequest{Place: place, Backup: ctx.Args().Get(1)})
-			if err == nil {
-				fmt.Fprintln(ctx.App.ErrWriter, "removed: `curve-nbd backup prune` frees its space")
-			}
-			return err
+			return report(ctx, err, "removed: `curve-nbd backup prune` frees its space")
 		}),
 	}
 }
@@ -209,9 +200,7 @@ volumes that are being backed up, and those of other clusters and data directori
 			&cli.BoolFlag{Name: "all-clusters", Usage: "prune for other clusters too; none of them may make a backup meanwhile"},
 		}, placeFlags(), taskFlags()),
 		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
-			return runTask(ctx, &prunedView{}, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
-				return gw.Backups().PruneBackups(deadline, &controlpb.PruneBackupsRequest{Place: place, AllClusters: ctx.Bool("all-clusters")})
-			})
+			return runTask(ctx, &prunedView{}, backupRequest(controlpb.BackupsClient.PruneBackups, &controlpb.PruneBackupsRequest{Place: place, AllClusters: ctx.Bool("all-clusters")}))
 		}),
 	}
 }
@@ -219,7 +208,6 @@ volumes that are being backed up, and those of other clusters and data directori
 // atPlace is the action of a command that has an argument PLACE.
 func atPlace(do func(*cli.Context, *controlpb.BackupPlace) error) cli.ActionFunc {
 	return func(ctx *cli.Context) error {
-
 		place, err := backupPlace(ctx, ctx.Args().Get(slices.Index(strings.Fields(ctx.Command.ArgsUsage), "PLACE")))
 		if err != nil {
 			return err
@@ -228,12 +216,18 @@ func atPlace(do func(*cli.Context, *controlpb.BackupPlace) error) cli.ActionFunc
 	}
 }
 
+// backupRequest is a call that starts a task of the service for backups.
+func backupRequest[R any](method func(controlpb.BackupsClient, context.Context, R, ...grpc.CallOption) (*controlpb.Task, error), req R) admin.TaskCall {
+	return func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
+		return method(gw.Backups(), deadline, req)
+	}
+}
+
 // documentCall is a method of controlpb.BackupsClient.
 type documentCall[R any] func(controlpb.BackupsClient, context.Context, R, ...grpc.CallOption) (*controlpb.Document, error)
 
 // showDocument makes a call, decodes the answer into the pointer view, and shows it.
 func showDocument[R any](ctx *cli.Context, view render.Result, call documentCall[R], req R) error {
-
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
 		answer, err := call(gw.Backups(), deadline, req)
 		if err == nil {

@@ -45,7 +45,7 @@ func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err e
 		p.Url, err = filepath.Abs(dir)
 		for _, name := range []string{"endpoint", "region", "secret-file"} {
 			if ctx.IsSet(name) {
-				fmt.Fprintf(ctx.App.ErrWriter, "warning: --%s is ignored, as the place is a directory; S3 is written s3://BUCKET/PREFIX\n", name)
+				say(ctx, "warning: --%s is ignored, as the place is a directory; S3 is written s3://BUCKET/PREFIX", name)
 			}
 		}
 	default:
@@ -88,7 +88,7 @@ func s3Place(ctx *cli.Context, url string) (*controlpb.BackupPlace, error) {
 			"write it as %s=URL, or remove it", file.serverLine, awsEndpoint)
 	}
 	for _, line := range file.unused {
-		fmt.Fprintf(ctx.App.ErrWriter, "warning: --secret-file: line %d has something that is ignored: only %s, %s, %s, %s and %s count\n",
+		say(ctx, "warning: --secret-file: line %d has something that is ignored: only %s, %s, %s, %s and %s count",
 			line, awsAccessKey, awsSecretKey, awsSessionToken, awsEndpoint, awsRegion)
 	}
 	for _, line := range file.literal {
@@ -97,7 +97,7 @@ func s3Place(ctx *cli.Context, url string) (*controlpb.BackupPlace, error) {
 	}
 	for variable, used := range map[string]string{awsS3Endpoint: p.Endpoint, awsEndpoint: p.Endpoint, awsRegion: p.Region, awsOtherRegion: p.Region} {
 		if value := file.get(variable); value != "" && value != used {
-			fmt.Fprintf(ctx.App.ErrWriter, "warning: --secret-file: its %s is ignored, as a flag or another line overrides it\n", variable)
+			say(ctx, "warning: --secret-file: its %s is ignored, as a flag or another line overrides it", variable)
 		}
 	}
 	return p, nil

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"slices"
-
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
@@ -13,9 +11,8 @@ import (
 
 func backupTargetCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "target",
-		Usage:     "give names to places for backups",
-		UsageText: "curve-nbd backup target COMMAND [command options] ...",
+		Name:  "target",
+		Usage: "give names to places for backups",
 		Description: `A backup target is a place with its credentials and its key. All gateways know it,
 and schedules need one.
 
@@ -32,7 +29,7 @@ The target keeps its key, and its endpoint and region unless you give others.
    curve-nbd backup target add nas /mnt/backups
    curve-nbd backup target add offsite s3://bucket/prefix \
       --endpoint https://s3.example.com --secret-file s3.env --key-file backup.key`,
-			Flags:  slices.Concat(placeFlags(), []cli.Flag{outputFlag()}, clientFlags()),
+			Flags:  resultFlags(placeFlags()...),
 			Action: atPlace(addBackupTarget),
 		}, {
 			Name:    "list",
@@ -41,7 +38,7 @@ The target keeps its key, and its endpoint and region unless you give others.
 			Description: `Shows no secrets.
 
    curve-nbd backup target list`,
-			Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
+			Flags: resultFlags(),
 			Action: func(ctx *cli.Context) error {
 				return showDocument(ctx, &backupTargetList{}, controlpb.BackupsClient.ListBackupTargets, &controlpb.ListBackupTargetsRequest{})
 			},
@@ -52,7 +49,7 @@ The target keeps its key, and its endpoint and region unless you give others.
 			Description: `Its backups stay. Fails with exit code 4 while a schedule uses it.
 
    curve-nbd backup target rm offsite`,
-			Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
+			Flags: resultFlags(),
 			Action: func(ctx *cli.Context) error {
 				return showDocument(ctx, &backupTargetList{}, controlpb.BackupsClient.RemoveBackupTarget, &controlpb.BackupPlace{Name: ctx.Args().First()})
 			},

@@ -60,7 +60,7 @@ func runBench(ctx *cli.Context) error {
 	}
 	rows, err := plan.Run(ctx.Context, func(row bench.Row) {
 		if ctx.String("output") != "table" {
-			fmt.Fprintf(ctx.App.ErrWriter, "%s %s %s depth %d: %.0f IOPS\n",
+			say(ctx, "%s %s %s depth %d: %.0f IOPS",
 				row.Backend, row.Op, plain.Size(row.BlockSize), row.Depth, row.IOPS)
 		}
 	})

@@ -16,9 +16,8 @@ import (
 
 func certCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "cert",
-		Usage:     "manage the certificates of NBD clients and servers",
-		UsageText: "curve-nbd cert COMMAND [command options] ...",
+		Name:  "cert",
+		Usage: "manage the certificates of NBD clients and servers",
 		Description: `NBD clients that come over the network encrypt, and prove who they are with a certificate.
 Make one for each where the gateway runs, and copy its directory to the client:
 
@@ -61,7 +60,7 @@ want, into the directory NAME or that of --to. Without tls-certificates in its U
 			return issueCertificate(ctx, func(name, to string) (identity.Issued, error) {
 				issued, err := identity.IssueClient(ctx.String("tls-dir"), name, to, life)
 				if err == nil {
-					fmt.Fprintf(ctx.App.ErrWriter, "say what it may use: `%s volume allow VOLUME --client %s`\n", ctx.App.Name, name)
+					say(ctx, "say what it may use: `%s volume allow VOLUME --client %s`", ctx.App.Name, name)
 				}
 				return issued, err
 			})
@@ -104,14 +103,14 @@ func issueCertificate(ctx *cli.Context, issue func(name, to string) (identity.Is
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(ctx.App.ErrWriter, "copy %s there: whoever has it is %s\n", to, ctx.Args().First())
+	say(ctx, "copy %s there: whoever has it is %s", to, ctx.Args().First())
 	return show(ctx, certificateList{certificateOf(issued)})
 }
 
 // consultOtherMDS only warns: certificates must be made and revoked while an MDS is down, too.
 func consultOtherMDS(ctx *cli.Context) {
 	if err := identity.Consult(ctx.Context, ctx.String("tls-dir")); err != nil {
-		fmt.Fprintf(ctx.App.ErrWriter, "%v\nif this name was just revoked there, do this again when that MDS is back\n", err)
+		say(ctx, "%v\nif this name was just revoked there, do this again when that MDS is back", err)
 	}
 }
 
@@ -154,7 +153,7 @@ it, and end its connections. The name "local" stands for copies of the admin cer
 			if err := identity.Revoke(ctx.String("tls-dir"), ctx.Args().First(), ctx.Bool("force")); err != nil {
 				return err
 			}
-			fmt.Fprintln(ctx.App.ErrWriter, "other machines of a cluster learn of it from the MDS of this one: if that is down, revoke it at another MDS too")
+			say(ctx, "other machines of a cluster learn of it from the MDS of this one: if that is down, revoke it at another MDS too")
 			return showCertificates(ctx)
 		},
 	}
@@ -178,16 +177,10 @@ authority forgotten. That is refused while it would lock somebody out. Connectio
 		Action: func(ctx *cli.Context) error {
 			if ctx.Bool("forget") {
 				err := identity.Forget(ctx.String("tls-dir"), ctx.Bool("force"))
-				if err == nil {
-					fmt.Fprintln(ctx.App.ErrWriter, "the old authority is forgotten, but who is connected stays, though listed as revoked: `cert revoke NAME` ends that")
-				}
-				return err
+				return report(ctx, err, "the old authority is forgotten, but who is connected stays, though listed as revoked: `cert revoke NAME` ends that")
 			}
-			if err := identity.Renew(ctx.String("tls-dir")); err != nil {
-				return err
-			}
-			fmt.Fprintf(ctx.App.ErrWriter, "made a new authority: back up %s again, give clients new certificates, then run `cert renew --forget`\n", ctx.String("tls-dir"))
-			return nil
+			err := identity.Renew(ctx.String("tls-dir"))
+			return report(ctx, err, "made a new authority: back up %s again, give clients new certificates, then run `cert renew --forget`", ctx.String("tls-dir"))
 		},
 	}
 }

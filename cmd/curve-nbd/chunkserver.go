@@ -45,48 +45,21 @@ On another machine than the MDS, its first start needs --join TOKEN: see curve-n
 
 func chunkserverFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "data-dir", Usage: "keep chunks and log in `DIR`", Value: defaultChunkserverDir, EnvVars: cmdline.Env("data-dir")},
+		setting("data-dir", defaultChunkserverDir, "keep chunks and log in `DIR`"),
 		mdsFlag("join the cluster whose MDS is at `ADDR`,... (HOST:PORT)"),
 		tokenFlag("join"),
-		&cli.StringFlag{Name: "listen", Usage: "serve gateways on `HOST:PORT`", Value: "127.0.0.1:6710", EnvVars: cmdline.Env("listen")},
-		&cli.StringFlag{Name: "peer-listen", Usage: "hear other chunkservers on `HOST:PORT`", Value: "127.0.0.1:6711", EnvVars: cmdline.Env("peer-listen")},
-		&cli.StringFlag{
-			Name: "advertise", Usage: "tell gateways to connect to `HOST:PORT`",
-			DefaultText: "where it listens", EnvVars: cmdline.Env("advertise"),
-		},
-		&cli.StringFlag{
-			Name: "advertise-peer", Usage: "tell other chunkservers to connect to `HOST:PORT`",
-			DefaultText: "where it listens", EnvVars: cmdline.Env("advertise-peer"),
-		},
-		&cli.StringFlag{
-			Name: "zone", Usage: "it shares its fate (rack, power) with the others in zone `NAME`: replicas go to different ones",
-			Value: certs.HostName(), DefaultText: "the host's name", EnvVars: cmdline.Env("zone"),
-		},
-		&cli.StringFlag{
-			Name: "machine", Usage: "it runs in a container or virtual machine on the host `NAME`: replicas go to different hosts; chunkservers that advertise one IP address or host name count as one machine regardless",
-			DefaultText: "this host", EnvVars: cmdline.Env("machine"),
-		},
-		&cli.StringFlag{
-			Name: "log-sync", Usage: "sync the log while replicating (overlapped), or before (blocking): `overlapped|blocking`",
-			Value: "overlapped", EnvVars: cmdline.Env("log-sync"),
-		},
-		&cli.StringFlag{Name: "http-listen", Usage: "serve metrics and health on `HOST:PORT`", DefaultText: "off", EnvVars: cmdline.Env("http-listen")},
-		&cli.DurationFlag{
-			Name: "drain-timeout", Usage: "stop without having handed all leaderships over `D` after the signal",
-			Value: daemon.DefaultDrainTimeout, EnvVars: cmdline.Env("drain-timeout"),
-		},
-		&cli.StringFlag{
-			Name: "reserve", Usage: "take no more changes with less than `SIZE` of the disk free",
-			DefaultText: "3 % of the disk, at least 1GiB", EnvVars: cmdline.Env("reserve"),
-		},
-		&cli.DurationFlag{
-			Name: "scrub-every", Usage: "read and verify everything once in `D`, and repair what is damaged; 0 for never",
-			Value: 7 * 24 * time.Hour, EnvVars: cmdline.Env("scrub-every"),
-		},
-		&cli.BoolFlag{
-			Name: "accept-older", Usage: "use a data directory from a backup though the cluster went on since: only if all other replicas are lost",
-			EnvVars: cmdline.Env("accept-older"),
-		},
+		setting("listen", "127.0.0.1:6710", "serve gateways on `HOST:PORT`"),
+		setting("peer-listen", "127.0.0.1:6711", "hear other chunkservers on `HOST:PORT`"),
+		optional[string]("advertise", "tell gateways to connect to `HOST:PORT`", "where it listens"),
+		optional[string]("advertise-peer", "tell other chunkservers to connect to `HOST:PORT`", "where it listens"),
+		newSetting("zone", certs.HostName(), "it shares its fate (rack, power) with the others in zone `NAME`: replicas go to different ones", "the host's name"),
+		optional[string]("machine", "it runs in a container or virtual machine on the host `NAME`: replicas go to different hosts; chunkservers that advertise one IP address or host name count as one machine regardless", "this host"),
+		setting("log-sync", "overlapped", "sync the log while replicating (overlapped), or before (blocking): `overlapped|blocking`"),
+		httpListenFlag(),
+		setting("drain-timeout", daemon.DefaultDrainTimeout, "stop without having handed all leaderships over `D` after the signal"),
+		optional[string]("reserve", "take no more changes with less than `SIZE` of the disk free", "3 % of the disk, at least 1GiB"),
+		setting("scrub-every", 7*24*time.Hour, "read and verify everything once in `D`, and repair what is damaged; 0 for never"),
+		setting("accept-older", false, "use a data directory from a backup though the cluster went on since: only if all other replicas are lost"),
 		openChunksFlag(),
 		// For tests. The first shows that they notice a store that applies late duplicates.
 		&cli.BoolFlag{Name: "unfenced", Hidden: true},

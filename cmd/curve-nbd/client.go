@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"strings"
 	"syscall"
 	"time"
 
 	"github.com/urfave/cli/v2"
+	"google.golang.org/grpc"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
@@ -38,23 +40,20 @@ func show(ctx *cli.Context, r render.Result) error {
 	return render.Write(ctx.App.Writer, ctx.String("output"), r)
 }
 
-// clientFlags are what every command takes that asks a gateway.
-func clientFlags() []cli.Flag {
-	return []cli.Flag{
+// clientFlags are those of a command that asks a gateway, behind its own.
+func clientFlags(own ...cli.Flag) []cli.Flag {
+	return append(own,
 		controlFlag("ask the gateway at `unix:PATH`"),
-		&cli.DurationFlag{
-			Name: "control-timeout", Usage: "give up when the gateway has not answered for `D`",
-			Value: 30 * time.Second, EnvVars: cmdline.Env("control-timeout"),
-		},
+		setting("control-timeout", 30*time.Second, "give up when the gateway has not answered for `D`"),
 		cmdline.ConfigFlag(),
-	}
+	)
 }
 
+// resultFlags are the clientFlags of a command that shows a result.
+func resultFlags(own ...cli.Flag) []cli.Flag { return clientFlags(append(own, outputFlag())...) }
+
 func controlFlag(usage string) cli.Flag {
-	return &cli.StringFlag{
-		Name: "control", Usage: usage, Value: endpoint.DefaultControl(), EnvVars: cmdline.Env("control"),
-		DefaultText: "of root unix:/run/curve-nbd/control.sock, of others below $XDG_RUNTIME_DIR",
-	}
+	return newSetting("control", endpoint.DefaultControl(), usage, "of root unix:/run/curve-nbd/control.sock, of others below $XDG_RUNTIME_DIR")
 }
 
 // findGateway sets --control to where the user's gateway is, if nobody has set it, and says
@@ -106,4 +105,49 @@ func atGateway(ask func(ctx *cli.Context, deadline context.Context, gw *control.
 	return func(ctx *cli.Context) error {
 		return withGateway(ctx, func(deadline context.Context, gw *control.Client) error { return ask(ctx, deadline, gw) })
 	}
+}
+
+// showToPrograms shows a result unless it would be a table: for people, a line on stderr has said it all.
+func showToPrograms(ctx *cli.Context, r render.Result) error {
+	if ctx.String("output") == "table" {
+		return nil
+	}
+	return show(ctx, r)
+}
+
+// say writes a line for the user to stderr.
+func say(ctx *cli.Context, format string, args ...any) {
+	fmt.Fprintf(ctx.App.ErrWriter, format+"\n", args...)
+}
+
+// report says what was done, unless it has failed. It returns err.
+func report(ctx *cli.Context, err error, format string, args ...any) error {
+	if err == nil {
+		say(ctx, format, args...)
+	}
+	return err
+}
+
+// showHealth shows a result, and returns errDegraded if there are reasons for it.
+func showHealth(ctx *cli.Context, r render.Result, reasons ...string) error {
+	if err := show(ctx, r); err != nil || len(reasons) == 0 {
+		return err
+	}
+	return fmt.Errorf("%w: %s", errDegraded, strings.Join(reasons, "; "))
+}
+
+// atMostOneArgument refuses a second argument, and leaves the first unchecked: it need not be UTF-8.
+func atMostOneArgument(action cli.ActionFunc) cli.ActionFunc {
+	return func(ctx *cli.Context) error {
+		if ctx.NArg() > 1 {
+			_, err := cmdline.Arguments(ctx, ctx.Command.ArgsUsage)
+			return err
+		}
+		return action(ctx)
+	}
+}
+
+// request is the call of one method of the gateway.
+func request[R, T any](method func(*control.Client, context.Context, R, ...grpc.CallOption) (T, error), req R) func(context.Context, *control.Client) (T, error) {
+	return func(deadline context.Context, gw *control.Client) (T, error) { return method(gw, deadline, req) }
 }

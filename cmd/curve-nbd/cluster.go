@@ -24,9 +24,8 @@ const (
 
 func clusterCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "cluster",
-		Usage:     "look at a cluster, steer it, and run one on this machine",
-		UsageText: "curve-nbd cluster COMMAND [command options] ...",
+		Name:  "cluster",
+		Usage: "look at a cluster, steer it, and run one on this machine",
 		Description: `A playground: an MDS and some chunkservers, each a process of its own that goes
 on when this command ends, with its data and its log below one directory. On
 many machines the same servers are run with curve-nbd mds and curve-nbd
@@ -51,27 +50,24 @@ chunkserver.
 	}
 }
 
-// clusterFlags are what every command takes that works on a cluster directory.
-func clusterFlags() []cli.Flag {
-	return []cli.Flag{dirFlag(), cmdline.ConfigFlag()}
+// clusterFlags are those of a command that works on a cluster directory, behind its own.
+func clusterFlags(own ...cli.Flag) []cli.Flag {
+	return append(own, dirFlag(), cmdline.ConfigFlag())
 }
 
 func dirFlag() cli.Flag {
-	return &cli.StringFlag{Name: "dir", Usage: "the cluster's directory is `DIR`", Value: defaultClusterDir, EnvVars: cmdline.Env("dir")}
+	return setting("dir", defaultClusterDir, "the cluster's directory is `DIR`")
 }
 
-func timeoutFlag(usage string, value time.Duration) cli.Flag {
-	return &cli.DurationFlag{Name: "timeout", Usage: usage, Value: value, EnvVars: cmdline.Env("timeout")}
-}
-
-// withTimeout bounds a command by its --timeout.
-func withTimeout(ctx *cli.Context) (context.Context, context.CancelFunc, error) {
+// withTimeout runs work within --timeout.
+func withTimeout(ctx *cli.Context, work func(deadline context.Context) error) error {
 	timeout := ctx.Duration("timeout")
 	if timeout <= 0 {
-		return nil, nil, usage.Errorf("--timeout %s: give a time above zero", timeout)
+		return usage.Errorf("--timeout %s: give a time above zero", timeout)
 	}
 	deadline, cancel := context.WithTimeout(ctx.Context, timeout)
-	return deadline, cancel, nil
+	defer cancel()
+	return work(deadline)
 }
 
 // clusterOf is the cluster in --dir, whose servers run this program.
@@ -90,11 +86,11 @@ start keeps no other from it: the command ends with an error that says which, an
 
    curve-nbd cluster start cs2
    curve-nbd cluster start`,
-		Flags: append([]cli.Flag{
-			timeoutFlag("give up when a server is not ready after `D`", defaultUpTimeout),
-		}, clusterFlags()...),
+		Flags:        clusterFlags(setting("timeout", defaultUpTimeout, "give up when a server is not ready after `D`")),
 		BashComplete: completeServers,
-		Action:       onServers((*playground.Cluster).Start),
+		Action: func(ctx *cli.Context) error {
+			return withTimeout(ctx, func(deadline context.Context) error { return clusterOf(ctx).Start(deadline, ctx.Args().Slice()...) })
+		},
 	}
 }
 
@@ -110,28 +106,16 @@ was acknowledged is lost either way.
    curve-nbd cluster stop cs2
    curve-nbd cluster stop cs2 --kill
    curve-nbd cluster stop              # all; the data stays`,
-		Flags: append([]cli.Flag{
+		Flags: clusterFlags(
 			&cli.BoolFlag{Name: "kill", Usage: "end it at once with SIGKILL"},
-			timeoutFlag("give up when a server has not ended after `D`", defaultStopTimeout),
-		}, clusterFlags()...),
+			setting("timeout", defaultStopTimeout, "give up when a server has not ended after `D`"),
+		),
 		BashComplete: completeServers,
 		Action: func(ctx *cli.Context) error {
-			return onServers(func(c *playground.Cluster, deadline context.Context, ids ...string) error {
-				return c.Stop(deadline, endSignal(ctx), ids...)
-			})(ctx)
+			return withTimeout(ctx, func(deadline context.Context) error {
+				return clusterOf(ctx).Stop(deadline, endSignal(ctx), ctx.Args().Slice()...)
+			})
 		},
-	}
-}
-
-// onServers is the action of a command that takes one server, or none for all.
-func onServers(do func(c *playground.Cluster, deadline context.Context, ids ...string) error) cli.ActionFunc {
-	return func(ctx *cli.Context) error {
-		deadline, cancel, err := withTimeout(ctx)
-		if err != nil {
-			return err
-		}
-		defer cancel()
-		return do(clusterOf(ctx), deadline, ctx.Args().Slice()...)
 	}
 }
 
@@ -152,12 +136,12 @@ volume: cluster up goes on from there. --purge removes it, for good.
 
    curve-nbd cluster down
    curve-nbd cluster down --purge`,
-		Flags: append([]cli.Flag{
+		Flags: clusterFlags(
 			&cli.BoolFlag{Name: "keep", Usage: "keep the directory: the default, for scripts that want to say so"},
 			&cli.BoolFlag{Name: "purge", Usage: "remove the directory and all data in it; there is no way back"},
 			&cli.BoolFlag{Name: "kill", Usage: "end all at once with SIGKILL"},
-			timeoutFlag("give up when a server has not ended after `D`", defaultStopTimeout),
-		}, clusterFlags()...),
+			setting("timeout", defaultStopTimeout, "give up when a server has not ended after `D`"),
+		),
 		Action: clusterDown,
 	}
 }
@@ -166,21 +150,13 @@ func clusterDown(ctx *cli.Context) (err error) {
 	if ctx.Bool("keep") && ctx.Bool("purge") {
 		return usage.Errorf("--keep and --purge contradict each other: give one")
 	}
-	deadline, cancel, err := withTimeout(ctx)
-	if err != nil {
-		return err
-	}
-	defer cancel()
 	c := clusterOf(ctx)
-	end, outcome := c.Down, "the cluster is down; %s keeps its data\n"
+	end, outcome := c.Down, "the cluster is down; %s keeps its data"
 	if ctx.Bool("purge") {
-		end, outcome = c.Purge, "the cluster is down and %s removed\n"
+		end, outcome = c.Purge, "the cluster is down and %s removed"
 	}
-	if err := end(deadline, endSignal(ctx)); err != nil {
-		return err
-	}
-	fmt.Fprintf(ctx.App.ErrWriter, outcome, c.Path())
-	return nil
+	err = withTimeout(ctx, func(deadline context.Context) error { return end(deadline, endSignal(ctx)) })
+	return report(ctx, err, outcome, c.Path())
 }
 
 // completeServers offers the ids of the servers of the cluster in --dir, if there is one.

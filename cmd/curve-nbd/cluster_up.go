@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strconv"
@@ -10,8 +11,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
@@ -31,18 +32,18 @@ on if they are free. The servers encrypt, and let in only gateways and commands 
    curve-nbd cluster up
    curve-nbd cluster up --mds 3             # survives the loss of any one MDS, too
    curve-nbd cluster up --dir /tmp/c --chunkservers 5 --copysets 12`,
-		Flags: append([]cli.Flag{
+		Flags: clusterFlags(
 			&cli.IntFlag{Name: "chunkservers", Usage: "run `N` chunkservers", Value: playground.DefaultChunkservers},
-			// Strings of other commands are addresses; here it is how many.
+			// Strings of other commands are addresses; here it is how many.,
 			&cli.StringFlag{Name: "mds", Usage: "run `N` MDS: 1, 3 or 5; an even number survives no more losses than one less", Value: "1"},
-			&cli.IntFlag{Name: "copysets", Usage: "make `N` copysets; 0 for two per chunkserver (new clusters only)", EnvVars: cmdline.Env("copysets")},
-			&cli.IntFlag{Name: "base-port", Usage: "listen on `PORT` and above if they are free (new servers only)", Value: playground.DefaultPort, EnvVars: cmdline.Env("base-port")},
+			setting("copysets", 0, "make `N` copysets; 0 for two per chunkserver (new clusters only)"),
+			setting("base-port", playground.DefaultPort, "listen on `PORT` and above if they are free (new servers only)"),
 			&cli.StringSliceFlag{Name: "chunkserver-flag", Usage: "start every chunkserver with `FLAG`, such as --chunkserver-flag=--log-level=debug (new clusters only)"},
 			linkModeFlag(), tlsDirFlag(),
 			&cli.BoolFlag{Name: "metrics", Usage: "let everybody on this machine read the servers' metrics over HTTP: the ports are in cluster.json"},
-			timeoutFlag("give up when the cluster is not ready after `D`", defaultUpTimeout),
+			setting("timeout", defaultUpTimeout, "give up when the cluster is not ready after `D`"),
 			outputFlag(),
-		}, clusterFlags()...),
+		),
 		Action: clusterUp,
 	}
 }
@@ -55,13 +56,12 @@ func clusterUp(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	deadline, cancel, err := withTimeout(ctx)
-	if err != nil {
-		return err
-	}
-	defer cancel()
 	c := clusterOf(ctx)
-	status, err := c.Up(deadline, options)
+	var status topology.Status
+	err = withTimeout(ctx, func(deadline context.Context) (err error) {
+		status, err = c.Up(deadline, options)
+		return err
+	})
 	if err != nil {
 		return err
 	}

@@ -23,7 +23,6 @@ func copysetCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "copyset",
 		Usage:       "look at copysets, and save what is left of one",
-		UsageText:   "curve-nbd copyset COMMAND [command options] ...",
 		Description: "   curve-nbd copyset list -o json",
 		Subcommands: []*cli.Command{copysetListCommand(), copysetRecoverCommand()},
 	}
@@ -37,7 +36,7 @@ func copysetListCommand() *cli.Command {
 
    curve-nbd copyset list
    curve-nbd copyset list -o json --mds 10.0.0.1:6700`,
-		Flags:  append([]cli.Flag{outputFlag()}, topologyFlags()...),
+		Flags:  topologyFlags(outputFlag()),
 		Action: showPart(func(s topology.Status) render.Result { return copysetList(s.Copysets) }),
 	}
 }
@@ -54,38 +53,27 @@ then nothing is missing.
 
    curve-nbd copyset recover 3
    curve-nbd copyset recover 3 --yes`,
-		Flags: append([]cli.Flag{
-			&cli.BoolFlag{Name: "yes", Usage: "do it; replicas that are given up do not count again, even if they come back"},
-		}, topologyFlags()...),
-		Action: recoverCopyset,
+		Flags:  topologyFlags(&cli.BoolFlag{Name: "yes", Usage: "do it; replicas that are given up do not count again, even if they come back"}),
+		Action: atMDSAbout(parseCopyset, recoverCopyset),
 	}
 }
 
-func recoverCopyset(ctx *cli.Context) error {
-	id, err := parseCopyset(ctx.Args().First())
+func recoverCopyset(ctx *cli.Context, deadline context.Context, meta *remote.Meta, id backend.CopysetID) error {
+	found, err := meta.Recover(deadline, id, false)
 	if err != nil {
 		return err
 	}
-	return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
-		found, err := meta.Recover(deadline, id, false)
-		if err != nil {
-			return err
-		}
-		volumes, err := admin.VolumesOn(deadline, meta, id)
-		if err != nil {
-			return err
-		}
-		describeRecovery(ctx.App.ErrWriter, id, found, volumes)
-		if !ctx.Bool("yes") {
-			fmt.Fprintln(ctx.App.ErrWriter, "nothing was changed; --yes does it")
-			return nil
-		}
-		leader, err := admin.RecoverCopyset(deadline, meta, id, found.Lost)
-		if err == nil {
-			fmt.Fprintf(ctx.App.ErrWriter, "copyset %d is led by %s\n", id, leader.Name())
-		}
+	volumes, err := admin.VolumesOn(deadline, meta, id)
+	if err != nil {
 		return err
-	})
+	}
+	describeRecovery(ctx.App.ErrWriter, id, found, volumes)
+	if !ctx.Bool("yes") {
+		say(ctx, "nothing was changed; --yes does it")
+		return nil
+	}
+	leader, err := admin.RecoverCopyset(deadline, meta, id, found.Lost)
+	return report(ctx, err, "copyset %d is led by %s", id, leader.Name())
 }
 
 // describeRecovery says what may be missing.
@@ -110,7 +98,6 @@ func leaderCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "leader",
 		Usage:       "move the leadership of copysets",
-		UsageText:   "curve-nbd leader COMMAND [command options] ...",
 		Description: "   curve-nbd leader transfer --copyset 3 --to cs2",
 		Subcommands: []*cli.Command{leaderTransferCommand()},
 	}
@@ -125,10 +112,10 @@ error. Without --to it is whichever follower is most up to date.
 
    curve-nbd leader transfer --copyset 3 --to cs2
    curve-nbd leader transfer --copyset 3 --mds 10.0.0.1:6700`,
-		Flags: append([]cli.Flag{
+		Flags: topologyFlags(
 			&cli.Uint64Flag{Name: "copyset", Usage: "the copyset's number is `ID`; `copyset list` shows them"},
 			&cli.StringFlag{Name: "to", Usage: "the new leader is `CHUNKSERVER`: cs2, or 2"},
-		}, topologyFlags()...),
+		),
 		Action: transferLeader,
 	}
 }
@@ -150,11 +137,8 @@ func transferLeader(ctx *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := admin.TransferLeader(deadline, meta, links, backend.CopysetID(id), to); err != nil {
-			return err
-		}
-		fmt.Fprintf(ctx.App.ErrWriter, "copyset %d is led by %s\n", id, cmp.Or(to.Name(), "another chunkserver"))
-		return nil
+		err = admin.TransferLeader(deadline, meta, links, backend.CopysetID(id), to)
+		return report(ctx, err, "copyset %d is led by %s", id, cmp.Or(to.Name(), "another chunkserver"))
 	})
 }
 
@@ -166,3 +150,5 @@ func parseServer(what, text string) (backend.ServerID, error) {
 	}
 	return 0, usage.Errorf("%s %q: give a chunkserver as cs2 or 2", what, text)
 }
+
+func parseChunkserver(text string) (backend.ServerID, error) { return parseServer("CHUNKSERVER", text) }

@@ -102,7 +102,18 @@ Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 busy, 5 exists,
 		},
 	}
 	cmdline.EachCommand(app.Commands, finishCommand)
+	describeGroups(app.Name, app.Commands)
 	return app
+}
+
+// describeGroups gives a usage line to the commands that only have subcommands. parent has the words before them.
+func describeGroups(parent string, commands []*cli.Command) {
+	for _, c := range commands {
+		if len(c.Subcommands) > 0 && c.UsageText == "" {
+			c.UsageText = parent + " " + c.Name + " COMMAND [command options] ..."
+		}
+		describeGroups(parent+" "+c.Name, c.Subcommands)
+	}
 }
 
 // finishCommand gives a command what all have in common.

@@ -57,7 +57,7 @@ unit is --reattach-timeout in seconds.
 
 Exit code 5 means that the volume is mapped already, 4 that the device is taken or the volume
 is open elsewhere.`,
-		Flags: append([]cli.Flag{
+		Flags: clientFlags(
 			&cli.StringFlag{Name: "device", Usage: "use `/dev/nbdN`", DefaultText: "any that is free"},
 			&cli.BoolFlag{Name: "read-only", Usage: "refuse writes"},
 			&cli.IntFlag{Name: "connections", Usage: "`N` connections between kernel and gateway", Value: device.DefaultConnections},
@@ -84,14 +84,14 @@ is open elsewhere.`,
 			&cli.BoolFlag{Name: "no-exclusive", Usage: "allow a volume more than one device"},
 			&cli.StringFlag{Name: "nbds_max", Aliases: []string{"nbds-max"}, Usage: "load the nbd module with `N` devices, if it is not loaded yet"},
 			&cli.StringFlag{Name: "max_part", Aliases: []string{"max-part"}, Usage: "load the nbd module with `N` partitions a device, if it is not loaded yet"},
-		}, clientFlags()...),
+		),
 		BashComplete: completeVolumes,
 		Action:       mapVolume,
 	}
 }
 
 func tabFlag() cli.Flag {
-	return &cli.StringFlag{Name: "tab", Usage: "the table of devices to map at boot is `FILE`", Value: curvetab.DefaultPath, EnvVars: cmdline.Env("tab")}
+	return setting("tab", curvetab.DefaultPath, "the table of devices to map at boot is `FILE`")
 }
 
 // hostOf reads the settings of this machine for block devices.
@@ -131,7 +131,7 @@ func mapVolume(ctx *cli.Context) error {
 		return usage.Errorf("--connections %d: give 1 or more", ctx.Int("connections"))
 	}
 	if ctx.IsSet("nebd-conf") {
-		fmt.Fprintln(ctx.App.ErrWriter, "note: --nebd-conf is ignored, as there is no NEBD: to choose a cluster, write :CLIENT.CONF behind the cbd: name")
+		say(ctx, "note: --nebd-conf is ignored, as there is no NEBD: to choose a cluster, write :CLIENT.CONF behind the cbd: name")
 	}
 	_, err = admin.Map(ctx.Context, g, &controlpb.MapVolumeRequest{
 		Volume: args[0], Device: ctx.String("device"), ReadOnly: ctx.Bool("read-only"), Connections: int32(ctx.Int("connections")),
@@ -159,7 +159,7 @@ or its partitions, swap, device mapper, md, or processes that have it open.
    curve-nbd unmap --all             # as at shutdown: they are mapped again at boot
 
 A device that is unmapped by its name, or by its volume's, is not mapped at boot any more.`,
-		Flags: append([]cli.Flag{
+		Flags: clientFlags(
 			&cli.BoolFlag{Name: "all", Usage: "unmap every device of the gateway"},
 			tabFlag(),
 			&cli.BoolFlag{Name: "unmount", Usage: "unmount its file systems first, and wait until nobody uses them"},
@@ -167,7 +167,7 @@ A device that is unmapped by its name, or by its volume's, is not mapped at boot
 			&cli.BoolFlag{Name: "missing-ok", Usage: "succeed when there is nothing to unmap"},
 			&cli.UintFlag{Name: "retry_times", Aliases: []string{"retry-times"}, Usage: "as Curve's tool, wait `N` times --sleep_ms for the device to go, if that is longer than --control-timeout", Value: 25},
 			&cli.UintFlag{Name: "sleep_ms", Aliases: []string{"sleep-ms"}, Usage: "see --retry_times; `N` milliseconds", Value: 200},
-		}, clientFlags()...),
+		),
 		BashComplete: completeMapped,
 		Action:       unmapDevice,
 	}
@@ -210,7 +210,7 @@ and the list says for what.
 
    curve-nbd list-mapped
    curve-nbd list-mapped -o json`,
-		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags: resultFlags(),
 		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
 			list, err := gw.ListDevices(deadline, &controlpb.ListDevicesRequest{})
 			return showOrFail(ctx, mappedList(api.DevicesOf(list.GetDevices())), err)

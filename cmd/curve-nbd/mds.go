@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -16,7 +17,7 @@ import (
 
 const (
 	defaultMDSDir   = "./mds"
-	defaultLeaseTTL = 10e9 // 10 s
+	defaultLeaseTTL = 10 * time.Second
 
 	defaultReplicas = 3
 )
@@ -62,27 +63,18 @@ curve-nbd token create.`,
 
 func mdsFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "data-dir", Usage: "keep the metadata in `DIR`", Value: defaultMDSDir, EnvVars: cmdline.Env("data-dir")},
-		&cli.StringFlag{Name: "listen", Usage: "serve on `HOST:PORT`", Value: endpoint.DefaultMDS, EnvVars: cmdline.Env("listen")},
-		&cli.StringFlag{
-			Name: "advertise", Usage: "tell clients and the other MDS to connect to `HOST:PORT`",
-			DefaultText: "where it listens", EnvVars: cmdline.Env("advertise"),
-		},
-		&cli.StringSliceFlag{
-			Name: "join", Usage: "with an empty directory, join the MDS at `ADDR`,... (HOST:PORT) rather than begin a new cluster; later it changes nothing",
-			EnvVars: cmdline.Env("join"),
-		},
+		setting("data-dir", defaultMDSDir, "keep the metadata in `DIR`"),
+		setting("listen", endpoint.DefaultMDS, "serve on `HOST:PORT`"),
+		optional[string]("advertise", "tell clients and the other MDS to connect to `HOST:PORT`", "where it listens"),
+		optional[[]string]("join", "with an empty directory, join the MDS at `ADDR`,... (HOST:PORT) rather than begin a new cluster; later it changes nothing", ""),
 		tokenFlag(),
-		&cli.IntFlag{Name: "copysets", Usage: "make `N` copysets in all; 0 for as many as the disks need", EnvVars: cmdline.Env("copysets")},
-		&cli.IntFlag{Name: "replicas", Usage: "keep `N` replicas of each chunk", Value: defaultReplicas, EnvVars: cmdline.Env("replicas")},
-		&cli.IntFlag{Name: "min-servers", Usage: "make copysets once `N` chunkservers have joined", Value: defaultReplicas, EnvVars: cmdline.Env("min-servers")},
-		&cli.DurationFlag{Name: "lease-ttl", Usage: "let others have the volumes of a gateway that was silent for `D`", Value: defaultLeaseTTL, EnvVars: cmdline.Env("lease-ttl")},
-		&cli.DurationFlag{Name: "offline-after", Usage: "make the replicas of a chunkserver again elsewhere when it was silent for `D`", DefaultText: "5m", EnvVars: cmdline.Env("offline-after")},
-		&cli.DurationFlag{
-			Name: "recycle-keep", Usage: "keep removed volumes for `D`; 0 frees them at once",
-			Value: mds.DefaultRecycleKeep, EnvVars: cmdline.Env("recycle-keep"),
-		},
-		&cli.StringFlag{Name: "http-listen", Usage: "serve metrics and health on `HOST:PORT`", DefaultText: "off", EnvVars: cmdline.Env("http-listen")},
+		setting("copysets", 0, "make `N` copysets in all; 0 for as many as the disks need"),
+		setting("replicas", defaultReplicas, "keep `N` replicas of each chunk"),
+		setting("min-servers", defaultReplicas, "make copysets once `N` chunkservers have joined"),
+		setting("lease-ttl", defaultLeaseTTL, "let others have the volumes of a gateway that was silent for `D`"),
+		optional[time.Duration]("offline-after", "make the replicas of a chunkserver again elsewhere when it was silent for `D`", "5m"),
+		setting("recycle-keep", mds.DefaultRecycleKeep, "keep removed volumes for `D`; 0 frees them at once"),
+		httpListenFlag(),
 		cmdline.ConfigFlag(),
 	}
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"strconv"
 	"strings"
 
@@ -24,7 +23,7 @@ func mdsListCommand() *cli.Command {
 
 "joining" is one that has no vote yet: it copies the metadata, or waits for another one,
 since only an odd number of MDS votes.`,
-		Flags: append([]cli.Flag{outputFlag()}, topologyFlags()...),
+		Flags: topologyFlags(outputFlag()),
 		Action: atMDS(func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
 			all, err := meta.MDS(deadline)
 			return showOrFail(ctx, mdsMembers(topology.MembersOf(all)), err)
@@ -53,23 +52,10 @@ an MDS that gets SIGTERM does it by itself.
    curve-nbd mds transfer
    curve-nbd mds transfer mds2 --mds 10.0.0.1:6700`,
 		Flags: topologyFlags(),
-		Action: func(ctx *cli.Context) error {
-			var to backend.ServerID
-			if ctx.Args().Present() {
-				var err error
-				if to, err = parseMDS(ctx.Args().First()); err != nil {
-					return err
-				}
-			}
-			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
-				leader, err := meta.HandOverMDS(deadline, to)
-				if err != nil {
-					return err
-				}
-				fmt.Fprintf(ctx.App.ErrWriter, "mds%d leads\n", leader)
-				return nil
-			})
-		},
+		Action: atMDSAbout(parseMDS, func(ctx *cli.Context, deadline context.Context, meta *remote.Meta, to backend.ServerID) error {
+			leader, err := meta.HandOverMDS(deadline, to)
+			return report(ctx, err, "mds%d leads", leader)
+		}),
 	}
 }
 
@@ -85,23 +71,17 @@ place. The MDS itself ends, and its directory is of no use any more.
    curve-nbd mds --data-dir /var/lib/curve-mds-new --listen 10.0.0.2:6700 \
       --join 10.0.0.1:6700 --token TOKEN`,
 		Flags: topologyFlags(),
-		Action: func(ctx *cli.Context) error {
-			id, err := parseMDS(ctx.Args().First())
-			if err != nil {
+		Action: atMDSAbout(parseMDS, func(ctx *cli.Context, deadline context.Context, meta *remote.Meta, id backend.ServerID) error {
+			if err := meta.RemoveMDS(deadline, id); err != nil {
 				return err
 			}
-			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
-				if err := meta.RemoveMDS(deadline, id); err != nil {
-					return err
-				}
-				fmt.Fprintf(ctx.App.ErrWriter, "mds%d is out of the cluster\n", id)
-				left, err := meta.MDS(deadline)
-				if err == nil && len(left)%2 == 0 {
-					fmt.Fprintf(ctx.App.ErrWriter, "%d MDS are left, and all of them are needed: have another one join (curve-nbd mds --join %s)\n", len(left), left[0].Address)
-				}
-				return err
-			})
-		},
+			say(ctx, "mds%d is out of the cluster", id)
+			left, err := meta.MDS(deadline)
+			if err == nil && len(left)%2 == 0 {
+				say(ctx, "%d MDS are left, and all of them are needed: have another one join (curve-nbd mds --join %s)", len(left), left[0].Address)
+			}
+			return err
+		}),
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"io"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -31,9 +30,9 @@ const (
 
 func backupFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "backup-dir", Usage: "make backups of the metadata in `DIR`, on another disk", DefaultText: "no backups", EnvVars: cmdline.Env("backup-dir")},
-		&cli.DurationFlag{Name: "backup-every", Usage: "make one every `D`", Value: defaultBackupEvery, EnvVars: cmdline.Env("backup-every")},
-		&cli.IntFlag{Name: "backup-keep", Usage: "keep the last `N` backups", Value: defaultBackupKeep, EnvVars: cmdline.Env("backup-keep")},
+		optional[string]("backup-dir", "make backups of the metadata in `DIR`, on another disk", "no backups"),
+		setting("backup-every", defaultBackupEvery, "make one every `D`"),
+		setting("backup-keep", defaultBackupKeep, "keep the last `N` backups"),
 	}
 }
 
@@ -48,7 +47,7 @@ it is complete and on stable storage. Exit code 5 means that it exists.
    curve-nbd mds backup /backup/today.backup --mds 10.0.0.1:6700
 
 An MDS makes backups by itself when it has --backup-dir.`,
-		Flags: append([]cli.Flag{&cli.BoolFlag{Name: overwriteFlag, Usage: "write over what exists"}}, topologyFlags()...),
+		Flags: topologyFlags(&cli.BoolFlag{Name: overwriteFlag, Usage: "write over what exists"}),
 		Action: atMDS(func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
 			from, err := meta.MetadataSource(deadline)
 			if err != nil {
@@ -58,11 +57,7 @@ An MDS makes backups by itself when it has --backup-dir.`,
 			defer stop()
 			of := backup.Description{Cluster: from.Cluster, Members: from.Members, At: time.Now().UTC()}
 			size, err := backup.Write(ctx.Args().First(), ctx.Bool(overwriteFlag), of, func(w io.Writer) error { return from.Copy(working, w) })
-			if err != nil {
-				return err
-			}
-			fmt.Fprintf(ctx.App.ErrWriter, "backup of mds%d, %s, in %s\n", from.ID, plain.Size(size), ctx.Args().First())
-			return nil
+			return report(ctx, err, "backup of mds%d, %s, in %s", from.ID, plain.Size(size), ctx.Args().First())
 		}),
 	}
 }
@@ -88,7 +83,7 @@ chunks are kept until you accept the restore.
 DIR is the directory of an MDS that is stopped, such as the last one of three. It serves as
 the backup, and its metadata stay as they are.`,
 		Flags: append(linkFlags(),
-			&cli.StringFlag{Name: "data-dir", Aliases: []string{"data"}, Usage: "put the metadata into `DIR`, which is new or empty", Value: defaultMDSDir, EnvVars: cmdline.Env("data-dir")},
+			restoreDirFlag(),
 			mdsFlag("make sure that no MDS runs at `ADDR`,... (HOST:PORT), beside those that the backup knows"),
 			cmdline.ConfigFlag(),
 		),
@@ -102,12 +97,16 @@ the backup, and its metadata stay as they are.`,
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(ctx.App.ErrWriter, "%s has the metadata of %s: start an MDS with it (curve-nbd mds --data-dir %s)\n", dir, at.Format(time.RFC3339), dir)
-			fmt.Fprintln(ctx.App.ErrWriter, "access that was taken away since then is back: check `volume allowed`, and the access lists and CHAP secrets of iSCSI targets")
-			fmt.Fprintln(ctx.App.ErrWriter, "restore on this machine only, and have other MDS --join")
+			say(ctx, "%s has the metadata of %s: start an MDS with it (curve-nbd mds --data-dir %s)", dir, at.Format(time.RFC3339), dir)
+			say(ctx, "access that was taken away since then is back: check `volume allowed`, and the access lists and CHAP secrets of iSCSI targets")
+			say(ctx, "restore on this machine only, and have other MDS --join")
 			return nil
 		},
 	}
+}
+
+func restoreDirFlag() cli.Flag {
+	return &cli.StringFlag{Name: "data-dir", Aliases: []string{"data"}, Usage: "put the metadata into `DIR`, which is new or empty", Value: defaultMDSDir, EnvVars: cmdline.Env("data-dir")}
 }
 
 func restoreOptions(ctx *cli.Context) admin.RestoreOptions {
@@ -131,8 +130,8 @@ Give the MDS an address that the chunkservers and gateways know, then have other
 What was created in the last seconds may be missing. Its chunks are kept until you accept
 that. If no chunkserver has a copy, use "mds restore" with a backup.`,
 		Flags: append(linkFlags(),
-			&cli.StringFlag{Name: "data-dir", Aliases: []string{"data"}, Usage: "put the metadata into `DIR`, which is new or empty", Value: defaultMDSDir, EnvVars: cmdline.Env("data-dir")},
-			&cli.StringSliceFlag{Name: "chunkserver", Usage: "ask the chunkserver at `ADDR`,... (HOST:PORT), and all that it knows", EnvVars: cmdline.Env("chunkserver")},
+			restoreDirFlag(),
+			optional[[]string]("chunkserver", "ask the chunkserver at `ADDR`,... (HOST:PORT), and all that it knows", ""),
 			&cli.BoolFlag{Name: "dry-run", Usage: "only show which copies there are"},
 			&cli.BoolFlag{Name: "before-restore", Usage: "take a copy from before a restore that nobody has accepted"},
 			mdsFlag("make sure that no MDS runs at `ADDR`,... (HOST:PORT), beside those that the chunkservers know"),
@@ -156,14 +155,14 @@ func rebuildMDS(ctx *cli.Context) error {
 	}
 	copies := remote.FindCopies(working, addresses, links.Dial(identity.Chunkserver))
 	for _, address := range slices.Sorted(maps.Keys(copies.Silent)) {
-		fmt.Fprintf(ctx.App.ErrWriter, "no answer: %v\n", copies.Silent[address])
+		say(ctx, "no answer: %v", copies.Silent[address])
 	}
 	if ctx.Bool("dry-run") && len(copies.Found) > 0 {
 		return show(ctx, copiesOf(copies.Found))
 	}
 	c, err := admin.RebuildMDS(working, addresses, copies, ctx.Bool("before-restore"), restoreOptions(ctx))
 	if err == nil {
-		fmt.Fprintf(ctx.App.ErrWriter, "%s has the metadata of %s, with %d volumes, from %s: start an MDS with it (curve-nbd mds --data-dir %[1]s)\n",
+		say(ctx, "%s has the metadata of %s, with %d volumes, from %s: start an MDS with it (curve-nbd mds --data-dir %[1]s)",
 			ctx.String("data-dir"), c.At.Format(time.RFC3339), c.Volumes, c.Server.Name())
 	}
 	return err
@@ -193,11 +192,11 @@ func copiesOf(found []remote.MetadataCopy) metadataCopies {
 func (list metadataCopies) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Chunkserver", "Address", "Copy of", "Volumes", "Changes", "Remark"})
 	for _, c := range list {
-		remark := []string{}
+		remark := "-"
 		if c.BeforeRestore {
-			remark = append(remark, "before a restore")
+			remark = "before a restore"
 		}
-		t.AppendRow(table.Row{c.Chunkserver, c.Address, c.At.Format(time.RFC3339), c.Volumes, c.Changes, orDash(strings.Join(remark, ", "))})
+		t.AppendRow(table.Row{c.Chunkserver, c.Address, c.At.Format(time.RFC3339), c.Volumes, c.Changes, remark})
 	}
 }
 
@@ -215,7 +214,7 @@ If newer chunks have the only data of such a clone, --yes frees nothing, and say
 
    curve-nbd mds accept-restore          # what is there, by volume
    curve-nbd mds accept-restore --yes    # free it, for good`,
-		Flags: append([]cli.Flag{&cli.BoolFlag{Name: "yes", Usage: "free what is listed; there is no way back"}, outputFlag()}, topologyFlags()...),
+		Flags: topologyFlags(&cli.BoolFlag{Name: "yes", Usage: "free what is listed; there is no way back"}, outputFlag()),
 		Action: atMDS(func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
 			r, err := meta.Restore(deadline)
 			if err != nil {
@@ -229,7 +228,7 @@ If newer chunks have the only data of such a clone, --yes frees nothing, and say
 			if err := meta.AcceptRestore(accepting); err != nil {
 				return explainSlowRestore(ctx.Context, meta, err)
 			}
-			fmt.Fprintln(ctx.App.ErrWriter, "accepted: removed volumes are purged again, when their time has run once more. See whether `volume recycled` lists one that you had recovered")
+			say(ctx, "accepted: removed volumes are purged again, when their time has run once more. See whether `volume recycled` lists one that you had recovered")
 			return nil
 		}),
 	}

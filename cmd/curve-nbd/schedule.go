@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -28,11 +27,9 @@ It is refused if a copyset would have no majority without this chunkserver.
 
    curve-nbd chunkserver maintain cs2 --for 1h
    curve-nbd chunkserver maintain cs2 --for 0     # it is back earlier`,
-		Flags: append([]cli.Flag{
-			&cli.DurationFlag{Name: "for", Usage: "it ends by itself after `D`; 0 ends it now", Value: time.Hour, EnvVars: cmdline.Env("for")},
-		}, topologyFlags()...),
+		Flags: topologyFlags(setting("for", time.Hour, "it ends by itself after `D`; 0 ends it now")),
 		Action: func(ctx *cli.Context) error {
-			id, err := parseServer("CHUNKSERVER", ctx.Args().First())
+			id, err := parseChunkserver(ctx.Args().First())
 			if err != nil {
 				return err
 			}
@@ -41,15 +38,11 @@ It is refused if a copyset would have no majority without this chunkserver.
 				return usage.Errorf("--for %s: give a time above zero, or 0 to end the maintenance", d)
 			}
 			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
-				if err := meta.Maintain(deadline, id, d); err != nil {
-					return err
-				}
+				err := meta.Maintain(deadline, id, d)
 				if d == 0 {
-					fmt.Fprintf(ctx.App.ErrWriter, "%s is not in maintenance\n", id.Name())
-					return nil
+					return report(ctx, err, "%s is not in maintenance", id.Name())
 				}
-				fmt.Fprintf(ctx.App.ErrWriter, "%s is in maintenance for %s: stop it once it leads nothing (`curve-nbd chunkserver list`)\n", id.Name(), durationText(d))
-				return nil
+				return report(ctx, err, "%s is in maintenance for %s: stop it once it leads nothing (`curve-nbd chunkserver list`)", id.Name(), durationText(d))
 			})
 		},
 	}
@@ -76,31 +69,25 @@ func clusterExplainCommand() *cli.Command {
 a replica there.
 
    curve-nbd cluster explain 3`,
-		Flags: append([]cli.Flag{outputFlag()}, topologyFlags()...),
-		Action: func(ctx *cli.Context) error {
-			id, err := parseCopyset(ctx.Args().First())
+		Flags: topologyFlags(outputFlag()),
+		Action: atMDSAbout(parseCopyset, func(ctx *cli.Context, deadline context.Context, meta *remote.Meta, id backend.CopysetID) error {
+			found, err := meta.Explain(deadline, id)
 			if err != nil {
 				return err
 			}
-			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
-				found, err := meta.Explain(deadline, id)
-				if err != nil {
-					return err
-				}
-				e := explanation{Plan: found.Plan, Chunkservers: []verdict{}}
-				for _, v := range found.Servers {
-					e.Chunkservers = append(e.Chunkservers, verdict{v.Server.Name(), v.Text})
-				}
-				return show(ctx, e)
-			})
-		},
+			e := explanation{Plan: found.Plan, Chunkservers: []verdict{}}
+			for _, v := range found.Servers {
+				e.Chunkservers = append(e.Chunkservers, verdict{v.Server.Name(), v.Text})
+			}
+			return show(ctx, e)
+		}),
 	}
 }
 
 // parseCopyset reads the number of a copyset.
 func parseCopyset(text string) (backend.CopysetID, error) {
 	n, err := strconv.ParseUint(text, 10, 32)
-	if err != nil || n == 0 || n > math.MaxUint32 {
+	if err != nil || n == 0 {
 		return 0, usage.Errorf("COPYSET %q: give the number of a copyset; `curve-nbd copyset list` shows them", text)
 	}
 	return backend.CopysetID(n), nil
@@ -180,9 +167,7 @@ before you say so. Without --go this command only says which ones wait.
 
    curve-nbd cluster repair
    curve-nbd cluster repair --go`,
-		Flags: append([]cli.Flag{
-			&cli.BoolFlag{Name: "go", Usage: "make their replicas again on others now"},
-		}, topologyFlags()...),
+		Flags: topologyFlags(&cli.BoolFlag{Name: "go", Usage: "make their replicas again on others now"}),
 		Action: atMDS(func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
 			waiting, err := meta.RepairLost(deadline, ctx.Bool("go"))
 			if err != nil {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -81,63 +82,28 @@ says otherwise. iSCSI has access lists and CHAP, and no encryption.`,
 
 func serveFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "data-dir", Usage: "keep volumes in `DIR`", Value: defaultDataDir, EnvVars: cmdline.Env("data-dir")},
+		setting("data-dir", defaultDataDir, "keep volumes in `DIR`"),
 		mdsFlag("keep volumes in the cluster whose MDS is at `ADDR`,... (instead of --data-dir)"),
-		&cli.StringFlag{
-			Name: "owner", Usage: "hold volumes of a cluster as `NAME`, unique to this gateway",
-			DefaultText: "host and control socket", EnvVars: cmdline.Env("owner"),
-		},
-		&cli.BoolFlag{Name: "take-over", Usage: "open volumes of a cluster even if another gateway has them open, which loses them", EnvVars: cmdline.Env("take-over")},
-		&cli.DurationFlag{
-			Name: "io-deadline", Usage: "fail a request that a cluster has not served after `D`; 0 waits for as long as it takes",
-			DefaultText: "0", EnvVars: cmdline.Env("io-deadline"),
-		},
-		&cli.BoolFlag{Name: "memory", Usage: "keep volumes in RAM, lost at exit (instead of --data-dir)", EnvVars: cmdline.Env("memory")},
-		&cli.DurationFlag{
-			Name: "recycle-keep", Usage: "keep removed volumes for `D`; 0 frees them at once",
-			Value: embedded.DefaultRecycleKeep, EnvVars: cmdline.Env("recycle-keep"),
-		},
-		&cli.StringSliceFlag{
-			Name: "nbd-listen", Usage: "serve NBD on `ADDR`,...: unix:PATH[?mode=M&group=G] or tcp:HOST:PORT",
-			DefaultText: "nbd.sock beside the control socket", EnvVars: cmdline.Env("nbd-listen"),
-		},
-		&cli.StringSliceFlag{
-			Name: "iscsi-listen", Usage: "serve iSCSI targets on `HOST:PORT`,...; 0.0.0.0 is all of IPv4, [::] all there is", DefaultText: "off", EnvVars: cmdline.Env("iscsi-listen"),
-		},
-		&cli.IntFlag{
-			Name: "iscsi-portal-group", Usage: "be portal group `N`; each gateway of a cluster has its own",
-			Value: 1, EnvVars: cmdline.Env("iscsi-portal-group"),
-		},
-		&cli.StringFlag{Name: "http-listen", Usage: "serve metrics and health on `HOST:PORT`", DefaultText: "off", EnvVars: cmdline.Env("http-listen")},
+		optional[string]("owner", "hold volumes of a cluster as `NAME`, unique to this gateway", "host and control socket"),
+		setting("take-over", false, "open volumes of a cluster even if another gateway has them open, which loses them"),
+		optional[time.Duration]("io-deadline", "fail a request that a cluster has not served after `D`; 0 waits for as long as it takes", "0"),
+		setting("memory", false, "keep volumes in RAM, lost at exit (instead of --data-dir)"),
+		setting("recycle-keep", embedded.DefaultRecycleKeep, "keep removed volumes for `D`; 0 frees them at once"),
+		optional[[]string]("nbd-listen", "serve NBD on `ADDR`,...: unix:PATH[?mode=M&group=G] or tcp:HOST:PORT", "nbd.sock beside the control socket"),
+		optional[[]string]("iscsi-listen", "serve iSCSI targets on `HOST:PORT`,...; 0.0.0.0 is all of IPv4, [::] all there is", "off"),
+		setting("iscsi-portal-group", 1, "be portal group `N`; each gateway of a cluster has its own"),
+		httpListenFlag(),
 		controlFlag("listen for the other commands on `unix:PATH`"),
 		&cli.BoolFlag{Name: "replace", Usage: "take over from the gateway that runs on the control socket, if one does"},
 		&cli.BoolFlag{Name: backgroundFlag, Usage: "return once the gateway serves, as a process of its own; it logs to stderr or, if that is a pipe, beside the control socket"},
-		&cli.BoolFlag{Name: "read-only", Usage: "refuse every write, and write nothing to the data directory, which may be on a read-only disk", EnvVars: cmdline.Env("read-only")},
+		setting("read-only", false, "refuse every write, and write nothing to the data directory, which may be on a read-only disk"),
 		openChunksFlag(),
-		&cli.IntFlag{
-			Name: "max-connections", Usage: "at most `N` clients on each address",
-			Value: nbd.DefaultMaxConnections, EnvVars: cmdline.Env("max-connections"),
-		},
-		&cli.Int64Flag{
-			Name: "max-inflight-requests", Usage: "at most `N` requests in flight, all clients together",
-			Value: gateway.DefaultMaxRequests, EnvVars: cmdline.Env("max-inflight-requests"),
-		},
-		&cli.StringFlag{
-			Name: "max-inflight-bytes", Usage: "at most `SIZE` of payload in flight, all clients together",
-			Value: plain.Size(gateway.DefaultMaxBytes), EnvVars: cmdline.Env("max-inflight-bytes"),
-		},
-		&cli.DurationFlag{
-			Name: "handshake-timeout", Usage: "drop an NBD client that is silent for `D` in the handshake, and an initiator that has not logged in by then",
-			Value: nbd.DefaultHandshakeTimeout, EnvVars: cmdline.Env("handshake-timeout"),
-		},
-		&cli.DurationFlag{
-			Name: "stall-timeout", Usage: "drop a client that makes no progress in mid-message for `D`",
-			Value: nbd.DefaultStallTimeout, EnvVars: cmdline.Env("stall-timeout"),
-		},
-		&cli.DurationFlag{
-			Name: "drain-timeout", Usage: "cut clients off when requests are still in flight `D` after the signal",
-			Value: daemon.DefaultDrainTimeout, EnvVars: cmdline.Env("drain-timeout"),
-		},
+		setting("max-connections", nbd.DefaultMaxConnections, "at most `N` clients on each address"),
+		setting("max-inflight-requests", int64(gateway.DefaultMaxRequests), "at most `N` requests in flight, all clients together"),
+		setting("max-inflight-bytes", plain.Size(gateway.DefaultMaxBytes), "at most `SIZE` of payload in flight, all clients together"),
+		setting("handshake-timeout", nbd.DefaultHandshakeTimeout, "drop an NBD client that is silent for `D` in the handshake, and an initiator that has not logged in by then"),
+		setting("stall-timeout", nbd.DefaultStallTimeout, "drop a client that makes no progress in mid-message for `D`"),
+		setting("drain-timeout", daemon.DefaultDrainTimeout, "cut clients off when requests are still in flight `D` after the signal"),
 		cmdline.ConfigFlag(),
 	}
 }

@@ -60,13 +60,13 @@ func recycleKeep(ctx *cli.Context) (time.Duration, error) {
 
 func curveFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringSliceFlag{Name: "curve-mds", Usage: "serve the volumes of the CurveBS cluster whose MDS are at `HOST:PORT`,...", EnvVars: cmdline.Env("curve-mds")},
-		&cli.StringFlag{Name: "curve-conf", Usage: "serve the volumes of the CurveBS cluster that Curve's client.conf at `FILE` names", EnvVars: cmdline.Env("curve-conf")},
-		&cli.StringFlag{Name: "curve-user", Usage: "use CurveBS as `USER`, the owner of the volumes", EnvVars: cmdline.Env("curve-user")},
-		&cli.StringFlag{Name: "curve-password-file", Usage: "read the password of the CurveBS user root from `FILE`, of mode 0600", EnvVars: cmdline.Env("curve-password-file")},
-		&cli.BoolFlag{Name: "curve-unfenced", Usage: "write to CurveBS without epochs, for releases that have none; nothing then stops a former owner", EnvVars: cmdline.Env("curve-unfenced")},
-		&cli.BoolFlag{Name: "curve-force-take-over", Usage: "take a CurveBS volume over even if its former owner cannot be fenced", EnvVars: cmdline.Env("curve-force-take-over")},
-		&cli.BoolFlag{Name: "curve-limits", Usage: "apply the limits of IOPS and bandwidth that CurveBS has for each volume", EnvVars: cmdline.Env("curve-limits")},
+		optional[[]string]("curve-mds", "serve the volumes of the CurveBS cluster whose MDS are at `HOST:PORT`,...", ""),
+		setting("curve-conf", "", "serve the volumes of the CurveBS cluster that Curve's client.conf at `FILE` names"),
+		setting("curve-user", "", "use CurveBS as `USER`, the owner of the volumes"),
+		setting("curve-password-file", "", "read the password of the CurveBS user root from `FILE`, of mode 0600"),
+		setting("curve-unfenced", false, "write to CurveBS without epochs, for releases that have none; nothing then stops a former owner"),
+		setting("curve-force-take-over", false, "take a CurveBS volume over even if its former owner cannot be fenced"),
+		setting("curve-limits", false, "apply the limits of IOPS and bandwidth that CurveBS has for each volume"),
 	}
 }
 
@@ -124,10 +124,7 @@ func curveOptions(ctx *cli.Context) (o *curvebs.Options, err error) {
 
 // openChunksFlag is what every process takes that keeps chunks in files.
 func openChunksFlag() cli.Flag {
-	return &cli.IntFlag{
-		Name: "max-open-chunks", Usage: "keep the files of at most `N` chunks, 16 MiB each, open; work spread over more than that is slower",
-		DefaultText: "half the limit of open files (ulimit -n), at most 65536", EnvVars: cmdline.Env("max-open-chunks"),
-	}
+	return optional[int]("max-open-chunks", "keep the files of at most `N` chunks, 16 MiB each, open; work spread over more than that is slower", "half the limit of open files (ulimit -n), at most 65536")
 }
 
 // maxOpenChunks reads the flag; 0 is the default.

@@ -17,27 +17,23 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
+func httpListenFlag() cli.Flag {
+	return optional[string]("http-listen", "serve metrics and health on `HOST:PORT`", "off")
+}
+
 func logFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "log-level", Usage: "log `debug|info|warn|error` and above", Value: "info", EnvVars: cmdline.Env("log-level")},
-		&cli.StringFlag{Name: "log-format", Usage: "log as `text|json`", Value: "text", EnvVars: cmdline.Env("log-format")},
+		setting("log-level", "info", "log `debug|info|warn|error` and above"),
+		setting("log-format", "text", "log as `text|json`"),
 	}
 }
 
 // newLogger logs to stderr as the flags say.
 func newLogger(ctx *cli.Context) (*slog.Logger, error) {
-	var opts slog.HandlerOptions
-	switch level := ctx.String("log-level"); level {
-	case "debug":
-		opts.Level = slog.LevelDebug
-	case "info":
-		opts.Level = slog.LevelInfo
-	case "warn":
-		opts.Level = slog.LevelWarn
-	case "error":
-		opts.Level = slog.LevelError
-	default:
-		return nil, usage.Errorf("log level %q: use debug, info, warn or error", level)
+	levels := map[string]slog.Leveler{"debug": slog.LevelDebug, "info": slog.LevelInfo, "warn": slog.LevelWarn, "error": slog.LevelError}
+	opts := slog.HandlerOptions{Level: levels[ctx.String("log-level")]}
+	if opts.Level == nil {
+		return nil, usage.Errorf("log level %q: use debug, info, warn or error", ctx.String("log-level"))
 	}
 	switch format := ctx.String("log-format"); format {
 	case "text":
@@ -62,7 +58,7 @@ func runServer(ctx *cli.Context, run func(context.Context, daemon.Config) error)
 		Log: log, TLS: certsOf(ctx), HTTPListen: ctx.String("http-listen"), Systemd: &systemd.Service{Log: log},
 		Ready: func(listeners []daemon.Listener) {
 			for _, l := range listeners { // people and scripts wait for these lines
-				fmt.Fprintf(ctx.App.ErrWriter, "listening %s %s\n", l.Kind, l.Address)
+				say(ctx, "listening %s %s", l.Kind, l.Address)
 			}
 		},
 	})
@@ -72,10 +68,7 @@ func runServer(ctx *cli.Context, run func(context.Context, daemon.Config) error)
 func linkFlags() []cli.Flag { return []cli.Flag{linkModeFlag(), tlsDirFlag()} }
 
 func linkModeFlag() cli.Flag {
-	return &cli.StringFlag{
-		Name: "tls", Usage: "encrypt between the servers of a cluster, and let in only those with a certificate: `off|accept|require`",
-		Value: string(identity.ModeRequire), EnvVars: cmdline.Env("tls"),
-	}
+	return setting("tls", string(identity.ModeRequire), "encrypt between the servers of a cluster, and let in only those with a certificate: `off|accept|require`")
 }
 
 func linkMode(ctx *cli.Context) identity.Mode { return identity.Mode(ctx.String("tls")) }
@@ -120,14 +113,11 @@ func tlsFlags() []cli.Flag {
 }
 
 func tlsNamesFlag() cli.Flag {
-	return &cli.StringSliceFlag{Name: "tls-names", Usage: "NBD clients reach the gateway as `HOST`,... too", EnvVars: cmdline.Env("tls-names")}
+	return optional[[]string]("tls-names", "NBD clients reach the gateway as `HOST`,... too", "")
 }
 
 func tlsDirFlag() cli.Flag {
-	return &cli.StringFlag{
-		Name: "tls-dir", Usage: "certificates are in `DIR`, and are made there", Value: identity.DefaultDir(), EnvVars: cmdline.Env("tls-dir"),
-		DefaultText: "of root /etc/curve/tls, of others ~/.config/curve-nbd/tls",
-	}
+	return newSetting("tls-dir", identity.DefaultDir(), "certificates are in `DIR`, and are made there", "of root /etc/curve/tls, of others ~/.config/curve-nbd/tls")
 }
 
 // certsOf reads the flags for the certificates of a server.

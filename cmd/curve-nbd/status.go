@@ -11,7 +11,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
@@ -34,27 +33,19 @@ fail through no fault of their clients.
 
    curve-nbd status
    curve-nbd status -o json`,
-		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags: resultFlags(),
 		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
 			status, targets, err := admin.Status(deadline, gw)
 			if err != nil {
 				return err
 			}
 			s := api.StatusOf(status, targets.GetTargets())
-			if err := show(ctx, statusView(s)); err != nil {
-				return err
+			if len(s.Troubles) > 0 {
+				return showHealth(ctx, statusView(s), fmt.Sprint(s.Troubles[0]))
 			}
-			return troubled(s.Troubles)
+			return show(ctx, statusView(s))
 		}),
 	}
-}
-
-// troubled is errDegraded where anything is wrong.
-func troubled(troubles []api.Trouble) error {
-	if len(troubles) == 0 {
-		return nil
-	}
-	return fmt.Errorf("%w: %v", errDegraded, troubles[0])
 }
 
 // statusView is a gateway as a table.
@@ -148,13 +139,7 @@ a volume over. How the servers of a cluster are, only 'cluster status' says.
 
    curve-nbd health
    curve-nbd health --stall-after 30s || alert`,
-		Flags: append([]cli.Flag{
-			&cli.DurationFlag{
-				Name: "stall-after", Usage: "call a request that waits longer than `D` a stall",
-				Value: daemon.DefaultStallAfter, EnvVars: cmdline.Env("stall-after"),
-			},
-			outputFlag(),
-		}, clientFlags()...),
+		Flags:  resultFlags(setting("stall-after", daemon.DefaultStallAfter, "call a request that waits longer than `D` a stall")),
 		Action: atGateway(checkHealth),
 	}
 }
@@ -178,11 +163,5 @@ func checkHealth(ctx *cli.Context, deadline context.Context, gw *control.Client)
 		return err
 	}
 	health := api.HealthOf(api.StatusOf(s, nil), serving, ctx.Duration("stall-after"))
-	if err := show(ctx, healthView(health)); err != nil {
-		return err
-	}
-	if len(health.Reasons) > 0 {
-		return fmt.Errorf("%w: %s", errDegraded, strings.Join(health.Reasons, "; "))
-	}
-	return nil
+	return showHealth(ctx, healthView(health), health.Reasons...)
 }

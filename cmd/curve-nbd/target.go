@@ -10,7 +10,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
@@ -20,9 +19,8 @@ import (
 
 func targetCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "target",
-		Usage:     "create, show and remove iSCSI targets",
-		UsageText: "curve-nbd target COMMAND [command options] ...",
+		Name:  "target",
+		Usage: "create, show and remove iSCSI targets",
 		Description: `An iSCSI target is what an initiator (QEMU, open-iscsi, Windows, ESXi) logs in to.
 Its logical units are volumes. A new target has no units and lets nobody in:
 
@@ -53,10 +51,7 @@ it; eui. and naa. names work too. Capital letters become small ones.
 
    curve-nbd target create iqn.2026-11.io.curve:vm1
    curve-nbd target create iqn.2026-11.io.curve:vm1 --alias "the database"`,
-		Flags: append([]cli.Flag{
-			&cli.StringFlag{Name: "alias", Usage: "show this `TEXT` to initiators, beside the name"},
-			outputFlag(),
-		}, clientFlags()...),
+		Flags: resultFlags(&cli.StringFlag{Name: "alias", Usage: "show this `TEXT` to initiators, beside the name"}),
 		Action: func(ctx *cli.Context) error {
 			return showTarget(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Target, error) {
 				t, err := gw.CreateTarget(deadline, &controlpb.CreateTargetRequest{Name: ctx.Args().First(), Alias: ctx.String("alias")})
@@ -75,7 +70,7 @@ func sayNotServed(ctx *cli.Context, deadline context.Context, gw *control.Client
 	if err != nil || slices.ContainsFunc(s.Listeners, func(l string) bool { return strings.HasPrefix(l, "iscsi ") }) {
 		return
 	}
-	fmt.Fprintln(ctx.App.ErrWriter, "this gateway does not serve targets: start it with --iscsi-listen HOST:PORT, if no other one does")
+	say(ctx, "this gateway does not serve targets: start it with --iscsi-listen HOST:PORT, if no other one does")
 }
 
 func targetListCommand() *cli.Command {
@@ -87,7 +82,7 @@ func targetListCommand() *cli.Command {
 
    curve-nbd target list
    curve-nbd target list -o json`,
-		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags: resultFlags(),
 		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
 			found, err := gw.ListTargets(deadline, &controlpb.ListTargetsRequest{})
 			if err != nil {
@@ -114,12 +109,10 @@ are logged in at this gateway. It never shows secrets.
 
    curve-nbd target info iqn.2026-11.io.curve:vm1
    curve-nbd target info iqn.2026-11.io.curve:vm1 -o json`,
-		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags:        resultFlags(),
 		BashComplete: completeTargets,
 		Action: func(ctx *cli.Context) error {
-			return showTarget(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Target, error) {
-				return gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: ctx.Args().First()})
-			})
+			return showTarget(ctx, request((*control.Client).GetTarget, &controlpb.GetTargetRequest{Name: ctx.Args().First()}))
 		},
 	}
 }
@@ -134,17 +127,11 @@ code 4 while initiators are logged in at this gateway, unless you give --force. 
 at other gateways are not counted, and lose the target.
 
    curve-nbd target rm iqn.2026-11.io.curve:vm1`,
-		Flags: append([]cli.Flag{
-			&cli.BoolFlag{Name: "force", Aliases: []string{"f"}, Usage: "disconnect the initiators that are logged in"},
-		}, clientFlags()...),
+		Flags:        clientFlags(&cli.BoolFlag{Name: "force", Aliases: []string{"f"}, Usage: "disconnect the initiators that are logged in"}),
 		BashComplete: completeTargets,
 		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
 			_, err := gw.RemoveTarget(deadline, &controlpb.RemoveTargetRequest{Name: ctx.Args().First(), Force: ctx.Bool("force")})
-			if err != nil {
-				return sayForce(err)
-			}
-			fmt.Fprintf(ctx.App.ErrWriter, "removed target %s; its volumes stay\n", ctx.Args().First())
-			return nil
+			return report(ctx, sayForce(err), "removed target %s; its volumes stay", ctx.Args().First())
 		}),
 	}
 }
@@ -244,6 +231,16 @@ func completeTargets(ctx *cli.Context) {
 	})
 }
 
+// afterTarget offers targets as the first argument, and what second offers behind one.
+func afterTarget(second cli.BashCompleteFunc) cli.BashCompleteFunc {
+	return func(ctx *cli.Context) {
+		completeTargets(ctx)
+		if ctx.NArg() == 1 {
+			second(ctx)
+		}
+	}
+}
+
 func targetSessionsCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "sessions",
@@ -256,18 +253,12 @@ numbers of a busy initiator stand still, curve-nbd status shows what its volume 
 
    curve-nbd target sessions
    curve-nbd target sessions iqn.2026-11.io.curve:vm1 -o json`,
-		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags:        resultFlags(),
 		BashComplete: completeTargets,
-		Action: func(ctx *cli.Context) error {
-			if ctx.NArg() > 1 {
-				_, err := cmdline.Arguments(ctx, "IQN")
-				return err
-			}
-			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				found, err := admin.Targets(deadline, gw, ctx.Args().First())
-				return showOrFail(ctx, sessionList(api.SessionsOf(found)), err)
-			})
-		},
+		Action: atMostOneArgument(atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			found, err := admin.Targets(deadline, gw, ctx.Args().First())
+			return showOrFail(ctx, sessionList(api.SessionsOf(found)), err)
+		})),
 	}
 }
 

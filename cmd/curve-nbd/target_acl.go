@@ -21,9 +21,8 @@ const anyInitiator = "any"
 
 func aclCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "acl",
-		Usage:     "control which initiators may log in to iSCSI targets",
-		UsageText: "curve-nbd acl COMMAND [command options] ...",
+		Name:  "acl",
+		Usage: "control which initiators may log in to iSCSI targets",
 		Description: `A target lets in only the initiators on its access list, so a new target is never open
 by mistake. To let everybody in, add "any":
 
@@ -53,16 +52,8 @@ is iqn.2008-11.org.linux-kvm:NAME by default.
    curve-nbd acl add iqn.2026-11.io.curve:vm1 iqn.1993-08.org.debian:01:host1
    curve-nbd acl add iqn.2026-11.io.curve:vm1 iqn.1993-08.org.debian:01:host2 --lun 0,2
    curve-nbd acl add iqn.2026-11.io.curve:vm1 any`,
-		Flags: append([]cli.Flag{
-			&cli.StringSliceFlag{Name: lunFlag, Usage: "let it see only units `N`,..."},
-			outputFlag(),
-		}, clientFlags()...),
-		BashComplete: func(ctx *cli.Context) {
-			completeTargets(ctx)
-			if ctx.NArg() == 1 {
-				fmt.Fprintln(ctx.App.Writer, anyInitiator)
-			}
-		},
+		Flags:        resultFlags(&cli.StringSliceFlag{Name: lunFlag, Usage: "let it see only units `N`,..."}),
+		BashComplete: afterTarget(func(ctx *cli.Context) { fmt.Fprintln(ctx.App.Writer, anyInitiator) }),
 		Action: func(ctx *cli.Context) error {
 			access := &controlpb.Access{Initiator: ctx.Args().Get(1), AllUnits: !ctx.IsSet(lunFlag)}
 			for _, text := range ctx.StringSlice(lunFlag) {
@@ -72,9 +63,7 @@ is iqn.2008-11.org.linux-kvm:NAME by default.
 				}
 				access.Units = append(access.Units, int32(n))
 			}
-			return showAccess(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Target, error) {
-				return gw.AllowInitiator(deadline, &controlpb.AllowInitiatorRequest{Target: ctx.Args().First(), Access: access})
-			})
+			return showAccess(ctx, request((*control.Client).AllowInitiator, &controlpb.AllowInitiatorRequest{Target: ctx.Args().First(), Access: access}))
 		},
 	}
 }
@@ -89,12 +78,10 @@ func aclListCommand() *cli.Command {
 
    curve-nbd acl list iqn.2026-11.io.curve:vm1
    curve-nbd acl list iqn.2026-11.io.curve:vm1 -o json`,
-		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags:        resultFlags(),
 		BashComplete: completeTargets,
 		Action: func(ctx *cli.Context) error {
-			return showAccess(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Target, error) {
-				return gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: ctx.Args().First()})
-			})
+			return showAccess(ctx, request((*control.Client).GetTarget, &controlpb.GetTargetRequest{Name: ctx.Args().First()}))
 		},
 	}
 }
@@ -108,17 +95,10 @@ func aclRmCommand() *cli.Command {
 in, it is disconnected at once: see curve-nbd target sessions, and log it out first.
 
    curve-nbd acl rm iqn.2026-11.io.curve:vm1 iqn.1993-08.org.debian:01:host1`,
-		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
-		BashComplete: func(ctx *cli.Context) {
-			completeTargets(ctx)
-			if ctx.NArg() == 1 {
-				completeInitiators(ctx)
-			}
-		},
+		Flags:        resultFlags(),
+		BashComplete: afterTarget(completeInitiators),
 		Action: func(ctx *cli.Context) error {
-			return showAccess(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Target, error) {
-				return gw.DisallowInitiator(deadline, &controlpb.DisallowInitiatorRequest{Target: ctx.Args().First(), Initiator: ctx.Args().Get(1)})
-			})
+			return showAccess(ctx, request((*control.Client).DisallowInitiator, &controlpb.DisallowInitiatorRequest{Target: ctx.Args().First(), Initiator: ctx.Args().Get(1)}))
 		},
 	}
 }
@@ -166,11 +146,11 @@ func showAccess(ctx *cli.Context, ask func(context.Context, *control.Client) (*c
 			return err
 		}
 		if len(t.Access) == 0 {
-			fmt.Fprintf(ctx.App.ErrWriter, "target %s lets nobody in; `%s acl add %s any` would let in all\n", t.Name, ctx.App.Name, t.Name)
+			say(ctx, "target %s lets nobody in; `%s acl add %s any` would let in all", t.Name, ctx.App.Name, t.Name)
 		}
 		all := func(a *controlpb.Access) bool { return a.Initiator == anyInitiator && a.AllUnits }
 		if len(t.Access) > 1 && slices.ContainsFunc(t.Access, all) {
-			fmt.Fprintf(ctx.App.ErrWriter, "warning: %q lets in everybody, to all units: the other entries change nothing (`%s acl rm %s any`)\n", anyInitiator, ctx.App.Name, t.Name)
+			say(ctx, "warning: %q lets in everybody, to all units: the other entries change nothing (`%s acl rm %s any`)", anyInitiator, ctx.App.Name, t.Name)
 		}
 		return show(ctx, accessList(api.AccessOf(t)))
 	})

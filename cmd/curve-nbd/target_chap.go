@@ -21,9 +21,8 @@ import (
 
 func chapCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "chap",
-		Usage:     "manage the secrets of initiators and iSCSI targets",
-		UsageText: "curve-nbd chap COMMAND [command options] ...",
+		Name:  "chap",
+		Usage: "manage the secrets of initiators and iSCSI targets",
 		Description: `Once a target has a CHAP user, an initiator must know the name and the secret of a user
 to log in. With --mutual the target gets a secret of its own, for initiators that check the
 target too; it must differ from every user's. --discovery is for discovery sessions, in
@@ -44,10 +43,8 @@ them in clear text: whoever can read the files of the metadata can read them.`,
 }
 
 func chapFlags(more ...cli.Flag) []cli.Flag {
-	flags := append([]cli.Flag{
-		&cli.BoolFlag{Name: "discovery", Usage: "for discovery sessions, instead of a target"},
-	}, more...)
-	return append(append(flags, outputFlag()), clientFlags()...)
+	discovery := &cli.BoolFlag{Name: "discovery", Usage: "for discovery sessions, instead of a target"}
+	return append([]cli.Flag{discovery}, resultFlags(more...)...)
 }
 
 func chapSetCommand() *cli.Command {
@@ -74,15 +71,9 @@ to be another host on the access list.
 			&cli.BoolFlag{Name: "mutual", Usage: "set the target's own name and secret"},
 		),
 		BashComplete: completeTargets,
-		Action: func(ctx *cli.Context) error {
-			target, err := chapTarget(ctx)
-			if err != nil {
+		Action: forChapTarget(func(ctx *cli.Context, target string) error {
+			if err := required(ctx, "user", "secret-file"); err != nil {
 				return err
-			}
-			for _, flag := range []string{"user", "secret-file"} {
-				if ctx.String(flag) == "" {
-					return usage.Errorf("missing flag --%s; see %s --help", flag, ctx.Command.HelpName)
-				}
 			}
 			if ctx.Bool("mutual") && ctx.String("initiator") != "" {
 				return usage.Errorf("--initiator is for users; the target proves itself to all that ask (--mutual)")
@@ -91,12 +82,10 @@ to be another host on the access list.
 			if err != nil {
 				return err
 			}
-			return showLogin(ctx, target, func(deadline context.Context, gw *control.Client) (*controlpb.Login, error) {
-				return gw.SetCredential(deadline, &controlpb.SetCredentialRequest{
-					Target: target, Mutual: ctx.Bool("mutual"), User: ctx.String("user"), Secret: secret, Initiator: ctx.String("initiator"),
-				})
-			})
-		},
+			return showLogin(ctx, target, request((*control.Client).SetCredential, &controlpb.SetCredentialRequest{
+				Target: target, Mutual: ctx.Bool("mutual"), User: ctx.String("user"), Secret: secret, Initiator: ctx.String("initiator"),
+			}))
+		}),
 	}
 }
 
@@ -114,15 +103,9 @@ secrets.
    curve-nbd chap list --discovery -o json`,
 		Flags:        chapFlags(),
 		BashComplete: completeTargets,
-		Action: func(ctx *cli.Context) error {
-			target, err := chapTarget(ctx)
-			if err != nil {
-				return err
-			}
-			return showLogin(ctx, target, func(deadline context.Context, gw *control.Client) (*controlpb.Login, error) {
-				return gw.GetLogin(deadline, &controlpb.GetLoginRequest{Target: target})
-			})
-		},
+		Action: forChapTarget(func(ctx *cli.Context, target string) error {
+			return showLogin(ctx, target, request((*control.Client).GetLogin, &controlpb.GetLoginRequest{Target: target}))
+		}),
 	}
 }
 
@@ -142,38 +125,32 @@ the access list alone decides who may log in.
 			&cli.BoolFlag{Name: "mutual", Usage: "remove the target's own secret"},
 		),
 		BashComplete: completeTargets,
-		Action: func(ctx *cli.Context) error {
-			target, err := chapTarget(ctx)
-			if err != nil {
-				return err
-			}
+		Action: forChapTarget(func(ctx *cli.Context, target string) error {
 			if (ctx.String("user") == "") != ctx.Bool("mutual") {
 				return usage.Errorf("say what to remove: --user NAME or --mutual, one of them")
 			}
-			return showLogin(ctx, target, func(deadline context.Context, gw *control.Client) (*controlpb.Login, error) {
-				return gw.RemoveCredential(deadline, &controlpb.RemoveCredentialRequest{Target: target, Mutual: ctx.Bool("mutual"), User: ctx.String("user")})
-			})
-		},
+			return showLogin(ctx, target, request((*control.Client).RemoveCredential, &controlpb.RemoveCredentialRequest{Target: target, Mutual: ctx.Bool("mutual"), User: ctx.String("user")}))
+		}),
 	}
 }
 
-// chapTarget is the argument, "" for --discovery.
-func chapTarget(ctx *cli.Context) (string, error) {
-	if ctx.Bool("discovery") {
-		_, err := cmdline.Arguments(ctx)
-		return "", err
-	}
-	args, err := cmdline.Arguments(ctx, "IQN")
-	switch {
-	case err != nil:
-		if ctx.NArg() == 0 {
-			return "", fmt.Errorf("%w (or --discovery)", err)
+// forChapTarget is the action of a command whose argument is a target, or "" for --discovery.
+func forChapTarget(do func(ctx *cli.Context, target string) error) cli.ActionFunc {
+	return func(ctx *cli.Context) error {
+		names := []string{"IQN"}
+		if ctx.Bool("discovery") {
+			names = nil
 		}
-		return "", err
-	case args[0] == "":
-		return "", usage.Errorf("the target's name is empty")
+		switch args, err := cmdline.Arguments(ctx, names...); {
+		case err != nil && ctx.NArg() == 0:
+			return fmt.Errorf("%w (or --discovery)", err)
+		case err != nil:
+			return err
+		case len(args) > 0 && args[0] == "":
+			return usage.Errorf("the target's name is empty")
+		}
+		return do(ctx, ctx.Args().First())
 	}
-	return args[0], nil
 }
 
 // maxSecretFile is above any secret, and keeps a wrong path from being read to its
@@ -196,7 +173,7 @@ func readSecret(ctx *cli.Context, path string) ([]byte, error) {
 		defer file.Close()
 		in, name = file, path
 		if info, err := file.Stat(); err == nil && info.Mode().IsRegular() && info.Mode().Perm()&0o077 != 0 {
-			fmt.Fprintf(ctx.App.ErrWriter, "warning: others may read %s (mode %#o): chmod 600 it\n", path, info.Mode().Perm())
+			say(ctx, "warning: others may read %s (mode %#o): chmod 600 it", path, info.Mode().Perm())
 		}
 	}
 	text, err := io.ReadAll(io.LimitReader(in, maxSecretFile+1))
@@ -249,7 +226,7 @@ func showLogin(ctx *cli.Context, target string, ask func(context.Context, *contr
 			return err
 		}
 		if len(l.Users) == 0 {
-			fmt.Fprintln(ctx.App.ErrWriter, "there are no users: initiators need no secret")
+			say(ctx, "there are no users: initiators need no secret")
 		}
 		return show(ctx, loginView(api.LoginOf(target, l)))
 	})

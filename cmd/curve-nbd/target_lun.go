@@ -10,7 +10,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
@@ -23,9 +22,8 @@ import (
 
 func lunCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "lun",
-		Usage:     "offer volumes as logical units of iSCSI targets",
-		UsageText: "curve-nbd lun COMMAND [command options] ...",
+		Name:  "lun",
+		Usage: "offer volumes as logical units of iSCSI targets",
 		Description: `A logical unit (LUN) is a volume that a target offers under a number. A volume may be a
 unit of several targets, and have NBD clients as well: all of them share the data.
 
@@ -65,20 +63,14 @@ write it through iSCSI until an initiator loads it again, the last initiator log
 another gateway serves it. Both settings are the same for all units of a volume.
 
 A unit has the logical blocks of its volume. On CurveBS it has 512 bytes, or --block-size.`,
-		Flags: append([]cli.Flag{
+		Flags: resultFlags(
 			&cli.IntFlag{Name: lunFlag, Usage: "use number `N`", DefaultText: "the lowest that is free"},
 			&cli.BoolFlag{Name: "read-only", Usage: "refuse writes"},
 			&cli.BoolFlag{Name: "removable", Usage: "let initiators eject and load the volume like a medium"},
 			&cli.StringFlag{Name: physicalFlag, Usage: "report physical blocks of `512|4096` bytes", DefaultText: "4096"},
 			&cli.StringFlag{Name: "block-size", Usage: "on CurveBS, logical blocks of `512|4096` bytes", DefaultText: "512"},
-			outputFlag(),
-		}, clientFlags()...),
-		BashComplete: func(ctx *cli.Context) {
-			completeTargets(ctx)
-			if ctx.NArg() == 1 {
-				completeVolumes(ctx)
-			}
-		},
+		),
+		BashComplete: afterTarget(completeVolumes),
 		Action: func(ctx *cli.Context) error {
 			req := &controlpb.AddUnitRequest{
 				Target: ctx.Args().First(), Volume: ctx.Args().Get(1), Number: registry.AnyNumber, ReadOnly: ctx.Bool("read-only"), Removable: ctx.Bool("removable"),
@@ -125,27 +117,21 @@ volume or remove the unit.
 
    curve-nbd lun list
    curve-nbd lun list iqn.2026-11.io.curve:vm1 -o json`,
-		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags:        resultFlags(),
 		BashComplete: completeTargets,
-		Action: func(ctx *cli.Context) error {
-			if ctx.NArg() > 1 {
-				_, err := cmdline.Arguments(ctx, "IQN")
+		Action: atMostOneArgument(atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			found, err := admin.Targets(deadline, gw, ctx.Args().First())
+			if err != nil {
 				return err
 			}
-			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				found, err := admin.Targets(deadline, gw, ctx.Args().First())
-				if err != nil {
-					return err
+			list := unitList{}
+			for _, t := range found {
+				for _, u := range t.Units {
+					list = append(list, api.UnitOf(t.Name, u))
 				}
-				list := unitList{}
-				for _, t := range found {
-					for _, u := range t.Units {
-						list = append(list, api.UnitOf(t.Name, u))
-					}
-				}
-				return showOrFail(ctx, list, admin.AddSizes(deadline, gw, list))
-			})
-		},
+			}
+			return showOrFail(ctx, list, admin.AddSizes(deadline, gw, list))
+		})),
 	}
 }
 
@@ -161,27 +147,17 @@ the unit.
 
    curve-nbd lun rm iqn.2026-11.io.curve:vm1 0
    curve-nbd lun rm iqn.2026-11.io.curve:vm1 pg-data`,
-		Flags: append([]cli.Flag{
-			&cli.BoolFlag{Name: "force", Aliases: []string{"f"}, Usage: "remove it even if initiators are logged in"},
-		}, clientFlags()...),
-		BashComplete: completeUnits,
+		Flags:        clientFlags(&cli.BoolFlag{Name: "force", Aliases: []string{"f"}, Usage: "remove it even if initiators are logged in"}),
+		BashComplete: afterTarget(completeUnits),
 		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
 			gone, err := gw.RemoveUnit(deadline, &controlpb.RemoveUnitRequest{Target: ctx.Args().First(), Unit: ctx.Args().Get(1), Force: ctx.Bool("force")})
-			if err != nil {
-				return sayForce(err)
-			}
-			fmt.Fprintf(ctx.App.ErrWriter, "removed unit %d of %s; volume %s stays\n", gone.Number, ctx.Args().First(), plain.Name(gone.Volume))
-			return nil
+			return report(ctx, sayForce(err), "removed unit %d of %s; volume %s stays", gone.GetNumber(), ctx.Args().First(), plain.Name(gone.GetVolume()))
 		}),
 	}
 }
 
-// completeUnits offers targets, and then the units of the one that is given.
+// completeUnits offers the units of the target that is given.
 func completeUnits(ctx *cli.Context) {
-	completeTargets(ctx)
-	if ctx.NArg() != 1 {
-		return
-	}
 	completeFrom(ctx, func(deadline context.Context, gw *control.Client) (refs []string) {
 		t, _ := gw.GetTarget(deadline, &controlpb.GetTargetRequest{Name: ctx.Args().First()})
 		for _, u := range t.GetUnits() {
@@ -211,8 +187,8 @@ iscsiadm -m session --rescan.
 
    curve-nbd lun resize iqn.2026-11.io.curve:vm1 0 20G
    curve-nbd lun resize iqn.2026-11.io.curve:vm1 pg-data 20G`,
-		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
-		BashComplete: completeUnits,
+		Flags:        resultFlags(),
+		BashComplete: afterTarget(completeUnits),
 		Action: func(ctx *cli.Context) error {
 			size, err := plain.ParseSize("size", ctx.Args().Get(2))
 			if err != nil {

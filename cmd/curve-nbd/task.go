@@ -20,9 +20,8 @@ import (
 
 func taskCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "task",
-		Usage:     "watch and cancel long work, such as backups",
-		UsageText: "curve-nbd task COMMAND [command options] ...",
+		Name:  "task",
+		Usage: "watch and cancel long work, such as backups",
 		Description: `Long work runs in a gateway, as a task. It goes on after Ctrl-C, and after a restart
 of the gateway. On a cluster, another gateway takes it over after 20 seconds.
 
@@ -36,7 +35,7 @@ of the gateway. On a cluster, another gateway takes it over after 20 seconds.
 with an error is being tried again.
 
    curve-nbd task list -o json`,
-			Flags:  append([]cli.Flag{outputFlag()}, clientFlags()...),
+			Flags:  resultFlags(),
 			Action: atGateway(listTasks),
 		}, {
 			Name:      "wait",
@@ -45,7 +44,7 @@ with an error is being tried again.
 			Description: `Shows the progress on a terminal. The exit code is 0 only if the task has succeeded.
 
    curve-nbd task wait 5f3a9c01`,
-			Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+			Flags:        resultFlags(),
 			BashComplete: completeTasks,
 			Action:       waitForTask,
 		}, {
@@ -55,7 +54,7 @@ with an error is being tried again.
 			Description: `Waits until the task has stopped. Fails if the task was done first.
 
    curve-nbd task cancel 5f3a9c01`,
-			Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+			Flags:        resultFlags(),
 			BashComplete: completeTasks,
 			Action:       cancelTask,
 		}},
@@ -114,12 +113,9 @@ func (list taskList) Table(t table.Writer) {
 	}
 }
 
-// taskFlags are those of every command that starts a task.
-func taskFlags() []cli.Flag {
-	return append([]cli.Flag{
-		&cli.BoolFlag{Name: "detach", Usage: "show the task and return at once; see curve-nbd task"},
-		outputFlag(),
-	}, clientFlags()...)
+// taskFlags are those of a command that starts a task, behind its own.
+func taskFlags(own ...cli.Flag) []cli.Flag {
+	return append(own, resultFlags(&cli.BoolFlag{Name: "detach", Usage: "show the task and return at once; see curve-nbd task"})...)
 }
 
 // runTask starts a task and waits for it. It decodes the task's result into the pointer outcome, and

@@ -24,18 +24,18 @@ import (
 // defaultMDSTimeout is how long an operator's question to the MDS may take.
 const defaultMDSTimeout = 10 * time.Second
 
-// topologyFlags are what every command takes that asks the MDS about servers.
-func topologyFlags() []cli.Flag {
-	return append(linkFlags(),
+// topologyFlags are those of a command that asks the MDS about servers, behind its own.
+func topologyFlags(own ...cli.Flag) []cli.Flag {
+	return append(append(own, linkFlags()...),
 		mdsFlag("ask the MDS at `ADDR`,... (HOST:PORT) rather than that of --dir"),
 		dirFlag(),
-		timeoutFlag("give up when there is no answer after `D`", defaultMDSTimeout),
+		setting("timeout", defaultMDSTimeout, "give up when there is no answer after `D`"),
 		cmdline.ConfigFlag(),
 	)
 }
 
 func mdsFlag(usage string) cli.Flag {
-	return &cli.StringSliceFlag{Name: "mds", Usage: usage, EnvVars: cmdline.Env("mds")}
+	return optional[[]string]("mds", usage, "")
 }
 
 // knownServers is what --mds says, or else what the cluster in --dir says.
@@ -68,17 +68,11 @@ func withMeta(ctx *cli.Context, ask func(deadline context.Context, meta *remote.
 		return err
 	}
 	defer meta.Close()
-	deadline, cancel, err := withTimeout(ctx)
-	if err != nil {
-		return err
-	}
-	defer cancel()
-	return ask(deadline, meta)
+	return withTimeout(ctx, func(deadline context.Context) error { return ask(deadline, meta) })
 }
 
 // askStatus asks how the cluster is.
 func askStatus(ctx *cli.Context) (status topology.Status, err error) {
-
 	mds, chunkservers, err := knownServers(ctx)
 	if err != nil {
 		return status, err
@@ -106,7 +100,7 @@ itself.
    curve-nbd cluster status
    curve-nbd cluster status -o json
    curve-nbd cluster status --mds 10.0.0.1:6700   # a cluster on other machines`,
-		Flags: append([]cli.Flag{outputFlag()}, topologyFlags()...),
+		Flags: topologyFlags(outputFlag()),
 		Action: func(ctx *cli.Context) error {
 			status, err := askStatus(ctx)
 			if err != nil {
@@ -118,13 +112,7 @@ itself.
 			if links, err := commandLinks(ctx); err == nil {
 				admin.InspectLinks(ctx.Context, links, &status)
 			}
-			if err := show(ctx, clusterStatus(status)); err != nil {
-				return err
-			}
-			if len(status.Reasons) > 0 {
-				return fmt.Errorf("%w: %s", errDegraded, strings.Join(status.Reasons, "; "))
-			}
-			return nil
+			return showHealth(ctx, clusterStatus(status), status.Reasons...)
 		},
 	}
 }
@@ -149,7 +137,7 @@ func chunkserverListCommand() *cli.Command {
 		Usage: "list the chunkservers of a cluster",
 		Description: `   curve-nbd chunkserver list
    curve-nbd chunkserver list -o json --mds 10.0.0.1:6700`,
-		Flags:  append([]cli.Flag{outputFlag()}, topologyFlags()...),
+		Flags:  topologyFlags(outputFlag()),
 		Action: showPart(func(s topology.Status) render.Result { return chunkserverList(s.Chunkservers) }),
 	}
 }
@@ -165,25 +153,19 @@ chunkserver list shows it as retired, it can be stopped for good. There is no wa
    curve-nbd chunkserver retire cs2
    curve-nbd chunkserver list`,
 		Flags: topologyFlags(),
-		Action: func(ctx *cli.Context) error {
-			id, err := parseServer("CHUNKSERVER", ctx.Args().First())
-			if err != nil {
+		Action: atMDSAbout(parseChunkserver, func(ctx *cli.Context, deadline context.Context, meta *remote.Meta, id backend.ServerID) error {
+			if err := meta.Retire(deadline, id); err != nil {
 				return err
 			}
-			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
-				if err := meta.Retire(deadline, id); err != nil {
-					return err
-				}
-				fmt.Fprintf(ctx.App.ErrWriter, "%s is retiring: stop it for good once `curve-nbd chunkserver list` shows it as retired\n", id.Name())
-				// Only for advice: the order is given, whether or not these are answered.
-				servers, _ := meta.Servers(deadline)
-				copysets, _ := meta.Copysets(deadline)
-				if what := topology.RetirementWaits(id, servers, copysets); what != "" {
-					fmt.Fprintln(ctx.App.ErrWriter, what)
-				}
-				return nil
-			})
-		},
+			say(ctx, "%s is retiring: stop it for good once `curve-nbd chunkserver list` shows it as retired", id.Name())
+			// Only for advice: the order is given, whether or not these are answered.
+			servers, _ := meta.Servers(deadline)
+			copysets, _ := meta.Copysets(deadline)
+			if what := topology.RetirementWaits(id, servers, copysets); what != "" {
+				fmt.Fprintln(ctx.App.ErrWriter, what)
+			}
+			return nil
+		}),
 	}
 }
 
@@ -198,13 +180,9 @@ start on an empty data directory.
 
    curve-nbd chunkserver forget cs2`,
 		Flags: topologyFlags(),
-		Action: func(ctx *cli.Context) error {
-			id, err := parseServer("CHUNKSERVER", ctx.Args().First())
-			if err != nil {
-				return err
-			}
-			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error { return meta.Forget(deadline, id) })
-		},
+		Action: atMDSAbout(parseChunkserver, func(ctx *cli.Context, deadline context.Context, meta *remote.Meta, id backend.ServerID) error {
+			return meta.Forget(deadline, id)
+		}),
 	}
 }
 
@@ -285,5 +263,19 @@ func pidText(pid int) string {
 func atMDS(ask func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error) cli.ActionFunc {
 	return func(ctx *cli.Context) error {
 		return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error { return ask(ctx, deadline, meta) })
+	}
+}
+
+// atMDSAbout is atMDS for a command whose argument names a server or a copyset. It is parsed before anybody
+// is asked, and is 0 if it is optional and missing.
+func atMDSAbout[ID any](parse func(string) (ID, error), ask func(*cli.Context, context.Context, *remote.Meta, ID) error) cli.ActionFunc {
+	return func(ctx *cli.Context) (err error) {
+		var id ID
+		if ctx.Args().Present() {
+			if id, err = parse(ctx.Args().First()); err != nil {
+				return err
+			}
+		}
+		return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error { return ask(ctx, deadline, meta, id) })
 	}
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -17,9 +18,8 @@ import (
 
 func volumeCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "volume",
-		Usage:     "create, show, change and remove volumes",
-		UsageText: "curve-nbd volume COMMAND [command options] ...",
+		Name:  "volume",
+		Usage: "create, show, change and remove volumes",
 		Description: `A volume is what a client sees as a disk. It takes no space until it is
 written. Its name is a path of letters, digits, '_', '-' and '.', such as
 pg-data or team/db-1; every volume is offered as the NBD export of that name.
@@ -134,9 +134,4 @@ func limitText(limit string, burst int64, burstText string) string {
 	return limit + ", burst " + burstText
 }
 
-func orDash(s string) string {
-	if s == "" {
-		return "-"
-	}
-	return s
-}
+func orDash(s string) string { return cmp.Or(s, "-") }

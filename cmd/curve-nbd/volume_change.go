@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
+	"strings"
 
 	"github.com/urfave/cli/v2"
 
@@ -28,10 +28,7 @@ lose data.
 
    curve-nbd volume resize pg-data 20G
    curve-nbd volume resize pg-data --size 20G`,
-		Flags: append([]cli.Flag{
-			&cli.StringFlag{Name: "size", Aliases: []string{"s"}, Usage: "the new `SIZE`, in place of the argument"},
-			outputFlag(),
-		}, clientFlags()...),
+		Flags:        resultFlags(&cli.StringFlag{Name: "size", Aliases: []string{"s"}, Usage: "the new `SIZE`, in place of the argument"}),
 		BashComplete: completeVolumes,
 		Action:       resizeVolume,
 	}
@@ -71,10 +68,7 @@ which one, or while the volume is a unit of an iSCSI target.
    curve-nbd volume rm pg-data
    curve-nbd volume recover pg-data      # changed my mind
    curve-nbd volume rm --purge pg-data   # free the space now, for good`,
-		Flags: append([]cli.Flag{
-			&cli.BoolFlag{Name: "purge", Usage: "delete the data at once; this cannot be undone"},
-			outputFlag(),
-		}, clientFlags()...),
+		Flags:        resultFlags(&cli.BoolFlag{Name: "purge", Usage: "delete the data at once; this cannot be undone"}),
 		BashComplete: completeVolumes,
 		Action:       removeVolume,
 	}
@@ -92,15 +86,11 @@ func removeVolume(ctx *cli.Context) error {
 			return err
 		}
 		if purge {
-			fmt.Fprintf(ctx.App.ErrWriter, "removed %s for good%s\n", plain.Name(v.Name), keptForClones(v))
+			say(ctx, "removed %s for good%s", plain.Name(v.Name), keptForClones(v))
 		} else {
-			fmt.Fprintf(ctx.App.ErrWriter, "moved %s to the recycle bin; `%s volume recover %s` brings it back\n", plain.Name(v.Name), ctx.App.Name, recoverAs(deadline, gw, v))
+			say(ctx, "moved %s to the recycle bin; `%s volume recover %s` brings it back", plain.Name(v.Name), ctx.App.Name, recoverAs(deadline, gw, v))
 		}
-		// For people the line above says it all.
-		if ctx.String("output") == "table" {
-			return nil
-		}
-		return show(ctx, viewOf(v))
+		return showToPrograms(ctx, viewOf(v))
 	})
 }
 
@@ -115,14 +105,13 @@ this name. Give a NEW-NAME if the old name is taken.
    curve-nbd volume recycled
    curve-nbd volume recover pg-data
    curve-nbd volume recover 12 pg-data-old`,
-		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags:        resultFlags(),
 		BashComplete: completeRecycled,
 		Action:       recoverVolume,
 	}
 }
 
 func recoverVolume(ctx *cli.Context) error {
-
 	return showVolume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		return gw.RecoverVolume(deadline, ctx.Args().First(), ctx.Args().Get(1))
 	})
@@ -151,7 +140,7 @@ with exit code 5 when NEW-NAME is taken.
 
 The table of devices to map at boot gets the new name too. Other places that say
 /dev/curve/NAME, such as /etc/fstab, you must change yourself.`,
-		Flags:        append([]cli.Flag{tabFlag(), outputFlag()}, clientFlags()...),
+		Flags:        resultFlags(tabFlag()),
 		BashComplete: completeVolumes,
 		Action:       renameVolume,
 	}
@@ -175,13 +164,12 @@ requests that already wait.
    curve-nbd volume set pg-data --iops 5000 --bps 200M
    curve-nbd volume set pg-data --bps-burst 1G   # at once, after a pause
    curve-nbd volume set pg-data --iops 0         # no limit any more`,
-		Flags: slices.Concat([]cli.Flag{
+		Flags: resultFlags(
 			&cli.Int64Flag{Name: "iops", Usage: "at most `N` requests a second, 0 for no limit", DefaultText: unchanged},
 			&cli.Int64Flag{Name: "iops-burst", Usage: "allow `N` requests at once after a pause, 0 for one second's worth", DefaultText: unchanged},
 			&cli.StringFlag{Name: "bps", Usage: "at most `SIZE` a second, 0 for no limit", DefaultText: unchanged},
 			&cli.StringFlag{Name: "bps-burst", Usage: "allow `SIZE` at once after a pause, 0 for one second's worth", DefaultText: unchanged},
-			outputFlag(),
-		}, clientFlags()),
+		),
 		BashComplete: completeVolumes,
 		Action:       setVolume,
 	}
@@ -210,25 +198,20 @@ type limits map[string]int64
 
 func givenLimits(ctx *cli.Context) (limits, error) {
 	given := limits{}
-	for _, flag := range []string{"iops", "iops-burst"} {
-		if !ctx.IsSet(flag) {
-			continue
-		}
-		if given[flag] = ctx.Int64(flag); given[flag] < 0 {
-			return nil, usage.Errorf("--%s %d: give a number, 0 for no limit", flag, given[flag])
-		}
-	}
-	for _, flag := range []string{"bps", "bps-burst"} {
-		text := ctx.String(flag)
-		if !ctx.IsSet(flag) {
-			continue
-		}
-		given[flag] = 0
-		if text == "0" {
-			continue
-		}
+	for _, flag := range []string{"iops", "iops-burst", "bps", "bps-burst"} {
 		var err error
-		if given[flag], err = plain.ParseSize("--"+flag, text); err != nil {
+		switch text := ctx.String(flag); {
+		case !ctx.IsSet(flag):
+		case strings.HasPrefix(flag, "iops"):
+			if given[flag] = ctx.Int64(flag); given[flag] < 0 {
+				err = usage.Errorf("--%s %d: give a number, 0 for no limit", flag, given[flag])
+			}
+		case text == "0":
+			given[flag] = 0
+		default:
+			given[flag], err = plain.ParseSize("--"+flag, text)
+		}
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -10,7 +11,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -33,11 +33,10 @@ Clients without TLS are not asked who they are.
    curve-nbd volume allow pg-data --client vm1
    curve-nbd volume allow db/ --client vm2
    curve-nbd volume allow / --client backup --read-only`,
-		Flags: append([]cli.Flag{
+		Flags: resultFlags(
 			&cli.StringFlag{Name: clientFlag, Usage: "the `NAME` of curve-nbd cert client (required)"},
 			&cli.BoolFlag{Name: "read-only", Usage: "let it read only"},
-			outputFlag(),
-		}, clientFlags()...),
+		),
 		BashComplete: completeVolumes,
 		Action: changePermission(func(ctx *cli.Context, p *controlpb.Permission, deadline context.Context, gw *control.Client) (*controlpb.PermissionList, error) {
 			p.ReadOnly = ctx.Bool("read-only")
@@ -56,10 +55,7 @@ func volumeDisallowCommand() *cli.Command {
 its volume, loses the connection within seconds.
 
    curve-nbd volume disallow db/ --client vm2`,
-		Flags: append([]cli.Flag{
-			&cli.StringFlag{Name: clientFlag, Usage: "the `NAME` of the client (required)"},
-			outputFlag(),
-		}, clientFlags()...),
+		Flags:        resultFlags(&cli.StringFlag{Name: clientFlag, Usage: "the `NAME` of the client (required)"}),
 		BashComplete: completeVolumes,
 		Action: changePermission(func(ctx *cli.Context, p *controlpb.Permission, deadline context.Context, gw *control.Client) (*controlpb.PermissionList, error) {
 			left, err := gw.DisallowClient(deadline, p)
@@ -98,11 +94,9 @@ func volumeAllowedCommand() *cli.Command {
 		Description: `Lists what clients with a certificate may use. All gateways of a cluster share this list.
 
    curve-nbd volume allowed -o json`,
-		Flags: append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags: resultFlags(),
 		Action: func(ctx *cli.Context) error {
-			return showPermissions(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.PermissionList, error) {
-				return gw.ListPermissions(deadline, &controlpb.ListPermissionsRequest{})
-			})
+			return showPermissions(ctx, request((*control.Client).ListPermissions, &controlpb.ListPermissionsRequest{}))
 		},
 	}
 }
@@ -112,15 +106,11 @@ type permissionCall func(*cli.Context, *controlpb.Permission, context.Context, *
 func changePermission(call permissionCall) cli.ActionFunc {
 	return func(ctx *cli.Context) error {
 		args, err := cmdline.Arguments(ctx, "VOLUME")
-		if err != nil {
+		if err := cmp.Or(err, required(ctx, clientFlag)); err != nil {
 			return err
 		}
-		client := ctx.String(clientFlag)
-		if client == "" {
-			return usage.Errorf("missing flag --%s; see %s --help", clientFlag, ctx.Command.HelpName)
-		}
 		return showPermissions(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.PermissionList, error) {
-			return call(ctx, &controlpb.Permission{Client: client, Volume: args[0]}, deadline, gw)
+			return call(ctx, &controlpb.Permission{Client: ctx.String(clientFlag), Volume: args[0]}, deadline, gw)
 		})
 	}
 }
@@ -132,7 +122,7 @@ func showPermissions(ctx *cli.Context, ask func(context.Context, *control.Client
 			return err
 		}
 		if len(list.Permissions) == 0 {
-			fmt.Fprintf(ctx.App.ErrWriter, "clients with a certificate may use no volume: `%s volume allow VOLUME --client NAME`\n", ctx.App.Name)
+			say(ctx, "clients with a certificate may use no volume: `%s volume allow VOLUME --client NAME`", ctx.App.Name)
 		}
 		return show(ctx, permissionList(api.PermissionsOf(list)))
 	})
@@ -159,10 +149,7 @@ devices use unmap, for iSCSI initiators acl rm.
    curve-nbd volume disconnect pg-data
    curve-nbd volume disconnect pg-data --client 10.0.0.9:40000
    curve-nbd volume disconnect pg-data --client 3`,
-		Flags: append([]cli.Flag{
-			&cli.StringFlag{Name: "client", Usage: "only the client with this `ADDRESS|ID`"},
-			outputFlag(),
-		}, clientFlags()...),
+		Flags:        resultFlags(&cli.StringFlag{Name: "client", Usage: "only the client with this `ADDRESS|ID`"}),
 		BashComplete: completeVolumes,
 		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
 			cut, err := gw.DisconnectClients(deadline, &controlpb.DisconnectClientsRequest{Volume: ctx.Args().First(), Client: ctx.String("client")})
@@ -170,10 +157,8 @@ devices use unmap, for iSCSI initiators acl rm.
 				return err
 			}
 			if len(cut.Clients) == 0 {
-				fmt.Fprintf(ctx.App.ErrWriter, "no NBD client has %s open here\n", plain.Name(ctx.Args().First()))
-				if ctx.String("output") == "table" {
-					return nil
-				}
+				say(ctx, "no NBD client has %s open here", plain.Name(ctx.Args().First()))
+				return showToPrograms(ctx, clientList(api.ClientsOf(nil, time.Now())))
 			}
 			return show(ctx, clientList(api.ClientsOf(cut.Clients, time.Now())))
 		}),

@@ -29,9 +29,7 @@ volume is now. You may remove the source: its data stays while a clone needs it.
 
    curve-nbd volume clone pg-data@monday test
    curve-nbd volume clone pg-data test --full    # and copy all data, as flatten does`,
-		Flags: append([]cli.Flag{
-			&cli.BoolFlag{Name: "full", Usage: "flatten the clone; it can be used meanwhile"},
-		}, taskFlags()...),
+		Flags:        taskFlags(&cli.BoolFlag{Name: "full", Usage: "flatten the clone; it can be used meanwhile"}),
 		BashComplete: completeSnapshots,
 		Action:       cloneVolume,
 	}

@@ -30,7 +30,7 @@ size only: disk images, boot loaders and most initiators expect 512.
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{Name: "size", Aliases: []string{"s"}, Usage: "`SIZE` of the volume (required)"},
 			&cli.StringFlag{Name: "block-size", Usage: "logical block of `512|4096` bytes", DefaultText: "512"},
-		}, settingFlags(), []cli.Flag{outputFlag()}, clientFlags()),
+		}, settingFlags(), resultFlags()),
 		Action: createVolume,
 	}
 }
@@ -65,41 +65,22 @@ func createVolume(ctx *cli.Context) error {
 // checks.
 func volumeSpec(ctx *cli.Context, name string) (spec backend.VolumeSpec, err error) {
 	spec.Name = name
-	sizes := []struct {
-		flag string
-		into *int64
-	}{
-		{"size", &spec.Size},
-		{"block-size", &spec.Geometry.BlockSize},
-		{"chunk-size", &spec.Geometry.ChunkSize},
-		{"segment-size", &spec.Geometry.SegmentSize},
-		{"stripe-unit", &spec.Geometry.StripeUnit},
-		{"bps", &spec.QoS.BPS},
-		{"bps-burst", &spec.QoS.BPSBurst},
-	}
-	for _, s := range sizes {
-		if !ctx.IsSet(s.flag) {
-			continue
+	size := func(flag string) (n int64) {
+		if err == nil && ctx.IsSet(flag) {
+			n, err = plain.ParseSize("--"+flag, ctx.String(flag))
 		}
-		if *s.into, err = plain.ParseSize("--"+s.flag, ctx.String(s.flag)); err != nil {
-			return backend.VolumeSpec{}, err
-		}
+		return n
 	}
-	counts := []struct {
-		flag string
-		into *int64
-	}{
-		{"stripe-count", &spec.Geometry.StripeCount},
-		{"iops", &spec.QoS.IOPS},
-		{"iops-burst", &spec.QoS.IOPSBurst},
-	}
-	for _, c := range counts {
-		if !ctx.IsSet(c.flag) {
-			continue
+	count := func(flag string) int64 {
+		n := ctx.Int64(flag)
+		if err == nil && ctx.IsSet(flag) && n <= 0 {
+			err = usage.Errorf("--%s %d: give a number above zero", flag, n)
 		}
-		if *c.into = ctx.Int64(c.flag); *c.into <= 0 {
-			return backend.VolumeSpec{}, usage.Errorf("--%s %d: give a number above zero", c.flag, *c.into)
-		}
+		return n
 	}
-	return spec, nil
+	g, q := &spec.Geometry, &spec.QoS
+	spec.Size, g.BlockSize, g.ChunkSize, g.SegmentSize = size("size"), size("block-size"), size("chunk-size"), size("segment-size")
+	g.StripeUnit, q.BPS, q.BPSBurst = size("stripe-unit"), size("bps"), size("bps-burst")
+	g.StripeCount, q.IOPS, q.IOPSBurst = count("stripe-count"), count("iops"), count("iops-burst")
+	return spec, err
 }

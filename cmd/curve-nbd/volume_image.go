@@ -2,7 +2,6 @@ package main
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -61,7 +60,7 @@ a raw image whose size is neither whole sectors nor that of the volume.`,
 			&cli.BoolFlag{Name: overwriteFlag, Usage: "write over what exists"},
 			&cli.StringFlag{Name: "size", Aliases: []string{"s"}, Usage: "`SIZE` of the volume, if larger than the image", DefaultText: "the image's"},
 			&cli.StringFlag{Name: "block-size", Usage: "logical block, 512 or 4096 `BYTES`", DefaultText: "what the image needs"},
-		}, settingFlags(), []cli.Flag{outputFlag()}, clientFlags()),
+		}, settingFlags(), resultFlags()),
 		Action: importVolume,
 	}
 }
@@ -102,10 +101,10 @@ that you stop with Ctrl-C, leaves nothing behind. Exit code 5 means that the fil
 
 A volume that is in use keeps changing, and the copy has only some of the changes. The
 command warns you; unmount the volume first for a consistent copy.`,
-		Flags: append([]cli.Flag{
+		Flags: clientFlags(
 			&cli.StringFlag{Name: formatFlag, Usage: "make a `" + strings.Join(image.Formats(), "|") + "` image", DefaultText: "by the file's name"},
 			&cli.BoolFlag{Name: overwriteFlag, Usage: "write over what exists"},
-		}, clientFlags()...),
+		),
 		BashComplete: completeVolumes,
 		Action:       exportVolume,
 	}
@@ -118,7 +117,7 @@ func exportVolume(ctx *cli.Context) error {
 		Volume: ctx.Args().First(), To: ctx.Args().Get(1), Stdout: os.Stdout, Format: ctx.String(formatFlag), Overwrite: ctx.Bool(overwriteFlag),
 	})
 	if v != nil && ctx.Args().Get(1) != image.Stdin {
-		fmt.Fprintf(ctx.App.ErrWriter, "exported %s, %s, to %s\n", plain.Name(v.Name), plain.Size(v.Size), ctx.Args().Get(1))
+		say(ctx, "exported %s, %s, to %s", plain.Name(v.Name), plain.Size(v.Size), ctx.Args().Get(1))
 	}
 	return err
 }
@@ -145,11 +144,10 @@ and name the control socket of the other one:
 
 A volume that is in use keeps changing, and the copy has only some of the changes. The
 command warns you; unmount the volume first for a consistent copy.`,
-		Flags: append([]cli.Flag{
+		Flags: resultFlags(
 			&cli.StringFlag{Name: "from", Usage: "copy from the gateway at `unix:PATH`", DefaultText: "that of --control"},
 			&cli.StringFlag{Name: "to", Usage: "copy to the gateway at `unix:PATH`", DefaultText: "that of --control"},
-			outputFlag(),
-		}, clientFlags()...),
+		),
 		BashComplete: completeVolumes,
 		Action:       copyVolume,
 	}

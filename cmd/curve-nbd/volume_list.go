@@ -31,10 +31,7 @@ func volumeListCommand() *cli.Command {
    curve-nbd volume list
    curve-nbd volume list team -o json
    curve-nbd volume list --recycled`,
-		Flags: append([]cli.Flag{
-			&cli.BoolFlag{Name: "recycled", Usage: "list the recycle bin instead"},
-			outputFlag(),
-		}, clientFlags()...),
+		Flags:  resultFlags(&cli.BoolFlag{Name: "recycled", Usage: "list the recycle bin instead"}),
 		Action: listVolumes,
 	}
 }
@@ -47,7 +44,7 @@ func volumeRecycledCommand() *cli.Command {
 
    curve-nbd volume recycled
    curve-nbd volume recover pg-data`,
-		Flags:  append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags:  resultFlags(),
 		Action: listRecycled,
 	}
 }
@@ -59,20 +56,15 @@ func listVolumes(ctx *cli.Context) error {
 		}
 		return listRecycled(ctx)
 	}
-	if ctx.NArg() > 1 {
-		_, err := cmdline.Arguments(ctx, "DIRECTORY")
-		return err
+	return atMostOneArgument(atGateway(listDirectory))(ctx)
+}
+
+func listDirectory(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+	vs, err := gw.Volumes(deadline, ctx.Args().First())
+	if err == nil && strings.Trim(ctx.Args().First(), "/") == "" {
+		defer noteUnlisted(deadline, ctx, gw)
 	}
-	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		vs, err := gw.Volumes(deadline, ctx.Args().First())
-		if err != nil {
-			return err
-		}
-		if strings.Trim(ctx.Args().First(), "/") == "" {
-			defer noteUnlisted(deadline, ctx, gw)
-		}
-		return show(ctx, volumeList(api.VolumesOf(vs)))
-	})
+	return showOrFail(ctx, volumeList(api.VolumesOf(vs)), err)
 }
 
 func listRecycled(ctx *cli.Context) error {
@@ -109,7 +101,7 @@ func volumeInfoCommand() *cli.Command {
 
    curve-nbd volume info pg-data
    curve-nbd volume info pg-data -o json`,
-		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags:        resultFlags(),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
 			return volumeAndUsage(ctx, func(v backend.VolumeInfo, allocated int64) render.Result {
@@ -131,7 +123,7 @@ Trimmed data takes no space.
 
    curve-nbd volume du pg-data
    curve-nbd volume du pg-data -o json`,
-		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags:        resultFlags(),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
 			return volumeAndUsage(ctx, func(v backend.VolumeInfo, allocated int64) render.Result {

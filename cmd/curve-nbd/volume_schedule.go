@@ -13,9 +13,8 @@ import (
 
 func volumeScheduleCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "schedule",
-		Usage:     "make snapshots and backups at intervals",
-		UsageText: "curve-nbd volume schedule COMMAND [command options] ...",
+		Name:  "schedule",
+		Usage: "make snapshots and backups at intervals",
 		Description: `A volume can have one schedule for snapshots, and one for each backup target. The
 gateways run them.
 
@@ -29,7 +28,7 @@ gateways run them.
 			Description: `Shows when each is due, and why its last turn has failed, if it has.
 
    curve-nbd volume schedule list`,
-			Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+			Flags:        resultFlags(),
 			BashComplete: completeVolumes,
 			Action:       scheduleAction(controlpb.BackupsClient.ListSchedules),
 		}, {
@@ -39,9 +38,7 @@ gateways run them.
 			Description: `Its snapshots and backups stay.
 
    curve-nbd volume schedule rm pg-data --to offsite`,
-			Flags: append([]cli.Flag{
-				&cli.StringFlag{Name: "to", Usage: "the one for the backup target `NAME`", DefaultText: "the one for snapshots"}, outputFlag(),
-			}, clientFlags()...),
+			Flags:        resultFlags(&cli.StringFlag{Name: "to", Usage: "the one for the backup target `NAME`", DefaultText: "the one for snapshots"}),
 			BashComplete: completeVolumes,
 			Action:       scheduleAction(controlpb.BackupsClient.RemoveSchedule),
 		}},
@@ -59,14 +56,13 @@ its own: snapshots named auto-TIME, and backups whose names end in -auto.
 
    curve-nbd volume schedule set pg-data --every 6h --keep-last 8 --keep-daily 7
    curve-nbd volume schedule set pg-data --every 24h --keep-weekly 4 --to offsite`,
-		Flags: append([]cli.Flag{
+		Flags: resultFlags(
 			&cli.DurationFlag{Name: "every", Usage: "take a turn every `D`, such as 30m or 24h", DefaultText: "none"},
 			&cli.StringFlag{Name: "to", Usage: "make backups, to the backup target `NAME`", DefaultText: "make snapshots"},
 			&cli.Int64Flag{Name: "keep-last", Usage: "keep the newest `N`"},
 			&cli.Int64Flag{Name: "keep-daily", Usage: "keep the last one of each of `N` days"},
 			&cli.Int64Flag{Name: "keep-weekly", Usage: "keep the last one of each of `N` weeks"},
-			outputFlag(),
-		}, clientFlags()...),
+		),
 		BashComplete: completeVolumes,
 		Action:       scheduleAction(controlpb.BackupsClient.SetSchedule),
 	}

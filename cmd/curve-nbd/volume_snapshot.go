@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"os"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -20,9 +19,8 @@ import (
 
 func volumeSnapshotCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "snapshot",
-		Usage:     "keep what a volume holds now",
-		UsageText: "curve-nbd volume snapshot COMMAND [command options] ...",
+		Name:  "snapshot",
+		Usage: "keep what a volume holds now",
 		Description: `A snapshot shows for ever what its volume was at one moment. It takes no space
 until the volume changes. It is a read-only export of the name VOLUME@SNAPSHOT.
 
@@ -55,10 +53,7 @@ The volumes must be mapped by this gateway and mounted, and you must be root.
    curve-nbd volume snapshot create pg-data@monday
    curve-nbd volume snapshot create pg-data@monday db/logs@monday
    curve-nbd volume snapshot create pg-data@clean --freeze`,
-		Flags: append([]cli.Flag{
-			&cli.BoolFlag{Name: "freeze", Usage: "freeze the file systems on the volumes meanwhile"},
-			outputFlag(),
-		}, clientFlags()...),
+		Flags:        resultFlags(&cli.BoolFlag{Name: "freeze", Usage: "freeze the file systems on the volumes meanwhile"}),
 		BashComplete: completeVolumes,
 		Action:       createSnapshots,
 	}
@@ -85,18 +80,12 @@ func snapshotListCommand() *cli.Command {
 
    curve-nbd volume snapshot list pg-data
    curve-nbd volume snapshot list -o json`,
-		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags:        resultFlags(),
 		BashComplete: completeVolumes,
-		Action: func(ctx *cli.Context) error {
-			if ctx.NArg() > 1 {
-				_, err := cmdline.Arguments(ctx, "VOLUME")
-				return err
-			}
-			return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-				found, err := gw.Snapshots(deadline, ctx.Args().First())
-				return showOrFail(ctx, snapshotList(api.VolumesOf(found)), err)
-			})
-		},
+		Action: atMostOneArgument(atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			found, err := gw.Snapshots(deadline, ctx.Args().First())
+			return showOrFail(ctx, snapshotList(api.VolumesOf(found)), err)
+		})),
 	}
 }
 
@@ -112,9 +101,7 @@ or a crash. If you cancel it, the volume cannot be opened until you roll it back
 again, to any snapshot.
 
    curve-nbd volume snapshot rollback pg-data@monday`,
-		Flags: append([]cli.Flag{
-			&cli.BoolFlag{Name: "discard", Usage: "make no snapshot of what the volume holds now"},
-		}, taskFlags()...),
+		Flags:        taskFlags(&cli.BoolFlag{Name: "discard", Usage: "make no snapshot of what the volume holds now"}),
 		BashComplete: completeSnapshots,
 		Action:       rollBack,
 	}
@@ -143,19 +130,15 @@ background, once no clone reads from it. Fails with exit code 4 while a client
 has it open.
 
    curve-nbd volume snapshot rm pg-data@monday`,
-		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags:        resultFlags(),
 		BashComplete: completeSnapshots,
 		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
 			removed, err := gw.RemoveSnapshot(deadline, ctx.Args().First())
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(ctx.App.ErrWriter, "removed %s%s\n", removed.Name, keptForClones(removed))
-			// For people the line above says it all.
-			if ctx.String("output") == "table" {
-				return nil
-			}
-			return show(ctx, viewOf(removed))
+			say(ctx, "removed %s%s", removed.Name, keptForClones(removed))
+			return showToPrograms(ctx, viewOf(removed))
 		}),
 	}
 }
@@ -196,14 +179,13 @@ get the same from the meta context qemu:dirty-bitmap:SNAPSHOT.
 
    curve-nbd volume snapshot diff pg-data@monday
    curve-nbd volume snapshot diff pg-data@monday pg-data@tuesday -o json`,
-		Flags:        append([]cli.Flag{outputFlag()}, clientFlags()...),
+		Flags:        resultFlags(),
 		BashComplete: completeSnapshots,
 		Action:       diffSnapshot,
 	}
 }
 
 func diffSnapshot(ctx *cli.Context) error {
-
 	diff, err := admin.Diff(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First(), ctx.Args().Get(1))
 	return showOrFail(ctx, diffView(diff), err)
 }
