@@ -55,7 +55,10 @@ func (c *GatewayConfig) checkSuccession(ctx context.Context) error {
 			addresses = append(addresses, "tcp:"+strings.TrimPrefix(address, "tcp:"))
 		}
 	}
-	for _, address := range addresses {
+	for i, address := range addresses {
+		if slices.ContainsFunc(append(addresses[:i:i], c.Control), func(other string) bool { return collide(address, other) }) {
+			return fmt.Errorf("%w: two listeners of this gateway would use %s: give each its own address", backend.ErrBusy, address)
+		}
 		if err := canListen(address, running.Listeners); err != nil {
 			return err
 		}
@@ -79,6 +82,16 @@ func unserved(theirs, addresses []string) (left []string) {
 		}
 	}
 	return left
+}
+
+// collide says whether two listeners cannot both be opened. canListen does not notice that, as it tries one at a time.
+func collide(a, b string) bool {
+	host := func(address string) string {
+		h, _, _ := net.SplitHostPort(strings.TrimPrefix(address, "tcp:"))
+		return h
+	}
+	everywhere := func(h string) bool { return h == "" || net.ParseIP(h).IsUnspecified() }
+	return endOf(a) == endOf(b) && endOf(a) != ":0" && (host(a) == host(b) || everywhere(host(a)) || everywhere(host(b)))
 }
 
 // endOf returns the part of an address that does not depend on how the host is written.

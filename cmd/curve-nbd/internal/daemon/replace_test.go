@@ -24,3 +24,18 @@ func TestASuccessorNamesTheListenersThatItLacks(t *testing.T) {
 		})
 	}
 }
+
+func TestListenersOfOneGatewayCollide(t *testing.T) {
+	for pair, want := range map[[2]string]bool{
+		{"tcp:127.0.0.1:10809", "tcp:127.0.0.1:10809"}:     true,
+		{"tcp:127.0.0.1:3260", "tcp:0.0.0.0:3260"}:         true,
+		{"unix:/run/c.sock?mode=0660", "unix:/run/c.sock"}: true,
+		{"tcp:127.0.0.1:3260", "tcp:127.0.0.2:3260"}:       false,
+		{"tcp:127.0.0.1:0", "tcp:127.0.0.1:0"}:             false,
+		{"unix:/run/nbd.sock", "unix:/run/c.sock"}:         false,
+	} {
+		if got := collide(pair[0], pair[1]); got != want {
+			t.Errorf("%q: %t, want %t", pair, got, want)
+		}
+	}
+}
