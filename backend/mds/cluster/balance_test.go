@@ -241,16 +241,19 @@ func TestImprovementsEnd(t *testing.T) {
 		o.rounds(2)
 		before := o.zones()
 		add(rapid.IntRange(0, 5).Draw(t, "more"))
-		for range 80 {
-			o.round()
+		// Replicas move one at a time, so the time depends on their number. It ends after 10 rounds without a move.
+		for round, lastMove := 0, 80; round < lastMove+10; round++ {
+			moved := o.moves
+			if o.round(); o.moves > moved {
+				lastMove = max(lastMove, round)
+			}
+			// A replica may move once for its zone, and once for space.
+			if replicas := 3 * len(o.voters); o.moves > min(2*replicas, 80) {
+				t.Fatalf("%d moves of %d replicas", o.moves, replicas)
+			}
 			if now := o.zones(); now < before {
 				t.Fatalf("a copyset was in %d zones, now in %d", before, now)
 			}
-		}
-		moved := o.moves
-		o.rounds(10)
-		if o.moves != moved {
-			t.Errorf("%d replicas moved, and %d more", moved, o.moves-moved)
 		}
 	})
 }
