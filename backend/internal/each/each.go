@@ -28,5 +28,3 @@ func Try[From, To any](all []From, convert func(From) (To, error)) (converted []
 func ID[To, From ~int | ~uint32 | ~uint64](ids []From) []To {
 	return Map(ids, func(id From) To { return To(id) })
 }
-
-
