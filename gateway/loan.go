@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -68,9 +69,7 @@ func (l *Loan) Do(ctx context.Context, step func(*volume.Volume) error) error {
 			return err
 		}
 		l.drop(ctx, v)
-		select {
-		case <-time.After(reopenPause):
-		case <-ctx.Done():
+		if !await.Sleep(ctx, reopenPause) {
 			return err
 		}
 	}

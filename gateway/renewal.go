@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 const (
@@ -60,15 +61,8 @@ func (r *renewal) end() (wait func()) {
 func (r *renewal) run(ctx context.Context, ended chan<- struct{}) {
 	defer close(ended)
 	defer r.gateway.reach.unreached.Store(nil)
-	ticker := time.NewTicker(renewEvery)
-	defer ticker.Stop()
 	var failingSince time.Time
-	for {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
-		}
+	for range await.Ticks(ctx, renewEvery) {
 		began := time.Now()
 		r.gateway.reach.check(ctx, r.gateway.traits.Reach)
 		err := r.gateway.renew(ctx, r.gateway.toRenew())

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -199,9 +200,7 @@ func (s *standby) provide(waiting []pending) error {
 		if !errors.Is(err, backend.ErrUnreachable) && !errors.Is(err, context.DeadlineExceeded) {
 			return err
 		}
-		select {
-		case <-time.After(standbyRetry):
-		case <-ctx.Done():
+		if !await.Sleep(ctx, standbyRetry) {
 			return fmt.Errorf("%w: %w", backend.ErrIO, err)
 		}
 		if !slices.ContainsFunc(waiting, func(h pending) bool { return h.forsaken == nil || !h.forsaken() }) {
@@ -304,10 +303,7 @@ func (s *standby) followAnew(ctx context.Context, v *volume.Volume) error {
 	case next.Epoch() < v.Epoch():
 		err = fmt.Errorf("%w: the metadata are older than the last open of the volume, and the MDS has not noticed yet", backend.ErrUnreachable)
 	default: // the owner has told the MDS what it lacked, a moment ago
-		select {
-		case <-time.After(standbyRetry):
-		case <-ctx.Done():
-		}
+		await.Sleep(ctx, standbyRetry)
 	}
 	if err != nil {
 		return errors.Join(err, next.Close(ctx))

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
@@ -126,9 +127,7 @@ func (b *backupSource) ask(wanted context.Context, arrived time.Time, call func(
 		if gone := cmp.Or(b.router.Fatal(), b.checkNeeded(ctx)); gone != nil || !errors.Is(err, backend.ErrUnreachable) {
 			return cmp.Or(gone, err)
 		}
-		select {
-		case <-time.After(route.Doubled(backupPauseFirst, n, backupPauseLast)):
-		case <-ctx.Done():
+		if !await.Sleep(ctx, route.Doubled(backupPauseFirst, n, backupPauseLast)) {
 			return cmp.Or(wanted.Err(), fmt.Errorf("%w: gave up waiting for the backup of %q: %v", backend.ErrIO, b.name, err))
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // The owner of a volume is the open with the newest epoch. Meta allocates segments only for the
@@ -165,9 +166,7 @@ func (l *lease) askMeta(ctx context.Context, answers completions) {
 			answers <- r
 			return
 		}
-		select {
-		case <-time.After(askMetaAgain):
-		case <-ctx.Done():
+		if !await.Sleep(ctx, askMetaAgain) {
 			return
 		}
 	}
@@ -197,10 +196,8 @@ func (l *lease) claim() {
 			return
 		}
 	}
-	select {
-	case <-time.After(proofLasts + proofMargin):
+	if await.Sleep(l.ctx, proofLasts+proofMargin) {
 		l.markClaimed()
-	case <-l.ctx.Done():
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
@@ -155,10 +156,7 @@ func (v *common) retryMeta(wanted func() bool, call func() error) error {
 		if !errors.Is(err, backend.ErrUnreachable) || v.ctx.Err() != nil || !wanted() {
 			return err
 		}
-		select {
-		case <-time.After(route.Pause(n)):
-		case <-v.ctx.Done():
-		}
+		await.Sleep(v.ctx, route.Pause(n))
 	}
 }
 

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkserver/internal/leadership"
-	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // Troubles with which a server may still lead better than others: steering compares them.

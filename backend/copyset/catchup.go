@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
-	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // maxMissedHeartbeats is how many heartbeats may be missing before an installation is cancelled.

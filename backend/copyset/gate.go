@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // readGate holds reads back while chunks may differ from what the applied entries say. The state machine and

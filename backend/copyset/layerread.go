@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
-	"github.com/opencurve/curve-nbd/backend/internal/await"
 )
 
 // belowFloor says whether a repair has put blocks into a chunk, or one of its layers, that are newer

@@ -23,7 +23,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/process"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/remote"
 )
 

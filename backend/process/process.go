@@ -20,6 +20,8 @@ import (
 
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // ID names a process for ever: the kernel gives a pid to others later, but not with the
@@ -122,12 +124,8 @@ func (p ID) Signal(sig syscall.Signal) error {
 
 // AwaitExit waits until the process has ended.
 func (p ID) AwaitExit(ctx context.Context) error {
-	tick := time.NewTicker(exitPoll)
-	defer tick.Stop()
 	for p.Alive() {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if !await.Sleep(ctx, exitPoll) {
 			return ctx.Err()
 		}
 	}

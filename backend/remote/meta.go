@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -212,7 +212,7 @@ func (m *Meta) unanswered(ctx context.Context, last error) error {
 		return fmt.Errorf("call to the MDS: %w", context.Canceled)
 	case down < of && 2*down >= of:
 		return fmt.Errorf("%w: no MDS answers as the leader: %d of %q cannot be reached, and the rest are no majority: "+
-			"start them, or see `curve-nbd mds rebuild --help` if they are lost for good: %w",
+			"start them, or see `curve-nbd mds restore --help` if they are lost for good: %w",
 			backend.ErrUnreachable, down, m.mds.addresses(), context.DeadlineExceeded)
 	case last == nil:
 		return fmt.Errorf("%w: no MDS answered in time (tried %q): %w", backend.ErrUnreachable, m.mds.addresses(), context.DeadlineExceeded)

@@ -122,7 +122,7 @@ func (s *Status) judgeMDS() Problem {
 	p := Problem{
 		What: fmt.Sprintf("no MDS answers (%v)", s.Err), Since: s.away,
 		Means: "open volumes work, but the first write to each GiB waits; nothing can be opened or created; what is shown is what the chunkservers say",
-		Do:    "start the MDS, or mend the network to it; if most MDS are lost for good, `curve-nbd mds rebuild --help`",
+		Do:    "start the MDS, or mend the network to it; if most MDS are lost for good, `curve-nbd mds restore --help`; if all are, `curve-nbd mds rebuild --help`",
 	}
 	if i := slices.IndexFunc(s.MDS, func(m MDS) bool { return m.State == stateDown }); i >= 0 {
 		p.Do = "curve-nbd cluster start " + s.MDS[i].ID

@@ -18,6 +18,7 @@ import (
 const (
 	modulePath = "github.com/opencurve/curve-nbd"
 	internal   = "cmd/curve-nbd/internal/"
+	waits      = "backend/await" // every package may import it
 )
 
 // mayImport says which of our packages each of our packages may import: always
@@ -33,33 +34,33 @@ var mayImport = map[string][]string{
 	"backend/internal/machine":    {"backend"},
 	"backend/disk":                {"backend"},
 	"backend/testkit/crashfs":     {"backend/disk"},
-	"backend/identity":            {"backend", "backend/disk", "backend/socket", "backend/internal/each", "backend/internal/await"},
+	"backend/identity":            {"backend", "backend/disk", "backend/socket", "backend/internal/each"},
 	"backend/chunkstore":          {"backend", "backend/disk", "backend/internal/filesys"},
-	"backend/embedded":            {"backend", "backend/disk", "backend/internal/filesys", "backend/mds", "backend/mds/store", "backend/chunkstore", "backend/memory", "backend/internal/await", "backend/internal/each"},
-	"backend/mds":                 {"backend", "backend/mds/...", "backend/pb", "backend/internal/version", "backend/socket", "backend/internal/each", "backend/internal/await"},
-	"backend/mds/backup":          {"backend", "backend/disk", "backend/mds/store", "backend/internal/filesys", "backend/internal/await"},
-	"backend/mds/cluster":         {"backend", "backend/internal/machine", "backend/mds/schedule", "backend/mds/store", "backend/internal/lineage", "backend/internal/version", "backend/mds/internal/txn", "backend/internal/await"},
+	"backend/embedded":            {"backend", "backend/disk", "backend/internal/filesys", "backend/mds", "backend/mds/store", "backend/chunkstore", "backend/memory", "backend/internal/each"},
+	"backend/mds":                 {"backend", "backend/mds/...", "backend/pb", "backend/internal/version", "backend/socket", "backend/internal/each"},
+	"backend/mds/backup":          {"backend", "backend/disk", "backend/mds/store", "backend/internal/filesys"},
+	"backend/mds/cluster":         {"backend", "backend/internal/machine", "backend/mds/schedule", "backend/mds/store", "backend/internal/lineage", "backend/internal/version", "backend/mds/internal/txn"},
 	"backend/mds/schedule":        {"backend"},
-	"backend/mds/keeper":          {"backend", "backend/mds/store", "backend/pb", "backend/internal/await", "backend/mds/internal/txn", "backend/internal/filesys"},
+	"backend/mds/keeper":          {"backend", "backend/mds/store", "backend/pb", "backend/mds/internal/txn", "backend/internal/filesys"},
 	"backend/mds/store":           {"backend", "backend/disk", "backend/internal/machine", "backend/internal/lineage"},
-	"backend/mds/replicated":      {"backend", "backend/disk", "backend/mds/store", "backend/copyset/raftgroup", "backend/copyset/raftlog", "backend/copyset/raftnet", "backend/pb", "backend/socket", "backend/internal/latch", "backend/internal/raftnode", "backend/internal/stall", "backend/internal/await", "backend/mds/internal/txn", "backend/internal/each", "backend/internal/filesys"},
+	"backend/mds/replicated":      {"backend", "backend/disk", "backend/mds/store", "backend/copyset/raftgroup", "backend/copyset/raftlog", "backend/copyset/raftnet", "backend/pb", "backend/socket", "backend/internal/latch", "backend/internal/raftnode", "backend/internal/stall", "backend/mds/internal/txn", "backend/internal/each", "backend/internal/filesys"},
 	"backend/pb":                  {"backend", "backend/socket", "backend/internal/each"},
 	"backend/copyset":             {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/..."},
 	"backend/copyset/raftgroup":   {"backend", "backend/copyset/raftlog", "backend/copyset/raftnet"},
-	"backend/copyset/raftlog":     {"backend", "backend/disk", "backend/internal/filesys", "backend/internal/latch", "backend/internal/await"},
-	"backend/copyset/raftnet":     {"backend", "backend/beat", "backend/socket", "backend/internal/await"},
-	"backend/chunkserver":         {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/machine", "backend/internal/raftnode", "backend/internal/stall", "backend/chunkserver/...", "backend/mds/keeper", "backend/pb", "backend/socket", "backend/internal/version", "backend/internal/await", "backend/internal/each"},
-	"backend/remote":              {"backend", "backend/pb", "backend/internal/version", "backend/internal/each", "backend/internal/await"},
+	"backend/copyset/raftlog":     {"backend", "backend/disk", "backend/internal/filesys", "backend/internal/latch"},
+	"backend/copyset/raftnet":     {"backend", "backend/beat", "backend/socket"},
+	"backend/chunkserver":         {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/machine", "backend/internal/raftnode", "backend/internal/stall", "backend/chunkserver/...", "backend/mds/keeper", "backend/pb", "backend/socket", "backend/internal/version", "backend/internal/each"},
+	"backend/remote":              {"backend", "backend/pb", "backend/internal/version", "backend/internal/each"},
 	"backend/memory":              {"backend"},
 	"backend/socket":              {},
-	"backend/records":             {"backend", "backend/internal/await"},
-	"backend/internal/await":      {},
+	"backend/records":             {"backend"},
+	"backend/await":               {},
 	"backend/internal/each":       {},
 	"backend/mds/internal/txn":    {"backend/mds/store"},
 	"nbd/access":                  {"backend", "backend/records"},
 	"backend/process":             {},
 	"backend/topology":            {"backend", "backend/internal/machine", "backend/pb", "backend/remote"},
-	"backend/playground":          {"backend", "backend/identity", "backend/process", "backend/remote", "backend/topology", "backend/internal/each", "backend/internal/await"},
+	"backend/playground":          {"backend", "backend/identity", "backend/process", "backend/remote", "backend/topology", "backend/internal/each"},
 	"volume":                      {"backend", "volume/internal/route"},
 	"volume/internal/route":       {"backend"},
 	"gateway":                     {"backend", "volume"},
@@ -95,7 +96,7 @@ var mayImport = map[string][]string{
 	"backend/internal/simcluster": {},
 	"backend/internal/simnet":     {},
 	"backend/internal/virtual":    {"backend/internal/simnet"},
-	"backend/internal/raftnode":   {"backend", "backend/copyset/raftgroup", "backend/copyset/raftnet", "backend/internal/await"},
+	"backend/internal/raftnode":   {"backend", "backend/copyset/raftgroup", "backend/copyset/raftnet"},
 
 	"gateway/vdisk":                   {"backend", "backend/curvebs", "backend/embedded", "backend/identity", "backend/remote", "gateway", "volume"},
 	"gateway/vdisk/examples/...":      {"backend", "gateway/vdisk"},
@@ -126,7 +127,7 @@ var mayImport = map[string][]string{
 
 	"backend/internal/brpc":     {},
 	"backend/internal/curvepb":  {"backend/internal/brpc"},
-	"backend/curvebs":           {"backend", "backend/internal/brpc", "backend/internal/curvepb", "backend/internal/each", "backend/internal/await"},
+	"backend/curvebs":           {"backend", "backend/internal/brpc", "backend/internal/curvepb", "backend/internal/each"},
 	"backend/testkit/curvetest": {"backend/internal/brpc", "backend/internal/curvepb", "backend/internal/virtual"},
 }
 
@@ -266,7 +267,7 @@ func checkImport(from, imported string, allowed []string) string {
 	switch {
 	case ours && matchesAny(to, testsOnly) && !matchesAny(from, testsOnly):
 		return "only tests may import " + to + ": " + from + " does"
-	case ours && !matchesAny(to, allowed):
+	case ours && to != waits && !matchesAny(to, allowed):
 		return fmt.Sprintf("%s must not import %s: it may import %s", from, to, strings.Join(allowed, ", "))
 	case imported == "testing" && !matchesAny(from, testsOnly):
 		return forbidden + " in production code"

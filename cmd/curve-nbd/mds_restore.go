@@ -97,7 +97,7 @@ the backup, and its metadata stay as they are.`,
 			if err != nil {
 				return err
 			}
-			say(ctx, "%s has the metadata of %s: start an MDS with it (curve-nbd mds --data-dir %s)", dir, at.Format(time.RFC3339), dir)
+			say(ctx, "%s has the metadata of %s: start an MDS with it, at an address that the cluster knows (curve-nbd mds --data-dir %s --listen HOST:PORT)", dir, at.Format(time.RFC3339), dir)
 			say(ctx, "access that was taken away since then is back: check `volume allowed`, and the access lists and CHAP secrets of iSCSI targets")
 			say(ctx, "restore on this machine only, and have other MDS --join")
 			return nil
@@ -162,7 +162,7 @@ func rebuildMDS(ctx *cli.Context) error {
 	}
 	c, err := admin.RebuildMDS(working, addresses, copies, ctx.Bool("before-restore"), restoreOptions(ctx))
 	if err == nil {
-		say(ctx, "%s has the metadata of %s, with %d volumes, from %s: start an MDS with it (curve-nbd mds --data-dir %[1]s)",
+		say(ctx, "%s has the metadata of %s, with %d volumes, from %s: start an MDS with it, at an address that the cluster knows (curve-nbd mds --data-dir %[1]s --listen HOST:PORT)",
 			ctx.String("data-dir"), c.At.Format(time.RFC3339), c.Volumes, c.Server.Name())
 	}
 	return err
@@ -206,7 +206,8 @@ func mdsAcceptRestoreCommand() *cli.Command {
 		Usage: "after a restore: list what is newer than the backup, and free it with --yes",
 		Description: `Restored metadata do not know what was created after the backup. The chunkservers keep
 it, and removed volumes are not purged, until you say that it can go. Gateways get back
-what their open volumes use: --yes waits for them until the MDS has run for 15 s.
+what their open volumes use: --yes waits for them until the MDS has run for 15 s. Then
+it destroys the listed data, including closed volumes that are newer than the backup.
 
 Volumes and snapshots that were deleted after the backup are listed too, and --yes takes
 them off the lists. A clone that was flattened since is detached from its deleted source.

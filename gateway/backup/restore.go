@@ -58,7 +58,7 @@ func (s *Service) checkNameFree(ctx context.Context, name string) error {
 	all, err := s.gw.Volumes(ctx, "")
 	for _, v := range all {
 		if strings.HasPrefix(v.Name+"/", name+"/") || strings.HasPrefix(name, v.Name+"/") {
-			return fmt.Errorf("%w: volume %s is in the way of %s: a backup is restored under a new name", backend.ErrExists, v.Name, name)
+			return fmt.Errorf("%w: the name %s collides with the volume %s: a backup is restored under a new name", backend.ErrExists, name, v.Name)
 		}
 	}
 	return err

@@ -18,6 +18,7 @@ import (
 	"github.com/cenkalti/backoff/v5"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/gateway/task"
@@ -77,12 +78,7 @@ func whenClosed(ctx context.Context, call func() (backend.VolumeInfo, error)) er
 	for {
 		_, err := call()
 		wait := waits.NextBackOff()
-		if !errors.Is(err, backend.ErrBusy) || wait > 2*time.Second {
-			return err
-		}
-		select {
-		case <-time.After(wait):
-		case <-ctx.Done():
+		if !errors.Is(err, backend.ErrBusy) || wait > 2*time.Second || !await.Sleep(ctx, wait) {
 			return err
 		}
 	}

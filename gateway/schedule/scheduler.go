@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 const (
@@ -67,10 +68,7 @@ func New(o Options) *Scheduler { return &Scheduler{opts: o, wake: make(chan stru
 
 // Wake says that records may have changed. Without schedules, the scheduler does not look by itself.
 func (s *Scheduler) Wake() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
+	await.Wake(s.wake)
 }
 
 // Serve takes turns until ctx ends.
@@ -133,10 +131,7 @@ func (s *Scheduler) takeTurns(ctx context.Context, due []*record) {
 		}
 	}
 	if err != nil {
-		select {
-		case <-time.After(retryAfter):
-		case <-ctx.Done():
-		}
+		await.Sleep(ctx, retryAfter)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"container/list"
 	"sync"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // grace is how long a newcomer may be silent before another gets its place: time for a distant
@@ -91,10 +93,7 @@ func (c *newcomer) move(to *list.List) {
 		c.moveLocked(to)
 	}
 	c.of.mu.Unlock()
-	select {
-	case c.of.changed <- struct{}{}:
-	default:
-	}
+	await.Wake(c.of.changed)
 }
 
 func (c *newcomer) moveLocked(to *list.List) {

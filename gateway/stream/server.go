@@ -11,6 +11,8 @@ import (
 
 	"github.com/cenkalti/backoff/v5"
 	"golang.org/x/time/rate"
+
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // Options of a Server. All but Tick and OnTick must be set.
@@ -171,24 +173,17 @@ func (s *Server) startLocked(c *Conn, client Client) {
 
 // watch moves the clock and checks the connections.
 func (s *Server) watch(ctx context.Context) {
-	ticker := time.NewTicker(s.opts.Tick)
-	defer ticker.Stop()
 	started := time.Now()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case now := <-ticker.C:
-			clock := int64(now.Sub(started)) + 1
-			s.clock.Store(clock)
-			s.mu.Lock()
-			for c := range s.conns {
-				c.client.Check(clock)
-			}
-			s.mu.Unlock()
-			if s.opts.OnTick != nil {
-				s.opts.OnTick()
-			}
+	for range await.Ticks(ctx, s.opts.Tick) {
+		clock := int64(time.Since(started)) + 1
+		s.clock.Store(clock)
+		s.mu.Lock()
+		for c := range s.conns {
+			c.client.Check(clock)
+		}
+		s.mu.Unlock()
+		if s.opts.OnTick != nil {
+			s.opts.OnTick()
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/cenkalti/backoff/v5"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // handBackTimeout bounds how long a gateway that stops waits for the MDS.
@@ -116,7 +117,7 @@ func (r *Run) update(ctx context.Context, change func(*record)) error {
 }
 
 func (r *Run) renew(ctx context.Context) {
-	for pause(ctx, r.runner.opts.Silence/5) {
+	for await.Sleep(ctx, r.runner.opts.Silence/5) {
 		_ = r.update(ctx, func(*record) {}) // the next one may succeed
 	}
 }
@@ -139,7 +140,7 @@ func (r *Run) execute(owned, wanted context.Context) {
 			return
 		}
 		r.noteTrouble(err)
-		pause(owned, r.runner.opts.Silence/10)
+		await.Sleep(owned, r.runner.opts.Silence/10)
 	}
 	r.log.Info("task left to the next gateway")
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(owned), handBackTimeout)
@@ -218,18 +219,8 @@ func (r *Run) retry(ctx context.Context, attempt func() error) error {
 		if !errors.Is(err, backend.ErrUnreachable) || ctx.Err() != nil {
 			return err
 		}
-		if r.noteTrouble(err); !pause(ctx, waits.NextBackOff()) {
+		if r.noteTrouble(err); !await.Sleep(ctx, waits.NextBackOff()) {
 			return err
 		}
-	}
-}
-
-// pause returns false if ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

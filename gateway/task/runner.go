@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 const (
@@ -71,10 +72,7 @@ func (r *Runner) Register(name string, kind Kind) { r.kinds[name] = kind }
 
 // Wake says that records may have changed. While all tasks have ended, the runner does not look by itself.
 func (r *Runner) Wake() {
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
+	await.Wake(r.wake)
 }
 
 // Serve runs tasks until ctx ends. Then it hands back those that it has, and returns.

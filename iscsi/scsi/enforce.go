@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"slices"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // A PERSISTENT RESERVE OUT has three steps: the new state is stored, this unit enforces it,
@@ -73,16 +75,12 @@ func (u *Unit) changeReservations(ctx context.Context, a *serviceAction, by *Nex
 // awaitEnforced waits until the change of a command is enforced; false if that takes too
 // long or the command is aborted. Enforcing may need u.changing, which must be free.
 func (u *Unit) awaitEnforced(ctx context.Context, c *Command, version uint64) bool {
-	ticker := time.NewTicker(enforcedEvery)
-	defer ticker.Stop()
 	for !c.aborted() {
 		over := c.op.action != saPreemptAndAbort || u.aborting.Load() == 0
 		if over && u.enforced(ctx, version) {
 			return true
 		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
+		if !await.Sleep(ctx, enforcedEvery) {
 			return false
 		}
 	}

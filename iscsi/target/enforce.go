@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/records"
 	"github.com/opencurve/curve-nbd/gateway"
 )
@@ -66,7 +67,7 @@ func (u *unit) askEnforced(ctx context.Context, version uint64) (bool, error) {
 	case v.ID != u.key.volume:
 		return false, errReplaced
 	case v.Owner == "":
-		signal(u.free) // so that this gateway opens it
+		await.Wake(u.free) // so that this gateway opens it
 		return false, nil
 	}
 	h := u.handle.Load()
@@ -84,7 +85,7 @@ func (u *unit) askEnforced(ctx context.Context, version uint64) (bool, error) {
 // has taken.
 func (u *unit) lostBy(h *gateway.Handle) {
 	if h != nil && h == u.handle.Load() {
-		signal(u.lost)
+		await.Wake(u.lost)
 	}
 }
 
@@ -95,10 +96,8 @@ func (u *unit) followReservations(ctx context.Context) {
 	for {
 		err := u.enforceChanges(ctx, &recorded)
 		if err != nil {
-			signal(u.reservations) // to try again
-			select {
-			case <-time.After(watchEvery):
-			case <-ctx.Done():
+			await.Wake(u.reservations) // to try again
+			if !await.Sleep(ctx, watchEvery) {
 				return
 			}
 		}
@@ -168,15 +167,8 @@ func (s *Server) watchReservations(ctx context.Context) {
 	if !s.opts.Shared || s.opts.Records == nil {
 		return
 	}
-	ticker := time.NewTicker(watchEvery)
-	defer ticker.Stop()
 	mark := uint64(0)
-	for {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
-		}
+	for range await.Ticks(ctx, watchEvery) {
 		if !s.units.any() {
 			continue // one that opens looks for itself
 		}
@@ -205,6 +197,6 @@ func (us *units) reservationsChanged(id backend.VolumeID) {
 	us.mu.Lock()
 	defer us.mu.Unlock()
 	if u := us.open[unitKey{volume: id}]; u != nil {
-		signal(u.reservations)
+		await.Wake(u.reservations)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
 )
 
@@ -52,16 +53,9 @@ func (s *Server) sweepReservations(ctx context.Context) {
 	if s.opts.Records == nil {
 		return
 	}
-	ticker := time.NewTicker(sweepEvery)
-	defer ticker.Stop()
-	for {
+	for range await.NowAndTicks(ctx, sweepEvery) {
 		if err := s.dropForgotten(ctx); err != nil && ctx.Err() == nil {
 			s.log.Debug("reservations of purged volumes cannot be deleted", "error", err)
-		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/stream"
 	"github.com/opencurve/curve-nbd/iscsi"
@@ -163,7 +164,7 @@ func (s *Server) Serve(l net.Listener) error {
 		s.mu.Lock()
 		s.portals = append(s.portals, a)
 		s.mu.Unlock()
-		signal(s.listening)
+		await.Wake(s.listening)
 	}
 	return s.Server.Serve(l)
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
@@ -109,14 +110,6 @@ func (us *units) newUnit(key unitKey, r registry.Unit) *unit {
 		*c = make(chan struct{}, 1)
 	}
 	return u
-}
-
-// signal wakes whoever waits for c, or is the next to do so.
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
 
 // store returns where the reservations of a unit are, which outlive it. With us.mu
@@ -226,7 +219,7 @@ func (u *unit) start(ctx context.Context, store scsi.ReservationStore) error {
 		Removable: u.from.Removable, PhysicalBlock: u.from.PhysicalBlock, Busy: u.sanitize,
 		Groups: u.server.groups(), Enforced: u.isEnforced,
 		PortsElsewhere: u.server.opts.Shared,
-		Lost:           func() { signal(u.lost) }, Reservations: store,
+		Lost:           func() { await.Wake(u.lost) }, Reservations: store,
 	}
 	h, err := u.openVolume(ctx)
 	switch {
@@ -359,7 +352,7 @@ func (u *unit) becomeActive(ctx context.Context) bool {
 	u.countClients()
 	u.server.units.mu.Unlock()
 	u.server.log.Info("the logical unit is active", "volume", u.from.Volume)
-	signal(u.reservations)
+	await.Wake(u.reservations)
 	return true
 }
 

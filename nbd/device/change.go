@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
@@ -161,9 +162,7 @@ func (m *mapping) answers() error {
 		if n, oldest := h.Queued(); n == 0 || oldest < time.Since(begun) {
 			return nil
 		}
-		select {
-		case <-time.After(retryFirst):
-		case <-m.life.Done():
+		if !await.Sleep(m.life, retryFirst) {
 			return m.life.Err()
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/cenkalti/backoff/v5"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
@@ -77,10 +78,7 @@ func (m *mapping) path() string { return kernel.DevicePath(m.record.Index) }
 
 // poke wakes the keeper. It does not block.
 func (m *mapping) poke() {
-	select {
-	case m.wake <- struct{}{}:
-	default:
-	}
+	await.Wake(m.wake)
 }
 
 func (m *mapping) set(state string, problem error) {
@@ -216,9 +214,7 @@ func (m *mapping) usable(ctx context.Context, c kernel.Config) error {
 			m.mu.Unlock()
 			return nil
 		}
-		select {
-		case <-time.After(retryFirst):
-		case <-ctx.Done():
+		if !await.Sleep(ctx, retryFirst) {
 			return errors.Join(fmt.Errorf("%s did not become usable: %w: wanted %d bytes in blocks of %d, read-only %v, and there is %+v",
 				m.path(), ctx.Err(), c.Size, c.BlockSize, c.ReadOnly, st), err)
 		}

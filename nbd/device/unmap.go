@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
@@ -135,9 +136,7 @@ func (m *Manager) gone(ctx context.Context, d *mapping) error {
 			m.log.Info("device detached", "device", d.path(), "volume", d.record.Volume)
 			return nil
 		}
-		select {
-		case <-time.After(gonePoll):
-		case <-ctx.Done():
+		if !await.Sleep(ctx, gonePoll) {
 			users, _ := m.system.Users(d.record.Index)
 			return errors.Join(busyError(d.path()+" is disconnected, and goes when its users let go of it", users), err)
 		}

@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/disk"
-	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // leading is the state of a group as the leader.

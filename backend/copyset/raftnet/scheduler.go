@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // scheduler calls groups at certain times: to deliver held votes, or to stand for election. It has

@@ -17,15 +17,6 @@ const (
 	appendEntryBytes = 33
 )
 
-// appendSize returns the length of the body, in bytes.
-func appendSize(logs []*raft.Log) int {
-	n := appendHeadBytes
-	for _, l := range logs {
-		n += appendEntryBytes + len(l.Data) + len(l.Extensions)
-	}
-	return n
-}
-
 // placeholderMark is in the extensions of a Placeholder. Real entries have no extensions.
 const placeholderMark = "placeholder"
 

@@ -216,3 +216,12 @@ func FuzzVotesAndAnswers(f *testing.F) {
 		}
 	})
 }
+
+// appendSize returns the length of the body, in bytes.
+func appendSize(logs []*raft.Log) int {
+	n := appendHeadBytes
+	for _, l := range logs {
+		n += appendEntryBytes + len(l.Data) + len(l.Extensions)
+	}
+	return n
+}

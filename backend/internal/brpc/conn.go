@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 const (
@@ -222,10 +224,7 @@ func (c *Conn) enqueue(call *Call) (alone bool, err error) {
 }
 
 func (c *Conn) wake() {
-	select {
-	case c.wakeup <- struct{}{}:
-	default:
-	}
+	await.Wake(c.wakeup)
 }
 
 // release returns once neither the writer nor the reader uses the call's buffers. It says whether a byte of

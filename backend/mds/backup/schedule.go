@@ -11,7 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/internal/await"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 const (

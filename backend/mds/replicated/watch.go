@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/disk"
-	"github.com/opencurve/curve-nbd/backend/internal/await"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
 )
 

@@ -22,6 +22,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // attempts is how often a request is made before the caller learns of the trouble.
@@ -155,12 +156,8 @@ func (b *bucket) do(ctx context.Context, verb, name string, request func() error
 			return nil
 		}
 		class := classify(err)
-		if errors.Is(class, backend.ErrUnreachable) && attempt < attempts {
-			select {
-			case <-time.After(b.patience.pause << (attempt - 1)):
-				continue
-			case <-ctx.Done():
-			}
+		if errors.Is(class, backend.ErrUnreachable) && attempt < attempts && await.Sleep(ctx, b.patience.pause<<(attempt-1)) {
+			continue
 		}
 		return fmt.Errorf("%w (%s s3://%s/%s at %s: %.300s)", class, verb, b.name, b.key(name), b.client.EndpointURL().Host, b.redact(err.Error()))
 	}

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // Router sends operations to the leaders of their copysets. When a leader changes, it sends
@@ -252,10 +253,7 @@ func (r *Router) Wake() {
 	if r == nil {
 		return
 	}
-	select {
-	case r.wakeup <- struct{}{}:
-	default:
-	}
+	await.Wake(r.wakeup)
 }
 
 // run sweeps when something has happened or is due.

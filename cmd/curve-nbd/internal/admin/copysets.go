@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
@@ -98,9 +99,7 @@ func RecoverCopyset(ctx context.Context, meta *remote.Meta, id backend.CopysetID
 		if i >= 0 && isLedWithout(copysets[i], lost) {
 			return copysets[i].Leader, nil
 		}
-		select {
-		case <-time.After(200 * time.Millisecond):
-		case <-ctx.Done():
+		if !await.Sleep(ctx, 200*time.Millisecond) {
 			return 0, fmt.Errorf("copyset %d has no leader yet, but will have: %w", id, ctx.Err())
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/nbd/image"
 )
@@ -120,12 +121,7 @@ func (f *filling) grow(ctx context.Context, size int64) error {
 func (g Gateway) whenClosed(ctx context.Context, limit time.Duration, ask func(context.Context, *control.Client) (backend.VolumeInfo, error)) (v backend.VolumeInfo, err error) {
 	for late := time.Now().Add(limit); ; {
 		v, err = Call(ctx, g, ask)
-		if !errors.Is(err, backend.ErrBusy) || time.Now().After(late) {
-			return v, err
-		}
-		select {
-		case <-time.After(closePoll):
-		case <-ctx.Done():
+		if !errors.Is(err, backend.ErrBusy) || time.Now().After(late) || !await.Sleep(ctx, closePoll) {
 			return v, err
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/curvetab"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/control"
@@ -118,12 +119,7 @@ func MapAll(ctx context.Context, g Gateway, o MapOptions) error {
 				lasting = append(lasting, err)
 			}
 		}
-		if entries = failed; len(entries) == 0 || time.Until(deadline) < mapAllPause {
-			return errors.Join(append(lasting, passing...)...)
-		}
-		select {
-		case <-time.After(mapAllPause):
-		case <-ctx.Done():
+		if entries = failed; len(entries) == 0 || time.Until(deadline) < mapAllPause || !await.Sleep(ctx, mapAllPause) {
 			return errors.Join(append(lasting, passing...)...)
 		}
 	}
@@ -324,9 +320,7 @@ func unmountDevice(ctx context.Context, path string) error {
 		if ctx.Err() == nil || refused == nil {
 			refused = fmt.Errorf("unmount %s: %w: %s", mounted[0], err, strings.TrimSpace(string(said)))
 		}
-		select {
-		case <-time.After(unmountPause):
-		case <-ctx.Done():
+		if !await.Sleep(ctx, unmountPause) {
 			return refused
 		}
 	}

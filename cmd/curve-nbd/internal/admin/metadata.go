@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/mds/backup"
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
@@ -188,9 +189,7 @@ func (o RestoreOptions) awaitSilence(ctx context.Context, cluster string, addres
 	}
 	wait := silentFor - copies.Heard
 	o.Notes.add("an MDS answered %s a moment ago: waiting %v, to see that none lives", copies.HeardBy.Name(), wait.Round(100*time.Millisecond))
-	select {
-	case <-time.After(wait):
-	case <-ctx.Done():
+	if !await.Sleep(ctx, wait) {
 		return ctx.Err()
 	}
 	links, err := o.Links()

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
@@ -63,10 +64,8 @@ func (c Config) Links(ctx context.Context, role identity.Role, mds []string, log
 		}
 		err = fmt.Errorf("%w: start the MDS, if it belongs on this machine. If not, run `curve-nbd token create --role %s` on its machine, and give the token here with --token", err, role)
 		say.Do(func() { log.Warn("waiting for a certificate", "error", err) })
-		select {
-		case <-ctx.Done():
+		if !await.Sleep(ctx, certificatePoll) {
 			return nil, fmt.Errorf("%w: %w (%w)", backend.ErrUnreachable, err, ctx.Err())
-		case <-time.After(certificatePoll):
 		}
 	}
 }

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
+
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 const (
@@ -86,9 +88,7 @@ func (s *Service) Beat(ctx context.Context, check func(context.Context) error) {
 		return
 	}
 	every := timeout / beatsPerTimeout
-	ticker := time.NewTicker(every)
-	defer ticker.Stop()
-	for {
+	for range await.NowAndTicks(ctx, every) {
 		checking, cancel := context.WithTimeout(ctx, every)
 		err := check(checking)
 		cancel()
@@ -99,11 +99,6 @@ func (s *Service) Beat(ctx context.Context, check func(context.Context) error) {
 			s.Log.Error("the self-check failed: systemd will restart this process unless it recovers", "within", timeout, "error", err)
 		default:
 			s.notify(daemon.SdNotifyWatchdog)
-		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
 		}
 	}
 }
