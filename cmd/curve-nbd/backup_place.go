@@ -110,7 +110,7 @@ func readBackupKey(ctx *cli.Context) ([]byte, error) {
 	}
 	key, err := hex.DecodeString(strings.Join(strings.Fields(text), ""))
 	if err != nil || len(key) != repository.KeySize {
-		return nil, usage.Errorf("--key-file needs 64 hex digits: make a new key with `openssl rand -hex 32`")
+		return nil, usage.Errorf("--key-file needs 64 hex digits: name the file with the key of these backups, or for a new place make one with `openssl rand -hex 32`")
 	}
 	return key, nil
 }

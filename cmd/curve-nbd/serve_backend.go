@@ -36,7 +36,7 @@ func storeOf(ctx *cli.Context) (c store.Config, err error) {
 	case c.Memory:
 		err = usage.Errorf("--mds and --memory name two places for the volumes: give one")
 	case ctx.IsSet("data-dir"):
-		err = usage.Errorf("--mds and --data-dir name two places for the volumes: give one (the second may be %s or a line of the configuration file)", cmdline.Env("data-dir")[0])
+		err = usage.Errorf("--mds and --data-dir name two places for the volumes: give one (they may come from %s, %s or the configuration file)", cmdline.Env("mds")[0], cmdline.Env("data-dir")[0])
 	default:
 		err = endpoint.CheckMDS(c.MDS)
 	}
@@ -99,7 +99,7 @@ func curveOptions(ctx *cli.Context) (o *curvebs.Options, err error) {
 	case ctx.Bool("memory"):
 		return o, usage.Errorf("--memory and a CurveBS cluster are two places for the volumes: give one")
 	case len(ctx.StringSlice("mds")) > 0 && ctx.IsSet("data-dir"):
-		return o, usage.Errorf("--mds and --data-dir name two places for the iSCSI targets and access rules of CurveBS volumes: give one (the second may be %s or a line of the configuration file)", cmdline.Env("data-dir")[0])
+		return o, usage.Errorf("--mds and --data-dir name two places for the iSCSI targets and access rules of CurveBS volumes: give one (they may come from %s, %s or the configuration file)", cmdline.Env("mds")[0], cmdline.Env("data-dir")[0])
 	case o.ForceTakeOver && !ctx.Bool("take-over"):
 		return o, usage.Errorf("--curve-force-take-over changes what --take-over does: give both")
 	case o.User == "":
