@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/embedded"
 )
 
@@ -41,7 +42,7 @@ func (n *node) count(ctx context.Context, run *Run) (_ any, err error) {
 	var at int
 	for err = run.Load(&how, &at); err == nil && at < 100; at++ {
 		switch {
-		case !pause(ctx, time.Second):
+		case !await.Sleep(ctx, time.Second):
 			return nil, ctx.Err()
 		case how == "fail":
 			return nil, fmt.Errorf("%w: the name", backend.ErrExists)

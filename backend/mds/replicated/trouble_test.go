@@ -105,6 +105,6 @@ func TestOperatorsAreToldSinceWhenAndWhatHelps(t *testing.T) {
 		g[1].stop()
 		eventually(t, "nobody leads", func() bool { return g[2].who().GetLeader() == 0 })
 		meta = dial()
-		eventually(t, "it is told", func() bool { return strings.Contains(fmt.Sprint(meta.Check(t.Context())), "mds rebuild") })
+		eventually(t, "it is told", func() bool { return strings.Contains(fmt.Sprint(meta.Check(t.Context())), "mds restore") })
 	})
 }
