@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -363,5 +364,63 @@ func TestCallEndsAsUnreachableWithTheDataConnection(t *testing.T) {
 	}})
 	if _, err := c.ServerStatus(t.Context(), 1); !errors.Is(err, backend.ErrUnreachable) {
 		t.Errorf("got %v", err)
+	}
+}
+
+// steppedStream is a client whose frames a test hands over one by one. onSend gets the replies.
+type steppedStream struct {
+	frames chan []byte
+	onSend func(frame []byte)
+}
+
+func (s steppedStream) Receive() ([]byte, error) {
+	if frame, ok := <-s.frames; ok {
+		return frame, nil
+	}
+	return nil, io.EOF
+}
+
+func (s steppedStream) More() bool                    { return false }
+func (s steppedStream) SendNow(frames ...[]byte) bool { return s.Send(frames...) == nil }
+
+func (s steppedStream) Send(frames ...[]byte) error {
+	for _, frame := range frames {
+		s.onSend(frame)
+	}
+	return nil
+}
+
+func TestReplyThatCompletesDuringALargeReadIsSent(t *testing.T) {
+	service, r := newIOService(1), &scripted{chunks: memory.New()}
+	service.replicas.set(0, r)
+	if err := start(r.chunks, newOp(backend.OpWrite, 0, 1<<20)).wait(t); err != nil {
+		t.Fatal(err)
+	}
+	h, trimmed := hold(r), make(chan struct{})
+	client := steppedStream{frames: make(chan []byte), onSend: func(frame []byte) {
+		if len(frame) > 1<<20 {
+			h.release()
+		} else if pb.Type(frame[0]) == pb.TypeReply {
+			close(trimmed)
+		}
+	}}
+	var served sync.WaitGroup
+	served.Go(func() { _ = service.newStream(client, backend.Peer{}).serve(t.Context()) })
+	defer served.Wait()
+	defer close(client.frames)
+	submit := func(op *backend.Op) {
+		frame := make([]byte, pb.OpSize)
+		pb.PutOp(frame, op)
+		client.frames <- frame
+	}
+	client.frames <- pb.AppendHello(nil, pb.Hello{Version: pb.Version})
+	submit(newOp(backend.OpTrim, 1<<20, 4096))
+	h.await(t, 1)
+	r.script(func(r *scripted) { r.onSubmit = nil })
+	submit(newOp(backend.OpRead, 0, 1<<20))
+	select {
+	case <-trimmed:
+	case <-time.After(patience):
+		t.Error("the reply waits for another request")
 	}
 }

@@ -31,7 +31,8 @@ const (
 //	receive → replica → OpDone (any goroutine) → out → send
 //
 // Waking the sender costs more than a small write. So the receiver sends the replies to reads that it
-// has served itself, and OpDone the reply to the only request. Neither waits for the client.
+// has served itself, and OpDone the reply to the only request. Only the receiver waits for the client, and
+// only with a large reply.
 type ioStream struct {
 	*ioService
 	stream pb.Stream
@@ -160,7 +161,10 @@ func (st *ioStream) receive(ctx context.Context) error {
 func (st *ioStream) makeRoom(ctx context.Context) error {
 	for {
 		st.mu.Lock()
-		if len(st.out) > 0 && (!st.stream.More() || st.unsent >= inlineBytes/2) {
+		if st.unsent > inlineBytes && st.pendingLocked() {
+			st.sendLocked(true) // before the next read pushes this one out of the processor's cache
+			st.flushLocked()    // what has completed meanwhile
+		} else if len(st.out) > 0 && (!st.stream.More() || st.unsent >= inlineBytes/2) {
 			st.flushLocked()
 		}
 		full := len(st.out) > unsentReplies || st.unsent > unsentBytes
