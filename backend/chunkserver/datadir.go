@@ -30,7 +30,9 @@ const (
 	lostAndFound = "lost+found"
 
 	// formatVersion of the data directory as a whole; its parts have their own.
+	// A new directory has format 1. It gets placesFormat before its log and chunks use places.
 	formatVersion = 1
+	placesFormat  = 2
 	maxUUID       = 64
 )
 
@@ -61,8 +63,8 @@ func newIdentity(cluster string) identity {
 
 func (id identity) check(cluster string) error {
 	switch {
-	case id.Format > formatVersion:
-		return fmt.Errorf("%w: format %d, this program knows up to %d: use the newer program", backend.ErrNotSupported, id.Format, formatVersion)
+	case id.Format > placesFormat:
+		return fmt.Errorf("%w: format %d, this program knows up to %d: use the newer program", backend.ErrNotSupported, id.Format, placesFormat)
 	case id.Format < 1, id.UUID == "", len(id.UUID) > maxUUID:
 		return fmt.Errorf("%w: identity without format or uuid", backend.ErrInvalid)
 	case id.Key != nil && len(id.Key) != ed25519.SeedSize:
@@ -197,11 +199,18 @@ func isIdentity(name string) bool {
 }
 
 func (d *dataDir) setIdentity(id identity) error {
+	err := d.storeIdentity(id)
+	if err == nil {
+		d.identity = id
+	}
+	return err
+}
+
+func (d *dataDir) storeIdentity(id identity) error {
 	for _, name := range []string{identityCopy, identityName} {
 		if err := putRecord(d.fs, d.path, name, id); err != nil {
 			return err
 		}
 	}
-	d.identity = id
 	return nil
 }

@@ -146,7 +146,7 @@ func TestDirectoryThatIsNotOursIsRefused(t *testing.T) {
 		{"chunks without an identity", func(m *crashfs.FS) error { return m.MkdirAll("/data/chunks/00") }, backend.ErrInvalid},
 		{"a broken identity", file("/data/identity.1"), backend.ErrChecksum},
 		{"a newer format", func(m *crashfs.FS) error {
-			return putRecord(m, "/data", identityName, identity{Format: 2, UUID: "x"})
+			return putRecord(m, "/data", identityName, identity{Format: 3, UUID: "x"})
 		}, backend.ErrNotSupported},
 		{"another cluster's", func(m *crashfs.FS) error {
 			return putRecord(m, "/data", identityName, newIdentity("theirs"))

@@ -13,7 +13,8 @@
 //	lock         held while a process uses the directory
 //	probe        what the watchdog writes
 //	log/         the raft log of all copysets (package raftlog)
-//	chunks/      the chunks of all copysets (package chunkstore)
+//	chunks/      the chunks of all copysets (package chunkstore), and in chunks/places the
+//	             data of large writes, which the log needs too (package places)
 //	copysets/ID/ replica.N says that there is a replica, outdated that it must not be used,
 //	             removed-TERM-INDEX where an earlier one left the group; the rest is package copyset's
 //

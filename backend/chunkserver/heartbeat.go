@@ -101,7 +101,7 @@ func (s *reporter) reportOnce() error {
 	if s.metadata.see(instructions.Metadata) {
 		s.reportSoon() // the MDS serves once it knows that chunkservers follow it
 	}
-	s.version.known.Store(instructions.Version)
+	s.version.see(instructions.Version)
 	s.executor.startTasks(instructions, sent)
 	s.leftovers.sweepWhenSettled(instructions.Replicas)
 	return nil

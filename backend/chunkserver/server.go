@@ -137,12 +137,16 @@ func (s *Server) openDisk() (err error) {
 	}
 	log := s.opts.Log
 	log.Logger = s.log
-	log.Failed = s.logFailed
+	log.Failed, log.Places = s.logFailed, s.store.Places()
 	if s.raftLog, err = raftlog.Open(s.fs, s.dir.logDir(), log); err != nil {
 		return err
 	}
 	s.logBytes = s.raftLog.Bytes
-	return nil
+	if s.dir.identity.Format >= placesFormat {
+		s.version.placing.Store(true)
+		s.raftLog.UsePlaces()
+	}
+	return s.store.StartPlaces()
 }
 
 // ID returns the chunkserver's id. It is 0 until the first Start has got one from the MDS.

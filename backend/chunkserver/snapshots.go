@@ -2,6 +2,7 @@ package chunkserver
 
 import (
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -15,10 +16,13 @@ const (
 	snapshotTick = time.Second
 	// futileRest is how long a copyset is passed over whose raft snapshot has left its old entries in the log.
 	futileRest = 10 * time.Second
+	// manyCopied is how many bytes of places chunks may copy home between two checks, before raft snapshots are cheaper.
+	manyCopied = 2 << 20
 )
 
 // snapshotter takes raft snapshots: regularly of each copyset, at different times so that they do
-// not all sync at once; and, when the log is too large, of the copyset that needs its oldest part.
+// not all sync at once; when the log is too large, of the copyset that needs its oldest part; and when small writes
+// keep hitting places that the log names, of the copysets that name many.
 type snapshotter struct {
 	*core
 	space *spaceGuard
@@ -27,6 +31,9 @@ type snapshotter struct {
 	// the last one. Only run uses them.
 	due     map[backend.CopysetID]time.Time
 	applied map[backend.CopysetID]uint64
+	// copied is places.Pool.CopiedBytes at the last check, and naming are the copysets that are due for that reason.
+	copied int64
+	naming []backend.CopysetID
 
 	// mu guards running and futile. One raft snapshot is taken at a time.
 	mu      sync.Mutex
@@ -50,8 +57,9 @@ func (s *snapshotter) run() {
 		case <-s.life.Done():
 			return
 		case <-beat.Next(snapshotTick):
+			s.findNaming()
 		case <-s.done: // take the next one at once while the log is too large
-			if !s.logIsTooLarge() {
+			if !s.logIsTooLarge() && len(s.naming) == 0 {
 				continue
 			}
 		}
@@ -59,6 +67,7 @@ func (s *snapshotter) run() {
 		if !ok || !s.begin() {
 			continue
 		}
+		s.naming = slices.DeleteFunc(s.naming, func(other backend.CopysetID) bool { return other == id })
 		r := s.replicas.get(id)
 		if r == nil {
 			s.end(false)
@@ -72,6 +81,7 @@ func (s *snapshotter) run() {
 // takeSnapshot reports whether it has made way for that of another copyset.
 func (s *snapshotter) takeSnapshot(id backend.CopysetID, r replica) bool {
 	begin, pinning, wasOld, applied := time.Now(), s.pinning(), s.hasOldEntries(id), r.Status().Applied
+	placed := s.raftLog.Group(id).PlacedBytes()
 	if err := r.Snapshot(); err == nil {
 		s.log.Debug("raft snapshot", "copyset", uint32(id), "took", time.Since(begin))
 	} else if s.life.Err() == nil && !errors.Is(err, backend.ErrBusy) {
@@ -85,7 +95,19 @@ func (s *snapshotter) takeSnapshot(id backend.CopysetID, r replica) bool {
 		s.futile[id] = time.Now()
 	}
 	s.mu.Unlock()
-	return futile || wasOld && !old || s.pinning() != pinning
+	return futile || wasOld && !old || s.pinning() != pinning || s.raftLog.Group(id).PlacedBytes() < placed
+}
+
+// findNaming lists the copysets whose raft snapshot would let chunks change many places where they are, if chunks have
+// had to copy places since the last call.
+func (s *snapshotter) findNaming() {
+	copied := s.store.Places().CopiedBytes()
+	if copied-s.copied >= manyCopied {
+		s.naming = slices.DeleteFunc(s.replicas.ids(), func(id backend.CopysetID) bool {
+			return s.raftLog.Group(id).PlacedBytes() < 2*s.trailingBytes()
+		})
+	}
+	s.copied = copied
 }
 
 // hasOldEntries says whether a copyset needs more of the log than its limit allows.
@@ -165,6 +187,9 @@ func (s *snapshotter) nextSnapshot(now time.Time) (backend.CopysetID, bool) {
 				return id, true
 			}
 		}
+	}
+	if len(s.naming) > 0 {
+		return s.naming[0], true
 	}
 	for i, id := range ids {
 		due, known := s.due[id]

@@ -116,7 +116,7 @@ func (cc *chunkCache) unlink(c *chunk) error {
 	if err := cc.manifest.remove(c.id); err != nil {
 		return err
 	}
-	if err := cc.dir.fs.Remove(c.path); err != nil && !disk.NotExist(err) {
+	if err := cc.files.maps.remove(c); err != nil {
 		return disk.Error("remove "+c.id.String(), err)
 	}
 	return nil

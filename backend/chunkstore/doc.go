@@ -46,6 +46,11 @@
 // does not have would be zeros instead of the older data. ext4 (with data=ordered, the default), XFS
 // and btrfs see to that: they show new space in a file only when its data is on the disk.
 //
+// # Places
+//
+// On a chunkserver, the raft log writes large payloads to the files in the subdirectory places, and a chunk adopts them
+// instead of writing them again (adopt.go). Package places hides that below disk.File.
+//
 // # Memory and files
 //
 // Chunks in use stay open, at most Options.MaxOpenChunks. Their tables share Options.TableMemory.

@@ -23,6 +23,9 @@ import (
 //	sealOff +--------------------------------------------------------------+
 //	        | seal, one sector, written once after the first full sync.     |
 //	        | Rest of the page is 0.                                        |
+//	mapOff  +--------------------------------------------------------------+
+//	        | in version 2: the map of the data that is in places instead   |
+//	        | of this file (package places)                                 |
 //	        +--------------------------------------------------------------+
 //	        | zeros up to a multiple of 64 KiB                              |
 //	dataOff +--------------------------------------------------------------+
@@ -35,7 +38,7 @@ import (
 // Header and seal share one shape:
 //
 //	 0  magic      8 bytes  "CurveChk" or "CurveSea"
-//	 8  version    u32      1
+//	 8  version    u32      1, or 2 in the header of a file with a map
 //	12  state      u32      1 dirty, 2 clean; 0 in a seal
 //	16  chunk id   u64
 //	24  volume id  u64
@@ -61,7 +64,7 @@ const (
 	maxBlocks      = backend.MaxChunkSize / blockSize
 	maxTablePages  = maxBlocks / entriesPerPage
 	dataAlign      = 64 << 10
-	formatVersion  = 1
+	formatVersion  = 2
 	headerSumOff   = 508
 	headerReserved = 44
 	headerMagic    = "CurveChk"
@@ -123,11 +126,14 @@ func layoutOf(chunkSize int64) layout {
 	return l
 }
 
+func (l layout) mapOff() int64 { return l.sealOff + pageSize }
+
 func alignUp(n, to int64) int64 { return (n + to - 1) / to * to }
 
 // header is the decoded form of a header or a seal.
 type header struct {
 	mark     uint32
+	mapped   bool
 	chunk    backend.ChunkID
 	volume   backend.VolumeID
 	size     int64
@@ -138,7 +144,9 @@ func (h header) encode(dst *[sectorSize]byte, magic string) {
 	clear(dst[:])
 	copy(dst[:8], magic)
 	le := binary.LittleEndian
-	le.PutUint32(dst[8:], formatVersion)
+	if dst[8] = 1; h.mapped {
+		dst[8] = formatVersion
+	}
 	le.PutUint32(dst[12:], h.mark)
 	le.PutUint64(dst[16:], uint64(h.chunk))
 	le.PutUint64(dst[24:], uint64(h.volume))
@@ -157,11 +165,13 @@ func decodeHeader(src *[sectorSize]byte, magic string) (header, error) {
 	if found != want {
 		return header{}, fmt.Errorf("%w: chunk header has sum %#x, its content %#x", backend.ErrChecksum, found, want)
 	}
-	if v := le.Uint32(src[8:]); v != formatVersion {
+	v := le.Uint32(src[8:])
+	if v < 1 || v > formatVersion {
 		return header{}, fmt.Errorf("%w: chunk format version %d, this program knows %d: use the program that wrote it", backend.ErrNotSupported, v, formatVersion)
 	}
 	h := header{
 		mark:     le.Uint32(src[12:]),
+		mapped:   v == 2,
 		chunk:    backend.ChunkID(le.Uint64(src[16:])),
 		volume:   backend.VolumeID(le.Uint64(src[24:])),
 		size:     int64(le.Uint64(src[32:])),

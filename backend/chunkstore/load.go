@@ -95,7 +95,7 @@ func (cc *chunkCache) forget(c *chunk) {
 func (cc *chunkCache) clearAbsent(c *chunk) {
 	cc.tables.dropTable(c)
 	c.file, c.state, c.dirtyPages, c.duePages = nil, stateAbsent, 0, 0
-	c.synced, c.sealed, c.newBlocks = false, false, false
+	c.synced, c.sealed, c.newBlocks, c.mapped = false, false, false, false
 	c.unverified, c.withheld = blockSet{}, blockSet{}
 	cc.recovery.unverified.set(c.id, false)
 	c.hiding, c.unchecked, c.uncopied = blockRange{}, blockSet{}, nil
@@ -133,6 +133,10 @@ func (cc *chunkCache) load(c *chunk) error {
 	age := decodeAge(head[ageOff:], c.id)
 	if age != 0 && age < want {
 		return lostFileError{fmt.Errorf("%w: file of %v is an old copy: the age of %s is %d, it was %d before%s", backend.ErrChecksum, c.id, c.path, age, want, cc.manifest.cure())}
+	}
+	c.mapped = h.mapped
+	if err := cc.files.maps.load(c); err != nil {
+		return err
 	}
 	cc.index.expect(c.id, age)
 	if !cc.frozen.Load() {

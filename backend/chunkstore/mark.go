@@ -88,7 +88,7 @@ func (m *dirtyMarks) create(c *chunk) error {
 		return disk.Error("create "+c.id.String(), err)
 	}
 	c.mu.Lock()
-	c.file = f
+	c.file = m.files.maps.wrap(c, f)
 	c.mu.Unlock()
 	filesys.ExpectSize(f, c.lay.dataOff+c.lay.size)
 	age := m.nextAge(c.id)
@@ -170,7 +170,7 @@ func (m *dirtyMarks) clean(c *chunk) error {
 // writeDirtyHeader writes the header with the dirty mark, and the age. Caller holds sync.
 func (m *dirtyMarks) writeDirtyHeader(c *chunk, age uint64) error {
 	var head [2 * sectorSize]byte
-	header{mark: markDirty, chunk: c.id, volume: c.vol.id, size: c.lay.size}.encode((*[sectorSize]byte)(head[:]), headerMagic)
+	header{mark: markDirty, mapped: c.mapped, chunk: c.id, volume: c.vol.id, size: c.lay.size}.encode((*[sectorSize]byte)(head[:]), headerMagic)
 	encodeAge(head[ageOff:], c.id, age)
 	return c.writeHead(head[:])
 }
@@ -178,7 +178,7 @@ func (m *dirtyMarks) writeDirtyHeader(c *chunk, age uint64) error {
 // writeCleanHeader writes the header without the mark. Caller holds sync.
 func (m *dirtyMarks) writeCleanHeader(c *chunk, tableSum uint32) error {
 	var sector [sectorSize]byte
-	header{mark: markClean, chunk: c.id, volume: c.vol.id, size: c.lay.size, tableSum: tableSum}.encode(&sector, headerMagic)
+	header{mark: markClean, mapped: c.mapped, chunk: c.id, volume: c.vol.id, size: c.lay.size, tableSum: tableSum}.encode(&sector, headerMagic)
 	return c.writeHead(sector[:])
 }
 

@@ -24,6 +24,7 @@ type openFiles struct {
 	*common
 	manifest *manifest
 	dir      *directory
+	maps     *placeMaps
 
 	// evict closes the file of a chunk unless the chunk is in use.
 	evict func(*chunk, eviction) bool
@@ -39,7 +40,12 @@ func outOfFiles(err error) bool { return errors.Is(err, unix.EMFILE) || errors.I
 
 // withFile calls do, which needs a file descriptor. If none is left, because connections of clients
 // take them, it closes chunk files and tries again. From then on, fewer chunks stay open.
-func (o *openFiles) withFile(do func() error) error {
+func (o *openFiles) withFile(do func() error) error { return o.withFileBy(noNewFile, do) }
+
+// withPlacesFile is withFile for a caller that may hold a chunk's mu without its sync, so that a flush could deadlock.
+func (o *openFiles) withPlacesFile(do func() error) error { return o.withFileBy(noSync, do) }
+
+func (o *openFiles) withFileBy(how eviction, do func() error) error {
 	err := do()
 	for try := 0; try < filesTries && outOfFiles(err); try++ {
 		// One goroutine closes files, and only those for which it needs to open no other.
@@ -48,7 +54,7 @@ func (o *openFiles) withFile(do func() error) error {
 			o.maxOpen.Store(int64(most))
 			for n := 2 * o.opened.len(); n > 0 && o.opened.len() > most; n-- {
 				if c := o.opened.next(); c != nil {
-					o.evict(c, noNewFile)
+					o.evict(c, how)
 				}
 			}
 			o.closingFiles.Store(false)
@@ -88,7 +94,7 @@ func (o *openFiles) openFile(c *chunk) error {
 	if err != nil {
 		return disk.Error("open "+c.id.String(), err)
 	}
-	c.file = f
+	c.file = o.maps.wrap(c, f)
 	return nil
 }
 
@@ -99,17 +105,22 @@ func (o *openFiles) reopenFile(c *chunk) error {
 	}
 	o.opened.add(c)
 	o.makeRoom()
-	if err := o.openFile(c); err != nil {
-		o.opened.remove(c)
-		return err
+	err := o.openFile(c)
+	if err == nil {
+		err = o.maps.load(c)
 	}
-	return nil
+	if err != nil {
+		o.closeFile(c)
+		o.opened.remove(c)
+	}
+	return err
 }
 
 func (o *openFiles) closeFile(c *chunk) {
 	if c.file == nil {
 		return
 	}
+	o.maps.closing(c)
 	if err := c.file.Close(); err != nil {
 		o.log.Warn("closing a chunk file", "chunk", c.id, "err", err)
 	}
@@ -124,7 +135,7 @@ func (o *openFiles) syncDir(id backend.ChunkID) error {
 		return p
 	}
 	dir, _ := chunkName(id)
-	if err := o.withFile(func() error { return o.dir.fs.SyncDir(o.dir.path + "/" + dir) }); err != nil {
+	if err := o.withFile(func() error { return o.maps.syncDir(id) }); err != nil {
 		err = disk.Error("sync the chunk directory "+dir, err)
 		if !outOfFiles(err) {
 			failed.Store(&poisonError{err: err})

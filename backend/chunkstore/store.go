@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/places"
 )
 
 // Store is a directory of chunk files.
@@ -24,6 +25,7 @@ type Store struct {
 	manifest *manifest
 	volumes  *volumes
 	files    *openFiles
+	maps     *placeMaps
 	recovery *recovery
 	cache    *chunkCache
 	marks    *dirtyMarks
@@ -83,6 +85,8 @@ func newStore(fsys disk.FS, path string, opts Options) (*Store, *space) {
 	manifest := newManifest(fsys, opts.Manifest, opts.Logger)
 	dir := &directory{common: common, fs: fsys, path: path}
 	files := &openFiles{common: common, manifest: manifest, dir: dir, opened: clock{slot: ofFiles}}
+	pool := places.New(fsys, path+"/"+placesName, places.Options{MaxOpen: max(opts.MaxOpenChunks/4, 4), WithFile: files.withPlacesFile, Logger: opts.Logger})
+	files.maps = &placeMaps{common: common, dir: dir, pool: pool, files: files, removals: make(chan struct{}, 1), held: make(map[backend.ChunkID]heldMap)}
 	files.maxOpen.Store(int64(opts.MaxOpenChunks))
 	tables := &tableCache{common: common, files: files, loaded: clock{slot: ofTables}}
 	syncer := &syncer{common: common, index: index, manifest: manifest, files: files}
@@ -98,7 +102,7 @@ func newStore(fsys disk.FS, path string, opts Options) (*Store, *space) {
 	queues := &queues{common: common, index: index, syncer: syncer, cache: cache, writer: writer, layers: layers}
 	inline := &inline{common: common, index: index, volumes: volumes, tables: tables, cache: cache, writer: writer, layers: layers, queues: queues}
 	return &Store{
-		common: common, dir: dir, index: index, manifest: manifest, volumes: volumes, files: files, recovery: recovery,
+		common: common, dir: dir, index: index, manifest: manifest, volumes: volumes, files: files, maps: files.maps, recovery: recovery,
 		cache: cache, marks: marks, behind: behind, layers: layers, flusher: flusher, queues: queues, inline: inline, gate: gate,
 		scrubber: scrubber{common: common, gate: gate, syncer: syncer, recovery: recovery, cache: cache},
 	}, space
@@ -140,9 +144,11 @@ func (s *Store) Close() error {
 	s.behind.stop() // after the write workers, which send to it
 	s.flusher.stop()
 	s.marks.stop()
+	s.maps.close()
 	err := s.index.eachChunk(context.Background(), s.opts.SyncWorkers, s.marks.closeChunk)
 	s.marks.syncManifest()
 	s.manifest.close()
+	s.maps.pool.Close()
 	if err != nil {
 		return fmt.Errorf("close chunk store: %w", err)
 	}
@@ -228,7 +234,7 @@ func (s *Store) Usage(ctx context.Context, chunks []backend.ChunkRef) (int64, er
 			if err != nil && !disk.NotExist(err) {
 				return 0, disk.Error("size of "+ref.ID.String(), err)
 			}
-			total += n
+			total += n + s.maps.bytes(file.ID)
 		}
 	}
 	return total, nil

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/places"
 )
 
 // pendingSlots is a power of two, and large enough that two busy chunks rarely share a slot. If
@@ -21,12 +22,18 @@ type queues struct {
 	writer *writer
 	layers *layers
 
-	writers []chan *backend.Op
+	writers []chan change
 	readers chan *backend.Op
 	workers sync.WaitGroup
 	// pending counts the submitted changes in flight, by hashed chunk id. Try does not touch a
 	// chunk that has one.
 	pending [pendingSlots]atomic.Int32
+}
+
+// change is a submitted operation. placed is the extent of a write that is in places, if it has one.
+type change struct {
+	*backend.Op
+	placed *places.Extent
 }
 
 func (q *queues) start() {
@@ -35,7 +42,7 @@ func (q *queues) start() {
 		q.workers.Go(q.readWorker)
 	}
 	for range q.opts.WriteWorkers {
-		queue := make(chan *backend.Op, q.opts.QueueDepth)
+		queue := make(chan change, q.opts.QueueDepth)
 		q.writers = append(q.writers, queue)
 		q.workers.Go(func() { q.writeWorker(queue) })
 	}
@@ -51,7 +58,10 @@ func (q *queues) stop() {
 }
 
 // Submit implements backend.Chunks.
-func (s *Store) Submit(op *backend.Op) {
+func (s *Store) Submit(op *backend.Op) { s.submit(change{Op: op}) }
+
+func (s *Store) submit(ch change) {
+	op := ch.Op
 	switch err := op.Check(); {
 	case err != nil:
 		s.finish(op, err)
@@ -63,15 +73,15 @@ func (s *Store) Submit(op *backend.Op) {
 		s.flusher.enqueue(op)
 		s.gate.leave()
 	default:
-		s.queues.enqueue(op)
+		s.queues.enqueue(ch)
 		s.gate.leave()
 	}
 }
 
 // enqueue queues a read or a change. It waits while the queue is full.
-func (q *queues) enqueue(op *backend.Op) {
+func (q *queues) enqueue(op change) {
 	if op.Kind == backend.OpRead {
-		q.readers <- op
+		q.readers <- op.Op
 		return
 	}
 	h := hashChunk(op.Chunk.ID)
@@ -103,10 +113,10 @@ func (q *queues) readWorker() {
 
 // writeWorker makes changes in the order of the queue. It collects waiting changes with FUA into a
 // batch, so that one sync of a chunk serves all of them.
-func (q *queues) writeWorker(queue <-chan *backend.Op) {
+func (q *queues) writeWorker(queue <-chan change) {
 	var due fuaBatch
 	for op := range queue {
-		for taken := 1; op != nil; taken++ {
+		for taken := 1; op.Op != nil; taken++ {
 			q.change(op, &due)
 			if taken == len(due.ops) {
 				break
@@ -117,23 +127,27 @@ func (q *queues) writeWorker(queue <-chan *backend.Op) {
 	}
 }
 
-// nextWaiting returns the next operation of the queue, or nil if none waits.
-func nextWaiting(queue <-chan *backend.Op) *backend.Op {
+// nextWaiting returns the next operation of the queue, or the zero value if none waits.
+func nextWaiting(queue <-chan change) change {
 	select {
 	case op := <-queue:
-		return op // nil once the queue is closed
+		return op // also once the queue is closed
 	default:
-		return nil
+		return change{}
 	}
 }
 
 // change makes one change. It completes the operation, or adds it to due if it has FUA.
-func (q *queues) change(op *backend.Op, due *fuaBatch) {
+func (q *queues) change(ch change, due *fuaBatch) {
+	op := ch.Op
 	var c *chunk
 	var err error
-	if q.layers.versionsOf(op.Volume) != nil {
+	switch {
+	case ch.placed != nil:
+		c, err = q.writer.adopt(op, ch.placed)
+	case q.layers.versionsOf(op.Volume) != nil:
 		c, err = q.layers.change(op)
-	} else {
+	default:
 		c, err = q.writer.apply(op)
 	}
 	if !q.opts.Replicated || !isLostFile(err) { // see ConfirmLoss
@@ -194,7 +208,7 @@ func (q *queues) awaitChanges() {
 	for _, queue := range q.writers {
 		op := &backend.Op{Kind: backend.OpTrim, Done: &done} // of no bytes
 		q.pending[hashChunk(op.Chunk.ID)%pendingSlots].Add(1)
-		queue <- op
+		queue <- change{Op: op}
 	}
 	done.Wait()
 	for i := range q.index.shards { // those of Try

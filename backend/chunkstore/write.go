@@ -53,6 +53,9 @@ func (w *writer) apply(op *backend.Op) (c *chunk, err error) {
 // first, so that no new checksum hides damage. If write returns disk.ErrWouldBlock, nothing was
 // changed. Caller holds mu exclusively, and the state is dirty.
 func (w *writer) write(c *chunk, p []byte, off int64, how access) error {
+	if how == noWait && c.mapped && c.mappedFile().WriteWouldWait(c.lay.dataOff+off, int64(len(p))) {
+		return disk.ErrWouldBlock
+	}
 	end := off + int64(len(p))
 	first, last := int(off/blockSize), int((end-1)/blockSize)
 	headFrom, tailTo := off%blockSize, (end-1)%blockSize+1
@@ -115,7 +118,7 @@ func (c *chunk) readOrZero(buf *blockBuf, block int, how access) error {
 func (w *writer) adoptAfter(c *chunk, first, last int, what string, cause error) error {
 	buf := blockBufs.Get().(*blockBuf)
 	defer blockBufs.Put(buf)
-	changed := false
+	changed := c.mapped // data may have moved home
 	for block := first; block <= last; block++ {
 		err := c.readFile(buf[:], c.lay.dataOff+int64(block)*blockSize)
 		if err == nil {

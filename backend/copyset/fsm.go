@@ -53,6 +53,7 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	if err := f.applyLogs(w, logs); err != nil {
 		f.abandon(w, err)
 	}
+	f.releasePayloads(w)
 	w.reset()
 	waves.Put(w)
 	f.afterApply()
@@ -97,7 +98,7 @@ func (f *fsm) gather(w *wave, log *raft.Log) error {
 	if p != nil {
 		w.answers = append(w.answers, answer{p: p})
 	}
-	outcome, err := f.gatherCommand(w, log.Index, &c, p)
+	outcome, err := f.gatherCommand(w, log, &c, p)
 	if p != nil {
 		w.answers[len(w.answers)-1].err = outcome
 	}
@@ -105,29 +106,32 @@ func (f *fsm) gather(w *wave, log *raft.Log) error {
 }
 
 // gatherCommand returns the outcome for the proposer. After an err, the replica cannot go on.
-func (f *fsm) gatherCommand(w *wave, index uint64, c *state.Command, p *proposal) (outcome, err error) {
+func (f *fsm) gatherCommand(w *wave, log *raft.Log, c *state.Command, p *proposal) (outcome, err error) {
 	switch c.Kind {
 	case state.KindBatch:
-		f.gatherBatch(w, c, p)
+		f.gatherBatch(w, log, c, p)
 	case state.KindDigest:
 		if err = f.runWave(w); err == nil {
 			tag, chunk := c.Digest()
-			f.scrubs.takeDigest(index, tag, chunk)
+			f.scrubs.takeDigest(log.Index, tag, chunk)
 		}
 	case state.KindBarrier:
 	default:
-		return f.state.Apply(&w.Writes, index, c, func() error { return f.runWave(w) })
+		return f.state.Apply(&w.Writes, log.Index, c, func() error { return f.runWave(w) })
 	}
 	return nil, err
 }
 
-func (f *fsm) gatherBatch(w *wave, c *state.Command, p *proposal) {
-	rest := c.Body
+func (f *fsm) gatherBatch(w *wave, log *raft.Log, c *state.Command, p *proposal) {
+	rest, payload := c.Body, f.holdPayload(w, log)
 	for i := range c.Count {
 		op := &w.Ops[w.N+1] // the slot before it is for emptying the chunk
 		rest, _ = state.DecodeOp(rest, op)
-		had := w.N
+		had, placed := w.N, payload.ExtentOf(dataIndex(log.Data, rest, op), op.Off, int64(len(op.Data)))
 		err := f.state.Admit(&w.Writes, op)
+		if placed.Count > 0 && w.N > had {
+			w.placed = append(w.placed, placedSlot{w.N - 1, placed})
+		}
 		if p != nil {
 			slot := -1
 			if w.N > had {

@@ -172,6 +172,11 @@ func (s *raftStorage) endOfTerm(e Entry, last uint64) (uint64, error) {
 }
 
 func (s *raftStorage) entry(index uint64) (Entry, error) {
+	if s.opts.Log != nil {
+		if term, ok := s.opts.Log.Term(index); ok {
+			return Entry{index, term}, nil
+		}
+	}
 	var log raft.Log
 	err := s.log.GetLog(index, &log)
 	return Entry{log.Index, log.Term}, err

@@ -20,6 +20,9 @@ const (
 	maxInFlight = 24
 	// smallEntry is the size in bytes below which an entry costs raft more than its payload does.
 	smallEntry = 64 << 10
+	// announceAfter is how long a leader waits for another entry, after a large one, before it proposes a barrier.
+	// Raft alone tells the followers of the commit 200 to 400 ms later, and they would read the entry back from disk.
+	announceAfter = 10 * time.Millisecond
 )
 
 // proposal is a raft entry that this replica builds, queues, has in flight, and at last applies.
@@ -79,6 +82,9 @@ type proposer struct {
 	bytes int64
 	// lastSize is the size of the last batch, as a guess for the next one.
 	lastSize int
+	// announce is the timer for announceAfter, and announced the last proposal when it was set.
+	announce  *time.Timer
+	announced uint64
 	// idle is closed when nothing is in flight. It is nil if nobody waits for that.
 	idle chan struct{}
 	// delays has the volumes of which a snapshot is being made.
@@ -111,6 +117,9 @@ func (p *proposer) add(op *backend.Op) error {
 		room := size
 		if p.paused || len(p.inflight) >= p.opts.InFlight || len(p.inflight) > 0 && size < smallEntry { // more will follow
 			room = max(room, min(p.lastSize, state.MaxBatchBytes))
+		}
+		if room >= smallEntry && room == size {
+			room = 0 // append does not zero the memory that it copies to
 		}
 		b.data = state.NewCommand(room)
 		p.building = b
@@ -151,9 +160,7 @@ func (p *proposer) begin(done func(error)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.leading = true
-	b := proposals.Get().(*proposal)
-	b.kind, b.data, b.done = state.KindBarrier, state.NewCommand(0), done
-	p.proposeOne(b)
+	p.proposeBarrier(done)
 }
 
 // sendCommitIndex proposes a barrier on a leader, so that the followers learn the commit index now,
@@ -161,12 +168,9 @@ func (p *proposer) begin(done func(error)) {
 func (p *proposer) sendCommitIndex() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.leading || len(p.inflight) > maxInFlight {
-		return
+	if p.leading && len(p.inflight) <= maxInFlight {
+		p.proposeBarrier(nil)
 	}
-	b := proposals.Get().(*proposal)
-	b.kind, b.data = state.KindBarrier, state.NewCommand(0)
-	p.proposeOne(b)
 }
 
 // open accepts operations from now on.
@@ -178,7 +182,7 @@ func (p *proposer) open() {
 
 // proposeQueued proposes as many entries as may be in flight. Caller holds mu.
 func (p *proposer) proposeQueued() {
-	for !p.paused && len(p.inflight) < p.opts.InFlight {
+	for !p.paused && len(p.inflight) < p.inFlightLimit() {
 		var b *proposal
 		switch {
 		case len(p.queue) > 0:
@@ -195,6 +199,19 @@ func (p *proposer) proposeQueued() {
 		}
 		p.proposeOne(b)
 	}
+}
+
+// inFlightLimit is higher if the next entry is large: it gains little by waiting, and a sequential writer keeps only
+// one copyset busy. Caller holds mu.
+func (p *proposer) inFlightLimit() int {
+	next := p.building
+	if len(p.queue) > 0 {
+		next = p.queue[0]
+	}
+	if next != nil && len(next.data) > state.MaxBatchBytes/2 {
+		return min(4*p.opts.InFlight, maxInFlight)
+	}
+	return p.opts.InFlight
 }
 
 // proposeOne proposes one entry. Caller holds mu.
@@ -230,13 +247,39 @@ func (p *proposer) committed(c *state.Command) *proposal {
 		last := len(p.inflight) - 1
 		p.inflight[i], p.inflight[last] = p.inflight[last], nil
 		p.inflight = p.inflight[:last]
+		large := len(b.data) >= smallEntry
 		b.data = nil // raft's now
 		p.lastProgress = time.Now()
 		p.proposeQueued()
+		if large && len(p.inflight) == 0 {
+			p.announceSoon()
+		}
 		p.signalIdle()
 		return b
 	}
 	return nil
+}
+
+// announceSoon has the followers learn the commit index, unless another entry tells them first. Caller holds mu.
+func (p *proposer) announceSoon() {
+	if p.announced = p.number; p.announce != nil {
+		p.announce.Reset(announceAfter)
+		return
+	}
+	p.announce = time.AfterFunc(announceAfter, func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.leading && !p.paused && p.number == p.announced {
+			p.proposeBarrier(nil)
+		}
+	})
+}
+
+// proposeBarrier proposes an entry that does nothing. Caller holds mu.
+func (p *proposer) proposeBarrier(done func(error)) {
+	b := proposals.Get().(*proposal)
+	b.kind, b.data, b.done = state.KindBarrier, state.NewCommand(0), done
+	p.proposeOne(b)
 }
 
 func (p *proposer) signalIdle() {

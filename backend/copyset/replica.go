@@ -50,6 +50,7 @@ func Open(o Options) (*Replica, error) {
 	if o.Log == nil || o.Net == nil {
 		return nil, fmt.Errorf("%w: a replica needs a log and a net", backend.ErrInvalid)
 	}
+	o.Log.SetPayloads(payloadParts)
 	return open(o, o.Log, o.Net)
 }
 
@@ -124,8 +125,8 @@ func (r *Replica) restoreLocal() error {
 	if err := r.storage.checkUnreadable(first); err != nil {
 		return err
 	}
-	if st == nil {
-		return nil
+	if err := r.storage.dropRotten(); err != nil || st == nil {
+		return err
 	}
 	r.members.loadCommittedConf()
 	r.state.Load(st)

@@ -165,8 +165,12 @@ func (g *rig) startFake(m *member) {
 }
 
 func (g *rig) startReal(m *member) {
-	log, err := raftlog.Open(m.fs, m.dir+"/log", raftlog.Options{SegmentBytes: 1 << 20})
+	log, err := raftlog.Open(m.fs, m.dir+"/log", raftlog.Options{SegmentBytes: 1 << 20, Places: m.store.Places()})
 	if err != nil {
+		g.t.Fatal(err)
+	}
+	log.UsePlaces()
+	if err := m.store.StartPlaces(); err != nil {
 		g.t.Fatal(err)
 	}
 	if damaged := log.Damaged(); len(damaged) > 0 {

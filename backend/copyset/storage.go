@@ -89,7 +89,7 @@ func (s *raftStorage) setTrailing() error {
 	return nil
 }
 
-// cutKey is the stable value that has the last entry which dropOld has dropped. Without it, a replica with an
+// cutKey is the stable value that has the last entry which cut has dropped. Without it, a replica with an
 // empty log would not notice that it has lost its raft snapshot.
 var cutKey = []byte("LogCutAt")
 
@@ -100,7 +100,11 @@ func (s *raftStorage) dropOld() error {
 	if newest == nil {
 		return nil
 	}
-	upTo := min(newest.Index, s.log.LastOld(s.opts.TrailingWithin()))
+	return s.cut(min(newest.Index, s.log.LastOld(s.opts.TrailingWithin())))
+}
+
+// cut drops entries that the newest raft snapshot covers.
+func (s *raftStorage) cut(upTo uint64) error {
 	first, err := s.log.FirstIndex()
 	if err != nil || first == 0 || upTo < first {
 		return err

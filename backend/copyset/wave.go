@@ -7,6 +7,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/backend/internal/places"
 )
 
 // inlineBytes is the largest change that the applying goroutine makes itself, if it need not
@@ -23,6 +24,9 @@ type wave struct {
 	last     uint64
 	outcomes []outcome
 	answers  []answer
+	// placed are the writes that have an extent in places, in order. held are the places of the wave's entries.
+	placed []placedSlot
+	held   []places.Run
 
 	left atomic.Int32
 	done chan struct{}
@@ -42,6 +46,11 @@ type (
 	}
 )
 
+type placedSlot struct {
+	slot   int
+	extent places.Extent
+}
+
 var waves = sync.Pool{New: func() any { return &wave{done: make(chan struct{}, 1)} }}
 
 // OpDone implements backend.Completer.
@@ -55,15 +64,20 @@ func (w *wave) OpDone(*backend.Op) {
 func (w *wave) write(store *chunkstore.Store) {
 	w.left.Store(1)
 	w.high = min(max(w.high, w.N+1), len(w.Ops)) // the next slot may have been decoded into too
+	placed := w.placed
 	for i := range w.N {
 		op := &w.Ops[i]
 		op.Err, op.Done = nil, nil
+		var extent places.Extent
+		if len(placed) > 0 && placed[0].slot == i {
+			extent, placed = placed[0].extent, placed[1:]
+		}
 		if op.Len <= inlineBytes && store.Try(op) {
 			continue
 		}
 		op.Done = w
 		w.left.Add(1)
-		store.Submit(op)
+		store.SubmitPlaced(op, extent)
 	}
 	if w.left.Add(-1) != 0 {
 		<-w.done
@@ -84,7 +98,7 @@ func (w *wave) made() {
 	for i := range w.outcomes {
 		w.outcomes[i].slot = -1
 	}
-	w.N = 0
+	w.N, w.placed = 0, w.placed[:0]
 }
 
 // answer completes the local operations and proposals of the wave, with err if it is not nil.
@@ -117,5 +131,5 @@ func (w *wave) answer(p *proposer, err error) {
 
 func (w *wave) reset() {
 	w.Writes.Reset(w.high)
-	w.high, w.last = 0, 0
+	w.high, w.last, w.placed = 0, 0, nil
 }

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"sync"
@@ -72,6 +73,29 @@ func (f *osFile) WriteDirect(p []byte, off int64) (int, error) {
 		done += n
 	}
 	return done, nil
+}
+
+// WriteThrough implements filesys.WriteThrough. The direct descriptor has errors of its own.
+func (f *osFile) WriteThrough(p []byte, off int64) error {
+	if !aligned(p, off) || f.direct.open(f.fd) < 0 {
+		return errors.ErrUnsupported
+	}
+	for len(p) > 0 {
+		iov := [1][]byte{p}
+		n, err := unix.Pwritev2(f.direct.fd, iov[:], off, unix.RWF_DSYNC)
+		switch {
+		case err == unix.EINTR: // the same bytes are written and synced again
+			continue
+		case err == unix.EINVAL: // the disk's sectors are larger than directAlign
+			return errors.ErrUnsupported
+		case err != nil:
+			return err
+		case n == 0:
+			return io.ErrShortWrite
+		}
+		p, off = p[n:], off+int64(n)
+	}
+	return nil
 }
 
 func aligned(p []byte, off int64) bool {

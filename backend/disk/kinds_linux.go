@@ -111,3 +111,8 @@ func (f *osFile) ExpectSize(size int64) {
 		_ = unix.Ftruncate(f.fd, size) // it only saves space
 	}
 }
+
+// Preallocate implements filesys.Preallocate.
+func (f *osFile) Preallocate(size int64) {
+	_ = unix.Fallocate(f.fd, 0, 0, size) // otherwise each write allocates its blocks
+}

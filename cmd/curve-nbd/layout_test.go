@@ -35,7 +35,7 @@ var mayImport = map[string][]string{
 	"backend/disk":                {"backend"},
 	"backend/testkit/crashfs":     {"backend/disk"},
 	"backend/identity":            {"backend", "backend/disk", "backend/socket", "backend/internal/each"},
-	"backend/chunkstore":          {"backend", "backend/disk", "backend/internal/filesys"},
+	"backend/chunkstore":          {"backend", "backend/disk", "backend/internal/filesys", "backend/internal/latch", "backend/internal/places"},
 	"backend/embedded":            {"backend", "backend/disk", "backend/internal/filesys", "backend/mds", "backend/mds/store", "backend/chunkstore", "backend/memory", "backend/internal/each"},
 	"backend/mds":                 {"backend", "backend/mds/...", "backend/pb", "backend/internal/version", "backend/socket", "backend/internal/each"},
 	"backend/mds/backup":          {"backend", "backend/disk", "backend/mds/store", "backend/internal/filesys"},
@@ -47,7 +47,7 @@ var mayImport = map[string][]string{
 	"backend/pb":                  {"backend", "backend/socket", "backend/internal/each"},
 	"backend/copyset":             {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/..."},
 	"backend/copyset/raftgroup":   {"backend", "backend/copyset/raftlog", "backend/copyset/raftnet"},
-	"backend/copyset/raftlog":     {"backend", "backend/disk", "backend/internal/filesys", "backend/internal/latch"},
+	"backend/copyset/raftlog":     {"backend", "backend/disk", "backend/internal/filesys", "backend/internal/latch", "backend/internal/places"},
 	"backend/copyset/raftnet":     {"backend", "backend/beat", "backend/socket"},
 	"backend/chunkserver":         {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/machine", "backend/internal/raftnode", "backend/internal/stall", "backend/chunkserver/...", "backend/mds/keeper", "backend/pb", "backend/socket", "backend/internal/version", "backend/internal/each"},
 	"backend/remote":              {"backend", "backend/pb", "backend/internal/version", "backend/internal/each"},
@@ -122,6 +122,7 @@ var mayImport = map[string][]string{
 	"backend/chunkserver/internal/leadership": {"backend"},
 	"backend/copyset/internal/state":          {"backend"},
 
+	"backend/internal/places":  {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/internal/latch"},
 	"backend/internal/lineage": {},
 	"backend/internal/version": {"backend"},
 

@@ -39,9 +39,10 @@ func (g *Group) StoreLogs(logs []*raft.Log) error {
 		g.startAt(next)
 		for _, log := range logs {
 			size := recordBytes(len(log.Extensions), len(log.Data))
-			g.appendSlot(slot{size: uint32(size), term: log.Term, log: log})
+			payload := g.beginPayload(log)
+			g.appendSlot(slot{size: uint32(size), term: log.Term, log: log, payload: payload.Payload})
 			g.parent.cache.bytes += size
-			g.parent.push(g, item{kind: recordEntry, index: log.Index, size: size, log: log})
+			g.parent.push(g, item{kind: recordEntry, index: log.Index, size: size, log: log, payload: payload})
 		}
 		g.parent.cache.note(g)
 	})
@@ -57,7 +58,7 @@ func (g *Group) startAt(next uint64) {
 		g.dropSuffix(next)
 	}
 	if g.slots.n == 0 {
-		g.first, g.last, g.cached = next, next-1, next
+		g.first, g.last, g.cached, g.evicted = next, next-1, next, nil
 	}
 	g.clamp(next - 1)
 }
@@ -75,6 +76,7 @@ func (g *Group) appendSlot(s slot) {
 	g.slots.push(s)
 	g.last++
 	g.bytes += int64(s.size)
+	g.placed += s.placedBytes()
 }
 
 // change waits until the queue has room for bytes, and then calls queue, which may queue records
@@ -176,6 +178,9 @@ func (g *Group) releaseThrough(high uint64) {
 }
 
 func (g *Group) releaseFrom(low uint64) {
+	if g.evicted = nil; low <= g.rotten {
+		g.rotten = 0
+	}
 	for ; g.slots.n > 0 && g.last >= low; g.last-- {
 		g.releaseSlot(g.slots.at(g.slots.n - 1))
 		g.slots.popBack()
@@ -186,12 +191,14 @@ func (g *Group) releaseFrom(low uint64) {
 func (g *Group) releaseSlot(s *slot) {
 	size := int64(s.size)
 	g.bytes -= size
+	g.placed -= s.placedBytes()
 	if s.log != nil {
 		g.parent.cache.bytes -= size
 	}
 	if s.seg != nil {
 		g.parent.dropLive(s.seg, size)
 	}
+	g.parent.dropPayload(s)
 }
 
 // Pair is a key of the stable store with its value.

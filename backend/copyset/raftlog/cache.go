@@ -1,5 +1,7 @@
 package raftlog
 
+import "bytes"
+
 // cache bounds the entries in memory. Each group has its newest ones there, from Group.cached on.
 // runs has the sequence in which the entries of all groups came.
 type cache struct {
@@ -17,6 +19,9 @@ type run struct {
 
 // maxRuns bounds the memory that runs of deleted entries take.
 const maxRuns = 1 << 16
+
+// keepEvicted is the size up to which one of the last two entries of a group stays in memory beyond the limit.
+const keepEvicted = 64 << 10
 
 // note adds the entries that were just appended to a group.
 func (c *cache) note(g *Group) {
@@ -55,6 +60,11 @@ func (c *cache) drop(r run) bool {
 			return false
 		}
 		c.bytes -= int64(s.size)
+		if g.evicted = nil; g.cached+1 >= g.last && s.size <= keepEvicted {
+			last := *s.log
+			last.Data, last.Extensions = bytes.Clone(last.Data), bytes.Clone(last.Extensions) // not the whole message
+			g.evicted = &last
+		}
 		s.log = nil
 		g.cached++
 	}

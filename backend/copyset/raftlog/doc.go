@@ -22,6 +22,8 @@
 // new segment, so that nothing is ever written behind a torn batch. On a disk with sectors of 4096
 // bytes, each write covers whole sectors (sector.go); the format is the same.
 //
+// The payload of a large entry may be in the places of the chunk store instead of its record (payload.go).
+//
 // # Damage
 //
 // A batch that is not whole is the end of the log if a power cut may have torn it. If it had been

@@ -327,7 +327,7 @@ func TestOtherVersionIsRefused(t *testing.T) {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	raftlog.SetVersion(t, fsys, logDir+"/00000001.segment", 2)
+	raftlog.SetVersion(t, fsys, logDir+"/00000001.segment", 3)
 	if _, err := raftlog.Open(fsys, logDir, smallOptions()); !errors.Is(err, backend.ErrNotSupported) {
 		t.Errorf("open: %v, expected ErrNotSupported", err)
 	}

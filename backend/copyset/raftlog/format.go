@@ -32,7 +32,7 @@ func (p position) String() string { return fmt.Sprintf("%d:%#x", p.seq(), p.off(
 // Segment header, 512 bytes, the rest of it zero:
 //
 //	 0  8  magic "CNBDRLOG"
-//	 8  4  version
+//	 8  4  version: 1, or 2 if records may have their payloads in places
 //	12  4  sequence number of this use of the file, never repeated
 //	16  8  salt, random for this use, so that no old data and no data of a
 //	       client looks like a batch
@@ -45,6 +45,7 @@ func (p position) String() string { return fmt.Sprintf("%d:%#x", p.seq(), p.off(
 const (
 	segmentMagic   = "CNBDRLOG"
 	formatVersion  = 1
+	placingVersion = 2
 	sectorBytes    = 512
 	blockBytes     = 4096
 	dataStart      = 2 * blockBytes
@@ -54,18 +55,21 @@ const (
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 type segmentHeader struct {
-	seq   uint32
-	salt  uint64
-	size  int64
-	prev  position
-	first uint32
+	seq     uint32
+	salt    uint64
+	size    int64
+	prev    position
+	first   uint32
+	placing bool
 }
 
 func (h segmentHeader) encode(b []byte) {
 	clear(b[:sectorBytes])
 	copy(b, segmentMagic)
 	le := binary.LittleEndian
-	le.PutUint32(b[8:], formatVersion)
+	if b[8] = formatVersion; h.placing {
+		b[8] = placingVersion
+	}
 	le.PutUint32(b[12:], h.seq)
 	le.PutUint64(b[16:], h.salt)
 	le.PutUint64(b[24:], uint64(h.size))
@@ -81,12 +85,13 @@ func decodeSegmentHeader(b []byte) (segmentHeader, error) {
 	if len(b) < sectorBytes || string(b[:8]) != segmentMagic || crc32.Checksum(b[:48], castagnoli) != le.Uint32(b[48:]) {
 		return segmentHeader{}, fmt.Errorf("%w: raft log segment header", backend.ErrChecksum)
 	}
-	if v := le.Uint32(b[8:]); v != formatVersion {
-		return segmentHeader{}, fmt.Errorf("%w: raft log segment of format version %d, this program knows %d", backend.ErrNotSupported, v, formatVersion)
+	v := le.Uint32(b[8:])
+	if v != formatVersion && v != placingVersion {
+		return segmentHeader{}, fmt.Errorf("%w: raft log segment of format version %d, this program knows %d", backend.ErrNotSupported, v, placingVersion)
 	}
 	h := segmentHeader{
 		seq: le.Uint32(b[12:]), salt: le.Uint64(b[16:]), size: int64(le.Uint64(b[24:])),
-		prev: position(le.Uint64(b[32:])), first: le.Uint32(b[40:]),
+		prev: position(le.Uint64(b[32:])), first: le.Uint32(b[40:]), placing: v == placingVersion,
 	}
 	if h.seq == 0 || h.first > h.seq || h.first == 0 || h.prev.seq() >= h.seq ||
 		h.size < minSegmentBytes || h.size > maxSegmentBytes || h.size%blockBytes != 0 {
@@ -199,6 +204,9 @@ const (
 	recordDelete
 	// recordRoster lists every group and the number of its last record.
 	recordRoster
+	// recordPlaced is an entry without extensions. In their stead it describes its payload (places.Payload), and
+	// its data is the rest of the entry.
+	recordPlaced
 	recordTypes
 )
 
@@ -227,13 +235,16 @@ func seed(salt uint64, pos position) uint32 {
 	return crc32.Checksum(b[:], castagnoli)
 }
 
-// appendTo appends the encoded record, which will be at pos.
-func (r *record) appendTo(buf []byte, salt uint64, pos position) []byte {
+// appendTo appends the encoded record, which will be at pos. more is appended to its data.
+func (r *record) appendTo(buf []byte, salt uint64, pos position, more ...[]byte) []byte {
 	start := len(buf)
 	var head [recordHeadLen]byte
 	buf = append(buf, head[:]...)
 	buf = append(buf, r.head...)
 	buf = append(buf, r.data...)
+	for _, data := range more {
+		buf = append(buf, data...)
+	}
 	b := buf[start:]
 	le := binary.LittleEndian
 	le.PutUint32(b, crc32.Checksum(b[recordHeadLen:], castagnoli))

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/places"
 )
 
 type raftEntry = raft.Log
@@ -25,7 +26,8 @@ type Group struct {
 	// The entries first to last are in slots. There are none if first is last+1.
 	first, last uint64
 	slots       ring
-	bytes       int64
+	// bytes is the size of the entries, placed that of their payloads.
+	bytes, placed int64
 	// cached is the first entry that is in memory.
 	cached uint64
 	stable map[string]*value
@@ -38,6 +40,13 @@ type Group struct {
 	damage  error
 	// unmovable: an entry that had to be moved could not be read.
 	unmovable bool
+	// rotten: see LastRotten.
+	rotten uint64
+	// parts: see SetPayloads.
+	parts func(data []byte) []places.Part
+	// evicted is the entry that left the cache last, if it is small and was one of the newest two. Raft asks for
+	// the entry before those that it sends, also several times a second while the group is idle.
+	evicted *raft.Log
 
 	// durable changes only with parent.mu held.
 	durable atomic.Uint64
@@ -115,21 +124,22 @@ func (g *Group) GetLog(index uint64, log *raft.Log) error {
 			}
 			return err
 		}
-		if s.log != nil {
-			*log = *s.log
+		cached := s.log
+		if cached == nil && g.evicted != nil && g.evicted.Index == index {
+			cached = g.evicted
+		}
+		if cached != nil {
+			*log = *cached
 			g.parent.mu.Unlock()
 			return nil
 		}
 		was := *s
 		g.parent.mu.Unlock()
 
-		r, err := was.seg.read(was.off, was.size, g.parent.opts.planted.has(skipChecksum))
-		if err == nil && r.kind == recordEntry && r.copyset == g.id && r.index == index {
-			*log = entryOf(r)
-			return nil
-		}
+		entry, err := g.read(index, was)
 		if err == nil {
-			err = fmt.Errorf("%w: raft log at %v holds another record", backend.ErrChecksum, at(was.seg.seq, int64(was.off)))
+			*log = entry
+			return nil
 		}
 		g.parent.mu.Lock()
 		s = g.slot(index)
@@ -139,6 +149,16 @@ func (g *Group) GetLog(index uint64, log *raft.Log) error {
 			return fmt.Errorf("entry %d of %v: %w", index, g.id, err)
 		}
 	}
+}
+
+// Term returns the term of an entry without reading it, and false if GetLog would not find the entry.
+func (g *Group) Term(index uint64) (uint64, bool) {
+	g.parent.mu.Lock()
+	defer g.parent.mu.Unlock()
+	if s := g.slot(index); s != nil && g.damage == nil {
+		return s.term, true
+	}
+	return 0, false
 }
 
 func entryOf(r record) raft.Log {

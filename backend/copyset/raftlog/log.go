@@ -12,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/places"
 )
 
 // Log is an open log directory.
@@ -68,17 +69,21 @@ type Log struct {
 	openedSeq uint32
 	// headRoom is what is left of the newest segment, in bytes.
 	headRoom atomic.Int64
+	// placing: see UsePlaces. payloads are the goroutines that write them.
+	placing  atomic.Bool
+	payloads sync.WaitGroup
 }
 
 // item is a record that is queued or being written.
 type item struct {
-	kind  recordType
-	group *Group
-	num   uint64
-	index uint64
-	size  int64 // of the record
-	log   *raftEntry
-	value *value
+	kind    recordType
+	group   *Group
+	num     uint64
+	index   uint64
+	size    int64 // of the record
+	log     *raftEntry
+	value   *value
+	payload payloadWrite
 	// from and fromOff are the old place of a record that is moved.
 	from    *segment
 	fromOff uint32
@@ -89,10 +94,11 @@ type item struct {
 	together int64
 }
 
-// drop has bytes of a segment that are not needed any more once its round is durable.
+// drop has bytes of a segment, or places, that are not needed any more once its round is durable.
 type drop struct {
-	seg   *segment
-	bytes int64
+	seg    *segment
+	bytes  int64
+	places places.Run
 }
 
 // Damaged returns the groups that lost records which had been durable. Their replicas must neither
@@ -226,8 +232,11 @@ func (g *Group) Room() (bytes int64, full bool) {
 	return l.headRoom.Load() + int64(l.pool.count())*l.opts.SegmentBytes - queued - l.opts.SegmentBytes/2, true
 }
 
-// SaveSpace sets whether the log gives back all spare segments beyond its reserve.
+// SaveSpace sets whether the log gives back all spare segments beyond its reserve, and all spare places.
 func (l *Log) SaveSpace(on bool) {
+	if l.opts.Places != nil {
+		l.opts.Places.SaveSpace(on)
+	}
 	if l.pool.saving.Swap(on) != on {
 		l.pool.wake()
 		l.wakeWriter()
@@ -251,6 +260,7 @@ func (l *Log) Close() error {
 	l.Leave()
 	l.wakeWriter()
 	<-l.stopped
+	l.payloads.Wait()
 	err := l.pool.close()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -357,5 +367,5 @@ func (l *Log) dropLive(seg *segment, bytes int64) {
 		l.drops[n-1].bytes += bytes
 		return
 	}
-	l.drops = append(l.drops, drop{seg, bytes})
+	l.drops = append(l.drops, drop{seg: seg, bytes: bytes})
 }

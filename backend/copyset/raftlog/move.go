@@ -38,7 +38,7 @@ func (l *Log) fetchMoves() []move {
 	l.mu.Unlock()
 	for _, c := range cold {
 		m := &moves[c.move]
-		r, err := c.slot.seg.read(c.slot.off, c.slot.size, false)
+		log, err := m.group.read(c.index, c.slot)
 		if err != nil {
 			l.opts.Logger.Error("raft log entry cannot be moved; its segment stays until the group takes a raft snapshot",
 				"copyset", m.group.id, "index", c.index, "error", err)
@@ -50,7 +50,6 @@ func (l *Log) fetchMoves() []move {
 		if m.fetched == nil {
 			m.fetched = make(map[uint64]*raftEntry)
 		}
-		log := entryOf(r)
 		m.fetched[c.index] = &log
 	}
 	return moves

@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/places"
 )
 
 // Options of a Log. Zero values stand for the defaults.
@@ -32,6 +33,8 @@ type Options struct {
 	// log and must not call Close.
 	Failed func(error)
 	Logger *slog.Logger
+	// Places is that of the chunk store on the same disk, nil for none: see Log.UsePlaces. Close it after the log.
+	Places *places.Pool
 
 	planted plantedBugs
 	// idle replaces markIdle in tests.

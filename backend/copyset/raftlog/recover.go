@@ -96,7 +96,9 @@ func (r *recovery) run(w *writer) error {
 	if err != nil {
 		return err
 	}
-	r.conclude()
+	if err := r.conclude(); err != nil {
+		return err
+	}
 	return r.startWriting(w, end)
 }
 
@@ -251,7 +253,7 @@ func (r *recovery) rewriteTail(s *segment, buf []byte, end int64) error {
 }
 
 // conclude decides which groups are damaged.
-func (r *recovery) conclude() {
+func (r *recovery) conclude() error {
 	for id, t := range r.tracks {
 		g := t.group
 		if g.damage == nil && t.proven < r.lost {
@@ -261,6 +263,9 @@ func (r *recovery) conclude() {
 			r.l.opts.Logger.Error("raft log is damaged: this replica must be rebuilt", "copyset", id, "error", g.damage)
 			g.clear()
 			r.applyDrops()
+		}
+		if err := g.holdPayloads(); err != nil {
+			return err
 		}
 		g.writtenNum, g.writtenDamaged = g.num, g.damage != nil
 		if g.num > 0 {
@@ -273,6 +278,7 @@ func (r *recovery) conclude() {
 	if r.lost > r.mark.durable {
 		r.l.lost = fmt.Errorf("%w: raft log: records before %v were destroyed and it is not known whose", backend.ErrChecksum, r.lost)
 	}
+	return nil
 }
 
 // startWriting puts a new segment to use behind the last one, and makes the other files spare

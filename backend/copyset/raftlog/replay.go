@@ -129,15 +129,19 @@ func (r *recovery) record(s *segment, off uint32, pos position, rec record) {
 // apply makes the change of a record to its group.
 func (r *recovery) apply(g *Group, s *segment, off uint32, rec record) error {
 	switch rec.kind {
-	case recordEntry:
+	case recordEntry, recordPlaced:
+		entry, err := slotOf(s, off, rec)
+		if err != nil {
+			return fmt.Errorf("raft log of %v: entry %d: %w", g.id, rec.index, err)
+		}
 		if g.slots.n > 0 && rec.index != g.last+1 || rec.index == 0 {
 			return fmt.Errorf("%w: raft log of %v: entry %d follows entry %d", backend.ErrChecksum, g.id, rec.index, g.last)
 		}
 		if g.slots.n == 0 {
 			g.first, g.last = rec.index, rec.index-1
 		}
-		g.appendSlot(slot{seg: s, off: off, size: uint32(rec.size), term: rec.term})
-		s.live += rec.size
+		g.appendSlot(entry)
+		s.live += int64(entry.size)
 	case recordPrefix:
 		g.releaseThrough(rec.index)
 	case recordSuffix:
@@ -156,7 +160,9 @@ func (r *recovery) apply(g *Group, s *segment, off uint32, rec record) error {
 
 func (r *recovery) applyDrops() {
 	for _, d := range r.l.drops {
-		d.seg.live -= d.bytes
+		if d.seg != nil { // places are held only after the replay
+			d.seg.live -= d.bytes
+		}
 	}
 	r.l.drops = r.l.drops[:0]
 }

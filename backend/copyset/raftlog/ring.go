@@ -1,6 +1,10 @@
 package raftlog
 
-import "github.com/hashicorp/raft"
+import (
+	"github.com/hashicorp/raft"
+
+	"github.com/opencurve/curve-nbd/backend/internal/places"
+)
 
 // slot says where an entry is: on the disk if seg is set, in memory if log is set.
 type slot struct {
@@ -9,6 +13,8 @@ type slot struct {
 	size uint32
 	term uint64
 	log  *raft.Log
+	// payload is the part of the entry that is in places, which the slot holds. size includes it.
+	payload *places.Payload
 }
 
 // ring is a queue of slots that can also drop its newest ones.

@@ -83,7 +83,7 @@ func (w *writer) startSegment(s *segment, prev position) error {
 	s.fileMu.Unlock()
 	w.nextSeq++
 	h := s.header()
-	h.prev, h.first = prev, w.l.firstSeq(s.seq)
+	h.prev, h.first, h.placing = prev, w.l.firstSeq(s.seq), w.l.placing.Load()
 	buf := make([]byte, dataStart)
 	h.encode(buf)
 	h.encode(buf[blockBytes:])
@@ -98,7 +98,7 @@ func (w *writer) startSegment(s *segment, prev position) error {
 		}
 	}
 	w.l.pool.firstDurable.Store(h.first)
-	w.head, w.end, w.last = s, dataStart, 0
+	w.head, w.end, w.last, w.unused, w.placing = s, dataStart, 0, 0, h.placing
 	w.sectors.begin(filesys.DirectSector(s.file))
 	w.synced = at(s.seq, dataStart)
 	w.l.mu.Lock()

@@ -10,6 +10,10 @@ func (w *writer) finishRound() {
 		it.group.durable.Store(it.group.writing)
 	}
 	for _, d := range w.drops {
+		if d.seg == nil {
+			l.opts.Places.Release(d.places)
+			continue
+		}
 		d.seg.live -= d.bytes
 		l.reconsider = l.reconsider || d.seg == l.segs[0] || len(l.segs) > overgrownSegments
 	}
@@ -45,6 +49,11 @@ func (l *Log) place(it *item) {
 			return
 		case s.seg != nil:
 			s.seg.live -= it.size
+		}
+		if s.payload != nil && it.payload.Payload == nil { // the record has the whole entry
+			l.opts.Places.Release(s.payload.Run)
+			it.group.placed -= s.placedBytes()
+			s.payload = nil
 		}
 		s.seg, s.off = it.seg, it.off
 		it.seg.live += it.size

@@ -24,6 +24,10 @@ type writer struct {
 	head *segment
 	// end is where the next batch goes in the head segment.
 	end int64
+	// unused is how much of the head segment stays unused for payloads that are in places. placing says that it may
+	// have such records, payloadFailed that the last payload could not be written.
+	unused                 int64
+	placing, payloadFailed bool
 	// buf is the batch under construction: space for its header, then count records.
 	buf     []byte
 	count   uint32
@@ -107,6 +111,7 @@ func (w *writer) writeRound() (bool, error) {
 	if !w.beginRound() {
 		return false, nil
 	}
+	w.awaitPayloads()
 	for i := range w.items {
 		if err := w.put(&w.items[i]); err != nil {
 			return false, err
@@ -156,6 +161,11 @@ func (w *writer) beginRound() bool {
 
 // put adds a record to the batch under construction.
 func (w *writer) put(it *item) error {
+	if it.payload.Payload != nil && !w.placing {
+		if err := w.nextSegment(); err != nil {
+			return err
+		}
+	}
 	if w.promised == 0 {
 		w.promised = max(it.size, it.together)
 		if err := w.fit(w.promised); err != nil {
@@ -173,8 +183,14 @@ func (w *writer) put(it *item) error {
 		r.logType, r.term, r.appended = uint8(it.log.Type), it.log.Term, nanos(it.log.AppendedAt)
 		r.head, r.data = it.log.Extensions, it.log.Data
 	}
-	w.grow(it.size)
-	w.buf = r.appendTo(w.buf, w.head.salt, at(w.head.seq, off))
+	size, rest := it.size, [][]byte(nil)
+	if p := it.payload.Payload; p != nil {
+		r.kind, r.head, r.data, rest = recordPlaced, p.Encode(), nil, p.Rest(r.data)
+		size += int64(len(r.head)) - p.Bytes()
+		w.unused += it.size - size
+	}
+	w.grow(size)
+	w.buf = r.appendTo(w.buf, w.head.salt, at(w.head.seq, off), rest...)
 	w.count++
 	it.group.writtenNum = it.num
 	if it.kind == recordDelete {
@@ -187,15 +203,26 @@ func (w *writer) put(it *item) error {
 // or begins a new segment.
 func (w *writer) fit(n int64) error {
 	with := int64(len(w.buf)) + n
-	if w.count > 0 && (with > maxBatch || w.end+roundUp(with) > w.head.size) {
+	if w.count > 0 && (with > maxBatch || roundUp(with) > w.room()) {
 		if err := w.flush(0); err != nil {
 			return err
 		}
 	}
-	if w.count == 0 && w.end+roundUp(batchHeadLen+n) > w.head.size {
+	if w.count == 0 && roundUp(batchHeadLen+n) > w.room() {
 		return w.roll()
 	}
 	return nil
+}
+
+// room returns what is left of the head segment for the batch under construction.
+func (w *writer) room() int64 { return w.head.size - w.end - w.unused }
+
+// nextSegment writes the batch under construction, and begins a new segment.
+func (w *writer) nextSegment() error {
+	if err := w.flush(0); err != nil {
+		return err
+	}
+	return w.roll()
 }
 
 // flush writes the batch under construction.
@@ -219,7 +246,7 @@ func (w *writer) flush(flags uint8) error {
 	w.l.meters.bytes.Add(float64(len(w.buf)))
 	w.last = h.pos
 	w.end += h.bytes()
-	w.l.headRoom.Store(w.head.size - w.end)
+	w.l.headRoom.Store(w.room())
 	w.reset()
 	return nil
 }

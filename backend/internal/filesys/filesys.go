@@ -2,7 +2,11 @@
 // function says what it does for an implementation that lacks the operation.
 package filesys
 
-import "github.com/opencurve/curve-nbd/backend/disk"
+import (
+	"errors"
+
+	"github.com/opencurve/curve-nbd/backend/disk"
+)
 
 // DropCache discards the clean pages of a file from the page cache, if the file has one.
 //
@@ -61,4 +65,21 @@ func DirectSector(f disk.File) int64 {
 		return kind.DirectSector()
 	}
 	return 512
+}
+
+// Preallocate gives a new file its size and its blocks, if there is space. On ext4, direct writes to a range without
+// blocks run one at a time.
+func Preallocate(f disk.File, size int64) {
+	if kind, ok := f.(interface{ Preallocate(int64) }); ok {
+		kind.Preallocate(size)
+	}
+}
+
+// WriteThrough is WriteDirect, and makes that range durable. It neither writes the other changes of the file nor
+// takes their errors from SyncData. After errors.ErrUnsupported, the default, the caller writes and syncs itself.
+func WriteThrough(f disk.File, p []byte, off int64) error {
+	if kind, ok := f.(interface{ WriteThrough([]byte, int64) error }); ok {
+		return kind.WriteThrough(p, off)
+	}
+	return errors.ErrUnsupported
 }

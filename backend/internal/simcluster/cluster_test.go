@@ -134,7 +134,7 @@ type machine struct {
 	host string
 	// disk is what the next process gets.
 	disk *crashfs.FS
-	// syncTime is added to every sync of the raft log and of the watchdog's probe.
+	// syncTime is added to every sync of the raft log, of its payloads, and of the watchdog's probe.
 	syncTime atomic.Int64
 	process  atomic.Pointer[process]
 }
@@ -189,7 +189,7 @@ func (m *machine) start() {
 }
 
 func (m *machine) delaySync(call crashfs.Call) error {
-	if call.Op == crashfs.OpSyncData && (strings.HasPrefix(call.Path, dataDir+"/log/") || strings.HasSuffix(call.Path, "probe")) {
+	if call.Op == crashfs.OpSyncData && (strings.HasPrefix(call.Path, dataDir+"/log/") || strings.HasSuffix(call.Path, "probe") || call.Len > 0) {
 		time.Sleep(100*time.Microsecond + below(m.c, time.Millisecond) + time.Duration(m.syncTime.Load()))
 	}
 	return nil

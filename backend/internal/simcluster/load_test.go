@@ -3,6 +3,7 @@
 package simcluster
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"sync/atomic"
@@ -16,7 +17,8 @@ import (
 )
 
 // A volume is one chunk. Its clients share a few registers, each the first block of a stretch. A large write
-// fills the whole stretch, so that it is a raft entry of its own.
+// fills the whole stretch, so that it is a raft entry of its own, with its payload in a place. A read gets the
+// whole stretch, whose other blocks must all be from one large write.
 const (
 	chunkBytes   = 256 << 10
 	stretchBytes = 64 << 10
@@ -145,10 +147,14 @@ func (g *gateway) write(client int, version uint64, length int) {
 }
 
 func (g *gateway) read(client int, register int64) {
-	data := make([]byte, audit.BlockBytes)
+	data := make([]byte, stretchBytes)
 	call := g.history.Read(client, register)
-	if g.do(backend.OpRead, register, data) {
-		call.Saw(audit.ValueOf(data, g.stamp(register)))
+	if !g.do(backend.OpRead, register, data) {
+		return
+	}
+	call.Saw(audit.ValueOf(data[:audit.BlockBytes], g.stamp(register)))
+	if rest := data[audit.BlockBytes:]; !bytes.Equal(rest[audit.BlockBytes:], rest[:len(rest)-audit.BlockBytes]) {
+		g.c.violate("stretch %d of %s has blocks of different writes", register, g.info.Name)
 	}
 }
 

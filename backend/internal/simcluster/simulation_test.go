@@ -45,7 +45,7 @@ func TestClusterSurvivesFaults(t *testing.T) {
 	case testing.Short():
 		count = 30
 	}
-	var installations, elections, memberChanges, operations int
+	var installations, elections, memberChanges, operations, placing int
 	for seed := *firstSeed; seed < *firstSeed+count; seed++ {
 		out := simulate(t, seed, noBug)
 		if len(out.violations) > 0 {
@@ -55,9 +55,10 @@ func TestClusterSurvivesFaults(t *testing.T) {
 		elections += out.elections
 		memberChanges += out.memberChanges
 		operations += out.operations
+		placing += strings.Count(out.text, "large writes are written once")
 	}
 	t.Logf("%d seeds: %d operations, %d elections, %d installed raft snapshots, %d changes of members", count, operations, elections, installations, memberChanges)
-	if count >= 30 && min(installations, elections, memberChanges, operations) == 0 {
+	if count >= 30 && min(installations, elections, memberChanges, operations, placing) == 0 {
 		t.Error("the runs are too tame")
 	}
 }
@@ -156,9 +157,6 @@ func (n *nemesis) exercise() error {
 	if err != nil {
 		return fmt.Errorf("after the last write: %w", err)
 	}
-	for _, m := range n.machines {
-		m.stop(false)
-	}
 	return n.compareReplicas(all)
 }
 
@@ -195,8 +193,18 @@ func unsettled(info backend.CopysetInfo) bool {
 	})
 }
 
-// compareReplicas reads every chunk from the disks of its replicas. The chunkservers have ended.
+// compareReplicas has the chunks synced, cuts the power, and reads every chunk from the disks of its replicas.
 func (n *nemesis) compareReplicas(all []backend.CopysetInfo) error {
+	for _, info := range all {
+		for _, id := range info.Peers {
+			if err := n.operator.Snapshot(context.Background(), id, info.ID); err != nil {
+				return fmt.Errorf("raft snapshot of %v on %v: %w", info.ID, id, err)
+			}
+		}
+	}
+	for _, m := range n.machines {
+		m.stop(true)
+	}
 	for _, l := range n.loads {
 		peers := all[slices.IndexFunc(all, func(info backend.CopysetInfo) bool { return info.ID == l.chunk.Copyset })].Peers
 		var first []byte

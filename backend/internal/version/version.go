@@ -35,6 +35,8 @@ var (
 	Clones    = Feature{Name: "clones", Since: Release2}
 	Reverts   = Feature{Name: "reverts", Since: Release2, Optional: true}
 	Digests   = Feature{Name: "digests", Since: Release2, Optional: true}
+	// WriteOnce changes only the format of a chunkserver's own directory. Until it is used, an upgrade can be undone.
+	WriteOnce = Feature{Name: "places", Since: Current}
 )
 
 // Missing returns the error for a server that lacks the feature.

@@ -60,7 +60,7 @@ func runFamilies(t *testing.T, c *cluster, chunks string, serve func(int) *gatew
 		f.live(seed%2 == 1)
 	}
 	f.gateways[0].eventually("sources outlive their clones", func() bool {
-		files, _ := filepath.Glob(filepath.Join(chunks, "*", "*"))
+		files, _ := filepath.Glob(filepath.Join(chunks, "??", "*"))
 		return len(files) == 0 && len(mustJSON[[]volumeJSON](f.gateways[0], "volume", "recycled")) == 0
 	})
 }

@@ -206,7 +206,7 @@ func TestClusterSnapshotsOutliveTheMDSAndTheirReplicas(t *testing.T) {
 	leaving := c.awaitHealthy().mostLeading()
 	c.must("chunkserver", "retire", leaving)
 	g.eventually("the retired server keeps files", func() bool {
-		files, _ := filepath.Glob(c.Path(leaving, "chunks", "*", "*"))
+		files, _ := filepath.Glob(c.Path(leaving, "chunks", "??", "*"))
 		return len(files) == 0
 	})
 	for name, want := range map[string][2]byte{"pg@known": {1, 0}, "pg@new": {3, 2}} {

@@ -49,7 +49,8 @@ var accidents = []accident{
 // CURVE_FAULTS_RUNS sets how many accidents.
 func TestAccidents(t *testing.T) {
 	t.Parallel()
-	f := startFleet(t, fleetOptions{copysets: 3, chunkSize: inForm[int64](0, 2<<20), anonymous: true, flags: []string{"--snapshot-every", "3s"}})
+	// Half of the writes have a payload for a place, and all have ends that change other places.
+	f := startFleet(t, fleetOptions{copysets: 3, chunkSize: inForm[int64](0, 2<<20), requestBlocks: 24, anonymous: true, flags: []string{"--snapshot-every", "3s"}})
 	g := f.serve()
 	// 16 segments in the long form. They are small, since every accident is followed by a scrub of all.
 	load := f.loadOn(g, "pg", f.newVolume(g, "pg", inForm(nil, []string{"--segment-size", "4M", "--chunk-size", "2M"})...))

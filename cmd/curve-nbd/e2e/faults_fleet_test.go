@@ -78,6 +78,8 @@ type fleetOptions struct {
 	copysets int
 	// chunkSize is that of the volumes whose replicas are compared, 0 for the default.
 	chunkSize int64
+	// requestBlocks is the size of the requests of a load, in blocks. Default 1.
+	requestBlocks int
 	// streams puts a faults.Streams in front of every chunkserver instead of a TCP
 	// proxy. As that reads the frames, nothing is encrypted.
 	streams bool

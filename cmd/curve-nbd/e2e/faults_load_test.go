@@ -74,7 +74,7 @@ func (f *fleet) loadThrough(open func(ctx context.Context) (audit.Device, error)
 	l := &faultLoad{t: f.t, open: open, log: log, meter: audit.NewMeter(), done: make(chan error, 1)}
 	work := audit.Workload{
 		Open:    func(ctx context.Context, _ int) (audit.Device, error) { return l.open(ctx) },
-		Workers: faultWorkers, Depth: faultDepth, Reads: 0.5, Log: log, Meter: l.meter, Seed: log.Options().Seed,
+		Workers: faultWorkers, Depth: faultDepth, Blocks: f.o.requestBlocks, Reads: 0.5, Log: log, Meter: l.meter, Seed: log.Options().Seed,
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	l.stop = cancel

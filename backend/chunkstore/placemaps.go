@@ -1,0 +1,324 @@
+package chunkstore
+
+import (
+	"context"
+	"hash/crc32"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
+	"github.com/opencurve/curve-nbd/backend/internal/places"
+)
+
+const (
+	placesName = "places"
+	// countAgain is the time between two tries to read a map.
+	countAgain = time.Minute
+	// removalsWait lets the removals of a purge share their syncs.
+	removalsWait = 100 * time.Millisecond
+)
+
+// placeMaps sees to it that each chunk file with a map holds its places exactly once (see package places): from
+// when the map is first read, until the removal of the file is durable. After a start, a goroutine reads all maps.
+// Another one makes removals durable, so that their space comes back without a flush.
+type placeMaps struct {
+	*common
+	dir   *directory
+	pool  *places.Pool
+	files *openFiles
+
+	// mu guards held, and is held while a map is read for the first time. Lock it after the chunk.
+	mu   latch.Mutex
+	held map[backend.ChunkID]heldMap
+	// counting: some maps may not hold their places yet.
+	counting atomic.Bool
+
+	// removedMu guards removed, which has the places of removed files until their subdirectory is synced.
+	removedMu sync.Mutex
+	removed   [subdirs]places.Map
+	// removals has a token when there may be some.
+	removals chan struct{}
+
+	stop  context.CancelFunc
+	tasks sync.WaitGroup
+}
+
+// heldMap stands for a map that holds its places. The map itself is in memory only while its file is open.
+type heldMap struct {
+	open *places.File
+	// count and sum describe the map of a closed file. A map that is read with another sum is not the one that holds.
+	count, sum uint32
+}
+
+func closedMap(id backend.ChunkID, m places.Map) heldMap {
+	return heldMap{count: uint32(m.Count()), sum: crc32.ChecksumIEEE(m.Encode(id))}
+}
+
+// Places returns the pool to which a raft log on the same disk may write payloads. Call StartPlaces when that log is
+// open.
+func (s *Store) Places() *places.Pool { return s.maps.pool }
+
+// StartPlaces says that the raft log holds its places. From then on, places may be changed, used again and freed.
+func (s *Store) StartPlaces() error {
+	m := s.maps
+	old, err := m.pool.Start()
+	if err != nil {
+		return err
+	}
+	var ids []backend.ChunkID
+	if old {
+		ids = s.index.ids()
+	}
+	var ctx context.Context
+	ctx, m.stop = context.WithCancel(context.Background())
+	m.counting.Store(old)
+	m.tasks.Go(func() { m.countAll(ctx, ids) })
+	m.tasks.Go(func() { m.syncRemovals(ctx) })
+	return nil
+}
+
+// countAll has all maps hold their places. It does not skip a file that cannot be read, whose places would be freed.
+func (m *placeMaps) countAll(ctx context.Context, ids []backend.ChunkID) {
+	for len(ids) > 0 && ctx.Err() == nil {
+		if err := m.count(ids[0]); err == nil {
+			ids = ids[1:]
+		} else {
+			m.log.Error("cannot read the map of a chunk: until then, free places are not used again", "chunk", ids[0], "err", err)
+			await.Sleep(ctx, countAgain)
+		}
+	}
+	if len(ids) == 0 {
+		m.counting.Store(false)
+		m.pool.Counted()
+	}
+}
+
+// count has the map of a chunk hold its places, unless it does.
+func (m *placeMaps) count(id backend.ChunkID) error {
+	if !m.counting.Load() {
+		return nil
+	}
+	return m.files.withFile(func() error {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if _, held := m.held[id]; held {
+			return nil
+		}
+		stored, err := m.readClosed(id)
+		if stored != nil {
+			m.pool.HoldMap(stored)
+			m.held[id] = closedMap(id, stored)
+		}
+		if disk.NotExist(err) {
+			return nil
+		}
+		return err
+	})
+}
+
+// readClosed returns the map in the file of a chunk, nil if it has none. Of a damaged file it returns what is left.
+func (m *placeMaps) readClosed(id backend.ChunkID) (stored places.Map, err error) {
+	c := &chunk{id: id}
+	if c.file, err = m.dir.fs.Open(m.dir.pathOf(id)); err != nil {
+		return nil, err
+	}
+	defer c.file.Close()
+	var head [pageSize]byte
+	if err := c.readHead(&head); err != nil {
+		return nil, err
+	}
+	h, err := decodeHeader((*[sectorSize]byte)(head[:]), headerMagic)
+	if err == nil && h.mapped {
+		c.lay = layoutOf(h.size)
+		stored, err = c.readMap()
+	}
+	if isDamage(err) {
+		return c.salvageMap()
+	}
+	return stored, err
+}
+
+// salvageMap returns the places in all valid sectors of a map, whatever the size of the chunk. They are kept until
+// the file is removed, since it may be the only copy.
+func (c *chunk) salvageMap() (found places.Map, err error) {
+	last := int64(0)
+	for size := int64(backend.MaxChunkSize); size >= backend.MinChunkSize; size /= 2 {
+		off := layoutOf(size).mapOff()
+		if off == last {
+			continue
+		}
+		b := make([]byte, places.MapBytes(size))
+		if err := c.readFile(b, off); err != nil {
+			return nil, err
+		}
+		found, last = append(found, places.Salvage(b, c.id)...), off
+	}
+	return found, nil
+}
+
+func (c *chunk) readMap() (places.Map, error) {
+	b := make([]byte, places.MapBytes(c.lay.size))
+	if err := c.readFile(b, c.lay.mapOff()); err != nil {
+		return nil, err
+	}
+	return places.DecodeMap(b, c.id, c.lay.size)
+}
+
+// wrap returns the file of a chunk, as yet without its map.
+func (m *placeMaps) wrap(c *chunk, home disk.File) disk.File {
+	return m.pool.Wrap(home, places.Layout{Chunk: c.id, MapOff: c.lay.mapOff(), DataOff: c.lay.dataOff, Size: c.lay.size})
+}
+
+func (c *chunk) mappedFile() *places.File { return c.file.(*places.File) }
+
+// load gives a file that was just opened its map, if it has one. Caller holds both locks.
+func (m *placeMaps) load(c *chunk) error {
+	if !c.mapped {
+		return nil
+	}
+	stored, err := c.readMap()
+	if err != nil {
+		return err
+	}
+	c.mappedFile().SetMap(stored)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.held[c.id] != closedMap(c.id, stored) {
+		m.pool.HoldMap(stored)
+	}
+	m.held[c.id] = heldMap{open: c.mappedFile()}
+	return nil
+}
+
+// begin gives a chunk a map, unless it has one. Caller holds mu exclusively, and the state is dirty.
+func (m *placeMaps) begin(c *chunk) error {
+	if c.mapped {
+		return nil
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var sector [sectorSize]byte
+	header{mark: markDirty, mapped: true, chunk: c.id, volume: c.vol.id, size: c.lay.size}.encode(&sector, headerMagic)
+	if err := c.writeHead(sector[:]); err != nil {
+		return err
+	}
+	if err := c.mappedFile().BeginMap(); err != nil {
+		return disk.Error("write the map of "+c.id.String(), err)
+	}
+	c.mapped, m.held[c.id] = true, heldMap{open: c.mappedFile()}
+	return nil
+}
+
+// closing is called before the file of a chunk is closed. Caller holds both locks.
+func (m *placeMaps) closing(c *chunk) {
+	if !c.mapped {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if open := m.held[c.id].open; open != nil {
+		m.held[c.id] = closedMap(c.id, open.Map())
+	}
+}
+
+func (m *placeMaps) lookup(id backend.ChunkID) (heldMap, bool) {
+	_ = m.count(id) // countAll reports it
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	h, held := m.held[id]
+	return h, held
+}
+
+// bytes returns the space of the places of a chunk.
+func (m *placeMaps) bytes(id backend.ChunkID) int64 {
+	h, _ := m.lookup(id)
+	if h.open != nil {
+		return int64(h.open.Map().Count()) * places.Size
+	}
+	return int64(h.count) * places.Size
+}
+
+// remove removes the file of a chunk. If its map cannot be read, the places stay held until the next start. Caller
+// holds both locks.
+func (m *placeMaps) remove(c *chunk) error {
+	var all places.Map
+	if h, held := m.lookup(c.id); h.open != nil {
+		all = h.open.Held()
+	} else if held {
+		err := m.files.withFile(func() (err error) {
+			all, err = m.readClosed(c.id)
+			return err
+		})
+		if err != nil || closedMap(c.id, all) != h {
+			all = nil
+		}
+	}
+	if err := m.dir.fs.Remove(c.path); err != nil && !disk.NotExist(err) {
+		return err
+	}
+	m.mu.Lock()
+	delete(m.held, c.id)
+	m.mu.Unlock()
+	if places.Planted(places.ReleasedBeforeRemoval) {
+		m.pool.ReleaseMap(all)
+		return nil
+	}
+	m.removedMu.Lock()
+	defer m.removedMu.Unlock()
+	m.removed[uint8(c.id)] = append(m.removed[uint8(c.id)], all...)
+	if len(all) > 0 {
+		await.Wake(m.removals)
+	}
+	return nil
+}
+
+func (m *placeMaps) syncRemovals(ctx context.Context) {
+	for {
+		select {
+		case <-m.removals:
+		case <-ctx.Done():
+		}
+		if !await.Sleep(ctx, removalsWait) {
+			return
+		}
+		for i := range m.removed {
+			m.removedMu.Lock()
+			some := len(m.removed[i]) > 0
+			m.removedMu.Unlock()
+			if some {
+				_ = m.files.syncDir(backend.ChunkID(i)) // the next flush gets the error too
+			}
+		}
+	}
+}
+
+// syncDir syncs a subdirectory, and releases the places of the files that were removed from it.
+func (m *placeMaps) syncDir(id backend.ChunkID) error {
+	pending := &m.removed[uint8(id)]
+	m.removedMu.Lock()
+	all := *pending
+	*pending = nil
+	m.removedMu.Unlock()
+	dir, _ := chunkName(id)
+	err := m.dir.fs.SyncDir(m.dir.path + "/" + dir)
+	if err == nil {
+		m.pool.ReleaseMap(all)
+		return nil
+	}
+	m.removedMu.Lock()
+	defer m.removedMu.Unlock()
+	*pending = append(*pending, all...)
+	return err
+}
+
+// close ends the goroutines. Call it before the chunks are closed.
+func (m *placeMaps) close() {
+	if m.stop != nil {
+		m.stop()
+	}
+	m.tasks.Wait()
+}

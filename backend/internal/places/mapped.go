@@ -1,0 +1,337 @@
+package places
+
+import (
+	"iter"
+	"sync"
+	"sync/atomic"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
+)
+
+// Layout says where the file of a chunk has its map and its data.
+type Layout struct {
+	Chunk                 backend.ChunkID
+	MapOff, DataOff, Size int64
+}
+
+// File is the file of a chunk, with reads and writes that follow its map. Without a map it is just the home file.
+// The caller makes one change at a time, and reads nothing meanwhile. One SyncData may run beside anything.
+type File struct {
+	disk.File // home
+	pool      *Pool
+	lay       Layout
+	mapping   atomic.Pointer[mapping]
+}
+
+// mapping is the map of an open file, and what the next SyncData has to do (sync.go).
+type mapping struct {
+	// now changes only under mu.
+	now []atomic.Uint32
+
+	// mu guards the fields below. It is held while data is copied home, and while hidden data is punched.
+	mu latch.Mutex
+	// changed: now differs from the map on the disk. homeFirst: home must be durable before that map is written.
+	changed, homeFirst bool
+	// retired are places that the map on the disk may still name.
+	retired Map
+	// hidden says of each 64 KiB that was adopted whether home may still have data for it.
+	hidden []bool
+
+	// dirtyMu guards dirty, which has for each file of places the count of changes that covers those of this chunk.
+	dirtyMu sync.Mutex
+	dirty   map[*file]uint64
+}
+
+// Wrap returns a File without a map.
+func (p *Pool) Wrap(home disk.File, lay Layout) *File { return &File{File: home, pool: p, lay: lay} }
+
+// SetMap gives the file the map that is on its disk. The caller holds the places for it.
+func (f *File) SetMap(stored Map) {
+	m := &mapping{now: make([]atomic.Uint32, len(stored)), hidden: make([]bool, len(stored)), dirty: map[*file]uint64{}}
+	for i, p := range stored {
+		m.now[i].Store(uint32(p))
+	}
+	f.mapping.Store(m)
+}
+
+// BeginMap gives the file an empty map, and the disk space for it. What the file has now will be durable before the
+// map names a place.
+func (f *File) BeginMap() error {
+	empty := make(Map, f.lay.Size/Size)
+	if _, err := f.File.WriteAt(empty.Encode(f.lay.Chunk), f.lay.MapOff); err != nil {
+		return err
+	}
+	f.SetMap(empty)
+	m := f.mapping.Load()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.homeFirst = true
+	return nil
+}
+
+func (m *mapping) at(i int64) Place { return Place(m.now[i].Load()) }
+
+func (m *mapping) present() Map {
+	now := make(Map, len(m.now))
+	for i := range now {
+		now[i] = m.at(int64(i))
+	}
+	return now
+}
+
+// Map returns the present map. The file must have one.
+func (f *File) Map() Map { return f.mapping.Load().present() }
+
+// Held returns all places that the file holds, for the caller to release when the removal of the file is durable.
+func (f *File) Held() Map {
+	m := f.mapping.Load()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return append(m.present(), m.retired...)
+}
+
+// Adopt is a write of the extent that moves no data. The file must have a map.
+func (f *File) Adopt(e Extent) {
+	m := f.mapping.Load()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	f.pool.Hold(e.Run)
+	for n := range e.Count {
+		i, place := e.Off/Size+int64(n), e.First+Place(n)
+		// A replay finds the place in the map already. The crash may have come before the punch.
+		m.hidden[i] = m.hidden[i] || m.at(i) == 0 || m.at(i) == place
+		f.set(m, i, place)
+	}
+}
+
+// set changes the map. Caller holds mu, and the new place.
+func (f *File) set(m *mapping, i int64, to Place) {
+	if was := Place(m.now[i].Swap(uint32(to))); was != 0 && Planted(ReleasedBeforeMap) {
+		f.pool.Release(Run{was, 1})
+	} else if was != 0 {
+		m.retired = append(m.retired, was)
+	}
+	m.changed = true
+	m.homeFirst = m.homeFirst || to == 0 && !Planted(MapBeforeHome)
+}
+
+// piece is the bytes [from, to) of a range. They are at home if place is 0, and otherwise at off in the run that
+// begins with place.
+type piece struct {
+	from, to int64
+	place    Place
+	off      int64
+}
+
+// pieces cuts a range of the file where it changes between home and places, or between runs.
+func (f *File) pieces(m *mapping, off, length int64) iter.Seq[piece] {
+	placeAt := func(off int64) Place {
+		if off -= f.lay.DataOff; off < 0 || off >= f.lay.Size {
+			return 0
+		}
+		return m.at(off / Size)
+	}
+	return func(yield func(piece) bool) {
+		for from := int64(0); from < length; {
+			p := piece{from: from, place: placeAt(off + from), off: (off + from) % Size}
+			p.to = from + Size - p.off
+			for last := p.place; p.to < length; p.to += Size {
+				next := placeAt(off + p.to)
+				if last == 0 && next != 0 || last != 0 && (next != last+1 || next.index() == 0) {
+					break
+				}
+				last = next
+			}
+			if p.to = min(p.to, length); !yield(p) {
+				return
+			}
+			from = p.to
+		}
+	}
+}
+
+// ReadAt implements disk.File. A file with a map has no end: what was never written reads as zeros.
+func (f *File) ReadAt(b []byte, off int64) (n int, err error) {
+	m := f.mapping.Load()
+	if m == nil {
+		return f.File.ReadAt(b, off)
+	}
+	for p := range f.pieces(m, off, int64(len(b))) {
+		if p.place == 0 {
+			err = readOrZeros(f.File, b[p.from:p.to], off+p.from)
+		} else {
+			err = f.pool.files.read(p.place, b[p.from:p.to], p.off)
+		}
+		if err != nil {
+			return int(p.from), err
+		}
+	}
+	return len(b), nil
+}
+
+// TryReadAt implements disk.File.
+func (f *File) TryReadAt(b []byte, off int64) (n int, err error) {
+	m := f.mapping.Load()
+	if m == nil {
+		return f.File.TryReadAt(b, off)
+	}
+	for p := range f.pieces(m, off, int64(len(b))) {
+		var from *file
+		if p.place == 0 {
+			_, err = f.File.TryReadAt(b[p.from:p.to], off+p.from)
+		} else if from, err = f.pool.files.use(p.place.file(), ifOpen); err == nil {
+			_, err = from.TryReadAt(b[p.from:p.to], p.place.offset()+p.off)
+			from.done()
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+	return len(b), nil
+}
+
+// placed yields the index of each 64 KiB of the data that a range of the file touches, and that is in a place.
+func (f *File) placed(m *mapping, off, length int64) iter.Seq[int64] {
+	return func(yield func(int64) bool) {
+		end := min(off+length-f.lay.DataOff, f.lay.Size)
+		for i := max(off-f.lay.DataOff, 0) / Size; i*Size < end; i++ {
+			if m.at(i) != 0 && !yield(i) {
+				return
+			}
+		}
+	}
+}
+
+func (f *File) mayChange(p Place) bool {
+	return f.pool.space.soleHolder(p) || Planted(NamedPlaceChanged)
+}
+
+// WriteWouldWait says whether a write of the range would have to read the disk, or to open a file.
+func (f *File) WriteWouldWait(off, length int64) bool {
+	m := f.mapping.Load()
+	if m == nil {
+		return false
+	}
+	for i := range f.placed(m, off, length) {
+		in, err := f.pool.files.use(m.at(i).file(), ifOpen)
+		if err != nil {
+			return true
+		}
+		if in.done(); !f.mayChange(m.at(i)) {
+			return true
+		}
+	}
+	return false
+}
+
+// WriteAt implements disk.File.
+func (f *File) WriteAt(b []byte, off int64) (n int, err error) {
+	m := f.mapping.Load()
+	if m == nil {
+		return f.File.WriteAt(b, off)
+	}
+	for i := range f.placed(m, off, int64(len(b))) {
+		if f.mayChange(m.at(i)) {
+			continue
+		}
+		if err := f.moveHome(m, i, b, off); err != nil {
+			return 0, err
+		}
+		f.pool.copied.Add(1)
+	}
+	for p := range f.pieces(m, off, int64(len(b))) {
+		if p.place == 0 {
+			n, err = f.File.WriteAt(b[p.from:p.to], off+p.from)
+		} else {
+			n, err = f.writeInPlace(m, p, b[p.from:p.to])
+		}
+		if err != nil {
+			return int(p.from) + n, err
+		}
+	}
+	return len(b), nil
+}
+
+// WriteDirect implements disk.File.
+func (f *File) WriteDirect(b []byte, off int64) (int, error) { return f.WriteAt(b, off) }
+
+func (f *File) writeInPlace(m *mapping, p piece, b []byte) (int, error) {
+	to, err := f.pool.files.use(p.place.file(), orCreate)
+	if err != nil {
+		return 0, err
+	}
+	defer to.done()
+	n, err := to.WriteAt(b, p.place.offset()+p.off)
+	changes := to.changes.Add(uint64(len(b)+BlockSize-1) / BlockSize)
+	m.dirtyMu.Lock()
+	defer m.dirtyMu.Unlock()
+	m.dirty[to] = changes
+	return n, err
+}
+
+var placeBufs = sync.Pool{New: func() any { return new([Size]byte) }}
+
+// moveHome copies the i-th 64 KiB from their place into the home file, together with what a write of b at off
+// changes in them. It does not read these bytes, so that the write can replace a bad sector.
+func (f *File) moveHome(m *mapping, i int64, b []byte, off int64) error {
+	buf := placeBufs.Get().(*[Size]byte)
+	defer placeBufs.Put(buf)
+	home := f.lay.DataOff + i*Size
+	from, to := max(off-home, 0), min(off+int64(len(b))-home, Size)
+	copy(buf[from:to], b[home+from-off:])
+	if err := f.pool.files.read(m.at(i), buf[:from], 0); err != nil {
+		return err
+	}
+	if err := f.pool.files.read(m.at(i), buf[to:], to); err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.hidden[i] = true // if the write fails half-way
+	if _, err := f.File.WriteAt(buf[:], home); err != nil {
+		return err
+	}
+	f.set(m, i, 0)
+	return nil
+}
+
+var zeros [Size]byte
+
+// PunchHole implements disk.File.
+func (f *File) PunchHole(off, length int64) error {
+	m := f.mapping.Load()
+	if m == nil {
+		return f.File.PunchHole(off, length)
+	}
+	for i := range f.placed(m, off, length) {
+		home := f.lay.DataOff + i*Size
+		if from, to := max(off, home), min(off+length, home+Size); to-from < Size {
+			if err := f.moveHome(m, i, zeros[:to-from], from); err != nil {
+				return err
+			}
+		}
+	}
+	if err := f.File.PunchHole(off, length); err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for i := range f.placed(m, off, length) {
+		f.set(m, i, 0)
+	}
+	return nil
+}
+
+// DropCache implements filesys.DropCache. The pool has dropped the cache of its files when it opened them.
+func (f *File) DropCache() error { return filesys.DropCache(f.File) }
+
+// ExpectSize implements filesys.ExpectSize.
+func (f *File) ExpectSize(size int64) { filesys.ExpectSize(f.File, size) }
+
+// WritesInPlace implements filesys.WritesInPlace.
+func (f *File) WritesInPlace(off, length int64) bool {
+	return f.mapping.Load() == nil && filesys.WritesInPlace(f.File, off, length)
+}

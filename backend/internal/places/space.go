@@ -1,0 +1,281 @@
+package places
+
+import (
+	"cmp"
+	"iter"
+	"math/bits"
+	"slices"
+	"sync"
+)
+
+const (
+	// Size is the size of a place in bytes.
+	Size = 64 << 10
+	// MaxRun is the number of places in a file.
+	MaxRun    = 1024
+	fileBytes = MaxRun * Size
+	// maxFiles makes every place fit 32 bits: 256 TiB.
+	maxFiles = 1 << 32 / MaxRun
+)
+
+// Place is the number of its file times MaxRun, plus its index in the file. Files are numbered from 1, so 0 is no
+// place.
+type Place uint32
+
+func (p Place) file() int     { return int(p / MaxRun) }
+func (p Place) index() int    { return int(p % MaxRun) }
+func (p Place) offset() int64 { return int64(p.index()) * Size }
+
+// Run is consecutive places of one file.
+type Run struct {
+	First Place
+	Count int
+}
+
+// Bytes returns the size of the places.
+func (r Run) Bytes() int64 { return int64(r.Count) * Size }
+
+func (r Run) valid() bool {
+	return r.First.file() > 0 && r.Count > 0 && r.Count <= MaxRun-r.First.index()
+}
+
+func (r Run) all(yield func(Place) bool) {
+	for i := 0; i < r.Count && yield(r.First+Place(i)); i++ {
+	}
+}
+
+// bitmap has a bit for each place of a file.
+type bitmap [MaxRun / 64]uint64
+
+func (b *bitmap) has(i int) bool { return b[i/64]&(1<<(i%64)) != 0 }
+
+// set returns by how much the number of bits has changed.
+func (b *bitmap) set(i int, to bool) int {
+	if b.has(i) == to {
+		return 0
+	}
+	if b[i/64] ^= 1 << (i % 64); to {
+		return 1
+	}
+	return -1
+}
+
+func (b bitmap) inverted() bitmap {
+	for i := range b {
+		b[i] = ^b[i]
+	}
+	return b
+}
+
+// next returns the first index from i on whose bit is as wanted, or MaxRun.
+func (b *bitmap) next(i int, want bool) int {
+	for ; i < MaxRun; i = (i/64 + 1) * 64 {
+		word := b[i/64]
+		if !want {
+			word = ^word
+		}
+		if word >>= i % 64; word != 0 {
+			return i + bits.TrailingZeros64(word)
+		}
+	}
+	return MaxRun
+}
+
+// runs yields the runs of set bits, as places of a file.
+func (b bitmap) runs(file int) iter.Seq[Run] {
+	return func(yield func(Run) bool) {
+		for i := b.next(0, true); i < MaxRun; {
+			end := b.next(i, false)
+			if !yield(Run{Place(file*MaxRun + i), end - i}) {
+				return
+			}
+			i = b.next(end, true)
+		}
+	}
+}
+
+// usage is the state of a file's places. A file without held and spare places does not exist.
+type usage struct {
+	held, spare bitmap
+	// failed: a sync of the file has failed. Its places are neither taken nor changed any more.
+	failed bool
+}
+
+// space counts the holders of places, and finds free ones. It does no IO.
+type space struct {
+	mu sync.Mutex
+	// files is indexed by the number of the file.
+	files []usage
+	// shared has the number of holders beyond the first.
+	shared map[Place]int
+	spares int
+	// known is the first file of which all holders are known, and 0 while not even those of the log are.
+	known int
+	// inSpares and inFree look for runs of spares, and of any free places.
+	inSpares, inFree search
+}
+
+// search is a next-fit search. It goes on in the file where it ended.
+type search struct {
+	file int
+	// fails is the shortest run that is known not to exist, 0 for none.
+	fails int
+}
+
+func (s *space) usageOf(file int) *usage {
+	if file >= len(s.files) {
+		s.files = append(s.files, make([]usage, file+1-len(s.files))...)
+	}
+	return &s.files[file]
+}
+
+// start records the files of an earlier process. All their free places may have blocks.
+func (s *space) start(existing []int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.usageOf(0)
+	for _, file := range existing {
+		s.spareAll(file)
+	}
+	s.known = len(s.files)
+}
+
+func (s *space) spareAll(file int) {
+	u := s.usageOf(file)
+	for i := range MaxRun {
+		s.spares += u.spare.set(i, !u.held.has(i))
+	}
+	s.inSpares.fails, s.inFree.fails = 0, 0
+}
+
+// counted records that all holders are known.
+func (s *space) counted() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.known, s.inSpares.fails, s.inFree.fails = 1, 0, 0
+}
+
+// take returns n free places with one holder. It prefers spares, then holes, then a new file.
+func (s *space) take(n int) (Run, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.known == 0 || n > MaxRun {
+		return Run{}, false
+	}
+	first := s.find(&s.inSpares, n, func(u *usage) bitmap { return u.spare })
+	if first == 0 {
+		first = s.find(&s.inFree, n, func(u *usage) bitmap { return u.held.inverted() })
+	}
+	if first == 0 && len(s.files) == maxFiles {
+		return Run{}, false
+	}
+	first = cmp.Or(first, Place(len(s.files)*MaxRun))
+	if *s.usageOf(first.file()) == (usage{}) {
+		s.spareAll(first.file()) // a new file gets all its blocks at once
+	}
+	run := Run{first, n}
+	s.holdLocked(run.all)
+	return run, true
+}
+
+func (s *space) find(at *search, n int, candidates func(*usage) bitmap) Place {
+	if at.fails != 0 && n >= at.fails {
+		return 0
+	}
+	for range len(s.files) - s.known {
+		if at.file < s.known || at.file >= len(s.files) {
+			at.file = s.known
+		}
+		for run := range candidates(&s.files[at.file]).runs(at.file) {
+			if run.Count >= n && !s.files[at.file].failed {
+				return run.First
+			}
+		}
+		at.file++
+	}
+	at.fails = n
+	return 0
+}
+
+func (s *space) hold(places iter.Seq[Place]) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.holdLocked(places)
+}
+
+func (s *space) holdLocked(places iter.Seq[Place]) {
+	for p := range places {
+		u := s.usageOf(p.file())
+		s.spares += u.spare.set(p.index(), false)
+		if u.held.set(p.index(), true) == 0 {
+			s.shared[p]++
+		}
+	}
+}
+
+// release takes one holder from each place. The places that are free then are spares if they have blocks.
+func (s *space) release(places iter.Seq[Place], haveBlocks bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for p := range places {
+		switch s.shared[p] {
+		case 0:
+			u := s.usageOf(p.file())
+			u.held.set(p.index(), false)
+			s.spares += u.spare.set(p.index(), haveBlocks && !u.failed)
+			s.inSpares.fails, s.inFree.fails = 0, 0
+		case 1:
+			delete(s.shared, p)
+		default:
+			s.shared[p]--
+		}
+	}
+}
+
+// soleHolder says whether the caller, who holds the place, may change it.
+func (s *space) soleHolder(p Place) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.known != 0 && s.shared[p] == 0 && !s.usageOf(p.file()).failed
+}
+
+// takeExcess takes spares until at most keep are left, so that the caller can free their blocks. It begins with the
+// shortest runs, which few payloads fit. A file of which nothing is held is one run of MaxRun.
+func (s *space) takeExcess(keep int) (excess []Run) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.known != 1 || s.spares <= keep {
+		return nil
+	}
+	for file := range s.files {
+		u := &s.files[file]
+		if u.held == (bitmap{}) && u.spare != (bitmap{}) {
+			excess = append(excess, Run{Place(file * MaxRun), MaxRun})
+		} else {
+			excess = slices.AppendSeq(excess, u.spare.runs(file))
+		}
+	}
+	slices.SortStableFunc(excess, func(a, b Run) int { return a.Count - b.Count })
+	for i, run := range excess {
+		if s.holdLocked(run.all); s.spares <= keep {
+			return excess[:i+1]
+		}
+	}
+	return excess
+}
+
+func (s *space) fail(file int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	u := s.usageOf(file)
+	for i := range MaxRun {
+		s.spares += u.spare.set(i, false)
+	}
+	u.failed = true
+}
+
+func (s *space) spareCount() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.spares
+}

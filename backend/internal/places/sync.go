@@ -1,0 +1,86 @@
+package places
+
+import "maps"
+
+// SyncData implements disk.File. The order is: the changes in places, the data that was copied home, and then the
+// map. Only then are the former places released, and the data punched that places hide. After an error, the former
+// places stay held.
+func (f *File) SyncData() error {
+	m := f.mapping.Load()
+	if m == nil {
+		return f.File.SyncData()
+	}
+	next, retired, homeFirst := m.capture()
+	err := f.syncPlaces(m)
+	if err == nil && next != nil {
+		err = f.writeMap(next, homeFirst)
+	}
+	if err == nil {
+		err = f.File.SyncData()
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err != nil {
+		m.retired = append(m.retired, retired...)
+		m.changed, m.homeFirst = m.changed || next != nil, m.homeFirst || homeFirst
+		return err
+	}
+	if next != nil {
+		f.pool.ReleaseMap(retired)
+		f.punchHidden(m, next)
+	}
+	return nil
+}
+
+// capture returns the map to write, nil if it has not changed, and the places that it no longer names.
+func (m *mapping) capture() (next, retired Map, homeFirst bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.changed {
+		next = m.present()
+	}
+	retired, homeFirst = m.retired, m.homeFirst
+	m.retired, m.changed, m.homeFirst = nil, false, false
+	return next, retired, homeFirst
+}
+
+// syncPlaces makes the changes that the chunk has made in places durable.
+func (f *File) syncPlaces(m *mapping) error {
+	m.dirtyMu.Lock()
+	dirty := maps.Clone(m.dirty)
+	m.dirtyMu.Unlock()
+	for in, changes := range dirty {
+		if err := f.pool.files.sync(in, changes); err != nil {
+			return err
+		}
+	}
+	m.dirtyMu.Lock()
+	defer m.dirtyMu.Unlock()
+	maps.DeleteFunc(m.dirty, func(in *file, changes uint64) bool { return changes == dirty[in] })
+	return nil
+}
+
+func (f *File) writeMap(next Map, homeFirst bool) error {
+	if homeFirst {
+		if err := f.File.SyncData(); err != nil {
+			return err
+		}
+	}
+	_, err := f.File.WriteAt(next.Encode(f.lay.Chunk), f.lay.MapOff)
+	return err
+}
+
+// punchHidden frees the data at home that neither the durable map nor the present one shows. A failure only wastes
+// space. Caller holds mu.
+func (f *File) punchHidden(m *mapping, durable Map) {
+	for first := 0; first < len(durable); first++ {
+		end := first
+		for ; end < len(durable) && m.hidden[end] && durable[end] != 0 && m.at(int64(end)) != 0; end++ {
+			m.hidden[end] = false
+		}
+		if end > first {
+			_ = f.File.PunchHole(f.lay.DataOff+int64(first)*Size, int64(end-first)*Size)
+			first = end
+		}
+	}
+}
