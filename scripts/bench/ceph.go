@@ -10,9 +10,11 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/identity"
 )
 
-// cephConf is a cluster on loopback, without authentication or encryption. BlueStore has its settings for
+// cephConf is a cluster on loopback. It encrypts if ours does, and otherwise checksums its messages. BlueStore has its settings for
 // flash, whatever the disk says of itself. The client has no cache.
 const cephConf = `[global]
 fsid = {fsid}
@@ -20,9 +22,11 @@ mon host = {mon}
 ms bind msgr1 = false
 public addr = 127.0.0.1
 cluster addr = 127.0.0.1
-auth cluster required = none
-auth service required = none
-auth client required = none
+keyring = {dir}/keyring
+auth allow insecure global id reclaim = false
+ms cluster mode = {mode}
+ms service mode = {mode}
+ms client mode = {mode}
 run dir = {dir}
 log file = {dir}/$name.log
 mon cluster log file = {dir}/cluster.log
@@ -47,15 +51,19 @@ const (
 // ceph is a Ceph cluster of one monitor and three OSDs, with an image that fio uses through librbd.
 type ceph struct {
 	*server
-	dir     string
-	daemons []*exec.Cmd
-	err     error // of the first step that failed
+	dir, mode string
+	daemons   []*exec.Cmd
+	err       error // of the first step that failed
 }
 
 func cephServer(c config) *server {
+	mode := "secure"
+	if c.tls == identity.ModeOff {
+		mode = "crc"
+	}
 	dir := filepath.Join(c.dir, "ceph")
 	s := &server{name: "Ceph RBD", socket: dir, size: int64(c.sizeMiB) << 20, env: []string{"CEPH_CONF=" + dir + "/ceph.conf"}}
-	cluster := &ceph{server: s, dir: dir}
+	cluster := &ceph{server: s, dir: dir, mode: mode}
 	s.startCeph, s.down = cluster.up, cluster.kill
 	return s
 }
@@ -67,14 +75,21 @@ func (c *ceph) up() error {
 	if err := os.MkdirAll(c.dir, 0o700); err != nil {
 		return err
 	}
-	conf := strings.NewReplacer("{fsid}", cephID+"f", "{mon}", cephMonitor, "{dir}", c.dir, "{size}", fmt.Sprint(c.size*5/4+2<<30))
+	block, keyring := c.size*5/4+768<<20, c.dir+"/keyring"
+	conf := strings.NewReplacer("{fsid}", cephID+"f", "{mon}", cephMonitor, "{dir}", c.dir, "{size}", fmt.Sprint(block), "{mode}", c.mode)
 	c.err = os.WriteFile(c.dir+"/ceph.conf", []byte(conf.Replace(cephConf)), 0o600)
+	c.do("ceph-authtool", "--create-keyring", keyring, "--gen-key", "-n", "mon.", "--cap", "mon", "allow *")
+	for _, name := range []string{"client.admin", "osd.0", "osd.1", "osd.2"} {
+		c.do("ceph-authtool", keyring, "--gen-key", "-n", name, "--cap", "mon", "allow *", "--cap", "osd", "allow *", "--cap", "mgr", "allow *")
+	}
 	c.do("monmaptool", "--create", "--fsid", cephID+"f", "--addv", "a", cephMonitor, c.dir+"/monmap")
-	c.do("ceph-mon", "--mkfs", "-i", "a", "--monmap", c.dir+"/monmap")
+	c.do("ceph-mon", "--mkfs", "-i", "a", "--monmap", c.dir+"/monmap", "--keyring", keyring)
 	c.spawn("ceph-mon", "a")
 	for i := range 3 {
 		id := strconv.Itoa(i)
 		c.do("mkdir", c.dir+"/osd"+id)
+		// Written once, so that BlueStore does not pay for the allocations of the file system below it.
+		c.do("dd", "if=/dev/zero", "of="+c.dir+"/osd"+id+"/block", "bs=4M", fmt.Sprint("count=", block>>22+1), "oflag=direct")
 		c.do("ceph", "osd", "new", cephID+id)
 		c.do("ceph-osd", "-i", id, "--mkfs", "--osd-uuid", cephID+id)
 		c.spawn("ceph-osd", id)

@@ -4,6 +4,7 @@
 package main
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -51,10 +52,10 @@ func main() {
 	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 4096")
 	flag.IntVar(&c.rounds, "rounds", 3, "times that each server runs each workload")
 	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 12s, and a quarter of it for reads")
-	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file", "which comparisons: memory, file, wide, tls, cluster, sustained, aged, growth, snapshots, iscsi-memory, iscsi-file")
+	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file", "which comparisons: memory, file, wide, tls, cluster, sustained, sustained-tls, aged, growth, snapshots, iscsi-memory, iscsi-file")
 	flag.DurationVar(&c.age, "age", 10*time.Minute, "how long the set aged kills and restarts servers before it measures")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
-	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster")
+	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster, and so whether Ceph encrypts; default of the set sustained: off")
 	flag.StringVar((*string)(&c.oldTLS), "old-tls", "require", "--tls of the cluster of -old")
 	flag.StringVar(&c.workload, "workload", "", "only workloads whose name contains this; in the set snapshots some of cut,first,read,clone,rollback,rm")
 	flag.StringVar(&c.server, "server", "", "only servers whose name contains one of these words, divided by commas")
@@ -115,8 +116,11 @@ func run(c config) error {
 				return err
 			}
 			continue
-		case "sustained":
-			c = c.sustained()
+		case "sustained", "sustained-tls":
+			c = c.sustained(set)
+			if c.dir, err = os.MkdirTemp(dir, ""); err != nil {
+				return err
+			}
 		}
 		servers, err := serversOf(set, c)
 		if err != nil {
@@ -140,6 +144,9 @@ func run(c config) error {
 		err = compare(c, results, fill, interrupted)
 		for _, s := range servers {
 			s.stop()
+		}
+		if c.dir != dir { // some 40 GB
+			err = errors.Join(err, os.RemoveAll(c.dir))
 		}
 		if err != nil {
 			return err
@@ -188,6 +195,9 @@ func compare(c config, results *results, fill workload, interrupted <-chan os.Si
 				case <-interrupted:
 					return fmt.Errorf("interrupted")
 				default:
+				}
+				if err := s.prepareCache(c, w); err != nil {
+					return fmt.Errorf("%s on %s: %w", w.name, s.name, err)
 				}
 				r, err := s.run(w, c.timeOf(set, w), c.sizeMiB)
 				if err != nil {

@@ -48,6 +48,8 @@ type server struct {
 	// the export was filled. steady: runs say whether they end as fast as they begin.
 	age    func() error
 	steady bool
+	// warm: the export was read whole since the last run that wrote, or emptied the page cache.
+	warm bool
 
 	cmd *exec.Cmd
 	log bytes.Buffer
@@ -114,14 +116,14 @@ func serversOf(set string, c config) ([]*server, error) {
 			mk("nbdkit tls", "nbdkit", "-f", "--tls=require", "--tls-verify-peer", "--tls-certificates="+c.tlsDir(), "-U", "{sock}", "memory", size))
 	case "cluster":
 		return clusterServers(c, ours)
-	case "sustained":
+	case "sustained", "sustained-tls":
 		return sustainedServers(c, ours)
 	case "aged":
 		return agedServers(c, ours)
 	case "iscsi-memory", "iscsi-file":
 		return iscsiServers(set, c)
 	}
-	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, aged, growth, snapshots, iscsi-memory or iscsi-file", set)
+	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, sustained-tls, aged, growth, snapshots, iscsi-memory or iscsi-file", set)
 }
 
 func (s *server) start() error {
@@ -254,6 +256,9 @@ func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, er
 	}
 	if w.rw == wideFill.rw {
 		args = append(args, "--number_ios="+strconv.Itoa(sizeMiB/16)) // or fio goes round until all is full
+	}
+	if strings.HasSuffix(w.name, "unaligned") {
+		args = append(args, "--blockalign=4k", "--norandommap")
 	}
 	if w.gib > 0 {
 		sizeMiB = w.gib << 10

@@ -3,21 +3,30 @@ package main
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/playground"
 )
 
 // The set "sustained" shows what a cluster does after the first seconds: its volume does not fit into the
-// raft log, all of it was written before, its servers were killed and restarted, and runs are long.
+// raft log, all of it was written before, its servers were killed and restarted, and runs are long. Neither
+// side encrypts; in the set "sustained-tls" both do.
 
 // sustained returns c with the defaults of this set.
-func (c config) sustained() config {
+func (c config) sustained(set string) config {
+	if set == "sustained" && !c.given["tls"] {
+		c.tls, c.oldTLS = identity.ModeOff, identity.ModeOff
+	}
 	if !c.given["size"] {
 		c.sizeMiB = 4 << 10
 	}
@@ -29,7 +38,7 @@ func (c config) sustained() config {
 
 // timeOf returns the length of one run. Reads leave no work behind that could pile up, so a quarter is enough.
 func (c config) timeOf(set string, w workload) time.Duration {
-	if set == "sustained" && !strings.Contains(w.rw, "write") {
+	if strings.HasPrefix(set, "sustained") && !strings.Contains(w.rw, "write") {
 		return c.runtime / 4
 	}
 	return c.runtime
@@ -70,6 +79,35 @@ func (s *server) restartOthers(cluster *playground.Cluster) error {
 		s.others[i] = process{cs.ID, cs.PID}
 	}
 	return nil
+}
+
+// prepareCache empties the page cache for a cold workload. Before other reads, it has the server read all once.
+func (s *server) prepareCache(c config, w workload) (err error) {
+	cold := strings.HasSuffix(w.name, "cold")
+	wasWarm := s.warm
+	s.warm = !cold && !strings.Contains(w.rw, "write")
+	switch {
+	case !s.steady:
+	case cold:
+		syscall.Sync()
+		err = filepath.WalkDir(c.dir, dropCache)
+	case s.warm && !wasWarm:
+		_, err = s.run(workload{name: "warm", rw: "read", bs: "1M", depth: 16, numJobs: 1}, 0, c.sizeMiB)
+	}
+	return err
+}
+
+// dropCache ignores files that the servers remove meanwhile.
+func dropCache(path string, entry fs.DirEntry, err error) error {
+	if err != nil || !entry.Type().IsRegular() {
+		return nil
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	return unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 }
 
 // rateMillis is the time between two entries of fio's log of rates.

@@ -31,6 +31,8 @@ func workloads(set, filter string) []workload {
 		all = wideWorkloads
 	case "sustained", "aged":
 		all = sustainedWorkloads
+	case "sustained-tls":
+		all = encryptedWorkloads
 	}
 	var chosen []workload
 	for _, w := range all {
@@ -73,13 +75,22 @@ var (
 	}
 	sustainedWorkloads = []workload{
 		{"1M write QD16", "write", "1M", 16, 1, "", 0},
+		{"128k write QD16", "write", "128k", 16, 1, "", 0},
+		{"1M randwrite QD16, unaligned", "randwrite", "1M", 16, 1, "", 0},
 		{"4k randwrite QD1", "randwrite", "4k", 1, 1, "", 0},
 		{"4k randwrite QD32", "randwrite", "4k", 32, 1, "", 0},
 		{"4k randwrite QD128", "randwrite", "4k", 128, 1, "", 0},
+		{"1M read QD16, cold", "read", "1M", 16, 1, "", 0},
 		{"1M read QD16", "read", "1M", 16, 1, "", 0},
 		{"4k randread QD1", "randread", "4k", 1, 1, "", 0},
 		{"4k randread QD32", "randread", "4k", 32, 1, "", 0},
 		{"4k randread QD128", "randread", "4k", 128, 1, "", 0},
+	}
+	encryptedWorkloads = []workload{
+		{"1M write QD16", "write", "1M", 16, 1, "", 0},
+		{"4k randwrite QD32", "randwrite", "4k", 32, 1, "", 0},
+		{"1M read QD16", "read", "1M", 16, 1, "", 0},
+		{"4k randread QD32", "randread", "4k", 32, 1, "", 0},
 	}
 	wideWorkloads = []workload{
 		{"4k randwrite QD32 in 16 GiB", "randwrite", "4k", 32, 1, "", 16},
