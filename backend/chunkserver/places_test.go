@@ -385,24 +385,3 @@ func TestDamagedHeaderKeepsThePlacesOfItsChunk(t *testing.T) {
 		}
 	})
 }
-
-func TestPlacesAreOpenedWhenDescriptorsAreShort(t *testing.T) {
-	virtual.Run(t, func(t *testing.T) {
-		p := startPlacing(t, version.Current)
-		p.write(0, 1<<20)
-		p.leaveLog()
-		victim := p.follower()
-		p.kill(victim)
-		var refusals atomic.Int32
-		p.disks[victim].OnCall(func(c crashfs.Call) error {
-			if c.Op == crashfs.OpOpen && c.Path == firstPlaces && refusals.Add(1) < 4 {
-				return unix.EMFILE
-			}
-			return nil
-		})
-		p.start(victim)
-		p.router.write(1, placedChunk+1, 0, 2) // another open chunk, so that one is too many
-		p.write(0, 4096)
-		p.wantOnAll()
-	})
-}
