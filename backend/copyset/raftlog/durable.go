@@ -60,7 +60,8 @@ func (g *Group) WaitDurable(index uint64) error {
 			l.mu.Unlock()
 			return err
 		}
-		done := l.roundDone(g.round)
+		// The entry may be in the round that is being written, though the group has queued more since.
+		done := l.roundDone(min(g.round, l.durableRound+1))
 		l.mu.Unlock()
 		if err := l.await(done); err != nil {
 			return err
