@@ -75,7 +75,8 @@ func (st *ioStream) startOp(frame []byte) error {
 	} else if r.op.Kind != backend.OpRead || !r.try(target) {
 		target.Submit(&r.op)
 	}
-	// r may be in use for another request now. The replica has copied the payload of a change.
+	// r may be in use for another request now. The replica has copied the payload of a change, or keeps its
+	// buffer of package bulk.
 	return nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"sync"
 	"time"
 
@@ -220,6 +221,7 @@ func (st *ioStream) send(ctx context.Context) {
 			return
 		case <-st.wake:
 		}
+		runtime.Gosched() // the copysets that are ready to run add their replies first
 		st.mu.Lock()
 		for st.pendingLocked() {
 			st.sendLocked(true)

@@ -159,6 +159,18 @@ func TestLargeWriteIsWrittenOnceWhenAllServersAreUpgraded(t *testing.T) {
 	})
 }
 
+func TestLargeWritesOfAnyAlignmentKeepTheirChecksums(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p := startPlacing(t, version.Current)
+		for _, off := range []int64{0, 1, 60, 512, 4096, 64<<10 - 1} {
+			for _, end := range []int64{64 << 10, 128<<10 - 1, 128 << 10, 132 << 10, 1<<20 - 512, 1 << 20} {
+				p.write(off, end-off)
+				p.wantOnAll()
+			}
+		}
+	})
+}
+
 func TestLogIsNotReadBackWhileItIsWritten(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		c := startCluster(t, 3, 4, func(_ int, o *Options) { o.Log.SegmentBytes, o.Log.CacheBytes = 4<<20, 3<<20 })

@@ -60,7 +60,7 @@ type Options struct {
 	// catch up, and the old entries that it sends to a learner; shared by the replicas of a disk. Nil for no limit.
 	Throttle Throttle
 	// InFlight is how many entries a leader has in flight at once. Changes that come meanwhile
-	// share the next entry. Default 4. Of entries above 256 KiB there may be four times as many.
+	// share the next entry. Default 4. Of full entries and large writes there may be four times as many.
 	InFlight int
 	// TrailingBytes returns how much of the log a raft snapshot keeps for followers that are a
 	// little behind. Default 16 MiB.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/backend/internal/bulk"
 )
 
 const (
@@ -93,9 +94,8 @@ type proposer struct {
 
 var errOverload = fmt.Errorf("%w: too many changes wait in the copyset", backend.ErrOverload)
 
-// add copies op into the entry under construction.
+// add accepts a change. A large write is an entry of its own, in the buffer into which it was received.
 func (p *proposer) add(op *backend.Op) error {
-	size := state.EncodedOp(op)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
@@ -106,33 +106,46 @@ func (p *proposer) add(op *backend.Op) error {
 	case p.delayedLocked(op.Volume):
 		return errDelayed
 	}
-	b := p.building
-	if b != nil && (len(b.ops) >= state.MaxBatchOps || len(b.data)+size > state.MaxBatchBytes) {
-		p.queue = append(p.queue, b)
-		b = nil
-	}
-	if b == nil {
-		b = proposals.Get().(*proposal)
-		b.kind = state.KindBatch
-		room := size
-		if p.paused || len(p.inflight) >= p.opts.InFlight || len(p.inflight) > 0 && size < smallEntry { // more will follow
-			room = max(room, min(p.lastSize, state.MaxBatchBytes))
-		}
-		if room >= smallEntry && room == size {
-			room = 0 // append does not zero the memory that it copies to
-		}
-		b.data = state.NewCommand(room)
-		p.building = b
-	}
 	if p.ops == 0 && len(p.inflight) == 0 {
 		p.lastProgress = time.Now()
 	}
-	b.data = state.AppendOp(b.data, op)
-	b.ops = append(b.ops, op)
+	if op.Kind == backend.OpWrite && len(op.Data) >= bulk.MinBytes {
+		b := proposals.Get().(*proposal)
+		b.kind, b.ops = state.KindBatch, append(b.ops, op)
+		b.data = bulk.Prepend(state.AppendOpHeader(state.NewCommand(0), op), op.Data)
+		p.endBatch()
+		p.queue = append(p.queue, b)
+	} else {
+		p.addToBatch(op)
+	}
 	p.ops++
 	p.bytes += payload(op)
 	p.proposeQueued()
 	return nil
+}
+
+// addToBatch copies op into the entry under construction. Caller holds mu.
+func (p *proposer) addToBatch(op *backend.Op) {
+	size := state.EncodedOp(op)
+	if b := p.building; b != nil && (len(b.ops) >= state.MaxBatchOps || len(b.data)+size > state.MaxBatchBytes) {
+		p.endBatch()
+	}
+	if p.building == nil {
+		if p.paused || len(p.inflight) > 0 { // more will follow
+			size = max(size, p.lastSize)
+		}
+		p.building = proposals.Get().(*proposal)
+		p.building.kind, p.building.data = state.KindBatch, state.NewCommand(size)
+	}
+	b := p.building
+	b.data, b.ops = state.AppendOp(b.data, op), append(b.ops, op)
+}
+
+// endBatch queues the entry under construction, if there is one. Caller holds mu.
+func (p *proposer) endBatch() {
+	if p.building != nil {
+		p.queue, p.building = append(p.queue, p.building), nil
+	}
 }
 
 func payload(op *backend.Op) int64 { return int64(len(op.Data)) }
@@ -146,10 +159,7 @@ func (p *proposer) command(kind state.Kind, count int, data []byte, done func(er
 	}
 	b := proposals.Get().(*proposal)
 	b.kind, b.count, b.data, b.done = kind, count, data, done
-	if p.building != nil {
-		p.queue = append(p.queue, p.building)
-		p.building = nil
-	}
+	p.endBatch()
 	p.queue = append(p.queue, b)
 	p.proposeQueued()
 	return nil
@@ -194,6 +204,7 @@ func (p *proposer) proposeQueued() {
 			}
 		case p.building != nil && (len(p.inflight) == 0 || len(p.building.data) >= smallEntry):
 			b, p.building = p.building, nil
+			p.lastSize = len(b.data)
 		default:
 			return
 		}
@@ -201,14 +212,10 @@ func (p *proposer) proposeQueued() {
 	}
 }
 
-// inFlightLimit is higher if the next entry is large: it gains little by waiting, and a sequential writer keeps only
-// one copyset busy. Caller holds mu.
+// inFlightLimit is higher if the next entry is complete: it gains nothing by waiting, and a sequential writer keeps
+// only one copyset busy. Caller holds mu.
 func (p *proposer) inFlightLimit() int {
-	next := p.building
 	if len(p.queue) > 0 {
-		next = p.queue[0]
-	}
-	if next != nil && len(next.data) > state.MaxBatchBytes/2 {
 		return min(4*p.opts.InFlight, maxInFlight)
 	}
 	return p.opts.InFlight
@@ -221,7 +228,6 @@ func (p *proposer) proposeOne(b *proposal) {
 	count := b.count
 	if b.kind == state.KindBatch {
 		count = len(b.ops)
-		p.lastSize = len(b.data)
 	}
 	state.SealCommand(b.data, b.kind, count, p.origin, b.number)
 	if p.ops == 0 && len(p.inflight) == 0 {

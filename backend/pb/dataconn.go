@@ -1,6 +1,7 @@
 package pb
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/bulk"
 	"github.com/opencurve/curve-nbd/backend/socket"
 )
 
@@ -55,6 +57,8 @@ type DataConn struct {
 	in       []byte
 	from, to int
 	large    *[]byte
+	// afterLarge: the next frame is probably large too, so what is read ahead would have to be copied.
+	afterLarge bool
 	// joined has the prefixes and small frames that vector points to.
 	joined []byte
 	vector [][]byte
@@ -96,7 +100,7 @@ func (d *DataConn) Receive() ([]byte, error) {
 	if size > MaxFrame || status != StatusOK && size > MaxText {
 		return nil, badFrame("%d bytes with status %v are too many", size, status)
 	}
-	frame, err := d.next(int(size))
+	frame, err := d.frame(int(size))
 	switch {
 	case err != nil:
 		return nil, err
@@ -106,6 +110,23 @@ func (d *DataConn) Receive() ([]byte, error) {
 		return nil, errEmptyFrame
 	}
 	return frame, nil
+}
+
+// frame returns the next frame. A large write gets a buffer of its own, which becomes its raft entry.
+func (d *DataConn) frame(size int) ([]byte, error) {
+	if d.afterLarge = size >= bulk.MinBytes; !d.afterLarge {
+		return d.next(size)
+	}
+	first, err := d.next(1)
+	if err != nil {
+		return nil, err
+	}
+	if d.from--; Type(first[0]) != TypeOp {
+		return d.next(size)
+	}
+	ahead := d.in[d.from:min(d.to, d.from+size)]
+	d.from += len(ahead)
+	return bulk.Read(io.MultiReader(bytes.NewReader(ahead), d.conn), size)
 }
 
 // next returns the next n bytes.
@@ -120,7 +141,11 @@ func (d *DataConn) next(n int) ([]byte, error) {
 			return *d.large, err
 		}
 		d.to = copy(d.in, rest)
-		got, err := io.ReadAtLeast(d.conn, d.in[d.to:], n-d.to)
+		room := d.in
+		if d.afterLarge {
+			room = room[:max(n, minReadAhead)]
+		}
+		got, err := io.ReadAtLeast(d.conn, room[d.to:], n-d.to)
 		if d.to += got; err != nil {
 			return nil, err
 		}

@@ -10,6 +10,7 @@ import (
 	"testing/iotest"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/bulk"
 )
 
 // tape is a connection that has received something, and keeps what it is to send.
@@ -40,6 +41,9 @@ func TestFramesArriveWholeHoweverTheyAreCut(t *testing.T) {
 	var frames [][]byte
 	for i, size := range []int{1, joinBelow - 1, joinBelow, 80, minReadAhead, 32, maxReadAhead + 1, 4176, 4176, 9} {
 		frames = append(frames, bytes.Repeat([]byte{byte(i), 7, 9}, size)[:size])
+	}
+	for _, size := range []int{OpSize + 1<<20, bulk.MinBytes, OpSize, 4176, bulk.MinBytes + 1, bulk.MinBytes - 1} {
+		frames = append(frames, bytes.Repeat([]byte{byte(TypeOp), 7, 9}, size)[:size])
 	}
 	for name, cut := range map[string]func(io.Reader) io.Reader{
 		"whole": func(r io.Reader) io.Reader { return r }, "halves": iotest.HalfReader, "bytes": iotest.OneByteReader,

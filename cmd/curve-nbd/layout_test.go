@@ -44,11 +44,11 @@ var mayImport = map[string][]string{
 	"backend/mds/keeper":          {"backend", "backend/mds/store", "backend/pb", "backend/mds/internal/txn", "backend/internal/filesys"},
 	"backend/mds/store":           {"backend", "backend/disk", "backend/internal/machine", "backend/internal/lineage"},
 	"backend/mds/replicated":      {"backend", "backend/disk", "backend/mds/store", "backend/copyset/raftgroup", "backend/copyset/raftlog", "backend/copyset/raftnet", "backend/pb", "backend/socket", "backend/internal/latch", "backend/internal/raftnode", "backend/internal/stall", "backend/mds/internal/txn", "backend/internal/each", "backend/internal/filesys"},
-	"backend/pb":                  {"backend", "backend/socket", "backend/internal/each"},
+	"backend/pb":                  {"backend", "backend/internal/bulk", "backend/socket", "backend/internal/each"},
 	"backend/copyset":             {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/..."},
 	"backend/copyset/raftgroup":   {"backend", "backend/copyset/raftlog", "backend/copyset/raftnet"},
 	"backend/copyset/raftlog":     {"backend", "backend/disk", "backend/internal/filesys", "backend/internal/latch", "backend/internal/places"},
-	"backend/copyset/raftnet":     {"backend", "backend/beat", "backend/socket"},
+	"backend/copyset/raftnet":     {"backend", "backend/internal/bulk", "backend/beat", "backend/socket"},
 	"backend/chunkserver":         {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/machine", "backend/internal/raftnode", "backend/internal/stall", "backend/chunkserver/...", "backend/mds/keeper", "backend/pb", "backend/socket", "backend/internal/version", "backend/internal/each"},
 	"backend/remote":              {"backend", "backend/pb", "backend/internal/version", "backend/internal/each"},
 	"backend/memory":              {"backend"},
@@ -122,7 +122,8 @@ var mayImport = map[string][]string{
 	"backend/chunkserver/internal/leadership": {"backend"},
 	"backend/copyset/internal/state":          {"backend"},
 
-	"backend/internal/places":  {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/internal/latch"},
+	"backend/internal/bulk":    {},
+	"backend/internal/places":  {"backend", "backend/internal/bulk", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/internal/latch"},
 	"backend/internal/lineage": {},
 	"backend/internal/version": {"backend"},
 

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 	"net"
+
+	"github.com/opencurve/curve-nbd/backend/internal/bulk"
 )
 
 // copyBelow is the length from which bytes are not copied into a batch, but written from where they
@@ -95,7 +97,7 @@ func (m *message) end(h head) {
 	sum, from := uint32(0), m.at+8
 	for _, s := range q.spans[m.spans:] {
 		sum = crc32.Update(sum, castagnoli, q.arena[from:s.end])
-		sum = crc32.Update(sum, castagnoli, s.foreign)
+		sum = bulk.Update(sum, s.foreign)
 		from = s.end
 	}
 	sum = crc32.Update(sum, castagnoli, q.arena[from:])

@@ -144,11 +144,12 @@ func (in *inboundLink) request(h head, body []byte) error {
 	switch h.kind {
 	case typeAppend:
 		var a *raft.AppendEntriesRequest
-		if a, err = decodeAppend(body); err == nil {
+		in.link.unanswered.Add(1)
+		if a, err = decodeAppend(body, in.link.entries...); err == nil {
 			a.RPCHeader = in.peer.header
 			// Raft would commit up to the end of its own log, which this request may not have compared.
 			a.LeaderCommitIndex = min(a.LeaderCommitIndex, a.PrevLogEntry+uint64(len(a.Entries)))
-			r.term, r.size, r.rpc.Command = a.Term, int64(len(body)), a
+			r.term, r.size, r.rpc.Command = a.Term, int64(h.length), a
 		}
 	case typeSnapshot:
 		var s *raft.InstallSnapshotRequest

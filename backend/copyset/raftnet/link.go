@@ -7,10 +7,13 @@ import (
 	"hash/crc32"
 	"io"
 	"net"
+	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/bulk"
 	"github.com/opencurve/curve-nbd/backend/socket"
 )
 
@@ -22,6 +25,10 @@ type link struct {
 	kind        uint8
 	peer        backend.ServerID
 	incarnation uint64
+	// entries continue the body of a large AppendEntries while read has it handled.
+	entries [][]byte
+	// unanswered counts the AppendEntries that were read, until their answers are queued.
+	unanswered atomic.Int32
 
 	mu sync.Mutex
 	// work wakes the writing goroutine, space those who wait for a shorter queue.
@@ -104,8 +111,13 @@ func (l *link) write() {
 	for l.closed == nil && err == nil {
 		if l.pendingLocked() {
 			err = l.writeLocked(true)
-		} else {
-			l.work.Wait()
+			continue
+		}
+		if l.work.Wait(); l.kind == kindData {
+			// The copysets that are ready to run add their messages first.
+			l.mu.Unlock()
+			runtime.Gosched()
+			l.mu.Lock()
 		}
 	}
 	l.mu.Unlock()
@@ -143,7 +155,7 @@ const inlineBytes = 64 << 10
 // returns false if the queue is too long.
 func (l *link) sentLocked(before int) bool {
 	l.queued += l.fill.bytes - before
-	if before == 0 && l.spare != nil && !l.begun && l.queued <= inlineBytes {
+	if before == 0 && l.spare != nil && !l.begun && l.queued <= inlineBytes && !l.busyLocked() {
 		_ = l.writeLocked(false)
 	}
 	if l.pendingLocked() {
@@ -156,10 +168,20 @@ func (l *link) sentLocked(before int) bool {
 	return l.queued <= limit
 }
 
+// busyLocked says whether a data link has other requests in flight. Then more messages are about to follow, and the
+// writing goroutine sends them with one system call. One other request does not count: at queue depth 1, the slower
+// follower is often one write behind.
+func (l *link) busyLocked() bool {
+	return l.kind == kindData && (len(l.calls) > 2 || l.unanswered.Load() > 1)
+}
+
 var errQueueFull = errors.New("peer does not read what it is sent")
 
 // send queues a message with a copy of body. It never blocks.
 func (l *link) send(h head, body []byte) {
+	if h.kind == typeAppendAnswer {
+		l.unanswered.Add(-1)
+	}
 	l.mu.Lock()
 	if l.closed != nil {
 		l.mu.Unlock()
@@ -246,6 +268,8 @@ func (l *link) read(idle time.Duration, handle func(h head, body []byte) error) 
 		in.Discard(headBytes)
 		var body []byte
 		switch {
+		case h.kind == typeAppend && h.length >= bulk.MinBytes:
+			body = make([]byte, appendHeadBytes)
 		case h.kind == typeAppend || h.kind == typeSnapshot || h.kind == typeSnapshotPart:
 			body = make([]byte, h.length)
 		case int(h.length) > cap(scratch):
@@ -257,11 +281,19 @@ func (l *link) read(idle time.Duration, handle func(h head, body []byte) error) 
 		if _, err := io.ReadFull(in, body); err != nil {
 			return err
 		}
-		if sum = crc32.Update(sum, castagnoli, body); sum != h.sum {
+		if l.entries, err = readEntries(in, int(h.length)-len(body)); err != nil {
+			return err
+		}
+		sum = crc32.Update(sum, castagnoli, body)
+		for _, entry := range l.entries {
+			sum = bulk.Update(sum, entry)
+		}
+		if sum != h.sum {
 			return fmt.Errorf("%w: checksum %#x, want %#x: the network damages data", errWire, sum, h.sum)
 		}
 		if err := handle(h, body); err != nil {
 			return err
 		}
+		l.entries = nil
 	}
 }

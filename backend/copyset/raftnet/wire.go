@@ -193,11 +193,25 @@ func bodyLimit(kind uint8) uint32 {
 // reader reads the fields of a body one after the other. If the body is too short, it sets short,
 // and returns zeros.
 type reader struct {
-	b     []byte
+	b []byte
+	// more are the pieces of the body that follow b. No field spans two pieces.
+	more  [][]byte
 	short bool
 }
 
+// left returns the number of bytes that are not read yet.
+func (r *reader) left() int {
+	n := len(r.b)
+	for _, piece := range r.more {
+		n += len(piece)
+	}
+	return n
+}
+
 func (r *reader) bytes(n int) []byte {
+	if len(r.b) == 0 && len(r.more) > 0 {
+		r.b, r.more = r.more[0], r.more[1:]
+	}
 	if r.short || n > len(r.b) {
 		r.short = true
 		return nil
@@ -233,8 +247,8 @@ func (r *reader) end(what string) error {
 	switch {
 	case r.short:
 		return fmt.Errorf("%w: %s is cut short", errWire, what)
-	case len(r.b) != 0:
-		return fmt.Errorf("%w: %s has %d bytes too many", errWire, what, len(r.b))
+	case r.left() != 0:
+		return fmt.Errorf("%w: %s has %d bytes too many", errWire, what, r.left())
 	}
 	return nil
 }

@@ -1,11 +1,14 @@
 package raftnet
 
 import (
+	"bufio"
 	"encoding/binary"
 	"fmt"
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/opencurve/curve-nbd/backend/internal/bulk"
 )
 
 // An AppendEntries body: term 8, previous index 8, previous term 8, commit index
@@ -70,13 +73,35 @@ func putAppend(m *message, a *raft.AppendEntriesRequest, commit uint64) {
 	}
 }
 
-// decodeAppend decodes a body. The entries refer to b.
-func decodeAppend(b []byte) (*raft.AppendEntriesRequest, error) {
-	r := reader{b: b}
+// readEntries reads the last n bytes of an AppendEntries, each entry into memory of its own. So a large write ends
+// its buffer, as package bulk wants it. decodeAppend refuses the pieces if a length was wrong.
+func readEntries(in *bufio.Reader, n int) (entries [][]byte, err error) {
+	for n > 0 {
+		size := n
+		if n > appendEntryBytes && len(entries) < maxLogEntries {
+			header, err := in.Peek(appendEntryBytes)
+			if err != nil {
+				return nil, err
+			}
+			lengths := reader{b: header[appendEntryBytes-8:]}
+			size = int(min(int64(n), appendEntryBytes+int64(lengths.u32())+int64(lengths.u32())))
+		}
+		entry, err := bulk.Read(in, size)
+		if err != nil {
+			return nil, err
+		}
+		entries, n = append(entries, entry), n-size
+	}
+	return entries, nil
+}
+
+// decodeAppend decodes a body, which may go on in the pieces of readEntries. The result refers to these bytes.
+func decodeAppend(b []byte, entries ...[]byte) (*raft.AppendEntriesRequest, error) {
+	r := reader{b: b, more: entries}
 	a := &raft.AppendEntriesRequest{Term: r.u64(), PrevLogEntry: r.u64(), PrevLogTerm: r.u64(), LeaderCommitIndex: r.u64()}
 	n := r.u32()
-	if n > maxLogEntries || int(n)*appendEntryBytes > len(r.b) {
-		return nil, fmt.Errorf("%w: AppendEntries of %d entries in %d bytes", errWire, n, len(b))
+	if n > maxLogEntries || int(n)*appendEntryBytes > r.left() {
+		return nil, fmt.Errorf("%w: AppendEntries of %d entries in %d bytes", errWire, n, r.left())
 	}
 	if n > 0 {
 		logs := make([]raft.Log, n)

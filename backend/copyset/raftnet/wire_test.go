@@ -1,6 +1,7 @@
 package raftnet
 
 import (
+	"bufio"
 	"bytes"
 	"errors"
 	"hash/crc32"
@@ -40,6 +41,18 @@ func built(t testing.TB, kind uint8, put func(*message)) []byte {
 	return all[headBytes:]
 }
 
+// decodeBothWays requires the same result from a whole body and from the pieces in which a link reads a large one.
+func decodeBothWays(t interface{ Fatalf(string, ...any) }, body []byte) (*raft.AppendEntriesRequest, error) {
+	whole, err := decodeAppend(body)
+	n := min(len(body), appendHeadBytes)
+	entries, unread := readEntries(bufio.NewReader(bytes.NewReader(body[n:])), len(body)-n)
+	cut, cutErr := decodeAppend(body[:n], entries...)
+	if unread != nil || (err == nil) != (cutErr == nil) || err == nil && !reflect.DeepEqual(whole, cut) {
+		t.Fatalf("whole: %+v, %v; in pieces: %+v, %v, %v", whole, err, cut, cutErr, unread)
+	}
+	return whole, err
+}
+
 func TestAppendEntriesSurviveTheWire(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		a := &raft.AppendEntriesRequest{
@@ -63,7 +76,7 @@ func TestAppendEntriesSurviveTheWire(t *testing.T) {
 		if len(body) != appendSize(a.Entries) {
 			rt.Fatalf("body of %d bytes, expected %d", len(body), appendSize(a.Entries))
 		}
-		got, err := decodeAppend(body)
+		got, err := decodeBothWays(rt, body)
 		if err != nil || !reflect.DeepEqual(got, a) {
 			rt.Fatalf("sent %+v, got %+v, %v", a, got, err)
 		}
@@ -174,7 +187,7 @@ func FuzzPing(f *testing.F) {
 
 func FuzzAppendEntries(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
-		a, err := decodeAppend(b)
+		a, err := decodeBothWays(t, b)
 		if err != nil {
 			return
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/bulk"
 )
 
 const (
@@ -79,16 +80,19 @@ func (l *Payload) blocks(entry []byte) func(yield func(int, []byte) bool) {
 	}
 }
 
-// Write writes the payload of an entry, and computes its checksums. Sync must follow.
+// Write writes the payload of an entry, and sets its checksums. Sync must follow.
 func (p *Pool) Write(l *Payload, entry []byte) error {
 	p.writes <- struct{}{}
 	defer func() { <-p.writes }()
 	buf := getBuffer()
 	defer putBuffer(buf)
 	l.Sums = make([]uint32, l.Count*blocksPerPlace)
+	known := copy(l.Sums, l.receivedSums(entry))
 	next, filled := l.First, 0
 	for i, block := range l.blocks(entry) {
-		l.Sums[i] = crc32.Checksum(block, castagnoli)
+		if i >= known {
+			l.Sums[i] = crc32.Checksum(block, castagnoli)
+		}
 		if filled += copy(buf[filled:], block); filled < len(buf) && i < len(l.Sums)-1 {
 			continue
 		}
@@ -98,6 +102,16 @@ func (p *Pool) Write(l *Payload, entry []byte) error {
 		}
 		l.unsynced = cmp.Or(left, l.unsynced)
 		next, filled = next+Place(filled/Size), 0
+	}
+	return nil
+}
+
+// receivedSums returns the checksums that were computed when the entry was received, from the payload's first block
+// on. It returns nil if they are of other blocks.
+func (l *Payload) receivedSums(entry []byte) []uint32 {
+	tail := entry[l.Parts[0].Off:]
+	if sums := bulk.Sums(tail); len(l.Parts) == 1 && len(sums)*BlockSize == len(tail) {
+		return sums
 	}
 	return nil
 }

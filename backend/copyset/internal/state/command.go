@@ -127,6 +127,14 @@ func EncodedOp(op *backend.Op) int {
 
 // AppendOp appends an operation that has passed checkChange.
 func AppendOp(dst []byte, op *backend.Op) []byte {
+	if dst = AppendOpHeader(dst, op); op.Kind == backend.OpWrite {
+		dst = append(dst, op.Data...)
+	}
+	return dst
+}
+
+// AppendOpHeader is AppendOp without the data of a write.
+func AppendOpHeader(dst []byte, op *backend.Op) []byte {
 	var h [opHeaderSize]byte
 	h[0], h[1] = byte(op.Kind), byte(op.Flags)
 	le.PutUint32(h[4:], uint32(op.Chunk.Size))
@@ -138,11 +146,7 @@ func AppendOp(dst []byte, op *backend.Op) []byte {
 	le.PutUint64(h[48:], uint64(op.Chunk.ID))
 	le.PutUint32(h[56:], uint32(op.Off))
 	le.PutUint32(h[60:], uint32(op.Len))
-	dst = append(dst, h[:]...)
-	if op.Kind == backend.OpWrite {
-		dst = append(dst, op.Data...)
-	}
-	return dst
+	return append(dst, h[:]...)
 }
 
 func EncodeFence(volume backend.VolumeID, epoch backend.Epoch) []byte {
