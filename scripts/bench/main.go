@@ -50,10 +50,10 @@ func main() {
 	flag.StringVar(&c.old, "old", "", "another curve-nbd to measure in turn with it, such as that of the parent commit")
 	flag.StringVar(&c.dir, "dir", "", "where the files of the file servers go (default: a new directory in .cache)")
 	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 4096")
-	flag.IntVar(&c.rounds, "rounds", 3, "times that each server runs each workload")
-	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 12s, and a quarter of it for reads")
-	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file", "which comparisons: memory, file, wide, tls, cluster, sustained, sustained-tls, aged, growth, snapshots, iscsi-memory, iscsi-file")
-	flag.DurationVar(&c.age, "age", 10*time.Minute, "how long the set aged kills and restarts servers before it measures")
+	flag.IntVar(&c.rounds, "rounds", 3, "times that each server runs each workload; default of the set sustained: 5")
+	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 20s")
+	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file", "which comparisons: memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file")
+	flag.DurationVar(&c.age, "age", 10*time.Minute, "how long the set aged kills and restarts servers before it measures; default of the set soak: 1h")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
 	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster, and so whether Ceph encrypts; default of the set sustained: off")
 	flag.StringVar((*string)(&c.oldTLS), "old-tls", "require", "--tls of the cluster of -old")
@@ -111,12 +111,17 @@ func run(c config) error {
 				return err
 			}
 			continue
+		case "soak":
+			if err := runSoak(c.sustained("sustained"), interrupted); err != nil {
+				return err
+			}
+			continue
 		case "snapshots":
 			if err := runSnapshots(c, interrupted); err != nil {
 				return err
 			}
 			continue
-		case "sustained", "sustained-tls":
+		case "sustained", "sustained-tls", "copysets":
 			c = c.sustained(set)
 			if c.dir, err = os.MkdirTemp(dir, ""); err != nil {
 				return err
@@ -140,7 +145,9 @@ func run(c config) error {
 			return fmt.Errorf("no server of %s is called %q", set, c.server)
 		}
 		results := newResults(set, servers)
-		comparisons = append(comparisons, results)
+		if set != "copysets" { // it has no peer
+			comparisons = append(comparisons, results)
+		}
 		err = compare(c, results, fill, interrupted)
 		for _, s := range servers {
 			s.stop()
@@ -199,7 +206,7 @@ func compare(c config, results *results, fill workload, interrupted <-chan os.Si
 				if err := s.prepareCache(c, w); err != nil {
 					return fmt.Errorf("%s on %s: %w", w.name, s.name, err)
 				}
-				r, err := s.run(w, c.timeOf(set, w), c.sizeMiB)
+				r, err := s.run(w, c.runtime, c.sizeMiB)
 				if err != nil {
 					return fmt.Errorf("%s on %s: %w", w.name, s.name, err)
 				}

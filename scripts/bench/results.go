@@ -72,8 +72,11 @@ func (r *results) print(w io.Writer) {
 				cell += fmt.Sprintf(" (%.2fx, cpu %.2fx)", median(ours, iops)/median(runs, iops), median(ours, cpu)/median(runs, cpu))
 			}
 			if s.steady {
-				cell += fmt.Sprintf("; p99.9 %.1f ms, at the end %.2fx", median(runs, func(r result) float64 { return r.P999Millis }),
+				cell += fmt.Sprintf("; p99 %.1f ms, p99.9 %.1f ms, at the end %.2fx", median(runs, p99), median(runs, func(r result) float64 { return r.P999Millis }),
 					median(runs, func(r result) float64 { return r.Steady }))
+			}
+			if n := median(runs, func(r result) float64 { return r.DiskBytes }); n > 0 {
+				cell += fmt.Sprintf(", %.2f bytes to disk", n)
 			}
 			row = append(row, cell)
 		}

@@ -28,6 +28,9 @@ type server struct {
 	argv   []string
 	setup  [][]string // commands to run once it listens
 	env    []string   // more variables for them and for the server
+	// cleanup is a command to run before it stops, if it became ready.
+	cleanup []string
+	ready   bool
 	// tlsHome has the certificates of fio, if it is to encrypt.
 	tlsHome string
 	files   []string // sparse files to make first
@@ -118,12 +121,14 @@ func serversOf(set string, c config) ([]*server, error) {
 		return clusterServers(c, ours)
 	case "sustained", "sustained-tls":
 		return sustainedServers(c, ours)
+	case "copysets":
+		return copysetServers(c)
 	case "aged":
 		return agedServers(c, ours)
 	case "iscsi-memory", "iscsi-file":
 		return iscsiServers(set, c)
 	}
-	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, sustained-tls, aged, growth, snapshots, iscsi-memory or iscsi-file", set)
+	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory or iscsi-file", set)
 }
 
 func (s *server) start() error {
@@ -161,6 +166,7 @@ func (s *server) start() error {
 			return err
 		}
 	}
+	s.ready = true
 	return nil
 }
 
@@ -198,6 +204,11 @@ func (s *server) stop() {
 	if s.down != nil {
 		defer s.down()
 	}
+	if s.ready && s.cleanup != nil {
+		if err := s.command(s.cleanup...); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+		}
+	}
 	if s.target != nil {
 		s.target.Stop()
 	}
@@ -225,8 +236,10 @@ type result struct {
 	ByProcess []float64 `json:"by_process,omitempty"`
 	// P999Millis is what one request in a thousand takes longer than.
 	P999Millis float64 `json:"p99_9_ms"`
-	// P99Millis is the same for one in a hundred, in the set growth.
+	// P99Millis is the same for one in a hundred.
 	P99Millis float64 `json:"p99_ms,omitempty"`
+	// DiskBytes is how many bytes the disk wrote for each byte that the client wrote. 0 if unknown.
+	DiskBytes float64 `json:"disk_bytes_per_byte,omitempty"`
 	// Steady is the rate in the last quarter of the run, divided by that in the second one. 0 if unknown.
 	Steady float64 `json:"steady,omitempty"`
 }
@@ -282,6 +295,7 @@ func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, er
 	if err != nil {
 		return result{}, err
 	}
+	written := diskWritten(filepath.Dir(out))
 	fio := exec.CommandContext(ctx, "fio", args...)
 	fio.Env = append(os.Environ(), s.env...)
 	if s.tlsHome != "" {
@@ -304,6 +318,7 @@ func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, er
 	type side struct {
 		IOPS     float64 `json:"iops"`
 		BW       float64 `json:"bw_bytes"`
+		Bytes    float64 `json:"io_bytes"`
 		TotalIOs float64 `json:"total_ios"`
 		Latency  struct {
 			Percentile map[string]float64 `json:"percentile"`
@@ -316,6 +331,11 @@ func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, er
 	j := report.Jobs[0]
 	r := result{IOPS: j.Read.IOPS + j.Write.IOPS, MiBps: (j.Read.BW + j.Write.BW) / (1 << 20)}
 	r.P999Millis = max(j.Read.Latency.Percentile["99.900000"], j.Write.Latency.Percentile["99.900000"]) / 1e6
+	r.P99Millis = max(j.Read.Latency.Percentile["99.000000"], j.Write.Latency.Percentile["99.000000"]) / 1e6
+	if s.steady && j.Write.Bytes > 0 {
+		syscall.Sync()
+		r.DiskBytes = (diskWritten(filepath.Dir(out)) - written) / j.Write.Bytes
+	}
 	if s.steady && runtime > 0 {
 		if r.Steady, err = steadiness(out + "_bw.1.log"); err != nil {
 			return result{}, err

@@ -24,24 +24,19 @@ import (
 
 // sustained returns c with the defaults of this set.
 func (c config) sustained(set string) config {
-	if set == "sustained" && !c.given["tls"] {
+	if set != "sustained-tls" && !c.given["tls"] {
 		c.tls, c.oldTLS = identity.ModeOff, identity.ModeOff
 	}
 	if !c.given["size"] {
 		c.sizeMiB = 4 << 10
 	}
 	if !c.given["time"] {
-		c.runtime = 12 * time.Second
+		c.runtime = 20 * time.Second
+	}
+	if !c.given["rounds"] {
+		c.rounds = 5
 	}
 	return c
-}
-
-// timeOf returns the length of one run. Reads leave no work behind that could pile up, so a quarter is enough.
-func (c config) timeOf(set string, w workload) time.Duration {
-	if strings.HasPrefix(set, "sustained") && !strings.Contains(w.rw, "write") {
-		return c.runtime / 4
-	}
-	return c.runtime
 }
 
 func sustainedServers(c config, ours func(flags ...string) *server) ([]*server, error) {
@@ -52,7 +47,44 @@ func sustainedServers(c config, ours func(flags ...string) *server) ([]*server, 
 	peer := cephServer(c)
 	s.steady, peer.steady = true, true
 	s.age = func() error { return s.restartOthers(cluster) }
+	if mds := os.Getenv("CURVEBS_MDS"); mds != "" && c.tls == identity.ModeOff { // CurveBS does not encrypt
+		return []*server{s, peer, curveServer(c, mds)}, nil
+	}
 	return []*server{s, peer}, nil
+}
+
+// copysetServers returns a cluster with 100 copysets, and one with the usual number.
+func copysetServers(c config) (servers []*server, err error) {
+	for _, copysets := range []int{100, usualCopysets} {
+		c := c
+		c.copysets, c.label = copysets, fmt.Sprint(c.label, " ", copysets)
+		cluster, err := serversOf("cluster", c)
+		if err != nil {
+			for _, s := range servers {
+				s.stop()
+			}
+			return nil, err
+		}
+		cluster[0].steady = true
+		servers = append(servers, cluster[0])
+	}
+	return servers, nil
+}
+
+// diskWritten returns how many bytes the disk below dir has written so far, and 0 if that is not one block device.
+func diskWritten(dir string) float64 {
+	const sectorsWritten = 6 // the field, in Linux's Documentation/block/stat.rst
+	var st unix.Stat_t
+	if unix.Stat(dir, &st) != nil {
+		return 0
+	}
+	text, _ := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(st.Dev), unix.Minor(st.Dev)))
+	fields := strings.Fields(string(text))
+	if len(fields) <= sectorsWritten {
+		return 0
+	}
+	sectors, _ := strconv.ParseFloat(fields[sectorsWritten], 64)
+	return sectors * 512
 }
 
 // restartOthers kills each server of the cluster and starts it again, one after the other.

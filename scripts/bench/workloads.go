@@ -31,6 +31,8 @@ func workloads(set, filter string) []workload {
 		all = wideWorkloads
 	case "sustained", "aged":
 		all = sustainedWorkloads
+	case "copysets":
+		all = copysetWorkloads
 	case "sustained-tls":
 		all = encryptedWorkloads
 	}
@@ -88,9 +90,9 @@ var (
 	}
 	encryptedWorkloads = []workload{
 		{"1M write QD16", "write", "1M", 16, 1, "", 0},
+	}
+	copysetWorkloads = []workload{
 		{"4k randwrite QD32", "randwrite", "4k", 32, 1, "", 0},
-		{"1M read QD16", "read", "1M", 16, 1, "", 0},
-		{"4k randread QD32", "randread", "4k", 32, 1, "", 0},
 	}
 	wideWorkloads = []workload{
 		{"4k randwrite QD32 in 16 GiB", "randwrite", "4k", 32, 1, "", 16},
