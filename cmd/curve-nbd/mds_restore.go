@@ -229,7 +229,7 @@ If newer chunks have the only data of such a clone, --yes frees nothing, and say
 			if err := meta.AcceptRestore(accepting); err != nil {
 				return explainSlowRestore(ctx.Context, meta, err)
 			}
-			say(ctx, "accepted: removed volumes are purged again, when their time has run once more. See whether `volume recycled` lists one that you had recovered")
+			say(ctx, "accepted: the retention time of the volumes in the recycle bin starts again. Check `volume recycled` for volumes that you had recovered")
 			return nil
 		}),
 	}
