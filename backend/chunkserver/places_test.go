@@ -308,12 +308,38 @@ func TestSmallWritesAfterLargeOnesStopCopyingPlaces(t *testing.T) {
 	})
 }
 
+func TestSmallWritesCopyNothingOnceLargeWritesHaveStopped(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p := startPlacing(t, version.Current)
+		p.write(0, 1<<20)
+		time.Sleep(15 * time.Second)
+		p.write(4096, 4096)
+		p.wantOnAll()
+		for i, s := range p.servers {
+			if copied := s.store.Places().CopiedBytes(); copied > 0 {
+				t.Errorf("server %d has copied %d bytes", i+1, copied)
+			}
+		}
+	})
+}
+
+func TestFollowerCatchesUpAfterTheLogHasLetGoOfItsPlaces(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p := startPlacing(t, version.Current)
+		victim := p.follower()
+		p.kill(victim)
+		p.write(4096, 900<<10)
+		time.Sleep(15 * time.Second)
+		p.start(victim)
+		p.wantOnAll()
+	})
+}
+
 func TestTrimGivesTheSpaceOfPlacesBack(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		p := startPlacing(t, version.Current)
 		wantUsed := func(when string, want int64) {
 			t.Helper()
-			p.leaveLog()
 			time.Sleep(time.Minute)
 			inPlaces, _ := p.disks[0].Allocated(firstPlaces)
 			home, _ := p.disks[0].Allocated("/data/chunks/64/0000000000000064")

@@ -9,6 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/beat"
+	"github.com/opencurve/curve-nbd/backend/internal/places"
 )
 
 const (
@@ -21,8 +22,8 @@ const (
 )
 
 // snapshotter takes raft snapshots: regularly of each copyset, at different times so that they do
-// not all sync at once; when the log is too large, of the copyset that needs its oldest part; and when small writes
-// keep hitting places that the log names, of the copysets that name many.
+// not all sync at once; when the log is too large, of the copyset that needs its oldest part; and of the copysets
+// whose log should let go of its places (findNaming).
 type snapshotter struct {
 	*core
 	space *spaceGuard
@@ -87,27 +88,32 @@ func (s *snapshotter) takeSnapshot(id backend.CopysetID, r replica) bool {
 	} else if s.life.Err() == nil && !errors.Is(err, backend.ErrBusy) {
 		s.log.Warn("cannot take a raft snapshot", "copyset", uint32(id), "err", err)
 	}
-	old := s.hasOldEntries(id)
-	futile := wasOld && old && r.Status().Applied == applied
+	old, stillPlaced := s.hasOldEntries(id), s.raftLog.Group(id).PlacedBytes()
+	futile := (wasOld && old || placed > 0 && stillPlaced >= placed) && r.Status().Applied == applied
 	s.mu.Lock()
 	delete(s.futile, id)
 	if futile {
 		s.futile[id] = time.Now()
 	}
 	s.mu.Unlock()
-	return futile || wasOld && !old || s.pinning() != pinning || s.raftLog.Group(id).PlacedBytes() < placed
+	return futile || wasOld && !old || s.pinning() != pinning || stillPlaced < placed
 }
 
-// findNaming lists the copysets whose raft snapshot would let chunks change many places where they are, if chunks have
-// had to copy places since the last call.
+// findNaming lists the copysets whose log should let go of its places: all of them when large writes have stopped, and
+// the copysets that name many if chunks have had to copy places since the last call.
 func (s *snapshotter) findNaming() {
-	copied := s.store.Places().CopiedBytes()
-	if copied-s.copied >= manyCopied {
+	pool, least := s.store.Places(), int64(0)
+	switch {
+	case pool.Idle() >= places.IdleAfter:
+		least = places.Size
+	case pool.CopiedBytes()-s.copied >= manyCopied:
+		least = 2 * s.trailingBytes()
+	}
+	if s.copied = pool.CopiedBytes(); least > 0 {
 		s.naming = slices.DeleteFunc(s.replicas.ids(), func(id backend.CopysetID) bool {
-			return s.raftLog.Group(id).PlacedBytes() < 2*s.trailingBytes()
+			return !s.worthTrying(id, time.Now()) || s.raftLog.Group(id).PlacedBytes() < least
 		})
 	}
-	s.copied = copied
 }
 
 // hasOldEntries says whether a copyset needs more of the log than its limit allows.

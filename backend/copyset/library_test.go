@@ -157,7 +157,7 @@ func TestMadeUpEntryIsNeverSent(t *testing.T) {
 		cut := func(read uint64) {
 			if read == index-1 {
 				within.Store(1 << 20)
-				if err := r.storage.dropOld(); err != nil {
+				if err := r.storage.dropOld(0); err != nil {
 					t.Error(err)
 				}
 			}

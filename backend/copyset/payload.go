@@ -49,6 +49,19 @@ func (f *fsm) releasePayloads(w *wave) {
 	w.held = w.held[:0]
 }
 
+// lastSettled returns the newest entry with a payload if large writes have stopped, and otherwise 0. A follower that
+// is only a little behind has these entries by then. In the log, they would keep their places from being changed or
+// freed.
+func (s *raftStorage) lastSettled() uint64 {
+	if s.opts.Log == nil {
+		return 0
+	}
+	if last := s.opts.Log.LastPlaced(); last != 0 && s.store.Places().Idle() >= places.IdleAfter {
+		return last
+	}
+	return 0
+}
+
 // dropRotten drops the entries up to one with a damaged payload. It fails unless a raft snapshot covers them.
 func (s *raftStorage) dropRotten() error {
 	if s.opts.Log == nil {

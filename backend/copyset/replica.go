@@ -257,10 +257,11 @@ func (r *Replica) Snapshot() error {
 	if err := r.storage.setTrailing(); err != nil {
 		return err
 	}
+	settled := r.storage.lastSettled()
 	if err := r.node.Snapshot(); err != nil {
 		return err
 	}
-	return r.storage.dropOld()
+	return r.storage.dropOld(settled)
 }
 
 // LogFull sets whether the group cannot agree on anything, because the disks that it needs for a majority have

@@ -95,12 +95,13 @@ var cutKey = []byte("LogCutAt")
 
 // dropOld drops the trailing entries that lie too far back. One of them keeps all later segments in use, whatever
 // other copysets have put there. Raft cannot be asked for that: after a start it waits for a new entry.
-func (s *raftStorage) dropOld() error {
+// It also drops the entries up to settled.
+func (s *raftStorage) dropOld(settled uint64) error {
 	newest := s.snaps.newest()
 	if newest == nil {
 		return nil
 	}
-	return s.cut(min(newest.Index, s.log.LastOld(s.opts.TrailingWithin())))
+	return s.cut(min(newest.Index, max(settled, s.log.LastOld(s.opts.TrailingWithin()))))
 }
 
 // cut drops entries that the newest raft snapshot covers.

@@ -48,6 +48,18 @@ func (g *Group) PlacedBytes() int64 {
 	return g.placed
 }
 
+// LastPlaced returns the group's newest entry that has a payload, 0 for none.
+func (g *Group) LastPlaced() uint64 {
+	g.parent.mu.Lock()
+	defer g.parent.mu.Unlock()
+	for i := g.slots.n - 1; i >= 0 && g.placed > 0; i-- {
+		if g.slots.at(i).payload != nil {
+			return g.first + uint64(i)
+		}
+	}
+	return 0
+}
+
 func (s *slot) placedBytes() int64 {
 	if s.payload == nil {
 		return 0

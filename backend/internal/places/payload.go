@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"slices"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
@@ -59,9 +60,8 @@ func (p *Pool) Take(parts []Part) *Payload {
 	if !ok {
 		return nil
 	}
-	if !p.taken.Swap(true) {
-		await.Wake(p.wake)
-	}
+	p.taken.Store(int64(time.Since(p.created)))
+	await.Wake(p.wake)
 	return &Payload{Run: run, Parts: parts}
 }
 

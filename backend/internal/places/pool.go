@@ -26,9 +26,10 @@ type Options struct {
 }
 
 const (
-	// The pool frees spares every trimEvery, and all of them after idleAfter without a payload.
+	// The pool frees spares every trimEvery.
 	trimEvery = time.Second
-	idleAfter = 10 * time.Second
+	// IdleAfter is the time without a payload after which places should hold only the data of chunks.
+	IdleAfter = 10 * time.Second
 	// maxWrites is how many payloads are written at the same time.
 	maxWrites = 8
 )
@@ -41,7 +42,10 @@ type Pool struct {
 	// writes has a token for each payload that is being written.
 	writes chan struct{}
 
-	saving, taken atomic.Bool
+	saving atomic.Bool
+	// taken is when the last payload was taken, as the time since created.
+	created time.Time
+	taken   atomic.Int64
 	// copied counts the places that chunks have copied home because they could not change them.
 	copied atomic.Int64
 	// wake has a token when there may be spares.
@@ -58,7 +62,7 @@ func New(fsys disk.FS, dir string, o Options) *Pool {
 	}
 	p := &Pool{
 		opts: o, space: space{shared: map[Place]int{}}, files: files{fs: fsys, dir: dir, opts: o, open: map[int]*file{}},
-		writes: make(chan struct{}, maxWrites), wake: make(chan struct{}, 1), stop: func() {},
+		writes: make(chan struct{}, maxWrites), wake: make(chan struct{}, 1), stop: func() {}, created: time.Now(),
 	}
 	p.files.failed = p.space.fail
 	return p
@@ -117,15 +121,14 @@ func (p *Pool) SpareBytes() int64 { return int64(p.space.spareCount()) * Size }
 // CopiedBytes counts what chunks have copied home because they could not change a place.
 func (p *Pool) CopiedBytes() int64 { return p.copied.Load() * Size }
 
+// Idle returns the time since the last payload, or since New.
+func (p *Pool) Idle() time.Duration { return time.Since(p.created) - time.Duration(p.taken.Load()) }
+
 // trim frees the spares that are too many. It sleeps while there are none.
 func (p *Pool) trim(ctx context.Context) {
-	var busy time.Time
 	for await.Sleep(ctx, beat.Until(trimEvery)) {
-		if p.taken.Swap(false) {
-			busy = time.Now()
-		}
 		keep := int(p.opts.Spare / Size)
-		if p.saving.Load() || time.Since(busy) >= idleAfter {
+		if p.saving.Load() || p.Idle() >= IdleAfter {
 			keep = 0
 		}
 		p.freeAll(ctx, p.space.takeExcess(keep))
