@@ -46,9 +46,10 @@ func startCluster(c config, ours func(flags ...string) *server) (*server, *playg
 	}
 	// The fewer servers lead, the larger are the batches. Clusters that are compared must not differ in that.
 	for i, copyset := range status.Copysets {
-		s.setup = append(s.setup, []string{c.bin, "leader", "transfer", "--mds", status.MDS[0].Address,
+		s.evenLeaders = append(s.evenLeaders, []string{c.bin, "leader", "transfer", "--mds", status.MDS[0].Address,
 			"--copyset", fmt.Sprint(copyset.ID), "--to", s.others[i%len(s.others)].name})
 	}
+	s.setup = append(s.setup, s.evenLeaders...)
 	s.down = func() {
 		if err := cluster.Down(context.Background(), syscall.SIGKILL); err != nil {
 			fmt.Fprintln(os.Stderr, "cluster:", err)

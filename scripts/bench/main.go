@@ -15,6 +15,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/opencurve/curve-nbd/backend/identity"
 )
 
@@ -186,14 +188,19 @@ func compare(c config, results *results, fill workload, interrupted <-chan os.Si
 			}
 		}
 	}
-	for _, dir := range cachedDirs(c, set) {
-		release, err := pinFiles(dir)
-		defer release()
-		if err != nil { // only root may lock that much memory
-			fmt.Fprintf(os.Stderr, "%s: the disk may be measured too, as the page cache cannot be kept: %v\n", set, err)
-		}
-	}
+	defer pinAll(cachedDirs(c, set), unix.Mlock)()
+	warmed := false
 	for _, w := range workloads(set, c.workload) {
+		if servers[0].steady && !warmed && !w.cold() && strings.Contains(w.rw, "read") { // cached reads come last
+			for _, s := range servers {
+				release, err := s.warm(c)
+				if err != nil {
+					return fmt.Errorf("warm %s: %w", s.name, err)
+				}
+				defer release()
+			}
+			warmed = true
+		}
 		for round := range c.rounds {
 			for i := range servers {
 				// Another one goes first each round.
@@ -203,10 +210,7 @@ func compare(c config, results *results, fill workload, interrupted <-chan os.Si
 					return fmt.Errorf("interrupted")
 				default:
 				}
-				if err := s.prepareCache(c, w); err != nil {
-					return fmt.Errorf("%s on %s: %w", w.name, s.name, err)
-				}
-				r, err := s.run(w, c.runtime, c.sizeMiB)
+				r, err := s.measure(c, w)
 				if err != nil {
 					return fmt.Errorf("%s on %s: %w", w.name, s.name, err)
 				}

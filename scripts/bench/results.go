@@ -76,7 +76,7 @@ func (r *results) print(w io.Writer) {
 					median(runs, func(r result) float64 { return r.Steady }))
 			}
 			if n := median(runs, func(r result) float64 { return r.DiskBytes }); n > 0 {
-				cell += fmt.Sprintf(", %.2f bytes to disk", n)
+				cell += fmt.Sprintf(", %.2f disk bytes", n)
 			}
 			row = append(row, cell)
 		}

@@ -51,8 +51,8 @@ type server struct {
 	// the export was filled. steady: runs say whether they end as fast as they begin.
 	age    func() error
 	steady bool
-	// warm: the export was read whole since the last run that wrote, or emptied the page cache.
-	warm bool
+	// evenLeaders are the commands that give each chunkserver the same number of leaders.
+	evenLeaders [][]string
 
 	cmd *exec.Cmd
 	log bytes.Buffer
@@ -238,7 +238,7 @@ type result struct {
 	P999Millis float64 `json:"p99_9_ms"`
 	// P99Millis is the same for one in a hundred.
 	P99Millis float64 `json:"p99_ms,omitempty"`
-	// DiskBytes is how many bytes the disk wrote for each byte that the client wrote. 0 if unknown.
+	// DiskBytes is how many bytes the disk wrote for each byte that the client wrote, or the same for reads. 0 if unknown.
 	DiskBytes float64 `json:"disk_bytes_per_byte,omitempty"`
 	// Steady is the rate in the last quarter of the run, divided by that in the second one. 0 if unknown.
 	Steady float64 `json:"steady,omitempty"`
@@ -295,7 +295,7 @@ func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, er
 	if err != nil {
 		return result{}, err
 	}
-	written := diskWritten(filepath.Dir(out))
+	read, written := diskBytes(filepath.Dir(out), sectorsRead), diskBytes(filepath.Dir(out), sectorsWritten)
 	fio := exec.CommandContext(ctx, "fio", args...)
 	fio.Env = append(os.Environ(), s.env...)
 	if s.tlsHome != "" {
@@ -334,7 +334,9 @@ func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, er
 	r.P99Millis = max(j.Read.Latency.Percentile["99.000000"], j.Write.Latency.Percentile["99.000000"]) / 1e6
 	if s.steady && j.Write.Bytes > 0 {
 		syscall.Sync()
-		r.DiskBytes = (diskWritten(filepath.Dir(out)) - written) / j.Write.Bytes
+		r.DiskBytes = (diskBytes(filepath.Dir(out), sectorsWritten) - written) / j.Write.Bytes
+	} else if s.steady {
+		r.DiskBytes = (diskBytes(filepath.Dir(out), sectorsRead) - read) / j.Read.Bytes
 	}
 	if s.steady && runtime > 0 {
 		if r.Steady, err = steadiness(out + "_bw.1.log"); err != nil {

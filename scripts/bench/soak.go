@@ -108,10 +108,7 @@ func compareSoaked(ctx context.Context, c config, both []soaked) error {
 
 func (s soaked) measure(ctx context.Context, w workload) (r result, err error) {
 	if w.rw != "" {
-		if err := s.prepareCache(s.c, w); err != nil {
-			return r, err
-		}
-		return s.run(w, s.c.runtime, s.c.sizeMiB)
+		return s.server.measure(s.c, w)
 	}
 	syscall.Sync()
 	used, err := s.cpuDuring(func() (err error) {

@@ -3,9 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/playground"
 )
@@ -71,19 +70,24 @@ func copysetServers(c config) (servers []*server, err error) {
 	return servers, nil
 }
 
-// diskWritten returns how many bytes the disk below dir has written so far, and 0 if that is not one block device.
-func diskWritten(dir string) float64 {
-	const sectorsWritten = 6 // the field, in Linux's Documentation/block/stat.rst
+// Fields of a disk's statistics, from Linux's Documentation/block/stat.rst.
+const (
+	sectorsRead    = 2
+	sectorsWritten = 6
+)
+
+// diskBytes returns how many bytes the disk below dir has read or written so far, and 0 if that is not one block device.
+func diskBytes(dir string, field int) float64 {
 	var st unix.Stat_t
 	if unix.Stat(dir, &st) != nil {
 		return 0
 	}
 	text, _ := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(st.Dev), unix.Minor(st.Dev)))
 	fields := strings.Fields(string(text))
-	if len(fields) <= sectorsWritten {
+	if len(fields) <= field {
 		return 0
 	}
-	sectors, _ := strconv.ParseFloat(fields[sectorsWritten], 64)
+	sectors, _ := strconv.ParseFloat(fields[field], 64)
 	return sectors * 512
 }
 
@@ -110,36 +114,14 @@ func (s *server) restartOthers(cluster *playground.Cluster) error {
 	for i, cs := range status.Chunkservers {
 		s.others[i] = process{cs.ID, cs.PID}
 	}
+	for _, transfer := range s.evenLeaders {
+		for err = s.command(transfer...); err != nil; err = s.command(transfer...) {
+			if !await.Sleep(ctx, time.Second) { // the new leader may still be catching up
+				return err
+			}
+		}
+	}
 	return nil
-}
-
-// prepareCache empties the page cache for a cold workload. Before other reads, it has the server read all once.
-func (s *server) prepareCache(c config, w workload) (err error) {
-	cold := strings.HasSuffix(w.name, "cold")
-	wasWarm := s.warm
-	s.warm = !cold && !strings.Contains(w.rw, "write")
-	switch {
-	case !s.steady:
-	case cold:
-		syscall.Sync()
-		err = filepath.WalkDir(c.dir, dropCache)
-	case s.warm && !wasWarm:
-		_, err = s.run(workload{name: "warm", rw: "read", bs: "1M", depth: 16, numJobs: 1}, 0, c.sizeMiB)
-	}
-	return err
-}
-
-// dropCache ignores files that the servers remove meanwhile.
-func dropCache(path string, entry fs.DirEntry, err error) error {
-	if err != nil || !entry.Type().IsRegular() {
-		return nil
-	}
-	f, err := os.Open(path)
-	if err != nil {
-		return nil
-	}
-	defer f.Close()
-	return unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 }
 
 // rateMillis is the time between two entries of fio's log of rates.
