@@ -369,6 +369,30 @@ func TestTrimGivesTheSpaceOfPlacesBack(t *testing.T) {
 	})
 }
 
+func TestTrimFreesPlacesWithinSecondsWhileTheChunkIsWritten(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p := startPlacing(t, version.Current)
+		p.write(0, 1<<20)
+		time.Sleep(15 * time.Second)
+		clear(p.want[:512<<10])
+		p.router.do(p.router.op(backend.OpTrim, 1, placedChunk, 0, 512<<10))
+		for range 3 {
+			p.write(600<<10, 4096)
+			time.Sleep(time.Second)
+		}
+		for i := range p.servers {
+			if n, err := p.disks[i].Allocated(firstPlaces); n != 512<<10 {
+				t.Errorf("server %d has %d bytes in places, %v", i+1, n, err)
+			}
+		}
+		for i := range p.servers {
+			p.kill(i)
+			p.start(i)
+		}
+		p.wantOnAll()
+	})
+}
+
 func TestFailedSyncOfPlacesCostsOnlyThatFile(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		p := startPlacing(t, version.Current)

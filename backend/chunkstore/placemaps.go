@@ -42,6 +42,7 @@ type placeMaps struct {
 	removed   [subdirs]places.Map
 	// removals has a token when there may be some.
 	removals chan struct{}
+	trimmed  *trimmedChunks
 
 	stop  context.CancelFunc
 	tasks sync.WaitGroup
@@ -78,6 +79,7 @@ func (s *Store) StartPlaces() error {
 	m.counting.Store(old)
 	m.tasks.Go(func() { m.countAll(ctx, ids) })
 	m.tasks.Go(func() { m.syncRemovals(ctx) })
+	m.tasks.Go(func() { m.trimmed.run(ctx, m.pool, s.recovery.syncer) })
 	return nil
 }
 

@@ -86,7 +86,7 @@ func newStore(fsys disk.FS, path string, opts Options) (*Store, *space) {
 	dir := &directory{common: common, fs: fsys, path: path}
 	files := &openFiles{common: common, manifest: manifest, dir: dir, opened: clock{slot: ofFiles}}
 	pool := places.New(fsys, path+"/"+placesName, places.Options{MaxOpen: max(opts.MaxOpenChunks/4, 4), WithFile: files.withPlacesFile, Logger: opts.Logger})
-	files.maps = &placeMaps{common: common, dir: dir, pool: pool, files: files, removals: make(chan struct{}, 1), held: make(map[backend.ChunkID]heldMap)}
+	files.maps = &placeMaps{common: common, dir: dir, pool: pool, files: files, trimmed: newTrimmedChunks(), removals: make(chan struct{}, 1), held: make(map[backend.ChunkID]heldMap)}
 	files.maxOpen.Store(int64(opts.MaxOpenChunks))
 	tables := &tableCache{common: common, files: files, loaded: clock{slot: ofTables}}
 	syncer := &syncer{common: common, index: index, manifest: manifest, files: files}

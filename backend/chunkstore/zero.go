@@ -94,6 +94,7 @@ func (w *writer) freeBlocks(c *chunk, first, count int) error {
 				return w.adoptAfter(c, first, first+blocks-1, "free blocks of", err)
 			} else {
 				w.setFreed(c, first, blocks)
+				w.cache.files.maps.trimmed.note(c)
 			}
 		} else if c.upper {
 			w.setFreed(c, first, blocks)

@@ -93,6 +93,14 @@ func (f *File) Held() Map {
 	return append(m.present(), m.retired...)
 }
 
+// HasRetired says whether the next SyncData would release places. The file must have a map.
+func (f *File) HasRetired() bool {
+	m := f.mapping.Load()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return len(m.retired) > 0
+}
+
 // Adopt is a write of the extent that moves no data. The file must have a map.
 func (f *File) Adopt(e Extent) {
 	m := f.mapping.Load()
