@@ -49,7 +49,7 @@ var mayImport = map[string][]string{
 	"backend/copyset/raftgroup":   {"backend", "backend/copyset/raftlog", "backend/copyset/raftnet"},
 	"backend/copyset/raftlog":     {"backend", "backend/disk", "backend/internal/filesys", "backend/internal/latch", "backend/internal/places"},
 	"backend/copyset/raftnet":     {"backend", "backend/internal/bulk", "backend/beat", "backend/socket"},
-	"backend/chunkserver":         {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/machine", "backend/internal/raftnode", "backend/internal/stall", "backend/chunkserver/...", "backend/mds/keeper", "backend/pb", "backend/socket", "backend/internal/version", "backend/internal/each"},
+	"backend/chunkserver":         {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/internal/places", "backend/chunkstore", "backend/copyset/...", "backend/internal/machine", "backend/internal/raftnode", "backend/internal/stall", "backend/chunkserver/...", "backend/mds/keeper", "backend/pb", "backend/socket", "backend/internal/version", "backend/internal/each"},
 	"backend/remote":              {"backend", "backend/pb", "backend/internal/version", "backend/internal/each"},
 	"backend/memory":              {"backend"},
 	"backend/socket":              {},
