@@ -236,12 +236,13 @@ func (p *pool) keep() int {
 	return max(maxSpares, p.opts.Reserve)
 }
 
+// surplus takes a spare segment to remove. It leaves one that no header names, since Open can use no other.
 func (p *pool) surplus() *segment {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	keep := p.keep()
+	tooMany := len(p.spares) > max(p.keep(), p.countNamed()+1)
 	for i, s := range p.spares {
-		if !p.isNamed(s) && (s.size != p.opts.SegmentBytes || len(p.spares) > keep) {
+		if !p.isNamed(s) && (s.size != p.opts.SegmentBytes || tooMany) {
 			p.spares = append(p.spares[:i], p.spares[i+1:]...)
 			return s
 		}
@@ -258,13 +259,18 @@ func (p *pool) wantsHeader() bool {
 	keep := p.keep()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	named := 0
+	// For a single one it is futile, because the segment that ends may take its place.
+	return len(p.spares) > keep && p.countNamed() >= max(keep, 2)
+}
+
+// countNamed counts the spare segments of the present size that a header names. Caller holds mu.
+func (p *pool) countNamed() (named int) {
 	for _, s := range p.spares {
 		if p.isNamed(s) && s.size == p.opts.SegmentBytes {
 			named++
 		}
 	}
-	return named > keep
+	return named
 }
 
 func (p *pool) close() error {
