@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend/await"
 	nbd "github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -52,6 +53,7 @@ func runSoak(c config, interrupted <-chan os.Signal) error {
 		if err := s.soak(ctx, age); err != nil {
 			return fmt.Errorf("%s: %w", s.name, err)
 		}
+		s.awaitMerges(ctx)
 		both = append(both, s)
 	}
 	if err := compareSoaked(ctx, c, both); err != nil {
@@ -87,6 +89,19 @@ func (s *soaked) soak(ctx context.Context, age time.Duration) error {
 		}
 	}
 	return nil
+}
+
+// awaitMerges waits until the cluster gives no more space back. Until then it would take the disk from the other one.
+func (s soaked) awaitMerges(ctx context.Context) {
+	began := time.Now()
+	for last := int64(-1); await.Sleep(ctx, reclaimTime/2); {
+		now := allocated(s.firstServer() + "/chunks")
+		if now>>20 == last>>20 {
+			break
+		}
+		last = now
+	}
+	fmt.Printf("\n%s, at rest after %v: %s\n", s.name, time.Since(began).Round(time.Second), s.space())
 }
 
 func compareSoaked(ctx context.Context, c config, both []soaked) error {
@@ -144,9 +159,14 @@ func (s soaked) giveBack(ctx context.Context) error {
 	return nil
 }
 
+// firstServer returns the directory of the first chunkserver.
+func (s soaked) firstServer() string {
+	return filepath.Join(s.c.dir, "cluster"+strings.TrimSpace(s.c.label), s.others[0].name)
+}
+
 // space describes the disk use of the first chunkserver.
 func (s soaked) space() string {
-	dir := filepath.Join(s.c.dir, "cluster"+strings.TrimSpace(s.c.label), s.others[0].name)
+	dir := s.firstServer()
 	return fmt.Sprintf("%d MiB of data take %d MiB in chunks and places, and %d MiB in the raft log",
 		s.load.dataBytes()>>20, allocated(dir+"/chunks")>>20, allocated(dir+"/log")>>20)
 }
