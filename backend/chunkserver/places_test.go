@@ -330,6 +330,11 @@ func TestFollowerCatchesUpAfterTheLogHasLetGoOfItsPlaces(t *testing.T) {
 		p.kill(victim)
 		p.write(4096, 900<<10)
 		time.Sleep(15 * time.Second)
+		for i, s := range p.servers {
+			if s != nil && s.raftLog.Group(1).PlacedBytes() != 0 {
+				t.Errorf("the log of server %d still holds places", i+1)
+			}
+		}
 		p.start(victim)
 		p.wantOnAll()
 	})
