@@ -72,6 +72,11 @@ type ServerInfo struct {
 	MaintainedUntil time.Time
 	// Waits: it is offline, but so many others fell silent with it that its replicas are not made again yet.
 	Waits bool
+	// Program is the version that `curve-nbd version` prints, for Register and in the answer of Servers. It is ""
+	// up to release 2, and if the server has not reported to this MDS.
+	Program string
+	// Version numbers the features of that program. It is only in the answer of Servers, and 0 if it is not known.
+	Version uint32
 }
 
 // NoChanges is how full a chunkserver is when it begins to refuse changes, as a part of its capacity.
@@ -178,6 +183,8 @@ type Report struct {
 	Machine string
 	// Version is that of the server's program, 0 up to release 2.
 	Version uint32
+	// Program: see ServerInfo.
+	Program string
 	// Follows: that MDS has answered within FollowsFor. Only who asks the server hears this: a heartbeat leaves it out.
 	Follows bool
 }
@@ -299,6 +306,14 @@ type CopysetInfo struct {
 	MoveReason string
 }
 
+// ClusterNotes are findings that only the MDS can make, because they depend on its options and limits.
+type ClusterNotes struct {
+	// Awaited says what the first copysets wait for, "" for nothing.
+	Awaited string
+	// Warnings name the limits that are nearly reached.
+	Warnings []string
+}
+
 // Explanation says what is planned for a copyset, and for each chunkserver what speaks against it.
 type Explanation struct {
 	Plan    string
@@ -326,6 +341,8 @@ type MDSInfo struct {
 	Trouble string
 	// Since is when it was lost, or else joined without a vote, or else got into trouble; zero if unknown.
 	Since time.Time
+	// Program is the version that `curve-nbd version` prints. It is "" up to release 2, and if the MDS does not answer.
+	Program string
 }
 
 // Restore says that the metadata were restored from an older copy, and that nobody has accepted yet

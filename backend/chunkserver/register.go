@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 )
 
 // registrar makes this start of the server known to the MDS, which refuses a restored or duplicated directory.
@@ -47,7 +48,7 @@ func (r *registrar) info() backend.ServerInfo {
 		ID: r.id(), UUID: r.dir.identity.UUID, Address: r.address, PeerAddress: r.peerAddress,
 		Zone: r.opts.Zone, Machine: r.opts.Machine, PID: os.Getpid(), Cluster: r.dir.life.Cluster,
 		Life:     &backend.Life{Number: r.dir.life.Number, Starts: r.dir.life.Starts, AsIs: r.dir.life.AsIs},
-		Metadata: r.metadata.newest(),
+		Metadata: r.metadata.newest(), Program: version.Program(),
 	}
 }
 

@@ -46,7 +46,7 @@ func (s *reporter) makeReport() backend.Report {
 	r := backend.Report{
 		Server: s.id(), UUID: s.dir.identity.UUID, Process: s.process, Number: number, UsedBytes: used, FreeBytes: free,
 		ReserveBytes: s.space.reserved.Load(), Machine: s.opts.Machine,
-		Draining: s.draining.Load(), Metadata: s.metadata.newest(), Version: version.Current,
+		Draining: s.draining.Load(), Metadata: s.metadata.newest(), Version: version.Current, Program: version.Program(),
 	}
 	r.Trouble, r.OnlyLostData = s.describeTrouble()
 	s.loads.update(time.Now(), s.replicas.operations())

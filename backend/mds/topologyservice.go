@@ -40,7 +40,13 @@ func (s *topologyService) ListCopysets(ctx context.Context, _ *pb.ListCopysetsRe
 	if err := s.mds.AwaitSurvey(ctx); err != nil {
 		return nil, err
 	}
-	return reply(pb.CopysetsOf)(s.mds.Copysets(ctx))
+	infos, err := s.mds.Copysets(ctx)
+	if err != nil {
+		return nil, err
+	}
+	list, notes := pb.CopysetsOf(infos), s.mds.Notes()
+	list.Awaited, list.Warnings = notes.Awaited, notes.Warnings
+	return list, nil
 }
 
 func (s *topologyService) CreateCopysets(ctx context.Context, r *pb.CreateCopysetsRequest) (*pb.CreateCopysetsReply, error) {

@@ -3204,6 +3204,8 @@ type Server struct {
 	Waits             bool   `protobuf:"varint,22,opt,name=waits,proto3" json:"waits,omitempty"`
 	OnlyLostData      bool   `protobuf:"varint,23,opt,name=only_lost_data,json=onlyLostData,proto3" json:"only_lost_data,omitempty"`
 	Machine           string `protobuf:"bytes,24,opt,name=machine,proto3" json:"machine,omitempty"`
+	Program           string `protobuf:"bytes,25,opt,name=program,proto3" json:"program,omitempty"`
+	Version           uint32 `protobuf:"varint,26,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3399,6 +3401,20 @@ func (x *Server) GetMachine() string {
 	return ""
 }
 
+func (x *Server) GetProgram() string {
+	if x != nil {
+		return x.Program
+	}
+	return ""
+}
+
+func (x *Server) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
 type ServerList struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Servers       []*Server              `protobuf:"bytes,1,rep,name=servers,proto3" json:"servers,omitempty"`
@@ -3462,7 +3478,9 @@ type RegisterRequest struct {
 	// The id that it has from this cluster, 0 for none: restored metadata may not know it.
 	Server uint32 `protobuf:"varint,15,opt,name=server,proto3" json:"server,omitempty"`
 	// The identity of its machine, empty from older programs.
-	Machine       string `protobuf:"bytes,16,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine string `protobuf:"bytes,16,opt,name=machine,proto3" json:"machine,omitempty"`
+	// See backend.ServerInfo.
+	Program       string `protobuf:"bytes,17,opt,name=program,proto3" json:"program,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3577,6 +3595,13 @@ func (x *RegisterRequest) GetServer() uint32 {
 func (x *RegisterRequest) GetMachine() string {
 	if x != nil {
 		return x.Machine
+	}
+	return ""
+}
+
+func (x *RegisterRequest) GetProgram() string {
+	if x != nil {
+		return x.Program
 	}
 	return ""
 }
@@ -3847,6 +3872,7 @@ type HeartbeatRequest struct {
 	Machine string `protobuf:"bytes,22,opt,name=machine,proto3" json:"machine,omitempty"`
 	// See backend.Report.
 	Version       uint32 `protobuf:"varint,23,opt,name=version,proto3" json:"version,omitempty"`
+	Program       string `protobuf:"bytes,24,opt,name=program,proto3" json:"program,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3977,6 +4003,13 @@ func (x *HeartbeatRequest) GetVersion() uint32 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *HeartbeatRequest) GetProgram() string {
+	if x != nil {
+		return x.Program
+	}
+	return ""
 }
 
 // Progress is how far metadata have come. Those that are restored, or that turn out to be older than
@@ -4483,8 +4516,11 @@ func (x *CopysetDescription) GetMoveReason() string {
 }
 
 type CopysetList struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Copysets      []*CopysetDescription  `protobuf:"bytes,1,rep,name=copysets,proto3" json:"copysets,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Copysets []*CopysetDescription  `protobuf:"bytes,1,rep,name=copysets,proto3" json:"copysets,omitempty"`
+	// See backend.ClusterNotes.
+	Awaited       string   `protobuf:"bytes,2,opt,name=awaited,proto3" json:"awaited,omitempty"`
+	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4522,6 +4558,20 @@ func (*CopysetList) Descriptor() ([]byte, []int) {
 func (x *CopysetList) GetCopysets() []*CopysetDescription {
 	if x != nil {
 		return x.Copysets
+	}
+	return nil
+}
+
+func (x *CopysetList) GetAwaited() string {
+	if x != nil {
+		return x.Awaited
+	}
+	return ""
+}
+
+func (x *CopysetList) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -5033,7 +5083,9 @@ type MemberList struct {
 	// The one that answers leads, and its metadata lack changes that the caller has.
 	Older bool `protobuf:"varint,9,opt,name=older,proto3" json:"older,omitempty"`
 	// The cluster has never had a copyset.
-	Unused        bool `protobuf:"varint,11,opt,name=unused,proto3" json:"unused,omitempty"`
+	Unused bool `protobuf:"varint,11,opt,name=unused,proto3" json:"unused,omitempty"`
+	// See backend.MDSInfo.
+	Program       string `protobuf:"bytes,12,opt,name=program,proto3" json:"program,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5150,6 +5202,13 @@ func (x *MemberList) GetUnused() bool {
 		return x.Unused
 	}
 	return false
+}
+
+func (x *MemberList) GetProgram() string {
+	if x != nil {
+		return x.Program
+	}
+	return ""
 }
 
 type JoinRequest struct {
@@ -7226,7 +7285,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x11DeleteRecordReply\"\x15\n" +
 	"\x13GetClusterIDRequest\"\x1b\n" +
 	"\tClusterID\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\x92\x05\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\xc6\x05\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x18\n" +
@@ -7253,10 +7312,12 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x13maintained_until_ns\x18\x15 \x01(\x03R\x11maintainedUntilNs\x12\x14\n" +
 	"\x05waits\x18\x16 \x01(\bR\x05waits\x12$\n" +
 	"\x0eonly_lost_data\x18\x17 \x01(\bR\fonlyLostData\x12\x18\n" +
-	"\amachine\x18\x18 \x01(\tR\amachine\"@\n" +
+	"\amachine\x18\x18 \x01(\tR\amachine\x12\x18\n" +
+	"\aprogram\x18\x19 \x01(\tR\aprogram\x12\x18\n" +
+	"\aversion\x18\x1a \x01(\rR\aversion\"@\n" +
 	"\n" +
 	"ServerList\x122\n" +
-	"\aservers\x18\x01 \x03(\v2\x18.curve.nbd.mds.v1.ServerR\aservers\"\xdc\x02\n" +
+	"\aservers\x18\x01 \x03(\v2\x18.curve.nbd.mds.v1.ServerR\aservers\"\xf6\x02\n" +
 	"\x0fRegisterRequest\x12\x12\n" +
 	"\x04uuid\x18\x01 \x01(\tR\x04uuid\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12!\n" +
@@ -7270,7 +7331,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\bmetadata\x18\n" +
 	" \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12\x16\n" +
 	"\x06server\x18\x0f \x01(\rR\x06server\x12\x18\n" +
-	"\amachine\x18\x10 \x01(\tR\amachine\"\xb1\x03\n" +
+	"\amachine\x18\x10 \x01(\tR\amachine\x12\x18\n" +
+	"\aprogram\x18\x11 \x01(\tR\aprogram\"\xb1\x03\n" +
 	"\rReplicaReport\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -7294,7 +7356,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\fchunk_offset\x18\x03 \x01(\x03R\vchunkOffset\x12\x16\n" +
 	"\x06length\x18\x04 \x01(\x03R\x06length\x12\x12\n" +
 	"\x04name\x18\x05 \x01(\fR\x04name\x12#\n" +
-	"\rvolume_offset\x18\x06 \x01(\x03R\fvolumeOffset\"\xd8\x03\n" +
+	"\rvolume_offset\x18\x06 \x01(\x03R\fvolumeOffset\"\xf2\x03\n" +
 	"\x10HeartbeatRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x1d\n" +
@@ -7311,7 +7373,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\rreserve_bytes\x18\x14 \x01(\x03R\freserveBytes\x12$\n" +
 	"\x0eonly_lost_data\x18\x15 \x01(\bR\fonlyLostData\x12\x18\n" +
 	"\amachine\x18\x16 \x01(\tR\amachine\x12\x18\n" +
-	"\aversion\x18\x17 \x01(\rR\aversion\"n\n" +
+	"\aversion\x18\x17 \x01(\rR\aversion\x12\x18\n" +
+	"\aprogram\x18\x18 \x01(\tR\aprogram\"n\n" +
 	"\bProgress\x12\x18\n" +
 	"\ahistory\x18\x01 \x01(\tR\ahistory\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1a\n" +
@@ -7355,9 +7418,11 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\n" +
 	"left_bytes\x18\x15 \x01(\x03R\tleftBytes\x12\x1f\n" +
 	"\vmove_reason\x18\x16 \x01(\tR\n" +
-	"moveReason\"O\n" +
+	"moveReason\"\x85\x01\n" +
 	"\vCopysetList\x12@\n" +
-	"\bcopysets\x18\x01 \x03(\v2$.curve.nbd.mds.v1.CopysetDescriptionR\bcopysets\"I\n" +
+	"\bcopysets\x18\x01 \x03(\v2$.curve.nbd.mds.v1.CopysetDescriptionR\bcopysets\x12\x18\n" +
+	"\aawaited\x18\x02 \x01(\tR\aawaited\x12\x1a\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"I\n" +
 	"\x15CreateCopysetsRequest\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x03R\x05count\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\x03R\breplicas\"\x15\n" +
@@ -7393,7 +7458,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"WhoRequest\x126\n" +
 	"\bmetadata\x18\x01 \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x1a\n" +
-	"\bexpected\x18\x03 \x01(\rR\bexpected\"\xf3\x02\n" +
+	"\bexpected\x18\x03 \x01(\rR\bexpected\"\x8d\x03\n" +
 	"\n" +
 	"MemberList\x12\x12\n" +
 	"\x04self\x18\x01 \x01(\rR\x04self\x12\x18\n" +
@@ -7408,7 +7473,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\rconfiguration\x18\n" +
 	" \x01(\x04R\rconfiguration\x12\x14\n" +
 	"\x05older\x18\t \x01(\bR\x05older\x12\x16\n" +
-	"\x06unused\x18\v \x01(\bR\x06unused\"o\n" +
+	"\x06unused\x18\v \x01(\bR\x06unused\x12\x18\n" +
+	"\aprogram\x18\f \x01(\tR\aprogram\"o\n" +
 	"\vJoinRequest\x12\x12\n" +
 	"\x04uuid\x18\x01 \x01(\tR\x04uuid\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +

@@ -31,12 +31,14 @@ func ServerOf(s backend.ServerInfo) *Server {
 		Copysets: int64(s.Copysets), Leaders: int64(s.Leaders), Older: s.Older, Cluster: s.Cluster, SinceNs: NsOf(s.Since), Silent: s.Silent,
 		UnreachedBy: s.UnreachedBy, UnreachedSinceNs: NsOf(s.UnreachedSince),
 		ReserveBytes: s.ReserveBytes, MaintainedUntilNs: NsOf(s.MaintainedUntil), Waits: s.Waits, OnlyLostData: s.OnlyLostData,
+		Program: s.Program, Version: s.Version,
 	}
 }
 
 // RegisterOf is a chunkserver that registers, as it goes over the wire.
 func RegisterOf(s backend.ServerInfo) *RegisterRequest {
 	m := &RegisterRequest{Uuid: s.UUID, Address: s.Address, PeerAddress: s.PeerAddress, Zone: s.Zone, Machine: s.Machine, Pid: int64(s.PID), Cluster: s.Cluster, Server: uint32(s.ID), Metadata: ProgressOf(s.Metadata)}
+	m.Program = s.Program
 	if s.Life != nil {
 		m.StartNumber, m.Starts, m.AsIs = s.Life.Number, s.Life.Starts, s.Life.AsIs
 	}
@@ -48,6 +50,7 @@ func (m *RegisterRequest) ToBackend() backend.ServerInfo {
 	s := backend.ServerInfo{
 		ID: backend.ServerID(m.GetServer()), UUID: m.GetUuid(), Address: m.GetAddress(), PeerAddress: m.GetPeerAddress(),
 		Zone: m.GetZone(), Machine: m.GetMachine(), PID: int(m.GetPid()), Cluster: m.GetCluster(), Metadata: m.GetMetadata().ToBackend(),
+		Program: m.GetProgram(),
 	}
 	if m.GetStartNumber() != 0 {
 		s.Life = &backend.Life{Number: m.GetStartNumber(), Starts: m.GetStarts(), AsIs: m.GetAsIs()}
@@ -69,6 +72,7 @@ func (m *Server) ToBackend() (backend.ServerInfo, error) {
 		Copysets: int(m.GetCopysets()), Leaders: int(m.GetLeaders()), Older: m.GetOlder(), Cluster: m.GetCluster(), Since: TimeOf(m.GetSinceNs()), Silent: m.GetSilent(),
 		UnreachedBy: m.GetUnreachedBy(), UnreachedSince: TimeOf(m.GetUnreachedSinceNs()),
 		ReserveBytes: m.GetReserveBytes(), MaintainedUntil: TimeOf(m.GetMaintainedUntilNs()), Waits: m.GetWaits(), OnlyLostData: m.GetOnlyLostData(),
+		Program: m.GetProgram(), Version: m.GetVersion(),
 	}
 	if s.ID == 0 || s.Address == "" {
 		return backend.ServerInfo{}, fmt.Errorf("%w: the MDS answered with %s at %.80q", backend.ErrIO, s.ID, s.Address)
@@ -146,7 +150,7 @@ func HeartbeatOf(r backend.Report) *HeartbeatRequest {
 		// It may quote an operating system, and so have invalid UTF-8.
 		Trouble: strings.ToValidUTF8(r.Trouble, "?"), Draining: r.Draining, Replicas: each.Map(r.Replicas, ReplicaOf),
 		Process: r.Process, Number: r.Number, Metadata: ProgressOf(r.Metadata), ReserveBytes: r.ReserveBytes, OnlyLostData: r.OnlyLostData,
-		Machine: r.Machine, Version: r.Version,
+		Machine: r.Machine, Version: r.Version, Program: r.Program,
 	}
 }
 
@@ -156,7 +160,7 @@ func (m *HeartbeatRequest) ToBackend() backend.Report {
 		Server: backend.ServerID(m.GetServer()), UUID: m.GetUuid(), UsedBytes: m.GetUsedBytes(), FreeBytes: m.GetFreeBytes(),
 		Trouble: m.GetTrouble(), Draining: m.GetDraining(), Replicas: each.Map(m.GetReplicas(), (*ReplicaReport).ToBackend),
 		Process: m.GetProcess(), Number: m.GetNumber(), Metadata: m.GetMetadata().ToBackend(), ReserveBytes: m.GetReserveBytes(),
-		OnlyLostData: m.GetOnlyLostData(), Machine: m.GetMachine(), Version: m.GetVersion(),
+		OnlyLostData: m.GetOnlyLostData(), Machine: m.GetMachine(), Version: m.GetVersion(), Program: m.GetProgram(),
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -330,6 +331,7 @@ func (m *Meta) MDS(ctx context.Context) (list []backend.MDSInfo, err error) {
 		}
 		if who := answers[info.Address]; who != nil && who.GetSelf() == member.GetId() {
 			info.Alive, info.Applied, info.Trouble = true, who.GetApplied(), who.GetTrouble()
+			info.Program = version.Printable(who.GetProgram())
 		}
 		info.Since = troubledSince(info, answers[info.Address], answers[known.GetLeaderAddress()])
 		list = append(list, info)

@@ -46,6 +46,13 @@ func (m *Meta) Copysets(ctx context.Context) ([]backend.CopysetInfo, error) {
 	return converted(askTopology(ctx, m, pb.TopologyClient.ListCopysets, &pb.ListCopysetsRequest{}))
 }
 
+// CopysetsWithNotes is Copysets with the findings of the MDS. Up to release 2, an MDS has none.
+func (m *Meta) CopysetsWithNotes(ctx context.Context) ([]backend.CopysetInfo, backend.ClusterNotes, error) {
+	resp, err := askTopology(ctx, m, pb.TopologyClient.ListCopysets, &pb.ListCopysetsRequest{})
+	infos, err := converted(resp, err)
+	return infos, backend.ClusterNotes{Awaited: resp.GetAwaited(), Warnings: resp.GetWarnings()}, err
+}
+
 // CreateCopysets implements backend.Topology.
 func (m *Meta) CreateCopysets(ctx context.Context, n, replicas int) error {
 	_, err := askTopology(ctx, m, pb.TopologyClient.CreateCopysets, &pb.CreateCopysetsRequest{Count: int64(n), Replicas: int64(replicas)})

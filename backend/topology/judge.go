@@ -37,7 +37,7 @@ func timeText(t time.Time) string {
 // judge finds what is wrong.
 func (s *Status) judge() {
 	s.Problems = append(s.Problems, s.problems()...)
-	s.Warnings = s.machineWarnings()
+	s.Warnings = append(s.machineWarnings(), s.notes.Warnings...)
 	for _, p := range s.Problems {
 		s.Reasons = append(s.Reasons, p.String())
 		s.State = "degraded"
@@ -75,12 +75,21 @@ func (s *Status) problems() (found []Problem) {
 		}
 	}
 	if s.Err == nil && len(s.Copysets) == 0 && len(strangers) == 0 {
-		found = append(found, Problem{
-			What: "there are no copysets: they are made when enough chunkservers have joined", Means: "nothing can be written",
-			Do: "start more chunkservers; if the cluster had volumes, the MDS has lost its metadata: `curve-nbd mds rebuild --help`",
-		})
+		found = append(found, s.judgeEmpty())
 	}
 	return append(found, s.judgeCopysets()...)
+}
+
+// judgeEmpty describes a cluster without copysets.
+func (s *Status) judgeEmpty() Problem {
+	p := Problem{
+		What: "there are no copysets: they are made when enough chunkservers have joined", Means: "nothing can be written",
+		Do: "start more chunkservers, or have more machines join; if the cluster had volumes, the MDS has lost its metadata: `curve-nbd mds rebuild --help`",
+	}
+	if s.notes.Awaited != "" {
+		p.What = "there are no copysets: the MDS waits for " + s.notes.Awaited
+	}
+	return p
 }
 
 // allDown says that all servers are on this machine, and have ended.
@@ -225,7 +234,7 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 		p.What = fmt.Sprintf("chunkserver %s fell silent together with many others: its replicas are not made again yet", c.ID)
 		p.Do = "start them again; if they are lost for good, `curve-nbd cluster repair --go`"
 	default:
-		p.What = fmt.Sprintf("chunkserver %s is %s", c.ID, c.State)
+		p.What = fmt.Sprintf("chunkserver %s is %s", c.ID, c.Condition())
 		p.Do = fmt.Sprintf("start it again; if it is lost for good, start another one, then `curve-nbd chunkserver forget %s`", c.ID)
 	}
 	held, unsure := 0, false

@@ -191,12 +191,8 @@ const maxNamed = 5
 
 func (p copysetProblem) problem() Problem {
 	what := "copyset " + p.copysets[0] + " " + p.has
-	if n := len(p.copysets); n > 1 {
-		what = "copysets " + strings.Join(p.copysets[:min(n, maxNamed)], ", ")
-		if n > maxNamed {
-			what += fmt.Sprintf(" and %d more", n-maxNamed)
-		}
-		what += " " + p.have
+	if len(p.copysets) > 1 {
+		what = "copysets " + someOf(p.copysets) + " " + p.have
 	}
 	means := p.means
 	if means == "" {

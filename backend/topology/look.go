@@ -72,7 +72,7 @@ func (f *facts) askMDS(ctx context.Context, meta *remote.Meta) (err error) {
 	if f.members, err = meta.MDS(ctx); err != nil && !errors.Is(err, backend.ErrNotSupported) {
 		return err
 	}
-	f.copysets, err = meta.Copysets(ctx)
+	f.copysets, f.notes, err = meta.CopysetsWithNotes(ctx)
 	return err
 }
 

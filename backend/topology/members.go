@@ -15,6 +15,8 @@ type Member struct {
 	Term    uint64 `json:"term"`
 	Applied uint64 `json:"applied"`
 	Trouble string `json:"trouble"`
+	// Version is what `curve-nbd version` prints there. It is "" if that is not known, as up to release 2.
+	Version string `json:"version"`
 }
 
 // MembersOf describes the MDS of a cluster.
@@ -27,7 +29,7 @@ func MembersOf(infos []backend.MDSInfo) []Member {
 }
 
 func memberOf(i backend.MDSInfo) Member {
-	m := Member{ID: fmt.Sprintf("mds%d", i.ID), Address: i.Address, State: "follower", Term: i.Term, Applied: i.Applied, Trouble: i.Trouble}
+	m := Member{ID: fmt.Sprintf("mds%d", i.ID), Address: i.Address, State: "follower", Term: i.Term, Applied: i.Applied, Trouble: i.Trouble, Version: i.Program}
 	switch {
 	case !i.Alive:
 		m.State = stateDown

@@ -19,8 +19,10 @@ type Status struct {
 	Moves string `json:"moves"`
 	// Unprotected are the servers that answer without TLS. Look does not try that.
 	Unprotected []string `json:"unprotected,omitempty"`
-	// Warnings are limits of the failure domains that leave the cluster healthy.
+	// Warnings leave the cluster healthy: shared failure domains, and limits that are nearly reached.
 	Warnings []string `json:"warnings,omitempty"`
+	// Upgrade says what a rolling upgrade still waits for. It is empty if all servers run the same version.
+	Upgrade []string `json:"upgrade,omitempty"`
 	// Problems are the same with what they mean, and what helps.
 	Problems     []Problem     `json:"problems"`
 	MDS          []MDS         `json:"mds"`
@@ -30,6 +32,8 @@ type Status struct {
 	Err error `json:"-"`
 	// away is since when no MDS answers the chunkservers, "" if that is unknown.
 	away string
+	// notes are the findings of the MDS.
+	notes backend.ClusterNotes
 }
 
 // MDS is a metadata server.
@@ -42,6 +46,8 @@ type MDS struct {
 	Leader  bool   `json:"leader"`
 	State   string `json:"state"`
 	Trouble string `json:"trouble"`
+	// Version is what `curve-nbd version` prints there. It is "" if that is not known, as up to release 2.
+	Version string `json:"version"`
 	// since is when its problem began, "" if that is unknown.
 	since string
 }
@@ -74,10 +80,21 @@ type Chunkserver struct {
 	MaintainedUntil string `json:"maintained_until"`
 	// Waits: it is offline, but its replicas are not made again yet, because many fell silent at once.
 	Waits bool `json:"waits"`
+	// Version is what `curve-nbd version` prints there. It is "" if that is not known, as up to release 2.
+	Version string `json:"version"`
 	// filled is how much of its capacity it uses, 0 if it does not say.
 	filled float64
 	// onlyLostData: see backend.ServerInfo.
 	onlyLostData bool
+}
+
+// Condition is State for people: a server that has fallen silent is "down". State keeps the word "unstable"
+// for it, on which scripts rely.
+func (c Chunkserver) Condition() string {
+	if c.Silent && c.State == string(backend.ServerUnstable) {
+		return stateDown
+	}
+	return c.State
 }
 
 // Copyset is a replica group.
@@ -141,6 +158,7 @@ type facts struct {
 	away     time.Time
 	servers  []backend.ServerInfo
 	copysets []backend.CopysetInfo
+	notes    backend.ClusterNotes
 	// strangers are chunkservers that the MDS does not know, as they describe themselves.
 	strangers map[backend.ServerID]*pb.ServerStatus
 }
@@ -150,6 +168,7 @@ func (f *facts) status() Status {
 	s := Status{
 		State: "healthy", Reasons: []string{}, Problems: []Problem{}, MDS: f.viewMDS(),
 		Chunkservers: f.viewChunkservers(), Copysets: []Copyset{}, Err: f.err, away: timeText(f.away),
+		Upgrade: f.upgrade(), notes: f.notes,
 	}
 	down := map[string]bool{}
 	for _, c := range s.Chunkservers {
@@ -198,7 +217,7 @@ func (f *facts) viewMDS() []MDS {
 
 func viewMember(one backend.MDSInfo, pid int) MDS {
 	m := memberOf(one)
-	view := MDS{ID: m.ID, PID: pid, Address: m.Address, Leader: one.Leads, State: m.State, Trouble: m.Trouble, since: timeText(one.Since)}
+	view := MDS{ID: m.ID, PID: pid, Address: m.Address, Leader: one.Leads, State: m.State, Trouble: m.Trouble, Version: m.Version, since: timeText(one.Since)}
 	if one.Leads {
 		view.State = stateServing
 	}
@@ -215,7 +234,7 @@ func (f *facts) viewChunkservers() []Chunkserver {
 			State: string(s.State), Trouble: s.Trouble, Leaders: s.Leaders, Copysets: s.Copysets,
 			UsedBytes: s.UsedBytes, FreeBytes: s.FreeBytes, Since: timeText(s.Since), Silent: s.Silent,
 			UnreachedBy: s.UnreachedBy, UnreachedSince: timeText(s.UnreachedSince),
-			MaintainedUntil: timeText(s.MaintainedUntil), Waits: s.Waits, onlyLostData: s.OnlyLostData,
+			MaintainedUntil: timeText(s.MaintainedUntil), Waits: s.Waits, Version: s.Program, onlyLostData: s.OnlyLostData,
 		})
 		if s.ReserveBytes > 0 {
 			views[len(views)-1].filled = s.Filled()

@@ -64,7 +64,9 @@ func TestClusterStatusFindsWhatIsWrong(t *testing.T) {
 			f.chunkservers[0].PID, f.chunkservers[2].PID = 0, 0
 		}, []string{"cs1 is down", "cs3 is down", "copyset 7 has only one replica, on cs2"}},
 		{"no leader", func(f *facts) { f.copysets[0].Leader = 0 }, []string{"copyset 7 has no leader"}},
-		{"silent chunkserver", func(f *facts) { f.servers[0].State = backend.ServerUnstable }, []string{"cs1 is unstable"}},
+		{"slow chunkserver", func(f *facts) { f.servers[0].State = backend.ServerUnstable }, []string{"cs1 is unstable"}},
+		{"dead chunkserver", func(f *facts) { f.servers[0].State, f.servers[0].Silent = backend.ServerUnstable, true }, []string{"cs1 is down"}},
+		{"too few machines", func(f *facts) { f.copysets, f.notes.Awaited = nil, "3 machines" }, []string{"the MDS waits for 3 machines"}},
 		{"two of three silent", func(f *facts) {
 			f.copysets[0].Leader = 0
 			for _, i := range []int{0, 1} {

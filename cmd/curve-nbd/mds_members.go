@@ -34,9 +34,9 @@ since only an odd number of MDS votes.`,
 type mdsMembers []topology.Member
 
 func (list mdsMembers) Table(t table.Writer) {
-	t.AppendHeader(table.Row{"ID", "Address", "State", "Term", "Applied", "Trouble"})
+	t.AppendHeader(table.Row{"ID", "Address", "State", "Term", "Applied", "Trouble", "Version"})
 	for _, m := range list {
-		t.AppendRow(table.Row{m.ID, m.Address, m.State, m.Term, m.Applied, orDash(m.Trouble)})
+		t.AppendRow(table.Row{m.ID, m.Address, m.State, m.Term, m.Applied, orDash(m.Trouble), orDash(m.Version)})
 	}
 }
 

@@ -202,6 +202,9 @@ func (s clusterStatus) Table(t table.Writer) {
 	for _, warning := range s.Warnings {
 		t.AppendRow(table.Row{"Warning", warning})
 	}
+	for _, waits := range s.Upgrade {
+		t.AppendRow(table.Row{"Upgrade", waits})
+	}
 	if s.Moves != "" {
 		t.AppendRow(table.Row{"Moving", s.Moves})
 	}
@@ -228,13 +231,14 @@ func (list mdsList) Table(t table.Writer) {
 }
 
 func (list chunkserverList) Table(t table.Writer) {
-	t.AppendHeader(table.Row{"ID", render.Minor("PID"), "Address", "Zone", "State", "Leaders", "Copysets", "Used", "Free"})
+	t.AppendHeader(table.Row{"ID", render.Minor("PID"), "Address", "Zone", "State", "Leaders", "Copysets", "Used", "Free", render.Minor("Version")})
 	for _, c := range list {
+		c.State = c.Condition()
 		if c.MaintainedUntil != "" {
 			c.State += ", in maintenance"
 		}
 		t.AppendRow(table.Row{c.ID, pidText(c.PID), c.Address, orDash(c.Zone), c.State, c.Leaders, c.Copysets,
-			plain.Size(c.UsedBytes), plain.Size(c.FreeBytes)})
+			plain.Size(c.UsedBytes), plain.Size(c.FreeBytes), orDash(c.Version)})
 	}
 }
 

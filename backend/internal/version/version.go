@@ -43,3 +43,19 @@ var (
 func (f Feature) Missing(server backend.ServerID) error {
 	return fmt.Errorf("%w: %v does not know %s: upgrade it", backend.ErrNotSupported, server, f.Name)
 }
+
+// Lacking names, in an operator's words, the features that wait for a chunkserver of this version.
+func Lacking(version uint32) (names []string) {
+	for _, f := range []struct {
+		Feature
+		text string
+	}{
+		{Snapshots, "snapshots"}, {Clones, "clones"}, {Reverts, "rollbacks without a copy"},
+		{Digests, "the comparison of replicas"}, {WriteOnce, "writing large payloads only once"},
+	} {
+		if version < f.Since {
+			names = append(names, f.text)
+		}
+	}
+	return names
+}

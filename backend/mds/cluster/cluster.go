@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/machine"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/schedule"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
@@ -267,6 +268,7 @@ func (c *Cluster) register(ctx context.Context, info backend.ServerInfo) (backen
 	defer c.mu.Unlock()
 	s := c.seen(record.ID)
 	s.draining, s.trouble, s.reach, s.machine = false, "", reach{}, info.Machine
+	s.program = version.Printable(info.Program)
 	if info.Life != nil && info.Life.AsIs {
 		c.forgetReports(record.ID, s)
 	}
@@ -347,7 +349,10 @@ func (c *Cluster) Servers(ctx context.Context) ([]backend.ServerInfo, error) {
 	}
 	for i, name := range c.machinesOf(v.servers) {
 		v.servers[i].Machine = name
-		if s := &v.servers[i]; s.Silent && c.servers[s.ID] == nil { // it has not reported to this MDS
+		s := &v.servers[i]
+		if reported := c.servers[s.ID]; reported != nil {
+			s.Program, s.Version = reported.program, reported.release()
+		} else if s.Silent { // it has not reported to this MDS
 			s.Copysets = len(c.stored.Load().on(s.ID))
 		}
 	}

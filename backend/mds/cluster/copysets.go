@@ -157,7 +157,7 @@ func (v *view) usable() []backend.ServerInfo {
 // mu held.
 func (c *Cluster) firstCopysets(v *view) ([]store.Copyset, error) {
 	auto, usable := c.opts.Auto, v.usable()
-	if auto.MinServers == 0 || len(usable) < max(auto.MinServers, auto.Replicas) {
+	if auto.MinServers == 0 || c.awaited(v) != "" {
 		return nil, nil
 	}
 	count := auto.Count

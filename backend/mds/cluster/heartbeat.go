@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/machine"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -31,6 +32,7 @@ type server struct {
 	reserve    int64
 	machine    string // its identity, "" if it reports none
 	version    uint32 // see backend.Report
+	program    string // likewise
 	trouble    string
 	troubled   time.Time // since when there is trouble
 	onlyLost   bool      // see backend.ServerInfo.OnlyLostData
@@ -231,7 +233,7 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 	previous := s.heartbeat
 	if heartbeat {
 		c.heartbeats++
-		s.heartbeat, s.version = c.heartbeats, r.Version
+		s.heartbeat, s.version, s.program = c.heartbeats, r.Version, version.Printable(r.Program)
 	}
 	s.used, s.free, s.reserve, s.draining = r.UsedBytes, r.FreeBytes, r.ReserveBytes, r.Draining
 	s.onlyLost, s.machine = r.OnlyLostData, r.Machine

@@ -41,3 +41,24 @@ func TestAnExistingClusterIsMended(t *testing.T) {
 		t.Errorf("%+v, %v", servers, err)
 	}
 }
+
+func TestFirstCopysetsWaitForEnoughMachines(t *testing.T) {
+	now := newClock()
+	o := newObedient(t, now, newCluster(t, store.NewMemory(), now, cluster.Options{Auto: cluster.AutoCopysets{MinServers: 3, MinMachines: 3}}))
+	for machine, disks := range []int{12, 1, 1} {
+		want := fmt.Sprintf("chunkservers on 3 machines (machines so far: %d)", machine)
+		if got := o.m.Notes().Awaited; got != want || len(o.voters) > 0 {
+			t.Fatalf("%d copysets; the MDS waits for %q, want %q", len(o.voters), got, want)
+		}
+		for range disks {
+			info := serverOf(len(o.servers)+1, "rack")
+			info.Machine = fmt.Sprint("node", machine)
+			info.ID = register(t, o.m, info).ID
+			o.servers = append(o.servers, info)
+		}
+		o.rounds(3)
+	}
+	if got, held := o.m.Notes().Awaited, o.loads(); got != "" || len(o.voters) == 0 || held[13] != len(o.voters) || held[14] != len(o.voters) {
+		t.Errorf("the MDS waits for %q; %d copysets, replicas %v", got, len(o.voters), held)
+	}
+}

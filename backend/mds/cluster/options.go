@@ -43,6 +43,8 @@ type Options struct {
 type AutoCopysets struct {
 	// MinServers must be online before copysets are created; 0 for never.
 	MinServers int
+	// MinMachines is on how many machines these servers must be before the first copysets are created.
+	MinMachines int
 	// Replicas of each copyset. Default 3.
 	Replicas int
 	// Count of copysets in all, 0 for as many as the disks need.
@@ -59,7 +61,7 @@ func (o Options) withDefaults() (Options, error) {
 	switch {
 	case o.UnstableAfter < 0 || o.OfflineAfter < o.UnstableAfter:
 		return o, fmt.Errorf("%w: chunkservers unstable after %s and offline after %s: the second must not be shorter", backend.ErrInvalid, o.UnstableAfter, o.OfflineAfter)
-	case o.ScatterWidth < 0 || o.MaxMoves < 0 || o.Auto.MinServers < 0 || o.Auto.Count < 0:
+	case o.ScatterWidth < 0 || o.MaxMoves < 0 || o.Auto.MinServers < 0 || o.Auto.MinMachines < 0 || o.Auto.Count < 0:
 		return o, fmt.Errorf("%w: cluster options %+v: must not be negative", backend.ErrInvalid, o)
 	case o.Auto.Replicas < 1 || o.Auto.Replicas > store.MaxReplicas:
 		return o, fmt.Errorf("%w: %d replicas: use 1 to %d", backend.ErrInvalid, o.Auto.Replicas, store.MaxReplicas)

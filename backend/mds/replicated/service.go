@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -35,8 +36,8 @@ func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, er
 	s.giveWay(r)
 	leader, term := s.node.Leader()
 	list := &pb.MemberList{
-		Unused: s.unused(),
-		Self:   uint32(s.self.ID), Cluster: s.self.Cluster, Applied: s.applied.Load(), Term: term,
+		Unused: s.unused(), Program: version.Program(),
+		Self: uint32(s.self.ID), Cluster: s.self.Cluster, Applied: s.applied.Load(), Term: term,
 	}
 	for _, one := range s.node.Configuration().Servers {
 		list.Members = append(list.Members, memberOf(one))
