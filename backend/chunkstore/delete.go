@@ -34,9 +34,9 @@ func (s *Store) Delete(ctx context.Context, vol backend.VolumeID, chunks []backe
 func (l *layers) removeChunks(chunks []backend.ChunkRef) error {
 	l.merging.Lock()
 	defer l.merging.Unlock()
-	var files []backend.ChunkRef
+	files := make([]backend.ChunkRef, 0, len(chunks))
 	for _, ref := range chunks {
-		files = append(files, l.filesOf(ref)...)
+		files = l.appendFiles(files, ref)
 	}
 	if err := l.cache.removeFiles(files); err != nil {
 		return err
@@ -46,8 +46,8 @@ func (l *layers) removeChunks(chunks []backend.ChunkRef) error {
 			st.mu.Lock()
 			l.setLayers(st, []uint32{0})
 			st.mu.Unlock()
+			l.stacks.remove(ref.ID)
 		}
-		l.stacks.remove(ref.ID)
 	}
 	return nil
 }
@@ -64,12 +64,15 @@ func (cc *chunkCache) removeFiles(chunks []backend.ChunkRef) error {
 	var touched [subdirs]bool
 	for _, ref := range chunks {
 		touched[uint8(ref.ID)] = true
+		if !cc.index.knows(ref.ID) {
+			continue
+		}
 		if err := cc.removeFile(ref.ID); err != nil {
 			return err
 		}
 	}
 	for i, yes := range touched {
-		if !yes {
+		if !yes || cc.files.dir.removalsDurable(i) {
 			continue
 		}
 		if err := cc.files.syncDir(backend.ChunkID(i)); err != nil {

@@ -19,6 +19,13 @@ type directory struct {
 	path string
 	// failed has the failed fsync of each subdirectory.
 	failed [subdirs]atomic.Pointer[poisonError]
+	// removals counts the files that were removed from each subdirectory, and durable those that an fsync has covered.
+	removals, durable [subdirs]atomic.Uint64
+}
+
+// removalsDurable says whether no crash can bring back a file that was removed from a subdirectory.
+func (d *directory) removalsDurable(subdir int) bool {
+	return d.durable[subdir].Load() == d.removals[subdir].Load()
 }
 
 func (d *directory) pathOf(id backend.ChunkID) string {

@@ -64,6 +64,12 @@ func (x *index) lookup(id backend.ChunkID) (c *chunk, hasFile bool) {
 	return c, hasFile
 }
 
+// knows says whether a chunk has a file, or is in memory.
+func (x *index) knows(id backend.ChunkID) bool {
+	c, hasFile := x.lookup(id)
+	return c != nil || hasFile
+}
+
 // insert adds c to the chunks in memory, unless there is one with its id. It returns the one in
 // memory, and whether the chunk has a file.
 func (x *index) insert(c *chunk) (in *chunk, hasFile bool) {

@@ -58,17 +58,18 @@ func (l *layers) change(op *backend.Op) (*chunk, error) {
 	if snapshot != 0 {
 		return nil, errSnapshot
 	}
-	if op.Len == 0 {
+	frees := op.Kind != backend.OpWrite && !op.Flags.Has(backend.FlagNoHole)
+	if op.Len == 0 || frees && !op.Flags.Has(backend.FlagFUA) && !l.versionsOf(volume).Clone && l.blank(op.Chunk.ID) {
 		return nil, l.volumes.get(volume).admit(op.Epoch)
 	}
-	st := l.stacks.get(op.Chunk.ID)
+	st := l.stacks.use(op.Chunk.ID, op.Volume)
 	top := l.lockTop(st, volume)
 	defer st.mu.RUnlock()
 	all := st.viewOf(op.Chunk, volume)
 	in := *op
 	in.Chunk = all.layer(top)
 	in.Volume = volume
-	if op.Kind != backend.OpWrite && !op.Flags.Has(backend.FlagNoHole) {
+	if frees {
 		return l.freeInView(&in, all)
 	}
 	var err error

@@ -31,11 +31,10 @@ func (s *Store) Merge(ctx context.Context, volume backend.VolumeID, ref backend.
 func (l *layers) mergeAll(ctx context.Context, volume backend.VolumeID, ref backend.ChunkRef) error {
 	l.merging.Lock()
 	defer l.merging.Unlock()
-	st := l.stacks.lookup(ref.ID)
-	if st == nil {
+	if l.stacks.lookup(ref.ID) == nil {
 		return nil
 	}
-	m := merge{layers: l, stack: st, volume: volume, chunk: ref}
+	m := merge{layers: l, stack: l.stacks.use(ref.ID, volume), volume: volume, chunk: ref}
 	for m.findPair() {
 		if err := m.run(ctx); err != nil {
 			return fmt.Errorf("merge layers %d and %d of %v: %w", m.lower, m.upper, ref.ID, err)

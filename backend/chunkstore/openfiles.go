@@ -135,6 +135,7 @@ func (o *openFiles) syncDir(id backend.ChunkID) error {
 		return p
 	}
 	dir, _ := chunkName(id)
+	removals := o.dir.removals[uint8(id)].Load()
 	if err := o.withFile(func() error { return o.maps.syncDir(id) }); err != nil {
 		err = disk.Error("sync the chunk directory "+dir, err)
 		if !outOfFiles(err) {
@@ -142,6 +143,7 @@ func (o *openFiles) syncDir(id backend.ChunkID) error {
 		}
 		return err
 	}
+	o.dir.durable[uint8(id)].Store(removals)
 	o.counters.dirSyncs.Add(1)
 	return nil
 }

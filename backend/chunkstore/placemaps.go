@@ -262,6 +262,7 @@ func (m *placeMaps) remove(c *chunk) error {
 	if err := m.dir.fs.Remove(c.path); err != nil && !disk.NotExist(err) {
 		return err
 	}
+	m.dir.removals[uint8(c.id)].Add(1)
 	m.mu.Lock()
 	delete(m.held, c.id)
 	m.mu.Unlock()

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -50,6 +51,8 @@ type stack struct {
 	// rising: a layer is being merged into the one above it, and must not change.
 	rising    bool
 	shortcuts shortcuts
+	// user is the volume in whose set of stacks.used it is, plus 1.
+	user atomic.Uint64
 }
 
 // top returns the newest layer. Caller holds mu.
@@ -57,8 +60,31 @@ func (st *stack) top() uint32 { return st.layers[len(st.layers)-1] }
 
 // stacks has the stacks of all chunks that are used with layers, or have some.
 type stacks struct {
-	mu sync.RWMutex // guards of; locked after a stack's mu
+	mu sync.RWMutex // guards the maps; locked after a stack's mu
 	of map[backend.ChunkID]*stack
+	// used has the stacks that operations of each volume may hold.
+	used map[backend.VolumeID]map[*stack]struct{}
+}
+
+// use is get for an operation of a volume or of its snapshot. From then on, SetVersions of that volume waits for
+// whoever holds the stack.
+func (x *stacks) use(id backend.ChunkID, view backend.VolumeID) *stack {
+	st := x.get(id)
+	volume, _ := view.Split()
+	if st.user.Load() == uint64(volume)+1 {
+		return st
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.used == nil {
+		x.used = make(map[backend.VolumeID]map[*stack]struct{})
+	}
+	if x.used[volume] == nil {
+		x.used[volume] = make(map[*stack]struct{})
+	}
+	x.used[volume][st] = struct{}{}
+	st.user.Store(uint64(volume) + 1)
+	return st
 }
 
 // get returns the stack of a chunk, and makes it if there is none.
@@ -102,31 +128,39 @@ func (l *layers) foundFile(file backend.ChunkID) {
 func (x *stacks) remove(id backend.ChunkID) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+	if st := x.of[id]; st != nil {
+		volume := backend.VolumeID(st.user.Load() - 1)
+		if delete(x.used[volume], st); len(x.used[volume]) == 0 {
+			delete(x.used, volume)
+		}
+	}
 	delete(x.of, id)
 }
 
-// filesOf refers to all layers of a chunk.
-func (l *layers) filesOf(ref backend.ChunkRef) []backend.ChunkRef {
+// blank says whether a chunk has no layer at all. Whoever only looks at such a chunk makes no stack for it.
+func (l *layers) blank(id backend.ChunkID) bool {
+	// In this order: a merge may remove the file of version 0, but only from a chunk that has a stack.
+	return !l.index.knows(id) && l.stacks.lookup(id) == nil
+}
+
+// appendFiles appends all layers of a chunk.
+func (l *layers) appendFiles(files []backend.ChunkRef, ref backend.ChunkRef) []backend.ChunkRef {
 	st := l.stacks.lookup(ref.ID)
 	if st == nil {
-		return []backend.ChunkRef{ref}
+		return append(files, ref)
 	}
 	st.mu.RLock()
 	defer st.mu.RUnlock()
 	v := view{chunk: ref}
-	var files []backend.ChunkRef
 	for _, version := range st.layers {
 		files = append(files, v.layer(version))
 	}
 	return files
 }
 
-// each calls fn for all stacks.
-func (x *stacks) each(fn func(*stack)) {
+// usedBy returns the stacks that operations of a volume may hold.
+func (x *stacks) usedBy(volume backend.VolumeID) []*stack {
 	x.mu.RLock()
-	all := slices.Collect(maps.Values(x.of))
-	x.mu.RUnlock()
-	for _, st := range all {
-		fn(st)
-	}
+	defer x.mu.RUnlock()
+	return slices.Collect(maps.Keys(x.used[volume]))
 }

@@ -225,11 +225,16 @@ func (s *Store) Usage(ctx context.Context, chunks []backend.ChunkRef) (int64, er
 	}
 	defer s.gate.leave()
 	var total int64
+	var files []backend.ChunkRef
 	for _, ref := range chunks {
 		if err := ctx.Err(); err != nil {
 			return 0, err
 		}
-		for _, file := range s.layers.filesOf(ref) {
+		files = s.layers.appendFiles(files[:0], ref)
+		for _, file := range files {
+			if !s.index.knows(file.ID) {
+				continue
+			}
 			n, err := s.dir.allocated(file.ID)
 			if err != nil && !disk.NotExist(err) {
 				return 0, disk.Error("size of "+ref.ID.String(), err)

@@ -143,7 +143,10 @@ func (t *inline) tryReadLayers(op *backend.Op) bool {
 	if err := t.layers.admitRead(op); err != nil {
 		return t.finishTry(op, err)
 	}
-	st := t.layers.stacks.get(op.Chunk.ID)
+	if t.layers.readBlank(op) {
+		return t.finishTry(op, nil)
+	}
+	st := t.layers.stacks.use(op.Chunk.ID, op.Volume)
 	if !st.mu.TryRLock() {
 		return false
 	}
@@ -163,7 +166,7 @@ func (t *inline) tryWriteLayers(op *backend.Op) bool {
 	if snapshot != 0 {
 		return t.finishTry(op, errSnapshot)
 	}
-	st := t.layers.stacks.get(op.Chunk.ID)
+	st := t.layers.stacks.use(op.Chunk.ID, op.Volume)
 	if !st.mu.TryRLock() {
 		return false
 	}

@@ -33,8 +33,10 @@ func (v *Versions) apart(lower, upper uint32) bool {
 }
 
 // versions has the volumes that have, or had, snapshots. Operations on others never look at layers.
-// It is replaced as a whole.
-type versions map[backend.VolumeID]*Versions
+// It is replaced as a whole, and shares the unchanged shards with its predecessor.
+type versions [versionShards]map[backend.VolumeID]*Versions
+
+const versionShards = 256
 
 // versionsOf returns nil for a volume that never had a snapshot. id may be that of a snapshot.
 func (l *layers) versionsOf(id backend.VolumeID) *Versions {
@@ -43,7 +45,7 @@ func (l *layers) versionsOf(id backend.VolumeID) *Versions {
 		return nil
 	}
 	volume, _ := id.Split()
-	return (*all)[volume]
+	return all[volume%versionShards][volume]
 }
 
 // SetVersions says which versions volumes have, once their metadata say so. It takes effect for all
@@ -80,17 +82,28 @@ func (l *layers) setVersions(of map[backend.VolumeID]Versions, drain func()) {
 	}
 	l.publish(of)
 	// Whoever has one now may have seen the versions of before.
-	l.stacks.each(func(st *stack) { awaitHolders(&st.mu) })
+	for id := range of {
+		for _, st := range l.stacks.usedBy(id) {
+			awaitHolders(&st.mu)
+		}
+	}
 }
 
 func (l *layers) publish(of map[backend.VolumeID]Versions) {
-	fresh := make(versions)
+	var fresh versions
 	if old := l.versions.Load(); old != nil {
-		maps.Copy(fresh, *old)
+		fresh = *old
 	}
+	var copied [versionShards]bool
 	for id, v := range of {
+		i := id % versionShards
+		if !copied[i] {
+			shard := make(map[backend.VolumeID]*Versions, len(fresh[i])+1)
+			maps.Copy(shard, fresh[i])
+			fresh[i], copied[i] = shard, true
+		}
 		v.Snapshots = slices.Clone(v.Snapshots)
-		fresh[id] = &v
+		fresh[i][id] = &v
 	}
 	l.versions.Store(&fresh)
 }

@@ -152,14 +152,22 @@ func (l *layers) readView(v view, p []byte, off int64, how access) (hole bool, e
 // read serves a read of a volume that has versions.
 func (l *layers) read(op *backend.Op) (err error) {
 	op.Hole = false
-	if err := l.admitRead(op); err != nil {
+	if err := l.admitRead(op); err != nil || l.readBlank(op) {
 		return err
 	}
-	st := l.stacks.get(op.Chunk.ID)
+	st := l.stacks.use(op.Chunk.ID, op.Volume)
 	st.mu.RLock()
 	defer st.mu.RUnlock()
 	op.Hole, err = l.readView(st.viewOf(op.Chunk, op.Volume), op.Data, op.Off, mayWait)
 	return err
+}
+
+// readBlank serves a read if its chunk is blank.
+func (l *layers) readBlank(op *backend.Op) bool {
+	if op.Hole = l.blank(op.Chunk.ID); op.Hole {
+		clear(op.Data)
+	}
+	return op.Hole
 }
 
 // admitRead checks the epoch of a read. A snapshot has no owner, since it cannot change.
@@ -173,7 +181,10 @@ func (l *layers) admitRead(op *backend.Op) error {
 
 // extents appends the extents of what a volume or a snapshot shows.
 func (l *layers) extents(id backend.VolumeID, ref backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {
-	st := l.stacks.get(ref.ID)
+	if l.blank(ref.ID) {
+		return backend.AppendExtent(dst, length, true), nil
+	}
+	st := l.stacks.use(ref.ID, id)
 	st.mu.RLock()
 	defer st.mu.RUnlock()
 	v := st.viewOf(ref, id)
@@ -204,14 +215,21 @@ func (s *Store) Changes(ctx context.Context, id backend.VolumeID, since uint32, 
 
 // changes returns the blocks that the layers newer than a snapshot have, as extents.
 func (l *layers) changes(id backend.VolumeID, since uint32, ref backend.ChunkRef) (changes []backend.Extent, err error) {
-	st := l.stacks.get(ref.ID)
-	st.mu.RLock()
-	defer st.mu.RUnlock()
-	all := st.viewOf(ref, id)
+	var all view
+	if l.stacks.lookup(ref.ID) != nil {
+		st := l.stacks.use(ref.ID, id)
+		st.mu.RLock()
+		defer st.mu.RUnlock()
+		all = st.viewOf(ref, id)
+	}
+	volume, _ := id.Split()
 	if v := l.versionsOf(id); since != 0 && (v == nil || !slices.Contains(v.Snapshots, since)) {
-		return nil, fmt.Errorf("%w: the snapshot to compare with was removed: %v", backend.ErrInvalid, all.volume.At(since))
+		return nil, fmt.Errorf("%w: the snapshot to compare with was removed: %v", backend.ErrInvalid, volume.At(since))
 	}
 	newer, _ := slices.BinarySearch(all.layers, since+1)
+	if newer == len(all.layers) {
+		return backend.AppendExtent(nil, ref.Size, true), nil
+	}
 	changed := make([]bool, ref.Size/blockSize)
 	for _, version := range all.layers[newer:] {
 		c, err := l.lockLayer(all, version, mayWait)
