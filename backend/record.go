@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"unicode"
@@ -20,6 +21,30 @@ type Record struct {
 	Version uint64
 }
 
+// RecordFeed is a RecordStore that can tell what has changed without a look at the other records.
+type RecordFeed interface {
+	// RecordsSince returns the changes below a prefix after a cursor. For the zero cursor, and for one that the
+	// store does not remember, it returns all records.
+	RecordsSince(ctx context.Context, prefix string, cursor RecordCursor) (RecordDelta, error)
+}
+
+// RecordCursor is a point in the history of all records.
+type RecordCursor struct {
+	// Journal identifies the process that remembers the history; 0 for none.
+	Journal uint64
+	// Mark is that of RecordStore.RecordChanges.
+	Mark uint64
+}
+
+// RecordDelta leads from one RecordCursor to the next.
+type RecordDelta struct {
+	// Records were put or, with version 0, deleted. Of two with the same key, the later one counts.
+	Records []Record
+	// Whole: all other records below the prefix were deleted.
+	Whole bool
+	Next  RecordCursor
+}
+
 // TaskRecords begins the keys of records that order work. Metadata that are restored lose them: the work may
 // have been done since, and a rollback that is done again would overwrite newer data.
 const TaskRecords = "task/"
@@ -29,9 +54,9 @@ const TaskRecords = "task/"
 const (
 	MaxRecordKey  = 255
 	MaxRecordData = 256 << 10
-	MaxRecords    = 16 << 10
+	MaxRecords    = 1 << 20
 	// MaxRecordBytes includes keys.
-	MaxRecordBytes = 64 << 20
+	MaxRecordBytes = 1 << 30
 )
 
 // CheckRecordKey returns what is wrong with the key of a record, as ErrInvalid, or nil.

@@ -35,5 +35,5 @@ func (b *Backend) announceClone(ctx context.Context, v backend.VolumeInfo) error
 	if b.snapshots.loaded[v.ID].Clone {
 		return nil
 	}
-	return b.loadVersions(ctx)
+	return b.loadVersions(ctx, v.ID)
 }

@@ -1,9 +1,12 @@
 package embedded
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -24,26 +27,40 @@ type snapshots struct {
 	open map[backend.VolumeID]int
 	// loaded is what the chunk store knows.
 	loaded map[backend.VolumeID]chunkstore.Versions
+	// unmerged has the volumes that may have layers to merge.
+	unmerged map[backend.VolumeID]bool
 }
 
-// loadVersions tells the chunk store of all snapshots.
-func (b *Backend) loadVersions(ctx context.Context) error {
+// loadVersions tells the chunk store of the snapshots that have come or gone, and of those of some volumes in any
+// case. Caller holds snapshots.mu.
+func (b *Backend) loadVersions(ctx context.Context, also ...backend.VolumeID) error {
 	store, ok := b.chunks.(*chunkstore.Store)
 	if !ok {
 		return nil
 	}
-	versions, err := b.mds.Versions(ctx)
-	if err != nil || len(versions) == 0 {
+	versions, err := b.mds.ChangedVersions(ctx, also...)
+	if err != nil {
 		return err
+	}
+	s := &b.snapshots
+	starting := s.loaded == nil // the last process may have left layers to merge
+	if starting {
+		s.loaded, s.unmerged = map[backend.VolumeID]chunkstore.Versions{}, map[backend.VolumeID]bool{}
+	}
+	if len(versions) == 0 {
+		return nil
 	}
 	of := make(map[backend.VolumeID]chunkstore.Versions, len(versions))
 	for id, v := range versions {
 		of[id] = chunkstore.Versions(v)
+		if before := s.loaded[id].Snapshots; starting || len(before) > len(v.Snapshots) || !slices.Equal(before, v.Snapshots[:len(before)]) {
+			s.unmerged[id] = true
+		}
 	}
-	if err := store.SetVersions(ctx, of); err != nil {
+	if err := store.SetVersions(context.WithoutCancel(ctx), of); err != nil { // the MDS names a change only once
 		return err
 	}
-	b.snapshots.loaded = of
+	maps.Copy(s.loaded, of)
 	return nil
 }
 
@@ -216,30 +233,38 @@ func (b *Backend) mergeLayers(store *chunkstore.Store) {
 	}
 }
 
-// mergeAll looks at every chunk of the volumes that ever had a snapshot. If one fails, it goes on with
-// the others, and returns the first error.
+// mergeAll merges the layers of the volumes that have lost a snapshot. If one fails, it goes on with the others,
+// and returns the first error.
 func (b *Backend) mergeAll(store *chunkstore.Store) (first error) {
-	b.snapshots.mu.Lock()
-	err := b.forgetRemoved(b.background) // sources go with their last clone
-	versions := b.snapshots.loaded
-	b.snapshots.mu.Unlock()
-	if err != nil {
+	s := &b.snapshots
+	s.mu.Lock()
+	first = b.forgetRemoved(b.background) // sources go with their last clone
+	due := s.unmerged
+	s.unmerged = map[backend.VolumeID]bool{}
+	s.mu.Unlock()
+	for id := range due {
+		if err := b.mergeVolume(store, id); err != nil {
+			first = cmp.Or(first, err)
+			s.mu.Lock()
+			s.unmerged[id] = true
+			s.mu.Unlock()
+		}
+	}
+	return first
+}
+
+// mergeVolume goes on with the other chunks if one fails, and returns the first error.
+func (b *Backend) mergeVolume(store *chunkstore.Store, id backend.VolumeID) (first error) {
+	segments, err := b.mds.Segments(b.background, id)
+	if err != nil && !errors.Is(err, backend.ErrNotFound) { // it was purged meanwhile
 		return err
 	}
-	for id := range versions {
-		segments, err := b.mds.Segments(b.background, id)
-		if err != nil && !errors.Is(err, backend.ErrNotFound) { // it was purged meanwhile
-			return err
-		}
-		for _, segment := range segments {
-			for _, chunk := range segment.Chunks {
-				began := time.Now()
-				if err := store.Merge(b.background, id, chunk); err != nil && first == nil {
-					first = err
-				}
-				if err := b.rest(time.Since(began) / mergePause); err != nil {
-					return err
-				}
+	for _, segment := range segments {
+		for _, chunk := range segment.Chunks {
+			began := time.Now()
+			first = cmp.Or(first, store.Merge(b.background, id, chunk))
+			if err := b.rest(time.Since(began) / mergePause); err != nil {
+				return err
 			}
 		}
 	}

@@ -49,7 +49,7 @@ type Options struct {
 type MDS struct {
 	*cluster.Cluster // nil on one machine
 
-	db       store.Store
+	db       *observedStore
 	now      func() time.Time
 	log      *slog.Logger
 	renewals *renewals
@@ -90,7 +90,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	if opts.LeaseTTL < 0 {
 		return nil, fmt.Errorf("%w: lease time %s: use 0 for leases that do not end", backend.ErrInvalid, opts.LeaseTTL)
 	}
-	m := &MDS{db: db, now: opts.Now, log: opts.Log, chunks: opts.Chunks, sign: opts.Sign, renewals: newRenewals(opts.LeaseTTL, opts.Now), reaperWanted: make(chan struct{}, 1),
+	m := &MDS{db: &observedStore{Store: db, records: newRecordJournal()}, now: opts.Now, log: opts.Log, chunks: opts.Chunks, sign: opts.Sign, renewals: newRenewals(opts.LeaseTTL, opts.Now), reaperWanted: make(chan struct{}, 1),
 		wakePurger: make(chan struct{}, 1)}
 	m.background, m.stop = context.WithCancel(context.Background())
 	var ofCluster bool

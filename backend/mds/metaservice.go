@@ -60,7 +60,8 @@ func (s *metaService) readable(ctx context.Context, v backend.VolumeInfo) *pb.Vo
 }
 
 func (s *metaService) ListVolumes(ctx context.Context, r *pb.ListVolumesRequest) (*pb.VolumePage, error) {
-	infos, err := s.mds.Volumes(ctx, string(r.GetDir()))
+	// A page, the last volume of the page before, and one that shows whether more follow.
+	infos, err := s.mds.volumesFrom(ctx, string(r.GetDir()), string(r.GetAfter()), volumePage+2)
 	if err != nil {
 		return nil, err
 	}

@@ -2,6 +2,8 @@ package mds
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -127,4 +129,33 @@ func volumesUnder(tx store.Txn, directory uint64) (volumes []*store.Volume, err 
 		}
 	}
 	return volumes, nil
+}
+
+// scanVolumes calls fn for the volumes under a clean directory, by name and from a name on, while it returns more.
+func scanVolumes(tx store.Txn, dir, from string, fn func(*store.Volume) (more bool, err error)) (err error) {
+	e, prefix := store.Entry{Kind: store.DirectoryEntry, ID: store.RootDirectory}, ""
+	if dir != "" {
+		if _, e, err = walk(tx, dir); err != nil {
+			return err
+		}
+		prefix = dir + "/"
+	}
+	if e.Kind != store.DirectoryEntry {
+		return fmt.Errorf("%w: %q is a volume, not a directory", backend.ErrNotFound, dir)
+	}
+	ids, err := store.NamesUnder(tx, e.ID)
+	if err != nil {
+		return err
+	}
+	maps.DeleteFunc(ids, func(name string, _ backend.VolumeID) bool { return prefix+name < from })
+	for _, name := range slices.Sorted(maps.Keys(ids)) {
+		v, err := store.GetVolume(tx, ids[name])
+		if err != nil {
+			return err
+		}
+		if more, err := fn(v); !more || err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -26,7 +26,10 @@ const (
 	// purgeForever is the pause while the recycle bin is empty: WakePurger ends it.
 	purgeForever = time.Duration(math.MaxInt64)
 
-	// purgeRate bounds the chunks that are deleted in a second, so that volumes in use stay
+	// purgePause bounds the pause between two batches of a volume.
+	purgePause = 2 * time.Second
+
+	// purgeRate bounds the chunks that DeletePaced deletes in a second, so that volumes in use stay
 	// fast. purgeBatch is how many one call deletes.
 	purgeRate  = 1000
 	purgeBatch = 64
@@ -140,9 +143,14 @@ func (p *Purger) purge(ctx context.Context, id backend.VolumeID, cutoff time.Tim
 	}
 	segments := 0
 	err = p.mds.eachPage(ctx, id, func(page []backend.Segment) error {
-		for _, s := range page {
-			if err := p.DeletePaced(ctx, id, s.Chunks); err != nil {
+		for batch := range backend.ChunkBatches(page) {
+			// Only the time tells how many of the chunks exist. An equal pause keeps volumes in use fast.
+			began := time.Now()
+			if err := p.delete(ctx, id, batch); err != nil {
 				return err
+			}
+			if !await.Sleep(ctx, min(time.Since(began), purgePause)) {
+				return ctx.Err()
 			}
 		}
 		segments += len(page)

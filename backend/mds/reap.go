@@ -5,12 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
-	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -81,16 +81,33 @@ func (m *MDS) runReaper() {
 	}
 }
 
+// unreadySnapshots returns the snapshots that were removed or are not finished, by volume.
+func (m *MDS) unreadySnapshots(ctx context.Context) (ids []backend.VolumeID, err error) {
+	err = m.db.unready.review(ctx, m.db, func(tx store.Txn, v *store.Volume) (some bool, _ error) {
+		all, err := store.SnapshotsOf(tx, v.ID)
+		for _, s := range all {
+			if !s.Ready() {
+				ids, some = append(ids, v.ID.At(s.Version)), true
+			}
+		}
+		return some, err
+	})
+	return ids, err
+}
+
 // reapAll goes on with the other volumes if one fails, and returns the last error.
 func (m *MDS) reapAll(ctx context.Context) (failed error) {
-	due, err := txn.Read(ctx, m.db, store.VolumesToReap)
+	due, err := m.unreadySnapshots(ctx)
 	if err != nil || len(due) == 0 {
 		return err
 	}
 	if err := m.AwaitWitnesses(ctx); err != nil { // an old copy may take a finished snapshot for unfinished
 		return err
 	}
-	for _, id := range due {
+	for i, id := range due {
+		due[i], _ = id.Split()
+	}
+	for _, id := range slices.Compact(due) {
 		if err := m.reap(ctx, id); err != nil {
 			failed = fmt.Errorf("%v: %w", id, err)
 		}

@@ -3,6 +3,8 @@ package mds
 import (
 	"context"
 	"fmt"
+	"math"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
@@ -32,8 +34,17 @@ func (m *MDS) Records(ctx context.Context, prefix string) ([]backend.Record, err
 
 // RecordChanges implements backend.Meta. All records are of one moment.
 func (m *MDS) RecordChanges(ctx context.Context, prefix string, mark uint64) ([]backend.Record, uint64, error) {
-	page, err := m.listRecords(ctx, prefix, "", mark, backend.MaxRecordBytes)
+	page, err := m.listRecords(ctx, prefix, "", backend.RecordCursor{Mark: mark}, backend.MaxRecordBytes)
 	return page.records, page.mark, err
+}
+
+// RecordsSince implements backend.RecordFeed. All records are of one moment.
+func (m *MDS) RecordsSince(ctx context.Context, prefix string, cursor backend.RecordCursor) (backend.RecordDelta, error) {
+	if cursor.Journal == 0 {
+		cursor.Mark = 0
+	}
+	page, err := m.listRecords(ctx, prefix, "", cursor, math.MaxInt)
+	return backend.RecordDelta{Records: page.records, Whole: !page.delta, Next: backend.RecordCursor{Journal: m.db.records.id, Mark: page.mark}}, err
 }
 
 // recordPage is a part of a listing.
@@ -41,11 +52,12 @@ type recordPage struct {
 	records []backend.Record
 	more    bool   // other records follow
 	mark    uint64 // no record has this version yet, or a higher one
+	delta   bool   // records are the changes since the cursor, with the deleted ones
 }
 
-// listRecords lists the records behind a key, of version since and later, until they have at
-// least so many bytes.
-func (m *MDS) listRecords(ctx context.Context, prefix, after string, since uint64, bytes int) (p recordPage, err error) {
+// listRecords lists the records behind a key, until they have at least so many bytes. For a cursor without a
+// journal, these are the records of version since.Mark and later. Otherwise they are a delta, or all records.
+func (m *MDS) listRecords(ctx context.Context, prefix, after string, since backend.RecordCursor, bytes int) (p recordPage, err error) {
 	for _, text := range []string{prefix, after} {
 		if err := backend.CheckRecordPrefix(text); err != nil {
 			return p, err
@@ -53,23 +65,31 @@ func (m *MDS) listRecords(ctx context.Context, prefix, after string, since uint6
 	}
 	err = m.db.View(ctx, func(tx store.Txn) error {
 		last, err := store.RecordVersions.Last(tx)
-		p = recordPage{mark: last + 1}
-		if err != nil || since == p.mark {
+		if err != nil {
 			return err
 		}
-		if since > p.mark { // a mark of other metadata
-			since = 0
-		}
+		keys, known := m.db.records.changed(prefix, since.Mark, last+1)
+		p = recordPage{mark: last + 1, delta: known && since.Journal == m.db.records.id}
 		size := 0
-		return store.ScanRecords(tx, prefix, after, since, func(r backend.Record) bool {
-			if size >= bytes {
-				p.more = true
-				return false
+		add := func(r backend.Record) bool {
+			if p.more = size >= bytes; !p.more && (r.Version != 0 || p.delta) {
+				p.records = append(p.records, r)
+				size += len(r.Key) + len(r.Data)
 			}
-			p.records = append(p.records, r)
-			size += len(r.Key) + len(r.Data)
-			return true
-		})
+			return !p.more
+		}
+		switch {
+		case since.Mark > p.mark, since.Journal != 0 && !p.delta: // of other metadata, or too old
+			return store.ScanRecords(tx, prefix, after, 0, add)
+		case !known:
+			return store.ScanRecords(tx, prefix, after, since.Mark, add)
+		}
+		for _, key := range slices.DeleteFunc(keys, func(key string) bool { return key <= after }) {
+			if r, err := store.GetRecord(tx, key); err != nil || !add(r) {
+				return err
+			}
+		}
+		return nil
 	})
 	if err != nil {
 		return recordPage{}, fmt.Errorf("list records %q: %w", prefix, err)

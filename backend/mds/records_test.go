@@ -1,6 +1,7 @@
 package mds_test
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"testing"
@@ -11,31 +12,37 @@ import (
 )
 
 func TestAllRecordsTogetherHaveABound(t *testing.T) {
-	for name, c := range map[string]struct{ fit, size int }{
-		"in bytes":  {backend.MaxRecordBytes/backend.MaxRecordData - 1, backend.MaxRecordData}, // keys take room too
-		"in number": {backend.MaxRecords, 0},
+	for name, used := range map[string]struct{ records, bytes uint64 }{
+		"in bytes":  {5000, backend.MaxRecordBytes - 3}, // keys take room too
+		"in number": {backend.MaxRecords - 1, 1 << 20},
 	} {
 		t.Run(name, func(t *testing.T) {
-			m := newMDS(t, store.NewMemory(), mds.Options{})
-			data := make([]byte, c.size)
-			put := func(i int) (uint64, error) { return m.PutRecord(t.Context(), fmt.Sprint("k", i), data, 0) }
-			var first uint64
-			for i := range c.fit {
-				version, err := put(i)
-				if err != nil {
-					t.Fatal(err)
-				}
-				if i == 0 {
-					first = version
-				}
+			db := store.NewMemory()
+			m := newMDS(t, db, mds.Options{})
+			if warnings, err := m.LimitWarnings(t.Context()); err != nil || len(warnings) != 0 {
+				t.Errorf("warnings without records: %q, %v", warnings, err)
 			}
-			if _, err := put(c.fit); !errors.Is(err, backend.ErrInvalid) {
+			err := db.Update(t.Context(), func(tx store.Txn) error { // as if there were so many
+				return tx.Put([]byte("mrecords"), binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, used.records), used.bytes))
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if warnings, err := m.LimitWarnings(t.Context()); err != nil || len(warnings) != 1 {
+				t.Errorf("warnings near the bound: %q, %v", warnings, err)
+			}
+			put := func(i int) (uint64, error) { return m.PutRecord(t.Context(), fmt.Sprint("k", i), []byte{1}, 0) }
+			first, err := put(0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if _, err := put(1); !errors.Is(err, backend.ErrInvalid) {
 				t.Errorf("one more than there may be: %v, want ErrInvalid", err)
 			}
 			if err := m.DeleteRecord(t.Context(), "k0", first); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := put(c.fit); err != nil {
+			if _, err := put(1); err != nil {
 				t.Errorf("after a delete: %v", err)
 			}
 		})

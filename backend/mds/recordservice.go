@@ -3,6 +3,7 @@ package mds
 import (
 	"context"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -12,11 +13,12 @@ func (s *metaService) GetRecord(ctx context.Context, r *pb.GetRecordRequest) (*p
 }
 
 func (s *metaService) ListRecords(ctx context.Context, r *pb.ListRecordsRequest) (*pb.RecordPage, error) {
-	p, err := s.mds.listRecords(ctx, string(r.GetPrefix()), string(r.GetAfter()), r.GetMark(), recordPageBytes)
+	since := backend.RecordCursor{Journal: r.GetJournal(), Mark: r.GetMark()}
+	p, err := s.mds.listRecords(ctx, string(r.GetPrefix()), string(r.GetAfter()), since, recordPageBytes)
 	if err != nil {
 		return nil, err
 	}
-	return &pb.RecordPage{Records: each.Map(p.records, pb.RecordOf), More: p.more, Mark: p.mark}, nil
+	return &pb.RecordPage{Records: each.Map(p.records, pb.RecordOf), More: p.more, Mark: p.mark, Journal: s.mds.db.records.id, Delta: p.delta}, nil
 }
 
 func (s *metaService) PutRecord(ctx context.Context, r *pb.PutRecordRequest) (*pb.PutRecordReply, error) {

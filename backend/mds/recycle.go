@@ -256,16 +256,27 @@ func subtractChunks(tx store.Txn, deleted map[backend.CopysetID]int64) error {
 // cutoff, and those whose purge was interrupted. next is when the oldest of the others was
 // recycled, zero if there is none.
 func (m *MDS) expired(ctx context.Context, cutoff time.Time) (due []backend.VolumeID, next time.Time, err error) {
-	volumes, err := m.recycled(ctx)
-	for _, v := range volumes {
-		at := time.Unix(0, v.RecycledAt)
-		switch {
-		case v.State == store.VolumePurging && v.Clones > 0:
-		case v.State == store.VolumePurging || !at.After(cutoff):
-			due = append(due, v.ID)
-		case next.IsZero():
-			next = at
-		}
+	err = m.db.View(ctx, func(tx store.Txn) error {
+		return store.ScanRecycled(tx, func(v *store.Volume) bool {
+			switch at := time.Unix(0, v.RecycledAt); {
+			case v.State == store.VolumePurging:
+			case at.After(cutoff):
+				next = at
+			default:
+				due = append(due, v.ID)
+			}
+			return next.IsZero()
+		})
+	})
+	if err != nil {
+		return nil, next, fmt.Errorf("list the recycle bin: %w", err)
 	}
+	err = m.db.purging.review(ctx, m.db, func(_ store.Txn, v *store.Volume) (bool, error) {
+		begun := v.State == store.VolumePurging && v.Clones == 0 // the end of its last clone lists it again
+		if begun {
+			due = append(due, v.ID)
+		}
+		return begun, nil
+	})
 	return due, next, err
 }

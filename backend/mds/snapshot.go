@@ -4,11 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
-	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -173,27 +172,25 @@ func infosOfSnapshots(tx store.Txn, v *store.Volume) (infos []backend.VolumeInfo
 
 // ListSnapshots lists the snapshots of an active volume, oldest first; "" for those of all.
 func (m *MDS) ListSnapshots(ctx context.Context, volume string) (infos []backend.VolumeInfo, err error) {
+	return m.snapshotsFrom(ctx, volume, "", math.MaxInt)
+}
+
+// snapshotsFrom is ListSnapshots for the volumes from a name on. It stops when it has enough.
+func (m *MDS) snapshotsFrom(ctx context.Context, volume, from string, enough int) (infos []backend.VolumeInfo, err error) {
 	err = m.db.View(ctx, func(tx store.Txn) error {
-		var volumes []*store.Volume
-		if volume == "" {
-			volumes, err = volumesUnder(tx, store.RootDirectory)
-		} else {
-			var v *store.Volume
-			v, err = namedVolume(tx, volume)
-			volumes = append(volumes, v)
-		}
-		if err != nil {
-			return err
-		}
-		slices.SortFunc(volumes, func(a, b *store.Volume) int { return strings.Compare(a.Name, b.Name) })
-		for _, v := range volumes {
+		add := func(v *store.Volume) (bool, error) {
 			of, err := infosOfSnapshots(tx, v)
-			if err != nil {
-				return err
-			}
 			infos = append(infos, of...)
+			return len(infos) < enough, err
 		}
-		return nil
+		if volume == "" {
+			return scanVolumes(tx, "", from, add)
+		}
+		v, err := namedVolume(tx, volume)
+		if err == nil {
+			_, err = add(v)
+		}
+		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("list snapshots of %.80q: %w", volume, err)
@@ -212,31 +209,32 @@ func namedVolume(tx store.Txn, name string) (*store.Volume, error) {
 // Versions returns the versions of all volumes that ever had a snapshot, those in the recycle bin
 // too. Snapshots that are being made count.
 func (m *MDS) Versions(ctx context.Context) (of map[backend.VolumeID]Versions, err error) {
-	err = m.db.View(ctx, func(tx store.Txn) error {
-		of = make(map[backend.VolumeID]Versions)
-		active, err := volumesUnder(tx, store.RootDirectory)
-		recycled, binErr := store.Recycled(tx)
-		if err := errors.Join(err, binErr); err != nil {
-			return err
+	return m.versionsIn(ctx, new(worklist))
+}
+
+// ChangedVersions is Versions for the given volumes, and for those whose versions may have changed since its last
+// call. The first call returns all. It is for the chunk store of one machine.
+func (m *MDS) ChangedVersions(ctx context.Context, also ...backend.VolumeID) (map[backend.VolumeID]Versions, error) {
+	m.db.reversioned.add(also...)
+	return m.versionsIn(ctx, &m.db.reversioned)
+}
+
+func (m *MDS) versionsIn(ctx context.Context, list *worklist) (map[backend.VolumeID]Versions, error) {
+	of := make(map[backend.VolumeID]Versions)
+	err := list.review(ctx, m.db, func(tx store.Txn, v *store.Volume) (bool, error) {
+		if v.Version == 0 {
+			return false, nil
 		}
-		for _, v := range append(active, recycled...) {
-			if v.Version == 0 {
-				continue
-			}
-			snapshots, err := store.SnapshotsOf(tx, v.ID)
-			if err != nil {
-				return err
-			}
-			versions := Versions{Head: v.Version}
-			if v.Origin != nil && v.Origin.Source != 0 {
-				versions.Snapshots, versions.Clone = []uint32{backend.CloneBase}, true
-			}
-			for _, s := range snapshots {
-				versions.Snapshots = append(versions.Snapshots, s.Version)
-			}
-			of[v.ID] = versions
+		snapshots, err := store.SnapshotsOf(tx, v.ID)
+		versions := Versions{Head: v.Version}
+		if v.Origin != nil && v.Origin.Source != 0 {
+			versions.Snapshots, versions.Clone = []uint32{backend.CloneBase}, true
 		}
-		return nil
+		for _, s := range snapshots {
+			versions.Snapshots = append(versions.Snapshots, s.Version)
+		}
+		of[v.ID] = versions
+		return false, err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("versions of the volumes: %w", err)
@@ -248,7 +246,7 @@ func (m *MDS) Versions(ctx context.Context) (of map[backend.VolumeID]Versions, e
 // None may be being made.
 func (m *MDS) ForgetUnfinished(ctx context.Context) error {
 	for { // one of them may have been the last to need a source that was removed
-		ids, err := txn.Read(ctx, m.db, store.SnapshotsToReap)
+		ids, err := m.unreadySnapshots(ctx)
 		if err != nil || len(ids) == 0 {
 			return err
 		}

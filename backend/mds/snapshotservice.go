@@ -18,11 +18,12 @@ func (s *metaService) CutSnapshots(ctx context.Context, r *pb.CutSnapshotsReques
 }
 
 func (s *metaService) ListSnapshots(ctx context.Context, r *pb.ListSnapshotsRequest) (*pb.VolumePage, error) {
-	infos, err := s.mds.ListSnapshots(ctx, string(r.GetVolume()))
+	after, _, _ := backend.SplitSnapshot(string(r.GetAfterName()))
+	// A page, what the page before had of its last volume, and one that shows whether more follow.
+	infos, err := s.mds.snapshotsFrom(ctx, string(r.GetVolume()), after, volumePage+backend.MaxSnapshots+1)
 	if err != nil {
 		return nil, err
 	}
-	after, _, _ := backend.SplitSnapshot(string(r.GetAfterName()))
 	return pageAfter(infos, func(v backend.VolumeInfo) bool {
 		volume, _, _ := backend.SplitSnapshot(v.Name)
 		return volume > after || volume == after && uint64(v.ID) > r.GetAfterId()

@@ -3,8 +3,7 @@ package mds
 import (
 	"context"
 	"fmt"
-	"slices"
-	"strings"
+	"math"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
@@ -92,30 +91,26 @@ func (m *MDS) Volume(ctx context.Context, name string) (backend.VolumeInfo, erro
 // Volumes implements backend.Meta. ErrNotFound if the directory does not exist; the
 // root always does.
 func (m *MDS) Volumes(ctx context.Context, dir string) ([]backend.VolumeInfo, error) {
+	return m.volumesFrom(ctx, dir, "", math.MaxInt)
+}
+
+// volumesFrom is Volumes from a name on. It stops when it has enough.
+func (m *MDS) volumesFrom(ctx context.Context, dir, from string, enough int) ([]backend.VolumeInfo, error) {
 	dir, err := store.CleanDir(dir)
 	if err != nil {
 		return nil, err
 	}
 	var volumes []*store.Volume
 	err = m.db.View(ctx, func(tx store.Txn) error {
-		e := store.Entry{Kind: store.DirectoryEntry, ID: store.RootDirectory}
-		if dir != "" {
-			if _, e, err = walk(tx, dir); err != nil {
-				return err
-			}
-		}
-		if e.Kind != store.DirectoryEntry {
-			return fmt.Errorf("%w: %q is a volume, not a directory", backend.ErrNotFound, dir)
-		}
-		volumes, err = volumesUnder(tx, e.ID)
-		return err
+		return scanVolumes(tx, dir, from, func(v *store.Volume) (bool, error) {
+			volumes = append(volumes, v)
+			return len(volumes) < enough, nil
+		})
 	})
 	if err != nil {
 		return nil, fmt.Errorf("list volumes under %q: %w", dir, err)
 	}
-	infos := each.Map(volumes, (*store.Volume).Info)
-	slices.SortFunc(infos, func(a, b backend.VolumeInfo) int { return strings.Compare(a.Name, b.Name) })
-	return infos, nil
+	return each.Map(volumes, (*store.Volume).Info), nil
 }
 
 // changeVolume changes an active volume. change says whether there is anything to store.

@@ -72,6 +72,8 @@ var callers = map[string][]string{
 	Members_GetFile_FullMethodName:      {"mds", "chunkserver", "admin"},
 	Members_GetChanges_FullMethodName:   {"chunkserver"},
 
+	Limits_ListLimitWarnings_FullMethodName: {"gateway", "admin"},
+
 	MetadataCopies_ListCopies_FullMethodName: {"admin"},
 	MetadataCopies_GetCopy_FullMethodName:    {"admin"},
 

@@ -97,7 +97,11 @@ type GetExtentsRequest struct {
 	Changes bool `protobuf:"varint,10,opt,name=changes,proto3" json:"changes,omitempty"`
 	// With changes: the version of a newer snapshot to compare with, 0 for the volume as it is now. If
 	// `volume` is no snapshot, holes are what no layer has.
-	UpTo          uint32 `protobuf:"varint,11,opt,name=up_to,json=upTo,proto3" json:"up_to,omitempty"`
+	UpTo uint32 `protobuf:"varint,11,opt,name=up_to,json=upTo,proto3" json:"up_to,omitempty"`
+	// The same question for further whole chunks of that volume and size, with the copyset of each. Older servers
+	// ignore them.
+	MoreChunks    []uint64 `protobuf:"varint,12,rep,packed,name=more_chunks,json=moreChunks,proto3" json:"more_chunks,omitempty"`
+	MoreCopysets  []uint32 `protobuf:"varint,13,rep,packed,name=more_copysets,json=moreCopysets,proto3" json:"more_copysets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -174,13 +178,30 @@ func (x *GetExtentsRequest) GetUpTo() uint32 {
 	return 0
 }
 
+func (x *GetExtentsRequest) GetMoreChunks() []uint64 {
+	if x != nil {
+		return x.MoreChunks
+	}
+	return nil
+}
+
+func (x *GetExtentsRequest) GetMoreCopysets() []uint32 {
+	if x != nil {
+		return x.MoreCopysets
+	}
+	return nil
+}
+
 type GetExtentsReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Lengths of runs that alternate; the first is of data when first_hole is unset.
 	Lengths   []int64 `protobuf:"varint,1,rep,packed,name=lengths,proto3" json:"lengths,omitempty"`
 	FirstHole bool    `protobuf:"varint,2,opt,name=first_hole,json=firstHole,proto3" json:"first_hole,omitempty"`
 	// Older servers ignore up_to, and know only the changes since a snapshot.
-	KnowsUpTo     bool `protobuf:"varint,3,opt,name=knows_up_to,json=knowsUpTo,proto3" json:"knows_up_to,omitempty"`
+	KnowsUpTo bool `protobuf:"varint,3,opt,name=knows_up_to,json=knowsUpTo,proto3" json:"knows_up_to,omitempty"`
+	// The runs of the first few or all of more_chunks, one chunk after the other. Holes are negative. A single 0
+	// stands for a chunk that the server cannot describe.
+	MoreRuns      []int64 `protobuf:"zigzag64,4,rep,packed,name=more_runs,json=moreRuns,proto3" json:"more_runs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -234,6 +255,13 @@ func (x *GetExtentsReply) GetKnowsUpTo() bool {
 		return x.KnowsUpTo
 	}
 	return false
+}
+
+func (x *GetExtentsReply) GetMoreRuns() []int64 {
+	if x != nil {
+		return x.MoreRuns
+	}
+	return nil
 }
 
 type GetUsageRequest struct {
@@ -2169,7 +2197,7 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\bChunkRef\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
 	"\acopyset\x18\x02 \x01(\rR\acopyset\x12\x12\n" +
-	"\x04size\x18\x03 \x01(\x03R\x04size\"\xbe\x01\n" +
+	"\x04size\x18\x03 \x01(\x03R\x04size\"\x84\x02\n" +
 	"\x11GetExtentsRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x122\n" +
 	"\x05chunk\x18\x02 \x01(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x05chunk\x12\x16\n" +
@@ -2177,12 +2205,16 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x06length\x18\x04 \x01(\x03R\x06length\x12\x18\n" +
 	"\achanges\x18\n" +
 	" \x01(\bR\achanges\x12\x13\n" +
-	"\x05up_to\x18\v \x01(\rR\x04upTo\"j\n" +
+	"\x05up_to\x18\v \x01(\rR\x04upTo\x12\x1f\n" +
+	"\vmore_chunks\x18\f \x03(\x04R\n" +
+	"moreChunks\x12#\n" +
+	"\rmore_copysets\x18\r \x03(\rR\fmoreCopysets\"\x87\x01\n" +
 	"\x0fGetExtentsReply\x12\x18\n" +
 	"\alengths\x18\x01 \x03(\x03R\alengths\x12\x1d\n" +
 	"\n" +
 	"first_hole\x18\x02 \x01(\bR\tfirstHole\x12\x1e\n" +
-	"\vknows_up_to\x18\x03 \x01(\bR\tknowsUpTo\"a\n" +
+	"\vknows_up_to\x18\x03 \x01(\bR\tknowsUpTo\x12\x1b\n" +
+	"\tmore_runs\x18\x04 \x03(\x12R\bmoreRuns\"a\n" +
 	"\x0fGetUsageRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x124\n" +
 	"\x06chunks\x18\x02 \x03(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x06chunks\"%\n" +

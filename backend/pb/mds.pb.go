@@ -2765,7 +2765,9 @@ type ListRecordsRequest struct {
 	Prefix []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	After  []byte                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
 	// mark asks for those only that were put since a page with that mark; 0 for all.
-	Mark          uint64 `protobuf:"varint,3,opt,name=mark,proto3" json:"mark,omitempty"`
+	Mark uint64 `protobuf:"varint,3,opt,name=mark,proto3" json:"mark,omitempty"`
+	// With the journal of that page, the answer is a delta or else has all records.
+	Journal       uint64 `protobuf:"fixed64,4,opt,name=journal,proto3" json:"journal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2821,6 +2823,13 @@ func (x *ListRecordsRequest) GetMark() uint64 {
 	return 0
 }
 
+func (x *ListRecordsRequest) GetJournal() uint64 {
+	if x != nil {
+		return x.Journal
+	}
+	return 0
+}
+
 type RecordPage struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Records []*Record              `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
@@ -2828,7 +2837,11 @@ type RecordPage struct {
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// mark stays the same until a record is put or deleted. An MDS that knows of no
 	// marks has 0 here, and lists all.
-	Mark          uint64 `protobuf:"varint,3,opt,name=mark,proto3" json:"mark,omitempty"`
+	Mark uint64 `protobuf:"varint,3,opt,name=mark,proto3" json:"mark,omitempty"`
+	// journal identifies the MDS's memory of changes. An older MDS has 0, and ignores that of the request.
+	Journal uint64 `protobuf:"fixed64,4,opt,name=journal,proto3" json:"journal,omitempty"`
+	// delta: these are the changes since the mark. Deleted records have version 0.
+	Delta         bool `protobuf:"varint,5,opt,name=delta,proto3" json:"delta,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2882,6 +2895,20 @@ func (x *RecordPage) GetMark() uint64 {
 		return x.Mark
 	}
 	return 0
+}
+
+func (x *RecordPage) GetJournal() uint64 {
+	if x != nil {
+		return x.Journal
+	}
+	return 0
+}
+
+func (x *RecordPage) GetDelta() bool {
+	if x != nil {
+		return x.Delta
+	}
+	return false
 }
 
 // PutRecordRequest replaces the record of that version; 0 makes one that must not
@@ -7259,16 +7286,19 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x04R\aversion\"$\n" +
 	"\x10GetRecordRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\"V\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\"p\n" +
 	"\x12ListRecordsRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\fR\x05after\x12\x12\n" +
-	"\x04mark\x18\x03 \x01(\x04R\x04mark\"h\n" +
+	"\x04mark\x18\x03 \x01(\x04R\x04mark\x12\x18\n" +
+	"\ajournal\x18\x04 \x01(\x06R\ajournal\"\x98\x01\n" +
 	"\n" +
 	"RecordPage\x122\n" +
 	"\arecords\x18\x01 \x03(\v2\x18.curve.nbd.mds.v1.RecordR\arecords\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04mark\x18\x03 \x01(\x04R\x04mark\"q\n" +
+	"\x04mark\x18\x03 \x01(\x04R\x04mark\x12\x18\n" +
+	"\ajournal\x18\x04 \x01(\x06R\ajournal\x12\x14\n" +
+	"\x05delta\x18\x05 \x01(\bR\x05delta\"q\n" +
 	"\x10PutRecordRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x10\n" +

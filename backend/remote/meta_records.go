@@ -2,6 +2,7 @@ package remote
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -24,35 +25,62 @@ func (m *Meta) Records(ctx context.Context, prefix string) ([]backend.Record, er
 	return records, err
 }
 
-// RecordChanges implements backend.Meta, in pages. The mark is that of the first: what
-// is put while the others are asked for is listed the next time as well.
+// RecordChanges implements backend.Meta, in pages.
 func (m *Meta) RecordChanges(ctx context.Context, prefix string, mark uint64) (records []backend.Record, next uint64, err error) {
-	req := &pb.ListRecordsRequest{Prefix: []byte(prefix), Mark: mark}
+	d, err := m.listRecords(ctx, prefix, backend.RecordCursor{Mark: mark})
+	return d.Records, d.Next.Mark, err
+}
+
+// RecordsSince implements backend.RecordFeed. An MDS without a journal tells only whether anything has changed.
+func (m *Meta) RecordsSince(ctx context.Context, prefix string, cursor backend.RecordCursor) (backend.RecordDelta, error) {
+	d, err := m.listRecords(ctx, prefix, cursor)
+	switch {
+	case errors.Is(err, errJournalLost):
+	case err != nil, cursor.Mark == 0, cursor.Journal != 0 && d.Next.Journal != 0:
+		return d, err
+	case d.Next == cursor:
+		return backend.RecordDelta{Next: cursor}, nil
+	}
+	return m.listRecords(ctx, prefix, backend.RecordCursor{})
+}
+
+var errJournalLost = errors.New("the pages of a listing are not of one journal")
+
+// listRecords joins the pages of a listing. The cursor is that of the first: what changes while the others are
+// asked for is listed the next time as well.
+func (m *Meta) listRecords(ctx context.Context, prefix string, since backend.RecordCursor) (none backend.RecordDelta, _ error) {
+	var d backend.RecordDelta
+	req := &pb.ListRecordsRequest{Prefix: []byte(prefix), Mark: since.Mark, Journal: since.Journal}
 	for size := 0; ; {
 		page, err := ask(ctx, m, pb.MetaClient.ListRecords, req)
 		if err != nil {
-			return nil, 0, err
+			return none, err
 		}
 		last := string(req.After)
 		if last == "" {
-			next = page.GetMark()
+			d.Whole, d.Next = !page.GetDelta(), backend.RecordCursor{Journal: page.GetJournal(), Mark: page.GetMark()}
+		} else if since.Journal != 0 && (page.GetJournal() != d.Next.Journal || page.GetDelta() == d.Whole) {
+			return none, errJournalLost
 		}
 		for _, p := range page.GetRecords() {
-			r, err := p.ToBackend()
+			r := backend.Record{Key: string(p.GetKey())}
+			if deleted := since.Journal != 0 && page.GetDelta() && p.GetVersion() == 0; !deleted {
+				r, err = p.ToBackend()
+			}
 			if err == nil && (r.Key <= last || !strings.HasPrefix(r.Key, prefix)) {
 				err = fmt.Errorf("%w: the MDS answered with record %.80q, asked for those of %q after %q", backend.ErrIO, r.Key, prefix, last)
 			}
 			if err != nil {
-				return nil, 0, err
+				return none, err
 			}
-			records, last = append(records, r), r.Key
+			d.Records, last = append(d.Records, r), r.Key
 			size += len(r.Key) + len(r.Data)
 		}
 		switch {
 		case !page.GetMore() || len(page.GetRecords()) == 0:
-			return records, next, nil
-		case size > 2*backend.MaxRecordBytes || len(records) > 2*backend.MaxRecords: // some may have come meanwhile
-			return nil, 0, fmt.Errorf("%w: the MDS answered with %d records of %d bytes and has more", backend.ErrIO, len(records), size)
+			return d, nil
+		case size > backend.MaxRecordBytes/4*5 || len(d.Records) > backend.MaxRecords/4*5: // some may have come meanwhile
+			return none, fmt.Errorf("%w: the MDS answered with %d records of %d bytes and has more", backend.ErrIO, len(d.Records), size)
 		}
 		req.After = []byte(last)
 	}

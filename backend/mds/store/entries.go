@@ -3,6 +3,8 @@ package store
 import (
 	"encoding/binary"
 	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
 )
 
 // RootDirectory holds the names without a '/'.
@@ -84,4 +86,33 @@ func ScanDirectory(tx Txn, directory uint64, fn func(Entry) (more bool, err erro
 		}
 		return fn(e)
 	})
+}
+
+// NamesUnder returns the ids of the volumes in and below a directory, by their names within it. It decodes no
+// volume.
+func NamesUnder(tx Txn, directory uint64) (map[string]backend.VolumeID, error) {
+	type place struct {
+		path string
+		id   uint64
+	}
+	ids := map[string]backend.VolumeID{}
+	for todo := []place{{"", directory}}; len(todo) > 0; todo = todo[1:] {
+		prefix := nameKey(todo[0].id, "")
+		err := tx.Scan(prefix, nil, func(key, value []byte) (bool, error) {
+			e, err := decodeEntry(value)
+			if err != nil {
+				return false, fmt.Errorf("name key % x: %w", key, err)
+			}
+			if name := todo[0].path + string(key[len(prefix):]); e.Kind == DirectoryEntry {
+				todo = append(todo, place{name + "/", e.ID})
+			} else {
+				ids[name] = backend.VolumeID(e.ID)
+			}
+			return true, nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return ids, nil
 }

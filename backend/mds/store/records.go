@@ -90,6 +90,12 @@ func getRecordUse(tx Txn) (recordUse, error) {
 	return recordUse{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])}, nil
 }
 
+// RecordUse returns how much of backend.MaxRecords and of backend.MaxRecordBytes is used.
+func RecordUse(tx Txn) (records, bytes int, err error) {
+	use, err := getRecordUse(tx)
+	return int(use.records), int(use.bytes), err
+}
+
 func (u recordUse) encode() []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, u.records), u.bytes)
 }
@@ -131,5 +137,6 @@ func ReplaceRecord(tx Txn, old backend.Record, next *backend.Record) error {
 	if err != nil {
 		return err
 	}
+	notify(tx, observer.RecordChanged, old.Key)
 	return tx.Put([]byte(keyRecordUse), use.encode())
 }

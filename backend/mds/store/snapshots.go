@@ -157,11 +157,24 @@ func PutSnapshot(tx Txn, s *Snapshot) error {
 	if err != nil {
 		return err
 	}
+	notify(tx, observer.SnapshotChanged, s)
 	return tx.Put(snapshotKey(s.Volume, s.Version), b)
 }
 
 // DeleteSnapshot deletes a snapshot.
-func DeleteSnapshot(tx Txn, s *Snapshot) error { return tx.Delete(snapshotKey(s.Volume, s.Version)) }
+func DeleteSnapshot(tx Txn, s *Snapshot) error {
+	notify(tx, observer.SnapshotChanged, s)
+	return tx.Delete(snapshotKey(s.Volume, s.Version))
+}
+
+// CountSnapshots returns how many snapshots are stored of a volume, in any state. It decodes none.
+func CountSnapshots(tx Txn, id backend.VolumeID) (n int, err error) {
+	err = tx.Scan(snapshotsKey(id), nil, func(_, _ []byte) (bool, error) {
+		n++
+		return true, nil
+	})
+	return n, err
+}
 
 // ClaimForSnapshots keeps programs out that would not see snapshots. ErrNotSupported on a cluster,
 // where the copysets guard them.

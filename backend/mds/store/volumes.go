@@ -241,6 +241,7 @@ func HashVolume(tx Txn, id backend.VolumeID) (uint64, error) {
 
 // PutVolume stores a volume.
 func PutVolume(tx Txn, v *Volume) error {
+	notify(tx, observer.VolumeChanged, v)
 	b, err := v.encode()
 	if err != nil {
 		return err
@@ -259,14 +260,21 @@ func DeleteRecycled(tx Txn, v *Volume) error { return tx.Delete(recycleKey(v.Rec
 
 // Recycled returns the volumes of the recycle bin, oldest first.
 func Recycled(tx Txn) (volumes []*Volume, err error) {
-	err = tx.Scan([]byte{keyRecycle}, nil, func(key, _ []byte) (bool, error) {
+	err = ScanRecycled(tx, func(v *Volume) bool {
+		volumes = append(volumes, v)
+		return true
+	})
+	return volumes, err
+}
+
+// ScanRecycled calls fn for the volumes of the recycle bin, oldest first, while it returns more.
+func ScanRecycled(tx Txn, fn func(*Volume) (more bool)) error {
+	return tx.Scan([]byte{keyRecycle}, nil, func(key, _ []byte) (bool, error) {
 		id, err := parseRecycleKey(key)
 		if err != nil {
 			return false, err
 		}
 		v, err := GetVolume(tx, id)
-		volumes = append(volumes, v)
-		return true, err
+		return err == nil && fn(v), err
 	})
-	return volumes, err
 }

@@ -1036,7 +1036,9 @@ type Status struct {
 	// Addresses at which NBD clients from the network need no certificate.
 	OpenNbd []string `protobuf:"bytes,53,rep,name=open_nbd,json=openNbd,proto3" json:"open_nbd,omitempty"`
 	// Absent unless the volumes are on a CurveBS cluster.
-	Curvebs       *CurveBS `protobuf:"bytes,54,opt,name=curvebs,proto3" json:"curvebs,omitempty"`
+	Curvebs *CurveBS `protobuf:"bytes,54,opt,name=curvebs,proto3" json:"curvebs,omitempty"`
+	// Limits that are near.
+	LimitWarnings []string `protobuf:"bytes,60,rep,name=limit_warnings,json=limitWarnings,proto3" json:"limit_warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1165,6 +1167,13 @@ func (x *Status) GetOpenNbd() []string {
 func (x *Status) GetCurvebs() *CurveBS {
 	if x != nil {
 		return x.Curvebs
+	}
+	return nil
+}
+
+func (x *Status) GetLimitWarnings() []string {
+	if x != nil {
+		return x.LimitWarnings
 	}
 	return nil
 }
@@ -2938,7 +2947,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\awaiting\x18\x03 \x01(\x03R\awaiting\x12\x10\n" +
 	"\x03for\x18\x04 \x01(\tR\x03for\x12\x16\n" +
 	"\x06leader\x18\x05 \x01(\rR\x06leader\x12\x12\n" +
-	"\x04term\x18\x06 \x01(\x04R\x04term\"\x8f\x04\n" +
+	"\x04term\x18\x06 \x01(\x04R\x04term\"\xb6\x04\n" +
 	"\x06Status\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x03R\x03pid\x12\"\n" +
@@ -2954,7 +2963,8 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\vcluster_tls\x184 \x01(\tR\n" +
 	"clusterTls\x12\x19\n" +
 	"\bopen_nbd\x185 \x03(\tR\aopenNbd\x127\n" +
-	"\acurvebs\x186 \x01(\v2\x1d.curve.nbd.control.v1.CurveBSR\acurvebs\"j\n" +
+	"\acurvebs\x186 \x01(\v2\x1d.curve.nbd.control.v1.CurveBSR\acurvebs\x12%\n" +
+	"\x0elimit_warnings\x18< \x03(\tR\rlimitWarnings\"j\n" +
 	"\aCurveBS\x12\x10\n" +
 	"\x03mds\x18\x01 \x03(\tR\x03mds\x12\x1d\n" +
 	"\n" +

@@ -1,0 +1,24 @@
+package remote
+
+import (
+	"context"
+	"errors"
+
+	"google.golang.org/grpc"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
+)
+
+// LimitWarnings implements backend.LimitWatcher. An older MDS has none.
+func (m *Meta) LimitWarnings(ctx context.Context) (warnings []string, err error) {
+	err = m.call(ctx, func(ctx context.Context, conn *grpc.ClientConn) error {
+		reply, err := pb.NewLimitsClient(conn).ListLimitWarnings(ctx, &pb.ListLimitWarningsRequest{})
+		warnings = reply.GetWarnings()
+		return err
+	})
+	if errors.Is(err, backend.ErrNotSupported) {
+		return nil, nil
+	}
+	return warnings, err
+}
