@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -48,6 +50,17 @@ func (g *Gateway) Volume(ctx context.Context, name string) (backend.VolumeInfo, 
 	one := []backend.VolumeInfo{v}
 	g.dropExpiredOwners(ctx, one)
 	return one[0], err
+}
+
+// VolumeByID is Volume for one that may have been renamed. ErrNotFound if it was removed.
+func (g *Gateway) VolumeByID(ctx context.Context, id backend.VolumeID) (backend.VolumeInfo, error) {
+	found, err := lookup.Volumes(ctx, g.meta, id)
+	if v, exists := found[id]; !exists || v.State == backend.VolumeRecycled {
+		return backend.VolumeInfo{}, cmp.Or(err, fmt.Errorf("%w: the volume was removed", backend.ErrNotFound))
+	}
+	one := []backend.VolumeInfo{found[id]}
+	g.dropExpiredOwners(ctx, one)
+	return one[0], nil
 }
 
 // ResizeVolume sets the size in bytes.

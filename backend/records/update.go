@@ -1,7 +1,7 @@
 // Package records changes and watches the records that front ends and gateways keep in the metadata.
 //
 // Many gateways share these records. A change is a compare-and-swap on the record's version, repeated after a
-// conflict. A Watcher polls, and reports all records below a prefix whenever any record has changed. The encoding of a
+// conflict. A Follower reports which records below a prefix have changed, and a Watcher polls for that. The encoding of a
 // record is up to the package that owns its prefix.
 package records
 

@@ -1,10 +1,10 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
@@ -21,15 +21,12 @@ type source struct {
 }
 
 func openSource(ctx context.Context, gw *gateway.Gateway, of repository.Snapshot) (*source, error) {
-	all, err := gw.Volumes(ctx, "")
-	if err != nil {
+	id, _ := of.ID.Split()
+	v, err := gw.VolumeByID(ctx, id)
+	if err != nil && !errors.Is(err, backend.ErrNotFound) {
 		return nil, err
 	}
-	s := &source{gw: gw, of: of, volume: of.Volume}
-	id, _ := of.ID.Split()
-	if i := slices.IndexFunc(all, func(v backend.VolumeInfo) bool { return v.ID == id }); i >= 0 {
-		s.volume = all[i].Name
-	}
+	s := &source{gw: gw, of: of, volume: cmp.Or(v.Name, of.Volume)}
 	s.snapshot, err = s.open(ctx, of)
 	return s, err
 }

@@ -148,16 +148,14 @@ func (s *backupService) ListSchedules(ctx context.Context, req *controlpb.Schedu
 	if err != nil {
 		return nil, err
 	}
-	all, err := s.schedules.List(ctx)
-	list, volume := []api.Schedule{}, strings.TrimPrefix(req.GetVolume(), "/")
+	all, err := s.schedules.ListVolume(ctx, strings.TrimPrefix(req.GetVolume(), "/"))
+	list := []api.Schedule{}
 	for _, one := range all {
-		if volume == "" || one.Volume == volume {
-			list = append(list, api.Schedule{
-				Volume: one.Volume, Target: one.Target, EverySeconds: int64(one.Every / time.Second),
-				KeepLast: one.Keep.Last, KeepDaily: one.Keep.Daily, KeepWeekly: one.Keep.Weekly,
-				NextAt: one.Next.UTC().Format(time.RFC3339), Task: one.Task, Error: cmp.Or(one.Error, errorOf[one.Task]),
-			})
-		}
+		list = append(list, api.Schedule{
+			Volume: one.Volume, Target: one.Target, EverySeconds: int64(one.Every / time.Second),
+			KeepLast: one.Keep.Last, KeepDaily: one.Keep.Daily, KeepWeekly: one.Keep.Weekly,
+			NextAt: one.Next.UTC().Format(time.RFC3339), Task: one.Task, Error: cmp.Or(one.Error, errorOf[one.Task]),
+		})
 	}
 	return document(list, err)
 }

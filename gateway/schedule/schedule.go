@@ -9,6 +9,7 @@ package schedule
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
@@ -122,7 +123,7 @@ func (s *Scheduler) Remove(ctx context.Context, volume, target string) error {
 
 // List returns the schedules, by volume, without those of volumes in the recycle bin.
 func (s *Scheduler) List(ctx context.Context) (list []Schedule, err error) {
-	all, err := s.records(ctx)
+	all, err := s.records(ctx, keyPrefix)
 	if err != nil {
 		return nil, err
 	}
@@ -140,6 +141,25 @@ func (s *Scheduler) List(ctx context.Context) (list []Schedule, err error) {
 	return list, err
 }
 
+// ListVolume is List for one volume, or for all if it is "". A name that no volume has gives an empty list.
+func (s *Scheduler) ListVolume(ctx context.Context, volume string) (list []Schedule, err error) {
+	if volume == "" {
+		return s.List(ctx)
+	}
+	of, err := s.find(ctx, volume, "")
+	if errors.Is(err, backend.ErrNotFound) || errors.Is(err, backend.ErrInvalid) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	all, err := s.records(ctx, of.key())
+	for _, r := range all {
+		r.Volume = of.Volume
+		list = append(list, r.Schedule)
+	}
+	return list, err
+}
+
 // find returns a record with only its key.
 func (s *Scheduler) find(ctx context.Context, volume, target string) (*record, error) {
 	if _, _, is := backend.SplitSnapshot(volume); is {
@@ -152,8 +172,8 @@ func (s *Scheduler) find(ctx context.Context, volume, target string) (*record, e
 	return &record{Format: format, ID: v.ID, Schedule: Schedule{Volume: v.Name, Target: target}}, nil
 }
 
-func (s *Scheduler) records(ctx context.Context) (all []*record, err error) {
-	stored, err := s.opts.Meta.Records(ctx, keyPrefix)
+func (s *Scheduler) records(ctx context.Context, prefix string) (all []*record, err error) {
+	stored, err := s.opts.Meta.Records(ctx, prefix)
 	for _, one := range stored {
 		if r := decode(one); r != nil {
 			all = append(all, r)

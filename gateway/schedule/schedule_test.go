@@ -116,7 +116,7 @@ func TestTwoGatewaysTakeEachTurnOnce(t *testing.T) {
 		must(meta.RemoveVolume(ctx, "w"))
 		must(meta.PurgeVolume(ctx, v.ID))
 		must(0, meta.PurgeDone(ctx, v.ID))
-		if after(time.Hour, 6, "w@auto-20000101-070000"); len(must(a.records(ctx))) != 0 {
+		if after(time.Hour, 6, "w@auto-20000101-070000"); len(must(a.records(ctx, keyPrefix))) != 0 {
 			t.Error("the schedule outlives its volume")
 		}
 	})

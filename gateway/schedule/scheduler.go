@@ -11,6 +11,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/records"
+	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
 )
 
 const (
@@ -55,6 +57,9 @@ type Options struct {
 type Scheduler struct {
 	opts Options
 	wake chan struct{}
+	// follower keeps index up to date.
+	follower *records.Follower
+	index    *index
 	// busy has the targets whose turns are being taken, "" for snapshots. One that hangs delays no other.
 	busy  sync.Map
 	turns sync.WaitGroup
@@ -64,7 +69,10 @@ type Scheduler struct {
 }
 
 // New returns a scheduler that takes no turn until Serve.
-func New(o Options) *Scheduler { return &Scheduler{opts: o, wake: make(chan struct{}, 1)} }
+func New(o Options) *Scheduler {
+	x := newIndex(o.Host)
+	return &Scheduler{opts: o, wake: make(chan struct{}, 1), index: x, follower: records.Follow(records.FeedOf(o.Meta), keyPrefix, x.apply)}
+}
 
 // Wake says that records may have changed. Without schedules, the scheduler does not look by itself.
 func (s *Scheduler) Wake() {
@@ -76,8 +84,8 @@ func (s *Scheduler) Serve(ctx context.Context) {
 	defer s.turns.Wait()
 	for ctx.Err() == nil {
 		var due <-chan time.Time
-		if next := s.scan(ctx); len(next) > 0 {
-			due = time.After(min(time.Until(slices.MinFunc(next, time.Time.Compare)), longestSleep))
+		if next := s.scan(ctx); !next.IsZero() {
+			due = time.After(min(time.Until(next), longestSleep))
 		}
 		select {
 		case <-due:
@@ -87,29 +95,21 @@ func (s *Scheduler) Serve(ctx context.Context) {
 	}
 }
 
-// scan begins the turns that are due, and returns when to look again.
-func (s *Scheduler) scan(ctx context.Context) (next []time.Time) {
-	records, err := s.records(ctx)
-	if err != nil {
-		return []time.Time{time.Now().Add(retryAfter)}
+// scan begins the turns that are due, and returns when to look again; zero for never.
+func (s *Scheduler) scan(ctx context.Context) time.Time {
+	if s.follower.Refresh(ctx) != nil {
+		return time.Now().Add(retryAfter)
 	}
-	s.noteTroubles(ctx, records)
+	s.noteTroubles(ctx)
+	all, next := s.index.due(time.Now())
 	due := map[string][]*record{}
-	for _, r := range records {
-		if r.Host != "" && r.Host != s.opts.Host {
-			continue
-		}
-		// A turn that is too far away was set by a clock that was wrong.
-		if wait := time.Until(r.Next); wait <= 0 || wait-r.Every > 24*time.Hour {
-			due[r.Target] = append(due[r.Target], r)
-		} else {
-			next = append(next, r.Next)
-		}
+	for _, r := range all {
+		due[r.Target] = append(due[r.Target], r)
 	}
-	for target, records := range due {
+	for target, turns := range due {
 		if _, busy := s.busy.LoadOrStore(target, nil); !busy {
 			s.turns.Go(func() {
-				s.takeTurns(ctx, records)
+				s.takeTurns(ctx, turns)
 				s.busy.Delete(target)
 				s.Wake()
 			})
@@ -120,31 +120,29 @@ func (s *Scheduler) scan(ctx context.Context) (next []time.Time) {
 
 // takeTurns takes them one after the other. It pauses if the metadata fail, as the turns stay due.
 func (s *Scheduler) takeTurns(ctx context.Context, due []*record) {
-	known, err := s.volumes(ctx)
-	for i := 0; i < len(due) && err == nil; i++ {
-		r := due[i]
-		r.Next = time.Now().Add(retryAfter)
-		if err = s.put(ctx, r); err == nil {
-			s.turn(ctx, r, known[r.ID])
-		} else if errors.Is(err, backend.ErrConflict) || errors.Is(err, backend.ErrNotFound) {
-			err = nil // another gateway was first
+	for _, r := range due {
+		if !s.index.isCurrent(r) {
+			continue
 		}
-	}
-	if err != nil {
-		await.Sleep(ctx, retryAfter)
+		if s.takeTurn(ctx, new(*r)) != nil {
+			await.Sleep(ctx, retryAfter)
+			return
+		}
 	}
 }
 
-// volumes looks into the recycle bin twice, so that it misses no volume on its way in or out.
-func (s *Scheduler) volumes(ctx context.Context) (map[backend.VolumeID]backend.VolumeInfo, error) {
-	before, err1 := s.opts.Meta.Recycled(ctx)
-	active, err2 := s.opts.Meta.Volumes(ctx, "")
-	after, err3 := s.opts.Meta.Recycled(ctx)
-	known := map[backend.VolumeID]backend.VolumeInfo{}
-	for _, v := range slices.Concat(before, active, after) {
-		known[v.ID] = v
+func (s *Scheduler) takeTurn(ctx context.Context, r *record) error {
+	r.Next = time.Now().Add(retryAfter)
+	if err := s.put(ctx, r); errors.Is(err, backend.ErrConflict) || errors.Is(err, backend.ErrNotFound) {
+		return s.follower.Refresh(ctx) // another gateway was first, perhaps with the next turns too
+	} else if err != nil {
+		return err
 	}
-	return known, errors.Join(err1, err2, err3)
+	found, err := lookup.Volumes(ctx, s.opts.Meta, r.ID)
+	if err == nil {
+		s.turn(ctx, r, found[r.ID])
+	}
+	return err
 }
 
 func (r *record) nextTurn() time.Time { return time.Now().Truncate(r.Every).Add(r.Every) }
@@ -154,8 +152,8 @@ func (s *Scheduler) turn(ctx context.Context, r *record, v backend.VolumeInfo) {
 	defer cancel()
 	var err error
 	switch {
-	case v.ID == 0:
-		err = s.forget(bounded, r)
+	case v.ID == 0: // it was purged
+		err = s.opts.Meta.DeleteRecord(bounded, r.key(), r.version)
 	case v.State == backend.VolumeRecycled:
 	case r.Target != "":
 		err = s.backUp(bounded, r, v)
@@ -189,19 +187,6 @@ func (s *Scheduler) backUp(ctx context.Context, r *record, v backend.VolumeInfo)
 	r.Task, err = s.opts.Backups.StartScheduled(ctx, v.Name, r.Target, r.Keep)
 	r.KnownUntil = later(time.Now())
 	return err
-}
-
-// forget removes the schedule of a purged volume. It looks again, as a listing in pages can miss a
-// volume that is being renamed.
-func (s *Scheduler) forget(ctx context.Context, r *record) error {
-	known, err := s.volumes(ctx)
-	if err != nil {
-		return err
-	}
-	if _, exists := known[r.ID]; exists {
-		return fmt.Errorf("%w: the volume is being renamed", backend.ErrBusy)
-	}
-	return s.opts.Meta.DeleteRecord(ctx, r.key(), r.version)
 }
 
 func (s *Scheduler) snapshot(ctx context.Context, volume string, keep Keep) error {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
 )
 
 // Troubles lists the schedules whose last turn, or its task, has failed. It does no IO.
@@ -22,8 +23,8 @@ func (s *Scheduler) Troubles() (all []backend.Trouble) {
 }
 
 // noteTroubles updates Troubles. They stay as they are if the metadata fail.
-func (s *Scheduler) noteTroubles(ctx context.Context, records []*record) {
-	failing, err := s.failing(ctx, records)
+func (s *Scheduler) noteTroubles(ctx context.Context) {
+	failing, err := s.failing(ctx)
 	if err != nil {
 		return
 	}
@@ -37,32 +38,30 @@ func (s *Scheduler) noteTroubles(ctx context.Context, records []*record) {
 }
 
 // failing describes the failures, by the key of their record.
-func (s *Scheduler) failing(ctx context.Context, records []*record) (failing map[string]string, err error) {
+func (s *Scheduler) failing(ctx context.Context) (failing map[string]string, err error) {
 	var ofTask map[string]string
-	if s.opts.TaskErrors != nil && slices.ContainsFunc(records, func(r *record) bool { return r.Task != "" }) {
+	if s.opts.TaskErrors != nil && s.index.hasTasks() {
 		if ofTask, err = s.opts.TaskErrors(ctx); err != nil {
 			return nil, err
 		}
 	}
-	of := map[backend.VolumeID][]*record{}
-	for _, r := range records {
-		if r.Error != "" || ofTask[r.Task] != "" {
-			of[r.ID] = append(of[r.ID], r)
-		}
+	failed := s.index.failing(ofTask)
+	var ids []backend.VolumeID
+	for _, r := range failed {
+		ids = append(ids, r.ID)
 	}
-	if len(of) == 0 {
-		return nil, nil
-	}
+	volumes, err := lookup.Volumes(ctx, s.opts.Meta, ids...)
 	failing = map[string]string{}
-	volumes, err := s.opts.Meta.Volumes(ctx, "")
-	for _, v := range volumes {
-		for _, r := range of[v.ID] {
-			what := "snapshots of " + v.Name
-			if r.Target != "" {
-				what = "backups of " + v.Name + " to " + r.Target
-			}
-			failing[r.key()] = fmt.Sprintf("scheduled %s fail: %s; see `volume schedule list`", what, cmp.Or(r.Error, ofTask[r.Task]))
+	for key, r := range failed {
+		v, exists := volumes[r.ID]
+		if !exists || v.State == backend.VolumeRecycled {
+			continue
 		}
+		what := "snapshots of " + v.Name
+		if r.Target != "" {
+			what = "backups of " + v.Name + " to " + r.Target
+		}
+		failing[key] = fmt.Sprintf("scheduled %s fail: %s; see `volume schedule list`", what, cmp.Or(r.Error, ofTask[r.Task]))
 	}
 	return failing, err
 }

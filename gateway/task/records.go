@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -46,28 +45,41 @@ func (r *Runner) CheckFree(ctx context.Context, resource string) error {
 	if r.opts.ReadOnly {
 		return fmt.Errorf("this gateway is %w, and runs no tasks", backend.ErrReadOnly)
 	}
-	all, err := r.records(ctx)
-	for _, t := range all {
-		if resource != "" && (t.Resource == resource || t.Needs == resource) && !t.State.Ended() {
+	if err := r.follower.Refresh(ctx); err != nil {
+		return err
+	}
+	for _, t := range r.index.using(resource) {
+		if !t.State.Ended() {
 			return fmt.Errorf("%w: %s %s is under way: see `task wait %s`, or `task cancel %[4]s`", backend.ErrBusy, t.Kind, t.Subject, t.ID)
 		}
 	}
-	return err
+	return nil
 }
 
 // List returns the tasks of all gateways, oldest first. It has those that ended within KeepEnded.
-func (r *Runner) List(ctx context.Context) ([]Task, error) {
-	all, err := r.records(ctx)
-	tasks := make([]Task, len(all))
-	for i, rec := range all {
+func (r *Runner) List(ctx context.Context) ([]Task, error) { return r.list(ctx, r.index.all) }
+
+// ListWorkingOn is List for the tasks whose Resource begins with a prefix, by Resource.
+func (r *Runner) ListWorkingOn(ctx context.Context, prefix string) ([]Task, error) {
+	return r.list(ctx, func() []*record { return r.index.workingOn(prefix) })
+}
+
+// list brings the index up to date, and describes the tasks that choose takes from it.
+func (r *Runner) list(ctx context.Context, choose func() []*record) ([]Task, error) {
+	if err := r.follower.Refresh(ctx); err != nil {
+		return nil, err
+	}
+	chosen := choose()
+	tasks := make([]Task, len(chosen))
+	for i, rec := range chosen {
 		tasks[i], _ = r.current(rec)
 	}
-	return tasks, err
+	return tasks, nil
 }
 
 // Errors says, by id, why tasks have failed or are tried again.
 func (r *Runner) Errors(ctx context.Context) (map[string]string, error) {
-	tasks, err := r.List(ctx)
+	tasks, err := r.list(ctx, r.index.mayFail)
 	errorOf := map[string]string{}
 	for _, t := range tasks {
 		errorOf[t.ID] = cmp.Or(t.Error, t.Trouble)
@@ -121,18 +133,6 @@ func (r *Runner) current(rec *record) (t Task, left <-chan struct{}) {
 		run.describe(&t)
 	}
 	return t, r.left
-}
-
-// records leaves out those that only a newer gateway understands.
-func (r *Runner) records(ctx context.Context) (all []*record, err error) {
-	stored, err := r.meta.Records(ctx, keyPrefix)
-	for _, s := range stored {
-		if rec, err := decode(s); err == nil {
-			all = append(all, rec)
-		}
-	}
-	slices.SortStableFunc(all, func(a, b *record) int { return a.Created.Compare(b.Created) })
-	return all, err
 }
 
 func (r *Runner) get(ctx context.Context, id string) (*record, error) {

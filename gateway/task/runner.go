@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/records"
 )
 
 const (
@@ -20,6 +21,8 @@ const (
 	// KeepEnded is how long a task is listed after its end, at least. The newest keepCount stay longer.
 	KeepEnded = 10 * time.Minute
 	keepCount = 100
+	// queueDepth waiting tasks are tried in one scan, as other gateways may claim the first ones meanwhile.
+	queueDepth = 64
 )
 
 // Meta is what a Runner needs of backend.Meta.
@@ -48,6 +51,9 @@ type Runner struct {
 	kinds map[string]Kind
 	wake  chan struct{}
 	slots chan struct{} // holds a token for each task that works
+	// follower keeps index up to date.
+	follower *records.Follower
+	index    *index
 	// firstSeen says since when Serve knows a version of a record. No two records have the same.
 	firstSeen map[uint64]time.Time
 	runs      sync.WaitGroup
@@ -61,10 +67,19 @@ type Runner struct {
 func New(meta Meta, o Options) *Runner {
 	o.Silence = cmp.Or(o.Silence, DefaultSilence)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
-	return &Runner{
+	r := &Runner{
 		meta: meta, opts: o, kinds: map[string]Kind{}, wake: make(chan struct{}, 1), slots: make(chan struct{}, atOnce),
 		running: map[string]*Run{}, left: make(chan struct{}),
 	}
+	r.index = newIndex(r.queues)
+	r.follower = records.Follow(records.FeedOf(meta), keyPrefix, r.index.apply)
+	return r
+}
+
+// queues says whether this gateway would claim a task as soon as it has a free slot, and not before.
+func (r *Runner) queues(rec *record) bool {
+	kind, known := r.kinds[rec.Kind]
+	return known && !kind.Urgent && rec.State == Waiting && !rec.stopping() && (rec.Host == "" || rec.Host == r.opts.Host)
 }
 
 // Register adds a kind of work, before Serve. Tasks of unknown kinds are left to other gateways.
@@ -91,20 +106,24 @@ func (r *Runner) Serve(ctx context.Context) {
 	}
 }
 
-// scan looks at every task, and says whether some may not have ended.
+// scan looks at the tasks that may need this gateway, and says whether some may not have ended.
 func (r *Runner) scan(ctx context.Context) (unfinished bool) {
-	all, err := r.records(ctx)
-	seen := map[uint64]time.Time{} // empty after an error: the owners could not renew either
-	for i, rec := range all {
-		if !rec.State.Ended() {
-			seen[rec.version] = cmp.Or(r.firstSeen[rec.version], time.Now())
-			r.consider(ctx, rec, time.Since(seen[rec.version]))
-		} else if i < len(all)-keepCount && time.Since(rec.Ended) > KeepEnded {
-			_ = r.meta.DeleteRecord(ctx, keyPrefix+rec.ID, rec.version) // or the next scan does
+	if r.follower.Refresh(ctx) != nil {
+		r.firstSeen = nil // the owners could not renew either
+		return true
+	}
+	seen := map[uint64]time.Time{}
+	for _, rec := range r.index.unfinished(queueDepth) {
+		seen[rec.version] = cmp.Or(r.firstSeen[rec.version], time.Now())
+		r.consider(ctx, rec, time.Since(seen[rec.version]))
+	}
+	for _, rec := range r.index.expired() {
+		if r.meta.DeleteRecord(ctx, keyPrefix+rec.ID, rec.version) != nil {
+			break // another gateway deletes them, or the next scan does
 		}
 	}
 	r.firstSeen = seen
-	return err != nil || len(seen) > 0
+	return len(seen) > 0
 }
 
 func (r *Runner) consider(ctx context.Context, rec *record, silent time.Duration) {
@@ -121,7 +140,7 @@ func (r *Runner) consider(ctx context.Context, rec *record, silent time.Duration
 	case !known:
 	case rec.Host != "" && rec.Host != r.opts.Host && !(rec.Cancel && abandoned): // its machine may be gone for good
 	case rec.State == Waiting || rec.Owner == r.opts.Owner || abandoned:
-		r.claim(ctx, rec)
+		r.claim(ctx, new(*rec))
 	}
 }
 

@@ -84,7 +84,7 @@ func (s *Service) flatten(ctx context.Context, run *task.Run) (any, error) {
 // Flatten is gateway.Borrow for a task, which goes to the gateway that has the clone open. It does nothing for a
 // volume without a source.
 func Flatten(ctx context.Context, g *gateway.Gateway, run *task.Run, clone backend.VolumeID, flatten func(*gateway.Loan) error) (backend.VolumeInfo, error) {
-	v, err := find(ctx, g, clone)
+	v, err := g.VolumeByID(ctx, clone)
 	if err == nil && v.Source != 0 {
 		err = g.Borrow(ctx, v, flatten)
 	}
@@ -92,17 +92,6 @@ func Flatten(ctx context.Context, g *gateway.Gateway, run *task.Run, clone backe
 		err = cmp.Or(run.HandOver(ctx, elsewhere.Owner), err)
 	}
 	return v, againIfPassing(err)
-}
-
-// find looks a volume up by its id, as it may have been renamed.
-func find(ctx context.Context, g *gateway.Gateway, id backend.VolumeID) (backend.VolumeInfo, error) {
-	all, err := g.Volumes(ctx, "")
-	for _, v := range all {
-		if v.ID == id {
-			return v, nil
-		}
-	}
-	return backend.VolumeInfo{}, cmp.Or(err, fmt.Errorf("%w: the volume was removed", backend.ErrNotFound))
 }
 
 // againIfPassing has a task tried again if its volume has changed hands.
@@ -152,7 +141,7 @@ func (s *Service) StartRollback(ctx context.Context, name string, discard bool) 
 	if err := s.runner.CheckFree(ctx, spec.Resource); err != nil {
 		return task.Task{}, err
 	}
-	before, err := find(ctx, s.gateway, id)
+	before, err := s.gateway.VolumeByID(ctx, id)
 	if err != nil {
 		return task.Task{}, err
 	}

@@ -165,7 +165,7 @@ func (r *Registry) AddUnit(ctx context.Context, target string, unit Unit) (Unit,
 // agrees refuses a unit that is not Alike to another of its volume. Of two that are added at
 // the same moment both may pass. Then they are served as the one that is opened first.
 func (r *Registry) agrees(unit Unit) error {
-	for _, t := range r.Targets() {
+	for _, t := range r.picture.withVolume(unit.ID) {
 		for _, u := range t.Units {
 			if u.ID == unit.ID && !u.Alike(unit) {
 				return fmt.Errorf("%w: volume %q is unit %d of target %s and %s there: all units of a volume must be alike, and this one would be %s",

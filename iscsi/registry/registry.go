@@ -51,7 +51,9 @@ type Registry struct {
 	// watch calls apply and health.
 	watch *records.Watcher
 
-	picture  atomic.Pointer[picture]
+	picture picture
+	// warnings has the limits that are near, by the key of their record.
+	warnings sync.Map
 	sessions atomic.Pointer[Sessions]
 
 	mu       sync.Mutex
@@ -59,21 +61,11 @@ type Registry struct {
 	watcher  int                          // guarded by mu: the last one's number
 }
 
-// picture is a copy of all records at one moment. It is never changed.
-type picture struct {
-	targets map[string]*Target // by name
-	sorted  []*Target
-	login   Login
-	// versions of all records by key, also of those that cannot be decoded.
-	versions map[string]uint64
-}
-
 // New returns a Registry, which starts its first Refresh at once. Until that is over it has no
 // targets. Close it before the metadata.
 func New(meta Meta, o Options) *Registry {
 	r := &Registry{meta: meta, log: cmp.Or(o.Logger, slog.Default()), watchers: make(map[int]func([]string))}
-	r.picture.Store(&picture{})
-	r.watch = records.Watch(meta, keyPrefix, cmp.Or(o.Poll, DefaultPoll), r.apply, r.health)
+	r.watch = records.WatchChanges(records.FeedOf(meta), keyPrefix, cmp.Or(o.Poll, DefaultPoll), r.apply, r.health)
 	return r
 }
 
@@ -85,16 +77,13 @@ func (r *Registry) Close() error {
 
 // Target returns a target by its name in the form of iscsi.ParseName. It does no
 // IO.
-func (r *Registry) Target(name string) (*Target, bool) {
-	t, ok := r.picture.Load().targets[name]
-	return t, ok
-}
+func (r *Registry) Target(name string) (*Target, bool) { return r.picture.target(name) }
 
 // Targets returns all targets by name. It does no IO. The slice is the caller's.
-func (r *Registry) Targets() []*Target { return slices.Clone(r.picture.Load().sorted) }
+func (r *Registry) Targets() []*Target { return r.picture.all() }
 
 // DiscoveryLogin returns the CHAP users for discovery sessions. It does no IO.
-func (r *Registry) DiscoveryLogin() Login { return r.picture.Load().login }
+func (r *Registry) DiscoveryLogin() Login { return r.picture.discovery() }
 
 // OnChange registers fn, which is called with the names of targets that were created, changed
 // or removed here or at another gateway, once Target and Targets show it. There is one call at
@@ -122,13 +111,38 @@ func (r *Registry) Refresh(ctx context.Context) error {
 	return nil
 }
 
-// apply replaces the picture, and notifies the watchers.
-func (r *Registry) apply(all []backend.Record) {
-	old := r.picture.Load()
-	now := r.paint(old, all)
-	r.picture.Store(now)
-	if changed := changes(old, now); len(changed) > 0 {
-		r.notify(changed)
+// apply brings changed records into the picture, and notifies the watchers.
+func (r *Registry) apply(changed []backend.Record) {
+	targets := map[string]*Target{}
+	var login *Login
+	for _, record := range changed {
+		var err error
+		name, isTarget := strings.CutPrefix(record.Key, targetPrefix)
+		switch {
+		case isTarget && record.Version == 0:
+			targets[name] = nil
+		case isTarget:
+			targets[name], err = decodeTarget(record.Key, record.Data)
+		case record.Key != discoveryKey: // another record of this front end
+		case record.Version == 0:
+			login = &Login{}
+		default:
+			login = &Login{}
+			if *login, err = decodeDiscovery(record.Data); err != nil {
+				*login = nobody
+			}
+		}
+		if err != nil {
+			r.log.Error("an iSCSI record is not served", "error", err)
+		}
+		if isTarget {
+			r.noteLimits(record, "target "+name, targets[name])
+		} else if record.Key == discoveryKey {
+			r.noteLimits(record, "iSCSI discovery", &Target{Users: login.Users})
+		}
+	}
+	if names := r.picture.update(targets, login); len(names) > 0 {
+		r.notify(names)
 	}
 }
 
@@ -143,67 +157,14 @@ func (r *Registry) health(err error) {
 
 // weight lowers the level of a log line while no targets are known.
 func (r *Registry) weight(level slog.Level) slog.Level {
-	if p := r.picture.Load(); p.versions != nil && len(p.versions) == 0 {
+	if r.picture.knownEmpty() {
 		return slog.LevelDebug
 	}
 	return level
 }
 
-// paint makes a picture of records. It reuses what the older one has of unchanged records.
-func (r *Registry) paint(old *picture, records []backend.Record) *picture {
-	now := &picture{targets: make(map[string]*Target, len(records)), versions: make(map[string]uint64, len(records))}
-	for _, record := range records {
-		name, isTarget := strings.CutPrefix(record.Key, targetPrefix)
-		if !isTarget && record.Key != discoveryKey {
-			continue // another record of this front end
-		}
-		now.versions[record.Key] = record.Version
-		same := old.versions[record.Key] == record.Version
-		switch {
-		case same && isTarget:
-			if t := old.targets[name]; t != nil {
-				now.targets[name] = t
-			}
-			continue
-		case same:
-			now.login = old.login
-			continue
-		}
-		var err error
-		if isTarget {
-			var t *Target
-			if t, err = decodeTarget(record.Key, record.Data); err == nil {
-				now.targets[name] = t
-			}
-		} else if now.login, err = decodeDiscovery(record.Data); err != nil {
-			now.login = nobody
-		}
-		if err != nil {
-			r.log.Error("an iSCSI record is not served", "error", err)
-		}
-	}
-	now.sorted = slices.SortedFunc(maps.Values(now.targets), func(a, b *Target) int { return cmp.Compare(a.Name, b.Name) })
-	return now
-}
-
 // nobody is a Login that refuses everybody: CHAP fails for a user without a secret.
 var nobody = Login{Users: []Credential{{}}}
-
-// changes returns the names of the targets that differ.
-func changes(old, now *picture) (names []string) {
-	for name, t := range now.targets {
-		if old.targets[name] != t {
-			names = append(names, name)
-		}
-	}
-	for name := range old.targets {
-		if now.targets[name] == nil {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return names
-}
 
 func (r *Registry) notify(names []string) {
 	r.mu.Lock()

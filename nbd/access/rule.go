@@ -37,8 +37,8 @@ func (r Rule) covers(volume string) bool {
 const (
 	maxClient = 128
 	maxVolume = 255
-	// maxRules bounds the rules of a client.
-	maxRules = 1000
+	// fewerRules is the cure for a client whose record is full.
+	fewerRules = "put volumes into a directory, and allow that"
 )
 
 // check returns the rule as it is stored. backend.ErrInvalid.
@@ -80,14 +80,15 @@ type storedRule struct {
 }
 
 func encode(rules []Rule) ([]byte, error) {
-	if len(rules) > maxRules {
-		return nil, fmt.Errorf("%w: more than %d rules for a client: put volumes into a directory, and allow that", backend.ErrInvalid, maxRules)
-	}
 	s := storedRules{Format: storedFormat, Rules: make([]storedRule, len(rules))}
 	for i, r := range rules {
 		s.Rules[i] = storedRule{Volume: r.Volume, ReadOnly: r.ReadOnly}
 	}
-	return json.Marshal(s)
+	data, err := json.Marshal(s)
+	if len(data) > backend.MaxRecordData {
+		return nil, fmt.Errorf("%w: %d rules for a client take more than %d bytes: %s", backend.ErrInvalid, len(rules), backend.MaxRecordData, fewerRules)
+	}
+	return data, err
 }
 
 // decode refuses what it does not know: that may be a restriction.

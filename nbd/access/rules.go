@@ -7,7 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -34,9 +34,13 @@ type Rules struct {
 	meta     Meta
 	log      *slog.Logger
 	verbatim bool // see NewVerbatim
-	// clients has the rules of each; it is replaced, never changed.
-	clients atomic.Pointer[map[string][]Rule]
-	watch   *records.Watcher
+	watch    *records.Watcher
+
+	mu sync.RWMutex // guards the maps
+	// clients has the rules of each. Such a list is replaced, never changed.
+	clients map[string][]Rule
+	// warnings has the limits that are near, by client.
+	warnings map[string][]string
 }
 
 // New returns the rules, which it starts to read at once. Close it before the metadata.
@@ -47,9 +51,8 @@ func New(meta Meta, log *slog.Logger) *Rules { return start(meta, log, false) }
 func NewVerbatim(meta Meta, log *slog.Logger) *Rules { return start(meta, log, true) }
 
 func start(meta Meta, log *slog.Logger, verbatim bool) *Rules {
-	r := &Rules{meta: meta, log: log, verbatim: verbatim}
-	r.clients.Store(&map[string][]Rule{})
-	r.watch = records.Watch(meta, keyPrefix, pollEvery, r.apply, func(err error) {
+	r := &Rules{meta: meta, log: log, verbatim: verbatim, clients: map[string][]Rule{}, warnings: map[string][]string{}}
+	r.watch = records.WatchChanges(records.FeedOf(meta), keyPrefix, pollEvery, r.apply, func(err error) {
 		if err != nil {
 			log.Debug("the rules for NBD clients cannot be read: they stay as they were", "error", err)
 		}
@@ -66,7 +69,10 @@ func (r *Rules) Close() error {
 // May says what a client may do with a volume, as far as is known here. The rule with the longest
 // name counts. It does no IO.
 func (r *Rules) May(client, volume string) (read, write bool) {
-	rule, ok := Deciding((*r.clients.Load())[client], volume)
+	r.mu.RLock()
+	rules := r.clients[client]
+	r.mu.RUnlock()
+	rule, ok := Deciding(rules, volume)
 	return ok, ok && !rule.ReadOnly
 }
 
@@ -92,7 +98,9 @@ func (r *Rules) LookAgain(ctx context.Context) {
 // List returns all rules, by client and volume.
 func (r *Rules) List(ctx context.Context) []Rule {
 	r.LookAgain(ctx)
-	clients := *r.clients.Load()
+	r.mu.RLock()
+	clients := maps.Clone(r.clients)
+	r.mu.RUnlock()
 	var all []Rule
 	for _, client := range slices.Sorted(maps.Keys(clients)) {
 		all = append(all, clients[client]...)
@@ -155,16 +163,35 @@ func (r *Rules) edit(ctx context.Context, client string, fn func([]Rule) ([]Rule
 	return err
 }
 
-// apply replaces the rules of all clients.
-func (r *Rules) apply(all []backend.Record) {
-	clients := make(map[string][]Rule, len(all))
-	for _, record := range all {
+// LimitWarnings describes the clients that are near the limit of their rules. It does no IO.
+func (r *Rules) LimitWarnings() (all []string) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	for _, client := range slices.Sorted(maps.Keys(r.warnings)) {
+		all = append(all, r.warnings[client]...)
+	}
+	return all
+}
+
+// apply replaces the rules of the clients whose records have changed.
+func (r *Rules) apply(changed []backend.Record) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, record := range changed {
+		client := record.Key[len(keyPrefix):]
+		delete(r.clients, client)
+		delete(r.warnings, client)
+		if record.Version == 0 {
+			continue
+		}
 		rules, err := decode(record, r.verbatim)
 		if err != nil {
 			r.log.Error("the rules of an NBD client do not count", "error", err)
 			continue
 		}
-		clients[record.Key[len(keyPrefix):]] = rules
+		r.clients[client] = rules
+		if near := backend.LimitWarning("NBD client "+client, len(record.Data), backend.MaxRecordData, "bytes of access rules", fewerRules); near != nil {
+			r.warnings[client] = near
+		}
 	}
-	r.clients.Store(&clients)
 }

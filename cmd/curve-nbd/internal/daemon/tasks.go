@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/records"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/backup"
@@ -78,10 +79,10 @@ type watchedMeta struct {
 	changed func()
 }
 
-func (m watchedMeta) RecordChanges(ctx context.Context, prefix string, mark uint64) ([]backend.Record, uint64, error) {
-	records, next, err := m.Meta.RecordChanges(ctx, prefix, mark)
-	if err == nil && next != mark {
+func (m watchedMeta) RecordsSince(ctx context.Context, prefix string, cursor backend.RecordCursor) (backend.RecordDelta, error) {
+	delta, err := records.FeedOf(m.Meta).RecordsSince(ctx, prefix, cursor)
+	if err == nil && delta.Next != cursor {
 		m.changed()
 	}
-	return records, next, err
+	return delta, err
 }

@@ -1,0 +1,34 @@
+// Package lookup finds volumes by their ids, without a listing of all volumes.
+package lookup
+
+import (
+	"context"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// atOnce bounds the size of one question to the MDS.
+const atOnce = 1024
+
+// Volumes returns those of some volumes that exist, also in the recycle bin. It asks as a gateway that follows
+// them, which changes nothing, and which the MDS of every release answers.
+func Volumes(ctx context.Context, meta backend.Leases, ids ...backend.VolumeID) (map[backend.VolumeID]backend.VolumeInfo, error) {
+	found := make(map[backend.VolumeID]backend.VolumeInfo, len(ids))
+	for some := range slices.Chunk(ids, atOnce) {
+		opens := make([]backend.Open, len(some))
+		for i, id := range some {
+			opens[i] = backend.Open{Volume: id, Follows: true}
+		}
+		updates, err := meta.Renew(ctx, opens)
+		if err != nil {
+			return nil, err
+		}
+		for _, u := range updates {
+			if u.Volume.Name != "" {
+				found[u.Volume.ID] = u.Volume
+			}
+		}
+	}
+	return found, nil
+}

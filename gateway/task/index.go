@@ -1,0 +1,128 @@
+package task
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/internal/ordered"
+)
+
+// index is a gateway's copy of the tasks, without those that only a newer gateway understands. It answers each
+// question without a look at the other tasks. A record in it is replaced, but never changed.
+type index struct {
+	// queues says whether a task only waits for a free slot of this gateway.
+	queues func(*record) bool
+
+	mu    sync.Mutex // guards all below
+	byKey map[string]*record
+	// Each task is in one of these three. The first two are by age, and the last by the time of the end.
+	queued, active, ended *ordered.Set[*record]
+	byResource, byNeeds   *ordered.Set[*record]
+	troubled              *ordered.Set[*record]
+}
+
+func byAge(a, b *record) int { return cmp.Or(a.Created.Compare(b.Created), cmp.Compare(a.ID, b.ID)) }
+
+func newIndex(queues func(*record) bool) *index {
+	return &index{
+		queues: queues, byKey: map[string]*record{},
+		queued: ordered.NewSet(byAge), active: ordered.NewSet(byAge), troubled: ordered.NewSet(byAge),
+		ended:      ordered.NewSet(func(a, b *record) int { return cmp.Or(a.Ended.Compare(b.Ended), byAge(a, b)) }),
+		byResource: ordered.NewSet(func(a, b *record) int { return cmp.Or(cmp.Compare(a.Resource, b.Resource), byAge(a, b)) }),
+		byNeeds:    ordered.NewSet(func(a, b *record) int { return cmp.Or(cmp.Compare(a.Needs, b.Needs), byAge(a, b)) }),
+	}
+}
+
+// apply is that of records.Follow.
+func (x *index) apply(changed []backend.Record) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, stored := range changed {
+		if old := x.byKey[stored.Key]; old != nil {
+			delete(x.byKey, stored.Key)
+			for _, set := range []*ordered.Set[*record]{x.queued, x.active, x.ended, x.byResource, x.byNeeds, x.troubled} {
+				set.Remove(old)
+			}
+		}
+		if rec, err := decode(stored); err == nil { // a deleted one has no data
+			x.byKey[stored.Key] = rec
+			x.add(rec)
+		}
+	}
+}
+
+func (x *index) add(rec *record) {
+	switch {
+	case rec.State.Ended():
+		x.ended.Add(rec)
+	case x.queues(rec):
+		x.queued.Add(rec)
+	default:
+		x.active.Add(rec)
+	}
+	if rec.Resource != "" {
+		x.byResource.Add(rec)
+	}
+	if rec.Needs != "" {
+		x.byNeeds.Add(rec)
+	}
+	if rec.Error != "" || rec.Trouble != "" {
+		x.troubled.Add(rec)
+	}
+}
+
+// all returns the tasks, oldest first.
+func (x *index) all() []*record {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return slices.SortedFunc(maps.Values(x.byKey), byAge)
+}
+
+// workingOn returns the tasks whose Resource begins with a prefix.
+func (x *index) workingOn(prefix string) []*record {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	from := x.byResource.From(&record{Task: Task{Resource: prefix}})
+	return slices.Clone(ordered.While(from, func(rec *record) bool { return strings.HasPrefix(rec.Resource, prefix) }))
+}
+
+// using returns the tasks that work on a resource, or need it.
+func (x *index) using(resource string) []*record {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	first := &record{Task: Task{Resource: resource, Needs: resource}}
+	return slices.Concat(
+		ordered.While(x.byResource.From(first), func(rec *record) bool { return rec.Resource == resource }),
+		ordered.While(x.byNeeds.From(first), func(rec *record) bool { return rec.Needs == resource }))
+}
+
+// mayFail returns the tasks with an error or a trouble, and those whose trouble may not be stored yet.
+func (x *index) mayFail() []*record {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return slices.Concat(x.troubled.All(), x.active.All())
+}
+
+// unfinished returns the tasks that have not ended, oldest first, but only the first few of the queue.
+func (x *index) unfinished(ofQueue int) []*record {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	queued := x.queued.All()
+	found := slices.Concat(x.active.All(), queued[:min(len(queued), ofQueue)])
+	slices.SortFunc(found, byAge)
+	return found
+}
+
+// expired returns the tasks that need not be listed any longer.
+func (x *index) expired() []*record {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	ended := x.ended.All()
+	older := ended[:max(0, len(ended)-keepCount)]
+	return slices.Clone(ordered.While(older, func(rec *record) bool { return time.Since(rec.Ended) > KeepEnded }))
+}

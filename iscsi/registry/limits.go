@@ -1,0 +1,34 @@
+package registry
+
+import (
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// LimitWarnings describes the targets that are near one of their limits. It does no IO.
+func (r *Registry) LimitWarnings() (all []string) {
+	for _, near := range r.warnings.Range {
+		all = append(all, near.([]string)...)
+	}
+	slices.Sort(all)
+	return all
+}
+
+// noteLimits replaces the warnings for a record. t is nil if it is not served.
+func (r *Registry) noteLimits(record backend.Record, subject string, t *Target) {
+	const cure = "remove some, or use a further target"
+	var near []string
+	if t != nil {
+		near = slices.Concat(
+			backend.LimitWarning(subject, len(t.Units), MaxUnits, "units", cure),
+			backend.LimitWarning(subject, len(t.Access), MaxAccess, "access list entries", cure),
+			backend.LimitWarning(subject, len(t.Users), MaxUsers, "CHAP users", "remove some"),
+			backend.LimitWarning(subject, len(record.Data), backend.MaxRecordData, "bytes of units, initiators and users", cure))
+	}
+	if len(near) > 0 {
+		r.warnings.Store(record.Key, near)
+	} else {
+		r.warnings.Delete(record.Key)
+	}
+}
