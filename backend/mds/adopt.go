@@ -70,9 +70,9 @@ func adoptOrigin(tx store.Txn, v *store.Volume, r backend.Resumption) error {
 		v.Origin.FlatFrom = v.Version
 		return nil
 	}
-	if r.Opened.Source == backend.FromBackup { // without its record, until somebody repeats the restore
+	if r.Opened.Source == backend.FromBackup { // with an empty record, until somebody repeats the restore
 		v.Origin.Source = backend.FromBackup
-		return nil
+		return replaceBackupRecord(tx, v.ID, &backend.Record{})
 	}
 	of, source, err := readySnapshot(tx, r.Opened.Source)
 	switch {

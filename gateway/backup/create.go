@@ -55,7 +55,7 @@ func (s *Service) LastScheduled(ctx context.Context, volume backend.VolumeInfo, 
 		return last, err
 	}
 	defer repo.Close()
-	refs, err := repo.ListSeries(ctx, series)
+	refs, err := repo.ListRecent(ctx, series, volume.Name)
 	for _, ref := range refs {
 		if ref.Scheduled() {
 			last = ref.Begun()
@@ -168,26 +168,6 @@ func (s *Service) removeSnapshot(ctx context.Context, name string) error {
 	return whenClosed(ctx, func() (backend.VolumeInfo, error) { return s.gw.RemoveSnapshot(ctx, name) })
 }
 
-// expire removes the scheduled backups that are not to be kept, and their data.
-func (s *Service) expire(ctx context.Context, repo *repository.Repository, a backupArgs, self string) error {
-	if a.Keep == nil {
-		return nil
-	}
-	refs, err := repo.ListSeries(ctx, a.Ref.Series)
-	if err != nil {
-		return err
-	}
-	// Those that sort after the new one must not displace it.
-	refs = slices.DeleteFunc(refs[:slices.Index(refs, a.Ref)+1], func(f repository.Ref) bool { return !f.Scheduled() })
-	for _, ref := range schedule.Expired(*a.Keep, refs, repository.Ref.Time) {
-		if err := s.remove(ctx, repo, ref); err != nil && !errors.Is(err, backend.ErrBusy) { // then the next turn does it
-			return err
-		}
-	}
-	_, err = s.pruneSeries(ctx, repo, a.Ref.Series, self)
-	return err
-}
-
 // undoBackup leaves a manifest alone: its backup is complete, and may be the only one that has not expired.
 func (s *Service) undoBackup(ctx context.Context, run *task.Run) (err error) {
 	var a backupArgs
@@ -218,6 +198,7 @@ func (s *Service) pruneUnfinished(ctx context.Context, a backupArgs, at reposito
 		return err
 	}
 	defer repo.Close()
-	_, err = s.pruneSeries(ctx, repo, a.Ref.Series, self)
+	p := &pruner{tasks: s.tasks, repo: repo, self: self, only: []string{a.Ref.Series}}
+	_, err = p.prune(ctx, a.Ref.Series)
 	return err
 }

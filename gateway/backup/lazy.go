@@ -5,6 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strconv"
 	"strings"
 	"sync"
 
@@ -12,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
 	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/gateway/volumetask"
 	"github.com/opencurve/curve-nbd/volume"
@@ -33,7 +38,7 @@ func decodeOrigin(r backend.Record) (o origin, err error) {
 // originOf takes the credentials that a target has now.
 func originOf(ctx context.Context, meta backend.Meta, id backend.VolumeID) (origin, error) {
 	r, err := meta.Record(ctx, backend.BackupRecord(id))
-	if errors.Is(err, backend.ErrNotFound) {
+	if errors.Is(err, backend.ErrNotFound) || err == nil && len(r.Data) == 0 {
 		err = fmt.Errorf("%w: the metadata do not say where the backup is: repeat `backup restore --lazy`", backend.ErrNotFound)
 	}
 	if err != nil {
@@ -218,17 +223,42 @@ func (o origin) open(ctx context.Context) (*repository.Repository, *repository.M
 
 // checkUnread returns ErrBusy while a volume reads from a backup, even one in the recycle bin.
 func (s *Service) checkUnread(ctx context.Context, ref repository.Ref) error {
-	active, err := s.gw.Volumes(ctx, "")
-	if err != nil {
-		return err
-	}
-	recycled, err := s.meta.Recycled(ctx)
-	for _, v := range append(active, recycled...) {
+	lazy, err := s.lazyVolumes(ctx)
+	for _, v := range lazy {
 		if v.Source == backend.FromBackup && strings.HasSuffix(v.SourceName, "/"+ref.ID) {
 			return fmt.Errorf("%w: the %s volume %s reads from this backup: finish its restore, or purge it", backend.ErrBusy, v.State, v.Name)
 		}
 	}
 	return err
+}
+
+// lazyVolumes returns at least the volumes that read from a backup. Their records name them, unless an older MDS
+// has adopted one after a restore. So it lists all volumes until it has seen that none lacks its record.
+func (s *Service) lazyVolumes(ctx context.Context) ([]backend.VolumeInfo, error) {
+	prefix, _ := path.Split(backend.BackupRecord(0))
+	stored, err := s.meta.Records(ctx, prefix)
+	if err != nil {
+		return nil, err
+	}
+	var ids []backend.VolumeID
+	for _, r := range stored {
+		if id, err := strconv.ParseUint(r.Key[len(prefix):], 10, 64); err == nil {
+			ids = append(ids, backend.VolumeID(id))
+		}
+	}
+	if s.allRecorded.Load() {
+		found, err := lookup.Volumes(ctx, s.meta, ids...)
+		return slices.Collect(maps.Values(found)), err
+	}
+	active, err := s.meta.Volumes(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	recycled, err := s.meta.Recycled(ctx)
+	all := append(active, recycled...)
+	unrecorded := func(v backend.VolumeInfo) bool { return v.Source == backend.FromBackup && !slices.Contains(ids, v.ID) }
+	s.allRecorded.Store(err == nil && !slices.ContainsFunc(all, unrecorded))
+	return all, err
 }
 
 // backupLocks keeps this gateway from removing a backup while it makes a volume that reads from it.

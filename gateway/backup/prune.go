@@ -1,11 +1,12 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"strings"
+	"slices"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/api"
@@ -50,12 +51,13 @@ func (s *Service) runPrune(ctx context.Context, run *task.Run) (any, error) {
 		return nil, err
 	}
 	var pruned api.Pruned
+	pruner := &pruner{tasks: s.tasks, repo: repo, self: run.ID()}
 	for _, series := range all {
 		if !a.AllClusters && !repository.InCluster(series, cluster) {
 			pruned.ForeignVolumes++
 			continue
 		}
-		deleted, err := s.pruneSeries(ctx, repo, series, run.ID())
+		deleted, err := pruner.prune(ctx, series)
 		if errors.Is(err, errBackingUp) {
 			pruned.BusyVolumes++
 		} else if err != nil {
@@ -70,40 +72,76 @@ func (s *Service) runPrune(ctx context.Context, run *task.Run) (any, error) {
 	return pruned, nil
 }
 
-// pruneSeries needs no lock. It deletes only if no backup of the series, but the task self, has run while
-// it searched. A later backup builds on a manifest that the search has seen.
-func (s *Service) pruneSeries(ctx context.Context, repo *repository.Repository, series, self string) (repository.Garbage, error) {
-	search, cancel := context.WithTimeout(ctx, task.KeepEnded/2) // else a backup could come and be forgotten meanwhile
-	defer cancel()
-	before, err := s.endedBackups(search, series, self)
-	if err != nil {
-		return nil, err
-	}
-	garbage, err := repo.Garbage(search, series)
-	if err != nil {
-		return nil, err
-	}
-	after, err := s.endedBackups(search, series, self)
-	if err != nil {
-		return nil, err
-	}
-	if maps.DeleteFunc(after, func(id string, _ bool) bool { return before[id] }); len(after) > 0 {
-		return nil, errBackingUp
-	}
-	return garbage, repo.Prune(ctx, garbage)
+// A search for garbage ends within searchTime of its first look at the tasks: later, a backup could have come and
+// been forgotten. It begins with a catalog that is at most catalogLife old.
+const (
+	searchTime  = task.KeepEnded * 6 / 10
+	catalogLife = task.KeepEnded / 10
+)
+
+// pruner deletes the garbage of one series after the other, with one listing of the manifests for many. It needs no
+// lock. It deletes only if no backup of the series, but the task self, has run since before that listing. A later
+// backup builds on a manifest that the search has seen.
+type pruner struct {
+	tasks *task.Runner
+	repo  *repository.Repository
+	self  string
+	// only has the series that will be pruned; nil if that may be any.
+	only []string
+
+	catalog *repository.Catalog
+	// ended has the tasks that had ended before the catalog was listed. The look at them began at since.
+	ended         map[string]bool
+	since, listed time.Time
 }
 
-// endedBackups returns the tasks of a series, or errBackingUp. Their place does not count: it may have two names.
-func (s *Service) endedBackups(ctx context.Context, series, self string) (map[string]bool, error) {
-	tasks, err := s.tasks.List(ctx)
-	ids := map[string]bool{}
-	for _, t := range tasks {
-		if t.Kind != kindBackup || t.ID == self || !strings.HasPrefix(t.Resource, series+" ") {
-			continue
-		}
-		if ids[t.ID] = true; !t.State.Ended() {
-			return nil, errBackingUp
+// prune returns what it has deleted. errBackingUp.
+func (p *pruner) prune(ctx context.Context, series string) (garbage repository.Garbage, err error) {
+	reused := p.catalog != nil && time.Since(p.listed) < catalogLife
+	if reused {
+		garbage, err = p.search(ctx, series)
+	}
+	if !reused || errors.Is(err, backend.ErrUnreachable) { // a backup of the catalog may have been removed
+		if err = p.list(ctx); err == nil {
+			garbage, err = p.search(ctx, series)
 		}
 	}
-	return ids, err
+	if err != nil {
+		return nil, err
+	}
+	return garbage, p.repo.Prune(ctx, garbage)
+}
+
+// list makes a new catalog.
+func (p *pruner) list(ctx context.Context) (err error) {
+	p.catalog, p.ended, p.since = nil, map[string]bool{}, time.Now()
+	ctx, cancel := context.WithTimeout(ctx, searchTime)
+	defer cancel()
+	prefixes := p.only
+	if prefixes == nil {
+		prefixes = []string{""}
+	}
+	for _, prefix := range prefixes {
+		tasks, err := p.tasks.ListWorkingOn(ctx, prefix)
+		if err != nil {
+			return err
+		}
+		for _, t := range tasks {
+			p.ended[t.ID] = t.State.Ended()
+		}
+	}
+	p.catalog, err = p.repo.Catalog(ctx)
+	p.listed = time.Now()
+	return err
+}
+
+func (p *pruner) search(ctx context.Context, series string) (repository.Garbage, error) {
+	ctx, cancel := context.WithDeadline(ctx, p.since.Add(searchTime))
+	defer cancel()
+	garbage, err := p.catalog.Garbage(ctx, series)
+	tasks, tasksErr := p.tasks.ListWorkingOn(ctx, series+" ") // their place does not count: it may have two names
+	if slices.ContainsFunc(tasks, func(t task.Task) bool { return t.Kind == kindBackup && t.ID != p.self && !p.ended[t.ID] }) {
+		return nil, errBackingUp
+	}
+	return garbage, cmp.Or(err, tasksErr, ctx.Err())
 }

@@ -1,9 +1,11 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"path"
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -52,14 +54,20 @@ func (s *Service) checkNameFree(ctx context.Context, name string) error {
 	if _, _, is := backend.SplitSnapshot(name); is {
 		return fmt.Errorf("%w: %q names a snapshot: a backup is restored as a new volume", backend.ErrInvalid, name)
 	}
-	if _, err := s.gw.Volume(ctx, name); err != nil && !errors.Is(err, backend.ErrNotFound) {
-		return err
+	collision := func(v backend.VolumeInfo) error {
+		return fmt.Errorf("%w: the name %s collides with the volume %s: a backup is restored under a new name", backend.ErrExists, name, v.Name)
 	}
-	all, err := s.gw.Volumes(ctx, "")
-	for _, v := range all {
-		if strings.HasPrefix(v.Name+"/", name+"/") || strings.HasPrefix(name, v.Name+"/") {
-			return fmt.Errorf("%w: the name %s collides with the volume %s: a backup is restored under a new name", backend.ErrExists, name, v.Name)
+	for at, more := name, true; more; at, more = path.Dir(at), strings.LastIndex(at, "/") > 0 {
+		if v, err := s.gw.Volume(ctx, at); !errors.Is(err, backend.ErrNotFound) {
+			return cmp.Or(err, collision(v))
 		}
+	}
+	below, err := s.gw.Volumes(ctx, name)
+	switch {
+	case len(below) > 0:
+		return collision(below[0])
+	case errors.Is(err, backend.ErrNotFound):
+		return nil
 	}
 	return err
 }

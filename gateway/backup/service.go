@@ -13,6 +13,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/cenkalti/backoff/v5"
@@ -35,16 +36,19 @@ const (
 
 // Service is a gateway's access to backups. Methods may be called concurrently.
 type Service struct {
-	gw    *gateway.Gateway
-	meta  backend.Meta
-	tasks *task.Runner
-	log   *slog.Logger
-	inUse backupLocks
+	gw       *gateway.Gateway
+	meta     backend.Meta
+	tasks    *task.Runner
+	log      *slog.Logger
+	inUse    backupLocks
+	cleanups cleanups
+	// allRecorded: a listing has shown that every volume that reads from a backup has its record.
+	allRecorded atomic.Bool
 }
 
 // New registers its kinds of work with tasks, which must not serve yet.
 func New(gw *gateway.Gateway, meta backend.Meta, tasks *task.Runner, log *slog.Logger) *Service {
-	s := &Service{gw: gw, meta: meta, tasks: tasks, log: log, inUse: backupLocks{users: map[string]int{}}}
+	s := &Service{gw: gw, meta: meta, tasks: tasks, log: log, inUse: backupLocks{users: map[string]int{}}, cleanups: cleanups{places: map[string]*cleanup{}}}
 	tasks.Register(kindBackup, task.Kind{Run: patient(s.runBackup), Undo: s.undoBackup})
 	tasks.Register(kindRestore, task.Kind{Run: patient(s.runRestore), Undo: s.undoRestore})
 	tasks.Register(kindLazyRestore, task.Kind{Run: patient(s.runLazyRestore)})

@@ -4,9 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -86,10 +89,8 @@ func (d directory) Get(ctx context.Context, name string, off, length int64) ([]b
 
 func (d directory) List(ctx context.Context, dir string) (map[string]int64, error) {
 	sizes := map[string]int64{}
-	if _, err := os.Readlink(d.path(dir)); err == nil {
-		if _, err := os.Stat(d.path(dir)); err != nil { // it is not empty: prune would delete what its backups need
-			return nil, fmt.Errorf("%s is a link to something that is %w: %v", d.path(dir), backend.ErrUnreachable, err)
-		}
+	if err := d.checkLink(dir); err != nil {
+		return nil, err
 	}
 	err := fs.WalkDir(os.DirFS(d.path(dir)), ".", func(name string, entry fs.DirEntry, err error) error {
 		var info fs.FileInfo
@@ -108,6 +109,63 @@ func (d directory) List(ctx context.Context, dir string) (map[string]int64, erro
 		return ctx.Err()
 	})
 	return sizes, fileError(err)
+}
+
+// checkLink refuses a dangling link. It is not empty: prune would delete what its backups need.
+func (d directory) checkLink(dir string) error {
+	if _, err := os.Readlink(d.path(dir)); err == nil {
+		if _, err := os.Stat(d.path(dir)); err != nil {
+			return fmt.Errorf("%s is a link to something that is %w: %v", d.path(dir), backend.ErrUnreachable, err)
+		}
+	}
+	return nil
+}
+
+// eachName calls fn for the entries of dir while it returns more. It reads nothing but the directory.
+func (d directory) eachName(ctx context.Context, dir string, fn func(name string) (more bool)) error {
+	f, err := os.Open(d.path(dir))
+	if errors.Is(err, fs.ErrNotExist) {
+		return d.checkLink(dir)
+	} else if err != nil {
+		return fileError(err)
+	}
+	defer f.Close()
+	for ctx.Err() == nil {
+		names, err := f.Readdirnames(256)
+		if err == io.EOF || slices.ContainsFunc(names, func(name string) bool { return !fn(name) }) {
+			return nil
+		} else if err != nil {
+			return fileError(err)
+		}
+	}
+	return ctx.Err()
+}
+
+func (d directory) namesWith(ctx context.Context, dir, prefix string) (names []string, err error) {
+	err = d.eachName(ctx, dir, func(name string) bool {
+		if strings.HasPrefix(name, prefix) {
+			names = append(names, name)
+		}
+		return len(names) <= maxListing
+	})
+	if len(names) > maxListing {
+		return nil, errTooMany
+	}
+	return names, err
+}
+
+func (d directory) subdirs(ctx context.Context, dir string) (found []string, err error) {
+	names, err := d.namesWith(ctx, dir, "")
+	for _, name := range names {
+		err := d.eachName(ctx, filepath.Join(dir, name), func(string) bool {
+			found = append(found, name)
+			return false
+		})
+		if err != nil && !errors.Is(err, syscall.ENOTDIR) {
+			return nil, err
+		}
+	}
+	return found, err
 }
 
 // Delete is durable: a manifest must not come back after its data was deleted.

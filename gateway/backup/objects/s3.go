@@ -11,9 +11,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -122,10 +124,25 @@ func (b *bucket) get(ctx context.Context, name string, off, length int64) ([]byt
 }
 
 func (b *bucket) List(ctx context.Context, dir string) (sizes map[string]int64, err error) {
+	return b.list(ctx, dir, "", true)
+}
+
+func (b *bucket) namesWith(ctx context.Context, dir, prefix string) ([]string, error) {
+	found, err := b.list(ctx, dir, prefix, true)
+	return slices.Collect(maps.Keys(found)), err
+}
+
+func (b *bucket) subdirs(ctx context.Context, dir string) ([]string, error) {
+	found, err := b.list(ctx, dir, "", false)
+	return firstElements(found), err
+}
+
+// list is List for the names with some beginning. Unless it is recursive, it has "NAME/" for a whole directory.
+func (b *bucket) list(ctx context.Context, dir, beginning string, recursive bool) (sizes map[string]int64, err error) {
 	prefix := b.key(dir) + "/"
 	err = b.do(ctx, "list", dir, func() error {
 		sizes = map[string]int64{}
-		for o := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix, Recursive: true}) {
+		for o := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix + beginning, Recursive: recursive}) {
 			if o.Err != nil {
 				return o.Err
 			}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 )
 
 const (
@@ -97,11 +98,16 @@ func newPackName(id string) string { return fmt.Sprintf("%s_%016x", id, rand.Uin
 
 // List returns all backups, oldest first. It reads no manifest.
 func (r *Repository) List(ctx context.Context) (refs []Ref, err error) {
-	found, err := r.store.List(ctx, manifestDir)
+	return r.listNamed(ctx, "")
+}
+
+// listNamed is List for the backups whose NameHash begins with a prefix.
+func (r *Repository) listNamed(ctx context.Context, prefix string) (refs []Ref, err error) {
+	found, err := objects.NamesWith(ctx, r.store, manifestDir, prefix)
 	if err != nil {
 		return nil, err
 	}
-	for name := range found {
+	for _, name := range found {
 		if ref, ok := parseRef(name); ok {
 			refs = append(refs, ref)
 		}
@@ -118,9 +124,42 @@ func (r *Repository) ListSeries(ctx context.Context, series string) ([]Ref, erro
 
 // ListVolume is List for the volumes that had this name, or for all if it is "".
 func (r *Repository) ListVolume(ctx context.Context, volume string) ([]Ref, error) {
-	refs, err := r.List(ctx)
-	hash := r.nameHash(volume)
-	return slices.DeleteFunc(refs, func(f Ref) bool { return volume != "" && f.NameHash != hash }), err
+	if volume == "" {
+		return r.List(ctx)
+	}
+	return r.listNamed(ctx, r.nameHash(volume))
+}
+
+// ListRecent is ListSeries for a caller who knows the volume's present name, and needs only the newest data. It may
+// leave out backups that were made under other names, unless they have sent newer data than all that it returns.
+// In return, it rarely lists the backups of other volumes.
+func (r *Repository) ListRecent(ctx context.Context, series, volume string) ([]Ref, error) {
+	refs, err := r.listRelated(ctx, series, r.nameHash(volume))
+	return slices.DeleteFunc(refs, func(f Ref) bool { return f.Series != series }), err
+}
+
+// listRelated is ListRecent, with the backups of other volumes that had the name.
+func (r *Repository) listRelated(ctx context.Context, series, nameHash string) ([]Ref, error) {
+	refs, err := r.listNamed(ctx, nameHash)
+	if err != nil {
+		return nil, err
+	}
+	var newest Ref
+	for _, ref := range refs {
+		if ref.Series == series {
+			newest = ref
+		}
+	}
+	packs, err := objects.NamesWith(ctx, r.store, packObject(series, ""), "")
+	isNewer := func(pack string) bool {
+		id, _, _ := strings.Cut(pack, "_")
+		return len(id) > len(timeLayout) && (newest.ID == "" || compareRefs(Ref{ID: id}, newest) > 0)
+	}
+	if err != nil || !slices.ContainsFunc(packs, isNewer) {
+		return refs, err
+	}
+	refs, err = r.List(ctx) // the volume was renamed, or a backup has not ended
+	return slices.DeleteFunc(refs, func(f Ref) bool { return f.Series != series && f.NameHash != nameHash }), err
 }
 
 // Manifest reads that of a backup. ErrNotFound, ErrChecksum.

@@ -20,7 +20,9 @@ const eraMark = "-e"
 // parts returns the time at which the backup began, in base 36, and its era.
 func (f Ref) parts() (begun string, era int) {
 	begun, mark, _ := strings.Cut(strings.TrimSuffix(f.ID[len(timeLayout)+1:], scheduledMark), eraMark)
-	era, _ = strconv.Atoi(mark) // 0 without a mark
+	if mark != "" {
+		era, _ = strconv.Atoi(mark)
+	}
 	return begun, era
 }
 
@@ -46,8 +48,7 @@ func compareRefs(a, b Ref) int {
 // said. fresh says that the snapshot was just taken, so none is newer.
 func (r *Repository) NextRef(ctx context.Context, series string, s Snapshot, scheduled, fresh bool) (Ref, error) {
 	ref := r.NewRef(series, s, scheduled)
-	refs, err := r.List(ctx)
-	refs = slices.DeleteFunc(refs, func(f Ref) bool { return f.Series != series && f.NameHash != ref.NameHash })
+	refs, err := r.listRelated(ctx, series, ref.NameHash)
 	if err != nil || len(refs) == 0 {
 		return ref, err
 	}

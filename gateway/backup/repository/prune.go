@@ -23,14 +23,9 @@ func (r *Repository) Remove(ctx context.Context, ref Ref) error {
 
 // Series lists those that have packs.
 func (r *Repository) Series(ctx context.Context) ([]string, error) {
-	all, err := r.store.List(ctx, packDir)
-	found := map[string]bool{}
-	for name := range all {
-		if series, _, _ := strings.Cut(name, "/"); patterns().series.MatchString(series) {
-			found[series] = true
-		}
-	}
-	return slices.Sorted(maps.Keys(found)), err
+	all, err := objects.Subdirs(ctx, r.store, packDir)
+	slices.Sort(all)
+	return slices.DeleteFunc(all, func(name string) bool { return !patterns().series.MatchString(name) }), err
 }
 
 // Garbage has the sizes of objects by their names.
@@ -43,23 +38,69 @@ func (r *Repository) Garbage(ctx context.Context, series string) (Garbage, error
 	if err != nil {
 		return nil, err
 	}
+	c, err := r.Catalog(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return c.garbageAmong(ctx, series, packs)
+}
+
+// Catalog is one listing of all manifests, for the search for garbage in many series.
+type Catalog struct {
+	repo *Repository
+	// By series: the backups, and the manifests that were left half written.
+	backups   map[string][]Ref
+	temporary map[string]Garbage
+	length    int
+}
+
+// Catalog lists all manifests. It reads none.
+func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 	manifests, err := r.store.List(ctx, manifestDir)
 	if err != nil {
 		return nil, err
 	}
-	garbage := Garbage{}
+	c := &Catalog{repo: r, backups: map[string][]Ref{}, temporary: map[string]Garbage{}, length: len(manifests)}
 	for name, size := range manifests {
 		final, _, temporary := strings.Cut(name, objects.TemporaryMark)
-		switch ref, _ := parseRef(final); {
-		case ref.Series != series:
-		case temporary:
-			garbage[manifestDir+"/"+name] = size
+		switch ref, ok := parseRef(final); {
+		case !ok:
+		case !temporary:
+			c.backups[ref.Series] = append(c.backups[ref.Series], ref)
+		case c.temporary[ref.Series] == nil:
+			c.temporary[ref.Series] = Garbage{manifestDir + "/" + name: size}
 		default:
-			if err := r.spare(ctx, ref, packs); err != nil {
-				return nil, err
-			}
+			c.temporary[ref.Series][manifestDir+"/"+name] = size
 		}
 	}
+	return c, nil
+}
+
+// Len is the number of objects that were listed.
+func (c *Catalog) Len() int { return c.length }
+
+// Backups returns those of a series, oldest first.
+func (c *Catalog) Backups(series string) []Ref {
+	return slices.SortedFunc(slices.Values(c.backups[series]), compareRefs)
+}
+
+// Garbage is that of Repository, if no Write of the series was under way from before the Catalog was made.
+func (c *Catalog) Garbage(ctx context.Context, series string) (Garbage, error) {
+	packs, err := c.repo.store.List(ctx, packObject(series, ""))
+	if err != nil {
+		return nil, err
+	}
+	return c.garbageAmong(ctx, series, packs)
+}
+
+func (c *Catalog) garbageAmong(ctx context.Context, series string, packs map[string]int64) (Garbage, error) {
+	for _, ref := range c.backups[series] {
+		if err := c.repo.spare(ctx, ref, packs); err != nil {
+			return nil, err
+		}
+	}
+	garbage := Garbage{}
+	maps.Copy(garbage, c.temporary[series])
 	for name, size := range packs {
 		if final, _, _ := strings.Cut(name, objects.TemporaryMark); patterns().pack.MatchString(strings.TrimSuffix(final, damagedMark)) {
 			garbage[packObject(series, name)] = size

@@ -86,7 +86,7 @@ func (w *writer) begin(ctx context.Context, of Snapshot) (err error) {
 func (w *writer) beginAnew(ctx context.Context, of Snapshot) error {
 	w.at = WritePoint{}
 	w.m = &Manifest{Series: w.ref.Series, ID: w.ref.ID, Snapshot: of, Regions: map[int64]region{}, Packs: map[string]pack{}}
-	refs, err := w.ListSeries(ctx, w.ref.Series)
+	refs, err := w.ListRecent(ctx, w.ref.Series, of.Volume)
 	if err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func (w *writer) beginAnew(ctx context.Context, of Snapshot) error {
 	return err
 }
 
-// choosePacks avoids those that are lost, and large ones that are two thirds unused.
+// choosePacks avoids those that are lost, large ones that are two thirds unused, and crowds of small ones.
 func (w *writer) choosePacks(ctx context.Context) (err error) {
 	if w.avoid, err = w.lostPacks(ctx); err != nil {
 		return err
@@ -113,7 +113,28 @@ func (w *writer) choosePacks(ctx context.Context) (err error) {
 			w.avoid[name] = true
 		}
 	}
+	w.avoidCrowds()
 	return nil
+}
+
+// crowd small packs of a similar size are sent again as one. Otherwise every backup of a quiet volume would make all
+// later manifests longer.
+const crowd = 16
+
+func (w *writer) avoidCrowds() {
+	for most := int64(packSize / crowd); most > 0; most /= crowd {
+		var similar []string
+		for name, p := range w.m.Packs {
+			if p.Size <= most && p.Size > most/crowd {
+				similar = append(similar, name)
+			}
+		}
+		if len(similar) >= crowd {
+			for _, name := range similar {
+				w.avoid[name] = true
+			}
+		}
+	}
 }
 
 func (w *writer) lostPacks(ctx context.Context) (map[string]bool, error) {

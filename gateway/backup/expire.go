@@ -1,0 +1,102 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+	"github.com/opencurve/curve-nbd/gateway/schedule"
+)
+
+// namesPerBackup is how much of a listing of all manifests one scheduled backup pays for: a page of S3.
+const namesPerBackup = 1000
+
+// cleanups has the scheduled backups whose expired data is still to be deleted. That needs a listing of all
+// manifests, so in a large place several backups share one. What a restart forgets is done after the next backup.
+type cleanups struct {
+	mu     sync.Mutex          // guards places
+	places map[string]*cleanup // by Target.snapshotPrefix
+}
+
+type cleanup struct {
+	manifests int                  // in the last listing
+	waiting   map[string]retention // by series
+}
+
+// retention says which backups to keep, up to a new one.
+type retention struct {
+	newest repository.Ref
+	keep   schedule.Keep
+}
+
+// add notes a backup, and returns the series that its task must clean up. None waits for more than one turn.
+func (c *cleanups) add(place string, r retention) (due map[string]retention) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.places[place] == nil {
+		c.places[place] = &cleanup{waiting: map[string]retention{}}
+	}
+	p := c.places[place]
+	_, again := p.waiting[r.newest.Series]
+	if p.waiting[r.newest.Series] = r; again || len(p.waiting)*namesPerBackup >= p.manifests {
+		due, p.waiting = p.waiting, map[string]retention{}
+	}
+	return due
+}
+
+func (c *cleanups) listed(place string, manifests int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.places[place].manifests = manifests
+}
+
+// expire removes the scheduled backups that are not to be kept and, now or after a later backup, their data.
+func (s *Service) expire(ctx context.Context, repo *repository.Repository, a backupArgs, self string) error {
+	if a.Keep == nil {
+		return nil
+	}
+	own, place := retention{a.Ref, *a.Keep}, a.To.snapshotPrefix()
+	recent, err := repo.ListRecent(ctx, a.Ref.Series, a.Snapshot.Volume)
+	if err == nil {
+		err = s.removeExpired(ctx, repo, recent, own)
+	}
+	if err != nil {
+		return err
+	}
+	due := s.cleanups.add(place, own)
+	if len(due) == 0 {
+		return nil
+	}
+	p := &pruner{tasks: s.tasks, repo: repo, self: self, only: slices.Sorted(maps.Keys(due))}
+	if err := p.list(ctx); err != nil {
+		return err
+	}
+	s.cleanups.listed(place, p.catalog.Len())
+	for _, series := range p.only { // the catalog also has the backups under former names
+		err = cmp.Or(err, s.removeExpired(ctx, repo, p.catalog.Backups(series), due[series]))
+	}
+	for _, series := range p.only {
+		_, failed := p.prune(ctx, series)
+		if err = cmp.Or(err, failed); errors.Is(failed, backend.ErrUnreachable) {
+			break
+		}
+	}
+	return err
+}
+
+// removeExpired applies a retention to backups of one series. What expires among some of them expires among all.
+func (s *Service) removeExpired(ctx context.Context, repo *repository.Repository, refs []repository.Ref, r retention) error {
+	// Those that sort after the new one must not displace it.
+	refs = slices.DeleteFunc(refs[:slices.Index(refs, r.newest)+1], func(f repository.Ref) bool { return !f.Scheduled() })
+	for _, ref := range schedule.Expired(r.keep, refs, repository.Ref.Time) {
+		if err := s.remove(ctx, repo, ref); err != nil && !errors.Is(err, backend.ErrBusy) { // then the next turn does it
+			return err
+		}
+	}
+	return nil
+}
