@@ -14,6 +14,7 @@ type Traits struct {
 	Replicas  Replicas
 	Layers    Layers
 	Reverter  Reverter
+	Surveyor  Surveyor
 	Reach     Reach
 	Snapshots Snapshots
 	Clones    Clones
@@ -58,6 +59,7 @@ func TraitsOf(meta Meta, chunks Chunks) (t Traits) {
 	t.Replicas, _ = chunks.(Replicas)
 	t.Layers, _ = chunks.(Layers)
 	t.Reverter, _ = chunks.(Reverter)
+	t.Surveyor, _ = chunks.(Surveyor)
 	t.Reach, _ = chunks.(Reach)
 	t.Snapshots, _ = meta.(Snapshots)
 	t.Clones, _ = meta.(Clones)

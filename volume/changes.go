@@ -37,23 +37,33 @@ func (v *Volume) Changes(ctx context.Context, since *Baseline, off, length int64
 	if !since.info.ID.Precedes(v.id) {
 		return dst, fmt.Errorf("%w: %q is no earlier snapshot of %q", backend.ErrInvalid, since.info.Name, v.name)
 	}
-	return v.walker.walk(ctx, off, length, maxExtents, dst, v.walker.byWholeChunks(func(segment backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
-		return v.walker.changesSince(ctx, since, segment, chunk)
+	w := v.walker
+	_, version := since.info.ID.Split()
+	isOld := func(segment backend.SegmentIndex) bool { return since.segments.get(segment) != nil }
+	isNew := func(segment backend.SegmentIndex) bool { return !isOld(segment) }
+	changed := w.lookAhead(backend.Survey{Changes: true, Since: version}, off, length, maxExtents, isOld)
+	layered := w.lookAhead(backend.Survey{Changes: true}, off, length, maxExtents, isNew)
+	allocated := w.lookAhead(backend.Survey{}, off, length, maxExtents, isNew)
+	return w.walk(ctx, off, length, maxExtents, dst, w.byWholeChunks(off+length, func(p place, chunk backend.ChunkRef) ([]backend.Extent, error) {
+		if isOld(p.Segment) {
+			return w.wholeChanges(ctx, changed, p, chunk, version)
+		}
+		// The copyset of a newer segment may not know the snapshot. All that the chunk has is new.
+		inLayers, err := w.wholeChanges(ctx, layered, p, chunk, 0)
+		if err != nil {
+			return nil, err
+		}
+		withSpace, err := w.wholeExtents(ctx, allocated, p, chunk)
+		return union(inLayers, withSpace), err
 	}))
 }
 
-func (w *walker) changesSince(ctx context.Context, since *Baseline, segment backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
-	if since.segments.get(segment) != nil {
-		_, version := since.info.ID.Split()
-		return w.chunkChanges(ctx, chunk, version)
+// wholeChanges is chunkChanges during a walk.
+func (w *walker) wholeChanges(ctx context.Context, ahead *lookahead, p place, chunk backend.ChunkRef, since uint32) ([]backend.Extent, error) {
+	if whole := ahead.get(ctx, p, chunk); whole != nil {
+		return whole, nil
 	}
-	// The copyset of a newer segment may not know the snapshot. All that the chunk has is new.
-	layered, err := w.chunkChanges(ctx, chunk, 0)
-	if err != nil {
-		return nil, err
-	}
-	allocated, err := w.chunkExtents(ctx, chunk, place{Len: chunk.Size}, nil)
-	return union(layered, allocated), err
+	return w.chunkChanges(ctx, chunk, since)
 }
 
 // chunkChanges is backend.Layers.Changes. On replicas it repeats that while there is no leader.

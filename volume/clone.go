@@ -278,8 +278,13 @@ func (c *clone) sourceExtents(ctx context.Context, off, length int64, maxExtents
 
 // extents returns all extents of a range: the clone's where it owns the blocks, else the source's.
 func (c *clone) extents(ctx context.Context, off, length int64) ([]backend.Extent, error) {
+	ahead := c.walker.lookAhead(backend.Survey{Changes: true}, off, length, math.MaxInt, nil)
 	// In this order, a block that is written meanwhile is not taken for a hole.
-	runs, err := c.walker.walk(ctx, off, length, math.MaxInt, nil, c.walker.byWholeChunks(func(_ backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
+	runs, err := c.walker.walk(ctx, off, length, math.MaxInt, nil, c.walker.byWholeChunks(off+length, func(p place, chunk backend.ChunkRef) ([]backend.Extent, error) {
+		// A long walk would only displace the cached maps. A follower needs the check of its epoch in load.
+		if length > groupSize(c.geometry) && !c.follows {
+			return c.walker.wholeChanges(ctx, ahead, p, chunk, 0)
+		}
 		return c.owned.chunkRuns(ctx, chunk, place{Len: chunk.Size}, nil)
 	}))
 	if err != nil {

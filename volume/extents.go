@@ -22,13 +22,16 @@ func (v *Volume) Extents(ctx context.Context, off, length int64, maxExtents int,
 			return dst, err
 		}
 	}
+	// The chunks of a stripe together, or each of its units would be asked for. The span grows like a lookahead.
+	group := groupSize(v.geometry)
+	next := group
 	return v.walker.walk(ctx, off, length, maxExtents, dst, func(chunk *backend.ChunkRef, p place, _ []backend.Extent) ([]backend.Extent, error) {
 		if chunk == nil {
 			return c.sourceExtents(ctx, p.Off, p.Len, maxExtents)
 		}
-		// The chunks of a stripe together, or each of its units would be asked for.
-		group := v.geometry.ChunkSize * max(1, v.geometry.StripeCount)
-		return c.extents(ctx, p.Off, min(off+length-p.Off, group-p.Off%group))
+		span := next
+		next = max(group, min(aheadGrowth*span, firstAhead*v.geometry.ChunkSize))
+		return c.extents(ctx, p.Off, min(off+length-p.Off, span-p.Off%group))
 	})
 }
 
@@ -44,37 +47,63 @@ type walker struct {
 
 // ownExtents is Extents without a source.
 func (w *walker) ownExtents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
-	if g := w.geometry; w.replicated() && g.Striped() && length > g.StripeUnit*g.StripeCount {
-		return w.walk(ctx, off, length, maxExtents, dst, w.byWholeChunks(func(_ backend.SegmentIndex, chunk backend.ChunkRef) ([]backend.Extent, error) {
-			return w.chunkExtents(ctx, chunk, place{Len: chunk.Size}, nil)
+	ahead := w.lookAhead(backend.Survey{}, off, length, maxExtents, nil)
+	if g := w.geometry; g.Striped() && (w.replicated() && length > g.StripeUnit*g.StripeCount || length >= groupSize(g) && maxExtents > 1) {
+		return w.walk(ctx, off, length, maxExtents, dst, w.byWholeChunks(off+length, func(p place, chunk backend.ChunkRef) ([]backend.Extent, error) {
+			return w.wholeExtents(ctx, ahead, p, chunk)
 		}))
 	}
 	return w.walk(ctx, off, length, maxExtents, dst, func(chunk *backend.ChunkRef, p place, room []backend.Extent) ([]backend.Extent, error) {
 		if chunk == nil {
 			return backend.AppendExtent(room, p.Len, true), nil
 		}
+		if whole := ahead.get(ctx, p, *chunk); whole != nil {
+			return extentsWithin(whole, p.ChunkOff, p.ChunkOff+p.Len), nil
+		}
 		return w.chunkExtents(ctx, *chunk, p, room)
 	})
+}
+
+// wholeExtents returns the extents of the whole chunk at a place.
+func (w *walker) wholeExtents(ctx context.Context, ahead *lookahead, p place, chunk backend.ChunkRef) ([]backend.Extent, error) {
+	if whole := ahead.get(ctx, p, chunk); whole != nil {
+		return whole, nil
+	}
+	return w.chunkExtents(ctx, chunk, place{Len: chunk.Size}, nil)
 }
 
 // describer returns extents that begin where a place does. Without a chunk, the place is a run of segments
 // that are not allocated. room is a buffer that it may use.
 type describer func(chunk *backend.ChunkRef, p place, room []backend.Extent) ([]backend.Extent, error)
 
-// byWholeChunks asks once for each chunk, though a striped volume comes back to it again and again.
-func (w *walker) byWholeChunks(ask func(backend.SegmentIndex, backend.ChunkRef) ([]backend.Extent, error)) describer {
-	known := make(map[backend.ChunkID][]backend.Extent)
+// byWholeChunks asks once for each chunk, though a striped volume comes back to it again and again. It describes
+// in one step the chunks of a stripe that are all holes, or all data. The walk ends at end.
+func (w *walker) byWholeChunks(end int64, ask func(place, backend.ChunkRef) ([]backend.Extent, error)) describer {
+	group, current := groupSize(w.geometry), int64(-1)
+	known := make([][]backend.Extent, max(1, w.geometry.StripeCount)) // of the current group
+	uniform := 0                                                      // how many of them are one extent like the first
+	var first backend.Extent
 	return func(chunk *backend.ChunkRef, p place, room []backend.Extent) (_ []backend.Extent, err error) {
 		if chunk == nil {
 			return backend.AppendExtent(room, p.Len, true), nil
 		}
-		if known[chunk.ID] == nil {
-			if int64(len(known)) >= w.geometry.StripeCount {
-				clear(known)
-			}
-			known[chunk.ID], err = ask(p.Segment, *chunk)
+		if p.Off/group != current {
+			current, uniform = p.Off/group, 0
+			clear(known)
 		}
-		return extentsWithin(known[chunk.ID], p.ChunkOff, p.ChunkOff+p.Len), err
+		i := p.Chunk % len(known)
+		if known[i] == nil {
+			if known[i], err = ask(p, *chunk); err != nil {
+				return nil, err
+			}
+			if len(known[i]) == 1 && (uniform == 0 || known[i][0] == first) {
+				first, uniform = known[i][0], uniform+1
+			}
+		}
+		if uniform == len(known) {
+			return backend.AppendExtent(room, min(end-p.Off, group-p.Off%group), first.Hole), nil
+		}
+		return extentsWithin(known[i], p.ChunkOff, p.ChunkOff+p.Len), nil
 	}
 }
 

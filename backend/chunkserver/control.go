@@ -65,30 +65,6 @@ func refsOf(messages []*pb.ChunkRef, id backend.CopysetID) ([]backend.ChunkRef, 
 	return refs, nil
 }
 
-// GetExtents implements pb.ChunkServer.
-func (c *control) GetExtents(ctx context.Context, req *pb.GetExtentsRequest) (*pb.GetExtentsReply, error) {
-	ref := refOf(req.GetChunk())
-	if err := ref.CheckRange(req.GetOffset(), req.GetLength()); err != nil {
-		return nil, err
-	}
-	r, err := c.replicas.find(ref.Copyset)
-	if err != nil {
-		return nil, err
-	}
-	var extents []backend.Extent
-	if req.GetChanges() {
-		volume, since := backend.VolumeID(req.GetVolume()).Split()
-		extents, err = r.Changes(ctx, volume.At(min(req.GetUpTo(), backend.MaxVersion)), since, ref)
-	} else {
-		extents, err = r.Extents(ctx, backend.VolumeID(req.GetVolume()), ref, req.GetOffset(), req.GetLength(), nil)
-	}
-	reply := &pb.GetExtentsReply{FirstHole: len(extents) > 0 && extents[0].Hole, KnowsUpTo: true}
-	for _, e := range extents {
-		reply.Lengths = append(reply.Lengths, e.Length)
-	}
-	return reply, err
-}
-
 // GetUsage implements pb.ChunkServer.
 func (c *control) GetUsage(ctx context.Context, req *pb.GetUsageRequest) (*pb.GetUsageReply, error) {
 	id := backend.CopysetID(req.GetCopyset())
@@ -118,12 +94,29 @@ func (c *control) DeleteChunks(ctx context.Context, req *pb.DeleteChunksRequest)
 	if err != nil {
 		return nil, err
 	}
-	if epoch := backend.Epoch(req.GetEpoch()); epoch != 0 {
-		err = r.DeleteBefore(ctx, backend.VolumeID(req.GetVolume()), epoch, refs)
-	} else {
-		err = r.Delete(ctx, backend.VolumeID(req.GetVolume()), refs)
+	for more := true; more && err == nil; more = len(refs) > 0 {
+		n := deletionStep(ctx, r, refs)
+		if epoch := backend.Epoch(req.GetEpoch()); epoch != 0 {
+			err = r.DeleteBefore(ctx, backend.VolumeID(req.GetVolume()), epoch, refs[:n])
+		} else {
+			err = r.Delete(ctx, backend.VolumeID(req.GetVolume()), refs[:n])
+		}
+		refs = refs[n:]
 	}
 	return &pb.DeleteChunksReply{}, err
+}
+
+// deletionBytes is about how much data one raft entry deletes. The writes of a copyset wait for that.
+const deletionBytes = 256 << 20
+
+// deletionStep returns how many of the chunks the next raft entry deletes.
+func deletionStep(ctx context.Context, r replica, chunks []backend.ChunkRef) (n int) {
+	for total := int64(0); n < len(chunks) && total < deletionBytes; n++ {
+		if used, _ := r.Usage(ctx, chunks[n:n+1]); used > 0 { // the deletion reports what is wrong
+			total += max(used, deletionBytes/64)
+		}
+	}
+	return n
 }
 
 // ListChunks implements pb.ChunkServer.

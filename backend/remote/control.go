@@ -167,23 +167,32 @@ func (c *Chunks) Extents(ctx context.Context, vol backend.VolumeID, ref backend.
 
 // Changes implements backend.Layers.
 func (c *Chunks) Changes(ctx context.Context, view backend.VolumeID, since uint32, ref backend.ChunkRef) ([]backend.Extent, error) {
+	return c.extents(ctx, ref, changesRequest(view, since, ref), nil)
+}
+
+func changesRequest(view backend.VolumeID, since uint32, ref backend.ChunkRef) *pb.GetExtentsRequest {
 	volume, upTo := view.Split()
-	return c.extents(ctx, ref, &pb.GetExtentsRequest{Volume: uint64(volume.At(since)), UpTo: upTo, Length: ref.Size, Changes: true}, nil)
+	return &pb.GetExtentsRequest{Volume: uint64(volume.At(since)), UpTo: upTo, Length: ref.Size, Changes: true}
 }
 
 func (c *Chunks) extents(ctx context.Context, ref backend.ChunkRef, req *pb.GetExtentsRequest, dst []backend.Extent) ([]backend.Extent, error) {
-	req.Chunk = refMessage(ref)
-	if err := ref.CheckRange(req.Offset, req.Length); err != nil {
-		return dst, err
-	}
-	reply, err := askLeader(ctx, c, ref.Copyset, pb.ChunkClient.GetExtents, req)
+	reply, err := c.askExtents(ctx, ref, req)
 	if err != nil {
 		return dst, err
 	}
-	if req.Changes && !reply.GetKnowsUpTo() {
-		return dst, fmt.Errorf("%w: the leader of %v cannot compare snapshots: upgrade the chunkservers", backend.ErrNotSupported, ref.Copyset)
-	}
 	return appendExtents(dst, reply, req.Length)
+}
+
+func (c *Chunks) askExtents(ctx context.Context, ref backend.ChunkRef, req *pb.GetExtentsRequest) (*pb.GetExtentsReply, error) {
+	req.Chunk = refMessage(ref)
+	if err := ref.CheckRange(req.Offset, req.Length); err != nil {
+		return nil, err
+	}
+	reply, err := askLeader(ctx, c, ref.Copyset, pb.ChunkClient.GetExtents, req)
+	if err == nil && req.Changes && !reply.GetKnowsUpTo() {
+		return nil, fmt.Errorf("%w: the leader of %v cannot compare snapshots: upgrade the chunkservers", backend.ErrNotSupported, ref.Copyset)
+	}
+	return reply, err
 }
 
 // appendExtents checks that the runs cover the range exactly.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -32,6 +33,11 @@ type Export struct {
 	about client.Export
 	// solid: the server does not report holes.
 	solid bool
+
+	mu sync.Mutex // guards the fields below
+	// ahead is the rest of the last answer about holes, from aheadAt on. It serves a caller of Extent who goes on there.
+	ahead   []client.Extent
+	aheadAt int64
 }
 
 // OpenExport connects to an export.
@@ -83,18 +89,26 @@ func (e *Export) Extent(ctx context.Context, off int64) (length int64, zeros boo
 	if e.solid {
 		return rest, false, nil
 	}
-	extents, err := e.conn().BlockStatus(ctx, uint64(off), uint64(min(rest, statusLength)), 0)
-	if err != nil {
-		return 0, false, err
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if len(e.ahead) == 0 || off != e.aheadAt {
+		e.ahead = nil
+		found, err := e.conn().BlockStatus(ctx, uint64(off), uint64(min(rest, statusLength)), 0)
+		if err != nil {
+			return 0, false, err
+		}
+		e.ahead = found
 	}
-	for i, x := range extents {
+	for i, x := range e.ahead {
 		if is := x.Flags&flagZeros != 0; i == 0 {
 			zeros = is
 		} else if is != zeros {
 			break
 		}
 		length += int64(min(x.Length, uint64(rest-length)))
+		e.ahead = e.ahead[1:]
 	}
+	e.aheadAt = off + length
 	return length, zeros, nil
 }
 

@@ -1,0 +1,70 @@
+package chunkserver
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
+)
+
+// An answer describes no further chunk after surveyTime, or when fragmented chunks have added surveyRuns runs.
+const (
+	surveyTime = 200 * time.Millisecond
+	surveyRuns = 16 << 10
+)
+
+// GetExtents implements pb.ChunkServer.
+func (c *control) GetExtents(ctx context.Context, req *pb.GetExtentsRequest) (*pb.GetExtentsReply, error) {
+	if n := len(req.GetMoreChunks()); n > maxChunksPerCall || n != len(req.GetMoreCopysets()) {
+		return nil, fmt.Errorf("%w: %d further chunks with %d copysets, at most %d", backend.ErrInvalid, n, len(req.GetMoreCopysets()), maxChunksPerCall)
+	}
+	extents, err := c.extentsOf(ctx, req, refOf(req.GetChunk()), req.GetOffset(), req.GetLength())
+	if err != nil {
+		return nil, err
+	}
+	reply := &pb.GetExtentsReply{FirstHole: len(extents) > 0 && extents[0].Hole, KnowsUpTo: true, MoreRuns: c.moreRuns(ctx, req)}
+	for _, e := range extents {
+		reply.Lengths = append(reply.Lengths, e.Length)
+	}
+	return reply, nil
+}
+
+// extentsOf answers the question of req for one chunk.
+func (c *control) extentsOf(ctx context.Context, req *pb.GetExtentsRequest, ref backend.ChunkRef, off, length int64) ([]backend.Extent, error) {
+	if err := ref.CheckRange(off, length); err != nil {
+		return nil, err
+	}
+	r, err := c.replicas.find(ref.Copyset)
+	if err != nil {
+		return nil, err
+	}
+	if req.GetChanges() {
+		volume, since := backend.VolumeID(req.GetVolume()).Split()
+		return r.Changes(ctx, volume.At(min(req.GetUpTo(), backend.MaxVersion)), since, ref)
+	}
+	return r.Extents(ctx, backend.VolumeID(req.GetVolume()), ref, off, length, nil)
+}
+
+// moreRuns describes the further chunks of req, each under the lease of its own copyset.
+func (c *control) moreRuns(ctx context.Context, req *pb.GetExtentsRequest) (runs []int64) {
+	began := time.Now()
+	for i, id := range req.GetMoreChunks() {
+		ref := backend.ChunkRef{ID: backend.ChunkID(id), Copyset: backend.CopysetID(req.GetMoreCopysets()[i]), Size: req.GetChunk().GetSize()}
+		extents, err := c.extentsOf(ctx, req, ref, 0, ref.Size)
+		if err != nil {
+			extents = []backend.Extent{{}}
+		}
+		for _, e := range extents {
+			if e.Hole {
+				e.Length = -e.Length
+			}
+			runs = append(runs, e.Length)
+		}
+		if len(runs)-i > surveyRuns || time.Since(began) > surveyTime {
+			break
+		}
+	}
+	return runs
+}

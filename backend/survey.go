@@ -1,0 +1,17 @@
+package backend
+
+import "context"
+
+// Surveyor is Chunks that describes many chunks in a few round trips.
+type Surveyor interface {
+	// Survey answers a question for whole chunks of one size. It leaves out the later ones if they are too much
+	// work for one call. It has nil for a chunk that must be asked for alone, which also tells the error.
+	Survey(ctx context.Context, q Survey, chunks []ChunkRef) map[ChunkID][]Extent
+}
+
+// Survey is the question of Chunks.Extents or, with Changes, that of Layers.Changes.
+type Survey struct {
+	View    VolumeID
+	Changes bool
+	Since   uint32
+}
