@@ -79,10 +79,11 @@ type Gateway struct {
 	// exports by exportKey: those that are open, opening or closing.
 	exports map[string]*export
 	// lost are exports whose volume was taken over, and that still have clients.
-	lost      map[*export]struct{}
-	listeners []string
-	openNBD   []string
-	closed    bool
+	lost         map[*export]struct{}
+	listeners    []string
+	openNBD      []string
+	limitSources []func() []string
+	closed       bool
 }
 
 // New returns a gateway on a backend. It does not own the backend.

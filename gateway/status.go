@@ -33,6 +33,8 @@ type Status struct {
 	ReadOnly bool
 	// Troubles are failures that no client has caused.
 	Troubles []Trouble
+	// LimitWarnings describe the limits of which 80 % are used.
+	LimitWarnings []string
 }
 
 // CurveBS is the CurveBS cluster of a gateway, and its user there.
@@ -88,7 +90,7 @@ func (g *Gateway) Status() Status {
 	g.mu.Unlock()
 	s.InFlightRequests, s.InFlightBytes = g.limits.InFlight()
 	s.BufferBytes = g.buffers.heldBytes()
-	s.ReadOnly, s.Troubles = g.readOnly(), g.Troubles()
+	s.ReadOnly, s.Troubles, s.LimitWarnings = g.readOnly(), g.Troubles(), g.limitWarnings()
 	g.clients.gather()
 	s.Exports = statusOf(g.allExports())
 	sort.Slice(s.Exports, func(i, j int) bool { return s.Exports[i].Name < s.Exports[j].Name })

@@ -47,9 +47,9 @@ func TestPurgeGoesOnAfterAFailureAndARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := store.NewMemory()
 		m := newMDS(t, db, mds.Options{Log: quiet})
-		lease := openMany(t, m, "v", 50)
+		lease := openMany(t, m, "v", 300)
 		var all []backend.ChunkID
-		for i := range backend.SegmentIndex(50) {
+		for i := range backend.SegmentIndex(300) {
 			for _, c := range allocate(t, m, lease, i) {
 				all = append(all, c.ID)
 			}
@@ -57,7 +57,7 @@ func TestPurgeGoesOnAfterAFailureAndARestart(t *testing.T) {
 		if err := m.CloseVolume(t.Context(), lease.Volume.ID, lease.Epoch); err != nil {
 			t.Fatal(err)
 		}
-		bin := &chunkBin{deleted: map[backend.ChunkID]int{}, failAt: 10}
+		bin := &chunkBin{deleted: map[backend.ChunkID]int{}, failAt: 2}
 		opts := mds.PurgeOptions{Keep: time.Hour, Delete: bin.delete}
 		purger := m.StartPurger(opts)
 		synctest.Wait()

@@ -68,6 +68,9 @@ func (s statusView) Table(t table.Writer) {
 	for _, address := range s.OpenNBD {
 		t.AppendRow(table.Row{"Warning", address + ": " + daemon.OpenNBDWarning})
 	}
+	for _, warning := range s.Warnings {
+		t.AppendRow(table.Row{"Warning", warning})
+	}
 	if s.ReadOnly {
 		t.AppendRow(table.Row{"Volumes", "read-only"})
 	}
@@ -137,6 +140,8 @@ a chunkserver works but is not reached from here, requests fail through no fault
 clients, a request has waited for longer than --stall-after, or another gateway has taken
 a volume over. How the servers of a cluster are, only 'cluster status' says.
 
+It also warns of each limit of which 80 % is used. That does not change the exit code.
+
    curve-nbd health
    curve-nbd health --stall-after 30s || alert`,
 		Flags:  resultFlags(setting("stall-after", daemon.DefaultStallAfter, "call a request that waits longer than `D` a stall")),
@@ -150,6 +155,9 @@ func (h healthView) Table(t table.Writer) {
 	t.AppendRow(table.Row{h.State})
 	for _, r := range h.Reasons {
 		t.AppendRow(table.Row{"  " + r})
+	}
+	for _, warning := range h.Warnings {
+		t.AppendRow(table.Row{"  warning: " + warning})
 	}
 }
 

@@ -10,12 +10,14 @@ type Health struct {
 	// State is healthy or degraded; Reasons say why it is degraded.
 	State   string   `json:"state"`
 	Reasons []string `json:"reasons"`
+	// Warnings describe the limits of which 80 % are used. They do not change the State.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // HealthOf judges a gateway. Serving says whether it takes new work; a request that has
 // waited for longer than stallAfter is a stall.
 func HealthOf(s Status, serving bool, stallAfter time.Duration) Health {
-	h := Health{State: "healthy", Reasons: []string{}}
+	h := Health{State: "healthy", Reasons: []string{}, Warnings: s.Warnings}
 	bad := func(format string, args ...any) {
 		h.State, h.Reasons = "degraded", append(h.Reasons, fmt.Sprintf(format, args...))
 	}

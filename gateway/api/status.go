@@ -32,6 +32,8 @@ type Status struct {
 	// ReadOnly: no volume can be written.
 	ReadOnly bool      `json:"read_only"`
 	Troubles []Trouble `json:"troubles"`
+	// Warnings describe the limits of which 80 % are used.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // CurveBS is the CurveBS cluster of a gateway, and its user there.
@@ -134,7 +136,7 @@ func StatusOf(s *controlpb.Status, targets []*controlpb.Target) Status {
 		Listeners:        append([]string{}, s.Listeners...),
 		InFlightRequests: s.InFlightRequests, InFlightBytes: s.InFlightBytes, BufferBytes: s.BufferBytes,
 		Exports: each(s.Exports, exportOf), Sessions: SessionsOf(targets),
-		ReadOnly: s.ReadOnly, Troubles: each(s.Troubles, troubleOf), CurveBS: curveBSOf(s.Curvebs),
+		ReadOnly: s.ReadOnly, Troubles: each(s.Troubles, troubleOf), CurveBS: curveBSOf(s.Curvebs), Warnings: s.LimitWarnings,
 	}
 }
 

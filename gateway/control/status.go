@@ -13,7 +13,7 @@ func StatusOf(s gateway.Status) *controlpb.Status {
 	m := &controlpb.Status{
 		Version: s.Version, Pid: int64(s.PID), StartedAtNs: pb.NsOf(s.StartedAt), DataDir: s.DataDir, Listeners: s.Listeners,
 		InFlightRequests: s.InFlightRequests, InFlightBytes: s.InFlightBytes, BufferBytes: s.BufferBytes, ReadOnly: s.ReadOnly,
-		ClusterTls: s.ClusterTLS, OpenNbd: s.OpenNBD,
+		ClusterTls: s.ClusterTLS, OpenNbd: s.OpenNBD, LimitWarnings: s.LimitWarnings,
 	}
 	if c := s.CurveBS; c != nil {
 		m.Curvebs = &controlpb.CurveBS{Mds: c.MDS, ClusterId: c.ClusterID, User: c.User, Unfenced: c.Unfenced}

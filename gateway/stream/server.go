@@ -3,6 +3,7 @@ package stream
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"github.com/cenkalti/backoff/v5"
 	"golang.org/x/time/rate"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 )
 
@@ -116,6 +118,17 @@ func (s *Server) Serve(nl net.Listener) error {
 		s.opts.Logger.Warn("cannot accept a connection", "error", err, "retry_in", pause)
 		time.Sleep(pause)
 	}
+}
+
+// LimitWarnings describes the listeners that are near Options.MaxConnections.
+func (s *Server) LimitWarnings() (all []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range s.listeners {
+		all = append(all, backend.LimitWarning(fmt.Sprintf("the address %q", l.Addr()), int(l.clients.Load()), s.opts.MaxConnections,
+			"connections", "raise serve --max-connections, or use a further gateway")...)
+	}
+	return all
 }
 
 func (s *Server) isDraining() bool {

@@ -197,6 +197,7 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed []device.Han
 	if err != nil {
 		return err
 	}
+	p.watchLimits(targets, access, iscsi)
 	s.running.push("devices", c.DrainTimeout+closeTimeout, p.stopDevices)
 	if iscsi != nil { // stopped first of all: nobody waits for initiators to leave while devices stand still
 		s.running.push("iscsi initiators", c.DrainTimeout, iscsi.Drain)

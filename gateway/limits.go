@@ -1,0 +1,43 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+const (
+	// maxLimitWarnings bounds the warnings of one source.
+	maxLimitWarnings = 20
+	// limitPatience is how long a status waits for the warnings of the metadata.
+	limitPatience = 500 * time.Millisecond
+)
+
+// WatchLimits adds a source of Status.LimitWarnings. It must do no IO.
+func (g *Gateway) WatchLimits(warnings func() []string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.limitSources = append(g.limitSources, warnings)
+}
+
+// limitWarnings describes the limits that are near. It leaves out those of metadata that do not answer.
+func (g *Gateway) limitWarnings() (all []string) {
+	if meta, ok := g.meta.(backend.LimitWatcher); ok && g.metaWatch.silentFor() == 0 {
+		ctx, cancel := context.WithTimeout(context.Background(), limitPatience)
+		defer cancel()
+		all, _ = meta.LimitWarnings(ctx)
+	}
+	g.mu.Lock()
+	sources := g.limitSources
+	g.mu.Unlock()
+	for _, source := range sources {
+		some := source()
+		all = append(all, some[:min(len(some), maxLimitWarnings)]...)
+		if len(some) > maxLimitWarnings {
+			all = append(all, fmt.Sprintf("%d more limits of this kind are near", len(some)-maxLimitWarnings))
+		}
+	}
+	return all
+}
