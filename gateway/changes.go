@@ -3,8 +3,10 @@ package gateway
 import (
 	"context"
 	"fmt"
+	"math"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/internal/progress"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -54,5 +56,28 @@ func (g *Gateway) Changes(ctx context.Context, snapshot, export string, off int6
 		return nil, err
 	}
 	defer h.Release()
-	return h.Changes(ctx, since, off, h.Info().Size-off, maxExtents, nil)
+	size := h.Info().Size
+	var found []backend.Extent
+	for step := max(size/progressSteps/minProgressStep, 1) * minProgressStep; ; off += step {
+		// One extent more than is wanted shows that the last one has ended.
+		more, err := h.Changes(ctx, since, off, min(step, size-off), min(maxExtents, math.MaxInt-1)+1, nil)
+		if err != nil {
+			return nil, err
+		}
+		for _, e := range more {
+			found = backend.AppendExtent(found, e.Length, e.Hole)
+		}
+		if len(found) > maxExtents {
+			return found[:max(1, maxExtents)], nil
+		}
+		if progress.Report(ctx, min(off+step, size), size); step >= size-off {
+			return found, nil
+		}
+	}
 }
+
+// Changes reports its progress about progressSteps times, after multiples of minProgressStep bytes.
+const (
+	progressSteps   = 100
+	minProgressStep = 64 << 30
+)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
+	"github.com/opencurve/curve-nbd/gateway/internal/progress"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -226,12 +227,26 @@ func (g *Gateway) purge(ctx context.Context, id backend.VolumeID) error {
 	if err != nil {
 		return err
 	}
-	for _, s := range segments {
-		if err := g.chunks.Delete(ctx, id, s.Chunks); err != nil {
-			return err
-		}
+	if err := inBatches(ctx, segments, func(batch []backend.ChunkRef) error { return g.chunks.Delete(ctx, id, batch) }); err != nil {
+		return err
 	}
 	return g.meta.PurgeDone(ctx, id)
+}
+
+// inBatches calls do for all chunks of some segments, and reports the progress.
+func inBatches(ctx context.Context, segments []backend.Segment, do func([]backend.ChunkRef) error) error {
+	var done, all int64 // chunks
+	for _, s := range segments {
+		all += int64(len(s.Chunks))
+	}
+	for batch := range backend.ChunkBatches(segments) {
+		if err := do(batch); err != nil {
+			return err
+		}
+		done += int64(len(batch))
+		progress.Report(ctx, done*batch[0].Size, all*batch[0].Size)
+	}
+	return nil
 }
 
 // Recycled lists the recycle bin, oldest first.
@@ -292,12 +307,13 @@ func (g *Gateway) Usage(ctx context.Context, name string) (int64, error) {
 		return 0, err
 	}
 	var total int64
-	for _, s := range segments {
-		used, err := g.chunks.Usage(ctx, s.Chunks)
-		if err != nil {
-			return 0, err
-		}
+	err = inBatches(ctx, segments, func(batch []backend.ChunkRef) error {
+		used, err := g.chunks.Usage(ctx, batch)
 		total += used
+		return err
+	})
+	if err != nil {
+		return 0, err
 	}
 	return total, nil
 }

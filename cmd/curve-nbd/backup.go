@@ -87,7 +87,15 @@ func backupListCommand() *cli.Command {
    curve-nbd backup list s3://bucket/prefix pg-data`,
 		Flags: resultFlags(placeFlags()...),
 		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
-			return showDocument(ctx, &backupList{}, controlpb.BackupsClient.ListBackups, &controlpb.ListBackupsRequest{Place: place, Volume: ctx.Args().Get(1)})
+			var list backupList
+			err := attend(ctx, "backup-list", func(work context.Context, gw *control.Client) error {
+				answer, err := gw.Backups().ListBackups(work, &controlpb.ListBackupsRequest{Place: place, Volume: ctx.Args().Get(1)})
+				if err != nil {
+					return err
+				}
+				return json.Unmarshal(answer.Json, &list)
+			})
+			return showOrFail(ctx, list, err)
 		}),
 	}
 }

@@ -24,6 +24,12 @@ func withGateway(ctx *cli.Context, ask func(context.Context, *control.Client) er
 	return gatewayOf(ctx, "control").Ask(ctx.Context, ask)
 }
 
+// attend runs ask as a task of the gateway of --control, on the first argument. ask must print nothing, as the task
+// may have a progress bar.
+func attend(ctx *cli.Context, kind string, ask func(context.Context, *control.Client) error) error {
+	return gatewayOf(ctx, "control").Attend(ctx.Context, kind, ctx.Args().First(), ask)
+}
+
 // outputFlag is a flag of every command that shows a result.
 func outputFlag() cli.Flag {
 	return &cli.StringFlag{

@@ -213,7 +213,7 @@ func showTarget(ctx *cli.Context, ask func(context.Context, *control.Client) (*c
 			return err
 		}
 		view := targetView(api.TargetOf(t))
-		return showOrFail(ctx, view, admin.AddSizes(deadline, gw, view.Units))
+		return showOrFail(ctx, view, admin.AddSizesByName(deadline, gw, view.Units))
 	})
 }
 

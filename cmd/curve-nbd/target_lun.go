@@ -99,7 +99,7 @@ A unit has the logical blocks of its volume. On CurveBS it has 512 bytes, or --b
 					return err
 				}
 				list := unitList{api.UnitOf(ctx.Args().First(), u)}
-				return showOrFail(ctx, list, admin.AddSizes(deadline, gw, list))
+				return showOrFail(ctx, list, admin.AddSizesByName(deadline, gw, list))
 			})
 		},
 	}
@@ -129,6 +129,9 @@ volume or remove the unit.
 				for _, u := range t.Units {
 					list = append(list, api.UnitOf(t.Name, u))
 				}
+			}
+			if len(found) == 1 {
+				return showOrFail(ctx, list, admin.AddSizesByName(deadline, gw, list))
 			}
 			return showOrFail(ctx, list, admin.AddSizes(deadline, gw, list))
 		})),

@@ -75,23 +75,34 @@ which one, or while the volume is a unit of an iSCSI target.
 }
 
 func removeVolume(ctx *cli.Context) error {
-	purge := ctx.Bool("purge")
+	if ctx.Bool("purge") {
+		return purgeVolume(ctx)
+	}
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		v, err := gw.RemoveVolume(deadline, ctx.Args().First(), purge)
-		if purge && errors.Is(err, backend.ErrNotFound) {
-			// Not by itself: a command that is repeated would destroy an older volume of that name.
-			return fmt.Errorf("%w; if it is in the recycle bin, `%s volume recover` it first", err, ctx.App.Name)
-		}
+		v, err := gw.RemoveVolume(deadline, ctx.Args().First(), false)
 		if err != nil {
 			return err
 		}
-		if purge {
-			say(ctx, "removed %s for good%s", plain.Name(v.Name), keptForClones(v))
-		} else {
-			say(ctx, "moved %s to the recycle bin; `%s volume recover %s` brings it back", plain.Name(v.Name), ctx.App.Name, recoverAs(deadline, gw, v))
-		}
+		say(ctx, "moved %s to the recycle bin; `%s volume recover %s` brings it back", plain.Name(v.Name), ctx.App.Name, recoverAs(deadline, gw, v))
 		return showToPrograms(ctx, viewOf(v))
 	})
+}
+
+func purgeVolume(ctx *cli.Context) error {
+	var v backend.VolumeInfo
+	err := attend(ctx, "purge", func(work context.Context, gw *control.Client) (err error) {
+		v, err = gw.RemoveVolume(work, ctx.Args().First(), true)
+		return err
+	})
+	if errors.Is(err, backend.ErrNotFound) {
+		// Not by itself: a command that is repeated would destroy an older volume of that name.
+		return fmt.Errorf("%w; if it is in the recycle bin, `%s volume recover` it first", err, ctx.App.Name)
+	}
+	if err != nil {
+		return err
+	}
+	say(ctx, "removed %s for good%s", plain.Name(v.Name), keptForClones(v))
+	return showToPrograms(ctx, viewOf(v))
 }
 
 func volumeRecoverCommand() *cli.Command {

@@ -141,12 +141,15 @@ func (u usageView) Table(t table.Writer) {
 }
 
 func volumeAndUsage(ctx *cli.Context, view func(backend.VolumeInfo, int64) render.Result) error {
-	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		v, err := gw.Volume(deadline, ctx.Args().First())
+	var result render.Result
+	err := attend(ctx, "du", func(work context.Context, gw *control.Client) error {
+		v, err := gw.Volume(work, ctx.Args().First())
 		if err != nil {
 			return err
 		}
-		used, err := gw.GetUsage(deadline, &pb.GetVolumeRequest{Name: []byte(ctx.Args().First())})
-		return showOrFail(ctx, view(v, used.GetAllocatedBytes()), err)
+		used, err := gw.GetUsage(work, &pb.GetVolumeRequest{Name: []byte(ctx.Args().First())})
+		result = view(v, used.GetAllocatedBytes())
+		return err
 	})
+	return showOrFail(ctx, result, err)
 }

@@ -82,10 +82,10 @@ func snapshotListCommand() *cli.Command {
    curve-nbd volume snapshot list -o json`,
 		Flags:        resultFlags(),
 		BashComplete: completeVolumes,
-		Action: atMostOneArgument(atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
-			found, err := gw.Snapshots(deadline, ctx.Args().First())
+		Action: atMostOneArgument(func(ctx *cli.Context) error {
+			found, err := admin.Snapshots(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First())
 			return showOrFail(ctx, snapshotList(api.VolumesOf(found)), err)
-		})),
+		}),
 	}
 }
 

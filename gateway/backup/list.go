@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -11,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+	"github.com/opencurve/curve-nbd/gateway/internal/progress"
 )
 
 const manifestsAtOnce = 8
@@ -48,8 +50,10 @@ func (s *Service) List(ctx context.Context, in Target, volume string) ([]api.Bac
 	list := make([]api.Backup, len(refs))
 	reads, ctx := errgroup.WithContext(ctx)
 	reads.SetLimit(manifestsAtOnce)
+	var described atomic.Int64
 	for i, ref := range refs {
 		reads.Go(func() (err error) {
+			defer func() { progress.Report(ctx, described.Add(list[i].DataBytes), 0) }()
 			if list[i], err = lookUp(ctx, repo, ref); errors.Is(err, backend.ErrNotFound) { // removed meanwhile
 				return nil
 			}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"net"
 	"syscall"
 
@@ -17,8 +18,8 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
-// maxAnswerBytes lets a listing hold some hundred thousand volumes.
-const maxAnswerBytes = 64 << 20
+// maxAnswerBytes lets a listing hold the most snapshots that 20,000 volumes can have.
+const maxAnswerBytes = math.MaxInt32
 
 // Client asks a gateway. It has every call of control.proto, and the methods below for
 // volumes as package backend describes them. Safe for concurrent use.

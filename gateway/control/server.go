@@ -25,20 +25,23 @@ const (
 
 // Server answers the control protocol for one gateway.
 type Server struct {
-	grpc   *grpc.Server
-	health *health.Server
+	grpc     *grpc.Server
+	health   *health.Server
+	attended *attendedTasks
 }
 
 // NewServer makes a server that is not serving yet, in the sense of the health
 // service too: call SetServing when the gateway's listeners are up.
 func NewServer(gw Gateway, devices Devices, targets Targets, permissions Permissions) *Server {
+	attended := new(attendedTasks)
 	s := &Server{
+		attended: attended,
 		grpc: grpc.NewServer(
 			grpc.MaxRecvMsgSize(maxRequestBytes),
 			grpc.MaxConcurrentStreams(maxConcurrentCalls),
 			grpc.ConnectionTimeout(handshakeTimeout),
 			grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: idleConnectionLimit}),
-			grpc.UnaryInterceptor(toStatus(gw)),
+			grpc.ChainUnaryInterceptor(toStatus(gw), attended.intercept),
 			grpc.WaitForHandlers(true),
 		),
 		health: health.NewServer(),

@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/pb"
@@ -14,7 +15,7 @@ const taskPatience = 500 * time.Millisecond
 
 // AddTasks has the server answer the calls of tasks.proto. Call it before Serve.
 func (s *Server) AddTasks(runner *task.Runner) {
-	controlpb.RegisterTasksServer(s.grpc, &taskService{runner: runner})
+	controlpb.RegisterTasksServer(s.grpc, &taskService{runner: runner, attended: s.attended})
 }
 
 // Tasks has the calls of tasks.proto.
@@ -22,11 +23,14 @@ func (c *Client) Tasks() controlpb.TasksClient { return controlpb.NewTasksClient
 
 type taskService struct {
 	controlpb.UnsafeTasksServer
-	runner *task.Runner
+	runner   *task.Runner
+	attended *attendedTasks
 }
 
 func (s *taskService) ListTasks(ctx context.Context, _ *controlpb.ListTasksRequest) (*controlpb.TaskList, error) {
 	tasks, err := s.runner.List(ctx)
+	tasks = append(tasks, s.attended.list()...)
+	slices.SortStableFunc(tasks, func(a, b task.Task) int { return a.Created.Compare(b.Created) })
 	list := &controlpb.TaskList{}
 	for _, t := range tasks {
 		list.Tasks = append(list.Tasks, TaskOf(t))
@@ -35,11 +39,22 @@ func (s *taskService) ListTasks(ctx context.Context, _ *controlpb.ListTasksReque
 }
 
 func (s *taskService) WaitTask(ctx context.Context, req *controlpb.TaskRequest) (*controlpb.Task, error) {
-	t, err := s.runner.Wait(ctx, req.GetId(), taskPatience)
+	patience := taskPatience
+	if end, ok := ctx.Deadline(); ok { // or the caller takes the gateway for dead
+		patience = min(patience, time.Until(end)/4)
+	}
+	if t := s.attended.find(req.GetId()); t != nil {
+		return TaskOf(t.wait(ctx, patience)), nil
+	}
+	t, err := s.runner.Wait(ctx, req.GetId(), patience)
 	return TaskOf(t), err
 }
 
 func (s *taskService) CancelTask(ctx context.Context, req *controlpb.TaskRequest) (*controlpb.Task, error) {
+	if t := s.attended.find(req.GetId()); t != nil {
+		t.cancel(errCancelled)
+		return TaskOf(t.describe()), nil
+	}
 	t, err := s.runner.Cancel(ctx, req.GetId())
 	return TaskOf(t), err
 }

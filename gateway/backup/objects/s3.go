@@ -25,6 +25,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/gateway/internal/progress"
 )
 
 // attempts is how often a request is made before the caller learns of the trouble.
@@ -146,6 +147,7 @@ func (b *bucket) list(ctx context.Context, dir, beginning string, recursive bool
 			if o.Err != nil {
 				return o.Err
 			}
+			progress.Report(ctx, 0, 0) // a long listing has not stalled
 			if sizes[strings.TrimPrefix(o.Key, prefix)] = o.Size; len(sizes) > maxListing {
 				return errTooMany
 			}

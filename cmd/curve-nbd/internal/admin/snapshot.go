@@ -91,10 +91,10 @@ func checkSnapshots(ctx context.Context, gw *control.Client, volume string, earl
 func Diff(ctx context.Context, g Gateway, snapshot, later string) (api.Diff, error) {
 	volume, _, _ := backend.SplitSnapshot(snapshot)
 	diff := api.Diff{From: snapshot, To: cmp.Or(later, volume), Ranges: []api.Range{}}
-	return Call(ctx, g, func(deadline context.Context, gw *control.Client) (api.Diff, error) {
-		// The deadline finds a gateway that does not answer. A large volume takes as long as it needs.
-		if _, err := gw.Volume(deadline, diff.From); err != nil {
-			return diff, cmp.Or(checkSnapshots(deadline, gw, volume, err), err)
+	// Like a read, it waits for the storage as long as the gateway does.
+	err := g.attend(ctx, control.Attended{Kind: "diff", Subject: snapshot}, func(ctx context.Context, gw *control.Client) error {
+		if _, err := gw.Volume(ctx, diff.From); err != nil {
+			return cmp.Or(checkSnapshots(ctx, gw, volume, err), err)
 		}
 		for off := int64(0); ; {
 			page, err := gw.Layers().ListChanges(ctx, &controlpb.ListChangesRequest{Snapshot: diff.From, Later: diff.To, Offset: off})
@@ -103,8 +103,18 @@ func Diff(ctx context.Context, g Gateway, snapshot, later string) (api.Diff, err
 				diff.ChangedBytes += r.Length
 			}
 			if off = page.GetNextOffset(); off == 0 || err != nil {
-				return diff, err
+				return err
 			}
 		}
 	})
+	return diff, err
+}
+
+// Snapshots lists the snapshots of a volume, or of all for "", however many there are.
+func Snapshots(ctx context.Context, g Gateway, volume string) (found []backend.VolumeInfo, err error) {
+	err = g.attend(ctx, control.Attended{Kind: "snapshot-list", Subject: volume}, func(ctx context.Context, gw *control.Client) (err error) {
+		found, err = gw.Snapshots(ctx, volume)
+		return err
+	})
+	return found, err
 }

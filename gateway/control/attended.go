@@ -1,0 +1,148 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/internal/progress"
+	"github.com/opencurve/curve-nbd/gateway/task"
+)
+
+// Attended describes calls that run as a task, which lives only as long as its caller waits. Such a task has no
+// record, so it also runs on a full disk and at a read-only gateway.
+type Attended struct {
+	// ID is chosen by the caller, for Tasks.WaitTask.
+	ID      string `json:"id"`
+	Kind    string `json:"kind"`
+	Subject string `json:"subject"`
+	// Patience ends a call that makes no progress for so long, with backend.ErrUnreachable. 0 is for ever.
+	Patience time.Duration `json:"patience"`
+}
+
+const (
+	// attendedHeader has an Attended as JSON, in at most maxAttendedBytes. An older gateway ignores it.
+	attendedHeader   = "curve-task-bin"
+	maxAttendedBytes = 4096
+	// listedAfter is the age from which ListTasks shows an attended task.
+	listedAfter = time.Second
+	// keptAfter is how long WaitTask still finds one that has ended.
+	keptAfter = 5 * time.Second
+)
+
+// Context returns the context for such calls.
+func (a Attended) Context(ctx context.Context) context.Context {
+	a.Subject = fmt.Sprintf("%.400s", a.Subject)
+	data, _ := json.Marshal(a) // cannot fail
+	return metadata.AppendToOutgoingContext(ctx, attendedHeader, string(data))
+}
+
+func decodeAttended(header string) (a Attended, err error) {
+	if len(header) > maxAttendedBytes || json.Unmarshal([]byte(header), &a) != nil || a.ID == "" || a.Patience < 0 {
+		return Attended{}, fmt.Errorf("%w: header %s", backend.ErrInvalid, attendedHeader)
+	}
+	return a, nil
+}
+
+// attendedTasks has those that run in this gateway.
+type attendedTasks struct{ byID sync.Map }
+
+type attendedTask struct {
+	Attended
+	began           time.Time
+	cancel          context.CancelCauseFunc
+	position, total atomic.Int64
+	// done is closed when the call has returned. Then the fields below are set.
+	done  chan struct{}
+	ended time.Time
+	err   error
+}
+
+// intercept is a grpc.UnaryServerInterceptor that runs a call as a task if its header asks for that.
+func (all *attendedTasks) intercept(call context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	headers := metadata.ValueFromIncomingContext(call, attendedHeader)
+	if len(headers) == 0 {
+		return handler(call, req)
+	}
+	a, err := decodeAttended(headers[0])
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancelCause(call)
+	defer cancel(nil)
+	t := &attendedTask{Attended: a, began: time.Now(), cancel: cancel, done: make(chan struct{})}
+	all.byID.Store(a.ID, t)
+	patience := cmp.Or(a.Patience, math.MaxInt64)
+	stall := time.AfterFunc(patience, func() {
+		cancel(fmt.Errorf("the storage is %w: the gateway works, but has made no progress for %v", backend.ErrUnreachable, patience))
+	})
+	defer stall.Stop()
+	resp, err := handler(progress.With(ctx, func(position, total int64) {
+		stall.Reset(patience)
+		t.position.Store(position)
+		t.total.Store(total)
+	}), req)
+	if err != nil && ctx.Err() != nil && call.Err() == nil {
+		err = fmt.Errorf("%w: %v", context.Cause(ctx), err)
+	}
+	t.ended, t.err = time.Now(), err
+	close(t.done)
+	time.AfterFunc(keptAfter, func() { all.byID.CompareAndDelete(a.ID, t) })
+	return resp, err
+}
+
+// find returns nil unless the task is an attended one.
+func (all *attendedTasks) find(id string) *attendedTask {
+	found, _ := all.byID.Load(id)
+	t, _ := found.(*attendedTask)
+	return t
+}
+
+// list returns those that have run for a while, in any order.
+func (all *attendedTasks) list() (tasks []task.Task) {
+	for _, found := range all.byID.Range {
+		if t := found.(*attendedTask).describe(); !t.State.Ended() && time.Since(t.Created) >= listedAfter {
+			tasks = append(tasks, t)
+		}
+	}
+	return tasks
+}
+
+var errCancelled = errors.New("the task was cancelled")
+
+// wait describes the task when it has ended, or after patience.
+func (t *attendedTask) wait(ctx context.Context, patience time.Duration) task.Task {
+	select {
+	case <-t.done:
+	case <-time.After(patience):
+	case <-ctx.Done():
+	}
+	return t.describe()
+}
+
+func (t *attendedTask) describe() task.Task {
+	d := task.Task{ID: t.ID, Kind: t.Kind, Subject: t.Subject, State: task.Running, Position: t.position.Load(), Total: t.total.Load(), Created: t.began}
+	select {
+	case <-t.done:
+	default:
+		return d
+	}
+	switch d.State, d.Ended = task.Done, t.ended; {
+	case errors.Is(t.err, errCancelled), errors.Is(t.err, context.Canceled):
+		d.State = task.Cancelled
+	case t.err != nil:
+		d.State, d.Error = task.Failed, strings.ToValidUTF8(t.err.Error(), "?")
+	}
+	return d
+}

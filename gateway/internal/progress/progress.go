@@ -1,0 +1,18 @@
+// Package progress lets long work of a gateway tell the command that waits for it how far it is.
+package progress
+
+import "context"
+
+type key struct{}
+
+// With returns a context whose work reports to hear. hear may be called concurrently, and must not block.
+func With(ctx context.Context, hear func(position, total int64)) context.Context {
+	return context.WithValue(ctx, key{}, hear)
+}
+
+// Report says that a step has ended, and how many bytes are done. total is 0 if it is unknown.
+func Report(ctx context.Context, position, total int64) {
+	if hear, ok := ctx.Value(key{}).(func(position, total int64)); ok {
+		hear(position, total)
+	}
+}
