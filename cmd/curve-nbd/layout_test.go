@@ -103,6 +103,7 @@ var mayImport = map[string][]string{
 	"gateway/vdisk":                   {"backend", "backend/curvebs", "backend/embedded", "backend/identity", "backend/remote", "gateway", "volume"},
 	"gateway/vdisk/examples/...":      {"backend", "gateway/vdisk"},
 	"gateway/vdisk/internal/qemutest": {"gateway/vdisk"},
+	"scripts/scalebench":              {"backend", "backend/identity", "backend/playground", "gateway/control/...", "nbd/client"},
 	"scripts/vdiskbench":              {"backend", "backend/curvebs", "gateway/vdisk"},
 
 	"cmd/curve-nbd/internal/surface": {},
