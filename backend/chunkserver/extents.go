@@ -42,9 +42,21 @@ func (c *control) extentsOf(ctx context.Context, req *pb.GetExtentsRequest, ref 
 	}
 	if req.GetChanges() {
 		volume, since := backend.VolumeID(req.GetVolume()).Split()
-		return r.Changes(ctx, volume.At(min(req.GetUpTo(), backend.MaxVersion)), since, ref)
+		return changesOf(ctx, r, volume.At(min(req.GetUpTo(), backend.MaxVersion)), since, ref)
 	}
 	return r.Extents(ctx, backend.VolumeID(req.GetVolume()), ref, off, length, nil)
+}
+
+// changesOf is r.Changes, without a look at each block of a chunk that has no layers.
+func changesOf(ctx context.Context, r replica, view backend.VolumeID, since uint32, ref backend.ChunkRef) ([]backend.Extent, error) {
+	if quick, ok := r.(interface {
+		Unlayered(context.Context, backend.VolumeID, uint32, backend.ChunkRef) (bool, error)
+	}); ok {
+		if unlayered, err := quick.Unlayered(ctx, view, since, ref); unlayered || err != nil {
+			return backend.AppendExtent(nil, ref.Size, true), err
+		}
+	}
+	return r.Changes(ctx, view, since, ref)
 }
 
 // moreRuns describes the further chunks of req, each under the lease of its own copyset.
