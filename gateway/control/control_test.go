@@ -167,7 +167,7 @@ func TestStatusArrivesWhole(t *testing.T) {
 		Stalls: []gateway.Stall{{Copyset: 14, Since: time.Unix(1700000001, 5), Waiting: 15, For: "a leader", Leader: 16, Term: 17}},
 	}
 	m := StatusOf(gateway.Status{
-		Version: "v2", PID: 42, StartedAt: time.Unix(1700000000, 123), DataDir: "/d", ClusterTLS: "off", CurveBS: &gateway.CurveBS{MDS: []string{"a:1"}, ClusterID: "id", User: "alice", Unfenced: true}, OpenNBD: []string{"b"},
+		Version: "v2", PID: 42, StartedAt: time.Unix(1700000000, 123), DataDir: "/d", ClusterTLS: "off", CurveBS: &gateway.CurveBS{MDS: []string{"a:1"}, ClusterID: "id", User: "alice", Unfenced: true}, LimitWarnings: []string{"near"}, OpenNBD: []string{"b"},
 		Listeners: []string{"nbd unix:/a", "nbd tcp:b"}, InFlightRequests: 1, InFlightBytes: 2, BufferBytes: 3,
 		Exports:  []gateway.ExportStatus{export},
 		ReadOnly: true, Troubles: []gateway.Trouble{{Volume: "pg", What: "no space", Requests: 18, Since: time.Unix(1700000002, 0)}},

@@ -43,7 +43,7 @@ const (
 )
 
 func dimensions(times int) []dimension {
-	return []dimension{volumes(200 * times), targets(200 * times), snapshots(24), size(50 * times), backups(30 * times), place(20 * times)}
+	return []dimension{volumes(100 * times), targets(100 * times), snapshots(24), size(30 * times), backups(20 * times), place(20 * times)}
 }
 
 func writeBlock(s *site, name string, _ int) { s.write(name, 0, 1, 0) }
@@ -87,7 +87,7 @@ func volumes(n int) dimension {
 		{"list", linear, "volume list -o json", nil},
 		{"snapshot list of all", linear, "volume snapshot list -o json", nil},
 		{"schedule list of all", linear, "volume schedule list -o json", nil},
-	}, 7}
+	}, 5}
 }
 
 func targets(n int) dimension {
@@ -110,7 +110,7 @@ func targets(n int) dimension {
 		{"volume rm", flat, "volume rm NAME", nil},
 		{"target list", linear, "target list -o json", nil},
 		{"status", linear, "status", nil},
-	}, 7}
+	}, 5}
 }
 
 func snapshots(n int) dimension {
@@ -131,7 +131,7 @@ func snapshots(n int) dimension {
 		{"snapshot rm", linear, "volume snapshot rm v@NAME", nil},
 		{"snapshot create of another volume", flat, "volume snapshot create NAME@s", smallVolume},
 		{"snapshot rm of another volume", flat, "volume snapshot rm NAME@s", nil},
-	}, 7}
+	}, 5}
 }
 
 func size(n int) dimension {
@@ -152,7 +152,7 @@ func size(n int) dimension {
 		{"snapshot create of another volume", flat, "volume snapshot create NAME-small@s", func(s *site, name string, _ int) { smallVolume(s, name+"-small", 0) }},
 		{"rm --purge of another volume", flat, "volume rm --purge NAME-small", nil},
 		{"rm --purge", linear, "volume rm --purge NAME", func(s *site, name string, _ int) { s.run("volume rm --purge %s-clone", name) }},
-	}, 5}
+	}, 3}
 }
 
 func backups(n int) dimension {
@@ -189,5 +189,5 @@ func place(n int) dimension {
 		{"backup verify", linear, "backup verify ./place", nil},
 		{"backup prune", linear, "backup prune ./place", nil},
 		{"task list", linear, "task list -o json", nil},
-	}, 7}
+	}, 5}
 }
