@@ -183,6 +183,8 @@ type Report struct {
 	Machine string
 	// Version is that of the server's program, 0 up to release 2.
 	Version uint32
+	// Book is Instructions.Book of the last answer, 0 for none.
+	Book uint64
 	// Program: see ServerInfo.
 	Program string
 	// Follows: that MDS has answered within FollowsFor. Only who asks the server hears this: a heartbeat leaves it out.
@@ -255,8 +257,10 @@ func (p LogPosition) Before(q LogPosition) bool {
 
 // Instructions answer a Report.
 type Instructions struct {
-	// Servers are all chunkservers of the cluster, with their addresses.
+	// Servers are all chunkservers of the cluster, with their addresses. Book changes when these do, and Servers is
+	// empty if the report has the same Book.
 	Servers []ServerInfo
+	Book    uint64
 	// Replicas has an instruction for each copyset that concerns the server.
 	Replicas []Instruction
 	// WipeWithin is for how long after the report was sent a Wipe may begin, 0 for ever: then

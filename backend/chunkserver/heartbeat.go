@@ -42,6 +42,8 @@ type reporter struct {
 	reports              atomic.Uint64
 	// mdsAway is since when no MDS takes reports, in Unix nanoseconds, 0 if one does.
 	mdsAway atomic.Int64
+	// bookMark is backend.Instructions.Book of the last answer. Only the goroutine that reports uses it.
+	bookMark uint64
 }
 
 // run reports to the MDS regularly, and whenever reportSoon was called. It registers first.
@@ -90,7 +92,9 @@ func (s *reporter) reportOnce() error {
 	ctx, cancel := context.WithTimeout(s.life, mdsTimeout)
 	defer cancel()
 	sent := time.Now()
-	instructions, err := s.opts.Topology.Heartbeat(ctx, s.makeReport())
+	report := s.makeReport()
+	report.Book = s.bookMark
+	instructions, err := s.opts.Topology.Heartbeat(ctx, report)
 	if errors.Is(err, backend.ErrNotFound) {
 		s.registrar.registered = false
 		s.reportSoon()
@@ -103,6 +107,7 @@ func (s *reporter) reportOnce() error {
 	}
 	s.version.see(instructions.Version)
 	s.executor.startTasks(instructions, sent)
+	s.bookMark = instructions.Book
 	s.leftovers.sweepWhenSettled(instructions.Replicas)
 	return nil
 }

@@ -61,7 +61,7 @@ func (m *MDS) AllocateSegment(ctx context.Context, id backend.VolumeID, epoch ba
 		err = m.db.Update(ctx, func(tx store.Txn) error {
 			v, chunks, err := allocatable(tx, id, epoch, index)
 			if err == nil && chunks == nil {
-				chunks, err = m.newChunks(tx, v)
+				chunks, err = m.newChunks(tx, v, index)
 				if err == nil {
 					err = store.PutSegment(tx, store.SegmentID{Volume: id, Index: index}, chunks)
 				}
@@ -100,7 +100,7 @@ func allocatable(tx store.Txn, id backend.VolumeID, epoch backend.Epoch, index b
 const onlyCopyset = 1
 
 // newChunks makes the chunks of a segment.
-func (m *MDS) newChunks(tx store.Txn, v *store.Volume) ([]backend.ChunkRef, error) {
+func (m *MDS) newChunks(tx store.Txn, v *store.Volume, index backend.SegmentIndex) ([]backend.ChunkRef, error) {
 	n := v.Geometry.ChunksPerSegment()
 	first, err := store.ChunkIDs.Take(tx, uint64(n))
 	if err != nil {
@@ -109,6 +109,8 @@ func (m *MDS) newChunks(tx store.Txn, v *store.Volume) ([]backend.ChunkRef, erro
 	copysets := make([]backend.CopysetID, n)
 	if m.Cluster == nil {
 		copysets = slices.Repeat([]backend.CopysetID{onlyCopyset}, n)
+	} else if err := copysetsNear(tx, v.ID, index, copysets); err != nil {
+		return nil, err
 	} else if err := m.PlaceChunks(tx, v.ID, copysets); err != nil {
 		return nil, err
 	}
@@ -117,6 +119,23 @@ func (m *MDS) newChunks(tx store.Txn, v *store.Volume) ([]backend.ChunkRef, erro
 		chunks[i] = backend.ChunkRef{ID: backend.ChunkID(first + uint64(i)), Copyset: copysets[i], Size: v.Geometry.ChunkSize}
 	}
 	return chunks, nil
+}
+
+// copysetsNear fills near with the copysets of another segment of the volume, if it has one: the segment before index,
+// or else the next one, or else the first.
+func copysetsNear(tx store.Txn, id backend.VolumeID, index backend.SegmentIndex, near []backend.CopysetID) error {
+	for _, from := range []backend.SegmentIndex{max(index, 1) - 1, 0} {
+		err := store.ScanSegments(tx, store.SegmentID{Volume: id, Index: from}, func(at store.SegmentID, chunks []backend.ChunkRef) (bool, error) {
+			for i := 0; at.Volume == id && i < min(len(near), len(chunks)); i++ {
+				near[i] = chunks[i].Copyset
+			}
+			return false, nil
+		})
+		if err != nil || near[0] != 0 {
+			return err
+		}
+	}
+	return nil
 }
 
 // Segments implements backend.Meta.

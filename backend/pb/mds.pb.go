@@ -3900,6 +3900,7 @@ type HeartbeatRequest struct {
 	// See backend.Report.
 	Version       uint32 `protobuf:"varint,23,opt,name=version,proto3" json:"version,omitempty"`
 	Program       string `protobuf:"bytes,24,opt,name=program,proto3" json:"program,omitempty"`
+	Book          uint64 `protobuf:"fixed64,25,opt,name=book,proto3" json:"book,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4037,6 +4038,13 @@ func (x *HeartbeatRequest) GetProgram() string {
 		return x.Program
 	}
 	return ""
+}
+
+func (x *HeartbeatRequest) GetBook() uint64 {
+	if x != nil {
+		return x.Book
+	}
+	return 0
 }
 
 // Progress is how far metadata have come. Those that are restored, or that turn out to be older than
@@ -4248,6 +4256,7 @@ type HeartbeatReply struct {
 	Speed string `protobuf:"bytes,20,opt,name=speed,proto3" json:"speed,omitempty"`
 	// See backend.Instructions.
 	Version       uint32 `protobuf:"varint,21,opt,name=version,proto3" json:"version,omitempty"`
+	Book          uint64 `protobuf:"fixed64,22,opt,name=book,proto3" json:"book,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4320,6 +4329,13 @@ func (x *HeartbeatReply) GetSpeed() string {
 func (x *HeartbeatReply) GetVersion() uint32 {
 	if x != nil {
 		return x.Version
+	}
+	return 0
+}
+
+func (x *HeartbeatReply) GetBook() uint64 {
+	if x != nil {
+		return x.Book
 	}
 	return 0
 }
@@ -7386,7 +7402,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\fchunk_offset\x18\x03 \x01(\x03R\vchunkOffset\x12\x16\n" +
 	"\x06length\x18\x04 \x01(\x03R\x06length\x12\x12\n" +
 	"\x04name\x18\x05 \x01(\fR\x04name\x12#\n" +
-	"\rvolume_offset\x18\x06 \x01(\x03R\fvolumeOffset\"\xf2\x03\n" +
+	"\rvolume_offset\x18\x06 \x01(\x03R\fvolumeOffset\"\x86\x04\n" +
 	"\x10HeartbeatRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x1d\n" +
@@ -7404,7 +7420,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x0eonly_lost_data\x18\x15 \x01(\bR\fonlyLostData\x12\x18\n" +
 	"\amachine\x18\x16 \x01(\tR\amachine\x12\x18\n" +
 	"\aversion\x18\x17 \x01(\rR\aversion\x12\x18\n" +
-	"\aprogram\x18\x18 \x01(\tR\aprogram\"n\n" +
+	"\aprogram\x18\x18 \x01(\tR\aprogram\x12\x12\n" +
+	"\x04book\x18\x19 \x01(\x06R\x04book\"n\n" +
 	"\bProgress\x12\x18\n" +
 	"\ahistory\x18\x01 \x01(\tR\ahistory\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1a\n" +
@@ -7421,7 +7438,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x06leader\x18\b \x01(\rR\x06leader\x12\x18\n" +
 	"\apatient\x18\x14 \x01(\bR\apatient\x12!\n" +
 	"\fremoved_term\x18\x15 \x01(\x04R\vremovedTerm\x12#\n" +
-	"\rremoved_index\x18\x16 \x01(\x04R\fremovedIndex\"\x90\x02\n" +
+	"\rremoved_index\x18\x16 \x01(\x04R\fremovedIndex\"\xa4\x02\n" +
 	"\x0eHeartbeatReply\x122\n" +
 	"\aservers\x18\x01 \x03(\v2\x18.curve.nbd.mds.v1.ServerR\aservers\x12A\n" +
 	"\finstructions\x18\x02 \x03(\v2\x1d.curve.nbd.mds.v1.InstructionR\finstructions\x12\x1f\n" +
@@ -7429,7 +7446,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"wipeWithin\x126\n" +
 	"\bmetadata\x18\x0f \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12\x14\n" +
 	"\x05speed\x18\x14 \x01(\tR\x05speed\x12\x18\n" +
-	"\aversion\x18\x15 \x01(\rR\aversion\"\x14\n" +
+	"\aversion\x18\x15 \x01(\rR\aversion\x12\x12\n" +
+	"\x04book\x18\x16 \x01(\x06R\x04book\"\x14\n" +
 	"\x12ListServersRequest\"\x15\n" +
 	"\x13ListCopysetsRequest\"\xe1\x03\n" +
 	"\x12CopysetDescription\x123\n" +

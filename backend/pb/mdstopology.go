@@ -150,7 +150,7 @@ func HeartbeatOf(r backend.Report) *HeartbeatRequest {
 		// It may quote an operating system, and so have invalid UTF-8.
 		Trouble: strings.ToValidUTF8(r.Trouble, "?"), Draining: r.Draining, Replicas: each.Map(r.Replicas, ReplicaOf),
 		Process: r.Process, Number: r.Number, Metadata: ProgressOf(r.Metadata), ReserveBytes: r.ReserveBytes, OnlyLostData: r.OnlyLostData,
-		Machine: r.Machine, Version: r.Version, Program: r.Program,
+		Machine: r.Machine, Version: r.Version, Program: r.Program, Book: r.Book,
 	}
 }
 
@@ -160,7 +160,7 @@ func (m *HeartbeatRequest) ToBackend() backend.Report {
 		Server: backend.ServerID(m.GetServer()), UUID: m.GetUuid(), UsedBytes: m.GetUsedBytes(), FreeBytes: m.GetFreeBytes(),
 		Trouble: m.GetTrouble(), Draining: m.GetDraining(), Replicas: each.Map(m.GetReplicas(), (*ReplicaReport).ToBackend),
 		Process: m.GetProcess(), Number: m.GetNumber(), Metadata: m.GetMetadata().ToBackend(), ReserveBytes: m.GetReserveBytes(),
-		OnlyLostData: m.GetOnlyLostData(), Machine: m.GetMachine(), Version: m.GetVersion(), Program: m.GetProgram(),
+		OnlyLostData: m.GetOnlyLostData(), Machine: m.GetMachine(), Version: m.GetVersion(), Program: m.GetProgram(), Book: m.GetBook(),
 	}
 }
 
@@ -168,7 +168,7 @@ func (m *HeartbeatRequest) ToBackend() backend.Report {
 func InstructionsOf(o backend.Instructions) *HeartbeatReply {
 	m := &HeartbeatReply{
 		Servers: ServersOf(o.Servers), Instructions: make([]*Instruction, len(o.Replicas)), WipeWithin: int64(o.WipeWithin),
-		Metadata: ProgressOf(o.Metadata), Speed: string(o.Speed), Version: o.Version,
+		Metadata: ProgressOf(o.Metadata), Speed: string(o.Speed), Version: o.Version, Book: o.Book,
 	}
 	for i, r := range o.Replicas {
 		m.Instructions[i] = &Instruction{
@@ -189,7 +189,7 @@ func (m *HeartbeatReply) ToBackend() (backend.Instructions, error) {
 	}
 	o := backend.Instructions{
 		Servers: servers, Replicas: make([]backend.Instruction, len(m.GetInstructions())), WipeWithin: time.Duration(m.GetWipeWithin()),
-		Metadata: m.GetMetadata().ToBackend(), Speed: backend.Speed(m.GetSpeed()), Version: m.GetVersion(),
+		Metadata: m.GetMetadata().ToBackend(), Speed: backend.Speed(m.GetSpeed()), Version: m.GetVersion(), Book: m.GetBook(),
 	}
 	for i, r := range m.GetInstructions() {
 		if r.GetCopyset() == 0 || len(r.GetPeers()) == 0 {

@@ -48,7 +48,8 @@ type Options struct {
 	// Chunkservers, up to MaxChunkservers. More than an existing cluster has are added to
 	// it.
 	Chunkservers int
-	// Copysets is how many a new cluster has: by default two for each chunkserver.
+	// Copysets is how many the cluster has: by default two for each chunkserver. More than an existing cluster has
+	// are added to it.
 	Copysets int
 	// Port is the first of the cluster's ports, up to MaxPort: by default that of its first MDS, for a new
 	// cluster DefaultPort. If one that a new server would have is taken, new servers take others.
@@ -139,10 +140,13 @@ func (s *starter) grow(ctx context.Context, o Options) error {
 	have := len(s.file.of(roleChunkserver))
 	more := o.Chunkservers - have
 	switch {
-	case o.Copysets != 0 && o.Copysets != s.file.Copysets, len(o.ChunkserverFlags) > 0:
-		return fmt.Errorf("%w: the cluster in %s exists: --copysets and --chunkserver-flag are for new ones", backend.ErrExists, s.Path())
+	case o.Copysets != 0 && o.Copysets < s.file.Copysets:
+		return fmt.Errorf("%w: the cluster in %s has %d copysets, and their number can only grow", backend.ErrExists, s.Path(), s.file.Copysets)
+	case len(o.ChunkserverFlags) > 0:
+		return fmt.Errorf("%w: the cluster in %s exists: --chunkserver-flag is for new ones", backend.ErrExists, s.Path())
 	case o.Chunkservers == 0 || more == 0:
-		return nil
+		s.file.Copysets = max(s.file.Copysets, o.Copysets)
+		return s.save(s.file)
 	case more < 0:
 		return fmt.Errorf("%w: the cluster in %s has %d chunkservers: to have fewer, empty one first with `curve-nbd chunkserver retire`", backend.ErrInvalid, s.Path(), have)
 	}
@@ -151,6 +155,10 @@ func (s *starter) grow(ctx context.Context, o Options) error {
 		return err
 	}
 	s.file.add(ports)
+	if s.file.Copysets == copysetsPerServer*have { // any other number was chosen, and stays
+		s.file.Copysets += copysetsPerServer * more
+	}
+	s.file.Copysets = cmp.Or(o.Copysets, s.file.Copysets)
 	return s.save(s.file)
 }
 
@@ -294,6 +302,10 @@ func (s *starter) awaitLeaders(ctx context.Context) (topology.Status, error) {
 	var allLed time.Time // zero until they are
 	for {
 		status := s.file.look(ctx, meta)
+		if n := len(status.Copysets); status.Err == nil && n > 0 && n < s.file.Copysets {
+			// An MDS that runs has the old number on its command line.
+			status.Err = meta.CreateCopysets(ctx, s.file.Copysets, s.file.Replicas)
+		}
 		led := 0
 		for _, c := range status.Copysets {
 			if c.Leader != "" {

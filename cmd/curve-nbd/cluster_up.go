@@ -24,10 +24,10 @@ func clusterUpCommand() *cli.Command {
 		Name:  "up",
 		Usage: "make a cluster, or start what is missing of it",
 		Description: `Starts an MDS and chunkservers on 127.0.0.1 and waits until every copyset has a
-leader. A cluster that exists is started as it is; more --chunkservers and --mds than it
-has are added, and MDS that were removed join again. Ports are picked once, from --base-port
-on if they are free. The servers encrypt, and let in only gateways and commands with the same
---tls-dir: by default, those of this user.
+leader. A cluster that exists is started as it is; more --chunkservers, --copysets and --mds
+than it has are added, and MDS that were removed join again. Ports are picked once, from
+--base-port on if they are free. The servers encrypt, and let in only gateways and commands
+with the same --tls-dir: by default, those of this user.
 
    curve-nbd cluster up
    curve-nbd cluster up --mds 3             # survives the loss of any one MDS, too
@@ -36,7 +36,7 @@ on if they are free. The servers encrypt, and let in only gateways and commands 
 			&cli.IntFlag{Name: "chunkservers", Usage: "run `N` chunkservers", Value: playground.DefaultChunkservers},
 			// Strings of other commands are addresses; here it is how many.,
 			&cli.StringFlag{Name: "mds", Usage: "run `N` MDS: 1, 3 or 5; an even number survives no more losses than one less", Value: "1"},
-			setting("copysets", 0, "make `N` copysets; 0 for two per chunkserver (new clusters only)"),
+			setting("copysets", 0, "have `N` copysets; 0 for two per chunkserver"),
 			setting("base-port", playground.DefaultPort, "listen on `PORT` and above if they are free (new servers only)"),
 			&cli.StringSliceFlag{Name: "chunkserver-flag", Usage: "start every chunkserver with `FLAG`, such as --chunkserver-flag=--log-level=debug (new clusters only)"},
 			linkModeFlag(), tlsDirFlag(),

@@ -18,16 +18,16 @@ const (
 	fitDegraded
 	// fitCramped: a peer is above schedule.NoChunks, but a majority is at work and has space.
 	fitCramped
-	// fitDown: no majority is at work. Chunks are placed here only if all copysets are
-	// down: their writes wait for the servers to come back.
+	// fitDown: no majority is at work, or it was added and has had no leader yet.
+	// Chunks are placed here only if all copysets are down: their writes wait for the servers to come back.
 	fitDown
 	// fitFull: no majority is below schedule.NoChunks. No chunks are placed here.
 	fitFull
 )
 
-// PlaceChunks chooses a copyset for each chunk of a new segment, and counts the chunks. The
-// chunks go round the fittest copysets, beginning with the one that has the fewest chunks.
-// Among equals, each volume begins with another one. backend.ErrUnreachable, backend.ErrNoSpace.
+// PlaceChunks chooses a copyset for each chunk of a new segment, and counts the chunks. They go to the emptiest of the
+// fittest copysets. placed may come with copysets that the volume has already, which a large cluster prefers.
+// backend.ErrUnreachable, backend.ErrNoSpace.
 func (c *Cluster) PlaceChunks(tx store.Txn, volume backend.VolumeID, placed []backend.CopysetID) error {
 	c.mu.Lock()
 	fittest, err := c.view().fittestCopysets()
@@ -35,27 +35,15 @@ func (c *Cluster) PlaceChunks(tx store.Txn, volume backend.VolumeID, placed []ba
 	if err != nil {
 		return err
 	}
-	n := len(fittest)
-	chunks := make([]int64, n)
+	bins := make([]bin, len(fittest))
 	for i, id := range fittest {
-		if chunks[i], err = store.ChunkCount(tx, id); err != nil {
+		bins[i].id = id
+		if bins[i].chunks, err = store.ChunkCount(tx, id); err != nil {
 			return err
 		}
 	}
-	start := int(uint64(volume) % uint64(n))
-	for i := range n {
-		if at := (int(uint64(volume)%uint64(n)) + i) % n; chunks[at] < chunks[start] {
-			start = at
-		}
-	}
-	for i := range placed {
-		at := (start + i) % n
-		placed[i] = fittest[at]
-		chunks[at]++
-	}
-	for i := range min(n, len(placed)) {
-		at := (start + i) % n
-		if err := store.PutChunkCount(tx, fittest[at], chunks[at]); err != nil {
+	for _, b := range fill(bins, volume, placed) {
+		if err := store.PutChunkCount(tx, b.id, b.chunks+b.taken); err != nil {
 			return err
 		}
 	}
@@ -71,6 +59,9 @@ func (v *view) fittestCopysets() ([]backend.CopysetID, error) {
 	var ids []backend.CopysetID
 	for _, record := range v.copysets {
 		fit := v.fitness(record.Peers)
+		if !record.Started && record.ID > v.first { // its servers may not reach each other
+			fit = max(fit, fitDown)
+		}
 		if fit < best {
 			best, ids = fit, ids[:0]
 		}

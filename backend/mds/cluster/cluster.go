@@ -56,6 +56,9 @@ type Cluster struct {
 	balanced  time.Time // when it last looked for improvements
 	nothing   time.Time // when it last found nothing to do
 	spread    time.Time // when a replica last moved to make servers more equal
+	grown     time.Time // when it last looked for missing copysets, or a new server joined
+	// first is the highest id of the cluster's first copysets, if this MDS has created them.
+	first backend.CopysetID
 }
 
 // Open returns the cluster that is stored in db.
@@ -65,7 +68,7 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 		return nil, err
 	}
 	c := &Cluster{
-		opts: opts, db: db, now: now, log: log, start: now(), balanced: now(),
+		opts: opts, db: db, now: now, log: log, start: now(), balanced: now(), grown: now(),
 		change:   make(chan struct{}, 1),
 		surveyed: make(chan struct{}),
 		servers:  map[backend.ServerID]*server{},
@@ -104,6 +107,7 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 		t.orders, err = store.GetOrders(tx)
 		return err
 	})
+	t.book = bookOf(t.servers)
 	c.stored.Store(&t)
 	c.witnesses.init(&t, c.start)
 	return c, err
@@ -118,6 +122,7 @@ type topology struct {
 	orders store.Orders
 	// version is the cluster version, 0 while a chunkserver reports none.
 	version uint32
+	book    uint64 // see bookOf
 }
 
 func serverIndex(servers []store.Server, id backend.ServerID) (int, bool) {
@@ -138,13 +143,16 @@ func (t *topology) copyset(id backend.CopysetID) (store.Copyset, bool) {
 
 // with returns a topology with new or changed servers and copysets.
 func (t *topology) with(servers []store.Server, copysets []store.Copyset) *topology {
-	next := &topology{servers: slices.Clone(t.servers), copysets: slices.Clone(t.copysets), last: t.last, orders: t.orders, version: t.version}
+	next := &topology{servers: slices.Clone(t.servers), copysets: slices.Clone(t.copysets), last: t.last, orders: t.orders, version: t.version, book: t.book}
 	for _, s := range servers {
 		i, known := serverIndex(next.servers, s.ID)
 		if !known {
 			next.servers = slices.Insert(next.servers, i, s)
 		}
 		next.servers[i] = s
+	}
+	if len(servers) > 0 {
+		next.book = bookOf(next.servers)
 	}
 	for _, c := range copysets {
 		i, known := copysetIndex(next.copysets, c.ID)
@@ -266,6 +274,9 @@ func (c *Cluster) register(ctx context.Context, info backend.ServerInfo) (backen
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if i < 0 {
+		c.grown = c.now()
+	}
 	s := c.seen(record.ID)
 	s.draining, s.trouble, s.reach, s.machine = false, "", reach{}, info.Machine
 	s.program = version.Printable(info.Program)

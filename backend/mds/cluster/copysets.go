@@ -2,12 +2,12 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/mds/schedule"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -88,108 +88,7 @@ func (rs replicas) describe(info *backend.CopysetInfo, record store.Copyset) {
 	}
 }
 
-// CreateCopysets implements backend.Topology.
-func (c *Cluster) CreateCopysets(ctx context.Context, n, replicas int) error {
-	if err := c.usable(ctx); err != nil {
-		return fmt.Errorf("create copysets: %w", err)
-	}
-	switch {
-	case n < 1 || n > maxCopysets:
-		return fmt.Errorf("%w: %d copysets: use 1 to %d", backend.ErrInvalid, n, maxCopysets)
-	case replicas < 1 || replicas > store.MaxReplicas:
-		return fmt.Errorf("%w: %d replicas: use 1 to %d", backend.ErrInvalid, replicas, store.MaxReplicas)
-	}
-	unlock, err := c.lock(ctx)
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	c.mu.Lock()
-	created, err := c.newCopysets(c.view(), n, replicas)
-	c.mu.Unlock()
-	if err == nil {
-		err = c.create(ctx, created)
-	}
-	if err != nil {
-		return fmt.Errorf("create copysets: %w", err)
-	}
-	return nil
-}
-
-// create stores new copysets. Call it with the lock held.
-func (c *Cluster) create(ctx context.Context, created []store.Copyset) error {
-	if len(created) == 0 {
-		return nil
-	}
-	if err := c.save(ctx, nil, created); err != nil {
-		return err
-	}
-	c.log.Info("copysets created", "copysets", len(created), "replicas", len(created[0].Peers))
-	return nil
-}
-
-// newCopysets returns the copysets that are missing to n. Call it with mu held.
-func (c *Cluster) newCopysets(v *view, n, replicas int) ([]store.Copyset, error) {
-	missing := n - len(v.copysets)
-	if missing <= 0 {
-		return nil, nil
-	}
-	placed := schedule.Place(c.situation(v), c.policy(), missing, replicas)
-	if placed == nil {
-		return nil, fmt.Errorf("%w: %d replicas need as many chunkservers that are online and have space, found %d of %d: start more",
-			backend.ErrInvalid, replicas, len(v.usable()), len(v.servers))
-	}
-	created := make([]store.Copyset, missing)
-	for i, peers := range placed {
-		created[i] = store.Copyset{ID: v.last + 1 + backend.CopysetID(i), Peers: peers, Generation: 1}
-	}
-	return created, nil
-}
-
-// usable are the servers that can take replicas.
-func (v *view) usable() []backend.ServerInfo {
-	return slices.DeleteFunc(slices.Clone(v.servers), func(s backend.ServerInfo) bool {
-		return s.State != backend.ServerOnline || s.Filled() > schedule.NoReplicas
-	})
-}
-
-// firstCopysets returns the copysets that Options.Auto asks for, none if too few servers are online. Call it with
-// mu held.
-func (c *Cluster) firstCopysets(v *view) ([]store.Copyset, error) {
-	auto, usable := c.opts.Auto, v.usable()
-	if auto.MinServers == 0 || c.awaited(v) != "" {
-		return nil, nil
-	}
-	count := auto.Count
-	if count == 0 {
-		count = copysetsFor(usable, auto.Replicas)
-	}
-	return c.newCopysets(v, min(count, maxCopysets), auto.Replicas)
-}
-
-const (
-	// bytesPerReplica is how much of a disk is for one replica. Chunks never leave their copyset, so the number
-	// of copysets decides for ever in how many pieces a disk is filled, moved and made again.
-	bytesPerReplica = 256 << 30
-	// Each replica costs raft rounds and memory of its own.
-	leastReplicas, mostReplicas = 6, 60
-)
-
-// copysetsFor returns how many copysets these servers need. It is 0 while one of them has not said how large its
-// disk is.
-func copysetsFor(servers []backend.ServerInfo, replicas int) int {
-	sum := int64(0)
-	for i := range servers {
-		capacity := servers[i].Capacity()
-		if capacity == 0 {
-			return 0
-		}
-		sum += min(max(capacity/bytesPerReplica, leastReplicas), mostReplicas)
-	}
-	return int(sum) / replicas
-}
-
-// schedule creates the first copysets, and has replicas and leaderships moved. It runs with heartbeats, and logs its
+// schedule creates copysets, and has replicas and leaderships moved. It runs with heartbeats, and logs its
 // errors: the next run tries again.
 func (c *Cluster) schedule(ctx context.Context) {
 	c.mu.Lock()
@@ -215,7 +114,7 @@ func (c *Cluster) schedule(ctx context.Context) {
 // runSchedule is called with the lock held.
 func (c *Cluster) runSchedule(ctx context.Context) error {
 	if len(c.stored.Load().copysets) > 0 {
-		return c.carryOut(ctx, c.plan())
+		return errors.Join(c.carryOut(ctx, c.plan()), c.grow(ctx))
 	}
 	c.mu.Lock()
 	created, err := c.firstCopysets(c.view())

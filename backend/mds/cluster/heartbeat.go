@@ -65,7 +65,7 @@ func (c *Cluster) alive(id backend.ServerID) bool {
 // released, its servers for ever.
 func (c *Cluster) view() *view {
 	stored, now := c.stored.Load(), c.now()
-	v := &view{servers: make([]backend.ServerInfo, 0, len(stored.servers)), copysets: stored.copysets, last: stored.last, reported: c.reported}
+	v := &view{servers: make([]backend.ServerInfo, 0, len(stored.servers)), copysets: stored.copysets, last: stored.last, first: c.first, reported: c.reported}
 	for _, s := range stored.servers {
 		if !s.Forgotten {
 			v.servers = append(v.servers, c.info(s, now))
@@ -158,8 +158,11 @@ func (c *Cluster) heartbeat(ctx context.Context, r backend.Report) (backend.Inst
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	v := c.view()
-	answer := backend.Instructions{Servers: v.servers, Replicas: v.instructions(r.Server), Metadata: far, Version: c.ClusterVersion()}
+	known = c.stored.Load()
+	answer := backend.Instructions{Replicas: c.instructions(known, r.Server), Metadata: far, Version: known.version, Book: known.book}
+	if r.Book != known.book {
+		answer.Servers = c.view().servers
+	}
 	c.limitWipes(&answer)
 	c.addWishes(&answer)
 	c.addPace(&answer)
@@ -265,9 +268,7 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 		if status.Leader == r.Server {
 			s.leads++
 			c.led[status.Copyset] = s.at
-			if c.leads[status.Copyset].server != r.Server {
-				c.leads[status.Copyset] = lead{r.Server, s.at}
-			}
+			c.noteLeader(known, status.Copyset, lead{r.Server, s.at})
 		}
 		now := &replica{status: status, heartbeat: s.heartbeat, previous: previous}
 		now.compare(before[status.Copyset])

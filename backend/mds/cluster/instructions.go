@@ -43,11 +43,14 @@ func (r *replica) markUnwanted(c store.Copyset, server backend.ServerID, before 
 	}
 }
 
-// instructions returns what a server is told, for each copyset that concerns it.
-func (v *view) instructions(server backend.ServerID) []backend.Instruction {
+// instructions returns what a server that has reported is told, for each copyset that concerns it. Call it with mu held.
+func (c *Cluster) instructions(known *topology, server backend.ServerID) []backend.Instruction {
 	var list []backend.Instruction
-	for _, c := range v.copysets {
-		if i, ok := instructionFor(c, v.reported[c.ID], server); ok {
+	ids := append(known.on(server), c.servers[server].copysets...)
+	slices.Sort(ids)
+	for _, id := range slices.Compact(ids) {
+		record, exists := known.copyset(id)
+		if i, ok := instructionFor(record, c.reported[id], server); exists && ok {
 			list = append(list, i)
 		}
 	}

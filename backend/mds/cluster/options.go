@@ -32,22 +32,22 @@ type Options struct {
 	// BalanceEvery is the time between two looks at whether replicas should move to make the cluster
 	// better. Default 5 s, negative for never.
 	BalanceEvery time.Duration
-	// Auto makes the first copysets without being asked.
+	// Auto makes copysets without being asked.
 	Auto AutoCopysets
 	// Survey asks a chunkserver how it is. If it is set, somebody will call Cluster.Survey, once, and chunks are
 	// not placed before that ends.
 	Survey func(context.Context, backend.ServerID) (backend.Report, error)
 }
 
-// AutoCopysets says which copysets to create in a cluster that has none.
+// AutoCopysets says which copysets to create: the first ones, and more as the cluster grows.
 type AutoCopysets struct {
 	// MinServers must be online before copysets are created; 0 for never.
 	MinServers int
 	// MinMachines is on how many machines these servers must be before the first copysets are created.
 	MinMachines int
-	// Replicas of each copyset. Default 3.
+	// Replicas of each of the first copysets. Default 3. Later ones have as many as these.
 	Replicas int
-	// Count of copysets in all, 0 for as many as the disks need.
+	// Count of copysets in all, 0 for as many as the disks need. Copysets are never removed.
 	Count int
 }
 

@@ -139,7 +139,6 @@ func TestExplainNamesEveryServer(t *testing.T) {
 	}
 }
 
-// Chunks never leave their copyset, so this is decided for ever.
 func TestLargeDisksGetMoreCopysets(t *testing.T) {
 	for free, want := range map[int64]int{100 << 30: 6, 8 << 40: 32, 100 << 40: 60} {
 		m := newCluster(t, store.NewMemory(), newClock(), cluster.Options{Auto: cluster.AutoCopysets{MinServers: 3}})

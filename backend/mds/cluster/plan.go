@@ -28,6 +28,18 @@ type lead struct {
 	since  time.Time
 }
 
+// noteLeader keeps since when a server leads. The first leader of an added copyset has no clients yet, so it need not
+// rest before the leaderships are balanced. Call it with mu held.
+func (c *Cluster) noteLeader(known *topology, id backend.CopysetID, now lead) {
+	if c.leads[id].server == now.server {
+		return
+	}
+	if record, _ := known.copyset(id); !record.Started && id > c.first {
+		now.since = time.Time{}
+	}
+	c.leads[id] = now
+}
+
 // situation is the cluster as the scheduler sees it. Call it with mu held; what it returns stays valid.
 func (c *Cluster) situation(v *view) schedule.View {
 	s := schedule.View{Now: c.now(), Servers: make([]schedule.Server, len(v.servers)), Copysets: make([]schedule.Copyset, len(v.copysets))}

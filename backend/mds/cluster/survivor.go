@@ -33,6 +33,7 @@ func (c *Cluster) Recover(ctx context.Context, id backend.CopysetID, confirmed b
 		return found, err
 	}
 	record.Survivor, record.Lost = found.Survivor, found.Lost
+	record.Started = true // lost founders that return must not found it again
 	if err := c.save(ctx, nil, []store.Copyset{record}); err != nil {
 		return found, fmt.Errorf("recover %s: %w", id, err)
 	}
@@ -67,7 +68,7 @@ func (rs replicas) recovery(record store.Copyset, alive func(backend.ServerID) b
 		}
 	}
 	switch {
-	case !record.Started:
+	case !record.Started && !slices.ContainsFunc(record.Peers, func(id backend.ServerID) bool { return !alive(id) }):
 		return r, fmt.Errorf("%w: %s is new and has no data", backend.ErrInvalid, record.ID)
 	case 2*left > votes:
 		return r, fmt.Errorf("%w: %s needs no recovery: %d of its %d replicas are well", backend.ErrInvalid, record.ID, left, votes)

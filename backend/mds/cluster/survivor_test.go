@@ -53,7 +53,9 @@ func TestSurvivorHasTheLongestLogOfThoseThatAreWell(t *testing.T) {
 		{"the one that is left is from a backup", []backend.ServerID{1}, replicas{1: old}, nil, backend.Recovery{}},
 		{"the one that is left was given up before", []backend.ServerID{1}, replicas{1: well(50, 49)},
 			func(c *store.Copyset) { c.Lost = []backend.ServerID{1} }, backend.Recovery{}},
-		{"a new copyset", []backend.ServerID{1}, replicas{1: well(50, 49)}, func(c *store.Copyset) { c.Started = false }, backend.Recovery{}},
+		{"two founders of a new copyset are dead", []backend.ServerID{1}, replicas{1: well(2, 0)}, func(c *store.Copyset) { c.Started = false },
+			backend.Recovery{Survivor: 1, Lost: []backend.ServerID{2, 3}, Has: 1}},
+		{"a new copyset", []backend.ServerID{1, 2, 3}, replicas{1: well(50, 49)}, func(c *store.Copyset) { c.Started = false }, backend.Recovery{}},
 	} {
 		c := record
 		if tc.record != nil {

@@ -2,7 +2,7 @@ package cluster
 
 import (
 	"cmp"
-	"slices"
+	"sort"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
@@ -14,16 +14,18 @@ type view struct {
 	servers  []backend.ServerInfo // by id
 	copysets []store.Copyset      // by id
 	last     backend.CopysetID    // that was given out
+	first    backend.CopysetID    // see Cluster.first
 	reported map[backend.CopysetID]replicas
 }
 
 // replicas are the replicas of one copyset, as their chunkservers last reported them.
 type replicas map[backend.ServerID]*replica
 
-func (v *view) server(id backend.ServerID) backend.ServerInfo {
-	i, ok := slices.BinarySearchFunc(v.servers, id, func(s backend.ServerInfo, id backend.ServerID) int { return cmp.Compare(s.ID, id) })
+// server is called for every replica of the cluster when a segment is placed, so it copies nothing.
+func (v *view) server(id backend.ServerID) *backend.ServerInfo {
+	i, ok := sort.Find(len(v.servers), func(i int) int { return cmp.Compare(id, v.servers[i].ID) })
 	if !ok {
-		return backend.ServerInfo{}
+		return new(backend.ServerInfo)
 	}
-	return v.servers[i]
+	return &v.servers[i]
 }

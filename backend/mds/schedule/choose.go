@@ -40,6 +40,8 @@ func (p *planner) take(c *copyset, out, in *server, n Need) {
 	c.moved = true
 	out.weight -= c.weight
 	in.weight += c.weight
+	out.held, out.bytes = out.held-1, out.bytes-c.Bytes
+	in.held, in.bytes = in.held+1, in.bytes+c.Bytes
 	in.coming += c.Bytes
 	in.gets++
 	c.leader.sends++

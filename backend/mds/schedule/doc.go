@@ -20,7 +20,7 @@
 //   - Only the replacement of a lost or retiring server can leave a copyset on fewer machines, and only if no other
 //     machine can take the replica. Apart from that, a step gives up a zone only to gain a machine.
 //   - Nothing goes to a server that would be above NoReplicas with all that is on its way.
-//   - A move for space leaves the server that gets the replica no fuller than the one that gives it. So the sum of
+//   - A move for space leaves the server that gets the replica hardly fuller than the one that gives it. So the sum of
 //     the squares of how full servers are falls with each move: moves end, and nothing goes back and forth.
 //   - A server sends and receives few copies at a time, and those that are under way count.
 //   - If a third of the servers fall silent at once, the cause is probably not in their disks: nothing is

@@ -120,6 +120,9 @@ type server struct {
 	// capacity is never 0, and weight is that of all copysets that it shall hold.
 	capacity, weight float64
 	copysets         []*copyset
+	// After the steps so far, it holds so many replicas with so many bytes.
+	held  int
+	bytes int64
 	// coming and going are the bytes of the replicas that it gets and that leave it. It gets and sends so many
 	// copies now, and so many replicas are leaving it.
 	coming, going        int64
@@ -159,8 +162,10 @@ func (c *copyset) heard() (n int) {
 }
 
 // canSpare says that all other replicas are well, so that it takes no risk to replace that of out for the better.
-func (c *copyset) canSpare(out *server) bool {
-	return c.canChange() && !slices.ContainsFunc(c.peers, func(s *server) bool {
+func (c *copyset) canSpare(out *server) bool { return c.canChange() && c.othersAreWell(out) }
+
+func (c *copyset) othersAreWell(out *server) bool {
+	return !slices.ContainsFunc(c.peers, func(s *server) bool {
 		return s != out && (s.State == Gone || s.State == Silent || slices.Contains(c.Behind, s.ID))
 	})
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// spread moves replicas from the fullest servers to emptier ones. The one that gets a replica is then no fuller
+// spread moves replicas from the fullest servers to emptier ones. The one that gets a replica is then hardly fuller
 // than the one that had it.
 func (p *planner) spread() {
 	full := slices.Clone(p.servers)
@@ -50,37 +50,61 @@ func (p *planner) isWorthAMove(from, to *server) bool {
 	return from.fillWith(0)-to.fillWith(0) >= least*p.replica
 }
 
-// giveAway moves one replica to the emptiest server that can take any. Of several, it takes the one that makes
-// the two servers most equal, and rather one that others lead: to hand over costs their clients a moment.
-// Those that are as full as limit wait for a better place, which will be free soon.
+// giveAway moves one replica to the emptiest server that can take any. Those that are as full as limit wait for a
+// better place, which will be free soon.
 func (p *planner) giveAway(from *server, free []*server, limit float64) {
 	for _, to := range free {
 		if !p.isWorthAMove(from, to) || to.fillWith(0) >= limit {
 			return
 		}
-		equal := (from.fillWith(0) - to.fillWith(0)) / (1/from.capacity + 1/to.capacity)
-		var best *copyset
-		least := 0.0
-		for _, c := range from.copysets {
-			if !c.canSpare(from) || c.leader.sends >= p.Improvements || to.fillWith(c.weight) > from.fillWith(-c.weight)+1e-9 {
-				continue
-			}
-			if !to.canTake(c, p.Improvements) || c.sharing(to, from) > c.sharing(from, from) {
-				continue
-			}
-			off := max(equal-c.weight, c.weight-equal)
-			if c.leader == from {
-				off += equal
-			}
-			if best == nil || off < least {
-				best, least = c, off
-			}
-		}
-		if best != nil {
+		if best := p.bestGift(from, to); best != nil {
 			p.take(best, from, to, Space)
 			from.leaving++
 			p.spreading = true
 			return
 		}
 	}
+}
+
+// overshoot is the part of a replica by which a move may go too far, because disks of one size never report exactly
+// the same capacity. With any value below a half, each move makes the servers more equal.
+const overshoot = 0.1
+
+// bestGift returns the replica that makes two servers most equal, and rather one that others lead: to hand over costs
+// their clients a moment. It is nil if none can move now.
+//
+// Empty copysets have a weight too, but to move them spreads no data. So a replica is passed over if another one evens
+// out the data twice as well, even if that one is busy. And one that evens out no data must even out the numbers of
+// replicas.
+func (p *planner) bestGift(from, to *server) (best *copyset) {
+	fits := func(c *copyset) bool {
+		weight := (1 - overshoot) * c.weight
+		return c.leader != nil && c.othersAreWell(from) && to.fillWith(weight) <= from.fillWith(-weight) &&
+			to.canTake(c, p.Improvements) && c.sharing(to, from) <= c.sharing(from, from)
+	}
+	// To move this much weight, or data, would make the two equal.
+	both := 1/from.capacity + 1/to.capacity
+	equal := (from.fillWith(0) - to.fillWith(0)) / both
+	equalData := (float64(from.bytes)/from.capacity - float64(to.bytes)/to.capacity) / both
+	gain := func(c *copyset) float64 { return max(float64(c.Bytes)*(2*equalData-float64(c.Bytes)), 0) }
+	hasMore := (float64(from.held)-1+overshoot)/from.capacity >= (float64(to.held)+1-overshoot)/to.capacity
+	most, least := 0.0, 0.0
+	for _, c := range from.copysets {
+		if gain(c) > most && fits(c) {
+			most = gain(c)
+		}
+	}
+	for _, c := range from.copysets {
+		if !c.canChange() || c.leader.sends >= p.Improvements || gain(c) < most/2 || gain(c) == 0 && !hasMore || !fits(c) {
+			continue
+		}
+		off := math.Abs(equal - c.weight)
+		if c.leader == from {
+			off += equal
+		}
+		if best == nil || off < least {
+			best, least = c, off
+		}
+	}
+	return best
 }

@@ -97,6 +97,7 @@ func (p *planner) weigh(replicas int) {
 		for _, s := range c.peers {
 			sum += c.weight - least
 			s.weight += c.weight
+			s.held, s.bytes = s.held+1, s.bytes+c.Bytes
 			s.copysets = append(s.copysets, c)
 		}
 	}

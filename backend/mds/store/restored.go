@@ -46,18 +46,19 @@ func PutRestored(tx Txn, r *Restored) error {
 
 // How many ids a restore skips, for each history that it leaves behind. Nobody knows how many were
 // given out after the backup, so these are far more than a cluster uses in a day. Servers and
-// copysets are few, and people read their ids.
+// copysets are few, and people read their ids, but a cluster that grows may create all its copysets in a day.
 const (
-	skippedIDs     = 1 << 20
-	skippedOpens   = 1 << 32
-	skippedChunks  = 1 << 32
-	skippedServers = 1000
+	skippedIDs      = 1 << 20
+	skippedOpens    = 1 << 32
+	skippedChunks   = 1 << 32
+	skippedServers  = 1000
+	skippedCopysets = 20000
 )
 
 var skippedByRestore = map[Counter]uint64{
 	VolumeIDs: skippedIDs, DirectoryIDs: skippedIDs, RecordVersions: skippedIDs,
 	SessionIDs: skippedOpens, ChunkIDs: skippedChunks,
-	ServerIDs: skippedServers, CopysetIDs: skippedServers, MemberIDs: skippedServers,
+	ServerIDs: skippedServers, CopysetIDs: skippedCopysets, MemberIDs: skippedServers,
 }
 
 // Renew makes a copy of a group's metadata the first state of a new group, for Found. backupAt is when
