@@ -152,6 +152,8 @@ type ReplicaStatus struct {
 	// Bytes is what the chunks take on the disk. Load is how many operations the replica serves in a second.
 	Bytes int64
 	Load  float64
+	// StateFill is how much of its limit on chunk files the copyset uses. Above 1 it refuses snapshots of volumes.
+	StateFill float64
 	// LogFull: the copyset cannot agree on anything, because no majority has space for the log.
 	LogFull bool
 	// Lost are the first ranges of which no replica has a good copy.

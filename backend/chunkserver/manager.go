@@ -34,6 +34,7 @@ type replicaManager struct {
 	snaps    *snapshotter
 	scrubs   *scrubber
 	steering *steering
+	version  *clusterVersion
 }
 
 // openReplicas opens the replicas in the data directory. A damaged one is not opened, but reported
@@ -130,13 +131,14 @@ func (m *replicaManager) host(rec hostedRecord, p past) error {
 		FS: m.fs, Dir: m.dir.copysetDir(id), Peers: m.peers,
 		Heartbeat:     m.opts.Heartbeat,
 		TrailingBytes: m.snaps.trailingBytes, TrailingWithin: m.snaps.trailingWithin,
-		LeaderChanged: m.leaderChanged,
-		Claimed:       m.steering.claimed,
-		Failed:        m.replicaFailed,
-		Mended:        m.scrubs.countMended,
-		Throttle:      copyPace{m.pace, id},
-		Unfenced:      m.opts.Unfenced,
-		Logger:        m.log,
+		LeaderChanged:  m.leaderChanged,
+		Claimed:        m.steering.claimed,
+		Failed:         m.replicaFailed,
+		Mended:         m.scrubs.countMended,
+		Throttle:       copyPace{m.pace, id},
+		ClusterVersion: m.version.known.Load,
+		Unfenced:       m.opts.Unfenced,
+		Logger:         m.log,
 	})
 	if err != nil {
 		return err

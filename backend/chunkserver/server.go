@@ -65,7 +65,7 @@ func newServer(fsys disk.FS, o Options) *Server {
 	s.scrubs = &scrubber{core: c, space: s.space, version: s.version}
 	s.steering = &steering{core: c, space: s.space, watch: s.watch}
 	s.steering.init()
-	s.manager = &replicaManager{core: c, pace: s.pace, space: s.space, snaps: s.snaps, scrubs: s.scrubs, steering: s.steering}
+	s.manager = &replicaManager{core: c, pace: s.pace, space: s.space, snaps: s.snaps, scrubs: s.scrubs, steering: s.steering, version: s.version}
 	s.registrar = &registrar{core: c, manager: s.manager, metadata: s.metadata}
 	s.executor = &executor{core: c, manager: s.manager, pace: s.pace, slots: make(chan struct{}, tasksAtOnce)}
 	s.reporter = &reporter{

@@ -93,9 +93,6 @@ func (r *Replica) List(after, upTo backend.ChunkID, n int) (chunks []backend.Own
 	return chunks, false, nil
 }
 
-// maxMapBytes bounds the maps of the layers of a copyset, so that they fit into a raft snapshot.
-const maxMapBytes = 96 << 20
-
 // Versions returns for each volume the highest version that a step has named. It goes through the log, so
 // it also shows that the copyset takes changes. Only the leader serves it.
 func (r *Replica) Versions(ctx context.Context) (map[backend.VolumeID]uint32, error) {
@@ -111,8 +108,8 @@ func (r *Replica) Step(ctx context.Context, s backend.SnapshotStep) error {
 		return err
 	}
 	if s.Kind == backend.StepPrepare {
-		if r.state.Chunks.MapBytes() > maxMapBytes {
-			return fmt.Errorf("%w: %v has too many chunks that have changed between snapshots: remove some snapshots", backend.ErrNoSpace, r.opts.ID)
+		if err := r.checkStateRoom(); err != nil {
+			return err
 		}
 		r.prop.delay(r.ctx, s)
 	}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
-	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
@@ -190,7 +189,5 @@ func decodeConfiguration(raw []byte) (conf raft.Configuration, err error) {
 	}()
 	return raft.DecodeConfiguration(raw), nil
 }
-
-const _ = uint(raftnet.MaxSnapshotBytes - state.MaxBytes) // it can be sent
 
 var byteOrder = binary.LittleEndian

@@ -23,6 +23,7 @@ func LogEnd(fsys disk.FS, dir string, log interface{ LastIndex() (uint64, error)
 func (r *Replica) Status() backend.ReplicaStatus {
 	s := backend.ReplicaStatus{Copyset: r.opts.ID, State: backend.ReplicaOK, Applied: r.applied.Load(), NewestChunk: r.state.Chunks.NewestID()}
 	s.LogFull, s.Lost = r.logFull.Load(), r.repairs.lost.ranges()
+	s.StateFill = r.stateFill()
 	s.Leader, s.Term = r.node.Leader()
 	if r.installing.Load() || r.installs.unfinished() || r.failed.Load() != nil {
 		s.State = backend.ReplicaCatchingUp

@@ -3653,6 +3653,7 @@ type ReplicaReport struct {
 	// See backend.ReplicaStatus.
 	LogFull       bool         `protobuf:"varint,22,opt,name=log_full,json=logFull,proto3" json:"log_full,omitempty"`
 	Lost          []*LostRange `protobuf:"bytes,23,rep,name=lost,proto3" json:"lost,omitempty"`
+	StateFill     float64      `protobuf:"fixed64,24,opt,name=state_fill,json=stateFill,proto3" json:"state_fill,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3790,6 +3791,13 @@ func (x *ReplicaReport) GetLost() []*LostRange {
 		return x.Lost
 	}
 	return nil
+}
+
+func (x *ReplicaReport) GetStateFill() float64 {
+	if x != nil {
+		return x.StateFill
+	}
+	return 0
 }
 
 // LostRange is a backend.LostRange.
@@ -7378,7 +7386,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	" \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12\x16\n" +
 	"\x06server\x18\x0f \x01(\rR\x06server\x12\x18\n" +
 	"\amachine\x18\x10 \x01(\tR\amachine\x12\x18\n" +
-	"\aprogram\x18\x11 \x01(\tR\aprogram\"\xb1\x03\n" +
+	"\aprogram\x18\x11 \x01(\tR\aprogram\"\xd0\x03\n" +
 	"\rReplicaReport\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -7395,7 +7403,9 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x05bytes\x18\x14 \x01(\x03R\x05bytes\x12\x12\n" +
 	"\x04load\x18\x15 \x01(\x01R\x04load\x12\x19\n" +
 	"\blog_full\x18\x16 \x01(\bR\alogFull\x12/\n" +
-	"\x04lost\x18\x17 \x03(\v2\x1b.curve.nbd.mds.v1.LostRangeR\x04lost\"\xad\x01\n" +
+	"\x04lost\x18\x17 \x03(\v2\x1b.curve.nbd.mds.v1.LostRangeR\x04lost\x12\x1d\n" +
+	"\n" +
+	"state_fill\x18\x18 \x01(\x01R\tstateFill\"\xad\x01\n" +
 	"\tLostRange\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05chunk\x18\x02 \x01(\x04R\x05chunk\x12!\n" +

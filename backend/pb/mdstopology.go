@@ -91,6 +91,7 @@ func ReplicaOf(s backend.ReplicaStatus) *ReplicaReport {
 		Copyset: uint32(s.Copyset), State: string(s.State), Leader: uint32(s.Leader), Term: s.Term,
 		Voters: each.ID[uint32](s.Voters), Learners: each.ID[uint32](s.Learners), Committed: s.Committed, Applied: s.Applied, LogEnd: s.LogEnd,
 		NewestChunk: uint64(s.NewestChunk), BehindSinceNs: NsOf(s.BehindSince), Bytes: s.Bytes, Load: s.Load, LogFull: s.LogFull, Lost: lostRangesOf(s.Lost),
+		StateFill: s.StateFill,
 	}
 }
 
@@ -102,7 +103,7 @@ func (m *ReplicaReport) ToBackend() backend.ReplicaStatus {
 		Voters: each.ID[backend.ServerID](m.GetVoters()), Learners: each.ID[backend.ServerID](m.GetLearners()),
 		Committed: m.GetCommitted(), Applied: m.GetApplied(), LogEnd: m.GetLogEnd(),
 		NewestChunk: backend.ChunkID(m.GetNewestChunk()), BehindSince: TimeOf(m.GetBehindSinceNs()),
-		Bytes: m.GetBytes(), Load: m.GetLoad(), LogFull: m.GetLogFull(), Lost: lostRanges(m.GetLost()),
+		Bytes: m.GetBytes(), Load: m.GetLoad(), LogFull: m.GetLogFull(), Lost: lostRanges(m.GetLost()), StateFill: m.GetStateFill(),
 	}
 }
 

@@ -94,13 +94,15 @@ func newIncarnation() uint64 {
 
 // Limits. Bytes are of message bodies unless said otherwise.
 const (
-	// maxPeers bounds the peers that others can make a Net remember.
-	maxPeers = 1024
+	// maxPeers bounds the peers that others can make a Net remember. An MDS registers as many chunkservers.
+	maxPeers = 4096
 	// maxControlBody is the largest control message: a ping of maxPingEntries.
 	maxControlBody = pingHeadBytes + maxPingEntries*pingEntryBytes
 	maxPingEntries = 1 << 15
-	// MaxSnapshotBytes bounds a raft snapshot: metadata, not chunks.
-	MaxSnapshotBytes = 256 << 20
+	// maxSnapshot bounds a raft snapshot, whose file has its size in 32 bits: metadata, not chunks.
+	// MaxSnapshotBytes is the most that a peer of release 2 takes.
+	maxSnapshot      int64 = 1<<32 - 1
+	MaxSnapshotBytes       = 256 << 20
 	// maxSnapshotBody is the most that one message holds, maxSnapshotPart the size of a part.
 	maxSnapshotBody = 8 << 20
 	maxSnapshotPart = 1 << 20

@@ -36,6 +36,8 @@ type peer struct {
 	// slow, if longer than Suspect, is the silence after which the peer is suspected until
 	// slowUntil. Only the pinging goroutine uses them.
 	slow, slowUntil instant
+	// unasked: the last full ping, and all since, had no entry of a group. Only the pinging goroutine uses it.
+	unasked bool
 	// seq numbers the pings to it.
 	seq atomic.Uint64
 	// control and data are the links to it, nil while they are down.

@@ -41,7 +41,10 @@ func (p *peer) ping() {
 			pinged = now
 		}
 		if l := p.control.Load(); l != nil {
-			scratch = p.sendPing(l, full, scratch)
+			was := p.isBystander()
+			if scratch = p.sendPing(l, full, scratch); was && !p.isBystander() {
+				timer.Reset(beat.Until(n.opts.Ping)) // before the new lease runs out
+			}
 		}
 	}
 }
@@ -67,6 +70,7 @@ func (p *peer) sendPing(l *link, full bool, b []byte) []byte {
 		}
 	}
 	if full || count > 0 {
+		p.unasked = count == 0
 		n.stats.pings.Add(1)
 		l.send(head{kind: typePing, id: seq}, endEntries(b))
 	}

@@ -29,6 +29,15 @@ func (n *Net) rests(now instant) bool {
 	return n.opts.Rest > 0 && now-instant(n.activity.at.Load()) > instant(restAfter*n.opts.Rest)
 }
 
+// manyPeers is the size of a cluster above which most peers share no group with this server.
+const manyPeers = 16
+
+// isBystander says that no lease of this server depends on the peer, and that pings to all such peers would cost
+// much. It is pinged as if this server rested.
+func (p *peer) isBystander() bool {
+	return p.unasked && p.net.opts.Rest > 0 && len(*p.net.peers.Load()) > manyPeers
+}
+
 // pace says whether a ping is due, and when to look again. The last one was sent at pinged.
 //
 // Peers need not agree on resting, because answers end a silence as well as pings do. A peer that pings
@@ -36,7 +45,7 @@ func (n *Net) rests(now instant) bool {
 func (p *peer) pace(now, pinged instant) (due bool, next time.Duration) {
 	o := &p.net.opts
 	switch {
-	case !p.net.rests(now), p.lastHeard < pinged, p.silence > instant(3*o.Ping):
+	case !p.net.rests(now) && !p.isBystander(), p.lastHeard < pinged, p.silence > instant(3*o.Ping):
 		return true, o.Ping
 	case p.hurries.Load():
 		return now-pinged >= instant(o.Rest), o.Ping

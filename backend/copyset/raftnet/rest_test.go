@@ -4,11 +4,21 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
 func TestPingsSlowDownOnlyWhileNobodyNeedsThem(t *testing.T) {
 	const ping, rest, now = 30 * time.Millisecond, 200 * time.Millisecond, instant(time.Hour)
+	busyAmong := func(p *peer, n backend.ServerID, unasked bool) {
+		peers := map[backend.ServerID]*peer{}
+		for id := range n {
+			peers[id] = p
+		}
+		p.net.peers.Store(&peers)
+		p.net.activity.note()
+		p.unasked = unasked
+	}
 	for _, tc := range []struct {
 		name   string
 		change func(*peer)
@@ -21,6 +31,9 @@ func TestPingsSlowDownOnlyWhileNobodyNeedsThem(t *testing.T) {
 		{"no answer", func(p *peer) { p.lastHeard = now.add(-rest) }, true, ping},
 		{"the peer has clients", func(p *peer) { p.hurries.Store(true) }, false, ping},
 		{"the peer had clients, and is late", func(p *peer) { p.hurries.Store(true); p.silence = instant(4 * ping) }, true, ping},
+		{"a read, and one of few peers is in no group", func(p *peer) { busyAmong(p, 8, true) }, true, ping},
+		{"a read, and one of many peers is in no group", func(p *peer) { busyAmong(p, 299, true) }, true, rest},
+		{"a read, and one of many peers follows", func(p *peer) { busyAmong(p, 299, false) }, true, ping},
 		{"never rests", func(p *peer) { p.net.opts.Rest = 0 }, true, ping},
 	} {
 		p := &peer{net: &Net{opts: Options{Ping: ping, Rest: rest}}, lastHeard: now}

@@ -271,7 +271,7 @@ func TestSnapshotArrivesWhole(t *testing.T) {
 	if p.nets[0].peer(2).data.Load() != data {
 		t.Error("the data link broke")
 	}
-	req := &raft.InstallSnapshotRequest{Size: MaxSnapshotBytes + 1}
+	req := &raft.InstallSnapshotRequest{Size: maxSnapshot + 1}
 	if err := p.groups[0].InstallSnapshot("2", "2", req, &raft.InstallSnapshotResponse{}, bytes.NewReader(nil)); !errors.Is(err, backend.ErrInvalid) {
 		t.Errorf("too large a snapshot: %v", err)
 	}

@@ -19,8 +19,8 @@ import (
 
 // InstallSnapshot implements raft.Transport.
 func (g *Group) InstallSnapshot(id raft.ServerID, _ raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	if args.Size > MaxSnapshotBytes || len(args.Configuration) > maxConfigBytes {
-		return fmt.Errorf("%w: raft snapshot of %d bytes with a configuration of %d, at most %d and %d", backend.ErrInvalid, args.Size, len(args.Configuration), MaxSnapshotBytes, maxConfigBytes)
+	if args.Size > maxSnapshot || len(args.Configuration) > maxConfigBytes {
+		return fmt.Errorf("%w: raft snapshot of %d bytes with a configuration of %d, at most %d and %d", backend.ErrInvalid, args.Size, len(args.Configuration), maxSnapshot, maxConfigBytes)
 	}
 	if args.Size <= maxSnapshotBody {
 		l, err := g.net.dataLink(ParsePeer(id), appendTimeout, g.closed)
@@ -104,8 +104,8 @@ type parts struct {
 
 // addPart keeps a part. The caller must not use body afterwards.
 func (in *inboundLink) addPart(h head, body []byte) error {
-	if in.parts.size += int64(len(body)); in.parts.size > MaxSnapshotBytes {
-		return fmt.Errorf("%w: raft snapshot of more than %d bytes", errWire, MaxSnapshotBytes)
+	if in.parts.size += int64(len(body)); in.parts.size > maxSnapshot {
+		return fmt.Errorf("%w: raft snapshot of more than %d bytes", errWire, maxSnapshot)
 	}
 	in.parts.list = append(in.parts.list, body)
 	in.link.send(head{kind: typeSnapshotPartAnswer, id: h.id}, appendVoteAnswer(nil, 0, true))

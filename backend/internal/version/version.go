@@ -37,6 +37,8 @@ var (
 	Digests   = Feature{Name: "digests", Since: Release2, Optional: true}
 	// WriteOnce changes only the format of a chunkserver's own directory. Until it is used, an upgrade can be undone.
 	WriteOnce = Feature{Name: "places", Since: Current}
+	// LargeState is a raft snapshot of more than 256 MiB.
+	LargeState = Feature{Name: "large raft snapshots", Since: Current}
 )
 
 // Missing returns the error for a server that lacks the feature.
@@ -52,6 +54,7 @@ func Lacking(version uint32) (names []string) {
 	}{
 		{Snapshots, "snapshots"}, {Clones, "clones"}, {Reverts, "rollbacks without a copy"},
 		{Digests, "the comparison of replicas"}, {WriteOnce, "writing large payloads only once"},
+		{LargeState, "snapshots of copysets above 3 TiB"},
 	} {
 		if version < f.Since {
 			names = append(names, f.text)

@@ -16,7 +16,8 @@ const (
 	fitGood fitness = iota
 	// fitDegraded: a majority of the peers is at work.
 	fitDegraded
-	// fitCramped: a peer is above schedule.NoChunks, but a majority is at work and has space.
+	// fitCramped: a peer is above schedule.NoChunks, or the copyset is near its limit on chunk files, but a
+	// majority is at work and has space.
 	fitCramped
 	// fitDown: no majority is at work, or it was added and has had no leader yet.
 	// Chunks are placed here only if all copysets are down: their writes wait for the servers to come back.
@@ -61,6 +62,9 @@ func (v *view) fittestCopysets() ([]backend.CopysetID, error) {
 		fit := v.fitness(record.Peers)
 		if !record.Started && record.ID > v.first { // its servers may not reach each other
 			fit = max(fit, fitDown)
+		}
+		if v.reported[record.ID].stateFill() >= nearLimit {
+			fit = max(fit, fitCramped)
 		}
 		if fit < best {
 			best, ids = fit, ids[:0]

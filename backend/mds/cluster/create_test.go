@@ -46,6 +46,7 @@ func TestAChosenNumberOfCopysetsStaysUntilItIsRaised(t *testing.T) {
 	s := newSmallSite(t, count(2, 3))
 	s.addMachines(6, 1, smallDisk)
 	s.wantCopysets("with nine disks", 2)
+	wantWarning(t, s.m, "some of the 9 chunkservers stay empty")
 	s.restart(count(9, 1))
 	s.wantCopysets("with a larger number, and another replication factor", 9)
 	s.restart(count(4, 3))

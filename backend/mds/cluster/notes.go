@@ -11,5 +11,6 @@ func (c *Cluster) Notes() backend.ClusterNotes {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return backend.ClusterNotes{Awaited: c.awaited(c.view())}
+	v := c.view()
+	return backend.ClusterNotes{Awaited: c.awaited(v), Warnings: c.limitWarnings(v)}
 }

@@ -72,15 +72,23 @@ func (f *fleet) awaitShares(n int, data int64) {
 	for ; ; time.Sleep(time.Second) {
 		servers, err := f.meta.Servers(f.t.Context())
 		must(f.t, err)
+		copysets, err := f.meta.Copysets(f.t.Context())
+		must(f.t, err)
+		held := map[backend.ServerID]int64{} // without the raft log
+		for _, c := range copysets {
+			for id, r := range c.Replicas {
+				held[id] += r.Bytes
+			}
+		}
 		used, replicas, table := 0.0, 0.0, ""
 		for _, s := range servers {
-			used, replicas = used+float64(s.UsedBytes), replicas+float64(s.Copysets)
-			table += fmt.Sprintf("\n%s: %d MiB, %d replicas, leads %d", s.ID.Name(), s.UsedBytes>>20, s.Copysets, s.Leaders)
+			used, replicas = used+float64(held[s.ID]), replicas+float64(s.Copysets)
+			table += fmt.Sprintf("\n%s: %d MiB, %d replicas, leads %d", s.ID.Name(), held[s.ID]>>20, s.Copysets, s.Leaders)
 		}
 		near := func(own, all float64) bool { return math.Abs(own*float64(n)/all-1) <= 0.15 }
 		even := len(servers) == n && used >= float64(3*data) && replicas >= float64(6*n)
 		for _, s := range servers {
-			even = even && s.State == backend.ServerOnline && (s.Leaders > 0 || n == 3) && near(float64(s.UsedBytes), used) && near(float64(s.Copysets), replicas)
+			even = even && s.State == backend.ServerOnline && (s.Leaders > 0 || n == 3) && near(float64(held[s.ID]), used) && near(float64(s.Copysets), replicas)
 		}
 		if even {
 			f.t.Logf("after %v:%s", time.Since(began).Round(time.Second), table)

@@ -30,6 +30,8 @@ type Chunks struct {
 	byID map[backend.ChunkID]ChunkInfo
 	// newest is the highest id that was ever in byID, apart from layers.
 	newest backend.ChunkID
+	// mapWords is the sum of MapWords over byID.
+	mapWords int
 }
 
 func newChunkSet() *Chunks { return &Chunks{byID: make(map[backend.ChunkID]ChunkInfo)} }
@@ -57,6 +59,7 @@ func (s *Chunks) create(id backend.ChunkID, info ChunkInfo) {
 	defer s.mu.Unlock()
 	was, ok := s.byID[id]
 	info.gone, info.hidden = false, !ok || was.hidden
+	s.mapWords += MapWords(info.size) - MapWords(was.size)
 	s.byID[id] = info
 	if !IsLayer(id) {
 		s.newest = max(s.newest, id)
@@ -88,6 +91,7 @@ func (s *Chunks) publish(ids []backend.ChunkID) {
 		switch info, ok := s.byID[id]; {
 		case ok && info.gone:
 			delete(s.byID, id)
+			s.mapWords -= MapWords(info.size)
 		case ok:
 			info.hidden = false
 			s.byID[id] = info
@@ -128,7 +132,7 @@ func (s *Chunks) Clone() map[backend.ChunkID]ChunkInfo {
 
 func (s *Chunks) replace(with *Chunks) {
 	s.mu.Lock()
-	s.byID, s.newest = with.byID, max(s.newest, with.newest)
+	s.byID, s.mapWords, s.newest = with.byID, with.mapWords, max(s.newest, with.newest)
 	s.mu.Unlock()
 }
 
@@ -172,6 +176,7 @@ func decodeChunkSet(d *decoder) (*Chunks, error) {
 			return nil, d.Err
 		}
 		s.byID[backend.ChunkID(id)] = info
+		s.mapWords += MapWords(info.size)
 		if !IsLayer(backend.ChunkID(id)) {
 			s.newest = backend.ChunkID(id) // they are in order
 		}
@@ -179,12 +184,10 @@ func decodeChunkSet(d *decoder) (*Chunks, error) {
 	return s, d.Err
 }
 
-// MapBytes is what the maps of the layers take if each chunk gets one more.
-func (s *Chunks) MapBytes() (n int) {
+// Fill returns how much of its limits the set uses if each chunk gets one more layer: of maxMapBytes for the maps of
+// the layers, or of MaxChunks for the files, of which there may then be twice as many.
+func (s *Chunks) Fill(maxMapBytes int64) float64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	for _, info := range s.byID {
-		n += 8 * MapWords(info.size)
-	}
-	return n
+	return max(float64(8*s.mapWords)/float64(maxMapBytes), float64(2*len(s.byID))/MaxChunks)
 }

@@ -70,7 +70,7 @@ func (s *volumeSet) encode(to *Encoder) {
 }
 
 // maxVolumePages is how many pages a raft snapshot has room for.
-const maxVolumePages = MaxBytes / (pageVolumes / 8)
+const maxVolumePages = maxTableBytes / (pageVolumes / 8)
 
 func (s *volumeSet) decode(d *decoder) {
 	last := uint64(0)
