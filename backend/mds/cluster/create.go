@@ -51,6 +51,9 @@ func (c *Cluster) create(ctx context.Context, created []store.Copyset) error {
 		c.first = created[len(created)-1].ID
 	} else {
 		c.spread = c.now() // old replicas follow
+		for _, record := range created {
+			c.leads[record.ID] = lead{} // see noteLeader
+		}
 	}
 	c.mu.Unlock()
 	if err := c.save(ctx, nil, created); err != nil {

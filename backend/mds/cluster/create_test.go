@@ -28,6 +28,9 @@ func TestOldAndNewDataSpreadOverNewDisks(t *testing.T) {
 		s.addMachines(6, 1, smallDisk)
 		s.wantCopysets("with nine disks", 18)
 		s.wantEven("old data", (*siteDisk).used, 0.15)
+		if least, _ := s.shares((*siteDisk).leads); least == 0 {
+			t.Errorf("seed %d: a disk leads nothing when the replicas have moved", seed)
+		}
 		for id := range s.write(2 * segments) {
 			if id <= 6 {
 				t.Errorf("%v gets chunks before the new copysets have caught up", id)

@@ -268,7 +268,7 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 		if status.Leader == r.Server {
 			s.leads++
 			c.led[status.Copyset] = s.at
-			c.noteLeader(known, status.Copyset, lead{r.Server, s.at})
+			c.noteLeader(status.Copyset, lead{r.Server, s.at})
 		}
 		now := &replica{status: status, heartbeat: s.heartbeat, previous: previous}
 		now.compare(before[status.Copyset])

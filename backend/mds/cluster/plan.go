@@ -30,11 +30,12 @@ type lead struct {
 
 // noteLeader keeps since when a server leads. The first leader of an added copyset has no clients yet, so it need not
 // rest before the leaderships are balanced. Call it with mu held.
-func (c *Cluster) noteLeader(known *topology, id backend.CopysetID, now lead) {
-	if c.leads[id].server == now.server {
+func (c *Cluster) noteLeader(id backend.CopysetID, now lead) {
+	before, noted := c.leads[id]
+	if before.server == now.server {
 		return
 	}
-	if record, _ := known.copyset(id); !record.Started && id > c.first {
+	if noted && before.server == 0 {
 		now.since = time.Time{}
 	}
 	c.leads[id] = now
