@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"testing"
 	"time"
 
@@ -36,6 +37,11 @@ func TestClusterGrowsFromThreeToNine(t *testing.T) {
 	content := func(i int64) []byte { return bytes.Repeat([]byte{1, byte(i)}, piece/2) }
 	write := func(from, to int64) {
 		for i := from; i < to; i++ {
+			// A busy machine makes some disks look slow for a while, and a new segment would avoid them.
+			f.await("no chunkserver in trouble", func(ctx context.Context) bool {
+				servers, err := f.meta.Servers(ctx)
+				return err == nil && !slices.ContainsFunc(servers, func(s backend.ServerInfo) bool { return s.State != backend.ServerOnline })
+			})
 			must(t, bulk.Write(t.Context(), content(i), i*piece))
 		}
 	}
