@@ -7,7 +7,7 @@ GO ?= go
 PREFIX ?= /usr/local
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all test-faults test-kernel check vuln bench conformance fuzz build deb install gen clean
+.PHONY: help run test test-all test-faults test-kernel check vuln bench conformance fuzz build deb release install gen clean
 
 help:
 	@echo 'make run     build, serve ./data with a demo volume, print what to try; Ctrl-C stops'
@@ -22,6 +22,7 @@ help:
 	@echo 'make fuzz    every fuzz target for FUZZTIME ($(FUZZTIME)) each'
 	@echo 'make build   bin/curve-nbd'
 	@echo 'make deb     bin/curve-nbd_VERSION_ARCH.deb'
+	@echo 'make release .deb, .rpm and tarball for amd64 and arm64, with checksums, in bin/release'
 	@echo 'make install below PREFIX ($(PREFIX)), with systemd units and udev rule'
 	@echo 'make gen     regenerate code from .proto files'
 	@echo 'make clean   remove what was built (not ./data)'
@@ -31,6 +32,11 @@ build:
 
 deb:
 	@scripts/deb.sh bin
+
+release:
+	@rm -rf bin/release
+	@for arch in amd64 arm64; do GOARCH=$$arch scripts/package.sh bin/release deb rpm tar || exit; done
+	@cd bin/release && sha256sum curve-nbd* >SHA256SUMS
 
 install: build
 	@scripts/install.sh --prefix '$(PREFIX)'

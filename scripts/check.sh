@@ -25,7 +25,7 @@ formatted() {
 
 parsed() { # bash -n looks at one file only
   local script bad=0
-  for script in scripts/*.sh scripts/debian/p* scripts/kernel/init* .ci/run; do
+  for script in scripts/*.sh scripts/debian/p* scripts/rpm/* scripts/kernel/init* .ci/run; do
     bash -n "$script" || bad=1
   done
   return $bad

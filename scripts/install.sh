@@ -6,7 +6,8 @@
 #
 # The binary, the systemd units, the udev rule, completions for bash, zsh and fish and the
 # manual page go below the prefix, settings into /etc/curve, where what is there already stays. A gateway that
-# runs is replaced by a hand-over. Uninstalling leaves settings and volumes.
+# runs is replaced by a hand-over. Uninstalling leaves settings and volumes. If BINARY is for another
+# architecture, NATIVE_BINARY writes the completions and the manual page.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 
@@ -27,6 +28,8 @@ prefix=${prefix%/}
 : "${DESTDIR:=}" "${binary:=$here/../bin/curve-nbd}"
 
 units=(curve-nbd.service curve-nbd-map.service)
+servers=(curve-nbd-mds.service curve-nbd-chunkserver@.service)
+users=$prefix/lib/sysusers.d/curve-nbd.conf
 bin=$prefix/bin/curve-nbd
 unit_dir=$prefix/lib/systemd/system
 rule=$prefix/lib/udev/rules.d/60-curve-nbd.rules
@@ -53,12 +56,14 @@ place() { install -D -m "$1" "$2" "$DESTDIR$3"; }
 
 if [[ $uninstall ]]; then
   if live; then
+    [[ ! -d $etc/servers ]] || { echo "install.sh: this machine belongs to a cluster: run \`curve-nbd cluster leave\` first" >&2; exit 1; }
     # Volumes that are in use stop it here.
     if [[ -x $bin ]]; then "$bin" unmap --all --missing-ok; fi
     systemctl disable --now "${units[@]}" 2>/dev/null || true
   fi
   for unit in "${units[@]}"; do rm -f "$DESTDIR$unit_dir/$unit"; done
-  for file in "$bin" "$rule" "${completions[@]}" "$manual"; do rm -f "$DESTDIR$file"; done
+  for unit in "${servers[@]}"; do rm -rf "$DESTDIR$unit_dir/$unit"{,.d}; done
+  for file in "$bin" "$users" "$rule" "${completions[@]}" "$manual"; do rm -f "$DESTDIR$file"; done
   reload_managers
   exit 0
 fi
@@ -66,21 +71,24 @@ fi
 [[ -x $binary ]] || { echo "install.sh: there is no program $binary: make build" >&2; exit 1; }
 place 0755 "$binary" "$bin.new"
 mv -f "$DESTDIR$bin.new" "$DESTDIR$bin" # one that runs keeps its file
-for unit in "${units[@]}"; do
+for unit in "${units[@]}" "${servers[@]}"; do
   place 0644 /dev/null "$unit_dir/$unit"
   sed "s|@bindir@|$prefix/bin|" "$here/systemd/$unit" >"$DESTDIR$unit_dir/$unit"
 done
+for unit in "${servers[@]}"; do place 0644 "$here/systemd/server.conf" "$unit_dir/$unit.d/10-server.conf"; done
+place 0644 "$here/systemd/sysusers.conf" "$users"
 place 0644 "$here/udev/60-curve-nbd.rules" "$rule"
 for shell in "${!completions[@]}"; do
   place 0644 /dev/null "${completions[$shell]}"
-  "$binary" completion "$shell" >"$DESTDIR${completions[$shell]}"
+  "${NATIVE_BINARY:-$binary}" completion "$shell" >"$DESTDIR${completions[$shell]}"
 done
 place 0644 /dev/null "$manual"
-"$binary" man >"$DESTDIR$manual"
+"${NATIVE_BINARY:-$binary}" man >"$DESTDIR$manual"
 for file in curve-nbd.yaml curvetab; do
   [[ -e $DESTDIR$etc/$file ]] || place 0644 "$here/etc/$file" "$etc/$file"
 done
 reload_managers
+if live; then systemd-sysusers "$users"; fi
 if live && systemctl --quiet is-active curve-nbd.service; then
   systemctl reload curve-nbd.service
 elif live; then

@@ -1,8 +1,9 @@
-# Settings of curve-nbd: flags of its commands, see `curve-nbd serve --help`, with '_'
+# Settings of the gateway and of the commands: their flags, see `curve-nbd serve --help`, with '_'
 # for '-'. Flags and the environment (CURVE_DATA_DIR, ...) come first. After a change:
 # systemctl reload curve-nbd
 
-# Volumes in a directory of this machine; with mds, in a cluster instead.
+# Volumes are in a directory of this machine (data_dir) or in a cluster (mds), never both.
+# `curve-nbd cluster init` and `cluster join` make this change for you.
 data_dir: /var/lib/curve-nbd
 # mds: [10.0.0.1:6700]
 

@@ -55,14 +55,17 @@ func TestInstallScript(t *testing.T) {
 	i := installation{t, t.TempDir()}
 	i.must("--prefix", "/opt/curve", program)
 	settings := []string{"/etc/curve/curve-nbd.yaml", "/etc/curve/curvetab"}
-	want := append(slices.Clone(settings), "/etc/fish/completions/curve-nbd.fish", "/opt/curve/bin/curve-nbd", "/opt/curve/lib/systemd/system/curve-nbd-map.service",
-		"/opt/curve/lib/systemd/system/curve-nbd.service", "/opt/curve/lib/udev/rules.d/60-curve-nbd.rules",
+	const units = "/opt/curve/lib/systemd/system/curve-nbd"
+	want := append(slices.Clone(settings), "/etc/fish/completions/curve-nbd.fish", "/opt/curve/bin/curve-nbd",
+		units+"-chunkserver@.service", units+"-chunkserver@.service.d/10-server.conf", units+"-map.service",
+		units+"-mds.service", units+"-mds.service.d/10-server.conf", units+".service",
+		"/opt/curve/lib/sysusers.d/curve-nbd.conf", "/opt/curve/lib/udev/rules.d/60-curve-nbd.rules",
 		"/opt/curve/share/bash-completion/completions/curve-nbd", "/opt/curve/share/man/man8/curve-nbd.8",
 		"/opt/curve/share/zsh/site-functions/_curve-nbd")
 	if got := i.files(); !slices.Equal(got, want) {
 		t.Fatalf("installed %q, want %q", got, want)
 	}
-	for _, unit := range want[4:6] {
+	for _, unit := range []string{units + ".service", units + "-map.service", units + "-mds.service", units + "-chunkserver@.service"} {
 		if text := i.read(unit); strings.Contains(text, "@bindir@") || !strings.Contains(text, "/opt/curve/bin/curve-nbd ") {
 			t.Errorf("%s is of another program:\n%s", unit, text)
 		}

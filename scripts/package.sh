@@ -1,0 +1,78 @@
+#!/usr/bin/env bash
+# Builds packages of what install.sh installs, and prints their paths:
+#
+#   scripts/package.sh DIRECTORY deb|rpm|tar...
+#
+# GOARCH chooses the architecture. VERSION overrides what git says, COMPRESSION how a .deb is
+# compressed (xz), and MAINTAINER who answers for the packages. BINARY is packed rather than built.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+[[ $# -ge 2 ]] || { echo "usage: scripts/package.sh DIRECTORY deb|rpm|tar..." >&2; exit 2; }
+out=$1
+shift
+
+if [[ -z ${VERSION:-} ]]; then
+  # A tag vX.Y, or else what sorts below every version: date, number of commits, commit.
+  VERSION=$(git describe --tags --exact-match --match 'v[0-9]*' 2>/dev/null) ||
+    VERSION=0~git$(git log -1 --format=%cd --date=format:%Y%m%d).$(git rev-list --count HEAD).$(git rev-parse --short=8 HEAD)
+fi
+GOARCH=$(go env GOARCH) native=$(go env GOHOSTARCH)
+SOURCE_DATE_EPOCH=$(git log -1 --format=%ct 2>/dev/null || date +%s) # the same sources make the same package
+export GOARCH SOURCE_DATE_EPOCH CGO_ENABLED=0 VERSION=${VERSION#v} MAINTAINER=${MAINTAINER:-the curve-nbd authors}
+
+# nfpm is no tool of go.mod, which would pass its many modules on to the users of our library.
+nfpm_version=v2.45.2
+nfpm=$PWD/.cache/nfpm-$nfpm_version/nfpm
+[[ -x $nfpm ]] || GOARCH=$native GOBIN=${nfpm%/*} go install "github.com/goreleaser/nfpm/v2/cmd/nfpm@$nfpm_version"
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+umask 022
+build() { go build -trimpath -ldflags='-s -w' -o "$1" ./cmd/curve-nbd; }
+binary=${BINARY:-$work/curve-nbd}
+[[ -n ${BINARY:-} ]] || build "$binary"
+if [[ $GOARCH != "$native" ]]; then
+  export NATIVE_BINARY=$work/native
+  GOARCH=$native build "$NATIVE_BINARY"
+fi
+
+copy_docs() { find README.md CHANGELOG.md CONTRIBUTING.md DESIGN.md docs -name '*.md' -exec install -D -m 0644 {} "$1/{}" \;; }
+
+with_nfpm() { # with_nfpm FORMAT FILE
+  local root=$work/$1 doc=$work/$1/usr/share/doc/curve-nbd
+  DESTDIR=$root scripts/install.sh --prefix /usr "$binary"
+  # The program edits the files in /etc/curve. As configuration files of the package, they would
+  # make dpkg ask questions at an upgrade, so the package's scripts create them if they are missing.
+  mv "$root/etc/curve" "$root/usr/share/curve-nbd"
+  copy_docs "$doc"
+  if [[ $1 == deb ]]; then
+    install -m 0644 scripts/debian/copyright "$doc"
+  else
+    install -m 0644 LICENSE "$doc"
+    mv "$root"/usr/share/zsh/{vendor-completions,site-functions}
+  fi
+  {
+    sed "s|@compression@|${COMPRESSION:-xz}|" scripts/nfpm.yaml
+    (cd "$root" && find . -type f -printf "  - {dst: '/%P', src: '$root/%P'}\n" -o -path '*curve-nbd*' -printf "  - {dst: '/%P', type: dir}\n") | LC_ALL=C sort
+  } >"$work/nfpm.yaml"
+  "$nfpm" package --config "$work/nfpm.yaml" --packager "$1" --target "$2" >&2
+}
+
+tarball() { # tarball FILE: it has the layout of a checkout, so that install.sh works in it
+  local name=curve-nbd-$VERSION
+  install -D -m 0755 "$binary" "$work/$name/bin/curve-nbd"
+  cp -r --parents LICENSE scripts/{install.sh,etc,systemd,udev} "$work/$name"
+  copy_docs "$work/$name"
+  tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -c "$name" | gzip -n >"$1"
+}
+
+mkdir -p "$out"
+for format; do
+  file=$out/curve-nbd_${VERSION}_$GOARCH.${format/tar/tar.gz}
+  case $format in
+    deb | rpm) with_nfpm "$format" "$file" ;;
+    tar) tarball "$file" ;;
+    *) echo "package.sh: unknown format $format: use deb, rpm or tar" >&2; exit 2 ;;
+  esac
+  echo "$file"
+done
