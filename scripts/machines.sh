@@ -43,8 +43,9 @@ power_on() {
     printf 'tuntap add tap%s mode tap\nlink set tap%s master br0 up\n' "$1" "$1" | ip -n "$network" -batch -
   echo >>"$home/boots"
   for disk in "$home"/ubd?; do disks+=("${disk##*/}=$disk"); done
-  # A guest switches between host processes at each system call, which is fastest on one processor.
-  HOME=$home TMPDIR=/dev/shm setsid flock "$home" ip netns exec "$network" taskset -c $(($1 % $(nproc))) \
+  # A guest switches between host processes at each system call, which is fastest on one processor,
+  # and very slow if it has to queue behind other programs each time.
+  HOME=$home TMPDIR=/dev/shm setsid flock "$home" ip netns exec "$network" nice -n -15 taskset -c $(($1 % $(nproc))) \
     env LD_PRELOAD="$dir/ptrace-pad.so" linux.uml mem=1536M root=/dev/root rootfstype=hostfs rootflags=/ ro init="$dir/init" "${disks[@]}" \
     "vec0:transport=tap,ifname=tap$1,vec=0,mac=02:00:00:00:00:$(printf %02x "$1")" job="$dir" machine="$1" boot="$(wc -l <"$home/boots")" \
     con=null con0=null,fd:1 quiet loglevel=1 umid=guest </dev/null >>"$home/console" 2>&1 &

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/reflection"
 
+	"github.com/opencurve/curve-nbd/backend/internal/probe"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -46,6 +47,7 @@ func newGRPC(io *ioService, c *control) (*grpc.Server, *health.Server) {
 	)
 	pb.RegisterIO(s, io.serveGRPC)
 	pb.RegisterChunkServer(s, c)
+	pb.RegisterNetworkServer(s, probe.Service{})
 	alive := health.NewServer()
 	grpc_health_v1.RegisterHealthServer(s, alive)
 	reflection.Register(s)

@@ -108,16 +108,24 @@ func replaceFile(path string, text []byte) error {
 		return err
 	}
 	defer f.Cleanup()
-	var old unix.Stat_t
-	if os.Geteuid() == 0 && unix.Lstat(path, &old) == nil && old.Uid != 0 {
-		if err := f.Chown(int(old.Uid), int(old.Gid)); err != nil {
-			return err
-		}
+	if err := passOn(f.Chown, path, filepath.Dir(path)); err != nil {
+		return err
 	}
 	if _, err := f.Write(text); err != nil {
 		return err
 	}
 	return f.CloseAtomicallyReplace()
+}
+
+// passOn gives what root has created to the first owner of these paths who is not root.
+func passOn(chown func(uid, gid int) error, paths ...string) error {
+	for _, path := range paths {
+		var old unix.Stat_t
+		if os.Geteuid() == 0 && unix.Lstat(path, &old) == nil && old.Uid != 0 {
+			return chown(int(old.Uid), int(old.Gid))
+		}
+	}
+	return nil
 }
 
 // readFile returns nil if there is no such file.

@@ -82,7 +82,8 @@ func (t *trust) describe(c *x509.Certificate) Issued {
 
 // remember lists certificates. One that was renewed takes the place of the one before it.
 func remember(dir string, t *trust, certificates ...*x509.Certificate) error {
-	if err := os.MkdirAll(filepath.Join(dir, clientsDir), 0o700); err != nil {
+	list := filepath.Join(dir, clientsDir)
+	if err := cmp.Or(os.MkdirAll(list, 0o700), passOn(func(uid, gid int) error { return os.Lchown(list, uid, gid) }, dir)); err != nil {
 		return disk.Error("make a directory for the list of certificates", err)
 	}
 	for _, c := range certificates {

@@ -33,6 +33,9 @@ type question struct {
 	// Token and Name are those of a machine that joins. All others show their certificates.
 	Token string `json:"token,omitempty"`
 	Name  string `json:"name,omitempty"`
+	// Role and Brief count only with the token of an Invitation.
+	Role  Role `json:"role,omitempty"`
+	Brief bool `json:"brief,omitempty"`
 	// Key asks for a certificate of this public key (PKIX), with the Hosts of a gateway.
 	Key   []byte   `json:"key,omitempty"`
 	Hosts []string `json:"hosts,omitempty"`
@@ -176,11 +179,17 @@ func (s *issuer) admit(ctx context.Context, q question) (r request, err error) {
 		return r, errors.New("this MDS cannot sign certificates")
 	}
 	r = request{role: t.role(), name: shortName(q.Name) + t.suffix(), hosts: q.Hosts, life: serverLife}
-	if err := errors.Join(now.signer().checkToken(t, time.Now()), CheckName(r.name)); err != nil {
+	if t.Role == machineRole {
+		r, err = q.invited()
+	}
+	if err := errors.Join(err, now.signer().checkToken(t, time.Now()), CheckName(r.name)); err != nil {
 		return r, err
 	}
 	if r.role != MDS {
 		r.serial = now.newSerial(r.name)
+	}
+	if t.Role == machineRole {
+		return r, nil
 	}
 	return r, s.spend(ctx, t.id(), sha256.Sum256(q.Key))
 }
@@ -197,7 +206,7 @@ func (s *issuer) certify(r request, key []byte) (chain []byte, err error) {
 		}
 		s.opts.Logger.Info("a server gets a certificate", "role", r.role, "name", r.name, "renewed", r.first != "")
 		chain = a.chain(c)
-		if r.first != "" { // see noteShown
+		if r.first != "" || r.life == briefLife { // see noteShown and Invitation.Visit
 			return nil
 		}
 		return remember(s.dir, t, c)

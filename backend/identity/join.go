@@ -37,6 +37,9 @@ const (
 // It keeps a certificate that the directory has, unless the MDS refuses that: the token may stay in a unit file.
 // backend.ErrInvalid, backend.ErrDenied.
 func Join(ctx context.Context, dir, text string, addresses []string, o Options) error {
+	if _, err := ParseInvitation(text); err == nil {
+		return fmt.Errorf("%w: that token is for `curve-nbd cluster join`: a single server needs one of `curve-nbd token create --role %s`", backend.ErrInvalid, o.Role)
+	}
 	t, err := parseToken(text)
 	if err != nil {
 		return err
@@ -44,9 +47,7 @@ func Join(ctx context.Context, dir, text string, addresses []string, o Options) 
 	if t.role() != o.Role {
 		return fmt.Errorf("%w: the token is for the role %s: make one with --role %s", backend.ErrInvalid, t.role(), o.Role)
 	}
-	if known, err := loadTrust(dir); err == nil && known.cluster() != t.cluster() {
-		return fmt.Errorf("%w: %s has the certificates of another cluster than the token: remove it, or give another --tls-dir", backend.ErrInvalid, dir)
-	} else if err != nil && !errors.Is(err, ErrNoCertificate) {
+	if err := t.checkDir(dir); err != nil {
 		return err
 	}
 	s, err := Open(dir, o)
@@ -62,6 +63,16 @@ func Join(ctx context.Context, dir, text string, addresses []string, o Options) 
 	defer cancel()
 	if err := t.redeem(ctx, dir, addresses, o); err != nil {
 		o.Logger.Warn("an MDS refuses this server's certificate, and the token gets no other", "error", err)
+	}
+	return nil
+}
+
+// checkDir refuses a directory of another cluster.
+func (t token) checkDir(dir string) error {
+	if known, err := loadTrust(dir); err == nil && known.cluster() != t.cluster() {
+		return fmt.Errorf("%w: %s has the certificates of another cluster than the token: remove it, or give another --tls-dir", backend.ErrInvalid, dir)
+	} else if err != nil && !errors.Is(err, ErrNoCertificate) {
+		return err
 	}
 	return nil
 }
@@ -98,7 +109,7 @@ func (t token) redeem(ctx context.Context, dir string, addresses []string, o Opt
 	if err := checkWritable(dir); err != nil {
 		return err
 	}
-	q := question{Token: t.text(), Name: o.Name, Hosts: o.hosts()}
+	q := question{Token: t.text(), Name: o.Name, Hosts: o.hosts(), Role: o.Role, Brief: o.brief}
 	key, err := q.newKey()
 	if err != nil {
 		return err

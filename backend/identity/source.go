@@ -39,6 +39,8 @@ type Options struct {
 	// Cluster has the links of a gateway. What they know to be revoked counts for its NBD clients, also
 	// if the files do not say so.
 	Cluster *Links
+	// brief asks for the certificate of Invitation.Visit.
+	brief bool
 }
 
 func (o Options) hosts() []string {

@@ -24,7 +24,7 @@ var tokenRoles = []Role{MDS, Chunkserver, Gateway}
 // token lets one machine get a certificate. As a text it is TokenPrefix and these fields, big-endian, in
 // base64. Nothing is stored until it is used.
 type token struct {
-	Role    uint8 // in tokenRoles
+	Role    uint8 // in tokenRoles, or machineRole
 	ID      [8]byte
 	Cluster [8]byte
 	Expires int64 // Unix seconds
@@ -40,19 +40,31 @@ func NewToken(dir string, role Role, life time.Duration) (text string, err error
 	if i < 0 {
 		return "", fmt.Errorf("%w: role %q: use %s, %s or %s", backend.ErrInvalid, role, MDS, Chunkserver, Gateway)
 	}
+	t, err := newToken(dir, uint8(i), life)
+	if err != nil {
+		return "", err
+	}
+	return t.text(), nil
+}
+
+func newToken(dir string, role uint8, life time.Duration) (t token, err error) {
 	err = signing(dir, func(_ *trust, a *authority) error {
-		t := token{Role: uint8(i), Expires: time.Now().Add(life).Unix(), Authority: sha256.Sum256(a.certificate.Raw)}
+		t = token{Role: role, Expires: time.Now().Add(life).Unix(), Authority: sha256.Sum256(a.certificate.Raw)}
 		_, _ = rand.Read(t.ID[:]) // never fails
 		id, _ := hex.DecodeString(strings.TrimPrefix(a.cluster, "c"))
 		copy(t.Cluster[:], id)
 		t.Secret, err = a.secretOf(t)
-		text = t.text()
 		return err
 	})
-	return text, err
+	return t, err
 }
 
-func (t token) role() Role { return tokenRoles[t.Role] }
+func (t token) role() Role {
+	if t.Role == machineRole {
+		return "machine"
+	}
+	return tokenRoles[t.Role]
+}
 
 func (t token) cluster() string { return clusterName(t.Cluster) }
 
@@ -75,7 +87,7 @@ func parseToken(text string) (t token, err error) {
 	if err == nil {
 		_, err = binary.Decode(b, binary.BigEndian, &t)
 	}
-	if err != nil || int(t.Role) >= len(tokenRoles) || t.text() != text {
+	if err != nil || int(t.Role) >= len(tokenRoles) && t.Role != machineRole || t.text() != text {
 		return token{}, errNoToken
 	}
 	return t, nil

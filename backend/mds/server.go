@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/tap"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/probe"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/socket"
@@ -68,6 +69,7 @@ func NewServerOf(cluster string, current func(context.Context) (*MDS, error)) *S
 	s.grpc.RegisterService(served(pb.Meta_ServiceDesc, current, func(m *MDS) any { return &metaService{mds: m} }), nil)
 	s.grpc.RegisterService(served(pb.Topology_ServiceDesc, current, func(m *MDS) any { return &topologyService{mds: m} }), nil)
 	s.grpc.RegisterService(served(pb.Limits_ServiceDesc, current, func(m *MDS) any { return &limitService{mds: m} }), nil)
+	pb.RegisterNetworkServer(s.grpc, probe.Service{})
 	healthpb.RegisterHealthServer(s.grpc, s.health)
 	reflection.Register(s.grpc)
 	s.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)

@@ -73,6 +73,9 @@ var callers = map[string][]string{
 	Members_GetChanges_FullMethodName:   {"chunkserver"},
 
 	Limits_ListLimitWarnings_FullMethodName: {"gateway", "admin"},
+	Network_Probe_FullMethodName:            {"admin"},
+	Roster_Announce_FullMethodName:          {"gateway"},
+	Roster_ListGateways_FullMethodName:      {"admin", "viewer"},
 
 	MetadataCopies_ListCopies_FullMethodName: {"admin"},
 	MetadataCopies_GetCopy_FullMethodName:    {"admin"},

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"net"
 	"slices"
 	"time"
 
@@ -11,11 +12,15 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
-const defaultChunkserverDir = "./chunkserver"
+const (
+	defaultChunkserverDir = "./chunkserver"
+	defaultPeerPort       = "6711"
+)
 
 func chunkserverCommand() *cli.Command {
 	return &cli.Command{
@@ -49,7 +54,7 @@ func chunkserverFlags() []cli.Flag {
 		mdsFlag("join the cluster whose MDS is at `ADDR`,... (HOST:PORT)"),
 		tokenFlag("join"),
 		setting("listen", "127.0.0.1:6710", "serve gateways on `HOST:PORT`"),
-		setting("peer-listen", "127.0.0.1:6711", "hear other chunkservers on `HOST:PORT`"),
+		newSetting("peer-listen", "127.0.0.1:"+defaultPeerPort, "hear other chunkservers on `HOST:PORT`", "port "+defaultPeerPort+" on the host of --listen"),
 		optional[string]("advertise", "tell gateways to connect to `HOST:PORT`", "where it listens"),
 		optional[string]("advertise-peer", "tell other chunkservers to connect to `HOST:PORT`", "where it listens"),
 		newSetting("zone", certs.HostName(), "it shares its fate (rack, power) with the others in zone `NAME`: replicas go to different ones", "the host's name"),
@@ -79,6 +84,12 @@ func runChunkserver(ctx *cli.Context) error {
 		}
 		if c.Options, err = chunkserverOptions(ctx); err != nil {
 			return err
+		}
+		if !ctx.IsSet("peer-listen") && c.Options.AdvertisePeer == "" {
+			c.PeerListen = net.JoinHostPort(endpoint.Host(c.Listen), defaultPeerPort)
+			if c.Options.Advertise != "" {
+				c.Options.AdvertisePeer = net.JoinHostPort(endpoint.Host(c.Options.Advertise), defaultPeerPort)
+			}
 		}
 		return daemon.RunChunkserver(running, c)
 	})

@@ -69,7 +69,11 @@ func findGateway(ctx *cli.Context) (none bool, err error) {
 	if starts || !cmdline.HasFlag(ctx.Command.Flags, "control") || ctx.IsSet("control") {
 		return false, nil
 	}
-	if address := endpoint.FindControl(); address != "" {
+	address := endpoint.FindControl()
+	if address == "" && !ctx.Bool("replace") {
+		address = endpoint.SharedControl()
+	}
+	if address != "" {
 		return false, ctx.Set("control", address)
 	}
 	return true, nil

@@ -25,11 +25,15 @@ const (
 func clusterCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "cluster",
-		Usage: "look at a cluster, steer it, and run one on this machine",
-		Description: `A playground: an MDS and some chunkservers, each a process of its own that goes
-on when this command ends, with its data and its log below one directory. On
-many machines the same servers are run with curve-nbd mds and curve-nbd
-chunkserver.
+		Usage: "set up a cluster, look at it and steer it",
+		Description: `On real machines, systemd runs the servers. Run these as root:
+
+   curve-nbd cluster init --disk /srv/d1          # on the first machine
+   curve-nbd cluster join TOKEN --disk /srv/d1    # on each further machine
+   curve-nbd cluster status
+
+The commands up, down, start and stop run a trial cluster on this machine instead: an MDS
+and some chunkservers as processes, with their data and logs below one directory.
 
    curve-nbd cluster up
    curve-nbd serve --mds 127.0.0.1:6700 --nbd-listen unix:./nbd.sock
@@ -38,6 +42,13 @@ chunkserver.
    curve-nbd cluster start cs2
    curve-nbd cluster down`,
 		Subcommands: []*cli.Command{
+			clusterInitCommand(),
+			clusterJoinCommand(),
+			clusterTokenCommand(),
+			clusterAddDiskCommand(),
+			clusterRemoveDiskCommand(),
+			clusterRestartCommand(),
+			clusterLeaveCommand(),
 			clusterUpCommand(),
 			clusterStatusCommand(),
 			clusterExplainCommand(),

@@ -54,7 +54,11 @@ Start a gateway, make a volume, look at it:
    curve-nbd volume create pg-data --size 10G
    nbdinfo nbd://127.0.0.1:10809/pg-data
 
-Or with replicas, on a cluster of processes on this machine:
+Or with replicas, on three machines:
+   curve-nbd cluster init --disk /srv/d1          # on the first
+   curve-nbd cluster join TOKEN --disk /srv/d1    # on the others
+
+Or try a cluster of processes on this machine:
    curve-nbd cluster up
    curve-nbd serve --mds 127.0.0.1:6700 --nbd-listen tcp:127.0.0.1:10809
 
@@ -90,6 +94,8 @@ Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 busy, 5 exists,
 			holdFrozenCommand(),
 			statusCommand(),
 			healthCommand(),
+			doctorCommand(),
+			gatewayCommand(),
 			mdsCommand(),
 			chunkserverCommand(),
 			clusterCommand(),
@@ -101,6 +107,7 @@ Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 busy, 5 exists,
 			versionCommand(),
 		},
 	}
+	addGuards("", app.Commands)
 	cmdline.EachCommand(app.Commands, finishCommand)
 	describeGroups(app.Name, app.Commands)
 	return app
@@ -128,6 +135,9 @@ func finishCommand(c *cli.Command) {
 		if err := cmdline.ApplySettings(ctx); err != nil {
 			return err
 		}
+		if err := addCachedMDS(ctx); err != nil {
+			return err
+		}
 		none, err := findGateway(ctx)
 		if err != nil {
 			return err
@@ -153,7 +163,7 @@ func named(ctx *cli.Context, err error) error {
 		return nil
 	}
 	words := strings.TrimPrefix(ctx.Command.HelpName, ctx.App.Name+" ")
-	if arg := ctx.Args().First(); arg != "" {
+	if arg := ctx.Args().First(); arg != "" && ctx.Command.ArgsUsage != "TOKEN" {
 		words += " " + plain.Name(withoutSecrets(arg))
 	}
 	return fmt.Errorf("%s: %w", words, err)

@@ -71,6 +71,7 @@ func mdsFlags() []cli.Flag {
 		setting("copysets", 0, "make `N` copysets in all; 0 for as many as the disks need"),
 		setting("replicas", defaultReplicas, "keep `N` replicas of each chunk"),
 		setting("min-servers", defaultReplicas, "make copysets once `N` chunkservers have joined"),
+		setting("min-machines", 1, "make no copysets before `N` machines have chunkservers"),
 		setting("lease-ttl", defaultLeaseTTL, "let others have the volumes of a gateway that was silent for `D`"),
 		optional[time.Duration]("offline-after", "make the replicas of a chunkserver again elsewhere when it was silent for `D`", "5m"),
 		setting("recycle-keep", mds.DefaultRecycleKeep, "keep removed volumes for `D`; 0 frees them at once"),
@@ -81,7 +82,7 @@ func mdsFlags() []cli.Flag {
 
 func runMDS(ctx *cli.Context) error {
 	return runServer(ctx, func(running context.Context, shared daemon.Config) (err error) {
-		auto := cluster.AutoCopysets{Count: ctx.Int("copysets"), Replicas: ctx.Int("replicas"), MinServers: ctx.Int("min-servers")}
+		auto := cluster.AutoCopysets{Count: ctx.Int("copysets"), Replicas: ctx.Int("replicas"), MinServers: ctx.Int("min-servers"), MinMachines: ctx.Int("min-machines")}
 		c := daemon.MDSConfig{
 			Config: shared, DataDir: ctx.String("data-dir"), Listen: ctx.String("listen"), Advertise: ctx.String("advertise"), Join: ctx.StringSlice("join"),
 			LeaseTTL: ctx.Duration("lease-ttl"), Cluster: cluster.Options{OfflineAfter: ctx.Duration("offline-after"), Auto: auto},
@@ -92,6 +93,8 @@ func runMDS(ctx *cli.Context) error {
 			return usage.Errorf("--replicas %d: give 1 or more", auto.Replicas)
 		case auto.MinServers < 1:
 			return usage.Errorf("--min-servers %d: give 1 or more", auto.MinServers)
+		case auto.MinMachines < 1:
+			return usage.Errorf("--min-machines %d: give 1 or more", auto.MinMachines)
 		case auto.Count < 0 || auto.Count > maxCopysets:
 			return usage.Errorf("--copysets %d: give 1 to %d, or 0 for as many as the disks need", auto.Count, maxCopysets)
 		case auto.MinServers < auto.Replicas:

@@ -84,6 +84,7 @@ func serveFlags() []cli.Flag {
 	return []cli.Flag{
 		setting("data-dir", defaultDataDir, "keep volumes in `DIR`"),
 		mdsFlag("keep volumes in the cluster whose MDS is at `ADDR`,... (instead of --data-dir)"),
+		optional[string]("mds-cache", "keep the addresses of all MDS in `FILE`; in the configuration file, this adds them to mds", ""),
 		optional[string]("owner", "hold volumes of a cluster as `NAME`, unique to this gateway", "host and control socket"),
 		setting("take-over", false, "open volumes of a cluster even if another gateway has them open, which loses them"),
 		optional[time.Duration]("io-deadline", "fail a request that a cluster has not served after `D`; 0 waits for as long as it takes", "0"),
@@ -94,6 +95,7 @@ func serveFlags() []cli.Flag {
 		setting("iscsi-portal-group", 1, "be portal group `N`; each gateway of a cluster has its own"),
 		httpListenFlag(),
 		controlFlag("listen for the other commands on `unix:PATH`"),
+		optional[string]("control-group", "let the members of `GROUP` use the control socket, which gives them the rights of the gateway's user", ""),
 		&cli.BoolFlag{Name: "replace", Usage: "take over from the gateway that runs on the control socket, if one does"},
 		&cli.BoolFlag{Name: backgroundFlag, Usage: "return once the gateway serves, as a process of its own; it logs to stderr or, if that is a pipe, beside the control socket"},
 		setting("read-only", false, "refuse every write, and write nothing to the data directory, which may be on a read-only disk"),
@@ -112,10 +114,15 @@ func serveFlags() []cli.Flag {
 func gatewayConfig(ctx *cli.Context, shared daemon.Config) (c daemon.GatewayConfig, err error) {
 	group := ctx.Int("iscsi-portal-group")
 	c = daemon.GatewayConfig{
-		Config: shared, Control: ctx.String("control"), Replace: ctx.Bool("replace"), TakeOver: ctx.Bool("take-over"), Version: buildVersion().Version,
-		NBDListen: ctx.StringSlice("nbd-listen"), NBDTLS: ctx.String("nbd-tls"), ISCSIListen: ctx.StringSlice("iscsi-listen"), PortalGroup: uint16(group),
+		Config: shared, Control: ctx.String("control"), Replace: ctx.Bool("replace"), TakeOver: ctx.Bool("take-over"),
+		ControlGroup: ctx.String("control-group"),
+		NBDListen:    ctx.StringSlice("nbd-listen"), NBDTLS: ctx.String("nbd-tls"), ISCSIListen: ctx.StringSlice("iscsi-listen"), PortalGroup: uint16(group),
 		MaxConnections: ctx.Int("max-connections"), MaxRequests: ctx.Int64("max-inflight-requests"), IODeadline: ctx.Duration("io-deadline"),
 		HandshakeTimeout: ctx.Duration("handshake-timeout"), StallTimeout: ctx.Duration("stall-timeout"), DrainTimeout: ctx.Duration("drain-timeout"),
+	}
+	// The file's cache belongs to the file's cluster, and a flag may name another one.
+	if cmdline.FromFile(ctx, "mds") || !cmdline.FromFile(ctx, "mds-cache") {
+		c.MDSCache = ctx.String("mds-cache")
 	}
 	if c.Store, err = storeOf(ctx); err != nil {
 		return c, err

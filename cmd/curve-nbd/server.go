@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
+	"slices"
 
 	"github.com/urfave/cli/v2"
 
@@ -14,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/systemd"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
@@ -55,7 +58,8 @@ func runServer(ctx *cli.Context, run func(context.Context, daemon.Config) error)
 	running, stop := daemon.UntilSignal(ctx.Context, log)
 	defer stop()
 	return run(running, daemon.Config{
-		Log: log, TLS: certsOf(ctx), HTTPListen: ctx.String("http-listen"), Systemd: &systemd.Service{Log: log},
+		Log: log, TLS: certsOf(ctx), HTTPListen: ctx.String("http-listen"), HTTPShared: cmdline.FromFile(ctx, "http-listen"),
+		Version: buildVersion().Version, Systemd: &systemd.Service{Log: log},
 		Ready: func(listeners []daemon.Listener) {
 			for _, l := range listeners { // people and scripts wait for these lines
 				say(ctx, "listening %s %s", l.Kind, l.Address)
@@ -77,7 +81,9 @@ func linkMode(ctx *cli.Context) identity.Mode { return identity.Mode(ctx.String(
 func commandLinks(ctx *cli.Context) (*identity.Links, error) {
 	mode, dir := commandTLS(ctx)
 	links, err := identity.CommandLinks(dir, mode)
-	if errors.Is(err, identity.ErrNoCertificate) {
+	if errors.Is(err, identity.ErrNoCertificate) && os.Geteuid() != 0 && cmdline.FromFile(ctx, "mds") && !ctx.IsSet("tls-dir") {
+		err = fmt.Errorf("%w: %w: run this with sudo, or get a certificate of your own with `sudo curve-nbd cert server NAME --role admin`", backend.ErrUnreachable, err)
+	} else if errors.Is(err, identity.ErrNoCertificate) {
 		err = fmt.Errorf("%w: cannot ask an MDS: %w: run this where one runs, or get a certificate there with `curve-nbd cert server NAME --role admin`; if all MDS are lost, put the backup of their --tls-dir here; a cluster without TLS needs --tls off",
 			backend.ErrUnreachable, err)
 	}
@@ -123,4 +129,20 @@ func tlsDirFlag() cli.Flag {
 // certsOf reads the flags for the certificates of a server.
 func certsOf(ctx *cli.Context) certs.Config {
 	return certs.Config{Mode: linkMode(ctx), Dir: ctx.String("tls-dir"), Token: ctx.String("token"), Names: ctx.StringSlice("tls-names")}
+}
+
+// addCachedMDS adds the MDS that have joined since the configuration file was written.
+func addCachedMDS(ctx *cli.Context) error {
+	if !cmdline.FromFile(ctx, "mds") {
+		return nil
+	}
+	for _, address := range endpoint.CachedMDS(cmdline.Setting(ctx, "mds-cache")) {
+		if slices.Contains(ctx.StringSlice("mds"), address) {
+			continue
+		}
+		if err := ctx.Set("mds", address); err != nil {
+			return err
+		}
+	}
+	return nil
 }

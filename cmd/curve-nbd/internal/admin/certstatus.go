@@ -12,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
 )
 
 // certified is a server with the certificate that it shows, nil for none.
@@ -39,8 +40,13 @@ func InspectLinks(ctx context.Context, links *identity.Links, status *topology.S
 	for i, s := range servers {
 		asking.Go(func() { servers[i].shown = links.Shown(ctx, s.role, s.address) })
 	}
-	status.Unprotected = Unprotected(ctx, *status)
+	var gateways []roster.Gateway
+	asked := *status
+	asking.Go(func() { gateways = Gateways(ctx, links, asked) })
+	status.Unprotected = Unprotected(ctx, asked)
 	asking.Wait()
+	status.Upgrade = append(status.Upgrade, gatewayUpgrade(gateways, status.MDS)...)
+	status.Warnings = append(status.Warnings, loopbackWarnings(status.Chunkservers)...)
 	for _, s := range servers {
 		if s.shown != nil {
 			explainLockout(status.Problems, s, links.LockedOut(s.shown))

@@ -49,10 +49,7 @@ func (c Config) Links(ctx context.Context, role identity.Role, mds []string, log
 	if mode == identity.ModeOff {
 		return nil, nil
 	}
-	o := identity.Options{Role: role, Name: certificateName(HostName()), Logger: log}
-	if role == identity.Gateway { // it shows the same certificate to NBD clients
-		o.Hosts = func() []string { return hostsOf([]net.Addr{&net.TCPAddr{IP: net.IPv4zero}}, c.Names) }
-	}
+	o := c.Options(role, log)
 	if err := c.foundOrJoin(ctx, mds, o); err != nil {
 		return nil, err
 	}
@@ -70,8 +67,17 @@ func (c Config) Links(ctx context.Context, role identity.Role, mds []string, log
 	}
 }
 
+// Options describes the certificate that this machine needs for a role.
+func (c Config) Options(role identity.Role, log *slog.Logger) identity.Options {
+	o := identity.Options{Role: role, Name: certificateName(HostName()), Logger: log}
+	if role == identity.Gateway { // it shows the same certificate to NBD clients
+		o.Hosts = func() []string { return hostsOf([]net.Addr{&net.TCPAddr{IP: net.IPv4zero}}, c.Names) }
+	}
+	return o
+}
+
 func (c Config) foundOrJoin(ctx context.Context, mds []string, o identity.Options) error {
-	token, err := c.readToken()
+	token, err := c.ReadToken()
 	switch {
 	case err != nil:
 		return err
@@ -103,15 +109,15 @@ func Warning(mode string) string {
 // maxTokenFile is far above a token, in bytes.
 const maxTokenFile = 4096
 
-// readToken returns "" if there is none. Its errors do not repeat the flag, which may be most of a secret.
-func (c Config) readToken() (string, error) {
+// ReadToken returns "" if there is none. Its errors do not repeat the flag, which may be most of a secret.
+func (c Config) ReadToken() (string, error) {
 	given := strings.TrimSpace(c.Token)
 	if given == "" || strings.HasPrefix(given, identity.TokenPrefix) {
 		return given, nil
 	}
 	file, err := os.Open(given)
 	if err != nil {
-		return "", usage.Errorf("the token does not begin with %q, and is no file either (%v): give the whole line that `curve-nbd token create` has printed",
+		return "", usage.Errorf("the token does not begin with %q, and is no file either (%v): give the whole line that `curve-nbd token create` has printed, or for `cluster join` the token of `curve-nbd cluster token`",
 			identity.TokenPrefix, errors.Unwrap(err))
 	}
 	defer file.Close()

@@ -1,6 +1,7 @@
 package cmdline
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -69,9 +70,15 @@ func ApplySettings(ctx *cli.Context) error {
 		if err := setFrom(ctx, name, value); err != nil {
 			return usage.Errorf("%s: key %s: %v", path, SettingKey(name), err)
 		}
+		ctx.Context = context.WithValue(ctx.Context, fromFile(name), true)
 	}
 	return nil
 }
+
+type fromFile string
+
+// FromFile reports whether ApplySettings took a setting from the configuration file.
+func FromFile(ctx *cli.Context, flag string) bool { return ctx.Context.Value(fromFile(flag)) != nil }
 
 // Setting returns a setting for a command that does not have its flag; "" if it is not set, and
 // a list with commas.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/chunkserver"
@@ -52,6 +53,9 @@ func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 	if err != nil {
 		return err
 	}
+	if err := s.guardDisk(c.DataDir); err != nil {
+		return err
+	}
 	opts.Net.Dial, opts.Verify, opts.Prove = links.Dial(identity.Chunkserver), links.Verifier(), links.Prove
 	meta, err := remote.DialMeta(c.MDS, remote.MetaOptions{Dialer: links.Dial(identity.MDS)})
 	if err != nil {
@@ -59,7 +63,7 @@ func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 	}
 	s.running.pushClose("MDS connection", meta.Close)
 	opts.Topology, opts.Metadata = meta, meta
-	if err := c.listen(&opts); err != nil {
+	if err := c.listen(ctx, &opts, sync.OnceValue(func() []string { return peersOf(ctx, meta) })); err != nil {
 		return err
 	}
 	opts.Listener = links.Listen(opts.Listener, identity.Members...)
@@ -97,15 +101,16 @@ func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 }
 
 // listen opens both listeners.
-func (c ChunkserverConfig) listen(o *chunkserver.Options) (err error) {
+func (c ChunkserverConfig) listen(ctx context.Context, o *chunkserver.Options, peers func() []string) (err error) {
 	if o.Listener, err = endpoint.ListenTCP(c.Listen); err != nil {
 		return fmt.Errorf("--listen: %w", err)
 	}
 	if o.PeerListener, err = endpoint.ListenTCP(c.PeerListen); err != nil {
 		return errors.Join(fmt.Errorf("--peer-listen: %w", err), o.Listener.Close())
 	}
-	if o.Advertise, err = endpoint.Advertised("advertise", o.Advertise, o.Listener.Addr()); err == nil {
-		o.AdvertisePeer, err = endpoint.Advertised("advertise-peer", o.AdvertisePeer, o.PeerListener.Addr())
+	o.Advertise, err = port{"listen", c.Listen, "advertise", o.Advertise, o.Listener.Addr()}.address(ctx, peers)
+	if err == nil {
+		o.AdvertisePeer, err = port{"peer-listen", c.PeerListen, "advertise-peer", o.AdvertisePeer, o.PeerListener.Addr()}.address(ctx, peers)
 	}
 	if err != nil {
 		return errors.Join(err, o.Listener.Close(), o.PeerListener.Close())

@@ -40,7 +40,7 @@ func (p *gatewayParts) startNBD(s *server, rules *access.Rules) error {
 		return err
 	}
 	// Not announced: it is for the commands of this program.
-	data, err := control.ListenUnix(control.DataPath(p.config.controlPath), control.SocketMode)
+	data, err := endpoint.ListenControl(control.DataPath(p.config.controlPath), p.config.controlGID)
 	if err != nil {
 		endpoint.CloseAll(listeners)
 		return fmt.Errorf("socket for the data of commands: %w", err)

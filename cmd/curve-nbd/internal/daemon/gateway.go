@@ -36,8 +36,10 @@ type GatewayConfig struct {
 	Replace bool
 	// TakeOver opens volumes of a cluster even if another gateway has them open.
 	TakeOver bool
-	// Version is shown in the status.
-	Version string
+	// ControlGroup, if set, is a group whose members may use the control socket too.
+	ControlGroup string
+	// MDSCache, if set, is a file in which the gateway keeps the addresses of all MDS.
+	MDSCache string
 
 	// NBDListen has addresses as unix:PATH or tcp:HOST:PORT. The default is a socket beside Control.
 	NBDListen []string
@@ -58,6 +60,7 @@ type GatewayConfig struct {
 	DrainTimeout time.Duration
 
 	controlPath string // of Control
+	controlGID  int    // of ControlGroup, -1 for none
 }
 
 // RunGateway runs a gateway until ctx ends or another gateway replaces it. To map volumes, the program must have the
@@ -71,6 +74,12 @@ func RunGateway(ctx context.Context, c GatewayConfig) (err error) {
 	}
 	if c.controlPath, err = control.SocketPath(c.Control); err != nil {
 		return fmt.Errorf("--control: %w", err)
+	}
+	if c.controlGID = -1; c.ControlGroup != "" {
+		// Block devices must not depend on a group that was deleted with its user.
+		if c.controlGID, err = endpoint.GroupID(c.ControlGroup); err != nil {
+			c.Log.Warn("--control-group is ignored", "error", err)
+		}
 	}
 	if len(c.NBDListen) == 0 {
 		c.NBDListen = []string{endpoint.DefaultNBD(c.controlPath)}
@@ -93,6 +102,11 @@ func (c *GatewayConfig) owner() string {
 // start starts everything from the backend up.
 func (c *GatewayConfig) start(ctx context.Context, s *server) error {
 	s.alive = func(ctx context.Context) error { return answers(ctx, c.Control) }
+	if !c.Store.HasCluster() && !c.Store.Memory {
+		if err := s.guardDisk(c.Store.DataDir); err != nil {
+			return err
+		}
+	}
 	received, err := c.replace(ctx)
 	if err != nil {
 		return err
@@ -116,6 +130,12 @@ func (c *GatewayConfig) start(ctx context.Context, s *server) error {
 	p := &gatewayParts{config: c, store: st, successor: successor}
 	if err := p.openExports(s); err != nil {
 		return err
+	}
+	if st.Cluster != nil {
+		s.keepRunning("announcements", func(ctx context.Context) { p.announceToMDS(ctx, st.Cluster) })
+	}
+	if st.Cluster != nil && c.MDSCache != "" {
+		s.keepRunning("MDS cache", func(ctx context.Context) { c.cacheMDS(ctx, st.Cluster) })
 	}
 	return p.start(ctx, s, received.Devices)
 }
@@ -212,7 +232,7 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed []device.Han
 }
 
 func (p *gatewayParts) startControl(s *server, targets *targets, access permissions) error {
-	on, err := control.ListenUnix(p.config.controlPath, control.SocketMode)
+	on, err := endpoint.ListenControl(p.config.controlPath, p.config.controlGID)
 	if err != nil {
 		return fmt.Errorf("control socket: %w (--control unix:PATH, for its commands too)", err)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
@@ -45,12 +46,21 @@ func (r *readiness) set(ready bool) {
 	}
 }
 
+// doesWithoutHTTP reports whether a server goes on after this failure to listen on HTTPListen.
+func (c Config) doesWithoutHTTP(err error) bool {
+	return c.HTTPShared && errors.Is(err, backend.ErrBusy)
+}
+
 // startHTTP serves metrics, health and profiles, if Config.HTTPListen asks for it.
 func (s *server) startHTTP() error {
 	if s.config.HTTPListen == "" {
 		return nil
 	}
 	on, err := endpoint.ListenTCP(s.config.HTTPListen)
+	if s.config.doesWithoutHTTP(err) {
+		s.log.Warn("this server has no metrics, because the http_listen of the configuration file is in use: give each server its own --http-listen or --config", "address", s.config.HTTPListen)
+		return nil
+	}
 	if err != nil {
 		return fmt.Errorf("--http-listen: %w", err)
 	}

@@ -27,6 +27,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
@@ -61,6 +62,9 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	if err != nil {
 		return err
 	}
+	if err := s.guardDisk(c.DataDir); err != nil {
+		return err
+	}
 	on, err := endpoint.ListenTCP(c.Listen)
 	if err != nil {
 		return fmt.Errorf("--listen: %w", err)
@@ -75,6 +79,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	s.keepRunning("certificates", func(ctx context.Context) { links.Follow(ctx, member.Others) })
 	server := mds.NewServerOf(member.Cluster(), terms.Current)
 	pb.RegisterMembersServer(server, member.Service())
+	pb.RegisterRosterServer(server, roster.NewService())
 	s.run("mds", clients, server.Serve, server.Shutdown)
 	s.running.push("leadership", closeTimeout, func(ctx context.Context) error {
 		// Clients go to the next leader before this one ends. Alone, there is none.
@@ -96,7 +101,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 
 // open starts the raft member in DataDir, and has it stopped.
 func (c MDSConfig) open(ctx context.Context, s *server, links *identity.Links, members net.Listener) (*mds.Terms, *replicated.Member, error) {
-	address, err := c.address(members.Addr())
+	address, err := c.address(ctx, members.Addr())
 	if err == nil {
 		err = claimDir(c.DataDir, replicated.FileName, replicated.LogName, replicated.PulledName)
 	}
@@ -142,11 +147,11 @@ func (c MDSConfig) inDataDir(err error) error {
 
 // address is where others find this MDS. One that is alone may listen on all addresses without
 // saying which one they can use.
-func (c MDSConfig) address(on net.Addr) (string, error) {
+func (c MDSConfig) address(ctx context.Context, on net.Addr) (string, error) {
 	if tcp, ok := on.(*net.TCPAddr); ok && tcp.IP.IsUnspecified() && c.Advertise == "" && len(c.Join) == 0 {
 		return on.String(), nil
 	}
-	return endpoint.Advertised("advertise", c.Advertise, on)
+	return port{"listen", c.Listen, "advertise", c.Advertise, on}.address(ctx, func() []string { return c.Join })
 }
 
 // claimDir makes a directory, or takes one that holds no more than the named

@@ -59,7 +59,7 @@ func (c *GatewayConfig) checkSuccession(ctx context.Context) error {
 		if slices.ContainsFunc(append(addresses[:i:i], c.Control), func(other string) bool { return collide(address, other) }) {
 			return fmt.Errorf("%w: two listeners of this gateway would use %s: give each its own address", backend.ErrBusy, address)
 		}
-		if err := canListen(address, running.Listeners); err != nil {
+		if err := canListen(address, running.Listeners); err != nil && !(address == "tcp:"+c.HTTPListen && c.doesWithoutHTTP(err)) {
 			return err
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"sync"
 	"time"
 
@@ -39,6 +40,11 @@ type Config struct {
 	TLS certs.Config
 	// HTTPListen is HOST:PORT for metrics and health, "" for none.
 	HTTPListen string
+	// HTTPShared says that other servers of the machine may have the same HTTPListen, because they read one file.
+	// The first server gets the port, and the others run without it.
+	HTTPShared bool
+	// Version is the version of the program.
+	Version string
 	// Systemd, if set, is told when the server is ready, alive and stopping.
 	Systemd *systemd.Service
 	// Ready, if set, is called once, when all listeners are open.
@@ -73,6 +79,7 @@ type server struct {
 func runServer(ctx context.Context, c Config, start func(context.Context, *server) error) (err error) {
 	s := &server{config: c, log: c.Log, metrics: prometheus.NewRegistry(), failed: make(chan error, maxListeners+maxParts)}
 	s.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	s.log.Info("starting", "version", c.Version, "pid", os.Getpid())
 	raiseFileLimit(s.log)
 	defer func() { err = errors.Join(err, s.running.stop(s.log)) }()
 

@@ -85,7 +85,7 @@ func Listening(address string) error {
 }
 
 // WithPlaces adds to a control.ErrUnreachable where else FindControl has looked, and whether another user has a
-// gateway. Commands never use another user's gateway by themselves.
+// gateway. Commands never use another user's gateway by themselves, except through SharedControl.
 func WithPlaces(err error) error {
 	if !errors.Is(err, control.ErrUnreachable) {
 		return err
@@ -166,6 +166,14 @@ func FindControl() string {
 		if Listening(controlIn(dir)) == nil {
 			return controlIn(dir)
 		}
+	}
+	return ""
+}
+
+// SharedControl returns the control socket of the system's gateway if its --control-group admits this user, or "".
+func SharedControl() string {
+	if address := controlIn(systemRuntimeDir); Listening(address) == nil {
+		return address
 	}
 	return ""
 }

@@ -49,7 +49,7 @@ func parseUnixAddress(text string) (a unixAddress, err error) {
 			}
 			a.mode = fs.FileMode(mode)
 		case "group":
-			if a.gid, err = groupID(value); err != nil {
+			if a.gid, err = GroupID(value); err != nil {
 				return bad(err.Error())
 			}
 		default:
@@ -59,7 +59,8 @@ func parseUnixAddress(text string) (a unixAddress, err error) {
 	return a, nil
 }
 
-func groupID(name string) (int, error) {
+// GroupID looks up a group by its name or number. It returns -1 with an error.
+func GroupID(name string) (int, error) {
 	if gid, err := strconv.ParseUint(name, 10, 31); err == nil {
 		return int(gid), nil
 	}
@@ -77,6 +78,18 @@ func listenUnix(text string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
+	return a.listen()
+}
+
+// ListenControl listens on a socket for this user and, unless gid is -1, for a group.
+func ListenControl(path string, gid int) (net.Listener, error) {
+	if gid < 0 {
+		return control.ListenUnix(path, control.SocketMode)
+	}
+	return unixAddress{path: path, gid: gid}.listen()
+}
+
+func (a unixAddress) listen() (net.Listener, error) {
 	if a.gid < 0 && a.mode == 0 {
 		return control.ListenUnix(a.path, 0)
 	}

@@ -63,6 +63,8 @@ type Store struct {
 	// Curve and CurveInfo are set if the volumes are on CurveBS.
 	Curve     *curvebs.Cluster
 	CurveInfo *gateway.CurveBS
+	// Cluster is set if the volumes are on a cluster of our own.
+	Cluster *remote.Meta
 	// Links is nil without a cluster of our own, or without TLS.
 	Links *identity.Links
 	Close func() error
@@ -124,7 +126,7 @@ func ConnectCluster(ctx context.Context, c Config, tls certs.Config, log *slog.L
 	following, unfollow := context.WithCancel(context.Background())
 	var follower sync.WaitGroup
 	follower.Go(func() { links.Follow(following, meta.Addresses) })
-	return &Store{Meta: meta, Chunks: chunks, Links: links, Close: func() error {
+	return &Store{Meta: meta, Chunks: chunks, Cluster: meta, Links: links, Close: func() error {
 		defer follower.Wait()
 		defer unfollow()
 		return errors.Join(chunks.Close(), meta.Close())

@@ -1,0 +1,275 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/user"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/member"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/mounts"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+)
+
+const invitationLife = time.Hour
+
+func dryRunFlag() cli.Flag {
+	return &cli.BoolFlag{Name: "dry-run", Usage: "run the checks and print the steps, but change nothing"}
+}
+
+func memberFlags(own ...cli.Flag) []cli.Flag {
+	return append([]cli.Flag{
+		&cli.StringSliceFlag{Name: "disk", Usage: "run a chunkserver on the disk that is mounted on `DIR`; repeat it for each disk"},
+		&cli.StringFlag{Name: "address", Usage: "other machines reach this one at `HOST`, an IP address or a name", DefaultText: "the address on the route to the cluster, or on the default route"},
+		&cli.StringFlag{Name: "zone", Usage: "the machine can fail together with the others in zone `NAME`, such as a rack", DefaultText: "the host's name"},
+		&cli.StringFlag{Name: "machine", Usage: "this is a virtual machine on the physical host `NAME`"},
+		&cli.StringFlag{Name: "control-group", Usage: "let `GROUP` use the gateway without sudo, which is as powerful as root; give root for nobody else", DefaultText: "the personal group of the user who ran sudo"},
+		dryRunFlag(),
+	}, own...)
+}
+
+func clusterInitCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "init",
+		Usage: "start a new cluster on this machine",
+		Description: `Checks the machine, writes its settings, and has systemd run an MDS, a chunkserver for each
+disk, and a gateway. It prints the command for the next machines. The cluster stores data
+once three machines have disks. A failure is undone, and the command can be repeated.
+
+   curve-nbd cluster init --disk /srv/d1 --disk /srv/d2`,
+		Flags: memberFlags(),
+		Action: func(ctx *cli.Context) error {
+			r, err := memberRequest(ctx)
+			if err == nil {
+				err = changeMachine(ctx, func(running context.Context, m member.Machine) (*member.Plan, error) { return m.Init(running, r) })
+			}
+			if err != nil || r.DryRun {
+				return err
+			}
+			token, err := thisMachine(ctx).Invite(ctx.Context, invitationLife)
+			if err == nil {
+				say(ctx, "\nThe cluster stores data once three machines have disks. Run this on each further machine, with its\nown disks. The token gives full control of the cluster for an hour; `curve-nbd cluster token` makes another.\n")
+				_, err = fmt.Fprintf(ctx.App.Writer, "sudo curve-nbd cluster join %s --disk %s\n", token, mounts.Resolve(append(r.Disks, "/srv/d1")[0]))
+			}
+			return err
+		},
+	}
+}
+
+func clusterJoinCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "join",
+		Usage:     "add this machine to a cluster",
+		ArgsUsage: "TOKEN",
+		Description: `Checks the machine and its network, writes its settings, and has systemd run a chunkserver
+for each disk, a gateway, and an MDS if the cluster has fewer than three. TOKEN comes from
+cluster init or cluster token, and may be the name of a file with it. A failure is undone,
+and the command can be repeated.
+
+   curve-nbd cluster join TOKEN --disk /srv/d1 --zone rack-2
+   curve-nbd cluster join TOKEN --no-mds          # only a gateway`,
+		Flags: memberFlags(&cli.BoolFlag{Name: "no-mds", Usage: "run no MDS here, even if the cluster has fewer than three"}),
+		Action: func(ctx *cli.Context) error {
+			token, err := certs.Config{Token: ctx.Args().First()}.ReadToken()
+			if err != nil {
+				return err
+			}
+			invitation, err := identity.ParseInvitation(token)
+			if err != nil {
+				return err
+			}
+			r, err := memberRequest(ctx)
+			if err == nil {
+				err = changeMachine(ctx, func(running context.Context, m member.Machine) (*member.Plan, error) {
+					return m.Join(running, invitation, r)
+				})
+			}
+			if r.DryRun {
+				return err
+			}
+			return report(ctx, err, "this machine belongs to the cluster: see `curve-nbd cluster status`")
+		},
+	}
+}
+
+func clusterTokenCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "token",
+		Usage: "print a token for cluster join",
+		Description: `Run it on the machine of an MDS. Until the token expires, any number of machines can join
+with it, and it gives full control of the cluster.
+
+   curve-nbd cluster token`,
+		Flags: topologyFlags(&cli.DurationFlag{Name: "ttl", Usage: "it expires after `D`", Value: invitationLife}),
+		Action: atMDS(func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
+			if ctx.Duration("ttl") <= 0 {
+				return usage.Errorf("--ttl %s: give a time above zero", ctx.Duration("ttl"))
+			}
+			addresses, err := admin.MDSAddresses(deadline, meta)
+			if err != nil {
+				return err
+			}
+			for _, address := range addresses {
+				if host := endpoint.Host(address); endpoint.MeansLoopback(host) || host == "0.0.0.0" || host == "::" {
+					return usage.Errorf("an MDS has the loopback or wildcard address %s, which other machines cannot reach: restart it with an address on the network", address)
+				}
+			}
+			_, dir := commandTLS(ctx)
+			token, err := identity.NewInvitation(dir, addresses, ctx.Duration("ttl"))
+			if err == nil {
+				_, err = fmt.Fprintln(ctx.App.Writer, token)
+			}
+			return err
+		}),
+	}
+}
+
+func clusterAddDiskCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "add-disk",
+		Usage:     "run a chunkserver on a further or replaced disk of this machine",
+		ArgsUsage: "DIR",
+		Description: `DIR is the disk's mount point. The cluster moves data to the disk by itself. If DIR had
+another disk before, the replicas of the old disk are rebuilt at once.
+
+   curve-nbd cluster add-disk /srv/d3`,
+		Flags: []cli.Flag{dryRunFlag()},
+		Action: func(ctx *cli.Context) error {
+			return changeMachine(ctx, func(running context.Context, m member.Machine) (*member.Plan, error) {
+				return m.AddDisks(running, ctx.Args().Slice())
+			})
+		},
+	}
+}
+
+func clusterRemoveDiskCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "remove-disk",
+		Usage:     "move the data off a disk of this machine, and stop its chunkserver",
+		ArgsUsage: "DIR",
+		Description: `Waits until the replicas are on other disks, and then deletes the chunkserver's data and
+settings. The disk may be dead. It is refused if too few machines or too little space would be left.
+
+   curve-nbd cluster remove-disk /srv/d3`,
+		Flags: []cli.Flag{dryRunFlag(), yesFlag()},
+		Action: func(ctx *cli.Context) error {
+			return changeMachine(ctx, func(running context.Context, m member.Machine) (*member.Plan, error) {
+				return m.RemoveDisk(running, ctx.Args().First())
+			})
+		},
+	}
+}
+
+func clusterRestartCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "restart",
+		Usage: "restart the MDS and chunkservers of this machine, one at a time",
+		Description: `Run it after an upgrade of the package or a change of settings, on one machine after the
+other. It is refused unless the cluster is healthy, and returns when it is healthy again.
+
+   curve-nbd cluster restart`,
+		Flags: []cli.Flag{dryRunFlag()},
+		Action: func(ctx *cli.Context) error {
+			return changeMachine(ctx, func(running context.Context, m member.Machine) (*member.Plan, error) { return m.Restart(running) })
+		},
+	}
+}
+
+func clusterLeaveCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "leave",
+		Usage: "take this machine out of its cluster",
+		Description: `Moves the replicas to other machines, takes the MDS out, deletes the servers' data, settings
+and certificates, and puts the gateway back on its local directory. It is refused while
+volumes are in use here, or if too few machines or too little space would be left.
+
+   curve-nbd cluster leave
+   curve-nbd cluster leave --force     # on each machine, to dismantle the cluster`,
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "force", Usage: "move nothing, and rename the directories instead of deleting them; to the cluster, the machine has failed"},
+			dryRunFlag(), yesFlag(),
+		},
+		Action: func(ctx *cli.Context) error {
+			return changeMachine(ctx, func(running context.Context, m member.Machine) (*member.Plan, error) {
+				return m.Leave(running, ctx.Bool("force"))
+			})
+		},
+	}
+}
+
+func thisMachine(ctx *cli.Context) member.Machine {
+	return member.Machine{Services: member.Systemd{}, Mounts: mounts.Read(), Say: func(line string) { say(ctx, "%s", plain.Lines(line)) }}
+}
+
+func memberRequest(ctx *cli.Context) (r member.Request, err error) {
+	r = member.Request{
+		Disks: ctx.StringSlice("disk"), Zone: ctx.String("zone"), Machine: ctx.String("machine"),
+		Group: ctx.String("control-group"), NoMDS: ctx.Bool("no-mds"), DryRun: ctx.Bool("dry-run"),
+	}
+	if r.Group == "" {
+		r.Group = sudoersGroup()
+	} else if _, err := endpoint.GroupID(r.Group); err != nil {
+		return r, usage.Errorf("--control-group: %v: create it with groupadd", err)
+	}
+	if ctx.IsSet("address") {
+		r.Address, err = member.CheckAddress(ctx.Context, ctx.String("address"))
+	}
+	return r, err
+}
+
+// sudoersGroup returns the group of the user who ran sudo, unless other users may share it.
+func sudoersGroup() string {
+	if group, err := user.LookupGroupId(os.Getenv("SUDO_GID")); err == nil && group.Name == os.Getenv("SUDO_USER") && group.Gid != "0" {
+		return group.Name
+	}
+	return ""
+}
+
+// changeMachine makes a plan, and prints or runs it.
+func changeMachine(ctx *cli.Context, newPlan func(context.Context, member.Machine) (*member.Plan, error)) error {
+	m, dry := thisMachine(ctx), ctx.Bool("dry-run")
+	if err := (member.Systemd{}).Usable(ctx.Context); err != nil && !dry {
+		return err
+	} else if err != nil {
+		say(ctx, "warning: %v", err)
+	}
+	if !dry {
+		unlock, err := m.Lock()
+		if err != nil {
+			return err
+		}
+		defer unlock()
+	}
+	running, stop := untilSignal(ctx)
+	defer stop()
+	plan, err := newPlan(running, m)
+	if err != nil {
+		return err
+	}
+	defer plan.Close()
+	asks := cmdline.HasFlag(ctx.Command.Flags, "yes") && mustAsk(ctx) && len(plan.Steps()) > 0
+	if dry || asks {
+		for _, line := range plan.Steps() {
+			fmt.Fprintln(ctx.App.Writer, "would", plain.Lines(line))
+		}
+	}
+	if dry {
+		return report(ctx, plan.Check(), "nothing was changed")
+	}
+	if asks {
+		if err := ask(running, ctx, "Go on?"); err != nil {
+			return err
+		}
+	}
+	return plan.Run(running)
+}

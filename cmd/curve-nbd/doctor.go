@@ -1,0 +1,98 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/doctor"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+)
+
+func doctorCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "doctor",
+		Usage: "check this machine, its disks, and its network to the cluster",
+		Description: `Checks file systems, free space, sync latency, open files and the nbd module. With a cluster,
+it also checks every port in both directions, the MTU, clocks, certificates and versions.
+Run it on each machine. The exit code is 7 if a check has failed; warnings leave it at 0.
+
+   curve-nbd doctor
+   curve-nbd doctor --disk /srv/d1     # a disk that is not in use yet`,
+		Flags: topologyFlags(
+			&cli.StringSliceFlag{Name: "disk", Usage: "also check the disk that is mounted on `DIR`"},
+			controlFlag("ask the gateway at `unix:PATH`"), outputFlag(),
+		),
+		Action: func(ctx *cli.Context) error {
+			r, err := examineMachine(ctx)
+			if err != nil {
+				return err
+			}
+			r = append(r, examineCluster(ctx)...)
+			if failed := len(r.Of(doctor.Failed)); failed > 0 {
+				return showHealth(ctx, doctorReport(r), fmt.Sprintf("%d of %d checks failed", failed, len(r)))
+			}
+			return show(ctx, doctorReport(r))
+		},
+	}
+}
+
+func examineMachine(ctx *cli.Context) (doctor.Report, error) {
+	m, disks := thisMachine(ctx), ctx.StringSlice("disk")
+	r, err := m.Examine(ctx.Context)
+	if err != nil {
+		return nil, err
+	}
+	gateway, _ := admin.Call(ctx.Context, admin.Gateway{Address: ctx.String("control"), Timeout: ctx.Duration("timeout")}, admin.GetStatus)
+	if len(r) == 0 && gateway != nil {
+		r = append(r, doctor.OpenFiles("the gateway", int(gateway.Pid)))
+	} else if len(r) == 0 {
+		r = append(r, doctor.OpenFiles("a server that is started like this command", os.Getpid()))
+	}
+	if info, err := os.Stat(gateway.GetDataDir()); err == nil && info.IsDir() {
+		disks = append(disks, gateway.DataDir)
+	}
+	for _, t := range gateway.GetTroubles() {
+		r = append(r, doctor.Finding{Check: "gateway", Level: doctor.Failed, What: t.What, Do: "see `curve-nbd health`"})
+	}
+	for _, disk := range disks {
+		if info, err := os.Stat(disk); err != nil || !info.IsDir() {
+			return nil, usage.Errorf("--disk %q is no directory: give the mount point of a disk", disk)
+		}
+		if err := m.Mounts.Check(disk, ctx.String("tls-dir")); err != nil {
+			return nil, err
+		}
+		r = append(r, doctor.Disk(m.Mounts, disk)...)
+	}
+	return append(r, doctor.NBDModule(ctx.Context)), nil
+}
+
+// examineCluster reports nothing if no cluster is named.
+func examineCluster(ctx *cli.Context) doctor.Report {
+	status, err := askStatus(ctx)
+	if errors.Is(err, backend.ErrNotFound) && !ctx.IsSet("mds") && !ctx.IsSet("dir") {
+		return nil
+	} else if err != nil {
+		return doctor.Report{{Check: "cluster", Level: doctor.Failed, What: "it was not checked", Do: err.Error()}}
+	}
+	links, _ := commandLinks(ctx) // askStatus has used them
+	return doctor.Cluster(ctx.Context, links, status, admin.Gateways(ctx.Context, links, status), buildVersion().Version)
+}
+
+type doctorReport doctor.Report
+
+func (r doctorReport) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Check", "Result", "Details"})
+	for _, f := range r {
+		if f.Do != "" {
+			f.What += "\n" + f.Do
+		}
+		t.AppendRow(table.Row{f.Check, f.Level, plain.Lines(f.What)})
+	}
+}

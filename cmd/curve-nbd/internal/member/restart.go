@@ -1,0 +1,65 @@
+package member
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/topology"
+)
+
+// steadyFor is how long a cluster must stay healthy to count as recovered. The MDS needs some heartbeats to learn how
+// far a restarted server is.
+const steadyFor = 6 * time.Second
+
+// Restart plans to restart the MDS and the chunkservers of this machine, while the cluster can spare them.
+func (m Machine) Restart(ctx context.Context) (*Plan, error) {
+	return m.plan(func(p *planner) error {
+		if err := p.connectAsMember(ctx); err != nil {
+			return err
+		}
+		if problem := p.cluster.problem(ctx); problem != "" {
+			return fmt.Errorf("%w: a restart could cost the quorum, because %s: wait until `curve-nbd cluster status` reports a healthy cluster, or use systemctl restart", backend.ErrBusy, problem)
+		}
+		for _, s := range slices.Concat(p.mds, p.chunkservers) {
+			p.add(func(ctx context.Context) error {
+				if err := p.Services.Start(ctx, s.unit()); err != nil {
+					return err
+				}
+				return p.awaitHealth(ctx)
+			}, nil, "restart %s, and wait until the cluster is healthy", s)
+		}
+		return nil
+	})
+}
+
+// problem returns the first problem of `cluster status`, or "".
+func (c *cluster) problem(ctx context.Context) string {
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+	status := topology.Look(ctx, c.Meta, c.links.Dial(identity.Chunkserver), topology.At(c.mdsAddresses()), nil)
+	if status.Err != nil {
+		return status.Err.Error()
+	}
+	return append(status.Reasons, "")[0]
+}
+
+func (p *planner) awaitHealth(ctx context.Context) error {
+	since, said := time.Now(), time.Now()
+	for range await.Ticks(ctx, 2*pollEvery) {
+		switch problem := p.cluster.problem(ctx); {
+		case problem == "" && time.Since(since) >= steadyFor:
+			return nil
+		case problem != "" && time.Since(said) >= answerTimeout:
+			p.Say("  still waiting: " + problem)
+			since, said = time.Now(), time.Now()
+		case problem != "":
+			since = time.Now()
+		}
+	}
+	return ctx.Err()
+}

@@ -1,0 +1,146 @@
+package member
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/goccy/go-yaml"
+	"github.com/google/renameio/v2"
+
+	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+)
+
+// maxSettings is far above any real file of settings.
+const maxSettings = 32 << 10
+
+// Marks in the gateway's settings, by which `cluster leave` finds what was changed.
+const (
+	disabledMark = "# before the cluster: "
+	addedMark    = " # while this machine belongs to the cluster"
+)
+
+func readText(path string) (string, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return "", err
+	}
+	defer file.Close()
+	text, err := io.ReadAll(io.LimitReader(file, maxSettings+1))
+	if len(text) > maxSettings {
+		return "", usage.Errorf("%s is larger than %d bytes: is it the right file?", path, maxSettings)
+	}
+	return string(text), err
+}
+
+func readYAML(path string, into any) error {
+	text, err := readText(path)
+	if err != nil {
+		return err
+	}
+	return parseYAML(path, text, into)
+}
+
+func parseYAML(path, text string, into any) error {
+	if err := yaml.Unmarshal([]byte(text), into); err != nil {
+		return usage.Errorf("correct %s: %s", path, strings.TrimSpace(yaml.FormatError(err, false, false)))
+	}
+	return nil
+}
+
+func writeYAML(path, comment string, value any) error {
+	text, err := yaml.Marshal(value)
+	if err != nil {
+		return err
+	}
+	return writeText(path, "# "+comment+"\n"+string(text))
+}
+
+// writeText replaces a file durably. An existing file keeps its mode, and a link keeps pointing to it.
+func writeText(path, text string) error {
+	if target, err := filepath.EvalSymlinks(path); err == nil {
+		path = target
+	}
+	dir := filepath.Dir(path)
+	if err := renameio.WriteFile(path, []byte(text), 0o644, renameio.IgnoreUmask(), renameio.WithTempDir(dir)); err != nil {
+		return err
+	}
+	return disk.OS().SyncDir(dir)
+}
+
+// gatewaySettings is the operator's configuration file. It is edited line by line, to keep its comments.
+type gatewaySettings struct {
+	path, text string
+	values     map[string]any
+}
+
+func readGatewaySettings(path string) (gatewaySettings, error) {
+	text, err := readText(path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return gatewaySettings{}, err
+	}
+	return parseGatewaySettings(path, text)
+}
+
+func parseGatewaySettings(path, text string) (gatewaySettings, error) {
+	g := gatewaySettings{path: path, text: text}
+	err := parseYAML(path, text, &g.values)
+	return g, err
+}
+
+// get returns a setting as its flag would take it, with commas in a list.
+func (g gatewaySettings) get(key string) string {
+	values, isList := g.values[key].([]any)
+	if !isList && g.values[key] != nil {
+		values = []any{g.values[key]}
+	}
+	var texts []string
+	for _, v := range values {
+		texts = append(texts, fmt.Sprint(v))
+	}
+	return strings.Join(texts, ",")
+}
+
+// onCluster returns the text without data_dir, and with each of the added keys that it lacks.
+func (g gatewaySettings) onCluster(added map[string]any) (string, error) {
+	var text strings.Builder
+	for line := range strings.Lines(g.text) {
+		if key, _, _ := strings.Cut(line, ":"); strings.Trim(key, ` "'`) == "data_dir" {
+			text.WriteString(disabledMark)
+		}
+		text.WriteString(strings.TrimSuffix(line, "\n") + "\n")
+	}
+	want := maps.Clone(added)
+	maps.Copy(want, g.values)
+	delete(want, "data_dir")
+	for _, key := range slices.Sorted(maps.Keys(added)) {
+		if _, has := g.values[key]; !has {
+			value, _ := yaml.MarshalWithOptions(added[key], yaml.JSON()) // the comparison below finds an error
+			fmt.Fprintf(&text, "%s: %s%s\n", key, strings.TrimSpace(string(value)), addedMark)
+		}
+	}
+	if got, err := parseGatewaySettings(g.path, text.String()); err != nil || fmt.Sprint(got.values) != fmt.Sprint(want) {
+		return "", usage.Errorf("cannot edit %s: write each setting as `key: value` at the start of a line of its own", g.path)
+	}
+	return text.String(), nil
+}
+
+// offCluster returns the text without the changes of onCluster. The key mds goes even if the operator has rewritten it.
+func (g gatewaySettings) offCluster() string {
+	var text strings.Builder
+	inMDS := false
+	for line := range strings.Lines(g.text) {
+		inMDS = strings.HasPrefix(line, "mds:") || inMDS && strings.ContainsAny(line[:1], " -]")
+		if !inMDS && !strings.Contains(line, addedMark) {
+			text.WriteString(strings.TrimPrefix(line, disabledMark))
+		}
+	}
+	return text.String()
+}

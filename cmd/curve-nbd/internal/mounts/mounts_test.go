@@ -1,0 +1,46 @@
+package mounts
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestAnEmptyDirectoryIsRefusedWhileItsDiskIsMissing(t *testing.T) {
+	notes, disk := t.TempDir(), Resolve(t.TempDir())+"/disk 1"
+	dir := disk + "/chunks"
+	system := Mount{Point: "/", Device: "8:1", root: "/"}
+	without := Table{mounts: []Mount{system}}
+	sandboxed := Table{mounts: []Mount{system, {Point: dir, Device: "8:16", root: "/chunks"}, {Point: disk, Device: "8:16", root: "/"}}}
+	replaced := Table{mounts: []Mount{system, {Point: disk, Device: "8:32", root: "/"}}}
+	inFstab := Table{mounts: without.mounts, wanted: parseFstab("# disks\n/dev/sdb " + strings.ReplaceAll(disk, " ", `\040`) + "/ ext4 nofail 0 2\r\n")}
+	want := func(table Table, says string) {
+		t.Helper()
+		if err := table.Check(dir, notes); (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
+			t.Errorf("got %v, want %q", err, says)
+		}
+	}
+	want(without, "")
+	want(inFstab, "mount "+disk+", or")
+	if err := sandboxed.Remember(dir, notes); err != nil {
+		t.Fatal(err)
+	}
+	want(without, "mount it on "+disk+" as before")
+	want(replaced, "")
+	if err := os.MkdirAll(dir+"/log", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	want(without, "") // the data was moved to the system disk
+}
+
+func FuzzParseFstab(f *testing.F) {
+	f.Add("UUID=1 /srv/a\\040b xfs defaults\n/swap none swap sw\n#\n")
+	f.Fuzz(func(t *testing.T, text string) {
+		for _, point := range parseFstab(text) {
+			if !filepath.IsAbs(point) {
+				t.Errorf("mount point %q", point)
+			}
+		}
+	})
+}

@@ -1,0 +1,104 @@
+package kerneltest
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// TestMachinesMakeACluster follows docs/guide/cluster.md.
+func TestMachinesMakeACluster(t *testing.T) {
+	s := newSite(t)
+	s.prepare("new", 1, 2, 3)
+	s.refused(1, "curve-nbd cluster init --disk /srv/d1 --address n1", "127.0.1.1")
+	printed := s.on(1, "useradd -m alice; SUDO_USER=alice SUDO_GID=$(id -g alice) curve-nbd cluster init --disk /srv/d1")
+	join := regexp.MustCompile(`curve-nbd cluster join \S+ --disk /srv/d1`).FindString(printed)
+	s.on(2, join)
+	s.on(3, join+" --zone rack-2")
+	s.on(1, "setpriv --reuid alice --regid alice --init-groups env HOME=/home/alice curve-nbd volume create large --size 1T")
+	s.refused(1, "setpriv --reuid nobody --regid nogroup --clear-groups curve-nbd volume list", "sudo")
+	s.load(1)
+	s.load(2)
+	s.healthy("the set-up", 3)
+	t.Log(s.on(3, "curve-nbd doctor; curve-nbd gateway list; test $(pgrep -c -u curve-nbd) = 2"))
+	s.refused(3, "curve-nbd cluster leave", "add the replacement first")
+
+	for n := 1; n <= 3; n++ {
+		s.rig("halt", n)
+		s.verified(n%2 + 1)
+		s.rig("boot", n)
+		s.healthy(fmt.Sprint("a reboot of n", n), 3)
+	}
+
+	s.rig("cut", 3)
+	s.host("mv $0/n3/ubdb $0/n3/away")
+	s.rig("boot", 3)
+	s.refused(3, "curve-nbd doctor", "mount its disk")
+	s.refused(3, "curve-nbd cluster add-disk /srv/d1", "is not mounted")
+	s.on(3, `test -z "$(ls -A /srv/d1)"; journalctl -u 'curve-nbd-chunkserver@*' | grep 'is not mounted'; curve-nbd chunkserver list | grep -w down`)
+	s.verified(1, 2)
+	s.rig("halt", 3)
+	s.host("mv $0/n3/away $0/n3/ubdb")
+	s.rig("boot", 3)
+	s.healthy("a power cut and a boot without the disk", 3)
+
+	s.on(2, "systemctl stop curve-nbd-chunkserver@srv-d1; umount /srv/d1; mkfs.ext4 -q -F /dev/ubdb; mount /srv/d1; curve-nbd cluster add-disk /srv/d1")
+	s.healthy("a replaced disk", 3)
+
+	s.prepare("new", 4)
+	join = "curve-nbd cluster join " + strings.TrimSpace(s.on(3, "curve-nbd cluster token"))
+	s.on(4, join+" --disk /srv/d1; "+mountDisk("ubdc", "/srv/disk-2")+"; curve-nbd cluster add-disk /srv/disk-2")
+	if status := s.healthy("a fourth machine", 5); len(status.MDS) != 3 {
+		t.Errorf("MDS: %v", status.MDS)
+	}
+	s.on(2, "dpkg -i new/*.deb; curve-nbd cluster restart")
+	s.on(4, "curve-nbd cluster remove-disk /srv/disk-2")
+	s.on(3, "curve-nbd cluster leave; cmp /etc/curve/curve-nbd.yaml /usr/share/curve-nbd/curve-nbd.yaml; curve-nbd health; dpkg -P curve-nbd; test ! -e /etc/curve")
+	s.on(4, join)
+	if status := s.healthy("the fourth machine has replaced the third", 3); len(status.MDS) != 3 {
+		t.Errorf("MDS: %v", status.MDS)
+	}
+	s.unload()
+}
+
+// release2 has no `cluster init`, so its operators have written units of their own.
+const (
+	release2 = "e3a6921"
+	ownUnits = `me=10.0.0.${HOSTNAME#n}
+		unit() {
+			printf '%s\n' [Service] Type=notify Restart=on-failure "ExecStart=/usr/bin/curve-nbd $* --config /dev/null" >/etc/systemd/system/curve-$1.service
+			systemctl start curve-$1
+		}
+		unit mds --data-dir /var/lib/curve-mds --listen $me:6700 $join
+		unit chunkserver --data-dir /srv/d1/chunks --listen $me:6710 --peer-listen $me:6711 --mds 10.0.0.1:6700,10.0.0.2:6700,10.0.0.3:6700
+		sed -i 's/^data_dir:.*/mds: [10.0.0.1:6700, 10.0.0.2:6700, 10.0.0.3:6700]/' /etc/curve/curve-nbd.yaml
+		systemctl restart curve-nbd`
+)
+
+// TestMachinesUpgradeFromRelease2 follows docs/guide/upgrade.md. It needs the history of the repository.
+func TestMachinesUpgradeFromRelease2(t *testing.T) {
+	s := newSite(t)
+	s.host("git clone -q -n . $0/source && git -C $0/source checkout -q %s && COMPRESSION=none $0/source/scripts/deb.sh $0/old", release2)
+	s.prepare("old", 1, 2, 3)
+	s.on(1, ownUnits)
+	for n := 2; n <= 3; n++ {
+		s.on(n, "join='--join 10.0.0.1:6700 --token "+strings.TrimSpace(s.on(1, "curve-nbd token create --role mds"))+"'; "+ownUnits)
+	}
+	s.healthy("the set-up", 3)
+	s.load(1)
+	s.load(3)
+	s.verified(1, 3)
+	for i, n := range []int{2, 1, 3} {
+		s.on(n, "dpkg -i new/*.deb; systemctl restart curve-mds curve-chunkserver; sleep 10")
+		status := s.healthy(fmt.Sprint("the upgrade of n", n), 3)
+		if t.Log(status.Upgrade); (len(status.Upgrade) == 0) != (i == 2) {
+			t.Errorf("with %d of 3 machines upgraded, the upgrade waits for %q", i+1, status.Upgrade)
+		}
+	}
+	s.on(1, "curve-nbd doctor | grep 'everything runs'; test $(curve-nbd gateway list | grep -c online) = 3")
+	s.prepare("new", 4)
+	s.on(4, "curve-nbd cluster join "+strings.TrimSpace(s.on(1, "curve-nbd cluster token"))+" --disk /srv/d1")
+	s.healthy("a fourth machine", 4)
+	s.unload()
+}
