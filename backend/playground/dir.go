@@ -53,7 +53,7 @@ func (c *Cluster) read() (*file, error) {
 	name := c.Path(clusterFileName)
 	r, err := os.Open(name)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
-		return nil, fmt.Errorf("%w: no cluster in %s: make one with `curve-nbd cluster up`, or name its directory with --dir", backend.ErrNotFound, c.Path())
+		return nil, fmt.Errorf("%w: no cluster in %s: name a running one with --mds HOST:PORT or --dir, or make one with `curve-nbd cluster up` or `curve-nbd cluster init`", backend.ErrNotFound, c.Path())
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster: %w", err)

@@ -202,6 +202,8 @@ func (f *facts) viewMDS() []MDS {
 			view = viewMember(f.members[member], view.PID)
 		case len(f.members) > 0 && m.PID > 0:
 			view.State, view.Leader = stateJoining, false
+		case len(f.members) > 0 && m.PID == Elsewhere: // another name of a member, or the address of a former one
+			continue
 		case len(f.members) > 0:
 			view.State, view.Leader = stateUnknown, false
 		}
