@@ -54,7 +54,7 @@ func chunkserverFlags() []cli.Flag {
 		mdsFlag("join the cluster whose MDS is at `ADDR`,... (HOST:PORT)"),
 		tokenFlag("join"),
 		setting("listen", "127.0.0.1:6710", "serve gateways on `HOST:PORT`"),
-		newSetting("peer-listen", "127.0.0.1:"+defaultPeerPort, "hear other chunkservers on `HOST:PORT`", "port "+defaultPeerPort+" on the host of --listen"),
+		setting("peer-listen", "127.0.0.1:"+defaultPeerPort, "hear other chunkservers on `HOST:PORT`; the default host follows --listen"),
 		optional[string]("advertise", "tell gateways to connect to `HOST:PORT`", "where it listens"),
 		optional[string]("advertise-peer", "tell other chunkservers to connect to `HOST:PORT`", "where it listens"),
 		newSetting("zone", certs.HostName(), "it shares its fate (rack, power) with the others in zone `NAME`: replicas go to different ones", "the host's name"),
