@@ -88,7 +88,7 @@ func TestMistakesOnTheCommandLineAreNamed(t *testing.T) {
 // A wrong hint is worse than none.
 func TestNothingIsSuggestedThatIsNotNear(t *testing.T) {
 	for _, line := range []string{
-		"frobnicate", "volume explode", "volume x", "cluster remove", "volume list --colour", "volume list -x", "--nonsense", "chunkserver pg-data",
+		"frobnicate", "volume explode", "volume x", "cluster delete", "volume list --colour", "volume list -x", "--nonsense", "chunkserver pg-data",
 	} {
 		_, err := cmdline.Tidy(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd "+line))
 		if !errors.Is(err, usage.Err) || strings.Contains(err.Error(), "Did you mean") {
