@@ -36,13 +36,15 @@ var (
 		"mds list", "mds transfer", "mds remove mds2", "mds backup NEW", "mds accept-restore",
 		"chunkserver list", "chunkserver retire cs1", "chunkserver forget cs1", "chunkserver maintain cs1",
 		"copyset list", "copyset recover 1", "leader transfer --copyset 1 --to cs2", "cluster status",
-		"cluster explain 1", "cluster speed", "cluster repair",
+		"cluster explain 1", "cluster speed", "cluster repair", "cluster token", "gateway list",
 	}
 	// commandsWithoutMDS start servers, are for when all MDS are lost, need a kernel with nbd, or ask nobody.
 	commandsWithoutMDS = []string{
 		"serve", "cluster up", "cluster start", "cluster stop", "cluster down", "mds rebuild", "mds restore",
 		"cert client", "cert server", "cert list", "cert revoke", "cert renew", "token create",
 		"map", "unmap", "bench", "completion", "man", "version",
+		// These need systemd, or wait for slow servers on purpose: see member_test.go.
+		"cluster init", "cluster join", "cluster add-disk", "cluster remove-disk", "cluster restart", "cluster leave", "doctor",
 	}
 )
 
