@@ -95,7 +95,8 @@ func TestImagesThatNeedOtherFilesAreRefused(t *testing.T) {
 	run(t, "qemu-img", "create", "-q", "-f", "qcow2", "-o", "compat=0.10", "-b", path("secret"), "-F", "raw", path("backing-v2.qcow2"))
 	run(t, "qemu-img", "create", "-q", "-f", "qed", "-b", path("secret"), "-F", "raw", path("backing.qed"))
 	run(t, "qemu-img", "create", "-q", "-f", "qcow2", "-o", "data_file="+path("data"), path("data.qcow2"), "1M")
-	run(t, "qemu-img", "create", "-q", "-f", "qcow2", "--object", "secret,id=s,data=x", "-o", "encrypt.format=luks,encrypt.key-secret=s", path("secret.qcow2"), "1M")
+	// For LUKS, qemu-img times its key derivation, and fails if that ends within one tick of the CPU clock.
+	run(t, "qemu-img", "create", "-q", "-f", "qcow2", "--object", "secret,id=s,data=x", "-o", "encrypt.format=aes,encrypt.key-secret=s", path("secret.qcow2"), "1M")
 	run(t, "qemu-img", "create", "-q", "-f", "vmdk", path("parent.vmdk"), "1M")
 	run(t, "qemu-img", "create", "-q", "-f", "vmdk", "-b", path("parent.vmdk"), "-F", "vmdk", path("backing.vmdk"))
 	run(t, "qemu-img", "create", "-q", "-f", "vmdk", "-o", "subformat=monolithicFlat", path("flat.vmdk"), "1M")
