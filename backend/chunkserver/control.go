@@ -231,7 +231,7 @@ func (c *control) ExportChunk(m *pb.ExportChunkRequest, stream pb.Chunk_ExportCh
 		return pb.ToStatus(err)
 	}
 	out := exportSender{stream: stream, pace: func(int) error { return nil }}
-	if req.Count == 0 { // a whole chunk is copied; single blocks are for reads that wait for them
+	if req.Count == 0 && req.Only == nil { // a whole chunk is copied; single blocks are for reads that wait for them
 		out.pace = func(bytes int) error { return c.pace(stream.Context(), req.Chunk.Copyset, bytes) }
 	}
 	info, err := r.Export(stream.Context(), req, out.add)
@@ -248,7 +248,7 @@ func (c *control) ExportChunk(m *pb.ExportChunkRequest, stream pb.Chunk_ExportCh
 func exportRequest(m *pb.ExportChunkRequest) (copyset.ExportRequest, error) {
 	req := copyset.ExportRequest{
 		Chunk: refOf(m.GetChunk()), Volume: backend.VolumeID(m.GetVolume()), MinApplied: m.GetMinApplied(),
-		First: int(m.GetFirstBlock()), Count: int(m.GetBlockCount()), Have: fingerprintsIn(m), Lost: m.GetLost(),
+		First: int(m.GetFirstBlock()), Count: int(m.GetBlockCount()), Have: fingerprintsIn(m), Lost: m.GetLost(), Only: m.GetOnly(),
 	}
 	if !backend.ValidChunkSize(req.Chunk.Size) {
 		return req, fmt.Errorf("%w: export of a chunk of size %d", backend.ErrInvalid, req.Chunk.Size)

@@ -179,6 +179,21 @@ func TestRequestsAreChecked(t *testing.T) {
 	}
 }
 
+func TestChangedBlocksArriveWhole(t *testing.T) {
+	s, r := serveMemory(t)
+	req := copyset.ChangesRequest{Follower: 2, Cursor: 3, MinApplied: 4}
+	want := copyset.Changes{Known: true, Cursor: 5, Applied: 6, Blocks: map[backend.ChunkID]copyset.BlockSet{}}
+	for id := range backend.ChunkID(65536) { // 1 TiB, changed all over
+		want.Blocks[id] = slices.Repeat(copyset.BlockSet{^uint64(id)}, 64)
+	}
+	r.changes = map[copyset.ChangesRequest]copyset.Changes{req: want}
+	p := newPeers(func(backend.ServerID) string { return s.address }, nil, nil)
+	defer p.close()
+	if got, err := p.ListChanges(t.Context(), 1, 0, req); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %d chunks and the cursor %d, %v", len(got.Blocks), got.Cursor, err)
+	}
+}
+
 func TestExportArrivesWhole(t *testing.T) {
 	s, r := serveMemory(t)
 	ref := backend.ChunkRef{ID: 9, Size: 4 << 20}
@@ -206,7 +221,7 @@ func TestExportArrivesWhole(t *testing.T) {
 	}
 	p := newPeers(func(backend.ServerID) string { return s.address }, nil, nil)
 	defer p.close()
-	want := copyset.ExportRequest{Chunk: ref, Volume: 5, MinApplied: 66, First: 0, Count: 700, Have: []uint64{1, 2, 3}}
+	want := copyset.ExportRequest{Chunk: ref, Volume: 5, MinApplied: 66, First: 0, Count: 700, Have: []uint64{1, 2, 3}, Only: copyset.BlockSet{0, 5}}
 	i := 0
 	info, err := p.Export(t.Context(), 1, 0, want, func(b copyset.Block) error {
 		if w := blocks[i]; b.Index != w.Index || b.Hole != w.Hole || !bytes.Equal(b.Data, w.Data) {

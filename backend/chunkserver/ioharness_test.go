@@ -35,6 +35,7 @@ type scripted struct {
 	status      backend.ReplicaStatus
 	// transferred are the targets of leadership transfers.
 	transferred []backend.ServerID
+	changes     map[copyset.ChangesRequest]copyset.Changes
 	export      func(copyset.ExportRequest, func(copyset.Block) error) (copyset.ExportInfo, error)
 	// owned is what List lists, by id. fenced is the last epoch of DeleteBefore.
 	owned  []backend.OwnedChunk
@@ -162,6 +163,10 @@ func (s *scripted) Scrub(context.Context, func(int64) error) (copyset.ScrubResul
 
 func (s *scripted) Compare(context.Context, func(int64) error) (copyset.ScrubResult, error) {
 	return copyset.ScrubResult{}, s.refusal()
+}
+
+func (s *scripted) ListChanges(_ context.Context, req copyset.ChangesRequest) (copyset.Changes, error) {
+	return s.changes[req], s.refusal()
 }
 
 func (s *scripted) Digest(context.Context, uint64, uint64) ([]uint32, error) { return nil, s.refusal() }

@@ -94,7 +94,7 @@ func (p *peers) Export(ctx context.Context, server backend.ServerID, id backend.
 	ref.Copyset = id
 	stream, err := client.ExportChunk(ctx, &pb.ExportChunkRequest{
 		Chunk:  &pb.ChunkRef{Id: uint64(ref.ID), Copyset: uint32(ref.Copyset), Size: ref.Size},
-		Volume: uint64(req.Volume), MinApplied: req.MinApplied,
+		Volume: uint64(req.Volume), MinApplied: req.MinApplied, Only: req.Only,
 		FirstBlock: uint32(req.First), BlockCount: uint32(req.Count), Fingerprints: req.Have, Have: holesOf(req.Have), Lost: req.Lost,
 	})
 	if err != nil {

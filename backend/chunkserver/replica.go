@@ -24,6 +24,7 @@ type replica interface {
 	List(after, upTo backend.ChunkID, n int) (chunks []backend.OwnedChunk, more bool, err error)
 	FindDeleted(ctx context.Context, ids []backend.VolumeID) ([]backend.VolumeID, error)
 	Export(ctx context.Context, req copyset.ExportRequest, emit func(copyset.Block) error) (copyset.ExportInfo, error)
+	ListChanges(ctx context.Context, req copyset.ChangesRequest) (copyset.Changes, error)
 	ChunkIDs() []backend.ChunkID
 	Status() backend.ReplicaStatus
 	History() (copyset.History, error)

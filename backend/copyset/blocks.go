@@ -46,13 +46,30 @@ func (r *Replica) Export(ctx context.Context, req ExportRequest, emit func(Block
 	if err != nil {
 		return ExportInfo{}, asTaken(err)
 	}
-	exists, err := r.store.Blocks(ctx, req.Chunk, req.Volume, req.First, count, req.Have, req.Lost, func(block int, data []byte) error {
-		return emit(Block{Index: block, Hole: data == nil, Data: data})
-	})
+	exists, err := r.sendBlocks(ctx, req, count, emit)
 	if r.gate.rewrites.Load() != rewrites { // the chunk may have looked empty, or deleted
 		return ExportInfo{}, fmt.Errorf("%w: %v has begun a repair while it sent %v", backend.ErrBusy, r.opts.Self, req.Chunk.ID)
 	}
 	return ExportInfo{Exists: exists, Applied: r.upTo(), Unverified: unverified}, asTaken(err)
+}
+
+// sendBlocks emits the chosen blocks among count, and reports whether the chunk has a file.
+func (c *core) sendBlocks(ctx context.Context, req ExportRequest, count int, emit func(Block) error) (exists bool, err error) {
+	send := func(first, count int) (bool, error) {
+		have := req.Have[min(first-req.First, len(req.Have)):]
+		return c.store.Blocks(ctx, req.Chunk, req.Volume, first, count, have, req.Lost, func(block int, data []byte) error {
+			return emit(Block{Index: block, Hole: data == nil, Data: data})
+		})
+	}
+	if req.Only == nil {
+		return send(req.First, count)
+	}
+	for first, n := range req.Only.runs(req.First, req.First+count) {
+		if exists, err = send(first, n); err != nil {
+			break
+		}
+	}
+	return exists, err
 }
 
 // blockWriter writes whole blocks to a chunk, and joins neighbours into one write.

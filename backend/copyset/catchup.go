@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -64,6 +65,8 @@ func (n *installer) install(from io.Reader) error {
 	}
 	n.installing.Store(true)
 	defer n.installing.Store(false)
+	n.changes.forget()
+	defer n.changes.forget() // a request may have been under way
 	ctx, cancel := context.WithCancel(n.ctx)
 	defer cancel()
 	n.spawn(func() { n.watchLeader(ctx, cancel) })
@@ -115,6 +118,7 @@ func (n *installer) watchLeader(ctx context.Context, cancel context.CancelFunc) 
 // pull makes the chunks contain at least what is in st. Each block may end up newer; the package
 // comment says why that is right.
 func (n *installer) pull(ctx context.Context, st *state.State) error {
+	maps.DeleteFunc(n.resync.stale, func(id backend.ChunkID, _ BlockSet) bool { return !st.Chunks.Shown(id) })
 	for _, id := range n.chunkIDs() {
 		if _, keep := st.Chunks.Get(id); keep {
 			continue
@@ -125,25 +129,28 @@ func (n *installer) pull(ctx context.Context, st *state.State) error {
 		}
 	}
 	n.incoming.Store(&incoming{st.Applied, st.Chunks.Clone()})
+	n.learnChanges(ctx, st.Applied)
 	for _, id := range st.Chunks.Ids() {
 		info, _ := st.Chunks.Get(id)
-		if err := n.pullChunk(ctx, info.Ref(id, n.opts.ID), info.Volume, st.Applied); err != nil {
+		if err := n.syncChunk(ctx, info.Ref(id, n.opts.ID), info.Volume, st.Applied); err != nil {
 			return err
 		}
 	}
+	n.resync.complete = len(n.resync.stale) == len(st.Chunks.Ids())
 	return nil
 }
 
 // pullChunk copies the blocks that differ, from the first peer that has all of them. If none has,
 // it takes what there is, so that one lost block does not keep a replica from catching up.
-func (n *installer) pullChunk(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, min uint64) error {
+func (n *installer) pullChunk(ctx context.Context, req ExportRequest) error {
+	ref, vol := req.Chunk, req.Volume
 	var errs []error
-	for _, lost := range []bool{false, true} {
+	for _, req.Lost = range []bool{false, true} {
 		others, taken := n.others(), 0
 		for _, server := range others {
-			err := n.pullFrom(ctx, server, ref, vol, min, lost)
+			err := n.pullFrom(ctx, server, req)
 			if err == nil {
-				if lost {
+				if req.Lost {
 					n.repairs.request(ref, vol, func(error) {}) // each peer may have other blocks
 				}
 				return nil
@@ -163,7 +170,8 @@ func (n *installer) pullChunk(ctx context.Context, ref backend.ChunkRef, vol bac
 	return errors.Join(append(errs, fmt.Errorf("%w: no replica could send %v", backend.ErrUnreachable, ref.ID))...)
 }
 
-func (n *installer) pullFrom(ctx context.Context, server backend.ServerID, ref backend.ChunkRef, vol backend.VolumeID, min uint64, lost bool) error {
+func (n *installer) pullFrom(ctx context.Context, server backend.ServerID, req ExportRequest) error {
+	ref, vol := req.Chunk, req.Volume
 	have, exists, err := n.store.Fingerprints(ctx, ref, vol)
 	if errors.Is(err, backend.ErrInvalid) {
 		// The file belongs to another volume: see taken.go.
@@ -178,12 +186,23 @@ func (n *installer) pullFrom(ctx context.Context, server backend.ServerID, ref b
 	if err != nil {
 		return err
 	}
-	w := blockWriter{space: n.space, ref: ref, vol: vol}
+	req.Have = have
+	if _, there, err := n.copyFrom(ctx, server, req); err != nil || there || !exists {
+		return err
+	}
+	return n.store.Delete(ctx, vol, []backend.ChunkRef{ref})
+}
+
+// copyFrom writes the blocks that a peer sends, and reports whether the peer has the chunk.
+func (n *installer) copyFrom(ctx context.Context, server backend.ServerID, req ExportRequest) (sent BlockSet, exists bool, err error) {
+	w := blockWriter{space: n.space, ref: req.Chunk, vol: req.Volume}
 	var copied []int
-	info, err := n.opts.Peers.Export(ctx, server, n.opts.ID, ExportRequest{Chunk: ref, Volume: vol, MinApplied: min, Have: have, Lost: lost}, func(b Block) error {
+	info, err := n.opts.Peers.Export(ctx, server, n.opts.ID, req, func(b Block) error {
 		n.pulled.Add(1)
-		if err := n.throttle(ctx); err != nil {
-			return err
+		if req.Only == nil {
+			if err := n.throttle(ctx); err != nil {
+				return err
+			}
 		}
 		copied = append(copied, b.Index)
 		return w.put(b)
@@ -192,16 +211,16 @@ func (n *installer) pullFrom(ctx context.Context, server backend.ServerID, ref b
 		err = w.flush()
 	}
 	if err == nil { // else the peer has not said which ones it vouches for
+		for _, block := range copied {
+			sent = sent.with(int64(block)*BlockBytes, BlockBytes)
+		}
 		copied = slices.DeleteFunc(copied, func(block int) bool { return !isAmong(info.Unverified, block) })
 	}
-	if err := cmp.Or(err, n.store.Distrust(n.ctx, ref, vol, copied)); err != nil {
-		return err
+	if err := cmp.Or(err, n.store.Distrust(n.ctx, req.Chunk, req.Volume, copied)); err != nil {
+		return nil, false, err
 	}
 	raise(&n.ceiling, info.Applied)
-	if !info.Exists && exists {
-		return n.store.Delete(ctx, vol, []backend.ChunkRef{ref})
-	}
-	return nil
+	return sent, info.Exists, nil
 }
 
 // unfinished says that an installation was interrupted, and that neither another one nor the log

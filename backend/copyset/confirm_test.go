@@ -119,7 +119,7 @@ func TestCopiedRotDoesNotOutvoteTheGoodReplica(t *testing.T) {
 	r := g.members[2].replica.Load()
 	r.installing.Store(true) // as a new replica, it has no say
 	r.applyMu.Lock()
-	err := r.installs.pullFrom(t.Context(), 1, chunkRef(1), testVolume, 0, false)
+	err := r.installs.pullFrom(t.Context(), 1, ExportRequest{Chunk: chunkRef(1), Volume: testVolume, MinApplied: 0})
 	r.applyMu.Unlock()
 	r.installing.Store(false)
 	if err != nil {

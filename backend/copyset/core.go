@@ -35,6 +35,9 @@ type core struct {
 	// logFull: see LogFull, which wakes logFilled.
 	logFull   atomic.Bool
 	logFilled raftgroup.Broadcast
+	// changes serves the catch-up of other replicas, and resync the catch-up of this replica.
+	changes changeTracker
+	resync  resync
 }
 
 func (c *core) notLeader() error {

@@ -14,7 +14,7 @@
 //	writer        admits the leader's changes                      write.go
 //	reader        serves the leader's reads                        read.go, layerread.go
 //	fsm           applies entries to the chunk store               fsm.go, wave.go
-//	installer     catches up from a raft snapshot                  catchup.go
+//	installer     catches up from a raft snapshot                  catchup.go, resync.go
 //	repairer      replaces damaged blocks                          repair.go, lost.go
 //	verifier      compares unverified blocks after a crash         confirm.go
 //	scrubber      verifies and compares all chunks                 scrub.go, digest.go
@@ -92,6 +92,10 @@
 // goes on applying meanwhile, so these blocks are fuzzy too: they are as of S or later, up to the
 // source's last entry F. What is said above holds for them. Chunks that are not in the list are
 // deleted.
+//
+// The leader may truncate its log meanwhile, and then sends a newer small file. One replica tracks
+// the changed blocks for the follower (changes.go), which pulls only these blocks (resync.go). A
+// block that no entry has changed since it was pulled is also as of the newer S.
 //
 // The small file counts only when all blocks are there and synced. A replica that stops before
 // that comes back with its older raft snapshot, its log up to some entry L, and some chunks that

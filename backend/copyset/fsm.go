@@ -159,6 +159,8 @@ func (f *fsm) finishWave(w *wave) error {
 // whole wave, in order, because a later change of the same blocks may have succeeded. Reads do
 // not see the states in between (see readGate).
 func (f *fsm) runWave(w *wave) error {
+	f.changes.record(w.Ops[:w.N])
+	f.resync.replayed(f.applied.Load(), w.Ops[:w.N])
 	for again := false; w.N > 0; again = true {
 		if again {
 			f.gate.redo.Add(1)

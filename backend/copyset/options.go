@@ -111,6 +111,8 @@ type ExportRequest struct {
 	Have []uint64
 	// Lost: send chunkstore.LostBlock in the place of a damaged block, instead of failing.
 	Lost bool
+	// Only, unless nil, leaves out all other blocks. Such a request is not paced. Older servers ignore it.
+	Only BlockSet
 }
 
 // Block is one block of a chunk. Hole says that it has no space. Data is BlockBytes long, and

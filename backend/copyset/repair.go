@@ -206,6 +206,7 @@ func (r *repairer) repairChunk(job *repairJob) error {
 		return nil
 	}
 	r.slog.Warn("repairing a chunk from its peers", "chunk", job.ref.ID, "blocks", len(bad), "whole", whole)
+	r.resync.forget(job.ref.ID)
 	r.prop.sendCommitIndex()
 	found := copies{data: make(map[int][]byte), left: slices.Clone(bad)}
 	r.fetch(ctx, job, &found)

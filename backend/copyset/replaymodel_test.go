@@ -410,7 +410,7 @@ func (m *replayModel) catchUp() {
 }
 
 func (m *replayModel) pull(id backend.ChunkID) {
-	m.must(m.follower.installs.pullFrom(m.t.Context(), 1, chunkRef(id), testVolume, 0, false))
+	m.must(m.follower.installs.pullFrom(m.t.Context(), 1, ExportRequest{Chunk: chunkRef(id), Volume: testVolume, MinApplied: 0}))
 }
 
 // Export implements Source.

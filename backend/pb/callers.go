@@ -92,6 +92,7 @@ var callers = map[string][]string{
 	Chunk_GetVersions_FullMethodName:     {"mds"},
 	Chunk_StepSnapshot_FullMethodName:    {"mds"},
 	Chunk_RevertChunks_FullMethodName:    {"gateway"},
+	Chunk_ListChanges_FullMethodName:     {"chunkserver"},
 	Chunk_GetDigest_FullMethodName:       {"chunkserver"},
 	Chunk_MendChunk_FullMethodName:       {"chunkserver"},
 	Chunk_TransferLeader_FullMethodName:  {"gateway", "admin"}, // a gateway that does not reach the leader

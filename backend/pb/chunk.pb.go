@@ -711,7 +711,9 @@ type ExportChunkRequest struct {
 	// Older programs compare CRC-32C here. Now it only says where the holes (0) are.
 	Have []uint32 `protobuf:"fixed32,6,rep,packed,name=have,proto3" json:"have,omitempty"`
 	// Send chunkstore.LostBlock in the place of a damaged block, instead of failing.
-	Lost          bool `protobuf:"varint,7,opt,name=lost,proto3" json:"lost,omitempty"`
+	Lost bool `protobuf:"varint,7,opt,name=lost,proto3" json:"lost,omitempty"`
+	// A bitmap of the wanted blocks, empty for all. Such a request is not paced.
+	Only          []uint64 `protobuf:"varint,9,rep,packed,name=only,proto3" json:"only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -802,6 +804,151 @@ func (x *ExportChunkRequest) GetLost() bool {
 	return false
 }
 
+func (x *ExportChunkRequest) GetOnly() []uint64 {
+	if x != nil {
+		return x.Only
+	}
+	return nil
+}
+
+// See copyset.ChangesRequest.
+type ListChangesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Copyset       uint32                 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
+	Follower      uint32                 `protobuf:"varint,2,opt,name=follower,proto3" json:"follower,omitempty"`
+	Cursor        uint64                 `protobuf:"fixed64,3,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	MinApplied    uint64                 `protobuf:"varint,4,opt,name=min_applied,json=minApplied,proto3" json:"min_applied,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListChangesRequest) Reset() {
+	*x = ListChangesRequest{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListChangesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListChangesRequest) ProtoMessage() {}
+
+func (x *ListChangesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListChangesRequest.ProtoReflect.Descriptor instead.
+func (*ListChangesRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ListChangesRequest) GetCopyset() uint32 {
+	if x != nil {
+		return x.Copyset
+	}
+	return 0
+}
+
+func (x *ListChangesRequest) GetFollower() uint32 {
+	if x != nil {
+		return x.Follower
+	}
+	return 0
+}
+
+func (x *ListChangesRequest) GetCursor() uint64 {
+	if x != nil {
+		return x.Cursor
+	}
+	return 0
+}
+
+func (x *ListChangesRequest) GetMinApplied() uint64 {
+	if x != nil {
+		return x.MinApplied
+	}
+	return 0
+}
+
+// See copyset.Changes. Only the last message has a cursor.
+type ListChangesReply struct {
+	state         protoimpl.MessageState    `protogen:"open.v1"`
+	Chunks        []*ListChangesReply_Chunk `protobuf:"bytes,1,rep,name=chunks,proto3" json:"chunks,omitempty"`
+	Known         bool                      `protobuf:"varint,2,opt,name=known,proto3" json:"known,omitempty"`
+	Cursor        uint64                    `protobuf:"fixed64,3,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	Applied       uint64                    `protobuf:"varint,4,opt,name=applied,proto3" json:"applied,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListChangesReply) Reset() {
+	*x = ListChangesReply{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListChangesReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListChangesReply) ProtoMessage() {}
+
+func (x *ListChangesReply) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListChangesReply.ProtoReflect.Descriptor instead.
+func (*ListChangesReply) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ListChangesReply) GetChunks() []*ListChangesReply_Chunk {
+	if x != nil {
+		return x.Chunks
+	}
+	return nil
+}
+
+func (x *ListChangesReply) GetKnown() bool {
+	if x != nil {
+		return x.Known
+	}
+	return false
+}
+
+func (x *ListChangesReply) GetCursor() uint64 {
+	if x != nil {
+		return x.Cursor
+	}
+	return 0
+}
+
+func (x *ListChangesReply) GetApplied() uint64 {
+	if x != nil {
+		return x.Applied
+	}
+	return 0
+}
+
 type ExportChunkReply struct {
 	state  protoimpl.MessageState    `protogen:"open.v1"`
 	Blocks []*ExportChunkReply_Block `protobuf:"bytes,1,rep,name=blocks,proto3" json:"blocks,omitempty"`
@@ -813,7 +960,7 @@ type ExportChunkReply struct {
 
 func (x *ExportChunkReply) Reset() {
 	*x = ExportChunkReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[12]
+	mi := &file_backend_pb_chunk_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -825,7 +972,7 @@ func (x *ExportChunkReply) String() string {
 func (*ExportChunkReply) ProtoMessage() {}
 
 func (x *ExportChunkReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[12]
+	mi := &file_backend_pb_chunk_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -838,7 +985,7 @@ func (x *ExportChunkReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunkReply.ProtoReflect.Descriptor instead.
 func (*ExportChunkReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{12}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ExportChunkReply) GetBlocks() []*ExportChunkReply_Block {
@@ -866,7 +1013,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[13]
+	mi := &file_backend_pb_chunk_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -878,7 +1025,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[13]
+	mi := &file_backend_pb_chunk_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -891,7 +1038,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{13}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TransferLeaderRequest) GetCopyset() uint32 {
@@ -916,7 +1063,7 @@ type TransferLeaderReply struct {
 
 func (x *TransferLeaderReply) Reset() {
 	*x = TransferLeaderReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[14]
+	mi := &file_backend_pb_chunk_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -928,7 +1075,7 @@ func (x *TransferLeaderReply) String() string {
 func (*TransferLeaderReply) ProtoMessage() {}
 
 func (x *TransferLeaderReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[14]
+	mi := &file_backend_pb_chunk_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -941,7 +1088,7 @@ func (x *TransferLeaderReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderReply.ProtoReflect.Descriptor instead.
 func (*TransferLeaderReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{14}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{16}
 }
 
 type GetServerStatusRequest struct {
@@ -954,7 +1101,7 @@ type GetServerStatusRequest struct {
 
 func (x *GetServerStatusRequest) Reset() {
 	*x = GetServerStatusRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[15]
+	mi := &file_backend_pb_chunk_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -966,7 +1113,7 @@ func (x *GetServerStatusRequest) String() string {
 func (*GetServerStatusRequest) ProtoMessage() {}
 
 func (x *GetServerStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[15]
+	mi := &file_backend_pb_chunk_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -979,7 +1126,7 @@ func (x *GetServerStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetServerStatusRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{15}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GetServerStatusRequest) GetBrief() bool {
@@ -1029,7 +1176,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[16]
+	mi := &file_backend_pb_chunk_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1041,7 +1188,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[16]
+	mi := &file_backend_pb_chunk_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1054,7 +1201,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{16}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ServerStatus) GetServer() uint32 {
@@ -1213,7 +1360,7 @@ type SnapshotCopysetRequest struct {
 
 func (x *SnapshotCopysetRequest) Reset() {
 	*x = SnapshotCopysetRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[17]
+	mi := &file_backend_pb_chunk_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1225,7 +1372,7 @@ func (x *SnapshotCopysetRequest) String() string {
 func (*SnapshotCopysetRequest) ProtoMessage() {}
 
 func (x *SnapshotCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[17]
+	mi := &file_backend_pb_chunk_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1238,7 +1385,7 @@ func (x *SnapshotCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotCopysetRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{17}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SnapshotCopysetRequest) GetCopyset() uint32 {
@@ -1256,7 +1403,7 @@ type SnapshotCopysetReply struct {
 
 func (x *SnapshotCopysetReply) Reset() {
 	*x = SnapshotCopysetReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[18]
+	mi := &file_backend_pb_chunk_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1268,7 +1415,7 @@ func (x *SnapshotCopysetReply) String() string {
 func (*SnapshotCopysetReply) ProtoMessage() {}
 
 func (x *SnapshotCopysetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[18]
+	mi := &file_backend_pb_chunk_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1281,7 +1428,7 @@ func (x *SnapshotCopysetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotCopysetReply.ProtoReflect.Descriptor instead.
 func (*SnapshotCopysetReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{18}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{20}
 }
 
 type ScrubCopysetRequest struct {
@@ -1293,7 +1440,7 @@ type ScrubCopysetRequest struct {
 
 func (x *ScrubCopysetRequest) Reset() {
 	*x = ScrubCopysetRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[19]
+	mi := &file_backend_pb_chunk_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1305,7 +1452,7 @@ func (x *ScrubCopysetRequest) String() string {
 func (*ScrubCopysetRequest) ProtoMessage() {}
 
 func (x *ScrubCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[19]
+	mi := &file_backend_pb_chunk_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1318,7 +1465,7 @@ func (x *ScrubCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubCopysetRequest.ProtoReflect.Descriptor instead.
 func (*ScrubCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{19}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ScrubCopysetRequest) GetCopyset() uint32 {
@@ -1339,7 +1486,7 @@ type ScrubCopysetReply struct {
 
 func (x *ScrubCopysetReply) Reset() {
 	*x = ScrubCopysetReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[20]
+	mi := &file_backend_pb_chunk_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1351,7 +1498,7 @@ func (x *ScrubCopysetReply) String() string {
 func (*ScrubCopysetReply) ProtoMessage() {}
 
 func (x *ScrubCopysetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[20]
+	mi := &file_backend_pb_chunk_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1364,7 +1511,7 @@ func (x *ScrubCopysetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubCopysetReply.ProtoReflect.Descriptor instead.
 func (*ScrubCopysetReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{20}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ScrubCopysetReply) GetChunks() int64 {
@@ -1399,7 +1546,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[21]
+	mi := &file_backend_pb_chunk_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1411,7 +1558,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[21]
+	mi := &file_backend_pb_chunk_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1424,7 +1571,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{21}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetHistoryRequest) GetCopyset() uint32 {
@@ -1453,7 +1600,7 @@ type GetHistoryReply struct {
 
 func (x *GetHistoryReply) Reset() {
 	*x = GetHistoryReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[22]
+	mi := &file_backend_pb_chunk_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1465,7 +1612,7 @@ func (x *GetHistoryReply) String() string {
 func (*GetHistoryReply) ProtoMessage() {}
 
 func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[22]
+	mi := &file_backend_pb_chunk_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1478,7 +1625,7 @@ func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryReply.ProtoReflect.Descriptor instead.
 func (*GetHistoryReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{22}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetHistoryReply) GetTerms() []*LogEntry {
@@ -1505,7 +1652,7 @@ type LogEntry struct {
 
 func (x *LogEntry) Reset() {
 	*x = LogEntry{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[23]
+	mi := &file_backend_pb_chunk_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1517,7 +1664,7 @@ func (x *LogEntry) String() string {
 func (*LogEntry) ProtoMessage() {}
 
 func (x *LogEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[23]
+	mi := &file_backend_pb_chunk_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1530,7 +1677,7 @@ func (x *LogEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogEntry.ProtoReflect.Descriptor instead.
 func (*LogEntry) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{23}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LogEntry) GetIndex() uint64 {
@@ -1560,7 +1707,7 @@ type GetDigestRequest struct {
 
 func (x *GetDigestRequest) Reset() {
 	*x = GetDigestRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[24]
+	mi := &file_backend_pb_chunk_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1572,7 +1719,7 @@ func (x *GetDigestRequest) String() string {
 func (*GetDigestRequest) ProtoMessage() {}
 
 func (x *GetDigestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[24]
+	mi := &file_backend_pb_chunk_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1585,7 +1732,7 @@ func (x *GetDigestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDigestRequest.ProtoReflect.Descriptor instead.
 func (*GetDigestRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{24}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetDigestRequest) GetCopyset() uint32 {
@@ -1619,7 +1766,7 @@ type Digest struct {
 
 func (x *Digest) Reset() {
 	*x = Digest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[25]
+	mi := &file_backend_pb_chunk_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1631,7 +1778,7 @@ func (x *Digest) String() string {
 func (*Digest) ProtoMessage() {}
 
 func (x *Digest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[25]
+	mi := &file_backend_pb_chunk_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1644,7 +1791,7 @@ func (x *Digest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digest.ProtoReflect.Descriptor instead.
 func (*Digest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{25}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Digest) GetSums() []uint32 {
@@ -1667,7 +1814,7 @@ type MendChunkRequest struct {
 
 func (x *MendChunkRequest) Reset() {
 	*x = MendChunkRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[26]
+	mi := &file_backend_pb_chunk_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1679,7 +1826,7 @@ func (x *MendChunkRequest) String() string {
 func (*MendChunkRequest) ProtoMessage() {}
 
 func (x *MendChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[26]
+	mi := &file_backend_pb_chunk_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1692,7 +1839,7 @@ func (x *MendChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MendChunkRequest.ProtoReflect.Descriptor instead.
 func (*MendChunkRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{26}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MendChunkRequest) GetVolume() uint64 {
@@ -1731,7 +1878,7 @@ type MendChunkReply struct {
 
 func (x *MendChunkReply) Reset() {
 	*x = MendChunkReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[27]
+	mi := &file_backend_pb_chunk_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1743,7 +1890,7 @@ func (x *MendChunkReply) String() string {
 func (*MendChunkReply) ProtoMessage() {}
 
 func (x *MendChunkReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[27]
+	mi := &file_backend_pb_chunk_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1756,7 +1903,7 @@ func (x *MendChunkReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MendChunkReply.ProtoReflect.Descriptor instead.
 func (*MendChunkReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{27}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{29}
 }
 
 type GetVersionsRequest struct {
@@ -1770,7 +1917,7 @@ type GetVersionsRequest struct {
 
 func (x *GetVersionsRequest) Reset() {
 	*x = GetVersionsRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[28]
+	mi := &file_backend_pb_chunk_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1782,7 +1929,7 @@ func (x *GetVersionsRequest) String() string {
 func (*GetVersionsRequest) ProtoMessage() {}
 
 func (x *GetVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[28]
+	mi := &file_backend_pb_chunk_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1795,7 +1942,7 @@ func (x *GetVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionsRequest.ProtoReflect.Descriptor instead.
 func (*GetVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{28}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetVersionsRequest) GetCopyset() uint32 {
@@ -1822,7 +1969,7 @@ type GetVersionsReply struct {
 
 func (x *GetVersionsReply) Reset() {
 	*x = GetVersionsReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[29]
+	mi := &file_backend_pb_chunk_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1834,7 +1981,7 @@ func (x *GetVersionsReply) String() string {
 func (*GetVersionsReply) ProtoMessage() {}
 
 func (x *GetVersionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[29]
+	mi := &file_backend_pb_chunk_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1847,7 +1994,7 @@ func (x *GetVersionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionsReply.ProtoReflect.Descriptor instead.
 func (*GetVersionsReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{29}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetVersionsReply) GetNewest() map[uint64]uint32 {
@@ -1871,7 +2018,7 @@ type StepSnapshotRequest struct {
 
 func (x *StepSnapshotRequest) Reset() {
 	*x = StepSnapshotRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[30]
+	mi := &file_backend_pb_chunk_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1883,7 +2030,7 @@ func (x *StepSnapshotRequest) String() string {
 func (*StepSnapshotRequest) ProtoMessage() {}
 
 func (x *StepSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[30]
+	mi := &file_backend_pb_chunk_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1896,7 +2043,7 @@ func (x *StepSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*StepSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{30}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *StepSnapshotRequest) GetCopyset() uint32 {
@@ -1942,7 +2089,7 @@ type StepSnapshotReply struct {
 
 func (x *StepSnapshotReply) Reset() {
 	*x = StepSnapshotReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[31]
+	mi := &file_backend_pb_chunk_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1954,7 +2101,7 @@ func (x *StepSnapshotReply) String() string {
 func (*StepSnapshotReply) ProtoMessage() {}
 
 func (x *StepSnapshotReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[31]
+	mi := &file_backend_pb_chunk_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1967,7 +2114,7 @@ func (x *StepSnapshotReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepSnapshotReply.ProtoReflect.Descriptor instead.
 func (*StepSnapshotReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{31}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{33}
 }
 
 // RevertChunksRequest is a backend.Revert.
@@ -1983,7 +2130,7 @@ type RevertChunksRequest struct {
 
 func (x *RevertChunksRequest) Reset() {
 	*x = RevertChunksRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[32]
+	mi := &file_backend_pb_chunk_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1995,7 +2142,7 @@ func (x *RevertChunksRequest) String() string {
 func (*RevertChunksRequest) ProtoMessage() {}
 
 func (x *RevertChunksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[32]
+	mi := &file_backend_pb_chunk_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2008,7 +2155,7 @@ func (x *RevertChunksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertChunksRequest.ProtoReflect.Descriptor instead.
 func (*RevertChunksRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{32}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RevertChunksRequest) GetCopyset() uint32 {
@@ -2047,7 +2194,7 @@ type RevertChunksReply struct {
 
 func (x *RevertChunksReply) Reset() {
 	*x = RevertChunksReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[33]
+	mi := &file_backend_pb_chunk_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2059,7 +2206,7 @@ func (x *RevertChunksReply) String() string {
 func (*RevertChunksReply) ProtoMessage() {}
 
 func (x *RevertChunksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[33]
+	mi := &file_backend_pb_chunk_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2072,7 +2219,59 @@ func (x *RevertChunksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertChunksReply.ProtoReflect.Descriptor instead.
 func (*RevertChunksReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{33}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{35}
+}
+
+type ListChangesReply_Chunk struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Blocks        []uint64               `protobuf:"varint,2,rep,packed,name=blocks,proto3" json:"blocks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListChangesReply_Chunk) Reset() {
+	*x = ListChangesReply_Chunk{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListChangesReply_Chunk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListChangesReply_Chunk) ProtoMessage() {}
+
+func (x *ListChangesReply_Chunk) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListChangesReply_Chunk.ProtoReflect.Descriptor instead.
+func (*ListChangesReply_Chunk) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{13, 0}
+}
+
+func (x *ListChangesReply_Chunk) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *ListChangesReply_Chunk) GetBlocks() []uint64 {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
 }
 
 type ExportChunkReply_Block struct {
@@ -2086,7 +2285,7 @@ type ExportChunkReply_Block struct {
 
 func (x *ExportChunkReply_Block) Reset() {
 	*x = ExportChunkReply_Block{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[34]
+	mi := &file_backend_pb_chunk_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2098,7 +2297,7 @@ func (x *ExportChunkReply_Block) String() string {
 func (*ExportChunkReply_Block) ProtoMessage() {}
 
 func (x *ExportChunkReply_Block) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[34]
+	mi := &file_backend_pb_chunk_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2111,7 +2310,7 @@ func (x *ExportChunkReply_Block) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunkReply_Block.ProtoReflect.Descriptor instead.
 func (*ExportChunkReply_Block) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{12, 0}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{14, 0}
 }
 
 func (x *ExportChunkReply_Block) GetIndex() uint32 {
@@ -2140,7 +2339,7 @@ type ExportChunkReply_Done struct {
 
 func (x *ExportChunkReply_Done) Reset() {
 	*x = ExportChunkReply_Done{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[35]
+	mi := &file_backend_pb_chunk_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2152,7 +2351,7 @@ func (x *ExportChunkReply_Done) String() string {
 func (*ExportChunkReply_Done) ProtoMessage() {}
 
 func (x *ExportChunkReply_Done) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[35]
+	mi := &file_backend_pb_chunk_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2165,7 +2364,7 @@ func (x *ExportChunkReply_Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunkReply_Done.ProtoReflect.Descriptor instead.
 func (*ExportChunkReply_Done) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{12, 1}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{14, 1}
 }
 
 func (x *ExportChunkReply_Done) GetExists() bool {
@@ -2239,7 +2438,7 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x06chunks\x18\x03 \x03(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x06chunks\x12\x14\n" +
 	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x14\n" +
 	"\x05grant\x18\x05 \x01(\fR\x05grant\"\x13\n" +
-	"\x11DeleteChunksReply\"\x8f\x02\n" +
+	"\x11DeleteChunksReply\"\xa3\x02\n" +
 	"\x12ExportChunkRequest\x122\n" +
 	"\x05chunk\x18\x01 \x01(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x05chunk\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x04R\x06volume\x12\x1f\n" +
@@ -2251,7 +2450,22 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"blockCount\x12\"\n" +
 	"\ffingerprints\x18\b \x03(\x06R\ffingerprints\x12\x12\n" +
 	"\x04have\x18\x06 \x03(\aR\x04have\x12\x12\n" +
-	"\x04lost\x18\a \x01(\bR\x04lost\"\xa2\x02\n" +
+	"\x04lost\x18\a \x01(\bR\x04lost\x12\x12\n" +
+	"\x04only\x18\t \x03(\x04R\x04only\"\x83\x01\n" +
+	"\x12ListChangesRequest\x12\x18\n" +
+	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x1a\n" +
+	"\bfollower\x18\x02 \x01(\rR\bfollower\x12\x16\n" +
+	"\x06cursor\x18\x03 \x01(\x06R\x06cursor\x12\x1f\n" +
+	"\vmin_applied\x18\x04 \x01(\x04R\n" +
+	"minApplied\"\xcf\x01\n" +
+	"\x10ListChangesReply\x12B\n" +
+	"\x06chunks\x18\x01 \x03(\v2*.curve.nbd.chunk.v1.ListChangesReply.ChunkR\x06chunks\x12\x14\n" +
+	"\x05known\x18\x02 \x01(\bR\x05known\x12\x16\n" +
+	"\x06cursor\x18\x03 \x01(\x06R\x06cursor\x12\x18\n" +
+	"\aapplied\x18\x04 \x01(\x04R\aapplied\x1a/\n" +
+	"\x05Chunk\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x16\n" +
+	"\x06blocks\x18\x02 \x03(\x04R\x06blocks\"\xa2\x02\n" +
 	"\x10ExportChunkReply\x12B\n" +
 	"\x06blocks\x18\x01 \x03(\v2*.curve.nbd.chunk.v1.ExportChunkReply.BlockR\x06blocks\x12=\n" +
 	"\x04done\x18\x02 \x01(\v2).curve.nbd.chunk.v1.ExportChunkReply.DoneR\x04done\x1a1\n" +
@@ -2346,7 +2560,7 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\bsnapshot\x18\x02 \x01(\x04R\bsnapshot\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06chunks\x18\x04 \x03(\x06R\x06chunks\"\x13\n" +
-	"\x11RevertChunksReply2\xd8\v\n" +
+	"\x11RevertChunksReply2\xb7\f\n" +
 	"\x05Chunk\x12X\n" +
 	"\n" +
 	"GetExtents\x12%.curve.nbd.chunk.v1.GetExtentsRequest\x1a#.curve.nbd.chunk.v1.GetExtentsReply\x12R\n" +
@@ -2355,7 +2569,8 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"ListChunks\x12%.curve.nbd.chunk.v1.ListChunksRequest\x1a#.curve.nbd.chunk.v1.ListChunksReply\x12[\n" +
 	"\vFindDeleted\x12&.curve.nbd.chunk.v1.FindDeletedRequest\x1a$.curve.nbd.chunk.v1.FindDeletedReply\x12^\n" +
 	"\fDeleteChunks\x12'.curve.nbd.chunk.v1.DeleteChunksRequest\x1a%.curve.nbd.chunk.v1.DeleteChunksReply\x12]\n" +
-	"\vExportChunk\x12&.curve.nbd.chunk.v1.ExportChunkRequest\x1a$.curve.nbd.chunk.v1.ExportChunkReply0\x01\x12d\n" +
+	"\vExportChunk\x12&.curve.nbd.chunk.v1.ExportChunkRequest\x1a$.curve.nbd.chunk.v1.ExportChunkReply0\x01\x12]\n" +
+	"\vListChanges\x12&.curve.nbd.chunk.v1.ListChangesRequest\x1a$.curve.nbd.chunk.v1.ListChangesReply0\x01\x12d\n" +
 	"\x0eTransferLeader\x12).curve.nbd.chunk.v1.TransferLeaderRequest\x1a'.curve.nbd.chunk.v1.TransferLeaderReply\x12_\n" +
 	"\x0fGetServerStatus\x12*.curve.nbd.chunk.v1.GetServerStatusRequest\x1a .curve.nbd.chunk.v1.ServerStatus\x12g\n" +
 	"\x0fSnapshotCopyset\x12*.curve.nbd.chunk.v1.SnapshotCopysetRequest\x1a(.curve.nbd.chunk.v1.SnapshotCopysetReply\x12^\n" +
@@ -2380,7 +2595,7 @@ func file_backend_pb_chunk_proto_rawDescGZIP() []byte {
 	return file_backend_pb_chunk_proto_rawDescData
 }
 
-var file_backend_pb_chunk_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_backend_pb_chunk_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_backend_pb_chunk_proto_goTypes = []any{
 	(*ChunkRef)(nil),               // 0: curve.nbd.chunk.v1.ChunkRef
 	(*GetExtentsRequest)(nil),      // 1: curve.nbd.chunk.v1.GetExtentsRequest
@@ -2394,33 +2609,36 @@ var file_backend_pb_chunk_proto_goTypes = []any{
 	(*DeleteChunksRequest)(nil),    // 9: curve.nbd.chunk.v1.DeleteChunksRequest
 	(*DeleteChunksReply)(nil),      // 10: curve.nbd.chunk.v1.DeleteChunksReply
 	(*ExportChunkRequest)(nil),     // 11: curve.nbd.chunk.v1.ExportChunkRequest
-	(*ExportChunkReply)(nil),       // 12: curve.nbd.chunk.v1.ExportChunkReply
-	(*TransferLeaderRequest)(nil),  // 13: curve.nbd.chunk.v1.TransferLeaderRequest
-	(*TransferLeaderReply)(nil),    // 14: curve.nbd.chunk.v1.TransferLeaderReply
-	(*GetServerStatusRequest)(nil), // 15: curve.nbd.chunk.v1.GetServerStatusRequest
-	(*ServerStatus)(nil),           // 16: curve.nbd.chunk.v1.ServerStatus
-	(*SnapshotCopysetRequest)(nil), // 17: curve.nbd.chunk.v1.SnapshotCopysetRequest
-	(*SnapshotCopysetReply)(nil),   // 18: curve.nbd.chunk.v1.SnapshotCopysetReply
-	(*ScrubCopysetRequest)(nil),    // 19: curve.nbd.chunk.v1.ScrubCopysetRequest
-	(*ScrubCopysetReply)(nil),      // 20: curve.nbd.chunk.v1.ScrubCopysetReply
-	(*GetHistoryRequest)(nil),      // 21: curve.nbd.chunk.v1.GetHistoryRequest
-	(*GetHistoryReply)(nil),        // 22: curve.nbd.chunk.v1.GetHistoryReply
-	(*LogEntry)(nil),               // 23: curve.nbd.chunk.v1.LogEntry
-	(*GetDigestRequest)(nil),       // 24: curve.nbd.chunk.v1.GetDigestRequest
-	(*Digest)(nil),                 // 25: curve.nbd.chunk.v1.Digest
-	(*MendChunkRequest)(nil),       // 26: curve.nbd.chunk.v1.MendChunkRequest
-	(*MendChunkReply)(nil),         // 27: curve.nbd.chunk.v1.MendChunkReply
-	(*GetVersionsRequest)(nil),     // 28: curve.nbd.chunk.v1.GetVersionsRequest
-	(*GetVersionsReply)(nil),       // 29: curve.nbd.chunk.v1.GetVersionsReply
-	(*StepSnapshotRequest)(nil),    // 30: curve.nbd.chunk.v1.StepSnapshotRequest
-	(*StepSnapshotReply)(nil),      // 31: curve.nbd.chunk.v1.StepSnapshotReply
-	(*RevertChunksRequest)(nil),    // 32: curve.nbd.chunk.v1.RevertChunksRequest
-	(*RevertChunksReply)(nil),      // 33: curve.nbd.chunk.v1.RevertChunksReply
-	(*ExportChunkReply_Block)(nil), // 34: curve.nbd.chunk.v1.ExportChunkReply.Block
-	(*ExportChunkReply_Done)(nil),  // 35: curve.nbd.chunk.v1.ExportChunkReply.Done
-	nil,                            // 36: curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
-	(*ReplicaReport)(nil),          // 37: curve.nbd.mds.v1.ReplicaReport
-	(*Progress)(nil),               // 38: curve.nbd.mds.v1.Progress
+	(*ListChangesRequest)(nil),     // 12: curve.nbd.chunk.v1.ListChangesRequest
+	(*ListChangesReply)(nil),       // 13: curve.nbd.chunk.v1.ListChangesReply
+	(*ExportChunkReply)(nil),       // 14: curve.nbd.chunk.v1.ExportChunkReply
+	(*TransferLeaderRequest)(nil),  // 15: curve.nbd.chunk.v1.TransferLeaderRequest
+	(*TransferLeaderReply)(nil),    // 16: curve.nbd.chunk.v1.TransferLeaderReply
+	(*GetServerStatusRequest)(nil), // 17: curve.nbd.chunk.v1.GetServerStatusRequest
+	(*ServerStatus)(nil),           // 18: curve.nbd.chunk.v1.ServerStatus
+	(*SnapshotCopysetRequest)(nil), // 19: curve.nbd.chunk.v1.SnapshotCopysetRequest
+	(*SnapshotCopysetReply)(nil),   // 20: curve.nbd.chunk.v1.SnapshotCopysetReply
+	(*ScrubCopysetRequest)(nil),    // 21: curve.nbd.chunk.v1.ScrubCopysetRequest
+	(*ScrubCopysetReply)(nil),      // 22: curve.nbd.chunk.v1.ScrubCopysetReply
+	(*GetHistoryRequest)(nil),      // 23: curve.nbd.chunk.v1.GetHistoryRequest
+	(*GetHistoryReply)(nil),        // 24: curve.nbd.chunk.v1.GetHistoryReply
+	(*LogEntry)(nil),               // 25: curve.nbd.chunk.v1.LogEntry
+	(*GetDigestRequest)(nil),       // 26: curve.nbd.chunk.v1.GetDigestRequest
+	(*Digest)(nil),                 // 27: curve.nbd.chunk.v1.Digest
+	(*MendChunkRequest)(nil),       // 28: curve.nbd.chunk.v1.MendChunkRequest
+	(*MendChunkReply)(nil),         // 29: curve.nbd.chunk.v1.MendChunkReply
+	(*GetVersionsRequest)(nil),     // 30: curve.nbd.chunk.v1.GetVersionsRequest
+	(*GetVersionsReply)(nil),       // 31: curve.nbd.chunk.v1.GetVersionsReply
+	(*StepSnapshotRequest)(nil),    // 32: curve.nbd.chunk.v1.StepSnapshotRequest
+	(*StepSnapshotReply)(nil),      // 33: curve.nbd.chunk.v1.StepSnapshotReply
+	(*RevertChunksRequest)(nil),    // 34: curve.nbd.chunk.v1.RevertChunksRequest
+	(*RevertChunksReply)(nil),      // 35: curve.nbd.chunk.v1.RevertChunksReply
+	(*ListChangesReply_Chunk)(nil), // 36: curve.nbd.chunk.v1.ListChangesReply.Chunk
+	(*ExportChunkReply_Block)(nil), // 37: curve.nbd.chunk.v1.ExportChunkReply.Block
+	(*ExportChunkReply_Done)(nil),  // 38: curve.nbd.chunk.v1.ExportChunkReply.Done
+	nil,                            // 39: curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
+	(*ReplicaReport)(nil),          // 40: curve.nbd.mds.v1.ReplicaReport
+	(*Progress)(nil),               // 41: curve.nbd.mds.v1.Progress
 }
 var file_backend_pb_chunk_proto_depIdxs = []int32{
 	0,  // 0: curve.nbd.chunk.v1.GetExtentsRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
@@ -2428,50 +2646,53 @@ var file_backend_pb_chunk_proto_depIdxs = []int32{
 	0,  // 2: curve.nbd.chunk.v1.ListChunksReply.chunks:type_name -> curve.nbd.chunk.v1.ChunkRef
 	0,  // 3: curve.nbd.chunk.v1.DeleteChunksRequest.chunks:type_name -> curve.nbd.chunk.v1.ChunkRef
 	0,  // 4: curve.nbd.chunk.v1.ExportChunkRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
-	34, // 5: curve.nbd.chunk.v1.ExportChunkReply.blocks:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Block
-	35, // 6: curve.nbd.chunk.v1.ExportChunkReply.done:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Done
-	37, // 7: curve.nbd.chunk.v1.ServerStatus.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	38, // 8: curve.nbd.chunk.v1.ServerStatus.metadata:type_name -> curve.nbd.mds.v1.Progress
-	23, // 9: curve.nbd.chunk.v1.GetHistoryReply.terms:type_name -> curve.nbd.chunk.v1.LogEntry
-	0,  // 10: curve.nbd.chunk.v1.MendChunkRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
-	36, // 11: curve.nbd.chunk.v1.GetVersionsReply.newest:type_name -> curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
-	1,  // 12: curve.nbd.chunk.v1.Chunk.GetExtents:input_type -> curve.nbd.chunk.v1.GetExtentsRequest
-	3,  // 13: curve.nbd.chunk.v1.Chunk.GetUsage:input_type -> curve.nbd.chunk.v1.GetUsageRequest
-	5,  // 14: curve.nbd.chunk.v1.Chunk.ListChunks:input_type -> curve.nbd.chunk.v1.ListChunksRequest
-	7,  // 15: curve.nbd.chunk.v1.Chunk.FindDeleted:input_type -> curve.nbd.chunk.v1.FindDeletedRequest
-	9,  // 16: curve.nbd.chunk.v1.Chunk.DeleteChunks:input_type -> curve.nbd.chunk.v1.DeleteChunksRequest
-	11, // 17: curve.nbd.chunk.v1.Chunk.ExportChunk:input_type -> curve.nbd.chunk.v1.ExportChunkRequest
-	13, // 18: curve.nbd.chunk.v1.Chunk.TransferLeader:input_type -> curve.nbd.chunk.v1.TransferLeaderRequest
-	15, // 19: curve.nbd.chunk.v1.Chunk.GetServerStatus:input_type -> curve.nbd.chunk.v1.GetServerStatusRequest
-	17, // 20: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:input_type -> curve.nbd.chunk.v1.SnapshotCopysetRequest
-	19, // 21: curve.nbd.chunk.v1.Chunk.ScrubCopyset:input_type -> curve.nbd.chunk.v1.ScrubCopysetRequest
-	21, // 22: curve.nbd.chunk.v1.Chunk.GetHistory:input_type -> curve.nbd.chunk.v1.GetHistoryRequest
-	24, // 23: curve.nbd.chunk.v1.Chunk.GetDigest:input_type -> curve.nbd.chunk.v1.GetDigestRequest
-	26, // 24: curve.nbd.chunk.v1.Chunk.MendChunk:input_type -> curve.nbd.chunk.v1.MendChunkRequest
-	28, // 25: curve.nbd.chunk.v1.Chunk.GetVersions:input_type -> curve.nbd.chunk.v1.GetVersionsRequest
-	30, // 26: curve.nbd.chunk.v1.Chunk.StepSnapshot:input_type -> curve.nbd.chunk.v1.StepSnapshotRequest
-	32, // 27: curve.nbd.chunk.v1.Chunk.RevertChunks:input_type -> curve.nbd.chunk.v1.RevertChunksRequest
-	2,  // 28: curve.nbd.chunk.v1.Chunk.GetExtents:output_type -> curve.nbd.chunk.v1.GetExtentsReply
-	4,  // 29: curve.nbd.chunk.v1.Chunk.GetUsage:output_type -> curve.nbd.chunk.v1.GetUsageReply
-	6,  // 30: curve.nbd.chunk.v1.Chunk.ListChunks:output_type -> curve.nbd.chunk.v1.ListChunksReply
-	8,  // 31: curve.nbd.chunk.v1.Chunk.FindDeleted:output_type -> curve.nbd.chunk.v1.FindDeletedReply
-	10, // 32: curve.nbd.chunk.v1.Chunk.DeleteChunks:output_type -> curve.nbd.chunk.v1.DeleteChunksReply
-	12, // 33: curve.nbd.chunk.v1.Chunk.ExportChunk:output_type -> curve.nbd.chunk.v1.ExportChunkReply
-	14, // 34: curve.nbd.chunk.v1.Chunk.TransferLeader:output_type -> curve.nbd.chunk.v1.TransferLeaderReply
-	16, // 35: curve.nbd.chunk.v1.Chunk.GetServerStatus:output_type -> curve.nbd.chunk.v1.ServerStatus
-	18, // 36: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:output_type -> curve.nbd.chunk.v1.SnapshotCopysetReply
-	20, // 37: curve.nbd.chunk.v1.Chunk.ScrubCopyset:output_type -> curve.nbd.chunk.v1.ScrubCopysetReply
-	22, // 38: curve.nbd.chunk.v1.Chunk.GetHistory:output_type -> curve.nbd.chunk.v1.GetHistoryReply
-	25, // 39: curve.nbd.chunk.v1.Chunk.GetDigest:output_type -> curve.nbd.chunk.v1.Digest
-	27, // 40: curve.nbd.chunk.v1.Chunk.MendChunk:output_type -> curve.nbd.chunk.v1.MendChunkReply
-	29, // 41: curve.nbd.chunk.v1.Chunk.GetVersions:output_type -> curve.nbd.chunk.v1.GetVersionsReply
-	31, // 42: curve.nbd.chunk.v1.Chunk.StepSnapshot:output_type -> curve.nbd.chunk.v1.StepSnapshotReply
-	33, // 43: curve.nbd.chunk.v1.Chunk.RevertChunks:output_type -> curve.nbd.chunk.v1.RevertChunksReply
-	28, // [28:44] is the sub-list for method output_type
-	12, // [12:28] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	36, // 5: curve.nbd.chunk.v1.ListChangesReply.chunks:type_name -> curve.nbd.chunk.v1.ListChangesReply.Chunk
+	37, // 6: curve.nbd.chunk.v1.ExportChunkReply.blocks:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Block
+	38, // 7: curve.nbd.chunk.v1.ExportChunkReply.done:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Done
+	40, // 8: curve.nbd.chunk.v1.ServerStatus.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	41, // 9: curve.nbd.chunk.v1.ServerStatus.metadata:type_name -> curve.nbd.mds.v1.Progress
+	25, // 10: curve.nbd.chunk.v1.GetHistoryReply.terms:type_name -> curve.nbd.chunk.v1.LogEntry
+	0,  // 11: curve.nbd.chunk.v1.MendChunkRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
+	39, // 12: curve.nbd.chunk.v1.GetVersionsReply.newest:type_name -> curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
+	1,  // 13: curve.nbd.chunk.v1.Chunk.GetExtents:input_type -> curve.nbd.chunk.v1.GetExtentsRequest
+	3,  // 14: curve.nbd.chunk.v1.Chunk.GetUsage:input_type -> curve.nbd.chunk.v1.GetUsageRequest
+	5,  // 15: curve.nbd.chunk.v1.Chunk.ListChunks:input_type -> curve.nbd.chunk.v1.ListChunksRequest
+	7,  // 16: curve.nbd.chunk.v1.Chunk.FindDeleted:input_type -> curve.nbd.chunk.v1.FindDeletedRequest
+	9,  // 17: curve.nbd.chunk.v1.Chunk.DeleteChunks:input_type -> curve.nbd.chunk.v1.DeleteChunksRequest
+	11, // 18: curve.nbd.chunk.v1.Chunk.ExportChunk:input_type -> curve.nbd.chunk.v1.ExportChunkRequest
+	12, // 19: curve.nbd.chunk.v1.Chunk.ListChanges:input_type -> curve.nbd.chunk.v1.ListChangesRequest
+	15, // 20: curve.nbd.chunk.v1.Chunk.TransferLeader:input_type -> curve.nbd.chunk.v1.TransferLeaderRequest
+	17, // 21: curve.nbd.chunk.v1.Chunk.GetServerStatus:input_type -> curve.nbd.chunk.v1.GetServerStatusRequest
+	19, // 22: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:input_type -> curve.nbd.chunk.v1.SnapshotCopysetRequest
+	21, // 23: curve.nbd.chunk.v1.Chunk.ScrubCopyset:input_type -> curve.nbd.chunk.v1.ScrubCopysetRequest
+	23, // 24: curve.nbd.chunk.v1.Chunk.GetHistory:input_type -> curve.nbd.chunk.v1.GetHistoryRequest
+	26, // 25: curve.nbd.chunk.v1.Chunk.GetDigest:input_type -> curve.nbd.chunk.v1.GetDigestRequest
+	28, // 26: curve.nbd.chunk.v1.Chunk.MendChunk:input_type -> curve.nbd.chunk.v1.MendChunkRequest
+	30, // 27: curve.nbd.chunk.v1.Chunk.GetVersions:input_type -> curve.nbd.chunk.v1.GetVersionsRequest
+	32, // 28: curve.nbd.chunk.v1.Chunk.StepSnapshot:input_type -> curve.nbd.chunk.v1.StepSnapshotRequest
+	34, // 29: curve.nbd.chunk.v1.Chunk.RevertChunks:input_type -> curve.nbd.chunk.v1.RevertChunksRequest
+	2,  // 30: curve.nbd.chunk.v1.Chunk.GetExtents:output_type -> curve.nbd.chunk.v1.GetExtentsReply
+	4,  // 31: curve.nbd.chunk.v1.Chunk.GetUsage:output_type -> curve.nbd.chunk.v1.GetUsageReply
+	6,  // 32: curve.nbd.chunk.v1.Chunk.ListChunks:output_type -> curve.nbd.chunk.v1.ListChunksReply
+	8,  // 33: curve.nbd.chunk.v1.Chunk.FindDeleted:output_type -> curve.nbd.chunk.v1.FindDeletedReply
+	10, // 34: curve.nbd.chunk.v1.Chunk.DeleteChunks:output_type -> curve.nbd.chunk.v1.DeleteChunksReply
+	14, // 35: curve.nbd.chunk.v1.Chunk.ExportChunk:output_type -> curve.nbd.chunk.v1.ExportChunkReply
+	13, // 36: curve.nbd.chunk.v1.Chunk.ListChanges:output_type -> curve.nbd.chunk.v1.ListChangesReply
+	16, // 37: curve.nbd.chunk.v1.Chunk.TransferLeader:output_type -> curve.nbd.chunk.v1.TransferLeaderReply
+	18, // 38: curve.nbd.chunk.v1.Chunk.GetServerStatus:output_type -> curve.nbd.chunk.v1.ServerStatus
+	20, // 39: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:output_type -> curve.nbd.chunk.v1.SnapshotCopysetReply
+	22, // 40: curve.nbd.chunk.v1.Chunk.ScrubCopyset:output_type -> curve.nbd.chunk.v1.ScrubCopysetReply
+	24, // 41: curve.nbd.chunk.v1.Chunk.GetHistory:output_type -> curve.nbd.chunk.v1.GetHistoryReply
+	27, // 42: curve.nbd.chunk.v1.Chunk.GetDigest:output_type -> curve.nbd.chunk.v1.Digest
+	29, // 43: curve.nbd.chunk.v1.Chunk.MendChunk:output_type -> curve.nbd.chunk.v1.MendChunkReply
+	31, // 44: curve.nbd.chunk.v1.Chunk.GetVersions:output_type -> curve.nbd.chunk.v1.GetVersionsReply
+	33, // 45: curve.nbd.chunk.v1.Chunk.StepSnapshot:output_type -> curve.nbd.chunk.v1.StepSnapshotReply
+	35, // 46: curve.nbd.chunk.v1.Chunk.RevertChunks:output_type -> curve.nbd.chunk.v1.RevertChunksReply
+	30, // [30:47] is the sub-list for method output_type
+	13, // [13:30] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_backend_pb_chunk_proto_init() }
@@ -2486,7 +2707,7 @@ func file_backend_pb_chunk_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_chunk_proto_rawDesc), len(file_backend_pb_chunk_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   37,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -31,6 +31,7 @@ const (
 	Chunk_FindDeleted_FullMethodName     = "/curve.nbd.chunk.v1.Chunk/FindDeleted"
 	Chunk_DeleteChunks_FullMethodName    = "/curve.nbd.chunk.v1.Chunk/DeleteChunks"
 	Chunk_ExportChunk_FullMethodName     = "/curve.nbd.chunk.v1.Chunk/ExportChunk"
+	Chunk_ListChanges_FullMethodName     = "/curve.nbd.chunk.v1.Chunk/ListChanges"
 	Chunk_TransferLeader_FullMethodName  = "/curve.nbd.chunk.v1.Chunk/TransferLeader"
 	Chunk_GetServerStatus_FullMethodName = "/curve.nbd.chunk.v1.Chunk/GetServerStatus"
 	Chunk_SnapshotCopyset_FullMethodName = "/curve.nbd.chunk.v1.Chunk/SnapshotCopyset"
@@ -56,6 +57,8 @@ type ChunkClient interface {
 	// ExportChunk gives blocks of one chunk to another replica. The last message
 	// carries `done` and no blocks.
 	ExportChunk(ctx context.Context, in *ExportChunkRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExportChunkReply], error)
+	// ListChanges tells a follower that is catching up which blocks have changed since it last asked.
+	ListChanges(ctx context.Context, in *ListChangesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListChangesReply], error)
 	// TransferLeader returns when the other replica leads.
 	TransferLeader(ctx context.Context, in *TransferLeaderRequest, opts ...grpc.CallOption) (*TransferLeaderReply, error)
 	GetServerStatus(ctx context.Context, in *GetServerStatusRequest, opts ...grpc.CallOption) (*ServerStatus, error)
@@ -155,6 +158,25 @@ func (c *chunkClient) ExportChunk(ctx context.Context, in *ExportChunkRequest, o
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Chunk_ExportChunkClient = grpc.ServerStreamingClient[ExportChunkReply]
+
+func (c *chunkClient) ListChanges(ctx context.Context, in *ListChangesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListChangesReply], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Chunk_ServiceDesc.Streams[1], Chunk_ListChanges_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ListChangesRequest, ListChangesReply]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Chunk_ListChangesClient = grpc.ServerStreamingClient[ListChangesReply]
 
 func (c *chunkClient) TransferLeader(ctx context.Context, in *TransferLeaderRequest, opts ...grpc.CallOption) (*TransferLeaderReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -269,6 +291,8 @@ type ChunkServer interface {
 	// ExportChunk gives blocks of one chunk to another replica. The last message
 	// carries `done` and no blocks.
 	ExportChunk(*ExportChunkRequest, grpc.ServerStreamingServer[ExportChunkReply]) error
+	// ListChanges tells a follower that is catching up which blocks have changed since it last asked.
+	ListChanges(*ListChangesRequest, grpc.ServerStreamingServer[ListChangesReply]) error
 	// TransferLeader returns when the other replica leads.
 	TransferLeader(context.Context, *TransferLeaderRequest) (*TransferLeaderReply, error)
 	GetServerStatus(context.Context, *GetServerStatusRequest) (*ServerStatus, error)
@@ -317,6 +341,9 @@ func (UnimplementedChunkServer) DeleteChunks(context.Context, *DeleteChunksReque
 }
 func (UnimplementedChunkServer) ExportChunk(*ExportChunkRequest, grpc.ServerStreamingServer[ExportChunkReply]) error {
 	return status.Error(codes.Unimplemented, "method ExportChunk not implemented")
+}
+func (UnimplementedChunkServer) ListChanges(*ListChangesRequest, grpc.ServerStreamingServer[ListChangesReply]) error {
+	return status.Error(codes.Unimplemented, "method ListChanges not implemented")
 }
 func (UnimplementedChunkServer) TransferLeader(context.Context, *TransferLeaderRequest) (*TransferLeaderReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method TransferLeader not implemented")
@@ -469,6 +496,17 @@ func _Chunk_ExportChunk_Handler(srv interface{}, stream grpc.ServerStream) error
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Chunk_ExportChunkServer = grpc.ServerStreamingServer[ExportChunkReply]
+
+func _Chunk_ListChanges_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ListChangesRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(ChunkServer).ListChanges(m, &grpc.GenericServerStream[ListChangesRequest, ListChangesReply]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Chunk_ListChangesServer = grpc.ServerStreamingServer[ListChangesReply]
 
 func _Chunk_TransferLeader_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(TransferLeaderRequest)
@@ -722,6 +760,11 @@ var Chunk_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "ExportChunk",
 			Handler:       _Chunk_ExportChunk_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "ListChanges",
+			Handler:       _Chunk_ListChanges_Handler,
 			ServerStreams: true,
 		},
 	},

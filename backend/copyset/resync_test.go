@@ -1,0 +1,115 @@
+package copyset
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+)
+
+func (p peers) ListChanges(ctx context.Context, server backend.ServerID, _ backend.CopysetID, req ChangesRequest) (Changes, error) {
+	r, err := p.replica(server)
+	if err != nil {
+		return Changes{}, err
+	}
+	return r.ListChanges(ctx, req)
+}
+
+// slowPeers take a second to read a chunk, and count the paced comparisons.
+type slowPeers struct {
+	peers
+	paced *atomic.Int64
+}
+
+func (p slowPeers) Export(ctx context.Context, s backend.ServerID, id backend.CopysetID, req ExportRequest, emit func(Block) error) (ExportInfo, error) {
+	took := time.Second * time.Duration(req.Only.count()) * BlockBytes / testChunkSize
+	if req.Only == nil && req.Count == 0 {
+		p.paced.Add(1)
+		took = time.Second
+	}
+	if !await.Sleep(ctx, took) {
+		return ExportInfo{}, ctx.Err()
+	}
+	return p.peers.Export(ctx, s, id, req, emit)
+}
+
+// startFarBehind starts a follower that lacks so many chunks.
+func startFarBehind(t *testing.T, chunks backend.ChunkID) (g *rig, c *client, m *member, paced *atomic.Int64) {
+	paced = new(atomic.Int64)
+	g = newRig(t, 3, func(o *Options) { o.TrailingLogs, o.Peers = 1, slowPeers{o.Peers.(peers), paced} })
+	c, m = g.client(1), g.follower()
+	g.stop(m.id)
+	for id := range chunks {
+		c.write(id, 0, pattern(1, testChunkSize))
+	}
+	g.leaveBehind()
+	g.start(m, nil)
+	return g, c, m, paced
+}
+
+func TestCatchUpEndsThoughTheLogIsTruncatedDuringEachComparison(t *testing.T) {
+	for _, chunks := range []backend.ChunkID{8, 700} { // 700 take longer than a source tracks changes unasked
+		virtual.Run(t, func(t *testing.T) {
+			g, c, m, paced := startFarBehind(t, chunks)
+			for i := 0; m.replica.Load().Applied() < g.leader().replica.Load().Applied(); i++ {
+				if i > int(chunks) {
+					t.Fatal("the follower has not caught up in the time of three comparisons")
+				}
+				g.must(g.leader().replica.Load().Snapshot())
+				for k := range 8 {
+					c.write(backend.ChunkID(8*i+k)%chunks, int64(i%16)*BlockBytes, pattern(byte(i), BlockBytes))
+				}
+				time.Sleep(3 * time.Second)
+			}
+			if got := paced.Load(); got != int64(chunks) {
+				t.Errorf("%d comparisons of %d chunks", got, chunks)
+			}
+			g.wantSameChunks()
+		})
+	}
+}
+
+func TestCatchUpInRoundsLeavesTheSameChunks(t *testing.T) {
+	for seed := range uint64(12) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			virtual.Run(t, func(t *testing.T) {
+				g, c, m, _ := startFarBehind(t, 6)
+				random := rand.New(rand.NewPCG(seed, 0))
+				for i := range 200 {
+					id, off := backend.ChunkID(random.IntN(9)), 512*random.Int64N(100)
+					switch n := random.IntN(100); {
+					case n == 0 && g.leader() != m && i > 100:
+						g.restart(g.leader().id)
+					case n < 4:
+						g.must(c.do(c.change(backend.OpTrim, id, 0, nil, testChunkSize)))
+					case n < 20:
+						g.must(c.do(c.change(backend.OpTrim, id, off, nil, 2*BlockBytes)))
+					default:
+						c.write(id, off, pattern(byte(i), 1+random.IntN(BlockBytes)))
+					}
+					if i%3 == 0 {
+						g.must(g.leader().replica.Load().Snapshot())
+					}
+					time.Sleep(150 * time.Millisecond)
+				}
+				time.Sleep(20 * time.Second)
+				g.wantSameChunks()
+			})
+		})
+	}
+}
+
+func TestReplayOfOlderEntriesMakesBlocksStale(t *testing.T) {
+	s := resync{upTo: 10, stale: map[backend.ChunkID]BlockSet{1: nil}}
+	s.replayed(9, []backend.Op{{Chunk: chunkRef(1), Off: BlockBytes - 1, Len: 2}, {Chunk: chunkRef(2), Len: 1}})
+	s.replayed(10, []backend.Op{{Chunk: chunkRef(1), Off: 5 * BlockBytes, Len: 1}})
+	if got := fmt.Sprint(s.stale); got != fmt.Sprint(map[backend.ChunkID]BlockSet{1: {0b11}}) {
+		t.Errorf("stale blocks: %s", got)
+	}
+}
