@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,6 +17,9 @@ func wantWarning(t *testing.T, m *mds.MDS, text string) {
 	t.Helper()
 	if got := m.Notes().Warnings; len(got) != min(len(text), 1) || text != "" && !strings.Contains(got[0], text) {
 		t.Errorf("warnings %q, want %q", got, text)
+	}
+	if got, err := m.LimitWarnings(t.Context()); err != nil || !slices.Equal(got, m.Notes().Warnings) {
+		t.Errorf("gateways get the warnings %q, %v, want %q", got, err, text)
 	}
 }
 
