@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/playground"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
@@ -117,12 +118,12 @@ func upOptions(ctx *cli.Context) (o playground.Options, err error) {
 func explainCluster(w io.Writer, c *playground.Cluster, mds string) {
 	dirFlag := ""
 	if c.Dir != defaultClusterDir {
-		dirFlag = " --dir " + c.Dir
+		dirFlag = " --dir " + plain.ShellWord(c.Dir)
 	}
 	if mode, dir, _ := c.TLS(); mode == identity.ModeOff {
 		mds += " --tls off"
 	} else if dir != identity.DefaultDir() {
-		mds += " --tls-dir " + dir
+		mds += " --tls-dir " + plain.ShellWord(dir)
 	}
 	fmt.Fprintf(w, `
 The cluster is up. Next:

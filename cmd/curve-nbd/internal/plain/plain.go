@@ -55,3 +55,14 @@ func Name(name string) string {
 func Lines(text string) string {
 	return Escape(text, func(r rune) bool { return !unicode.IsGraphic(r) && r != '\n' && r != '\t' })
 }
+
+// ShellWord returns text as one word of a command line for a POSIX shell, in quotes if it needs them.
+func ShellWord(text string) string {
+	special := func(r rune) bool {
+		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("_-./:,+@", r)
+	}
+	if text != "" && !strings.ContainsFunc(text, special) {
+		return text
+	}
+	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
+}
