@@ -121,7 +121,7 @@ func (s *Service) runBackup(ctx context.Context, run *task.Run) (any, error) {
 	if err := run.Load(&a, &at); err != nil {
 		return nil, err
 	}
-	repo, err := a.To.open(ctx, false)
+	repo, err := s.open(ctx, a.To, false)
 	if err != nil {
 		return nil, err
 	}
@@ -193,7 +193,7 @@ func (s *Service) pruneUnfinished(ctx context.Context, a backupArgs, at reposito
 	if at.MayCommit(a.Snapshot) {
 		return errors.New("its manifest may still arrive, and would then need that data")
 	}
-	repo, err := a.To.open(ctx, false)
+	repo, err := s.open(ctx, a.To, false)
 	if err != nil {
 		return err
 	}

@@ -42,6 +42,7 @@ type Service struct {
 	log      *slog.Logger
 	inUse    backupLocks
 	cleanups cleanups
+	near     nearLimits
 	// allRecorded: a listing has shown that every volume that reads from a backup has its record.
 	allRecorded atomic.Bool
 }
@@ -54,6 +55,7 @@ func New(gw *gateway.Gateway, meta backend.Meta, tasks *task.Runner, log *slog.L
 	tasks.Register(kindLazyRestore, task.Kind{Run: patient(s.runLazyRestore)})
 	tasks.Register(kindVerify, task.Kind{Run: s.runVerify})
 	tasks.Register(kindPrune, task.Kind{Run: s.runPrune})
+	gw.WatchLimits(s.near.warnings)
 	return s
 }
 

@@ -59,7 +59,7 @@ func (s *Service) reach(ctx context.Context, t *Target, create bool) (_ *reposit
 		}
 		create = !slices.ContainsFunc(known, func(other api.BackupTarget) bool { return other.Encrypted && t.isAt(other) })
 	}
-	return t.open(ctx, create)
+	return s.open(ctx, *t, create)
 }
 
 func (t Target) isAt(other api.BackupTarget) bool {

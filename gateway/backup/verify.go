@@ -41,7 +41,7 @@ func (s *Service) runVerify(ctx context.Context, run *task.Run) (any, error) {
 	if err := run.Load(&a, nil); err != nil {
 		return nil, err
 	}
-	repo, err := a.In.open(ctx, false)
+	repo, err := s.open(ctx, a.In, false)
 	if err != nil {
 		return nil, err
 	}

@@ -101,7 +101,7 @@ func (d directory) List(ctx context.Context, dir string) (map[string]int64, erro
 		case errors.Is(err, fs.ErrNotExist): // not made yet, or deleted meanwhile
 		case err != nil:
 			return fmt.Errorf("list %s: %w", d.path(dir), err)
-		case len(sizes) >= maxListing:
+		case len(sizes) >= MaxListing:
 			return errTooMany
 		case !info.IsDir():
 			sizes[name] = info.Size()
@@ -146,9 +146,9 @@ func (d directory) namesWith(ctx context.Context, dir, prefix string) (names []s
 		if strings.HasPrefix(name, prefix) {
 			names = append(names, name)
 		}
-		return len(names) <= maxListing
+		return len(names) <= MaxListing
 	})
-	if len(names) > maxListing {
+	if len(names) > MaxListing {
 		return nil, errTooMany
 	}
 	return names, err

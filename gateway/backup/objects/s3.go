@@ -148,7 +148,7 @@ func (b *bucket) list(ctx context.Context, dir, beginning string, recursive bool
 				return o.Err
 			}
 			progress.Report(ctx, 0, 0) // a long listing has not stalled
-			if sizes[strings.TrimPrefix(o.Key, prefix)] = o.Size; len(sizes) > maxListing {
+			if sizes[strings.TrimPrefix(o.Key, prefix)] = o.Size; len(sizes) > MaxListing {
 				return errTooMany
 			}
 		}

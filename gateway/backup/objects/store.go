@@ -15,8 +15,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// maxListing bounds the objects of one List: 64 TiB in objects of 16 MiB.
-const maxListing = 4 << 20
+// MaxListing bounds the objects of one List: 64 TiB in objects of 16 MiB.
+const MaxListing = 4 << 20
 
 // Store has objects, whose names are paths. Methods may be called concurrently.
 type Store interface {
@@ -71,4 +71,4 @@ func parseURL(text string) *url.URL {
 	return u
 }
 
-var errTooMany = fmt.Errorf("%w: more than %d objects in one listing", backend.ErrNotSupported, maxListing)
+var errTooMany = fmt.Errorf("%w: more than %d objects in one listing", backend.ErrNotSupported, MaxListing)

@@ -140,6 +140,7 @@ func (r *Repository) putManifest(ctx context.Context, object string, m *Manifest
 	if err != nil {
 		return 0, err
 	}
+	r.reportManifest(m, len(plain))
 	if len(plain) > maxManifestSize {
 		return 0, fmt.Errorf("%w: the volume has too much data for one backup: use `volume export`", backend.ErrNotSupported)
 	}

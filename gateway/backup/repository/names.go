@@ -107,6 +107,9 @@ func (r *Repository) listNamed(ctx context.Context, prefix string) (refs []Ref, 
 	if err != nil {
 		return nil, err
 	}
+	if prefix == "" {
+		r.reportBackups(len(found))
+	}
 	for _, name := range found {
 		if ref, ok := parseRef(name); ok {
 			refs = append(refs, ref)

@@ -60,6 +60,7 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 	if err != nil {
 		return nil, err
 	}
+	r.reportBackups(len(manifests))
 	c := &Catalog{repo: r, backups: map[string][]Ref{}, temporary: map[string]Garbage{}, length: len(manifests)}
 	for name, size := range manifests {
 		final, _, temporary := strings.Cut(name, objects.TemporaryMark)

@@ -25,6 +25,7 @@ type Repository struct {
 	key   []byte // empty without encryption
 	// checkpointBytes of work may be repeated after a crash, and the rest of a region.
 	checkpointBytes int64
+	report          func(Use)
 }
 
 // config follows from the key alone, so gateways that create it at once write the same.
@@ -40,7 +41,7 @@ func Open(ctx context.Context, store objects.Store, key []byte, create bool) (*R
 	if len(key) != 0 && len(key) != KeySize {
 		return nil, fmt.Errorf("%w: a key of %d bytes: it needs %d", backend.ErrInvalid, len(key), KeySize)
 	}
-	r := &Repository{store: store, key: key, checkpointBytes: regionSize}
+	r := &Repository{store: store, key: key, checkpointBytes: regionSize, report: func(Use) {}}
 	found, err := store.Get(ctx, configName, 0, maxConfigSize)
 	switch {
 	case errors.Is(err, backend.ErrNotFound):

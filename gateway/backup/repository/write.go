@@ -139,13 +139,17 @@ func (w *writer) avoidCrowds() {
 
 func (w *writer) lostPacks(ctx context.Context) (map[string]bool, error) {
 	sizes, err := w.store.List(ctx, packObject(w.ref.Series, ""))
+	if err != nil {
+		return nil, err
+	}
+	w.reportPacks(w.m, len(sizes))
 	lost := map[string]bool{}
 	for name, p := range w.m.Packs {
 		if _, marked := sizes[name+damagedMark]; marked || sizes[name] != p.Size {
 			lost[name] = true
 		}
 	}
-	return lost, err
+	return lost, nil
 }
 
 func (w *writer) writeRegions(ctx context.Context) error {

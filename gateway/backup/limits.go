@@ -1,0 +1,70 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"path"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+)
+
+// warningLife outlasts the turn of a weekly schedule. It ends the warnings of volumes and places that are gone.
+const warningLife = 8 * 24 * time.Hour
+
+// nearLimits remembers which limits this gateway's work has found near. A status must not wait for a backup place.
+type nearLimits struct {
+	limit int // if not 0, it replaces all limits: the real ones take terabytes to reach
+
+	mu    sync.Mutex // guards found
+	found map[limitID]limitWarning
+}
+
+type limitID struct{ endpoint, url, series, units string }
+
+type limitWarning struct {
+	text string
+	at   time.Time
+}
+
+// open opens a target, and watches its limits.
+func (s *Service) open(ctx context.Context, t Target, create bool) (*repository.Repository, error) {
+	repo, err := t.open(ctx, create)
+	if err == nil {
+		repo.ReportUse(func(u repository.Use) { s.near.note(t, u) })
+	}
+	return repo, err
+}
+
+func (n *nearLimits) note(t Target, u repository.Use) {
+	id, subject := limitID{t.Endpoint, path.Clean(t.URL), u.Series, u.Units}, "the backup place "+t.URL
+	if u.Volume != "" {
+		subject = "volume " + u.Volume + " in " + subject
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.found == nil {
+		n.found = map[limitID]limitWarning{}
+	}
+	delete(n.found, id)
+	for _, text := range backend.LimitWarning(subject, u.Used, cmp.Or(n.limit, u.Limit), u.Units, u.Cure) {
+		n.found[id] = limitWarning{text, time.Now()}
+	}
+}
+
+func (n *nearLimits) warnings() (all []string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for id, w := range n.found {
+		if time.Since(w.at) > warningLife {
+			delete(n.found, id)
+		} else {
+			all = append(all, w.text)
+		}
+	}
+	slices.Sort(all)
+	return all
+}
