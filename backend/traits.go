@@ -20,6 +20,7 @@ type Traits struct {
 	Clones    Clones
 	Resumer   Resumer
 	Recoverer Recoverer
+	Searcher  Searcher
 }
 
 // Lacks lists the promises that a backend cannot keep. Packages volume and gateway make up for them, or
@@ -65,5 +66,6 @@ func TraitsOf(meta Meta, chunks Chunks) (t Traits) {
 	t.Clones, _ = meta.(Clones)
 	t.Resumer, _ = meta.(Resumer)
 	t.Recoverer, _ = meta.(Recoverer)
+	t.Searcher, _ = meta.(Searcher)
 	return t
 }

@@ -45,6 +45,16 @@ func (g *Gateway) Volumes(ctx context.Context, dir string) ([]backend.VolumeInfo
 	return volumes, err
 }
 
+// SearchVolumes is Volumes, narrowed if the backend is a backend.Searcher.
+func (g *Gateway) SearchVolumes(ctx context.Context, dir string, prefixes []string) ([]backend.VolumeInfo, error) {
+	if g.traits.Searcher == nil {
+		return g.Volumes(ctx, dir)
+	}
+	volumes, err := g.traits.Searcher.SearchVolumes(ctx, dir, prefixes)
+	g.dropExpiredOwners(ctx, volumes)
+	return volumes, err
+}
+
 // Volume looks one volume up. An expired lease has no Owner.
 func (g *Gateway) Volume(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	v, err := g.meta.Volume(ctx, name)
@@ -260,7 +270,7 @@ func (g *Gateway) RecoverVolume(ctx context.Context, idOrName, newName string) (
 	if err := g.checkNotReadOnly(); err != nil {
 		return backend.VolumeInfo{}, err
 	}
-	bin, err := g.meta.Recycled(ctx)
+	bin, err := g.searchRecycled(ctx, idOrName)
 	if errors.Is(err, backend.ErrDenied) && g.traits.Recoverer != nil {
 		return g.traits.Recoverer.RecoverNamed(ctx, idOrName, newName)
 	}
@@ -280,6 +290,13 @@ func (g *Gateway) RecoverVolume(ctx context.Context, idOrName, newName string) (
 		g.log.Info("volume recovered", "volume", v.Name, "id", uint64(v.ID))
 	}
 	return v, err
+}
+
+func (g *Gateway) searchRecycled(ctx context.Context, idOrName string) ([]backend.VolumeInfo, error) {
+	if g.traits.Searcher == nil {
+		return g.meta.Recycled(ctx)
+	}
+	return g.traits.Searcher.SearchRecycled(ctx, idOrName)
 }
 
 // findRecycled searches the recycle bin, which is in order of removal.

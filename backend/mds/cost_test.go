@@ -63,6 +63,12 @@ func TestWorkOnOneVolumeReadsNoOthers(t *testing.T) {
 		if err := errors.Join(err1, err2, err3, err4, err5, err6, err7); err != nil || len(versions[id].Snapshots) != 1 || len(delta.Records) != 1 {
 			t.Fatalf("versions %v, records %v, %v", versions, delta.Records, err)
 		}
+		_, err1 = m.CreateVolume(ctx, backend.VolumeSpec{Name: name + ".new", Size: 1 << 30})
+		beside, err2 := m.SearchVolumes(ctx, "", []string{name + "/", name + "."})
+		removed, err3 := m.SearchRecycled(ctx, name)
+		if err := errors.Join(err1, err2, err3); err != nil || len(beside) != 1 || len(removed) != 1 {
+			t.Fatalf("found %v, and %v in the bin, %v", beside, removed, err)
+		}
 		cursor = delta.Next
 		if reads := db.reads.Swap(0); i == 1 {
 			second = reads

@@ -59,9 +59,14 @@ func (s *metaService) readable(ctx context.Context, v backend.VolumeInfo) *pb.Vo
 	return m
 }
 
-func (s *metaService) ListVolumes(ctx context.Context, r *pb.ListVolumesRequest) (*pb.VolumePage, error) {
-	// A page, the last volume of the page before, and one that shows whether more follow.
-	infos, err := s.mds.volumesFrom(ctx, string(r.GetDir()), string(r.GetAfter()), volumePage+2)
+func (s *metaService) ListVolumes(ctx context.Context, r *pb.ListVolumesRequest) (_ *pb.VolumePage, err error) {
+	var infos []backend.VolumeInfo
+	if len(r.GetPrefixes()) > 0 {
+		infos, err = s.mds.SearchVolumes(ctx, string(r.GetDir()), each.Map(r.GetPrefixes(), func(p []byte) string { return string(p) }))
+	} else {
+		// A page, the last volume of the page before, and one that shows whether more follow.
+		infos, err = s.mds.volumesFrom(ctx, string(r.GetDir()), string(r.GetAfter()), volumePage+2)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -98,8 +103,13 @@ func (s *metaService) RemoveVolume(ctx context.Context, r *pb.RemoveVolumeReques
 	return reply(pb.VolumeOf)(v, err)
 }
 
-func (s *metaService) ListRecycled(ctx context.Context, r *pb.ListRecycledRequest) (*pb.VolumePage, error) {
-	infos, err := s.mds.Recycled(ctx)
+func (s *metaService) ListRecycled(ctx context.Context, r *pb.ListRecycledRequest) (_ *pb.VolumePage, err error) {
+	var infos []backend.VolumeInfo
+	if len(r.GetIdOrName()) > 0 {
+		infos, err = s.mds.SearchRecycled(ctx, string(r.GetIdOrName()))
+	} else {
+		infos, err = s.mds.Recycled(ctx)
+	}
 	if err != nil {
 		return nil, err
 	}

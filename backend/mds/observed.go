@@ -15,6 +15,8 @@ type observedStore struct {
 	// These have the volumes that may have a snapshot that is not ready, may be half purged, may be near the
 	// limit of snapshots, and may have other Versions.
 	unready, purging, crowded, reversioned worklist
+
+	bin binIndex
 }
 
 // Update implements store.Store. Worklists hear of a change only when it can be read. They also hear of one that
@@ -63,4 +65,8 @@ func (tx *observedTxn) VolumeChanged(v *store.Volume) {
 	if v.State == store.VolumePurging {
 		tx.notes = append(tx.notes, workNote{&tx.of.purging, v.ID})
 	}
+}
+
+func (tx *observedTxn) BinChanged(v *store.Volume) {
+	tx.notes = append(tx.notes, workNote{&tx.of.bin.changed, v.ID})
 }

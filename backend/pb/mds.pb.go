@@ -1117,9 +1117,11 @@ func (*MarkRollbackReply) Descriptor() ([]byte, []int) {
 // ListVolumesRequest asks for the volumes in a directory whose names come after
 // `after`, empty for the first page.
 type ListVolumesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Dir           []byte                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"`
-	After         []byte                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Dir   []byte                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"`
+	After []byte                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
+	// If there are any, names that begin with none of them may be left out.
+	Prefixes      [][]byte `protobuf:"bytes,3,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1164,6 +1166,13 @@ func (x *ListVolumesRequest) GetDir() []byte {
 func (x *ListVolumesRequest) GetAfter() []byte {
 	if x != nil {
 		return x.After
+	}
+	return nil
+}
+
+func (x *ListVolumesRequest) GetPrefixes() [][]byte {
+	if x != nil {
+		return x.Prefixes
 	}
 	return nil
 }
@@ -1433,9 +1442,11 @@ func (x *RemoveVolumeRequest) GetName() []byte {
 // ListRecycledRequest asks for the recycle bin, oldest first, behind the volume
 // after_volume that was recycled at after_ns; zeros for the first page.
 type ListRecycledRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	AfterNs       int64                  `protobuf:"varint,1,opt,name=after_ns,json=afterNs,proto3" json:"after_ns,omitempty"`
-	AfterVolume   uint64                 `protobuf:"varint,2,opt,name=after_volume,json=afterVolume,proto3" json:"after_volume,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	AfterNs     int64                  `protobuf:"varint,1,opt,name=after_ns,json=afterNs,proto3" json:"after_ns,omitempty"`
+	AfterVolume uint64                 `protobuf:"varint,2,opt,name=after_volume,json=afterVolume,proto3" json:"after_volume,omitempty"`
+	// If it is set, volumes with another id and another name may be left out.
+	IdOrName      []byte `protobuf:"bytes,3,opt,name=id_or_name,json=idOrName,proto3" json:"id_or_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1482,6 +1493,13 @@ func (x *ListRecycledRequest) GetAfterVolume() uint64 {
 		return x.AfterVolume
 	}
 	return 0
+}
+
+func (x *ListRecycledRequest) GetIdOrName() []byte {
+	if x != nil {
+		return x.IdOrName
+	}
+	return nil
 }
 
 type RecoverVolumeRequest struct {
@@ -7189,10 +7207,11 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1b\n" +
 	"\tunder_way\x18\x03 \x01(\bR\bunderWay\"\x13\n" +
-	"\x11MarkRollbackReply\"<\n" +
+	"\x11MarkRollbackReply\"X\n" +
 	"\x12ListVolumesRequest\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\fR\x03dir\x12\x14\n" +
-	"\x05after\x18\x02 \x01(\fR\x05after\"T\n" +
+	"\x05after\x18\x02 \x01(\fR\x05after\x12\x1a\n" +
+	"\bprefixes\x18\x03 \x03(\fR\bprefixes\"T\n" +
 	"\n" +
 	"VolumePage\x122\n" +
 	"\avolumes\x18\x01 \x03(\v2\x18.curve.nbd.mds.v1.VolumeR\avolumes\x12\x12\n" +
@@ -7210,10 +7229,12 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x13RemoveVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\fR\x04name\"S\n" +
+	"\x04name\x18\x02 \x01(\fR\x04name\"q\n" +
 	"\x13ListRecycledRequest\x12\x19\n" +
 	"\bafter_ns\x18\x01 \x01(\x03R\aafterNs\x12!\n" +
-	"\fafter_volume\x18\x02 \x01(\x04R\vafterVolume\"h\n" +
+	"\fafter_volume\x18\x02 \x01(\x04R\vafterVolume\x12\x1c\n" +
+	"\n" +
+	"id_or_name\x18\x03 \x01(\fR\bidOrName\"h\n" +
 	"\x14RecoverVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x16\n" +

@@ -67,7 +67,15 @@ func askPages[Req any](ctx context.Context, m *Meta, method metaCall[Req, *pb.Vo
 
 // Volumes implements backend.Meta.
 func (m *Meta) Volumes(ctx context.Context, dir string) ([]backend.VolumeInfo, error) {
+	return m.SearchVolumes(ctx, dir, nil)
+}
+
+// SearchVolumes implements backend.Searcher. Without prefixes, it leaves nothing out.
+func (m *Meta) SearchVolumes(ctx context.Context, dir string, prefixes []string) ([]backend.VolumeInfo, error) {
 	req := &pb.ListVolumesRequest{Dir: []byte(dir)}
+	for _, prefix := range prefixes {
+		req.Prefixes = append(req.Prefixes, []byte(prefix))
+	}
 	return askPages(ctx, m, pb.MetaClient.ListVolumes, req, func(last *pb.Volume) { req.After = last.GetName() })
 }
 
@@ -93,7 +101,12 @@ func (m *Meta) RemoveVolume(ctx context.Context, name string) (backend.VolumeInf
 
 // Recycled implements backend.Meta.
 func (m *Meta) Recycled(ctx context.Context) ([]backend.VolumeInfo, error) {
-	req := new(pb.ListRecycledRequest)
+	return m.SearchRecycled(ctx, "")
+}
+
+// SearchRecycled implements backend.Searcher. For "", it leaves nothing out.
+func (m *Meta) SearchRecycled(ctx context.Context, idOrName string) ([]backend.VolumeInfo, error) {
+	req := &pb.ListRecycledRequest{IdOrName: []byte(idOrName)}
 	return askPages(ctx, m, pb.MetaClient.ListRecycled, req, func(last *pb.Volume) {
 		req.AfterNs, req.AfterVolume = last.GetRecycledAtNs(), last.GetId()
 	})

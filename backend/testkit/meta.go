@@ -18,7 +18,7 @@ type metaCase struct {
 // TestMeta tests an implementation of backend.Meta. open returns an empty one, and has it closed
 // when t ends. TestMeta may close it before.
 func TestMeta(t *testing.T, open func(t *testing.T) backend.Meta) {
-	for _, group := range [][]metaCase{metaVolumeCases, metaNameCases, metaRenameCases, metaLeaseCases, metaSegmentCases, metaRecycleCases, metaRecordCases, metaRaceCases} {
+	for _, group := range [][]metaCase{metaVolumeCases, metaNameCases, metaRenameCases, metaLeaseCases, metaSegmentCases, metaRecycleCases, metaSearchCases, metaRecordCases, metaRaceCases} {
 		for _, c := range group {
 			t.Run(c.name, func(t *testing.T) { c.run(t, open(t)) })
 		}

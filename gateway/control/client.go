@@ -93,6 +93,15 @@ func (c *Client) Volumes(ctx context.Context, dir string) ([]backend.VolumeInfo,
 	return volumes(c.ListVolumes(ctx, &pb.ListVolumesRequest{Dir: []byte(dir)}))
 }
 
+// SearchVolumes is that of backend.Searcher.
+func (c *Client) SearchVolumes(ctx context.Context, dir string, prefixes []string) ([]backend.VolumeInfo, error) {
+	req := &pb.ListVolumesRequest{Dir: []byte(dir)}
+	for _, prefix := range prefixes {
+		req.Prefixes = append(req.Prefixes, []byte(prefix))
+	}
+	return volumes(c.ListVolumes(ctx, req))
+}
+
 // Volume looks one volume up.
 func (c *Client) Volume(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	return volume(c.GetVolume(ctx, &pb.GetVolumeRequest{Name: []byte(name)}))

@@ -90,7 +90,22 @@ func (s *service) CreateVolume(ctx context.Context, req *controlpb.CreateVolumeR
 	return pb.VolumeOf(v), err
 }
 
+// searcher is a Gateway that can narrow a listing.
+type searcher interface {
+	SearchVolumes(ctx context.Context, dir string, prefixes []string) ([]backend.VolumeInfo, error)
+}
+
+var _ searcher = (*gateway.Gateway)(nil)
+
 func (s *service) ListVolumes(ctx context.Context, req *pb.ListVolumesRequest) (*pb.VolumePage, error) {
+	if gw, ok := s.gw.(searcher); ok && len(req.GetPrefixes()) > 0 {
+		var prefixes []string
+		for _, prefix := range req.GetPrefixes() {
+			prefixes = append(prefixes, string(prefix))
+		}
+		vs, err := gw.SearchVolumes(ctx, string(req.GetDir()), prefixes)
+		return pageOf(vs), err
+	}
 	vs, err := s.gw.Volumes(ctx, string(req.GetDir()))
 	return pageOf(vs), err
 }

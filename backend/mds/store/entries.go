@@ -91,20 +91,25 @@ func ScanDirectory(tx Txn, directory uint64, fn func(Entry) (more bool, err erro
 // NamesUnder returns the ids of the volumes in and below a directory, by their names within it. It decodes no
 // volume.
 func NamesUnder(tx Txn, directory uint64) (map[string]backend.VolumeID, error) {
+	return NamesBeginning(tx, directory, "")
+}
+
+// NamesBeginning is NamesUnder for the names that begin with start, which has no '/'. It reads no others.
+func NamesBeginning(tx Txn, directory uint64, start string) (map[string]backend.VolumeID, error) {
 	type place struct {
-		path string
-		id   uint64
+		path, start string
+		id          uint64
 	}
 	ids := map[string]backend.VolumeID{}
-	for todo := []place{{"", directory}}; len(todo) > 0; todo = todo[1:] {
+	for todo := []place{{"", start, directory}}; len(todo) > 0; todo = todo[1:] {
 		prefix := nameKey(todo[0].id, "")
-		err := tx.Scan(prefix, nil, func(key, value []byte) (bool, error) {
+		err := tx.Scan(nameKey(todo[0].id, todo[0].start), nil, func(key, value []byte) (bool, error) {
 			e, err := decodeEntry(value)
 			if err != nil {
 				return false, fmt.Errorf("name key % x: %w", key, err)
 			}
 			if name := todo[0].path + string(key[len(prefix):]); e.Kind == DirectoryEntry {
-				todo = append(todo, place{name + "/", e.ID})
+				todo = append(todo, place{name + "/", "", e.ID})
 			} else {
 				ids[name] = backend.VolumeID(e.ID)
 			}

@@ -6,6 +6,8 @@ type observer interface {
 	RecordChanged(key string)
 	SnapshotChanged(*Snapshot)
 	VolumeChanged(*Volume)
+	// BinChanged is for a volume that enters or leaves the recycle bin.
+	BinChanged(*Volume)
 }
 
 // notify calls a method of tx if it is an observer.

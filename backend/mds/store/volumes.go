@@ -253,10 +253,16 @@ func PutVolume(tx Txn, v *Volume) error {
 func DeleteVolume(tx Txn, id backend.VolumeID) error { return tx.Delete(volumeKey(id)) }
 
 // PutRecycled puts a volume into the recycle bin, under its RecycledAt.
-func PutRecycled(tx Txn, v *Volume) error { return tx.Put(recycleKey(v.RecycledAt, v.ID), nil) }
+func PutRecycled(tx Txn, v *Volume) error {
+	notify(tx, observer.BinChanged, v)
+	return tx.Put(recycleKey(v.RecycledAt, v.ID), nil)
+}
 
 // DeleteRecycled takes a volume out of the recycle bin.
-func DeleteRecycled(tx Txn, v *Volume) error { return tx.Delete(recycleKey(v.RecycledAt, v.ID)) }
+func DeleteRecycled(tx Txn, v *Volume) error {
+	notify(tx, observer.BinChanged, v)
+	return tx.Delete(recycleKey(v.RecycledAt, v.ID))
+}
 
 // Recycled returns the volumes of the recycle bin, oldest first.
 func Recycled(tx Txn) (volumes []*Volume, err error) {

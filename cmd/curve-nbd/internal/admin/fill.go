@@ -165,7 +165,7 @@ func (g Gateway) clearName(ctx context.Context, name string) error {
 		if !errors.Is(err, backend.ErrNotFound) { // such as a name that breaks the rules
 			return err
 		}
-		beside, err := gw.Volumes(deadline, strings.TrimPrefix(path.Dir("/"+name), "/"))
+		beside, err := gw.SearchVolumes(deadline, strings.TrimPrefix(path.Dir("/"+name), "/"), []string{name + "/", name + partialMark})
 		if err != nil && !errors.Is(err, backend.ErrNotFound) {
 			return err
 		}
