@@ -64,6 +64,9 @@ func (s *Status) machineWarnings() (found []string) {
 		}
 		return found
 	}
+	if len(x.machines) >= 3 && len(s.MDS) == 1 && s.Err == nil {
+		found = append(found, "there is only one MDS, and no volume can be opened while it is down: have two more join")
+	}
 	if shared > 0 {
 		found = append(found, fmt.Sprintf("%d copysets have several replicas on one machine: they survive the loss of one machine, but not of any two", shared))
 	}

@@ -12,6 +12,7 @@ import (
 func factsOnMachines(machines string) *facts {
 	f := healthyFacts()
 	f.chunkservers, f.servers = nil, nil
+	f.mds = At([]string{"a:6700", "b:6700", "c:6700"})
 	for i, host := range machines {
 		f.servers = append(f.servers, backend.ServerInfo{
 			ID: backend.ServerID(i + 1), Address: fmt.Sprintf("%c:%d", host, i+1), Zone: "rack", State: backend.ServerOnline,
@@ -27,6 +28,7 @@ func TestStatusSaysWhenReplicasShareAMachine(t *testing.T) {
 		problem, do, warn string
 	}{
 		{machines: "abc"},
+		{machines: "abc", change: func(f *facts) { f.mds = f.mds[:1] }, warn: "only one MDS"},
 		{machines: "aaa", warn: "all chunkservers run on one machine"},
 		{machines: "aab", problem: "copyset 7 has 2 of 3 replicas on machine a", do: "start a chunkserver on another machine"},
 		{machines: "aabc", problem: "copyset 7 has 2 of 3 replicas on machine a", do: "replicas move to other machines"},

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"os/user"
 	"time"
@@ -208,7 +209,17 @@ volumes are in use here, or if too few machines or too little space would be lef
 }
 
 func thisMachine(ctx *cli.Context) member.Machine {
-	return member.Machine{Services: member.Systemd{}, Mounts: mounts.Read(), Say: func(line string) { say(ctx, "%s", plain.Lines(line)) }}
+	return member.Machine{
+		Services: member.Systemd{}, Mounts: mounts.Read(), Say: func(line string) { say(ctx, "%s", plain.Lines(line)) },
+		CheckSettings: checkSettings,
+	}
+}
+
+// checkSettings reads a file as a server would, without starting the server.
+func checkSettings(command, file string) error {
+	app := newApp(io.Discard, io.Discard)
+	app.Command(command).Action = cmdline.ApplySettings
+	return app.Run([]string{app.Name, command, "--config", file})
 }
 
 func memberRequest(ctx *cli.Context) (r member.Request, err error) {

@@ -62,7 +62,9 @@ func Write(path string, overwrite bool, d Description, fill func(io.Writer) erro
 		return 0, err
 	}
 	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithPermissions(0o600))
-	if err != nil {
+	if inDir := new(fs.PathError); errors.As(err, &inDir) { // its path is a temporary name
+		return 0, fmt.Errorf("make a backup in %s: %w: give a directory that exists, and that this process may write to", filepath.Dir(path), inDir.Err)
+	} else if err != nil {
 		return 0, fmt.Errorf("make a backup: %w", err)
 	}
 	buffered := bufio.NewWriterSize(f, 1<<20)

@@ -58,9 +58,27 @@ func (m *Member) identify(ctx context.Context) error {
 	case mark.Index > 1:
 		return fmt.Errorf("%w: its log is missing: put the directory %s back if you can. %s", backend.ErrInvalid, LogName, toReplace)
 	case len(m.opts.Join) > 0 && mark.Index == 0:
-		return m.joinNew(ctx)
+		if restored, err := txn.Read(ctx, m.state, store.GetRestored); err != nil || restored == nil {
+			return m.joinNew(ctx)
+		}
+		if err := m.checkOthersStopped(ctx); err != nil {
+			return err
+		}
 	}
 	return m.found()
+}
+
+// checkOthersStopped lets restored metadata start with the settings of the lost MDS, which name its former group.
+func (m *Member) checkOthersStopped(ctx context.Context) error {
+	for _, address := range m.opts.Join {
+		asking, cancel := context.WithTimeout(ctx, checkPatience)
+		_, err := m.askWho(asking, address, nil)
+		cancel()
+		if err == nil {
+			return fmt.Errorf("%w: it holds restored metadata, but the MDS at %s still runs: stop that MDS, or join it with an empty or new directory", backend.ErrInvalid, address)
+		}
+	}
+	return ctx.Err()
 }
 
 // found makes this the only member of a new group. A crash at any point leaves what it goes on

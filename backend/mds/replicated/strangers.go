@@ -73,7 +73,8 @@ func (m *Member) giveWay(r *pb.WhoRequest) {
 		return
 	}
 	m.fail(fmt.Errorf("%w: it has begun a new cluster, but the MDS of cluster %.40q expect mds%d at %s. Give it that one's directory; "+
-		"if that is lost, use `curve-nbd mds remove mds%[3]d`, empty this one, and start with --join and the address of another MDS",
+		"if that is lost, use `curve-nbd mds remove mds%[3]d`, empty this one, and start with --join and the address of another MDS "+
+		"(after `cluster init`: delete /etc/curve/servers/mds.yaml too, and run `cluster join`)",
 		backend.ErrExists, r.GetCluster(), r.GetExpected(), m.opts.Address))
 }
 

@@ -121,3 +121,25 @@ func TestMembersFromBeforeARestoreEnd(t *testing.T) {
 		}
 	})
 }
+
+func TestRestoredMetadataStartWithTheSettingsOfAMemberThatHadJoined(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := startGroup(t, 3)
+		g[1].stop()
+		g[1].dir = t.TempDir()
+		if err := backup.RestoreCopy(time.Now(), filepath.Join(g[1].dir, replicated.FileName), time.Now(), g[0].member.CopyTo); err != nil {
+			t.Fatal(err)
+		}
+		if err := g[1].start(g[0].address); !strings.Contains(fmt.Sprint(err), "still runs") {
+			t.Fatalf("beside the former group: %v", err)
+		}
+		g[0].stop()
+		g[2].stop()
+		if err := g[1].start(g[0].address); err != nil {
+			t.Fatal(err)
+		}
+		if err := put(t.Context(), g[1].store(), "zz", "v"); err != nil {
+			t.Error(err)
+		}
+	})
+}

@@ -23,7 +23,9 @@ func Cluster(ctx context.Context, links *identity.Links, status topology.Status,
 	running := map[string][]string{version: {"this command"}}
 	for _, m := range status.MDS {
 		servers = append(servers, Server{m.ID, identity.MDS, []string{m.Address}})
-		running[m.Version] = append(running[m.Version], m.ID)
+		if m.State != "down" {
+			running[m.Version] = append(running[m.Version], m.ID)
+		}
 	}
 	for _, c := range status.Chunkservers {
 		if c.State != string(backend.ServerRetired) {

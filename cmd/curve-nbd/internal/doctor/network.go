@@ -114,7 +114,7 @@ func (s Server) examine(ctx context.Context, links *identity.Links, own []string
 func (s Server) reach(ctx context.Context, address string) Finding {
 	conn, err := (&net.Dialer{Timeout: patience}).DialContext(ctx, "tcp", address)
 	if err != nil {
-		return found("ports out", "this machine cannot reach %s (%v)", s.ID, err).but(Failed, "start that server, or open the port in the firewalls")
+		return found("ports out", "this machine cannot reach %s (%v)", s.ID, err).but(Failed, "start that server or see its log, or open the port in the firewalls")
 	}
 	conn.Close()
 	return found("ports out", "ports of servers that this machine reaches")

@@ -49,6 +49,8 @@ type Machine struct {
 	Mounts   mounts.Table
 	// Say gets each step before it is done, and warnings.
 	Say func(line string)
+	// CheckSettings returns what a command would find wrong with a file of settings. Restart needs it.
+	CheckSettings func(command, file string) error
 }
 
 // profile is what all servers of a machine have in common.
@@ -78,6 +80,13 @@ type server struct {
 }
 
 func (s server) isMDS() bool { return s.PeerListen == "" }
+
+func (s server) command() string {
+	if s.isMDS() {
+		return "mds"
+	}
+	return "chunkserver"
+}
 
 func (s server) disk() string { return filepath.Dir(s.DataDir) }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -19,6 +20,11 @@ const steadyFor = 6 * time.Second
 // Restart plans to restart the MDS and the chunkservers of this machine, while the cluster can spare them.
 func (m Machine) Restart(ctx context.Context) (*Plan, error) {
 	return m.plan(func(p *planner) error {
+		for _, s := range slices.Concat(p.mds, p.chunkservers) {
+			if err := p.CheckSettings(s.command(), p.path(s.file())); err != nil {
+				return err
+			}
+		}
 		if err := p.connectAsMember(ctx); err != nil {
 			return err
 		}
@@ -37,13 +43,17 @@ func (m Machine) Restart(ctx context.Context) (*Plan, error) {
 	})
 }
 
-// problem returns the first problem of `cluster status`, or "".
+// problem returns the first problem of `cluster status`, or "". An MDS whose backups fail still votes,
+// and the restart may be its cure.
 func (c *cluster) problem(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
 	status := topology.Look(ctx, c.Meta, c.links.Dial(identity.Chunkserver), topology.At(c.mdsAddresses()), nil)
 	if status.Err != nil {
 		return status.Err.Error()
+	}
+	for _, m := range status.MDS {
+		status.Reasons = slices.DeleteFunc(status.Reasons, func(reason string) bool { return strings.HasPrefix(reason, "MDS "+m.ID+": no backup") })
 	}
 	return append(status.Reasons, "")[0]
 }

@@ -8,6 +8,7 @@ import (
 	"os/user"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
@@ -92,12 +93,15 @@ func property(ctx context.Context, unit, name string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// systemctl adds the end of the unit's log to its error, since systemd only says that a job has failed.
+// systemctl adds the end of the servers' log to its error, since systemd only says that a job has failed.
 func systemctl(ctx context.Context, unit string, args ...string) error {
+	since := fmt.Sprintf("--since=@%d", time.Now().Unix())
 	out, err := exec.CommandContext(ctx, "systemctl", append(args, "--quiet", unit)...).CombinedOutput()
 	if err == nil {
 		return nil
 	}
-	log, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=cat", "--lines=6", "--since=-5min", "--unit", unit).Output()
+	_ = exec.CommandContext(ctx, "journalctl", "--sync").Run()
+	// The journal may not know the unit of a process that has ended at once.
+	log, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=cat", "--lines=6", since, "--identifier=curve-nbd").Output()
 	return fmt.Errorf("systemctl %s %s: %w\n%s", args[0], unit, err, strings.TrimSpace(string(out)+string(log)))
 }
