@@ -43,7 +43,7 @@ const (
 )
 
 func dimensions(times int) []dimension {
-	return []dimension{volumes(100 * times), targets(100 * times), snapshots(24), size(30 * times), backups(20 * times), place(20 * times)}
+	return []dimension{volumes(100 * times), targets(100 * times), snapshots(24), size(120 * times), backups(20 * times), place(20 * times)}
 }
 
 func writeBlock(s *site, name string, _ int) { s.write(name, 0, 1, 0) }
