@@ -102,6 +102,6 @@ func systemctl(ctx context.Context, unit string, args ...string) error {
 	}
 	_ = exec.CommandContext(ctx, "journalctl", "--sync").Run()
 	// The journal may not know the unit of a process that has ended at once.
-	log, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=cat", "--lines=6", since, "--identifier=curve-nbd").Output()
-	return fmt.Errorf("systemctl %s %s: %w\n%s", args[0], unit, err, strings.TrimSpace(string(out)+string(log)))
+	log, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=cat", "--lines=6", since, "SYSLOG_IDENTIFIER=curve-nbd", "+", "UNIT="+unit).Output()
+	return fmt.Errorf("systemctl %s %s: %w: see `journalctl -u '%s'`\n%s", args[0], unit, err, unit, strings.TrimSpace(string(out)+string(log)))
 }
