@@ -57,6 +57,8 @@ type ServerInfo struct {
 	OnlyLostData bool
 	// Silent: it does not report any more, so that the rest may be over.
 	Silent bool
+	// Late: it has missed heartbeats, but is not Silent yet.
+	Late bool
 	// Since is when the silence or the trouble began; zero if there is none, or if that is unknown.
 	Since time.Time
 	// UnreachedBy is a gateway that has not reached it since UnreachedSince though the MDS hears it, ""

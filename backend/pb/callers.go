@@ -75,7 +75,10 @@ var callers = map[string][]string{
 	Limits_ListLimitWarnings_FullMethodName: {"gateway", "admin"},
 	Network_Probe_FullMethodName:            {"admin"},
 	Roster_Announce_FullMethodName:          {"gateway"},
-	Roster_ListGateways_FullMethodName:      {"admin", "viewer"},
+	Roster_ListGateways_FullMethodName:      {"gateway", "admin", "viewer"},
+	Rates_ReportLoad_FullMethodName:         {"gateway"},
+	Rates_ListLoads_FullMethodName:          {"gateway", "admin", "viewer"},
+	Rates_GetLoadHistory_FullMethodName:     {"gateway", "admin", "viewer"},
 
 	MetadataCopies_ListCopies_FullMethodName: {"admin"},
 	MetadataCopies_GetCopy_FullMethodName:    {"admin"},

@@ -356,6 +356,467 @@ func (x *GatewayList) GetGateways() []*Announcement {
 	return nil
 }
 
+// Load is the IO of one second: see gateway.Load.
+type Load struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Reads          float32                `protobuf:"fixed32,1,opt,name=reads,proto3" json:"reads,omitempty"`
+	Writes         float32                `protobuf:"fixed32,2,opt,name=writes,proto3" json:"writes,omitempty"`
+	ReadBytes      float32                `protobuf:"fixed32,3,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
+	WriteBytes     float32                `protobuf:"fixed32,4,opt,name=write_bytes,json=writeBytes,proto3" json:"write_bytes,omitempty"`
+	P99Seconds     float32                `protobuf:"fixed32,5,opt,name=p99_seconds,json=p99Seconds,proto3" json:"p99_seconds,omitempty"`
+	SlowestSeconds float32                `protobuf:"fixed32,6,opt,name=slowest_seconds,json=slowestSeconds,proto3" json:"slowest_seconds,omitempty"`
+	Queue          float32                `protobuf:"fixed32,7,opt,name=queue,proto3" json:"queue,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *Load) Reset() {
+	*x = Load{}
+	mi := &file_backend_pb_machines_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Load) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Load) ProtoMessage() {}
+
+func (x *Load) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_machines_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Load.ProtoReflect.Descriptor instead.
+func (*Load) Descriptor() ([]byte, []int) {
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Load) GetReads() float32 {
+	if x != nil {
+		return x.Reads
+	}
+	return 0
+}
+
+func (x *Load) GetWrites() float32 {
+	if x != nil {
+		return x.Writes
+	}
+	return 0
+}
+
+func (x *Load) GetReadBytes() float32 {
+	if x != nil {
+		return x.ReadBytes
+	}
+	return 0
+}
+
+func (x *Load) GetWriteBytes() float32 {
+	if x != nil {
+		return x.WriteBytes
+	}
+	return 0
+}
+
+func (x *Load) GetP99Seconds() float32 {
+	if x != nil {
+		return x.P99Seconds
+	}
+	return 0
+}
+
+func (x *Load) GetSlowestSeconds() float32 {
+	if x != nil {
+		return x.SlowestSeconds
+	}
+	return 0
+}
+
+func (x *Load) GetQueue() float32 {
+	if x != nil {
+		return x.Queue
+	}
+	return 0
+}
+
+// LoadReport has the open volumes of a gateway, and its problems. A load is missing if there was no IO.
+type LoadReport struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Owner         []byte                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	Host          []byte                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	Total         *Load                  `protobuf:"bytes,3,opt,name=total,proto3" json:"total,omitempty"`
+	Volumes       []*LoadReport_Volume   `protobuf:"bytes,4,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Problems      [][]byte               `protobuf:"bytes,5,rep,name=problems,proto3" json:"problems,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadReport) Reset() {
+	*x = LoadReport{}
+	mi := &file_backend_pb_machines_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadReport) ProtoMessage() {}
+
+func (x *LoadReport) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_machines_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadReport.ProtoReflect.Descriptor instead.
+func (*LoadReport) Descriptor() ([]byte, []int) {
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *LoadReport) GetOwner() []byte {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
+func (x *LoadReport) GetHost() []byte {
+	if x != nil {
+		return x.Host
+	}
+	return nil
+}
+
+func (x *LoadReport) GetTotal() *Load {
+	if x != nil {
+		return x.Total
+	}
+	return nil
+}
+
+func (x *LoadReport) GetVolumes() []*LoadReport_Volume {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *LoadReport) GetProblems() [][]byte {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+type ReportLoadReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportLoadReply) Reset() {
+	*x = ReportLoadReply{}
+	mi := &file_backend_pb_machines_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportLoadReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportLoadReply) ProtoMessage() {}
+
+func (x *ReportLoadReply) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_machines_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportLoadReply.ProtoReflect.Descriptor instead.
+func (*ReportLoadReply) Descriptor() ([]byte, []int) {
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{8}
+}
+
+type ListLoadsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLoadsRequest) Reset() {
+	*x = ListLoadsRequest{}
+	mi := &file_backend_pb_machines_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLoadsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLoadsRequest) ProtoMessage() {}
+
+func (x *ListLoadsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_machines_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLoadsRequest.ProtoReflect.Descriptor instead.
+func (*ListLoadsRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{9}
+}
+
+type LoadList struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Gateways      []*LoadReport          `protobuf:"bytes,1,rep,name=gateways,proto3" json:"gateways,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadList) Reset() {
+	*x = LoadList{}
+	mi := &file_backend_pb_machines_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadList) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadList) ProtoMessage() {}
+
+func (x *LoadList) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_machines_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadList.ProtoReflect.Descriptor instead.
+func (*LoadList) Descriptor() ([]byte, []int) {
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *LoadList) GetGateways() []*LoadReport {
+	if x != nil {
+		return x.Gateways
+	}
+	return nil
+}
+
+type LoadHistoryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty for all volumes together.
+	Volume []byte `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	// Times are in seconds since 1970.
+	After         int64 `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadHistoryRequest) Reset() {
+	*x = LoadHistoryRequest{}
+	mi := &file_backend_pb_machines_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadHistoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadHistoryRequest) ProtoMessage() {}
+
+func (x *LoadHistoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_machines_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadHistoryRequest.ProtoReflect.Descriptor instead.
+func (*LoadHistoryRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *LoadHistoryRequest) GetVolume() []byte {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
+func (x *LoadHistoryRequest) GetAfter() int64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+// LoadHistory has a load for each second from first on.
+type LoadHistory struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	First         int64                  `protobuf:"varint,1,opt,name=first,proto3" json:"first,omitempty"`
+	Loads         []*Load                `protobuf:"bytes,2,rep,name=loads,proto3" json:"loads,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadHistory) Reset() {
+	*x = LoadHistory{}
+	mi := &file_backend_pb_machines_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadHistory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadHistory) ProtoMessage() {}
+
+func (x *LoadHistory) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_machines_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadHistory.ProtoReflect.Descriptor instead.
+func (*LoadHistory) Descriptor() ([]byte, []int) {
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *LoadHistory) GetFirst() int64 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *LoadHistory) GetLoads() []*Load {
+	if x != nil {
+		return x.Loads
+	}
+	return nil
+}
+
+type LoadReport_Volume struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Load          *Load                  `protobuf:"bytes,2,opt,name=load,proto3" json:"load,omitempty"`
+	Clients       uint32                 `protobuf:"varint,3,opt,name=clients,proto3" json:"clients,omitempty"`
+	Throttled     bool                   `protobuf:"varint,4,opt,name=throttled,proto3" json:"throttled,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadReport_Volume) Reset() {
+	*x = LoadReport_Volume{}
+	mi := &file_backend_pb_machines_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadReport_Volume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadReport_Volume) ProtoMessage() {}
+
+func (x *LoadReport_Volume) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_machines_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadReport_Volume.ProtoReflect.Descriptor instead.
+func (*LoadReport_Volume) Descriptor() ([]byte, []int) {
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{7, 0}
+}
+
+func (x *LoadReport_Volume) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *LoadReport_Volume) GetLoad() *Load {
+	if x != nil {
+		return x.Load
+	}
+	return nil
+}
+
+func (x *LoadReport_Volume) GetClients() uint32 {
+	if x != nil {
+		return x.Clients
+	}
+	return 0
+}
+
+func (x *LoadReport_Volume) GetThrottled() bool {
+	if x != nil {
+		return x.Throttled
+	}
+	return false
+}
+
 var File_backend_pb_machines_proto protoreflect.FileDescriptor
 
 const file_backend_pb_machines_proto_rawDesc = "" +
@@ -381,12 +842,50 @@ const file_backend_pb_machines_proto_rawDesc = "" +
 	"\rAnnounceReply\"\x15\n" +
 	"\x13ListGatewaysRequest\"N\n" +
 	"\vGatewayList\x12?\n" +
-	"\bgateways\x18\x01 \x03(\v2#.curve.nbd.machines.v1.AnnouncementR\bgateways2Z\n" +
+	"\bgateways\x18\x01 \x03(\v2#.curve.nbd.machines.v1.AnnouncementR\bgateways\"\xd4\x01\n" +
+	"\x04Load\x12\x14\n" +
+	"\x05reads\x18\x01 \x01(\x02R\x05reads\x12\x16\n" +
+	"\x06writes\x18\x02 \x01(\x02R\x06writes\x12\x1d\n" +
+	"\n" +
+	"read_bytes\x18\x03 \x01(\x02R\treadBytes\x12\x1f\n" +
+	"\vwrite_bytes\x18\x04 \x01(\x02R\n" +
+	"writeBytes\x12\x1f\n" +
+	"\vp99_seconds\x18\x05 \x01(\x02R\n" +
+	"p99Seconds\x12'\n" +
+	"\x0fslowest_seconds\x18\x06 \x01(\x02R\x0eslowestSeconds\x12\x14\n" +
+	"\x05queue\x18\a \x01(\x02R\x05queue\"\xd1\x02\n" +
+	"\n" +
+	"LoadReport\x12\x14\n" +
+	"\x05owner\x18\x01 \x01(\fR\x05owner\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\fR\x04host\x121\n" +
+	"\x05total\x18\x03 \x01(\v2\x1b.curve.nbd.machines.v1.LoadR\x05total\x12B\n" +
+	"\avolumes\x18\x04 \x03(\v2(.curve.nbd.machines.v1.LoadReport.VolumeR\avolumes\x12\x1a\n" +
+	"\bproblems\x18\x05 \x03(\fR\bproblems\x1a\x85\x01\n" +
+	"\x06Volume\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12/\n" +
+	"\x04load\x18\x02 \x01(\v2\x1b.curve.nbd.machines.v1.LoadR\x04load\x12\x18\n" +
+	"\aclients\x18\x03 \x01(\rR\aclients\x12\x1c\n" +
+	"\tthrottled\x18\x04 \x01(\bR\tthrottled\"\x11\n" +
+	"\x0fReportLoadReply\"\x12\n" +
+	"\x10ListLoadsRequest\"I\n" +
+	"\bLoadList\x12=\n" +
+	"\bgateways\x18\x01 \x03(\v2!.curve.nbd.machines.v1.LoadReportR\bgateways\"B\n" +
+	"\x12LoadHistoryRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\fR\x06volume\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\x03R\x05after\"V\n" +
+	"\vLoadHistory\x12\x14\n" +
+	"\x05first\x18\x01 \x01(\x03R\x05first\x121\n" +
+	"\x05loads\x18\x02 \x03(\v2\x1b.curve.nbd.machines.v1.LoadR\x05loads2Z\n" +
 	"\aNetwork\x12O\n" +
 	"\x05Probe\x12#.curve.nbd.machines.v1.ProbeRequest\x1a!.curve.nbd.machines.v1.ProbeReply2\xbf\x01\n" +
 	"\x06Roster\x12U\n" +
 	"\bAnnounce\x12#.curve.nbd.machines.v1.Announcement\x1a$.curve.nbd.machines.v1.AnnounceReply\x12^\n" +
-	"\fListGateways\x12*.curve.nbd.machines.v1.ListGatewaysRequest\x1a\".curve.nbd.machines.v1.GatewayListB+Z)github.com/opencurve/curve-nbd/backend/pbb\x06proto3"
+	"\fListGateways\x12*.curve.nbd.machines.v1.ListGatewaysRequest\x1a\".curve.nbd.machines.v1.GatewayList2\x98\x02\n" +
+	"\x05Rates\x12W\n" +
+	"\n" +
+	"ReportLoad\x12!.curve.nbd.machines.v1.LoadReport\x1a&.curve.nbd.machines.v1.ReportLoadReply\x12U\n" +
+	"\tListLoads\x12'.curve.nbd.machines.v1.ListLoadsRequest\x1a\x1f.curve.nbd.machines.v1.LoadList\x12_\n" +
+	"\x0eGetLoadHistory\x12).curve.nbd.machines.v1.LoadHistoryRequest\x1a\".curve.nbd.machines.v1.LoadHistoryB+Z)github.com/opencurve/curve-nbd/backend/pbb\x06proto3"
 
 var (
 	file_backend_pb_machines_proto_rawDescOnce sync.Once
@@ -400,7 +899,7 @@ func file_backend_pb_machines_proto_rawDescGZIP() []byte {
 	return file_backend_pb_machines_proto_rawDescData
 }
 
-var file_backend_pb_machines_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_backend_pb_machines_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_backend_pb_machines_proto_goTypes = []any{
 	(*ProbeRequest)(nil),        // 0: curve.nbd.machines.v1.ProbeRequest
 	(*ProbeReply)(nil),          // 1: curve.nbd.machines.v1.ProbeReply
@@ -408,20 +907,39 @@ var file_backend_pb_machines_proto_goTypes = []any{
 	(*AnnounceReply)(nil),       // 3: curve.nbd.machines.v1.AnnounceReply
 	(*ListGatewaysRequest)(nil), // 4: curve.nbd.machines.v1.ListGatewaysRequest
 	(*GatewayList)(nil),         // 5: curve.nbd.machines.v1.GatewayList
+	(*Load)(nil),                // 6: curve.nbd.machines.v1.Load
+	(*LoadReport)(nil),          // 7: curve.nbd.machines.v1.LoadReport
+	(*ReportLoadReply)(nil),     // 8: curve.nbd.machines.v1.ReportLoadReply
+	(*ListLoadsRequest)(nil),    // 9: curve.nbd.machines.v1.ListLoadsRequest
+	(*LoadList)(nil),            // 10: curve.nbd.machines.v1.LoadList
+	(*LoadHistoryRequest)(nil),  // 11: curve.nbd.machines.v1.LoadHistoryRequest
+	(*LoadHistory)(nil),         // 12: curve.nbd.machines.v1.LoadHistory
+	(*LoadReport_Volume)(nil),   // 13: curve.nbd.machines.v1.LoadReport.Volume
 }
 var file_backend_pb_machines_proto_depIdxs = []int32{
-	2, // 0: curve.nbd.machines.v1.GatewayList.gateways:type_name -> curve.nbd.machines.v1.Announcement
-	0, // 1: curve.nbd.machines.v1.Network.Probe:input_type -> curve.nbd.machines.v1.ProbeRequest
-	2, // 2: curve.nbd.machines.v1.Roster.Announce:input_type -> curve.nbd.machines.v1.Announcement
-	4, // 3: curve.nbd.machines.v1.Roster.ListGateways:input_type -> curve.nbd.machines.v1.ListGatewaysRequest
-	1, // 4: curve.nbd.machines.v1.Network.Probe:output_type -> curve.nbd.machines.v1.ProbeReply
-	3, // 5: curve.nbd.machines.v1.Roster.Announce:output_type -> curve.nbd.machines.v1.AnnounceReply
-	5, // 6: curve.nbd.machines.v1.Roster.ListGateways:output_type -> curve.nbd.machines.v1.GatewayList
-	4, // [4:7] is the sub-list for method output_type
-	1, // [1:4] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	2,  // 0: curve.nbd.machines.v1.GatewayList.gateways:type_name -> curve.nbd.machines.v1.Announcement
+	6,  // 1: curve.nbd.machines.v1.LoadReport.total:type_name -> curve.nbd.machines.v1.Load
+	13, // 2: curve.nbd.machines.v1.LoadReport.volumes:type_name -> curve.nbd.machines.v1.LoadReport.Volume
+	7,  // 3: curve.nbd.machines.v1.LoadList.gateways:type_name -> curve.nbd.machines.v1.LoadReport
+	6,  // 4: curve.nbd.machines.v1.LoadHistory.loads:type_name -> curve.nbd.machines.v1.Load
+	6,  // 5: curve.nbd.machines.v1.LoadReport.Volume.load:type_name -> curve.nbd.machines.v1.Load
+	0,  // 6: curve.nbd.machines.v1.Network.Probe:input_type -> curve.nbd.machines.v1.ProbeRequest
+	2,  // 7: curve.nbd.machines.v1.Roster.Announce:input_type -> curve.nbd.machines.v1.Announcement
+	4,  // 8: curve.nbd.machines.v1.Roster.ListGateways:input_type -> curve.nbd.machines.v1.ListGatewaysRequest
+	7,  // 9: curve.nbd.machines.v1.Rates.ReportLoad:input_type -> curve.nbd.machines.v1.LoadReport
+	9,  // 10: curve.nbd.machines.v1.Rates.ListLoads:input_type -> curve.nbd.machines.v1.ListLoadsRequest
+	11, // 11: curve.nbd.machines.v1.Rates.GetLoadHistory:input_type -> curve.nbd.machines.v1.LoadHistoryRequest
+	1,  // 12: curve.nbd.machines.v1.Network.Probe:output_type -> curve.nbd.machines.v1.ProbeReply
+	3,  // 13: curve.nbd.machines.v1.Roster.Announce:output_type -> curve.nbd.machines.v1.AnnounceReply
+	5,  // 14: curve.nbd.machines.v1.Roster.ListGateways:output_type -> curve.nbd.machines.v1.GatewayList
+	8,  // 15: curve.nbd.machines.v1.Rates.ReportLoad:output_type -> curve.nbd.machines.v1.ReportLoadReply
+	10, // 16: curve.nbd.machines.v1.Rates.ListLoads:output_type -> curve.nbd.machines.v1.LoadList
+	12, // 17: curve.nbd.machines.v1.Rates.GetLoadHistory:output_type -> curve.nbd.machines.v1.LoadHistory
+	12, // [12:18] is the sub-list for method output_type
+	6,  // [6:12] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_backend_pb_machines_proto_init() }
@@ -435,9 +953,9 @@ func file_backend_pb_machines_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_machines_proto_rawDesc), len(file_backend_pb_machines_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   14,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_backend_pb_machines_proto_goTypes,
 		DependencyIndexes: file_backend_pb_machines_proto_depIdxs,

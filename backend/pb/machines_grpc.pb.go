@@ -269,3 +269,185 @@ var Roster_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "backend/pb/machines.proto",
 }
+
+const (
+	Rates_ReportLoad_FullMethodName     = "/curve.nbd.machines.v1.Rates/ReportLoad"
+	Rates_ListLoads_FullMethodName      = "/curve.nbd.machines.v1.Rates/ListLoads"
+	Rates_GetLoadHistory_FullMethodName = "/curve.nbd.machines.v1.Rates/GetLoadHistory"
+)
+
+// RatesClient is the client API for Rates service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Rates is served by every MDS, from its own memory.
+type RatesClient interface {
+	ReportLoad(ctx context.Context, in *LoadReport, opts ...grpc.CallOption) (*ReportLoadReply, error)
+	ListLoads(ctx context.Context, in *ListLoadsRequest, opts ...grpc.CallOption) (*LoadList, error)
+	GetLoadHistory(ctx context.Context, in *LoadHistoryRequest, opts ...grpc.CallOption) (*LoadHistory, error)
+}
+
+type ratesClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewRatesClient(cc grpc.ClientConnInterface) RatesClient {
+	return &ratesClient{cc}
+}
+
+func (c *ratesClient) ReportLoad(ctx context.Context, in *LoadReport, opts ...grpc.CallOption) (*ReportLoadReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReportLoadReply)
+	err := c.cc.Invoke(ctx, Rates_ReportLoad_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *ratesClient) ListLoads(ctx context.Context, in *ListLoadsRequest, opts ...grpc.CallOption) (*LoadList, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LoadList)
+	err := c.cc.Invoke(ctx, Rates_ListLoads_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *ratesClient) GetLoadHistory(ctx context.Context, in *LoadHistoryRequest, opts ...grpc.CallOption) (*LoadHistory, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LoadHistory)
+	err := c.cc.Invoke(ctx, Rates_GetLoadHistory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// RatesServer is the server API for Rates service.
+// All implementations must embed UnimplementedRatesServer
+// for forward compatibility.
+//
+// Rates is served by every MDS, from its own memory.
+type RatesServer interface {
+	ReportLoad(context.Context, *LoadReport) (*ReportLoadReply, error)
+	ListLoads(context.Context, *ListLoadsRequest) (*LoadList, error)
+	GetLoadHistory(context.Context, *LoadHistoryRequest) (*LoadHistory, error)
+	mustEmbedUnimplementedRatesServer()
+}
+
+// UnimplementedRatesServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedRatesServer struct{}
+
+func (UnimplementedRatesServer) ReportLoad(context.Context, *LoadReport) (*ReportLoadReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportLoad not implemented")
+}
+func (UnimplementedRatesServer) ListLoads(context.Context, *ListLoadsRequest) (*LoadList, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListLoads not implemented")
+}
+func (UnimplementedRatesServer) GetLoadHistory(context.Context, *LoadHistoryRequest) (*LoadHistory, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetLoadHistory not implemented")
+}
+func (UnimplementedRatesServer) mustEmbedUnimplementedRatesServer() {}
+func (UnimplementedRatesServer) testEmbeddedByValue()               {}
+
+// UnsafeRatesServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to RatesServer will
+// result in compilation errors.
+type UnsafeRatesServer interface {
+	mustEmbedUnimplementedRatesServer()
+}
+
+func RegisterRatesServer(s grpc.ServiceRegistrar, srv RatesServer) {
+	// If the following call panics, it indicates UnimplementedRatesServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Rates_ServiceDesc, srv)
+}
+
+func _Rates_ReportLoad_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LoadReport)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(RatesServer).ReportLoad(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Rates_ReportLoad_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(RatesServer).ReportLoad(ctx, req.(*LoadReport))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Rates_ListLoads_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListLoadsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(RatesServer).ListLoads(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Rates_ListLoads_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(RatesServer).ListLoads(ctx, req.(*ListLoadsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Rates_GetLoadHistory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LoadHistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(RatesServer).GetLoadHistory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Rates_GetLoadHistory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(RatesServer).GetLoadHistory(ctx, req.(*LoadHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Rates_ServiceDesc is the grpc.ServiceDesc for Rates service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Rates_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "curve.nbd.machines.v1.Rates",
+	HandlerType: (*RatesServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "ReportLoad",
+			Handler:    _Rates_ReportLoad_Handler,
+		},
+		{
+			MethodName: "ListLoads",
+			Handler:    _Rates_ListLoads_Handler,
+		},
+		{
+			MethodName: "GetLoadHistory",
+			Handler:    _Rates_GetLoadHistory_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "backend/pb/machines.proto",
+}

@@ -3251,6 +3251,7 @@ type Server struct {
 	Machine           string `protobuf:"bytes,24,opt,name=machine,proto3" json:"machine,omitempty"`
 	Program           string `protobuf:"bytes,25,opt,name=program,proto3" json:"program,omitempty"`
 	Version           uint32 `protobuf:"varint,26,opt,name=version,proto3" json:"version,omitempty"`
+	Late              bool   `protobuf:"varint,27,opt,name=late,proto3" json:"late,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3458,6 +3459,13 @@ func (x *Server) GetVersion() uint32 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *Server) GetLate() bool {
+	if x != nil {
+		return x.Late
+	}
+	return false
 }
 
 type ServerList struct {
@@ -7360,7 +7368,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x11DeleteRecordReply\"\x15\n" +
 	"\x13GetClusterIDRequest\"\x1b\n" +
 	"\tClusterID\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\xc6\x05\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\xda\x05\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x18\n" +
@@ -7389,7 +7397,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x0eonly_lost_data\x18\x17 \x01(\bR\fonlyLostData\x12\x18\n" +
 	"\amachine\x18\x18 \x01(\tR\amachine\x12\x18\n" +
 	"\aprogram\x18\x19 \x01(\tR\aprogram\x12\x18\n" +
-	"\aversion\x18\x1a \x01(\rR\aversion\"@\n" +
+	"\aversion\x18\x1a \x01(\rR\aversion\x12\x12\n" +
+	"\x04late\x18\x1b \x01(\bR\x04late\"@\n" +
 	"\n" +
 	"ServerList\x122\n" +
 	"\aservers\x18\x01 \x03(\v2\x18.curve.nbd.mds.v1.ServerR\aservers\"\xf6\x02\n" +

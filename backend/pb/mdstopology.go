@@ -30,7 +30,7 @@ func ServerOf(s backend.ServerInfo) *Server {
 		State: string(s.State), UsedBytes: s.UsedBytes, FreeBytes: s.FreeBytes, Trouble: s.Trouble,
 		Copysets: int64(s.Copysets), Leaders: int64(s.Leaders), Older: s.Older, Cluster: s.Cluster, SinceNs: NsOf(s.Since), Silent: s.Silent,
 		UnreachedBy: s.UnreachedBy, UnreachedSinceNs: NsOf(s.UnreachedSince),
-		ReserveBytes: s.ReserveBytes, MaintainedUntilNs: NsOf(s.MaintainedUntil), Waits: s.Waits, OnlyLostData: s.OnlyLostData,
+		ReserveBytes: s.ReserveBytes, MaintainedUntilNs: NsOf(s.MaintainedUntil), Waits: s.Waits, Late: s.Late, OnlyLostData: s.OnlyLostData,
 		Program: s.Program, Version: s.Version,
 	}
 }
@@ -71,7 +71,7 @@ func (m *Server) ToBackend() (backend.ServerInfo, error) {
 		State: backend.ServerState(m.GetState()), UsedBytes: m.GetUsedBytes(), FreeBytes: m.GetFreeBytes(), Trouble: m.GetTrouble(),
 		Copysets: int(m.GetCopysets()), Leaders: int(m.GetLeaders()), Older: m.GetOlder(), Cluster: m.GetCluster(), Since: TimeOf(m.GetSinceNs()), Silent: m.GetSilent(),
 		UnreachedBy: m.GetUnreachedBy(), UnreachedSince: TimeOf(m.GetUnreachedSinceNs()),
-		ReserveBytes: m.GetReserveBytes(), MaintainedUntil: TimeOf(m.GetMaintainedUntilNs()), Waits: m.GetWaits(), OnlyLostData: m.GetOnlyLostData(),
+		ReserveBytes: m.GetReserveBytes(), MaintainedUntil: TimeOf(m.GetMaintainedUntilNs()), Waits: m.GetWaits(), Late: m.GetLate(), OnlyLostData: m.GetOnlyLostData(),
 		Program: m.GetProgram(), Version: m.GetVersion(),
 	}
 	if s.ID == 0 || s.Address == "" {

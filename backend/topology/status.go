@@ -82,6 +82,12 @@ type Chunkserver struct {
 	Waits bool `json:"waits"`
 	// Version is what `curve-nbd version` prints there. It is "" if that is not known, as up to release 2.
 	Version string `json:"version"`
+	// Late: it has missed heartbeats, but is not Silent yet.
+	Late bool `json:"late,omitempty"`
+	// IOPS is how many operations its replicas serve in a second.
+	IOPS float64 `json:"iops,omitempty"`
+	// usable is how much it can store, what it has included.
+	usable int64
 	// filled is how much of its capacity it uses, 0 if it does not say.
 	filled float64
 	// onlyLostData: see backend.ServerInfo.
@@ -229,7 +235,10 @@ func viewMember(one backend.MDSInfo, pid int) MDS {
 // viewChunkservers is those that the MDS knows, and the caller's besides, by id.
 func (f *facts) viewChunkservers() []Chunkserver {
 	views := []Chunkserver{}
-	machines := machine.Names(f.servers)
+	machines, load := machine.Names(f.servers), map[backend.ServerID]float64{}
+	for _, c := range f.copysets {
+		load[c.Leader] += c.Replicas[c.Leader].Load
+	}
 	for i, s := range f.servers {
 		views = append(views, Chunkserver{
 			ID: s.ID.Name(), PID: s.PID, Address: s.Address, PeerAddress: s.PeerAddress, Zone: s.Zone, Machine: machines[i],
@@ -237,6 +246,7 @@ func (f *facts) viewChunkservers() []Chunkserver {
 			UsedBytes: s.UsedBytes, FreeBytes: s.FreeBytes, Since: timeText(s.Since), Silent: s.Silent,
 			UnreachedBy: s.UnreachedBy, UnreachedSince: timeText(s.UnreachedSince),
 			MaintainedUntil: timeText(s.MaintainedUntil), Waits: s.Waits, Version: s.Program, onlyLostData: s.OnlyLostData,
+			Late: s.Late, IOPS: load[s.ID], usable: s.UsedBytes + max(s.FreeBytes-s.ReserveBytes, 0),
 		})
 		if s.ReserveBytes > 0 {
 			views[len(views)-1].filled = s.Filled()

@@ -112,7 +112,7 @@ var mayImport = map[string][]string{
 	internal + "endpoint":            {"backend", "backend/identity", "gateway/control", internal + "usage"},
 	internal + "certs":               {"backend", "backend/identity", internal + "usage"},
 	internal + "store":               {"backend/...", "gateway", internal + "certs", internal + "endpoint"},
-	internal + "daemon":              {"backend/...", "gateway/...", "iscsi/...", "nbd/...", internal + "admin", internal + "certs", internal + "daemon/...", internal + "endpoint", internal + "store", internal + "usage", internal + "mounts", internal + "roster"},
+	internal + "daemon":              {"backend/...", "gateway/...", "iscsi/...", "nbd/...", internal + "admin", internal + "certs", internal + "daemon/...", internal + "endpoint", internal + "store", internal + "usage", internal + "mounts", internal + "roster", internal + "events", internal + "monitor", internal + "rates", internal + "web"},
 	internal + "daemon/systemd":      {},
 	internal + "daemon/handover":     {"backend", "backend/embedded", "nbd/device"},
 	internal + "daemon/background":   {"backend/process", "gateway/control", internal + "admin", internal + "daemon/handover", internal + "daemon/systemd"},
@@ -127,6 +127,11 @@ var mayImport = map[string][]string{
 	internal + "roster":      {"backend", "backend/identity", "backend/pb", internal + "endpoint"},
 	internal + "doctor":      {"backend/...", internal + "endpoint", internal + "mounts", internal + "plain", internal + "roster"},
 	internal + "member":      {"backend/...", "gateway/control/...", internal + "admin", internal + "certs", internal + "doctor", internal + "endpoint", internal + "mounts", internal + "plain", internal + "usage"},
+
+	internal + "events":  {"backend", "backend/records", internal + "plain"},
+	internal + "rates":   {"backend", "backend/identity", "backend/pb", "gateway", internal + "endpoint"},
+	internal + "monitor": {"backend/...", "gateway/...", internal + "admin", internal + "events", internal + "rates", internal + "roster", internal + "store"},
+	internal + "web":     {"backend", "backend/identity", internal + "endpoint"},
 
 	"backend/chunkserver/internal/leadership": {"backend"},
 	"backend/copyset/internal/state":          {"backend"},

@@ -20,6 +20,7 @@ var ErrUnreachable = errors.New("gateway unreachable")
 // withoutMDS are the calls that work while no MDS answers, and may take long for other reasons.
 var withoutMDS = map[string]bool{
 	controlpb.Control_GetStatus_FullMethodName:         true,
+	controlpb.Views_GetView_FullMethodName:             true,
 	controlpb.Control_ListDevices_FullMethodName:       true,
 	controlpb.Control_UnmapDevice_FullMethodName:       true,
 	controlpb.Control_DisconnectClients_FullMethodName: true,

@@ -28,20 +28,22 @@ type Server struct {
 	grpc     *grpc.Server
 	health   *health.Server
 	attended *attendedTasks
+	inner    grpc.UnaryServerInterceptor
 }
 
 // NewServer makes a server that is not serving yet, in the sense of the health
 // service too: call SetServing when the gateway's listeners are up.
 func NewServer(gw Gateway, devices Devices, targets Targets, permissions Permissions) *Server {
 	attended := new(attendedTasks)
-	s := &Server{
+	s := new(Server)
+	*s = Server{
 		attended: attended,
 		grpc: grpc.NewServer(
 			grpc.MaxRecvMsgSize(maxRequestBytes),
 			grpc.MaxConcurrentStreams(maxConcurrentCalls),
 			grpc.ConnectionTimeout(handshakeTimeout),
 			grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: idleConnectionLimit}),
-			grpc.ChainUnaryInterceptor(toStatus(gw), attended.intercept),
+			grpc.ChainUnaryInterceptor(toStatus(gw), attended.intercept, s.intercept),
 			grpc.WaitForHandlers(true),
 		),
 		health: health.NewServer(),
@@ -50,6 +52,16 @@ func NewServer(gw Gateway, devices Devices, targets Targets, permissions Permiss
 	healthpb.RegisterHealthServer(s.grpc, s.health)
 	s.SetServing(false)
 	return s
+}
+
+// Intercept has every call pass through an interceptor. Call it at most once, before Serve.
+func (s *Server) Intercept(i grpc.UnaryServerInterceptor) { s.inner = i }
+
+func (s *Server) intercept(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	if s.inner == nil {
+		return handler(ctx, req)
+	}
+	return s.inner(ctx, req, info, handler)
 }
 
 // SetServing says whether the gateway takes new work.

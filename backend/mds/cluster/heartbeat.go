@@ -97,6 +97,7 @@ func (c *Cluster) info(s store.Server, now time.Time) backend.ServerInfo {
 			i.Since = last
 		}
 	}
+	i.Late = seen && !i.Silent && silent >= c.opts.UnstableAfter/2
 	if u, ok := c.unreached[s.ID]; ok && !i.Silent && now.Sub(u.at) < stallHolds {
 		i.UnreachedBy, i.UnreachedSince = u.gateway, u.since
 	}

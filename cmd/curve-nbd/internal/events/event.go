@@ -1,0 +1,75 @@
+// Package events keeps the audit log: what people, schedules and the cluster itself have changed.
+//
+// The log is in the records of the metadata. New events go to one head record, which numbers them. When a source has
+// a page of events there, they move to a ring of pages. Each source has a ring of its own, so that schedules cannot
+// displace what people did. An append therefore costs the same however long the log is.
+package events
+
+import (
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+)
+
+// Source says what has caused an event.
+type Source string
+
+// The sources.
+const (
+	Person   Source = "person"
+	Schedule Source = "schedule"
+	System   Source = "system"
+)
+
+// Failover is the Action of a leader change that nobody has planned.
+const Failover = "failover"
+
+// Event is one change. Its JSON form is a contract with scripts, and is stored.
+type Event struct {
+	// ID grows by one with each event.
+	ID     uint64    `json:"id"`
+	At     time.Time `json:"at"`
+	Source Source    `json:"source"`
+	Who    string    `json:"who"`
+	// From is a host name or an IP address.
+	From string `json:"from"`
+	// Action is a command, such as "volume snapshot rm", or what has happened, such as "failover".
+	Action  string `json:"action"`
+	Subject string `json:"subject"`
+	Detail  string `json:"detail"`
+}
+
+// bounded escapes and shortens the texts, so that a page always fits into a record.
+func (e Event) bounded() Event {
+	cut := func(text string, limit int) string {
+		if text = plain.Name(text); len(text) > limit {
+			return strings.ToValidUTF8(text[:limit], "") + "…"
+		}
+		return text
+	}
+	e.Who, e.From, e.Action, e.Subject, e.Detail = cut(e.Who, 100), cut(e.From, 100), cut(e.Action, 50), cut(e.Subject, 500), cut(e.Detail, 500)
+	return e
+}
+
+// Filter chooses events. Its zero value chooses all.
+type Filter struct {
+	// After leaves out the events up to this ID, unless the log ends before it, as after a restore of the metadata.
+	After uint64
+	// Text must occur in an event. Volume must be its subject, or have a snapshot or a backup that is.
+	Text, Volume string
+	// Limit keeps only the newest events.
+	Limit int
+}
+
+func (f Filter) matches(e *Event) bool {
+	if rest, ok := strings.CutPrefix(e.Subject, f.Volume); f.Volume != "" && (!ok || rest != "" && rest[0] != '@' && rest[0] != ' ') {
+		return false
+	}
+	for _, text := range []string{e.Who, e.From, e.Action, e.Subject, e.Detail} {
+		if strings.Contains(text, f.Text) {
+			return true
+		}
+	}
+	return false
+}

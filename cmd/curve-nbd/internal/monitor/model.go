@@ -1,0 +1,103 @@
+package monitor
+
+import (
+	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/gateway/api"
+)
+
+// The JSON forms of these types are a contract with scripts: see docs/reference/api.md.
+
+// Load is the IO of one second.
+type Load struct {
+	ReadIOPS   float32 `json:"read_iops"`
+	WriteIOPS  float32 `json:"write_iops"`
+	ReadBytes  float32 `json:"read_bytes_per_second"`
+	WriteBytes float32 `json:"write_bytes_per_second"`
+	// P99 and Slowest are latencies. Slowest includes requests that still wait.
+	P99     float32 `json:"p99_seconds"`
+	Slowest float32 `json:"slowest_seconds"`
+	// Queue is the mean number of requests in flight. It is high for a volume that is flooded, throttled or stalled.
+	Queue float32 `json:"queue"`
+}
+
+// NamedLoad is the load of a volume, or of a gateway with its host name.
+type NamedLoad struct {
+	Name string `json:"name"`
+	Load
+	Clients   int  `json:"clients"`
+	Throttled bool `json:"throttled"`
+}
+
+// IOStat is the view "iostat": the open volumes and the gateways, the longest queue first.
+type IOStat struct {
+	At string `json:"at"`
+	// Partial says that no MDS has told the load of the other gateways.
+	Partial  bool        `json:"partial"`
+	Total    Load        `json:"total"`
+	Volumes  []NamedLoad `json:"volumes"`
+	Gateways []NamedLoad `json:"gateways"`
+}
+
+// Sample is an element of the view "history". At is in seconds since 1970.
+type Sample struct {
+	At int64 `json:"at"`
+	Load
+}
+
+// Space is the view "df". The Capacity is zero if the backend does not tell it.
+type Space struct {
+	topology.Capacity
+	// PromisedBytes is the sum of the sizes of all volumes.
+	PromisedBytes int64 `json:"promised_bytes"`
+	// DaysLeft and FullOn are nil and "" unless the used space grows.
+	DaysLeft *float64 `json:"days_left"`
+	FullOn   string   `json:"full_on"`
+	History  []Usage  `json:"history"`
+}
+
+// Usage is the used space at an hour. At is in seconds since 1970.
+type Usage struct {
+	At        int64 `json:"at"`
+	UsedBytes int64 `json:"used_bytes"`
+}
+
+// Overview is the view "overview".
+type Overview struct {
+	// State is healthy or degraded, and Summary says it in one sentence.
+	State    string             `json:"state"`
+	Summary  string             `json:"summary"`
+	Problems []topology.Problem `json:"problems"`
+	Warnings []string           `json:"warnings"`
+	// StaleSeconds is the age of the figures that could not be renewed, 0 if all are current.
+	StaleSeconds int64 `json:"stale_seconds"`
+	// Backend is directory, memory, cluster or curvebs.
+	Backend string      `json:"backend"`
+	Host    string      `json:"host"`
+	Version string      `json:"version"`
+	Volumes int         `json:"volumes"`
+	Total   Load        `json:"total"`
+	Busiest []NamedLoad `json:"busiest"`
+	Space   Space       `json:"space"`
+}
+
+// Volume is a volume as `volume list` prints it, with what else is known of it.
+type Volume struct {
+	api.Volume
+	Load         Load   `json:"load"`
+	Clients      int    `json:"clients"`
+	Throttled    bool   `json:"throttled"`
+	Snapshots    int    `json:"snapshots"`
+	LastBackupAt string `json:"last_backup_at"`
+}
+
+// VolumePage is the view "volumes". Total counts all volumes that match.
+type VolumePage struct {
+	Total   int      `json:"total"`
+	Volumes []Volume `json:"volumes"`
+}
+
+// Task is an element of the view "tasks". SecondsLeft is 0 if it is not known.
+type Task struct {
+	api.Task
+	SecondsLeft int64 `json:"seconds_left"`
+}
