@@ -186,4 +186,5 @@ func (h *Handle) Count(t *Tally) {
 // Observe counts the latency of one request, from its arrival to its reply.
 func (h *Handle) Observe(op backend.OpKind, latency time.Duration) {
 	h.export.gateway.stats.latency[op].Observe(latency.Seconds())
+	h.export.stats.latencies.observe(latency)
 }

@@ -1,8 +1,11 @@
 package gateway
 
 import (
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -40,6 +43,7 @@ type exportStats struct {
 	opCounters
 	connections atomic.Int64
 	failures    [causeCount]atomic.Uint64
+	latencies   latencies
 }
 
 // stats is the gateway's prometheus.Collector.
@@ -47,8 +51,9 @@ type stats struct {
 	gateway *Gateway
 	latency [opCount]prometheus.Observer
 
-	mu      sync.Mutex // guards exports
+	mu      sync.Mutex // guards exports and ranked
 	exports map[string]*exportStats
+	ranked  time.Time
 }
 
 var (
@@ -99,6 +104,12 @@ func (s *stats) forExport(name string) *exportStats {
 	return e
 }
 
+func (s *stats) all() []*exportStats {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.exports))
+}
+
 // forget drops the counters of a volume that was removed.
 func (s *stats) forget(name string) {
 	s.mu.Lock()
@@ -109,7 +120,7 @@ func (s *stats) forget(name string) {
 // Describe implements prometheus.Collector.
 func (s *stats) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{descRequests, descErrors, descBytes, descConnections, descSize,
-		descQueued, descOldest, descInFlight, descInBytes, descBuffers, descFailures, descTroubles, descLost} {
+		descQueued, descOldest, descInFlight, descInBytes, descBuffers, descFailures, descTroubles, descLost, descLatency} {
 		ch <- d
 	}
 }
@@ -137,6 +148,7 @@ func (s *stats) Collect(ch chan<- prometheus.Metric) {
 		}
 	}
 	s.mu.Unlock()
+	s.collectLatencies(ch)
 	type load struct{ size, queued, oldest float64 }
 	loads := make(map[string]load) // readers have a second export of the name
 	for _, e := range s.gateway.openExports() {

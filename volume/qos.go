@@ -42,7 +42,14 @@ type throttler struct {
 	throttle  atomic.Pointer[throttle] // nil for none
 	throttled *queue[*Request]         // nil before the first throttle
 	running   sync.WaitGroup
+	waited    atomic.Int64 // see Volume.Throttled
 }
+
+// minThrottled is above the time that it takes to get tokens that are there.
+const minThrottled = 200 * time.Microsecond
+
+// Throttled returns for how long in all requests have been held back by the QoS limits.
+func (v *Volume) Throttled() time.Duration { return time.Duration(v.throttler.waited.Load()) }
 
 // stop ends the goroutine, when its queue is empty.
 func (th *throttler) stop() {
@@ -92,6 +99,11 @@ func (th *throttler) run() {
 
 // awaitTokens waits until r may proceed.
 func (th *throttler) awaitTokens(r *Request) error {
+	defer func(began time.Time) {
+		if waited := time.Since(began); waited > minThrottled {
+			th.waited.Add(int64(waited))
+		}
+	}(time.Now())
 	for {
 		t := th.throttle.Load()
 		if t == nil {

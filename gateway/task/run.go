@@ -137,6 +137,11 @@ func (r *Run) execute(owned, wanted context.Context) {
 		err := r.update(owned, finish)
 		if err == nil {
 			r.log.Info("task ended", "state", end.State)
+			if r.runner.ended != nil {
+				ctx, cancel := context.WithTimeout(context.WithoutCancel(owned), handBackTimeout)
+				r.runner.ended(ctx, end)
+				cancel()
+			}
 			return
 		}
 		r.noteTrouble(err)

@@ -56,6 +56,7 @@ type Runner struct {
 	index    *index
 	// firstSeen says since when Serve knows a version of a record. No two records have the same.
 	firstSeen map[uint64]time.Time
+	ended     func(context.Context, Task) // may be nil
 	runs      sync.WaitGroup
 
 	mu      sync.Mutex // guards the fields below
@@ -177,3 +178,6 @@ func (r *Runner) claim(ctx context.Context, rec *record) {
 		r.mu.Unlock()
 	})
 }
+
+// OnEnd has ended called after each task that ends on this gateway. Call it before Serve.
+func (r *Runner) OnEnd(ended func(context.Context, Task)) { r.ended = ended }

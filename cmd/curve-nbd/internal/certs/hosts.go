@@ -14,14 +14,19 @@ import (
 // ForNBD reads, or makes, the certificates for NBD listeners on these addresses.
 func (c Config) ForNBD(addresses []net.Addr, cluster *identity.Links, log *slog.Logger) (*identity.Source, error) {
 	_, unfounded := identity.Found(c.Dir)
-	source, err := identity.Open(c.Dir, identity.Options{
-		Role: identity.Gateway, Name: certificateName(HostName()), Logger: log, Cluster: cluster,
-		Hosts: func() []string { return hostsOf(addresses, c.Names) },
-	})
+	source, err := c.ForGateway(addresses, cluster, log)
 	if err != nil {
 		return nil, fmt.Errorf("certificates for NBD clients: %w (--tls-dir, or --nbd-tls off)", cmp.Or(unfounded, err))
 	}
 	return source, nil
+}
+
+// ForGateway is ForNBD for a directory that has an authority already.
+func (c Config) ForGateway(addresses []net.Addr, cluster *identity.Links, log *slog.Logger) (*identity.Source, error) {
+	return identity.Open(c.Dir, identity.Options{
+		Role: identity.Gateway, Name: certificateName(HostName()), Logger: log, Cluster: cluster,
+		Hosts: func() []string { return hostsOf(addresses, c.Names) },
+	})
 }
 
 // certificateName makes a name for certificates of a host's.

@@ -12,6 +12,8 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/handover"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway"
@@ -150,6 +152,8 @@ type gatewayParts struct {
 	devices   *devices
 	tasks     tasks
 	tls       nbdTLS
+	monitor   *monitor.Monitor
+	events    *events.Writer
 }
 
 // openExports starts the exports that all front ends share.
@@ -201,13 +205,15 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed []device.Han
 	}
 	targets := openTargets(p.store, s.log)
 	s.running.pushClose("iSCSI targets", targets.registry.Close)
-	p.tasks.prepare(p.gw, p.store.Meta, c.Store, s.log)
+	p.startMonitor(s)
+	p.tasks.prepare(p.gw, p.store.Meta, c.Store, scheduleLog{p.events}, s.log)
+	p.tasks.runner.OnEnd(p.taskEnded(s))
 	access := openPermissions(p.store, p.tasks.wake, s.log)
 	s.running.pushClose("rules for NBD clients", access.rules.Close)
 	if err := p.startControl(s, targets, access); err != nil {
 		return err
 	}
-	if err := s.startHTTP(); err != nil {
+	if err := s.startPage(p.monitor.View, p.store.Links); err != nil {
 		return err
 	}
 	if err := p.startNBD(s, access.rules); err != nil {
@@ -242,9 +248,11 @@ func (p *gatewayParts) startControl(s *server, targets *targets, access permissi
 	server.AddLayers(p.gw, p.tasks.volumes)
 	server.AddTasks(p.tasks.runner)
 	server.AddBackups(p.tasks.backups, p.tasks.schedules.Load(), p.tasks.runner)
+	server.AddViews(s.withDiagnostics(p.monitor.View))
+	server.Intercept(p.audit)
 	s.ready.also = server.SetServing
 	s.announce("control", "unix:"+on.Addr().String())
-	s.run("control", on, server.Serve, server.Shutdown)
+	s.run("control", events.WithUsers(on), server.Serve, server.Shutdown)
 	return nil
 }
 

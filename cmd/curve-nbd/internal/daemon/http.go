@@ -19,7 +19,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/web"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
@@ -52,7 +54,10 @@ func (c Config) doesWithoutHTTP(err error) bool {
 }
 
 // startHTTP serves metrics, health and profiles, if Config.HTTPListen asks for it.
-func (s *server) startHTTP() error {
+func (s *server) startHTTP() error { return s.startPage(nil, nil) }
+
+// startPage is startHTTP with the web page, unless views is nil. cluster may be nil.
+func (s *server) startPage(views web.Views, cluster *identity.Links) error {
 	if s.config.HTTPListen == "" {
 		return nil
 	}
@@ -65,7 +70,12 @@ func (s *server) startHTTP() error {
 		return fmt.Errorf("--http-listen: %w", err)
 	}
 	s.announce("http", on.Addr().String())
-	s.serveHTTP("http", on, httpHandler(s.metrics, &s.ready, s.unwell))
+	routes := httpHandler(s.metrics, &s.ready, s.unwell)
+	if views != nil {
+		web.Register(routes, views)
+		on = web.Listen(on, s.viewerCertificates(on.Addr(), cluster))
+	}
+	s.serveHTTP("http", on, routes)
 	s.startDebug(debugPath(on.Addr()))
 	return nil
 }
@@ -76,6 +86,7 @@ func (s *server) serveHTTP(name string, on net.Listener, handler http.Handler) {
 		ReadHeaderTimeout: httpHeaderTimeout,
 		IdleTimeout:       httpIdleTimeout,
 		MaxHeaderBytes:    httpMaxHeaderBytes,
+		ConnContext:       web.ConnContext,
 		ConnState:         quietestMakesRoom(),
 		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelWarn),
 	}
@@ -105,7 +116,7 @@ func quietestMakesRoom() func(net.Conn, http.ConnState) {
 	}
 }
 
-func httpHandler(metrics prometheus.Gatherer, ready *readiness, unwell func() []string) http.Handler {
+func httpHandler(metrics prometheus.Gatherer, ready *readiness, unwell func() []string) *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
 	// Whatever is wrong, the status is 200 while the process lives: a supervisor that restarts an

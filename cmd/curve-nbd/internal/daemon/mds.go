@@ -27,6 +27,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/rates"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
@@ -79,6 +80,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	s.keepRunning("certificates", func(ctx context.Context) { links.Follow(ctx, member.Others) })
 	server := mds.NewServerOf(member.Cluster(), terms.Current)
 	pb.RegisterMembersServer(server, member.Service())
+	pb.RegisterRatesServer(server, rates.NewSampler())
 	pb.RegisterRosterServer(server, roster.NewService())
 	s.run("mds", clients, server.Serve, server.Shutdown)
 	s.running.push("leadership", closeTimeout, func(ctx context.Context) error {

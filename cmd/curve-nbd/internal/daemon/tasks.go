@@ -27,7 +27,7 @@ type tasks struct {
 }
 
 // prepare makes the runner, with all kinds of work.
-func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, log *slog.Logger) {
+func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, audit scheduleLog, log *slog.Logger) {
 	o := task.Options{Owner: cmp.Or(c.Owner, "this gateway"), ReadOnly: c.ReadOnly, Logger: log}
 	if c.HasCluster() { // a data directory takes its tasks along to another machine
 		o.Host, _ = os.Hostname()
@@ -36,7 +36,8 @@ func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, 
 	t.volumes = volumetask.New(gw, t.runner)
 	t.backups = backup.New(gw, meta, t.runner, log)
 	t.schedules.Store(schedule.New(schedule.Options{
-		Meta: meta, Snapshots: gw, Backups: t.backups, Host: o.Host, Logger: log, TaskErrors: t.runner.Errors,
+		Meta: meta, Snapshots: scheduledSnapshots{gw, audit}, Backups: scheduledBackups{t.backups, audit},
+		Host: o.Host, Logger: log, TaskErrors: t.runner.Errors,
 	}))
 }
 

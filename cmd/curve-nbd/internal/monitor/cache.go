@@ -1,0 +1,116 @@
+package monitor
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+const (
+	// A value is used for minRest, or for restFactor times as long as it took to load.
+	minRest    = 500 * time.Millisecond
+	restFactor = 100
+	// A view waits shortPatience for the successor of a recent value, and else longPatience.
+	shortPatience = 20 * time.Millisecond
+	longPatience  = 1500 * time.Millisecond
+	recentFor     = 5 * time.Second
+)
+
+// cache loads a value only while it is asked for, and once for all viewers. It keeps the value if a load fails.
+type cache[T any] struct {
+	// spawn runs a load in the background.
+	spawn func(func(context.Context))
+	load  func(context.Context) (T, error)
+	// longest bounds how long a value is used.
+	longest time.Duration
+
+	mu   sync.Mutex
+	last loaded[T]
+	due  time.Time
+	took time.Duration
+	// loading is closed when the present load ends, and nil without one. Views wait for it until awaited.
+	loading chan struct{}
+	awaited time.Time
+}
+
+// loaded has the last value with its time, and the error of any later load.
+type loaded[T any] struct {
+	value T
+	at    time.Time
+	err   error
+}
+
+var errLoading = fmt.Errorf("the metadata are %w, or slow: try again", backend.ErrUnreachable)
+
+// get returns soon, with an older value if need be.
+func (c *cache[T]) get() loaded[T] {
+	if done, until := c.start(false); done != nil {
+		select {
+		case <-done:
+		case <-time.After(time.Until(until)):
+		}
+	}
+	return c.peek()
+}
+
+func (c *cache[T]) peek() loaded[T] {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.last.at.IsZero() && c.last.err == nil {
+		return loaded[T]{err: errLoading}
+	}
+	return c.last
+}
+
+// answer is get for a view that needs a value. With fresh, the value is newer than the call.
+func (c *cache[T]) answer(ctx context.Context, fresh bool) (value T, err error) {
+	if !fresh {
+		l := c.get()
+		if l.at.IsZero() {
+			return value, l.err
+		}
+		return l.value, nil
+	}
+	for asked := time.Now(); ; {
+		done, _ := c.start(true)
+		select {
+		case <-done:
+		case <-ctx.Done():
+			return value, ctx.Err()
+		}
+		if l := c.peek(); l.err != nil || !l.at.Before(asked) {
+			return l.value, l.err
+		}
+	}
+}
+
+func (c *cache[T]) start(force bool) (done chan struct{}, until time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if now := time.Now(); c.loading == nil && (force || !now.Before(c.due)) {
+		c.loading, c.awaited = make(chan struct{}), now.Add(shortPatience)
+		if now.Sub(c.due) > recentFor {
+			c.awaited = now.Add(longPatience)
+		}
+		c.spawn(c.renew)
+	}
+	return c.loading, c.awaited
+}
+
+func (c *cache[T]) renew(ctx context.Context) {
+	began := time.Now()
+	value, err := c.load(ctx)
+	took, rest := time.Since(began), minRest
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.last.err = err; err == nil {
+		c.last.value, c.last.at = value, began
+		rest = min(max(restFactor*min(took, c.took), minRest), c.longest) // one slow load may have met a failover
+		c.took = took
+	}
+	close(c.loading)
+	c.due, c.loading = time.Now().Add(rest), nil
+}

@@ -1,0 +1,131 @@
+package monitor
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/records"
+	"github.com/opencurve/curve-nbd/backend/topology"
+)
+
+const (
+	usageKey    = "monitor/usage"
+	usageFormat = 1
+	// usageEvery is how often a gateway looks whether this hour has its sample.
+	usageEvery = 10 * time.Minute
+	// These are in seconds.
+	hour = 3600
+	day  = 24 * hour
+	week = 7 * day
+	// A forecast beyond maxDays is none.
+	maxDays = 3650
+)
+
+// DiskCapacity describes the file system of a data directory, with all other files on it. It is zero after an error.
+func DiskCapacity(dir string) topology.Capacity {
+	var fs unix.Statfs_t
+	if unix.Statfs(dir, &fs) != nil {
+		return topology.Capacity{}
+	}
+	bytes := func(blocks uint64) int64 { return int64(blocks) * int64(fs.Bsize) }
+	used := bytes(fs.Blocks - fs.Bfree)
+	return topology.Capacity{RawBytes: bytes(fs.Blocks), UsableBytes: used + bytes(fs.Bavail), UsedBytes: used, Replicas: 1}
+}
+
+func (m *Monitor) capacity(cluster topology.Status) topology.Capacity {
+	if m.Store.Local != nil {
+		return DiskCapacity(m.Store.Dir)
+	}
+	return cluster.Capacity()
+}
+
+func (m *Monitor) askCapacity(ctx context.Context, fresh bool) (topology.Capacity, error) {
+	if m.Store.Cluster == nil {
+		return m.capacity(topology.Status{}), nil
+	}
+	cluster, err := m.cluster.answer(ctx, fresh)
+	return m.capacity(cluster), err
+}
+
+func (m *Monitor) df(ctx context.Context, fresh bool) (Space, error) {
+	capacity, err := m.askCapacity(ctx, fresh)
+	if err != nil {
+		return Space{}, err
+	}
+	c, err := m.catalog.answer(ctx, fresh)
+	return forecast(capacity, c.promised, m.usage.get().value, time.Now()), err
+}
+
+// forecast fits a line to the last week by least squares. It needs a sample that is an hour old.
+func forecast(c topology.Capacity, promised int64, history []Usage, now time.Time) Space {
+	s := Space{Capacity: c, PromisedBytes: promised, History: lastWeek(history, now)}
+	if c.UsableBytes == 0 || len(s.History) == 0 || now.Unix()-s.History[0].At < hour {
+		return s
+	}
+	n := float64(len(s.History) + 1) // the present is the origin
+	var x, y, xx, xy float64
+	for _, u := range s.History {
+		days, bytes := float64(u.At-now.Unix())/day, float64(u.UsedBytes-c.UsedBytes)
+		x, y, xx, xy = x+days, y+bytes, xx+days*days, xy+days*bytes
+	}
+	growth := (n*xy - x*y) / (n*xx - x*x)
+	if days := float64(max(c.UsableBytes-c.UsedBytes, 0)) / growth; growth > 0 && days <= maxDays {
+		s.DaysLeft, s.FullOn = new(math.Round(10*days)/10), now.Add(time.Duration(days*day)*time.Second).UTC().Format(time.DateOnly)
+	}
+	return s
+}
+
+func lastWeek(history []Usage, now time.Time) []Usage {
+	return slices.DeleteFunc(append([]Usage{}, history...), func(u Usage) bool { return u.At < now.Unix()-week || u.At > now.Unix()+hour })
+}
+
+// usageRecord is the stored history.
+type usageRecord struct {
+	Format int     `json:"format"`
+	Hours  []Usage `json:"hours"`
+}
+
+func decodeUsage(r backend.Record) ([]Usage, error) {
+	var u usageRecord
+	if r.Version != 0 && (len(r.Data) > backend.MaxRecordData || json.Unmarshal(r.Data, &u) != nil || u.Format != usageFormat) {
+		return nil, fmt.Errorf("%w: record %s is damaged, or of a newer version", backend.ErrNotSupported, usageKey)
+	}
+	return u.Hours, nil
+}
+
+func (m *Monitor) loadUsage(ctx context.Context) ([]Usage, error) {
+	r, err := m.Store.Meta.Record(ctx, usageKey)
+	if err != nil && !errors.Is(err, backend.ErrNotFound) {
+		return nil, err
+	}
+	return decodeUsage(r)
+}
+
+// recordUsage stores a sample for each hour. The gateway that is first also tidies up. The next look repeats what fails.
+func (m *Monitor) recordUsage(ctx context.Context) {
+	for range await.Ticks(ctx, usageEvery) {
+		if c, err := m.askCapacity(ctx, true); err == nil && c.UsableBytes > 0 && addUsage(ctx, m.Store.Meta, c.UsedBytes, time.Now()) {
+			_ = m.forgetBackups(ctx)
+		}
+	}
+}
+
+func addUsage(ctx context.Context, store backend.RecordStore, used int64, now time.Time) (added bool) {
+	added, _ = records.Edit(ctx, store, usageKey, backend.ErrBusy, func(old backend.Record) ([]byte, error) {
+		hours, err := decodeUsage(old)
+		if hours = lastWeek(hours, now); err != nil || len(hours) > 0 && hours[len(hours)-1].At/hour >= now.Unix()/hour {
+			return old.Data, err
+		}
+		return json.Marshal(usageRecord{usageFormat, append(hours, Usage{now.Unix(), used})})
+	})
+	return added
+}
