@@ -40,6 +40,8 @@ const (
 type Server struct {
 	grpc   *grpc.Server
 	health *health.Server
+	// added is the interceptor of Intercept, or nil.
+	added grpc.UnaryServerInterceptor
 }
 
 // NewServer returns a server for Serve. It does not close the MDS.
@@ -50,7 +52,8 @@ func NewServer(m *MDS) *Server {
 // NewServerOf returns a server that asks for each call which MDS shall serve it: see Terms. It refuses
 // calls that are meant for another cluster than this, unless that is "".
 func NewServerOf(cluster string, current func(context.Context) (*MDS, error)) *Server {
-	s := &Server{
+	s := new(Server)
+	*s = Server{
 		grpc: grpc.NewServer(
 			grpc.InTapHandle(func(ctx context.Context, call *tap.Info) (context.Context, error) {
 				return ctx, pb.CheckCluster(call.Header, cluster)
@@ -60,7 +63,7 @@ func NewServerOf(cluster string, current func(context.Context) (*MDS, error)) *S
 			grpc.ConnectionTimeout(handshakeTimeout),
 			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: clientPing, PermitWithoutStream: true}),
 			grpc.KeepaliveParams(keepalive.ServerParameters{Time: deadClient, Timeout: deadClient}),
-			grpc.ChainUnaryInterceptor(pb.AuthorizeUnary, intercept),
+			grpc.ChainUnaryInterceptor(pb.AuthorizeUnary, s.interceptAdded, intercept),
 			grpc.StreamInterceptor(pb.AuthorizeStream),
 			grpc.WaitForHandlers(true),
 		),
@@ -79,6 +82,16 @@ func NewServerOf(cluster string, current func(context.Context) (*MDS, error)) *S
 // RegisterService implements grpc.ServiceRegistrar: it adds a service before Serve.
 func (s *Server) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	s.grpc.RegisterService(desc, impl)
+}
+
+// Intercept passes every authorized unary call through i. Call it before Serve.
+func (s *Server) Intercept(i grpc.UnaryServerInterceptor) { s.added = i }
+
+func (s *Server) interceptAdded(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	if s.added == nil {
+		return handler(ctx, req)
+	}
+	return s.added(ctx, req, info, handler)
 }
 
 // served returns a service whose methods are those of the service that of returns for the current

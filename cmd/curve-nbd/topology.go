@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/clusterwatch"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
@@ -68,7 +69,7 @@ func withMeta(ctx *cli.Context, ask func(deadline context.Context, meta *remote.
 		return err
 	}
 	defer meta.Close()
-	return withTimeout(ctx, func(deadline context.Context) error { return ask(deadline, meta) })
+	return withTimeout(ctx, func(deadline context.Context) error { return ask(clusterwatch.AsUser(deadline), meta) })
 }
 
 // askStatus asks how the cluster is.

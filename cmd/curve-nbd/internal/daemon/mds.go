@@ -26,7 +26,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/clusterwatch"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/rates"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
@@ -82,6 +84,10 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	pb.RegisterMembersServer(server, member.Service())
 	pb.RegisterRatesServer(server, rates.NewSampler())
 	pb.RegisterRosterServer(server, roster.NewService())
+	journal := events.NewWriter(func(ctx context.Context) (backend.RecordStore, error) { return terms.Current(ctx) }, certs.HostName(), s.log)
+	s.keepRunning("events", journal.Run)
+	watcher := &clusterwatch.Watcher{Current: terms.Current, Addresses: member.Addresses, Links: links, Events: journal}
+	server.Intercept(watcher.Audit)
 	s.run("mds", clients, server.Serve, server.Shutdown)
 	s.running.push("leadership", closeTimeout, func(ctx context.Context) error {
 		// Clients go to the next leader before this one ends. Alone, there is none.
@@ -96,6 +102,8 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	if err := c.startBackups(s, member); err != nil {
 		return err
 	}
+	s.metrics.MustRegister(watcher)
+	s.keepRunning("cluster watch", watcher.Run)
 	s.unwell = member.Trouble
 	s.announce("mds", on.Addr().String())
 	return s.startHTTP()

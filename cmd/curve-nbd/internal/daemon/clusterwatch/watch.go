@@ -1,0 +1,121 @@
+// Package clusterwatch judges the cluster in the leading MDS, as `cluster status` does. It exports the result as
+// metrics, and records changes as events. While nothing changes, it writes nothing to the metadata.
+package clusterwatch
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/mds"
+	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+)
+
+const (
+	lookEvery = time.Second
+	// settling is how long after the start of a term other MDS may still be starting.
+	settling = 10 * time.Second
+)
+
+// Watcher is a prometheus.Collector. It has metrics while Run runs and this MDS leads.
+type Watcher struct {
+	// Current is mds.Terms.Current, and Addresses lists all MDS.
+	Current   func(context.Context) (*mds.MDS, error)
+	Addresses func() []string
+	Links     *identity.Links
+	Events    *events.Writer
+
+	// These are nil unless this MDS leads.
+	status       atomic.Pointer[topology.Status]
+	members      atomic.Pointer[[]backend.MDSInfo]
+	certificates atomic.Pointer[map[string]certificate]
+}
+
+// Run watches until ctx ends.
+func (w *Watcher) Run(ctx context.Context) {
+	former := "" // the address of the MDS that has led before
+	for range await.NowAndTicks(ctx, lookEvery) {
+		var other *backend.OtherMDSError
+		if m, err := w.Current(ctx); err == nil {
+			w.watchTerm(ctx, m, former)
+			former = ""
+		} else if errors.As(err, &other) && other.Address != "" {
+			former = other.Address
+		}
+	}
+}
+
+func (w *Watcher) watchTerm(ctx context.Context, m *mds.MDS, former string) {
+	ctx, cancel := context.WithCancel(ctx)
+	var asking sync.WaitGroup // a server that hangs must not delay the judgement
+	asking.Go(func() { w.followMembers(ctx) })
+	asking.Go(func() { w.followCertificates(ctx) })
+	defer asking.Wait()
+	defer cancel()
+	defer w.status.Store(nil)
+
+	began, witnessed := time.Now(), false
+	var before topology.Status
+	for range await.NowAndTicks(ctx, lookEvery) {
+		if current, _ := w.Current(ctx); current != m {
+			return
+		}
+		after, err := w.look(ctx, m)
+		if w.status.Store(after); err != nil {
+			continue
+		}
+		// Only a chunkserver can tell the MDS that its metadata are stale, so nothing is written before one reports.
+		if witnessed {
+			if former != "" {
+				w.Events.Add(happened(began, "mds elected", leaderOf(after), "it takes over from "+former))
+				former = ""
+			}
+			for _, e := range changes(&before, after, time.Now()) {
+				w.Events.Add(e)
+			}
+		}
+		witnessed = witnessed || slices.ContainsFunc(after.Chunkservers, func(c topology.Chunkserver) bool { return c.Copysets > 0 && !c.Silent })
+		if before = *after; time.Since(began) < settling {
+			before.MDS = nil
+		}
+	}
+}
+
+func (w *Watcher) look(ctx context.Context, m *mds.MDS) (*topology.Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
+	defer cancel()
+	if err := m.AwaitSurvey(ctx); err != nil {
+		return nil, err
+	}
+	servers, err := m.Servers(ctx)
+	if err != nil {
+		return nil, err
+	}
+	copysets, err := m.Copysets(ctx)
+	if err != nil {
+		return nil, err
+	}
+	status := topology.Judge(valueOf(&w.members), servers, copysets, m.Notes())
+	return &status, nil
+}
+
+func leaderOf(s *topology.Status) string {
+	if i := slices.IndexFunc(s.MDS, func(m topology.MDS) bool { return m.Leader }); i >= 0 {
+		return s.MDS[i].ID
+	}
+	return ""
+}
+
+func valueOf[T any](p *atomic.Pointer[T]) (value T) {
+	if stored := p.Load(); stored != nil {
+		return *stored
+	}
+	return value
+}
