@@ -53,6 +53,7 @@ test:
 test-all:
 	@scripts/deps.sh test
 	@scripts/deps.sh qemu
+	@scripts/deps.sh monitoring
 	@TEST_TIMEOUT=$(TEST_TIMEOUT) scripts/test.sh all
 
 test-faults:

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what a target needs and this machine lacks, with apt-get:
 #
-#   scripts/deps.sh run|test|qemu|clients|bench|ceph|iscsi|check
+#   scripts/deps.sh run|test|qemu|monitoring|clients|bench|ceph|iscsi|check
 #
 # Debian 12 with git, make and Go is the starting point. Quick and silent when
 # nothing is missing, so every make target calls it. A "need" is a command to
@@ -49,6 +49,7 @@ needs_qemu=( # the guest that boots from a unit, beside what test needs
   qemu-system-x86_64:qemu-system-x86
   cpio:cpio
 )
+needs_monitoring=(prometheus:prometheus promtool:prometheus chromium:chromium tmux:tmux) # alerts, the page and top
 needs_clients=( # scripts/clients.sh, beside what test needs
   qemu-storage-daemon:qemu-system-common
 )
@@ -67,12 +68,13 @@ case "$target" in
   run) needs=("${needs_run[@]}") ;;
   test) needs=("${needs_test[@]}") ;;
   qemu) needs=("${needs_qemu[@]}") ;;
+  monitoring) needs=("${needs_monitoring[@]}") ;;
   clients) needs=("${needs_clients[@]}") ;;
   bench) needs=("${needs_bench[@]}") ;;
   ceph) needs=("${needs_ceph[@]}") ;;
   iscsi) needs=("${needs_iscsi[@]}") ;;
   check) needs=("${needs_check[@]}") ;;
-  *) echo "usage: scripts/deps.sh run|test|qemu|clients|bench|ceph|iscsi|check" >&2; exit 2 ;;
+  *) echo "usage: scripts/deps.sh run|test|qemu|monitoring|clients|bench|ceph|iscsi|check" >&2; exit 2 ;;
 esac
 
 # mkfs and mount live in sbin, which is not on every user's PATH.

@@ -44,6 +44,7 @@ with_nfpm() { # with_nfpm FORMAT FILE
   # The program edits the files in /etc/curve. As configuration files of the package, they would
   # make dpkg ask questions at an upgrade, so the package's scripts create them if they are missing.
   mv "$root/etc/curve" "$root/usr/share/curve-nbd"
+  install -D -m 0644 -t "$root/usr/share/curve-nbd/monitoring" scripts/monitoring/*
   copy_docs "$doc"
   if [[ $1 == deb ]]; then
     install -m 0644 scripts/debian/copyright "$doc"
@@ -61,7 +62,7 @@ with_nfpm() { # with_nfpm FORMAT FILE
 tarball() { # tarball FILE: it has the layout of a checkout, so that install.sh works in it
   local name=curve-nbd-$VERSION
   install -D -m 0755 "$binary" "$work/$name/bin/curve-nbd"
-  cp -r --parents LICENSE scripts/{install.sh,etc,systemd,udev} "$work/$name"
+  cp -r --parents LICENSE scripts/{install.sh,etc,monitoring,systemd,udev} "$work/$name"
   copy_docs "$work/$name"
   tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -c "$name" | gzip -n >"$1"
 }
