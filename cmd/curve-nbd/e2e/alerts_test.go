@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
@@ -115,26 +116,23 @@ func TestAlertsForDeadChunkservers(t *testing.T) {
 
 func TestAlertsForFullDiskAndFailedBackup(t *testing.T) {
 	needPrometheus(t)
-	c, place := clusterUp(t, "--metrics"), t.TempDir()
+	c := clusterUp(t, "--metrics")
 	g := c.serve("--http-listen", "127.0.0.1:0")
 	g.must("volume", "create", "v", "--size", "1G")
 	seededRuns{0: 1}.write(g, "v")
-	g.must("backup", "create", "v", "--to", place)
+	g.must("backup", "create", "v", "--to", t.TempDir())
 	p := c.scrapeWithPrometheus(g.address("http"))
 	p.await(`absent(ALERTS)`)
 
-	seededRuns{0: 2}.write(g, "v")
-	must(t, filepath.WalkDir(place, func(path string, d os.DirEntry, err error) error {
-		if err != nil || d.Name() != "packs" {
-			return err
+	u := &s3User{g, s3test.Start(t)}
+	u.s3.SetFault(func(w http.ResponseWriter, r *http.Request) bool {
+		refused := r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/packs/")
+		if refused {
+			s3test.Refuse(w, http.StatusForbidden, "AccessDenied", "denied")
 		}
-		must(t, os.RemoveAll(path))
-		must(t, os.WriteFile(path, nil, 0o600))
-		return filepath.SkipDir
-	}))
-	if o := g.cli("backup", "create", "v", "--to", place); o.code == 0 {
-		t.Fatal("the backup has not failed")
-	}
+		return refused
+	})
+	u.detach("backup create v --to " + bucketURL)
 	p.await(`ALERTS{alertname="CurveBackupFailed"}`)
 
 	launch(t, nil, "chunkserver", "--mds", c.awaitHealthy().MDS[0].Address, "--data-dir", t.TempDir(),

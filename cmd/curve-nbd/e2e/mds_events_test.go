@@ -47,6 +47,8 @@ func TestMDSRecordsEvents(t *testing.T) {
 	if all := find(events.Failover); len(all) != 1 {
 		t.Errorf("one crash and one clean stop: %v", all)
 	}
+	c.must("cluster", "start")
+	c.awaitHealthy()
 	c.must("chunkserver", "maintain", victim, "--for", "1m")
 	if e := await("chunkserver maintain"); e.Subject != victim || e.From != "127.0.0.1" || strings.HasPrefix(e.Who, "unknown") || !strings.Contains(e.Who, "certificate") {
 		t.Errorf("got %v", e)
