@@ -124,6 +124,8 @@ var mayImport = map[string][]string{
 	internal + "curvetab":            {"backend", "gateway/api", "gateway/control/controlpb", "nbd/device", "nbd/kernel", internal + "plain", internal + "usage"},
 
 	"backend/internal/probe": {"backend", "backend/pb"},
+	internal + "top":         {"backend", "backend/topology", internal + "admin", internal + "monitor", internal + "plain", internal + "render"},
+	internal + "support":     {"backend", "backend/identity", internal + "admin", internal + "plain"},
 	internal + "mounts":      {internal + "usage"},
 	internal + "roster":      {"backend", "backend/identity", "backend/pb", internal + "endpoint"},
 	internal + "doctor":      {"backend/...", internal + "endpoint", internal + "mounts", internal + "plain", internal + "roster"},
@@ -155,7 +157,7 @@ var testsOnly = []string{"backend/internal/looptest", "backend/internal/simnet",
 // belong to one part of the system.
 var mayUse = map[string][]string{
 	"github.com/urfave/cli/":       {"cmd/curve-nbd", internal + "cmdline"},
-	"github.com/jedib0t/go-pretty": {"cmd/curve-nbd", internal + "render"},
+	"github.com/jedib0t/go-pretty": {"cmd/curve-nbd", internal + "render", internal + "top"},
 	"google.golang.org/grpc":       {"gateway/control/...", "backend/pb", "backend/chunkserver", "backend/mds", "backend/mds/replicated", "backend/remote", "cmd/..."},
 	"github.com/hashicorp/raft":    {"backend/copyset/...", "backend/internal/raftnode", "backend/mds/replicated"},
 	"github.com/minio/":            {"gateway/backup/objects"},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"slices"
@@ -17,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/systemd"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/support"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
@@ -51,6 +53,8 @@ func newLogger(ctx *cli.Context) (*slog.Logger, error) {
 // runServer runs a server until a signal, as a service of systemd if it is one. run gets the settings that all
 // servers share.
 func runServer(ctx *cli.Context, run func(context.Context, daemon.Config) error) error {
+	var recent support.RecentLog
+	ctx.App.ErrWriter = io.MultiWriter(&recent, ctx.App.ErrWriter)
 	log, err := newLogger(ctx)
 	if err != nil {
 		return err
@@ -59,13 +63,27 @@ func runServer(ctx *cli.Context, run func(context.Context, daemon.Config) error)
 	defer stop()
 	return run(running, daemon.Config{
 		Log: log, TLS: certsOf(ctx), HTTPListen: ctx.String("http-listen"), HTTPShared: cmdline.FromFile(ctx, "http-listen"),
-		Version: buildVersion().Version, Systemd: &systemd.Service{Log: log},
+		Version: buildVersion().Version, Systemd: &systemd.Service{Log: log}, RecentLog: recent.String, Settings: publicSettings(ctx),
 		Ready: func(listeners []daemon.Listener) {
 			for _, l := range listeners { // people and scripts wait for these lines
 				say(ctx, "listening %s %s", l.Kind, l.Address)
 			}
 		},
 	})
+}
+
+// publicSettings returns the settings in effect, without the token.
+func publicSettings(ctx *cli.Context) map[string]string {
+	settings := map[string]string{}
+	for _, f := range ctx.Command.Flags {
+		name := f.Names()[0]
+		if _, isList := f.(*cli.StringSliceFlag); isList {
+			settings[name] = fmt.Sprint(ctx.StringSlice(name))
+		} else if cmdline.IsSetting(f) && name != "token" {
+			settings[name] = ctx.String(name)
+		}
+	}
+	return settings
 }
 
 // linkFlags are what every command takes that speaks with the servers of a cluster.

@@ -58,6 +58,9 @@ func createVolume(ctx *cli.Context) error {
 		return err
 	}
 	v, err := admin.Create(ctx.Context, gatewayOf(ctx, "control"), spec)
+	if err == nil {
+		defer noteOverpromise(ctx)
+	}
 	return showOrFail(ctx, viewOf(v), err)
 }
 

@@ -26,7 +26,7 @@ var (
 		"chap set " + vm1 + " --user u --secret-file SECRET", "chap list " + vm1, "chap rm " + vm1 + " --user u",
 		"volume snapshot create idle@now", "volume snapshot list", "volume snapshot rm idle@old", "volume snapshot rollback idle@old",
 		"volume snapshot diff idle@old", "volume clone idle cloned", "volume flatten idle",
-		"list-mapped", "status", "health",
+		"list-mapped", "status", "health", "iostat", "df", "events", "support NEW",
 		"task list", "task wait 1", "task cancel 1",
 		"backup create idle --to NEW", "backup list t", "backup restore t idle/latest back", "backup verify t", "backup rm t idle/latest",
 		"backup abandon idle --yes", "backup prune t", "backup target add t NEW", "backup target list", "backup target rm t",
@@ -43,6 +43,7 @@ var (
 		"serve", "cluster up", "cluster start", "cluster stop", "cluster down", "mds rebuild", "mds restore",
 		"cert client", "cert server", "cert list", "cert revoke", "cert renew", "token create",
 		"map", "unmap", "bench", "completion", "man", "version",
+		"top", // needs a terminal: see top_test.go
 		// These need systemd, or wait for slow servers on purpose: see member_test.go.
 		"cluster init", "cluster join", "cluster add-disk", "cluster remove-disk", "cluster restart", "cluster leave", "doctor",
 	}

@@ -20,6 +20,12 @@ func (s *server) withDiagnostics(views web.Views) web.Views {
 		case "goroutines": // without their arguments
 			err := pprof.Lookup("goroutine").WriteTo(&text, 1)
 			return text.String(), err
+		case "settings":
+			return s.config.Settings, nil
+		case "log":
+			if s.config.RecentLog != nil {
+				return s.config.RecentLog(), nil
+			}
 		case "metrics":
 			families, err := s.metrics.Gather()
 			for _, f := range families {

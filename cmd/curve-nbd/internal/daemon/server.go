@@ -45,6 +45,9 @@ type Config struct {
 	HTTPShared bool
 	// Version is the version of the program.
 	Version string
+	// Settings and RecentLog, if set, are for `curve-nbd support`.
+	Settings  map[string]string
+	RecentLog func() string
 	// Systemd, if set, is told when the server is ready, alive and stopping.
 	Systemd *systemd.Service
 	// Ready, if set, is called once, when all listeners are open.

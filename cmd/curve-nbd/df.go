@@ -1,0 +1,58 @@
+package main
+
+import (
+	"fmt"
+	"net/url"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+)
+
+func dfCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "df",
+		Usage: "show how full the store is, and how long its space lasts",
+		Description: `RAW is the space of all disks. USABLE and USED count replicated data once. PROMISED
+is the sum of the sizes of all volumes. DAYS LEFT is shown while the used space grows.
+
+   curve-nbd df`,
+		Flags: resultFlags(),
+		Action: func(ctx *cli.Context) error {
+			var v spaceView
+			err := gatewayOf(ctx, "control").View(ctx.Context, "df", url.Values{"fresh": {"1"}}, &v)
+			return showOrFail(ctx, v, err)
+		},
+	}
+}
+
+type spaceView monitor.Space
+
+func (v spaceView) Table(t table.Writer) {
+	raw, usable, used, share, days := "-", "-", "-", "-", "-"
+	if v.RawBytes > 0 {
+		raw, usable, used = plain.Size(v.RawBytes), plain.Size(v.UsableBytes), plain.Size(v.UsedBytes)
+	}
+	if v.UsableBytes > 0 {
+		share = fmt.Sprintf("%.0f%%", 100*float64(v.UsedBytes)/float64(v.UsableBytes))
+	}
+	if v.DaysLeft != nil {
+		days = fmt.Sprintf("%.1f", *v.DaysLeft)
+	}
+	t.AppendHeader(table.Row{"raw", "usable", "used", "use%", "promised", "days left", "full on"})
+	t.AppendRow(table.Row{raw, usable, used, share, plain.Size(v.PromisedBytes), days, orDash(v.FullOn)})
+}
+
+// noteOverpromise says so if the volumes are larger than the store. It is silent without a prompt answer.
+func noteOverpromise(ctx *cli.Context) {
+	gw := gatewayOf(ctx, "control")
+	gw.Timeout = 300 * time.Millisecond
+	var s monitor.Space
+	if gw.View(ctx.Context, "promised", nil, &s) == nil && s.UsableBytes > 0 && s.PromisedBytes > s.UsableBytes {
+		say(ctx, "note: %s are now promised to volumes, more than the %s that are usable: watch `curve-nbd df`",
+			plain.Size(s.PromisedBytes), plain.Size(s.UsableBytes))
+	}
+}

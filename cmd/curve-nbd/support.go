@@ -1,0 +1,43 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/support"
+)
+
+func supportCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "support",
+		Usage:     "write an archive for a bug report",
+		ArgsUsage: "[FILE]",
+		Description: `Writes versions, status, settings, metrics, events, logs and goroutines to a new
+tar.gz, and prints its name. It has names and addresses, but no secret and no data
+of a volume. What could not be collected is listed in missing.txt.
+
+   curve-nbd support
+   curve-nbd support report.tar.gz`,
+		Flags: clientFlags(dirFlag()),
+		Action: func(ctx *cli.Context) error {
+			path := cmp.Or(ctx.Args().First(), "curve-nbd-support-"+time.Now().UTC().Format("20060102-150405")+".tar.gz")
+			running, stop := untilSignal(ctx)
+			defer stop()
+			missing, err := support.Write(running, path, support.Sources{
+				Gateway: gatewayOf(ctx, "control"), Version: buildVersion(), Config: ctx.String("config"), Playground: ctx.String("dir"),
+			})
+			if err != nil {
+				return err
+			}
+			for _, line := range missing {
+				say(ctx, "not collected: %s", line)
+			}
+			_, err = fmt.Fprintln(ctx.App.Writer, plain.Name(path))
+			return err
+		},
+	}
+}
