@@ -1,0 +1,64 @@
+package e2e
+
+import (
+	"fmt"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
+)
+
+func TestDfAndIostat(t *testing.T) {
+	t.Parallel()
+	g := serve(t, nil, "--data-dir", t.TempDir(), "--nbd-listen", "tcp:127.0.0.1:0")
+	if o := g.cli("volume", "create", "small", "--size", "1M"); o.code != 0 || o.stderr != "" {
+		t.Errorf("a volume that fits: %+v", o)
+	}
+	size := (mustJSON[monitor.Space](g, "df").UsableBytes>>30 + 10) << 30
+	if o := g.cli("volume", "create", "large", "--size", fmt.Sprint(size)); o.code != 0 || !strings.Contains(o.stderr, "promised") {
+		t.Errorf("a volume that does not fit: %+v", o)
+	}
+	if s := mustJSON[monitor.Space](g, "df"); s.PromisedBytes != size+1<<20 {
+		t.Errorf("df: %+v", s)
+	}
+	g.open("small")
+	g.eventually("iostat lacks the volume", func() bool { return strings.Contains(g.must("iostat"), "small") })
+	if out := g.must("iostat", "--count", "2", "-o", "json"); strings.Count(out, "\n") != 2 {
+		t.Errorf("want two lines: %s", out)
+	}
+	t.Log("\n" + g.must("df") + g.must("iostat") + g.must("events") + g.must("iostat", "-o", "yaml"))
+	if out := g.must("df", "-o", "yaml"); !strings.Contains(out, "\nusable_bytes:") {
+		t.Errorf("YAML has other keys than JSON: %s", out)
+	}
+	for _, bad := range []string{"iostat --count=-1", "iostat --interval=0s", "events --limit=-1"} {
+		if o := g.cli(strings.Fields(bad)...); o.code != exitUsage {
+			t.Errorf("%s: %+v", bad, o)
+		}
+	}
+}
+
+func TestEventsAreFollowedAcrossARestart(t *testing.T) {
+	t.Parallel()
+	args := []string{"--data-dir", t.TempDir(), "--nbd-listen", "tcp:127.0.0.1:0"}
+	g := serve(t, nil, args...)
+	g.must("volume", "create", "first", "--size", "1M")
+	cmd := exec.Command("sh", "-c", `exec "$0" events --follow --control "$1" >&2`, program, g.control)
+	cmd.Env = cleanEnv()
+	follower := start(t, cmd)
+	follower.awaitLog("volume create  first")
+	g.stop()
+	follower.awaitLog("trying again")
+	g = serveAt(t, g.control, nil, args...)
+	g.must("volume", "create", "second", "--size", "1M")
+	follower.awaitLog("volume create  second")
+	if follower.stop(); strings.Count(follower.said(), "volume create") != 2 {
+		t.Errorf("want each event once: %s", follower.said())
+	}
+	for _, filter := range []string{"--volume=second", "--limit=1"} {
+		if list := mustJSON[[]events.Event](g, "events", "create", filter); len(list) != 1 || list[0].Subject != "second" || list[0].Who == "" {
+			t.Errorf("%s: %+v", filter, list)
+		}
+	}
+}
