@@ -22,8 +22,8 @@ type Load struct {
 
 // NamedLoad is the load of a volume, or of a gateway with its host name.
 type NamedLoad struct {
-	Name string `json:"name"`
-	Load
+	Name      string `json:"name"`
+	Load      `yaml:",inline"`
 	Clients   int  `json:"clients"`
 	Throttled bool `json:"throttled"`
 }
@@ -40,13 +40,13 @@ type IOStat struct {
 
 // Sample is an element of the view "history". At is in seconds since 1970.
 type Sample struct {
-	At int64 `json:"at"`
-	Load
+	At   int64 `json:"at"`
+	Load `yaml:",inline"`
 }
 
 // Space is the view "df". The Capacity is zero if the backend does not tell it.
 type Space struct {
-	topology.Capacity
+	topology.Capacity `yaml:",inline"`
 	// PromisedBytes is the sum of the sizes of all volumes.
 	PromisedBytes int64 `json:"promised_bytes"`
 	// DaysLeft and FullOn are nil and "" unless the used space grows.

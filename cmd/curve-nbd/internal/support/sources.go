@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"net/url"
@@ -93,8 +94,10 @@ func (s Sources) view(name string) reader {
 }
 
 func journal(ctx context.Context) ([]byte, error) {
-	out, err := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=short-iso-precise", "--lines=20000", "--unit=curve-nbd*").Output()
-	if err == nil && len(out) == 0 {
+	out, err := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=short-iso-precise", "--lines=20000", "--unit=curve-nbd*").CombinedOutput()
+	if err != nil {
+		err = fmt.Errorf("journalctl: %w: %.200s", err, redact(bytes.TrimSpace(out)))
+	} else if len(out) == 0 {
 		err = errors.New("the journal has no entries of curve-nbd that this user may read")
 	}
 	return out, err
