@@ -37,6 +37,7 @@ try=${try//'$PWD'/"$dir"}
 try=${try//$nbd/"${CURVE_NBD_LISTEN#tcp:}"}
 try=${try//$http/"$CURVE_HTTP_LISTEN"}
 printf '\nThe gateway serves volume demo. Try, in another terminal:\n\n%s\n\n' "$also$try"
+echo "Its web page is at http://$CURVE_HTTP_LISTEN/"
 echo 'Ctrl-C stops it; ./data keeps the volume.'
 
 # wait returns early for every signal that is trapped.

@@ -86,6 +86,11 @@ shorter.
 		},
 		Action: func(ctx *cli.Context) error {
 			return issueCertificate(ctx, func(name, to string) (identity.Issued, error) {
+				if identity.Role(ctx.String("role")) == identity.Viewer && cmdline.Setting(ctx, "mds") == "" {
+					if made, _ := identity.Found(ctx.String("tls-dir")); made { // IssueMember reports a missing authority
+						say(ctx, "made a new authority for the web page of this machine; for a cluster, run this where an MDS runs")
+					}
+				}
 				return identity.IssueMember(ctx.String("tls-dir"), identity.Role(ctx.String("role")), name, ctx.StringSlice("tls-names"), to)
 			})
 		},

@@ -104,6 +104,7 @@ var mayImport = map[string][]string{
 	"gateway/vdisk/examples/...":      {"backend", "gateway/vdisk"},
 	"gateway/vdisk/internal/qemutest": {"gateway/vdisk"},
 	"scripts/scalebench":              {"backend", "backend/identity", "backend/playground", "gateway/control/...", "nbd/client"},
+	"scripts/viewbench":               {"backend", "gateway/control"},
 	"scripts/vdiskbench":              {"backend", "backend/curvebs", "gateway/vdisk"},
 
 	"cmd/curve-nbd/internal/surface": {},

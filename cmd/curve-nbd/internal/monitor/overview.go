@@ -38,9 +38,9 @@ func (m *Monitor) overview() Overview {
 		}
 	}
 	if cluster.err == nil {
-		o.Problems = slices.Concat(o.Problems, cluster.value.Problems, lateServers(cluster.value))
+		o.Problems = append(append(o.Problems, cluster.value.Problems...), lateServers(cluster.value)...)
 	}
-	o.Problems = append([]topology.Problem{}, append(o.Problems, gatewayProblems(health.value, load)...)...)
+	o.Problems = append(o.Problems, gatewayProblems(health.value, load)...)
 	o.Warnings = append(o.Warnings, slices.Compact(slices.Sorted(slices.Values(slices.Concat(health.value.Warnings, cluster.value.Warnings))))...)
 	if load.Partial && cluster.err == nil {
 		o.Warnings = append(o.Warnings, "rates cover only this gateway, because no MDS collects them: it has just started, or needs an upgrade")

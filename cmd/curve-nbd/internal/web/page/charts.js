@@ -45,7 +45,7 @@ export class Charts {
         { ...axis, size: 28, space: 80, values: (_, all) => all.map(clock) },
         { ...axis, ...steps, size: 72, values: (_, all) => all.map((v) => (v ? kind.format(v) : "0")) },
       ],
-      series: [{ label: "time", value: (_, at) => clock(at) }, ...lines],
+      series: [{}, ...lines],
       hooks: { draw: kind.format === duration ? [(plot) => this.markFailovers(plot)] : [] },
     };
   }

@@ -41,6 +41,6 @@ export const link = (text, view, query) => element("a", { href: `#${view}?${new 
 export function table(columns, rows, ifEmpty) {
   if (rows.length === 0) return soft(ifEmpty);
   const head = columns.map((c) => element("th", { class: c.kind ?? "", scope: "col", "aria-sort": c.order ?? "none" }, c.title));
-  const body = rows.map((row) => element("tr", {}, columns.map((c) => element("td", { class: c.kind ?? "" }, c.cell(row)))));
+  const body = rows.map((row) => element("tr", {}, columns.map((c, i) => element("td", { class: c.kind ?? "", "data-title": head[i].textContent }, c.cell(row)))));
   return element("div", { class: "rows", tabindex: 0 }, element("table", {}, element("thead", {}, element("tr", {}, head)), element("tbody", {}, body)));
 }

@@ -56,7 +56,7 @@ async function renew() {
     heard = Date.now();
     showState(overview.state, overview.summary);
     update(part.about, `Gateway on ${overview.host}, version ${overview.version}`);
-    if (overview.stale_seconds) notice = `The metadata do not answer. Volumes, machines and capacity are ${duration(overview.stale_seconds)} old.`;
+    if (overview.stale_seconds) notice = `The metadata do not answer. Volumes, machines and capacity are ${duration(overview.stale_seconds)} old, and rates may cover only this gateway.`;
     const content = await views.get(name)(get, query, overview);
     if (isCurrent()) showContent(name, content);
     if (content.chartsOf !== undefined) await renewCharts(content.chartsOf, overview.stale_seconds > 0, isCurrent);
