@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/clusterwatch"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/member"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/mounts"
@@ -261,6 +262,7 @@ func changeMachine(ctx *cli.Context, newPlan func(context.Context, member.Machin
 		}
 		defer unlock()
 	}
+	ctx.Context = clusterwatch.AsUser(ctx.Context)
 	running, stop := untilSignal(ctx)
 	defer stop()
 	plan, err := newPlan(running, m)

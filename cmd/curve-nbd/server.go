@@ -23,7 +23,7 @@ import (
 )
 
 func httpListenFlag() cli.Flag {
-	return optional[string]("http-listen", "serve metrics and health on `HOST:PORT`", "off")
+	return optional[string]("http-listen", "serve metrics, health and a gateway's web page on `HOST:PORT`", "off")
 }
 
 func logFlags() []cli.Flag {
