@@ -178,6 +178,7 @@ func clusterRestartCommand() *cli.Command {
 		Usage: "restart the MDS and chunkservers of this machine, one at a time",
 		Description: `Run it after an upgrade of the package or a change of settings, on one machine after the
 other. It is refused unless the cluster is healthy, and returns when it is healthy again.
+A failed backup of the metadata does not count, because the restart may be its cure.
 
    curve-nbd cluster restart`,
 		Flags: []cli.Flag{dryRunFlag()},
