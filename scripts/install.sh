@@ -43,6 +43,7 @@ if [[ $prefix == /usr ]]; then # where Debian's packages have theirs
   completions[fish]=/usr/share/fish/vendor_completions.d/curve-nbd.fish
 fi
 manual=$prefix/share/man/man8/curve-nbd.8
+monitoring=$prefix/share/curve-nbd/monitoring
 etc=/etc/curve
 
 # live: with systemd here, and for this machine.
@@ -64,6 +65,7 @@ if [[ $uninstall ]]; then
   for unit in "${units[@]}"; do rm -f "$DESTDIR$unit_dir/$unit"; done
   for unit in "${servers[@]}"; do rm -rf "$DESTDIR$unit_dir/$unit"{,.d}; done
   for file in "$bin" "$users" "$rule" "${completions[@]}" "$manual"; do rm -f "$DESTDIR$file"; done
+  rm -rf "$DESTDIR$monitoring"
   reload_managers
   exit 0
 fi
@@ -78,6 +80,7 @@ done
 for unit in "${servers[@]}"; do place 0644 "$here/systemd/server.conf" "$unit_dir/$unit.d/10-server.conf"; done
 place 0644 "$here/systemd/sysusers.conf" "$users"
 place 0644 "$here/udev/60-curve-nbd.rules" "$rule"
+install -D -m 0644 -t "$DESTDIR$monitoring" "$here"/monitoring/*
 for shell in "${!completions[@]}"; do
   place 0644 /dev/null "${completions[$shell]}"
   "${NATIVE_BINARY:-$binary}" completion "$shell" >"$DESTDIR${completions[$shell]}"

@@ -44,7 +44,6 @@ with_nfpm() { # with_nfpm FORMAT FILE
   # The program edits the files in /etc/curve. As configuration files of the package, they would
   # make dpkg ask questions at an upgrade, so the package's scripts create them if they are missing.
   mv "$root/etc/curve" "$root/usr/share/curve-nbd"
-  install -D -m 0644 -t "$root/usr/share/curve-nbd/monitoring" scripts/monitoring/*
   copy_docs "$doc"
   if [[ $1 == deb ]]; then
     install -m 0644 scripts/debian/copyright "$doc"

@@ -93,6 +93,8 @@ type Options struct {
 	// Fatal is called once if the server cannot go on and the process should end. It must not call
 	// Close, which waits for it.
 	Fatal func(error)
+	// Diagnostics, if set, is served beside the chunk service.
+	Diagnostics pb.DiagnosticsServer
 	// Metrics registers the metrics of the server and of its parts. Nil for none.
 	Metrics prometheus.Registerer
 	// Logger is slog.Default() by default.

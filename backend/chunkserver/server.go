@@ -244,6 +244,9 @@ func (s *Server) startService() {
 		replicas: s.replicas, status: s.reporter.statusMessage, mayClaim: s.steering.mayClaim, require: s.version.require,
 		pace: s.pace.wait, scrub: s.scrubs.verify, verify: s.opts.Verify,
 	})
+	if s.opts.Diagnostics != nil {
+		pb.RegisterDiagnosticsServer(s.grpc, s.opts.Diagnostics)
+	}
 	s.startKeeper()
 	s.health.SetServingStatus("", grpc_health_v1.HealthCheckResponse_NOT_SERVING)
 	s.serving.Go(func() {

@@ -132,7 +132,7 @@ func volumesUnder(tx store.Txn, directory uint64) (volumes []*store.Volume, err 
 }
 
 // scanVolumes calls fn for the volumes under a clean directory, by name and from a name on, while it returns more.
-func scanVolumes(tx store.Txn, dir, from string, fn func(*store.Volume) (more bool, err error)) (err error) {
+func scanVolumes(tx store.Txn, dir, from string, fn func(backend.VolumeID) (more bool, err error)) (err error) {
 	e, prefix := store.Entry{Kind: store.DirectoryEntry, ID: store.RootDirectory}, ""
 	if dir != "" {
 		if _, e, err = walk(tx, dir); err != nil {
@@ -149,11 +149,7 @@ func scanVolumes(tx store.Txn, dir, from string, fn func(*store.Volume) (more bo
 	}
 	maps.DeleteFunc(ids, func(name string, _ backend.VolumeID) bool { return prefix+name < from })
 	for _, name := range slices.Sorted(maps.Keys(ids)) {
-		v, err := store.GetVolume(tx, ids[name])
-		if err != nil {
-			return err
-		}
-		if more, err := fn(v); !more || err != nil {
+		if more, err := fn(ids[name]); !more || err != nil {
 			return err
 		}
 	}

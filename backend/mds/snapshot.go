@@ -184,7 +184,16 @@ func (m *MDS) snapshotsFrom(ctx context.Context, volume, from string, enough int
 			return len(infos) < enough, err
 		}
 		if volume == "" {
-			return scanVolumes(tx, "", from, add)
+			return scanVolumes(tx, "", from, func(id backend.VolumeID) (bool, error) {
+				if has, err := store.HasSnapshots(tx, id); !has { // decoding the volume would cost most of the time
+					return true, err
+				}
+				v, err := store.GetVolume(tx, id)
+				if err != nil {
+					return false, err
+				}
+				return add(v)
+			})
 		}
 		v, err := namedVolume(tx, volume)
 		if err == nil {

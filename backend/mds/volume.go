@@ -102,9 +102,10 @@ func (m *MDS) volumesFrom(ctx context.Context, dir, from string, enough int) ([]
 	}
 	var volumes []*store.Volume
 	err = m.db.View(ctx, func(tx store.Txn) error {
-		return scanVolumes(tx, dir, from, func(v *store.Volume) (bool, error) {
+		return scanVolumes(tx, dir, from, func(id backend.VolumeID) (bool, error) {
+			v, err := store.GetVolume(tx, id)
 			volumes = append(volumes, v)
-			return len(volumes) < enough, nil
+			return len(volumes) < enough, err
 		})
 	})
 	if err != nil {

@@ -80,6 +80,8 @@ var callers = map[string][]string{
 	Rates_ListLoads_FullMethodName:          {"gateway", "admin", "viewer"},
 	Rates_GetLoadHistory_FullMethodName:     {"gateway", "admin", "viewer"},
 
+	Diagnostics_GetDiagnostics_FullMethodName: {"admin"},
+
 	MetadataCopies_ListCopies_FullMethodName: {"admin"},
 	MetadataCopies_GetCopy_FullMethodName:    {"admin"},
 

@@ -138,6 +138,95 @@ func (x *ProbeReply) GetNowNs() int64 {
 	return 0
 }
 
+type DiagnosticsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// goroutines, log or metrics.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiagnosticsRequest) Reset() {
+	*x = DiagnosticsRequest{}
+	mi := &file_backend_pb_machines_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiagnosticsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiagnosticsRequest) ProtoMessage() {}
+
+func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_machines_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiagnosticsRequest.ProtoReflect.Descriptor instead.
+func (*DiagnosticsRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *DiagnosticsRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type DiagnosticsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Text          []byte                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiagnosticsReply) Reset() {
+	*x = DiagnosticsReply{}
+	mi := &file_backend_pb_machines_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiagnosticsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiagnosticsReply) ProtoMessage() {}
+
+func (x *DiagnosticsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_machines_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiagnosticsReply.ProtoReflect.Descriptor instead.
+func (*DiagnosticsReply) Descriptor() ([]byte, []int) {
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *DiagnosticsReply) GetText() []byte {
+	if x != nil {
+		return x.Text
+	}
+	return nil
+}
+
 // Announcement is what a gateway says about itself.
 type Announcement struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -156,7 +245,7 @@ type Announcement struct {
 
 func (x *Announcement) Reset() {
 	*x = Announcement{}
-	mi := &file_backend_pb_machines_proto_msgTypes[2]
+	mi := &file_backend_pb_machines_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -168,7 +257,7 @@ func (x *Announcement) String() string {
 func (*Announcement) ProtoMessage() {}
 
 func (x *Announcement) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_machines_proto_msgTypes[2]
+	mi := &file_backend_pb_machines_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -181,7 +270,7 @@ func (x *Announcement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Announcement.ProtoReflect.Descriptor instead.
 func (*Announcement) Descriptor() ([]byte, []int) {
-	return file_backend_pb_machines_proto_rawDescGZIP(), []int{2}
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Announcement) GetOwner() []byte {
@@ -248,7 +337,7 @@ type AnnounceReply struct {
 
 func (x *AnnounceReply) Reset() {
 	*x = AnnounceReply{}
-	mi := &file_backend_pb_machines_proto_msgTypes[3]
+	mi := &file_backend_pb_machines_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -260,7 +349,7 @@ func (x *AnnounceReply) String() string {
 func (*AnnounceReply) ProtoMessage() {}
 
 func (x *AnnounceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_machines_proto_msgTypes[3]
+	mi := &file_backend_pb_machines_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -273,7 +362,7 @@ func (x *AnnounceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceReply.ProtoReflect.Descriptor instead.
 func (*AnnounceReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_machines_proto_rawDescGZIP(), []int{3}
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{5}
 }
 
 type ListGatewaysRequest struct {
@@ -284,7 +373,7 @@ type ListGatewaysRequest struct {
 
 func (x *ListGatewaysRequest) Reset() {
 	*x = ListGatewaysRequest{}
-	mi := &file_backend_pb_machines_proto_msgTypes[4]
+	mi := &file_backend_pb_machines_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -296,7 +385,7 @@ func (x *ListGatewaysRequest) String() string {
 func (*ListGatewaysRequest) ProtoMessage() {}
 
 func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_machines_proto_msgTypes[4]
+	mi := &file_backend_pb_machines_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -309,7 +398,7 @@ func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysRequest.ProtoReflect.Descriptor instead.
 func (*ListGatewaysRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_machines_proto_rawDescGZIP(), []int{4}
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{6}
 }
 
 type GatewayList struct {
@@ -321,7 +410,7 @@ type GatewayList struct {
 
 func (x *GatewayList) Reset() {
 	*x = GatewayList{}
-	mi := &file_backend_pb_machines_proto_msgTypes[5]
+	mi := &file_backend_pb_machines_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -333,7 +422,7 @@ func (x *GatewayList) String() string {
 func (*GatewayList) ProtoMessage() {}
 
 func (x *GatewayList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_machines_proto_msgTypes[5]
+	mi := &file_backend_pb_machines_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -346,7 +435,7 @@ func (x *GatewayList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayList.ProtoReflect.Descriptor instead.
 func (*GatewayList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_machines_proto_rawDescGZIP(), []int{5}
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GatewayList) GetGateways() []*Announcement {
@@ -372,7 +461,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_backend_pb_machines_proto_msgTypes[6]
+	mi := &file_backend_pb_machines_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -384,7 +473,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_machines_proto_msgTypes[6]
+	mi := &file_backend_pb_machines_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -397,7 +486,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_backend_pb_machines_proto_rawDescGZIP(), []int{6}
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Load) GetReads() float32 {
@@ -463,7 +552,7 @@ type LoadReport struct {
 
 func (x *LoadReport) Reset() {
 	*x = LoadReport{}
-	mi := &file_backend_pb_machines_proto_msgTypes[7]
+	mi := &file_backend_pb_machines_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -475,7 +564,7 @@ func (x *LoadReport) String() string {
 func (*LoadReport) ProtoMessage() {}
 
 func (x *LoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_machines_proto_msgTypes[7]
+	mi := &file_backend_pb_machines_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -488,7 +577,7 @@ func (x *LoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadReport.ProtoReflect.Descriptor instead.
 func (*LoadReport) Descriptor() ([]byte, []int) {
-	return file_backend_pb_machines_proto_rawDescGZIP(), []int{7}
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *LoadReport) GetOwner() []byte {
@@ -534,7 +623,7 @@ type ReportLoadReply struct {
 
 func (x *ReportLoadReply) Reset() {
 	*x = ReportLoadReply{}
-	mi := &file_backend_pb_machines_proto_msgTypes[8]
+	mi := &file_backend_pb_machines_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -546,7 +635,7 @@ func (x *ReportLoadReply) String() string {
 func (*ReportLoadReply) ProtoMessage() {}
 
 func (x *ReportLoadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_machines_proto_msgTypes[8]
+	mi := &file_backend_pb_machines_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -559,7 +648,7 @@ func (x *ReportLoadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportLoadReply.ProtoReflect.Descriptor instead.
 func (*ReportLoadReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_machines_proto_rawDescGZIP(), []int{8}
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{10}
 }
 
 type ListLoadsRequest struct {
@@ -570,7 +659,7 @@ type ListLoadsRequest struct {
 
 func (x *ListLoadsRequest) Reset() {
 	*x = ListLoadsRequest{}
-	mi := &file_backend_pb_machines_proto_msgTypes[9]
+	mi := &file_backend_pb_machines_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -582,7 +671,7 @@ func (x *ListLoadsRequest) String() string {
 func (*ListLoadsRequest) ProtoMessage() {}
 
 func (x *ListLoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_machines_proto_msgTypes[9]
+	mi := &file_backend_pb_machines_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -595,7 +684,7 @@ func (x *ListLoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLoadsRequest.ProtoReflect.Descriptor instead.
 func (*ListLoadsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_machines_proto_rawDescGZIP(), []int{9}
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{11}
 }
 
 type LoadList struct {
@@ -607,7 +696,7 @@ type LoadList struct {
 
 func (x *LoadList) Reset() {
 	*x = LoadList{}
-	mi := &file_backend_pb_machines_proto_msgTypes[10]
+	mi := &file_backend_pb_machines_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -619,7 +708,7 @@ func (x *LoadList) String() string {
 func (*LoadList) ProtoMessage() {}
 
 func (x *LoadList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_machines_proto_msgTypes[10]
+	mi := &file_backend_pb_machines_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -632,7 +721,7 @@ func (x *LoadList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadList.ProtoReflect.Descriptor instead.
 func (*LoadList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_machines_proto_rawDescGZIP(), []int{10}
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LoadList) GetGateways() []*LoadReport {
@@ -654,7 +743,7 @@ type LoadHistoryRequest struct {
 
 func (x *LoadHistoryRequest) Reset() {
 	*x = LoadHistoryRequest{}
-	mi := &file_backend_pb_machines_proto_msgTypes[11]
+	mi := &file_backend_pb_machines_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -666,7 +755,7 @@ func (x *LoadHistoryRequest) String() string {
 func (*LoadHistoryRequest) ProtoMessage() {}
 
 func (x *LoadHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_machines_proto_msgTypes[11]
+	mi := &file_backend_pb_machines_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -679,7 +768,7 @@ func (x *LoadHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistoryRequest.ProtoReflect.Descriptor instead.
 func (*LoadHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_machines_proto_rawDescGZIP(), []int{11}
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LoadHistoryRequest) GetVolume() []byte {
@@ -707,7 +796,7 @@ type LoadHistory struct {
 
 func (x *LoadHistory) Reset() {
 	*x = LoadHistory{}
-	mi := &file_backend_pb_machines_proto_msgTypes[12]
+	mi := &file_backend_pb_machines_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -719,7 +808,7 @@ func (x *LoadHistory) String() string {
 func (*LoadHistory) ProtoMessage() {}
 
 func (x *LoadHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_machines_proto_msgTypes[12]
+	mi := &file_backend_pb_machines_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -732,7 +821,7 @@ func (x *LoadHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistory.ProtoReflect.Descriptor instead.
 func (*LoadHistory) Descriptor() ([]byte, []int) {
-	return file_backend_pb_machines_proto_rawDescGZIP(), []int{12}
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LoadHistory) GetFirst() int64 {
@@ -761,7 +850,7 @@ type LoadReport_Volume struct {
 
 func (x *LoadReport_Volume) Reset() {
 	*x = LoadReport_Volume{}
-	mi := &file_backend_pb_machines_proto_msgTypes[13]
+	mi := &file_backend_pb_machines_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -773,7 +862,7 @@ func (x *LoadReport_Volume) String() string {
 func (*LoadReport_Volume) ProtoMessage() {}
 
 func (x *LoadReport_Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_machines_proto_msgTypes[13]
+	mi := &file_backend_pb_machines_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -786,7 +875,7 @@ func (x *LoadReport_Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadReport_Volume.ProtoReflect.Descriptor instead.
 func (*LoadReport_Volume) Descriptor() ([]byte, []int) {
-	return file_backend_pb_machines_proto_rawDescGZIP(), []int{7, 0}
+	return file_backend_pb_machines_proto_rawDescGZIP(), []int{9, 0}
 }
 
 func (x *LoadReport_Volume) GetName() []byte {
@@ -829,7 +918,11 @@ const file_backend_pb_machines_proto_rawDesc = "" +
 	"ProbeReply\x12\x18\n" +
 	"\apadding\x18\x01 \x01(\fR\apadding\x12\x1a\n" +
 	"\bfailures\x18\x02 \x03(\tR\bfailures\x12\x15\n" +
-	"\x06now_ns\x18\x03 \x01(\x03R\x05nowNs\"\xe4\x01\n" +
+	"\x06now_ns\x18\x03 \x01(\x03R\x05nowNs\"(\n" +
+	"\x12DiagnosticsRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"&\n" +
+	"\x10DiagnosticsReply\x12\x12\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"\xe4\x01\n" +
 	"\fAnnouncement\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\fR\x05owner\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\fR\x04host\x12\x18\n" +
@@ -877,7 +970,9 @@ const file_backend_pb_machines_proto_rawDesc = "" +
 	"\x05first\x18\x01 \x01(\x03R\x05first\x121\n" +
 	"\x05loads\x18\x02 \x03(\v2\x1b.curve.nbd.machines.v1.LoadR\x05loads2Z\n" +
 	"\aNetwork\x12O\n" +
-	"\x05Probe\x12#.curve.nbd.machines.v1.ProbeRequest\x1a!.curve.nbd.machines.v1.ProbeReply2\xbf\x01\n" +
+	"\x05Probe\x12#.curve.nbd.machines.v1.ProbeRequest\x1a!.curve.nbd.machines.v1.ProbeReply2s\n" +
+	"\vDiagnostics\x12d\n" +
+	"\x0eGetDiagnostics\x12).curve.nbd.machines.v1.DiagnosticsRequest\x1a'.curve.nbd.machines.v1.DiagnosticsReply2\xbf\x01\n" +
 	"\x06Roster\x12U\n" +
 	"\bAnnounce\x12#.curve.nbd.machines.v1.Announcement\x1a$.curve.nbd.machines.v1.AnnounceReply\x12^\n" +
 	"\fListGateways\x12*.curve.nbd.machines.v1.ListGatewaysRequest\x1a\".curve.nbd.machines.v1.GatewayList2\x98\x02\n" +
@@ -899,44 +994,48 @@ func file_backend_pb_machines_proto_rawDescGZIP() []byte {
 	return file_backend_pb_machines_proto_rawDescData
 }
 
-var file_backend_pb_machines_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_backend_pb_machines_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_backend_pb_machines_proto_goTypes = []any{
 	(*ProbeRequest)(nil),        // 0: curve.nbd.machines.v1.ProbeRequest
 	(*ProbeReply)(nil),          // 1: curve.nbd.machines.v1.ProbeReply
-	(*Announcement)(nil),        // 2: curve.nbd.machines.v1.Announcement
-	(*AnnounceReply)(nil),       // 3: curve.nbd.machines.v1.AnnounceReply
-	(*ListGatewaysRequest)(nil), // 4: curve.nbd.machines.v1.ListGatewaysRequest
-	(*GatewayList)(nil),         // 5: curve.nbd.machines.v1.GatewayList
-	(*Load)(nil),                // 6: curve.nbd.machines.v1.Load
-	(*LoadReport)(nil),          // 7: curve.nbd.machines.v1.LoadReport
-	(*ReportLoadReply)(nil),     // 8: curve.nbd.machines.v1.ReportLoadReply
-	(*ListLoadsRequest)(nil),    // 9: curve.nbd.machines.v1.ListLoadsRequest
-	(*LoadList)(nil),            // 10: curve.nbd.machines.v1.LoadList
-	(*LoadHistoryRequest)(nil),  // 11: curve.nbd.machines.v1.LoadHistoryRequest
-	(*LoadHistory)(nil),         // 12: curve.nbd.machines.v1.LoadHistory
-	(*LoadReport_Volume)(nil),   // 13: curve.nbd.machines.v1.LoadReport.Volume
+	(*DiagnosticsRequest)(nil),  // 2: curve.nbd.machines.v1.DiagnosticsRequest
+	(*DiagnosticsReply)(nil),    // 3: curve.nbd.machines.v1.DiagnosticsReply
+	(*Announcement)(nil),        // 4: curve.nbd.machines.v1.Announcement
+	(*AnnounceReply)(nil),       // 5: curve.nbd.machines.v1.AnnounceReply
+	(*ListGatewaysRequest)(nil), // 6: curve.nbd.machines.v1.ListGatewaysRequest
+	(*GatewayList)(nil),         // 7: curve.nbd.machines.v1.GatewayList
+	(*Load)(nil),                // 8: curve.nbd.machines.v1.Load
+	(*LoadReport)(nil),          // 9: curve.nbd.machines.v1.LoadReport
+	(*ReportLoadReply)(nil),     // 10: curve.nbd.machines.v1.ReportLoadReply
+	(*ListLoadsRequest)(nil),    // 11: curve.nbd.machines.v1.ListLoadsRequest
+	(*LoadList)(nil),            // 12: curve.nbd.machines.v1.LoadList
+	(*LoadHistoryRequest)(nil),  // 13: curve.nbd.machines.v1.LoadHistoryRequest
+	(*LoadHistory)(nil),         // 14: curve.nbd.machines.v1.LoadHistory
+	(*LoadReport_Volume)(nil),   // 15: curve.nbd.machines.v1.LoadReport.Volume
 }
 var file_backend_pb_machines_proto_depIdxs = []int32{
-	2,  // 0: curve.nbd.machines.v1.GatewayList.gateways:type_name -> curve.nbd.machines.v1.Announcement
-	6,  // 1: curve.nbd.machines.v1.LoadReport.total:type_name -> curve.nbd.machines.v1.Load
-	13, // 2: curve.nbd.machines.v1.LoadReport.volumes:type_name -> curve.nbd.machines.v1.LoadReport.Volume
-	7,  // 3: curve.nbd.machines.v1.LoadList.gateways:type_name -> curve.nbd.machines.v1.LoadReport
-	6,  // 4: curve.nbd.machines.v1.LoadHistory.loads:type_name -> curve.nbd.machines.v1.Load
-	6,  // 5: curve.nbd.machines.v1.LoadReport.Volume.load:type_name -> curve.nbd.machines.v1.Load
+	4,  // 0: curve.nbd.machines.v1.GatewayList.gateways:type_name -> curve.nbd.machines.v1.Announcement
+	8,  // 1: curve.nbd.machines.v1.LoadReport.total:type_name -> curve.nbd.machines.v1.Load
+	15, // 2: curve.nbd.machines.v1.LoadReport.volumes:type_name -> curve.nbd.machines.v1.LoadReport.Volume
+	9,  // 3: curve.nbd.machines.v1.LoadList.gateways:type_name -> curve.nbd.machines.v1.LoadReport
+	8,  // 4: curve.nbd.machines.v1.LoadHistory.loads:type_name -> curve.nbd.machines.v1.Load
+	8,  // 5: curve.nbd.machines.v1.LoadReport.Volume.load:type_name -> curve.nbd.machines.v1.Load
 	0,  // 6: curve.nbd.machines.v1.Network.Probe:input_type -> curve.nbd.machines.v1.ProbeRequest
-	2,  // 7: curve.nbd.machines.v1.Roster.Announce:input_type -> curve.nbd.machines.v1.Announcement
-	4,  // 8: curve.nbd.machines.v1.Roster.ListGateways:input_type -> curve.nbd.machines.v1.ListGatewaysRequest
-	7,  // 9: curve.nbd.machines.v1.Rates.ReportLoad:input_type -> curve.nbd.machines.v1.LoadReport
-	9,  // 10: curve.nbd.machines.v1.Rates.ListLoads:input_type -> curve.nbd.machines.v1.ListLoadsRequest
-	11, // 11: curve.nbd.machines.v1.Rates.GetLoadHistory:input_type -> curve.nbd.machines.v1.LoadHistoryRequest
-	1,  // 12: curve.nbd.machines.v1.Network.Probe:output_type -> curve.nbd.machines.v1.ProbeReply
-	3,  // 13: curve.nbd.machines.v1.Roster.Announce:output_type -> curve.nbd.machines.v1.AnnounceReply
-	5,  // 14: curve.nbd.machines.v1.Roster.ListGateways:output_type -> curve.nbd.machines.v1.GatewayList
-	8,  // 15: curve.nbd.machines.v1.Rates.ReportLoad:output_type -> curve.nbd.machines.v1.ReportLoadReply
-	10, // 16: curve.nbd.machines.v1.Rates.ListLoads:output_type -> curve.nbd.machines.v1.LoadList
-	12, // 17: curve.nbd.machines.v1.Rates.GetLoadHistory:output_type -> curve.nbd.machines.v1.LoadHistory
-	12, // [12:18] is the sub-list for method output_type
-	6,  // [6:12] is the sub-list for method input_type
+	2,  // 7: curve.nbd.machines.v1.Diagnostics.GetDiagnostics:input_type -> curve.nbd.machines.v1.DiagnosticsRequest
+	4,  // 8: curve.nbd.machines.v1.Roster.Announce:input_type -> curve.nbd.machines.v1.Announcement
+	6,  // 9: curve.nbd.machines.v1.Roster.ListGateways:input_type -> curve.nbd.machines.v1.ListGatewaysRequest
+	9,  // 10: curve.nbd.machines.v1.Rates.ReportLoad:input_type -> curve.nbd.machines.v1.LoadReport
+	11, // 11: curve.nbd.machines.v1.Rates.ListLoads:input_type -> curve.nbd.machines.v1.ListLoadsRequest
+	13, // 12: curve.nbd.machines.v1.Rates.GetLoadHistory:input_type -> curve.nbd.machines.v1.LoadHistoryRequest
+	1,  // 13: curve.nbd.machines.v1.Network.Probe:output_type -> curve.nbd.machines.v1.ProbeReply
+	3,  // 14: curve.nbd.machines.v1.Diagnostics.GetDiagnostics:output_type -> curve.nbd.machines.v1.DiagnosticsReply
+	5,  // 15: curve.nbd.machines.v1.Roster.Announce:output_type -> curve.nbd.machines.v1.AnnounceReply
+	7,  // 16: curve.nbd.machines.v1.Roster.ListGateways:output_type -> curve.nbd.machines.v1.GatewayList
+	10, // 17: curve.nbd.machines.v1.Rates.ReportLoad:output_type -> curve.nbd.machines.v1.ReportLoadReply
+	12, // 18: curve.nbd.machines.v1.Rates.ListLoads:output_type -> curve.nbd.machines.v1.LoadList
+	14, // 19: curve.nbd.machines.v1.Rates.GetLoadHistory:output_type -> curve.nbd.machines.v1.LoadHistory
+	13, // [13:20] is the sub-list for method output_type
+	6,  // [6:13] is the sub-list for method input_type
 	6,  // [6:6] is the sub-list for extension type_name
 	6,  // [6:6] is the sub-list for extension extendee
 	0,  // [0:6] is the sub-list for field type_name
@@ -953,9 +1052,9 @@ func file_backend_pb_machines_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_machines_proto_rawDesc), len(file_backend_pb_machines_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   16,
 			NumExtensions: 0,
-			NumServices:   3,
+			NumServices:   4,
 		},
 		GoTypes:           file_backend_pb_machines_proto_goTypes,
 		DependencyIndexes: file_backend_pb_machines_proto_depIdxs,

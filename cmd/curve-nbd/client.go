@@ -50,9 +50,13 @@ func show(ctx *cli.Context, r render.Result) error {
 func clientFlags(own ...cli.Flag) []cli.Flag {
 	return append(own,
 		controlFlag("ask the gateway at `unix:PATH`"),
-		setting("control-timeout", 30*time.Second, "give up when the gateway has not answered for `D`"),
+		controlTimeoutFlag(),
 		cmdline.ConfigFlag(),
 	)
+}
+
+func controlTimeoutFlag() cli.Flag {
+	return setting("control-timeout", 30*time.Second, "give up when the gateway has not answered for `D`")
 }
 
 // resultFlags are the clientFlags of a command that shows a result.

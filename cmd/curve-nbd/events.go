@@ -78,7 +78,7 @@ func followEvents(ctx *cli.Context, query url.Values) error {
 type eventView events.Event
 
 func (e eventView) cells() []string {
-	cells := []string{e.At.UTC().Format(time.RFC3339), e.Who, e.From, e.Action, strings.TrimSpace(e.Subject + " " + e.Detail)}
+	cells := []string{e.At.UTC().Format(time.RFC3339), e.Who, e.From, e.Action, e.Subject, e.Detail}
 	for i, cell := range cells {
 		cells[i] = orDash(plain.Name(cell))
 	}
@@ -90,7 +90,7 @@ func (e eventView) Table(t table.Writer) { t.AppendRow(table.Row{strings.Join(e.
 type eventList []eventView
 
 func (l eventList) Table(t table.Writer) {
-	t.AppendHeader(table.Row{"time", "who", "from", "action", "subject"})
+	t.AppendHeader(table.Row{"time", "who", "from", "action", "subject", "detail"})
 	for _, e := range l {
 		var row table.Row
 		for _, cell := range e.cells() {

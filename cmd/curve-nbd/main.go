@@ -113,6 +113,7 @@ Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 busy, 5 exists,
 		},
 	}
 	addGuards("", app.Commands)
+	addAudit("", app.Commands)
 	cmdline.EachCommand(app.Commands, finishCommand)
 	describeGroups(app.Name, app.Commands)
 	return app

@@ -2,11 +2,13 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/support"
 )
@@ -22,13 +24,19 @@ of a volume. What could not be collected is listed in missing.txt.
 
    curve-nbd support
    curve-nbd support report.tar.gz`,
-		Flags: clientFlags(dirFlag()),
+		Flags: topologyFlags(controlFlag("ask the gateway at `unix:PATH`"), controlTimeoutFlag()),
 		Action: func(ctx *cli.Context) error {
 			path := cmp.Or(ctx.Args().First(), "curve-nbd-support-"+time.Now().UTC().Format("20060102-150405")+".tar.gz")
 			running, stop := untilSignal(ctx)
 			defer stop()
+			cluster, err := askStatus(ctx)
+			if err != nil && !errors.Is(err, backend.ErrNotFound) {
+				say(ctx, "not collected: servers/: %s", plain.Lines(err.Error()))
+			}
+			links, _ := commandLinks(ctx) // without links, askStatus has found no server
 			missing, err := support.Write(running, path, support.Sources{
 				Gateway: gatewayOf(ctx, "control"), Version: buildVersion(), Config: ctx.String("config"), Playground: ctx.String("dir"),
+				Cluster: cluster, Links: links,
 			})
 			if err != nil {
 				return err

@@ -30,6 +30,7 @@ type cleanup struct {
 
 // retention says which backups to keep, up to a new one.
 type retention struct {
+	volume string
 	newest repository.Ref
 	keep   schedule.Keep
 }
@@ -60,7 +61,7 @@ func (s *Service) expire(ctx context.Context, repo *repository.Repository, a bac
 	if a.Keep == nil {
 		return nil
 	}
-	own, place := retention{a.Ref, *a.Keep}, a.To.snapshotPrefix()
+	own, place := retention{a.Snapshot.Volume, a.Ref, *a.Keep}, a.To.snapshotPrefix()
 	recent, err := repo.ListRecent(ctx, a.Ref.Series, a.Snapshot.Volume)
 	if err == nil {
 		err = s.removeExpired(ctx, repo, recent, own)
@@ -96,6 +97,8 @@ func (s *Service) removeExpired(ctx context.Context, repo *repository.Repository
 	for _, ref := range schedule.Expired(r.keep, refs, repository.Ref.Time) {
 		if err := s.remove(ctx, repo, ref); err != nil && !errors.Is(err, backend.ErrBusy) { // then the next turn does it
 			return err
+		} else if err == nil && s.onExpiry != nil {
+			s.onExpiry(r.volume, ref.Time())
 		}
 	}
 	return nil

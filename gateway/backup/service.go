@@ -45,7 +45,11 @@ type Service struct {
 	near     nearLimits
 	// allRecorded: a listing has shown that every volume that reads from a backup has its record.
 	allRecorded atomic.Bool
+	onExpiry    func(volume string, taken time.Time)
 }
+
+// OnExpiry sets a function that is told of each backup that retention removes. Call it before tasks run.
+func (s *Service) OnExpiry(tell func(volume string, taken time.Time)) { s.onExpiry = tell }
 
 // New registers its kinds of work with tasks, which must not serve yet.
 func New(gw *gateway.Gateway, meta backend.Meta, tasks *task.Runner, log *slog.Logger) *Service {

@@ -113,6 +113,15 @@ func SnapshotsOf(tx Txn, id backend.VolumeID) (snapshots []Snapshot, err error) 
 	return scanAll(tx, snapshotsKey(id), decodeSnapshot)
 }
 
+// HasSnapshots says whether SnapshotsOf would return any.
+func HasSnapshots(tx Txn, id backend.VolumeID) (has bool, err error) {
+	err = tx.Scan(snapshotsKey(id), nil, func(_, _ []byte) (bool, error) {
+		has = true
+		return false, nil
+	})
+	return has, err
+}
+
 // GetSnapshot returns the snapshot of an id, and its volume. backend.ErrNotFound.
 func GetSnapshot(tx Txn, id backend.VolumeID) (*Volume, *Snapshot, error) {
 	b, err := tx.Get(snapshotKey(id.Split()))

@@ -115,9 +115,12 @@ func TestPageShowsTheWholeClusterThroughFaults(t *testing.T) {
 	g.must("volume", "create", "ci-cache", "--size", "1G", "--iops", "100")
 	g.must("volume", "snapshot", "create", "pg-data@monday")
 	g.must("backup", "create", "pg-data", "--to", t.TempDir())
+	for i := range 98 {
+		g.must("volume", "create", fmt.Sprint("vm-", i), "--size", "16M")
+	}
 	busy.startRandomIO("pg-data", "--rate_iops=300,100", "--rwmixread=75")
 	b := openPage(g)
-	b.shows("h1", "Healthy, with 2 volumes on 3 chunkservers.")
+	b.shows("h1", "Healthy, with 100 volumes on 3 chunkservers.")
 	b.await("#iops", "400 within 10 %", func(text string) bool {
 		iops, _ := strconv.ParseFloat(text, 64)
 		return math.Abs(iops-400) <= 40

@@ -62,3 +62,29 @@ func TestEventsAreFollowedAcrossARestart(t *testing.T) {
 		}
 	}
 }
+
+func TestEventsCoverFilesImportsAndExpiry(t *testing.T) {
+	t.Parallel()
+	g, dir := serve(t, nil, "--data-dir", t.TempDir()), t.TempDir()
+	has := func(want string, filter ...string) {
+		t.Helper()
+		g.eventually("no event "+want, func() bool {
+			return strings.Contains(strings.Join(strings.Fields(g.must(append([]string{"events"}, filter...)...)), " "), want)
+		})
+	}
+	g.must("cert", "client", "vm1", "--tls-dir", dir+"/tls", "--to", dir+"/vm1", "--days", "9")
+	has("cert client vm1 days 9")
+	g.must("volume", "create", "old", "--size", "1M")
+	g.must("volume", "rename", "old", "new")
+	has("volume rename old new name new", "--volume=new")
+	g.must("volume", "export", "new", dir+"/disk")
+	g.must("volume", "import", dir+"/disk", "new", "--overwrite")
+	has("volume import new overwrite", "--volume=new")
+	g.must("backup", "target", "add", "nas", t.TempDir())
+	schedule := strings.Fields("volume schedule set new --every 1h --keep-last 1 --to nas")
+	g.must(schedule...)
+	has("backup done")
+	g.must("volume", "schedule", "rm", "new", "--to", "nas")
+	g.must(schedule...) // a new schedule has its first turn at once
+	has("backup rm new expired", "--volume=new")
+}

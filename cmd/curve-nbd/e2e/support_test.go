@@ -81,7 +81,7 @@ func TestSupportAndAPIHoldNoSecret(t *testing.T) {
 			}
 		}
 	}
-	archiveHas("/status.json", "/cluster.json", "/volumes.json", "chap set", "go_goroutines", "listening control", `"log-level": "debug"`)
+	archiveHas("/servers/cs1-goroutines.txt", "daemon.RunMDS", "curve_chunkserver_free_bytes", "/status.json", "/cluster.json", "/volumes.json", "chap set", "go_goroutines", "listening control", `"log-level": "debug"`)
 	c.kill("mds1")
 	archiveHas("goroutine profile")
 	must(t, g.cmd.Process.Kill())

@@ -23,6 +23,102 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type CommandReport struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Command       string                 `protobuf:"bytes,1,opt,name=command,proto3" json:"command,omitempty"`
+	Subject       string                 `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"`
+	Detail        string                 `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommandReport) Reset() {
+	*x = CommandReport{}
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommandReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommandReport) ProtoMessage() {}
+
+func (x *CommandReport) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommandReport.ProtoReflect.Descriptor instead.
+func (*CommandReport) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_views_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *CommandReport) GetCommand() string {
+	if x != nil {
+		return x.Command
+	}
+	return ""
+}
+
+func (x *CommandReport) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *CommandReport) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+type CommandReported struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommandReported) Reset() {
+	*x = CommandReported{}
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommandReported) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommandReported) ProtoMessage() {}
+
+func (x *CommandReported) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommandReported.ProtoReflect.Descriptor instead.
+func (*CommandReported) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_views_proto_rawDescGZIP(), []int{1}
+}
+
 // ViewRequest is GET /api/v1/NAME?QUERY.
 type ViewRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -34,7 +130,7 @@ type ViewRequest struct {
 
 func (x *ViewRequest) Reset() {
 	*x = ViewRequest{}
-	mi := &file_gateway_control_controlpb_views_proto_msgTypes[0]
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -46,7 +142,7 @@ func (x *ViewRequest) String() string {
 func (*ViewRequest) ProtoMessage() {}
 
 func (x *ViewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_views_proto_msgTypes[0]
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -59,7 +155,7 @@ func (x *ViewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewRequest.ProtoReflect.Descriptor instead.
 func (*ViewRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_views_proto_rawDescGZIP(), []int{0}
+	return file_gateway_control_controlpb_views_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ViewRequest) GetName() string {
@@ -80,12 +176,19 @@ var File_gateway_control_controlpb_views_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_views_proto_rawDesc = "" +
 	"\n" +
-	"%gateway/control/controlpb/views.proto\x12\x14curve.nbd.control.v1\x1a'gateway/control/controlpb/backups.proto\"7\n" +
+	"%gateway/control/controlpb/views.proto\x12\x14curve.nbd.control.v1\x1a'gateway/control/controlpb/backups.proto\"[\n" +
+	"\rCommandReport\x12\x18\n" +
+	"\acommand\x18\x01 \x01(\tR\acommand\x12\x18\n" +
+	"\asubject\x18\x02 \x01(\tR\asubject\x12\x16\n" +
+	"\x06detail\x18\x03 \x01(\tR\x06detail\"\x11\n" +
+	"\x0fCommandReported\"7\n" +
 	"\vViewRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05query\x18\x02 \x01(\tR\x05query2U\n" +
 	"\x05Views\x12L\n" +
-	"\aGetView\x12!.curve.nbd.control.v1.ViewRequest\x1a\x1e.curve.nbd.control.v1.DocumentB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
+	"\aGetView\x12!.curve.nbd.control.v1.ViewRequest\x1a\x1e.curve.nbd.control.v1.Document2d\n" +
+	"\x05Audit\x12[\n" +
+	"\rReportCommand\x12#.curve.nbd.control.v1.CommandReport\x1a%.curve.nbd.control.v1.CommandReportedB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
 
 var (
 	file_gateway_control_controlpb_views_proto_rawDescOnce sync.Once
@@ -99,16 +202,20 @@ func file_gateway_control_controlpb_views_proto_rawDescGZIP() []byte {
 	return file_gateway_control_controlpb_views_proto_rawDescData
 }
 
-var file_gateway_control_controlpb_views_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_gateway_control_controlpb_views_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_gateway_control_controlpb_views_proto_goTypes = []any{
-	(*ViewRequest)(nil), // 0: curve.nbd.control.v1.ViewRequest
-	(*Document)(nil),    // 1: curve.nbd.control.v1.Document
+	(*CommandReport)(nil),   // 0: curve.nbd.control.v1.CommandReport
+	(*CommandReported)(nil), // 1: curve.nbd.control.v1.CommandReported
+	(*ViewRequest)(nil),     // 2: curve.nbd.control.v1.ViewRequest
+	(*Document)(nil),        // 3: curve.nbd.control.v1.Document
 }
 var file_gateway_control_controlpb_views_proto_depIdxs = []int32{
-	0, // 0: curve.nbd.control.v1.Views.GetView:input_type -> curve.nbd.control.v1.ViewRequest
-	1, // 1: curve.nbd.control.v1.Views.GetView:output_type -> curve.nbd.control.v1.Document
-	1, // [1:2] is the sub-list for method output_type
-	0, // [0:1] is the sub-list for method input_type
+	2, // 0: curve.nbd.control.v1.Views.GetView:input_type -> curve.nbd.control.v1.ViewRequest
+	0, // 1: curve.nbd.control.v1.Audit.ReportCommand:input_type -> curve.nbd.control.v1.CommandReport
+	3, // 2: curve.nbd.control.v1.Views.GetView:output_type -> curve.nbd.control.v1.Document
+	1, // 3: curve.nbd.control.v1.Audit.ReportCommand:output_type -> curve.nbd.control.v1.CommandReported
+	2, // [2:4] is the sub-list for method output_type
+	0, // [0:2] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name
 	0, // [0:0] is the sub-list for extension extendee
 	0, // [0:0] is the sub-list for field type_name
@@ -126,9 +233,9 @@ func file_gateway_control_controlpb_views_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_control_controlpb_views_proto_rawDesc), len(file_gateway_control_controlpb_views_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   1,
+			NumMessages:   3,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_gateway_control_controlpb_views_proto_goTypes,
 		DependencyIndexes: file_gateway_control_controlpb_views_proto_depIdxs,

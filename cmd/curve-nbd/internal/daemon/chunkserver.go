@@ -46,6 +46,7 @@ func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 	}
 	opts := c.Options
 	opts.Logger, opts.Metrics, opts.Fatal = s.log, s.metrics, func(err error) { s.report("chunkserver", err) }
+	opts.Diagnostics = diagnosticsService{server: s}
 	if opts.Unfenced {
 		s.log.Warn("former owners of volumes and late duplicates of writes are let through; this is for tests only")
 	}

@@ -249,6 +249,7 @@ func (p *gatewayParts) startControl(s *server, targets *targets, access permissi
 	server.AddTasks(p.tasks.runner)
 	server.AddBackups(p.tasks.backups, p.tasks.schedules.Load(), p.tasks.runner)
 	server.AddViews(s.withDiagnostics(p.monitor.View))
+	server.AddAudit(p.events.Report)
 	server.Intercept(p.audit)
 	s.ready.also = server.SetServing
 	s.announce("control", "unix:"+on.Addr().String())

@@ -84,6 +84,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	pb.RegisterMembersServer(server, member.Service())
 	pb.RegisterRatesServer(server, rates.NewSampler())
 	pb.RegisterRosterServer(server, roster.NewService())
+	pb.RegisterDiagnosticsServer(server, diagnosticsService{server: s})
 	journal := events.NewWriter(func(ctx context.Context) (backend.RecordStore, error) { return terms.Current(ctx) }, certs.HostName(), s.log)
 	s.keepRunning("events", journal.Run)
 	watcher := &clusterwatch.Watcher{Current: terms.Current, Addresses: member.Addresses, Links: links, Events: journal}

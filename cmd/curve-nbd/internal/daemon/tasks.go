@@ -7,6 +7,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/records"
@@ -35,6 +36,9 @@ func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, 
 	t.runner = task.New(meta, o)
 	t.volumes = volumetask.New(gw, t.runner)
 	t.backups = backup.New(gw, meta, t.runner, log)
+	t.backups.OnExpiry(func(volume string, taken time.Time) {
+		audit.note(nil, "backup rm", volume, "expired, taken at "+taken.Format(time.RFC3339))
+	})
 	t.schedules.Store(schedule.New(schedule.Options{
 		Meta: meta, Snapshots: scheduledSnapshots{gw, audit}, Backups: scheduledBackups{t.backups, audit},
 		Host: o.Host, Logger: log, TaskErrors: t.runner.Errors,

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 )
 
@@ -46,6 +47,23 @@ var GatewayCalls = map[string]Call{
 	"PruneBackups": {"backup prune", "", nil}, "CancelTask": {"task cancel", "id", nil},
 }
 
+// Commands change files or data without a call that a server could record, so they report themselves. The value is
+// the flag that the event repeats, if any.
+var Commands = map[string]string{
+	"cert client": "days", "cert server": "role", "cert revoke": "", "cert renew": "forget",
+	"token create": "role", "cluster token": "ttl", "volume import": "overwrite", "volume copy": "",
+}
+
+// Report adds the event of one of the Commands, for a caller on a listener of WithUsers.
+func (w *Writer) Report(ctx context.Context, command, subject, detail string) error {
+	if _, ok := Commands[command]; !ok {
+		return fmt.Errorf("%w: %.50q is no command that reports itself", backend.ErrInvalid, command)
+	}
+	who, _ := LocalCaller(ctx)
+	w.Add(Event{Source: Person, Who: who, Action: command, Subject: subject, Detail: strings.TrimSuffix(detail, " true")})
+	return nil
+}
+
 // shownFields are the fields with text that an event may repeat. Any other may be a secret.
 var shownFields = []protoreflect.Name{"name", "new_name", "source", "client", "device", "target", "alias", "unit", "initiator", "user", "backup", "url", "speed"}
 
@@ -73,8 +91,12 @@ func details(m protoreflect.Message, skip protoreflect.Name) (all []string) {
 	for i := range m.Descriptor().Fields().Len() {
 		f := m.Descriptor().Fields().Get(i)
 		name := strings.NewReplacer("_bytes", "", "_ns", "", "_", " ").Replace(string(f.Name()))
+		if m.Descriptor().Name() == "BackupPlace" {
+			name = "place"
+		}
 		switch kind := f.Kind(); {
 		case !m.Has(f) || f.Name() == skip:
+		case kind == protoreflect.Int32Kind && !f.IsList() && m.Get(f).Int() < 0: // the server chooses
 		case kind == protoreflect.MessageKind:
 			if f.Cardinality() != protoreflect.Repeated {
 				all = append(all, details(m.Get(f).Message(), "")...)
@@ -102,7 +124,7 @@ func text(field string, v protoreflect.Value) string {
 	raw, _ := v.Interface().([]byte)
 	n, isNumber := v.Interface().(int64)
 	switch {
-	case isNumber && strings.HasSuffix(field, "_bytes"):
+	case isNumber && (strings.HasSuffix(field, "_bytes") || strings.HasSuffix(field, "_size")):
 		return plain.Size(n)
 	case isNumber && strings.HasSuffix(field, "_ns"):
 		return time.Duration(n).String()

@@ -6,6 +6,7 @@
 package events
 
 import (
+	"path"
 	"strings"
 	"time"
 
@@ -56,14 +57,27 @@ func (e Event) bounded() Event {
 type Filter struct {
 	// After leaves out the events up to this ID, unless the log ends before it, as after a restore of the metadata.
 	After uint64
-	// Text must occur in an event. Volume must be its subject, or have a snapshot or a backup that is.
+	// Text must occur in an event. Volume must be its subject, its source or its result.
 	Text, Volume string
 	// Limit keeps only the newest events.
 	Limit int
 }
 
+func (e *Event) concerns(volume string) bool {
+	names := func(text string) bool {
+		rest, ok := strings.CutPrefix(text, volume)
+		return ok && (rest == "" || strings.ContainsAny(rest[:1], "@ ,"))
+	}
+	for _, label := range []string{"new name ", "source ", "unit "} {
+		if _, rest, ok := strings.Cut(e.Detail, label); ok && names(rest) {
+			return true
+		}
+	}
+	return names(e.Subject) || e.Action == "backup rm" && path.Dir(e.Subject) == volume || strings.HasSuffix(e.Subject, " as "+volume)
+}
+
 func (f Filter) matches(e *Event) bool {
-	if rest, ok := strings.CutPrefix(e.Subject, f.Volume); f.Volume != "" && (!ok || rest != "" && rest[0] != '@' && rest[0] != ' ') {
+	if f.Volume != "" && !e.concerns(f.Volume) {
 		return false
 	}
 	for _, text := range []string{e.Who, e.From, e.Action, e.Subject, e.Detail} {

@@ -100,7 +100,7 @@ func TestEventWaitsForTheMetadataAndHasNoSecret(t *testing.T) {
 		}
 		back.Store(true)
 		time.Sleep(time.Second)
-		if got := find(t, store, Filter{}); len(got) != 1 || got[0].Subject != `db\x1b` || got[0].Detail != "url s3://b" || got[0].From != "host" {
+		if got := find(t, store, Filter{}); len(got) != 1 || got[0].Subject != `db\x1b` || got[0].Detail != "place s3://b" || got[0].From != "host" {
 			t.Errorf("got %+v", got)
 		}
 	})

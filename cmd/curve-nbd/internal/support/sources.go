@@ -15,6 +15,8 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 )
 
@@ -29,6 +31,9 @@ type Sources struct {
 	Version any
 	// Config is the configuration file, and Playground the directory of `cluster up`. Neither need exist.
 	Config, Playground string
+	// Cluster lists the servers to ask through Links. It may be empty.
+	Cluster topology.Status
+	Links   *identity.Links
 }
 
 // part is a file of the archive. data and err are the results of read.
@@ -76,7 +81,7 @@ func (s Sources) parts() (parts []part) {
 	if _, err := os.Stat(description); err == nil {
 		addDir("playground/", filepath.Join(s.Playground, "logs"), ".log", tail)
 	}
-	return parts
+	return append(parts, s.serverParts()...)
 }
 
 // view reads a view as JSON, or as text if it is a string.
