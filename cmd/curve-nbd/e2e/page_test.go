@@ -169,3 +169,15 @@ func TestPageFindsOneOfManyVolumes(t *testing.T) {
 	b.visit("events", markup)
 	b.visit("machines", "on this machine")
 }
+
+func TestPageShowsAGatewayOfCurveBS(t *testing.T) {
+	g := newCurveUser(t).serve("--http-listen", "127.0.0.1:0", "--nbd-listen", "unix:"+filepath.Join(t.TempDir(), "nbd"))
+	g.must("volume", "create", "pg-data", "--size", "10G")
+	g.startRandomIO("pg-data", "--rate_iops=50")
+	b := openPage(g)
+	b.shows("h1", "Healthy, with 1 volume.")
+	b.shows("#below tbody tr", "pg-data")
+	b.visit("volume?volume=pg-data", "pg-data")
+	b.visit("machines", "CurveBS")
+	b.visit("events", "volume create")
+}
