@@ -137,6 +137,12 @@ func TestPageShowsTheWholeClusterThroughFaults(t *testing.T) {
 	b.shows("#above", victim+" is down")
 	b.shows("#below", "failover")
 	b.tour("degraded")
+	second := map[bool]string{true: "cs2", false: "cs1"}[victim == "cs1"]
+	c.kill(second)
+	b.shows("h1", "Outage: no quorum")
+	b.shows("#below", "pg-datastalled")
+	b.shows("#below", "quorum lost")
+	c.must("cluster", "start", second)
 	c.must("cluster", "start", victim)
 	b.shows("h1", "Healthy")
 

@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"encoding/json"
+	"errors"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -37,9 +38,12 @@ func (p *gatewayParts) taskEnded(s *server) func(context.Context, task.Task) {
 type scheduleLog struct{ events *events.Writer }
 
 func (l scheduleLog) note(err error, action, subject, detail string) {
-	if err == nil {
-		l.events.Add(events.Event{Source: events.Schedule, Who: "schedule", Action: action, Subject: subject, Detail: detail})
+	if errors.Is(err, context.Canceled) || errors.Is(err, backend.ErrBusy) || errors.Is(err, backend.ErrExists) {
+		return // a later turn or another gateway does the work
+	} else if err != nil {
+		action, detail = action+" failed", err.Error()
 	}
+	l.events.Add(events.Event{Source: events.Schedule, Who: "schedule", Action: action, Subject: subject, Detail: detail})
 }
 
 type scheduledSnapshots struct {

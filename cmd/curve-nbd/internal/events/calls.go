@@ -51,7 +51,7 @@ var GatewayCalls = map[string]Call{
 // the flag that the event repeats, if any.
 var Commands = map[string]string{
 	"cert client": "days", "cert server": "role", "cert revoke": "", "cert renew": "forget",
-	"token create": "role", "cluster token": "ttl", "volume import": "overwrite", "volume copy": "",
+	"token create": "role", "cluster token": "ttl", "volume import": "overwrite", "volume copy": "", "leader transfer": "copyset",
 }
 
 // Report adds the event of one of the Commands, for a caller on a listener of WithUsers.
@@ -95,7 +95,7 @@ func details(m protoreflect.Message, skip protoreflect.Name) (all []string) {
 			name = "place"
 		}
 		switch kind := f.Kind(); {
-		case !m.Has(f) || f.Name() == skip:
+		case !m.Has(f) && f.Name() != "for_ns" || f.Name() == skip: // a maintenance for 0s ends
 		case kind == protoreflect.Int32Kind && !f.IsList() && m.Get(f).Int() < 0: // the server chooses
 		case kind == protoreflect.MessageKind:
 			if f.Cardinality() != protoreflect.Repeated {

@@ -31,7 +31,8 @@ func (m *Monitor) loadLoads(ctx context.Context) (loads, error) {
 			name := string(v.Name)
 			known := l.byVolume[name]
 			sums[name] = rates.Sum(sums[name], v.Load)
-			l.byVolume[name] = NamedLoad{name, loadOf(sums[name]), known.Clients + int(v.Clients), known.Throttled || v.Throttled}
+			stalled := !v.Throttled && float64(v.Load.GetSlowestSeconds()) > m.StallAfter.Seconds()
+			l.byVolume[name] = NamedLoad{name, loadOf(sums[name]), known.Clients + int(v.Clients), known.Throttled || v.Throttled, known.Stalled || stalled}
 			g.Clients += int(v.Clients)
 		}
 		if total, l.Gateways = rates.Sum(total, r.Total), append(l.Gateways, g); string(r.Owner) != m.Rates.Owner {
@@ -46,7 +47,8 @@ func (m *Monitor) loadLoads(ctx context.Context) (loads, error) {
 }
 
 func loadOf(l *pb.Load) Load {
-	return Load{l.GetReads(), l.GetWrites(), l.GetReadBytes(), l.GetWriteBytes(), l.GetP99Seconds(), l.GetSlowestSeconds(), l.GetQueue()}
+	p99 := cmp.Or(l.GetP99Seconds(), l.GetSlowestSeconds()) // in a stall no request ends
+	return Load{l.GetReads(), l.GetWrites(), l.GetReadBytes(), l.GetWriteBytes(), p99, l.GetSlowestSeconds(), l.GetQueue()}
 }
 
 func (m *Monitor) history(ctx context.Context, q query) []Sample {

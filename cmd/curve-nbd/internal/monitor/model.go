@@ -26,6 +26,7 @@ type NamedLoad struct {
 	Load      `yaml:",inline"`
 	Clients   int  `json:"clients"`
 	Throttled bool `json:"throttled"`
+	Stalled   bool `json:"stalled"`
 }
 
 // IOStat is the view "iostat": the open volumes and the gateways, the longest queue first.
@@ -86,6 +87,7 @@ type Volume struct {
 	Load         Load   `json:"load"`
 	Clients      int    `json:"clients"`
 	Throttled    bool   `json:"throttled"`
+	Stalled      bool   `json:"stalled"`
 	Snapshots    int    `json:"snapshots"`
 	LastBackupAt string `json:"last_backup_at"`
 }

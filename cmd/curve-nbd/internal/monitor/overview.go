@@ -50,6 +50,10 @@ func (m *Monitor) overview() Overview {
 	if m.Store.Cluster != nil {
 		o.noteFailure(cluster.at, cluster.err)
 	}
+	if outage := outageOf(cluster, load); outage != "" {
+		o.noteOutage(outage)
+		return o
+	}
 	o.summarize(len(cluster.value.Chunkservers))
 	return o
 }
@@ -78,16 +82,17 @@ func lateServers(s topology.Status) (found []topology.Problem) {
 	return found
 }
 
-// gatewayProblems lists the problems of all gateways. Their texts have the cure after the first semicolon.
+// gatewayProblems lists the problems of all gateways. Their texts have the cure after the last semicolon.
 func gatewayProblems(own api.Health, load loads) (found []topology.Problem) {
 	add := func(prefix, text string) {
 		p := topology.Problem{Do: "see `curve-nbd status` on that gateway"}
 		if rest, dated := strings.CutPrefix(text, "since "); dated {
 			p.Since, text, _ = strings.Cut(rest, ": ")
 		}
-		what, cure, hasCure := strings.Cut(text, "; ")
-		if p.What = prefix + what; hasCure {
-			p.Do = cure
+		clauses := strings.Split(text, "; ")
+		what, last := clauses[0], len(clauses)-1
+		if p.What = prefix + what; last > 0 {
+			p.Means, p.Do = strings.Join(clauses[1:last], "; "), clauses[last]
 		}
 		if !slices.ContainsFunc(found, func(known topology.Problem) bool { return strings.HasSuffix(known.What, what) }) {
 			found = append(found, p)
@@ -112,6 +117,30 @@ func (o *Overview) noteFailure(at time.Time, err error) {
 	if err != nil && len(o.Problems) == 0 {
 		o.Problems = append(o.Problems, topology.Problem{What: "the figures cannot be renewed", Means: err.Error(), Do: "see `curve-nbd health`"})
 	}
+}
+
+// outageOf says which IO waits, "" if none does.
+func outageOf(cluster loaded[topology.Status], load loads) string {
+	var parts []string
+	if n := cluster.value.Summary().NoMajority; n > 0 && cluster.err == nil {
+		parts = append(parts, "no quorum in "+counted(n, "copyset"))
+	}
+	switch stalled := slices.DeleteFunc(slices.Clone(load.Volumes), func(v NamedLoad) bool { return !v.Stalled }); {
+	case len(stalled) == 1:
+		parts = append(parts, "volume "+stalled[0].Name+" stalls")
+	case len(stalled) > 1:
+		parts = append(parts, counted(len(stalled), "volume")+" stall")
+	}
+	return strings.Join(parts, ", and ")
+}
+
+// noteOutage puts the effect on clients before its likely cause.
+func (o *Overview) noteOutage(outage string) {
+	if len(o.Problems) == 0 {
+		o.Problems = append(o.Problems, topology.Problem{What: "requests wait at another gateway", Do: "see `curve-nbd health` on that gateway"})
+	}
+	o.summarize(0)
+	o.Summary = "Outage: " + outage + "; " + strings.TrimPrefix(o.Summary, "Degraded: ")
 }
 
 func (o *Overview) summarize(chunkservers int) {

@@ -139,7 +139,7 @@ func (m *Monitor) volumes(ctx context.Context, q query) (VolumePage, error) {
 	for _, r := range rows[:min(len(rows), cmp.Or(q.limit, maxPage), maxPage)] {
 		info := c.volumes[r.index]
 		l := load[info.Name]
-		v := Volume{Volume: api.VolumeOf(info), Load: l.Load, Clients: l.Clients, Throttled: l.Throttled, Snapshots: len(c.snapshots[info.Name])}
+		v := Volume{Volume: api.VolumeOf(info), Load: l.Load, Clients: l.Clients, Throttled: l.Throttled, Stalled: l.Stalled, Snapshots: len(c.snapshots[info.Name])}
 		if v.AllocatedBytes = m.sizes.of(info.Name); !c.backups[info.ID].IsZero() {
 			v.LastBackupAt = timeText(c.backups[info.ID])
 		}

@@ -46,7 +46,9 @@ func Loads(kind string, loads []monitor.NamedLoad) List {
 	l := List{titles: []string{kind, "queue", "limit", "r/s", "w/s", "read/s", "write/s", "p99-ms", "clients"}}
 	for _, v := range loads {
 		limit := word("")
-		if v.Throttled {
+		if v.Stalled {
+			limit = cell{"stalled", 2}
+		} else if v.Throttled {
 			limit = cell{"throttled", 1}
 		}
 		l.rows = append(l.rows, []cell{

@@ -54,7 +54,20 @@ func changes(before, after *topology.Status, now time.Time) (found []events.Even
 			found = append(found, happened(now, "server back", is.ID, is.Address))
 		}
 	}
+	if was, is := withoutQuorum(before), withoutQuorum(after); is > was {
+		found = append(found, happened(now, "quorum lost", "", fmt.Sprint("copysets without a quorum: ", is)))
+	} else if is == 0 && was > 0 {
+		found = append(found, happened(now, "quorum back", "", ""))
+	}
 	return append(found, copysetChanges(before.Summary(), after.Summary(), after.Moves, now)...)
+}
+
+// withoutQuorum counts no copysets while their servers may only be starting.
+func withoutQuorum(s *topology.Status) int {
+	if !slices.ContainsFunc(s.Chunkservers, isLost) {
+		return 0
+	}
+	return s.Summary().NoMajority
 }
 
 // isLost is false for a server that has not reported in this term, until it is offline: it may be starting.

@@ -60,7 +60,7 @@ export class Charts {
       if (x < bbox.left) continue;
       ctx.textAlign = x > bbox.left + bbox.width / 2 ? "right" : "left";
       ctx.fillRect(x, bbox.top, devicePixelRatio, bbox.height);
-      ctx.fillText(`failover ${event.subject}`, x, bbox.top);
+      if (event === this.failovers.at(-1)) ctx.fillText(`failover ${event.subject}`, x, bbox.top);
     }
     ctx.restore();
   }

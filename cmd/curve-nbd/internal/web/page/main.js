@@ -61,7 +61,7 @@ async function renew() {
     if (isCurrent()) showContent(name, content);
     if (content.chartsOf !== undefined) await renewCharts(content.chartsOf, overview.stale_seconds > 0, isCurrent);
   } catch (error) {
-    if (!overview) showState("degraded", "The gateway does not answer.");
+    if (!overview) showState("degraded", "The gateway does not answer, or refuses this viewer.");
     if (isCurrent() && shown !== name) showContent(name, { above: [] });
     notice = overview ? error.message : `${error.message}. The figures are from ${time(heard)}, and the page keeps trying.`;
   }

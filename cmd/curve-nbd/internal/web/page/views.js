@@ -32,7 +32,7 @@ const tiles = (l, space) => element("div", { class: "tiles" },
   tile("Latency", duration(l.p99_seconds), "99th percentile", `slowest ${duration(l.slowest_seconds)}`), space);
 
 const loadColumns = [
-  text("Volume", (v) => [link(v.name, "volume", { volume: v.name }), v.throttled && element("span", { class: "badge" }, "throttled")], "name"),
+  text("Volume", (v) => [link(v.name, "volume", { volume: v.name }), (v.stalled || v.throttled) && element("span", { class: "badge" }, v.stalled ? "stalled" : "throttled")], "name"),
   number("IOPS", (v) => count(v.read_iops + v.write_iops), "iops"),
   number("Throughput", (v) => rate(v.read_bytes_per_second + v.write_bytes_per_second), "throughput"),
   number("p99", (v) => duration(v.p99_seconds), "p99"),
