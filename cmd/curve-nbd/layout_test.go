@@ -114,7 +114,7 @@ var mayImport = map[string][]string{
 	internal + "certs":               {"backend", "backend/identity", internal + "usage"},
 	internal + "store":               {"backend/...", "gateway", internal + "certs", internal + "endpoint"},
 	internal + "daemon":              {"backend/...", "gateway/...", "iscsi/...", "nbd/...", internal + "admin", internal + "certs", internal + "daemon/...", internal + "endpoint", internal + "store", internal + "usage", internal + "mounts", internal + "roster", internal + "events", internal + "monitor", internal + "rates", internal + "web"},
-	internal + "daemon/clusterwatch": {"backend/...", internal + "events"},
+	internal + "daemon/clusterwatch": {"backend/...", internal + "events", internal + "roster"},
 	internal + "daemon/systemd":      {},
 	internal + "daemon/handover":     {"backend", "backend/embedded", "nbd/device"},
 	internal + "daemon/background":   {"backend/process", "gateway/control", internal + "admin", internal + "daemon/handover", internal + "daemon/systemd"},

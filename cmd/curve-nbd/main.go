@@ -138,7 +138,9 @@ func finishCommand(c *cli.Command) {
 	}
 	action := c.Action
 	c.Action = func(ctx *cli.Context) error {
-		if err := cmdline.ApplySettings(ctx); err != nil {
+		if err := cmdline.ApplySettings(ctx); err != nil && c.Name == "support" { // the report may be about that file
+			say(ctx, "warning: %s", plain.Lines(err.Error()))
+		} else if err != nil {
 			return err
 		}
 		if err := addCachedMDS(ctx); err != nil {

@@ -37,7 +37,7 @@ groups:
           summary: '{{ $value }} copysets have blocks without a good copy'
           runbook_url: file:///usr/share/doc/curve-nbd/docs/reference/alerts.md#curvedatalost
       - alert: CurveNoLeadingMDS
-        expr: max without (instance) (curve_mds_leads) == 0
+        expr: max without (instance) (curve_mds_leads or (up == 0 and last_over_time(curve_mds_leads[1w]))) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -106,7 +106,7 @@ groups:
           summary: 'Gateway {{ $labels.instance }} has {{ $value }} problems'
           runbook_url: file:///usr/share/doc/curve-nbd/docs/reference/alerts.md#curvegatewaytrouble
       - alert: CurveBackupFailed
-        expr: increase(curve_tasks_ended_total{kind="backup",state="failed"}[1h]) > 0
+        expr: increase(curve_tasks_ended_total{kind="backup",state=~"failed|refused"}[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: 'A backup has failed on {{ $labels.instance }}'

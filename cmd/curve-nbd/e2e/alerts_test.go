@@ -156,3 +156,7 @@ func TestAlertsForCertificateNearItsEnd(t *testing.T) {
 	c.must("cluster", "start")
 	c.scrapeWithPrometheus().await(`ALERTS{alertname="CurveCertificateExpiring",state="expiring"}`)
 }
+
+func TestAlertRulesInVirtualTime(t *testing.T) {
+	runTool(t, "promtool", "test", "rules", "testdata/alerts_test.yml")
+}

@@ -152,6 +152,12 @@ func TestPageShowsTheWholeClusterThroughFaults(t *testing.T) {
 	b.tour("away")
 	c.must("cluster", "start", "mds1")
 	b.shows("h1", "Healthy")
+
+	g.eventually("the MDS knows both gateways", func() bool { return strings.Count(c.must("gateway", "list"), "online") == 2 })
+	must(t, busy.cmd.Process.Kill())
+	busy.wait()
+	b.shows("h1", "the gateway on")
+	b.shows("#below", "gateway down")
 }
 
 func TestPageFindsOneOfManyVolumes(t *testing.T) {

@@ -80,6 +80,8 @@ func TestEventsCoverFilesImportsAndExpiry(t *testing.T) {
 	g.must("volume", "export", "new", dir+"/disk")
 	g.must("volume", "import", dir+"/disk", "new", "--overwrite")
 	has("volume import new overwrite", "--volume=new")
+	g.cli("backup", "create", "new", "--to", "nas")
+	has("backup refused new", "--volume=/new")
 	g.must("backup", "target", "add", "nas", t.TempDir())
 	schedule := strings.Fields("volume schedule set new --every 1h --keep-last 1 --to nas")
 	g.must(schedule...)

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/handover"
@@ -144,16 +146,17 @@ func (c *GatewayConfig) start(ctx context.Context, s *server) error {
 
 // gatewayParts connects the parts of a gateway, and sets the order in which they start and stop.
 type gatewayParts struct {
-	config    *GatewayConfig
-	store     *store.Store
-	successor *handover.Successor
-	gw        *gateway.Gateway
-	nbd       *nbd.Server
-	devices   *devices
-	tasks     tasks
-	tls       nbdTLS
-	monitor   *monitor.Monitor
-	events    *events.Writer
+	config         *GatewayConfig
+	store          *store.Store
+	successor      *handover.Successor
+	gw             *gateway.Gateway
+	nbd            *nbd.Server
+	devices        *devices
+	tasks          tasks
+	tls            nbdTLS
+	monitor        *monitor.Monitor
+	backupsRefused prometheus.Counter
+	events         *events.Writer
 }
 
 // openExports starts the exports that all front ends share.

@@ -83,11 +83,12 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	server := mds.NewServerOf(member.Cluster(), terms.Current)
 	pb.RegisterMembersServer(server, member.Service())
 	pb.RegisterRatesServer(server, rates.NewSampler())
-	pb.RegisterRosterServer(server, roster.NewService())
+	gateways := roster.NewService()
+	pb.RegisterRosterServer(server, gateways)
 	pb.RegisterDiagnosticsServer(server, diagnosticsService{server: s})
 	journal := events.NewWriter(func(ctx context.Context) (backend.RecordStore, error) { return terms.Current(ctx) }, certs.HostName(), s.log)
 	s.keepRunning("events", journal.Run)
-	watcher := &clusterwatch.Watcher{Current: terms.Current, Addresses: member.Addresses, Links: links, Events: journal}
+	watcher := &clusterwatch.Watcher{Current: terms.Current, Addresses: member.Addresses, Links: links, Events: journal, Roster: gateways}
 	server.Intercept(watcher.Audit)
 	s.run("mds", clients, server.Serve, server.Shutdown)
 	s.running.push("leadership", closeTimeout, func(ctx context.Context) error {

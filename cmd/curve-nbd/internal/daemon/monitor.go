@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/rates"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
 // startMonitor starts the views and the audit log of a gateway.
@@ -46,6 +47,10 @@ func (p *gatewayParts) audit(ctx context.Context, req any, info *grpc.UnaryServe
 	reply, err := p.events.Audit(events.GatewayCalls, events.LocalCaller)(ctx, req, info, handler)
 	if err == nil {
 		p.monitor.Changed(info.FullMethod, reply)
+	} else if backup, ok := req.(*controlpb.CreateBackupRequest); ok { // no task will report this failure
+		p.backupsRefused.Inc()
+		who, _ := events.LocalCaller(ctx)
+		p.events.Add(events.Event{Source: events.Person, Who: who, Action: "backup refused", Subject: backup.GetVolumeOrSnapshot()})
 	}
 	return reply, err
 }

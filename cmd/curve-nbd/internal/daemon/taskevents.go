@@ -21,6 +21,7 @@ func (p *gatewayParts) taskEnded(s *server) func(context.Context, task.Task) {
 	const kindBackup = "backup"
 	ended := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "curve_tasks_ended_total", Help: "Tasks that have ended on this gateway."}, []string{"kind", "state"})
 	ended.WithLabelValues(kindBackup, string(task.Failed)) // an alert must see its first rise
+	p.backupsRefused = ended.WithLabelValues(kindBackup, "refused")
 	s.metrics.MustRegister(ended)
 	return func(ctx context.Context, t task.Task) {
 		ended.WithLabelValues(t.Kind, string(t.State)).Inc()

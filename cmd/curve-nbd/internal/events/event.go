@@ -65,7 +65,7 @@ type Filter struct {
 
 func (e *Event) concerns(volume string) bool {
 	names := func(text string) bool {
-		rest, ok := strings.CutPrefix(text, volume)
+		rest, ok := strings.CutPrefix(strings.TrimPrefix(text, "/"), strings.TrimPrefix(volume, "/"))
 		return ok && (rest == "" || strings.ContainsAny(rest[:1], "@ ,"))
 	}
 	for _, label := range []string{"new name ", "source ", "unit "} {

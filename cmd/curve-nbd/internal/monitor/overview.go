@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
 	"github.com/opencurve/curve-nbd/gateway/api"
 )
 
@@ -15,16 +16,18 @@ const maxBusiest = 5
 
 func (m *Monitor) overview() Overview {
 	var (
-		health  loaded[api.Health]
-		cluster loaded[topology.Status]
-		volumes loaded[catalog]
-		usage   []Usage
-		asking  sync.WaitGroup
+		health   loaded[api.Health]
+		cluster  loaded[topology.Status]
+		volumes  loaded[catalog]
+		usage    []Usage
+		gateways []roster.Gateway
+		asking   sync.WaitGroup
 	)
 	asking.Go(func() { health = m.health.get() })
 	asking.Go(func() { cluster = m.cluster.get() })
 	asking.Go(func() { volumes = m.catalog.get() })
 	asking.Go(func() { usage = m.usage.get().value })
+	asking.Go(func() { gateways = m.gateways.get().value })
 	load := m.loads.get().value
 	asking.Wait()
 	o := Overview{
@@ -38,7 +41,7 @@ func (m *Monitor) overview() Overview {
 		}
 	}
 	if cluster.err == nil {
-		o.Problems = append(append(o.Problems, cluster.value.Problems...), lateServers(cluster.value)...)
+		o.Problems = append(o.Problems, slices.Concat(cluster.value.Problems, lateServers(cluster.value), lostGateways(gateways))...)
 	}
 	o.Problems = append(o.Problems, gatewayProblems(health.value, load)...)
 	o.Warnings = append(o.Warnings, slices.Compact(slices.Sorted(slices.Values(slices.Concat(health.value.Warnings, cluster.value.Warnings))))...)
@@ -76,6 +79,20 @@ func lateServers(s topology.Status) (found []topology.Problem) {
 			found = append(found, topology.Problem{
 				What: fmt.Sprintf("chunkserver %s has missed heartbeats", c.ID), Means: "it may be down; other replicas take over its copysets",
 				Do: "check its process, and the network to " + c.Address,
+			})
+		}
+	}
+	return found
+}
+
+// lostGateways lists the gateways that went silent within the last hour while they had open volumes. After that they
+// may be gone on purpose.
+func lostGateways(gateways []roster.Gateway) (found []topology.Problem) {
+	for _, g := range gateways {
+		if g.State == roster.Down && g.OpenVolumes > 0 && g.SeenAt > timeText(time.Now().Add(-time.Hour)) {
+			found = append(found, topology.Problem{
+				What: "the gateway on " + g.Host + " is down", Since: g.SeenAt,
+				Means: "the clients of " + counted(int(g.OpenVolumes), "volume") + " have lost it", Do: "start it again; `curve-nbd gateway list` shows which it is",
 			})
 		}
 	}

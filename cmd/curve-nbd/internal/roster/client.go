@@ -57,6 +57,12 @@ func List(ctx context.Context, links *identity.Links, mds []string) ([]Gateway, 
 	return merge(slices.Concat(answers...)), err
 }
 
+// Known is List for the service of this process.
+func Known(ctx context.Context, service pb.RosterServer) []Gateway {
+	list, _ := service.ListGateways(ctx, &pb.ListGatewaysRequest{}) // it reads its memory
+	return merge(list.GetGateways())
+}
+
 // merge keeps the newest announcement of each gateway.
 func merge(all []*pb.Announcement) []Gateway {
 	slices.SortFunc(all, func(a, b *pb.Announcement) int {

@@ -55,7 +55,7 @@ func collect(ctx context.Context, parts []part) (missing []string) {
 	reading.Wait()
 	byReason := map[string][]string{}
 	for _, p := range parts {
-		if p.err != nil {
+		if p.err != nil && !errors.Is(p.err, backend.ErrNotSupported) {
 			byReason[p.err.Error()] = append(byReason[p.err.Error()], p.name)
 		}
 	}

@@ -27,7 +27,7 @@ func (m *model) View() tea.View {
 	m.scroll = min(m.scroll, max(len(l.rows)-room, 0))
 	l.rows = l.rows[m.scroll:min(m.scroll+room, len(l.rows))]
 	for _, row := range l.rows {
-		row[0].text = text.Snip(row[0].text, max(m.width/2, 8), "…")
+		row[0].text = text.Snip(row[0].text, max(m.width-66, 16), "…")
 	}
 	v := tea.NewView(head + "\n" + render.Draw(l, 0) + strings.Repeat("\n", room-len(l.rows)+1) + keys)
 	v.AltScreen = true

@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
 )
 
 const (
@@ -106,5 +107,22 @@ func copysetChanges(was, is topology.Summary, moves string, now time.Time) (foun
 	default:
 		found = append(found, happened(now, "repair done", "", "all copysets are healthy"))
 	}
+	return found
+}
+
+// gatewayStates has the last state of each gateway, by owner.
+type gatewayStates map[string]string
+
+func (states *gatewayStates) update(gateways []roster.Gateway, now time.Time) (found []events.Event) {
+	next := gatewayStates{}
+	for _, g := range gateways {
+		next[g.Owner] = g.State
+		if was := (*states)[g.Owner]; was == roster.Online && g.State == roster.Down {
+			found = append(found, happened(now, "gateway down", g.Host, g.Owner))
+		} else if was == roster.Down && g.State == roster.Online {
+			found = append(found, happened(now, "gateway back", g.Host, g.Owner))
+		}
+	}
+	*states = next
 	return found
 }

@@ -14,8 +14,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/mds"
+	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
 )
 
 const (
@@ -31,6 +33,7 @@ type Watcher struct {
 	Addresses func() []string
 	Links     *identity.Links
 	Events    *events.Writer
+	Roster    pb.RosterServer
 
 	// These are nil unless this MDS leads.
 	status       atomic.Pointer[topology.Status]
@@ -63,6 +66,7 @@ func (w *Watcher) watchTerm(ctx context.Context, m *mds.MDS, former string) {
 
 	began, witnessed := time.Now(), false
 	var before topology.Status
+	gateways := gatewayStates{}
 	for range await.NowAndTicks(ctx, lookEvery) {
 		if current, _ := w.Current(ctx); current != m {
 			return
@@ -77,7 +81,7 @@ func (w *Watcher) watchTerm(ctx context.Context, m *mds.MDS, former string) {
 				w.Events.Add(happened(began, "mds elected", leaderOf(after), "it takes over from "+former))
 				former = ""
 			}
-			for _, e := range changes(&before, after, time.Now()) {
+			for _, e := range append(changes(&before, after, time.Now()), gateways.update(roster.Known(ctx, w.Roster), time.Now())...) {
 				w.Events.Add(e)
 			}
 		}
