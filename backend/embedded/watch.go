@@ -98,3 +98,11 @@ func (b *Backend) Room() int64 {
 	}
 	return b.reserve.Room()
 }
+
+// ChecksumErrors counts the reads that have found damage since Open.
+func (b *Backend) ChecksumErrors() int64 {
+	if s, ok := b.chunks.(*chunkstore.Store); ok {
+		return s.Stats().ChecksumErrors
+	}
+	return 0
+}

@@ -132,7 +132,7 @@ var mayImport = map[string][]string{
 	internal + "doctor":      {"backend/...", internal + "endpoint", internal + "mounts", internal + "plain", internal + "roster"},
 	internal + "member":      {"backend/...", "gateway/control/...", internal + "admin", internal + "certs", internal + "doctor", internal + "endpoint", internal + "mounts", internal + "plain", internal + "usage"},
 
-	internal + "events":  {"backend", "backend/records", internal + "plain"},
+	internal + "events":  {"backend", "backend/pb", "backend/records", internal + "plain"},
 	internal + "rates":   {"backend", "backend/identity", "backend/pb", "gateway", internal + "endpoint"},
 	internal + "monitor": {"backend/...", "gateway/...", internal + "admin", internal + "events", internal + "rates", internal + "roster", internal + "store"},
 	internal + "web":     {"backend", "backend/identity", internal + "endpoint"},

@@ -1,7 +1,9 @@
 package e2e
 
 import (
+	"bytes"
 	"fmt"
+	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -89,4 +91,24 @@ func TestEventsCoverFilesImportsAndExpiry(t *testing.T) {
 	g.must("volume", "schedule", "rm", "new", "--to", "nas")
 	g.must(schedule...) // a new schedule has its first turn at once
 	has("backup rm new expired", "--volume=new")
+}
+
+func TestDamageOnOneMachineOutlastsItsClient(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	g := serve(t, nil, "--data-dir", dir)
+	g.must("volume", "create", "v", "--size", "1M")
+	runTool(t, "qemu-io", "-f", "raw", "-c", "write -P 65 0 1M", "nbd+unix:///v?socket="+strings.TrimPrefix(g.address("nbd"), "unix:"))
+	g.stop()
+	for _, path := range strings.Fields(finish(t, exec.Command("grep", "-rl", "AAAAAAAA", dir+"/chunks")).stdout) {
+		data, err := os.ReadFile(path)
+		must(t, err)
+		must(t, os.WriteFile(path, bytes.Replace(data, []byte("AAAAAAAA"), []byte("BBBBBBBB"), 1), 0o600))
+	}
+	g = serve(t, nil, "--data-dir", dir, "--http-listen", "127.0.0.1:0")
+	g.cli("volume", "export", "v", t.TempDir()+"/disk")
+	g.eventually("no event", func() bool { return strings.Contains(g.must("events"), "damage") })
+	if o := finish(t, exec.Command("curl", "-s", "--noproxy", "*", "http://"+g.address("http")+"/api/v1/overview")); !strings.Contains(o.stdout, "a read has found damaged data") {
+		t.Errorf("%+v", o)
+	}
 }

@@ -25,11 +25,11 @@ func (p *gatewayParts) startMonitor(s *server) {
 	if p.store.Cluster != nil {
 		reporter.MDS = p.store.Cluster.Addresses
 	}
+	p.events = events.NewWriter(func(context.Context) (backend.RecordStore, error) { return p.store.Meta, nil }, reporter.Host, s.log)
 	p.monitor = monitor.New(monitor.Options{
-		Gateway: p.gw, Store: p.store, Rates: reporter, Control: p.config.Control, Version: p.config.Version, StallAfter: DefaultStallAfter,
+		Gateway: p.gw, Store: p.store, Rates: reporter, Events: p.events, Control: p.config.Control, Version: p.config.Version, StallAfter: DefaultStallAfter,
 	})
 	s.running.pushClose("monitor", p.monitor.Close)
-	p.events = events.NewWriter(func(context.Context) (backend.RecordStore, error) { return p.store.Meta, nil }, reporter.Host, s.log)
 	s.keepRunning("events", p.events.Run)
 	s.metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "curve_schedules_failing", Help: "Schedules whose last turn has failed."},
 		func() float64 { return float64(len(p.tasks.troubles())) }))

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 )
 
@@ -78,6 +79,9 @@ func (w *Writer) Audit(calls map[string]Call, caller func(context.Context) (who,
 			subjects := []string{""}
 			if f := m.Descriptor().Fields().ByName(call.Subject); f != nil {
 				subjects = texts(m, f)
+			}
+			if v, ok := reply.(*pb.Volume); ok && call.Subject == "id_or_name" {
+				subjects = []string{string(v.GetName())}
 			}
 			for _, e.Subject = range subjects {
 				w.Add(e)

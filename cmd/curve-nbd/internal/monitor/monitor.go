@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -33,6 +34,7 @@ type Options struct {
 	Gateway *gateway.Gateway
 	Store   *store.Store
 	Rates   *rates.Reporter
+	Events  *events.Writer
 	// Control is the gateway's own control socket, which gives the answers that commands print.
 	Control    string
 	Version    string
@@ -57,6 +59,8 @@ type Monitor struct {
 	events   *cache[events.Log]
 	sizes    sizes
 	promise  promise
+
+	damagedAt atomic.Pointer[time.Time]
 }
 
 // New starts a Monitor, which runs until Close.
@@ -71,6 +75,9 @@ func New(o Options) *Monitor {
 	m.spawn(func(ctx context.Context) { o.Rates.Run(ctx, o.Gateway) })
 	m.spawn(func(ctx context.Context) { m.sizes.measure(ctx, o.Gateway.Usage) })
 	m.spawn(m.recordUsage)
+	if o.Store.Local != nil {
+		m.spawn(m.watchDamage)
+	}
 	return m
 }
 

@@ -53,6 +53,7 @@ func (m *Monitor) overview() Overview {
 	if m.Store.Cluster != nil {
 		o.noteFailure(cluster.at, cluster.err)
 	}
+	o.noteDisks(m.damagedAt.Load())
 	if outage := outageOf(cluster, load); outage != "" {
 		o.noteOutage(outage)
 		return o
