@@ -18,7 +18,8 @@ import (
 const (
 	modulePath = "github.com/opencurve/curve-nbd"
 	internal   = "cmd/curve-nbd/internal/"
-	waits      = "backend/await" // every package may import it
+	waits      = "backend/await"    // every package may import it
+	texts      = "backend/textfile" // likewise
 )
 
 // mayImport says which of our packages each of our packages may import: always
@@ -54,6 +55,7 @@ var mayImport = map[string][]string{
 	"backend/memory":              {"backend"},
 	"backend/socket":              {},
 	"backend/records":             {"backend"},
+	"backend/textfile":            {"backend"},
 	"backend/await":               {},
 	"backend/internal/each":       {},
 	"backend/mds/internal/txn":    {"backend/mds/store"},
@@ -287,7 +289,7 @@ func checkImport(from, imported string, allowed []string) string {
 	switch {
 	case ours && matchesAny(to, testsOnly) && !matchesAny(from, testsOnly):
 		return "only tests may import " + to + ": " + from + " does"
-	case ours && to != waits && !matchesAny(to, allowed):
+	case ours && to != waits && to != texts && !matchesAny(to, allowed):
 		return fmt.Sprintf("%s must not import %s: it may import %s", from, to, strings.Join(allowed, ", "))
 	case imported == "testing" && !matchesAny(from, testsOnly):
 		return forbidden + " in production code"
