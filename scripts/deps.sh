@@ -44,6 +44,7 @@ needs_test=(
   zsh:zsh
   fish:fish
   groff:groff-base
+  openssl:openssl
 )
 needs_qemu=( # the guest that boots from a unit, beside what test needs
   qemu-system-x86_64:qemu-system-x86

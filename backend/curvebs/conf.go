@@ -1,13 +1,12 @@
 package curvebs
 
 import (
-	"bytes"
 	"fmt"
-	"io"
 	"os"
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/textfile"
 )
 
 // Bounds of the files that are read. Curve's own client.conf has 7 KiB.
@@ -58,8 +57,8 @@ func ReadPassword(path string) (string, error) {
 	return password, nil
 }
 
-// readText reads a text file without its byte order mark.
-func readText(path string, limit int64) (string, os.FileMode, error) {
+// readText returns the text and the mode of a file.
+func readText(path string, limit int) (string, os.FileMode, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return "", 0, err
@@ -69,14 +68,6 @@ func readText(path string, limit int64) (string, os.FileMode, error) {
 	if err != nil {
 		return "", 0, err
 	}
-	data, err := io.ReadAll(io.LimitReader(f, limit+1))
-	switch {
-	case err != nil:
-		return "", 0, err
-	case int64(len(data)) > limit:
-		return "", 0, fmt.Errorf("%w: %s has more than %d bytes: is it the right file?", backend.ErrInvalid, path, limit)
-	case bytes.IndexByte(data, 0) >= 0:
-		return "", 0, fmt.Errorf("%w: %s is not UTF-8 text: if it is UTF-16, save it as UTF-8", backend.ErrInvalid, path)
-	}
-	return strings.TrimPrefix(string(data), "\uFEFF"), info.Mode(), nil
+	text, err := textfile.ReadFrom(f, path, limit)
+	return text, info.Mode(), err
 }

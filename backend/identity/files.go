@@ -11,12 +11,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/textfile"
 )
 
 // Files of a directory.
@@ -144,6 +146,9 @@ func readFile(path string) ([]byte, error) {
 		return nil, disk.Error("look for "+path, err)
 	}
 	text, err := os.ReadFile(path)
+	if decoded := textfile.Decode(text); utf8.ValidString(decoded) { // DER is not
+		text = []byte(decoded)
+	}
 	return text, disk.Error("read "+path, err)
 }
 
@@ -213,7 +218,7 @@ func parseCertificates(text []byte) (all []*x509.Certificate, err error) {
 		all = append(all, c)
 	}
 	if len(all) == 0 {
-		return nil, fmt.Errorf("%w: no certificate in it", backend.ErrInvalid)
+		return nil, fmt.Errorf("%w: no certificate in it: it must be PEM; convert DER with `openssl x509 -inform der`", backend.ErrInvalid)
 	}
 	return all, nil
 }

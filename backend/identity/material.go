@@ -23,10 +23,13 @@ func (m *material) setOwn(chain, keys []byte) error {
 	if err != nil {
 		return err
 	}
-	key := keyOf(parseKeys(keys), shown[0].PublicKey)
-	if key == nil {
-		return errors.New("the key beside it is not its own")
+	all := parseKeys(keys)
+	leaf := slices.IndexFunc(shown, func(c *x509.Certificate) bool { return keyOf(all, c.PublicKey) != nil })
+	if leaf < 0 {
+		return whyNoKey(keys)
 	}
+	shown = leafFirst(shown, leaf)
+	key := keyOf(all, shown[0].PublicKey)
 	m.own = tls.Certificate{Leaf: shown[0], PrivateKey: key}
 	for _, c := range shown {
 		m.own.Certificate = append(m.own.Certificate, c.Raw)
@@ -35,7 +38,37 @@ func (m *material) setOwn(chain, keys []byte) error {
 		return err
 	}
 	m.roots = poolOf(m.authorities)
-	return verify(shown, m.roots)
+	if m.name == (Name{}) && m.cluster() == "" { // the authority of the clients need not be the server's
+		_, err = shown[0].Verify(x509.VerifyOptions{Roots: poolOf(shown[:1]), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+	} else {
+		err = verify(shown, m.roots)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: check this machine's clock, or get a new certificate (a server of a cluster: with a new token)", err)
+	}
+	return nil
+}
+
+// leafFirst sorts a chain as TLS wants it: each certificate before its issuer.
+func leafFirst(rest []*x509.Certificate, leaf int) (sorted []*x509.Certificate) {
+	for i := leaf; i >= 0; {
+		last := rest[i]
+		sorted, rest = append(sorted, last), slices.Delete(rest, i, i+1)
+		i = slices.IndexFunc(rest, func(c *x509.Certificate) bool { return bytes.Equal(c.RawSubject, last.RawIssuer) })
+	}
+	return append(sorted, rest...)
+}
+
+func whyNoKey(keys []byte) error {
+	switch {
+	case bytes.Contains(keys, []byte("ENCRYPTED")):
+		return errors.New("its key is encrypted with a passphrase: decrypt it with `openssl pkey -in KEY -out PLAIN-KEY`")
+	case !bytes.Contains(keys, []byte("PRIVATE KEY-----")):
+		return errors.New("its key file has no key in PEM form: convert DER with `openssl pkey -inform der`, and PKCS #12 with `openssl pkcs12 -nodes`")
+	case len(parseKeys(keys)) == 0:
+		return errors.New("its key is damaged or of an unsupported type: use RSA (not RSA-PSS), ECDSA with a NIST curve, or Ed25519")
+	}
+	return errors.New("the key beside it is not its own: put the matching key there (a server of a cluster: join with a new token)")
 }
 
 func poolOf(certificates []*x509.Certificate) *x509.CertPool {

@@ -33,7 +33,7 @@ func parseRevocations(text []byte, authorities []*x509.Certificate) (lists []*x5
 // After the last list only comments may stand: anything else may be the start of a list that was cut off.
 func splitRevocations(text []byte) (encoded [][]byte, err error) {
 	for {
-		list, err := x509.ParseRevocationList(text)
+		list, err := parseList(text)
 		if err != nil {
 			break
 		}
@@ -51,19 +51,19 @@ func splitRevocations(text []byte) (encoded [][]byte, err error) {
 	// pem.Decode skips a damaged block without a word.
 	isBinary := func(b byte) bool { return b < ' ' && b != '\t' && b != '\r' && b != '\n' }
 	if len(encoded) == 0 || cutOff || bytes.Count(text, []byte("-BEGIN")) != blocks || bytes.Count(text, []byte("-END")) != blocks || slices.ContainsFunc(text, isBinary) {
-		err = fmt.Errorf("%w: it is empty, cut short, or has something that is no revocation list of version 2: write it again", backend.ErrInvalid)
+		err = fmt.Errorf("%w: it is empty, cut short, or has something that is no revocation list: write it again", backend.ErrInvalid)
 	}
 	return encoded, err
 }
 
 // parseRevoked reads one list in DER, which one of the authorities must have signed.
 func parseRevoked(der []byte, authorities []*x509.Certificate) (*x509.RevocationList, error) {
-	list, err := x509.ParseRevocationList(der)
+	list, err := parseList(der)
 	if err == nil && len(list.Raw) != len(der) {
 		err = errors.New("there are bytes after its end")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: it is no revocation list of version 2: %w", backend.ErrInvalid, err)
+		return nil, fmt.Errorf("%w: it is no revocation list: %w", backend.ErrInvalid, err)
 	}
 	for _, a := range authorities {
 		if list.CheckSignatureFrom(a) == nil {

@@ -90,9 +90,13 @@ func Open(dir string, o Options) (*Source, error) {
 
 // ForClients is for a server of NBD clients. Each connection gets what is in force when it begins.
 func (s *Source) ForClients() *tls.Config {
-	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		// nbd-client 3.24 speaks nothing newer.
 		config := s.current.Load().accepts(tls.VersionTLS12, []Role{Client})
+		// In TLS 1.3, Go does not list PKCS #1 signatures, and GnuTLS 3.7 then sends no certificate with an RSA key.
+		if s.current.Load().cluster() == "" && slices.Contains(hello.SupportedVersions, tls.VersionTLS12) {
+			config.MaxVersion = tls.VersionTLS12
+		}
 		config.VerifyConnection = func(state tls.ConnectionState) error {
 			if err := s.current.Load().checkChains(state.VerifiedChains); err != nil {
 				return err
@@ -228,7 +232,7 @@ func (s *Source) load() error {
 	maps.Copy(m.revoked, s.unstored)
 	if err := m.setOwn(chain, keys); err != nil {
 		name, _ := certificateFiles(s.opts.Role)
-		return fmt.Errorf("%w: %s: %w: check this machine's clock, or get a new certificate (a server of a cluster: with a new token)", backend.ErrInvalid, filepath.Join(s.dir, name), err)
+		return fmt.Errorf("%w: %s: %w", backend.ErrInvalid, filepath.Join(s.dir, name), err)
 	}
 	if now := s.current.Load(); s.member && now.name.Cluster != m.name.Cluster {
 		return fmt.Errorf("%w: %s has the authority of another cluster now: put the old files back", backend.ErrInvalid, s.dir)

@@ -228,10 +228,10 @@ func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem,
 	}
 	p = copysetProblem{
 		has: "has no leader", have: "have no leader", since: c.LeaderlessSince,
-		do: "wait for the election; if it lasts, see the logs of " + strings.Join(slices.Sorted(slices.Values(c.Peers)), ", "),
+		do: "wait for the election; if it lasts, their --peer-listen ports may not reach each other: run `curve-nbd doctor` on the machines of " + strings.Join(slices.Sorted(slices.Values(c.Peers)), ", "),
 	}
 	if lost := s.lost(c); lost.most() {
-		majority := fmt.Sprintf(" and no majority: %d of %d replicas count", lost.well, lost.votes)
+		majority := fmt.Sprintf(" and no majority: %d of %d replicas are available", lost.well, lost.votes)
 		p.has, p.have, p.do = p.has+majority, p.have+majority, lost.help()
 		if len(lost.damaged) > 0 {
 			p.means = "reads and writes wait; replicas that are damaged, or older than they were, have no say"

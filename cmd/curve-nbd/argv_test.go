@@ -66,7 +66,7 @@ func TestMistakesOnTheCommandLineAreNamed(t *testing.T) {
 		{"unknown subcommand", "volume lst", `Did you mean "list"?`},
 		{"command of a group, without it", "create pg", `Did you mean "volume create"?`},
 		{"command, behind a group", "volume map pg", `Did you mean "curve-nbd map"?`},
-		{"command by another name", "volume delete pg", `Did you mean "rm"?`},
+		{"command by another name", "volume del pg", `Did you mean "rm"?`},
 		{"command of a group by another name", "remove pg", `Did you mean "volume rm"?`},
 		{"unknown flag without a command", "--vresion", `unknown flag --vresion. Did you mean "--version"?`},
 		{"unknown flag", "volume create pg --sise 1G", `unknown flag --sise. Did you mean "--size"?`},
@@ -152,7 +152,7 @@ func TestCurvesFlags(t *testing.T) {
 		"map v --timeout 7200":                   "map --reattach-timeout=2h0m0s -- v",
 		"map v --timeout 10":                     "map --timeout=5s --reattach-timeout=10s -- v",
 		"map v --timeout 0":                      "map -- v",
-		"map v --timeout 7200s":                  "map --timeout=7200s -- v",
+		"map v --timeout 7200s":                  "map --timeout=2h0m0s -- v",
 	} {
 		got, err := cmdline.Tidy(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd "+line))
 		if err != nil || strings.Join(got[1:], " ") != want {

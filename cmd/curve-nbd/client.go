@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
@@ -94,7 +95,7 @@ func gatewayOf(ctx *cli.Context, flag string) admin.Gateway {
 }
 
 func notesOf(ctx *cli.Context) admin.Notes {
-	return func(line string) { fmt.Fprintln(ctx.App.ErrWriter, line) }
+	return func(line string) { say(ctx, "%s", line) }
 }
 
 // untilSignal returns a context that ends at the first signal to stop, so that the command
@@ -131,7 +132,7 @@ func showToPrograms(ctx *cli.Context, r render.Result) error {
 
 // say writes a line for the user to stderr.
 func say(ctx *cli.Context, format string, args ...any) {
-	fmt.Fprintf(ctx.App.ErrWriter, format+"\n", args...)
+	fmt.Fprintln(ctx.App.ErrWriter, plain.Message(fmt.Sprintf(format, args...)))
 }
 
 // report says what was done, unless it has failed. It returns err.

@@ -122,7 +122,8 @@ var mayImport = map[string][]string{
 	internal + "daemon/background":   {"backend/process", "gateway/control", internal + "admin", internal + "daemon/handover", internal + "daemon/systemd"},
 	internal + "plain":               {"backend"},
 	internal + "render":              {internal + "plain", internal + "usage"},
-	internal + "cmdline":             {internal + "curvetab", internal + "usage"},
+	internal + "cmdline":             {internal + "configfile", internal + "curvetab", internal + "plain", internal + "usage"},
+	internal + "configfile":          {internal + "usage"},
 	internal + "bench":               {"backend", "backend/embedded", "backend/memory", "gateway", "volume", internal + "plain"},
 	internal + "curvetab":            {"backend", "gateway/api", "gateway/control/controlpb", "nbd/device", "nbd/kernel", internal + "plain", internal + "usage"},
 
@@ -132,7 +133,7 @@ var mayImport = map[string][]string{
 	internal + "mounts":      {internal + "usage"},
 	internal + "roster":      {"backend", "backend/identity", "backend/pb", internal + "endpoint"},
 	internal + "doctor":      {"backend/...", internal + "endpoint", internal + "mounts", internal + "plain", internal + "roster"},
-	internal + "member":      {"backend/...", "gateway/control/...", internal + "admin", internal + "certs", internal + "doctor", internal + "endpoint", internal + "mounts", internal + "plain", internal + "usage"},
+	internal + "member":      {"backend/...", "gateway/control/...", internal + "admin", internal + "certs", internal + "configfile", internal + "doctor", internal + "endpoint", internal + "mounts", internal + "plain", internal + "usage"},
 
 	internal + "events":  {"backend", "backend/pb", "backend/records", internal + "plain"},
 	internal + "rates":   {"backend", "backend/identity", "backend/pb", "gateway", internal + "endpoint"},

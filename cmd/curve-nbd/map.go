@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -12,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/curvetab"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/systemd"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
@@ -116,7 +118,13 @@ func mapVolume(ctx *cli.Context) error {
 		if _, err := cmdline.Arguments(ctx); err != nil {
 			return err
 		}
-		return admin.MapAll(ctx.Context, g, o)
+		err := admin.MapAll(ctx.Context, g, o)
+		status := "All volumes of the table are mapped."
+		if err != nil {
+			status = "FAILED: " + plain.Name(strings.ReplaceAll(err.Error(), "\n", "; "))
+		}
+		systemd.Status(status)
+		return err
 	}
 	args, err := cmdline.Arguments(ctx, "VOLUME")
 	if err != nil {

@@ -10,11 +10,16 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/backend/mds"
+	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
+
+// maxOwner is the longest name that the MDS stores for the owner of a volume.
+const maxOwner = 255
 
 // storeOf reads the flags that select a backend, and refuses flags of different backends together.
 func storeOf(ctx *cli.Context) (c store.Config, err error) {
@@ -31,6 +36,8 @@ func storeOf(ctx *cli.Context) (c store.Config, err error) {
 	case err != nil:
 	case !c.HasCluster() && c.CurveBS == nil && (ctx.Bool("take-over") || ctx.IsSet("owner")):
 		err = usage.Errorf("--owner and --take-over are for a cluster: give --mds too; a data directory has one gateway anyway")
+	case len(c.Owner) > maxOwner || plain.Name(c.Owner) != c.Owner:
+		err = usage.Errorf("--owner %.40q: use at most %d bytes of printable text", c.Owner, maxOwner)
 	case !c.HasCluster():
 		c.MaxOpenChunks, err = maxOpenChunks(ctx)
 	case c.Memory:
@@ -117,6 +124,9 @@ func curveOptions(ctx *cli.Context) (o *curvebs.Options, err error) {
 	if passwordFile != "" {
 		if o.Password, err = curvebs.ReadPassword(passwordFile); err != nil {
 			return o, usage.Errorf("--curve-password-file: %v", err)
+		}
+		if doubt := textfile.Doubt(o.Password); doubt != "" {
+			say(ctx, "warning: the password in %s %s, which counts as part of it", passwordFile, doubt)
 		}
 	}
 	return o, nil

@@ -37,7 +37,7 @@ func settingsSeen(t *testing.T, args ...string) (seen map[string]string, listen 
 	}
 	argv, err := cmdline.Tidy(app, append([]string{"curve-nbd", "serve"}, args...))
 	if err != nil {
-		t.Fatal(err)
+		return nil, nil, err
 	}
 	return seen, listen, app.Run(argv)
 }

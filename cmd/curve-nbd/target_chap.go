@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 	"golang.org/x/term"
 
+	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
@@ -54,7 +56,7 @@ func chapSetCommand() *cli.Command {
 		ArgsUsage: "IQN|--discovery",
 		Args:      true,
 		Description: `Reads the secret from a file, or with - from stdin; a terminal does not show it. It never
-stands on the command line, which others can see. One newline at its end is dropped.
+stands on the command line, which others can see. Empty lines are dropped.
 Initiators that are logged in stay logged in, and need the new secret at the next login.
 
 With --initiator, only that one can log in as the user. Else any host that has a secret can claim
@@ -176,14 +178,18 @@ func readSecret(ctx *cli.Context, path string) ([]byte, error) {
 			say(ctx, "warning: others may read %s (mode %#o): chmod 600 it", path, info.Mode().Perm())
 		}
 	}
-	text, err := io.ReadAll(io.LimitReader(in, maxSecretFile+1))
+	raw, err := io.ReadAll(io.LimitReader(in, maxSecretFile+1))
 	if err != nil {
 		return nil, usage.Errorf("--secret-file: read %s: %v", name, err)
 	}
-	if len(text) > maxSecretFile {
+	if len(raw) > maxSecretFile {
 		return nil, usage.Errorf("--secret-file: %s has more than %d bytes: is it the right file?", name, maxSecretFile)
 	}
-	return checkSecret(bytes.TrimSuffix(bytes.TrimSuffix(text, []byte("\n")), []byte("\r")), name)
+	secret := strings.Trim(textfile.Decode(raw), "\n") // a secret may be binary, so nothing is refused as no text
+	if doubt := textfile.Doubt(secret); doubt != "" {
+		say(ctx, "warning: the secret in %s %s, which initiators must then give too: if that is not meant, correct the file and repeat this", name, doubt)
+	}
+	return checkSecret([]byte(secret), name)
 }
 
 // typedSecret reads a secret from a terminal, which does not show it.
@@ -202,7 +208,7 @@ func checkSecret(secret []byte, name string) ([]byte, error) {
 	case len(secret) == 0:
 		return nil, usage.Errorf("--secret-file: %s is empty", name)
 	case bytes.ContainsAny(secret, "\r\n"):
-		return nil, usage.Errorf("--secret-file: %s has more than one line: give the secret alone", name)
+		return nil, usage.Errorf("--secret-file: %s has more than one line: give the secret alone, without comments", name)
 	}
 	return secret, nil
 }

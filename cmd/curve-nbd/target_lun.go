@@ -193,6 +193,7 @@ iscsiadm -m session --rescan.
 		Flags:        resultFlags(),
 		BashComplete: afterTarget(completeUnits),
 		Action: func(ctx *cli.Context) error {
+			doubtSize(ctx, ctx.Args().Get(2))
 			size, err := plain.ParseSize("size", ctx.Args().Get(2))
 			if err != nil {
 				return err

@@ -46,6 +46,7 @@ func resizeVolume(ctx *cli.Context) error {
 	text := ctx.String("size")
 	if len(args) == 2 {
 		text = args[1]
+		doubtSize(ctx, text)
 	}
 	size, err := plain.ParseSize("size", text)
 	if err != nil {

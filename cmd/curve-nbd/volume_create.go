@@ -15,7 +15,7 @@ func volumeCreateCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "create",
 		Usage:     "create an empty volume",
-		ArgsUsage: "NAME",
+		ArgsUsage: "NAME [SIZE]",
 		Description: `Creates a volume of --size bytes. Sizes are 512M, 10G, 10GiB, 1.5T or bytes;
 units are powers of 1024 (10G is 10 GiB).
 
@@ -24,11 +24,11 @@ the volume; NBD clients may use any offset and length. A partition table fits on
 size only: disk images, boot loaders and most initiators expect 512.
 
    curve-nbd volume create pg-data --size 10G
-   curve-nbd volume create lake --size 10T --block-size 4096
+   curve-nbd volume create lake 10T --block-size 4096
    curve-nbd volume create logs --size 1T --stripe-unit 64K --stripe-count 4
    curve-nbd volume create noisy --size 100G --iops 5000 --bps 200M`,
 		Flags: slices.Concat([]cli.Flag{
-			&cli.StringFlag{Name: "size", Aliases: []string{"s"}, Usage: "`SIZE` of the volume (required)"},
+			&cli.StringFlag{Name: "size", Aliases: []string{"s"}, Usage: "`SIZE` of the volume, in place of the argument"},
 			&cli.StringFlag{Name: "block-size", Usage: "logical block of `512|4096` bytes", DefaultText: "512"},
 		}, settingFlags(), resultFlags()),
 		Action: createVolume,
@@ -50,6 +50,15 @@ func settingFlags() []cli.Flag {
 }
 
 func createVolume(ctx *cli.Context) error {
+	if size := ctx.Args().Get(1); ctx.NArg() > 1 {
+		if ctx.IsSet("size") {
+			return usage.Errorf("unexpected argument %q: give the size once", size)
+		}
+		doubtSize(ctx, size)
+		if err := ctx.Set("size", size); err != nil {
+			return err
+		}
+	}
 	if !ctx.IsSet("size") {
 		return usage.Errorf("missing flag --size: say how large the volume is, as in --size 10G")
 	}
@@ -62,6 +71,13 @@ func createVolume(ctx *cli.Context) error {
 		defer noteOverpromise(ctx)
 	}
 	return showOrFail(ctx, viewOf(v), err)
+}
+
+// doubtSize warns of an argument that seems to lack its unit.
+func doubtSize(ctx *cli.Context, text string) {
+	if doubt := plain.SizeDoubt(text); doubt != "" {
+		say(ctx, "warning: the size %q %s", text, doubt)
+	}
 }
 
 // volumeSpec reads the flags of a new volume. Whether the sizes go together, the gateway

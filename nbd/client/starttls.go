@@ -2,6 +2,8 @@ package client
 
 import (
 	"bufio"
+	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -11,6 +13,7 @@ import (
 	"path/filepath"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/textfile"
 )
 
 // StartTLS encrypts the connection. What was agreed on before is forgotten.
@@ -31,6 +34,8 @@ func (h *Handshake) StartTLS(ctx context.Context, config *tls.Config) error {
 	return nil
 }
 
+const maxCertificateFile = 4 << 20
+
 // encrypt does StartTLS with the target's certificates.
 func (t Target) encrypt(ctx context.Context, h *Handshake) error {
 	dir := t.Certificates
@@ -40,13 +45,19 @@ func (t Target) encrypt(ctx context.Context, h *Handshake) error {
 			dir = filepath.Join(home, ".pki", "libnbd")
 		}
 	}
-	own, err := tls.LoadX509KeyPair(filepath.Join(dir, "client-cert.pem"), filepath.Join(dir, "client-key.pem"))
-	if err != nil {
-		return fmt.Errorf("%w: the client's certificate: %w: name its directory in the URI (?tls-certificates=DIR)", backend.ErrInvalid, err)
+	var failed error
+	read := func(name string) []byte {
+		text, err := textfile.Read(filepath.Join(dir, name), maxCertificateFile)
+		failed = cmp.Or(failed, err)
+		return []byte(text)
 	}
-	trusted, err := os.ReadFile(filepath.Join(dir, "ca-cert.pem"))
-	if err != nil {
-		return fmt.Errorf("%w: %w", backend.ErrInvalid, err)
+	chain, key, trusted := read("client-cert.pem"), read("client-key.pem"), read("ca-cert.pem")
+	own, err := tls.X509KeyPair(chain, key)
+	if err != nil && bytes.Contains(key, []byte("ENCRYPTED")) {
+		return fmt.Errorf("%w: client-key.pem in %s is encrypted with a passphrase: decrypt it with `openssl pkey`", backend.ErrInvalid, dir)
+	}
+	if err = cmp.Or(failed, err); err != nil {
+		return fmt.Errorf("%w: the client's certificate: %w: name its directory in the URI (?tls-certificates=DIR)", backend.ErrInvalid, err)
 	}
 	host, _, err := net.SplitHostPort(t.Address)
 	if err != nil {

@@ -226,7 +226,7 @@ func (m *Member) promote() error {
 	}
 	if (voters+len(ready))%2 == 0 {
 		if len(ready) == 1 {
-			return fmt.Errorf("%w: %d MDS vote, and one more would make their number even: it gets its vote when another one joins", backend.ErrBusy, voters)
+			return fmt.Errorf("%w: the number of voting MDS stays odd, at %d, so this MDS is a standby without a vote: join one more MDS, and both get a vote", backend.ErrBusy, voters)
 		}
 		ready = ready[:len(ready)-1]
 	}

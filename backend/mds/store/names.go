@@ -3,6 +3,7 @@ package store
 import (
 	"fmt"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -42,7 +43,8 @@ func checkPath(path string) error {
 	}
 	for i := 0; i < len(path); i++ {
 		if !nameByte(path[i]) {
-			return fmt.Errorf("%q: byte %q at position %d: use letters, digits, '_', '-', '.', and '/' between directories", path, path[i:i+1], i)
+			_, size := utf8.DecodeRuneInString(path[i:])
+			return fmt.Errorf("%q: the character %q is not allowed: use the letters a-z and A-Z, digits, '_', '-', '.', and '/' between directories", path, path[i:i+size])
 		}
 	}
 	for i, element := range strings.Split(path, "/") {

@@ -176,8 +176,13 @@ func testUnitUnmaps(t *testing.T) {
 	}
 	wantGone(t, dev)
 	wantLink(t, "plain", "")
+	must(t, "sed", "-i", "1i a bad line", "/etc/curve/curvetab")
 	must(t, "systemctl", "start", mapUnit)
 	wantLink(t, "plain", dev)
+	if status := must(t, "systemctl", "show", "--property=StatusText", mapUnit); !strings.Contains(status, "FAILED") || !strings.Contains(status, "line 1") {
+		t.Errorf("the unit does not show the bad line: %s", status)
+	}
+	must(t, "sed", "-i", "1d", "/etc/curve/curvetab")
 	must(t, "e2fsck", "-fn", dev)
 	g.ok("unmap", "plain")
 }

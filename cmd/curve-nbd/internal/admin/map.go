@@ -95,7 +95,10 @@ func MapAll(ctx context.Context, g Gateway, o MapOptions) error {
 	if err != nil {
 		return err
 	}
-	entries := t.Entries()
+	return errors.Join(mapEntries(ctx, g, o, t.Entries()), t.BadLines)
+}
+
+func mapEntries(ctx context.Context, g Gateway, o MapOptions, entries []curvetab.Entry) error {
 	if len(entries) == 0 {
 		return nil
 	}

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -17,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
@@ -112,8 +112,8 @@ const maxTokenFile = 4096
 // ReadToken returns "" if there is none. Its errors do not repeat the flag, which may be most of a secret.
 func (c Config) ReadToken() (string, error) {
 	given := strings.TrimSpace(c.Token)
-	if given == "" || strings.HasPrefix(given, identity.TokenPrefix) {
-		return given, nil
+	if token := textfile.Value(given); given == "" || strings.HasPrefix(token, identity.TokenPrefix) {
+		return token, nil
 	}
 	file, err := os.Open(given)
 	if err != nil {
@@ -121,8 +121,8 @@ func (c Config) ReadToken() (string, error) {
 			identity.TokenPrefix, errors.Unwrap(err))
 	}
 	defer file.Close()
-	text, err := io.ReadAll(io.LimitReader(file, maxTokenFile))
-	return strings.TrimSpace(string(text)), err
+	text, err := textfile.ReadFrom(file, given, maxTokenFile)
+	return textfile.Value(text), err
 }
 
 // HostName is this machine's name, for others to read.

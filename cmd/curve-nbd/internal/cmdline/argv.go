@@ -73,7 +73,7 @@ func (l *commandLine) take(words []string) ([]string, error) {
 	case word == "help":
 		l.help = true
 	default:
-		i := slices.IndexFunc(l.subcommands(), func(c *cli.Command) bool { return c.HasName(word) })
+		i := findCommand(l.subcommands(), word)
 		if i < 0 {
 			return nil, l.unknownCommand(word)
 		}
@@ -140,19 +140,26 @@ func (l *commandLine) tidy(program string) ([]string, error) {
 		// An alias of one command may be another flag elsewhere: --join.
 		name, _, _ := strings.Cut(strings.TrimLeft(f.name, "-"), "=")
 		i := slices.IndexFunc(own, func(o cli.Flag) bool { return slices.Contains(o.Names(), name) })
-		if i < 0 {
+		if words, ok := respell(l.path[len(l.path)-1], name); i < 0 && ok && f.bare {
+			out = append(out, words...)
+			continue
+		} else if i < 0 {
 			return nil, l.unknownFlag(f.name, own)
 		}
 		word := "--" + own[i].Names()[0]
 		if !f.bare {
-			word += "=" + f.value
+			value, err := readValue(l.app, own[i], word, f.value)
+			if err != nil {
+				return nil, err
+			}
+			word += "=" + value
 		}
 		out = append(out, word)
 	}
 	if len(l.args) > 0 {
 		out = append(append(out, "--"), l.args...)
 	}
-	return out, nil
+	return out, tidyEnvironment(l.app, own)
 }
 
 // runnable says whether the command so far does something without a subcommand:
@@ -232,6 +239,9 @@ func isNumber(word string) bool {
 	return rest != "" && (rest[0] >= '0' && rest[0] <= '9' || rest[0] == '.')
 }
 
+// maxArgument has room for a token or a signed URL.
+const maxArgument = 16 << 10
+
 // Arguments returns the arguments of a command that takes exactly the named
 // ones.
 func Arguments(ctx *cli.Context, names ...string) ([]string, error) {
@@ -243,6 +253,9 @@ func Arguments(ctx *cli.Context, names ...string) ([]string, error) {
 		return nil, usage.Errorf("unexpected argument %q; see %s --help", args[len(names)], ctx.Command.HelpName)
 	}
 	for i, arg := range args {
+		if len(arg) > maxArgument {
+			return nil, usage.Errorf("%s has %d bytes: give at most %d", names[i], len(arg), maxArgument)
+		}
 		if !utf8.ValidString(arg) { // what goes to a gateway as a string has to be
 			return nil, usage.Errorf("%s %q is not UTF-8", names[i], arg)
 		}

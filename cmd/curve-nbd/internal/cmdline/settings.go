@@ -4,16 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"os"
 	"slices"
 	"strings"
 
-	"github.com/goccy/go-yaml"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/configfile"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
@@ -22,12 +22,7 @@ import (
 // setting if it has an environment variable; cli reads that one, and
 // ApplySettings the file. The flag beats the variable beats the file.
 
-const (
-	defaultConfigFile = "/etc/curve/curve-nbd.yaml"
-	// maxConfigBytes is far above any real file and keeps a wrong path (a disk
-	// image, /dev/zero) from being read to its end.
-	maxConfigBytes = 1 << 20
-)
+const defaultConfigFile = "/etc/curve/curve-nbd.yaml"
 
 // Env names the environment variable of a setting.
 func Env(flag string) []string {
@@ -55,20 +50,23 @@ func ApplySettings(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	if file.Warning != "" {
+		warn(ctx.App, "%s", file.Warning)
+	}
 	known := settingsOf(ctx.App)
-	for _, key := range slices.Sorted(maps.Keys(file)) {
-		if !known[key] {
-			return usage.Errorf("%s: unknown key %q: the keys are %s", path, key, strings.Join(slices.Sorted(maps.Keys(known)), ", "))
+	for _, key := range slices.Sorted(maps.Keys(file.Values)) {
+		if known[key] == nil {
+			meant := nearest(SettingKey(strings.TrimPrefix(strings.TrimLeft(key, "-"), "CURVE_")), slices.Sorted(maps.Keys(known)))
+			return usage.Errorf("%s: unknown key %+.60q. %sThe keys are the flags of the servers with _ for -, such as data_dir", path, key, didYouMean(meant))
 		}
 	}
 	for _, f := range ctx.Command.Flags {
 		name := f.Names()[0]
-		value, given := file[SettingKey(name)]
-		if !given || !IsSetting(f) || ctx.IsSet(name) {
+		if _, given := file.Values[SettingKey(name)]; !given || !IsSetting(f) || ctx.IsSet(name) {
 			continue
 		}
-		if err := setFrom(ctx, name, value); err != nil {
-			return usage.Errorf("%s: key %s: %v", path, SettingKey(name), err)
+		if err := setFrom(ctx, f, file, path+": key "+SettingKey(name)); err != nil {
+			return err
 		}
 		ctx.Context = context.WithValue(ctx.Context, fromFile(name), true)
 	}
@@ -83,78 +81,91 @@ func FromFile(ctx *cli.Context, flag string) bool { return ctx.Context.Value(fro
 // Setting returns a setting for a command that does not have its flag; "" if it is not set, and
 // a list with commas.
 func Setting(ctx *cli.Context, flag string) string {
-	if value := os.Getenv(Env(flag)[0]); value != "" {
+	f, text := settingsOf(ctx.App)[SettingKey(flag)], os.Getenv(Env(flag)[0])
+	if text == "" {
+		file, _ := readConfig(ctx.String("config"), false) // ApplySettings has reported what is wrong
+		texts, _, _ := textsOf(f, file)
+		text = strings.Join(texts, ",")
+	}
+	if value, _, err := parseValue(f, text); err == nil {
 		return value
 	}
-	file, _ := readConfig(ctx.String("config"), false) // ApplySettings has reported what is wrong
-	values, isList := file[SettingKey(flag)].([]any)
-	if value := file[SettingKey(flag)]; !isList && value != nil {
-		values = []any{value}
-	}
-	var texts []string
-	for _, v := range values {
-		texts = append(texts, fmt.Sprint(v))
-	}
-	return strings.Join(texts, ",")
+	return text
 }
 
 // readConfig reads the file at path; without one there are no settings, unless
 // it was asked for by name.
-func readConfig(path string, required bool) (map[string]any, error) {
-	file, err := os.Open(path)
-	if errors.Is(err, fs.ErrNotExist) && !required {
-		return nil, nil
+func readConfig(path string, required bool) (configfile.File, error) {
+	text, err := configfile.Read(path)
+	if missing := errors.Is(err, fs.ErrNotExist); missing && required {
+		return configfile.File{}, usage.Errorf("configuration file: %v", err)
+	} else if err != nil && !missing {
+		return configfile.File{}, err
 	}
+	return configfile.Parse(path, text)
+}
+
+// setFrom gives a flag its value from the file.
+func setFrom(ctx *cli.Context, f cli.Flag, file configfile.File, where string) error {
+	texts, doubt, err := textsOf(f, file)
 	if err != nil {
-		return nil, usage.Errorf("configuration file: %v", err)
+		return usage.Errorf("%s: %v", where, err)
+	} else if doubt != "" {
+		warn(ctx.App, "%s: %s", where, doubt)
 	}
-	defer file.Close()
-	text, err := io.ReadAll(io.LimitReader(file, maxConfigBytes+1))
-	switch {
-	case err != nil:
-		return nil, usage.Errorf("configuration file: %v", err)
-	case len(text) > maxConfigBytes:
-		return nil, usage.Errorf("configuration file %s is larger than %d bytes: is it the right file?", path, maxConfigBytes)
-	}
-	return parseConfig(path, text)
-}
-
-func parseConfig(path string, text []byte) (map[string]any, error) {
-	var values map[string]any
-	if err := yaml.Unmarshal(text, &values); err != nil {
-		return nil, usage.Errorf("configuration file %s: want YAML lines like `data_dir: PATH`: %s",
-			path, strings.TrimSpace(yaml.FormatError(err, false, false)))
-	}
-	return values, nil
-}
-
-// setFrom gives a flag the value of a YAML node: a scalar, or a list of them.
-func setFrom(ctx *cli.Context, name string, value any) error {
-	values, isList := value.([]any)
-	if !isList {
-		values = []any{value}
-	}
-	for _, v := range values {
-		switch v.(type) {
-		case string, bool, int64, uint64, float64, int:
-		default:
-			return fmt.Errorf("want a text, a number, true or false, or a list of them; found %T", v)
-		}
-		if err := ctx.Set(name, fmt.Sprint(v)); err != nil {
+	for _, text := range texts {
+		value, err := readValue(ctx.App, f, where, text)
+		if err != nil {
 			return err
+		}
+		if err := ctx.Set(f.Names()[0], value); err != nil {
+			return usage.Errorf("%s: %v", where, err)
 		}
 	}
 	return nil
 }
 
+// textsOf returns the value of a setting in the file: a scalar, or a list of them.
+func textsOf(f cli.Flag, file configfile.File) (texts []string, doubt string, err error) {
+	key := SettingKey(f.Names()[0])
+	values, isList := file.Values[key].([]any)
+	if !isList {
+		values = []any{file.Values[key]}
+	}
+	for _, v := range values {
+		switch v.(type) {
+		case string, bool, int64, uint64, float64, int:
+			texts = append(texts, fmt.Sprint(v))
+		case nil:
+			return nil, "", errors.New("it has no value, which is also what ~ alone means in YAML: give one, or remove the line")
+		default:
+			return nil, "", errors.New("it has a nested value: give a text, a number, true or false, or a list of them")
+		}
+	}
+	if _, takesList := f.(*cli.StringSliceFlag); len(texts) > 1 && !takesList {
+		return texts, "it takes one value, so only the last of the list counts", nil
+	}
+	written, isNumber := file.Written[key]
+	if !isNumber || written == texts[0] {
+		return texts, "", nil
+	}
+	// A name, or a directory that exists, keeps the meaning that YAML gives it: volumes may depend on it.
+	_, missing := os.Lstat(texts[0])
+	_, _, noCount := plain.ParseCount(written)
+	if isPath(f) && errors.Is(missing, fs.ErrNotExist) || kindOf(f) == "N" && noCount == nil {
+		return []string{written}, "", nil
+	}
+	return texts, fmt.Sprintf("YAML reads %s as the number %s: write that, or use quotes", written, texts[0]), nil
+}
+
 // settingsOf is every key a configuration file may hold: all commands share
 // one file.
-func settingsOf(app *cli.App) map[string]bool {
-	keys := map[string]bool{}
+func settingsOf(app *cli.App) map[string]cli.Flag {
+	keys := map[string]cli.Flag{}
 	EachCommand(app.Commands, func(c *cli.Command) {
 		for _, f := range c.Flags {
 			if IsSetting(f) && f.Names()[0] != "config" {
-				keys[SettingKey(f.Names()[0])] = true
+				keys[SettingKey(f.Names()[0])] = f
 			}
 		}
 	})

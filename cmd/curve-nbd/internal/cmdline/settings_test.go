@@ -4,6 +4,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/configfile"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
@@ -12,10 +13,7 @@ func FuzzParseConfig(f *testing.F) {
 	f.Add([]byte("a: &a [*a]\n"))
 	f.Add([]byte("? {}\n: -\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		if len(text) > 4096 {
-			return // readConfig bounds the size; a slow parse of large input finds nothing new
-		}
-		if _, err := parseConfig("file", text); err != nil && !errors.Is(err, usage.Err) {
+		if _, err := configfile.Parse("file", string(text)); err != nil && !errors.Is(err, usage.Err) {
 			t.Fatalf("%q: %v is not a usage error", text, err)
 		}
 	})

@@ -17,6 +17,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -26,6 +27,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -33,7 +35,11 @@ import (
 )
 
 // Table is the table of the devices that are mapped at boot.
-type Table struct{ lines []Entry }
+type Table struct {
+	lines []Entry
+	// BadLines names the lines that were not understood, or is nil. They map nothing, and stay in the file.
+	BadLines error
+}
 
 // Entry is a line that maps a device. Comments and empty lines are entries with only a text.
 type Entry struct {
@@ -50,50 +56,65 @@ const DefaultPath = "/etc/curve/curvetab"
 
 // Read reads a table; one that is missing is empty.
 func Read(path string) (*Table, error) {
-	info, err := os.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return &Table{}, nil
-	}
-	if err != nil {
+	text, err := textfile.Read(path, maxTabBytes)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	if info.Size() > maxTabBytes {
-		return nil, fmt.Errorf("%w: %s has %d bytes, at most %d", backend.ErrInvalid, path, info.Size(), maxTabBytes)
-	}
-	b, err := os.ReadFile(path)
+	t, err := parseTab(text)
 	if err != nil {
-		return nil, err
-	}
-	t, err := parseTab(string(b))
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
+		t.BadLines = fmt.Errorf("%s: %w", path, err)
 	}
 	return t, nil
 }
 
+// maxReported bounds the bad lines that an error names.
+const maxReported = 10
+
+// parseTab always returns a table. The error names the bad lines, which the table keeps like comments.
 func parseTab(text string) (*Table, error) {
+	var bad []error
+	cancelled := map[string]int{} // by device: the lines before this index do not count
 	t := &Table{}
 	for i, line := range strings.Split(strings.TrimSuffix(text, "\n"), "\n") {
 		fields := tabFields(line)
+		for n, field := range fields[:min(len(fields), 4)] {
+			if bare := strings.Trim(field, `"'`); bare != "" && len(bare) == len(field)-2 && field[0] == field[len(field)-1] {
+				fields[n] = bare
+			}
+		}
 		switch {
 		case len(fields) == 0 || strings.HasPrefix(fields[0], "#"):
 			if text != "" {
 				t.lines = append(t.lines, Entry{text: line})
 			}
 		case fields[0] == "-" && len(fields) >= 2:
-			t.Remove(func(e Entry) bool { return e.Device == fields[1] })
-		case fields[0] == "+" && len(fields) >= 4:
+			cancelled[fields[1]] = len(t.lines)
+		case fields[0] == "+" && len(fields) >= 3 && fields[2][0] != '#':
+			if len(fields) == 3 || fields[3][0] == '#' || fields[3][0] == '/' {
+				fields = slices.Insert(fields, 3, "defaults")
+			}
 			t.lines = append(t.lines, Entry{
 				Device: fields[1], Image: plain.Unescape(fields[2]), options: fields[3], behind: strings.Join(fields[4:], "\t"),
 			})
 		default:
-			return nil, fmt.Errorf("%w: line %d: %q: write it as + DEVICE VOLUME OPTIONS", backend.ErrInvalid, i+1, line)
+			if t.lines = append(t.lines, Entry{text: line}); len(bad) < maxReported {
+				bad = append(bad, fmt.Errorf("%w: line %d: %.200q is skipped: write it as + DEVICE VOLUME OPTIONS", backend.ErrInvalid, i+1, line))
+			}
 		}
 	}
-	return t, nil
+	all := t.lines
+	t.lines = nil
+	for i, e := range all {
+		if i >= cancelled[e.Device] {
+			t.lines = append(t.lines, e)
+		}
+	}
+	return t, errors.Join(bad...)
 }
 
-func endsField(r rune) bool { return r == '\\' || unicode.IsSpace(r) || !unicode.IsGraphic(r) }
+func endsField(r rune) bool {
+	return strings.ContainsRune(`\"'#`, r) || unicode.IsSpace(r) || !unicode.IsGraphic(r)
+}
 
 // tabFields splits a line. Curve's tool puts tabs between fields, and writes a name with spaces as it is.
 func tabFields(line string) []string {
@@ -177,6 +198,9 @@ func Edit(path string, edit func(*Table)) error {
 	if err != nil {
 		return err
 	}
+	if t.BadLines != nil && len(t.Entries()) == 0 { // it may be another file altogether
+		return t.BadLines
+	}
 	before := t.String()
 	if edit(t); t.String() == before {
 		return nil
@@ -190,6 +214,9 @@ func (e Entry) Request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
 	if err != nil {
 		return nil, err
 	}
+	if e.behind != "" && (strings.HasSuffix(e.options, ",") || e.behind[0] == ',') { // read-only must not get lost
+		return nil, fmt.Errorf("%w: the options of %s have a space beside a comma: remove it", backend.ErrInvalid, e.Image)
+	}
 	req := &controlpb.MapVolumeRequest{Volume: image.Volume, Device: e.Device}
 	if image.IsCurves() {
 		req.Image = e.Image
@@ -197,8 +224,8 @@ func (e Entry) Request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
 	for _, option := range strings.Split(e.options, ",") {
 		name, value, _ := strings.Cut(option, "=")
 		switch name = strings.ReplaceAll(name, "_", "-"); name {
-		case "defaults", "try-netlink", "nebd-conf": // the last two mean nothing here
-		case "read-only":
+		case "", "rw", "defaults", "try-netlink", "nebd-conf": // the last two mean nothing here
+		case "read-only", "readonly", "ro":
 			req.ReadOnly = true
 		case "no-exclusive":
 			req.Shared = true
@@ -225,7 +252,7 @@ func (e Entry) Request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
 		case "reattach-timeout":
 			req.ReattachTimeoutNs, err = tabDuration(value)
 		default:
-			err = errors.New("there is no such option")
+			err = errors.New("there is no such option: use defaults, or read-only, no-exclusive, connections=N, block-size=N, timeout=D and reattach-timeout=D with commas and no spaces")
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%w: option %q of %s: %w", backend.ErrInvalid, option, e.Image, err)
@@ -239,7 +266,7 @@ func tabDuration(text string) (int64, error) {
 	if n, err := strconv.ParseInt(text, 10, 32); err == nil {
 		return n * int64(time.Second), nil
 	}
-	d, err := time.ParseDuration(text)
+	d, err := plain.ParseDuration(text)
 	return int64(d), err
 }
 

@@ -125,6 +125,10 @@ const DefaultMDS = "127.0.0.1:6700"
 
 // CheckMDS refuses what can be no address.
 func CheckMDS(addresses []string) error {
+	const most = 64
+	if len(addresses) > most {
+		return usage.Errorf("%d addresses of MDS: give at most %d", len(addresses), most)
+	}
 	for _, a := range addresses {
 		if strings.HasPrefix(a, identity.TokenPrefix) && !strings.Contains(a, ":") {
 			return usage.Errorf("a token stands where the address of an MDS belongs: give it with --token")

@@ -3,10 +3,8 @@ package member
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -15,11 +13,9 @@ import (
 	"github.com/google/renameio/v2"
 
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/configfile"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
-
-// maxSettings is far above any real file of settings.
-const maxSettings = 32 << 10
 
 // Marks in the gateway's settings, by which `cluster leave` finds what was changed.
 const (
@@ -27,32 +23,12 @@ const (
 	addedMark    = " # while this machine belongs to the cluster"
 )
 
-func readText(path string) (string, error) {
-	file, err := os.Open(path)
-	if err != nil {
-		return "", err
-	}
-	defer file.Close()
-	text, err := io.ReadAll(io.LimitReader(file, maxSettings+1))
-	if len(text) > maxSettings {
-		return "", usage.Errorf("%s is larger than %d bytes: is it the right file?", path, maxSettings)
-	}
-	return string(text), err
-}
-
 func readYAML(path string, into any) error {
-	text, err := readText(path)
+	text, err := configfile.Read(path)
 	if err != nil {
 		return err
 	}
-	return parseYAML(path, text, into)
-}
-
-func parseYAML(path, text string, into any) error {
-	if err := yaml.Unmarshal([]byte(text), into); err != nil {
-		return usage.Errorf("correct %s: %s", path, strings.TrimSpace(yaml.FormatError(err, false, false)))
-	}
-	return nil
+	return configfile.Unmarshal(path, text, into)
 }
 
 func writeYAML(path, comment string, value any) error {
@@ -82,7 +58,7 @@ type gatewaySettings struct {
 }
 
 func readGatewaySettings(path string) (gatewaySettings, error) {
-	text, err := readText(path)
+	text, err := configfile.Read(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return gatewaySettings{}, err
 	}
@@ -91,7 +67,7 @@ func readGatewaySettings(path string) (gatewaySettings, error) {
 
 func parseGatewaySettings(path, text string) (gatewaySettings, error) {
 	g := gatewaySettings{path: path, text: text}
-	err := parseYAML(path, text, &g.values)
+	err := configfile.Unmarshal(path, text, &g.values)
 	return g, err
 }
 

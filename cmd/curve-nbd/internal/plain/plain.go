@@ -1,4 +1,4 @@
-// Package plain converts names and sizes to and from text for people.
+// Package plain converts names, sizes, durations, paths and addresses to and from text for people.
 //
 // A name on CurveBS may have any character, and somebody else may have chosen it. What is not text is written
 // as \xNN, so that it can neither steer a terminal nor add a line to a table.

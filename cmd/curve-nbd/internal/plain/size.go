@@ -16,7 +16,10 @@ func ParseSize(what, text string) (int64, error) {
 	bad := func(why string) error {
 		return fmt.Errorf("%w: %s %q %s: give a size like 512M, 10G, 10GiB, 1.5T, or bytes", backend.ErrInvalid, what, text, why)
 	}
-	trimmed := strings.TrimSpace(text)
+	trimmed := strings.Join(strings.Fields(text), " ")
+	if strings.HasSuffix(strings.ToLower(trimmed), "i") { // as Kubernetes writes it
+		trimmed += "B"
+	}
 	// go-units answers -1 for both "cannot read" and "below zero".
 	if strings.HasPrefix(trimmed, "-") {
 		return 0, bad("is negative")
@@ -28,6 +31,8 @@ func ParseSize(what, text string) (int64, error) {
 		n, err = units.RAMInBytes(trimmed)
 	}
 	switch {
+	case strings.Contains(trimmed, ","):
+		return 0, bad("is not a size, as its comma may mark a fraction or thousands")
 	case err != nil || strings.ContainsAny(trimmed, "+eExX_"):
 		return 0, bad("is not a size")
 	case n < 0 || n > backend.MaxVolumeSize:
@@ -37,6 +42,16 @@ func ParseSize(what, text string) (int64, error) {
 		return 0, bad("is zero")
 	}
 	return n, nil
+}
+
+// SizeDoubt returns a warning for the size of a volume or a bandwidth that seems to lack its unit, or "".
+func SizeDoubt(text string) string {
+	text = strings.TrimSpace(text)
+	n, err := ParseSize("", text)
+	if err != nil || strings.Trim(text, "0123456789.") != "" || n >= 1<<20 {
+		return ""
+	}
+	return fmt.Sprintf("has no unit, so it counts bytes (%s): write %[2]sM or %[2]sG for more, or %dB", Size(n), text, n)
 }
 
 // Size is a size for people: 10GiB.

@@ -14,6 +14,7 @@ func TestSizes(t *testing.T) {
 		want int64
 	}{
 		{"1", 1},
+		{"10Gi", 10 << 30},
 		{"4096", 4096},
 		{"512M", 512 << 20},
 		{"10G", 10 << 30},
@@ -43,7 +44,6 @@ func TestBadSizesSayWhatIsWrong(t *testing.T) {
 		{"G", "not a size"},
 		{"ten", "not a size"},
 		{"10X", "not a size"},
-		{"10Gi", "not a size"},
 		{"10GG", "not a size"},
 		{"1e3", "not a size"},
 		{"0x10", "not a size"},

@@ -30,7 +30,7 @@ func StartProgress(w io.Writer, what string, size int64) *ProgressBar {
 		return b
 	}
 	b.tracker = &progress.Tracker{
-		Message: what, Total: max(size, 0), Units: progress.Units{Formatter: plain.Size},
+		Message: plain.Message(what), Total: max(size, 0), Units: progress.Units{Formatter: plain.Size},
 		AutoStopDisabled: true, // what is copied is still to be flushed
 	}
 	b.writer = progress.NewWriter()
@@ -76,7 +76,7 @@ func (b *ProgressBar) Set(position, total int64) {
 
 // Say prints a line, above the bar if there is one.
 func (b *ProgressBar) Say(line string) {
-	if b.writer != nil {
+	if line = plain.Message(line); b.writer != nil {
 		b.writer.Log("%s", line)
 	} else {
 		fmt.Fprintln(b.out, line)

@@ -34,6 +34,11 @@ func (s *Service) Ready() { s.notify(daemon.SdNotifyReady) }
 // Stopping says that the service has begun to stop.
 func (s *Service) Stopping() { s.notify(daemon.SdNotifyStopping) }
 
+// Status sets the line that `systemctl status` shows for the unit of a command.
+func Status(line string) {
+	_, _ = daemon.SdNotify(false, fmt.Sprintf("STATUS=%.900s", line)) // the journal has the error too
+}
+
 func (s *Service) notify(state string) {
 	if s == nil {
 		return
