@@ -97,6 +97,11 @@ func (g *Gateway) SetQoS(ctx context.Context, name string, qos backend.QoS) (bac
 		return v, err
 	}
 	g.log.Info("volume limited", "volume", v.Name, "iops", qos.IOPS, "bytes_per_second", qos.BPS)
+	for _, e := range g.allExports() { // a backup reads a snapshot
+		if strings.HasPrefix(e.name, v.Name+"@") {
+			e.volume().SetInfo(backend.VolumeInfo{QoS: v.QoS})
+		}
+	}
 	return v, g.update(ctx, v)
 }
 

@@ -62,8 +62,9 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32) (backend.Vol
 	}
 	s := &store.Snapshot{Volume: v.ID, Version: max(v.Version, used+1), Name: snapshot, Size: v.Size, Creating: true, CreatedAt: m.now().UnixNano()}
 	if len(others) >= backend.MaxSnapshots {
-		return backend.VolumeInfo{}, fmt.Errorf("%w: a volume has at most %d snapshots: remove some; those with clones count until the clones are flattened",
-			backend.ErrInvalid, backend.MaxSnapshots)
+		hidden := len(slices.DeleteFunc(others, func(s store.Snapshot) bool { return !s.Hidden }))
+		return backend.VolumeInfo{}, fmt.Errorf("%w: a volume has at most %d snapshots, and %d of them are kept only for clones, which may be in the recycle bin: "+
+			"remove snapshots, flatten clones, or purge the clones that `volume recycled` lists", backend.ErrInvalid, backend.MaxSnapshots, hidden)
 	}
 	if s.Version >= backend.MaxVersion {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: a volume gets at most %d snapshots in its life: go on with a `volume copy`", backend.ErrInvalid, backend.MaxVersion-1)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"slices"
 
@@ -46,7 +47,7 @@ func (m *MDS) openSnapshot(ctx context.Context, name string, mode backend.OpenMo
 	return backend.Lease{Volume: info, Epoch: info.Epoch, Mode: mode, Session: 1}, nil
 }
 
-// updateForSnapshot is updateFor. All that can happen to a snapshot is its removal.
+// updateForSnapshot is updateFor. All that can happen to a snapshot is its removal, and new limits of its volume.
 func updateForSnapshot(tx store.Txn, o backend.Open) (backend.VolumeUpdate, error) {
 	v, s, err := readySnapshot(tx, o.Volume)
 	if errors.Is(err, backend.ErrNotFound) {
@@ -57,7 +58,7 @@ func updateForSnapshot(tx store.Txn, o backend.Open) (backend.VolumeUpdate, erro
 	}
 	info := s.Info(v)
 	info.Epoch = o.Epoch
-	return backend.VolumeUpdate{Volume: info, Mark: 2}, nil
+	return backend.VolumeUpdate{Volume: info, Mark: uint64(crc32.ChecksumIEEE(fmt.Append(nil, info.QoS)))<<2 | 2}, nil
 }
 
 // checkUnread returns ErrBusy if a snapshot of the volume is open.

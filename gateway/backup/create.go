@@ -18,6 +18,9 @@ import (
 // undoTimeout bounds how long a cancelled backup cleans up a store: it may be cancelled because the store is away.
 const undoTimeout = 20 * time.Second
 
+// baseLayout follows the snapshotPrefix.
+const baseLayout = "20060102-150405.000"
+
 type backupArgs struct {
 	To       Target              `json:"to"`
 	Ref      repository.Ref      `json:"ref"`
@@ -101,7 +104,7 @@ func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task
 	}
 	if a.Own = v.State != backend.VolumeSnapshot; a.Own {
 		// If the task does not start, the next backup removes the snapshot.
-		made, err := s.gw.CreateSnapshots(ctx, []string{v.Name + "@" + a.To.snapshotPrefix() + time.Now().UTC().Format("20060102-150405.000")})
+		made, err := s.gw.CreateSnapshots(ctx, []string{v.Name + "@" + a.To.snapshotPrefix() + time.Now().UTC().Format(baseLayout)})
 		if err != nil {
 			return t, err
 		}
@@ -133,8 +136,12 @@ func (s *Service) runBackup(ctx context.Context, run *task.Run) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := errors.Join(s.removeOldBases(ctx, a), s.expire(ctx, repo, a, run.ID())); err != nil {
-		s.log.Warn("a backup is done, but old snapshots or backups stay until the next one", "backup", m.Name(), "error", err)
+	for _, err := range []error{s.removeOldBases(ctx, a), s.expire(ctx, repo, a, run.ID())} {
+		if errors.Is(err, backend.ErrBusy) {
+			s.log.Warn("a backup is done, but old snapshots or backups stay until the next one", "backup", m.Name(), "error", err)
+		} else if err != nil {
+			run.Warn(fmt.Errorf("the backup is complete, but its retention has failed, so old data stays: %w", err))
+		}
 	}
 	return describe(m), nil
 }
@@ -157,7 +164,8 @@ func (s *Service) removeOldBases(ctx context.Context, a backupArgs) error {
 	all, err := s.gw.Snapshots(ctx, a.Snapshot.Volume)
 	newest := slices.IndexFunc(all, func(v backend.VolumeInfo) bool { return v.ID == a.Snapshot.ID })
 	for _, v := range all[:max(newest, 0)] {
-		if strings.Contains(v.Name, "@"+a.To.snapshotPrefix()) {
+		_, taken, _ := strings.Cut(v.Name, "@"+a.To.snapshotPrefix())
+		if _, notOurs := time.Parse(baseLayout, taken); notOurs == nil {
 			err = errors.Join(err, s.removeSnapshot(ctx, v.Name))
 		}
 	}

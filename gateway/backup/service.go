@@ -11,6 +11,7 @@ package backup
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"log/slog"
 	"sync/atomic"
@@ -54,13 +55,22 @@ func (s *Service) OnExpiry(tell func(volume string, taken time.Time)) { s.onExpi
 // New registers its kinds of work with tasks, which must not serve yet.
 func New(gw *gateway.Gateway, meta backend.Meta, tasks *task.Runner, log *slog.Logger) *Service {
 	s := &Service{gw: gw, meta: meta, tasks: tasks, log: log, inUse: backupLocks{users: map[string]int{}}, cleanups: cleanups{places: map[string]*cleanup{}}}
-	tasks.Register(kindBackup, task.Kind{Run: patient(s.runBackup), Undo: s.undoBackup})
-	tasks.Register(kindRestore, task.Kind{Run: patient(s.runRestore), Undo: s.undoRestore})
-	tasks.Register(kindLazyRestore, task.Kind{Run: patient(s.runLazyRestore)})
-	tasks.Register(kindVerify, task.Kind{Run: s.runVerify})
-	tasks.Register(kindPrune, task.Kind{Run: s.runPrune})
+	tasks.Register(kindBackup, task.Kind{Run: patient(s.runBackup), Undo: s.undoBackup, Queue: queueOf(func(a backupArgs) Target { return a.To })})
+	tasks.Register(kindRestore, task.Kind{Run: patient(s.runRestore), Undo: s.undoRestore, Queue: queueOf(func(a restoreArgs) Target { return a.From })})
+	tasks.Register(kindLazyRestore, task.Kind{Run: patient(s.runLazyRestore), Queue: func(json.RawMessage) string { return kindLazyRestore }})
+	tasks.Register(kindVerify, task.Kind{Run: s.runVerify, Queue: queueOf(func(a verifyArgs) Target { return a.In })})
+	tasks.Register(kindPrune, task.Kind{Run: s.runPrune, Queue: queueOf(func(a pruneArgs) Target { return a.In })})
 	gw.WatchLimits(s.near.warnings)
 	return s
+}
+
+// queueOf gives each place a queue of its own, so that a place that hangs holds up no other.
+func queueOf[Args any](place func(Args) Target) func(json.RawMessage) string {
+	return func(encoded json.RawMessage) string {
+		var a Args
+		_ = json.Unmarshal(encoded, &a) // the task will report it
+		return place(a).snapshotPrefix()
+	}
 }
 
 type work = func(context.Context, *task.Run) (any, error)

@@ -158,9 +158,11 @@ func (s *Scheduler) turn(ctx context.Context, r *record, v backend.VolumeInfo) {
 	case r.Target != "":
 		err = s.backUp(bounded, r, v)
 	default:
-		err = s.snapshot(bounded, v.Name, r.Keep)
+		err = s.snapshot(bounded, v, r.Keep)
 	}
-	if err != nil {
+	if errors.Is(err, errRetention) {
+		r.Next, r.Error = r.nextTurn(), fmt.Sprintf("%.1000v", err)
+	} else if err != nil {
 		r.Error = fmt.Sprintf("%.1000v", err)
 		s.opts.Logger.Warn("a schedule has failed, and will try again in a minute", "volume", v.Name, "target", r.Target, "error", err)
 	} else {
@@ -189,22 +191,26 @@ func (s *Scheduler) backUp(ctx context.Context, r *record, v backend.VolumeInfo)
 	return err
 }
 
-func (s *Scheduler) snapshot(ctx context.Context, volume string, keep Keep) error {
-	name := volume + "@" + time.Now().UTC().Format(snapshotLayout)
+// errRetention does not make a turn due again: that would add a snapshot each minute.
+var errRetention = errors.New("the snapshot is made, but its retention has failed")
+
+func (s *Scheduler) snapshot(ctx context.Context, v backend.VolumeInfo, keep Keep) error {
+	name := v.Name + "@" + time.Now().UTC().Format(snapshotLayout)
 	if _, err := s.opts.Snapshots.CreateSnapshots(ctx, []string{name}); err != nil {
 		return err
 	}
-	all, err := s.opts.Snapshots.Snapshots(ctx, volume)
-	own := slices.DeleteFunc(all, func(v backend.VolumeInfo) bool { return timeInName(v).IsZero() })
+	own, err := s.ownSnapshots(ctx, v)
 	for _, old := range Expired(keep, own, timeInName) {
-		if _, err := s.opts.Snapshots.RemoveSnapshot(ctx, old.Name); err != nil {
-			s.opts.Logger.Info("an expired snapshot stays until the next turn", "snapshot", old.Name, "error", err)
+		if _, failed := s.opts.Snapshots.RemoveSnapshot(ctx, old.Name); errors.Is(failed, backend.ErrBusy) {
+			s.opts.Logger.Info("an expired snapshot stays until the next turn", "snapshot", old.Name, "error", failed)
+		} else if failed != nil && !errors.Is(failed, backend.ErrNotFound) {
+			err = fmt.Errorf("%w: %w", errRetention, failed)
 		}
 	}
 	return err
 }
 
-// timeInName is zero unless a schedule has made the snapshot.
+// timeInName is zero unless the snapshot is named like those of schedules.
 func timeInName(v backend.VolumeInfo) time.Time {
 	_, name, _ := backend.SplitSnapshot(v.Name)
 	if t, err := time.Parse(snapshotLayout, name); err == nil && len(name) == len(snapshotLayout) {

@@ -16,11 +16,12 @@ import (
 // question without a look at the other tasks. A record in it is replaced, but never changed.
 type index struct {
 	// queues says whether a task only waits for a free slot of this gateway.
-	queues func(*record) bool
+	queues  func(*record) bool
+	queueOf func(*record) string
 
 	mu    sync.Mutex // guards all below
 	byKey map[string]*record
-	// Each task is in one of these three. The first two are by age, and the last by the time of the end.
+	// Each task is in one of these three. They are by queue and age, by age, and by the time of the end.
 	queued, active, ended *ordered.Set[*record]
 	byResource, byNeeds   *ordered.Set[*record]
 	troubled              *ordered.Set[*record]
@@ -28,10 +29,11 @@ type index struct {
 
 func byAge(a, b *record) int { return cmp.Or(a.Created.Compare(b.Created), cmp.Compare(a.ID, b.ID)) }
 
-func newIndex(queues func(*record) bool) *index {
+func newIndex(queues func(*record) bool, queueOf func(*record) string) *index {
 	return &index{
-		queues: queues, byKey: map[string]*record{},
-		queued: ordered.NewSet(byAge), active: ordered.NewSet(byAge), troubled: ordered.NewSet(byAge),
+		queues: queues, queueOf: queueOf, byKey: map[string]*record{},
+		queued: ordered.NewSet(func(a, b *record) int { return cmp.Or(cmp.Compare(a.queue, b.queue), byAge(a, b)) }),
+		active: ordered.NewSet(byAge), troubled: ordered.NewSet(byAge),
 		ended:      ordered.NewSet(func(a, b *record) int { return cmp.Or(a.Ended.Compare(b.Ended), byAge(a, b)) }),
 		byResource: ordered.NewSet(func(a, b *record) int { return cmp.Or(cmp.Compare(a.Resource, b.Resource), byAge(a, b)) }),
 		byNeeds:    ordered.NewSet(func(a, b *record) int { return cmp.Or(cmp.Compare(a.Needs, b.Needs), byAge(a, b)) }),
@@ -50,7 +52,7 @@ func (x *index) apply(changed []backend.Record) {
 			}
 		}
 		if rec, err := decode(stored); err == nil { // a deleted one has no data
-			x.byKey[stored.Key] = rec
+			x.byKey[stored.Key], rec.queue = rec, x.queueOf(rec)
 			x.add(rec)
 		}
 	}
@@ -108,12 +110,15 @@ func (x *index) mayFail() []*record {
 	return slices.Concat(x.troubled.All(), x.active.All())
 }
 
-// unfinished returns the tasks that have not ended, oldest first, but only the first few of the queue.
+// unfinished returns the tasks that have not ended, oldest first, but only the first few of each queue.
 func (x *index) unfinished(ofQueue int) []*record {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	queued := x.queued.All()
-	found := slices.Concat(x.active.All(), queued[:min(len(queued), ofQueue)])
+	found := slices.Clone(x.active.All())
+	for rest := x.queued.All(); len(rest) > 0; {
+		later := x.queued.From(&record{queue: rest[0].queue + "\x00"})
+		found, rest = append(found, rest[:min(len(rest)-len(later), ofQueue)]...), later
+	}
 	slices.SortFunc(found, byAge)
 	return found
 }

@@ -29,11 +29,11 @@ type Run struct {
 	cancel, lose context.CancelFunc
 	hasSlot      bool // belongs to execute
 
-	mu              sync.Mutex // guards the fields below
-	checkpoint      json.RawMessage
-	position, total int64
-	trouble         string
-	troubleAt       int64 // the position
+	mu               sync.Mutex // guards the fields below
+	checkpoint       json.RawMessage
+	position, total  int64
+	trouble, warning string
+	troubleAt        int64 // the position
 }
 
 // ID is that of the task.
@@ -86,6 +86,14 @@ func (r *Run) Progress(position, total int64) {
 	}
 }
 
+// Warn leaves a Trouble in a task that succeeds.
+func (r *Run) Warn(err error) {
+	r.log.Warn("task is done, with a warning", "error", err)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.warning = textOf(err)
+}
+
 func (r *Run) describe(t *Task) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -130,7 +138,7 @@ func (r *Run) execute(owned, wanted context.Context) {
 		rec.State, rec.Result, rec.Error, rec.Cause, rec.Ended = end.State, end.Result, end.Error, end.Cause, time.Now()
 		rec.Claim, rec.Args, rec.Checkpoint, rec.Trouble = "", nil, nil, ""
 		if end.State == Done {
-			rec.Position = rec.Total
+			rec.Position, rec.Trouble = rec.Total, r.warning // the work has returned
 		}
 	}
 	for owned.Err() == nil {
@@ -192,10 +200,13 @@ func (r *Run) outcome(owned, wanted context.Context) Task {
 
 // work holds a slot for one attempt only, so that a task in trouble does not hold up the others.
 func (r *Run) work(ctx context.Context, kind Kind) (json.RawMessage, error) {
-	if !r.hasSlot && !kind.Urgent {
+	for !r.hasSlot && !kind.Urgent {
+		var again <-chan struct{}
+		if r.hasSlot, again = r.runner.slots.take(r.claimed.queue); r.hasSlot {
+			break
+		}
 		select {
-		case r.runner.slots <- struct{}{}:
-			r.hasSlot = true
+		case <-again:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -211,7 +222,7 @@ func (r *Run) work(ctx context.Context, kind Kind) (json.RawMessage, error) {
 
 func (r *Run) freeSlot() {
 	if r.hasSlot {
-		<-r.runner.slots
+		r.runner.slots.free(r.claimed.queue)
 		r.hasSlot = false
 	}
 }

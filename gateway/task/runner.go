@@ -16,12 +16,10 @@ import (
 const (
 	// DefaultSilence is long enough for an election of the MDS.
 	DefaultSilence = 20 * time.Second
-	// atOnce tasks work in a gateway, which has clients to serve too.
-	atOnce = 2
 	// KeepEnded is how long a task is listed after its end, at least. The newest keepCount stay longer.
 	KeepEnded = 10 * time.Minute
 	keepCount = 100
-	// queueDepth waiting tasks are tried in one scan, as other gateways may claim the first ones meanwhile.
+	// queueDepth waiting tasks of each queue are tried in one scan, as other gateways may claim the first ones meanwhile.
 	queueDepth = 64
 )
 
@@ -50,7 +48,7 @@ type Runner struct {
 	opts  Options
 	kinds map[string]Kind
 	wake  chan struct{}
-	slots chan struct{} // holds a token for each task that works
+	slots *slots
 	// follower keeps index up to date.
 	follower *records.Follower
 	index    *index
@@ -69,10 +67,10 @@ func New(meta Meta, o Options) *Runner {
 	o.Silence = cmp.Or(o.Silence, DefaultSilence)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	r := &Runner{
-		meta: meta, opts: o, kinds: map[string]Kind{}, wake: make(chan struct{}, 1), slots: make(chan struct{}, atOnce),
+		meta: meta, opts: o, kinds: map[string]Kind{}, wake: make(chan struct{}, 1), slots: newSlots(),
 		running: map[string]*Run{}, left: make(chan struct{}),
 	}
-	r.index = newIndex(r.queues)
+	r.index = newIndex(r.queues, r.queueOf)
 	r.follower = records.Follow(records.FeedOf(meta), keyPrefix, r.index.apply)
 	return r
 }
@@ -81,6 +79,13 @@ func New(meta Meta, o Options) *Runner {
 func (r *Runner) queues(rec *record) bool {
 	kind, known := r.kinds[rec.Kind]
 	return known && !kind.Urgent && rec.State == Waiting && !rec.stopping() && (rec.Host == "" || rec.Host == r.opts.Host)
+}
+
+func (r *Runner) queueOf(rec *record) string {
+	if name := r.kinds[rec.Kind].Queue; name != nil {
+		return name(rec.Args)
+	}
+	return ""
 }
 
 // Register adds a kind of work, before Serve. Tasks of unknown kinds are left to other gateways.
@@ -148,10 +153,7 @@ func (r *Runner) consider(ctx context.Context, rec *record, silent time.Duration
 func (r *Runner) claim(ctx context.Context, rec *record) {
 	run := &Run{runner: r, claimed: rec, checkpoint: rec.Checkpoint, position: rec.Position, total: rec.Total}
 	if !rec.stopping() && !r.kinds[rec.Kind].Urgent {
-		select {
-		case r.slots <- struct{}{}:
-			run.hasSlot = true
-		default:
+		if run.hasSlot, _ = r.slots.take(rec.queue); !run.hasSlot {
 			return
 		}
 	}

@@ -41,6 +41,8 @@ type Kind struct {
 	Undo func(ctx context.Context, run *Run) error
 	// Urgent work does not wait for other tasks, because a volume waits for it.
 	Urgent bool
+	// Queue, if set, names what the task with these Spec.Args depends on. Tasks wait only for others of their queue.
+	Queue func(args json.RawMessage) string
 }
 
 // Spec describes a new task.
@@ -74,7 +76,7 @@ type Task struct {
 	// Position and Total are bytes. Total is 0 while it is unknown.
 	Position int64 `json:"position,omitempty"`
 	Total    int64 `json:"total,omitempty"`
-	// Trouble is why it is being tried again.
+	// Trouble is why it is being tried again, or the warning of a task that is done.
 	Trouble string `json:"trouble,omitempty"`
 	// Error is why it fails, and Cause the class of that: see ErrorOf.
 	Error string `json:"error,omitempty"`
@@ -97,6 +99,7 @@ type record struct {
 	Args       json.RawMessage `json:"args,omitempty"`
 	Checkpoint json.RawMessage `json:"checkpoint,omitempty"`
 	version    uint64
+	queue      string
 }
 
 func decode(stored backend.Record) (*record, error) {

@@ -198,3 +198,13 @@ func FuzzRecord(f *testing.F) {
 		}
 	})
 }
+
+func TestLongQueueHidesNoOther(t *testing.T) {
+	x := newIndex(func(*record) bool { return true }, nil)
+	for i, queue := range strings.Split("aaaaba", "") {
+		x.add(&record{Task: Task{ID: fmt.Sprint(i), State: Waiting}, queue: queue})
+	}
+	if next := x.unfinished(2); len(next) != 3 || next[1].ID != "1" || next[2].ID != "4" {
+		t.Errorf("%d tasks are next, and the last is %+v", len(next), next[len(next)-1])
+	}
+}

@@ -98,6 +98,13 @@ groups:
         annotations:
           summary: 'Volume {{ $labels.volume }} is stalled'
           runbook_url: file:///usr/share/doc/curve-nbd/docs/reference/alerts.md#curvevolumestalled
+      - alert: CurveVolumeFailing
+        expr: increase(curve_volume_failures_total[10m]) > 0 or curve_volume_lost > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Clients of volume {{ $labels.volume }} get errors'
+          runbook_url: file:///usr/share/doc/curve-nbd/docs/reference/alerts.md#curvevolumefailing
       - alert: CurveGatewayTrouble
         expr: curve_gateway_troubles > 0
         for: 5m

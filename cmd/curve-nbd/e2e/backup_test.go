@@ -271,6 +271,11 @@ func TestSchedulesRemoveOnlyTheirOwn(t *testing.T) {
 		t.Errorf("left: %+v, %v", left, u.packs())
 	}
 	u.do("volume schedule set v" + rarely)
-	u.eventually("the old snapshot stays", func() bool { return !strings.Contains(u.must("volume", "snapshot", "list"), "auto-2020") })
-	u.expectVolumes(1, 2)
+	u.eventually("no snapshot is made", func() bool { return strings.Count(u.must("volume", "snapshot", "list"), "auto-") == 2 })
+	u.do("volume schedule rm v")
+	time.Sleep(time.Second) // the next snapshot needs another name
+	u.do("volume schedule set v" + rarely)
+	u.eventually("the schedule's first snapshot stays", func() bool { return strings.Contains(u.must("events", "volume snapshot rm"), "expired") })
+	u.expect(0, "auto-2020", "volume snapshot list")
+	u.expectVolumes(1, 3)
 }

@@ -57,7 +57,7 @@ func (l Location) IsDir() bool { return path.IsAbs(l.URL) }
 // Open checks a location, and does no IO. ErrInvalid.
 func Open(l Location) (Store, error) {
 	if l.IsDir() {
-		return directory(l.URL), nil
+		return interruptible{directory(l.URL)}, nil
 	}
 	return openS3(l, defaultPatience)
 }

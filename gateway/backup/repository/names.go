@@ -2,6 +2,7 @@ package repository
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"path"
@@ -183,6 +184,17 @@ func (r *Repository) newestIntact(ctx context.Context, refs []Ref) (*Manifest, e
 // Find resolves VOLUME/ID, ID, VOLUME/latest and VOLUME/SNAPSHOT for a user of cluster. It never takes an
 // older backup for a damaged one. ErrNotFound.
 func (r *Repository) Find(ctx context.Context, cluster, name string) (Ref, error) {
+	if strings.HasSuffix(name, "@"+latest) { // a snapshot may have that name
+		if ref, err := r.find(ctx, cluster, name, false); !errors.Is(err, backend.ErrNotFound) {
+			return ref, err
+		}
+	}
+	return r.find(ctx, cluster, name, strings.HasSuffix(name, "@"+latest) || strings.HasSuffix(name, "/"+latest))
+}
+
+const latest = "latest"
+
+func (r *Repository) find(ctx context.Context, cluster, name string, newest bool) (Ref, error) {
 	volume, which := path.Split(strings.Replace(name, "@", "/", 1))
 	volume = strings.TrimSuffix(volume, "/")
 	refs, err := r.ListVolume(ctx, volume)
@@ -196,7 +208,7 @@ func (r *Repository) Find(ctx context.Context, cluster, name string) (Ref, error
 		return Ref{}, fmt.Errorf("%w: no backup %q: write VOLUME/latest, VOLUME/SNAPSHOT, or a name from `backup list`", backend.ErrNotFound, name)
 	}
 	for _, ref := range slices.Backward(refs) {
-		if which != "latest" {
+		if !newest {
 			m, err := r.Manifest(ctx, ref)
 			if err != nil {
 				return Ref{}, fmt.Errorf("%w: give a name from `backup list`", err)
@@ -209,7 +221,7 @@ func (r *Repository) Find(ctx context.Context, cluster, name string) (Ref, error
 		if !InCluster(ref.Series, cluster) && slices.ContainsFunc(refs, func(f Ref) bool { return !strings.HasPrefix(f.Series, maker) }) {
 			return Ref{}, fmt.Errorf("%w: several clusters have backups of a volume %q here: give a name from `backup list`, such as %[2]s/%s", backend.ErrInvalid, volume, ref.ID)
 		}
-		if which == "latest" {
+		if newest {
 			return ref, r.checkNewest(ctx, refs)
 		}
 		return ref, nil

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"path"
 	"strings"
@@ -51,6 +52,11 @@ type filling struct {
 	roundsUp bool
 }
 
+// partialName ends with a checksum, so that no volume which a user has named is removed as a leftover.
+func partialName(name, id string) string {
+	return fmt.Sprintf("%s%s%s%08x", name, partialMark, id, crc32.ChecksumIEEE([]byte(id)))
+}
+
 // makeVolume creates a volume, has fill write its data, and gives it its name when the data
 // is durable. If that fails, it removes the volume.
 func (g Gateway) makeVolume(ctx context.Context, spec backend.VolumeSpec, roundsUp bool, fill func(*filling) error) (v backend.VolumeInfo, err error) {
@@ -58,7 +64,7 @@ func (g Gateway) makeVolume(ctx context.Context, spec backend.VolumeSpec, rounds
 		return v, err
 	}
 	f := &filling{Gateway: g, name: spec.Name, roundsUp: roundsUp}
-	spec.Name += fmt.Sprintf("%s%08x", partialMark, rand.Uint32())
+	spec.Name = partialName(spec.Name, fmt.Sprintf("%08x", rand.Uint32()))
 	f.now.Name = spec.Name
 	made, err := Call(ctx, g, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		if roundsUp {
@@ -176,7 +182,7 @@ func (g Gateway) clearName(ctx context.Context, name string) error {
 			case !strings.HasPrefix(v.Name, name+partialMark):
 			case v.Owner != "":
 				return fmt.Errorf("%w: another command fills it already, as %s", backend.ErrBusy, v.Name)
-			case time.Since(v.CreatedAt) > partialAge:
+			case time.Since(v.CreatedAt) > partialAge && v.Name == partialName(name, fmt.Sprintf("%.8s", v.Name[len(name+partialMark):])):
 				if _, err := discard(deadline, gw, v.Name); err != nil {
 					return fmt.Errorf("remove what an earlier command left: %w", err)
 				}

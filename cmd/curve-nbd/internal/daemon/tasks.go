@@ -78,6 +78,21 @@ func (t *tasks) wake() {
 	t.schedules.Load().Wake()
 }
 
+// usersSnapshots is the gateway for commands. It protects their snapshots from the retention of schedules.
+type usersSnapshots struct {
+	*gateway.Gateway
+	schedules *schedule.Scheduler
+}
+
+func (u usersSnapshots) CreateSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error) {
+	for _, name := range names {
+		if err := u.schedules.Spare(ctx, name); err != nil {
+			return nil, err
+		}
+	}
+	return u.Gateway.CreateSnapshots(ctx, names)
+}
+
 // watchedMeta tells when a poll finds that any record has changed. So tasks need no poll of their own.
 type watchedMeta struct {
 	backend.Meta

@@ -7,6 +7,7 @@ package events
 
 import (
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -80,10 +81,9 @@ func (f Filter) matches(e *Event) bool {
 	if f.Volume != "" && !e.concerns(f.Volume) {
 		return false
 	}
-	for _, text := range []string{e.Who, e.From, e.Action, e.Subject, e.Detail} {
-		if strings.Contains(text, f.Text) {
-			return true
-		}
+	columns := []string{e.Who, e.From, e.Action, e.Subject, e.Detail}
+	if strings.Contains(f.Text, " ") { // several words may span columns
+		return strings.Contains(strings.Join(columns, " "), f.Text)
 	}
-	return false
+	return slices.ContainsFunc(columns, func(text string) bool { return strings.Contains(text, f.Text) })
 }
