@@ -64,7 +64,7 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32) (backend.Vol
 	if len(others) >= backend.MaxSnapshots {
 		hidden := len(slices.DeleteFunc(others, func(s store.Snapshot) bool { return !s.Hidden }))
 		return backend.VolumeInfo{}, fmt.Errorf("%w: a volume has at most %d snapshots, and %d of them are kept only for clones, which may be in the recycle bin: "+
-			"remove snapshots, flatten clones, or purge the clones that `volume recycled` lists", backend.ErrInvalid, backend.MaxSnapshots, hidden)
+			"remove snapshots, flatten clones, or purge the clones in `volume recycled` with `volume recover` and `volume rm --purge`", backend.ErrInvalid, backend.MaxSnapshots, hidden)
 	}
 	if s.Version >= backend.MaxVersion {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: a volume gets at most %d snapshots in its life: go on with a `volume copy`", backend.ErrInvalid, backend.MaxVersion-1)

@@ -127,7 +127,7 @@ func TestGatewaysShareTasksAndThenRest(t *testing.T) {
 func TestUrgentTaskIsHandedToABusyGateway(t *testing.T) {
 	inCluster(t, func(t *testing.T, join func(string) *node) {
 		a := join("a")
-		for range 2 * atOnce {
+		for range 2 * perQueue {
 			a.start(Spec{})
 		}
 		synctest.Wait()
