@@ -20,6 +20,9 @@ needs_test=(
   fio:fio
   sqlite3:sqlite3
   xz:xz-utils
+  zstd:zstd
+  bzip2:bzip2
+  zip:zip
   curl:curl
   mkfs.ext4:e2fsprogs
   mount:mount

@@ -10,12 +10,14 @@ import (
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/nbd/image"
 )
 
 const (
 	formatFlag    = "format"
 	overwriteFlag = "overwrite"
+	sha256Flag    = "sha256"
 )
 
 func volumeImportCommand() *cli.Command {
@@ -30,19 +32,22 @@ succeeds, all data is on stable storage.
    curve-nbd volume import https://example.org/images/disk.raw vm2
    curve-nbd volume import nbd://10.0.0.9/old-disk pg-data --iops 5000
    curve-nbd volume import /dev/vg0/pg pg-data
-   xz -dc disk.raw.xz | curve-nbd volume import - vm3
+   curve-nbd volume import disk.tar.xz vm3 --sha256 "$(cat disk.tar.xz.sha256)"
    curve-nbd volume import disk.raw vm3 --overwrite
 
 An image is a file, a block device, stdin (-), an NBD export or a URL of the web. Raw
 images need only this program. All other formats (qcow2, vmdk, vhdx, vpc, which is VHD, vdi,
 qed and parallels) need the package qemu-utils, and space below TMPDIR if they come from
-stdin or the web. Holes and zeros take no space in the volume.
+stdin or the web, or are packed. Holes and zeros take no space in the volume.
+
+The import unpacks gzip, xz, zstd and bzip2, and a tar, zip or ova archive with one disk.
 
 On CurveBS, a volume without --size gets the next size that the cluster allows.
 
 The volume gets its name when it is complete; an import that fails, or that you stop with
 Ctrl-C, leaves nothing behind. Exit code 5 means that the name is taken: --overwrite writes
-to that volume instead, if nobody uses it, and fills the rest of it with zeros.
+to that volume instead, if nobody uses it, and fills the rest of it with zeros. It checks
+the whole image first, and keeps a stream or a packed image below TMPDIR for that.
 
 Block devices and iSCSI units of the volume have sectors of 512 bytes, or of 4096 if the
 image has a GPT for those; --block-size sets the size. Limits such as --bps hold for the
@@ -53,10 +58,12 @@ virtual machine, can make it look like another format: say --format raw for such
 Images that need other files (a backing file, a parent, external data) are refused, as they
 could name any file that you may read. Damaged images are refused too.
 
-Without --format raw, archives, web pages and text are refused, and --overwrite also refuses
-a raw image whose size is neither whole sectors nor that of the volume.`,
+Web pages, text and raw images that are shorter than their partition table are refused, and
+--overwrite also refuses a raw image whose size is neither whole sectors nor that of the
+volume. --format raw skips these checks, unpacks nothing, and copies the source as it is.`,
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{Name: formatFlag, Usage: "the image is `" + strings.Join(image.Formats(), "|") + "`", DefaultText: "by its first bytes"},
+			&cli.StringFlag{Name: sha256Flag, Usage: "refuse the source unless it has this `CHECKSUM`, before unpacking"},
 			&cli.BoolFlag{Name: overwriteFlag, Usage: "write over what exists"},
 			&cli.StringFlag{Name: "size", Aliases: []string{"s"}, Usage: "`SIZE` of the volume, if larger than the image", DefaultText: "the image's"},
 			&cli.StringFlag{Name: "block-size", Usage: "logical block, 512 or 4096 `BYTES`", DefaultText: "what the image needs"},
@@ -66,6 +73,9 @@ a raw image whose size is neither whole sectors nor that of the volume.`,
 }
 
 func importVolume(ctx *cli.Context) error {
+	if ctx.IsSet(sha256Flag) && ctx.String(sha256Flag) == "" { // such as an unset variable of a script
+		return usage.Errorf("--sha256 is empty: give the checksum, or omit the flag")
+	}
 	spec, err := volumeSpec(ctx, ctx.Args().Get(1))
 	if err != nil {
 		return err
@@ -73,7 +83,8 @@ func importVolume(ctx *cli.Context) error {
 	working, stop := untilSignal(ctx)
 	defer stop()
 	v, err := admin.Import(working, gatewayOf(ctx, "control"), admin.ImportOptions{
-		Source: ctx.Args().First(), Format: ctx.String(formatFlag), Volume: spec, Overwrite: ctx.Bool(overwriteFlag),
+		Source: ctx.Args().First(), Format: ctx.String(formatFlag), SHA256: ctx.String(sha256Flag),
+		Volume: spec, Overwrite: ctx.Bool(overwriteFlag),
 	})
 	return showOrFail(ctx, viewOf(v), err)
 }

@@ -13,4 +13,5 @@
 //   - Check looks at an image that is not raw before QEMU opens it: nothing in it may make
 //     QEMU read another file. An image that is damaged or was cut short is refused, where
 //     QEMU would read zeros.
+//   - Open unpacks gzip, xz, zstd, bzip2, tar and zip, unless the caller names the format Raw.
 package image

@@ -29,8 +29,8 @@ func NewFile(f *os.File) (*File, error) {
 	return &File{file: f, size: size}, nil
 }
 
-// dropFooter leaves the last sector of a VHD of fixed size out, which is not the disk's. The
-// name has to say that the file is one too: a raw disk may end in such a sector.
+// dropFooter leaves out the footer of a fixed VHD that is also named as one. Unlike checkEnd, it applies if the
+// caller has named the format Raw too.
 func (f *File) dropFooter() error {
 	const footer, diskType, fixed = 512, 60, 2
 	if FormatOfName(f.file.Name()) != "vpc" || f.size < footer {

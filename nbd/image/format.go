@@ -3,6 +3,7 @@ package image
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,6 +16,13 @@ const HeadSize = 64 << 10
 
 // Raw is the format of an image that has the disk's bytes and nothing else.
 const Raw = "raw"
+
+const (
+	endsInHeader = "ends in its header"
+	vmdkParent   = "parentFileNameHint"
+	// mergeIt must not name qemu-img, which converts a differencing VHD without its parent's data.
+	mergeIt = "Merge it with its parent first, with Hyper-V's Convert-VHD or `VBoxManage clonemedium`"
+)
 
 // format is an image format of QEMU's.
 type format struct {
@@ -101,7 +109,12 @@ func Check(name string, head []byte) error {
 	if formats[at].check == nil {
 		return nil
 	}
-	if needs := formats[at].check(head); needs != "" {
+	switch needs := formats[at].check(head); {
+	case needs == endsInHeader:
+		return damaged(name, errors.New("it "+needs))
+	case needs != "" && name == "vpc":
+		return fmt.Errorf("%w: the vpc image %s. %s", backend.ErrInvalid, needs, mergeIt)
+	case needs != "":
 		return fmt.Errorf("%w: the %s image %s. If you trust it, make one file of it first: qemu-img convert -O qcow2 IMAGE WHOLE.qcow2",
 			backend.ErrInvalid, name, needs)
 	}
@@ -115,7 +128,7 @@ func Check(name string, head []byte) error {
 func checkQcow2(head []byte) string {
 	const minHeader, v3Header, externalData = 48, 104, 1 << 2
 	if len(head) < minHeader {
-		return "ends in its header"
+		return endsInHeader
 	}
 	if at := binary.BigEndian.Uint64(head[8:]); at != 0 {
 		name := ""
@@ -129,7 +142,7 @@ func checkQcow2(head []byte) string {
 	}
 	if version := binary.BigEndian.Uint32(head[4:]); version >= 3 {
 		if len(head) < v3Header {
-			return "ends in its header"
+			return endsInHeader
 		}
 		if binary.BigEndian.Uint64(head[72:])&externalData != 0 {
 			return "has its data in another file"
@@ -144,10 +157,10 @@ func checkVMDK(head []byte) string {
 	const capacity, description = 12, 512
 	switch {
 	case len(head) < description:
-		return "ends in its header"
+		return endsInHeader
 	case binary.LittleEndian.Uint64(head[capacity:]) == 0:
 		return "has its data in other files"
-	case bytes.Contains(head[description:], []byte("parentFileNameHint")):
+	case bytes.Contains(head[description:], []byte(vmdkParent)):
 		return "needs another one, its parent"
 	}
 	return ""
@@ -156,7 +169,7 @@ func checkVMDK(head []byte) string {
 func checkVPC(head []byte) string {
 	const diskType, differencing = 60, 4
 	if len(head) < 512 {
-		return "ends in its header"
+		return endsInHeader
 	}
 	if binary.BigEndian.Uint32(head[diskType:]) == differencing {
 		return "needs another one, its parent"
@@ -167,7 +180,7 @@ func checkVPC(head []byte) string {
 func checkQED(head []byte) string {
 	const features, backing = 16, 1
 	if len(head) < 64 {
-		return "ends in its header"
+		return endsInHeader
 	}
 	if binary.LittleEndian.Uint64(head[features:])&backing != 0 {
 		return "needs another one, its backing file"

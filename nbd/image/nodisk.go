@@ -4,13 +4,15 @@ import (
 	"archive/tar"
 	"bytes"
 	"fmt"
-	"io"
 	"mime"
 	"net/http"
+	"path"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/nbd/image/internal/unwrap"
 )
 
 // A raw image has no signature, so nothing proves that a file is one. These checks refuse what is
@@ -23,6 +25,7 @@ const (
 	convertIt = "convert it first, with `qemu-img convert -O qcow2`"
 	extractIt = "extract the disk image from it first"
 	checkIt   = "check the path or the link"
+	insist    = "--format raw skips this check, but copies the source byte for byte and unpacks nothing"
 )
 
 func unpackIt(command string) string { return "unpack it first, with `" + command + "`" }
@@ -54,7 +57,7 @@ var signatures = []struct{ magic, name, cure string }{
 	{"\x3a\xff\x26\xed", "an Android sparse image", "convert it first, with `simg2img`"},
 	{"QFI\xfb\x00\x00\x00\x01", "qcow, which qcow2 has replaced", convertIt},
 	{"# Disk DescriptorFile", "a description of other VMDK files", convertIt},
-	{"COWD", "a sparse VMDK of ESX", convertIt},
+	{"COWD", "a sparse VMDK of ESX", "it may need a parent, so convert its descriptor (the small .vmdk file) with `qemu-img convert -O qcow2`"},
 	{"Bochs Virtual HD Image", "a Bochs image", convertIt},
 	{"#!/bin/sh\n#V2.0 Format", "a cloop image", convertIt},
 }
@@ -76,7 +79,7 @@ var mediaTypes = map[string]struct{ name, cure string }{
 }
 
 func noDisk(name, cure string) error {
-	return fmt.Errorf("%w: this is %s, not a disk image: %s, or say that it is raw (--format raw)", backend.ErrInvalid, name, cure)
+	return fmt.Errorf("%w: this is %s, not a disk image: %s; %s", backend.ErrInvalid, name, cure, insist)
 }
 
 // checkRawHead refuses by the first bytes.
@@ -112,12 +115,19 @@ func checkRawText(head []byte, size int64) error {
 	return nil
 }
 
-// checkRawEnd refuses an Apple disk image, which has its signature in the last sector.
-func checkRawEnd(f io.ReaderAt, size int64) error {
-	const trailer = "koly\x00\x00\x00\x04\x00\x00\x02\x00"
-	found := make([]byte, len(trailer))
-	if _, err := f.ReadAt(found, size-sectorSize); err == nil && string(found) == trailer {
-		return noDisk("an Apple disk image", "convert it first, with `qemu-img convert -f dmg -O qcow2`")
+// mayBeDisk is false for the files that accompany a disk in an archive. In doubt it is true, so that the archive is
+// refused instead of imported in part.
+func mayBeDisk(name string, head []byte, size int64) bool {
+	const small, appleDouble = 1 << 20, "\x00\x05\x16\x07"
+	switch {
+	case unwrap.Is(head), slices.ContainsFunc(formats, func(f format) bool { return f.is(head) }):
+		return true
+	case bytes.Contains(head, []byte(vmdkParent)): // the descriptor of a disk that is incomplete
+		return true
+	case slices.Contains([]string{".ovf", ".mf", ".cert", ".nvram"}, path.Ext(name)), bytes.HasPrefix(head, []byte(appleDouble)):
+		return false
+	case size < small && size%sectorSize != 0:
+		return false
 	}
-	return nil
+	return checkMediaType(http.DetectContentType(head)) == nil && checkRawText(head, size) == nil
 }

@@ -1,8 +1,6 @@
 package image
 
 import (
-	"archive/tar"
-	"archive/zip"
 	"bytes"
 	"errors"
 	"math/rand/v2"
@@ -47,17 +45,7 @@ func opens(t *testing.T, data []byte, contentType, format string) (asFile, asDow
 func TestWhatIsNoDiskIsRefused(t *testing.T) {
 	const binary = "application/octet-stream"
 	disk := noise(2 * HeadSize)
-	var tarred, zipped bytes.Buffer
-	tw, zw := tar.NewWriter(&tarred), zip.NewWriter(&zipped)
-	err := tw.WriteHeader(&tar.Header{Name: "disk.raw", Size: int64(len(disk))})
-	_, tarErr := tw.Write(disk)
-	_, zipErr := zw.Create("disk.raw")
-	if err := errors.Join(err, tarErr, zipErr, tw.Close(), zw.Close()); err != nil {
-		t.Fatal(err)
-	}
 	for says, data := range map[string][]byte{
-		"tar archive":  tarred.Bytes(),
-		"zip archive":  zipped.Bytes(),
 		"web page":     []byte("\ufeff\n<!DOCTYPE html>\n" + strings.Repeat("x", 2*HeadSize)),
 		"XML document": []byte(`<?xml version="1.0"?><Error><Code>NoSuchKey</Code></Error>`),
 		"this is text": []byte(strings.Repeat("version https://git-lfs.example/spec/v1\n", 2001)),

@@ -7,14 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
+	"net/url"
 	"os"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/nbd/image/internal/unwrap"
 )
 
 // Image is the source of a copy, wherever it is. If MustFetch is true, call Fetch first.
@@ -28,6 +27,20 @@ type Image struct {
 	closes []func(context.Context) error
 	// declared is the media type that a web server has named.
 	declared string
+	sum      *checksum
+	maxSize  int64
+	// footer is how much of a stream's size may turn out not to belong to the disk.
+	footer int64
+}
+
+// OpenOptions say what is expected of an image.
+type OpenOptions struct {
+	// Format is one of Formats, or "" to detect it. With Raw, nothing is unpacked or checked for being a disk.
+	Format string
+	// SHA256, if not "", is the checksum of the source before unpacking, in hexadecimal.
+	SHA256 string
+	// MaxSize, if not 0, is the size of the destination. It limits how much of a stream is read.
+	MaxSize int64
 }
 
 // Stdin stands for what comes from standard input.
@@ -36,12 +49,22 @@ const Stdin = "-"
 // Open opens the image at a path or URI: a file, block device or pipe, Stdin, an NBD export
 // or a file of a web server. With format "" it detects the format.
 func Open(ctx context.Context, where, format string) (*Image, error) {
-	if format != "" {
-		if err := KnownFormat(format); err != nil {
+	return OpenWith(ctx, where, OpenOptions{Format: format})
+}
+
+// OpenWith is Open with further options. Damage in a stream or a packed file, and a wrong checksum of a
+// stream, may show only in Fetch, Verify or CopyTo.
+func OpenWith(ctx context.Context, where string, o OpenOptions) (*Image, error) {
+	if o.Format != "" {
+		if err := KnownFormat(o.Format); err != nil {
 			return nil, err
 		}
 	}
-	i := &Image{Format: format, size: -1}
+	sum, err := parseChecksum(o.SHA256)
+	if err != nil {
+		return nil, err
+	}
+	i := &Image{Format: o.Format, size: -1, sum: sum, maxSize: o.MaxSize}
 	if err := i.open(ctx, where); err != nil {
 		return nil, errors.Join(err, i.Close(context.WithoutCancel(ctx)))
 	}
@@ -68,7 +91,7 @@ func (i *Image) open(ctx context.Context, where string) error {
 	case scheme == "http" || scheme == "https":
 		return i.openWeb(ctx, where)
 	}
-	return fmt.Errorf("%w: %s: use a file, -, or an nbd://, nbd+unix://, http:// or https:// URI", backend.ErrInvalid, where)
+	return fmt.Errorf("%w: %s: use a file, -, or an nbd://, nbd+unix://, http:// or https:// URI", backend.ErrInvalid, redacted(where))
 }
 
 // IsExport says that an image is behind an NBD server.
@@ -79,6 +102,17 @@ func IsExport(where string) bool {
 func (i *Image) openExport(ctx context.Context, uri string) error {
 	if i.Format != "" && i.Format != Raw {
 		return fmt.Errorf("%w: an NBD export is a disk, and raw: it cannot be %s", backend.ErrInvalid, i.Format)
+	}
+	if i.sum != nil {
+		return fmt.Errorf("%w: --sha256 checks a file or a download: omit it for an NBD export", backend.ErrInvalid)
+	}
+	parsed, err := url.Parse(uri)
+	if err != nil {
+		return badURI(uri)
+	}
+	if _, has := parsed.User.Password(); has { // NBD has no use for it, and errors quote the URI
+		parsed.User = url.User(parsed.User.Username())
+		uri = parsed.String()
 	}
 	target, err := client.ParseURI(uri)
 	if err != nil {
@@ -104,23 +138,37 @@ func (i *Image) openFile(ctx context.Context, f *os.File) error {
 	}
 	kind := info.Mode() & os.ModeType
 	if at, err := f.Seek(0, io.SeekCurrent); kind != 0 && kind != os.ModeDevice || err != nil || at != 0 {
-		return i.openStream(waiting{ctx, f})
+		return i.openStream(ctx, i.sum.checked(waiting{ctx, f}), -1, nil)
 	}
-	head := make([]byte, HeadSize)
-	n, err := f.ReadAt(head, 0)
-	if err != nil && !errors.Is(err, io.EOF) {
+	size, err := f.Seek(0, io.SeekEnd) // of a block device too
+	if err != nil {
 		return err
 	}
-	detect := i.Format == ""
-	if err := i.judge(head[:n], info.Size()); err != nil {
-		return err
-	}
-	if detect && i.Format == Raw {
-		if err := checkRawEnd(f, info.Size()); err != nil {
+	all := func() io.Reader { return interruptible(ctx, io.NewSectionReader(f, 0, size)) }
+	if i.sum != nil {
+		if _, err := io.Copy(io.Discard, i.sum.checked(all())); err != nil {
 			return err
 		}
 	}
-	return i.serve(ctx, f)
+	s, err := unwrap.NewStream(all(), size)
+	if err != nil {
+		return err
+	}
+	if i.Format != Raw && unwrap.Is(s.Head) {
+		return i.openStream(ctx, s, size, f)
+	}
+	detect := i.Format == ""
+	if err := i.judge(s.Head, size); err != nil {
+		return err
+	}
+	if err := i.serve(ctx, f); err != nil {
+		return err
+	}
+	if raw, ok := i.source.(*File); ok && detect && info.Mode().IsRegular() {
+		err = raw.checkEnd(s.Head)
+		i.size = raw.size
+	}
+	return err
 }
 
 // judge detects or checks the format by the first bytes. size is that of the file, or less than
@@ -168,81 +216,54 @@ func (i *Image) serve(ctx context.Context, f *os.File) error {
 	return nil
 }
 
-// openWeb reads a file of a web server once and in order, which every server can do.
-func (i *Image) openWeb(ctx context.Context, uri string) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, uri, nil)
-	if err != nil {
-		return fmt.Errorf("%w: %w", backend.ErrInvalid, err)
+// openStream unwraps a stream and looks at the beginning of the image. file, if not nil, has the same bytes.
+func (i *Image) openStream(ctx context.Context, r io.Reader, size int64, file io.ReaderAt) error {
+	s, err := unwrap.NewStream(i.limit(r), size)
+	if err == nil && i.Format != Raw {
+		s.File = file
+		s, err = unwrap.Open(s, unwrap.Options{
+			IsDisk: mayBeDisk,
+			Limit:  func(r io.Reader) io.Reader { return i.limit(interruptible(ctx, r)) },
+			Spool:  func(r io.Reader) (io.ReaderAt, int64, error) { return i.spool(ctx, r, Options{}) },
+		})
 	}
-	req.Header.Set("Accept-Encoding", "identity") // else the size is not known
-	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return err
 	}
-	i.closes = append(i.closes, func(context.Context) error { return resp.Body.Close() })
-	switch {
-	case resp.StatusCode == http.StatusNotFound, resp.StatusCode == http.StatusGone:
-		return fmt.Errorf("%w: %s: the server says %s", backend.ErrNotFound, uri, resp.Status)
-	case resp.StatusCode != http.StatusOK:
-		return fmt.Errorf("%s: the server says %s", uri, resp.Status)
+	if s.Wrapped {
+		i.declared = "" // it described the wrapper
 	}
-	i.size = resp.ContentLength // -1 where it does not say
-	i.declared = resp.Header.Get("Content-Type")
-	return i.openStream(resp.Body)
-}
-
-// openStream looks at the beginning of a stream.
-func (i *Image) openStream(r io.Reader) error {
+	detect := i.Format == ""
+	if err := i.judge(s.Head, s.Size); err != nil {
+		return err
+	}
+	r, i.size = s, s.Size
+	if detect && i.Format == Raw {
+		r = rawDisk(s)
+		if i.size > sectorSize && i.size%sectorSize == 0 && i.size%(1<<20) != 0 { // a fixed VHD has no whole MiB
+			i.footer = sectorSize
+		}
+	}
+	if r, err = i.limitImage(r, s.Head); err != nil {
+		return err
+	}
 	i.stream = bufio.NewReaderSize(r, HeadSize)
-	head, err := i.stream.Peek(HeadSize)
-	if err != nil && !errors.Is(err, io.EOF) {
-		return err
-	}
-	if len(head) < HeadSize { // all of it; none if the program before the pipe has failed
-		i.size = int64(len(head))
-	}
-	return i.judge(head, i.size)
+	return nil
 }
 
-// MustFetch says that the image comes in a stream and is not raw: QEMU has to seek in it.
-func (i *Image) MustFetch() bool { return i.stream != nil && i.Format != Raw }
-
-// Fetch copies a stream into a temporary file without a name.
-func (i *Image) Fetch(ctx context.Context, o Options) error {
-	f, err := os.CreateTemp("", "curve-nbd-")
-	if err != nil {
-		return err
-	}
-	i.closes = append(i.closes, func(context.Context) error { return f.Close() })
-	if err := os.Remove(f.Name()); err != nil {
-		return err
-	}
-	file, err := NewFile(f)
-	if err != nil {
-		return err
-	}
-	o.Blank = true
-	size, err := FromStream(ctx, file, i.stream, o, nil)
-	if err == nil {
-		err = f.Truncate(size) // zeros at its end were left out
-	}
-	if err != nil {
-		return fmt.Errorf("keep the %s image in %s meanwhile (TMPDIR names another directory): %w", i.Format, os.TempDir(), err)
-	}
-	i.stream = nil
-	return i.serve(ctx, f)
-}
-
-// Size in bytes, -1 where that is known only at the end.
+// Size in bytes, -1 where that is known only at the end. See also MinSize.
 func (i *Image) Size() int64 { return i.size }
 
+// MinSize is one sector less than Size for a stream that may end in the footer of a fixed VHD, and otherwise Size.
+func (i *Image) MinSize() int64 { return i.size - i.footer }
+
 // CopyTo copies the image to the beginning of dst, and returns its size. For grow see
-// FromStream: it is called for an image of unknown size.
+// FromStream: it is called for an image whose size is unknown, or differs from MinSize.
 func (i *Image) CopyTo(ctx context.Context, dst Sink, o Options, grow func(context.Context, int64) error) (int64, error) {
 	if i.source != nil {
 		return i.size, Copy(ctx, dst, i.source, o)
 	}
-	if i.size >= 0 {
+	if i.size >= 0 && i.footer == 0 {
 		grow = nil
 	}
 	return FromStream(ctx, dst, i.stream, o, grow)
@@ -275,26 +296,4 @@ func (i *Image) Close(ctx context.Context) error {
 	}
 	i.closes = nil
 	return errors.Join(errs...)
-}
-
-// waiting reads a pipe or terminal, whose reads cannot be interrupted. So it reads only when
-// there is something.
-type waiting struct {
-	ctx  context.Context
-	file *os.File
-}
-
-func (w waiting) Read(p []byte) (int, error) {
-	const look = 100 // milliseconds between looks at ctx
-	for {
-		if w.ctx.Err() != nil {
-			return 0, context.Cause(w.ctx)
-		}
-		fds := []unix.PollFd{{Fd: int32(w.file.Fd()), Events: unix.POLLIN}}
-		n, err := unix.Poll(fds, look)
-		if errors.Is(err, unix.EINTR) || n == 0 && err == nil {
-			continue
-		}
-		return w.file.Read(p)
-	}
 }

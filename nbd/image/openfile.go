@@ -35,9 +35,8 @@ func OpenFile(ctx context.Context, path string, flag int) (*os.File, error) {
 	}
 }
 
-// notWritten refuses a raw image that a virtual machine writes to: the copy would mix old and
-// new data. QEMU marks an image in use by locks on single bytes (its block/file-posix.c). In
-// other formats qemu-nbd checks them.
+// notWritten refuses an image that a virtual machine writes to: the copy would mix old and
+// new data. QEMU marks an image in use by locks on single bytes (its block/file-posix.c).
 func notWritten(f *os.File) error {
 	const writes = 101
 	lock := unix.Flock_t{Type: unix.F_WRLCK, Start: writes, Len: 1}

@@ -3,7 +3,6 @@ package image
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,9 +12,11 @@ import (
 	"strings"
 	"syscall"
 	"time"
+	"unicode"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/nbd/image/internal/layout"
 )
 
 const (
@@ -88,8 +89,13 @@ func blockdev(f *os.File, format string) string {
 // example by a download that broke off. QEMU would read the missing part as zeros.
 func wholeImage(ctx context.Context, f *os.File, format string) error {
 	const leaksSpace, cannotTell = 3, 63 // exit codes of qemu-img check
-	if format == "vdi" {                 // qemu-img does not check the size of these
-		return wholeVDI(f)
+	if err := notWritten(f); err != nil {
+		return err
+	}
+	if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
+		if err := layout.Check(format, f, info.Size()); err != nil {
+			return damaged(format, err)
+		}
 	}
 	program, err := tool("qemu-img")
 	if err != nil {
@@ -105,26 +111,13 @@ func wholeImage(ctx context.Context, f *os.File, format string) error {
 	if err = complain.err(err); errors.Is(err, backend.ErrBusy) || ctx.Err() != nil {
 		return err
 	}
-	return fmt.Errorf("%w: the %s image is damaged or was cut short: %w", backend.ErrInvalid, format, err)
-}
-
-// wholeVDI compares a file's size with what its header says:
-//
-//	… | offset of data: 4 at 344 | … | block size: 4 at 376 | … | blocks allocated: 4 at 388
-func wholeVDI(f *os.File) error {
-	head := make([]byte, 392)
-	if _, err := f.ReadAt(head, 0); err != nil {
-		return fmt.Errorf("%w: the vdi image ends in its header: %w", backend.ErrInvalid, err)
+	switch said := err.Error(); {
+	case strings.Contains(said, "log that needs to be replayed"):
+		return fmt.Errorf("%w: the vhdx image was not closed, and has a log to replay: make a copy, run `qemu-img check -r all COPY`, and import the copy", backend.ErrInvalid)
+	case format == "vhdx" && strings.Contains(said, "not supported"), format == "vdi" && strings.Contains(said, "non-NULL"):
+		return fmt.Errorf("%w: QEMU cannot read this %s image (%w), probably because it is a differencing disk. %s", backend.ErrInvalid, format, err, mergeIt)
 	}
-	number := func(at int) int64 { return int64(binary.LittleEndian.Uint32(head[at:])) }
-	info, err := f.Stat()
-	if err != nil {
-		return err
-	}
-	if want := number(344) + number(376)*number(388); info.Mode().IsRegular() && info.Size() < want {
-		return fmt.Errorf("%w: the vdi image was cut short: it has %d bytes of %d", backend.ErrInvalid, info.Size(), want)
-	}
-	return nil
+	return damaged(format, err)
 }
 
 func (q *QEMU) connect(ctx context.Context, socket string) (*Export, error) {
@@ -175,6 +168,9 @@ func (q *QEMU) kill() error {
 
 // Create makes an empty image in a file. Its size is rounded up to whole sectors.
 func Create(ctx context.Context, path, format string, size int64) error {
+	if name := filepath.Base(path); format == "vmdk" && strings.ContainsFunc(name, unicode.IsControl) {
+		return fmt.Errorf("%w: a vmdk image stores its file name as a line of text, and %q has a control character: choose another name", backend.ErrInvalid, name)
+	}
 	program, err := tool("qemu-img")
 	if err != nil {
 		return err

@@ -283,3 +283,31 @@ func TestCopyToAnotherGateway(t *testing.T) {
 		t.Errorf("to nobody: exit code %d, want 6: %s", o.code, o.stderr)
 	}
 }
+
+func TestOverwriteChecksTheWholeSourceFirst(t *testing.T) {
+	t.Parallel()
+	nbdtest.NeedTools(t, "qemu-img", "qemu-nbd")
+	g := serve(t, nil, "--memory", "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock"))
+	old, disk := writeImage(t, 40<<20, stretch{0, 1 << 20}), writeImage(t, 40<<20, stretch{4096, 1 << 20})
+	tool(t, "", "sh", "-ec", `gzip -1k "$0"; head -c -4 "$0.gz" >"$0.cut"; cat "$0.gz" "$0.gz" >"$0.long"
+		qemu-img convert -O vpc -o subformat=fixed,force_size=on "$1" "$0.vhd"
+		qemu-img convert -O vmdk -o subformat=streamOptimized "$0" "$0.damaged"
+		echo damage | dd of="$0.damaged" bs=1 seek=900000 conv=notrunc`, disk, old)
+	web := httptest.NewServer(http.FileServer(http.Dir(filepath.Dir(disk))))
+	defer web.Close()
+	url := web.URL + "/disk.raw"
+	wantVolume := func(want string) {
+		out := filepath.Join(t.TempDir(), "out.raw")
+		g.must("volume", "export", "v", out)
+		wantSameData(t, out, want)
+	}
+	g.must("volume", "import", url+".vhd", "v")
+	for _, source := range [][]string{{disk + ".cut"}, {url + ".long"}, {disk + ".damaged"}, {url, "--sha256", strings.Repeat("0", 64)}, {url, "--sha256", ""}} {
+		if o := g.cli(slices.Concat([]string{"volume", "import"}, source, []string{"v", "--overwrite"})...); o.code != 2 {
+			t.Errorf("%q: exit code %d, want 2: %s", source, o.code, o.stderr)
+		}
+	}
+	wantVolume(old)
+	g.must("volume", "import", url+".gz", "v", "--overwrite", "--sha256", tool(t, "", "sha256sum", disk+".gz"))
+	wantVolume(disk)
+}

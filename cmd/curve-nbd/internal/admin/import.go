@@ -16,6 +16,8 @@ type ImportOptions struct {
 	Source string
 	// Format is one of image.Formats; "" goes by the first bytes.
 	Format string
+	// SHA256, if not "", is the checksum that the source must have.
+	SHA256 string
 	// Volume needs a name. A size or block size of 0 is taken from the image.
 	Volume backend.VolumeSpec
 	// Overwrite writes to a volume that exists. Volume then has only a name.
@@ -24,14 +26,19 @@ type ImportOptions struct {
 
 // Import copies a disk image to a volume. A new volume gets its name when all data is durable.
 func Import(ctx context.Context, g Gateway, o ImportOptions) (v backend.VolumeInfo, err error) {
+	expected := image.OpenOptions{Format: o.Format, SHA256: o.SHA256, MaxSize: o.Volume.Size}
 	if o.Overwrite {
 		if o.Volume != (backend.VolumeSpec{Name: o.Volume.Name}) {
 			return v, usage.Errorf("--overwrite leaves a volume its size and settings: `volume resize` can make it larger")
 		}
+		if v, err = g.idle(ctx, o.Volume.Name); err != nil {
+			return v, err
+		}
+		expected.MaxSize = v.Size
 	} else if err := g.clearName(ctx, o.Volume.Name); err != nil { // before anything is fetched
 		return v, err
 	}
-	img, err := image.Open(ctx, o.Source, o.Format)
+	img, err := image.OpenWith(ctx, o.Source, expected)
 	if err != nil {
 		return v, orCause(ctx, err)
 	}
@@ -39,6 +46,11 @@ func Import(ctx context.Context, g Gateway, o ImportOptions) (v backend.VolumeIn
 	if img.MustFetch() {
 		if err := g.measured("fetch", img.Size(), func(o image.Options) error { return img.Fetch(ctx, o) }); err != nil {
 			return v, orCause(ctx, err)
+		}
+	}
+	if o.Overwrite && img.MinSize() <= v.Size { // overwrite refuses a larger one
+		if err := g.measured("check", img.Size(), func(o image.Options) error { return img.Verify(ctx, o) }); err != nil {
+			return v, fmt.Errorf("%w; %s is unchanged", orCause(ctx, err), v.Name)
 		}
 	}
 	if img.Size() == 0 { // most likely what should have made it has failed
@@ -63,7 +75,7 @@ func (in importing) create(ctx context.Context, spec backend.VolumeSpec) (v back
 	if err != nil {
 		return v, err
 	}
-	size, roundsUp := in.img.Size(), curveBS != nil && spec.Size == 0
+	size, roundsUp := in.img.MinSize(), curveBS != nil && spec.Size == 0
 	if spec.Size == 0 {
 		spec.Size = size
 	} else if err := room(spec.Size)(ctx, size); err != nil {
@@ -74,10 +86,8 @@ func (in importing) create(ctx context.Context, spec backend.VolumeSpec) (v back
 			return v, err
 		}
 	}
-	grows := spec.Size < 0
-	if grows { // with the data
-		spec.Size = 1
-	}
+	grows := in.Volume.Size == 0 // with the data
+	spec.Size = max(spec.Size, 1)
 	v, err = in.makeVolume(ctx, spec, roundsUp, func(f *filling) (err error) {
 		grow := f.grow
 		if !grows {
@@ -152,6 +162,6 @@ func (in importing) checkWholeSectors(v backend.VolumeInfo) error {
 	if in.img.Format != image.Raw || in.Format != "" || image.IsExport(in.Source) || size < 0 || size%sector == 0 || size == v.Size {
 		return nil
 	}
-	return fmt.Errorf("%w: its %d bytes are no whole sectors, so it is probably no disk image, or cut short; %s is unchanged: to write it anyway, say --format raw",
+	return fmt.Errorf("%w: its %d bytes are no whole sectors, so it is probably no disk image, or cut short; %s is unchanged: to write it anyway, unpack it if it is packed, and say --format raw",
 		backend.ErrInvalid, size, v.Name)
 }

@@ -1,0 +1,82 @@
+package unwrap
+
+import "io"
+
+const (
+	// maxMembers bounds the entries of an archive, and maxOthers the bytes of all files beside the disk.
+	maxMembers = 1000
+	maxOthers  = 64 << 20
+
+	extractIt = "extract the disk image from it first"
+)
+
+var errTooMany = invalid("the archive has more than %d entries: %s", maxMembers, extractIt)
+
+// member is an entry of an archive. Only a file has content.
+type member struct {
+	name    string
+	size    int64
+	content io.Reader
+}
+
+// archive finds the one disk among members that it can read only in order.
+type archive struct {
+	Options
+	kind string
+	next func() (member, error)
+
+	members  int
+	others   int64
+	manifest manifest
+}
+
+// open returns the first disk of the archive in s. Reading it fails at the end if there is a second one.
+func (a *archive) open(s *Stream) (io.Reader, int64, error) {
+	disk, err := a.nextDisk()
+	if err == io.EOF {
+		err = invalid("the %s archive has no disk image in it: check the path or the link", a.kind)
+	}
+	if err != nil {
+		return nil, 0, s.explain(a.kind, err)
+	}
+	return s.decoded(a.kind, AtEnd(a.manifest.hash(disk.content), func() error {
+		second, err := a.nextDisk()
+		switch err {
+		case nil:
+			return invalid("the %s archive has more than one disk, %.100q and %.100q: extract it, and import each disk by itself", a.kind, disk.name, second.name)
+		case io.EOF:
+			return a.manifest.check(disk.name)
+		}
+		return err
+	})), disk.size, nil
+}
+
+func (a *archive) nextDisk() (member, error) {
+	for {
+		m, err := a.next()
+		if err != nil {
+			return m, err
+		}
+		if a.members++; a.members > maxMembers {
+			return m, errTooMany
+		}
+		if m.content == nil || m.size == 0 {
+			continue
+		}
+		s, err := NewStream(m.content, m.size)
+		if err != nil {
+			return m, err
+		}
+		if m.content = s; a.IsDisk(m.name, s.Head, m.size) {
+			return m, nil
+		}
+		if m.size > maxOthers-a.others {
+			return m, invalid("the %s archive has more than %d MiB of files that are no disks: %s", a.kind, maxOthers>>20, extractIt)
+		}
+		a.others += m.size
+		a.manifest.note(m.name, s.Head)
+		if _, err := io.Copy(io.Discard, s); err != nil {
+			return m, err
+		}
+	}
+}

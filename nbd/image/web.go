@@ -1,0 +1,79 @@
+package image
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/nbd/image/internal/unwrap"
+)
+
+// openWeb reads a file of a web server once and in order, which every server can do.
+func (i *Image) openWeb(ctx context.Context, uri string) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, uri, nil)
+	if err != nil {
+		return badURI(uri)
+	}
+	req.Header.Set("Accept-Encoding", "identity") // else the size is not known
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		if withURL, ok := errors.AsType[*url.Error](err); ok {
+			withURL.URL = redacted(withURL.URL)
+		}
+		return err
+	}
+	i.closes = append(i.closes, func(context.Context) error { return resp.Body.Close() })
+	if code := resp.StatusCode; code != http.StatusOK {
+		err := fmt.Errorf("%s: the server says %d %s", redacted(uri), code, http.StatusText(code))
+		if code == http.StatusNotFound || code == http.StatusGone {
+			err = fmt.Errorf("%w: %w", backend.ErrNotFound, err)
+		}
+		return err
+	}
+	i.declared = resp.Header.Get("Content-Type")
+	body, size, err := i.decodeBody(resp)
+	if err != nil {
+		return err
+	}
+	return i.openStream(ctx, i.sum.checked(body), size, nil)
+}
+
+// decodeBody removes a Content-Encoding. Object stores send whatever the uploader has set, even if it is wrong.
+func (i *Image) decodeBody(resp *http.Response) (io.Reader, int64, error) {
+	body := unwrap.ReadFunc(func(p []byte) (int, error) {
+		n, err := resp.Body.Read(p)
+		if err != nil && err != io.EOF {
+			err = fmt.Errorf("the download was cut short (%w): try again", err)
+		}
+		return n, err
+	})
+	switch encoding := strings.TrimPrefix(strings.ToLower(resp.Header.Get("Content-Encoding")), "x-"); encoding {
+	case "br":
+		return nil, 0, fmt.Errorf("%w: the server sends Content-Encoding br: download the image first, with `curl --compressed`", backend.ErrInvalid)
+	case "gzip", "zstd", "deflate":
+		s, err := unwrap.NewStream(i.limit(i.sum.hashed(body)), resp.ContentLength)
+		if err != nil || encoding != "deflate" && encoding != unwrap.Compression(s.Head) {
+			return s, s.Size, err
+		}
+		decoded, err := unwrap.Decompress(s, encoding)
+		return decoded, -1, err
+	}
+	return body, resp.ContentLength, nil
+}
+
+// badURI omits the parser's error, which may quote a part of a password.
+func badURI(uri string) error {
+	return fmt.Errorf("%w: %q is no valid URL: check the host and port, and percent-encode special characters", backend.ErrInvalid, redacted(uri))
+}
+
+// redacted returns a URI, even a malformed one, without its credentials and its query, which may have a signature.
+func redacted(uri string) string {
+	scheme, rest, _ := strings.Cut(uri, "://")
+	at, query := strings.LastIndex(rest, "@"), strings.Index(rest+"?", "?")
+	return scheme + "://" + rest[min(at+1, query):query]
+}
