@@ -7,7 +7,7 @@ import (
 )
 
 // growPieces is how much is read ahead of a Sink that has to grow first.
-const growPieces = 32
+const growPieces = 16
 
 // FromStream copies r, up to its end, to the beginning of dst, and returns how many bytes
 // that were. If grow is not nil, it is called with the size that dst needs, before that is
