@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"os"
+	"runtime/debug"
 	"slices"
 	"strings"
 
@@ -80,6 +81,8 @@ func importVolume(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	// The heap is mostly buffers and a decompression window. By default, garbage could double it.
+	defer debug.SetGCPercent(debug.SetGCPercent(5))
 	working, stop := untilSignal(ctx)
 	defer stop()
 	v, err := admin.Import(working, gatewayOf(ctx, "control"), admin.ImportOptions{

@@ -17,7 +17,7 @@ func FromStream(ctx context.Context, dst Sink, r io.Reader, o Options, grow func
 	if grow != nil {
 		ahead = growPieces
 	}
-	c := copying{Options: o, dst: dst, free: make(chan []byte, workers+ahead)}
+	c := copying{Options: o, dst: dst, free: make(chan []byte, max(workers+1, workers/2+ahead))}
 	for range cap(c.free) {
 		c.free <- nil
 	}
