@@ -60,7 +60,8 @@ func TestInstallScript(t *testing.T) {
 		units+"-chunkserver@.service", units+"-chunkserver@.service.d/10-server.conf", units+"-map.service",
 		units+"-mds.service", units+"-mds.service.d/10-server.conf", units+".service",
 		"/opt/curve/lib/sysusers.d/curve-nbd.conf", "/opt/curve/lib/udev/rules.d/60-curve-nbd.rules",
-		"/opt/curve/share/bash-completion/completions/curve-nbd", "/opt/curve/share/man/man8/curve-nbd.8",
+		"/opt/curve/share/bash-completion/completions/curve-nbd", "/opt/curve/share/curve-nbd/monitoring/alerts.yml",
+		"/opt/curve/share/curve-nbd/monitoring/dashboard.json", "/opt/curve/share/man/man8/curve-nbd.8",
 		"/opt/curve/share/zsh/site-functions/_curve-nbd")
 	if got := i.files(); !slices.Equal(got, want) {
 		t.Fatalf("installed %q, want %q", got, want)
