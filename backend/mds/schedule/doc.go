@@ -21,7 +21,8 @@
 //     machine can take the replica. Apart from that, a step gives up a zone only to gain a machine.
 //   - Nothing goes to a server that would be above NoReplicas with all that is on its way.
 //   - A move for space leaves the server that gets the replica hardly fuller than the one that gives it. So the sum of
-//     the squares of how full servers are falls with each move: moves end, and nothing goes back and forth.
+//     the squares of how full servers are falls with each move: moves end, and nothing goes back and forth. An exchange
+//     of two small replicas leaves that sum as it is, and lowers the same sum for the data alone.
 //   - A server sends and receives few copies at a time, and those that are under way count.
 //   - If a third of the servers fall silent at once, the cause is probably not in their disks: nothing is
 //     made again before they return, or an operator says so.

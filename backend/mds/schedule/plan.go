@@ -21,6 +21,7 @@ func (p *planner) plan() {
 	p.separate()
 	p.retire()
 	p.spread()
+	p.exchange()
 	p.lead()
 }
 
