@@ -43,7 +43,8 @@ with_nfpm() { # with_nfpm FORMAT FILE
   DESTDIR=$root scripts/install.sh --prefix /usr "$binary"
   # The program edits the files in /etc/curve. As configuration files of the package, they would
   # make dpkg ask questions at an upgrade, so the package's scripts create them if they are missing.
-  mv "$root/etc/curve" "$root/usr/share/curve-nbd"
+  mv "$root"/etc/curve/* "$root/usr/share/curve-nbd/"
+  rmdir "$root/etc/curve"
   copy_docs "$doc"
   if [[ $1 == deb ]]; then
     install -m 0644 scripts/debian/copyright "$doc"

@@ -23,6 +23,7 @@ func TransferLeader(ctx context.Context, meta *remote.Meta, links *identity.Link
 	}
 	chunks := remote.NewChunks(meta, remote.Options{
 		Client: "leader transfer on " + certs.HostName(), Dial: links.Dial(identity.Chunkserver), Logger: slog.New(slog.DiscardHandler),
+		ConnectTimeout: 8 * time.Second, // there is only one attempt, and a busy server is not a dead one
 	})
 	defer chunks.Close()
 	if to != 0 { // the leader would wait for a dead one, and get the blame
