@@ -50,6 +50,7 @@ func TestValuesMeanTheSameInFlagVariableAndFile(t *testing.T) {
 		{"data-dir", "~/v", "/home/ann/v", ""}, {"data-dir", "$HOME/v", "/home/ann/v", ""}, {"data-dir", "$X/v", "$X/v", "literally"},
 		{"data-dir", "2026.10", "2026.10", ""}, {"data-dir", "010", "010", ""}, {"data-dir", "“v”", "“v”", "typographic"},
 		{"nbd-listen", "tcp://127.0.0.1:1,127.0.0.1:2,unix:///s,unix:1", "[tcp:127.0.0.1:1 tcp:127.0.0.1:2 unix:/s unix:1]", ""},
+		{"log-level", "INFO", "info", ""}, {"http-listen", "off", "", ""},
 		{"http-listen", "http://localhost:1/", "localhost:1", ""}, {"mds", "tcp:a:1, tcp:2", "[a:1 tcp:2]", ""},
 		{"mds", strings.Repeat("a:1,", 7000), "", "at most 64"},
 	} {

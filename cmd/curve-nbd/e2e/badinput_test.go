@@ -60,7 +60,7 @@ func TestBadInputOfClientCommands(t *testing.T) {
 		{"unknown command", "volume explode", exitUsage, []string{"explode"}},
 		{"no command", "", exitUsage, []string{"missing command"}},
 		{"unknown output", "volume list -o xml", exitUsage, []string{"xml", "json"}},
-		{"control address", "volume list --control /tmp/x", exitUsage, []string{"unix:PATH"}},
+		{"control address", "volume list --control x", exitUsage, []string{"unix:PATH"}},
 		{"nobody there", "volume list --control unix:/nonexistent/x.sock", exitNoServer, []string{"/nonexistent/x.sock", "curve-nbd serve"}},
 		{"bad timeout", "volume list --control-timeout soon", exitUsage, []string{"soon"}},
 		{"unknown shell", "completion tcsh", exitUsage, []string{"tcsh", "bash"}},

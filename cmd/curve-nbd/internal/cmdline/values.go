@@ -65,6 +65,10 @@ func parseValue(f cli.Flag, text string) (value, doubt string, err error) {
 		return text, `has typographic quotes, which count as part of the value: use " or none`, nil
 	case strings.HasSuffix(text, "\r"):
 		return text, "ends with a carriage return, which counts as part of the value: save the script without CRLF", nil
+	case strings.Contains(kind, "|") && slices.Contains(strings.Split(kind, "|"), strings.ToLower(text)):
+		return strings.ToLower(text), "", nil
+	case name == "http-listen" && text == "off": // as its help calls the default
+		return "", "", nil
 	case isPath(f):
 		return plain.ParsePath(text)
 	case kind == "unix:PATH":

@@ -142,5 +142,5 @@ func explain(text string, err error) string {
 			}
 		}
 	}
-	return regexp.MustCompile(`\[(\d+):(\d+)\]`).ReplaceAllString(strings.TrimSpace(yaml.FormatError(err, false, false)), "line $1, column $2:")
+	return regexp.MustCompile(`^\[(\d+):(\d+)\]`).ReplaceAllString(strings.TrimSpace(yaml.FormatError(err, false, false)), "line $1, column $2:")
 }

@@ -63,14 +63,28 @@ func openGzip(s *Stream) (io.Reader, error) {
 			z.Multistream(false)
 			n, err := z.Read(p)
 			if err == io.EOF {
-				s.skipZeros()
-				err = z.Reset(s.Reader)
+				if s.skipZeros(); s.isOpenWrtTrailer() {
+					return n, io.EOF
+				}
+				if err = z.Reset(s.Reader); errors.Is(err, gzip.ErrHeader) {
+					err = invalid("other data follows the end of the gzip file: unless that is damage, unpack it first, with `gzip -dc`")
+				}
 			}
 			if n > 0 || err != nil || len(p) == 0 {
 				return n, err
 			}
 		}
 	}), err
+}
+
+// isOpenWrtTrailer says whether the rest is the metadata or signature that OpenWrt's fwtool appends to an image.
+func (s *Stream) isOpenWrtTrailer() bool {
+	const magic, size = "FWx0", 16
+	if next, _ := s.Peek(2); Compression(next) != "" {
+		return false
+	}
+	rest, err := s.Peek(HeadSize)
+	return err == io.EOF && len(rest) >= size && bytes.HasPrefix(rest[len(rest)-size:], []byte(magic))
 }
 
 func (s *Stream) skipZeros() {

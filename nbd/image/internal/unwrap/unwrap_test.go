@@ -56,6 +56,15 @@ func TestEveryCutIsNoticed(t *testing.T) {
 	}
 }
 
+func TestOnlyKnownDataMayFollowGzip(t *testing.T) {
+	packed := string(samples(t)["gzip -c"])
+	for trailer, known := range map[string]bool{"{}FWx0123456789012": true, "a member with a damaged header": false} {
+		if err := unpack([]byte(packed + trailer)); (err == nil) != known {
+			t.Errorf("%q: %v", trailer, err)
+		}
+	}
+}
+
 func FuzzOpen(f *testing.F) {
 	for _, data := range samples(f) {
 		f.Add(data)
