@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
@@ -30,8 +31,8 @@ backups send only what has changed, yet each can be restored or removed on its o
 
 A PLACE is s3://BUCKET/PREFIX, a directory such as ./backups, or the name of a backup
 target. For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, unless it is
-Amazon's, AWS_ENDPOINT_URL. A BACKUP is VOLUME/latest, VOLUME/SNAPSHOT, or a name
-from the list.
+Amazon's, AWS_ENDPOINT_URL, or use a profile of the AWS tools. A BACKUP is
+VOLUME/latest, VOLUME/SNAPSHOT, or a name from the list.
 
    curve-nbd backup create pg-data@monday --to s3://bucket/prefix
    curve-nbd backup restore s3://bucket/prefix pg-data/latest pg-data-2`,
@@ -208,8 +209,21 @@ volumes that are being backed up, and those of other clusters and data directori
 			&cli.BoolFlag{Name: "all-clusters", Usage: "prune for other clusters too; none of them may make a backup meanwhile"},
 		}, placeFlags(), taskFlags()),
 		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
-			return runTask(ctx, &prunedView{}, backupRequest(controlpb.BackupsClient.PruneBackups, &controlpb.PruneBackupsRequest{Place: place, AllClusters: ctx.Bool("all-clusters")}))
+			var pruned prunedView
+			err := runTask(ctx, &pruned, backupRequest(controlpb.BackupsClient.PruneBackups, &controlpb.PruneBackupsRequest{Place: place, AllClusters: ctx.Bool("all-clusters")}))
+			warnOfRetention(ctx, pruned.Retention)
+			return err
 		}),
+	}
+}
+
+// warnOfRetention explains api.Pruned.Retention.
+func warnOfRetention(ctx *cli.Context, retention string) {
+	if retention != "" {
+		say(ctx, "warning: the bucket keeps old versions, so prune frees no space by itself: it needs a lifecycle rule that expires noncurrent versions")
+	}
+	if retention == string(objects.Locked) {
+		say(ctx, "warning: the bucket has object lock: no version expires before its retention ends")
 	}
 }
 
@@ -259,7 +273,7 @@ func (list backupList) Table(t table.Writer) {
 		if b.Unreadable {
 			t.AppendRow(table.Row{b.Name, "(damaged)", "", "", ""})
 		} else {
-			t.AppendRow(table.Row{b.Name, b.Snapshot, plain.Size(b.SizeBytes), plain.Size(b.DataBytes), plain.Size(b.AddedBytes)})
+			t.AppendRow(table.Row{plain.Name(b.Name), plain.Name(b.Snapshot), plain.Size(b.SizeBytes), plain.Size(b.DataBytes), plain.Size(b.AddedBytes)})
 		}
 	}
 }
@@ -272,7 +286,7 @@ func (v restoredView) Table(t table.Writer) {
 		skipped = append(skipped, fmt.Sprintf("%d bytes at %d", r.Length, r.Offset))
 	}
 	t.AppendHeader(table.Row{"Volume", "Size", "Restored from", "Skipped"})
-	t.AppendRow(table.Row{v.Volume, plain.Size(v.SizeBytes), v.Backup, cmp.Or(strings.Join(skipped, "\n"), "nothing")})
+	t.AppendRow(table.Row{v.Volume, plain.Size(v.SizeBytes), plain.Name(v.Backup), cmp.Or(strings.Join(skipped, "\n"), "nothing")})
 }
 
 func (v verifiedView) Table(t table.Writer) {
@@ -285,6 +299,10 @@ func (v verifiedView) Table(t table.Writer) {
 }
 
 func (v prunedView) Table(t table.Writer) {
+	freed := plain.Size(v.FreedBytes)
+	if v.RetainedBytes > 0 {
+		freed += fmt.Sprintf(" (%s stay as old versions)", plain.Size(v.RetainedBytes))
+	}
 	t.AppendHeader(table.Row{"Deleted objects", "Freed", "Skipped volumes"})
-	t.AppendRow(table.Row{v.Objects, plain.Size(v.FreedBytes), fmt.Sprintf("%d busy, %d of other clusters", v.BusyVolumes, v.ForeignVolumes)})
+	t.AppendRow(table.Row{v.Objects, freed, fmt.Sprintf("%d busy, %d of other clusters", v.BusyVolumes, v.ForeignVolumes)})
 }

@@ -5,14 +5,18 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend/textfile"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
@@ -29,7 +33,11 @@ func placeFlags() []cli.Flag {
 			Name: "secret-file", Usage: "read AWS_ACCESS_KEY_ID=..., AWS_SECRET_ACCESS_KEY=... and optionally AWS_ENDPOINT_URL=... and AWS_REGION=... from `FILE`",
 			DefaultText: "from the environment",
 		},
-		&cli.StringFlag{Name: "key-file", Usage: "the backups are encrypted with the key in `FILE`: 64 random hex digits"},
+		&cli.StringFlag{Name: "profile", Usage: "use the profile `NAME` of ~/.aws, or of --secret-file", DefaultText: "$AWS_PROFILE, or default"},
+		&cli.BoolFlag{Name: "instance-role", Usage: "use the IAM role of the gateway's machine or container"},
+		&cli.StringFlag{Name: "addressing", Usage: "put the bucket into the path or the host name: `path|virtual|auto`", DefaultText: "auto"},
+		&cli.StringFlag{Name: "ca-file", Usage: "also trust the authorities in the PEM `FILE` for S3", DefaultText: "$AWS_CA_BUNDLE"},
+		&cli.StringFlag{Name: "key-file", Usage: "the backups are encrypted with the key in `FILE`: 64 random hex digits, as from openssl rand -hex 32"},
 	}
 }
 
@@ -43,8 +51,8 @@ func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err e
 		err = usage.Errorf("write the place as s3://BUCKET/PREFIX, with --endpoint for the server, or as a directory")
 	case strings.ContainsAny(dir, "/."):
 		p.Url, err = filepath.Abs(dir)
-		for _, name := range []string{"endpoint", "region", "secret-file"} {
-			if ctx.IsSet(name) {
+		for _, f := range placeFlags() {
+			if name := f.Names()[0]; name != "key-file" && ctx.IsSet(name) {
 				say(ctx, "warning: --%s is ignored, as the place is a directory; S3 is written s3://BUCKET/PREFIX", name)
 			}
 		}
@@ -62,29 +70,67 @@ func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err e
 	return p, err
 }
 
-// s3Place takes the endpoint and the region from a flag, else from --secret-file, else from the
-// environment. The credentials come from the file alone if there is one.
-func s3Place(ctx *cli.Context, url string) (*controlpb.BackupPlace, error) {
-	var file secretFile
+// s3Place takes each setting from a flag, else from --secret-file, else from the environment, else from a profile.
+// The credentials come from one source alone. With --secret-file, ~/.aws is not read: it may describe another server.
+func s3Place(ctx *cli.Context, text string) (*controlpb.BackupPlace, error) {
+	file, err := readSecretFile(ctx)
+	if err != nil {
+		return nil, err
+	}
 	get := os.Getenv
-	if ctx.IsSet("secret-file") {
-		text, err := readCredentialFile(ctx, "secret-file")
-		if err != nil {
-			return nil, err
-		}
-		if file, err = parseCredentials(text); err != nil {
-			return nil, err
-		}
+	if ctx.IsSet("secret-file") || ctx.String("profile") != "" || ctx.Bool("instance-role") {
 		get = file.get
 	}
-	p := &controlpb.BackupPlace{
-		Url:       strings.TrimRight(url, "/"),
+	l := objects.Location{
+		URL:       strings.TrimRight(text, "/"),
 		Endpoint:  cmp.Or(ctx.String("endpoint"), endpointOf(file.get), endpointOf(os.Getenv)),
 		Region:    cmp.Or(ctx.String("region"), regionOf(file.get), regionOf(os.Getenv)),
 		AccessKey: get(awsAccessKey), SecretKey: get(awsSecretKey), SessionToken: get(awsSessionToken),
+		InstanceRole: ctx.Bool("instance-role"), Addressing: ctx.String("addressing"),
 	}
+	if err := checkSecretFile(ctx, file, l); err != nil {
+		return nil, err
+	}
+	if decoded, err := url.PathUnescape(text); err == nil && decoded != text && utf8.ValidString(decoded) {
+		say(ctx, "warning: %%XX in the prefix stands for one character, unlike in the AWS tools: write %%25 for a percent sign")
+	}
+	err = l.Complete(ctx.Context, objects.Lookup{
+		Profile: ctx.String("profile"), NoProfile: ctx.IsSet("secret-file"), CAFile: ctx.String("ca-file"),
+		Warn: func(err error) {
+			say(ctx, "warning: a setting of the AWS tools is ignored: %s", plain.Name(err.Error()))
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &controlpb.BackupPlace{
+		Url: l.URL, Endpoint: l.Endpoint, Region: l.Region, Addressing: l.Addressing, DualStack: l.DualStack, Authorities: l.Authorities,
+		AccessKey: l.AccessKey, SecretKey: l.SecretKey, SessionToken: l.SessionToken, Expires: l.Expires, Profile: l.Profile, InstanceRole: l.InstanceRole,
+	}, nil
+}
+
+// readSecretFile returns an empty one without the flag.
+func readSecretFile(ctx *cli.Context) (secretFile, error) {
+	if !ctx.IsSet("secret-file") {
+		return secretFile{}, nil
+	}
+	if ctx.Bool("instance-role") {
+		return secretFile{}, usage.Errorf("give either --secret-file or --instance-role")
+	}
+	text, err := readCredentialFile(ctx, "secret-file")
+	if err == nil && ctx.String("profile") != "" {
+		text, err = onlyProfile(text, ctx.String("profile"))
+	}
+	if err != nil {
+		return secretFile{}, err
+	}
+	return parseCredentials(text)
+}
+
+// checkSecretFile names what a file says, and p does not use.
+func checkSecretFile(ctx *cli.Context, file secretFile, p objects.Location) error {
 	if file.serverLine != 0 && p.Endpoint == "" {
-		return nil, usage.Errorf("--secret-file: line %d seems to name a server in a form that is not known, and the request would go to Amazon: "+
+		return usage.Errorf("--secret-file: line %d seems to name a server in a form that is not known, and the request would go to Amazon: "+
 			"write it as %s=URL, or remove it", file.serverLine, awsEndpoint)
 	}
 	for _, line := range file.unused {
@@ -100,36 +146,42 @@ func s3Place(ctx *cli.Context, url string) (*controlpb.BackupPlace, error) {
 			say(ctx, "warning: --secret-file: its %s is ignored, as a flag or another line overrides it", variable)
 		}
 	}
-	return p, nil
+	return nil
 }
 
+// readBackupKey never advises a new key: the place may have backups, and the file may be the only copy of theirs.
 func readBackupKey(ctx *cli.Context) ([]byte, error) {
 	text, err := readCredentialFile(ctx, "key-file")
 	if err != nil {
 		return nil, err
 	}
-	key, err := hex.DecodeString(strings.Join(strings.Fields(text), ""))
-	if err != nil || len(key) != repository.KeySize {
-		return nil, usage.Errorf("--key-file needs 64 hex digits: name the file with the key of these backups, or for a new place make one with `openssl rand -hex 32`")
+	const needs = "--key-file needs the key of these backups as 64 hex digits"
+	digits := strings.TrimPrefix(textfile.Value(text), "0x")
+	key, err := hex.DecodeString(digits)
+	if _, other := errors.AsType[hex.InvalidByteError](err); other {
+		return nil, usage.Errorf("%s, but the file has other characters than 0-9 and a-f: is it the right file?", needs)
+	}
+	if len(digits) != 2*repository.KeySize {
+		return nil, usage.Errorf("%s, but the file has %d: is it the right file, and complete?", needs, len(digits))
 	}
 	return key, nil
 }
 
 // readCredentialFile keeps the path out of errors: it may be the secret itself, by mistake.
 func readCredentialFile(ctx *cli.Context, flag string) (string, error) {
-	var data []byte
+	var text string
 	f, err := os.Open(ctx.String(flag))
 	if err == nil {
 		defer f.Close()
-		data, err = io.ReadAll(io.LimitReader(f, maxCredentialBytes+1))
+		text, err = textfile.ReadFrom(f, "the file", maxCredentialBytes)
+	}
+	if withPath, ok := errors.AsType[*os.PathError](err); ok {
+		err = withPath.Err
 	}
 	if err != nil {
-		return "", usage.Errorf("--%s: %v", flag, errors.Unwrap(err))
+		return "", usage.Errorf("--%s: %v", flag, err)
 	}
-	if len(data) > maxCredentialBytes {
-		return "", usage.Errorf("--%s has more than %d bytes: is it the right file?", flag, maxCredentialBytes)
-	}
-	return string(data), nil
+	return text, nil
 }
 
 // withoutSecrets shortens an S3 URL into which somebody may have written credentials.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"encoding/csv"
 	"regexp"
 	"strings"
 
@@ -45,13 +46,55 @@ func regionOf(get func(string) string) string { return cmp.Or(get(awsRegion), ge
 
 func (f secretFile) get(variable string) string { return f.values[variable] }
 
-// parseCredentials reads variables as a shell sets them, or one profile of ~/.aws/credentials.
+// onlyProfile empties the lines of all other profiles, so that the rest keep their numbers.
+func onlyProfile(text, name string) (string, error) {
+	header := regexp.MustCompile(`^\s*\[\s*(?:profile\s+)?(.*?)\s*\]`)
+	lines, inside, found := strings.Split(text, "\n"), false, false
+	for i, line := range lines {
+		m := header.FindStringSubmatch(line)
+		if m != nil {
+			inside = m[1] == name
+		}
+		if found = found || inside; !inside || m != nil {
+			lines[i] = ""
+		}
+	}
+	if !found {
+		return "", usage.Errorf("--secret-file has no profile %q: check --profile, or leave it out", name)
+	}
+	return strings.Join(lines, "\n"), nil
+}
+
+// consoleKeys reads the table with one access key that Amazon's console offers for download. It returns nil for all else.
+func consoleKeys(text string) map[string]string {
+	for _, separator := range ",;\t" {
+		table := csv.NewReader(strings.NewReader(text))
+		table.Comma = separator
+		rows, _ := table.ReadAll()
+		if len(rows) != 2 {
+			continue
+		}
+		cells := map[string]string{}
+		for i, title := range rows[0] {
+			cells[strings.ToLower(strings.TrimSpace(title))] = strings.TrimSpace(rows[1][i])
+		}
+		if id, secret := cells["access key id"], cells["secret access key"]; id != "" && secret != "" {
+			return map[string]string{awsAccessKey: id, awsSecretKey: secret}
+		}
+	}
+	return nil
+}
+
+// parseCredentials reads variables as sh, cmd.exe or PowerShell set them, one profile of ~/.aws/credentials, or consoleKeys.
 func parseCredentials(text string) (secretFile, error) {
+	if values := consoleKeys(text); values != nil {
+		return secretFile{values: values}, nil
+	}
 	var (
 		profileLine = regexp.MustCompile(`^\[[^\]]*\]\s*([#;].*)?$`)
 		// The groups are the name, the value in each of three forms, and the rest of the line. A value
 		// without quotes ends at a comment or at the next assignment.
-		assignment  = regexp.MustCompile(`^(?:export\s+)?(\w+)\s*=\s*(?:"([^"]*)"|'([^']*)'|(.*?));?(\s+(?:#|(?:export\s+)?[A-Z][A-Z0-9_]*=).*|)$`)
+		assignment  = regexp.MustCompile(`^(?i:export\s+|set\s+|\$env:)?(\w+)\s*=[\s\xa0]*(?:["“]([^"]*)["”]|['‘]([^']*)['’]|(.*?));?(\s+(?:#|(?:export\s+)?[A-Z][A-Z0-9_]*=).*|)$`)
 		shellSyntax = regexp.MustCompile(`^[$"'\x60]|\$[{(]|\\$`)
 		server      = regexp.MustCompile(`(?i)://|endpoint|host|url`)
 	)
@@ -75,7 +118,7 @@ func parseCredentials(text string) (secretFile, error) {
 			case variable == "":
 				unused += m[1] + "=" + value
 			case len(f.values) > 0 && profile != profileInUse:
-				return f, usage.Errorf("--secret-file: line %d belongs to a second profile: give a file with one", i+1)
+				return f, usage.Errorf("--secret-file: line %d belongs to a second profile: choose one with --profile", i+1)
 			case repeated && old != value:
 				return f, usage.Errorf("--secret-file: line %d sets %s again, to another value: keep one of the two", i+1, variable)
 			default:

@@ -62,7 +62,21 @@ func addBackupTarget(ctx *cli.Context, place *controlpb.BackupPlace) error {
 		return usage.Errorf("write the place as s3://BUCKET/PREFIX, or as a directory such as ./%s", place.Name)
 	}
 	place.Name = ctx.Args().First()
-	return showDocument(ctx, &backupTargetList{}, controlpb.BackupsClient.AddBackupTarget, place)
+	var all backupTargetList
+	if err := showDocument(ctx, &all, controlpb.BackupsClient.AddBackupTarget, place); err != nil {
+		return err
+	}
+	for _, added := range all {
+		if added.Name == place.Name {
+			warnOfRetention(ctx, added.Retention)
+		}
+	}
+	if place.Profile != "" {
+		say(ctx, "the credentials are temporary: to renew them, each gateway needs the profile %q in its own user's ~/.aws", place.Profile)
+	} else if place.SessionToken != "" {
+		say(ctx, "warning: backups will fail when the session token expires: only --profile and --instance-role renew it")
+	}
+	return nil
 }
 
 type backupTargetList []api.BackupTarget

@@ -70,7 +70,7 @@ var mayImport = map[string][]string{
 	"gateway/control/controlpb":   {"backend/pb"},
 	"gateway/api":                 {"backend", "backend/pb", "gateway/control/controlpb"},
 	"gateway/backup":              {"backend", "gateway", "gateway/api", "gateway/backup/...", "gateway/schedule", "gateway/task", "gateway/volumetask", "volume", "gateway/internal/..."},
-	"gateway/backup/objects":      {"backend", "gateway/internal/progress"},
+	"gateway/backup/objects":      {"backend", "gateway/backup/internal/awsconfig", "gateway/internal/progress"},
 	"gateway/backup/repository":   {"backend", "gateway/backup/objects"},
 	"gateway/schedule":            {"backend", "backend/records", "gateway/internal/..."},
 	"gateway/task":                {"backend", "backend/records", "gateway/internal/..."},
@@ -152,6 +152,8 @@ var mayImport = map[string][]string{
 	"backend/internal/curvepb":  {"backend/internal/brpc"},
 	"backend/curvebs":           {"backend", "backend/internal/brpc", "backend/internal/curvepb", "backend/internal/each"},
 	"backend/testkit/curvetest": {"backend/internal/brpc", "backend/internal/curvepb", "backend/internal/virtual"},
+
+	"gateway/backup/internal/awsconfig": {},
 }
 
 // testsOnly are the packages that only tests may import.
@@ -164,7 +166,7 @@ var mayUse = map[string][]string{
 	"github.com/jedib0t/go-pretty": {"cmd/curve-nbd", internal + "render", internal + "top"},
 	"google.golang.org/grpc":       {"gateway/control/...", "backend/pb", "backend/chunkserver", "backend/mds", "backend/mds/replicated", "backend/remote", "cmd/..."},
 	"github.com/hashicorp/raft":    {"backend/copyset/...", "backend/internal/raftnode", "backend/mds/replicated"},
-	"github.com/minio/":            {"gateway/backup/objects"},
+	"github.com/minio/":            {"gateway/backup/objects", "gateway/backup/internal/awsconfig"},
 	"go.etcd.io/bbolt":             {"backend/mds/store"},
 	"github.com/mdlayher/":         {"nbd/kernel"},
 	"github.com/gostor/gotgt":      {"scripts/bench", "gateway/vdisk/examples/gotgt"},

@@ -22,6 +22,8 @@ type BackupTarget struct {
 	URL       string `json:"url"`
 	Endpoint  string `json:"endpoint"`
 	Encrypted bool   `json:"encrypted"`
+	// Retention is that of Pruned, as it was when the target was added.
+	Retention string `json:"retention,omitempty"`
 }
 
 // Restored is the result of a restore.
@@ -53,6 +55,10 @@ type Pruned struct {
 	// It has skipped the volumes that are being backed up, and those of other clusters.
 	BusyVolumes    int `json:"busy_volumes"`
 	ForeignVolumes int `json:"foreign_volumes"`
+	// Retention is "versioned" for a bucket that keeps deleted objects, and "locked" if it also has object lock.
+	// Their bytes are then RetainedBytes, and not FreedBytes.
+	Retention     string `json:"retention,omitempty"`
+	RetainedBytes int64  `json:"retained_bytes,omitempty"`
 }
 
 // Schedule makes snapshots of a volume, or backups if it has a target.

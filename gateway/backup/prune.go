@@ -69,6 +69,9 @@ func (s *Service) runPrune(ctx context.Context, run *task.Run) (any, error) {
 		}
 		run.Progress(pruned.FreedBytes, 0)
 	}
+	if pruned.Retention = string(repo.Retention(ctx)); pruned.Retention != "" {
+		pruned.FreedBytes, pruned.RetainedBytes = 0, pruned.FreedBytes
+	}
 	return pruned, nil
 }
 

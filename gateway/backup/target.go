@@ -29,6 +29,8 @@ type Target struct {
 	objects.Location
 	// Key is empty without encryption.
 	Key []byte `json:"key,omitempty"`
+	// Retention is what AddTarget has found.
+	Retention objects.Retention `json:"retention,omitempty"`
 }
 
 func (t Target) open(ctx context.Context, create bool) (*repository.Repository, error) {
@@ -138,6 +140,7 @@ func (s *Service) AddTarget(ctx context.Context, t Target) error {
 	if err != nil {
 		return err
 	}
+	t.Retention = repo.Retention(ctx)
 	data, err := json.Marshal(t)
 	if err == nil {
 		_, err = s.meta.PutRecord(ctx, targetPrefix+t.Name, data, version)
@@ -162,6 +165,9 @@ func (t *Target) completeFrom(old Target) {
 	}
 	if t.Endpoint = cmp.Or(t.Endpoint, old.Endpoint); t.Endpoint == old.Endpoint {
 		t.Region = cmp.Or(t.Region, old.Region)
+		t.Addressing = cmp.Or(t.Addressing, old.Addressing)
+		t.Authorities = cmp.Or(t.Authorities, old.Authorities)
+		t.DualStack = t.DualStack || old.DualStack
 	}
 }
 
@@ -183,7 +189,7 @@ func (s *Service) Targets(ctx context.Context) ([]api.BackupTarget, error) {
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, api.BackupTarget{Name: t.Name, URL: t.URL, Endpoint: t.Endpoint, Encrypted: len(t.Key) > 0})
+		list = append(list, api.BackupTarget{Name: t.Name, URL: t.URL, Endpoint: t.Endpoint, Encrypted: len(t.Key) > 0, Retention: string(t.Retention)})
 	}
 	return list, err
 }

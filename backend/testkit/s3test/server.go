@@ -58,9 +58,12 @@ func Start(t testing.TB) *Server {
 // SetFault replaces the fault; nil is none.
 func (s *Server) SetFault(f Fault) { s.fault.Store(&f) }
 
-// Env is the environment of a command that uses the server.
+// Env is the environment of a command that uses the server. It hides the AWS settings of whoever runs the test.
 func (s *Server) Env() []string {
-	return []string{"AWS_ENDPOINT_URL_S3=" + s.URL, "AWS_ACCESS_KEY_ID=" + AccessKey, "AWS_SECRET_ACCESS_KEY=" + SecretKey}
+	return []string{
+		"AWS_ENDPOINT_URL_S3=" + s.URL, "AWS_ACCESS_KEY_ID=" + AccessKey, "AWS_SECRET_ACCESS_KEY=" + SecretKey,
+		"AWS_CONFIG_FILE=/dev/null", "AWS_SHARED_CREDENTIALS_FILE=/dev/null", "AWS_PROFILE=", "AWS_SESSION_TOKEN=",
+	}
 }
 
 // Refuse answers with an error of S3.

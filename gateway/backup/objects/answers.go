@@ -1,42 +1,151 @@
 package objects
 
 import (
-	"bufio"
 	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/xml"
 	"fmt"
 	"io"
 	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
 )
 
-// headSize is enough for what comes before the root element of an XML document.
-const headSize = 512
+// The limits of all answers but objects. A page of a listing normally has 1000 entries.
+const (
+	maxHeaderSize   = 1 << 20
+	maxErrorSize    = 64 << 10
+	maxDocumentSize = 16 << 20
+	maxNesting      = 16
+	maxPageEntries  = 50_000
+	maxPages        = 100_000
+)
+
+// exchange is what the transport has seen of one attempt, and the library does not pass on.
+type exchange struct {
+	host       string
+	retryAfter time.Duration
+	// foreign: the last answer was a refusal, but not in S3's XML.
+	foreign bool
+	// deleteMarker: a delete has only hidden the object.
+	deleteMarker bool
+	// pages has the hashes of the continuation tokens of a listing.
+	pages map[[sha256.Size]byte]bool
+}
+
+// exchangeKey finds the exchange in the context of a request.
+type exchangeKey struct{}
+
+func exchangeOf(ctx context.Context) *exchange {
+	if seen, ok := ctx.Value(exchangeKey{}).(*exchange); ok {
+		return seen
+	}
+	return &exchange{}
+}
 
 // strictTransport fails a request whose answer is not from S3, such as the error page of a proxy. The client
 // library would take it for an empty listing or a missing object, and prune would delete what backups need.
 type strictTransport struct{ http.RoundTripper }
 
 func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	seen := exchangeOf(r.Context())
+	seen.host = r.URL.Host
+	if err := seen.turnPage(r.URL.Query().Get("continuation-token")); err != nil {
+		return nil, err
+	}
 	answer, err := t.RoundTripper.RoundTrip(r)
-	if err != nil || r.Method != http.MethodGet {
-		return answer, err
+	if err != nil {
+		return nil, err
 	}
-	var root string
-	switch {
-	case answer.StatusCode == http.StatusNotFound:
-		root = "<Error"
-	case answer.StatusCode == http.StatusOK && r.URL.Query().Has("list-type"):
-		root = "<ListBucket"
-	default:
-		return answer, nil
+	if r.Method == http.MethodHead || r.Header.Get("Range") != "" && answer.StatusCode < 300 {
+		return answer, nil // bucket.get checks an object
 	}
-	body := bufio.NewReaderSize(answer.Body, headSize)
-	if head, _ := body.Peek(headSize); !bytes.Contains(head, []byte(root)) {
-		answer.Body.Close()
-		return nil, fmt.Errorf("the answer %q is not from S3: check the endpoint, and any proxy", answer.Status)
+	defer answer.Body.Close()
+	body, err := seen.read(r, answer)
+	if err != nil {
+		return nil, err
 	}
-	answer.Body = struct {
-		io.Reader
-		io.Closer
-	}{body, answer.Body}
+	answer.Body = io.NopCloser(bytes.NewReader(body))
 	return answer, nil
+}
+
+// turnPage ends a listing that would go on for ever.
+func (e *exchange) turnPage(token string) error {
+	switch sum := sha256.Sum256([]byte(token)); {
+	case token == "":
+	case e.pages[sum]:
+		return oddAnswer("the listing repeats a page")
+	case len(e.pages) >= maxPages:
+		return beyondLimit(maxPages, "pages")
+	case e.pages == nil:
+		e.pages = map[[sha256.Size]byte]bool{sum: true}
+	default:
+		e.pages[sum] = true
+	}
+	return nil
+}
+
+// read checks an answer that is no object, and returns its body.
+func (e *exchange) read(r *http.Request, answer *http.Response) ([]byte, error) {
+	limit, refusal := int64(maxDocumentSize), answer.StatusCode >= 300
+	if refusal {
+		limit = maxErrorSize
+	}
+	body, err := io.ReadAll(io.LimitReader(answer.Body, limit+1))
+	if err != nil {
+		return nil, err
+	}
+	if len(body) > maxDocumentSize {
+		return nil, beyondLimit(maxDocumentSize, "bytes")
+	}
+	root, err := rootOf(body)
+	seconds, _ := strconv.ParseInt(answer.Header.Get("Retry-After"), 10, 32)
+	e.retryAfter, e.foreign = time.Duration(seconds)*time.Second, refusal && root != "Error"
+	e.deleteMarker = answer.Header.Get("X-Amz-Delete-Marker") == "true"
+	switch {
+	case answer.StatusCode == http.StatusNotFound && e.foreign && (r.Method != http.MethodDelete || len(body) > 0),
+		!refusal && (strings.EqualFold(root, "html") || root == "Error"),
+		!refusal && r.URL.Query().Has("list-type") && !strings.HasPrefix(root, "ListBucket"):
+		return nil, oddAnswer(fmt.Sprintf("the answer %q is not from S3", answer.Status))
+	case refusal:
+		return body, nil
+	}
+	return body, err
+}
+
+// rootOf returns the root element of what may be XML. It fails for a document that would take much memory to decode.
+func rootOf(document []byte) (root string, err error) {
+	decoder := xml.NewDecoder(bytes.NewReader(document))
+	for depth, entries := 0, 0; ; {
+		switch token, _ := decoder.RawToken(); token := token.(type) {
+		case nil: // the end, or bad syntax, which the library reports
+			return root, nil
+		case xml.EndElement:
+			depth--
+		case xml.StartElement:
+			root = cmp.Or(root, token.Name.Local)
+			if depth++; depth == 2 {
+				entries++
+			}
+		}
+		if depth > maxNesting {
+			return root, beyondLimit(maxNesting, "levels of nesting")
+		}
+		if entries > maxPageEntries {
+			return root, beyondLimit(maxPageEntries, "entries in one page")
+		}
+	}
+}
+
+func oddAnswer(what string) error {
+	return fmt.Errorf("%s: check the endpoint, and any proxy or cache", what)
+}
+
+func beyondLimit(limit int, units string) error {
+	return fmt.Errorf("%w: the answer has more than %d %s: check the endpoint", backend.ErrNotSupported, limit, units)
 }

@@ -8,9 +8,6 @@ package objects
 import (
 	"context"
 	"fmt"
-	"net/url"
-	"path"
-	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -36,39 +33,12 @@ type Store interface {
 // TemporaryMark is in the names of objects that are being written.
 const TemporaryMark = "~"
 
-// Location says where a store is, and how to get in.
-type Location struct {
-	// URL is s3://BUCKET/PREFIX, or the absolute path of a directory. The other fields are for S3.
-	URL string `json:"url"`
-	// Endpoint is http[s]://HOST[:PORT], "" for Amazon.
-	Endpoint     string `json:"endpoint,omitempty"`
-	Region       string `json:"region,omitempty"`
-	AccessKey    string `json:"access_key,omitempty"`
-	SecretKey    string `json:"secret_key,omitempty"`
-	SessionToken string `json:"session_token,omitempty"`
-}
-
-// String leaves the secrets out.
-func (l Location) String() string { return l.URL }
-
-// IsDir says whether the store is a directory.
-func (l Location) IsDir() bool { return path.IsAbs(l.URL) }
-
 // Open checks a location, and does no IO. ErrInvalid.
 func Open(l Location) (Store, error) {
 	if l.IsDir() {
 		return interruptible{directory(l.URL)}, nil
 	}
 	return openS3(l, defaultPatience)
-}
-
-// parseURL returns nil unless text has a host and nothing that may be a secret.
-func parseURL(text string) *url.URL {
-	u, err := url.Parse(text)
-	if err != nil || u.Host == "" || strings.ContainsAny(text, "@?#") {
-		return nil
-	}
-	return u
 }
 
 var errTooMany = fmt.Errorf("%w: more than %d objects in one listing", backend.ErrNotSupported, MaxListing)

@@ -148,8 +148,23 @@ func (r *Repository) putManifest(ctx context.Context, object string, m *Manifest
 	return int64(len(data)), r.store.Put(ctx, object, append(data, sumOf(data)...))
 }
 
+// getBounded reads a manifest. Before it takes the memory for a large one, it checks that it ends within the limit.
+func (r *Repository) getBounded(ctx context.Context, object string) ([]byte, error) {
+	data, err := r.store.Get(ctx, object, 0, packSize)
+	if err != nil || len(data) < packSize {
+		return data, err
+	}
+	if data, err = r.store.Get(ctx, object, maxManifestSize, 1); err != nil {
+		return nil, err
+	}
+	if len(data) > 0 {
+		return nil, fmt.Errorf("%w: it has more than %d bytes", damaged(object), maxManifestSize)
+	}
+	return r.store.Get(ctx, object, 0, maxManifestSize)
+}
+
 func (r *Repository) getManifest(ctx context.Context, object string, of Ref) (*Manifest, error) {
-	data, err := r.store.Get(ctx, object, 0, maxManifestSize)
+	data, err := r.getBounded(ctx, object)
 	if err != nil {
 		return nil, err
 	}

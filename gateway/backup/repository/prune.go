@@ -128,6 +128,11 @@ func (r *Repository) spare(ctx context.Context, ref Ref, packs map[string]int64)
 	return nil
 }
 
+// Retention says whether the store keeps what is deleted.
+func (r *Repository) Retention(ctx context.Context) objects.Retention {
+	return objects.RetentionOf(ctx, r.store)
+}
+
 // Prune deletes garbage.
 func (r *Repository) Prune(ctx context.Context, garbage Garbage) error {
 	deletes, ctx := errgroup.WithContext(ctx)

@@ -3,11 +3,14 @@ package repository
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 )
 
 // batchFrames are read, hashed and compressed side by side.
@@ -25,7 +28,7 @@ func (w *writer) writeRegion(ctx context.Context, n int64, found frameSet) error
 		return nil
 	}
 	old, err := w.readIndex(ctx, w.m, n)
-	if err != nil && !isLost(err) {
+	if err != nil && !isLost(err) && !errors.Is(err, objects.ErrArchived) {
 		return err
 	}
 	allocated := found
@@ -40,7 +43,7 @@ func (w *writer) writeRegion(ctx context.Context, n int64, found frameSet) error
 		if had && !w.avoid[e.Pack] {
 			next[f] = e
 		}
-		if found[f] || w.avoid[e.Pack] || old == nil { // nil: the index is lost
+		if found[f] || w.avoid[e.Pack] || old == nil { // nil: the index is lost or archived
 			toRead = append(toRead, f)
 		}
 	}

@@ -79,6 +79,12 @@ type BackupPlace struct {
 	SecretKey     string                 `protobuf:"bytes,6,opt,name=secret_key,json=secretKey,proto3" json:"secret_key,omitempty"`
 	SessionToken  string                 `protobuf:"bytes,7,opt,name=session_token,json=sessionToken,proto3" json:"session_token,omitempty"`
 	Key           []byte                 `protobuf:"bytes,8,opt,name=key,proto3" json:"key,omitempty"`
+	Expires       int64                  `protobuf:"varint,9,opt,name=expires,proto3" json:"expires,omitempty"`
+	Profile       string                 `protobuf:"bytes,10,opt,name=profile,proto3" json:"profile,omitempty"`
+	InstanceRole  bool                   `protobuf:"varint,11,opt,name=instance_role,json=instanceRole,proto3" json:"instance_role,omitempty"`
+	Addressing    string                 `protobuf:"bytes,12,opt,name=addressing,proto3" json:"addressing,omitempty"`
+	DualStack     bool                   `protobuf:"varint,13,opt,name=dual_stack,json=dualStack,proto3" json:"dual_stack,omitempty"`
+	Authorities   string                 `protobuf:"bytes,14,opt,name=authorities,proto3" json:"authorities,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -167,6 +173,48 @@ func (x *BackupPlace) GetKey() []byte {
 		return x.Key
 	}
 	return nil
+}
+
+func (x *BackupPlace) GetExpires() int64 {
+	if x != nil {
+		return x.Expires
+	}
+	return 0
+}
+
+func (x *BackupPlace) GetProfile() string {
+	if x != nil {
+		return x.Profile
+	}
+	return ""
+}
+
+func (x *BackupPlace) GetInstanceRole() bool {
+	if x != nil {
+		return x.InstanceRole
+	}
+	return false
+}
+
+func (x *BackupPlace) GetAddressing() string {
+	if x != nil {
+		return x.Addressing
+	}
+	return ""
+}
+
+func (x *BackupPlace) GetDualStack() bool {
+	if x != nil {
+		return x.DualStack
+	}
+	return false
+}
+
+func (x *BackupPlace) GetAuthorities() string {
+	if x != nil {
+		return x.Authorities
+	}
+	return ""
 }
 
 type CreateBackupRequest struct {
@@ -687,7 +735,7 @@ const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
 	"\n" +
 	"'gateway/control/controlpb/backups.proto\x12\x14curve.nbd.control.v1\x1a%gateway/control/controlpb/tasks.proto\"\x1e\n" +
 	"\bDocument\x12\x12\n" +
-	"\x04json\x18\x01 \x01(\fR\x04json\"\xdc\x01\n" +
+	"\x04json\x18\x01 \x01(\fR\x04json\"\x96\x03\n" +
 	"\vBackupPlace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12\x1a\n" +
@@ -698,7 +746,17 @@ const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
 	"\n" +
 	"secret_key\x18\x06 \x01(\tR\tsecretKey\x12#\n" +
 	"\rsession_token\x18\a \x01(\tR\fsessionToken\x12\x10\n" +
-	"\x03key\x18\b \x01(\fR\x03key\"|\n" +
+	"\x03key\x18\b \x01(\fR\x03key\x12\x18\n" +
+	"\aexpires\x18\t \x01(\x03R\aexpires\x12\x18\n" +
+	"\aprofile\x18\n" +
+	" \x01(\tR\aprofile\x12#\n" +
+	"\rinstance_role\x18\v \x01(\bR\finstanceRole\x12\x1e\n" +
+	"\n" +
+	"addressing\x18\f \x01(\tR\n" +
+	"addressing\x12\x1d\n" +
+	"\n" +
+	"dual_stack\x18\r \x01(\bR\tdualStack\x12 \n" +
+	"\vauthorities\x18\x0e \x01(\tR\vauthorities\"|\n" +
 	"\x13CreateBackupRequest\x127\n" +
 	"\x05place\x18\x01 \x01(\v2!.curve.nbd.control.v1.BackupPlaceR\x05place\x12,\n" +
 	"\x12volume_or_snapshot\x18\x02 \x01(\tR\x10volumeOrSnapshot\"\xb6\x01\n" +

@@ -1,0 +1,38 @@
+package objects
+
+import (
+	"context"
+	"time"
+)
+
+// Retention says why deleting objects frees no space in a store.
+type Retention string
+
+// A store that frees space at once has the Retention "".
+const (
+	// Versioned: a deleted object stays as an old version.
+	Versioned Retention = "versioned"
+	// Locked: and the bucket has object lock, so that versions may be impossible to delete for a time.
+	Locked Retention = "locked"
+)
+
+const retentionTime = 5 * time.Second
+
+// RetentionOf asks a bucket for its settings. If it does not tell, only the answers to earlier deletes count.
+func RetentionOf(ctx context.Context, s Store) Retention {
+	b, ok := s.(*bucket)
+	if !ok {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, retentionTime)
+	defer cancel()
+	if !b.hidesOnly.Load() {
+		if v, err := b.client().GetBucketVersioning(ctx, b.name); err != nil || !v.Enabled() {
+			return ""
+		}
+	}
+	if lock, _, _, _, err := b.client().GetObjectLockConfig(ctx, b.name); err == nil && lock == "Enabled" {
+		return Locked
+	}
+	return Versioned
+}
