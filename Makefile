@@ -54,6 +54,7 @@ test-all:
 	@scripts/deps.sh test
 	@scripts/deps.sh qemu
 	@scripts/deps.sh monitoring
+	@scripts/deps.sh minio
 	@TEST_TIMEOUT=$(TEST_TIMEOUT) scripts/test.sh all
 
 test-faults:

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what a target needs and this machine lacks, with apt-get:
 #
-#   scripts/deps.sh run|test|qemu|monitoring|clients|bench|ceph|iscsi|check
+#   scripts/deps.sh run|test|qemu|monitoring|minio|clients|bench|ceph|iscsi|check
 #
 # Debian 12 with git, make and Go is the starting point. Quick and silent when
 # nothing is missing, so every make target calls it. A "need" is a command to
@@ -67,18 +67,27 @@ needs_iscsi=( # scripts/iscsi-conformance.sh
 )
 needs_check=(protoc:protobuf-compiler)
 
+# Debian has no MinIO.
+install_minio() {
+  local dir=${XDG_CACHE_HOME:-$HOME/.cache}/curve-nbd/minio
+  [[ ! -x $dir/bin/minio ]] || return 0
+  command -v micromamba >/dev/null || { echo "deps.sh: the S3 tests need MinIO: install micromamba, or put the server at $dir/bin/minio" >&2; exit 1; }
+  micromamba create -q -y -p "$dir" -c conda-forge minio-server
+}
+
 target=${1:-}
 case "$target" in
   run) needs=("${needs_run[@]}") ;;
   test) needs=("${needs_test[@]}") ;;
   qemu) needs=("${needs_qemu[@]}") ;;
   monitoring) needs=("${needs_monitoring[@]}") ;;
+  minio) install_minio; exit ;;
   clients) needs=("${needs_clients[@]}") ;;
   bench) needs=("${needs_bench[@]}") ;;
   ceph) needs=("${needs_ceph[@]}") ;;
   iscsi) needs=("${needs_iscsi[@]}") ;;
   check) needs=("${needs_check[@]}") ;;
-  *) echo "usage: scripts/deps.sh run|test|qemu|monitoring|clients|bench|ceph|iscsi|check" >&2; exit 2 ;;
+  *) echo "usage: scripts/deps.sh run|test|qemu|monitoring|minio|clients|bench|ceph|iscsi|check" >&2; exit 2 ;;
 esac
 
 # mkfs and mount live in sbin, which is not on every user's PATH.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend/testkit/saved"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
@@ -86,4 +88,26 @@ func FuzzCredentials(f *testing.F) {
 			t.Error(err)
 		}
 	})
+}
+
+func TestKeysAndSecretsAsTheyAreSaved(t *testing.T) {
+	digits, dir := strings.Repeat("ab", 32), t.TempDir()
+	for key, secret := range map[string]string{
+		digits + "\n":                          "Access key ID,Secret access key\nid,s\n",
+		"# nas\nexport KEY='" + digits + "'\n": "set AWS_ACCESS_KEY_ID=id\n$Env:AWS_SECRET_ACCESS_KEY=“s”\n",
+	} {
+		for form, key := range saved.Forms(key) {
+			app := &cli.App{Flags: placeFlags(), Action: func(ctx *cli.Context) error {
+				p, err := backupPlace(ctx, "s3://bucket/p")
+				if string(p.GetKey()) != strings.Repeat("\xab", 32) || p.GetAccessKey() != "id" || p.GetSecretKey() != "s" {
+					t.Errorf("%s: %v", form, p)
+				}
+				return err
+			}}
+			if err := errors.Join(os.WriteFile(dir+"/k", []byte(key), 0o600), os.WriteFile(dir+"/s", []byte(saved.Forms(secret)[form]), 0o600),
+				app.Run([]string{"test", "--key-file", dir + "/k", "--secret-file", dir + "/s", "--endpoint", "http://127.0.0.1:9"})); err != nil {
+				t.Errorf("%s: %v", form, err)
+			}
+		}
+	}
 }

@@ -1,0 +1,71 @@
+package objects
+
+import (
+	"errors"
+	"net"
+	"os"
+	"os/exec"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// startMinIO runs the server that `scripts/deps.sh minio` installs. Its bucket "plain" exists.
+func startMinIO(t *testing.T) Location {
+	if testing.Short() {
+		t.Skip("runs in make test-all")
+	}
+	cache, _ := os.UserCacheDir()
+	program, err := exec.LookPath(cache + "/curve-nbd/minio/bin/minio")
+	if err != nil && os.Getenv("CURVE_REQUIRE_TOOLS") == "" {
+		t.Skip("SKIPPED, NOT TESTED: run scripts/deps.sh minio")
+	}
+	succeed(t, err)
+	free, err := net.Listen("tcp", "127.0.0.93:0") // an address of its own, so that no other test takes the port
+	succeed(t, err)
+	succeed(t, free.Close())
+	server := exec.Command(program, "server", t.TempDir(), "--address", free.Addr().String())
+	server.Env = []string{"HOME=" + t.TempDir(), "MINIO_UPDATE=off", "MINIO_BROWSER=off", "MINIO_ROOT_USER=user", "MINIO_ROOT_PASSWORD=password", "MINIO_SITE_REGION=here"}
+	server.SysProcAttr, server.Stderr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}, t.Output()
+	succeed(t, server.Start())
+	ended := make(chan struct{})
+	go func() { _ = server.Wait(); close(ended) }()
+	t.Cleanup(func() { _ = server.Process.Kill(); <-ended })
+	l := Location{URL: "s3://plain", Endpoint: "http://" + free.Addr().String(), Region: "here", AccessKey: "user", SecretKey: "password"}
+	for client := connect(t, l, time.Hour).(*bucket).client(); client.MakeBucket(t.Context(), "plain", minio.MakeBucketOptions{}) != nil; {
+		select {
+		case <-ended:
+			t.Fatal("MinIO has ended")
+		case <-time.After(50 * time.Millisecond):
+		}
+	}
+	return l
+}
+
+func TestMinIO(t *testing.T) {
+	ctx, root := t.Context(), startMinIO(t)
+	admin := connect(t, root, time.Hour).(*bucket).client()
+	succeed(t, errors.Join(admin.MakeBucket(ctx, "locked", minio.MakeBucketOptions{ObjectLocking: true}),
+		admin.MakeBucket(ctx, "versioned", minio.MakeBucketOptions{}), admin.EnableVersioning(ctx, "versioned")))
+	setConfig(t, "[default]\nregion = here\nrole_arn = any\nsource_profile = p\n[profile p]\naws_access_key_id = user\naws_secret_access_key = password\n")
+	for name, want := range map[string]Retention{"plain": "", "versioned": Versioned, "locked": Locked} {
+		l := Location{URL: "s3://" + name + "/a@b #+é/100%", Endpoint: root.Endpoint, Region: "wrong"}
+		succeed(t, l.Complete(ctx, Lookup{}))
+		s := connect(t, l, time.Hour)
+		_, err := s.List(ctx, "d")
+		succeed(t, errors.Join(err, s.Put(ctx, "d/a", []byte("012345"))))
+		for off, want := range map[int64]string{0: "0123", 4: "45", 9: ""} {
+			if got, err := s.Get(ctx, "d/a", off, 4); err != nil || string(got) != want {
+				t.Errorf("%s at %d: %q, %v", name, off, got, err)
+			}
+		}
+		succeed(t, s.Delete(ctx, "d/a"))
+		if _, err := s.Get(ctx, "d/a", 0, 1); !errors.Is(err, backend.ErrNotFound) || RetentionOf(ctx, s) != want {
+			t.Errorf("%s: %v, %q", name, err, RetentionOf(ctx, s))
+		}
+	}
+}
