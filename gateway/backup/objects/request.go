@@ -54,9 +54,10 @@ func (b *bucket) setRoute(region string, lookup minio.BucketLookupType) error {
 }
 
 // reroute follows a refusal that names the bucket's region, or demands virtual hosts. It says whether it has.
+// If a region is refused and no other is named, the library asks for it: that of a profile may be for another server.
 func (b *bucket) reroute(used *route, cause error, region string) bool {
 	switch {
-	case cause == errRegion && region != used.region && regexp.MustCompile(`^[\w-]{1,64}$`).MatchString(region):
+	case cause == errRegion && region != used.region && regexp.MustCompile(`^[\w-]{0,64}$`).MatchString(region):
 		return b.setRoute(region, used.lookup) == nil
 	case cause == errPathStyle && used.lookup == minio.BucketLookupAuto:
 		return b.setRoute(used.region, minio.BucketLookupDNS) == nil
