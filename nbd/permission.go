@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/gateway"
 )
@@ -36,7 +37,9 @@ func (c *conn) permit(ctx context.Context, volume string) (writes bool, err erro
 		access.LookAgain(ctx)
 		read, write = access.May(c.client, volume)
 	}
-	if !read {
+	if !read && (c.client == "" || strings.ContainsAny(volume+c.client, " \t\n\"'`$;&|<>()\\")) { // no command to paste
+		return false, fmt.Errorf("%w: no rule of `volume allow` lets the client %q use %q; a client's name is its CN, without spaces", errNotAllowed, c.client, volume)
+	} else if !read {
 		return false, fmt.Errorf("%w: `volume allow %s --client %s` would let this client use it", errNotAllowed, volume, c.client)
 	}
 	return write, nil

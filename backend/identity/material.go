@@ -62,7 +62,7 @@ func leafFirst(rest []*x509.Certificate, leaf int) (sorted []*x509.Certificate) 
 func whyNoKey(keys []byte) error {
 	switch {
 	case bytes.Contains(keys, []byte("ENCRYPTED")):
-		return errors.New("its key is encrypted with a passphrase: decrypt it with `openssl pkey -in KEY -out PLAIN-KEY`")
+		return errors.New("the key file beside it is encrypted with a passphrase: decrypt it with `openssl pkey -in KEY -out PLAIN-KEY`")
 	case !bytes.Contains(keys, []byte("PRIVATE KEY-----")):
 		return errors.New("its key file has no key in PEM form: convert DER with `openssl pkey -inform der`, and PKCS #12 with `openssl pkcs12 -nodes`")
 	case len(parseKeys(keys)) == 0:

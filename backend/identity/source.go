@@ -90,18 +90,26 @@ func Open(dir string, o Options) (*Source, error) {
 
 // ForClients is for a server of NBD clients. Each connection gets what is in force when it begins.
 func (s *Source) ForClients() *tls.Config {
-	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		// nbd-client 3.24 speaks nothing newer.
 		config := s.current.Load().accepts(tls.VersionTLS12, []Role{Client})
-		// In TLS 1.3, Go does not list PKCS #1 signatures, and GnuTLS 3.7 then sends no certificate with an RSA key.
-		if s.current.Load().cluster() == "" && slices.Contains(hello.SupportedVersions, tls.VersionTLS12) {
-			config.MaxVersion = tls.VersionTLS12
+		// If the request names authorities, GnuTLS 3.7 sends no RSA certificate to Go in TLS 1.3, and no Ed25519 one
+		// in TLS 1.2. So it names none of the user's own, and VerifyConnection verifies the chain.
+		if s.current.Load().cluster() == "" {
+			config.ClientAuth, config.ClientCAs = tls.RequireAnyClientCert, nil
 		}
 		config.VerifyConnection = func(state tls.ConnectionState) error {
-			if err := s.current.Load().checkChains(state.VerifiedChains); err != nil {
+			m := s.current.Load()
+			chains, err := state.PeerCertificates[0].Verify(x509.VerifyOptions{
+				Roots: m.roots, Intermediates: poolOf(state.PeerCertificates[1:]), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+			})
+			if err != nil {
+				return &tls.CertificateVerificationError{UnverifiedCertificates: state.PeerCertificates, Err: err}
+			}
+			if err := m.checkChains(chains); err != nil {
 				return err
 			}
-			s.noteIntermediates(state.VerifiedChains)
+			s.noteIntermediates(chains)
 			return s.CheckClient(state.PeerCertificates[0])
 		}
 		return config, nil

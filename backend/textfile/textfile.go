@@ -1,6 +1,6 @@
 // Package textfile reads the files that people write, however their editor has saved them.
 //
-// A text may be UTF-8, UTF-16 or UTF-32, with or without a byte order mark, and its lines may end with LF, CRLF or CR.
+// A text may be UTF-8, UTF-16 or, with a byte order mark, UTF-32. Its lines may end with LF, CRLF or CR.
 // Errors never repeat the content, which may be a secret.
 package textfile
 

@@ -35,7 +35,7 @@ func run(ctx context.Context, argv []string, stdout, stderr io.Writer) int {
 		err = app.RunContext(ctx, tidied)
 	}
 	if err != nil {
-		fmt.Fprintf(stderr, "%s: %s\n", app.Name, plain.Message(err.Error()))
+		fmt.Fprintf(stderr, "%s: %s\n", app.Name, plain.Message(plain.HidePasswords(err.Error(), argv)))
 	}
 	return exitCode(err)
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"os"
+	"path/filepath"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -125,6 +126,9 @@ command warns you; unmount the volume first for a consistent copy.`,
 }
 
 func exportVolume(ctx *cli.Context) error {
+	if packed := filepath.Ext(ctx.Args().Get(1)); slices.Contains([]string{".gz", ".xz", ".zst", ".bz2", ".zip", ".tar", ".ova"}, packed) {
+		say(ctx, "warning: the file will not be packed as %s, and is raw without --format: to compress it, export to - and use a pipe", packed)
+	}
 	working, stop := untilSignal(ctx)
 	defer stop()
 	v, err := admin.Export(working, gatewayOf(ctx, "control"), admin.ExportOptions{

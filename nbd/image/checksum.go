@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash"
 	"io"
+	"regexp"
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -26,11 +27,18 @@ func parseChecksum(text string) (*checksum, error) {
 	if text == "" {
 		return nil, nil
 	}
-	digits, _, _ := strings.Cut(strings.TrimPrefix(strings.ToLower(strings.TrimSpace(text)), "sha256:"), " ")
-	want, err := hex.DecodeString(digits)
-	if err != nil || len(want) != sha256.Size {
+	var sums []string // one of each line: a file name may look like a sum too
+	for line := range strings.Lines(text) {
+		if digits := regexp.MustCompile(`\b[[:xdigit:]]{64}\b`).FindString(line); digits != "" {
+			sums = append(sums, digits)
+		}
+	}
+	if len(sums) > 1 {
+		return nil, fmt.Errorf("%w: --sha256 has %d checksums: give only the line of this file", backend.ErrInvalid, len(sums))
+	} else if len(sums) == 0 {
 		return nil, fmt.Errorf("%w: --sha256 needs 64 hexadecimal digits, as sha256sum prints them", backend.ErrInvalid)
 	}
+	want, _ := hex.DecodeString(sums[0])
 	return &checksum{want: want}, nil
 }
 

@@ -10,7 +10,7 @@ import (
 
 // ownAuthority makes certificates as people do with openssl. The server's chain is in reverse order, saved on Windows,
 // and from another root than the clients'. The revocation list has version 1.
-const ownAuthority = `cd "$0"; key=$1; mkdir tls vm1 vm2; touch index
+const ownAuthority = `cd "$0"; key=rsa:2048; mkdir tls vm1 vm2 stranger; touch index
 root() { openssl req -x509 -newkey $key -nodes -keyout $1.key -out $1.pem -subj /CN=$1 -addext keyUsage=keyCertSign,cRLSign; }
 sign() { openssl req -newkey $key -nodes -keyout $1.key -subj /CN=$1 | openssl x509 -req -CA $2.pem -CAkey $2.key -extfile <(printf "$3") -out $1.pem; }
 root servers; root clients
@@ -18,6 +18,8 @@ sign issuer servers 'basicConstraints=critical,CA:true\nkeyUsage=keyCertSign'
 sign server issuer subjectAltName=IP:127.0.0.1
 { printf '\xef\xbb\xbf'; sed 's/$/\r/' servers.pem issuer.pem server.pem; } >tls/server-cert.pem
 cp server.key tls/server-key.pem; cp clients.pem tls/ca-cert.pem
+key=$1; sign vm1 servers extendedKeyUsage=clientAuth
+cp vm1.pem stranger/client-cert.pem; cp vm1.key stranger/client-key.pem; cp servers.pem stranger/ca-cert.pem
 for c in vm1 vm2; do
   sign $c clients extendedKeyUsage=clientAuth
   cp $c.pem $c/client-cert.pem; cp $c.key $c/client-key.pem; cat servers.pem clients.pem >$c/ca-cert.pem
@@ -41,8 +43,10 @@ func TestClientsOfAnOwnAuthorityConnect(t *testing.T) {
 			runTool(t, "nbdinfo", "--size", uri+"vm1")
 			runTool(t, "qemu-img", "info", "--object", "tls-creds-x509,id=t,endpoint=client,dir="+dir+"/vm1", "--image-opts", "driver=nbd,export=v,tls-creds=t,host="+host+",port="+port)
 			runTool(t, "nbd-client", "-l", host, port, "-certfile", dir+"/vm1.pem", "-keyfile", dir+"/vm1.key", "-cacertfile", dir+"/servers.pem")
-			if o := finish(t, exec.Command("nbdinfo", "--size", uri+"vm2")); o.code == 0 {
-				t.Error("a revoked client has connected")
+			for client, why := range map[string]string{"vm2": "revoked", "stranger": "unknown authority"} {
+				if o := finish(t, exec.Command("nbdinfo", "--size", uri+client)); o.code == 0 {
+					t.Errorf("%s has connected: %s", client, why)
+				}
 			}
 			g.stop()
 			runTool(t, "openssl", "pkey", "-in", dir+"/server.key", "-aes256", "-passout", "pass:sesame", "-out", dir+"/tls/server-key.pem")

@@ -94,7 +94,7 @@ func parseTab(text string) (*Table, error) {
 				fields = slices.Insert(fields, 3, "defaults")
 			}
 			t.lines = append(t.lines, Entry{
-				Device: fields[1], Image: plain.Unescape(fields[2]), options: fields[3], behind: strings.Join(fields[4:], "\t"),
+				Device: fields[1], Image: plain.Unescape(fields[2]), options: fields[3], behind: lastFields(line, fields[4:]),
 			})
 		default:
 			if t.lines = append(t.lines, Entry{text: line}); len(bad) < maxReported {
@@ -110,6 +110,18 @@ func parseTab(text string) (*Table, error) {
 		}
 	}
 	return t, errors.Join(bad...)
+}
+
+// lastFields returns the end of a line that has these fields, with its spaces.
+func lastFields(line string, fields []string) string {
+	start := len(line)
+	for _, field := range slices.Backward(fields) {
+		start = strings.LastIndex(line[:start], field)
+	}
+	if start > 0 && len(fields) > 0 && strings.ContainsAny(line[start-1:start], `"'`) {
+		start--
+	}
+	return strings.TrimSpace(line[start:])
 }
 
 func endsField(r rune) bool {

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -189,5 +190,13 @@ func TestMountColumn(t *testing.T) {
 		if got := (Entry{behind: behind}).mountArguments("DEV"); !slices.Equal(got, want) {
 			t.Errorf("%q: mount %q, want %q", behind, got, want)
 		}
+	}
+}
+
+func TestMountPointInQuotesKeepsItsSpaces(t *testing.T) {
+	const line = "+\t/dev/nbd0\tv\tro\t\"/my  disk\" noatime # a note\n"
+	table, err := parseTab(line)
+	if args := strings.Join(table.Entries()[0].mountArguments("d"), "|"); err != nil || table.String() != line || args != "-o|noatime|d|/my  disk" {
+		t.Errorf("%q, %q, %v", table, args, err)
 	}
 }

@@ -15,6 +15,11 @@ import (
 // point. Curve's table has flags of mount behind the mount point; a word like rw,noatime is taken for -o.
 func (e Entry) mountArguments(device string) []string {
 	fields := strings.Fields(e.behind)
+	if strings.IndexAny(e.behind, `"'`) == 0 {
+		if point, rest, closed := strings.Cut(e.behind[1:], e.behind[:1]); closed && point != "" {
+			fields = append([]string{point}, strings.Fields(rest)...)
+		}
+	}
 	if comment := slices.IndexFunc(fields, func(f string) bool { return f[0] == '#' }); comment >= 0 {
 		fields = fields[:comment]
 	}

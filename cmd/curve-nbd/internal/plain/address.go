@@ -32,6 +32,16 @@ func isHostPort(text string) bool {
 	return err == nil && port != "" && strings.Trim(port, "0123456789") == "" && !strings.Contains(text, "/")
 }
 
+// HidePasswords removes from text the passwords of the URLs among args, also where an error has only a part of the URL.
+func HidePasswords(text string, args []string) string {
+	for _, arg := range args {
+		if m := regexp.MustCompile(`://([^/:@\[]*:)(\d*[^\d/].*|\d+)@`).FindStringSubmatch(arg); m != nil {
+			text = strings.ReplaceAll(text, m[1]+m[2], m[1]+"xxxxx")
+		}
+	}
+	return text
+}
+
 // Message is Lines for an error or a note. It hides the credentials and signatures in URLs, and shortens words that
 // are longer than any path.
 func Message(text string) string {

@@ -22,6 +22,12 @@ func TestMessageHidesCredentialsOnly(t *testing.T) {
 	}
 }
 
+func TestPasswordIsHiddenInAPartOfItsURL(t *testing.T) {
+	if got := HidePasswords(`name "http:/u:a b"`, []string{"nbd://h:1/v@s", "http://u:a b@host/"}); got != `name "http:/u:xxxxx"` {
+		t.Error(got)
+	}
+}
+
 func FuzzValuesAreStable(f *testing.F) {
 	for _, seed := range []string{"1w 2d", "1.5k", "tcp://[::1]:1", "unix:///a", "999999999999w"} {
 		f.Add(seed)

@@ -25,7 +25,7 @@ type manifest struct {
 func (m *manifest) note(name string, head []byte) {
 	switch strings.ToLower(path.Ext(name)) {
 	case ".mf":
-		m.isOVA, m.text = true, string(head)
+		m.isOVA, m.text = true, strings.ReplaceAll(string(head), "SHA2-", "SHA") // as OpenSSL 3 names them
 	case ".ovf":
 		m.isOVA = true
 	}
