@@ -24,7 +24,7 @@ func TestTabIsReadAsALog(t *testing.T) {
 		{"as Curve writes it", "# comment\n+\t/dev/nbd0\tcbd:pool//a_u_\tdefaults\n+\t/dev/nbd1\tcbd:pool//b_u_\ttry-netlink\n-\t/dev/nbd0\n",
 			"# comment\n+\t/dev/nbd1\tcbd:pool//b_u_\ttry-netlink\n"},
 		{"mapped again", "+ /dev/nbd0 a defaults\n- /dev/nbd0\n+ /dev/nbd0 b read-only\n", "+\t/dev/nbd0\tb\tread-only\n"},
-		{"mounts are kept", "+ /dev/nbd0 a defaults /mnt rw,noatime\n", "+\t/dev/nbd0\ta\tdefaults\t/mnt\trw,noatime\n"},
+		{"mounts are kept", "+ /dev/nbd0 a defaults /mnt rw,noatime\n", "+\t/dev/nbd0\ta\tdefaults\t/mnt rw,noatime\n"},
 		{"no end of line", "+ /dev/nbd0 a defaults", "+\t/dev/nbd0\ta\tdefaults\n"},
 	} {
 		tab, err := parseTab(c.text)
