@@ -44,7 +44,7 @@ func ReadFrom(r io.Reader, name string, limit int) (string, error) {
 	case strings.HasPrefix(text, "PK\x03\x04"):
 		return "", invalid(name + " is an office document or a zip archive: save it as plain text")
 	case strings.Contains(text, "\x00"):
-		return "", invalid(name + " has zero bytes, so it is binary or mixes UTF-8 with UTF-16: save it as UTF-8 text")
+		return "", invalid(name + " has zero bytes, so it is binary or mixes UTF-8 with UTF-16: give a text file, with a certificate in PEM and a key in hex")
 	default:
 		return text, nil
 	}

@@ -10,6 +10,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/api"
@@ -22,6 +23,9 @@ const (
 	maxTargetName = 64
 	nameLetters   = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-"
 )
+
+// directoryPatience leaves a disk time to spin up.
+const directoryPatience = 25 * time.Second
 
 // Target is a place for backups. One that has only a Name stands for what AddTarget has stored.
 type Target struct {
@@ -37,6 +41,11 @@ func (t Target) open(ctx context.Context, create bool) (*repository.Repository, 
 	store, err := objects.Open(t.Location)
 	if err != nil {
 		return nil, err
+	}
+	if t.IsDir() { // before the command gives up on the gateway
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, directoryPatience, fmt.Errorf("%w: the file system of %s does not answer: check its mount", backend.ErrUnreachable, t.URL))
+		defer cancel()
 	}
 	repo, err := repository.Open(ctx, store, t.Key, create)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/nbd/image/internal/layout"
 	"github.com/opencurve/curve-nbd/nbd/image/internal/unwrap"
 )
 
@@ -130,4 +131,13 @@ func mayBeDisk(name string, head []byte, size int64) bool {
 		return false
 	}
 	return checkMediaType(http.DetectContentType(head)) == nil && checkRawText(head, size) == nil
+}
+
+// looksLikeDisk asks for some sign of a disk. A raw image may have none but its name.
+func looksLikeDisk(name string, head []byte) bool {
+	size, _ := layout.RawSize(head)
+	named := slices.ContainsFunc(strings.Split(strings.ToLower(path.Base(name)), "."), func(part string) bool {
+		return slices.Contains([]string{"disk", "raw", "img", "iso", "vhd"}, part)
+	})
+	return named || size > 0 || slices.ContainsFunc(formats, func(f format) bool { return f.is(head) })
 }

@@ -222,9 +222,9 @@ func (i *Image) openStream(ctx context.Context, r io.Reader, size int64, file io
 	if err == nil && i.Format != Raw {
 		s.File = file
 		s, err = unwrap.Open(s, unwrap.Options{
-			IsDisk: mayBeDisk,
-			Limit:  func(r io.Reader) io.Reader { return i.limit(interruptible(ctx, r)) },
-			Spool:  func(r io.Reader) (io.ReaderAt, int64, error) { return i.spool(ctx, r, Options{}) },
+			IsDisk: mayBeDisk, IsCertain: looksLikeDisk,
+			Limit: func(r io.Reader) io.Reader { return i.limit(interruptible(ctx, r)) },
+			Spool: func(r io.Reader) (io.ReaderAt, int64, error) { return i.spool(ctx, r, Options{}) },
 		})
 	}
 	if err != nil {

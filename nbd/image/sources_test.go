@@ -179,6 +179,7 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 	for says, script := range map[string]string{
 		"more than one disk":       `cp disk.raw b; tar -cf out disk.raw b`,
 		"no disk image in it":      `echo hello >README; zip -q - README >out`,
+		"nothing shows":            `echo hello >README; head -c 1M /dev/zero >db.dat; tar -cf out db.dat README`,
 		"no whole sectors":         `truncate -s +1 disk.raw; tar -cf out disk.raw`,
 		"no end marker":            `tar -b1 -cf out disk.raw; truncate -s -1024 out`,
 		"manifest":                 ovaFiles + `echo >>d.vmdk; tar -cf out vm.ovf d.vmdk vm.mf`,

@@ -8,26 +8,38 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/nbd/image/internal/unwrap"
 )
 
+// maxSilence is how long a web server may send nothing.
+const maxSilence = 2 * time.Minute
+
+var errSilent = fmt.Errorf("the server has sent nothing for %v", maxSilence)
+
 // openWeb reads a file of a web server once and in order, which every server can do.
 func (i *Image) openWeb(ctx context.Context, uri string) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, uri, nil)
+	request, end := context.WithCancelCause(ctx)
+	watch := func() (stop func() bool) { return time.AfterFunc(maxSilence, func() { end(errSilent) }).Stop }
+	req, err := http.NewRequestWithContext(request, http.MethodGet, uri, nil)
 	if err != nil {
 		return badURI(uri)
 	}
 	req.Header.Set("Accept-Encoding", "identity") // else the size is not known
+	stop := watch()
 	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
+	if stop(); err != nil {
 		if withURL, ok := errors.AsType[*url.Error](err); ok {
 			withURL.URL = redacted(withURL.URL)
 		}
 		return err
 	}
-	i.closes = append(i.closes, func(context.Context) error { return resp.Body.Close() })
+	i.closes = append(i.closes, func(context.Context) error {
+		defer end(nil)
+		return resp.Body.Close()
+	})
 	if code := resp.StatusCode; code != http.StatusOK {
 		err := fmt.Errorf("%s: the server says %d %s", redacted(uri), code, http.StatusText(code))
 		if code == http.StatusNotFound || code == http.StatusGone {
@@ -36,7 +48,7 @@ func (i *Image) openWeb(ctx context.Context, uri string) error {
 		return err
 	}
 	i.declared = resp.Header.Get("Content-Type")
-	body, size, err := i.decodeBody(resp)
+	body, size, err := i.decodeBody(resp, watch)
 	if err != nil {
 		return err
 	}
@@ -44,8 +56,9 @@ func (i *Image) openWeb(ctx context.Context, uri string) error {
 }
 
 // decodeBody removes a Content-Encoding. Object stores send whatever the uploader has set, even if it is wrong.
-func (i *Image) decodeBody(resp *http.Response) (io.Reader, int64, error) {
+func (i *Image) decodeBody(resp *http.Response, watch func() (stop func() bool)) (io.Reader, int64, error) {
 	body := unwrap.ReadFunc(func(p []byte) (int, error) {
+		defer watch()()
 		n, err := resp.Body.Read(p)
 		if err != nil && err != io.EOF {
 			err = fmt.Errorf("the download was cut short (%w): try again", err)

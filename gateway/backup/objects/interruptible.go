@@ -49,7 +49,7 @@ func interrupt[T any](ctx context.Context, d directory, call func() (T, error)) 
 			<-ended
 			abandoned.Delete(ended)
 		}()
-		return none, ctx.Err()
+		return none, context.Cause(ctx)
 	}
 }
 

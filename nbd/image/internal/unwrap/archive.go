@@ -17,6 +17,7 @@ type member struct {
 	name    string
 	size    int64
 	content io.Reader
+	certain bool
 }
 
 // archive finds the one disk among members that it can read only in order.
@@ -45,6 +46,9 @@ func (a *archive) open(s *Stream) (io.Reader, int64, error) {
 		case nil:
 			return invalid("the %s archive has more than one disk, %.100q and %.100q: extract it, and import each disk by itself", a.kind, disk.name, second.name)
 		case io.EOF:
+			if !disk.certain && a.others > 0 && !a.manifest.isOVA {
+				return invalid("the %s archive has several files, and nothing shows that %.100q is a disk: if it is one, %s", a.kind, disk.name, extractIt)
+			}
 			return a.manifest.check(disk.name)
 		}
 		return err
@@ -68,6 +72,7 @@ func (a *archive) nextDisk() (member, error) {
 			return m, err
 		}
 		if m.content = s; a.IsDisk(m.name, s.Head, m.size) {
+			m.certain = a.IsCertain(m.name, s.Head)
 			return m, nil
 		}
 		if m.size > maxOthers-a.others {

@@ -37,7 +37,7 @@ func openTar(s *Stream, o Options) (io.Reader, int64, error) {
 		case err != nil:
 			return member{}, err
 		}
-		return member{h.Name, h.Size, files}, nil
+		return member{name: h.Name, size: h.Size, content: files}, nil
 	}}
 	return a.open(s)
 }

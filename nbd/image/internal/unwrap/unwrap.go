@@ -53,6 +53,8 @@ func NewStream(r io.Reader, size int64) (*Stream, error) {
 type Options struct {
 	// IsDisk tells the disk in an archive from the files that accompany it.
 	IsDisk func(name string, head []byte, size int64) bool
+	// IsCertain is false for a disk that may as well be any other file. It counts only as the sole file of an archive.
+	IsCertain func(name string, head []byte) bool
 	// Spool stores a zip archive, whose directory is at its end.
 	Spool func(io.Reader) (io.ReaderAt, int64, error)
 	// Limit bounds the content of each wrapper.
@@ -89,7 +91,9 @@ func Open(s *Stream, o Options) (*Stream, error) {
 		default:
 			content, err = Decompress(s, kind)
 		}
-		if err != nil {
+		if err != nil && s.Archived {
+			return nil, fmt.Errorf("%w (this is a packed file within the outer archive: if that has a disk too, %s)", err, extractIt)
+		} else if err != nil {
 			return nil, err
 		}
 		archived := s.Archived || kind == "tar" || kind == "zip"
@@ -124,7 +128,7 @@ func (s *Stream) explain(kind string, err error) error {
 	case errors.Is(err, backend.ErrInvalid):
 		return err
 	case windowTooLarge(err):
-		return invalid("the %s file needs a window of more than %d MiB: unpack it first, with `%[1]s -d`", kind, maxWindow>>20)
+		return invalid("the %s file needs a window of more than %d MiB: unpack it first, with `%s`", kind, maxWindow>>20, map[string]string{"xz": "xz -d", "zstd": "zstd -d --long=31"}[kind])
 	}
 	return invalid("the %s file is damaged or was cut short (%v): download or copy it again", kind, err)
 }

@@ -55,7 +55,7 @@ func openZipMember(f *zip.File) (member, error) {
 	} else if err == io.EOF {
 		err = io.ErrUnexpectedEOF
 	}
-	return member{f.Name, int64(f.UncompressedSize64), content}, err
+	return member{name: f.Name, size: int64(f.UncompressedSize64), content: content}, err
 }
 
 // zipFile limits what archive/zip reads until it has listed the members.
