@@ -79,7 +79,7 @@ var mayImport = map[string][]string{
 	"gateway/stream/streamtest":   {},
 	"nbd":                         {"backend", "volume", "gateway", "gateway/stream", "nbd/..."},
 	"nbd/kernel":                  {"backend"},
-	"nbd/device":                  {"backend", "gateway", "nbd", "nbd/kernel"},
+	"nbd/device":                  {"backend", "backend/records", "gateway", "nbd", "nbd/kernel"},
 	"nbd/nbdtest":                 {},
 	"nbd/...":                     {"backend", "nbd/..."},
 	"iscsi":                       {},
@@ -134,6 +134,9 @@ var mayImport = map[string][]string{
 	internal + "roster":      {"backend", "backend/identity", "backend/pb", internal + "endpoint"},
 	internal + "doctor":      {"backend/...", internal + "endpoint", internal + "mounts", internal + "plain", internal + "roster"},
 	internal + "member":      {"backend/...", "gateway/control/...", internal + "admin", internal + "certs", internal + "configfile", internal + "doctor", internal + "endpoint", internal + "mounts", internal + "plain", internal + "usage"},
+
+	internal + "csidriver":       {"backend", "backend/topology", "gateway/control/...", "nbd/device", internal + "admin", internal + "csidriver/media", internal + "plain"},
+	internal + "csidriver/media": {"backend"},
 
 	internal + "events":  {"backend", "backend/pb", "backend/records", internal + "plain"},
 	internal + "rates":   {"backend", "backend/identity", "backend/pb", "gateway", internal + "endpoint"},

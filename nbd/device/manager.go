@@ -25,6 +25,8 @@ const (
 	StateAttached    = "attached"
 	StateReattaching = "reattaching"
 	StateDetaching   = "detaching"
+	// StateMoved: see Spec.Movable.
+	StateMoved = "moved"
 )
 
 // Driver is the kernel's nbd driver; see kernel.Driver.
@@ -55,11 +57,14 @@ type Options struct {
 	System System
 	// StatePath is the file that lists what is mapped.
 	StatePath string
-	Logger    *slog.Logger
+	// Records are shared with the gateways of other machines, or nil.
+	Records backend.RecordStore
+	Logger  *slog.Logger
 }
 
 // Manager has the devices of one gateway. Safe for concurrent use.
 type Manager struct {
+	records backend.RecordStore
 	gateway *gateway.Gateway
 	server  *nbd.Server
 	driver  Driver
@@ -77,7 +82,7 @@ type Manager struct {
 // New returns a manager without devices. Restore adds those of the state file.
 func New(o Options) *Manager {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
-	return &Manager{gateway: o.Gateway, server: o.Server, driver: o.Driver, ioctl: o.Ioctl, system: o.System, path: o.StatePath, log: o.Logger, turn: newTurn()}
+	return &Manager{gateway: o.Gateway, records: o.Records, server: o.Server, driver: o.Driver, ioctl: o.Ioctl, system: o.System, path: o.StatePath, log: o.Logger, turn: newTurn()}
 }
 
 // Device describes a mapping.
@@ -126,7 +131,7 @@ func (m *Manager) Map(ctx context.Context, spec Spec) (Device, error) {
 	d := newMapping(m, record{
 		Index: spec.Index, Volume: info.Name, Backend: backendID(info.Name), ReadOnly: spec.ReadOnly || info.ReadOnly,
 		BlockSize: spec.BlockSize, Connections: spec.Connections, Timeout: spec.Timeout, Reattach: spec.Reattach, Since: time.Now().UTC().Truncate(time.Second),
-		Ioctl: spec.Ioctl, Image: spec.Image,
+		Ioctl: spec.Ioctl, Image: spec.Image, Movable: spec.Movable,
 	}, StateConnecting)
 	if err := m.add(d, spec.Shared); err != nil {
 		return Device{}, err
@@ -206,6 +211,7 @@ func (m *Manager) forget(d *mapping) {
 	if err != nil {
 		m.log.Warn("device is gone, but still written down", "device", d.path(), "error", err)
 	}
+	d.dropHolder()
 	d.release()
 }
 

@@ -57,6 +57,9 @@ type mapping struct {
 	stop context.CancelFunc
 	kept chan struct{}
 
+	// epoch is the last one under which the mapping was the volume's holder. It belongs to the keeper.
+	epoch backend.Epoch
+
 	mu      sync.Mutex // guards all below
 	anchor  *gateway.Handle
 	links   []*nbd.Attachment // those that are served
@@ -119,7 +122,7 @@ func (m *mapping) open(ctx context.Context) (*gateway.Handle, error) {
 	if h != nil {
 		return h, nil
 	}
-	h, err := m.manager.gateway.Open(ctx, m.record.Volume)
+	h, err := m.handle(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -166,6 +169,9 @@ func (m *mapping) release() {
 func (m *mapping) connect(ctx context.Context) error {
 	h, err := m.open(ctx)
 	if err != nil {
+		return err
+	}
+	if err := m.hold(ctx); err != nil {
 		return err
 	}
 	if m.record.BlockSize == 0 {
@@ -245,6 +251,11 @@ func (m *mapping) keep() {
 			m.manager.log.Warn("device is gone", "device", m.path(), "volume", m.record.Volume, "reason", err)
 			m.manager.announce(m)
 			go m.manager.forget(m) // it waits for this goroutine
+			return
+		}
+		if errors.Is(err, errMoved) && m.failRequests() == nil {
+			m.manager.log.Error("device is fenced", "device", m.path(), "volume", m.record.Volume, "reason", err)
+			m.set(StateMoved, err)
 			return
 		}
 		if err == nil {

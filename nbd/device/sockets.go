@@ -30,7 +30,7 @@ func (s *sockets) close() {
 func (m *mapping) link(ctx context.Context, n int) (*sockets, error) {
 	s := &sockets{}
 	for range n {
-		handle, err := m.manager.gateway.Open(ctx, m.record.Volume)
+		handle, err := m.handle(ctx)
 		if err != nil {
 			s.close()
 			return nil, err
@@ -82,7 +82,7 @@ func (m *mapping) attach(ours net.Conn, handle *gateway.Handle) error {
 // adopt gives the server the sockets that another gateway has served.
 func (m *mapping) adopt(ctx context.Context) error {
 	for len(m.handed) > 0 {
-		handle, err := m.manager.gateway.Open(ctx, m.record.Volume)
+		handle, err := m.handle(ctx)
 		if err != nil {
 			return err
 		}

@@ -51,6 +51,9 @@ type Spec struct {
 	Ioctl bool
 	// Image is another name that the user has given for the volume. It is only shown.
 	Image string
+	// Movable is for a volume that an orchestrator gives to one machine after another. A writable device fails for
+	// good once another Movable one has had its volume. A read-only device takes no lease, so many machines can have one.
+	Movable bool
 }
 
 // complete sets the defaults.

@@ -48,6 +48,9 @@ type record struct {
 	Ioctl bool `json:"ioctl,omitempty"`
 	// Image is that of the Spec.
 	Image string `json:"image,omitempty"`
+	// Movable is that of the Spec, and Holder the key of the record that names this mapping, if any.
+	Movable bool   `json:"movable,omitempty"`
+	Holder  string `json:"holder,omitempty"`
 }
 
 func (r record) valid() bool {

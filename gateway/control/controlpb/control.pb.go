@@ -1534,7 +1534,9 @@ type MapVolumeRequest struct {
 	// The size of a logical block; 0 for what suits the volume.
 	BlockBytes int64 `protobuf:"varint,11,opt,name=block_bytes,json=blockBytes,proto3" json:"block_bytes,omitempty"`
 	// The volume in Curve's spelling, cbd:..., if it was named so.
-	Image         string `protobuf:"bytes,12,opt,name=image,proto3" json:"image,omitempty"`
+	Image string `protobuf:"bytes,12,opt,name=image,proto3" json:"image,omitempty"`
+	// See device.Spec.
+	Movable       bool `protobuf:"varint,13,opt,name=movable,proto3" json:"movable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1651,6 +1653,13 @@ func (x *MapVolumeRequest) GetImage() string {
 		return x.Image
 	}
 	return ""
+}
+
+func (x *MapVolumeRequest) GetMovable() bool {
+	if x != nil {
+		return x.Movable
+	}
+	return false
 }
 
 // The target is a device, or the volume that is mapped to it. With force it is unmapped
@@ -2997,7 +3006,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\x05image\x18\x0e \x01(\tR\x05image\"D\n" +
 	"\n" +
 	"DeviceList\x126\n" +
-	"\adevices\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.DeviceR\adevices\"\xf2\x02\n" +
+	"\adevices\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.DeviceR\adevices\"\x8c\x03\n" +
 	"\x10MapVolumeRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x1b\n" +
@@ -3013,7 +3022,8 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	" \x01(\bR\btryIoctl\x12\x1f\n" +
 	"\vblock_bytes\x18\v \x01(\x03R\n" +
 	"blockBytes\x12\x14\n" +
-	"\x05image\x18\f \x01(\tR\x05image\"B\n" +
+	"\x05image\x18\f \x01(\tR\x05image\x12\x18\n" +
+	"\amovable\x18\r \x01(\bR\amovable\"B\n" +
 	"\x12UnmapDeviceRequest\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x14\n" +

@@ -30,10 +30,10 @@ type devices struct {
 	log     *slog.Logger
 }
 
-func newDevices(gw *gateway.Gateway, server *nbd.Server, statePath string, log *slog.Logger) *devices {
+func newDevices(gw *gateway.Gateway, server *nbd.Server, statePath string, shared backend.RecordStore, log *slog.Logger) *devices {
 	// /proc/self/exe is this program, whatever has been installed in its place since it started.
 	d := &devices{log: log, system: kernel.System{Claimer: []string{"/proc/self/exe", "claim-device"}, Changer: []string{"/proc/self/exe", "change-device"}}}
-	d.manager = device.New(device.Options{Gateway: gw, Server: server, Driver: &d.driver, Ioctl: &d.ioctl, System: d.system, StatePath: statePath, Logger: log})
+	d.manager = device.New(device.Options{Gateway: gw, Server: server, Driver: &d.driver, Ioctl: &d.ioctl, System: d.system, StatePath: statePath, Records: shared, Logger: log})
 	return d
 }
 
@@ -93,7 +93,7 @@ func (d *lazyDriver) Disconnect(index int) error {
 func (d *devices) MapVolume(ctx context.Context, req *controlpb.MapVolumeRequest) (*controlpb.Device, error) {
 	spec := device.Spec{
 		Volume: req.Volume, Index: kernel.AnyDevice, ReadOnly: req.ReadOnly, Connections: int(req.Connections), BlockSize: req.BlockBytes,
-		Timeout: time.Duration(req.TimeoutNs), Reattach: time.Duration(req.ReattachTimeoutNs), Shared: req.Shared, Image: req.Image,
+		Timeout: time.Duration(req.TimeoutNs), Reattach: time.Duration(req.ReattachTimeoutNs), Shared: req.Shared, Image: req.Image, Movable: req.Movable,
 	}
 	if req.Device != "" {
 		var err error

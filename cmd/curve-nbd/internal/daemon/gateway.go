@@ -200,7 +200,11 @@ func (p *gatewayParts) troubles() []backend.Trouble {
 func (p *gatewayParts) start(ctx context.Context, s *server, handed []device.Handed) error {
 	c := p.config
 	p.nbd = nbd.NewServer(p.gw, nbd.Options{MaxConnections: c.MaxConnections, HandshakeTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, Logger: s.log})
-	p.devices = newDevices(p.gw, p.nbd, c.controlPath+".devices", s.log)
+	var shared backend.RecordStore
+	if p.store.Cluster != nil {
+		shared = p.store.Meta
+	}
+	p.devices = newDevices(p.gw, p.nbd, c.controlPath+".devices", shared, s.log)
 	s.running.pushClose("device keepers", p.devices.close)
 	// First, as they wait: the devices of the last gateway on this control socket.
 	if err := p.devices.manager.Restore(handed); err != nil {

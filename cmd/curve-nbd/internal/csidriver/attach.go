@@ -1,0 +1,129 @@
+package csidriver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/csidriver/media"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/nbd/device"
+)
+
+const (
+	// leasePatience is how long a node waits for another one's lease, which lasts 10 s by default.
+	leasePatience = 20 * time.Second
+	// restartTime is how long the volume must then stay free: a gateway that is replaced closes it for a moment.
+	restartTime = 2 * time.Second
+	pollEvery   = 200 * time.Millisecond
+)
+
+// attachment is a volume on this node. Its Device is nil if it is not mapped.
+type attachment struct {
+	*controlpb.Device
+	export *controlpb.Export
+	crypt  media.Crypt
+}
+
+// isLost says that another node has had the volume since, so that all requests fail.
+func (a attachment) isLost() bool {
+	return a.export.GetLost() != "" || a.GetState() == device.StateMoved
+}
+
+// top is the device that pods and file systems use.
+func (a attachment) top() string {
+	if a.crypt.IsOpen() {
+		return a.crypt.Path()
+	}
+	return a.GetPath()
+}
+
+func (n *node) attachment(ctx context.Context, volume string) (attachment, error) {
+	return admin.Call(ctx, n.Gateway, func(ctx context.Context, gw *control.Client) (attachment, error) {
+		a := attachment{crypt: media.Crypt("curve-nbd-" + hashOf(n.Gateway.Address+" "+volume))}
+		list, err := gw.ListDevices(ctx, &controlpb.ListDevicesRequest{})
+		i := slices.IndexFunc(list.GetDevices(), func(d *controlpb.Device) bool { return d.Volume == volume })
+		if i < 0 {
+			return a, err
+		}
+		if a.Device = list.Devices[i]; a.State == device.StateConnecting || a.State == device.StateDetaching {
+			return a, status.Errorf(codes.Aborted, "the device of %s is still %s", volume, a.State)
+		}
+		gateway, err := admin.GetStatus(ctx, gw)
+		for _, e := range gateway.GetExports() {
+			if e.Name == volume {
+				a.export = e
+			}
+		}
+		return a, err
+	})
+}
+
+// attach maps a volume, once no other node holds its lease.
+func (n *node) attach(ctx context.Context, volume string, readOnly bool) (*controlpb.Device, error) {
+	return admin.Call(ctx, n.Gateway, func(ctx context.Context, gw *control.Client) (*controlpb.Device, error) {
+		if _, err := find(ctx, gw, volume, false); err != nil {
+			return nil, err
+		}
+		req := &controlpb.MapVolumeRequest{Volume: volume, ReadOnly: readOnly, Movable: true}
+		d, refusal := gw.MapVolume(ctx, req)
+		for began, held := time.Now(), time.Now(); errors.Is(refusal, backend.ErrBusy); {
+			if time.Since(began) > leasePatience || !await.Sleep(ctx, pollEvery) {
+				return nil, fmt.Errorf("another node uses the volume, and keeps it until its pod ends or the node falls silent: %w", refusal)
+			}
+			if v, err := gw.Volume(ctx, volume); err != nil {
+				return nil, err
+			} else if v.Owner != "" {
+				held = time.Now()
+			} else if time.Since(held) >= restartTime {
+				d, refusal = gw.MapVolume(ctx, req)
+			}
+		}
+		return d, refusal
+	})
+}
+
+// detach undoes all that a stage has done, unless the volume is still published.
+func (n *node) detach(ctx context.Context, volume, staging string) error {
+	a, err := n.attachment(ctx, volume)
+	if err != nil {
+		return err
+	}
+	// The kernel would not notice a bound device node, which would later lead to another volume.
+	if at, err := publications(a, staging); err != nil || len(at) > 0 {
+		return cmp.Or(err, status.Errorf(codes.FailedPrecondition, "the volume is still mounted at %s", strings.Join(at, ", ")))
+	}
+	if err := media.Unmount(staging); err != nil {
+		return err
+	}
+	if err := a.crypt.Close(); err != nil || a.Device == nil {
+		return err
+	}
+	return n.Gateway.Ask(context.WithoutCancel(ctx), func(ctx context.Context, gw *control.Client) error {
+		for began := time.Now(); ; await.Sleep(ctx, pollEvery) { // udev opens a device for a moment
+			_, err := gw.UnmapDevice(ctx, &controlpb.UnmapDeviceRequest{Target: volume, Force: a.isLost()})
+			if !errors.Is(err, backend.ErrBusy) || time.Since(began) > restartTime {
+				return ignoreMissing(err)
+			}
+		}
+	})
+}
+
+// publications lists where a volume is mounted, besides its staging path.
+func publications(a attachment, staging string) ([]string, error) {
+	if a.Device == nil {
+		return nil, nil
+	}
+	return media.OtherMounts(a.top(), staging)
+}

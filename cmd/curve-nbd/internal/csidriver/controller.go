@@ -1,0 +1,138 @@
+package csidriver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/gateway/control"
+)
+
+// controller manages volumes and snapshots. It needs no privileges.
+type controller struct {
+	csi.UnimplementedControllerServer
+	Options
+}
+
+func (c *controller) ControllerGetCapabilities(ctx context.Context, _ *csi.ControllerGetCapabilitiesRequest) (*csi.ControllerGetCapabilitiesResponse, error) {
+	all := []csi.ControllerServiceCapability_RPC_Type{
+		csi.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME, csi.ControllerServiceCapability_RPC_LIST_VOLUMES,
+		csi.ControllerServiceCapability_RPC_EXPAND_VOLUME, csi.ControllerServiceCapability_RPC_SINGLE_NODE_MULTI_WRITER,
+	}
+	gateway, err := admin.Call(ctx, c.Gateway, admin.GetStatus)
+	if gateway.GetCurvebs() == nil {
+		all = append(all, csi.ControllerServiceCapability_RPC_CREATE_DELETE_SNAPSHOT, csi.ControllerServiceCapability_RPC_LIST_SNAPSHOTS,
+			csi.ControllerServiceCapability_RPC_GET_SNAPSHOT, csi.ControllerServiceCapability_RPC_CLONE_VOLUME, csi.ControllerServiceCapability_RPC_GET_CAPACITY)
+	}
+	reply := &csi.ControllerGetCapabilitiesResponse{}
+	for _, t := range all {
+		reply.Capabilities = append(reply.Capabilities, &csi.ControllerServiceCapability{
+			Type: &csi.ControllerServiceCapability_Rpc{Rpc: &csi.ControllerServiceCapability_RPC{Type: t}},
+		})
+	}
+	return reply, err
+}
+
+func (c *controller) DeleteVolume(ctx context.Context, req *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
+	if err := require(req, "volume_id"); err != nil {
+		return nil, err
+	}
+	// A purge that has begun should end, even if the caller has no patience for it.
+	return &csi.DeleteVolumeResponse{}, ignoreMissing(c.Gateway.Ask(context.WithoutCancel(ctx), func(ctx context.Context, gw *control.Client) error {
+		if _, err := find(ctx, gw, req.VolumeId, false); err != nil {
+			return err
+		}
+		snapshots, err := gw.Snapshots(ctx, req.VolumeId)
+		if err != nil && !errors.Is(err, backend.ErrNotSupported) {
+			return err
+		}
+		if i := slices.IndexFunc(snapshots, isOurs); i >= 0 {
+			return status.Errorf(codes.FailedPrecondition, "the volume holds the snapshot %s, and stays until its VolumeSnapshots are deleted", snapshots[i].Name)
+		}
+		if _, err = gw.RemoveVolume(ctx, req.VolumeId, true); errors.Is(err, backend.ErrDenied) { // on CurveBS only root may purge
+			_, err = gw.RemoveVolume(ctx, req.VolumeId, false)
+		}
+		return err
+	}))
+}
+
+func (c *controller) ControllerExpandVolume(ctx context.Context, req *csi.ControllerExpandVolumeRequest) (*csi.ControllerExpandVolumeResponse, error) {
+	if err := require(req, "volume_id", "capacity_range"); err != nil {
+		return nil, err
+	}
+	v, err := admin.Call(ctx, c.Gateway, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		v, err := find(ctx, gw, req.VolumeId, false)
+		if err != nil || fits(v.Size, req.CapacityRange) {
+			return v, err
+		}
+		unit, _, err := sizeRules(ctx, gw)
+		if err != nil {
+			return v, err
+		}
+		size, err := sizeWithin(req.CapacityRange, v.Size, unit)
+		if err != nil {
+			return v, err
+		}
+		return gw.ResizeVolume(ctx, v.Name, size)
+	})
+	// Only the node knows whether a block volume is encrypted.
+	return &csi.ControllerExpandVolumeResponse{CapacityBytes: v.Size, NodeExpansionRequired: true}, err
+}
+
+func (c *controller) ValidateVolumeCapabilities(ctx context.Context, req *csi.ValidateVolumeCapabilitiesRequest) (*csi.ValidateVolumeCapabilitiesResponse, error) {
+	if err := require(req, "volume_id", "volume_capabilities"); err != nil {
+		return nil, err
+	}
+	if _, err := c.volume(ctx, req.VolumeId); err != nil {
+		return nil, err
+	}
+	_, err := parseClass(req.Parameters)
+	if err = cmp.Or(checkCapabilities(req.VolumeCapabilities...), err); err != nil {
+		return &csi.ValidateVolumeCapabilitiesResponse{Message: status.Convert(err).Message()}, nil
+	}
+	return &csi.ValidateVolumeCapabilitiesResponse{Confirmed: &csi.ValidateVolumeCapabilitiesResponse_Confirmed{
+		VolumeContext: req.VolumeContext, VolumeCapabilities: req.VolumeCapabilities, Parameters: req.Parameters,
+	}}, nil
+}
+
+func (o Options) volume(ctx context.Context, id string) (backend.VolumeInfo, error) {
+	return admin.Call(ctx, o.Gateway, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		return find(ctx, gw, id, false)
+	})
+}
+
+func (c *controller) ListVolumes(ctx context.Context, req *csi.ListVolumesRequest) (*csi.ListVolumesResponse, error) {
+	all, err := admin.Call(ctx, c.Gateway, func(ctx context.Context, gw *control.Client) ([]backend.VolumeInfo, error) {
+		return gw.Volumes(ctx, c.Directory)
+	})
+	if ignoreMissing(err) != nil {
+		return nil, err
+	}
+	all = slices.DeleteFunc(all, func(v backend.VolumeInfo) bool { return strings.HasSuffix(v.Name, unfinishedMark) })
+	part, next, err := page(all, req.StartingToken, req.MaxEntries)
+	reply := &csi.ListVolumesResponse{NextToken: next}
+	for _, v := range part {
+		reply.Entries = append(reply.Entries, &csi.ListVolumesResponse_Entry{Volume: &csi.Volume{VolumeId: v.Name, CapacityBytes: v.Size}})
+	}
+	return reply, err
+}
+
+// GetCapacity returns the free space. Volumes are thin, so a larger one can be made.
+func (c *controller) GetCapacity(ctx context.Context, req *csi.GetCapacityRequest) (*csi.GetCapacityResponse, error) {
+	if _, err := parseClass(req.Parameters); err != nil {
+		return nil, err
+	}
+	var space topology.Capacity
+	err := c.Gateway.View(ctx, "promised", nil, &space)
+	return &csi.GetCapacityResponse{AvailableCapacity: max(space.UsableBytes-space.UsedBytes, 0), MaximumVolumeSize: wrapperspb.Int64(backend.MaxVolumeSize)}, err
+}
