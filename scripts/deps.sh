@@ -39,6 +39,7 @@ needs_test=(
   sfdisk:fdisk
   genisoimage:genisoimage
   dmsetup:dmsetup
+  cryptsetup:cryptsetup-bin
   iscsi-test-cu:libiscsi-bin
   "@/usr/lib/$(uname -m)-linux-gnu/qemu/block-iscsi.so:qemu-block-extra" # iscsi:// for qemu-img
   iscsid:open-iscsi

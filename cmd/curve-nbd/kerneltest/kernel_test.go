@@ -48,7 +48,7 @@ func TestKernel(t *testing.T) {
 	}
 	loadModule(t)
 	must(t, "modprobe", "-a", "iscsi_tcp", "sd_mod")
-	for _, p := range slices.Concat(deviceTests(), initiatorTests()) {
+	for _, p := range slices.Concat(deviceTests(), initiatorTests(), csiTests()) {
 		t.Run(p.name, p.test)
 	}
 }
