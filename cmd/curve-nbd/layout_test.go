@@ -129,7 +129,7 @@ var mayImport = map[string][]string{
 
 	"backend/internal/probe": {"backend", "backend/pb"},
 	internal + "top":         {"backend", "backend/topology", internal + "admin", internal + "monitor", internal + "plain", internal + "render"},
-	internal + "support":     {"backend", "backend/identity", "backend/pb", "backend/topology", internal + "endpoint", internal + "admin", internal + "plain"},
+	internal + "support":     {"backend", "backend/identity", "backend/pb", "backend/topology", internal + "configfile", internal + "endpoint", internal + "admin", internal + "plain"},
 	internal + "mounts":      {internal + "usage"},
 	internal + "roster":      {"backend", "backend/identity", "backend/pb", internal + "endpoint"},
 	internal + "doctor":      {"backend/...", internal + "endpoint", internal + "mounts", internal + "plain", internal + "roster"},

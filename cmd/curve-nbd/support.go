@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/support"
 )
@@ -36,7 +37,7 @@ of a volume. What could not be collected is listed in missing.txt.
 			links, _ := commandLinks(ctx) // without links, askStatus has found no server
 			missing, err := support.Write(running, path, support.Sources{
 				Gateway: gatewayOf(ctx, "control"), Version: buildVersion(), Config: ctx.String("config"), Playground: ctx.String("dir"),
-				Cluster: cluster, Links: links,
+				Cluster: cluster, Links: links, Keys: cmdline.Keys(ctx.App),
 			})
 			if err != nil {
 				return err

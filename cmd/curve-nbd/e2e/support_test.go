@@ -39,7 +39,7 @@ func TestSupportAndAPIHoldNoSecret(t *testing.T) {
 	g.must("backup", "target", "add", "far", "s3://bucket/p", "--endpoint", s3.URL, "--key-file", file(key),
 		"--secret-file", file("AWS_ACCESS_KEY_ID="+access+"\nAWS_SECRET_ACCESS_KEY="+s3Secret))
 	g.must("backup", "create", "v", "--to", "far")
-	config := file("token: " + token + "\ncurve_password_file: " + file(password) + " # " + password + "\n")
+	config := file("token: " + token + "\ncurve_password_file: " + file(password) + " # " + password + "\ncurve_password: " + password + "\n")
 
 	search := func(where, text string) {
 		for _, secret := range []string{token, chap, access, s3Secret, password, key, "PRIVATE KEY"} {

@@ -50,9 +50,10 @@ func TestMinIO(t *testing.T) {
 	ctx, root := t.Context(), startMinIO(t)
 	admin := connect(t, root, time.Hour).(*bucket).client()
 	succeed(t, errors.Join(admin.MakeBucket(ctx, "locked", minio.MakeBucketOptions{ObjectLocking: true}),
-		admin.MakeBucket(ctx, "versioned", minio.MakeBucketOptions{}), admin.EnableVersioning(ctx, "versioned")))
+		admin.MakeBucket(ctx, "versioned", minio.MakeBucketOptions{}), admin.EnableVersioning(ctx, "versioned"),
+		admin.MakeBucket(ctx, "suspended", minio.MakeBucketOptions{}), admin.SuspendVersioning(ctx, "suspended")))
 	setConfig(t, "[default]\nregion = here\nrole_arn = any\nsource_profile = p\n[profile p]\naws_access_key_id = user\naws_secret_access_key = password\n")
-	for name, want := range map[string]Retention{"plain": "", "versioned": Versioned, "locked": Locked} {
+	for name, want := range map[string]Retention{"plain": "", "versioned": Versioned, "suspended": Versioned, "locked": Locked} {
 		l := Location{URL: "s3://" + name + "/a@b #+é/100%", Endpoint: root.Endpoint, Region: "wrong"}
 		succeed(t, l.Complete(ctx, Lookup{}))
 		s := connect(t, l, time.Hour)

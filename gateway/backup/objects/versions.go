@@ -27,7 +27,7 @@ func RetentionOf(ctx context.Context, s Store) Retention {
 	ctx, cancel := context.WithTimeout(ctx, retentionTime)
 	defer cancel()
 	if !b.hidesOnly.Load() {
-		if v, err := b.client().GetBucketVersioning(ctx, b.name); err != nil || !v.Enabled() {
+		if v, err := b.client().GetBucketVersioning(ctx, b.name); err != nil || !v.Enabled() && !v.Suspended() { // older versions stay
 			return ""
 		}
 	}

@@ -56,7 +56,7 @@ func ApplySettings(ctx *cli.Context) error {
 	known := settingsOf(ctx.App)
 	for _, key := range slices.Sorted(maps.Keys(file.Values)) {
 		if known[key] == nil {
-			meant := nearest(SettingKey(strings.TrimPrefix(strings.TrimLeft(key, "-"), "CURVE_")), slices.Sorted(maps.Keys(known)))
+			meant := nearest(SettingKey(strings.TrimPrefix(strings.TrimLeft(key, "-"), "CURVE_")), Keys(ctx.App))
 			return usage.Errorf("%s: unknown key %+.60q. %sThe keys are the flags of the servers with _ for -, such as data_dir", path, key, didYouMean(meant))
 		}
 	}
@@ -157,6 +157,9 @@ func textsOf(f cli.Flag, file configfile.File) (texts []string, doubt string, er
 	}
 	return texts, fmt.Sprintf("YAML reads %s as the number %s: write that, or use quotes", written, texts[0]), nil
 }
+
+// Keys lists the keys of the configuration file.
+func Keys(app *cli.App) []string { return slices.Sorted(maps.Keys(settingsOf(app))) }
 
 // settingsOf is every key a configuration file may hold: all commands share
 // one file.

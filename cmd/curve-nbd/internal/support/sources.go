@@ -12,12 +12,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
+	"slices"
 	"strings"
+
+	"github.com/goccy/go-yaml"
 
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/configfile"
 )
 
 const (
@@ -31,6 +34,8 @@ type Sources struct {
 	Version any
 	// Config is the configuration file, and Playground the directory of `cluster up`. Neither need exist.
 	Config, Playground string
+	// Keys are those of all settings.
+	Keys []string
 	// Cluster lists the servers to ask through Links. It may be empty.
 	Cluster topology.Status
 	Links   *identity.Links
@@ -74,8 +79,8 @@ func (s Sources) parts() (parts []part) {
 	add("logs/gateway.log", s.view("log"))
 	add("logs/journal.log", journal)
 	addFile("logs/background.log", strings.TrimPrefix(s.Gateway.Address, "unix:")+".log", tail)
-	addFile("settings/curve-nbd.yaml", s.Config, settings)
-	addDir("settings/servers/", filepath.Join(filepath.Dir(s.Config), "servers"), ".yaml", settings)
+	addFile("settings/curve-nbd.yaml", s.Config, s.settings)
+	addDir("settings/servers/", filepath.Join(filepath.Dir(s.Config), "servers"), ".yaml", s.settings)
 	description := filepath.Join(s.Playground, "cluster.json")
 	addFile("playground/cluster.json", description, tail)
 	if _, err := os.Stat(description); err == nil {
@@ -108,11 +113,20 @@ func journal(ctx context.Context) ([]byte, error) {
 	return out, err
 }
 
-// settings reads a configuration file without its comments, which may hold anything.
-func settings(path string) ([]byte, error) {
-	data, err := tail(path)
-	data = regexp.MustCompile(`(?m)(^|[ \t])#.*`).ReplaceAll(data, nil)
-	return regexp.MustCompile(`\btoken["']?\s*:.*`).ReplaceAll(data, []byte("token: "+redacted)), err
+// settings reads a configuration file, and keeps only the values of known keys: all else may hold a secret.
+func (s Sources) settings(path string) ([]byte, error) {
+	text, err := configfile.Read(path)
+	if err != nil {
+		return nil, err
+	}
+	file, err := configfile.Parse(path, text)
+	for key := range file.Values {
+		if key == "token" || !slices.Contains(s.Keys, key) {
+			file.Values[key] = redacted
+		}
+	}
+	data, encodeErr := yaml.Marshal(file.Values)
+	return data, errors.Join(err, encodeErr)
 }
 
 // tail reads the last lines of a file.
