@@ -58,6 +58,7 @@ var signatures = []struct{ magic, name, cure string }{
 	{"\x3a\xff\x26\xed", "an Android sparse image", "convert it first, with `simg2img`"},
 	{"QFI\xfb\x00\x00\x00\x01", "qcow, which qcow2 has replaced", convertIt},
 	{"# Disk DescriptorFile", "a description of other VMDK files", convertIt},
+	{"SQLite format 3\x00", "an SQLite database", checkIt},
 	{"COWD", "a sparse VMDK of ESX", "it may need a parent, so convert its descriptor (the small .vmdk file) with `qemu-img convert -O qcow2`"},
 	{"Bochs Virtual HD Image", "a Bochs image", convertIt},
 	{"#!/bin/sh\n#V2.0 Format", "a cloop image", convertIt},
