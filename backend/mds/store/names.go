@@ -44,7 +44,7 @@ func checkPath(path string) error {
 	for i := 0; i < len(path); i++ {
 		if !nameByte(path[i]) {
 			_, size := utf8.DecodeRuneInString(path[i:])
-			return fmt.Errorf("%q: the character %q is not allowed: use the letters a-z and A-Z, digits, '_', '-', '.', and '/' between directories", path, path[i:i+size])
+			return fmt.Errorf("%q: the character %q at position %d is not allowed: use the letters a-z and A-Z, digits, '_', '-', '.', and '/' between directories", path, path[i:i+size], i)
 		}
 	}
 	for i, element := range strings.Split(path, "/") {
