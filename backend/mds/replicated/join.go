@@ -88,6 +88,18 @@ func (m *Member) runJoin() {
 	}
 }
 
+// awaitListed waits a while until the group has this member. A caller that undoes a start must find the member to
+// remove it, and not be overtaken by its request to join.
+func (m *Member) awaitListed(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, orphanAfter)
+	defer cancel()
+	for range await.NowAndTicks(ctx, joinEvery/50) {
+		if m.failure() != nil || slices.ContainsFunc(m.node.Configuration().Servers, func(s raft.Server) bool { return s.ID == raftnet.PeerID(m.self.ID) }) {
+			return
+		}
+	}
+}
+
 // settled says whether the group knows this member as a voter at its address.
 func (m *Member) settled() bool {
 	id := raftnet.PeerID(m.self.ID)

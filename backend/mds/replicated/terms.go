@@ -99,9 +99,10 @@ func (m *Member) Await(ctx context.Context) error {
 	}
 }
 
-// Ready waits until a member that is alone is in office. Others it does not wait for: they may need
+// Ready waits until a member that is alone is in office, and a new one is in the group. Others it does not wait for: they may need
 // members that are not running yet.
 func (m *Member) Ready(ctx context.Context) error {
+	m.awaitListed(ctx)
 	for {
 		changed := m.changed.Wait()
 		if err := m.failure(); err != nil || !m.node.Alone() || m.office.Load() != nil {
