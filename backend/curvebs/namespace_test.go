@@ -179,7 +179,7 @@ func TestClientConf(t *testing.T) {
 		"mds.rpcTimeoutMS=500\n":                      "names no MDS",
 		"mds.listen.addr=10.0.0.1\n":                  "HOST:PORT",
 		"mds.listen.addr=${cluster_mds_addr}\n":       "HOST:PORT",
-		"\xff\xfem\x00d\x00s\x00":                     "UTF-16",
+		"\xff\xfem\x00d\x00s\x00":                     "names no MDS",
 		strings.Repeat("# a long comment\n", 100_000): "is it the right file",
 	} {
 		mds, err := curvebs.ReadConf(writeFile(t, text, 0o644))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"os/exec"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -89,6 +90,8 @@ func (k *keyring) fresh(ctx context.Context, refused *keys) (*keys, error) {
 	case err == nil:
 	case old != refused && time.Now().Before(old.Expiration):
 		v = old.Value // and another attempt later
+	case errors.As(err, new(*exec.ExitError)): // the program has worked before, so tasks wait for it
+		return nil, fmt.Errorf("%w: the credentials of the profile %q cannot be renewed: %s", backend.ErrUnreachable, k.where.Profile, oneLine(err.Error()))
 	case k.where.InstanceRole:
 		return nil, noCredentials("the gateway gets no credentials for --instance-role: attach a role to its machine", err)
 	default:

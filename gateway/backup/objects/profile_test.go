@@ -3,6 +3,7 @@ package objects
 import (
 	"context"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -12,8 +13,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
 	"github.com/opencurve/curve-nbd/backend/testkit/saved"
+	"github.com/opencurve/curve-nbd/gateway/backup/internal/awsconfig"
 )
 
 // setConfig leaves the process no AWS settings but this ~/.aws/config.
@@ -78,4 +81,11 @@ func TestOwnAuthorityAndVirtualHost(t *testing.T) {
 		return net.Dial("tcp", server.Listener.Addr().String())
 	}
 	succeed(t, b.Delete(t.Context(), "a"))
+}
+
+func TestRenewalThatFailsMayPass(t *testing.T) {
+	setConfig(t, "[profile p]\ncredential_process = false\n")
+	if _, err := newKeyring(Location{Profile: "p", AccessKey: "old", Expires: 1}, awsconfig.Network{}).fresh(t.Context(), nil); !errors.Is(err, backend.ErrUnreachable) {
+		t.Error(err)
+	}
 }

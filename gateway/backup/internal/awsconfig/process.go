@@ -27,7 +27,7 @@ func runProcess(ctx context.Context, command string) (v credentials.Value, err e
 	case len(out) > maxAnswerSize:
 		return v, errLongOutput
 	case err != nil && !errors.Is(err, exec.ErrWaitDelay): // it may leave an agent running
-		return v, fmt.Errorf("credential_process has failed (%v): run it by hand to see why", err)
+		return v, fmt.Errorf("credential_process has failed (%w): run it by hand to see why", err)
 	case json.Unmarshal([]byte(textfile.Decode(out)), &got) != nil || got.AccessKeyID == "" || got.SecretAccessKey == "":
 		return v, errors.New("credential_process must print JSON with AccessKeyId, SecretAccessKey and, if they expire, Expiration as in RFC 3339")
 	}
