@@ -12,6 +12,7 @@ import (
 	"path"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc"
@@ -21,6 +22,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/csidriver/media"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
@@ -78,7 +80,11 @@ func (c *calls) intercept(ctx context.Context, req any, info *grpc.UnaryServerIn
 		defer close(done)
 		defer c.running.Delete(subject)
 	}
+	began := time.Now()
 	reply, err := handler(ctx, req)
+	for changes && isMDSAway(err) && time.Since(began) < mdsPatience && await.Sleep(ctx, time.Second) { // each call is idempotent
+		reply, err = handler(ctx, req)
+	}
 	if err != nil { // a request may have secrets, so it is not logged
 		c.log.Warn("call failed", "method", method, "subject", subject, "error", err)
 		return nil, statusOf(err)
@@ -86,6 +92,13 @@ func (c *calls) intercept(ctx context.Context, req any, info *grpc.UnaryServerIn
 		c.log.Info("call done", "method", method, "subject", subject)
 	}
 	return reply, nil
+}
+
+// mdsPatience lets a call outlast an election of the MDS, so that the claim gets no warning for it.
+const mdsPatience = 30 * time.Second
+
+func isMDSAway(err error) bool {
+	return errors.Is(err, backend.ErrUnreachable) && !errors.Is(err, control.ErrUnreachable)
 }
 
 var statusCodes = []struct {
