@@ -5,9 +5,10 @@ FUZZTIME ?= 30s
 TEST_TIMEOUT ?= 40m
 GO ?= go
 PREFIX ?= /usr/local
+IMAGE ?= localhost/curve-nbd:latest
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all test-faults test-kernel check vuln bench conformance fuzz build deb release install gen clean
+.PHONY: help run test test-all test-faults test-kernel check vuln bench conformance fuzz build deb image release install gen clean
 
 help:
 	@echo 'make run     build, serve ./data with a demo volume, print what to try; Ctrl-C stops'
@@ -22,6 +23,7 @@ help:
 	@echo 'make fuzz    every fuzz target for FUZZTIME ($(FUZZTIME)) each'
 	@echo 'make build   bin/curve-nbd'
 	@echo 'make deb     bin/curve-nbd_VERSION_ARCH.deb'
+	@echo 'make image   bin/curve-nbd-image.tar, the container image IMAGE ($(IMAGE))'
 	@echo 'make release .deb, .rpm and tarball for amd64 and arm64, with checksums, in bin/release'
 	@echo 'make install below PREFIX ($(PREFIX)), with systemd units and udev rule'
 	@echo 'make gen     regenerate code from .proto files'
@@ -32,6 +34,10 @@ build:
 
 deb:
 	@scripts/deb.sh bin
+
+image:
+	CGO_ENABLED=0 $(GO) build -trimpath -ldflags='-s -w' -o bin/image/ ./cmd/curve-nbd
+	@$(GO) -C scripts/image run . -program '$(CURDIR)/bin/image/curve-nbd' -tag '$(IMAGE)' -o '$(CURDIR)/bin/curve-nbd-image.tar'
 
 release:
 	@rm -rf bin/release
