@@ -1,0 +1,38 @@
+{{/* The layout of the chart's own cluster, as JSON. It refuses changes that would lose data. */}}
+{{- define "curve.cluster" -}}
+{{- $was := dig "data" "layout" "{}" (lookup "v1" "ConfigMap" .Release.Namespace "curve-nbd-cluster") | fromJson -}}
+{{- $nodes := list }}{{ $hosts := dict -}}
+{{- range .Values.cluster.nodes -}}
+  {{- $given := split "=" . }}{{ $name := $given._0 }}{{ $ip := $given._1 -}}
+  {{- range dig "status" "addresses" list (lookup "v1" "Node" "" $name) -}}
+    {{- if eq .type "InternalIP" }}{{ $ip = $ip | default .address }}{{ end -}}
+  {{- end -}}
+  {{- if not $ip }}{{ fail (printf "cluster.nodes: found no address of node %s: check `kubectl get nodes`, or write %s=IP" $name $name) }}{{ end -}}
+  {{- if has $name $nodes }}{{ fail (printf "cluster.nodes has %s twice" $name) }}{{ end -}}
+  {{- $nodes = append $nodes $name -}}
+  {{- $_ := set $hosts $name (ternary (printf "[%s]" $ip) $ip (contains ":" $ip)) -}}
+{{- end -}}
+{{- $three := min 3 (len $nodes) -}}
+{{- $now := dict "hosts" $hosts "chunkserver" $nodes "mds" (slice $nodes 0 $three) "dataDir" .Values.cluster.dataDir
+      "founder" ($was.founder | default (first $nodes)) "replicas" ($was.replicas | default $three) -}}
+{{- range $role := list "chunkserver" "mds" }}{{ range dig $role list $was -}}
+  {{- if not (or (has . (get $now $role)) (has . $.Values.cluster.retired)) -}}
+    {{- fail (printf "node %s would lose its %s: keep its place in cluster.nodes, or retire its servers and name it in cluster.retired" . $role) -}}
+  {{- end -}}
+{{- end }}{{ end -}}
+{{- if and $was (ne $was.dataDir $now.dataDir) }}{{ fail (printf "cluster.dataDir cannot change: the data is in %s" $was.dataDir) }}{{ end -}}
+{{- toJson $now -}}
+{{- end }}
+
+{{/* The environment variable that leads to the storage. */}}
+{{- define "curve.backend" -}}
+{{- if ne 1 (len (compact (list .Values.cluster.nodes .Values.mds .Values.curvebs))) -}}
+  {{- fail "set exactly one of cluster.nodes, mds and curvebs, for example --set 'cluster.nodes={node1,node2,node3}'" -}}
+{{- end -}}
+{{- if and .Values.mds (not .Values.gateway.secret) (not (has "--tls=off" .Values.gateway.args)) -}}
+  {{- fail "mds needs gateway.secret: a Secret with the files of `curve-nbd cert server NAME --role gateway`" -}}
+{{- end -}}
+{{- $cluster := include "curve.cluster" . | fromJson }}{{ $own := list -}}
+{{- range $cluster.mds }}{{ $own = append $own (printf "%s:6700" (get $cluster.hosts .)) }}{{ end -}}
+{name: {{ if .Values.curvebs }}CURVE_CURVE_MDS{{ else }}CURVE_MDS{{ end }}, value: {{ or $own .Values.mds .Values.curvebs | join "," | quote }}}
+{{- end }}

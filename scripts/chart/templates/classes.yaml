@@ -1,0 +1,41 @@
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata: {name: csi.curve-nbd}
+spec:
+  attachRequired: false # a volume's lease keeps a second node out
+  fsGroupPolicy: File
+{{- with .Values.storageClass }}{{ if .name }}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: {{ quote .name }}
+  annotations: {storageclass.kubernetes.io/is-default-class: {{ quote .default }}}
+provisioner: csi.curve-nbd
+allowVolumeExpansion: true
+reclaimPolicy: {{ .reclaimPolicy }}
+{{- with .parameters }}
+parameters:
+  {{- range $key, $value := . }}
+  {{ $key }}: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
+  {{- end }}
+{{- end }}
+{{- if include "curve.snapshots" $ }}
+---
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata:
+  name: {{ quote .name }}
+  annotations: {snapshot.storage.kubernetes.io/is-default-class: "true"} # for this driver only
+driver: csi.curve-nbd
+deletionPolicy: Delete
+{{- end }}
+{{- if include "curve.groupSnapshots" $ }}
+---
+apiVersion: groupsnapshot.storage.k8s.io/v1
+kind: VolumeGroupSnapshotClass
+metadata: {name: {{ quote .name }}}
+driver: csi.curve-nbd
+deletionPolicy: Delete
+{{- end }}
+{{- end }}{{ end }}

@@ -1,0 +1,86 @@
+{{- if .Values.cluster.nodes }}
+{{- $cluster := include "curve.cluster" . | fromJson }}
+# It describes the data on the nodes, and so stays after an uninstall.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: curve-nbd-cluster
+  labels: {{ include "curve.labels" "cluster" }}
+  annotations: {helm.sh/resource-policy: keep}
+data:
+  layout: {{ toJson $cluster | quote }}
+{{- range $role, $http := dict "mds" 6701 "chunkserver" 6712 }}
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {{ include "curve.metadata" $role }}
+spec:
+  selector: {matchLabels: {{ include "curve.labels" $role }}}
+  # One server at a time, which then has some time to catch up.
+  updateStrategy: {rollingUpdate: {maxUnavailable: 1}}
+  minReadySeconds: 30
+  template:
+    metadata: {labels: {{ include "curve.labels" $role }}}
+    spec:
+      {{- include "curve.pod" $ | nindent 6 }}
+      automountServiceAccountToken: false
+      hostNetwork: true
+      priorityClassName: system-node-critical
+      terminationGracePeriodSeconds: 120
+      tolerations: [{operator: Exists}]
+      securityContext: {{ include "curve.user" $ }}
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              {{- range get $cluster $role }}
+              - matchFields: [{key: metadata.name, operator: In, values: [{{ quote . }}]}]
+              {{- end }}
+      initContainers:
+        - name: chown
+          {{- include "curve.image" $ | nindent 10 }}
+          command: [chown, "65532:65532", /data]
+          securityContext: {runAsNonRoot: false, runAsUser: 0, allowPrivilegeEscalation: false, capabilities: {drop: [ALL], add: [CHOWN]}}
+          volumeMounts: [{name: data, mountPath: /data}]
+      containers:
+        - name: {{ $role }}
+          {{- include "curve.image" $ | nindent 10 }}
+          command:
+            - sh
+            - -c
+            - |
+              {{- $.Files.Get "files/secret.sh" | nindent 14 }}
+              chmod 0700 /data
+              case $NODE in
+                {{- range get $cluster $role }}
+                {{ . }}) address='{{ get $cluster.hosts . }}' ;;
+                {{- end }}
+              esac
+              {{- $.Files.Get (printf "files/%s.sh" $role) | nindent 14 }}
+            - {{ $role }}
+            - --http-listen=127.0.0.1:{{ $http }}
+            {{- if eq $role "mds" }}
+            - --replicas={{ $cluster.replicas }}
+            - --min-servers={{ $cluster.replicas }}
+            - --min-machines={{ $cluster.replicas }}
+            {{- end }}
+          args: {{ get $.Values.cluster (print $role "Args") | toJson }}
+          env:
+            - {{ include "curve.backend" $ }}
+            - {name: CURVE_TLS_DIR, value: /data/tls}
+            - {name: XDG_RUNTIME_DIR, value: /tmp}
+            - {name: FOUNDER, value: {{ quote $cluster.founder }}}
+            - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+          readinessProbe: {httpGet: {host: 127.0.0.1, port: {{ $http }}, path: /readyz}, periodSeconds: 5, timeoutSeconds: 5}
+          resources: {{ get $.Values.resources $role | toJson }}
+          securityContext: {{ include "curve.confined" $ }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: secret, mountPath: /secret}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: data, hostPath: {path: "{{ $cluster.dataDir }}/{{ $role }}", type: DirectoryOrCreate}}
+        - {name: secret, secret: {secretName: curve-nbd-{{ $role }}}}
+        - {name: tmp, emptyDir: {}}
+{{- end }}
+{{- end }}

@@ -1,0 +1,50 @@
+# Set one of cluster.nodes, mds and curvebs. See docs/guide/kubernetes.md.
+
+cluster:
+  # The nodes that store the data, each as NAME or NAME=IP. The first three also run an MDS.
+  nodes: []
+  # Nodes that may leave that list, because the cluster has retired their servers.
+  retired: []
+  # The directory on each of these nodes. Mount a disk there.
+  dataDir: /var/lib/curve-nbd-cluster
+  mdsArgs: []
+  chunkserverArgs: []
+
+# HOST:PORT of each MDS of an existing cluster. It needs gateway.secret.
+mds: []
+# HOST:PORT of each MDS of a CurveBS cluster. It needs --curve-user in gateway.args.
+curvebs: []
+
+gateway:
+  # A Secret with the files of `curve-nbd cert server NAME --role gateway`. Gateways find its files in /tmp/secret.
+  secret: ""
+  # More options of `curve-nbd serve`.
+  args: []
+
+# Volumes are called DIRECTORY/NAMESPACE.CLAIM-HASH. Kubernetes clusters that share storage each need their own.
+directory: csi
+
+storageClass:
+  # Also names the classes of snapshots. "" creates no classes.
+  name: curve-nbd
+  default: false
+  reclaimPolicy: Delete
+  parameters: {}
+
+image: localhost/curve-nbd:latest
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+sidecars:
+  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
+  resizer: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
+  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
+  registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.18.0
+
+kubeletDir: /var/lib/kubelet
+# The nodes whose pods can use volumes.
+nodeSelector: {kubernetes.io/os: linux}
+
+resources:
+  gateway: {requests: {cpu: 100m, memory: 256Mi}}
+  mds: {requests: {cpu: 50m, memory: 128Mi}}
+  chunkserver: {requests: {cpu: 100m, memory: 512Mi}}
