@@ -68,7 +68,6 @@ spec:
           env:
             - {{ include "curve.backend" $ }}
             - {name: CURVE_TLS_DIR, value: /data/tls}
-            - {name: XDG_RUNTIME_DIR, value: /tmp}
             - {name: FOUNDER, value: {{ quote $cluster.founder }}}
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           readinessProbe: {httpGet: {host: 127.0.0.1, port: {{ $http }}, path: /readyz}, periodSeconds: 5, timeoutSeconds: 5}

@@ -36,8 +36,8 @@ spec:
           env:
             - {{ include "curve.backend" . }}
             - {name: CURVE_TLS_DIR, value: /tmp/secret}
-            - {name: XDG_RUNTIME_DIR, value: /control}
-          startupProbe: {exec: {command: [test, -S, /control/curve-nbd/nbd.sock]}, periodSeconds: 3, timeoutSeconds: 10, failureThreshold: 200}
+            - {name: CURVE_CONTROL, value: "unix:/control/control.sock"}
+          startupProbe: {exec: {command: [test, -S, /control/nbd.sock]}, periodSeconds: 3, timeoutSeconds: 10, failureThreshold: 200}
           securityContext: {{ include "curve.confined" . }}
           volumeMounts:
             - {name: control, mountPath: /control}
@@ -48,7 +48,7 @@ spec:
         - name: driver
           {{- include "curve.image" . | nindent 10 }}
           args: [csi, "--endpoint=unix:/csi/csi.sock", "--directory={{ .Values.directory }}"]
-          env: [{name: XDG_RUNTIME_DIR, value: /control}]
+          env: [{name: CURVE_CONTROL, value: "unix:/control/control.sock"}]
           securityContext: {{ include "curve.confined" . }}
           volumeMounts: [{name: control, mountPath: /control}, {name: csi, mountPath: /csi}]
         {{- range $name, $args := $sidecars }}
