@@ -21,6 +21,7 @@
   {{- end -}}
 {{- end }}{{ end -}}
 {{- if and $was (ne $was.dataDir $now.dataDir) }}{{ fail (printf "cluster.dataDir cannot change: the data is in %s" $was.dataDir) }}{{ end -}}
+{{- if lt (len $nodes) (int $now.replicas) }}{{ fail (printf "cluster.nodes needs %v nodes, one for each replica" $now.replicas) }}{{ end -}}
 {{- toJson $now -}}
 {{- end }}
 
