@@ -1,5 +1,6 @@
 {{- $secret := include "curve.gatewaySecret" . }}
-{{- $sidecars := dict "provisioner" (list "--extra-create-metadata") "resizer" (list "--handle-volume-inuse-error=false") }}
+{{- /* With its default of 100 calls at once, the provisioner runs into the timeouts of a slow MDS. */}}
+{{- $sidecars := dict "provisioner" (list "--extra-create-metadata" "--worker-threads=4") "resizer" (list "--handle-volume-inuse-error=false") }}
 {{- if include "curve.snapshots" . }}
   {{- $groups := print "--feature-gates=CSIVolumeGroupSnapshot=" (include "curve.groupSnapshots" . | default "false") }}
   {{- $_ := set $sidecars "snapshotter" (list "--extra-create-metadata" $groups) }}
