@@ -50,6 +50,7 @@ func TestWhatIsNoDiskIsRefused(t *testing.T) {
 		"XML document": []byte(`<?xml version="1.0"?><Error><Code>NoSuchKey</Code></Error>`),
 		"this is text": []byte(strings.Repeat("version https://git-lfs.example/spec/v1\n", 2001)),
 		"text, not":    []byte(`{"error":"gone"}`),
+		"SQLite":       append([]byte("SQLite format 3\x00"), disk...),
 		"lzma":         append([]byte("\x5d\x00\x00\x80\x00"), disk...),
 		"EWF":          append([]byte("EVF\x09\x0d\x0a\xff\x00"), disk...),
 	} {

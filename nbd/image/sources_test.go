@@ -183,6 +183,7 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 		"no whole sectors":         `truncate -s +1 disk.raw; tar -cf out disk.raw`,
 		"no end marker":            `tar -b1 -cf out disk.raw; truncate -s -1024 out`,
 		"manifest":                 ovaFiles + `echo >>d.vmdk; tar -cf out vm.ovf d.vmdk vm.mf`,
+		"archive's manifest":       ovaFiles + `sed -i 's/SHA256 /SHA2-256/; s/ =/=/' vm.mf; echo >>d.vmdk; tar -cf out vm.ovf d.vmdk vm.mf`,
 		"encrypted":                `zip -qP x - disk.raw >out`,
 		"method 12":                `zip -qZ bzip2 - disk.raw >out`,
 		"web page":                 `echo '<html>gone' | gzip >out`,

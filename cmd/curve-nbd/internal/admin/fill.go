@@ -57,6 +57,10 @@ func partialName(name, id string) string {
 	return fmt.Sprintf("%s%s%s%08x", name, partialMark, id, crc32.ChecksumIEEE([]byte(id)))
 }
 
+func isPartialOf(name, other string) bool {
+	return other == partialName(name, fmt.Sprintf("%.8s", strings.TrimPrefix(other, name+partialMark)))
+}
+
 // makeVolume creates a volume, has fill write its data, and gives it its name when the data
 // is durable. If that fails, it removes the volume.
 func (g Gateway) makeVolume(ctx context.Context, spec backend.VolumeSpec, roundsUp bool, fill func(*filling) error) (v backend.VolumeInfo, err error) {
@@ -182,7 +186,7 @@ func (g Gateway) clearName(ctx context.Context, name string) error {
 			case !strings.HasPrefix(v.Name, name+partialMark):
 			case v.Owner != "":
 				return fmt.Errorf("%w: another command fills it already, as %s", backend.ErrBusy, v.Name)
-			case time.Since(v.CreatedAt) > partialAge && v.Name == partialName(name, fmt.Sprintf("%.8s", v.Name[len(name+partialMark):])):
+			case time.Since(v.CreatedAt) > partialAge && isPartialOf(name, v.Name):
 				if _, err := discard(deadline, gw, v.Name); err != nil {
 					return fmt.Errorf("remove what an earlier command left: %w", err)
 				}
