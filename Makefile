@@ -61,6 +61,7 @@ test-all:
 	@scripts/deps.sh qemu
 	@scripts/deps.sh monitoring
 	@scripts/deps.sh minio
+	@scripts/deps.sh helm
 	@TEST_TIMEOUT=$(TEST_TIMEOUT) scripts/test.sh all
 
 test-faults:

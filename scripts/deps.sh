@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what a target needs and this machine lacks, with apt-get:
 #
-#   scripts/deps.sh run|test|qemu|monitoring|minio|clients|bench|ceph|iscsi|check
+#   scripts/deps.sh run|test|qemu|monitoring|minio|helm|clients|bench|ceph|iscsi|check
 #
 # Debian 12 with git, make and Go is the starting point. Quick and silent when
 # nothing is missing, so every make target calls it. A "need" is a command to
@@ -68,12 +68,11 @@ needs_iscsi=( # scripts/iscsi-conformance.sh
 )
 needs_check=(protoc:protobuf-compiler)
 
-# Debian has no MinIO.
-install_minio() {
-  local dir=${XDG_CACHE_HOME:-$HOME/.cache}/curve-nbd/minio
-  [[ ! -x $dir/bin/minio ]] || return 0
-  command -v micromamba >/dev/null || { echo "deps.sh: the S3 tests need MinIO: install micromamba, or put the server at $dir/bin/minio" >&2; exit 1; }
-  micromamba create -q -y -p "$dir" -c conda-forge minio-server
+from_conda() { # from_conda PROGRAM PACKAGE: for what Debian lacks
+  local dir=${XDG_CACHE_HOME:-$HOME/.cache}/curve-nbd/$1
+  [[ ! -x $dir/bin/$1 ]] || return 0
+  command -v micromamba >/dev/null || { echo "deps.sh: the tests need $1: install micromamba, or put the program at $dir/bin/$1" >&2; exit 1; }
+  micromamba create -q -y -p "$dir" -c conda-forge "$2"
 }
 
 target=${1:-}
@@ -82,13 +81,14 @@ case "$target" in
   test) needs=("${needs_test[@]}") ;;
   qemu) needs=("${needs_qemu[@]}") ;;
   monitoring) needs=("${needs_monitoring[@]}") ;;
-  minio) install_minio; exit ;;
+  minio) from_conda minio minio-server; exit ;;
+  helm) from_conda helm kubernetes-helm; exit ;;
   clients) needs=("${needs_clients[@]}") ;;
   bench) needs=("${needs_bench[@]}") ;;
   ceph) needs=("${needs_ceph[@]}") ;;
   iscsi) needs=("${needs_iscsi[@]}") ;;
   check) needs=("${needs_check[@]}") ;;
-  *) echo "usage: scripts/deps.sh run|test|qemu|monitoring|minio|clients|bench|ceph|iscsi|check" >&2; exit 2 ;;
+  *) echo "usage: scripts/deps.sh run|test|qemu|monitoring|minio|helm|clients|bench|ceph|iscsi|check" >&2; exit 2 ;;
 esac
 
 # mkfs and mount live in sbin, which is not on every user's PATH.

@@ -69,6 +69,7 @@ if [[ ${1:-} == all ]]; then
   CGO_ENABLED=1 run units -race -p 3 "${units[@]}"
   run simulations -run "$(any_of "${simulations[@]}")" "${simulated[@]}"
   run programs -parallel 4 "${programs[@]}"
+  if [[ -z ${PACKAGES:-} ]]; then cd scripts/image && run image ./... && cd ../..; fi # a module of its own
 else
   run units -short -p 4 "${units[@]}"
   run programs -short -parallel 3 -run "$(any_of "${main_job[@]}")" "${programs[@]}"

@@ -90,6 +90,7 @@ var mayImport = map[string][]string{
 	"cmd/curve-nbd/kerneltest":    {},
 	"scripts/bench":               {"backend/identity", "backend/playground", "nbd/client", "scripts/iscsitarget"},
 	"scripts/iscsi-conformance":   {"scripts/iscsitarget", "scripts/testcu"},
+	"scripts/charttest":           {},
 	"scripts/iscsitarget":         {},
 	"scripts/testcu":              {},
 	"cmd/curve-nbd":               {"backend/...", "volume", "gateway/...", "iscsi/...", "nbd/...", internal + "..."},
@@ -135,7 +136,7 @@ var mayImport = map[string][]string{
 	internal + "doctor":      {"backend/...", internal + "endpoint", internal + "mounts", internal + "plain", internal + "roster"},
 	internal + "member":      {"backend/...", "gateway/control/...", internal + "admin", internal + "certs", internal + "configfile", internal + "doctor", internal + "endpoint", internal + "mounts", internal + "plain", internal + "usage"},
 
-	internal + "csidriver":       {"backend", "backend/topology", "gateway/control/...", "nbd/device", internal + "admin", internal + "csidriver/media", internal + "plain"},
+	internal + "csidriver":       {"backend", "backend/pb", "backend/topology", "gateway/control/...", "nbd/device", internal + "admin", internal + "csidriver/media", internal + "plain"},
 	internal + "csidriver/media": {"backend"},
 
 	internal + "events":  {"backend", "backend/pb", "backend/records", internal + "plain"},

@@ -20,6 +20,8 @@ gateway:
   secret: ""
   # More options of `curve-nbd serve`.
   args: []
+  # Set ClusterFirstWithHostNet if mds or curvebs names a Service.
+  dnsPolicy: Default
 
 # Volumes are called DIRECTORY/NAMESPACE.CLAIM-HASH. Kubernetes clusters that share storage each need their own.
 directory: csi
@@ -33,6 +35,7 @@ storageClass:
 
 image: localhost/curve-nbd:latest
 imagePullPolicy: IfNotPresent
+# Each as {name: SECRET}.
 imagePullSecrets: []
 sidecars:
   provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
@@ -43,8 +46,12 @@ sidecars:
 kubeletDir: /var/lib/kubelet
 # The nodes whose pods can use volumes.
 nodeSelector: {kubernetes.io/os: linux}
+# For the controller and the Job of the certificates. The other pods tolerate all taints.
+tolerations: []
 
 resources:
   gateway: {requests: {cpu: 100m, memory: 256Mi}}
+  driver: {requests: {cpu: 10m, memory: 32Mi}}
+  sidecar: {requests: {cpu: 10m, memory: 32Mi}}
   mds: {requests: {cpu: 50m, memory: 128Mi}}
   chunkserver: {requests: {cpu: 100m, memory: 512Mi}}

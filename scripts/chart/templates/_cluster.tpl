@@ -9,9 +9,12 @@
   {{- end -}}
   {{- if not $ip }}{{ fail (printf "cluster.nodes: found no address of node %s: check `kubectl get nodes`, or write %s=IP" $name $name) }}{{ end -}}
   {{- if has $name $nodes }}{{ fail (printf "cluster.nodes has %s twice" $name) }}{{ end -}}
+  {{- if eq 2 (len (splitList ":" $ip)) }}{{ fail (printf "cluster.nodes: give the address of %s without a port" $name) }}{{ end -}}
+  {{- if has $name $.Values.cluster.retired }}{{ fail (printf "%s is in cluster.nodes and cluster.retired: remove it from one" $name) }}{{ end -}}
   {{- $nodes = append $nodes $name -}}
   {{- $_ := set $hosts $name (ternary (printf "[%s]" $ip) $ip (contains ":" $ip)) -}}
 {{- end -}}
+{{- if ne (len $nodes) (len (uniq (values $hosts))) }}{{ fail "cluster.nodes: each node needs its own address" }}{{ end -}}
 {{- $three := min 3 (len $nodes) -}}
 {{- $now := dict "hosts" $hosts "chunkserver" $nodes "mds" (slice $nodes 0 $three) "dataDir" .Values.cluster.dataDir
       "founder" ($was.founder | default (first $nodes)) "replicas" ($was.replicas | default $three) -}}
@@ -32,6 +35,9 @@
 {{- end -}}
 {{- if and .Values.mds (not .Values.gateway.secret) (not (has "--tls=off" .Values.gateway.args)) -}}
   {{- fail "mds needs gateway.secret: a Secret with the files of `curve-nbd cert server NAME --role gateway`" -}}
+{{- end -}}
+{{- if and .Values.curvebs (not (regexMatch "--(curve-|config)" (join " " .Values.gateway.args))) -}}
+  {{- fail "curvebs needs a user: add --set 'gateway.args={--curve-user=NAME}'" -}}
 {{- end -}}
 {{- $cluster := include "curve.cluster" . | fromJson }}{{ $own := list -}}
 {{- range $cluster.mds }}{{ $own = append $own (printf "%s:6700" (get $cluster.hosts .)) }}{{ end -}}

@@ -12,6 +12,13 @@ enableServiceLinks: false
 imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
 {{- end }}
 
+{{/* A map whose values are strings, also where --set has made numbers or booleans of them. */}}
+{{- define "curve.strings" -}}
+{{- $all := dict -}}
+{{- range $key, $value := . }}{{ $_ := set $all $key (kindIs "string" $value | ternary $value (toJson $value)) }}{{ end -}}
+{{ toJson $all }}
+{{- end }}
+
 {{- define "curve.image" -}}
 image: {{ quote .Values.image }}
 imagePullPolicy: {{ .Values.imagePullPolicy }}

@@ -40,7 +40,8 @@ spec:
       {{- include "curve.pod" . | nindent 6 }}
       serviceAccountName: curve-nbd-certificates
       restartPolicy: Never
-      nodeSelector: {{ toJson .Values.nodeSelector }}
+      nodeSelector: {{ include "curve.strings" .Values.nodeSelector }}
+      tolerations: {{ toJson .Values.tolerations }}
       securityContext: {{ include "curve.user" . }}
       containers:
         - name: certificates

@@ -15,10 +15,10 @@ provisioner: csi.curve-nbd
 allowVolumeExpansion: true
 reclaimPolicy: {{ .reclaimPolicy }}
 {{- with .parameters }}
-parameters:
-  {{- range $key, $value := . }}
-  {{ $key }}: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
-  {{- end }}
+{{- if and (eq (toString .encrypted) "true") (not (hasKey . "csi.storage.k8s.io/node-stage-secret-name")) }}
+  {{- fail "storageClass.parameters: encrypted needs csi.storage.k8s.io/node-stage-secret-name and -namespace" }}
+{{- end }}
+parameters: {{ include "curve.strings" . }}
 {{- end }}
 {{- if include "curve.snapshots" $ }}
 ---

@@ -71,7 +71,7 @@ spec:
             - {name: FOUNDER, value: {{ quote $cluster.founder }}}
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           readinessProbe: {httpGet: {host: 127.0.0.1, port: {{ $http }}, path: /readyz}, periodSeconds: 5, timeoutSeconds: 5}
-          resources: {{ get $.Values.resources $role | toJson }}
+          resources: {{ dig "resources" $role dict $.Values.AsMap | toJson }}
           securityContext: {{ include "curve.confined" $ }}
           volumeMounts:
             - {name: data, mountPath: /data}

@@ -17,10 +17,13 @@ spec:
       serviceAccountName: curve-nbd-controller
       automountServiceAccountToken: false # only the sidecars get it
       priorityClassName: system-cluster-critical
-      nodeSelector: {{ toJson .Values.nodeSelector }}
+      nodeSelector: {{ include "curve.strings" .Values.nodeSelector }}
       tolerations:
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
+        {{- range .Values.tolerations }}
+        - {{ toJson . }}
+        {{- end }}
       securityContext: {{ include "curve.user" . }}
       containers:
         - name: gateway
@@ -39,6 +42,7 @@ spec:
             - {name: CURVE_TLS_DIR, value: /tmp/secret}
             - {name: CURVE_CONTROL, value: "unix:/control/control.sock"}
           startupProbe: {exec: {command: [test, -S, /control/nbd.sock]}, periodSeconds: 3, timeoutSeconds: 10, failureThreshold: 200}
+          resources: {{ toJson ($.Values.resources).gateway }}
           securityContext: {{ include "curve.confined" . }}
           volumeMounts:
             - {name: control, mountPath: /control}
@@ -50,12 +54,14 @@ spec:
           {{- include "curve.image" . | nindent 10 }}
           args: [csi, "--endpoint=unix:/csi/csi.sock", "--directory={{ .Values.directory }}"]
           env: [{name: CURVE_CONTROL, value: "unix:/control/control.sock"}]
+          resources: {{ toJson ($.Values.resources).driver }}
           securityContext: {{ include "curve.confined" . }}
           volumeMounts: [{name: control, mountPath: /control}, {name: csi, mountPath: /csi}]
         {{- range $name, $args := $sidecars }}
         - name: {{ $name }}
           image: {{ get $.Values.sidecars $name | quote }}
           args: [--csi-address=/csi/csi.sock, --leader-election, --timeout=2m, --retry-interval-max=30s, --kube-api-qps=50, --kube-api-burst=100, {{ join ", " $args }}]
+          resources: {{ toJson ($.Values.resources).sidecar }}
           securityContext: {{ include "curve.confined" $ }}
           volumeMounts: [{name: csi, mountPath: /csi}, {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount}]
         {{- end }}

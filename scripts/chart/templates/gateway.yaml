@@ -13,9 +13,10 @@ spec:
       {{- include "curve.pod" . | nindent 6 }}
       automountServiceAccountToken: false
       hostNetwork: true # the nbd driver's netlink interface is in no other namespace
+      dnsPolicy: {{ .Values.gateway.dnsPolicy }}
       priorityClassName: system-node-critical
       terminationGracePeriodSeconds: 120
-      nodeSelector: {{ toJson .Values.nodeSelector }}
+      nodeSelector: {{ include "curve.strings" .Values.nodeSelector }}
       tolerations: [{operator: Exists}]
       containers:
         - name: gateway
@@ -36,7 +37,7 @@ spec:
           # No readiness probe: Kubernetes would delete a replaced pod at once, and go on to the next node even if the
           # new gateway fails.
           startupProbe: {exec: {command: [test, -S, /tmp/nbd.sock]}, periodSeconds: 3, timeoutSeconds: 10, failureThreshold: 200}
-          resources: {{ toJson .Values.resources.gateway }}
+          resources: {{ toJson ($.Values.resources).gateway }}
           securityContext: {privileged: true, readOnlyRootFilesystem: true}
           volumeMounts:
             - {name: dev, mountPath: /dev}

@@ -11,13 +11,14 @@ spec:
       {{- include "curve.pod" . | nindent 6 }}
       automountServiceAccountToken: false
       priorityClassName: system-node-critical
-      nodeSelector: {{ toJson .Values.nodeSelector }}
+      nodeSelector: {{ include "curve.strings" .Values.nodeSelector }}
       tolerations: [{operator: Exists}]
       containers:
         - name: driver
           {{- include "curve.image" . | nindent 10 }}
           args: [csi, "--endpoint=unix:/csi/csi.sock", "--node-id=$(NODE)", "--directory={{ .Values.directory }}"]
           env: [{name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
+          resources: {{ toJson ($.Values.resources).driver }}
           securityContext: {privileged: true}
           volumeMounts:
             - {name: dev, mountPath: /dev}
@@ -28,6 +29,7 @@ spec:
         - name: registrar
           image: {{ quote .Values.sidecars.registrar }}
           args: [--csi-address=/csi/csi.sock, --timeout=30s, "--kubelet-registration-path={{ $plugin }}/csi.sock"]
+          resources: {{ toJson ($.Values.resources).sidecar }}
           securityContext: {{ include "curve.confined" . }}
           volumeMounts: [{name: plugin, mountPath: /csi}, {name: registration, mountPath: /registration}]
       volumes:

@@ -1,0 +1,127 @@
+package charttest
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/goccy/go-yaml"
+)
+
+const threeNodes = "cluster.nodes={a=192.0.2.1,b=192.0.2.2,c=2001:db8::3}"
+
+// render runs the Helm that `scripts/deps.sh helm` installs.
+func render(t *testing.T, values string, flags ...string) (string, error) {
+	if testing.Short() {
+		t.Skip("runs in make test-all")
+	}
+	cache, _ := os.UserCacheDir()
+	helm, err := exec.LookPath(filepath.Join(cache, "curve-nbd/helm/bin/helm"))
+	if err != nil && os.Getenv("CURVE_REQUIRE_TOOLS") == "" {
+		t.Skip("SKIPPED, NOT TESTED: run scripts/deps.sh helm")
+	}
+	chart := t.TempDir()
+	if err := os.CopyFS(chart, os.DirFS("../chart")); err != nil { // Go's test cache sees only the files that this process reads
+		t.Fatal(err)
+	}
+	cmd := exec.Command(helm, append([]string{"template", "curve-nbd", chart, "--kube-version=1.34.0", "--set", values}, flags...)...)
+	cmd.Env = []string{"HOME=" + t.TempDir()}
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+type pod struct {
+	NodeSelector map[string]any `yaml:"nodeSelector"`
+	Containers   []struct {
+		Name            string
+		Command         []string
+		SecurityContext struct{ Privileged bool } `yaml:"securityContext"`
+	}
+}
+
+type object struct {
+	Metadata struct{ Name string }
+	Rules    []struct{ Resources, Verbs []string }
+	Spec     struct{ Template struct{ Spec pod } }
+}
+
+func objects(t *testing.T, values string, flags ...string) (all []object) {
+	out, err := render(t, values, flags...)
+	if err != nil {
+		t.Fatalf("%s: %v: %s", values, err, out)
+	}
+	for text := range strings.SplitSeq(out, "\n---\n") {
+		var o object
+		if err := yaml.Unmarshal([]byte(text), &o); err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, o)
+	}
+	return all
+}
+
+func TestEachBackendGetsItsContainersWithLeastPrivilege(t *testing.T) {
+	const always = "controller/driver controller/gateway controller/provisioner controller/resizer gateway/gateway:privileged node/driver:privileged node/registrar "
+	for values, want := range map[string]string{
+		threeNodes:                            always + "controller/snapshotter certificates/certificates chunkserver/chunkserver mds/mds",
+		"mds=192.0.2.1:6700,gateway.secret=s": always + "controller/snapshotter",
+		"curvebs=192.0.2.1:6700,gateway.args={--curve-user=u}": always,
+	} {
+		var got []string
+		for _, o := range objects(t, values, "--api-versions=snapshot.storage.k8s.io/v1") {
+			for _, c := range o.Spec.Template.Spec.Containers {
+				name := strings.TrimPrefix(o.Metadata.Name, "curve-nbd-") + "/" + c.Name
+				if c.SecurityContext.Privileged {
+					name += ":privileged"
+				}
+				got = append(got, name)
+				if len(c.Command) > 2 && exec.Command("sh", "-nc", c.Command[2]).Run() != nil {
+					t.Errorf("the script of %s does not parse: %s", name, c.Command[2])
+				}
+			}
+			for _, rule := range o.Rules {
+				if slices.Contains(rule.Resources, "secrets") && !slices.Equal(rule.Verbs, []string{"create"}) {
+					t.Errorf("%s may %v Secrets", o.Metadata.Name, rule.Verbs)
+				}
+			}
+		}
+		if slices.Sort(got); !slices.Equal(got, slices.Sorted(strings.FieldsSeq(want))) {
+			t.Errorf("%s: %v", values, got)
+		}
+	}
+}
+
+func TestUsualValuesAreAccepted(t *testing.T) {
+	selecting := 0
+	for _, o := range objects(t, threeNodes+",nodeSelector.storage=true,resources=null,enabled=true,tolerations[0].operator=Exists,storageClass.parameters.iops=500") {
+		if o.Spec.Template.Spec.NodeSelector["storage"] == "true" {
+			selecting++
+		}
+	}
+	if selecting != 4 {
+		t.Errorf("%d pods have the label as a string, want 4", selecting)
+	}
+}
+
+func TestBadValuesAreRefusedWithTheirCause(t *testing.T) {
+	for values, says := range map[string]string{
+		"image=x":                                              "exactly one",
+		"cluster.node={a}":                                     "node",
+		"cluster.nodes={a}":                                    "write a=IP",
+		"cluster.nodes={a=192.0.2.1:6700}":                     "without a port",
+		"cluster.nodes={a=192.0.2.1,b=192.0.2.1}":              "its own address",
+		"mds=192.0.2.1:6700":                                   "gateway.secret",
+		"curvebs=192.0.2.1:6700":                               "--curve-user",
+		threeNodes + ",cluster.retired={a}":                    "remove it from one",
+		threeNodes + ",directory=..":                           "directory",
+		threeNodes + ",imagePullSecrets={registry}":            "imagePullSecrets",
+		threeNodes + ",storageClass.parameters.encrypted=true": "node-stage-secret-name",
+	} {
+		if out, err := render(t, values); err == nil || !strings.Contains(out, says) {
+			t.Errorf("%s: %v: %.300s", values, err, out)
+		}
+	}
+}
