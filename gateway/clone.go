@@ -34,6 +34,16 @@ func (g *Gateway) CloneVolume(ctx context.Context, source, name string) (backend
 	return v, err
 }
 
+// CloneDepth counts the snapshots that a read of a volume may have to look through. At backend.MaxSourceDepth, the
+// volume cannot be cloned.
+func (g *Gateway) CloneDepth(ctx context.Context, name string) (depth int, err error) {
+	v, err := g.meta.Volume(ctx, name)
+	for ; err == nil && g.traits.Clones != nil && v.Source != 0 && v.Source != backend.FromBackup; depth++ {
+		v, err = g.traits.Clones.Source(ctx, v.Source)
+	}
+	return depth, err
+}
+
 // CloneBackup is that of backend.Clones.
 func (g *Gateway) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
 	if g.traits.Clones == nil || g.traits.Layers == nil {

@@ -108,7 +108,7 @@ func checkDepth(tx store.Txn, source backend.VolumeInfo) error {
 	for depth, id := 1, source.Source; id != 0; depth++ {
 		if depth == backend.MaxSourceDepth {
 			volume, _, _ := backend.SplitSnapshot(source.Name)
-			return fmt.Errorf("%w: clones of clones go %d deep at most: run `volume flatten %s`, and clone a snapshot from after that",
+			return fmt.Errorf("%w: clones of clones go %d deep at most: run `volume flatten %s`, and clone a snapshot from after that; `volume copy` works at any depth",
 				backend.ErrInvalid, depth, volume)
 		}
 		v, s, err := store.GetSnapshot(tx, id)

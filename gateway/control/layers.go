@@ -37,6 +37,11 @@ func (s *layerService) CloneVolume(ctx context.Context, req *controlpb.CloneVolu
 	return pb.VolumeOf(v), err
 }
 
+func (s *layerService) GetCloneDepth(ctx context.Context, req *pb.GetVolumeRequest) (*controlpb.CloneDepth, error) {
+	depth, err := s.gateway.CloneDepth(ctx, string(req.GetName()))
+	return &controlpb.CloneDepth{Sources: int32(depth)}, err
+}
+
 func (s *layerService) StartFlatten(ctx context.Context, req *pb.GetVolumeRequest) (*controlpb.Task, error) {
 	t, err := s.tasks.StartFlatten(ctx, string(req.GetName()))
 	return TaskOf(t), err

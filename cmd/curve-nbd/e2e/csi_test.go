@@ -47,30 +47,34 @@ func TestCSIRefusalsHaveTheirCodes(t *testing.T) {
 	c, groups := csi.NewControllerClient(conn), csi.NewGroupControllerClient(conn)
 	want := func(code codes.Code, says string) func(any, error) {
 		return func(_ any, err error) {
-			if t.Helper(); status.Code(err) != code || !strings.Contains(fmt.Sprint(err), says) {
+			if t.Helper(); status.Code(err) != code || !strings.Contains(fmt.Sprint(err), says) || strings.Count(fmt.Sprint(err), "rpc error") > 1 {
 				t.Errorf("got %v, want %v with %q", err, code, says)
 			}
 		}
 	}
 	long := strings.Repeat("é/@", 32)
 	var ids []string
-	for _, req := range []*csi.CreateVolumeRequest{claimOf(long, 1<<30), claimOf("pvc-1", 1, "iops", "5k", "csi.storage.k8s.io/pvc/name", "data", "csi.storage.k8s.io/pvc/namespace", "shop")} {
+	for _, req := range []*csi.CreateVolumeRequest{claimOf(long, 1<<30), claimOf("pvc-1", 1, "iops", "5k", "csi.storage.k8s.io/pvc/name", "data", "csi.storage.k8s.io/pvc/namespace", strings.Repeat("shop", 15))} {
 		made, err := c.CreateVolume(ctx, req)
 		must(t, err)
 		ids = append(ids, made.Volume.VolumeId)
 	}
-	if list := g.must("volume", "list"); !strings.Contains(list, "csi/shop.data-") || !strings.Contains(list, "5000") {
+	if list := g.must("volume", "list"); !strings.Contains(list, "shops.data-") || !strings.Contains(list, "5000") {
 		t.Errorf("the list lacks the claim or its limit: %s", list)
 	}
 	want(codes.AlreadyExists, "another size")(c.CreateVolume(ctx, claimOf(long, 2<<30)))
 	want(codes.InvalidArgument, `"encrypt"`)(c.CreateVolume(ctx, claimOf("a", 1, "encrypt", "true")))
 	want(codes.InvalidArgument, "true or false")(c.CreateVolume(ctx, claimOf("a", 1, "encrypted", "sure")))
 	want(codes.OutOfRange, "limit")(c.CreateVolume(ctx, claimOf("a", 1<<63-1)))
+	want(codes.InvalidArgument, "negative")(c.ControllerExpandVolume(ctx, &csi.ControllerExpandVolumeRequest{VolumeId: ids[0], CapacityRange: &csi.CapacityRange{RequiredBytes: -1}}))
+	empty := claimOf("a", 1, "encrypted", "true")
+	empty.VolumeCapabilities[0].AccessMode.Mode = csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY
+	want(codes.InvalidArgument, "dataSource")(c.CreateVolume(ctx, empty))
 
 	made, err := groups.CreateVolumeGroupSnapshot(ctx, &csi.CreateVolumeGroupSnapshotRequest{Name: long, SourceVolumeIds: ids})
 	must(t, err)
 	restore, snapshot := claimOf("restored", 1<<20), made.GroupSnapshot.Snapshots[0].SnapshotId
-	restore.VolumeContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Snapshot{Snapshot: &csi.VolumeContentSource_SnapshotSource{SnapshotId: snapshot}}}
+	restore.VolumeContentSource = contentOf(snapshot)
 	want(codes.OutOfRange, "at least 1GiB")(c.CreateVolume(ctx, restore))
 	restore.CapacityRange.RequiredBytes = 2 << 30
 	want(codes.FailedPrecondition, "VolumeSnapshots")(c.DeleteVolume(ctx, &csi.DeleteVolumeRequest{VolumeId: ids[0]}))
@@ -94,7 +98,8 @@ func TestCSIProvisionsManyClaimsOnEachBackend(t *testing.T) {
 				id := made.GetVolume().GetVolumeId()
 				_, growErr := c.ControllerExpandVolume(t.Context(), &csi.ControllerExpandVolumeRequest{VolumeId: id, CapacityRange: &csi.CapacityRange{RequiredBytes: 11e9}})
 				_, deleteErr := c.DeleteVolume(t.Context(), &csi.DeleteVolumeRequest{VolumeId: id})
-				if err := cmp.Or(err, growErr, deleteErr); err != nil {
+				_, repeatErr := c.DeleteVolume(t.Context(), &csi.DeleteVolumeRequest{VolumeId: id})
+				if err := cmp.Or(err, growErr, deleteErr, repeatErr); err != nil {
 					t.Error(err)
 				}
 			})

@@ -78,6 +78,51 @@ func (x *CloneVolumeRequest) GetName() string {
 	return ""
 }
 
+type CloneDepth struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How many sources a read may have to look through.
+	Sources       int32 `protobuf:"varint,1,opt,name=sources,proto3" json:"sources,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CloneDepth) Reset() {
+	*x = CloneDepth{}
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CloneDepth) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CloneDepth) ProtoMessage() {}
+
+func (x *CloneDepth) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CloneDepth.ProtoReflect.Descriptor instead.
+func (*CloneDepth) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *CloneDepth) GetSources() int32 {
+	if x != nil {
+		return x.Sources
+	}
+	return 0
+}
+
 type StartRollbackRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Snapshot string                 `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
@@ -89,7 +134,7 @@ type StartRollbackRequest struct {
 
 func (x *StartRollbackRequest) Reset() {
 	*x = StartRollbackRequest{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[1]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -101,7 +146,7 @@ func (x *StartRollbackRequest) String() string {
 func (*StartRollbackRequest) ProtoMessage() {}
 
 func (x *StartRollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[1]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -114,7 +159,7 @@ func (x *StartRollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRollbackRequest.ProtoReflect.Descriptor instead.
 func (*StartRollbackRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{1}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *StartRollbackRequest) GetSnapshot() string {
@@ -143,7 +188,7 @@ type ListChangesRequest struct {
 
 func (x *ListChangesRequest) Reset() {
 	*x = ListChangesRequest{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[2]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -155,7 +200,7 @@ func (x *ListChangesRequest) String() string {
 func (*ListChangesRequest) ProtoMessage() {}
 
 func (x *ListChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[2]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -168,7 +213,7 @@ func (x *ListChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChangesRequest.ProtoReflect.Descriptor instead.
 func (*ListChangesRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{2}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ListChangesRequest) GetSnapshot() string {
@@ -203,7 +248,7 @@ type ChangePage struct {
 
 func (x *ChangePage) Reset() {
 	*x = ChangePage{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[3]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -215,7 +260,7 @@ func (x *ChangePage) String() string {
 func (*ChangePage) ProtoMessage() {}
 
 func (x *ChangePage) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[3]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -228,7 +273,7 @@ func (x *ChangePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePage.ProtoReflect.Descriptor instead.
 func (*ChangePage) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{3}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ChangePage) GetRanges() []*ChangePage_Range {
@@ -255,7 +300,7 @@ type ChangePage_Range struct {
 
 func (x *ChangePage_Range) Reset() {
 	*x = ChangePage_Range{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[4]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -267,7 +312,7 @@ func (x *ChangePage_Range) String() string {
 func (*ChangePage_Range) ProtoMessage() {}
 
 func (x *ChangePage_Range) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[4]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -280,7 +325,7 @@ func (x *ChangePage_Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePage_Range.ProtoReflect.Descriptor instead.
 func (*ChangePage_Range) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{3, 0}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{4, 0}
 }
 
 func (x *ChangePage_Range) GetOffset() int64 {
@@ -304,7 +349,10 @@ const file_gateway_control_controlpb_layers_proto_rawDesc = "" +
 	"&gateway/control/controlpb/layers.proto\x12\x14curve.nbd.control.v1\x1a\x14backend/pb/mds.proto\x1a%gateway/control/controlpb/tasks.proto\"@\n" +
 	"\x12CloneVolumeRequest\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"L\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"&\n" +
+	"\n" +
+	"CloneDepth\x12\x18\n" +
+	"\asources\x18\x01 \x01(\x05R\asources\"L\n" +
 	"\x14StartRollbackRequest\x12\x1a\n" +
 	"\bsnapshot\x18\x01 \x01(\tR\bsnapshot\x12\x18\n" +
 	"\adiscard\x18\x02 \x01(\bR\adiscard\"^\n" +
@@ -319,9 +367,10 @@ const file_gateway_control_controlpb_layers_proto_rawDesc = "" +
 	"nextOffset\x1a7\n" +
 	"\x05Range\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x16\n" +
-	"\x06length\x18\x02 \x01(\x03R\x06length2\xdf\x02\n" +
+	"\x06length\x18\x02 \x01(\x03R\x06length2\xb6\x03\n" +
 	"\x06Layers\x12Q\n" +
-	"\vCloneVolume\x12(.curve.nbd.control.v1.CloneVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12N\n" +
+	"\vCloneVolume\x12(.curve.nbd.control.v1.CloneVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12U\n" +
+	"\rGetCloneDepth\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a .curve.nbd.control.v1.CloneDepth\x12N\n" +
 	"\fStartFlatten\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x1a.curve.nbd.control.v1.Task\x12W\n" +
 	"\rStartRollback\x12*.curve.nbd.control.v1.StartRollbackRequest\x1a\x1a.curve.nbd.control.v1.Task\x12Y\n" +
 	"\vListChanges\x12(.curve.nbd.control.v1.ListChangesRequest\x1a .curve.nbd.control.v1.ChangePageB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
@@ -338,29 +387,32 @@ func file_gateway_control_controlpb_layers_proto_rawDescGZIP() []byte {
 	return file_gateway_control_controlpb_layers_proto_rawDescData
 }
 
-var file_gateway_control_controlpb_layers_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_gateway_control_controlpb_layers_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_gateway_control_controlpb_layers_proto_goTypes = []any{
 	(*CloneVolumeRequest)(nil),   // 0: curve.nbd.control.v1.CloneVolumeRequest
-	(*StartRollbackRequest)(nil), // 1: curve.nbd.control.v1.StartRollbackRequest
-	(*ListChangesRequest)(nil),   // 2: curve.nbd.control.v1.ListChangesRequest
-	(*ChangePage)(nil),           // 3: curve.nbd.control.v1.ChangePage
-	(*ChangePage_Range)(nil),     // 4: curve.nbd.control.v1.ChangePage.Range
-	(*pb.GetVolumeRequest)(nil),  // 5: curve.nbd.mds.v1.GetVolumeRequest
-	(*pb.Volume)(nil),            // 6: curve.nbd.mds.v1.Volume
-	(*Task)(nil),                 // 7: curve.nbd.control.v1.Task
+	(*CloneDepth)(nil),           // 1: curve.nbd.control.v1.CloneDepth
+	(*StartRollbackRequest)(nil), // 2: curve.nbd.control.v1.StartRollbackRequest
+	(*ListChangesRequest)(nil),   // 3: curve.nbd.control.v1.ListChangesRequest
+	(*ChangePage)(nil),           // 4: curve.nbd.control.v1.ChangePage
+	(*ChangePage_Range)(nil),     // 5: curve.nbd.control.v1.ChangePage.Range
+	(*pb.GetVolumeRequest)(nil),  // 6: curve.nbd.mds.v1.GetVolumeRequest
+	(*pb.Volume)(nil),            // 7: curve.nbd.mds.v1.Volume
+	(*Task)(nil),                 // 8: curve.nbd.control.v1.Task
 }
 var file_gateway_control_controlpb_layers_proto_depIdxs = []int32{
-	4, // 0: curve.nbd.control.v1.ChangePage.ranges:type_name -> curve.nbd.control.v1.ChangePage.Range
+	5, // 0: curve.nbd.control.v1.ChangePage.ranges:type_name -> curve.nbd.control.v1.ChangePage.Range
 	0, // 1: curve.nbd.control.v1.Layers.CloneVolume:input_type -> curve.nbd.control.v1.CloneVolumeRequest
-	5, // 2: curve.nbd.control.v1.Layers.StartFlatten:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	1, // 3: curve.nbd.control.v1.Layers.StartRollback:input_type -> curve.nbd.control.v1.StartRollbackRequest
-	2, // 4: curve.nbd.control.v1.Layers.ListChanges:input_type -> curve.nbd.control.v1.ListChangesRequest
-	6, // 5: curve.nbd.control.v1.Layers.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
-	7, // 6: curve.nbd.control.v1.Layers.StartFlatten:output_type -> curve.nbd.control.v1.Task
-	7, // 7: curve.nbd.control.v1.Layers.StartRollback:output_type -> curve.nbd.control.v1.Task
-	3, // 8: curve.nbd.control.v1.Layers.ListChanges:output_type -> curve.nbd.control.v1.ChangePage
-	5, // [5:9] is the sub-list for method output_type
-	1, // [1:5] is the sub-list for method input_type
+	6, // 2: curve.nbd.control.v1.Layers.GetCloneDepth:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	6, // 3: curve.nbd.control.v1.Layers.StartFlatten:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	2, // 4: curve.nbd.control.v1.Layers.StartRollback:input_type -> curve.nbd.control.v1.StartRollbackRequest
+	3, // 5: curve.nbd.control.v1.Layers.ListChanges:input_type -> curve.nbd.control.v1.ListChangesRequest
+	7, // 6: curve.nbd.control.v1.Layers.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
+	1, // 7: curve.nbd.control.v1.Layers.GetCloneDepth:output_type -> curve.nbd.control.v1.CloneDepth
+	8, // 8: curve.nbd.control.v1.Layers.StartFlatten:output_type -> curve.nbd.control.v1.Task
+	8, // 9: curve.nbd.control.v1.Layers.StartRollback:output_type -> curve.nbd.control.v1.Task
+	4, // 10: curve.nbd.control.v1.Layers.ListChanges:output_type -> curve.nbd.control.v1.ChangePage
+	6, // [6:11] is the sub-list for method output_type
+	1, // [1:6] is the sub-list for method input_type
 	1, // [1:1] is the sub-list for extension type_name
 	1, // [1:1] is the sub-list for extension extendee
 	0, // [0:1] is the sub-list for field type_name
@@ -378,7 +430,7 @@ func file_gateway_control_controlpb_layers_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_control_controlpb_layers_proto_rawDesc), len(file_gateway_control_controlpb_layers_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

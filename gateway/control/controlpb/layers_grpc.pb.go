@@ -24,6 +24,7 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	Layers_CloneVolume_FullMethodName   = "/curve.nbd.control.v1.Layers/CloneVolume"
+	Layers_GetCloneDepth_FullMethodName = "/curve.nbd.control.v1.Layers/GetCloneDepth"
 	Layers_StartFlatten_FullMethodName  = "/curve.nbd.control.v1.Layers/StartFlatten"
 	Layers_StartRollback_FullMethodName = "/curve.nbd.control.v1.Layers/StartRollback"
 	Layers_ListChanges_FullMethodName   = "/curve.nbd.control.v1.Layers/ListChanges"
@@ -34,6 +35,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type LayersClient interface {
 	CloneVolume(ctx context.Context, in *CloneVolumeRequest, opts ...grpc.CallOption) (*pb.Volume, error)
+	GetCloneDepth(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*CloneDepth, error)
 	StartFlatten(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*Task, error)
 	StartRollback(ctx context.Context, in *StartRollbackRequest, opts ...grpc.CallOption) (*Task, error)
 	ListChanges(ctx context.Context, in *ListChangesRequest, opts ...grpc.CallOption) (*ChangePage, error)
@@ -51,6 +53,16 @@ func (c *layersClient) CloneVolume(ctx context.Context, in *CloneVolumeRequest, 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(pb.Volume)
 	err := c.cc.Invoke(ctx, Layers_CloneVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *layersClient) GetCloneDepth(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*CloneDepth, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CloneDepth)
+	err := c.cc.Invoke(ctx, Layers_GetCloneDepth_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -92,6 +104,7 @@ func (c *layersClient) ListChanges(ctx context.Context, in *ListChangesRequest, 
 // for forward compatibility.
 type LayersServer interface {
 	CloneVolume(context.Context, *CloneVolumeRequest) (*pb.Volume, error)
+	GetCloneDepth(context.Context, *pb.GetVolumeRequest) (*CloneDepth, error)
 	StartFlatten(context.Context, *pb.GetVolumeRequest) (*Task, error)
 	StartRollback(context.Context, *StartRollbackRequest) (*Task, error)
 	ListChanges(context.Context, *ListChangesRequest) (*ChangePage, error)
@@ -107,6 +120,9 @@ type UnimplementedLayersServer struct{}
 
 func (UnimplementedLayersServer) CloneVolume(context.Context, *CloneVolumeRequest) (*pb.Volume, error) {
 	return nil, status.Error(codes.Unimplemented, "method CloneVolume not implemented")
+}
+func (UnimplementedLayersServer) GetCloneDepth(context.Context, *pb.GetVolumeRequest) (*CloneDepth, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetCloneDepth not implemented")
 }
 func (UnimplementedLayersServer) StartFlatten(context.Context, *pb.GetVolumeRequest) (*Task, error) {
 	return nil, status.Error(codes.Unimplemented, "method StartFlatten not implemented")
@@ -152,6 +168,24 @@ func _Layers_CloneVolume_Handler(srv interface{}, ctx context.Context, dec func(
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(LayersServer).CloneVolume(ctx, req.(*CloneVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Layers_GetCloneDepth_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(pb.GetVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LayersServer).GetCloneDepth(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Layers_GetCloneDepth_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LayersServer).GetCloneDepth(ctx, req.(*pb.GetVolumeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -220,6 +254,10 @@ var Layers_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CloneVolume",
 			Handler:    _Layers_CloneVolume_Handler,
+		},
+		{
+			MethodName: "GetCloneDepth",
+			Handler:    _Layers_GetCloneDepth_Handler,
 		},
 		{
 			MethodName: "StartFlatten",

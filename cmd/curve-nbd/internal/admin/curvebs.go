@@ -20,6 +20,15 @@ const (
 
 func curveSize(size int64) int64 { return (size + curveSizeUnit - 1) / curveSizeUnit * curveSizeUnit }
 
+// SizeRules returns the unit of a volume's size on the gateway's backend, and the least size.
+func SizeRules(ctx context.Context, gw *control.Client) (unit, least int64, err error) {
+	cluster, err := CurveBSOf(ctx, gw)
+	if cluster != nil {
+		return curveSizeUnit, curveLeastSize, err
+	}
+	return backend.ChecksumBlock, 0, err
+}
+
 // createAtLeast creates the smallest volume that CurveBS allows for spec.Size bytes.
 func createAtLeast(ctx context.Context, gw *control.Client, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
 	spec.Size = curveSize(spec.Size)

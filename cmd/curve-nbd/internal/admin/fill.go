@@ -140,7 +140,7 @@ func (g Gateway) whenClosed(ctx context.Context, limit time.Duration, ask func(c
 // remove removes the volume, even after a signal.
 func (f *filling) remove() error {
 	remove := func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-		return discard(deadline, gw, f.now.Name)
+		return Discard(deadline, gw, f.now.Name)
 	}
 	_, err := f.whenClosed(context.Background(), closeLimit, remove)
 	// The copy may have failed because another gateway replaces this one.
@@ -154,8 +154,8 @@ func (f *filling) remove() error {
 	return nil
 }
 
-// discard purges a volume. A user of CurveBS who may not do that moves it to the recycle bin.
-func discard(ctx context.Context, gw *control.Client, name string) (backend.VolumeInfo, error) {
+// Discard purges a volume. A user of CurveBS who may not do that moves it to the recycle bin.
+func Discard(ctx context.Context, gw *control.Client, name string) (backend.VolumeInfo, error) {
 	v, err := gw.RemoveVolume(ctx, name, true)
 	if errors.Is(err, backend.ErrDenied) {
 		return gw.RemoveVolume(ctx, name, false)
@@ -187,7 +187,7 @@ func (g Gateway) clearName(ctx context.Context, name string) error {
 			case v.Owner != "":
 				return fmt.Errorf("%w: another command fills it already, as %s", backend.ErrBusy, v.Name)
 			case time.Since(v.CreatedAt) > partialAge && isPartialOf(name, v.Name):
-				if _, err := discard(deadline, gw, v.Name); err != nil {
+				if _, err := Discard(deadline, gw, v.Name); err != nil {
 					return fmt.Errorf("remove what an earlier command left: %w", err)
 				}
 			}

@@ -2,7 +2,6 @@ package csidriver
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"maps"
 	"slices"
@@ -13,10 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/csidriver/media"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
-	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
 const (
@@ -75,13 +72,19 @@ func checkCapabilities(all ...*csi.VolumeCapability) error {
 		switch mode, fs := c.GetAccessMode().GetMode(), c.GetMount().GetFsType(); {
 		case c.GetAccessType() == nil || mode == csi.VolumeCapability_AccessMode_UNKNOWN:
 			return status.Error(codes.InvalidArgument, "a volume capability needs an access type and an access mode")
-		case mode == csi.VolumeCapability_AccessMode_MULTI_NODE_MULTI_WRITER, mode == csi.VolumeCapability_AccessMode_MULTI_NODE_SINGLE_WRITER:
+		case isShared(c):
 			return status.Error(codes.InvalidArgument, "ReadWriteMany is not supported: use ReadWriteOnce, ReadWriteOncePod or ReadOnlyMany")
 		case fs != "" && fs != media.Ext4 && fs != media.XFS:
 			return status.Errorf(codes.InvalidArgument, "the file system %.40q is not supported: use ext4 or xfs", fs)
 		}
 	}
 	return nil
+}
+
+// isShared says that one node would write while another one has the volume too.
+func isShared(c *csi.VolumeCapability) bool {
+	mode := c.GetAccessMode().GetMode()
+	return mode == csi.VolumeCapability_AccessMode_MULTI_NODE_MULTI_WRITER || mode == csi.VolumeCapability_AccessMode_MULTI_NODE_SINGLE_WRITER
 }
 
 func onlyReads(c *csi.VolumeCapability) bool {
@@ -112,20 +115,11 @@ func sizeWithin(r *csi.CapacityRange, least, unit int64) (int64, error) {
 	}
 	want = max(cmp.Or(want, min(defaultSize, limit/unit*unit)), least, 1)
 	if want > limit/unit*unit {
-		return 0, status.Errorf(codes.OutOfRange, "the volume needs %s in whole units of %s, which is above the limit of %s", plain.Size(want), plain.Size(unit), plain.Size(limit))
+		return 0, status.Errorf(codes.OutOfRange, "no multiple of %s lies between the %d bytes that the volume needs and the limit of %d bytes", plain.Size(unit), want, limit)
 	}
 	return (want + unit - 1) / unit * unit, nil
 }
 
 func fits(size int64, r *csi.CapacityRange) bool {
-	return size >= r.GetRequiredBytes() && (r.GetLimitBytes() == 0 || size <= r.GetLimitBytes())
-}
-
-// sizeRules returns the unit and the least size of the gateway's backend.
-func sizeRules(ctx context.Context, gw *control.Client) (unit, least int64, err error) {
-	s, err := admin.GetStatus(ctx, gw)
-	if s.GetCurvebs() != nil {
-		return 1 << 30, 10 << 30, err
-	}
-	return backend.ChecksumBlock, 0, err
+	return r.GetRequiredBytes() >= 0 && size >= r.GetRequiredBytes() && (r.GetLimitBytes() == 0 || size <= r.GetLimitBytes())
 }

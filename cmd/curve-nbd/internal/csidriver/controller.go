@@ -3,12 +3,10 @@ package csidriver
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"strings"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
@@ -43,29 +41,6 @@ func (c *controller) ControllerGetCapabilities(ctx context.Context, _ *csi.Contr
 	return reply, err
 }
 
-func (c *controller) DeleteVolume(ctx context.Context, req *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
-	if err := require(req, "volume_id"); err != nil {
-		return nil, err
-	}
-	// A purge that has begun should end, even if the caller has no patience for it.
-	return &csi.DeleteVolumeResponse{}, ignoreMissing(c.Gateway.Ask(context.WithoutCancel(ctx), func(ctx context.Context, gw *control.Client) error {
-		if _, err := find(ctx, gw, req.VolumeId, false); err != nil {
-			return err
-		}
-		snapshots, err := gw.Snapshots(ctx, req.VolumeId)
-		if err != nil && !errors.Is(err, backend.ErrNotSupported) {
-			return err
-		}
-		if i := slices.IndexFunc(snapshots, isOurs); i >= 0 {
-			return status.Errorf(codes.FailedPrecondition, "the volume holds the snapshot %s, and stays until its VolumeSnapshots are deleted", snapshots[i].Name)
-		}
-		if _, err = gw.RemoveVolume(ctx, req.VolumeId, true); errors.Is(err, backend.ErrDenied) { // on CurveBS only root may purge
-			_, err = gw.RemoveVolume(ctx, req.VolumeId, false)
-		}
-		return err
-	}))
-}
-
 func (c *controller) ControllerExpandVolume(ctx context.Context, req *csi.ControllerExpandVolumeRequest) (*csi.ControllerExpandVolumeResponse, error) {
 	if err := require(req, "volume_id", "capacity_range"); err != nil {
 		return nil, err
@@ -75,7 +50,7 @@ func (c *controller) ControllerExpandVolume(ctx context.Context, req *csi.Contro
 		if err != nil || fits(v.Size, req.CapacityRange) {
 			return v, err
 		}
-		unit, _, err := sizeRules(ctx, gw)
+		unit, _, err := admin.SizeRules(ctx, gw)
 		if err != nil {
 			return v, err
 		}
@@ -131,6 +106,9 @@ func (c *controller) ListVolumes(ctx context.Context, req *csi.ListVolumesReques
 func (c *controller) GetCapacity(ctx context.Context, req *csi.GetCapacityRequest) (*csi.GetCapacityResponse, error) {
 	if _, err := parseClass(req.Parameters); err != nil {
 		return nil, err
+	}
+	if slices.ContainsFunc(req.VolumeCapabilities, isShared) {
+		return &csi.GetCapacityResponse{}, nil
 	}
 	var space topology.Capacity
 	err := c.Gateway.View(ctx, "promised", nil, &space)

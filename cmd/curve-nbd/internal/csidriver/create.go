@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -26,7 +26,11 @@ func (c *controller) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequ
 		return nil, status.Error(codes.InvalidArgument, "a VolumeAttributesClass is not supported: put the limits into the StorageClass")
 	}
 	from := req.VolumeContentSource
-	order := creation{req, class, volumeName(c.Directory, req), cmp.Or(from.GetSnapshot().GetSnapshotId(), from.GetVolume().GetVolumeId())}
+	writes := func(c *csi.VolumeCapability) bool { return !onlyReads(c) }
+	if from == nil && class.leastSize(req.VolumeCapabilities) > 0 && !slices.ContainsFunc(req.VolumeCapabilities, writes) {
+		return nil, status.Error(codes.InvalidArgument, "a ReadOnlyMany claim cannot be formatted: give it a dataSource")
+	}
+	order := creation{c.Gateway, req, class, volumeName(c.Directory, req), cmp.Or(from.GetSnapshot().GetSnapshotId(), from.GetVolume().GetVolumeId())}
 	v, err := admin.Call(ctx, c.Gateway, order.run)
 	made := &csi.Volume{VolumeId: v.Name, CapacityBytes: v.Size, ContentSource: from}
 	if class.encrypted {
@@ -37,7 +41,8 @@ func (c *controller) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequ
 
 // creation is one call of CreateVolume. source is "" for an empty volume.
 type creation struct {
-	req *csi.CreateVolumeRequest
+	gateway admin.Gateway
+	req     *csi.CreateVolumeRequest
 	class
 	name, source string
 }
@@ -52,7 +57,7 @@ func (c creation) run(ctx context.Context, gw *control.Client) (backend.VolumeIn
 	if c.req.VolumeContentSource != nil {
 		return c.clone(ctx, gw)
 	}
-	unit, least, err := sizeRules(ctx, gw)
+	unit, least, err := admin.SizeRules(ctx, gw)
 	if err != nil {
 		return v, err
 	}
@@ -65,7 +70,7 @@ func (c creation) run(ctx context.Context, gw *control.Client) (backend.VolumeIn
 
 func (c creation) checkSame(v backend.VolumeInfo) error {
 	switch {
-	case !fits(v.Size, c.req.CapacityRange):
+	case !fits(v.Size, c.req.CapacityRange), v.Size < c.leastSize(c.req.VolumeCapabilities):
 		return status.Errorf(codes.AlreadyExists, "volume %s exists with another size, %s", v.Name, plain.Size(v.Size))
 	case !c.hasSource(v):
 		return status.Errorf(codes.AlreadyExists, "volume %s exists with another source", v.Name)
@@ -78,33 +83,4 @@ func (c creation) checkSame(v backend.VolumeInfo) error {
 // hasSource is true for any clone that was flattened, which no longer knows its source.
 func (c creation) hasSource(v backend.VolumeInfo) bool {
 	return v.Cloned == (c.source != "") && (v.SourceName == "" || strings.HasPrefix(v.SourceName+"@", c.source+"@"))
-}
-
-func (c creation) clone(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-	source, err := find(ctx, gw, c.source, c.req.VolumeContentSource.GetSnapshot() != nil)
-	if err != nil {
-		return source, fmt.Errorf("the source: %w", err)
-	}
-	asked := &csi.CapacityRange{RequiredBytes: cmp.Or(c.req.CapacityRange.GetRequiredBytes(), source.Size), LimitBytes: c.req.CapacityRange.GetLimitBytes()}
-	size, err := sizeWithin(asked, c.leastSize(c.req.VolumeCapabilities), backend.ChecksumBlock)
-	if err != nil {
-		return source, err
-	} else if size < source.Size {
-		return source, status.Errorf(codes.OutOfRange, "%s is less than the source has: ask for at least %s", plain.Size(size), plain.Size(source.Size))
-	}
-	unfinished := c.name + unfinishedMark
-	if _, err := gw.RemoveVolume(ctx, unfinished, true); ignoreMissing(err) != nil {
-		return source, err
-	}
-	v, err := gw.CloneVolume(ctx, c.source, unfinished)
-	if err == nil && size > v.Size {
-		v, err = gw.ResizeVolume(ctx, unfinished, size)
-	}
-	if err == nil && c.limits != v.QoS {
-		v, err = gw.SetQoS(ctx, unfinished, c.limits)
-	}
-	if err != nil {
-		return v, err
-	}
-	return gw.RenameVolume(ctx, unfinished, c.name)
 }

@@ -24,9 +24,11 @@ const (
 	maxDirectory     = 16
 	maxVolumeLabel   = 50
 	maxSnapshotLabel = 20
+	leastNamespace   = 16
 
 	snapshotMark = "csi-"
 	groupMark    = "csigroup-"
+	interimMark  = "csiclone-"
 	// unfinishedMark ends the name of a clone until it has its size and limits.
 	unfinishedMark = ".unfinished"
 )
@@ -48,9 +50,14 @@ func hashOf(name string) string { return fmt.Sprintf("%.8x", sha256.Sum256([]byt
 func volumeName(directory string, req *csi.CreateVolumeRequest) string {
 	text := req.Name
 	if claim := req.Parameters[reservedPrefix+"pvc/name"]; claim != "" {
-		text = req.Parameters[reservedPrefix+"pvc/namespace"] + "." + claim
+		text = label(req.Parameters[reservedPrefix+"pvc/namespace"], max(maxVolumeLabel-1-len(claim), leastNamespace)) + "." + claim
 	}
 	return directory + "/" + label(text, maxVolumeLabel) + "-" + hashOf(req.Name)
+}
+
+// isProvisioned tells the results of volumeName from the volumes of static PersistentVolumes.
+func isProvisioned(directory, id string) bool {
+	return len(id) <= 128 && regexp.MustCompile(`^`+regexp.QuoteMeta(directory)+`/[\w.-]+-[0-9a-f]{16}$`).MatchString(id)
 }
 
 func snapshotName(req *csi.CreateSnapshotRequest) string {

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -105,7 +106,7 @@ var statusCodes = []struct {
 	err  error
 	code codes.Code
 }{
-	{control.ErrUnreachable, codes.Unavailable}, {backend.ErrUnreachable, codes.Unavailable}, {backend.ErrClosed, codes.Unavailable},
+	{backend.ErrUnreachable, codes.Unavailable}, {backend.ErrClosed, codes.Unavailable},
 	{backend.ErrOutcomeUnknown, codes.Unavailable}, {context.DeadlineExceeded, codes.DeadlineExceeded}, {context.Canceled, codes.Canceled},
 	{backend.ErrNotFound, codes.NotFound}, {backend.ErrExists, codes.AlreadyExists}, {backend.ErrInvalid, codes.InvalidArgument},
 	{backend.ErrNotSupported, codes.InvalidArgument}, {backend.ErrBusy, codes.FailedPrecondition}, {backend.ErrReadOnly, codes.FailedPrecondition},
@@ -113,15 +114,29 @@ var statusCodes = []struct {
 }
 
 func statusOf(err error) error {
+	if errors.Is(err, control.ErrUnreachable) {
+		return status.Error(codes.Unavailable, "no gateway answers the driver: see the logs of the gateway and the driver on this node")
+	}
 	for _, row := range statusCodes {
 		if errors.Is(err, row.err) {
 			return status.Error(row.code, plain.Name(err.Error()))
 		}
 	}
-	if _, has := status.FromError(err); has {
-		return err
+	code, text := codes.Internal, err.Error()
+	if inner, has := errors.AsType[statusError](err); has { // its text begins with its code
+		code, text = inner.GRPCStatus().Code(), strings.Replace(text, inner.Error(), inner.GRPCStatus().Message(), 1)
 	}
-	return status.Error(codes.Internal, plain.Name(err.Error()))
+	return status.Error(code, plain.Name(text))
+}
+
+type statusError interface {
+	error
+	GRPCStatus() *status.Status
+}
+
+// isFinal says whether Kubernetes assumes that a failed call has left nothing behind.
+func isFinal(err error) bool {
+	return !slices.Contains([]codes.Code{codes.Aborted, codes.Canceled, codes.DeadlineExceeded, codes.Unavailable}, status.Code(statusOf(err)))
 }
 
 // require refuses a request that lacks one of these fields.
