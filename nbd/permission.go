@@ -38,7 +38,7 @@ func (c *conn) permit(ctx context.Context, volume string) (writes bool, err erro
 		read, write = access.May(c.client, volume)
 	}
 	if !read && (c.client == "" || strings.ContainsAny(volume+c.client, " \t\n\"'`$;&|<>()\\")) { // no command to paste
-		return false, fmt.Errorf("%w: no rule of `volume allow` lets the client %q use %q; a client's name is its CN, without spaces", errNotAllowed, c.client, volume)
+		return false, fmt.Errorf("%w: no rule of `volume allow` lets the client %q use %q; a client's name is its CN", errNotAllowed, c.client, volume)
 	} else if !read {
 		return false, fmt.Errorf("%w: `volume allow %s --client %s` would let this client use it", errNotAllowed, volume, c.client)
 	}

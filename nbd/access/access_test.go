@@ -81,7 +81,7 @@ func TestRulesAreSharedAndChange(t *testing.T) {
 	if read, _ := here.May("vm1", "pg"); read {
 		t.Error("a removed rule counts")
 	}
-	for _, bad := range []Rule{{Client: "vm1"}, {Volume: "pg"}, {Client: "a b", Volume: "pg"}, {Client: "a/b", Volume: "pg"}, {Client: "vm1", Volume: "pg@monday"}, {Client: "vm1", Volume: "p\x00"}} {
+	for _, bad := range []Rule{{Client: "vm1"}, {Volume: "pg"}, {Client: "a\tb", Volume: "pg"}, {Client: "a/b", Volume: "pg"}, {Client: "vm1", Volume: "pg@monday"}, {Client: "vm1", Volume: "p\x00"}} {
 		if err := here.Allow(t.Context(), bad); !errors.Is(err, backend.ErrInvalid) {
 			t.Errorf("%+v: %v", bad, err)
 		}

@@ -48,10 +48,13 @@ func (r Rule) check() (Rule, error) {
 	}
 	for what, text := range map[string]string{"client": r.Client, "volume": r.Volume} {
 		unfit := func(c rune) bool {
-			return (what == "client" || !r.verbatim) && (unicode.IsSpace(c) || !unicode.IsPrint(c))
+			if what == "client" {
+				return !unicode.IsPrint(c)
+			}
+			return !r.verbatim && (unicode.IsSpace(c) || !unicode.IsPrint(c))
 		}
 		if text == "" || len(text) > map[string]int{"client": maxClient, "volume": maxVolume}[what] || !utf8.ValidString(text) || strings.ContainsFunc(text, unfit) {
-			return r, fmt.Errorf("%w: %s %q: give a name without spaces", backend.ErrInvalid, what, text)
+			return r, fmt.Errorf("%w: %s %q: give a printable name, and for a volume one without spaces", backend.ErrInvalid, what, text)
 		}
 	}
 	if strings.Contains(r.Volume, "@") && !r.verbatim {
@@ -68,6 +71,13 @@ const (
 	keyPrefix    = "nbd/client/"
 	storedFormat = 1
 )
+
+// keyOf writes a space, which no key may have, as a slash, which no client's name may have.
+func keyOf(client string) string { return keyPrefix + strings.ReplaceAll(client, " ", "/") }
+
+func clientOf(key string) string {
+	return strings.ReplaceAll(strings.TrimPrefix(key, keyPrefix), "/", " ")
+}
 
 type storedRules struct {
 	Format int          `json:"format"`
@@ -93,7 +103,7 @@ func encode(rules []Rule) ([]byte, error) {
 
 // decode refuses what it does not know: that may be a restriction.
 func decode(record backend.Record, verbatim bool) ([]Rule, error) {
-	client := strings.TrimPrefix(record.Key, keyPrefix)
+	client := clientOf(record.Key)
 	var s storedRules
 	d := json.NewDecoder(strings.NewReader(string(record.Data)))
 	d.DisallowUnknownFields()

@@ -144,7 +144,7 @@ func (r *Rules) Disallow(ctx context.Context, client, volume string) error {
 // edit changes the rules of a client with fn, which may be called more than once.
 func (r *Rules) edit(ctx context.Context, client string, fn func([]Rule) ([]Rule, error)) error {
 	busy := fmt.Errorf("%w: the rules of client %s are being changed by others all the time: try again", backend.ErrBusy, client)
-	_, err := records.Edit(ctx, r.meta, keyPrefix+client, busy, func(old backend.Record) (_ []byte, err error) {
+	_, err := records.Edit(ctx, r.meta, keyOf(client), busy, func(old backend.Record) (_ []byte, err error) {
 		var rules []Rule
 		if old.Version != 0 {
 			rules, err = decode(old, r.verbatim)
@@ -178,7 +178,7 @@ func (r *Rules) apply(changed []backend.Record) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, record := range changed {
-		client := record.Key[len(keyPrefix):]
+		client := clientOf(record.Key)
 		delete(r.clients, client)
 		delete(r.warnings, client)
 		if record.Version == 0 {

@@ -18,7 +18,7 @@ func TestVerbatimRulesTellNamesWithAnAtSignApart(t *testing.T) {
 		}
 	}
 	must(t, r.Disallow(t.Context(), "vm", "b c@d\x1b"))
-	if r.Allow(t.Context(), Rule{Client: "v m", Volume: "a"}) == nil {
-		t.Error("a client may have a space in its name")
+	if r.Allow(t.Context(), Rule{Client: "v\tm", Volume: "a"}) == nil {
+		t.Error("a client may have a tab in its name")
 	}
 }

@@ -12,7 +12,7 @@ import (
 // and from another root than the clients'. The revocation list has version 1.
 const ownAuthority = `cd "$0"; key=rsa:2048; mkdir tls vm1 vm2 stranger; touch index
 root() { openssl req -x509 -newkey $key -nodes -keyout $1.key -out $1.pem -subj /CN=$1 -addext keyUsage=keyCertSign,cRLSign; }
-sign() { openssl req -newkey $key -nodes -keyout $1.key -subj /CN=$1 | openssl x509 -req -CA $2.pem -CAkey $2.key -extfile <(printf "$3") -out $1.pem; }
+sign() { openssl req -newkey $key -nodes -keyout $1.key -subj "/CN=${1/vm1/My VM}" | openssl x509 -req -CA $2.pem -CAkey $2.key -extfile <(printf "$3") -out $1.pem; }
 root servers; root clients
 sign issuer servers 'basicConstraints=critical,CA:true\nkeyUsage=keyCertSign'
 sign server issuer subjectAltName=IP:127.0.0.1
@@ -36,7 +36,7 @@ func TestClientsOfAnOwnAuthorityConnect(t *testing.T) {
 			flags := []string{"--memory", "--tls-dir", dir + "/tls", "--nbd-listen", "tcp://127.0.0.1:0", "--nbd-tls", "require"}
 			g := serve(t, nil, flags...)
 			g.must("volume", "add", "v", "1Mi", "--json")
-			g.must("volume", "allow", "v", "--client", "vm1")
+			g.must("volume", "allow", "v", "--client", "My VM")
 			g.must("volume", "allow", "v", "--client", "vm2")
 			host, port, _ := net.SplitHostPort(strings.TrimPrefix(g.address("nbd"), "tcp:"))
 			uri := fmt.Sprintf("nbds://%s:%s/v?tls-certificates=%s/", host, port, dir)
