@@ -236,7 +236,7 @@ func (m *Member) promote() error {
 			ready = append(ready, s)
 		}
 	}
-	if (voters+len(ready))%2 == 0 {
+	if len(ready) > 0 && (voters+len(ready))%2 == 0 {
 		if len(ready) == 1 {
 			return fmt.Errorf("%w: the number of voting MDS stays odd, at %d, so this MDS is a standby without a vote: join one more MDS, and both get a vote", backend.ErrBusy, voters)
 		}

@@ -204,3 +204,29 @@ func TestALearnerThatHasDiedGetsNoVote(t *testing.T) {
 		eventually(t, "all have a vote", func() bool { return first.voters() == 3 && third.voters() == 3 })
 	})
 }
+
+// The removal of a member leaves an even number of voters, and its replacement may be slow to answer.
+func TestASilentLearnerChangesNoNumberOfVoters(t *testing.T) {
+	for voters := 1; voters <= 5; voters++ {
+		virtual.Run(t, func(t *testing.T) {
+			g := startGroup(t, voters|1)
+			leader := g.leader()
+			service := leader.member.Service()
+			if voters%2 == 0 {
+				if _, err := service.RemoveMember(t.Context(), &pb.RemoveMemberRequest{Id: g.others(leader)[0].who().GetSelf()}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			silent := startOne(t)
+			silent.stop()
+			for _, started := range []bool{false, true} {
+				if _, err := service.Join(t.Context(), &pb.JoinRequest{Uuid: "silent", Address: silent.address, Started: started}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if n := leader.voters(); n != voters {
+				t.Errorf("%d vote, want %d", n, voters)
+			}
+		})
+	}
+}

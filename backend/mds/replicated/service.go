@@ -129,7 +129,7 @@ func (s *service) RemoveMember(ctx context.Context, r *pb.RemoveMemberRequest) (
 	if err := t.Update(ctx, func(tx store.Txn) error { return store.RemoveMember(tx, id) }); err != nil {
 		return nil, err
 	}
-	s.log.Info("an MDS is removed", "mds", id)
+	s.log.Info("an MDS is removed", "mds", uint32(id))
 	return &pb.RemoveMemberReply{}, membersError(s.node.Remove(t.life, id))
 }
 
