@@ -119,7 +119,7 @@ func statusOf(err error) error {
 	}
 	for _, row := range statusCodes {
 		if errors.Is(err, row.err) {
-			return status.Error(row.code, plain.Name(err.Error()))
+			return status.Error(row.code, plain.Name(strings.TrimPrefix(err.Error(), backend.ErrInvalid.Error()+": ")))
 		}
 	}
 	code, text := codes.Internal, err.Error()

@@ -22,7 +22,7 @@ import (
 )
 
 // ErrForeign means that a device has other content than was asked for. It was not changed.
-var ErrForeign = errors.New("the volume was not formatted")
+var ErrForeign = errors.New("the volume cannot be used")
 
 // Disk is a block device.
 type Disk struct {
@@ -100,7 +100,7 @@ func (d Disk) write(at int64, data []byte) error {
 // format runs a command on a disk that is blank or marked.
 func (d Disk) format(c content, stdin string, command ...string) error {
 	if d.ReadOnly {
-		return fmt.Errorf("%w, as it is read-only: make a ReadOnlyMany claim from a snapshot or from another claim", ErrForeign)
+		return fmt.Errorf("%w, as it is empty and read-only: make a ReadOnlyMany claim from a snapshot or from another claim", ErrForeign)
 	}
 	if !c.marked {
 		if blank, err := d.IsBlank(0, backend.MaxVolumeSize); err != nil || !blank {
