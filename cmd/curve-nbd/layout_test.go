@@ -18,8 +18,9 @@ import (
 const (
 	modulePath = "github.com/opencurve/curve-nbd"
 	internal   = "cmd/curve-nbd/internal/"
-	waits      = "backend/await"    // every package may import it
-	texts      = "backend/textfile" // likewise
+	waits      = "backend/await"         // every package may import it
+	texts      = "backend/textfile"      // likewise
+	marks      = "backend/internal/rare" // likewise
 )
 
 // mayImport says which of our packages each of our packages may import: always
@@ -96,6 +97,7 @@ var mayImport = map[string][]string{
 	"cmd/curve-nbd":               {"backend/...", "volume", "gateway/...", "iscsi/...", "nbd/...", internal + "..."},
 	"backend/internal/latch":      {},
 	"backend/internal/stall":      {},
+	marks:                         {},
 	"backend/internal/simcluster": {},
 	"backend/internal/simnet":     {},
 	"backend/internal/virtual":    {"backend/internal/simnet"},
@@ -296,7 +298,7 @@ func checkImport(from, imported string, allowed []string) string {
 	switch {
 	case ours && matchesAny(to, testsOnly) && !matchesAny(from, testsOnly):
 		return "only tests may import " + to + ": " + from + " does"
-	case ours && to != waits && to != texts && !matchesAny(to, allowed):
+	case ours && to != waits && to != texts && to != marks && !matchesAny(to, allowed):
 		return fmt.Sprintf("%s must not import %s: it may import %s", from, to, strings.Join(allowed, ", "))
 	case imported == "testing" && !matchesAny(from, testsOnly):
 		return forbidden + " in production code"

@@ -1,0 +1,49 @@
+//go:build planted
+
+package rare
+
+import (
+	"maps"
+	"sync"
+	"sync/atomic"
+)
+
+var (
+	// mu guards counts, which has a key for every path that was declared.
+	mu     sync.Mutex
+	counts = map[string]int{}
+
+	planted atomic.Int32
+)
+
+// Mark declares a path. Its name says what has happened when the path is reached.
+func Mark(name string) *Path {
+	mu.Lock()
+	defer mu.Unlock()
+	counts[name] = 0
+	return &Path{name: name}
+}
+
+// Reached notes that the path was taken.
+func (p *Path) Reached() {
+	mu.Lock()
+	defer mu.Unlock()
+	counts[p.name]++
+}
+
+// TakeCounts returns how often each declared path was reached since the last call.
+func TakeCounts() map[string]int {
+	mu.Lock()
+	defer mu.Unlock()
+	taken := maps.Clone(counts)
+	for name := range counts {
+		counts[name] = 0
+	}
+	return taken
+}
+
+// Plant puts a bug back for the whole process, in place of any other. NoBug removes it.
+func Plant(b Bug) { planted.Store(int32(b)) }
+
+// Planted reports whether a test has put the bug back.
+func (b Bug) Planted() bool { return Bug(planted.Load()) == b }

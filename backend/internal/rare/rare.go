@@ -1,0 +1,27 @@
+// Package rare lets the cluster simulation see into the product, and does nothing without the build tag planted.
+//
+// A simulation that passes says nothing about code that it never ran. So a branch that only an unusual fault
+// reaches is marked as a Path, and a campaign fails if too few of its seeds reach it. Likewise, a checker that
+// never fails may be blind. So a mended fault stays in the code as a Bug, which a test plants to see that the
+// simulation finds it.
+package rare
+
+// Path is a marked branch. Declare it as a package variable beside the code, so that it is known even if it is
+// never reached.
+type Path struct {
+	name string
+}
+
+// Bug is a fault that tests can put back into the product.
+type Bug int32
+
+const (
+	// NoBug is the product as it is.
+	NoBug Bug = iota
+	// ForgetCloneBase makes a leader overlook the base of a clone when it completes a partly written block.
+	ForgetCloneBase
+	// CatchUpNeedsEveryFile makes a catch-up fail if its source cannot export one of the chunk files.
+	CatchUpNeedsEveryFile
+	// ForgetChanges makes a replica forget which blocks have changed, so that every catch-up compares all data.
+	ForgetChanges
+)
