@@ -18,9 +18,9 @@
 //
 // A segment file gets its full size and space when it is made. When nothing in it is needed any
 // more, it is used again under a new sequence number. One goroutine writes: it puts all that is
-// queued into batches (format.go), writes each with one call, and syncs once. Every Open begins a
-// new segment, so that nothing is ever written behind a torn batch. On a disk with sectors of 4096
-// bytes, each write covers whole sectors (sector.go); the format is the same.
+// queued into batches (format.go), writes each with one call, and syncs once. Open goes on in the
+// newest segment, after it has wiped what a power cut left behind the last batch (resume.go). On a disk
+// with sectors of 4096 bytes, each write covers whole sectors (sector.go); the format is the same.
 //
 // The payload of a large entry may be in the places of the chunk store instead of its record (payload.go).
 //

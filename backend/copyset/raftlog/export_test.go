@@ -2,6 +2,7 @@ package raftlog
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash/crc32"
 	"testing"
@@ -43,6 +44,8 @@ func (o Options) WithBug(name string) Options {
 		o.planted |= freeEarly
 	case "skip reset":
 		o.planted |= skipReset
+	case "skip the wipe at open":
+		o.planted |= skipWipe
 	case "skip checksums":
 		o.planted |= skipChecksum
 	case "forget what was durable":
@@ -107,3 +110,30 @@ func (l *Log) Batches() float64 { return testutil.ToFloat64(l.meters.batches) }
 
 // Spares counts the spare segments.
 func (l *Log) Spares() int { return l.pool.count() }
+
+// Plantable says whether WithBug works.
+const Plantable = plantable
+
+// AppendBehindGap returns a function that writes what a power cut may leave of a round with two batches: one sector
+// that is missing, and a whole batch with the entry. The log must have one group, whose last record is an entry.
+func AppendBehindGap(t *testing.T, l *Log, log *raftEntry) func(disk.FS) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	g := l.groups[1]
+	last := g.slot(g.last)
+	gap := at(last.seg.seq, roundUp(int64(last.off+last.size)))
+	r := record{kind: recordEntry, copyset: g.id, num: g.num + 2, index: log.Index, term: log.Term, appended: never, data: log.Data}
+	batch := r.appendTo(make([]byte, batchHeadLen), last.seg.salt, gap+sectorBytes+batchHeadLen)
+	batchHeader{salt: last.seg.salt, pos: gap + sectorBytes, prev: gap, durable: gap, length: int64(len(batch) - batchHeadLen), count: 1}.encode(batch)
+	path := last.seg.path
+	return func(fsys disk.FS) {
+		f, err := fsys.Open(path)
+		if err == nil {
+			_, err = f.WriteAt(batch, gap.off()+sectorBytes)
+			err = errors.Join(err, f.Close())
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}

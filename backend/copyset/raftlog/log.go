@@ -65,7 +65,7 @@ type Log struct {
 	dead    chan struct{} // closed when the log has failed
 	stopped chan struct{} // closed when the writer has ended
 
-	// openedSeq is the segment that Open has begun.
+	// openedSeq was the newest segment when Open returned.
 	openedSeq uint32
 	// headRoom is what is left of the newest segment, in bytes.
 	headRoom atomic.Int64

@@ -86,7 +86,7 @@ func (l *Log) chooseMoves() []move {
 // overgrown says whether large moves are worth it. A full disk has no room for them. Moved records may fill only
 // half of a segment, so the moves end only if far less than that is needed. Caller holds mu.
 func (l *Log) overgrown() bool {
-	if len(l.segs) <= overgrownSegments || l.Full() {
+	if len(l.segs) <= l.mostSegments() || l.Full() {
 		return false
 	}
 	var live, size int64
@@ -94,6 +94,15 @@ func (l *Log) overgrown() bool {
 		live, size = live+s.live, size+s.size
 	}
 	return live < size/4
+}
+
+// mostSegments returns how many segments may be in use before large moves are considered. Raft snapshots get time to
+// free what this process has written, but older segments have had that time. Caller holds mu.
+func (l *Log) mostSegments() int {
+	if len(l.segs) > 1 && l.segs[0].seq < l.openedSeq {
+		return usualSegments - l.opts.Reserve - 1
+	}
+	return overgrownSegments
 }
 
 // maxMove returns how many bytes of one group may be moved to empty the oldest segment. Caller holds mu.
@@ -104,8 +113,8 @@ func (l *Log) maxMove() int64 {
 	return min(1<<20, l.opts.SegmentBytes/16)
 }
 
-// wantsOldest says whether the oldest segment is worth moving records. Each Open begins a segment, so those
-// from before may be nearly empty. Caller holds mu.
+// wantsOldest says whether the oldest segment is worth moving records. Up to release 3, each Open began a segment,
+// so those from before may be nearly empty. Caller holds mu.
 func (l *Log) wantsOldest() bool {
 	n := len(l.segs)
 	return n > keepSegments || n > 1 && l.Full() || n > 2 && l.segs[1].seq < l.openedSeq

@@ -55,7 +55,10 @@ const (
 	keepSegments = 4
 	// With more than overgrownSegments in use, raft snapshots have failed to free the oldest one.
 	overgrownSegments = 16
-	// maxSpares is how many spare segments are kept. Others are removed.
+	// usualSegments is how many files, in use or spare, a log keeps however little it needs.
+	usualSegments = 12
+	// A log that has used more keeps them as spares for peakLasts, but at most maxSpares.
+	peakLasts = 20 * time.Second
 	maxSpares = 16
 	// The mark is written markIdle after the last batch, and every markBusy while there are more.
 	markIdle = 100 * time.Millisecond

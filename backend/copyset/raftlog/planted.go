@@ -13,6 +13,7 @@ const (
 	skipDirSync
 	freeEarly
 	skipReset
+	skipWipe
 	skipChecksum
 	ignoreDurable
 )

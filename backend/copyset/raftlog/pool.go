@@ -35,8 +35,12 @@ type pool struct {
 	making latch.Mutex
 	number uint64 // of the newest file
 
-	mu     sync.Mutex // guards spares
+	mu     sync.Mutex // guards spares and used
 	spares []*segment
+	used   demand
+
+	// wakeWriter has the writer look at wantsHeader.
+	wakeWriter func()
 
 	woken   chan struct{}
 	stop    chan struct{}
@@ -71,10 +75,13 @@ func (p *pool) run() {
 		case <-p.woken:
 		case <-retry.C:
 		}
-		if !p.fill() {
+		if !p.fill() || p.aboveUsual() {
 			retry.Reset(retryReserve)
 		}
 		p.trim()
+		if p.wantsHeader() {
+			p.wakeWriter()
+		}
 	}
 }
 
@@ -215,7 +222,7 @@ func zeroFill(f disk.File, size int64) error {
 
 const zeroPiece = 1 << 20
 
-// trim removes spare segments beyond maxSpares, and those of another size.
+// trim removes the spare segments that are too many, and those of another size.
 func (p *pool) trim() {
 	for {
 		s := p.surplus()
@@ -228,15 +235,33 @@ func (p *pool) trim() {
 	}
 }
 
-// keep returns how many spare segments stay.
+// setUsed records how many segments are in use.
+func (p *pool) setUsed(segments int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if segments != p.used.now {
+		p.used.set(segments)
+		p.wake()
+	}
+}
+
+// aboveUsual says whether there are spare segments that will be too many when the last peak is over.
+func (p *pool) aboveUsual() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.spares) > max(p.opts.Reserve, usualSegments-p.used.now)
+}
+
+// keep returns how many spare segments stay. Caller holds mu.
 func (p *pool) keep() int {
 	if p.saving.Load() {
 		return p.opts.Reserve
 	}
-	return max(maxSpares, p.opts.Reserve)
+	files := max(usualSegments, p.used.lately()+p.opts.Reserve)
+	return max(min(files-p.used.now, maxSpares), p.opts.Reserve)
 }
 
-// surplus takes a spare segment to remove. It leaves one that no header names, since Open can use no other.
+// surplus takes a spare segment to remove. It leaves one that no header names, since after damage Open can use no other.
 func (p *pool) surplus() *segment {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -256,9 +281,9 @@ func (p *pool) isNamed(s *segment) bool { return s.seq != 0 && s.seq >= p.firstD
 
 // wantsHeader says whether spare segments are too many, and cannot be removed before another segment begins.
 func (p *pool) wantsHeader() bool {
-	keep := p.keep()
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	keep := p.keep()
 	// For a single one it is futile, because the segment that ends may take its place.
 	return len(p.spares) > keep && p.countNamed() >= max(keep, 2)
 }

@@ -30,7 +30,7 @@ func Open(fsys disk.FS, dir string, opts Options) (*Log, error) {
 		groups: make(map[backend.CopysetID]*Group), cache: cache{limit: opts.CacheBytes}, round: 1,
 		wake: make(chan struct{}, 1), leaving: make(chan struct{}), dead: make(chan struct{}), stopped: make(chan struct{}),
 	}
-	l.meters = newMeters(l)
+	l.meters, l.pool.wakeWriter = newMeters(l), l.wakeWriter
 	l.room = sync.NewCond(&l.mu)
 	r := &recovery{l: l, fresh: true}
 	w := &writer{l: l}
@@ -40,6 +40,7 @@ func Open(fsys disk.FS, dir string, opts Options) (*Log, error) {
 	}
 	l.pool.start()
 	go w.run()
+	l.wakeWriter() // an idle log, too, frees the segments that it does not need
 	return l, nil
 }
 
@@ -63,8 +64,10 @@ type recovery struct {
 	markApplied bool
 	// lost is the end of the last loss that may concern any group.
 	lost position
-	// records counts those in the segment that is being read.
-	records int
+	// flawed: this replay has found damage, of a group or only of a roster.
+	flawed bool
+	// tail is of the segment that is being read.
+	tail tail
 }
 
 // track is how far the records of a group were checked.
@@ -192,7 +195,7 @@ func (r *recovery) readAll() (position, error) {
 	var buf []byte
 	for i, f := range r.used {
 		if int64(cap(buf)) < f.size {
-			buf = make([]byte, f.size)
+			buf = disk.AlignedBuffer(int(f.size))
 		}
 		buf = buf[:r.extent(i)]
 		n, err := f.file.ReadAt(buf, 0)
@@ -200,7 +203,7 @@ func (r *recovery) readAll() (position, error) {
 			return 0, diskError("read "+f.path, err)
 		}
 		clear(buf[n:])
-		r.records = 0
+		r.tail = tail{content: buf}
 		r.l.segs = append(r.l.segs, f.segment)
 		if i < len(r.used)-1 {
 			r.segment(f.segment, buf, false)
@@ -224,7 +227,7 @@ func (r *recovery) readAll() (position, error) {
 	return end, nil
 }
 
-// extent returns how much of the i-th segment may have batches. After a restart that may be very little.
+// extent returns how much of the i-th segment may have batches. That may be very little.
 func (r *recovery) extent(i int) int64 {
 	f := r.used[i]
 	if i+1 < len(r.used) && r.used[i+1].head.prev.seq() == f.seq {
@@ -281,11 +284,11 @@ func (r *recovery) conclude() error {
 	return nil
 }
 
-// startWriting puts a new segment to use behind the last one, and makes the other files spare
-// segments or removes them.
+// startWriting prepares w to append to the log, and makes the other files spare segments or removes them.
 func (r *recovery) startWriting(w *writer, end position) error {
 	l := r.l
-	if n := len(r.used); n > 0 && r.records == 0 && r.lost == 0 && len(l.Damaged()) == 0 {
+	resumes := r.canResume()
+	if n := len(r.used); !resumes && n > 0 && r.tail.records == 0 && r.lost == 0 && len(l.Damaged()) == 0 {
 		// The newest segment has no records, so it can be used again.
 		end = r.used[n-1].head.prev
 		l.segs = l.segs[:n-1]
@@ -309,22 +312,30 @@ func (r *recovery) startWriting(w *writer, end position) error {
 	}
 	w.nextSeq = max(r.maxSeq, r.mark.head) + 1
 	w.mark = r.mark
-	l.openedSeq = w.nextSeq
-	next, err := l.pool.get(0)
-	if errors.Is(err, backend.ErrNoSpace) {
-		return fmt.Errorf("%w; a start needs %d MiB: free them on this disk, or enlarge it", err, max(l.opts.SegmentBytes>>20, 1))
+	begin := r.beginSegment
+	if resumes {
+		begin = r.resume
 	}
+	if err := begin(w, end); errors.Is(err, backend.ErrNoSpace) {
+		return fmt.Errorf("%w; a start needs %d MiB: free them on this disk, or enlarge it", err, max(l.opts.SegmentBytes>>20, 1))
+	} else if err != nil {
+		return err
+	}
+	l.openedSeq = w.head.seq
+	l.freeSegments()
+	return nil
+}
+
+// beginSegment puts a new segment to use behind the end of the log.
+func (r *recovery) beginSegment(w *writer, end position) error {
+	next, err := r.l.pool.get(0)
 	if err != nil {
 		return err
 	}
 	if err := w.startSegment(next, end); err != nil {
 		return errors.Join(err, next.close())
 	}
-	if err := w.sync(); err != nil {
-		return err
-	}
-	l.freeSegments()
-	return nil
+	return w.sync()
 }
 
 // complete says whether a file has its full size, and space for all of it.

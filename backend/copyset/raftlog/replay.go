@@ -21,6 +21,7 @@ func (r *recovery) segment(s *segment, content []byte, last bool) int64 {
 		r.applyMark(pos)
 		if ok {
 			r.batch(s, content, off, h)
+			r.tail.last = pos
 			off += h.bytes()
 			continue
 		}
@@ -105,7 +106,7 @@ func (r *recovery) record(s *segment, off uint32, pos position, rec record) {
 		return
 	}
 	r.fresh = false
-	r.records++
+	r.tail.records++
 	t := r.track(rec.copyset)
 	g := t.group
 	switch {
@@ -142,6 +143,7 @@ func (r *recovery) apply(g *Group, s *segment, off uint32, rec record) error {
 		}
 		g.appendSlot(entry)
 		s.live += int64(entry.size)
+		r.tail.unused += int64(entry.size) - rec.size
 	case recordPrefix:
 		g.releaseThrough(rec.index)
 	case recordSuffix:
@@ -179,6 +181,7 @@ func (r *recovery) track(id backend.CopysetID) *track {
 
 // damage marks a group as damaged.
 func (r *recovery) damage(t *track, err error) {
+	r.flawed = true
 	if t.group.damage == nil {
 		t.group.damage = err
 	}
@@ -195,13 +198,14 @@ func (r *recovery) resetGroup(t *track) {
 // groups.
 func (r *recovery) noteLoss(end position, what string) {
 	r.l.opts.Logger.Error("raft log is damaged", "dir", r.l.dir, "what", what)
-	r.fresh = false
+	r.fresh, r.flawed = false, true
 	r.lost = max(r.lost, end)
 }
 
 // noteLostRoster records that only a roster was destroyed.
 func (r *recovery) noteLostRoster() {
 	r.l.opts.Logger.Error("raft log has a damaged roster, which loses no data", "dir", r.l.dir)
+	r.flawed = true
 	if r.fresh {
 		r.fresh, r.lenient = false, true
 	}
@@ -232,8 +236,8 @@ func (r *recovery) roster(pos position, roster []rosterEntry) {
 		if g.num != m.num && !r.fresh && (t.seen || !r.lenient) {
 			r.damage(t, fmt.Errorf("%w: raft log of %v: its records end with number %d where %d were written", backend.ErrChecksum, m.id, g.num, m.num))
 		}
-		if m.damaged {
-			r.damage(t, fmt.Errorf("%w: raft log of %v: found damaged earlier", backend.ErrChecksum, m.id))
+		if m.damaged && g.damage == nil {
+			g.damage = fmt.Errorf("%w: raft log of %v: found damaged earlier", backend.ErrChecksum, m.id)
 		}
 		g.num, t.seen, t.proven = m.num, true, pos
 	}

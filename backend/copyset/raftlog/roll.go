@@ -99,10 +99,11 @@ func (w *writer) startSegment(s *segment, prev position) error {
 	}
 	w.l.pool.firstDurable.Store(h.first)
 	w.head, w.end, w.last, w.unused, w.placing = s, dataStart, 0, 0, h.placing
-	w.sectors.begin(filesys.DirectSector(s.file))
+	w.sectors.begin(filesys.DirectSector(s.file), nil)
 	w.synced = at(s.seq, dataStart)
 	w.l.mu.Lock()
 	w.l.segs = append(w.l.segs, s)
+	w.l.pool.setUsed(len(w.l.segs))
 	w.l.reconsider = true
 	w.l.mu.Unlock()
 	if err := w.writeMark(); err != nil {

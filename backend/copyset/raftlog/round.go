@@ -15,7 +15,7 @@ func (w *writer) finishRound() {
 			continue
 		}
 		d.seg.live -= d.bytes
-		l.reconsider = l.reconsider || d.seg == l.segs[0] || len(l.segs) > overgrownSegments
+		l.reconsider = l.reconsider || d.seg == l.segs[0] || len(l.segs) > l.mostSegments()
 	}
 	l.freeSegments()
 	l.cache.evict()
@@ -84,4 +84,5 @@ func (l *Log) freeSegments() {
 		l.reconsider = true
 		l.pool.wake()
 	}
+	l.pool.setUsed(len(l.segs))
 }

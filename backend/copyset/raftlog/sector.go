@@ -17,8 +17,13 @@ type sectorWriter struct {
 	buf  []byte
 }
 
-// begin prepares for a new segment, whose first batch is at a sector boundary.
-func (s *sectorWriter) begin(sector int64) { s.sector, s.tail = sector, s.tail[:0] }
+// begin prepares for another segment. before is its content from a sector boundary up to the next batch.
+func (s *sectorWriter) begin(sector int64, before []byte) {
+	s.sector, s.tail = sector, s.tail[:0]
+	if sector > sectorBytes {
+		s.tail = append(s.tail, before[int64(len(before))&^(sector-1):]...)
+	}
+}
 
 // extend returns what to write, and where, to append a batch at off. It is valid until the next call.
 func (s *sectorWriter) extend(batch []byte, off int64) ([]byte, int64) {
