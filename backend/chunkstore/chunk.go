@@ -62,8 +62,8 @@ type chunk struct {
 	// tableSum is the checksum of the table in the file. It is 0, for unknown, if the table in
 	// memory differs.
 	tableSum uint32
-	// mapped: the file has a map of places.
-	mapped bool
+	// mapped: the file has a map of places. masked: its header says that it may have masks.
+	mapped, masked bool
 	// unchecked has the blocks whose entries may not match their data, since a crash: see check.go.
 	unchecked blockSet
 	// unverified: see unverified.go. withheld are those of them that must not be read.

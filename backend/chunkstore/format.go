@@ -24,8 +24,8 @@ import (
 //	        | seal, one sector, written once after the first full sync.     |
 //	        | Rest of the page is 0.                                        |
 //	mapOff  +--------------------------------------------------------------+
-//	        | in version 2: the map of the data that is in places instead   |
-//	        | of this file (package places)                                 |
+//	        | from version 2: the map of the data that is in places instead |
+//	        | of this file, and in version 3 its masks (package places)     |
 //	        +--------------------------------------------------------------+
 //	        | zeros up to a multiple of 64 KiB                              |
 //	dataOff +--------------------------------------------------------------+
@@ -38,7 +38,7 @@ import (
 // Header and seal share one shape:
 //
 //	 0  magic      8 bytes  "CurveChk" or "CurveSea"
-//	 8  version    u32      1, or 2 in the header of a file with a map
+//	 8  version    u32      1; in a header 2 with a map, and 3 while there may be masks
 //	12  state      u32      1 dirty, 2 clean; 0 in a seal
 //	16  chunk id   u64
 //	24  volume id  u64
@@ -64,7 +64,7 @@ const (
 	maxBlocks      = backend.MaxChunkSize / blockSize
 	maxTablePages  = maxBlocks / entriesPerPage
 	dataAlign      = 64 << 10
-	formatVersion  = 2
+	formatVersion  = 3
 	headerSumOff   = 508
 	headerReserved = 44
 	headerMagic    = "CurveChk"
@@ -134,6 +134,7 @@ func alignUp(n, to int64) int64 { return (n + to - 1) / to * to }
 type header struct {
 	mark     uint32
 	mapped   bool
+	masked   bool
 	chunk    backend.ChunkID
 	volume   backend.VolumeID
 	size     int64
@@ -144,8 +145,13 @@ func (h header) encode(dst *[sectorSize]byte, magic string) {
 	clear(dst[:])
 	copy(dst[:8], magic)
 	le := binary.LittleEndian
-	if dst[8] = 1; h.mapped {
-		dst[8] = formatVersion
+	switch {
+	case h.masked:
+		dst[8] = 3
+	case h.mapped:
+		dst[8] = 2
+	default:
+		dst[8] = 1
 	}
 	le.PutUint32(dst[12:], h.mark)
 	le.PutUint64(dst[16:], uint64(h.chunk))
@@ -171,7 +177,8 @@ func decodeHeader(src *[sectorSize]byte, magic string) (header, error) {
 	}
 	h := header{
 		mark:     le.Uint32(src[12:]),
-		mapped:   v == 2,
+		mapped:   v >= 2,
+		masked:   v == 3,
 		chunk:    backend.ChunkID(le.Uint64(src[16:])),
 		volume:   backend.VolumeID(le.Uint64(src[24:])),
 		size:     int64(le.Uint64(src[32:])),

@@ -95,7 +95,7 @@ func (cc *chunkCache) forget(c *chunk) {
 func (cc *chunkCache) clearAbsent(c *chunk) {
 	cc.tables.dropTable(c)
 	c.file, c.state, c.dirtyPages, c.duePages = nil, stateAbsent, 0, 0
-	c.synced, c.sealed, c.newBlocks, c.mapped = false, false, false, false
+	c.synced, c.sealed, c.newBlocks, c.mapped, c.masked = false, false, false, false, false
 	c.unverified, c.withheld = blockSet{}, blockSet{}
 	cc.recovery.unverified.set(c.id, false)
 	c.hiding, c.unchecked, c.uncopied = blockRange{}, blockSet{}, nil
@@ -134,7 +134,7 @@ func (cc *chunkCache) load(c *chunk) error {
 	if age != 0 && age < want {
 		return lostFileError{fmt.Errorf("%w: file of %v is an old copy: the age of %s is %d, it was %d before%s", backend.ErrChecksum, c.id, c.path, age, want, cc.manifest.cure())}
 	}
-	c.mapped = h.mapped
+	c.mapped, c.masked = h.mapped, h.masked
 	if err := cc.files.maps.load(c); err != nil {
 		return err
 	}
@@ -143,6 +143,7 @@ func (cc *chunkCache) load(c *chunk) error {
 		cc.manifest.add(c.id, max(age, 1))
 	}
 	c.vol = cc.volumes.get(h.volume)
+	cc.files.maps.trimmed.note(c)
 	cc.recovery.loadUnverified(c, &head)
 	cc.tables.allocTable(c)
 	if err := c.readFile(c.table, tableOff); err != nil {

@@ -140,7 +140,7 @@ func (m *dirtyMarks) clean(c *chunk) error {
 		c.mu.Unlock()
 		return err
 	}
-	c.state = stateCleaning
+	c.state, c.masked = stateCleaning, c.mappedFile().Masked()
 	if c.table != nil {
 		c.tableSum = c.table.sum()
 	}
@@ -170,7 +170,7 @@ func (m *dirtyMarks) clean(c *chunk) error {
 // writeDirtyHeader writes the header with the dirty mark, and the age. Caller holds sync.
 func (m *dirtyMarks) writeDirtyHeader(c *chunk, age uint64) error {
 	var head [2 * sectorSize]byte
-	header{mark: markDirty, mapped: c.mapped, chunk: c.id, volume: c.vol.id, size: c.lay.size}.encode((*[sectorSize]byte)(head[:]), headerMagic)
+	header{mark: markDirty, mapped: c.mapped, masked: c.masked, chunk: c.id, volume: c.vol.id, size: c.lay.size}.encode((*[sectorSize]byte)(head[:]), headerMagic)
 	encodeAge(head[ageOff:], c.id, age)
 	return c.writeHead(head[:])
 }
@@ -178,7 +178,7 @@ func (m *dirtyMarks) writeDirtyHeader(c *chunk, age uint64) error {
 // writeCleanHeader writes the header without the mark. Caller holds sync.
 func (m *dirtyMarks) writeCleanHeader(c *chunk, tableSum uint32) error {
 	var sector [sectorSize]byte
-	header{mark: markClean, mapped: c.mapped, chunk: c.id, volume: c.vol.id, size: c.lay.size, tableSum: tableSum}.encode(&sector, headerMagic)
+	header{mark: markClean, mapped: c.mapped, masked: c.masked, chunk: c.id, volume: c.vol.id, size: c.lay.size, tableSum: tableSum}.encode(&sector, headerMagic)
 	return c.writeHead(sector[:])
 }
 

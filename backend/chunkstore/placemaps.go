@@ -53,6 +53,14 @@ type heldMap struct {
 	open *places.File
 	// count and sum describe the map of a closed file. A map that is read with another sum is not the one that holds.
 	count, sum uint32
+	// holes counts the trimmed blocks in its places, as of when the chunk's table was last seen.
+	holes uint32
+}
+
+// isClosed says whether stored is the map that holds, of a closed file.
+func (h heldMap) isClosed(id backend.ChunkID, stored places.Map) bool {
+	h.holes = 0
+	return h == closedMap(id, stored)
 }
 
 func closedMap(id backend.ChunkID, m places.Map) heldMap {
@@ -79,7 +87,7 @@ func (s *Store) StartPlaces() error {
 	m.counting.Store(old)
 	m.tasks.Go(func() { m.countAll(ctx, ids) })
 	m.tasks.Go(func() { m.syncRemovals(ctx) })
-	m.tasks.Go(func() { m.trimmed.run(ctx, m.pool, s.recovery.syncer) })
+	m.tasks.Go(func() { m.trimmed.run(ctx, m.pool, s.marks) })
 	return nil
 }
 
@@ -110,10 +118,12 @@ func (m *placeMaps) count(id backend.ChunkID) error {
 		if _, held := m.held[id]; held {
 			return nil
 		}
-		stored, err := m.readClosed(id)
+		stored, holes, err := m.readClosed(id)
 		if stored != nil {
 			m.pool.HoldMap(stored)
-			m.held[id] = closedMap(id, stored)
+			h := closedMap(id, stored)
+			h.holes = holes
+			m.held[id] = h
 		}
 		if disk.NotExist(err) {
 			return nil
@@ -123,15 +133,16 @@ func (m *placeMaps) count(id backend.ChunkID) error {
 }
 
 // readClosed returns the map in the file of a chunk, nil if it has none. Of a damaged file it returns what is left.
-func (m *placeMaps) readClosed(id backend.ChunkID) (stored places.Map, err error) {
+// It counts the holes in the places only if the file is clean, since the table of a dirty one may be old.
+func (m *placeMaps) readClosed(id backend.ChunkID) (stored places.Map, holes uint32, err error) {
 	c := &chunk{id: id}
 	if c.file, err = m.dir.fs.Open(m.dir.pathOf(id)); err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	defer c.file.Close()
 	var head [pageSize]byte
 	if err := c.readHead(&head); err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	h, err := decodeHeader((*[sectorSize]byte)(head[:]), headerMagic)
 	if err == nil && h.mapped {
@@ -139,9 +150,50 @@ func (m *placeMaps) readClosed(id backend.ChunkID) (stored places.Map, err error
 		stored, err = c.readMap()
 	}
 	if isDamage(err) {
-		return c.salvageMap()
+		stored, err = c.salvageMap()
+	} else if stored != nil && h.mark == markClean {
+		if c.table = make(table, c.lay.tableBytes); c.readFile(c.table, tableOff) == nil {
+			holes = c.countHoles(func(off int64) bool { return stored[off/places.Size] != 0 })
+		}
 	}
-	return stored, err
+	return stored, holes, err
+}
+
+// countHoles counts the blocks in places that the table says are free. Caller holds mu.
+func (c *chunk) countHoles(inPlace func(off int64) bool) (holes uint32) {
+	for block := range c.lay.blocks {
+		if c.table.entry(block) == 0 && !c.unchecked.has(block) && inPlace(int64(block)*blockSize) {
+			holes++
+		}
+	}
+	return holes
+}
+
+// noteHoles brings heldMap.holes up to date, if the chunk has its table in memory. Caller holds the chunk's mu.
+func (m *placeMaps) noteHoles(c *chunk) {
+	if !c.mapped || c.file == nil || c.table == nil {
+		return
+	}
+	holes := c.countHoles(c.mappedFile().InPlace)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if h, held := m.held[c.id]; held {
+		h.holes = holes
+		m.held[c.id] = h
+	}
+}
+
+// noteTrim is called after a chunk was zeroed or trimmed. A file with masks gets the header that says so, because a
+// program that ignores masks would show trimmed data. Caller holds mu exclusively, and the state is dirty.
+func (m *placeMaps) noteTrim(c *chunk) {
+	m.trimmed.note(c)
+	if c.masked || !c.mapped || !c.mappedFile().Masked() {
+		return
+	}
+	var sector [sectorSize]byte
+	header{mark: markDirty, mapped: true, masked: true, chunk: c.id, volume: c.vol.id, size: c.lay.size}.encode(&sector, headerMagic)
+	// This program reads the masks whatever the header says, so after an error it is enough that the next trim tries again.
+	c.masked = c.writeHead(sector[:]) == nil
 }
 
 // salvageMap returns the places in all valid sectors of a map, whatever the size of the chunk. They are kept until
@@ -170,6 +222,14 @@ func (c *chunk) readMap() (places.Map, error) {
 	return places.DecodeMap(b, c.id, c.lay.size)
 }
 
+func (c *chunk) readMasks() (places.Masks, error) {
+	b := make([]byte, places.MaskBytes(c.lay.size))
+	if err := c.readFile(b, c.lay.mapOff()+places.MapBytes(c.lay.size)); err != nil {
+		return nil, err
+	}
+	return places.DecodeMasks(b, c.id, c.lay.size)
+}
+
 // wrap returns the file of a chunk, as yet without its map.
 func (m *placeMaps) wrap(c *chunk, home disk.File) disk.File {
 	return m.pool.Wrap(home, places.Layout{Chunk: c.id, MapOff: c.lay.mapOff(), DataOff: c.lay.dataOff, Size: c.lay.size})
@@ -186,13 +246,18 @@ func (m *placeMaps) load(c *chunk) error {
 	if err != nil {
 		return err
 	}
-	c.mappedFile().SetMap(stored)
+	masks, err := c.readMasks()
+	if err != nil {
+		return err
+	}
+	c.mappedFile().SetMap(stored, masks)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.held[c.id] != closedMap(c.id, stored) {
+	was := m.held[c.id]
+	if !was.isClosed(c.id, stored) {
 		m.pool.HoldMap(stored)
 	}
-	m.held[c.id] = heldMap{open: c.mappedFile()}
+	m.held[c.id] = heldMap{open: c.mappedFile(), holes: was.holes}
 	return nil
 }
 
@@ -222,8 +287,10 @@ func (m *placeMaps) closing(c *chunk) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if open := m.held[c.id].open; open != nil {
-		m.held[c.id] = closedMap(c.id, open.Map())
+	if was := m.held[c.id]; was.open != nil {
+		h := closedMap(c.id, was.open.Map())
+		h.holes = was.holes
+		m.held[c.id] = h
 	}
 }
 
@@ -236,12 +303,17 @@ func (m *placeMaps) lookup(id backend.ChunkID) (heldMap, bool) {
 }
 
 // bytes returns the space of the places of a chunk.
-func (m *placeMaps) bytes(id backend.ChunkID) int64 {
+func (m *placeMaps) bytes(x *index, id backend.ChunkID) int64 {
+	if c, _ := x.lookup(id); c != nil {
+		c.mu.RLock()
+		m.noteHoles(c)
+		c.mu.RUnlock()
+	}
 	h, _ := m.lookup(id)
 	if h.open != nil {
-		return int64(h.open.Map().Count()) * places.Size
+		h.count = uint32(h.open.Map().Count())
 	}
-	return int64(h.count) * places.Size
+	return max(int64(h.count)*places.Size-int64(h.holes)*blockSize, 0)
 }
 
 // remove removes the file of a chunk. If its map cannot be read, the places stay held until the next start. Caller
@@ -252,10 +324,10 @@ func (m *placeMaps) remove(c *chunk) error {
 		all = h.open.Held()
 	} else if held {
 		err := m.files.withFile(func() (err error) {
-			all, err = m.readClosed(c.id)
+			all, _, err = m.readClosed(c.id)
 			return err
 		})
-		if err != nil || closedMap(c.id, all) != h {
+		if err != nil || !h.isClosed(c.id, all) {
 			all = nil
 		}
 	}

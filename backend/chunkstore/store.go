@@ -239,7 +239,7 @@ func (s *Store) Usage(ctx context.Context, chunks []backend.ChunkRef) (int64, er
 			if err != nil && !disk.NotExist(err) {
 				return 0, disk.Error("size of "+ref.ID.String(), err)
 			}
-			total += n + s.maps.bytes(file.ID)
+			total += n + s.maps.bytes(s.index, file.ID)
 		}
 	}
 	return total, nil

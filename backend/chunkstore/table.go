@@ -143,6 +143,7 @@ func (t *tableCache) dropTable(c *chunk) {
 	if c.table == nil {
 		return
 	}
+	t.files.maps.noteHoles(c)
 	c.table = nil
 	t.loaded.remove(c)
 	t.bytes.Add(-c.lay.tableBytes)

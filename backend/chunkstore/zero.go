@@ -27,6 +27,7 @@ func (c *chunk) anyData(off, length int64) bool {
 // zero makes the range read as zeros. It frees whole blocks, or with keep writes zeros to them.
 // Blocks that are covered in part are merged. Caller holds mu exclusively, and the state is dirty.
 func (w *writer) zero(c *chunk, off, length int64, keep bool) error {
+	defer w.cache.files.maps.noteTrim(c)
 	end := off + length
 	if in := off % blockSize; in != 0 {
 		to := min(blockSize, in+length)
@@ -69,7 +70,7 @@ func (w *writer) zeroPart(c *chunk, block int, from, to int64, keep bool) error 
 		return w.freeBlocks(c, block, 1)
 	}
 	off := c.lay.dataOff + int64(block)*blockSize
-	if _, err := c.file.WriteAt(buf[from:to], off+from); err != nil {
+	if err := c.mappedFile().Zero(off+from, to-from); err != nil {
 		return w.adoptAfter(c, block, block, "zero", err)
 	}
 	c.setEntry(block, entryOf(buf[:], c.upper))
@@ -86,7 +87,7 @@ func (w *writer) freeBlocks(c *chunk, first, count int) error {
 			err := c.file.PunchHole(off, int64(blocks)*blockSize)
 			if errors.Is(err, errors.ErrUnsupported) || errors.Is(err, unix.ENOSPC) {
 				// On a full disk there may be no space for the metadata of another hole.
-				err = w.writeZeros(c, first, blocks)
+				err = w.zeroAtHome(c, first, blocks)
 				if err != nil {
 					return err
 				}
@@ -94,12 +95,26 @@ func (w *writer) freeBlocks(c *chunk, first, count int) error {
 				return w.adoptAfter(c, first, first+blocks-1, "free blocks of", err)
 			} else {
 				w.setFreed(c, first, blocks)
-				w.cache.files.maps.trimmed.note(c)
 			}
 		} else if c.upper {
 			w.setFreed(c, first, blocks)
 		}
 		first, count = first+blocks, count-blocks
+	}
+	return nil
+}
+
+// zeroAtHome ends a trim that has freed the blocks in places, but could not free those in the chunk's own file.
+func (w *writer) zeroAtHome(c *chunk, first, count int) error {
+	if !c.mapped {
+		return w.writeZeros(c, first, count)
+	}
+	for block := first; block < first+count; block++ {
+		if c.mappedFile().InPlace(int64(block) * blockSize) {
+			w.setFreed(c, block, 1)
+		} else if err := w.writeZeros(c, block, 1); err != nil {
+			return err
+		}
 	}
 	return nil
 }

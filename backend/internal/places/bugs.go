@@ -17,4 +17,6 @@ const (
 	ReleasedBeforeRecord
 	// MapBeforeHome writes a map before the data that was copied home is durable.
 	MapBeforeHome
+	// MasksBeforeMap writes the masks before the map that they belong to is durable.
+	MasksBeforeMap
 )

@@ -31,3 +31,11 @@ func TestPowerCutsFindEachBrokenRule(t *testing.T) {
 		})
 	}
 }
+
+func TestPowerCutsFindMasksThatAreWrittenBeforeTheirMap(t *testing.T) {
+	defer places.Plant(places.NoBug)
+	places.Plant(places.MasksBeforeMap)
+	if surviveWithMasks(t) == nil {
+		t.Error("not found")
+	}
+}

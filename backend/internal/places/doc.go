@@ -17,7 +17,8 @@
 //  1. A payload is durable before the record that names it is written. So a power cut tears no payload of a
 //     record, and a payload that does not match its checksums is damaged.
 //  2. Only the sole holder of a place changes it. So a place that the log names stays as it is, and a replay can
-//     adopt it again. To change such a place, a chunk first copies it home, into its own file.
+//     adopt it again. To write to such a place, a chunk first copies it home, into its own file. To trim a part of
+//     it, the chunk masks that part (Masks).
 //  3. A holder releases a place only when no crash can bring its reference back: the log when the deletion of the
 //     entry is durable, a chunk when its new map or the removal of its file is durable. So nothing on the disk
 //     points to the data of somebody else.
@@ -26,5 +27,5 @@
 //
 // A free place that still has disk blocks is a spare. Payloads go to spares first, because overwriting them changes
 // no metadata of the file system. The pool gives the blocks back beyond Options.Spare, and all of them when it is
-// idle or the disk is full. A place that is held is never sparse: a partial trim copies it home.
+// idle or the disk is full. A partial trim punches a hole into its place, as soon as the chunk is the sole holder.
 package places

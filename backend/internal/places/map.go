@@ -66,6 +66,10 @@ func (m Map) Encode(id backend.ChunkID) []byte {
 	return b
 }
 
+func wordAt(b []byte, i int) uint32 {
+	return le.Uint32(b[i/placesPerSector*sectorBytes+i%placesPerSector*4:])
+}
+
 // DecodeMap decodes what Encode has returned. It returns backend.ErrChecksum for anything else.
 func DecodeMap(b []byte, id backend.ChunkID, chunkSize int64) (Map, error) {
 	if !backend.ValidChunkSize(chunkSize) || int64(len(b)) != MapBytes(chunkSize) {
@@ -73,7 +77,7 @@ func DecodeMap(b []byte, id backend.ChunkID, chunkSize int64) (Map, error) {
 	}
 	m := make(Map, chunkSize/Size)
 	for i := range m {
-		m[i] = Place(le.Uint32(b[i/placesPerSector*sectorBytes+i%placesPerSector*4:]))
+		m[i] = Place(wordAt(b, i))
 	}
 	if !bytes.Equal(m.Encode(id), b) || slices.ContainsFunc(m, func(p Place) bool { return p != 0 && p.file() == 0 }) {
 		return nil, fmt.Errorf("%w: the map of %v is damaged", backend.ErrChecksum, id)

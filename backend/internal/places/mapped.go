@@ -1,9 +1,12 @@
 package places
 
 import (
+	"errors"
 	"iter"
+	"maps"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
@@ -39,6 +42,11 @@ type mapping struct {
 	retired Map
 	// hidden says of each 64 KiB that was adopted whether home may still have data for it.
 	hidden []bool
+	// masks belong to the places of now. They change only in a change of the file, so reads need no lock.
+	masks Masks
+	// storedMasks are those on the disk, and roomForMasks says that they have their disk space.
+	storedMasks  Masks
+	roomForMasks bool
 
 	// dirtyMu guards dirty, which has for each file of places the count of changes that covers those of this chunk.
 	dirtyMu sync.Mutex
@@ -48,27 +56,30 @@ type mapping struct {
 // Wrap returns a File without a map.
 func (p *Pool) Wrap(home disk.File, lay Layout) *File { return &File{File: home, pool: p, lay: lay} }
 
-// SetMap gives the file the map that is on its disk. The caller holds the places for it.
-func (f *File) SetMap(stored Map) {
+// SetMap gives the file the map and the masks that are on its disk. The caller holds the places for it.
+func (f *File) SetMap(stored Map, masks Masks) {
 	m := &mapping{now: make([]atomic.Uint32, len(stored)), hidden: make([]bool, len(stored)), dirty: map[*file]uint64{}}
 	for i, p := range stored {
 		m.now[i].Store(uint32(p))
 	}
+	m.masks, m.storedMasks, m.roomForMasks = Masks{}, masks, len(masks) > 0
+	maps.Copy(m.masks, masks)
+	// A power cut may have come between a map and its masks.
+	maps.DeleteFunc(m.masks, func(i int64, _ mask) bool { return stored[i] == 0 })
 	f.mapping.Store(m)
 }
 
-// BeginMap gives the file an empty map, and the disk space for it. What the file has now will be durable before the
+// BeginMap gives the file an empty map, and the disk space for it and for masks. What the file has now will be durable before the
 // map names a place.
 func (f *File) BeginMap() error {
-	empty := make(Map, f.lay.Size/Size)
-	if _, err := f.File.WriteAt(empty.Encode(f.lay.Chunk), f.lay.MapOff); err != nil {
+	if _, err := f.File.WriteAt(zeros[:MapBytes(f.lay.Size)+MaskBytes(f.lay.Size)], f.lay.MapOff); err != nil {
 		return err
 	}
-	f.SetMap(empty)
+	f.SetMap(make(Map, f.lay.Size/Size), nil)
 	m := f.mapping.Load()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.homeFirst = true
+	m.homeFirst, m.roomForMasks = true, true
 	return nil
 }
 
@@ -84,6 +95,9 @@ func (m *mapping) present() Map {
 
 // Map returns the present map. The file must have one.
 func (f *File) Map() Map { return f.mapping.Load().present() }
+
+// InPlace says whether the data at off of the chunk is in a place. The file must have a map.
+func (f *File) InPlace(off int64) bool { return f.mapping.Load().at(off/Size) != 0 }
 
 // Held returns all places that the file holds, for the caller to release when the removal of the file is durable.
 func (f *File) Held() Map {
@@ -122,6 +136,7 @@ func (f *File) set(m *mapping, i int64, to Place) {
 	} else if was != 0 {
 		m.retired = append(m.retired, was)
 	}
+	delete(m.masks, i)
 	m.changed = true
 	m.homeFirst = m.homeFirst || to == 0 && !Planted(MapBeforeHome)
 }
@@ -177,6 +192,7 @@ func (f *File) ReadAt(b []byte, off int64) (n int, err error) {
 			return int(p.from), err
 		}
 	}
+	f.applyMasks(m, b, off)
 	return len(b), nil
 }
 
@@ -198,6 +214,7 @@ func (f *File) TryReadAt(b []byte, off int64) (n int, err error) {
 			return 0, err
 		}
 	}
+	f.applyMasks(m, b, off)
 	return len(b), nil
 }
 
@@ -217,7 +234,7 @@ func (f *File) mayChange(p Place) bool {
 	return f.pool.space.soleHolder(p) || Planted(NamedPlaceChanged)
 }
 
-// WriteWouldWait says whether a write of the range would have to read the disk, or to open a file.
+// WriteWouldWait says whether a write of the range would have to read the disk, to open a file, or to free blocks.
 func (f *File) WriteWouldWait(off, length int64) bool {
 	m := f.mapping.Load()
 	if m == nil {
@@ -228,7 +245,7 @@ func (f *File) WriteWouldWait(off, length int64) bool {
 		if err != nil {
 			return true
 		}
-		if in.done(); !f.mayChange(m.at(i)) {
+		if in.done(); !f.mayChange(m.at(i)) || m.masks[i] != (mask{}) {
 			return true
 		}
 	}
@@ -243,12 +260,13 @@ func (f *File) WriteAt(b []byte, off int64) (n int, err error) {
 	}
 	for i := range f.placed(m, off, int64(len(b))) {
 		if f.mayChange(m.at(i)) {
-			continue
+			err = f.unmask(m, i)
+		} else {
+			err = f.moveHome(m, i, b, off)
 		}
-		if err := f.moveHome(m, i, b, off); err != nil {
+		if err != nil {
 			return 0, err
 		}
-		f.pool.copied.Add(1)
 	}
 	for p := range f.pieces(m, off, int64(len(b))) {
 		if p.place == 0 {
@@ -273,11 +291,16 @@ func (f *File) writeInPlace(m *mapping, p piece, b []byte) (int, error) {
 	}
 	defer to.done()
 	n, err := to.WriteAt(b, p.place.offset()+p.off)
-	changes := to.changes.Add(uint64(len(b)+BlockSize-1) / BlockSize)
+	m.noteChanges(to, uint64(len(b)+BlockSize-1)/BlockSize)
+	return n, err
+}
+
+// noteChanges has the next SyncData sync a file of places, in which so many blocks were changed.
+func (m *mapping) noteChanges(in *file, blocks uint64) {
+	changes := in.changes.Add(blocks)
 	m.dirtyMu.Lock()
 	defer m.dirtyMu.Unlock()
-	m.dirty[to] = changes
-	return n, err
+	m.dirty[in] = changes
 }
 
 var placeBufs = sync.Pool{New: func() any { return new([Size]byte) }}
@@ -288,49 +311,85 @@ func (f *File) moveHome(m *mapping, i int64, b []byte, off int64) error {
 	buf := placeBufs.Get().(*[Size]byte)
 	defer placeBufs.Put(buf)
 	home := f.lay.DataOff + i*Size
-	from, to := max(off-home, 0), min(off+int64(len(b))-home, Size)
-	copy(buf[from:to], b[home+from-off:])
+	from, to := f.partOf(i, off, int64(len(b)))
 	if err := f.pool.files.read(m.at(i), buf[:from], 0); err != nil {
 		return err
 	}
 	if err := f.pool.files.read(m.at(i), buf[to:], to); err != nil {
 		return err
 	}
+	m.masks[i].apply(buf[:], 0)
+	copy(buf[from:to], b[home+from-off:])
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.hidden[i] = true // if the write fails half-way
 	if _, err := f.File.WriteAt(buf[:], home); err != nil {
 		return err
 	}
+	for first, end := range m.masks[i].ranges() {
+		for block := (first + BlockSize - 1) / BlockSize * BlockSize; block+BlockSize <= end; block += BlockSize {
+			if block+BlockSize <= from || block >= to {
+				_ = f.File.PunchHole(home+block, BlockSize) // a failure only wastes space
+			}
+		}
+	}
 	f.set(m, i, 0)
+	f.pool.copied.Add(1)
 	return nil
 }
 
 var zeros [Size]byte
 
-// PunchHole implements disk.File.
+// PunchHole implements disk.File. It copies no data, so it needs no space.
 func (f *File) PunchHole(off, length int64) error {
 	m := f.mapping.Load()
 	if m == nil {
 		return f.File.PunchHole(off, length)
 	}
+	if err := f.File.PunchHole(off, length); err != nil && !cannotPunch(err) {
+		return err
+	} else if err != nil {
+		return f.punchPlacesOnly(m, off, length, err)
+	}
 	for i := range f.placed(m, off, length) {
-		home := f.lay.DataOff + i*Size
-		if from, to := max(off, home), min(off+length, home+Size); to-from < Size {
-			if err := f.moveHome(m, i, zeros[:to-from], from); err != nil {
-				return err
-			}
+		from, to := f.partOf(i, off, length)
+		if to-from == Size {
+			m.mu.Lock()
+			f.set(m, i, 0)
+			m.mu.Unlock()
+		} else if err := f.trimPart(m, i, from, to); err != nil {
+			return err
 		}
 	}
-	if err := f.File.PunchHole(off, length); err != nil {
-		return err
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
+	return nil
+}
+
+// punchPlacesOnly is PunchHole if home can get no hole, for the given reason. Home may have older data, so the chunk
+// keeps all its places. It returns the reason if a part of the range is at home.
+func (f *File) punchPlacesOnly(m *mapping, off, length int64, reason error) error {
 	for i := range f.placed(m, off, length) {
-		f.set(m, i, 0)
+		from, to := f.partOf(i, off, length)
+		if err := f.trimPart(m, i, from, to); err != nil {
+			return err
+		}
+	}
+	for p := range f.pieces(m, off, length) {
+		if p.place == 0 {
+			return reason
+		}
 	}
 	return nil
+}
+
+// partOf returns which bytes of the i-th 64 KiB of the data a range of the file covers.
+func (f *File) partOf(i, off, length int64) (from, to int64) {
+	home := f.lay.DataOff + i*Size
+	return max(off-home, 0), min(off+length-home, Size)
+}
+
+// cannotPunch says that the file system has no holes, or no space for the metadata of another one.
+func cannotPunch(err error) bool {
+	return errors.Is(err, errors.ErrUnsupported) || errors.Is(err, syscall.ENOSPC)
 }
 
 // DropCache implements filesys.DropCache. The pool has dropped the cache of its files when it opened them.

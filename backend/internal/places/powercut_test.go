@@ -182,7 +182,9 @@ func (h *history) randomChange() []byte {
 		return entryOf(backend.OpTrim, chunk, 0, chunkBytes, nil)
 	case n == 1:
 		return entryOf(backend.OpTrim, chunk, off, length, nil)
-	case n < 6:
+	case n == 2 || n == 3:
+		return entryOf(backend.OpTrim, chunk, off, min(length, 20<<10), nil)
+	case n < 7:
 		length = min(length, 4096)
 	}
 	return entryOf(backend.OpWrite, chunk, off, length, h.rnd)

@@ -2,18 +2,21 @@ package places
 
 import "maps"
 
-// SyncData implements disk.File. The order is: the changes in places, the data that was copied home, and then the
-// map. Only then are the former places released, and the data punched that places hide. After an error, the former
-// places stay held.
+// SyncData implements disk.File. The order is: the changes in places, the data that was copied home, the map, and
+// then the masks. Only then are the former places released, and the data punched that places hide. After an error, the
+// former places stay held.
 func (f *File) SyncData() error {
 	m := f.mapping.Load()
 	if m == nil {
 		return f.File.SyncData()
 	}
-	next, retired, homeFirst := m.capture()
+	next, retired, masks, homeFirst := m.capture()
 	err := f.syncPlaces(m)
 	if err == nil && next != nil {
 		err = f.writeMap(next, homeFirst)
+	}
+	if err == nil && masks != nil {
+		err = f.writeMasks(masks, next != nil)
 	}
 	if err == nil {
 		err = f.File.SyncData()
@@ -25,6 +28,9 @@ func (f *File) SyncData() error {
 		m.changed, m.homeFirst = m.changed || next != nil, m.homeFirst || homeFirst
 		return err
 	}
+	if masks != nil {
+		m.storedMasks = masks
+	}
 	if next != nil {
 		f.pool.ReleaseMap(retired)
 		f.punchHidden(m, next)
@@ -32,16 +38,20 @@ func (f *File) SyncData() error {
 	return nil
 }
 
-// capture returns the map to write, nil if it has not changed, and the places that it no longer names.
-func (m *mapping) capture() (next, retired Map, homeFirst bool) {
+// capture returns the map and the masks to write, nil for what has not changed, and the places that the map no longer
+// names.
+func (m *mapping) capture() (next, retired Map, masks Masks, homeFirst bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.changed {
 		next = m.present()
 	}
+	if !maps.Equal(m.masks, m.storedMasks) {
+		masks = maps.Clone(m.masks)
+	}
 	retired, homeFirst = m.retired, m.homeFirst
 	m.retired, m.changed, m.homeFirst = nil, false, false
-	return next, retired, homeFirst
+	return next, retired, masks, homeFirst
 }
 
 // syncPlaces makes the changes that the chunk has made in places durable.
@@ -67,6 +77,18 @@ func (f *File) writeMap(next Map, homeFirst bool) error {
 		}
 	}
 	_, err := f.File.WriteAt(next.Encode(f.lay.Chunk), f.lay.MapOff)
+	return err
+}
+
+// writeMasks first makes a new map durable. Otherwise a power cut could leave a former place without its mask, and
+// trimmed data would be back. An old mask over a new place is harmless: it shows the zeros that were there before.
+func (f *File) writeMasks(masks Masks, newMap bool) error {
+	if newMap && !Planted(MasksBeforeMap) {
+		if err := f.File.SyncData(); err != nil {
+			return err
+		}
+	}
+	_, err := f.File.WriteAt(masks.encode(f.lay.Chunk, f.lay.Size), f.masksOff())
 	return err
 }
 
