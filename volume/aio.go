@@ -262,10 +262,11 @@ func (v *common) placeOp(r *Request, segment *backend.Segment, p place) backend.
 		Len:   p.Len,
 	}
 	// Restored metadata may not know of a flatten. Then only the layers keep the source from hiding later writes.
-	if v.replicated() && (v.hasSource && r.Op.Changes() || v.cloned && r.Op == backend.OpWrite) {
+	// So every change of a flattened clone that may create a chunk has the flag.
+	if v.replicated() && (v.hasSource && r.Op.Changes() || v.cloned && r.needsSpace()) {
 		op.Flags |= backend.FlagClone
 	}
-	if r.Data != nil {
+	if r.Op == backend.OpRead || r.Op == backend.OpWrite {
 		op.Data = r.Data[p.Off-r.Off:][:p.Len]
 	}
 	return op

@@ -209,3 +209,30 @@ func TestReadsAreRightWhileLayersComeAndGo(t *testing.T) {
 		g.mergeNow()
 	}
 }
+
+// A gateway of release 3 zeroes a flattened clone without FlagClone, but writes to it with the flag.
+func TestFlattenedCloneTakesPartOfABlockInAChunkOutsideItsLayers(t *testing.T) {
+	for name, meanwhile := range map[string]func(*rig){
+		"without snapshots": func(*rig) {},
+		"with a snapshot":   func(g *rig) { g.cut(2) },
+		"after a snapshot":  func(g *rig) { g.cut(2); g.must(g.step(backend.StepKeep, 2, backend.CloneBase)) },
+	} {
+		t.Run(name, virtual.Test(func(t *testing.T) {
+			g := newRig(t, 3, nil)
+			c, want := g.client(1), make([]byte, 4*BlockBytes)
+			zero := c.change(backend.OpZero, 1, 0, nil, int64(len(want)))
+			zero.Flags = backend.FlagNoHole
+			g.must(c.do(zero))
+			meanwhile(g)
+			for i, part := range [][2]int{{512, 512}, {BlockBytes, BlockBytes}, {1024, 100}} { // the second stores the base
+				data := pattern(byte(i+1), part[1])
+				write := c.change(backend.OpWrite, 1, int64(part[0]), data, int64(len(data)))
+				write.Flags = backend.FlagClone
+				g.must(c.once(g.leader(), write))
+				copy(want[part[0]:], data)
+				c.want(1, 0, want)
+			}
+			g.wantSameChunks()
+		}))
+	}
+}

@@ -7,6 +7,12 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
+)
+
+var (
+	changeBelowBase  = rare.Mark("write: part of a block in a chunk that a flattened clone has outside its layers")
+	moveBeforeChange = rare.Mark("write: part of a block waits for a move between layers")
 )
 
 // writer checks the leader's changes and hands them to the proposer.
@@ -39,7 +45,17 @@ func (w *writer) submitChange(op *backend.Op) {
 		finish(op, fmt.Errorf("%w: %v takes no changes until space is freed on its chunkservers", backend.ErrNoSpace, w.opts.ID))
 		return
 	}
+	if w.state.WaitsForBase(op) {
+		if rare.ForgetCloneBase.Planted() {
+			finish(op, state.ErrOvertaken)
+			return
+		}
+		// Only a flattened clone has a chunk outside its layers, so the change need not hide a source.
+		changeBelowBase.Reached()
+		op.Flags &^= backend.FlagClone
+	}
 	if len(w.state.Lacking(op)) > 0 {
+		moveBeforeChange.Reached()
 		w.submitLater(op)
 		return
 	}

@@ -18,7 +18,8 @@ type Bug int32
 const (
 	// NoBug is the product as it is.
 	NoBug Bug = iota
-	// ForgetCloneBase makes a leader overlook the base of a clone when it completes a partly written block.
+	// ForgetCloneBase makes a leader refuse a write to part of a block, in a chunk that a flattened clone has outside
+	// its layers. Only a gateway of release 2 or 3 creates such a chunk: it zeroes without backend.FlagClone.
 	ForgetCloneBase
 	// CatchUpNeedsEveryFile makes a catch-up fail if its source cannot export one of the chunk files.
 	CatchUpNeedsEveryFile

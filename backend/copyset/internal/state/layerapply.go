@@ -33,6 +33,17 @@ func (m *Machine) IsChunkOf(op *backend.Op) bool {
 	return exists && info.Volume == op.Volume && info.size == op.Chunk.Size
 }
 
+// versionsFor returns the versions under which a change is made, and whether it goes to a layer. first says that it
+// is the first change of a clone here: the versions then have the clone's base, which is stored only if the
+// change is made.
+func (m *Machine) versionsFor(op *backend.Op) (v Versions, layered, first bool) {
+	v, layered = m.Layers.VersionsOf(op.Volume)
+	if op.Flags.Has(backend.FlagClone) && !v.Has(backend.CloneBase) {
+		return v.withCloneBase(), true, true
+	}
+	return v, layered, false
+}
+
 // checkLayered refuses a change that cannot be made in a layer. It comes before the session notes the
 // change, so that it can be sent again.
 func (m *Machine) checkLayered(v Versions, op *backend.Op) error {
@@ -146,14 +157,23 @@ func (m *Machine) unstack(w *Writes, volume backend.VolumeID, id backend.ChunkID
 	return files, w.run()
 }
 
-// Lacking returns the blocks that have to be moved before a change can be made.
+// Lacking returns the blocks that have to be moved before a change can be made. It judges by the same versions as
+// Admit, so a change that lacks nothing is refused only if the state changes meanwhile.
 func (m *Machine) Lacking(op *backend.Op) []int {
-	v, some := m.Layers.VersionsOf(op.Volume)
-	if !some || op.Chunk.ID > backend.MaxLayeredChunk || !m.IsChunkOf(op) {
+	v, layered, _ := m.versionsFor(op)
+	if !layered || op.Chunk.ID > backend.MaxLayeredChunk || !m.IsChunkOf(op) {
 		return nil
 	}
 	s := m.Layers.Shown(op.Chunk.ID)
 	return s.lacking(s.spanOf(v, Present), op)
+}
+
+// WaitsForBase says whether a change of a clone needs a move into a layer above the clone's base, although the
+// base is not stored yet. No move can do that. It happens where a gateway of release 2 or 3 has created a chunk of
+// a flattened clone without backend.FlagClone.
+func (m *Machine) WaitsForBase(op *backend.Op) bool {
+	_, _, first := m.versionsFor(op)
+	return first && len(m.Lacking(op)) > 0
 }
 
 // WithLayers adds the layers of chunks.

@@ -90,12 +90,8 @@ func (m *Machine) Publish(w *Writes) {
 // Admit decides whether op is applied, and if so adds it to w. op is in w's next
 // slot but one.
 func (m *Machine) Admit(w *Writes, op *backend.Op) error {
-	versions, layered := m.Layers.VersionsOf(op.Volume)
+	versions, layered, first := m.versionsFor(op)
 	ofClone := op.Flags.Has(backend.FlagClone)
-	first := ofClone && !versions.Has(backend.CloneBase)
-	if first {
-		versions, layered = versions.withCloneBase(), true
-	}
 	if layered {
 		if err := m.checkLayered(versions, op); err != nil {
 			return err
