@@ -192,7 +192,7 @@ func (c *control) GetHistory(ctx context.Context, req *pb.GetHistoryRequest) (*p
 	} else {
 		h, err = r.History()
 	}
-	reply := &pb.GetHistoryReply{Last: h.Last}
+	reply := &pb.GetHistoryReply{Last: h.Last, Snapshot: h.Snapshot}
 	for _, e := range h.Terms {
 		reply.Terms = append(reply.Terms, &pb.LogEntry{Index: e.Index, Term: e.Term})
 	}

@@ -139,7 +139,7 @@ func (p *peers) history(ctx context.Context, server backend.ServerID, req *pb.Ge
 	if err != nil {
 		return copyset.History{}, pb.FromStatus(server.String(), err)
 	}
-	h := copyset.History{Last: reply.GetLast()}
+	h := copyset.History{Last: reply.GetLast(), Snapshot: reply.GetSnapshot()}
 	for _, e := range reply.GetTerms() {
 		h.Terms = append(h.Terms, copyset.Entry{Index: e.GetIndex(), Term: e.GetTerm()})
 	}

@@ -7,28 +7,13 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
-	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
 // A raft snapshot also says which chunk files there were, and how old, so that a file that is
-// missing or an old copy is noticed (chunkstore.Expect). That is true of this replica only. So it is
-// in the snapshot's file, but not in the state that others get. It follows the sum; integers are
-// little endian:
-//
-//	 0  magic    8 bytes "CurveAgs"
-//	 8  version  u32  1
-//	12  bytes    u32  of the list
-//	16  list: the number of chunks, then for each the difference to the id before, and the age of
-//	    its file; all uvarints
-//	..  sum      u32  crc32c of all before
-//
-// Release 1 ignores it, and writes none.
-const (
-	agesMagic      = "CurveAgs"
-	agesVersion    = 1
-	agesHeaderSize = 16
-	maxAgesBytes   = state.MaxChunks * 16
-)
+// missing or an old copy is noticed (chunkstore.Expect). That is true of this replica only, so it is a section
+// of the snapshot's file (snaplocal.go). Its body is the number of chunks, then for each the difference to the id
+// before, and the age of its file; all are uvarints. Release 1 writes none.
 
 type chunkAge struct {
 	id  backend.ChunkID
@@ -54,30 +39,13 @@ func (c *core) encodeAges(chunks *state.Chunks) *state.Encoder {
 	return to
 }
 
-func writeAges(to io.Writer, list *state.Encoder) error {
-	header := make([]byte, agesHeaderSize)
-	copy(header, agesMagic)
-	byteOrder.PutUint32(header[8:], agesVersion)
-	byteOrder.PutUint32(header[12:], uint32(list.Len()))
-	return writeSummed(to, header, list)
-}
-
 // readAges reads the ages that follow a raft snapshot, which ends at off. There may be none.
 func readAges(from io.ReaderAt, off int64) ([]chunkAge, error) {
-	header := make([]byte, agesHeaderSize)
-	if n, err := from.ReadAt(header, off); n == 0 && err == io.EOF {
-		return nil, nil
-	} else if n < len(header) {
-		return nil, badSnapshot("the ages of the chunks are cut short (%v)", err)
-	}
-	size := int64(byteOrder.Uint32(header[12:]))
-	if string(header[:8]) != agesMagic || byteOrder.Uint32(header[8:]) != agesVersion || size > maxAgesBytes {
-		return nil, badSnapshot("ages of the chunks begin with %x", header)
-	}
-	if err := checkSummed(from, off, agesHeaderSize+size, "the ages of the chunks"); err != nil {
+	body, _, err := agesSection.read(from, off)
+	if body == nil {
 		return nil, err
 	}
-	d := state.NewDecoder(io.NewSectionReader(from, off+agesHeaderSize, size))
+	d := state.NewDecoder(body)
 	var ages []chunkAge
 	id := uint64(0)
 	for range d.Count("ages", state.MaxChunks) {
@@ -91,25 +59,12 @@ func readAges(from io.ReaderAt, off int64) ([]chunkAge, error) {
 }
 
 // ages returns the ages that the newest snapshot has.
-func (s *snapshots) ages() ([]chunkAge, error) {
-	m := s.newest()
-	if m == nil {
-		return nil, nil
-	}
-	f, err := s.fs.Open(s.dir + "/" + m.ID)
-	if err != nil {
-		return nil, disk.Error("open "+m.ID, err)
-	}
-	defer f.Close()
-	header := make([]byte, snapshotHeaderSize)
-	if err := readFull(f, header, 0); err != nil {
-		return nil, err
-	}
-	conf, data, err := snapshotSizes(header)
-	if err != nil {
-		return nil, err
-	}
-	return readAges(f, snapshotHeaderSize+conf+data+4)
+func (s *snapshots) ages() (ages []chunkAge, err error) {
+	err = s.readSections(func(from io.ReaderAt, off int64) (err error) {
+		ages, err = readAges(from, off)
+		return err
+	})
+	return ages, err
 }
 
 // replay is what a replica knows of the entries that it applies again after it was opened.
@@ -122,9 +77,14 @@ type replay struct {
 	missing []backend.ChunkID
 	// deleted are the chunks that the entries delete, once somebody has asked. Such a chunk may have
 	// no file, or a new one that a power cut has emptied: until its deletion is applied again, that
-	// is no damage. Guarded by applyMu.
+	// is no damage. Guarded by mu.
 	deleted map[backend.ChunkID]struct{}
+	mu      latch.Mutex
 }
+
+// end returns the entry up to which the chunk files may be ahead of what is applied, because of the restart. A new
+// leader may have cut the log short since.
+func (r *replay) end() uint64 { return min(r.last, r.node.LastIndex()) }
 
 // expectChunks tells the store which files there must be.
 func (r *replay) expectChunks() error {
@@ -148,12 +108,13 @@ func (r *replay) expectChunks() error {
 	return nil
 }
 
-// deletedAgain says whether an entry that is still to be applied again deletes the chunk. Caller
-// holds applyMu.
+// deletedAgain says whether an entry that is still to be applied again deletes the chunk.
 func (r *replay) deletedAgain(id backend.ChunkID) bool {
 	if r.applied.Load() >= r.last {
 		return false
 	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if r.deleted == nil {
 		r.deleted = make(map[backend.ChunkID]struct{})
 		stepped := make(map[backend.VolumeID]bool)

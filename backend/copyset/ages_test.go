@@ -148,7 +148,7 @@ func TestDamagedAgesAreNoticed(t *testing.T) {
 		list.Uvarint(v)
 	}
 	b := bytes.NewBufferString("snapshot")
-	if err := writeAges(b, list); err != nil {
+	if err := agesSection.write(b, list); err != nil {
 		t.Fatal(err)
 	}
 	good := b.Bytes()
@@ -182,7 +182,7 @@ func FuzzReadAges(f *testing.F) {
 		if _, err := list.Write(raw); err != nil {
 			t.Fatal(err)
 		}
-		if err := writeAges(b, list); err != nil {
+		if err := agesSection.write(b, list); err != nil {
 			t.Fatal(err)
 		}
 		ages, err := readAges(bytes.NewReader(b.Bytes()), 0)

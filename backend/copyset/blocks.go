@@ -6,11 +6,22 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
+)
+
+var (
+	exportOfDeleted    = rare.Mark("export: the file is gone, and the log deletes it again")
+	exportOfUnreadable = rare.Mark("export: the file is unreadable, and its blocks are sent as lost")
 )
 
 // Export sends the blocks of a chunk to another replica.
 func (r *Replica) Export(ctx context.Context, req ExportRequest, emit func(Block) error) (ExportInfo, error) {
+	if req.Count > 0 && len(req.Have) > 0 {
+		// The caller judges its blocks by these. Before the replay ends, they may be newer than the answer says.
+		req.MinApplied = max(req.MinApplied, r.replay.end())
+	}
 	installing := r.installing.Load() // do not wait for that: it may wait for the one who asks
 	if !installing {
 		if err := r.awaitApplied(ctx, req.MinApplied); err != nil {
@@ -34,23 +45,50 @@ func (r *Replica) Export(ctx context.Context, req ExportRequest, emit func(Block
 	if count == 0 {
 		count = int(req.Chunk.Size/BlockBytes) - req.First
 	}
-	// Before the blocks are read: one that is mended in between must not pass for verified.
-	unverified, err := r.store.Unverified(ctx, req.Chunk, req.Volume, req.First, count)
-	if err == nil && len(unverified) > 0 && req.Count == 0 {
-		// A replica is being made, and may take the place of one that knows better.
-		if _, err := r.verifier.confirm(ctx, wholeChunk(req.Chunk, req.Volume), askEnough); err != nil {
-			return ExportInfo{}, err
-		}
-		unverified, err = r.store.Unverified(ctx, req.Chunk, req.Volume, req.First, count)
-	}
-	if err != nil {
-		return ExportInfo{}, asTaken(err)
-	}
-	exists, err := r.sendBlocks(ctx, req, count, emit)
+	info, err := r.exportFile(ctx, req, count, emit)
 	if r.gate.rewrites.Load() != rewrites { // the chunk may have looked empty, or deleted
 		return ExportInfo{}, fmt.Errorf("%w: %v has begun a repair while it sent %v", backend.ErrBusy, r.opts.Self, req.Chunk.ID)
 	}
-	return ExportInfo{Exists: exists, Applied: r.upTo(), Unverified: unverified}, asTaken(err)
+	info.Applied = r.upTo()
+	return info, asTaken(err)
+}
+
+// exportFile emits the chosen blocks among count of a chunk that exists according to the log.
+func (r *Replica) exportFile(ctx context.Context, req ExportRequest, count int, emit func(Block) error) (info ExportInfo, err error) {
+	// Before the blocks are read: one that is mended in between must not pass for verified.
+	info.Unverified, err = r.store.Unverified(ctx, req.Chunk, req.Volume, req.First, count)
+	if err == nil && len(info.Unverified) > 0 && req.Count == 0 && req.Only == nil && r.verifier.ready() {
+		// A replica is being made, and may take the place of one that knows better. What cannot be confirmed now
+		// is sent as unverified.
+		_, _ = r.verifier.confirm(ctx, wholeChunk(req.Chunk, req.Volume), askEnough)
+		info.Unverified, err = r.store.Unverified(ctx, req.Chunk, req.Volume, req.First, count)
+	}
+	switch {
+	case err == nil:
+		info.Exists, err = r.sendBlocks(ctx, req, count, emit)
+	case rare.CatchUpNeedsEveryFile.Planted():
+	case errors.Is(err, backend.ErrChecksum) && r.replay.deletedAgain(req.Chunk.ID):
+		// The files are ahead of the raft snapshot, and a leader cannot replay its log before a follower has caught up.
+		exportOfDeleted.Reached()
+		return ExportInfo{}, nil
+	case repairable(err) && req.Lost:
+		exportOfUnreadable.Reached()
+		return ExportInfo{Exists: true}, sendLost(req, count, emit)
+	}
+	return info, err
+}
+
+// sendLost emits chunkstore.LostBlock for the chosen blocks among count.
+func sendLost(req ExportRequest, count int, emit func(Block) error) error {
+	for block := req.First; block < req.First+count; block++ {
+		if req.Only != nil && !req.Only.has(block) {
+			continue
+		}
+		if err := emit(Block{Index: block, Data: chunkstore.LostBlock}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // sendBlocks emits the chosen blocks among count, and reports whether the chunk has a file.

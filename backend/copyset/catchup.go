@@ -7,19 +7,28 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
 // maxMissedHeartbeats is how many heartbeats may be missing before an installation is cancelled.
 // Raft waits for the installation, and must be able to elect another leader. Blocks that were
 // pulled stay for the next try.
 const maxMissedHeartbeats = 4
+
+// pullTimeout is how long a peer may send nothing during a catch-up. It doubles, up to maxPullTimeout, with each
+// installation that fails for this reason, because a slow disk may need longer to compare a chunk.
+const (
+	pullTimeout    = 10 * time.Second
+	maxPullTimeout = 5 * time.Minute
+)
+
+var installInterrupted = rare.Mark("catch-up: an installation is interrupted")
 
 // incoming is a raft snapshot whose chunks are pulled. It does not change.
 type incoming struct {
@@ -35,11 +44,13 @@ type installer struct {
 	space   *reclaimer
 	// pulled counts the blocks that it has copied.
 	pulled atomic.Int64
+	// timeout is the present pullTimeout. applyMu guards it.
+	timeout time.Duration
 }
 
 // install is FSM.Restore. It brings the chunks to the state of the leader's raft snapshot, and
-// then makes that snapshot the newest one. Caller holds applyMu.
-func (n *installer) install(from io.Reader) error {
+// then makes that snapshot the newest one. Before it pulls blocks, it calls applyOwnLog. Caller holds applyMu.
+func (n *installer) install(from io.Reader, applyOwnLog func(ctx context.Context, leader History, upTo uint64)) error {
 	st, err := state.Decode(from)
 	if err != nil {
 		return err
@@ -65,14 +76,20 @@ func (n *installer) install(from io.Reader) error {
 	}
 	n.installing.Store(true)
 	defer n.installing.Store(false)
-	n.changes.forget()
-	defer n.changes.forget() // a request may have been under way
 	ctx, cancel := context.WithCancel(n.ctx)
 	defer cancel()
 	n.spawn(func() { n.watchLeader(ctx, cancel) })
 	began, pulled := time.Now(), n.pulled.Load()
 	n.slog.Info("catching up from a raft snapshot", "chunks", len(st.Chunks.Ids()), "applied", n.applied.Load(), "snapshot", st.Applied)
+	applyOwnLog(ctx, leader, st.Applied)
+	if err := cmp.Or(n.failure(), ctx.Err()); err != nil {
+		return fmt.Errorf("catch up: %w", err)
+	}
 	if err := n.pull(ctx, st); err != nil {
+		installInterrupted.Reached()
+		if errors.Is(err, errSilent) {
+			n.timeout = min(2*n.timeout, maxPullTimeout)
+		}
 		return fmt.Errorf("catch up: %w", err)
 	}
 	if err := n.flush(n.state.Unflushed(st)); err != nil {
@@ -86,11 +103,12 @@ func (n *installer) install(from io.Reader) error {
 	if err := n.storage.storeHistory(leader, st.Applied); err != nil {
 		return err
 	}
-	if err := n.storage.snaps.installed(data, n.encodeAges(st.Chunks)); err != nil {
+	if err := n.storage.snaps.installed(data, n.localState(st.Chunks)); err != nil {
 		return err
 	}
 	n.state.Load(st)
 	n.incoming.Store(nil)
+	n.timeout = pullTimeout
 	n.applied.Store(st.Applied)
 	n.applying.Store(max(st.Applied, n.applying.Load()))
 	n.afterApply()
@@ -118,7 +136,6 @@ func (n *installer) watchLeader(ctx context.Context, cancel context.CancelFunc) 
 // pull makes the chunks contain at least what is in st. Each block may end up newer; the package
 // comment says why that is right.
 func (n *installer) pull(ctx context.Context, st *state.State) error {
-	maps.DeleteFunc(n.resync.stale, func(id backend.ChunkID, _ BlockSet) bool { return !st.Chunks.Shown(id) })
 	for _, id := range n.chunkIDs() {
 		if _, keep := st.Chunks.Get(id); keep {
 			continue
@@ -129,98 +146,21 @@ func (n *installer) pull(ctx context.Context, st *state.State) error {
 		}
 	}
 	n.incoming.Store(&incoming{st.Applied, st.Chunks.Clone()})
-	n.learnChanges(ctx, st.Applied)
+	if n.applied.Load() >= n.resync.upTo { // the log has overtaken the last installation
+		n.resync = resync{}
+	}
+	if err := n.learnChanges(ctx, st.Applied); err != nil {
+		return err
+	}
+	maps.DeleteFunc(n.resync.stale, func(id backend.ChunkID, _ BlockSet) bool { return !st.Chunks.Shown(id) })
 	for _, id := range st.Chunks.Ids() {
 		info, _ := st.Chunks.Get(id)
 		if err := n.syncChunk(ctx, info.Ref(id, n.opts.ID), info.Volume, st.Applied); err != nil {
 			return err
 		}
 	}
-	n.resync.complete = len(n.resync.stale) == len(st.Chunks.Ids())
+	n.resync.complete = true
 	return nil
-}
-
-// pullChunk copies the blocks that differ, from the first peer that has all of them. If none has,
-// it takes what there is, so that one lost block does not keep a replica from catching up.
-func (n *installer) pullChunk(ctx context.Context, req ExportRequest) error {
-	ref, vol := req.Chunk, req.Volume
-	var errs []error
-	for _, req.Lost = range []bool{false, true} {
-		others, taken := n.others(), 0
-		for _, server := range others {
-			err := n.pullFrom(ctx, server, req)
-			if err == nil {
-				if req.Lost {
-					n.repairs.request(ref, vol, func(error) {}) // each peer may have other blocks
-				}
-				return nil
-			}
-			errs = append(errs, fmt.Errorf("%v from %v: %w", ref.ID, server, err))
-			if ctx.Err() != nil {
-				return errors.Join(errs...)
-			}
-			if errors.Is(err, backend.ErrExists) {
-				taken++
-			}
-		}
-		if taken > 0 && taken == len(others) {
-			return n.takeID(ctx, ref, vol)
-		}
-	}
-	return errors.Join(append(errs, fmt.Errorf("%w: no replica could send %v", backend.ErrUnreachable, ref.ID))...)
-}
-
-func (n *installer) pullFrom(ctx context.Context, server backend.ServerID, req ExportRequest) error {
-	ref, vol := req.Chunk, req.Volume
-	have, exists, err := n.store.Fingerprints(ctx, ref, vol)
-	if errors.Is(err, backend.ErrInvalid) {
-		// The file belongs to another volume: see taken.go.
-		n.slog.Error("a chunk cannot be stored: its id is taken", "chunk", ref.ID, "volume", vol, "err", err)
-		return nil
-	}
-	if errors.Is(err, backend.ErrChecksum) { // the file is damaged: copy all blocks
-		if err = n.store.Delete(ctx, vol, []backend.ChunkRef{ref}); err == nil {
-			have, exists = nil, false
-		}
-	}
-	if err != nil {
-		return err
-	}
-	req.Have = have
-	if _, there, err := n.copyFrom(ctx, server, req); err != nil || there || !exists {
-		return err
-	}
-	return n.store.Delete(ctx, vol, []backend.ChunkRef{ref})
-}
-
-// copyFrom writes the blocks that a peer sends, and reports whether the peer has the chunk.
-func (n *installer) copyFrom(ctx context.Context, server backend.ServerID, req ExportRequest) (sent BlockSet, exists bool, err error) {
-	w := blockWriter{space: n.space, ref: req.Chunk, vol: req.Volume}
-	var copied []int
-	info, err := n.opts.Peers.Export(ctx, server, n.opts.ID, req, func(b Block) error {
-		n.pulled.Add(1)
-		if req.Only == nil {
-			if err := n.throttle(ctx); err != nil {
-				return err
-			}
-		}
-		copied = append(copied, b.Index)
-		return w.put(b)
-	})
-	if err == nil {
-		err = w.flush()
-	}
-	if err == nil { // else the peer has not said which ones it vouches for
-		for _, block := range copied {
-			sent = sent.with(int64(block)*BlockBytes, BlockBytes)
-		}
-		copied = slices.DeleteFunc(copied, func(block int) bool { return !isAmong(info.Unverified, block) })
-	}
-	if err := cmp.Or(err, n.store.Distrust(n.ctx, req.Chunk, req.Volume, copied)); err != nil {
-		return nil, false, err
-	}
-	raise(&n.ceiling, info.Applied)
-	return sent, info.Exists, nil
 }
 
 // unfinished says that an installation was interrupted, and that neither another one nor the log

@@ -120,8 +120,8 @@ func TestFollowerTooFarBehindPullsOnlyWhatDiffers(t *testing.T) {
 		g.start(m, nil)
 		g.until("the follower has caught up", func() bool { return m.replica.Load().Pulled() > 0 && !m.replica.Load().installing.Load() })
 		g.wantSameChunks()
-		if n := m.replica.Load().Pulled(); n != 5+2+1 || g.exported.Load() != n {
-			t.Errorf("%d blocks pulled, %d given, expected 8", n, g.exported.Load())
+		if n := m.replica.Load().Pulled(); n != 5+1 || g.exported.Load() != n { // holes are not sent
+			t.Errorf("%d blocks pulled, %d given, expected 6", n, g.exported.Load())
 		}
 		if st := m.replica.Load().Status(); st.State != backend.ReplicaOK {
 			t.Errorf("state %v after catching up", st.State)

@@ -3,66 +3,25 @@ package copyset
 import (
 	"context"
 	"fmt"
-	"iter"
-	"maps"
-	"math/bits"
-	"math/rand/v2"
-	"sync"
+	"math"
+	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/beat"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
-// trackFor is how long a replica tracks changes for a follower that has stopped asking for them.
-const trackFor = 10 * time.Minute
+// Every replica keeps a journal of the changed blocks, so that any of them can tell a follower what it has missed,
+// whoever led meanwhile. A follower starts from its newest raft snapshot. So the journal must reach back to the
+// oldest raft snapshot among the members, and no further.
 
-// BlockSet is a bitmap of the blocks of a chunk. Block i is bit i%64 of word i/64.
-type BlockSet []uint64
-
-// with adds the blocks that a range of bytes touches.
-func (s BlockSet) with(off, length int64) BlockSet {
-	for block := off / BlockBytes; block*BlockBytes < off+length; block++ {
-		s = s.grown(int(block/64) + 1)
-		s[block/64] |= 1 << (block % 64)
-	}
-	return s
-}
-
-func (s BlockSet) union(other BlockSet) BlockSet {
-	s = s.grown(len(other))
-	for i, word := range other {
-		s[i] |= word
-	}
-	return s
-}
-
-func (s BlockSet) grown(words int) BlockSet {
-	return append(s, make(BlockSet, max(0, words-len(s)))...)
-}
-
-func (s BlockSet) has(block int) bool { return block/64 < len(s) && s[block/64]>>(block%64)&1 == 1 }
-
-func (s BlockSet) count() (n int) {
-	for _, word := range s {
-		n += bits.OnesCount64(word)
-	}
-	return n
-}
-
-// runs yields the first block and the length of each run in [first, end).
-func (s BlockSet) runs(first, end int) iter.Seq2[int, int] {
-	return func(yield func(int, int) bool) {
-		for block := first; block < end; block++ {
-			from := block
-			for block < end && s.has(block) {
-				block++
-			}
-			if block > from && !yield(from, block-from) {
-				return
-			}
-		}
-	}
-}
+const (
+	// pruneEvery is the time between two rounds in which a replica asks the others for their raft snapshots.
+	pruneEvery = 10 * time.Second
+	// worthPruning is the number of blocks below which a journal costs less than these questions.
+	worthPruning = 1024
+)
 
 // ChangeSource is a Source that also lists changed blocks. Without it, each raft snapshot is compared in full.
 type ChangeSource interface {
@@ -70,10 +29,11 @@ type ChangeSource interface {
 	ListChanges(ctx context.Context, server backend.ServerID, copyset backend.CopysetID, req ChangesRequest) (Changes, error)
 }
 
-// ChangesRequest asks which blocks have changed since the follower's last request.
+// ChangesRequest asks which blocks have changed after an entry.
 type ChangesRequest struct {
 	Follower backend.ServerID
-	// Cursor is from the last answer, and 0 at first.
+	// Cursor is the index of that entry plus one, or the Cursor of an earlier answer, or 0 for none. Release 3 knows
+	// only the cursors that it has made up itself.
 	Cursor uint64
 	// MinApplied is the entry whose changes the answer must include.
 	MinApplied uint64
@@ -81,7 +41,7 @@ type ChangesRequest struct {
 
 // Changes answers a ChangesRequest.
 type Changes struct {
-	// Known is false if the cursor was unknown. Then any block may have changed, and tracking begins now.
+	// Known is false if the replica cannot tell. Then any block may have changed.
 	Known  bool
 	Blocks map[backend.ChunkID]BlockSet
 	// Cursor is for the next request.
@@ -90,7 +50,10 @@ type Changes struct {
 	Applied uint64
 }
 
-// ListChanges lists the blocks that were changed since the follower last asked.
+// cursorAfter returns the cursor that asks for the changes after an entry.
+func cursorAfter(index uint64) uint64 { return index + 1 }
+
+// ListChanges lists at least the blocks that were changed after the cursor.
 func (r *Replica) ListChanges(ctx context.Context, req ChangesRequest) (Changes, error) {
 	if r.installing.Load() {
 		return Changes{}, fmt.Errorf("%w: %v is itself catching up", backend.ErrBusy, r.opts.Self)
@@ -98,53 +61,45 @@ func (r *Replica) ListChanges(ctx context.Context, req ChangesRequest) (Changes,
 	if err := r.awaitApplied(ctx, req.MinApplied); err != nil {
 		return Changes{}, err
 	}
-	c := r.changes.take(req.Follower, req.Cursor)
-	c.Applied = r.applying.Load() // only now: a write is recorded before it is made
-	return c, r.awaitApplied(ctx, c.Applied)
-}
-
-// changeTracker records changed blocks for the followers that are catching up from this replica.
-type changeTracker struct {
-	mu        sync.Mutex
-	followers map[backend.ServerID]tracked
-}
-
-type tracked struct {
-	cursor uint64
-	since  time.Time
-	blocks map[backend.ChunkID]BlockSet
-}
-
-// take returns what was recorded for a follower, and begins a new record.
-func (t *changeTracker) take(follower backend.ServerID, cursor uint64) Changes {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	c := Changes{Cursor: rand.Uint64() | 1}
-	if last, ok := t.followers[follower]; ok && last.cursor == cursor {
-		c.Known, c.Blocks = true, last.blocks
+	applied := r.applied.Load() // before the journal is read, which then has all changes up to this entry
+	c := Changes{Cursor: cursorAfter(applied), Applied: applied}
+	if req.Cursor == 0 || req.Cursor > cursorAfter(max(applied, r.node.LastIndex())) || rare.ForgetChanges.Planted() {
+		return c, nil
 	}
-	if t.followers == nil {
-		t.followers = make(map[backend.ServerID]tracked)
+	blocks, known := r.journal.Since(req.Cursor - 1)
+	c.Known, c.Blocks = known, make(map[backend.ChunkID]BlockSet, len(blocks))
+	for id, set := range blocks {
+		c.Blocks[id] = set
 	}
-	t.followers[follower] = tracked{c.Cursor, time.Now(), make(map[backend.ChunkID]BlockSet)}
-	return c
+	return c, nil
 }
 
-func (t *changeTracker) record(ops []backend.Op) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	maps.DeleteFunc(t.followers, func(_ backend.ServerID, f tracked) bool { return time.Since(f.since) > trackFor })
-	for _, f := range t.followers {
-		for i := range ops {
-			op := &ops[i]
-			f.blocks[op.Chunk.ID] = f.blocks[op.Chunk.ID].with(op.Off, op.Len)
+// pruneJournal is the goroutine that lets the journal forget what no member will ask for. A member that does not
+// answer counts with its last answer, so the journal grows while it is away.
+func (s *raftStorage) pruneJournal() {
+	snapshots := make(map[backend.ServerID]uint64)
+	for s.sleep(beat.Until(pruneEvery)) == nil {
+		if s.journal.Weight() < worthPruning {
+			continue
 		}
+		oldest := uint64(math.MaxUint64)
+		for _, server := range slices.Concat(s.node.Members()) {
+			if index, err := s.snapshotOf(server); err == nil {
+				snapshots[server] = index
+			}
+			oldest = min(oldest, snapshots[server])
+		}
+		s.journal.Forget(min(oldest, s.applied.Load()))
 	}
 }
 
-// forget ends all records. Call it when the chunks have changed without record.
-func (t *changeTracker) forget() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	clear(t.followers)
+// snapshotOf returns the last entry of a member's newest raft snapshot, 0 if it has none or does not say.
+func (s *raftStorage) snapshotOf(server backend.ServerID) (uint64, error) {
+	if server == s.opts.Self {
+		return s.snaps.newestIndex(), nil
+	}
+	ctx, cancel := context.WithTimeout(s.ctx, peerTimeout)
+	defer cancel()
+	h, err := s.opts.Peers.History(ctx, server, s.opts.ID)
+	return h.Snapshot, err
 }

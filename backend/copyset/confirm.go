@@ -9,6 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
 // After a crash, the store cannot tell a block that was being written from one that has rotten: it is
@@ -27,6 +28,8 @@ const (
 	confirmRest = 2
 )
 
+var unverifiedWasWrong = rare.Mark("confirm: an unverified block differs from its peers, and is replaced")
+
 // chunkPart is the blocks [first, first+count) of a chunk.
 type chunkPart struct {
 	ref          backend.ChunkRef
@@ -42,8 +45,13 @@ func wholeChunk(ref backend.ChunkRef, vol backend.VolumeID) chunkPart {
 type verifier struct {
 	*core
 	prop    *proposer
+	replay  *replay
 	repairs *repairer
 }
+
+// ready says whether the replica has replayed its log. Before, a block may differ from the peers' only because the
+// power cut came while it was written, or because it is ahead of what is applied.
+func (r *verifier) ready() bool { return r.applied.Load() >= r.replay.end() }
 
 // run compares unverified blocks while the other replicas are still there.
 func (r *verifier) run() {
@@ -61,7 +69,7 @@ func (r *verifier) confirmAll() (well bool) {
 	well = true
 	for _, id := range r.store.UnverifiedChunks() {
 		info, ours := r.state.Chunks.Get(id)
-		if leader, _ := r.node.Leader(); !ours || leader == 0 || r.installing.Load() {
+		if leader, _ := r.node.Leader(); !ours || leader == 0 || r.installing.Load() || !r.ready() {
 			continue
 		}
 		began := time.Now()
@@ -135,7 +143,7 @@ func (r *verifier) askVoters(ctx context.Context, in chunkPart, p poll, how pati
 		return verdicts{open: p.blocks} // a new replica that does not know its group yet
 	}
 	p.asked = len(others)
-	req := ExportRequest{Chunk: in.ref, Volume: in.vol, MinApplied: r.applied.Load(), First: in.first, Count: in.count, Have: p.own, Lost: true}
+	req := ExportRequest{Chunk: in.ref, Volume: in.vol, MinApplied: r.upTo(), First: in.first, Count: in.count, Have: p.own, Lost: true}
 	r.prop.sendCommitIndex()
 	answers := make(chan *peerCopy, len(others))
 	for _, server := range others {
@@ -204,8 +212,8 @@ func (r *verifier) replaceWrong(ctx context.Context, in chunkPart, before []uint
 		if blocks = slices.DeleteFunc(blocks, func(block int) bool { return !isAmong(still, block) }); len(blocks) == 0 {
 			continue
 		}
-		from := append([]backend.ServerID{server}, r.others()...)
-		if err := r.repairs.mend(ctx, MendRequest{Chunk: in.ref, Volume: in.vol, Blocks: blocks, From: from}); err != nil {
+		unverifiedWasWrong.Reached()
+		if err := r.repairs.mend(ctx, MendRequest{Chunk: in.ref, Volume: in.vol, Blocks: blocks, From: []backend.ServerID{server}}); err != nil {
 			return err
 		}
 		rotten = rotten || slices.ContainsFunc(blocks, func(block int) bool { return now[block-in.first] == before[block-in.first] })

@@ -12,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/journal"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/internal/latch"
@@ -35,9 +36,10 @@ type core struct {
 	// logFull: see LogFull, which wakes logFilled.
 	logFull   atomic.Bool
 	logFilled raftgroup.Broadcast
-	// changes serves the catch-up of other replicas, and resync the catch-up of this replica.
-	changes changeTracker
+	// journal serves the catch-up of other replicas, and resync the catch-up of this replica.
+	journal *journal.Journal
 	resync  resync
+	silent  silentPeers
 }
 
 func (c *core) notLeader() error {

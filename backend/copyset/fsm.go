@@ -1,15 +1,20 @@
 package copyset
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
+
+var ownLogApplied = rare.Mark("catch-up: the replica first applies its own log")
 
 // fsm is raft's state machine. It lets the replicated state decide what each entry writes, makes these writes
 // in the store, and answers the proposals. Its methods run on one goroutine.
@@ -22,6 +27,8 @@ type fsm struct {
 	space    *reclaimer
 	installs *installer
 	scrubs   *scrubber
+	// aheadOfRaft says that entries are applied which raft has not passed yet: see applyOwnLog.
+	aheadOfRaft bool
 }
 
 var _ raft.BatchingFSM = (*fsm)(nil)
@@ -45,11 +52,22 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	}
 	f.applyMu.Lock() // only now: the log may wait for the space that FreeAhead makes
 	defer f.applyMu.Unlock()
-	if f.failed.Load() != nil {
-		return responses
+	if f.aheadOfRaft {
+		applied := f.applied.Load()
+		f.aheadOfRaft = last < applied
+		logs = slices.DeleteFunc(slices.Clone(logs), func(log *raft.Log) bool { return log.Index <= applied })
+	}
+	f.apply(logs)
+	return responses
+}
+
+// apply applies committed entries, unless the replica has failed. Caller holds applyMu.
+func (f *fsm) apply(logs []*raft.Log) {
+	if len(logs) == 0 || f.failed.Load() != nil {
+		return
 	}
 	w := waves.Get().(*wave)
-	f.applying.Store(last)
+	f.applying.Store(logs[len(logs)-1].Index)
 	if err := f.applyLogs(w, logs); err != nil {
 		f.abandon(w, err)
 	}
@@ -57,7 +75,24 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	w.reset()
 	waves.Put(w)
 	f.afterApply()
-	return responses
+}
+
+// applyOwnLog applies the entries up to upTo that this replica's log shares with the leader's history. After a
+// restart, raft would skip them and install the leader's raft snapshot at once. The replica would then pull all that
+// it had received since its own raft snapshot, and depend on its peers for blocks that it has itself. It stops at an
+// entry that it cannot read. Caller holds applyMu.
+func (f *fsm) applyOwnLog(ctx context.Context, leader History, upTo uint64) {
+	for index := f.applied.Load() + 1; index <= upTo && ctx.Err() == nil && f.failed.Load() == nil; index++ {
+		entry := new(raft.Log)
+		if f.storage.log.GetLog(index, entry) != nil || !leader.proves(Entry{index, entry.Term}) || f.storage.log.WaitDurable(index) != nil {
+			return
+		}
+		if entry.Type == raft.LogCommand || entry.Type == raft.LogConfiguration {
+			ownLogApplied.Reached()
+			f.aheadOfRaft = true
+			f.apply([]*raft.Log{entry})
+		}
+	}
 }
 
 // applyLogs applies entries in waves of a bounded number of operations.
@@ -159,7 +194,7 @@ func (f *fsm) finishWave(w *wave) error {
 // whole wave, in order, because a later change of the same blocks may have succeeded. Reads do
 // not see the states in between (see readGate).
 func (f *fsm) runWave(w *wave) error {
-	f.changes.record(w.Ops[:w.N])
+	f.journal.Record(f.applying.Load(), w.Ops[:w.N])
 	f.resync.replayed(f.applied.Load(), w.Ops[:w.N])
 	for again := false; w.N > 0; again = true {
 		if again {
@@ -195,13 +230,12 @@ func (f *fsm) handleFailures(w *wave) (retry bool, err error) {
 			full, retry = true, true
 		case errors.Is(err, backend.ErrChecksum):
 			retry = true
-			cause := err
-			shortened, err := f.repairs.repairForApply(op)
+			refusal, err := f.repairs.repairForApply(op)
 			if err != nil {
 				return false, err
 			}
-			if shortened {
-				w.refuse(i, cause)
+			if refusal != nil {
+				w.refuse(i, refusal)
 			}
 		case errors.Is(err, backend.ErrInvalid):
 			retry = true
@@ -232,6 +266,9 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if err := f.failure(); err != nil {
 		return nil, err
 	}
+	if f.aheadOfRaft { // raft would give the state an older index than it has
+		return nil, fmt.Errorf("%w: %v is catching up", backend.ErrBusy, f.opts.ID)
+	}
 	if m := f.storage.snaps.newest(); m != nil {
 		f.state.Flushed(m.Index)
 	}
@@ -240,7 +277,7 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &capture{storage: f.storage, data: data, ages: f.encodeAges(st.Chunks), volumes: f.state.Unflushed(st)}, nil
+	return &capture{storage: f.storage, data: data, local: f.localState(st.Chunks), volumes: f.state.Unflushed(st)}, nil
 }
 
 // Restore implements raft.FSM; see catchup.go.
@@ -250,9 +287,10 @@ func (f *fsm) Restore(from io.ReadCloser) error {
 	if err := f.failure(); err != nil {
 		return err
 	}
-	if err := f.installs.install(from); err != nil {
+	if err := f.installs.install(from, f.applyOwnLog); err != nil {
 		return err
 	}
+	f.aheadOfRaft = false
 	f.members.loadCommittedConf()
 	return nil
 }

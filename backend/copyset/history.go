@@ -55,10 +55,19 @@ type History struct {
 	Terms []Entry
 	// Last is the newest entry's index.
 	Last uint64
+	// Snapshot is the last entry of the newest raft snapshot, from which the replica would start. It is 0 if there is
+	// none, and from release 3.
+	Snapshot uint64
 }
 
 // Has says whether an entry is part of the history. It is if that is not known.
 func (h History) Has(e Entry) bool { return h.action(e) == lineage.Trust }
+
+// proves says whether an entry is known to be part of the history.
+func (h History) proves(e Entry) bool {
+	terms := h.until(e.Index).Terms
+	return e.Index <= h.Last && len(terms) > 0 && terms[len(terms)-1].Term == e.Term
+}
 
 // GaveUp says whether the history lacks an entry because an operator has chosen to go on without it.
 func (h History) GaveUp(e Entry) bool { return h.action(e) == lineage.Discard }

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
 const (
@@ -22,8 +23,15 @@ const (
 	lostCheck    = 5 * time.Second
 	lostAsk      = 10 * time.Second
 	lostAskAgain = 5 * time.Minute
+	// awaitedAsk is how long it counts that a peer which may have a copy has not answered.
+	awaitedAsk = time.Second
 	// maxLostText bounds the chunks that a description names.
 	maxLostText = 3
+)
+
+var (
+	markedAsLost = rare.Mark("repair: blocks that no peer can send are marked as lost")
+	peerReturned = rare.Mark("repair: a peer that may have lost blocks answers again")
 )
 
 // lostError says that no peer that answered has a good copy of some blocks.
@@ -34,39 +42,54 @@ type lostError struct {
 	blocks []int
 	whole  bool
 	found  *copies
-	// everywhere: all peers have answered. If not, a later try may find a copy.
-	everywhere bool
-	why        error
 }
 
-func (r *repairer) newLostError(job *repairJob, found *copies) *lostError {
-	e := &lostError{chunk: job.ref.ID, blocks: found.left, found: found, everywhere: !found.silent, why: errors.Join(found.errs...)}
-	if len(found.left) > 0 && e.everywhere {
-		r.lost.note(job, found.left)
-	}
-	return e
+// everywhere says that all peers have answered. If not, a later try may find a copy.
+func (e *lostError) everywhere() bool { return len(e.found.silent) == 0 }
+
+// covers says whether an operation on the chunk touches one of the blocks.
+func (e *lostError) covers(op *backend.Op) bool {
+	return slices.ContainsFunc(e.blocks, func(block int) bool {
+		at := int64(block) * BlockBytes
+		return at < op.Off+op.Len && op.Off < at+BlockBytes
+	})
 }
 
 func (e *lostError) Error() string {
 	text := fmt.Sprintf("%v: no peer that answers has a good copy of %d damaged blocks", e.chunk, len(e.blocks))
-	if e.why != nil {
-		text += ": " + e.why.Error()
+	if !e.everywhere() {
+		text += ": waiting for " + serverList(e.found.silent)
+	}
+	if why := errors.Join(e.found.errs...); why != nil {
+		text += ": " + why.Error()
 	}
 	return text
 }
 
 // Unwrap returns the error for the client: it may try again unless all peers have answered.
 func (e *lostError) Unwrap() error {
-	if e.everywhere {
+	if e.everywhere() {
 		return backend.ErrChecksum
 	}
 	return backend.ErrIO
 }
 
+func serverList(servers []backend.ServerID) string {
+	var names []string
+	for _, id := range slices.Compact(slices.Sorted(slices.Values(servers))) {
+		names = append(names, id.Name())
+	}
+	return strings.Join(names, ", ")
+}
+
 // giveUp writes LostBlock to blocks that nobody has.
 func (r *repairer) giveUp(job *repairJob, lost *lostError) error {
-	r.slog.Error("blocks are lost: no replica has a good copy", "chunk", job.ref.ID, "volume", job.vol, "blocks", len(lost.blocks))
-	r.lost.note(job, lost.blocks)
+	markedAsLost.Reached()
+	if lost.everywhere() {
+		r.slog.Error("blocks are lost: no replica has a good copy", "chunk", job.ref.ID, "volume", job.vol, "blocks", len(lost.blocks))
+	} else {
+		r.slog.Warn("going on without damaged blocks until a peer has them", "volume", job.vol, "err", lost)
+	}
 	if lost.whole {
 		return r.replaceFile(r.ctx, job, lost.found)
 	}
@@ -105,20 +128,21 @@ type lostChunks struct {
 }
 
 type lostChunk struct {
-	ref    backend.ChunkRef
-	vol    backend.VolumeID
-	blocks []int
-	// asked is when the peers have said that they have no good copy.
+	*lostError
+	ref backend.ChunkRef
+	vol backend.VolumeID
+	// asked is when the peers were last asked for a good copy.
 	asked time.Time
 }
 
-func (l *lostChunks) note(job *repairJob, blocks []int) {
+func (l *lostChunks) note(job *repairJob, lost *lostError) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.byID == nil {
 		l.byID = make(map[backend.ChunkID]lostChunk)
 	}
-	l.byID[job.ref.ID] = lostChunk{ref: job.ref, vol: job.vol, blocks: slices.Clone(blocks), asked: time.Now()}
+	kept := &lostError{chunk: lost.chunk, blocks: slices.Clone(lost.blocks), found: &copies{silent: lost.found.silent}} // not the data
+	l.byID[job.ref.ID] = lostChunk{kept, job.ref, job.vol, time.Now()}
 	l.some.Store(true)
 }
 
@@ -141,24 +165,45 @@ func (l *lostChunks) list() []lostChunk {
 	return slices.SortedFunc(maps.Values(l.byID), func(a, b lostChunk) int { return int(int64(a.ref.ID) - int64(b.ref.ID)) })
 }
 
-// covers says that a read needs a block that was lost a moment ago, so that clients who try again
-// and again do not keep the peers busy.
-func (l *lostChunks) covers(op *backend.Op) bool {
+// refusal returns an error if a read needs a block that was in vain asked for a moment ago, so that clients who try
+// again and again do not keep the peers busy.
+func (l *lostChunks) refusal(op *backend.Op) error {
 	if !l.some.Load() {
-		return false
+		return nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c, ok := l.byID[op.Chunk.ID]
-	return ok && time.Since(c.asked) < lostAsk && slices.ContainsFunc(c.blocks, func(block int) bool {
-		at := int64(block) * BlockBytes
-		return at < op.Off+op.Len && op.Off < at+BlockBytes
-	})
+	if !ok || !c.covers(op) || time.Since(c.asked) >= lostAsk || !c.everywhere() && time.Since(c.asked) >= awaitedAsk {
+		return nil
+	}
+	return c.lostError
+}
+
+// split returns the chunks with blocks that no replica has, and those that wait for a peer.
+func (l *lostChunks) split() (gone, awaited []lostChunk) {
+	for _, c := range l.list() {
+		if c.everywhere() {
+			gone = append(gone, c)
+		} else {
+			awaited = append(awaited, c)
+		}
+	}
+	return gone, awaited
 }
 
 // describe names the lost blocks, "" for none.
 func (l *lostChunks) describe() string {
-	all := l.list()
+	switch gone, awaited := l.split(); {
+	case len(gone) > 0:
+		return "data is damaged on all replicas (write it anew, or restore it from a backup): " + describeChunks(gone)
+	case len(awaited) > 0:
+		return fmt.Sprintf("damaged data waits for %s, which may have the only good copy: %s", serverList(awaitedPeers(awaited)), describeChunks(awaited))
+	}
+	return ""
+}
+
+func describeChunks(all []lostChunk) string {
 	var parts []string
 	for i, c := range all {
 		if i == maxLostText {
@@ -167,15 +212,22 @@ func (l *lostChunks) describe() string {
 		}
 		parts = append(parts, fmt.Sprintf("%v, %v, %d KiB from %d KiB on", c.vol, c.ref.ID, len(c.blocks)*BlockBytes>>10, c.blocks[0]*BlockBytes>>10))
 	}
-	if len(parts) == 0 {
-		return ""
-	}
-	return "data is damaged on all replicas (write it anew, or restore it from a backup): " + strings.Join(parts, "; ")
+	return strings.Join(parts, "; ")
 }
 
-// ranges returns the first runs of lost blocks.
+// awaitedPeers returns the peers that may have blocks of these chunks.
+func awaitedPeers(chunks []lostChunk) (peers []backend.ServerID) {
+	for _, c := range chunks {
+		peers = append(peers, c.found.silent...)
+	}
+	slices.Sort(peers)
+	return slices.Compact(peers)
+}
+
+// ranges returns the first runs of blocks that no replica has.
 func (l *lostChunks) ranges() (all []backend.LostRange) {
-	for _, c := range l.list() {
+	gone, _ := l.split()
+	for _, c := range gone {
 		chunk, _ := state.SplitLayerID(c.ref.ID)
 		for i, block := range c.blocks {
 			switch {
@@ -193,6 +245,7 @@ func (l *lostChunks) ranges() (all []backend.LostRange) {
 
 // checkLost forgets blocks that were written anew, and now and then asks the peers for the others.
 func (r *repairer) checkLost() {
+	defer r.askReturnedPeers()
 	for _, c := range r.lost.list() {
 		ctx, cancel := context.WithTimeout(r.ctx, repairTimeout)
 		damaged, err := r.store.StillDamaged(ctx, c.ref, c.vol, c.blocks)
@@ -202,6 +255,22 @@ func (r *repairer) checkLost() {
 			r.lost.forget(c.ref.ID)
 			r.slog.Info("lost blocks were written anew", "chunk", c.ref.ID, "volume", c.vol)
 		case time.Since(c.asked) > lostAskAgain:
+			r.request(c.ref, c.vol, func(error) {})
+		}
+	}
+}
+
+// askReturnedPeers repairs the chunks that wait for a peer which answers again, or which has left the copyset.
+func (r *repairer) askReturnedPeers() {
+	_, awaited := r.lost.split()
+	if len(awaited) == 0 {
+		return
+	}
+	silent, members := awaitedPeers(awaited), r.others()
+	returned := slices.Collect(r.answering(r.ctx, silent, awaited[0].ref, awaited[0].vol, r.applied.Load()))
+	for _, c := range awaited {
+		if slices.ContainsFunc(c.found.silent, func(id backend.ServerID) bool { return slices.Contains(returned, id) || !slices.Contains(members, id) }) {
+			peerReturned.Reached()
 			r.request(c.ref, c.vol, func(error) {})
 		}
 	}

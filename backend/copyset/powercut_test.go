@@ -64,7 +64,10 @@ func powerCutRound(t *testing.T, seed uint64) {
 		disks[id+1] = fs
 	}
 	g := &rig{t: t, members: make(map[backend.ServerID]*member), leaders: make(map[backend.ServerID]uint64)}
-	g.tune = func(o *Options) { o.TrailingLogs = 4 }
+	g.replicated = true
+	g.tune = func(o *Options) {
+		o.TrailingLogs, o.Mended = 4, func() { t.Error("a replica reports damage, but only the power was cut") }
+	}
 	found := []backend.ServerID{1, 2, 3}
 	for _, id := range found {
 		m := g.add(id)
@@ -145,6 +148,7 @@ func powerCutRound(t *testing.T, seed uint64) {
 			}
 		}
 	}
+	time.Sleep(2 * confirmEvery)
 	g.wantSameChunks()
 }
 

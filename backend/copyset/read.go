@@ -193,11 +193,16 @@ func (n *readQuery) OpDone(*backend.Op) {
 		r.park(n)
 	case errors.Is(err, chunkstore.ErrUnverified):
 		go n.confirm() // reader.open counts it
-	case n.q.Err != nil && errors.Is(n.q.Err, backend.ErrChecksum) && r.repairs.lost.covers(&n.q):
-		n.answer(n.q.Err)
 	case n.q.Err != nil && repairable(n.q.Err) && n.repairs < maxRepairs:
+		if err := r.repairs.lost.refusal(&n.q); err != nil {
+			n.answer(err)
+			return
+		}
 		n.repairs++
 		r.repairs.request(n.q.Chunk, n.q.Volume, func(err error) {
+			if lost, some := errors.AsType[*lostError](err); some && !lost.covers(&n.q) {
+				err = nil // the blocks that this read needs were repaired
+			}
 			if err != nil && r.lead.Load() == n.lead {
 				n.answer(err)
 			} else {

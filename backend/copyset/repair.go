@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
 const (
@@ -20,8 +21,14 @@ const (
 	repairTimeout = 20 * time.Second
 	// repairRetry is the time between two tries to repair a chunk.
 	repairRetry = time.Second
-	// repairPatience is how long an entry waits for peers that may have a good copy of a block.
+	// repairPatience is how long an entry that changes part of a damaged block waits for peers that may have the rest.
 	repairPatience = 20 * time.Second
+)
+
+var (
+	blocksRepaired  = rare.Mark("repair: damaged blocks are replaced")
+	fileRepaired    = rare.Mark("repair: a file is made anew")
+	repairWhileHeld = rare.Mark("repair: an entry or a catch-up waits for it")
 )
 
 // repairable says whether a read failed because of damage that a copy of the block repairs.
@@ -136,9 +143,7 @@ func (r *repairer) run() {
 			return
 		}
 		for job := r.next(); job != nil; job = r.next() {
-			r.applyMu.Lock()
-			err := r.repairChunk(job)
-			r.applyMu.Unlock()
+			err := r.repair(job)
 			if err != nil {
 				r.slog.Error("cannot repair a chunk", "chunk", job.ref.ID, "err", err)
 			}
@@ -158,43 +163,109 @@ func (j *repairJob) finish(err error) {
 	j.done = nil
 }
 
-// repairForApply repairs a chunk that op, of an entry, needs. This replica cannot apply anything
-// before, so it gives up on blocks that no peer can send for repairPatience. They are lost here, and
-// op leaves them alone where it covers them in part: without the rest of its content, nothing true
-// can be written to such a block. If it turns up later, it has the change from the replica that has
-// it. repairForApply reports whether op was shortened.
-func (r *repairer) repairForApply(op *backend.Op) (shortened bool, err error) {
-	if !r.replay.deletedAgain(op.Chunk.ID) {
-		r.store.ConfirmLoss(op.Err)
+// repair carries out a job of the queue. Entries are applied while it waits for peers, unless the file is
+// incomplete: they must not be written to a file that is about to be replaced.
+func (r *repairer) repair(job *repairJob) error {
+	if !job.whole {
+		return r.repairFromPeers(job, &r.applyMu)
 	}
+	r.applyMu.Lock()
+	defer r.applyMu.Unlock()
+	return r.repairOrGiveUp(job)
+}
+
+// heldLock stands for applyMu where the caller holds it.
+type heldLock struct{}
+
+func (heldLock) Lock()   {}
+func (heldLock) Unlock() {}
+
+// repairOrGiveUp leaves a chunk with a usable file, in which the blocks that no peer can send now are marked as lost.
+// Caller holds applyMu.
+func (r *repairer) repairOrGiveUp(job *repairJob) error {
+	repairWhileHeld.Reached()
+	err := r.repairFromPeers(job, heldLock{})
+	if lost, some := errors.AsType[*lostError](err); some {
+		return r.giveUp(job, lost)
+	}
+	return err
+}
+
+// repairForApply repairs a chunk that op, of an entry, needs. This replica cannot apply anything before, so it marks
+// the blocks that no peer can send now as lost; a later repair fetches them from a peer that returns. op leaves such a
+// block alone if it covers only a part of it, because nothing true can be written there without the rest. Only then
+// does the replica wait for absent peers, up to repairPatience, and the refusal is the outcome for the client.
+func (r *repairer) repairForApply(op *backend.Op) (refusal, err error) {
+	cause := op.Err
+	if !r.replay.deletedAgain(op.Chunk.ID) {
+		r.store.ConfirmLoss(cause)
+	}
+	repairWhileHeld.Reached()
 	job := &repairJob{ref: op.Chunk, vol: op.Volume}
 	for begin := time.Now(); ; {
-		err := r.repairChunk(job)
-		var lost *lostError
-		switch {
+		err := r.repairFromPeers(job, heldLock{})
+		lost, some := errors.AsType[*lostError](err)
+		switch trial := *op; {
 		case err == nil:
-			return false, nil
-		case errors.As(err, &lost) && lost.whole && len(r.others()) == 0:
+			return nil, nil
+		case !some:
+		case lost.whole && len(r.others()) == 0:
 			op.Len, op.Data = 0, nil // the only file there is: somebody may still save its content
-			return true, nil
-		case errors.As(err, &lost) && (lost.everywhere || time.Since(begin) > repairPatience):
-			if err := r.giveUp(job, lost); err != nil {
-				return false, err
-			}
-			return cutLost(op, lost.blocks), nil
+			return cause, nil
+		case !cutLost(&trial, lost.blocks):
+			return nil, r.giveUp(job, lost)
+		case lost.everywhere() || time.Since(begin) > repairPatience:
+			cutLost(op, lost.blocks)
+			return lost, r.giveUp(job, lost)
 		}
 		r.setTrouble(fmt.Sprintf("a damaged chunk cannot be repaired: %v", err))
 		if err := r.sleep(repairRetry); err != nil {
-			return false, err
+			return nil, err
 		}
 	}
 }
 
-// repairChunk replaces the damaged blocks of a chunk by those of its peers. A peer has applied at
+// repairFromPeers looks for damage, and tries to repair it again with each further peer that answers. It holds
+// applying only during a try, not while it waits for answers. If blocks are left, it returns a *lostError.
+func (r *repairer) repairFromPeers(job *repairJob, applying sync.Locker) error {
+	try := func(from []backend.ServerID) (*lostError, error) {
+		applying.Lock()
+		defer applying.Unlock()
+		err := r.repairChunk(job, from)
+		lost, _ := errors.AsType[*lostError](err)
+		return lost, err
+	}
+	lost, err := try(nil)
+	if lost == nil {
+		return err
+	}
+	r.slog.Warn("repairing a chunk from its peers", "chunk", job.ref.ID, "blocks", len(lost.blocks), "whole", lost.whole)
+	r.prop.sendCommitIndex()
+	peers := job.from
+	if len(peers) == 0 {
+		peers = r.others()
+	}
+	var answered []backend.ServerID
+	for server := range r.answering(r.ctx, peers, job.ref, job.vol, r.applied.Load()) {
+		answered = append(answered, server)
+		if lost, err = try(answered); lost == nil {
+			return err
+		}
+	}
+	if r.ctx.Err() != nil {
+		return errClosing // the peers were not really asked
+	}
+	if len(job.differ) == 0 { // such blocks can be read
+		r.lost.note(job, lost)
+	}
+	return lost
+}
+
+// repairChunk replaces the damaged blocks of a chunk by those of some peers. A peer has applied at
 // least what is applied here. If it has applied more, reads of the chunk wait until this replica has
-// done so too. If no peer has a good copy of a block, repairChunk returns a *lostError. Caller holds
+// done so too. If none has a good copy of a block, repairChunk returns a *lostError. Caller holds
 // applyMu.
-func (r *repairer) repairChunk(job *repairJob) error {
+func (r *repairer) repairChunk(job *repairJob, from []backend.ServerID) error {
 	ctx, cancel := context.WithTimeout(r.ctx, repairTimeout)
 	defer cancel()
 	bad, whole, err := r.damage(ctx, job)
@@ -205,22 +276,18 @@ func (r *repairer) repairChunk(job *repairJob) error {
 		r.lost.forget(job.ref.ID)
 		return nil
 	}
-	r.slog.Warn("repairing a chunk from its peers", "chunk", job.ref.ID, "blocks", len(bad), "whole", whole)
 	r.resync.forget(job.ref.ID)
-	r.prop.sendCommitIndex()
-	found := copies{data: make(map[int][]byte), left: slices.Clone(bad)}
-	r.fetch(ctx, job, &found)
-	lost := r.newLostError(job, &found)
-	lost.whole = whole
+	found := copies{data: make(map[int][]byte), left: slices.Clone(bad), silent: r.others()}
+	r.fetch(ctx, job, from, &found)
+	lost := &lostError{chunk: job.ref.ID, blocks: found.left, whole: whole, found: &found}
 	if len(found.left) == len(bad) {
 		return lost
 	}
-	if whole && len(found.left) > 0 && !lost.everywhere {
-		return lost // make the file anew when all blocks are there
-	}
 	if whole {
+		fileRepaired.Reached()
 		err = r.replaceFile(ctx, job, &found)
 	} else {
+		blocksRepaired.Reached()
 		r.gate.setFloor(job.ref.ID, noFloor)
 		raise(&r.ceiling, found.upTo)
 		err = r.patch(job, bad, &found)
@@ -231,6 +298,7 @@ func (r *repairer) repairChunk(job *repairJob) error {
 	case err != nil:
 		return err
 	case len(found.left) > 0:
+		lost.whole = false // a new file has marks in their places
 		return lost
 	}
 	r.lost.forget(job.ref.ID)
@@ -262,7 +330,7 @@ func (r *repairer) damage(ctx context.Context, job *repairJob) (blocks []int, wh
 			r.store.Forgive(job.ref.ID)
 			blocks, err = r.store.Damaged(ctx, job.ref, job.vol, nil)
 		}
-		whole = errors.Is(err, backend.ErrChecksum)
+		whole = repairable(err)
 	}
 	if !whole {
 		blocks = append(blocks, job.differ...)
@@ -284,25 +352,24 @@ type copies struct {
 	upTo uint64
 	// unverified are those that their peer does not vouch for.
 	unverified []int
-	// left are the blocks that no peer had. errs says why, silent that a peer did not say.
+	// left are the blocks that no peer had. errs says why, and silent are the peers that have not said.
 	left   []int
 	errs   []error
-	silent bool
+	silent []backend.ServerID
 }
 
 // fetch reads the blocks that are left from one peer after the other, into memory.
-func (r *repairer) fetch(ctx context.Context, job *repairJob, c *copies) {
-	from := job.from
-	if len(from) == 0 {
-		from = r.others()
-	}
+func (r *repairer) fetch(ctx context.Context, job *repairJob, from []backend.ServerID, c *copies) {
 	for _, server := range from {
 		if len(c.left) == 0 {
 			return
 		}
-		if err := r.fetchFrom(ctx, server, job, c); err != nil {
+		err := r.fetchFrom(ctx, server, job, c)
+		if err != nil {
 			c.errs = append(c.errs, fmt.Errorf("from %v: %w", server, err))
-			c.silent = c.silent || !errors.Is(err, backend.ErrChecksum)
+		}
+		if err == nil || errors.Is(err, backend.ErrChecksum) {
+			c.silent = slices.DeleteFunc(c.silent, func(id backend.ServerID) bool { return id == server })
 		}
 		c.left = slices.DeleteFunc(c.left, func(block int) bool { _, found := c.data[block]; return found })
 	}
@@ -317,7 +384,7 @@ func (r *repairer) fetchFrom(ctx context.Context, server backend.ServerID, job *
 		at += n
 		got := make(map[int][]byte)
 		req := ExportRequest{Chunk: job.ref, Volume: job.vol, MinApplied: r.applied.Load(), First: first, Count: n, Lost: true}
-		info, err := r.opts.Peers.Export(ctx, server, r.opts.ID, req, func(b Block) error {
+		info, err := r.export(ctx, server, req, peerTimeout, func(b Block) error {
 			if b.Index < first || b.Index >= first+n || !b.Hole && len(b.Data) != BlockBytes {
 				return fmt.Errorf("%w: block %d of %d bytes, asked for %d from %d", backend.ErrInvalid, b.Index, len(b.Data), n, first)
 			}

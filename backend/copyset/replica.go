@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/journal"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
@@ -57,6 +58,7 @@ func Open(o Options) (*Replica, error) {
 // newReplica makes the parts, each from those above it. It starts nothing.
 func newReplica(o Options, log groupLog, net groupNet) *Replica {
 	c := &core{opts: o, slog: o.Logger, store: o.Store, net: net, state: state.NewMachine(o.ID, o.Unfenced)}
+	c.journal = journal.New(c.state.Chunks)
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	c.gate.wake, c.gate.floors = make(chan struct{}, 1), make(map[backend.ChunkID]uint64)
 	c.copyset, c.logger, c.onFailure = o.ID, o.Logger, func(err error) {
@@ -72,8 +74,8 @@ func newReplica(o Options, log groupLog, net groupNet) *Replica {
 	r.space = &reclaimer{core: c, storage: r.storage, foreign: make(map[backend.ChunkID]struct{})}
 	r.repairs = &repairer{core: c, prop: r.prop, replay: r.replay, space: r.space}
 	r.repairs.jobs, r.repairs.wake = make(map[backend.ChunkID]*repairJob), make(chan struct{}, 1)
-	r.verifier = &verifier{core: c, prop: r.prop, repairs: r.repairs}
-	r.installs = &installer{core: c, storage: r.storage, repairs: r.repairs, space: r.space}
+	r.verifier = &verifier{core: c, prop: r.prop, replay: r.replay, repairs: r.repairs}
+	r.installs = &installer{core: c, storage: r.storage, repairs: r.repairs, space: r.space, timeout: pullTimeout}
 	r.scrubs = &scrubber{core: c, prop: r.prop, replay: r.replay, repairs: r.repairs, verifier: r.verifier}
 	r.reads = &reader{core: c, prop: r.prop, repairs: r.repairs, verifier: r.verifier, fences: make(map[backend.VolumeID]backend.Epoch)}
 	r.merges = &merger{core: c, prop: r.prop, reads: r.reads}
@@ -104,6 +106,7 @@ func open(o Options, log groupLog, net groupNet) (*Replica, error) {
 	r.tasks.Go(r.repairs.run)
 	r.tasks.Go(r.verifier.run)
 	r.tasks.Go(r.storage.runCommitted)
+	r.tasks.Go(r.storage.pruneJournal)
 	r.tasks.Go(r.merges.run)
 	return r, nil
 }
@@ -125,11 +128,15 @@ func (r *Replica) restoreLocal() error {
 	if err := r.storage.checkUnreadable(first); err != nil {
 		return err
 	}
-	if err := r.storage.dropRotten(); err != nil || st == nil {
+	if err := r.storage.dropRotten(); err != nil {
 		return err
+	}
+	if st == nil {
+		return r.replay.expectChunks()
 	}
 	r.members.loadCommittedConf()
 	r.state.Load(st)
+	r.storage.loadJournal(st.Applied)
 	r.applied.Store(st.Applied)
 	r.applying.Store(st.Applied)
 	r.ceiling.Store(st.Ceiling)
@@ -202,7 +209,11 @@ func (r *Replica) Digest(ctx context.Context, tag, minApplied uint64) ([]uint32,
 func (r *Replica) Mend(ctx context.Context, req MendRequest) error { return r.repairs.mend(ctx, req) }
 
 // History returns the replica's own.
-func (r *Replica) History() (History, error) { return r.storage.history() }
+func (r *Replica) History() (History, error) {
+	h, err := r.storage.history()
+	h.Snapshot = r.storage.snaps.newestIndex()
+	return h, err
+}
 
 // TransferLeadership makes a voter the leader, and returns when it leads. 0 chooses the voter
 // whose log is most up to date. A follower can only get the leadership itself: it asks the leader.

@@ -1,22 +1,36 @@
 package copyset
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
-// resync is what a follower remembers from one installation to the next, so that it compares each chunk only
-// once and then pulls only the blocks that have changed. applyMu guards it.
+// askAgainAfter is the time between two questions for the changed blocks during one installation. A leader of
+// release 3 stops tracking them after 10 minutes without one.
+const askAgainAfter = 2 * time.Minute
+
+var (
+	changesSinceApplied = rare.Mark("catch-up: only the blocks that changed during an absence are pulled")
+	changesSinceRound   = rare.Mark("catch-up: a further round pulls the blocks that changed during the last one")
+	changesUnknown      = rare.Mark("catch-up: all data is compared")
+)
+
+// resync is what a follower knows of its own blocks during a catch-up. It lasts from one installation to the next, so
+// that the follower compares each chunk at most once and then pulls only the blocks that have changed. applyMu
+// guards it.
 type resync struct {
-	// source tracks the changes after the entry upTo. It last answered at the time asked.
-	source       backend.ServerID
+	// cursor asks for the changes after the entry upTo. They were last asked for at the time asked.
 	cursor, upTo uint64
 	asked        time.Time
-	// stale has the chunks that were compared, each with the blocks that may be older than upTo.
+	// stale has the chunks that need no comparison, each with the blocks that may be older than upTo.
 	stale map[backend.ChunkID]BlockSet
-	// complete says that all chunks of a raft snapshot were compared, so that only new writes are left.
+	// complete says that all chunks of a raft snapshot were pulled, so that only new writes are left.
 	complete bool
 }
 
@@ -32,82 +46,115 @@ func (s *resync) replayed(applied uint64, ops []backend.Op) {
 // forget has the next installation compare a chunk in full.
 func (s *resync) forget(id backend.ChunkID) { delete(s.stale, id) }
 
-// learnChanges adds the source's changes to the stale blocks, at least up to the entry min. If the source
-// cannot tell, all chunks must be compared again, and the leader becomes the source.
-func (n *installer) learnChanges(ctx context.Context, min uint64) {
-	s := &n.resync
-	c, err := n.askForChanges(ctx, s.source, s.cursor, min)
-	if err != nil || !c.Known {
-		leader, _ := n.node.Leader()
-		*s = resync{source: leader, stale: make(map[backend.ChunkID]BlockSet)}
-		if c, err = n.askForChanges(ctx, leader, 0, min); err != nil {
-			n.slog.Debug("the leader does not track changed blocks", "err", err)
-			c = Changes{Applied: min}
+// learnChanges finds out which blocks are stale, at least up to the entry min. It goes on from the last answer if
+// there is one, or else from the last applied entry. If no peer can tell, all chunks must be compared.
+func (n *installer) learnChanges(ctx context.Context, min uint64) (err error) {
+	s, applied := &n.resync, n.applied.Load()
+	var c Changes
+	if s.cursor != 0 {
+		if c, err = n.askForChanges(ctx, s.cursor, min); err != nil {
+			return err
 		}
 	}
-	s.cursor, s.upTo, s.asked = c.Cursor, c.Applied, time.Now()
+	if c.Known {
+		changesSinceRound.Reached()
+	} else {
+		if c, err = n.askForChanges(ctx, cursorAfter(applied), min); err != nil {
+			return err
+		}
+		*s = resync{stale: make(map[backend.ChunkID]BlockSet)}
+		if c.Known && applied > 0 {
+			changesSinceApplied.Reached()
+			n.trustOwnFiles()
+		} else {
+			changesUnknown.Reached()
+		}
+	}
+	s.cursor, s.upTo, s.asked = c.Cursor, max(c.Applied, min), time.Now()
 	raise(&n.ceiling, s.upTo)
+	if !c.Known {
+		n.journal.Forget(s.upTo)
+		return nil
+	}
+	learned := make(map[backend.ChunkID][]uint64, len(c.Blocks))
 	for id, blocks := range c.Blocks {
 		if known, compared := s.stale[id]; compared {
 			s.stale[id] = known.union(blocks)
 		}
+		learned[id] = blocks
+	}
+	n.journal.Learn(s.upTo, learned)
+	return nil
+}
+
+// trustOwnFiles notes that the files of this replica have all that it has applied.
+func (n *installer) trustOwnFiles() {
+	for _, id := range n.state.Chunks.Ids() {
+		if _, exists := n.store.Age(id); exists {
+			n.resync.stale[id] = nil
+		}
 	}
 }
 
-func (n *installer) askForChanges(ctx context.Context, server backend.ServerID, cursor, min uint64) (Changes, error) {
+// askForChanges returns the first answer that knows the changes, or else that of the leader, which has a cursor for
+// the next question. It fails if the leader cannot be reached, which is no reason to compare all data.
+func (n *installer) askForChanges(ctx context.Context, cursor, min uint64) (leaders Changes, failed error) {
 	peers, ok := n.opts.Peers.(ChangeSource)
-	if !ok || server == 0 {
-		return Changes{}, backend.ErrNotSupported
+	if !ok {
+		return leaders, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
-	defer cancel()
-	return peers.ListChanges(ctx, server, n.opts.ID, ChangesRequest{Follower: n.opts.Self, Cursor: cursor, MinApplied: min})
+	for i, server := range n.others() {
+		timeout := peerTimeout
+		if i == 0 {
+			timeout = n.timeout
+		}
+		asking, cancel := context.WithTimeoutCause(ctx, timeout, errSilent)
+		c, err := peers.ListChanges(asking, server, n.opts.ID, ChangesRequest{Follower: n.opts.Self, Cursor: cursor, MinApplied: min})
+		ended := context.Cause(asking)
+		cancel()
+		switch {
+		case err == nil && c.Known:
+			return c, nil
+		case i > 0:
+		case err == nil:
+			leaders = c
+		case ended != nil || errors.Is(err, backend.ErrUnreachable):
+			failed = fmt.Errorf("ask %v for the changed blocks: %w", server, cmp.Or(ended, err))
+		default:
+			n.slog.Debug("the leader does not list the changed blocks", "err", err)
+		}
+	}
+	return leaders, failed
 }
 
 // syncChunk brings a chunk at least to the entry min.
 func (n *installer) syncChunk(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, min uint64) error {
 	s := &n.resync
-	if time.Since(s.asked) > trackFor/5 {
-		n.learnChanges(ctx, min)
+	if time.Since(s.asked) > askAgainAfter {
+		if err := n.learnChanges(ctx, min); err != nil {
+			return err
+		}
 	}
 	blocks, compared := s.stale[ref.ID]
 	if compared && len(blocks) == 0 {
 		return nil
 	}
-	s.forget(ref.ID)
-	req := ExportRequest{Chunk: ref, Volume: vol, MinApplied: s.upTo}
-	if s.complete || compared { // new writes are never paced, or the follower could stay behind for ever
+	// A later catch-up trusts the files of this replica. So a damaged one is replaced as in a repair, which marks it
+	// until it is complete.
+	if _, own := n.state.Chunks.Get(ref.ID); own && repairable(n.checkFile(ctx, ref, vol)) {
+		if err := n.repairs.repairOrGiveUp(&repairJob{ref: ref, vol: vol}); err != nil {
+			return err
+		}
+		s.forget(ref.ID)
+		blocks, compared = nil, false
+	}
+	req := ExportRequest{Chunk: ref, Volume: vol, MinApplied: s.upTo, Only: blocks}
+	if !compared && s.complete { // the source does not pace a request that names its blocks
 		req.Only = BlockSet{}.with(0, ref.Size)
 	}
-	few := compared && int64(blocks.count())*BlockBytes <= ref.Size/2
-	if !few || n.pullBlocks(ctx, req, blocks) != nil {
-		if err := n.pullChunk(ctx, req); err != nil {
-			return err
-		}
-	}
-	s.stale[ref.ID] = nil
-	return nil
-}
-
-// pullBlocks copies blocks from the leader without comparing them. It leaves all trouble to pullChunk.
-func (n *installer) pullBlocks(ctx context.Context, req ExportRequest, blocks BlockSet) error {
-	leader, _ := n.node.Leader()
-	req.Only = blocks
-	sent, exists, err := n.copyFrom(ctx, leader, req)
-	if err != nil {
+	if err := n.pullChunk(ctx, req); err != nil {
 		return err
 	}
-	if !exists {
-		return backend.ErrNotFound
-	}
-	w := blockWriter{space: n.space, ref: req.Chunk, vol: req.Volume}
-	for i := range min(len(blocks), len(sent)) {
-		blocks[i] &^= sent[i]
-	}
-	for first, count := range blocks.runs(0, int(req.Chunk.Size/BlockBytes)) { // holes are not sent
-		if err := w.change(backend.OpTrim, int64(first)*BlockBytes, int64(count)*BlockBytes, nil); err != nil {
-			return err
-		}
-	}
+	s.stale[ref.ID] = nil
 	return nil
 }

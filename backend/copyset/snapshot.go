@@ -119,6 +119,14 @@ func (s *snapshots) newest() *raft.SnapshotMeta {
 	return s.meta
 }
 
+// newestIndex returns the last entry of the newest snapshot, 0 if there is none.
+func (s *snapshots) newestIndex() uint64 {
+	if m := s.newest(); m != nil {
+		return m.Index
+	}
+	return 0
+}
+
 // pending says whether an installation is under way, or was when the server stopped, and of which
 // entry.
 func (s *snapshots) pending() (index uint64, yes bool) {
@@ -174,10 +182,9 @@ type sink struct {
 	s      *snapshots
 	meta   raft.SnapshotMeta
 	number uint64
-	local  bool
 	data   *state.Encoder
-	// ages are those of the chunk files, if local.
-	ages *state.Encoder
+	// local is nil for a snapshot from a leader.
+	local *localState
 }
 
 func (k *sink) ID() string    { return k.meta.ID }
@@ -192,8 +199,8 @@ func (k *sink) Write(p []byte) (int, error) {
 
 func (k *sink) Close() error {
 	k.meta.Size = k.data.Len()
-	if k.local {
-		return k.s.publish(&k.meta, k.data, k.ages, k.number)
+	if k.local != nil {
+		return k.s.publish(&k.meta, k.data, k.local, k.number)
 	}
 	k.s.mu.Lock()
 	defer k.s.mu.Unlock()
@@ -206,7 +213,7 @@ func (k *sink) Close() error {
 }
 
 // installed makes the installation under way the newest snapshot.
-func (s *snapshots) installed(data, ages *state.Encoder) error {
+func (s *snapshots) installed(data *state.Encoder, local *localState) error {
 	s.mu.Lock()
 	if s.installing == nil {
 		s.mu.Unlock()
@@ -216,18 +223,18 @@ func (s *snapshots) installed(data, ages *state.Encoder) error {
 	s.number++
 	number := s.number
 	s.mu.Unlock()
-	return s.publish(&meta, data, ages, number)
+	return s.publish(&meta, data, local, number)
 }
 
 // publish makes a snapshot the newest, durably, and removes all others.
-func (s *snapshots) publish(meta *raft.SnapshotMeta, data, ages *state.Encoder, number uint64) error {
+func (s *snapshots) publish(meta *raft.SnapshotMeta, data *state.Encoder, local *localState, number uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.meta != nil && meta.Index < s.meta.Index {
 		return fmt.Errorf("%w: raft snapshot at %d was overtaken by one at %d", backend.ErrInvalid, meta.Index, s.meta.Index)
 	}
 	meta.ID, meta.Size = fmt.Sprintf("%s%016x", snapshotPrefix, number), data.Len()
-	if err := s.write(meta.ID, meta, data, ages); err != nil {
+	if err := s.write(meta.ID, meta, data, local); err != nil {
 		return err
 	}
 	keep := ""
@@ -279,16 +286,16 @@ func (s *snapshots) caughtUp(index uint64) error {
 	return s.removeOthers(keep, "")
 }
 
-// write makes a durable file. ages may be nil.
-func (s *snapshots) write(name string, meta *raft.SnapshotMeta, data, ages *state.Encoder) error {
+// write makes a durable file. local may be nil.
+func (s *snapshots) write(name string, meta *raft.SnapshotMeta, data *state.Encoder, local *localState) error {
 	f, err := s.fs.Create(s.dir + "/" + name)
 	if err != nil {
 		return disk.Error("create "+name, err)
 	}
 	to := io.NewOffsetWriter(f, 0)
 	err = writeSnapshot(to, s.copyset, meta, data)
-	if err == nil && ages != nil {
-		err = writeAges(to, ages)
+	if err == nil && local != nil {
+		err = local.writeTo(to)
 	}
 	if err == nil {
 		err = f.SyncData()
@@ -332,7 +339,7 @@ func (s *snapshots) open(name string) (*raft.SnapshotMeta, io.ReadCloser, error)
 type capture struct {
 	storage *raftStorage
 	data    *state.Encoder
-	ages    *state.Encoder
+	local   *localState
 	volumes []backend.VolumeID
 }
 
@@ -342,7 +349,7 @@ func (c *capture) Persist(to raft.SnapshotSink) error {
 	if !ok {
 		return fmt.Errorf("%w: raft snapshot into a foreign sink", backend.ErrInvalid)
 	}
-	k.local = true
+	k.local = c.local
 	if err := c.storage.flush(c.volumes); err != nil {
 		if errors.Is(err, backend.ErrIO) {
 			c.storage.fail(fmt.Errorf("flush the chunks: %w", err))
@@ -359,7 +366,7 @@ func (c *capture) Persist(to raft.SnapshotSink) error {
 	if err := c.storage.storeHistory(history, k.meta.Index); err != nil {
 		return err
 	}
-	k.data, k.ages = c.data, c.ages
+	k.data = c.data
 	return nil
 }
 

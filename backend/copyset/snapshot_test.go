@@ -131,7 +131,7 @@ func takeSnapshot(t *testing.T, s *snapshots, index uint64) error {
 	if err != nil {
 		return err
 	}
-	to.(*sink).local = true
+	to.(*sink).local = &localState{ages: new(state.Encoder)}
 	if _, err := to.Write(encoded(state.NewMachine(5, false).At(index, 0))); err != nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package copyset
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"sync/atomic"
 
@@ -28,7 +29,10 @@ type writer struct {
 }
 
 // submitChange accepts a change. The caller has checked that this replica is ready.
-func (w *writer) submitChange(op *backend.Op) {
+func (w *writer) submitChange(op *backend.Op) { w.admit(op, false) }
+
+// admit is submitChange. restRead says that readRest is done.
+func (w *writer) admit(op *backend.Op, restRead bool) {
 	if err := state.CheckChange(op); err != nil {
 		finish(op, err)
 		return
@@ -59,6 +63,10 @@ func (w *writer) submitChange(op *backend.Op) {
 		w.submitLater(op)
 		return
 	}
+	if !restRead && w.readRest(op, w.tryRead) != nil {
+		w.submitLater(op)
+		return
+	}
 	switch err := w.prop.add(op); err {
 	case nil:
 	case errDelayed:
@@ -70,7 +78,37 @@ func (w *writer) submitChange(op *backend.Op) {
 	}
 }
 
-// submitLater submits a change when its delay is over, and the blocks that it covers in part are at home.
+// readRest reads the blocks that a change covers only in part. A replica needs the rest of such a block to apply
+// the entry. If the block is damaged and its only good copy is away, the change must therefore wait outside the log,
+// where it delays no other. It is let through if there is no good copy at all: its other blocks can still be changed.
+func (w *writer) readRest(op *backend.Op, read func(*backend.Op) error) error {
+	done := int64(-1)
+	for _, border := range [2]int64{op.Off, op.Off + op.Len} {
+		block := border / BlockBytes
+		if border%BlockBytes == 0 || block == done || !w.state.IsChunkOf(op) {
+			continue
+		}
+		done = block
+		err := read(&backend.Op{
+			Kind: backend.OpRead, Volume: op.Volume, Epoch: op.Epoch, Chunk: op.Chunk, Off: block * BlockBytes, Len: 1, Data: make([]byte, 1),
+		})
+		if err != nil && !errors.Is(err, backend.ErrChecksum) {
+			return err
+		}
+	}
+	return nil
+}
+
+// tryRead reads if that needs no waiting. It needs no lease, because the data is not used.
+func (w *writer) tryRead(op *backend.Op) error {
+	q := *op
+	if q.Epoch = state.StoreEpoch; !w.reads.tryRead(op, &q) {
+		return errParked
+	}
+	return nil
+}
+
+// submitLater submits a change when its delay is over, and the blocks that it covers in part are at home and readable.
 func (w *writer) submitLater(op *backend.Op) {
 	weight := max(payload(op), maxPendingBytes/maxPendingOps)
 	if w.laterBytes.Add(weight) > maxPendingBytes {
@@ -82,12 +120,15 @@ func (w *writer) submitLater(op *backend.Op) {
 	started := w.spawn(func() {
 		w.prop.awaitDelay(op.Volume)
 		err := w.merges.moveHome(op.Volume, op.Chunk, w.state.Lacking(op), w.reads.readAsClient)
+		if err == nil {
+			err = w.readRest(op, w.reads.readAsClient)
+		}
 		w.laterBytes.Add(-weight)
 		if err != nil {
 			finish(op, err)
 			return
 		}
-		w.submitChange(op)
+		w.admit(op, true)
 	})
 	if !started {
 		finish(op, errClosing)

@@ -1593,7 +1593,9 @@ type GetHistoryReply struct {
 	// The first entries of the terms, oldest first. Nothing is known of what is before them.
 	Terms []*LogEntry `protobuf:"bytes,1,rep,name=terms,proto3" json:"terms,omitempty"`
 	// The index of the newest entry.
-	Last          uint64 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	Last uint64 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	// The last entry of the newest raft snapshot.
+	Snapshot      uint64 `protobuf:"varint,3,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1638,6 +1640,13 @@ func (x *GetHistoryReply) GetTerms() []*LogEntry {
 func (x *GetHistoryReply) GetLast() uint64 {
 	if x != nil {
 		return x.Last
+	}
+	return 0
+}
+
+func (x *GetHistoryReply) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
 	}
 	return 0
 }
@@ -2520,10 +2529,11 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\brepaired\x18\x03 \x01(\x03R\brepaired\"G\n" +
 	"\x11GetHistoryRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x18\n" +
-	"\aleading\x18\x02 \x01(\bR\aleading\"Y\n" +
+	"\aleading\x18\x02 \x01(\bR\aleading\"u\n" +
 	"\x0fGetHistoryReply\x122\n" +
 	"\x05terms\x18\x01 \x03(\v2\x1c.curve.nbd.chunk.v1.LogEntryR\x05terms\x12\x12\n" +
-	"\x04last\x18\x02 \x01(\x04R\x04last\"4\n" +
+	"\x04last\x18\x02 \x01(\x04R\x04last\x12\x1a\n" +
+	"\bsnapshot\x18\x03 \x01(\x04R\bsnapshot\"4\n" +
 	"\bLogEntry\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\"_\n" +

@@ -66,6 +66,13 @@ func (s *Chunks) create(id backend.ChunkID, info ChunkInfo) {
 	}
 }
 
+// BitmapWords returns the size of a bitmap of the blocks of all chunks and layers, in words of 64 bits.
+func (s *Chunks) BitmapWords() int {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.mapWords
+}
+
 func (s *Chunks) NewestID() backend.ChunkID {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
