@@ -30,6 +30,8 @@ type membership struct {
 	committedConf atomic.Pointer[raft.Configuration]
 	// confIndex is its entry, if that was applied here.
 	confIndex atomic.Uint64
+	// pipelines counts the followers that are in step with this leader.
+	pipelines atomic.Int32
 	// mu is held during a change of the members.
 	mu latch.Mutex
 }

@@ -79,7 +79,7 @@ func newReplica(o Options, log groupLog, net groupNet) *Replica {
 	r.scrubs = &scrubber{core: c, prop: r.prop, replay: r.replay, repairs: r.repairs, verifier: r.verifier}
 	r.reads = &reader{core: c, prop: r.prop, repairs: r.repairs, verifier: r.verifier, fences: make(map[backend.VolumeID]backend.Epoch)}
 	r.merges = &merger{core: c, prop: r.prop, reads: r.reads}
-	r.writes = &writer{core: c, prop: r.prop, reads: r.reads, merges: r.merges}
+	r.writes = &writer{core: c, members: r.members, prop: r.prop, reads: r.reads, merges: r.merges}
 	r.fsm = &fsm{
 		core: c, storage: r.storage, members: r.members, prop: r.prop,
 		repairs: r.repairs, space: r.space, installs: r.installs, scrubs: r.scrubs,

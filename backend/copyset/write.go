@@ -19,9 +19,10 @@ var (
 // writer checks the leader's changes and hands them to the proposer.
 type writer struct {
 	*core
-	prop   *proposer
-	reads  *reader
-	merges *merger
+	members *membership
+	prop    *proposer
+	reads   *reader
+	merges  *merger
 	// full: see Replica.Full.
 	full atomic.Bool
 	// laterBytes weighs the changes that wait in submitLater.
@@ -78,14 +79,14 @@ func (w *writer) admit(op *backend.Op, restRead bool) {
 	}
 }
 
-// readRest reads the blocks that a change covers only in part. A replica needs the rest of such a block to apply
+// readRest reads the blocks that a change covers only in part, while a replica is away or behind. A replica needs the rest of such a block to apply
 // the entry. If the block is damaged and its only good copy is away, the change must therefore wait outside the log,
 // where it delays no other. It is let through if there is no good copy at all: its other blocks can still be changed.
 func (w *writer) readRest(op *backend.Op, read func(*backend.Op) error) error {
 	done := int64(-1)
 	for _, border := range [2]int64{op.Off, op.Off + op.Len} {
 		block := border / BlockBytes
-		if border%BlockBytes == 0 || block == done || !w.state.IsChunkOf(op) {
+		if border%BlockBytes == 0 || block == done || w.members.allInStep() || !w.state.IsChunkOf(op) {
 			continue
 		}
 		done = block
