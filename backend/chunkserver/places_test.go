@@ -223,11 +223,13 @@ func TestDamagedPlaceIsRepaired(t *testing.T) {
 		name   string
 		before func(*placing)
 		harm   func(*crashfs.FS) error
+		// forScrub is how many chunks the start leaves for the scrub to find.
+		forScrub int
 	}{
-		{"a bit flips while the log names the place", (*placing).snapshotAll, flip},
-		{"a bit flips later", (*placing).leaveLog, flip},
-		{"the file is deleted", (*placing).leaveLog, func(disk *crashfs.FS) error { return disk.Remove(firstPlaces) }},
-		{"the map is damaged", (*placing).leaveLog, func(disk *crashfs.FS) error { return disk.Flip("/data/chunks/64/0000000000000064", 12<<10, 1) }},
+		{"a bit flips while the log names the place", (*placing).snapshotAll, flip, 1},
+		{"a bit flips later", (*placing).leaveLog, flip, 1},
+		{"the file is deleted", (*placing).leaveLog, func(disk *crashfs.FS) error { return disk.Remove(firstPlaces) }, 0},
+		{"the map is damaged", (*placing).leaveLog, func(disk *crashfs.FS) error { return disk.Flip("/data/chunks/64/0000000000000064", 12<<10, 1) }, 0},
 	} {
 		t.Run(c.name, virtual.Test(func(t *testing.T) {
 			p := startPlacing(t, version.Current)
@@ -239,8 +241,8 @@ func TestDamagedPlaceIsRepaired(t *testing.T) {
 				t.Fatal(err)
 			}
 			s := p.start(victim)
-			time.Sleep(time.Second)
-			if found, err := s.replicas.get(1).Scrub(t.Context(), nil); err != nil || found.Damaged != 1 || found.Repaired != 1 {
+			time.Sleep(5 * time.Second)
+			if found, err := s.replicas.get(1).Scrub(t.Context(), nil); err != nil || found.Damaged != c.forScrub || found.Repaired != c.forScrub {
 				t.Errorf("scrub: %+v, %v", found, err)
 			}
 			p.wantOnAll()
@@ -445,6 +447,8 @@ func TestDamagedHeaderKeepsThePlacesOfItsChunk(t *testing.T) {
 		if err := p.disks[victim].Flip("/data/chunks/64/0000000000000064", 20, 1); err != nil {
 			t.Fatal(err)
 		}
+		p.kill((victim + 1) % 3) // so that it is not repaired
+		p.kill((victim + 2) % 3)
 		p.start(victim)
 		time.Sleep(15 * time.Second)
 		if n, err := p.disks[victim].Allocated(firstPlaces); n != 1<<20 {

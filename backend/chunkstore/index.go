@@ -93,6 +93,15 @@ func (x *index) setUnused(id backend.ChunkID) {
 	sh.unused[id] = struct{}{}
 }
 
+// isUnused says whether a chunk has not been in memory since setUnused.
+func (x *index) isUnused(id backend.ChunkID) bool {
+	sh := x.shard(id)
+	sh.mu.RLock()
+	defer sh.mu.RUnlock()
+	_, unused := sh.unused[id]
+	return unused
+}
+
 // insertIfUnused is insert for a chunk that has not been in memory since setUnused.
 func (x *index) insertIfUnused(c *chunk) bool {
 	sh := x.shard(c.id)

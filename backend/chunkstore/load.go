@@ -21,6 +21,8 @@ type chunkCache struct {
 	tables   *tableCache
 	syncer   *syncer
 	recovery *recovery
+
+	inspector *inspector
 }
 
 func (cc *chunkCache) newChunk(ref backend.ChunkRef, vol *volume) *chunk {
@@ -40,6 +42,7 @@ func (cc *chunkCache) open(ref backend.ChunkRef, vol *volume) (*chunk, error) {
 	defer c.sync.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	first := cc.index.isUnused(c.id)
 	in, hasFile := cc.index.insert(c)
 	if in != c {
 		return in, nil
@@ -54,6 +57,9 @@ func (cc *chunkCache) open(ref backend.ChunkRef, vol *volume) (*chunk, error) {
 	if err := cc.load(c); err != nil {
 		cc.forget(c)
 		return nil, err
+	}
+	if first {
+		cc.inspectLoaded(c)
 	}
 	return c, nil
 }
@@ -113,27 +119,17 @@ func (cc *chunkCache) load(c *chunk) error {
 		return err
 	}
 	want, _ := cc.index.age(c.id)
-	sector := (*[sectorSize]byte)(head[:])
-	if isZero(sector[:]) && want == 0 {
+	if isZero(head[:sectorSize]) && want == 0 {
 		return cc.discardLostCreation(c)
 	}
-	if isZero(sector[:]) {
-		return lostFileError{fmt.Errorf("%w: file %s of %v was flushed, but is empty now%s", backend.ErrChecksum, c.path, c.id, cc.manifest.cure())}
-	}
-	h, err := decodeHeader(sector, headerMagic)
+	h, err := cc.checkHead(c, &head, want)
 	if err != nil {
-		return fmt.Errorf("%v: %w", c.id, err)
+		return err
 	}
-	if h.chunk != c.id {
-		return fmt.Errorf("%w: file of %v holds %v", backend.ErrChecksum, c.id, h.chunk)
-	}
-	if h.size != c.lay.size {
-		return fmt.Errorf("%w: %v is of %d bytes, the operation says %d", backend.ErrInvalid, c.id, h.size, c.lay.size)
+	if err := cc.completeCreation(c, want); err != nil {
+		return err
 	}
 	age := decodeAge(head[ageOff:], c.id)
-	if age != 0 && age < want {
-		return lostFileError{fmt.Errorf("%w: file of %v is an old copy: the age of %s is %d, it was %d before%s", backend.ErrChecksum, c.id, c.path, age, want, cc.manifest.cure())}
-	}
 	c.mapped, c.masked = h.mapped, h.masked
 	if err := cc.files.maps.load(c); err != nil {
 		return err
@@ -159,6 +155,52 @@ func (cc *chunkCache) load(c *chunk) error {
 	}
 	c.state, c.sealed = stateClean, true
 	return nil
+}
+
+// checkHead decodes the header, and checks that the file is that of c, and at least of the age want.
+func (cc *chunkCache) checkHead(c *chunk, head *[pageSize]byte, want uint64) (header, error) {
+	sector := (*[sectorSize]byte)(head[:])
+	if isZero(sector[:]) {
+		return header{}, lostFileError{fmt.Errorf("%w: file %s of %v was flushed, but is empty now%s", backend.ErrChecksum, c.path, c.id, cc.manifest.cure())}
+	}
+	h, err := decodeHeader(sector, headerMagic)
+	if err != nil {
+		return header{}, fmt.Errorf("%v: %w", c.id, err)
+	}
+	if h.chunk != c.id {
+		return header{}, fmt.Errorf("%w: file of %v holds %v", backend.ErrChecksum, c.id, h.chunk)
+	}
+	if h.size != c.lay.size {
+		return header{}, fmt.Errorf("%w: %v is of %d bytes, the operation says %d", backend.ErrInvalid, c.id, h.size, c.lay.size)
+	}
+	age := decodeAge(head[ageOff:], c.id)
+	if age != 0 && age < want {
+		return header{}, lostFileError{fmt.Errorf("%w: file of %v is an old copy: the age of %s is %d, it was %d before%s", backend.ErrChecksum, c.id, c.path, age, want, cc.manifest.cure())}
+	}
+	if want == 0 || !cc.opts.Replicated {
+		return h, nil
+	}
+	// Without its table, a dirty file would pass for an empty one.
+	whole, err := c.reaches(c.lay.sealOff + sectorSize)
+	if err == nil && !whole {
+		err = lostFileError{fmt.Errorf("%w: file %s of %v was flushed, but is cut short now", backend.ErrChecksum, c.path, c.id)}
+	}
+	return h, err
+}
+
+// completeCreation gives a file that a power cut has left short before its first flush the length of a new one, so
+// that checkHead does not take it for damaged after that flush.
+func (cc *chunkCache) completeCreation(c *chunk, want uint64) error {
+	if want != 0 || !cc.opts.Replicated || cc.frozen.Load() {
+		return nil
+	}
+	if whole, err := c.reaches(c.lay.sealOff + sectorSize); whole || err != nil {
+		return err
+	}
+	if _, err := c.file.WriteAt(zeros[:sectorSize], c.lay.sealOff); err != nil {
+		return disk.Error("extend "+c.id.String(), err)
+	}
+	return cc.syncer.syncFile(c)
 }
 
 // discardLostCreation handles a file with a blank header. If it has no seal either, it was made

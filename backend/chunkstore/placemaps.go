@@ -222,12 +222,21 @@ func (c *chunk) readMap() (places.Map, error) {
 	return places.DecodeMap(b, c.id, c.lay.size)
 }
 
-func (c *chunk) readMasks() (places.Masks, error) {
+// readMapAndMasks gives the file the map and the masks that it stores, and returns the map.
+func (c *chunk) readMapAndMasks() (places.Map, error) {
+	stored, err := c.readMap()
+	if err != nil {
+		return nil, err
+	}
 	b := make([]byte, places.MaskBytes(c.lay.size))
 	if err := c.readFile(b, c.lay.mapOff()+places.MapBytes(c.lay.size)); err != nil {
 		return nil, err
 	}
-	return places.DecodeMasks(b, c.id, c.lay.size)
+	masks, err := places.DecodeMasks(b, c.id, c.lay.size)
+	if err == nil {
+		c.mappedFile().SetMap(stored, masks)
+	}
+	return stored, err
 }
 
 // wrap returns the file of a chunk, as yet without its map.
@@ -242,15 +251,10 @@ func (m *placeMaps) load(c *chunk) error {
 	if !c.mapped {
 		return nil
 	}
-	stored, err := c.readMap()
+	stored, err := c.readMapAndMasks()
 	if err != nil {
 		return err
 	}
-	masks, err := c.readMasks()
-	if err != nil {
-		return err
-	}
-	c.mappedFile().SetMap(stored, masks)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	was := m.held[c.id]

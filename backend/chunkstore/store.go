@@ -91,7 +91,7 @@ func newStore(fsys disk.FS, path string, opts Options) (*Store, *space) {
 	tables := &tableCache{common: common, files: files, loaded: clock{slot: ofTables}}
 	syncer := &syncer{common: common, index: index, manifest: manifest, files: files}
 	recovery := &recovery{common: common, tables: tables, syncer: syncer}
-	cache := &chunkCache{common: common, index: index, manifest: manifest, volumes: volumes, dir: dir, files: files, tables: tables, syncer: syncer, recovery: recovery}
+	cache := &chunkCache{common: common, index: index, manifest: manifest, volumes: volumes, dir: dir, files: files, tables: tables, syncer: syncer, recovery: recovery, inspector: newInspector()}
 	files.evict, tables.forget = cache.evict, cache.forget
 	space := &space{common: common, dir: dir, recovery: recovery}
 	marks := &dirtyMarks{common: common, index: index, manifest: manifest, dir: dir, files: files, tables: tables, syncer: syncer, recovery: recovery, cache: cache, space: space}

@@ -84,6 +84,9 @@ func (s *syncer) flushChunk(c *chunk, forRun bool) error {
 		c.queued = false
 	}
 	gen, pages := c.gen, c.duePages
+	if s.opts.Replicated {
+		pages |= c.dirtyPages // so that data which a dirty file loses does not pass for a hole
+	}
 	for left, i := pages, 0; left != 0; left &= left - 1 {
 		page := bits.TrailingZeros32(left)
 		copy(buf[i*pageSize:], c.table.pages(page, page+1))

@@ -73,8 +73,6 @@ type replay struct {
 	storage *raftStorage
 	// last is the last one in the log at that time.
 	last uint64
-	// missing are chunks that had no file.
-	missing []backend.ChunkID
 	// deleted are the chunks that the entries delete, once somebody has asked. Such a chunk may have
 	// no file, or a new one that a power cut has emptied: until its deletion is applied again, that
 	// is no damage. Guarded by mu.
@@ -91,19 +89,16 @@ func (r *replay) expectChunks() error {
 	ages, err := r.storage.snaps.ages()
 	if err != nil {
 		r.slog.Warn("the ages of the chunk files are not readable: old copies of them would not be noticed", "err", err)
+		ages = r.assumedAges()
 	}
 	if r.last, err = r.storage.log.LastIndex(); err != nil {
 		return err
 	}
 	_, interrupted := r.storage.snaps.pending() // an installation, which may have deleted chunks
 	for _, a := range ages {
-		if _, exists := r.store.Age(a.id); !exists {
-			if interrupted {
-				continue
-			}
-			r.missing = append(r.missing, a.id)
+		if _, exists := r.store.Age(a.id); exists || !interrupted {
+			r.store.Expect(a.id, max(a.age, 1))
 		}
-		r.store.Expect(a.id, max(a.age, 1))
 	}
 	return nil
 }

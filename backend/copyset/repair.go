@@ -135,7 +135,6 @@ func (r *repairer) run() {
 		case <-lost:
 			lost = beat.Next(lostCheck)
 			r.checkLost()
-			r.repairMissing()
 		case <-r.ctx.Done():
 			for _, job := range r.close() {
 				job.finish(errClosing)
@@ -457,20 +456,6 @@ func (r *repairer) rewrite(ctx context.Context, job *repairJob, found *copies) e
 		return err
 	}
 	return r.setRepairMark(job, false)
-}
-
-// repairMissing repairs the chunks that had no file, once all entries are applied again. It tries only
-// once, so it waits for a leader: then a peer is in reach.
-func (r *repairer) repairMissing() {
-	if leader, _ := r.node.Leader(); leader == 0 || len(r.replay.missing) == 0 || r.applied.Load() < r.replay.last {
-		return
-	}
-	for _, id := range r.replay.missing {
-		if info, exists := r.state.Chunks.Get(id); exists {
-			r.request(info.Ref(id, r.opts.ID), info.Volume, func(error) {})
-		}
-	}
-	r.replay.missing = nil
 }
 
 // MendRequest names blocks that differ from those of most replicas, though they match their checksums.

@@ -37,6 +37,7 @@ type Replica struct {
 	space    *reclaimer
 	repairs  *repairer
 	verifier *verifier
+	files    *fileCheck
 	installs *installer
 	scrubs   *scrubber
 	merges   *merger
@@ -76,6 +77,7 @@ func newReplica(o Options, log groupLog, net groupNet) *Replica {
 	r.repairs.jobs, r.repairs.wake = make(map[backend.ChunkID]*repairJob), make(chan struct{}, 1)
 	r.verifier = &verifier{core: c, prop: r.prop, replay: r.replay, repairs: r.repairs}
 	r.installs = &installer{core: c, storage: r.storage, repairs: r.repairs, space: r.space, timeout: pullTimeout}
+	r.files = &fileCheck{core: c, replay: r.replay, repairs: r.repairs, verifier: r.verifier}
 	r.scrubs = &scrubber{core: c, prop: r.prop, replay: r.replay, repairs: r.repairs, verifier: r.verifier}
 	r.reads = &reader{core: c, prop: r.prop, repairs: r.repairs, verifier: r.verifier, fences: make(map[backend.VolumeID]backend.Epoch)}
 	r.merges = &merger{core: c, prop: r.prop, reads: r.reads}
@@ -108,6 +110,7 @@ func open(o Options, log groupLog, net groupNet) (*Replica, error) {
 	r.tasks.Go(r.storage.runCommitted)
 	r.tasks.Go(r.storage.pruneJournal)
 	r.tasks.Go(r.merges.run)
+	r.files.start(r.state.Chunks.Ids())
 	return r, nil
 }
 

@@ -25,7 +25,7 @@ func (r *Replica) Status() backend.ReplicaStatus {
 	s.LogFull, s.Lost = r.logFull.Load(), r.repairs.lost.ranges()
 	s.StateFill = r.stateFill()
 	s.Leader, s.Term = r.node.Leader()
-	if r.installing.Load() || r.installs.unfinished() || r.failed.Load() != nil {
+	if r.installing.Load() || r.installs.unfinished() || r.failed.Load() != nil || r.files.pending.Load() {
 		s.State = backend.ReplicaCatchingUp
 	}
 	// Not raft's own configuration, whose entry may not be committed and may be lost: the MDS has

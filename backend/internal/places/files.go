@@ -32,6 +32,8 @@ type files struct {
 	// mu guards open. It is never held during IO.
 	mu   sync.Mutex
 	open map[int]*file
+	// atFirst has, by the number of a file, how many places it had when it was first opened.
+	atFirst sync.Map
 	// writingOut lets one file at a time be written out before its sync.
 	writingOut latch.Mutex
 }
@@ -116,7 +118,12 @@ func (d *files) openFile(f *file, how access) error {
 	}
 	err := d.opts.WithFile(func() (err error) {
 		name := d.dir + "/" + fileName(f.number)
-		if f.File, err = filesys.OpenStored(d.fs, name); disk.NotExist(err) && how == orCreate {
+		if f.File, err = filesys.OpenStored(d.fs, name); err == nil {
+			d.measure(f.number, f.File)
+		} else if disk.NotExist(err) {
+			d.measure(f.number, nil)
+		}
+		if disk.NotExist(err) && how == orCreate {
 			f.File, err = d.create(name)
 		}
 		return err

@@ -1,0 +1,156 @@
+package chunkserver
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+)
+
+// cutFile leaves so many bytes of a file. A negative size counts from its end.
+func cutFile(disk *crashfs.FS, path string, size int) error {
+	f, err := disk.Open(path)
+	if err != nil {
+		return err
+	}
+	content, err := io.ReadAll(io.NewSectionReader(f, 0, 64<<20))
+	if err = errors.Join(err, disk.Remove(path)); err != nil {
+		return err
+	}
+	if f, err = disk.Create(path); err != nil {
+		return err
+	}
+	if size < 0 {
+		size += len(content)
+	}
+	_, err = f.WriteAt(content[:size], 0)
+	return errors.Join(err, f.SyncData())
+}
+
+func cutSnapshotEnd(disk *crashfs.FS) error {
+	const dir = "/data/copysets/1"
+	names, err := disk.ReadDir(dir)
+	for _, name := range names {
+		if strings.HasPrefix(name, "snapshot-") {
+			return cutFile(disk, dir+"/"+name, -2)
+		}
+	}
+	return fmt.Errorf("no raft snapshot among %q: %v", names, err)
+}
+
+// startWithFiles has a chunk with its first half in places and the other at home. The log has no entry with that data.
+// It stops a follower, whose chunk is dirty after a crash, and returns it.
+func startWithFiles(t *testing.T, crash bool) (p *placing, victim int) {
+	p = startPlacing(t, version.Current)
+	p.write(0, 512<<10)
+	for off := int64(512 << 10); off < 1<<20; off += 32 << 10 {
+		p.write(off, 32<<10)
+	}
+	p.leaveLog()
+	time.Sleep(time.Second)
+	victim = p.follower()
+	disk := p.disks[victim]
+	if crash {
+		disk = disk.Crash(1)
+	}
+	p.kill(victim)
+	p.disks[victim] = disk
+	return p, victim
+}
+
+func TestReplicaIsNotOKUntilItHasItsFiles(t *testing.T) {
+	remove := func(path string) func(*crashfs.FS) error {
+		return func(disk *crashfs.FS) error { return disk.Remove(path) }
+	}
+	cut := func(path string, size int) func(*crashfs.FS) error {
+		return func(disk *crashfs.FS) error { return cutFile(disk, path, size) }
+	}
+	for name, harm := range map[string]func(*crashfs.FS) error{
+		"chunk file removed":       remove(placedFile),
+		"chunk file empty":         cut(placedFile, 0),
+		"chunk file without table": cut(placedFile, 4096),
+		"chunk file without map":   cut(placedFile, 12<<10),
+		"chunk file without data":  cut(placedFile, 64<<10),
+		"chunk file a little cut":  cut(placedFile, -100),
+		"places removed":           remove(firstPlaces),
+		"places empty":             cut(firstPlaces, 0),
+		"places cut":               cut(firstPlaces, 500<<10),
+		"chunk file removed, and the list of files cut": func(disk *crashfs.FS) error {
+			return errors.Join(disk.Remove(placedFile), cutSnapshotEnd(disk))
+		},
+	} {
+		for _, crash := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", crash ", crash), virtual.Test(func(t *testing.T) {
+				p, victim := startWithFiles(t, crash)
+				if err := harm(p.disks[victim]); err != nil {
+					t.Fatal(err)
+				}
+				s := p.start(victim)
+				for began := time.Now(); s.replicas.get(1).Status().State != backend.ReplicaOK; time.Sleep(time.Millisecond) {
+					if time.Since(began) > 10*time.Second {
+						t.Fatal("the replica does not become ok")
+					}
+				}
+				// From here on, no peer can help.
+				p.kill((victim + 1) % 3)
+				p.kill((victim + 2) % 3)
+				p.servers = p.servers[victim : victim+1]
+				p.wantOnAll()
+			}))
+		}
+	}
+}
+
+func TestReplicaThatLacksAFileWaitsForItsPeers(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p, victim := startWithFiles(t, false)
+		others := []int{(victim + 1) % 3, (victim + 2) % 3}
+		for _, i := range others {
+			p.kill(i)
+		}
+		if err := p.disks[victim].Remove(firstPlaces); err != nil {
+			t.Fatal(err)
+		}
+		r := p.start(victim).replicas.get(1)
+		time.Sleep(time.Minute)
+		if state := r.Status().State; state != backend.ReplicaCatchingUp {
+			t.Errorf("without its file and its peers, the replica is %s", state)
+		}
+		for _, i := range others {
+			p.start(i)
+		}
+		time.Sleep(30 * time.Second)
+		if state := r.Status().State; state != backend.ReplicaOK {
+			t.Errorf("with its peers, the replica is %s", state)
+		}
+		p.wantOnAll()
+	})
+}
+
+func TestReplicaWithAllItsFilesReadsNoData(t *testing.T) {
+	for _, crash := range []bool{false, true} {
+		t.Run(fmt.Sprint("crash ", crash), virtual.Test(func(t *testing.T) {
+			p, victim := startWithFiles(t, crash)
+			var read atomic.Int64
+			p.disks[victim].OnCall(func(c crashfs.Call) error {
+				if c.Op == crashfs.OpRead && (c.Path == placedFile || c.Path == firstPlaces) {
+					read.Add(int64(c.Len))
+				}
+				return nil
+			})
+			r := p.start(victim).replicas.get(1)
+			time.Sleep(time.Minute)
+			if state := r.Status().State; state != backend.ReplicaOK || read.Load() > 32<<10 {
+				t.Errorf("the replica is %s, and has read %d bytes of a chunk of 1 MiB", state, read.Load())
+			}
+		}))
+	}
+}
