@@ -5,10 +5,10 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"sync"
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // clone serves the requests of a volume with a source that touch blocks which the volume has not changed:
@@ -33,8 +33,9 @@ type clone struct {
 
 	// flat: the clone has all data of the source, and no new request looks at that.
 	flat atomic.Bool
-	// users is held shared by the requests that may look at the source.
-	users sync.RWMutex
+	// users counts the requests that may look at the source. unused gets a token when the last one leaves a flat clone.
+	users  atomic.Int64
+	unused chan struct{}
 }
 
 // source is what a clone reads from: a snapshot, which is a Volume, or a backup. The methods are those of Volume.
@@ -77,10 +78,10 @@ func (v *Volume) openSource(ctx context.Context, info backend.VolumeInfo, o Opti
 
 // enter says whether the source is still in use. If so, it stays so until exit. c may be nil.
 func (c *clone) enter() bool {
-	// Only Flatten locks exclusively, and only once the clone is flat.
-	if c == nil || !c.users.TryRLock() {
+	if c == nil || c.flat.Load() {
 		return false
 	}
+	c.users.Add(1)
 	if c.flat.Load() {
 		c.exit()
 		return false
@@ -88,7 +89,20 @@ func (c *clone) enter() bool {
 	return true
 }
 
-func (c *clone) exit() { c.users.RUnlock() }
+func (c *clone) exit() {
+	if c.users.Add(-1) == 0 && c.flat.Load() {
+		await.Wake(c.unused)
+	}
+}
+
+// leaveSource makes the clone flat, and waits for the requests that may still look at the source.
+func (c *clone) leaveSource() {
+	c.flat.Store(true)
+	for c.users.Load() > 0 {
+		<-c.unused
+	}
+	await.Wake(c.unused) // for another caller
+}
 
 // concerns says whether r may touch a block of the source.
 func (c *clone) concerns(r *Request) bool {

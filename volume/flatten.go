@@ -35,9 +35,7 @@ func (v *Volume) detachAfter(ctx context.Context, fill func(*clone) error) error
 		return err
 	}
 	// Once it is detached, the source may be deleted. So the reads of it must end first.
-	c.flat.Store(true)
-	c.users.Lock()
-	defer c.users.Unlock()
+	c.leaveSource()
 	return v.traits.Clones.DetachSource(ctx, v.id, v.epoch)
 }
 

@@ -29,7 +29,8 @@ type ownedMap struct {
 	bits []uint64
 	// complete: the other blocks are not owned. Only who makes all changes can know that.
 	complete atomic.Bool
-	loading  sync.Mutex
+	// loading has a token while the backend is asked. A wait for a sync.Mutex would stop the virtual time of tests.
+	loading chan struct{}
 }
 
 func (m *ownedMap) set(off, end int64) {
@@ -68,7 +69,7 @@ func (o *ownedBlocks) mapLocked(chunk backend.ChunkRef) *ownedMap {
 		}
 		delete(o.maps, id)
 	}
-	m := &ownedMap{bits: make([]uint64, (chunk.Size/blockSize+63)/64)}
+	m := &ownedMap{loading: make(chan struct{}, 1), bits: make([]uint64, (chunk.Size/blockSize+63)/64)}
 	o.maps[chunk.ID] = m
 	return m
 }
@@ -158,8 +159,8 @@ func (o *ownedBlocks) chunkRuns(ctx context.Context, chunk backend.ChunkRef, p p
 // load adds what the backend knows. A change that this misses ends later, and so finds m.
 func (o *ownedBlocks) load(ctx context.Context, chunk backend.ChunkRef, m *ownedMap) error {
 	if !o.follows {
-		m.loading.Lock()
-		defer m.loading.Unlock()
+		m.loading <- struct{}{}
+		defer func() { <-m.loading }()
 	}
 	if m.complete.Load() {
 		return nil

@@ -178,7 +178,7 @@ func assemble(common *common, o Options) *Volume {
 	var c *clone
 	if common.hasSource {
 		owned := &ownedBlocks{common: common, segments: segments, walker: walker, submitOwn: p.submitOwn}
-		c = &clone{common: common, gate: gate, lease: lease, parking: parking, walker: walker, owned: owned, submitPart: p.submitPart}
+		c = &clone{common: common, gate: gate, lease: lease, parking: parking, walker: walker, owned: owned, submitPart: p.submitPart, unused: make(chan struct{}, 1)}
 	}
 	*p = pipeline{
 		common: common, gate: gate, segments: segments, throttler: throttler, attributes: attributes, lease: lease, parking: parking,
