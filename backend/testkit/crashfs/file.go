@@ -1,6 +1,7 @@
 package crashfs
 
 import (
+	"bytes"
 	"errors"
 	"io"
 
@@ -13,6 +14,8 @@ import (
 type inode struct {
 	size  sizes
 	units map[int64]*unit
+	// unsynced has the indexes of the units that were changed since the last sync, so that a sync need not look at all.
+	unsynced []int64
 	// failures counts writebacks that failed; failure is the last one.
 	failures int
 	failure  error
@@ -35,6 +38,9 @@ type unit struct {
 	pending [][]byte
 }
 
+// zeros is the content of all units that were written with zeros.
+var zeros [4096]byte
+
 func newInode() *inode { return &inode{units: make(map[int64]*unit)} }
 
 func (d *platter) allocated(ino *inode) int64 {
@@ -53,7 +59,11 @@ func (ino *inode) setSize(n int64) {
 }
 
 func (ino *inode) sync() {
-	for i, u := range ino.units {
+	for _, i := range ino.unsynced {
+		u := ino.units[i]
+		if u == nil {
+			continue
+		}
 		if u.dirty {
 			u.durable, u.dirty, u.pending = u.cached, false, nil
 		}
@@ -61,6 +71,7 @@ func (ino *inode) sync() {
 			delete(ino.units, i)
 		}
 	}
+	ino.unsynced = ino.unsynced[:0]
 	if ino.size.dirty {
 		ino.size = sizes{cached: ino.size.cached, durable: ino.size.cached}
 	}
@@ -101,6 +112,9 @@ func (d *platter) put(ino *inode, i int64, content []byte) error {
 		d.used += size
 	case u.cached != nil && content == nil:
 		d.used -= size
+	}
+	if !u.dirty {
+		ino.unsynced = append(ino.unsynced, i)
 	}
 	ino.units[i] = u
 	u.cached, u.dirty = content, true
@@ -188,11 +202,14 @@ func (f *file) write(p []byte, off int64) (int, error) {
 	for done < len(p) {
 		in := off % size
 		n := min(int(size-in), len(p)-done)
-		content := make([]byte, size)
-		if u := f.ino.units[off/size]; u != nil && u.cached != nil {
-			copy(content, u.cached)
+		content := zeros[:size]
+		if !bytes.Equal(p[done:done+n], content) {
+			content = make([]byte, size)
+			if u := f.ino.units[off/size]; u != nil && n < len(content) {
+				copy(content, u.cached)
+			}
+			copy(content[in:], p[done:done+n])
 		}
-		copy(content[in:], p[done:done+n])
 		if err := d.put(f.ino, off/size, content); err != nil {
 			return done, err
 		}
