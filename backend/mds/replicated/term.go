@@ -23,9 +23,9 @@ type term struct {
 	life   context.Context
 	cancel context.CancelFunc
 
-	// mu is held by transactions, and taken whole by Close.
-	mu     sync.RWMutex
-	closed bool
+	// running counts the transactions, for which Close waits. mu orders their beginning with the end of life.
+	mu      sync.Mutex
+	running sync.WaitGroup
 }
 
 var (
@@ -48,12 +48,13 @@ func (t *term) over(why error) error {
 
 // enter begins a transaction.
 func (t *term) enter() (leave func(), err error) {
-	t.mu.RLock()
-	if t.closed || t.life.Err() != nil {
-		t.mu.RUnlock()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.life.Err() != nil {
 		return nil, fmt.Errorf("%w: the term of this MDS is over", backend.ErrClosed)
 	}
-	return t.mu.RUnlock, nil
+	t.running.Add(1)
+	return t.running.Done, nil
 }
 
 // View implements store.Store. What was read counts if the lease has not ended before: then nobody
@@ -177,9 +178,9 @@ func (m *Member) takeProposing(ctx context.Context) (release func(), err error) 
 
 // Close implements store.Store.
 func (t *term) Close() error {
-	t.cancel()
 	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.closed = true
+	t.cancel()
+	t.mu.Unlock()
+	t.running.Wait()
 	return nil
 }
