@@ -8,20 +8,32 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
-// bug takes one of the product's defences against the raft library away.
-type bug int
+// bug is a fault that a test puts into the product, to see that the simulation finds it.
+type bug string
 
+// These bugs take one of the product's defences against the raft library away.
 const (
-	noBug bug = iota
 	// placeholderSent: the entry that stands for a raft snapshot is sent like any other.
-	placeholderSent
+	placeholderSent bug = "placeholder-sent"
 	// heartbeatHandlerUsed: heartbeats of the current term go to raft's handler, beside its main goroutine.
-	heartbeatHandlerUsed
+	heartbeatHandlerUsed bug = "heartbeat-handler-used"
 	// noRestart: raft goes on after an installation, with the last index of the log that it has dropped.
-	noRestart
+	noRestart bug = "no-restart"
 )
+
+// productBugs are the bugs that are in the product's code.
+var productBugs = map[bug]rare.Bug{
+	"forget-clone-base":         rare.ForgetCloneBase,
+	"catch-up-needs-every-file": rare.CatchUpNeedsEveryFile,
+	"forget-changes":            rare.ForgetChanges,
+}
+
+func (b bug) known() bool {
+	return b == "" || b == placeholderSent || b == heartbeatHandlerUsed || b == noRestart || productBugs[b] != rare.NoBug
+}
 
 func (b bug) plant(n *raftnode.Node, links raftnode.Links) raftnode.Links {
 	switch b {

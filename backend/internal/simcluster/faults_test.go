@@ -1,5 +1,18 @@
 //go:build planted && !race
 
+// The fault budget. The cluster must survive all of this without losing an acknowledged byte or needing more of an
+// operator than the replacement of a chunkserver:
+//
+//   - Any number of machines may be killed, lose power, be cut off, or have a slow, hung or full disk, all at once.
+//     Gateways may crash at any time.
+//   - During the random faults, the disk of one chunkserver may also rot, and lose files while its process is down:
+//     chunks, layers, places, raft snapshots and segments of the log. Or that chunkserver is lost for good. The disks
+//     of the other chunkservers and of the MDS keep all that was synced.
+//   - That chunkserver loses more than data only if the MDS never gives a silent server up. Otherwise a copyset could
+//     lose two of its three replicas.
+//   - In the liveness phase, the faults of a minority of each raft group last, and the damaged chunkserver never counts
+//     for the quorum. Once the quorum's members have the same entries, one of them may lose data too.
+
 package simcluster
 
 import (
@@ -11,75 +24,103 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// nemesis injects faults. They overlap, and may take away a quorum for a while, but destroy no disk.
+// nemesis runs the phases of a seed, and injects their faults.
 type nemesis struct {
 	*cluster
-	loads []*load
+	load  *load
+	users []*user
 	// heals are the ends of the faults that last, by time.
-	heals   []heal
-	retired bool
+	heals []heal
+	// copysets is how many the cluster shall have.
+	copysets       int
+	retired, grown bool
+	// damaged is the chunkserver that the random faults damage, or nil. rotten are those whose disks have rotted.
+	damaged *machine
+	rotten  []*machine
 }
 
 type heal struct {
-	at   time.Time
+	at time.Time
+	// of is the machine with the fault, or nil.
+	of   *machine
 	what string
 	do   func()
 }
 
-// A fault acts on a machine, often the leader of the load's copyset. It returns what ends it, or nil.
+// A fault acts on a machine, often the leader of a raft group. It returns what ends it, or nil.
 type fault struct {
 	name   string
 	weight int
-	inject func(*nemesis, *machine, *load) (end func())
+	inject func(*nemesis, *machine) (end func())
 }
 
-var faults = []fault{
-	{"kill", 3, func(_ *nemesis, m *machine, _ *load) func() { m.stop(false); return m.start }},
-	{"power cut", 3, func(_ *nemesis, m *machine, _ *load) func() { m.stop(true); return m.start }},
-	{"power cut of all", 1, (*nemesis).cutAllPower},
+// machineFaults take one machine away, or some of its abilities. They hit chunkservers and MDS.
+var machineFaults = []fault{
+	{"kill", 3, func(_ *nemesis, m *machine) func() { m.stop(false); return m.start }},
+	{"power cut", 3, func(_ *nemesis, m *machine) func() { m.stop(true); return m.start }},
 	{"partition", 4, (*nemesis).partition},
-	{"partition under a burst of writes", 3, (*nemesis).partitionUnderBurst},
-	{"one path blocked", 4, func(n *nemesis, m *machine, _ *load) func() { return n.blockPath(m) }},
-	{"connections reset", 1, func(n *nemesis, m *machine, _ *load) func() { n.net.Reset(m.host); return nil }},
+	{"one path blocked", 4, (*nemesis).blockPath},
 	{"slow disk", 2, (*nemesis).slowDisk},
+	{"hung disk", 2, func(_ *nemesis, m *machine) func() { m.disk.hangs.Add(1); return func() { m.disk.hangs.Add(-1) } }},
+	{"full disk", 2, (*nemesis).fillDisk},
+}
+
+// clusterFaults get a chunkserver, which some of them ignore.
+var clusterFaults = []fault{
+	{"power cut of all", 1, (*nemesis).cutAllPower},
+	{"partition under a burst of writes", 3, (*nemesis).partitionUnderBurst},
+	{"connections reset", 1, func(n *nemesis, m *machine) func() { n.net.Reset(m.host); return nil }},
 	{"raft snapshots", 5, (*nemesis).snapshot},
+	{"raft snapshots of the MDS", 2, (*nemesis).snapshotMDS},
 	{"leadership transfer", 2, (*nemesis).transfer},
 	{"retirement", 1, (*nemesis).retire},
-	{"gateway crash", 1, func(n *nemesis, _ *machine, l *load) func() { n.replaceGateway(l); return nil }},
-	{"clients pause", 2, func(_ *nemesis, _ *machine, l *load) func() {
-		l.paused.Store(true)
-		return func() { l.paused.Store(false) }
-	}},
-	{"burst of writes", 2, func(_ *nemesis, _ *machine, l *load) func() { l.gateway.burst(); return nil }},
+	{"growth", 1, (*nemesis).grow},
+	{"damage", 4, (*nemesis).damage},
+	{"gateway crash", 1, func(n *nemesis, _ *machine) func() { n.restartGateway(below(n.cluster, 2)); return nil }},
+	{"takeover", 2, func(n *nemesis, _ *machine) func() { n.load.moving.Store(true); return nil }},
+	{"clients pause", 1, func(n *nemesis, _ *machine) func() { return n.pauseLoad() }},
+	{"burst of writes", 2, func(n *nemesis, _ *machine) func() { n.load.burst(); return nil }},
 }
 
-// run injects faults for some time, and then ends them all.
-func (n *nemesis) run(duration time.Duration) {
-	var weighted []fault
+// weighted repeats each fault by its weight.
+func weighted(faults []fault) (all []fault) {
 	for _, f := range faults {
-		// Each run leaves some kinds out, so that the others meet more often.
-		if below(n.cluster, 4) > 0 || f.name == "raft snapshots" {
-			weighted = append(weighted, slices.Repeat([]fault{f}, f.weight)...)
-		}
+		all = append(all, slices.Repeat([]fault{f}, f.weight)...)
 	}
+	return all
+}
+
+// injectFaults injects random faults for some time. Some of them still last when it returns.
+func (n *nemesis) injectFaults(duration time.Duration) {
+	// Each run leaves some kinds out, so that the others meet more often.
+	chosen := weighted(slices.DeleteFunc(slices.Concat(machineFaults, clusterFaults), func(f fault) bool {
+		return n.oneIn(4) && f.name != "raft snapshots"
+	}))
 	for end := time.Now().Add(duration); time.Now().Before(end) && !n.failed(); {
 		n.wait(below(n.cluster, 700*time.Millisecond))
-		f, l := pick(n.cluster, weighted...), pick(n.cluster, n.loads...)
-		m := pick(n.cluster, n.leaderOf(l), pick(n.cluster, n.machines...))
-		what := fmt.Sprintf("%s (%s, %v)", f.name, m.host, l.chunk.Copyset)
-		n.log.Warn("FAULT: " + what)
-		if do := f.inject(n, m, l); do != nil {
-			lasts := below(n.cluster, pick(n.cluster, 100*time.Millisecond, 1500*time.Millisecond, 4*time.Second))
-			n.heals = append(n.heals, heal{time.Now().Add(lasts), what, do})
-			slices.SortStableFunc(n.heals, func(a, b heal) int { return a.at.Compare(b.at) })
+		f, m := pick(n.cluster, chosen...), n.leaderOrAny(n.anyCopyset(), n.servers)
+		if n.oneIn(4) && slices.ContainsFunc(machineFaults, func(other fault) bool { return other.name == f.name }) {
+			m = n.leaderOrAny(mdsGroup, n.mds)
 		}
+		n.inject(f, m, below(n.cluster, pick(n.cluster, 100*time.Millisecond, 1500*time.Millisecond, 4*time.Second)))
 	}
-	for _, l := range n.loads {
-		l.gateway.crash()
+}
+
+func (n *nemesis) inject(f fault, m *machine, lasts time.Duration) {
+	what := fmt.Sprintf("%s (%s)", f.name, m.host)
+	n.log.Warn("FAULT: " + what)
+	n.refusals.faultsChanged(false)
+	if do := f.inject(n, m); do != nil {
+		if !slices.ContainsFunc(machineFaults, func(other fault) bool { return other.name == f.name }) {
+			m = nil
+		}
+		n.healLater(heal{time.Now().Add(lasts), m, what, do})
 	}
-	if len(n.heals) > 0 {
-		n.wait(time.Until(n.heals[len(n.heals)-1].at))
-	}
+}
+
+func (n *nemesis) healLater(h heal) {
+	n.heals = append(n.heals, h)
+	slices.SortStableFunc(n.heals, func(a, b heal) int { return a.at.Compare(b.at) })
 }
 
 // wait lets time pass, and ends the faults that are due.
@@ -89,43 +130,62 @@ func (n *nemesis) wait(d time.Duration) {
 		h := n.heals[0]
 		n.heals = n.heals[1:]
 		time.Sleep(time.Until(h.at))
-		n.log.Warn("END OF FAULT: " + h.what)
-		h.do()
+		n.heal(h)
 	}
 	time.Sleep(time.Until(end))
+	n.replaceIfRefused()
 }
 
-// leaderOf returns the leader as the MDS knows it, or any machine.
-func (n *nemesis) leaderOf(l *load) *machine {
-	all, _ := n.mds.Copysets(context.Background())
-	for _, info := range all {
-		if info.ID == l.chunk.Copyset && info.Leader != 0 {
-			return n.machines[info.Leader-1]
+func (n *nemesis) heal(h heal) {
+	n.log.Warn("END OF FAULT: " + h.what)
+	n.refusals.faultsChanged(false)
+	h.do()
+}
+
+// healAllBut ends all faults at once, except those of some machines.
+func (n *nemesis) healAllBut(victims []*machine) {
+	n.heals = slices.DeleteFunc(n.heals, func(h heal) bool {
+		ends := !slices.Contains(victims, h.of)
+		if ends {
+			n.heal(h)
 		}
-	}
-	return pick(n.cluster, n.machines...)
+		return ends
+	})
 }
 
-func (n *nemesis) cutAllPower(*machine, *load) func() {
-	for _, m := range n.machines {
-		m.stop(true)
-	}
-	return func() {
-		for _, m := range n.machines {
-			m.start()
-		}
-	}
+func (n *nemesis) anyCopyset() backend.CopysetID {
+	return backend.CopysetID(1 + below(n.cluster, n.copysets))
 }
 
-// partition cuts a machine off from the other chunkservers, and perhaps from the MDS. Gateways still reach it.
-func (n *nemesis) partition(m *machine, _ *load) func() {
-	var heals []func()
-	hosts := pick(n.cluster, nil, []string{mdsHost})
-	for _, other := range n.machines {
-		if other != m {
+func (n *nemesis) leaderOrAny(group backend.CopysetID, among []*machine) *machine {
+	if leader := n.record.leader(group); leader != nil && n.oneIn(2) {
+		return leader
+	}
+	return pick(n.cluster, among...)
+}
+
+func (n *nemesis) cutAllPower(*machine) func() {
+	for _, m := range pick(n.cluster, n.servers, n.machines()) {
+		n.inject(machineFaults[1], m, below(n.cluster, time.Second))
+	}
+	return nil
+}
+
+// partition cuts a machine off from the others of its kind, and perhaps from the other servers or from everybody.
+func (n *nemesis) partition(m *machine) func() {
+	var hosts []string
+	everybody := n.oneIn(3)
+	if everybody {
+		hosts = []string{gatewayHost(0), gatewayHost(1), operatorHost}
+	}
+	servers := everybody || n.oneIn(2)
+	for _, other := range n.machines() {
+		if other != m && (servers || other.isMDS() == m.isMDS()) {
 			hosts = append(hosts, other.host)
 		}
 	}
+	n.log.Info("cut off", "from", hosts)
+	var heals []func()
 	for _, host := range hosts {
 		heals = append(heals, n.net.Block(m.host, host), n.net.Block(host, m.host))
 	}
@@ -138,77 +198,124 @@ func (n *nemesis) partition(m *machine, _ *load) func() {
 
 // partitionUnderBurst leaves a leader with entries that no follower has. The gateway may crash, so that they
 // are not sent again.
-func (n *nemesis) partitionUnderBurst(m *machine, l *load) func() {
-	end := n.partition(m, l)
-	l.gateway.burst()
-	if below(n.cluster, 2) == 0 {
+func (n *nemesis) partitionUnderBurst(m *machine) func() {
+	end := n.partition(m)
+	n.load.burst()
+	o := n.load.owner.Load()
+	if o == nil || n.oneIn(2) {
 		return end
 	}
 	time.Sleep(20 * time.Millisecond)
-	l.paused.Store(true)
-	n.replaceGateway(l)
+	resume := n.pauseLoad()
+	n.restartGateway(slices.Index([]string{gatewayHost(0), gatewayHost(1)}, o.g.host))
 	return func() {
 		end()
-		l.paused.Store(false)
+		resume()
 	}
 }
 
-// blockPath blocks one direction between a machine and another machine or a gateway.
+func (n *nemesis) pauseLoad() func() {
+	n.load.paused.Store(true)
+	return func() { n.load.paused.Store(false) }
+}
+
+func (n *nemesis) restartGateway(i int) {
+	n.gateways[i].Load().crash()
+	n.startGateway(i)
+}
+
+// blockPath blocks one direction between a machine and another of its kind or a gateway.
 func (n *nemesis) blockPath(m *machine) func() {
-	other := pick(n.cluster, n.machines...).host
-	if other == m.host {
-		other = pick(n.cluster, n.loads...).gateway.host
+	peers := n.servers
+	if m.isMDS() {
+		peers = n.mds
 	}
-	if below(n.cluster, 2) == 0 {
-		return n.net.Block(m.host, other)
+	from, to := m.host, pick(n.cluster, peers...).host
+	if to == from {
+		to = n.anyGateway().host
 	}
-	return n.net.Block(other, m.host)
+	if n.oneIn(2) {
+		from, to = to, from
+	}
+	n.log.Info("blocked", "from", from, "to", to)
+	return n.net.Block(from, to)
 }
 
-func (n *nemesis) slowDisk(m *machine, _ *load) func() {
-	delay := int64(pick(n.cluster, 20*time.Millisecond, 200*time.Millisecond, 2*time.Second))
-	m.syncTime.Add(delay)
-	return func() { m.syncTime.Add(-delay) }
+func (n *nemesis) slowDisk(m *machine) func() {
+	delay := pick(n.cluster, 20*time.Millisecond, 200*time.Millisecond, 2*time.Second)
+	n.log.Info("syncs take longer", "by", delay)
+	m.disk.syncTime.Add(int64(delay))
+	return func() { m.disk.syncTime.Add(-int64(delay)) }
+}
+
+// fillDisk leaves nothing free, a little, or most of the chunkserver's reserve.
+func (n *nemesis) fillDisk(m *machine) func() {
+	free := pick(n.cluster, 0, 0, below(n.cluster, int64(chunkBytes)), 1<<30)
+	n.log.Info("the disk is filled", "free", free)
+	n.filled.Store(true)
+	m.disk.direct().SetFree(free)
+	return func() { m.disk.direct().SetFree(-1) }
 }
 
 // operate runs a command of an operator in the background. It may fail because of the faults.
 func (n *nemesis) operate(command func(context.Context) error) {
 	n.tasks.Go(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+		ctx, cancel := context.WithTimeout(n.life, 2*time.Second)
 		defer cancel()
 		_ = command(ctx)
 	})
 }
 
-func (n *nemesis) idOf(m *machine) backend.ServerID {
-	return backend.ServerID(slices.Index(n.machines, m) + 1)
+// order repeats a command of an operator in the background until it succeeds.
+func (n *nemesis) order(what string, command func() error) {
+	operator := &client{c: n.cluster, name: "the operator"}
+	n.tasks.Go(func() { operator.insist(what, command) })
 }
 
-func (n *nemesis) snapshot(m *machine, l *load) func() {
-	for _, m := range pick(n.cluster, []*machine{m}, n.machines) {
-		n.operate(func(ctx context.Context) error { return n.operator.Snapshot(ctx, n.idOf(m), l.chunk.Copyset) })
+func (n *nemesis) snapshot(m *machine) func() {
+	copyset := n.anyCopyset()
+	for _, m := range pick(n.cluster, []*machine{m}, n.servers) {
+		n.operate(func(ctx context.Context) error { return n.operator.Snapshot(ctx, m.id(), copyset) })
 	}
 	return nil
 }
 
-func (n *nemesis) transfer(m *machine, l *load) func() {
-	n.operate(func(ctx context.Context) error { return n.operator.TransferLeader(ctx, l.chunk.Copyset, n.idOf(m)) })
+func (n *nemesis) snapshotMDS(*machine) func() {
+	for _, m := range n.mds {
+		if node := n.record.node(m, mdsGroup); node != nil {
+			go node.Snapshot() // raft may never answer if the process dies
+		}
+	}
+	return nil
+}
+
+func (n *nemesis) transfer(m *machine) func() {
+	copyset := n.anyCopyset()
+	n.operate(func(ctx context.Context) error { return n.operator.TransferLeader(ctx, copyset, m.id()) })
 	return nil
 }
 
 // retire has the replicas of one machine moved to the others, if there are enough.
-func (n *nemesis) retire(m *machine, _ *load) func() {
-	if !n.retired && len(n.machines) > 3 {
-		n.retired = n.mds.Retire(context.Background(), n.idOf(m)) == nil
+func (n *nemesis) retire(m *machine) func() {
+	if !n.retired && (n.firstServers > 3 || n.grown) && m.id() != 0 {
+		n.retired = true
+		n.order("retire "+m.host, func() error { return n.meta.Retire(n.life, m.id()) })
 	}
 	return nil
 }
 
-func (n *nemesis) replaceGateway(l *load) {
-	l.gateway.crash()
-	if err := l.open(); err != nil {
-		n.violate("%s does not open: %v", l.info.Name, err)
-		return
+// grow adds a chunkserver and a copyset.
+func (n *nemesis) grow(*machine) func() {
+	if !n.grown {
+		n.grown = true
+		n.addServer()
+		n.copysets++
+		count := n.copysets
+		n.tasks.Go(func() {
+			// The MDS refuses while too few chunkservers are well. A cluster without the copyset never counts as settled.
+			for n.meta.CreateCopysets(n.life, count, 3) != nil && n.sleep(time.Second) {
+			}
+		})
 	}
-	l.gateway.runClients()
+	return nil
 }

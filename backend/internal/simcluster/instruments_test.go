@@ -3,6 +3,7 @@
 package simcluster
 
 import (
+	"fmt"
 	"io"
 	"sync"
 	"time"
@@ -13,21 +14,42 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
 func init() { raftnode.Instrument = instrument }
 
+const (
+	// mdsGroup stands for the raft group of the MDS. No copyset has this id.
+	mdsGroup backend.CopysetID = 0
+	// mdsTrailing is how many entries a raft snapshot leaves in the log of an MDS: few, since the metadata change little.
+	mdsTrailing = 2
+)
+
+var (
+	membersChanged    = rare.Mark("raft: the members of a copyset change")
+	snapshotInstalled = rare.Mark("raft: a replica installs a raft snapshot")
+)
+
 // instrument puts the checks of invariants between a raft node and its parts.
 func instrument(n *raftnode.Node, o raftnode.Options) raftnode.Options {
-	r := &replica{process: o.Logger.Handler().(processLog).process, node: n, group: o.Group}
+	r := &replica{process: processOf(o.Logger.Handler()), node: n, group: o.Group}
+	if r.isMDS() {
+		r.group, o.Trailing = mdsGroup, mdsTrailing
+	}
+	r.update(func(all *record) { all.nodes[replicaID{r.host, r.group}] = r })
 	r.opened(o.Log)
 	o.Log, o.Machine, o.Role = watchedLog{o.Log, r}, &watchedMachine{BatchingFSM: o.Machine, r: r}, &watchedRole{Role: o.Role, r: r}
 	failed := o.Failed
 	o.Failed = func(err error) {
-		r.violate("the raft node of %v fails: %v", r.group, err)
+		if !r.mayRefuse.Load() {
+			r.violate("the raft node of %v fails: %v", r.group, err)
+		}
 		failed(err)
 	}
-	o.Links = r.c.bug.plant(n, o.Links)
+	if !r.isMDS() {
+		o.Links = r.c.bug.plant(n, o.Links)
+	}
 	return o
 }
 
@@ -39,8 +61,12 @@ type record struct {
 	applied map[entryID]uint64
 	// terms has the highest term that each replica has stored.
 	terms map[replicaID]uint64
-	// installations and elections count that the runs are not tame.
-	installations, elections, memberChanges int
+	// nodes has the newest raft node of each replica, and leaders the last one that began to serve each group.
+	nodes   map[replicaID]*replica
+	leaders map[backend.CopysetID]*replica
+	// voters has the voters of every configuration that was stored. configured is the last one that each group applied.
+	voters     map[entryID][]backend.ServerID
+	configured map[backend.CopysetID]entryID
 }
 
 type entryID struct {
@@ -60,6 +86,40 @@ type replicaID struct {
 
 func (r *record) init() {
 	r.stored, r.applied, r.terms = map[entryID]content{}, map[entryID]uint64{}, map[replicaID]uint64{}
+	r.nodes, r.leaders = map[replicaID]*replica{}, map[backend.CopysetID]*replica{}
+	r.voters, r.configured = map[entryID][]backend.ServerID{}, map[backend.CopysetID]entryID{}
+}
+
+// leader returns the machine that last began to lead a group, or nil.
+func (r *record) leader(group backend.CopysetID) *machine {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if leader := r.leaders[group]; leader != nil {
+		return leader.machine
+	}
+	return nil
+}
+
+// node returns the raft node of a replica, or nil if its process is dead.
+func (r *record) node(m *machine, group backend.CopysetID) *raftnode.Node {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if n := r.nodes[replicaID{m.host, group}]; n != nil && n.life.Err() == nil && n.serving.Load() {
+		return n.node
+	}
+	return nil
+}
+
+// electorates returns the voters of all configurations of copysets that are in force, or may come into force.
+func (r *record) electorates() (all [][]backend.ServerID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for id, voters := range r.voters {
+		if last := r.configured[id.group]; id.group != mdsGroup && (id == last || id.index > last.index) {
+			all = append(all, voters)
+		}
+	}
+	return all
 }
 
 // update calls fn under the lock, unless the process is dead.
@@ -138,6 +198,9 @@ func (l watchedLog) StoreLogs(entries []*raft.Log) error {
 				l.r.violate("entry %d of term %d of %v differs: %v here, %v elsewhere", e.Index, e.Term, l.r.group, is.kind, was.kind)
 			}
 			all.stored[id] = is
+			if e.Type == raft.LogConfiguration {
+				all.voters[id], _ = raftnode.MembersOf(raft.DecodeConfiguration(e.Data))
+			}
 		}
 	})
 	return l.Log.StoreLogs(entries)
@@ -164,8 +227,12 @@ func (m *watchedMachine) ApplyBatch(entries []*raft.Log) []any {
 			if known && term != e.Term {
 				m.r.violate("entry %d of %v is applied with term %d here, and with %d elsewhere", e.Index, m.r.group, e.Term, term)
 			}
-			if !known && e.Type == raft.LogConfiguration && e.Index > 1 {
-				all.memberChanges++
+			if e.Type == raft.LogConfiguration && e.Index > all.configured[id.group].index {
+				all.configured[id.group] = entryID{id.group, e.Index, e.Term}
+				all.voters[all.configured[id.group]], _ = raftnode.MembersOf(raft.DecodeConfiguration(e.Data))
+				if e.Index > 1 && id.group != mdsGroup {
+					membersChanged.Reached()
+				}
 			}
 			all.applied[id] = e.Term
 		}
@@ -175,9 +242,14 @@ func (m *watchedMachine) ApplyBatch(entries []*raft.Log) []any {
 
 func (m *watchedMachine) Restore(from io.ReadCloser) error {
 	if err := m.BatchingFSM.Restore(from); err != nil {
+		if m.r.life.Err() == nil && !m.r.excused.Load() {
+			m.r.c.refusals.refused(m.r.c, fmt.Sprintf("%s installs a raft snapshot of %v", m.r.host, m.r.group), err)
+		}
 		return err
 	}
-	m.r.update(func(all *record) { all.installations++ })
+	if m.r.group != mdsGroup {
+		snapshotInstalled.Reached()
+	}
 	if m.installations++; m.installations == maxInstallations {
 		m.r.violate("%v installs raft snapshots in a loop", m.r.group)
 	}
@@ -191,7 +263,7 @@ type watchedRole struct {
 }
 
 func (w *watchedRole) Serve(l *raftnode.Leadership) {
-	w.r.update(func(all *record) { all.elections++ })
+	w.r.update(func(all *record) { all.leaders[w.r.group] = w.r })
 	w.Role.Serve(l)
 }
 

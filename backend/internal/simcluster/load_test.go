@@ -4,191 +4,154 @@ package simcluster
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/simnet"
-	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
-	"github.com/opencurve/curve-nbd/volume"
 )
 
-// A volume is one chunk. Its clients share a few registers, each the first block of a stretch. A large write
-// fills the whole stretch, so that it is a raft entry of its own, with its payload in a place. A read gets the
-// whole stretch, whose other blocks must all be from one large write.
+// The volume of a load has a few registers, each the first block of a stretch. A large write fills the whole stretch.
+// A read gets the whole stretch, whose other blocks must all be from one large write.
 const (
-	chunkBytes   = 256 << 10
-	stretchBytes = 64 << 10
-	registers    = chunkBytes / stretchBytes
-	clients      = 4
+	registers = chunkBytes / stretchBytes
+	callers   = 4
 )
 
-// load is a volume, with one gateway after the other.
+// load is a volume whose clients race for the same blocks, also through two gateways. Its history must be
+// linearizable.
 type load struct {
-	c       *cluster
+	// client keeps the volume open.
+	client
 	info    backend.VolumeInfo
-	chunk   backend.ChunkRef
 	history *audit.History
 	// callers numbers the clients in the history.
 	callers atomic.Int64
 	// think is the longest time between two requests of a client. Some volumes are nearly idle.
 	think time.Duration
-	// paused: the clients begin no requests.
-	paused  atomic.Bool
-	gateway *gateway
+	// paused: the clients begin no requests. moving: the other gateway shall take the volume over.
+	paused, moving atomic.Bool
+	owner          atomic.Pointer[open]
 }
 
-// gateway is a process that has the volume open.
-type gateway struct {
-	*load
-	host   string
-	net    *simnet.Process
-	chunks *remote.Chunks
-	volume *volume.Volume
-	life   context.Context
-	die    context.CancelFunc
-}
-
-func newLoad(c *cluster, n int) (*load, error) {
-	l := &load{c: c, history: audit.NewHistory(), think: pick(c, 300*time.Millisecond, 400*time.Millisecond, 8*time.Second)}
-	ctx := context.Background()
+func newLoad(c *cluster) (*load, error) {
+	l := &load{client: client{c: c, name: "registers"}, history: audit.NewHistory(), think: pick(c, 300*time.Millisecond, 600*time.Millisecond, 8*time.Second)}
 	var err error
-	l.info, err = c.mds.CreateVolume(ctx, backend.VolumeSpec{
-		Name: fmt.Sprint("v", n), Size: chunkBytes, Geometry: backend.Geometry{ChunkSize: chunkBytes, SegmentSize: chunkBytes}.WithDefaults(),
-	})
-	if err != nil {
-		return nil, err
-	}
-	if err := l.open(); err != nil {
-		return nil, err
-	}
-	segment, err := c.mds.AllocateSegment(ctx, l.info.ID, l.gateway.volume.Epoch(), 0)
-	if err != nil {
-		return nil, err
-	}
-	l.chunk = segment.Chunks[0]
-	return l, nil
+	l.info, err = c.meta.CreateVolume(c.life, volumeSpec(l.name, chunkBytes, chunkBytes))
+	return l, err
 }
 
-// open starts a gateway, which takes the volume over.
-func (l *load) open() (err error) {
-	g := &gateway{load: l, host: fmt.Sprintf("10.0.1.%d", l.info.ID)}
-	g.net = l.c.net.Start(g.host)
-	g.life, g.die = context.WithCancel(context.Background())
-	log := l.c.log.With("gateway", g.host)
-	g.chunks = remote.NewChunks(resolver{l.c.mds}, remote.Options{Client: g.host, Dial: g.net.Dial, Logger: log})
-	g.volume, err = volume.Open(g.life, l.c.mds, g.chunks, l.info.Name, volume.Options{
-		Owner: fmt.Sprint("gateway-", l.callers.Add(1)), Mode: backend.OpenTakeOver, Log: log,
-		MaxBytes: 5 * stretchBytes, // a raft entry must fit into half a segment of the log
-	})
-	l.gateway = g
-	return err
-}
-
-// crash ends the gateway. The outcome of its requests stays unknown.
-func (g *gateway) crash() {
-	g.die()
-	g.net.Kill()
-	g.c.tasks.Go(func() {
-		if g.volume != nil {
-			_ = g.volume.Close(g.life) // it reaches no chunkserver
+// run opens the volume whenever it has no owner, and uses it once a second. The clients of an earlier owner go on
+// until their requests fail.
+func (l *load) run() {
+	for next := time.Now(); l.c.sleep(50 * time.Millisecond); {
+		o := l.owner.Load()
+		switch {
+		case o == nil || o.g.life.Err() != nil || o.Lost() != nil:
+			l.takeOver(l.c.anyGateway)
+		case l.moving.Swap(false):
+			l.takeOver(o.g.otherGateway)
+		case time.Now().After(next) && !l.paused.Load():
+			next = time.Now().Add(time.Second)
+			l.step("a request", func() { l.request(o, int(l.callers.Add(1)), 1) })
 		}
-		_ = g.chunks.Close()
-	})
+	}
 }
 
-// runClients reads and writes until the gateway ends.
-func (g *gateway) runClients() {
-	for range clients {
-		id := int(g.callers.Add(1))
-		g.c.tasks.Go(func() {
-			for version := uint64(1); g.life.Err() == nil; version++ {
-				time.Sleep(below(g.c, g.think))
-				switch {
-				case g.paused.Load() || g.life.Err() != nil:
-				case below(g.c, 2) == 0:
-					g.read(id, below(g.c, int64(registers)))
-				default:
-					g.write(id, version, pick(g.c, audit.BlockBytes, audit.BlockBytes, audit.BlockBytes, stretchBytes))
+func (l *load) takeOver(gateway func() *gateway) {
+	l.step("an open", func() {
+		l.insist("open", func() error {
+			o, err := gateway().open(l.name, backend.OpenTakeOver, nil)
+			if err == nil {
+				l.owner.Store(o)
+				for range callers {
+					l.c.tasks.Go(func() { l.call(o) })
 				}
 			}
+			return err
 		})
+	})
+}
+
+// call reads and writes until the open ends.
+func (l *load) call(o *open) {
+	id := int(l.callers.Add(1))
+	for version := uint64(1); l.c.sleep(below(l.c, l.think)) && o.g.life.Err() == nil && o.Lost() == nil; version++ {
+		if !l.paused.Load() {
+			l.request(o, id, version)
+		}
+	}
+}
+
+func (l *load) request(o *open, caller int, version uint64) {
+	if l.c.oneIn(2) {
+		l.read(o, caller, below(l.c, int64(registers)))
+	} else {
+		l.write(o, caller, version, pick(l.c, blockBytes, blockBytes, blockBytes, stretchBytes))
 	}
 }
 
 // burst begins several large writes at once, which fill a leader's pipeline.
-func (g *gateway) burst() {
-	for range registers {
-		id := int(g.callers.Add(1))
-		g.c.tasks.Go(func() { g.write(id, 1, stretchBytes) })
+func (l *load) burst() {
+	if o := l.owner.Load(); o != nil {
+		for range registers {
+			l.c.tasks.Go(func() { l.write(o, int(l.callers.Add(1)), 1, stretchBytes) })
+		}
 	}
 }
 
-func (g *gateway) stamp(register int64) audit.Stamp {
-	return audit.Stamp{Volume: g.info.ID, Block: register, Seed: g.c.seed}
+func (l *load) stamp(register int64) audit.Stamp {
+	return audit.Stamp{Volume: l.info.ID, Block: register, Seed: l.c.seed}
 }
 
-func (g *gateway) write(client int, version uint64, length int) {
-	register := below(g.c, int64(registers))
-	stamp := g.stamp(register)
-	stamp.Version, stamp.Writer = version, uint32(client)
-	data := make([]byte, length)
-	stamp.Fill(data[:audit.BlockBytes])
-	for off := audit.BlockBytes; off < length; off += audit.BlockBytes {
-		copy(data[off:], data[:audit.BlockBytes])
-	}
-	call := g.history.Write(client, register, audit.ValueOf(data[:audit.BlockBytes], stamp))
-	if g.do(backend.OpWrite, register, data) {
+func (l *load) write(o *open, caller int, version uint64, length int) {
+	register := below(l.c, int64(registers))
+	stamp := l.stamp(register)
+	stamp.Version, stamp.Writer = version, uint32(caller)
+	block := make([]byte, blockBytes)
+	stamp.Fill(block)
+	call := l.history.Write(caller, register, audit.ValueOf(block, stamp))
+	if l.answered(o.write(register*stretchBytes, bytes.Repeat(block, length/blockBytes))) {
 		call.Returned()
 	}
 }
 
-func (g *gateway) read(client int, register int64) {
-	data := make([]byte, stretchBytes)
-	call := g.history.Read(client, register)
-	if !g.do(backend.OpRead, register, data) {
-		return
-	}
-	call.Saw(audit.ValueOf(data[:audit.BlockBytes], g.stamp(register)))
-	if rest := data[audit.BlockBytes:]; !bytes.Equal(rest[audit.BlockBytes:], rest[:len(rest)-audit.BlockBytes]) {
-		g.c.violate("stretch %d of %s has blocks of different writes", register, g.info.Name)
-	}
-}
-
-// do says whether the client has got an answer. A request may wait for any time, but must not fail.
-func (g *gateway) do(kind backend.OpKind, register int64, data []byte) bool {
-	done := make(waiter)
-	r := &volume.Request{Op: kind, Off: register * stretchBytes, Len: int64(len(data)), Data: data, Done: done}
-	if !g.volume.Try(r) {
-		g.volume.Submit(r)
-		<-done
-	}
-	if g.life.Err() != nil {
+func (l *load) read(o *open, caller int, register int64) bool {
+	call := l.history.Read(caller, register)
+	data, err := o.read(register*stretchBytes, stretchBytes)
+	if !l.answered(err) {
 		return false
 	}
-	if r.Err != nil {
-		g.c.violate("%v of %s fails: %v", kind, g.info.Name, r.Err)
+	call.Saw(audit.ValueOf(data[:blockBytes], l.stamp(register)))
+	if rest := data[blockBytes:]; !bytes.Equal(rest[blockBytes:], rest[:len(rest)-blockBytes]) {
+		l.c.violate("stretch %d of %s has blocks of different writes", register, l.name)
 	}
-	return r.Err == nil
+	return true
 }
 
-type waiter chan struct{}
+func (l *load) answered(err error) bool {
+	if err != nil && !l.c.interrupts(err) {
+		l.c.violate("a request of %s fails: %v", l.name, err)
+	}
+	return err == nil
+}
 
-func (w waiter) RequestDone(*volume.Request) { close(w) }
-
-// readAndWriteAll reads every register, and then writes one. The channel is closed when that is done.
-func (g *gateway) readAndWriteAll() <-chan struct{} {
-	done := make(chan struct{})
-	g.c.tasks.Go(func() {
-		defer close(done)
-		id := int(g.callers.Add(1))
-		for register := range int64(registers) {
-			g.read(id, register)
+// readAll reads every register, and says whether all were answered.
+func (l *load) readAll() bool {
+	o, caller := l.owner.Load(), int(l.callers.Add(1))
+	for register := range int64(registers) {
+		if o == nil || !l.read(o, caller, register) {
+			return false
 		}
-		g.write(id, 1, audit.BlockBytes)
-	})
-	return done
+	}
+	return true
+}
+
+// judge checks the history. It needs real time.
+func (l *load) judge() error {
+	if judgement := l.history.Check(time.Minute, ""); judgement.Answer != audit.Linearizable {
+		return fmt.Errorf("%s: %v", l.name, judgement)
+	}
+	return nil
 }

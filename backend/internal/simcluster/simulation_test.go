@@ -3,12 +3,8 @@
 package simcluster
 
 import (
-	"bytes"
-	"context"
 	"errors"
-	"flag"
 	"fmt"
-	"log/slog"
 	"os"
 	"runtime/pprof"
 	"slices"
@@ -16,239 +12,146 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
-	"github.com/opencurve/curve-nbd/backend/testkit/audit"
 )
 
-var (
-	seeds     = flag.Uint64("seeds", 0, "how many seeds to run; 0 for the default")
-	firstSeed = flag.Uint64("first", 1, "the first seed")
-	logLevel  = new(slog.Level)
-)
+const faultTime = 8 * time.Second
 
-func init() {
-	flag.TextVar(logLevel, "log", slog.LevelInfo, "the level of the logs that a failure prints")
-}
-
-const (
-	faultTime  = 10 * time.Second
-	settleTime = 2 * time.Minute
-)
-
-func TestClusterSurvivesFaults(t *testing.T) {
-	count := uint64(300)
-	switch {
-	case *seeds > 0:
-		count = *seeds
-	case testing.Short():
-		count = 30
-	}
-	var installations, elections, memberChanges, operations, placing int
-	for seed := *firstSeed; seed < *firstSeed+count; seed++ {
-		out := simulate(t, seed, noBug)
-		if len(out.violations) > 0 {
-			t.Fatalf("%s\nseed %d: %s", out.text, seed, strings.Join(out.violations, "\n"))
-		}
-		installations += out.installations
-		elections += out.elections
-		memberChanges += out.memberChanges
-		operations += out.operations
-		placing += strings.Count(out.text, "large writes are written once")
-	}
-	t.Logf("%d seeds: %d operations, %d elections, %d installed raft snapshots, %d changes of members", count, operations, elections, installations, memberChanges)
-	if count >= 30 && min(installations, elections, memberChanges, operations, placing) == 0 {
-		t.Error("the runs are too tame")
-	}
-}
-
-// The simulation is not told of the bugs. It must run into each of them with its usual faults.
-func TestSimulationFindsPlantedBugs(t *testing.T) {
-	if os.Getenv("CURVE_FAULTS_LONG") != "1" {
-		t.Skip("it needs about a thousand seeds: runs in make test-faults")
-	}
-	const patience = 20000
-	for _, c := range []struct {
-		name string
-		bug  bug
-		want string
-	}{
-		{"a placeholder is replicated", placeholderSent, "differs: LogNoop here"},
-		{"the term goes back", heartbeatHandlerUsed, "back from"},
-		{"raft snapshots are installed in a loop", noRestart, "in a loop"},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			for n := range uint64(patience) {
-				found := simulate(t, *firstSeed+n, c.bug).violations
-				if i := slices.IndexFunc(found, func(v string) bool { return strings.Contains(v, c.want) }); i >= 0 {
-					t.Logf("found after %d seeds: %s", n+1, found[i])
-					return
-				}
-			}
-			t.Errorf("not found in %d seeds", patience)
-		})
-	}
-}
+// errViolated ends a phase early, since the run has failed already.
+var errViolated = errors.New("an invariant is violated")
 
 // outcome is the result of one seed.
 type outcome struct {
-	violations                                          []string
-	text                                                string
-	installations, elections, memberChanges, operations int
+	Seed       uint64
+	Violations []string
+	// Reached counts how often each marked path was taken.
+	Reached map[string]int
+	// text has the faults and the logs of all servers. stacks show what a cluster that stands still waits for.
+	text, stacks string
 }
 
-func simulate(t *testing.T, seed uint64, planted bug) (out outcome) {
-	var loads []*load
+// Some seeds have one more phase, by their remainder.
+func measuresAbsence(seed uint64) bool  { return seed%8 == 1 }
+func measuresRestarts(seed uint64) bool { return seed%16 == 2 }
+func losesBlock(seed uint64) bool       { return seed%16 == 3 }
+
+// simulate runs one seed in this process.
+func simulate(t *testing.T, seed uint64, planted bug) outcome {
+	rare.Shrink()
+	rare.Plant(productBugs[planted])
+	defer rare.Plant(rare.NoBug)
+	rare.TakeCounts()
+	out := outcome{Seed: seed}
+	var n *nemesis
 	virtual.Run(t, func(t *testing.T) {
-		c, err := newCluster(seed, planted)
-		if err != nil {
-			t.Fatal(err)
-		}
-		n := &nemesis{cluster: c}
-		var stacks strings.Builder // they show what a cluster that does not settle waits for
+		n = &nemesis{cluster: newCluster(seed, planted, t.TempDir()), copysets: firstCopysets}
+		var stacks strings.Builder
 		if err := n.exercise(); err != nil {
-			c.violate("%v", err)
+			if !errors.Is(err, errViolated) {
+				n.violate("%v", err)
+			}
 			_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1) // a strings.Builder does not fail
 		}
+		out.Reached = rare.TakeCounts()
+		n.mu.Lock()
+		out.Violations, out.text, out.stacks = slices.Clone(n.violations), n.text.String(), stacks.String()
+		n.mu.Unlock()
+		if len(out.Violations) > 0 && os.Getenv(workerVariable) != "" {
+			report(out) // a cluster that has failed may not close
+		}
 		n.close()
-		loads = n.loads
-		out = outcome{c.violations, c.text.String() + stacks.String(), c.record.installations, c.record.elections, c.record.memberChanges, 0}
 	})
-	for _, l := range loads {
-		judgement := l.history.Check(time.Minute, "")
-		if out.operations += judgement.Operations; judgement.Answer != audit.Linearizable {
-			out.violations = append(out.violations, fmt.Sprintf("%s: %v", l.info.Name, judgement))
+	if n.load != nil {
+		if err := n.load.judge(); err != nil {
+			out.Violations = append(out.Violations, err.Error())
 		}
 	}
 	return out
 }
 
-// exercise runs the load and the faults, and checks the cluster afterwards.
+// exercise runs the phases of a seed.
 func (n *nemesis) exercise() error {
-	if _, err := n.settle(); err != nil {
-		return fmt.Errorf("before any fault: %w", err)
+	if measuresAbsence(n.seed) { // no replica may move
+		n.firstServers, n.offlineAfter, n.cleanAfter = 3, time.Hour, time.Second
 	}
-	for i := range copysets {
-		l, err := newLoad(n.cluster, i)
-		if err != nil {
-			return err
+	if measuresRestarts(n.seed) {
+		n.logLimit = min(n.logLimit, 2*n.segmentBytes)
+	}
+	for _, phase := range []struct {
+		name string
+		runs bool
+		run  func() error
+	}{
+		{"the start", true, n.startSettled},
+		{"an absence", measuresAbsence(n.seed), n.measureAbsence},
+		{"the first requests", true, n.startClients},
+		{"restarts", measuresRestarts(n.seed), n.measureRestarts},
+		{"faults and liveness", true, n.faultsAndLiveness},
+		{"healing", true, n.healAndCheck},
+		{"a lost block", losesBlock(n.seed), n.loseBlock},
+		{"the comparison of replicas", true, n.compareReplicas},
+	} {
+		if !phase.runs {
+			continue
 		}
-		n.loads = append(n.loads, l)
-		l.gateway.runClients()
-	}
-	n.preempting.Store(below(n.cluster, 2) == 0)
-	n.run(faultTime)
-	n.preempting.Store(false)
-	if _, err := n.settle(); err != nil {
-		return fmt.Errorf("after the faults: %w", err)
-	}
-	for _, l := range n.loads {
-		if err := l.open(); err != nil {
-			return err
-		}
-		select {
-		case <-l.gateway.readAndWriteAll():
-		case <-time.After(settleTime):
-			return fmt.Errorf("%s does not serve after the faults", l.info.Name)
-		}
-	}
-	all, err := n.settle()
-	if err != nil {
-		return fmt.Errorf("after the last write: %w", err)
-	}
-	return n.compareReplicas(all)
-}
-
-// settle waits until every copyset has a leader and its wanted members, and all have applied its whole log.
-func (n *nemesis) settle() (all []backend.CopysetInfo, err error) {
-	// The MDS knows only what was reported, so the state must last for longer than a report takes.
-	const looks = 4
-	good := 0
-	for end := time.Now().Add(settleTime); good < looks; time.Sleep(100 * time.Millisecond) {
-		if n.failed() {
-			return nil, errors.New("stopped")
-		}
-		if all, err = n.mds.Copysets(context.Background()); err != nil {
-			return nil, err
-		}
-		if good++; len(all) < copysets || slices.ContainsFunc(all, unsettled) {
-			good = 0
-		}
-		if time.Now().After(end) {
-			return nil, fmt.Errorf("the cluster has not settled in %v: %+v", settleTime, all)
-		}
-	}
-	return all, nil
-}
-
-func unsettled(info backend.CopysetInfo) bool {
-	leader, led := info.Replicas[info.Leader]
-	if !led || leader.Applied+1 != leader.LogEnd || !slices.Equal(slices.Sorted(slices.Values(leader.Voters)), slices.Sorted(slices.Values(info.Peers))) {
-		return true
-	}
-	return slices.ContainsFunc(info.Peers, func(id backend.ServerID) bool {
-		r := info.Replicas[id]
-		return r.State != backend.ReplicaOK || r.Leader != info.Leader || r.Applied != leader.Applied || r.LogEnd != leader.LogEnd
-	})
-}
-
-// compareReplicas has the chunks synced, cuts the power, and reads every chunk from the disks of its replicas.
-func (n *nemesis) compareReplicas(all []backend.CopysetInfo) error {
-	for _, info := range all {
-		for _, id := range info.Peers {
-			if err := n.operator.Snapshot(context.Background(), id, info.ID); err != nil {
-				return fmt.Errorf("raft snapshot of %v on %v: %w", info.ID, id, err)
-			}
-		}
-	}
-	for _, m := range n.machines {
-		m.stop(true)
-	}
-	for _, l := range n.loads {
-		peers := all[slices.IndexFunc(all, func(info backend.CopysetInfo) bool { return info.ID == l.chunk.Copyset })].Peers
-		var first []byte
-		for _, id := range peers {
-			data, err := n.machines[id-1].readChunk(l)
-			if err != nil {
-				return fmt.Errorf("%v on %v: %w", l.chunk.ID, id, err)
-			}
-			if first == nil {
-				first = data
-			}
-			if !bytes.Equal(data, first) {
-				return fmt.Errorf("%v differs between %v and %v", l.chunk.ID, peers[0], id)
-			}
+		n.log.Warn("PHASE: " + phase.name)
+		if err := phase.run(); err != nil {
+			return fmt.Errorf("%s: %w", phase.name, err)
 		}
 	}
 	return nil
 }
 
-func (m *machine) readChunk(l *load) ([]byte, error) {
-	store, err := chunkstore.Open(m.disk, dataDir+"/chunks", chunkstore.Options{Logger: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		return nil, err
+func (n *nemesis) startSettled() error {
+	err := n.start()
+	if err == nil {
+		_, err = n.settle()
 	}
-	data := make([]byte, chunkBytes)
-	exists, err := store.Blocks(context.Background(), l.chunk, l.info.ID, 0, chunkBytes/audit.BlockBytes, nil, false, func(block int, p []byte) error {
-		copy(data[block*audit.BlockBytes:], p)
-		return nil
-	})
-	if err == nil && !exists {
-		err = backend.ErrNotFound
-	}
-	return data, errors.Join(err, store.Close())
+	return err
 }
 
-// close ends all goroutines of the run.
-func (n *nemesis) close() {
-	for _, l := range n.loads {
-		l.gateway.crash()
+func (n *nemesis) startClients() (err error) {
+	if n.load, err = newLoad(n.cluster); err != nil {
+		return err
 	}
-	for _, m := range n.machines {
-		m.stop(false)
+	n.tasks.Go(n.load.run)
+	for _, name := range []string{"a", "b"} {
+		u := newUser(n.cluster, name)
+		n.users = append(n.users, u)
+		n.tasks.Go(u.run)
 	}
-	_ = n.operator.Close()
-	n.tasks.Wait()
-	_ = n.mds.Close()
+	time.Sleep(below(n.cluster, 2*time.Second))
+	return nil
+}
+
+func (n *nemesis) faultsAndLiveness() error {
+	n.preempting.Store(n.oneIn(2))
+	n.injectFaults(faultTime)
+	n.preempting.Store(false)
+	var behind *machine
+	if n.oneIn(2) {
+		behind = n.leaveBehind()
+	}
+	return n.demandProgress(behind)
+}
+
+// healAndCheck ends all faults. The cluster must then settle without further requests, and serve all that it has.
+func (n *nemesis) healAndCheck() error {
+	n.load.paused.Store(true)
+	for _, u := range n.users {
+		u.paused.Store(true)
+	}
+	n.healAllBut(nil)
+	n.refusals.faultsChanged(true)
+	if _, err := n.settle(); err != nil {
+		return err
+	}
+	if err := n.scrubRotten(); err != nil {
+		return err
+	}
+	if err := n.awaitClients(0); err != nil {
+		return err
+	}
+	return n.inTime("the last reads", func() error { return n.await("the registers are read", n.load.readAll) })
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -77,7 +78,7 @@ func (o Options) withDefaults() (Options, error) {
 // The log is small: entries are metadata, and the file has all that is older.
 func (m *Member) logOptions() raftlog.Options {
 	return raftlog.Options{
-		SegmentBytes: 8 << 20, CacheBytes: 4 << 20, QueueBytes: 16 << 20, Reserve: 1,
+		SegmentBytes: rare.Size(8<<20, 64<<10), CacheBytes: 4 << 20, QueueBytes: 16 << 20, Reserve: 1,
 		Failed: func(err error) { m.fail(fmt.Errorf("the raft log cannot be written: %w", err)) },
 		Logger: m.log,
 	}

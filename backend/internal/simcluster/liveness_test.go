@@ -1,0 +1,192 @@
+//go:build planted && !race
+
+package simcluster
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
+)
+
+const (
+	// progressBound is how long a request or a command may take while a quorum is up, from the last change of the
+	// faults on.
+	progressBound = 30 * time.Second
+	// stepsToShow is how many steps each client must take in the liveness phase, before it reads all that it has.
+	stepsToShow = 6
+	forever     = 24 * time.Hour
+)
+
+var (
+	onlyQuorum      = rare.Mark("liveness: a chunkserver stays faulty")
+	behindInQuorum  = rare.Mark("liveness: the quorum needs a chunkserver that was away")
+	damagedInQuorum = rare.Mark("liveness: a member of the quorum loses data")
+)
+
+// leaveBehind keeps one chunkserver away until the liveness phase, while the others go on and drop their logs.
+func (n *nemesis) leaveBehind() *machine {
+	m := pick(n.cluster, n.servers...)
+	n.healAllBut(nil)
+	n.inject(pick(n.cluster, machineFaults[:3]...), m, forever)
+	for range 1 + below(n.cluster, 3) {
+		n.load.burst()
+		n.wait(below(n.cluster, time.Second))
+		for copyset := range n.copysets {
+			n.snapshotAll(backend.CopysetID(copyset + 1))
+		}
+	}
+	n.wait(below(n.cluster, 2*time.Second))
+	return m
+}
+
+// demandProgress heals a quorum of each raft group, makes the faults of all other machines permanent, and requires
+// that the clients get on. needed, unless nil, belongs to the quorum if the fault budget allows it.
+func (n *nemesis) demandProgress(needed *machine) error {
+	victims := append(n.chooseVictims(needed), pick(n.cluster, n.mds...))
+	for _, m := range victims {
+		m.excused.Store(true)
+		defer m.excused.Store(false)
+		n.log.Warn("LIVENESS: the faults of this machine last", "host", m.host)
+		n.inject(pick(n.cluster, weighted(machineFaults)...), m, forever)
+	}
+	quorum := slices.DeleteFunc(slices.Clone(n.servers), func(m *machine) bool { return m.gone || slices.Contains(victims, m) })
+	for _, m := range quorum {
+		if m != needed && n.oneIn(2) { // it has forgotten which entries are committed
+			n.inject(pick(n.cluster, machineFaults[:2]...), m, 0)
+		}
+	}
+	n.healAllBut(victims)
+	if len(victims) > 1 {
+		onlyQuorum.Reached()
+		if slices.Contains(quorum, needed) {
+			behindInQuorum.Reached()
+		}
+	}
+	if err := n.awaitClients(stepsToShow); err != nil || n.oneIn(2) || !n.inStep(quorum) || slices.Contains(quorum, n.damaged) {
+		return err
+	}
+	n.refusals.faultsChanged(false)
+	n.harm(pick(n.cluster, quorum...), pick(n.cluster, dataFiles[:2]...))
+	damagedInQuorum.Reached()
+	return n.awaitClients(stepsToShow)
+}
+
+// chooseVictims returns as many chunkservers as every copyset can do without.
+func (n *nemesis) chooseVictims(needed *machine) (victims []*machine) {
+	var candidates []*machine
+	for _, m := range n.servers {
+		if m != needed && m != n.damaged {
+			candidates = slices.Insert(candidates, below(n.cluster, len(candidates)+1), m)
+		}
+	}
+	if n.damaged != nil {
+		if victims = []*machine{n.damaged}; !n.dispensable(victims) {
+			return nil
+		}
+	}
+	for _, m := range candidates {
+		// The MDS may place a new copyset on any three chunkservers.
+		if with := append(slices.Clone(victims), m); n.dispensable(with) && (len(with) == 1 || !n.grown) {
+			victims = with
+		}
+	}
+	return victims
+}
+
+// dispensable says whether every copyset has a quorum without some chunkservers.
+func (n *nemesis) dispensable(without []*machine) bool {
+	for _, voters := range n.record.electorates() {
+		left := slices.DeleteFunc(slices.Clone(voters), func(id backend.ServerID) bool { return slices.Contains(without, n.server(id)) })
+		if 2*len(left) <= len(voters) {
+			return false
+		}
+	}
+	return true
+}
+
+// inStep says whether at least two of some chunkservers have applied all that each copyset has committed.
+func (n *nemesis) inStep(servers []*machine) bool {
+	for i := range n.copysets {
+		copyset, current := backend.CopysetID(i+1), 0
+		leader := n.record.leader(copyset)
+		if leader == nil || n.record.node(leader, copyset) == nil {
+			return false
+		}
+		committed := n.record.node(leader, copyset).CommitIndex()
+		time.Sleep(300 * time.Millisecond)
+		for _, m := range servers {
+			if node := n.record.node(m, copyset); node != nil && node.AppliedIndex() >= committed {
+				current++
+			}
+		}
+		if current < 2 {
+			return false
+		}
+	}
+	return true
+}
+
+// awaitClients has each client take some steps, and each user then check all that it has. It fails if any step takes
+// longer than progressBound.
+func (n *nemesis) awaitClients(steps int) error {
+	clients, began := []*client{&n.load.client}, time.Now()
+	for _, u := range n.users {
+		clients = append(clients, &u.client)
+	}
+	goals := map[*client]int{}
+	for _, cl := range clients {
+		_, _, done := cl.progress()
+		goals[cl] = done + steps
+	}
+	goals[&n.load.client] -= steps / 2 // it takes only one step a second
+	for auditing := false; !n.failed(); time.Sleep(100 * time.Millisecond) {
+		n.replaceIfRefused()
+		reached := true
+		for _, cl := range clients {
+			doing, since, done := cl.progress()
+			if doing != "" && min(time.Since(since), time.Since(began)) > progressBound {
+				return fmt.Errorf("no progress: %s of %s has not ended within %v%s", doing, cl.name, progressBound, n.describeStalls())
+			}
+			reached = reached && done >= goals[cl]
+		}
+		switch {
+		case reached && !auditing:
+			auditing = true
+			for _, u := range n.users {
+				u.audit.Store(true)
+			}
+		case reached && !slices.ContainsFunc(n.users, func(u *user) bool { return u.audit.Load() }):
+			return nil
+		}
+	}
+	return errViolated
+}
+
+func (n *nemesis) describeStalls() (text string) {
+	for i := range n.gateways {
+		for _, o := range n.gateways[i].Load().allOpens() {
+			for _, s := range o.Stalls() {
+				text += fmt.Sprintf("; %s waits at %v for %s", o.Name(), s.Copyset, s.For)
+			}
+		}
+	}
+	return text
+}
+
+// inTime fails unless requests end within progressBound.
+func (n *nemesis) inTime(what string, requests func() error) error {
+	done := make(chan error, 1)
+	n.tasks.Go(func() { done <- requests() })
+	select {
+	case err := <-done:
+		if err != nil {
+			return fmt.Errorf("%s: %w", what, err)
+		}
+		return nil
+	case <-time.After(progressBound):
+		return fmt.Errorf("no progress: %s did not end within %v%s", what, progressBound, n.describeStalls())
+	}
+}
