@@ -59,8 +59,10 @@ func (c *conn) writePieces(cmd *command) error {
 		return err
 	}
 	var failed error
-	for from, n := int64(0), cmd.length(); from < n; from += gateway.MaxBuffer {
-		data := buf.Data[:min(n-from, gateway.MaxBuffer)]
+	var data []byte
+	for from, n := int64(0), cmd.length(); from < n; from += int64(len(data)) {
+		// The write may end between two pieces, so they meet at a block boundary, never inside a sector.
+		data = buf.Data[:min(n-from, gateway.MaxBuffer-(cmd.offset()+from)%backend.ChecksumBlock)]
 		if err := c.In.ReadFull(data); err != nil {
 			buf.Release()
 			return err

@@ -169,10 +169,21 @@ func (f *osFile) TryReadAt(p []byte, off int64) (int, error) {
 // time for random writes of 4 KiB into files that had been written 1 MiB at a time.
 const writeUnit = 32 << 10
 
+// firstWrite returns how many of the n bytes at off go to the kernel in one call. A process may be killed between two
+// calls, so they meet at a page boundary of the file, never inside a sector.
+func firstWrite(off int64, n int) int {
+	const page = 4096
+	if n <= writeUnit {
+		return n
+	}
+	return writeUnit - int(off%page)
+}
+
 func (f *osFile) WriteAt(p []byte, off int64) (int, error) {
 	done := 0
 	for done < len(p) {
-		n, err := unix.Pwrite(f.fd, p[done:min(len(p), done+writeUnit)], off+int64(done))
+		at := off + int64(done)
+		n, err := unix.Pwrite(f.fd, p[done:][:firstWrite(at, len(p)-done)], at)
 		switch {
 		case err == unix.EINTR:
 			continue

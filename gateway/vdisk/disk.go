@@ -124,7 +124,11 @@ func (d *Disk) failed(op backend.OpKind, off, length int64, err error) error {
 // are done.
 func (d *Disk) transfer(op backend.OpKind, p []byte, off int64) (n int, err error) {
 	for n < len(p) {
-		part := p[n:][:min(len(p)-n, gateway.MaxBuffer)]
+		part := p[n:]
+		if len(part) > gateway.MaxBuffer {
+			// A write may end between two requests, so they meet at a block boundary, never inside a sector.
+			part = part[:gateway.MaxBuffer-(off+int64(n))&(backend.ChecksumBlock-1)]
+		}
 		if err := d.do(op, off+int64(n), int64(len(part)), part); err != nil {
 			return n, err
 		}
