@@ -2,12 +2,14 @@ package chunkserver
 
 import (
 	"fmt"
+	"math"
 	"sync/atomic"
 	"time"
 
 	"github.com/docker/go-units"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset"
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
@@ -16,6 +18,13 @@ const (
 	// sums of the space that the chunks take, for which every chunk file is looked at.
 	spaceEvery = 200 * time.Millisecond
 	usageEvery = 30 * time.Second
+
+	// A disk counts as full for refusedFull after it has refused a change, whatever space it claims to have. That stays
+	// a trouble for refusedTrouble, which is longer than gateways and the MDS remember that requests have waited.
+	refusedFull    = time.Second
+	refusedTrouble = 6 * time.Second
+	// retryGap bounds the time between two tries of a replica that waits for space: it asks its leader meanwhile.
+	retryGap = 30 * time.Second
 
 	// minReserve is the least free space for the log, which every change needs.
 	minReserve = 1 << 30
@@ -30,6 +39,10 @@ type spaceGuard struct {
 	logFull    atomic.Bool // the log gets no new segments
 	used, free atomic.Int64
 	reserved   atomic.Int64
+	// refusals is chunkstore.Stats.NoSpace at the last check, and refusedAt when it was last seen to grow. waitedAt
+	// is when a replica was last seen to wait because of that.
+	refusals            atomic.Int64
+	refusedAt, waitedAt atomic.Pointer[time.Time]
 	// byCopyset is what the chunks of each replica take.
 	byCopyset atomic.Pointer[map[backend.CopysetID]int64]
 	// cramped are the copysets that are led here, and of which no majority has space.
@@ -90,12 +103,18 @@ func (g *spaceGuard) checkSpace() {
 	if was {
 		limit += limit / disk.ReserveHysteresis
 	}
-	full := free < limit || g.raftLog.Full()
+	sinceRefusal := g.sinceRefusal()
+	full := free < limit || g.raftLog.Full() || sinceRefusal < refusedFull
 	what := ""
-	if free < limit {
+	switch {
+	case free < limit:
 		what = disk.FullText(free, g.reserve(total)) + "; changes are refused"
-	} else if full {
+	case g.raftLog.Full():
 		what = fmt.Sprintf("disk full: %s free, too little for a spare segment of the log; changes are refused", units.BytesSize(float64(free)))
+	case full:
+		what = fmt.Sprintf("disk full: writes fail although %s are free, perhaps for lack of inodes or quota; changes are refused", units.BytesSize(float64(free)))
+	case sinceRefusal < refusedTrouble:
+		what = "disk full until a moment ago: changes have waited for space"
 	}
 	g.trouble.Set(troubleSpace, what)
 	g.full.Store(full)
@@ -105,6 +124,35 @@ func (g *spaceGuard) checkSpace() {
 		// Each time, because a replica may have been opened meanwhile.
 		r.Full(full || g.isCramped(id))
 	}
+}
+
+// sinceRefusal returns how long ago a change of a chunk has failed for lack of space, or has still waited for it.
+func (g *spaceGuard) sinceRefusal() time.Duration {
+	if n := g.store.Stats().NoSpace; g.refusals.Swap(n) != n {
+		g.refusedAt.Store(new(time.Now()))
+		g.waitedAt.Store(new(time.Now()))
+	} else if since(g.refusedAt.Load()) < retryGap && g.someReplicaWaits() {
+		g.waitedAt.Store(new(time.Now()))
+	}
+	return since(g.waitedAt.Load())
+}
+
+// since takes nil for never.
+func since(t *time.Time) time.Duration {
+	if t == nil {
+		return math.MaxInt64
+	}
+	return time.Since(*t)
+}
+
+func (g *spaceGuard) someReplicaWaits() bool {
+	for _, r := range g.replicas.each {
+		// Works is optional, because test replicas have none.
+		if r, ok := r.(*copyset.Replica); ok && !r.Works() {
+			return true
+		}
+	}
+	return false
 }
 
 // freeAhead has the replicas delete what their leaders have deleted, if the log has no space to learn of it.

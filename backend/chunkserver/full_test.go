@@ -245,3 +245,29 @@ func TestNothingHangsWhenTheMajorityNeedsAFullLog(t *testing.T) {
 		}))
 	}
 }
+
+// A file system without inodes, or a quota, refuses writes although it has free bytes.
+func TestDiskThatRefusesChangesIsFullUntilTheirWaitIsForgotten(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		c, _ := startFillable(t)
+		r, s := c.dial(), c.servers[2]
+		c.disks[2].OnCall(func(call crashfs.Call) error {
+			if call.Op == crashfs.OpCreate && strings.HasPrefix(call.Path, "/data/chunks/") {
+				return unix.ENOSPC
+			}
+			return nil
+		})
+		want := func(after time.Duration, full, trouble bool) {
+			t.Helper()
+			time.Sleep(after)
+			if said := s.trouble.String(); s.space.full.Load() != full || strings.Contains(said, "disk full") != trouble {
+				t.Errorf("full: %v, want %v; the trouble is %q", s.space.full.Load(), full, said)
+			}
+		}
+		r.write(1, 100, 0, 7)
+		want(10*time.Second, true, true)
+		c.disks[2].OnCall(func(crashfs.Call) error { return nil })
+		want(4*time.Second, false, true)
+		want(4*time.Second, false, false)
+	})
+}

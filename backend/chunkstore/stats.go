@@ -24,6 +24,8 @@ type Stats struct {
 	LostCreations int64
 	// ChecksumErrors counts reads that found damage, PoisonedChunks failed syncs.
 	ChecksumErrors, PoisonedChunks int64
+	// NoSpace counts the submitted changes that failed for lack of space.
+	NoSpace int64
 }
 
 type counters struct {
@@ -32,7 +34,7 @@ type counters struct {
 	dirtyMarks, fileSyncs, dirSyncs atomic.Int64
 	flushRuns, flushOps             atomic.Int64
 	reconciled, adopted, lost       atomic.Int64
-	checksum, poisoned              atomic.Int64
+	checksum, poisoned, noSpace     atomic.Int64
 }
 
 // Stats returns the counters. Each is exact, but they may be from slightly different moments.
@@ -45,6 +47,6 @@ func (s *Store) Stats() Stats {
 		DirtyMarks: n.dirtyMarks.Load(), FileSyncs: n.fileSyncs.Load(), DirSyncs: n.dirSyncs.Load(),
 		FlushRuns: n.flushRuns.Load(), FlushOps: n.flushOps.Load(),
 		ReconciledChunks: n.reconciled.Load(), AdoptedBlocks: n.adopted.Load(), LostCreations: n.lost.Load(),
-		ChecksumErrors: n.checksum.Load(), PoisonedChunks: n.poisoned.Load(),
+		ChecksumErrors: n.checksum.Load(), PoisonedChunks: n.poisoned.Load(), NoSpace: n.noSpace.Load(),
 	}
 }

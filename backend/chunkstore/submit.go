@@ -1,6 +1,7 @@
 package chunkstore
 
 import (
+	"errors"
 	"sync"
 	"sync/atomic"
 
@@ -152,6 +153,9 @@ func (q *queues) change(ch change, due *fuaBatch) {
 	}
 	if !q.opts.Replicated || !isLostFile(err) { // see ConfirmLoss
 		q.countDamage(err)
+	}
+	if errors.Is(err, backend.ErrNoSpace) {
+		q.counters.noSpace.Add(1)
 	}
 	if err == nil && c != nil && op.Flags.Has(backend.FlagFUA) {
 		due.add(op, c)

@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -42,7 +43,7 @@ func (s *Status) judgeCopysets() (found []Problem) {
 			moves = append(moves, c.moveText(to))
 		}
 		for _, r := range c.Replicas {
-			if p, bad := judgeReplica(c, r, servers.byID[r.ID]); bad && !slices.Contains(arriving, r.ID) && !servers.byID[r.ID].Silent {
+			if p, bad := judgeReplica(c, r, servers); bad && !slices.Contains(arriving, r.ID) && !servers.byID[r.ID].Silent {
 				unsafe = addProblem(unsafe, c, p)
 			}
 		}
@@ -171,6 +172,19 @@ func (x serverIndex) lacksSpace(c Copyset) bool {
 	return full && 2*roomy <= len(c.Peers)
 }
 
+// blame is the advice for a copyset that makes no progress while some of these chunkservers report trouble of their
+// own. It is "" if none does: only then is the network a suspect.
+func (x serverIndex) blame(ids ...string) string {
+	troubled := slices.DeleteFunc(slices.Sorted(slices.Values(ids)), func(id string) bool {
+		s := x.byID[id]
+		return s.Trouble == "" || s.Silent || s.onlyLostData
+	})
+	if len(troubled) == 0 {
+		return ""
+	}
+	return "mend the trouble of " + strings.Join(troubled, ", ") + " first"
+}
+
 // addProblem adds a problem of a copyset to the same one of others.
 func addProblem(all []copysetProblem, c Copyset, p copysetProblem) []copysetProblem {
 	i := slices.IndexFunc(all, func(o copysetProblem) bool { return o.has == p.has && o.do == p.do })
@@ -223,7 +237,8 @@ func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem,
 		answers := "no answer to " + gatewayName(c.StalledGateway)
 		return copysetProblem{
 			has: "gives " + answers, have: "give " + answers, since: c.StalledSince,
-			do: fmt.Sprintf("check the network from there to %s; `curve-nbd status` there says what waits", strings.Join(slices.Sorted(slices.Values(c.Peers)), ", ")),
+			do: cmp.Or(servers.blame(c.Peers...),
+				fmt.Sprintf("check the network from there to %s; `curve-nbd status` there says what waits", strings.Join(slices.Sorted(slices.Values(c.Peers)), ", "))),
 		}, true
 	}
 	p = copysetProblem{
@@ -294,11 +309,11 @@ func (l lostReplicas) help() string {
 
 // judgeReplica says whether a replica has what it should. That its server is down is a problem of the
 // server.
-func judgeReplica(c Copyset, r Replica, on Chunkserver) (p copysetProblem, bad bool) {
+func judgeReplica(c Copyset, r Replica, servers serverIndex) (p copysetProblem, bad bool) {
 	switch {
 	case r.State == stateDown:
 		return p, false
-	case on.isFull() && (r.BehindSince != "" || r.State == string(backend.ReplicaCatchingUp)):
+	case servers.byID[r.ID].isFull() && (r.BehindSince != "" || r.State == string(backend.ReplicaCatchingUp)):
 		return copysetProblem{
 			has: "on " + r.ID + " has no space for the latest changes", have: "on " + r.ID + " have no space for the latest changes", since: r.BehindSince,
 			means: "one replica less of these changes; the others have them", do: makeSpace,
@@ -312,7 +327,8 @@ func judgeReplica(c Copyset, r Replica, on Chunkserver) (p copysetProblem, bad b
 		return copysetProblem{
 			has: "on " + r.ID + " lacks the latest changes", have: "on " + r.ID + " lack the latest changes", since: r.BehindSince,
 			means: "one replica less of these changes; the others have them",
-			do:    fmt.Sprintf("see the log of %s, and check the network from %s to it, for large packets too", r.ID, c.Leader),
+			do: cmp.Or(servers.blame(r.ID, c.Leader),
+				fmt.Sprintf("see the log of %s, and check the network from %s to it, for large packets too", r.ID, c.Leader)),
 		}, true
 	}
 	return p, false

@@ -366,3 +366,24 @@ func TestRetirementSaysThatItCannotFinish(t *testing.T) {
 		t.Errorf("one of four: %q", got)
 	}
 }
+
+func TestNetworkIsBlamedOnlyIfNoServerReportsTrouble(t *testing.T) {
+	for name, wait := range map[string]func(*facts){
+		"a gateway waits": func(f *facts) { f.copysets[0].StalledGateway = "host7" },
+		"a replica is behind": func(f *facts) {
+			r := f.copysets[0].Replicas[3]
+			r.BehindSince = time.Unix(1_700_000_000, 0)
+			f.copysets[0].Replicas[3] = r
+		},
+	} {
+		for _, trouble := range []string{"", "disk full", "a write to the disk hangs for 2s", "copyset 7: the disk is full: committed changes wait for space"} {
+			f := healthyFacts()
+			wait(f)
+			f.servers[2].Trouble = trouble
+			problems := f.status().Problems
+			if blamed := slices.ContainsFunc(problems, func(p Problem) bool { return strings.Contains(p.Do, "network") }); blamed != (trouble == "") {
+				t.Errorf("%s, and cs3 reports %q: %#v", name, trouble, problems)
+			}
+		}
+	}
+}

@@ -32,7 +32,7 @@ func (s *Status) Summary() (sum Summary) {
 		_, waits := s.judgeService(c, servers)
 		_, alone := judgeRedundancy(c)
 		lacks := func(r Replica) bool {
-			_, bad := judgeReplica(c, r, servers.byID[r.ID])
+			_, bad := judgeReplica(c, r, servers)
 			return (bad || r.State == stateDown || servers.byID[r.ID].Silent) && !slices.Contains(arriving, r.ID)
 		}
 		switch {
