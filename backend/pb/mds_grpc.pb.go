@@ -1991,6 +1991,7 @@ const (
 	Members_Who_FullMethodName          = "/curve.nbd.mds.v1.Members/Who"
 	Members_Join_FullMethodName         = "/curve.nbd.mds.v1.Members/Join"
 	Members_HandOver_FullMethodName     = "/curve.nbd.mds.v1.Members/HandOver"
+	Members_Claim_FullMethodName        = "/curve.nbd.mds.v1.Members/Claim"
 	Members_RemoveMember_FullMethodName = "/curve.nbd.mds.v1.Members/RemoveMember"
 	Members_GetFile_FullMethodName      = "/curve.nbd.mds.v1.Members/GetFile"
 	Members_GetChanges_FullMethodName   = "/curve.nbd.mds.v1.Members/GetChanges"
@@ -2009,6 +2010,8 @@ type MembersClient interface {
 	// `started` until the member has a vote.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinReply, error)
 	HandOver(ctx context.Context, in *HandOverRequest, opts ...grpc.CallOption) (*HandOverReply, error)
+	// Claim asks a follower to take the leadership over from a leader that the caller cannot reach.
+	Claim(ctx context.Context, in *ClaimRequest, opts ...grpc.CallOption) (*ClaimReply, error)
 	RemoveMember(ctx context.Context, in *RemoveMemberRequest, opts ...grpc.CallOption) (*RemoveMemberReply, error)
 	// GetFile returns a copy of the metadata: a bbolt file, in parts.
 	GetFile(ctx context.Context, in *GetFileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FilePart], error)
@@ -2048,6 +2051,16 @@ func (c *membersClient) HandOver(ctx context.Context, in *HandOverRequest, opts 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(HandOverReply)
 	err := c.cc.Invoke(ctx, Members_HandOver_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *membersClient) Claim(ctx context.Context, in *ClaimRequest, opts ...grpc.CallOption) (*ClaimReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ClaimReply)
+	err := c.cc.Invoke(ctx, Members_Claim_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -2106,6 +2119,8 @@ type MembersServer interface {
 	// `started` until the member has a vote.
 	Join(context.Context, *JoinRequest) (*JoinReply, error)
 	HandOver(context.Context, *HandOverRequest) (*HandOverReply, error)
+	// Claim asks a follower to take the leadership over from a leader that the caller cannot reach.
+	Claim(context.Context, *ClaimRequest) (*ClaimReply, error)
 	RemoveMember(context.Context, *RemoveMemberRequest) (*RemoveMemberReply, error)
 	// GetFile returns a copy of the metadata: a bbolt file, in parts.
 	GetFile(*GetFileRequest, grpc.ServerStreamingServer[FilePart]) error
@@ -2129,6 +2144,9 @@ func (UnimplementedMembersServer) Join(context.Context, *JoinRequest) (*JoinRepl
 }
 func (UnimplementedMembersServer) HandOver(context.Context, *HandOverRequest) (*HandOverReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method HandOver not implemented")
+}
+func (UnimplementedMembersServer) Claim(context.Context, *ClaimRequest) (*ClaimReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Claim not implemented")
 }
 func (UnimplementedMembersServer) RemoveMember(context.Context, *RemoveMemberRequest) (*RemoveMemberReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveMember not implemented")
@@ -2214,6 +2232,24 @@ func _Members_HandOver_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Members_Claim_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ClaimRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MembersServer).Claim(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Members_Claim_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MembersServer).Claim(ctx, req.(*ClaimRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Members_RemoveMember_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RemoveMemberRequest)
 	if err := dec(in); err != nil {
@@ -2279,6 +2315,10 @@ var Members_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "HandOver",
 			Handler:    _Members_HandOver_Handler,
+		},
+		{
+			MethodName: "Claim",
+			Handler:    _Members_Claim_Handler,
 		},
 		{
 			MethodName: "RemoveMember",

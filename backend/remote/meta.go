@@ -56,8 +56,9 @@ type MetaOptions struct {
 // answers. That is safe: a call that must not happen twice carries a
 // request id. A call without an answer fails with backend.ErrUnreachable, and may have happened.
 type Meta struct {
-	opts MetaOptions
-	mds  mdsConns
+	opts   MetaOptions
+	mds    mdsConns
+	claims mdsClaims
 
 	life context.Context // done once Close begins
 	end  context.CancelFunc
@@ -159,12 +160,14 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 		err := m.attempt(ctx, at, do)
 		if other := leaderElsewhere(err); other != nil {
 			last = err
+			m.redirected(at, other)
 			if hops++; other.Address != "" && hops%maxHops != 0 && m.mds.lead(other.Address) {
 				tries--
 				continue
 			}
 		} else if err == nil || !unansweredBy(err) {
 			m.learn(at)
+			m.claims.answered()
 			return pb.FromStatus("MDS at "+at.address, err)
 		}
 		if status.Code(err) == codes.Unavailable {

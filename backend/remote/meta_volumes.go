@@ -135,6 +135,7 @@ func (m *Meta) PurgeDone(ctx context.Context, id backend.VolumeID) error {
 
 // OpenVolume implements backend.Meta.
 func (m *Meta) OpenVolume(ctx context.Context, name, owner string, mode backend.OpenMode) (backend.Lease, error) {
+	m.claims.allowed.Store(true)
 	return converted(ask(ctx, m, pb.MetaClient.OpenVolume, &pb.OpenVolumeRequest{
 		RequestId: newRequestID(), Name: []byte(name), Owner: []byte(owner), Mode: pb.OpenModeOf(mode),
 	}))

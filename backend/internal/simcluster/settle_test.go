@@ -97,11 +97,15 @@ func (n *nemesis) takeSnapshot(m *machine, copyset backend.CopysetID) error {
 	return n.operator.Snapshot(n.life, m.id(), copyset)
 }
 
-// scrubRotten has the chunkservers whose disks have rotted read all their data, as they do once a week. Lost files
-// must be noticed without that.
+// scrubRotten has the chunkservers whose disks have rotted read all their data, as they do once a week. They restart
+// first, since a scrub trusts the checksums that are in memory. Lost files must be noticed without a scrub.
 func (n *nemesis) scrubRotten() error {
 	if len(n.rotten) == 0 {
 		return nil
+	}
+	for _, m := range n.rotten {
+		m.stop(false)
+		m.start()
 	}
 	_, err := n.onSettled("scrub", func(m *machine, copyset backend.CopysetID) error {
 		if !slices.Contains(n.rotten, m) {

@@ -11,11 +11,14 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
 // applyRetry is the time between two tries to apply what could not be.
 const applyRetry = 100 * time.Millisecond
+
+var fileCopied = rare.Mark("MDS: a member installs a raft snapshot, and copies the metadata")
 
 // fsm is the Member as raft's state machine. Its methods run on one goroutine.
 type fsm struct{ *Member }
@@ -150,6 +153,7 @@ func (f fsm) Restore(from io.ReadCloser) error {
 		if err := f.pull(f.life, index); err != nil {
 			return err
 		}
+		fileCopied.Reached()
 	}
 	f.applied.Store(max(f.applied.Load(), f.snaps.pending()))
 	return f.snaps.installed()

@@ -42,6 +42,7 @@ func (m *Member) startRaft() error {
 		Machine: fsm{m}, Log: m.entries, Snapshots: &m.snaps, Links: m.links,
 		Role: &role{Member: m}, Configured: m.configured, Failed: m.logFailed, Logger: memberLogger(m.log),
 	})
+	m.links.OnClaim(m.claimed)
 	if err := m.node.Start(); err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
 )
 
@@ -22,6 +23,8 @@ const (
 	spaceEvery = time.Second
 	leastFree  = 24 << 20
 )
+
+var hungLeader = rare.Mark("MDS: a leader hands over because its disk hangs")
 
 // runWatch hands over when the disk hangs, which raft alone would never notice, because its
 // heartbeats need no disk; and has the log cut when it is long.
@@ -53,6 +56,7 @@ func (m *Member) resign() {
 	if len(m.node.Voters()) < 2 {
 		return
 	}
+	hungLeader.Reached()
 	m.log.Warn("handing over, since the disk hangs")
 	// The entry in flight waits for the disk, so the transfer does not wait for it.
 	if _, err := m.transfer(m.life, 0, nil); err != nil && !errors.Is(err, backend.ErrNotLeader) && m.life.Err() == nil {

@@ -1,0 +1,69 @@
+package remote
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
+)
+
+// mdsClaimAfter is how long followers may name a leader that gives no answer, before one is asked to take over.
+const mdsClaimAfter = 3 * time.Second
+
+// mdsClaims notices a partial partition, in which the leading MDS serves its followers, but not this client.
+type mdsClaims struct {
+	// allowed is set once the client opens volumes. Others shall not take the leader from those that do.
+	allowed atomic.Bool
+
+	mu sync.Mutex // guards the fields below
+	// term is that of the leader which followers have named from since on, without any call being answered. It is 0
+	// after an answer.
+	term  uint64
+	since time.Time
+}
+
+func (c *mdsClaims) answered() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.term = 0
+}
+
+// due notes that a follower has named the leader of a term, and says whether it is time for a claim.
+func (c *mdsClaims) due(term uint64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	due := term == c.term && time.Since(c.since) >= mdsClaimAfter
+	if due || term != c.term {
+		c.term, c.since = term, time.Now()
+	}
+	return due && c.allowed.Load()
+}
+
+// redirected hears that a follower has named the leader. When that has been of no use for long, and the leader does
+// not even say who it is, redirected asks the follower in the background to take over.
+func (m *Meta) redirected(follower *mdsConn, to *backend.OtherMDSError) {
+	if to.Address == "" || !m.claims.due(to.Term) {
+		return
+	}
+	c := &m.mds
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	i := slices.IndexFunc(c.all, func(one *mdsConn) bool { return one.address == to.Address })
+	if c.closed || i < 0 {
+		return
+	}
+	leader := c.all[i]
+	m.background.Go(func() {
+		if len(c.askAll(m.life, []*mdsConn{leader})) > 0 {
+			return
+		}
+		ctx, cancel := context.WithTimeout(pb.ForCluster(m.life, c.ownCluster()), mdsClaimAfter)
+		defer cancel()
+		// An MDS up to release 3 does not know the call. After any failure, it is made again when it is due.
+		_, _ = pb.NewMembersClient(follower.conn).Claim(ctx, &pb.ClaimRequest{Term: to.Term})
+	})
+}
