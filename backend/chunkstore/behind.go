@@ -5,6 +5,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
 const (
@@ -28,7 +29,7 @@ type writeBehind struct {
 	written chan writtenRange // nil without Options.WriteBehind
 	worker  sync.WaitGroup
 	// writingOut lets one chunk at a time be written out. Lock it before the chunk.
-	writingOut sync.Mutex
+	writingOut latch.Fast
 }
 
 func (b *writeBehind) start() {

@@ -2,11 +2,11 @@ package chunkstore
 
 import (
 	"fmt"
-	"sync"
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
 // chunkState is the state of an open chunk:
@@ -44,10 +44,10 @@ type chunk struct {
 
 	// sync is held, also during disk IO, to rewrite header or table, to sync, and to make, remove
 	// or close the file. Try never waits for it.
-	sync sync.Mutex
+	sync latch.Fast
 	// mu orders changes and reads. It is held shared during reads, and exclusively during writes to
 	// the page cache, but never during a sync.
-	mu sync.RWMutex
+	mu latch.FastRW
 
 	// Guarded by both. A dirty chunk without a file is durable: the file was closed to make room,
 	// and is opened again when it is needed.

@@ -2,12 +2,12 @@ package chunkstore
 
 import (
 	"fmt"
-	"sync"
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/filesys"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
 var errReserved = fmt.Errorf("%w: the remaining space is reserved for metadata; blocks that have space can still be written", backend.ErrNoSpace)
@@ -30,7 +30,7 @@ type space struct {
 	// budget is the room at the last sync of a file system that lags, less what was allowed since.
 	budget atomic.Int64
 	// measuring is held to renew the budget.
-	measuring sync.Mutex
+	measuring latch.Fast
 }
 
 func (sp *space) learnRules() {

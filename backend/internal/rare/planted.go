@@ -13,8 +13,8 @@ var (
 	mu     sync.Mutex
 	counts = map[string]int{}
 
-	planted atomic.Int32
-	shrunk  atomic.Bool
+	planted    atomic.Int32
+	simulating atomic.Bool
 )
 
 // Mark declares a path. Its name says what has happened when the path is reached.
@@ -49,13 +49,8 @@ func Plant(b Bug) { planted.Store(int32(b)) }
 // Planted reports whether a test has put the bug back.
 func (b Bug) Planted() bool { return Bug(planted.Load()) == b }
 
-// Shrink makes Size return the small sizes, in the whole process.
-func Shrink() { shrunk.Store(true) }
+// Simulate says that this process is the simulation of a cluster, from now on.
+func Simulate() { simulating.Store(true) }
 
-// Size returns a size that has no option: the usual one, or in the simulation a small one that costs less.
-func Size(usual, small int64) int64 {
-	if shrunk.Load() {
-		return small
-	}
-	return usual
-}
+// Simulating reports whether this process is the simulation of a cluster.
+func Simulating() bool { return simulating.Load() }

@@ -12,6 +12,14 @@ type Path struct {
 	name string
 }
 
+// Size returns a size that has no option: the usual one, or in the simulation a small one that costs less.
+func Size(usual, small int64) int64 {
+	if Simulating() {
+		return small
+	}
+	return usual
+}
+
 // Bug is a fault that tests can put back into the product.
 type Bug int32
 

@@ -11,5 +11,5 @@ func (*Path) Reached() {}
 // Planted reports whether a test has put the bug back.
 func (Bug) Planted() bool { return false }
 
-// Size returns a size that has no option: the usual one, or in the simulation a small one that costs less.
-func Size(usual, _ int64) int64 { return usual }
+// Simulating reports whether this process is the simulation of a cluster.
+func Simulating() bool { return false }

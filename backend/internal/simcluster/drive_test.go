@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
@@ -25,9 +26,9 @@ type drive struct {
 	c *cluster
 	// platter is a handle that is only killed: each Kill returns a new handle for the same disk.
 	platter *crashfs.FS
-	// syncTime is added to every sync that may wait.
+	// syncTime is added to every sync of a file.
 	syncTime atomic.Int64
-	// hangs counts the faults during which these syncs do not return.
+	// hangs counts the faults during which no call returns, except a read from the page cache.
 	hangs atomic.Int32
 	// dataRead counts the bytes that were read from chunk files and places.
 	dataRead atomic.Int64
@@ -49,29 +50,15 @@ func (d *drive) mount(life context.Context) *crashfs.FS {
 		if call.Op == crashfs.OpRead && strings.HasPrefix(call.Path, chunksDir) {
 			d.dataRead.Add(int64(call.Len))
 		}
-		if mayWait(call) {
-			d.wait(life)
+		if call.Op == crashfs.OpSyncData {
+			await.Sleep(life, 100*time.Microsecond+below(d.c, time.Millisecond)+time.Duration(d.syncTime.Load()))
+		}
+		for d.hangs.Load() > 0 && life.Err() == nil {
+			await.Sleep(life, 100*time.Millisecond)
 		}
 		return nil
 	})
 	return fs
-}
-
-// mayWait says whether a call may take time. The chunk store holds a sync.Mutex during the others, and virtual time
-// would stand still.
-func mayWait(call crashfs.Call) bool {
-	return call.Op == crashfs.OpSyncData && (strings.Contains(call.Path, "/log/") || strings.HasSuffix(call.Path, "probe") || call.Len > 0)
-}
-
-func (d *drive) wait(life context.Context) {
-	pause := 100*time.Microsecond + below(d.c, time.Millisecond) + time.Duration(d.syncTime.Load())
-	for waits := true; waits; pause, waits = 100*time.Millisecond, d.hangs.Load() > 0 {
-		select {
-		case <-time.After(pause):
-		case <-life.Done():
-			return
-		}
-	}
 }
 
 // files returns the paths of all files below a directory, in order.

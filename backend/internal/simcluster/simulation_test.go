@@ -38,7 +38,7 @@ func losesBlock(seed uint64) bool       { return seed%16 == 3 }
 
 // simulate runs one seed in this process.
 func simulate(t *testing.T, seed uint64, planted bug) outcome {
-	rare.Shrink()
+	rare.Simulate()
 	rare.Plant(productBugs[planted])
 	defer rare.Plant(rare.NoBug)
 	rare.TakeCounts()

@@ -1,0 +1,48 @@
+package latch
+
+import (
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
+)
+
+// Fast is a sync.Mutex that may be held during disk IO, for paths on which a Mutex would cost too much. Only in the
+// simulation of a cluster does it differ: there a goroutine sleeps until the lock is free.
+type Fast struct{ sync.Mutex }
+
+// Lock waits for the lock.
+func (m *Fast) Lock() {
+	if rare.Simulating() {
+		poll(m.TryLock)
+		return
+	}
+	m.Mutex.Lock()
+}
+
+// FastRW is to a sync.RWMutex what Fast is to a sync.Mutex.
+type FastRW struct{ sync.RWMutex }
+
+// Lock waits for the exclusive lock.
+func (m *FastRW) Lock() {
+	if rare.Simulating() {
+		poll(m.TryLock)
+		return
+	}
+	m.RWMutex.Lock()
+}
+
+// RLock waits for a shared lock.
+func (m *FastRW) RLock() {
+	if rare.Simulating() {
+		poll(m.TryRLock)
+		return
+	}
+	m.RWMutex.RLock()
+}
+
+func poll(try func() bool) {
+	for pause := 10 * time.Microsecond; !try(); pause = min(2*pause, 100*time.Millisecond) {
+		time.Sleep(pause)
+	}
+}
