@@ -1,6 +1,7 @@
 package chunkserver
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -15,17 +16,22 @@ import (
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
-// cutFile leaves so many bytes of a file. A negative size counts from its end.
-func cutFile(disk *crashfs.FS, path string, size int) error {
+func readAll(disk *crashfs.FS, path string) ([]byte, error) {
 	f, err := disk.Open(path)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	content, err := io.ReadAll(io.NewSectionReader(f, 0, 64<<20))
+	return io.ReadAll(io.NewSectionReader(f, 0, 64<<20))
+}
+
+// cutFile leaves so many bytes of a file. A negative size counts from its end.
+func cutFile(disk *crashfs.FS, path string, size int) error {
+	content, err := readAll(disk, path)
 	if err = errors.Join(err, disk.Remove(path)); err != nil {
 		return err
 	}
-	if f, err = disk.Create(path); err != nil {
+	f, err := disk.Create(path)
+	if err != nil {
 		return err
 	}
 	if size < 0 {
@@ -35,12 +41,13 @@ func cutFile(disk *crashfs.FS, path string, size int) error {
 	return errors.Join(err, f.SyncData())
 }
 
-func cutSnapshotEnd(disk *crashfs.FS) error {
+func cutAges(disk *crashfs.FS) error {
 	const dir = "/data/copysets/1"
 	names, err := disk.ReadDir(dir)
 	for _, name := range names {
 		if strings.HasPrefix(name, "snapshot-") {
-			return cutFile(disk, dir+"/"+name, -2)
+			content, err := readAll(disk, dir+"/"+name)
+			return errors.Join(err, cutFile(disk, dir+"/"+name, bytes.Index(content, []byte("CurveAgs"))+18))
 		}
 	}
 	return fmt.Errorf("no raft snapshot among %q: %v", names, err)
@@ -84,7 +91,7 @@ func TestReplicaIsNotOKUntilItHasItsFiles(t *testing.T) {
 		"places empty":             cut(firstPlaces, 0),
 		"places cut":               cut(firstPlaces, 500<<10),
 		"chunk file removed, and the list of files cut": func(disk *crashfs.FS) error {
-			return errors.Join(disk.Remove(placedFile), cutSnapshotEnd(disk))
+			return errors.Join(disk.Remove(placedFile), cutAges(disk))
 		},
 	} {
 		for _, crash := range []bool{false, true} {

@@ -102,10 +102,8 @@ func (t *trimmedChunks) finish(m *dirtyMarks, ref backend.ChunkRef, vol backend.
 	if flush && err == nil {
 		err = m.syncer.flushChunk(c, false)
 	}
-	if mapped && err == nil {
-		c.mu.RLock()
-		defer c.mu.RUnlock()
-		t.note(c)
+	if mapped && err == nil && c.mappedFile().Masked() {
+		t.add(ref.ID, trimmedChunk{ref.Size, vol})
 	}
 	return err
 }
