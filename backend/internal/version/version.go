@@ -17,8 +17,10 @@ const (
 	Release1 = 1
 	// Release2 has snapshots, clones, reverts and digests. It reports no version either.
 	Release2 = 2
+	// Release3 has places and large raft snapshots. It is the first that reports its version.
+	Release3 = 3
 	// Current is the version of this program.
-	Current = 3
+	Current = Release3
 )
 
 // Feature is something that a replica of an earlier version cannot apply.
@@ -36,9 +38,9 @@ var (
 	Reverts   = Feature{Name: "reverts", Since: Release2, Optional: true}
 	Digests   = Feature{Name: "digests", Since: Release2, Optional: true}
 	// WriteOnce changes only the format of a chunkserver's own directory. Until it is used, an upgrade can be undone.
-	WriteOnce = Feature{Name: "places", Since: Current}
+	WriteOnce = Feature{Name: "places", Since: Release3}
 	// LargeState is a raft snapshot of more than 256 MiB.
-	LargeState = Feature{Name: "large raft snapshots", Since: Current}
+	LargeState = Feature{Name: "large raft snapshots", Since: Release3}
 )
 
 // Missing returns the error for a server that lacks the feature.

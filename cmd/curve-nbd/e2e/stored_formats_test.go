@@ -33,7 +33,7 @@ func TestStoresOfReleasesHaveEveryFormat(t *testing.T) {
 	archives, _ := filepath.Glob("testdata/releases/release-*.tar.xz")
 	listed, found := versions{}, versions{}
 	rows := regexp.MustCompile(`(?m)^\| ([^|]+) \| (\d+) \| release (\d+) \|`).FindAllStringSubmatch(string(page), -1)
-	for release := 1; release <= max(len(archives), 2); release++ {
+	for release := 1; release <= max(len(archives), 3); release++ {
 		for _, row := range rows {
 			if row[3] == strconv.Itoa(release) {
 				listed.note(row[1], row[2])
@@ -70,6 +70,8 @@ func (v versions) scanFile(path string) error {
 	switch has := func(magic string) bool { return bytes.HasPrefix(data, []byte(magic)) }; {
 	case has("CurveChk"):
 		v.note("chunk file", le.Uint32(data[8:]))
+	case has("CurveMan"):
+		v.note("chunk manifest", le.Uint64(data[8:]))
 	case has("curve-nbd backup"):
 		v.note("MDS backup", binary.BigEndian.Uint32(data[16:]))
 	case has("CurveRSn"):
@@ -126,8 +128,12 @@ func (v versions) scanMetadata(path string) error {
 		"mformat": "metadata layout", "n": "name record", "v": "volume record", "s": "segment record", "p": "snapshot record",
 		"q": "request record", "d": "server record", "k": "copyset record", "g": "member record", "f": "front end record",
 		"mrestored": "restore record", "mhistory": "history record", "mwriters": "writers record", "morders": "orders record",
+		"mversion": "cluster version",
 	}
-	byJSON := map[string]string{"fiscsi/target/": "iSCSI target", "fnbd/client/": "NBD access rules", "ftask/": "task", "fschedule/": "schedule"}
+	byJSON := map[string]string{
+		"fiscsi/target/": "iSCSI target", "fnbd/client/": "NBD access rules", "ftask/": "task", "fschedule/": "schedule",
+		"fevents/": "events", "fmonitor/usage": "capacity history",
+	}
 	db, err := bolt.Open(path, 0o600, &bolt.Options{ReadOnly: true})
 	if err != nil {
 		return err

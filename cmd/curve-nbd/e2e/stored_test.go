@@ -59,6 +59,11 @@ func TestStoresOfReleasesOpen(t *testing.T) {
 		{2, "killed-cluster", stored.openCluster},
 		{2, "restored-cluster", stored.openServers},
 		{2, "restored-cluster", stored.restoreMetadata},
+		{3, "machine", stored.openMachine},
+		{3, "machine-with-snapshots", stored.openMachineAndBackups},
+		{3, "killed-cluster", stored.openCluster},
+		{3, "restored-cluster", stored.openServers},
+		{3, "restored-cluster", stored.restoreMetadata},
 	} {
 		t.Run(fmt.Sprintf("release %d %s", c.release, c.store), func(t *testing.T) {
 			t.Parallel()

@@ -9,15 +9,24 @@ import (
 // firstCluster is a commit whose MDS was alone, and whose directories knew neither cluster nor age.
 const firstCluster = "b90c05c"
 
-// TestDirectoriesOfAnOldProgramOpen has that commit fill a data directory and a cluster. It changes program
+// release3 is the last commit whose raft log began a segment at each start.
+const release3 = "19e3e39d"
+
+// TestDirectoriesOfAnOldProgramOpen has those commits fill a data directory and a cluster. It changes program
 // meanwhile, so it must not be parallel.
 func TestDirectoriesOfAnOldProgramOpen(t *testing.T) {
 	if !longFaults {
 		t.Skip("it builds another program: see make test-faults")
 	}
+	for _, commit := range []string{firstCluster, release3} {
+		t.Run(commit, func(t *testing.T) { openDirectoriesOf(t, commit) })
+	}
+}
+
+func openDirectoriesOf(t *testing.T, commit string) {
 	present, dir := program, t.TempDir()
 	defer func() { program = present }()
-	program = buildCommit(t, firstCluster)
+	program = buildCommit(t, commit)
 	c := clusterUp(t)
 	gateways := func() []*gateway {
 		return []*gateway{c.serve(), serve(t, nil, "--data-dir", dir, "--nbd-listen", "unix:"+socketDir(t)+"/nbd.sock")}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # make.sh NUMBER COMMIT: builds that release, has it write directories, and packs them into
-# release-NUMBER.tar.xz for stored_test.go. It needs root, qemu-utils and xz-utils.
+# release-NUMBER.tar.xz for stored_test.go. It needs root, qemu-utils and xz-utils, and a quarter of an hour.
 #
 # Each directory of the archive is a store, with what the test needs beside it:
 #   data/, cluster/, or mds/ and cs/   the store
@@ -62,6 +62,13 @@ put() { # NAME OFFSET...: 8 KiB at each, in lines that occur nowhere else
   done
 }
 
+put_large() { # NAME OFFSET: 136 KiB, of which a cluster writes the aligned 64 KiB to places
+  seq -f "write $((++writes)) line %01000g" 140 >/run/data
+  change "$1" "write -s /run/data $2 136k"
+}
+
+has_places() { put_large plain 2M && ls cluster/cs{1,2,3}/chunks/places/*; }
+
 snapshot() { curve-nbd volume snapshot create "$1" && cp "images/${1%@*}" "images/$1"; }
 
 rollback() { await curve-nbd volume snapshot rollback "$1" --discard && cp "images/$1" "images/${1%@*}"; }
@@ -115,6 +122,9 @@ machine() {
   create recycled 2M "${small[@]}"
   put recycled 4k
   await curve-nbd volume rm recycled
+  if ((release > 2)); then
+    sleep 610 # a gateway begins its capacity history after 10 minutes
+  fi
   show_all
   kill $gateway && wait $gateway
 }
@@ -133,6 +143,10 @@ machine_with_snapshots() {
     curve-nbd backup create $name --to ./backups/plain
     curve-nbd backup create $name --to encrypted
   done
+  if ((release > 2)); then
+    snapshot scheduled@auto-20260101-120000 # no schedule may take it for its own
+    show volume snapshot list scheduled
+  fi
   show_all
   show backup target list
   show volume allowed
@@ -158,6 +172,10 @@ killed_cluster() {
     curve-nbd cluster speed fast
   fi
   volumes
+  if ((release > 2)); then # once the cluster version allows it
+    await has_places
+    put_large plain 4092k
+  fi
   for address in $(curve-nbd chunkserver list -o json | sed -n 's/.*"address": "\(.*\)".*/\1/p'); do
     ask "$address" snapshot 1 2 3
   done
@@ -166,6 +184,11 @@ killed_cluster() {
     records
   fi
   put plain 4k 8M
+  if ((release > 2)); then # places that only the log knows of, and a change of one that it names
+    put_large plain 12284k
+    put plain 12300k
+    change plain "write -z -u 4100k 4k"
+  fi
   show_all
   kill -9 $gateway $(sed -n 's/.*"pid": \([0-9]*\).*/\1/p' cluster/cluster.json)
 }
