@@ -135,19 +135,9 @@ func (m *membership) reconcile(ctx context.Context, want, rebuild []backend.Serv
 		}
 	}
 	if !has(want, m.opts.Self) {
-		return false, m.transfer(ctx, m.successor(voters, want))
+		return false, m.transfer(ctx, 0) // to any voter that keeps up: all the others are wanted
 	}
 	return !slices.ContainsFunc(want, func(id backend.ServerID) bool { return !has(voters, id) }), nil
-}
-
-// successor returns another voter that is wanted, 0 for none.
-func (m *membership) successor(voters, want []backend.ServerID) backend.ServerID {
-	for _, id := range voters {
-		if id != m.opts.Self && slices.Contains(want, id) {
-			return id
-		}
-	}
-	return 0
 }
 
 // promote makes a voter of a learner that has caught up. Before, it removes voters that

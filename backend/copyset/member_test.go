@@ -129,3 +129,23 @@ func TestADeadLearnerDoesNotHoldUpAnotherOne(t *testing.T) {
 		})
 	})
 }
+
+func TestALeaderThatIsToGoDoesNotWaitForADeadSuccessor(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, nil)
+		g.client(1).write(1, 0, pattern(1, 512))
+		old := g.leader().id
+		want := slices.DeleteFunc([]backend.ServerID{1, 2, 3, 4}, func(id backend.ServerID) bool { return id == old })
+		g.stop(want[0])
+		delete(g.members, want[0])
+		g.start(g.add(4), nil)
+		g.until("the old leader is removed", func() bool {
+			for _, id := range []backend.ServerID{old, want[1], want[2]} {
+				if done, _ := g.members[id].replica.Load().Reconcile(t.Context(), want, nil); done {
+					return true
+				}
+			}
+			return false
+		})
+	})
+}
