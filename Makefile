@@ -8,7 +8,7 @@ PREFIX ?= /usr/local
 IMAGE ?= localhost/curve-nbd:latest
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all test-faults test-kernel check vuln bench conformance fuzz build deb image release install gen clean
+.PHONY: help run test test-all test-faults test-kernel simulate check vuln bench conformance fuzz build deb image release install gen clean
 
 help:
 	@echo 'make run     build, serve ./data with a demo volume, print what to try; Ctrl-C stops'
@@ -16,6 +16,7 @@ help:
 	@echo 'make test-all  every test, and the race detector: 30 minutes'
 	@echo 'make test-faults  the long form of the fault tests, with bounds on stalls: an hour'
 	@echo 'make test-kernel  the long form of the kernel tests: an hour of /dev/nbdX and iSCSI in guests'
+	@echo 'make simulate  a campaign of the cluster simulation, for FOR (10m) or of SEEDS seeds'
 	@echo 'make check   gofmt, vet, staticcheck, generated code, go.mod: what a commit must pass'
 	@echo 'make vuln    known vulnerabilities in what the program calls; run it before a release'
 	@echo 'make bench   compare with Ceph, nbdkit, qemu-nbd, go-nbd, tgt and gotgt, and draw bin/benchmarks.svg'
@@ -72,6 +73,9 @@ test-kernel:
 	@scripts/deps.sh test
 	@scripts/deps.sh qemu
 	@scripts/test-kernel.sh
+
+simulate:
+	@scripts/simulate.sh
 
 check:
 	@scripts/deps.sh check

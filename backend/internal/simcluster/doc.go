@@ -1,28 +1,45 @@
 // Package simcluster tests a whole cluster in one process, in the virtual time of testing/synctest. It has only
-// tests, and they need the build tag planted:
+// tests, and they need the build tag planted. A campaign runs many seeds, each in a process of its own:
 //
-//	go test -tags planted ./backend/internal/simcluster -run TestClusterSurvivesFaults -seeds 10000
+//	make simulate FOR=10m
 //
-// The chunkservers, the MDS with its scheduler, and the volumes with their router are the product's code. Disks
-// are crashfs, and the network is simnet. The MDS is a single one with its metadata in memory, and is never
-// killed.
+// The chunkservers, three replicated MDS, and the volumes of two gateways are the product's code. Disks are crashfs,
+// and the network is simnet. Only the metadata files of the MDS are real.
 //
-// A seed chooses the size and settings of the cluster, the load, and the faults: kills, power cuts of one
-// machine or of all, partitions, broken connections, slow disks, raft snapshots, leadership transfers, changes
-// of the members, and crashes of gateways. Goroutines of raft are also delayed at random. The seed does not
-// decide the order of goroutines that run at the same virtual time, so a failing seed may need several runs
-// (-first SEED -seeds 1 -count N) to fail again. A failure prints the faults and the logs of all servers.
+// # Clients
 //
-// During a run, these invariants are checked:
+// Two users each send all kinds of requests to a volume, and compare every byte with a model (user_test.go,
+// model_test.go). They also make snapshots and clones, flatten, restore, roll back and remove volumes
+// (lifecycle_test.go). The clients of a third volume race for a few blocks, and their history must be linearizable
+// (load_test.go). The gateways take all of these volumes from each other.
+//
+// # Phases of a seed
+//
+//  1. In some seeds, a chunkserver is away or restarts many times, and that must cost little (costs_test.go).
+//  2. Random faults overlap, within the budget at the top of faults_test.go. Goroutines of raft may also be delayed.
+//  3. Only a quorum of each raft group is healed, and the faults of the other machines last. Every request and command
+//     must then end within progressBound (liveness_test.go).
+//  4. All faults end. The cluster must settle without further requests, and serve every volume and snapshot.
+//  5. The power is cut, and the replicas of each chunk and layer must have the same bytes (settle_test.go).
+//
+// # Invariants
+//
+// These are checked all the time:
 //
 //   - Entries with the same index and term are the same on all replicas, and all replicas apply the same ones.
 //   - No replica's term goes back, in memory or on disk, not even after a power cut.
-//   - No replica installs the same raft snapshot again and again, and no replica or server fails.
-//   - No request of a client fails.
+//   - No replica installs the same raft snapshot again and again, and no server with an undamaged disk gives up.
+//   - A request fails only if its gateway has crashed or lost the volume, or for lack of space. Each aligned sector of
+//     such a change is then as before or as after, and stays so.
+//   - No refusal repeats while nothing changes (refusals_test.go).
 //
-// When the faults have ended, the cluster must settle without further writes. Then the history of the clients
-// must be linearizable, and the replicas of each chunk must have the same bytes.
+// # A seed that fails
 //
-// Virtual time stands still while a goroutine waits for a sync.Mutex. A lock that is held during a wait for the
-// disk or the network must therefore be a latch.Mutex. A run that stands still prints the stacks.
+// Its log has the faults, the clients' changes, the messages of all servers, and the stacks. The seed does not decide
+// the order of goroutines that run at the same virtual time, so it may need several runs to fail again:
+//
+//	go test -tags planted ./backend/internal/simcluster -run TestSeed -first SEED -count 20 -failfast -log debug
+//
+// Virtual time stands still while a goroutine waits for a sync.Mutex. A lock that is held during a wait for the disk
+// or the network must therefore be one of package latch. A seed that stands still fails, and prints the stacks.
 package simcluster
