@@ -161,3 +161,22 @@ func TestReplicaWithAllItsFilesReadsNoData(t *testing.T) {
 		}))
 	}
 }
+
+func TestReplicaWithoutItsDirectoryIsDamaged(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		const dir = "/data/copysets/1"
+		p, victim := startWithFiles(t, false)
+		names, err := p.disks[victim].ReadDir(dir)
+		for _, name := range names {
+			err = errors.Join(err, p.disks[victim].Remove(dir+"/"+name))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		p.start(victim)
+		p.mds.await(t, "a damaged replica", func(m *fakeMDS) bool {
+			replicas := m.reports[backend.ServerID(victim+1)].Replicas
+			return len(replicas) == 1 && replicas[0].State == backend.ReplicaDamaged
+		})
+	})
+}

@@ -203,7 +203,13 @@ func (m *replicaManager) create(id backend.CopysetID, found []backend.ServerID) 
 		return err
 	}
 	m.log.Info("new replica", "copyset", uint32(id), "founding", found)
-	return m.host(rec, past{led: true}) // or will be
+	err := m.host(rec, past{led: true}) // or will be
+	if errors.Is(err, backend.ErrChecksum) {
+		// The log is left of a replica that has lost its directory. Another try would find the same.
+		m.markDamaged(id, err)
+		return nil
+	}
+	return err
 }
 
 // closeReplicas closes all replicas at the same time.
