@@ -19,10 +19,11 @@ const (
 	spaceEvery = 200 * time.Millisecond
 	usageEvery = 30 * time.Second
 
-	// A disk counts as full for refusedFull after it has refused a change, whatever space it claims to have. That stays
-	// a trouble for refusedTrouble, which is longer than gateways and the MDS remember that requests have waited.
-	refusedFull    = time.Second
-	refusedTrouble = 6 * time.Second
+	// A disk counts as full for refusedFull after it has refused a change, whatever space it claims to have.
+	refusedFull = time.Second
+	// A full disk stays a trouble for fullLingers, which is longer than gateways and the MDS remember that requests
+	// have waited. Otherwise the status would show the wait without its cause.
+	fullLingers = 6 * time.Second
 	// retryGap bounds the time between two tries of a replica that waits for space: it asks its leader meanwhile.
 	retryGap = 30 * time.Second
 
@@ -43,6 +44,8 @@ type spaceGuard struct {
 	// is when a replica was last seen to wait because of that.
 	refusals            atomic.Int64
 	refusedAt, waitedAt atomic.Pointer[time.Time]
+	// fullAt is when the disk was last seen full.
+	fullAt atomic.Pointer[time.Time]
 	// byCopyset is what the chunks of each replica take.
 	byCopyset atomic.Pointer[map[backend.CopysetID]int64]
 	// cramped are the copysets that are led here, and of which no majority has space.
@@ -103,8 +106,10 @@ func (g *spaceGuard) checkSpace() {
 	if was {
 		limit += limit / disk.ReserveHysteresis
 	}
-	sinceRefusal := g.sinceRefusal()
-	full := free < limit || g.raftLog.Full() || sinceRefusal < refusedFull
+	full := g.sinceRefusal() < refusedFull || free < limit || g.raftLog.Full()
+	if full {
+		g.fullAt.Store(new(time.Now()))
+	}
 	what := ""
 	switch {
 	case free < limit:
@@ -113,8 +118,8 @@ func (g *spaceGuard) checkSpace() {
 		what = fmt.Sprintf("disk full: %s free, too little for a spare segment of the log; changes are refused", units.BytesSize(float64(free)))
 	case full:
 		what = fmt.Sprintf("disk full: writes fail although %s are free, perhaps for lack of inodes or quota; changes are refused", units.BytesSize(float64(free)))
-	case sinceRefusal < refusedTrouble:
-		what = "disk full until a moment ago: changes have waited for space"
+	case since(g.fullAt.Load()) < fullLingers:
+		what = "disk full until a moment ago; changes are accepted again"
 	}
 	g.trouble.Set(troubleSpace, what)
 	g.full.Store(full)

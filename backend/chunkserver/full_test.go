@@ -271,3 +271,21 @@ func TestDiskThatRefusesChangesIsFullUntilTheirWaitIsForgotten(t *testing.T) {
 		want(4*time.Second, false, false)
 	})
 }
+
+func TestFullDiskStaysATroubleWhileStallsAreRemembered(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		c, full := startFillable(t)
+		s := c.servers[2]
+		full[2].Store(true)
+		time.Sleep(time.Second)
+		full[2].Store(false)
+		time.Sleep(5 * time.Second)
+		if said := s.trouble.String(); s.space.full.Load() || !strings.Contains(said, "disk full") {
+			t.Errorf("soon after: full is %v, and the trouble is %q", s.space.full.Load(), said)
+		}
+		time.Sleep(2 * time.Second)
+		if said := s.trouble.String(); said != "" {
+			t.Errorf("later the trouble is %q", said)
+		}
+	})
+}
