@@ -149,3 +149,27 @@ func TestALeaderThatIsToGoDoesNotWaitForADeadSuccessor(t *testing.T) {
 		})
 	})
 }
+
+func TestAVoterThatWasAwayElectsAMemberThatItDoesNotKnow(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, nil)
+		c := g.client(1)
+		c.write(1, 0, pattern(1, 512))
+		g.awaitAllApplied()
+		leader, away := g.leader(), g.follower()
+		g.stop(away.id)
+		replaced := g.follower().id
+		g.start(g.add(4), nil)
+		g.until("a member is replaced", func() bool {
+			done, _ := leader.replica.Load().Reconcile(t.Context(), []backend.ServerID{leader.id, away.id, 4}, nil)
+			return done
+		})
+		c.write(1, 0, pattern(2, 512))
+		for _, id := range []backend.ServerID{replaced, leader.id} {
+			g.stop(id)
+			delete(g.members, id)
+		}
+		g.start(away, nil)
+		c.want(1, 0, pattern(2, 512))
+	})
+}

@@ -172,6 +172,9 @@ func (in *inboundLink) request(h head, body []byte) error {
 				return nil
 			}
 			v.RPCHeader = in.peer.header
+			if g != nil {
+				g.admitNewcomer(in.peer.id, v)
+			}
 			r.term, r.rpc.Command = v.Term, v
 			if h.kind == typePreVote {
 				r.rpc.Command = &raft.RequestPreVoteRequest{RPCHeader: v.RPCHeader, Term: v.Term, LastLogIndex: v.LastLogIndex, LastLogTerm: v.LastLogTerm}
