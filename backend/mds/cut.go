@@ -67,7 +67,9 @@ func (m *MDS) CutSnapshots(ctx context.Context, names []string) ([]backend.Volum
 		return c.snapshots, nil
 	}
 	err := m.runCut(ctx, c)
-	if errors.Is(err, backend.ErrConflict) || errors.Is(err, context.DeadlineExceeded) {
+	if errors.Is(err, backend.ErrClosed) { // it may also name a copyset's error, which would hide that the next MDS can help
+		err = fmt.Errorf("%w: no snapshot was made: %v", backend.ErrClosed, err)
+	} else if errors.Is(err, backend.ErrConflict) || errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("%w: no snapshot was made: try again, and see `cluster status`: %v", backend.ErrUnreachable, err)
 	}
 	if err != nil {

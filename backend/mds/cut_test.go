@@ -191,3 +191,12 @@ func TestNewerSnapshotsStayUntilARestoreIsAccepted(t *testing.T) {
 		r.wantLiving(1, 5)
 	})
 }
+
+func TestCutThatOutlastsTheTermSendsTheClientOn(t *testing.T) {
+	withCutRig(t, func(ctx context.Context, r *cutRig) {
+		r.refuse(backend.StepPrepare, errors.Join(&backend.OtherMDSError{}, backend.ErrNotLeader))
+		if err := r.cut(ctx, "pg@a"); !errors.Is(err, backend.ErrClosed) || errors.Is(err, backend.ErrNotLeader) {
+			t.Errorf("got %v, want only ErrClosed, after which clients ask the next MDS", err)
+		}
+	})
+}
