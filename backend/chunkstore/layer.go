@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
 // layers serves volumes that have snapshots. It knows their versions and the stack of each chunk, picks the
@@ -26,7 +27,7 @@ type layers struct {
 	publishing sync.Mutex
 	stacks     stacks
 	// merging is held to merge layers, or to delete chunks: a merge would make a deleted one again.
-	merging sync.Mutex
+	merging latch.Fast
 	// shortcutBytes is the memory of all shortcuts.
 	shortcutBytes atomic.Int64
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 	"github.com/opencurve/curve-nbd/backend/internal/machine"
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
@@ -38,7 +39,7 @@ type Cluster struct {
 	// replaced: see checkNotReplaced.
 	replaced atomic.Bool
 	// waking is held by checkAfterSilence, so that one heartbeat asks for all.
-	waking sync.Mutex
+	waking latch.Mutex
 
 	mu         sync.Mutex // guards the fields below
 	heartbeats uint64     // received so far
