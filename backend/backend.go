@@ -152,6 +152,8 @@ type Stall struct {
 	Copyset CopysetID
 	Server  ServerID
 	Since   time.Time
+	// Refusal is the reason that the leader gives if it answers, but keeps refusing; "" if it is silent.
+	Refusal string
 }
 
 // VolumeUpdate says what has changed for an Open.

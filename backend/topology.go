@@ -301,6 +301,8 @@ type CopysetInfo struct {
 	// StalledGateway gets no answer from the copyset since StalledSince, "" for none.
 	StalledGateway string
 	StalledSince   time.Time
+	// StalledRefusal is the Refusal of that Stall.
+	StalledRefusal string
 	// Leaving still have a good replica until other servers have got it.
 	Leaving []ServerID
 	// Replicas has the last report of each peer. A peer that has not reported yet has

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
 // The owner of a volume is the open with the newest epoch. Meta allocates segments only for the
@@ -180,7 +181,10 @@ func (c completions) RequestDone(r *Request) { c <- r }
 // claim makes every copyset of the volume refuse earlier opens. It waits for copysets that have no
 // leader. New chunks need no claim, as Meta allocates them only for the newest open.
 func (l *lease) claim() {
-	for left := l.segments.witnessesFrom(0, math.MaxInt32); len(left) > 0; {
+	for n, left := 0, l.segments.witnessesFrom(0, math.MaxInt32); len(left) > 0; n++ {
+		if n > 0 { // some refusals come at once
+			await.Sleep(l.ctx, route.Pause(n))
+		}
 		answers := make(completions, len(left))
 		for _, chunk := range left {
 			l.submitOwn(l.ctx, backend.OpFlush, chunk, answers)

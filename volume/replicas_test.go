@@ -3,7 +3,9 @@ package volume
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -13,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
 // promptReplicas serve everything before Submit returns.
@@ -281,5 +284,60 @@ func BenchmarkSubmitReplicas(b *testing.B) {
 		r.Op, r.Off, r.Len, r.Data, r.Done = backend.OpWrite, int64(i%8192)*4096, 4096, data, done
 		v.Submit(&r)
 		<-done
+	}
+}
+
+// choosyReplicas pass each operation to answer, and serve it at once.
+type choosyReplicas struct {
+	promptReplicas
+	answer func(*backend.Op) error
+}
+
+func (c *choosyReplicas) Submit(op *backend.Op) {
+	op.Err = c.answer(op)
+	op.Done.OpDone(op)
+}
+
+func TestRefusalThatRepeatsIsAStallThoughOtherRequestsAreServed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var relents atomic.Bool
+		v := openOn(t, &choosyReplicas{answer: func(op *backend.Op) error {
+			if op.Len == 512 && !relents.Load() {
+				return fmt.Errorf("%w: for a reason", backend.ErrOverload)
+			}
+			return nil
+		}}, Options{})
+		refused, served := make(signal, 1), make(signal, 1)
+		v.Submit(&Request{Op: backend.OpWrite, Len: 512, Data: make([]byte, 512), Done: refused})
+		for range 50 {
+			time.Sleep(100 * time.Millisecond)
+			v.Submit(&Request{Op: backend.OpWrite, Off: 4096, Len: 4096, Data: make([]byte, 4096), Done: served})
+			<-served
+		}
+		if stalls := v.pipeline.longStalls(); len(stalls) != 1 || !strings.Contains(stalls[0].Refusal, "for a reason") {
+			t.Errorf("stalls: %+v", stalls)
+		}
+		relents.Store(true)
+		<-refused
+		if stalls := v.Stalls(); len(stalls) != 0 {
+			t.Errorf("stalls after the answer: %+v", stalls)
+		}
+	})
+}
+
+func TestEveryChangeOfAFlattenedCloneThatTakesSpaceHasItsFlag(t *testing.T) {
+	v, segment := &common{cloned: true, router: new(route.Router)}, &backend.Segment{Chunks: []backend.ChunkRef{{ID: 1}}}
+	for _, c := range []struct {
+		request *Request
+		flagged bool
+	}{
+		{&Request{Op: backend.OpWrite, Data: make([]byte, 512)}, true},
+		{&Request{Op: backend.OpZero, Flags: backend.FlagNoHole}, true},
+		{&Request{Op: backend.OpZero}, false},
+		{&Request{Op: backend.OpTrim}, false},
+	} {
+		if op := v.placeOp(c.request, segment, place{Len: 512}); op.Flags.Has(backend.FlagClone) != c.flagged {
+			t.Errorf("%v with flags %#x becomes an operation with flags %#x", op.Kind, c.request.Flags, op.Flags)
+		}
 	}
 }

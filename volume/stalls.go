@@ -9,8 +9,8 @@ import (
 )
 
 // Stall is a copyset that does not answer the operations of an open volume. Its fields are Copyset,
-// Since (when the wait began), Waiting (operations), For (what they wait for), and the last known
-// Leader with its Term.
+// Since (when the wait began), Waiting (operations), For (what they wait for), the last known
+// Leader with its Term, and its Refusal if it keeps refusing an operation.
 type Stall = route.Stall
 
 // Stalls lists the copysets that have not answered operations for a while, by id. Without
@@ -40,7 +40,7 @@ func (pl *pipeline) longStalls() (long []backend.Stall) {
 	now := time.Now()
 	for _, s := range pl.stalls() {
 		if now.Sub(s.Since) >= longStall {
-			long = append(long, backend.Stall{Copyset: s.Copyset, Since: s.Since})
+			long = append(long, backend.Stall{Copyset: s.Copyset, Since: s.Since, Refusal: s.Refusal})
 		}
 	}
 	return long

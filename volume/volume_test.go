@@ -324,3 +324,19 @@ func TestExtentsStopAtTheLimit(t *testing.T) {
 		t.Errorf("extents %v (%v), want %v", exts, err, want)
 	}
 }
+
+// A front end may reuse a request whose buffer is empty, but not nil.
+func TestZeroAndTrimIgnoreTheBuffer(t *testing.T) {
+	everyPath(t, func(t *testing.T, g backend.Geometry, inline bool) {
+		f := open(t, g, inline, backend.QoS{}, Options{})
+		for _, op := range []backend.OpKind{backend.OpZero, backend.OpTrim} {
+			_, err := f.do(backend.OpWrite, 0, 4096, bytes.Repeat([]byte{1}, 4096))
+			must(t, err)
+			_, err = f.do(op, 0, 4096, []byte{})
+			must(t, err)
+			if !isZero(f.read(t, 0, 4096)) {
+				t.Errorf("data is left after a %v", op)
+			}
+		}
+	})
+}

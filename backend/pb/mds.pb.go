@@ -4465,10 +4465,12 @@ type CopysetDescription struct {
 	// How long it will take until all peers have their data, 0 if that is not known.
 	ReadyInNs int64 `protobuf:"varint,20,opt,name=ready_in_ns,json=readyInNs,proto3" json:"ready_in_ns,omitempty"`
 	// What is left to copy, and why a replica moves.
-	LeftBytes     int64  `protobuf:"varint,21,opt,name=left_bytes,json=leftBytes,proto3" json:"left_bytes,omitempty"`
-	MoveReason    string `protobuf:"bytes,22,opt,name=move_reason,json=moveReason,proto3" json:"move_reason,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	LeftBytes  int64  `protobuf:"varint,21,opt,name=left_bytes,json=leftBytes,proto3" json:"left_bytes,omitempty"`
+	MoveReason string `protobuf:"bytes,22,opt,name=move_reason,json=moveReason,proto3" json:"move_reason,omitempty"`
+	// The reason with which the leader refuses the stalled gateway, "" if it is silent.
+	StalledRefusal string `protobuf:"bytes,23,opt,name=stalled_refusal,json=stalledRefusal,proto3" json:"stalled_refusal,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CopysetDescription) Reset() {
@@ -4588,6 +4590,13 @@ func (x *CopysetDescription) GetLeftBytes() int64 {
 func (x *CopysetDescription) GetMoveReason() string {
 	if x != nil {
 		return x.MoveReason
+	}
+	return ""
+}
+
+func (x *CopysetDescription) GetStalledRefusal() string {
+	if x != nil {
+		return x.StalledRefusal
 	}
 	return ""
 }
@@ -6817,9 +6826,11 @@ func (x *RenewRequest_Open) GetStalls() []*RenewRequest_Stall {
 type RenewRequest_Stall struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// copyset is 0 for a chunkserver whose copysets others lead.
-	Copyset       uint32 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
-	SinceNs       int64  `protobuf:"varint,2,opt,name=since_ns,json=sinceNs,proto3" json:"since_ns,omitempty"`
-	Server        uint32 `protobuf:"varint,3,opt,name=server,proto3" json:"server,omitempty"`
+	Copyset uint32 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
+	SinceNs int64  `protobuf:"varint,2,opt,name=since_ns,json=sinceNs,proto3" json:"since_ns,omitempty"`
+	Server  uint32 `protobuf:"varint,3,opt,name=server,proto3" json:"server,omitempty"`
+	// The leader's reason if it keeps refusing, "" if it is silent.
+	Refusal       string `protobuf:"bytes,4,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6873,6 +6884,13 @@ func (x *RenewRequest_Stall) GetServer() uint32 {
 		return x.Server
 	}
 	return 0
+}
+
+func (x *RenewRequest_Stall) GetRefusal() string {
+	if x != nil {
+		return x.Refusal
+	}
+	return ""
 }
 
 type RenewReply_Update struct {
@@ -7347,7 +7365,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12.\n" +
 	"\x04mode\x18\x03 \x01(\x0e2\x1a.curve.nbd.mds.v1.OpenModeR\x04mode\x12\x18\n" +
 	"\asession\x18\x04 \x01(\x04R\asession\x12\x16\n" +
-	"\x06closed\x18\x05 \x01(\bR\x06closed\"\xd6\x02\n" +
+	"\x06closed\x18\x05 \x01(\bR\x06closed\"\xf0\x02\n" +
 	"\fRenewRequest\x129\n" +
 	"\x05opens\x18\x01 \x03(\v2#.curve.nbd.mds.v1.RenewRequest.OpenR\x05opens\x1a\xb4\x01\n" +
 	"\x04Open\x12\x16\n" +
@@ -7356,11 +7374,12 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\afollows\x18\x03 \x01(\bR\afollows\x12\x12\n" +
 	"\x04disk\x18\x04 \x01(\bR\x04disk\x12\x12\n" +
 	"\x04mark\x18\x05 \x01(\x06R\x04mark\x12<\n" +
-	"\x06stalls\x18\x06 \x03(\v2$.curve.nbd.mds.v1.RenewRequest.StallR\x06stalls\x1aT\n" +
+	"\x06stalls\x18\x06 \x03(\v2$.curve.nbd.mds.v1.RenewRequest.StallR\x06stalls\x1an\n" +
 	"\x05Stall\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x19\n" +
 	"\bsince_ns\x18\x02 \x01(\x03R\asinceNs\x12\x16\n" +
-	"\x06server\x18\x03 \x01(\rR\x06server\"\xf0\x01\n" +
+	"\x06server\x18\x03 \x01(\rR\x06server\x12\x18\n" +
+	"\arefusal\x18\x04 \x01(\tR\arefusal\"\xf0\x01\n" +
 	"\n" +
 	"RenewReply\x12=\n" +
 	"\aupdates\x18\x01 \x03(\v2#.curve.nbd.mds.v1.RenewReply.UpdateR\aupdates\x1a\xa2\x01\n" +
@@ -7570,7 +7589,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\aversion\x18\x15 \x01(\rR\aversion\x12\x12\n" +
 	"\x04book\x18\x16 \x01(\x06R\x04book\"\x14\n" +
 	"\x12ListServersRequest\"\x15\n" +
-	"\x13ListCopysetsRequest\"\xe1\x03\n" +
+	"\x13ListCopysetsRequest\"\x8a\x04\n" +
 	"\x12CopysetDescription\x123\n" +
 	"\acopyset\x18\x01 \x01(\v2\x19.curve.nbd.mds.v1.CopysetR\acopyset\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\rR\x06leader\x12\x12\n" +
@@ -7587,7 +7606,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\n" +
 	"left_bytes\x18\x15 \x01(\x03R\tleftBytes\x12\x1f\n" +
 	"\vmove_reason\x18\x16 \x01(\tR\n" +
-	"moveReason\"\x85\x01\n" +
+	"moveReason\x12'\n" +
+	"\x0fstalled_refusal\x18\x17 \x01(\tR\x0estalledRefusal\"\x85\x01\n" +
 	"\vCopysetList\x12@\n" +
 	"\bcopysets\x18\x01 \x03(\v2$.curve.nbd.mds.v1.CopysetDescriptionR\bcopysets\x12\x18\n" +
 	"\aawaited\x18\x02 \x01(\tR\aawaited\x12\x1a\n" +

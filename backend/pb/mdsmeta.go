@@ -2,6 +2,7 @@ package pb
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -112,13 +113,23 @@ func (m *Lease) ToBackend() (backend.Lease, error) {
 	return backend.Lease{Volume: v, Epoch: backend.Epoch(m.GetEpoch()), Mode: mode, Session: backend.SessionID(m.GetSession()), Taken: !m.GetClosed()}, nil
 }
 
+// maxRefusalBytes bounds the reason of a stall.
+const maxRefusalBytes = 300
+
+// shortRefusal makes one line of valid text of it, because protobuf would refuse the whole renewal otherwise.
+func shortRefusal(text string) string {
+	return strings.Join(strings.Fields(strings.ToValidUTF8(text[:min(len(text), maxRefusalBytes)], "")), " ")
+}
+
 // RenewRequestOf is a renewal as it goes over the wire.
 func RenewRequestOf(opens []backend.Open) *RenewRequest {
 	m := &RenewRequest{Opens: make([]*RenewRequest_Open, len(opens))}
 	for i, o := range opens {
 		m.Opens[i] = &RenewRequest_Open{Volume: uint64(o.Volume), Epoch: uint64(o.Epoch), Follows: o.Follows, Disk: o.Disk, Mark: o.Mark}
 		for _, s := range o.Stalls {
-			m.Opens[i].Stalls = append(m.Opens[i].Stalls, &RenewRequest_Stall{Copyset: uint32(s.Copyset), Server: uint32(s.Server), SinceNs: NsOf(s.Since)})
+			m.Opens[i].Stalls = append(m.Opens[i].Stalls, &RenewRequest_Stall{
+				Copyset: uint32(s.Copyset), Server: uint32(s.Server), SinceNs: NsOf(s.Since), Refusal: shortRefusal(s.Refusal),
+			})
 		}
 	}
 	return m
@@ -135,6 +146,7 @@ func (m *RenewRequest) ToBackend() []backend.Open {
 		for _, s := range o.GetStalls() {
 			opens[i].Stalls = append(opens[i].Stalls, backend.Stall{
 				Copyset: backend.CopysetID(s.GetCopyset()), Server: backend.ServerID(s.GetServer()), Since: TimeOf(s.GetSinceNs()),
+				Refusal: shortRefusal(s.GetRefusal()),
 			})
 		}
 	}

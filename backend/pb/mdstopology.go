@@ -212,7 +212,8 @@ func CopysetsOf(infos []backend.CopysetInfo) *CopysetList {
 		d := &CopysetDescription{
 			Copyset: CopysetOf(c.Copyset), Leader: uint32(c.Leader), Term: c.Term, Applied: c.Applied,
 			Replicas: make([]*ReplicaReport, len(c.Peers)), Chunks: c.Chunks, LeaderlessSinceNs: NsOf(c.LeaderlessSince),
-			StalledGateway: c.StalledGateway, StalledSinceNs: NsOf(c.StalledSince), Leaving: each.ID[uint32](c.Leaving),
+			StalledGateway: c.StalledGateway, StalledSinceNs: NsOf(c.StalledSince), StalledRefusal: c.StalledRefusal,
+			Leaving:   each.ID[uint32](c.Leaving),
 			ReadyInNs: int64(c.ReadyIn), LeftBytes: c.LeftBytes, MoveReason: c.MoveReason,
 		}
 		for j, p := range c.Peers {
@@ -237,7 +238,8 @@ func (m *CopysetList) ToBackend() ([]backend.CopysetInfo, error) {
 		infos[i] = backend.CopysetInfo{
 			Copyset: c, Leader: backend.ServerID(d.GetLeader()), Term: d.GetTerm(), Applied: d.GetApplied(),
 			Replicas: make(map[backend.ServerID]backend.ReplicaStatus, len(c.Peers)), Chunks: d.GetChunks(), LeaderlessSince: TimeOf(d.GetLeaderlessSinceNs()),
-			StalledGateway: d.GetStalledGateway(), StalledSince: TimeOf(d.GetStalledSinceNs()), Leaving: each.ID[backend.ServerID](d.GetLeaving()),
+			StalledGateway: d.GetStalledGateway(), StalledSince: TimeOf(d.GetStalledSinceNs()), StalledRefusal: d.GetStalledRefusal(),
+			Leaving: each.ID[backend.ServerID](d.GetLeaving()),
 			ReadyIn: time.Duration(d.GetReadyInNs()), LeftBytes: d.GetLeftBytes(), MoveReason: d.GetMoveReason(),
 		}
 		for j, p := range c.Peers {

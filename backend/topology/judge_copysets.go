@@ -234,12 +234,7 @@ func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem,
 		if c.StalledGateway == "" {
 			return p, false
 		}
-		answers := "no answer to " + gatewayName(c.StalledGateway)
-		return copysetProblem{
-			has: "gives " + answers, have: "give " + answers, since: c.StalledSince,
-			do: cmp.Or(servers.blame(c.Peers...),
-				fmt.Sprintf("check the network from there to %s; `curve-nbd status` there says what waits", strings.Join(slices.Sorted(slices.Values(c.Peers)), ", "))),
-		}, true
+		return s.judgeStall(c, servers), true
 	}
 	p = copysetProblem{
 		has: "has no leader", have: "have no leader", since: c.LeaderlessSince,
@@ -253,6 +248,38 @@ func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem,
 		}
 	}
 	return p, true
+}
+
+// judgeStall says why a copyset with a leader does not serve a gateway. It blames the network only if no other
+// cause is known.
+func (s *Status) judgeStall(c Copyset, servers serverIndex) copysetProblem {
+	gateway, lost := gatewayName(c.StalledGateway), s.lost(c)
+	if c.StalledRefusal != "" {
+		refuses := fmt.Sprintf("requests of %s again and again (%s)", gateway, c.StalledRefusal)
+		p := copysetProblem{
+			has: "refuses " + refuses, have: "refuse " + refuses, since: c.StalledSince,
+			means: "these requests wait; nothing that was acknowledged is lost", do: "see the log of " + c.Leader,
+		}
+		if len(lost.off) > 0 {
+			p.do = fmt.Sprintf("start %s; if that does not help, %s", strings.Join(lost.off, " and "), p.do)
+		}
+		return p
+	}
+	answers := "no answer to " + gateway
+	p := copysetProblem{
+		has: "gives " + answers, have: "give " + answers, since: c.StalledSince,
+		do: cmp.Or(servers.blame(c.Peers...),
+			fmt.Sprintf("check the network from there to %s; `curve-nbd status` there says what waits", strings.Join(slices.Sorted(slices.Values(c.Peers)), ", "))),
+	}
+	behind := slices.DeleteFunc(slices.Sorted(slices.Values(c.voters)), func(id string) bool {
+		return c.voter(id).State != string(backend.ReplicaCatchingUp) || slices.Contains(lost.off, id)
+	})
+	if lost.most() {
+		p.do = lost.help()
+	} else if lost.well -= len(behind); lost.most() && servers.blame(behind...) == "" {
+		p.do = fmt.Sprintf("wait: there is no quorum until %s has caught up; its log says how that goes", strings.Join(behind, " or "))
+	}
+	return p
 }
 
 // lostReplicas are those of a copyset that do not count for a majority.

@@ -111,8 +111,10 @@ type Copyset struct {
 	// LeaderlessSince is when it last had a leader, "" if it has one or that is unknown.
 	LeaderlessSince string `json:"leaderless_since"`
 	// StalledGateway gets no answer from the copyset since StalledSince, "" for none.
-	StalledGateway string   `json:"stalled_gateway"`
-	StalledSince   string   `json:"stalled_since"`
+	StalledGateway string `json:"stalled_gateway"`
+	StalledSince   string `json:"stalled_since"`
+	// StalledRefusal is the leader's reason if it answers that gateway, but keeps refusing; "" if it is silent.
+	StalledRefusal string   `json:"stalled_refusal"`
 	Peers          []string `json:"peers"`
 	Term           uint64   `json:"term"`
 	Applied        uint64   `json:"applied"`
@@ -288,7 +290,7 @@ func viewCopyset(c backend.CopysetInfo, down map[string]bool) Copyset {
 	v := Copyset{
 		ID: uint32(c.ID), Leader: c.Leader.Name(), Peers: []string{}, Term: c.Term,
 		Applied: c.Applied, Chunks: c.Chunks, Replicas: []Replica{}, LeaderlessSince: timeText(c.LeaderlessSince),
-		StalledGateway: c.StalledGateway, StalledSince: timeText(c.StalledSince),
+		StalledGateway: c.StalledGateway, StalledSince: timeText(c.StalledSince), StalledRefusal: c.StalledRefusal,
 		ReadySeconds: int64(c.ReadyIn.Seconds()), LeftBytes: c.LeftBytes, MoveReason: c.MoveReason, lost: map[string][]backend.LostRange{},
 	}
 	for _, id := range c.Leaving {

@@ -387,3 +387,28 @@ func TestNetworkIsBlamedOnlyIfNoServerReportsTrouble(t *testing.T) {
 		}
 	}
 }
+
+func TestStallOfAGatewayIsBlamedOnTheNetworkOnlyIfNothingElseIsKnown(t *testing.T) {
+	for want, cause := range map[string]func(*facts){
+		"check the network": func(*facts) {},
+		"refuses requests of gateway host7 again and again (the disk is slow)": func(f *facts) { f.copysets[0].StalledRefusal = "the disk is slow" },
+		"no quorum until cs3 has caught up": func(f *facts) {
+			leader := f.copysets[0].Leader
+			loseReplicas(f, 1)
+			behind := f.copysets[0].Replicas[3]
+			behind.State = backend.ReplicaCatchingUp
+			f.copysets[0].Leader, f.copysets[0].Replicas[3] = leader, behind
+		},
+	} {
+		f := healthyFacts()
+		f.copysets[0].StalledGateway = "host7"
+		cause(f)
+		var said string
+		for _, p := range f.status().Problems {
+			said += p.What + ": " + p.Do + "\n"
+		}
+		if !strings.Contains(said, want) || strings.Contains(said, "network") != strings.Contains(want, "network") {
+			t.Errorf("expected %q in:\n%s", want, said)
+		}
+	}
+}

@@ -66,6 +66,7 @@ func (rs replicas) furthest() (applied uint64) {
 // stall is the word of a gateway that something gives it no answer.
 type stall struct {
 	gateway string
+	refusal string
 	since   time.Time
 	at      time.Time // when it was last said
 }
@@ -86,7 +87,7 @@ func (c *Cluster) Stalled(gateway string, stalls []backend.Stall) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range stalls {
-		word := stall{gateway: gateway, since: s.Since, at: now}
+		word := stall{gateway: gateway, refusal: s.Refusal, since: s.Since, at: now}
 		if _, ok := known.copyset(s.Copyset); ok {
 			noteStall(c.stalls, s.Copyset, word)
 		}
@@ -99,7 +100,7 @@ func (c *Cluster) Stalled(gateway string, stalls []backend.Stall) {
 // describeProgress says who does not get on although a leader is there. Call it with mu held.
 func (c *Cluster) describeProgress(info *backend.CopysetInfo, reported replicas, now time.Time) {
 	if s, ok := c.stalls[info.ID]; ok && now.Sub(s.at) < stallHolds {
-		info.StalledGateway, info.StalledSince = s.gateway, s.since
+		info.StalledGateway, info.StalledSince, info.StalledRefusal = s.gateway, s.since, s.refusal
 	}
 	for _, p := range info.Peers {
 		r := reported[p]

@@ -1,6 +1,7 @@
 package route
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"time"
@@ -23,6 +24,8 @@ type Stall struct {
 	// Leader is the last known one, 0 for none, and Term its term.
 	Leader backend.ServerID
 	Term   uint64
+	// Refusal is the leader's reason if it answers, but refuses an operation again and again; "" otherwise.
+	Refusal string
 }
 
 // stallWatch is the present stall of a copyset. Guarded by copyset.mu.
@@ -124,7 +127,36 @@ func (c *copyset) waitsFor(o *Operation) string {
 	return fmt.Sprintf("a leader, asking chunkservers %v", c.search.peers)
 }
 
-// Stalls lists the copysets that have given no answer for a try timeout, by id.
+// refusedAfter is how long one operation may be refused before that counts as a stall, although others are served.
+const refusedAfter = 3 * time.Second
+
+// refused returns the oldest operation whose last answer was a refusal that may pass, and counts them.
+func (c *copyset) refused() (oldest *Operation, count int) {
+	for o := c.oldest; o != nil && c.route.open(); o = o.newer {
+		if o.lastErr != nil && o.version == c.route.version && !o.timedOut && retryFor(o.lastErr).action == retryLater {
+			oldest, count = cmp.Or(oldest, o), count+1
+		}
+	}
+	return oldest, count
+}
+
+// stalled describes the stall of a copyset, if it has one.
+func (c *copyset) stalled(now time.Time) (s Stall, some bool) {
+	if c.count == 0 || now.Sub(c.oldest.entered) < c.router.tryTimeout {
+		return s, false
+	}
+	s = Stall{Copyset: c.id, Since: c.quietSince(), Waiting: c.count, For: c.waitsFor(c.oldest), Leader: c.route.leader, Term: c.route.term}
+	some = now.Sub(s.Since) >= c.router.tryTimeout
+	if o, count := c.refused(); o != nil && now.Sub(o.entered) >= refusedAfter {
+		if s.Refusal, s.For = o.lastErr.Error(), fmt.Sprintf("another try after: %v", o.lastErr); !some {
+			s.Waiting = count
+		}
+		s.Since, some = o.entered, true
+	}
+	return s, some
+}
+
+// Stalls lists the copysets that have given no answer for a try timeout, or keep refusing an operation, by id.
 func (r *Router) Stalls(now time.Time) []Stall {
 	if r == nil {
 		return nil
@@ -132,9 +164,8 @@ func (r *Router) Stalls(now time.Time) []Stall {
 	var found []Stall
 	for _, c := range r.copysets.Load().inOrder {
 		c.mu.Lock()
-		if c.count > 0 && now.Sub(c.quietSince()) >= r.tryTimeout {
-			found = append(found, Stall{Copyset: c.id, Since: c.quietSince(), Waiting: c.count,
-				For: c.waitsFor(c.oldest), Leader: c.route.leader, Term: c.route.term})
+		if s, some := c.stalled(now); some {
+			found = append(found, s)
 		}
 		c.mu.Unlock()
 	}
