@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -20,6 +21,13 @@ import (
 
 // peerIdle is how long an unused connection to another chunkserver is kept.
 const peerIdle = time.Minute
+
+// peerRedial finds a peer again within a second of its return, or five if packets were dropped. Calls fail at once
+// between two tries, and gRPC's own pauses grow to two minutes.
+var peerRedial = grpc.ConnectParams{
+	Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 2, Jitter: 0.2, MaxDelay: time.Second},
+	MinConnectTimeout: 4 * time.Second,
+}
 
 // peers reads chunks from other chunkservers, for replicas that catch up or repair.
 type peers struct {
@@ -65,6 +73,7 @@ func (p *peers) client(id backend.ServerID) (pb.ChunkClient, error) {
 	options := []grpc.DialOption{
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithIdleTimeout(peerIdle),
+		grpc.WithConnectParams(peerRedial),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxControlMessage)),
 	}
