@@ -154,6 +154,16 @@ func (w *blockWriter) flush() error {
 	return err
 }
 
+// distrust marks blocks as unverified. The marks are kept in the file, so a chunk that is all holes gets one.
+func (w *blockWriter) distrust(blocks []int) error {
+	if _, exists := w.space.store.Age(w.ref.ID); !exists && len(blocks) > 0 {
+		if err := errors.Join(w.put(Block{Index: blocks[0], Data: make([]byte, BlockBytes)}), w.flush()); err != nil {
+			return err
+		}
+	}
+	return w.space.store.Distrust(w.space.ctx, w.ref, w.vol, blocks)
+}
+
 // change makes one change of whole blocks, waiting while the disk is full.
 func (w *blockWriter) change(kind backend.OpKind, off, length int64, data []byte) error {
 	for {

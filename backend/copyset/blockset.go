@@ -48,6 +48,16 @@ func (s BlockSet) count() (n int) {
 	return n
 }
 
+// list returns the blocks in order.
+func (s BlockSet) list() (blocks []int) {
+	for block := range 64 * len(s) {
+		if s.has(block) {
+			blocks = append(blocks, block)
+		}
+	}
+	return blocks
+}
+
 // runs yields the first block and the length of each run in [first, end).
 func (s BlockSet) runs(first, end int) iter.Seq2[int, int] {
 	return func(yield func(int, int) bool) {

@@ -199,3 +199,21 @@ func TestBlockThatRotsToZerosIsNoHole(t *testing.T) {
 		return err == nil
 	})
 }
+
+func TestCopyOfABlockThatRottedToZerosIsUnverifiedToo(t *testing.T) {
+	g := newMutedRig(t)
+	g.client(1).write(1, 0, bytes.Repeat([]byte{0x5a}, BlockBytes)) // which rot turns into zeros
+	g.snapshotAll()
+	g.crash(g.members[1], func() { rot(t, chunkFile(t, g.members[1], 1), dataAt, BlockBytes) })
+	g.stop(3) // the only one that knows better
+	g.until("member 1 has replayed its log", g.members[1].replica.Load().verifier.ready)
+	r := g.members[2].replica.Load()
+	r.applyMu.Lock()
+	defer r.applyMu.Unlock()
+	g.must(r.store.Delete(t.Context(), testVolume, []backend.ChunkRef{chunkRef(1)}))
+	g.mute.Store(2)
+	g.must(r.installs.pullFrom(t.Context(), 1, ExportRequest{Chunk: chunkRef(1), Volume: testVolume}))
+	if got := g.unverified(2); len(got) != 1 {
+		t.Errorf("unverified blocks of the copy: %v", got)
+	}
+}

@@ -117,9 +117,16 @@ func (r *reader) changes(op *backend.Op, since uint32, dst []backend.Extent) ([]
 	return dst, err
 }
 
-// fileExtents appends the extents of a chunk or layer. If it had to confirm holes, it returns errParked instead.
+// fileExtents appends the extents of a chunk or layer. If it had to confirm holes or to repair the file, it returns
+// errParked instead.
 func (r *reader) fileExtents(ctx context.Context, vol backend.VolumeID, file backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {
 	dst, err := r.store.Extents(ctx, vol, file, off, length, dst)
+	if repairable(err) {
+		err = r.repairs.repairNow(ctx, &repairJob{ref: file, vol: vol})
+		if lost, some := errors.AsType[*lostError](err); err == nil || some && !lost.whole {
+			return dst, errParked
+		}
+	}
 	if !errors.Is(err, chunkstore.ErrUnverified) {
 		return dst, err
 	}

@@ -298,3 +298,20 @@ func TestCatchUpTurnsToAnotherPeerIfTheLeaderSendsNothing(t *testing.T) {
 		}
 	})
 }
+
+func TestExtentsOfALostFileComeFromItsRepair(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g, _, _ := newFilledRig(t, 1)
+		m := g.leader()
+		path := chunkFile(t, m, 1)
+		g.stop(m.id)
+		rot(t, path, 4096+1, 1)
+		g.start(m, nil)
+		g.awaitAllApplied()
+		g.makeLeader(m)
+		extents, err := m.replica.Load().Extents(t.Context(), testVolume, chunkRef(1), 0, testChunkSize, nil)
+		if err != nil || len(extents) != 1 || extents[0].Hole {
+			t.Errorf("extents %v, %v; expected one with data", extents, err)
+		}
+	})
+}

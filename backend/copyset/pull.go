@@ -1,7 +1,6 @@
 package copyset
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -100,22 +99,25 @@ func (n *installer) pullFrom(ctx context.Context, server backend.ServerID, req E
 	if err != nil {
 		return err
 	}
-	sent, exists, err := n.copyFrom(ctx, server, req)
-	switch {
-	case err != nil:
+	sent, info, err := n.copyFrom(ctx, server, req)
+	if err != nil {
 		return err
-	case !exists:
+	}
+	if !info.Exists {
 		return n.store.Delete(ctx, vol, []backend.ChunkRef{ref})
-	case compare:
-		return nil
 	}
 	w := blockWriter{space: n.space, ref: ref, vol: vol}
-	for first, count := range req.Only.without(sent).runs(0, int(ref.Size/BlockBytes)) { // holes are not sent
-		if err := w.change(backend.OpTrim, int64(first)*BlockBytes, int64(count)*BlockBytes, nil); err != nil {
-			return err
+	if !compare { // holes are not sent
+		for first, count := range req.Only.without(sent).runs(0, int(ref.Size/BlockBytes)) {
+			if err := w.change(backend.OpTrim, int64(first)*BlockBytes, int64(count)*BlockBytes, nil); err != nil {
+				return err
+			}
 		}
 	}
-	return nil
+	// Data that this replica had already is a second witness. A hole is none: lost data looks like that too.
+	return w.distrust(slices.DeleteFunc(info.Unverified, func(block int) bool {
+		return req.Only != nil && !req.Only.has(block) || !sent.has(block) && block < len(req.Have) && req.Have[block] != 0
+	}))
 }
 
 // checkFile returns an error if the file of a chunk is missing or damaged as a whole. It reads no data to speak of.
@@ -124,32 +126,29 @@ func (n *installer) checkFile(ctx context.Context, ref backend.ChunkRef, vol bac
 	return err
 }
 
-// copyFrom writes the blocks that a peer sends, and reports whether the peer has the chunk.
-func (n *installer) copyFrom(ctx context.Context, server backend.ServerID, req ExportRequest) (sent BlockSet, exists bool, err error) {
+// copyFrom writes the blocks that a peer sends, and returns which these were.
+func (n *installer) copyFrom(ctx context.Context, server backend.ServerID, req ExportRequest) (sent BlockSet, info ExportInfo, err error) {
 	w := blockWriter{space: n.space, ref: req.Chunk, vol: req.Volume}
-	var copied []int
-	info, err := n.export(ctx, server, req, n.timeout, func(b Block) error {
+	info, err = n.export(ctx, server, req, n.timeout, func(b Block) error {
 		n.pulled.Add(1)
 		if !n.resync.complete { // later rounds are never paced, or the follower could stay behind for ever
 			if err := n.throttle(ctx); err != nil {
 				return err
 			}
 		}
-		copied = append(copied, b.Index)
-		return w.put(b)
+		if err := w.put(b); err != nil {
+			return err
+		}
+		sent = sent.with(int64(b.Index)*BlockBytes, BlockBytes)
+		return nil
 	})
 	if err == nil {
 		err = w.flush()
 	}
-	if err == nil { // else the peer has not said which ones it vouches for
-		for _, block := range copied {
-			sent = sent.with(int64(block)*BlockBytes, BlockBytes)
-		}
-		copied = slices.DeleteFunc(copied, func(block int) bool { return !isAmong(info.Unverified, block) })
-	}
-	if err := cmp.Or(err, n.store.Distrust(n.ctx, req.Chunk, req.Volume, copied)); err != nil {
-		return nil, false, err
+	if err != nil { // the peer has not said which blocks it vouches for
+		_ = n.store.Distrust(n.ctx, req.Chunk, req.Volume, sent.list()) // the next try copies them again
+		return nil, info, err
 	}
 	raise(&n.ceiling, info.Applied)
-	return sent, info.Exists, nil
+	return sent, info, nil
 }

@@ -423,7 +423,7 @@ func (r *repairer) patch(job *repairJob, bad []int, found *copies) error {
 	if err := w.flush(); err != nil {
 		return err
 	}
-	return r.store.Distrust(r.ctx, job.ref, job.vol, found.unverified)
+	return w.distrust(found.unverified)
 }
 
 // rewrite makes the file of a chunk anew. Until that is durable, a mark says that the file is not
@@ -449,7 +449,7 @@ func (r *repairer) rewrite(ctx context.Context, job *repairJob, found *copies) e
 	if err := w.flush(); err != nil {
 		return err
 	}
-	if err := r.store.Distrust(ctx, job.ref, job.vol, found.unverified); err != nil {
+	if err := w.distrust(found.unverified); err != nil {
 		return err
 	}
 	if err := r.flush([]backend.VolumeID{job.vol}); err != nil {
