@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
@@ -182,6 +183,41 @@ func TestRemovalWithoutSpaceIsFinishedAfterARestart(t *testing.T) {
 }
 
 // A log that waits for space could not even note that its old entries may go.
+func TestElectedReplicaThatCannotApplyItsLogMakesWay(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		c, full := startFillable(t)
+		r := c.dial()
+		r.write(1, 100, 0, 1)
+		c.noSpaceWhile(2, 100, "/data/chunks/")
+		r.write(1, 101, 0, 2)
+		stuck := c.servers[2].replicas.get(1)
+		eventually(t, "the follower to wait for space", func() bool { return !stuck.(*copyset.Replica).Works() })
+		full[2].Store(true)
+		_ = c.servers[0].replicas.get(1).TransferLeadership(t.Context(), 3) // it is never announced as the leader
+		began := time.Now()
+		if r.write(1, 101, 0, 3); time.Since(began) > 5*time.Second {
+			t.Errorf("a write took %v", time.Since(began))
+		}
+	})
+}
+
+func TestRaftSnapshotDoesNotWaitForAReplicaWithoutSpace(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		c, _ := startFillable(t)
+		r := c.dial()
+		r.write(1, 100, 0, 1)
+		c.noSpaceWhile(2, 100, "/data/chunks/")
+		r.write(1, 101, 0, 2)
+		stuck := c.servers[2].replicas.get(1).(*copyset.Replica)
+		eventually(t, "the follower to wait for space", func() bool { return !stuck.Works() })
+		for range 2 {
+			if err := stuck.Snapshot(); !errors.Is(err, backend.ErrBusy) {
+				t.Errorf("raft snapshot: %v, expected ErrBusy", err)
+			}
+		}
+	})
+}
+
 func TestFollowerWhoseLogCannotGrowGoesOnWithItsOldSegments(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1, func(i int, o *Options) {

@@ -260,7 +260,7 @@ func (r *Replica) Compare(ctx context.Context, pace func(bytes int64) error) (Sc
 }
 
 // Snapshot takes a raft snapshot: it syncs the chunks and drops the older entries of the log.
-// ErrBusy while the replica pulls the chunks of its leader's, which may take hours.
+// ErrBusy while the replica pulls the chunks of its leader's, which may take hours, or waits for space or a repair.
 func (r *Replica) Snapshot() error {
 	if err := r.failure(); err != nil {
 		return err
@@ -268,14 +268,7 @@ func (r *Replica) Snapshot() error {
 	if r.installing.Load() && r.incoming.Load() != nil {
 		return fmt.Errorf("%w: %v is catching up", backend.ErrBusy, r.opts.ID)
 	}
-	if err := r.storage.setTrailing(); err != nil {
-		return err
-	}
-	settled := r.storage.lastSettled()
-	if err := r.node.Snapshot(); err != nil {
-		return err
-	}
-	return r.storage.dropOld(settled)
+	return r.storage.snapshot()
 }
 
 // LogFull sets whether the group cannot agree on anything, because the disks that it needs for a majority have

@@ -3,6 +3,7 @@ package copyset
 import (
 	"fmt"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -43,6 +44,8 @@ type raftStorage struct {
 	snaps *snapshots
 	// committed is the last entry that is durably recorded as committed.
 	committed atomic.Uint64
+	// abandoned says that a raft snapshot is under way for which nobody waits any more.
+	abandoned atomic.Bool
 }
 
 // checkUnreadable refuses to open the replica if an unreadable raft snapshot had data that is
@@ -64,6 +67,45 @@ func (s *raftStorage) checkUnreadable(first uint64) error {
 		return fmt.Errorf("the only raft snapshot: %w", s.snaps.unreadable)
 	}
 	return nil
+}
+
+// stalledLook is the time between two looks whether a raft snapshot waits for a state machine that stands still.
+const stalledLook = time.Second
+
+// snapshot takes a raft snapshot and drops the entries that it replaces. The state machine serves the request between
+// two entries. If it waits for space or for a peer meanwhile, snapshot returns ErrBusy, because its caller has the
+// raft snapshots of other copysets to take.
+func (s *raftStorage) snapshot() error {
+	errStalled := fmt.Errorf("%w: %v applies no entries at present", backend.ErrBusy, s.opts.ID)
+	if s.abandoned.Load() {
+		return errStalled
+	}
+	done := make(chan error, 1)
+	if !s.spawn(func() { done <- s.snapshotAndCut() }) {
+		return errClosing
+	}
+	for {
+		select {
+		case err := <-done:
+			return err
+		case <-time.After(stalledLook):
+		}
+		if (s.trouble.Load() != nil || s.installing.Load()) && s.abandoned.CompareAndSwap(false, true) {
+			s.spawn(func() { <-done; s.abandoned.Store(false) })
+			return errStalled
+		}
+	}
+}
+
+func (s *raftStorage) snapshotAndCut() error {
+	if err := s.setTrailing(); err != nil {
+		return err
+	}
+	settled := s.lastSettled()
+	if err := s.node.Snapshot(); err != nil {
+		return err
+	}
+	return s.dropOld(settled)
 }
 
 // minTrailing is how many entries stay at least, unless they are old.
