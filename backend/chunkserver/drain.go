@@ -29,8 +29,8 @@ const (
 	drainReport = 500 * time.Millisecond
 )
 
-// Drain transfers all leaderships, then closes the server. When ctx ends, it closes at once, and
-// the error says how many leaderships were left.
+// Drain transfers all leaderships and shortens the log, then closes the server. When ctx ends, it closes at once,
+// and the error says how many leaderships were left.
 func (s *Server) Drain(ctx context.Context) error {
 	s.mu.Lock()
 	serves := s.grpc != nil && !s.closed
@@ -44,6 +44,7 @@ func (s *Server) Drain(ctx context.Context) error {
 	reported.Go(func() error { s.reporter.reportDraining(ctx); return nil })
 	err := s.steering.transferAll(ctx)
 	reported.Wait()
+	s.snaps.compactAll(ctx)
 	return errors.Join(err, s.Close())
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset"
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
@@ -137,6 +138,49 @@ func TestReplicaThatLacksAFileWaitsForItsPeers(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		if state := r.Status().State; state != backend.ReplicaOK {
 			t.Errorf("with its peers, the replica is %s", state)
+		}
+		p.wantOnAll()
+	})
+}
+
+func TestLostPlacesOfADirtyChunkAreNeverExportedAsHoles(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p, victim := startWithFiles(t, true)
+		p.kill((victim + 1) % 3)
+		p.kill((victim + 2) % 3)
+		if err := p.disks[victim].Remove(firstPlaces); err != nil {
+			t.Fatal(err)
+		}
+		r := p.start(victim).replicas.get(1)
+		op := p.router.op(backend.OpRead, 1, placedChunk, 0, 0)
+		req := copyset.ExportRequest{Chunk: op.Chunk, Volume: op.Volume}
+		if _, err := r.Export(t.Context(), req, func(copyset.Block) error { return nil }); !errors.Is(err, backend.ErrChecksum) {
+			t.Errorf("export: %v, expected ErrChecksum", err)
+		}
+	})
+}
+
+func TestStartAfterADrainReadsLittleOfTheLog(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p := startPlacing(t, version.Current)
+		for i := range int64(400) {
+			p.write(i%32*32<<10, 32<<10)
+		}
+		victim := p.follower()
+		if err := p.servers[victim].Drain(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		var read atomic.Int64
+		p.disks[victim].OnCall(func(c crashfs.Call) error {
+			if c.Op == crashfs.OpRead {
+				read.Add(int64(c.Len))
+			}
+			return nil
+		})
+		p.start(victim)
+		time.Sleep(10 * time.Second)
+		if read.Load() > 6<<20 { // one segment, and the end of the one before
+			t.Errorf("the start has read %d KiB after writes of 12,800 KiB", read.Load()>>10)
 		}
 		p.wantOnAll()
 	})

@@ -1,10 +1,14 @@
 package chunkserver
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
@@ -17,6 +21,8 @@ const (
 	snapshotTick = time.Second
 	// futileRest is how long a copyset is passed over whose raft snapshot has left its old entries in the log.
 	futileRest = 10 * time.Second
+	// compactTimeout bounds the raft snapshots before a stop.
+	compactTimeout = 5 * time.Second
 	// manyCopied is how many bytes of places chunks may copy home between two checks, before raft snapshots are cheaper.
 	manyCopied = 2 << 20
 )
@@ -35,6 +41,9 @@ type snapshotter struct {
 	// copied is places.Pool.CopiedBytes at the last check, and naming are the copysets that are due for that reason.
 	copied int64
 	naming []backend.CopysetID
+
+	// stopping is set by compactAll.
+	stopping atomic.Bool
 
 	// mu guards running and futile. One raft snapshot is taken at a time.
 	mu      sync.Mutex
@@ -97,6 +106,31 @@ func (s *snapshotter) takeSnapshot(id backend.CopysetID, r replica) bool {
 	}
 	s.mu.Unlock()
 	return futile || wasOld && !old || s.pinning() != pinning || stillPlaced < placed
+}
+
+// compactAll shortens the log of a server that is about to stop, because the next start reads and replays all of it.
+// It waits no longer than ctx and compactTimeout.
+func (s *snapshotter) compactAll(ctx context.Context) {
+	s.stopping.Store(true)
+	done := make(chan struct{})
+	go func() { // it ends when the replicas close
+		defer close(done)
+		var work errgroup.Group
+		work.SetLimit(drainAtOnce)
+		for id, r := range s.replicas.each {
+			if s.hasOldEntries(id) && s.life.Err() == nil {
+				work.Go(r.Snapshot)
+			}
+		}
+		if err := work.Wait(); err != nil {
+			s.log.Info("the next start replays more of the log than it might", "why", err)
+		}
+	}()
+	select {
+	case <-done:
+	case <-time.After(compactTimeout):
+	case <-ctx.Done():
+	}
 }
 
 // findNaming lists the copysets whose log should let go of its places: all of them when large writes have stopped, and
@@ -162,6 +196,9 @@ func (s *snapshotter) trailingBytes() int64 {
 
 // trailingWithin returns how far back in the log these entries may lie.
 func (s *snapshotter) trailingWithin() int64 {
+	if s.stopping.Load() {
+		return 0 // only in the segment that is being written
+	}
 	if s.space.logFull.Load() {
 		return min(s.opts.LogLimit, s.logBytes()-1) // not in the oldest segment, which is needed again
 	}

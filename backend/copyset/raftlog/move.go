@@ -58,7 +58,7 @@ func (l *Log) fetchMoves() []move {
 // chooseMoves returns the groups to move so that the oldest segment becomes free, none if that is
 // too much work. Caller holds mu.
 func (l *Log) chooseMoves() []move {
-	if !l.reconsider || l.closing || !l.wantsOldest() {
+	if !l.reconsider || l.closing || len(l.segs) < 2 {
 		return nil
 	}
 	l.reconsider = false
@@ -72,7 +72,7 @@ func (l *Log) chooseMoves() []move {
 			continue
 		}
 		total += bytes
-		if bytes > limit || total > oldest.size/4 && !overgrown || g.unmovable && !m.values {
+		if bytes > limit || total > oldest.size/4 && !overgrown || !m.values && (g.unmovable || !l.wantsOldest()) {
 			return nil // a raft snapshot frees the segment: see Pinning
 		}
 		if total <= l.opts.maxRecord() { // the others in later rounds, because clients wait meanwhile
@@ -113,8 +113,8 @@ func (l *Log) maxMove() int64 {
 	return min(1<<20, l.opts.SegmentBytes/16)
 }
 
-// wantsOldest says whether the oldest segment is worth moving records. Up to release 3, each Open began a segment,
-// so those from before may be nearly empty. Caller holds mu.
+// wantsOldest says whether the oldest segment is worth moving entries; stable values are always worth it.
+// Up to release 3, each Open began a segment, so those from before may be nearly empty. Caller holds mu.
 func (l *Log) wantsOldest() bool {
 	n := len(l.segs)
 	return n > keepSegments || n > 1 && l.Full() || n > 2 && l.segs[1].seq < l.openedSeq

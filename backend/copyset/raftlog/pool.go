@@ -288,6 +288,13 @@ func (p *pool) wantsHeader() bool {
 	return len(p.spares) > keep && p.countNamed() >= max(keep, 2)
 }
 
+// namesSpares says whether the newest durable header refers to more spare segments than the one that may replace them.
+func (p *pool) namesSpares() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.countNamed() >= 2
+}
+
 // countNamed counts the spare segments of the present size that a header names. Caller holds mu.
 func (p *pool) countNamed() (named int) {
 	for _, s := range p.spares {

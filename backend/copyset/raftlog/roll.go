@@ -36,11 +36,27 @@ func (w *writer) releaseSpares() error {
 	if !w.l.pool.wantsHeader() {
 		return nil
 	}
+	return w.rollEarly()
+}
+
+// rollEarly begins the next segment although this one has room, so that no header names the spare ones.
+func (w *writer) rollEarly() error {
 	if err := w.roll(); err != nil {
 		return err
 	}
 	w.l.pool.wake()
 	return w.sync()
+}
+
+// rest writes the mark of a log that is idle or closing. A start reads all segments that the newest header names, so
+// if several of them are spare by now, it first begins a segment whose header leaves them out.
+func (w *writer) rest() error {
+	if w.l.pool.namesSpares() {
+		if err := w.rollEarly(); err != nil {
+			return err
+		}
+	}
+	return w.writeMark()
 }
 
 // untilSpace repeats a step of the writer while the disk has no space for it. Nothing is lost

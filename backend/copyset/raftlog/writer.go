@@ -58,7 +58,7 @@ func (w *writer) run() {
 		select {
 		case <-w.l.wake:
 		case <-idle.C:
-			if w.failOn(w.writeMark()) {
+			if w.failOn(w.rest()) {
 				return
 			}
 			continue
@@ -76,7 +76,7 @@ func (w *writer) run() {
 			}
 		}
 		if w.l.ending() {
-			w.failOn(w.writeMark())
+			w.failOn(w.rest())
 			_ = w.marks.file.Close()
 			return
 		}
