@@ -65,6 +65,9 @@ func (r *recovery) wipeRest(w *writer, s *segment, end int64) error {
 	if wiped {
 		resumedBehindLeftovers.Reached()
 	}
+	if r.l.opts.planted.has(skipTailSync) {
+		return nil
+	}
 	// The sync is needed even if nothing was written: a start that was killed may have left zeros that are not durable.
 	if err := s.file.SyncData(); err != nil {
 		return diskError("sync end of "+s.path, err)
