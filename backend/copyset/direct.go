@@ -6,6 +6,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
 // Extents implements backend.Chunks. Only the leader serves it.
@@ -126,10 +127,13 @@ func (r *Replica) Step(ctx context.Context, s backend.SnapshotStep) error {
 	return err
 }
 
+var reverted = rare.Mark("rollback: chunks are reverted")
+
 // Revert is that of backend.Reverter. Only the leader serves it.
 func (r *Replica) Revert(ctx context.Context, revert backend.Revert) error {
 	if err := revert.Check(); err != nil {
 		return err
 	}
+	reverted.Reached()
 	return r.prop.commit(ctx, state.KindRevert, len(revert.Chunks), state.EncodeRevert(revert))
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
 // When a snapshot is removed, two spans become one. The leader moves the blocks of its other layers to
@@ -69,9 +70,12 @@ func (g *merger) mergeAll(l *leadership) (failed error) {
 	return failed
 }
 
+var blocksMerged = rare.Mark("merge: blocks of a removed snapshot move to another layer")
+
 // merge makes one entry: it moves some blocks, or deletes a layer that has none.
 func (g *merger) merge(work state.MergeWork) error {
 	if len(work.Blocks) > 0 {
+		blocksMerged.Reached()
 		return g.moveHome(work.View, work.Chunk, work.Blocks, g.reads.readConfirmed)
 	}
 	return g.prop.commit(g.ctx, state.KindDelete, 1, work.EncodeDelete())

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
 const (
@@ -36,8 +37,11 @@ type reclaimer struct {
 	foreign map[backend.ChunkID]struct{}
 }
 
+var spaceAwaited = rare.Mark("full disk: an entry or a catch-up waits for space")
+
 // awaitSpace returns when it is worth trying again to write. Caller holds applyMu.
 func (r *reclaimer) awaitSpace() error {
+	spaceAwaited.Reached()
 	r.freeIfDue()
 	return r.sleep(waitForSpace)
 }
@@ -101,6 +105,8 @@ func (r *reclaimer) freeAhead() error {
 	return nil
 }
 
+var freedAhead = rare.Mark("full disk: a chunk is deleted ahead of the log")
+
 func (r *reclaimer) freeIfGone(leader backend.ServerID, req ExportRequest) error {
 	_, foreign := r.foreign[req.Chunk.ID]
 	if _, exists := r.store.Age(req.Chunk.ID); !exists || foreign {
@@ -112,6 +118,7 @@ func (r *reclaimer) freeIfGone(leader backend.ServerID, req ExportRequest) error
 	if err != nil || there.Exists {
 		return err
 	}
+	freedAhead.Reached()
 	raise(&r.ceiling, there.Applied)
 	return r.store.Delete(ctx, req.Volume, []backend.ChunkRef{req.Chunk})
 }

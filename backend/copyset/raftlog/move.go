@@ -1,5 +1,7 @@
 package raftlog
 
+import "github.com/opencurve/curve-nbd/backend/internal/rare"
+
 // A few old records of idle groups can keep the oldest segment from being freed. Then they are
 // moved: written again at the end of the log.
 //
@@ -17,6 +19,8 @@ type move struct {
 	fetched map[uint64]*raftEntry
 }
 
+var entriesMoved = rare.Mark("log: entries move out of the oldest segment")
+
 // fetchMoves chooses the groups to move, and reads their entries.
 func (l *Log) fetchMoves() []move {
 	l.mu.Lock()
@@ -30,6 +34,7 @@ func (l *Log) fetchMoves() []move {
 	for m := range moves {
 		g := moves[m].group
 		for i := 0; i < g.slots.n && !moves[m].values; i++ {
+			entriesMoved.Reached()
 			if s := g.slots.at(i); s.log == nil {
 				cold = append(cold, place{m, g.first + uint64(i), *s})
 			}
