@@ -58,7 +58,7 @@ func (n *nemesis) measureAbsence() error {
 	time.Sleep(3 * n.cleanAfter) // a chunk that is dirty in a crash is read whole
 
 	away := n.leaderOrAny(n.anyCopyset(), n.servers)
-	n.inject(pick(n.cluster, machineFaults[:3]...), away, forever)
+	n.inject(pick(n.cluster, kill, powerCut, partitioned), away, forever)
 	before := map[*machine]int64{}
 	for _, m := range n.servers {
 		before[m] = m.disk.dataRead.Load()
@@ -136,7 +136,7 @@ const (
 func (n *nemesis) measureRestarts() error {
 	m := pick(n.cluster, n.servers...)
 	for range restarts {
-		n.inject(pick(n.cluster, machineFaults[:2]...), m, 0)
+		n.inject(pick(n.cluster, kill, powerCut), m, 0)
 		n.wait(0)
 		if err := n.await("a chunkserver starts", m.serves); err != nil {
 			return err

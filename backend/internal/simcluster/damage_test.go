@@ -80,14 +80,16 @@ func (n *nemesis) damage(m *machine) func() {
 	if i >= len(dataFiles) {
 		m.mayRefuse.Store(true)
 	}
-	n.harm(m, kinds[i])
+	for range pick(n.cluster, 1, 1, 3) {
+		n.harm(m, kinds[i])
+	}
 	return nil
 }
 
 // harm lets a file rot, or removes it during a restart.
 func (n *nemesis) harm(m *machine, kind fileKind) {
 	lose, runs := n.oneIn(2), m.running()
-	if runs && (lose || n.oneIn(3)) {
+	if runs && (lose || n.oneIn(2)) {
 		m.stop(false)
 		defer m.start()
 	}

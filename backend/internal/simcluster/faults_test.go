@@ -54,15 +54,26 @@ type fault struct {
 	inject func(*nemesis, *machine) (end func())
 }
 
+var (
+	kill        = fault{"kill", 3, func(_ *nemesis, m *machine) func() { m.stop(false); return m.start }}
+	powerCut    = fault{"power cut", 3, func(_ *nemesis, m *machine) func() { m.stop(true); return m.start }}
+	partitioned = fault{"partition", 4, (*nemesis).partition}
+	hungDisk    = fault{"hung disk", 2, func(_ *nemesis, m *machine) func() {
+		m.disk.hangs.Add(1)
+		return func() { m.disk.hangs.Add(-1) }
+	}}
+)
+
 // machineFaults take one machine away, or some of its abilities. They hit chunkservers and MDS.
 var machineFaults = []fault{
-	{"kill", 3, func(_ *nemesis, m *machine) func() { m.stop(false); return m.start }},
-	{"power cut", 3, func(_ *nemesis, m *machine) func() { m.stop(true); return m.start }},
-	{"partition", 4, (*nemesis).partition},
+	kill, powerCut, partitioned, hungDisk,
 	{"one path blocked", 4, (*nemesis).blockPath},
 	{"slow disk", 2, (*nemesis).slowDisk},
-	{"hung disk", 2, func(_ *nemesis, m *machine) func() { m.disk.hangs.Add(1); return func() { m.disk.hangs.Add(-1) } }},
 	{"full disk", 2, (*nemesis).fillDisk},
+}
+
+func (f fault) ofMachine() bool {
+	return slices.ContainsFunc(machineFaults, func(other fault) bool { return other.name == f.name })
 }
 
 // clusterFaults get a chunkserver, which some of them ignore.
@@ -99,7 +110,7 @@ func (n *nemesis) injectFaults(duration time.Duration) {
 	for end := time.Now().Add(duration); time.Now().Before(end) && !n.failed(); {
 		n.wait(below(n.cluster, 700*time.Millisecond))
 		f, m := pick(n.cluster, chosen...), n.leaderOrAny(n.anyCopyset(), n.servers)
-		if n.oneIn(4) && slices.ContainsFunc(machineFaults, func(other fault) bool { return other.name == f.name }) {
+		if n.oneIn(4) && f.ofMachine() {
 			m = n.leaderOrAny(mdsGroup, n.mds)
 		}
 		n.inject(f, m, below(n.cluster, pick(n.cluster, 100*time.Millisecond, 1500*time.Millisecond, 4*time.Second)))
@@ -111,7 +122,7 @@ func (n *nemesis) inject(f fault, m *machine, lasts time.Duration) {
 	n.log.Warn("FAULT: " + what)
 	n.refusals.faultsChanged(false)
 	if do := f.inject(n, m); do != nil {
-		if !slices.ContainsFunc(machineFaults, func(other fault) bool { return other.name == f.name }) {
+		if !f.ofMachine() {
 			m = nil
 		}
 		n.healLater(heal{time.Now().Add(lasts), m, what, do})
@@ -166,7 +177,7 @@ func (n *nemesis) leaderOrAny(group backend.CopysetID, among []*machine) *machin
 
 func (n *nemesis) cutAllPower(*machine) func() {
 	for _, m := range pick(n.cluster, n.servers, n.machines()) {
-		n.inject(machineFaults[1], m, below(n.cluster, time.Second))
+		n.inject(powerCut, m, below(n.cluster, time.Second))
 	}
 	return nil
 }

@@ -116,7 +116,7 @@ func (u *user) create() {
 // restore begins a lazy restore of a sparse backup.
 func (u *user) restore() {
 	s := &subject{name: u.newName(), last: restoring, backup: make(backup, volumeBytes)}
-	for range below(u.c, 4) {
+	for range pick(u.c, 0, 1, 1, 3) {
 		copy(s.backup[below(u.c, volumeBytes):], u.c.noise(below(u.c, int64(2*stretchBytes))))
 	}
 	s.image = (&image{data: s.backup}).clone()
@@ -124,6 +124,9 @@ func (u *user) restore() {
 		_, err := u.c.meta.CloneBackup(u.c.life, volumeSpec(s.name, volumeBytes, segmentBytes), "backup", []byte("access"))
 		return err
 	})
+	if u.c.oneIn(2) { // before anything else has reached its copysets
+		u.finishRestore()
+	}
 }
 
 func (u *user) finishRestore() {
@@ -145,11 +148,11 @@ func (u *user) flatten() {
 	u.detach(flattened, func(o *open) error { return o.Flatten(o.g.life, func(_, _ int64) {}) })
 }
 
-// detach makes the volume independent of its source, while it is being changed.
+// detach makes the volume independent of its source.
 func (u *user) detach(state string, work func(*open) error) {
 	u.insist("detach "+u.current.name, func() (err error) {
 		var id backend.VolumeID
-		u.change(func() { id, err = u.owner.ID(), u.owner.g.explain(work(u.owner)) })
+		u.perhapsChanging(func() { id, err = u.owner.ID(), u.owner.g.explain(work(u.owner)) })
 		if err != nil {
 			u.closeVolume()
 		} else {
@@ -160,23 +163,26 @@ func (u *user) detach(state string, work func(*open) error) {
 	u.current.last, u.current.depth, u.current.backup = state, 0, nil
 }
 
-// snapshot makes a snapshot, in half of the cases while changes are in flight.
+// perhapsChanging runs a command on the open volume, in half of the cases while changes are in flight.
+func (u *user) perhapsChanging(command func()) {
+	if u.c.oneIn(2) {
+		u.change(command)
+	} else if u.ready() {
+		command()
+	}
+}
+
 func (u *user) snapshot() {
 	s := u.current
 	snap := snapshot{name: s.name + "@" + u.newName(), depth: s.depth}
-	cut := func() {
+	u.perhapsChanging(func() {
 		snap.image = s.clone()
 		u.insist("create "+snap.name, func() error {
 			_, err := u.c.meta.CreateSnapshots(u.c.life, []string{snap.name})
 			return unless(backend.ErrExists, err)
 		})
 		s.snapshots = append(s.snapshots, snap)
-	}
-	if u.c.oneIn(2) {
-		u.change(cut)
-	} else if u.ready() {
-		cut()
-	}
+	})
 }
 
 func (u *user) removeSnapshot() {

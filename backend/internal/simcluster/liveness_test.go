@@ -30,7 +30,7 @@ var (
 func (n *nemesis) leaveBehind() *machine {
 	m := pick(n.cluster, n.servers...)
 	n.healAllBut(nil)
-	n.inject(pick(n.cluster, machineFaults[:3]...), m, forever)
+	n.inject(pick(n.cluster, kill, powerCut, partitioned), m, forever)
 	for range 1 + below(n.cluster, 3) {
 		n.load.burst()
 		n.wait(below(n.cluster, time.Second))
@@ -38,7 +38,10 @@ func (n *nemesis) leaveBehind() *machine {
 			n.snapshotAll(backend.CopysetID(copyset + 1))
 		}
 	}
-	n.wait(below(n.cluster, 2*time.Second))
+	for _, u := range n.users { // the raft snapshots then list files that are gone
+		u.discarding.Store(n.oneIn(2))
+	}
+	n.wait(below(n.cluster, 1500*time.Millisecond))
 	return m
 }
 
@@ -55,7 +58,7 @@ func (n *nemesis) demandProgress(needed *machine) error {
 	quorum := slices.DeleteFunc(slices.Clone(n.servers), func(m *machine) bool { return m.gone || slices.Contains(victims, m) })
 	for _, m := range quorum {
 		if m != needed && n.oneIn(2) { // it has forgotten which entries are committed
-			n.inject(pick(n.cluster, machineFaults[:2]...), m, 0)
+			n.inject(pick(n.cluster, kill, powerCut), m, 0)
 		}
 	}
 	n.healAllBut(victims)

@@ -34,6 +34,7 @@ type outcome struct {
 // Some seeds have one more phase, by their remainder.
 func measuresAbsence(seed uint64) bool  { return seed%8 == 1 }
 func measuresRestarts(seed uint64) bool { return seed%16 == 2 }
+func damagesSource(seed uint64) bool    { return seed%8 == 4 }
 func losesBlock(seed uint64) bool       { return seed%16 == 3 }
 
 // simulate runs one seed in this process.
@@ -75,6 +76,9 @@ func (n *nemesis) exercise() error {
 	if measuresAbsence(n.seed) { // no replica may move
 		n.firstServers, n.offlineAfter, n.cleanAfter = 3, time.Hour, time.Second
 	}
+	if damagesSource(n.seed) { // a short absence must outlast the log
+		n.firstServers, n.offlineAfter, n.logLimit, n.cleanAfter = 3, time.Hour, 128<<10, time.Second
+	}
 	if measuresRestarts(n.seed) {
 		n.logLimit = min(n.logLimit, 2*n.segmentBytes)
 	}
@@ -87,6 +91,7 @@ func (n *nemesis) exercise() error {
 		{"an absence", measuresAbsence(n.seed), n.measureAbsence},
 		{"the first requests", true, n.startClients},
 		{"restarts", measuresRestarts(n.seed), n.measureRestarts},
+		{"a damaged source", damagesSource(n.seed), n.damageSource},
 		{"faults and liveness", true, n.faultsAndLiveness},
 		{"healing", true, n.healAndCheck},
 		{"a lost block", losesBlock(n.seed), n.loseBlock},
@@ -139,8 +144,10 @@ func (n *nemesis) faultsAndLiveness() error {
 // healAndCheck ends all faults. The cluster must then settle without further requests, and serve all that it has.
 func (n *nemesis) healAndCheck() error {
 	n.load.paused.Store(true)
-	for _, u := range n.users {
-		u.paused.Store(true)
+	n.pauseUsers(true)
+	if n.oneIn(2) { // an MDS that was away then needs a raft snapshot
+		n.snapshotMDS(nil)
+		time.Sleep(100 * time.Millisecond)
 	}
 	n.healAllBut(nil)
 	n.refusals.faultsChanged(true)

@@ -33,8 +33,10 @@ type user struct {
 	near int64
 	// think is the longest time between two steps.
 	think time.Duration
-	// paused: the user begins no step. idle: it has noticed that.
-	paused, idle atomic.Bool
+	// kinds are those of its changes, some of them several times, so that each user has other habits.
+	kinds []string
+	// paused: the user begins no step. discarding: its next step removes its volumes.
+	paused, discarding atomic.Bool
 	// audit asks for a check of all volumes and snapshots, and is cleared when that is done.
 	audit atomic.Bool
 }
@@ -67,18 +69,23 @@ var (
 )
 
 func newUser(c *cluster, name string) *user {
-	return &user{client: client{c: c, name: name}, think: pick(c, 100*time.Millisecond, 300*time.Millisecond, 600*time.Millisecond)}
+	u := &user{client: client{c: c, name: name}, think: pick(c, 100*time.Millisecond, 300*time.Millisecond, 600*time.Millisecond)}
+	for _, kind := range []string{wholeWrite, partialWrite, largeWrite, zeroHole, zeroNoHole, trim} {
+		u.kinds = append(u.kinds, slices.Repeat([]string{kind}, pick(c, 1, 2, 8))...)
+	}
+	return u
 }
 
 func (u *user) run() {
 	u.step("a new volume", pick(u.c, u.create, u.create, u.restore))
 	for u.c.sleep(below(u.c, u.think)) && !u.c.failed() {
-		u.idle.Store(u.paused.Load())
 		switch n := below(u.c, 100); {
 		case u.audit.Load():
 			u.checkAll()
 			u.audit.Store(false)
-		case u.idle.Load():
+		case u.paused.Load():
+		case u.discarding.Swap(false):
+			u.step("the removal of all volumes", func() { u.create(); u.removeParent() })
 		case n < 20:
 			u.changeState()
 		case n < 35:
@@ -162,7 +169,10 @@ func (u *user) chooseRange(length int64) (off, _ int64) {
 
 func (u *user) chooseChange() (kind string, ch change) {
 	c := u.c
-	kind = pick(c, wholeWrite, partialWrite, partialWrite, largeWrite, largeWrite, zeroHole, zeroNoHole, trim)
+	// Part of a block is the only change that depends on what was there before.
+	if kind = pick(c, u.kinds...); c.oneIn(6) {
+		kind = partialWrite
+	}
 	unit, most := int64(blockBytes), int64(4*blockBytes)
 	switch kind {
 	case wholeWrite:

@@ -1,0 +1,97 @@
+//go:build planted && !race
+
+package simcluster
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
+)
+
+var sourceDamaged = rare.Mark("fault: the source of a catch-up has a damaged chunk")
+
+// damageSource has a chunkserver catch up from one that cannot read a chunk, in a cluster of three. The third has the
+// only good copy, and is mostly away. That may cost this chunk until the third returns, but no other volume. And no
+// read of the chunk may ever return other data than was written.
+func (n *nemesis) damageSource() error {
+	o, err := n.newVolume("hurt", chunkBytes)
+	if err != nil {
+		return err
+	}
+	defer o.close()
+	segment, err := n.meta.AllocateSegment(n.life, o.ID(), o.Epoch(), 0)
+	if err != nil {
+		return err
+	}
+	chunk, want := segment.Chunks[0], &image{data: n.noise(chunkBytes)}
+	behind := pick(n.cluster, n.servers...)
+	n.inject(pick(n.cluster, kill, powerCut, partitioned), behind, forever)
+	err = n.inTime("filling a volume", func() (err error) {
+		for off := int64(0); off < chunkBytes && err == nil; off += stretchBytes / 2 {
+			err = o.write(off, want.data[off:][:stretchBytes/2])
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	time.Sleep(n.cleanAfter) // the follower applies the last write
+	n.snapshotAll(chunk.Copyset)
+	time.Sleep(2 * n.cleanAfter) // after a crash, only a peer could tell that a dirty chunk has rotted
+
+	source := n.record.leader(chunk.Copyset)
+	others := slices.DeleteFunc(slices.Clone(n.servers), func(m *machine) bool { return m == behind || m == source })
+	if source == behind || len(others) != 1 {
+		return fmt.Errorf("%s leads %v while it is away", source.host, chunk.Copyset)
+	}
+	third := others[0]
+	if !n.oneIn(4) {
+		third.excused.Store(true)
+		defer third.excused.Store(false)
+		n.inject(pick(n.cluster, kill, partitioned, hungDisk), third, forever)
+	}
+	n.harm(source, fileKind{func(d *drive) []string {
+		return keep(d.chunkFiles(), func(file string) bool { id, _ := chunkOfFile(file); return id == chunk.ID })
+	}, sourceDamaged, sourceDamaged})
+	n.healAllBut([]*machine{third})
+	if err := n.awaitClients(stepsToShow); err != nil {
+		return err
+	}
+
+	var got []byte
+	read := make(chan error, 1)
+	n.tasks.Go(func() {
+		var err error
+		got, err = o.read(0, chunkBytes)
+		read <- err
+	})
+	time.Sleep(time.Second)
+	n.healAllBut(nil)
+	if err := n.inTime("a read of the damaged chunk", func() error { return <-read }); err != nil {
+		return err
+	}
+	if err := want.check(0, got); err != nil {
+		return err
+	}
+	return n.mendAll()
+}
+
+// mendAll returns when no replica is damaged, so that the fault budget is whole again.
+func (n *nemesis) mendAll() error {
+	resume := n.pauseLoad()
+	defer resume()
+	n.pauseUsers(true)
+	defer n.pauseUsers(false)
+	n.rotten = slices.Clone(n.servers) // damage may have been copied
+	err := n.scrubRotten()
+	n.rotten = nil
+	return err
+}
+
+func (n *nemesis) pauseUsers(paused bool) {
+	for _, u := range n.users {
+		u.paused.Store(paused)
+	}
+}
