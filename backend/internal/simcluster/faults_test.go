@@ -294,7 +294,8 @@ func (n *nemesis) snapshot(m *machine) func() {
 func (n *nemesis) snapshotMDS(*machine) func() {
 	for _, m := range n.mds {
 		if node := n.record.node(m, mdsGroup); node != nil {
-			go node.Snapshot() // raft may never answer if the process dies
+			node.SetTrailing(2) // the metadata change too little to outgrow the usual number
+			go node.Snapshot()  // raft may never answer if the process dies
 		}
 	}
 	return nil

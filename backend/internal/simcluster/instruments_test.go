@@ -19,12 +19,8 @@ import (
 
 func init() { raftnode.Instrument = instrument }
 
-const (
-	// mdsGroup stands for the raft group of the MDS. No copyset has this id.
-	mdsGroup backend.CopysetID = 0
-	// mdsTrailing is how many entries a raft snapshot leaves in the log of an MDS: few, since the metadata change little.
-	mdsTrailing = 2
-)
+// mdsGroup stands for the raft group of the MDS. No copyset has this id.
+const mdsGroup backend.CopysetID = 0
 
 var (
 	membersChanged    = rare.Mark("raft: the members of a copyset change")
@@ -35,7 +31,7 @@ var (
 func instrument(n *raftnode.Node, o raftnode.Options) raftnode.Options {
 	r := &replica{process: processOf(o.Logger.Handler()), node: n, group: o.Group}
 	if r.isMDS() {
-		r.group, o.Trailing = mdsGroup, mdsTrailing
+		r.group = mdsGroup
 	}
 	r.update(func(all *record) { all.nodes[replicaID{r.host, r.group}] = r })
 	r.opened(o.Log)
