@@ -14,8 +14,8 @@
 //	writer        admits the leader's changes                      write.go
 //	reader        serves the leader's reads                        read.go, layerread.go
 //	fsm           applies entries to the chunk store               fsm.go, wave.go
-//	installer     catches up from a raft snapshot                  catchup.go, resync.go
-//	repairer      replaces damaged blocks                          repair.go, lost.go
+//	installer     catches up from a raft snapshot                  catchup.go, resync.go, pull.go
+//	repairer      replaces damaged blocks                          repair.go, lost.go, reach.go
 //	verifier      compares unverified blocks after a crash         confirm.go
 //	scrubber      verifies and compares all chunks                 scrub.go, digest.go
 //	merger        merges the layers of removed snapshots           merge.go
@@ -87,15 +87,15 @@
 // # Catching up
 //
 // When a follower lacks entries that the leader's log no longer has, the leader sends it the
-// small file (InstallSnapshot). The follower then compares fingerprints and pulls the blocks that
-// differ, from the leader or from any other replica that has applied S (catchup.go). The source
-// goes on applying meanwhile, so these blocks are fuzzy too: they are as of S or later, up to the
-// source's last entry F. What is said above holds for them. Chunks that are not in the list are
-// deleted.
+// small file (InstallSnapshot). The follower applies what its own log has, and asks a peer's journal which
+// blocks have changed since (changes.go). A block that no entry has changed is also as of S. It pulls the
+// others, from the leader or from any other replica that has applied S (pull.go). If nobody knows the changes,
+// it compares fingerprints instead. The source goes on applying meanwhile, so these blocks are fuzzy too: they
+// are as of S or later, up to the source's last entry F. What is said above holds for them. Chunks that are not
+// in the list are deleted. A block that no peer can send is marked as lost, and repaired later.
 //
-// The leader may truncate its log meanwhile, and then sends a newer small file. One replica tracks
-// the changed blocks for the follower (changes.go), which pulls only these blocks (resync.go). A
-// block that no entry has changed since it was pulled is also as of the newer S.
+// The leader may truncate its log meanwhile, and then sends a newer small file. The follower pulls the blocks
+// that have changed since it last asked (resync.go).
 //
 // The small file counts only when all blocks are there and synced. A replica that stops before
 // that comes back with its older raft snapshot, its log up to some entry L, and some chunks that
@@ -107,7 +107,7 @@
 // # Repair
 //
 // A replica fetches a block that does not match its checksum from a peer that has applied at
-// least as much (repair.go). It applies no entries meanwhile, so that the block is not older than
+// least as much (repair.go). It applies no entries during the copy, so that the block is not older than
 // what is applied. The peer may be ahead. So reads of the chunk wait until this replica has
 // applied as much as the peer had: they must not see a new value and then the old one. A chunk
 // file that is damaged as a whole is fetched as a whole. A mark in the directory says so until it
