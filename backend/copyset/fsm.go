@@ -104,9 +104,11 @@ func (f *fsm) applyLogs(w *wave, logs []*raft.Log) error {
 			f.members.committedConf.Store(&conf)
 			f.members.confIndex.Store(log.Index)
 		case raft.LogCommand:
+			w.entry = log.Index
 			if err := f.gather(w, log); err != nil {
 				return fmt.Errorf("entry %d: %w", log.Index, err)
 			}
+			f.record(w)
 		}
 		w.last = log.Index
 		if w.Full() {
@@ -177,6 +179,12 @@ func (f *fsm) gatherBatch(w *wave, log *raft.Log, c *state.Command, p *proposal)
 	}
 }
 
+// record gives the journal the changes that the present entry has added to the wave.
+func (f *fsm) record(w *wave) {
+	f.journal.Record(w.entry, w.Ops[w.journaled:w.N])
+	w.journaled = w.N
+}
+
 // finishWave makes the changes of the wave, advances the applied index, and answers the
 // operations.
 func (f *fsm) finishWave(w *wave) error {
@@ -194,7 +202,7 @@ func (f *fsm) finishWave(w *wave) error {
 // whole wave, in order, because a later change of the same blocks may have succeeded. Reads do
 // not see the states in between (see readGate).
 func (f *fsm) runWave(w *wave) error {
-	f.journal.Record(f.applying.Load(), w.Ops[:w.N])
+	f.record(w)
 	f.resync.replayed(f.applied.Load(), w.Ops[:w.N])
 	for again := false; w.N > 0; again = true {
 		if again {

@@ -93,6 +93,9 @@ func (r *repairer) giveUp(job *repairJob, lost *lostError) error {
 	if lost.whole {
 		return r.replaceFile(r.ctx, job, lost.found)
 	}
+	if err := r.expectLosses(job); err != nil {
+		return err
+	}
 	found := copies{data: make(map[int][]byte)}
 	for _, block := range lost.blocks {
 		found.data[block] = chunkstore.LostBlock
@@ -253,6 +256,7 @@ func (r *repairer) checkLost() {
 		switch {
 		case err == nil && !damaged:
 			r.lost.forget(c.ref.ID)
+			r.request(c.ref, c.vol, func(error) {}) // to remove its mark
 			r.slog.Info("lost blocks were written anew", "chunk", c.ref.ID, "volume", c.vol)
 		case time.Since(c.asked) > lostAskAgain:
 			r.request(c.ref, c.vol, func(error) {})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -216,7 +217,8 @@ func TestFileThatTheSourceHasLostCostsOnlyItsChangedBlocks(t *testing.T) {
 			for _, id := range []backend.ChunkID{1, 1, 1, 2} {
 				c.write(id, 0, pattern(99, BlockBytes))
 			}
-			g.snapshotAll()
+			g.awaitAllApplied()
+			g.must(l.replica.Load().Snapshot())
 			paths := []string{chunkFile(t, l, 2), chunkFile(t, l, 3)}
 			if g.stop(away.id); third == "hung" {
 				w.hung.Store(uint32(away.id))
@@ -238,11 +240,22 @@ func TestFileThatTheSourceHasLostCostsOnlyItsChangedBlocks(t *testing.T) {
 				t.Errorf("the leader's trouble is %q, and it has lost %v", what, r.Status().Lost)
 			}
 
+			// The others forget what they lack, and go on until the absent one needs a raft snapshot.
+			for range 3 {
+				c.write(1, 0, pattern(98, BlockBytes))
+			}
+			g.restart(behind.id)
+			g.leaveBehind()
+			g.until("both know what they lack", func() bool { return l.replica.Load().Trouble() != "" && behind.replica.Load().Trouble() != "" })
 			w.hung.Store(0)
 			g.start(away, nil)
 			g.until("the block is back without a read", func() bool { return l.replica.Load().Trouble()+behind.replica.Load().Trouble() == "" })
 			c.want(2, 0, pattern(99, BlockBytes))
 			g.wantSameChunks()
+			g.until("the marks are gone", func() bool {
+				names, _ := filepath.Glob(behind.dir + "/raft/" + lostPrefix + "*")
+				return len(names) == 0
+			})
 		}))
 	}
 }

@@ -40,10 +40,13 @@ func (n *installer) pullChunk(ctx context.Context, req ExportRequest) error {
 	}
 	req.Lost = true
 	for _, server := range damaged {
+		if err := n.repairs.expectLosses(&repairJob{ref: req.Chunk, vol: req.Volume}); err != nil {
+			return err
+		}
 		err := n.pullFrom(ctx, server, req)
+		n.repairs.request(req.Chunk, req.Volume, func(error) {}) // each peer may have other blocks
 		if err == nil {
 			pulledWithLosses.Reached()
-			n.repairs.request(req.Chunk, req.Volume, func(error) {}) // each peer may have other blocks
 			return nil
 		}
 		errs = append(errs, fmt.Errorf("%v from %v: %w", req.Chunk.ID, server, err))

@@ -81,6 +81,7 @@ func (q *repairQueue) add(job *repairJob, done func(error)) {
 		return
 	}
 	if known := q.jobs[job.ref.ID]; known != nil {
+		known.whole = known.whole || job.whole
 		if len(job.differ) > 0 {
 			known.differ, known.from = job.differ, job.from
 		}
@@ -125,6 +126,8 @@ type repairer struct {
 	replay *replay
 	space  *reclaimer
 	lost   lostChunks
+	// withLosses has the chunks that have the mark lostPrefix. applyMu guards it.
+	withLosses map[backend.ChunkID]bool
 }
 
 func (r *repairer) run() {
@@ -272,8 +275,7 @@ func (r *repairer) repairChunk(job *repairJob, from []backend.ServerID) error {
 		return err
 	}
 	if len(bad) == 0 {
-		r.lost.forget(job.ref.ID)
-		return nil
+		return r.healed(job)
 	}
 	r.resync.forget(job.ref.ID)
 	found := copies{data: make(map[int][]byte), left: slices.Clone(bad), silent: r.others()}
@@ -300,8 +302,7 @@ func (r *repairer) repairChunk(job *repairJob, from []backend.ServerID) error {
 		lost.whole = false // a new file has marks in their places
 		return lost
 	}
-	r.lost.forget(job.ref.ID)
-	return nil
+	return r.healed(job)
 }
 
 // replaceFile makes the file of a chunk anew from what was found. If that fails, nobody may read the
@@ -429,6 +430,11 @@ func (r *repairer) patch(job *repairJob, bad []int, found *copies) error {
 // rewrite makes the file of a chunk anew. Until that is durable, a mark says that the file is not
 // complete. Blocks that nobody has are lost.
 func (r *repairer) rewrite(ctx context.Context, job *repairJob, found *copies) error {
+	if len(found.left) > 0 {
+		if err := r.expectLosses(job); err != nil {
+			return err
+		}
+	}
 	if err := r.setRepairMark(job, true); err != nil {
 		return err
 	}

@@ -73,7 +73,7 @@ func newReplica(o Options, log groupLog, net groupNet) *Replica {
 	r.members = &membership{core: c, storage: r.storage, prop: r.prop}
 	r.replay = &replay{core: c, storage: r.storage}
 	r.space = &reclaimer{core: c, storage: r.storage, foreign: make(map[backend.ChunkID]struct{})}
-	r.repairs = &repairer{core: c, prop: r.prop, replay: r.replay, space: r.space}
+	r.repairs = &repairer{core: c, prop: r.prop, replay: r.replay, space: r.space, withLosses: make(map[backend.ChunkID]bool)}
 	r.repairs.jobs, r.repairs.wake = make(map[backend.ChunkID]*repairJob), make(chan struct{}, 1)
 	r.verifier = &verifier{core: c, prop: r.prop, replay: r.replay, repairs: r.repairs}
 	r.installs = &installer{core: c, storage: r.storage, repairs: r.repairs, space: r.space, timeout: pullTimeout}

@@ -20,6 +20,9 @@ type wave struct {
 	state.Writes
 	// high is how many of ops may refer to payloads.
 	high int
+	// entry is the one that is being gathered, and journaled how many of ops the journal has.
+	entry     uint64
+	journaled int
 	// last is the last entry of the wave.
 	last     uint64
 	outcomes []outcome
@@ -98,7 +101,7 @@ func (w *wave) made() {
 	for i := range w.outcomes {
 		w.outcomes[i].slot = -1
 	}
-	w.N, w.placed = 0, w.placed[:0]
+	w.N, w.journaled, w.placed = 0, 0, w.placed[:0]
 }
 
 // answer completes the local operations and proposals of the wave, with err if it is not nil.
@@ -131,5 +134,5 @@ func (w *wave) answer(p *proposer, err error) {
 
 func (w *wave) reset() {
 	w.Writes.Reset(w.high)
-	w.high, w.last, w.placed = 0, 0, nil
+	w.high, w.last, w.journaled, w.placed = 0, 0, 0, nil
 }

@@ -46,7 +46,8 @@ func (w *writer) admit(op *backend.Op, restRead bool) {
 		finish(op, w.errLogFull())
 		return
 	}
-	if w.full.Load() && !state.FreesSpace(op) {
+	// To free part of a block that a snapshot shares, the rest must be copied.
+	if w.full.Load() && (!state.FreesSpace(op) || len(w.state.Lacking(op)) > 0) {
 		finish(op, fmt.Errorf("%w: %v takes no changes until space is freed on its chunkservers", backend.ErrNoSpace, w.opts.ID))
 		return
 	}

@@ -14,7 +14,8 @@ import (
 //	since, number of spans, of each from the oldest:
 //	  last, weight, number of words, of each in order:
 //	    the difference to the chunk id before, the number of the word in its chunk,
-//	    the position of its lowest bit, and its bits from that one on
+//	    the difference of its entry to the span's last, the position of its lowest bit,
+//	    and its bits from that one on
 const (
 	maxSpans = 1 << 20
 	maxWords = 1 << 30
@@ -36,6 +37,7 @@ func (f Frozen) Encode() *state.Encoder {
 			lowest := bits.TrailingZeros64(w.bits)
 			to.Uvarint(uint64(w.chunk - before))
 			to.Uvarint(uint64(w.at))
+			to.Uvarint(s.last - w.last)
 			to.Uvarint(uint64(lowest))
 			to.Uvarint(w.bits >> lowest)
 			before = w.chunk
@@ -54,9 +56,10 @@ func Decode(from io.Reader) (Frozen, error) {
 		var before word
 		for n := range d.Count("words", maxWords) {
 			w := word{chunk: before.chunk + backend.ChunkID(d.Uvarint("chunk")), at: uint32(d.Count("words of a chunk", maxWordsOfChunk-1))}
+			w.last = s.last - d.Uvarint("entry")
 			lowest := d.Count("bits of a word", 63)
 			w.bits = d.Uvarint("word") << lowest
-			if ordered = ordered && w.bits != 0 && (n == 0 || compareWords(before, w) < 0); d.Err != nil || !ordered {
+			if ordered = ordered && w.bits != 0 && w.last <= s.last && (n == 0 || compareWords(before, w) < 0); d.Err != nil || !ordered {
 				break
 			}
 			s.words, before = append(s.words, w), w

@@ -1,10 +1,13 @@
 // Package journal remembers which blocks the entries of a copyset have changed, long after the raft log has dropped
 // these entries. A follower that was away asks for the changes since its last entry, and copies only those blocks.
 //
-// To keep the entry of every change would take as much memory as a log. So the journal groups entries into spans,
-// and keeps one set of blocks for each. New spans are small, and older ones are merged while they stay small compared
-// to all that has changed since. An answer consists of whole spans, so it may name blocks that changed a little
-// earlier than asked for, but their number is in proportion to the right ones, and no block is ever left out.
+// The journal knows the entry that last changed each block, so its answers are exact. That matters beyond their cost: a
+// follower gives up its copy of a block that the journal names, even if the source has lost its own.
+//
+// Memory limits this. So changes are grouped into spans of consecutive entries. New spans are small, and older ones are
+// merged while they stay small compared to all that has changed since. When memory is short, a span keeps only the
+// newest entry for each 64 blocks. An answer may then name blocks that changed a little earlier than asked for, but
+// their number is in proportion to the right ones, and no block is ever left out.
 package journal
 
 import (
@@ -22,20 +25,21 @@ const (
 	sealAt = 32
 	// Two spans are merged if the newer ones together weigh slack times as much as these two.
 	slack = 2
-	// spareWords is how many words a journal may have beyond two bitmaps of all chunks. Above that, its oldest spans
-	// are merged whatever they weigh.
+	// spareWords is how many words a journal may have beyond two bitmaps of all chunks. Above that, memory is short.
 	spareWords = 1 << 16
 )
 
-// word names changed blocks among 64 neighbours: bit i stands for block 64*at+i of the chunk.
+// word names changed blocks among 64 neighbours: bit i stands for block 64*at+i of the chunk. No entry after last
+// has changed them within the span.
 type word struct {
-	chunk backend.ChunkID
-	bits  uint64
-	at    uint32
+	chunk      backend.ChunkID
+	bits, last uint64
+	at         uint32
 }
 
+// compareWords orders by blocks, and the words of the same blocks from the newest to the oldest.
 func compareWords(a, b word) int {
-	return cmp.Or(cmp.Compare(a.chunk, b.chunk), cmp.Compare(a.at, b.at))
+	return cmp.Or(cmp.Compare(a.chunk, b.chunk), cmp.Compare(a.at, b.at), cmp.Compare(b.last, a.last))
 }
 
 // span has the changes of consecutive entries, none of which is newer than last.
@@ -43,7 +47,7 @@ type span struct {
 	last uint64
 	// weight estimates how many blocks a follower would have to read for the span. Holes cost nearly nothing.
 	weight uint64
-	// words are sorted and distinct once the span has ended, and are then never changed.
+	// words are sorted and name no block twice once the span has ended. They are then never changed.
 	words []word
 }
 
@@ -72,7 +76,7 @@ type Journal struct {
 // New returns the journal of a copyset before its first entry.
 func New(chunks Chunks) *Journal { return &Journal{chunks: chunks} }
 
-// Record adds the operations of entries that are not newer than last. Call it before they are made.
+// Record adds operations of the entry last. Call it before they are made.
 func (j *Journal) Record(last uint64, ops []backend.Op) {
 	if len(ops) == 0 {
 		return
@@ -87,7 +91,7 @@ func (j *Journal) Record(last uint64, ops []backend.Op) {
 		blocks := state.BlocksOf(op)
 		for first := blocks.First; first <= blocks.Last; first = first/64*64 + 64 {
 			count := min(blocks.Last+1-first, 64-first%64)
-			j.open.words = append(j.open.words, word{op.Chunk.ID, ^uint64(0) >> (64 - count) << (first % 64), uint32(first / 64)})
+			j.open.words = append(j.open.words, word{op.Chunk.ID, ^uint64(0) >> (64 - count) << (first % 64), last, uint32(first / 64)})
 		}
 		if j.open.weight++; !state.FreesSpace(op) {
 			j.open.weight += uint64(blocks.Last - blocks.First)
@@ -112,7 +116,7 @@ func (j *Journal) Learn(last uint64, blocks map[backend.ChunkID][]uint64) {
 	for chunk, set := range blocks {
 		for at, changed := range set {
 			if changed != 0 {
-				j.open.words = append(j.open.words, word{chunk, changed, uint32(at)})
+				j.open.words = append(j.open.words, word{chunk, changed, last, uint32(at)})
 				j.open.weight += uint64(bits.OnesCount64(changed))
 			}
 		}
@@ -144,6 +148,9 @@ func (j *Journal) Since(index uint64) (blocks map[backend.ChunkID][]uint64, know
 			continue
 		}
 		for _, w := range s.words {
+			if w.last <= index {
+				continue
+			}
 			set := blocks[w.chunk]
 			set = append(set, make([]uint64, max(0, int(w.at)+1-len(set)))...)
 			set[w.at] |= w.bits
@@ -195,37 +202,66 @@ func (j *Journal) sealLocked() {
 		return
 	}
 	slices.SortFunc(s.words, compareWords)
-	distinct := s.words[:0]
-	for _, w := range s.words {
-		distinct = appendWord(distinct, w)
-	}
-	s.words = slices.Clone(distinct)
+	s.words = distinct(s.words, exact)
 	j.ended, j.open, j.mergeDue = append(j.ended, s), span{last: s.last}, true
 }
 
-// appendWord appends a word that is not less than the last one, or joins the two if they name the same blocks.
-func appendWord(words []word, w word) []word {
-	if n := len(words); n > 0 && compareWords(words[n-1], w) == 0 {
-		words[n-1].bits |= w.bits
-		return words
+// precision says whether each block keeps its own entry, or gets the newest one among its 64 neighbours.
+type precision bool
+
+const (
+	exact  precision = false
+	coarse precision = true
+)
+
+// distinct returns a copy of sorted words in which each block is named only by its newest word.
+func distinct(words []word, how precision) []word {
+	kept := make([]word, 0, len(words))
+	var named uint64
+	for _, w := range words {
+		var before *word
+		if n := len(kept); n > 0 && kept[n-1].chunk == w.chunk && kept[n-1].at == w.at {
+			before = &kept[n-1]
+		} else {
+			named = 0
+		}
+		w.bits &^= named
+		named |= w.bits
+		switch {
+		case w.bits == 0:
+		case before != nil && (how == coarse || before.last == w.last):
+			before.bits |= w.bits
+		default:
+			kept = append(kept, w)
+		}
 	}
-	return append(words, w)
+	if 4*len(kept) < 3*cap(kept) {
+		return slices.Clone(kept)
+	}
+	return kept
 }
 
-// mergeLocked merges the spans that are light for their age, and then the oldest ones if memory is short.
+// mergeLocked merges the spans that are light for their age. If memory is short, it then makes spans coarse, and at
+// last merges the oldest ones. The oldest span is made coarse last, because it has the entry at which a follower left.
 func (j *Journal) mergeLocked() {
 	newer := uint64(0)
 	for i := len(j.ended) - 1; i > 0; i-- {
 		if slack*(j.ended[i-1].weight+j.ended[i].weight) <= newer {
-			j.joinLocked(i - 1)
+			j.joinLocked(i-1, exact)
 		} else {
 			newer += j.ended[i].weight
 		}
 	}
-	if limit := spareWords + 2*j.chunks.BitmapWords(); j.wordsLocked() > limit {
-		for len(j.ended) > 1 && j.wordsLocked() > limit/4*3 { // further than needed, so that it is seldom needed
-			j.joinLocked(0)
-		}
+	limit := spareWords + 2*j.chunks.BitmapWords()
+	if j.wordsLocked() <= limit {
+		return
+	}
+	short := func() bool { return j.wordsLocked() > limit/4*3 } // more is freed than needed, so that it is seldom needed
+	for i := len(j.ended) - 1; i >= 0 && short(); i-- {
+		j.ended[i].words = distinct(j.ended[i].words, coarse)
+	}
+	for len(j.ended) > 1 && short() {
+		j.joinLocked(0, coarse)
 	}
 }
 
@@ -237,7 +273,7 @@ func (j *Journal) wordsLocked() (n int) {
 }
 
 // joinLocked replaces span i and the next one by their union, without the chunks that were deleted.
-func (j *Journal) joinLocked(i int) {
+func (j *Journal) joinLocked(i int, how precision) {
 	a, b := j.ended[i], j.ended[i+1]
 	joined := span{last: b.last, words: make([]word, 0, len(a.words)+len(b.words))}
 	for len(a.words)+len(b.words) > 0 {
@@ -248,16 +284,14 @@ func (j *Journal) joinLocked(i int) {
 		w := (*from)[0]
 		*from = (*from)[1:]
 		if n := len(joined.words); n > 0 && joined.words[n-1].chunk == w.chunk || j.exists(w.chunk) {
-			joined.words = appendWord(joined.words, w)
+			joined.words = append(joined.words, w)
 		}
 	}
+	joined.words = distinct(joined.words, how)
 	for _, w := range joined.words {
 		joined.weight += uint64(bits.OnesCount64(w.bits))
 	}
 	joined.weight = min(joined.weight, a.weight+b.weight) // a block that was written twice is read once
-	if 2*len(joined.words) < cap(joined.words) {
-		joined.words = slices.Clone(joined.words)
-	}
 	j.ended = slices.Replace(j.ended, i, i+2, joined)
 }
 

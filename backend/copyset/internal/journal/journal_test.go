@@ -87,7 +87,7 @@ func (m *model) check(t *testing.T, since uint64) (changed, named int) {
 	return changed, named
 }
 
-func TestNoChangeIsLeftOutAlsoAfterARestart(t *testing.T) {
+func TestAnswersAreExactAlsoAfterARestart(t *testing.T) {
 	for seed := range uint64(20) {
 		m := newModel(4, seed)
 		for i := range 2000 {
@@ -102,31 +102,35 @@ func TestNoChangeIsLeftOutAlsoAfterARestart(t *testing.T) {
 			}
 		}
 		for range 20 {
-			m.check(t, m.random.Uint64N(m.index+1))
+			if changed, named := m.check(t, m.random.Uint64N(m.index+1)); named != changed {
+				t.Fatalf("seed %d: the journal names %d blocks, and %d have changed", seed, named, changed)
+			}
 		}
 	}
 }
 
-// A volume of 4 GiB is filled, and then 1 % of it changes while a follower is away.
+// A volume of 4 GiB is filled, and then changes while a follower is away.
 func TestAnswerIsInProportionToWhatWasMissed(t *testing.T) {
 	const chunks, blocks = 256, 256 * chunkBlocks
 	for name, away := range map[string]func(*model){
 		"scattered":       func(m *model) { m.scatter(blocks/100, blocks) },
+		"more than fits":  func(m *model) { m.scatter(blocks/8, blocks) },
 		"again and again": func(m *model) { m.scatter(blocks/2, blocks/100) },
 	} {
 		m := newModel(chunks, 0)
 		m.fill()
 		left := m.index
+		m.Forget(left - 512) // the follower's raft snapshot is as old as the log allows
 		away(m)
-		if changed, named := m.check(t, left); named > 4*changed {
+		if changed, named := m.check(t, left); named > 3*changed {
 			t.Errorf("%s: the journal names %d blocks, and %d have changed", name, named, changed)
 		}
 	}
 }
 
 func TestMemoryIsBounded(t *testing.T) {
-	m := newModel(1024, 0)
-	m.scatter(600_000, len(m.changed))
+	m := newModel(256, 0)
+	m.scatter(200_000, len(m.changed))
 	if words, limit := m.wordsLocked(), spareWords+2*m.chunks.BitmapWords(); words > limit || len(m.ended) > 100 {
 		t.Errorf("%d words in %d spans, the limit is %d words", words, len(m.ended), limit)
 	}
