@@ -132,21 +132,22 @@ func TestSimulationFindsPlantedBugs(t *testing.T) {
 	for _, c := range []struct {
 		bug    bug
 		within uint64
-		want   string
+		// want is in the log of a seed that fails because of this bug.
+		want string
 	}{
-		{"forget-clone-base", 200, "a snapshot was made or removed meanwhile"},
-		{"catch-up-needs-every-file", 200, "installs a raft snapshot of copyset"},
-		{"forget-changes", 200, "an absence costs too much"},
-		{placeholderSent, 5000, "differs: LogNoop here"},
-		{heartbeatHandlerUsed, 5000, "back from"},
-		{noRestart, 5000, "in a loop"},
+		{"forget-clone-base", 200, "VIOLATION: .*a snapshot was made or removed meanwhile"},
+		{"catch-up-needs-every-file", 200, `(failed to restore snapshot .* is missing(?s:.*)){3}VIOLATION: .*(no progress|a refusal repeats)`},
+		{"forget-changes", 200, "VIOLATION: .*an absence costs too much"},
+		{placeholderSent, 5000, "VIOLATION: .*differs: LogNoop here"},
+		{heartbeatHandlerUsed, 5000, "VIOLATION: .*back from"},
+		{noRestart, 5000, "VIOLATION: .*in a loop"},
 	} {
 		t.Run(string(c.bug), func(t *testing.T) {
-			ran, found := 0, false
+			ran, found, want := 0, false, regexp.MustCompile(c.want)
 			(&campaign{count: c.within, bug: c.bug}).run(t, func(out outcome) bool {
 				ran++
-				if i := slices.IndexFunc(out.Violations, func(v string) bool { return strings.Contains(v, c.want) }); i >= 0 && !found {
-					t.Logf("found after %d seeds: %.300s", ran, out.Violations[i])
+				if len(out.Violations) > 0 && !found && want.MatchString(out.text) {
+					t.Logf("found after %d seeds: %.300s", ran, out.Violations[0])
 					found = true
 				}
 				return !found
