@@ -56,6 +56,14 @@ func (n *nemesis) damageSource() error {
 		return keep(d.chunkFiles(), func(file string) bool { id, _ := chunkOfFile(file); return id == chunk.ID })
 	}, sourceDamaged, sourceDamaged})
 	n.healAllBut([]*machine{third})
+	written := make(chan error, 1)
+	if n.oneIn(3) {
+		written <- nil
+	} else { // an entry for the damaged chunk must not hold up those of other volumes
+		off, block := blockBytes*below(n.cluster, int64(chunkBytes/blockBytes)), n.noise(blockBytes)
+		copy(want.data[off:], block)
+		n.tasks.Go(func() { written <- o.write(off, block) })
+	}
 	if err := n.awaitClients(stepsToShow); err != nil {
 		return err
 	}
@@ -63,11 +71,13 @@ func (n *nemesis) damageSource() error {
 	var got []byte
 	read := make(chan error, 1)
 	n.tasks.Go(func() {
-		var err error
-		got, err = o.read(0, chunkBytes)
+		err := <-written
+		if err == nil {
+			got, err = o.read(0, chunkBytes)
+		}
 		read <- err
 	})
-	time.Sleep(time.Second)
+	time.Sleep(time.Second + below(n.cluster, 2*time.Second))
 	n.healAllBut(nil)
 	if err := n.inTime("a read of the damaged chunk", func() error { return <-read }); err != nil {
 		return err
