@@ -2,10 +2,13 @@ package copyset
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
 // leadership is one term of this replica as the leader.
@@ -21,15 +24,57 @@ type role struct {
 	prop            *proposer
 	announcedLeader backend.ServerID
 	announcedTerm   uint64
+	// lastYield is nil until this replica has handed over before it served.
+	lastYield atomic.Pointer[yield]
+}
+
+// yield is when a new leader handed over, and for how long it had applied nothing.
+type yield struct {
+	at    time.Time
+	after time.Duration
 }
 
 // Elected implements raftnode.Role. The barrier is a command.
-func (r *role) Elected(_ *leadership, applied func(error)) {
+func (r *role) Elected(l *leadership, applied func(error)) {
 	if err := r.failure(); err != nil {
 		applied(err)
 		return
 	}
 	r.prop.begin(applied)
+	r.spawn(func() { r.yieldIfStuck(l) })
+}
+
+// yieldAfter is how long a new leader may apply nothing of what is committed, before it hands over. The time doubles
+// if the leadership comes back soon, so that one of the replicas serves if all are slow.
+const yieldAfter = 2 * time.Second
+
+var yielded = rare.Mark("raft: a new leader cannot apply its log, and hands over")
+
+// yieldIfStuck hands over a leadership that does not begin to serve, as when the disk is full or hangs. Its heartbeats
+// would keep the other replicas from electing one that can.
+func (r *role) yieldIfStuck(l *leadership) {
+	applied, since, patience := r.applied.Load(), time.Now(), yieldAfter
+	if last := r.lastYield.Load(); last != nil && time.Since(last.at) < 4*last.after {
+		patience = 2 * last.after
+	}
+	for range await.Ticks(l.Ctx, yieldAfter/8) {
+		if r.lead.Load() == l {
+			return
+		}
+		if now := r.applied.Load(); now != applied || now >= r.node.CommitIndex() {
+			applied, since = now, time.Now()
+		}
+		if time.Since(since) < patience || len(r.node.Voters()) < 2 {
+			continue
+		}
+		r.slog.Warn("hands over before it has served: it cannot apply its log", "term", l.Term, "applied", applied)
+		r.lastYield.Store(&yield{time.Now(), patience})
+		yielded.Reached()
+		ctx, cancel := context.WithTimeout(l.Ctx, yieldAfter)
+		_, _ = r.node.Transfer(ctx, 0, nil) // if the leadership lasts, the loop tries again
+		cancel()
+		since = time.Now()
+	}
 }
 
 // Serve implements raftnode.Role.
