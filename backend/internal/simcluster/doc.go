@@ -15,7 +15,8 @@
 //
 // # Phases of a seed
 //
-//  1. In some seeds, a chunkserver is away or restarts many times, and that must cost little (costs_test.go).
+//  1. In some seeds, a chunkserver is away or restarts many times, and that must cost little (costs_test.go). In
+//     others, it catches up from a replica with a damaged chunk, which may hold up only that chunk (source_test.go).
 //  2. Random faults overlap, within the budget at the top of faults_test.go. Goroutines of raft may also be delayed.
 //  3. Only a quorum of each raft group is healed, and the faults of the other machines last. Every request and command
 //     must then end within progressBound (liveness_test.go).

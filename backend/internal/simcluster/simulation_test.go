@@ -34,7 +34,7 @@ type outcome struct {
 // Some seeds have one more phase, by their remainder.
 func measuresAbsence(seed uint64) bool  { return seed%8 == 1 }
 func measuresRestarts(seed uint64) bool { return seed%16 == 2 }
-func damagesSource(seed uint64) bool    { return seed%8 == 4 }
+func damagesSource(seed uint64) bool    { return seed%8 == 4 || seed%8 == 7 }
 func losesBlock(seed uint64) bool       { return seed%16 == 3 }
 
 // simulate runs one seed in this process.
