@@ -77,6 +77,9 @@ func (n *nemesis) damage(m *machine) func() {
 		kinds = slices.Concat(dataFiles, raftFiles)
 	}
 	i := below(n.cluster, len(kinds))
+	if i >= 2 {
+		m.logDamaged.Store(true)
+	}
 	if i >= len(dataFiles) {
 		m.mayRefuse.Store(true)
 	}

@@ -3,6 +3,7 @@
 package simcluster
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"sync"
@@ -38,7 +39,7 @@ func instrument(n *raftnode.Node, o raftnode.Options) raftnode.Options {
 	o.Log, o.Machine, o.Role = watchedLog{o.Log, r}, &watchedMachine{BatchingFSM: o.Machine, r: r}, &watchedRole{Role: o.Role, r: r}
 	failed := o.Failed
 	o.Failed = func(err error) {
-		if !r.mayRefuse.Load() {
+		if !r.mayRefuse.Load() && !(r.logDamaged.Load() && errors.Is(err, backend.ErrChecksum)) {
 			r.violate("the raft node of %v fails: %v", r.group, err)
 		}
 		failed(err)

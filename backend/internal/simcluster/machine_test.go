@@ -29,6 +29,8 @@ type machine struct {
 	gone bool
 	// mayRefuse: its disk has lost something without which a chunkserver may refuse to run. refused: it has done so.
 	mayRefuse, refused atomic.Bool
+	// logDamaged: its raft log or a payload of it may be damaged, so a replica may stop and be rebuilt.
+	logDamaged atomic.Bool
 	// excused: a fault of this machine lasts, so it may fail at the same thing again and again.
 	excused atomic.Bool
 }
