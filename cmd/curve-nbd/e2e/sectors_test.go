@@ -19,7 +19,9 @@ type plainWrite struct {
 	value       byte
 }
 
-func (f plainWrite) applyTo(image []byte) { copy(image[f.off:], bytes.Repeat([]byte{f.value}, f.length)) }
+func (f plainWrite) applyTo(image []byte) {
+	copy(image[f.off:], bytes.Repeat([]byte{f.value}, f.length))
+}
 
 // fillUntilBroken writes at any offsets until the connection breaks. It applies the writes that were answered to the
 // image, and returns the one that was not.
