@@ -1,6 +1,10 @@
 package raftnode
 
-import "github.com/hashicorp/raft"
+import (
+	"io"
+
+	"github.com/hashicorp/raft"
+)
 
 // transport is the links as raft sees them. It has no Close, because the links outlive a restart of raft.
 type transport struct {
@@ -19,18 +23,48 @@ func (t transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *r
 	if err != nil || resp.Success || resp.Term != req.Term || len(req.Entries) == 0 || resp.LastLog <= req.PrevLogEntry {
 		return err
 	}
-	var last raft.Log
-	if t.log.GetLog(resp.LastLog, &last) != nil {
-		return nil // the rejection stands
+	matches, err := t.endsInOurLog(id, to, req.RPCHeader, req.Term, resp.LastLog)
+	if matches {
+		req.Entries = req.Entries[:min(uint64(len(req.Entries)), resp.LastLog-req.PrevLogEntry)]
+		resp.Success = true
 	}
-	probe := &raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term, PrevLogEntry: last.Index, PrevLogTerm: last.Term}
-	var answer raft.AppendEntriesResponse
-	if err := t.Transport.AppendEntries(id, to, probe, &answer); err != nil {
+	return err
+}
+
+// InstallSnapshot implements raft.Transport, and sends no raft snapshot to a follower that has its entries. The
+// leader may not know that, if acknowledgements were lost. Raft's follower would install it all the same, and so go
+// back behind entries that it has acknowledged or applied.
+//
+// The question also makes a follower that has just started accept this leader. It could not do that during the
+// installation, and would cancel it because it hears of no leader.
+func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	answer, err := t.probe(id, to, req.RPCHeader, req.Term, req.LastLogIndex, req.LastLogTerm)
+	if err == nil && !answer.Success && answer.Term == req.Term && answer.LastLog > req.LastLogIndex {
+		answer.Success, err = t.endsInOurLog(id, to, req.RPCHeader, req.Term, answer.LastLog)
+	}
+	if err != nil {
 		return err
 	}
-	if answer.Success {
-		req.Entries = req.Entries[:min(uint64(len(req.Entries)), last.Index-req.PrevLogEntry)]
-		*resp = answer
+	if answer.Success || answer.Term > req.Term {
+		*resp = raft.InstallSnapshotResponse{RPCHeader: answer.RPCHeader, Term: answer.Term, Success: answer.Success}
+		return nil
 	}
-	return nil
+	return t.Transport.InstallSnapshot(id, to, req, resp, data)
+}
+
+// endsInOurLog says whether the follower's last entry, which has the index last, is in the leader's log too.
+func (t transport) endsInOurLog(id raft.ServerID, to raft.ServerAddress, header raft.RPCHeader, term, last uint64) (bool, error) {
+	var entry raft.Log
+	if t.log.GetLog(last, &entry) != nil {
+		return false, nil
+	}
+	answer, err := t.probe(id, to, header, term, entry.Index, entry.Term)
+	return err == nil && answer.Success, err
+}
+
+// probe sends a request without entries, which succeeds if the follower has the given entry.
+func (t transport) probe(id raft.ServerID, to raft.ServerAddress, header raft.RPCHeader, term, index, entryTerm uint64) (answer raft.AppendEntriesResponse, err error) {
+	req := &raft.AppendEntriesRequest{RPCHeader: header, Term: term, PrevLogEntry: index, PrevLogTerm: entryTerm}
+	err = t.Transport.AppendEntries(id, to, req, &answer)
+	return answer, err
 }

@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"io"
 	"testing"
 
 	"github.com/hashicorp/raft"
@@ -54,6 +55,52 @@ func TestFollowerThatHasCompactedARequestAcceptsIt(t *testing.T) {
 			follower.must(transport{linkTo{follower: follower}, log}.AppendEntries("1", "1", req, &resp))
 			if resp.Success != (c.accepted > 0) || resp.Success && len(req.Entries) != c.accepted {
 				t.Errorf("success is %v for %d entries, want %d accepted", resp.Success, len(req.Entries), c.accepted)
+			}
+		}))
+	}
+}
+
+// installsCounted is a link that counts raft snapshots instead of sending them.
+type installsCounted struct {
+	linkTo
+	sent *int
+}
+
+func (l installsCounted) InstallSnapshot(_ raft.ServerID, _ raft.ServerAddress, _ *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, _ io.Reader) error {
+	*l.sent++
+	resp.Success = true
+	return nil
+}
+
+// The follower has the entries up to 10 of term 1, and has compacted those up to 4.
+func TestRaftSnapshotIsSentOnlyToAFollowerThatLacksItsEntries(t *testing.T) {
+	for _, c := range []struct {
+		name        string
+		index, term uint64
+		sent        int
+	}{
+		{"the follower has its last entry", 6, 1, 0},
+		{"the follower has compacted its last entry", 3, 1, 0},
+		{"the follower's log ends before it", 11, 1, 1},
+		{"the follower has other entries", 6, 2, 1},
+	} {
+		t.Run(c.name, virtual.Test(func(t *testing.T) {
+			follower, log := newBare(t, hooks{}), raft.NewInmemStore()
+			var entries []*raft.Log
+			for index := uint64(2); index <= 10; index++ {
+				entries = append(entries, &raft.Log{Index: index, Term: 1})
+			}
+			ask[raft.AppendEntriesResponse](follower, appendFrom2(1, 1, 1, entries...))
+			follower.must(follower.InmemStore.DeleteRange(1, 4))
+			for index := c.index + 1; index <= 12; index++ {
+				follower.must(log.StoreLog(&raft.Log{Index: index, Term: c.term}))
+			}
+
+			sent, resp := 0, new(raft.InstallSnapshotResponse)
+			req := &raft.InstallSnapshotRequest{RPCHeader: appendFrom2(2, 0, 0).RPCHeader, Term: 2, LastLogIndex: c.index, LastLogTerm: c.term}
+			follower.must(transport{installsCounted{linkTo{follower: follower}, &sent}, log}.InstallSnapshot("1", "1", req, resp, nil))
+			if sent != c.sent || !resp.Success {
+				t.Errorf("%d raft snapshots were sent, want %d; success is %v", sent, c.sent, resp.Success)
 			}
 		}))
 	}
