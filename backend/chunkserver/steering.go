@@ -12,15 +12,11 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkserver/internal/leadership"
-	"github.com/opencurve/curve-nbd/backend/copyset"
-	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
 )
 
 // steerEvery is the time between two rounds of the steering loop.
 const steerEvery = 100 * time.Millisecond
-
-var electedInVain = rare.Mark("steering: an elected leader cannot begin to serve")
 
 // steering is the one loop that moves leaderships away from this server. Each round checks the disk, gathers
 // what package leadership needs to know, and starts the transfers that it decides on.
@@ -136,7 +132,7 @@ func (s *steering) findCandidates(self leadership.Leader, now time.Time) []candi
 	claims := s.takeClaims()
 	var candidates []candidate
 	var stuck []string
-	for _, led := range s.leaderships(self) {
+	for _, led := range s.leaders.ledBy(s.id()) {
 		r := s.replicas.get(led.id)
 		if r == nil {
 			continue
@@ -162,23 +158,6 @@ func (s *steering) findCandidates(self leadership.Leader, now time.Time) []candi
 	}
 	s.trouble.Set(troubleProgress, what)
 	return candidates
-}
-
-// leaderships lists the copysets that this server serves, and those that have elected it although its own disk keeps
-// it from beginning to serve. Its heartbeats would keep the others from electing a better leader.
-func (s *steering) leaderships(self leadership.Leader) []ledCopyset {
-	led := s.leaders.ledBy(s.id())
-	for id, one := range *s.replicas.all.Load() {
-		r, real := one.replica.(*copyset.Replica)
-		if !real || self.Stall == 0 && r.Works() || r.Stuck() < leadership.StuckAfter || !r.Leaderless() {
-			continue
-		}
-		if status := r.Status(); status.Leader == s.id() {
-			electedInVain.Reached()
-			led = append(led, ledCopyset{id, status.Term})
-		}
-	}
-	return led
 }
 
 // stuckFor returns copyset.Replica.Stuck, which test replicas do not have.
