@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/copyset/internal/brake"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/internal/bulk"
 )
@@ -90,6 +91,9 @@ type proposer struct {
 	idle chan struct{}
 	// delays has the volumes of which a snapshot is being made.
 	delays map[backend.VolumeID]delay
+	// brake limits the rate of entries. braking says that a timer waits for the end of its pause.
+	brake   brake.Brake
+	braking bool
 }
 
 var errOverload = fmt.Errorf("%w: too many changes wait in the copyset", backend.ErrOverload)
@@ -192,7 +196,7 @@ func (p *proposer) open() {
 
 // proposeQueued proposes as many entries as may be in flight. Caller holds mu.
 func (p *proposer) proposeQueued() {
-	for !p.paused && len(p.inflight) < p.inFlightLimit() {
+	for !p.paused && len(p.inflight) < p.inFlightLimit() && !p.braked() {
 		var b *proposal
 		switch {
 		case len(p.queue) > 0:
@@ -234,6 +238,7 @@ func (p *proposer) proposeOne(b *proposal) {
 		p.lastProgress = time.Now()
 	}
 	p.inflight = append(p.inflight, b)
+	p.brake.Wrote(len(b.data))
 	// The future is not awaited: the state machine answers the entries that are applied, and depose all others.
 	p.node.Propose(b.data)
 }

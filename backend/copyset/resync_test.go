@@ -113,3 +113,36 @@ func TestReplayOfOlderEntriesMakesBlocksStale(t *testing.T) {
 		t.Errorf("stale blocks: %s", got)
 	}
 }
+
+// narrowPeers send half a MiB a second.
+type narrowPeers struct{ peers }
+
+func (p narrowPeers) Export(ctx context.Context, s backend.ServerID, id backend.CopysetID, req ExportRequest, emit func(Block) error) (ExportInfo, error) {
+	return p.peers.Export(ctx, s, id, req, func(b Block) error {
+		time.Sleep(time.Second * BlockBytes / (512 << 10))
+		return emit(b)
+	})
+}
+
+func TestCatchUpEndsThoughClientsWriteFasterThanTheFollowerCopies(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, func(o *Options) { o.TrailingLogs, o.Peers = 1, narrowPeers{o.Peers.(peers)} })
+		c, m, leader := g.client(1), g.follower(), g.leader().replica.Load()
+		g.stop(m.id)
+		const chunks = 32
+		for i := 0; i <= chunks || m.replica.Load().Applied()+2 < leader.Applied(); i++ {
+			if i > 20*chunks {
+				t.Fatal("the follower does not catch up")
+			}
+			c.write(backend.ChunkID(i%chunks), 0, pattern(byte(i/chunks), testChunkSize))
+			time.Sleep(time.Second * testChunkSize / (600 << 10))
+			if i%16 == 0 {
+				g.must(leader.Snapshot())
+			}
+			if i == chunks {
+				g.start(m, nil)
+			}
+		}
+		g.wantSameChunks()
+	})
+}

@@ -147,6 +147,7 @@ var mayImport = map[string][]string{
 	internal + "web":     {"backend", "backend/identity", internal + "endpoint"},
 
 	"backend/chunkserver/internal/leadership": {"backend"},
+	"backend/copyset/internal/brake":          {},
 	"backend/copyset/internal/journal":        {"backend", "backend/copyset/internal/state"},
 	"backend/copyset/internal/state":          {"backend"},
 
