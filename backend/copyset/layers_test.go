@@ -236,3 +236,19 @@ func TestFlattenedCloneTakesPartOfABlockInAChunkOutsideItsLayers(t *testing.T) {
 		}))
 	}
 }
+
+func TestFullDiskTakesOnlyTrimsThatCopyNothing(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, nil)
+		c, data := g.client(1), pattern(1, 2*BlockBytes)
+		c.write(1, 0, data)
+		g.cut(1)
+		leader := g.leader()
+		leader.replica.Load().Full(true)
+		if err := c.once(leader, c.change(backend.OpTrim, 1, 512, nil, 512)); !errors.Is(err, backend.ErrNoSpace) {
+			t.Errorf("a trim of part of a block that a snapshot shares: %v", err)
+		}
+		g.must(c.once(leader, c.change(backend.OpTrim, 1, BlockBytes, nil, BlockBytes)))
+		c.want(1, 0, append(data[:BlockBytes:BlockBytes], make([]byte, BlockBytes)...))
+	})
+}
