@@ -98,6 +98,23 @@ func (n *Node) handOver(ctx context.Context, l *Leadership, to backend.ServerID)
 	return nil
 }
 
+// ForceElection makes one voter after the other campaign, although it may lack entries. It is for a leader that
+// cannot read its last entries, and so cannot send them. If nobody deposes it, this member goes on leading.
+func (n *Node) ForceElection(ctx context.Context) {
+	l := n.leadership.current.Load()
+	if l == nil {
+		return
+	}
+	defer n.takeLease(l)
+	for _, id := range n.otherVoters() {
+		step, cancel := l.within(ctx, stepTimeout)
+		if step.Err() == nil {
+			_ = n.handOver(step, l, id) // the next one is tried
+		}
+		cancel()
+	}
+}
+
 // Campaign makes a follower start an election at once. The leader self must have released its lease. Campaign
 // needs neither raft nor the disk of the leader, so it works while they hang.
 func Campaign(links raft.Transport, self, follower backend.ServerID) error {

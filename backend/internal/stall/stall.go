@@ -3,6 +3,7 @@
 package stall
 
 import (
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -24,6 +25,24 @@ func (t *Timer) End() time.Duration { return since(t.began.Swap(nil)) }
 
 // Running returns how long the present operation has been running, or 0 if there is none.
 func (t *Timer) Running() time.Duration { return since(t.began.Load()) }
+
+// Timers measures disk operations that overlap. It is safe for concurrent use.
+type Timers struct{ running sync.Map }
+
+// Begin notes that an operation has begun. Call end when it has returned.
+func (t *Timers) Begin() (end func()) {
+	now := time.Now()
+	t.running.Store(&now, nil)
+	return func() { t.running.Delete(&now) }
+}
+
+// Running returns how long the oldest operation has been running, or 0 if there is none.
+func (t *Timers) Running() (longest time.Duration) {
+	for began := range t.running.Range {
+		longest = max(longest, since(began.(*time.Time)))
+	}
+	return longest
+}
 
 func since(began *time.Time) time.Duration {
 	if began == nil {

@@ -24,6 +24,8 @@ type hangingDisk struct {
 	// While it is full, writes fail, and refused counts them.
 	full    atomic.Bool
 	refused atomic.Int64
+	// beforeRead, unless nil, is called before each read.
+	beforeRead func()
 }
 
 type hangingFile struct {
@@ -46,6 +48,13 @@ func (f *hangingFile) SyncData() error {
 		<-*until
 	}
 	return f.File.SyncData()
+}
+
+func (f *hangingFile) ReadAt(p []byte, off int64) (int, error) {
+	if f.d.beforeRead != nil {
+		f.d.beforeRead()
+	}
+	return f.File.ReadAt(p, off)
 }
 
 func (f *hangingFile) WriteAt(p []byte, off int64) (int, error) {
@@ -154,4 +163,32 @@ func TestALeaderWhoseDiskHangsHandsOver(t *testing.T) {
 	if long && waits[len(waits)-1] > 3*time.Second {
 		t.Errorf("want 3 s at most")
 	}
+}
+
+func TestANewLeaderWhoseDiskHangsInAReadHandsOver(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := startGroup(t, 3)
+		if err := put(t.Context(), g.leader().store(), "a", "1"); err != nil {
+			t.Fatal(err)
+		}
+		var started atomic.Bool
+		var hung atomic.Pointer[one]
+		for _, o := range g {
+			o.stop()
+		}
+		for _, o := range g {
+			o.fs = &hangingDisk{FS: disk.OS(), beforeRead: func() { // the first one to read is the leader
+				if started.Load() && (hung.CompareAndSwap(nil, o) || hung.Load() == o) {
+					<-t.Context().Done()
+				}
+			}}
+			if err := o.start(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		started.Store(true)
+		if got := get(t, g.leader().store(), "a"); got != "1" || hung.Load() == nil {
+			t.Errorf("a is %q, and a disk hangs: %v", got, hung.Load() != nil)
+		}
+	})
 }

@@ -59,6 +59,8 @@ type Member struct {
 	// applied is the last entry that the state has. applying times the write of the next ones.
 	applied  atomic.Uint64
 	applying stall.Timer
+	// reading times raft's reads of the log.
+	reading stall.Timers
 	// pulls counts how often the file was pulled.
 	pulls atomic.Int64
 	// pulledTo is the last change of a file that was pulled: it may be ahead of the log.

@@ -39,7 +39,7 @@ func (m *Member) startRaft() error {
 	m.links = m.net.Group(groupID, m.entries)
 	m.node = raftnode.New(raftnode.Options{
 		Group: groupID, Self: m.self.ID, Heartbeat: m.opts.Heartbeat, Trailing: trailingLogs,
-		Machine: fsm{m}, Log: m.entries, Snapshots: &m.snaps, Links: m.links,
+		Machine: fsm{m}, Log: timedLog{m.entries, &m.reading}, Snapshots: &m.snaps, Links: m.links,
 		Role: &role{Member: m}, Configured: m.configured, Failed: m.logFailed, Logger: memberLogger(m.log),
 	})
 	m.links.OnClaim(m.claimed)

@@ -5,8 +5,11 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
@@ -26,6 +29,19 @@ const (
 
 var hungLeader = rare.Mark("MDS: a leader hands over because its disk hangs")
 
+// timedLog times reads. A leader that has just started reads its log before it writes anything, so a disk that
+// hangs then shows in no write.
+type timedLog struct {
+	*raftlog.Group
+	reading *stall.Timers
+}
+
+// GetLog implements raft.LogStore.
+func (l timedLog) GetLog(index uint64, entry *raft.Log) error {
+	defer l.reading.Begin()()
+	return l.Group.GetLog(index, entry)
+}
+
 // runWatch hands over when the disk hangs, which raft alone would never notice, because its
 // heartbeats need no disk; and has the log cut when it is long.
 func (m *Member) runWatch() {
@@ -35,10 +51,10 @@ func (m *Member) runWatch() {
 		now := time.Now()
 		detector.Tick(now)
 		m.noteOnsets(now)
-		if hung := detector.Hung(max(m.raftLog.Stalled(), m.applying.Running()), m.opts.StallLimit); hung == 0 {
+		if hung := detector.Hung(max(m.raftLog.Stalled(), m.applying.Running(), m.reading.Running()), m.opts.StallLimit); hung == 0 {
 			m.trouble.Set("disk", "")
 		} else {
-			m.trouble.Set("disk", fmt.Sprintf("a write to the disk hangs for %v", hung.Round(watchEvery)))
+			m.trouble.Set("disk", fmt.Sprintf("the disk hangs for %v", hung.Round(watchEvery)))
 			if m.node.Leading() && now.Sub(resigned) > resignEvery {
 				resigned = now
 				m.tasks.Go(m.resign)
@@ -61,6 +77,7 @@ func (m *Member) resign() {
 	// The entry in flight waits for the disk, so the transfer does not wait for it.
 	if _, err := m.transfer(m.life, 0, nil); err != nil && !errors.Is(err, backend.ErrNotLeader) && m.life.Err() == nil {
 		m.log.Warn("handing over", "err", err)
+		m.node.ForceElection(m.life)
 	}
 }
 
