@@ -394,8 +394,9 @@ func (n *Net) known(id backend.ServerID) (*peer, error) {
 }
 
 // dataLink returns the link for bulk data to a peer. If it is down, dataLink waits for it until the
-// timeout, until stop is closed, or until the Net closes.
-func (n *Net) dataLink(to backend.ServerID, timeout time.Duration, stop <-chan struct{}) (*link, error) {
+// timeout, until the group or the Net closes, or until the group's raft is to be restarted.
+func (g *Group) dataLink(to backend.ServerID, timeout time.Duration) (*link, error) {
+	n := g.net
 	p, err := n.known(to)
 	if err != nil {
 		return nil, err
@@ -411,7 +412,8 @@ func (n *Net) dataLink(to backend.ServerID, timeout time.Duration, stop <-chan s
 		p.mu.Unlock()
 		select {
 		case <-up:
-		case <-stop:
+		case <-g.closed:
+		case <-*g.retired.Load():
 		case <-n.ctx.Done():
 		case <-timer.C:
 		}

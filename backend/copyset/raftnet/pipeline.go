@@ -67,7 +67,7 @@ func (g *Group) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress) (r
 	if err != nil {
 		return nil, err
 	}
-	l, err := g.net.dataLink(peer.id, 0, nil)
+	l, err := g.dataLink(peer.id, 0)
 	if err != nil {
 		return nil, err
 	}

@@ -2,6 +2,7 @@ package raftnet
 
 import (
 	"bytes"
+	"net"
 	"testing"
 	"time"
 
@@ -56,12 +57,27 @@ func TestNoCallOutlivesARaftThatHasInstalledASnapshot(t *testing.T) {
 	results := waitingCalls(t, p)
 	installed := make(chan func(), 1)
 	g := p.groups[1]
+	dead, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer dead.Close()
+	g.net.addPeer(3).setAddress(dead.Addr().String()) // a follower from the time when it led, which does not answer
+	replication := make(chan error, 1)
+	go func() {
+		replication <- g.AppendEntries("3", "3", &raft.AppendEntriesRequest{RPCHeader: headerOf(2), Term: 1, PrevLogEntry: 1, PrevLogTerm: 1}, &raft.AppendEntriesResponse{})
+	}()
 	g.OnInstalled(func(resume func()) { installed <- resume })
 	req := &raft.InstallSnapshotRequest{RPCHeader: headerOf(1), Term: 2, SnapshotVersion: 1}
 	if err := p.groups[0].InstallSnapshot("2", "2", req, &raft.InstallSnapshotResponse{}, bytes.NewReader(nil)); err != nil {
 		t.Fatal(err)
 	}
 	resume := <-installed
+	select {
+	case <-replication:
+	case <-time.After(appendTimeout / 2):
+		t.Error("the replication to a dead follower still waits for a link")
+	}
 	for name, result := range results {
 		wantFailure(t, name, result)
 	}

@@ -23,7 +23,7 @@ func (g *Group) InstallSnapshot(id raft.ServerID, _ raft.ServerAddress, args *ra
 		return fmt.Errorf("%w: raft snapshot of %d bytes with a configuration of %d, at most %d and %d", backend.ErrInvalid, args.Size, len(args.Configuration), maxSnapshot, maxConfigBytes)
 	}
 	if args.Size <= maxSnapshotBody {
-		l, err := g.net.dataLink(ParsePeer(id), appendTimeout, g.closed)
+		l, err := g.dataLink(ParsePeer(id), appendTimeout)
 		if err != nil {
 			return err
 		}

@@ -16,7 +16,7 @@ func (g *Group) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *raft
 	if err := fitAppend(args); err != nil {
 		return err
 	}
-	l, err := g.net.dataLink(to, appendTimeout, g.closed)
+	l, err := g.dataLink(to, appendTimeout)
 	if err != nil {
 		return err
 	}
