@@ -118,7 +118,7 @@ func (m *membership) reconcile(ctx context.Context, want, rebuild []backend.Serv
 		switch {
 		case has(rebuild, id), has(voters, id):
 		case has(learners, id):
-			if m.hasApplied(ctx, l, id) {
+			if m.hasApplied(ctx, l, id) && m.commitBarrier(ctx) == nil && m.hasApplied(ctx, l, id) {
 				return false, m.promote(ctx, l, id, voters, want)
 			}
 			behind = true // it may be dead: the others do not wait for it
@@ -163,9 +163,25 @@ func (m *membership) hasApplied(ctx context.Context, l *leadership, id backend.S
 	return err == nil && m.node.HasEntry(ctx, l, id, e.Index, e.Term)
 }
 
-// remove removes a member if the remaining members that answer are a majority of want.
+// commitBarrier commits and applies an empty entry. A member that has it afterwards can write. Without a new entry,
+// a member whose disk hangs has all that is applied, whenever the copyset is idle or needs it for its quorum.
+func (m *membership) commitBarrier(ctx context.Context) error {
+	applied := make(chan error, 1)
+	m.prop.barrier(func(err error) { applied <- err })
+	select {
+	case err := <-applied:
+		return err
+	case <-ctx.Done():
+		return fmt.Errorf("%w: the voters do not commit an entry", backend.ErrBusy)
+	}
+}
+
+// remove removes a member if the remaining members that can write are a majority of want.
 func (m *membership) remove(ctx context.Context, l *leadership, id backend.ServerID, voters, want []backend.ServerID) error {
 	if slices.Contains(voters, id) {
+		if err := m.commitBarrier(ctx); err != nil {
+			return err
+		}
 		healthy := 1 // this one
 		for _, v := range voters {
 			if v != m.opts.Self && v != id && m.hasApplied(ctx, l, v) {

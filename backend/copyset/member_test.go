@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
@@ -171,5 +172,33 @@ func TestAVoterThatWasAwayElectsAMemberThatItDoesNotKnow(t *testing.T) {
 		}
 		g.start(away, nil)
 		c.want(1, 0, pattern(2, 512))
+	})
+}
+
+// The copyset is idle, so the member whose disk hangs has all entries. If the voter that is away were removed, its
+// return could not restore the quorum.
+func TestAVoterIsNotRemovedWhileAnotherOneCannotWrite(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, nil)
+		c := g.client(1)
+		c.write(1, 0, pattern(1, 512))
+		g.awaitAllApplied()
+		leader, hung := g.leader(), g.follower()
+		away, slow := g.third(leader, hung), &slowDisk{FS: disk.OS()}
+		hung.fs = slow
+		g.restart(hung.id)
+		c.write(1, 0, pattern(2, 512))
+		g.awaitAllApplied()
+		g.stop(away.id)
+		slow.sync.Store(int64(3 * memberTimeout))
+		defer slow.sync.Store(0)
+
+		replica := leader.replica.Load()
+		_, err := replica.Reconcile(t.Context(), []backend.ServerID{1, 2, 3}, []backend.ServerID{away.id})
+		if voters := replica.Status().Voters; !errors.Is(err, backend.ErrBusy) || len(voters) != 3 {
+			t.Fatalf("the voters are %v, and the error is %v", voters, err)
+		}
+		g.start(away, nil)
+		c.write(1, 0, pattern(3, 512))
 	})
 }

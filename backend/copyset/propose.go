@@ -187,6 +187,17 @@ func (p *proposer) sendCommitIndex() {
 	}
 }
 
+// barrier proposes an entry that does nothing, and calls done when it is applied here or has failed.
+func (p *proposer) barrier(done func(error)) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.leading {
+		done(backend.ErrNotLeader)
+		return
+	}
+	p.proposeBarrier(done)
+}
+
 // open accepts operations from now on.
 func (p *proposer) open() {
 	p.mu.Lock()
