@@ -294,6 +294,9 @@ func (r *repairer) repairChunk(job *repairJob, from []backend.ServerID) error {
 		err = r.patch(job, bad, &found)
 		r.gate.setFloor(job.ref.ID, found.upTo)
 		r.gate.recheck()
+		if err == nil { // no entry would write the blocks again after a power cut
+			err = r.flush([]backend.VolumeID{job.vol})
+		}
 	}
 	switch {
 	case err != nil:

@@ -1,6 +1,7 @@
 package copyset
 
 import (
+	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
 // chunkFile finds a chunk's file.
@@ -67,6 +69,35 @@ func TestDamagedBlockIsRepairedWhenRead(t *testing.T) {
 		c.write(1, 512, pattern(2, 512))
 		c.want(1, 512, pattern(2, 512))
 		g.wantSameChunks()
+	})
+}
+
+func TestRepairSurvivesAPowerCut(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g, fs := newRig(t, 2, nil), crashfs.New(crashfs.Options{})
+		m := g.add(3)
+		m.dir, m.fs = "/data", fs
+		g.start(m, nil)
+		g.until("the third replica is a voter", func() bool {
+			done, _ := g.leader().replica.Load().Reconcile(t.Context(), []backend.ServerID{1, 2, 3}, nil)
+			return done
+		})
+		c, data := g.client(1), pattern(1, BlockBytes)
+		c.write(1, 0, data)
+		g.awaitAllApplied()
+		g.makeLeader(m)
+		g.snapshotAll()
+		const file = "/data/chunks/01/0000000000000001"
+		g.must(fs.Flip(file, dataAt, 0))
+		c.want(1, 0, data)
+		for seed := range uint64(10) {
+			f, err := fs.Crash(seed).Open(file)
+			g.must(err)
+			got := make([]byte, BlockBytes)
+			if _, err := f.ReadAt(got, dataAt); err != nil || !bytes.Equal(got, data) {
+				t.Fatalf("the block is damaged again after power cut %d (%v)", seed, err)
+			}
+		}
 	})
 }
 
