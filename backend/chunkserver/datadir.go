@@ -115,6 +115,10 @@ func (d *dataDir) open(cluster string) error {
 		return disk.Error("list it", err)
 	}
 	found, whole, err := d.readIdentity()
+	// The copy is written first. If it is torn and alone, a power cut has ended the first start.
+	if errors.Is(err, backend.ErrChecksum) && len(recordVersions(names, identityName)) == 0 && checkUnused(names) == nil {
+		err = nil
+	}
 	if err != nil {
 		return fmt.Errorf("%w: restore the identity from a backup, or start with an empty directory, which is filled from the other replicas", err)
 	}

@@ -61,6 +61,21 @@ func TestRecordSurvivesEveryPowerCut(t *testing.T) {
 	}
 }
 
+func TestFirstStartSurvivesEveryPowerCut(t *testing.T) {
+	m := crashfs.New(crashfs.Options{})
+	m.OnCall(func(c crashfs.Call) error {
+		for seed := range uint64(20) {
+			if _, err := openDataDir(m.Crash(seed), "/data", ""); err != nil {
+				t.Fatalf("cut at %v: %v", c, err)
+			}
+		}
+		return nil
+	})
+	if _, err := openDataDir(m, "/data", ""); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestDamagedRecordIsRefused(t *testing.T) {
 	good, err := encodeRecord(note{Text: "words", N: 5})
 	if err != nil {
