@@ -47,6 +47,16 @@ func (r *replica) markUnwanted(c store.Copyset, server backend.ServerID, before 
 func (c *Cluster) instructions(known *topology, server backend.ServerID) []backend.Instruction {
 	var list []backend.Instruction
 	ids := append(known.on(server), c.servers[server].copysets...)
+	heard := c.heardAt(c.now())
+	for id, reported := range c.reported {
+		if !reported.needVote(server, heard) {
+			continue
+		}
+		if record, exists := known.copyset(id); exists && !slices.Contains(record.Peers, server) {
+			// A chunkserver makes a replica only if it is among the peers. Its next report ends this exception.
+			list = append(list, backend.Instruction{Copyset: id, Peers: append(slices.Clone(record.Peers), server)})
+		}
+	}
 	slices.Sort(ids)
 	for _, id := range slices.Compact(ids) {
 		record, exists := known.copyset(id)
@@ -55,6 +65,23 @@ func (c *Cluster) instructions(known *topology, server backend.ServerID) []backe
 		}
 	}
 	return list
+}
+
+// needVote says whether a copyset has no leader, and all its replicas count on the vote of a server that has no
+// replica. That is a founder that was away from the founding until after the MDS began to replace it. An empty
+// replica lets it vote, and is removed like any other that is not wanted.
+func (rs replicas) needVote(server backend.ServerID, heard func(backend.ServerID) bool) (needed bool) {
+	if rs[server] != nil {
+		return false
+	}
+	for _, r := range rs {
+		if len(r.status.Voters) > 0 && !slices.Contains(r.status.Voters, server) {
+			return false
+		}
+		needed = needed || len(r.status.Voters) > 0
+	}
+	leader, _ := rs.leaderNow(heard)
+	return needed && leader == 0
 }
 
 // instructionFor returns what a server is told about a copyset, ok false for nothing.

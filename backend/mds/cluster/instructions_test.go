@@ -203,3 +203,22 @@ func TestDamageCountsOnlyIfItIsReportedTwice(t *testing.T) {
 		}
 	}
 }
+
+func TestAFounderWithoutAReplicaIsNeededOnlyWithoutALeader(t *testing.T) {
+	allBut3 := func(id backend.ServerID) bool { return id != 3 }
+	for _, c := range []struct {
+		name  string
+		views replicas
+		want  bool
+	}{
+		{"the leader is silent", replicas{2: reported(2, 3, 5, 1, 2, 3), 3: reported(2, 3, 5, 1, 2, 3), 5: reported(0, 0, 5)}, true},
+		{"there is a leader", replicas{2: reported(2, 2, 5, 1, 2, 3)}, false},
+		{"a replica knows of its removal", replicas{2: reported(2, 0, 5, 1, 2, 3), 5: reported(2, 0, 5, 2, 3, 5)}, false},
+		{"it has a replica", replicas{1: reported(0, 0, 5), 2: reported(2, 0, 5, 1, 2, 3)}, false},
+		{"no replica knows the voters", replicas{5: reported(0, 0, 5)}, false},
+	} {
+		if got := c.views.needVote(1, allBut3); got != c.want {
+			t.Errorf("%s: its vote is needed: %v", c.name, got)
+		}
+	}
+}
