@@ -128,8 +128,8 @@ func (n *nemesis) changeLeaders(away *machine) error {
 
 const (
 	restarts = 20
-	// slackSegments is how many segments a log may have beyond its limit, in use or spare.
-	slackSegments = 6
+	// logFiles is how many segments a log keeps, in use or spare, once it has needed them.
+	logFiles = 12
 )
 
 // measureRestarts restarts a chunkserver again and again under load. Its log must then return to its limit.
@@ -144,7 +144,7 @@ func (n *nemesis) measureRestarts() error {
 		time.Sleep(below(n.cluster, 200*time.Millisecond))
 	}
 	restartsMeasured.Reached()
-	most := n.logLimit + slackSegments*n.segmentBytes
+	most := logFiles * n.segmentBytes
 	for end := time.Now().Add(time.Minute); m.disk.allocated(logDir) > most; time.Sleep(time.Second) {
 		if time.Now().After(end) {
 			return fmt.Errorf("restarts grow the log: a minute after %d of them, that of %s takes %d KiB, more than %d", restarts, m.host, m.disk.allocated(logDir)>>10, most>>10)

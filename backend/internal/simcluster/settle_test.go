@@ -165,12 +165,25 @@ func (n *nemesis) compareReplicas() error {
 			next := info.Peers[(i+1)%len(info.Peers)]
 			for file, data := range files[id] {
 				if chunks[file&backend.MaxLayeredChunk].Copyset == info.ID && !bytes.Equal(data, files[next][file]) {
-					return fmt.Errorf("the replicas differ: %v on %v has %d bytes, and on %v %d others", file, id, len(data), next, len(files[next][file]))
+					return fmt.Errorf("the replicas differ: %v on %v and on %v, in %s", file, id, next, difference(data, files[next][file]))
 				}
 			}
 		}
 	}
 	return nil
+}
+
+// difference describes where two files differ, which end with zeros that are left out.
+func difference(a, b []byte) string {
+	a, b = append(a, make([]byte, chunkBytes-len(a))...), append(b, make([]byte, chunkBytes-len(b))...)
+	var blocks []int
+	count := 0
+	for i := range a {
+		if a[i] != b[i] {
+			blocks, count = append(blocks, i/blockBytes), count+1
+		}
+	}
+	return fmt.Sprintf("%d bytes of blocks %v", count, slices.Compact(blocks))
 }
 
 // hasMovedOn says whether a replica has got entries since the MDS described the copyset.
