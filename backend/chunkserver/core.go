@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -111,13 +110,19 @@ func (c *core) copysetsHere() ([]backend.CopysetID, error) {
 }
 
 // damage returns why the log of a replica cannot be trusted, nil if it can.
-func (c *core) damage(id backend.CopysetID) error {
-	if err := c.raftLog.Damaged()[id]; err != nil {
-		return err
+func (c *core) damage(id backend.CopysetID) error { return c.raftLog.Damaged()[id] }
+
+// replicasHere lists the copysets whose directory has a replica, and not only a tombstone.
+func (c *core) replicasHere() (replicas []backend.CopysetID, err error) {
+	ids, err := c.copysetsHere()
+	for _, id := range ids {
+		names, err := c.fs.ReadDir(c.dir.copysetDir(id))
+		if err != nil {
+			return nil, disk.Error("list "+c.dir.copysetDir(id), err)
+		}
+		if len(recordVersions(names, hostedName)) > 0 {
+			replicas = append(replicas, id)
+		}
 	}
-	// If records of unknown groups were destroyed, they may have been all those of this one.
-	if err := c.raftLog.Lost(); err != nil && !slices.Contains(c.raftLog.Groups(), id) {
-		return err
-	}
-	return nil
+	return replicas, err
 }

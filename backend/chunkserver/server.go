@@ -138,6 +138,9 @@ func (s *Server) openDisk() (err error) {
 	log := s.opts.Log
 	log.Logger = s.log
 	log.Failed, log.Places = s.logFailed, s.store.Places()
+	if log.Expected, err = s.replicasHere(); err != nil {
+		return err
+	}
 	if s.raftLog, err = raftlog.Open(s.fs, s.dir.logDir(), log); err != nil {
 		return err
 	}

@@ -252,3 +252,25 @@ func TestEntryThatRotsAfterOpenIsNotReturned(t *testing.T) {
 		t.Error("no entry was found to be rotten")
 	}
 }
+
+func TestGroupOfWhichNothingIsLeftStaysDamaged(t *testing.T) {
+	for _, gone := range []string{".segment", ""} {
+		w, opts := writeLog(t, 2), smallOptions()
+		opts.Expected = []backend.CopysetID{1, 2}
+		for _, file := range w.files {
+			if strings.HasSuffix(file, gone) {
+				if err := w.fs.Remove(file); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		for start := range uint64(3) {
+			l := mustOpen(t, w.fs, opts)
+			if damaged := l.Damaged(); len(damaged) != 2 {
+				t.Errorf("without the files *%s, start %d finds these groups damaged: %v", gone, start, damaged)
+			}
+			w.fs = w.fs.Crash(start)
+			_ = l.Close() // its disk is gone
+		}
+	}
+}

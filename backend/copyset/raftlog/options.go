@@ -35,6 +35,9 @@ type Options struct {
 	Logger *slog.Logger
 	// Places is that of the chunk store on the same disk, nil for none: see Log.UsePlaces. Close it after the log.
 	Places *places.Pool
+	// Expected are the groups that the caller knows from earlier starts. If the log has lost all traces of one, Open
+	// records it as damaged. Otherwise it would pass for a new group at the next start, and could vote again.
+	Expected []backend.CopysetID
 
 	planted plantedBugs
 	// idle replaces markIdle in tests.

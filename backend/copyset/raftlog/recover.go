@@ -95,6 +95,9 @@ func (r *recovery) run(w *writer) error {
 	}
 	r.tracks = make(map[backend.CopysetID]*track)
 	r.chain()
+	if len(r.used) == 0 && len(r.l.opts.Expected) > 0 {
+		r.noteLoss(at(1, 0), "all segments are missing")
+	}
 	end, err := r.readAll()
 	if err != nil {
 		return err
@@ -257,6 +260,14 @@ func (r *recovery) rewriteTail(s *segment, buf []byte, end int64) error {
 
 // conclude decides which groups are damaged.
 func (r *recovery) conclude() error {
+	if r.lost > r.mark.durable {
+		r.l.lost = fmt.Errorf("%w: raft log: records before %v were destroyed and it is not known whose", backend.ErrChecksum, r.lost)
+		for _, id := range r.l.opts.Expected {
+			if t := r.track(id); t.group.num == 0 {
+				r.damage(t, r.l.lost)
+			}
+		}
+	}
 	for id, t := range r.tracks {
 		g := t.group
 		if g.damage == nil && t.proven < r.lost {
@@ -277,9 +288,6 @@ func (r *recovery) conclude() error {
 		g.cached = g.last + 1
 		g.writing = g.last
 		g.durable.Store(g.last)
-	}
-	if r.lost > r.mark.durable {
-		r.l.lost = fmt.Errorf("%w: raft log: records before %v were destroyed and it is not known whose", backend.ErrChecksum, r.lost)
 	}
 	return nil
 }
