@@ -40,6 +40,8 @@ const (
 	// added. campaignAfterVote is the least time that a voter gives the candidate it has voted for.
 	campaignAgain     = 150 * time.Millisecond
 	campaignAfterVote = 120 * time.Millisecond
+	// campaignLook is how often a campaign that waits for its turn checks the speed of the disk.
+	campaignLook = time.Second
 	// campaignMemory is how long the tries of a campaign count for the next one.
 	campaignMemory = 10 * time.Second
 	// electionPaces is how many paces an election waits for votes, electionTimeoutMax the longest
@@ -114,7 +116,7 @@ func (g *Group) beginLocked(lost bool) {
 	}
 	next.due = now.add(time.Duration(g.rankLocked()) * next.pace())
 	g.camp = next
-	g.net.clock.at(g.camp.due, g)
+	g.net.clock.at(next.nextLook(now), g)
 }
 
 // rankLocked returns the place of this replica in the sequence in which the voters stand. It
@@ -147,6 +149,11 @@ func (g *Group) stand() {
 		g.mu.Unlock()
 		return
 	}
+	// A campaign that began while the disk hung must not keep that pace after the disk has recovered.
+	if step := g.step(); 2*step < c.step {
+		c.step = step
+		c.due = min(c.due, now.add(c.pace()+jitter(c.pace())))
+	}
 	if now >= c.due {
 		switch {
 		case g.votes.unanswered > 0: // raft may be voting for another candidate
@@ -168,9 +175,14 @@ func (g *Group) stand() {
 			c.due = now.add(pause + jitter(pause*2/3))
 		}
 	}
-	due := c.due
+	due := c.nextLook(now)
 	g.mu.Unlock()
 	g.net.clock.at(due, g)
+}
+
+// nextLook returns when the campaign is next examined: at its turn, or at the next full campaignLook before that.
+func (c *campaign) nextLook(now instant) instant {
+	return min(c.due, (now/instant(campaignLook)+1)*instant(campaignLook))
 }
 
 // takeTurnLocked makes raft stand if it can, and says whether it did.

@@ -159,6 +159,19 @@ func TestNobodyStandsWhileRaftVotes(t *testing.T) {
 	}
 }
 
+func TestCampaignSpeedsUpWhenTheDiskRecovers(t *testing.T) {
+	g := newPair(t, [2]Gate{}).groups[0]
+	g.mu.Lock()
+	g.camp = campaign{on: true, leaderLost: true, term: 1, due: g.net.now().add(stepMax), step: stepMax}
+	g.net.clock.at(g.camp.nextLook(g.net.now()), g)
+	g.mu.Unlock()
+	select {
+	case <-g.Consumer():
+	case <-time.After(stepMax / 2):
+		t.Error("the replica does not stand")
+	}
+}
+
 func TestPatienceFollowsTheCampaignAndTheDisk(t *testing.T) {
 	p := newPair(t, [2]Gate{promptGate(30 * time.Millisecond)})
 	g := p.groups[0]

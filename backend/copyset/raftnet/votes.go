@@ -224,7 +224,7 @@ func (g *Group) nobodyWon(term uint64) bool {
 		return false
 	}
 	g.camp.due = g.net.now().add(campaignStagger/4 + time.Duration(g.rankLocked())*g.camp.pace() + jitter(g.camp.pace()))
-	g.net.clock.at(g.camp.due, g)
+	g.net.clock.at(g.camp.nextLook(g.net.now()), g)
 	return true
 }
 
