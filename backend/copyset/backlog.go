@@ -20,6 +20,9 @@ type pacedNet struct {
 
 // AppendEntries implements raft.Transport. Raft uses no pipeline before a follower has caught up.
 func (n pacedNet) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if err := n.members.awaitRemoval(id, req); err != nil {
+		return err
+	}
 	err := n.groupNet.AppendEntries(id, to, req, resp)
 	if err != nil || !resp.Success {
 		return err

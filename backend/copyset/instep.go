@@ -12,7 +12,17 @@ import (
 // countedPipeline is a pipeline that counts in membership.pipelines until it is closed.
 type countedPipeline struct {
 	raft.AppendPipeline
+	members *membership
+	to      raft.ServerID
 	uncount func()
+}
+
+// AppendEntries implements raft.AppendPipeline.
+func (p countedPipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+	if err := p.members.awaitRemoval(p.to, req); err != nil {
+		return nil, err
+	}
+	return p.AppendPipeline.AppendEntries(req, resp)
 }
 
 // Close implements raft.AppendPipeline.
@@ -28,7 +38,7 @@ func (n pacedNet) AppendEntriesPipeline(id raft.ServerID, to raft.ServerAddress)
 		return nil, err
 	}
 	n.members.pipelines.Add(1)
-	return countedPipeline{p, sync.OnceFunc(func() { n.members.pipelines.Add(-1) })}, nil
+	return countedPipeline{p, n.members, id, sync.OnceFunc(func() { n.members.pipelines.Add(-1) })}, nil
 }
 
 // allInStep says whether this leader sends its new entries to all other members.

@@ -32,6 +32,8 @@ type membership struct {
 	confIndex atomic.Uint64
 	// pipelines counts the followers that are in step with this leader.
 	pipelines atomic.Int32
+	// removal is the last one that this replica has begun as the leader.
+	removal atomic.Pointer[removal]
 	// mu is held during a change of the members.
 	mu latch.Mutex
 }
@@ -192,5 +194,5 @@ func (m *membership) remove(ctx context.Context, l *leadership, id backend.Serve
 			return fmt.Errorf("%w: without %v only %d of %v would be left and answer, expected %d", backend.ErrBusy, id, healthy, voters, need)
 		}
 	}
-	return m.node.Remove(l.Ctx, id)
+	return m.commitRemoval(l, id)
 }

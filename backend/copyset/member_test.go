@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
@@ -200,5 +201,32 @@ func TestAVoterIsNotRemovedWhileAnotherOneCannotWrite(t *testing.T) {
 		}
 		g.start(away, nil)
 		c.write(1, 0, pattern(3, 512))
+	})
+}
+
+func TestAMemberLearnsOfItsRemovalOnlyWhenThatIsCommitted(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, nil)
+		leader, leaving := g.leader(), g.follower()
+		staying, slow := g.third(leader, leaving), &slowDisk{FS: disk.OS()}
+		staying.fs = slow
+		g.restart(staying.id)
+		g.client(1).write(1, 0, pattern(1, 512))
+		g.awaitAllApplied()
+		slow.sync.Store(int64(200 * time.Millisecond))
+		defer slow.sync.Store(0)
+		isVoter := func() bool { return slices.Contains(leaving.replica.Load().node.Voters(), leaving.id) }
+		replica, removed := leader.replica.Load(), make(chan error, 1)
+		go func() {
+			_, err := replica.Reconcile(t.Context(), []backend.ServerID{leader.id, staying.id}, nil)
+			removed <- err
+		}()
+		g.until("the leader has begun the removal", func() bool { return len(replica.node.Voters()) == 2 })
+		time.Sleep(100 * time.Millisecond)
+		if len(removed) > 0 || !isVoter() {
+			t.Errorf("the removal has ended: %v; the member counts itself as a voter: %v", len(removed) > 0, isVoter())
+		}
+		g.must(<-removed)
+		g.until("the member knows of its removal", func() bool { return !isVoter() })
 	})
 }
