@@ -180,6 +180,12 @@ func (s *Status) lostOn(server string) string {
 	return cmp.Or(strings.Join(all, ", "), "what cannot be read")
 }
 
+// awaitsData says whether a chunkserver has damaged blocks that a peer which does not answer may still have. It lists
+// blocks as lost only when all peers have answered.
+func (s *Status) awaitsData(c Chunkserver) bool {
+	return c.onlyLostData && !c.Silent && !slices.ContainsFunc(s.Copysets, func(g Copyset) bool { return len(g.lost[c.ID]) > 0 })
+}
+
 // makeSpace is what helps a chunkserver that is full.
 const makeSpace = "replicas move to chunkservers with space: add one in its zone; or trim, or `curve-nbd volume rm --purge` (the recycle bin takes space too)"
 
@@ -207,6 +213,11 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 		return Problem{}
 	case c.State == stateUnknown && s.Err == nil:
 		p.What, p.Do = fmt.Sprintf("chunkserver %s is not known to the MDS", c.ID), "see its log"
+	case s.awaitsData(c):
+		p.What = fmt.Sprintf("chunkserver %s is %s: %s", c.ID, c.State, c.Trouble)
+		p.Means = "reads of these blocks wait; all other data is served"
+		p.Do = "bring back the chunkserver that it waits for: the blocks are lost if that one is given up"
+		return p
 	case c.onlyLostData && !c.Silent:
 		p.What = fmt.Sprintf("chunkserver %s is %s: %s", c.ID, c.State, c.Trouble)
 		p.Means = "these blocks are lost, and reading them fails; all other data is served"
@@ -237,7 +248,7 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 		p.What = fmt.Sprintf("chunkserver %s is %s", c.ID, c.Condition())
 		p.Do = fmt.Sprintf("start it again; if it is lost for good, start another one, then `curve-nbd chunkserver forget %s`", c.ID)
 	}
-	held, unsure := 0, false
+	held, unsure := 0, slices.ContainsFunc(s.Chunkservers, s.awaitsData)
 	for _, g := range s.Copysets {
 		if slices.Contains(g.Peers, c.ID) || slices.Contains(g.voters, c.ID) {
 			held++

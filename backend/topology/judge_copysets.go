@@ -345,6 +345,11 @@ func judgeReplica(c Copyset, r Replica, servers serverIndex) (p copysetProblem, 
 			has: "on " + r.ID + " has no space for the latest changes", have: "on " + r.ID + " have no space for the latest changes", since: r.BehindSince,
 			means: "one replica less of these changes; the others have them", do: makeSpace,
 		}, true
+	case r.State == string(backend.ReplicaCatchingUp) && servers.byID[r.ID].onlyLostData:
+		return copysetProblem{
+			has: "on " + r.ID + " lacks some blocks", have: "on " + r.ID + " lack some blocks", since: r.BehindSince,
+			means: "no replica that answers may have them", do: "see the problem of " + r.ID,
+		}, true
 	case r.State != string(backend.ReplicaOK):
 		return copysetProblem{
 			has: fmt.Sprintf("on %s is %s", r.ID, r.State), have: fmt.Sprintf("on %s are %s", r.ID, r.State), since: r.BehindSince,

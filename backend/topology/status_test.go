@@ -341,8 +341,24 @@ func TestStatusSaysWhatTroubleCostsClients(t *testing.T) {
 	for trouble, means := range map[string]string{"damage": "are lost", "disk full": "first write"} {
 		f := healthyFacts()
 		f.servers[0].Trouble, f.servers[0].OnlyLostData = trouble, trouble == "damage"
+		f.copysets[0].Replicas[1] = backend.ReplicaStatus{State: backend.ReplicaOK, Lost: []backend.LostRange{{Len: 4096}}}
 		if p := f.status().Problems[0]; !strings.Contains(p.Means, means) || strings.Contains(p.Do, "retire") {
 			t.Errorf("%#v", p)
+		}
+	}
+}
+
+func TestStatusDoesNotCallDataLostThatAnAbsentServerMayHave(t *testing.T) {
+	f := healthyFacts()
+	f.servers[0].Trouble, f.servers[0].OnlyLostData = "damaged data waits for cs3", true
+	f.servers[2].State, f.servers[2].Silent = backend.ServerOffline, true
+	r := f.copysets[0].Replicas[1]
+	r.State = backend.ReplicaCatchingUp
+	f.copysets[0].Replicas[1] = r
+	text := fmt.Sprintf("%#v", f.status().Problems)
+	for _, wrong := range []string{"write anew", "reading them fails", "other replicas have", "it is copied"} {
+		if strings.Contains(text, wrong) || !strings.Contains(text, "bring back") {
+			t.Errorf("it says %q, or not what helps: %s", wrong, text)
 		}
 	}
 }
