@@ -48,6 +48,7 @@ func startMultipath(t *testing.T) {
 		cmd.Process.Kill()
 		cmd.Wait()
 		exec.Command("udevadm", "control", "--exit").Run()
+		os.Remove("/run/udev/control") // while it exists, cryptsetup waits for udev
 		if t.Failed() {
 			said, _ := exec.Command("tail", "-30", "/run/multipathd.log").Output()
 			t.Logf("multipathd said:\n%s", said)
