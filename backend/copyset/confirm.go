@@ -28,7 +28,10 @@ const (
 	confirmRest = 2
 )
 
-var unverifiedWasWrong = rare.Mark("confirm: an unverified block differs from its peers, and is replaced")
+var (
+	unverifiedWasWrong = rare.Mark("confirm: an unverified block differs from its peers, and is replaced")
+	unverifiedIsServed = rare.Mark("confirm: a block is served although no peer can verify it")
+)
 
 // chunkPart is the blocks [first, first+count) of a chunk.
 type chunkPart struct {
@@ -114,6 +117,9 @@ func (r *verifier) confirm(ctx context.Context, in chunkPart, how patience) (ver
 		return v, err
 	}
 	if how == askEnough { // else the first read asks again: more peers may be there by then
+		if len(v.likely)+len(v.open) > 0 {
+			unverifiedIsServed.Reached()
+		}
 		if err := r.store.Tolerate(ctx, in.ref, in.vol, slices.Concat(v.likely, v.open)); err != nil {
 			return v, err
 		}

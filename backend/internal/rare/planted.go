@@ -54,3 +54,10 @@ func Simulate() { simulating.Store(true) }
 
 // Simulating reports whether this process is the simulation of a cluster.
 func Simulating() bool { return simulating.Load() }
+
+// Count returns how often a path was taken since the last TakeCounts.
+func Count(name string) int {
+	mu.Lock()
+	defer mu.Unlock()
+	return counts[name]
+}

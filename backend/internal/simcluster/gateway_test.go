@@ -158,7 +158,9 @@ func (o *open) do(r *volume.Request) error {
 
 func (o *open) read(off, length int64) ([]byte, error) {
 	data := make([]byte, length)
-	return data, o.do(&volume.Request{Op: backend.OpRead, Off: off, Len: length, Data: data})
+	err := o.do(&volume.Request{Op: backend.OpRead, Off: off, Len: length, Data: data})
+	o.g.c.excuseRot(off, data)
+	return data, err
 }
 
 func (o *open) write(off int64, data []byte) error {
