@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
@@ -35,6 +36,12 @@ func instrument(n *raftnode.Node, o raftnode.Options) raftnode.Options {
 		r.group = mdsGroup
 	}
 	r.update(func(all *record) { all.nodes[replicaID{r.host, r.group}] = r })
+	configured := o.Configured
+	o.Configured = func(c raft.Configuration) {
+		if r.started.Store(true); configured != nil {
+			configured(c)
+		}
+	}
 	r.opened(o.Log)
 	o.Log, o.Machine, o.Role = watchedLog{o.Log, r}, &watchedMachine{BatchingFSM: o.Machine, r: r}, &watchedRole{Role: o.Role, r: r}
 	failed := o.Failed
@@ -97,11 +104,11 @@ func (r *record) leader(group backend.CopysetID) *machine {
 	return nil
 }
 
-// node returns the raft node of a replica, or nil if its process is dead.
+// node returns the raft node of a replica, or nil if it has not started or its process is dead.
 func (r *record) node(m *machine, group backend.CopysetID) *raftnode.Node {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if n := r.nodes[replicaID{m.host, group}]; n != nil && n.life.Err() == nil && n.serving.Load() {
+	if n := r.nodes[replicaID{m.host, group}]; n != nil && n.life.Err() == nil && n.serving.Load() && n.started.Load() {
 		return n.node
 	}
 	return nil
@@ -133,6 +140,8 @@ type replica struct {
 	*process
 	node  *raftnode.Node
 	group backend.CopysetID
+	// started: raft runs, so the node may be asked.
+	started atomic.Bool
 }
 
 // opened checks the term that has survived a restart. A replica without one was removed, and is made anew.
