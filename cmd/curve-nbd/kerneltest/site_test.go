@@ -33,7 +33,8 @@ func newSite(t *testing.T) *site {
 	s := &site{t: t, dir: dir}
 	t.Cleanup(func() {
 		for n := 1; t.Failed() && n <= 4; n++ {
-			log, _ := s.try(n, "journalctl --no-pager -n 60 -u 'curve*' -u ledger; dmesg | tail; curve-nbd cluster status")
+			log, _ := s.try(n, "journalctl --no-pager -n 60 -u 'curve*' -u ledger; dmesg | tail; curve-nbd cluster status || true\n"+
+				"systemctl status ledger || true; systemctl --failed; grep . /sys/block/nbd0/inflight; curve-nbd status; ps -eLo pid,stat,wchan:24,comm | grep -w D")
 			t.Logf("n%d:\n%s", n, log)
 		}
 		s.rig("end")
