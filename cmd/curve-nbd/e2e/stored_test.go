@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend/playground"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
@@ -20,8 +21,9 @@ import (
 
 // stored is a store that a release has written, unpacked. testdata/releases/make.sh describes it.
 type stored struct {
-	t   *testing.T
-	dir string
+	t        *testing.T
+	dir      string
+	unpacked time.Time
 }
 
 // unpack unpacks the stores of a release, or the named ones. tar restores the holes of the files.
@@ -67,7 +69,7 @@ func TestStoresOfReleasesOpen(t *testing.T) {
 	} {
 		t.Run(fmt.Sprintf("release %d %s", c.release, c.store), func(t *testing.T) {
 			t.Parallel()
-			c.open(stored{t, filepath.Join(unpack(t, c.release, c.store), c.store)})
+			c.open(stored{t, filepath.Join(unpack(t, c.release, c.store), c.store), time.Now()})
 		})
 	}
 }
@@ -205,10 +207,23 @@ func (s stored) compareShown(g *gateway) {
 		command, then, _ := bytes.Cut(s.read("shown/"+file.Name()), []byte("\n"))
 		var want any
 		must(s.t, json.Unmarshal(then, &want))
-		if got := mustJSON[any](g, strings.Fields(string(command))...); !jsonContains(got, want) {
+		got := mustJSON[any](g, strings.Fields(string(command))...)
+		if list, ok := got.([]any); ok {
+			got = slices.DeleteFunc(list, s.createdSinceUnpacking)
+		}
+		if !jsonContains(got, want) {
 			s.t.Errorf("%s shows\n%v\nand the release showed\n%v", command, got, want)
 		}
 	}
+}
+
+// createdSinceUnpacking reports whether an element of a JSON list is newer than the unpacked store.
+// A stored schedule takes a snapshot at the start, once the archive is older than its interval.
+func (s stored) createdSinceUnpacking(element any) bool {
+	fields, _ := element.(map[string]any)
+	text, _ := fields["created_at"].(string)
+	created, err := time.Parse(time.RFC3339, text)
+	return err == nil && !created.Before(s.unpacked.Truncate(time.Second))
 }
 
 // jsonContains allows further fields, and other values in the fields that say who has a volume open.
