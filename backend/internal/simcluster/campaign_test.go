@@ -140,7 +140,7 @@ func TestSimulationFindsPlantedBugs(t *testing.T) {
 		{"forget-changes", 200, "VIOLATION: .*an absence costs too much"},
 		{placeholderSent, 5000, "VIOLATION: .*differs: LogNoop here"},
 		{heartbeatHandlerUsed, 5000, "VIOLATION: .*back from"},
-		{noRestart, 5000, "VIOLATION: .*in a loop"},
+		{noRestart, 5000, `VIOLATION: .*waiting for entry \d+ of copyset \d+, which ends at`},
 	} {
 		t.Run(string(c.bug), func(t *testing.T) {
 			ran, found, want := 0, false, regexp.MustCompile(c.want)
