@@ -59,25 +59,28 @@ func TestIdleMDSCostsLittle(t *testing.T) {
 		t.Skip("it measures: see make test-faults")
 	}
 	const idle = 30 * time.Second
-	stat := func(pid int) procfs.ProcStat {
+	// Only anonymous memory counts. The pages of the program file are shared by all servers of a machine, and
+	// how many of them are mapped depends on the size of the program and on the kernel's readahead.
+	usage := func(pid int) (cpuSeconds float64, mib uint64) {
 		p, err := procfs.NewProc(pid)
 		must(t, err)
-		s, err := p.Stat()
+		stat, err := p.Stat()
 		must(t, err)
-		return s
+		status, err := p.NewStatus()
+		must(t, err)
+		return stat.CPUTime(), status.RssAnon >> 20
 	}
 	all := clusterUp(t, "--mds", "3").awaitHealthy().MDS
-	var before []float64
-	for _, m := range all {
-		before = append(before, stat(m.PID).CPUTime())
+	before := make([]float64, len(all))
+	for i, m := range all {
+		before[i], _ = usage(m.PID)
 	}
 	time.Sleep(idle)
 	for i, m := range all {
-		now := stat(m.PID)
-		percent, mib := 100*(now.CPUTime()-before[i])/idle.Seconds(), now.ResidentMemory()>>20
-		t.Logf("%s, %s: %.1f %% of a core, %d MiB", m.ID, m.State, percent, mib)
-		if mib > 40 {
-			t.Error("want up to 40 MiB")
+		cpuSeconds, mib := usage(m.PID)
+		t.Logf("%s, %s: %.1f %% of a core, %d MiB", m.ID, m.State, 100*(cpuSeconds-before[i])/idle.Seconds(), mib)
+		if mib > 16 {
+			t.Error("want up to 16 MiB")
 		}
 	}
 }
