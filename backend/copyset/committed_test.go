@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
@@ -123,4 +124,33 @@ func TestAMajorityThatWasSetBackTakesNothingAway(t *testing.T) {
 			}
 		}))
 	}
+}
+
+func TestRotInARaftSnapshotIsNoPastThatTheLeaderLacks(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, nil)
+		g.client(1).write(1, 0, pattern(1, 4096))
+		g.awaitAllApplied()
+		m := g.follower()
+		if err := m.replica.Load().Snapshot(); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * storeCommittedEvery)
+		g.stop(m.id)
+		files, _ := filepath.Glob(m.dir + "/raft/" + snapshotPrefix + "*")
+		if len(files) != 1 {
+			t.Fatalf("the raft snapshots are %q", files)
+		}
+		content, err := os.ReadFile(files[0])
+		if err == nil {
+			content[20] ^= 1 // in the index
+			err = os.WriteFile(files[0], content, 0o600)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		if g.lacksPast(m) {
+			t.Error("the replica believes that the others were set back")
+		}
+	})
 }

@@ -134,8 +134,7 @@ func readSnapshot(from io.ReaderAt) (backend.CopysetID, *raft.SnapshotMeta, *io.
 	}, io.NewSectionReader(from, end-size, size), nil
 }
 
-// newestSnapshot returns the last entry of the newest raft snapshot of a replica that is not open, by the
-// headers of the files alone.
+// newestSnapshot returns the last entry of the newest intact raft snapshot of a replica that is not open.
 func newestSnapshot(fsys disk.FS, dir string) (newest Entry) {
 	names, err := fsys.ReadDir(dir)
 	if err != nil {
@@ -152,21 +151,18 @@ func newestSnapshot(fsys disk.FS, dir string) (newest Entry) {
 	return newest
 }
 
-// snapshotEntry returns the last entry of a raft snapshot, 0 if the file has no valid header.
+// snapshotEntry returns the last entry of a raft snapshot, 0 if the file does not match its checksum.
 func snapshotEntry(fsys disk.FS, path string) Entry {
 	f, err := fsys.Open(path)
 	if err != nil {
 		return Entry{}
 	}
 	defer f.Close()
-	header := make([]byte, snapshotHeaderSize)
-	if readFull(f, header, 0) != nil {
+	_, meta, _, err := readSnapshot(f)
+	if err != nil {
 		return Entry{}
 	}
-	if _, _, err := snapshotSizes(header); err != nil {
-		return Entry{}
-	}
-	return Entry{Index: byteOrder.Uint64(header[16:]), Term: byteOrder.Uint64(header[24:])}
+	return Entry{meta.Index, meta.Term}
 }
 
 func readFull(from io.ReaderAt, p []byte, off int64) error {
