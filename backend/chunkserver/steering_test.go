@@ -157,3 +157,22 @@ func TestFollowerTakesOverForAClientThatDoesNotReachTheLeader(t *testing.T) {
 		c.leads("the first to keep it", func(l backend.ServerID) bool { return l == 1 })
 	})
 }
+
+// The leader gives up its lease before it makes followers campaign. Here none of them does, and the one that is left
+// needs the old leader's vote.
+func TestCopysetServesAgainAfterAForcedElectionThatNobodyHolds(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, nil)
+		r := c.dial()
+		c.makeLeader(1)
+		r.write(1, 100, 0, 1)
+		c.kill(2)
+		_, term := c.servers[0].leaders.route(1)
+		c.servers[0].steering.forceElection(1, term, []backend.ServerID{3}, backend.ErrBusy)
+		began := time.Now()
+		r.wantBlock(1, 100, 0, 1)
+		if took := time.Since(began); took > 5*time.Second {
+			t.Errorf("the read took %v", took)
+		}
+	})
+}

@@ -88,7 +88,7 @@ func (s *steering) carryOut(r replica, led ledCopyset, d leadership.Decision) (f
 // forceElection is for a leadership that cannot be transferred, because changes in flight wait for
 // a log that hangs, or because raft itself hangs. This server first stops acting as the leader: it
 // has no lease and sends no heartbeats. Then it makes one follower after the other campaign, until
-// one leads. If all fail, they campaign by themselves after raft's heartbeat timeout.
+// one leads. If all fail, this replica leaves the term, so that an ordinary election follows.
 //
 // This is done once in a term, because a raft that hangs does not notice a newer term, and goes on
 // saying that it leads.
@@ -102,6 +102,7 @@ func (s *steering) forceElection(id backend.CopysetID, term uint64, voters []bac
 	link.Release(ctx)
 	cancel()
 	link.Follow()
+	defer link.Abdicate(term)
 	others := slices.DeleteFunc(voters, func(v backend.ServerID) bool { return v == s.id() })
 	for _, to := range others {
 		if led, known := s.leaders.route(id); known > term && led != 0 || s.hasNewerLeader(id, term, others) {

@@ -53,6 +53,16 @@ func (g *Group) Follow() {
 	g.mu.Unlock()
 }
 
+// Abdicate makes raft leave term, if it is still in it. It is for a leader that has called Follow before raft
+// stepped down. Raft would otherwise go on leading without a lease, and refuse its vote to the others.
+func (g *Group) Abdicate(term uint64) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !g.isClosed {
+		g.adoptTermLocked(term + 1)
+	}
+}
+
 // LeaseUntil returns when the lease ends, on the monotonic clock, or zero if there is no lease. A
 // read is valid if it began and ended before that time. Call LeaseUntil again at the end of a read,
 // because Release or a newer term may have ended the lease early.
