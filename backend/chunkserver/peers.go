@@ -192,14 +192,20 @@ func (p *peers) status(ctx context.Context, server backend.ServerID, brief bool)
 	return st
 }
 
-// knowsNewerLeader says whether a chunkserver knows a leader of the copyset in a newer term.
-func (p *peers) knowsNewerLeader(ctx context.Context, server backend.ServerID, id backend.CopysetID, term uint64) bool {
+// replicaStatus returns the status of a replica on another chunkserver, unless that has none or does not answer.
+func (p *peers) replicaStatus(ctx context.Context, server backend.ServerID, id backend.CopysetID) (backend.ReplicaStatus, bool) {
 	for _, r := range p.status(ctx, server, false).GetReplicas() {
 		if r.GetCopyset() == uint32(id) {
-			return r.GetTerm() > term && r.GetLeader() != 0
+			return r.ToBackend(), true
 		}
 	}
-	return false
+	return backend.ReplicaStatus{}, false
+}
+
+// knowsNewerLeader says whether a chunkserver knows a leader of the copyset in a newer term.
+func (p *peers) knowsNewerLeader(ctx context.Context, server backend.ServerID, id backend.CopysetID, term uint64) bool {
+	r, _ := p.replicaStatus(ctx, server, id)
+	return r.Term > term && r.Leader != 0
 }
 
 // exportedBlock checks a block that a peer sent.

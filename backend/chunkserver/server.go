@@ -208,7 +208,7 @@ func (s *Server) Start(ctx context.Context) error {
 	s.startService()
 	s.startMetrics()
 	for _, task := range []func(){
-		s.reporter.run, func() { s.manager.recheckAhead(pasts) }, s.steering.run, s.watch.runComparison, s.watch.runProbe,
+		s.reporter.run, func() { s.manager.recheckAhead(pasts) }, s.steering.run, s.steering.runRescue, s.watch.runComparison, s.watch.runProbe,
 		s.space.runSpaceGuard, s.space.runUsage, s.space.runMajorityGuard, func() { s.pace.run(s.life) }, s.snaps.run, s.scrubs.run, s.metadata.run,
 	} {
 		s.background.Go(task)

@@ -1,6 +1,7 @@
 package copyset
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -45,7 +46,14 @@ func (r *Replica) Export(ctx context.Context, req ExportRequest, emit func(Block
 	if count == 0 {
 		count = int(req.Chunk.Size/BlockBytes) - req.First
 	}
-	info, err := r.exportFile(ctx, req, count, emit)
+	damaged := false
+	info, err := r.exportFile(ctx, req, count, func(b Block) error {
+		damaged = damaged || bytes.Equal(b.Data, chunkstore.LostBlock)
+		return emit(b)
+	})
+	if damaged && !r.repairs.lost.has(req.Chunk.ID) { // this replica may reach a peer that the caller does not
+		r.repairs.request(req.Chunk, req.Volume, func(error) {})
+	}
 	if r.gate.rewrites.Load() != rewrites { // the chunk may have looked empty, or deleted
 		return ExportInfo{}, fmt.Errorf("%w: %v has begun a repair while it sent %v", backend.ErrBusy, r.opts.Self, req.Chunk.ID)
 	}

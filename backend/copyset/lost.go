@@ -159,6 +159,13 @@ func (l *lostChunks) forget(id backend.ChunkID) {
 	l.some.Store(len(l.byID) > 0)
 }
 
+func (l *lostChunks) has(id backend.ChunkID) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, ok := l.byID[id]
+	return ok
+}
+
 func (l *lostChunks) list() []lostChunk {
 	if !l.some.Load() {
 		return nil

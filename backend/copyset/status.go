@@ -54,6 +54,12 @@ func (r *Replica) Trouble() string {
 	return r.repairs.lost.describe()
 }
 
+// AwaitedPeers returns the peers that may have the only good copy of blocks that are damaged here.
+func (r *Replica) AwaitedPeers() []backend.ServerID {
+	_, awaited := r.repairs.lost.split()
+	return awaitedPeers(awaited)
+}
+
 // Works says that nothing keeps this replica from applying entries. It may have lost data.
 func (r *Replica) Works() bool { return r.failed.Load() == nil && r.trouble.Load() == nil }
 
