@@ -26,7 +26,7 @@ type membership struct {
 	*core
 	storage *raftStorage
 	prop    *proposer
-	// committedConf is the newest configuration that is applied: it is committed, and durable here.
+	// committedConf is the newest configuration that is applied, or the founding one: it is committed, and durable here.
 	committedConf atomic.Pointer[raft.Configuration]
 	// confIndex is its entry, if that was applied here.
 	confIndex atomic.Uint64
@@ -38,11 +38,17 @@ type membership struct {
 	mu latch.Mutex
 }
 
-// loadCommittedConf sets committedConf from the newest raft snapshot.
+// loadCommittedConf sets committedConf from the newest raft snapshot, or else from the first entry, which all founders
+// have alike. Without a leader no entry is applied, and the MDS must still learn whose votes the copyset needs.
 func (m *membership) loadCommittedConf() {
+	var first raft.Log
 	if meta := m.storage.snaps.newest(); meta != nil {
 		conf := meta.Configuration.Clone()
 		m.committedConf.Store(&conf)
+	} else if m.storage.log.GetLog(1, &first) == nil && first.Type == raft.LogConfiguration {
+		if conf, err := decodeConfiguration(first.Data); err == nil {
+			m.committedConf.Store(&conf)
+		}
 	}
 }
 

@@ -230,3 +230,18 @@ func TestAMemberLearnsOfItsRemovalOnlyWhenThatIsCommitted(t *testing.T) {
 		g.until("the member knows of its removal", func() bool { return !isVoter() })
 	})
 }
+
+func TestARestartedFounderReportsItsVotersWithoutALeader(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, nil)
+		g.client(1).write(1, 0, pattern(1, 4096))
+		m := g.follower()
+		for id := range g.members {
+			g.stop(id)
+		}
+		g.start(m, nil)
+		if got := m.replica.Load().Status().Voters; len(got) != 3 {
+			t.Errorf("the voters are %v", got)
+		}
+	})
+}

@@ -134,10 +134,10 @@ func (r *Replica) restoreLocal() error {
 	if err := r.storage.dropRotten(); err != nil {
 		return err
 	}
+	r.members.loadCommittedConf()
 	if st == nil {
 		return r.replay.expectChunks()
 	}
-	r.members.loadCommittedConf()
 	r.state.Load(st)
 	r.storage.loadJournal(st.Applied)
 	r.applied.Store(st.Applied)
