@@ -141,6 +141,7 @@ func (m *replicaManager) host(rec hostedRecord, p past) error {
 		Logger:         m.log,
 	})
 	if err != nil {
+		_ = link.Close() // it cannot fail; the requests of peers would otherwise wait for a raft that does not run
 		return err
 	}
 	if len(rec.Founders) > 0 {

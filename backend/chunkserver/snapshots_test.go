@@ -2,6 +2,7 @@ package chunkserver
 
 import (
 	"bytes"
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -228,5 +229,9 @@ func TestAReplicaWithAnEmptyLogMissesItsRaftSnapshot(t *testing.T) {
 		c.start(0)
 		c.mds.await(t, "the replica to be damaged", func(m *fakeMDS) bool { return c.replicaOf(m, 1, 1).State == backend.ReplicaDamaged })
 		r.wantBlock(1, 100, 0, 7)
+		eventually(t, "the requests of its peers to be refused, and not to time out", func() bool {
+			err := c.servers[1].hosts.link(1).Claim(1)
+			return err != nil && !errors.Is(err, backend.ErrUnreachable)
+		})
 	})
 }
