@@ -3,6 +3,7 @@
 package simcluster
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -25,6 +26,8 @@ var (
 	behindInQuorum  = rare.Mark("liveness: the quorum needs a chunkserver that was away")
 	damagedInQuorum = rare.Mark("liveness: a member of the quorum loses data")
 )
+
+var errNoProgress = errors.New("no progress")
 
 // leaveBehind keeps one chunkserver away until the liveness phase, while the others go on and drop their logs.
 func (n *nemesis) leaveBehind() *machine {
@@ -110,6 +113,13 @@ func (n *nemesis) dispensable(without []*machine) bool {
 	return true
 }
 
+// quorumIsLost says whether the damaged chunkserver may have lost a replica that was one of only two voters. A copyset
+// has two for a moment while a member that does not answer is replaced. Only `copyset recover` helps then.
+func (n *nemesis) quorumIsLost() bool {
+	m := n.damaged
+	return m != nil && (m.gone || m.logDamaged.Load()) && !n.dispensable([]*machine{m})
+}
+
 // inStep says whether at least two of some chunkservers have applied all that each copyset has committed.
 func (n *nemesis) inStep(servers []*machine) bool {
 	for i := range n.copysets {
@@ -151,7 +161,7 @@ func (n *nemesis) awaitClients(steps int) error {
 		for _, cl := range clients {
 			doing, since, done := cl.progress()
 			if doing != "" && min(time.Since(since), time.Since(began)) > progressBound {
-				return fmt.Errorf("no progress: %s of %s has not ended within %v%s", doing, cl.name, progressBound, n.describeStalls())
+				return fmt.Errorf("%w: %s of %s has not ended within %v%s", errNoProgress, doing, cl.name, progressBound, n.describeStalls())
 			}
 			reached = reached && done >= goals[cl]
 		}
@@ -190,6 +200,6 @@ func (n *nemesis) inTime(what string, requests func() error) error {
 		}
 		return nil
 	case <-time.After(progressBound):
-		return fmt.Errorf("no progress: %s did not end within %v%s", what, progressBound, n.describeStalls())
+		return fmt.Errorf("%w: %s did not end within %v%s", errNoProgress, what, progressBound, n.describeStalls())
 	}
 }

@@ -101,7 +101,11 @@ func (n *nemesis) exercise() error {
 			continue
 		}
 		n.log.Warn("PHASE: " + phase.name)
-		if err := phase.run(); err != nil {
+		switch err := phase.run(); {
+		case errors.Is(err, errNoProgress) && n.quorumIsLost():
+			n.log.Warn("the faults have left a copyset without a quorum, so no progress is owed", "err", err)
+			return nil
+		case err != nil:
 			return fmt.Errorf("%s: %w", phase.name, err)
 		}
 	}
