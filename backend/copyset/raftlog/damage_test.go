@@ -12,6 +12,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
+	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
@@ -273,4 +275,30 @@ func TestGroupOfWhichNothingIsLeftStaysDamaged(t *testing.T) {
 			_ = l.Close() // its disk is gone
 		}
 	}
+}
+
+// The fourth group has no record in the newest segment when the mark is written. Then it votes, and the power fails.
+func TestVoteBehindTheMarkIsMissedWithItsSegment(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		w := writeLog(t, 4)
+		l := mustOpen(t, w.fs, smallOptions())
+		defer func() { _ = l.Close() }() // its disk is gone
+		err := l.Group(4).SetUint64([]byte("CurrentTerm"), 99)
+		if err == nil {
+			w.want[4], err = readGroup(l.Group(4))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		crashed := w.fs.Crash(1)
+		for _, path := range w.files {
+			fsys := crashed.Crash(1)
+			if err := errors.Join(fsys.Remove(path), fsys.SyncDir(logDir)); err != nil && !disk.NotExist(err) {
+				t.Fatal(err)
+			}
+			if _, err := w.check(fsys); err != nil {
+				t.Errorf("without %s: %v", path, err)
+			}
+		}
+	})
 }

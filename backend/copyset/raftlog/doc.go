@@ -33,7 +33,8 @@
 //
 // The records of each group are numbered without gaps. Every segment, and the mark, begins with a
 // roster: all groups and their numbers. This shows which groups have lost records. Where it does
-// not, all groups that may have lost some count as damaged.
+// not, all groups that may have lost some count as damaged. If the newest segment is missing, these
+// are all of them.
 //
 // One case cannot be told apart: damage to the last batch, if the machine crashes within 100 ms of
 // writing it, looks like a torn write.

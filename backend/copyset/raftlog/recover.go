@@ -224,7 +224,8 @@ func (r *recovery) readAll() (position, error) {
 		}
 	}
 	if tail := r.mark.head; tail > r.maxSeq {
-		r.noteLoss(max(r.mark.durable, at(tail, 0)), fmt.Sprintf("segment %d is missing", tail))
+		// The mark proves nothing here: any group may have written to this segment after it.
+		r.noteLoss(at(tail+1, 0), fmt.Sprintf("segment %d is missing", tail))
 	}
 	r.applyMark(^position(0))
 	return end, nil
