@@ -2,6 +2,7 @@ package chunkserver
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"strings"
 	"sync/atomic"
@@ -95,11 +96,12 @@ func TestLeaderWithAMuchSlowerDiskHandsOver(t *testing.T) {
 type lossyConn struct {
 	net.Conn
 	drop *atomic.Bool
+	mtu  int
 	lost atomic.Bool
 }
 
 func (c *lossyConn) Write(b []byte) (int, error) {
-	if c.drop.Load() && len(b) > 1400 {
+	if c.drop.Load() && len(b) > c.mtu {
 		c.lost.Store(true)
 	}
 	if c.lost.Load() {
@@ -108,11 +110,17 @@ func (c *lossyConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// Pings pass where the MTU is too small for data.
+// Pings pass where the MTU is too small for data. Calls do not pass if their connection needs a TLS handshake first.
 func TestLeaderWhoseLargePacketsVanishHandsOver(t *testing.T) {
+	t.Run("calls pass", func(t *testing.T) { testLargePacketsVanish(t, 1400) })
+	t.Run("calls vanish too", func(t *testing.T) { testLargePacketsVanish(t, 0) })
+}
+
+func testLargePacketsVanish(t *testing.T, mtuOfCalls int) {
 	virtual.Run(t, func(t *testing.T) {
 		var drop atomic.Bool
 		c := startCluster(t, 3, 1, func(i int, o *Options) {
+			o.Listen, o.PeerListen = fmt.Sprint("127.0.0.1:700", i), fmt.Sprint("127.0.0.1:701", i)
 			if i != 0 {
 				return
 			}
@@ -121,7 +129,10 @@ func TestLeaderWhoseLargePacketsVanishHandsOver(t *testing.T) {
 				if err != nil {
 					return nil, err
 				}
-				return &lossyConn{Conn: conn, drop: &drop}, nil
+				if strings.HasPrefix(address, "127.0.0.1:700") {
+					return &lossyConn{Conn: conn, drop: &drop, mtu: mtuOfCalls}, nil
+				}
+				return &lossyConn{Conn: conn, drop: &drop, mtu: 1400}, nil
 			}
 		})
 		r := c.dial()

@@ -6,7 +6,7 @@
 //	reason    what is wrong with the leader                  who leads next
 //	Claimed   a client reaches a follower, but not it        that follower
 //	Hung      its disk hangs or fails, or did so lately      any follower, unless all their disks stall too
-//	Stuck     no change has committed for StuckAfter         a follower whose disk is fast enough
+//	Stuck     no change has committed for StuckAfter         a follower whose disk is fast enough; any, if none answers
 //	Full      its disk is full                               a follower with space
 //	Slow      its disk is much slower than the others        a follower with which changes are MuchFaster
 //
@@ -23,6 +23,9 @@ import (
 const (
 	// StuckAfter is how long no change may commit before another server should lead.
 	StuckAfter = time.Second
+	// blindAfter is how long a stuck leader waits for a follower to say how it is. The fault that holds the changes up,
+	// such as the loss of large packets, may hold that question up too, while heartbeats still pass.
+	blindAfter = 2 * StuckAfter
 	// MuchFaster is how many times faster another disk must be to count as better.
 	MuchFaster = 4
 	// busyChanges is for how many commit times a leader may get nothing through where all disks are busy.
@@ -125,10 +128,20 @@ func Decide(l Leader, c Copyset, followers map[backend.ServerID]Follower) Decisi
 		d.Force = d.Transfer
 	case Stuck, Full, Slow:
 		d.To = betterLeader(why, l, c, followers)
-		d.Transfer = d.To != 0
+		d.Transfer = d.To != 0 || why == Stuck && c.Stuck >= blindAfter && noneAnswers(followers)
 		d.Force = d.Transfer && why == Stuck
 	}
 	return d
+}
+
+// noneAnswers says whether there are followers, and none of them has answered.
+func noneAnswers(followers map[backend.ServerID]Follower) bool {
+	for _, f := range followers {
+		if f.Answered {
+			return false
+		}
+	}
+	return len(followers) > 0
 }
 
 // allStalled says whether some followers have answered, and each of them has stalled too.
