@@ -2,9 +2,11 @@ package chunkserver
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -222,5 +224,50 @@ func TestReplicaWithoutItsDirectoryIsDamaged(t *testing.T) {
 			replicas := m.reports[backend.ServerID(victim+1)].Replicas
 			return len(replicas) == 1 && replicas[0].State == backend.ReplicaDamaged
 		})
+	})
+}
+
+func TestRestartDoesNotForgetChunksWhosePlacesWereLost(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p, victim := startWithFiles(t, false)
+		disk := p.disks[victim]
+		content, err := readAll(disk, firstPlaces)
+		if err = errors.Join(err, disk.Remove(firstPlaces)); err != nil {
+			t.Fatal(err)
+		}
+		var refuseCalls atomic.Bool // raft gets through, but no repair does
+		refuseCalls.Store(true)
+		for _, s := range p.servers {
+			if s != nil {
+				address, options := s.Address(), p.options
+				p.options = func(i int, o *Options) {
+					options(i, o)
+					dial := o.Net.Dial
+					o.Net.Dial = func(ctx context.Context, to string) (net.Conn, error) {
+						if to == address && refuseCalls.Load() {
+							return nil, backend.ErrUnreachable
+						}
+						return dial(ctx, to)
+					}
+				}
+			}
+		}
+		p.start(victim)
+		time.Sleep(10 * time.Second)
+		p.kill(victim)
+		f, err := disk.Create(firstPlaces) // as a write to another chunk does
+		if err == nil {
+			_, err = f.WriteAt(make([]byte, len(content)), 0)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		refuseCalls.Store(false)
+		p.start(victim)
+		time.Sleep(30 * time.Second)
+		p.kill((victim + 1) % 3)
+		p.kill((victim + 2) % 3)
+		p.servers = p.servers[victim : victim+1]
+		p.wantOnAll()
 	})
 }

@@ -69,6 +69,7 @@ func (c *fileCheck) healAll(ids []backend.ChunkID) error {
 				return err
 			}
 		}
+		c.remember(ids)
 		if ids = slices.DeleteFunc(ids, c.heal); len(ids) == 0 {
 			break
 		}
@@ -77,6 +78,19 @@ func (c *fileCheck) healAll(ids []backend.ChunkID) error {
 		}
 	}
 	return c.ctx.Err()
+}
+
+// remember marks chunks, so that a restart takes up their repair. It could not find them again by itself: once a write
+// has made a lost file of places anew, the chunks that had data in it look whole.
+func (c *fileCheck) remember(ids []backend.ChunkID) {
+	for _, id := range ids {
+		c.applyMu.Lock()
+		if info, exists := c.state.Chunks.Get(id); exists {
+			// Without its mark, as on a full disk, the chunk is repaired all the same.
+			_ = c.repairs.expectLosses(&repairJob{ref: info.Ref(id, c.opts.ID), vol: info.Volume})
+		}
+		c.applyMu.Unlock()
+	}
 }
 
 // canHeal waits for the replay, which may delete a chunk or write what it lacks, and for a leader: then a peer is in reach.

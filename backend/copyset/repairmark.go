@@ -14,7 +14,7 @@ import (
 const (
 	// repairPrefix says that the file of the chunk is being made anew, and is incomplete.
 	repairPrefix = "mend-"
-	// lostPrefix says that the file may have chunkstore.LostBlock in the place of some blocks.
+	// lostPrefix says that the file may have chunkstore.LostBlock in the place of some blocks, or lack some.
 	lostPrefix = "lost-"
 )
 
