@@ -4,7 +4,7 @@
 // The first row that applies decides:
 //
 //	reason    what is wrong with the leader                  who leads next
-//	Claimed   a client reaches a follower, but not it        that follower
+//	Claimed   a follower has asked for the leadership        that follower
 //	Hung      its disk hangs or fails, or did so lately      any follower, unless all their disks stall too
 //	Stuck     no change has committed for StuckAfter         a follower whose disk is fast enough; any, if none answers
 //	Full      its disk is full                               a follower with space
@@ -79,7 +79,7 @@ type Follower struct {
 type Copyset struct {
 	// Stuck is for how long changes have waited without one of them committing.
 	Stuck time.Duration
-	// Claimant is a follower that has asked for the leadership on behalf of a client, or 0.
+	// Claimant is a follower that has asked for the leadership on behalf of a client or of a repair, or 0.
 	Claimant backend.ServerID
 	// SharedStall is Decision.SharedStall of the last decision since the leader became unhealthy.
 	SharedStall bool
