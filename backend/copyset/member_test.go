@@ -245,3 +245,15 @@ func TestARestartedFounderReportsItsVotersWithoutALeader(t *testing.T) {
 		}
 	})
 }
+
+func TestANewFounderReportsItsVotersBeforeItsFirstEntry(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 0, nil)
+		m, founders := g.add(1), []backend.ServerID{1, 2, 3}
+		g.start(m, founders)
+		defer g.stop(m.id)
+		if got := m.replica.Load().Status().Voters; !slices.Equal(got, founders) {
+			t.Errorf("the voters are %v", got)
+		}
+	})
+}

@@ -26,6 +26,7 @@ func (r *Replica) startRaft() error {
 			return err
 		}
 	}
+	r.members.loadCommittedConf()
 	if r.opts.Leaderless {
 		if err := r.storage.skipUsedTerms(); err != nil {
 			return err

@@ -134,7 +134,6 @@ func (r *Replica) restoreLocal() error {
 	if err := r.storage.dropRotten(); err != nil {
 		return err
 	}
-	r.members.loadCommittedConf()
 	if st == nil {
 		return r.replay.expectChunks()
 	}
