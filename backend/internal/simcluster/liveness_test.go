@@ -3,6 +3,7 @@
 package simcluster
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -48,6 +49,26 @@ func (n *nemesis) leaveBehind() *machine {
 	return m
 }
 
+// foundWithout adds a copyset just after a chunkserver has gone away, so that the MDS may still make that one a founder.
+// It stays away until the liveness phase, which begins at some step of the founding or of its replacement.
+func (n *nemesis) foundWithout() *machine {
+	m := pick(n.cluster, n.servers...)
+	n.inject(pick(n.cluster, kill, powerCut), m, forever)
+	n.grow(m)
+	if n.oneIn(2) {
+		n.wait(below(n.cluster, 2*time.Second))
+		n.inject(pick(n.cluster, weighted(machineFaults)...), pick(n.cluster, n.servers...), below(n.cluster, 3*time.Second))
+	}
+	for end := time.Now().Add(pick(n.cluster, 0, 8*time.Second, 8*time.Second, 8*time.Second)); time.Now().Before(end); n.wait(50 * time.Millisecond) {
+		all, _ := n.meta.Copysets(n.life) // without an answer there are none
+		if len(all) == n.copysets && !slices.Contains(all[n.copysets-1].Peers, m.id()) {
+			break
+		}
+	}
+	n.wait(below(n.cluster, time.Second))
+	return m
+}
+
 // demandProgress heals a quorum of each raft group, makes the faults of all other machines permanent, and requires
 // that the clients get on. needed, unless nil, belongs to the quorum if the fault budget allows it.
 func (n *nemesis) demandProgress(needed *machine) error {
@@ -71,13 +92,31 @@ func (n *nemesis) demandProgress(needed *machine) error {
 			behindInQuorum.Reached()
 		}
 	}
-	if err := n.awaitClients(stepsToShow); err != nil || n.oneIn(2) || !n.inStep(quorum) || slices.Contains(quorum, n.damaged) {
+	if err := n.awaitClients(stepsToShow); err != nil {
+		return err
+	}
+	if err := n.inTime("a request to every copyset", n.askEveryCopyset); err != nil || n.oneIn(2) || !n.inStep(quorum) || slices.Contains(quorum, n.damaged) {
 		return err
 	}
 	n.refusals.faultsChanged(false)
 	n.harm(pick(n.cluster, quorum...), pick(n.cluster, dataFiles[:2]...))
 	damagedInQuorum.Reached()
 	return n.awaitClients(stepsToShow)
+}
+
+// askEveryCopyset waits until each copyset has listed its chunks. The clients alone would not notice that a new copyset,
+// which has none of their chunks yet, has no leader.
+func (n *nemesis) askEveryCopyset() error {
+	return n.await("every copyset answers", func() bool {
+		ctx, cancel := context.WithTimeout(n.life, progressBound/6)
+		defer cancel()
+		all, err := n.meta.Copysets(ctx)
+		for _, info := range all {
+			_, listErr := n.operator.List(ctx, info.ID, 0, 1)
+			err = errors.Join(err, listErr)
+		}
+		return err == nil || n.life.Err() != nil
+	})
 }
 
 // chooseVictims returns as many chunkservers as every copyset can do without.

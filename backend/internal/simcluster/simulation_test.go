@@ -36,6 +36,7 @@ func measuresAbsence(seed uint64) bool  { return seed%8 == 1 }
 func measuresRestarts(seed uint64) bool { return seed%16 == 2 }
 func damagesSource(seed uint64) bool    { return seed%8 == 4 || seed%8 == 7 }
 func losesBlock(seed uint64) bool       { return seed%16 == 3 }
+func missesFounding(seed uint64) bool   { return seed%8 == 6 }
 
 // simulate runs one seed in this process.
 func simulate(t *testing.T, seed uint64, planted bug) outcome {
@@ -78,6 +79,9 @@ func (n *nemesis) exercise() error {
 	}
 	if damagesSource(n.seed) { // a short absence must outlast the log
 		n.firstServers, n.offlineAfter, n.logLimit, n.cleanAfter = 3, time.Hour, 128<<10, time.Second
+	}
+	if missesFounding(n.seed) { // the MDS must begin to replace the founder
+		n.firstServers, n.offlineAfter = 3, 2*time.Second
 	}
 	if measuresRestarts(n.seed) {
 		n.logLimit = min(n.logLimit, 2*n.segmentBytes)
@@ -135,6 +139,9 @@ func (n *nemesis) startClients() (err error) {
 }
 
 func (n *nemesis) faultsAndLiveness() error {
+	if missesFounding(n.seed) {
+		return n.demandProgress(n.foundWithout())
+	}
 	n.preempting.Store(n.oneIn(2))
 	n.injectFaults(faultTime)
 	n.preempting.Store(false)

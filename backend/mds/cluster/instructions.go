@@ -4,8 +4,11 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
+
+var voteNeeded = rare.Mark("MDS: an election needs a founder that has no replica")
 
 // replica is a replica as its chunkserver last reported it. Heartbeats are numbered over all
 // servers, from 1.
@@ -53,6 +56,7 @@ func (c *Cluster) instructions(known *topology, server backend.ServerID) []backe
 			continue
 		}
 		if record, exists := known.copyset(id); exists && !slices.Contains(record.Peers, server) {
+			voteNeeded.Reached()
 			// A chunkserver makes a replica only if it is among the peers. Its next report ends this exception.
 			list = append(list, backend.Instruction{Copyset: id, Peers: append(slices.Clone(record.Peers), server)})
 		}
