@@ -74,18 +74,18 @@ func (s *Store) Places() *places.Pool { return s.maps.pool }
 // StartPlaces says that the raft log holds its places. From then on, places may be changed, used again and freed.
 func (s *Store) StartPlaces() error {
 	m := s.maps
-	old, err := m.pool.Start()
-	if err != nil {
+	if err := m.pool.Start(); err != nil {
 		return err
 	}
-	var ids []backend.ChunkID
-	if old {
-		ids = s.index.ids()
-	}
+	ids := s.index.ids()
 	var ctx context.Context
 	ctx, m.stop = context.WithCancel(context.Background())
-	m.counting.Store(old)
-	m.tasks.Go(func() { m.countAll(ctx, ids) })
+	m.counting.Store(true)
+	if len(ids) == 0 { // a new store has places for its very first write
+		m.countAll(ctx, nil)
+	} else {
+		m.tasks.Go(func() { m.countAll(ctx, ids) })
+	}
 	m.tasks.Go(func() { m.syncRemovals(ctx) })
 	m.tasks.Go(func() { m.trimmed.run(ctx, m.pool, s.marks) })
 	return nil
@@ -97,13 +97,13 @@ func (m *placeMaps) countAll(ctx context.Context, ids []backend.ChunkID) {
 		if err := m.count(ids[0]); err == nil {
 			ids = ids[1:]
 		} else {
-			m.log.Error("cannot read the map of a chunk: until then, free places are not used again", "chunk", ids[0], "err", err)
+			m.log.Error("cannot read the map of a chunk: until then, large writes are written twice", "chunk", ids[0], "err", err)
 			await.Sleep(ctx, countAgain)
 		}
 	}
 	if len(ids) == 0 {
 		m.counting.Store(false)
-		m.pool.Counted()
+		m.pool.Counted(ctx)
 	}
 }
 

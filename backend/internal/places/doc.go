@@ -10,7 +10,7 @@
 //
 // The pool counts the holders of each place, in memory only. A holder is an entry of the log or a map. After a
 // start, the holders are found from the log and from the maps of all chunks. Until that is complete, new payloads
-// go to new files.
+// stay in the log.
 //
 // Three rules make this safe:
 //

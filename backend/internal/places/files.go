@@ -21,7 +21,7 @@ const fileSuffix = ".places"
 func fileName(number int) string { return fmt.Sprintf("%08d%s", number, fileSuffix) }
 
 // files opens the files of a pool when they are needed, and keeps about Options.MaxOpen of them open. A file that
-// is missing reads as zeros, which checksums notice, and the next write creates it.
+// is missing reads as zeros, which checksums notice.
 type files struct {
 	fs   disk.FS
 	dir  string

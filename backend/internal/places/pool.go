@@ -68,22 +68,30 @@ func New(fsys disk.FS, dir string, o Options) *Pool {
 	return p
 }
 
-// Start says that the raft log holds its places. It reports whether there are files of an earlier process. Their
-// free places are not used before Counted.
-func (p *Pool) Start() (old bool, err error) {
+// Start says that the raft log holds its places. No place is taken before Counted: a map that has not been read
+// may name any place, even one of a file that does not exist.
+func (p *Pool) Start() error {
 	existing, err := p.files.list()
 	if err != nil {
-		return false, err
+		return err
 	}
 	p.space.start(existing)
 	var ctx context.Context
 	ctx, p.stop = context.WithCancel(context.Background())
 	p.trimmer.Go(func() { p.trim(ctx) })
-	return len(existing) > 0, nil
+	return nil
 }
 
-// Counted says that the maps of all chunks hold their places.
-func (p *Pool) Counted() {
+// Counted says that the maps of all chunks hold their places. It opens each file to see whether it has them.
+func (p *Pool) Counted(ctx context.Context) {
+	for _, last := range p.space.lastHeld() {
+		if ctx.Err() != nil {
+			return
+		}
+		if _, err := p.checkPlace(last); err != nil {
+			p.space.fail(last.file()) // the chunks that have data in it report the error
+		}
+	}
 	p.space.counted()
 	await.Wake(p.wake)
 }

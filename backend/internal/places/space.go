@@ -97,7 +97,8 @@ func (b bitmap) runs(file int) iter.Seq[Run] {
 // usage is the state of a file's places. A file without held and spare places does not exist.
 type usage struct {
 	held, spare bitmap
-	// failed: a sync of the file has failed. Its places are neither taken nor changed any more.
+	// failed: a sync of the file has failed, or it lacks places that are held. Its places are neither taken nor changed
+	// any more.
 	failed bool
 }
 
@@ -109,8 +110,8 @@ type space struct {
 	// shared has the number of holders beyond the first.
 	shared map[Place]int
 	spares int
-	// known is the first file of which all holders are known, and 0 while not even those of the log are.
-	known int
+	// logKnown says that the log holds its places, and allKnown that the maps do too.
+	logKnown, allKnown bool
 	// inSpares and inFree look for runs of spares, and of any free places.
 	inSpares, inFree search
 }
@@ -137,29 +138,45 @@ func (s *space) start(existing []int) {
 	for _, file := range existing {
 		s.spareAll(file)
 	}
-	s.known = len(s.files)
+	s.logKnown = true
 }
 
 func (s *space) spareAll(file int) {
 	u := s.usageOf(file)
 	for i := range MaxRun {
-		s.spares += u.spare.set(i, !u.held.has(i))
+		s.spares += u.spare.set(i, !u.held.has(i) && !u.failed)
 	}
 	s.inSpares.fails, s.inFree.fails = 0, 0
+}
+
+// lastHeld returns the last held place of each file that has one.
+func (s *space) lastHeld() (last []Place) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for file := range s.files {
+		var end Place
+		for run := range s.files[file].held.runs(file) {
+			end = run.First + Place(run.Count)
+		}
+		if end != 0 {
+			last = append(last, end-1)
+		}
+	}
+	return last
 }
 
 // counted records that all holders are known.
 func (s *space) counted() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.known, s.inSpares.fails, s.inFree.fails = 1, 0, 0
+	s.allKnown = true
 }
 
 // take returns n free places with one holder. It prefers spares, then holes, then a new file.
 func (s *space) take(n int) (Run, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.known == 0 || n > MaxRun {
+	if !s.allKnown || n > MaxRun {
 		return Run{}, false
 	}
 	first := s.find(&s.inSpares, n, func(u *usage) bitmap { return u.spare })
@@ -182,9 +199,9 @@ func (s *space) find(at *search, n int, candidates func(*usage) bitmap) Place {
 	if at.fails != 0 && n >= at.fails {
 		return 0
 	}
-	for range len(s.files) - s.known {
-		if at.file < s.known || at.file >= len(s.files) {
-			at.file = s.known
+	for range len(s.files) - 1 {
+		if at.file < 1 || at.file >= len(s.files) {
+			at.file = 1
 		}
 		for run := range candidates(&s.files[at.file]).runs(at.file) {
 			if run.Count >= n && !s.files[at.file].failed {
@@ -236,7 +253,7 @@ func (s *space) release(places iter.Seq[Place], haveBlocks bool) {
 func (s *space) soleHolder(p Place) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.known != 0 && s.shared[p] == 0 && !s.usageOf(p.file()).failed
+	return s.logKnown && s.shared[p] == 0 && !s.usageOf(p.file()).failed
 }
 
 // takeExcess takes spares until at most keep are left, so that the caller can free their blocks. It begins with the
@@ -244,7 +261,7 @@ func (s *space) soleHolder(p Place) bool {
 func (s *space) takeExcess(keep int) (excess []Run) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.known != 1 || s.spares <= keep {
+	if !s.allKnown || s.spares <= keep {
 		return nil
 	}
 	for file := range s.files {

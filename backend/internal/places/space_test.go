@@ -65,13 +65,13 @@ func TestPlaceIsTakenOnlyWhenNobodyHoldsIt(t *testing.T) {
 	})
 }
 
-func TestOldFilesAreUsedOnlyWhenAllHoldersAreKnown(t *testing.T) {
+func TestPlacesAreTakenOnlyWhenAllHoldersAreKnown(t *testing.T) {
 	s := &space{shared: map[Place]int{}}
 	if _, ok := s.take(1); ok {
 		t.Error("a place is taken before the log holds its own")
 	}
 	s.start([]int{1, 2})
-	if run, _ := s.take(MaxRun); run.First.file() != 3 || s.takeExcess(0) != nil {
+	if run, ok := s.take(1); ok || s.takeExcess(0) != nil {
 		t.Errorf("%v is taken, or spares are freed, before the maps are read", run)
 	}
 	s.hold(Run{MaxRun, MaxRun}.all)
