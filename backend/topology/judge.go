@@ -241,6 +241,9 @@ func (s *Status) judgeChunkserver(c Chunkserver) Problem {
 		}
 	case c.State == string(backend.ServerOnline) || c.State == stateUnknown:
 		return Problem{}
+	case s.leadsUnheard(c.ID):
+		p.What = fmt.Sprintf("chunkserver %s runs, but does not report to the MDS", c.ID)
+		p.Do = "check the network between it and the serving MDS, and see its log"
 	case c.Waits:
 		p.What = fmt.Sprintf("chunkserver %s fell silent together with many others: its replicas are not made again yet", c.ID)
 		p.Do = "start them again; if they are lost for good, `curve-nbd cluster repair --go`"

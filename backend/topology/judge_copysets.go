@@ -236,6 +236,9 @@ func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem,
 		}
 		return s.judgeStall(c, servers), true
 	}
+	if c.unheardLeader != "" {
+		return judgeUnheardLeader(c), true
+	}
 	p = copysetProblem{
 		has: "has no leader", have: "have no leader", since: c.LeaderlessSince,
 		do: "wait for the election; if it lasts, their --peer-listen ports may not reach each other: run `curve-nbd doctor` on the machines of " + strings.Join(slices.Sorted(slices.Values(c.Peers)), ", "),
@@ -272,10 +275,13 @@ func (s *Status) judgeStall(c Copyset, servers serverIndex) copysetProblem {
 			fmt.Sprintf("check the network from there to %s; `curve-nbd status` there says what waits", strings.Join(slices.Sorted(slices.Values(c.Peers)), ", "))),
 	}
 	behind := slices.DeleteFunc(slices.Sorted(slices.Values(c.voters)), func(id string) bool {
-		return c.voter(id).State != string(backend.ReplicaCatchingUp) || slices.Contains(lost.off, id)
+		// The leader is never behind. It is catching up only for as long as it checks or repairs its files.
+		return id == c.Leader || c.voter(id).State != string(backend.ReplicaCatchingUp) || slices.Contains(lost.off, id)
 	})
 	if lost.most() {
 		p.do = lost.help()
+	} else if servers.byID[c.Leader].onlyLostData && c.voter(c.Leader).State == string(backend.ReplicaCatchingUp) {
+		p.means, p.do = "requests for the blocks that its leader lacks wait", "see the problem of "+c.Leader
 	} else if lost.well -= len(behind); lost.most() && servers.blame(behind...) == "" {
 		p.do = fmt.Sprintf("wait: there is no quorum until %s has caught up; its log says how that goes", strings.Join(behind, " or "))
 	}

@@ -135,6 +135,8 @@ type Copyset struct {
 	voters []string
 	// logFull are the peers that report backend.ReplicaStatus.LogFull.
 	logFull []string
+	// unheardLeader leads the copyset although the MDS does not hear it. Leader is "" then.
+	unheardLeader string
 }
 
 // Replica is one chunkserver's part of a copyset.
@@ -182,8 +184,11 @@ func (f *facts) status() Status {
 	for _, c := range s.Chunkservers {
 		down[c.ID] = c.State == stateDown
 	}
+	servers := s.index()
 	for _, c := range f.copysets {
-		s.Copysets = append(s.Copysets, viewCopyset(c, down))
+		view := viewCopyset(c, down)
+		view.unheardLeader = servers.unheardLeader(c)
+		s.Copysets = append(s.Copysets, view)
 	}
 	s.judge()
 	return s

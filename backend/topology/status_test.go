@@ -68,7 +68,7 @@ func TestClusterStatusFindsWhatIsWrong(t *testing.T) {
 		{"dead chunkserver", func(f *facts) { f.servers[0].State, f.servers[0].Silent = backend.ServerUnstable, true }, []string{"cs1 is down"}},
 		{"too few machines", func(f *facts) { f.copysets, f.notes.Awaited = nil, "3 machines" }, []string{"the MDS waits for 3 machines"}},
 		{"two of three silent", func(f *facts) {
-			f.copysets[0].Leader = 0
+			loseLeader(f)
 			for _, i := range []int{0, 1} {
 				f.servers[i].State, f.servers[i].Silent, f.servers[i].Since = backend.ServerOffline, true, time.Unix(1_700_000_000, 0)
 			}
@@ -186,7 +186,7 @@ func TestClusterStatusFindsWhatIsWrong(t *testing.T) {
 
 // loseReplicas has replicas lose their say, though their servers run.
 func loseReplicas(f *facts, lost ...backend.ServerID) {
-	f.copysets[0].Leader = 0
+	loseLeader(f)
 	for _, id := range lost {
 		r := f.copysets[0].Replicas[id]
 		r.State = backend.ReplicaDamaged
@@ -408,6 +408,11 @@ func TestStallOfAGatewayIsBlamedOnTheNetworkOnlyIfNothingElseIsKnown(t *testing.
 	for want, cause := range map[string]func(*facts){
 		"check the network": func(*facts) {},
 		"refuses requests of gateway host7 again and again (the disk is slow)": func(f *facts) { f.copysets[0].StalledRefusal = "the disk is slow" },
+		"no answer to gateway host7: see the problem of cs2": func(f *facts) {
+			leader := f.copysets[0].Replicas[2]
+			leader.State = backend.ReplicaCatchingUp
+			f.copysets[0].Replicas[2], f.servers[1].OnlyLostData, f.servers[0].Silent = leader, true, true
+		},
 		"no quorum until cs3 has caught up": func(f *facts) {
 			leader := f.copysets[0].Leader
 			loseReplicas(f, 1)
@@ -426,5 +431,43 @@ func TestStallOfAGatewayIsBlamedOnTheNetworkOnlyIfNothingElseIsKnown(t *testing.
 		if !strings.Contains(said, want) || strings.Contains(said, "network") != strings.Contains(want, "network") {
 			t.Errorf("expected %q in:\n%s", want, said)
 		}
+	}
+}
+
+func TestLeaderThatOnlyTheMDSMissesIsNotCalledDead(t *testing.T) {
+	for name, c := range map[string]struct {
+		follows     backend.ServerID
+		late, leads bool
+	}{
+		"its follower names it":           {follows: 2, leads: true},
+		"its follower has forgotten it":   {},
+		"its follower died just after it": {follows: 2, late: true},
+	} {
+		f := healthyFacts()
+		f.chunkservers = nil
+		for i := range 2 {
+			f.servers[i].Silent, f.servers[i].State = true, backend.ServerUnstable
+		}
+		follower := f.copysets[0].Replicas[3]
+		follower.Leader, f.servers[2].Late = c.follows, c.late
+		f.copysets[0].Leader, f.copysets[0].Replicas[3] = 0, follower
+		var said string
+		for _, p := range f.status().Problems {
+			said += p.What + ": " + p.Do + "\n"
+		}
+		for text, ifLeads := range map[string]bool{"cs2 runs": true, "is led by cs2": true, "no leader": false, "copyset recover": false} {
+			if strings.Contains(said, text) != (ifLeads == c.leads) {
+				t.Errorf("%s: wrong about %q:\n%s", name, text, said)
+			}
+		}
+	}
+}
+
+// loseLeader leaves the copyset without a leader, which its replicas report too.
+func loseLeader(f *facts) {
+	f.copysets[0].Leader = 0
+	for id, r := range f.copysets[0].Replicas {
+		r.Leader = 0
+		f.copysets[0].Replicas[id] = r
 	}
 }

@@ -76,6 +76,10 @@ func (rs replicas) recovery(record store.Copyset, alive func(backend.ServerID) b
 		return r, fmt.Errorf("%w: no replica of %s is well: start one of its chunkservers first, with --accept-older if its directory is from a backup",
 			backend.ErrInvalid, record.ID)
 	}
+	if leader := rs[r.Survivor].status.Leader; leader != 0 && !alive(leader) {
+		return r, fmt.Errorf("%w: %s needs no recovery: %s still follows %s, which does not report to the MDS: check the network between that chunkserver and the MDS",
+			backend.ErrInvalid, record.ID, r.Survivor.Name(), leader.Name())
+	}
 	r.Lost = slices.DeleteFunc(members, func(id backend.ServerID) bool { return id == r.Survivor || empty(id) })
 	return r, nil
 }

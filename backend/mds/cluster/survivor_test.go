@@ -49,6 +49,7 @@ func TestSurvivorHasTheLongestLogOfThoseThatAreWell(t *testing.T) {
 			backend.Recovery{Survivor: 1, Lost: []backend.ServerID{2, 3, 9}, Has: 49, Known: 49}},
 		{"a majority with one that was to leave", []backend.ServerID{1, 9}, replicas{1: voter(50, 49, 1, 2, 9), 9: voter(50, 49, 1, 2, 9)}, nil, backend.Recovery{}},
 		{"a majority is well", []backend.ServerID{1, 2}, replicas{1: well(50, 49), 2: well(51, 50)}, nil, backend.Recovery{}},
+		{"only the MDS misses the leader", []backend.ServerID{1}, replicas{1: reported(2, 3, 5, 1, 2, 3)}, nil, backend.Recovery{}},
 		{"all are dead", nil, replicas{1: well(50, 49)}, nil, backend.Recovery{}},
 		{"the one that is left is from a backup", []backend.ServerID{1}, replicas{1: old}, nil, backend.Recovery{}},
 		{"the one that is left was given up before", []backend.ServerID{1}, replicas{1: well(50, 49)},
