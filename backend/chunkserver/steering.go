@@ -42,6 +42,8 @@ type steering struct {
 type steered struct {
 	backoff     leadership.Backoff
 	sharedStall bool
+	// triedTerm is the term in which the last transfer began.
+	triedTerm uint64
 }
 
 // candidate is a leadership that another server may serve better, and that is allowed to move now.
@@ -138,7 +140,9 @@ func (s *steering) findCandidates(self leadership.Leader, now time.Time) []candi
 			continue
 		}
 		h := s.history(led.id)
-		state := leadership.Copyset{Stuck: s.detector.Observed(stuckFor(r)), Claimant: claims[led.id], SharedStall: h.sharedStall}
+		state := leadership.Copyset{
+			Stuck: s.detector.Observed(stuckFor(r)), Claimant: claims[led.id], TransferFailed: h.triedTerm == led.term, SharedStall: h.sharedStall,
+		}
 		if state.Stuck >= 2*leadership.StuckAfter && !s.space.isCramped(led.id) { // else the full ones report it
 			stuck = append(stuck, led.id.String())
 		}
@@ -190,6 +194,7 @@ func (s *steering) steer(self leadership.Leader, candidates []candidate) {
 			continue
 		}
 		h.backoff.Transferred(status.Applied, time.Now())
+		h.triedTerm = c.term
 		s.log.Warn("another server shall lead", "copyset", uint32(c.id), "to", uint32(d.To), "because", c.why.String())
 		s.transfers.start(s, c.replica, c.ledCopyset, d)
 	}

@@ -187,3 +187,27 @@ func TestCopysetServesAgainAfterAForcedElectionThatNobodyHolds(t *testing.T) {
 		}
 	})
 }
+
+// On a congested link, small messages arrive, but the data links stand still. A transfer probes its target on those.
+func TestClaimedLeaderWhoseTransferFailsForcesAnElection(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, nil)
+		r := c.dial()
+		c.makeLeader(1)
+		r.write(1, 100, 0, 1)
+		leader := c.servers[0]
+		leader.replicas.set(1, failingTransfers{leader.replicas.get(1)})
+		for range 4 {
+			r.Claim(2, 1)
+			time.Sleep(time.Second)
+		}
+		c.leads("the claimant to lead", func(l backend.ServerID) bool { return l == 2 })
+		r.wantBlock(1, 100, 0, 1)
+	})
+}
+
+type failingTransfers struct{ replica }
+
+func (failingTransfers) TransferLeadership(context.Context, backend.ServerID) error {
+	return backend.ErrUnreachable
+}

@@ -81,6 +81,8 @@ type Copyset struct {
 	Stuck time.Duration
 	// Claimant is a follower that has asked for the leadership on behalf of a client or of a repair, or 0.
 	Claimant backend.ServerID
+	// TransferFailed says that the leader has tried to hand this term over before.
+	TransferFailed bool
 	// SharedStall is Decision.SharedStall of the last decision since the leader became unhealthy.
 	SharedStall bool
 }
@@ -90,7 +92,7 @@ type Decision struct {
 	// Transfer is false if the leadership stays. To is the next leader, or 0 for any follower.
 	Transfer bool
 	To       backend.ServerID
-	// Force makes followers campaign if the transfer fails, since it may be waiting for the disk.
+	// Force makes followers campaign if the transfer fails, since it may be waiting for the disk or the network.
 	Force bool
 	// SharedStall is true if the followers stand still too, as they do on common storage. The leadership then
 	// stays after the stall as well.
@@ -121,7 +123,8 @@ func Decide(l Leader, c Copyset, followers map[backend.ServerID]Follower) Decisi
 	d := Decision{SharedStall: c.SharedStall}
 	switch why := Why(l, c); why {
 	case Claimed:
-		d.Transfer, d.To = true, c.Claimant
+		// A transfer needs several round trips. The congested link that starves the client may let none finish in time.
+		d.Transfer, d.To, d.Force = true, c.Claimant, c.TransferFailed
 	case Hung:
 		d.SharedStall = allStalled(followers, l.Stall)
 		d.Transfer = !d.SharedStall && (!l.FreshStall || c.Stuck > 0)
