@@ -61,6 +61,8 @@ type Member struct {
 	applying stall.Timer
 	// reading times raft's reads of the log.
 	reading stall.Timers
+	// leasing times the calls that wait for a lease.
+	leasing stall.Timers
 	// pulls counts how often the file was pulled.
 	pulls atomic.Int64
 	// pulledTo is the last change of a file that was pulled: it may be ahead of the log.

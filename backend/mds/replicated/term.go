@@ -82,6 +82,7 @@ func (t *term) confirm(ctx context.Context) error {
 		both, cancel := context.WithCancel(ctx)
 		defer cancel()
 		defer context.AfterFunc(t.life, cancel)()
+		defer t.m.leasing.Begin()()
 		if err := t.m.links.AwaitLease(both); err != nil {
 			if ctx.Err() != nil {
 				return ctx.Err()

@@ -21,13 +21,18 @@ const (
 	cutEvery = 10 * time.Second
 	// resignEvery is the time between two tries to hand over.
 	resignEvery = time.Second
+	// leasePatience is how long a call may wait for a lease before another member should lead.
+	leasePatience = 1500 * time.Millisecond
 	// spaceEvery is how often the free space is looked at. With less than leastFree bytes, log and file
 	// could not both grow.
 	spaceEvery = time.Second
 	leastFree  = 24 << 20
 )
 
-var hungLeader = rare.Mark("MDS: a leader hands over because its disk hangs")
+var (
+	hungLeader      = rare.Mark("MDS: a leader hands over because its disk hangs")
+	leaselessLeader = rare.Mark("MDS: a leader hands over because it gets no lease")
+)
 
 // timedLog times reads. A leader that has just started reads its log before it writes anything, so a disk that
 // hangs then shows in no write.
@@ -42,8 +47,8 @@ func (l timedLog) GetLog(index uint64, entry *raft.Log) error {
 	return l.Group.GetLog(index, entry)
 }
 
-// runWatch hands over when the disk hangs, which raft alone would never notice, because its
-// heartbeats need no disk; and has the log cut when it is long.
+// runWatch has the log cut when it is long, and hands over when this leader cannot serve although raft is content. Raft's
+// heartbeats need no disk, and they tolerate a link so slow that each lease has expired when it is granted.
 func (m *Member) runWatch() {
 	var detector stall.Detector
 	cutAt, resigned := time.Now(), time.Time{}
@@ -51,14 +56,20 @@ func (m *Member) runWatch() {
 		now := time.Now()
 		detector.Tick(now)
 		m.noteOnsets(now)
+		resignFor := func(reason string, path *rare.Path) {
+			if m.node.Leading() && now.Sub(resigned) > resignEvery {
+				resigned = now
+				m.tasks.Go(func() { m.resign(reason, path) })
+			}
+		}
 		if hung := detector.Hung(max(m.raftLog.Stalled(), m.applying.Running(), m.reading.Running()), m.opts.StallLimit); hung == 0 {
 			m.trouble.Set("disk", "")
 		} else {
 			m.trouble.Set("disk", fmt.Sprintf("the disk hangs for %v", hung.Round(watchEvery)))
-			if m.node.Leading() && now.Sub(resigned) > resignEvery {
-				resigned = now
-				m.tasks.Go(m.resign)
-			}
+			resignFor("the disk hangs", hungLeader)
+		}
+		if detector.Observed(m.leasing.Running()) > leasePatience {
+			resignFor("the other MDS answer too late for a lease", leaselessLeader)
 		}
 		if now.Sub(cutAt) >= cutEvery {
 			cutAt = now
@@ -68,13 +79,13 @@ func (m *Member) runWatch() {
 }
 
 // resign hands over to whoever is most up to date.
-func (m *Member) resign() {
+func (m *Member) resign(reason string, path *rare.Path) {
 	if len(m.node.Voters()) < 2 {
 		return
 	}
-	hungLeader.Reached()
-	m.log.Warn("handing over, since the disk hangs")
-	// The entry in flight waits for the disk, so the transfer does not wait for it.
+	path.Reached()
+	m.log.Warn("handing over, since " + reason)
+	// The entry in flight may be waiting for the disk, so the transfer does not wait for it.
 	if _, err := m.transfer(m.life, 0, nil); err != nil && !errors.Is(err, backend.ErrNotLeader) && m.life.Err() == nil {
 		m.log.Warn("handing over", "err", err)
 		m.node.ForceElection(m.life)
