@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime/debug"
+	"runtime/metrics"
 	"slices"
 	"strconv"
 	"strings"
@@ -42,7 +43,7 @@ func init() {
 const (
 	// workerVariable names the file to which the process of one seed writes its outcome.
 	workerVariable = "CURVE_SIMULATION_OUTCOME"
-	// seedPatience is the real time after which a seed counts as hanging.
+	// seedPatience is the processor time after which a seed counts as hanging.
 	seedPatience = 90 * time.Second
 	// A marked path must be reached by one in rareLimit seeds. Fewer than judgedSeeds cannot show that.
 	rareLimit   = 100
@@ -203,8 +204,6 @@ func (c *campaign) runSeed(ctx context.Context, dir string, seed uint64) (out ou
 		return outcome{Seed: seed, Violations: []string{err.Error()}}, 0
 	}
 	defer os.RemoveAll(dir)
-	ctx, cancel := context.WithTimeout(ctx, seedPatience)
-	defer cancel()
 	file := filepath.Join(dir, "outcome")
 	worker := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestSeed$", "-follow", fmt.Sprint("-first=", seed), "-plant="+string(c.bug), "-log="+logLevel.String())
 	// One thread is cheapest, because goroutines take turns in virtual time anyway.
@@ -219,9 +218,6 @@ func (c *campaign) runSeed(ctx context.Context, dir string, seed uint64) (out ou
 	}
 	if written, _ := os.ReadFile(file); json.Unmarshal(written, &out) != nil {
 		why := fmt.Sprintf("its process ends with %v: %s", err, crashLine.Find(text.Bytes()))
-		if ctx.Err() != nil {
-			why = fmt.Sprintf("it does not end within %v: a goroutine never sleeps, or a server does not close", seedPatience)
-		}
 		out = outcome{Seed: seed, Violations: []string{why}}
 	}
 	out.text = text.String()
@@ -248,14 +244,20 @@ func TestSeed(t *testing.T) {
 	}
 }
 
-// endStandstill ends the process if it stops using the processor, which a simulation never does while it gets on.
+// endStandstill ends the process if it stops using the processor, which a simulation never does while it gets on, or
+// if it uses too much. Neither depends on how busy the machine is.
 func endStandstill() {
 	debug.SetTraceback("all")
 	for last := time.Duration(0); ; time.Sleep(5 * time.Second) {
 		var usage syscall.Rusage
 		_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage) // it fails only for bad arguments
 		used := time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
-		if last > 0 && used-last < 5*time.Millisecond {
+		if used > seedPatience {
+			panic(fmt.Sprintf("it does not end within %v: a goroutine never sleeps, or a server does not close", seedPatience))
+		}
+		working := []metrics.Sample{{Name: "/sched/goroutines/runnable:goroutines"}, {Name: "/sched/goroutines/not-in-go:goroutines"}}
+		metrics.Read(working)
+		if last > 0 && used-last < 5*time.Millisecond && working[0].Value.Uint64()+working[1].Value.Uint64() == 0 {
 			panic("virtual time stands still: a goroutine waits for a sync.Mutex whose holder sleeps")
 		}
 		last = used

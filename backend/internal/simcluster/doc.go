@@ -17,6 +17,7 @@
 //
 //  1. In some seeds, a chunkserver is away or restarts many times, and that must cost little (costs_test.go). In
 //     others, it catches up from a replica with a damaged chunk, which may hold up only that chunk (source_test.go).
+//     In others again, leaders are behind congested links.
 //  2. Random faults overlap, within the budget at the top of faults_test.go. Goroutines of raft may also be delayed.
 //     In some seeds, a chunkserver misses the founding of a copyset instead.
 //  3. Only a quorum of each raft group is healed, and the faults of the other machines last. Every request and command

@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/simnet"
 )
 
 // nemesis runs the phases of a seed, and injects their faults.
@@ -58,6 +59,7 @@ var (
 	kill        = fault{"kill", 3, func(_ *nemesis, m *machine) func() { m.stop(false); return m.start }}
 	powerCut    = fault{"power cut", 3, func(_ *nemesis, m *machine) func() { m.stop(true); return m.start }}
 	partitioned = fault{"partition", 4, (*nemesis).partition}
+	congested   = fault{"congested link", 2, (*nemesis).congest}
 	hungDisk    = fault{"hung disk", 2, func(_ *nemesis, m *machine) func() {
 		m.disk.hangs.Add(1)
 		return func() { m.disk.hangs.Add(-1) }
@@ -78,6 +80,7 @@ func (f fault) ofMachine() bool {
 
 // clusterFaults get a chunkserver, which some of them ignore.
 var clusterFaults = []fault{
+	congested,
 	{"power cut of all", 1, (*nemesis).cutAllPower},
 	{"partition under a burst of writes", 3, (*nemesis).partitionUnderBurst},
 	{"connections reset", 1, func(n *nemesis, m *machine) func() { n.net.Reset(m.host); return nil }},
@@ -250,6 +253,13 @@ func (n *nemesis) blockPath(m *machine) func() {
 	}
 	n.log.Info("blocked", "from", from, "to", to)
 	return n.net.Block(from, to)
+}
+
+// congest lets pings through to a machine, but hardly any data.
+func (n *nemesis) congest(m *machine) func() {
+	by := simnet.Congestion{Delay: below(n.cluster, 600*time.Millisecond), PerByte: pick(n.cluster, 100*time.Microsecond, 500*time.Microsecond)}
+	n.log.Info("bytes arrive late", "by", by)
+	return n.net.Congest(m.host, by)
 }
 
 func (n *nemesis) slowDisk(m *machine) func() {

@@ -3,6 +3,7 @@
 package simcluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -67,6 +68,18 @@ func (n *nemesis) foundWithout() *machine {
 	}
 	n.wait(below(n.cluster, time.Second))
 	return m
+}
+
+// congestLeaders demands progress while the leaders of a copyset and of the MDS are behind congested links. Their own
+// heartbeats still arrive in time, so no follower misses them.
+func (n *nemesis) congestLeaders() error {
+	defer n.healAllBut(nil)
+	for _, m := range []*machine{cmp.Or(n.record.leader(n.anyCopyset()), n.servers[0]), cmp.Or(n.record.leader(mdsGroup), n.mds[0])} {
+		m.excused.Store(true)
+		defer m.excused.Store(false)
+		n.inject(congested, m, forever)
+	}
+	return n.awaitClients(stepsToShow)
 }
 
 // demandProgress heals a quorum of each raft group, makes the faults of all other machines permanent, and requires

@@ -36,6 +36,7 @@ func measuresAbsence(seed uint64) bool  { return seed%8 == 1 }
 func measuresRestarts(seed uint64) bool { return seed%16 == 2 }
 func damagesSource(seed uint64) bool    { return seed%8 == 4 || seed%8 == 7 }
 func losesBlock(seed uint64) bool       { return seed%16 == 3 }
+func congestsLeaders(seed uint64) bool  { return seed%8 == 5 }
 func missesFounding(seed uint64) bool   { return seed%8 == 6 }
 
 // simulate runs one seed in this process.
@@ -80,6 +81,9 @@ func (n *nemesis) exercise() error {
 	if damagesSource(n.seed) { // a short absence must outlast the log
 		n.firstServers, n.offlineAfter, n.logLimit, n.cleanAfter = 3, time.Hour, 128<<10, time.Second
 	}
+	if congestsLeaders(n.seed) { // a move could make the slow chunkserver a part of every quorum
+		n.firstServers, n.offlineAfter = 3, time.Hour
+	}
 	if missesFounding(n.seed) { // the MDS must begin to replace the founder
 		n.firstServers, n.offlineAfter = 3, 2*time.Second
 	}
@@ -96,6 +100,7 @@ func (n *nemesis) exercise() error {
 		{"the first requests", true, n.startClients},
 		{"restarts", measuresRestarts(n.seed), n.measureRestarts},
 		{"a damaged source", damagesSource(n.seed), n.damageSource},
+		{"congested leaders", congestsLeaders(n.seed), n.congestLeaders},
 		{"faults and liveness", true, n.faultsAndLiveness},
 		{"healing", true, n.healAndCheck},
 		{"a lost block", losesBlock(n.seed), n.loseBlock},

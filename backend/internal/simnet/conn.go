@@ -99,7 +99,12 @@ func (c *conn) Write(p []byte) (int, error) {
 	}
 	if to := c.peer; !to.closed && !to.ended && len(p) > 0 {
 		latency := minLatency + time.Duration(network.rnd.Int64N(int64(maxLatency-minLatency)))
-		to.in = append(to.in, segment{bytes.Clone(p), time.Now().Add(latency)})
+		slow := network.congested[to.owner.host]
+		begins := time.Now().Add(latency + slow.Delay)
+		if last := len(to.in) - 1; last >= 0 && to.in[last].arrives.After(begins) {
+			begins = to.in[last].arrives
+		}
+		to.in = append(to.in, segment{bytes.Clone(p), begins.Add(time.Duration(len(p)) * slow.PerByte)})
 		to.wakeLocked()
 	}
 	return len(p), nil

@@ -25,6 +25,8 @@ type Network struct {
 	// blocked counts the blocks of each path. off has the hosts without power.
 	blocked map[path]int
 	off     map[string]bool
+	// congested has the hosts to which bytes travel slowly.
+	congested map[string]Congestion
 	// healed is closed and replaced whenever a path may have opened.
 	healed chan struct{}
 }
@@ -41,7 +43,7 @@ const (
 func New(seed uint64) *Network {
 	return &Network{
 		rnd: rand.New(rand.NewPCG(seed, 0)), listeners: map[string]*listener{}, conns: map[*conn]struct{}{},
-		blocked: map[path]int{}, off: map[string]bool{}, healed: make(chan struct{}),
+		blocked: map[path]int{}, off: map[string]bool{}, congested: map[string]Congestion{}, healed: make(chan struct{}),
 	}
 }
 
@@ -54,6 +56,27 @@ func (n *Network) Block(from, to string) (heal func()) {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		n.blocked[path{from, to}]--
+		n.healLocked()
+	}
+}
+
+// Congestion is a link with a full queue: all bytes are late, and each connection gets a small share of the bandwidth.
+type Congestion struct{ Delay, PerByte time.Duration }
+
+// Congest slows down what a host receives, until heal is called.
+func (n *Network) Congest(host string, by Congestion) (heal func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.congested[host] = by
+	return func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		delete(n.congested, host)
+		for c := range n.conns {
+			for i := 0; i < len(c.in) && c.owner.host == host; i++ {
+				c.in[i].arrives = time.Now()
+			}
+		}
 		n.healLocked()
 	}
 }
