@@ -271,3 +271,24 @@ func TestRestartDoesNotForgetChunksWhosePlacesWereLost(t *testing.T) {
 		p.wantOnAll()
 	})
 }
+
+func TestCrashedSourceOfACatchUpReadsOnlyTheChangedBlocks(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p, source := startWithFiles(t, true)
+		r := p.start(source).replicas.get(1)
+		time.Sleep(5 * time.Second)
+		var read atomic.Int64
+		p.disks[source].OnCall(func(c crashfs.Call) error {
+			if c.Op == crashfs.OpRead && (c.Path == placedFile || c.Path == firstPlaces) {
+				read.Add(int64(c.Len))
+			}
+			return nil
+		})
+		op, sent := p.router.op(backend.OpRead, 1, placedChunk, 0, 0), 0
+		req := copyset.ExportRequest{Chunk: op.Chunk, Volume: op.Volume, Only: copyset.BlockSet{1, 0, 0, 1}}
+		_, err := r.Export(t.Context(), req, func(copyset.Block) error { sent++; return nil })
+		if err != nil || sent != 2 || read.Load() > 64<<10 {
+			t.Errorf("it has read %d KiB to send %d blocks (error: %v)", read.Load()>>10, sent, err)
+		}
+	})
+}

@@ -64,12 +64,12 @@ func (r *Replica) Export(ctx context.Context, req ExportRequest, emit func(Block
 // exportFile emits the chosen blocks among count of a chunk that exists according to the log.
 func (r *Replica) exportFile(ctx context.Context, req ExportRequest, count int, emit func(Block) error) (info ExportInfo, err error) {
 	// Before the blocks are read: one that is mended in between must not pass for verified.
-	info.Unverified, err = r.store.Unverified(ctx, req.Chunk, req.Volume, req.First, count)
+	info.Unverified, err = r.unverifiedAmong(ctx, req, count)
 	if err == nil && len(info.Unverified) > 0 && req.Count == 0 && req.Only == nil && r.verifier.ready() {
 		// A replica is being made, and may take the place of one that knows better. What cannot be confirmed now
 		// is sent as unverified.
 		_, _ = r.verifier.confirm(ctx, wholeChunk(req.Chunk, req.Volume), askEnough)
-		info.Unverified, err = r.store.Unverified(ctx, req.Chunk, req.Volume, req.First, count)
+		info.Unverified, err = r.unverifiedAmong(ctx, req, count)
 	}
 	switch {
 	case err == nil:
@@ -84,6 +84,22 @@ func (r *Replica) exportFile(ctx context.Context, req ExportRequest, count int, 
 		return ExportInfo{Exists: true}, sendLost(req, count, emit)
 	}
 	return info, err
+}
+
+// unverifiedAmong returns which of the chosen blocks among count are unverified. It asks about no others, because after
+// a crash the store must read each block that it is asked about.
+func (c *core) unverifiedAmong(ctx context.Context, req ExportRequest, count int) (unverified []int, err error) {
+	if req.Only == nil {
+		return c.store.Unverified(ctx, req.Chunk, req.Volume, req.First, count)
+	}
+	for first, n := range req.Only.runs(req.First, req.First+count) {
+		blocks, err := c.store.Unverified(ctx, req.Chunk, req.Volume, first, n)
+		if err != nil {
+			return nil, err
+		}
+		unverified = append(unverified, blocks...)
+	}
+	return unverified, nil
 }
 
 // sendLost emits chunkstore.LostBlock for the chosen blocks among count.

@@ -58,6 +58,8 @@ func TestAbsenceCostsWhatWasMissed(t *testing.T) {
 		case 1:
 			f.kill(servers[1])
 			f.start(servers[1])
+		case 2:
+			f.gatherAt(servers[1]) // the source of the catch-up has chunks that were dirty at a crash
 		}
 	}
 	before := []int64{bytesRead(t, servers[0]), bytesRead(t, servers[1]), 0}
