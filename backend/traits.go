@@ -32,8 +32,16 @@ type Lacks struct {
 	// Op.Hole only for a chunk that does not exist.
 	NoTrim bool
 	// OtherWriters: programs that take no lease can allocate segments while the volume is open. So only
-	// Meta.Segment can tell that a segment is a hole, also to the owner.
+	// Meta.Segment can tell that a segment is a hole, also to the owner. Opening a volume may fence such a
+	// program, so a gateway opens none for clients that only look or read.
 	OtherWriters bool
+	// DirtyHoles: a chunk that does not exist reads as zeros, but after the first write to it, its other
+	// blocks may have any contents. So zeros last only where they were written.
+	DirtyHoles bool
+	// NoRecovery: volumes cannot be brought back from the recycle bin.
+	NoRecovery bool
+	// WritesNeedMDS: all writes wait once no MDS has answered for some seconds.
+	WritesNeedMDS bool
 	// MDSFailover is how long no MDS may answer after one has failed, if that is longer than a moment.
 	MDSFailover time.Duration
 }

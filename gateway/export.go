@@ -94,7 +94,7 @@ func (e *export) open(ctx context.Context, mayStandBy bool) (*export, error) {
 
 func (e *export) openVolume(ctx context.Context, mayStandBy bool) (*volume.Volume, error) {
 	g := e.gateway
-	if e.readersOf != 0 {
+	if e.readersOf != 0 || mayStandBy && g.traits.OtherWriters {
 		return e.standBy(ctx, backend.ErrNotSupported)
 	}
 	mode := backend.OpenExclusive

@@ -107,7 +107,7 @@ func New(meta backend.Meta, chunks backend.Chunks, o Options) *Gateway {
 		log:     o.Logger,
 		limits:  volume.NewLimits(nil, o.MaxRequests, o.MaxBytes),
 		stages:  volume.NewStats(o.Metrics),
-		failing: failing{log: o.Logger},
+		failing: failing{log: o.Logger, curveBS: o.CurveBS != nil},
 		started: time.Now(),
 		exports: make(map[string]*export),
 		lost:    make(map[*export]struct{}),
@@ -166,6 +166,9 @@ func (g *Gateway) List(ctx context.Context) ([]string, error) {
 // disks: a write through another gateway does not take the volume over. Every success needs
 // one Release. ErrNotFound, ErrBusy, ErrClosed.
 func (g *Gateway) Open(ctx context.Context, name string) (*Handle, error) {
+	if g.opts.ReadOnly && g.traits.OtherWriters {
+		return g.OpenToRead(ctx, name)
+	}
 	return g.open(ctx, name, false)
 }
 

@@ -62,15 +62,19 @@ func (g *Gateway) checkMetaNow() {
 }
 
 // troubles describes a Meta that gives no answer.
-func (w *metaWatch) troubles() []Trouble {
+func (w *metaWatch) troubles(lacks backend.Lacks) []Trouble {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.err == nil {
 		return nil
 	}
+	effect := "open volumes work, but the first write to each GiB waits"
+	if lacks.WritesNeedMDS {
+		effect = "the data of open volumes can be read, but writes wait"
+	}
 	return []Trouble{{
-		What: fmt.Sprintf("the MDS is away: open volumes work, but the first write to each GiB waits, and nothing can be opened or created; "+
-			"start the MDS, or mend the network to it (%v)", w.err),
+		What: fmt.Sprintf("the MDS is away: %s, and nothing can be opened or created; "+
+			"start the MDS, or mend the network to it (%v)", effect, w.err),
 		Since: w.since,
 	}}
 }

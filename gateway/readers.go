@@ -28,6 +28,23 @@ func (g *Gateway) OpenToRead(ctx context.Context, name string) (*Handle, error) 
 	return g.joinReaders(ctx, info)
 }
 
+// OpenOnWrite opens a disk whose client may have come only to look at it. On a backend with
+// backend.Lacks.OtherWriters, where an open can fence a writer that is not known yet, the volume is opened at the
+// first write. Elsewhere it is opened at once. ErrBusy while another owner has it.
+func (g *Gateway) OpenOnWrite(ctx context.Context, name string) (*Handle, error) {
+	if !g.traits.OtherWriters {
+		return g.Open(ctx, name)
+	}
+	info, err := g.meta.Volume(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	if info.Owner != "" && info.Owner != g.opts.Owner && !g.opts.TakeOver {
+		return nil, fmt.Errorf("%w: %s has volume %q open", backend.ErrBusy, info.Owner, info.Name)
+	}
+	return g.OpenOrStandBy(ctx, name)
+}
+
 // openToInspect is OpenToRead on behalf of the operator, who must be able to look at a restored volume.
 func (g *Gateway) openToInspect(ctx context.Context, name string) (*Handle, error) {
 	if g.canFollow(name) {

@@ -71,7 +71,11 @@ func (r *renewal) run(ctx context.Context, ended chan<- struct{}) {
 			return
 		case err != nil && failingSince.IsZero():
 			failingSince = began
-			r.gateway.log.Warn("the MDS does not hear that this gateway lives; IO goes on", "error", err)
+			effect := "IO goes on"
+			if r.gateway.traits.WritesNeedMDS {
+				effect = "writes will wait if that lasts"
+			}
+			r.gateway.log.Warn("the MDS does not hear that this gateway lives; "+effect, "error", err)
 		case err == nil && !failingSince.IsZero():
 			r.gateway.log.Info("the MDS hears this gateway again", "after", time.Since(failingSince).Round(time.Millisecond))
 			failingSince = time.Time{}

@@ -14,7 +14,8 @@ import (
 )
 
 // standby serves an export whose volume another gateway has, until a client here writes. A virtual
-// machine so moves between hosts: the target opens its disk while the source still writes.
+// machine so moves between hosts: the target opens its disk while the source still writes. On a backend
+// with backend.Lacks.OtherWriters, an export begins in standby even if its volume seems to be free.
 //
 //	            the first change, or claim
 //	following ─────────────────────────────► over: the export has the volume
@@ -31,6 +32,7 @@ type standby struct {
 	// turn is a lock for whoever replaces the open.
 	turn        chan struct{}
 	sayUnopened sync.Once
+	sayRefused  sync.Once
 
 	mu      sync.Mutex // guards all below
 	owner   string     // who has the volume, "" for nobody
@@ -68,6 +70,10 @@ func (e *export) standBy(ctx context.Context, busy error) (*volume.Volume, error
 	e.standby.Store(s)
 	if e.readersOf != 0 {
 		g.log.Info("export opened for clients that only read", "volume", e.name, "owner", info.Owner)
+		return v, nil
+	}
+	if g.traits.OtherWriters {
+		g.log.Info("export opened: clients read it, and the first write opens the volume", "volume", e.name, "owner", info.Owner)
 		return v, nil
 	}
 	g.log.Info("another gateway has the volume: clients here read it, and the first write takes it over",
@@ -255,11 +261,16 @@ func (s *standby) acquireTurn(ctx context.Context) error {
 func (s *standby) own(ctx context.Context, takeOver bool) error {
 	e, g := s.export, s.export.gateway
 	mode := backend.OpenExclusive
-	if takeOver {
+	if g.opts.TakeOver {
+		mode = backend.OpenTakeOver
+	} else if takeOver {
 		mode = backend.OpenMove
 	}
 	v, err := volume.Open(ctx, g.meta, g.chunks, e.name, g.options(mode))
 	switch {
+	case takeOver && g.traits.OtherWriters && (errors.Is(err, backend.ErrBusy) || errors.Is(err, backend.ErrNotSupported)):
+		s.sayRefused.Do(func() { g.log.Warn("writes are refused", "volume", e.name, "error", err) })
+		return fmt.Errorf("%w here: %v", ErrReadOnly, err)
 	case takeOver && errors.Is(err, backend.ErrBusy):
 		return fmt.Errorf("%w here: %w: unmap it there, or serve --take-over", ErrReadOnly, err)
 	case err != nil:

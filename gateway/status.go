@@ -43,6 +43,12 @@ type CurveBS struct {
 	ClusterID, User string
 	// Unfenced: writes carry no epoch.
 	Unfenced bool
+	// Release is the range of releases that the cluster's answers fit.
+	Release string
+	// Lacks is what that release cannot do.
+	Lacks backend.Lacks
+	// SnapshotServers has the addresses of Curve's snapshot servers, if any were given.
+	SnapshotServers []string
 }
 
 // ExportStatus is one open export.
@@ -137,7 +143,10 @@ func (e *export) status() ExportStatus {
 		s.Errors += e.stats.errors[op].Load()
 	}
 	if standby := e.standby.Load(); standby != nil && e.readersOf == 0 {
-		s.Standby, s.Owner = true, standby.ownedBy()
+		// An export that only waits for its first write stands by for nobody.
+		if g, owner := e.gateway, standby.ownedBy(); !g.traits.OtherWriters || owner != "" && owner != g.opts.Owner {
+			s.Standby, s.Owner = true, owner
+		}
 	}
 	s.Lost = e.whyLost()
 	return s

@@ -112,6 +112,8 @@ const (
 // failing has the volumes whose requests fail, by cause.
 type failing struct {
 	log *slog.Logger
+	// curveBS: the volumes are on a CurveBS cluster, where our commands for disks and servers do not apply.
+	curveBS bool
 
 	mu    sync.Mutex // guards all below
 	since map[failingKey]*failingState
@@ -197,11 +199,18 @@ func (f *failing) close() {
 	}
 }
 
+func (f *failing) help(c cause) string {
+	if f.curveBS {
+		return "see the gateway's log, and `curve_ops_tool status` for the servers and their space"
+	}
+	return causes[c].help
+}
+
 func (f *failing) list() (all []Trouble) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for key, s := range f.since {
-		all = append(all, Trouble{Volume: key.volume, What: s.err.Error() + "; " + causes[key.cause].help, Requests: s.requests, Since: s.first})
+		all = append(all, Trouble{Volume: key.volume, What: s.err.Error() + "; " + f.help(key.cause), Requests: s.requests, Since: s.first})
 	}
 	slices.SortFunc(all, func(a, b Trouble) int { return cmp.Or(cmp.Compare(a.Volume, b.Volume), a.Since.Compare(b.Since)) })
 	return all
@@ -230,7 +239,7 @@ func (g *Gateway) Troubles() (all []Trouble) {
 			all = append(all, Trouble{What: t.What, Since: t.Since})
 		}
 	}
-	all = append(all, g.metaWatch.troubles()...)
+	all = append(all, g.metaWatch.troubles(g.traits.Lacks)...)
 	all = append(all, g.reach.troubles()...)
 	if g.opts.Troubles != nil {
 		for _, t := range g.opts.Troubles() {

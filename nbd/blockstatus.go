@@ -196,7 +196,7 @@ func (t *task) appendStatus(reply []byte, i int, extents []backend.Extent) []byt
 		p = p[4:]
 	}
 	for _, e := range extents {
-		state := t.conn.contexts[i].state(e)
+		state := t.conn.contexts[i].state(t.conn, e)
 		if f.extended {
 			binary.BigEndian.PutUint64(p, uint64(e.Length))
 			binary.BigEndian.PutUint64(p[8:], uint64(state))

@@ -39,8 +39,12 @@ func (m metaContext) extents(c *conn, cmd *command, limit int, dst []backend.Ext
 	return c.handle.Changes(c.Context(), m.since, cmd.offset(), cmd.length(), limit, dst)
 }
 
-func (m metaContext) state(e backend.Extent) uint32 {
+// state returns the flags of an extent. A client that writes relies on the flag for zeros, and skips zeroing such a
+// range. So it does not get the flag if a write nearby could change the range.
+func (m metaContext) state(c *conn, e backend.Extent) uint32 {
 	switch {
+	case m.since == nil && e.Hole && c.server.gateway.Traits().DirtyHoles && !c.readOnly && !c.handle.Info().ReadOnly:
+		return stateHole
 	case m.since == nil && e.Hole:
 		return stateHole | stateZero
 	case m.since != nil && !e.Hole:

@@ -39,7 +39,7 @@ type blockWriter struct {
 
 // newBlockWriter returns nil for a backend that needs none.
 func newBlockWriter(v *common, segments *segmentMap, submitPart func(*Request)) *blockWriter {
-	if !v.traits.WholeBlocks && !v.traits.NoTrim {
+	if !v.traits.WholeBlocks && !v.traits.NoTrim && !v.traits.DirtyHoles {
 		return nil
 	}
 	return &blockWriter{common: v, segments: segments, submitPart: submitPart, size: v.geometry.BlockSize, partial: make(chan struct{}, maxPartialWrites)}
@@ -95,7 +95,7 @@ func (b *blockWriter) changePart(r *Request, off, end int64) error {
 	defer func() { <-b.partial }()
 	at, block := b.down(off), make([]byte, b.size)
 	hole, err := b.read(r, at, block)
-	if err != nil || hole && !r.needsSpace() {
+	if err != nil || hole && b.skipsHoles(r) {
 		return err
 	}
 	if part := block[off-at : end-at]; r.Op == backend.OpWrite {
@@ -112,7 +112,7 @@ func (b *blockWriter) changeBlocks(r *Request, off, end int64) error {
 		return nil
 	case r.Op == backend.OpWrite:
 		return b.write(r, off, r.Data[off-r.Off:end-r.Off])
-	case b.traits.NoTrim:
+	case b.traits.NoTrim, b.traits.DirtyHoles:
 		return b.writeZeros(r, off, end)
 	}
 	all := parts{of: r}
@@ -122,13 +122,17 @@ func (b *blockWriter) changeBlocks(r *Request, off, end int64) error {
 	return all.wait()
 }
 
-// writeZeros zeroes whole blocks. Unless r needs space, it skips chunks that do not exist.
+// skipsHoles says whether a change may leave out the chunks that do not exist. Only zeroing may, and only on a
+// backend where such a chunk still has its zeros after a write has created it.
+func (b *blockWriter) skipsHoles(r *Request) bool { return !r.needsSpace() && !b.traits.DirtyHoles }
+
+// writeZeros zeroes whole blocks.
 func (b *blockWriter) writeZeros(r *Request, off, end int64) error {
 	all := parts{of: r}
 	holes := missingChunks{writer: b, request: r, block: make([]byte, b.size)}
 	for sent := 0; off < end; {
 		p := locate(b.geometry, off, end)
-		if !r.needsSpace() {
+		if b.skipsHoles(r) {
 			to, err := holes.skip(p, end)
 			if err != nil {
 				_ = all.wait()

@@ -19,6 +19,7 @@ import (
 type chunks struct {
 	*Cluster
 	leaders
+	readIndexes sync.Map // a *readIndex for each backend.CopysetID
 
 	inFlightMu sync.Mutex             // guards inFlight
 	inFlight   map[*backend.Op]func() // cancels
@@ -31,7 +32,8 @@ var (
 
 // Lacks implements backend.Limited.
 func (c *chunks) Lacks() backend.Lacks {
-	return backend.Lacks{WholeBlocks: true, NoTrim: true, OtherWriters: true, MDSFailover: MDSFailover}
+	return backend.Lacks{WholeBlocks: true, NoTrim: true, OtherWriters: true, WritesNeedMDS: true, MDSFailover: MDSFailover,
+		DirtyHoles: !c.release.ClearsChunks, NoRecovery: !c.release.Has(curvepb.Recovery)}
 }
 
 // Try implements backend.Chunks.
@@ -142,8 +144,16 @@ func (c *chunks) write(ctx context.Context, s *session, leader *server, op *back
 		if err != nil {
 			return callError(leader, err)
 		}
-		r.Sn, r.FileId, r.Epoch = new(s.sn.Load()), new(uint64(op.Volume)), s.fence.wire(epoch)
-		var answer curvepb.StatusResponse
+		sn, valid := s.lease.current()
+		if !valid {
+			if err := s.awaitLease(ctx, c.topology.peers(op.Chunk.Copyset).servers); err != nil {
+				return err
+			}
+			continue
+		}
+		r.Sn, r.FileId, r.Epoch = &sn, new(uint64(op.Volume)), s.fence.wire(epoch)
+		var answer curvepb.ChunkResponse
+		sent := time.Now()
 		call := &brpc.Call{Method: curvepb.WriteChunk, Request: r, Response: &answer, Payload: op.Data}
 		if err := conn.Do(ctx, call); err != nil {
 			if _, answered := errors.AsType[*brpc.RemoteError](err); !answered && !errors.Is(err, brpc.ErrNotSent) {
@@ -153,6 +163,7 @@ func (c *chunks) write(ctx context.Context, s *session, leader *server, op *back
 		}
 		switch status := answer.GetStatus(); status {
 		case curvepb.OK:
+			c.readIndexOf(op.Chunk.Copyset).note(leader, r, &answer, sent)
 			return nil
 		case curvepb.Redirected: // a leader that steps down gives this answer for writes that are in its log
 			return fmt.Errorf("%w: %v does not lead", backend.ErrOutcomeUnknown, leader)
@@ -179,29 +190,32 @@ func (c *chunks) claim(ctx context.Context, s *session, leader *server, chunk ba
 	}
 	r := request(curvepb.OpReadSnapshot, nil, chunk, 0, defaultBlockSize)
 	r.Sn = new(uint64(0)) // no snapshot has it
-	var answer curvepb.StatusResponse
-	switch _, err := leader.do(ctx, &brpc.Call{Method: curvepb.ReadSnapshot, Request: r, Response: &answer}); {
+	_, err := c.probe(ctx, leader, chunk.Copyset, curvepb.ReadSnapshot, r)
+	return err
+}
+
+// probe makes a read whose data nobody needs, and says whether it has found its chunk.
+func (c *chunks) probe(ctx context.Context, leader *server, copyset backend.CopysetID, method brpc.Method, r *curvepb.ChunkRequest) (bool, error) {
+	var answer curvepb.ChunkResponse
+	sent := time.Now()
+	switch _, err := leader.do(ctx, &brpc.Call{Method: method, Request: r, Response: &answer}); {
 	case err != nil:
-		return callError(leader, err)
+		return false, callError(leader, err)
 	case answer.GetStatus() != curvepb.NoChunk && answer.GetStatus() != curvepb.OK:
-		return chunkError(leader, answer.GetStatus())
+		return false, chunkError(leader, answer.GetStatus())
 	}
-	return nil
+	c.readIndexOf(copyset).note(leader, r, &answer, sent)
+	return answer.GetStatus() == curvepb.OK, nil
 }
 
 // exists says whether a chunk exists. It reads a block, as GetChunkInfo would also be answered by a leader
 // that has been deposed and does not know it.
 func (c *chunks) exists(ctx context.Context, chunk backend.ChunkRef) (exists bool, err error) {
-	err = c.atLeader(ctx, chunk.Copyset, func(ctx context.Context, s *server) error {
-		var answer curvepb.StatusResponse
-		call := &brpc.Call{Method: curvepb.ReadChunk, Request: request(curvepb.OpRead, nil, chunk, 0, defaultBlockSize), Response: &answer}
-		if _, err := s.do(ctx, call); err != nil {
-			return callError(s, err)
-		}
-		if exists = answer.GetStatus() == curvepb.OK; !exists && answer.GetStatus() != curvepb.NoChunk {
-			return chunkError(s, answer.GetStatus())
-		}
-		return nil
+	err = c.atLeader(ctx, chunk.Copyset, func(ctx context.Context, s *server) (err error) {
+		r := request(curvepb.OpRead, nil, chunk, 0, defaultBlockSize)
+		r.AppliedIndex = c.readIndexOf(chunk.Copyset).forRead(s, false)
+		exists, err = c.probe(ctx, s, chunk.Copyset, curvepb.ReadChunk, r)
+		return err
 	})
 	return exists, err
 }

@@ -37,6 +37,8 @@ type Options struct {
 	ForceTakeOver bool
 	// Limits applies the limits that the cluster has for each volume. Curve's client ignores them by default.
 	Limits bool
+	// Poolset is where new volumes go; "" lets the MDS choose.
+	Poolset string
 	// Dial connects to a server; nil for TCP.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 	Log  *slog.Logger
@@ -45,6 +47,7 @@ type Options struct {
 // Cluster is a client of a CurveBS cluster. All methods may be called concurrently.
 type Cluster struct {
 	opts     Options
+	release  curvepb.Release
 	log      *slog.Logger
 	life     *lifetime
 	mds      *mdsClient
@@ -72,11 +75,22 @@ func Connect(ctx context.Context, o Options) (*Cluster, error) {
 	c.topology = newTopology(c.mds, o.Dial, c.life)
 	c.meta = &meta{Cluster: c, RecordStore: o.Records}
 	c.chunks = &chunks{Cluster: c, inFlight: make(map[*backend.Op]func())}
-	if err := c.mds.checkUser(ctx); err != nil {
+	if err := c.examine(ctx); err != nil {
 		c.life.end()
 		return nil, err
 	}
 	return c, nil
+}
+
+// examine finds out what the cluster can do, and checks the options against that.
+func (c *Cluster) examine(ctx context.Context) (err error) {
+	if err := c.mds.checkUser(ctx); err != nil {
+		return err
+	}
+	if c.release, err = c.mds.findRelease(ctx); err != nil {
+		return err
+	}
+	return c.checkPoolset(ctx)
 }
 
 func (o Options) check() error {
@@ -104,17 +118,10 @@ func (c *Cluster) Meta() backend.Meta { return c.meta }
 // Chunks returns the cluster's chunks, a backend.Replicas. Closing it closes the client.
 func (c *Cluster) Chunks() backend.Chunks { return c.chunks }
 
-// Troubles reports open volumes that another client has too, or whose fence has a gap.
-func (c *Cluster) Troubles() (all []backend.Trouble) {
-	for _, s := range c.files.sessions() {
-		all = append(all, s.troubles()...)
-	}
-	return all
-}
-
 // Close fails the operations in flight and ends all connections. It does not close Options.Records, and it
 // may be repeated. A volume that is still open stays in the cluster's list of clients for 50 seconds.
 func (c *Cluster) Close() error {
+	c.finishFences()
 	c.life.end()
 	return nil
 }

@@ -10,6 +10,8 @@
 //   - Names, sizes and geometry follow the cluster's rules. By default a volume has at least 10 GiB, in
 //     whole GiB, and blocks of 4096 bytes.
 //   - There is no trim, and a write must cover whole blocks: see backend.Lacks.
+//   - Some releases do not clear new chunks, or lack calls. Connect finds out which (release.go).
+//   - Writes wait while the MDS does not renew their lease (writelease.go).
 //   - There are no snapshots and clones in our sense. A lazy clone that Curve's tools have made can be used.
 //   - The MDS has a list of clients instead of leases (lease.go). OpenMove and OpenBackground act as
 //     OpenExclusive.

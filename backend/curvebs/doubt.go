@@ -54,7 +54,7 @@ func (f *fence) doubt(s *server, w written, epoch uint64, conn *brpc.Conn, call 
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		d.gate.unsettled--
-		if answered {
+		if answered || f.retired {
 			f.doubts = slices.DeleteFunc(f.doubts, func(other *doubt) bool { return other == d })
 		} else {
 			d.gate.doubted = max(d.gate.doubted, epoch)

@@ -48,6 +48,7 @@ type fence struct {
 	epoch   uint64
 	gates   map[*server]*gate
 	doubts  []*doubt
+	retired bool          // the volume is closed
 	changed chan struct{} // is closed and replaced when a gate has changed
 }
 
@@ -106,6 +107,17 @@ func (f *fence) refused(ctx context.Context, sent uint64) error {
 		return nil
 	}
 	return f.lose("another client has raised its epoch")
+}
+
+// retire ends the raising of the epoch when the volume is closed: Curve's client may open it at any moment, and would
+// be fenced. Chunkservers that have missed the present epoch are still told.
+func (f *fence) retire() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.retired = true
+	for _, g := range f.gates {
+		g.doubted = 0
+	}
 }
 
 // setEpoch begins to tell an epoch to chunkservers.

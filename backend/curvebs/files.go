@@ -54,6 +54,8 @@ type file struct {
 	opening chan struct{}
 	// checked has the time at which each segment was last compared with the MDS; see checkSegment.
 	checked sync.Map
+	// unplaced is why the MDS allocates no segment, if it does not.
+	unplaced refusal
 }
 
 func (f *file) name() string { return strings.TrimPrefix(*f.path.Load(), "/") }
@@ -109,16 +111,6 @@ func (t *fileTable) all() (files []*file) {
 	return files
 }
 
-// sessions returns the opens that are in use.
-func (t *fileTable) sessions() (live []*session) {
-	for _, f := range t.all() {
-		if s := f.session.Load(); s.live() {
-			live = append(live, s)
-		}
-	}
-	return live
-}
-
 func geometryOf(f *curvepb.File) backend.Geometry {
 	g := backend.Geometry{BlockSize: int64(f.GetBlockSize()), ChunkSize: int64(f.GetChunkSize()), SegmentSize: int64(f.GetSegmentSize())}
 	g.BlockSize = cmp.Or(g.BlockSize, defaultBlockSize)
@@ -133,7 +125,12 @@ func checkUsable(name string, f *curvepb.File) error {
 	g := geometryOf(f)
 	switch err := g.Validate(); {
 	case err != nil:
-		return fmt.Errorf("%w: volume %q has a geometry that curve-nbd cannot use: %v", backend.ErrNotSupported, name, err)
+		return fmt.Errorf("%w: volume %q has a geometry that curve-nbd cannot use, so only Curve's own client can read it: %v", backend.ErrNotSupported, name, err)
+	case f.GetType() == curvepb.TypeLocalClone, len(f.GetLocalSources()) > 0:
+		return fmt.Errorf("%w: volume %q is a clone of CurveBS 1.5, which curve-nbd cannot read: flatten it with Curve's tools", backend.ErrNotSupported, name)
+	case f.GetState() > curvepb.StateHasClones, f.GetFormat() > localSnapshotFormat:
+		return fmt.Errorf("%w: volume %q has state %d and format %d, which curve-nbd does not know: use Curve's own client",
+			backend.ErrNotSupported, name, f.GetState(), f.GetFormat())
 	case f.GetLength()/uint64(g.ChunkSize) > maxChunks:
 		return fmt.Errorf("%w: volume %q has more than %d chunks", backend.ErrNotSupported, name, maxChunks)
 	case f.GetState() == curvepb.StateCloning:
@@ -142,13 +139,32 @@ func checkUsable(name string, f *curvepb.File) error {
 	return nil
 }
 
+// localSnapshotFormat is the format of the volumes that release 1.5 creates. Their writes must list the volume's
+// snapshots, or they change those.
+const localSnapshotFormat = 2
+
+var errLocalSnapshots = fmt.Errorf("%w: curve-nbd cannot write the format of CurveBS 1.5 for local snapshots: "+
+	"use Curve's own client, or move the data with `volume copy`", backend.ErrNotSupported)
+
+// checkWritable returns why a volume that can be read must not be written, or nil.
+func checkWritable(f *curvepb.File) error {
+	if f.GetFormat() >= localSnapshotFormat || len(f.GetLocalSnapshots()) > 0 || f.GetReadOnly() {
+		return errLocalSnapshots
+	}
+	return nil
+}
+
+func isVolume(f *curvepb.File) bool {
+	return f.GetType() == curvepb.TypeVolume || f.GetType() == curvepb.TypeLocalClone
+}
+
 // lookUp asks the MDS for the volume at a path. ErrNotFound.
 func (c *Cluster) lookUp(ctx context.Context, path string) (*file, *curvepb.File, error) {
 	var answer curvepb.FileResponse
 	err := c.mds.call(ctx, curvepb.GetFileInfo, &curvepb.FileRequest{Path: &path}, &answer)
 	if statusOf(err) == curvepb.NotDirectory {
 		err = c.mds.statusError(curvepb.NotFound)
-	} else if err == nil && answer.GetFile().GetType() != curvepb.TypeVolume {
+	} else if err == nil && !isVolume(answer.GetFile()) {
 		err = fmt.Errorf("%w: it is a directory, which only Curve's tools remove or rename", backend.ErrNotFound)
 	}
 	if err != nil {

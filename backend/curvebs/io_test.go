@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 )
 
@@ -20,6 +21,7 @@ func TestChangesAtAnyAlignmentMatchAModel(t *testing.T) {
 				d, random := h.open("v"), rand.New(rand.NewPCG(1, 2))
 				const span, base = 512 << 10, segment - 256<<10 // across the border of two segments
 				model := make([]byte, span)
+				r.must(d.do(backend.OpZero, 0, base, span))
 				for i := range 300 {
 					unit := []int64{1, 512, block}[random.IntN(3)]
 					off := random.Int64N(span) / unit * unit
@@ -74,6 +76,9 @@ func TestWritersOfOneBlockKeepEachOthersBytes(t *testing.T) {
 func TestZeroingAllocatesNothingAndTrimIsRefused(t *testing.T) {
 	anywhere(t, func(r *rig) {
 		h := r.host("a")
+		if h.Traits().DirtyHoles {
+			r.Skip("this release needs zeros to be written")
+		}
 		d := h.newDisk()
 		d.put(2*segment+chunk+block, 9)
 		want := []int64{2*segment + chunk, 2*segment + 2*chunk}
@@ -131,6 +136,7 @@ func TestReaderSeesWhatTheOwnerWritesAndKeepsNobodyOut(t *testing.T) {
 
 func TestReaderFindsTheNewChunksOfASegmentThatWasFreed(t *testing.T) {
 	anywhere(t, func(r *rig) {
+		r.needs(curvepb.VolumeLimits) // the same releases can free a segment
 		a := r.host("a")
 		d := a.newDisk()
 		d.put(0, 1)
@@ -171,7 +177,7 @@ func TestLazyCloneShowsItsSourceUntilItIsWritten(t *testing.T) {
 		d.has(0, 0)
 		r.must(d.Write(r.Context(), filled(6, 512), segment+2*chunk+block))
 		r.must(d.do(backend.OpZero, 0, segment+2*chunk+2*block, block))
-		want := slices.Concat(filled(5, block), filled(6, 512), filled(5, block-512), filled(0, 2*block))
+		want := slices.Concat(filled(5, block), filled(6, 512), filled(5, block-512), filled(0, block))
 		d.want(segment+2*chunk, want)
 		reader.want(segment+2*chunk, want)
 		if got := d.allocated(); !slices.Equal(got, []int64{segment, 2 * segment}) {

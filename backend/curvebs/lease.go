@@ -49,10 +49,14 @@ func (m *meta) OpenVolume(ctx context.Context, name, owner string, mode backend.
 	defer unlock()
 	described, err := m.inspect(ctx, f)
 	if err == nil {
-		described, err = m.open(ctx, f, described, owner, mode == backend.OpenTakeOver)
+		err = m.checkOpen(ctx, f, described, owner, mode == backend.OpenTakeOver)
+	}
+	if err == nil {
+		if described, err = m.open(ctx, f, described, owner, mode == backend.OpenTakeOver); err != nil {
+			m.leave(ctx, f, m.clientFor(owner))
+		}
 	}
 	if err != nil {
-		m.leave(ctx, f, m.clientFor(owner))
 		return backend.Lease{}, fmt.Errorf("open volume %q: %w", f.name(), err)
 	}
 	info := m.info(*f.path.Load(), described)
@@ -61,13 +65,23 @@ func (m *meta) OpenVolume(ctx context.Context, name, owner string, mode backend.
 	return backend.Lease{Volume: info, Epoch: info.Epoch, Mode: mode, Session: backend.SessionID(rand.Uint64() | 1), Taken: true}, nil
 }
 
-func (m *meta) open(ctx context.Context, f *file, described *curvepb.File, owner string, takeOver bool) (*curvepb.File, error) {
-	us := m.clientFor(owner)
-	if _, err := m.list(ctx, f, us); err != nil {
-		return nil, err
+// checkOpen refuses an open before it has changed anything at the MDS. Up to release 1.2.3, and in 1.3, the list
+// has one place only, so entering it would hide the client that has the volume.
+func (m *meta) checkOpen(ctx context.Context, f *file, described *curvepb.File, owner string, takeOver bool) error {
+	if err := checkWritable(described); err != nil {
+		return err
 	}
+	if err := m.require(curvepb.Epochs); err != nil && !m.opts.Unfenced {
+		return err
+	}
+	_, err := m.othersToFence(ctx, f, described, owner, takeOver)
+	return err
+}
+
+// othersToFence returns the other clients of a volume, or ErrBusy if the open may not take it from them.
+func (m *meta) othersToFence(ctx context.Context, f *file, described *curvepb.File, owner string, takeOver bool) ([]client, error) {
 	listed, err := m.completeClientsOf(ctx, f)
-	others := without(listed, us)
+	others := without(listed, m.clientFor(owner))
 	switch {
 	case err != nil:
 		return nil, err
@@ -77,6 +91,17 @@ func (m *meta) open(ctx context.Context, f *file, described *curvepb.File, owner
 	case len(others) > 0 && (described.GetEpoch() == 0 || m.opts.Unfenced) && !m.opts.ForceTakeOver:
 		return nil, fmt.Errorf("%w: %s has it open and cannot be fenced, as no epoch is in use: stop that client, or add --curve-force-take-over",
 			backend.ErrBusy, describe(others))
+	}
+	return others, nil
+}
+
+func (m *meta) open(ctx context.Context, f *file, described *curvepb.File, owner string, takeOver bool) (*curvepb.File, error) {
+	if _, err := m.list(ctx, f, m.clientFor(owner)); err != nil {
+		return nil, err
+	}
+	others, err := m.othersToFence(ctx, f, described, owner, takeOver)
+	if err != nil {
+		return nil, err
 	}
 	s, described, err := m.beginSession(ctx, f, owner)
 	if err != nil {
@@ -91,7 +116,7 @@ func (m *meta) open(ctx context.Context, f *file, described *curvepb.File, owner
 		err = m.allocateSource(ctx, f, described)
 	}
 	if err = cmp.Or(context.Cause(s.fence.ctx), err); err != nil {
-		s.closed.Store(true)
+		s.close()
 	}
 	return described, err
 }
@@ -112,17 +137,21 @@ func (c *Cluster) completeClientsOf(ctx context.Context, f *file) ([]client, err
 
 // beginSession raises the epoch, and replaces this client's earlier open of the volume.
 func (m *meta) beginSession(ctx context.Context, f *file, owner string) (*session, *curvepb.File, error) {
+	leaseTime, err := m.leaseTime(ctx, f)
+	if err != nil {
+		return nil, nil, err
+	}
 	var answer curvepb.FileResponse
-	var err error
+	var repeated bool
+	asked := time.Now()
 	if m.opts.Unfenced {
 		answer.File, err = m.lookUpAgain(ctx, f)
-	} else {
-		err = m.mds.call(ctx, curvepb.IncreaseEpoch, &curvepb.FileRequest{Path: f.path.Load()}, &answer)
+	} else { // without ctx: once the epoch is raised, the chunkservers must be told even if the caller has gone
+		repeated, err = m.mds.change(m.life.ctx, curvepb.IncreaseEpoch, &curvepb.FileRequest{Path: f.path.Load()}, &answer)
 	}
 	switch {
-	case errors.Is(err, backend.ErrNotSupported):
-		return nil, nil, fmt.Errorf("%w: this release of CurveBS has no epochs, so nothing could keep a former owner from writing: "+
-			"upgrade it, use the volume read-only, or accept that risk with --curve-unfenced", backend.ErrNotSupported)
+	case err != nil && (repeated || errors.Is(err, errUnanswered)):
+		return nil, nil, fmt.Errorf("%w. If the MDS has raised the epoch, the chunkservers now refuse the writes of Curve's own client: %s", err, epochCure)
 	case err != nil:
 		return nil, nil, err
 	case answer.GetFile().GetId() != uint64(f.id):
@@ -138,7 +167,8 @@ func (m *meta) beginSession(ctx context.Context, f *file, owner string) (*sessio
 			epoch = max(epoch, uint64(former.opened)+1)
 		}
 	}
-	s := newSession(m.Cluster, f, owner, answer.File, epoch)
+	s := newSession(m.Cluster, f, owner, epoch, leaseTime)
+	s.lease.extend(answer.GetFile().GetSn(), asked)
 	s.fence.setEpoch(epoch, m.topology.note(answer.Chunkservers))
 	f.session.Store(s)
 	return s, answer.File, nil

@@ -149,6 +149,8 @@ func TestVolumeIsFreeFiftySecondsAfterItsOwnerHasFallenSilent(t *testing.T) {
 		updates, stop := b.Follow(v.ID)
 		defer stop()
 		wall.block(r.MDS...)
+		r.fake.HoldLogs(true)
+		old.putLater(0, 2)
 		began := time.Now()
 		for !(<-updates).Free {
 		}
@@ -157,12 +159,9 @@ func TestVolumeIsFreeFiftySecondsAfterItsOwnerHasFallenSilent(t *testing.T) {
 		}
 
 		// Its write has passed the fence, and is in the log. The next owner must not see it appear later.
-		r.fake.HoldLogs(true)
-		late := old.putLater(0, 2)
-		time.Sleep(10 * time.Millisecond)
 		time.AfterFunc(time.Second, func() { r.fake.HoldLogs(false) })
 		b.open("v").has(0, 2)
-		r.must(<-late)
+		wall.block()
 		r.fails(<-old.putLater(0, 3), backend.ErrStaleEpoch)
 	})
 }

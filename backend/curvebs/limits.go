@@ -29,7 +29,9 @@ func qosOf(limits *curvepb.Limits) (qos backend.QoS) {
 
 // checkQoS returns why the limits cannot be set, or nil.
 func (m *meta) checkQoS(qos backend.QoS) error {
-	switch {
+	switch err := m.require(curvepb.VolumeLimits); {
+	case err != nil:
+		return err
 	case !m.opts.Limits:
 		return fmt.Errorf("%w: this gateway ignores the limits of volumes, as Curve's client does by default: start it with --curve-limits",
 			backend.ErrNotSupported)

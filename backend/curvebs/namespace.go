@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 
@@ -38,66 +37,6 @@ func (m *meta) ClusterID(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("%w: the MDS of CurveBS names its cluster %.80q", backend.ErrIO, answer.GetId())
 	}
 	return answer.GetId(), nil
-}
-
-// CreateVolume implements backend.Namespace. It creates the directories too. The cluster chooses the sizes of
-// blocks, chunks and segments.
-func (m *meta) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
-	at, err := pathOf(spec.Name)
-	if err == nil {
-		err = m.checkSpec(spec)
-	}
-	if err != nil {
-		return backend.VolumeInfo{}, err
-	}
-	request := &curvepb.CreateRequest{Path: &at, Type: new(int32(curvepb.TypeVolume)), Length: new(uint64(spec.Size))}
-	if g := spec.Geometry; g.Striped() {
-		request.StripeUnit, request.StripeCount = new(uint64(g.StripeUnit)), new(uint64(g.StripeCount))
-	}
-	var repeated bool
-	err = m.inDirectory(ctx, at, func() (err error) {
-		repeated, err = m.mds.change(ctx, curvepb.CreateFile, request, new(curvepb.StatusResponse))
-		return err
-	})
-	switch {
-	case repeated && statusOf(err) == curvepb.Exists:
-		return backend.VolumeInfo{}, fmt.Errorf("create volume %q: %w, perhaps by this request, whose first answer was lost: check the volume", at[1:], err)
-	case err != nil:
-		return backend.VolumeInfo{}, fmt.Errorf("create volume %q: %w", at[1:], err)
-	case spec.QoS != backend.QoS{}:
-		return m.SetQoS(ctx, at, spec.QoS)
-	}
-	return m.Volume(ctx, at)
-}
-
-func (m *meta) checkSpec(spec backend.VolumeSpec) error {
-	g, usual := spec.Geometry.WithDefaults(), backend.DefaultGeometry()
-	switch {
-	case spec.Size <= 0:
-		return fmt.Errorf("%w: size %d: give a size above 0", backend.ErrInvalid, spec.Size)
-	case g.ChunkSize != usual.ChunkSize || g.SegmentSize != usual.SegmentSize:
-		return fmt.Errorf("%w: a CurveBS cluster has one chunk size and one segment size for all volumes: leave them out", backend.ErrNotSupported)
-	case spec.QoS != backend.QoS{}:
-		return errors.Join(m.checkQoS(spec.QoS), g.Validate())
-	}
-	return g.Validate()
-}
-
-// inDirectory runs a call that creates a path. If its directory is missing, it creates the directory and
-// runs the call again.
-func (m *meta) inDirectory(ctx context.Context, at string, call func() error) error {
-	dir := path.Dir(at)
-	if err := call(); statusOf(err) != curvepb.NotFound || dir == "/" {
-		return err
-	}
-	err := m.inDirectory(ctx, dir, func() error {
-		request := &curvepb.CreateRequest{Path: &dir, Type: new(int32(curvepb.TypeDirectory))}
-		return m.mds.call(ctx, curvepb.CreateFile, request, new(curvepb.StatusResponse))
-	})
-	if err != nil && statusOf(err) != curvepb.Exists {
-		return err
-	}
-	return call()
 }
 
 // Volume implements backend.Namespace.
@@ -162,7 +101,7 @@ func (m *meta) walk(ctx context.Context, dir string) (found []backend.VolumeInfo
 		at, err := pathOf(strings.TrimSuffix(dir, "/") + "/" + f.GetName())
 		switch {
 		case err != nil: // the recycle bin
-		case f.GetType() == curvepb.TypeVolume:
+		case isVolume(f):
 			m.files.note(at, f)
 			found = append(found, m.info(at, f))
 		case f.GetType() == curvepb.TypeDirectory && (m.opts.User == Root || f.GetOwner() == m.opts.User):

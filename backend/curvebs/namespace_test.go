@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/gateway"
 )
@@ -70,7 +71,7 @@ func TestVolumesThatCurveBSCannotHaveAreRefusedWithTheCure(t *testing.T) {
 		r.fails(create(backend.VolumeSpec{Name: r.name("w"), Size: segment}), backend.ErrInvalid, "at least 10 GiB")
 		r.fails(create(backend.VolumeSpec{Name: r.name("w"), Size: size + block}), backend.ErrInvalid, "whole GiB")
 		r.fails(create(backend.VolumeSpec{Name: r.name("w"), Size: size, Geometry: backend.Geometry{ChunkSize: 1 << 20}}), backend.ErrNotSupported)
-		r.fails(create(backend.VolumeSpec{Name: r.name("w"), Size: size, QoS: backend.QoS{IOPS: 5}}), backend.ErrNotSupported, "--curve-limits")
+		r.fails(create(backend.VolumeSpec{Name: r.name("w"), Size: size, QoS: backend.QoS{IOPS: 5}}), backend.ErrNotSupported, "limits")
 		for _, name := range []string{"", "a//b", "a/", "../a", "a\x00", "RecycleBin/a", strings.Repeat("a", 5000)} {
 			r.fails(create(backend.VolumeSpec{Name: name, Size: size}), backend.ErrInvalid)
 		}
@@ -109,6 +110,7 @@ func TestWrongOwnerOrPasswordIsRefusedWithAllCauses(t *testing.T) {
 
 func TestOwnerRecoversByNameAndRootByID(t *testing.T) {
 	anywhere(t, func(r *rig) {
+		r.needs(curvepb.Recovery)
 		h, root, ctx := r.host("a"), r.host("b", asRoot), r.Context()
 		d := h.newDisk()
 		d.put(0, 7)
@@ -145,6 +147,7 @@ func TestOwnerRecoversByNameAndRootByID(t *testing.T) {
 
 func TestLimitsOfTheClusterCountOnlyOnRequest(t *testing.T) {
 	anywhere(t, func(r *rig) {
+		r.needs(curvepb.VolumeLimits)
 		plain, limited := r.host("a"), r.host("b", func(o *curvebs.Options, _ *gateway.Options) { o.Limits = true })
 		if v := plain.create("v"); v.QoS != (backend.QoS{}) {
 			r.Errorf("without the option: %+v", v.QoS)

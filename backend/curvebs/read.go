@@ -3,6 +3,7 @@ package curvebs
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/brpc"
@@ -13,17 +14,21 @@ import (
 type chunkRead struct {
 	brpc.Call
 	op     *backend.Op
-	file   *file
 	leader *server
-	size   int64
-	answer curvepb.StatusResponse
+	// owner: the read belongs to the open that has the volume.
+	owner   bool
+	index   *readIndex
+	sent    time.Time
+	request *curvepb.ChunkRequest
+	answer  curvepb.ChunkResponse
 }
 
-func newChunkRead(f *file, leader *server, op *backend.Op) *chunkRead {
-	from := op.Off &^ (f.geometry.BlockSize - 1)
-	r := &chunkRead{op: op, file: f, leader: leader, size: f.geometry.WholeBlocks(op.Off + op.Len - from)}
-	r.Call = brpc.Call{Method: curvepb.ReadChunk, Request: request(curvepb.OpRead, f, op.Chunk, from, r.size), Response: &r.answer,
-		Into: op.Data, Skip: int(op.Off - from)}
+func (c *chunks) newRead(f *file, leader *server, op *backend.Op) *chunkRead {
+	from, s := op.Off&^(f.geometry.BlockSize-1), f.session.Load()
+	r := &chunkRead{op: op, leader: leader, owner: s.live() && s.opened == op.Epoch, index: c.readIndexOf(op.Chunk.Copyset), sent: time.Now()}
+	r.request = request(curvepb.OpRead, f, op.Chunk, from, f.geometry.WholeBlocks(op.Off+op.Len-from))
+	r.request.AppliedIndex = r.index.forRead(leader, r.owner)
+	r.Call = brpc.Call{Method: curvepb.ReadChunk, Request: r.request, Response: &r.answer, Into: op.Data, Skip: int(op.Off - from)}
 	return r
 }
 
@@ -37,17 +42,15 @@ func (r *chunkRead) outcome(err error) error {
 		r.op.Hole = true
 	case status != curvepb.OK:
 		return chunkError(r.leader, status)
-	case r.Received != int(r.size):
-		return fmt.Errorf("%w: %v answers a read of %d bytes with %d", backend.ErrIO, r.leader, r.size, r.Received)
+	case r.Received != int(r.request.GetSize()):
+		return fmt.Errorf("%w: %v answers a read of %d bytes with %d", backend.ErrIO, r.leader, r.request.GetSize(), r.Received)
 	}
+	r.index.note(r.leader, r.request, &r.answer, r.sent)
 	return nil
 }
 
 // needsCheck says whether a reader has found no chunk, and must ask the MDS if its segment is still the same.
-func (r *chunkRead) needsCheck() bool {
-	s := r.file.session.Load()
-	return r.op.Hole && (!s.live() || s.opened != r.op.Epoch)
-}
+func (r *chunkRead) needsCheck() bool { return r.op.Hole && !r.owner }
 
 // startRead starts a read whose leader is connected, without a goroutine. It returns false for other operations.
 func (c *chunks) startRead(op *backend.Op) bool {
@@ -63,7 +66,7 @@ func (c *chunks) startRead(op *backend.Op) bool {
 	if conn == nil {
 		return false
 	}
-	r := newChunkRead(f, leader, op)
+	r := c.newRead(f, leader, op)
 	c.onCancel(op, func() { conn.Cancel(&r.Call) })
 	conn.Start(&r.Call, func(err error) {
 		if err = r.outcome(err); err == nil && r.needsCheck() {
@@ -81,7 +84,7 @@ func (c *chunks) read(ctx context.Context, leader *server, op *backend.Op) error
 	if err != nil {
 		return errRemoved
 	}
-	r := newChunkRead(f, leader, op)
+	r := c.newRead(f, leader, op)
 	_, err = leader.do(ctx, &r.Call)
 	if err = r.outcome(err); err == nil && r.needsCheck() {
 		return c.checkSegment(ctx, f, op.Chunk)

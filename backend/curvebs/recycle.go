@@ -13,8 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 )
 
-var errBinIsRoots = fmt.Errorf("%w: in CurveBS only root may list the recycle bin and purge volumes; an owner can recover a volume by its name",
-	backend.ErrDenied)
+var errBinIsRoots = fmt.Errorf("%w: in CurveBS only root may list the recycle bin and purge volumes", backend.ErrDenied)
 
 // RemoveVolume implements backend.Namespace.
 func (m *meta) RemoveVolume(ctx context.Context, name string) (backend.VolumeInfo, error) {
@@ -35,7 +34,9 @@ func (m *meta) RemoveVolume(ctx context.Context, name string) (backend.VolumeInf
 
 // bin lists the recycle bin, without the volumes that are being purged.
 func (m *meta) bin(ctx context.Context) ([]*curvepb.File, error) {
-	if m.opts.User != Root {
+	if m.opts.User != Root && m.release.Has(curvepb.Recovery) {
+		return nil, fmt.Errorf("%w; an owner can recover a volume by its name", errBinIsRoots)
+	} else if m.opts.User != Root {
 		return nil, errBinIsRoots
 	}
 	var answer curvepb.ListResponse
@@ -57,7 +58,7 @@ func (m *meta) inBin(ctx context.Context, id backend.VolumeID) (*curvepb.File, e
 func (m *meta) Recycled(ctx context.Context) (all []backend.VolumeInfo, err error) {
 	bin, err := m.bin(ctx)
 	for _, f := range bin {
-		info := m.info(strings.ToValidUTF8(f.GetPathBeforeDeletion(), "\uFFFD"), f)
+		info := m.info(strings.ToValidUTF8(cmp.Or(f.GetPathBeforeDeletion(), f.GetName()), "\uFFFD"), f)
 		info.State, info.RecycledAt = backend.VolumeRecycled, removedAt(f)
 		all = append(all, info)
 	}
@@ -111,7 +112,7 @@ func (m *meta) RecoverNamed(ctx context.Context, name, newName string) (backend.
 // recover gives a name to the removed volume with an id or, for nil, to the newest that had the name.
 func (m *meta) recover(ctx context.Context, name string, id *uint64) (backend.VolumeInfo, error) {
 	at, err := pathOf(name)
-	if err != nil {
+	if err = cmp.Or(err, m.require(curvepb.Recovery)); err != nil {
 		return backend.VolumeInfo{}, err
 	}
 	call := func() error {

@@ -5,12 +5,14 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway"
@@ -33,13 +35,26 @@ type rig struct {
 	user string
 }
 
-// anywhere runs a test on the real cluster if there is one, and otherwise like simulated.
+// anywhere runs a test on the real cluster if there is one, and otherwise on the test server as each release
+// that was tried.
 func anywhere(t *testing.T, test func(*rig)) {
 	if real := curvetest.Real(); len(real) > 0 {
 		test(&rig{T: t, Tools: curvetest.Tools{T: t, MDS: real}, user: "u" + strings.ToLower(rand.Text()[:8])})
 		return
 	}
-	simulated(t, curvetest.Options{}, test)
+	for _, release := range triedReleases {
+		t.Run(release, func(t *testing.T) { simulated(t, curvetest.Options{Release: release}, test) })
+	}
+}
+
+var triedReleases = []string{"1.2.6", "2.8"}
+
+// needs skips a test on a release that lacks a call.
+func (r *rig) needs(call curvepb.Calls) {
+	name := r.host("observer").cluster.Release()
+	if !slices.ContainsFunc(curvepb.Releases, func(known curvepb.Release) bool { return known.Name == name && known.Has(call) }) {
+		r.Skipf("release %s lacks %s", name, curvepb.OptionalMethods[call].Name)
+	}
 }
 
 // simulated runs a test on the test server, in virtual time.

@@ -38,13 +38,14 @@ type cloneSource struct {
 // has says whether the source has data in a segment. s may be nil.
 func (s *cloneSource) has(index backend.SegmentIndex) bool { return s != nil && s.segments[index] }
 
-// inspect asks for a volume before its chunks are used, and for the source of a lazy clone.
+// inspect asks for a volume before its chunks are used, and for the source of a lazy clone. A clone of a snapshot
+// names none, as its chunks exist and know where their data is.
 func (c *Cluster) inspect(ctx context.Context, f *file) (*curvepb.File, error) {
 	described, err := c.lookUpAgain(ctx, f)
 	if err == nil {
 		err = checkUsable(f.name(), described)
 	}
-	if err != nil || described.GetState() != curvepb.StateLazyClone || f.source.Load() != nil {
+	if err != nil || described.GetState() != curvepb.StateLazyClone || described.GetCloneSource() == "" || f.source.Load() != nil {
 		return described, err
 	}
 	var answer curvepb.OpenResponse // OpenFile changes nothing
@@ -70,6 +71,9 @@ func (c *Cluster) askSegment(ctx context.Context, f *file, index backend.Segment
 	off := uint64(index) * uint64(f.geometry.SegmentSize)
 	var answer curvepb.SegmentResponse
 	err := c.mds.call(ctx, curvepb.GetSegment, &curvepb.SegmentRequest{Path: f.path.Load(), Offset: &off, Allocate: &allocate, Epoch: epoch}, &answer)
+	if allocate && (err == nil || errors.Is(err, backend.ErrUnreachable)) {
+		f.unplaced.note(err)
+	}
 	if statusOf(err) == curvepb.NotAllocated && !allocate {
 		return nil, nil
 	} else if err != nil {

@@ -28,9 +28,10 @@ type session struct {
 	// opened is the epoch of the lease. The fence has the present one.
 	opened backend.Epoch
 	fence  *fence
-	// sn is the volume's snapshot number, which each write must have.
-	sn     atomic.Uint64
-	closed atomic.Bool
+	lease  writeLease
+	// unrenewed is why the MDS refuses renewals, if it does.
+	unrenewed refusal
+	closed    atomic.Bool
 	// listing has an element while the open is being put into the volume's list.
 	listing chan struct{}
 
@@ -39,14 +40,12 @@ type session struct {
 	// others are the other clients in the volume's list, and othersSince when the first was seen.
 	others      []client
 	othersSince time.Time
-	// denied is why the MDS refuses renewals, if it does.
-	denied backend.Trouble
 }
 
-func newSession(c *Cluster, f *file, owner string, described *curvepb.File, epoch uint64) *session {
+func newSession(c *Cluster, f *file, owner string, epoch uint64, leaseTime time.Duration) *session {
 	s := &session{cluster: c, file: f, owner: owner, client: c.clientFor(owner), opened: backend.Epoch(epoch), renewed: time.Now()}
 	s.listing = make(chan struct{}, 1)
-	s.sn.Store(described.GetSn())
+	s.lease.duration = leaseTime
 	s.fence = &fence{id: f.id, name: f.name(), off: c.opts.Unfenced, increase: s.increase, life: c.life, epoch: epoch,
 		raising: make(chan struct{}, 1), gates: make(map[*server]*gate), changed: make(chan struct{})}
 	s.fence.ctx, s.fence.cancel = context.WithCancelCause(c.life.ctx)
@@ -91,6 +90,7 @@ func (s *session) list(ctx context.Context) (*curvepb.File, error) {
 // the volume would then be busy for 50 s.
 func (s *session) close() {
 	s.closed.Store(true)
+	s.fence.retire()
 	select {
 	case s.listing <- struct{}{}:
 		<-s.listing
@@ -100,8 +100,9 @@ func (s *session) close() {
 
 // refresh keeps the open in the volume's list, and returns the volume. ErrStaleEpoch.
 func (s *session) refresh(ctx context.Context) (*curvepb.File, error) {
-	present := s.fence.present()
+	present, asked := s.fence.present(), time.Now()
 	described, err := s.list(ctx)
+	s.unrenewed.note(err)
 	switch {
 	case statusOf(err) == curvepb.NotFound, err == nil && described.GetId() != uint64(s.file.id):
 		return nil, s.fence.lose("it was removed or renamed")
@@ -113,21 +114,11 @@ func (s *session) refresh(ctx context.Context) (*curvepb.File, error) {
 		}
 	}
 	s.cluster.files.note(*s.file.path.Load(), described)
-	for old := s.sn.Load(); old < described.GetSn() && !s.sn.CompareAndSwap(old, described.GetSn()); {
-		old = s.sn.Load()
+	if err := checkWritable(described); err != nil {
+		return nil, s.fence.lose(err.Error())
 	}
+	s.lease.extend(described.GetSn(), asked)
 	return described, nil
-}
-
-// refreshSN is called when a chunk has seen a higher snapshot number than sent.
-func (s *session) refreshSN(ctx context.Context, sent uint64) error {
-	if s.sn.Load() > sent {
-		return nil
-	}
-	if _, err := s.refresh(ctx); err != nil || s.sn.Load() > sent {
-		return awaited(err)
-	}
-	return fmt.Errorf("%w: a chunk of volume %q has a newer snapshot than the MDS knows", backend.ErrIO, s.file.name())
 }
 
 // renew is refresh, and looks for other clients.
@@ -136,7 +127,6 @@ func (s *session) renew(ctx context.Context) (*curvepb.File, error) {
 	s.renewed = time.Now()
 	s.mu.Unlock()
 	described, err := s.refresh(ctx)
-	s.noteDenial(err)
 	if err != nil {
 		return nil, err
 	}
@@ -153,32 +143,21 @@ func (s *session) renew(ctx context.Context) (*curvepb.File, error) {
 	return described, nil
 }
 
-func (s *session) noteDenial(err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch {
-	case err == nil:
-		s.denied = backend.Trouble{}
-	case errors.Is(err, backend.ErrDenied) && s.denied.What == "":
-		s.denied = backend.Trouble{Since: time.Now(), What: fmt.Sprintf("IO to each GiB that has no data yet waits, as the lease cannot be renewed: %v", err)}
-	}
-}
-
 // increase raises the epoch of an open volume. The MDS does not compare it with ours, so an open that has lost
 // the volume would take it back. That is why the epoch is checked before and after.
 //
 // Once an answer is lost, increase does not return before it knows the outcome: the rest of the session would
 // take the new epoch for another client's.
 func (s *session) increase(ctx context.Context, from uint64) (uint64, []*server, error) {
-	if s.closed.Load() {
-		return 0, nil, s.fence.lose("it is closed")
-	}
 	if s.fence.off { // only time can make a late write unlikely
 		return from + 1, nil, sleep(ctx, takeOverMargin)
 	}
 	for unanswered := uint64(0); ; {
 		var answer curvepb.FileResponse
 		before, err := s.cluster.lookUpAgain(ctx, s.file)
+		if s.closed.Load() && unanswered == 0 {
+			return 0, nil, backend.ErrClosed
+		}
 		if err == nil {
 			err = s.checkOurs(ctx, before, from, unanswered)
 		}
@@ -227,23 +206,4 @@ func awaited(err error) error {
 		return fmt.Errorf("%w: %v", backend.ErrUnreachable, err)
 	}
 	return err
-}
-
-func (s *session) troubles() (all []backend.Trouble) {
-	s.mu.Lock()
-	others, since := s.others, s.othersSince
-	if s.denied.What != "" {
-		all = append(all, s.denied)
-	}
-	s.mu.Unlock()
-	if len(others) > 0 && time.Since(since) >= gapPatience { // an open that is refused is in the list for a moment
-		all = append(all, backend.Trouble{Since: since, What: fmt.Sprintf(
-			"volume %q is also open at %s, and Curve's own client can write to it at the same time: unmap it there or here", s.file.name(), describe(others))})
-	}
-	if gaps, since, _ := s.fence.gaps(); !since.IsZero() && time.Since(since) >= gapPatience && !s.fence.off {
-		all = append(all, backend.Trouble{Since: since, What: fmt.Sprintf(
-			"the fence of volume %q has a gap, as %s cannot be told its epoch: bring the chunkserver back or stop it, and check that an MDS runs",
-			s.file.name(), gaps)})
-	}
-	return all
 }

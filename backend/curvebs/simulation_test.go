@@ -38,9 +38,10 @@ func TestSimulationFailsWithTheFenceOff(t *testing.T) {
 // simulate runs three owners, one after the other, while servers fail. Each goes on until it hears that it
 // has lost the volume.
 func simulate(t *testing.T, seed uint64, options ...option) (verdict audit.Judgement) {
-	simulated(t, curvetest.Options{Standby: true, Seed: seed}, func(r *rig) {
+	simulated(t, curvetest.Options{Standby: true, Seed: seed, Release: triedReleases[seed%2]}, func(r *rig) {
 		random, history := rand.New(rand.NewPCG(seed, 1)), audit.NewHistory()
-		r.host("admin").create("v")
+		blocks := []int64{0, 1, chunk / block, 2 * chunk / block, int64(1+seed%9) * segment / block}
+		r.host("admin").createZeroed(blocks[:2])
 		ctx, stop := context.WithCancel(r.Context())
 		var loads sync.WaitGroup
 		var wall *firewall
@@ -56,7 +57,7 @@ func simulate(t *testing.T, seed uint64, options ...option) (verdict audit.Judge
 			r.must(last.AwaitClaim(ctx))
 			history.Fence(owner * 1000)
 			load := audit.Registers{Open: last.device, Clients: 3, First: owner * 1000, Seed: seed, Reads: 0.5, Pause: 150 * time.Millisecond, History: history,
-				Blocks: []int64{0, 1, chunk / block, 2 * chunk / block, int64(1+seed%9) * segment / block}}
+				Blocks: blocks}
 			loads.Go(func() {
 				if n, err := load.Run(ctx); n > 0 && owner == 2 {
 					r.Errorf("seed %d: the last owner has %d errors: %v", seed, n, err)
@@ -77,11 +78,20 @@ func simulate(t *testing.T, seed uint64, options ...option) (verdict audit.Judge
 	return verdict
 }
 
+// createZeroed creates the volume v, with zeros that last in some blocks.
+func (h *host) createZeroed(blocks []int64) {
+	d := h.newDisk()
+	defer d.Release()
+	for _, b := range blocks {
+		h.rig.must(d.do(backend.OpZero, 0, b*block, block))
+	}
+}
+
 // injectFault breaks something for some seconds, and mends it.
 func injectFault(r *rig, random *rand.Rand, wall *firewall) {
 	c, s := r.fake, random.IntN(curvetest.Chunkservers)
 	pause := func() { time.Sleep(time.Duration(random.IntN(4000)) * time.Millisecond) }
-	switch random.IntN(7) {
+	switch random.IntN(8) {
 	case 0:
 		c.Kill(s)
 		pause()
@@ -118,6 +128,9 @@ func injectFault(r *rig, random *rand.Rand, wall *firewall) {
 		c.SetOverloaded(s, true)
 		pause()
 		c.SetOverloaded(s, false)
+	case 7:
+		c.Isolate(s)
+		time.Sleep(election)
 	}
 	pause()
 }
@@ -161,7 +174,7 @@ func takeTurns(r *rig, takeOvers int, options ...option) audit.Judgement {
 	for i := range hosts {
 		hosts[i] = r.host(fmt.Sprint(i), append(options, takingOver, walls[i].install)...)
 	}
-	hosts[0].create("v")
+	r.host("admin").createZeroed([]int64{0, 1})
 	history, stopFormer := audit.NewHistory(), func() {}
 	for turn := range takeOvers + 1 {
 		walls[turn%2].block()

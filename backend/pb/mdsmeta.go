@@ -22,17 +22,23 @@ func VolumeOf(v backend.VolumeInfo) *Volume {
 
 // ToBackend converts the volume. ErrIO if it is not valid.
 func (m *Volume) ToBackend() (backend.VolumeInfo, error) {
-	v := backend.VolumeInfo{
+	v := m.Described()
+	if v.ID == 0 || v.Name == "" || v.Size <= 0 || v.Size > backend.MaxVolumeSize || v.Geometry.Validate() != nil {
+		return backend.VolumeInfo{}, fmt.Errorf("%w: the MDS answered with volume %d, name %.80q, %d bytes, %+v", backend.ErrIO, v.ID, v.Name, v.Size, v.Geometry)
+	}
+	return v, nil
+}
+
+// Described converts the volume unchecked, for callers that show it and do no IO by its geometry. A CurveBS cluster
+// may have volumes that we cannot serve.
+func (m *Volume) Described() backend.VolumeInfo {
+	return backend.VolumeInfo{
 		ID: backend.VolumeID(m.GetId()), Name: string(m.GetName()), Size: m.GetSizeBytes(),
 		Geometry: m.GetGeometry().ToBackend(), QoS: m.GetQos().ToBackend(),
 		State: backend.VolumeState(m.GetState()), Epoch: backend.Epoch(m.GetEpoch()), Owner: string(m.GetOwner()),
 		CreatedAt: TimeOf(m.GetCreatedAtNs()), RecycledAt: TimeOf(m.GetRecycledAtNs()), Restored: m.GetRestored(), Partial: m.GetPartial(), Grant: backend.Grant(m.GetGrant()),
 		Source: backend.VolumeID(m.GetSource()), SourceName: string(m.GetSourceName()), Clones: int(m.GetClones()), Cloned: m.GetCloned(),
 	}
-	if v.ID == 0 || v.Name == "" || v.Size <= 0 || v.Size > backend.MaxVolumeSize || v.Geometry.Validate() != nil {
-		return backend.VolumeInfo{}, fmt.Errorf("%w: the MDS answered with volume %d, name %.80q, %d bytes, %+v", backend.ErrIO, v.ID, v.Name, v.Size, v.Geometry)
-	}
-	return v, nil
 }
 
 // VolumeInfos is ToBackend for each.

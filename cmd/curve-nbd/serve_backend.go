@@ -71,6 +71,7 @@ func curveFlags() []cli.Flag {
 		setting("curve-conf", "", "serve the volumes of the CurveBS cluster that Curve's client.conf at `FILE` names"),
 		setting("curve-user", "", "use CurveBS as `USER`, the owner of the volumes"),
 		setting("curve-password-file", "", "read the password of the CurveBS user root from `FILE`, of mode 0600"),
+		setting("curve-poolset", "", "create volumes in the poolset `NAME` of CurveBS, in place of the one that its MDS chooses"),
 		setting("curve-unfenced", false, "write to CurveBS without epochs, for releases that have none; nothing then stops a former owner"),
 		setting("curve-force-take-over", false, "take a CurveBS volume over even if its former owner cannot be fenced"),
 		setting("curve-limits", false, "apply the limits of IOPS and bandwidth that CurveBS has for each volume"),
@@ -96,7 +97,7 @@ func checkNoCurveFlags(ctx *cli.Context) error {
 // curveOptions reads the flags for CurveBS, and the files that they name.
 func curveOptions(ctx *cli.Context) (o *curvebs.Options, err error) {
 	o = &curvebs.Options{
-		MDS: curveMDS(ctx), User: ctx.String("curve-user"),
+		MDS: curveMDS(ctx), User: ctx.String("curve-user"), Poolset: ctx.String("curve-poolset"),
 		Unfenced: ctx.Bool("curve-unfenced"), ForceTakeOver: ctx.Bool("curve-force-take-over"), Limits: ctx.Bool("curve-limits"),
 	}
 	conf, passwordFile := ctx.String("curve-conf"), ctx.String("curve-password-file")

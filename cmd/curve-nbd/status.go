@@ -57,6 +57,8 @@ func (s statusView) Table(t table.Writer) {
 	t.AppendRow(table.Row{"Started", s.StartedAt})
 	if c := s.CurveBS; c != nil {
 		t.AppendRow(table.Row{"CurveBS", fmt.Sprintf("user %s at %s", c.User, strings.Join(c.MDS, ","))})
+		t.AppendRow(table.Row{"CurveBS release", orDash(c.Release)})
+		t.AppendRow(table.Row{"Snapshot server", orDash(strings.Join(c.SnapshotServers, ","))})
 		if c.Unfenced {
 			t.AppendRow(table.Row{"Warning", "--curve-unfenced: a former owner of a volume can still write to it"})
 		}

@@ -84,7 +84,7 @@ func removeVolume(ctx *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		say(ctx, "moved %s to the recycle bin; `%s volume recover %s` brings it back", plain.Name(v.Name), ctx.App.Name, recoverAs(deadline, gw, v))
+		say(ctx, "moved %s to the recycle bin; %s", plain.Name(v.Name), wayBack(deadline, ctx.App.Name, gw, v))
 		return showToPrograms(ctx, viewOf(v))
 	})
 }
@@ -112,7 +112,7 @@ func volumeRecoverCommand() *cli.Command {
 		Usage:     "bring a volume back from the recycle bin",
 		ArgsUsage: "NAME|ID [NEW-NAME]",
 		Description: `Brings back the volume with this ID, or the last one that was removed under
-this name. Give a NEW-NAME if the old name is taken.
+this name. Give a NEW-NAME if the old name is taken. CurveBS can do this from 1.2.7 on.
 
    curve-nbd volume recycled
    curve-nbd volume recover pg-data
@@ -129,12 +129,16 @@ func recoverVolume(ctx *cli.Context) error {
 	})
 }
 
-// recoverAs returns the argument of `volume recover` for a removed volume. On CurveBS only root can use its id.
-func recoverAs(deadline context.Context, gw *control.Client, v backend.VolumeInfo) string {
-	if served, _ := admin.CurveBSOf(deadline, gw); served != nil && served.User != curvebs.Root {
-		return plain.Name(v.Name)
+// wayBack says how a removed volume is recovered. On CurveBS only root can use its id.
+func wayBack(deadline context.Context, program string, gw *control.Client, v backend.VolumeInfo) string {
+	argument := fmt.Sprint(uint64(v.ID))
+	switch served, _ := admin.CurveBSOf(deadline, gw); {
+	case served.GetNoRecovery():
+		return "this release of CurveBS has no call that brings it back"
+	case served != nil && served.User != curvebs.Root:
+		argument = plain.Name(v.Name)
 	}
-	return fmt.Sprint(uint64(v.ID))
+	return fmt.Sprintf("`%s volume recover %s` brings it back", program, argument)
 }
 
 func volumeRenameCommand() *cli.Command {

@@ -43,6 +43,12 @@ type CurveBS struct {
 	User      string   `json:"user"`
 	// Unfenced: writes carry no epoch.
 	Unfenced bool `json:"unfenced"`
+	// Release is the range of releases that the cluster's answers fit.
+	Release string `json:"release"`
+	// DirtyHoles: what was never written or zeroed may show the data of deleted volumes.
+	DirtyHoles bool `json:"dirty_holes"`
+	// SnapshotServers is empty if the gateway cannot make snapshots and clones.
+	SnapshotServers []string `json:"snapshot_servers,omitempty"`
 }
 
 // Trouble is a problem that no client has caused.
@@ -144,7 +150,8 @@ func curveBSOf(c *controlpb.CurveBS) *CurveBS {
 	if c == nil {
 		return nil
 	}
-	return &CurveBS{MDS: c.Mds, ClusterID: c.ClusterId, User: c.User, Unfenced: c.Unfenced}
+	return &CurveBS{MDS: c.Mds, ClusterID: c.ClusterId, User: c.User, Unfenced: c.Unfenced,
+		Release: c.Release, DirtyHoles: c.DirtyHoles, SnapshotServers: c.SnapshotServers}
 }
 
 func troubleOf(t *controlpb.Trouble) Trouble {

@@ -156,12 +156,16 @@ func volume(m *pb.Volume, err error) (backend.VolumeInfo, error) {
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
-	return m.ToBackend()
+	return m.Described(), nil
 }
 
 func volumes(page *pb.VolumePage, err error) ([]backend.VolumeInfo, error) {
 	if err != nil {
 		return nil, err
 	}
-	return pb.VolumeInfos(page.GetVolumes())
+	all := make([]backend.VolumeInfo, len(page.GetVolumes()))
+	for i, m := range page.GetVolumes() {
+		all[i] = m.Described()
+	}
+	return all, nil
 }

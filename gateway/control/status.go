@@ -16,7 +16,8 @@ func StatusOf(s gateway.Status) *controlpb.Status {
 		ClusterTls: s.ClusterTLS, OpenNbd: s.OpenNBD, LimitWarnings: s.LimitWarnings,
 	}
 	if c := s.CurveBS; c != nil {
-		m.Curvebs = &controlpb.CurveBS{Mds: c.MDS, ClusterId: c.ClusterID, User: c.User, Unfenced: c.Unfenced}
+		m.Curvebs = &controlpb.CurveBS{Mds: c.MDS, ClusterId: c.ClusterID, User: c.User, Unfenced: c.Unfenced,
+			Release: c.Release, DirtyHoles: c.Lacks.DirtyHoles, NoRecovery: c.Lacks.NoRecovery, SnapshotServers: c.SnapshotServers}
 	}
 	for _, t := range s.Troubles {
 		m.Troubles = append(m.Troubles, &controlpb.Trouble{

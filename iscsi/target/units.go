@@ -252,9 +252,12 @@ func (u *unit) start(ctx context.Context, store scsi.ReservationStore) error {
 // openVolume opens the volume. ErrBusy also if another gateway has taken it, and a client here
 // still has it open from before.
 func (u *unit) openVolume(ctx context.Context) (*gateway.Handle, error) {
-	h, err := u.server.gateway.Open(ctx, u.from.Volume)
-	if err != nil || !u.server.opts.Shared {
-		return h, err
+	if !u.server.opts.Shared {
+		return u.server.gateway.OpenOnWrite(ctx, u.from.Volume)
+	}
+	h, err := u.server.gateway.Open(ctx, u.from.Volume) // the open decides which path is the active one
+	if err != nil {
+		return nil, err
 	}
 	if err = h.ProveOwner(ctx); errors.Is(err, backend.ErrStaleEpoch) {
 		err = fmt.Errorf("%w: another gateway took it from here, and it is not closed yet", backend.ErrBusy)

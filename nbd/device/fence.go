@@ -25,7 +25,7 @@ func holderKey(id backend.VolumeID) string { return fmt.Sprint("device-holder/",
 
 // handle opens the volume for one connection.
 func (m *mapping) handle(ctx context.Context) (*gateway.Handle, error) {
-	if m.record.Movable && m.record.ReadOnly {
+	if m.record.ReadOnly && (m.record.Movable || m.manager.gateway.Traits().OtherWriters) {
 		return m.manager.gateway.OpenToRead(ctx, m.record.Volume)
 	}
 	if m.record.Holder != "" && m.epoch == 0 { // do not take the volume from a newer holder that restarts

@@ -21,9 +21,6 @@ const (
 	statusLength = 1 << 30
 	// closeLimit is how long a server may take to close a connection. It has flushed before.
 	closeLimit = time.Minute
-
-	// flagZeros is the bit of base:allocation for what reads as zeros.
-	flagZeros = 1 << 1
 )
 
 // Export is an image behind an NBD server.
@@ -33,6 +30,8 @@ type Export struct {
 	about client.Export
 	// solid: the server does not report holes.
 	solid bool
+	// zeroFlags are the flags of base:allocation of which each means that a range reads as zeros.
+	zeroFlags uint64
 
 	mu sync.Mutex // guards the fields below
 	// ahead is the rest of the last answer about holes, from aheadAt on. It serves a caller of Extent who goes on there.
@@ -46,7 +45,7 @@ func OpenExport(ctx context.Context, t client.Target) (*Export, error) {
 	if err != nil {
 		return nil, err
 	}
-	e := &Export{conns: []*client.Conn{first}, about: first.Export()}
+	e := &Export{conns: []*client.Conn{first}, about: first.Export(), zeroFlags: client.StateZero}
 	if e.about.Size > math.MaxInt64 {
 		return nil, errors.Join(fmt.Errorf("%w: export of %d bytes", backend.ErrInvalid, e.about.Size), first.Close())
 	}
@@ -83,6 +82,10 @@ func (e *Export) Size() int64 { return int64(e.about.Size) }
 // ReadOnly says that the server refuses writes.
 func (e *Export) ReadOnly() bool { return e.about.Flags.Has(client.ReadOnly) }
 
+// TrustHoles makes Extent report every hole as zeros. That is right for a gateway of curve-nbd, whose holes read as
+// zeros even where it cannot promise that they stay so. Call it before the first Extent.
+func (e *Export) TrustHoles() { e.zeroFlags |= client.StateHole }
+
 // Extent implements Source.
 func (e *Export) Extent(ctx context.Context, off int64) (length int64, zeros bool, err error) {
 	rest := e.Size() - off
@@ -100,7 +103,7 @@ func (e *Export) Extent(ctx context.Context, off int64) (length int64, zeros boo
 		e.ahead = found
 	}
 	for i, x := range e.ahead {
-		if is := x.Flags&flagZeros != 0; i == 0 {
+		if is := x.Flags&e.zeroFlags != 0; i == 0 {
 			zeros = is
 		} else if is != zeros {
 			break

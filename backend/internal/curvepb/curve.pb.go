@@ -45,8 +45,13 @@ type File struct {
 	Limits             *Limits                `protobuf:"bytes,17,opt,name=limits" json:"limits,omitempty"`
 	Epoch              *uint64                `protobuf:"varint,18,opt,name=epoch" json:"epoch,omitempty"`
 	BlockSize          *uint32                `protobuf:"varint,20,opt,name=block_size,json=blockSize" json:"block_size,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Only release 1.5 has the next four, for snapshots and clones that stay on the chunkservers.
+	LocalSnapshots []uint64 `protobuf:"varint,21,rep,name=local_snapshots,json=localSnapshots" json:"local_snapshots,omitempty"`
+	LocalSources   [][]byte `protobuf:"bytes,23,rep,name=local_sources,json=localSources" json:"local_sources,omitempty"`
+	Format         *uint32  `protobuf:"varint,26,opt,name=format" json:"format,omitempty"`
+	ReadOnly       *bool    `protobuf:"varint,27,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *File) Reset() {
@@ -196,6 +201,34 @@ func (x *File) GetBlockSize() uint32 {
 		return *x.BlockSize
 	}
 	return 0
+}
+
+func (x *File) GetLocalSnapshots() []uint64 {
+	if x != nil {
+		return x.LocalSnapshots
+	}
+	return nil
+}
+
+func (x *File) GetLocalSources() [][]byte {
+	if x != nil {
+		return x.LocalSources
+	}
+	return nil
+}
+
+func (x *File) GetFormat() uint32 {
+	if x != nil && x.Format != nil {
+		return *x.Format
+	}
+	return 0
+}
+
+func (x *File) GetReadOnly() bool {
+	if x != nil && x.ReadOnly != nil {
+		return *x.ReadOnly
+	}
+	return false
 }
 
 type Limits struct {
@@ -545,6 +578,7 @@ type CreateRequest struct {
 	Date          *uint64                `protobuf:"varint,6,req,name=date" json:"date,omitempty"`
 	StripeUnit    *uint64                `protobuf:"varint,7,opt,name=stripe_unit,json=stripeUnit" json:"stripe_unit,omitempty"`
 	StripeCount   *uint64                `protobuf:"varint,8,opt,name=stripe_count,json=stripeCount" json:"stripe_count,omitempty"`
+	Poolset       *string                `protobuf:"bytes,9,opt,name=poolset" json:"poolset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -633,6 +667,13 @@ func (x *CreateRequest) GetStripeCount() uint64 {
 		return *x.StripeCount
 	}
 	return 0
+}
+
+func (x *CreateRequest) GetPoolset() string {
+	if x != nil && x.Poolset != nil {
+		return *x.Poolset
+	}
+	return ""
 }
 
 type ExtendRequest struct {
@@ -1043,6 +1084,7 @@ func (x *OpenRequest) GetVersion() string {
 type OpenResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        *int32                 `protobuf:"varint,1,req,name=status" json:"status,omitempty"`
+	Lease         *Lease                 `protobuf:"bytes,2,opt,name=lease" json:"lease,omitempty"`
 	File          *File                  `protobuf:"bytes,3,opt,name=file" json:"file,omitempty"`
 	Source        *SourceSegments        `protobuf:"bytes,4,opt,name=source" json:"source,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1086,6 +1128,13 @@ func (x *OpenResponse) GetStatus() int32 {
 	return 0
 }
 
+func (x *OpenResponse) GetLease() *Lease {
+	if x != nil {
+		return x.Lease
+	}
+	return nil
+}
+
 func (x *OpenResponse) GetFile() *File {
 	if x != nil {
 		return x.File
@@ -1100,6 +1149,50 @@ func (x *OpenResponse) GetSource() *SourceSegments {
 	return nil
 }
 
+type Lease struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Microseconds  *uint32                `protobuf:"varint,2,opt,name=microseconds" json:"microseconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Lease) Reset() {
+	*x = Lease{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Lease) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Lease) ProtoMessage() {}
+
+func (x *Lease) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Lease.ProtoReflect.Descriptor instead.
+func (*Lease) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *Lease) GetMicroseconds() uint32 {
+	if x != nil && x.Microseconds != nil {
+		return *x.Microseconds
+	}
+	return 0
+}
+
 type SourceSegments struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	SegmentSize   *uint64                `protobuf:"varint,1,req,name=segment_size,json=segmentSize" json:"segment_size,omitempty"`
@@ -1110,7 +1203,7 @@ type SourceSegments struct {
 
 func (x *SourceSegments) Reset() {
 	*x = SourceSegments{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[14]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1122,7 +1215,7 @@ func (x *SourceSegments) String() string {
 func (*SourceSegments) ProtoMessage() {}
 
 func (x *SourceSegments) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[14]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1135,7 +1228,7 @@ func (x *SourceSegments) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceSegments.ProtoReflect.Descriptor instead.
 func (*SourceSegments) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{14}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SourceSegments) GetSegmentSize() uint64 {
@@ -1168,7 +1261,7 @@ type RefreshRequest struct {
 
 func (x *RefreshRequest) Reset() {
 	*x = RefreshRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[15]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1180,7 +1273,7 @@ func (x *RefreshRequest) String() string {
 func (*RefreshRequest) ProtoMessage() {}
 
 func (x *RefreshRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[15]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1193,7 +1286,7 @@ func (x *RefreshRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshRequest.ProtoReflect.Descriptor instead.
 func (*RefreshRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{15}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RefreshRequest) GetPath() string {
@@ -1262,7 +1355,7 @@ type RefreshResponse struct {
 
 func (x *RefreshResponse) Reset() {
 	*x = RefreshResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[16]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1274,7 +1367,7 @@ func (x *RefreshResponse) String() string {
 func (*RefreshResponse) ProtoMessage() {}
 
 func (x *RefreshResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[16]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1287,7 +1380,7 @@ func (x *RefreshResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshResponse.ProtoReflect.Descriptor instead.
 func (*RefreshResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{16}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RefreshResponse) GetStatus() int32 {
@@ -1319,7 +1412,7 @@ type CloseRequest struct {
 
 func (x *CloseRequest) Reset() {
 	*x = CloseRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[17]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1424,7 @@ func (x *CloseRequest) String() string {
 func (*CloseRequest) ProtoMessage() {}
 
 func (x *CloseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[17]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1437,7 @@ func (x *CloseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseRequest.ProtoReflect.Descriptor instead.
 func (*CloseRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{17}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CloseRequest) GetPath() string {
@@ -1406,7 +1499,7 @@ type PathRequest struct {
 
 func (x *PathRequest) Reset() {
 	*x = PathRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[18]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1418,7 +1511,7 @@ func (x *PathRequest) String() string {
 func (*PathRequest) ProtoMessage() {}
 
 func (x *PathRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[18]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1431,7 +1524,7 @@ func (x *PathRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PathRequest.ProtoReflect.Descriptor instead.
 func (*PathRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{18}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PathRequest) GetPath() string {
@@ -1451,7 +1544,7 @@ type ClientsResponse struct {
 
 func (x *ClientsResponse) Reset() {
 	*x = ClientsResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[19]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1463,7 +1556,7 @@ func (x *ClientsResponse) String() string {
 func (*ClientsResponse) ProtoMessage() {}
 
 func (x *ClientsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[19]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1476,7 +1569,7 @@ func (x *ClientsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientsResponse.ProtoReflect.Descriptor instead.
 func (*ClientsResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{19}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ClientsResponse) GetStatus() int32 {
@@ -1503,7 +1596,7 @@ type Client struct {
 
 func (x *Client) Reset() {
 	*x = Client{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[20]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1515,7 +1608,7 @@ func (x *Client) String() string {
 func (*Client) ProtoMessage() {}
 
 func (x *Client) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[20]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1528,7 +1621,7 @@ func (x *Client) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Client.ProtoReflect.Descriptor instead.
 func (*Client) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{20}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Client) GetIp() string {
@@ -1555,7 +1648,7 @@ type AllocatedResponse struct {
 
 func (x *AllocatedResponse) Reset() {
 	*x = AllocatedResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[21]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1567,7 +1660,7 @@ func (x *AllocatedResponse) String() string {
 func (*AllocatedResponse) ProtoMessage() {}
 
 func (x *AllocatedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[21]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1580,7 +1673,7 @@ func (x *AllocatedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllocatedResponse.ProtoReflect.Descriptor instead.
 func (*AllocatedResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{21}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AllocatedResponse) GetStatus() int32 {
@@ -1612,7 +1705,7 @@ type SegmentRequest struct {
 
 func (x *SegmentRequest) Reset() {
 	*x = SegmentRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[22]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1624,7 +1717,7 @@ func (x *SegmentRequest) String() string {
 func (*SegmentRequest) ProtoMessage() {}
 
 func (x *SegmentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[22]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1637,7 +1730,7 @@ func (x *SegmentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SegmentRequest.ProtoReflect.Descriptor instead.
 func (*SegmentRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{22}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SegmentRequest) GetPath() string {
@@ -1699,7 +1792,7 @@ type SegmentResponse struct {
 
 func (x *SegmentResponse) Reset() {
 	*x = SegmentResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[23]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1711,7 +1804,7 @@ func (x *SegmentResponse) String() string {
 func (*SegmentResponse) ProtoMessage() {}
 
 func (x *SegmentResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[23]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1724,7 +1817,7 @@ func (x *SegmentResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SegmentResponse.ProtoReflect.Descriptor instead.
 func (*SegmentResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{23}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SegmentResponse) GetStatus() int32 {
@@ -1752,7 +1845,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[24]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1764,7 +1857,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[24]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1777,7 +1870,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{24}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Segment) GetPool() uint32 {
@@ -1811,7 +1904,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[25]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1823,7 +1916,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[25]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1836,7 +1929,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{25}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Chunk) GetId() uint64 {
@@ -1866,7 +1959,7 @@ type FreeSegmentRequest struct {
 
 func (x *FreeSegmentRequest) Reset() {
 	*x = FreeSegmentRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[26]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1878,7 +1971,7 @@ func (x *FreeSegmentRequest) String() string {
 func (*FreeSegmentRequest) ProtoMessage() {}
 
 func (x *FreeSegmentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[26]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1891,7 +1984,7 @@ func (x *FreeSegmentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreeSegmentRequest.ProtoReflect.Descriptor instead.
 func (*FreeSegmentRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{26}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FreeSegmentRequest) GetPath() string {
@@ -1946,7 +2039,7 @@ type CloneRequest struct {
 
 func (x *CloneRequest) Reset() {
 	*x = CloneRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[27]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1958,7 +2051,7 @@ func (x *CloneRequest) String() string {
 func (*CloneRequest) ProtoMessage() {}
 
 func (x *CloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[27]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1971,7 +2064,7 @@ func (x *CloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
 func (*CloneRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{27}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CloneRequest) GetPath() string {
@@ -2050,7 +2143,7 @@ type StateRequest struct {
 
 func (x *StateRequest) Reset() {
 	*x = StateRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[28]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2062,7 +2155,7 @@ func (x *StateRequest) String() string {
 func (*StateRequest) ProtoMessage() {}
 
 func (x *StateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[28]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2075,7 +2168,7 @@ func (x *StateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRequest.ProtoReflect.Descriptor instead.
 func (*StateRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{28}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *StateRequest) GetPath() string {
@@ -2113,6 +2206,7 @@ func (x *StateRequest) GetDate() uint64 {
 	return 0
 }
 
+// For GetClusterInfo and ListPoolset.
 type ClusterRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2121,7 +2215,7 @@ type ClusterRequest struct {
 
 func (x *ClusterRequest) Reset() {
 	*x = ClusterRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[29]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2133,7 +2227,7 @@ func (x *ClusterRequest) String() string {
 func (*ClusterRequest) ProtoMessage() {}
 
 func (x *ClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[29]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2146,7 +2240,7 @@ func (x *ClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterRequest.ProtoReflect.Descriptor instead.
 func (*ClusterRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{29}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{30}
 }
 
 type ClusterResponse struct {
@@ -2159,7 +2253,7 @@ type ClusterResponse struct {
 
 func (x *ClusterResponse) Reset() {
 	*x = ClusterResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[30]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2171,7 +2265,7 @@ func (x *ClusterResponse) String() string {
 func (*ClusterResponse) ProtoMessage() {}
 
 func (x *ClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[30]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2184,7 +2278,7 @@ func (x *ClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterResponse.ProtoReflect.Descriptor instead.
 func (*ClusterResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{30}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ClusterResponse) GetStatus() int32 {
@@ -2201,6 +2295,102 @@ func (x *ClusterResponse) GetId() string {
 	return ""
 }
 
+type PoolsetsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        *int32                 `protobuf:"zigzag32,1,req,name=status" json:"status,omitempty"`
+	Poolsets      []*Poolset             `protobuf:"bytes,2,rep,name=poolsets" json:"poolsets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PoolsetsResponse) Reset() {
+	*x = PoolsetsResponse{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PoolsetsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PoolsetsResponse) ProtoMessage() {}
+
+func (x *PoolsetsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PoolsetsResponse.ProtoReflect.Descriptor instead.
+func (*PoolsetsResponse) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *PoolsetsResponse) GetStatus() int32 {
+	if x != nil && x.Status != nil {
+		return *x.Status
+	}
+	return 0
+}
+
+func (x *PoolsetsResponse) GetPoolsets() []*Poolset {
+	if x != nil {
+		return x.Poolsets
+	}
+	return nil
+}
+
+type Poolset struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          *string                `protobuf:"bytes,2,opt,name=name" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Poolset) Reset() {
+	*x = Poolset{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Poolset) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Poolset) ProtoMessage() {}
+
+func (x *Poolset) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Poolset.ProtoReflect.Descriptor instead.
+func (*Poolset) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *Poolset) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
 type CopysetsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Pool          *uint32                `protobuf:"varint,1,req,name=pool" json:"pool,omitempty"`
@@ -2211,7 +2401,7 @@ type CopysetsRequest struct {
 
 func (x *CopysetsRequest) Reset() {
 	*x = CopysetsRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[31]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2223,7 +2413,7 @@ func (x *CopysetsRequest) String() string {
 func (*CopysetsRequest) ProtoMessage() {}
 
 func (x *CopysetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[31]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2236,7 +2426,7 @@ func (x *CopysetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetsRequest.ProtoReflect.Descriptor instead.
 func (*CopysetsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{31}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CopysetsRequest) GetPool() uint32 {
@@ -2263,7 +2453,7 @@ type CopysetsResponse struct {
 
 func (x *CopysetsResponse) Reset() {
 	*x = CopysetsResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[32]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2275,7 +2465,7 @@ func (x *CopysetsResponse) String() string {
 func (*CopysetsResponse) ProtoMessage() {}
 
 func (x *CopysetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[32]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2288,7 +2478,7 @@ func (x *CopysetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetsResponse.ProtoReflect.Descriptor instead.
 func (*CopysetsResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{32}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CopysetsResponse) GetStatus() int32 {
@@ -2315,7 +2505,7 @@ type Copyset struct {
 
 func (x *Copyset) Reset() {
 	*x = Copyset{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[33]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2327,7 +2517,7 @@ func (x *Copyset) String() string {
 func (*Copyset) ProtoMessage() {}
 
 func (x *Copyset) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[33]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2340,7 +2530,7 @@ func (x *Copyset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copyset.ProtoReflect.Descriptor instead.
 func (*Copyset) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{33}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Copyset) GetId() uint32 {
@@ -2369,7 +2559,7 @@ type Location struct {
 
 func (x *Location) Reset() {
 	*x = Location{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[34]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2381,7 +2571,7 @@ func (x *Location) String() string {
 func (*Location) ProtoMessage() {}
 
 func (x *Location) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[34]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2394,7 +2584,7 @@ func (x *Location) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Location.ProtoReflect.Descriptor instead.
 func (*Location) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{34}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Location) GetId() uint32 {
@@ -2435,7 +2625,7 @@ type LeaderRequest struct {
 
 func (x *LeaderRequest) Reset() {
 	*x = LeaderRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[35]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2447,7 +2637,7 @@ func (x *LeaderRequest) String() string {
 func (*LeaderRequest) ProtoMessage() {}
 
 func (x *LeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[35]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2460,7 +2650,7 @@ func (x *LeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderRequest.ProtoReflect.Descriptor instead.
 func (*LeaderRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{35}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *LeaderRequest) GetPool() uint32 {
@@ -2486,7 +2676,7 @@ type LeaderResponse struct {
 
 func (x *LeaderResponse) Reset() {
 	*x = LeaderResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[36]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2498,7 +2688,7 @@ func (x *LeaderResponse) String() string {
 func (*LeaderResponse) ProtoMessage() {}
 
 func (x *LeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[36]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2511,7 +2701,7 @@ func (x *LeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderResponse.ProtoReflect.Descriptor instead.
 func (*LeaderResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{36}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *LeaderResponse) GetLeader() *Peer {
@@ -2530,7 +2720,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2542,7 +2732,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2555,7 +2745,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{37}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Peer) GetAddress() string {
@@ -2571,6 +2761,7 @@ type ChunkRequest struct {
 	Pool          *uint32                `protobuf:"varint,2,req,name=pool" json:"pool,omitempty"`
 	Copyset       *uint32                `protobuf:"varint,3,req,name=copyset" json:"copyset,omitempty"`
 	Chunk         *uint64                `protobuf:"varint,4,req,name=chunk" json:"chunk,omitempty"`
+	AppliedIndex  *uint64                `protobuf:"varint,5,opt,name=applied_index,json=appliedIndex" json:"applied_index,omitempty"` // a leader that has applied it serves a read without its log
 	Offset        *uint32                `protobuf:"varint,6,opt,name=offset" json:"offset,omitempty"`
 	Size          *uint32                `protobuf:"varint,7,opt,name=size" json:"size,omitempty"`
 	Sn            *uint64                `protobuf:"varint,9,opt,name=sn" json:"sn,omitempty"`
@@ -2584,7 +2775,7 @@ type ChunkRequest struct {
 
 func (x *ChunkRequest) Reset() {
 	*x = ChunkRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2596,7 +2787,7 @@ func (x *ChunkRequest) String() string {
 func (*ChunkRequest) ProtoMessage() {}
 
 func (x *ChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2609,7 +2800,7 @@ func (x *ChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRequest.ProtoReflect.Descriptor instead.
 func (*ChunkRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{38}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ChunkRequest) GetOp() int32 {
@@ -2636,6 +2827,13 @@ func (x *ChunkRequest) GetCopyset() uint32 {
 func (x *ChunkRequest) GetChunk() uint64 {
 	if x != nil && x.Chunk != nil {
 		return *x.Chunk
+	}
+	return 0
+}
+
+func (x *ChunkRequest) GetAppliedIndex() uint64 {
+	if x != nil && x.AppliedIndex != nil {
+		return *x.AppliedIndex
 	}
 	return 0
 }
@@ -2689,6 +2887,58 @@ func (x *ChunkRequest) GetEpoch() uint64 {
 	return 0
 }
 
+type ChunkResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        *int32                 `protobuf:"varint,1,req,name=status" json:"status,omitempty"`
+	AppliedIndex  *uint64                `protobuf:"varint,3,opt,name=applied_index,json=appliedIndex" json:"applied_index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChunkResponse) Reset() {
+	*x = ChunkResponse{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChunkResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChunkResponse) ProtoMessage() {}
+
+func (x *ChunkResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChunkResponse.ProtoReflect.Descriptor instead.
+func (*ChunkResponse) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *ChunkResponse) GetStatus() int32 {
+	if x != nil && x.Status != nil {
+		return *x.Status
+	}
+	return 0
+}
+
+func (x *ChunkResponse) GetAppliedIndex() uint64 {
+	if x != nil && x.AppliedIndex != nil {
+		return *x.AppliedIndex
+	}
+	return 0
+}
+
 type EpochRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	FileId        *uint64                `protobuf:"varint,1,req,name=file_id,json=fileId" json:"file_id,omitempty"`
@@ -2699,7 +2949,7 @@ type EpochRequest struct {
 
 func (x *EpochRequest) Reset() {
 	*x = EpochRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2711,7 +2961,7 @@ func (x *EpochRequest) String() string {
 func (*EpochRequest) ProtoMessage() {}
 
 func (x *EpochRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2724,7 +2974,7 @@ func (x *EpochRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpochRequest.ProtoReflect.Descriptor instead.
 func (*EpochRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{39}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *EpochRequest) GetFileId() uint64 {
@@ -2745,7 +2995,7 @@ var File_backend_internal_curvepb_curve_proto protoreflect.FileDescriptor
 
 const file_backend_internal_curvepb_curve_proto_rawDesc = "" +
 	"\n" +
-	"$backend/internal/curvepb/curve.proto\x12\x10curvenbd.curvebs\"\xee\x03\n" +
+	"$backend/internal/curvepb/curve.proto\x12\x10curvenbd.curvebs\"\xf1\x04\n" +
 	"\x04File\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -2767,7 +3017,11 @@ const file_backend_internal_curvepb_curve_proto_rawDesc = "" +
 	"\x06limits\x18\x11 \x01(\v2\x18.curvenbd.curvebs.LimitsR\x06limits\x12\x14\n" +
 	"\x05epoch\x18\x12 \x01(\x04R\x05epoch\x12\x1d\n" +
 	"\n" +
-	"block_size\x18\x14 \x01(\rR\tblockSize\"9\n" +
+	"block_size\x18\x14 \x01(\rR\tblockSize\x12'\n" +
+	"\x0flocal_snapshots\x18\x15 \x03(\x04R\x0elocalSnapshots\x12#\n" +
+	"\rlocal_sources\x18\x17 \x03(\fR\flocalSources\x12\x16\n" +
+	"\x06format\x18\x1a \x01(\rR\x06format\x12\x1b\n" +
+	"\tread_only\x18\x1b \x01(\bR\breadOnly\"9\n" +
 	"\x06Limits\x12/\n" +
 	"\x06limits\x18\x01 \x03(\v2\x17.curvenbd.curvebs.LimitR\x06limits\"\x89\x01\n" +
 	"\x05Limit\x12\x12\n" +
@@ -2789,7 +3043,7 @@ const file_backend_internal_curvepb_curve_proto_rawDesc = "" +
 	"\fchunkservers\x18\x03 \x03(\v2\x1a.curvenbd.curvebs.LocationR\fchunkservers\"T\n" +
 	"\fListResponse\x12\x16\n" +
 	"\x06status\x18\x01 \x02(\x05R\x06status\x12,\n" +
-	"\x05files\x18\x02 \x03(\v2\x16.curvenbd.curvebs.FileR\x05files\"\xdb\x01\n" +
+	"\x05files\x18\x02 \x03(\v2\x16.curvenbd.curvebs.FileR\x05files\"\xf5\x01\n" +
 	"\rCreateRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x02(\tR\x04path\x12\x14\n" +
 	"\x05owner\x18\x02 \x02(\tR\x05owner\x12\x12\n" +
@@ -2799,7 +3053,8 @@ const file_backend_internal_curvepb_curve_proto_rawDesc = "" +
 	"\x04date\x18\x06 \x02(\x04R\x04date\x12\x1f\n" +
 	"\vstripe_unit\x18\a \x01(\x04R\n" +
 	"stripeUnit\x12!\n" +
-	"\fstripe_count\x18\b \x01(\x04R\vstripeCount\"\x83\x01\n" +
+	"\fstripe_count\x18\b \x01(\x04R\vstripeCount\x12\x18\n" +
+	"\apoolset\x18\t \x01(\tR\apoolset\"\x83\x01\n" +
 	"\rExtendRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x02(\tR\x04path\x12\x14\n" +
 	"\x05owner\x18\x02 \x02(\tR\x05owner\x12\x16\n" +
@@ -2833,11 +3088,14 @@ const file_backend_internal_curvepb_curve_proto_rawDesc = "" +
 	"\x05owner\x18\x02 \x02(\tR\x05owner\x12\x1c\n" +
 	"\tsignature\x18\x03 \x01(\tR\tsignature\x12\x12\n" +
 	"\x04date\x18\x04 \x02(\x04R\x04date\x12\x18\n" +
-	"\aversion\x18\x05 \x01(\tR\aversion\"\x8c\x01\n" +
+	"\aversion\x18\x05 \x01(\tR\aversion\"\xbb\x01\n" +
 	"\fOpenResponse\x12\x16\n" +
-	"\x06status\x18\x01 \x02(\x05R\x06status\x12*\n" +
+	"\x06status\x18\x01 \x02(\x05R\x06status\x12-\n" +
+	"\x05lease\x18\x02 \x01(\v2\x17.curvenbd.curvebs.LeaseR\x05lease\x12*\n" +
 	"\x04file\x18\x03 \x01(\v2\x16.curvenbd.curvebs.FileR\x04file\x128\n" +
-	"\x06source\x18\x04 \x01(\v2 .curvenbd.curvebs.SourceSegmentsR\x06source\"M\n" +
+	"\x06source\x18\x04 \x01(\v2 .curvenbd.curvebs.SourceSegmentsR\x06source\"+\n" +
+	"\x05Lease\x12\"\n" +
+	"\fmicroseconds\x18\x02 \x01(\rR\fmicroseconds\"M\n" +
 	"\x0eSourceSegments\x12!\n" +
 	"\fsegment_size\x18\x01 \x02(\x04R\vsegmentSize\x12\x18\n" +
 	"\aoffsets\x18\x02 \x03(\x04R\aoffsets\"\xc0\x01\n" +
@@ -2916,7 +3174,12 @@ const file_backend_internal_curvepb_curve_proto_rawDesc = "" +
 	"\x0eClusterRequest\"9\n" +
 	"\x0fClusterResponse\x12\x16\n" +
 	"\x06status\x18\x01 \x02(\x11R\x06status\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\tR\x02id\"A\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\"a\n" +
+	"\x10PoolsetsResponse\x12\x16\n" +
+	"\x06status\x18\x01 \x02(\x11R\x06status\x125\n" +
+	"\bpoolsets\x18\x02 \x03(\v2\x19.curvenbd.curvebs.PoolsetR\bpoolsets\"\x1d\n" +
+	"\aPoolset\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"A\n" +
 	"\x0fCopysetsRequest\x12\x12\n" +
 	"\x04pool\x18\x01 \x02(\rR\x04pool\x12\x1a\n" +
 	"\bcopysets\x18\x02 \x03(\rR\bcopysets\"a\n" +
@@ -2938,19 +3201,23 @@ const file_backend_internal_curvepb_curve_proto_rawDesc = "" +
 	"\x0eLeaderResponse\x12.\n" +
 	"\x06leader\x18\x01 \x02(\v2\x16.curvenbd.curvebs.PeerR\x06leader\" \n" +
 	"\x04Peer\x12\x18\n" +
-	"\aaddress\x18\x03 \x01(\tR\aaddress\"\x93\x02\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\"\xb8\x02\n" +
 	"\fChunkRequest\x12\x0e\n" +
 	"\x02op\x18\x01 \x02(\x05R\x02op\x12\x12\n" +
 	"\x04pool\x18\x02 \x02(\rR\x04pool\x12\x18\n" +
 	"\acopyset\x18\x03 \x02(\rR\acopyset\x12\x14\n" +
-	"\x05chunk\x18\x04 \x02(\x04R\x05chunk\x12\x16\n" +
+	"\x05chunk\x18\x04 \x02(\x04R\x05chunk\x12#\n" +
+	"\rapplied_index\x18\x05 \x01(\x04R\fappliedIndex\x12\x16\n" +
 	"\x06offset\x18\x06 \x01(\rR\x06offset\x12\x12\n" +
 	"\x04size\x18\a \x01(\rR\x04size\x12\x0e\n" +
 	"\x02sn\x18\t \x01(\x04R\x02sn\x12!\n" +
 	"\fclone_source\x18\f \x01(\tR\vcloneSource\x12!\n" +
 	"\fclone_offset\x18\r \x01(\x04R\vcloneOffset\x12\x17\n" +
 	"\afile_id\x18\x12 \x01(\x04R\x06fileId\x12\x14\n" +
-	"\x05epoch\x18\x13 \x01(\x04R\x05epoch\"=\n" +
+	"\x05epoch\x18\x13 \x01(\x04R\x05epoch\"L\n" +
+	"\rChunkResponse\x12\x16\n" +
+	"\x06status\x18\x01 \x02(\x05R\x06status\x12#\n" +
+	"\rapplied_index\x18\x03 \x01(\x04R\fappliedIndex\"=\n" +
 	"\fEpochRequest\x12\x17\n" +
 	"\afile_id\x18\x01 \x02(\x04R\x06fileId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x02(\x04R\x05epochB9Z7github.com/opencurve/curve-nbd/backend/internal/curvepb"
@@ -2967,7 +3234,7 @@ func file_backend_internal_curvepb_curve_proto_rawDescGZIP() []byte {
 	return file_backend_internal_curvepb_curve_proto_rawDescData
 }
 
-var file_backend_internal_curvepb_curve_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_backend_internal_curvepb_curve_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_backend_internal_curvepb_curve_proto_goTypes = []any{
 	(*File)(nil),               // 0: curvenbd.curvebs.File
 	(*Limits)(nil),             // 1: curvenbd.curvebs.Limits
@@ -2983,54 +3250,60 @@ var file_backend_internal_curvepb_curve_proto_goTypes = []any{
 	(*LimitRequest)(nil),       // 11: curvenbd.curvebs.LimitRequest
 	(*OpenRequest)(nil),        // 12: curvenbd.curvebs.OpenRequest
 	(*OpenResponse)(nil),       // 13: curvenbd.curvebs.OpenResponse
-	(*SourceSegments)(nil),     // 14: curvenbd.curvebs.SourceSegments
-	(*RefreshRequest)(nil),     // 15: curvenbd.curvebs.RefreshRequest
-	(*RefreshResponse)(nil),    // 16: curvenbd.curvebs.RefreshResponse
-	(*CloseRequest)(nil),       // 17: curvenbd.curvebs.CloseRequest
-	(*PathRequest)(nil),        // 18: curvenbd.curvebs.PathRequest
-	(*ClientsResponse)(nil),    // 19: curvenbd.curvebs.ClientsResponse
-	(*Client)(nil),             // 20: curvenbd.curvebs.Client
-	(*AllocatedResponse)(nil),  // 21: curvenbd.curvebs.AllocatedResponse
-	(*SegmentRequest)(nil),     // 22: curvenbd.curvebs.SegmentRequest
-	(*SegmentResponse)(nil),    // 23: curvenbd.curvebs.SegmentResponse
-	(*Segment)(nil),            // 24: curvenbd.curvebs.Segment
-	(*Chunk)(nil),              // 25: curvenbd.curvebs.Chunk
-	(*FreeSegmentRequest)(nil), // 26: curvenbd.curvebs.FreeSegmentRequest
-	(*CloneRequest)(nil),       // 27: curvenbd.curvebs.CloneRequest
-	(*StateRequest)(nil),       // 28: curvenbd.curvebs.StateRequest
-	(*ClusterRequest)(nil),     // 29: curvenbd.curvebs.ClusterRequest
-	(*ClusterResponse)(nil),    // 30: curvenbd.curvebs.ClusterResponse
-	(*CopysetsRequest)(nil),    // 31: curvenbd.curvebs.CopysetsRequest
-	(*CopysetsResponse)(nil),   // 32: curvenbd.curvebs.CopysetsResponse
-	(*Copyset)(nil),            // 33: curvenbd.curvebs.Copyset
-	(*Location)(nil),           // 34: curvenbd.curvebs.Location
-	(*LeaderRequest)(nil),      // 35: curvenbd.curvebs.LeaderRequest
-	(*LeaderResponse)(nil),     // 36: curvenbd.curvebs.LeaderResponse
-	(*Peer)(nil),               // 37: curvenbd.curvebs.Peer
-	(*ChunkRequest)(nil),       // 38: curvenbd.curvebs.ChunkRequest
-	(*EpochRequest)(nil),       // 39: curvenbd.curvebs.EpochRequest
+	(*Lease)(nil),              // 14: curvenbd.curvebs.Lease
+	(*SourceSegments)(nil),     // 15: curvenbd.curvebs.SourceSegments
+	(*RefreshRequest)(nil),     // 16: curvenbd.curvebs.RefreshRequest
+	(*RefreshResponse)(nil),    // 17: curvenbd.curvebs.RefreshResponse
+	(*CloseRequest)(nil),       // 18: curvenbd.curvebs.CloseRequest
+	(*PathRequest)(nil),        // 19: curvenbd.curvebs.PathRequest
+	(*ClientsResponse)(nil),    // 20: curvenbd.curvebs.ClientsResponse
+	(*Client)(nil),             // 21: curvenbd.curvebs.Client
+	(*AllocatedResponse)(nil),  // 22: curvenbd.curvebs.AllocatedResponse
+	(*SegmentRequest)(nil),     // 23: curvenbd.curvebs.SegmentRequest
+	(*SegmentResponse)(nil),    // 24: curvenbd.curvebs.SegmentResponse
+	(*Segment)(nil),            // 25: curvenbd.curvebs.Segment
+	(*Chunk)(nil),              // 26: curvenbd.curvebs.Chunk
+	(*FreeSegmentRequest)(nil), // 27: curvenbd.curvebs.FreeSegmentRequest
+	(*CloneRequest)(nil),       // 28: curvenbd.curvebs.CloneRequest
+	(*StateRequest)(nil),       // 29: curvenbd.curvebs.StateRequest
+	(*ClusterRequest)(nil),     // 30: curvenbd.curvebs.ClusterRequest
+	(*ClusterResponse)(nil),    // 31: curvenbd.curvebs.ClusterResponse
+	(*PoolsetsResponse)(nil),   // 32: curvenbd.curvebs.PoolsetsResponse
+	(*Poolset)(nil),            // 33: curvenbd.curvebs.Poolset
+	(*CopysetsRequest)(nil),    // 34: curvenbd.curvebs.CopysetsRequest
+	(*CopysetsResponse)(nil),   // 35: curvenbd.curvebs.CopysetsResponse
+	(*Copyset)(nil),            // 36: curvenbd.curvebs.Copyset
+	(*Location)(nil),           // 37: curvenbd.curvebs.Location
+	(*LeaderRequest)(nil),      // 38: curvenbd.curvebs.LeaderRequest
+	(*LeaderResponse)(nil),     // 39: curvenbd.curvebs.LeaderResponse
+	(*Peer)(nil),               // 40: curvenbd.curvebs.Peer
+	(*ChunkRequest)(nil),       // 41: curvenbd.curvebs.ChunkRequest
+	(*ChunkResponse)(nil),      // 42: curvenbd.curvebs.ChunkResponse
+	(*EpochRequest)(nil),       // 43: curvenbd.curvebs.EpochRequest
 }
 var file_backend_internal_curvepb_curve_proto_depIdxs = []int32{
 	1,  // 0: curvenbd.curvebs.File.limits:type_name -> curvenbd.curvebs.Limits
 	2,  // 1: curvenbd.curvebs.Limits.limits:type_name -> curvenbd.curvebs.Limit
 	0,  // 2: curvenbd.curvebs.FileResponse.file:type_name -> curvenbd.curvebs.File
-	34, // 3: curvenbd.curvebs.FileResponse.chunkservers:type_name -> curvenbd.curvebs.Location
+	37, // 3: curvenbd.curvebs.FileResponse.chunkservers:type_name -> curvenbd.curvebs.Location
 	0,  // 4: curvenbd.curvebs.ListResponse.files:type_name -> curvenbd.curvebs.File
 	2,  // 5: curvenbd.curvebs.LimitRequest.limit:type_name -> curvenbd.curvebs.Limit
-	0,  // 6: curvenbd.curvebs.OpenResponse.file:type_name -> curvenbd.curvebs.File
-	14, // 7: curvenbd.curvebs.OpenResponse.source:type_name -> curvenbd.curvebs.SourceSegments
-	0,  // 8: curvenbd.curvebs.RefreshResponse.file:type_name -> curvenbd.curvebs.File
-	20, // 9: curvenbd.curvebs.ClientsResponse.clients:type_name -> curvenbd.curvebs.Client
-	24, // 10: curvenbd.curvebs.SegmentResponse.segment:type_name -> curvenbd.curvebs.Segment
-	25, // 11: curvenbd.curvebs.Segment.chunks:type_name -> curvenbd.curvebs.Chunk
-	33, // 12: curvenbd.curvebs.CopysetsResponse.copysets:type_name -> curvenbd.curvebs.Copyset
-	34, // 13: curvenbd.curvebs.Copyset.chunkservers:type_name -> curvenbd.curvebs.Location
-	37, // 14: curvenbd.curvebs.LeaderResponse.leader:type_name -> curvenbd.curvebs.Peer
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	14, // 6: curvenbd.curvebs.OpenResponse.lease:type_name -> curvenbd.curvebs.Lease
+	0,  // 7: curvenbd.curvebs.OpenResponse.file:type_name -> curvenbd.curvebs.File
+	15, // 8: curvenbd.curvebs.OpenResponse.source:type_name -> curvenbd.curvebs.SourceSegments
+	0,  // 9: curvenbd.curvebs.RefreshResponse.file:type_name -> curvenbd.curvebs.File
+	21, // 10: curvenbd.curvebs.ClientsResponse.clients:type_name -> curvenbd.curvebs.Client
+	25, // 11: curvenbd.curvebs.SegmentResponse.segment:type_name -> curvenbd.curvebs.Segment
+	26, // 12: curvenbd.curvebs.Segment.chunks:type_name -> curvenbd.curvebs.Chunk
+	33, // 13: curvenbd.curvebs.PoolsetsResponse.poolsets:type_name -> curvenbd.curvebs.Poolset
+	36, // 14: curvenbd.curvebs.CopysetsResponse.copysets:type_name -> curvenbd.curvebs.Copyset
+	37, // 15: curvenbd.curvebs.Copyset.chunkservers:type_name -> curvenbd.curvebs.Location
+	40, // 16: curvenbd.curvebs.LeaderResponse.leader:type_name -> curvenbd.curvebs.Peer
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_backend_internal_curvepb_curve_proto_init() }
@@ -3044,7 +3317,7 @@ func file_backend_internal_curvepb_curve_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_internal_curvepb_curve_proto_rawDesc), len(file_backend_internal_curvepb_curve_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   40,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -39,6 +39,7 @@ var (
 	GetSegment     = brpc.Method{Service: namespace, Name: "GetOrAllocateSegment"}
 	IncreaseEpoch  = brpc.Method{Service: namespace, Name: "IncreaseFileEpoch"}
 	GetCluster     = brpc.Method{Service: topology, Name: "GetClusterInfo"}
+	ListPoolsets   = brpc.Method{Service: topology, Name: "ListPoolset"}
 	GetCopysets    = brpc.Method{Service: topology, Name: "GetChunkServerListInCopySets"}
 )
 
@@ -47,6 +48,7 @@ var (
 	FreeSegment    = brpc.Method{Service: namespace, Name: "DeAllocateSegment"}
 	CreateSnapshot = brpc.Method{Service: namespace, Name: "CreateSnapShot"}
 	CreateClone    = brpc.Method{Service: namespace, Name: "CreateCloneFile"}
+	QueryFlatten   = brpc.Method{Service: namespace, Name: "QueryFlattenStatus"}
 	SetCloneState  = brpc.Method{Service: namespace, Name: "SetCloneFileStatus"}
 )
 
@@ -61,31 +63,33 @@ var (
 
 // Statuses of an MDS.
 const (
-	OK            = 0
-	Exists        = 101
-	NotFound      = 102
-	NotDirectory  = 103
-	BadArgument   = 104
-	Shrinks       = 105
-	BadExtent     = 106
-	NotAllocated  = 107
-	CannotPlace   = 108
-	NoDirectory   = 109
-	NotSupported  = 110
-	Denied        = 111
-	NotEmpty      = 112
-	HasSnapshot   = 120
-	InUse         = 126
-	OtherID       = 130
-	BeingPurged   = 131
-	BadLength     = 132
-	HasClones     = 133
-	OldClient     = 134
-	TooEarly      = 135
-	LazyInBin     = 138
-	OldEpoch      = 140
-	StorageError  = 501
-	InternalError = 502
+	OK               = 0
+	Exists           = 101
+	NotFound         = 102
+	NotDirectory     = 103
+	BadArgument      = 104
+	Shrinks          = 105
+	BadExtent        = 106
+	NotAllocated     = 107
+	CannotPlace      = 108
+	NoDirectory      = 109
+	NotSupported     = 110
+	Denied           = 111
+	NotEmpty         = 112
+	HasSnapshot      = 120
+	InUse            = 126
+	OtherID          = 130
+	BeingPurged      = 131
+	BadLength        = 132
+	HasClones        = 133
+	OldClient        = 134
+	TooEarly         = 135
+	NoSnapshotServer = 136
+	LazyInBin        = 138
+	OldEpoch         = 140
+	NoPoolset        = 141
+	StorageError     = 501
+	InternalError    = 502
 )
 
 // Statuses of a chunkserver.
@@ -118,6 +122,8 @@ const (
 const (
 	TypeDirectory = 0
 	TypeVolume    = 1
+	// TypeLocalClone is a clone of release 1.5, which shares chunks with its source.
+	TypeLocalClone = 5
 )
 
 // Values of File.State.
@@ -126,6 +132,7 @@ const (
 	StateCloning   = 2
 	StateLazyClone = 3
 	StateFlattened = 4
+	StateHasClones = 5
 )
 
 // Values of Limit.Kind.

@@ -7,12 +7,16 @@
 package curvetest
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 )
 
 // RootPassword is the password of the user root.
@@ -51,17 +55,38 @@ func MDS(t testing.TB) []string {
 type Options struct {
 	// Standby adds a second MDS.
 	Standby bool
-	// NoEpochs leaves the calls for epochs out, as releases 1.0, 1.1, 1.3 and 2.0 to 2.3 do.
+	// Release is a version that the table of releases in docs/guide/curvebs.md names, such as "1.2.6"; "" is "2.8".
+	// Where new chunks are not cleared, they are full of Stale.
+	Release string
+	// NoEpochs is the same as the Release "2.3".
 	NoEpochs bool
 	// Seed chooses the winners of elections, and which unanswered writes of a former leader take effect. With 0,
 	// all of them do.
 	Seed uint64
 }
 
+// Stale is the byte that deleted volumes have left in the files from which new chunks are made.
+const Stale = 0xAA
+
+func (o Options) release(t testing.TB) curvepb.Release {
+	version := cmp.Or(o.Release, "2.8")
+	if o.NoEpochs {
+		version = "2.3"
+	}
+	for _, r := range curvepb.Releases {
+		if slices.Contains(strings.Fields(strings.ReplaceAll(r.Name, ",", "")), version) {
+			return r
+		}
+	}
+	t.Fatalf("the table of CurveBS releases does not name %q", version)
+	return curvepb.Release{}
+}
+
 // Cluster is a running cluster. All methods may be called concurrently.
 type Cluster struct {
 	t       testing.TB
 	opts    Options
+	release curvepb.Release
 	running sync.WaitGroup
 
 	mu     sync.Mutex // guards all below, and all that the servers have
@@ -75,7 +100,7 @@ type Cluster struct {
 
 // Start starts a cluster on loopback addresses, which ends with the test.
 func Start(t testing.TB, o Options) *Cluster {
-	c := &Cluster{t: t, opts: o, random: rand.New(rand.NewPCG(o.Seed, 0))}
+	c := &Cluster{t: t, opts: o, release: o.release(t), random: rand.New(rand.NewPCG(o.Seed, 0))}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t.Cleanup(c.close)

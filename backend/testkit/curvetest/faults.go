@@ -100,3 +100,26 @@ func (c *Cluster) SlowDown(method string, by time.Duration) {
 func (c *Cluster) LoseAnswers(method string, n int) {
 	c.locked(func() { c.mds[c.names.leader].losing = map[string]int{method: n} })
 }
+
+// SetPoolDenied makes the MDS find no pool for new segments, or ends that.
+func (c *Cluster) SetPoolDenied(is bool) { c.locked(func() { c.names.poolDenied = is }) }
+
+// SetPoolsets replaces the poolsets. A volume that names none needs one with the name "default".
+func (c *Cluster) SetPoolsets(names ...string) { c.locked(func() { c.names.poolsets = names }) }
+
+// Isolate cuts a chunkserver off from its peers, but not from clients. After one election timeout the next
+// chunkserver leads its copysets, and after another one it steps down and joins again. Without lease reads, it serves
+// stale data in between.
+func (c *Cluster) Isolate(chunkserver int) {
+	c.locked(func() { c.store.isolate(c.store.servers[chunkserver], c.store.servers[(chunkserver+1)%Chunkservers]) })
+}
+
+// LogEntries counts the entries that the raft logs of all copysets have got.
+func (c *Cluster) LogEntries() (n int) {
+	c.locked(func() {
+		for _, set := range c.store.copysets {
+			n += int(set.lastIndex)
+		}
+	})
+	return n
+}

@@ -1,6 +1,7 @@
 package curvetest
 
 import (
+	"cmp"
 	"crypto/rand"
 	"fmt"
 	"maps"
@@ -29,6 +30,8 @@ type namespace struct {
 	leader            int
 	clockAhead        time.Duration
 	started           time.Time
+	poolDenied        bool
+	poolsets          []string
 	files             map[string]*file // by path
 	lastID, lastChunk uint64
 	// clients has the clients of each path. It has an entry once any was listed.
@@ -51,7 +54,7 @@ type signed interface {
 
 func (n *namespace) init(c *Cluster) {
 	n.cluster, n.files, n.clients = c, make(map[string]*file), make(map[string]map[client]listing)
-	n.id = rand.Text()
+	n.id, n.poolsets = rand.Text(), []string{"default"}
 	n.add("/", curvepb.Root, curvepb.TypeDirectory)
 	n.add(curvepb.RecycleBin, curvepb.Root, curvepb.TypeDirectory)
 }
@@ -85,9 +88,17 @@ func (n *namespace) handlers() handlers {
 		curvepb.GetCluster: answering(func(*curvepb.ClusterRequest) proto.Message {
 			return &curvepb.ClusterResponse{Status: new(int32(0)), Id: &n.id}
 		}),
+		curvepb.IncreaseEpoch: answering(n.increaseEpoch),
+		curvepb.QueryFlatten:  answering(n.getFileInfo),
+		curvepb.ListPoolsets:  answering(n.listPoolsets),
 	}
-	if !n.cluster.opts.NoEpochs {
-		h[curvepb.IncreaseEpoch] = answering(n.increaseEpoch)
+	for call, method := range curvepb.OptionalMethods {
+		if !n.cluster.release.Has(call) {
+			delete(h, method)
+		}
+	}
+	if !n.cluster.release.Has(curvepb.VolumeLimits) { // release 1.3 has brought both
+		delete(h, curvepb.FreeSegment)
 	}
 	return h
 }
@@ -105,6 +116,15 @@ func (n *namespace) add(at, owner string, kind int32) *file {
 			{Kind: new(int32(curvepb.LimitIOPS)), PerSecond: new(uint64(2000))},
 			{Kind: new(int32(curvepb.LimitBytes)), PerSecond: new(uint64(120 << 20))},
 		}}
+		if !n.cluster.release.Has(curvepb.VolumeLimits) {
+			f.Limits = nil
+		}
+		if !n.cluster.release.Has(curvepb.Poolsets) { // the same releases state the block size
+			f.BlockSize = nil
+		}
+		if n.cluster.release.Has(curvepb.LocalSnapshots) {
+			f.Format = new(uint32(2))
+		}
 		f.segments = make(map[uint64][]*curvepb.Chunk)
 	}
 	n.files[at] = f
@@ -194,10 +214,23 @@ func (n *namespace) create(r *curvepb.CreateRequest) int32 {
 		return curvepb.BadLength
 	case n.files[r.GetPath()] != nil:
 		return curvepb.Exists
+	case r.GetType() == curvepb.TypeVolume && n.cluster.release.Has(curvepb.Poolsets) && !slices.Contains(n.poolsets, cmp.Or(r.GetPoolset(), "default")):
+		return curvepb.NoPoolset
 	}
 	f := n.add(r.GetPath(), r.GetOwner(), r.GetType())
 	f.Length, f.StripeUnit, f.StripeCount = r.Length, r.StripeUnit, r.StripeCount
+	if n.cluster.opts.Release == "1.0" {
+		f.StripeUnit, f.StripeCount = nil, nil
+	}
 	return curvepb.OK
+}
+
+func (n *namespace) listPoolsets(*curvepb.ClusterRequest) proto.Message {
+	answer := &curvepb.PoolsetsResponse{Status: new(int32(curvepb.OK))}
+	for _, name := range n.poolsets {
+		answer.Poolsets = append(answer.Poolsets, &curvepb.Poolset{Name: &name})
+	}
+	return answer
 }
 
 func (n *namespace) extend(r *curvepb.ExtendRequest) int32 {

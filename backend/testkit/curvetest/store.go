@@ -1,6 +1,9 @@
 package curvetest
 
 import (
+	"bytes"
+	"cmp"
+	"maps"
 	"net"
 	"slices"
 	"strconv"
@@ -35,16 +38,24 @@ type copyset struct {
 	// log has the entries that are not applied yet.
 	log      []*entry
 	electing bool
+	// lastIndex is that of the last entry that was applied.
+	lastIndex uint64
+	// applied is the index of the last entry that has succeeded while each server led.
+	applied map[*chunkserver]uint64
+	// isolated is a leader that cannot reach its followers, and has not noticed yet; nil for none.
+	isolated *isolatedLeader
 }
 
 type entry struct {
-	apply func() int32
+	apply func() (code int32, payload []byte)
 	call  *call // nil once it is answered
 }
 
 type chunk struct {
 	sn     uint64
 	blocks map[uint32][]byte // by offset
+	// unwritten is the byte in all blocks that were never written.
+	unwritten byte
 	// source has the blocks that were not written, from sourceOffset on; "" for none.
 	source       string
 	sourceOffset uint64
@@ -74,14 +85,14 @@ func (st *store) init(c *Cluster) {
 				})
 			},
 		}
-		if !c.opts.NoEpochs {
+		if c.release.Has(curvepb.Epochs) {
 			h[curvepb.UpdateEpoch] = answering(s.updateEpoch)
 		}
 		s.server = c.newServer(h)
 		st.servers = append(st.servers, s)
 	}
 	for i := range Copysets {
-		st.copysets = append(st.copysets, &copyset{leader: st.servers[i%Chunkservers]})
+		st.copysets = append(st.copysets, &copyset{leader: st.servers[i%Chunkservers], applied: make(map[*chunkserver]uint64)})
 	}
 }
 
@@ -128,8 +139,12 @@ func (st *store) advance() {
 
 func (set *copyset) applyLog() {
 	for _, e := range set.log {
-		if code := e.apply(); e.call != nil {
-			e.call.answer(status(code), nil)
+		set.lastIndex++
+		if code, payload := e.apply(); e.call != nil {
+			if code == curvepb.OK {
+				set.applied[set.leader] = set.lastIndex
+			}
+			e.call.answer(&curvepb.ChunkResponse{Status: &code, AppliedIndex: new(set.lastIndex)}, payload)
 		}
 	}
 	set.log = nil
@@ -194,26 +209,45 @@ func (st *store) arrive(s *chunkserver, r *curvepb.ChunkRequest, c *call) {
 		c.answer(status(curvepb.Invalid), nil)
 	case set == nil:
 		c.answer(status(curvepb.NoCopyset), nil)
+	case set.isolated != nil && set.isolated.server == s:
+		st.serveIsolated(set, r, c)
 	case set.leader != s || s.catchingUp:
 		c.answer(status(curvepb.Redirected), nil)
 	case isWrite && len(c.payload) != int(r.GetSize()):
 		st.cluster.t.Errorf("a write of %d bytes has a payload of %d: this ends every real chunkserver of the copyset", r.GetSize(), len(c.payload))
 	case isWrite:
-		set.log = append(set.log, &entry{func() int32 { return st.write(r, c.payload) }, c})
+		set.log = append(set.log, &entry{func() (int32, []byte) { return st.write(r, c.payload), nil }, c})
 	case r.GetOp() == curvepb.OpReadSnapshot: // the contents of snapshots are not kept
-		set.log = append(set.log, &entry{func() int32 { return curvepb.NoChunk }, c})
-	case st.chunks[r.GetChunk()] == nil && r.CloneSource == nil:
-		c.answer(status(curvepb.NoChunk), nil)
+		set.log = append(set.log, &entry{func() (int32, []byte) { return curvepb.NoChunk, nil }, c})
+	case st.cluster.release.LeaseReads, set.hasApplied(s, r):
+		code, data := st.read(r)
+		c.answer(&curvepb.ChunkResponse{Status: &code, AppliedIndex: new(set.applied[s])}, data)
 	default:
-		c.answer(status(curvepb.OK), st.read(r))
+		set.log = append(set.log, &entry{func() (int32, []byte) { return st.read(r) }, c})
 	}
+}
+
+// hasApplied says whether a read names an index that a server has applied.
+func (set *copyset) hasApplied(s *chunkserver, r *curvepb.ChunkRequest) bool {
+	return r.AppliedIndex != nil && r.GetAppliedIndex() <= set.applied[s]
 }
 
 func (st *store) chunkFor(r *curvepb.ChunkRequest) *chunk {
 	if existing := st.chunks[r.GetChunk()]; existing != nil {
 		return existing
 	}
-	return &chunk{blocks: make(map[uint32][]byte), source: r.GetCloneSource(), sourceOffset: r.GetCloneOffset()}
+	ch := &chunk{blocks: make(map[uint32][]byte), source: r.GetCloneSource(), sourceOffset: r.GetCloneOffset()}
+	if ch.source == "" && !st.cluster.release.ClearsChunks {
+		ch.unwritten = Stale
+	}
+	return ch
+}
+
+// clone returns a copy that later writes do not change.
+func (ch *chunk) clone() *chunk {
+	copied := *ch
+	copied.blocks = maps.Clone(ch.blocks)
+	return &copied
 }
 
 func (st *store) write(r *curvepb.ChunkRequest, payload []byte) int32 {
@@ -231,9 +265,13 @@ func (st *store) write(r *curvepb.ChunkRequest, payload []byte) int32 {
 	return curvepb.OK
 }
 
-func (st *store) read(r *curvepb.ChunkRequest) []byte {
-	ch, data := st.chunkFor(r), make([]byte, r.GetSize())
+func (st *store) read(r *curvepb.ChunkRequest) (code int32, data []byte) {
+	if st.chunks[r.GetChunk()] == nil && r.CloneSource == nil {
+		return curvepb.NoChunk, nil
+	}
+	ch := st.chunkFor(r)
 	source := st.chunks[st.cluster.names.chunkAt(ch.source, ch.sourceOffset)]
+	data = bytes.Repeat([]byte{cmp.Or(source, ch).unwritten}, int(r.GetSize()))
 	for i := uint32(0); i < r.GetSize(); i += blockSize {
 		block := ch.blocks[r.GetOffset()+i]
 		if block == nil && source != nil {
@@ -241,5 +279,5 @@ func (st *store) read(r *curvepb.ChunkRequest) []byte {
 		}
 		copy(data[i:], block)
 	}
-	return data
+	return curvepb.OK, data
 }

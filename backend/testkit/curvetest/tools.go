@@ -1,6 +1,7 @@
 package curvetest
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -95,4 +96,23 @@ func (t Tools) BeginClone(source, path string) {
 func (t Tools) FinishLazyClone(path string) {
 	t.T.Helper()
 	t.callMDS(curvepb.SetCloneState, &curvepb.StateRequest{Path: &path, State: new(int32(curvepb.StateLazyClone))})
+}
+
+// CreateStriped creates a volume of 10 GiB that belongs to root, with a number of stripes of 64 KiB.
+func (t Tools) CreateStriped(path string, stripes int) {
+	t.T.Helper()
+	t.callMDS(curvepb.CreateFile, &curvepb.CreateRequest{Path: &path, Type: new(int32(curvepb.TypeVolume)), Length: new(uint64(minLength)),
+		StripeUnit: new(uint64(64 << 10)), StripeCount: new(uint64(stripes))})
+}
+
+// CanWrite says whether every chunkserver would accept the epoch that Curve's client gets if it opens a volume now.
+func (c *Cluster) CanWrite(path string) (can bool) {
+	c.locked(func() {
+		f := c.names.files[path]
+		can = !slices.ContainsFunc(c.store.servers, func(s *chunkserver) bool {
+			epoch, told := s.epochs[f.GetId()]
+			return told && epoch != f.GetEpoch()
+		})
+	})
+	return can
 }

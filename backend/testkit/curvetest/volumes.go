@@ -16,6 +16,9 @@ import (
 // freeDelay is how long the chunks of a segment stay after it was freed.
 const freeDelay = 10 * time.Second
 
+// leaseTime is how often clients must refresh their session.
+const leaseTime = 5 * time.Second
+
 type client struct {
 	ip   string
 	port uint32
@@ -36,8 +39,8 @@ func (n *namespace) open(r *curvepb.OpenRequest) proto.Message {
 	if f != nil && f.GetType() != curvepb.TypeVolume {
 		return status(curvepb.NotSupported)
 	}
-	answer := &curvepb.OpenResponse{Status: &code, File: f.described()}
-	if f.described().GetState() == curvepb.StateLazyClone {
+	answer := &curvepb.OpenResponse{Status: &code, File: f.described(), Lease: &curvepb.Lease{Microseconds: new(uint32(leaseTime.Microseconds()))}}
+	if f.described().GetState() == curvepb.StateLazyClone && f.GetCloneSource() != "" {
 		source := n.files[f.GetCloneSource()]
 		if source == nil {
 			return status(curvepb.NotFound)
@@ -50,7 +53,7 @@ func (n *namespace) open(r *curvepb.OpenRequest) proto.Message {
 func (n *namespace) refresh(r *curvepb.RefreshRequest) proto.Message {
 	f, code := n.find(r)
 	if f != nil {
-		if n.clients[r.GetPath()] == nil {
+		if n.clients[r.GetPath()] == nil || n.cluster.opts.Release == "1.0" { // whose list has one place
 			n.clients[r.GetPath()] = make(map[client]listing)
 		}
 		n.clients[r.GetPath()][client{cmp.Or(r.GetIp(), "127.0.0.1"), r.GetPort()}] = listing{r.GetVersion(), time.Now()}
@@ -116,6 +119,8 @@ func (n *namespace) getSegment(r *curvepb.SegmentRequest) proto.Message {
 		return status(curvepb.BadArgument)
 	case f.segments[off] == nil && !r.GetAllocate():
 		return status(curvepb.NotAllocated)
+	case f.segments[off] == nil && n.poolDenied:
+		return status(curvepb.CannotPlace)
 	case f.segments[off] == nil:
 		for range segmentSize / chunkSize {
 			n.lastChunk++

@@ -1185,9 +1185,17 @@ type CurveBS struct {
 	ClusterId string                 `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	User      string                 `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
 	// Writes carry no epoch.
-	Unfenced      bool `protobuf:"varint,4,opt,name=unfenced,proto3" json:"unfenced,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Unfenced bool `protobuf:"varint,4,opt,name=unfenced,proto3" json:"unfenced,omitempty"`
+	// The range of releases that the cluster's answers fit.
+	Release string `protobuf:"bytes,5,opt,name=release,proto3" json:"release,omitempty"`
+	// A write can make its neighbours in a hole show the data of deleted volumes.
+	DirtyHoles bool `protobuf:"varint,6,opt,name=dirty_holes,json=dirtyHoles,proto3" json:"dirty_holes,omitempty"`
+	// Volumes cannot be brought back from the recycle bin.
+	NoRecovery bool `protobuf:"varint,7,opt,name=no_recovery,json=noRecovery,proto3" json:"no_recovery,omitempty"`
+	// Curve's snapshot servers; empty if the gateway knows none.
+	SnapshotServers []string `protobuf:"bytes,8,rep,name=snapshot_servers,json=snapshotServers,proto3" json:"snapshot_servers,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *CurveBS) Reset() {
@@ -1246,6 +1254,34 @@ func (x *CurveBS) GetUnfenced() bool {
 		return x.Unfenced
 	}
 	return false
+}
+
+func (x *CurveBS) GetRelease() string {
+	if x != nil {
+		return x.Release
+	}
+	return ""
+}
+
+func (x *CurveBS) GetDirtyHoles() bool {
+	if x != nil {
+		return x.DirtyHoles
+	}
+	return false
+}
+
+func (x *CurveBS) GetNoRecovery() bool {
+	if x != nil {
+		return x.NoRecovery
+	}
+	return false
+}
+
+func (x *CurveBS) GetSnapshotServers() []string {
+	if x != nil {
+		return x.SnapshotServers
+	}
+	return nil
 }
 
 type Trouble struct {
@@ -2973,13 +3009,19 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"clusterTls\x12\x19\n" +
 	"\bopen_nbd\x185 \x03(\tR\aopenNbd\x127\n" +
 	"\acurvebs\x186 \x01(\v2\x1d.curve.nbd.control.v1.CurveBSR\acurvebs\x12%\n" +
-	"\x0elimit_warnings\x18< \x03(\tR\rlimitWarnings\"j\n" +
+	"\x0elimit_warnings\x18< \x03(\tR\rlimitWarnings\"\xf1\x01\n" +
 	"\aCurveBS\x12\x10\n" +
 	"\x03mds\x18\x01 \x03(\tR\x03mds\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x12\n" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12\x1a\n" +
-	"\bunfenced\x18\x04 \x01(\bR\bunfenced\"l\n" +
+	"\bunfenced\x18\x04 \x01(\bR\bunfenced\x12\x18\n" +
+	"\arelease\x18\x05 \x01(\tR\arelease\x12\x1f\n" +
+	"\vdirty_holes\x18\x06 \x01(\bR\n" +
+	"dirtyHoles\x12\x1f\n" +
+	"\vno_recovery\x18\a \x01(\bR\n" +
+	"noRecovery\x12)\n" +
+	"\x10snapshot_servers\x18\b \x03(\tR\x0fsnapshotServers\"l\n" +
 	"\aTrouble\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x1a\n" +

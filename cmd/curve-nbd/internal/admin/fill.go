@@ -237,12 +237,15 @@ func (g Gateway) fillCopy(ctx context.Context, from Gateway, src *image.Export, 
 	}
 	made, err = g.makeVolume(ctx, spec, target != nil, func(f *filling) error {
 		return g.measured("copy", src.Size(), func(o image.Options) error {
-			o.Blank = true
-			return image.Copy(ctx, f.data, src, o)
+			o.Blank = !target.GetDirtyHoles()
+			if err := image.Copy(ctx, f.data, src, o); err != nil {
+				return err
+			}
+			return f.zeroLastChunks(ctx, target, src.Size())
 		})
 	})
 	if err == nil && target != nil {
-		g.noteLarger(made, src.Size())
+		g.noteLarger(target, made, src.Size())
 	}
 	return made, err
 }

@@ -108,6 +108,8 @@ func (g Gateway) open(ctx context.Context, volume string) (*image.Export, error)
 		return nil, fmt.Errorf("%w: %s", backend.ErrBusy, refused.Message)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
 		return nil, fmt.Errorf("%w: no gateway serves data at unix:%s: is it of an older version?", control.ErrUnreachable, control.DataPath(path))
+	case err == nil:
+		e.TrustHoles()
 	}
 	return e, err
 }

@@ -93,14 +93,16 @@ func (in importing) create(ctx context.Context, spec backend.VolumeSpec) (v back
 		if !grows {
 			grow = room(spec.Size)
 		}
-		size, err = in.copy(ctx, f.data, true, grow)
-		return err
+		if size, err = in.copy(ctx, f.data, !curveBS.GetDirtyHoles(), grow); err != nil {
+			return err
+		}
+		return f.zeroLastChunks(ctx, curveBS, size)
 	})
 	if err != nil {
 		return v, err
 	}
 	if in.noteBlockSize(v, in.Volume.Geometry.BlockSize); roundsUp {
-		in.noteLarger(v, size)
+		in.noteLarger(curveBS, v, size)
 	}
 	return v, nil
 }

@@ -29,7 +29,7 @@ func (c *controller) remove(ctx context.Context, gw *control.Client, id string) 
 	provisioned := isProvisioned(c.Directory, id)
 	_, err := find(ctx, gw, id, false)
 	if provisioned && errors.Is(err, backend.ErrNotFound) { // an interrupted purge leaves the volume in the recycle bin
-		if _, err = gw.RecoverVolume(ctx, id, ""); errors.Is(err, backend.ErrBusy) || errors.Is(err, backend.ErrDenied) {
+		if _, err = gw.RecoverVolume(ctx, id, ""); errors.Is(err, backend.ErrBusy) || errors.Is(err, backend.ErrDenied) || errors.Is(err, backend.ErrNotSupported) {
 			return nil // the backend purges it
 		}
 	}

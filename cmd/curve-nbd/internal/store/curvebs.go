@@ -35,7 +35,7 @@ func openCurveBS(ctx context.Context, c Config, tls certs.Config, log *slog.Logg
 	if c.RecycleKeep != 0 {
 		log.Warn("--recycle-keep does not apply to CurveBS, whose MDS empties its recycle bin")
 	}
-	log.Info("serving the volumes of a CurveBS cluster", "mds", o.MDS, "user", o.User, "cluster", about.ClusterID)
+	log.Info("serving the volumes of a CurveBS cluster", "mds", o.MDS, "user", o.User, "cluster", about.ClusterID, "release", about.Release)
 	return &Store{
 		Meta: cluster.Meta(), Chunks: cluster.Chunks(), Dir: home.Dir, Curve: cluster, CurveInfo: &about, Links: home.Links,
 		Close: func() error { return errors.Join(cluster.Close(), home.Close()) },
@@ -59,6 +59,7 @@ func ConnectCurveBS(ctx context.Context, o curvebs.Options) (cluster *curvebs.Cl
 	}
 	err = backend.WhileMetaAnswers(ctx, there, func(ctx context.Context) (err error) {
 		if cluster, err = curvebs.Connect(ctx, o); err == nil {
+			about.Release, about.Lacks = cluster.Release(), backend.TraitsOf(cluster.Meta(), cluster.Chunks()).Lacks
 			about.ClusterID, err = cluster.Meta().ClusterID(ctx)
 		}
 		return err

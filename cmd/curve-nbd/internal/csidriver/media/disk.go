@@ -110,10 +110,35 @@ func (d Disk) format(c content, stdin string, command ...string) error {
 			return err
 		}
 	}
+	if err := d.zeroAroundMark(c); err != nil {
+		return err
+	}
 	if _, err := run(stdin, append(command, d.Path)...); err != nil {
 		return err
 	}
 	return d.unmark(c)
+}
+
+// zeroAroundMark keeps the chunk of the mark blank. On some releases of CurveBS, writing the mark makes the rest of its
+// chunk show the data of deleted volumes, and a new LUKS device would then seem to be in use.
+func (d Disk) zeroAroundMark(c content) error {
+	size, err := Size(d.Path)
+	if err != nil {
+		return err
+	}
+	for _, r := range []struct{ from, to int64 }{{max(0, size-backend.MaxChunkSize), c.markAt}, {c.markAt + markBlock, size}} {
+		if r.from >= r.to {
+			continue
+		}
+		blank, err := d.IsBlank(r.from, r.to)
+		if err == nil && !blank {
+			err = d.write(r.from, make([]byte, r.to-r.from))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // unmark removes the mark, unless the format has written over it.

@@ -1,0 +1,106 @@
+package curvebs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+)
+
+// refusalLasts is how long a refusal counts after the last call that got it. Callers that still wait repeat their
+// calls much sooner.
+const refusalLasts = 3 * time.Second
+
+// refusal is an answer of the MDS that IO waits out. Without a report, the volume would hang for no visible reason.
+type refusal struct {
+	mu          sync.Mutex // guards all below
+	err         error      // nil while the MDS does not refuse
+	first, last time.Time
+}
+
+// note records the outcome of a call. Errors without a status of the MDS change nothing.
+func (r *refusal) note(err error) {
+	if err != nil && statusOf(err) == curvepb.OK {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.err == nil || time.Since(r.last) > refusalLasts {
+		r.first = time.Now()
+	}
+	r.err, r.last = err, time.Now()
+}
+
+// troubles reports the refusal, if it lasts, behind what follows from it.
+func (r *refusal) troubles(consequence string) []backend.Trouble {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	status, refuses := errors.AsType[*statusError](r.err)
+	if !refuses || time.Since(r.last) > refusalLasts {
+		return nil
+	}
+	return []backend.Trouble{{Since: r.first, What: consequence + ": " + status.text}}
+}
+
+// Troubles reports volumes whose IO waits for the MDS, that another client has open too, or whose epoch a
+// chunkserver does not know. The last kind outlasts the open.
+func (c *Cluster) Troubles() (all []backend.Trouble) {
+	for _, f := range c.files.all() {
+		all = append(all, f.unplaced.troubles(fmt.Sprintf("the first write to each GiB of volume %q waits", f.name()))...)
+		s := f.session.Load()
+		if s.live() {
+			all = append(all, s.troubles()...)
+		}
+		if gaps, since := s.gaps(); !since.IsZero() && time.Since(since) >= gapPatience {
+			all = append(all, backend.Trouble{Since: since, What: fmt.Sprintf(
+				"the fence of volume %q has a gap, as %s cannot be told its epoch, and would also refuse the writes of Curve's own client: "+
+					"bring the chunkserver back or restart it, and check that an MDS runs", f.name(), gaps)})
+		}
+	}
+	return all
+}
+
+func (s *session) troubles() []backend.Trouble {
+	all := s.unrenewed.troubles(fmt.Sprintf("writes to volume %q wait, as its lease cannot be renewed", s.file.name()))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.others) > 0 && time.Since(s.othersSince) >= gapPatience { // an open that is refused is in the list for a moment
+		all = append(all, backend.Trouble{Since: s.othersSince, What: fmt.Sprintf(
+			"volume %q is also open at %s, and Curve's own client can write to it at the same time: unmap it there or here", s.file.name(), describe(s.others))})
+	}
+	return all
+}
+
+// gaps returns the chunkservers that this open still has to tell its epoch, and since when one has failed to answer.
+// s may be nil.
+func (s *session) gaps() (servers string, since time.Time) {
+	if s != nil && !s.fence.off && s.fence.ctx.Err() == nil {
+		servers, since, _ = s.fence.gaps()
+	}
+	return servers, since
+}
+
+// finishFences gives the chunkservers a last moment to learn the epochs that this client has raised. A chunkserver
+// demands the very epoch that it knows, and Curve's client takes that of the MDS without telling anybody. So one that
+// stays behind fails that client's writes, and the operator must hear of it.
+func (c *Cluster) finishFences() {
+	ctx, cancel := context.WithTimeout(c.life.ctx, askTimeout)
+	defer cancel()
+	for _, f := range c.files.all() {
+		s := f.session.Load()
+		if gaps, _ := s.gaps(); gaps == "" {
+			continue
+		}
+		if gaps := s.fence.await(ctx, askTimeout); gaps != "" {
+			c.log.Error("chunkservers do not know the volume's epoch, and will refuse the writes of Curve's own client: "+epochCure,
+				"volume", f.name(), "chunkservers", gaps)
+		}
+	}
+}
+
+// epochCure says how chunkservers that have missed an epoch come to know it.
+const epochCure = "restart them, or map the volume with curve-nbd once while they answer"
