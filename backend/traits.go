@@ -21,6 +21,8 @@ type Traits struct {
 	Resumer   Resumer
 	Recoverer Recoverer
 	Searcher  Searcher
+	// SnapshotServer comes from a method of Meta with the same name. It takes the place of Snapshots and Clones.
+	SnapshotServer SnapshotServer
 }
 
 // Lacks lists the promises that a backend cannot keep. Packages volume and gateway make up for them, or
@@ -75,5 +77,8 @@ func TraitsOf(meta Meta, chunks Chunks) (t Traits) {
 	t.Resumer, _ = meta.(Resumer)
 	t.Recoverer, _ = meta.(Recoverer)
 	t.Searcher, _ = meta.(Searcher)
+	if m, ok := meta.(interface{ SnapshotServer() SnapshotServer }); ok {
+		t.SnapshotServer = m.SnapshotServer()
+	}
 	return t
 }

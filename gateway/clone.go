@@ -38,6 +38,9 @@ func (g *Gateway) CloneVolume(ctx context.Context, source, name string) (backend
 // volume cannot be cloned.
 func (g *Gateway) CloneDepth(ctx context.Context, name string) (depth int, err error) {
 	v, err := g.meta.Volume(ctx, name)
+	if g.traits.SnapshotServer != nil && v.SourceName != "" { // such a server makes no snapshot of a lazy clone
+		return backend.MaxSourceDepth, err
+	}
 	for ; err == nil && g.traits.Clones != nil && v.Source != 0 && v.Source != backend.FromBackup; depth++ {
 		v, err = g.traits.Clones.Source(ctx, v.Source)
 	}

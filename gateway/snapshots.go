@@ -21,6 +21,9 @@ func (g *Gateway) snapshots() (backend.Snapshots, error) {
 	if meta := g.traits.Snapshots; meta != nil {
 		return meta, nil
 	}
+	if g.traits.SnapshotServer != nil {
+		return nil, g.lacks("have snapshots that can be read or compared")
+	}
 	return nil, g.lacks("have snapshots")
 }
 
@@ -35,7 +38,11 @@ func (g *Gateway) CheckSnapshots(toDo string) error {
 
 func (g *Gateway) lacks(toDo string) error {
 	if g.opts.CurveBS != nil {
-		return fmt.Errorf("%w: volumes on CurveBS cannot %s here: use Curve's own tools, or `volume copy`, `export` and `import`", backend.ErrNotSupported, toDo)
+		offer := "`volume snapshot create` and `volume clone` work, and so do"
+		if g.traits.SnapshotServer == nil {
+			offer = "snapshots and clones need a gateway with --curve-snapshot-server that is not read-only; or use"
+		}
+		return fmt.Errorf("%w: volumes on CurveBS cannot %s here: %s `volume copy`, `export` and `import`", backend.ErrNotSupported, toDo, offer)
 	}
 	return fmt.Errorf("%w: the volumes of this gateway cannot %s", backend.ErrNotSupported, toDo)
 }
@@ -61,6 +68,9 @@ func (g *Gateway) CreateSnapshots(ctx context.Context, names []string) ([]backen
 
 // Snapshots lists the snapshots of a volume, oldest first; "" for those of all volumes.
 func (g *Gateway) Snapshots(ctx context.Context, volume string) ([]backend.VolumeInfo, error) {
+	if server := g.traits.SnapshotServer; server != nil {
+		return server.Snapshots(ctx, volume)
+	}
 	meta, err := g.snapshots()
 	if err != nil {
 		return nil, err
@@ -70,6 +80,12 @@ func (g *Gateway) Snapshots(ctx context.Context, volume string) ([]backend.Volum
 
 // RemoveSnapshot removes a snapshot. ErrBusy while a client has it open.
 func (g *Gateway) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error) {
+	if err := g.checkNotReadOnly(); err != nil {
+		return backend.VolumeInfo{}, err
+	}
+	if server := g.traits.SnapshotServer; server != nil {
+		return server.RemoveSnapshot(ctx, name)
+	}
 	meta, err := g.snapshots()
 	if err != nil {
 		return backend.VolumeInfo{}, err

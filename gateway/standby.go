@@ -58,10 +58,10 @@ const standbyRetry = 200 * time.Millisecond
 // standBy puts an export that is being opened in standby. busy says who has the volume.
 func (e *export) standBy(ctx context.Context, busy error) (*volume.Volume, error) {
 	g := e.gateway
-	v, info, err := volume.Follow(ctx, g.meta, g.chunks, e.name, g.options(backend.OpenExclusive))
-	if errors.Is(err, backend.ErrNotSupported) {
+	if g.traits.Replicas == nil {
 		return nil, busy
 	}
+	v, info, err := volume.Follow(ctx, g.meta, g.chunks, e.name, g.options(backend.OpenExclusive))
 	if err != nil {
 		return nil, err
 	}

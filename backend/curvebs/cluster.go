@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/internal/curvesnap"
 )
 
 // Root is the user who may use every volume, and the only user with a password.
@@ -37,6 +39,9 @@ type Options struct {
 	ForceTakeOver bool
 	// Limits applies the limits that the cluster has for each volume. Curve's client ignores them by default.
 	Limits bool
+	// SnapshotServers has the address of each of Curve's snapshotclone servers, or of their proxy, as HOST:PORT.
+	// Without any, the client makes no snapshots and clones.
+	SnapshotServers []string
 	// Poolset is where new volumes go; "" lets the MDS choose.
 	Poolset string
 	// Dial connects to a server; nil for TCP.
@@ -74,6 +79,9 @@ func Connect(ctx context.Context, o Options) (*Cluster, error) {
 	c.mds = newMDSClient(o, c.life, c.log)
 	c.topology = newTopology(c.mds, o.Dial, c.life)
 	c.meta = &meta{Cluster: c, RecordStore: o.Records}
+	if len(o.SnapshotServers) > 0 {
+		c.meta.snapshots = &snapshotServer{meta: c.meta, client: curvesnap.New(o.User, o.Dial)}
+	}
 	c.chunks = &chunks{Cluster: c, inFlight: make(map[*backend.Op]func())}
 	if err := c.examine(ctx); err != nil {
 		c.life.end()
@@ -104,9 +112,13 @@ func (o Options) check() error {
 	case o.User != Root && o.Password != "":
 		return fmt.Errorf("%w: in CurveBS only %s has a password: leave it out for %q", backend.ErrInvalid, Root, o.User)
 	}
-	for _, address := range o.MDS {
-		if host, port, err := net.SplitHostPort(address); err != nil || host == "" || port == "" {
-			return fmt.Errorf("%w: address %.80q of a CurveBS MDS: write HOST:PORT, such as 10.0.0.1:6666", backend.ErrInvalid, address)
+	return cmp.Or(checkAddresses(o.MDS, "MDS", 6666), checkAddresses(o.SnapshotServers, "snapshot server", 5555))
+}
+
+func checkAddresses(addresses []string, server string, usualPort int) error {
+	for _, address := range addresses {
+		if host, port, err := net.SplitHostPort(address); err != nil || host == "" || port == "" || strings.Contains(address, "/") {
+			return fmt.Errorf("%w: address %.80q of a CurveBS %s: write HOST:PORT, such as 10.0.0.1:%d", backend.ErrInvalid, address, server, usualPort)
 		}
 	}
 	return nil

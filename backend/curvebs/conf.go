@@ -3,6 +3,8 @@ package curvebs
 import (
 	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -31,15 +33,34 @@ func ReadConf(path string) (mds []string, err error) {
 	return mds, nil
 }
 
-// parseConf reads lines of KEY=VALUE # COMMENT. As in Curve's client, the last line for a key counts.
-func parseConf(text string) (mds []string) {
+// SnapshotServersNear returns the snapshot servers in Curve's settings, or nil. A client.conf usually names none, so it
+// also reads the tools.conf in the same directory, if that is for one of the same MDS.
+func SnapshotServersNear(clientConf string) []string {
+	const key = "snapshotCloneAddr"
+	client, _, _ := readText(clientConf, maxConfSize)
+	if named := addressesIn(client, key); len(named) > 0 {
+		return named
+	}
+	tools, _, _ := readText(filepath.Join(filepath.Dir(clientConf), "tools.conf"), maxConfSize)
+	named := addressesIn(tools, key)
+	isOurs := func(address string) bool { return slices.Contains(parseConf(client), address) }
+	if !slices.ContainsFunc(addressesIn(tools, "mdsAddr"), isOurs) || checkAddresses(named, "", 0) != nil {
+		return nil
+	}
+	return named
+}
+
+func parseConf(text string) (mds []string) { return addressesIn(text, mdsKey) }
+
+// addressesIn reads lines of KEY=VALUE # COMMENT. As in Curve's programs, the last line for a key counts.
+func addressesIn(text, wanted string) (addresses []string) {
 	for line := range strings.Lines(text) {
 		line, _, _ = strings.Cut(line, "#")
-		if key, value, _ := strings.Cut(line, "="); strings.TrimSpace(key) == mdsKey {
-			mds = strings.FieldsFunc(value, func(r rune) bool { return strings.ContainsRune(", \t\r\n\"'", r) })
+		if key, value, _ := strings.Cut(line, "="); strings.TrimSpace(key) == wanted {
+			addresses = strings.FieldsFunc(value, func(r rune) bool { return strings.ContainsRune(", \t\r\n\"'", r) })
 		}
 	}
-	return mds
+	return addresses
 }
 
 // ReadPassword returns the password in a file, which has one line and which only its owner may read.

@@ -12,7 +12,7 @@
 //   - There is no trim, and a write must cover whole blocks: see backend.Lacks.
 //   - Some releases do not clear new chunks, or lack calls. Connect finds out which (release.go).
 //   - Writes wait while the MDS does not renew their lease (writelease.go).
-//   - There are no snapshots and clones in our sense. A lazy clone that Curve's tools have made can be used.
+//   - Snapshots and clones are those of Curve's snapshot server: see backend.SnapshotServer.
 //   - The MDS has a list of clients instead of leases (lease.go). OpenMove and OpenBackground act as
 //     OpenExclusive.
 //   - Chunkservers do not recognise a write that is sent twice, so a fence keeps a late copy out (fence.go).

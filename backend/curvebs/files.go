@@ -48,6 +48,8 @@ type file struct {
 	path     atomic.Pointer[string]
 	// source is nil unless the volume is a lazy clone, and its segments have been asked for.
 	source atomic.Pointer[cloneSource]
+	// sourceName is the snapshot that a lazy clone was made of, once the snapshot server has named it.
+	sourceName atomic.Pointer[string]
 	// session is the newest open of this client, nil for none.
 	session atomic.Pointer[session]
 	// opening has an element while the volume is being opened or closed.
@@ -167,6 +169,9 @@ func (c *Cluster) lookUp(ctx context.Context, path string) (*file, *curvepb.File
 	} else if err == nil && !isVolume(answer.GetFile()) {
 		err = fmt.Errorf("%w: it is a directory, which only Curve's tools remove or rename", backend.ErrNotFound)
 	}
+	if statusOf(err) == curvepb.NotFound && c.meta.snapshots != nil && strings.Contains(path, "@") {
+		err = fmt.Errorf("%w, and its snapshots can be read only through a `volume clone`", err)
+	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("volume %.200q: %w", path[1:], err)
 	}
@@ -191,6 +196,8 @@ func (c *Cluster) lookUpAgain(ctx context.Context, f *file) (*curvepb.File, erro
 	return described, err
 }
 
+func createdAt(f *curvepb.File) time.Time { return time.UnixMicro(int64(f.GetCreated())) }
+
 // info describes a volume, without its owner.
 func (c *Cluster) info(path string, f *curvepb.File) backend.VolumeInfo {
 	info := backend.VolumeInfo{
@@ -200,7 +207,11 @@ func (c *Cluster) info(path string, f *curvepb.File) backend.VolumeInfo {
 		Geometry:  geometryOf(f),
 		State:     backend.VolumeActive,
 		Epoch:     backend.Epoch(f.GetEpoch()),
-		CreatedAt: time.UnixMicro(int64(f.GetCreated())),
+		CreatedAt: createdAt(f),
+		Cloned:    f.GetState() == curvepb.StateLazyClone || f.GetState() == curvepb.StateFlattened,
+	}
+	if f.GetState() == curvepb.StateLazyClone {
+		info.SourceName = cmp.Or(strings.TrimPrefix(f.GetCloneSource(), "/"), unknownSnapshot)
 	}
 	if c.opts.Limits {
 		info.QoS = qosOf(f.GetLimits())

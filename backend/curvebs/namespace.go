@@ -23,6 +23,7 @@ const noSuchID = 1 << 63
 type meta struct {
 	*Cluster
 	backend.RecordStore
+	snapshots *snapshotServer // nil if none is known
 }
 
 var _ backend.Recoverer = (*meta)(nil)
@@ -46,6 +47,7 @@ func (m *meta) Volume(ctx context.Context, name string) (backend.VolumeInfo, err
 		return backend.VolumeInfo{}, err
 	}
 	info := m.info(*f.path.Load(), described)
+	m.nameSource(ctx, f, &info)
 	clients, err := m.clientsOf(ctx, f)
 	info.Owner = m.ownerOf(f, clients)
 	return info, err
@@ -78,6 +80,7 @@ func (m *meta) Volumes(ctx context.Context, dir string) ([]backend.VolumeInfo, e
 			if err != nil {
 				return nil // it has just been removed
 			}
+			m.nameSource(ctx, f, &found[i])
 			clients, err := m.clientsOf(ctx, f)
 			found[i].Owner = m.ownerOf(f, clients)
 			return err
@@ -164,7 +167,9 @@ func (m *meta) RenameVolume(ctx context.Context, id backend.VolumeID, newName st
 	}
 	request := &curvepb.RenameRequest{Path: f.path.Load(), NewPath: &to, Id: new(uint64(id)), ReplacedId: new(uint64(noSuchID))}
 	if request.GetPath() != to {
-		err = m.inDirectory(ctx, to, func() error { return m.mds.call(ctx, curvepb.RenameFile, request, new(curvepb.StatusResponse)) })
+		if err = m.checkRename(ctx, f, to); err == nil {
+			err = m.inDirectory(ctx, to, func() error { return m.mds.call(ctx, curvepb.RenameFile, request, new(curvepb.StatusResponse)) })
+		}
 	}
 	if errors.Is(err, backend.ErrUnreachable) {
 		return backend.VolumeInfo{}, err

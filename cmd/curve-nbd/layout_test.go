@@ -75,7 +75,7 @@ var mayImport = map[string][]string{
 	"gateway/backup/repository":   {"backend", "gateway/backup/objects"},
 	"gateway/schedule":            {"backend", "backend/records", "gateway/internal/..."},
 	"gateway/task":                {"backend", "backend/records", "gateway/internal/..."},
-	"gateway/volumetask":          {"backend", "gateway", "gateway/task", "volume"},
+	"gateway/volumetask":          {"backend", "gateway", "gateway/task", "volume", "gateway/internal/progress"},
 	"gateway/stream":              {"backend", "backend/socket"},
 	"gateway/stream/streamtest":   {},
 	"nbd":                         {"backend", "volume", "gateway", "gateway/stream", "nbd/..."},
@@ -156,10 +156,11 @@ var mayImport = map[string][]string{
 	"backend/internal/lineage": {},
 	"backend/internal/version": {"backend"},
 
-	"backend/internal/brpc":     {},
-	"backend/internal/curvepb":  {"backend/internal/brpc"},
-	"backend/curvebs":           {"backend", "backend/internal/brpc", "backend/internal/curvepb", "backend/internal/each"},
-	"backend/testkit/curvetest": {"backend/internal/brpc", "backend/internal/curvepb", "backend/internal/virtual"},
+	"backend/internal/brpc":      {},
+	"backend/internal/curvepb":   {"backend/internal/brpc"},
+	"backend/internal/curvesnap": {"backend"},
+	"backend/curvebs":            {"backend", "backend/internal/curvesnap", "backend/internal/brpc", "backend/internal/curvepb", "backend/internal/each"},
+	"backend/testkit/curvetest":  {"backend/internal/brpc", "backend/internal/curvepb", "backend/internal/curvesnap", "backend/internal/virtual"},
 
 	"gateway/backup/internal/awsconfig": {},
 }

@@ -71,6 +71,7 @@ func curveFlags() []cli.Flag {
 		setting("curve-conf", "", "serve the volumes of the CurveBS cluster that Curve's client.conf at `FILE` names"),
 		setting("curve-user", "", "use CurveBS as `USER`, the owner of the volumes"),
 		setting("curve-password-file", "", "read the password of the CurveBS user root from `FILE`, of mode 0600"),
+		optional[[]string]("curve-snapshot-server", "make snapshots and clones through Curve's snapshotclone servers at `HOST:PORT`,...", "snapshotCloneAddr of the tools.conf beside --curve-conf"),
 		setting("curve-poolset", "", "create volumes in the poolset `NAME` of CurveBS, in place of the one that its MDS chooses"),
 		setting("curve-unfenced", false, "write to CurveBS without epochs, for releases that have none; nothing then stops a former owner"),
 		setting("curve-force-take-over", false, "take a CurveBS volume over even if its former owner cannot be fenced"),
@@ -78,16 +79,18 @@ func curveFlags() []cli.Flag {
 	}
 }
 
-// curveMDS returns the addresses of --curve-mds. An empty flag cancels the setting.
-func curveMDS(ctx *cli.Context) []string {
-	return slices.DeleteFunc(slices.Clone(ctx.StringSlice("curve-mds")), func(address string) bool { return address == "" })
+func curveMDS(ctx *cli.Context) []string { return curveAddresses(ctx, "curve-mds") }
+
+// curveAddresses returns the addresses of a flag. An empty flag cancels the setting.
+func curveAddresses(ctx *cli.Context, flag string) []string {
+	return slices.DeleteFunc(slices.Clone(ctx.StringSlice(flag)), func(address string) bool { return address == "" })
 }
 
 // checkNoCurveFlags refuses flags for CurveBS on another backend.
 func checkNoCurveFlags(ctx *cli.Context) error {
 	for _, f := range curveFlags() {
 		name := f.Names()[0]
-		if value := ctx.Value(name); value == true || cmdline.TakesValue(f) && name != "curve-mds" && value != "" {
+		if text, _ := ctx.Value(name).(string); ctx.Value(name) == true || text != "" || len(curveAddresses(ctx, name)) > 0 {
 			return usage.Errorf("--%s is for a CurveBS cluster: name it with --curve-mds or --curve-conf", name)
 		}
 	}
@@ -97,7 +100,7 @@ func checkNoCurveFlags(ctx *cli.Context) error {
 // curveOptions reads the flags for CurveBS, and the files that they name.
 func curveOptions(ctx *cli.Context) (o *curvebs.Options, err error) {
 	o = &curvebs.Options{
-		MDS: curveMDS(ctx), User: ctx.String("curve-user"), Poolset: ctx.String("curve-poolset"),
+		MDS: curveMDS(ctx), User: ctx.String("curve-user"), Poolset: ctx.String("curve-poolset"), SnapshotServers: curveAddresses(ctx, "curve-snapshot-server"),
 		Unfenced: ctx.Bool("curve-unfenced"), ForceTakeOver: ctx.Bool("curve-force-take-over"), Limits: ctx.Bool("curve-limits"),
 	}
 	conf, passwordFile := ctx.String("curve-conf"), ctx.String("curve-password-file")
@@ -120,6 +123,9 @@ func curveOptions(ctx *cli.Context) (o *curvebs.Options, err error) {
 	if conf != "" {
 		if o.MDS, err = curvebs.ReadConf(conf); err != nil {
 			return o, usage.Errorf("--curve-conf: %v", err)
+		}
+		if !ctx.IsSet("curve-snapshot-server") {
+			o.SnapshotServers = curvebs.SnapshotServersNear(conf)
 		}
 	}
 	if passwordFile != "" {

@@ -26,6 +26,7 @@ func volumeCloneCommand() *cli.Command {
 		Description: `The clone can be used at once, and takes space only for what is written to it. It
 reads the rest from the snapshot, its source. Without @SNAPSHOT it begins as the
 volume is now. You may remove the source: its data stays while a clone needs it.
+On CurveBS, flatten a clone before you rename it, snapshot it, or remove its snapshot.
 
    curve-nbd volume clone pg-data@monday test
    curve-nbd volume clone pg-data test --full    # and copy all data, as flatten does`,
@@ -39,9 +40,7 @@ func cloneVolume(ctx *cli.Context) error {
 	if ctx.Bool("detach") && !ctx.Bool("full") {
 		return usage.Errorf("--detach is for --full: without that, there is nothing to wait for")
 	}
-	v, err := admin.Call(ctx.Context, gatewayOf(ctx, "control"), func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-		return gw.CloneVolume(deadline, ctx.Args().First(), ctx.Args().Get(1))
-	})
+	v, err := admin.Clone(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First(), ctx.Args().Get(1))
 	if err != nil {
 		return err
 	}

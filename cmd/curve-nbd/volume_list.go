@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -14,7 +15,6 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
@@ -104,11 +104,14 @@ func volumeInfoCommand() *cli.Command {
 		Flags:        resultFlags(),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
-			return volumeAndUsage(ctx, func(v backend.VolumeInfo, allocated int64) render.Result {
-				view := viewOf(v)
-				view.AllocatedBytes = &allocated
-				return view
-			})
+			v, allocated, err := volumeAndUsage(ctx)
+			view := viewOf(v)
+			if v.ID != 0 && errors.Is(err, backend.ErrNotSupported) { // CurveBS has it, but we cannot reach its chunks
+				say(ctx, "note: %s", plain.Name(err.Error()))
+				return show(ctx, view)
+			}
+			view.AllocatedBytes = &allocated
+			return showOrFail(ctx, view, err)
 		},
 	}
 }
@@ -126,9 +129,8 @@ Trimmed data takes no space.
 		Flags:        resultFlags(),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
-			return volumeAndUsage(ctx, func(v backend.VolumeInfo, allocated int64) render.Result {
-				return usageView{Name: v.Name, SizeBytes: v.Size, AllocatedBytes: allocated}
-			})
+			v, allocated, err := volumeAndUsage(ctx)
+			return showOrFail(ctx, usageView{Name: v.Name, SizeBytes: v.Size, AllocatedBytes: allocated}, err)
 		},
 	}
 }
@@ -140,16 +142,14 @@ func (u usageView) Table(t table.Writer) {
 	t.AppendRow(table.Row{plain.Name(u.Name), plain.Size(u.SizeBytes), plain.Size(u.AllocatedBytes)})
 }
 
-func volumeAndUsage(ctx *cli.Context, view func(backend.VolumeInfo, int64) render.Result) error {
-	var result render.Result
-	err := attend(ctx, "du", func(work context.Context, gw *control.Client) error {
-		v, err := gw.Volume(work, ctx.Args().First())
-		if err != nil {
+func volumeAndUsage(ctx *cli.Context) (v backend.VolumeInfo, allocated int64, err error) {
+	err = attend(ctx, "du", func(work context.Context, gw *control.Client) (err error) {
+		if v, err = gw.Volume(work, ctx.Args().First()); err != nil {
 			return err
 		}
 		used, err := gw.GetUsage(work, &pb.GetVolumeRequest{Name: []byte(ctx.Args().First())})
-		result = view(v, used.GetAllocatedBytes())
+		allocated = used.GetAllocatedBytes()
 		return err
 	})
-	return showOrFail(ctx, result, err)
+	return v, allocated, err
 }

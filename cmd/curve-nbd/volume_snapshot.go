@@ -24,6 +24,9 @@ func volumeSnapshotCommand() *cli.Command {
 		Description: `A snapshot shows for ever what its volume was at one moment. It takes no space
 until the volume changes. It is a read-only export of the name VOLUME@SNAPSHOT.
 
+On CurveBS, snapshots need serve --curve-snapshot-server. There a snapshot is a copy in
+S3, of one volume, without --freeze and diff, and can be read only through a clone.
+
    curve-nbd volume snapshot create pg-data@monday
    curve-nbd volume export pg-data@monday monday.qcow2`,
 		Subcommands: []*cli.Command{
@@ -98,7 +101,7 @@ func snapshotRollbackCommand() *cli.Command {
 before-rollback-TIME, keeps what the volume holds now. The volume keeps its size.
 Fails with exit code 4 while the volume is open. It is a task, and goes on after Ctrl-C
 or a crash. If you cancel it, the volume cannot be opened until you roll it back
-again, to any snapshot.
+again, to any snapshot. On CurveBS the volume gets a new ID: add its iSCSI units again.
 
    curve-nbd volume snapshot rollback pg-data@monday`,
 		Flags:        taskFlags(&cli.BoolFlag{Name: "discard", Usage: "make no snapshot of what the volume holds now"}),

@@ -33,7 +33,11 @@ type layerService struct {
 }
 
 func (s *layerService) CloneVolume(ctx context.Context, req *controlpb.CloneVolumeRequest) (*pb.Volume, error) {
-	v, err := s.gateway.CloneVolume(ctx, req.GetSource(), req.GetName())
+	clone := s.gateway.CloneVolume
+	if s.tasks != nil {
+		clone = s.tasks.CloneVolume
+	}
+	v, err := clone(ctx, req.GetSource(), req.GetName())
 	return pb.VolumeOf(v), err
 }
 

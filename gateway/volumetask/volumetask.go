@@ -21,14 +21,34 @@ const (
 type Service struct {
 	gateway *gateway.Gateway
 	runner  *task.Runner
+	// remote is nil unless a backend.SnapshotServer does the work.
+	remote *remoteWork
 }
 
 // New registers the kinds of work with a runner that does not serve yet.
 func New(g *gateway.Gateway, runner *task.Runner) *Service {
-	s := &Service{gateway: g, runner: runner}
+	s := &Service{gateway: g, runner: runner, remote: newRemoteWork(g, runner)}
 	runner.Register(kindFlatten, task.Kind{Run: s.flatten})
 	runner.Register(kindRollback, task.Kind{Run: s.rollBack, Urgent: true})
 	return s
+}
+
+// CreateSnapshots makes snapshots with the names VOLUME@SNAPSHOT, all of one moment. Where a backend.SnapshotServer
+// makes them, it waits for a task, which goes on if ctx ends.
+func (s *Service) CreateSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error) {
+	if s.remote != nil {
+		return s.remote.createSnapshots(ctx, names)
+	}
+	return s.gateway.CreateSnapshots(ctx, names)
+}
+
+// CloneVolume makes a volume that begins as a snapshot, or as another volume is now. Where a backend.SnapshotServer
+// makes it, it waits for a task, which goes on if ctx ends.
+func (s *Service) CloneVolume(ctx context.Context, source, name string) (backend.VolumeInfo, error) {
+	if s.remote != nil {
+		return s.remote.cloneVolume(ctx, source, name)
+	}
+	return s.gateway.CloneVolume(ctx, source, name)
 }
 
 type flattenArgs struct {
@@ -44,6 +64,9 @@ type Flattened struct {
 
 // StartFlatten has a clone made independent of its source. For other volumes the task has nothing to do.
 func (s *Service) StartFlatten(ctx context.Context, name string) (task.Task, error) {
+	if s.remote != nil {
+		return s.remote.startFlatten(ctx, name)
+	}
 	if err := s.gateway.CheckSnapshots("be flattened"); err != nil {
 		return task.Task{}, err
 	}
@@ -129,6 +152,9 @@ func (r rollbackArgs) wayBack() string {
 // StartRollback is gateway.BeginRollback, and has a task do the rest. So a rollback that is refused is never
 // done later.
 func (s *Service) StartRollback(ctx context.Context, name string, discard bool) (task.Task, error) {
+	if s.remote != nil {
+		return s.remote.startRollback(ctx, name, discard)
+	}
 	if err := s.gateway.CheckSnapshots("be rolled back"); err != nil {
 		return task.Task{}, err
 	}

@@ -68,7 +68,8 @@ func TestEachBackendGetsItsContainersWithLeastPrivilege(t *testing.T) {
 	for values, want := range map[string]string{
 		threeNodes:                            always + "controller/snapshotter certificates/certificates chunkserver/chunkserver mds/mds",
 		"mds=192.0.2.1:6700,gateway.secret=s": always + "controller/snapshotter",
-		"curvebs=192.0.2.1:6700,gateway.args={--curve-user=u}": always,
+		"curvebs=192.0.2.1:6700,gateway.args={--curve-user=u}":                                        always,
+		"curvebs=192.0.2.1:6700,gateway.args={--curve-user=u,--curve-snapshot-server=192.0.2.1:5555}": always + "controller/snapshotter",
 	} {
 		var got []string
 		for _, o := range objects(t, values, "--api-versions=snapshot.storage.k8s.io/v1") {

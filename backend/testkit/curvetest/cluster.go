@@ -43,6 +43,9 @@ func Real() []string {
 	return strings.FieldsFunc(os.Getenv("CURVEBS_MDS"), func(r rune) bool { return r == ',' })
 }
 
+// RealSnapshotServer returns the address of the real cluster's snapshot server, which CURVEBS_SNAPSHOT_SERVER names.
+func RealSnapshotServer() string { return os.Getenv("CURVEBS_SNAPSHOT_SERVER") }
+
 // MDS returns the addresses of the real cluster's MDS, or else those of a cluster that it starts for the test.
 func MDS(t testing.TB) []string {
 	if real := Real(); len(real) > 0 {
@@ -60,6 +63,8 @@ type Options struct {
 	Release string
 	// NoEpochs is the same as the Release "2.3".
 	NoEpochs bool
+	// SnapshotTime is how long a snapshot waits for the clients of its volume. 0 is the 10 s of a real server.
+	SnapshotTime time.Duration
 	// Seed chooses the winners of elections, and which unanswered writes of a former leader take effect. With 0,
 	// all of them do.
 	Seed uint64
@@ -89,13 +94,14 @@ type Cluster struct {
 	release curvepb.Release
 	running sync.WaitGroup
 
-	mu     sync.Mutex // guards all below, and all that the servers have
-	closed bool
-	random *rand.Rand
-	timers []*time.Timer
-	mds    []*server
-	names  namespace
-	store  store
+	mu        sync.Mutex // guards all below, and all that the servers have
+	closed    bool
+	random    *rand.Rand
+	timers    []*time.Timer
+	mds       []*server
+	names     namespace
+	store     store
+	snapshots snapshotServer
 }
 
 // Start starts a cluster on loopback addresses, which ends with the test.
@@ -106,6 +112,7 @@ func Start(t testing.TB, o Options) *Cluster {
 	t.Cleanup(c.close)
 	c.names.init(c)
 	c.store.init(c)
+	c.snapshots.init(c)
 	c.mds = []*server{c.newServer(c.names.handlers())}
 	if o.Standby {
 		c.mds = append(c.mds, c.newServer(c.names.handlers()))
@@ -138,6 +145,7 @@ func (c *Cluster) close() {
 			s.kill()
 		}
 	})
+	c.snapshots.http.Close()
 	c.running.Wait()
 }
 

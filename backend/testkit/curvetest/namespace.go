@@ -212,6 +212,8 @@ func (n *namespace) create(r *curvepb.CreateRequest) int32 {
 		return code
 	case r.GetType() == curvepb.TypeVolume && (length < minLength || length%segmentSize != 0 || length > freeSpace):
 		return curvepb.BadLength
+	case r.GetStripeCount() > segmentSize/chunkSize && n.cluster.release.ClearsChunks: // the 1.2 line has no such limit
+		return curvepb.BadArgument
 	case n.files[r.GetPath()] != nil:
 		return curvepb.Exists
 	case r.GetType() == curvepb.TypeVolume && n.cluster.release.Has(curvepb.Poolsets) && !slices.Contains(n.poolsets, cmp.Or(r.GetPoolset(), "default")):

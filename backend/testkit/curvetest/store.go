@@ -54,6 +54,8 @@ type entry struct {
 type chunk struct {
 	sn     uint64
 	blocks map[uint32][]byte // by offset
+	// before is the chunk as it was when a write last raised its sn; nil if none has.
+	before *chunk
 	// unwritten is the byte in all blocks that were never written.
 	unwritten byte
 	// source has the blocks that were not written, from sourceOffset on; "" for none.
@@ -257,6 +259,8 @@ func (st *store) write(r *curvepb.ChunkRequest, payload []byte) int32 {
 		return curvepb.Failed
 	case r.GetSn() < ch.sn:
 		return curvepb.OldSN
+	case r.GetSn() > ch.sn && ch.sn != 0:
+		ch.before = ch.clone()
 	}
 	ch.sn, st.chunks[r.GetChunk()] = r.GetSn(), ch
 	for i := uint32(0); i < r.GetSize(); i += blockSize {

@@ -1,6 +1,7 @@
 package curvetest
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -19,9 +20,8 @@ type Tools struct {
 	MDS []string
 }
 
-// call makes a call at the first server that accepts a connection.
-func (t Tools) call(addresses []string, call *brpc.Call) {
-	t.T.Helper()
+// try makes a call at the first server that accepts a connection, and returns its status.
+func (t Tools) try(addresses []string, call *brpc.Call) (int32, error) {
 	curvepb.Sign(call.Request, curvepb.Root, RootPassword, time.Now())
 	for _, address := range addresses {
 		raw, err := virtual.Dial(t.T.Context(), address)
@@ -30,15 +30,18 @@ func (t Tools) call(addresses []string, call *brpc.Call) {
 		}
 		conn := brpc.NewConn(raw)
 		defer conn.Close()
-		if err := conn.Do(t.T.Context(), call); err != nil {
-			t.T.Fatalf("%s: %v", call.Method.Name, err)
-		}
-		if code := call.Response.(interface{ GetStatus() int32 }).GetStatus(); code != curvepb.OK {
-			t.T.Fatalf("%s of %v: status %d", call.Method.Name, call.Request, code)
-		}
-		return
+		err = conn.Do(t.T.Context(), call)
+		return call.Response.(interface{ GetStatus() int32 }).GetStatus(), err
 	}
-	t.T.Fatalf("no server of CurveBS is at %v", addresses)
+	return 0, fmt.Errorf("no server of CurveBS is at %v", addresses)
+}
+
+// call makes a call that must succeed.
+func (t Tools) call(addresses []string, call *brpc.Call) {
+	t.T.Helper()
+	if code, err := t.try(addresses, call); err != nil || code != curvepb.OK {
+		t.T.Fatalf("%s of %v: status %d, %v", call.Method.Name, call.Request, code, err)
+	}
 }
 
 func (t Tools) callMDS(method brpc.Method, request proto.Message) {

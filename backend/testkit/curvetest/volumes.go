@@ -122,12 +122,17 @@ func (n *namespace) getSegment(r *curvepb.SegmentRequest) proto.Message {
 	case f.segments[off] == nil && n.poolDenied:
 		return status(curvepb.CannotPlace)
 	case f.segments[off] == nil:
-		for range segmentSize / chunkSize {
-			n.lastChunk++
-			f.segments[off] = append(f.segments[off], &curvepb.Chunk{Id: new(n.lastChunk), Copyset: new(uint32(n.lastChunk%Copysets + 1))})
-		}
+		n.allocate(f, off)
 	}
 	return &curvepb.SegmentResponse{Status: &code, Segment: &curvepb.Segment{Pool: new(uint32(pool)), Offset: r.Offset, Chunks: f.segments[r.GetOffset()]}}
+}
+
+// allocate gives chunks to the segment at an offset, unless it has them.
+func (n *namespace) allocate(f *file, off uint64) {
+	for len(f.segments[off]) < segmentSize/chunkSize {
+		n.lastChunk++
+		f.segments[off] = append(f.segments[off], &curvepb.Chunk{Id: new(n.lastChunk), Copyset: new(uint32(n.lastChunk%Copysets + 1))})
+	}
 }
 
 // chunkAt returns the id of the chunk at an offset of a volume that is not striped, 0 for none.

@@ -38,9 +38,9 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 
 {{- define "curve.snapshots" -}}
-{{ if and (not .Values.curvebs) (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1") }}true{{ end }}
+{{ if and (or (not .Values.curvebs) (contains "--curve-snapshot-server" (join " " .Values.gateway.args))) (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1") }}true{{ end }}
 {{- end }}
 
 {{- define "curve.groupSnapshots" -}}
-{{ if and (include "curve.snapshots" .) (.Capabilities.APIVersions.Has "groupsnapshot.storage.k8s.io/v1") }}true{{ end }}
+{{ if and (include "curve.snapshots" .) (not .Values.curvebs) (.Capabilities.APIVersions.Has "groupsnapshot.storage.k8s.io/v1") }}true{{ end }}
 {{- end }}

@@ -103,3 +103,24 @@ func CurveBSOf(ctx context.Context, gw *control.Client) (*controlpb.CurveBS, err
 	status, err := gw.GetStatus(ctx, &controlpb.GetStatusRequest{})
 	return status.GetCurvebs(), err
 }
+
+// HasSnapshotServer says whether Curve's snapshot server makes the snapshots and clones of a gateway.
+func HasSnapshotServer(ctx context.Context, gw *control.Client) (bool, error) {
+	cluster, err := CurveBSOf(ctx, gw)
+	return len(cluster.GetSnapshotServers()) > 0, err
+}
+
+// callSnapshotServer makes a call that our own stores answer within the timeout. If Curve's snapshot server does the
+// work, it shows the progress instead, and waits for as long as there is some.
+func callSnapshotServer[T any](ctx context.Context, g Gateway, kind, subject string, ask func(context.Context, *control.Client) (T, error)) (result T, err error) {
+	if remote, err := Call(ctx, g, HasSnapshotServer); err != nil {
+		return result, err
+	} else if !remote {
+		return Call(ctx, g, ask)
+	}
+	err = g.Attend(ctx, kind, subject, func(ctx context.Context, gw *control.Client) (err error) {
+		result, err = ask(ctx, gw)
+		return err
+	})
+	return result, err
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
@@ -23,7 +24,10 @@ func CreateSnapshots(ctx context.Context, g Gateway, names []string, freeze bool
 		return gw.CreateSnapshots(deadline, names)
 	}
 	if !freeze {
-		return Call(ctx, g, create)
+		return callSnapshotServer(ctx, g, "snapshot", strings.Join(names, " "), create)
+	}
+	if remote, _ := Call(ctx, g, HasSnapshotServer); remote {
+		return nil, usage.Errorf("a snapshot of CurveBS takes longer than a file system may be frozen: run sync, and leave --freeze out")
 	}
 	devices, err := Call(ctx, g, func(deadline context.Context, gw *control.Client) ([]string, error) {
 		return devicesToFreeze(deadline, gw, names)
@@ -47,6 +51,13 @@ func CreateSnapshots(ctx context.Context, g Gateway, names []string, freeze bool
 		err = errors.Join(err, failed)
 	}
 	return nil, err
+}
+
+// Clone makes a volume that begins as a snapshot, or as another volume is now.
+func Clone(ctx context.Context, g Gateway, source, name string) (backend.VolumeInfo, error) {
+	return callSnapshotServer(ctx, g, "clone", name, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		return gw.CloneVolume(ctx, source, name)
+	})
 }
 
 func devicesToFreeze(ctx context.Context, gw *control.Client, snapshots []string) (paths []string, err error) {

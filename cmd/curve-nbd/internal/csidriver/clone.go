@@ -26,14 +26,14 @@ func (c creation) clone(ctx context.Context, gw *control.Client) (backend.Volume
 	} else if err == nil && !c.hasSource(v) {
 		return v, status.Errorf(codes.AlreadyExists, "volume %s is being made from another source", c.name)
 	}
-	if err = cmp.Or(err, c.removeInterim(ctx, gw)); err == nil {
+	if err == nil {
 		v, err = c.finishClone(ctx, gw, v)
 	}
 	if errors.Is(err, backend.ErrBusy) {
 		return v, status.Errorf(codes.Aborted, "the clone is not ready yet: %s", plain.Name(err.Error()))
 	} else if err != nil && isFinal(err) {
 		_, left := admin.Discard(ctx, gw, unfinished)
-		err = errors.Join(err, ignoreMissing(left))
+		err = errors.Join(err, ignoreMissing(left), c.removeInterim(ctx, gw))
 	}
 	return v, err
 }
@@ -43,7 +43,7 @@ func (c creation) beginClone(ctx context.Context, gw *control.Client, name strin
 	source, err := find(ctx, gw, c.source, restores)
 	if err != nil {
 		return source, fmt.Errorf("the source: %w", err)
-	} else if _, err := c.cloneSize(source.Size); err != nil {
+	} else if _, err := c.cloneSize(ctx, gw, source.Size); err != nil {
 		return source, err
 	} else if restores {
 		return gw.CloneVolume(ctx, c.source, name)
@@ -65,9 +65,13 @@ func (c creation) removeInterim(ctx context.Context, gw *control.Client) error {
 	return ignoreMissing(err)
 }
 
-func (c creation) cloneSize(source int64) (int64, error) {
+func (c creation) cloneSize(ctx context.Context, gw *control.Client, source int64) (int64, error) {
+	unit, least, err := admin.SizeRules(ctx, gw)
+	if err != nil {
+		return 0, err
+	}
 	asked := &csi.CapacityRange{RequiredBytes: cmp.Or(c.req.CapacityRange.GetRequiredBytes(), source), LimitBytes: c.req.CapacityRange.GetLimitBytes()}
-	size, err := sizeWithin(asked, c.leastSize(c.req.VolumeCapabilities), backend.ChecksumBlock)
+	size, err := sizeWithin(asked, max(least, c.leastSize(c.req.VolumeCapabilities)), unit)
 	if err == nil && size < source {
 		err = status.Errorf(codes.OutOfRange, "%s is less than the source has: ask for at least %s", plain.Size(size), plain.Size(source))
 	}
@@ -75,9 +79,12 @@ func (c creation) cloneSize(source int64) (int64, error) {
 }
 
 func (c creation) finishClone(ctx context.Context, gw *control.Client, v backend.VolumeInfo) (backend.VolumeInfo, error) {
-	size, err := c.cloneSize(v.Size)
+	size, err := c.cloneSize(ctx, gw, v.Size)
 	if err == nil {
 		err = c.flattenIfDeepest(ctx, gw, v.Name)
+	}
+	if err == nil { // after the flatten, as CurveBS keeps a snapshot that a clone reads from
+		err = c.removeInterim(ctx, gw)
 	}
 	if err == nil && size > v.Size {
 		v, err = gw.ResizeVolume(ctx, v.Name, size)

@@ -28,9 +28,12 @@ func (c *controller) ControllerGetCapabilities(ctx context.Context, _ *csi.Contr
 		csi.ControllerServiceCapability_RPC_EXPAND_VOLUME, csi.ControllerServiceCapability_RPC_SINGLE_NODE_MULTI_WRITER,
 	}
 	gateway, err := admin.Call(ctx, c.Gateway, admin.GetStatus)
-	if gateway.GetCurvebs() == nil {
+	if gateway.GetCurvebs() == nil || len(gateway.GetCurvebs().SnapshotServers) > 0 {
 		all = append(all, csi.ControllerServiceCapability_RPC_CREATE_DELETE_SNAPSHOT, csi.ControllerServiceCapability_RPC_LIST_SNAPSHOTS,
-			csi.ControllerServiceCapability_RPC_GET_SNAPSHOT, csi.ControllerServiceCapability_RPC_CLONE_VOLUME, csi.ControllerServiceCapability_RPC_GET_CAPACITY)
+			csi.ControllerServiceCapability_RPC_GET_SNAPSHOT, csi.ControllerServiceCapability_RPC_CLONE_VOLUME)
+	}
+	if gateway.GetCurvebs() == nil {
+		all = append(all, csi.ControllerServiceCapability_RPC_GET_CAPACITY)
 	}
 	reply := &csi.ControllerGetCapabilitiesResponse{}
 	for _, t := range all {

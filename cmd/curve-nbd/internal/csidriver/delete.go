@@ -36,7 +36,11 @@ func (c *controller) remove(ctx context.Context, gw *control.Client, id string) 
 	if err != nil {
 		return err
 	}
-	snapshots, err := gw.Snapshots(ctx, id)
+	var snapshots []backend.VolumeInfo
+	remote, err := admin.HasSnapshotServer(ctx, gw)
+	if err == nil && !remote { // the snapshots of CurveBS do not need their volume
+		snapshots, err = gw.Snapshots(ctx, id)
+	}
 	if err != nil && !errors.Is(err, backend.ErrNotSupported) {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
@@ -72,10 +73,26 @@ func isOurs(snapshot backend.VolumeInfo) bool {
 // find looks a volume or a snapshot up. An ID that can be no name is not found either.
 func find(ctx context.Context, gw *control.Client, id string, snapshot bool) (backend.VolumeInfo, error) {
 	v, err := gw.Volume(ctx, id)
+	if snapshot && errors.Is(err, backend.ErrNotFound) {
+		v, err = findListed(ctx, gw, id, err)
+	}
 	if errors.Is(err, backend.ErrInvalid) || err == nil && (v.Name != id || snapshot != (v.State == backend.VolumeSnapshot)) {
 		return v, fmt.Errorf("%w: %.200q", backend.ErrNotFound, id)
 	}
 	return v, err
+}
+
+// findListed looks for a snapshot of CurveBS, which only lists show. It returns missing if there is none.
+func findListed(ctx context.Context, gw *control.Client, id string, missing error) (backend.VolumeInfo, error) {
+	at := strings.LastIndexByte(id, '@')
+	if remote, err := admin.HasSnapshotServer(ctx, gw); !remote || at <= 0 {
+		return backend.VolumeInfo{}, cmp.Or(err, missing)
+	}
+	all, err := gw.Snapshots(ctx, id[:at])
+	if i := slices.IndexFunc(all, func(s backend.VolumeInfo) bool { return s.Name == id }); i >= 0 {
+		return all[i], nil
+	}
+	return backend.VolumeInfo{}, cmp.Or(err, missing)
 }
 
 func ignoreMissing(err error) error {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
@@ -55,6 +56,8 @@ func (o Options) snapshot(ctx context.Context, name string, volumes []string) ([
 		made, err := gw.CreateSnapshots(ctx, names)
 		if errors.Is(err, backend.ErrExists) {
 			err = status.Error(codes.Aborted, "an earlier call still makes the snapshot")
+		} else if errors.Is(err, backend.ErrBusy) {
+			err = status.Errorf(codes.Aborted, "the snapshot is not ready yet: %s", plain.Name(err.Error()))
 		}
 		return made, err
 	})

@@ -251,7 +251,7 @@ func (p *gatewayParts) startControl(s *server, targets *targets, access permissi
 	}
 	// Tasks need the control socket: it shows that no other gateway has the same name.
 	s.running.push("tasks", closeTimeout, p.tasks.start(p.config.Store.ReadOnly))
-	server := control.NewServer(usersSnapshots{p.gw, p.tasks.schedules.Load()}, p.devices, targets, access)
+	server := control.NewServer(usersSnapshots{p.gw, p.tasks.schedules.Load(), p.tasks.volumes}, p.devices, targets, access)
 	server.AddLayers(p.gw, p.tasks.volumes)
 	server.AddTasks(p.tasks.runner)
 	server.AddBackups(p.tasks.backups, p.tasks.schedules.Load(), p.tasks.runner)

@@ -82,6 +82,7 @@ func (t *tasks) wake() {
 type usersSnapshots struct {
 	*gateway.Gateway
 	schedules *schedule.Scheduler
+	tasks     *volumetask.Service
 }
 
 func (u usersSnapshots) CreateSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error) {
@@ -90,7 +91,7 @@ func (u usersSnapshots) CreateSnapshots(ctx context.Context, names []string) ([]
 			return nil, err
 		}
 	}
-	return u.Gateway.CreateSnapshots(ctx, names)
+	return u.tasks.CreateSnapshots(ctx, names)
 }
 
 // watchedMeta tells when a poll finds that any record has changed. So tasks need no poll of their own.

@@ -37,7 +37,7 @@ func (m *Monitor) loadCatalog(ctx context.Context) (c catalog, err error) {
 	c.promised = sumOfSizes(c.volumes)
 	c.snapshots, c.backups = map[string][]backend.VolumeInfo{}, map[backend.VolumeID]time.Time{}
 	snapshots, err := m.Gateway.Snapshots(ctx, "")
-	if errors.Is(err, backend.ErrNotSupported) {
+	if errors.Is(err, backend.ErrNotSupported) || err != nil && m.Store.Curve != nil { // Curve's snapshot server may be away
 		return c, nil
 	} else if err != nil {
 		return c, err

@@ -20,6 +20,9 @@ func openCurveBS(ctx context.Context, c Config, tls certs.Config, log *slog.Logg
 	o := *c.CurveBS
 	records := new(prefixedRecords) // no record is asked for before the store is returned
 	o.Owner, o.Log, o.Records = c.Owner, log, records
+	if c.ReadOnly { // even the check that a snapshot server belongs to the cluster writes to the MDS
+		o.SnapshotServers = nil
+	}
 	cluster, about, err := ConnectCurveBS(ctx, o)
 	if err != nil {
 		return nil, err
@@ -49,7 +52,7 @@ func ConnectCurveBS(ctx context.Context, o curvebs.Options) (cluster *curvebs.Cl
 	if o.Log != nil {
 		defer time.AfterFunc(sayAfter, func() { o.Log.Warn("waiting for an answer of the MDS of CurveBS", "mds", o.MDS) }).Stop()
 	}
-	about = gateway.CurveBS{MDS: o.MDS, User: o.User, Unfenced: o.Unfenced}
+	about = gateway.CurveBS{MDS: o.MDS, User: o.User, Unfenced: o.Unfenced, SnapshotServers: o.SnapshotServers}
 	began := time.Now()
 	there := func(ctx context.Context) error {
 		if time.Since(began) < curvebs.MDSFailover {
