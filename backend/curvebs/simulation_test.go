@@ -78,6 +78,35 @@ func simulate(t *testing.T, seed uint64, options ...option) (verdict audit.Judge
 	return verdict
 }
 
+// On a real cluster this runs for a minute, in which you can stop and kill its chunkservers.
+func TestOwnerAndReaderHaveOneHistoryThroughLeaderChanges(t *testing.T) {
+	anywhere(t, func(r *rig) {
+		blocks, history := []int64{0, chunk / block, 2 * chunk / block, 3 * chunk / block}, audit.NewHistory()
+		owner := r.host("a").newDisk()
+		ctx, stop := context.WithTimeout(r.Context(), time.Minute)
+		defer stop()
+		var loads sync.WaitGroup
+		for i, d := range []disk{owner, r.host("b").follow("v")} {
+			load := audit.Registers{Open: d.device, Clients: 3, First: i * 1000, Seed: 1, Reads: []float64{0.5, 1}[i], Pause: 50 * time.Millisecond, History: history, Blocks: blocks}
+			loads.Go(func() {
+				if n, err := load.Run(ctx); n > 0 {
+					r.Errorf("%d errors: %v", n, err)
+				}
+			})
+		}
+		for s := 0; r.fake != nil && ctx.Err() == nil; s++ {
+			r.fake.Isolate(s % curvetest.Chunkservers)
+			time.Sleep(2 * election)
+		}
+		loads.Wait()
+		if verdict := history.Check(time.Minute, ""); verdict.Answer != audit.Linearizable {
+			r.Error(verdict)
+		} else {
+			r.Log(verdict)
+		}
+	})
+}
+
 // createZeroed creates the volume v, with zeros that last in some blocks.
 func (h *host) createZeroed(blocks []int64) {
 	d := h.newDisk()

@@ -196,18 +196,13 @@ func (s *snapshotServer) beginSnapshot(ctx context.Context, name string) (curves
 	return curvesnap.Snapshot{UUID: answer.UUID, File: path, Status: curvesnap.SnapshotPending}, err
 }
 
-// RemoveSnapshot implements backend.SnapshotServer. The server deletes the data in the background.
+// RemoveSnapshot implements backend.SnapshotServer. The server cancels an unfinished snapshot, and deletes the data
+// in the background.
 func (s *snapshotServer) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	found, err := s.find(ctx, name, curvesnap.SnapshotDone, curvesnap.SnapshotPending, curvesnap.SnapshotFailed)
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
-	query := curvesnap.Query{"File": found.File, "UUID": found.UUID}
-	if found.Status == curvesnap.SnapshotPending {
-		_, err = s.call(ctx, curvesnap.CancelSnapshot, query)
-	}
-	if found.Status != curvesnap.SnapshotPending || errors.Is(err, curvesnap.Finished) {
-		_, err = s.call(ctx, curvesnap.DeleteSnapshot, query)
-	}
+	_, err = s.call(ctx, curvesnap.DeleteSnapshot, curvesnap.Query{"File": found.File, "UUID": found.UUID})
 	return snapshotInfo(found), err
 }

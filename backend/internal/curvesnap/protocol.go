@@ -21,7 +21,6 @@ type Action string
 // The calls.
 const (
 	CreateSnapshot Action = "CreateSnapshot"
-	CancelSnapshot Action = "CancelSnapshot"
 	DeleteSnapshot Action = "DeleteSnapshot"
 	ListSnapshots  Action = "GetFileSnapshotList"
 	Clone          Action = "Clone"

@@ -83,8 +83,8 @@ func (s *snapshotServer) serve(q curvesnap.Query, answer *curvesnap.Answer) curv
 	switch action := curvesnap.Action(q["Action"]); action {
 	case curvesnap.CreateSnapshot:
 		return s.create(q, answer)
-	case curvesnap.DeleteSnapshot, curvesnap.CancelSnapshot:
-		return s.remove(q, action == curvesnap.CancelSnapshot)
+	case curvesnap.DeleteSnapshot:
+		return s.remove(q)
 	case curvesnap.Clone, curvesnap.Recover:
 		return s.clone(q, action == curvesnap.Recover, answer)
 	case curvesnap.Flatten:
@@ -163,16 +163,12 @@ func (s *snapshotServer) create(q curvesnap.Query, answer *curvesnap.Answer) cur
 	return curvesnap.OK
 }
 
-func (s *snapshotServer) remove(q curvesnap.Query, cancel bool) curvesnap.Code {
+func (s *snapshotServer) remove(q curvesnap.Query) curvesnap.Code {
 	found := s.byUUID(q["UUID"])
 	switch {
-	case cancel && (found == nil || found.Status != curvesnap.SnapshotPending):
-		return curvesnap.Finished
 	case found == nil:
 	case found.User != q["User"]:
 		return curvesnap.OtherUser
-	case !cancel && found.Status == curvesnap.SnapshotPending:
-		return curvesnap.Unfinished
 	case slices.ContainsFunc(s.clones, func(t *curvesnap.CloneTask) bool { return t.Src == found.UUID && needsSource(t) }):
 		return curvesnap.HasClones
 	}
