@@ -273,7 +273,24 @@ func (n *negotiation) info(ctx context.Context, option uint32, data []byte) erro
 	if err := n.sendInfo(option, req, info); err != nil {
 		return err
 	}
+	if option == optGo && req.wants(infoIdentity) {
+		if err := n.sendIdentity(ctx); err != nil {
+			return err
+		}
+	}
 	return n.reply(option, repAck, "")
+}
+
+// sendIdentity names the volume that the client has just opened. If the metadata do not answer, the connection
+// ends, because the client would take a missing identity for that of another server.
+func (n *negotiation) sendIdentity(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, describePatience)
+	defer cancel()
+	identity, err := n.handle.Identity(ctx)
+	if err != nil {
+		return err
+	}
+	return n.replyData(optGo, repInfo, append(binary.BigEndian.AppendUint16(nil, infoIdentity), identity...))
 }
 
 // describePatience bounds a question about an export. Clients ask several before they open

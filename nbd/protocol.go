@@ -79,7 +79,10 @@ const (
 	infoExport      = protocol.NEGOTIATION_TYPE_INFO_EXPORT
 	infoName        = protocol.NEGOTIATION_TYPE_INFO_NAME
 	infoDescription = protocol.NEGOTIATION_TYPE_INFO_DESCRIPTION
-	infoBlockSize   = protocol.NEGOTIATION_TYPE_INFO_BLOCKSIZE
+	// infoIdentity is an extension of ours: the text of gateway.Handle.Identity. Only a client that asks for it in
+	// OPT_GO gets it.
+	infoIdentity  uint16 = 0x4356
+	infoBlockSize        = protocol.NEGOTIATION_TYPE_INFO_BLOCKSIZE
 )
 
 // Commands.

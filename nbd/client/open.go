@@ -67,6 +67,8 @@ type Options struct {
 	Simple, Structured bool
 	// Window is how many requests may be in flight; 0 for DefaultWindow.
 	Window int
+	// Identify asks for Export.Description and Export.Identity.
+	Identify bool
 }
 
 // Open connects to an export with everything that both sides can do: extended
@@ -115,7 +117,11 @@ func negotiate(ctx context.Context, h *Handshake, export string, o Options) (*Wi
 			return nil, err
 		}
 	}
-	w, err := h.Go(ctx, export, InfoBlockSize)
+	infos := []uint16{InfoBlockSize}
+	if o.Identify {
+		infos = append(infos, InfoDescription, infoIdentity)
+	}
+	w, err := h.Go(ctx, export, infos...)
 	if refused := new(OptionError); errors.As(err, &refused) && refused.Reply == RepErrUnsup {
 		return h.ExportName(ctx, export)
 	}

@@ -18,7 +18,13 @@ type Export struct {
 	CanonicalName, Description string
 	// Blocks is zero when the server said nothing.
 	Blocks BlockSizes
+	// Identity is STORE/VOLUME, the ids that a gateway of curve-nbd gives in answer to Options.Identify. It is ""
+	// for other servers.
+	Identity string
 }
+
+// infoIdentity asks for Export.Identity. It is not in the protocol, which has servers ignore unknown types.
+const infoIdentity uint16 = 0x4356
 
 // BlockSizes are the size constraints of an export, bytes.
 type BlockSizes struct{ Min, Preferred, Max uint32 }
@@ -164,6 +170,8 @@ func (e *Export) add(reply OptionReply) (isExport bool, err error) {
 		e.CanonicalName = message(body)
 	case InfoDescription:
 		e.Description = message(body)
+	case infoIdentity:
+		e.Identity = message(body)
 	case InfoBlockSize:
 		e.Blocks = BlockSizes{binary.BigEndian.Uint32(body), binary.BigEndian.Uint32(body[4:]), binary.BigEndian.Uint32(body[8:])}
 		return false, e.Blocks.check()
