@@ -1,6 +1,7 @@
 package task
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -229,7 +230,8 @@ func (r *Run) freeSlot() {
 
 func (r *Run) retry(ctx context.Context, attempt func() error) error {
 	silence := r.runner.opts.Silence
-	waits := backoff.ExponentialBackOff{InitialInterval: silence / 40, Multiplier: 2, MaxInterval: 3 * silence}
+	longest := cmp.Or(r.runner.kinds[r.claimed.Kind].MaxPause, 3*silence)
+	waits := backoff.ExponentialBackOff{InitialInterval: silence / 40, Multiplier: 2, MaxInterval: longest}
 	for {
 		err := attempt()
 		if !errors.Is(err, backend.ErrUnreachable) || ctx.Err() != nil {

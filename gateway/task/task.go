@@ -43,6 +43,8 @@ type Kind struct {
 	Urgent bool
 	// Queue, if set, names what the task with these Spec.Args depends on. Tasks wait only for others of their queue.
 	Queue func(args json.RawMessage) string
+	// MaxPause bounds the growing pause before Run is called again. The default is three times Options.Silence.
+	MaxPause time.Duration
 }
 
 // Spec describes a new task.
