@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"strings"
 )
 
 // MaxSourceDepth bounds the sources that a read of a clone may have to look through.
@@ -16,6 +17,12 @@ const CloneBase = 1
 // FromBackup is the Source of a clone whose source is no snapshot, but the backup that SourceName names. Such a
 // clone gets no snapshots until it is detached: they would need the backup for ever.
 const FromBackup VolumeID = math.MaxUint64
+
+// Importing says whether the volume has FromBackup with an NBD export in the place of the backup. Its SourceName is
+// then a URI, which the name of a backup never is.
+func (v VolumeInfo) Importing() bool {
+	return v.Source == FromBackup && strings.Contains(v.SourceName, "://")
+}
 
 // BackupRecord is the key of the record that says how such a clone reaches its backup. Meta deletes it when the
 // clone is detached or purged.

@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -27,6 +28,10 @@ type Backup interface {
 	Close()
 }
 
+// ErrFilled is what Backup.Read may return for a range whose data has all been through Fill and Flush. The volume
+// then reads its own chunks. Fill stores no zeros, so without this answer they would need the backup until the end.
+var ErrFilled = errors.New("the volume has this range already")
+
 // What clients read from a backup is kept in the volume, in multiples of keepUnit, which costs a backup no more
 // than one block. Beyond keepLimit bytes under way, that is left to the restore.
 const (
@@ -46,7 +51,11 @@ type backupSource struct {
 	lease *lease
 	// store is clone.store, for the blocks that clients have read.
 	store func(ctx context.Context, data []byte, off int64) error
+	// submitPart starts a request on the volume's own chunks.
+	submitPart func(*Request)
 
+	// isExport says that the backup is the NBD export of a lazy import.
+	isExport bool
 	backup   Backup
 	size     int64 // of the volume at its open, which covers the backup
 	readOnly bool
@@ -55,7 +64,10 @@ type backupSource struct {
 }
 
 func newBackupSource(c *clone, info backend.VolumeInfo, o Options) *backupSource {
-	return &backupSource{common: c.common, lease: c.lease, store: c.store, backup: o.Backup(info), size: info.Size, readOnly: o.ReadOnly, keeping: semaphore.NewWeighted(keepLimit)}
+	return &backupSource{
+		common: c.common, lease: c.lease, store: c.store, submitPart: c.submitPart,
+		isExport: info.Importing(), backup: o.Backup(info), size: info.Size, readOnly: o.ReadOnly, keeping: semaphore.NewWeighted(keepLimit),
+	}
 }
 
 func (b *backupSource) Size() int64     { return b.size }
@@ -78,23 +90,46 @@ func (b *backupSource) Submit(r *Request) {
 	b.reads.Go(func() {
 		off, end := r.Off, r.Off+r.Len
 		err := b.ask(cmp.Or(r.Wanted, context.Background()), r.Arrived, func(ctx context.Context) error { return b.backup.Read(ctx, r.Data, off) })
-		r.Err, r.Hole = err, err == nil && b.backup.Empty(off, end)
-		keep := err == nil && !r.Hole && !b.readOnly && !b.follows
-		r.Done.RequestDone(r)
-		if keep {
-			b.keep(off/keepUnit*keepUnit, min((end+keepUnit-1)/keepUnit*keepUnit, b.size))
+		if errors.Is(err, ErrFilled) {
+			b.submitPart(r)
+			return
 		}
+		r.Err, r.Hole = err, err == nil && b.backup.Empty(off, end)
+		from, to := b.keptRange(off, end)
+		if err != nil || r.Hole || b.readOnly || b.follows || !b.keeping.TryAcquire(to-from) {
+			r.Done.RequestDone(r)
+			return
+		}
+		defer b.keeping.Release(to - from)
+		var data []byte
+		if from == off && to == end {
+			data = bytes.Clone(r.Data)
+		}
+		r.Done.RequestDone(r)
+		b.keep(data, from, to)
 	})
 }
 
-// keep only saves time, so it ignores errors: the restore meets them too.
-func (b *backupSource) keep(off, end int64) {
-	if !b.keeping.TryAcquire(end - off) {
-		return
+// keptRange returns what the volume stores after a read. An export has no frames, so it would have to send every
+// further block.
+func (b *backupSource) keptRange(off, end int64) (from, to int64) {
+	unit := int64(keepUnit)
+	if b.isExport {
+		unit = blockSize
 	}
-	defer b.keeping.Release(end - off)
-	data := make([]byte, end-off)
-	if b.backup.Read(b.ctx, data, off) == nil && b.lease.enter(b.ctx) == nil {
+	return off / unit * unit, min((end+unit-1)/unit*unit, b.size)
+}
+
+// keep stores a range of the backup, which it reads first if data is nil. That only saves time, so it ignores
+// errors: the restore meets them too.
+func (b *backupSource) keep(data []byte, off, end int64) {
+	if data == nil {
+		data = make([]byte, end-off)
+		if b.backup.Read(b.ctx, data, off) != nil {
+			return
+		}
+	}
+	if b.lease.enter(b.ctx) == nil {
 		defer b.lease.gate.exit()
 		_ = b.store(b.ctx, data, off)
 	}
@@ -121,6 +156,9 @@ func (b *backupSource) ask(wanted context.Context, arrived time.Time, call func(
 	}
 	for n := 0; ; n++ {
 		err := call(ctx)
+		if err == nil && b.isExport { // Anybody may write to an export once its import is done.
+			return b.checkNeeded(ctx)
+		}
 		if err == nil {
 			return nil
 		}
@@ -128,7 +166,7 @@ func (b *backupSource) ask(wanted context.Context, arrived time.Time, call func(
 			return cmp.Or(gone, err)
 		}
 		if !await.Sleep(ctx, route.Doubled(backupPauseFirst, n, backupPauseLast)) {
-			return cmp.Or(wanted.Err(), fmt.Errorf("%w: gave up waiting for the backup of %q: %v", backend.ErrIO, b.name, err))
+			return cmp.Or(wanted.Err(), fmt.Errorf("%w: gave up waiting for the source of %q: %v", backend.ErrIO, b.name, err))
 		}
 	}
 }

@@ -47,6 +47,9 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32) (backend.Vol
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
+	if v.Info().Importing() {
+		return backend.VolumeInfo{}, fmt.Errorf("%w: the volume still reads from an NBD export: wait until its import is done; see `task list`", backend.ErrBusy)
+	}
 	if v.Info().Source == backend.FromBackup {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the volume still reads from a backup: wait until its restore is done; see `task list`", backend.ErrBusy)
 	}
