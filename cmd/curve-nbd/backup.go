@@ -140,6 +140,7 @@ func backupAbandonCommand() *cli.Command {
 		ArgsUsage: "NAME",
 		Description: `The volume keeps what was copied and what clients have written. All else is zeros from
 now on, for good: check its file system. Close the volume and cancel its task first.
+This also ends a lazy import whose source is lost.
 
    curve-nbd backup abandon pg-data-3 --yes`,
 		Flags:        resultFlags(&cli.BoolFlag{Name: "yes", Usage: "give up what was not copied"}),

@@ -114,11 +114,11 @@ var mayImport = map[string][]string{
 
 	"cmd/curve-nbd/internal/surface": {},
 	internal + "usage":               {},
-	internal + "admin":               {"backend/...", "gateway/...", "nbd/...", internal + "certs", internal + "curvetab", internal + "endpoint", internal + "plain", internal + "store", internal + "usage", internal + "roster"},
+	internal + "admin":               {"backend/...", "gateway/...", "nbd/...", internal + "certs", internal + "curvetab", internal + "endpoint", internal + "plain", internal + "store", internal + "usage", internal + "roster", internal + "lazyimport"},
 	internal + "endpoint":            {"backend", "backend/identity", "gateway/control", internal + "usage"},
 	internal + "certs":               {"backend", "backend/identity", internal + "usage"},
 	internal + "store":               {"backend/...", "gateway", internal + "certs", internal + "endpoint"},
-	internal + "daemon":              {"backend/...", "gateway/...", "iscsi/...", "nbd/...", internal + "admin", internal + "certs", internal + "daemon/...", internal + "endpoint", internal + "store", internal + "usage", internal + "mounts", internal + "roster", internal + "events", internal + "monitor", internal + "rates", internal + "web"},
+	internal + "daemon":              {"backend/...", "gateway/...", "iscsi/...", "nbd/...", internal + "admin", internal + "certs", internal + "daemon/...", internal + "endpoint", internal + "store", internal + "usage", internal + "mounts", internal + "roster", internal + "events", internal + "monitor", internal + "rates", internal + "web", internal + "lazyimport"},
 	internal + "daemon/clusterwatch": {"backend/...", internal + "events", internal + "roster"},
 	internal + "daemon/systemd":      {},
 	internal + "daemon/handover":     {"backend", "backend/embedded", "nbd/device"},
@@ -137,6 +137,8 @@ var mayImport = map[string][]string{
 	internal + "roster":      {"backend", "backend/identity", "backend/pb", internal + "endpoint"},
 	internal + "doctor":      {"backend/...", internal + "endpoint", internal + "mounts", internal + "plain", internal + "roster"},
 	internal + "member":      {"backend/...", "gateway/control/...", internal + "admin", internal + "certs", internal + "configfile", internal + "doctor", internal + "endpoint", internal + "mounts", internal + "plain", internal + "usage"},
+
+	internal + "lazyimport": {"backend", "backend/mds/store", "backend/records", "gateway", "gateway/task", "gateway/volumetask", "nbd/client", "volume"},
 
 	internal + "csidriver":       {"backend", "backend/pb", "backend/topology", "gateway/control/...", "nbd/device", internal + "admin", internal + "csidriver/media", internal + "plain"},
 	internal + "csidriver/media": {"backend"},

@@ -78,6 +78,8 @@ func (v volumeView) Table(t table.Writer) {
 	}
 	if v.Restoring {
 		t.AppendRow(table.Row{"Still reads from backup", v.Source})
+	} else if v.Importing {
+		t.AppendRow(table.Row{"Still imports from", v.Source})
 	} else if v.Source != "" {
 		t.AppendRow(table.Row{"Clone of", v.Source})
 	}

@@ -36,6 +36,7 @@ succeeds, all data is on stable storage.
    curve-nbd volume import /dev/vg0/pg pg-data
    curve-nbd volume import disk.tar.xz vm3 --sha256 "$(cat disk.tar.xz.sha256)"
    curve-nbd volume import disk.raw vm3 --overwrite
+   curve-nbd volume import nbd://10.0.0.9/old-disk pg-data --lazy
 
 An image is a file, a block device, stdin (-), an NBD export or a URL of the web. Raw
 images need only this program. All other formats (qcow2, vmdk, vhdx, vpc, which is VHD, vdi,
@@ -62,14 +63,16 @@ could name any file that you may read. Damaged images are refused too.
 
 Web pages, text and raw images that are shorter than their partition table are refused, and
 --overwrite also refuses a raw image whose size is neither whole sectors nor that of the
-volume. --format raw skips these checks, unpacks nothing, and copies the source as it is.`,
+volume. --format raw skips these checks, unpacks nothing, and copies the source as it is.
+
+` + lazyHelp,
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{Name: formatFlag, Usage: "the image is `" + strings.Join(image.Formats(), "|") + "`", DefaultText: "by its first bytes"},
 			&cli.StringFlag{Name: sha256Flag, Usage: "refuse the source unless it has this `CHECKSUM`, before unpacking"},
 			&cli.BoolFlag{Name: overwriteFlag, Usage: "write over what exists"},
 			&cli.StringFlag{Name: "size", Aliases: []string{"s"}, Usage: "`SIZE` of the volume, if larger than the image", DefaultText: "the image's"},
 			&cli.StringFlag{Name: "block-size", Usage: "logical block, 512 or 4096 `BYTES`", DefaultText: "what the image needs"},
-		}, settingFlags(), resultFlags()),
+		}, lazyFlags(), settingFlags(), resultFlags()),
 		Action: importVolume,
 	}
 }
@@ -81,6 +84,9 @@ func importVolume(ctx *cli.Context) error {
 	spec, err := volumeSpec(ctx, ctx.Args().Get(1))
 	if err != nil {
 		return err
+	}
+	if asksForLazy(ctx) {
+		return importLazily(ctx, spec)
 	}
 	// The heap is mostly buffers and a decompression window. By default, garbage could double it.
 	defer debug.SetGCPercent(debug.SetGCPercent(5))
@@ -161,11 +167,13 @@ and name the control socket of the other one:
    curve-nbd volume copy pg-data pg-data --from unix:/run/cluster/control.sock   # back
 
 A volume that is in use keeps changing, and the copy has only some of the changes. The
-command warns you; unmount the volume first for a consistent copy.`,
-		Flags: resultFlags(
+command warns you; unmount the volume first for a consistent copy.
+
+` + lazyHelp,
+		Flags: resultFlags(append(lazyFlags(),
 			&cli.StringFlag{Name: "from", Usage: "copy from the gateway at `unix:PATH`", DefaultText: "that of --control"},
 			&cli.StringFlag{Name: "to", Usage: "copy to the gateway at `unix:PATH`", DefaultText: "that of --control"},
-		),
+		)...),
 		BashComplete: completeVolumes,
 		Action:       copyVolume,
 	}
@@ -178,6 +186,9 @@ func copyVolume(ctx *cli.Context) error {
 	}
 	if ctx.IsSet("to") {
 		to = gatewayOf(ctx, "to")
+	}
+	if asksForLazy(ctx) {
+		return copyLazily(ctx, from, to)
 	}
 	working, stop := untilSignal(ctx)
 	defer stop()

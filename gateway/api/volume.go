@@ -27,6 +27,8 @@ type Volume struct {
 	Source string `json:"source,omitempty"`
 	// Restoring: Source is a backup, which is not copied completely.
 	Restoring bool `json:"restoring,omitempty"`
+	// Importing says that Source is an NBD export, which is not copied completely.
+	Importing bool `json:"importing,omitempty"`
 	// Clones counts the clones that read from it, or from its snapshots.
 	Clones int `json:"clones,omitempty"`
 }
@@ -41,7 +43,7 @@ func VolumeOf(v backend.VolumeInfo) Volume {
 		Epoch: uint64(v.Epoch), State: string(v.State), Owner: v.Owner,
 		IOPS: v.QoS.IOPS, IOPSBurst: v.QoS.IOPSBurst, BPS: v.QoS.BPS, BPSBurst: v.QoS.BPSBurst,
 		CreatedAt: timeText(v.CreatedAt), RecycledAt: timeText(v.RecycledAt), Source: v.SourceName, Clones: v.Clones,
-		Restoring: v.Source == backend.FromBackup,
+		Restoring: v.Source == backend.FromBackup && !v.Importing(), Importing: v.Importing(),
 	}
 }
 

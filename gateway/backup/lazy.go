@@ -106,7 +106,7 @@ func (s *Service) attach(ctx context.Context, name string, m *repository.Manifes
 	}
 	v, err := s.gw.Volume(ctx, name)
 	switch {
-	case err != nil || v.Source != backend.FromBackup:
+	case err != nil || v.Source != backend.FromBackup || v.Importing():
 		if err := s.checkNameFree(ctx, name); err != nil {
 			return v, err
 		}

@@ -74,7 +74,9 @@ func (s *Service) StartFlatten(ctx context.Context, name string) (task.Task, err
 	if err == nil && v.State == backend.VolumeSnapshot {
 		err = fmt.Errorf("%w: a snapshot cannot change: `volume clone --full` makes an independent volume of it", backend.ErrInvalid)
 	}
-	if v.Source == backend.FromBackup {
+	if v.Importing() {
+		err = fmt.Errorf("%w: its source is an NBD export: if `task list` shows no import, go on with `volume import --lazy '%s' %s`", backend.ErrInvalid, v.SourceName, v.Name)
+	} else if v.Source == backend.FromBackup {
 		err = fmt.Errorf("%w: its source is a backup: if `task list` shows no restore, go on with `backup restore --lazy PLACE %s %s`; if the backup is lost, see `backup abandon --help`", backend.ErrInvalid, v.SourceName, v.Name)
 	}
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -15,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/handover"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/lazyimport"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
@@ -162,10 +164,13 @@ type gatewayParts struct {
 // openExports starts the exports that all front ends share.
 func (p *gatewayParts) openExports(s *server) (err error) {
 	c, readers := p.config, backup.NewReaders(p.store.Meta, s.log)
+	p.tasks.sources = lazyimport.NewSources(p.store.Meta, hostOf(c.Store), s.log)
 	o := gateway.Options{
 		ReadOnly: c.Store.ReadOnly, MaxRequests: c.MaxRequests, MaxBytes: c.MaxBytes, Owner: c.Store.Owner, TakeOver: c.TakeOver,
-		Deadline: c.IODeadline, Logger: s.log, Metrics: s.metrics, Version: c.Version, CurveBS: p.store.CurveInfo, Backup: readers.Open,
-		Troubles: func() []backend.Trouble { return append(p.troubles(), readers.Troubles()...) },
+		Deadline: c.IODeadline, Logger: s.log, Metrics: s.metrics, Version: c.Version, CurveBS: p.store.CurveInfo, Backup: p.tasks.sources.Or(readers.Open),
+		Troubles: func() []backend.Trouble {
+			return slices.Concat(p.troubles(), readers.Troubles(), p.tasks.sources.Troubles())
+		},
 	}
 	if p.store.Dir != "" {
 		// The reader of the status may have another working directory.
@@ -252,6 +257,7 @@ func (p *gatewayParts) startControl(s *server, targets *targets, access permissi
 	// Tasks need the control socket: it shows that no other gateway has the same name.
 	s.running.push("tasks", closeTimeout, p.tasks.start(p.config.Store.ReadOnly))
 	server := control.NewServer(usersSnapshots{p.gw, p.tasks.schedules.Load(), p.tasks.volumes}, p.devices, targets, access)
+	server.AddImports(p.tasks.imports.Start)
 	server.AddLayers(p.gw, p.tasks.volumes)
 	server.AddTasks(p.tasks.runner)
 	server.AddBackups(p.tasks.backups, p.tasks.schedules.Load(), p.tasks.runner)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/records"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/lazyimport"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/backup"
@@ -19,22 +20,22 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/volumetask"
 )
 
-// tasks is the background work of a gateway: flattening, rollbacks, backups and their schedules.
+// tasks is the background work of a gateway: flattening, rollbacks, lazy imports, backups and their schedules.
 type tasks struct {
 	runner    *task.Runner
 	volumes   *volumetask.Service
+	sources   *lazyimport.Sources
+	imports   *lazyimport.Service
 	backups   *backup.Service
 	schedules atomic.Pointer[schedule.Scheduler] // metrics may ask for troubles before prepare
 }
 
 // prepare makes the runner, with all kinds of work.
 func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, audit scheduleLog, log *slog.Logger) {
-	o := task.Options{Owner: cmp.Or(c.Owner, "this gateway"), ReadOnly: c.ReadOnly, Logger: log}
-	if c.HasCluster() { // a data directory takes its tasks along to another machine
-		o.Host, _ = os.Hostname()
-	}
+	o := task.Options{Owner: cmp.Or(c.Owner, "this gateway"), Host: hostOf(c), ReadOnly: c.ReadOnly, Logger: log}
 	t.runner = task.New(meta, o)
 	t.volumes = volumetask.New(gw, t.runner)
+	t.imports = lazyimport.New(gw, t.sources, t.runner)
 	t.backups = backup.New(gw, meta, t.runner, log)
 	t.backups.OnExpiry(func(volume string, taken time.Time) {
 		audit.note(nil, "backup rm", volume, "expired, taken at "+taken.Format(time.RFC3339))
@@ -43,6 +44,15 @@ func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, 
 		Meta: meta, Snapshots: scheduledSnapshots{gw, audit}, Backups: scheduledBackups{t.backups, audit},
 		Host: o.Host, Logger: log, TaskErrors: t.runner.Errors,
 	}))
+}
+
+// hostOf names this machine, for work that no other can do. It is "" for a data directory, which takes its tasks
+// along to another machine.
+func hostOf(c store.Config) (host string) {
+	if c.HasCluster() {
+		host, _ = os.Hostname()
+	}
+	return host
 }
 
 func (t *tasks) troubles() []backend.Trouble {

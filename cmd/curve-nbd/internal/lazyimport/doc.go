@@ -1,0 +1,12 @@
+// Package lazyimport makes volumes of NBD exports that can be used while they are copied.
+//
+// Such a volume is that of a lazy restore, with the export in the place of the backup: it has backend.FromBackup, and
+// its backend.BackupRecord says where the export is, how to recognize it, and how far it is copied.
+//
+//	an open volume ─► reader ─┐
+//	                          ├─► source (reconnects, checks the fingerprint) ─► connection ─► export
+//	the task ───────► copier ─┘
+//
+// The package sends an export only reads and block status. An export that is away, silent or changed gives
+// backend.ErrUnreachable, after which both the volume and the task try again.
+package lazyimport
