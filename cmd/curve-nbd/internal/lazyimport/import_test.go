@@ -132,6 +132,8 @@ func TestRepeatedCommandCopiesOnlyTheRest(t *testing.T) {
 		r.startAndCopyHalf()
 		r.is(r.start(false), nil)
 		r.cancel()
+		synctest.Wait()
+		r.atOnce(r.read(late, 1)) // The open volume now holds the server's only connection.
 		r.server.set(func() { r.server.sent = 0 })
 		r.uri = "nbd://127.0.0.1/moved"
 		r.is(r.start(false), nil)

@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"sync"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/opencurve/curve-nbd/backend"
 )
 
@@ -37,7 +39,7 @@ func (all *Sources) acquire(v backend.VolumeInfo) (_ *source, release func()) {
 	defer all.mu.Unlock()
 	s := all.open[v.ID]
 	if s == nil {
-		s = &source{all: all, volume: v}
+		s = &source{all: all, volume: v, turn: semaphore.NewWeighted(1)}
 		s.life, s.end = context.WithCancel(context.Background())
 		all.open[v.ID] = s
 	}
@@ -64,6 +66,8 @@ type source struct {
 	users  int
 	life   context.Context
 	end    context.CancelFunc
+	// turn is held while the source is suspended. An attempt waits for it before it connects.
+	turn *semaphore.Weighted
 
 	mu sync.Mutex // guards the fields below
 	// known is the record as it was last read. It is zero before that.
@@ -189,9 +193,10 @@ func (s *source) currentAttempt() *attempt {
 
 // connect dials the address that the record has now, or had last if the metadata do not answer.
 func (s *source) connect(ctx context.Context) (*connection, error) {
-	if err := ctx.Err(); err != nil {
+	if err := s.turn.Acquire(ctx, 1); err != nil {
 		return nil, err
 	}
+	s.turn.Release(1)
 	brief, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
 	defer cancel()
 	o, err := s.reload(brief)
@@ -210,6 +215,16 @@ func (s *source) connect(ctx context.Context) (*connection, error) {
 		return nil, err
 	}
 	return c, nil
+}
+
+// suspend closes the connection, and lets no new one begin until resume. That leaves room for another client at a
+// server that accepts only one.
+func (s *source) suspend(ctx context.Context) (resume func(), _ error) {
+	if err := s.turn.Acquire(ctx, 1); err != nil {
+		return nil, err
+	}
+	s.reset()
+	return func() { s.turn.Release(1) }, nil
 }
 
 // reset closes the connection, if there is one.

@@ -109,10 +109,15 @@ func (s *Service) resume(ctx context.Context, v backend.VolumeInfo, next origin,
 	if err != nil && !(acceptChanged && errors.Is(err, errNoOrigin)) {
 		return err
 	}
-	// The volume may hold the only connection that the server allows, so that one is tried first.
+	// If nothing has changed, the clients of the volume keep their connection.
 	if next.URI == old.URI && next.Host == old.Host && from.use(ctx, old.Fingerprint.check) == nil {
 		return nil
 	}
+	reconnect, err := from.suspend(ctx)
+	if err != nil {
+		return err
+	}
+	defer reconnect()
 	err = s.probe(ctx, next.URI, func(ctx context.Context, c *connection) (err error) {
 		if next.Fingerprint = old.Fingerprint; !acceptChanged {
 			return old.Fingerprint.check(ctx, c)
@@ -136,7 +141,6 @@ func (s *Service) resume(ctx context.Context, v backend.VolumeInfo, next origin,
 		next.Copied = now.Copied
 		return json.Marshal(next)
 	})
-	from.reset()
 	return err
 }
 
