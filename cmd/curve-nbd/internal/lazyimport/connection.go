@@ -27,8 +27,6 @@ const (
 	maxSize = 1 << 62
 	// silenceLimit is how long a server may answer nothing before it is dialled again. A slow server is not silent.
 	silenceLimit = 20 * time.Second
-	// stateZero is the bit of base:allocation that promises zeros. The bit for a hole promises nothing.
-	stateZero = 1 << 1
 )
 
 var errSilent = errors.New("it does not answer")
@@ -175,7 +173,7 @@ func (c *connection) extents(ctx context.Context, off, end int64) (found []backe
 		}
 	}
 	for _, e := range status {
-		if at += int64(min(e.Length, uint64(to-at))); e.Flags&stateZero != 0 {
+		if at += int64(min(e.Length, uint64(to-at))); c.readsAsZeros(e) {
 			extend(roundDown(at, blockSize), true)
 		} else {
 			extend(roundUp(at, blockSize), false)
@@ -185,6 +183,12 @@ func (c *connection) extents(ctx context.Context, off, end int64) (found []backe
 		extend(roundUp(off+1, blockSize), false)
 	}
 	return found, nil
+}
+
+// readsAsZeros says whether an extent need not be read. In NBD the flag for a hole promises nothing. But the holes of
+// our own gateways read as zeros until the volume is written, also on CurveBS, where they lack the flag for zeros.
+func (c *connection) readsAsZeros(e client.Extent) bool {
+	return e.Flags&client.StateZero != 0 || e.Flags&client.StateHole != 0 && c.about.Identity != ""
 }
 
 // isRefusal says whether the server has answered a request with an error, which leaves the connection usable.

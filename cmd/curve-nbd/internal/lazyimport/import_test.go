@@ -247,3 +247,14 @@ func TestRefusedImportLeavesNothing(t *testing.T) {
 		r.is(err, backend.ErrNotFound)
 	})
 }
+
+func TestHolesOfAGatewayAreNotRead(t *testing.T) {
+	withRig(t, func(r *rig) {
+		r.server.set(func() { r.server.about.Identity = "store/1" })
+		r.is(r.start(false), nil)
+		r.finish()
+		if r.server.sent > diskSize/4 {
+			r.t.Errorf("it has read %d of %d bytes", r.server.sent, diskSize)
+		}
+	})
+}

@@ -121,7 +121,7 @@ func (c *session) Read(_ context.Context, p []byte, off uint64, _ client.Command
 
 // BlockStatus answers for 1 MiB at most. It calls all data a hole, as a server may for that of a backing file.
 func (c *session) BlockStatus(_ context.Context, off, length uint64, _ client.CommandFlags) (found []client.Extent, _ error) {
-	const stateHole, sector = 1, 512
+	const sector = 512
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.life.Err() != nil {
@@ -130,9 +130,13 @@ func (c *session) BlockStatus(_ context.Context, off, length uint64, _ client.Co
 		return nil, &client.Error{Errno: client.EINVAL}
 	}
 	for end := off + min(length, mib); off < end; off += sector {
-		e := client.Extent{Length: sector, Flags: stateHole}
+		data, zeros := client.StateHole, client.StateHole|client.StateZero
+		if c.about.Identity != "" { // as a gateway on CurveBS answers
+			data, zeros = 0, client.StateHole
+		}
+		e := client.Extent{Length: sector, Flags: data}
 		if bytes.Count(c.data[off:off+sector], []byte{0}) == sector {
-			e.Flags |= stateZero
+			e.Flags = zeros
 		}
 		found = append(found, e)
 	}
