@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 )
@@ -54,6 +56,9 @@ type file struct {
 	session atomic.Pointer[session]
 	// opening has an element while the volume is being opened or closed.
 	opening chan struct{}
+	// asking is held while a segment is asked for. The MDS locks the volume for that, so a second call would only
+	// occupy one of its threads.
+	asking *semaphore.Weighted
 	// checked has the time at which each segment was last compared with the MDS; see checkSegment.
 	checked sync.Map
 	// unplaced is why the MDS allocates no segment, if it does not.
@@ -77,7 +82,7 @@ func (t *fileTable) note(path string, described *curvepb.File) *file {
 	defer t.mu.Unlock()
 	f := t.byID[id]
 	if f == nil {
-		f = &file{id: id, geometry: geometryOf(described), opening: make(chan struct{}, 1)}
+		f = &file{id: id, geometry: geometryOf(described), opening: make(chan struct{}, 1), asking: semaphore.NewWeighted(1)}
 		t.byID[id] = f
 	}
 	f.path.Store(&path)

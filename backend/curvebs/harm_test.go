@@ -3,6 +3,7 @@ package curvebs_test
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"log/slog"
 	"strings"
 	"testing"
@@ -104,4 +105,28 @@ func TestWritesWaitWhileASnapshotMayHaveBegun(t *testing.T) {
 			r.Errorf("the write took another %v", took)
 		}
 	})
+}
+
+func TestCallsLeaveTheMDSMostOfItsThreads(t *testing.T) {
+	for volumes, most := range map[int]int{1: 1, 10: 4} {
+		simulated(t, curvetest.Options{}, func(r *rig) {
+			h := r.host("a")
+			r.fake.SlowDown("GetOrAllocateSegment", 10*time.Millisecond)
+			var writes []<-chan error
+			for v := range volumes {
+				h.create(fmt.Sprint(v))
+				d := h.open(fmt.Sprint(v))
+				for off := int64(0); off < size; off += segment {
+					writes = append(writes, d.putLater(off, 1))
+				}
+			}
+			for _, write := range writes {
+				r.must(<-write)
+			}
+			h.follow("0").has(size-segment, 1)
+			if got := r.fake.MostSlowCalls(); got != most {
+				r.Errorf("%d volumes had %d calls at the MDS together, want %d", volumes, got, most)
+			}
+		})
+	}
 }

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -35,9 +36,28 @@ const (
 // errUnanswered is in the error of callOnce if the MDS may have served the call.
 var errUnanswered = errors.New("no answer")
 
+// mdsCallsAtOnce is well below the nine threads that an MDS has at least. A call that waits for a volume's lock
+// occupies a thread. When that happened to all threads, the MDS of commit 46d4b59 deadlocked for every client of the
+// cluster, and its standby did not take over.
+const mdsCallsAtOnce = 4
+
+// mdsLink is the connection to one MDS, with at most mdsCallsAtOnce calls in flight.
+type mdsLink struct {
+	*link
+	slots *semaphore.Weighted
+}
+
+func (l mdsLink) do(ctx context.Context, call *brpc.Call) (*brpc.Conn, error) {
+	if err := l.slots.Acquire(ctx, 1); err != nil {
+		return nil, fmt.Errorf("%w: earlier calls to %s have no answer: %w", brpc.ErrNotSent, l.address, err)
+	}
+	defer l.slots.Release(1)
+	return l.link.do(ctx, call)
+}
+
 // mdsClient calls the MDS that leads. A standby refuses connections, and a leader that hangs accepts them.
 type mdsClient struct {
-	links          []*link
+	links          []mdsLink
 	user, password string
 	life           *lifetime
 	log            *slog.Logger
@@ -54,7 +74,7 @@ type mdsClient struct {
 func newMDSClient(o Options, life *lifetime, log *slog.Logger) *mdsClient {
 	m := &mdsClient{user: o.User, password: o.Password, life: life, log: log}
 	for _, address := range o.MDS {
-		m.links = append(m.links, &link{address: address, dial: o.Dial, life: life})
+		m.links = append(m.links, mdsLink{&link{address: address, dial: o.Dial, life: life}, semaphore.NewWeighted(mdsCallsAtOnce)})
 	}
 	return m
 }
@@ -151,7 +171,7 @@ func (m *mdsClient) send(ctx context.Context, search *mdsSearch, method brpc.Met
 }
 
 func (m *mdsClient) addresses() string {
-	return strings.Join(each.Map(m.links, func(l *link) string { return l.address }), ", ")
+	return strings.Join(each.Map(m.links, func(l mdsLink) string { return l.address }), ", ")
 }
 
 func (m *mdsClient) failed(at int) {

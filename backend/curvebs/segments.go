@@ -8,8 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
@@ -25,9 +23,6 @@ const (
 
 func curveChunk(id backend.ChunkID) uint64   { return uint64(id) & maxCurveChunk }
 func chunkPosition(id backend.ChunkID) int64 { return int64(id >> positionShift) }
-
-// segmentsAtOnce is how many segments are asked for together. The MDS has no call that lists them.
-const segmentsAtOnce = 64
 
 // cloneSource is the volume from which a lazy clone takes what it has not written.
 type cloneSource struct {
@@ -68,6 +63,10 @@ func (c *Cluster) inspect(ctx context.Context, f *file) (*curvepb.File, error) {
 // askSegment asks the MDS for a segment. It returns nil if the segment is not allocated. The caller must
 // check afterwards that the path still leads to the volume.
 func (c *Cluster) askSegment(ctx context.Context, f *file, index backend.SegmentIndex, allocate bool, epoch *uint64) (*backend.Segment, error) {
+	if err := f.asking.Acquire(ctx, 1); err != nil {
+		return nil, fmt.Errorf("%w: the MDS of CurveBS has not answered for another segment: %w", backend.ErrUnreachable, err)
+	}
+	defer f.asking.Release(1)
 	off := uint64(index) * uint64(f.geometry.SegmentSize)
 	var answer curvepb.SegmentResponse
 	err := c.mds.call(ctx, curvepb.GetSegment, &curvepb.SegmentRequest{Path: f.path.Load(), Offset: &off, Allocate: &allocate, Epoch: epoch}, &answer)
@@ -103,23 +102,12 @@ func (c *Cluster) askSegment(ctx context.Context, f *file, index backend.Segment
 func (c *Cluster) askSegments(ctx context.Context, f *file, from, to backend.SegmentIndex, enough int, fill bool) ([]backend.Segment, error) {
 	var all []backend.Segment
 	source := f.source.Load()
-	for ; from < to && len(all) < enough; from += segmentsAtOnce {
-		var calls errgroup.Group
-		found := make([]*backend.Segment, min(segmentsAtOnce, to-from))
-		for i := range found {
-			index := from + backend.SegmentIndex(i)
-			calls.Go(func() (err error) {
-				found[i], err = c.askSegment(ctx, f, index, fill && source.has(index), nil)
-				return err
-			})
-		}
-		if err := calls.Wait(); err != nil {
+	for index := from; index < to && len(all) < enough; index++ { // the MDS has no call that lists them
+		segment, err := c.askSegment(ctx, f, index, fill && source.has(index), nil)
+		if err != nil {
 			return nil, fmt.Errorf("segments of volume %q: %w", f.name(), err)
-		}
-		for _, s := range found {
-			if s != nil {
-				all = append(all, *s)
-			}
+		} else if segment != nil {
+			all = append(all, *segment)
 		}
 	}
 	return all, c.confirm(ctx, f, all...)

@@ -96,6 +96,12 @@ func (c *Cluster) SlowDown(method string, by time.Duration) {
 	c.locked(func() { c.mds[c.names.leader].slow = map[string]time.Duration{method: by} })
 }
 
+// MostSlowCalls returns how many calls that SlowDown has delayed were ever at the MDS together.
+func (c *Cluster) MostSlowCalls() (n int) {
+	c.locked(func() { n = c.mds[c.names.leader].mostWaiting })
+	return n
+}
+
 // LoseAnswers makes the MDS serve the next n calls of a method, and end their connections without an answer.
 func (c *Cluster) LoseAnswers(method string, n int) {
 	c.locked(func() { c.mds[c.names.leader].losing = map[string]int{method: n} })

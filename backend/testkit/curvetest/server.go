@@ -57,6 +57,8 @@ type server struct {
 	losing map[string]int
 	// slow has how long each method waits before it is served.
 	slow map[string]time.Duration
+	// waiting counts the calls that wait because they are slow, and mostWaiting is its highest value.
+	waiting, mostWaiting int
 	// changed tells the goroutines of the connections to look again.
 	changed sync.Cond
 }
@@ -176,7 +178,9 @@ func (s *server) serve(conn *connection, meta *brpc.Meta, c *call) {
 	case handle == nil:
 		c.refuse(brpc.CodeNoMethod, "Fail to find method")
 	case s.slow[method.Name] > 0:
-		s.cluster.after(s.slow[method.Name], func() { handle(c) })
+		s.waiting++
+		s.mostWaiting = max(s.mostWaiting, s.waiting)
+		s.cluster.after(s.slow[method.Name], func() { s.waiting--; handle(c) })
 	default:
 		handle(c)
 	}
