@@ -33,6 +33,8 @@ type export struct {
 	opens sync.WaitGroup
 	// gone: the metadata do not have the volume any more.
 	gone atomic.Bool
+	// replaced: the export is in standby, and another volume has got the name of its own.
+	replaced atomic.Bool
 	// takenBy is the gateway that has taken the volume over, "" for unknown.
 	takenBy atomic.Value
 

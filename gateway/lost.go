@@ -14,15 +14,32 @@ const proofPatience = 500 * time.Millisecond
 // lookAtOwner finds out whether another gateway has taken the volume of an open export over,
 // before a new client uses it: no request may have failed since.
 func (g *Gateway) lookAtOwner(ctx context.Context, name string) {
-	if e := g.lookup(name); e != nil && e.standby.Load() == nil {
-		ctx, cancel := context.WithTimeout(ctx, proofPatience)
-		defer cancel()
-		_ = e.volume().ProveOwner(ctx) // isLost knows the result
+	ctx, cancel := context.WithTimeout(ctx, proofPatience)
+	defer cancel()
+	switch e := g.lookup(name); { // isLost knows the result
+	case e == nil:
+	case e.standby.Load() == nil:
+		_ = e.volume().ProveOwner(ctx)
+	default:
+		_ = e.checkName(ctx)
 	}
 }
 
-// isLost says that another gateway has taken the volume over.
-func (e *export) isLost() bool { return e.standby.Load() == nil && e.volume().Lost() != nil }
+// checkName returns an error unless the export's name still is that of its volume. In standby, no lease keeps the
+// name from going to another one.
+func (e *export) checkName(ctx context.Context) error {
+	now, err := e.gateway.meta.Volume(ctx, e.name)
+	if err == nil && now.ID != e.volume().ID() {
+		e.replaced.Store(true)
+		return replacedError(e.name)
+	}
+	return err
+}
+
+// isLost says that another gateway has taken the volume over, or another volume its name.
+func (e *export) isLost() bool {
+	return e.replaced.Load() || e.standby.Load() == nil && e.volume().Lost() != nil
+}
 
 // whyLost describes an export that is lost for operators, "" for any other.
 func (e *export) whyLost() string {
@@ -31,6 +48,9 @@ func (e *export) whyLost() string {
 	}
 	if e.gateway.isSnapshot(e.name) {
 		return fmt.Sprintf("the snapshot was removed; what its clients ask of it fails: `volume disconnect %s` cuts them off", e.name)
+	}
+	if e.replaced.Load() {
+		return fmt.Sprintf("another volume has its name now; what older clients ask of it fails: `volume disconnect %s` cuts them off", e.name)
 	}
 	if e.gone.Load() {
 		return fmt.Sprintf("the volume was purged, or given up with a restore of the metadata; what its clients ask of it fails: `volume disconnect %s` cuts them off", e.name)

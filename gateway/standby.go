@@ -260,6 +260,9 @@ func (s *standby) acquireTurn(ctx context.Context) error {
 // unless it is a disk there.
 func (s *standby) own(ctx context.Context, takeOver bool) error {
 	e, g := s.export, s.export.gateway
+	if err := e.checkName(ctx); err != nil { // before the open fences the clients of another volume
+		return err
+	}
 	mode := backend.OpenExclusive
 	if g.opts.TakeOver {
 		mode = backend.OpenTakeOver

@@ -17,8 +17,8 @@ import (
 // user owns the directories of the name.
 func (s *snapshotServer) CheckClone(ctx context.Context, name string) error {
 	switch _, _, err := s.meta.lookUpName(ctx, name); {
-	case err == nil:
-		return fmt.Errorf("%w: volume %q: choose another name", backend.ErrExists, name)
+	case err == nil, errors.Is(err, errDirectory):
+		return fmt.Errorf("%w: %q: choose another name", backend.ErrExists, name)
 	case statusOf(err) != curvepb.NotFound:
 		return err
 	}
@@ -108,8 +108,14 @@ func (s *snapshotServer) CheckReplace(ctx context.Context, snapshot string) (bac
 		return backend.VolumeInfo{}, err
 	}
 	f, described, err := s.meta.lookUp(ctx, source.File)
-	if err != nil {
+	switch {
+	case errors.Is(err, backend.ErrNotFound):
+		return backend.VolumeInfo{}, fmt.Errorf("%w: `volume clone` makes a new volume from the snapshot", err)
+	case err != nil:
 		return backend.VolumeInfo{}, err
+	case described.GetOwner() != source.User:
+		return backend.VolumeInfo{}, fmt.Errorf("%w: CurveBS would give the volume of %q to %q, who has made the snapshot: "+
+			"clone the snapshot and copy its data back, or roll back to a snapshot of the owner", backend.ErrDenied, described.GetOwner(), source.User)
 	}
 	listed, err := s.meta.completeClientsOf(ctx, f)
 	if len(listed) > 0 {
@@ -150,6 +156,9 @@ func (s *snapshotServer) Flatten(ctx context.Context, name string, progress func
 		return err
 	}
 	for size := int64(described.GetLength()); ; {
+		if _, err := s.meta.lookUpAgain(ctx, f); err != nil {
+			return err
+		}
 		task, err := s.taskOf(ctx, *f.path.Load(), createdAt(described))
 		switch {
 		case err != nil, task.TaskStatus == curvesnap.CloneDone:

@@ -98,6 +98,9 @@ func (c *Cluster) examine(ctx context.Context) (err error) {
 	if c.release, err = c.mds.findRelease(ctx); err != nil {
 		return err
 	}
+	if err := c.require(curvepb.VolumeLimits); err != nil && c.opts.Limits {
+		c.log.Warn("--curve-limits has no effect", "error", err)
+	}
 	return c.checkPoolset(ctx)
 }
 

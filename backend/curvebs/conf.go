@@ -1,6 +1,8 @@
 package curvebs
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -35,19 +37,26 @@ func ReadConf(path string) (mds []string, err error) {
 
 // SnapshotServersNear returns the snapshot servers in Curve's settings, or nil. A client.conf usually names none, so it
 // also reads the tools.conf in the same directory, if that is for one of the same MDS.
-func SnapshotServersNear(clientConf string) []string {
+// An error says why a tools.conf was not used.
+func SnapshotServersNear(clientConf string) ([]string, error) {
 	const key = "snapshotCloneAddr"
 	client, _, _ := readText(clientConf, maxConfSize)
 	if named := addressesIn(client, key); len(named) > 0 {
-		return named
+		return named, nil
 	}
-	tools, _, _ := readText(filepath.Join(filepath.Dir(clientConf), "tools.conf"), maxConfSize)
+	path := filepath.Join(filepath.Dir(clientConf), "tools.conf")
+	tools, _, err := readText(path, maxConfSize)
 	named := addressesIn(tools, key)
 	isOurs := func(address string) bool { return slices.Contains(parseConf(client), address) }
-	if !slices.ContainsFunc(addressesIn(tools, "mdsAddr"), isOurs) || checkAddresses(named, "", 0) != nil {
-		return nil
+	switch err = cmp.Or(err, checkAddresses(named, "snapshot server", 5555)); {
+	case errors.Is(err, os.ErrNotExist):
+		return nil, nil
+	case err != nil:
+		return nil, fmt.Errorf("%s is not used: %w", path, err)
+	case len(named) > 0 && !slices.ContainsFunc(addressesIn(tools, "mdsAddr"), isOurs):
+		return nil, fmt.Errorf("%s is not used: its mdsAddr has no address of %s", path, clientConf)
 	}
-	return named
+	return named, nil
 }
 
 func parseConf(text string) (mds []string) { return addressesIn(text, mdsKey) }

@@ -165,6 +165,8 @@ func isVolume(f *curvepb.File) bool {
 	return f.GetType() == curvepb.TypeVolume || f.GetType() == curvepb.TypeLocalClone
 }
 
+var errDirectory = fmt.Errorf("%w: it is a directory, which only Curve's tools remove or rename", backend.ErrNotFound)
+
 // lookUp asks the MDS for the volume at a path. ErrNotFound.
 func (c *Cluster) lookUp(ctx context.Context, path string) (*file, *curvepb.File, error) {
 	var answer curvepb.FileResponse
@@ -172,7 +174,7 @@ func (c *Cluster) lookUp(ctx context.Context, path string) (*file, *curvepb.File
 	if statusOf(err) == curvepb.NotDirectory {
 		err = c.mds.statusError(curvepb.NotFound)
 	} else if err == nil && !isVolume(answer.GetFile()) {
-		err = fmt.Errorf("%w: it is a directory, which only Curve's tools remove or rename", backend.ErrNotFound)
+		err = errDirectory
 	}
 	if statusOf(err) == curvepb.NotFound && c.meta.snapshots != nil && strings.Contains(path, "@") {
 		err = fmt.Errorf("%w, and its snapshots can be read only through a `volume clone`", err)

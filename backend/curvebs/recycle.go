@@ -69,7 +69,7 @@ func (m *meta) Recycled(ctx context.Context) (all []backend.VolumeInfo, err erro
 }
 
 // removedAt takes the time from the name in the bin, NAME-ID-SECONDS. A volume that a rename has replaced
-// has none.
+// has none, and neither has any volume of release 1.2.6.
 func removedAt(f *curvepb.File) time.Time {
 	marker := fmt.Sprintf("-%d-", f.GetId())
 	if i := strings.LastIndex(f.GetName(), marker); i >= 0 {
@@ -77,7 +77,7 @@ func removedAt(f *curvepb.File) time.Time {
 			return time.Unix(seconds, 0)
 		}
 	}
-	return time.UnixMicro(int64(f.GetCreated()))
+	return time.Time{}
 }
 
 // RecoverVolume implements backend.Namespace.

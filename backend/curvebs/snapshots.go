@@ -47,6 +47,15 @@ func (s *snapshotServer) snapshotsOf(ctx context.Context, path string) ([]curves
 	return all, err
 }
 
+// everybodysSnapshots returns the snapshots of a path, whoever has made them. They share their names in S3.
+func (s *snapshotServer) everybodysSnapshots(ctx context.Context, path string) ([]curvesnap.Snapshot, error) {
+	if curvesnap.CheckValue(path) != nil { // no call can have named it
+		return nil, nil
+	}
+	answer, err := s.call(ctx, curvesnap.ListSnapshots, curvesnap.Query{"File": path, "User": ""})
+	return answer.Snapshots, err
+}
+
 func snapshotName(s curvesnap.Snapshot) string { return strings.TrimPrefix(s.File, "/") + "@" + s.Name }
 
 // find returns the snapshot with a name or UUID, in the first of some states in which there is one. ErrNotFound.
@@ -118,8 +127,8 @@ func (s *snapshotServer) Snapshots(ctx context.Context, volume string) (found []
 func checkLineage(volume *curvepb.File, snapshots ...curvesnap.Snapshot) error {
 	for _, one := range snapshots {
 		if one.SeqNum >= volume.GetSn() && one.Status != curvesnap.SnapshotPending {
-			return fmt.Errorf("%w: %q is a snapshot of an earlier volume with that name, and CurveBS would mix their data: "+
-				"clone it if you need it, and remove it; or rename the volume", backend.ErrExists, snapshotName(one))
+			return fmt.Errorf("%w: %q of the user %q is a snapshot of an earlier volume with that name, and CurveBS would mix their data: "+
+				"clone it if you need it, and remove it; or rename the volume", backend.ErrExists, snapshotName(one), one.User)
 		}
 	}
 	return nil
@@ -132,17 +141,23 @@ func (m *meta) checkRename(ctx context.Context, f *file, to string) error {
 	case err != nil:
 		return err
 	case described.GetState() == curvepb.StateLazyClone:
-		return fmt.Errorf("%w: it is a lazy clone, and CurveBS would forget that it needs its source: flatten it first", backend.ErrInvalid)
+		return fmt.Errorf("%w: it is a lazy clone, and CurveBS would forget that it needs its source: flatten it first", backend.ErrBusy)
 	case m.snapshots == nil || described.GetSn() <= 1: // it has never had a snapshot
 		return nil
 	}
-	all, err := m.snapshots.snapshotsOf(ctx, "")
-	for _, one := range all {
-		if (one.File == to || one.File == *f.path.Load()) && one.Status == curvesnap.SnapshotDone {
-			return fmt.Errorf("%w: in CurveBS a snapshot stays with its name: remove %q first, or clone the volume", backend.ErrInvalid, snapshotName(one))
+	for _, path := range []string{*f.path.Load(), to} {
+		all, err := m.snapshots.everybodysSnapshots(ctx, path)
+		if err != nil {
+			return err
+		}
+		for _, one := range all {
+			if one.Status == curvesnap.SnapshotDone {
+				return fmt.Errorf("%w: in CurveBS a snapshot stays with its name: remove %q of the user %q first, or clone the volume",
+					backend.ErrBusy, snapshotName(one), one.User)
+			}
 		}
 	}
-	return err
+	return nil
 }
 
 // CheckSnapshot implements backend.SnapshotServer.
@@ -151,7 +166,7 @@ func (s *snapshotServer) CheckSnapshot(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	all, err := s.snapshotsOf(ctx, path) // before the volume, whose number is then above those of its snapshots
+	all, err := s.everybodysSnapshots(ctx, path) // before the volume, whose number is then above those of its snapshots
 	if err != nil {
 		return err
 	}

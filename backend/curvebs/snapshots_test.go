@@ -156,7 +156,7 @@ func TestCloneOfAVolumeNeedsASnapshotUntilItIsFlattened(t *testing.T) {
 		r.fails(errOf(h.RemoveSnapshot(ctx, source.Name)), backend.ErrBusy, "volume flatten")
 		r.fails(errOf(h.OpenToRead(ctx, source.Name)), backend.ErrNotFound, "volume clone")
 		r.fails(h.snapshot("c@s"), backend.ErrBusy, "volume flatten")
-		r.fails(errOf(h.RenameVolume(ctx, r.name("c"), r.name("d"))), backend.ErrInvalid, "flatten")
+		r.fails(errOf(h.RenameVolume(ctx, r.name("c"), r.name("d"))), backend.ErrBusy, "flatten")
 		r.fails(h.clone("v", "c"), backend.ErrExists)
 		d := h.open("c")
 		d.put(block, 3)
@@ -175,11 +175,12 @@ func TestSnapshotsOfAnEarlierVolumeAreNotMixedWithANewOne(t *testing.T) {
 		h.holding(1)
 		r.must(h.snapshot("v@old"))
 		r.fails(h.snapshot("v@old"), backend.ErrExists, "another name")
-		r.fails(errOf(h.RenameVolume(ctx, r.name("v"), r.name("w"))), backend.ErrInvalid, "v@old")
+		r.fails(errOf(h.RenameVolume(ctx, r.name("v"), r.name("w"))), backend.ErrBusy, "v@old")
 		r.must(errOf(h.RemoveVolume(ctx, r.name("v"), false)))
 		h.holding(2)
 		r.fails(h.snapshot("v@new"), backend.ErrExists, "earlier volume")
 		r.fails(errOf(h.tasks.StartRollback(ctx, r.name("v@old"), true)), backend.ErrExists, "earlier volume")
+		r.fails(r.snapshotHost(asRoot).snapshot("v@new"), backend.ErrExists, "earlier volume", r.user)
 		r.must(h.clone("v@old", "c"))
 		h.open("c").has(0, 1)
 	})
@@ -245,6 +246,39 @@ func TestRollbackGoesOnAfterRestartsUnlessTheVolumeWasWritten(t *testing.T) {
 	}
 }
 
+func TestRootsRollbackDoesNotTakeAVolumeFromItsOwner(t *testing.T) {
+	simulated(t, v126, func(r *rig) {
+		r.host("b").create("v")
+		root := r.snapshotHost(asRoot)
+		r.must(root.snapshot("v@s"))
+		r.fails(errOf(root.tasks.StartRollback(r.Context(), r.name("v@s"), true)), backend.ErrDenied, r.user)
+	})
+}
+
+func TestRollbackThatHasReplacedTheVolumeIsDoneAndCostsOnlyOldReaders(t *testing.T) {
+	simulated(t, v126, func(r *rig) {
+		h, other := r.snapshotHost(), r.host("b")
+		connect := func() disk {
+			handle, err := other.OpenOrStandBy(r.Context(), r.name("v"))
+			r.must(err)
+			return disk{handle, r}
+		}
+		h.holding(1)
+		r.must(h.snapshot("v@s"))
+		old := connect()
+		started, err := h.tasks.StartRollback(r.Context(), r.name("v@s"), true)
+		r.must(err)
+		time.Sleep(300 * time.Millisecond)
+		r.must(h.finish(h.runner.Cancel(r.Context(), started.ID)))
+		time.Sleep(2 * time.Second)
+		connect().has(0, 1)
+		r.fails(<-old.putLater(0, 2), backend.ErrNotFound, "connect again")
+		if r.epoch() != 0 || h.owner() != "" {
+			r.Errorf("the old reader has opened the new volume: epoch %d, owner %q", r.epoch(), h.owner())
+		}
+	})
+}
+
 func TestCancelledSnapshotIsRemoved(t *testing.T) {
 	anywhere(t, func(r *rig) {
 		h := r.snapshotHost()
@@ -270,8 +304,8 @@ func TestSnapshotServersComeFromTheToolsConfOfTheSameCluster(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(filepath.Dir(conf), "tools.conf"), []byte(tools), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		if got := strings.Join(curvebs.SnapshotServersNear(conf), " "); got != want {
-			t.Errorf("%q gives %q", tools, got)
+		if got, err := curvebs.SnapshotServersNear(conf); strings.Join(got, " ") != want || (err != nil) != (want == "") {
+			t.Errorf("%q gives %q, %v", tools, got, err)
 		}
 	}
 }

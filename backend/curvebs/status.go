@@ -28,7 +28,7 @@ var mdsStatuses = map[int32]meaning{
 	curvepb.Shrinks:      {backend.ErrInvalid, "a volume cannot shrink"},
 	curvepb.BadExtent:    {backend.ErrInvalid, "a volume of CurveBS grows by whole segments: give the size in whole GiB"},
 	curvepb.BadLength: {backend.ErrInvalid, "CurveBS refuses the size: by default it must be whole GiB, at least 10 GiB, " +
-		"and no more than the cluster has free"},
+		"and no more than its mds.curvefs.maxFileLength or its free space"},
 	curvepb.NotAllocated:     {backend.ErrNotFound, "the segment is not allocated"},
 	curvepb.NoPoolset:        {backend.ErrInvalid, "CurveBS does not have the poolset for the volume"},
 	curvepb.NoSnapshotServer: {backend.ErrBusy, "it has had lazy clones, and the MDS cannot ask Curve's snapshot server about them: start that server"},
@@ -83,6 +83,7 @@ var chunkStatuses = map[int32]meaning{
 	curvepb.Redirected: {backend.ErrNotLeader, "redirected"},
 	curvepb.Invalid:    {backend.ErrInvalid, "the range is not whole blocks of the chunk"},
 	curvepb.NoSpace:    {backend.ErrNoSpace, "no space"},
+	curvepb.Failed:     {backend.ErrIO, "it has failed: see its log; for a lazy clone, check that it reaches S3"},
 	curvepb.NoCopyset:  {backend.ErrNoCopyset, "no such copyset"},
 	curvepb.Overloaded: {backend.ErrOverload, "too many requests"},
 }

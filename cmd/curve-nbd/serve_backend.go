@@ -125,7 +125,9 @@ func curveOptions(ctx *cli.Context) (o *curvebs.Options, err error) {
 			return o, usage.Errorf("--curve-conf: %v", err)
 		}
 		if !ctx.IsSet("curve-snapshot-server") {
-			o.SnapshotServers = curvebs.SnapshotServersNear(conf)
+			if o.SnapshotServers, err = curvebs.SnapshotServersNear(conf); err != nil {
+				say(ctx, "warning: %v; for snapshots and clones, give --curve-snapshot-server", err)
+			}
 		}
 	}
 	if passwordFile != "" {

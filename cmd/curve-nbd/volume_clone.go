@@ -38,7 +38,7 @@ On CurveBS, flatten a clone before you rename it, snapshot it, or remove its sna
 
 func cloneVolume(ctx *cli.Context) error {
 	if ctx.Bool("detach") && !ctx.Bool("full") {
-		return usage.Errorf("--detach is for --full: without that, there is nothing to wait for")
+		return usage.Errorf("--detach is for --full: without that, the command returns as soon as the clone can be used")
 	}
 	v, err := admin.Clone(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First(), ctx.Args().Get(1))
 	if err != nil {

@@ -101,7 +101,8 @@ func snapshotRollbackCommand() *cli.Command {
 before-rollback-TIME, keeps what the volume holds now. The volume keeps its size.
 Fails with exit code 4 while the volume is open. It is a task, and goes on after Ctrl-C
 or a crash. If you cancel it, the volume cannot be opened until you roll it back
-again, to any snapshot. On CurveBS the volume gets a new ID: add its iSCSI units again.
+again, to any snapshot. On CurveBS a cancelled rollback has changed nothing, and the
+volume must not be an iSCSI unit, as it gets a new ID.
 
    curve-nbd volume snapshot rollback pg-data@monday`,
 		Flags:        taskFlags(&cli.BoolFlag{Name: "discard", Usage: "make no snapshot of what the volume holds now"}),

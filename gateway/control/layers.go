@@ -2,6 +2,9 @@ package control
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
@@ -15,7 +18,7 @@ const changePage = 64 << 10
 
 // AddLayers has the server answer the calls of layers.proto. Call it before Serve.
 func (s *Server) AddLayers(g *gateway.Gateway, tasks *volumetask.Service) {
-	controlpb.RegisterLayersServer(s.grpc, &layerService{gateway: g, tasks: tasks})
+	controlpb.RegisterLayersServer(s.grpc, &layerService{gateway: g, tasks: tasks, volumes: s.service})
 }
 
 // Layers has the calls of layers.proto.
@@ -30,6 +33,7 @@ type layerService struct {
 	controlpb.UnsafeLayersServer
 	gateway *gateway.Gateway
 	tasks   *volumetask.Service
+	volumes *service
 }
 
 func (s *layerService) CloneVolume(ctx context.Context, req *controlpb.CloneVolumeRequest) (*pb.Volume, error) {
@@ -52,6 +56,11 @@ func (s *layerService) StartFlatten(ctx context.Context, req *pb.GetVolumeReques
 }
 
 func (s *layerService) StartRollback(ctx context.Context, req *controlpb.StartRollbackRequest) (*controlpb.Task, error) {
+	if at := strings.LastIndexByte(req.GetSnapshot(), '@'); at > 0 && s.gateway.Traits().SnapshotServer != nil {
+		if err := s.volumes.checkUnused(ctx, req.GetSnapshot()[:at], false); errors.Is(err, backend.ErrBusy) {
+			return nil, fmt.Errorf("a rollback on CurveBS gives the volume a new ID, which a unit would not follow: %w", err)
+		}
+	}
 	t, err := s.tasks.StartRollback(ctx, req.GetSnapshot(), req.GetDiscard())
 	return TaskOf(t), err
 }

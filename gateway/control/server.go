@@ -28,6 +28,7 @@ type Server struct {
 	grpc     *grpc.Server
 	health   *health.Server
 	attended *attendedTasks
+	service  *service
 	inner    grpc.UnaryServerInterceptor
 }
 
@@ -38,6 +39,7 @@ func NewServer(gw Gateway, devices Devices, targets Targets, permissions Permiss
 	s := new(Server)
 	*s = Server{
 		attended: attended,
+		service:  &service{gw: gw, devices: devices, Targets: targets, Permissions: permissions},
 		grpc: grpc.NewServer(
 			grpc.MaxRecvMsgSize(maxRequestBytes),
 			grpc.MaxConcurrentStreams(maxConcurrentCalls),
@@ -48,7 +50,7 @@ func NewServer(gw Gateway, devices Devices, targets Targets, permissions Permiss
 		),
 		health: health.NewServer(),
 	}
-	controlpb.RegisterControlServer(s.grpc, &service{gw: gw, devices: devices, Targets: targets, Permissions: permissions})
+	controlpb.RegisterControlServer(s.grpc, s.service)
 	healthpb.RegisterHealthServer(s.grpc, s.health)
 	s.SetServing(false)
 	return s

@@ -29,7 +29,10 @@ type taskService struct {
 
 func (s *taskService) ListTasks(ctx context.Context, _ *controlpb.ListTasksRequest) (*controlpb.TaskList, error) {
 	tasks, err := s.runner.List(ctx)
-	tasks = append(tasks, s.attended.list()...)
+	// A call that only waits for a recorded task has its kind and subject, and is not listed beside it.
+	tasks = append(tasks, slices.DeleteFunc(s.attended.list(), func(call task.Task) bool {
+		return slices.ContainsFunc(tasks, func(t task.Task) bool { return !t.State.Ended() && t.Kind == call.Kind && t.Subject == call.Subject })
+	})...)
 	slices.SortStableFunc(tasks, func(a, b task.Task) int { return a.Created.Compare(b.Created) })
 	list := &controlpb.TaskList{}
 	for _, t := range tasks {

@@ -163,8 +163,9 @@ func (w *remoteWork) cloneVolume(ctx context.Context, source, name string) (back
 	return w.gateway.Volume(ctx, name)
 }
 
+// clone ignores a cancellation, as the server would finish the clone anyway.
 func (w *remoteWork) clone(ctx context.Context, _ *task.Run, args remoteArgs) (any, error) {
-	return nil, w.server.Clone(ctx, args.Source, args.Volume)
+	return nil, w.server.Clone(context.WithoutCancel(ctx), args.Source, args.Volume)
 }
 
 func (w *remoteWork) startFlatten(ctx context.Context, name string) (task.Task, error) {
@@ -206,18 +207,23 @@ func (w *remoteWork) startRollback(ctx context.Context, snapshot string, discard
 // checkUnread returns ErrBusy while this gateway exports a volume. The MDS does not know of clients that only read.
 func (w *remoteWork) checkUnread(name string) error {
 	if slices.ContainsFunc(w.gateway.Status().Exports, func(e gateway.ExportStatus) bool { return e.Name == name }) {
-		return fmt.Errorf("%w: volume %q is open here: stop its clients, which `volume clients` lists", backend.ErrBusy, name)
+		return fmt.Errorf("%w: volume %q is open here: stop its clients, which `status` shows", backend.ErrBusy, name)
 	}
 	return nil
 }
 
-// rollBack replaces the volume with a lazy clone, which takes seconds, and flattens that while it can be used.
+// rollBack replaces the volume with a lazy clone, which takes seconds, and flattens that while it can be used. The
+// server cannot stop a replacement, so a cancellation comes too late here, and the task must not end as cancelled.
 func (w *remoteWork) rollBack(ctx context.Context, run *task.Run, args remoteArgs) (any, error) {
 	old := backend.VolumeInfo{Name: args.Volume, ID: args.ID, Epoch: args.Epoch, Size: args.Size, QoS: args.QoS}
-	if err := w.server.Replace(ctx, args.Source, old); err != nil {
+	if err := w.server.Replace(context.WithoutCancel(ctx), args.Source, old); err != nil && args.NewSnapshot != "" {
+		return nil, fmt.Errorf("%w; the snapshot %s stays", err, args.NewSnapshot)
+	} else if err != nil {
 		return nil, err
 	}
-	if err := w.server.Flatten(ctx, args.Volume, run.Progress); err != nil {
+	if err := w.server.Flatten(ctx, args.Volume, run.Progress); err != nil && ctx.Err() != nil {
+		run.Warn(errors.New("the volume is rolled back, but may still read from the snapshot: run `volume flatten`"))
+	} else if err != nil {
 		return nil, fmt.Errorf("the volume is rolled back, but still reads from the snapshot: %w", err)
 	}
 	return RolledBack{Snapshot: args.Source, Kept: args.NewSnapshot}, nil

@@ -121,7 +121,8 @@ var meanings = map[Code]struct {
 	BadSnapshot: {backend.ErrBusy, "is making or deleting the snapshot: take another one"},
 	HasClones: {backend.ErrBusy, "has a lazy clone that reads from it: run `volume flatten` on the clone. " +
 		"A clone that was removed counts until the server's next scan, which is hourly by default"},
-	TooMany:   {backend.ErrNoSpace, "allows no more snapshots of the volume: remove some, or raise its server.maxSnapshotLimit"},
+	TooMany: {backend.ErrBusy, "allows no more snapshots of the volume: remove some, or raise its server.maxSnapshotLimit. " +
+		"A clone of a volume needs one too, and so does a rollback without --discard"},
 	Exists:    {backend.ErrExists, "has another volume or task with that name: choose another name, or wait for the task"},
 	QueueFull: {backend.ErrBusy, "has too many tasks: try again later"},
 }

@@ -98,6 +98,11 @@ func TestCurveBSSnapshotCommands(t *testing.T) {
 	}
 	wantExit(t, g.cli("volume", "snapshot", "rm", v+"@a"), 4, "volume flatten")
 	g.must("volume", "flatten", v+"2")
+	const iqn = "iqn.2026-11.io.curve:vm"
+	g.must("target", "create", iqn)
+	g.must("lun", "add", iqn, v)
+	wantExit(t, g.cli("volume", "snapshot", "rollback", v+"@a"), 4, iqn)
+	g.must("lun", "rm", iqn, "0")
 	g.must("volume", "snapshot", "rollback", v+"@a")
 	g.must("volume", "snapshot", "rm", v+"@a")
 	if left := mustJSON[[]api.Volume](g, "volume", "snapshot", "list", v); len(left) != 1 || !strings.Contains(left[0].Name, "@before-rollback") {

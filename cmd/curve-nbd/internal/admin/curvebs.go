@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
@@ -122,5 +123,8 @@ func callSnapshotServer[T any](ctx context.Context, g Gateway, kind, subject str
 		result, err = ask(ctx, gw)
 		return err
 	})
+	if errors.Is(err, control.ErrUnreachable) {
+		err = fmt.Errorf("%w; a task that has begun goes on when the gateway is back: see `task list`", err)
+	}
 	return result, err
 }

@@ -24,7 +24,7 @@ func CreateSnapshots(ctx context.Context, g Gateway, names []string, freeze bool
 		return gw.CreateSnapshots(deadline, names)
 	}
 	if !freeze {
-		return callSnapshotServer(ctx, g, "snapshot", strings.Join(names, " "), create)
+		return callSnapshotServer(ctx, g, "curve-snapshot", strings.Join(names, " "), create)
 	}
 	if remote, _ := Call(ctx, g, HasSnapshotServer); remote {
 		return nil, usage.Errorf("a snapshot of CurveBS takes longer than a file system may be frozen: run sync, and leave --freeze out")
@@ -55,7 +55,7 @@ func CreateSnapshots(ctx context.Context, g Gateway, names []string, freeze bool
 
 // Clone makes a volume that begins as a snapshot, or as another volume is now.
 func Clone(ctx context.Context, g Gateway, source, name string) (backend.VolumeInfo, error) {
-	return callSnapshotServer(ctx, g, "clone", name, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+	return callSnapshotServer(ctx, g, "curve-clone", name, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		return gw.CloneVolume(ctx, source, name)
 	})
 }

@@ -41,7 +41,7 @@ func (e *outageError) Error() string {
 	case errors.As(e.cause, new(*otherHostError)):
 		return fmt.Sprintf("the source %s is local: %v; use the volume there, or repeat `volume import --lazy` with an address that all gateways reach", e.uri, e.cause)
 	}
-	return fmt.Sprintf("the source %s is away: %v; bring it back, or repeat `volume import --lazy` with its new address", e.uri, e.cause)
+	return fmt.Sprintf("the source %s is away: %v; bring it back, or repeat `volume import --lazy` with its new address; if it is lost, see `backup abandon --help`", e.uri, e.cause)
 }
 
 // Unwrap hides the cause, so that nobody takes the export's ErrNotFound or ErrClosed for the volume's.
