@@ -95,8 +95,8 @@ func (w *remoteWork) undo(ctx context.Context, run *task.Run) error {
 	return nil
 }
 
-// start starts a task that makes or changes what has a name. ErrBusy while another one does. The task stays on this
-// machine, as gateways that share the records may be other users of the cluster.
+// start starts a task that makes or changes what has a name. ErrBusy while another one does. The task is local, since gateways
+// that share the records may be other users of the cluster: task.Options.Host must tell the users apart.
 func (w *remoteWork) start(ctx context.Context, kind, name string, args remoteArgs) (task.Task, error) {
 	name = strings.TrimPrefix(name, "/")
 	resource := "content of " + name

@@ -111,6 +111,24 @@ func TestCurveBSSnapshotCommands(t *testing.T) {
 	wantExit(t, u.serve("--curve-snapshot-server", freeAddress(t)).cli("volume", "snapshot", "create", v+"@c"), 6, "start it")
 }
 
+func TestCurveBSTaskIsLeftToItsOwnUser(t *testing.T) {
+	t.Parallel()
+	fake, dir := curvetest.Start(t, curvetest.Options{SnapshotTime: time.Millisecond}), t.TempDir()
+	as := func(user string) *gateway {
+		return serve(t, nil, "--curve-mds", fake.MDS()[0], "--curve-snapshot-server", fake.SnapshotServer(), "--curve-user", user, "--data-dir", dir)
+	}
+	g := as("alice")
+	g.must("volume", "create", "v", "--size", "10G")
+	g.must("volume", "snapshot", "create", "v@s")
+	started := mustJSON[api.Task](g, "volume", "snapshot", "rollback", "v@s", "--detach")
+	g.stop()
+	g = as("carol")
+	g.must("volume", "create", "w", "--size", "10G")
+	g.must("volume", "snapshot", "create", "w@s") // so this gateway has looked at all tasks
+	g.stop()
+	as("alice").must("task", "wait", started.ID)
+}
+
 func TestCSISnapshotsAndClonesOnCurveBS(t *testing.T) {
 	t.Parallel()
 	u := deployedCurveUser(t)

@@ -48,7 +48,11 @@ func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, 
 
 // hostOf names this machine, for work that no other can do. It is "" for a data directory, which takes its tasks
 // along to another machine.
+// On CurveBS it names the user instead: any machine can go on with a task there, but no other user.
 func hostOf(c store.Config) (host string) {
+	if c.CurveBS != nil {
+		return "CurveBS user " + c.CurveBS.User
+	}
 	if c.HasCluster() {
 		host, _ = os.Hostname()
 	}
