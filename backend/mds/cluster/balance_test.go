@@ -26,7 +26,9 @@ type obedient struct {
 	full    map[backend.ServerID]bool
 	voters  map[backend.CopysetID][]backend.ServerID
 	leader  map[backend.CopysetID]backend.ServerID
-	moves   int
+	// elections counts how often a copyset has lost its leader. As in raft, the next one has a higher term.
+	elections map[backend.CopysetID]uint64
+	moves     int
 	// transfers counts the leaders that were told to let another one lead.
 	transfers int
 }
@@ -35,6 +37,7 @@ func newObedient(t rapid.TB, now *clock, m *mds.MDS) *obedient {
 	return &obedient{
 		t: t, m: m, now: now, silent: map[backend.ServerID]bool{}, full: map[backend.ServerID]bool{},
 		voters: map[backend.CopysetID][]backend.ServerID{}, leader: map[backend.CopysetID]backend.ServerID{},
+		elections: map[backend.CopysetID]uint64{},
 	}
 }
 
@@ -67,8 +70,9 @@ func (o *obedient) round() {
 			}
 			if o.silent[o.leader[id]] || !slices.Contains(voters, o.leader[id]) {
 				o.leader[id] = s.ID
+				o.elections[id]++
 			}
-			r.Replicas = append(r.Replicas, backend.ReplicaStatus{Copyset: id, State: backend.ReplicaOK, Leader: o.leader[id], Term: 1, Voters: slices.Clone(voters)})
+			r.Replicas = append(r.Replicas, backend.ReplicaStatus{Copyset: id, State: backend.ReplicaOK, Leader: o.leader[id], Term: 1 + o.elections[id], Voters: slices.Clone(voters)})
 		}
 		in, err := o.m.Heartbeat(context.Background(), r)
 		if err != nil {

@@ -106,6 +106,24 @@ func TestServersThatAreGoneAreForgotten(t *testing.T) {
 	}
 }
 
+func TestReplacedDiskIsRetiredAndEmptyOnceItsReplicasAreRebuilt(t *testing.T) {
+	o := newObedientCluster(t, store.NewMemory(), 3, 2)
+	old := o.servers[1]
+	o.silent[old.ID] = true
+	o.rounds(6)
+	next := serverOf(4, old.Zone)
+	next.Address, next.PeerAddress = old.Address, old.PeerAddress
+	o.servers = append(o.servers, register(t, o.m, next))
+	if err := o.m.Retire(t.Context(), old.ID); err != nil {
+		t.Fatal(err)
+	}
+	o.rounds(40) // less than it takes a server that is only silent to be offline
+	all, err := o.m.Servers(t.Context())
+	if err != nil || all[1].State != backend.ServerRetired || all[1].Copysets != 0 || all[3].Copysets != 2 {
+		t.Errorf("the servers are %+v, %v", all, err)
+	}
+}
+
 func names(ids []backend.ServerID) (all []string) {
 	for _, id := range ids {
 		all = append(all, id.Name())

@@ -90,7 +90,8 @@ func (c *Cluster) info(s store.Server, now time.Time) backend.ServerInfo {
 	if maintained.After(now) {
 		i.MaintainedUntil = maintained
 	}
-	lost := silent >= c.opts.OfflineAfter && now.Sub(maintained) >= c.opts.OfflineAfter
+	lost := silent >= c.opts.OfflineAfter && now.Sub(maintained) >= c.opts.OfflineAfter ||
+		silent >= c.opts.UnstableAfter && c.isReplaced(s)
 	if silent >= c.opts.UnstableAfter {
 		i.Leaders, i.Silent = 0, true
 		if seen {
@@ -103,8 +104,8 @@ func (c *Cluster) info(s store.Server, now time.Time) backend.ServerInfo {
 	}
 	switch {
 	case s.Retiring && c.holdsNothing(s.ID, lost):
-		i.State = backend.ServerRetired
-	case lost, silent >= c.opts.UnstableAfter && c.isReplaced(s):
+		i.State, i.Copysets = backend.ServerRetired, 0 // the last report of a lost server still has its replicas
+	case lost:
 		i.State = backend.ServerOffline
 	case s.Retiring:
 		i.State = backend.ServerRetiring
