@@ -33,6 +33,8 @@ main_job=(
   TestReadmeQuickStartWorksAsItStands TestFlushedBlocksSurviveKill9 TestTermFinishesAndKeepsWhatIsInFlight
   TestVolumeOutlivesEveryServer TestClusterLetsInItsOwn TestImagesComeBackAsTheyWere TestBackupOutlivesItsCluster
   TestStoresOfReleasesOpen TestStoresOfReleasesHaveEveryFormat TestKernel
+  TestCurveBSImportKeepsItsHolesWhenEachChunkIsWritten TestCurveBSVolumeThatCannotBeServedCostsOnlyItself
+  TestCSISnapshotsAndClonesOnCurveBS
 )
 
 # find_simulations names the tests of a directory that are too slow with the race detector: those that

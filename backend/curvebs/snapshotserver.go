@@ -62,7 +62,7 @@ func (s *snapshotServer) call(ctx context.Context, action curvesnap.Action, quer
 		s.verdicts.Delete(addresses[at]) // another server may come up there
 		failures = append(failures, err.Error())
 	}
-	return answer, fmt.Errorf("Curve's snapshot server is %w: start it, or correct --curve-snapshot-server (%s)",
+	return answer, fmt.Errorf("the snapshot server of CurveBS is %w: start it, or correct --curve-snapshot-server (%s)",
 		backend.ErrUnreachable, strings.Join(failures, "; "))
 }
 
