@@ -40,6 +40,10 @@ type Lacks struct {
 	// DirtyHoles: a chunk that does not exist reads as zeros, but after the first write to it, its other
 	// blocks may have any contents. So zeros last only where they were written.
 	DirtyHoles bool
+	// AppliesRepeats: a change that is sent again is applied again, so each repetition adds to the load of a slow
+	// server. Operations therefore stay with a leader for much longer before they are repeated, and the backend itself
+	// must fail those on a connection that has gone silent.
+	AppliesRepeats bool
 	// NoRecovery: volumes cannot be brought back from the recycle bin.
 	NoRecovery bool
 	// WritesNeedMDS: all writes wait once no MDS has answered for some seconds.

@@ -138,7 +138,7 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 	}
 	info, traits := lease.Volume, backend.TraitsOf(meta, chunks)
 	router, err := route.New(traits.Replicas, meta, lease, route.Options{TryTimeout: o.TryTimeout, Deadline: o.Deadline,
-		Follows: o.follows, Now: Now, Metrics: o.Stats.route, Log: o.Log, JitterSeed: o.jitterSeed})
+		AppliesRepeats: traits.AppliesRepeats, Follows: o.follows, Now: Now, Metrics: o.Stats.route, Log: o.Log, JitterSeed: o.jitterSeed})
 	if err != nil {
 		return nil, err
 	}

@@ -59,6 +59,41 @@ func TestFailoverTakesAsLongAsTheElection(t *testing.T) {
 	}
 }
 
+// A second copy of each write would add to the load that has made the cluster slow.
+func TestSlowClusterGetsEachWriteOnce(t *testing.T) {
+	simulated(t, curvetest.Options{}, func(r *rig) {
+		_, d := ledByFirst(r)
+		before := r.fake.LogEntries()
+		r.fake.HoldLogs(true)
+		var writes []<-chan error
+		for i := range int64(20) {
+			writes = append(writes, d.putLater(i*block, 2))
+			time.Sleep(time.Second)
+		}
+		r.fake.HoldLogs(false)
+		for _, done := range writes {
+			r.must(<-done)
+		}
+		if entries, epoch := r.fake.LogEntries()-before, r.epoch(); entries != len(writes) || epoch != 1 {
+			r.Errorf("%d writes have made %d log entries, and the epoch has gone from 1 to %d", len(writes), entries, epoch)
+		}
+	})
+}
+
+// A firewall that has forgotten a connection drops its packets, while the server goes on leading.
+func TestSilentConnectionIsReplacedWithinSeconds(t *testing.T) {
+	simulated(t, curvetest.Options{}, func(r *rig) {
+		_, d := ledByFirst(r)
+		for name, request := range map[string]func(){"read": func() { d.has(0, 1) }, "write": func() { d.put(0, 1) }} {
+			r.fake.Blackhole(0)
+			began := time.Now()
+			if request(); time.Since(began) < time.Second || time.Since(began) > 6*time.Second {
+				r.Errorf("a %s took %v", name, time.Since(began))
+			}
+		}
+	})
+}
+
 func TestLateCopyOfAWriteNeverUndoesALaterOne(t *testing.T) {
 	for name, leaderMoves := range map[string]bool{"the leader stays": false, "the leader moves and returns": true} {
 		t.Run(name, func(t *testing.T) {

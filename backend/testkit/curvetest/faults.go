@@ -26,6 +26,15 @@ func (c *Cluster) Hang(chunkserver int) { c.locked(c.store.servers[chunkserver].
 // Resume lets a chunkserver go on.
 func (c *Cluster) Resume(chunkserver int) { c.locked(c.store.servers[chunkserver].resume) }
 
+// Blackhole drops all further requests on the present connections of a chunkserver. New connections work.
+func (c *Cluster) Blackhole(chunkserver int) {
+	c.locked(func() {
+		for conn := range c.store.servers[chunkserver].conns {
+			conn.dropping = true
+		}
+	})
+}
+
 // DelayWrites keeps the writes that are sent to a chunkserver from arriving until deliver is called. They
 // arrive then even if their connection has ended.
 func (c *Cluster) DelayWrites(chunkserver int) (stop, deliver func()) {

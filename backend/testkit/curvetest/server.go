@@ -67,6 +67,8 @@ type connection struct {
 	net.Conn
 	answers net.Buffers
 	ended   bool
+	// dropping: requests are read, but not served.
+	dropping bool
 }
 
 func (c *Cluster) newServer(h handlers) *server {
@@ -150,7 +152,7 @@ func (s *server) read(conn *connection) {
 		}
 		if ended = err != nil || conn.ended; ended {
 			s.end(conn)
-		} else {
+		} else if !conn.dropping {
 			s.serve(conn, &meta, c)
 			s.cluster.store.advance()
 		}

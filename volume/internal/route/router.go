@@ -49,6 +49,8 @@ type Router struct {
 	metrics    *Metrics
 	log        *slog.Logger
 	logLimit   *rate.Limiter
+	// resendAfter is how long an operation first waits for its leader's answer before it is sent there again.
+	resendAfter time.Duration
 
 	// copysets is replaced, never changed: readers take no lock.
 	copysets atomic.Pointer[copysets]
@@ -99,6 +101,8 @@ type Options struct {
 	TryTimeout time.Duration
 	// Deadline is how long an operation is tried before it fails; 0 for ever.
 	Deadline time.Duration
+	// AppliesRepeats: the servers cannot recognize a change that is sent again, so a slow leader gets it as late as possible.
+	AppliesRepeats bool
 	// Follows: the lease is another gateway's, so its end is not worth a line in the log.
 	Follows bool
 	// Now is the clock that is read for each answer.
@@ -132,6 +136,10 @@ func New(replicas backend.Replicas, meta backend.Meta, lease backend.Lease, o Op
 		logLimit:   rate.NewLimiter(linesPerSecond, linesAtOnce),
 		reports:    make(map[backend.CopysetID]leaderReport),
 		wakeup:     make(chan struct{}, 1),
+	}
+	r.resendAfter = unansweredTries * o.TryTimeout
+	if o.AppliesRepeats {
+		r.resendAfter = unansweredLast
 	}
 	seed := o.JitterSeed
 	if seed == 0 {

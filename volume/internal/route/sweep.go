@@ -278,7 +278,7 @@ func (c *copyset) failInTurn(o *Operation, out *actions) {
 // server does not answer.
 func (c *copyset) checkSent(o *Operation, clock *sweepClock, out *actions) {
 	moved := o.version != c.route.version && (c.route.open() || c.route.state == routeProbing)
-	unanswered := clock.due(o.sentAt.Add(Doubled(unansweredTries*c.router.tryTimeout, o.unanswered, unansweredLast)))
+	unanswered := clock.due(o.sentAt.Add(Doubled(c.router.resendAfter, o.unanswered, unansweredLast)))
 	if o.finalErr != nil || unanswered || moved && clock.due(c.route.cancelOld) {
 		c.cancel(o, clock, out, unanswered)
 		return
