@@ -41,6 +41,13 @@ func (u curveUser) serve(more ...string) *gateway {
 	return serve(u.t, nil, append(u.flags(u.t.TempDir()), more...)...)
 }
 
+// skipOnThe12Line ends a test on a real cluster of CurveBS 1.2.x or 1.5. The fake of these tests is a later release.
+func (g *gateway) skipOnThe12Line(why string) {
+	if mustJSON[api.Status](g, "status").CurveBS.DirtyHoles {
+		g.t.Skip(why)
+	}
+}
+
 // wantExit checks the exit code of a command, and what it says on stderr.
 func wantExit(t *testing.T, o outcome, code int, says string) {
 	t.Helper()
@@ -130,6 +137,7 @@ func TestCurveBSRecycleBinIsRoots(t *testing.T) {
 	t.Parallel()
 	u := newCurveUser(t)
 	g, v := u.serve(), u.name+"/v"
+	g.skipOnThe12Line("v1.2.6 cannot recover a volume")
 	g.must("volume", "create", v, "--size", "10G")
 	wantExit(t, g.cli("volume", "rm", "--purge", v), 1, "Nothing was removed")
 	wantExit(t, g.cli("volume", "rm", v), 0, "volume recover "+v)
@@ -173,6 +181,7 @@ func TestCurveBSImportAndCopy(t *testing.T) {
 	if out := mustJSON[volumeJSON](g, "volume", "copy", v, "out", "--to", own.control); out.BlockSize != 512 {
 		t.Errorf("the copy has blocks of %d bytes, which the image did not ask for", out.BlockSize)
 	}
+	g.skipOnThe12Line("each further copy would write 10 GiB of zeros")
 	own.must("volume", "set", "out", "--iops", "100000")
 	wantExit(t, g.cli("volume", "copy", "out", v+"2", "--from", own.control), 0, "limits are not copied")
 	own.must("volume", "create", "odd", "--size", "10241M", "--chunk-size", "4M")
