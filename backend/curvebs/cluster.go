@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 	"github.com/opencurve/curve-nbd/backend/internal/curvesnap"
@@ -80,7 +82,7 @@ func Connect(ctx context.Context, o Options) (*Cluster, error) {
 	c.topology = newTopology(c.mds, o.Dial, c.life)
 	c.meta = &meta{Cluster: c, RecordStore: o.Records}
 	if len(o.SnapshotServers) > 0 {
-		c.meta.snapshots = &snapshotServer{meta: c.meta, client: curvesnap.New(o.User, o.Dial)}
+		c.meta.snapshots = &snapshotServer{meta: c.meta, client: curvesnap.New(o.User, o.Dial), beginning: semaphore.NewWeighted(1)}
 	}
 	c.chunks = &chunks{Cluster: c, inFlight: make(map[*backend.Op]func())}
 	if err := c.examine(ctx); err != nil {

@@ -185,9 +185,12 @@ func (s *snapshotServer) CheckSnapshot(ctx context.Context, name string) error {
 // MakeSnapshot implements backend.SnapshotServer. The moment of a volume that is being written is when its owner
 // learns the new sequence number: all its writes before have the old number, and all later ones the new one.
 func (s *snapshotServer) MakeSnapshot(ctx context.Context, name string, progress func(done, total int64)) error {
-	made, err := s.find(ctx, name, curvesnap.SnapshotDone, curvesnap.SnapshotPending)
-	if errors.Is(err, backend.ErrNotFound) {
-		made, err = s.beginSnapshot(ctx, name)
+	made, err := s.findOrBegin(ctx, name)
+	for errors.Is(err, errOtherUnfinished) {
+		progress(0, 0)
+		if err = sleep(ctx, taskPoll); err == nil {
+			made, err = s.findOrBegin(ctx, name)
+		}
 	}
 	for err == nil && made.Status == curvesnap.SnapshotPending {
 		progress(percentOf(made.FileLength, made.Progress), made.FileLength)
@@ -202,8 +205,26 @@ func (s *snapshotServer) MakeSnapshot(ctx context.Context, name string, progress
 	return err
 }
 
-func (s *snapshotServer) beginSnapshot(ctx context.Context, name string) (curvesnap.Snapshot, error) {
-	path, label, err := splitSnapshot(name)
+var errOtherUnfinished = errors.New("the server is still making or deleting another snapshot of the volume")
+
+// findOrBegin returns the snapshot with a name, and has the server begin it if there is none. errOtherUnfinished.
+//
+// The server would queue a snapshot behind its other work on the volume, but a restart shuffles that queue. A snapshot
+// that then overtakes an unfinished one takes over its moment and its data in S3. It lacks the writes since that
+// moment, and loses all data when the other one is cancelled. So no snapshot is begun until the queue is empty.
+func (s *snapshotServer) findOrBegin(ctx context.Context, name string) (curvesnap.Snapshot, error) {
+	if found, err := s.find(ctx, name, curvesnap.SnapshotDone, curvesnap.SnapshotPending); !errors.Is(err, backend.ErrNotFound) {
+		return found, err
+	}
+	path, label, _ := splitSnapshot(name) // find has checked the name
+	if err := s.beginning.Acquire(ctx, 1); err != nil {
+		return curvesnap.Snapshot{}, err
+	}
+	defer s.beginning.Release(1)
+	all, err := s.everybodysSnapshots(ctx, path)
+	if slices.ContainsFunc(all, curvesnap.Snapshot.IsUnfinished) {
+		return curvesnap.Snapshot{}, errOtherUnfinished
+	}
 	if err = cmp.Or(err, s.CheckSnapshot(ctx, name)); err != nil {
 		return curvesnap.Snapshot{}, err
 	}

@@ -279,6 +279,49 @@ func TestRollbackThatHasReplacedTheVolumeIsDoneAndCostsOnlyOldReaders(t *testing
 	})
 }
 
+func TestSnapshotBehindAnUnfinishedOneHasItsOwnMoment(t *testing.T) {
+	for name, cancelled := range map[string]bool{"the first goes on": false, "the first is cancelled": true} {
+		t.Run(name, func(t *testing.T) {
+			anywhere(t, func(r *rig) {
+				h := r.snapshotHost()
+				d := h.newDisk()
+				d.put(0, 1)
+				first := make(chan error, 1)
+				go func() { first <- h.snapshot("v@one") }()
+				time.Sleep(3 * time.Second)
+				d.put(0, 2)
+				if cancelled {
+					r.must(errOf(h.RemoveSnapshot(r.Context(), r.name("v@one"))))
+				}
+				r.must(h.snapshot("v@two"))
+				if err := <-first; (err != nil) != cancelled {
+					r.Errorf("the first snapshot ends with %v", err)
+				}
+				r.must(h.clone("v@two", "c"))
+				h.open("c").has(0, 2)
+			})
+		})
+	}
+}
+
+func TestSnapshotShowsNoTroubleOnceItsServerIsBack(t *testing.T) {
+	simulated(t, v126, func(r *rig) {
+		h := r.snapshotHost()
+		h.holding(1)
+		done := make(chan error, 1)
+		go func() { done <- h.snapshot("v@s") }()
+		for _, away := range []bool{false, true, false} {
+			r.fake.SetSnapshotServerAway(away)
+			time.Sleep(3 * time.Second)
+			all, err := h.runner.List(r.Context())
+			if r.must(err); all[0].State.Ended() || (all[0].Trouble != "") != away {
+				r.Errorf("while the server is away (%v), the task is %+v", away, all[0])
+			}
+		}
+		r.must(<-done)
+	})
+}
+
 func TestCancelledSnapshotIsRemoved(t *testing.T) {
 	anywhere(t, func(r *rig) {
 		h := r.snapshotHost()

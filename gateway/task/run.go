@@ -87,6 +87,14 @@ func (r *Run) Progress(position, total int64) {
 	}
 }
 
+// Working is Progress for work whose position may stand still for long although all is well. It also ends the trouble
+// of an earlier attempt.
+func (r *Run) Working(position, total int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.position, r.total, r.trouble = position, total, ""
+}
+
 // Warn leaves a Trouble in a task that succeeds.
 func (r *Run) Warn(err error) {
 	r.log.Warn("task is done, with a warning", "error", err)

@@ -70,7 +70,7 @@ func (w *remoteWork) register(kind string, rest func(context.Context, *task.Run,
 		var snapshotMade bool
 		err := run.Load(&args, &snapshotMade)
 		if err == nil && args.NewSnapshot != "" && !snapshotMade {
-			if err = w.server.MakeSnapshot(ctx, args.NewSnapshot, run.Progress); err == nil {
+			if err = w.server.MakeSnapshot(ctx, args.NewSnapshot, run.Working); err == nil {
 				err = run.Save(ctx, true)
 			}
 		}
@@ -181,7 +181,7 @@ func (w *remoteWork) startFlatten(ctx context.Context, name string) (task.Task, 
 
 // flatten also removes the source, if that was made only for the clone and no other clone reads from it.
 func (w *remoteWork) flatten(ctx context.Context, run *task.Run, args remoteArgs) (any, error) {
-	if err := w.server.Flatten(ctx, args.Volume, run.Progress); err != nil {
+	if err := w.server.Flatten(ctx, args.Volume, run.Working); err != nil {
 		return nil, err
 	}
 	if _, err := time.Parse(interimLayout, args.Source[strings.LastIndexByte(args.Source, '@')+1:]); err == nil {
@@ -221,7 +221,7 @@ func (w *remoteWork) rollBack(ctx context.Context, run *task.Run, args remoteArg
 	} else if err != nil {
 		return nil, err
 	}
-	if err := w.server.Flatten(ctx, args.Volume, run.Progress); err != nil && ctx.Err() != nil {
+	if err := w.server.Flatten(ctx, args.Volume, run.Working); err != nil && ctx.Err() != nil {
 		run.Warn(errors.New("the volume is rolled back, but may still read from the snapshot: run `volume flatten`"))
 	} else if err != nil {
 		return nil, fmt.Errorf("the volume is rolled back, but still reads from the snapshot: %w", err)

@@ -54,6 +54,9 @@ type Snapshot struct {
 	Status                     SnapshotStatus
 }
 
+// IsUnfinished says whether the server is making, cancelling or deleting the snapshot.
+func (s Snapshot) IsUnfinished() bool { return s.Status != SnapshotDone && s.Status != SnapshotFailed }
+
 // SnapshotStatus is the state of a snapshot. Values without a name here mean that it is being deleted.
 type SnapshotStatus int
 

@@ -124,7 +124,13 @@ func (s *snapshotServer) taskTime() time.Duration {
 	return cmp.Or(s.cluster.opts.SnapshotTime, 2*leaseTime)
 }
 
+// snapshotCancelling is the state of a snapshot that was deleted before it was finished.
+const snapshotCancelling curvesnap.SnapshotStatus = 4
+
 // create raises the volume's sn at once. Later it copies what the chunks have of writes with older numbers.
+//
+// While another snapshot of the volume is unfinished, the new one gets that one's number, and so its contents. A real
+// server queues the new one, and does this only if it is restarted meanwhile.
 func (s *snapshotServer) create(q curvesnap.Query, answer *curvesnap.Answer) curvesnap.Code {
 	for _, one := range s.snapshots {
 		if one.Status == curvesnap.SnapshotPending && one.User == q["User"] && one.File == q["File"] && one.Name == q["Name"] {
@@ -143,8 +149,15 @@ func (s *snapshotServer) create(q curvesnap.Query, answer *curvesnap.Answer) cur
 	}
 	made := &snapshot{volume: f.File, chunks: make(map[uint64]*chunk), Snapshot: curvesnap.Snapshot{UUID: rand.Text(), User: q["User"], File: q["File"],
 		Name: q["Name"], SeqNum: f.GetSn(), Time: time.Now().UnixMicro(), FileLength: int64(f.GetLength()), Progress: 5, Status: curvesnap.SnapshotPending}}
-	s.snapshots, answer.UUID, f.hasSnapshot, f.Sn = append(s.snapshots, made), made.UUID, true, new(f.GetSn()+1)
+	if f.hasSnapshot {
+		made.SeqNum--
+	}
+	s.snapshots, answer.UUID, f.hasSnapshot, f.Sn = append(s.snapshots, made), made.UUID, true, new(made.SeqNum+1)
 	s.cluster.after(s.taskTime(), func() {
+		if made.Status == snapshotCancelling {
+			f.hasSnapshot, s.snapshots = false, slices.DeleteFunc(s.snapshots, func(one *snapshot) bool { return one == made })
+			return
+		}
 		for off, chunks := range f.segments {
 			for i, c := range chunks {
 				ch := s.cluster.store.chunks[c.GetId()]
@@ -171,6 +184,9 @@ func (s *snapshotServer) remove(q curvesnap.Query) curvesnap.Code {
 		return curvesnap.OtherUser
 	case slices.ContainsFunc(s.clones, func(t *curvesnap.CloneTask) bool { return t.Src == found.UUID && needsSource(t) }):
 		return curvesnap.HasClones
+	case found.Status == curvesnap.SnapshotPending:
+		found.Status = snapshotCancelling
+		return curvesnap.OK
 	}
 	s.snapshots = slices.DeleteFunc(s.snapshots, func(one *snapshot) bool { return one == found })
 	return curvesnap.OK
