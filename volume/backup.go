@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -212,6 +213,20 @@ func (c *clone) store(ctx context.Context, data []byte, off int64) error {
 		}
 	}
 	return nil
+}
+
+// NeedsSource says whether a read of a range could still go to the source of a clone, a restore or an import.
+func (v *Volume) NeedsSource(ctx context.Context, off, length int64) (bool, error) {
+	if err := v.lease.enter(ctx); err != nil {
+		return false, err
+	}
+	defer v.gate.exit()
+	if !v.clone.enter() {
+		return false, nil
+	}
+	defer v.clone.exit()
+	runs, err := v.clone.owned.runs(&Request{Op: backend.OpRead, Off: off, Arrived: Now(), Wanted: ctx}, off, off+length)
+	return slices.ContainsFunc(runs, func(e backend.Extent) bool { return e.Hole }), err
 }
 
 // Flush makes durable what was written, also through earlier opens.

@@ -27,6 +27,8 @@ const (
 	maxSize = 1 << 62
 	// silenceLimit is how long a server may answer nothing before it is dialled again. A slow server is not silent.
 	silenceLimit = 20 * time.Second
+	// goodbyeTimeout is how long a server may take to answer the last calls and close the connection.
+	goodbyeTimeout = time.Second
 )
 
 var errSilent = errors.New("it does not answer")
@@ -88,9 +90,12 @@ func (dial dialer) connect(ctx context.Context, uri string) (*connection, error)
 	return c, nil
 }
 
-// close fails the calls in flight and waits for them. It may be repeated.
+// close ends the connection, and waits for the calls in flight. It gives the server a moment to answer them first, since
+// nbdkit 1.32 can abort if a client hangs up in the middle of an answer. It may be repeated.
 func (c *connection) close() {
-	_ = c.export.Close() // Nothing was written, so nothing can be lost.
+	ctx, cancel := context.WithTimeout(context.Background(), goodbyeTimeout)
+	defer cancel()
+	_ = c.export.Disconnect(ctx) // It closes the connection in any case, and nothing was written.
 	_ = c.calls.Acquire(context.Background(), maxCalls)
 	c.calls.Release(maxCalls)
 }

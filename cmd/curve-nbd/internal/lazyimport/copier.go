@@ -103,6 +103,19 @@ func (c *copier) copyPiece(ctx context.Context, off, end int64) error {
 		}
 		return c.copyPiece(ctx, middle, end)
 	}
+	return c.noteUnreadable(ctx, off, end)
+}
+
+// noteUnreadable counts a block that the source cannot read, unless a client has overwritten it.
+func (c *copier) noteUnreadable(ctx context.Context, off, end int64) error {
+	var needed bool
+	err := c.to.Do(ctx, func(v *volume.Volume) (err error) {
+		needed, err = v.NeedsSource(ctx, off, end-off)
+		return err
+	})
+	if err != nil || !needed {
+		return err
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.unreadable, c.readableTo = c.unreadable+end-off, min(c.readableTo, off)

@@ -162,6 +162,26 @@ func TestBadBlockCostsOnlyItself(t *testing.T) {
 	})
 }
 
+func TestBadBlockThatAClientHasOverwrittenIsNotNeeded(t *testing.T) {
+	withRig(t, func(r *rig) {
+		r.server.badFrom, r.server.badTo = late, late+1
+		r.startAndCopyHalf()
+		r.atOnce(r.change(backend.OpWrite, late, blockSize))
+		r.finish()
+	})
+}
+
+// nbdkit 1.32 can abort if a client hangs up while its reads are being answered.
+func TestTaskThatEndsEarlySaysGoodbyeToItsSource(t *testing.T) {
+	withRig(t, func(r *rig) {
+		r.startAndCopyHalf()
+		r.cancel()
+		if synctest.Wait(); len(r.server.slot) > 0 || r.server.cutOff > 0 {
+			r.t.Errorf("%d connections are left, and %d were cut off", len(r.server.slot), r.server.cutOff)
+		}
+	})
+}
+
 func TestImportFollowsItsVolume(t *testing.T) {
 	withRig(t, func(r *rig) {
 		ctx, g := r.t.Context(), r.gateway

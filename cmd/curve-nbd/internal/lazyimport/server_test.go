@@ -28,6 +28,8 @@ type server struct {
 	badFrom, badTo uint64
 	sent           int
 	hangUp         context.CancelFunc
+	// cutOff counts the connections that their client has closed without a goodbye.
+	cutOff int
 }
 
 const (
@@ -92,8 +94,15 @@ func (c *session) Export() client.Export { return c.about }
 func (c *session) Contexts() []client.MetaContext {
 	return []client.MetaContext{{Name: client.BaseAllocation}}
 }
-func (c *session) Disconnect(context.Context) error { return c.Close() }
-func (c *session) Close() error                     { c.end(); return nil }
+func (c *session) Disconnect(context.Context) error { c.end(); return nil }
+
+func (c *session) Close() error {
+	if c.life.Err() == nil {
+		c.set(func() { c.cutOff++ })
+	}
+	c.end()
+	return nil
+}
 
 func (c *session) Read(_ context.Context, p []byte, off uint64, _ client.CommandFlags) error {
 	end, unit := off+uint64(len(p)), uint64(c.about.Blocks.Min)

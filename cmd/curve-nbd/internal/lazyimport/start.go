@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
@@ -16,9 +15,6 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
-
-// goodbyeTimeout is how long a server may take to close a connection.
-const goodbyeTimeout = time.Second
 
 // Start makes a volume that reads from the export at uri, and starts the task that copies it. A size or block size of
 // 0 is taken from the export. If the volume exists and its import is unfinished, only the name of spec counts, and
@@ -162,9 +158,6 @@ func (s *Service) probe(ctx context.Context, uri string, look func(context.Conte
 	if err := look(ctx, c); err != nil {
 		return explain(uri, err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, goodbyeTimeout)
-	defer cancel()
-	_ = c.export.Disconnect(ctx) // The connection is closed in any case.
 	return nil
 }
 

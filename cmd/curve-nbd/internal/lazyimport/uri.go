@@ -37,7 +37,9 @@ func ParseURI(uri string) (t client.Target, err error) {
 
 // URI writes the address of an export so that ParseURI reads it back.
 func URI(t client.Target) string {
-	escape := func(path string) string { return strings.ReplaceAll(url.QueryEscape(path), "%2F", "/") }
+	escape := func(path string) string {
+		return strings.NewReplacer("%2F", "/", "+", "%20").Replace(url.QueryEscape(path))
+	}
 	u := url.URL{Scheme: "nbd", Host: t.Address, Path: "/" + t.Export}
 	if t.Network == "unix" {
 		u.Scheme, u.Host, u.RawQuery = "nbd+unix", "", "socket="+escape(t.Address)
