@@ -99,10 +99,19 @@ type OptionError struct {
 
 func (e *OptionError) Error() string {
 	s := fmt.Sprintf("option %d: server answered error %d", e.Option, e.Reply&^RepError)
+	if meaning := refusalMeanings[e.Reply]; meaning != "" {
+		s += ": " + meaning
+	}
 	if e.Message != "" {
 		s += fmt.Sprintf(" (%s)", e.Message)
 	}
 	return s
+}
+
+// refusalMeanings has the refusals that a user can do something about.
+var refusalMeanings = map[uint32]string{
+	RepErrPolicy: "it does not allow this", RepErrTLSReqd: "it requires TLS", RepErrUnknown: "it has no such export",
+	RepErrShutdown: "it is shutting down",
 }
 
 func (e *OptionError) Unwrap() error {

@@ -35,6 +35,7 @@ func ParseURI(uri string) (Target, error) {
 	if err != nil {
 		return bad("%v", errors.Unwrap(err))
 	}
+	u.RawQuery = strings.ReplaceAll(u.RawQuery, "+", "%2B") // it means a space only in HTML forms
 	t := Target{Export: strings.TrimPrefix(u.Path, "/")}
 	switch u.Scheme {
 	case "nbd", "nbds":

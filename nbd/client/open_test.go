@@ -34,6 +34,7 @@ func TestParseURI(t *testing.T) {
 		"nbds://host/vol?tls-certificates=/x":    {Network: "tcp", Address: "host:10809", Export: "vol", Encrypted: true, Certificates: "/x"},
 		"nbd+unix:///vol?socket=/run/nbd.sock":   {Network: "unix", Address: "/run/nbd.sock", Export: "vol"},
 		"nbd+unix:///?socket=/run/nbd.sock":      {Network: "unix", Address: "/run/nbd.sock", Export: ""},
+		"nbd+unix:///?socket=/a+b%20c.sock":      {Network: "unix", Address: "/a+b c.sock", Export: ""},
 		"nbd+unix:///a/b?socket=relative%2fsock": {Network: "unix", Address: "relative/sock", Export: "a/b"},
 	} {
 		if got, err := ParseURI(uri); err != nil || got != want {
