@@ -48,6 +48,7 @@ With --curve-mds or --curve-conf it offers the volumes of a CurveBS cluster inst
 To upgrade a gateway, start the new program with the same flags and --replace: the running one
 finishes what it has in flight, hands its block devices over and exits, and
 their users notice a pause of some milliseconds, or of about a second on CurveBS.
+A request that cannot complete delays the hand-over by up to --drain-timeout.
 
    curve-nbd serve --data-dir /var/lib/curve-nbd --replace
 

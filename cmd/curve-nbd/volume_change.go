@@ -135,6 +135,8 @@ func wayBack(deadline context.Context, program string, gw *control.Client, v bac
 	switch served, _ := admin.CurveBSOf(deadline, gw); {
 	case served.GetNoRecovery():
 		return "this release of CurveBS has no call that brings it back"
+	case served != nil && v.SourceName != "":
+		return "CurveBS cannot bring it back, since it is a clone that was not flattened"
 	case served != nil && served.User != curvebs.Root:
 		argument = plain.Name(v.Name)
 	}

@@ -22,6 +22,9 @@ const (
 	sha256Flag    = "sha256"
 )
 
+const curveCopyHelp = `On CurveBS 1.2 and 1.5, holes and zeros are written like data. For a user of CurveBS other
+than root, a failure leaves the unfinished volume in the recycle bin.`
+
 func volumeImportCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "import",
@@ -46,6 +49,7 @@ stdin or the web, or are packed. Holes and zeros take no space in the volume.
 The import unpacks gzip, xz, zstd and bzip2, and a tar, zip or ova archive with one disk.
 
 On CurveBS, a volume without --size gets the next size that the cluster allows.
+` + curveCopyHelp + `
 
 The volume gets its name when it is complete; an import that fails, or that you stop with
 Ctrl-C, leaves nothing behind. Exit code 5 means that the name is taken: --overwrite writes
@@ -56,8 +60,9 @@ Block devices and iSCSI units of the volume have sectors of 512 bytes, or of 409
 image has a GPT for those; --block-size sets the size. Limits such as --bps hold for the
 import too.
 
-The first bytes tell the format. Whoever could write to a raw image, such as the user of a
-virtual machine, can make it look like another format: say --format raw for such an image.
+An NBD export is always copied as it is. Of any other source, the first bytes tell the
+format. Whoever could write to a raw image, such as the user of a virtual machine, can
+make it look like another format: say --format raw for such an image.
 Images that need other files (a backing file, a parent, external data) are refused, as they
 could name any file that you may read. Damaged images are refused too.
 
@@ -155,6 +160,8 @@ func volumeCopyCommand() *cli.Command {
 		Description: `Copies a volume with its size, settings and data. Parts without data take no space in
 the copy either. The copy gets its name when it is complete and on stable storage; one
 that fails, or that you stop with Ctrl-C, leaves nothing behind.
+
+` + curveCopyHelp + `
 
    curve-nbd volume copy pg-data pg-data-test
 

@@ -23,10 +23,12 @@ import (
 
 // deployedCurveUser is a user of the real cluster, or else of a test server as v1.2.6. Its settings name the
 // snapshot server.
-func deployedCurveUser(t *testing.T) curveUser {
+func deployedCurveUser(t *testing.T) curveUser { return curveUserWithSnapshots(t, "1.2.6") }
+
+func curveUserWithSnapshots(t *testing.T, fakeRelease string) curveUser {
 	addresses, snapshots := curvetest.Real(), curvetest.RealSnapshotServer()
 	if len(addresses) == 0 {
-		fake := curvetest.Start(t, curvetest.Options{Release: "1.2.6", SnapshotTime: time.Millisecond})
+		fake := curvetest.Start(t, curvetest.Options{Release: fakeRelease, SnapshotTime: time.Millisecond})
 		addresses, snapshots = fake.MDS(), fake.SnapshotServer()
 	}
 	mds := strings.Join(addresses, ",")
@@ -109,6 +111,16 @@ func TestCurveBSSnapshotCommands(t *testing.T) {
 		t.Errorf("the snapshots are %+v", left)
 	}
 	wantExit(t, u.serve("--curve-snapshot-server", freeAddress(t)).cli("volume", "snapshot", "create", v+"@c"), 6, "start it")
+}
+
+func TestCurveBSPromisesNoRecoveryOfALazyClone(t *testing.T) {
+	t.Parallel()
+	u := curveUserWithSnapshots(t, "2.8")
+	g, v, clone := u.serve(), u.name+"/v", u.name+"/c"
+	g.skipOnThe12Line("v1.2.6 cannot recover any volume")
+	g.must("volume", "create", v, "--size", "10G")
+	g.must("volume", "clone", v, clone)
+	wantExit(t, g.cli("volume", "rm", clone), 0, "cannot bring it back")
 }
 
 func TestCurveBSTaskIsLeftToItsOwnUser(t *testing.T) {
