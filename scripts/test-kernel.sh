@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The long form of the kernel tests: an hour of /dev/nbdX, iSCSI and systemd in guests
+# The long form of the kernel tests: 90 minutes of /dev/nbdX, iSCSI and systemd in guests
 # with a real Linux kernel. `make test-all` has the short form of the same tests.
 set -euo pipefail
 cd "$(dirname "$0")/.."
