@@ -4,19 +4,13 @@ import (
 	"slices"
 
 	"github.com/urfave/cli/v2"
-)
 
-// synonyms are names of commands that mean the same. Each group of commands has one of each row at most.
-var synonyms = [][]string{{"list", "ls"}, {"rm", "remove", "delete"}, {"create", "add"}}
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+)
 
 // findCommand returns the index of the command that a word names, or -1.
 func findCommand(commands []*cli.Command, word string) int {
-	names := []string{word}
-	for _, row := range synonyms {
-		if slices.Contains(row, word) {
-			names = row
-		}
-	}
+	names := plain.Synonyms(word)
 	return slices.IndexFunc(commands, func(c *cli.Command) bool { return slices.ContainsFunc(names, c.HasName) })
 }
 

@@ -7,7 +7,6 @@ package events
 
 import (
 	"path"
-	"slices"
 	"strings"
 	"time"
 
@@ -58,7 +57,7 @@ func (e Event) bounded() Event {
 type Filter struct {
 	// After leaves out the events up to this ID, unless the log ends before it, as after a restore of the metadata.
 	After uint64
-	// Text must occur in an event. Volume must be its subject, its source or its result.
+	// Text must occur in an event, in any case and with any name of a command. Volume must be its subject, its source or its result.
 	Text, Volume string
 	// Limit keeps only the newest events.
 	Limit int
@@ -81,9 +80,19 @@ func (f Filter) matches(e *Event) bool {
 	if f.Volume != "" && !e.concerns(f.Volume) {
 		return false
 	}
-	columns := []string{e.Who, e.From, e.Action, e.Subject, e.Detail}
-	if strings.Contains(f.Text, " ") { // several words may span columns
-		return strings.Contains(strings.Join(columns, " "), f.Text)
+	if f.Text == "" {
+		return true
 	}
-	return slices.ContainsFunc(columns, func(text string) bool { return strings.Contains(text, f.Text) })
+	text, line := strings.ToLower(f.Text), strings.ToLower(strings.Join([]string{e.Who, e.From, e.Action, e.Subject, e.Detail}, " "))
+	return strings.Contains(line, text) || strings.Contains(withFirstNames(line), withFirstNames(text))
+}
+
+// withFirstNames gives each command in a text the first of its names, so that "delete" and "rm" compare equal. The
+// result has a space before and after each word, so it is found in another only as whole words.
+func withFirstNames(text string) string {
+	words := strings.Fields(text)
+	for i, word := range words {
+		words[i] = plain.Synonyms(word)[0]
+	}
+	return " " + strings.Join(words, " ") + " "
 }

@@ -42,6 +42,22 @@ func add(t *testing.T, store backend.RecordStore, batch ...Event) {
 	}
 }
 
+func TestSearchIgnoresCaseAndKnowsTheOtherNamesOfCommands(t *testing.T) {
+	log := Log{
+		{ID: 1, Who: "Alice", Action: "volume snapshot rm", Subject: "db@monday"},
+		{ID: 2, Who: "bob", Action: "mds remove", Subject: "mds2"},
+		{ID: 3, Who: "bob", Action: "volume rename", Subject: "farm"},
+	}
+	for text, want := range map[string]int{
+		"snapshot rm": 1, "Snapshot Delete": 1, "remove db@monday": 1, "Monday": 1, "alice": 1, "mds rm": 1, "volume mv": 1,
+		"delete": 2, "mond": 1, "": 3, "snapshot add": 0, "tuesday": 0,
+	} {
+		if got := log.Find(Filter{Text: text}); len(got) != want {
+			t.Errorf("%q finds %v, want %d events", text, got, want)
+		}
+	}
+}
+
 func TestConcurrentWritersLoseAndRepeatNothing(t *testing.T) {
 	store, long := newStore(t), strings.Repeat(`"`, 9000)
 	var writers sync.WaitGroup
