@@ -19,17 +19,42 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
-// irreversible has the commands that ask on a terminal: what is lost, and the flag without which nothing is.
-var irreversible = map[string]struct{ loss, flag string }{
-	"volume rm":                {"deletes the volume's data", "purge"},
-	"volume snapshot rm":       {"deletes the snapshot", ""},
-	"volume snapshot rollback": {"discards what was written since the snapshot", ""},
-	"backup rm":                {"deletes the backup", ""},
-	"backup prune":             {"deletes the backups that are not to be kept", ""},
-	"cert revoke":              {"locks out every certificate with this name", ""},
-	"chunkserver retire":       {"moves all replicas away, and the chunkserver never gets another", ""},
-	"mds remove":               {"takes the MDS out of the cluster, and makes its directory useless", ""},
-	"cluster down":             {"deletes the cluster with all its volumes", "purge"},
+// confirmation says what a command will do, before it asks on a terminal.
+type confirmation struct {
+	// always is the warning without the flag, or "" if the command then asks nothing. withFlag replaces it.
+	always, flag, withFlag string
+}
+
+const noWayBack = " It cannot be undone."
+
+// confirmations has the commands that ask. docs/reference/json.md repeats their warnings.
+var confirmations = map[string]confirmation{
+	"volume rm":          {flag: "purge", withFlag: "This deletes the volume's data." + noWayBack},
+	"volume snapshot rm": {always: "This deletes the snapshot." + noWayBack},
+	"volume snapshot rollback": {
+		always: "This puts the volume back to the snapshot. A new snapshot keeps what it holds now.",
+		flag:   "discard", withFlag: "This puts the volume back to the snapshot, and discards what no snapshot holds." + noWayBack,
+	},
+	"backup rm": {always: "This deletes the backup." + noWayBack},
+	"backup prune": {
+		always: "This deletes the data that no backup needs. All backups stay.",
+		flag:   "all-clusters", withFlag: "This deletes the data that no finished backup needs. It damages a backup that another cluster is making now.",
+	},
+	"cert revoke":        {always: "This locks out every certificate that this name has got so far." + noWayBack},
+	"chunkserver retire": {always: "This moves all replicas away, and the chunkserver never gets another." + noWayBack},
+	"mds remove":         {always: "This takes the MDS out of the cluster, and makes its directory useless." + noWayBack},
+	"cluster down":       {flag: "purge", withFlag: "This deletes the cluster with all its volumes." + noWayBack},
+}
+
+func (c confirmation) check(ctx *cli.Context) error {
+	warning := c.always
+	if c.flag != "" && ctx.Bool(c.flag) {
+		warning = c.withFlag
+	}
+	if warning == "" || !mustAsk(ctx) {
+		return nil
+	}
+	return ask(ctx.Context, ctx, warning+" Go on?")
 }
 
 // creating has the commands that make a volume.
@@ -39,13 +64,8 @@ var creating = []string{"volume create", "volume import", "volume clone", "volum
 func addGuards(parent string, commands []*cli.Command) {
 	for _, c := range commands {
 		name := strings.TrimSpace(parent + " " + c.Name)
-		if row, ok := irreversible[name]; ok {
-			guard(c, yesFlag(), func(ctx *cli.Context) error {
-				if !mustAsk(ctx) || row.flag != "" && !ctx.Bool(row.flag) {
-					return nil
-				}
-				return ask(ctx.Context, ctx, fmt.Sprintf("This %s. It cannot be undone. Go on?", row.loss))
-			})
+		if row, ok := confirmations[name]; ok {
+			guard(c, yesFlag(), row.check)
 		}
 		if slices.Contains(creating, name) {
 			guard(c, &cli.BoolFlag{Name: "local", Usage: "accept a gateway without a cluster although the setting mds names one"}, checkReplicated)
