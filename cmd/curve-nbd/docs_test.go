@@ -29,18 +29,13 @@ func slugs(page string) map[string]bool {
 // from the page's directory or from the top.
 func TestLayoutPagesNameWhatExists(t *testing.T) {
 	tree := os.DirFS(repoRoot(t))
-	err := fs.WalkDir(tree, ".", func(file string, d fs.DirEntry, err error) error {
-		switch {
-		case err != nil:
-			return err
-		case d.IsDir() && file != "." && (strings.HasPrefix(d.Name(), ".") || file == "data"):
-			return fs.SkipDir
-		case path.Ext(file) != ".md":
-			return nil
+	for _, file := range projectFiles(t) {
+		if path.Ext(file) != ".md" {
+			continue
 		}
 		text, err := fs.ReadFile(tree, file)
 		if err != nil {
-			return err
+			t.Fatal(err)
 		}
 		for _, m := range linkIn.FindAllStringSubmatch(string(text), -1) {
 			target, heading, _ := strings.Cut(m[1], "#")
@@ -61,9 +56,5 @@ func TestLayoutPagesNameWhatExists(t *testing.T) {
 				t.Errorf("%s names %s, which does not exist", file, m[1])
 			}
 		}
-		return nil
-	})
-	if err != nil {
-		t.Fatal(err)
 	}
 }

@@ -187,11 +187,10 @@ var mayUse = map[string][]string{
 // vagueNames say nothing about what is inside.
 var vagueNames = []string{"util", "utils", "common", "helper", "helpers", "types", "pkg", "misc", "lib"}
 
-// topLevel is all that the top of the tree may hold besides dot-files; bin and
-// data come from make, cluster from `cluster up`; they are never committed.
+// topLevel is all that may be committed at the top of the tree, besides dot-files.
 var topLevel = []string{
 	"go.mod", "go.sum", "backend", "cmd", "docs", "gateway", "iscsi", "nbd", "scripts", "volume",
-	"CHANGELOG.md", "CONTRIBUTING.md", "DESIGN.md", "LICENSE", "Makefile", "README.md", "bin", "cluster", "data",
+	"CHANGELOG.md", "CONTRIBUTING.md", "DESIGN.md", "LICENSE", "Makefile", "README.md",
 }
 
 // listedPackage is what `go list -json` says of a package; Imports are those of
@@ -213,15 +212,23 @@ func TestLayoutImportsPointDown(t *testing.T) {
 }
 
 func TestLayoutTopLevelHoldsOnlyWhatIsPrescribed(t *testing.T) {
-	entries, err := os.ReadDir(repoRoot(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, e := range entries {
-		if !topLevelAllows(e.Name()) {
-			t.Errorf("%s does not belong at the top level: it holds %s and dot-files", e.Name(), strings.Join(topLevel, ", "))
+	for _, file := range projectFiles(t) {
+		if top, _, _ := strings.Cut(file, "/"); !topLevelAllows(top) {
+			t.Errorf("%s does not belong at the top level: it holds %s and dot-files", top, strings.Join(topLevel, ", "))
 		}
 	}
+}
+
+// projectFiles lists the files that git tracks, so that what a user has left in a checkout fails no test.
+func projectFiles(t *testing.T) []string {
+	t.Helper()
+	// A look at the index makes the go command run the test again when a file was added.
+	_, _ = os.Stat(filepath.Join(repoRoot(t), ".git", "index"))
+	out, err := exec.Command("git", "-C", repoRoot(t), "ls-files", "-z").Output()
+	if err != nil {
+		t.Skipf("SKIPPED: only a git checkout of this user tells which files are the project's: %v", err)
+	}
+	return strings.FieldsFunc(string(out), func(r rune) bool { return r == 0 })
 }
 
 // The rules are worth nothing if breaking them goes unnoticed.

@@ -6,14 +6,22 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 func FuzzLayout(f *testing.F) {
+	nbdtest.NeedTools(f, "qemu-img")
 	formats := map[string]string{"qcow2": "cluster_size=512", "vmdk": "zeroed_grain=on", "vpc": "force_size=on", "vdi": "static=off", "qed": "cluster_size=4096", "parallels": "cluster_size=4096"}
 	for format, option := range formats {
 		path := filepath.Join(f.TempDir(), format)
-		_ = exec.Command("qemu-img", "create", "-f", format, "-o", option, path, "1M").Run() // without it the seed is empty
-		seed, _ := os.ReadFile(path)
+		if out, err := exec.Command("qemu-img", "create", "-f", format, "-o", option, path, "1M").CombinedOutput(); err != nil {
+			f.Fatalf("the seed of %s: %v: %s", format, err, out)
+		}
+		seed, err := os.ReadFile(path)
+		if err != nil {
+			f.Fatal(err)
+		}
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
