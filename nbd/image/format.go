@@ -19,6 +19,7 @@ const Raw = "raw"
 
 const (
 	endsInHeader = "ends in its header"
+	vhdMagic     = "conectix"
 	vmdkParent   = "parentFileNameHint"
 	// mergeIt must not name qemu-img, which converts a differencing VHD without its parent's data.
 	mergeIt = "Merge it with its parent first, with Hyper-V's Convert-VHD or `VBoxManage clonemedium`"
@@ -40,7 +41,7 @@ var formats = []format{
 	{"qcow2", "QFI\xfb\x00\x00\x00\x03", 0, checkQcow2, "qcow2"},
 	{"vmdk", "KDMV", 0, checkVMDK, "vmdk"},
 	{"vhdx", "vhdxfile", 0, nil, "vhdx"},
-	{"vpc", "conectix", 0, checkVPC, "vhd"},
+	{"vpc", vhdMagic, 0, checkVPC, "vhd"},
 	{"vdi", "\x7f\x10\xda\xbe", 64, nil, "vdi"},
 	{"qed", "QED\x00", 0, checkQED, "qed"},
 	{"parallels", "WithoutFreeSpace", 0, nil, "hds"},

@@ -2,6 +2,7 @@ package image
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -31,6 +32,8 @@ type Image struct {
 	maxSize  int64
 	// footer is how much of a stream's size may turn out not to belong to the disk.
 	footer int64
+	// fixedVHD: the caller has named the format vpc, and the image has no header, so it must end in a footer.
+	fixedVHD bool
 }
 
 // OpenOptions say what is expected of an image.
@@ -164,8 +167,10 @@ func (i *Image) openFile(ctx context.Context, f *os.File) error {
 	if err := i.serve(ctx, f); err != nil {
 		return err
 	}
-	if raw, ok := i.source.(*File); ok && detect && info.Mode().IsRegular() {
-		err = raw.checkEnd(s.Head)
+	if raw, ok := i.source.(*File); ok && (detect && info.Mode().IsRegular() || i.fixedVHD) {
+		if err = raw.checkEnd(s.Head); err == nil && i.fixedVHD && raw.size == size {
+			err = errNoVHDFooter
+		}
 		i.size = raw.size
 	}
 	return err
@@ -176,6 +181,9 @@ func (i *Image) openFile(ctx context.Context, f *os.File) error {
 func (i *Image) judge(head []byte, size int64) (err error) {
 	if len(head) < HeadSize {
 		size = int64(len(head))
+	}
+	if i.Format == "vpc" && !bytes.HasPrefix(head, []byte(vhdMagic)) { // a fixed VHD is a raw disk and a footer
+		i.Format, i.fixedVHD = Raw, true
 	}
 	if i.Format == "" {
 		if i.Format, err = Detect(head); i.Format == Raw {
@@ -238,8 +246,8 @@ func (i *Image) openStream(ctx context.Context, r io.Reader, size int64, file io
 		return err
 	}
 	r, i.size = s, s.Size
-	if detect && i.Format == Raw {
-		r = rawDisk(s)
+	if detect && i.Format == Raw || i.fixedVHD {
+		r = rawDisk(s, i.fixedVHD)
 		if i.size > sectorSize && i.size%sectorSize == 0 && i.size%(1<<20) != 0 { // a fixed VHD has no whole MiB
 			i.footer = sectorSize
 		}

@@ -11,6 +11,8 @@ import (
 	"github.com/opencurve/curve-nbd/nbd/image/internal/unwrap"
 )
 
+var errNoVHDFooter = fmt.Errorf("%w: it is no vpc image, or a fixed one that was cut short: leave --format out, or download or copy it again", backend.ErrInvalid)
+
 // rawDiskSize checks a file that was detected as raw, by its head, its last sector and its size. It returns the
 // size without the footer of a fixed VHD.
 func rawDiskSize(head, last []byte, size int64) (int64, error) {
@@ -37,14 +39,18 @@ func (f *File) checkEnd(head []byte) (err error) {
 	return err
 }
 
-// rawDisk applies rawDiskSize to a stream. It holds back one sector until the stream ends.
-func rawDisk(s *unwrap.Stream) io.Reader {
+// rawDisk applies rawDiskSize to a stream. It holds back one sector until the stream ends. With fixedVHD, that
+// sector must be the footer of one.
+func rawDisk(s *unwrap.Stream, fixedVHD bool) io.Reader {
 	var done int64
 	return unwrap.ReadFunc(func(p []byte) (int, error) {
 		switch last, err := s.Peek(sectorSize + 1); err {
 		case nil:
 			p = p[:min(len(p), s.Buffered()-sectorSize)]
 		case io.EOF:
+			if fixedVHD && !layout.IsVHDFooter(last, done+int64(len(last))) {
+				return 0, errNoVHDFooter
+			}
 			if size, err := rawDiskSize(s.Head, last, done+int64(len(last))); err != nil || size == done {
 				return 0, cmp.Or(err, checkMemberSize(s, size), io.EOF)
 			}

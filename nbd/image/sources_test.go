@@ -175,6 +175,19 @@ func TestShippedImagesImportWholeOrNotAtAll(t *testing.T) {
 	}
 }
 
+func TestFixedVHDImportsWithItsFormatNamed(t *testing.T) {
+	data, disk := made(t, `qemu vpc -o subformat=fixed,force_size=on`)
+	named := func(t *testing.T, data []byte) string {
+		path := byFile(t, data)
+		must(t, os.Rename(path, path+".vhd"))
+		return path + ".vhd"
+	}
+	for _, by := range append(ways, named) {
+		wantDisk(t, by(t, data), OpenOptions{Format: "vpc", MaxSize: int64(len(disk))}, disk)
+		wantRefusal(t, by(t, data[:len(data)-512]), OpenOptions{Format: "vpc"}, "no vpc image")
+	}
+}
+
 func TestRefusalsNameTheirCause(t *testing.T) {
 	for says, script := range map[string]string{
 		"more than one disk":       `cp disk.raw b; tar -cf out disk.raw b`,
