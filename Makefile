@@ -38,7 +38,8 @@ deb:
 
 image:
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags='-s -w' -o bin/image/ ./cmd/curve-nbd
-	@$(GO) -C scripts/image run . -program '$(CURDIR)/bin/image/curve-nbd' -tag '$(IMAGE)' -o '$(CURDIR)/bin/curve-nbd-image.tar'
+	@{ cat LICENSE; echo; scripts/notices.sh; } >bin/image/NOTICES
+	@$(GO) -C scripts/image run . -program '$(CURDIR)/bin/image/curve-nbd' -notices '$(CURDIR)/bin/image/NOTICES' -tag '$(IMAGE)' -o '$(CURDIR)/bin/curve-nbd-image.tar'
 
 release:
 	@rm -rf bin/release

@@ -36,7 +36,10 @@ if [[ $GOARCH != "$native" ]]; then
   GOARCH=$native build "$NATIVE_BINARY"
 fi
 
-copy_docs() { find README.md CHANGELOG.md CONTRIBUTING.md DESIGN.md docs -name '*.md' -exec install -D -m 0644 {} "$1/{}" \;; }
+copy_docs() {
+  find README.md CHANGELOG.md CONTRIBUTING.md DESIGN.md docs -name '*.md' -exec install -D -m 0644 {} "$1/{}" \;
+  scripts/notices.sh >"$1/THIRD-PARTY-NOTICES"
+}
 
 with_nfpm() { # with_nfpm FORMAT FILE
   local root=$work/$1 doc=$work/$1/usr/share/doc/curve-nbd

@@ -24,21 +24,23 @@ const packages = "base-files dash coreutils mount util-linux e2fsprogs xfsprogs 
 
 func main() {
 	program := flag.String("program", "", "the static curve-nbd `FILE` (required)")
+	notices := flag.String("notices", "", "the `FILE` with the licenses of the program and of what it contains (required)")
 	out := flag.String("o", "curve-nbd-image.tar", "write the image to `FILE`")
 	tag := flag.String("tag", "localhost/curve-nbd:latest", "call the image `NAME`")
 	flag.Parse()
-	if err := build(*program, *out, *tag); err != nil {
+	if err := build(*program, *notices, *out, *tag); err != nil {
 		fmt.Fprintln(os.Stderr, "image:", err)
 		os.Exit(1)
 	}
 	fmt.Println(*out)
 }
 
-func build(program, out, tagText string) error {
+func build(program, notices, out, tagText string) error {
 	tag, tagErr := name.NewTag(tagText)
 	binary, err := os.ReadFile(program)
-	if err = cmp.Or(tagErr, err); err != nil {
-		return fmt.Errorf("check -tag and -program: %w", err)
+	licenses, noticesErr := os.ReadFile(notices)
+	if err = cmp.Or(tagErr, err, noticesErr); err != nil {
+		return fmt.Errorf("check -tag, -program and -notices: %w", err)
 	}
 	work, err := os.MkdirTemp("", "curve-nbd-image")
 	if err != nil {
@@ -46,7 +48,9 @@ func build(program, out, tagText string) error {
 	}
 	defer os.RemoveAll(work)
 	system, ours := filepath.Join(work, "system"), filepath.Join(work, "ours")
-	if err := errors.Join(unpackDebian(work, system, strings.Fields(packages)), writeFile(ours, "usr/bin/curve-nbd", binary, 0o755)); err != nil {
+	err = errors.Join(unpackDebian(work, system, strings.Fields(packages)), writeFile(ours, "usr/bin/curve-nbd", binary, 0o755),
+		writeFile(ours, "usr/share/doc/curve-nbd/THIRD-PARTY-NOTICES", licenses, 0o644))
+	if err != nil {
 		return err
 	}
 	image, err := imageOf(system, ours)
