@@ -64,7 +64,7 @@ var (
 	descConnections = desc("curve_volume_connections", "Client connections.", "volume")
 	descSize        = desc("curve_volume_size_bytes", "Size of an open volume.", "volume")
 	descQueued      = desc("curve_volume_queued_requests", "Requests that went through the queues and are not complete.", "volume")
-	descOldest      = desc("curve_io_oldest_inflight_seconds", "Age of the oldest request that is not complete: a stall shows here.", "volume")
+	descOldest      = desc("curve_io_oldest_inflight_seconds", "Longest wait of a request that is not complete, without the wait for the volume's own limits: a stall shows here.", "volume")
 	descLost        = desc("curve_volume_lost", "1 while clients are here whose volume another gateway has taken over.", "volume")
 	descInFlight    = desc("curve_gateway_inflight_requests", "Permits out, in requests.")
 	descInBytes     = desc("curve_gateway_inflight_bytes", "Permits out, in bytes.")
@@ -152,7 +152,7 @@ func (s *stats) Collect(ch chan<- prometheus.Metric) {
 	type load struct{ size, queued, oldest float64 }
 	loads := make(map[string]load) // readers have a second export of the name
 	for _, e := range s.gateway.openExports() {
-		n, oldest := e.volume().Queued()
+		n, oldest := e.volume().Waiting()
 		l := loads[e.name]
 		loads[e.name] = load{max(l.size, float64(e.volume().Size())), l.queued + float64(n), max(l.oldest, oldest.Seconds())}
 	}

@@ -57,8 +57,8 @@ type ExportStatus struct {
 	SizeBytes   int64
 	Epoch       backend.Epoch
 	Connections int64
-	// Queued requests are in the pipeline; OldestQueued is how long the first
-	// of them has waited.
+	// Queued requests are in the pipeline; OldestQueued is the longest time that one of them has
+	// waited for anything but the volume's QoS limits.
 	Queued                int
 	OldestQueued          time.Duration
 	Reads, Writes         uint64
@@ -124,7 +124,7 @@ func statusOf(exports []*export) (all []ExportStatus) {
 }
 
 func (e *export) status() ExportStatus {
-	queued, oldest := e.volume().Queued()
+	queued, oldest := e.volume().Waiting()
 	s := ExportStatus{
 		Name:         e.name,
 		SizeBytes:    e.volume().Size(),

@@ -136,6 +136,7 @@ func (pl *pipeline) proceed(r *Request) {
 	case pl.attributes.lengthens(r):
 		pl.lengthen(r)
 	case pl.throttler.throttle.Load() != nil && !r.paid && r.Op != backend.OpFlush:
+		pl.queued.hold(r)
 		pl.throttler.throttled.push(r)
 	case pl.clone != nil && pl.clone.divert(r):
 	case pl.blocks != nil && pl.blocks.divert(r):

@@ -16,7 +16,7 @@ type inflight struct {
 func (l *inflight) add(r *Request) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	r.older, r.newer = l.last, nil
+	r.older, r.newer, r.heldSince, r.heldFor = l.last, nil, time.Time{}, 0
 	if l.last != nil {
 		l.last.newer = r
 	} else {
@@ -50,6 +50,33 @@ func (l *inflight) oldest() (int, time.Duration) {
 		return 0, 0
 	}
 	return l.requestCount, time.Since(l.first.Arrived)
+}
+
+// hold notes that a request begins to wait for the volume's QoS limits.
+func (l *inflight) hold(r *Request) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	r.heldSince = time.Now()
+}
+
+// letGo notes that a request has passed the volume's QoS limits.
+func (l *inflight) letGo(r *Request) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	r.heldSince, r.heldFor = time.Time{}, r.heldFor+time.Since(r.heldSince)
+}
+
+// longestWait returns the longest time that a request has waited for anything but the volume's QoS limits.
+func (l *inflight) longestWait() (longest time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := time.Now()
+	for r := l.first; r != nil; r = r.newer {
+		if r.heldSince.IsZero() {
+			longest = max(longest, now.Sub(r.Arrived)-r.heldFor)
+		}
+	}
+	return longest
 }
 
 // gate counts the calls and requests in flight, and refuses new ones once the volume is closing.

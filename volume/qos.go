@@ -92,6 +92,7 @@ func (th *throttler) run() {
 				continue
 			}
 			r.paid = true
+			r.pipeline.queued.letGo(r)
 			th.proceed(r)
 		}
 	}

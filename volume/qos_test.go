@@ -44,6 +44,29 @@ func TestQoSHoldsTheRate(t *testing.T) {
 	}
 }
 
+func TestWaitingForTheLimitsIsNoStall(t *testing.T) {
+	var l inflight
+	synctest.Test(t, func(t *testing.T) {
+		f := open(t, plain, false, backend.QoS{IOPS: 1, IOPSBurst: 1}, Options{})
+		for range 30 {
+			f.start(backend.OpRead, 0, 0, 4096, make([]byte, 4096))
+		}
+		time.Sleep(20*time.Second + time.Second/2)
+		if n, longest := f.Waiting(); n != 9 || longest != 0 {
+			t.Errorf("%d requests wait, and one for %v for the storage", n, longest)
+		}
+		// A request that the storage keeps after the throttle has let it go does count.
+		r := &Request{Arrived: time.Now()}
+		l.add(r)
+		l.hold(r)
+		time.Sleep(time.Minute)
+		l.letGo(r)
+		if time.Sleep(7 * time.Second); l.longestWait() != 7*time.Second {
+			t.Errorf("7 s after the throttle, the wait is %v", l.longestWait())
+		}
+	})
+}
+
 func TestFlushIsNotThrottled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := open(t, plain, false, backend.QoS{IOPS: 1, IOPSBurst: 1}, Options{})

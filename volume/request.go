@@ -62,6 +62,10 @@ type Request struct {
 	lock *rangeLock
 	// older and newer link the volume's queued requests (inflight.go).
 	older, newer *Request
+	// heldSince is when the throttle began to hold the request, zero while it does not. heldFor is how long it has
+	// held it before. Both are guarded by inflight.mu.
+	heldSince time.Time
+	heldFor   time.Duration
 }
 
 const (

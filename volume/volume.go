@@ -208,6 +208,13 @@ func (v *Volume) Size() int64                { return v.attributes.size.Load() }
 // oldest.
 func (v *Volume) Queued() (requests int, oldest time.Duration) { return v.pipeline.queued.oldest() }
 
+// Waiting returns the number of requests that are not complete, and the longest time that one of them has waited for
+// the storage. Waiting for the volume's own QoS limits does not count, so only a stall makes that time long.
+func (v *Volume) Waiting() (requests int, longest time.Duration) {
+	requests, _ = v.Queued()
+	return requests, v.pipeline.queued.longestWait()
+}
+
 // Limits are the volume's permits.
 func (v *Volume) Limits() *Limits { return v.limits }
 

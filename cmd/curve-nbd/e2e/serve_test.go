@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -109,9 +110,23 @@ func TestSecondSignalExitsAtOnceWithOne(t *testing.T) {
 	}
 }
 
+func TestHealthIsGoodWhileAVolumeWaitsForItsOwnLimits(t *testing.T) {
+	t.Parallel()
+	if o := throttledGateway(t).cli("health", "--stall-after", "1ms"); o.code != 0 {
+		t.Errorf("exit code %d: %s%s", o.code, o.stdout, o.stderr)
+	}
+}
+
 func TestHealthIsDegradedWhileItStalls(t *testing.T) {
 	t.Parallel()
-	g := throttledGateway(t)
+	storage := curvetest.Start(t, curvetest.Options{})
+	g := serve(t, nil, "--curve-mds", strings.Join(storage.MDS(), ","), "--curve-user", "alice", "--data-dir", t.TempDir())
+	g.must("volume", "create", "alice/slow", "--size", "10G")
+	conn, block := g.open("alice/slow"), make([]byte, 4096)
+	must(t, conn.Write(t.Context(), block, 0, 0))
+	storage.HoldLogs(true)
+	defer storage.HoldLogs(false)
+	must(t, conn.Start(context.Background(), &client.Request{Command: client.CmdWrite, Length: 4096, Data: block}))
 	g.eventually("a stall is not reported", func() bool {
 		o := g.cli("health", "--stall-after", "10ms")
 		return o.code == 7 && strings.Contains(o.stdout, "degraded") && strings.Contains(o.stderr, "slow")
