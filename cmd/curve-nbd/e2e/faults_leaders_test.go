@@ -62,9 +62,14 @@ func (f *fleet) gather() *fleetServer {
 	return to
 }
 
-// gatherAt makes one server the leader of all copysets.
+// gatherAt makes one server the leader of all copysets. It first waits until that server reports no trouble: on a busy
+// machine a write can take a second, and for the next 10 s the server then gives up every leadership that it gets.
 func (f *fleet) gatherAt(to *fleetServer) {
 	f.t.Helper()
+	f.await(to.name+" to report no trouble", func(ctx context.Context) bool {
+		infos, err := f.meta.Servers(ctx)
+		return err == nil && slices.ContainsFunc(infos, func(info backend.ServerInfo) bool { return info.ID == to.id && info.Trouble == "" })
+	})
 	for id := backend.CopysetID(1); int(id) <= f.o.copysets; id++ {
 		f.transfer(id, to)
 	}
