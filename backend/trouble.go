@@ -7,12 +7,30 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // Trouble is something that is wrong with a server or its disk.
 type Trouble struct {
+	// What is the whole description, in one text.
 	What  string
 	Since time.Time
+	// Problem is the same as a value. It is zero in a Trouble that was made without TroubleOf.
+	Problem problem.Problem
+}
+
+// TroubleOf returns the Trouble of a problem that began at a time, which is zero if it is unknown.
+func TroubleOf(p problem.Problem, since time.Time) Trouble {
+	return Trouble{What: p.Sentence(), Since: since, Problem: p.From(since)}
+}
+
+// AsProblem returns the Problem, or an unclassified one if the Trouble has only a description.
+func (t Trouble) AsProblem() problem.Problem {
+	if t.Problem.Kind == "" {
+		return problem.New(problem.Unclassified, problem.Subject{}, "%s", t.What).From(t.Since)
+	}
+	return t.Problem
 }
 
 // Troubles lists what is wrong with a server or its disk. Each trouble has a name.
@@ -26,8 +44,17 @@ type Troubles struct {
 	all map[string]Trouble
 }
 
-// Set describes the trouble of that name, or ends it if what is "".
+// Set is Report for trouble of no known kind, or ends the trouble of that name if what is "".
 func (t *Troubles) Set(name, what string) {
+	t.Report(name, problem.New(problem.Unclassified, problem.Subject{}, "%s", what))
+}
+
+// End ends the trouble of that name, if there is one.
+func (t *Troubles) End(name string) { t.Report(name, problem.Problem{}) }
+
+// Report sets the trouble of that name, or ends it if the problem has no What. It keeps the time of the first report.
+func (t *Troubles) Report(name string, p problem.Problem) {
+	what := p.What
 	t.mu.Lock()
 	old, troubled := t.all[name]
 	if what == "" {
@@ -39,7 +66,7 @@ func (t *Troubles) Set(name, what string) {
 		if !troubled {
 			old.Since = time.Now()
 		}
-		t.all[name] = Trouble{What: what, Since: old.Since}
+		t.all[name] = TroubleOf(p, old.Since)
 	}
 	t.mu.Unlock()
 	switch {
@@ -48,7 +75,7 @@ func (t *Troubles) Set(name, what string) {
 	case what == "":
 		t.Log.Info("trouble is over", "trouble", name)
 	default:
-		t.Log.Error("in trouble", "trouble", name, "what", what)
+		t.Log.Error("in trouble", "trouble", name, "what", p.Sentence())
 	}
 	if t.Changed != nil {
 		t.Changed()
@@ -61,6 +88,14 @@ func (t *Troubles) List() (all []Trouble) {
 	defer t.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(t.all)) {
 		all = append(all, t.all[name])
+	}
+	return all
+}
+
+// Problems returns the troubles as values, by name.
+func (t *Troubles) Problems() (all []problem.Problem) {
+	for _, one := range t.List() {
+		all = append(all, one.Problem)
 	}
 	return all
 }

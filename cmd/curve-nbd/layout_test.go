@@ -21,6 +21,7 @@ const (
 	waits      = "backend/await"         // every package may import it
 	texts      = "backend/textfile"      // likewise
 	marks      = "backend/internal/rare" // likewise
+	problems   = "backend/problem"       // likewise
 )
 
 // mayImport says which of our packages each of our packages may import: always
@@ -58,6 +59,7 @@ var mayImport = map[string][]string{
 	"backend/records":             {"backend"},
 	"backend/textfile":            {"backend"},
 	"backend/await":               {},
+	problems:                      {},
 	"backend/internal/each":       {},
 	"backend/mds/internal/txn":    {"backend/mds/store"},
 	"nbd/access":                  {"backend", "backend/records"},
@@ -310,7 +312,7 @@ func checkImport(from, imported string, allowed []string) string {
 	switch {
 	case ours && matchesAny(to, testsOnly) && !matchesAny(from, testsOnly):
 		return "only tests may import " + to + ": " + from + " does"
-	case ours && to != waits && to != texts && to != marks && !matchesAny(to, allowed):
+	case ours && to != waits && to != texts && to != marks && to != problems && !matchesAny(to, allowed):
 		return fmt.Sprintf("%s must not import %s: it may import %s", from, to, strings.Join(allowed, ", "))
 	case imported == "testing" && !matchesAny(from, testsOnly):
 		return forbidden + " in production code"
