@@ -183,7 +183,17 @@ func (h *Handle) Count(t *Tally) {
 	*t = Tally{}
 }
 
-// Observe counts the latency of one request, from its arrival to its reply.
+// ObserveCommand counts the latency of a client's command, from its arrival to its reply, without the time that it
+// has waited for the volume's QoS limits. last is its last request, or nil if none was submitted.
+func (h *Handle) ObserveCommand(op backend.OpKind, began, ended time.Time, last *volume.Request) {
+	held := h.export.volume().Held(began, ended, last)
+	if held > 0 {
+		h.export.stats.latencies.held.Add(held.Microseconds())
+	}
+	h.Observe(op, ended.Sub(began)-held)
+}
+
+// Observe counts the latency of one request as it is given. ObserveCommand leaves out the wait for QoS limits.
 func (h *Handle) Observe(op backend.OpKind, latency time.Duration) {
 	h.export.gateway.stats.latency[op].Observe(latency.Seconds())
 	h.export.stats.latencies.observe(latency)

@@ -20,12 +20,14 @@ const (
 	rankPeriod      = 5 * time.Minute
 )
 
-var descLatency = desc("curve_volume_request_seconds", "Latency of requests, for the 100 open volumes whose requests have lately taken most time.", "volume")
+var descLatency = desc("curve_volume_request_seconds", "Latency of requests without the wait for the volume's own limits, for the 100 open volumes whose requests have lately taken most time.", "volume")
 
 // latencies is the histogram of one volume.
 type latencies struct {
 	buckets [latencyBuckets]atomic.Uint64
 	sum     atomic.Int64 // of microseconds
+	// held is the microseconds that requests have waited for the volume's QoS limits. They are not in buckets or sum.
+	held atomic.Int64
 	// earlier has sum at the starts of the last two rank periods. stats.mu guards it.
 	earlier [2]int64
 }

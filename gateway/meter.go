@@ -10,9 +10,10 @@ import (
 type Load struct {
 	// These are per second.
 	Reads, Writes, ReadBytes, WriteBytes float64
-	// P99 and Slowest are up to a quarter too high. Slowest includes the requests that still wait.
+	// P99 and Slowest are up to a quarter too high. Slowest includes the requests that still wait. Both leave out
+	// the wait for a volume's own QoS limits.
 	P99, Slowest time.Duration
-	// Queue is the mean number of requests in flight.
+	// Queue is the mean number of requests in flight, including those that wait for QoS limits.
 	Queue float64
 }
 
@@ -36,7 +37,7 @@ type Meter struct {
 type reading struct {
 	counts    [4]uint64 // in the order of Load
 	buckets   [latencyBuckets]uint64
-	micros    int64
+	micros    int64 // that requests were in flight, held or not
 	throttled time.Duration
 }
 
@@ -75,7 +76,7 @@ func (m *Meter) Read() (total Load, volumes []VolumeLoad) {
 func (r *reading) advance(s *exportStats, sum *reading) (change reading) {
 	const read, write = backend.OpRead, backend.OpWrite
 	counts := [4]uint64{s.requests[read].Load(), s.requests[write].Load(), s.bytes[read].Load(), s.bytes[write].Load()}
-	micros := s.latencies.sum.Load()
+	micros := s.latencies.sum.Load() + s.latencies.held.Load()
 	if counts == r.counts && micros == r.micros {
 		return change
 	}
@@ -99,8 +100,9 @@ func (r *reading) describe(exports []*export, load Load, span time.Duration) Vol
 	var throttled time.Duration
 	for _, e := range exports {
 		throttled += e.volume().Throttled()
-		queued, oldest := e.volume().Queued()
-		if v.Slowest = max(v.Slowest, oldest); oldest > span/2 {
+		_, longest := e.volume().Waiting()
+		v.Slowest = max(v.Slowest, longest)
+		if queued, oldest := e.volume().Queued(); oldest > span/2 {
 			v.Queue = max(v.Queue, float64(queued))
 		}
 	}

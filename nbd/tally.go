@@ -23,10 +23,10 @@ type tallies struct {
 	// read is when the requests that are being served were read, zero while it is not
 	// needed.
 	read time.Time
-	// count has the requests whose latency was not reported yet; last is the latency that
-	// was measured last.
-	count [int(backend.OpFlush) + 1]int
-	last  time.Duration
+	// count has the requests whose latency was not reported yet. lastBegan and lastEnded are
+	// the times of the batch that was timed last.
+	count                [int(backend.OpFlush) + 1]int
+	lastBegan, lastEnded time.Time
 }
 
 // begin notes that a request came.
@@ -68,14 +68,14 @@ func (s *tallies) report(h *gateway.Handle) {
 	if s.began.IsZero() {
 		return
 	}
-	s.last, s.began = volume.Now().Sub(s.began), time.Time{}
+	s.lastBegan, s.lastEnded, s.began = s.began, volume.Now(), time.Time{}
 	s.observe(h)
 }
 
 func (s *tallies) observe(h *gateway.Handle) {
 	for op, n := range s.count {
 		for range n {
-			h.Observe(backend.OpKind(op), s.last)
+			h.ObserveCommand(backend.OpKind(op), s.lastBegan, s.lastEnded, nil)
 		}
 	}
 	s.count = [len(s.count)]int{}

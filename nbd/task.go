@@ -78,7 +78,7 @@ func (t *task) release() {
 	if ended.IsZero() {
 		ended = volume.Now()
 	}
-	h.Observe(op, ended.Sub(t.began))
+	h.ObserveCommand(op, t.began, ended, &t.request)
 	t.buffer.Release()
 	if t.command.Type == cmdBlockStatus && t.longStatus() {
 		<-t.conn.statuses.long

@@ -88,6 +88,8 @@ func (pl *pipeline) submit(r *Request) {
 	}
 	if r.Arrived.IsZero() {
 		r.Arrived = Now()
+	} else { // The front end may have waited for a buffer that a throttled request had.
+		r.heldFor = max(r.heldFor, pl.throttler.heldAfter(r.Arrived))
 	}
 	pl.queued.add(r)
 	switch {
@@ -160,7 +162,7 @@ func (pl *pipeline) submitWhole(r *Request) bool {
 	r.pending.Store(1)
 	p := &r.first
 	op.Volume, op.Epoch, op.Done = pl.id, pl.epoch, p
-	*p = piece{op: op, req: r, sentAt: r.Arrived}
+	*p = piece{op: op, req: r, sentAt: r.Arrived.Add(r.heldFor)}
 	pl.stats.shortcuts.Inc()
 	pl.dispatcher.submitPiece(p)
 	return true
@@ -188,7 +190,7 @@ func (pl *pipeline) splitRun() {
 		}
 		begun := Now()
 		for _, r := range batch {
-			pl.stats.aio.Observe(begun.Sub(r.Arrived).Seconds())
+			pl.stats.aio.Observe((begun.Sub(r.Arrived) - r.heldFor).Seconds())
 			places = pl.split(r, begun, places[:0], &out)
 			if out.count >= burst {
 				pl.dispatcher.handOver(&out, Now())

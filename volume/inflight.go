@@ -16,7 +16,7 @@ type inflight struct {
 func (l *inflight) add(r *Request) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	r.older, r.newer, r.heldSince, r.heldFor = l.last, nil, time.Time{}, 0
+	r.older, r.newer = l.last, nil
 	if l.last != nil {
 		l.last.newer = r
 	} else {

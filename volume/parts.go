@@ -19,7 +19,7 @@ type parts struct {
 // add returns a request, which the caller must submit.
 func (p *parts) add(op backend.OpKind, off, length int64, data []byte) *Request {
 	p.pending.Add(1)
-	return &Request{Op: op, Off: off, Len: length, Data: data, Arrived: p.of.Arrived, Wanted: p.of.Wanted, Done: p}
+	return &Request{Op: op, Off: off, Len: length, Data: data, Arrived: p.of.Arrived, heldFor: p.of.heldFor, Wanted: p.of.Wanted, Done: p}
 }
 
 // RequestDone implements Completer.

@@ -43,6 +43,8 @@ type throttler struct {
 	throttled *queue[*Request]         // nil before the first throttle
 	running   sync.WaitGroup
 	waited    atomic.Int64 // see Volume.Throttled
+	// lastWait is when a wait for tokens has last ended, nil before the first.
+	lastWait atomic.Pointer[time.Time]
 }
 
 // minThrottled is above the time that it takes to get tokens that are there.
@@ -50,6 +52,30 @@ const minThrottled = 200 * time.Microsecond
 
 // Throttled returns for how long in all requests have been held back by the QoS limits.
 func (v *Volume) Throttled() time.Duration { return time.Duration(v.throttler.waited.Load()) }
+
+// Held returns how much of a client's command, from its arrival to its end, was a wait for the QoS limits. last is the
+// command's last request, which must be complete, or nil if none was submitted.
+//
+// A command also waits for the limits before it is submitted, when requests that are held have the buffers or locks
+// that it needs. So that time counts too, up to the last moment at which the limits have delayed any request.
+func (v *Volume) Held(began, ended time.Time, last *Request) time.Duration {
+	held := v.throttler.heldAfter(began)
+	if last != nil && !last.Arrived.Before(began) {
+		held = min(held, last.Arrived.Sub(began)) + last.heldFor
+	}
+	if held == 0 {
+		return 0
+	}
+	return min(held, ended.Sub(began))
+}
+
+// heldAfter returns the time from t to the end of the last wait for tokens, or 0 if none has ended after t.
+func (th *throttler) heldAfter(t time.Time) time.Duration {
+	if last := th.lastWait.Load(); last != nil {
+		return max(last.Sub(t), 0)
+	}
+	return 0
+}
 
 // stop ends the goroutine, when its queue is empty.
 func (th *throttler) stop() {
@@ -86,13 +112,14 @@ func (th *throttler) run() {
 			return
 		}
 		for _, r := range batch {
-			if err := th.awaitTokens(r); err != nil {
+			err := th.awaitTokens(r)
+			r.pipeline.queued.letGo(r)
+			if err != nil {
 				r.fail(backend.ErrClosed)
 				r.complete()
 				continue
 			}
 			r.paid = true
-			r.pipeline.queued.letGo(r)
 			th.proceed(r)
 		}
 	}
@@ -103,6 +130,7 @@ func (th *throttler) awaitTokens(r *Request) error {
 	defer func(began time.Time) {
 		if waited := time.Since(began); waited > minThrottled {
 			th.waited.Add(int64(waited))
+			th.lastWait.Store(new(began.Add(waited)))
 		}
 	}(time.Now())
 	for {

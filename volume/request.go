@@ -62,8 +62,9 @@ type Request struct {
 	lock *rangeLock
 	// older and newer link the volume's queued requests (inflight.go).
 	older, newer *Request
-	// heldSince is when the throttle began to hold the request, zero while it does not. heldFor is how long it has
-	// held it before. Both are guarded by inflight.mu.
+	// heldSince is when the throttle began to hold the request, zero while it does not. heldFor is how long the
+	// request has waited for the QoS limits since Arrived, apart from that. Both change only under inflight.mu while the
+	// request is queued.
 	heldSince time.Time
 	heldFor   time.Duration
 }
@@ -85,14 +86,16 @@ func (r *Request) Reset() {
 	r.failed.Store(nil)
 	r.data.Store(false)
 	r.first = piece{}
-	r.Arrived, r.Ended = time.Time{}, time.Time{}
+	r.Arrived, r.Ended, r.heldFor = time.Time{}, time.Time{}, 0
 }
 
 // Renew prepares a complete request to be submitted again unchanged, perhaps to another open of
 // its volume.
 func (r *Request) Renew() {
 	op, flags, off, length, data, arrived, wanted := r.Op, r.Flags, r.Off, r.Len, r.Data, r.Arrived, r.Wanted
+	held := r.heldFor
 	r.Reset()
+	r.heldFor = held
 	r.Op, r.Flags, r.Off, r.Len, r.Data, r.Arrived, r.Wanted = op, flags, off, length, data, arrived, wanted
 }
 

@@ -23,7 +23,7 @@ type Stats struct {
 func NewStats(reg prometheus.Registerer) *Stats {
 	h := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name: "curve_volume_stage_seconds",
-		Help: "Time queued requests spend in each stage: waiting in the aio queue, in split, waiting for dispatch, in the backend.",
+		Help: "Time queued requests spend in each stage: waiting in the aio queue, in split, waiting for dispatch, in the backend. The wait for the volume's own limits is left out.",
 		// 1 us to 16 s, four times wider each.
 		Buckets: prometheus.ExponentialBuckets(1e-6, 4, 13),
 	}, []string{"stage"})

@@ -139,6 +139,19 @@ func (c *Command) clear() {
 // somebody else has, Status says so.
 func (c *Command) Unanswered() bool { return c.Aborted && c.Status == Good }
 
+// LastRequest returns the request that a complete command has sent to its medium last, for measuring its latency.
+// If the command has sent none, the request's Arrived is before the command's arrival.
+func (c *Command) LastRequest() *volume.Request {
+	if c.multi {
+		for i := len(c.parts) - 1; i >= 0; i-- {
+			if !c.parts[i].Arrived.IsZero() {
+				return &c.parts[i]
+			}
+		}
+	}
+	return &c.request
+}
+
 // Sense is the sense data of a command that ended with CheckCondition.
 func (c *Command) Sense() []byte { return c.sense[:c.senseBytes] }
 

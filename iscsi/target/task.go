@@ -102,7 +102,7 @@ func (t *task) observe() {
 	}
 	kind, h := t.command.Kind(), t.lun.unit.handle.Load()
 	if kind != 0 && h != nil {
-		h.Observe(kind, volume.Now().Sub(t.began))
+		h.ObserveCommand(kind, t.began, volume.Now(), t.command.LastRequest())
 	}
 }
 
