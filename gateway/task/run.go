@@ -28,13 +28,14 @@ type Run struct {
 	log     *slog.Logger
 	// cancel ends the work. lose ends the cleaning up too.
 	cancel, lose context.CancelFunc
-	hasSlot      bool // belongs to execute
+	seat         seat // guarded by the runner's slots
 
 	mu               sync.Mutex // guards the fields below
 	checkpoint       json.RawMessage
 	position, total  int64
 	trouble, warning string
-	troubleAt        int64 // the position
+	troubleAt        int64  // the position
+	stall            string // why the present attempt stands still
 }
 
 // ID is that of the task.
@@ -95,6 +96,13 @@ func (r *Run) Working(position, total int64) {
 	r.position, r.total, r.trouble = position, total, ""
 }
 
+// Retrying reports whether an attempt has failed, and the task has made no progress since.
+func (r *Run) Retrying() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.trouble != ""
+}
+
 // Warn leaves a Trouble in a task that succeeds.
 func (r *Run) Warn(err error) {
 	r.log.Warn("task is done, with a warning", "error", err)
@@ -106,7 +114,7 @@ func (r *Run) Warn(err error) {
 func (r *Run) describe(t *Task) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	t.Position, t.Total, t.Trouble = r.position, r.total, r.trouble
+	t.Position, t.Total, t.Trouble = r.position, r.total, cmp.Or(r.stall, r.trouble)
 }
 
 func (r *Run) noteTrouble(err error) {
@@ -209,31 +217,19 @@ func (r *Run) outcome(owned, wanted context.Context) Task {
 
 // work holds a slot for one attempt only, so that a task in trouble does not hold up the others.
 func (r *Run) work(ctx context.Context, kind Kind) (json.RawMessage, error) {
-	for !r.hasSlot && !kind.Urgent {
-		var again <-chan struct{}
-		if r.hasSlot, again = r.runner.slots.take(r.claimed.queue); r.hasSlot {
-			break
-		}
-		select {
-		case <-again:
-		case <-ctx.Done():
-			return nil, ctx.Err()
+	if !kind.Urgent {
+		if err := r.runner.slots.await(ctx, &r.seat); err != nil {
+			return nil, err
 		}
 	}
 	defer r.runner.Wake()
-	defer r.freeSlot()
+	defer r.Stalled(nil)
+	defer r.runner.slots.free(&r.seat, false)
 	result, err := kind.Run(ctx, r)
 	if err != nil || result == nil {
 		return nil, err
 	}
 	return json.Marshal(result)
-}
-
-func (r *Run) freeSlot() {
-	if r.hasSlot {
-		r.runner.slots.free(r.claimed.queue)
-		r.hasSlot = false
-	}
 }
 
 func (r *Run) retry(ctx context.Context, attempt func() error) error {

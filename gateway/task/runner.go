@@ -151,15 +151,15 @@ func (r *Runner) consider(ctx context.Context, rec *record, silent time.Duration
 }
 
 func (r *Runner) claim(ctx context.Context, rec *record) {
-	run := &Run{runner: r, claimed: rec, checkpoint: rec.Checkpoint, position: rec.Position, total: rec.Total}
+	run := &Run{runner: r, claimed: rec, seat: seat{queue: rec.queue}, checkpoint: rec.Checkpoint, position: rec.Position, total: rec.Total}
 	if !rec.stopping() && !r.kinds[rec.Kind].Urgent {
-		if run.hasSlot, _ = r.slots.take(rec.queue); !run.hasSlot {
+		if ok, _ := r.slots.take(&run.seat); !ok {
 			return
 		}
 	}
 	rec.State, rec.Owner, rec.Claim = Running, r.opts.Owner, rand.Text()
 	if r.put(ctx, rec) != nil {
-		run.freeSlot()
+		r.slots.free(&run.seat, false)
 		return
 	}
 	owned, lose := context.WithCancel(ctx)

@@ -1,42 +1,162 @@
 package task
 
-import "sync"
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend/await"
+)
 
 const (
 	// perQueue tasks of one queue work at a time, and inAll in a gateway, which has clients to serve too.
 	perQueue = 2
 	inAll    = 8
+	// maxStalled tasks may keep their buffers without a slot, while what they depend on hangs.
+	maxStalled = 8
+	// idleAfter is how long Run.Idle keeps the slot of its task.
+	idleAfter = 500 * time.Millisecond
 )
 
 // slots counts the tasks that work.
 type slots struct {
-	mu    sync.Mutex
-	taken map[string]int
-	total int
-	freed chan struct{}
+	mu               sync.Mutex // guards the fields below, and every seat
+	taken            map[string]int
+	working, stalled int
+	freed            chan struct{}
+}
+
+// seat says where one task is counted. A task that may work is both queued and working.
+type seat struct {
+	queue                    string
+	queued, working, stalled bool
 }
 
 func newSlots() *slots { return &slots{taken: map[string]int{}, freed: make(chan struct{})} }
 
-// take does not wait. If it fails, again is closed when another try may succeed.
-func (s *slots) take(queue string) (ok bool, again <-chan struct{}) {
+// take lets a task work, and does not wait. If it fails, again is closed when another try may succeed.
+func (s *slots) take(t *seat) (ok bool, again <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.taken[queue] == perQueue || s.total == inAll {
+	if !t.queued && s.taken[t.queue] == perQueue || !t.working && s.working == inAll {
 		return false, s.freed
 	}
-	s.taken[queue]++
-	s.total++
+	s.move(t, seat{queue: t.queue, queued: true, working: true})
 	return true, nil
 }
 
-func (s *slots) free(queue string) {
+// await waits until a task may work.
+func (s *slots) await(ctx context.Context, t *seat) error {
+	for {
+		ok, again := s.take(t)
+		if ok {
+			return nil
+		}
+		select {
+		case <-again:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// free gives a task's slot to others. With keepQueue, it still counts as one of its queue.
+func (s *slots) free(t *seat, keepQueue bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.taken[queue]--; s.taken[queue] == 0 {
-		delete(s.taken, queue)
+	s.move(t, seat{queue: t.queue, queued: t.queued && keepQueue})
+}
+
+// stall is like free for a task that keeps its buffers. It fails if too many do so already.
+func (s *slots) stall(t *seat, keepQueue bool) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !t.working {
+		return true
 	}
-	s.total--
-	close(s.freed)
-	s.freed = make(chan struct{})
+	if s.stalled == maxStalled {
+		return false
+	}
+	s.move(t, seat{queue: t.queue, queued: keepQueue, stalled: true})
+	return true
+}
+
+// isStalled reports whether a task keeps its buffers without a slot.
+func (s *slots) isStalled(t *seat) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return t.stalled
+}
+
+// move changes a seat and the counts, and wakes those who wait if it frees anything. The caller holds s.mu.
+func (s *slots) move(t *seat, to seat) {
+	queued, working := change(t.queued, to.queued), change(t.working, to.working)
+	if s.taken[t.queue] += queued; s.taken[t.queue] == 0 {
+		delete(s.taken, t.queue)
+	}
+	s.working += working
+	s.stalled += change(t.stalled, to.stalled)
+	*t = to
+	if queued < 0 || working < 0 {
+		close(s.freed)
+		s.freed = make(chan struct{})
+	}
+}
+
+func change(from, to bool) int {
+	switch {
+	case from == to:
+		return 0
+	case to:
+		return 1
+	}
+	return -1
+}
+
+// Idle runs a step of Kind.Run that may hang, at a time when the task holds no buffers. If the step takes more than a
+// moment, other tasks get the slot, and Idle waits for a slot again after the step has succeeded. If Idle fails,
+// Kind.Run must return.
+func (r *Run) Idle(ctx context.Context, step func() error) error {
+	kind := r.runner.kinds[r.claimed.Kind]
+	if kind.Urgent {
+		return step()
+	}
+	waiting, stop := context.WithCancel(ctx)
+	var timer sync.WaitGroup
+	timer.Go(func() {
+		if await.Sleep(waiting, idleAfter) {
+			r.runner.slots.free(&r.seat, !kind.MixedQueue)
+			r.runner.Wake()
+		}
+	})
+	err := step()
+	stop()
+	timer.Wait()
+	if err != nil {
+		return err
+	}
+	return r.runner.slots.await(ctx, &r.seat)
+}
+
+// Stalled says, during Kind.Run, that the work stands still for a reason, which people see as the task's Trouble. Other
+// tasks get its slot. Stalled returns false if too many stalled tasks keep their buffers already. Then Kind.Run must
+// return, to be tried again.
+//
+// A reason of nil says that the work goes on. The task then takes a slot again if one is free, so repeat that call.
+func (r *Run) Stalled(reason error) (mayWait bool) {
+	text := ""
+	if reason != nil {
+		text = textOf(reason)
+	}
+	r.mu.Lock()
+	r.stall = text
+	r.mu.Unlock()
+	if reason != nil {
+		defer r.runner.Wake()
+		return r.runner.slots.stall(&r.seat, !r.runner.kinds[r.claimed.Kind].MixedQueue)
+	}
+	if r.runner.slots.isStalled(&r.seat) {
+		r.runner.slots.take(&r.seat)
+	}
+	return true
 }

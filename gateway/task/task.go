@@ -43,6 +43,9 @@ type Kind struct {
 	Urgent bool
 	// Queue, if set, names what the task with these Spec.Args depends on. Tasks wait only for others of their queue.
 	Queue func(args json.RawMessage) string
+	// MixedQueue says that the tasks of a queue depend on different things. So one that is idle or stalled lets the
+	// next one of its queue begin.
+	MixedQueue bool
 	// MaxPause bounds the growing pause before Run is called again. The default is three times Options.Silence.
 	MaxPause time.Duration
 }
