@@ -73,7 +73,7 @@ var mayImport = map[string][]string{
 	"gateway/control/controlpb":   {"backend/pb"},
 	"gateway/api":                 {"backend", "backend/pb", "gateway/control/controlpb"},
 	"gateway/backup":              {"backend", "gateway", "gateway/api", "gateway/backup/...", "gateway/schedule", "gateway/task", "gateway/volumetask", "volume", "gateway/internal/..."},
-	"gateway/backup/objects":      {"backend", "gateway/backup/internal/awsconfig", "gateway/internal/progress"},
+	"gateway/backup/objects":      {"backend", "gateway/backup/internal/awsconfig", "gateway/backup/internal/silence", "gateway/internal/progress"},
 	"gateway/backup/repository":   {"backend", "gateway/backup/objects"},
 	"gateway/schedule":            {"backend", "backend/records", "gateway/internal/..."},
 	"gateway/task":                {"backend", "backend/records", "gateway/internal/..."},
@@ -167,6 +167,7 @@ var mayImport = map[string][]string{
 	"backend/testkit/curvetest":  {"backend/internal/brpc", "backend/internal/curvepb", "backend/internal/curvesnap", "backend/internal/virtual"},
 
 	"gateway/backup/internal/awsconfig": {},
+	"gateway/backup/internal/silence":   {},
 }
 
 // testsOnly are the packages that only tests may import.

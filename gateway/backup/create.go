@@ -43,7 +43,7 @@ func (s *Service) Create(ctx context.Context, name string, to Target) (task.Task
 
 // StartScheduled implements schedule.Backups.
 func (s *Service) StartScheduled(ctx context.Context, volume, target string, keep schedule.Keep) (string, error) {
-	t, err := s.create(ctx, volume, backupArgs{To: Target{Name: target}, Keep: &keep})
+	t, err := s.create(s.watch.forSchedule(ctx), volume, backupArgs{To: Target{Name: target}, Keep: &keep})
 	return t.ID, err
 }
 
@@ -53,7 +53,7 @@ func (s *Service) LastScheduled(ctx context.Context, volume backend.VolumeInfo, 
 	if err != nil {
 		return last, err
 	}
-	repo, err := s.reach(ctx, &Target{Name: target}, true)
+	repo, err := s.reach(s.watch.forSchedule(ctx), &Target{Name: target}, true)
 	if err != nil {
 		return last, err
 	}
@@ -124,6 +124,7 @@ func (s *Service) runBackup(ctx context.Context, run *task.Run) (any, error) {
 	if err := run.Load(&a, &at); err != nil {
 		return nil, err
 	}
+	s.watch.with(run, func(t *watchedTask) { t.volume = a.Snapshot.Volume })
 	repo, err := s.open(ctx, a.To, false)
 	if err != nil {
 		return nil, err

@@ -30,8 +30,11 @@ type limitWarning struct {
 	at   time.Time
 }
 
-// open opens a target, and watches its limits.
+// open opens a target, and watches its limits and whether it answers.
 func (s *Service) open(ctx context.Context, t Target, create bool) (*repository.Repository, error) {
+	if ctx.Value(callerKey{}) == nil {
+		ctx = context.WithValue(ctx, callerKey{}, caller{watch: &s.watch})
+	}
 	repo, err := t.open(ctx, create)
 	if err == nil {
 		repo.ReportUse(func(u repository.Use) { s.near.note(t, u) })

@@ -44,6 +44,7 @@ type Service struct {
 	inUse    backupLocks
 	cleanups cleanups
 	near     nearLimits
+	watch    watch
 	// allRecorded: a listing has shown that every volume that reads from a backup has its record.
 	allRecorded atomic.Bool
 	onExpiry    func(volume string, taken time.Time)
@@ -55,11 +56,12 @@ func (s *Service) OnExpiry(tell func(volume string, taken time.Time)) { s.onExpi
 // New registers its kinds of work with tasks, which must not serve yet.
 func New(gw *gateway.Gateway, meta backend.Meta, tasks *task.Runner, log *slog.Logger) *Service {
 	s := &Service{gw: gw, meta: meta, tasks: tasks, log: log, inUse: backupLocks{users: map[string]int{}}, cleanups: cleanups{places: map[string]*cleanup{}}}
-	tasks.Register(kindBackup, task.Kind{Run: patient(s.runBackup), Undo: s.undoBackup, Queue: queueOf(func(a backupArgs) Target { return a.To })})
-	tasks.Register(kindRestore, task.Kind{Run: patient(s.runRestore), Undo: s.undoRestore, Queue: queueOf(func(a restoreArgs) Target { return a.From })})
-	tasks.Register(kindLazyRestore, task.Kind{Run: patient(s.runLazyRestore), Queue: func(json.RawMessage) string { return kindLazyRestore }})
-	tasks.Register(kindVerify, task.Kind{Run: s.runVerify, Queue: queueOf(func(a verifyArgs) Target { return a.In })})
-	tasks.Register(kindPrune, task.Kind{Run: s.runPrune, Queue: queueOf(func(a pruneArgs) Target { return a.In })})
+	watched := s.watch.watched
+	tasks.Register(kindBackup, task.Kind{Run: watched(patient(s.runBackup)), Undo: s.undoBackup, Queue: queueOf(func(a backupArgs) Target { return a.To })})
+	tasks.Register(kindRestore, task.Kind{Run: watched(patient(s.runRestore)), Undo: s.undoRestore, Queue: queueOf(func(a restoreArgs) Target { return a.From })})
+	tasks.Register(kindLazyRestore, task.Kind{Run: watched(patient(s.runLazyRestore)), MixedQueue: true, Queue: func(json.RawMessage) string { return kindLazyRestore }})
+	tasks.Register(kindVerify, task.Kind{Run: watched(s.runVerify), Queue: queueOf(func(a verifyArgs) Target { return a.In })})
+	tasks.Register(kindPrune, task.Kind{Run: watched(s.runPrune), Queue: queueOf(func(a pruneArgs) Target { return a.In })})
 	gw.WatchLimits(s.near.warnings)
 	return s
 }

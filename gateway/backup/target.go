@@ -37,21 +37,32 @@ type Target struct {
 	Retention objects.Retention `json:"retention,omitempty"`
 }
 
+// open opens the repository of a place. If ctx names a caller, the place is watched for it.
 func (t Target) open(ctx context.Context, create bool) (*repository.Repository, error) {
 	store, err := objects.Open(t.Location)
 	if err != nil {
 		return nil, err
 	}
+	open := t.openIn
+	if by, watched := ctx.Value(callerKey{}).(caller); watched {
+		open = func(ctx context.Context, store objects.Store, create bool) (*repository.Repository, error) {
+			return by.open(ctx, t, store, create)
+		}
+	}
+	repo, err := open(ctx, store, create)
+	if err != nil {
+		store.Close()
+	}
+	return repo, err
+}
+
+func (t Target) openIn(ctx context.Context, store objects.Store, create bool) (*repository.Repository, error) {
 	if t.IsDir() { // before the command gives up on the gateway
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, directoryPatience, fmt.Errorf("%w: the file system of %s does not answer: check its mount", backend.ErrUnreachable, t.URL))
 		defer cancel()
 	}
-	repo, err := repository.Open(ctx, store, t.Key, create)
-	if err != nil {
-		store.Close()
-	}
-	return repo, err
+	return repository.Open(ctx, store, t.Key, create)
 }
 
 // reach completes a target that has only a name, and opens it. It creates no repository for those:

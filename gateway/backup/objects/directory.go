@@ -13,7 +13,11 @@ import (
 	"syscall"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/backup/internal/silence"
 )
+
+// progressBytes are read or written at a time, so that a slow file system shows progress.
+const progressBytes = 1 << 20
 
 // directory has a file for each object, which only the gateway's user can read.
 type directory string
@@ -24,10 +28,10 @@ func (d directory) Put(ctx context.Context, name string, data []byte) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	return fileError(writeFile(d.path(name), data))
+	return fileError(writeFile(d.path(name), data, silence.CallOf(ctx)))
 }
 
-func writeFile(path string, data []byte) error {
+func writeFile(path string, data []byte, call *silence.Call) error {
 	dir := filepath.Dir(path)
 	if err := makeDir(dir); err != nil {
 		return err
@@ -36,7 +40,12 @@ func writeFile(path string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(data)
+	for piece := range slices.Chunk(data, progressBytes) {
+		if _, err = f.Write(piece); err != nil {
+			break
+		}
+		call.Sent()
+	}
 	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
 		err = os.Rename(f.Name(), path)
 	}
@@ -83,8 +92,14 @@ func (d directory) Get(ctx context.Context, name string, off, length int64) ([]b
 		return nil, fileError(err)
 	}
 	data := make([]byte, max(0, min(length, info.Size()-off)))
-	_, err = f.ReadAt(data, off)
-	return data, fileError(err)
+	for piece := range slices.Chunk(data, progressBytes) {
+		if _, err := f.ReadAt(piece, off); err != nil {
+			return data, fileError(err)
+		}
+		off += int64(len(piece))
+		silence.CallOf(ctx).Answered()
+	}
+	return data, nil
 }
 
 func (d directory) List(ctx context.Context, dir string) (map[string]int64, error) {
@@ -93,6 +108,7 @@ func (d directory) List(ctx context.Context, dir string) (map[string]int64, erro
 		return nil, err
 	}
 	err := fs.WalkDir(os.DirFS(d.path(dir)), ".", func(name string, entry fs.DirEntry, err error) error {
+		silence.CallOf(ctx).Answered()
 		var info fs.FileInfo
 		if err == nil {
 			info, err = entry.Info()
@@ -132,6 +148,7 @@ func (d directory) eachName(ctx context.Context, dir string, fn func(name string
 	defer f.Close()
 	for ctx.Err() == nil {
 		names, err := f.Readdirnames(256)
+		silence.CallOf(ctx).Answered()
 		if err == io.EOF || slices.ContainsFunc(names, func(name string) bool { return !fn(name) }) {
 			return nil
 		} else if err != nil {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/backup/internal/silence"
 )
 
 // abandonedPatience is how long a call waits for an abandoned call to the same directory.
@@ -30,6 +31,7 @@ func interrupt[T any](ctx context.Context, d directory, call func() (T, error)) 
 		select {
 		case <-ended.(chan struct{}):
 		case <-time.After(abandonedPatience):
+			silence.CallOf(ctx).Unanswered()
 			return none, fmt.Errorf("%w: the file system of %s does not answer: check its mount", backend.ErrUnreachable, dir)
 		}
 	}
@@ -42,6 +44,9 @@ func interrupt[T any](ctx context.Context, d directory, call func() (T, error)) 
 	}()
 	select {
 	case <-ended:
+		if ctx.Err() == nil { // Otherwise the call may have returned without asking the file system.
+			silence.CallOf(ctx).Answered()
+		}
 		return result, err
 	case <-ctx.Done():
 		abandoned.Store(ended, dir)

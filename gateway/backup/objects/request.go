@@ -42,7 +42,7 @@ func (b *bucket) setRoute(region string, lookup minio.BucketLookupType) error {
 	}
 	client, err := minio.NewCore(b.endpoint.Host, &minio.Options{
 		Creds: credentials.New(b.keyring), Secure: b.endpoint.Scheme == "https", Region: region, BucketLookup: lookup,
-		Transport: strictTransport{b.transport}, MaxRetries: 1, // do repeats, also when the body of an answer breaks off
+		Transport: strictTransport{watchedTransport{b.transport}}, MaxRetries: 1, // do repeats, also when the body of an answer breaks off
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %w", backend.ErrInvalid, err)

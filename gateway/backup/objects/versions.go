@@ -20,6 +20,9 @@ const retentionTime = 5 * time.Second
 
 // RetentionOf asks a bucket for its settings. If it does not tell, only the answers to earlier deletes count.
 func RetentionOf(ctx context.Context, s Store) Retention {
+	if w, ok := s.(watched); ok {
+		s = w.Store
+	}
 	b, ok := s.(*bucket)
 	if !ok {
 		return ""

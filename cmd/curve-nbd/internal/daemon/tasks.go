@@ -22,11 +22,13 @@ import (
 
 // tasks is the background work of a gateway: flattening, rollbacks, lazy imports, backups and their schedules.
 type tasks struct {
-	runner    *task.Runner
-	volumes   *volumetask.Service
-	sources   *lazyimport.Sources
-	imports   *lazyimport.Service
-	backups   *backup.Service
+	runner  *task.Runner
+	volumes *volumetask.Service
+	sources *lazyimport.Sources
+	imports *lazyimport.Service
+	backups *backup.Service
+	// prepared has backups for placeTroubles, which may be called before and during prepare.
+	prepared  atomic.Pointer[backup.Service]
 	schedules atomic.Pointer[schedule.Scheduler] // metrics may ask for troubles before prepare
 }
 
@@ -40,6 +42,7 @@ func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, 
 	t.backups.OnExpiry(func(volume string, taken time.Time) {
 		audit.note(nil, "backup rm", volume, "expired, taken at "+taken.Format(time.RFC3339))
 	})
+	t.prepared.Store(t.backups)
 	t.schedules.Store(schedule.New(schedule.Options{
 		Meta: meta, Snapshots: scheduledSnapshots{gw, audit}, Backups: scheduledBackups{t.backups, audit},
 		Host: o.Host, Logger: log, TaskErrors: t.runner.Errors,
@@ -62,6 +65,14 @@ func hostOf(c store.Config) (host string) {
 func (t *tasks) troubles() []backend.Trouble {
 	if schedules := t.schedules.Load(); schedules != nil {
 		return schedules.Troubles()
+	}
+	return nil
+}
+
+// placeTroubles lists the backup places that hang, and the backups that keep being retried.
+func (t *tasks) placeTroubles() []backend.Trouble {
+	if backups := t.prepared.Load(); backups != nil {
+		return backups.Troubles()
 	}
 	return nil
 }
