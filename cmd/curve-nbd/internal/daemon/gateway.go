@@ -192,13 +192,13 @@ func (p *gatewayParts) openExports(s *server) (err error) {
 	return nil
 }
 
-// troubles reports health problems of certificates, CurveBS and schedules.
+// troubles reports health problems of certificates, CurveBS, schedules and backup places.
 func (p *gatewayParts) troubles() []backend.Trouble {
 	all := p.tls.troubles(p.store.Links)
 	if p.store.Curve != nil {
 		all = append(all, p.store.Curve.Troubles()...)
 	}
-	return append(all, p.tasks.troubles()...)
+	return slices.Concat(all, p.tasks.troubles(), p.tasks.placeTroubles())
 }
 
 // start brings the front ends up last: a wrong address is found out before a client got in.
