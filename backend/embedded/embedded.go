@@ -35,6 +35,9 @@ type Options struct {
 	// RecycleKeep is how long removed volumes can be recovered. 0 is DefaultRecycleKeep, and below
 	// 0 is PurgeAtOnce.
 	RecycleKeep time.Duration
+	// Expired, if set, is called for each volume that the recycle bin purges because RecycleKeep is over. It may be
+	// called before Open returns.
+	Expired func(backend.VolumeInfo)
 	// Chunks configures the chunk store of a data directory.
 	Chunks chunkstore.Options
 	// Log is slog.Default() by default.
@@ -180,7 +183,7 @@ func newBackend(m *mds.MDS, chunks backend.Chunks, opts Options) *Backend {
 }
 
 func (b *Backend) startPurger(opts Options) {
-	b.purger = b.mds.StartPurger(mds.PurgeOptions{Keep: opts.RecycleKeep, Delete: b.chunks.Delete})
+	b.purger = b.mds.StartPurger(mds.PurgeOptions{Keep: opts.RecycleKeep, Delete: b.chunks.Delete, Expired: opts.Expired})
 }
 
 // takeOver ends the leases of the last process, and returns the chunks that may be orphans.

@@ -107,12 +107,13 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 	}
 	var lease backend.Lease
 	var before backend.Epoch
+	var former *store.Lease // It stays nil in the repetition of a request, so a takeover is told once.
 	err = m.updateOnce(ctx, store.OpenRequest, func(tx store.Txn) (store.Request, error) {
 		v, err := findVolume(tx, name)
 		if err != nil {
 			return store.Request{}, err
 		}
-		before = v.Epoch
+		before, former = v.Epoch, v.Lease
 		v.Partial = v.Partial || partial
 		taken, err := m.acquire(v, owner, mode)
 		if err != nil {
@@ -125,6 +126,7 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 		lease = backend.Lease{Volume: v.Info(), Epoch: v.Epoch, Mode: mode, Session: backend.SessionID(session), Taken: taken}
 		return store.Request{Volume: v.ID, Epoch: lease.Epoch, Session: lease.Session}, store.PutVolume(tx, v)
 	}, func(tx store.Txn, done store.Request) error {
+		former = nil
 		v, err := store.GetVolume(tx, done.Volume)
 		if err == nil {
 			err = checkEpoch(v, done.Epoch)
@@ -141,6 +143,10 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 	}
 	m.renewals.end(lease.Volume.ID, before)
 	m.renewals.renew(backend.Open{Volume: lease.Volume.ID, Epoch: lease.Epoch})
+	// Background work only borrows a volume, so to open that volume is an ordinary open.
+	if m.takenOver != nil && former != nil && !former.Background && former.Owner() != owner {
+		m.takenOver(lease.Volume.Name, former.Owner(), owner)
+	}
 	return lease, nil
 }
 

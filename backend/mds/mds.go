@@ -29,6 +29,9 @@ type Options struct {
 	Survey func(context.Context, backend.ServerID) (backend.Report, error)
 	// Replaced is called if the chunkservers follow another MDS, and this process should end.
 	Replaced func(error)
+	// TakenOver, if set, is called once after an open has taken a volume from another owner, alive or not. It must not
+	// block, as a client's write may wait for the open.
+	TakenOver func(volume, from, to string)
 	// Chunks finds and frees what is newer than restored metadata.
 	Chunks ChunkKeeper
 	// Sign signs the grants of gateways; nil for none.
@@ -49,12 +52,13 @@ type Options struct {
 type MDS struct {
 	*cluster.Cluster // nil on one machine
 
-	db       *observedStore
-	now      func() time.Time
-	log      *slog.Logger
-	renewals *renewals
-	chunks   ChunkKeeper
-	sign     pb.SignFunc
+	db        *observedStore
+	now       func() time.Time
+	log       *slog.Logger
+	renewals  *renewals
+	chunks    ChunkKeeper
+	sign      pb.SignFunc
+	takenOver func(volume, from, to string) // nil if nobody is told
 	// firstEpoch is below those of this term, and above all that an earlier MDS may have given out after
 	// the last change that this one knows.
 	firstEpoch backend.Epoch
@@ -91,7 +95,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 		return nil, fmt.Errorf("%w: lease time %s: use 0 for leases that do not end", backend.ErrInvalid, opts.LeaseTTL)
 	}
 	m := &MDS{db: &observedStore{Store: db, records: newRecordJournal()}, now: opts.Now, log: opts.Log, chunks: opts.Chunks, sign: opts.Sign, renewals: newRenewals(opts.LeaseTTL, opts.Now), reaperWanted: make(chan struct{}, 1),
-		wakePurger: make(chan struct{}, 1)}
+		wakePurger: make(chan struct{}, 1), takenOver: opts.TakenOver}
 	m.background, m.stop = context.WithCancel(context.Background())
 	var ofCluster bool
 	claim := func(tx store.Txn) (err error) {

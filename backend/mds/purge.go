@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
 const (
@@ -43,24 +44,28 @@ type PurgeOptions struct {
 	// Delete deletes chunks of a volume, as backend.Chunks does: it skips those that do
 	// not exist, and the deletion is durable when it returns.
 	Delete func(ctx context.Context, volume backend.VolumeID, chunks []backend.ChunkRef) error
+	// Expired, if set, is called once for each volume whose time in the recycle bin is over, as soon as it cannot be
+	// recovered any more. It is not called in a transaction.
+	Expired func(backend.VolumeInfo)
 }
 
 // Purger deletes, in the background, the volumes that were in the recycle bin for long
 // enough. After an interruption it continues with the volumes that it had begun with.
 type Purger struct {
-	mds    *MDS
-	keep   time.Duration
-	delete func(context.Context, backend.VolumeID, []backend.ChunkRef) error
-	pace   *rate.Limiter
-	cancel context.CancelFunc
-	done   chan struct{} // closed when the purger has stopped
+	mds     *MDS
+	keep    time.Duration
+	delete  func(context.Context, backend.VolumeID, []backend.ChunkRef) error
+	expired func(backend.VolumeInfo) // nil if nobody is told
+	pace    *rate.Limiter
+	cancel  context.CancelFunc
+	done    chan struct{} // closed when the purger has stopped
 }
 
 // StartPurger starts a Purger. Close stops it.
 func (m *MDS) StartPurger(opts PurgeOptions) *Purger {
 	ctx, cancel := context.WithCancel(m.background)
 	p := &Purger{
-		mds: m, keep: max(cmp.Or(opts.Keep, DefaultRecycleKeep), 0), delete: opts.Delete,
+		mds: m, keep: max(cmp.Or(opts.Keep, DefaultRecycleKeep), 0), delete: opts.Delete, expired: opts.Expired,
 		pace: rate.NewLimiter(purgeRate, purgeBatch), cancel: cancel, done: make(chan struct{}),
 	}
 	m.running.Go(func() {
@@ -134,7 +139,18 @@ func (p *Purger) purgeDue(ctx context.Context) (time.Duration, error) {
 
 // purge deletes one volume of the recycle bin. After a crash it can begin anew.
 func (p *Purger) purge(ctx context.Context, id backend.VolumeID, cutoff time.Time) error {
-	err := p.mds.markPurging(ctx, id, expiredBy(cutoff))
+	var marked *backend.VolumeInfo // It is nil if the purge had begun before.
+	err := p.mds.markPurging(ctx, id, func(v *store.Volume) error {
+		err := expiredBy(cutoff)(v)
+		if marked = nil; err == nil && v.State != store.VolumePurging {
+			marked = new(v.Info())
+		}
+		return err
+	})
+	// With ErrBusy, the volume is marked too, and only its chunks stay for its clones.
+	if p.expired != nil && marked != nil && (err == nil || errors.Is(err, backend.ErrBusy)) {
+		p.expired(*marked)
+	}
 	switch {
 	case errors.Is(err, backend.ErrBusy), errors.Is(err, backend.ErrInvalid), errors.Is(err, backend.ErrNotFound):
 		return nil // recovered, or purged by somebody else, since it was listed

@@ -74,7 +74,9 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	}
 	var tokens tokenSpender
 	members, clients := replicated.Split(links.ListenAsMDS(on, tokens.spend))
-	terms, member, err := c.open(ctx, s, links, members)
+	terms := new(mds.Terms)
+	journal := events.NewWriter(func(ctx context.Context) (backend.RecordStore, error) { return terms.Current(ctx) }, certs.HostName(), s.log)
+	member, err := c.open(ctx, s, links, members, terms, journal)
 	if err != nil {
 		return errors.Join(err, clients.Close())
 	}
@@ -86,7 +88,6 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	gateways := roster.NewService()
 	pb.RegisterRosterServer(server, gateways)
 	pb.RegisterDiagnosticsServer(server, diagnosticsService{server: s})
-	journal := events.NewWriter(func(ctx context.Context) (backend.RecordStore, error) { return terms.Current(ctx) }, certs.HostName(), s.log)
 	s.keepRunning("events", journal.Run)
 	watcher := &clusterwatch.Watcher{Current: terms.Current, Addresses: member.Addresses, Links: links, Events: journal, Roster: gateways}
 	server.Intercept(watcher.Audit)
@@ -111,16 +112,15 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	return s.startHTTP()
 }
 
-// open starts the raft member in DataDir, and has it stopped.
-func (c MDSConfig) open(ctx context.Context, s *server, links *identity.Links, members net.Listener) (*mds.Terms, *replicated.Member, error) {
+// open starts the raft member in DataDir, and has it stopped. It sets terms up.
+func (c MDSConfig) open(ctx context.Context, s *server, links *identity.Links, members net.Listener, terms *mds.Terms, journal *events.Writer) (*replicated.Member, error) {
 	address, err := c.address(ctx, members.Addr())
 	if err == nil {
 		err = claimDir(c.DataDir, replicated.FileName, replicated.LogName, replicated.PulledName)
 	}
 	if err != nil {
-		return nil, nil, errors.Join(err, members.Close())
+		return nil, errors.Join(err, members.Close())
 	}
-	terms := new(mds.Terms)
 	chunks := remote.NewChunks(termResolver{terms}, remote.Options{Client: "mds " + certs.HostName(), Dial: links.Dial(identity.Chunkserver), Logger: s.log})
 	opts := mds.Options{LeaseTTL: c.LeaseTTL, Cluster: &c.Cluster, Log: s.log, Sign: links.Signer(), Chunks: chunks, Snapshots: chunks}
 	var member *replicated.Member
@@ -130,6 +130,8 @@ func (c MDSConfig) open(ctx context.Context, s *server, links *identity.Links, m
 		<-opened
 		member.GiveUp(why)
 	}
+	// A client's write may wait for the open, so the open must not wait for its event.
+	opts.TakenOver = func(volume, from, to string) { go journal.Add(takeoverEvent(volume, from, to)) }
 	opts.Survey = func(ctx context.Context, id backend.ServerID) (backend.Report, error) {
 		status, err := chunks.ServerStatus(ctx, id)
 		return status.ToBackend(), err
@@ -137,7 +139,7 @@ func (c MDSConfig) open(ctx context.Context, s *server, links *identity.Links, m
 	terms.Open = func(db metastore.Store) (*mds.MDS, error) {
 		m, err := mds.New(db, opts)
 		if err == nil {
-			m.StartPurger(mds.PurgeOptions{Keep: c.RecycleKeep, Delete: chunks.Delete})
+			m.StartPurger(mds.PurgeOptions{Keep: c.RecycleKeep, Delete: chunks.Delete, Expired: func(v backend.VolumeInfo) { journal.Add(purgeEvent(v)) }})
 		}
 		return m, err
 	}
@@ -146,11 +148,11 @@ func (c MDSConfig) open(ctx context.Context, s *server, links *identity.Links, m
 		Failed: func(err error) { s.report("mds", err) }, Metrics: s.metrics, Logger: s.log,
 	})
 	if err != nil {
-		return nil, nil, errors.Join(c.inDataDir(err), chunks.Close())
+		return nil, errors.Join(c.inDataDir(err), chunks.Close())
 	}
 	terms.Await = member.Await
 	s.running.pushClose("metadata", func() error { return errors.Join(member.Close(), chunks.Close()) })
-	return terms, member, nil
+	return member, nil
 }
 
 func (c MDSConfig) inDataDir(err error) error {
