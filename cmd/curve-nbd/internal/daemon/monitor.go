@@ -31,6 +31,7 @@ func (p *gatewayParts) startMonitor(s *server) {
 	})
 	s.running.pushClose("monitor", p.monitor.Close)
 	s.keepRunning("events", p.events.Run)
+	s.keepRunning("events of the recycle bin", p.recordPurges)
 	s.metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "curve_schedules_failing", Help: "Schedules whose last turn has failed."},
 		func() float64 { return float64(len(p.tasks.troubles())) }))
 	if p.store.Local != nil && p.store.Dir != "" {
