@@ -34,7 +34,7 @@ type Run struct {
 	checkpoint       json.RawMessage
 	position, total  int64
 	trouble, warning string
-	troubleAt        int64  // the position
+	troubleAt        int64  // the furthest position at which an attempt has failed
 	stall            string // why the present attempt stands still
 }
 
@@ -121,7 +121,7 @@ func (r *Run) noteTrouble(err error) {
 	r.log.Warn("task will be tried again", "error", err)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.trouble, r.troubleAt = textOf(err), r.position
+	r.trouble, r.troubleAt = textOf(err), max(r.troubleAt, r.position)
 }
 
 // update changes the record, if the claim still holds.

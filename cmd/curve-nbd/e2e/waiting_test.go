@@ -63,3 +63,28 @@ func TestAHungS3IsReportedWithinAMinute(t *testing.T) {
 	u.do("task wait " + id)
 	u.do("health")
 }
+
+func TestABackupThatS3KeepsRefusingIsReported(t *testing.T) {
+	t.Parallel()
+	u := emptyMachine(t, s3test.Start(t))
+	u.must("volume", "create", "v", "--size", "64M")
+	data := seededRuns{}
+	for i := range uint64(40) { // These fill more than two packs.
+		data[i<<20] = 1
+	}
+	data.write(u.gateway, "v")
+	u.do("backup target add far " + bucketURL)
+	u.s3.SetFault(func(w http.ResponseWriter, r *http.Request) bool {
+		if r.Method == http.MethodPut {
+			s3test.Refuse(w, http.StatusServiceUnavailable, "SlowDown", "slow down")
+		}
+		return r.Method == http.MethodPut
+	})
+	id := u.detach("backup create v --to far")
+	for deadline := time.Now().Add(time.Minute); u.cli("health").code == 0 && time.Now().Before(deadline); {
+		time.Sleep(time.Second)
+	}
+	u.expect(exitDegraded, "the backup of v to far keeps failing", "health")
+	u.do("task cancel " + id)
+	u.eventually("the problem outlasts its task", func() bool { return u.cli("health").code == 0 })
+}
