@@ -5,20 +5,32 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
-// Stall is a copyset that does not answer the operations of an open volume. Its fields are Copyset,
-// Since (when the wait began), Waiting (operations), For (what they wait for), the last known
-// Leader with its Term, and its Refusal if it keeps refusing an operation.
-type Stall = route.Stall
+// Stall is a copyset that does not answer the operations of an open volume.
+type Stall struct {
+	Copyset backend.CopysetID
+	// Since is when the wait began.
+	Since time.Time
+	// Waiting counts the operations that wait.
+	Waiting int
+	// For describes what they wait for.
+	For string
+	// Leader is the last known one, 0 for none, and Term its term.
+	Leader backend.ServerID
+	Term   uint64
+	// Refusal is the leader's reason if it answers, but refuses an operation again and again; "" otherwise.
+	Refusal string
+}
 
 // Stalls lists the copysets that have not answered operations for a while, by id. Without
 // replicas there are none.
 func (v *Volume) Stalls() []Stall { return v.pipeline.stalls() }
 
-func (pl *pipeline) stalls() []Stall {
-	stalls := pl.router.Stalls(time.Now())
+func (pl *pipeline) stalls() (stalls []Stall) {
+	for _, s := range pl.router.Stalls(time.Now()) {
+		stalls = append(stalls, Stall(s))
+	}
 	if pl.clone != nil {
 		for _, s := range pl.clone.source.Stalls() {
 			if !slices.ContainsFunc(stalls, func(own Stall) bool { return own.Copyset == s.Copyset }) {
