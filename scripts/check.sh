@@ -3,6 +3,7 @@
 # did.
 set -uo pipefail
 cd "$(dirname "$0")/.."
+source scripts/tracked.sh
 
 failed=0
 step() { # step NAME COMMAND...: run it, say how it went
@@ -19,25 +20,36 @@ step() { # step NAME COMMAND...: run it, say how it went
 
 formatted() {
   local bad
-  bad=$(find . -name '*.go' -not -path './.git/*' -not -path './data/*' -print0 | xargs -0 gofmt -l) || return
+  bad=$(tracked_files '*.go' | xargs -d '\n' gofmt -l) || return
   [[ -z $bad ]] || { echo "run gofmt -w on:"; echo "$bad"; return 1; }
 }
 
 parsed() { # bash -n looks at one file only
   local script bad=0
-  for script in scripts/*.sh scripts/debian/p* scripts/rpm/* scripts/kernel/init* .ci/run; do
+  for script in $(tracked_files 'scripts/*.sh' 'scripts/debian/p*' 'scripts/rpm/*' 'scripts/kernel/init*' .ci/run); do
     bash -n "$script" || bad=1
   done
   return $bad
 }
 
+tidy() { # an overlay hides the imports of untracked files
+  local hidden=
+  if in_checkout; then
+    hidden=$(git -c core.quotePath=false ls-files --others -- '*.go' | sed '/^"/!s/.*/"&"/; s/$/: ""/' | paste -sd,)
+  fi
+  go mod tidy -diff -overlay <(echo "{\"Replace\": {$hidden}}")
+}
+
+mapfile -t packages < <(tracked_packages)
+mapfile -t planted < <(tracked_packages -tags planted)
+
 step "gofmt" formatted
-step "go vet" go vet ./...
-step "go vet, with planted bugs" go vet -tags planted ./...
-step "staticcheck" go tool staticcheck -tags planted ./...
+step "go vet" go vet "${packages[@]}"
+step "go vet, with planted bugs" go vet -tags planted "${planted[@]}"
+step "staticcheck" go tool staticcheck -tags planted "${planted[@]}"
 step "import directions and layout" go test -count=1 -run '^TestLayout' ./cmd/curve-nbd
 step "released commands, JSON, metrics, routes and Go names" go test -count=1 -run '^TestSurface' ./cmd/curve-nbd
 step "generated code is up to date" scripts/gen.sh --check
-step "go.mod is tidy" go mod tidy -diff
+step "go.mod is tidy" tidy
 step "scripts parse" parsed
 exit "$failed"

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
 # Regenerates what is generated from .proto files, in place. With --check it
-# changes nothing and fails when the committed code differs.
+# changes nothing and fails when the committed code differs. A new .proto file
+# counts once it is staged.
 #
 # The Go plugins come from the `tool` lines of go.mod, so their versions are
 # pinned; protoc is Debian 12's 3.21.12, whose version stands in the output.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source scripts/tracked.sh
 
 want_protoc="libprotoc 3.21.12"
 if ! command -v protoc >/dev/null; then
@@ -22,7 +24,7 @@ trap 'rm -rf "$work"' EXIT
 go build -o "$work/bin/" google.golang.org/protobuf/cmd/protoc-gen-go google.golang.org/grpc/cmd/protoc-gen-go-grpc
 mkdir "$work/out"
 
-mapfile -t protos < <(find . -name '*.proto' -not -path './.git/*' -printf '%P\n' | sort)
+mapfile -t protos < <(tracked_files '*.proto')
 PATH="$work/bin:$PATH" protoc -I . \
   --go_out="$work/out" --go_opt=paths=source_relative \
   --go-grpc_out="$work/out" --go-grpc_opt=paths=source_relative \

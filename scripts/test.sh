@@ -9,6 +9,7 @@
 # from Go's cache: `go clean -testcache` has all tests run again.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source scripts/tracked.sh
 # The tools were installed: a test that misses one fails rather than skips.
 export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin" CURVE_REQUIRE_TOOLS=1
 # As the program is built for a package. Only the race detector needs cgo: everything is compiled for
@@ -21,7 +22,7 @@ export GOFLAGS="${GOFLAGS:-} -trimpath -tags=planted"
 if [[ -z ${TMPDIR:-} && $(df --output=avail -BG /dev/shm 2>/dev/null | tail -n 1 | tr -dc 0-9) -ge 8 ]]; then
   export TMPDIR=/dev/shm
 fi
-read -ra packages <<<"${PACKAGES:-./...}"
+read -ra packages <<<"${PACKAGES:-$(tracked_packages | paste -sd' ')}"
 
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT

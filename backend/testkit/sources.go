@@ -16,10 +16,14 @@ var Sources = []string{"backend", "cmd", "docs", "gateway", "iscsi", "nbd", "scr
 func DependOnSources(root string) error {
 	for _, top := range Sources {
 		err := filepath.WalkDir(filepath.Join(root, top), func(path string, entry fs.DirEntry, err error) error {
-			if err == nil && !entry.IsDir() {
-				_, err = os.Stat(path)
+			if entry == nil {
+				return err // top is missing
 			}
-			return err
+			// What cannot be read is a stray file, such as the dangling link with which an editor locks a file.
+			if !entry.IsDir() {
+				_, _ = os.Stat(path)
+			}
+			return nil
 		})
 		if err != nil {
 			return err

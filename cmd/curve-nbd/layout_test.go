@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/checkout"
 )
 
 const (
@@ -116,6 +118,7 @@ var mayImport = map[string][]string{
 
 	"cmd/curve-nbd/internal/surface": {},
 	internal + "usage":               {},
+	internal + "checkout":            {},
 	internal + "admin":               {"backend/...", "gateway/...", "nbd/...", internal + "certs", internal + "curvetab", internal + "endpoint", internal + "plain", internal + "store", internal + "usage", internal + "roster", internal + "lazyimport"},
 	internal + "endpoint":            {"backend", "backend/identity", "gateway/control", internal + "usage"},
 	internal + "certs":               {"backend", "backend/identity", internal + "usage"},
@@ -171,7 +174,7 @@ var mayImport = map[string][]string{
 }
 
 // testsOnly are the packages that only tests may import.
-var testsOnly = []string{"backend/internal/looptest", "backend/internal/simnet", "backend/internal/virtual", "backend/testkit/...", "gateway/stream/streamtest", "gateway/vdisk/internal/qemutest", "nbd/nbdtest"}
+var testsOnly = []string{"backend/internal/looptest", "backend/internal/simnet", "backend/internal/virtual", "backend/testkit/...", "gateway/stream/streamtest", "gateway/vdisk/internal/qemutest", "nbd/nbdtest", internal + "checkout"}
 
 // mayUse says which of our packages may import a foreign module, for those that
 // belong to one part of the system.
@@ -225,13 +228,11 @@ func TestLayoutTopLevelHoldsOnlyWhatIsPrescribed(t *testing.T) {
 // projectFiles lists the files that git tracks, so that what a user has left in a checkout fails no test.
 func projectFiles(t *testing.T) []string {
 	t.Helper()
-	// A look at the index makes the go command run the test again when a file was added.
-	_, _ = os.Stat(filepath.Join(repoRoot(t), ".git", "index"))
-	out, err := exec.Command("git", "-C", repoRoot(t), "ls-files", "-z").Output()
+	files, err := checkout.Files(repoRoot(t))
 	if err != nil {
 		t.Skipf("SKIPPED: only a git checkout of this user tells which files are the project's: %v", err)
 	}
-	return strings.FieldsFunc(string(out), func(r rune) bool { return r == 0 })
+	return files
 }
 
 // The rules are worth nothing if breaking them goes unnoticed.
@@ -350,9 +351,17 @@ func topLevelAllows(name string) bool {
 	return strings.HasPrefix(name, ".") || slices.Contains(topLevel, name)
 }
 
+// listPackages leaves out the packages of which git tracks no Go file. Outside a checkout it returns all.
 func listPackages(t *testing.T) []listedPackage {
 	t.Helper()
-	cmd := exec.Command("go", "list", "-json=ImportPath,Name,Imports", "./...")
+	files, noCheckout := checkout.Files(repoRoot(t))
+	tracked := map[string]bool{}
+	for _, file := range files {
+		if path.Ext(file) == ".go" {
+			tracked[path.Join(modulePath, path.Dir(file))] = true
+		}
+	}
+	cmd := exec.Command("go", "list", "-e", "-json=ImportPath,Name,Imports", "./...")
 	cmd.Dir = repoRoot(t)
 	out, err := cmd.Output()
 	if err != nil {
@@ -370,7 +379,9 @@ func listPackages(t *testing.T) []listedPackage {
 		} else if err != nil {
 			t.Fatal(err)
 		}
-		packages = append(packages, p)
+		if noCheckout != nil || tracked[p.ImportPath] {
+			packages = append(packages, p)
+		}
 	}
 }
 

@@ -25,7 +25,11 @@ func TestSurfaceIsKept(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs in make check")
 	}
-	ofSources, err := surface.Of(repoRoot(t))
+	var packages []string
+	for _, p := range listPackages(t) {
+		packages = append(packages, p.ImportPath)
+	}
+	ofSources, err := surface.Of(repoRoot(t), packages...)
 	if err != nil {
 		t.Fatal(err)
 	}

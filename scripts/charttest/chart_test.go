@@ -27,6 +27,15 @@ func render(t *testing.T, values string, flags ...string) (string, error) {
 	if err := os.CopyFS(chart, os.DirFS("../chart")); err != nil { // Go's test cache sees only the files that this process reads
 		t.Fatal(err)
 	}
+	// In a checkout, only git's files count: Helm would render an editor's backup too.
+	if exec.Command("git", "ls-files", "--error-unmatch", "../chart/Chart.yaml").Run() == nil {
+		stray, _ := exec.Command("git", "-C", "../chart", "ls-files", "-z", "--others").Output()
+		for _, file := range strings.FieldsFunc(string(stray), func(r rune) bool { return r == 0 }) {
+			if err := os.RemoveAll(filepath.Join(chart, file)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
 	cmd := exec.Command(helm, append([]string{"template", "curve-nbd", chart, "--kube-version=1.34.0", "--set", values}, flags...)...)
 	cmd.Env = []string{"HOME=" + t.TempDir()}
 	out, err := cmd.CombinedOutput()

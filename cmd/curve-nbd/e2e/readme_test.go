@@ -1,15 +1,16 @@
 package e2e
 
 import (
-	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/checkout"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
@@ -147,17 +148,12 @@ func TestPagesWorkAsTheyStand(t *testing.T) {
 	}
 }
 
-// pages returns the documentation, as paths below root.
-func pages(t *testing.T) (found []string) {
+// pages returns the documentation that git tracks, as paths below root.
+func pages(t *testing.T) []string {
 	t.Helper()
-	for _, top := range testkit.Sources {
-		err := fs.WalkDir(os.DirFS(root), top, func(path string, _ fs.DirEntry, err error) error {
-			if filepath.Ext(path) == ".md" {
-				found = append(found, path)
-			}
-			return err
-		})
-		must(t, err)
+	files, err := checkout.Files(root)
+	if err != nil {
+		t.Skipf("SKIPPED: only a git checkout of this user tells which pages are the project's: %v", err)
 	}
-	return found
+	return slices.DeleteFunc(files, func(file string) bool { return filepath.Ext(file) != ".md" })
 }

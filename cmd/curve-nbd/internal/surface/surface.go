@@ -16,12 +16,12 @@ import (
 	"golang.org/x/tools/go/packages"
 )
 
-// Of returns the lines of the module in dir, sorted.
-func Of(dir string) ([]string, error) {
+// Of returns the lines of these packages of the module in dir, sorted.
+func Of(dir string, patterns ...string) ([]string, error) {
 	loaded, err := packages.Load(&packages.Config{
 		Dir:  dir,
 		Mode: packages.NeedName | packages.NeedModule | packages.NeedSyntax | packages.NeedTypes | packages.NeedTypesInfo,
-	}, "./...")
+	}, patterns...)
 	if err != nil {
 		return nil, err
 	}

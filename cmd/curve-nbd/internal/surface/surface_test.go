@@ -11,7 +11,7 @@ func TestLinesOfASample(t *testing.T) {
 		t.Skip("runs in make test-all")
 	}
 	// The directory is a part of this module, which ./... finds only from inside.
-	lines, err := Of("testdata/sample")
+	lines, err := Of("testdata/sample", "./...")
 	if err != nil {
 		t.Fatal(err)
 	}
