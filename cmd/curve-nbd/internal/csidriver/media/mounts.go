@@ -10,14 +10,20 @@ import (
 	"k8s.io/mount-utils"
 )
 
-const mountTable = "/proc/self/mountinfo"
+// Kernel has what needs root or real devices, apart from programs. Only tests change it.
+var Kernel = struct {
+	MountTable string
+	// NumberOf returns 0 for a path that is no block device.
+	NumberOf func(device string) uint64
+	Bind     func(source, target string, readOnly bool) error
+}{"/proc/self/mountinfo", numberOf, bind}
 
 // Mount is a file system, or the node of a device that is bound to a file.
 type Mount struct{ mount.MountInfo }
 
 // MountAt returns the top mount at a path, or nil. It does not touch the file system, which may hang.
 func MountAt(path string) (*Mount, error) {
-	all, err := mount.ParseMountInfo(mountTable)
+	all, err := mount.ParseMountInfo(Kernel.MountTable)
 	path = resolve(path)
 	for _, m := range slices.Backward(all) {
 		if m.MountPoint == path {
@@ -37,7 +43,7 @@ func resolve(path string) string {
 
 // OtherMounts lists the mount points of a device, except for one.
 func OtherMounts(device, except string) (paths []string, err error) {
-	all, err := mount.ParseMountInfo(mountTable)
+	all, err := mount.ParseMountInfo(Kernel.MountTable)
 	except = resolve(except)
 	for _, m := range all {
 		if m.MountPoint != except && (&Mount{m}).IsOf(device) {
@@ -55,8 +61,8 @@ func (m *Mount) IsReadOnly() bool { return slices.Contains(m.MountOptions, "ro")
 
 // IsOf says whether the mount shows a block device.
 func (m *Mount) IsOf(device string) bool {
-	number := numberOf(device)
-	return number != 0 && (number == unix.Mkdev(uint32(m.Major), uint32(m.Minor)) || m.IsDevice() && number == numberOf(m.MountPoint))
+	number := Kernel.NumberOf(device)
+	return number != 0 && (number == unix.Mkdev(uint32(m.Major), uint32(m.Minor)) || m.IsDevice() && number == Kernel.NumberOf(m.MountPoint))
 }
 
 func numberOf(device string) uint64 {
@@ -69,7 +75,7 @@ func numberOf(device string) uint64 {
 
 // Bind shows a directory or a device at a new path too.
 func Bind(source, target string, readOnly bool) (err error) {
-	if numberOf(source) == 0 {
+	if Kernel.NumberOf(source) == 0 {
 		err = os.MkdirAll(target, 0o750)
 	} else if err = os.MkdirAll(filepath.Dir(target), 0o750); err == nil {
 		err = unix.Mknod(target, unix.S_IFREG|0o600, 0)
@@ -77,6 +83,10 @@ func Bind(source, target string, readOnly bool) (err error) {
 	if err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
+	return Kernel.Bind(source, target, readOnly)
+}
+
+func bind(source, target string, readOnly bool) error {
 	if !readOnly {
 		return os.NewSyscallError("mount", unix.Mount(source, target, "", unix.MS_BIND, ""))
 	}
