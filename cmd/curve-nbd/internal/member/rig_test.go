@@ -7,13 +7,13 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -44,7 +44,7 @@ type site struct {
 	pb.UnimplementedTopologyServer
 	pb.UnimplementedMetaServer
 	t *testing.T
-	// subnet has loopback addresses that other tests are unlikely to have.
+	// subnet has loopback addresses that no other test of the process has.
 	subnet string
 	boxes  []*box
 
@@ -58,9 +58,12 @@ type site struct {
 	slowMoves bool
 }
 
+var sites atomic.Uint32
+
 func newSite(t *testing.T) *site {
 	t.Parallel()
-	return &site{t: t, subnet: fmt.Sprintf("127.%d.%d.", 64+rand.N(190), rand.N(256))}
+	n := uint32(os.Getpid())*32 + sites.Add(1)
+	return &site{t: t, subnet: fmt.Sprintf("127.%d.%d.", 64+n/256%190, n%256)}
 }
 
 // newCluster returns machines with one disk each, of which the first three have the replicas of a copyset.
