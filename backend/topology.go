@@ -3,6 +3,8 @@ package backend
 import (
 	"context"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // ServerState is the state of a chunkserver, as the MDS sees it.
@@ -53,6 +55,9 @@ type ServerInfo struct {
 	UsedBytes, FreeBytes int64
 	// Trouble describes what is wrong with the server, "" for nothing.
 	Trouble string
+	// Problems are the same as values, with empty subjects. They are only in the answer of Servers, and servers up to
+	// release 3 report none.
+	Problems problem.List
 	// OnlyLostData: blocks that are damaged on all replicas are all its trouble. It is as good as any other.
 	OnlyLostData bool
 	// Silent: it does not report any more, so that the rest may be over.
@@ -176,6 +181,8 @@ type Report struct {
 	// ReserveBytes: see ServerInfo.
 	ReserveBytes int64
 	Trouble      string
+	// Problems are the Trouble as values, with empty subjects.
+	Problems problem.List
 	// OnlyLostData: see ServerInfo.
 	OnlyLostData bool
 	// Draining: the server is stopping and transfers its leaderships.
@@ -349,6 +356,8 @@ type MDSInfo struct {
 	Alive   bool
 	Applied uint64
 	Trouble string
+	// Problems are the Trouble as values, with empty subjects. An MDS up to release 3 reports none.
+	Problems problem.List
 	// Since is when it was lost, or else joined without a vote, or else got into trouble; zero if unknown.
 	Since time.Time
 	// Program is the version that `curve-nbd version` prints. It is "" up to release 2, and if the MDS does not answer.

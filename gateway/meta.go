@@ -3,11 +3,11 @@ package gateway
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // metaWatch knows since when Meta gives no answer.
@@ -72,9 +72,7 @@ func (w *metaWatch) troubles(lacks backend.Lacks) []Trouble {
 	if lacks.WritesNeedMDS {
 		effect = "the data of open volumes can be read, but writes wait"
 	}
-	return []Trouble{{
-		What: fmt.Sprintf("the MDS is away: %s, and nothing can be opened or created; "+
-			"start the MDS, or mend the network to it (%v)", effect, w.err),
-		Since: w.since,
-	}}
+	p := problem.New(problem.NoMDS, problem.WholeCluster(), "the MDS is away").
+		Explained(effect+", and nothing can be opened or created", "start the MDS, or mend the network to it ("+w.err.Error()+")")
+	return []Trouble{troubleOf(backend.TroubleOf(p, w.since))}
 }

@@ -2,11 +2,11 @@ package gateway
 
 import (
 	"context"
-	"fmt"
 	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // reach knows the chunkservers that work, but are not reached from here. Others lead their copysets, so
@@ -35,11 +35,9 @@ func (r *reach) list() []backend.Stall {
 
 func (r *reach) troubles() (all []Trouble) {
 	for _, s := range r.list() {
-		all = append(all, Trouble{
-			What: fmt.Sprintf("chunkserver %s works, but is not reached from here: others lead for this gateway, and if one of them fails too, "+
-				"requests may wait; check the network, and see `curve-nbd cluster status`", s.Server.Name()),
-			Since: s.Since,
-		})
+		p := problem.New(problem.ChunkserverUnreachable, problem.Chunkserver.Named(s.Server.Name()), "chunkserver %s works, but is not reached from here", s.Server.Name()).
+			Explained("others lead for this gateway, and if one of them fails too, requests may wait", "check the network, and see `curve-nbd cluster status`")
+		all = append(all, troubleOf(backend.TroubleOf(p, s.Since)))
 	}
 	return all
 }

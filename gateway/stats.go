@@ -80,7 +80,7 @@ func newStats(g *Gateway, reg prometheus.Registerer) *stats {
 	s := &stats{gateway: g, exports: make(map[string]*exportStats)}
 	h := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "curve_gateway_request_seconds",
-		Help:    "Latency of requests from their arrival to their reply.",
+		Help:    "Latency of requests from their arrival to their reply, without the wait for the volume's own limits.",
 		Buckets: prometheus.ExponentialBuckets(4e-6, 4, 12), // 4 us to 17 s
 	}, []string{"op"})
 	for op := range opCount {

@@ -103,6 +103,16 @@ func (g *Gateway) Status() Status {
 	return s
 }
 
+// Glance returns the part of the Status that shows trouble: the Troubles, and the exports that are lost or have requests
+// waiting. It does no IO, so it may be called often.
+func (g *Gateway) Glance() Status {
+	calm := func(e *export) bool {
+		queued, _ := e.volume().Waiting()
+		return queued == 0 && !e.isLost()
+	}
+	return Status{CurveBS: g.opts.CurveBS, Troubles: g.Troubles(), Exports: statusOf(slices.DeleteFunc(g.allExports(), calm))}
+}
+
 // statusOf shows readers with the other clients of their volume, whose counters they share.
 func statusOf(exports []*export) (all []ExportStatus) {
 	slices.SortFunc(exports, func(a, b *export) int { return cmp.Compare(a.readersOf, b.readersOf) }) // readers last

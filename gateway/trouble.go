@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // Disk is the disk of the volumes, if it is one of this machine.
@@ -30,6 +31,12 @@ type Trouble struct {
 	// Requests have failed since Since; 0 if the trouble was found without a request.
 	Requests uint64
 	Since    time.Time
+	// Problem is the same as a value. Its subject is empty if that is the gateway itself.
+	Problem problem.Problem
+}
+
+func troubleOf(t backend.Trouble) Trouble {
+	return Trouble{What: t.What, Since: t.Since, Problem: t.AsProblem()}
 }
 
 // cause is why a request failed.
@@ -210,7 +217,10 @@ func (f *failing) list() (all []Trouble) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for key, s := range f.since {
-		all = append(all, Trouble{Volume: key.volume, What: s.err.Error() + "; " + f.help(key.cause), Requests: s.requests, Since: s.first})
+		p := problem.New(problem.VolumeErrors, problem.Volume.Named(key.volume), "requests of volume %s fail: %v", key.volume, s.err).
+			Explained("its clients get errors", f.help(key.cause)).From(s.first)
+		p.Facts.Requests = s.requests
+		all = append(all, Trouble{Volume: key.volume, What: s.err.Error() + "; " + p.Do, Requests: s.requests, Since: s.first, Problem: p})
 	}
 	slices.SortFunc(all, func(a, b Trouble) int { return cmp.Or(cmp.Compare(a.Volume, b.Volume), a.Since.Compare(b.Since)) })
 	return all
@@ -236,14 +246,14 @@ func (e *export) failed(f *failures) {
 func (g *Gateway) Troubles() (all []Trouble) {
 	if g.opts.Disk != nil {
 		for _, t := range g.opts.Disk.Troubles() {
-			all = append(all, Trouble{What: t.What, Since: t.Since})
+			all = append(all, troubleOf(t))
 		}
 	}
 	all = append(all, g.metaWatch.troubles(g.traits.Lacks)...)
 	all = append(all, g.reach.troubles()...)
 	if g.opts.Troubles != nil {
 		for _, t := range g.opts.Troubles() {
-			all = append(all, Trouble{What: t.What, Since: t.Since})
+			all = append(all, troubleOf(t))
 		}
 	}
 	return append(all, g.failing.list()...)

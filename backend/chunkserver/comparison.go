@@ -1,13 +1,13 @@
 package chunkserver
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkserver/internal/leadership"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // Troubles with which a server may still lead better than others: steering compares them.
@@ -57,11 +57,11 @@ func (w *watchdog) runComparison() {
 		} else {
 			looks++
 		}
-		what := ""
+		var slow problem.Problem
 		if looks >= slowLooks && self >= sickSync {
-			what = fmt.Sprintf("the disk is slow: a sync takes %v, on other chunkservers %v", self.Round(time.Millisecond), others.Round(100*time.Microsecond))
+			slow = ownProblem(problem.DiskSlow, "the disk is slow: a sync takes %v, on other chunkservers %v", self.Round(time.Millisecond), others.Round(100*time.Microsecond))
 		}
-		w.trouble.Set(troubleSlow, what)
+		w.trouble.Report(troubleSlow, slow)
 		w.slow.Store(looks >= slowLooks)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // core is what all parts of a server build on: its disk, its connections, its replicas and its goroutines. It
@@ -69,7 +70,7 @@ func (c *core) logFailed(err error) {
 func (c *core) fail(err error) {
 	c.fatal.Do(func() {
 		c.spawn(func() {
-			c.trouble.Set("fatal", err.Error())
+			c.trouble.Report("fatal", ownProblem(problem.ServerFailed, "%v", err))
 			c.opts.Fatal(err)
 		})
 	})

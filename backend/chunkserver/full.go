@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 const (
@@ -121,7 +122,7 @@ func (g *spaceGuard) checkSpace() {
 	case since(g.fullAt.Load()) < fullLingers:
 		what = "disk full until a moment ago; changes are accepted again"
 	}
-	g.trouble.Set(troubleSpace, what)
+	g.trouble.Report(troubleSpace, ownProblem(problem.DiskFull, "%s", what))
 	g.full.Store(full)
 	g.logFull.Store(g.raftLog.Full())
 	g.raftLog.SaveSpace(full)

@@ -10,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // hostedName is the record in the directory of a copyset that the server holds. A directory
@@ -166,7 +167,7 @@ func (m *replicaManager) goOnAlone(id backend.CopysetID) error {
 		m.markDamaged(id, err)
 		return err
 	}
-	m.trouble.Set("replica "+id.String(), "") // that the others had less
+	m.trouble.End("replica " + id.String()) // that the others had less
 	return nil
 }
 
@@ -244,7 +245,7 @@ func (m *replicaManager) leaderChanged(id backend.CopysetID, leader backend.Serv
 // start may help. Anything else concerns this replica only. If its log is damaged, it is made again from
 // the others; a replica that cannot apply an entry still votes.
 func (m *replicaManager) replicaFailed(id backend.CopysetID, err error) {
-	m.trouble.Set("replica "+id.String(), fmt.Sprintf("%v has failed: %v", id, err))
+	m.trouble.Report("replica "+id.String(), ownProblem(problem.ReplicaFailed, "%v has failed: %v", id, err))
 	switch {
 	case errors.Is(err, backend.ErrIO), errors.Is(err, backend.ErrReadOnly):
 		m.fail(fmt.Errorf("%v has failed: %w", id, err))
@@ -253,7 +254,7 @@ func (m *replicaManager) replicaFailed(id backend.CopysetID, err error) {
 			m.hosts.awaitTask(id)
 			defer m.hosts.endTask(id)
 			m.shut(id, err)
-			m.trouble.Set("replica "+id.String(), "")
+			m.trouble.End("replica " + id.String())
 			m.reportSoon()
 		})
 	}

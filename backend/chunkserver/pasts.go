@@ -106,7 +106,7 @@ func (m *replicaManager) reopen(id backend.CopysetID, p past) {
 	if err := m.host(hostedRecord{Copyset: id}, p); err != nil {
 		m.markDamaged(id, err)
 	}
-	m.trouble.Set("replica "+id.String(), "")
+	m.trouble.End("replica " + id.String())
 	m.reportSoon()
 }
 

@@ -166,8 +166,8 @@ func (s *Server) PeerAddress() string { return s.peerAddress }
 
 // Trouble describes what is wrong with the server and its replicas, "" for nothing.
 func (s *Server) Trouble() string {
-	text, _ := s.reporter.describeTrouble()
-	return text
+	problems, _ := s.reporter.problems()
+	return describe(problems)
 }
 
 // Start serves, and returns when the server is ready. A new chunkserver waits for its id from the

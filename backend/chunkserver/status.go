@@ -8,8 +8,10 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // briefTrouble, in bytes, is where a brief status cuts the description of trouble.
@@ -19,10 +21,10 @@ const briefTrouble = 200
 // shall be brief.
 func (s *reporter) statusMessage(brief bool) *pb.ServerStatus {
 	used, free := s.space.usage()
-	trouble, _ := s.describeTrouble()
+	problems, _ := s.problems()
 	m := &pb.ServerStatus{
 		Server: uint32(s.id()), Uuid: s.dir.identity.UUID, Incarnation: s.incarnation, Zone: s.opts.Zone,
-		Pid: int64(os.Getpid()), Trouble: trouble, Draining: s.draining.Load(),
+		Pid: int64(os.Getpid()), Trouble: describe(problems), Draining: s.draining.Load(),
 		UsedBytes: used, FreeBytes: free, LogBytes: s.raftLog.Bytes(),
 		SyncNs: int64(max(s.watch.syncTime(), 1)), Full: s.space.full.Load(),
 		MdsAwaySinceNs: s.mdsAway.Load(), Metadata: pb.ProgressOf(s.metadata.newest()), Follows: s.metadata.isFresh(),
@@ -34,6 +36,7 @@ func (s *reporter) statusMessage(brief bool) *pb.ServerStatus {
 		m.Trouble = strings.ToValidUTF8(m.Trouble, "")
 		return m
 	}
+	m.Problems = problem.ListOf(problems...).Encode()
 	for _, id := range s.hosts.ids() {
 		m.Replicas = append(m.Replicas, pb.ReplicaOf(s.replicaStatus(id)))
 	}
@@ -48,7 +51,8 @@ func (s *reporter) makeReport() backend.Report {
 		ReserveBytes: s.space.reserved.Load(), Machine: s.opts.Machine,
 		Draining: s.draining.Load(), Metadata: s.metadata.newest(), Version: version.Current, Program: version.Program(),
 	}
-	r.Trouble, r.OnlyLostData = s.describeTrouble()
+	problems, onlyLostData := s.problems()
+	r.Trouble, r.Problems, r.OnlyLostData = describe(problems), problem.ListOf(problems...), onlyLostData
 	s.loads.update(time.Now(), s.replicas.operations())
 	for _, id := range s.hosts.ids() {
 		r.Replicas = append(r.Replicas, s.replicaStatus(id))
@@ -70,22 +74,31 @@ func (s *reporter) replicaStatus(id backend.CopysetID) backend.ReplicaStatus {
 	return backend.ReplicaStatus{Copyset: id, State: backend.ReplicaDamaged}
 }
 
-func (s *reporter) describeTrouble() (text string, onlyLostData bool) {
-	text = s.trouble.String()
-	works := text == ""
+// ownProblem returns a problem of this server. The judge of the cluster adds its name, what it means, and what helps.
+func ownProblem(kind problem.Kind, format string, args ...any) problem.Problem {
+	return problem.New(kind, problem.Subject{}, format, args...)
+}
+
+// problems returns what is wrong with the server and its replicas, and whether lost data is all of that.
+func (s *reporter) problems() (all []problem.Problem, onlyLostData bool) {
+	all = s.trouble.Problems()
+	works := len(all) == 0
 	for _, id := range s.replicas.ids() {
-		// Trouble is optional, because test replicas have none.
+		// Problem is optional, because test replicas have none.
 		r, ok := s.replicas.get(id).(*copyset.Replica)
 		if !ok {
 			continue
 		}
-		if what := r.Trouble(); what != "" {
+		if p := r.Problem(); p.Kind != "" {
 			works = works && r.Works()
-			if text != "" {
-				text += "; "
-			}
-			text += fmt.Sprintf("%v: %s", id, what)
+			p.What = fmt.Sprintf("%v: %s", id, p.What)
+			all = append(all, p)
 		}
 	}
-	return text, works && text != ""
+	return all, works && len(all) > 0
+}
+
+// describe joins problems into one text, "" for none.
+func describe(problems []problem.Problem) string {
+	return strings.Join(each.Map(problems, problem.Problem.Sentence), "; ")
 }

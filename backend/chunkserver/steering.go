@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkserver/internal/leadership"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // steerEvery is the time between two rounds of the steering loop.
@@ -160,7 +161,7 @@ func (s *steering) findCandidates(self leadership.Leader, now time.Time) []candi
 		slices.Sort(stuck)
 		what = "no write gets through in " + strings.Join(stuck, ", ")
 	}
-	s.trouble.Set(troubleProgress, what)
+	s.trouble.Report(troubleProgress, ownProblem(problem.WritesStuck, "%s", what))
 	return candidates
 }
 

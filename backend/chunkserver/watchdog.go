@@ -2,7 +2,6 @@ package chunkserver
 
 import (
 	"errors"
-	"fmt"
 	"math"
 	"sync/atomic"
 	"time"
@@ -10,6 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 const (
@@ -78,30 +78,31 @@ func (d *dataDir) probe(n byte) error {
 	return disk.Error("write "+path, errors.Join(err, f.Close()))
 }
 
-// diskTrouble describes what is wrong with the disk now, "" for nothing, and says how long a write takes.
-func (w *watchdog) diskTrouble(d *stall.Detector) (string, time.Duration) {
+// diskTrouble returns what is wrong with the disk now, the zero value for nothing, and says how long a write takes.
+func (w *watchdog) diskTrouble(d *stall.Detector) (problem.Problem, time.Duration) {
 	if t := d.Hung(w.raftLog.Stalled(), w.opts.StallLimit); t > 0 {
-		return fmt.Sprintf("a write to the raft log hangs for %v", t.Round(100*time.Millisecond)), t
+		return ownProblem(problem.DiskHung, "a write to the raft log hangs for %v", t.Round(100*time.Millisecond)), t
 	}
 	if t := d.Hung(w.probing.Running(), w.opts.StallLimit); t > 0 {
-		return fmt.Sprintf("a write to the disk hangs for %v", t.Round(100*time.Millisecond)), t
+		return ownProblem(problem.DiskHung, "a write to the disk hangs for %v", t.Round(100*time.Millisecond)), t
 	}
 	if err := w.probeFailed.Load(); err != nil {
-		return fmt.Sprintf("writes to the disk fail: %v", *err), math.MaxInt64
+		return ownProblem(problem.DiskFailing, "writes to the disk fail: %v", *err), math.MaxInt64
 	}
-	return "", 0
+	return problem.Problem{}, 0
 }
 
 // checkDisk updates watchdog.unhealthy, and says whether that has changed. hung is how long a write hangs.
 func (w *watchdog) checkDisk(d *stall.Detector, now time.Time) (hung time.Duration, changed bool) {
 	trouble, hung := w.diskTrouble(d)
+	troubled := trouble.Kind != ""
 	switch {
-	case trouble != "":
+	case troubled:
 		w.lastTrouble = now
 	case !w.unhealthy.Load() || now.Sub(w.lastTrouble) < w.opts.HealthyFor:
 		return 0, false
 	}
-	changed = w.unhealthy.Swap(trouble != "") != (trouble != "")
-	w.trouble.Set("disk", trouble)
+	changed = w.unhealthy.Swap(troubled) != troubled
+	w.trouble.Report("disk", trouble)
 	return hung, changed
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/filesys"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // manifest is the durable list of the chunk files that must exist: see Options.Manifest. Until it is opened, it
@@ -282,9 +283,12 @@ const maxLoggedFiles = 100
 
 // MissingFiles describes the chunk files that Open did not find although the manifest lists them. It returns ""
 // once all of them are back or were freed. A call looks at about one file.
-func (s *Store) MissingFiles() string { return s.manifest.describeMissing(s.dir) }
+func (s *Store) MissingFiles() string { return s.MissingFilesProblem().Sentence() }
 
-func (m *manifest) describeMissing(dir *directory) string {
+// MissingFilesProblem names a chunk file that should exist and does not. It is the zero value if there is none.
+func (s *Store) MissingFilesProblem() problem.Problem { return s.manifest.missingProblem(s.dir) }
+
+func (m *manifest) missingProblem(dir *directory) problem.Problem {
 	m.checking.Lock()
 	defer m.checking.Unlock()
 	for ; len(m.missing) > 0; m.missing = m.missing[1:] {
@@ -295,19 +299,23 @@ func (m *manifest) describeMissing(dir *directory) string {
 		if _, err := m.fs.Allocated(what); !listed || !disk.NotExist(err) {
 			continue
 		}
+		p := problem.New(problem.DataLost, problem.Subject{}, "chunk file %s is missing", what).Explained(m.explain())
 		if more := len(m.missing) - 1; more > 0 {
-			return fmt.Sprintf("chunk file %s is missing, and up to %d more%s", what, more, m.cure())
+			p.What += fmt.Sprintf(", and up to %d more", more)
 		}
-		return fmt.Sprintf("chunk file %s is missing%s", what, m.cure())
+		return p
 	}
-	return ""
+	return problem.Problem{}
 }
 
-// cure says what helps against a lost chunk file. A store without a manifest is repaired from other replicas.
-func (m *manifest) cure() string {
+// cure is the end of a message about a lost chunk file: what that means, and what helps.
+func (m *manifest) cure() string { return problem.Problem{}.Explained(m.explain()).Sentence() }
+
+// explain says what a lost chunk file means, and what helps. A store without a manifest is repaired from other replicas.
+func (m *manifest) explain() (means, do string) {
 	if m.path == "" {
-		return ""
+		return "", ""
 	}
-	return ": its data can be neither read nor overwritten; put the file back, or restore the volume from a backup under a new name and remove this one with --purge; " +
+	return "its data can be neither read nor overwritten", "put the file back, or restore the volume from a backup under a new name and remove this one with --purge; " +
 		"to accept the files as they are, with zeros or older data in their volumes, snapshots and clones, stop the gateway and remove " + m.path
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 var (
@@ -197,7 +198,7 @@ func (w *blockWriter) change(kind backend.OpKind, off, length int64, data []byte
 		if !errors.Is(err, backend.ErrNoSpace) {
 			return err
 		}
-		w.space.setTrouble("the disk is full: copying blocks waits for space")
+		w.space.setTrouble(problem.DiskFull, "the disk is full: copying blocks waits for space")
 		if err := w.space.awaitSpace(); err != nil {
 			return err
 		}

@@ -112,7 +112,7 @@ func (n *installer) install(from io.Reader, applyOwnLog func(ctx context.Context
 	n.applied.Store(st.Applied)
 	n.applying.Store(max(st.Applied, n.applying.Load()))
 	n.afterApply()
-	n.setTrouble("") // it may have waited for space
+	n.endTrouble() // it may have waited for space
 	n.slog.Info("caught up", "blocks", n.pulled.Load()-pulled, "took", time.Since(began))
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/internal/latch"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // core is what all parts of a replica build on. It knows none of them.
@@ -192,7 +193,7 @@ type health struct {
 	// onFailure is called at the first failure. It must not block.
 	onFailure func(error)
 	failed    atomic.Pointer[error]
-	trouble   atomic.Pointer[string]
+	trouble   atomic.Pointer[problem.Problem]
 }
 
 // fail stops the replica for good: it applies and acknowledges nothing until it is opened again.
@@ -211,14 +212,18 @@ func (h *health) failure() error {
 	return nil
 }
 
-// setTrouble reports what keeps the replica from applying entries for now, "" for nothing.
-func (h *health) setTrouble(what string) {
-	if what == "" {
-		if h.trouble.Load() != nil && h.trouble.Swap(nil) != nil {
-			h.logger.Info("trouble is over")
-		}
-	} else if p := h.trouble.Swap(&what); p == nil || *p != what {
-		h.logger.Warn("in trouble", "what", what)
+// setTrouble reports what keeps the replica from applying entries for now.
+func (h *health) setTrouble(kind problem.Kind, format string, args ...any) {
+	p := problem.New(kind, problem.Subject{}, format, args...)
+	if old := h.trouble.Swap(&p); old == nil || *old != p {
+		h.logger.Warn("in trouble", "what", p.What)
+	}
+}
+
+// endTrouble reports that the replica applies entries again.
+func (h *health) endTrouble() {
+	if h.trouble.Load() != nil && h.trouble.Swap(nil) != nil {
+		h.logger.Info("trouble is over")
 	}
 }
 

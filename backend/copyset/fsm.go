@@ -12,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 var ownLogApplied = rare.Mark("catch-up: the replica first applies its own log")
@@ -222,7 +223,7 @@ func (f *fsm) runWave(w *wave) error {
 		}
 	}
 	f.state.Publish(&w.Writes)
-	f.setTrouble("")
+	f.endTrouble()
 	return nil
 }
 
@@ -256,7 +257,7 @@ func (f *fsm) handleFailures(w *wave) (retry bool, err error) {
 	if !full {
 		return retry, nil
 	}
-	f.setTrouble("the disk is full: committed changes wait for space")
+	f.setTrouble(problem.DiskFull, "the disk is full: committed changes wait for space")
 	return retry, f.space.awaitSpace()
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 const (
@@ -203,14 +204,14 @@ func (l *lostChunks) split() (gone, awaited []lostChunk) {
 }
 
 // describe names the lost blocks, "" for none.
-func (l *lostChunks) describe() string {
+func (l *lostChunks) problem() problem.Problem {
 	switch gone, awaited := l.split(); {
 	case len(gone) > 0:
-		return "data is damaged on all replicas (write it anew, or restore it from a backup): " + describeChunks(gone)
+		return problem.New(problem.DataLost, problem.Subject{}, "data is damaged on all replicas (write it anew, or restore it from a backup): %s", describeChunks(gone))
 	case len(awaited) > 0:
-		return fmt.Sprintf("damaged data waits for %s, which may have the only good copy: %s", serverList(awaitedPeers(awaited)), describeChunks(awaited))
+		return problem.New(problem.DataAwaited, problem.Subject{}, "damaged data waits for %s, which may have the only good copy: %s", serverList(awaitedPeers(awaited)), describeChunks(awaited))
 	}
-	return ""
+	return problem.Problem{}
 }
 
 func describeChunks(all []lostChunk) string {

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 const (
@@ -220,7 +221,7 @@ func (r *repairer) repairForApply(op *backend.Op) (refusal, err error) {
 			cutLost(op, lost.blocks)
 			return lost, r.giveUp(job, lost)
 		}
-		r.setTrouble(fmt.Sprintf("a damaged chunk cannot be repaired: %v", err))
+		r.setTrouble(problem.ReplicaFailed, "a damaged chunk cannot be repaired: %v", err)
 		if err := r.sleep(repairRetry); err != nil {
 			return nil, err
 		}

@@ -4,6 +4,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // LogEnd returns the index behind the last entry of a replica that is not open, 0 if that is not
@@ -44,14 +45,17 @@ func (r *Replica) Alone() bool { return r.node.Alone() }
 
 // Trouble describes what keeps this replica from applying entries, or what data is lost, "" for
 // nothing.
-func (r *Replica) Trouble() string {
+func (r *Replica) Trouble() string { return r.Problem().What }
+
+// Problem returns what keeps this replica from applying entries, or what data is lost, the zero value for nothing.
+func (r *Replica) Problem() problem.Problem {
 	if err := r.failure(); err != nil {
-		return err.Error()
+		return problem.New(problem.ReplicaFailed, problem.Subject{}, "%v", err)
 	}
 	if p := r.trouble.Load(); p != nil {
 		return *p
 	}
-	return r.repairs.lost.describe()
+	return r.repairs.lost.problem()
 }
 
 // AwaitedPeers returns the peers that may have the only good copy of blocks that are damaged here.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // refusalLasts is how long a refusal counts after the last call that got it. Callers that still wait repeat their
@@ -36,41 +37,43 @@ func (r *refusal) note(err error) {
 }
 
 // troubles reports the refusal, if it lasts, behind what follows from it.
-func (r *refusal) troubles(consequence string) []backend.Trouble {
+func (r *refusal) troubles(volume, consequence string) []backend.Trouble {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	status, refuses := errors.AsType[*statusError](r.err)
 	if !refuses || time.Since(r.last) > refusalLasts {
 		return nil
 	}
-	return []backend.Trouble{{Since: r.first, What: consequence + ": " + status.text}}
+	p := problem.New(problem.CurveBSRefusal, problem.Volume.Named(volume), "%s: %s", consequence, status.text)
+	return []backend.Trouble{backend.TroubleOf(p.Explained("", "see `curve_ops_tool status`, and the log of Curve's MDS"), r.first)}
 }
 
 // Troubles reports volumes whose IO waits for the MDS, that another client has open too, or whose epoch a
 // chunkserver does not know. The last kind outlasts the open.
 func (c *Cluster) Troubles() (all []backend.Trouble) {
 	for _, f := range c.files.all() {
-		all = append(all, f.unplaced.troubles(fmt.Sprintf("the first write to each GiB of volume %q waits", f.name()))...)
+		all = append(all, f.unplaced.troubles(f.name(), fmt.Sprintf("the first write to each GiB of volume %q waits", f.name()))...)
 		s := f.session.Load()
 		if s.live() {
 			all = append(all, s.troubles()...)
 		}
 		if gaps, since := s.gaps(); !since.IsZero() && time.Since(since) >= gapPatience {
-			all = append(all, backend.Trouble{Since: since, What: fmt.Sprintf(
-				"the fence of volume %q has a gap, as %s cannot be told its epoch, and would also refuse the writes of Curve's own client: "+
-					"bring the chunkserver back or restart it, and check that an MDS runs", f.name(), gaps)})
+			p := problem.New(problem.CurveBSFenceGap, problem.Volume.Named(f.name()), "the fence of volume %q has a gap, as %s cannot be told its epoch", f.name(), gaps).
+				Explained("it would also refuse the writes of Curve's own client", "bring the chunkserver back or restart it, and check that an MDS runs")
+			all = append(all, backend.TroubleOf(p, since))
 		}
 	}
 	return all
 }
 
 func (s *session) troubles() []backend.Trouble {
-	all := s.unrenewed.troubles(fmt.Sprintf("writes to volume %q wait, as its lease cannot be renewed", s.file.name()))
+	all := s.unrenewed.troubles(s.file.name(), fmt.Sprintf("writes to volume %q wait, as its lease cannot be renewed", s.file.name()))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.others) > 0 && time.Since(s.othersSince) >= gapPatience { // an open that is refused is in the list for a moment
-		all = append(all, backend.Trouble{Since: s.othersSince, What: fmt.Sprintf(
-			"volume %q is also open at %s, and Curve's own client can write to it at the same time: unmap it there or here", s.file.name(), describe(s.others))})
+		p := problem.New(problem.CurveBSShared, problem.Volume.Named(s.file.name()), "volume %q is also open at %s", s.file.name(), describe(s.others)).
+			Explained("Curve's own client can write to it at the same time", "unmap it there or here")
+		all = append(all, backend.TroubleOf(p, s.othersSince))
 	}
 	return all
 }

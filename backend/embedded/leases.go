@@ -99,7 +99,7 @@ func (b *Backend) metadataFailed(err error) bool {
 	if b.ReadOnly() {
 		err = fmt.Errorf("%w: %w", backend.ErrReadOnly, err) // err may be an ErrIO
 	} else {
-		b.troubles.Set(troubleMetadata, err.Error())
+		b.troubles.Report(troubleMetadata, diskFails(err))
 	}
 	b.leases.enable(err)
 	return true

@@ -10,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // checkDiskEvery is how often the disk is checked.
@@ -54,13 +55,11 @@ func (b *Backend) CheckDisk() {
 	b.dir.tendBallast()
 	full, reserve, err := b.reserve.Full()
 	if err != nil {
-		b.troubles.Set(troubleSpace, err.Error())
+		b.troubles.Report(troubleSpace, diskFails(err))
 		return
 	}
-	if full != "" {
-		full += "; existing blocks can be written, new ones cannot: remove volumes with --purge, or trim"
-	}
-	b.troubles.Set(troubleSpace, full)
+	b.troubles.Report(troubleSpace, problem.New(problem.DiskFull, problem.Subject{}, "%s", full).
+		Explained("existing blocks can be written, new ones cannot", "remove volumes with --purge, or trim"))
 	if s, ok := b.db.(store.Preallocator); ok && full == "" {
 		_ = s.Preallocate(min(reserve, maxPreallocated)) // on an error, the next check tries again
 	}
@@ -69,7 +68,7 @@ func (b *Backend) CheckDisk() {
 // reportMissingFiles tells of lost chunk files before a client reads them.
 func (b *Backend) reportMissingFiles() {
 	if s, ok := b.chunks.(*chunkstore.Store); ok {
-		b.troubles.Set(troubleFiles, s.MissingFiles())
+		b.troubles.Report(troubleFiles, s.MissingFilesProblem())
 	}
 }
 
@@ -87,8 +86,13 @@ func (b *Backend) turnReadOnly() {
 }
 
 func (b *Backend) reportReadOnly() {
-	b.troubles.Set(troubleReadOnly, "the file system of "+b.dir.path+" is read-only: volumes can be read, but not written; "+
-		"see the kernel's log, check the file system, mount it for writing and restart the gateway")
+	b.troubles.Report(troubleReadOnly, problem.New(problem.DiskReadOnly, problem.Subject{}, "the file system of %s is read-only", b.dir.path).
+		Explained("volumes can be read, but not written", "see the kernel's log, check the file system, mount it for writing and restart the gateway"))
+}
+
+func diskFails(err error) problem.Problem {
+	return problem.New(problem.DiskFailing, problem.Subject{}, "%v", err).
+		Explained("volumes may not be created or changed", "see the kernel's log, check the disk, and restart the gateway")
 }
 
 // Room returns how many more bytes the volumes may take.

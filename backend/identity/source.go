@@ -147,7 +147,7 @@ func (s *Source) refresh() {
 	if !errors.Is(err, backend.ErrInvalid) {
 		s.refused.Store(nil)
 	} else if err.Error() == s.trouble { // not at once: somebody may be replacing them
-		s.refused.Store(&backend.Trouble{What: fmt.Sprintf("the files in --tls-dir are unusable, so the old certificates stay in force with every readable revocation, and the next start would fail: %v", err)})
+		s.refused.Store(new(unusable(err)))
 	}
 	s.trouble = fmt.Sprint(err)
 	if m := s.current.Load(); m != before {

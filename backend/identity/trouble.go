@@ -4,12 +4,12 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"fmt"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // overdue is what is left of a certificate whose renewal has failed for a day.
@@ -20,13 +20,38 @@ const RenewalHelp = "see the server's log: it must reach an MDS, if it has one, 
 
 // Expiry says that a server's certificate has expired or should have been renewed, "" if neither is so.
 func Expiry(c *x509.Certificate, now time.Time) string {
+	_, what := expiryOf(c, now)
+	return what
+}
+
+func expiryOf(c *x509.Certificate, now time.Time) (problem.Kind, string) {
 	switch end := c.NotAfter.UTC().Format(time.RFC3339); {
 	case now.After(c.NotAfter):
-		return "has expired at " + end
+		return problem.CertificateExpired, "has expired at " + end
 	case c.NotAfter.Sub(now) < overdue && nameIn(c) != (Name{}): // those of other tools may be meant to be short
-		return "is not renewed, and expires at " + end
+		return problem.CertificateExpiring, "is not renewed, and expires at " + end
 	}
-	return ""
+	return "", ""
+}
+
+// ExpiryProblem returns the problem of a server whose certificate has expired or should have been renewed, and the zero
+// value if neither is so. which names the certificate, such as "of cs2".
+func ExpiryProblem(c *x509.Certificate, which string, server problem.Subject, now time.Time) problem.Problem {
+	kind, what := expiryOf(c, now)
+	if kind == "" {
+		return problem.Problem{}
+	}
+	p := problem.New(kind, server, "the certificate %s %s", which, what).
+		Explained("nothing is lost, but with an expired certificate a server gets no new connections and does not start", RenewalHelp)
+	if p.Facts.Until = c.NotAfter.UTC().Format(time.RFC3339); kind == problem.CertificateExpired {
+		p = p.From(c.NotAfter)
+	}
+	return p
+}
+
+func unusable(err error) backend.Trouble {
+	return backend.TroubleOf(problem.New(problem.CertificateUnusable, problem.Subject{}, "the files in --tls-dir are unusable (%v)", err).
+		Explained("the old certificates stay in force with every readable revocation, and the next start would fail", "correct the files, or put the old ones back"), time.Time{})
 }
 
 // Troubles says what is wrong with the certificates, for operators. A nil *Source has none.
@@ -34,12 +59,12 @@ func (s *Source) Troubles(now time.Time) (all []backend.Trouble) {
 	if s == nil {
 		return nil
 	}
-	m, help := s.current.Load(), RenewalHelp
-	if m.name == (Name{}) {
-		help = "put a new one there"
-	}
-	if expiry := Expiry(m.own.Leaf, now); expiry != "" {
-		all = append(all, backend.Trouble{What: fmt.Sprintf("the certificate in %s %s; %s", s.dir, expiry, help)})
+	m := s.current.Load()
+	if p := ExpiryProblem(m.own.Leaf, "in "+s.dir, problem.Subject{}, now); p.Kind != "" {
+		if m.name == (Name{}) {
+			p.Do = "put a new one there"
+		}
+		all = append(all, backend.Trouble{What: p.Sentence(), Problem: p})
 	} else if refused := s.refused.Load(); refused != nil {
 		all = append(all, *refused)
 	}

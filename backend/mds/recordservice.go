@@ -2,6 +2,8 @@ package mds
 
 import (
 	"context"
+	"fmt"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
@@ -12,7 +14,14 @@ func (s *metaService) GetRecord(ctx context.Context, r *pb.GetRecordRequest) (*p
 	return reply(pb.RecordOf)(s.mds.Record(ctx, string(r.GetKey())))
 }
 
+// viewersPrefix has the only records that a viewer may read: where servers are, and which problems are muted. Other
+// records hold secrets.
+const viewersPrefix = "health/"
+
 func (s *metaService) ListRecords(ctx context.Context, r *pb.ListRecordsRequest) (*pb.RecordPage, error) {
+	if pb.Caller(ctx).Role == "viewer" && !strings.HasPrefix(string(r.GetPrefix()), viewersPrefix) {
+		return nil, fmt.Errorf("%w: the certificate has the role viewer, but these records need the role gateway or admin", backend.ErrDenied)
+	}
 	since := backend.RecordCursor{Journal: r.GetJournal(), Mark: r.GetMark()}
 	p, err := s.mds.listRecords(ctx, string(r.GetPrefix()), string(r.GetAfter()), since, recordPageBytes)
 	if err != nil {

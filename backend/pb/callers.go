@@ -45,7 +45,7 @@ var callers = map[string][]string{
 	Meta_ListSegments_FullMethodName:    {"gateway", "admin"},
 	Meta_GetCopyset_FullMethodName:      {"gateway", "admin", "viewer"},
 	Meta_GetRecord_FullMethodName:       {"gateway", "admin"},
-	Meta_ListRecords_FullMethodName:     {"gateway", "admin"},
+	Meta_ListRecords_FullMethodName:     {"gateway", "admin", "viewer"}, // a viewer only reads those about health
 	Meta_PutRecord_FullMethodName:       {"gateway", "admin"},
 	Meta_DeleteRecord_FullMethodName:    {"gateway", "admin"},
 	Meta_GetClusterID_FullMethodName:    {"gateway", "admin", "viewer"},
@@ -75,13 +75,13 @@ var callers = map[string][]string{
 
 	Limits_ListLimitWarnings_FullMethodName: {"gateway", "admin"},
 	Network_Probe_FullMethodName:            {"admin"},
-	Roster_Announce_FullMethodName:          {"gateway"},
-	Roster_ListGateways_FullMethodName:      {"gateway", "admin", "viewer"},
+	Roster_Announce_FullMethodName:          {"gateway", "admin"},
+	Roster_ListGateways_FullMethodName:      {"mds", "gateway", "admin", "viewer"},
 	Rates_ReportLoad_FullMethodName:         {"gateway"},
 	Rates_ListLoads_FullMethodName:          {"gateway", "admin", "viewer"},
 	Rates_GetLoadHistory_FullMethodName:     {"gateway", "admin", "viewer"},
 
-	Diagnostics_GetDiagnostics_FullMethodName: {"admin"},
+	Diagnostics_GetDiagnostics_FullMethodName: {"mds", "admin"},
 
 	MetadataCopies_ListCopies_FullMethodName: {"admin"},
 	MetadataCopies_GetCopy_FullMethodName:    {"admin"},

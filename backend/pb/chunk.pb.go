@@ -1169,7 +1169,9 @@ type ServerStatus struct {
 	// The server knows changes of clones.
 	Clones bool `protobuf:"varint,41,opt,name=clones,proto3" json:"clones,omitempty"`
 	// The server knows entries that revert chunks.
-	Reverts       bool `protobuf:"varint,42,opt,name=reverts,proto3" json:"reverts,omitempty"`
+	Reverts bool `protobuf:"varint,42,opt,name=reverts,proto3" json:"reverts,omitempty"`
+	// The trouble as values, as package problem encodes them. Servers up to release 3 send none.
+	Problems      []byte `protobuf:"bytes,50,opt,name=problems,proto3" json:"problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1349,6 +1351,13 @@ func (x *ServerStatus) GetReverts() bool {
 		return x.Reverts
 	}
 	return false
+}
+
+func (x *ServerStatus) GetProblems() []byte {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
 }
 
 type SnapshotCopysetRequest struct {
@@ -2492,7 +2501,7 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x02to\x18\x02 \x01(\rR\x02to\"\x15\n" +
 	"\x13TransferLeaderReply\".\n" +
 	"\x16GetServerStatusRequest\x12\x14\n" +
-	"\x05brief\x18\x01 \x01(\bR\x05brief\"\xfc\x04\n" +
+	"\x05brief\x18\x01 \x01(\bR\x05brief\"\x98\x05\n" +
 	"\fServerStatus\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12 \n" +
@@ -2517,7 +2526,8 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\adigests\x18\x1e \x01(\bR\adigests\x12\x1c\n" +
 	"\tsnapshots\x18( \x01(\bR\tsnapshots\x12\x16\n" +
 	"\x06clones\x18) \x01(\bR\x06clones\x12\x18\n" +
-	"\areverts\x18* \x01(\bR\areverts\"2\n" +
+	"\areverts\x18* \x01(\bR\areverts\x12\x1a\n" +
+	"\bproblems\x182 \x01(\fR\bproblems\"2\n" +
 	"\x16SnapshotCopysetRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\"\x16\n" +
 	"\x14SnapshotCopysetReply\"/\n" +

@@ -237,8 +237,10 @@ type Announcement struct {
 	OpenVolumes uint32                 `protobuf:"varint,5,opt,name=open_volumes,json=openVolumes,proto3" json:"open_volumes,omitempty"`
 	Stopped     bool                   `protobuf:"varint,6,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	// The MDS sets these two: the IP address that the announcement came from, and its age.
-	Address       string `protobuf:"bytes,7,opt,name=address,proto3" json:"address,omitempty"`
-	AgeNs         int64  `protobuf:"varint,8,opt,name=age_ns,json=ageNs,proto3" json:"age_ns,omitempty"`
+	Address string `protobuf:"bytes,7,opt,name=address,proto3" json:"address,omitempty"`
+	AgeNs   int64  `protobuf:"varint,8,opt,name=age_ns,json=ageNs,proto3" json:"age_ns,omitempty"`
+	// The gateway's Site, in JSON. Gateways up to release 3 send none.
+	Site          []byte `protobuf:"bytes,20,opt,name=site,proto3" json:"site,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -327,6 +329,13 @@ func (x *Announcement) GetAgeNs() int64 {
 		return x.AgeNs
 	}
 	return 0
+}
+
+func (x *Announcement) GetSite() []byte {
+	if x != nil {
+		return x.Site
+	}
+	return nil
 }
 
 type AnnounceReply struct {
@@ -540,12 +549,15 @@ func (x *Load) GetQueue() float32 {
 
 // LoadReport has the open volumes of a gateway, and its problems. A load is missing if there was no IO.
 type LoadReport struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Owner         []byte                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
-	Host          []byte                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
-	Total         *Load                  `protobuf:"bytes,3,opt,name=total,proto3" json:"total,omitempty"`
-	Volumes       []*LoadReport_Volume   `protobuf:"bytes,4,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	Problems      [][]byte               `protobuf:"bytes,5,rep,name=problems,proto3" json:"problems,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Owner   []byte                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	Host    []byte                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	Total   *Load                  `protobuf:"bytes,3,opt,name=total,proto3" json:"total,omitempty"`
+	Volumes []*LoadReport_Volume   `protobuf:"bytes,4,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// A sentence for each problem, for gateways up to release 3.
+	Problems [][]byte `protobuf:"bytes,5,rep,name=problems,proto3" json:"problems,omitempty"`
+	// The same as values, as package problem encodes them. Gateways up to release 3 send none.
+	ProblemList   []byte `protobuf:"bytes,6,opt,name=problem_list,json=problemList,proto3" json:"problem_list,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -611,6 +623,13 @@ func (x *LoadReport) GetVolumes() []*LoadReport_Volume {
 func (x *LoadReport) GetProblems() [][]byte {
 	if x != nil {
 		return x.Problems
+	}
+	return nil
+}
+
+func (x *LoadReport) GetProblemList() []byte {
+	if x != nil {
+		return x.ProblemList
 	}
 	return nil
 }
@@ -922,7 +941,7 @@ const file_backend_pb_machines_proto_rawDesc = "" +
 	"\x12DiagnosticsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"&\n" +
 	"\x10DiagnosticsReply\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\fR\x04text\"\xe4\x01\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"\xf8\x01\n" +
 	"\fAnnouncement\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\fR\x05owner\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\fR\x04host\x12\x18\n" +
@@ -931,7 +950,8 @@ const file_backend_pb_machines_proto_rawDesc = "" +
 	"\fopen_volumes\x18\x05 \x01(\rR\vopenVolumes\x12\x18\n" +
 	"\astopped\x18\x06 \x01(\bR\astopped\x12\x18\n" +
 	"\aaddress\x18\a \x01(\tR\aaddress\x12\x15\n" +
-	"\x06age_ns\x18\b \x01(\x03R\x05ageNs\"\x0f\n" +
+	"\x06age_ns\x18\b \x01(\x03R\x05ageNs\x12\x12\n" +
+	"\x04site\x18\x14 \x01(\fR\x04site\"\x0f\n" +
 	"\rAnnounceReply\"\x15\n" +
 	"\x13ListGatewaysRequest\"N\n" +
 	"\vGatewayList\x12?\n" +
@@ -946,14 +966,15 @@ const file_backend_pb_machines_proto_rawDesc = "" +
 	"\vp99_seconds\x18\x05 \x01(\x02R\n" +
 	"p99Seconds\x12'\n" +
 	"\x0fslowest_seconds\x18\x06 \x01(\x02R\x0eslowestSeconds\x12\x14\n" +
-	"\x05queue\x18\a \x01(\x02R\x05queue\"\xd1\x02\n" +
+	"\x05queue\x18\a \x01(\x02R\x05queue\"\xf4\x02\n" +
 	"\n" +
 	"LoadReport\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\fR\x05owner\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\fR\x04host\x121\n" +
 	"\x05total\x18\x03 \x01(\v2\x1b.curve.nbd.machines.v1.LoadR\x05total\x12B\n" +
 	"\avolumes\x18\x04 \x03(\v2(.curve.nbd.machines.v1.LoadReport.VolumeR\avolumes\x12\x1a\n" +
-	"\bproblems\x18\x05 \x03(\fR\bproblems\x1a\x85\x01\n" +
+	"\bproblems\x18\x05 \x03(\fR\bproblems\x12!\n" +
+	"\fproblem_list\x18\x06 \x01(\fR\vproblemList\x1a\x85\x01\n" +
 	"\x06Volume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12/\n" +
 	"\x04load\x18\x02 \x01(\v2\x1b.curve.nbd.machines.v1.LoadR\x04load\x12\x18\n" +

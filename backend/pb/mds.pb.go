@@ -3252,8 +3252,10 @@ type Server struct {
 	Program           string `protobuf:"bytes,25,opt,name=program,proto3" json:"program,omitempty"`
 	Version           uint32 `protobuf:"varint,26,opt,name=version,proto3" json:"version,omitempty"`
 	Late              bool   `protobuf:"varint,27,opt,name=late,proto3" json:"late,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The trouble as values, as package problem encodes them. Servers up to release 3 send none.
+	Problems      []byte `protobuf:"bytes,30,opt,name=problems,proto3" json:"problems,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Server) Reset() {
@@ -3466,6 +3468,13 @@ func (x *Server) GetLate() bool {
 		return x.Late
 	}
 	return false
+}
+
+func (x *Server) GetProblems() []byte {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
 }
 
 type ServerList struct {
@@ -3932,9 +3941,11 @@ type HeartbeatRequest struct {
 	// The identity of its machine, empty from older programs.
 	Machine string `protobuf:"bytes,22,opt,name=machine,proto3" json:"machine,omitempty"`
 	// See backend.Report.
-	Version       uint32 `protobuf:"varint,23,opt,name=version,proto3" json:"version,omitempty"`
-	Program       string `protobuf:"bytes,24,opt,name=program,proto3" json:"program,omitempty"`
-	Book          uint64 `protobuf:"fixed64,25,opt,name=book,proto3" json:"book,omitempty"`
+	Version uint32 `protobuf:"varint,23,opt,name=version,proto3" json:"version,omitempty"`
+	Program string `protobuf:"bytes,24,opt,name=program,proto3" json:"program,omitempty"`
+	Book    uint64 `protobuf:"fixed64,25,opt,name=book,proto3" json:"book,omitempty"`
+	// The trouble as values, as package problem encodes them. Servers up to release 3 send none.
+	Problems      []byte `protobuf:"bytes,30,opt,name=problems,proto3" json:"problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4079,6 +4090,13 @@ func (x *HeartbeatRequest) GetBook() uint64 {
 		return x.Book
 	}
 	return 0
+}
+
+func (x *HeartbeatRequest) GetProblems() []byte {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
 }
 
 // Progress is how far metadata have come. Those that are restored, or that turn out to be older than
@@ -5171,7 +5189,9 @@ type MemberList struct {
 	// The cluster has never had a copyset.
 	Unused bool `protobuf:"varint,11,opt,name=unused,proto3" json:"unused,omitempty"`
 	// See backend.MDSInfo.
-	Program       string `protobuf:"bytes,12,opt,name=program,proto3" json:"program,omitempty"`
+	Program string `protobuf:"bytes,12,opt,name=program,proto3" json:"program,omitempty"`
+	// The trouble as values, as package problem encodes them. Servers up to release 3 send none.
+	Problems      []byte `protobuf:"bytes,20,opt,name=problems,proto3" json:"problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5295,6 +5315,13 @@ func (x *MemberList) GetProgram() string {
 		return x.Program
 	}
 	return ""
+}
+
+func (x *MemberList) GetProblems() []byte {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
 }
 
 type JoinRequest struct {
@@ -7468,7 +7495,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x11DeleteRecordReply\"\x15\n" +
 	"\x13GetClusterIDRequest\"\x1b\n" +
 	"\tClusterID\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\xda\x05\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\xf6\x05\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x18\n" +
@@ -7498,7 +7525,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\amachine\x18\x18 \x01(\tR\amachine\x12\x18\n" +
 	"\aprogram\x18\x19 \x01(\tR\aprogram\x12\x18\n" +
 	"\aversion\x18\x1a \x01(\rR\aversion\x12\x12\n" +
-	"\x04late\x18\x1b \x01(\bR\x04late\"@\n" +
+	"\x04late\x18\x1b \x01(\bR\x04late\x12\x1a\n" +
+	"\bproblems\x18\x1e \x01(\fR\bproblems\"@\n" +
 	"\n" +
 	"ServerList\x122\n" +
 	"\aservers\x18\x01 \x03(\v2\x18.curve.nbd.mds.v1.ServerR\aservers\"\xf6\x02\n" +
@@ -7542,7 +7570,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\fchunk_offset\x18\x03 \x01(\x03R\vchunkOffset\x12\x16\n" +
 	"\x06length\x18\x04 \x01(\x03R\x06length\x12\x12\n" +
 	"\x04name\x18\x05 \x01(\fR\x04name\x12#\n" +
-	"\rvolume_offset\x18\x06 \x01(\x03R\fvolumeOffset\"\x86\x04\n" +
+	"\rvolume_offset\x18\x06 \x01(\x03R\fvolumeOffset\"\xa2\x04\n" +
 	"\x10HeartbeatRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x1d\n" +
@@ -7561,7 +7589,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\amachine\x18\x16 \x01(\tR\amachine\x12\x18\n" +
 	"\aversion\x18\x17 \x01(\rR\aversion\x12\x18\n" +
 	"\aprogram\x18\x18 \x01(\tR\aprogram\x12\x12\n" +
-	"\x04book\x18\x19 \x01(\x06R\x04book\"n\n" +
+	"\x04book\x18\x19 \x01(\x06R\x04book\x12\x1a\n" +
+	"\bproblems\x18\x1e \x01(\fR\bproblems\"n\n" +
 	"\bProgress\x12\x18\n" +
 	"\ahistory\x18\x01 \x01(\tR\ahistory\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1a\n" +
@@ -7647,7 +7676,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"WhoRequest\x126\n" +
 	"\bmetadata\x18\x01 \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x1a\n" +
-	"\bexpected\x18\x03 \x01(\rR\bexpected\"\x8d\x03\n" +
+	"\bexpected\x18\x03 \x01(\rR\bexpected\"\xa9\x03\n" +
 	"\n" +
 	"MemberList\x12\x12\n" +
 	"\x04self\x18\x01 \x01(\rR\x04self\x12\x18\n" +
@@ -7663,7 +7692,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	" \x01(\x04R\rconfiguration\x12\x14\n" +
 	"\x05older\x18\t \x01(\bR\x05older\x12\x16\n" +
 	"\x06unused\x18\v \x01(\bR\x06unused\x12\x18\n" +
-	"\aprogram\x18\f \x01(\tR\aprogram\"o\n" +
+	"\aprogram\x18\f \x01(\tR\aprogram\x12\x1a\n" +
+	"\bproblems\x18\x14 \x01(\fR\bproblems\"o\n" +
 	"\vJoinRequest\x12\x12\n" +
 	"\x04uuid\x18\x01 \x01(\tR\x04uuid\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +

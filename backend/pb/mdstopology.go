@@ -7,6 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // CopysetOf is a copyset as it goes over the wire.
@@ -31,7 +32,7 @@ func ServerOf(s backend.ServerInfo) *Server {
 		Copysets: int64(s.Copysets), Leaders: int64(s.Leaders), Older: s.Older, Cluster: s.Cluster, SinceNs: NsOf(s.Since), Silent: s.Silent,
 		UnreachedBy: s.UnreachedBy, UnreachedSinceNs: NsOf(s.UnreachedSince),
 		ReserveBytes: s.ReserveBytes, MaintainedUntilNs: NsOf(s.MaintainedUntil), Waits: s.Waits, Late: s.Late, OnlyLostData: s.OnlyLostData,
-		Program: s.Program, Version: s.Version,
+		Program: s.Program, Version: s.Version, Problems: s.Problems.Encode(),
 	}
 }
 
@@ -72,7 +73,7 @@ func (m *Server) ToBackend() (backend.ServerInfo, error) {
 		Copysets: int(m.GetCopysets()), Leaders: int(m.GetLeaders()), Older: m.GetOlder(), Cluster: m.GetCluster(), Since: TimeOf(m.GetSinceNs()), Silent: m.GetSilent(),
 		UnreachedBy: m.GetUnreachedBy(), UnreachedSince: TimeOf(m.GetUnreachedSinceNs()),
 		ReserveBytes: m.GetReserveBytes(), MaintainedUntil: TimeOf(m.GetMaintainedUntilNs()), Waits: m.GetWaits(), Late: m.GetLate(), OnlyLostData: m.GetOnlyLostData(),
-		Program: m.GetProgram(), Version: m.GetVersion(),
+		Program: m.GetProgram(), Version: m.GetVersion(), Problems: problem.Decode(m.GetProblems()),
 	}
 	if s.ID == 0 || s.Address == "" {
 		return backend.ServerInfo{}, fmt.Errorf("%w: the MDS answered with %s at %.80q", backend.ErrIO, s.ID, s.Address)
@@ -151,7 +152,7 @@ func HeartbeatOf(r backend.Report) *HeartbeatRequest {
 		// It may quote an operating system, and so have invalid UTF-8.
 		Trouble: strings.ToValidUTF8(r.Trouble, "?"), Draining: r.Draining, Replicas: each.Map(r.Replicas, ReplicaOf),
 		Process: r.Process, Number: r.Number, Metadata: ProgressOf(r.Metadata), ReserveBytes: r.ReserveBytes, OnlyLostData: r.OnlyLostData,
-		Machine: r.Machine, Version: r.Version, Program: r.Program, Book: r.Book,
+		Machine: r.Machine, Version: r.Version, Program: r.Program, Book: r.Book, Problems: r.Problems.Encode(),
 	}
 }
 
@@ -162,6 +163,7 @@ func (m *HeartbeatRequest) ToBackend() backend.Report {
 		Trouble: m.GetTrouble(), Draining: m.GetDraining(), Replicas: each.Map(m.GetReplicas(), (*ReplicaReport).ToBackend),
 		Process: m.GetProcess(), Number: m.GetNumber(), Metadata: m.GetMetadata().ToBackend(), ReserveBytes: m.GetReserveBytes(),
 		OnlyLostData: m.GetOnlyLostData(), Machine: m.GetMachine(), Version: m.GetVersion(), Program: m.GetProgram(), Book: m.GetBook(),
+		Problems: problem.Decode(m.GetProblems()),
 	}
 }
 
@@ -254,7 +256,7 @@ func (s *ServerStatus) ToBackend() backend.Report {
 	r := (&HeartbeatRequest{
 		Server: s.GetServer(), Uuid: s.GetUuid(), UsedBytes: s.GetUsedBytes(), FreeBytes: s.GetFreeBytes(),
 		Trouble: s.GetTrouble(), Draining: s.GetDraining(), Replicas: s.GetReplicas(),
-		Metadata: s.GetMetadata(),
+		Metadata: s.GetMetadata(), Problems: s.GetProblems(),
 	}).ToBackend()
 	r.Follows = s.GetFollows()
 	return r

@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 const (
@@ -331,7 +332,7 @@ func (m *Meta) MDS(ctx context.Context) (list []backend.MDSInfo, err error) {
 		}
 		if who := answers[info.Address]; who != nil && who.GetSelf() == member.GetId() {
 			info.Alive, info.Applied, info.Trouble = true, who.GetApplied(), who.GetTrouble()
-			info.Program = version.Printable(who.GetProgram())
+			info.Program, info.Problems = version.Printable(who.GetProgram()), problem.Decode(who.GetProblems())
 		}
 		info.Since = troubledSince(info, answers[info.Address], answers[known.GetLeaderAddress()])
 		list = append(list, info)

@@ -10,11 +10,17 @@ import (
 	"github.com/docker/go-units"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // copysetProblem is the same problem of one copyset or more: a lost server concerns hundreds.
 type copysetProblem struct {
-	copysets []string
+	kind problem.Kind
+	// server is the chunkserver whose replicas have the problem, "" if it is one of whole copysets.
+	server string
+	// missing names the chunkservers without which there is no quorum.
+	missing  string
+	copysets []uint32
 	chunks   int64
 	since    string // the earliest, "" if none is known
 	// has and have describe the problem after "copyset 7" and "copysets 7, 8".
@@ -70,7 +76,7 @@ func judgeRedundancy(c Copyset) (p copysetProblem, bad bool) {
 	}
 	only := "only one replica, on " + c.voters[0]
 	return copysetProblem{
-		has: "has " + only, have: "have " + only, means: "if that disk fails, the data is lost; a damaged block cannot be repaired",
+		kind: problem.OneReplica, has: "has " + only, have: "have " + only, means: "if that disk fails, the data is lost; a damaged block cannot be repaired",
 		do: fmt.Sprintf("have %d chunkservers with space running, and wait for the copies; `curve-nbd cluster explain COPYSET` says what holds them up", len(c.Peers)),
 	}, true
 }
@@ -150,7 +156,7 @@ func (x serverIndex) judgeZones(c Copyset) (p copysetProblem, bad bool) {
 		zone := x.byID[id].Zone
 		if in[zone]++; zone != "" && in[zone] > 1 && 2*in[zone] > len(c.Peers) {
 			return copysetProblem{
-				has: "has most replicas in zone " + zone, have: "have most replicas in zone " + zone,
+				kind: problem.ReplicasTogether, has: "has most replicas in zone " + zone, have: "have most replicas in zone " + zone,
 				means: "if that zone fails, reads and writes wait",
 				do:    "wait: replicas move to other zones; if they do not, `curve-nbd cluster explain COPYSET` says why",
 			}, true
@@ -187,12 +193,12 @@ func (x serverIndex) blame(ids ...string) string {
 
 // addProblem adds a problem of a copyset to the same one of others.
 func addProblem(all []copysetProblem, c Copyset, p copysetProblem) []copysetProblem {
-	i := slices.IndexFunc(all, func(o copysetProblem) bool { return o.has == p.has && o.do == p.do })
+	i := slices.IndexFunc(all, func(o copysetProblem) bool { return o.kind == p.kind && o.has == p.has && o.do == p.do })
 	if i < 0 {
 		all, i = append(all, p), len(all)
 	}
 	same := &all[i]
-	same.copysets = append(same.copysets, fmt.Sprint(c.ID))
+	same.copysets = append(same.copysets, c.ID)
 	same.chunks += c.Chunks
 	if same.since == "" || p.since != "" && p.since < same.since {
 		same.since = p.since
@@ -204,30 +210,59 @@ func addProblem(all []copysetProblem, c Copyset, p copysetProblem) []copysetProb
 const maxNamed = 5
 
 func (p copysetProblem) problem() Problem {
-	what := "copyset " + p.copysets[0] + " " + p.has
-	if len(p.copysets) > 1 {
-		what = "copysets " + someOf(p.copysets) + " " + p.have
+	var ids []string
+	for _, id := range p.copysets {
+		ids = append(ids, fmt.Sprint(id))
 	}
-	means := p.means
-	if means == "" {
-		means = fmt.Sprintf("reads and writes wait (chunks: %d); nothing that was acknowledged is lost", p.chunks)
+	what, subject := "copyset "+ids[0]+" "+p.has, problem.Copysets.Named(ranges(p.copysets))
+	if len(ids) > 1 {
+		what = "copysets " + someOf(ids) + " " + p.have
 	}
-	return Problem{What: what, Since: p.since, Means: means, Do: p.do}
+	if p.server != "" {
+		subject = problem.Chunkserver.Named(p.server)
+	}
+	means := cmp.Or(p.means, fmt.Sprintf("reads and writes wait (chunks: %d); nothing that was acknowledged is lost", p.chunks))
+	found := problem.New(p.kind, subject, "%s", what).Explained(means, strings.ReplaceAll(p.do, "COPYSET", ids[0]))
+	found.Since, found.Facts = p.since, problem.Facts{Copysets: len(ids), Chunks: p.chunks, Servers: p.missing}
+	return found
+}
+
+// ranges writes ascending numbers as "3,7-9". After maxNamed ranges, "…" stands for the rest.
+func ranges(ids []uint32) string {
+	var parts []string
+	for len(ids) > 0 {
+		if len(parts) == maxNamed {
+			return strings.Join(parts, ",") + ",…"
+		}
+		n := 1
+		for n < len(ids) && ids[n] == ids[n-1]+1 {
+			n++
+		}
+		if parts = append(parts, fmt.Sprint(ids[0])); n > 1 {
+			parts[len(parts)-1] += fmt.Sprint("-", ids[n-1])
+		}
+		ids = ids[n:]
+	}
+	return strings.Join(parts, ",")
 }
 
 // judgeService says whether a copyset serves.
 func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem, bad bool) {
 	if slices.ContainsFunc(c.logFull, func(id string) bool { return !servers.byID[id].Silent }) {
+		do := "enlarge the disks that are full"
+		if len(s.lost(c).off) > 0 {
+			do = "start the chunkservers that are away, or " + do
+		}
 		return copysetProblem{
-			has: "has no majority with space for its log", have: "have no majority with space for their logs",
+			kind: problem.CopysetFull, has: "has no majority with space for its log", have: "have no majority with space for their logs",
 			means: "writing, trimming and purging fail with ENOSPC, and reading may; nothing that was acknowledged is lost",
-			do:    "start the chunkservers that are away, or enlarge the disks that are full",
+			do:    do,
 		}, true
 	}
 	if c.Leader != "" {
 		if servers.lacksSpace(c) {
 			return copysetProblem{
-				has: "has no majority with space", have: "have no majority with space",
+				kind: problem.CopysetFull, has: "has no majority with space", have: "have no majority with space",
 				means: "writes fail with ENOSPC; reading, trimming and removing volumes work while the full disks have space for the log", do: "make space on the chunkservers that are full",
 			}, true
 		}
@@ -240,12 +275,13 @@ func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem,
 		return judgeUnheardLeader(c), true
 	}
 	p = copysetProblem{
-		has: "has no leader", have: "have no leader", since: c.LeaderlessSince,
+		kind: problem.NoLeader, has: "has no leader", have: "have no leader", since: c.LeaderlessSince,
 		do: "wait for the election; if it lasts, their --peer-listen ports may not reach each other: run `curve-nbd doctor` on the machines of " + strings.Join(slices.Sorted(slices.Values(c.Peers)), ", "),
 	}
 	if lost := s.lost(c); lost.most() {
 		majority := fmt.Sprintf(" and no majority: %d of %d replicas are available", lost.well, lost.votes)
 		p.has, p.have, p.do = p.has+majority, p.have+majority, lost.help()
+		p.kind, p.missing = problem.NoQuorum, strings.Join(slices.Concat(lost.off, lost.damaged), ",")
 		if len(lost.damaged) > 0 {
 			p.means = "reads and writes wait; replicas that are damaged, or older than they were, have no say"
 		}
@@ -260,7 +296,7 @@ func (s *Status) judgeStall(c Copyset, servers serverIndex) copysetProblem {
 	if c.StalledRefusal != "" {
 		refuses := fmt.Sprintf("requests of %s again and again (%s)", gateway, c.StalledRefusal)
 		p := copysetProblem{
-			has: "refuses " + refuses, have: "refuse " + refuses, since: c.StalledSince,
+			kind: problem.CopysetStalled, has: "refuses " + refuses, have: "refuse " + refuses, since: c.StalledSince,
 			means: "these requests wait; nothing that was acknowledged is lost", do: "see the log of " + c.Leader,
 		}
 		if len(lost.off) > 0 {
@@ -270,7 +306,7 @@ func (s *Status) judgeStall(c Copyset, servers serverIndex) copysetProblem {
 	}
 	answers := "no answer to " + gateway
 	p := copysetProblem{
-		has: "gives " + answers, have: "give " + answers, since: c.StalledSince,
+		kind: problem.CopysetStalled, has: "gives " + answers, have: "give " + answers, since: c.StalledSince,
 		do: cmp.Or(servers.blame(c.Peers...),
 			fmt.Sprintf("check the network from there to %s; `curve-nbd status` there says what waits", strings.Join(slices.Sorted(slices.Values(c.Peers)), ", "))),
 	}
@@ -348,21 +384,25 @@ func judgeReplica(c Copyset, r Replica, servers serverIndex) (p copysetProblem, 
 		return p, false
 	case servers.byID[r.ID].isFull() && (r.BehindSince != "" || r.State == string(backend.ReplicaCatchingUp)):
 		return copysetProblem{
+			kind: problem.ReplicaBehind, server: r.ID,
 			has: "on " + r.ID + " has no space for the latest changes", have: "on " + r.ID + " have no space for the latest changes", since: r.BehindSince,
 			means: "one replica less of these changes; the others have them", do: makeSpace,
 		}, true
 	case r.State == string(backend.ReplicaCatchingUp) && servers.byID[r.ID].onlyLostData:
 		return copysetProblem{
+			kind: problem.ReplicaBehind, server: r.ID,
 			has: "on " + r.ID + " lacks some blocks", have: "on " + r.ID + " lack some blocks", since: r.BehindSince,
 			means: "no replica that answers may have them", do: "see the problem of " + r.ID,
 		}, true
 	case r.State != string(backend.ReplicaOK):
 		return copysetProblem{
+			kind: problem.ReplicaBehind, server: r.ID,
 			has: fmt.Sprintf("on %s is %s", r.ID, r.State), have: fmt.Sprintf("on %s are %s", r.ID, r.State), since: r.BehindSince,
 			means: "the other replicas have the data", do: "wait: it is copied from them",
 		}, true
 	case r.BehindSince != "":
 		return copysetProblem{
+			kind: problem.ReplicaBehind, server: r.ID,
 			has: "on " + r.ID + " lacks the latest changes", have: "on " + r.ID + " lack the latest changes", since: r.BehindSince,
 			means: "one replica less of these changes; the others have them",
 			do: cmp.Or(servers.blame(r.ID, c.Leader),

@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/machine"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // mostOnOneMachine returns the machine that has most of these replicas, and their number.
@@ -36,7 +37,7 @@ func (x serverIndex) judgeMachines(c Copyset) (p copysetProblem, bad bool) {
 		}
 		where := fmt.Sprintf("%d of %d replicas on machine %s", n, len(ids), name)
 		p = copysetProblem{
-			has: "has " + where, have: "have " + where,
+			kind: problem.ReplicasTogether, has: "has " + where, have: "have " + where,
 			means: "if that machine fails, reads and writes wait; if its disks are lost, acknowledged writes can be lost",
 			do:    "wait: replicas move to other machines; if they do not, `curve-nbd cluster explain COPYSET` says why",
 		}

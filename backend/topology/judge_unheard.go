@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // A chunkserver that cannot reach the serving MDS is silent, like a dead one, but it may go on leading copysets. Its
@@ -30,7 +31,7 @@ func (s *Status) leadsUnheard(id string) bool {
 func judgeUnheardLeader(c Copyset) copysetProblem {
 	led := "led by " + c.unheardLeader + ", which does not report"
 	return copysetProblem{
-		has: "is " + led, have: "are " + led, since: c.LeaderlessSince,
+		kind: problem.LeaderUnheard, has: "is " + led, have: "are " + led, since: c.LeaderlessSince,
 		means: "gateways that reach the leader are served, but no replica can be replaced", do: "see the problem of " + c.unheardLeader,
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/remote"
 )
 
@@ -136,6 +137,7 @@ func (f *facts) believe(known addresses, said map[backend.ServerID]*pb.ServerSta
 			ID: id, UUID: s.GetUuid(), Address: known[id].Address, PeerAddress: known[id].PeerAddress,
 			Zone: s.GetZone(), PID: int(s.GetPid()), State: backend.ServerOnline,
 			UsedBytes: s.GetUsedBytes(), FreeBytes: s.GetFreeBytes(), Trouble: s.GetTrouble(), Copysets: len(s.GetReplicas()),
+			Problems: problem.Decode(s.GetProblems()),
 		}
 		for _, report := range s.GetReplicas() {
 			r := report.ToBackend()

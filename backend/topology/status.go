@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/machine"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // Status is a cluster as JSON shows it.
@@ -48,8 +49,12 @@ type MDS struct {
 	Trouble string `json:"trouble"`
 	// Version is what `curve-nbd version` prints there. It is "" if that is not known, as up to release 2.
 	Version string `json:"version"`
+	// Host is the name of its machine. Look does not know it.
+	Host string `json:"host,omitempty"`
 	// since is when its problem began, "" if that is unknown.
 	since string
+	// reported are the problems that it reports of itself.
+	reported problem.List
 }
 
 // Chunkserver is a chunkserver, as of its last report.
@@ -86,6 +91,14 @@ type Chunkserver struct {
 	Late bool `json:"late,omitempty"`
 	// IOPS is how many operations its replicas serve in a second.
 	IOPS float64 `json:"iops,omitempty"`
+	// Host is the name of its machine, and Disk the mount point of its data, on a Device with a Serial number. Look
+	// does not know them.
+	Host   string `json:"host,omitempty"`
+	Disk   string `json:"disk,omitempty"`
+	Device string `json:"device,omitempty"`
+	Serial string `json:"serial,omitempty"`
+	// reported are the problems that it reports of itself.
+	reported problem.List
 	// usable is how much it can store, what it has included.
 	usable int64
 	// filled is how much of its capacity it uses, 0 if it does not say.
@@ -176,8 +189,7 @@ type facts struct {
 // status judges the facts.
 func (f *facts) status() Status {
 	s := Status{
-		State: "healthy", Reasons: []string{}, Problems: []Problem{}, MDS: f.viewMDS(),
-		Chunkservers: f.viewChunkservers(), Copysets: []Copyset{}, Err: f.err, away: timeText(f.away),
+		MDS: f.viewMDS(), Chunkservers: f.viewChunkservers(), Copysets: []Copyset{}, Err: f.err, away: timeText(f.away),
 		Upgrade: f.upgrade(), notes: f.notes,
 	}
 	down := map[string]bool{}
@@ -233,7 +245,7 @@ func (f *facts) viewMDS() []MDS {
 func viewMember(one backend.MDSInfo, pid int) MDS {
 	m := memberOf(one)
 	view := MDS{ID: m.ID, PID: pid, Address: m.Address, Leader: one.Leads, State: m.State, Trouble: m.Trouble, Version: m.Version, since: timeText(one.Since)}
-	if one.Leads {
+	if view.reported = reportedBy(one.Problems, one.Trouble, false); one.Leads {
 		view.State = stateServing
 	}
 	return view
@@ -253,7 +265,7 @@ func (f *facts) viewChunkservers() []Chunkserver {
 			UsedBytes: s.UsedBytes, FreeBytes: s.FreeBytes, Since: timeText(s.Since), Silent: s.Silent,
 			UnreachedBy: s.UnreachedBy, UnreachedSince: timeText(s.UnreachedSince),
 			MaintainedUntil: timeText(s.MaintainedUntil), Waits: s.Waits, Version: s.Program, onlyLostData: s.OnlyLostData,
-			Late: s.Late, IOPS: load[s.ID], usable: s.UsedBytes + max(s.FreeBytes-s.ReserveBytes, 0),
+			reported: reportedBy(s.Problems, s.Trouble, s.OnlyLostData), Late: s.Late, IOPS: load[s.ID], usable: s.UsedBytes + max(s.FreeBytes-s.ReserveBytes, 0),
 		})
 		if s.ReserveBytes > 0 {
 			views[len(views)-1].filled = s.Filled()

@@ -6,6 +6,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
@@ -59,6 +60,8 @@ type Trouble struct {
 	// Requests have failed since Since.
 	Requests uint64 `json:"failed_requests"`
 	Since    string `json:"since"`
+	// Problem is the same as a value.
+	Problem problem.Problem `json:"problem"`
 }
 
 func (t Trouble) String() string {
@@ -155,7 +158,26 @@ func curveBSOf(c *controlpb.CurveBS) *CurveBS {
 }
 
 func troubleOf(t *controlpb.Trouble) Trouble {
-	return Trouble{Volume: t.Volume, What: t.What, Requests: t.Requests, Since: timeOf(t.SinceNs)}
+	found := Trouble{Volume: t.Volume, What: t.What, Requests: t.Requests, Since: timeOf(t.SinceNs)}
+	if sent := problem.Decode(t.Problem).All(); len(sent) > 0 {
+		found.Problem = sent[0]
+	}
+	found.Problem = found.asProblem()
+	found.Problem.MutedUntil = t.MutedUntil
+	return found
+}
+
+// asProblem returns the Problem, or makes one for a gateway up to release 3, which only describes its troubles.
+func (t Trouble) asProblem() problem.Problem {
+	if t.Problem.Kind != "" {
+		return t.Problem
+	}
+	p := problem.New(problem.Unclassified, problem.Subject{}, "%s", t.What)
+	if t.Volume != "" {
+		p = problem.New(problem.VolumeErrors, problem.Volume.Named(t.Volume), "requests of volume %s fail: %s", t.Volume, t.What)
+	}
+	p.Since, p.Facts.Requests = t.Since, t.Requests
+	return p
 }
 
 func exportOf(e *controlpb.Export) Export {

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/volume"
 )
@@ -67,7 +68,9 @@ func (all *Readers) noteOutage(v backend.VolumeInfo, err error) {
 		o.Since = time.Now()
 		all.log.Warn("reads wait for a backup", "volume", v.Name, "backup", v.SourceName, "error", err)
 	}
-	o.What, o.last = fmt.Sprintf("reads of %s wait for the backup %s: %v", v.Name, v.SourceName, err), time.Now()
+	p := problem.New(problem.SourceAway, problem.Volume.Named(v.Name), "reads of %s wait for the backup %s: %v", v.Name, v.SourceName, err).
+		Explained("", "bring the backup place back, or correct its target; if it is lost, see `curve-nbd backup abandon --help`")
+	o.Trouble, o.last = backend.TroubleOf(p, o.Since), time.Now()
 	all.outages[v.Name] = o
 }
 

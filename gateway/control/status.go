@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
@@ -21,7 +22,7 @@ func StatusOf(s gateway.Status) *controlpb.Status {
 	}
 	for _, t := range s.Troubles {
 		m.Troubles = append(m.Troubles, &controlpb.Trouble{
-			Volume: t.Volume, Requests: t.Requests, SinceNs: pb.NsOf(t.Since),
+			Volume: t.Volume, Requests: t.Requests, SinceNs: pb.NsOf(t.Since), Problem: problemOf(t), MutedUntil: t.Problem.MutedUntil,
 			What: strings.ToValidUTF8(t.What, "?"), // words of an operating system
 		})
 	}
@@ -34,6 +35,14 @@ func StatusOf(s gateway.Status) *controlpb.Status {
 		})
 	}
 	return m
+}
+
+// problemOf encodes the problem of a trouble, and returns nil if it has none.
+func problemOf(t gateway.Trouble) []byte {
+	if t.Problem.Kind == "" {
+		return nil
+	}
+	return problem.ListOf(t.Problem).Encode()
 }
 
 func stallsOf(stalls []gateway.Stall) (m []*controlpb.Stall) {

@@ -3,12 +3,12 @@ package schedule
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
 )
 
@@ -31,14 +31,14 @@ func (s *Scheduler) noteTroubles(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	troubles := make(map[string]backend.Trouble, len(failing))
-	for key, what := range failing {
-		troubles[key] = backend.Trouble{What: what, Since: cmp.Or(s.troubles[key].Since, time.Now())}
+	for key, p := range failing {
+		troubles[key] = backend.TroubleOf(p, cmp.Or(s.troubles[key].Since, time.Now()))
 	}
 	s.troubles = troubles
 }
 
 // failing describes the failures, by the key of their record.
-func (s *Scheduler) failing(ctx context.Context) (failing map[string]string, err error) {
+func (s *Scheduler) failing(ctx context.Context) (failing map[string]problem.Problem, err error) {
 	var ofTask map[string]string
 	if s.opts.TaskErrors != nil && s.index.hasTasks() {
 		if ofTask, err = s.opts.TaskErrors(ctx); err != nil {
@@ -51,17 +51,18 @@ func (s *Scheduler) failing(ctx context.Context) (failing map[string]string, err
 		ids = append(ids, r.ID)
 	}
 	volumes, err := lookup.Volumes(ctx, s.opts.Meta, ids...)
-	failing = map[string]string{}
+	failing = map[string]problem.Problem{}
 	for key, r := range failed {
 		v, exists := volumes[r.ID]
 		if !exists || v.State == backend.VolumeRecycled {
 			continue
 		}
-		what := "snapshots of " + v.Name
+		kind, what := problem.SnapshotsFailing, "snapshots of "+v.Name
 		if r.Target != "" {
-			what = "backups of " + v.Name + " to " + r.Target
+			kind, what = problem.BackupFailing, "backups of "+v.Name+" to "+r.Target
 		}
-		failing[key] = fmt.Sprintf("scheduled %s fail: %s; see `volume schedule list`", what, cmp.Or(r.Error, ofTask[r.Task]))
+		failing[key] = problem.New(kind, problem.Volume.Named(v.Name), "scheduled %s fail: %s", what, cmp.Or(r.Error, ofTask[r.Task])).
+			Explained("", "mend the cause, and the next turn clears this; see `curve-nbd volume schedule list`")
 	}
 	return failing, err
 }

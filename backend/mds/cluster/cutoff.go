@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 const (
@@ -12,9 +13,10 @@ const (
 	cutOffAfter = time.Minute
 	// cutOffFor is how long it gets no others then, unless it is started again.
 	cutOffFor = 15 * time.Minute
-
-	cutOffTrouble = "other chunkservers do not reach it: check its --advertise-peer and the firewall, and start it again"
 )
+
+var cutOffProblem = problem.New(problem.ChunkserverUnreachable, problem.Subject{}, "other chunkservers do not reach it").
+	Explained("", "check its --advertise-peer and the firewall, and start it again")
 
 // reach finds a server that reports to the MDS, and that no leader gets through to.
 type reach struct {

@@ -12,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/machine"
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 const (
@@ -34,8 +35,9 @@ type server struct {
 	version    uint32 // see backend.Report
 	program    string // likewise
 	trouble    string
-	troubled   time.Time // since when there is trouble
-	onlyLost   bool      // see backend.ServerInfo.OnlyLostData
+	problems   problem.List // the trouble as values
+	troubled   time.Time    // since when there is trouble
+	onlyLost   bool         // see backend.ServerInfo.OnlyLostData
 	draining   bool
 	reach      reach
 	copysets   []backend.CopysetID
@@ -81,7 +83,7 @@ func (c *Cluster) info(s store.Server, now time.Time) backend.ServerInfo {
 	well := true
 	if r := c.servers[s.ID]; r != nil {
 		i.UsedBytes, i.FreeBytes, i.ReserveBytes, i.Trouble = r.used, r.free, r.reserve, r.trouble
-		i.Copysets, i.Leaders = len(r.copysets), r.leads
+		i.Copysets, i.Leaders, i.Problems = len(r.copysets), r.leads, r.problems
 		last, seen, well = r.at, true, !r.draining && r.trouble == ""
 		i.Since, i.OnlyLostData = r.troubled, r.onlyLost && !r.draining
 	}
@@ -243,8 +245,9 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 	s.used, s.free, s.reserve, s.draining = r.UsedBytes, r.FreeBytes, r.ReserveBytes, r.Draining
 	s.onlyLost, s.machine = r.OnlyLostData, r.Machine
 	s.trouble = strings.ToValidUTF8(r.Trouble[:min(len(r.Trouble), maxTroubleSize)], "")
-	if s.reach = c.nextReach(s.reach, r, s.at); s.reach.isCutOff(s.at) && s.trouble == "" {
-		s.trouble = cutOffTrouble
+	s.problems, s.reach = r.Problems, c.nextReach(s.reach, r, s.at)
+	if s.reach.isCutOff(s.at) && s.trouble == "" {
+		s.trouble, s.problems = cutOffProblem.Sentence(), problem.ListOf(cutOffProblem)
 	}
 	switch {
 	case s.trouble == "":

@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/schedule"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 const (
@@ -71,7 +72,7 @@ func (c *Cluster) situation(v *view) schedule.View {
 
 func serverFor(s *backend.ServerInfo) schedule.Server {
 	one := schedule.Server{ID: s.ID, Zone: s.Zone, Capacity: s.Capacity(), Filled: s.Filled(), SilentSince: s.Since, State: schedule.Unwell}
-	one.CutOff = s.Trouble == cutOffTrouble
+	one.CutOff = s.Problems.Has(problem.ChunkserverUnreachable)
 	switch {
 	case s.State == backend.ServerOffline:
 		one.State = schedule.Gone

@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // Cluster is the id of the cluster whose metadata this member has.
@@ -44,7 +45,7 @@ func (m *Member) restoreTrouble() (what []backend.Trouble) {
 			of, more = "a copy of "+time.Unix(0, r.BackupAt).UTC().Format(time.RFC3339), ""
 		}
 		text := "the metadata are those of " + of + ": what is newer is kept, but cannot be read, and nothing is purged, before `curve-nbd mds accept-restore`" + more
-		what = []backend.Trouble{{What: text, Since: time.Unix(0, r.At)}}
+		what = []backend.Trouble{backend.TroubleOf(ownProblem(problem.MetadataRestored, "%s", text), time.Unix(0, r.At))}
 	}
 	if err != nil && m.life.Err() == nil {
 		m.log.Warn("look for a restore in the metadata", "err", err)
@@ -54,3 +55,8 @@ func (m *Member) restoreTrouble() (what []backend.Trouble) {
 
 // SetTrouble says what is wrong beside the member itself, "" for nothing.
 func (m *Member) SetTrouble(of, what string) { m.trouble.Set(of, what) }
+
+// SetBackupTrouble says why no backup of the metadata was made, "" once there is one.
+func (m *Member) SetBackupTrouble(what string) {
+	m.trouble.Report("backup", ownProblem(problem.MetadataBackupFailing, "%s", what))
+}

@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // applyRetry is the time between two tries to apply what could not be.
@@ -70,16 +71,16 @@ func (f fsm) applyLogs(logs []*raft.Log) error {
 func (f fsm) applyEntries(entries []store.LogEntry, last uint64) error {
 	f.applying.Begin()
 	defer f.applying.End()
-	defer f.trouble.Set("apply", "")
+	defer f.trouble.End("apply")
 	for {
 		err := f.applyOnce(entries, last)
 		switch {
 		case err == nil:
 			return nil
 		case errors.Is(err, backend.ErrNoSpace):
-			f.trouble.Set("apply", "the disk is full: committed changes of the metadata wait for space")
+			f.trouble.Report("apply", ownProblem(problem.DiskFull, "the disk is full: committed changes of the metadata wait for space"))
 		case errors.Is(err, store.ErrDiverged) && len(f.node.Voters()) > 1:
-			f.trouble.Set("apply", fmt.Sprintf("%v: copying them from another MDS", err))
+			f.trouble.Report("apply", ownProblem(problem.MDSDiverged, "%v: copying them from another MDS", err))
 			if err := f.pull(f.life, last); err != nil && f.life.Err() == nil {
 				f.log.Warn("copying the metadata from another MDS", "err", err)
 			}

@@ -20,6 +20,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // What is in a member's directory. FileName alone is one of a program that knew no groups.
@@ -153,7 +154,7 @@ func (m *Member) fail(err error) {
 	m.failOnce.Do(func() {
 		err = advise(err)
 		m.failed.Store(&err)
-		m.trouble.Set("fatal", err.Error())
+		m.trouble.Report("fatal", ownProblem(problem.ServerFailed, "%v", err))
 		m.changed.Wake()
 		m.opts.Failed(err)
 	})

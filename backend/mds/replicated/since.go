@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // onsets has the time since which each member is in some state, for operators.
@@ -47,15 +48,21 @@ func (m *Member) noteOnsets(now time.Time) {
 	}
 }
 
+// ownProblem returns a problem of this MDS. The judge of the cluster adds its name, what it means, and what helps.
+func ownProblem(kind problem.Kind, format string, args ...any) problem.Problem {
+	return problem.New(kind, problem.Subject{}, format, args...)
+}
+
 // addTroubles adds to an answer what is wrong, and since when.
 func (m *Member) addTroubles(list *pb.MemberList) {
 	var what []string
+	var problems []problem.Problem
 	for _, t := range m.troubles() {
-		what = append(what, t.What)
+		what, problems = append(what, t.What), append(problems, t.Problem)
 		since := pb.NsOf(t.Since)
 		list.TroubleSinceNs = min(cmp.Or(list.TroubleSinceNs, since), since)
 	}
-	list.Trouble = strings.Join(what, "; ")
+	list.Trouble, list.Problems = strings.Join(what, "; "), problem.ListOf(problems...).Encode()
 	for _, member := range list.Members {
 		id := backend.ServerID(member.Id)
 		member.LostSinceNs, member.JoiningSinceNs = pb.NsOf(m.lostSince.of(id)), pb.NsOf(m.joiningSince.of(id))

@@ -2,7 +2,6 @@ package replicated
 
 import (
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -13,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 const (
@@ -63,9 +63,9 @@ func (m *Member) runWatch() {
 			}
 		}
 		if hung := detector.Hung(max(m.raftLog.Stalled(), m.applying.Running(), m.reading.Running()), m.opts.StallLimit); hung == 0 {
-			m.trouble.Set("disk", "")
+			m.trouble.End("disk")
 		} else {
-			m.trouble.Set("disk", fmt.Sprintf("the disk hangs for %v", hung.Round(watchEvery)))
+			m.trouble.Report("disk", ownProblem(problem.DiskHung, "the disk hangs for %v", hung.Round(watchEvery)))
 			resignFor("the disk hangs", hungLeader)
 		}
 		if detector.Observed(m.leasing.Running()) > leasePatience {
@@ -110,6 +110,6 @@ func (m *Member) runSpace() {
 		if space, err := disk.SpaceOf(m.dir); err == nil && space.Total > 0 && space.Free < leastFree {
 			what = "its disk is full, and soon the metadata cannot be changed: free some space"
 		}
-		m.trouble.Set("space", what)
+		m.trouble.Report("space", ownProblem(problem.DiskFull, "%s", what))
 	}
 }

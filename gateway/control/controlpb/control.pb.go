@@ -1290,8 +1290,12 @@ type Trouble struct {
 	Volume string `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	What   string `protobuf:"bytes,2,opt,name=what,proto3" json:"what,omitempty"`
 	// How many have failed since then.
-	Requests      uint64 `protobuf:"varint,3,opt,name=requests,proto3" json:"requests,omitempty"`
-	SinceNs       int64  `protobuf:"varint,4,opt,name=since_ns,json=sinceNs,proto3" json:"since_ns,omitempty"`
+	Requests uint64 `protobuf:"varint,3,opt,name=requests,proto3" json:"requests,omitempty"`
+	SinceNs  int64  `protobuf:"varint,4,opt,name=since_ns,json=sinceNs,proto3" json:"since_ns,omitempty"`
+	// The same as a value, in a list that package problem encodes. Gateways up to release 3 send none.
+	Problem []byte `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`
+	// When its mute ends, in RFC 3339; empty if it is not muted.
+	MutedUntil    string `protobuf:"bytes,6,opt,name=muted_until,json=mutedUntil,proto3" json:"muted_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1352,6 +1356,20 @@ func (x *Trouble) GetSinceNs() int64 {
 		return x.SinceNs
 	}
 	return 0
+}
+
+func (x *Trouble) GetProblem() []byte {
+	if x != nil {
+		return x.Problem
+	}
+	return nil
+}
+
+func (x *Trouble) GetMutedUntil() string {
+	if x != nil {
+		return x.MutedUntil
+	}
+	return ""
 }
 
 // Device is a block device of the kernel that a volume is mapped to.
@@ -3021,12 +3039,15 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"dirtyHoles\x12\x1f\n" +
 	"\vno_recovery\x18\a \x01(\bR\n" +
 	"noRecovery\x12)\n" +
-	"\x10snapshot_servers\x18\b \x03(\tR\x0fsnapshotServers\"l\n" +
+	"\x10snapshot_servers\x18\b \x03(\tR\x0fsnapshotServers\"\xa7\x01\n" +
 	"\aTrouble\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x1a\n" +
 	"\brequests\x18\x03 \x01(\x04R\brequests\x12\x19\n" +
-	"\bsince_ns\x18\x04 \x01(\x03R\asinceNs\"\x96\x03\n" +
+	"\bsince_ns\x18\x04 \x01(\x03R\asinceNs\x12\x18\n" +
+	"\aproblem\x18\x05 \x01(\fR\aproblem\x12\x1f\n" +
+	"\vmuted_until\x18\x06 \x01(\tR\n" +
+	"mutedUntil\"\x96\x03\n" +
 	"\x06Device\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x14\n" +

@@ -172,6 +172,68 @@ func (x *ViewRequest) GetQuery() string {
 	return ""
 }
 
+type MuteRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// Empty for all problems of the kind.
+	Subject []byte `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"`
+	// 0 ends the mute.
+	ForNs         int64 `protobuf:"varint,3,opt,name=for_ns,json=forNs,proto3" json:"for_ns,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MuteRequest) Reset() {
+	*x = MuteRequest{}
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MuteRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MuteRequest) ProtoMessage() {}
+
+func (x *MuteRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MuteRequest.ProtoReflect.Descriptor instead.
+func (*MuteRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_views_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *MuteRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MuteRequest) GetSubject() []byte {
+	if x != nil {
+		return x.Subject
+	}
+	return nil
+}
+
+func (x *MuteRequest) GetForNs() int64 {
+	if x != nil {
+		return x.ForNs
+	}
+	return 0
+}
+
 var File_gateway_control_controlpb_views_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_views_proto_rawDesc = "" +
@@ -184,11 +246,17 @@ const file_gateway_control_controlpb_views_proto_rawDesc = "" +
 	"\x0fCommandReported\"7\n" +
 	"\vViewRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05query\x18\x02 \x01(\tR\x05query2U\n" +
+	"\x05query\x18\x02 \x01(\tR\x05query\"R\n" +
+	"\vMuteRequest\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x18\n" +
+	"\asubject\x18\x02 \x01(\fR\asubject\x12\x15\n" +
+	"\x06for_ns\x18\x03 \x01(\x03R\x05forNs2U\n" +
 	"\x05Views\x12L\n" +
 	"\aGetView\x12!.curve.nbd.control.v1.ViewRequest\x1a\x1e.curve.nbd.control.v1.Document2d\n" +
 	"\x05Audit\x12[\n" +
-	"\rReportCommand\x12#.curve.nbd.control.v1.CommandReport\x1a%.curve.nbd.control.v1.CommandReportedB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
+	"\rReportCommand\x12#.curve.nbd.control.v1.CommandReport\x1a%.curve.nbd.control.v1.CommandReported2Y\n" +
+	"\x05Mutes\x12P\n" +
+	"\vMuteProblem\x12!.curve.nbd.control.v1.MuteRequest\x1a\x1e.curve.nbd.control.v1.DocumentB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
 
 var (
 	file_gateway_control_controlpb_views_proto_rawDescOnce sync.Once
@@ -202,20 +270,23 @@ func file_gateway_control_controlpb_views_proto_rawDescGZIP() []byte {
 	return file_gateway_control_controlpb_views_proto_rawDescData
 }
 
-var file_gateway_control_controlpb_views_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_gateway_control_controlpb_views_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_gateway_control_controlpb_views_proto_goTypes = []any{
 	(*CommandReport)(nil),   // 0: curve.nbd.control.v1.CommandReport
 	(*CommandReported)(nil), // 1: curve.nbd.control.v1.CommandReported
 	(*ViewRequest)(nil),     // 2: curve.nbd.control.v1.ViewRequest
-	(*Document)(nil),        // 3: curve.nbd.control.v1.Document
+	(*MuteRequest)(nil),     // 3: curve.nbd.control.v1.MuteRequest
+	(*Document)(nil),        // 4: curve.nbd.control.v1.Document
 }
 var file_gateway_control_controlpb_views_proto_depIdxs = []int32{
 	2, // 0: curve.nbd.control.v1.Views.GetView:input_type -> curve.nbd.control.v1.ViewRequest
 	0, // 1: curve.nbd.control.v1.Audit.ReportCommand:input_type -> curve.nbd.control.v1.CommandReport
-	3, // 2: curve.nbd.control.v1.Views.GetView:output_type -> curve.nbd.control.v1.Document
-	1, // 3: curve.nbd.control.v1.Audit.ReportCommand:output_type -> curve.nbd.control.v1.CommandReported
-	2, // [2:4] is the sub-list for method output_type
-	0, // [0:2] is the sub-list for method input_type
+	3, // 2: curve.nbd.control.v1.Mutes.MuteProblem:input_type -> curve.nbd.control.v1.MuteRequest
+	4, // 3: curve.nbd.control.v1.Views.GetView:output_type -> curve.nbd.control.v1.Document
+	1, // 4: curve.nbd.control.v1.Audit.ReportCommand:output_type -> curve.nbd.control.v1.CommandReported
+	4, // 5: curve.nbd.control.v1.Mutes.MuteProblem:output_type -> curve.nbd.control.v1.Document
+	3, // [3:6] is the sub-list for method output_type
+	0, // [0:3] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name
 	0, // [0:0] is the sub-list for extension extendee
 	0, // [0:0] is the sub-list for field type_name
@@ -233,9 +304,9 @@ func file_gateway_control_controlpb_views_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_control_controlpb_views_proto_rawDesc), len(file_gateway_control_controlpb_views_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   4,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_gateway_control_controlpb_views_proto_goTypes,
 		DependencyIndexes: file_gateway_control_controlpb_views_proto_depIdxs,

@@ -227,3 +227,111 @@ var Audit_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "gateway/control/controlpb/views.proto",
 }
+
+const (
+	Mutes_MuteProblem_FullMethodName = "/curve.nbd.control.v1.Mutes/MuteProblem"
+)
+
+// MutesClient is the client API for Mutes service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Mutes silences problems.
+type MutesClient interface {
+	// The document has the problems that the request has matched.
+	MuteProblem(ctx context.Context, in *MuteRequest, opts ...grpc.CallOption) (*Document, error)
+}
+
+type mutesClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewMutesClient(cc grpc.ClientConnInterface) MutesClient {
+	return &mutesClient{cc}
+}
+
+func (c *mutesClient) MuteProblem(ctx context.Context, in *MuteRequest, opts ...grpc.CallOption) (*Document, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Document)
+	err := c.cc.Invoke(ctx, Mutes_MuteProblem_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// MutesServer is the server API for Mutes service.
+// All implementations must embed UnimplementedMutesServer
+// for forward compatibility.
+//
+// Mutes silences problems.
+type MutesServer interface {
+	// The document has the problems that the request has matched.
+	MuteProblem(context.Context, *MuteRequest) (*Document, error)
+	mustEmbedUnimplementedMutesServer()
+}
+
+// UnimplementedMutesServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedMutesServer struct{}
+
+func (UnimplementedMutesServer) MuteProblem(context.Context, *MuteRequest) (*Document, error) {
+	return nil, status.Error(codes.Unimplemented, "method MuteProblem not implemented")
+}
+func (UnimplementedMutesServer) mustEmbedUnimplementedMutesServer() {}
+func (UnimplementedMutesServer) testEmbeddedByValue()               {}
+
+// UnsafeMutesServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to MutesServer will
+// result in compilation errors.
+type UnsafeMutesServer interface {
+	mustEmbedUnimplementedMutesServer()
+}
+
+func RegisterMutesServer(s grpc.ServiceRegistrar, srv MutesServer) {
+	// If the following call panics, it indicates UnimplementedMutesServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Mutes_ServiceDesc, srv)
+}
+
+func _Mutes_MuteProblem_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MuteRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MutesServer).MuteProblem(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Mutes_MuteProblem_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MutesServer).MuteProblem(ctx, req.(*MuteRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Mutes_ServiceDesc is the grpc.ServiceDesc for Mutes service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Mutes_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "curve.nbd.control.v1.Mutes",
+	HandlerType: (*MutesServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "MuteProblem",
+			Handler:    _Mutes_MuteProblem_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "gateway/control/controlpb/views.proto",
+}

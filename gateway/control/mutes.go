@@ -1,0 +1,36 @@
+package control
+
+import (
+	"context"
+	"encoding/json"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+)
+
+// AddMutes passes the calls of Client.Mute to mute. Call it before Serve.
+func (s *Server) AddMutes(mute func(ctx context.Context, kind problem.Kind, subject string, lasts time.Duration) ([]problem.Problem, error)) {
+	controlpb.RegisterMutesServer(s.grpc, &muteService{mute: mute})
+}
+
+type muteService struct {
+	controlpb.UnsafeMutesServer
+	mute func(context.Context, problem.Kind, string, time.Duration) ([]problem.Problem, error)
+}
+
+func (s *muteService) MuteProblem(ctx context.Context, r *controlpb.MuteRequest) (*controlpb.Document, error) {
+	return document(s.mute(ctx, problem.Kind(r.GetKind()), string(r.GetSubject()), time.Duration(r.GetForNs())))
+}
+
+// Mute silences the present problems of a kind for a while, and returns them. A subject narrows them down to one name,
+// machine or disk. A duration of 0 ends their mutes. It returns backend.ErrNotFound if there is no such problem.
+func (c *Client) Mute(ctx context.Context, kind problem.Kind, subject string, lasts time.Duration) (matched []problem.Problem, err error) {
+	request := &controlpb.MuteRequest{Kind: strings.ToValidUTF8(string(kind), "?"), Subject: []byte(subject), ForNs: int64(lasts)}
+	doc, err := controlpb.NewMutesClient(c.conn).MuteProblem(ctx, request)
+	if err == nil {
+		err = json.Unmarshal(doc.GetJson(), &matched)
+	}
+	return matched, err
+}
