@@ -25,7 +25,8 @@ func TestAlertsAndDashboardNameWhatExists(t *testing.T) {
 	}
 	for _, rule := range strings.Split(rules, "- alert: ")[1:] {
 		name, _, _ := strings.Cut(rule, "\n")
-		if !strings.Contains(rule, "alerts.md#"+strings.ToLower(name)+"\n") || !strings.Contains(manual, "## "+name+"\n") {
+		linked := strings.Contains(rule, "alerts.md#"+strings.ToLower(name)+"\n") || strings.Contains(rule, "problems.md#{{ $labels.kind }}'\n")
+		if !linked || !strings.Contains(manual, "## "+name+"\n") {
 			t.Errorf("%s does not link to a section of its own", name)
 		}
 	}

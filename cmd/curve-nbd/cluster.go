@@ -49,6 +49,7 @@ and some chunkservers as processes, with their data and logs below one directory
 			clusterRemoveDiskCommand(),
 			clusterRestartCommand(),
 			clusterLeaveCommand(),
+			clusterRemoveMachineCommand(),
 			clusterUpCommand(),
 			clusterStatusCommand(),
 			clusterExplainCommand(),

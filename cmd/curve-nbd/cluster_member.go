@@ -36,6 +36,7 @@ func memberFlags(own ...cli.Flag) []cli.Flag {
 		&cli.StringFlag{Name: "zone", Usage: "the machine can fail together with the others in zone `NAME`, such as a rack", DefaultText: "the host's name"},
 		&cli.StringFlag{Name: "machine", Usage: "this is a virtual machine on the physical host `NAME`"},
 		&cli.StringFlag{Name: "control-group", Usage: "let `GROUP` use the gateway without sudo, which is as powerful as root; give root for nobody else", DefaultText: "the personal group of the user who ran sudo"},
+		&cli.BoolFlag{Name: "no-metrics", Usage: "serve no metrics and no web page; they are on the ports from 9480 on otherwise"},
 		dryRunFlag(),
 	}, own...)
 }
@@ -227,7 +228,7 @@ func checkSettings(command, file string) error {
 func memberRequest(ctx *cli.Context) (r member.Request, err error) {
 	r = member.Request{
 		Disks: ctx.StringSlice("disk"), Zone: ctx.String("zone"), Machine: ctx.String("machine"),
-		Group: ctx.String("control-group"), NoMDS: ctx.Bool("no-mds"), DryRun: ctx.Bool("dry-run"),
+		Group: ctx.String("control-group"), NoMDS: ctx.Bool("no-mds"), NoMetrics: ctx.Bool("no-metrics"), DryRun: ctx.Bool("dry-run"),
 	}
 	if r.Group == "" {
 		r.Group = sudoersGroup()

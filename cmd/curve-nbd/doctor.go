@@ -9,10 +9,12 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/doctor"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/gateway/api"
 )
 
 func doctorCommand() *cli.Command {
@@ -58,8 +60,12 @@ func examineMachine(ctx *cli.Context) (doctor.Report, error) {
 	if info, err := os.Stat(gateway.GetDataDir()); err == nil && info.IsDir() {
 		disks = append(disks, gateway.DataDir)
 	}
-	for _, t := range gateway.GetTroubles() {
-		r = append(r, doctor.Finding{Check: "gateway", Level: doctor.Failed, What: t.What, Do: "see `curve-nbd health`"})
+	if gateway != nil {
+		var own []problem.Problem
+		for _, t := range api.StatusOf(gateway, nil).Troubles {
+			own = append(own, t.Problem)
+		}
+		r = append(r, doctor.OfProblems("gateway", own)...)
 	}
 	for _, disk := range disks {
 		if info, err := os.Stat(disk); err != nil || !info.IsDir() {
@@ -75,14 +81,14 @@ func examineMachine(ctx *cli.Context) (doctor.Report, error) {
 
 // examineCluster reports nothing if no cluster is named.
 func examineCluster(ctx *cli.Context) doctor.Report {
-	status, err := askStatus(ctx)
+	status, e, err := inspectCluster(ctx)
 	if errors.Is(err, backend.ErrNotFound) && !ctx.IsSet("mds") && !ctx.IsSet("dir") {
 		return nil
 	} else if err != nil {
 		return doctor.Report{{Check: "cluster", Level: doctor.Failed, What: "it was not checked", Do: err.Error()}}
 	}
-	links, _ := commandLinks(ctx) // askStatus has used them
-	return doctor.Cluster(ctx.Context, links, status, admin.Gateways(ctx.Context, links, status), buildVersion().Version)
+	links, _ := commandLinks(ctx) // the inspection has used them
+	return doctor.Cluster(ctx.Context, links, status, e.Gateways, buildVersion().Version)
 }
 
 type doctorReport doctor.Report

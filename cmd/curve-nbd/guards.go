@@ -40,10 +40,11 @@ var confirmations = map[string]confirmation{
 		always: "This deletes the data that no backup needs. All backups stay.",
 		flag:   "all-clusters", withFlag: "This deletes the data that no finished backup needs. It damages a backup that another cluster is making now.",
 	},
-	"cert revoke":        {always: "This locks out every certificate that this name has got so far." + noWayBack},
-	"chunkserver retire": {always: "This moves all replicas away, and the chunkserver never gets another." + noWayBack},
-	"mds remove":         {always: "This takes the MDS out of the cluster, and makes its directory useless." + noWayBack},
-	"cluster down":       {flag: "purge", withFlag: "This deletes the cluster with all its volumes." + noWayBack},
+	"cert revoke":            {always: "This locks out every certificate that this name has got so far." + noWayBack},
+	"chunkserver retire":     {always: "This moves all replicas away, and the chunkserver never gets another." + noWayBack},
+	"mds remove":             {always: "This takes the MDS out of the cluster, and makes its directory useless." + noWayBack},
+	"cluster remove-machine": {always: "This takes the machine's MDS out of the cluster and retires its chunkservers, which makes its disks useless." + noWayBack},
+	"cluster down":           {flag: "purge", withFlag: "This deletes the cluster with all its volumes." + noWayBack},
 }
 
 func (c confirmation) check(ctx *cli.Context) error {

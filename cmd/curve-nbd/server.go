@@ -63,7 +63,7 @@ func runServer(ctx *cli.Context, run func(context.Context, daemon.Config) error)
 	defer stop()
 	return run(running, daemon.Config{
 		Log: log, TLS: certsOf(ctx), HTTPListen: ctx.String("http-listen"), HTTPShared: cmdline.FromFile(ctx, "http-listen"),
-		Version: buildVersion().Version, Systemd: &systemd.Service{Log: log}, RecentLog: recent.String, Settings: publicSettings(ctx),
+		ConfigFile: ctx.String("config"), Version: buildVersion().Version, Systemd: &systemd.Service{Log: log}, RecentLog: recent.String, Settings: publicSettings(ctx),
 		Ready: func(listeners []daemon.Listener) {
 			for _, l := range listeners { // people and scripts wait for these lines
 				say(ctx, "listening %s %s", l.Kind, l.Address)

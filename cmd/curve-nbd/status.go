@@ -16,7 +16,6 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
 func statusCommand() *cli.Command {
@@ -29,8 +28,8 @@ the volume's own limits: when it keeps growing, the volume stalls.
 For each client, FOR is how long it has been connected,
 NOW how many requests it has in flight, and IDLE how long ago the last one was done.
 
-Exit code 7 means trouble, which the output describes: with the disk, or with requests that
-fail through no fault of their clients.
+Exit code 7 means trouble at this gateway, which the output describes: with the disk, or with
+requests that fail through no fault of their clients. 'health' lists all problems.
 
    curve-nbd status
    curve-nbd status -o json`,
@@ -41,8 +40,10 @@ fail through no fault of their clients.
 				return err
 			}
 			s := api.StatusOf(status, targets.GetTargets())
-			if len(s.Troubles) > 0 {
-				return showHealth(ctx, statusView(s), fmt.Sprint(s.Troubles[0]))
+			for _, t := range s.Troubles {
+				if t.Problem.MutedUntil == "" {
+					return showHealth(ctx, statusView(s), fmt.Sprint(t))
+				}
 			}
 			return show(ctx, statusView(s))
 		}),
@@ -79,6 +80,7 @@ func (s statusView) Table(t table.Writer) {
 	}
 	for _, trouble := range s.Troubles {
 		t.AppendRow(table.Row{"Trouble", trouble})
+		t.AppendRow(table.Row{"  Kind", kindText(trouble.Problem)})
 	}
 	t.AppendRow(table.Row{"Listeners", orDash(strings.Join(s.Listeners, "\n"))})
 	t.AppendRow(table.Row{"In flight", fmt.Sprintf("%d requests, %s", s.InFlightRequests, plain.Size(s.InFlightBytes))})
@@ -131,48 +133,4 @@ func (list exportList) Table(t table.Writer) {
 		t.AppendRow(table.Row{plain.Name(e.Name), plain.Size(e.SizeBytes), e.Connections, e.Queued, e.Oldest().Round(time.Millisecond),
 			e.Reads, plain.Size(int64(e.ReadBytes)), e.Writes, plain.Size(int64(e.WriteBytes)), e.Errors})
 	}
-}
-
-func healthCommand() *cli.Command {
-	return &cli.Command{
-		Name:  "health",
-		Usage: "tell by exit code whether a gateway is healthy",
-		Description: `Exit code 0 means healthy, 6 that no gateway answers, and 7 degraded, for reasons that
-are printed: the gateway starts or drains, the disk is full or read-only, the MDS is away,
-a chunkserver works but is not reached from here, requests fail through no fault of their
-clients, a request has waited for longer than --stall-after, or another gateway has taken
-a volume over. How the servers of a cluster are, only 'cluster status' says.
-
-It also warns of each limit of which 80 % is used. That does not change the exit code.
-
-   curve-nbd health
-   curve-nbd health --stall-after 30s || alert`,
-		Flags:  resultFlags(setting("stall-after", daemon.DefaultStallAfter, "call a request that waits longer than `D` a stall")),
-		Action: atGateway(checkHealth),
-	}
-}
-
-type healthView api.Health
-
-func (h healthView) Table(t table.Writer) {
-	t.AppendRow(table.Row{h.State})
-	for _, r := range h.Reasons {
-		t.AppendRow(table.Row{"  " + r})
-	}
-	for _, warning := range h.Warnings {
-		t.AppendRow(table.Row{"  warning: " + warning})
-	}
-}
-
-func checkHealth(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
-	serving, err := gw.Serving(deadline)
-	if err != nil {
-		return err
-	}
-	s, err := gw.GetStatus(deadline, &controlpb.GetStatusRequest{})
-	if err != nil {
-		return err
-	}
-	health := api.HealthOf(api.StatusOf(s, nil), serving, ctx.Duration("stall-after"))
-	return showHealth(ctx, healthView(health), health.Reasons...)
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/clusterwatch"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 )
@@ -72,21 +73,41 @@ func withMeta(ctx *cli.Context, ask func(deadline context.Context, meta *remote.
 	return withTimeout(ctx, func(deadline context.Context) error { return ask(clusterwatch.AsUser(deadline), meta) })
 }
 
-// askStatus asks how the cluster is.
+// askStatus asks how the cluster is, and where its servers are.
 func askStatus(ctx *cli.Context) (status topology.Status, err error) {
+	err = withStatus(ctx, func(deadline context.Context, meta *remote.Meta, _ *identity.Links, found topology.Status) error {
+		e := health.Evidence{Cluster: found}
+		if found.Err == nil {
+			e.Ledger, _ = health.NewLedgerReader(meta).Read(deadline) // the servers are of use without their sites
+		}
+		status = e.Status(time.Now())
+		return nil
+	})
+	return status, err
+}
+
+// inspectCluster also asks every server, and so finds all problems of the cluster.
+func inspectCluster(ctx *cli.Context) (status topology.Status, e health.Evidence, err error) {
+	err = withStatus(ctx, func(deadline context.Context, meta *remote.Meta, links *identity.Links, found topology.Status) error {
+		status, e = admin.Inspect(deadline, meta, links, found)
+		return nil
+	})
+	return status, e, err
+}
+
+// withStatus runs use with the judgement of the cluster, within --timeout, whether or not an MDS answers.
+func withStatus(ctx *cli.Context, use func(context.Context, *remote.Meta, *identity.Links, topology.Status) error) error {
 	mds, chunkservers, err := knownServers(ctx)
 	if err != nil {
-		return status, err
+		return err
 	}
-	err = withMeta(ctx, func(deadline context.Context, meta *remote.Meta) error {
+	return withMeta(ctx, func(deadline context.Context, meta *remote.Meta) error {
 		links, err := commandLinks(ctx)
 		if err != nil {
 			return err
 		}
-		status = topology.Look(deadline, meta, links.Dial(identity.Chunkserver), mds, chunkservers)
-		return nil
+		return use(deadline, meta, links, topology.Look(deadline, meta, links.Dial(identity.Chunkserver), mds, chunkservers))
 	})
-	return status, err
 }
 
 func clusterStatusCommand() *cli.Command {
@@ -94,24 +115,21 @@ func clusterStatusCommand() *cli.Command {
 		Name:  "status",
 		Usage: "show the servers and copysets of a cluster",
 		Description: `Shows what runs, who leads which copyset, how far the replicas are, and the disk
-space taken. Exit code 7 means that something is wrong: then it says since when, what
-that means for data, and what to do. Without an MDS it shows what this machine knows by
-itself.
+space taken. Exit code 7 means that a server, a gateway's process or a copyset has a problem:
+then it says where, since when, what that means for data, and what to do.
+Without an MDS it shows what this machine knows by itself.
 
    curve-nbd cluster status
    curve-nbd cluster status -o json
    curve-nbd cluster status --mds 10.0.0.1:6700   # a cluster on other machines`,
 		Flags: topologyFlags(outputFlag()),
 		Action: func(ctx *cli.Context) error {
-			status, err := askStatus(ctx)
+			status, _, err := inspectCluster(ctx)
 			if err != nil {
 				return err
 			}
 			if len(status.Chunkservers) == 0 && status.Err != nil {
 				return status.Err // nothing is known at all
-			}
-			if links, err := commandLinks(ctx); err == nil {
-				admin.InspectLinks(ctx.Context, links, &status)
 			}
 			return showHealth(ctx, clusterStatus(status), status.Reasons...)
 		},
@@ -209,11 +227,7 @@ func (s clusterStatus) Table(t table.Writer) {
 	if s.Moves != "" {
 		t.AppendRow(table.Row{"Moving", s.Moves})
 	}
-	for _, p := range s.Problems {
-		t.AppendRow(table.Row{"Problem", p})
-		t.AppendRow(table.Row{"  Data", p.Means})
-		t.AppendRow(table.Row{"  Help", p.Do})
-	}
+	problemList(s.Problems).Table(t)
 }
 
 func (s clusterStatus) Listings() []listing {
@@ -225,22 +239,30 @@ func (s clusterStatus) Listings() []listing {
 }
 
 func (list mdsList) Table(t table.Writer) {
-	t.AppendHeader(table.Row{"ID", "PID", "Address", "State"})
+	t.AppendHeader(table.Row{"ID", "PID", "Address", "State", "Machine"})
 	for _, m := range list {
-		t.AppendRow(table.Row{m.ID, pidText(m.PID), m.Address, m.State})
+		t.AppendRow(table.Row{m.ID, pidText(m.PID), m.Address, m.State, orDash(plain.Name(m.Host))})
 	}
 }
 
 func (list chunkserverList) Table(t table.Writer) {
-	t.AppendHeader(table.Row{"ID", render.Minor("PID"), "Address", "Zone", "State", "Leaders", "Copysets", "Used", "Free", render.Minor("Version")})
+	t.AppendHeader(table.Row{"ID", render.Minor("PID"), "Address", "Zone", "State", "Leaders", "Copysets", "Used", "Free", render.Minor("Version"), "Disk"})
 	for _, c := range list {
 		c.State = c.Condition()
 		if c.MaintainedUntil != "" {
 			c.State += ", in maintenance"
 		}
 		t.AppendRow(table.Row{c.ID, pidText(c.PID), c.Address, orDash(c.Zone), c.State, c.Leaders, c.Copysets,
-			plain.Size(c.UsedBytes), plain.Size(c.FreeBytes), orDash(c.Version)})
+			plain.Size(c.UsedBytes), plain.Size(c.FreeBytes), orDash(c.Version), diskText(c)})
 	}
+}
+
+// diskText names a chunkserver's disk as MACHINE:PATH.
+func diskText(c topology.Chunkserver) string {
+	if c.Disk == "" {
+		return "-"
+	}
+	return plain.Name(c.Host + ":" + c.Disk)
 }
 
 func (list copysetList) Table(t table.Writer) {

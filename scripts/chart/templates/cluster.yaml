@@ -70,6 +70,9 @@ spec:
             - {name: CURVE_TLS_DIR, value: /data/tls}
             - {name: FOUNDER, value: {{ quote $cluster.founder }}}
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            # Problems name the disk as the node has it, and give commands for this namespace.
+            - {name: CHART_NAMESPACE, value: {{ quote $.Release.Namespace }}}
+            - {name: CHART_DATA_DIR, value: "{{ $cluster.dataDir }}/{{ $role }}"}
           readinessProbe: {httpGet: {host: 127.0.0.1, port: {{ $http }}, path: /readyz}, periodSeconds: 5, timeoutSeconds: 5}
           resources: {{ dig "resources" $role dict $.Values.AsMap | toJson }}
           securityContext: {{ include "curve.confined" $ }}

@@ -34,6 +34,7 @@ spec:
             - {{ include "curve.backend" . }}
             - {name: CURVE_TLS_DIR, value: /tmp/secret}
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: CHART_NAMESPACE, value: {{ quote .Release.Namespace }}}
           # No readiness probe: Kubernetes would delete a replaced pod at once, and go on to the next node even if the
           # new gateway fails.
           startupProbe: {exec: {command: [test, -S, /tmp/nbd.sock]}, periodSeconds: 3, timeoutSeconds: 10, failureThreshold: 200}

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
@@ -21,21 +20,6 @@ func MDSAddresses(ctx context.Context, meta *remote.Meta) (addresses []string, e
 		addresses = append(addresses, m.Address)
 	}
 	return addresses, err
-}
-
-// Gateways returns the gateways that the running MDS of a status know.
-func Gateways(ctx context.Context, links *identity.Links, status topology.Status) []roster.Gateway {
-	if status.Err != nil {
-		return nil
-	}
-	var addresses []string
-	for _, m := range status.MDS {
-		if m.Version != "" { // it answers, and is new enough
-			addresses = append(addresses, m.Address)
-		}
-	}
-	list, _ := roster.List(ctx, links, addresses) // the status reports an MDS that fails
-	return list
 }
 
 // gatewayUpgrade names the running gateways whose version differs from the leading MDS's.

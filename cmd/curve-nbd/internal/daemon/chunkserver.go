@@ -98,7 +98,7 @@ func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 	}
 	s.announce("peers", opts.PeerListener.Addr().String())
 	s.announce("chunkserver", opts.Listener.Addr().String())
-	return s.startHTTP()
+	return s.startHTTP(c.DataDir)
 }
 
 // listen opens both listeners.

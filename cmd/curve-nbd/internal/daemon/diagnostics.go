@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/clusterwatch"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/web"
 )
 
@@ -52,13 +53,20 @@ func (s *server) withDiagnostics(views web.Views) web.Views {
 	}
 }
 
-// diagnosticsService gives an admin the diagnostics of an MDS or a chunkserver.
+// diagnosticsService gives an admin the diagnostics of an MDS or a chunkserver, and the leading MDS its site.
 type diagnosticsService struct {
 	pb.UnsafeDiagnosticsServer
 	server *server
 }
 
 func (d diagnosticsService) GetDiagnostics(_ context.Context, req *pb.DiagnosticsRequest) (*pb.DiagnosticsReply, error) {
+	if req.GetName() == clusterwatch.SiteName {
+		at := d.server.site.Load()
+		if at == nil {
+			return nil, fmt.Errorf("%w: the server is still starting", backend.ErrBusy)
+		}
+		return &pb.DiagnosticsReply{Text: at.Encode()}, nil
+	}
 	text, err := d.server.diagnose(req.GetName())
 	return &pb.DiagnosticsReply{Text: []byte(text)}, err
 }

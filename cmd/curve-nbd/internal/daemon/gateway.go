@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/handover"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/lazyimport"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
@@ -137,9 +138,6 @@ func (c *GatewayConfig) start(ctx context.Context, s *server) error {
 	if err := p.openExports(s); err != nil {
 		return err
 	}
-	if st.Cluster != nil {
-		s.keepRunning("announcements", func(ctx context.Context) { p.announceToMDS(ctx, st.Cluster) })
-	}
 	if st.Cluster != nil && c.MDSCache != "" {
 		s.keepRunning("MDS cache", func(ctx context.Context) { c.cacheMDS(ctx, st.Cluster) })
 	}
@@ -225,8 +223,11 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed []device.Han
 	if err := p.startControl(s, targets, access); err != nil {
 		return err
 	}
-	if err := s.startPage(p.monitor.View, p.store.Links); err != nil {
+	if err := s.startPage(p.monitor, p.store.Links); err != nil {
 		return err
+	}
+	if s.noteSite(p.monitor.Site); p.store.Cluster != nil {
+		s.keepRunning("announcements", func(ctx context.Context) { p.announceToMDS(ctx, p.store.Cluster, *s.site.Load()) })
 	}
 	if err := p.startNBD(s, access.rules); err != nil {
 		return err
@@ -256,12 +257,13 @@ func (p *gatewayParts) startControl(s *server, targets *targets, access permissi
 	}
 	// Tasks need the control socket: it shows that no other gateway has the same name.
 	s.running.push("tasks", closeTimeout, p.tasks.start(p.config.Store.ReadOnly))
-	server := control.NewServer(usersSnapshots{p.gw, p.tasks.schedules.Load(), p.tasks.volumes}, p.devices, targets, access)
+	server := control.NewServer(reviewedStatus{usersSnapshots{p.gw, p.tasks.schedules.Load(), p.tasks.volumes}, p.monitor}, p.devices, targets, access)
 	server.AddImports(p.tasks.imports.Start)
 	server.AddLayers(p.gw, p.tasks.volumes)
 	server.AddTasks(p.tasks.runner)
 	server.AddBackups(p.tasks.backups, p.tasks.schedules.Load(), p.tasks.runner)
 	server.AddViews(s.withDiagnostics(p.monitor.View))
+	server.AddMutes(p.monitor.Mute)
 	server.AddAudit(p.events.Report)
 	server.Intercept(p.audit)
 	s.ready.also = server.SetServing
@@ -286,4 +288,4 @@ func answers(ctx context.Context, address string) error {
 }
 
 // DefaultStallAfter is far above what any healthy disk takes for one request.
-const DefaultStallAfter = 5 * time.Second
+const DefaultStallAfter = health.StallAfter

@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -21,6 +22,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/web"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
@@ -53,11 +56,16 @@ func (c Config) doesWithoutHTTP(err error) bool {
 	return c.HTTPShared && errors.Is(err, backend.ErrBusy)
 }
 
-// startHTTP serves metrics, health and profiles, if Config.HTTPListen asks for it.
-func (s *server) startHTTP() error { return s.startPage(nil, nil) }
+// startHTTP serves the metrics, health and profiles of an MDS or a chunkserver, if Config.HTTPListen asks for it.
+func (s *server) startHTTP(dataDir string) error {
+	err := s.startPage(nil, nil)
+	s.noteSite(site.Find(s.config.ConfigFile, dataDir))
+	return err
+}
 
-// startPage is startHTTP with the web page, unless views is nil. cluster may be nil.
-func (s *server) startPage(views web.Views, cluster *identity.Links) error {
+// startPage serves metrics, health and profiles, and for a gateway also the web page and the list of all servers'
+// metrics. views is nil for other servers, and cluster may be nil.
+func (s *server) startPage(views *monitor.Monitor, cluster *identity.Links) error {
 	if s.config.HTTPListen == "" {
 		return nil
 	}
@@ -72,7 +80,8 @@ func (s *server) startPage(views web.Views, cluster *identity.Links) error {
 	s.announce("http", on.Addr().String())
 	routes := httpHandler(s.metrics, &s.ready, s.unwell)
 	if views != nil {
-		web.Register(routes, views)
+		web.Register(routes, views.View)
+		routes.HandleFunc("GET /targets", targetsHandler(views))
 		on = web.Listen(on, s.viewerCertificates(on.Addr(), cluster))
 	}
 	s.serveHTTP("http", on, routes)
@@ -142,6 +151,20 @@ func httpHandler(metrics prometheus.Gatherer, ready *readiness, unwell func() []
 		fmt.Fprintln(w, "ready")
 	})
 	return mux
+}
+
+// targetsHandler answers Prometheus's HTTP service discovery. Like /metrics, it needs no credential.
+func targetsHandler(views *monitor.Monitor) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		self, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+		groups, err := views.Targets(self.String(), endpoint.IsLoopback(self))
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(groups) // the client has gone
+	}
 }
 
 // debugPath is the socket for profiles of the server whose HTTP is on that address.

@@ -84,12 +84,13 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	s.keepRunning("certificates", func(ctx context.Context) { links.Follow(ctx, member.Others) })
 	server := mds.NewServerOf(member.Cluster(), terms.Current)
 	pb.RegisterMembersServer(server, member.Service())
-	pb.RegisterRatesServer(server, rates.NewSampler())
+	loads := rates.NewSampler()
+	pb.RegisterRatesServer(server, loads)
 	gateways := roster.NewService()
 	pb.RegisterRosterServer(server, gateways)
 	pb.RegisterDiagnosticsServer(server, diagnosticsService{server: s})
 	s.keepRunning("events", journal.Run)
-	watcher := &clusterwatch.Watcher{Current: terms.Current, Addresses: member.Addresses, Links: links, Events: journal, Roster: gateways}
+	watcher := &clusterwatch.Watcher{Current: terms.Current, Addresses: member.Addresses, Links: links, Events: journal, Roster: gateways, Rates: loads}
 	server.Intercept(watcher.Audit)
 	s.run("mds", clients, server.Serve, server.Shutdown)
 	s.running.push("leadership", closeTimeout, func(ctx context.Context) error {
@@ -109,7 +110,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	s.keepRunning("cluster watch", watcher.Run)
 	s.unwell = member.Trouble
 	s.announce("mds", on.Addr().String())
-	return s.startHTTP()
+	return s.startHTTP(c.DataDir)
 }
 
 // open starts the raft member in DataDir, and has it stopped. It sets terms up.
@@ -246,7 +247,7 @@ func (c MDSConfig) startBackups(s *server, member *replicated.Member) error {
 			_, err := backup.Write(path, false, of, member.CopyTo)
 			return err
 		},
-		Trouble: func(what string) { member.SetTrouble("backup", what) }, Log: s.log,
+		Trouble: member.SetBackupTrouble, Log: s.log,
 	}
 	switch {
 	case schedule.Dir == "":

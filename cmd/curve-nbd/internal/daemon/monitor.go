@@ -14,8 +14,11 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/rates"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
+	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
@@ -27,11 +30,13 @@ func (p *gatewayParts) startMonitor(s *server) {
 	}
 	p.events = events.NewWriter(func(context.Context) (backend.RecordStore, error) { return p.store.Meta, nil }, reporter.Host, s.log)
 	p.monitor = monitor.New(monitor.Options{
-		Gateway: p.gw, Store: p.store, Rates: reporter, Events: p.events, Control: p.config.Control, Version: p.config.Version, StallAfter: DefaultStallAfter,
+		Gateway: p.gw, Store: p.store, Rates: reporter, Events: p.events, Control: p.config.Control, Version: p.config.Version,
+		Site: site.Find(p.config.ConfigFile, p.store.Dir), Serving: s.ready.ready.Load,
 	})
 	s.running.pushClose("monitor", p.monitor.Close)
 	s.keepRunning("events", p.events.Run)
 	s.keepRunning("events of the recycle bin", p.recordPurges)
+	s.metrics.MustRegister(health.Collector(p.monitor.OwnProblems))
 	s.metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "curve_schedules_failing", Help: "Schedules whose last turn has failed."},
 		func() float64 { return float64(len(p.tasks.troubles())) }))
 	if p.store.Local != nil && p.store.Dir != "" {
@@ -42,6 +47,14 @@ func (p *gatewayParts) startMonitor(s *server) {
 			}))
 	}
 }
+
+// reviewedStatus is the gateway for commands, whose troubles say where they are and whether they are muted.
+type reviewedStatus struct {
+	usersSnapshots
+	monitor *monitor.Monitor
+}
+
+func (r reviewedStatus) Status() gateway.Status { return r.monitor.Reviewed(r.usersSnapshots.Status()) }
 
 // audit intercepts the calls on the control socket.
 func (p *gatewayParts) audit(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {

@@ -13,14 +13,16 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
 )
 
 // farewellTimeout is how long a gateway that stops waits to tell the MDS.
 const farewellTimeout = 500 * time.Millisecond
 
 // announceToMDS keeps the gateway in `gateway list` until ctx ends.
-func (p *gatewayParts) announceToMDS(ctx context.Context, meta *remote.Meta) {
+func (p *gatewayParts) announceToMDS(ctx context.Context, meta *remote.Meta, at site.Site) {
 	a := &pb.Announcement{Owner: []byte(p.config.Store.Owner), Host: []byte(certs.HostName()), Version: p.config.Version, StartedAtNs: time.Now().UnixNano()}
+	a.Site = at.Encode()
 	for range await.NowAndTicks(ctx, roster.Every) {
 		a.OpenVolumes = uint32(len(p.gw.Status().Exports))
 		roster.Announce(ctx, p.store.Links, meta.Addresses(), a)

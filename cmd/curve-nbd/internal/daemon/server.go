@@ -16,6 +16,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -24,6 +25,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/systemd"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
 )
 
 // closeTimeout bounds each step of a stop that is not a drain: requests are over
@@ -43,6 +45,8 @@ type Config struct {
 	// HTTPShared says that other servers of the machine may have the same HTTPListen, because they read one file.
 	// The first server gets the port, and the others run without it.
 	HTTPShared bool
+	// ConfigFile is the file of settings, which shows whether the package runs the server.
+	ConfigFile string
 	// Version is the version of the program.
 	Version string
 	// Settings and RecentLog, if set, are for `curve-nbd support`.
@@ -70,6 +74,8 @@ type server struct {
 	failed    chan error
 	ready     readiness
 	listeners []Listener
+	// site is nil until the start has found it out, with the address of the metrics.
+	site atomic.Pointer[site.Site]
 	// replaced is closed when another process takes over. It may be nil.
 	replaced <-chan struct{}
 	// unwell lists the health problems. It may be nil.
@@ -119,6 +125,16 @@ func (s *server) wait(ctx context.Context) (err error) {
 	}
 	s.config.Systemd.Stopping()
 	return err
+}
+
+// noteSite makes the site known to the cluster. Call it after the HTTP listener is open.
+func (s *server) noteSite(at site.Site) {
+	for _, l := range s.listeners {
+		if l.Kind == "http" {
+			at.Metrics = l.Address
+		}
+	}
+	s.site.Store(&at)
 }
 
 // announce adds a listener to the list for Config.Ready.

@@ -45,11 +45,8 @@ func Cluster(ctx context.Context, links *identity.Links, status topology.Status,
 		}
 	}
 	r = append(Network(ctx, links, servers, own), versions(running))
-	if status.Err != nil {
-		return append(r, found("cluster", "%v", status.Err).but(Failed, "start the MDS, or correct the mds setting"))
-	}
-	if len(status.Reasons) > 0 {
-		return append(r, found("cluster", "it is degraded: %s", status.Reasons[0]).but(Failed, "see `curve-nbd cluster status`"))
+	if len(status.Problems) > 0 {
+		return append(r, OfProblems("cluster", status.Problems)...)
 	}
 	return append(r, found("cluster", "it is healthy"))
 }

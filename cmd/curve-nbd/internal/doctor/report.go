@@ -6,6 +6,8 @@ package doctor
 
 import (
 	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // Level says how much a finding matters.
@@ -25,6 +27,20 @@ type Finding struct {
 	What  string `json:"what"`
 	// Do is the cure, "" if none is needed.
 	Do string `json:"do"`
+	// Problem is set if the finding is a problem that `curve-nbd health` lists too.
+	Problem *problem.Problem `json:"problem,omitempty"`
+}
+
+// OfProblems returns a failed finding for each problem, or a warning if it is muted.
+func OfProblems(check string, all []problem.Problem) (r Report) {
+	for _, p := range all {
+		f := found(check, "%s: %v", p.Kind, p).but(Failed, p.Do)
+		if f.Problem = &p; p.MutedUntil != "" {
+			f.Level, f.What = Warning, f.What+" (muted until "+p.MutedUntil+")"
+		}
+		r = append(r, f)
+	}
+	return r
 }
 
 func (f Finding) String() string { return f.What + ": " + f.Do }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 )
 
@@ -26,6 +27,12 @@ const (
 // Failover is the Action of a leader change that nobody has planned.
 const Failover = "failover"
 
+// These are the Actions of the beginning and the end of a problem.
+const (
+	ProblemBegun = "problem begun"
+	ProblemEnded = "problem ended"
+)
+
 // Event is one change. Its JSON form is a contract with scripts, and is stored.
 type Event struct {
 	// ID grows by one with each event.
@@ -39,6 +46,9 @@ type Event struct {
 	Action  string `json:"action"`
 	Subject string `json:"subject"`
 	Detail  string `json:"detail"`
+	// Problem is the kind of the problem that has begun or ended. The Detail begins with it too, because a server of
+	// release 3 drops this field when it stores further events.
+	Problem problem.Kind `json:"problem,omitempty"`
 }
 
 // bounded escapes and shortens the texts, so that a page always fits into a record.
@@ -50,6 +60,7 @@ func (e Event) bounded() Event {
 		return text
 	}
 	e.Who, e.From, e.Action, e.Subject, e.Detail = cut(e.Who, 100), cut(e.From, 100), cut(e.Action, 50), cut(e.Subject, 500), cut(e.Detail, 500)
+	e.Problem = problem.Kind(cut(string(e.Problem), 50))
 	return e
 }
 

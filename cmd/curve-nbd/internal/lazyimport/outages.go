@@ -1,6 +1,7 @@
 package lazyimport
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 const (
@@ -18,6 +20,8 @@ const (
 	// outageLasts is how long a failure is a trouble. By then the task has tried again, and has failed or is slow.
 	outageLasts = maxPause + slowCall + time.Second
 )
+
+var errSlowCall = errors.New("the source does not answer")
 
 // otherHostError is the error of a gateway for which the address of the source would mean another server.
 type otherHostError struct{ host string }
@@ -33,15 +37,24 @@ type outageError struct {
 }
 
 func (e *outageError) Error() string {
+	what, do := e.explain()
+	return problem.Problem{What: what, Do: do}.Sentence()
+}
+
+func (e *outageError) explain() (what, do string) {
 	switch {
 	case e.uri == "":
-		return e.cause.Error()
+		return e.cause.Error(), ""
+	case e.cause == errSlowCall:
+		return fmt.Sprintf("the source %s does not answer within %v", e.uri, slowCall), "check its server, its storage and the network"
 	case errors.As(e.cause, new(*changedError)):
-		return fmt.Sprintf("the source %s is refused: %v; nothing may write to it or resize it: serve the original disk again, or repeat `volume import --lazy` with --accept-changed to take it as it is", e.uri, e.cause)
+		return fmt.Sprintf("the source %s is refused: %v", e.uri, e.cause),
+			"nothing may write to it or resize it: serve the original disk again, or repeat `volume import --lazy` with --accept-changed to take it as it is"
 	case errors.As(e.cause, new(*otherHostError)):
-		return fmt.Sprintf("the source %s is local: %v; use the volume there, or repeat `volume import --lazy` with an address that all gateways reach", e.uri, e.cause)
+		return fmt.Sprintf("the source %s is local: %v", e.uri, e.cause), "use the volume there, or repeat `volume import --lazy` with an address that all gateways reach"
 	}
-	return fmt.Sprintf("the source %s is away: %v; bring it back, or repeat `volume import --lazy` with its new address; if it is lost, see `backup abandon --help`", e.uri, e.cause)
+	return fmt.Sprintf("the source %s is away: %v", e.uri, e.cause),
+		"bring it back, or repeat `volume import --lazy` with its new address; if it is lost, see `backup abandon --help`"
 }
 
 // Unwrap hides the cause, so that nobody takes the export's ErrNotFound or ErrClosed for the volume's.
@@ -110,7 +123,7 @@ func (all *outages) current() map[backend.VolumeID]outage {
 	for call := range all.calls {
 		v := call.source.volume
 		if o, known := found[v.ID]; time.Since(call.began) >= slowCall && (!known || call.began.Before(o.since)) {
-			err := fmt.Errorf("the source %s does not answer within %v; check its server, its storage and the network", call.source.cached().URI, slowCall)
+			err := &outageError{uri: call.source.cached().URI, cause: errSlowCall}
 			found[v.ID] = outage{volume: v.Name, err: err, since: call.began}
 		}
 	}
@@ -121,7 +134,12 @@ func (all *outages) list() (troubles []backend.Trouble) {
 	found := all.current()
 	for _, id := range slices.Sorted(maps.Keys(found)) {
 		o := found[id]
-		troubles = append(troubles, backend.Trouble{What: fmt.Sprintf("reads of what %s has not imported yet wait: %v", o.volume, o.err), Since: o.since})
+		what, do := o.err.Error(), ""
+		if e, ok := errors.AsType[*outageError](o.err); ok {
+			what, do = e.explain()
+		}
+		p := problem.New(problem.SourceAway, problem.Volume.Named(o.volume), "reads of what %s has not imported yet wait: %s", o.volume, what)
+		troubles = append(troubles, backend.TroubleOf(p.Explained("", cmp.Or(do, "see the gateway's log")), o.since))
 	}
 	return troubles
 }

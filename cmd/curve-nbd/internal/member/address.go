@@ -19,7 +19,10 @@ import (
 const (
 	mdsPort         = 6700
 	chunkserverPort = 6710
-	lastPort        = 6999
+	// The gateway serves its metrics and the page on pagePort, and each other server its metrics on a port after that.
+	pagePort = 9480
+	// portsTried ports are tried for each listener.
+	portsTried = 290
 )
 
 // CheckAddress returns the value of --address without brackets, if other machines can reach this one by it.
@@ -111,7 +114,7 @@ type ports struct {
 }
 
 func (p *ports) next(from int) (address string, err error) {
-	for port := from; port <= lastPort; port++ {
+	for port := from; port < from+portsTried; port++ {
 		if address = net.JoinHostPort(p.host, strconv.Itoa(port)); slices.Contains(p.taken, address) {
 			continue
 		}
@@ -121,7 +124,17 @@ func (p *ports) next(from int) (address string, err error) {
 			return address, nil
 		}
 	}
-	return "", fmt.Errorf("%w: no port from %d to %d is free on %s: %v", backend.ErrBusy, from, lastPort, p.host, err)
+	return "", fmt.Errorf("%w: no port from %d to %d is free on %s: %v", backend.ErrBusy, from, from+portsTried-1, p.host, err)
+}
+
+// forMetrics returns an address for a server's metrics. Only Prometheus needs to reach it, so it is not among the
+// addresses that other machines try.
+func (p *ports) forMetrics() (string, error) {
+	address, err := p.next(pagePort + 1)
+	if err == nil {
+		p.chosen = p.chosen[:len(p.chosen)-1]
+	}
+	return address, err
 }
 
 func (p *ports) release() { endpoint.CloseAll(p.held) }

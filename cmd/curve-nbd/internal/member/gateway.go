@@ -26,6 +26,10 @@ func (p *planner) planGateway(ctx context.Context, mds []string, group string) e
 	if group != "" && g.get("control_group") == "" {
 		added["control_group"], what = group, what+", let the group "+group+" use the gateway without sudo"
 	}
+	if p.profile.Metrics && g.get("http_listen") == "" && g.get("mds") == "" {
+		// It listens on all addresses, so that the page is at localhost, and the gateway starts without the network.
+		added["http_listen"], what = fmt.Sprint(":", pagePort), fmt.Sprintf("%s, serve metrics on port %d", what, pagePort)
+	}
 	text, err := g.onCluster(added)
 	if err != nil {
 		return err

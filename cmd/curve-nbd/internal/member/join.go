@@ -32,6 +32,8 @@ type Request struct {
 	Group string
 	// NoMDS keeps a machine that joins from running an MDS.
 	NoMDS bool
+	// NoMetrics keeps the servers of a new member from serving metrics on the network.
+	NoMetrics bool
 	// DryRun says that the plan will not be run, so it reserves nothing in the cluster.
 	DryRun bool
 }
@@ -121,7 +123,7 @@ func (p *planner) planProfile(r Request, mds []string) (err error) {
 	}
 	// Machines that were cloned from one image have the same host name.
 	name := fmt.Sprintf("%.23s-%08x", certs.Config{}.Options(identity.Admin, nil).Name, rand.Uint32())
-	p.profile = profile{Address: r.Address, Zone: r.Zone, Machine: r.Machine, Certificate: name}
+	p.profile = profile{Address: r.Address, Zone: r.Zone, Machine: r.Machine, Certificate: name, Metrics: !r.NoMetrics}
 	if r.Address == "" {
 		p.profile.Address, err = chooseAddress(mds)
 	}
@@ -155,7 +157,7 @@ func (p *planner) getsMDS(ctx context.Context, r Request) (bool, error) {
 func (p *planner) freePorts() *ports {
 	free := &ports{host: p.profile.Address}
 	for _, s := range slices.Concat(p.mds, p.chunkservers) {
-		free.taken = append(free.taken, s.Listen, s.PeerListen)
+		free.taken = append(free.taken, s.Listen, s.PeerListen, s.HTTPListen)
 	}
 	if p.cluster != nil {
 		for _, s := range p.cluster.chunkservers {

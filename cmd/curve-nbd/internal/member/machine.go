@@ -60,6 +60,8 @@ type profile struct {
 	Machine string `yaml:"machine,omitempty"`
 	// Certificate is the name in the certificates that the machine gets with a token.
 	Certificate string `yaml:"certificate"`
+	// Metrics says that new servers get a port for their metrics.
+	Metrics bool `yaml:"metrics,omitempty"`
 }
 
 // server has the keys that this package writes into the settings of an MDS or a chunkserver. The file is written
@@ -75,6 +77,7 @@ type server struct {
 	Zone        string   `yaml:"zone,omitempty"`
 	Machine     string   `yaml:"machine,omitempty"`
 	TLSDir      string   `yaml:"tls_dir"`
+	HTTPListen  string   `yaml:"http_listen,omitempty"`
 	// Advertise is only read.
 	Advertise string `yaml:"advertise,omitempty"`
 }

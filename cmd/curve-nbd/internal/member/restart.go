@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/topology"
 )
 
@@ -28,8 +28,8 @@ func (m Machine) Restart(ctx context.Context) (*Plan, error) {
 		if err := p.connectAsMember(ctx); err != nil {
 			return err
 		}
-		if problem := p.cluster.problem(ctx); problem != "" {
-			return fmt.Errorf("%w: a restart could cost the quorum, because %s: wait until `curve-nbd cluster status` reports a healthy cluster, or use systemctl restart", backend.ErrBusy, problem)
+		if obstacle := p.cluster.obstacle(ctx); obstacle != "" {
+			return fmt.Errorf("%w: a restart could cost the quorum, because of %s: wait until `curve-nbd cluster status` reports a healthy cluster, or use systemctl restart", backend.ErrBusy, obstacle)
 		}
 		for _, s := range slices.Concat(p.mds, p.chunkservers) {
 			p.add(func(ctx context.Context) error {
@@ -43,31 +43,36 @@ func (m Machine) Restart(ctx context.Context) (*Plan, error) {
 	})
 }
 
-// problem returns the first problem of `cluster status`, or "". An MDS whose backups fail still votes,
-// and the restart may be its cure.
-func (c *cluster) problem(ctx context.Context) string {
+// obstacle says why the cluster cannot spare a server now, "" if it can.
+func (c *cluster) obstacle(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
 	status := topology.Look(ctx, c.Meta, c.links.Dial(identity.Chunkserver), topology.At(c.mdsAddresses()), nil)
 	if status.Err != nil {
 		return status.Err.Error()
 	}
-	for _, m := range status.MDS {
-		status.Reasons = slices.DeleteFunc(status.Reasons, func(reason string) bool { return strings.HasPrefix(reason, "MDS "+m.ID+": no backup") })
+	return firstObstacle(status.Problems)
+}
+
+// firstObstacle describes the first problem that forbids a restart, muted or not. An MDS whose backups fail still votes,
+// and the restart may be its cure.
+func firstObstacle(all []problem.Problem) string {
+	if i := slices.IndexFunc(all, func(p problem.Problem) bool { return p.Kind != problem.MetadataBackupFailing }); i >= 0 {
+		return string(all[i].Kind) + ": " + all[i].String()
 	}
-	return append(status.Reasons, "")[0]
+	return ""
 }
 
 func (p *planner) awaitHealth(ctx context.Context) error {
 	since, said := time.Now(), time.Now()
 	for range await.Ticks(ctx, 2*pollEvery) {
-		switch problem := p.cluster.problem(ctx); {
-		case problem == "" && time.Since(since) >= steadyFor:
+		switch obstacle := p.cluster.obstacle(ctx); {
+		case obstacle == "" && time.Since(since) >= steadyFor:
 			return nil
-		case problem != "" && time.Since(said) >= answerTimeout:
-			p.Say("  still waiting: " + problem)
+		case obstacle != "" && time.Since(said) >= answerTimeout:
+			p.Say("  still waiting: " + obstacle)
 			since, said = time.Now(), time.Now()
-		case problem != "":
+		case obstacle != "":
 			since = time.Now()
 		}
 	}

@@ -21,7 +21,10 @@ func (p *planner) planMDS(ctx context.Context, others []string, free *ports) (al
 	if len(p.mds) > 0 {
 		s = p.mds[0]
 	} else {
-		if s.Listen, err = free.next(mdsPort); err != nil {
+		if s.Listen, err = free.next(mdsPort); err == nil && p.profile.Metrics {
+			s.HTTPListen, err = free.forMetrics()
+		}
+		if err != nil {
 			return nil, err
 		}
 		if !isEmpty(s.DataDir) {
@@ -74,6 +77,9 @@ func (p *planner) planDisks(ctx context.Context, disks, mds []string, free *port
 		s := server{DataDir: filepath.Join(disk, diskDir), MDS: mds, MDSCache: p.path(cacheFile), Zone: p.profile.Zone, Machine: p.profile.Machine, TLSDir: p.path(tlsDir)}
 		if s.Listen, err = free.next(chunkserverPort); err == nil {
 			s.PeerListen, err = free.next(chunkserverPort)
+		}
+		if err == nil && p.profile.Metrics {
+			s.HTTPListen, err = free.forMetrics()
 		}
 		if err != nil {
 			return err

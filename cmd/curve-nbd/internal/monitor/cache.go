@@ -87,6 +87,19 @@ func (c *cache[T]) answer(ctx context.Context, fresh bool) (value T, err error) 
 	}
 }
 
+// latest is get, or with fresh a value that is newer than the call. If ctx ends first, the last value has errLoading.
+func (c *cache[T]) latest(ctx context.Context, fresh bool) loaded[T] {
+	if !fresh {
+		return c.get()
+	}
+	_, err := c.answer(ctx, true)
+	l := c.peek()
+	if l.err == nil && err != nil && ctx.Err() != nil {
+		l.err = errLoading
+	}
+	return l
+}
+
 func (c *cache[T]) start(force bool) (done chan struct{}, until time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

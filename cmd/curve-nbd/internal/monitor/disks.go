@@ -6,14 +6,14 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
 )
 
 // These limits are those of the alert rules.
 const (
 	fillingShare = 0.8
-	fullShare    = 0.95
 	damageShown  = time.Hour
 )
 
@@ -31,17 +31,22 @@ func (m *Monitor) watchDamage(ctx context.Context) {
 	}
 }
 
-func (o *Overview) noteDisks(damagedAt *time.Time) {
-	if damagedAt != nil && time.Since(*damagedAt) < damageShown {
-		o.Problems = append(o.Problems, topology.Problem{
-			What: "a read has found damaged data", Means: "reads of the damaged blocks fail; the last was at " + timeText(*damagedAt),
-			Do: "find the volume in the gateway's log, and restore it from a backup",
-		})
+// diskProblems returns the problems of a data directory that no request reports by itself.
+func (m *Monitor) diskProblems() (found []problem.Problem) {
+	if m.Store.Local == nil {
+		return nil
 	}
-	share := float64(o.Space.UsedBytes) / float64(max(o.Space.UsableBytes, 1))
-	if text := fmt.Sprintf("the storage is %.0f %% full", 100*share); share >= fullShare {
-		o.Problems = append(o.Problems, topology.Problem{What: text, Means: "writes will soon fail", Do: "add space, or remove snapshots and volumes"})
-	} else if share > fillingShare {
-		o.Warnings = append(o.Warnings, text)
+	if at := m.damagedAt.Load(); at != nil && time.Since(*at) < damageShown {
+		found = append(found, problem.New(problem.DamageFound, problem.Subject{}, "a read has found damaged data").
+			Explained("reads of the damaged blocks fail; the last was at "+timeText(*at), "find the volume in the gateway's log, and restore it from a backup"))
 	}
+	return append(found, health.StorageFull(problem.Subject{}, DiskCapacity(m.Store.Dir))...)
+}
+
+// fillingWarning warns of storage that is not full enough yet to be a problem.
+func fillingWarning(s Space) []string {
+	if share := float64(s.UsedBytes) / float64(max(s.UsableBytes, 1)); share > fillingShare && share < health.FullShare {
+		return []string{fmt.Sprintf("the storage is %.0f %% full", 100*share)}
+	}
+	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/rates"
 )
 
@@ -27,11 +28,12 @@ func (m *Monitor) loadLoads(ctx context.Context) (loads, error) {
 	sums := map[string]*pb.Load{} // several gateways may read a volume
 	for _, r := range reports {
 		g := NamedLoad{Name: string(r.Host), Load: loadOf(r.Total)}
+		stalls := health.StalledVolumes(r)
 		for _, v := range r.Volumes {
 			name := string(v.Name)
 			known := l.byVolume[name]
 			sums[name] = rates.Sum(sums[name], v.Load)
-			stalled := !v.Throttled && float64(v.Load.GetSlowestSeconds()) > m.StallAfter.Seconds()
+			stalled := slices.Contains(stalls, name)
 			l.byVolume[name] = NamedLoad{name, loadOf(sums[name]), known.Clients + int(v.Clients), known.Throttled || v.Throttled, known.Stalled || stalled}
 			g.Clients += int(v.Clients)
 		}

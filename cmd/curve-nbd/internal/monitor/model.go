@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/gateway/api"
 )
@@ -65,10 +66,12 @@ type Usage struct {
 // Overview is the view "overview".
 type Overview struct {
 	// State is healthy or degraded, and Summary says it in one sentence.
-	State    string             `json:"state"`
-	Summary  string             `json:"summary"`
-	Problems []topology.Problem `json:"problems"`
-	Warnings []string           `json:"warnings"`
+	State   string `json:"state"`
+	Summary string `json:"summary"`
+	// Severity is that of the worst problem that is not muted, "" if there is none.
+	Severity problem.Severity  `json:"severity"`
+	Problems []problem.Problem `json:"problems"`
+	Warnings []string          `json:"warnings"`
 	// StaleSeconds is the age of the figures that could not be renewed, 0 if all are current.
 	StaleSeconds int64 `json:"stale_seconds"`
 	// Backend is directory, memory, cluster or curvebs.

@@ -15,11 +15,14 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/rates"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
@@ -36,9 +39,11 @@ type Options struct {
 	Rates   *rates.Reporter
 	Events  *events.Writer
 	// Control is the gateway's own control socket, which gives the answers that commands print.
-	Control    string
-	Version    string
-	StallAfter time.Duration
+	Control string
+	Version string
+	// Site is where the gateway runs, and Serving reports whether it takes new work.
+	Site    site.Site
+	Serving func() bool
 }
 
 // Monitor answers views. Its methods may be called concurrently.
@@ -48,8 +53,10 @@ type Monitor struct {
 	end   context.CancelFunc
 	users sync.RWMutex // held shared by work in the background
 
-	status   *cache[api.Status]
-	health   *cache[api.Health]
+	status *cache[api.Status]
+	// glances has the status without the iSCSI sessions, which needs no call on the control socket.
+	glances  *cache[api.Status]
+	ledger   *cache[health.Ledger]
 	cluster  *cache[topology.Status]
 	gateways *cache[[]roster.Gateway]
 	loads    *cache[loads]
@@ -67,12 +74,14 @@ type Monitor struct {
 func New(o Options) *Monitor {
 	m := &Monitor{Options: o, sizes: sizes{wanted: make(chan string, maxPage), known: map[string]size{}}}
 	m.life, m.end = context.WithCancel(context.Background())
-	m.status, m.health = newCache(m, time.Second, m.loadStatus), newCache(m, time.Second, m.loadHealth)
+	m.status, m.glances = newCache(m, time.Second, m.loadStatus), newCache(m, time.Second, m.loadGlance)
+	m.ledger = newCache(m, time.Second, fromMeta(m, health.NewLedgerReader(o.Store.Meta).Read))
 	m.cluster, m.gateways = newCache(m, minRest, m.loadCluster), newCache(m, roster.Every, m.loadGateways)
 	m.loads, m.tasks = newCache(m, minRest, m.loadLoads), newCache(m, 5*time.Second, m.taskLoader())
 	m.catalog, m.usage = newCache(m, 30*time.Second, fromMeta(m, m.loadCatalog)), newCache(m, time.Minute, fromMeta(m, m.loadUsage))
 	m.events = newCache(m, time.Second, fromMeta(m, events.NewReader(o.Store.Meta).Read))
-	m.spawn(func(ctx context.Context) { o.Rates.Run(ctx, o.Gateway) })
+	m.spawn(func(ctx context.Context) { o.Rates.Run(ctx, o.Gateway, m.reportedProblems) })
+	m.spawn(m.journalProblems)
 	m.spawn(func(ctx context.Context) { m.sizes.measure(ctx, o.Gateway.Usage) })
 	m.spawn(m.recordUsage)
 	if o.Store.Local != nil {
@@ -126,11 +135,11 @@ func (m *Monitor) View(ctx context.Context, name string, values url.Values) (any
 	}
 	switch name {
 	case "overview":
-		return m.overview(), nil
+		return m.overview(ctx), nil
 	case "status":
 		return m.status.answer(ctx, q.fresh)
 	case "health":
-		return m.health.answer(ctx, q.fresh)
+		return m.health(ctx, q)
 	case "cluster":
 		return m.clusterStatus(ctx, q)
 	case "gateways":
@@ -162,7 +171,8 @@ func (m *Monitor) View(ctx context.Context, name string, values url.Values) (any
 type query struct {
 	search, volume, sort string
 	after, offset, limit int
-	fresh                bool
+	fresh, local         bool
+	stallAfter           time.Duration
 }
 
 const (
@@ -172,6 +182,11 @@ const (
 
 func parseQuery(values url.Values) (q query, err error) {
 	q = query{search: values.Get("search"), volume: values.Get("volume"), sort: values.Get("sort"), fresh: values.Has("fresh"), limit: defaultLimit}
+	if q.local, q.stallAfter = values.Has("local"), health.StallAfter; values.Has("stall_after") {
+		if q.stallAfter, err = time.ParseDuration(values.Get("stall_after")); err != nil {
+			return q, fmt.Errorf("%w: stall_after %.40q: give a duration such as 30s", backend.ErrInvalid, values.Get("stall_after"))
+		}
+	}
 	if max(len(q.search), len(q.volume)) > maxParameter {
 		return q, fmt.Errorf("%w: give at most %d bytes for search and volume", backend.ErrInvalid, maxParameter)
 	}
@@ -197,8 +212,8 @@ func (m *Monitor) loadStatus(ctx context.Context) (api.Status, error) {
 	})
 }
 
-func (m *Monitor) loadHealth(context.Context) (api.Health, error) {
-	return api.HealthOf(api.StatusOf(control.StatusOf(m.Gateway.Status()), nil), true, m.StallAfter), nil
+func (m *Monitor) loadGlance(context.Context) (api.Status, error) {
+	return statusOf(m.Gateway.Status()), nil
 }
 
 var errNoCluster = fmt.Errorf("%w: the volumes of this gateway are not on a curve-nbd cluster", backend.ErrNotSupported)
@@ -216,20 +231,25 @@ func (m *Monitor) loadCluster(ctx context.Context) (topology.Status, error) {
 func (m *Monitor) clusterStatus(ctx context.Context, q query) (topology.Status, error) {
 	status, err := m.cluster.answer(ctx, q.fresh)
 	if last := m.cluster.peek(); last.err != nil {
-		p := topology.Problem{
-			What: "no MDS answers", Since: timeText(last.at),
-			Means: "the servers are shown as they were then", Do: "start the MDS, or mend the network to it",
-		}
-		status.State, status.Problems, status.Reasons = "degraded", []topology.Problem{p}, []string{p.String()}
+		p := topology.NoMDS(last.err).From(last.at)
+		p.Means = "the servers are shown as they were then"
+		status = health.Evidence{Cluster: status, Ledger: m.ledger.peek().value}.Status(time.Now())
+		status.SetProblems([]problem.Problem{p})
+		return status, err
 	}
-	return status, err
+	e := health.Evidence{Cluster: status, Gateways: m.gateways.latest(ctx, q.fresh).value, Ledger: m.ledger.latest(ctx, q.fresh).value}
+	return e.Status(time.Now()), err
 }
 
 func (m *Monitor) loadGateways(ctx context.Context) ([]roster.Gateway, error) {
 	if m.Store.Cluster == nil {
 		return nil, errNoCluster
 	}
-	return roster.List(ctx, m.Store.Links, m.Store.Cluster.Addresses())
+	addresses := m.Store.Cluster.Addresses()
+	if last := m.cluster.peek(); last.err == nil && time.Since(last.at) < recentFor && len(health.Answering(last.value)) > 0 {
+		addresses = health.Answering(last.value) // a machine that is down would hold up every view
+	}
+	return roster.List(ctx, m.Store.Links, addresses)
 }
 
 func timeText(t time.Time) string { return t.UTC().Format(time.RFC3339) }

@@ -26,6 +26,8 @@ const maxFile = 1 << 20
 // Mount is a mounted file system.
 type Mount struct {
 	Point, Type, Device string
+	// Source is what was mounted, such as /dev/sdb1. Device has its numbers, such as 8:17.
+	Source string
 	// Options are the options of the file system and of the mount.
 	Options map[string]string
 	// root is the directory of the file system that Point shows.
@@ -49,7 +51,7 @@ func Read() (t Table) {
 		for option, value := range m.SuperOptions {
 			m.Options[option] = value
 		}
-		t.mounts = append(t.mounts, Mount{Point: unescape(m.MountPoint), Type: m.FSType, Device: m.MajorMinorVer, Options: m.Options, root: unescape(m.Root)})
+		t.mounts = append(t.mounts, Mount{Point: unescape(m.MountPoint), Type: m.FSType, Device: m.MajorMinorVer, Source: unescape(m.Source), Options: m.Options, root: unescape(m.Root)})
 	}
 	t.wanted = parseFstab(readFile("/etc/fstab"))
 	return t

@@ -1,6 +1,7 @@
 package rates
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"sync"
@@ -11,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/gateway"
 )
@@ -39,13 +41,13 @@ type connection struct {
 	*grpc.ClientConn
 }
 
-// Run reports every second, or every idleEvery seconds while nothing happens, until ctx ends.
-func (r *Reporter) Run(ctx context.Context, gw *gateway.Gateway) {
+// Run reports the load and the problems every second, or every idleEvery seconds while nothing happens, until ctx ends.
+func (r *Reporter) Run(ctx context.Context, gw *gateway.Gateway, problems func() []problem.Problem) {
 	meter, last, skipped := gw.NewMeter(), new(pb.LoadReport), idleEvery
 	for range await.NowAndTicks(ctx, time.Second) {
-		report := r.describe(meter, gw.Troubles())
+		report := r.describe(meter, problems())
 		_, _ = r.Local.ReportLoad(ctx, report) // one gateway does not reach the limit
-		idle := report.Total == nil && last.Total == nil && len(report.Volumes) == len(last.Volumes)
+		idle := report.Total == nil && last.Total == nil && len(report.Volumes) == len(last.Volumes) && bytes.Equal(report.ProblemList, last.ProblemList)
 		if skipped++; r.MDS == nil || idle && skipped < idleEvery {
 			continue
 		}
@@ -61,17 +63,17 @@ func (r *Reporter) Run(ctx context.Context, gw *gateway.Gateway) {
 	}
 }
 
-func (r *Reporter) describe(meter *gateway.Meter, troubles []gateway.Trouble) *pb.LoadReport {
+func (r *Reporter) describe(meter *gateway.Meter, problems []problem.Problem) *pb.LoadReport {
 	total, volumes := meter.Read()
 	report := &pb.LoadReport{Owner: []byte(r.Owner), Host: []byte(r.Host), Total: encode(total)}
 	for _, v := range volumes {
 		report.Volumes = append(report.Volumes, &pb.LoadReport_Volume{Name: []byte(v.Name), Load: encode(v.Load), Clients: uint32(v.Clients), Throttled: v.Throttled})
 	}
-	for _, t := range troubles[:min(len(troubles), maxProblems)] {
-		if t.Volume != "" {
-			t.What = "volume " + t.Volume + ": " + t.What
-		}
-		report.Problems = append(report.Problems, []byte(t.What))
+	for _, p := range problems[:min(len(problems), maxProblems)] {
+		report.Problems = append(report.Problems, []byte(p.Sentence()))
+	}
+	if report.ProblemList = problem.ListOf(problems...).Encode(); report.ProblemList == nil {
+		report.ProblemList = []byte("[]") // a report without any list is that of an older gateway
 	}
 	return report
 }

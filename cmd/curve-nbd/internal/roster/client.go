@@ -9,10 +9,12 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
 )
 
 // patience is how long a silent MDS delays a call.
@@ -36,11 +38,30 @@ type Gateway struct {
 	OpenVolumes uint32 `json:"open_volumes"`
 	StartedAt   string `json:"started_at"`
 	SeenAt      string `json:"seen_at"`
+	// Site is zero for a gateway up to release 3.
+	Site site.Site `json:"-"`
 }
+
+// Machine is the name of the gateway's machine. In Kubernetes that is the node, whose name may differ from Host.
+func (g Gateway) Machine() string { return cmp.Or(g.Site.Machine, g.Host) }
 
 // Announce tells every MDS about a gateway. An MDS that misses it gets the next announcement.
 func Announce(ctx context.Context, links *identity.Links, mds []string, a *pb.Announcement) {
+	if proto.Size(a) > maxAnnouncement {
+		a = proto.CloneOf(a)
+		a.Site = nil
+	}
 	_ = askEach(ctx, links, mds, func(ctx context.Context, _ int, c pb.RosterClient) error {
+		_, err := c.Announce(ctx, a)
+		return err
+	})
+}
+
+// Forget tells every MDS that a gateway which is down was stopped for good. If it runs again, it is listed again.
+func Forget(ctx context.Context, links *identity.Links, mds []string, g Gateway) error {
+	started, _ := time.Parse(time.RFC3339, g.StartedAt)
+	a := &pb.Announcement{Owner: []byte(g.Owner), Host: []byte(g.Host), Version: g.Version, StartedAtNs: started.UnixNano(), Stopped: true}
+	return askEach(ctx, links, mds, func(ctx context.Context, _ int, c pb.RosterClient) error {
 		_, err := c.Announce(ctx, a)
 		return err
 	})
@@ -57,10 +78,18 @@ func List(ctx context.Context, links *identity.Links, mds []string) ([]Gateway, 
 	return merge(slices.Concat(answers...)), err
 }
 
-// Known is List for the service of this process.
-func Known(ctx context.Context, service pb.RosterServer) []Gateway {
+// Known is List for the service of this process. It adds those of the earlier gateways that were down, and that the
+// service has not heard of, for as long as it would have kept them.
+func Known(ctx context.Context, service pb.RosterServer, earlier ...Gateway) []Gateway {
 	list, _ := service.ListGateways(ctx, &pb.ListGatewaysRequest{}) // it reads its memory
-	return merge(list.GetGateways())
+	all := merge(list.GetGateways())
+	for _, g := range earlier {
+		if seen, _ := time.Parse(time.RFC3339, g.SeenAt); g.State == Down && time.Since(seen) < keepFor &&
+			!slices.ContainsFunc(all, func(known Gateway) bool { return known.Owner == g.Owner }) {
+			all = append(all, g)
+		}
+	}
+	return all
 }
 
 // merge keeps the newest announcement of each gateway.
@@ -72,7 +101,7 @@ func merge(all []*pb.Announcement) []Gateway {
 	for _, a := range slices.CompactFunc(all, func(a, b *pb.Announcement) bool { return slices.Equal(a.Owner, b.Owner) }) {
 		age := time.Duration(a.AgeNs)
 		g := Gateway{
-			Owner: string(a.Owner), Host: string(a.Host), Address: a.Address, State: Online, Version: a.Version, OpenVolumes: a.OpenVolumes,
+			Owner: string(a.Owner), Host: string(a.Host), Address: a.Address, State: Online, Version: a.Version, OpenVolumes: a.OpenVolumes, Site: site.Decode(a.Site),
 			StartedAt: time.Unix(0, a.StartedAtNs).UTC().Format(time.RFC3339), SeenAt: time.Now().Add(-age).UTC().Format(time.RFC3339),
 		}
 		if a.Stopped {

@@ -21,7 +21,7 @@ func happened(at time.Time, action, subject, detail string) events.Event {
 	return events.Event{At: at, Source: events.System, Who: "cluster", Action: action, Subject: subject, Detail: detail}
 }
 
-// changes says what has happened between two looks. A server that is only in one of them makes no event.
+// changes says what has happened between two looks. A server that has left makes no event.
 func changes(before, after *topology.Status, now time.Time) (found []events.Event) {
 	known := map[string]topology.Chunkserver{}
 	for _, c := range before.Chunkservers {
@@ -29,6 +29,9 @@ func changes(before, after *topology.Status, now time.Time) (found []events.Even
 	}
 	for _, is := range after.Chunkservers {
 		was, ok := known[is.ID]
+		if !ok {
+			found = append(found, happened(now, "server joined", is.ID, is.Address))
+		}
 		if !ok || is.State == string(backend.ServerRetired) {
 			continue
 		}
@@ -48,6 +51,8 @@ func changes(before, after *topology.Status, now time.Time) (found []events.Even
 	}
 	for _, is := range after.MDS {
 		switch i := slices.IndexFunc(before.MDS, func(m topology.MDS) bool { return m.ID == is.ID }); {
+		case i < 0 && len(before.MDS) > 0:
+			found = append(found, happened(now, "server joined", is.ID, is.Address))
 		case i < 0 || before.MDS[i].State == is.State:
 		case is.State == down:
 			found = append(found, happened(now, "server down", is.ID, is.Address))

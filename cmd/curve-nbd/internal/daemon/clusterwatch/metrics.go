@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
 )
 
 var (
@@ -36,6 +37,7 @@ func (w *Watcher) Collect(to chan<- prometheus.Metric) {
 	}
 	sum, space := s.Summary(), s.Capacity()
 	g.set(problemsDesc, float64(len(s.Problems)))
+	health.Collector(w.Problems).Collect(to)
 	g.count(copysetsDesc, counts{"healthy": sum.Healthy, "degraded": sum.Degraded, "unavailable": sum.Unavailable, "no_majority": sum.NoMajority})
 	g.count(damageDesc, counts{"replica": sum.Damaged, "lost": sum.Lost})
 	g.count(movesDesc, counts{"repair": sum.Repairing, "rebalance": sum.Rebalancing})
@@ -45,8 +47,8 @@ func (w *Watcher) Collect(to chan<- prometheus.Metric) {
 	g.set(capacityDesc, float64(space.UsedBytes), "used")
 	g.servers(s)
 	certificates := counts{"valid": 0, "expiring": 0, "expired": 0, "unknown": 0}
-	for _, c := range valueOf(&w.certificates) {
-		certificates[c.state(time.Now())]++
+	for _, c := range valueOf(&w.surveys) {
+		certificates[c.certificateState(time.Now())]++
 	}
 	g.count(certificatesDesc, certificates)
 }

@@ -2,19 +2,35 @@ package clusterwatch
 
 import (
 	"context"
-	"crypto/x509"
+	"errors"
+	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
 )
 
 const (
-	membersEvery      = 2 * time.Second
-	certificatesEvery = time.Minute
+	membersEvery = 2 * time.Second
+	// A server is surveyed every surveyEvery, and every recheckEvery while it is down or its certificate is a problem.
+	surveyEvery  = time.Minute
+	recheckEvery = 5 * time.Second
+	// surveyedAtOnce bounds the connections of a survey.
+	surveyedAtOnce = 16
 )
+
+// SiteName is the name under which a server's diagnostics service tells its site.
+const SiteName = "site"
 
 // followMembers asks the MDS about themselves until ctx ends.
 func (w *Watcher) followMembers(ctx context.Context) {
@@ -31,50 +47,133 @@ func (w *Watcher) followMembers(ctx context.Context) {
 	}
 }
 
-// certificate is the last one that a server has shown, nil for none.
-type certificate struct {
-	shown *x509.Certificate
-	asked time.Time
-	pid   int
+// gateways returns the gateways that any MDS knows. One that died before this MDS started is known only to the others,
+// so a term asks them once. Such a gateway counts until this MDS hears of it.
+func (t *term) gateways(ctx context.Context) []roster.Gateway {
+	return roster.Known(ctx, t.Roster, valueOf(&t.inherited)...)
 }
 
-func (c certificate) state(now time.Time) string {
+func (t *term) inheritGateways(ctx context.Context) {
+	list, _ := roster.List(ctx, t.Links, t.Addresses()) // an MDS that is away has forgotten them when it returns
+	t.inherited.Store(&list)
+}
+
+// surveyed is what the last survey of a server has found.
+type surveyed struct {
+	health.Server
+	at time.Time
+	// pid and alive are as they were then. complete says that nothing is left to ask or to store.
+	pid             int
+	alive, complete bool
+}
+
+func (s surveyed) certificateState(now time.Time) string {
 	switch {
-	case c.shown == nil:
+	case s.Certificate == nil:
 		return "unknown"
-	case now.After(c.shown.NotAfter):
+	case now.After(s.Certificate.NotAfter):
 		return "expired"
-	case identity.Expiry(c.shown, now) != "":
+	case identity.Expiry(s.Certificate, now) != "":
 		return "expiring"
 	}
 	return "valid"
 }
 
-// followCertificates makes new connections until ctx ends, because old ones outlive their certificates.
-func (w *Watcher) followCertificates(ctx context.Context) {
-	defer w.certificates.Store(nil)
-	for range await.NowAndTicks(ctx, lookEvery) {
-		status, old, next := valueOf(&w.status), valueOf(&w.certificates), map[string]certificate{}
-		ask := func(role identity.Role, id, address string, pid int, alive bool) {
-			c := old[id]
-			if alive && (pid != c.pid || time.Since(c.asked) > certificatesEvery) {
-				ctx, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
-				defer cancel()
-				c.asked, c.pid = time.Now(), pid
-				if shown := w.Links.Shown(ctx, role, address); shown != nil {
-					c.shown = shown
-				}
-			}
-			next[id] = c
-		}
-		for _, m := range status.MDS {
-			ask(identity.MDS, m.ID, m.Address, m.PID, m.State != down)
-		}
-		for _, c := range status.Chunkservers {
-			if c.State != string(backend.ServerRetired) {
-				ask(identity.Chunkserver, c.ID, c.Address, c.PID, !c.Silent && c.FreeBytes+c.UsedBytes > 0)
-			}
-		}
-		w.certificates.Store(&next)
+// surveyTargets returns the servers of a status as a survey that has found nothing yet.
+func surveyTargets(status topology.Status) map[string]surveyed {
+	all := map[string]surveyed{}
+	for _, m := range status.MDS {
+		all[m.ID] = surveyed{Server: health.Server{Role: string(identity.MDS), Address: m.Address}, alive: m.State != down}
 	}
+	for _, c := range status.Chunkservers {
+		if c.State != string(backend.ServerRetired) {
+			all[c.ID] = surveyed{Server: health.Server{Role: string(identity.Chunkserver), Address: c.Address}, pid: c.PID, alive: !c.Silent && hasReported(c)}
+		}
+	}
+	return all
+}
+
+func hasReported(c topology.Chunkserver) bool { return c.FreeBytes+c.UsedBytes > 0 }
+
+// followServers keeps the sites and the certificates of all servers in the ledger, until ctx ends. It makes new
+// connections, because old ones outlive their certificates. A server that hangs must not delay the judgement, so this
+// runs beside it, after each look.
+func (t *term) followServers(ctx context.Context) {
+	defer t.surveys.Store(nil)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-t.looked:
+		}
+		status, ledger, old := valueOf(&t.status), valueOf(&t.ledger), valueOf(&t.surveys)
+		targets := surveyTargets(status)
+		next := map[string]surveyed{}
+		var mu sync.Mutex // guards next
+		var asking errgroup.Group
+		asking.SetLimit(surveyedAtOnce)
+		for id, is := range targets {
+			asking.Go(func() error {
+				s := old[id]
+				if s.isOutdated(is) {
+					s = t.survey(ctx, id, is, ledger.Servers[id])
+				}
+				mu.Lock()
+				defer mu.Unlock()
+				next[id] = s
+				return nil
+			})
+		}
+		_ = asking.Wait() // a failed survey is repeated
+		t.surveys.Store(&next)
+		for id := range ledger.Servers {
+			if _, belongs := targets[id]; !belongs && len(status.MDS) > 0 && t.mayWrite.Load() {
+				_ = health.ForgetServer(ctx, t.mds, id) // the next round tries again
+			}
+		}
+	}
+}
+
+// isOutdated reports whether a server must be surveyed again, now that the cluster knows it as is.
+func (s surveyed) isOutdated(is surveyed) bool {
+	every := surveyEvery
+	// The certificates of the MDS are compared with all others after `cert renew`, so they must not lag behind.
+	if !is.alive || s.Role == string(identity.MDS) || s.Certificate != nil && s.certificateState(time.Now()) != "valid" {
+		every = recheckEvery
+	}
+	return !s.complete || s.Address != is.Address || s.pid != is.pid || s.alive != is.alive || time.Since(s.at) > every
+}
+
+// survey asks one server, and stores what has changed. What a server does not tell stays as the ledger has it.
+func (t *term) survey(ctx context.Context, id string, s surveyed, stored health.Server) surveyed {
+	if s.at, s.complete = time.Now(), true; stored.Address == s.Address {
+		s.Site, s.Certificate = stored.Site, stored.Certificate
+	}
+	asking, cancel := context.WithTimeout(ctx, 2*backend.CheckTimeout)
+	defer cancel()
+	if shown := t.Links.Shown(asking, identity.Role(s.Role), s.Address); shown != nil {
+		s.Certificate, s.Refusal = shown, t.Links.LockedOut(shown)
+	}
+	if s.alive {
+		at, err := t.askSite(asking, s.Server)
+		if err == nil {
+			s.Site = at
+		}
+		// A server of an older release refuses the question for good, but one that is starting or busy soon answers.
+		s.complete = err == nil || errors.Is(err, backend.ErrDenied) || errors.Is(err, backend.ErrNotFound) || errors.Is(err, backend.ErrNotSupported)
+	}
+	if !s.Server.Equal(stored) {
+		s.complete = t.mayWrite.Load() && health.StoreServer(ctx, t.mds, id, s.Server) == nil && s.complete
+	}
+	return s
+}
+
+func (w *Watcher) askSite(ctx context.Context, s health.Server) (site.Site, error) {
+	conn, err := endpoint.Connect(w.Links, identity.Role(s.Role), s.Address)
+	if err != nil {
+		return site.Site{}, err
+	}
+	defer conn.Close()
+	reply, err := pb.NewDiagnosticsClient(conn).GetDiagnostics(ctx, &pb.DiagnosticsRequest{Name: SiteName})
+	return site.Decode(reply.GetText()), pb.FromStatus("server at "+s.Address, err)
 }

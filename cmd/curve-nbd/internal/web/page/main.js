@@ -54,14 +54,14 @@ async function renew() {
   try {
     overview = await get("overview");
     heard = Date.now();
-    showState(overview.state, overview.summary);
+    showState(overview.severity || overview.state, overview.summary);
     update(part.about, `Gateway on ${overview.host}, version ${overview.version}`);
     if (overview.stale_seconds) notice = `The metadata do not answer. Volumes, machines and capacity are ${duration(overview.stale_seconds)} old, and rates may cover only this gateway.`;
     const content = await views.get(name)(get, query, overview);
     if (isCurrent()) showContent(name, content);
     if (content.chartsOf !== undefined) await renewCharts(content.chartsOf, overview.stale_seconds > 0, isCurrent);
   } catch (error) {
-    if (!overview) showState("degraded", "The gateway does not answer, or refuses this viewer.");
+    if (!overview) showState("outage", "The gateway does not answer, or refuses this viewer.");
     if (isCurrent() && shown !== name) showContent(name, { above: [] });
     notice = overview ? error.message : `${error.message}. The figures are from ${time(heard)}, and the page keeps trying.`;
   }

@@ -31,8 +31,21 @@ const tiles = (l, space) => element("div", { class: "tiles" },
   tile("Throughput", rate(l.read_bytes_per_second + l.write_bytes_per_second), `${rate(l.read_bytes_per_second)} read`, `${rate(l.write_bytes_per_second)} write`),
   tile("Latency", duration(l.p99_seconds), "99th percentile", `slowest ${duration(l.slowest_seconds)}`), space);
 
+/** @type {(name: string) => Content} */
+const badge = (name) => element("span", { class: `badge ${name}` }, name);
+
+/** @type {(subject: Record<string, string>) => string} */
+const where = (s) => [["machine", s.machine], ["disk", s.disk], ["device", s.device], ["serial number", s.serial]]
+  .filter(([, value]) => value).map((part) => part.join(" ")).join(", ");
+
+/** @type {(p: any) => Content} */
+const problem = (p) => element("div", { class: "problem", "data-kind": p.kind, "data-subject": p.subject.name },
+  element("p", {}, badge(p.muted_until ? "muted" : p.severity), " ", element("strong", {}, withCommands(p.what)), p.since && `, since ${time(p.since)}`),
+  soft(element("code", {}, `${p.kind} ${p.subject.name}`), where(p.subject) && ` ${where(p.subject)}`, p.muted_until && `, muted until ${time(p.muted_until)}`),
+  p.means && soft(withCommands(p.means)), element("p", {}, "What to do: ", withCommands(p.do)));
+
 const loadColumns = [
-  text("Volume", (v) => [link(v.name, "volume", { volume: v.name }), (v.stalled || v.throttled) && element("span", { class: "badge" }, v.stalled ? "stalled" : "throttled")], "name"),
+  text("Volume", (v) => [link(v.name, "volume", { volume: v.name }), v.stalled ? badge("stalled") : v.throttled && badge("throttled")], "name"),
   number("IOPS", (v) => count(v.read_iops + v.write_iops), "iops"),
   number("Throughput", (v) => rate(v.read_bytes_per_second + v.write_bytes_per_second), "throughput"),
   number("p99", (v) => duration(v.p99_seconds), "p99"),
@@ -53,11 +66,8 @@ async function overview(get, _, o) {
     ? tile("Capacity", `${Math.round((100 * s.used_bytes) / s.usable_bytes)} % used`, `${bytes(s.used_bytes)} of ${bytes(s.usable_bytes)}`,
       `${promised}, ${s.full_on ? `full on ${s.full_on}` : "no forecast"}`)
     : tile("Capacity", "unknown", promised);
-  const problems = o.problems.map((p) => element("div", { class: "problem" },
-    element("p", { class: "bad" }, withCommands(p.what), p.since && `, since ${time(p.since)}`),
-    p.means && soft(withCommands(p.means)), element("p", {}, "What to do: ", withCommands(p.do))));
   return {
-    above: [problems.length > 0 && section("Problems", problems), tiles(o.total, space)],
+    above: [o.problems.length > 0 && section("Problems", o.problems.map(problem)), tiles(o.total, space)],
     chartsOf: "",
     below: [
       section("Busiest volumes", table(loadColumns, o.busiest, "No volume has IO.")),
@@ -122,12 +132,15 @@ async function machines(get, _, o) {
   return {
     above: [
       section("Disks by zone", table([
-        word("Zone", (c) => c.zone), word("Machine", (c) => c.machine), word("Disk", (c) => c.id),
+        word("Zone", (c) => c.zone), word("Machine", (c) => c.host ?? c.machine), word("Disk", (c) => c.id), word("Mount point", (c) => c.disk ?? "–"),
+        word("Device", (c) => [c.device ?? "–", c.serial && ` (${c.serial})`]),
         word("State", (c) => state(c.silent && c.state === "unstable" ? "down" : c.late ? "late" : c.state, c.late || c.state !== "online")),
         word("Fill", (c) => bar(c.used_bytes, c.used_bytes + c.free_bytes)), number("Free", (c) => bytes(c.free_bytes)),
         number("Leaders", (c) => `${c.leaders} of ${c.copysets}`), ...common,
       ], disks, "No chunkserver has joined.")),
-      section("Metadata servers", table([word("MDS", (m) => m.id), word("State", (m) => state(m.state, m.state === "down")), ...common], cluster.mds, "")),
+      section("Metadata servers", table([
+        word("MDS", (m) => m.id), word("Machine", (m) => m.host ?? "–"), word("State", (m) => state(m.state, m.state === "down")), ...common,
+      ], cluster.mds, "")),
       section("Gateways", table([
         word("Host", (g) => g.host), word("State", (g) => state(g.state, g.state === "down")), word("Open volumes", (g) => g.open_volumes), ...common,
       ], gateways, "No gateway has reported.")),

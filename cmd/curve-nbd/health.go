@@ -1,0 +1,168 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+)
+
+// defaultMute is long enough to replace a disk.
+const defaultMute = 2 * time.Hour
+
+func healthCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "health",
+		Usage: "list what is wrong, and tell by exit code whether all is well",
+		Description: `Lists the problems of this gateway, of its cluster and of the other gateways: each with its
+kind, where it is, what it means for data, and what to type. Exit code 0 means healthy, 6 that
+no gateway answers, and 7 that there is a problem which is not muted. With --local, only what
+is wrong at this gateway counts, which suits a script that waits for it to start.
+
+It also warns of each limit of which 80 % is used. That does not change the exit code.
+
+   curve-nbd health
+   curve-nbd health --stall-after 30s || alert
+   curve-nbd health mute chunkserver-down cs2 --for 2h`,
+		Flags: resultFlags(
+			setting("stall-after", health.StallAfter, "call a request at this gateway that waits longer than `D` a stall"),
+			&cli.BoolFlag{Name: "local", Usage: "leave out the cluster's servers and other gateways"},
+		),
+		Action:      atGateway(checkHealth),
+		Subcommands: []*cli.Command{healthMuteCommand(), healthUnmuteCommand()},
+	}
+}
+
+func healthMuteCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "mute",
+		Usage:     "silence a problem that you know of, for a while",
+		ArgsUsage: "KIND [SUBJECT]",
+		Description: `A muted problem stays in all lists, marked as muted, but changes no exit code and fires no
+alert. SUBJECT is its name, its machine or its disk; without one, all present problems of the
+kind are muted. A problem that gets worse is heard again, and so is a new one of that kind.
+
+   curve-nbd health mute chunkserver-down cs2 --for 2h
+   curve-nbd health mute backup-failing --for 24h`,
+		Flags: resultFlags(&cli.DurationFlag{Name: "for", Value: defaultMute, Usage: "mute it for `D`, at most 720h"}),
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			if ctx.Duration("for") < time.Second {
+				return usage.Errorf("--for %v: give a second or more; `curve-nbd health unmute` ends a mute", ctx.Duration("for"))
+			}
+			return mute(ctx, deadline, gw, ctx.Duration("for"))
+		}),
+	}
+}
+
+func healthUnmuteCommand() *cli.Command {
+	return &cli.Command{
+		Name:        "unmute",
+		Usage:       "end the mute of a problem early",
+		ArgsUsage:   "KIND [SUBJECT]",
+		Description: "   curve-nbd health unmute chunkserver-down cs2",
+		Flags:       resultFlags(),
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			return mute(ctx, deadline, gw, 0)
+		}),
+	}
+}
+
+func mute(ctx *cli.Context, deadline context.Context, gw *control.Client, lasts time.Duration) error {
+	matched, err := gw.Mute(deadline, problem.Kind(ctx.Args().Get(0)), ctx.Args().Get(1), lasts)
+	return showOrFail(ctx, problemList(matched), err)
+}
+
+func checkHealth(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+	query := url.Values{"fresh": {""}, "stall_after": {ctx.Duration("stall-after").String()}}
+	if ctx.Bool("local") {
+		query.Set("local", "")
+	}
+	var h api.Health
+	err := gw.View(deadline, "health", query, &h)
+	if err == nil && h.Problems == nil || errors.Is(err, backend.ErrNotSupported) {
+		h, err = healthOfOlderGateway(deadline, gw, ctx.Duration("stall-after"))
+	}
+	if err != nil {
+		return err
+	}
+	var loud []string
+	for _, p := range h.Problems {
+		if p.MutedUntil == "" {
+			loud = append(loud, p.What)
+		}
+	}
+	return showHealth(ctx, healthView(h), loud...)
+}
+
+// healthOfOlderGateway judges a gateway up to release 3 by its status, which has nothing of the cluster.
+func healthOfOlderGateway(ctx context.Context, gw *control.Client, stallAfter time.Duration) (api.Health, error) {
+	serving, err := gw.Serving(ctx)
+	if err != nil {
+		return api.Health{}, err
+	}
+	s, err := gw.GetStatus(ctx, &controlpb.GetStatusRequest{})
+	if err != nil {
+		return api.Health{}, err
+	}
+	return api.HealthOf(api.StatusOf(s, nil), serving, stallAfter), nil
+}
+
+type healthView api.Health
+
+func (h healthView) Table(t table.Writer) {
+	t.AppendRow(table.Row{h.State})
+	problemList(h.Problems).Table(t)
+	for _, warning := range h.Warnings {
+		t.AppendRow(table.Row{"Warning", warning})
+	}
+}
+
+type problemList []problem.Problem
+
+func (list problemList) Table(t table.Writer) {
+	for _, p := range list {
+		for _, line := range problemLines(p) {
+			t.AppendRow(table.Row{line[0], line[1]})
+		}
+	}
+}
+
+// problemLines returns the labels and the texts with which every command shows a problem.
+func problemLines(p problem.Problem) (lines [][2]string) {
+	title, what := "Problem", p.What
+	if p.MutedUntil != "" {
+		title = "Muted"
+	}
+	if p.Since != "" {
+		what += " since " + p.Since
+	}
+	for _, line := range [][2]string{{title, what}, {"  Kind", kindText(p)}, {"  Where", p.Subject.Where()}, {"  Data", p.Means}, {"  Help", p.Do}} {
+		if line[1] != "" {
+			lines = append(lines, line)
+		}
+	}
+	return lines
+}
+
+// kindText begins with the arguments of `health mute`.
+func kindText(p problem.Problem) string {
+	text := fmt.Sprintf("%s (%s)", strings.TrimSpace(string(p.Kind)+" "+plain.Name(p.Subject.Name)), p.Severity)
+	if p.MutedUntil != "" {
+		text += ", muted until " + p.MutedUntil
+	}
+	return text
+}

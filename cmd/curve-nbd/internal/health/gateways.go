@@ -1,0 +1,69 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
+)
+
+// StallAfter is far above what any healthy disk takes for one request.
+const StallAfter = 5 * time.Second
+
+// lostGateways reports the gateways that fell silent without saying that they stop.
+func (e Evidence) lostGateways() (found []problem.Problem) {
+	for _, g := range e.Gateways {
+		if g.State != roster.Down {
+			continue
+		}
+		p := problem.New(problem.GatewayDown, problem.Gateway.Named(g.Machine()), "the gateway on %s is down", g.Machine())
+		p.Since, p.Subject.Machine, p.Facts.Volumes = g.SeenAt, g.Machine(), int(g.OpenVolumes)
+		means := "it had no volume open, but no client can use it"
+		if g.OpenVolumes > 0 {
+			means = fmt.Sprintf("its clients have lost their volumes (%d), and wait or get errors; nothing that was acknowledged is lost", g.OpenVolumes)
+		}
+		found = append(found, p.Explained(means, gatewayRemedy(g.Site, g.Machine())))
+	}
+	return found
+}
+
+// reported returns the problems in the report of a gateway.
+func reported(r *pb.LoadReport) []problem.Problem {
+	at := site.Site{Machine: cmp.Or(string(r.Host), "unknown host")}
+	if len(r.ProblemList) > 0 {
+		all := problem.Decode(r.ProblemList).All()
+		for i, p := range all {
+			if p.Subject.Type == "" { // the list could not be read
+				all[i] = Located(all[i:i+1], at)[0]
+			}
+		}
+		return all
+	}
+	// A gateway of release 3 sends only sentences, and leaves stalls to the reader.
+	var found []problem.Problem
+	for _, text := range r.Problems {
+		found = append(found, problem.New(problem.Unclassified, problem.Subject{}, "the gateway on %s: %.1000s", at.Machine, text).
+			Explained("", "run `curve-nbd health` on "+at.Machine))
+	}
+	for _, v := range r.Volumes {
+		if !v.Throttled && float64(v.Load.GetSlowestSeconds()) > StallAfter.Seconds() {
+			found = append(found, problem.New(problem.VolumeStalled, problem.Volume.Named(string(v.Name)), "volume %s stalls at the gateway on %s", v.Name, at.Machine).
+				Explained("its requests wait", "run `curve-nbd health` on "+at.Machine))
+		}
+	}
+	return Located(found, at)
+}
+
+// StalledVolumes returns the names of the volumes that stall at the gateway of a report.
+func StalledVolumes(r *pb.LoadReport) (names []string) {
+	for _, p := range reported(r) {
+		if p.Kind == problem.VolumeStalled {
+			names = append(names, p.Subject.Name)
+		}
+	}
+	return names
+}

@@ -1,0 +1,59 @@
+package health
+
+import (
+	"context"
+	"sync"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
+)
+
+// Inspect gathers the evidence about a cluster's servers for a command. It looks at their certificates itself, since the
+// ledger's may be a minute old, and an MDS of release 3 stores none. It leaves out what does not answer in time.
+func Inspect(ctx context.Context, store backend.RecordStore, links *identity.Links, status topology.Status) Evidence {
+	e := Evidence{Cluster: status}
+	if status.Err != nil {
+		return e
+	}
+	briefly, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
+	defer cancel()
+	var asking sync.WaitGroup
+	var mu sync.Mutex // guards shown
+	shown := map[string]Server{}
+	ask := func(role identity.Role, id, address string) {
+		asking.Go(func() {
+			if c := links.Shown(briefly, role, address); c != nil {
+				mu.Lock()
+				defer mu.Unlock()
+				shown[id] = Server{Role: string(role), Address: address, Certificate: c, Refusal: links.LockedOut(c)}
+			}
+		})
+	}
+	for _, m := range status.MDS {
+		ask(identity.MDS, m.ID, m.Address)
+	}
+	for _, c := range status.Chunkservers {
+		ask(identity.Chunkserver, c.ID, c.Address)
+	}
+	asking.Go(func() { e.Gateways, _ = roster.List(ctx, links, Answering(status)) })
+	e.Ledger, _ = NewLedgerReader(store).Read(ctx)
+	asking.Wait()
+	for id, s := range shown {
+		s.Site = e.Ledger.server(id, s.Address).Site
+		shown[id] = s
+	}
+	e.Ledger = e.Ledger.With(shown)
+	return e
+}
+
+// Answering returns the addresses of the MDS that answer, and are new enough to know the gateways.
+func Answering(status topology.Status) (addresses []string) {
+	for _, m := range status.MDS {
+		if m.Version != "" {
+			addresses = append(addresses, m.Address)
+		}
+	}
+	return addresses
+}
