@@ -39,6 +39,8 @@ type Options struct {
 	Unfenced bool
 	// ForceTakeOver lets backend.OpenTakeOver go on even if the former owner cannot be fenced.
 	ForceTakeOver bool
+	// TakenOver, if set, is told of each volume that an open has taken from other clients. It must not block.
+	TakenOver func(volume, from, to string)
 	// Limits applies the limits that the cluster has for each volume. Curve's client ignores them by default.
 	Limits bool
 	// SnapshotServers has the address of each of Curve's snapshotclone servers, or of their proxy, as HOST:PORT.

@@ -109,8 +109,8 @@ func (m *meta) open(ctx context.Context, f *file, described *curvepb.File, owner
 	}
 	if len(others) == 0 {
 		s.fence.await(ctx, tellPatience)
-	} else {
-		err = m.takeOver(ctx, s, others)
+	} else if err = m.takeOver(ctx, s, others); err == nil && m.opts.TakenOver != nil {
+		m.opts.TakenOver(f.name(), describe(others), owner)
 	}
 	if err == nil {
 		err = m.allocateSource(ctx, f, described)

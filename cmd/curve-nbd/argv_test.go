@@ -105,7 +105,7 @@ func TestNothingIsSuggestedThatIsNotNear(t *testing.T) {
 func TestCommandTreeIsUnambiguous(t *testing.T) {
 	app := newApp(io.Discard, io.Discard)
 	kinds := map[string]bool{}
-	both := []string{"chunkserver", "mds"} // a server by itself; its subcommands ask about all
+	both := []string{"chunkserver", "mds", "health"} // a server by itself, whose subcommands ask about all; health and its mutes
 	cmdline.EachCommand(app.Commands, func(c *cli.Command) {
 		if (c.Action == nil) == (len(c.Subcommands) == 0) && !slices.Contains(both, c.Name) {
 			t.Errorf("%s must have an action or subcommands, not both or neither", c.Name)

@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/memory"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
@@ -170,7 +171,8 @@ func TestStatusArrivesWhole(t *testing.T) {
 		Version: "v2", PID: 42, StartedAt: time.Unix(1700000000, 123), DataDir: "/d", ClusterTLS: "off", CurveBS: &gateway.CurveBS{MDS: []string{"a:1"}, ClusterID: "id", User: "alice", Unfenced: true}, LimitWarnings: []string{"near"}, OpenNBD: []string{"b"},
 		Listeners: []string{"nbd unix:/a", "nbd tcp:b"}, InFlightRequests: 1, InFlightBytes: 2, BufferBytes: 3,
 		Exports:  []gateway.ExportStatus{export},
-		ReadOnly: true, Troubles: []gateway.Trouble{{Volume: "pg", What: "no space", Requests: 18, Since: time.Unix(1700000002, 0)}},
+		ReadOnly: true, Troubles: []gateway.Trouble{{Volume: "pg", What: "no space", Requests: 18, Since: time.Unix(1700000002, 0),
+			Problem: problem.Problem{Kind: problem.VolumeErrors, MutedUntil: "2023-11-14T22:13:20Z"}}},
 	})
 	for _, part := range []proto.Message{m, m.Exports[0], m.Exports[0].Stalls[0], m.Exports[0].Clients[0], m.Troubles[0]} {
 		fields := part.ProtoReflect().Descriptor().Fields()

@@ -165,7 +165,9 @@ func TestCurveBSGatewaysOfOneVolume(t *testing.T) {
 	}
 	wantExit(t, reader.cli("volume", "resize", v, "11G"), 1, "read-only")
 
-	must(t, u.serve("--take-over").open(v).Write(t.Context(), block, 0, 0))
+	taker := u.serve("--take-over")
+	must(t, taker.open(v).Write(t.Context(), block, 0, 0))
+	taker.eventually("the takeover has no event", func() bool { return strings.Contains(taker.must("events", "--volume", v), "takeover") })
 	if old.Write(t.Context(), block, 0, 0) == nil {
 		t.Error("the former owner still writes")
 	}

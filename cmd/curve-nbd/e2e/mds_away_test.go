@@ -26,7 +26,7 @@ var (
 		"chap set " + vm1 + " --user u --secret-file SECRET", "chap list " + vm1, "chap rm " + vm1 + " --user u",
 		"volume snapshot create idle@now", "volume snapshot list", "volume snapshot rm idle@old", "volume snapshot rollback idle@old",
 		"volume snapshot diff idle@old", "volume clone idle cloned", "volume flatten idle",
-		"list-mapped", "status", "health", "iostat", "df", "events", "support NEW",
+		"list-mapped", "status", "health", "health mute no-mds", "health unmute no-mds", "iostat", "df", "events", "support NEW",
 		"task list", "task wait 1", "task cancel 1",
 		"backup create idle --to NEW", "backup list t", "backup restore t idle/latest back", "backup verify t", "backup rm t idle/latest",
 		"backup abandon idle --yes", "backup prune t", "backup target add t NEW", "backup target list", "backup target rm t",
@@ -36,7 +36,7 @@ var (
 		"mds list", "mds transfer", "mds remove mds2", "mds backup NEW", "mds accept-restore",
 		"chunkserver list", "chunkserver retire cs1", "chunkserver forget cs1", "chunkserver maintain cs1",
 		"copyset list", "copyset recover 1", "leader transfer --copyset 1 --to cs2", "cluster status",
-		"cluster explain 1", "cluster speed", "cluster repair", "cluster token", "gateway list",
+		"cluster explain 1", "cluster speed", "cluster repair", "cluster token", "cluster remove-machine n3", "gateway list", "gateway forget n3",
 	}
 	// commandsWithoutMDS start servers, are for when all MDS are lost, need a kernel with nbd, or ask nobody.
 	commandsWithoutMDS = []string{

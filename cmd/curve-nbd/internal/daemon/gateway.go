@@ -122,8 +122,10 @@ func (c *GatewayConfig) start(ctx context.Context, s *server) error {
 	s.replaced = successor.Came()
 	s.running.push("successor", closeTimeout, successor.Send)
 
+	p := &gatewayParts{config: c, successor: successor}
+	p.events = events.NewWriter(func(context.Context) (backend.RecordStore, error) { return p.store.Meta, nil }, certs.HostName(), s.log)
 	// Opening is not interrupted: it has timeouts of its own.
-	st, err := store.Open(context.WithoutCancel(ctx), c.Store, c.TLS, s.log, s.metrics, received.Inventory)
+	st, err := store.Open(context.WithoutCancel(ctx), recordLosses(c.Store, p.events), c.TLS, s.log, s.metrics, received.Inventory)
 	if err != nil {
 		return err
 	}
@@ -134,7 +136,7 @@ func (c *GatewayConfig) start(ctx context.Context, s *server) error {
 		}
 		return err
 	})
-	p := &gatewayParts{config: c, store: st, successor: successor}
+	p.store = st
 	if err := p.openExports(s); err != nil {
 		return err
 	}

@@ -10,7 +10,6 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 
-	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
@@ -28,14 +27,12 @@ func (p *gatewayParts) startMonitor(s *server) {
 	if p.store.Cluster != nil {
 		reporter.MDS = p.store.Cluster.Addresses
 	}
-	p.events = events.NewWriter(func(context.Context) (backend.RecordStore, error) { return p.store.Meta, nil }, reporter.Host, s.log)
 	p.monitor = monitor.New(monitor.Options{
 		Gateway: p.gw, Store: p.store, Rates: reporter, Events: p.events, Control: p.config.Control, Version: p.config.Version,
 		Site: site.Find(p.config.ConfigFile, p.store.Dir), Serving: s.ready.ready.Load,
 	})
 	s.running.pushClose("monitor", p.monitor.Close)
 	s.keepRunning("events", p.events.Run)
-	s.keepRunning("events of the recycle bin", p.recordPurges)
 	s.metrics.MustRegister(health.Collector(p.monitor.OwnProblems))
 	s.metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "curve_schedules_failing", Help: "Schedules whose last turn has failed."},
 		func() float64 { return float64(len(p.tasks.troubles())) }))

@@ -1,12 +1,12 @@
 package daemon
 
 import (
-	"context"
 	"fmt"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
 )
 
 // takeoverEvent says that a volume has gone from one gateway to another, which have these names as owners.
@@ -20,13 +20,13 @@ func purgeEvent(v backend.VolumeInfo) events.Event {
 	return events.Event{Source: events.System, Who: "recycle bin", Action: "volume purge", Subject: v.Name, Detail: detail}
 }
 
-// recordPurges adds an event for each volume that the recycle bin of a data directory purges, until ctx ends.
-func (p *gatewayParts) recordPurges(ctx context.Context) {
-	for ctx.Err() == nil || len(p.store.Expired) > 0 {
-		select {
-		case v := <-p.store.Expired:
-			p.events.Add(purgeEvent(v))
-		case <-ctx.Done():
-		}
+// recordLosses returns the settings of a store with hooks that record its purges and takeovers. The purge begins while
+// the store is still being opened, and the writer keeps its events until it runs.
+func recordLosses(c store.Config, journal *events.Writer) store.Config {
+	c.Expired = func(v backend.VolumeInfo) { journal.Add(purgeEvent(v)) }
+	if c.CurveBS != nil {
+		c.CurveBS = new(*c.CurveBS)
+		c.CurveBS.TakenOver = func(volume, from, to string) { go journal.Add(takeoverEvent(volume, from, to)) }
 	}
+	return c
 }

@@ -31,8 +31,6 @@ const (
 	joinPatience = 5 * time.Second
 	// sayAfter is when it says that it waits.
 	sayAfter = time.Second
-	// maxExpired purged volumes wait in Store.Expired.
-	maxExpired = 1024
 )
 
 // Config selects a backend. Of CurveBS, MDS, Memory and DataDir, the first that is set has the volumes. CurveBS has
@@ -49,6 +47,8 @@ type Config struct {
 	ReadOnly      bool
 	RecycleKeep   time.Duration
 	MaxOpenChunks int
+	// Expired, if set, is told of each volume that the recycle bin of a data directory has purged.
+	Expired func(backend.VolumeInfo)
 }
 
 // HasCluster reports whether volumes or records are in a cluster of our own, which other gateways share.
@@ -62,9 +62,6 @@ type Store struct {
 	Dir string
 	// Local is set if the volumes are in a data directory or in memory.
 	Local *embedded.Backend
-	// Expired has the volumes that the recycle bin of Local has purged. It is a queue because the purge begins while
-	// the store is still being opened. It is nil without Local.
-	Expired <-chan backend.VolumeInfo
 	// Curve and CurveInfo are set if the volumes are on CurveBS.
 	Curve     *curvebs.Cluster
 	CurveInfo *gateway.CurveBS
@@ -87,26 +84,14 @@ func Open(ctx context.Context, c Config, tls certs.Config, log *slog.Logger, met
 }
 
 // openEmbedded opens the data directory, or a store in memory.
-func openEmbedded(c Config, opts embedded.Options) (s *Store, err error) {
+func openEmbedded(c Config, opts embedded.Options) (*Store, error) {
 	opts.RecycleKeep, opts.Chunks.MaxOpenChunks, opts.ReadOnly, opts.OrReadOnly = c.RecycleKeep, c.MaxOpenChunks, c.ReadOnly, true
-	expired := make(chan backend.VolumeInfo, maxExpired)
-	opts.Expired = func(v backend.VolumeInfo) {
-		select {
-		case expired <- v:
-		default:
-			opts.Log.Info("the purge of a volume has no event, since too many wait", "volume", v.Name)
-		}
-	}
+	opts.Expired = c.Expired
 	if c.Memory {
 		opts.Log.Warn("volumes are in RAM and will be lost at exit")
-		s, err = local(embedded.OpenMemory(opts))
-	} else {
-		s, err = local(embedded.Open(c.DataDir, opts))
+		return local(embedded.OpenMemory(opts))
 	}
-	if err == nil {
-		s.Expired = expired
-	}
-	return s, err
+	return local(embedded.Open(c.DataDir, opts))
 }
 
 func local(b *embedded.Backend, err error) (*Store, error) {

@@ -12,7 +12,7 @@ import (
 )
 
 var (
-	problemsDesc     = prometheus.NewDesc("curve_cluster_problems", "Problems of servers and copysets that cluster status lists.", nil, nil)
+	problemsDesc     = prometheus.NewDesc("curve_cluster_problems", "Problems that the reports of the MDS and the chunkservers show.", nil, nil)
 	mdsDesc          = prometheus.NewDesc("curve_cluster_mds", "MDS: serving, follower, joining or down.", []string{"state"}, nil)
 	chunkserversDesc = prometheus.NewDesc("curve_cluster_chunkservers", "Chunkservers: online, unstable, down, offline, maintenance, retiring or retired.", []string{"state"}, nil)
 	downDesc         = prometheus.NewDesc("curve_cluster_chunkserver_down", "1 while a chunkserver is silent, unless it is in maintenance.", []string{"server", "zone"}, nil)
