@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
 func (f *failing) fail(volume string, err error, times int) {
@@ -40,6 +42,7 @@ func TestFailingRequestsAreLoggedAtGrowingIntervals(t *testing.T) {
 		if troubles := f.list(); len(troubles) != 1 || troubles[0].Requests != 1003 || troubles[0].Volume != "v" {
 			t.Errorf("troubles are %v", troubles)
 		}
+		testkit.ExpectProblem(t, []problem.Problem{f.list()[0].Problem}, problem.VolumeErrors, "v")
 		time.Sleep(time.Minute)
 		if troubles := f.list(); len(troubles) != 0 {
 			t.Errorf("troubles are %v after a minute without", troubles)

@@ -5,16 +5,29 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
 // troubleOf is what server id last reported.
 func troubleOf(m *fakeMDS, id backend.ServerID) string { return m.reports[id].Trouble }
+
+// awaitProblem waits until a server reports a kind of problem to the MDS, and returns the problems of that report.
+func awaitProblem(t *testing.T, mds *fakeMDS, id backend.ServerID, kind problem.Kind) (all []problem.Problem) {
+	t.Helper()
+	mds.await(t, "a report of "+string(kind), func(m *fakeMDS) bool {
+		all = m.reports[id].Problems.All()
+		return m.reports[id].Problems.Has(kind)
+	})
+	return all
+}
 
 func TestHangingDiskLosesItsLeaderships(t *testing.T) {
 	for _, what := range []struct{ name, file string }{{"probe", "/data/" + probeName}, {"log", "/data/" + logName + "/"}} {
@@ -62,6 +75,7 @@ func TestHangingDiskLosesItsLeaderships(t *testing.T) {
 				}
 				return strings.Contains(troubleOf(m, leader), "hangs")
 			})
+			testkit.ExpectProblem(t, awaitProblem(t, c.mds, leader, problem.DiskHung), problem.DiskHung, "")
 			before := writes.Load()
 			c.mds.await(t, "writes to go on without it", func(*fakeMDS) bool { return writes.Load() > before })
 			unhang()
@@ -100,6 +114,7 @@ func TestFullDiskRefusesChangesAndRecoversByItself(t *testing.T) {
 			}
 			return true
 		})
+		testkit.ExpectProblem(t, awaitProblem(t, c.mds, 1, problem.DiskFull), problem.DiskFull, "")
 		leader := func() (id backend.ServerID) {
 			c.mds.await(t, "a leader", func(m *fakeMDS) bool { id = m.leaderOf(1); return id != 0 })
 			return id
@@ -176,5 +191,65 @@ func TestDamagedLogIsReportedAndTheReplicaMadeAgain(t *testing.T) {
 		for i := range int64(64) {
 			r.wantBlock(1, 100, i*4096, byte(i+1))
 		}
+	})
+}
+
+func TestFailingDiskIsReportedAndEndsTheServerOnceItHitsTheLog(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		var ended atomic.Bool
+		c := startCluster(t, 3, 1, func(i int, o *Options) {
+			if i == 0 {
+				o.Fatal = func(error) { ended.Store(true) }
+			}
+		})
+		c.makeLeader(2)
+		fail := func(files string) {
+			c.disks[0].OnCall(func(call crashfs.Call) error {
+				if call.Op == crashfs.OpSyncData && strings.HasPrefix(call.Path, files) {
+					return syscall.EIO
+				}
+				return nil
+			})
+		}
+		fail("/data/" + probeName)
+		testkit.ExpectProblem(t, awaitProblem(t, c.mds, 1, problem.DiskFailing), problem.DiskFailing, "")
+		if ended.Load() {
+			t.Error("a failed probe has ended the server")
+		}
+		fail("/data/" + logName + "/")
+		c.dial().write(1, 1, 0, 1)
+		eventually(t, "the server to give up", ended.Load)
+		testkit.ExpectProblem(t, c.servers[0].trouble.Problems(), problem.ServerFailed, "")
+		if err := c.servers[0].Close(); !errors.Is(err, backend.ErrIO) {
+			t.Errorf("it ends with %v", err)
+		}
+		c.servers[0] = nil
+	})
+}
+
+func TestLeaderWhoseFollowersHangReportsThatWritesAreStuck(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, nil)
+		c.makeLeader(1)
+		r := c.dial()
+		r.write(1, 1, 0, 1)
+		over := make(chan struct{})
+		thaw := sync.OnceFunc(func() { close(over) })
+		defer thaw()
+		for _, disk := range c.disks[1:] {
+			disk.OnCall(func(call crashfs.Call) error {
+				if call.Op == crashfs.OpSyncData {
+					<-over
+				}
+				return nil
+			})
+		}
+		op := r.op(backend.OpWrite, 1, 1, 4096, 4096)
+		op.Server, op.Session, op.Seq, op.Low = 1, 9, 1, 1
+		write := start(r.Chunks, op)
+		testkit.ExpectProblem(t, awaitProblem(t, c.mds, 1, problem.WritesStuck), problem.WritesStuck, "")
+		thaw()
+		_ = write.wait(t) // the leadership may move first
+		c.mds.await(t, "the trouble to be over", func(m *fakeMDS) bool { return !m.reports[1].Problems.Has(problem.WritesStuck) })
 	})
 }

@@ -11,6 +11,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
@@ -86,6 +88,7 @@ func TestLeaderWithAMuchSlowerDiskHandsOver(t *testing.T) {
 		}
 		// Operators hear of it for as long as it lasts, whether or not anybody writes.
 		c.mds.await(t, "the slow disk to be reported", func(m *fakeMDS) bool { return strings.Contains(troubleOf(m, 1), "the disk is slow") })
+		testkit.ExpectProblem(t, awaitProblem(t, c.mds, 1, problem.DiskSlow), problem.DiskSlow, "")
 		c.disks[0].OnCall(nil)
 		c.mds.await(t, "the report that it is mended", func(m *fakeMDS) bool { return troubleOf(m, 1) == "" })
 	})

@@ -13,6 +13,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
 func TestNothingIsServedWithoutALease(t *testing.T) {
@@ -299,6 +301,7 @@ func TestReplicaStopsWhenItsDiskFails(t *testing.T) {
 		if m.replica.Load().Trouble() == "" || m.replica.Load().Status().State == backend.ReplicaOK {
 			t.Error("the failed replica says that it is well")
 		}
+		testkit.ExpectProblem(t, []problem.Problem{m.replica.Load().Problem()}, problem.ReplicaFailed, "")
 		if err := m.replica.Load().Snapshot(); err == nil {
 			t.Error("a failed replica took a raft snapshot")
 		}

@@ -12,6 +12,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
 // watchedPeers count the chunks that are compared in full. Requests to the server hung get no answer.
@@ -236,6 +238,7 @@ func TestFileThatTheSourceHasLostCostsOnlyItsChangedBlocks(t *testing.T) {
 				t.Errorf("a read of the block that only the absent replica has: %v, expected an error that may pass", err)
 			}
 			r := g.leader().replica.Load()
+			testkit.ExpectProblem(t, []problem.Problem{r.Problem()}, problem.DataAwaited, "")
 			if what := r.Trouble(); !strings.Contains(what, "waits for "+away.id.Name()) || len(r.Status().Lost) > 0 {
 				t.Errorf("the leader's trouble is %q, and it has lost %v", what, r.Status().Lost)
 			}

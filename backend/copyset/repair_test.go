@@ -11,6 +11,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
@@ -286,6 +288,7 @@ func TestLostBlockStopsNothingElse(t *testing.T) {
 		if what := g.leader().replica.Load().Trouble(); !strings.Contains(what, "damaged on all replicas") {
 			t.Errorf("trouble of the leader: %q", what)
 		}
+		testkit.ExpectProblem(t, []problem.Problem{g.leader().replica.Load().Problem()}, problem.DataLost, "")
 		// A replica that begins anew gets all the rest.
 		m := g.follower()
 		g.snapshotAll()

@@ -12,6 +12,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway"
 )
@@ -131,6 +133,7 @@ func TestCurvesOwnClientIsRespectedAndReported(t *testing.T) {
 		d := h.open("v")
 		r.Hold(r.path("v"))
 		r.eventually("the report", func() bool { return h.troubled("also open at client 127.0.0.1:9000") })
+		testkit.ExpectProblem(r, testkit.ProblemsOf(h.cluster.Troubles()), problem.CurveBSShared, r.user+"/v")
 		r.Release(r.path("v"))
 		r.eventually("the end of the report", func() bool { return !h.troubled("") })
 		r.RaiseEpoch(r.path("v"))
@@ -198,6 +201,7 @@ func TestTakeOverNeedsEveryChunkserverThatMayRun(t *testing.T) {
 		d := b.open("v")
 		d.put(0, 2)
 		r.eventually("the report", func() bool { return b.troubled(r.fake.Chunkserver(2)) })
+		testkit.ExpectProblem(r, testkit.ProblemsOf(b.cluster.Troubles()), problem.CurveBSFenceGap, r.user+"/v")
 		r.fake.Resume(2)
 		r.eventually("the end of the report", func() bool { return !b.troubled("") })
 		r.fake.Lead(2)
@@ -279,6 +283,7 @@ func TestWrongClockIsReportedAndFailsNoWrite(t *testing.T) {
 		r.fake.SetClock(20 * time.Second)
 		write := d.putLater(0, 1)
 		r.eventually("the report", func() bool { return h.troubled("clock") })
+		testkit.ExpectProblem(r, testkit.ProblemsOf(h.cluster.Troubles()), problem.CurveBSRefusal, r.user+"/v")
 		_, err := curvebs.Connect(r.Context(), curvebs.Options{MDS: r.MDS, User: r.user, Dial: virtual.Dial})
 		r.fails(err, backend.ErrDenied, "clock")
 		r.fake.SetClock(10 * time.Second)

@@ -9,6 +9,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
 // withoutChunkFile returns a closed data directory from which the file of a written chunk was removed.
@@ -47,6 +49,7 @@ func TestMissingChunkFileIsTroubleBeforeAnyRead(t *testing.T) {
 	dir, _ := withoutChunkFile(t)
 	for _, opts := range []embedded.Options{{ReadOnly: true}, {}} {
 		b := openDir(t, dir, opts)
+		testkit.ExpectProblem(t, testkit.ProblemsOf(b.Troubles()), problem.DataLost, "")
 		if troubles := b.Troubles(); len(troubles) != 1 || !strings.Contains(troubles[0].What, "is missing") {
 			t.Errorf("read-only %v: %v", opts.ReadOnly, troubles)
 		}

@@ -14,6 +14,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
 // crashedDir is a data directory as a crash leaves it: volume "v" is open, its first
@@ -125,6 +127,7 @@ func TestReadOnlyFileSystemIsATrouble(t *testing.T) {
 	remount(t, mount, unix.MS_RDONLY)
 	b := openDir(t, dir, embedded.Options{OrReadOnly: true})
 	wantRescued(t, b, want)
+	testkit.ExpectProblem(t, testkit.ProblemsOf(b.Troubles()), problem.DiskReadOnly, "")
 	if troubles := fmt.Sprint(b.Troubles()); !strings.Contains(troubles, dir) || !strings.Contains(troubles, "read-only") {
 		t.Errorf("troubles are %q", troubles)
 	}
@@ -144,6 +147,7 @@ func TestVolumesAreOpenedAndRemovedWhileTheDiskIsFull(t *testing.T) {
 		filler := filepath.Join(mount, "filler")
 		fillDisk(t, filler)
 		b.CheckDisk()
+		testkit.ExpectProblem(t, testkit.ProblemsOf(b.Troubles()), problem.DiskFull, "")
 		if troubles := fmt.Sprint(b.Troubles()); !strings.Contains(troubles, "disk full") {
 			t.Errorf("troubles are %q", troubles)
 		}

@@ -7,6 +7,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
 func TestACertificateThatRunsOutIsATrouble(t *testing.T) {
@@ -16,6 +19,8 @@ func TestACertificateThatRunsOutIsATrouble(t *testing.T) {
 	if !own.Equal(s.first.Shown(t.Context(), Chunkserver, server.address)) {
 		t.Error("others do not see the server's certificate")
 	}
+	testkit.ExpectProblem(t, testkit.ProblemsOf(server.Troubles(own.NotAfter.Add(-day))), problem.CertificateExpiring, "")
+	testkit.ExpectProblem(t, testkit.ProblemsOf(server.Troubles(own.NotAfter.Add(time.Second))), problem.CertificateExpired, "")
 	for left, want := range map[time.Duration]string{serverLife/3 - time.Hour: "[]", 28 * day: "is not renewed", -time.Second: "has expired"} {
 		if got := fmt.Sprint(server.Troubles(own.NotAfter.Add(-left))); !strings.Contains(got, want) {
 			t.Errorf("%v left: %s, want %q", left, got, want)
@@ -38,6 +43,7 @@ func TestAClusterKeepsItsAuthorityAgainstOneOfOtherTools(t *testing.T) {
 	if got := fmt.Sprint(gateway.Troubles(time.Now())); !strings.Contains(got, "other tools") {
 		t.Errorf("troubles: %s", got)
 	}
+	testkit.ExpectProblem(t, testkit.ProblemsOf(gateway.Troubles(time.Now())), problem.CertificateUnusable, "")
 	must(t, writeFile(path, encodeCertificates(a.certificate)))
 	gateway.source.refresh()
 	if got := gateway.Troubles(time.Now()); got != nil {

@@ -13,6 +13,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
 func TestKeep(t *testing.T) {
@@ -103,6 +105,7 @@ func TestTwoGatewaysTakeEachTurnOnce(t *testing.T) {
 		if all := a.Troubles(); len(all) != 1 || !strings.Contains(all[0].What, "snapshots of v fail") {
 			t.Errorf("troubles: %+v", all)
 		}
+		testkit.ExpectProblem(t, testkit.ProblemsOf(a.Troubles()), problem.SnapshotsFailing, "v")
 		snapshots.full.Store(false)
 		after(time.Minute, 5, "v@auto-20000101-050100")
 		a.Wake()

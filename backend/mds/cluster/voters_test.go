@@ -8,6 +8,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
 // newUnfinishedRepair has a copyset on servers 1 to 3. The first is lost, and 4 has got nothing in its place yet.
@@ -79,9 +81,11 @@ func TestARepairDoesNotWaitForAServerThatNoLeaderReaches(t *testing.T) {
 	if peers := copysets(t, o.m)[0].Peers; slices.Contains(peers, 4) || !slices.Contains(peers, other) {
 		t.Errorf("peers %v", peers)
 	}
-	if infos, err := o.m.Servers(t.Context()); err != nil || infos[3].Trouble == "" {
-		t.Errorf("%+v, %v", infos, err)
+	infos, err := o.m.Servers(t.Context())
+	if err != nil || infos[3].Trouble == "" {
+		t.Fatalf("%+v, %v", infos, err)
 	}
+	testkit.ExpectProblem(t, infos[3].Problems.All(), problem.ChunkserverUnreachable, "")
 	register(t, o.m, o.servers[3])
 	copyNothing(t, o, 1)
 	if infos, err := o.m.Servers(t.Context()); err != nil || infos[3].State != backend.ServerOnline {

@@ -14,7 +14,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
 // hangingDisk is a disk whose syncs hang while it is told so.
@@ -153,6 +155,7 @@ func TestALeaderWhoseDiskHangsHandsOver(t *testing.T) {
 		if who := old.who(); !strings.Contains(who.GetTrouble(), "hangs") {
 			t.Errorf("it says %q, want that its disk hangs", who.GetTrouble())
 		}
+		testkit.ExpectProblem(t, problem.Decode(old.who().GetProblems()).All(), problem.DiskHung, "")
 		old.fs.(*hangingDisk).hang.Store(nil)
 		close(until)
 		waits = append(waits, slowest)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"log/slog"
 	"sync"
 	"testing"
 	"time"
@@ -13,6 +15,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
 func TestTheNextLeaderHasAllThatWasAcknowledged(t *testing.T) {
@@ -244,6 +248,16 @@ func TestAMemberWithAnotherStateIsMended(t *testing.T) {
 		if err := put(t.Context(), g.leader().store(), "zzmeanwhile", "v"); err != nil {
 			t.Fatal(err)
 		}
+		seen, resume := context.WithCancel(t.Context())
+		defer resume()
+		odd.opts = func(o *replicated.Options) { // it would mend itself too fast, so it is held where it logs the trouble
+			o.Logger = slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+				if a.Equal(slog.String("trouble", "apply")) {
+					<-seen.Done()
+				}
+				return a
+			}}))
+		}
 		if err := odd.start(); err != nil {
 			t.Fatal(err)
 		}
@@ -252,6 +266,9 @@ func TestAMemberWithAnotherStateIsMended(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+		eventually(t, "it says so", func() bool { return odd.who().GetTrouble() != "" })
+		testkit.ExpectProblem(t, problem.Decode(odd.who().GetProblems()).All(), problem.MDSDiverged, "")
+		resume()
 		last := g.leader().who().GetApplied()
 		eventually(t, "it has caught up", func() bool { return odd.who().GetApplied() >= last })
 		if !odd.pulled() {

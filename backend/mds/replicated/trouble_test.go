@@ -15,7 +15,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
 // TestAFullDiskIsToldBeforeItStopsAnything: the MDS has reserved space, which is still there after a start.
@@ -96,15 +99,32 @@ func TestOperatorsAreToldSinceWhenAndWhatHelps(t *testing.T) {
 			return meta
 		}
 		g[0].stop()
-		g[1].member.SetTrouble("backup", "no backups")
+		g[1].member.SetBackupTrouble("no backups")
 		meta := dial()
 		eventually(t, "two have a time", func() bool {
 			all, _ := meta.MDS(t.Context())
 			return len(all) == 3 && !slices.ContainsFunc(all, func(m backend.MDSInfo) bool { return m.Since.IsZero() != (m.Address == g[2].address) })
 		})
+		testkit.ExpectProblem(t, problem.Decode(g[1].who().GetProblems()).All(), problem.MetadataBackupFailing, "")
 		g[1].stop()
 		eventually(t, "nobody leads", func() bool { return g[2].who().GetLeader() == 0 })
 		meta = dial()
 		eventually(t, "it is told", func() bool { return strings.Contains(fmt.Sprint(meta.Check(t.Context())), "mds restore") })
+	})
+}
+
+func TestRestoredMetadataAreAProblemUntilTheyAreAccepted(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		o := startOne(t)
+		problemsWith := func(r *store.Restored) []problem.Problem {
+			if err := o.store().Update(t.Context(), func(tx store.Txn) error { return store.PutRestored(tx, r) }); err != nil {
+				t.Fatal(err)
+			}
+			return problem.Decode(o.who().GetProblems()).All()
+		}
+		testkit.ExpectProblem(t, problemsWith(&store.Restored{At: 1}), problem.MetadataRestored, "")
+		if left := problemsWith(nil); left != nil {
+			t.Errorf("afterwards: %v", left)
+		}
 	})
 }

@@ -14,6 +14,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/backup"
 	"github.com/opencurve/curve-nbd/gateway/task"
@@ -180,6 +182,7 @@ func (r *rig) atOnce(done <-chan error) {
 func (r *rig) wantTrouble(words string) {
 	r.t.Helper()
 	time.Sleep(slowCall + pieceDelay)
+	testkit.ExpectProblem(r.t, testkit.ProblemsOf(r.sources.Troubles()), problem.SourceAway, "v")
 	for range 30 {
 		if found := r.sources.Troubles(); len(found) != 1 || !strings.Contains(found[0].What, words) {
 			r.t.Fatalf("the troubles are %v, want %q", found, words)
