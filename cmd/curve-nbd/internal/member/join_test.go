@@ -196,3 +196,28 @@ func TestAddressMustBeOneThatOthersCanReach(t *testing.T) {
 		}
 	}
 }
+
+func TestEachServerGetsAPortForMetricsUnlessThatIsDeclined(t *testing.T) {
+	s := newSite(t)
+	for _, declined := range []bool{false, true, false} { // init, and two that join
+		b := s.newBox()
+		b.request.NoMetrics = declined
+		must(t, b.run(b.setUp()))
+		must(t, b.run(b.AddDisks(t.Context(), []string{b.path("/d2")})))
+		state, err := b.read()
+		must(t, err)
+		ports := map[string]bool{}
+		for _, one := range slices.Concat(state.mds, state.chunkservers) {
+			if ports[one.HTTPListen] = true; strings.HasPrefix(one.HTTPListen, b.request.Address+":") == declined {
+				t.Errorf("declined: %v, and %s serves metrics on %q", declined, one, one.HTTPListen)
+			}
+		}
+		if !declined && len(ports) != 3 {
+			t.Errorf("an MDS and two chunkservers serve metrics on %v", ports)
+		}
+		gateway, err := os.ReadFile(b.path(gatewayFile))
+		if must(t, err); strings.Contains(string(gateway), "http_listen") == declined {
+			t.Errorf("declined: %v, and the gateway has the settings\n%s", declined, gateway)
+		}
+	}
+}
