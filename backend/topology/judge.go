@@ -154,6 +154,7 @@ func (s *Status) judgeMember(m MDS) (found []Problem) {
 	default:
 		for _, p := range m.reported.All() {
 			add(p.Kind, p.Since, ": "+p.What, "open volumes work; the metadata are as safe as the MDS that are well", cmp.Or(p.Do, memberRemedies[p.Kind], "see its log"))
+			found[len(found)-1].Severity = cmp.Or(p.Severity, p.Kind.Severity()) // only the sender knows that of a later release's kind
 		}
 	}
 	return found

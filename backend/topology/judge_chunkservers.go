@@ -44,7 +44,7 @@ func (s *Status) judgeChunkserver(c Chunkserver) []Problem {
 		return nil
 	case c.State == stateUnknown && s.Err == nil:
 		p = c.problem(problem.ChunkserverUnknown, "is not known to the MDS").Explained("", "see its log")
-	case c.Trouble != "" && !c.Silent:
+	case c.reported != (problem.List{}) && !c.Silent:
 		return s.judgeReported(c)
 	case c.State == string(backend.ServerRetiring):
 		p = c.problem(problem.Retiring, "is retiring").Explained("", "wait; its replicas need as many other chunkservers with space")
@@ -82,6 +82,7 @@ func (s *Status) judgeReported(c Chunkserver) (found []Problem) {
 			continue
 		}
 		p := c.problem(own.Kind, "is %s: %s", c.State, own.What)
+		p.Severity = cmp.Or(own.Severity, p.Severity) // only the sender knows that of a later release's kind
 		p.Since, p.Do = cmp.Or(own.Since, c.Since), cmp.Or(own.Do, s.remedyOf(c, own.Kind))
 		switch p.Means, p.Facts.Copysets = s.effectOnData(c); own.Kind {
 		case problem.DataAwaited:

@@ -183,7 +183,7 @@ func (x serverIndex) lacksSpace(c Copyset) bool {
 func (x serverIndex) blame(ids ...string) string {
 	troubled := slices.DeleteFunc(slices.Sorted(slices.Values(ids)), func(id string) bool {
 		s := x.byID[id]
-		return s.Trouble == "" || s.Silent || s.onlyLostData
+		return s.reported == (problem.List{}) || s.Silent || s.onlyLostData
 	})
 	if len(troubled) == 0 {
 		return ""

@@ -118,3 +118,22 @@ func TestTextsOfRelease3YieldEveryKindThatTheyName(t *testing.T) {
 		}
 	}
 }
+
+func TestKindOfALaterReleaseKeepsItsSeverity(t *testing.T) {
+	f, sent := healthyFacts(), problem.Decode([]byte(`[{"kind":"on-fire","severity":"outage","what":"it burns"}]`))
+	f.servers[0].Trouble, f.servers[0].Problems = "it burns", sent
+	addMDS(f, backend.MDSInfo{Alive: true, Voter: true, Trouble: "it burns", Problems: sent})
+	for _, server := range []string{"cs1", "mds2"} {
+		if p := testkit.ExpectProblem(t, f.status().Problems, "on-fire", server); p.Severity != problem.Outage {
+			t.Errorf("%s: %s", server, p.Severity)
+		}
+	}
+}
+
+func TestProblemWithoutWordsKeepsItsKind(t *testing.T) {
+	f := healthyFacts()
+	f.servers[0].State, f.servers[0].Problems = backend.ServerUnstable, problem.ListOf(problem.Problem{Kind: problem.DiskHung})
+	if got := kindsOf(f.status().Problems); !slices.Equal(got, []problem.Kind{problem.DiskHung}) {
+		t.Errorf("got %v", got)
+	}
+}
