@@ -93,12 +93,15 @@ func Mute(ctx context.Context, store backend.RecordStore, present []problem.Prob
 	if len(chosen) == 0 && (lasts > 0 || !slices.Contains(problem.Kinds(), kind)) {
 		return nil, notPresent(present, kind, subject)
 	}
+	// Problems with one key, such as those of different copysets, have one mute. It must cover all of them to hold.
+	added := states(chosen)
+	chosen = slices.DeleteFunc(slices.Clone(present), func(p problem.Problem) bool { return added[p.Key()].Kind == "" })
+	added = states(chosen)
 	var next Mutes
 	_, err := records.Edit(ctx, store, mutesKey, backend.ErrBusy, func(old backend.Record) (data []byte, err error) {
 		if next, err = decodeMutes(old); err != nil {
 			return nil, err
 		}
-		added := states(chosen)
 		next = slices.DeleteFunc(next, func(m mute) bool {
 			_, replaced := added[m.Key]
 			return replaced || !now.Before(m.Until) || lasts == 0 && m.Kind == kind && (subject == "" || subject == m.Name)

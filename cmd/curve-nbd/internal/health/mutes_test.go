@@ -100,3 +100,19 @@ func TestBadMuteIsRefusedAndChangesNothing(t *testing.T) {
 		t.Errorf("the record of the mutes: %v", err)
 	}
 }
+
+// Problems of copysets have one key, so their mute cannot tell them apart.
+func TestMuteOfSomeCopysetsHoldsBesideOthersWithThatKindOfProblem(t *testing.T) {
+	store := newStore(t)
+	without := func(copysets string) problem.Problem {
+		p := problem.New(problem.NoQuorum, problem.Copysets.Named(copysets), "no quorum")
+		p.Facts.Copysets = 1
+		return p
+	}
+	present := []problem.Problem{without("3"), without("7")}
+	muted, err := Mute(t.Context(), store, present, problem.NoQuorum, "3", time.Hour, now)
+	must(t, err)
+	wantNames(t, "the answer", muted, "no-quorum 3 (muted), no-quorum 7 (muted)")
+	wantNames(t, "afterwards", heard(t, store, now, present...), "no-quorum 3 (muted), no-quorum 7 (muted)")
+	wantNames(t, "with a third", heard(t, store, now, append(present, without("9"))...), "no-quorum 3, no-quorum 7, no-quorum 9")
+}
