@@ -47,12 +47,12 @@ func reported(r *pb.LoadReport) []problem.Problem {
 	var found []problem.Problem
 	for _, text := range r.Problems {
 		found = append(found, problem.New(problem.Unclassified, problem.Subject{}, "the gateway on %s: %.1000s", at.Machine, text).
-			Explained("", "run `curve-nbd health` on "+at.Machine))
+			Explained("", "run `curve-nbd health` on "+harmless(at.Machine)))
 	}
 	for _, v := range r.Volumes {
 		if !v.Throttled && float64(v.Load.GetSlowestSeconds()) > StallAfter.Seconds() {
 			found = append(found, problem.New(problem.VolumeStalled, problem.Volume.Named(string(v.Name)), "volume %s stalls at the gateway on %s", v.Name, at.Machine).
-				Explained("its requests wait", "run `curve-nbd health` on "+at.Machine))
+				Explained("its requests wait", "run `curve-nbd health` on "+harmless(at.Machine)))
 		}
 	}
 	return Located(found, at)

@@ -26,6 +26,7 @@ func (e Evidence) withRemedy(p problem.Problem) problem.Problem {
 		return p
 	}
 	p.Subject = at.Locate(p.Subject)
+	at.Machine, at.Disk = harmless(at.Machine), harmless(at.Disk)
 	is := func(state backend.ServerState) bool {
 		return slices.ContainsFunc(e.Cluster.Chunkservers, func(c topology.Chunkserver) bool { return c.ID == id && c.State == string(state) })
 	}
@@ -87,7 +88,7 @@ func mdsRemedy(at site.Site, id string) string {
 }
 
 func gatewayRemedy(at site.Site, machine string) string {
-	return start(at, "gateway", machine) + "; if it is gone for good, run " + admin(at, "gateway forget "+quote(machine))
+	return start(at, "gateway", harmless(machine)) + "; if it is gone for good, run " + admin(at, "gateway forget "+quote(machine))
 }
 
 func machineRemedy(at site.Site) string {
@@ -140,11 +141,14 @@ var (
 	unsafe    = regexp.MustCompile("[`\\pC]")
 )
 
+// harmless returns a name for the text of a remedy. Backticks, which begin and end a command there, and control
+// characters become "?".
+func harmless(name string) string { return unsafe.ReplaceAllString(name, "?") }
+
 // quote makes a name one word of a shell command. Servers choose their names, so a name must never run as a command.
-// Backticks, which end a command in a remedy, and control characters become "?".
 func quote(word string) string {
 	if plainWord.MatchString(word) {
 		return word
 	}
-	return "'" + strings.ReplaceAll(unsafe.ReplaceAllString(word, "?"), "'", `'\''`) + "'"
+	return "'" + strings.ReplaceAll(harmless(word), "'", `'\''`) + "'"
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
 )
@@ -86,5 +87,22 @@ func TestNameStaysOneWordForAShell(t *testing.T) {
 	}
 	if got, err := exec.CommandContext(t.Context(), "sh", "-c", script).Output(); err != nil || string(got) != want {
 		t.Errorf("%s printed %q, %v", script, got, err)
+	}
+}
+
+func TestNameOfAServerAddsNoCommandToARemedy(t *testing.T) {
+	const name = "a`echo b`c"
+	for _, setup := range []site.Setup{site.Package, site.Chart, site.Playground, site.ByHand} {
+		for _, fault := range []string{"cs2", "disk", "mds2", "gw2", "cs2 mds2 gw2"} {
+			e := threeMachines(setup)
+			e.Gateways[1].Site = site.Site{Machine: name, Setup: setup, Unit: name, Namespace: name, Dir: name + "/data", Disk: name}
+			e.edit(func(s *Server) { s.Site = e.Gateways[1].Site }, "mds2", "cs2")
+			e.Reports = []*pb.LoadReport{{Host: []byte(name), Problems: [][]byte{[]byte("words of release 3")}}}
+			for _, command := range commandsOf(e.withFault(fault)) {
+				if program, _, _ := strings.Cut(command, " "); program != "sudo" && program != "kubectl" && program != "curve-nbd" {
+					t.Errorf("%s, %s: the command %q", setup, fault, command)
+				}
+			}
+		}
 	}
 }
