@@ -150,8 +150,8 @@ func problemLines(p problem.Problem) (lines [][2]string) {
 	if p.Since != "" {
 		what += " since " + p.Since
 	}
-	for _, line := range [][2]string{{title, what}, {"  Kind", kindText(p)}, {"  Where", p.Subject.Where()}, {"  Data", p.Means}, {"  Help", p.Do}} {
-		if line[1] != "" {
+	for i, line := range [][2]string{{title, what}, {"  Kind", kindText(p)}, {"  Where", p.Subject.Where()}, {"  Data", p.Means}, {"  Help", p.Do}} {
+		if i == 0 || line[1] != "" { // the title parts it from the problem before
 			lines = append(lines, line)
 		}
 	}
