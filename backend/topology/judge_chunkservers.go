@@ -27,6 +27,7 @@ func (c Chunkserver) problem(kind problem.Kind, format string, args ...any) Prob
 
 func (s *Status) judgeChunkserver(c Chunkserver) []Problem {
 	var p Problem
+	var outages []Problem
 	switch {
 	case c.State == string(backend.ServerRetired):
 		return nil
@@ -38,6 +39,9 @@ func (s *Status) judgeChunkserver(c Chunkserver) []Problem {
 			p.Since = "" // that of some trouble
 		}
 		p.Do = fmt.Sprintf("nothing; when it is back earlier, `curve-nbd chunkserver maintain %s --for 0`", c.ID)
+		if !c.Silent { // maintenance excuses a server, but not what clients suffer
+			outages = slices.DeleteFunc(s.judgeReported(c), func(p Problem) bool { return p.Severity != problem.Outage })
+		}
 	case c.State == stateDown:
 		p = c.problem(problem.ChunkserverDown, "is down").Explained("", "curve-nbd cluster start "+c.ID)
 	case s.stranger(c):
@@ -68,7 +72,7 @@ func (s *Status) judgeChunkserver(c Chunkserver) []Problem {
 			Explained("", fmt.Sprintf("start it again; if it is lost for good, start another one, then `curve-nbd chunkserver retire %s`", c.ID))
 	}
 	p.Means, p.Facts.Copysets = s.effectOnData(c)
-	return []Problem{p}
+	return append(outages, p)
 }
 
 // judgeReported returns a problem for each kind that a chunkserver reports of itself.

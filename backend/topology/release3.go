@@ -42,8 +42,9 @@ func reportedBy(sent problem.List, trouble string, onlyLostData bool) problem.Li
 	}
 	if onlyLostData {
 		kinds = []problem.Kind{problem.DataLost}
-	} else if len(kinds) == 0 {
-		kinds = []problem.Kind{problem.Unclassified}
+	} else if len(kinds) == 0 || kinds[0] == problem.MetadataBackupFailing && strings.Contains(trouble, "; ") {
+		// A failing backup alone allows a restart, so it must not stand for a text that may join it with other trouble.
+		kinds = append(kinds, problem.Unclassified)
 	}
 	var all []Problem
 	for _, kind := range kinds {

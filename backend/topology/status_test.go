@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // healthyFacts is a cluster of three with one copyset, led by cs2.
@@ -469,5 +470,14 @@ func loseLeader(f *facts) {
 	for id, r := range f.copysets[0].Replicas {
 		r.Leader = 0
 		f.copysets[0].Replicas[id] = r
+	}
+}
+
+func TestMaintenanceDoesNotHideLostData(t *testing.T) {
+	f := healthyFacts()
+	f.servers[0].MaintainedUntil = time.Unix(1_700_000_000, 0)
+	f.servers[0].Problems = problem.ListOf(problem.New(problem.DataLost, problem.Subject{}, "lost"), problem.New(problem.DiskSlow, problem.Subject{}, "slow"))
+	if found := f.status().Problems; len(found) != 2 || found[0].Kind != problem.DataLost || found[1].Kind != problem.Maintenance {
+		t.Errorf("%#v", found)
 	}
 }

@@ -27,20 +27,21 @@ const defaultMute = 2 * time.Hour
 func healthCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "health",
-		Usage: "list what is wrong, and tell by exit code whether all is well",
+		Usage: "list what is wrong, and tell by exit code whether a gateway is healthy",
 		Description: `Lists the problems of this gateway, of its cluster and of the other gateways: each with its
-kind, where it is, what it means for data, and what to type. Exit code 0 means healthy, 6 that
-no gateway answers, and 7 that there is a problem which is not muted. With --local, only what
-is wrong at this gateway counts, which suits a script that waits for it to start.
+kind, where it is, what it means for data, and what to type. Exit code 6 means that no gateway
+answers, and 7 that this gateway has a problem which is not muted: it starts or drains, its
+disk is full or read-only, the MDS is away, or requests fail or stall. With --cluster, every
+problem in the list gives 7, also a dead disk or gateway elsewhere. Use that for monitoring.
 
 It also warns of each limit of which 80 % is used. That does not change the exit code.
 
    curve-nbd health
-   curve-nbd health --stall-after 30s || alert
+   curve-nbd health --cluster --stall-after 30s || alert
    curve-nbd health mute chunkserver-down cs2 --for 2h`,
 		Flags: resultFlags(
 			setting("stall-after", health.StallAfter, "call a request at this gateway that waits longer than `D` a stall"),
-			&cli.BoolFlag{Name: "local", Usage: "leave out the cluster's servers and other gateways"},
+			&cli.BoolFlag{Name: "cluster", Usage: "count the problems of the whole cluster for the exit code and the state"},
 		),
 		Action:      atGateway(checkHealth),
 		Subcommands: []*cli.Command{healthMuteCommand(), healthUnmuteCommand()},
@@ -88,24 +89,21 @@ func mute(ctx *cli.Context, deadline context.Context, gw *control.Client, lasts 
 
 func checkHealth(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
 	query := url.Values{"fresh": {""}, "stall_after": {ctx.Duration("stall-after").String()}}
-	if ctx.Bool("local") {
-		query.Set("local", "")
+	if ctx.Bool("cluster") {
+		query.Set("cluster", "")
 	}
 	var h api.Health
 	err := gw.View(deadline, "health", query, &h)
 	if err == nil && h.Problems == nil || errors.Is(err, backend.ErrNotSupported) {
+		if ctx.Bool("cluster") {
+			return fmt.Errorf("%w: the gateway is of an older release, and knows only its own problems: upgrade it, or use `curve-nbd cluster status`", backend.ErrNotSupported)
+		}
 		h, err = healthOfOlderGateway(deadline, gw, ctx.Duration("stall-after"))
 	}
 	if err != nil {
 		return err
 	}
-	var loud []string
-	for _, p := range h.Problems {
-		if p.MutedUntil == "" {
-			loud = append(loud, p.What)
-		}
-	}
-	return showHealth(ctx, healthView(h), loud...)
+	return showHealth(ctx, healthView(h), h.Reasons...)
 }
 
 // healthOfOlderGateway judges a gateway up to release 3 by its status, which has nothing of the cluster.
@@ -124,7 +122,11 @@ func healthOfOlderGateway(ctx context.Context, gw *control.Client, stallAfter ti
 type healthView api.Health
 
 func (h healthView) Table(t table.Writer) {
-	t.AppendRow(table.Row{h.State})
+	if h.State == "healthy" && h.Severity != "" {
+		t.AppendRow(table.Row{"degraded", "but this gateway is healthy, so the exit code is 0 without --cluster"})
+	} else {
+		t.AppendRow(table.Row{h.State})
+	}
 	problemList(h.Problems).Table(t)
 	for _, warning := range h.Warnings {
 		t.AppendRow(table.Row{"Warning", warning})

@@ -7,16 +7,17 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
-// Health says whether a gateway, or a whole installation, is well.
+// Health says whether a gateway is well.
 type Health struct {
 	// State is healthy or degraded; Reasons say why it is degraded.
 	State   string   `json:"state"`
 	Reasons []string `json:"reasons"`
 	// Warnings describe the limits of which 80 % are used. They do not change the State.
 	Warnings []string `json:"warnings,omitempty"`
-	// Severity is that of the worst problem that is not muted, "" if there is none.
+	// Severity is that of the worst of the Problems that is not muted, "" if there is none.
 	Severity problem.Severity `json:"severity"`
-	// Problems are the Reasons as values, and also the problems that are muted.
+	// Problems are the Reasons as values, and those that are muted. In the answer of a running gateway, they also have
+	// the problems of its cluster and of the other gateways.
 	Problems []problem.Problem `json:"problems"`
 }
 

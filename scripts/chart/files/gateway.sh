@@ -8,5 +8,5 @@ wait $!
 while :; do
   sleep 10 &
   wait $!
-  curve-nbd status >/dev/null 2>&1 || [ $? != 6 ] || exit 1
+  curve-nbd health >/dev/null 2>&1 || [ $? != 6 ] || exit 1
 done

@@ -36,7 +36,8 @@ type Evidence struct {
 func (e Evidence) Problems(now time.Time) []problem.Problem {
 	all := e.machinesDown(slices.Concat(e.withRefusals(e.Cluster.Problems), e.lateServers(), e.lostGateways()), now)
 	all = slices.Concat(all, e.certificateProblems(now), StorageFull(problem.WholeCluster(), e.Cluster.Capacity()))
-	all = addNew(all, e.Own)
+	// The viewer knows more of its own problems than the MDS has heard of them.
+	all = append(addNew(slices.Clone(e.Own), all)[len(e.Own):], e.Own...)
 	for _, r := range e.Reports {
 		// The last report of a gateway outlasts it by some seconds.
 		if !slices.ContainsFunc(e.Gateways, func(g roster.Gateway) bool { return g.Owner == string(r.Owner) && g.State != roster.Online }) {

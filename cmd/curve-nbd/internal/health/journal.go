@@ -55,7 +55,9 @@ type journalRecord struct {
 	Open   []problem.Key `json:"open"`
 }
 
-func (j *Journal) key() string { return fmt.Sprintf("monitor/problems/%.16x", sha256.Sum256([]byte(j.Owner))) }
+func (j *Journal) key() string {
+	return fmt.Sprintf("monitor/problems/%.16x", sha256.Sum256([]byte(j.Owner)))
+}
 
 // Note is told of all problems about once a second.
 func (j *Journal) Note(ctx context.Context, all []problem.Problem, now time.Time) {

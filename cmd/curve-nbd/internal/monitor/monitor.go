@@ -171,7 +171,7 @@ func (m *Monitor) View(ctx context.Context, name string, values url.Values) (any
 type query struct {
 	search, volume, sort string
 	after, offset, limit int
-	fresh, local         bool
+	fresh, cluster       bool
 	stallAfter           time.Duration
 }
 
@@ -182,7 +182,7 @@ const (
 
 func parseQuery(values url.Values) (q query, err error) {
 	q = query{search: values.Get("search"), volume: values.Get("volume"), sort: values.Get("sort"), fresh: values.Has("fresh"), limit: defaultLimit}
-	if q.local, q.stallAfter = values.Has("local"), health.StallAfter; values.Has("stall_after") {
+	if q.cluster, q.stallAfter = values.Has("cluster"), health.StallAfter; values.Has("stall_after") {
 		if q.stallAfter, err = time.ParseDuration(values.Get("stall_after")); err != nil {
 			return q, fmt.Errorf("%w: stall_after %.40q: give a duration such as 30s", backend.ErrInvalid, values.Get("stall_after"))
 		}

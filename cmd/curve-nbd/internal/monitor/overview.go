@@ -70,7 +70,7 @@ func (o *Overview) noteAge(at time.Time, err error) {
 
 // summarize derives State, Severity and Summary from the Problems.
 func (o *Overview) summarize(chunkservers int) {
-	loud := slices.DeleteFunc(slices.Clone(o.Problems), func(p problem.Problem) bool { return p.MutedUntil != "" })
+	loud := slices.DeleteFunc(slices.Clone(o.Problems), isMuted)
 	o.State, o.Severity = "degraded", problem.Worst(loud)
 	switch effects := effectsOf(loud); {
 	case len(loud) == 0:

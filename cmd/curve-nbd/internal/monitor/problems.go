@@ -24,8 +24,10 @@ const freshPatience = 5 * time.Second
 type findings struct {
 	problems []problem.Problem
 	own      loaded[api.Status]
-	cluster  loaded[topology.Status]
-	load     loads
+	// judged is the health of this gateway alone, with one reason for each of its problems.
+	judged  api.Health
+	cluster loaded[topology.Status]
+	load    loads
 }
 
 // find gathers the problems of the whole installation.
@@ -41,7 +43,8 @@ func (m *Monitor) find(ctx context.Context, q query) (f findings) {
 		asking.Go(func() { e.Gateways = m.gateways.latest(others, q.fresh).value })
 	}
 	f.own = m.glances.latest(ctx, q.fresh)
-	e.Own = health.Located(append(api.HealthOf(f.own.value, m.Serving(), q.stallAfter).Problems, m.diskProblems()...), m.Site)
+	f.judged = api.HealthOf(f.own.value, m.Serving(), q.stallAfter)
+	e.Own = health.Located(slices.Concat(f.judged.Problems, m.diskProblems()), m.Site)
 	noMDS := slices.ContainsFunc(e.Own, isNoMDS)
 	if noMDS {
 		cancel() // the other answers would only be late errors
@@ -74,26 +77,32 @@ func (m *Monitor) staleProblem(err error) problem.Problem {
 	return health.Located([]problem.Problem{p}, m.Site)[0]
 }
 
-// health answers the view "health". With local, it has only the problems that this gateway has by itself.
+// health answers the view "health". It always has all problems. State and Reasons count those of the whole installation
+// only if the query asks for that, because scripts rely on them to tell whether this one gateway works.
 func (m *Monitor) health(ctx context.Context, q query) (api.Health, error) {
-	if !q.local {
-		f := m.find(ctx, q)
-		return healthOf(f.problems, f.own.value.Warnings), nil
-	}
-	own, err := m.glances.answer(ctx, q.fresh)
-	return healthOf(m.review(api.HealthOf(own, m.Serving(), q.stallAfter).Problems), own.Warnings), err
-}
-
-func healthOf(all []problem.Problem, warnings []string) api.Health {
-	h := api.Health{State: "healthy", Reasons: []string{}, Warnings: warnings, Severity: problem.Worst(all), Problems: all}
-	for _, p := range all {
-		if p.MutedUntil == "" {
+	f := m.find(ctx, q)
+	h := api.Health{State: "healthy", Reasons: []string{}, Warnings: f.own.value.Warnings, Severity: problem.Worst(f.problems), Problems: f.problems}
+	if q.cluster {
+		for _, p := range slices.DeleteFunc(slices.Clone(f.problems), isMuted) {
 			p.What = p.String()
-			h.State, h.Reasons = "degraded", append(h.Reasons, p.Sentence())
+			h.Reasons = append(h.Reasons, p.Sentence())
+		}
+	} else if f.own.at.IsZero() {
+		return h, f.own.err
+	} else {
+		for i, own := range health.Located(f.judged.Problems, m.Site) {
+			if !slices.ContainsFunc(f.problems, func(p problem.Problem) bool { return p.Key() == own.Key() && isMuted(p) }) {
+				h.Reasons = append(h.Reasons, f.judged.Reasons[i])
+			}
 		}
 	}
-	return h
+	if len(h.Reasons) > 0 {
+		h.State = "degraded"
+	}
+	return h, nil
 }
+
+func isMuted(p problem.Problem) bool { return p.MutedUntil != "" }
 
 // review locates problems of this gateway, and applies the mutes. It does not wait for metadata that do not answer.
 func (m *Monitor) review(own []problem.Problem) []problem.Problem {

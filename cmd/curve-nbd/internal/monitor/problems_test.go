@@ -37,8 +37,11 @@ func TestSummaryFollowsAClusterFromHealthyToAnOutage(t *testing.T) {
 		r.wantSummary(problem.Planned, "Degraded as planned: chunkserver cs1 is retiring.")
 		c.edit(func() { c.servers[1].State, c.servers[1].Silent = backend.ServerUnstable, true })
 		r.wantSummary(problem.Degraded, "Degraded: chunkserver cs2 is down, and 1 more problem.")
-		if h := view[api.Health](r, "health", "local"); h.State != "healthy" {
+		if h := view[api.Health](r, "health", ""); h.State != "healthy" || len(h.Reasons) != 0 || h.Severity != problem.Degraded || len(h.Problems) != 2 {
 			t.Errorf("the gateway by itself: %+v", h)
+		}
+		if h := view[api.Health](r, "health", "cluster"); h.State != "degraded" || len(h.Reasons) != 2 {
+			t.Errorf("with its cluster: %+v", h)
 		}
 
 		c.edit(func() { c.servers[0].State = backend.ServerOnline })
@@ -46,7 +49,7 @@ func TestSummaryFollowsAClusterFromHealthyToAnOutage(t *testing.T) {
 			t.Fatalf("muted %v, %v", muted, err)
 		}
 		r.wantSummary("", "Healthy, with 1 volume on 3 chunkservers; 1 muted problem.")
-		h, s := view[api.Health](r, "health", "fresh"), view[topology.Status](r, "cluster", "fresh")
+		h, s := view[api.Health](r, "health", "fresh&cluster"), view[topology.Status](r, "cluster", "fresh")
 		if p := testkit.ExpectProblem(t, h.Problems, problem.ChunkserverDown, "cs2"); p.Subject.Disk != "/d1" || h.State != "healthy" || s.State != "healthy" || s.Problems[0] != p {
 			t.Errorf("health is %#v, and the cluster has %#v", h, s.Problems)
 		}
@@ -102,7 +105,7 @@ func TestGatewayThatCannotListItsVolumesOrDrainsIsNotHealthy(t *testing.T) {
 		time.Sleep(time.Minute)
 		testkit.ExpectProblem(t, view[Overview](r, "overview", "").Problems, problem.ViewStale, "n1")
 		r.draining.Store(true)
-		testkit.ExpectProblem(t, view[api.Health](r, "health", "local").Problems, problem.GatewayNotServing, "n1")
+		testkit.ExpectProblem(t, view[api.Health](r, "health", "").Problems, problem.GatewayNotServing, "n1")
 	})
 }
 
@@ -129,7 +132,7 @@ func TestStallIsInEveryViewAndHasEvents(t *testing.T) {
 		h, written := r.open("pg"), make(chan error, 1)
 		go func() { written <- h.Write(t.Context(), make([]byte, 4096), 0) }()
 		time.Sleep(3 * time.Second)
-		testkit.ExpectProblem(t, view[api.Health](r, "health", "fresh&local&stall_after=2s").Problems, problem.VolumeStalled, "pg")
+		testkit.ExpectProblem(t, view[api.Health](r, "health", "fresh&stall_after=2s").Problems, problem.VolumeStalled, "pg")
 		if h := view[api.Health](r, "health", "fresh"); h.State != "healthy" {
 			t.Errorf("after 3 s: %+v", h)
 		}
