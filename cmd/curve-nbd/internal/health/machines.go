@@ -28,6 +28,8 @@ type Machine struct {
 	// Running has the IDs of those that answer.
 	Running []string
 	site    site.Site
+	// disks has the mount points of its chunkservers.
+	disks []string
 }
 
 // Machines returns the machines of the servers whose site is known.
@@ -54,6 +56,9 @@ func (e Evidence) Machines() (all []*Machine) {
 		if c.State != string(backend.ServerRetired) {
 			m := add(c.ID, c.Address, !c.Silent && c.State != down)
 			m.Chunkservers = append(m.Chunkservers, c.ID)
+			if disk := e.Ledger.server(c.ID, c.Address).Site.Disk; !slices.Contains(m.disks, disk) { // a replaced disk has two IDs
+				m.disks = append(m.disks, disk)
+			}
 		}
 	}
 	return all
@@ -104,5 +109,5 @@ func (m *Machine) problem(parts []problem.Problem) problem.Problem {
 	if p.Facts.Volumes > 0 {
 		means += fmt.Sprintf("; the clients of its gateway have lost their volumes (%d)", p.Facts.Volumes)
 	}
-	return p.Explained(means, machineRemedy(m.site))
+	return p.Explained(means, machineRemedy(m.site, m.disks))
 }

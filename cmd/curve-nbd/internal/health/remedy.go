@@ -39,7 +39,7 @@ func (e Evidence) withRemedy(p problem.Problem) problem.Problem {
 	case badDisk && p.Subject.Type == problem.Chunkserver && !is(backend.ServerRetiring):
 		p.Do = diskRemedy(at, id)
 	case p.Kind == problem.MDSNoVote && at.Setup == site.Package:
-		p.Do = "have another machine join: `sudo curve-nbd cluster token` prints the command for it"
+		p.Do = "have another machine join: " + join(nil)
 	}
 	return p
 }
@@ -91,15 +91,24 @@ func gatewayRemedy(at site.Site, machine string) string {
 	return start(at, "gateway", harmless(machine)) + "; if it is gone for good, run " + admin(at, "gateway forget "+quote(machine))
 }
 
-func machineRemedy(at site.Site) string {
+func machineRemedy(at site.Site, disks []string) string {
 	replace := "start servers on another machine"
 	switch at.Setup {
 	case site.Package:
-		replace = "have a new machine join: `sudo curve-nbd cluster token` prints the command for it"
+		replace = "have a new machine join: " + join(disks)
 	case site.Chart:
 		replace = "put another node in its place in cluster.nodes, with this one in cluster.retired"
 	}
 	return fmt.Sprintf("start the machine, or mend its network; if it is lost for good, run %s, and %s", admin(at, "cluster remove-machine "+quote(at.Machine)), replace)
+}
+
+// join says how a machine with disks on these mount points joins a cluster of the package.
+func join(disks []string) string {
+	words := "sudo curve-nbd cluster join TOKEN"
+	for _, disk := range disks {
+		words += " --disk " + quote(disk)
+	}
+	return "`sudo curve-nbd cluster token` on the machine of an MDS prints a TOKEN, and the new machine runs `" + words + "`"
 }
 
 // start says how a server of a role is started again.
