@@ -78,6 +78,9 @@ func (s *Status) judgeChunkserver(c Chunkserver) []Problem {
 // judgeReported returns a problem for each kind that a chunkserver reports of itself.
 func (s *Status) judgeReported(c Chunkserver) (found []Problem) {
 	for _, own := range c.reported.All() {
+		if own.Kind == problem.DiskSlow && c.reported.Has(problem.DiskHung, problem.DiskFailing) {
+			continue // it is the same fault, with the same remedy
+		}
 		if own.Kind == problem.DataLost && s.awaitsData(c) {
 			own.Kind = problem.DataAwaited
 		}
