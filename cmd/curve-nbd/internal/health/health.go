@@ -109,7 +109,8 @@ func StorageFull(subject problem.Subject, c topology.Capacity) []problem.Problem
 // lateServers reports chunkservers in the seconds before the MDS calls them down, in which clients already fail over.
 func (e Evidence) lateServers() (found []problem.Problem) {
 	for _, c := range e.Cluster.Chunkservers {
-		if c.Late && c.Condition() != down && c.MaintainedUntil == "" && c.Copysets > 0 {
+		isSilence := func(p problem.Problem) bool { return p.Subject.Name == c.ID && slices.Contains(silences, p.Kind) }
+		if c.Late && c.Condition() != down && c.MaintainedUntil == "" && c.Copysets > 0 && !slices.ContainsFunc(e.Cluster.Problems, isSilence) {
 			found = append(found, problem.New(problem.ChunkserverLate, problem.Chunkserver.Named(c.ID), "chunkserver %s has missed heartbeats", c.ID).
 				Explained("it may be down; other replicas take over its copysets", "check its process, and the network to "+c.Address))
 		}
