@@ -51,7 +51,7 @@ groups:
           summary: 'Servers run {{ $value }} versions'
           runbook_url: file:///usr/share/doc/curve-nbd/docs/reference/alerts.md#curvemixedversions
       - alert: CurveBackupFailed
-        expr: increase(curve_tasks_ended_total{kind="backup",state=~"failed|refused"}[1h]) > 0
+        expr: (increase(curve_tasks_ended_total{kind="backup",state=~"failed|refused"}[1h]) > 0) unless on (job) curve_problem{muted="true",kind="backup-failing"}
         labels: {severity: warning}
         annotations:
           summary: 'A backup has failed on {{ $labels.instance }}'
