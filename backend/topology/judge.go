@@ -23,6 +23,7 @@ func timeText(t time.Time) string {
 
 // judge finds what is wrong.
 func (s *Status) judge() {
+	s.endRetirements()
 	s.Warnings = append(s.machineWarnings(), s.notes.Warnings...)
 	s.SetProblems(s.problems())
 }

@@ -25,6 +25,19 @@ func (c Chunkserver) problem(kind problem.Kind, format string, args ...any) Prob
 	return p
 }
 
+// endRetirements calls a silent chunkserver retired once all copysets have done without it. The MDS waits until it is
+// offline, in case that it still reports the removal of its replicas, but nothing is wrong in those minutes.
+func (s *Status) endRetirements() {
+	for i, c := range s.Chunkservers {
+		mayNeedIt := func(g Copyset) bool {
+			return g.Leader == "" || slices.Contains(g.Peers, c.ID) || slices.Contains(g.voters, c.ID)
+		}
+		if s.Err == nil && c.Silent && c.State == string(backend.ServerRetiring) && !slices.ContainsFunc(s.Copysets, mayNeedIt) {
+			s.Chunkservers[i].State, s.Chunkservers[i].Copysets = string(backend.ServerRetired), 0
+		}
+	}
+}
+
 func (s *Status) judgeChunkserver(c Chunkserver) []Problem {
 	var p Problem
 	var outages []Problem
