@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
 )
 
 func clusterRemoveMachineCommand() *cli.Command {
@@ -83,6 +84,11 @@ func removeMachine(ctx *cli.Context, deadline context.Context, meta *remote.Meta
 		say(ctx, "%s is retiring: its replicas are made again as soon as other machines can take them", name)
 	}
 	r, err := askRoster(ctx, deadline, meta)
+	for i, g := range r.gateways {
+		if g.State == roster.Online && g.Address == m.Host { // a gateway is found to be down later than the other servers
+			r.gateways[i].State = roster.Down
+		}
+	}
 	if err == nil {
 		_, err = r.forget(deadline, m.Name)
 	}
