@@ -2,12 +2,14 @@ package health
 
 import (
 	"fmt"
+	"maps"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
@@ -18,6 +20,9 @@ import (
 
 // withRemedy returns a problem of an MDS or a chunkserver with the server's site, and with what helps there.
 func (e Evidence) withRemedy(p problem.Problem) problem.Problem {
+	if p.Kind == problem.NoMDS {
+		p.Do += e.mdsStarts()
+	}
 	if p.Subject.Type != problem.MDS && p.Subject.Type != problem.Chunkserver {
 		return p
 	}
@@ -85,6 +90,20 @@ func mdsRemedy(at site.Site, id string) string {
 		return playgroundStart(at, id) + lost
 	}
 	return start(at, "mds", at.Machine) + lost
+}
+
+// mdsStarts continues a remedy with how each MDS is started that the ledger had when it was last read.
+func (e Evidence) mdsStarts() (text string) {
+	for _, id := range slices.Sorted(maps.Keys(e.Ledger.Servers)) {
+		switch s := e.Ledger.Servers[id]; {
+		case s.Role != string(identity.MDS) || s.Site.Machine == "":
+		case s.Site.Setup == site.Playground:
+			text += "; for " + id + ", " + playgroundStart(s.Site, id)
+		default:
+			text += "; for " + id + ", " + start(s.Site, "mds", s.Site.Machine)
+		}
+	}
+	return text
 }
 
 func gatewayRemedy(at site.Site, machine string) string {
