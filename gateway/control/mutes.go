@@ -24,11 +24,19 @@ func (s *muteService) MuteProblem(ctx context.Context, r *controlpb.MuteRequest)
 	return document(s.mute(ctx, problem.Kind(r.GetKind()), string(r.GetSubject()), time.Duration(r.GetForNs())))
 }
 
+func (s *muteService) UnmuteProblem(ctx context.Context, r *controlpb.UnmuteRequest) (*controlpb.Document, error) {
+	return document(s.mute(ctx, problem.Kind(r.GetKind()), string(r.GetSubject()), 0))
+}
+
 // Mute silences the present problems of a kind for a while, and returns them. A subject narrows them down to one name,
 // machine or disk. A duration of 0 ends their mutes. It returns backend.ErrNotFound if there is no such problem.
 func (c *Client) Mute(ctx context.Context, kind problem.Kind, subject string, lasts time.Duration) (matched []problem.Problem, err error) {
-	request := &controlpb.MuteRequest{Kind: strings.ToValidUTF8(string(kind), "?"), Subject: []byte(subject), ForNs: int64(lasts)}
-	doc, err := controlpb.NewMutesClient(c.conn).MuteProblem(ctx, request)
+	var doc *controlpb.Document
+	if mutes, name := controlpb.NewMutesClient(c.conn), strings.ToValidUTF8(string(kind), "?"); lasts == 0 {
+		doc, err = mutes.UnmuteProblem(ctx, &controlpb.UnmuteRequest{Kind: name, Subject: []byte(subject)})
+	} else {
+		doc, err = mutes.MuteProblem(ctx, &controlpb.MuteRequest{Kind: name, Subject: []byte(subject), ForNs: int64(lasts)})
+	}
 	if err == nil {
 		err = json.Unmarshal(doc.GetJson(), &matched)
 	}

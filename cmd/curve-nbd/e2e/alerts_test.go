@@ -158,5 +158,8 @@ func TestAlertsForCertificateNearItsEnd(t *testing.T) {
 }
 
 func TestAlertRulesInVirtualTime(t *testing.T) {
-	runTool(t, "promtool", "test", "rules", "testdata/alerts_test.yml")
+	needPrometheus(t)
+	if o := runTool(t, "promtool", "test", "rules", "testdata/alerts_test.yml"); o.code != 0 {
+		t.Fatal(o.stdout, o.stderr)
+	}
 }

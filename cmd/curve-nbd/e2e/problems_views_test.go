@@ -107,7 +107,7 @@ func (o onCall) awaitTargets(n int) {
 
 func (o onCall) health() (h api.Health, code int) {
 	o.t.Helper()
-	out := o.cli("health", "-o", "json")
+	out := o.cli("health", "--cluster", "-o", "json")
 	if err := json.Unmarshal([]byte(out.stdout), &h); err != nil {
 		o.t.Fatalf("health: exit code %d: %s%s", out.code, out.stdout, out.stderr)
 	}

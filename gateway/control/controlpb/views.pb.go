@@ -176,9 +176,8 @@ type MuteRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// Empty for all problems of the kind.
-	Subject []byte `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"`
-	// 0 ends the mute.
-	ForNs         int64 `protobuf:"varint,3,opt,name=for_ns,json=forNs,proto3" json:"for_ns,omitempty"`
+	Subject       []byte `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"`
+	ForNs         int64  `protobuf:"varint,3,opt,name=for_ns,json=forNs,proto3" json:"for_ns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -234,6 +233,58 @@ func (x *MuteRequest) GetForNs() int64 {
 	return 0
 }
 
+type UnmuteRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Subject       []byte                 `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnmuteRequest) Reset() {
+	*x = UnmuteRequest{}
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnmuteRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnmuteRequest) ProtoMessage() {}
+
+func (x *UnmuteRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnmuteRequest.ProtoReflect.Descriptor instead.
+func (*UnmuteRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_views_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *UnmuteRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *UnmuteRequest) GetSubject() []byte {
+	if x != nil {
+		return x.Subject
+	}
+	return nil
+}
+
 var File_gateway_control_controlpb_views_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_views_proto_rawDesc = "" +
@@ -250,13 +301,17 @@ const file_gateway_control_controlpb_views_proto_rawDesc = "" +
 	"\vMuteRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\fR\asubject\x12\x15\n" +
-	"\x06for_ns\x18\x03 \x01(\x03R\x05forNs2U\n" +
+	"\x06for_ns\x18\x03 \x01(\x03R\x05forNs\"=\n" +
+	"\rUnmuteRequest\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x18\n" +
+	"\asubject\x18\x02 \x01(\fR\asubject2U\n" +
 	"\x05Views\x12L\n" +
 	"\aGetView\x12!.curve.nbd.control.v1.ViewRequest\x1a\x1e.curve.nbd.control.v1.Document2d\n" +
 	"\x05Audit\x12[\n" +
-	"\rReportCommand\x12#.curve.nbd.control.v1.CommandReport\x1a%.curve.nbd.control.v1.CommandReported2Y\n" +
+	"\rReportCommand\x12#.curve.nbd.control.v1.CommandReport\x1a%.curve.nbd.control.v1.CommandReported2\xaf\x01\n" +
 	"\x05Mutes\x12P\n" +
-	"\vMuteProblem\x12!.curve.nbd.control.v1.MuteRequest\x1a\x1e.curve.nbd.control.v1.DocumentB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
+	"\vMuteProblem\x12!.curve.nbd.control.v1.MuteRequest\x1a\x1e.curve.nbd.control.v1.Document\x12T\n" +
+	"\rUnmuteProblem\x12#.curve.nbd.control.v1.UnmuteRequest\x1a\x1e.curve.nbd.control.v1.DocumentB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
 
 var (
 	file_gateway_control_controlpb_views_proto_rawDescOnce sync.Once
@@ -270,23 +325,26 @@ func file_gateway_control_controlpb_views_proto_rawDescGZIP() []byte {
 	return file_gateway_control_controlpb_views_proto_rawDescData
 }
 
-var file_gateway_control_controlpb_views_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_gateway_control_controlpb_views_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_gateway_control_controlpb_views_proto_goTypes = []any{
 	(*CommandReport)(nil),   // 0: curve.nbd.control.v1.CommandReport
 	(*CommandReported)(nil), // 1: curve.nbd.control.v1.CommandReported
 	(*ViewRequest)(nil),     // 2: curve.nbd.control.v1.ViewRequest
 	(*MuteRequest)(nil),     // 3: curve.nbd.control.v1.MuteRequest
-	(*Document)(nil),        // 4: curve.nbd.control.v1.Document
+	(*UnmuteRequest)(nil),   // 4: curve.nbd.control.v1.UnmuteRequest
+	(*Document)(nil),        // 5: curve.nbd.control.v1.Document
 }
 var file_gateway_control_controlpb_views_proto_depIdxs = []int32{
 	2, // 0: curve.nbd.control.v1.Views.GetView:input_type -> curve.nbd.control.v1.ViewRequest
 	0, // 1: curve.nbd.control.v1.Audit.ReportCommand:input_type -> curve.nbd.control.v1.CommandReport
 	3, // 2: curve.nbd.control.v1.Mutes.MuteProblem:input_type -> curve.nbd.control.v1.MuteRequest
-	4, // 3: curve.nbd.control.v1.Views.GetView:output_type -> curve.nbd.control.v1.Document
-	1, // 4: curve.nbd.control.v1.Audit.ReportCommand:output_type -> curve.nbd.control.v1.CommandReported
-	4, // 5: curve.nbd.control.v1.Mutes.MuteProblem:output_type -> curve.nbd.control.v1.Document
-	3, // [3:6] is the sub-list for method output_type
-	0, // [0:3] is the sub-list for method input_type
+	4, // 3: curve.nbd.control.v1.Mutes.UnmuteProblem:input_type -> curve.nbd.control.v1.UnmuteRequest
+	5, // 4: curve.nbd.control.v1.Views.GetView:output_type -> curve.nbd.control.v1.Document
+	1, // 5: curve.nbd.control.v1.Audit.ReportCommand:output_type -> curve.nbd.control.v1.CommandReported
+	5, // 6: curve.nbd.control.v1.Mutes.MuteProblem:output_type -> curve.nbd.control.v1.Document
+	5, // 7: curve.nbd.control.v1.Mutes.UnmuteProblem:output_type -> curve.nbd.control.v1.Document
+	4, // [4:8] is the sub-list for method output_type
+	0, // [0:4] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name
 	0, // [0:0] is the sub-list for extension extendee
 	0, // [0:0] is the sub-list for field type_name
@@ -304,7 +362,7 @@ func file_gateway_control_controlpb_views_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_control_controlpb_views_proto_rawDesc), len(file_gateway_control_controlpb_views_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -229,7 +229,8 @@ var Audit_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	Mutes_MuteProblem_FullMethodName = "/curve.nbd.control.v1.Mutes/MuteProblem"
+	Mutes_MuteProblem_FullMethodName   = "/curve.nbd.control.v1.Mutes/MuteProblem"
+	Mutes_UnmuteProblem_FullMethodName = "/curve.nbd.control.v1.Mutes/UnmuteProblem"
 )
 
 // MutesClient is the client API for Mutes service.
@@ -238,8 +239,9 @@ const (
 //
 // Mutes silences problems.
 type MutesClient interface {
-	// The document has the problems that the request has matched.
+	// The documents have the problems that the request has matched.
 	MuteProblem(ctx context.Context, in *MuteRequest, opts ...grpc.CallOption) (*Document, error)
+	UnmuteProblem(ctx context.Context, in *UnmuteRequest, opts ...grpc.CallOption) (*Document, error)
 }
 
 type mutesClient struct {
@@ -260,14 +262,25 @@ func (c *mutesClient) MuteProblem(ctx context.Context, in *MuteRequest, opts ...
 	return out, nil
 }
 
+func (c *mutesClient) UnmuteProblem(ctx context.Context, in *UnmuteRequest, opts ...grpc.CallOption) (*Document, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Document)
+	err := c.cc.Invoke(ctx, Mutes_UnmuteProblem_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MutesServer is the server API for Mutes service.
 // All implementations must embed UnimplementedMutesServer
 // for forward compatibility.
 //
 // Mutes silences problems.
 type MutesServer interface {
-	// The document has the problems that the request has matched.
+	// The documents have the problems that the request has matched.
 	MuteProblem(context.Context, *MuteRequest) (*Document, error)
+	UnmuteProblem(context.Context, *UnmuteRequest) (*Document, error)
 	mustEmbedUnimplementedMutesServer()
 }
 
@@ -280,6 +293,9 @@ type UnimplementedMutesServer struct{}
 
 func (UnimplementedMutesServer) MuteProblem(context.Context, *MuteRequest) (*Document, error) {
 	return nil, status.Error(codes.Unimplemented, "method MuteProblem not implemented")
+}
+func (UnimplementedMutesServer) UnmuteProblem(context.Context, *UnmuteRequest) (*Document, error) {
+	return nil, status.Error(codes.Unimplemented, "method UnmuteProblem not implemented")
 }
 func (UnimplementedMutesServer) mustEmbedUnimplementedMutesServer() {}
 func (UnimplementedMutesServer) testEmbeddedByValue()               {}
@@ -320,6 +336,24 @@ func _Mutes_MuteProblem_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Mutes_UnmuteProblem_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UnmuteRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MutesServer).UnmuteProblem(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Mutes_UnmuteProblem_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MutesServer).UnmuteProblem(ctx, req.(*UnmuteRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Mutes_ServiceDesc is the grpc.ServiceDesc for Mutes service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -330,6 +364,10 @@ var Mutes_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "MuteProblem",
 			Handler:    _Mutes_MuteProblem_Handler,
+		},
+		{
+			MethodName: "UnmuteProblem",
+			Handler:    _Mutes_UnmuteProblem_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

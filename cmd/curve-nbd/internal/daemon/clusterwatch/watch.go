@@ -101,7 +101,7 @@ func (w *Watcher) watchTerm(ctx context.Context, m *mds.MDS, former string) {
 			continue
 		}
 		problems := t.findProblems(ctx, *after, ledger)
-		if witnessed {
+		if t.mayWrite.Load() {
 			if former != "" {
 				w.Events.Add(happened(began, "mds elected", leaderOf(after), "it takes over from "+former))
 				former = ""
