@@ -112,12 +112,16 @@ func TestCallsLeaveTheMDSMostOfItsThreads(t *testing.T) {
 		simulated(t, curvetest.Options{}, func(r *rig) {
 			h := r.host("a")
 			r.fake.SlowDown("GetOrAllocateSegment", 10*time.Millisecond)
-			var writes []<-chan error
+			// All are opened first. An open waits its turn among the writes, and early volumes could be done by then.
+			var puts []func(int64, byte) <-chan error
 			for v := range volumes {
 				h.create(fmt.Sprint(v))
-				d := h.open(fmt.Sprint(v))
+				puts = append(puts, h.open(fmt.Sprint(v)).putLater)
+			}
+			var writes []<-chan error
+			for _, put := range puts {
 				for off := int64(0); off < size; off += segment {
-					writes = append(writes, d.putLater(off, 1))
+					writes = append(writes, put(off, 1))
 				}
 			}
 			for _, write := range writes {
