@@ -51,6 +51,9 @@ func (x serverIndex) judgeMachines(c Copyset) (p copysetProblem, bad bool) {
 
 // machineWarnings describes the limits of the failure domains that do not make the cluster degraded.
 func (s *Status) machineWarnings() (found []string) {
+	if len(s.MDS) == 2 && !slices.ContainsFunc(s.MDS, func(m MDS) bool { return m.State == stateJoining }) {
+		found = append(found, "there are two MDS, and no volume can be opened while either is down: have a third join")
+	}
 	x := s.index()
 	shared := 0
 	for _, c := range s.Copysets {

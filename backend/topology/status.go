@@ -267,6 +267,11 @@ func (f *facts) viewChunkservers() []Chunkserver {
 			MaintainedUntil: timeText(s.MaintainedUntil), Waits: s.Waits, Version: s.Program, onlyLostData: s.OnlyLostData,
 			reported: reportedBy(s.Problems, s.Trouble, s.OnlyLostData), Late: s.Late, IOPS: load[s.ID], usable: s.UsedBytes + max(s.FreeBytes-s.ReserveBytes, 0),
 		})
+		// An MDS asks all chunkservers when it begins to lead, and takes some seconds more to call the missing ones silent.
+		// A server that was dead before must not seem to come back in that time.
+		if s.State == backend.ServerUnstable && s.UsedBytes+s.FreeBytes == 0 && s.Trouble == "" && s.Problems == (problem.List{}) {
+			views[len(views)-1].Silent = true
+		}
 		if s.ReserveBytes > 0 {
 			views[len(views)-1].filled = s.Filled()
 		}

@@ -481,3 +481,20 @@ func TestMaintenanceDoesNotHideLostData(t *testing.T) {
 		t.Errorf("%#v", found)
 	}
 }
+
+func TestDeadChunkserverStaysDownThroughAFailoverOfTheMDS(t *testing.T) {
+	f := healthyFacts()
+	f.servers[0].State, f.servers[0].UsedBytes = backend.ServerUnstable, 0
+	delete(f.copysets[0].Replicas, 1)
+	if s := f.status(); len(s.Problems) != 1 || s.Problems[0].Kind != problem.ChunkserverDown || !s.Chunkservers[0].Silent {
+		t.Errorf("%#v", s.Problems)
+	}
+}
+
+func TestStatusWarnsOfTwoMDS(t *testing.T) {
+	f := healthyFacts()
+	f.members = []backend.MDSInfo{{ID: 1, Address: f.mds[0].Address, Alive: true, Voter: true, Leads: true}, {ID: 2, Address: "a:1", Alive: true, Voter: true}}
+	if s := f.status(); s.State != "healthy" || !strings.Contains(strings.Join(s.Warnings, "\n"), "two MDS") {
+		t.Errorf("%s, with the warnings %q", s.State, s.Warnings)
+	}
+}
