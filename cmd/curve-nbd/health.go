@@ -83,7 +83,13 @@ func healthUnmuteCommand() *cli.Command {
 }
 
 func mute(ctx *cli.Context, deadline context.Context, gw *control.Client, lasts time.Duration) error {
+	if ctx.NArg() > 1 && ctx.Args().Get(1) == "" { // as from a variable that is not set
+		return usage.Errorf("SUBJECT is empty: leave it out to mean all problems of that kind")
+	}
 	matched, err := gw.Mute(deadline, problem.Kind(ctx.Args().Get(0)), ctx.Args().Get(1), lasts)
+	if err == nil && len(matched) == 0 {
+		fmt.Fprintln(ctx.App.ErrWriter, "there is no such problem now; a mute that it has left behind is ended")
+	}
 	return showOrFail(ctx, problemList(matched), err)
 }
 
@@ -123,7 +129,7 @@ type healthView api.Health
 
 func (h healthView) Table(t table.Writer) {
 	if h.State == "healthy" && h.Severity != "" {
-		t.AppendRow(table.Row{"degraded", "but this gateway is healthy, so the exit code is 0 without --cluster"})
+		t.AppendRow(table.Row{string(h.Severity), "but this gateway is healthy, so the exit code is 0 without --cluster"})
 	} else {
 		t.AppendRow(table.Row{h.State})
 	}

@@ -20,17 +20,20 @@ const maxNamed = 6
 // Cluster checks a cluster from this machine. version is that of this program.
 func Cluster(ctx context.Context, links *identity.Links, status topology.Status, gateways []roster.Gateway, version string) (r Report) {
 	var servers []Server
+	isDown := map[string]bool{}
 	running := map[string][]string{version: {"this command"}}
 	for _, m := range status.MDS {
 		servers = append(servers, Server{m.ID, identity.MDS, []string{m.Address}})
-		if m.State != "down" {
+		if isDown[m.ID] = m.State == "down"; !isDown[m.ID] {
 			running[m.Version] = append(running[m.Version], m.ID)
 		}
 	}
 	for _, c := range status.Chunkservers {
 		if c.State != string(backend.ServerRetired) {
 			servers = append(servers, Server{c.ID, identity.Chunkserver, []string{c.Address, c.PeerAddress}})
-			running[c.Version] = append(running[c.Version], c.ID)
+			if isDown[c.ID] = c.Silent; !c.Silent {
+				running[c.Version] = append(running[c.Version], c.ID)
+			}
 		}
 	}
 	for _, g := range gateways {
@@ -40,7 +43,7 @@ func Cluster(ctx context.Context, links *identity.Links, status topology.Status,
 	}
 	var own []string
 	for _, s := range servers {
-		if !endpoint.IsElsewhere(ctx, s.Addresses[0]) {
+		if !isDown[s.ID] && !endpoint.IsElsewhere(ctx, s.Addresses[0]) { // nobody reaches a server that is down, whatever the firewall
 			own = append(own, s.Addresses...)
 		}
 	}

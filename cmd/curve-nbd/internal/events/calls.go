@@ -1,7 +1,6 @@
 package events
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"path"
@@ -55,6 +54,7 @@ var GatewayCalls = map[string]Call{
 var Commands = map[string]string{
 	"cert client": "days", "cert server": "role", "cert revoke": "", "cert renew": "forget",
 	"token create": "role", "cluster token": "ttl", "volume import": "overwrite", "volume copy": "", "leader transfer": "copyset",
+	"cluster remove-machine": "", "gateway forget": "",
 }
 
 // Report adds the event of one of the Commands, for a caller on a listener of WithUsers.
@@ -127,7 +127,9 @@ func texts(m protoreflect.Message, f protoreflect.FieldDescriptor) (all []string
 }
 
 func text(field string, v protoreflect.Value) string {
-	raw, _ := v.Interface().([]byte)
+	if raw, isBytes := v.Interface().([]byte); isBytes {
+		return string(raw)
+	}
 	n, isNumber := v.Interface().(int64)
 	switch {
 	case isNumber && (strings.HasSuffix(field, "_bytes") || strings.HasSuffix(field, "_size")):
@@ -139,5 +141,5 @@ func text(field string, v protoreflect.Value) string {
 	case field == "server":
 		return "cs" + v.String()
 	}
-	return cmp.Or(string(raw), fmt.Sprint(v.Interface()))
+	return fmt.Sprint(v.Interface())
 }

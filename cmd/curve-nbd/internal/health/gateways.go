@@ -3,6 +3,7 @@ package health
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/pb"
@@ -22,6 +23,9 @@ func (e Evidence) lostGateways() (found []problem.Problem) {
 		}
 		p := problem.New(problem.GatewayDown, problem.Gateway.Named(g.Machine()), "the gateway on %s is down", g.Machine())
 		p.Since, p.Subject.Machine, p.Facts.Volumes = g.SeenAt, g.Machine(), int(g.OpenVolumes)
+		if slices.ContainsFunc(e.Gateways, func(other roster.Gateway) bool { return other.Machine() == g.Machine() && other.Owner != g.Owner }) {
+			p.What += fmt.Sprintf(": the one called %q", g.Owner)
+		}
 		means := "it had no volume open, but no client can use it"
 		if g.OpenVolumes > 0 {
 			means = fmt.Sprintf("its clients have lost their volumes (%d), and wait or get errors; nothing that was acknowledged is lost", g.OpenVolumes)

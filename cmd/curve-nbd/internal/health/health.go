@@ -103,7 +103,7 @@ func StorageFull(subject problem.Subject, c topology.Capacity) []problem.Problem
 	}
 	p := problem.New(problem.StorageFull, subject, "the storage is %.0f %% full", 100*share)
 	p.Facts.UsedPercent = int(100 * share)
-	return []problem.Problem{p.Explained("writes will soon fail", "add space, or remove snapshots and volumes")}
+	return []problem.Problem{p.Explained("writes fail when it is full", "add space, or remove snapshots and volumes")}
 }
 
 // lateServers reports chunkservers in the seconds before the MDS calls them down, in which clients already fail over.

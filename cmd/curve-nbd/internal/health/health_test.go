@@ -119,12 +119,42 @@ func TestMachineIsDownOnlyIfNothingOnItIsHeard(t *testing.T) {
 	wantNames(t, "a playground", threeMachines(site.Playground).lose("cs2", "mds2", "gw2").Problems(now), "chunkserver-down cs2, mds-down mds2, gateway-down n2")
 }
 
+func TestMachineRunsWhileAGatewayOrAServerOfRelease3IsHeard(t *testing.T) {
+	e := threeMachines(site.Package).lose("cs2", "mds2")
+	if m := e.Machines(now)[1]; len(m.Running) != 1 || len(m.Gateways) != 1 {
+		t.Errorf("with its gateway: %+v", m)
+	}
+	e.lose("gw2").Cluster.Chunkservers = append(e.Cluster.Chunkservers, topology.Chunkserver{ID: "cs4", Address: "h2:6712", State: "online"})
+	if m := e.Machines(now)[1]; !slices.Equal(m.Running, []string{"cs4"}) || !slices.Equal(m.Chunkservers, []string{"cs2", "cs4"}) {
+		t.Errorf("with a chunkserver without a site: %+v", m)
+	}
+	wantNames(t, "it is up", e.Problems(now), "chunkserver-down cs2, mds-down mds2, gateway-down n2")
+}
+
+func TestNewLeaderKnowsSinceWhenAServerIsDown(t *testing.T) {
+	const since = "2027-01-01T11:00:00Z"
+	e := threeMachines(site.Package).lose("cs2").edit(func(s *Server) { s.SilentSince = since }, "cs2")
+	e.Cluster.Problems[0].Since = ""
+	if p := testkit.ExpectProblem(t, e.Problems(now), problem.ChunkserverDown, "cs2"); p.Since != since {
+		t.Errorf("since %q", p.Since)
+	}
+}
+
+func TestSubjectsAreCalledAsPeopleTypeThem(t *testing.T) {
+	copysets, disk := problem.Copysets.Named("3,7-9,…"), problem.Subject{Name: "cs2", Disk: "/d1"}
+	for name, want := range map[string]bool{"3": true, "8": true, "3,7-9,…": true, "/d1/": true, "4": false, "10": false, "/d": false} {
+		if got := isCalled(copysets, name) || isCalled(disk, name); got != want {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
+
 func TestMachinesWithOneNameAreToldApartByAddress(t *testing.T) {
 	e := threeMachines(site.Package).edit(func(s *Server) { s.Site.Machine = "clone" }, "mds1", "cs1", "mds2", "cs2").lose("cs2", "mds2")
 	e.Gateways = nil
 	all := e.Problems(now)
-	if wantNames(t, "one of both", all, "machine-down clone"); all[0].Facts.Servers != "mds2,cs2" || len(e.Machines()) != 3 {
-		t.Errorf("%#v among %d machines", all[0], len(e.Machines()))
+	if wantNames(t, "one of both", all, "machine-down clone"); all[0].Facts.Servers != "mds2,cs2" || len(e.Machines(now)) != 3 {
+		t.Errorf("%#v among %d machines", all[0], len(e.Machines(now)))
 	}
 }
 

@@ -90,10 +90,14 @@ func (j *Journal) Note(ctx context.Context, all []problem.Problem, now time.Time
 }
 
 func (e *entry) lasted() string {
-	if e.seen.IsZero() { // the predecessor has seen it begin
+	began := e.seen
+	if since, err := time.Parse(time.RFC3339, e.last.Since); err == nil && since.Before(e.gone) {
+		began = since
+	}
+	if began.IsZero() { // only the predecessor has seen it begin
 		return "it is over"
 	}
-	return "it has lasted for " + e.gone.Sub(e.seen).Round(time.Second).String()
+	return "it has lasted for " + e.gone.Sub(began).Round(time.Second).String()
 }
 
 func (j *Journal) add(at time.Time, action string, p problem.Problem, detail string) {

@@ -40,6 +40,8 @@ type Server struct {
 	// Certificate is the one that it has shown, nil for none. Refusal says why the cluster refuses that, "" if it does not.
 	Certificate *x509.Certificate
 	Refusal     string
+	// SilentSince is when it fell silent, in RFC 3339, "" while it is heard.
+	SilentSince string
 }
 
 // Equal reports whether both would be stored alike.
@@ -73,6 +75,7 @@ type serverRecord struct {
 	Site        site.Site `json:"site"`
 	Certificate []byte    `json:"certificate,omitempty"`
 	Refusal     string    `json:"refusal,omitempty"`
+	SilentSince string    `json:"silent_since,omitempty"`
 }
 
 // decode reads a record of this package into a value whose field at stored has the format. A missing record is empty.
@@ -88,7 +91,7 @@ func decodeServer(r backend.Record) (s Server, err error) {
 	if err = decode(r, &stored, &stored.Format); err != nil {
 		return s, err
 	}
-	if s = (Server{Role: stored.Role, Address: stored.Address, Site: stored.Site, Refusal: stored.Refusal}); len(stored.Certificate) > 0 {
+	if s = (Server{Role: stored.Role, Address: stored.Address, Site: stored.Site, Refusal: stored.Refusal, SilentSince: stored.SilentSince}); len(stored.Certificate) > 0 {
 		s.Certificate, err = x509.ParseCertificate(stored.Certificate)
 	}
 	return s, err
@@ -96,7 +99,7 @@ func decodeServer(r backend.Record) (s Server, err error) {
 
 // StoreServer writes the record of a server, unless it is unchanged.
 func StoreServer(ctx context.Context, store backend.RecordStore, id string, s Server) error {
-	stored := serverRecord{Format: format, Role: s.Role, Address: s.Address, Site: s.Site, Refusal: s.Refusal}
+	stored := serverRecord{Format: format, Role: s.Role, Address: s.Address, Site: s.Site, Refusal: s.Refusal, SilentSince: s.SilentSince}
 	if s.Certificate != nil {
 		stored.Certificate = s.Certificate.Raw
 	}

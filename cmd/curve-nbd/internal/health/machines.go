@@ -1,7 +1,6 @@
 package health
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -25,70 +24,102 @@ type Machine struct {
 	Host string
 	// MDS and Chunkservers have the IDs of its servers. Retired chunkservers are left out.
 	MDS, Chunkservers []string
-	// Running has the IDs of those that answer.
+	// Gateways are those that have not said that they stop.
+	Gateways []roster.Gateway
+	// Running names the servers and gateways that are heard.
 	Running []string
 	site    site.Site
 	// disks has the mount points of its chunkservers.
 	disks []string
 }
 
-// Machines returns the machines of the servers whose site is known.
-func (e Evidence) Machines() (all []*Machine) {
-	byKey := map[[2]string]*Machine{}
-	add := func(id, address string, runs bool) *Machine {
-		at := e.Ledger.server(id, address).Site
-		key := [2]string{at.Machine, endpoint.Host(address)}
-		if byKey[key] == nil {
-			if byKey[key] = (&Machine{Name: key[0], Host: key[1], site: at}); at.Machine != "" {
-				all = append(all, byKey[key])
-			}
-		}
-		if runs {
-			byKey[key].Running = append(byKey[key].Running, id)
-		}
-		return byKey[key]
+// Machines returns the machines that have a server whose site is known. A server of release 3 has none, and belongs to
+// the machine with its address.
+func (e Evidence) Machines(now time.Time) (all []*Machine) {
+	type server struct {
+		id, host    string
+		isMDS, runs bool
+		site        site.Site
 	}
-	for _, s := range e.Cluster.MDS {
-		m := add(s.ID, s.Address, s.State != down)
-		m.MDS = append(m.MDS, s.ID)
+	var servers []server
+	for _, m := range e.Cluster.MDS {
+		servers = append(servers, server{m.ID, endpoint.Host(m.Address), true, m.State != down, e.Ledger.server(m.ID, m.Address).Site})
 	}
 	for _, c := range e.Cluster.Chunkservers {
 		if c.State != string(backend.ServerRetired) {
-			m := add(c.ID, c.Address, !c.Silent && c.State != down)
-			m.Chunkservers = append(m.Chunkservers, c.ID)
-			if disk := e.Ledger.server(c.ID, c.Address).Site.Disk; !slices.Contains(m.disks, disk) { // a replaced disk has two IDs
-				m.disks = append(m.disks, disk)
+			servers = append(servers, server{c.ID, endpoint.Host(c.Address), false, !c.Silent && c.State != down, e.Ledger.server(c.ID, c.Address).Site})
+		}
+	}
+	byHost, byName := map[string][]*Machine{}, map[string][]*Machine{}
+	for _, s := range servers {
+		if name := s.site.Machine; name != "" && !slices.ContainsFunc(byHost[s.host], func(m *Machine) bool { return m.Name == name }) {
+			m := &Machine{Name: name, Host: s.host, site: s.site}
+			all, byHost[s.host], byName[name] = append(all, m), append(byHost[s.host], m), append(byName[name], m)
+		}
+	}
+	for _, s := range servers {
+		for _, m := range byHost[s.host] {
+			if s.site.Machine == "" || s.site.Machine == m.Name {
+				m.add(s.id, s.isMDS, s.runs, s.site.Disk)
+			}
+		}
+	}
+	for _, g := range e.Gateways {
+		// The address of a gateway is that of its connection, so it decides only among machines with one name.
+		for _, m := range byName[g.Machine()] {
+			if g.State != roster.Stopped && (g.Address == m.Host || !slices.ContainsFunc(byName[m.Name], func(m *Machine) bool { return m.Host == g.Address })) {
+				m.addGateway(g, now)
 			}
 		}
 	}
 	return all
 }
 
+func (m *Machine) add(id string, isMDS, runs bool, disk string) {
+	if runs {
+		m.Running = append(m.Running, id)
+	}
+	if isMDS {
+		m.MDS = append(m.MDS, id)
+		return
+	}
+	if m.Chunkservers = append(m.Chunkservers, id); disk != "" && !slices.Contains(m.disks, disk) { // a replaced disk has two IDs
+		m.disks = append(m.disks, disk)
+	}
+}
+
+func (m *Machine) addGateway(g roster.Gateway, now time.Time) {
+	m.Gateways = append(m.Gateways, g)
+	if seen, _ := time.Parse(time.RFC3339, g.SeenAt); now.Sub(seen) < gatewayHeard {
+		m.Running = append(m.Running, "a gateway")
+	}
+}
+
 // machinesDown replaces the problems of servers that are down by one for their machine, if nothing on that machine is
 // heard. One silent server alone does not show that: its process may have ended.
 func (e Evidence) machinesDown(all []problem.Problem, now time.Time) []problem.Problem {
-	for _, m := range e.Machines() {
-		if len(m.Running) > 0 || m.site.Setup == site.Playground {
+	for _, m := range e.Machines(now) {
+		servers := slices.Concat(m.MDS, m.Chunkservers)
+		if len(m.Running) > 0 || m.site.Setup == site.Playground || len(servers)+len(m.Gateways) < 2 {
 			continue
 		}
-		servers, quiet := slices.Concat(m.MDS, m.Chunkservers), 0
-		for _, g := range e.Gateways {
-			if seen, _ := time.Parse(time.RFC3339, g.SeenAt); g.Machine() != m.Name || g.State == roster.Stopped {
-				continue
-			} else if quiet++; now.Sub(seen) < gatewayHeard {
-				servers = nil
-			}
+		ofServer := func(p problem.Problem) bool {
+			return slices.Contains(silences, p.Kind) && slices.Contains(servers, p.Subject.Name)
 		}
-		isOfMachine := func(p problem.Problem) bool {
-			return (p.Kind == problem.MDSDown || p.Kind == problem.ChunkserverDown) && slices.Contains(servers, p.Subject.Name) ||
-				p.Kind == problem.GatewayDown && p.Subject.Name == m.Name
+		isPart := func(p problem.Problem) bool {
+			return ofServer(p) || p.Kind == problem.GatewayDown && p.Subject.Name == m.Name
 		}
-		first := slices.IndexFunc(all, func(p problem.Problem) bool { return isOfMachine(p) && p.Kind != problem.GatewayDown })
-		if first < 0 || len(servers)+quiet < 2 {
+		first := slices.IndexFunc(all, ofServer)
+		if first < 0 || slices.ContainsFunc(all, func(p problem.Problem) bool { return ofServer(p) && p.Kind == problem.ChunkserverUnheard }) {
 			continue
 		}
-		p := m.problem(slices.DeleteFunc(slices.Clone(all), func(p problem.Problem) bool { return !isOfMachine(p) }))
-		all = slices.DeleteFunc(slices.Insert(all, first, p), isOfMachine)
+		parts := slices.DeleteFunc(slices.Clone(all), func(p problem.Problem) bool { return !isPart(p) })
+		for i := range parts {
+			parts[i] = e.withRemedy(parts[i]) // for the time at which it began
+		}
+		p := m.problem(parts)
+		// A paused repair has a remedy of its own.
+		all = slices.DeleteFunc(slices.Insert(all, first, p), func(p problem.Problem) bool { return isPart(p) && p.Kind != problem.RepairPaused })
 	}
 	return all
 }
@@ -101,13 +132,19 @@ func (m *Machine) problem(parts []problem.Problem) problem.Problem {
 	for _, part := range parts {
 		p.Facts.Copysets += part.Facts.Copysets
 		p.Facts.Volumes += part.Facts.Volumes
-		if part.Kind != problem.GatewayDown && part.Since != "" { // a gateway was last seen up to 5 s earlier
-			p.Since = min(cmp.Or(p.Since, part.Since), part.Since)
+		if part.Kind != problem.GatewayDown { // a gateway was last seen up to 5 s earlier
+			p.Since = max(p.Since, part.Since)
 		}
 	}
-	means := fmt.Sprintf("one replica less of its data (copysets: %d)", p.Facts.Copysets)
-	if p.Facts.Volumes > 0 {
-		means += fmt.Sprintf("; the clients of its gateway have lost their volumes (%d)", p.Facts.Volumes)
+	var means []string
+	if p.Facts.Copysets > 0 {
+		means = append(means, fmt.Sprintf("one replica less of its data (copysets: %d)", p.Facts.Copysets))
 	}
-	return p.Explained(means, machineRemedy(m.site, m.disks))
+	if len(m.MDS) > 0 {
+		means = append(means, "one copy less of the metadata")
+	}
+	if p.Facts.Volumes > 0 {
+		means = append(means, fmt.Sprintf("the clients of its gateway have lost their volumes (%d)", p.Facts.Volumes))
+	}
+	return p.Explained(strings.Join(means, "; "), machineRemedy(m.site, m.disks))
 }

@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -88,7 +90,7 @@ func Mute(ctx context.Context, store backend.RecordStore, present []problem.Prob
 		return nil, fmt.Errorf("%w: --for %v: give a duration of at most %v", backend.ErrInvalid, lasts, LongestMute)
 	}
 	chosen := slices.DeleteFunc(slices.Clone(present), func(p problem.Problem) bool {
-		return p.Kind != kind || subject != "" && !slices.Contains([]string{p.Subject.Name, p.Subject.Machine, p.Subject.Disk}, subject)
+		return p.Kind != kind || subject != "" && !isCalled(p.Subject, subject)
 	})
 	if len(chosen) == 0 && (lasts > 0 || !slices.Contains(problem.Kinds(), kind)) {
 		return nil, notPresent(present, kind, subject)
@@ -117,6 +119,18 @@ func Mute(ctx context.Context, store backend.RecordStore, present []problem.Prob
 		return json.Marshal(mutesRecord{format, next})
 	})
 	return next.apply(chosen, now), err
+}
+
+// isCalled reports whether a name is that of a subject, of its machine, of its disk, or of one of its copysets.
+func isCalled(s problem.Subject, name string) bool {
+	if number, err := strconv.Atoi(name); err == nil && s.Type == problem.Copysets {
+		return slices.ContainsFunc(strings.Split(s.Name, ","), func(span string) bool {
+			var first, last int
+			n, _ := fmt.Sscanf(span, "%d-%d", &first, &last)
+			return n > 0 && first <= number && number <= max(first, last)
+		})
+	}
+	return name == s.Name || name == s.Machine || path.Clean(name) == s.Disk
 }
 
 // notPresent returns the error for a problem that does not exist, with the ones that do.

@@ -30,7 +30,9 @@ func (e Evidence) withRemedy(p problem.Problem) problem.Problem {
 	if at.Machine == "" {
 		return p
 	}
-	p.Subject = at.Locate(p.Subject)
+	if p.Subject = at.Locate(p.Subject); p.Since == "" && slices.Contains(silences, p.Kind) { // an MDS that has led before saw it begin
+		p.Since = e.Ledger.Servers[id].SilentSince
+	}
 	at.Machine, at.Disk = harmless(at.Machine), harmless(at.Disk)
 	is := func(state backend.ServerState) bool {
 		return slices.ContainsFunc(e.Cluster.Chunkservers, func(c topology.Chunkserver) bool { return c.ID == id && c.State == string(state) })
@@ -98,9 +100,9 @@ func (e Evidence) mdsStarts() (text string) {
 		switch s := e.Ledger.Servers[id]; {
 		case s.Role != string(identity.MDS) || s.Site.Machine == "":
 		case s.Site.Setup == site.Playground:
-			text += "; for " + id + ", " + playgroundStart(s.Site, id)
+			text += "; if " + id + " does not run, " + playgroundStart(s.Site, id)
 		default:
-			text += "; for " + id + ", " + start(s.Site, "mds", s.Site.Machine)
+			text += "; if " + id + " does not run, " + start(s.Site, "mds", s.Site.Machine)
 		}
 	}
 	return text
@@ -118,7 +120,7 @@ func machineRemedy(at site.Site, disks []string) string {
 	case site.Chart:
 		replace = "put another node in its place in cluster.nodes, with this one in cluster.retired"
 	}
-	return fmt.Sprintf("start the machine, or mend its network; if it is lost for good, run %s, and %s", admin(at, "cluster remove-machine "+quote(at.Machine)), replace)
+	return fmt.Sprintf("start the machine, or mend its network; if it is up, start its servers; if it is lost for good, run %s, and %s", admin(at, "cluster remove-machine "+quote(at.Machine)), replace)
 }
 
 // join says how a machine with disks on these mount points joins a cluster of the package.

@@ -83,6 +83,7 @@ func (m *Monitor) health(ctx context.Context, q query) (api.Health, error) {
 	f := m.find(ctx, q)
 	h := api.Health{State: "healthy", Reasons: []string{}, Warnings: f.own.value.Warnings, Severity: problem.Worst(f.problems), Problems: f.problems}
 	if q.cluster {
+		h.Warnings = slices.Compact(slices.Sorted(slices.Values(slices.Concat(h.Warnings, f.cluster.value.Warnings))))
 		for _, p := range slices.DeleteFunc(slices.Clone(f.problems), isMuted) {
 			p.What = p.String()
 			h.Reasons = append(h.Reasons, p.Sentence())

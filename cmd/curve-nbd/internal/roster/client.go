@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
@@ -60,11 +62,18 @@ func Announce(ctx context.Context, links *identity.Links, mds []string, a *pb.An
 // Forget tells every MDS that a gateway which is down was stopped for good. If it runs again, it is listed again.
 func Forget(ctx context.Context, links *identity.Links, mds []string, g Gateway) error {
 	started, _ := time.Parse(time.RFC3339, g.StartedAt)
-	a := &pb.Announcement{Owner: []byte(g.Owner), Host: []byte(g.Host), Version: g.Version, StartedAtNs: started.UnixNano(), Stopped: true}
-	return askEach(ctx, links, mds, func(ctx context.Context, _ int, c pb.RosterClient) error {
+	a := &pb.Announcement{Owner: []byte(g.Owner), Host: []byte(g.Host), Version: g.Version, StartedAtNs: started.UnixNano(), Stopped: true, Address: g.Address}
+	// It must be newer than the gateway's own last announcement, whose time is rounded down to a second.
+	seen, _ := time.Parse(time.RFC3339, g.SeenAt)
+	a.AgeNs = int64(max(time.Since(seen)-time.Second, 1))
+	err := askEach(ctx, links, mds, func(ctx context.Context, _ int, c pb.RosterClient) error {
 		_, err := c.Announce(ctx, a)
 		return err
 	})
+	if errors.Is(err, backend.ErrDenied) {
+		return fmt.Errorf("%w: this needs the certificate of an admin, and MDS of a release after 3; `curve-nbd health mute gateway-down` works with these too", backend.ErrDenied)
+	}
+	return err
 }
 
 // List returns the gateways that any MDS knows. It fails only if no MDS answers.

@@ -52,12 +52,14 @@ func TestForgottenGatewayIsStoppedAtEveryMDSUntilItRunsAgain(t *testing.T) {
 		defer server.Stop()
 		addresses = append(addresses, on.Addr().String())
 	}
-	gone := Gateway{Owner: "gw", Host: "n1", Version: "v4", State: Down, StartedAt: "2026-01-02T03:04:05Z"}
+	gone := Gateway{Owner: "gw", Host: "n1", Version: "v4", State: Down, StartedAt: "2026-01-02T03:04:05Z", Address: "192.0.2.1"}
+	gone.SeenAt = time.Now().Add(-time.Hour).UTC().Format(time.RFC3339)
 	if err := Forget(t.Context(), nil, addresses, gone); err != nil {
 		t.Fatal(err)
 	}
 	for _, service := range services {
-		if all := Known(t.Context(), service, gone); len(all) != 1 || all[0].State != Stopped || all[0].Host != "n1" || all[0].StartedAt != gone.StartedAt {
+		if all := Known(t.Context(), service, gone); len(all) != 1 || all[0].State != Stopped || all[0].Host != "n1" || all[0].StartedAt != gone.StartedAt ||
+			all[0].Address != gone.Address || all[0].SeenAt > time.Now().Add(-time.Minute).UTC().Format(time.RFC3339) {
 			t.Errorf("an MDS knows %+v", all)
 		}
 	}

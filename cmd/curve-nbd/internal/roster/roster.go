@@ -49,10 +49,13 @@ func (s *service) Announce(ctx context.Context, a *pb.Announcement) (*pb.Announc
 	if proto.Size(a) > maxAnnouncement {
 		return nil, fmt.Errorf("%w: an announcement has at most %d bytes", backend.ErrInvalid, maxAnnouncement)
 	}
-	if from, ok := peer.FromContext(ctx); ok {
+	at := time.Now()
+	if a.Stopped && a.AgeNs > 0 { // an operator speaks for a gateway that is down, and gives its last address and time
+		at = at.Add(-time.Duration(a.AgeNs))
+	} else if from, ok := peer.FromContext(ctx); ok {
 		a.Address = endpoint.Host(from.Addr.String())
 	}
-	s.last.Add(string(a.Owner), heard{a, time.Now()})
+	s.last.Add(string(a.Owner), heard{a, at})
 	return &pb.AnnounceReply{}, nil
 }
 

@@ -1,8 +1,10 @@
 package clusterwatch
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -12,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
@@ -90,6 +93,12 @@ func surveyTargets(status topology.Status) map[string]surveyed {
 			all[c.ID] = surveyed{Server: health.Server{Role: string(identity.Chunkserver), Address: c.Address}, pid: c.PID, alive: !c.Silent && hasReported(c)}
 		}
 	}
+	for _, p := range status.Problems {
+		if s, ok := all[p.Subject.Name]; ok && !s.alive && slices.Contains([]problem.Kind{problem.MDSDown, problem.ChunkserverDown}, p.Kind) {
+			s.SilentSince = p.Since
+			all[p.Subject.Name] = s
+		}
+	}
 	return all
 }
 
@@ -147,7 +156,9 @@ func (s surveyed) isOutdated(is surveyed) bool {
 // survey asks one server, and stores what has changed. What a server does not tell stays as the ledger has it.
 func (t *term) survey(ctx context.Context, id string, s surveyed, stored health.Server) surveyed {
 	if s.at, s.complete = time.Now(), true; stored.Address == s.Address {
-		s.Site, s.Certificate = stored.Site, stored.Certificate
+		if s.Site, s.Certificate = stored.Site, stored.Certificate; !s.alive {
+			s.SilentSince = cmp.Or(stored.SilentSince, s.SilentSince)
+		}
 	}
 	asking, cancel := context.WithTimeout(ctx, 2*backend.CheckTimeout)
 	defer cancel()
