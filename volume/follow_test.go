@@ -120,3 +120,20 @@ func (m followedMeta) Volume(context.Context, string) (backend.VolumeInfo, error
 func (followedMeta) Renew(context.Context, []backend.Open) ([]backend.VolumeUpdate, error) {
 	return nil, nil
 }
+
+// A standby closes its open when it takes the volume over, and a read may have been tried there just then.
+func TestReadThatAClosedFollowerDeclinedSucceedsAtTheNextOpen(t *testing.T) {
+	closed, _, err := Follow(ctx, followedMeta{}, &promptReplicas{}, "v", Options{})
+	must(t, err)
+	must(t, closed.Close(ctx))
+	next, _, err := Follow(ctx, followedMeta{}, &promptReplicas{}, "v", Options{})
+	must(t, err)
+	defer next.Close(ctx)
+	r := Request{Op: backend.OpRead, Len: 4096, Data: make([]byte, 4096), Done: make(signal, 1)}
+	if closed.Try(&r) {
+		t.Fatal("the closed open has answered")
+	}
+	next.Submit(&r)
+	<-r.Done.(signal)
+	must(t, r.Err)
+}

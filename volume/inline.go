@@ -10,8 +10,11 @@ import "github.com/opencurve/curve-nbd/backend"
 // For a small request, the thread switches of Submit cost more than the work itself.
 func (v *Volume) Try(r *Request) bool {
 	if !v.gate.enter() {
+		if v.follows { // another open may have replaced this one, and r must reach it without an error
+			return false
+		}
 		r.Err = backend.ErrClosed
-		return !v.follows
+		return true
 	}
 	done := v.pipeline.try(r)
 	v.gate.exit()
