@@ -31,7 +31,8 @@ func TestMDSRecordsEvents(t *testing.T) {
 	}
 	c.must("cluster", "speed")
 	time.Sleep(3 * time.Second)
-	if all := find(""); len(all) > 0 {
+	// A server that starts a second after the others has an event for joining.
+	if all := find(""); len(all) > len(find("server joined")) {
 		t.Errorf("an idle cluster has events: %v", all)
 	}
 	victim := c.awaitHealthy().mostLeading()
