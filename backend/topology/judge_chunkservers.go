@@ -64,7 +64,7 @@ func (s *Status) judgeChunkserver(c Chunkserver) []Problem {
 	case c.reported != (problem.List{}) && !c.Silent:
 		return s.judgeReported(c)
 	case c.State == string(backend.ServerRetiring):
-		p = c.problem(problem.Retiring, "is retiring").Explained("", "wait; its replicas need as many other chunkservers with space")
+		p = c.problem(problem.Retiring, "is retiring").Explained("", "wait while its replicas move; if none moves, no other machine has room for them: add a machine or a disk")
 		if c.Silent { // its replicas are missing, which nobody has planned
 			p.Severity = problem.Degraded
 		}

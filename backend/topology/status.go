@@ -269,7 +269,7 @@ func (f *facts) viewChunkservers() []Chunkserver {
 		})
 		// An MDS asks all chunkservers when it begins to lead, and takes some seconds more to call the missing ones silent.
 		// A server that was dead before must not seem to come back in that time.
-		if s.State == backend.ServerUnstable && s.UsedBytes+s.FreeBytes == 0 && s.Trouble == "" && s.Problems == (problem.List{}) {
+		if (s.State == backend.ServerUnstable || s.State == backend.ServerRetiring) && s.UsedBytes+s.FreeBytes == 0 && s.Trouble == "" && s.Problems == (problem.List{}) {
 			views[len(views)-1].Silent = true
 		}
 		if s.ReserveBytes > 0 {

@@ -483,11 +483,13 @@ func TestMaintenanceDoesNotHideLostData(t *testing.T) {
 }
 
 func TestDeadChunkserverStaysDownThroughAFailoverOfTheMDS(t *testing.T) {
-	f := healthyFacts()
-	f.servers[0].State, f.servers[0].UsedBytes = backend.ServerUnstable, 0
-	delete(f.copysets[0].Replicas, 1)
-	if s := f.status(); len(s.Problems) != 1 || s.Problems[0].Kind != problem.ChunkserverDown || !s.Chunkservers[0].Silent {
-		t.Errorf("%#v", s.Problems)
+	for state, want := range map[backend.ServerState]problem.Kind{backend.ServerUnstable: problem.ChunkserverDown, backend.ServerRetiring: problem.Retiring} {
+		f := healthyFacts()
+		f.servers[0].State, f.servers[0].UsedBytes = state, 0
+		delete(f.copysets[0].Replicas, 1)
+		if s := f.status(); len(s.Problems) != 1 || s.Problems[0].Kind != want || s.Problems[0].Severity != problem.Degraded || !s.Chunkservers[0].Silent {
+			t.Errorf("%s: %#v", state, s.Problems)
+		}
 	}
 }
 

@@ -90,6 +90,19 @@ func TestProblemsOfADeadMachineEndWithTheirRemedy(t *testing.T) {
 
 	lost := o.provoke(problem.MachineDown, "n3", n3.cutPower)
 	remedy := o.commands(lost, 3)
+	awaitQuorum := func(want bool) {
+		o.until(func() string {
+			h, _ := o.health()
+			return complainUnless(want != problem.ListOf(h.Problems...).Has(problem.NoQuorum), "the copysets should have a quorum: %v", want)
+		})
+	}
+	n1.typeIn("systemctl stop curve-nbd-chunkserver@srv-d1.service")
+	awaitQuorum(false)
+	if said := n2.typeIn("! " + remedy[0] + " 2>&1"); !strings.Contains(said, "no quorum") {
+		t.Errorf("without a quorum, the machine may have the last good replica, but %s says: %s", remedy[0], said)
+	}
+	n1.typeIn("systemctl restart curve-nbd-chunkserver@srv-d1.service")
+	awaitQuorum(true)
 	n2.typeIn(remedy[0])
 	token := strings.TrimSpace(n2.typeIn(remedy[1]))
 	in.newMachine().typeIn(strings.Replace(remedy[2], "TOKEN", token, 1))

@@ -94,7 +94,7 @@ func surveyTargets(status topology.Status) map[string]surveyed {
 		}
 	}
 	for _, p := range status.Problems {
-		if s, ok := all[p.Subject.Name]; ok && !s.alive && slices.Contains([]problem.Kind{problem.MDSDown, problem.ChunkserverDown}, p.Kind) {
+		if s, ok := all[p.Subject.Name]; ok && !s.alive && slices.Contains([]problem.Kind{problem.MDSDown, problem.ChunkserverDown, problem.Retiring}, p.Kind) {
 			s.SilentSince = p.Since
 			all[p.Subject.Name] = s
 		}
