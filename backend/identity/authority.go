@@ -73,8 +73,8 @@ func birthOf(authority *x509.Certificate) time.Time {
 	return time.Unix(0, ns)
 }
 
-// newAuthority makes one for a cluster.
-func newAuthority(cluster string, grants ed25519.PublicKey, now time.Time) (*authority, error) {
+// newAuthority makes one for a cluster. Its dates hold even if the clock is wrong now. lockout has the lists of a lockout.
+func newAuthority(cluster string, grants ed25519.PublicKey, now time.Time, lockout ...*url.URL) (*authority, error) {
 	key, err := newKey()
 	if err != nil {
 		return nil, err
@@ -83,9 +83,9 @@ func newAuthority(cluster string, grants ed25519.PublicKey, now time.Time) (*aut
 	template := &x509.Certificate{
 		// Two authorities of a cluster need different names, by which others find them.
 		Subject:               pkix.Name{CommonName: "curve-nbd " + name.Cluster + " " + name.Name},
-		URIs:                  []*url.URL{name.url(), {Scheme: grantScheme, Opaque: hex.EncodeToString(grants)}},
-		NotBefore:             now.Add(-clockSlack),
-		NotAfter:              now.Add(authorityLife),
+		URIs:                  append([]*url.URL{name.url(), {Scheme: grantScheme, Opaque: hex.EncodeToString(grants)}}, lockout...),
+		NotBefore:             earlier(now, earliest).Add(-clockSlack),
+		NotAfter:              later(now, earliest).Add(authorityLife),
 		IsCA:                  true,
 		BasicConstraintsValid: true,
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
@@ -98,6 +98,7 @@ func newAuthority(cluster string, grants ed25519.PublicKey, now time.Time) (*aut
 func (a *authority) vouch(next *authority) (*x509.Certificate, error) {
 	template := *next.certificate
 	template.SerialNumber, template.AuthorityKeyId = nil, nil
+	template.URIs = slices.DeleteFunc(slices.Clone(template.URIs), isOfLockout) // every handshake has the bridges
 	return sign(&template, a.certificate, next.key.Public(), a.key)
 }
 
@@ -110,6 +111,8 @@ type request struct {
 	life   time.Duration
 	serial *big.Int // nil for a random one
 	first  string   // see firstSerial; "" if it is the first
+	// replaces is the certificate that is renewed, nil if there is none.
+	replaces *x509.Certificate
 }
 
 // firstSerial is the serial number under which a certificate is revoked. One that was renewed names that of
@@ -124,7 +127,7 @@ func firstSerial(c *x509.Certificate) string {
 // renewalOf asks for the certificate that follows old. It keeps the old hosts: gateways of one machine share
 // a certificate.
 func renewalOf(old *x509.Certificate, hosts []string) request {
-	r := request{role: nameIn(old).Role, name: nameIn(old).Name, life: serverLife, first: firstSerial(old)}
+	r := request{role: nameIn(old).Role, name: nameIn(old).Name, life: serverLife, first: firstSerial(old), replaces: old}
 	hosts = slices.Concat(hosts, old.DNSNames, each.Map(old.IPAddresses, net.IP.String))
 	for _, host := range hosts {
 		if len(r.hosts) < maxHosts && !slices.Contains(r.hosts, host) {
@@ -135,13 +138,13 @@ func renewalOf(old *x509.Certificate, hosts []string) request {
 }
 
 // issueInto makes a key, and writes it into dir with its certificate.
-func (a *authority) issueInto(dir string, r request) (*x509.Certificate, error) {
+func (a *authority) issueInto(dir string, r request, now time.Time) (*x509.Certificate, error) {
 	key, err := newKey()
 	if err != nil {
 		return nil, err
 	}
 	r.key = key.Public()
-	c, err := a.issue(r, time.Now())
+	c, err := a.issue(r, now)
 	if err != nil {
 		return nil, err
 	}
@@ -162,16 +165,12 @@ func (a *authority) issue(r request, now time.Time) (*x509.Certificate, error) {
 		SerialNumber: r.serial,
 		Subject:      pkix.Name{CommonName: r.name, SerialNumber: r.first},
 		URIs:         []*url.URL{name.url()},
-		NotBefore:    now.Add(-clockSlack),
-		NotAfter:     now.Add(r.life),
 		// QEMU before 10.1 wants KeyEncipherment, which elliptic curves have no use for.
 		KeyUsage:              x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
 	}
-	if template.NotAfter.After(a.certificate.NotAfter) {
-		template.NotAfter = a.certificate.NotAfter
-	}
+	template.NotBefore, template.NotAfter = a.validity(r, now)
 	if r.role != Client {
 		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	}
@@ -198,7 +197,7 @@ func sign(template, parent *x509.Certificate, public crypto.PublicKey, key crypt
 
 // revoke returns a list of these serial numbers.
 func (a *authority) revoke(serials []string, now time.Time) ([]byte, error) {
-	template := &x509.RevocationList{Number: big.NewInt(int64(len(serials))), ThisUpdate: now.Add(-clockSlack), NextUpdate: a.certificate.NotAfter}
+	template := &x509.RevocationList{Number: big.NewInt(int64(len(serials))), ThisUpdate: earlier(now, earliest).Add(-clockSlack), NextUpdate: a.certificate.NotAfter}
 	for _, text := range serials {
 		serial, _ := new(big.Int).SetString(text, 10) // nil is refused below
 		template.RevokedCertificateEntries = append(template.RevokedCertificateEntries,

@@ -14,6 +14,8 @@ type conn struct {
 	links *Links
 	peer  *x509.Certificate
 	uuid  string // see backend.Peer
+	// judged is the trust that has last let the peer stay. Only the goroutine that follows the files uses it.
+	judged *trust
 }
 
 // Close implements net.Conn.

@@ -13,27 +13,40 @@ import (
 // that, a new certificate could be of a generation that is revoked, and a revocation could miss the newest
 // one. The error names the MDS that did not answer. In other directories it does nothing.
 func Consult(ctx context.Context, dir string) error {
+	answers, err := askOthers(ctx, dir, question{TrustOnly: true})
+	for _, a := range answers {
+		err = errors.Join(err, a.store(dir, MDS, nil))
+	}
+	return err
+}
+
+// tellOthers sends the authorities and revocations of an MDS's directory to the other MDS. Those that miss it fetch
+// them within seconds.
+func tellOthers(ctx context.Context, dir string) {
+	ctx, cancel := context.WithTimeout(ctx, departureTimeout)
+	defer cancel()
+	if files, err := readTrustFiles(dir); err == nil {
+		_, _ = askOthers(ctx, dir, question{Trust: &files, TrustOnly: true})
+	}
+}
+
+// askOthers asks the MDS with other directories at once. It returns the answers that it has got, also with an error.
+func askOthers(ctx context.Context, dir string, q question) ([]answer, error) {
 	others := othersIn(dir)
 	if len(others) == 0 {
-		return nil
+		return nil, nil
 	}
 	s := &Source{dir: dir, opts: Options{Role: MDS}}
 	if err := s.load(); err != nil {
-		return err
+		return nil, err
 	}
-	errs := make([]error, len(others))
+	answers, errs := make([]answer, len(others)), make([]error, len(others))
 	var asking sync.WaitGroup
 	for i, address := range others {
-		asking.Go(func() {
-			a, err := ask(ctx, address, s.current.Load().dials(MDS), question{TrustOnly: true})
-			if err == nil {
-				err = a.store(dir, MDS, nil)
-			}
-			errs[i] = err
-		})
+		asking.Go(func() { answers[i], errs[i] = ask(ctx, address, s.current.Load().dials(MDS), q) })
 	}
 	asking.Wait()
-	return errors.Join(errs...)
+	return slices.DeleteFunc(answers, func(a answer) bool { return a.Trust == nil }), errors.Join(errs...)
 }
 
 func othersIn(dir string) []string {

@@ -10,12 +10,16 @@
 //	server-cert.pem    the gateway's certificate, and server-key.pem
 //	ROLE-cert.pem      that of another server of a cluster, and ROLE-key.pem
 //	clients/NAME.pem   the certificates that NAME got, to list and to revoke them
+//	tokens.txt         hashes of the last tokens that were made here
 //
 // # Contract
 //
 //   - Found makes an authority. Open makes the server's certificate, if the directory has ca-key.pem.
 //   - Other machines Join with a token. From then on they fetch new certificates, authorities and
 //     revocations from any MDS. Only MDS get ca-key.pem.
+//   - A machine that leaves can Resign, and LockOut does that for a lost one. If it had ca-key.pem, the authority
+//     is replaced, and the certificates of all others stay valid.
+//   - Servers do not refuse each other because of the dates in their certificates.
 //   - A Source reads the files again every few seconds. Connections that begin then use the new
 //     ones. If they are bad, the old ones stay in force.
 //   - Links encrypt between the servers of a cluster. Each port lets in only some roles.

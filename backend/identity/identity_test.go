@@ -151,7 +151,7 @@ func TestOnlyGoodCertificatesGetIn(t *testing.T) {
 		{"clock an hour behind", with(*a, request{role: Client, name: "vm1", life: day}, time.Now().Add(time.Hour)), "", ""},
 		{"none", none, "didn't provide a certificate", "certificate"},
 		{"expired", with(*a, request{role: Client, name: "vm1", life: day}, time.Now().Add(-3*day)), "expired", "expired"},
-		{"of tomorrow", with(*a, request{role: Client, name: "vm1", life: day}, time.Now().Add(3*day)), "not yet valid", "certificate"},
+		{"signed by a clock that was ahead", with(*a, request{role: Client, name: "vm1", life: day}, time.Now().Add(365*day)), "", ""},
 		{"of another authority", foreign, "unknown authority", "certificate"},
 		{"of another cluster", with(other, request{role: Client, name: "vm1", life: day}, time.Now()), "another cluster", "bad certificate"},
 		{"revoked", revoked, `"vm2" is revoked`, "bad certificate"},
@@ -247,7 +247,7 @@ func TestServerIsRenewedInTime(t *testing.T) {
 	}
 
 	a := authorityIn(t, dir)
-	_, err := a.issueInto(dir, request{role: Gateway, name: "gw1", hosts: hosts, life: serverLife/3 - time.Hour})
+	_, err := a.issueInto(dir, request{role: Gateway, name: "gw1", hosts: hosts, life: serverLife/3 - time.Hour}, time.Now())
 	must(t, err)
 	s.refresh() // sees the one that is old
 	s.refresh()

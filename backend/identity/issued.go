@@ -2,6 +2,7 @@ package identity
 
 import (
 	"cmp"
+	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -61,7 +62,7 @@ func issue(dir, out string, r request) (issued Issued, err error) {
 			return disk.Error("make the directory "+out, err)
 		}
 		r.serial = t.newSerial(r.name)
-		certificate, err := a.issueInto(out, r)
+		certificate, err := a.issueInto(out, r, time.Now())
 		if err != nil {
 			return err
 		}
@@ -77,7 +78,7 @@ func issue(dir, out string, r request) (issued Issued, err error) {
 
 func (t *trust) describe(c *x509.Certificate) Issued {
 	who := nameIn(c)
-	return Issued{Name: who.Name, Role: who.Role, Serial: fmt.Sprintf("%x", c.SerialNumber), Expires: c.NotAfter, Revoked: t.isRevoked(c) || !t.knows(c)}
+	return Issued{Name: who.Name, Role: who.Role, Serial: fmt.Sprintf("%x", c.SerialNumber), Expires: c.NotAfter, Revoked: t.refuses(c) || !t.knows(c)}
 }
 
 // remember lists certificates. One that was renewed takes the place of the one before it.
@@ -106,9 +107,11 @@ func remember(dir string, t *trust, certificates ...*x509.Certificate) error {
 	return nil
 }
 
-// supersedes says whether c is newer than another certificate of its owner.
+// supersedes says whether c is newer than another certificate of its owner. Only the end of a renewed certificate
+// tells when it was signed, and a first certificate is older than any renewed one.
 func (t *trust) supersedes(c, old *x509.Certificate) bool {
-	return t.isCurrent(c) && (!t.isCurrent(old) || c.NotBefore.After(old.NotBefore))
+	isRenewed := func(c *x509.Certificate) bool { return c.Subject.SerialNumber != "" }
+	return t.isCurrent(c) && (!t.isCurrent(old) || isRenewed(c) && (!isRenewed(old) || c.NotAfter.After(old.NotAfter)))
 }
 
 func placeOf(listed []*x509.Certificate, c *x509.Certificate) int {
@@ -175,10 +178,12 @@ func List(dir string) (all []Issued, err error) {
 	return each.Map(certificates, t.describe), nil
 }
 
-// Revoke makes all certificates worthless that somebody has got so far, also from other MDS.
+// Revoke makes all certificates worthless that somebody has got so far, also from other MDS. For the name of another
+// MDS, it also replaces the authority, whose key that machine has: all other certificates stay valid, but no token.
 // backend.ErrNotFound if none is listed here, unless forced. backend.ErrInvalid.
 func Revoke(dir, name string, force bool) error {
-	return signing(dir, func(t *trust, _ *authority) error {
+	var ofMDS []*x509.Certificate
+	err := signing(dir, func(t *trust, _ *authority) error {
 		listed, err := issuedTo(dir, name)
 		if name == localAdmin { // which is not listed, as Forget need not wait for it
 			listed, force = append(listed, localAdminIn(dir)...), true
@@ -186,17 +191,20 @@ func Revoke(dir, name string, force bool) error {
 		if err != nil || len(listed) == 0 && !force {
 			return cmp.Or(err, fmt.Errorf("%w: %q is not in `curve-nbd cert list`: if it has a certificate that this directory does not know, use --force", backend.ErrNotFound, name))
 		}
-		others := slices.DeleteFunc(listed, func(c *x509.Certificate) bool { return nameIn(c).Role == MDS })
+		own := heldIn(dir)
+		isOwnMDS := func(c *x509.Certificate) bool { return nameIn(c).Role == MDS && placeOf(own, c) >= 0 }
+		others := slices.DeleteFunc(slices.Clone(listed), isOwnMDS)
 		if len(others) == 0 && len(listed) > 0 {
-			return fmt.Errorf("%w: %s is an MDS, and can sign itself another certificate: if its keys were stolen, stop the cluster, empty every --tls-dir, and let all join again",
-				backend.ErrInvalid, name)
+			return fmt.Errorf("%w: %s is the MDS of this directory, and can sign itself another certificate: run this on the machine of another MDS", backend.ErrInvalid, name)
 		}
-		t.revoked[t.generation(name).String()] = true
-		for _, c := range others { // for other tools that read the list
-			t.revoked[firstSerial(c)] = true
-		}
+		t.revokeName(name, others)
+		ofMDS = slices.DeleteFunc(others, func(c *x509.Certificate) bool { return nameIn(c).Role != MDS })
 		return t.save(dir)
 	})
+	if err != nil || len(ofMDS) == 0 {
+		return err
+	}
+	return departure{}.carryOut(context.Background(), dir, ofMDS)
 }
 
 // localAdminIn returns the certificate that commands have made for themselves, if there is one.

@@ -13,7 +13,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -45,6 +44,11 @@ type question struct {
 	Known string `json:"known,omitempty"`
 	// TrustOnly: an MDS does not want to know what was issued.
 	TrustOnly bool `json:"trust_only,omitempty"`
+	// Only an MDS may send these. Own asks for the answer's Own and Tokens, and Trust is news for the other MDS.
+	Own   bool        `json:"own,omitempty"`
+	Trust *trustFiles `json:"trust,omitempty"`
+	// Departure is all that an admin may ask for.
+	Departure *departure `json:"departure,omitempty"`
 }
 
 type answer struct {
@@ -58,6 +62,12 @@ type answer struct {
 	Trust  *trustFiles `json:"trust,omitempty"`
 	Issued []byte      `json:"issued,omitempty"`
 	Sum    string      `json:"sum,omitempty"`
+	// Own has the certificates that the servers on the MDS's machine have signed for themselves, in PEM, and Tokens the
+	// tokens that were made there.
+	Own    []byte `json:"own,omitempty"`
+	Tokens []mark `json:"tokens,omitempty"`
+	// Departed confirms a departure, which an MDS of release 3 ignores.
+	Departed bool `json:"departed,omitempty"`
 
 	// from is the certificate of the MDS. It is not sent, but taken from the handshake.
 	from *x509.Certificate
@@ -77,8 +87,11 @@ type issuer struct {
 // serve answers one question.
 func (s *issuer) serve(ctx context.Context, conn *tls.Conn) error {
 	var peer []*x509.Certificate
-	if chains := conn.ConnectionState().VerifiedChains; len(chains) > 0 {
-		peer = chains[0]
+	if shown := conn.ConnectionState().PeerCertificates; len(shown) > 0 {
+		var err error
+		if peer, err = s.current.Load().verifyPeer(shown, x509.ExtKeyUsageClientAuth); err != nil {
+			return err
+		}
 	}
 	a, err := s.answer(ctx, conn, peer)
 	if err != nil {
@@ -100,23 +113,34 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certif
 		return a, fmt.Errorf("%w: that is no question for a certificate", backend.ErrInvalid)
 	}
 	var r request
-	if peer != nil {
-		s.noteShown(peer[0])
-		r, err = renewalOf(peer[0], q.Hosts), s.learn(q.Revoked, peer[1:])
-	} else {
+	switch {
+	case peer == nil:
 		r, err = s.admit(ctx, q)
+	case q.Departure != nil:
+		if err = checkStillIn(s.dir, peer); err == nil {
+			err = s.depart(ctx, *q.Departure, peer[0])
+		}
+		return answer{Departed: err == nil}, err
+	default:
+		r, err = renewalOf(peer[0], q.Hosts), s.hear(q, peer)
 	}
 	if err != nil {
 		return a, err
 	}
 	if q.Key != nil {
-		if a.Certificate, err = s.certify(r, q.Key); err != nil {
+		if a.Certificate, err = s.certify(r, q.Key, peer); err != nil {
 			return a, err
 		}
 	}
 	files, err := readTrustFiles(s.dir)
+	if err == nil && r.role == MDS && peer != nil {
+		err = checkStillIn(s.dir, peer) // after the keys were read, so they are not those of a lockout of this peer
+	}
 	if err != nil {
 		return a, err
+	}
+	if r.role == MDS && q.Own {
+		a.Own, a.Tokens = encodeCertificates(heldIn(s.dir)...), tokensIn(s.dir)
 	}
 	var issued listing
 	if r.role != MDS {
@@ -133,6 +157,35 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certif
 		a.Issued = issued.text
 	}
 	return a, nil
+}
+
+var errLeft = fmt.Errorf("%w: the certificate is revoked", backend.ErrDenied)
+
+// checkStillIn refuses a peer by the files, which may be some seconds newer than what the handshake has gone by.
+func checkStillIn(dir string, peer []*x509.Certificate) error {
+	t, err := loadTrust(dir)
+	if err == nil && t.refuses(peer...) {
+		return errLeft
+	}
+	return err
+}
+
+// hear takes in what a server tells with its question.
+func (s *issuer) hear(q question, peer []*x509.Certificate) error {
+	role := nameIn(peer[0]).Role
+	if !slices.Contains(tokenRoles, role) {
+		return fmt.Errorf("%w: only servers renew their certificates", backend.ErrDenied)
+	}
+	if err := checkStillIn(s.dir, peer); err != nil {
+		return err
+	}
+	if role == MDS {
+		if err := (answer{Trust: q.Trust}).store(s.dir, MDS, nil); err != nil {
+			return err
+		}
+	}
+	s.noteShown(peer[0])
+	return s.learn(q.Revoked, peer[1:])
 }
 
 // noteShown lists the certificate that a server uses. One that it was only sent does not count: the server may
@@ -179,28 +232,35 @@ func (s *issuer) admit(ctx context.Context, q question) (r request, err error) {
 		return r, errors.New("this MDS cannot sign certificates")
 	}
 	r = request{role: t.role(), name: shortName(q.Name) + t.suffix(), hosts: q.Hosts, life: serverLife}
-	if t.Role == machineRole {
-		r, err = q.invited()
+	if t.isInvitation() {
+		r, err = q.invited(t)
 	}
-	if err := errors.Join(err, now.signer().checkToken(t, time.Now()), CheckName(r.name)); err != nil {
+	if err := errors.Join(err, now.judgeOf(t).checkToken(t, s.opts.now()), CheckName(r.name)); err != nil {
 		return r, err
+	}
+	if now.revoked[t.serial()] {
+		return r, fmt.Errorf("%w: the token was cancelled: make another one", backend.ErrDenied)
 	}
 	if r.role != MDS {
 		r.serial = now.newSerial(r.name)
 	}
-	if t.Role == machineRole {
+	if t.isInvitation() {
 		return r, nil
 	}
 	return r, s.spend(ctx, t.id(), sha256.Sum256(q.Key))
 }
 
-func (s *issuer) certify(r request, key []byte) (chain []byte, err error) {
+// certify signs for a peer, which is nil if it has joined with a token.
+func (s *issuer) certify(r request, key []byte, peer []*x509.Certificate) (chain []byte, err error) {
 	r.key, err = x509.ParsePKIXPublicKey(key)
 	if _, ok := r.key.(*ecdsa.PublicKey); err != nil || !ok {
 		return nil, fmt.Errorf("%w: the key for a certificate must be one of ECDSA", backend.ErrInvalid)
 	}
 	err = signing(s.dir, func(t *trust, a *authority) error {
-		c, err := a.issue(r, time.Now())
+		if peer != nil && t.refuses(peer...) {
+			return errLeft
+		}
+		c, err := a.issue(r, s.opts.now())
 		if err != nil {
 			return err
 		}

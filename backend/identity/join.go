@@ -153,7 +153,8 @@ func (t token) checkMDS(state tls.ConnectionState) error {
 	case i < 0:
 		return errors.New("it does not know the authority of the token: if `cert renew` has replaced that, make another token")
 	}
-	return verify(shown, poolOf(shown[i:i+1]))
+	_, err := verify(shown, shown[i:i+1], x509.ExtKeyUsageServerAuth)
+	return err
 }
 
 // newKey makes the question one for a certificate.
@@ -267,6 +268,9 @@ func (s *Source) fetchFrom(ctx context.Context, address string) (err error) {
 		s.keepInMemory(a.Trust, err)
 		return err
 	}
+	if s.unstoredLockouts = nil; key != nil {
+		s.renewed = time.Now()
+	}
 	s.fetched[address], s.apart[address] = a.Sum, firstSerial(a.from) != firstSerial(m.own.Leaf)
 	return nil
 }
@@ -279,7 +283,7 @@ func (s *Source) keepInMemory(files *trustFiles, why error) {
 	s.heed(files)
 }
 
-// heed puts the revocations of an MDS in force, even if the directory can be neither read nor written.
+// heed puts the revocations and lockouts of an MDS in force, even if the directory can be neither read nor written.
 func (s *Source) heed(files *trustFiles) {
 	theirs, err := files.parse(s.dir)
 	if err != nil {
@@ -289,6 +293,7 @@ func (s *Source) heed(files *trustFiles) {
 	m := *s.current.Load()
 	t := *m.trust
 	maps.Copy(theirs.revoked, t.revoked)
-	t.revoked, m.trust = theirs.revoked, &t
+	s.unstoredLockouts = theirs.lockouts
+	t.revoked, t.lockouts, m.trust = theirs.revoked, append(lockoutsOf(t.authorities), theirs.lockouts...), &t
 	s.current.Store(&m)
 }

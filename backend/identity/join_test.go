@@ -49,7 +49,10 @@ func (s *site) spend(_ context.Context, id string, key [sha256.Size]byte) error 
 }
 
 func (s *site) start(dir string, role Role) *machine {
-	m := &machine{Links: links(s.t, dir, role, ModeRequire), dir: dir}
+	return s.serve(&machine{Links: links(s.t, dir, role, ModeRequire), dir: dir}, role)
+}
+
+func (s *site) serve(m *machine, role Role) *machine {
 	if role == MDS {
 		m.address = echo(s.t, m.ListenAsMDS(listen(s.t), s.spend))
 		s.mds = append(s.mds, m.address)

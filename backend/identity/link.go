@@ -119,8 +119,13 @@ func (k *Links) Follow(ctx context.Context, mds func() []string) {
 func (k *Links) refresh(ctx context.Context, mds []string) error {
 	err := k.source.fetch(ctx, mds)
 	k.source.refresh()
+	t := k.source.current.Load().trust
 	for one := range k.open.Range {
-		if c := one.(*conn); k.source.current.Load().isRevoked(c.peer) {
+		c := one.(*conn)
+		if c.judged == t {
+			continue
+		}
+		if c.judged = t; t.refuses(c.ConnectionState().PeerCertificates...) {
 			k.source.opts.Logger.Warn("a connection is closed: its certificate is revoked", "remote", c.RemoteAddr().String(), "name", c.peer.Subject.CommonName)
 			c.Close()
 		}

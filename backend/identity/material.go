@@ -2,11 +2,13 @@ package identity
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 )
 
 // material is what one state of the files says. It never changes once it is in force.
@@ -16,6 +18,7 @@ type material struct {
 	roots *x509.CertPool
 	own   tls.Certificate
 	name  Name // zero if the authority is not one of ours
+	now   func() time.Time
 }
 
 func (m *material) setOwn(chain, keys []byte) error {
@@ -40,8 +43,8 @@ func (m *material) setOwn(chain, keys []byte) error {
 	m.roots = poolOf(m.authorities)
 	if m.name == (Name{}) && m.cluster() == "" { // the authority of the clients need not be the server's
 		_, err = shown[0].Verify(x509.VerifyOptions{Roots: poolOf(shown[:1]), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
-	} else {
-		err = verify(shown, m.roots)
+	} else if _, err = verify(shown, m.authorities, x509.ExtKeyUsageServerAuth); err == nil && shown[0].NotAfter.Sub(shown[0].NotBefore) > clockSlack+briefLife {
+		err = checkExpiry(shown[0], m.now()) // a joining machine may have a wrong clock, so only the MDS judge a brief one
 	}
 	if err != nil {
 		return fmt.Errorf("%w: check this machine's clock, or get a new certificate (a server of a cluster: with a new token)", err)
@@ -79,10 +82,21 @@ func poolOf(certificates []*x509.Certificate) *x509.CertPool {
 	return pool
 }
 
-// verify checks what a server shows: its certificate, then bridges.
-func verify(shown []*x509.Certificate, roots *x509.CertPool) error {
-	_, err := shown[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: poolOf(shown[1:])})
-	return err
+// verifyPeer checks a chain of our own authority, and returns it up to an authority that is trusted here.
+func (m *material) verifyPeer(shown []*x509.Certificate, usage x509.ExtKeyUsage) ([]*x509.Certificate, error) {
+	chain, err := verify(shown, m.authorities, usage)
+	if err == nil && m.isLockedOut(shown...) {
+		err = errLockedOut
+	}
+	return chain, cmp.Or(err, checkExpiry(shown[0], m.now()))
+}
+
+// checkPeer is verifyPeer for a peer that must have one of these roles.
+func (m *material) checkPeer(state tls.ConnectionState, usage x509.ExtKeyUsage, allowed ...Role) error {
+	if _, err := m.verifyPeer(state.PeerCertificates, usage); err != nil {
+		return &tls.CertificateVerificationError{UnverifiedCertificates: state.PeerCertificates, Err: err}
+	}
+	return m.check(state.PeerCertificates[0], allowed...)
 }
 
 // smallKeys make a handshake of small packets, which get through where large ones vanish (a wrong MTU).
@@ -104,7 +118,8 @@ func (m *material) dials(to Role) *tls.Config {
 		if err := m.check(state.PeerCertificates[0], to); err != nil {
 			return err
 		}
-		return verify(state.PeerCertificates, m.roots)
+		_, err := m.verifyPeer(state.PeerCertificates, x509.ExtKeyUsageServerAuth)
+		return err
 	})
 	// Also to a server that will not take it, so that its log says why.
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &m.own, nil }
@@ -116,9 +131,9 @@ func (m *material) accepts(version uint16, from []Role) *tls.Config {
 	return &tls.Config{
 		Certificates:     []tls.Certificate{m.own},
 		ClientCAs:        m.roots,
-		ClientAuth:       tls.RequireAndVerifyClientCert,
+		ClientAuth:       tls.RequireAnyClientCert, // crypto/tls would go by the dates
 		MinVersion:       version,
-		VerifyConnection: func(state tls.ConnectionState) error { return m.check(state.PeerCertificates[0], from...) },
+		VerifyConnection: func(state tls.ConnectionState) error { return m.checkPeer(state, x509.ExtKeyUsageClientAuth, from...) },
 		// Who resumes a session is not asked for a certificate again, which may be revoked.
 		SessionTicketsDisabled: true,
 		// Our records are long from the start.
@@ -126,10 +141,13 @@ func (m *material) accepts(version uint16, from []Role) *tls.Config {
 	}
 }
 
+// maxShown is below what crypto/tls takes for a chain, in bytes. The authority of a lockout can be large.
+const maxShown = 200 << 10
+
 // issues is for an MDS that speaks issuerProtocol. It shows the authorities too, as a token only has a hash.
 func (m *material) issues() *tls.Config {
-	config := m.accepts(tls.VersionTLS13, tokenRoles)
-	config.NextProtos, config.ClientAuth = []string{issuerProtocol}, tls.VerifyClientCertIfGiven
+	config := m.accepts(tls.VersionTLS13, append([]Role{Admin}, tokenRoles...))
+	config.NextProtos, config.ClientAuth = []string{issuerProtocol}, tls.RequestClientCert
 	check := config.VerifyConnection
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		if len(state.PeerCertificates) == 0 {
@@ -137,7 +155,11 @@ func (m *material) issues() *tls.Config {
 		}
 		return check(state)
 	}
-	for _, a := range m.authorities {
+	size := 0
+	for i, a := range m.authorities {
+		if size += len(a.Raw); i > 0 && size > maxShown {
+			break
+		}
 		config.Certificates[0].Certificate = append(slices.Clip(config.Certificates[0].Certificate), a.Raw)
 	}
 	return config
@@ -164,6 +186,14 @@ func (m *material) check(peer *x509.Certificate, allowed ...Role) error {
 		return fmt.Errorf("the certificate of %q has the role %s, not one of %v", peer.Subject.CommonName, name.Role, allowed)
 	}
 	return nil
+}
+
+// checkConnected says whether a client or a viewer whose handshake is over may stay.
+func (m *material) checkConnected(peer *x509.Certificate, allowed ...Role) error {
+	if err := m.check(peer, allowed...); err != nil || !m.isLockedOut(peer) {
+		return err
+	}
+	return errLockedOut
 }
 
 // checkChains wants one verified chain without a revoked intermediate authority.

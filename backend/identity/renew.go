@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/url"
 	"os"
 	"strings"
 	"time"
@@ -65,21 +66,25 @@ func signing(dir string, do func(*trust, *authority) error) error {
 // until Forget. backend.ErrInvalid if the directory cannot sign.
 func Renew(dir string) error {
 	return signing(dir, func(t *trust, old *authority) error {
-		birth := time.Now()
-		if before := birthOf(old.certificate); !birth.After(before) { // by the clock of another MDS
-			birth = before.Add(1)
-		}
-		a, err := newAuthority(old.cluster, grantKeyIn(old.certificate), birth)
-		if err != nil {
+		if err := t.renew(old, nil); err != nil {
 			return err
 		}
-		bridge, err := old.vouch(a)
-		if err != nil {
-			return err
-		}
-		t.authorities, t.bridges, t.keys = append(t.authorities, a.certificate), append(t.bridges, bridge), append(t.keys, a.key)
 		return t.save(dir)
 	})
+}
+
+// renew adds the authority that follows old.
+func (t *trust) renew(old *authority, lockout []*url.URL) error {
+	birth := later(time.Now(), birthOf(old.certificate).Add(1)) // that may be by the clock of another MDS
+	a, err := newAuthority(old.cluster, grantKeyIn(old.certificate), birth, lockout...)
+	if err != nil {
+		return err
+	}
+	bridge, err := old.vouch(a)
+	if err == nil {
+		t.authorities, t.bridges, t.keys = append(t.authorities, a.certificate), append(t.bridges, bridge), append(t.keys, a.key)
+	}
+	return err
 }
 
 // Forget revokes all authorities but the newest. Unless forced, it returns backend.ErrBusy while that would
@@ -109,7 +114,7 @@ func checkAllRenewed(dir string, t *trust) error {
 	}
 	var left []string
 	for _, c := range all {
-		if who := nameIn(c); !renewed[who] && t.knows(c) && !t.isRevoked(c) && time.Now().Before(c.NotAfter) {
+		if who := nameIn(c); !renewed[who] && t.knows(c) && !t.refuses(c) && time.Now().Before(c.NotAfter) {
 			left = append(left, fmt.Sprintf("%s %s", who.Role, who.Name))
 		}
 	}

@@ -25,10 +25,13 @@ import (
 // refreshEvery is how often a server looks at its files, and asks an MDS for newer ones.
 const refreshEvery = 5 * time.Second
 
+// renewalPause is the least time between two renewals that a server asks for because of the dates.
+const renewalPause = 10 * time.Minute
+
 // ErrNoCertificate: the directory has none for the role, and cannot make one.
 var ErrNoCertificate = errors.New("no certificate")
 
-// Options of Open. All but Hosts and Cluster must be set.
+// Options of Open. All but Hosts, Cluster and Now must be set.
 type Options struct {
 	// Role and Name are the server's.
 	Role Role
@@ -39,8 +42,17 @@ type Options struct {
 	// Cluster has the links of a gateway. What they know to be revoked counts for its NBD clients, also
 	// if the files do not say so.
 	Cluster *Links
+	// Now is the time of day by which certificates are signed and tokens expire; time.Now if it is nil.
+	Now func() time.Time
 	// brief asks for the certificate of Invitation.Visit.
 	brief bool
+}
+
+func (o Options) now() time.Time {
+	if o.Now == nil {
+		return time.Now()
+	}
+	return o.Now()
 }
 
 func (o Options) hosts() []string {
@@ -72,8 +84,11 @@ type Source struct {
 	fetched map[string]string
 	// apart has the addresses of MDS that were seen to have another directory.
 	apart map[string]bool
-	// unstored has revoked serial numbers that the files may lack.
-	unstored    map[string]bool
+	// unstored has revoked serial numbers, and unstoredLockouts has lockouts, that the files may lack.
+	unstored         map[string]bool
+	unstoredLockouts []lockout
+	// renewed is when an MDS last gave this server a certificate.
+	renewed     time.Time
 	sayUnstored rate.Sometimes
 }
 
@@ -93,6 +108,7 @@ func (s *Source) ForClients() *tls.Config {
 	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		// nbd-client 3.24 speaks nothing newer.
 		config := s.current.Load().accepts(tls.VersionTLS12, []Role{Client})
+		config.ClientAuth, config.Time = tls.RequireAndVerifyClientCert, s.current.Load().timeForClients // whose alert says "expired"
 		// If the request names authorities, GnuTLS 3.7 sends no RSA certificate to Go in TLS 1.3, and no Ed25519 one
 		// in TLS 1.2. So it names none of the user's own, and VerifyConnection verifies the chain.
 		if s.current.Load().cluster() == "" {
@@ -102,6 +118,7 @@ func (s *Source) ForClients() *tls.Config {
 			m := s.current.Load()
 			chains, err := state.PeerCertificates[0].Verify(x509.VerifyOptions{
 				Roots: m.roots, Intermediates: poolOf(state.PeerCertificates[1:]), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+				CurrentTime: m.timeForClients(),
 			})
 			if err != nil {
 				return &tls.CertificateVerificationError{UnverifiedCertificates: state.PeerCertificates, Err: err}
@@ -124,7 +141,7 @@ func (s *Source) CheckClient(peer *x509.Certificate) error {
 		}
 	}
 	m := s.current.Load()
-	return cmp.Or(m.check(peer, Client), s.checkIssuers(m, peer))
+	return cmp.Or(m.checkConnected(peer, Client), s.checkIssuers(m, peer))
 }
 
 // Follow looks at the files again and again until ctx ends, and renews the server's certificate
@@ -192,10 +209,12 @@ func (s *Source) signOwn(t *trust, a *authority) error {
 			r = renewalOf(old[0], r.hosts)
 		}
 	}
-	if r.role == Admin && r.first == "" {
-		r.serial = t.newSerial(r.name)
+	if r.role == Admin {
+		if r.life = ClientLife; r.first == "" { // it expires, and must outlast an MDS whose clock is ahead
+			r.serial = t.newSerial(r.name)
+		}
 	}
-	c, err := a.issueInto(s.dir, r)
+	c, err := a.issueInto(s.dir, r, s.opts.now())
 	if err != nil || r.role != MDS && !isListed(s.dir, c) {
 		return err
 	}
@@ -212,7 +231,9 @@ func (t *trust) isRevokedAdmin(c *x509.Certificate) bool {
 // not say where the server is.
 func (s *Source) due(m *material) bool {
 	own := m.own.Leaf
-	return time.Until(own.NotAfter) < serverLife/3 || !m.isCurrent(own) || m.isRevokedAdmin(own) || slices.ContainsFunc(s.opts.hosts(), func(host string) bool {
+	// If this machine's clock is wrong, no certificate of an MDS will look better.
+	outdated := isOutdated(own, s.opts.now()) && (s.renewed.IsZero() || time.Since(s.renewed) > renewalPause)
+	return outdated || !m.isCurrent(own) || m.isRevokedAdmin(own) || slices.ContainsFunc(s.opts.hosts(), func(host string) bool {
 		return own.VerifyHostname(host) != nil && !slices.Contains(own.DNSNames, host)
 	})
 }
@@ -227,7 +248,7 @@ func (s *Source) load() error {
 	if err != nil {
 		return err
 	}
-	m := &material{sum: sumOf(files.Authorities, files.Revoked, files.Keys, chain)}
+	m := &material{sum: sumOf(files.Authorities, files.Revoked, files.Keys, chain), now: s.opts.now}
 	if now := s.current.Load(); now != nil && now.sum == m.sum {
 		return nil
 	}
@@ -238,6 +259,7 @@ func (s *Source) load() error {
 		return err
 	}
 	maps.Copy(m.revoked, s.unstored)
+	m.lockouts = append(m.lockouts, s.unstoredLockouts...)
 	if err := m.setOwn(chain, keys); err != nil {
 		name, _ := certificateFiles(s.opts.Role)
 		return fmt.Errorf("%w: %s: %w", backend.ErrInvalid, filepath.Join(s.dir, name), err)

@@ -24,7 +24,7 @@ var tokenRoles = []Role{MDS, Chunkserver, Gateway}
 // token lets one machine get a certificate. As a text it is TokenPrefix and these fields, big-endian, in
 // base64. Nothing is stored until it is used.
 type token struct {
-	Role    uint8 // in tokenRoles, or machineRole
+	Role    uint8 // in tokenRoles, or machineRole or gatewayMachineRole
 	ID      [8]byte
 	Cluster [8]byte
 	Expires int64 // Unix seconds
@@ -53,14 +53,18 @@ func newToken(dir string, role uint8, life time.Duration) (t token, err error) {
 		_, _ = rand.Read(t.ID[:]) // never fails
 		id, _ := hex.DecodeString(strings.TrimPrefix(a.cluster, "c"))
 		copy(t.Cluster[:], id)
-		t.Secret, err = a.secretOf(t)
-		return err
+		if t.Secret, err = a.secretOf(t); err != nil {
+			return err
+		}
+		return noteToken(dir, t, a.certificate)
 	})
 	return t, err
 }
 
+func (t token) isInvitation() bool { return t.Role == machineRole || t.Role == gatewayMachineRole }
+
 func (t token) role() Role {
-	if t.Role == machineRole {
+	if t.isInvitation() {
 		return "machine"
 	}
 	return tokenRoles[t.Role]
@@ -87,7 +91,7 @@ func parseToken(text string) (t token, err error) {
 	if err == nil {
 		_, err = binary.Decode(b, binary.BigEndian, &t)
 	}
-	if err != nil || int(t.Role) >= len(tokenRoles) && t.Role != machineRole || t.text() != text {
+	if err != nil || int(t.Role) >= len(tokenRoles) && !t.isInvitation() || t.text() != text {
 		return token{}, errNoToken
 	}
 	return t, nil
@@ -108,7 +112,7 @@ func (a *authority) checkToken(t token, now time.Time) error {
 	case err != nil:
 		return err
 	case !hmac.Equal(secret[:], t.Secret[:]):
-		return fmt.Errorf("%w: the token was altered, or made before `cert renew`: make another one", backend.ErrDenied)
+		return fmt.Errorf("%w: the token was altered, or made before `cert renew` or the lockout of an MDS: make another one", backend.ErrDenied)
 	case now.Unix() > t.Expires:
 		return fmt.Errorf("%w: the token expired at %s, and the clock of the MDS says %s: make another one",
 			backend.ErrDenied, time.Unix(t.Expires, 0).UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))

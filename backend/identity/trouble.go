@@ -16,7 +16,7 @@ import (
 const overdue = serverLife/3 - day
 
 // RenewalHelp says what to do about an Expiry.
-const RenewalHelp = "see the server's log: it must reach an MDS, if it has one, and be able to write its --tls-dir; once the certificate has expired, start it with a new token"
+const RenewalHelp = "see the server's log: it must reach an MDS, if it has one, and be able to write its --tls-dir; also check its clock"
 
 // Expiry says that a server's certificate has expired or should have been renewed, "" if neither is so.
 func Expiry(c *x509.Certificate, now time.Time) string {
@@ -42,7 +42,7 @@ func ExpiryProblem(c *x509.Certificate, which string, server problem.Subject, no
 		return problem.Problem{}
 	}
 	p := problem.New(kind, server, "the certificate %s %s", which, what).
-		Explained("nothing is lost, but with an expired certificate a server gets no new connections and does not start", RenewalHelp)
+		Explained("nothing is lost, but NBD clients, browsers and servers of release 3 refuse an expired certificate", RenewalHelp)
 	if p.Facts.Until = c.NotAfter.UTC().Format(time.RFC3339); kind == problem.CertificateExpired {
 		p = p.From(c.NotAfter)
 	}
@@ -100,6 +100,8 @@ func (k *Links) LockedOut(c *x509.Certificate) string {
 	switch m := k.source.current.Load(); {
 	case m.isRevoked(c):
 		return "is revoked"
+	case m.knows(c) && m.isLockedOut(c):
+		return "is of an authority that was closed to lock a machine out"
 	case !m.knows(c) && AuthorityBirth(c).Before(birthOf(m.authorities[len(m.authorities)-1])):
 		return "is of an authority that was forgotten"
 	}

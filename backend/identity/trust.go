@@ -71,6 +71,8 @@ type trust struct {
 	revoked map[string]bool
 	lists   []*x509.RevocationList
 	keys    []crypto.Signer
+	// lockouts are those of the authorities as they were read.
+	lockouts []lockout
 }
 
 // loadTrust returns ErrNoCertificate for an empty directory.
@@ -91,6 +93,7 @@ func (f trustFiles) parse(dir string) (t *trust, err error) {
 	if t.authorities, err = parseCertificates(f.Authorities); err != nil {
 		return nil, fmt.Errorf("%s: %w", filepath.Join(dir, authorityFile), err)
 	}
+	t.lockouts = lockoutsOf(t.authorities)
 	if len(f.Bridges) > 0 {
 		if t.bridges, err = parseCertificates(f.Bridges); err != nil {
 			return nil, fmt.Errorf("%s: %w", filepath.Join(dir, bridgeFile), err)

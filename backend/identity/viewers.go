@@ -10,7 +10,7 @@ import (
 // be told what it needs: call CheckViewer for each request.
 func (s *Source) ForViewers() *tls.Config {
 	config := s.current.Load().accepts(tls.VersionTLS12, nil)
-	config.ClientAuth, config.VerifyConnection = tls.VerifyClientCertIfGiven, nil
+	config.ClientAuth, config.VerifyConnection, config.Time = tls.VerifyClientCertIfGiven, nil, s.current.Load().timeForClients
 	return config
 }
 
@@ -21,9 +21,9 @@ func (s *Source) CheckViewer(peer *x509.Certificate, host string) error {
 		return fmt.Errorf("this gateway is not called %.100q: add that name to --tls-names", host)
 	}
 	if k := s.opts.Cluster; k != nil {
-		if err := k.source.current.Load().check(peer, Viewer, Admin); err != nil {
+		if err := k.source.current.Load().checkConnected(peer, Viewer, Admin); err != nil {
 			return err
 		}
 	}
-	return m.check(peer, Viewer, Admin)
+	return m.checkConnected(peer, Viewer, Admin)
 }
