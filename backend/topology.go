@@ -362,6 +362,8 @@ type MDSInfo struct {
 	Since time.Time
 	// Program is the version that `curve-nbd version` prints. It is "" up to release 2, and if the MDS does not answer.
 	Program string
+	// Now is what its clock showed when it answered. It is zero up to release 3.
+	Now time.Time
 }
 
 // Restore says that the metadata were restored from an older copy, and that nobody has accepted yet

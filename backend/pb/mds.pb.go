@@ -5111,8 +5111,11 @@ type WhoRequest struct {
 	// How far the metadata of the caller have come, if it is an MDS that starts.
 	Metadata *Progress `protobuf:"bytes,1,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	// An MDS that misses another one says of which cluster it is, and whom it expects at this address.
-	Cluster       string `protobuf:"bytes,2,opt,name=cluster,proto3" json:"cluster,omitempty"`
-	Expected      uint32 `protobuf:"varint,3,opt,name=expected,proto3" json:"expected,omitempty"`
+	Cluster  string `protobuf:"bytes,2,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Expected uint32 `protobuf:"varint,3,opt,name=expected,proto3" json:"expected,omitempty"`
+	// An MDS that looks for the others says who it is, and where.
+	Self          uint32 `protobuf:"varint,4,opt,name=self,proto3" json:"self,omitempty"`
+	Address       string `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5168,6 +5171,20 @@ func (x *WhoRequest) GetExpected() uint32 {
 	return 0
 }
 
+func (x *WhoRequest) GetSelf() uint32 {
+	if x != nil {
+		return x.Self
+	}
+	return 0
+}
+
+func (x *WhoRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
 type MemberList struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Who answers, and the last entry that it has applied.
@@ -5191,7 +5208,10 @@ type MemberList struct {
 	// See backend.MDSInfo.
 	Program string `protobuf:"bytes,12,opt,name=program,proto3" json:"program,omitempty"`
 	// The trouble as values, as package problem encodes them. Servers up to release 3 send none.
-	Problems      []byte `protobuf:"bytes,20,opt,name=problems,proto3" json:"problems,omitempty"`
+	Problems []byte `protobuf:"bytes,20,opt,name=problems,proto3" json:"problems,omitempty"`
+	// The address and the clock of the one that answers. Servers up to release 3 send neither.
+	Address       string `protobuf:"bytes,21,opt,name=address,proto3" json:"address,omitempty"`
+	NowNs         int64  `protobuf:"varint,22,opt,name=now_ns,json=nowNs,proto3" json:"now_ns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5322,6 +5342,20 @@ func (x *MemberList) GetProblems() []byte {
 		return x.Problems
 	}
 	return nil
+}
+
+func (x *MemberList) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *MemberList) GetNowNs() int64 {
+	if x != nil {
+		return x.NowNs
+	}
+	return 0
 }
 
 type JoinRequest struct {
@@ -7671,12 +7705,14 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x14\n" +
 	"\x05voter\x18\x03 \x01(\bR\x05voter\x12\"\n" +
 	"\rlost_since_ns\x18\x04 \x01(\x03R\vlostSinceNs\x12(\n" +
-	"\x10joining_since_ns\x18\x05 \x01(\x03R\x0ejoiningSinceNs\"z\n" +
+	"\x10joining_since_ns\x18\x05 \x01(\x03R\x0ejoiningSinceNs\"\xa8\x01\n" +
 	"\n" +
 	"WhoRequest\x126\n" +
 	"\bmetadata\x18\x01 \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x1a\n" +
-	"\bexpected\x18\x03 \x01(\rR\bexpected\"\xa9\x03\n" +
+	"\bexpected\x18\x03 \x01(\rR\bexpected\x12\x12\n" +
+	"\x04self\x18\x04 \x01(\rR\x04self\x12\x18\n" +
+	"\aaddress\x18\x05 \x01(\tR\aaddress\"\xda\x03\n" +
 	"\n" +
 	"MemberList\x12\x12\n" +
 	"\x04self\x18\x01 \x01(\rR\x04self\x12\x18\n" +
@@ -7693,7 +7729,9 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x05older\x18\t \x01(\bR\x05older\x12\x16\n" +
 	"\x06unused\x18\v \x01(\bR\x06unused\x12\x18\n" +
 	"\aprogram\x18\f \x01(\tR\aprogram\x12\x1a\n" +
-	"\bproblems\x18\x14 \x01(\fR\bproblems\"o\n" +
+	"\bproblems\x18\x14 \x01(\fR\bproblems\x12\x18\n" +
+	"\aaddress\x18\x15 \x01(\tR\aaddress\x12\x15\n" +
+	"\x06now_ns\x18\x16 \x01(\x03R\x05nowNs\"o\n" +
 	"\vJoinRequest\x12\x12\n" +
 	"\x04uuid\x18\x01 \x01(\tR\x04uuid\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +

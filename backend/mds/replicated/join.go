@@ -200,6 +200,9 @@ func unspecified(address string) bool {
 
 // takeIn makes a member that has started a learner, and then a voter. Caller holds members.
 func (m *Member) takeIn(id backend.ServerID, r *pb.JoinRequest) error {
+	if err := m.vacate(r.GetAddress(), id); err != nil {
+		return err
+	}
 	server := raft.Server{ID: raftnet.PeerID(id), Address: raft.ServerAddress(r.GetAddress())}
 	servers := m.node.Configuration().Servers
 	i := slices.IndexFunc(servers, func(s raft.Server) bool { return s.ID == server.ID })

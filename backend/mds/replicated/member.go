@@ -40,13 +40,14 @@ type Member struct {
 	log  *slog.Logger
 	dir  string
 
-	raftLog *raftlog.Log
-	entries *raftlog.Group
-	self    identity
-	snaps   snapshots
-	net     *raftnet.Net
-	links   *raftnet.Group
-	node    *raftnode.Node
+	raftLog   *raftlog.Log
+	entries   *raftlog.Group
+	self      identity
+	snaps     snapshots
+	net       *raftnet.Net
+	addresses addressBook
+	links     *raftnet.Group
+	node      *raftnode.Node
 	// office is the term that is being served, nil for none. changed wakes when it or the leader changes, and
 	// when this member fails.
 	office  atomic.Pointer[term]
@@ -129,6 +130,7 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 	m.tasks.Go(m.runSpace)
 	m.tasks.Go(m.runJoin)
 	m.tasks.Go(m.runMissing)
+	m.tasks.Go(m.runSeek)
 	return m, nil
 }
 

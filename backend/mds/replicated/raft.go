@@ -35,7 +35,8 @@ func (m *Member) startRaft() error {
 		return err
 	}
 	m.net = n
-	m.net.SetAddresses(m.self.Peers)
+	m.addresses.publish = m.net.SetAddresses
+	m.addresses.configure(m.self.Peers)
 	m.links = m.net.Group(groupID, m.entries)
 	m.node = raftnode.New(raftnode.Options{
 		Group: groupID, Self: m.self.ID, Heartbeat: m.opts.Heartbeat, Trailing: trailingLogs,
@@ -62,7 +63,7 @@ func (m *Member) logFailed(err error) {
 // configured tells the links where the members are.
 func (m *Member) configured(conf raft.Configuration) {
 	if len(conf.Servers) > 0 {
-		m.net.SetAddresses(addressesOf(conf))
+		m.addresses.configure(addressesOf(conf))
 	}
 }
 
@@ -75,11 +76,15 @@ func addressesOf(c raft.Configuration) map[backend.ServerID]string {
 	return book
 }
 
-// book is addressesOf the newest configuration, or what is known before there is one.
+// book says where each member of the newest configuration is now, or what is known before there is a configuration.
 func (m *Member) book() map[backend.ServerID]string {
 	if m.node != nil {
 		if conf := m.node.Configuration(); len(conf.Servers) > 0 {
-			return addressesOf(conf)
+			book := m.addresses.override(addressesOf(conf))
+			if _, isMember := book[m.self.ID]; isMember {
+				book[m.self.ID] = m.opts.Address
+			}
+			return book
 		}
 	}
 	return m.self.Peers

@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -34,12 +35,17 @@ func memberOf(s raft.Server) *pb.Member {
 // Who implements pb.MembersServer. It does not wait for anything.
 func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, error) {
 	s.giveWay(r)
+	if role := pb.Caller(ctx).Role; role == "mds" || role == "" {
+		s.heardAt(r.GetCluster(), backend.ServerID(r.GetSelf()), r.GetAddress())
+	}
 	leader, term := s.node.Leader()
 	list := &pb.MemberList{
-		Unused: s.unused(), Program: version.Program(),
+		Unused: s.unused(), Program: version.Program(), Address: s.opts.Address, NowNs: time.Now().UnixNano(),
 		Self: uint32(s.self.ID), Cluster: s.self.Cluster, Applied: s.applied.Load(), Term: term,
 	}
+	book := s.book()
 	for _, one := range s.node.Configuration().Servers {
+		one.Address = cmp.Or(raft.ServerAddress(book[raftnet.ParsePeer(one.ID)]), one.Address)
 		list.Members = append(list.Members, memberOf(one))
 		if raftnet.ParsePeer(one.ID) == leader && !s.net.Lost(leader) {
 			list.Leader, list.LeaderAddress = uint32(leader), string(one.Address)

@@ -31,7 +31,7 @@ const strangerFor = 10 * time.Second
 func (m *Member) runMissing() {
 	var strangers onsets
 	for range await.Ticks(m.life, missEvery) {
-		book := addressesOf(m.node.Configuration())
+		book := m.addresses.override(addressesOf(m.node.Configuration()))
 		for id, address := range book {
 			if id == m.self.ID || m.net.Linked(id) {
 				continue
