@@ -71,7 +71,7 @@ func (r *scrubRecord) due(here []backend.CopysetID, now time.Time, every time.Du
 	r.At = make(map[backend.CopysetID]int64, len(here))
 	for _, id := range here {
 		at, known := before[id]
-		if !known {
+		if !known || at > now.Unix() { // or the clock was ahead
 			at = now.Add(-rand.N(every)).Unix()
 		}
 		r.At[id] = at

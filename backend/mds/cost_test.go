@@ -44,6 +44,7 @@ func TestWorkOnOneVolumeReadsNoOthers(t *testing.T) {
 	db, ctx := &readCounter{Store: store.NewMemory()}, t.Context()
 	m := newMDS(t, db, mds.Options{})
 	var cursor backend.RecordCursor
+	look := m.Looker(time.Hour)
 	var second int64
 	for i := range 30 {
 		name := fmt.Sprint("v", i)
@@ -55,7 +56,7 @@ func TestWorkOnOneVolumeReadsNoOthers(t *testing.T) {
 		err1 = errors.Join(m.FinishSnapshots(ctx, []backend.VolumeID{begun[0].ID}), m.ForgetUnfinished(ctx))
 		versions, err2 := m.ChangedVersions(ctx)
 		_, err3 := m.RemoveVolume(ctx, name)
-		_, _, err4 := m.Expired(ctx, time.Unix(0, 0))
+		_, err4 := look(ctx)
 		_, err5 := m.LimitWarnings(ctx)
 		_, err6 := m.PutRecord(ctx, name, nil, 0)
 		delta, err7 := m.RecordsSince(ctx, "v", cursor)

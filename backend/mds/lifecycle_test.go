@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -99,7 +100,7 @@ func TestPurgeCutShortAnywhereCanBeFinished(t *testing.T) {
 			if bin, err := m.Recycled(t.Context()); err != nil || len(bin) != 1 {
 				t.Fatalf("stopped after %d updates: %d in the bin, %v, want 1", passed, len(bin), err)
 			}
-			due, _, err := m.Expired(t.Context(), time.Time{})
+			due, err := m.Looker(time.Hour)(t.Context())
 			if err != nil || (len(due) == 1) != (passed > 0) {
 				t.Fatalf("stopped after %d updates: due %v, %v", passed, due, err)
 			}
@@ -150,43 +151,36 @@ func TestReleaseAllFreesEveryVolumeAndKeepsEpochs(t *testing.T) {
 }
 
 func TestExpiredVolumeIsPurgedOnlyIfStillExpired(t *testing.T) {
-	now := time.Unix(1000, 0)
-	m := newMDS(t, store.NewMemory(), mds.Options{Now: func() time.Time { return now }})
-	var ids []backend.VolumeID
-	for _, name := range []string{"old", "young"} {
-		v, err := m.CreateVolume(t.Context(), backend.VolumeSpec{Name: name, Size: 1 << 30})
-		if err != nil {
+	synctest.Test(t, func(t *testing.T) {
+		const keep = 2 * time.Minute
+		m := newMDS(t, store.NewMemory(), mds.Options{})
+		var ids []backend.VolumeID
+		for _, name := range []string{"old", "young"} {
+			ids = append(ids, createAndRemove(t, m, name))
+			time.Sleep(time.Minute)
+		}
+		if due, err := m.Looker(keep)(t.Context()); err != nil || len(due) != 1 || due[0] != ids[0] {
+			t.Fatalf("due %v, %v", due, err)
+		}
+		if err := mds.PurgeExpired(t.Context(), m, ids[1], keep); !errors.Is(err, backend.ErrBusy) {
+			t.Errorf("young volume: %v, want ErrBusy", err)
+		}
+		if _, err := m.RecoverVolume(t.Context(), ids[0], ""); err != nil {
 			t.Fatal(err)
 		}
-		ids = append(ids, v.ID)
-		if _, err := m.RemoveVolume(t.Context(), name); err != nil {
+		if err := mds.PurgeExpired(t.Context(), m, ids[0], keep); !errors.Is(err, backend.ErrInvalid) {
+			t.Errorf("recovered volume: %v, want ErrInvalid", err)
+		}
+		if _, err := m.RemoveVolume(t.Context(), "old"); err != nil {
 			t.Fatal(err)
 		}
-		now = now.Add(time.Minute)
-	}
-	cutoff := time.Unix(1000, 0)
-	due, oldest, err := m.Expired(t.Context(), cutoff)
-	if err != nil || len(due) != 1 || due[0] != ids[0] || !oldest.Equal(time.Unix(1060, 0)) {
-		t.Fatalf("due %v, next of %v, %v", due, oldest, err)
-	}
-	if _, err := mds.PurgeExpired(t.Context(), m, ids[1], cutoff); !errors.Is(err, backend.ErrBusy) {
-		t.Errorf("purge of the young: %v, want ErrBusy", err)
-	}
-	if _, err := m.RecoverVolume(t.Context(), ids[0], ""); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := mds.PurgeExpired(t.Context(), m, ids[0], cutoff); !errors.Is(err, backend.ErrInvalid) {
-		t.Errorf("purge of the recovered: %v, want ErrInvalid", err)
-	}
-	if _, err := m.RemoveVolume(t.Context(), "old"); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := mds.PurgeExpired(t.Context(), m, ids[0], cutoff); !errors.Is(err, backend.ErrBusy) {
-		t.Errorf("purge of the removed again: %v, want ErrBusy", err)
-	}
-	if _, err := mds.PurgeExpired(t.Context(), m, ids[0], now); err != nil {
-		t.Errorf("purge when it is due: %v", err)
-	}
+		if err := mds.PurgeExpired(t.Context(), m, ids[0], keep); !errors.Is(err, backend.ErrBusy) {
+			t.Errorf("volume that was removed again: %v, want ErrBusy", err)
+		}
+		if err := mds.PurgeExpired(t.Context(), m, ids[0], 0); err != nil {
+			t.Errorf("expired volume: %v", err)
+		}
+	})
 }
 
 func BenchmarkAllocateSegment(b *testing.B) {

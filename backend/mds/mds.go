@@ -74,6 +74,9 @@ type MDS struct {
 	background context.Context
 	stop       context.CancelFunc
 	running    sync.WaitGroup
+	// began is when this MDS started, by now. uptime is the clock of the recycle bin.
+	began      time.Time
+	uptime     uptime
 	wakePurger chan struct{} // holds a token when the purger shall look at the recycle bin
 	// purgedByCaller has the time of the last PurgeVolume for each volume, until PurgeDone.
 	purgedByCaller sync.Map
@@ -96,6 +99,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	}
 	m := &MDS{db: &observedStore{Store: db, records: newRecordJournal()}, now: opts.Now, log: opts.Log, chunks: opts.Chunks, sign: opts.Sign, renewals: newRenewals(opts.LeaseTTL, opts.Now), reaperWanted: make(chan struct{}, 1),
 		wakePurger: make(chan struct{}, 1), takenOver: opts.TakenOver}
+	m.began, m.uptime.since = opts.Now(), time.Now()
 	m.background, m.stop = context.WithCancel(context.Background())
 	var ofCluster bool
 	claim := func(tx store.Txn) (err error) {
@@ -105,6 +109,9 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	err := db.Update(context.Background(), claim)
 	if errors.Is(err, backend.ErrReadOnly) {
 		err = db.View(context.Background(), claim) // whoever made the store has prepared it
+	}
+	if err == nil {
+		m.uptime.stored, err = txn.Read(context.Background(), db, store.Uptime)
 	}
 	if err == nil && opts.Cluster != nil {
 		of := *opts.Cluster

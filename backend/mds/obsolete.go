@@ -213,8 +213,7 @@ func (m *MDS) recycleAnew(ctx context.Context) error {
 			if err := store.DeleteRecycled(tx, v); err != nil {
 				return err
 			}
-			v.RecycledAt = m.now().UnixNano()
-			return errors.Join(store.PutRecycled(tx, v), store.PutVolume(tx, v))
+			return errors.Join(m.recycle(tx, v), store.PutVolume(tx, v))
 		})
 	}
 	return err

@@ -38,7 +38,7 @@ const (
 
 // PurgeOptions of a Purger.
 type PurgeOptions struct {
-	// Keep is how long removed volumes stay recoverable. 0 is DefaultRecycleKeep,
+	// Keep is how long removed volumes stay recoverable, counted while an MDS runs. 0 is DefaultRecycleKeep,
 	// below 0 is PurgeAtOnce.
 	Keep time.Duration
 	// Delete deletes chunks of a volume, as backend.Chunks does: it skips those that do
@@ -59,6 +59,10 @@ type Purger struct {
 	pace    *rate.Limiter
 	cancel  context.CancelFunc
 	done    chan struct{} // closed when the purger has stopped
+	// waiting has the volumes that were not due at the last look, the oldest first. Those that were removed since
+	// the bin was listed are younger than all of them. noteAt is the uptime at which it is to be stored next.
+	waiting []removal
+	noteAt  time.Duration
 }
 
 // StartPurger starts a Purger. Close stops it.
@@ -78,7 +82,9 @@ func (m *MDS) StartPurger(opts PurgeOptions) *Purger {
 // Stop ends the purger before the MDS is closed, and waits for it.
 func (p *Purger) Stop() {
 	p.cancel()
-	<-p.done
+	if <-p.done; len(p.waiting) > 0 {
+		_ = p.mds.noteUptime(p.mds.background) // or the volumes are kept a little longer
+	}
 }
 
 // WakePurger has the purger look at the recycle bin now. Callers of RemoveVolume call it once
@@ -107,7 +113,7 @@ func (p *Purger) run(ctx context.Context) {
 			return
 		case err != nil:
 			p.mds.log.Error("purge of the recycle bin failed", "retry_in", purgeRetry, "err", err)
-			wait = purgeRetry
+			wait, p.waiting = purgeRetry, nil
 		}
 		timer.Reset(wait)
 	}
@@ -116,8 +122,8 @@ func (p *Purger) run(ctx context.Context) {
 // purgeDue purges all volumes that are due, and returns the time until the next one is. If one
 // fails, it goes on with the others.
 func (p *Purger) purgeDue(ctx context.Context) (time.Duration, error) {
-	now := p.mds.now()
-	due, next, err := p.mds.expired(ctx, now.Add(-p.keep))
+	now, cutoff := p.mds.now(), p.mds.uptime.now()-p.keep
+	due, err := p.due(ctx, cutoff)
 	if err != nil {
 		return 0, err
 	}
@@ -128,20 +134,45 @@ func (p *Purger) purgeDue(ctx context.Context) (time.Duration, error) {
 			wait = purgeRetry
 			continue
 		}
-		failed = append(failed, p.purge(ctx, id, now.Add(-p.keep)))
+		failed = append(failed, p.purge(ctx, id, cutoff))
 	}
-	if !next.IsZero() {
-		// At most an hour: timers do not notice that the wall clock was set.
-		wait = min(wait, next.Add(p.keep).Sub(now), time.Hour)
+	if len(p.waiting) > 0 {
+		wait = min(wait, p.waiting[0].at+p.keep-p.mds.uptime.now(), p.noteUptime(ctx))
 	}
 	return wait, errors.Join(failed...)
 }
 
+// due returns the volumes that were removed at or before an uptime, and those whose purge was interrupted.
+func (p *Purger) due(ctx context.Context, cutoff time.Duration) (ids []backend.VolumeID, err error) {
+	if len(p.waiting) == 0 || p.waiting[len(p.waiting)-1].at <= cutoff {
+		if p.waiting, err = p.mds.removals(ctx); err != nil {
+			return nil, err
+		}
+	}
+	for ; len(p.waiting) > 0 && p.waiting[0].at <= cutoff; p.waiting = p.waiting[1:] {
+		ids = append(ids, p.waiting[0].id)
+	}
+	begun, err := p.mds.interrupted(ctx)
+	return append(ids, slices.DeleteFunc(begun, func(id backend.VolumeID) bool { return slices.Contains(ids, id) })...), err
+}
+
+// noteUptime stores the uptime if that is due, and returns the time until it is due again.
+func (p *Purger) noteUptime(ctx context.Context) time.Duration {
+	now := p.mds.uptime.now()
+	if now >= p.noteAt {
+		if p.noteAt != 0 {
+			_ = p.mds.noteUptime(ctx) // the next one makes up for it
+		}
+		p.noteAt = now + p.mds.uptime.nextNote()
+	}
+	return p.noteAt - now
+}
+
 // purge deletes one volume of the recycle bin. After a crash it can begin anew.
-func (p *Purger) purge(ctx context.Context, id backend.VolumeID, cutoff time.Time) error {
+func (p *Purger) purge(ctx context.Context, id backend.VolumeID, cutoff time.Duration) error {
 	var marked *backend.VolumeInfo // It is nil if the purge had begun before.
-	err := p.mds.markPurging(ctx, id, func(v *store.Volume) error {
-		err := expiredBy(cutoff)(v)
+	err := p.mds.markPurging(ctx, id, func(tx store.Txn, v *store.Volume) error {
+		err := expiredBy(cutoff)(tx, v)
 		if marked = nil; err == nil && v.State != store.VolumePurging {
 			marked = new(v.Info())
 		}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
@@ -38,8 +37,7 @@ func (m *MDS) RemoveVolume(ctx context.Context, name string) (backend.VolumeInfo
 		if err := unlink(tx, name); err != nil {
 			return nil, err
 		}
-		v.State, v.RecycledAt = backend.VolumeRecycled, m.now().UnixNano()
-		if err := store.PutRecycled(tx, v); err != nil {
+		if err := m.recycle(tx, v); err != nil {
 			return nil, err
 		}
 		return v, store.PutVolume(tx, v)
@@ -119,22 +117,11 @@ func (m *MDS) PurgeVolume(ctx context.Context, id backend.VolumeID) ([]backend.S
 }
 
 // anyTime lets every recycled volume be purged.
-func anyTime(*store.Volume) error { return nil }
-
-// expiredBy lets volumes be purged that were recycled at or before cutoff. backend.ErrBusy
-// for others: a volume may have been recovered and removed again since it was listed.
-func expiredBy(cutoff time.Time) func(*store.Volume) error {
-	return func(v *store.Volume) error {
-		if at := time.Unix(0, v.RecycledAt); v.State != store.VolumePurging && at.After(cutoff) {
-			return fmt.Errorf("%w: recycled %s, kept until %s has passed", backend.ErrBusy, at, cutoff)
-		}
-		return nil
-	}
-}
+func anyTime(store.Txn, *store.Volume) error { return nil }
 
 // markPurging ends the time in which a volume can be recovered. If its chunks must stay for clones, it
 // returns ErrBusy after that, and the purger goes on later.
-func (m *MDS) markPurging(ctx context.Context, id backend.VolumeID, allowed func(*store.Volume) error) error {
+func (m *MDS) markPurging(ctx context.Context, id backend.VolumeID, allowed func(store.Txn, *store.Volume) error) error {
 	var needed error
 	err := m.db.Update(ctx, func(tx store.Txn) error {
 		v, err := getRecycled(tx, id)
@@ -147,7 +134,7 @@ func (m *MDS) markPurging(ctx context.Context, id backend.VolumeID, allowed func
 			return fmt.Errorf("%w: the metadata were restored, and nothing is purged before `curve-nbd mds accept-restore`", backend.ErrBusy)
 		}
 		needed = checkNoClones(v)
-		if err := allowed(v); err != nil || v.State == store.VolumePurging {
+		if err := allowed(tx, v); err != nil || v.State == store.VolumePurging {
 			return err
 		}
 		v.State = store.VolumePurging
@@ -250,33 +237,4 @@ func subtractChunks(tx store.Txn, deleted map[backend.CopysetID]int64) error {
 		}
 	}
 	return nil
-}
-
-// expired returns the volumes whose chunks are to be deleted: those recycled at or before
-// cutoff, and those whose purge was interrupted. next is when the oldest of the others was
-// recycled, zero if there is none.
-func (m *MDS) expired(ctx context.Context, cutoff time.Time) (due []backend.VolumeID, next time.Time, err error) {
-	err = m.db.View(ctx, func(tx store.Txn) error {
-		return store.ScanRecycled(tx, func(v *store.Volume) bool {
-			switch at := time.Unix(0, v.RecycledAt); {
-			case v.State == store.VolumePurging:
-			case at.After(cutoff):
-				next = at
-			default:
-				due = append(due, v.ID)
-			}
-			return next.IsZero()
-		})
-	})
-	if err != nil {
-		return nil, next, fmt.Errorf("list the recycle bin: %w", err)
-	}
-	err = m.db.purging.review(ctx, m.db, func(_ store.Txn, v *store.Volume) (bool, error) {
-		begun := v.State == store.VolumePurging && v.Clones == 0 // the end of its last clone lists it again
-		if begun {
-			due = append(due, v.ID)
-		}
-		return begun, nil
-	})
-	return due, next, err
 }

@@ -55,10 +55,14 @@ func (m *MDS) updateOnce(ctx context.Context, kind store.RequestKind,
 		if done, err = change(tx); err != nil {
 			return err
 		}
-		now := m.now()
-		done.Kind, done.At = kind, now.UnixNano()
-		if err := store.PruneRequests(tx, id, requestPrune, now.Add(-requestKeep).UnixNano()); err != nil {
-			return err
+		// A clock that is set forward must not end the time of requests that clients still repeat. So their time goes
+		// by the monotonic clock, and those of an earlier MDS, whose clock may differ, get their whole time from this one.
+		served := m.now().Sub(m.began)
+		now := m.began.Add(served)
+		if done.Kind, done.At = kind, now.UnixNano(); served >= requestKeep {
+			if err := store.PruneRequests(tx, id, requestPrune, now.Add(-requestKeep).UnixNano()); err != nil {
+				return err
+			}
 		}
 		return store.PutRequest(tx, id, done)
 	})

@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -15,21 +16,25 @@ import (
 // A record in it is replaced, but never changed.
 type index struct {
 	host string
+	now  func() time.Time
 
 	mu    sync.Mutex // guards all below
 	byKey map[string]*record
 	// byNext has the schedules whose turns this machine may take, the next one first. byLast has the same, first
 	// the one whose last turn was the latest.
 	byNext, byLast *ordered.Set[*record]
+	// elsewhere has the schedules of other machines, the next one first.
+	elsewhere *ordered.Set[*record]
 	// failed has those with an Error by their keys, and byTask those with a Task.
 	failed, byTask map[string]*record
 }
 
-func newIndex(host string) *index {
+func newIndex(now func() time.Time, host string) *index {
 	byKey := func(a, b *record) int { return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(a.Target, b.Target)) }
+	byNext := func(a, b *record) int { return cmp.Or(a.Next.Compare(b.Next), byKey(a, b)) }
 	return &index{
-		host: host, byKey: map[string]*record{}, failed: map[string]*record{}, byTask: map[string]*record{},
-		byNext: ordered.NewSet(func(a, b *record) int { return cmp.Or(a.Next.Compare(b.Next), byKey(a, b)) }),
+		host: host, now: now, byKey: map[string]*record{}, failed: map[string]*record{}, byTask: map[string]*record{},
+		byNext: ordered.NewSet(byNext), elsewhere: ordered.NewSet(byNext),
 		byLast: ordered.NewSet(func(a, b *record) int { return cmp.Or(b.lastTurn().Compare(a.lastTurn()), byKey(a, b)) }),
 	}
 }
@@ -47,6 +52,7 @@ func (x *index) apply(changed []backend.Record) {
 			delete(x.byTask, old.Task)
 			x.byNext.Remove(old)
 			x.byLast.Remove(old)
+			x.elsewhere.Remove(old)
 		}
 		if r := decode(stored); r != nil { // a deleted one has no data
 			x.add(stored.Key, r)
@@ -55,7 +61,7 @@ func (x *index) apply(changed []backend.Record) {
 }
 
 func (x *index) add(key string, r *record) {
-	x.byKey[key] = r
+	x.byKey[key], r.reallyDue = r, time.Now().Add(r.Next.Sub(x.now()))
 	if r.Error != "" {
 		x.failed[key] = r
 	}
@@ -65,7 +71,19 @@ func (x *index) add(key string, r *record) {
 	if r.Host == "" || r.Host == x.host {
 		x.byNext.Add(r)
 		x.byLast.Add(r)
+	} else {
+		x.elsewhere.Add(r)
 	}
+}
+
+// overdue returns the schedules whose machine has missed their turn, and when the next one will have; zero for never.
+// Caller holds mu.
+func (x *index) overdue(now time.Time) (missed []*record, next time.Time) {
+	all := x.elsewhere.All()
+	if missed = ordered.While(all, func(r *record) bool { return now.Sub(r.Next) >= overdueAfter }); len(missed) < len(all) {
+		next = all[len(missed)].Next.Add(overdueAfter)
+	}
+	return missed, next
 }
 
 // due returns the schedules whose turn has come, and when the next of the others is due; zero for never.
@@ -77,8 +95,11 @@ func (x *index) due(now time.Time) (due []*record, next time.Time) {
 	if len(due) < len(all) {
 		next = all[len(due)].Next
 	}
+	if _, missed := x.overdue(now); !missed.IsZero() && (next.IsZero() || missed.Before(next)) {
+		next = missed
+	}
 	// A turn that is too far away was set by a clock that was wrong.
-	misdated := ordered.While(x.byLast.All(), func(r *record) bool { return r.lastTurn().Sub(now) > 24*time.Hour })
+	misdated := ordered.While(x.byLast.All(), func(r *record) bool { return r.lastTurn().Sub(now) > misdatedBy })
 	return slices.Concat(due, misdated), next
 }
 
@@ -95,7 +116,7 @@ func (x *index) hasTasks() bool {
 	return len(x.byTask) > 0
 }
 
-// failing returns the schedules whose last turn, or its task, has failed, by their keys.
+// failing returns the schedules whose last turn, or its task, has failed or was missed, by their keys.
 func (x *index) failing(taskErrors map[string]string) map[string]*record {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -104,6 +125,12 @@ func (x *index) failing(taskErrors map[string]string) map[string]*record {
 		if r := x.byTask[id]; r != nil && why != "" {
 			found[r.key()] = r
 		}
+	}
+	missed, _ := x.overdue(x.now())
+	for _, r := range missed {
+		late := *r
+		late.Error = fmt.Sprintf("only the machine %q can reach the target, and it has missed its turn; if it has another name now, run `curve-nbd volume schedule set` there again", r.Host)
+		found[r.key()] = &late
 	}
 	return found
 }

@@ -8,6 +8,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
+const day = 24 * time.Hour
+
 // Keep says what stays. Whatever one of the rules keeps is kept. Days and weeks are those of UTC, and only
 // those count that have something: a schedule that has stood still for a month loses nothing by that.
 type Keep struct {
@@ -27,9 +29,12 @@ func (k Keep) check(limit int) error {
 
 // Expired returns the items that k does not keep. items are oldest first.
 func Expired[T any](k Keep, items []T, timeOf func(T) time.Time) (expired []T) {
-	const day = 24 * time.Hour
 	days, weeks := periods{length: day, left: k.Daily}, periods{length: 7 * day, left: k.Weekly}
 	for i, item := range slices.Backward(items) {
+		if i+1 < len(items) && timeOf(item).Sub(timeOf(items[i+1])) > time.Hour {
+			days.allowForJump()
+			weeks.allowForJump()
+		}
 		daily, weekly := days.take(timeOf(item)), weeks.take(timeOf(item))
 		if i < len(items)-k.Last && !daily && !weekly {
 			expired = append(expired, item)
@@ -42,6 +47,14 @@ type periods struct {
 	length time.Duration
 	left   int
 	last   time.Time
+}
+
+// allowForJump is called where the time of the items goes back, because a clock was wrong. The wrong period, and the
+// right one that it has cut in two, must not displace older ones.
+func (p *periods) allowForJump() {
+	if p.left > 0 {
+		p.left += 2
+	}
 }
 
 // take says whether t is the first in another period. Truncate counts from a Monday, 00:00 UTC.

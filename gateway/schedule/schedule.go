@@ -57,8 +57,12 @@ type record struct {
 	Host string `json:"host,omitempty"`
 	// KnownUntil is after the start of all backups that the schedule knows. It is zero until its first turn.
 	KnownUntil time.Time `json:"known_until,omitzero"`
+	// Jumps has, for each recent turn that a jump of the clock may have caused, how many turns have followed it.
+	Jumps []int `json:"jumps,omitempty"`
 	Schedule
 	version uint64
+	// reallyDue is Next by the monotonic clock, as this gateway saw it when it read the record.
+	reallyDue time.Time
 }
 
 func (r *record) key() string { return fmt.Sprintf("%s%d/%s", keyPrefix, uint64(r.ID), r.Target) }
@@ -96,8 +100,8 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 		}
 	}
 	_, err = records.Update(ctx, s.opts.Meta, r.key(), func(old backend.Record) ([]byte, error) {
-		if r.Every, r.Keep, r.Next = want.Every, want.Keep, time.Now(); old.Version != 0 {
-			r.Next = r.nextTurn()
+		if r.Every, r.Keep, r.Next = want.Every, want.Keep, s.opts.Now(); old.Version != 0 {
+			r.Next = r.nextTurn(s.opts.Now())
 		}
 		return json.Marshal(r)
 	})

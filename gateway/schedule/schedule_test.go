@@ -128,7 +128,9 @@ func TestTwoGatewaysTakeEachTurnOnce(t *testing.T) {
 // vault knows when the newest backup began.
 type vault struct{ last atomic.Int64 }
 
-func (*vault) IsLocal(context.Context, string) (bool, error) { return false, nil }
+func (*vault) IsLocal(_ context.Context, target string) (bool, error) {
+	return target == "directory", nil
+}
 
 func (v *vault) LastScheduled(ctx context.Context, _ backend.VolumeInfo, target string) (time.Time, error) {
 	if target == "hangs" {
@@ -183,6 +185,28 @@ func TestTargetThatHangsDelaysNoOther(t *testing.T) {
 		}
 		if backups.last.Load() == 0 {
 			t.Error("no backup has begun")
+		}
+	})
+}
+
+func TestATurnThatItsOnlyMachineMissesIsAProblem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := must(embedded.OpenMemory(embedded.Options{}))
+		t.Cleanup(func() { store.Close() })
+		ctx, o := t.Context(), Options{Meta: store.Meta(), Backups: new(vault), Host: "n1", Logger: slog.New(slog.DiscardHandler)}
+		must(store.Meta().CreateVolume(ctx, backend.VolumeSpec{Name: "v", Size: 1}))
+		away := New(o)
+		must(0, away.Set(ctx, Schedule{Volume: "v", Target: "directory", Every: time.Hour, Keep: Keep{Last: 1}}))
+		o.Host = "n2"
+		other := New(o)
+		go other.Serve(ctx)
+		time.Sleep(overdueAfter + time.Second)
+		testkit.ExpectProblem(t, testkit.ProblemsOf(other.Troubles()), problem.BackupFailing, "v")
+		go away.Serve(ctx)
+		synctest.Wait()
+		other.Wake()
+		if time.Sleep(5 * time.Hour); len(other.Troubles()) > 0 {
+			t.Errorf("with the machine back: %v", other.Troubles())
 		}
 	})
 }

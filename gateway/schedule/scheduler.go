@@ -20,6 +20,8 @@ const (
 	retryAfter = time.Minute
 	// longestSleep bounds how late a turn is after the clock was set, or the machine has slept.
 	longestSleep = 10 * time.Minute
+	// overdueAfter is when the turn of another machine counts as missed.
+	overdueAfter = 3 * longestSleep
 	// snapshotLayout is the name of a schedule's snapshots, as a layout of package time.
 	snapshotLayout = "auto-20060102-150405"
 )
@@ -42,13 +44,16 @@ type Backups interface {
 	StartScheduled(ctx context.Context, volume, target string, keep Keep) (task string, err error)
 }
 
-// Options of New. All but Host, the name of this machine, and TaskErrors are needed.
+// Options of New. Meta, Snapshots, Backups and Logger are needed.
 type Options struct {
 	Meta      backend.Meta
 	Snapshots Snapshots
 	Backups   Backups
-	Host      string
-	Logger    *slog.Logger
+	// Host names this machine.
+	Host string
+	// Now is the time of day; time.Now if it is nil.
+	Now    func() time.Time
+	Logger *slog.Logger
 	// TaskErrors says, by id, why tasks have failed or are tried again.
 	TaskErrors func(context.Context) (map[string]string, error)
 }
@@ -70,7 +75,10 @@ type Scheduler struct {
 
 // New returns a scheduler that takes no turn until Serve.
 func New(o Options) *Scheduler {
-	x := newIndex(o.Host)
+	if o.Now == nil {
+		o.Now = time.Now
+	}
+	x := newIndex(o.Now, o.Host)
 	return &Scheduler{opts: o, wake: make(chan struct{}, 1), index: x, follower: records.Follow(records.FeedOf(o.Meta), keyPrefix, x.apply)}
 }
 
@@ -85,7 +93,7 @@ func (s *Scheduler) Serve(ctx context.Context) {
 	for ctx.Err() == nil {
 		var due <-chan time.Time
 		if next := s.scan(ctx); !next.IsZero() {
-			due = time.After(min(time.Until(next), longestSleep))
+			due = time.After(min(next.Sub(s.opts.Now()), longestSleep))
 		}
 		select {
 		case <-due:
@@ -98,10 +106,10 @@ func (s *Scheduler) Serve(ctx context.Context) {
 // scan begins the turns that are due, and returns when to look again; zero for never.
 func (s *Scheduler) scan(ctx context.Context) time.Time {
 	if s.follower.Refresh(ctx) != nil {
-		return time.Now().Add(retryAfter)
+		return s.opts.Now().Add(retryAfter)
 	}
 	s.noteTroubles(ctx)
-	all, next := s.index.due(time.Now())
+	all, next := s.index.due(s.opts.Now())
 	due := map[string][]*record{}
 	for _, r := range all {
 		due[r.Target] = append(due[r.Target], r)
@@ -132,7 +140,8 @@ func (s *Scheduler) takeTurns(ctx context.Context, due []*record) {
 }
 
 func (s *Scheduler) takeTurn(ctx context.Context, r *record) error {
-	r.Next = time.Now().Add(retryAfter)
+	r.noteJump(s.opts.Now())
+	r.Next = s.opts.Now().Add(retryAfter)
 	if err := s.put(ctx, r); errors.Is(err, backend.ErrConflict) || errors.Is(err, backend.ErrNotFound) {
 		return s.follower.Refresh(ctx) // another gateway was first, perhaps with the next turns too
 	} else if err != nil {
@@ -145,7 +154,7 @@ func (s *Scheduler) takeTurn(ctx context.Context, r *record) error {
 	return err
 }
 
-func (r *record) nextTurn() time.Time { return time.Now().Truncate(r.Every).Add(r.Every) }
+func (r *record) nextTurn(now time.Time) time.Time { return now.Truncate(r.Every).Add(r.Every) }
 
 func (s *Scheduler) turn(ctx context.Context, r *record, v backend.VolumeInfo) {
 	bounded, cancel := context.WithTimeout(ctx, retryAfter*3/4)
@@ -158,15 +167,18 @@ func (s *Scheduler) turn(ctx context.Context, r *record, v backend.VolumeInfo) {
 	case r.Target != "":
 		err = s.backUp(bounded, r, v)
 	default:
-		err = s.snapshot(bounded, v, r.Keep)
+		err = s.snapshot(bounded, v, r.widened())
 	}
 	if errors.Is(err, errRetention) {
-		r.Next, r.Error = r.nextTurn(), fmt.Sprintf("%.1000v", err)
+		r.Next, r.Error = r.nextTurn(s.opts.Now()), fmt.Sprintf("%.1000v", err)
 	} else if err != nil {
 		r.Error = fmt.Sprintf("%.1000v", err)
 		s.opts.Logger.Warn("a schedule has failed, and will try again in a minute", "volume", v.Name, "target", r.Target, "error", err)
 	} else {
-		r.Next, r.Error = r.nextTurn(), ""
+		r.Next, r.Error = r.nextTurn(s.opts.Now()), ""
+	}
+	if err == nil || errors.Is(err, errRetention) {
+		r.countTurn()
 	}
 	_ = s.put(ctx, r) // it was changed or removed, or the turn is repeated
 }
@@ -186,7 +198,7 @@ func (s *Scheduler) backUp(ctx context.Context, r *record, v backend.VolumeInfo)
 	if err := s.put(ctx, r); err != nil {
 		return err
 	}
-	r.Task, err = s.opts.Backups.StartScheduled(ctx, v.Name, r.Target, r.Keep)
+	r.Task, err = s.opts.Backups.StartScheduled(ctx, v.Name, r.Target, r.widened())
 	r.KnownUntil = later(time.Now())
 	return err
 }
@@ -195,7 +207,7 @@ func (s *Scheduler) backUp(ctx context.Context, r *record, v backend.VolumeInfo)
 var errRetention = errors.New("the snapshot is made, but its retention has failed")
 
 func (s *Scheduler) snapshot(ctx context.Context, v backend.VolumeInfo, keep Keep) error {
-	name := v.Name + "@" + time.Now().UTC().Format(snapshotLayout)
+	name := v.Name + "@" + s.opts.Now().UTC().Format(snapshotLayout)
 	if _, err := s.opts.Snapshots.CreateSnapshots(ctx, []string{name}); err != nil {
 		return err
 	}

@@ -52,7 +52,7 @@ func (x *index) apply(changed []backend.Record) {
 			}
 		}
 		if rec, err := decode(stored); err == nil { // a deleted one has no data
-			x.byKey[stored.Key], rec.queue = rec, x.queueOf(rec)
+			x.byKey[stored.Key], rec.queue, rec.seen = rec, x.queueOf(rec), time.Now()
 			x.add(rec)
 		}
 	}
@@ -123,11 +123,12 @@ func (x *index) unfinished(ofQueue int) []*record {
 	return found
 }
 
-// expired returns the tasks that need not be listed any longer.
+// expired returns the tasks that need not be listed any longer. A search for the garbage of backups relies on
+// KeepEnded, so it is counted by this gateway's monotonic clock, and not from the stored time of day.
 func (x *index) expired() []*record {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	ended := x.ended.All()
 	older := ended[:max(0, len(ended)-keepCount)]
-	return slices.Clone(ordered.While(older, func(rec *record) bool { return time.Since(rec.Ended) > KeepEnded }))
+	return slices.Clone(ordered.While(older, func(rec *record) bool { return time.Since(rec.seen) > KeepEnded }))
 }

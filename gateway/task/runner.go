@@ -78,7 +78,11 @@ func New(meta Meta, o Options) *Runner {
 // queues says whether this gateway would claim a task as soon as it has a free slot, and not before.
 func (r *Runner) queues(rec *record) bool {
 	kind, known := r.kinds[rec.Kind]
-	return known && !kind.Urgent && rec.State == Waiting && !rec.stopping() && (rec.Host == "" || rec.Host == r.opts.Host)
+	return known && !kind.Urgent && rec.State == Waiting && !rec.stopping() && r.mayRun(rec)
+}
+
+func (r *Runner) mayRun(rec *record) bool {
+	return rec.Host == "" || rec.Host == r.opts.Host
 }
 
 func (r *Runner) queueOf(rec *record) string {
@@ -144,7 +148,7 @@ func (r *Runner) consider(ctx context.Context, rec *record, silent time.Duration
 			run.cancel()
 		}
 	case !known:
-	case rec.Host != "" && rec.Host != r.opts.Host && !(rec.Cancel && abandoned): // its machine may be gone for good
+	case !r.mayRun(rec) && !(rec.Cancel && abandoned): // its machine may be gone for good
 	case rec.State == Waiting || rec.Owner == r.opts.Owner || abandoned:
 		r.claim(ctx, new(*rec))
 	}

@@ -105,6 +105,8 @@ type record struct {
 	Checkpoint json.RawMessage `json:"checkpoint,omitempty"`
 	version    uint64
 	queue      string
+	// seen is when this gateway has read this version, by the monotonic clock.
+	seen time.Time
 }
 
 func decode(stored backend.Record) (*record, error) {

@@ -100,7 +100,9 @@ func (s *Schedule) once() error {
 		return err
 	}
 	made, err := s.backups()
-	for ; err == nil && len(made) > s.Keep; made = made[1:] {
+	// Those after now were named by another clock, and are older than the new one.
+	i := slices.Index(made, name) + 1
+	for made = slices.Concat(made[i:], made[:i]); err == nil && len(made) > s.Keep; made = made[1:] {
 		err = os.Remove(filepath.Join(s.Dir, made[0]))
 	}
 	if err != nil {

@@ -88,7 +88,7 @@ func (c *Cluster) info(s store.Server, now time.Time) backend.ServerInfo {
 		i.Since, i.OnlyLostData = r.troubled, r.onlyLost && !r.draining
 	}
 	silent := now.Sub(last)
-	maintained := time.Unix(0, c.stored.Load().orders.Maintained[s.ID])
+	maintained := c.maintainedUntil(s.ID, now)
 	if maintained.After(now) {
 		i.MaintainedUntil = maintained
 	}

@@ -32,7 +32,9 @@ func (c *Cluster) order(ctx context.Context, change func(*store.Orders) error) e
 		return err
 	}
 	over := c.now().Add(-c.opts.OfflineAfter).UnixNano() // until then it still counts: see info
-	maps.DeleteFunc(next.orders.Maintained, func(_ backend.ServerID, until int64) bool { return until < over })
+	maps.DeleteFunc(next.orders.Maintained, func(_ backend.ServerID, until int64) bool {
+		return until < over || time.Unix(0, until).Sub(c.now()) > maxMaintenance+time.Hour
+	})
 	err = c.db.Update(context.WithoutCancel(ctx), func(tx store.Txn) error { return store.PutOrders(tx, next.orders) })
 	if err == nil {
 		c.stored.Store(&next)
@@ -97,7 +99,18 @@ func (c *Cluster) canSpare(id backend.ServerID) error {
 
 // maintained says whether a server is in maintenance.
 func (c *Cluster) maintained(id backend.ServerID, now time.Time) bool {
-	return c.stored.Load().orders.Maintained[id] > now.UnixNano()
+	return c.maintainedUntil(id, now).After(now)
+}
+
+// maintainedUntil returns when the last maintenance of a server ends, or has ended, and zero if it had none. One that
+// would last too long was ordered by a clock that was ahead, or is read by one that is behind. It must not keep the
+// replicas of a dead server from being rebuilt for years, so it does not count.
+func (c *Cluster) maintainedUntil(id backend.ServerID, now time.Time) time.Time {
+	ns, ordered := c.stored.Load().orders.Maintained[id]
+	if until := time.Unix(0, ns); ordered && until.Sub(now) <= maxMaintenance+time.Hour {
+		return until
+	}
+	return time.Time{}
 }
 
 // Speed sets how much of the disks copies may take, unless it is "", and returns it.

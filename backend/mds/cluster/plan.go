@@ -116,8 +116,9 @@ func copysetFor(record store.Copyset, reported replicas, heard func(backend.Serv
 func (c *Cluster) policy() schedule.Policy {
 	orders := c.stored.Load().orders
 	p := schedule.Policy{Repairs: c.opts.MaxMoves, Improvements: improvements, Scatter: c.opts.ScatterWidth, LeaderRest: leaderRest}
-	if orders.LostAt != 0 {
-		p.Confirmed = time.Unix(0, orders.LostAt)
+	// An order from the future, by a clock that was ahead, would give up every chunkserver that falls silent until then.
+	if lostAt := time.Unix(0, orders.LostAt); orders.LostAt != 0 && lostAt.Sub(c.now()) < time.Minute {
+		p.Confirmed = lostAt
 	}
 	switch orders.Speed {
 	case backend.SpeedQuiet:

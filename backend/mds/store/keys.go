@@ -13,7 +13,7 @@ import (
 //	v <volume id:8>                          Volume
 //	s <volume id:8> <segment index:4>        segment: its chunks
 //	p <volume id:8> <version:4>              Snapshot
-//	r <recycled at, unix ns:8> <volume id:8> recycle bin, oldest first; no value
+//	r <recycled at, unix ns:8> <volume id:8> recycle bin, oldest first; the uptime then:8, or no value
 //	q <request id:16>                        outcome of a request (Request)
 //	d <chunkserver id:4>                     Server
 //	k <copyset id:4>                         Copyset
@@ -21,7 +21,7 @@ import (
 //	u <copyset id:4>                         number of chunks on the copyset:8
 //	f <key>                                  record of a front end
 //	t <token id>                             hash of the key that has joined with it
-//	c <counter name>                         Counter: last id given out:8
+//	c <counter name>                         Counter: last id given out:8, or the uptime:8
 //	m format | m store                       version of the layout:1, id of the store
 //	m cluster                                id of the cluster, if the store has none
 //	m records                                number:8 and bytes:8 of all records

@@ -122,9 +122,10 @@ func (m *Monitor) recordUsage(ctx context.Context) {
 func addUsage(ctx context.Context, store backend.RecordStore, used int64, now time.Time) (added bool) {
 	added, _ = records.Edit(ctx, store, usageKey, backend.ErrBusy, func(old backend.Record) ([]byte, error) {
 		hours, err := decodeUsage(old)
-		if hours = lastWeek(hours, now); err != nil || len(hours) > 0 && hours[len(hours)-1].At/hour >= now.Unix()/hour {
+		if err != nil || slices.ContainsFunc(hours, func(u Usage) bool { return u.At/hour == now.Unix()/hour }) {
 			return old.Data, err
 		}
+		hours = hours[max(0, len(hours)-week/hour):] // by their number, so that a wrong clock erases no history
 		return json.Marshal(usageRecord{usageFormat, append(hours, Usage{now.Unix(), used})})
 	})
 	return added
