@@ -6,6 +6,7 @@
 #   scripts/machines.sh DIR run N COMMAND  run a shell command as root in DIR, which all machines see
 #   scripts/machines.sh DIR halt N...      shut machines down in good order
 #   scripts/machines.sh DIR cut N...       cut their power
+#   scripts/machines.sh DIR move A.B.C     give machines that boot from now on the address A.B.C.N
 #   scripts/machines.sh DIR end            cut the power of all, and remove the network
 #
 # DIR must not be below /tmp, which is each guest's own. A machine has the empty disks /dev/ubdb and
@@ -18,6 +19,7 @@ kernel=$(cd "$(dirname "$0")/kernel" && pwd)
 mkdir -p "$1"
 dir=$(cd "$1" && pwd) action=$2
 shift 2
+[[ -e $dir/subnet ]] || echo 10.0.0 >"$dir/subnet"
 network=curve-$(md5sum <<<"$dir" | cut -c1-8)
 
 prepare() {
@@ -25,7 +27,7 @@ prepare() {
   gcc -O2 -shared -fPIC -o "$dir/ptrace-pad.so" "$kernel/ptrace-pad.c"
   install -m 0755 -t "$dir" "$kernel"/init*
   ip netns add "$network"
-  printf 'link add br0 up type bridge\naddr add 10.0.0.254/24 dev br0\nlink set br0 address 02:00:00:00:00:fe\n' | ip -n "$network" -batch -
+  printf 'link add br0 up type bridge\naddr add %s.254/24 dev br0\nlink set br0 address 02:00:00:00:00:fe\n' "$(<"$dir/subnet")" | ip -n "$network" -batch -
 }
 
 # A guest holds the lock of its directory for as long as it runs.
@@ -54,7 +56,7 @@ power_on() {
 # run sends a command to the shell on port 23 of a machine. The last line of the answer has its exit code.
 run() {
   # shellcheck disable=SC2016
-  ip netns exec "$network" bash -c 'exec 3<>"/dev/tcp/10.0.0.$0/23" && printf "bash -c %q </dev/null; echo @exit \$?; exit\n" "$1" >&3 && cat <&3' "$1" "$2" |
+  ip netns exec "$network" bash -c 'exec 3<>"/dev/tcp/$0/23" && printf "bash -c %q </dev/null; echo @exit \$?; exit\n" "$1" >&3 && cat <&3' "$(<"$dir/subnet").$1" "$2" |
     awk 'BEGIN { code = 125 } match($0, /@exit [0-9]+$/) { code = $NF; printf "%s", substr($0, 1, RSTART - 1); next } { print; fflush() } END { exit code }'
 }
 
@@ -81,9 +83,14 @@ case $action in
     for n; do await_end "$n"; done
     ;;
   cut) for n; do power_off "$n"; done ;;
+  move)
+    prepare
+    echo "$1" >"$dir/subnet"
+    printf 'addr flush dev br0\naddr add %s.254/24 dev br0\n' "$1" | ip -n "$network" -batch -
+    ;;
   end)
     for home in "$dir"/n[0-9]*; do power_off "${home##*/n}"; done
     [[ ! -e /run/netns/$network ]] || ip netns delete "$network"
     ;;
-  *) failed "unknown action $action: use boot, run, halt, cut or end" ;;
+  *) failed "unknown action $action: use boot, run, halt, cut, move or end" ;;
 esac

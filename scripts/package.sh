@@ -3,7 +3,7 @@
 #
 #   scripts/package.sh DIRECTORY deb|rpm|tar...
 #
-# GOARCH chooses the architecture. VERSION overrides what git says, COMPRESSION how a .deb is
+# GOARCH chooses the architecture. VERSION overrides what git says, also in the program, COMPRESSION how a .deb is
 # compressed (xz), and MAINTAINER who answers for the packages. BINARY is packed rather than built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -13,6 +13,7 @@ shift
 
 if [[ -z ${VERSION:-} ]]; then
   # A tag vX.Y, or else what sorts below every version: date, number of commits, commit.
+  git rev-parse HEAD &>/dev/null || { echo "package.sh: these sources are no git checkout: give their version, as in VERSION=1.2" >&2; exit 2; }
   VERSION=$(git describe --tags --exact-match --match 'v[0-9]*' 2>/dev/null) ||
     VERSION=0~git$(git log -1 --format=%cd --date=format:%Y%m%d).$(git rev-list --count HEAD).$(git rev-parse --short=8 HEAD)
 fi
@@ -28,7 +29,7 @@ nfpm=$PWD/.cache/nfpm-$nfpm_version/nfpm
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 umask 022
-build() { go build -trimpath -ldflags='-s -w' -o "$1" ./cmd/curve-nbd; }
+build() { go build -trimpath -ldflags="-s -w -X $(go list -m)/backend/internal/version.stamp=$VERSION" -o "$1" ./cmd/curve-nbd; }
 binary=${BINARY:-$work/curve-nbd}
 [[ -n ${BINARY:-} ]] || build "$binary"
 if [[ $GOARCH != "$native" ]]; then

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // departureTimeout bounds each of the two rounds in which an MDS asks the others during a departure. Both rounds fit
@@ -94,6 +95,7 @@ func (s *issuer) depart(ctx context.Context, d departure, asker *x509.Certificat
 		held, d.KeyErased = []*x509.Certificate{asker}, true
 	}
 	s.opts.Logger.Warn("the certificates of a machine are revoked", "name", nameIn(held[0]).Name, "asked_by", nameIn(asker).Name)
+	defer await.Wake(s.news)
 	return d.carryOut(ctx, s.dir, held, asker)
 }
 

@@ -15,6 +15,7 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // issuerProtocol is how servers get certificates from an MDS: one question and one answer in JSON, on its
@@ -179,7 +180,8 @@ func (s *issuer) hear(q question, peer []*x509.Certificate) error {
 	if err := checkStillIn(s.dir, peer); err != nil {
 		return err
 	}
-	if role == MDS {
+	if role == MDS && q.Trust != nil {
+		defer await.Wake(s.news)
 		if err := (answer{Trust: q.Trust}).store(s.dir, MDS, nil); err != nil {
 			return err
 		}

@@ -17,7 +17,6 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/socket"
 )
 
@@ -109,9 +108,16 @@ func (k *Links) Follow(ctx context.Context, mds func() []string) {
 		return
 	}
 	say := rate.Sometimes{Interval: time.Hour}
-	for range await.NowAndTicks(ctx, refreshEvery) {
+	tick := time.NewTicker(refreshEvery)
+	defer tick.Stop()
+	for ctx.Err() == nil {
 		if err := k.refresh(ctx, mds()); err != nil && ctx.Err() == nil && k.source.due(k.source.current.Load()) {
 			say.Do(func() { k.source.opts.Logger.Warn("cannot renew the certificate", "error", err) })
+		}
+		select {
+		case <-tick.C:
+		case <-k.source.news:
+		case <-ctx.Done():
 		}
 	}
 }

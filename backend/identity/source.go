@@ -73,6 +73,8 @@ type Source struct {
 	member bool
 	// refused says why the files are not in force, nil if they are.
 	refused atomic.Pointer[backend.Trouble]
+	// news has a token when an MDS has changed its files, so that they should be read now.
+	news chan struct{}
 	// intermediates has the authorities of the chains that NBD clients have shown, by their DER.
 	intermediates sync.Map
 
@@ -95,7 +97,7 @@ type Source struct {
 // Open reads the certificates in a directory. If that has the key of the authority, it makes those that
 // are missing or due. ErrNoCertificate, backend.ErrInvalid.
 func Open(dir string, o Options) (*Source, error) {
-	s := &Source{dir: dir, opts: o, fetched: map[string]string{}, apart: map[string]bool{}, unstored: map[string]bool{}, sayUnstored: rate.Sometimes{Interval: 10 * time.Minute}}
+	s := &Source{dir: dir, opts: o, news: make(chan struct{}, 1), fetched: map[string]string{}, apart: map[string]bool{}, unstored: map[string]bool{}, sayUnstored: rate.Sometimes{Interval: 10 * time.Minute}}
 	if err := s.update(); s.current.Load() == nil {
 		return nil, err
 	}

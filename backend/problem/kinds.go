@@ -30,6 +30,7 @@ const (
 	ServerFailed           Kind = "server-failed"
 	GatewayDown            Kind = "gateway-down"
 	GatewayNotServing      Kind = "gateway-not-serving"
+	ClockSkew              Kind = "clock-skew"
 )
 
 // Kinds of disks and of the data on them.
@@ -66,6 +67,7 @@ const (
 	VolumeStalled    Kind = "volume-stalled"
 	VolumeErrors     Kind = "volume-errors"
 	VolumeLost       Kind = "volume-lost"
+	VolumeUnmapped   Kind = "volume-unmapped"
 	SourceAway       Kind = "source-away"
 	SnapshotsFailing Kind = "snapshots-failing"
 	BackupFailing    Kind = "backup-failing"
@@ -95,12 +97,12 @@ const (
 var bySeverity = map[Severity][]Kind{
 	Outage: {
 		ClusterDown, NoMDS, MetadataLost, DiskReadOnly, DataAwaited, DataLost, NoCopysets, NoQuorum, NoLeader, CopysetFull, CopysetStalled,
-		VolumeStalled, VolumeErrors, VolumeLost, SourceAway, CurveBSRefusal,
+		VolumeStalled, VolumeErrors, VolumeLost, VolumeUnmapped, SourceAway, CurveBSRefusal,
 	},
 	Degraded: {
 		MachineDown, MDSDown, MDSNoVote, MDSDiverged, MetadataRestored, MetadataBackupFailing,
 		ChunkserverDown, ChunkserverLate, ChunkserverUnknown, ChunkserverUnheard, ChunkserverUnreachable, RepairPaused, ServerFailed,
-		GatewayDown, GatewayNotServing, DiskFailing, DiskHung, DiskSlow, DiskFull, DiskNearlyFull, StorageFull, DamageFound,
+		GatewayDown, GatewayNotServing, ClockSkew, DiskFailing, DiskHung, DiskSlow, DiskFull, DiskNearlyFull, StorageFull, DamageFound,
 		LeaderUnheard, OneReplica, ReplicasTogether, ReplicaBehind, ReplicaFailed, WritesStuck,
 		SnapshotsFailing, BackupFailing, BackupPlaceHung, CurveBSShared, CurveBSFenceGap,
 		CertificateExpiring, CertificateExpired, CertificateRefused, CertificateUnusable, AuthorityOutdated, ViewStale, Unclassified,

@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
@@ -139,6 +140,8 @@ func certRevokeCommand() *cli.Command {
 		ArgsUsage: "NAME",
 		Description: `Makes all certificates worthless that NAME has got so far. Within 20 s, all servers refuse
 it, and end its connections. The name "local" stands for copies of the admin certificate beside an MDS.
+The name of another MDS locks its whole machine out: the authority is replaced, all other
+certificates stay valid, and all tokens end.
 
    curve-nbd cert revoke vm1`,
 		Flags: []cli.Flag{
@@ -240,12 +243,12 @@ func tokenCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "token",
 		Usage:     "let another machine join a cluster",
-		UsageText: "curve-nbd token create [command options]",
+		UsageText: "curve-nbd token create|cancel [command options] ...",
 		Description: `The servers of a cluster let in only those with a certificate. A server on another machine gets
 its first one with a token, and renews it by itself.
 
    curve-nbd token create --role chunkserver`,
-		Subcommands: []*cli.Command{tokenCreateCommand()},
+		Subcommands: []*cli.Command{tokenCreateCommand(), tokenCancelCommand()},
 	}
 }
 
@@ -273,6 +276,27 @@ can see command lines, give the server a file with the token, or set CURVE_TOKEN
 				_, err = fmt.Fprintln(ctx.App.Writer, token)
 			}
 			return err
+		},
+	}
+}
+
+func tokenCancelCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "cancel",
+		Usage:     "end a token before it expires",
+		ArgsUsage: "TOKEN",
+		Description: `Run it on the machine of an MDS. TOKEN comes from token create or cluster token, and may be the
+name of a file with it. Machines that have joined with it stay; curve-nbd cert list shows them.
+curve-nbd cert renew ends all tokens.
+
+   curve-nbd token cancel TOKEN`,
+		Flags: []cli.Flag{tlsDirFlag(), cmdline.ConfigFlag()},
+		Action: func(ctx *cli.Context) error {
+			token, err := certs.Config{Token: ctx.Args().First()}.ReadToken()
+			if err == nil {
+				err = identity.CancelToken(ctx.String("tls-dir"), token)
+			}
+			return report(ctx, err, "the token is cancelled; an MDS that is down learns of it within seconds of its start")
 		},
 	}
 }

@@ -48,6 +48,7 @@ and some chunkservers as processes, with their data and logs below one directory
 			clusterAddDiskCommand(),
 			clusterRemoveDiskCommand(),
 			clusterRestartCommand(),
+			clusterReaddressCommand(),
 			clusterLeaveCommand(),
 			clusterRemoveMachineCommand(),
 			clusterUpCommand(),

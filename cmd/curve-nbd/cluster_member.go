@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/clock"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/clusterwatch"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
@@ -32,7 +33,7 @@ func dryRunFlag() cli.Flag {
 func memberFlags(own ...cli.Flag) []cli.Flag {
 	return append([]cli.Flag{
 		&cli.StringSliceFlag{Name: "disk", Usage: "run a chunkserver on the disk that is mounted on `DIR`; repeat it for each disk"},
-		&cli.StringFlag{Name: "address", Usage: "other machines reach this one at `HOST`, an IP address or a name", DefaultText: "the address on the route to the cluster, or on the default route"},
+		&cli.StringFlag{Name: "address", Usage: "other machines reach this one at `HOST`, an IP address or a name", DefaultText: "an address that lasts, on the route to the cluster or on the default route"},
 		&cli.StringFlag{Name: "zone", Usage: "the machine can fail together with the others in zone `NAME`, such as a rack", DefaultText: "the host's name"},
 		&cli.StringFlag{Name: "machine", Usage: "this is a virtual machine on the physical host `NAME`"},
 		&cli.StringFlag{Name: "control-group", Usage: "let `GROUP` use the gateway without sudo, which is as powerful as root; give root for nobody else", DefaultText: "the personal group of the user who ran sudo"},
@@ -77,11 +78,15 @@ func clusterJoinCommand() *cli.Command {
 		Description: `Checks the machine and its network, writes its settings, and has systemd run a chunkserver
 for each disk, a gateway, and an MDS if the cluster has fewer than three. TOKEN comes from
 cluster init or cluster token, and may be the name of a file with it. A failure is undone,
-and the command can be repeated.
+and the command can be repeated. A machine that was reinstalled, and has kept its address and
+its disks, takes its former place.
 
    curve-nbd cluster join TOKEN --disk /srv/d1 --zone rack-2
-   curve-nbd cluster join TOKEN --no-mds          # only a gateway`,
-		Flags: memberFlags(&cli.BoolFlag{Name: "no-mds", Usage: "run no MDS here, even if the cluster has fewer than three"}),
+   curve-nbd cluster join TOKEN --gateway-only    # no other server, and no admin's rights`,
+		Flags: memberFlags(
+			&cli.BoolFlag{Name: "no-mds", Usage: "run no MDS here, even if the cluster has fewer than three"},
+			&cli.BoolFlag{Name: "gateway-only", Usage: "run only a gateway, and get a viewer's certificate instead of an admin's"},
+		),
 		Action: func(ctx *cli.Context) error {
 			token, err := certs.Config{Token: ctx.Args().First()}.ReadToken()
 			if err != nil {
@@ -110,10 +115,14 @@ func clusterTokenCommand() *cli.Command {
 		Name:  "token",
 		Usage: "print a token for cluster join",
 		Description: `Run it on the machine of an MDS. Until the token expires, any number of machines can join
-with it, and it gives full control of the cluster.
+with it, and it gives full control of the cluster. "curve-nbd token cancel" ends it early.
 
-   curve-nbd cluster token`,
-		Flags: topologyFlags(&cli.DurationFlag{Name: "ttl", Usage: "it expires after `D`", Value: invitationLife}),
+   curve-nbd cluster token
+   curve-nbd cluster token --gateway-only`,
+		Flags: topologyFlags(
+			&cli.DurationFlag{Name: "ttl", Usage: "it expires after `D`", Value: invitationLife},
+			&cli.BoolFlag{Name: "gateway-only", Usage: "machines that join with it run only a gateway, and get no admin's rights"},
+		),
 		Action: atMDS(func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
 			if ctx.Duration("ttl") <= 0 {
 				return usage.Errorf("--ttl %s: give a time above zero", ctx.Duration("ttl"))
@@ -128,7 +137,15 @@ with it, and it gives full control of the cluster.
 				}
 			}
 			_, dir := commandTLS(ctx)
-			token, err := identity.NewInvitation(dir, addresses, ctx.Duration("ttl"))
+			invite, life := identity.NewInvitation, ctx.Duration("ttl")
+			if ctx.Bool("gateway-only") {
+				invite = identity.NewGatewayInvitation
+			}
+			mds, _ := meta.MDS(deadline) // without their clocks, this machine's counts
+			if agreed, ok := clock.Majority(mds); ok && time.Until(agreed).Abs() > clock.Tolerance {
+				life += time.Until(agreed)
+			}
+			token, err := invite(dir, addresses, life)
 			if err == nil {
 				_, err = fmt.Fprintln(ctx.App.Writer, token)
 			}
@@ -189,13 +206,43 @@ A failed backup of the metadata does not count, because the restart may be its c
 	}
 }
 
+func clusterReaddressCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "readdress",
+		Usage: "follow a change of this machine's address, or of those of the MDS",
+		Description: `Puts the new address into this machine's settings, and restarts its servers. It needs no
+answer of the cluster, and moves no data. If several machines have moved, run it on each of
+them, in any order, with the new addresses of the machines that run an MDS.
+
+   curve-nbd cluster readdress
+   curve-nbd cluster readdress --mds 10.9.0.1,10.9.0.2,10.9.0.3`,
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "address", Usage: "other machines now reach this one at `HOST`, an IP address or a name", DefaultText: "the old one if the machine still has it, or else as for cluster join"},
+			&cli.StringSliceFlag{Name: "mds", Usage: "the MDS are now at `HOST`,..., each with :PORT unless that is 6700", DefaultText: "where they were"},
+			dryRunFlag(),
+		},
+		Action: func(ctx *cli.Context) (err error) {
+			var address string
+			if ctx.IsSet("address") {
+				if address, err = member.CheckAddress(ctx.Context, ctx.String("address")); err != nil {
+					return err
+				}
+			}
+			return changeMachine(ctx, func(running context.Context, m member.Machine) (*member.Plan, error) {
+				return m.Readdress(running, address, ctx.StringSlice("mds"))
+			})
+		},
+	}
+}
+
 func clusterLeaveCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "leave",
 		Usage: "take this machine out of its cluster",
-		Description: `Moves the replicas to other machines, takes the MDS out, deletes the servers' data, settings
-and certificates, and puts the gateway back on its local directory. It is refused while
-volumes are in use here, or if too few machines or too little space would be left.
+		Description: `Moves the replicas to other machines, takes the MDS out, has the cluster revoke the
+machine's certificates, deletes these with the servers' data and settings, and puts the
+gateway back on its local directory. It is refused while volumes are in use here, or if too
+few machines or too little space would be left.
 
    curve-nbd cluster leave
    curve-nbd cluster leave --force     # on each machine, to dismantle the cluster`,
@@ -228,7 +275,7 @@ func checkSettings(command, file string) error {
 func memberRequest(ctx *cli.Context) (r member.Request, err error) {
 	r = member.Request{
 		Disks: ctx.StringSlice("disk"), Zone: ctx.String("zone"), Machine: ctx.String("machine"),
-		Group: ctx.String("control-group"), NoMDS: ctx.Bool("no-mds"), NoMetrics: ctx.Bool("no-metrics"), DryRun: ctx.Bool("dry-run"),
+		Group: ctx.String("control-group"), NoMDS: ctx.Bool("no-mds"), GatewayOnly: ctx.Bool("gateway-only"), NoMetrics: ctx.Bool("no-metrics"), DryRun: ctx.Bool("dry-run"),
 	}
 	if r.Group == "" {
 		r.Group = sudoersGroup()

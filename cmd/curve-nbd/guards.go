@@ -44,7 +44,7 @@ var confirmations = map[string]confirmation{
 	"cert revoke":            {always: "This locks out every certificate that this name has got so far." + noWayBack},
 	"chunkserver retire":     {always: "This moves all replicas away, and the chunkserver never gets another." + noWayBack},
 	"mds remove":             {always: "This takes the MDS out of the cluster, and makes its directory useless." + noWayBack},
-	"cluster remove-machine": {always: "This takes the machine's MDS out of the cluster and retires its chunkservers, which makes its disks useless." + noWayBack},
+	"cluster remove-machine": {always: "This takes the machine's MDS out of the cluster, retires its chunkservers, which makes its disks useless, and revokes its certificates." + noWayBack},
 	"cluster down":           {flag: "purge", withFlag: "This deletes the cluster with all its volumes." + noWayBack},
 }
 

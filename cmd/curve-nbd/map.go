@@ -37,7 +37,7 @@ while no gateway runs its requests wait, and the next gateway serves them.
 
 If no gateway answers on the control socket, the command starts one in the background,
 with the settings of the environment (CURVE_DATA_DIR, CURVE_MDS, ...) and of the
-configuration file.
+configuration file. Where the package's unit would be that gateway, it starts the unit.
 
    DEV=$(curve-nbd map pg-data)
    mkfs.ext4 $DEV && mount $DEV /mnt
@@ -78,6 +78,7 @@ is open elsewhere.`,
 			&cli.BoolFlag{Name: "boot", Usage: "map the device at every boot, too: add it to the table"},
 			&cli.BoolFlag{Name: "all", Usage: "map all devices of the table that are not mapped yet"},
 			&cli.DurationFlag{Name: "retry", Usage: "with --all, try for `D` again what may work later", DefaultText: "0"},
+			&cli.BoolFlag{Name: "until-done", Usage: "with --all, try every device until it works, and then start the systemd units that have waited for it"},
 			tabFlag(),
 			&cli.BoolFlag{Name: "no-start", Usage: "do not start a gateway when none runs"},
 			&cli.BoolFlag{Name: "try-ioctl", Usage: "attach by ioctl if the kernel has no netlink interface for nbd"},
@@ -108,7 +109,7 @@ func hostOf(ctx *cli.Context) admin.Host {
 func mapVolume(ctx *cli.Context) error {
 	g := gatewayOf(ctx, "control")
 	o := admin.MapOptions{
-		Host: hostOf(ctx), Start: !ctx.Bool("no-start"), Boot: ctx.Bool("boot"), Retry: ctx.Duration("retry"),
+		Host: hostOf(ctx), Start: !ctx.Bool("no-start"), Boot: ctx.Bool("boot"), Retry: ctx.Duration("retry"), UntilDone: ctx.Bool("until-done"),
 		Mapped: func(d *controlpb.Device) error {
 			_, err := fmt.Fprintln(ctx.App.Writer, d.Path)
 			return err

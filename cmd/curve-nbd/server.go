@@ -137,7 +137,7 @@ func tlsFlags() []cli.Flag {
 }
 
 func tlsNamesFlag() cli.Flag {
-	return optional[[]string]("tls-names", "NBD clients reach the gateway as `HOST`,... too", "")
+	return optional[[]string]("tls-names", "NBD clients, browsers and a reverse proxy reach the gateway as `HOST`,... too", "")
 }
 
 func tlsDirFlag() cli.Flag {

@@ -41,11 +41,11 @@ var (
 	// commandsWithoutMDS start servers, are for when all MDS are lost, need a kernel with nbd, or ask nobody.
 	commandsWithoutMDS = []string{
 		"serve", "cluster up", "cluster start", "cluster stop", "cluster down", "mds rebuild", "mds restore",
-		"cert client", "cert server", "cert list", "cert revoke", "cert renew", "token create",
+		"cert client", "cert server", "cert list", "cert revoke", "cert renew", "token create", "token cancel",
 		"map", "unmap", "csi", "bench", "completion", "man", "version",
 		"top", // needs a terminal: see top_test.go
 		// These need systemd, or wait for slow servers on purpose: see member_test.go.
-		"cluster init", "cluster join", "cluster add-disk", "cluster remove-disk", "cluster restart", "cluster leave", "doctor",
+		"cluster init", "cluster join", "cluster add-disk", "cluster remove-disk", "cluster restart", "cluster readdress", "cluster leave", "doctor",
 	}
 )
 

@@ -19,6 +19,8 @@ type site struct {
 	dir string
 	// loaded has the machines that keep a ledger.
 	loaded []int
+	// hostName, if set, is that of all machines that are prepared from now on.
+	hostName string
 }
 
 // newSite builds the package into the directory "new", which the machines see.
@@ -33,10 +35,18 @@ func newSite(t *testing.T) *site {
 	s := &site{t: t, dir: dir}
 	t.Cleanup(func() {
 		for n := 1; t.Failed() && n <= 4; n++ {
+			if _, err := os.Stat(fmt.Sprint(dir, "/n", n)); err != nil {
+				continue
+			}
 			log, _ := s.try(n, "journalctl --no-pager -n 60 -u 'curve*' -u ledger; dmesg | tail; curve-nbd cluster status || true\n"+
 				"systemctl status ledger || true; systemctl --failed; grep . /sys/block/nbd0/inflight; curve-nbd status; ps -eLo pid,stat,wchan:24,comm | grep -w D")
 			t.Logf("n%d:\n%s", n, log)
 		}
+		if t.Failed() && os.Getenv("CURVE_KEEP_MACHINES") != "" {
+			t.Logf("the machines keep running: end them with scripts/machines.sh %s end", dir)
+			return
+		}
+		s.t = t
 		s.rig("end")
 		os.RemoveAll(dir)
 	})
@@ -101,6 +111,9 @@ func (s *site) refused(n int, script, says string) {
 func (s *site) prepare(packageDir string, machines ...int) {
 	s.t.Helper()
 	s.rig("boot", machines...)
+	if s.hostName != "" {
+		s.onEach("echo "+s.hostName+" >/etc/hostname; hostname "+s.hostName, machines...)
+	}
 	s.onEach("dpkg -i "+packageDir+"/*.deb; "+mountDisk("ubdb", "/srv/d1"), machines...)
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -68,6 +69,9 @@ func (h Host) ensureGateway(ctx context.Context, g Gateway, name curvetab.Image)
 	if err != nil {
 		return err
 	}
+	if len(forName) == 0 && h.ConfigFile == "" && len(gatewayEnv(os.Environ())) == 0 && isUnitsSocket(ctx, path) {
+		return startUnit(ctx, g)
+	}
 	args = append(args, forName...)
 	logPath := path + ".log"
 	child, err := process.Start(program, args, dir, logPath, gatewayEnv(os.Environ())...)
@@ -79,6 +83,27 @@ func (h Host) ensureGateway(ctx context.Context, g Gateway, name curvetab.Image)
 		g.Notes.add("it serves CurveBS: %s", plain.Name(strings.Join(forName, " ")))
 	}
 	return awaitGateway(ctx, address, child, logPath)
+}
+
+// gatewayUnit is the unit of the package, and unitsSocket the control socket of its gateway.
+const gatewayUnit, unitsSocket = "curve-nbd.service", "/run/curve-nbd/control.sock"
+
+// isUnitsSocket reports whether systemd has a gateway for a control socket. A gateway that is started beside that unit
+// would take its socket and its data directory, and nobody would restart it or unmap its devices at shutdown.
+func isUnitsSocket(ctx context.Context, path string) bool {
+	if _, err := os.Stat("/run/systemd/system"); err != nil || path != unitsSocket || os.Geteuid() != 0 {
+		return false
+	}
+	state, _ := exec.CommandContext(ctx, "systemctl", "show", "--value", "--property", "LoadState", gatewayUnit).Output()
+	return strings.TrimSpace(string(state)) == "loaded"
+}
+
+func startUnit(ctx context.Context, g Gateway) error {
+	if said, err := exec.CommandContext(ctx, "systemctl", "start", "--quiet", gatewayUnit).CombinedOutput(); err != nil {
+		return fmt.Errorf("%w: %s does not start (%v): %s; see `journalctl -u curve-nbd`", control.ErrUnreachable, gatewayUnit, err, strings.TrimSpace(string(said)))
+	}
+	g.Notes.add("started %s", gatewayUnit)
+	return nil
 }
 
 // curveArguments returns the flags of serve that a name in Curve's spelling stands for. They beat the settings.

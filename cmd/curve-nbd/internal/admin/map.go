@@ -32,6 +32,8 @@ type MapOptions struct {
 	Boot bool
 	// Retry is how long MapAll tries again what may work later: at boot the gateway or its cluster may come late.
 	Retry time.Duration
+	// UntilDone has MapAll try every entry until it works, and start the systemd units that have waited for one.
+	UntilDone bool
 	// Mapped, if set, is called for each new device once it is usable.
 	Mapped func(*controlpb.Device) error
 }
@@ -84,97 +86,6 @@ func (o MapOptions) announce(ctx context.Context, d *controlpb.Device) error {
 		return nil
 	}
 	return o.Mapped(d)
-}
-
-// mapAllPause is between attempts of map --all --retry.
-const mapAllPause = time.Second
-
-// MapAll maps and mounts all entries of the table, even if some fail.
-func MapAll(ctx context.Context, g Gateway, o MapOptions) error {
-	t, err := curvetab.Read(o.Tab)
-	if err != nil {
-		return err
-	}
-	return errors.Join(mapEntries(ctx, g, o, t.Entries()), t.BadLines)
-}
-
-func mapEntries(ctx context.Context, g Gateway, o MapOptions, entries []curvetab.Entry) error {
-	if len(entries) == 0 {
-		return nil
-	}
-	if o.Start {
-		first, _ := curvetab.ParseImage(entries[0].Image) // mapEntry says what is wrong
-		if err := o.ensureGateway(ctx, g, first); err != nil {
-			return err
-		}
-	}
-	deadline := time.Now().Add(o.Retry)
-	var lasting []error
-	for {
-		var failed []curvetab.Entry
-		var passing []error
-		for _, e := range entries {
-			switch err := mapEntry(ctx, g, o, e); {
-			case err == nil:
-			case comesAndGoes(err):
-				failed, passing = append(failed, e), append(passing, err)
-			default:
-				lasting = append(lasting, err)
-			}
-		}
-		if entries = failed; len(entries) == 0 || time.Until(deadline) < mapAllPause || !await.Sleep(ctx, mapAllPause) {
-			return errors.Join(append(lasting, passing...)...)
-		}
-	}
-}
-
-// comesAndGoes says whether the call may succeed later by itself.
-func comesAndGoes(err error) bool {
-	return isUnreachable(err) || errors.Is(err, backend.ErrBusy) || errors.Is(err, context.DeadlineExceeded)
-}
-
-// mapEntry maps an entry unless it is mapped, and mounts it if it has a mount point.
-func mapEntry(ctx context.Context, g Gateway, o MapOptions, e curvetab.Entry) error {
-	name, err := curvetab.ParseImage(e.Image)
-	if err != nil {
-		return err
-	}
-	var path string
-	err = g.Ask(ctx, func(deadline context.Context, gw *control.Client) error {
-		asCurve, err := o.checkGateway(deadline, g, gw, name)
-		if err != nil {
-			return fmt.Errorf("%s: %w", e.Image, err)
-		}
-		req, err := e.Request(asCurve)
-		if err != nil {
-			return err
-		}
-		d, err := gw.MapVolume(deadline, req)
-		if errors.Is(err, backend.ErrExists) { // as it should be
-			path, err = devicePathOf(deadline, gw, name.Volume)
-			return err
-		}
-		if err != nil {
-			return err
-		}
-		path = d.Path
-		return o.announce(deadline, d)
-	})
-	if err != nil || path == "" {
-		return err
-	}
-	return e.Mount(ctx, path) // without a deadline: it may replay a journal
-}
-
-// devicePathOf returns a device of a volume, "" if it has none.
-func devicePathOf(ctx context.Context, gw *control.Client, volume string) (string, error) {
-	list, err := gw.ListDevices(ctx, &controlpb.ListDevicesRequest{})
-	for _, d := range list.GetDevices() {
-		if d.Volume == strings.TrimPrefix(volume, "/") {
-			return d.Path, nil
-		}
-	}
-	return "", err
 }
 
 // UnmapOptions applies to Unmap and UnmapAll.

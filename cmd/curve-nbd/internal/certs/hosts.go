@@ -24,7 +24,7 @@ func (c Config) ForNBD(addresses []net.Addr, cluster *identity.Links, log *slog.
 // ForGateway is ForNBD for a directory that has an authority already.
 func (c Config) ForGateway(addresses []net.Addr, cluster *identity.Links, log *slog.Logger) (*identity.Source, error) {
 	return identity.Open(c.Dir, identity.Options{
-		Role: identity.Gateway, Name: certificateName(HostName()), Logger: log, Cluster: cluster,
+		Role: identity.Gateway, Name: certificateName(HostName()), Logger: log, Cluster: cluster, Now: c.Now,
 		Hosts: func() []string { return hostsOf(addresses, c.Names) },
 	})
 }

@@ -33,6 +33,8 @@ type Config struct {
 	Token string
 	// Names are further host names and addresses for the certificate of a gateway.
 	Names []string
+	// Now is the time of day for certificates and tokens; time.Now if it is nil.
+	Now func() time.Time
 }
 
 // Links returns the links of a server, nil without TLS. mds has the addresses of its MDS: none for the
@@ -69,7 +71,7 @@ func (c Config) Links(ctx context.Context, role identity.Role, mds []string, log
 
 // Options describes the certificate that this machine needs for a role.
 func (c Config) Options(role identity.Role, log *slog.Logger) identity.Options {
-	o := identity.Options{Role: role, Name: certificateName(HostName()), Logger: log}
+	o := identity.Options{Role: role, Name: certificateName(HostName()), Logger: log, Now: c.Now}
 	if role == identity.Gateway { // it shows the same certificate to NBD clients
 		o.Hosts = func() []string { return hostsOf([]net.Addr{&net.TCPAddr{IP: net.IPv4zero}}, c.Names) }
 	}

@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"runtime/pprof"
 	"strings"
+	"time"
 
 	"github.com/prometheus/common/expfmt"
 
@@ -53,7 +54,7 @@ func (s *server) withDiagnostics(views web.Views) web.Views {
 	}
 }
 
-// diagnosticsService gives an admin the diagnostics of an MDS or a chunkserver, and the leading MDS its site.
+// diagnosticsService gives an admin the diagnostics of an MDS or a chunkserver, and the leading MDS its site and its clock.
 type diagnosticsService struct {
 	pb.UnsafeDiagnosticsServer
 	server *server
@@ -66,6 +67,9 @@ func (d diagnosticsService) GetDiagnostics(_ context.Context, req *pb.Diagnostic
 			return nil, fmt.Errorf("%w: the server is still starting", backend.ErrBusy)
 		}
 		return &pb.DiagnosticsReply{Text: at.Encode()}, nil
+	}
+	if req.GetName() == clusterwatch.ClockName {
+		return &pb.DiagnosticsReply{Text: time.Now().UTC().AppendFormat(nil, time.RFC3339Nano)}, nil
 	}
 	text, err := d.server.diagnose(req.GetName())
 	return &pb.DiagnosticsReply{Text: []byte(text)}, err

@@ -5,17 +5,23 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/boot"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/clock"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/handover"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/gatewayname"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/lazyimport"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
@@ -91,19 +97,8 @@ func RunGateway(ctx context.Context, c GatewayConfig) (err error) {
 	if len(c.NBDListen) == 0 {
 		c.NBDListen = []string{endpoint.DefaultNBD(c.controlPath)}
 	}
-	c.DrainTimeout, c.Store.Owner = cmp.Or(c.DrainTimeout, DefaultDrainTimeout), c.owner()
+	c.DrainTimeout = cmp.Or(c.DrainTimeout, DefaultDrainTimeout)
 	return runServer(ctx, c.Config, c.start)
-}
-
-// owner names this gateway to others that want its volumes. A gateway that restarts after a crash gets its volumes
-// back at once if it has the same name. So the default is stable, and no other running gateway can have it: the host
-// and the control socket. A data directory has no other gateways, and needs no name.
-func (c *GatewayConfig) owner() string {
-	if c.Store.Owner != "" || !c.Store.HasCluster() && c.Store.CurveBS == nil {
-		return c.Store.Owner
-	}
-	path, _ := filepath.Abs(c.controlPath)
-	return fmt.Sprintf("gateway %s %s", certs.HostName(), cmp.Or(path, c.Control))
 }
 
 // start starts everything from the backend up.
@@ -114,6 +109,7 @@ func (c *GatewayConfig) start(ctx context.Context, s *server) error {
 			return err
 		}
 	}
+	_, absent := os.Lstat(c.controlPath)
 	received, err := c.replace(ctx)
 	if err != nil {
 		return err
@@ -122,10 +118,14 @@ func (c *GatewayConfig) start(ctx context.Context, s *server) error {
 	s.replaced = successor.Came()
 	s.running.push("successor", closeTimeout, successor.Send)
 
-	p := &gatewayParts{config: c, successor: successor}
+	p := &gatewayParts{config: c, successor: successor, clock: s.clock}
 	p.events = events.NewWriter(func(context.Context) (backend.RecordStore, error) { return p.store.Meta, nil }, certs.HostName(), s.log)
+	config, err := p.named(ctx, s, absent == nil)
+	if err != nil {
+		return err
+	}
 	// Opening is not interrupted: it has timeouts of its own.
-	st, err := store.Open(context.WithoutCancel(ctx), recordLosses(c.Store, p.events), c.TLS, s.log, s.metrics, received.Inventory)
+	st, err := store.Open(context.WithoutCancel(ctx), recordLosses(config, p.events), s.config.TLS, s.log, s.metrics, received.Inventory)
 	if err != nil {
 		return err
 	}
@@ -137,6 +137,7 @@ func (c *GatewayConfig) start(ctx context.Context, s *server) error {
 		return err
 	})
 	p.store = st
+	p.startClock(s)
 	if err := p.openExports(s); err != nil {
 		return err
 	}
@@ -159,12 +160,17 @@ type gatewayParts struct {
 	monitor        *monitor.Monitor
 	backupsRefused prometheus.Counter
 	events         *events.Writer
+	clock          *clock.Clock
+	// name is nil for a data directory, and with --owner.
+	name *gatewayname.Name
+	// mapped is devices, for troubles, which may be asked for before that is set.
+	mapped atomic.Pointer[devices]
 }
 
 // openExports starts the exports that all front ends share.
 func (p *gatewayParts) openExports(s *server) (err error) {
 	c, readers := p.config, backup.NewReaders(p.store.Meta, s.log)
-	p.tasks.sources = lazyimport.NewSources(p.store.Meta, hostOf(c.Store), s.log)
+	p.tasks.sources = lazyimport.NewSources(p.store.Meta, p.host(), s.log)
 	o := gateway.Options{
 		ReadOnly: c.Store.ReadOnly, MaxRequests: c.MaxRequests, MaxBytes: c.MaxBytes, Owner: c.Store.Owner, TakeOver: c.TakeOver,
 		Deadline: c.IODeadline, Logger: s.log, Metrics: s.metrics, Version: c.Version, CurveBS: p.store.CurveInfo, Backup: p.tasks.sources.Or(readers.Open),
@@ -192,13 +198,18 @@ func (p *gatewayParts) openExports(s *server) (err error) {
 	return nil
 }
 
-// troubles reports health problems of certificates, CurveBS, schedules and backup places.
+// troubles reports health problems of certificates, CurveBS, schedules, backup places, the clock and the table of devices.
 func (p *gatewayParts) troubles() []backend.Trouble {
-	all := p.tls.troubles(p.store.Links)
+	all := p.tls.troubles(p.store.Links, p.clock.Now())
 	if p.store.Curve != nil {
 		all = append(all, p.store.Curve.Troubles()...)
 	}
-	return slices.Concat(all, p.tasks.troubles(), p.tasks.placeTroubles())
+	return slices.Concat(all, p.tasks.troubles(), p.tasks.placeTroubles(), p.clockTroubles(), boot.Troubles(p.config.controlPath, p.isMapped))
+}
+
+func (p *gatewayParts) isMapped(volume string) bool {
+	d := p.mapped.Load()
+	return d != nil && slices.ContainsFunc(d.manager.Devices(), func(one device.Device) bool { return one.Volume == strings.TrimPrefix(volume, "/") })
 }
 
 // start brings the front ends up last: a wrong address is found out before a client got in.
@@ -210,6 +221,7 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed []device.Han
 		shared = p.store.Meta
 	}
 	p.devices = newDevices(p.gw, p.nbd, c.controlPath+".devices", shared, s.log)
+	p.mapped.Store(p.devices)
 	s.running.pushClose("device keepers", p.devices.close)
 	// First, as they wait: the devices of the last gateway on this control socket.
 	if err := p.devices.manager.Restore(handed); err != nil {
@@ -218,7 +230,7 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed []device.Han
 	targets := openTargets(p.store, s.log)
 	s.running.pushClose("iSCSI targets", targets.registry.Close)
 	p.startMonitor(s)
-	p.tasks.prepare(p.gw, p.store.Meta, c.Store, scheduleLog{p.events}, s.log)
+	p.tasks.prepare(p.gw, p.store.Meta, c.Store, p.host(), s.clock.Now, scheduleLog{p.events}, s.log)
 	p.tasks.runner.OnEnd(p.taskEnded(s))
 	access := openPermissions(p.store, p.tasks.wake, s.log)
 	s.running.pushClose("rules for NBD clients", access.rules.Close)
@@ -229,7 +241,11 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed []device.Han
 		return err
 	}
 	if s.noteSite(p.monitor.Site); p.store.Cluster != nil {
-		s.keepRunning("announcements", func(ctx context.Context) { p.announceToMDS(ctx, p.store.Cluster, *s.site.Load()) })
+		started := time.Now()
+		s.keepRunning("announcements", func(ctx context.Context) { p.announceToMDS(ctx, p.store.Cluster, *s.site.Load(), started) })
+		if p.name != nil {
+			s.keepRunning("watch of the name", func(ctx context.Context) { s.report("gateway", p.name.Watch(ctx, started)) })
+		}
 	}
 	if err := p.startNBD(s, access.rules); err != nil {
 		return err

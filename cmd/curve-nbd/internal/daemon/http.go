@@ -80,7 +80,7 @@ func (s *server) startPage(views *monitor.Monitor, cluster *identity.Links) erro
 	s.announce("http", on.Addr().String())
 	routes := httpHandler(s.metrics, &s.ready, s.unwell)
 	if views != nil {
-		web.Register(routes, views.View)
+		web.Register(routes, views.View, s.config.TLS.Names...)
 		routes.HandleFunc("GET /targets", targetsHandler(views))
 		on = web.Listen(on, s.viewerCertificates(on.Addr(), cluster))
 	}

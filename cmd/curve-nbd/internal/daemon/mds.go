@@ -61,7 +61,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	if err := endpoint.CheckMDS(c.Join); err != nil {
 		return err
 	}
-	links, err := c.TLS.Links(ctx, identity.MDS, c.Join, s.log)
+	links, err := s.config.TLS.Links(ctx, identity.MDS, c.Join, s.log)
 	if err != nil {
 		return err
 	}
@@ -82,6 +82,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	}
 	tokens.terms.Store(terms)
 	s.keepRunning("certificates", func(ctx context.Context) { links.Follow(ctx, member.Others) })
+	s.keepRunning("clock", func(ctx context.Context) { followMDS(ctx, s.clock, member.Addresses(), links) })
 	server := mds.NewServerOf(member.Cluster(), terms.Current)
 	pb.RegisterMembersServer(server, member.Service())
 	loads := rates.NewSampler()

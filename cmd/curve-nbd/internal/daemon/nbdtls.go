@@ -115,9 +115,9 @@ func (c *GatewayConfig) checkCertificates() error {
 }
 
 // troubles reports certificates that expire. cluster may be nil.
-func (t *nbdTLS) troubles(cluster *identity.Links) []backend.Trouble {
+func (t *nbdTLS) troubles(cluster *identity.Links, now time.Time) []backend.Trouble {
 	if cluster != nil { // NBD clients are shown the same certificate
-		return cluster.Troubles(time.Now())
+		return cluster.Troubles(now)
 	}
-	return t.source.Load().Troubles(time.Now())
+	return t.source.Load().Troubles(now)
 }

@@ -20,8 +20,8 @@ import (
 const farewellTimeout = 500 * time.Millisecond
 
 // announceToMDS keeps the gateway in `gateway list` until ctx ends.
-func (p *gatewayParts) announceToMDS(ctx context.Context, meta *remote.Meta, at site.Site) {
-	a := &pb.Announcement{Owner: []byte(p.config.Store.Owner), Host: []byte(certs.HostName()), Version: p.config.Version, StartedAtNs: time.Now().UnixNano()}
+func (p *gatewayParts) announceToMDS(ctx context.Context, meta *remote.Meta, at site.Site, started time.Time) {
+	a := &pb.Announcement{Owner: []byte(p.config.Store.Owner), Host: []byte(certs.HostName()), Version: p.config.Version, StartedAtNs: started.UnixNano()}
 	a.Site = at.Encode()
 	for range await.NowAndTicks(ctx, roster.Every) {
 		a.OpenVolumes = uint32(len(p.gw.Status().Exports))

@@ -24,6 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/clock"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/systemd"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
 )
@@ -70,6 +71,8 @@ type server struct {
 	log     *slog.Logger
 	metrics *prometheus.Registry
 	running stopStack
+	// clock has the time of day. Config.TLS goes by it too.
+	clock *clock.Clock
 	// failed receives what ends a part that nobody stopped.
 	failed    chan error
 	ready     readiness
@@ -86,7 +89,9 @@ type server struct {
 
 // runServer calls start, whose context ends when it returns, serves, and stops everything in reverse order.
 func runServer(ctx context.Context, c Config, start func(context.Context, *server) error) (err error) {
-	s := &server{config: c, log: c.Log, metrics: prometheus.NewRegistry(), failed: make(chan error, maxListeners+maxParts)}
+	now := clock.New(time.Now)
+	c.TLS.Now = now.Now
+	s := &server{config: c, log: c.Log, clock: now, metrics: prometheus.NewRegistry(), failed: make(chan error, maxListeners+maxParts)}
 	s.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	s.log.Info("starting", "version", c.Version, "pid", os.Getpid())
 	raiseFileLimit(s.log)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -30,11 +29,13 @@ type tasks struct {
 	// prepared has backups for placeTroubles, which may be called before and during prepare.
 	prepared  atomic.Pointer[backup.Service]
 	schedules atomic.Pointer[schedule.Scheduler] // metrics may ask for troubles before prepare
+	// clockSet is closed when schedules may go by the clock.
+	clockSet chan struct{}
 }
 
 // prepare makes the runner, with all kinds of work.
-func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, audit scheduleLog, log *slog.Logger) {
-	o := task.Options{Owner: cmp.Or(c.Owner, "this gateway"), Host: hostOf(c), ReadOnly: c.ReadOnly, Logger: log}
+func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, host string, now func() time.Time, audit scheduleLog, log *slog.Logger) {
+	o := task.Options{Owner: cmp.Or(c.Owner, "this gateway"), Host: host, ReadOnly: c.ReadOnly, Logger: log}
 	t.runner = task.New(meta, o)
 	t.volumes = volumetask.New(gw, t.runner)
 	t.imports = lazyimport.New(gw, t.sources, t.runner)
@@ -45,21 +46,8 @@ func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, 
 	t.prepared.Store(t.backups)
 	t.schedules.Store(schedule.New(schedule.Options{
 		Meta: meta, Snapshots: scheduledSnapshots{gw, audit}, Backups: scheduledBackups{t.backups, audit},
-		Host: o.Host, Logger: log, TaskErrors: t.runner.Errors,
+		Host: o.Host, Now: now, Logger: log, TaskErrors: t.runner.Errors,
 	}))
-}
-
-// hostOf names this machine, for work that no other can do. It is "" for a data directory, which takes its tasks
-// along to another machine.
-// On CurveBS it names the user instead: any machine can go on with a task there, but no other user.
-func hostOf(c store.Config) (host string) {
-	if c.CurveBS != nil {
-		return "CurveBS user " + c.CurveBS.User
-	}
-	if c.HasCluster() {
-		host, _ = os.Hostname()
-	}
-	return host
 }
 
 func (t *tasks) troubles() []backend.Trouble {
@@ -83,7 +71,13 @@ func (t *tasks) start(readOnly bool) (stop func(context.Context) error) {
 	var serving sync.WaitGroup
 	serving.Go(func() { t.runner.Serve(ctx) })
 	if !readOnly {
-		serving.Go(func() { t.schedules.Load().Serve(ctx) })
+		serving.Go(func() {
+			select {
+			case <-t.clockSet:
+				t.schedules.Load().Serve(ctx)
+			case <-ctx.Done():
+			}
+		})
 	}
 	return func(deadline context.Context) error {
 		cancel()

@@ -33,6 +33,17 @@ func IsOwn(ip net.IP) bool {
 	})
 }
 
+// SourceFor returns this machine's address on the route to the first of these HOST:PORT that has one, or "".
+func SourceFor(addresses []string) string {
+	for _, address := range addresses {
+		if conn, err := net.Dial("udp", address); err == nil { // this sends nothing
+			conn.Close()
+			return Host(conn.LocalAddr().String())
+		}
+	}
+	return ""
+}
+
 // IsElsewhere reports whether HOST:PORT is known to be on another machine.
 func IsElsewhere(ctx context.Context, address string) bool {
 	ips, err := net.DefaultResolver.LookupIP(ctx, "ip", Host(address))

@@ -41,7 +41,8 @@ func Inspect(ctx context.Context, store backend.RecordStore, links *identity.Lin
 	e.Ledger, _ = NewLedgerReader(store).Read(ctx)
 	asking.Wait()
 	for id, s := range shown {
-		s.Site = e.Ledger.server(id, s.Address).Site
+		stored := e.Ledger.server(id, s.Address)
+		s.Site, s.Skew = stored.Site, stored.Skew
 		shown[id] = s
 	}
 	e.Ledger = e.Ledger.With(shown)

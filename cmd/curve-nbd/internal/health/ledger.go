@@ -9,6 +9,7 @@ import (
 	"maps"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/records"
@@ -42,6 +43,8 @@ type Server struct {
 	Refusal     string
 	// SilentSince is when it fell silent, in RFC 3339, "" while it is heard.
 	SilentSince string
+	// Skew is by how much its clock is ahead of the cluster's, 0 if they agree.
+	Skew time.Duration
 }
 
 // Equal reports whether both would be stored alike.
@@ -69,13 +72,14 @@ func (l Ledger) With(servers map[string]Server) Ledger {
 
 // serverRecord is the stored form of a Server.
 type serverRecord struct {
-	Format      int       `json:"format"`
-	Role        string    `json:"role"`
-	Address     string    `json:"address"`
-	Site        site.Site `json:"site"`
-	Certificate []byte    `json:"certificate,omitempty"`
-	Refusal     string    `json:"refusal,omitempty"`
-	SilentSince string    `json:"silent_since,omitempty"`
+	Format      int           `json:"format"`
+	Role        string        `json:"role"`
+	Address     string        `json:"address"`
+	Site        site.Site     `json:"site"`
+	Certificate []byte        `json:"certificate,omitempty"`
+	Refusal     string        `json:"refusal,omitempty"`
+	SilentSince string        `json:"silent_since,omitempty"`
+	Skew        time.Duration `json:"skew,omitempty"`
 }
 
 // decode reads a record of this package into a value whose field at stored has the format. A missing record is empty.
@@ -91,7 +95,7 @@ func decodeServer(r backend.Record) (s Server, err error) {
 	if err = decode(r, &stored, &stored.Format); err != nil {
 		return s, err
 	}
-	if s = (Server{Role: stored.Role, Address: stored.Address, Site: stored.Site, Refusal: stored.Refusal, SilentSince: stored.SilentSince}); len(stored.Certificate) > 0 {
+	if s = (Server{Role: stored.Role, Address: stored.Address, Site: stored.Site, Refusal: stored.Refusal, SilentSince: stored.SilentSince, Skew: stored.Skew}); len(stored.Certificate) > 0 {
 		s.Certificate, err = x509.ParseCertificate(stored.Certificate)
 	}
 	return s, err
@@ -99,7 +103,7 @@ func decodeServer(r backend.Record) (s Server, err error) {
 
 // StoreServer writes the record of a server, unless it is unchanged.
 func StoreServer(ctx context.Context, store backend.RecordStore, id string, s Server) error {
-	stored := serverRecord{Format: format, Role: s.Role, Address: s.Address, Site: s.Site, Refusal: s.Refusal, SilentSince: s.SilentSince}
+	stored := serverRecord{Format: format, Role: s.Role, Address: s.Address, Site: s.Site, Refusal: s.Refusal, SilentSince: s.SilentSince, Skew: s.Skew}
 	if s.Certificate != nil {
 		stored.Certificate = s.Certificate.Raw
 	}

@@ -98,7 +98,8 @@ func (m *Machine) addGateway(g roster.Gateway, now time.Time) {
 // machinesDown replaces the problems of servers that are down by one for their machine, if nothing on that machine is
 // heard. One silent server alone does not show that: its process may have ended.
 func (e Evidence) machinesDown(all []problem.Problem, now time.Time) []problem.Problem {
-	for _, m := range e.Machines(now) {
+	machines := e.Machines(now)
+	for _, m := range machines {
 		servers := slices.Concat(m.MDS, m.Chunkservers)
 		if len(m.Running) > 0 || m.site.Setup == site.Playground || len(servers)+len(m.Gateways) < 2 {
 			continue
@@ -117,15 +118,15 @@ func (e Evidence) machinesDown(all []problem.Problem, now time.Time) []problem.P
 		for i := range parts {
 			parts[i] = e.withRemedy(parts[i]) // for the time at which it began
 		}
-		p := m.problem(parts)
+		p := m.problem(parts, slices.ContainsFunc(machines, func(other *Machine) bool { return other != m && other.Name == m.Name }))
 		// A paused repair has a remedy of its own.
 		all = slices.DeleteFunc(slices.Insert(all, first, p), func(p problem.Problem) bool { return isPart(p) && p.Kind != problem.RepairPaused })
 	}
 	return all
 }
 
-// problem sums up the problems of the machine's servers.
-func (m *Machine) problem(parts []problem.Problem) problem.Problem {
+// problem sums up the problems of the machine's servers. If another machine has the same name, commands need its address.
+func (m *Machine) problem(parts []problem.Problem, ambiguous bool) problem.Problem {
 	servers := slices.Concat(m.MDS, m.Chunkservers)
 	p := problem.New(problem.MachineDown, problem.Machine.Named(m.Name), "machine %s (%s) is down, with %s", m.Name, m.Host, strings.Join(servers, ", "))
 	p.Subject.Machine, p.Facts.Servers = m.Name, strings.Join(servers, ",")
@@ -146,5 +147,9 @@ func (m *Machine) problem(parts []problem.Problem) problem.Problem {
 	if p.Facts.Volumes > 0 {
 		means = append(means, fmt.Sprintf("the clients of its gateway have lost their volumes (%d)", p.Facts.Volumes))
 	}
-	return p.Explained(strings.Join(means, "; "), machineRemedy(m.site, m.disks))
+	at := m.site
+	if ambiguous {
+		at.Machine = m.Host
+	}
+	return p.Explained(strings.Join(means, "; "), machineRemedy(at, m.disks))
 }

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -8,9 +9,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/prometheus/procfs"
-
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/doctor"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
@@ -31,7 +31,7 @@ func CheckAddress(ctx context.Context, given string) (string, error) {
 		return "", usage.Errorf("--address %q: give only an IP address or a host name; the servers choose their ports", given)
 	}
 	host := strings.Trim(given, "[]")
-	cure := "give one of this machine's addresses on the network (" + strings.Join(addressesOf(""), ", ") + ")"
+	cure := "give one of this machine's addresses on the network (" + listOf(ownAddresses()) + ")"
 	ips, err := net.DefaultResolver.LookupIP(ctx, "ip", host)
 	if err != nil {
 		return "", usage.Errorf("--address %q: %v: %s", given, err, cure)
@@ -46,62 +46,60 @@ func CheckAddress(ctx context.Context, given string) (string, error) {
 	return host, nil
 }
 
-// chooseAddress returns the address from which this machine reaches an MDS. For a new cluster, it is the machine's
-// only address, or else the address on its default route.
-func chooseAddress(mds []string) (string, error) {
-	for _, address := range mds {
-		if conn, err := net.Dial("udp", address); err == nil { // this sends nothing
-			conn.Close()
-			if ip := conn.LocalAddr().(*net.UDPAddr).IP; ip.IsGlobalUnicast() {
-				return ip.String(), nil
-			}
+// chooseAddress returns the address that is most likely to last. source is the address from which this machine reaches
+// an MDS, and the choice is then among those of its network. For a new cluster, source is "". The choice is then among
+// the addresses on the default route, unless none of them lasts and exactly one other network card has one that does.
+// That is how virtual machines with one card for NAT, and one for their own network, are set up.
+func chooseAddress(all []ownAddress, source string) (string, error) {
+	where := func(is func(ownAddress) bool) []ownAddress {
+		return slices.DeleteFunc(slices.Clone(all), func(a ownAddress) bool { return !is(a) })
+	}
+	lasts := func(a ownAddress) bool { return a.lasts }
+	found := where(func(a ownAddress) bool { return a.isDefault })
+	if from := where(func(a ownAddress) bool { return a.Addr().String() == source }); len(from) > 0 {
+		found = append(from, where(func(a ownAddress) bool { return a.device == from[0].device && a.Overlaps(from[0].Prefix) })...)
+	} else if fixed := where(func(a ownAddress) bool { return a.lasts && a.onCard }); len(fixed) == 1 && len(found) > 0 && !slices.ContainsFunc(found, lasts) {
+		found = fixed
+	} else if len(found) == 0 {
+		if found = where(func(a ownAddress) bool { return a.Addr().Is4() }); len(found) == 0 {
+			found = where(func(a ownAddress) bool { return !a.temporary })
+		}
+		if len(found) > 1 {
+			return "", usage.Errorf("this machine has several addresses and no default route: choose one of %s with --address", listOf(found))
 		}
 	}
-	all := addressesOf("")
-	if device := defaultDevice(); device != "" && len(addressesOf(device)) > 0 {
-		all = addressesOf(device)[:1]
-	}
-	switch len(all) {
-	case 0:
+	if len(found) == 0 {
 		return "", usage.Errorf("this machine has only loopback addresses: connect it to a network, or try a cluster on one machine with `curve-nbd cluster up`")
-	case 1:
-		return all[0], nil
 	}
-	return "", usage.Errorf("this machine has several addresses and no default route: choose one of %s with --address", strings.Join(all, ", "))
+	return slices.MinFunc(found, func(a, b ownAddress) int { return cmp.Compare(a.rank(), b.rank()) }).Addr().String(), nil
 }
 
-func defaultDevice() string {
-	proc, _ := procfs.NewDefaultFS()
-	routes, _ := proc.NetRoute()
-	for _, r := range routes {
-		if r.Destination == 0 && r.Mask == 0 {
-			return r.Iface
+// rank is lower for a better address. Among equal ones IPv4 comes first, because more machines have it.
+func (a ownAddress) rank() (rank int) {
+	for _, worse := range []bool{a.temporary, !a.lasts, a.Addr().Is6()} {
+		if rank *= 2; worse {
+			rank++
 		}
 	}
-	return ""
+	return rank
 }
 
-// addressesOf returns the addresses of a network device, or for "" of all. It prefers IPv4, because IPv6 addresses
-// are often temporary.
-func addressesOf(device string) []string {
-	var v4, v6 []string
-	all, _ := net.Interfaces()
-	for _, i := range all {
-		addresses, _ := i.Addrs()
-		for _, a := range addresses {
-			switch network, ok := a.(*net.IPNet); {
-			case !ok || !network.IP.IsGlobalUnicast() || i.Flags&net.FlagUp == 0 || device != "" && i.Name != device:
-			case network.IP.To4() != nil:
-				v4 = append(v4, network.IP.String())
-			default:
-				v6 = append(v6, network.IP.String())
-			}
+func listOf(all []ownAddress) string {
+	var texts []string
+	for _, a := range all {
+		texts = append(texts, a.Addr().String())
+	}
+	return strings.Join(texts, ", ")
+}
+
+// checkLasting warns of an address that may change.
+func (p *planner) checkLasting(address string) {
+	for _, a := range ownAddresses() {
+		if a.Addr().String() == address && !a.lasts {
+			p.find(doctor.Warning, "the address "+address+" is from DHCP or a router, and may change",
+				"reserve it there, or give a fixed address or a host name with --address; after a change, "+readdressHelp)
 		}
 	}
-	if len(v4) == 0 {
-		return v6
-	}
-	return v4
 }
 
 // ports hands out free ports. It listens on them until release, so that other machines can try to connect.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -18,6 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/doctor"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
@@ -39,6 +41,10 @@ func (p *planner) visit(ctx context.Context, invitation identity.Invitation) err
 	asking, cancel := context.WithTimeout(ctx, answerTimeout/2)
 	defer cancel()
 	if err := invitation.Visit(asking, dir, p.profile.Certificate); errors.Is(err, backend.ErrUnreachable) {
+		if ip := net.ParseIP(endpoint.Host(invitation.MDS[0])); len(invitation.MDS) == 1 && ip.IsGlobalUnicast() && endpoint.IsOwn(ip) && len(p.mds) == 0 {
+			return fmt.Errorf("%w\nthe token names %s, which is an address of this machine too, as behind the NAT of Vagrant or VirtualBox: "+
+				"on the first machine, run `curve-nbd cluster readdress --address ADDRESS` with an address that this one reaches, and make a new token", err, endpoint.Host(invitation.MDS[0]))
+		}
 		return fmt.Errorf("%w\ncheck that an MDS runs, that the firewalls let this machine reach its port, and that both machines have the same MTU", err)
 	} else if err != nil {
 		return err
@@ -67,6 +73,8 @@ func (p *planner) planCertificates(invitation identity.Invitation, withMDS bool)
 		return
 	case p.signs():
 		roles = nil
+	case p.profile.GatewayOnly:
+		roles = []identity.Role{identity.Gateway, identity.Viewer}
 	case withMDS:
 		roles = []identity.Role{identity.MDS}
 	}
@@ -82,6 +90,26 @@ func (p *planner) planCertificates(invitation identity.Invitation, withMDS bool)
 		}
 		return nil
 	})
+	if !p.member && len(roles) > 0 {
+		last := &p.steps[len(p.steps)-1]
+		erase := last.undo
+		last.undo = func(ctx context.Context) error {
+			p.resign(ctx, invitation.MDS, true)
+			return erase(ctx)
+		}
+	}
+}
+
+// resign has the cluster revoke this machine's certificates. If it cannot, the machine still leaves, and the operator is
+// told what to type.
+func (p *planner) resign(ctx context.Context, mds []string, erasesKey bool) {
+	name := identity.NameToRevoke(p.path(tlsDir))
+	if name == "" {
+		return
+	}
+	if err := identity.Resign(ctx, p.path(tlsDir), mds, erasesKey); err != nil {
+		p.sayf("warning: %v\nunless the cluster is gone, revoke them on the machine of an MDS: sudo curve-nbd cert revoke %s", err, name)
+	}
 }
 
 // changeCertificates adds a step that gives the directory to the servers' user. Its undo removes the new files.

@@ -59,12 +59,23 @@ func (p *planner) connectAsMember(ctx context.Context) error {
 	if !p.member {
 		return errNoMember
 	}
+	known := p.otherMDS()
+	for _, s := range p.mds {
+		known = append(known, s.address())
+	}
+	return p.connect(ctx, p.path(tlsDir), slices.Sorted(slices.Values(known)))
+}
+
+// otherMDS returns the addresses that the files have of the MDS on other machines.
+func (p *planner) otherMDS() []string {
 	known := append(strings.Fields(strings.ReplaceAll(p.gateway.get("mds"), ",", " ")), endpoint.CachedMDS(p.path(cacheFile))...)
 	for _, s := range p.mds {
-		known = append(append(known, s.address()), s.Join...)
+		known = slices.DeleteFunc(append(known, s.Join...), func(address string) bool { return address == s.address() })
 	}
-	return p.connect(ctx, p.path(tlsDir), slices.Compact(slices.Sorted(slices.Values(known))))
+	return slices.Compact(slices.Sorted(slices.Values(known)))
 }
+
+func mdsName(id backend.ServerID) string { return fmt.Sprintf("mds%d", id) }
 
 func (c *cluster) mdsAddresses() (addresses []string) {
 	for _, m := range c.mds {
@@ -77,7 +88,7 @@ func (c *cluster) mdsAddresses() (addresses []string) {
 func (c *cluster) running() (all []doctor.Server) {
 	for _, m := range c.mds {
 		if m.Alive {
-			all = append(all, doctor.Server{ID: fmt.Sprintf("mds%d", m.ID), Role: identity.MDS, Addresses: []string{m.Address}})
+			all = append(all, doctor.Server{ID: mdsName(m.ID), Role: identity.MDS, Addresses: []string{m.Address}})
 		}
 	}
 	for _, s := range c.chunkservers {
@@ -127,7 +138,7 @@ func (c *cluster) seat(ctx context.Context, host string, wanted bool) (seated bo
 			var since int64
 			var other string
 			_, damaged := fmt.Sscan(line, &since, &other)
-			if damaged != nil || other == host || time.Since(time.Unix(since, 0)) > seatLife {
+			if damaged != nil || other == host || time.Since(time.Unix(since, 0)).Abs() > seatLife {
 				continue
 			}
 			if kept = append(kept, line...); !slices.ContainsFunc(members, func(m backend.MDSInfo) bool { return endpoint.Host(m.Address) == other }) {

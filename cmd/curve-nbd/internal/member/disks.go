@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -61,11 +62,15 @@ func (p *planner) checkAccess(disk string) {
 	}
 }
 
-// Examine checks the units and the disks of a member. It reports nothing on another machine.
+// Examine checks the address, the units and the disks of a member. It reports nothing on another machine.
 func (m Machine) Examine(ctx context.Context) (r doctor.Report, err error) {
 	s, err := m.read()
 	if err != nil || !s.member {
 		return nil, err
+	}
+	if !s.hasAddress(ctx) && !s.profile.GatewayOnly {
+		r = append(r, doctor.Finding{Check: "address", Level: doctor.Failed, Do: readdressHelp,
+			What: fmt.Sprintf("the servers are set up for %s, but this machine's addresses are now %s", s.profile.Address, cmp.Or(listOf(ownAddresses()), "missing"))})
 	}
 	units := []string{gatewayUnit}
 	for _, one := range slices.Concat(s.mds, s.chunkservers) {

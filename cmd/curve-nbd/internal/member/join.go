@@ -32,6 +32,8 @@ type Request struct {
 	Group string
 	// NoMDS keeps a machine that joins from running an MDS.
 	NoMDS bool
+	// GatewayOnly has a machine join with no other server, and without the certificate of an admin.
+	GatewayOnly bool
 	// NoMetrics keeps the servers of a new member from serving metrics on the network.
 	NoMetrics bool
 	// DryRun says that the plan will not be run, so it reserves nothing in the cluster.
@@ -56,11 +58,20 @@ func (m Machine) Init(ctx context.Context, r Request) (*Plan, error) {
 // Join plans to add this machine to a cluster.
 func (m Machine) Join(ctx context.Context, invitation identity.Invitation, r Request) (*Plan, error) {
 	return m.plan(func(p *planner) error {
+		r.GatewayOnly = r.GatewayOnly || invitation.GatewayOnly() || p.profile.GatewayOnly
+		if r.GatewayOnly && p.member && !p.profile.GatewayOnly {
+			return usage.Errorf("this machine has joined with all rights: to make it a gateway alone, run `curve-nbd cluster leave` first")
+		} else if r.GatewayOnly && len(r.Disks) > 0 {
+			return errGatewayOnly
+		}
 		if err := p.planProfile(r, invitation.MDS); err != nil {
 			return err
 		}
 		if err := p.visit(ctx, invitation); err != nil {
 			return err
+		}
+		if p.former = p.findFormerSelf(ctx, r.Disks); p.former != nil {
+			p.planReinstallation(invitation)
 		}
 		withMDS, err := p.getsMDS(ctx, r)
 		if err != nil {
@@ -71,9 +82,14 @@ func (m Machine) Join(ctx context.Context, invitation identity.Invitation, r Req
 	})
 }
 
+var errGatewayOnly = usage.Errorf("a machine that joins as a gateway alone has no disks: for a chunkserver, it must join with a token of `curve-nbd cluster token`, without --gateway-only")
+
 // AddDisks plans a chunkserver for each disk, also for a new disk at the place of an old one.
 func (m Machine) AddDisks(ctx context.Context, disks []string) (*Plan, error) {
 	return m.plan(func(p *planner) error {
+		if p.profile.GatewayOnly {
+			return errGatewayOnly
+		}
 		if err := p.connectAsMember(ctx); err != nil {
 			return err
 		}
@@ -112,6 +128,8 @@ func (p *planner) planServers(ctx context.Context, r Request, withMDS bool) (err
 func (p *planner) planProfile(r Request, mds []string) (err error) {
 	for _, f := range [][3]string{{"address", r.Address, p.profile.Address}, {"zone", r.Zone, p.profile.Zone}, {"machine", r.Machine, p.profile.Machine}} {
 		switch flag, given, has := f[0], f[1], f[2]; {
+		case p.member && given != "" && given != has && flag == "address":
+			return usage.Errorf("--address %q: this machine was set up with %q: leave the flag out, or change it with `curve-nbd cluster readdress`", given, has)
 		case p.member && given != "" && given != has:
 			return usage.Errorf("--%s %q: this machine was set up with %q: leave the flag out, or edit the files in %s and restart the servers", flag, given, has, p.path(serversDir))
 		case flag != "address" && (len(given) > maxName || strings.ContainsFunc(given, func(c rune) bool { return !unicode.IsPrint(c) })):
@@ -123,9 +141,12 @@ func (p *planner) planProfile(r Request, mds []string) (err error) {
 	}
 	// Machines that were cloned from one image have the same host name.
 	name := fmt.Sprintf("%.23s-%08x", certs.Config{}.Options(identity.Admin, nil).Name, rand.Uint32())
-	p.profile = profile{Address: r.Address, Zone: r.Zone, Machine: r.Machine, Certificate: name, Metrics: !r.NoMetrics}
+	p.profile = profile{Address: r.Address, Zone: r.Zone, Machine: r.Machine, Certificate: name, Metrics: !r.NoMetrics, GatewayOnly: r.GatewayOnly}
 	if r.Address == "" {
-		p.profile.Address, err = chooseAddress(mds)
+		p.profile.Address, err = chooseAddress(ownAddresses(), endpoint.SourceFor(mds))
+	}
+	if !r.GatewayOnly { // nobody connects to it
+		p.checkLasting(p.profile.Address)
 	}
 	dir, file := p.path(serversDir), p.path(profileFile)
 	p.add(func(context.Context) error {
@@ -143,8 +164,14 @@ func (p *planner) getsMDS(ctx context.Context, r Request) (bool, error) {
 	switch {
 	case len(p.mds) > 0:
 		return true, nil
+	case r.GatewayOnly:
+		return false, nil
+	case p.former != nil && p.former.mds != "":
+		return !r.NoMDS, nil
 	case i >= 0 && !c.mds[i].Alive:
-		return false, fmt.Errorf("%w: the cluster still counts on mds%[2]d at this machine's address: if its data is lost, run `curve-nbd mds remove mds%[2]d` on another machine first", backend.ErrExists, c.mds[i].ID)
+		return false, fmt.Errorf("%w: the cluster still counts on mds%[2]d at this machine's address: "+
+			"if this machine was reinstalled, give its old disks with --disk; if they are lost too, run `curve-nbd cluster remove-machine %s` on another machine first, or for an MDS of release 3 `curve-nbd mds remove mds%[2]d`",
+			backend.ErrExists, c.mds[i].ID, host)
 	case i >= 0 || r.NoMDS || len(c.mds) >= wantedMDS:
 		return false, nil
 	case r.DryRun:
@@ -178,5 +205,9 @@ func (p *planner) checkNetwork(ctx context.Context, own []string) {
 			}
 		}
 	}
-	p.findings = append(p.findings, doctor.Network(ctx, p.cluster.links, running, own)...)
+	for _, f := range doctor.Network(ctx, p.cluster.links, running, own) {
+		if !p.profile.GatewayOnly || f.Check != "probe" || f.Level != doctor.Warning { // only an admin may probe
+			p.findings = append(p.findings, f)
+		}
+	}
 }

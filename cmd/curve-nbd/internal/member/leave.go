@@ -206,8 +206,13 @@ func (p *planner) planDeparture(keep bool) {
 			p.add(stop(s.unit()), nil, "stop %s", s)
 			putAway(s.DataDir)
 		}
-	} else if !p.signs() {
-		p.afterwards = append(p.afterwards, "revoke this machine's certificates on the machine of an MDS: curve-nbd cert revoke "+p.profile.Certificate)
+	}
+	others := p.otherMDS()
+	if p.cluster != nil {
+		others = slices.DeleteFunc(p.cluster.mdsAddresses(), func(address string) bool { return len(p.mds) > 0 && address == p.mds[0].address() })
+	}
+	if len(others) > 0 {
+		p.add(func(ctx context.Context) error { p.resign(ctx, others, false); return nil }, nil, "have the cluster revoke this machine's certificates")
 	}
 	putAway(p.path(tlsDir))
 	p.add(func(context.Context) error {

@@ -60,6 +60,8 @@ type profile struct {
 	Machine string `yaml:"machine,omitempty"`
 	// Certificate is the name in the certificates that the machine gets with a token.
 	Certificate string `yaml:"certificate"`
+	// GatewayOnly says that the machine has only the certificates of a gateway and of a viewer.
+	GatewayOnly bool `yaml:"gateway_only,omitempty"`
 	// Metrics says that new servers get a port for their metrics.
 	Metrics bool `yaml:"metrics,omitempty"`
 }

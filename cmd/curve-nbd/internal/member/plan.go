@@ -114,6 +114,8 @@ type planner struct {
 	*Plan
 	// cluster is nil until it is needed, and for a new cluster until its MDS runs.
 	cluster *cluster
+	// former is nil unless the machine that joins was reinstalled.
+	former *formerSelf
 }
 
 func (m Machine) plan(steps func(*planner) error) (*Plan, error) {

@@ -54,6 +54,8 @@ type site struct {
 	servers  []*backend.ServerInfo
 	copysets []backend.CopysetInfo
 	seats    backend.Record
+	// ledger has the records of package health.
+	ledger backend.RecordStore
 	// slowMoves keeps the replicas on a chunkserver that retires.
 	slowMoves bool
 }
@@ -147,6 +149,18 @@ func (s *site) GetRecord(context.Context, *pb.GetRecordRequest) (*pb.Record, err
 		return nil, backend.ErrNotFound
 	}
 	return pb.RecordOf(s.seats), nil
+}
+
+func (s *site) ListRecords(ctx context.Context, r *pb.ListRecordsRequest) (*pb.RecordPage, error) {
+	list := new(pb.RecordPage)
+	if s.ledger == nil {
+		return list, nil
+	}
+	all, err := s.ledger.Records(ctx, string(r.Prefix))
+	for _, one := range all {
+		list.Records = append(list.Records, pb.RecordOf(one))
+	}
+	return list, err
 }
 
 func (s *site) PutRecord(_ context.Context, r *pb.PutRecordRequest) (*pb.PutRecordReply, error) {
@@ -247,9 +261,10 @@ func (b *box) PID(_ context.Context, unit string) int {
 	return os.Getpid()
 }
 
-func (b *box) Enable(context.Context, string) error          { return nil }
-func (b *box) Reload(ctx context.Context, unit string) error { return b.Start(ctx, unit) }
-func (b *box) Owner() (uid, gid int, err error)              { return os.Getuid(), os.Getgid(), nil }
+func (b *box) Enable(context.Context, string) error                { return nil }
+func (b *box) Reload(ctx context.Context, unit string) error       { return b.Start(ctx, unit) }
+func (b *box) RestartLater(ctx context.Context, unit string) error { return b.Start(ctx, unit) }
+func (b *box) Owner() (uid, gid int, err error)                    { return os.Getuid(), os.Getgid(), nil }
 
 // serve runs a server with the certificates that its settings name. Its ID is in its data directory.
 func (b *box) serve(s server) (stop func()) {
@@ -292,7 +307,9 @@ func (b *box) serve(s server) (stop func()) {
 		listen(s.Listen, func(on net.Listener) net.Listener {
 			return links.ListenAsMDS(on, func(context.Context, string, [sha256.Size]byte) error { return nil })
 		})
-		return func() { service.Stop(); serving.Wait() }
+		following, unfollow := context.WithCancel(b.t.Context())
+		serving.Go(func() { links.Follow(following, func() []string { return nil }) })
+		return func() { unfollow(); service.Stop(); serving.Wait() }
 	}
 	c := site.server(id)
 	c.Address, c.PeerAddress, c.Zone, c.Machine, c.PID, c.Silent = s.Listen, s.PeerListen, s.Zone, s.Machine, os.Getpid(), false

@@ -75,7 +75,9 @@ func (p *planner) planDisks(ctx context.Context, disks, mds []string, free *port
 			continue
 		}
 		s := server{DataDir: filepath.Join(disk, diskDir), MDS: mds, MDSCache: p.path(cacheFile), Zone: p.profile.Zone, Machine: p.profile.Machine, TLSDir: p.path(tlsDir)}
-		if s.Listen, err = free.next(chunkserverPort); err == nil {
+		if had, ok := p.former.chunkserverIn(s.DataDir); ok { // firewalls and monitoring know these ports
+			s.Listen, s.PeerListen = had.Address, had.PeerAddress
+		} else if s.Listen, err = free.next(chunkserverPort); err == nil {
 			s.PeerListen, err = free.next(chunkserverPort)
 		}
 		if err == nil && p.profile.Metrics {

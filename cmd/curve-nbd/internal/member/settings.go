@@ -102,10 +102,48 @@ func (g gatewaySettings) onCluster(added map[string]any) (string, error) {
 			fmt.Fprintf(&text, "%s: %s%s\n", key, strings.TrimSpace(string(value)), addedMark)
 		}
 	}
-	if got, err := parseGatewaySettings(g.path, text.String()); err != nil || fmt.Sprint(got.values) != fmt.Sprint(want) {
-		return "", usage.Errorf("cannot edit %s: write each setting as `key: value` at the start of a line of its own", g.path)
+	return text.String(), g.checkEdit(text.String(), want)
+}
+
+// with returns the text with other values for some keys. Each stays in its place, with the mark of onCluster.
+func (g gatewaySettings) with(changes map[string]any) (string, error) {
+	var text strings.Builder
+	want, left := map[string]any{}, maps.Clone(changes)
+	maps.Copy(want, g.values)
+	maps.Copy(want, changes)
+	write := func(key, mark string) {
+		value, _ := yaml.MarshalWithOptions(changes[key], yaml.JSON()) // the comparison below finds an error
+		fmt.Fprintf(&text, "%s: %s%s\n", key, strings.TrimSpace(string(value)), mark)
+		delete(left, key)
 	}
-	return text.String(), nil
+	replacing := false
+	for line := range strings.Lines(g.text) {
+		key, _, _ := strings.Cut(line, ":")
+		_, changed := left[key]
+		switch replacing = changed || replacing && strings.ContainsAny(line[:1], " -]"); {
+		case changed && strings.Contains(line, addedMark):
+			write(key, addedMark)
+		case changed:
+			write(key, "")
+		case !replacing:
+			text.WriteString(strings.TrimSuffix(line, "\n") + "\n")
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(left)) {
+		write(key, "")
+	}
+	if fmt.Sprint(want) == fmt.Sprint(g.values) {
+		return g.text, nil
+	}
+	return text.String(), g.checkEdit(text.String(), want)
+}
+
+// checkEdit returns an error unless an edited text has exactly the wanted values.
+func (g gatewaySettings) checkEdit(text string, want map[string]any) error {
+	if got, err := parseGatewaySettings(g.path, text); err != nil || fmt.Sprint(got.values) != fmt.Sprint(want) {
+		return usage.Errorf("cannot edit %s: write each setting as `key: value` at the start of a line of its own", g.path)
+	}
+	return nil
 }
 
 // offCluster returns the text without the changes of onCluster. The key mds goes even if the operator has rewritten it.

@@ -24,6 +24,8 @@ type Services interface {
 	Stop(ctx context.Context, unit string) error
 	// Enable has a unit started at every boot, and starts it if it is stopped.
 	Enable(ctx context.Context, unit string) error
+	// RestartLater has a unit restarted, and does not wait for that.
+	RestartLater(ctx context.Context, unit string) error
 	// Reload replaces the gateway without stopping its devices.
 	Reload(ctx context.Context, unit string) error
 	// PID returns the process of a unit that is ready, and else 0.
@@ -64,6 +66,11 @@ func (Systemd) Stop(ctx context.Context, unit string) error {
 // Enable implements Services.
 func (Systemd) Enable(ctx context.Context, unit string) error {
 	return systemctl(ctx, unit, "enable", "--now", "--no-block")
+}
+
+// RestartLater implements Services.
+func (Systemd) RestartLater(ctx context.Context, unit string) error {
+	return systemctl(ctx, unit, "restart", "--no-block")
 }
 
 // Reload implements Services.

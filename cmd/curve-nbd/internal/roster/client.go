@@ -40,6 +40,8 @@ type Gateway struct {
 	OpenVolumes uint32 `json:"open_volumes"`
 	StartedAt   string `json:"started_at"`
 	SeenAt      string `json:"seen_at"`
+	// Age is the time since SeenAt, which no clock of the day affects.
+	Age time.Duration `json:"-"`
 	// Site is zero for a gateway up to release 3.
 	Site site.Site `json:"-"`
 }
@@ -110,7 +112,7 @@ func merge(all []*pb.Announcement) []Gateway {
 	for _, a := range slices.CompactFunc(all, func(a, b *pb.Announcement) bool { return slices.Equal(a.Owner, b.Owner) }) {
 		age := time.Duration(a.AgeNs)
 		g := Gateway{
-			Owner: string(a.Owner), Host: string(a.Host), Address: a.Address, State: Online, Version: a.Version, OpenVolumes: a.OpenVolumes, Site: site.Decode(a.Site),
+			Owner: string(a.Owner), Host: string(a.Host), Address: a.Address, State: Online, Version: a.Version, OpenVolumes: a.OpenVolumes, Site: site.Decode(a.Site), Age: age,
 			StartedAt: time.Unix(0, a.StartedAtNs).UTC().Format(time.RFC3339), SeenAt: time.Now().Add(-age).UTC().Format(time.RFC3339),
 		}
 		if a.Stopped {

@@ -43,6 +43,8 @@ type Config struct {
 
 	// Owner names this gateway to other gateways of a cluster.
 	Owner string
+	// ChooseOwner, if set, gives the Owner of a cluster of our own, once an MDS has answered.
+	ChooseOwner func(context.Context, *remote.Meta, *identity.Links) (string, error)
 	// ReadOnly, RecycleKeep and MaxOpenChunks apply to a data directory. See embedded.Options.
 	ReadOnly      bool
 	RecycleKeep   time.Duration
@@ -121,6 +123,9 @@ func ConnectCluster(ctx context.Context, c Config, tls certs.Config, log *slog.L
 		_, err := meta.Servers(ctx)
 		return err
 	})
+	if err == nil && c.ChooseOwner != nil {
+		c.Owner, err = c.ChooseOwner(ctx, meta, links)
+	}
 	if err != nil {
 		return nil, errors.Join(err, meta.Close())
 	}

@@ -9,6 +9,8 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
+	"strings"
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend/identity"
@@ -85,7 +87,7 @@ var errNoViewer = errors.New("from another machine, the page needs https and a v
 	"make one with `curve-nbd cert server NAME --role viewer`, or use an SSH tunnel to 127.0.0.1")
 
 // admit checks each request, so that a revocation also ends open connections.
-func admit(r *http.Request) error {
+func admit(r *http.Request, names []string) error {
 	c, ok := r.Context().Value(connKey{}).(*conn)
 	if !ok {
 		return errNoViewer
@@ -100,8 +102,8 @@ func admit(r *http.Request) error {
 	switch {
 	case !endpoint.IsLoopback(c.RemoteAddr()):
 		return errNoViewer
-	case !endpoint.MeansLoopback(host):
-		return fmt.Errorf("the page is not served under the name %.100q: use localhost or 127.0.0.1", host)
+	case !endpoint.MeansLoopback(host) && !slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, strings.TrimSuffix(host, ".")) }):
+		return fmt.Errorf("the page is not served under the name %.100q: use localhost or 127.0.0.1, or for a reverse proxy add the name to --tls-names", host)
 	}
 	return nil
 }

@@ -47,13 +47,15 @@ func TestOnlyViewersSeeThePageFromAfar(t *testing.T) {
 	check(nil, err)
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /metrics", func(http.ResponseWriter, *http.Request) {})
-	Register(mux, func(context.Context, string, url.Values) (any, error) { return 1, nil })
+	Register(mux, func(context.Context, string, url.Values) (any, error) { return 1, nil }, "proxied.example.org")
 	for _, c := range []struct {
 		far                      bool
 		scheme, path, host, pair string
 		want                     int
 	}{
 		{false, "http", "/", "localhost:1", "", 200},
+		{false, "http", "/", "Proxied.example.org:8080", "", 200},
+		{true, "http", "/", "proxied.example.org", "", 403},
 		{false, "http", "/api/v1/df", "[::1]:1", "", 200},
 		{false, "http", "/api/v1/df", "foreign.example", "", 403},
 		{true, "http", "/metrics", "foreign.example", "", 200},

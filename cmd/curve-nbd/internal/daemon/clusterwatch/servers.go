@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/clock"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
@@ -25,15 +26,18 @@ import (
 
 const (
 	membersEvery = 2 * time.Second
-	// A server is surveyed every surveyEvery, and every recheckEvery while it is down or its certificate is a problem.
+	// A server is surveyed every surveyEvery, and every recheckEvery while it is down, or its certificate or its clock is a problem.
 	surveyEvery  = time.Minute
 	recheckEvery = 5 * time.Second
 	// surveyedAtOnce bounds the connections of a survey.
 	surveyedAtOnce = 16
 )
 
-// SiteName is the name under which a server's diagnostics service tells its site.
-const SiteName = "site"
+// These are the names under which a server's diagnostics service tells its site, and its time of day in RFC 3339.
+const (
+	SiteName  = "site"
+	ClockName = "clock"
+)
 
 // followMembers asks the MDS about themselves until ctx ends.
 func (w *Watcher) followMembers(ctx context.Context) {
@@ -147,7 +151,7 @@ func (t *term) followServers(ctx context.Context) {
 func (s surveyed) isOutdated(is surveyed) bool {
 	every := surveyEvery
 	// The certificates of the MDS are compared with all others after `cert renew`, so they must not lag behind.
-	if !is.alive || s.Role == string(identity.MDS) || s.Certificate != nil && s.certificateState(time.Now()) != "valid" {
+	if !is.alive || s.Skew != 0 || s.Role == string(identity.MDS) || s.Certificate != nil && s.certificateState(time.Now()) != "valid" {
 		every = recheckEvery
 	}
 	return !s.complete || s.Address != is.Address || s.pid != is.pid || s.alive != is.alive || time.Since(s.at) > every
@@ -166,9 +170,9 @@ func (t *term) survey(ctx context.Context, id string, s surveyed, stored health.
 		s.Certificate, s.Refusal = shown, t.Links.LockedOut(shown)
 	}
 	if s.alive {
-		at, err := t.askSite(asking, s.Server)
+		at, shown, err := t.askServer(asking, s.Server)
 		if err == nil {
-			s.Site = at
+			s.Site, s.Skew = at, skewOf(shown, t.agreedTime(), stored.Skew)
 		}
 		// A server of an older release refuses the question for good, but one that is starting or busy soon answers.
 		s.complete = err == nil || errors.Is(err, backend.ErrDenied) || errors.Is(err, backend.ErrNotFound) || errors.Is(err, backend.ErrNotSupported)
@@ -179,12 +183,38 @@ func (t *term) survey(ctx context.Context, id string, s surveyed, stored health.
 	return s
 }
 
-func (w *Watcher) askSite(ctx context.Context, s health.Server) (site.Site, error) {
+// askServer returns the site of a server, and what its clock shows. That is zero if it does not say.
+func (w *Watcher) askServer(ctx context.Context, s health.Server) (_ site.Site, shown time.Time, _ error) {
 	conn, err := endpoint.Connect(w.Links, identity.Role(s.Role), s.Address)
 	if err != nil {
-		return site.Site{}, err
+		return site.Site{}, shown, err
 	}
 	defer conn.Close()
-	reply, err := pb.NewDiagnosticsClient(conn).GetDiagnostics(ctx, &pb.DiagnosticsRequest{Name: SiteName})
-	return site.Decode(reply.GetText()), pb.FromStatus("server at "+s.Address, err)
+	diagnostics := pb.NewDiagnosticsClient(conn)
+	reply, err := diagnostics.GetDiagnostics(ctx, &pb.DiagnosticsRequest{Name: SiteName})
+	if err == nil {
+		now, _ := diagnostics.GetDiagnostics(ctx, &pb.DiagnosticsRequest{Name: ClockName})
+		shown, _ = time.Parse(time.RFC3339Nano, string(now.GetText()))
+	}
+	return site.Decode(reply.GetText()), shown, pb.FromStatus("server at "+s.Address, err)
+}
+
+// agreedTime returns the time of most MDS, or else that of this one.
+func (w *Watcher) agreedTime() time.Time {
+	if agreed, ok := clock.Majority(valueOf(&w.members)); ok {
+		return agreed
+	}
+	return time.Now()
+}
+
+// skewOf returns health.Server.Skew. It keeps a stored one that is about right, so that the record is not written again.
+func skewOf(shown, agreed time.Time, stored time.Duration) time.Duration {
+	switch skew := shown.Sub(agreed); {
+	case shown.IsZero() || skew.Abs() <= clock.Tolerance:
+		return 0
+	case stored != 0 && (skew-stored).Abs() <= clock.Tolerance:
+		return stored
+	default:
+		return skew.Round(time.Second)
+	}
 }

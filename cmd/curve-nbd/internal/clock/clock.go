@@ -1,0 +1,128 @@
+// Package clock has a time of day that a wrong system clock does not move at once.
+//
+// Schedules, tokens and certificates need the time of day, but a system clock can be years off: after a bad answer of
+// NTP, a slip of the hand, or a boot with a dead battery. So a Clock goes on by the monotonic clock, and follows a
+// jump only after that has lasted. In a cluster, the clocks of a majority of the MDS count instead of the system's.
+package clock
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+)
+
+const (
+	// Tolerance is by how much clocks may differ and still agree. It is far above what NTP leaves.
+	Tolerance = 30 * time.Second
+	// Settling is how long a jump must last before it is believed.
+	Settling = 15 * time.Minute
+	// askEvery is how often the MDS are asked, and freshFor how long their answers count.
+	askEvery, freshFor = 10 * time.Second, time.Minute
+	askTimeout         = 2 * time.Second
+)
+
+// earliest is before this program was written. A clock that shows less was never set.
+var earliest = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+
+// reading is a time of day, with the moment of the monotonic clock at which it was right.
+type reading struct{ shown, at time.Time }
+
+func read(shown time.Time) reading { return reading{shown.Round(0), time.Now()} }
+
+func (r reading) now() time.Time { return r.shown.Add(time.Since(r.at)) }
+
+func agree(a, b time.Time) bool { return a.Sub(b).Abs() <= Tolerance }
+
+// Clock is safe for concurrent use.
+type Clock struct {
+	system func() time.Time
+
+	mu sync.Mutex // guards all below
+	// believed is what Now goes on from. doubted is since when the source has disagreed with it, zero while it agrees.
+	believed reading
+	doubted  time.Time
+	// majority is what most MDS have last agreed on, zero if they never have.
+	majority reading
+}
+
+// New returns a clock that begins with the system's time.
+func New(system func() time.Time) *Clock { return &Clock{system: system, believed: read(system())} }
+
+// Now returns the time of day, without a monotonic reading. It can go back.
+func (c *Clock) Now() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	source, believed := c.system().Round(0), c.believed.now()
+	if agreed, known := c.agreed(); known && !agree(source, agreed) {
+		source = agreed
+	}
+	if c.doubted.IsZero() {
+		c.doubted = time.Now()
+	}
+	if !agree(source, believed) && time.Since(c.doubted) < Settling && (!believed.Before(earliest) || source.Before(earliest)) {
+		return believed
+	}
+	c.believed, c.doubted = read(source), time.Time{}
+	return source
+}
+
+func (c *Clock) agreed() (_ time.Time, known bool) {
+	return c.majority.now(), !c.majority.at.IsZero() && time.Since(c.majority.at) < freshFor
+}
+
+// Skew returns by how much the system's clock is ahead of most MDS, and 0 if they agree or that is not known.
+func (c *Clock) Skew() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if agreed, known := c.agreed(); known && !agree(c.system(), agreed) {
+		return c.system().Sub(agreed)
+	}
+	return 0
+}
+
+// Hear takes in the clocks of the MDS, which have just answered. Their first agreement is believed at once, as the
+// system's clock may have been wrong from the start.
+func (c *Clock) Hear(mds []backend.MDSInfo) {
+	if agreed, ok := Majority(mds); ok {
+		c.mu.Lock()
+		if c.majority.at.IsZero() {
+			c.believed = read(agreed)
+		}
+		c.majority = read(agreed)
+		c.mu.Unlock()
+	}
+	c.Now() // a doubt must begin and end even while nobody asks for the time
+}
+
+// Majority returns the time on which more than half of the MDS agree.
+func Majority(mds []backend.MDSInfo) (agreed time.Time, ok bool) {
+	for _, one := range mds {
+		others := slices.DeleteFunc(slices.Clone(mds), func(other backend.MDSInfo) bool { return other.Now.IsZero() || !agree(one.Now, other.Now) })
+		if !one.Now.Before(earliest) && 2*len(others) > len(mds) {
+			return one.Now, true
+		}
+	}
+	return agreed, false
+}
+
+// Ask hears the MDS once. ask may be nil without a cluster.
+func (c *Clock) Ask(ctx context.Context, ask func(context.Context) ([]backend.MDSInfo, error)) {
+	var mds []backend.MDSInfo
+	if ask != nil {
+		ctx, cancel := context.WithTimeout(ctx, askTimeout)
+		defer cancel()
+		mds, _ = ask(ctx) // the next round tries again
+	}
+	c.Hear(mds)
+}
+
+// Follow repeats Ask until ctx ends.
+func (c *Clock) Follow(ctx context.Context, ask func(context.Context) ([]backend.MDSInfo, error)) {
+	for range await.NowAndTicks(ctx, askEvery) {
+		c.Ask(ctx, ask)
+	}
+}

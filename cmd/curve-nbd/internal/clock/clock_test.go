@@ -1,0 +1,83 @@
+package clock
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+const year = 365 * 24 * time.Hour
+
+// truth is the right time. That of a bubble is before the program was written.
+func truth() time.Time { return time.Now().Round(0).Add(27 * year) }
+
+// machine has a system clock that is off by so much.
+type machine struct{ off atomic.Int64 }
+
+func (m *machine) now() time.Time        { return truth().Add(time.Duration(m.off.Load())) }
+func (m *machine) set(off time.Duration) { m.off.Store(int64(off)) }
+
+func start(t *testing.T, m *machine, mds ...*machine) *Clock {
+	c := New(m.now)
+	go c.Follow(t.Context(), func(context.Context) (all []backend.MDSInfo, _ error) {
+		for _, one := range mds {
+			all = append(all, backend.MDSInfo{Now: one.now()})
+		}
+		return all, nil
+	})
+	synctest.Wait()
+	return c
+}
+
+func wantOff(t *testing.T, c *Clock, after, want time.Duration, when string) {
+	t.Helper()
+	if time.Sleep(after); c.Now().Sub(truth()) != want {
+		t.Errorf("%s, the clock is off by %v, want %v", when, c.Now().Sub(truth()), want)
+	}
+}
+
+func TestAJumpCountsOnlyOnceItHasLasted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := new(machine)
+		c := start(t, m)
+		for _, off := range []time.Duration{year, -year, -57 * year} {
+			m.set(off)
+			wantOff(t, c, Settling-time.Minute, 0, "during a jump")
+			m.set(0)
+			wantOff(t, c, time.Minute, 0, "after it")
+		}
+		m.set(2 * time.Second)
+		wantOff(t, c, 0, 2*time.Second, "after a small correction")
+		m.set(year)
+		wantOff(t, c, Settling+time.Minute, year, "when it has lasted")
+	})
+}
+
+func TestAClockThatWasNeverSetIsCorrectedAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := new(machine)
+		m.set(-57 * year)
+		c := start(t, m)
+		m.set(0)
+		wantOff(t, c, 0, 0, "after NTP")
+	})
+}
+
+func TestMostMDSOutvoteTheOwnClockForEver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, others := new(machine), new(machine)
+		m.set(year)
+		c := start(t, m, m, others, others)
+		if wantOff(t, c, 0, 0, "after a start with a wrong clock"); c.Skew() != year {
+			t.Errorf("the skew is %v", c.Skew())
+		}
+		wantOff(t, c, 24*time.Hour, 0, "a day later")
+		m.set(0)
+		others.set(year)
+		wantOff(t, c, Settling-time.Minute, 0, "when most MDS jump together")
+	})
+}

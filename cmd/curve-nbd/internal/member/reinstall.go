@@ -1,0 +1,96 @@
+package member
+
+import (
+	"context"
+	"crypto/x509"
+	"path/filepath"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/mounts"
+)
+
+// formerSelf is what the cluster still knows of a machine that was reinstalled, and has kept its address and its disks.
+type formerSelf struct {
+	// chunkservers are by their data directory, as far as the cluster knows that. mds is the address of its MDS, or "".
+	chunkservers map[string]backend.ServerInfo
+	mds          string
+	certificates []*x509.Certificate
+}
+
+func (f *formerSelf) chunkserverIn(dir string) (had backend.ServerInfo, ok bool) {
+	if f != nil {
+		had, ok = f.chunkservers[dir]
+	}
+	return had, ok
+}
+
+// findFormerSelf returns nil unless all servers at this machine's address are silent, and one of the disks has the data
+// of one of them. The address alone shows nothing: it may be that of a member which is switched off.
+func (p *planner) findFormerSelf(ctx context.Context, disks []string) *formerSelf {
+	if p.member || identity.NameToRevoke(p.path(tlsDir)) != "" {
+		return nil
+	}
+	var kept []string
+	for _, disk := range disks {
+		if dir := filepath.Join(mounts.Resolve(disk), diskDir); !isEmpty(dir) {
+			kept = append(kept, dir)
+		}
+	}
+	if len(kept) == 0 {
+		return nil
+	}
+	ledger, _ := health.NewLedgerReader(p.cluster.Meta).Read(ctx) // an MDS of release 3 keeps none
+	former, found := &formerSelf{chunkservers: map[string]backend.ServerInfo{}}, false
+	note := func(id, address string) health.Server {
+		s := ledger.Servers[id]
+		if s.Address != address {
+			return health.Server{}
+		} else if s.Certificate != nil {
+			former.certificates = append(former.certificates, s.Certificate)
+		}
+		return s
+	}
+	for _, m := range p.cluster.mds {
+		if endpoint.Host(m.Address) != p.profile.Address {
+			continue
+		} else if m.Alive {
+			return nil
+		}
+		former.mds = m.Address
+		note(mdsName(m.ID), m.Address)
+	}
+	for _, c := range p.cluster.chunkservers {
+		if endpoint.Host(c.Address) != p.profile.Address || c.State == backend.ServerRetired {
+			continue
+		} else if !c.Silent {
+			return nil
+		}
+		dir := note(c.ID.Name(), c.Address).Site.Dir
+		former.chunkservers[dir], found = c, found || dir == "" || slices.Contains(kept, dir)
+	}
+	if !found {
+		return nil
+	}
+	return former
+}
+
+// planReinstallation adds the steps that end what the machine was before. They are not undone, since that is gone.
+func (p *planner) planReinstallation(invitation identity.Invitation) {
+	former := p.former
+	if former.mds != "" {
+		p.add(func(ctx context.Context) error { return p.cluster.removeMDS(ctx, former.mds) }, nil, "take the MDS that this machine had before out of the cluster")
+	}
+	if len(former.certificates) == 0 {
+		p.afterwards = append(p.afterwards, "revoke the certificates that this machine had before, on the machine of another MDS: `curve-nbd cert list` shows their name")
+		return
+	}
+	others := slices.DeleteFunc(p.cluster.mdsAddresses(), func(address string) bool { return address == former.mds })
+	p.add(func(ctx context.Context) error {
+		return p.cluster.links.LockOut(ctx, others, former.certificates, &invitation)
+	},
+		nil, "revoke the certificates that this machine had before")
+}
