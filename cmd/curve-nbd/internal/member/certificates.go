@@ -94,6 +94,9 @@ func (p *planner) planCertificates(invitation identity.Invitation, withMDS bool)
 		last := &p.steps[len(p.steps)-1]
 		erase := last.undo
 		last.undo = func(ctx context.Context) error {
+			if p.unseat != nil { // the cluster refuses this machine afterwards
+				p.unseat()
+			}
 			p.resign(ctx, invitation.MDS, true)
 			return erase(ctx)
 		}

@@ -44,7 +44,9 @@ func TestWhoLeavesOrFailsToJoinKeepsNoCertificate(t *testing.T) {
 			b := s.newBox()
 			b.request.NoMDS, b.failing = noMDS, gatewayUnit
 			b.refuses(errPlanted, "", func() error { return b.run(b.setUp()) })
-			s.wantValid("after a failed join", "mds")
+			if s.wantValid("after a failed join", "mds"); s.seats.Data != nil {
+				t.Errorf("it still reserves %q", s.seats.Data)
+			}
 			must(t, b.run(b.setUp()))
 			must(t, b.run(b.Leave(t.Context(), force)))
 			s.wantValid("after leaving", "mds")

@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"unicode"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -177,7 +178,8 @@ func (p *planner) getsMDS(ctx context.Context, r Request) (bool, error) {
 	case r.DryRun:
 		return true, nil
 	}
-	p.closers = append(p.closers, func() { _, _ = c.seat(context.WithoutCancel(ctx), host, false) }) // or it expires
+	p.unseat = sync.OnceFunc(func() { _, _ = c.seat(context.WithoutCancel(ctx), host, false) }) // or it expires
+	p.closers = append(p.closers, p.unseat)
 	return c.seat(ctx, host, true)
 }
 

@@ -116,6 +116,8 @@ type planner struct {
 	cluster *cluster
 	// former is nil unless the machine that joins was reinstalled.
 	former *formerSelf
+	// unseat frees the place that the machine has reserved for an MDS. It is nil if there is none.
+	unseat func()
 }
 
 func (m Machine) plan(steps func(*planner) error) (*Plan, error) {
