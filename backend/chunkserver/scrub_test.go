@@ -138,3 +138,11 @@ func TestReplicaThatWasScrubbedAsAFollowerComparesWhenItLeads(t *testing.T) {
 		})
 	})
 }
+
+func TestAScrubThatIsDatedInTheFutureDoesNotPutOffTheNext(t *testing.T) {
+	now, here := time.Unix(1_700_000_000, 0), []backend.CopysetID{1}
+	r := scrubRecord{At: map[backend.CopysetID]int64{1: now.AddDate(1, 0, 0).Unix()}}
+	if r.due(here, now, time.Hour); r.due(here, now.Add(time.Hour), time.Hour) != 1 {
+		t.Errorf("it is not due after its period, but dated %v", time.Unix(r.At[1], 0))
+	}
+}

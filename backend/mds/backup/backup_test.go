@@ -229,6 +229,33 @@ func TestScheduleKeepsTheNewest(t *testing.T) {
 	})
 }
 
+func TestBackupsOfAClockThatWasAheadDoNotDisplaceNewOnes(t *testing.T) {
+	dir := t.TempDir()
+	keep := func(after time.Duration) {
+		synctest.Test(t, func(t *testing.T) { // each bubble begins at the same time
+			time.Sleep(after)
+			ctx, cancel := context.WithTimeout(t.Context(), 90*time.Minute)
+			defer cancel()
+			s := backup.Schedule{
+				Dir: dir, Every: time.Hour, Keep: 2, Trouble: func(string) {}, Log: slog.New(slog.DiscardHandler),
+				Make: func(path string) error { return os.WriteFile(path, []byte(after.String()), 0o600) },
+			}
+			s.Run(ctx)
+		})
+	}
+	keep(365 * 24 * time.Hour)
+	keep(0)
+	entries, err := os.ReadDir(dir)
+	if must(t, err); len(entries) != 2 {
+		t.Fatalf("it keeps %v", entries)
+	}
+	for _, e := range entries {
+		if text, _ := os.ReadFile(filepath.Join(dir, e.Name())); string(text) != "0s" {
+			t.Errorf("it keeps %s instead of a new backup", e.Name())
+		}
+	}
+}
+
 func TestDamagedMetadataMakeNoBackup(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "meta.db")
 	fill := metadataAt(t, path)

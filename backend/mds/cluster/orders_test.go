@@ -176,3 +176,27 @@ func TestAServerInMaintenanceIsNoPartOfAnOutage(t *testing.T) {
 		t.Errorf("%v wait, %v", waiting, err)
 	}
 }
+
+func TestOrdersOfAClockThatWasAheadDoNotLastUntilItsTime(t *testing.T) {
+	const year = 365 * 24 * time.Hour
+	db := store.NewMemory()
+	o := newObedientCluster(t, db, 8, 8)
+	o.now.advance(year)
+	o.rounds(3)
+	_, err := o.m.RepairLost(t.Context(), true)
+	if err = errors.Join(err, o.m.Maintain(t.Context(), 3, time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	o.now.advance(-year)
+	o.m = newCluster(t, db, o.now, cluster.Options{OfflineAfter: time.Minute})
+	o.rounds(10)
+	o.silent[3] = true
+	if o.rounds(5 * 60); o.loads()[3] != 0 {
+		t.Errorf("%d replicas still count on a server that is dead", o.loads()[3])
+	}
+	o.silent[1], o.silent[2], o.silent[5] = true, true, true
+	o.rounds(5 * 60)
+	if infos, err := o.m.Servers(t.Context()); err != nil || !infos[0].Waits {
+		t.Errorf("servers that fell silent at once were given up without an order: %+v, %v", infos, err)
+	}
+}

@@ -270,3 +270,11 @@ func TestCollectorSendsEachSeriesOnce(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+func TestOfMachinesWithOneNameTheRemedyGivesTheAddress(t *testing.T) {
+	e := threeMachines(site.Package).edit(func(s *Server) { s.Site.Machine = "localhost" }, "mds1", "cs1", "mds2", "cs2").lose("mds2", "cs2")
+	e.Gateways = nil
+	if p := testkit.ExpectProblem(t, e.Problems(now), problem.MachineDown, "localhost"); !strings.Contains(p.Do, "remove-machine h2") {
+		t.Errorf("the remedy is %q", p.Do)
+	}
+}
