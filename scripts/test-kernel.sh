@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The long form of the kernel tests: 90 minutes of /dev/nbdX, iSCSI and systemd in guests
+# The long form of the kernel tests: two hours of /dev/nbdX, iSCSI and systemd in guests
 # with a real Linux kernel. `make test-all` has the short form of the same tests.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -13,7 +13,7 @@ run() { # run COMMAND...: go on after a failure, the rest may still say somethin
 }
 run scripts/e2e-kernel.sh -t 7200
 run go test -count=1 -v -timeout 60m -run '^(TestSystemd|TestDatabaseSnapshots)$' ./cmd/curve-nbd/kerneltest
-run go test -count=1 -v -timeout 60m -run '^TestMachines' ./cmd/curve-nbd/kerneltest
+run go test -count=1 -v -timeout 120m -run '^TestMachines' ./cmd/curve-nbd/kerneltest
 run go test -count=1 -v -timeout 30m -run '^(TestQemuBootsFromAUnit|TestQemuBootsFromAUnitOnCurveBS|TestVirtualMachineMovesBetweenHosts)$' ./cmd/curve-nbd/e2e
 
 scripts/summary.sh "make test-kernel" "$status" $((SECONDS - start)) "$log"

@@ -86,7 +86,7 @@ func serveFlags() []cli.Flag {
 		setting("data-dir", defaultDataDir, "keep volumes in `DIR`"),
 		mdsFlag("keep volumes in the cluster whose MDS is at `ADDR`,... (instead of --data-dir)"),
 		optional[string]("mds-cache", "keep the addresses of all MDS in `FILE`; in the configuration file, this adds them to mds", ""),
-		optional[string]("owner", "hold volumes of a cluster as `NAME`, unique to this gateway", "host and control socket"),
+		optional[string]("owner", "hold volumes of a cluster as `NAME`, unique to this gateway", "a name that the gateway chooses and keeps"),
 		setting("take-over", false, "open volumes of a cluster even if another gateway has them open, which loses them"),
 		optional[time.Duration]("io-deadline", "fail a request that a cluster has not served after `D`; 0 waits for as long as it takes", "0"),
 		setting("memory", false, "keep volumes in RAM, lost at exit (instead of --data-dir)"),
