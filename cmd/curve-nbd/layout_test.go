@@ -140,7 +140,7 @@ var mayImport = map[string][]string{
 	internal + "support":     {"backend", "backend/identity", "backend/pb", "backend/topology", internal + "configfile", internal + "endpoint", internal + "admin", internal + "plain"},
 	internal + "mounts":      {internal + "usage"},
 	internal + "roster":      {"backend", "backend/identity", "backend/pb", internal + "endpoint", internal + "site"},
-	internal + "boot":        {"backend", internal + "curvetab"},
+	internal + "boot":        {"backend", "gateway/control", internal + "curvetab", internal + "plain"},
 	internal + "clock":       {"backend"},
 	internal + "gatewayname": {"backend", "backend/mds/store", internal + "roster"},
 	internal + "site":        {internal + "mounts"},

@@ -9,6 +9,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/boot"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/background"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
@@ -154,7 +155,10 @@ func finishCommand(c *cli.Command) {
 		if err := cmdline.CheckArguments(ctx); err != nil {
 			return named(ctx, err)
 		}
-		if err = action(ctx); none {
+		err = action(ctx)
+		if explained := boot.Explain(err, ctx.String("control")); explained != nil {
+			err = explained
+		} else if none {
 			err = endpoint.WithPlaces(err)
 		}
 		return named(ctx, err)

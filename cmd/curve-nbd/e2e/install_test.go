@@ -57,7 +57,7 @@ func TestInstallScript(t *testing.T) {
 	settings := []string{"/etc/curve/curve-nbd.yaml", "/etc/curve/curvetab"}
 	const units = "/opt/curve/lib/systemd/system/curve-nbd"
 	want := append(slices.Clone(settings), "/etc/fish/completions/curve-nbd.fish", "/opt/curve/bin/curve-nbd",
-		units+"-chunkserver@.service", units+"-chunkserver@.service.d/10-server.conf", units+"-map.service",
+		units+"-chunkserver@.service", units+"-chunkserver@.service.d/10-server.conf", units+"-map-retry.service", units+"-map.service",
 		units+"-mds.service", units+"-mds.service.d/10-server.conf", units+".service",
 		"/opt/curve/lib/sysusers.d/curve-nbd.conf", "/opt/curve/lib/udev/rules.d/60-curve-nbd.rules",
 		"/opt/curve/share/bash-completion/completions/curve-nbd", "/opt/curve/share/curve-nbd/monitoring/alerts.yml",
@@ -66,7 +66,7 @@ func TestInstallScript(t *testing.T) {
 	if got := i.files(); !slices.Equal(got, want) {
 		t.Fatalf("installed %q, want %q", got, want)
 	}
-	for _, unit := range []string{units + ".service", units + "-map.service", units + "-mds.service", units + "-chunkserver@.service"} {
+	for _, unit := range []string{units + ".service", units + "-map.service", units + "-map-retry.service", units + "-mds.service", units + "-chunkserver@.service"} {
 		if text := i.read(unit); strings.Contains(text, "@bindir@") || !strings.Contains(text, "/opt/curve/bin/curve-nbd ") {
 			t.Errorf("%s is of another program:\n%s", unit, text)
 		}

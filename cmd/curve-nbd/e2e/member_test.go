@@ -77,9 +77,10 @@ func (b *box) PID(_ context.Context, unit string) int {
 	return 0
 }
 
-func (b *box) Enable(context.Context, string) error          { return nil }
-func (b *box) Reload(ctx context.Context, unit string) error { return b.Start(ctx, unit) }
-func (b *box) Owner() (int, int, error)                      { return os.Getuid(), os.Getgid(), nil }
+func (b *box) Enable(context.Context, string) error                { return nil }
+func (b *box) RestartLater(ctx context.Context, unit string) error { return b.Start(ctx, unit) }
+func (b *box) Reload(ctx context.Context, unit string) error       { return b.Start(ctx, unit) }
+func (b *box) Owner() (int, int, error)                            { return os.Getuid(), os.Getgid(), nil }
 
 func (b *box) run(plan *member.Plan, err error) error {
 	if err != nil {

@@ -156,7 +156,7 @@ func TestProblemsOfADeadGatewayAndOfAnExpiredCertificate(t *testing.T) {
 	o.awaitCure(expired)
 }
 
-// expireCertificate signs a certificate again, with an end that is near. A server would not load one that has expired.
+// expireCertificate signs a certificate again, with an end that is near.
 func expireCertificate(t *testing.T, authority, file string) {
 	ca, err := tls.LoadX509KeyPair(authority+"/ca-cert.pem", authority+"/ca-key.pem")
 	must(t, err)

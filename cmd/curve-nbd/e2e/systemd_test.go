@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -126,6 +127,42 @@ func (m *manager) reload(args ...string) (code int, said string) {
 	return cmd.ProcessState.ExitCode(), string(text)
 }
 
+func TestAServerWithoutItsAddressHoldsUpNoBoot(t *testing.T) {
+	t.Parallel()
+	m, dir := newManager(t), t.TempDir()
+	args := []string{"mds", "--tls", "off", "--data-dir", dir, "--listen"}
+	const gone = "192.0.2.1:6700" // RFC 5737
+	if o := cli(t, m.variables(), append(args, gone)...); o.code == 0 || len(m.all()) > 0 {
+		t.Errorf("a new MDS with a wrong address: exit code %d, heard %v", o.code, m.all())
+	}
+	for i, address := range []string{freeAddress(t), gone} {
+		mds := launch(t, m.variables(), append(args, address)...)
+		m.until("it has started", func() bool {
+			return slices.ContainsFunc(m.all(), func(n notice) bool {
+				return n.pid == mds.cmd.Process.Pid && strings.HasPrefix(n.text, "READY=1") && strings.Contains(n.text, "cluster readdress") == (i == 1)
+			})
+		})
+		if must(t, mds.cmd.Process.Signal(syscall.SIGTERM)); mds.wait() != 0 {
+			t.Errorf("it does not stop in good order: %s", mds.said())
+		}
+	}
+}
+
+func TestCommandsSayWhyTheGatewayOfSystemdDoesNotStart(t *testing.T) {
+	t.Parallel()
+	m, control, mds := newManager(t), "unix:"+filepath.Join(socketDir(t), "control.sock"), freeAddress(t)
+	cli(t, m.variables(), "serve", "--control", control, "--tls", "off", "--mds", mds)
+	if o := cli(t, nil, "health", "--control", control); o.code != 6 || !strings.Contains(o.stderr, mds) {
+		t.Errorf("exit code %d: %s", o.code, o.stderr)
+	}
+	g := serveAt(t, control, m.variables(), "--memory", "--nbd-listen", "tcp:127.0.0.1:0")
+	must(t, g.cmd.Process.Signal(syscall.SIGTERM))
+	g.wait()
+	if o := cli(t, nil, "health", "--control", control); o.code != 6 || strings.Contains(o.stderr, mds) {
+		t.Errorf("after a start that has worked: exit code %d: %s", o.code, o.stderr)
+	}
+}
+
 func TestSystemdIsToldOfAGatewaysLife(t *testing.T) {
 	t.Parallel()
 	m := newManager(t)
@@ -217,8 +254,11 @@ func TestMapAllWaitsForItsGateway(t *testing.T) {
 		t.Errorf("without --retry: exit code %d: %s", o.code, o.stderr)
 	}
 	waits := launch(t, nil, append(args, "--retry", "60s")...)
-	serveAt(t, control, nil, "--memory", "--nbd-listen", "tcp:127.0.0.1:0")
+	launch(t, nil, "serve", "--control", control, "--memory", "--nbd-listen", "tcp:127.0.0.1:0")
 	if code := waits.wait(); code == 0 || code == 6 || strings.Contains(waits.said(), noGateway) {
 		t.Errorf("with --retry: exit code %d: %s", code, waits.said())
+	}
+	if o := cli(t, nil, "health", "--control", control); o.code != 7 || !strings.Contains(o.stdout, "volume-unmapped") {
+		t.Errorf("health: exit code %d: %s", o.code, o.stdout)
 	}
 }

@@ -68,7 +68,8 @@ func (s *unattended) powerCut() {
 	s.rig("cut", 1, 2, 3)
 	second := time.After(10 * time.Minute)
 	s.rig("boot", 1) // it returns only when the boot has ended
-	s.on(1, "if curve-nbd health || mountpoint /srv/db || systemctl is-active ledger; then exit 1; fi")
+	s.refused(1, "curve-nbd health", "not mapped yet: db1")
+	s.on(1, "if mountpoint /srv/db || systemctl is-active ledger; then exit 1; fi")
 	<-second
 	s.rig("boot", 3)
 	s.verified(1)

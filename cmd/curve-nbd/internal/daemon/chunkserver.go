@@ -64,7 +64,7 @@ func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 	}
 	s.running.pushClose("MDS connection", meta.Close)
 	opts.Topology, opts.Metadata = meta, meta
-	if err := c.listen(ctx, &opts, sync.OnceValue(func() []string { return peersOf(ctx, meta) })); err != nil {
+	if err := c.listen(ctx, s, &opts, sync.OnceValue(func() []string { return peersOf(ctx, meta) })); err != nil {
 		return err
 	}
 	opts.Listener = links.Listen(opts.Listener, identity.Members...)
@@ -102,8 +102,8 @@ func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 }
 
 // listen opens both listeners.
-func (c ChunkserverConfig) listen(ctx context.Context, o *chunkserver.Options, peers func() []string) (err error) {
-	if o.Listener, err = endpoint.ListenTCP(c.Listen); err != nil {
+func (c ChunkserverConfig) listen(ctx context.Context, s *server, o *chunkserver.Options, peers func() []string) (err error) {
+	if o.Listener, err = s.listenAtHome(ctx, c.Listen, c.DataDir); err != nil {
 		return fmt.Errorf("--listen: %w", err)
 	}
 	if o.PeerListener, err = endpoint.ListenTCP(c.PeerListen); err != nil {

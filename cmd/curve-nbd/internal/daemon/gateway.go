@@ -98,7 +98,13 @@ func RunGateway(ctx context.Context, c GatewayConfig) (err error) {
 		c.NBDListen = []string{endpoint.DefaultNBD(c.controlPath)}
 	}
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, DefaultDrainTimeout)
-	return runServer(ctx, c.Config, c.start)
+	return runServer(ctx, c.Config, func(ctx context.Context, s *server) error {
+		err := c.start(ctx, s)
+		if err == nil || c.Systemd.Manages() && !c.Replace && ctx.Err() == nil {
+			boot.NoteStart(c.controlPath, err)
+		}
+		return err
+	})
 }
 
 // start starts everything from the backend up.

@@ -68,7 +68,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	if err := s.guardDisk(c.DataDir); err != nil {
 		return err
 	}
-	on, err := endpoint.ListenTCP(c.Listen)
+	on, err := s.listenAtHome(ctx, c.Listen, c.DataDir)
 	if err != nil {
 		return fmt.Errorf("--listen: %w", err)
 	}

@@ -31,6 +31,12 @@ type Service struct{ Log *slog.Logger }
 // Ready says that the service has started.
 func (s *Service) Ready() { s.notify(daemon.SdNotifyReady) }
 
+// Manages reports whether systemd has started this process, and would start it again.
+func (s *Service) Manages() bool { return s != nil && os.Getenv("NOTIFY_SOCKET") != "" }
+
+// Waits ends the service's start although it does not serve yet, and shows what it waits for. "" ends the wait.
+func (s *Service) Waits(what string) { s.notify(daemon.SdNotifyReady + "\nSTATUS=" + what) }
+
 // Stopping says that the service has begun to stop.
 func (s *Service) Stopping() { s.notify(daemon.SdNotifyStopping) }
 
@@ -52,7 +58,7 @@ func (s *Service) notify(state string) {
 // is replaced ends: otherwise the service would end with it. It pings the watchdog until ctx ends, for at most limit.
 // giveBack undoes it, in case the old gateway keeps running.
 func (s *Service) BecomeMain(ctx context.Context, limit time.Duration) (giveBack func()) {
-	if s == nil || os.Getenv("NOTIFY_SOCKET") == "" {
+	if !s.Manages() {
 		return func() {}
 	}
 	awaitOrphaned()
