@@ -70,6 +70,18 @@ func (c *Clock) Now() time.Time {
 	return source
 }
 
+// Lenient is Now for judging whether something has expired. It follows most MDS back at once, as what they issue after
+// their clocks were corrected must not count as expired.
+func (c *Clock) Lenient() time.Time {
+	now := c.Now()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if agreed, known := c.agreed(); known && now.Sub(agreed) > Tolerance {
+		return agreed
+	}
+	return now
+}
+
 func (c *Clock) agreed() (_ time.Time, known bool) {
 	return c.majority.now(), !c.majority.at.IsZero() && time.Since(c.majority.at) < freshFor
 }

@@ -81,3 +81,17 @@ func TestMostMDSOutvoteTheOwnClockForEver(t *testing.T) {
 		wantOff(t, c, Settling-time.Minute, 0, "when most MDS jump together")
 	})
 }
+
+func TestNothingExpiresByAClockThatMostMDSHaveLeft(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := new(machine)
+		m.set(year)
+		c := start(t, m, m)
+		for _, off := range []time.Duration{0, 2 * year} {
+			m.set(off)
+			if time.Sleep(time.Minute); c.Lenient().Sub(truth()) != min(off, year) {
+				t.Errorf("after a jump to %v, it judges by %v", off, c.Lenient().Sub(truth()))
+			}
+		}
+	})
+}

@@ -206,7 +206,7 @@ func (p *gatewayParts) openExports(s *server) (err error) {
 
 // troubles reports health problems of certificates, CurveBS, schedules, backup places, the clock and the table of devices.
 func (p *gatewayParts) troubles() []backend.Trouble {
-	all := p.tls.troubles(p.store.Links, p.clock.Now())
+	all := p.tls.troubles(p.store.Links, p.clock.Lenient())
 	if p.store.Curve != nil {
 		all = append(all, p.store.Curve.Troubles()...)
 	}

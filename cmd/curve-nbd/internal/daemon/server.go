@@ -90,7 +90,7 @@ type server struct {
 // runServer calls start, whose context ends when it returns, serves, and stops everything in reverse order.
 func runServer(ctx context.Context, c Config, start func(context.Context, *server) error) (err error) {
 	now := clock.New(time.Now)
-	c.TLS.Now = now.Now
+	c.TLS.Now = now.Lenient
 	s := &server{config: c, log: c.Log, clock: now, metrics: prometheus.NewRegistry(), failed: make(chan error, maxListeners+maxParts)}
 	s.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	s.log.Info("starting", "version", c.Version, "pid", os.Getpid())
