@@ -31,6 +31,8 @@ type Status struct {
 	Copysets     []Copyset     `json:"copysets"`
 	// Err is why no MDS answered; nil if one did.
 	Err error `json:"-"`
+	// ClockAhead is by how much the viewer's clock is ahead of the cluster's, in whole hours.
+	ClockAhead time.Duration `json:"-"`
 	// away is since when no MDS answers the chunkservers, "" if that is unknown.
 	away string
 	// notes are the findings of the MDS.
@@ -190,7 +192,7 @@ type facts struct {
 func (f *facts) status() Status {
 	s := Status{
 		MDS: f.viewMDS(), Chunkservers: f.viewChunkservers(), Copysets: []Copyset{}, Err: f.err, away: timeText(f.away),
-		Upgrade: f.upgrade(), notes: f.notes,
+		Upgrade: f.upgrade(), notes: f.notes, ClockAhead: ClockAhead(f.members).Truncate(time.Hour),
 	}
 	down := map[string]bool{}
 	for _, c := range s.Chunkservers {

@@ -92,6 +92,9 @@ func (m *Member) runSeek() {
 		configured := addressesOf(m.node.Configuration())
 		if leader, _ := m.node.Leader(); len(configured) > 1 && (leader == 0 || configured[m.self.ID] != m.opts.Address) {
 			asked := slices.Concat(m.opts.Join, m.Others())
+			if former := configured[m.self.ID]; former != "" && former != m.opts.Address { // another member may have it now
+				asked = append(asked, former)
+			}
 			m.greet(slices.DeleteFunc(m.greet(asked), func(address string) bool { return slices.Contains(asked, address) }))
 		}
 	}

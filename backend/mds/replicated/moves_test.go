@@ -1,6 +1,7 @@
 package replicated_test
 
 import (
+	"errors"
 	"slices"
 	"testing"
 	"time"
@@ -8,6 +9,20 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
+
+func TestTwoMembersThatSwapAddressesNeedNoHint(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := startGroup(t, 3)
+		for _, o := range g {
+			o.stop()
+		}
+		g[1].address, g[2].address = g[2].address, g[1].address
+		if err := errors.Join(g[1].start(), g[2].start()); err != nil {
+			t.Fatal(err)
+		}
+		eventually(t, "they have a leader", func() bool { return g[1].who().GetLeader() != 0 })
+	})
+}
 
 func TestMembersFindEachOtherAfterAllHaveMoved(t *testing.T) {
 	for name, move := range map[string]func(g group){

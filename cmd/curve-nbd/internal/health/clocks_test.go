@@ -1,6 +1,7 @@
 package health
 
 import (
+	"crypto/x509"
 	"strings"
 	"testing"
 	"time"
@@ -9,6 +10,14 @@ import (
 	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
 )
+
+func TestAViewerWithAWrongClockSeesNoExpiredCertificates(t *testing.T) {
+	const year = 365 * 24 * time.Hour
+	e := threeMachines(site.Package).edit(func(s *Server) { s.Certificate = &x509.Certificate{NotAfter: now.Add(year / 4)} }, "cs1")
+	wantNames(t, "a year later", e.Problems(now.Add(year)), "certificate-expired cs1")
+	e.Cluster.ClockAhead = year
+	wantNames(t, "a year ahead", e.Problems(now.Add(year)), "")
+}
 
 func TestAWrongClockIsOneProblemOfItsMachine(t *testing.T) {
 	e := threeMachines(site.Package).

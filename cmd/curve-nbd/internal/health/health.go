@@ -35,7 +35,7 @@ type Evidence struct {
 // come last. A problem that several parts report is listed once.
 func (e Evidence) Problems(now time.Time) []problem.Problem {
 	all := e.machinesDown(slices.Concat(e.withRefusals(e.Cluster.Problems), e.lateServers(), e.lostGateways()), now)
-	all = slices.Concat(all, e.clockProblems(), e.certificateProblems(now), StorageFull(problem.WholeCluster(), e.Cluster.Capacity()))
+	all = slices.Concat(all, e.clockProblems(), e.certificateProblems(now.Add(-e.Cluster.ClockAhead)), StorageFull(problem.WholeCluster(), e.Cluster.Capacity()))
 	// The viewer knows more of its own problems than the MDS has heard of them.
 	all = append(addNew(slices.Clone(e.Own), all)[len(e.Own):], e.Own...)
 	for _, r := range e.Reports {

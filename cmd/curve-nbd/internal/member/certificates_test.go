@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
 	where "github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
@@ -115,8 +116,12 @@ func TestAReinstalledMachineTakesItsFormerPlace(t *testing.T) {
 	}
 	must(t, errors.Join(os.RemoveAll(b.path(serversDir)), os.RemoveAll(b.path(tlsDir)), os.RemoveAll(b.path(mdsDir)), os.RemoveAll(b.path(cacheFile))))
 	b.write(gatewayFile, "control: "+b.control+"\n")
+	s.edit(func() { s.servers[1].Zone = "its former name" })
 	must(t, b.run(b.setUp()))
 	s.wantValid("after the reinstallation", "mds", "mds")
+	if first, now := before.chunkservers[0].Zone, b.chunkserver().Zone; first != certs.HostName() || now != "its former name" {
+		t.Errorf("its settings had the zone %q, and have %q", first, now)
+	}
 	if mds, chunkservers := s.listed(b); mds != 1 || chunkservers != 1 || b.chunkserver().Listen != before.chunkservers[0].Listen || s.members[1].Id == 3 {
 		t.Errorf("the cluster has %v and %v", s.members, s.servers)
 	}

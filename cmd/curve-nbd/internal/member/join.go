@@ -72,7 +72,7 @@ func (m Machine) Join(ctx context.Context, invitation identity.Invitation, r Req
 			return err
 		}
 		if p.former = p.findFormerSelf(ctx, r.Disks); p.former != nil {
-			p.planReinstallation(invitation)
+			p.planReinstallation(invitation, r.Zone)
 		}
 		withMDS, err := p.getsMDS(ctx, r)
 		if err != nil {
@@ -142,7 +142,8 @@ func (p *planner) planProfile(r Request, mds []string) (err error) {
 	}
 	// Machines that were cloned from one image have the same host name.
 	name := fmt.Sprintf("%.23s-%08x", certs.Config{}.Options(identity.Admin, nil).Name, rand.Uint32())
-	p.profile = profile{Address: r.Address, Zone: r.Zone, Machine: r.Machine, Certificate: name, Metrics: !r.NoMetrics, GatewayOnly: r.GatewayOnly}
+	// The default zone is written down, so that renaming the host moves no replica.
+	p.profile = profile{Address: r.Address, Zone: cmp.Or(r.Zone, certs.HostName()), Machine: r.Machine, Certificate: name, Metrics: !r.NoMetrics, GatewayOnly: r.GatewayOnly}
 	if r.Address == "" {
 		p.profile.Address, err = chooseAddress(ownAddresses(), endpoint.SourceFor(mds))
 	}

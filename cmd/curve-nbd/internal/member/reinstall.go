@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"path/filepath"
@@ -79,8 +80,12 @@ func (p *planner) findFormerSelf(ctx context.Context, disks []string) *formerSel
 }
 
 // planReinstallation adds the steps that end what the machine was before. They are not undone, since that is gone.
-func (p *planner) planReinstallation(invitation identity.Invitation) {
+// The machine keeps its former zone, unless another is given.
+func (p *planner) planReinstallation(invitation identity.Invitation, zone string) {
 	former := p.former
+	for _, c := range former.chunkservers {
+		p.profile.Zone = cmp.Or(zone, c.Zone, p.profile.Zone)
+	}
 	if former.mds != "" {
 		p.add(func(ctx context.Context) error { return p.cluster.removeMDS(ctx, former.mds) }, nil, "take the MDS that this machine had before out of the cluster")
 	}

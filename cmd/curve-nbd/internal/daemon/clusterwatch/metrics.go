@@ -48,7 +48,7 @@ func (w *Watcher) Collect(to chan<- prometheus.Metric) {
 	g.servers(s)
 	certificates := counts{"valid": 0, "expiring": 0, "expired": 0, "unknown": 0}
 	for _, c := range valueOf(&w.surveys) {
-		certificates[c.certificateState(time.Now())]++
+		certificates[c.certificateState(time.Now().Add(-s.ClockAhead))]++
 	}
 	g.count(certificatesDesc, certificates)
 }

@@ -199,12 +199,13 @@ func (w *Watcher) askServer(ctx context.Context, s health.Server) (_ site.Site, 
 	return site.Decode(reply.GetText()), shown, pb.FromStatus("server at "+s.Address, err)
 }
 
-// agreedTime returns the time of most MDS, or else that of this one.
+// agreedTime returns the time of most MDS, or else their median.
 func (w *Watcher) agreedTime() time.Time {
-	if agreed, ok := clock.Majority(valueOf(&w.members)); ok {
+	members := valueOf(&w.members)
+	if agreed, ok := clock.Majority(members); ok {
 		return agreed
 	}
-	return time.Now()
+	return time.Now().Add(-topology.ClockAhead(members))
 }
 
 // skewOf returns health.Server.Skew. It keeps a stored one that is about right, so that the record is not written again.
