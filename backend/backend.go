@@ -141,6 +141,9 @@ type Open struct {
 	// Disk: the owner uses the volume as a disk (a kernel device, an iSCSI unit). OpenMove does
 	// not take it.
 	Disk bool
+	// Drained: all changes of the open are complete, and no more will come. The lease only keeps the volume for the
+	// owner's next open, which need not fence this one.
+	Drained bool
 	// Mark is that of the last VolumeUpdate, 0 for none.
 	Mark uint64
 	// Stalls are what has given this open no answer for some time, for operators.

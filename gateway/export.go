@@ -35,6 +35,8 @@ type export struct {
 	gone atomic.Bool
 	// replaced: the export is in standby, and another volume has got the name of its own.
 	replaced atomic.Bool
+	// kept: the next gateway of this name will open the volume again, so the close keeps the lease.
+	kept atomic.Bool
 	// takenBy is the gateway that has taken the volume over, "" for unknown.
 	takenBy atomic.Value
 
@@ -190,7 +192,11 @@ func (e *export) close(ctx context.Context) error {
 		s.close(ctx)
 	}
 	e.opens.Wait()
-	err := e.volume().Close(ctx)
+	end := e.volume().Close
+	if e.kept.Load() {
+		end = e.volume().Suspend
+	}
+	err := end(ctx)
 	g.mu.Lock()
 	if g.exports[e.key()] == e {
 		delete(g.exports, e.key())

@@ -317,6 +317,14 @@ func (g *Gateway) AddListener(address string) {
 	g.listeners = append(g.listeners, address)
 }
 
+// KeepForSuccessor has the lease of an open volume outlast this gateway, which is stopping. No other gateway can then
+// open the volume before this one has restarted, unless that takes longer than the lease.
+func (g *Gateway) KeepForSuccessor(name string) {
+	if e := g.lookup(name); e != nil && !g.isSnapshot(name) {
+		e.kept.Store(true)
+	}
+}
+
 // Close closes every export that is still open. The front ends must have stopped.
 func (g *Gateway) Close(ctx context.Context) error {
 	g.mu.Lock()

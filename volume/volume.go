@@ -232,7 +232,18 @@ func (v *Volume) Lost() error { return v.router.Fatal() }
 // Close waits for the requests in flight, flushes the volume and closes the lease. When ctx
 // ends first, requests that wait for the MDS, the throttle or a leader fail. Close still
 // waits for those in the backend, which uses their buffers; replicas cancel them.
-func (v *Volume) Close(ctx context.Context) error {
+func (v *Volume) Close(ctx context.Context) error { return v.close(ctx, false) }
+
+// Suspend is Close for an owner that will open the volume again soon, as after a restart. On a cluster, the lease keeps
+// other gateways out until then, or until it expires.
+func (v *Volume) Suspend(ctx context.Context) error {
+	return v.close(ctx, v.Replicated() && !v.traits.OtherWriters)
+}
+
+// suspendTimeout bounds the last renewal of a lease. Without it, the next open only has to fence this one first.
+const suspendTimeout = 2 * time.Second
+
+func (v *Volume) close(ctx context.Context, keepLease bool) error {
 	if !v.gate.close() {
 		return fmt.Errorf("volume %q: %w", v.name, backend.ErrClosed)
 	}
@@ -251,7 +262,13 @@ func (v *Volume) Close(ctx context.Context) error {
 	err := v.flushNow()
 	// If changes were given up, or an earlier opener is not shut out, some of their changes
 	// may still take effect. Then the lease stays open, so that the next open is Taken.
-	if !v.Replicated() || clean {
+	if keepLease && clean && err == nil {
+		last := v.State()
+		last.Drained = true
+		renewing, cancel := context.WithTimeout(context.WithoutCancel(ctx), suspendTimeout)
+		defer cancel()
+		_, _ = v.meta.Renew(renewing, []backend.Open{last})
+	} else if !v.Replicated() || clean {
 		err = cmp.Or(err, v.meta.CloseVolume(context.WithoutCancel(ctx), v.id, v.epoch))
 	}
 	if err != nil {

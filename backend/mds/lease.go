@@ -9,7 +9,7 @@ import (
 )
 
 // acquire gives owner the lease of v under a new epoch, which fences the earlier opener. taken
-// says that the last opener has not closed the volume. Who may have it:
+// says that the last opener has neither closed nor drained the volume. Who may have it:
 //
 //	v is                        mode       result
 //	not open                    any        opened
@@ -40,7 +40,7 @@ func (m *MDS) acquire(v *store.Volume, owner string, mode backend.OpenMode) (tak
 			return false, openBy(v, err)
 		}
 	}
-	taken = v.Lease != nil || v.Unclosed
+	taken = v.Lease != nil && !m.renewals.drained.recent(openKey{v.ID, v.Epoch}) || v.Unclosed
 	v.Epoch = max(v.Epoch, v.Floor, m.firstEpoch) + 1
 	v.Lease, v.Unclosed = store.NewLease(owner), false
 	v.Lease.Background = background

@@ -15,6 +15,7 @@ import (
 type renewals struct {
 	opens   *lastSeen[openKey]
 	disks   *lastSeen[openKey] // opens with backend.Open.Disk
+	drained *lastSeen[openKey] // opens with backend.Open.Drained
 	readers *lastSeen[openKey] // opens of snapshots
 	lately  *lastSeen[openKey] // opens, for twice the lease time
 	// owners are gateways that send KeepAlive instead of Renew.
@@ -30,7 +31,7 @@ type openKey struct {
 func newRenewals(ttl time.Duration, now func() time.Time) *renewals {
 	return &renewals{
 		opens: newLastSeen[openKey](ttl, now), disks: newLastSeen[openKey](ttl, now), readers: newLastSeen[openKey](ttl, now),
-		lately: newLastSeen[openKey](2*ttl, now), owners: newLastSeen[string](ttl, now),
+		lately: newLastSeen[openKey](2*ttl, now), owners: newLastSeen[string](ttl, now), drained: newLastSeen[openKey](2*ttl, now),
 	}
 }
 
@@ -45,6 +46,9 @@ func (r *renewals) renew(o backend.Open) {
 	if o.Disk {
 		r.disks.see(key)
 	}
+	if o.Drained {
+		r.drained.see(key)
+	}
 }
 
 // end forgets an open.
@@ -52,6 +56,7 @@ func (r *renewals) end(volume backend.VolumeID, epoch backend.Epoch) {
 	r.opens.forget(openKey{volume, epoch})
 	r.lately.forget(openKey{volume, epoch})
 	r.disks.forget(openKey{volume, epoch})
+	r.drained.forget(openKey{volume, epoch})
 }
 
 // alive says whether the lease of v still excludes others.

@@ -6807,7 +6807,9 @@ type RenewRequest_Open struct {
 	// mark is that of the last update, 0 for none.
 	Mark uint64 `protobuf:"fixed64,5,opt,name=mark,proto3" json:"mark,omitempty"`
 	// stalls have given no answer for some time.
-	Stalls        []*RenewRequest_Stall `protobuf:"bytes,6,rep,name=stalls,proto3" json:"stalls,omitempty"`
+	Stalls []*RenewRequest_Stall `protobuf:"bytes,6,rep,name=stalls,proto3" json:"stalls,omitempty"`
+	// drained: all its changes are complete, and no more will come.
+	Drained       bool `protobuf:"varint,7,opt,name=drained,proto3" json:"drained,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6882,6 +6884,13 @@ func (x *RenewRequest_Open) GetStalls() []*RenewRequest_Stall {
 		return x.Stalls
 	}
 	return nil
+}
+
+func (x *RenewRequest_Open) GetDrained() bool {
+	if x != nil {
+		return x.Drained
+	}
+	return false
 }
 
 type RenewRequest_Stall struct {
@@ -7426,16 +7435,17 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12.\n" +
 	"\x04mode\x18\x03 \x01(\x0e2\x1a.curve.nbd.mds.v1.OpenModeR\x04mode\x12\x18\n" +
 	"\asession\x18\x04 \x01(\x04R\asession\x12\x16\n" +
-	"\x06closed\x18\x05 \x01(\bR\x06closed\"\xf0\x02\n" +
+	"\x06closed\x18\x05 \x01(\bR\x06closed\"\x8a\x03\n" +
 	"\fRenewRequest\x129\n" +
-	"\x05opens\x18\x01 \x03(\v2#.curve.nbd.mds.v1.RenewRequest.OpenR\x05opens\x1a\xb4\x01\n" +
+	"\x05opens\x18\x01 \x03(\v2#.curve.nbd.mds.v1.RenewRequest.OpenR\x05opens\x1a\xce\x01\n" +
 	"\x04Open\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\afollows\x18\x03 \x01(\bR\afollows\x12\x12\n" +
 	"\x04disk\x18\x04 \x01(\bR\x04disk\x12\x12\n" +
 	"\x04mark\x18\x05 \x01(\x06R\x04mark\x12<\n" +
-	"\x06stalls\x18\x06 \x03(\v2$.curve.nbd.mds.v1.RenewRequest.StallR\x06stalls\x1an\n" +
+	"\x06stalls\x18\x06 \x03(\v2$.curve.nbd.mds.v1.RenewRequest.StallR\x06stalls\x12\x18\n" +
+	"\adrained\x18\a \x01(\bR\adrained\x1an\n" +
 	"\x05Stall\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x19\n" +
 	"\bsince_ns\x18\x02 \x01(\x03R\asinceNs\x12\x16\n" +

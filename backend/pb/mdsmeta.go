@@ -131,7 +131,7 @@ func shortRefusal(text string) string {
 func RenewRequestOf(opens []backend.Open) *RenewRequest {
 	m := &RenewRequest{Opens: make([]*RenewRequest_Open, len(opens))}
 	for i, o := range opens {
-		m.Opens[i] = &RenewRequest_Open{Volume: uint64(o.Volume), Epoch: uint64(o.Epoch), Follows: o.Follows, Disk: o.Disk, Mark: o.Mark}
+		m.Opens[i] = &RenewRequest_Open{Volume: uint64(o.Volume), Epoch: uint64(o.Epoch), Follows: o.Follows, Disk: o.Disk, Drained: o.Drained, Mark: o.Mark}
 		for _, s := range o.Stalls {
 			m.Opens[i].Stalls = append(m.Opens[i].Stalls, &RenewRequest_Stall{
 				Copyset: uint32(s.Copyset), Server: uint32(s.Server), SinceNs: NsOf(s.Since), Refusal: shortRefusal(s.Refusal),
@@ -147,7 +147,7 @@ func (m *RenewRequest) ToBackend() []backend.Open {
 	for i, o := range m.GetOpens() {
 		opens[i] = backend.Open{
 			Volume: backend.VolumeID(o.GetVolume()), Epoch: backend.Epoch(o.GetEpoch()),
-			Follows: o.GetFollows(), Disk: o.GetDisk(), Mark: o.GetMark(),
+			Follows: o.GetFollows(), Disk: o.GetDisk(), Drained: o.GetDrained(), Mark: o.GetMark(),
 		}
 		for _, s := range o.GetStalls() {
 			opens[i].Stalls = append(opens[i].Stalls, backend.Stall{

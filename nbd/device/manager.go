@@ -316,6 +316,9 @@ func (m *Manager) stopAll() []*mapping {
 	all := slices.Clone(m.all)
 	m.mu.Unlock()
 	for _, d := range all {
+		if r := d.device(); !r.Ioctl {
+			m.gateway.KeepForSuccessor(r.Volume)
+		}
 		d.stop()
 	}
 	m.awaitDriver()
