@@ -141,7 +141,7 @@ var mayImport = map[string][]string{
 	internal + "mounts":      {internal + "usage"},
 	internal + "roster":      {"backend", "backend/identity", "backend/pb", internal + "endpoint", internal + "site"},
 	internal + "boot":        {"backend", "gateway/control", internal + "curvetab", internal + "plain"},
-	internal + "clock":       {"backend"},
+	internal + "clock":       {"backend", "backend/topology"},
 	internal + "gatewayname": {"backend", "backend/mds/store", internal + "roster"},
 	internal + "site":        {internal + "mounts"},
 	internal + "health":      {"backend", "backend/identity", "backend/pb", "backend/records", "backend/topology", internal + "endpoint", internal + "events", internal + "roster", internal + "site"},

@@ -20,8 +20,6 @@ import (
 const (
 	// mapAllPause is between attempts at what may work later by itself, and mendPause at what somebody must mend.
 	mapAllPause, mendPause = time.Second, 20 * time.Second
-	// udevLag is how long after a device its partitions and logical volumes may come.
-	udevLag = 10 * time.Second
 )
 
 // MapAll maps and mounts all entries of the table, even if some fail. Those that fail are problems of the gateway.
@@ -38,15 +36,12 @@ func MapAll(ctx context.Context, g Gateway, o MapOptions) error {
 		}
 	}
 	for deadline := time.Now().Add(o.Retry); ; {
-		mapped, passing, err := m.round(ctx, t.Entries())
-		if o.UntilDone && mapped {
-			m.startWaiting(ctx)
+		passing, err := m.round(ctx, t.Entries())
+		again := passing && time.Until(deadline) >= mapAllPause
+		if o.UntilDone {
+			again = m.startWaiting(ctx) || err != nil
 		}
-		again := passing && time.Until(deadline) >= mapAllPause || o.UntilDone && err != nil
 		if !again || !await.Sleep(ctx, mapAllPause) {
-			if o.UntilDone && mapped && await.Sleep(ctx, udevLag) {
-				m.startWaiting(ctx)
-			}
 			return errors.Join(err, t.BadLines)
 		}
 		if edited, err := curvetab.Read(o.Tab); err == nil { // somebody may have mended or removed a line
@@ -61,6 +56,8 @@ type tableMapper struct {
 	o      MapOptions
 	done   map[curvetab.Entry]bool
 	failed map[curvetab.Entry]failure
+	// arrivals has the devices that systemd may not know yet.
+	arrivals boot.Arrivals
 }
 
 // failure is the last attempt at an entry. mapped says that only its mount has failed.
@@ -70,15 +67,18 @@ type failure struct {
 	at     time.Time
 }
 
-// round tries the entries that are due. It reports whether any has got its device, and whether a failure may pass.
-func (m *tableMapper) round(ctx context.Context, entries []curvetab.Entry) (mapped, passing bool, err error) {
+// round tries the entries that are due. It reports whether a failure may pass.
+func (m *tableMapper) round(ctx context.Context, entries []curvetab.Entry) (passing bool, err error) {
 	var failures []boot.Failure
 	for _, e := range slices.DeleteFunc(entries, func(e curvetab.Entry) bool { return m.done[e] }) {
 		f := m.failed[e]
 		if f.err == nil || comesAndGoes(f.err) || m.o.UntilDone && time.Since(f.at) >= mendPause {
 			before := f
-			f.mapped, f.err = mapEntry(ctx, m.g, m.o, e)
-			if f.at, mapped = time.Now(), mapped || f.mapped && !before.mapped; m.o.UntilDone && f.err != nil && before.err == nil {
+			var path string
+			if path, f.err = mapEntry(ctx, m.g, m.o, e); path != "" && !before.mapped {
+				m.arrivals.Add(path)
+			}
+			if f.at, f.mapped = time.Now(), path != ""; m.o.UntilDone && f.err != nil && before.err == nil {
 				m.g.Notes.add("%s is tried until it works: %s", plain.Name(e.Image), plain.Lines(f.err.Error()))
 			}
 		}
@@ -90,15 +90,18 @@ func (m *tableMapper) round(ctx context.Context, entries []curvetab.Entry) (mapp
 	if path, bad := control.SocketPath(m.g.Address); bad == nil {
 		_ = boot.Report(path, m.o.Tab, failures) // a user who is not the gateway's may not write there, and gets the error
 	}
-	return mapped, passing, err
+	return passing, err
 }
 
-func (m *tableMapper) startWaiting(ctx context.Context) {
-	if started, err := boot.StartWaiting(ctx); err != nil {
+// startWaiting reports whether more units may become ready to start.
+func (m *tableMapper) startWaiting(ctx context.Context) (more bool) {
+	started, more, err := m.arrivals.Look(ctx)
+	if err != nil {
 		m.g.Notes.add("warning: the units that wait for a volume were not started: %v", err)
 	} else if len(started) > 0 {
 		m.g.Notes.add("started what has waited for a volume: %s", plain.Name(strings.Join(started, " ")))
 	}
+	return more
 }
 
 // comesAndGoes says whether the call may succeed later by itself.
@@ -106,13 +109,12 @@ func comesAndGoes(err error) bool {
 	return isUnreachable(err) || errors.Is(err, backend.ErrBusy) || errors.Is(err, context.DeadlineExceeded)
 }
 
-// mapEntry maps an entry unless it is mapped, and mounts it if it has a mount point.
-func mapEntry(ctx context.Context, g Gateway, o MapOptions, e curvetab.Entry) (mapped bool, err error) {
+// mapEntry maps an entry unless it is mapped, and mounts it if it has a mount point. path is its device, if it has one.
+func mapEntry(ctx context.Context, g Gateway, o MapOptions, e curvetab.Entry) (path string, err error) {
 	name, err := curvetab.ParseImage(e.Image)
 	if err != nil {
-		return false, err
+		return "", err
 	}
-	var path string
 	err = g.Ask(ctx, func(deadline context.Context, gw *control.Client) error {
 		asCurve, err := o.checkGateway(deadline, g, gw, name)
 		if err != nil {
@@ -134,9 +136,9 @@ func mapEntry(ctx context.Context, g Gateway, o MapOptions, e curvetab.Entry) (m
 		return o.announce(deadline, d)
 	})
 	if err != nil || path == "" {
-		return false, err
+		return "", err
 	}
-	return true, e.Mount(ctx, path) // without a deadline: it may replay a journal
+	return path, e.Mount(ctx, path) // without a deadline: it may replay a journal
 }
 
 // devicePathOf returns a device of a volume, "" if it has none.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -12,7 +11,7 @@ import (
 
 // systemd waits 90 s for the device of a mount. Then the boot goes on without the mount and without every unit that
 // requires it, and nothing starts them when the device comes. To wait for ever instead would keep the boot from ending.
-// So StartWaiting finds these units: the boot wanted them, they have never run, and they need a device that is there now.
+// So startWaiting finds these units: the boot wanted them, they have never run, and they need a device that is there now.
 
 // unit is what systemd says of a unit that is not active.
 type unit struct {
@@ -22,23 +21,20 @@ type unit struct {
 	untried bool
 }
 
-// StartWaiting starts the units that were left out for want of a device, and returns their names. It does not wait for
-// them. Without systemd, or as another user than root, it does nothing.
-func StartWaiting(ctx context.Context) ([]string, error) {
-	if _, err := os.Stat("/run/systemd/system"); err != nil || os.Geteuid() != 0 {
-		return nil, nil
-	}
+// startWaiting starts the units that were left out for want of a device, and returns their names with the units that
+// are active. It does not wait for them.
+func startWaiting(ctx context.Context) (names []string, active map[string]bool, err error) {
 	list, err := systemctl(ctx, "list-units", "--all", "--full", "--plain", "--no-legend", "--no-pager")
 	active, inactive := parseList(list)
 	if err != nil || len(inactive) == 0 {
-		return nil, err
+		return nil, active, err
 	}
 	shown, err := systemctl(ctx, append([]string{"show", "--property=Id,Job,Requires,BindsTo,WantedBy,RequiredBy,ConditionTimestampMonotonic,InactiveExitTimestampMonotonic", "--"}, inactive...)...)
-	names := waiting(active, parseUnits(shown))
+	names = waiting(active, parseUnits(shown))
 	if err == nil && len(names) > 0 {
 		_, err = systemctl(ctx, append([]string{"start", "--no-block", "--"}, names...)...)
 	}
-	return names, err
+	return names, active, err
 }
 
 // waiting returns the units to start. These pull in the others.

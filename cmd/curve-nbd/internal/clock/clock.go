@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/topology"
 )
 
 const (
@@ -35,6 +36,8 @@ func read(shown time.Time) reading { return reading{shown.Round(0), time.Now()} 
 
 func (r reading) now() time.Time { return r.shown.Add(time.Since(r.at)) }
 
+func (r reading) isFresh() bool { return !r.at.IsZero() && time.Since(r.at) < freshFor }
+
 func agree(a, b time.Time) bool { return a.Sub(b).Abs() <= Tolerance }
 
 // Clock is safe for concurrent use.
@@ -47,6 +50,8 @@ type Clock struct {
 	doubted  time.Time
 	// majority is what most MDS have last agreed on, zero if they never have.
 	majority reading
+	// median is that of the MDS that have last told their time, also if they disagree.
+	median reading
 }
 
 // New returns a clock that begins with the system's time.
@@ -70,20 +75,20 @@ func (c *Clock) Now() time.Time {
 	return source
 }
 
-// Lenient is Now for judging whether something has expired. It follows most MDS back at once, as what they issue after
-// their clocks were corrected must not count as expired.
+// Lenient is Now for judging whether something has expired. It is never ahead of the median of the MDS, as what they
+// issue must not count as expired, also just after their clocks were set back.
 func (c *Clock) Lenient() time.Time {
 	now := c.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if agreed, known := c.agreed(); known && now.Sub(agreed) > Tolerance {
-		return agreed
+	if median := c.median.now(); c.median.isFresh() && now.Sub(median) > Tolerance {
+		return median
 	}
 	return now
 }
 
 func (c *Clock) agreed() (_ time.Time, known bool) {
-	return c.majority.now(), !c.majority.at.IsZero() && time.Since(c.majority.at) < freshFor
+	return c.majority.now(), c.majority.isFresh()
 }
 
 // Skew returns by how much the system's clock is ahead of most MDS, and 0 if they agree or that is not known.
@@ -99,6 +104,11 @@ func (c *Clock) Skew() time.Duration {
 // Hear takes in the clocks of the MDS, which have just answered. Their first agreement is believed at once, as the
 // system's clock may have been wrong from the start.
 func (c *Clock) Hear(mds []backend.MDSInfo) {
+	if slices.ContainsFunc(mds, func(m backend.MDSInfo) bool { return !m.Now.Before(earliest) }) {
+		c.mu.Lock()
+		c.median = read(time.Now().Add(-topology.ClockAhead(mds)))
+		c.mu.Unlock()
+	}
 	if agreed, ok := Majority(mds); ok {
 		c.mu.Lock()
 		if c.majority.at.IsZero() {
@@ -130,6 +140,19 @@ func (c *Clock) Ask(ctx context.Context, ask func(context.Context) ([]backend.MD
 		mds, _ = ask(ctx) // the next round tries again
 	}
 	c.Hear(mds)
+}
+
+// FollowInDoubt is Follow for servers of which a cluster has many. Once the MDS have agreed with the system's clock,
+// it asks no more until that clock jumps.
+func (c *Clock) FollowInDoubt(ctx context.Context, ask func(context.Context) ([]backend.MDSInfo, error)) {
+	for range await.NowAndTicks(ctx, askEvery) {
+		c.mu.Lock()
+		confirmed := !c.majority.at.IsZero() && agree(c.system(), c.majority.now())
+		c.mu.Unlock()
+		if !confirmed {
+			c.Ask(ctx, ask)
+		}
+	}
 }
 
 // Follow repeats Ask until ctx ends.

@@ -95,3 +95,35 @@ func TestNothingExpiresByAClockThatMostMDSHaveLeft(t *testing.T) {
 		}
 	})
 }
+
+func TestAChunkserverAsksOnlyWhileItsClockIsInDoubt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := new(machine)
+		m.set(9 * year)
+		var asked atomic.Int64
+		c := New(m.now)
+		go c.FollowInDoubt(t.Context(), func(context.Context) ([]backend.MDSInfo, error) {
+			asked.Add(1)
+			return []backend.MDSInfo{{Now: truth()}, {Now: truth()}, {Now: m.now()}}, nil
+		})
+		wantOff(t, c, time.Hour, 0, "after a start with a wrong clock")
+		m.set(0)
+		before := asked.Load()
+		if wantOff(t, c, time.Hour, 0, "after NTP"); asked.Load() > before+1 {
+			t.Errorf("it has asked %d times since", asked.Load()-before)
+		}
+		m.set(year)
+		wantOff(t, c, time.Hour, 0, "after a jump")
+	})
+}
+
+func TestNothingExpiresByOneOfThreeClocksThatAllDiffer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, right, unset := new(machine), new(machine), new(machine)
+		m.set(9 * year)
+		unset.set(-57 * year)
+		if off := start(t, m, m, right, unset).Lenient().Sub(truth()); off != 0 {
+			t.Errorf("it judges by a clock that is off by %v", off)
+		}
+	})
+}

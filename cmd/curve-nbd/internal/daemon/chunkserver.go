@@ -78,6 +78,7 @@ func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 	}
 	// Not before Open: a connection to the MDS would lack the proof.
 	s.keepRunning("certificates", func(ctx context.Context) { links.Follow(ctx, meta.Addresses) })
+	s.keepRunning("clock", func(ctx context.Context) { s.clock.FollowInDoubt(ctx, meta.MDS) })
 	started := false
 	s.running.push("chunkserver", c.DrainTimeout+closeTimeout, func(context.Context) error {
 		if !started {
