@@ -309,6 +309,8 @@ type rig struct {
 	*Manager
 	gateway *gateway.Gateway
 	end     func()
+	// shared, if set, are the records of a cluster.
+	shared backend.RecordStore
 }
 
 func newRig(t *testing.T) *rig {
@@ -333,7 +335,7 @@ func newRig(t *testing.T) *rig {
 func (r *rig) start() {
 	r.t.Helper()
 	server := nbd.NewServer(r.gateway, nbd.Options{})
-	r.Manager = New(Options{Gateway: r.gateway, Server: server, Driver: r.kernel, Ioctl: fakeIoctl{r.kernel}, System: r.kernel, StatePath: filepath.Join(r.dir, "run", "devices")})
+	r.Manager = New(Options{Gateway: r.gateway, Server: server, Driver: r.kernel, Ioctl: fakeIoctl{r.kernel}, System: r.kernel, Records: r.shared, StatePath: filepath.Join(r.dir, "run", "devices")})
 	m := r.Manager
 	r.end = func() {
 		m.Close()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -14,7 +15,8 @@ import (
 
 // Epochs refuse the writes of a gateway that has lost a volume. But a gateway that restarts opens the volume with a
 // new epoch, and its kernel would then write an outdated cache over what another machine has written meanwhile. So a
-// Spec.Movable device names itself in a record, and is served under a new epoch only while the record still names it.
+// writable device names itself in a record, and is not served under a new epoch once a later device has done so.
+// A Spec.Movable device also fails if its record is lost, as in a restore of the metadata.
 
 var errMoved = errors.New("the volume was attached on another machine since, so this device fails all requests: unmap it")
 
@@ -45,41 +47,61 @@ func (m *mapping) handle(ctx context.Context) (*gateway.Handle, error) {
 	return h, nil
 }
 
-// hold makes a new mapping the holder of the volume that it has open. One machine alone needs no holder.
+// hold makes a new mapping the holder of the volume that it has open. One machine alone needs no holder, and devices
+// of one machine do not displace each other. Only a Spec.Movable device fails for want of its record.
 func (m *mapping) hold(ctx context.Context) error {
-	if !m.record.Movable || m.record.ReadOnly || m.manager.records == nil {
+	sibling := func(other *mapping) bool { return other != m && other.device().Volume == m.record.Volume }
+	if m.record.ReadOnly || m.manager.records == nil || slices.ContainsFunc(m.manager.list(), sibling) {
 		return nil
 	}
+	err := m.writeHolder(ctx)
+	if err != nil && !m.record.Movable && ctx.Err() == nil {
+		m.manager.log.Warn("this device would not notice if another machine mapped its volume while the gateway is stopped", "volume", m.record.Volume, "error", err)
+		return nil
+	}
+	return err
+}
+
+func (m *mapping) writeHolder(ctx context.Context) error {
 	v, err := m.manager.gateway.Volume(ctx, m.record.Volume)
 	if err != nil {
 		return err
 	}
-	m.manager.amend(m, func(r *record) { r.Holder = holderKey(v.ID) })
-	if _, err := records.Update(ctx, m.manager.records, m.record.Holder, func(backend.Record) ([]byte, error) { return []byte(m.record.Backend), nil }); err != nil {
+	displaces := false
+	version, err := records.Update(ctx, m.manager.records, holderKey(v.ID), func(old backend.Record) ([]byte, error) {
+		displaces = displaces || old.Version != 0
+		return []byte(m.record.Backend), nil
+	})
+	if err != nil {
 		return err
 	}
+	m.manager.amend(m, func(r *record) { r.Holder, r.HolderVersion, r.Displaces = holderKey(v.ID), version, displaces })
 	return m.manager.save()
 }
 
-// holderRecord returns errMoved unless the record names this mapping.
+// holderRecord returns errMoved if another device has had the volume since. A record that is not this mapping's has version 0.
 func (m *mapping) holderRecord(ctx context.Context) (backend.Record, error) {
 	if m.manager.records == nil {
 		return backend.Record{}, errors.New("this gateway is not on the cluster of the device's volume")
 	}
 	r, err := m.manager.records.Record(ctx, m.record.Holder)
-	if errors.Is(err, backend.ErrNotFound) || err == nil && string(r.Data) != m.record.Backend {
-		err = errMoved
+	switch {
+	case err != nil && !errors.Is(err, backend.ErrNotFound), err == nil && string(r.Data) == m.record.Backend:
+		return r, err
+	case m.record.Movable || r.Version > m.record.HolderVersion:
+		return backend.Record{}, errMoved
 	}
-	return r, err
+	return backend.Record{}, nil
 }
 
+// dropHolder leaves a record that has displaced another: the device of that one may still be waiting for its gateway.
 func (m *mapping) dropHolder() {
-	if m.record.Holder == "" {
+	if m.record.Holder == "" || m.record.Displaces {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), holderTimeout)
 	defer cancel()
-	if r, err := m.holderRecord(ctx); err == nil {
+	if r, err := m.holderRecord(ctx); err == nil && r.Version != 0 {
 		_ = m.manager.records.DeleteRecord(ctx, r.Key, r.Version)
 	}
 }

@@ -25,7 +25,7 @@ const (
 	StateAttached    = "attached"
 	StateReattaching = "reattaching"
 	StateDetaching   = "detaching"
-	// StateMoved: see Spec.Movable.
+	// StateMoved: a device of another machine has had the volume since, so all requests fail.
 	StateMoved = "moved"
 )
 

@@ -69,10 +69,12 @@ type mapping struct {
 	thread  int64  // that has it, when attached by ioctl
 	patient bool   // the kernel was told to wait for a slow connection
 	late    error  // why the last update failed
+	// changed is when it got its state.
+	changed time.Time
 }
 
 func newMapping(m *Manager, r record, state string) *mapping {
-	d := &mapping{manager: m, record: r, state: state, giveUp: r.Timeout, wake: make(chan struct{}, 1), kept: make(chan struct{})}
+	d := &mapping{manager: m, record: r, state: state, changed: time.Now(), giveUp: r.Timeout, wake: make(chan struct{}, 1), kept: make(chan struct{})}
 	d.life, d.stop = context.WithCancel(context.Background())
 	return d
 }
@@ -89,6 +91,9 @@ func (m *mapping) set(state string, problem error) {
 	defer m.mu.Unlock()
 	if m.state == StateDetaching {
 		return
+	}
+	if m.state != state {
+		m.changed = time.Now()
 	}
 	m.state, m.problem = state, ""
 	if problem != nil {

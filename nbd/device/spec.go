@@ -52,7 +52,7 @@ type Spec struct {
 	// Image is another name that the user has given for the volume. It is only shown.
 	Image string
 	// Movable is for a volume that an orchestrator gives to one machine after another. A writable device fails for
-	// good once another Movable one has had its volume. A read-only device takes no lease, so many machines can have one.
+	// good unless the cluster can confirm that no other has had its volume since. A read-only device takes no lease, so many machines can have one.
 	Movable bool
 }
 

@@ -51,6 +51,9 @@ type record struct {
 	// Movable is that of the Spec, and Holder the key of the record that names this mapping, if any.
 	Movable bool   `json:"movable,omitempty"`
 	Holder  string `json:"holder,omitempty"`
+	// HolderVersion is the version with which that record was written, and Displaces says that it named another device before.
+	HolderVersion uint64 `json:"holder_version,omitempty"`
+	Displaces     bool   `json:"displaces,omitempty"`
 }
 
 func (r record) valid() bool {

@@ -204,11 +204,14 @@ func (p *gatewayParts) openExports(s *server) (err error) {
 	return nil
 }
 
-// troubles reports health problems of certificates, CurveBS, schedules, backup places, the clock and the table of devices.
+// troubles reports health problems of certificates, CurveBS, schedules, backup places, the clock and devices.
 func (p *gatewayParts) troubles() []backend.Trouble {
 	all := p.tls.troubles(p.store.Links, p.clock.Lenient())
 	if p.store.Curve != nil {
 		all = append(all, p.store.Curve.Troubles()...)
+	}
+	if d := p.mapped.Load(); d != nil {
+		all = append(all, d.manager.Troubles(DefaultStallAfter)...)
 	}
 	return slices.Concat(all, p.tasks.troubles(), p.tasks.placeTroubles(), p.clockTroubles(), boot.Troubles(p.config.controlPath, p.isMapped))
 }
