@@ -100,6 +100,27 @@ func (b *box) survey(id string, s server) {
 	must(b.t, health.StoreServer(b.t.Context(), b.site.ledger, id, health.Server{Role: s.command(), Address: s.Listen, Site: where.Site{Dir: s.DataDir}, Certificate: shown}))
 }
 
+// reinstall leaves only the machine's data disks.
+func (b *box) reinstall() {
+	for unit := range b.units {
+		must(b.t, b.Stop(b.t.Context(), unit))
+	}
+	must(b.t, errors.Join(os.RemoveAll(b.path(serversDir)), os.RemoveAll(b.path(tlsDir)), os.RemoveAll(b.path(mdsDir)), os.RemoveAll(b.path(cacheFile))))
+	b.write(gatewayFile, "control: "+b.control+"\n")
+}
+
+func TestAMachineThatIsReinstalledAtAnotherAddressKeepsItsChunkserver(t *testing.T) {
+	s, boxes := newCluster(t, 2)
+	b := boxes[1]
+	b.reinstall()
+	b.request.Address = s.subnet + "9"
+	s.edit(func() { s.members = s.members[:1] }) // mds remove
+	must(t, b.run(b.setUp()))
+	if mds, chunkservers := s.listed(b); mds != 1 || chunkservers != 1 || len(s.servers) != 2 {
+		t.Errorf("the cluster has %v and %v", s.members, s.servers)
+	}
+}
+
 func TestAReinstalledMachineTakesItsFormerPlace(t *testing.T) {
 	s, boxes := newCluster(t, 2)
 	records, err := embedded.OpenMemory(embedded.Options{})
@@ -111,11 +132,7 @@ func TestAReinstalledMachineTakesItsFormerPlace(t *testing.T) {
 	must(t, err)
 	b.survey("mds3", before.mds[0])
 	b.survey("cs4", before.chunkservers[0])
-	for unit := range b.units {
-		must(t, b.Stop(t.Context(), unit))
-	}
-	must(t, errors.Join(os.RemoveAll(b.path(serversDir)), os.RemoveAll(b.path(tlsDir)), os.RemoveAll(b.path(mdsDir)), os.RemoveAll(b.path(cacheFile))))
-	b.write(gatewayFile, "control: "+b.control+"\n")
+	b.reinstall()
 	s.edit(func() { s.servers[1].Zone = "its former name" })
 	must(t, b.run(b.setUp()))
 	s.wantValid("after the reinstallation", "mds", "mds")
