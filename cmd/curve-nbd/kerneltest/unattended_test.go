@@ -35,7 +35,8 @@ func (s *unattended) recovered(after string, machines ...int) {
 	for _, n := range machines {
 		s.awaitOn(n, "curve-nbd health --cluster")
 	}
-	s.on(1, fmt.Sprintf("mountpoint /srv/db; systemctl is-active ledger; test $(curve-nbd gateway list | grep -c online) = %d", len(machines)))
+	s.on(1, "mountpoint /srv/db; systemctl is-active ledger")
+	s.on(2, fmt.Sprintf("test $(curve-nbd gateway list | grep -c online) = %d", len(machines)))
 }
 
 func (s *site) awaitOn(n int, script string) {
