@@ -16,6 +16,8 @@ type conn struct {
 	uuid  string // see backend.Peer
 	// judged is the trust that has last let the peer stay. Only the goroutine that follows the files uses it.
 	judged *trust
+	// refused is told if the server refuses this client's certificate. It is nil on the server's side.
+	refused func(error)
 }
 
 // Close implements net.Conn.
@@ -35,6 +37,9 @@ func (c *conn) Read(b []byte) (int, error) {
 	n, err := c.TLS.Read(b)
 	if err != nil {
 		err = explain(err) // with TLS 1.3, a client learns only now that it was refused
+		if c.refused != nil && isAlert(err) {
+			c.refused(err)
+		}
 	}
 	return n, err
 }

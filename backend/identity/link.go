@@ -44,6 +44,8 @@ type Links struct {
 	source  *Source
 	mode    Mode
 	refused rate.Sometimes
+	// dialled has the failures of the connections that these links have made.
+	dialled refusals
 	// open has each *conn until it is closed.
 	open sync.Map
 	// directoryKey is that of Prove, and proven what was last made of it.
@@ -158,13 +160,19 @@ func (k *Links) Dial(to Role) func(ctx context.Context, address string) (net.Con
 		if err != nil {
 			return nil, err
 		}
+		where := destination{to, address}
+		if err := k.dialled.recent(where, m); err != nil {
+			return nil, err
+		}
 		raw, err := d.DialContext(ctx, "tcp", address)
 		if err != nil {
 			return nil, err
 		}
 		secure := socket.NewTLS(raw, tls.Client, m.dials(to))
 		if err = secure.HandshakeContext(ctx); err == nil {
-			return k.established(secure), nil
+			c := k.established(secure)
+			c.refused = func(err error) { k.dialled.note(where, m, err) }
+			return c, nil
 		}
 		raw.Close()
 		if k.mode == ModeAccept && ctx.Err() == nil && isPlain(err) {
@@ -173,7 +181,12 @@ func (k *Links) Dial(to Role) func(ctx context.Context, address string) (net.Con
 		if isPlain(err) {
 			err = fmt.Errorf("%w: if it has --tls off, or is an older program, use --tls accept until all have TLS", err)
 		}
-		return nil, fmt.Errorf("TLS with the %s at %s: %w", to, address, explain(err))
+		_, ofNetwork := errors.AsType[*net.OpError](err)
+		ofCertificate := isAlert(err) || !ofNetwork && !isPlain(err) && ctx.Err() == nil
+		if err = fmt.Errorf("TLS with the %s at %s: %w", to, address, explain(err)); ofCertificate {
+			k.dialled.note(where, m, err)
+		}
+		return nil, err
 	}
 }
 

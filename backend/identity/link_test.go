@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -127,6 +128,48 @@ func TestLinksLetInWhoHasTheRole(t *testing.T) {
 
 // A cluster changes to TLS one server after the other: each goes from off to accept, and later to
 // require. All reach each other at each step.
+// counting counts the connections of a listener.
+type counting struct {
+	net.Listener
+	accepted atomic.Int64
+}
+
+func (l *counting) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	l.accepted.Add(1)
+	return c, err
+}
+
+func TestWhoIsRefusedDoesNotKeepTheServerBusy(t *testing.T) {
+	dir := t.TempDir()
+	server, member := links(t, dir, Chunkserver, ModeRequire), links(t, dir, Chunkserver, ModeRequire)
+	for name, client := range map[string]*Links{"by the server": links(t, dir, Gateway, ModeRequire), "by the client": links(t, t.TempDir(), Chunkserver, ModeRequire)} {
+		port := &counting{Listener: listen(t)}
+		address := echo(t, server.Listen(port, Chunkserver))
+		try := func(k *Links) error {
+			c, err := k.Dial(Chunkserver)(t.Context(), address)
+			if err != nil {
+				return err
+			}
+			defer c.Close()
+			if k == member {
+				return says(c)
+			}
+			_, err = c.Read(make([]byte, 1))
+			return err
+		}
+		for range 1000 {
+			if try(client) == nil {
+				t.Fatalf("refused %s: it gets in", name)
+			}
+		}
+		if n := port.accepted.Load(); n > 20 {
+			t.Errorf("refused %s: %d of 1000 attempts have cost a handshake", name, n)
+		}
+		must(t, try(member))
+	}
+}
+
 func TestLinksOfAClusterThatChanges(t *testing.T) {
 	dir := t.TempDir()
 	for _, c := range []struct{ client, server Mode }{
