@@ -168,6 +168,7 @@ func TestStartAfterADrainReadsLittleOfTheLog(t *testing.T) {
 		for i := range int64(400) {
 			p.write(i%32*32<<10, 32<<10)
 		}
+		time.Sleep(time.Second) // the writes have waited only for a majority, and entries that are not applied stay in the log
 		victim := p.follower()
 		if err := p.servers[victim].Drain(t.Context()); err != nil {
 			t.Fatal(err)
