@@ -200,15 +200,24 @@ func portsOf(t *testing.T, pid int) (addresses []string) {
 	all, _ := procfs.NewDefaultFS()
 	process, _ := all.Proc(pid)
 	files, _ := process.FileDescriptorTargets()
-	//lint:ignore SA1019 netlink would be faster, but needs a module of the kernel
-	sockets, err := all.NetTCP()
-	for _, s := range sockets {
-		if s.St == listening && slices.Contains(files, fmt.Sprintf("socket:[%d]", s.Inode)) {
-			addresses = append(addresses, fmt.Sprintf("127.0.0.1:%d", s.LocalPort))
+	// The kernel hands its table out in pages, and skips lines if sockets close between two of them. So this adds up
+	// readings until one has brought nothing new.
+	for known := -1; known < len(addresses); {
+		known = len(addresses)
+		for range 3 {
+			//lint:ignore SA1019 netlink would be faster, but needs a module of the kernel
+			sockets, err := all.NetTCP()
+			must(t, err)
+			for _, s := range sockets {
+				address := fmt.Sprintf("127.0.0.1:%d", s.LocalPort)
+				if s.St == listening && slices.Contains(files, fmt.Sprintf("socket:[%d]", s.Inode)) && !slices.Contains(addresses, address) {
+					addresses = append(addresses, address)
+				}
+			}
 		}
 	}
 	if len(addresses) == 0 {
-		t.Fatalf("process %d listens nowhere (%v)", pid, err)
+		t.Fatalf("process %d listens nowhere", pid)
 	}
 	return addresses
 }

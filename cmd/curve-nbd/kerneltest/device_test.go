@@ -168,6 +168,12 @@ func testBootTable(t *testing.T) {
 	if o := g.run("map", "--all"); o.code != 3 || strings.TrimSpace(o.out) != two {
 		t.Errorf("with an entry that cannot be mapped: exit code %d, %q, %s", o.code, o.out, o.errors)
 	}
+	if o := g.run("health"); o.code != 7 || !strings.Contains(o.out, "volume-unmapped") {
+		t.Errorf("health with that entry: exit code %d, %s", o.code, o.out)
+	}
+	if err := os.WriteFile(tab, text, 0o644); err != nil {
+		t.Fatal(err)
+	}
 	// Nothing to unmap is one thing, a device that cannot be unmapped another.
 	g.stop(syscall.SIGTERM)
 	g.refused(6, two+" cannot be unmapped while no gateway runs", "unmap", "--all", "--missing-ok")
