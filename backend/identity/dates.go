@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
 )
 
@@ -20,8 +21,8 @@ import (
 // QEMU, browsers and servers of release 3 do check all dates, so a renewal also covers the time of the certificate
 // that it replaces. Whichever of the two clocks was wrong, the new certificate is then valid.
 
-// earliest is before this program was written. A clock that shows less was never set.
-var earliest = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+// earliest is the least time that a clock shows which was ever set.
+var earliest = backend.EarliestTime()
 
 func earlier(a, b time.Time) time.Time { return slices.MinFunc([]time.Time{a, b}, time.Time.Compare) }
 func later(a, b time.Time) time.Time   { return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare) }

@@ -7,15 +7,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// unsetBefore is a year that only a clock shows which was never set.
-const unsetBefore = 2000
-
 // ClockAhead returns by how much this machine's clock is ahead of the median of the MDS, which have just answered. It
 // is 0 if none of them tells its time.
 func ClockAhead(members []backend.MDSInfo) time.Duration {
 	var ahead []time.Duration
 	for _, m := range members {
-		if m.Now.Year() >= unsetBefore {
+		if !m.Now.Before(backend.EarliestTime()) {
 			ahead = append(ahead, time.Since(m.Now))
 		}
 	}

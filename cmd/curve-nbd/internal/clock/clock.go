@@ -26,8 +26,8 @@ const (
 	askTimeout         = 2 * time.Second
 )
 
-// earliest is before this program was written. A clock that shows less was never set.
-var earliest = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+// earliest is the least time that a clock shows which was ever set.
+var earliest = backend.EarliestTime()
 
 // reading is a time of day, with the moment of the monotonic clock at which it was right.
 type reading struct{ shown, at time.Time }
