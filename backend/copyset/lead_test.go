@@ -57,8 +57,10 @@ func TestLosingLeadershipAnswersEverything(t *testing.T) {
 		m := g.leader()
 		g.isolate(m)
 		var calls []*call
-		for i := range 500 { // more than are in flight at once: some are never sent
-			calls = append(calls, newCall(c.change(backend.OpWrite, 1, int64(i%8)*512, pattern(2, 512), 512)), newCall(c.readOp(1, 0, make([]byte, 512))))
+		// There are more writes than are in flight at once, so some are never sent. They cover whole blocks: a write to
+		// a part of one may have to read the rest first, which needs the lease, and then none would be sent.
+		for i := range 500 {
+			calls = append(calls, newCall(c.change(backend.OpWrite, 1, int64(i%8)*4096, pattern(2, 4096), 4096)), newCall(c.readOp(1, 0, make([]byte, 512))))
 		}
 		for _, one := range calls {
 			m.replica.Load().Submit(&one.Op)
@@ -84,6 +86,7 @@ func TestLosingLeadershipAnswersEverything(t *testing.T) {
 		if seen["read"] != 500 || seen["unknown"] == 0 || seen["never sent"] == 0 {
 			t.Errorf("%v", seen)
 		}
+		synctest.Wait() // an operation stops counting after its answer
 		m.replica.Load().prop.mu.Lock()
 		if ops, bytes := m.replica.Load().prop.ops, m.replica.Load().prop.bytes; ops != 0 || bytes != 0 {
 			t.Errorf("%d operations and %d bytes still counted as pending", ops, bytes)

@@ -197,9 +197,13 @@ func TestClusterLetsInItsOwn(t *testing.T) {
 // portsOf returns the TCP addresses at which a process listens.
 func portsOf(t *testing.T, pid int) (addresses []string) {
 	const listening = 10
-	all, _ := procfs.NewDefaultFS()
-	process, _ := all.Proc(pid)
-	files, _ := process.FileDescriptorTargets()
+	process, err := procfs.NewProc(pid)
+	must(t, err)
+	files, err := process.FileDescriptorTargets()
+	must(t, err)
+	// /proc/net shows the network of this program's main thread, which the tunnel of another test may have changed.
+	all, err := procfs.NewFS(fmt.Sprint("/proc/", pid))
+	must(t, err)
 	// The kernel hands its table out in pages, and skips lines if sockets close between two of them. So this adds up
 	// readings until one has brought nothing new.
 	for known := -1; known < len(addresses); {
