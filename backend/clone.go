@@ -46,3 +46,12 @@ type Clones interface {
 	// It is for whoever has the clone open, and may be repeated. ErrStaleEpoch.
 	DetachSource(ctx context.Context, id VolumeID, epoch Epoch) error
 }
+
+// KeptSources is a Meta that can make further clones of a snapshot which was removed, and is kept only for its clones.
+// Such snapshots count towards MaxSnapshots, so the clones of a volume that does not change should share one.
+type KeptSources interface {
+	// KeptSources lists those snapshots of a volume, oldest first.
+	KeptSources(ctx context.Context, volume VolumeID) ([]VolumeInfo, error)
+	// CloneKept is Clones.CloneVolume for one of them. ErrNotFound if its last clone has gone meanwhile.
+	CloneKept(ctx context.Context, snapshot VolumeID, name string) (VolumeInfo, error)
+}

@@ -18,6 +18,7 @@ type Traits struct {
 	Reach     Reach
 	Snapshots Snapshots
 	Clones    Clones
+	Kept      KeptSources
 	Resumer   Resumer
 	Recoverer Recoverer
 	Searcher  Searcher
@@ -78,6 +79,7 @@ func TraitsOf(meta Meta, chunks Chunks) (t Traits) {
 	t.Reach, _ = chunks.(Reach)
 	t.Snapshots, _ = meta.(Snapshots)
 	t.Clones, _ = meta.(Clones)
+	t.Kept, _ = meta.(KeptSources)
 	t.Resumer, _ = meta.(Resumer)
 	t.Recoverer, _ = meta.(Recoverer)
 	t.Searcher, _ = meta.(Searcher)

@@ -51,6 +51,20 @@ func (g *Gateway) Changes(ctx context.Context, snapshot, export string, off int6
 	if err != nil {
 		return nil, err
 	}
+	return g.survey(ctx, export, off, maxExtents, func(h *Handle, off, length int64, most int) ([]backend.Extent, error) {
+		return h.Changes(ctx, since, off, length, most, nil)
+	})
+}
+
+// Allocation is Handle.Extents for a name, from off to the end of the export. There are no extents at its end.
+func (g *Gateway) Allocation(ctx context.Context, export string, off int64, maxExtents int) ([]backend.Extent, error) {
+	return g.survey(ctx, export, off, maxExtents, func(h *Handle, off, length int64, most int) ([]backend.Extent, error) {
+		return h.Extents(ctx, off, length, most, nil)
+	})
+}
+
+// survey collects the extents of an export from off on, in steps whose progress it reports. It disturbs no owner.
+func (g *Gateway) survey(ctx context.Context, export string, off int64, maxExtents int, ask func(h *Handle, off, length int64, most int) ([]backend.Extent, error)) ([]backend.Extent, error) {
 	h, err := g.openToInspect(ctx, export)
 	if err != nil {
 		return nil, err
@@ -60,7 +74,7 @@ func (g *Gateway) Changes(ctx context.Context, snapshot, export string, off int6
 	var found []backend.Extent
 	for step := max(size/progressSteps/minProgressStep, 1) * minProgressStep; ; off += step {
 		// One extent more than is wanted shows that the last one has ended.
-		more, err := h.Changes(ctx, since, off, min(step, size-off), min(maxExtents, math.MaxInt-1)+1, nil)
+		more, err := ask(h, off, min(step, size-off), min(maxExtents, math.MaxInt-1)+1)
 		if err != nil {
 			return nil, err
 		}
@@ -76,7 +90,7 @@ func (g *Gateway) Changes(ctx context.Context, snapshot, export string, off int6
 	}
 }
 
-// Changes reports its progress about progressSteps times, after multiples of minProgressStep bytes.
+// A survey reports its progress about progressSteps times, after multiples of minProgressStep bytes.
 const (
 	progressSteps   = 100
 	minProgressStep = 64 << 30

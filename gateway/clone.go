@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -55,8 +56,12 @@ func (g *Gateway) CloneBackup(ctx context.Context, spec backend.VolumeSpec, back
 	return g.traits.Clones.CloneBackup(ctx, spec, backup, access)
 }
 
-// clonePresent clones a new snapshot, and removes that: so it lives as long as the clone needs it.
+// clonePresent clones a volume as it is now. If that takes a new snapshot, it removes the snapshot afterwards, which
+// then lives as long as clones need it.
 func (g *Gateway) clonePresent(ctx context.Context, source, name string) (backend.VolumeInfo, error) {
+	if v, err := g.CloneUnchanged(ctx, source, name); !errors.Is(err, backend.ErrConflict) {
+		return v, err
+	}
 	snapshot := source + "@clone-" + time.Now().UTC().Format("20060102-150405.000000")
 	if _, err := g.CreateSnapshots(ctx, []string{snapshot}); err != nil {
 		return backend.VolumeInfo{}, err

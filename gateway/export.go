@@ -37,6 +37,8 @@ type export struct {
 	replaced atomic.Bool
 	// kept: the next gateway of this name will open the volume again, so the close keeps the lease.
 	kept atomic.Bool
+	// migratable counts the handles of disks that let another gateway take the volume over.
+	migratable atomic.Int32
 	// takenBy is the gateway that has taken the volume over, "" for unknown.
 	takenBy atomic.Value
 

@@ -182,6 +182,15 @@ func (g *Gateway) OpenOrStandBy(ctx context.Context, name string) (*Handle, erro
 }
 
 func (g *Gateway) open(ctx context.Context, name string, mayStandBy bool) (*Handle, error) {
+	h, err := g.openFor(ctx, name, mayStandBy)
+	if err == nil && !mayStandBy {
+		h.export.noteDisk(ctx)
+	}
+	return h, err
+}
+
+// openFor returns a handle of an export that has its volume or, if mayStandBy, follows it.
+func (g *Gateway) openFor(ctx context.Context, name string, mayStandBy bool) (*Handle, error) {
 	// Clients may write a name in more than one way; the table has one of them.
 	info, err := g.Describe(ctx, name)
 	if err != nil {
@@ -199,9 +208,6 @@ func (g *Gateway) open(ctx context.Context, name string, mayStandBy bool) (*Hand
 			e.release()
 			return nil, err
 		}
-	}
-	if !mayStandBy {
-		e.noteDisk(ctx)
 	}
 	return newHandle(e), nil
 }

@@ -28,6 +28,8 @@ type Handle struct {
 	client *client // nil until Introduce
 	// clients is how many status counts for the handle; 0 once it is released.
 	clients atomic.Int64
+	// migratable says that it is counted in the field of its export with that name.
+	migratable bool
 }
 
 func newHandle(e *export) *Handle {
@@ -58,6 +60,9 @@ func (h *Handle) SetClients(n int) {
 // handle of an export flushes and closes it. Buffers may come back later.
 func (h *Handle) Release() {
 	h.export.stats.connections.Add(-h.clients.Swap(0))
+	if h.migratable {
+		h.endMigratable()
+	}
 	h.export.release()
 	if h.client != nil { // who disconnects it finds the volume free then
 		h.export.gateway.clients.remove(h.client)

@@ -13,6 +13,20 @@ func (h *Handle) Read(ctx context.Context, data []byte, off int64) error {
 	return h.await(ctx, &volume.Request{Op: backend.OpRead, Off: off, Len: int64(len(data)), Data: data})
 }
 
+// Head returns up to n bytes from the start of a volume or a snapshot. It disturbs no gateway that has the volume.
+func (g *Gateway) Head(ctx context.Context, name string, n int64) ([]byte, error) {
+	h, err := g.openToInspect(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	defer h.Release()
+	data := make([]byte, min(n, h.Info().Size))
+	if err := h.Read(ctx, data, 0); err != nil {
+		return nil, err
+	}
+	return data, nil
+}
+
 // Write is the counterpart of Read. When ctx ends first, the write may still happen.
 func (h *Handle) Write(ctx context.Context, data []byte, off int64) error {
 	return h.await(ctx, &volume.Request{Op: backend.OpWrite, Off: off, Len: int64(len(data)), Data: data, Wanted: ctx})

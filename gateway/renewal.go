@@ -143,7 +143,7 @@ func (e *export) update(of backend.Open, u backend.VolumeUpdate) {
 // it.
 func (e *export) noteDisk(ctx context.Context) {
 	v := e.volume()
-	if v.State().Disk {
+	if v.State().Disk || e.migratable.Load() > 0 {
 		return
 	}
 	v.SetDisk()

@@ -39,6 +39,8 @@ type standby struct {
 	waiting []pending
 	looking bool // a goroutine runs look
 	closed  bool
+	// recorders are to be called at the takeover, by the handle of a migratable disk.
+	recorders map[*Handle]func(context.Context) error
 }
 
 // pending is a request that the present open cannot serve.
@@ -275,11 +277,14 @@ func (s *standby) own(ctx context.Context, takeOver bool) error {
 		s.sayRefused.Do(func() { g.log.Warn("writes are refused", "volume", e.name, "error", err) })
 		return fmt.Errorf("%w here: %v", ErrReadOnly, err)
 	case takeOver && errors.Is(err, backend.ErrBusy):
-		return fmt.Errorf("%w here: %w: unmap it there, or serve --take-over", ErrReadOnly, err)
+		return fmt.Errorf("%w here: %w: unmap it there, map it with --standby there too, or serve --take-over", ErrReadOnly, err)
 	case err != nil:
 		return err
 	case v.ID() != e.volume().ID():
 		return errors.Join(replacedError(e.name), v.Close(ctx))
+	}
+	if err := s.recordTakeOver(ctx); err != nil {
+		return errors.Join(err, v.Close(ctx))
 	}
 	s.replace(v, true)
 	g.log.Info("the volume is here now", "volume", e.name, "epoch", v.Epoch(), "taken_from", s.ownedBy())

@@ -19,6 +19,11 @@ func NewBaseline(ctx context.Context, meta backend.Meta, name string) (*Baseline
 	if err != nil {
 		return nil, err
 	}
+	return BaselineOf(ctx, meta, info)
+}
+
+// BaselineOf is NewBaseline for a snapshot that has been looked up, and need not have a name any more.
+func BaselineOf(ctx context.Context, meta backend.Meta, info backend.VolumeInfo) (*Baseline, error) {
 	segments, err := meta.Segments(ctx, info.ID)
 	if err != nil {
 		return nil, err

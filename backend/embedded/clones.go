@@ -17,6 +17,14 @@ func (m fencingMeta) CloneVolume(ctx context.Context, snapshot backend.VolumeID,
 	return m.MDS.CloneVolume(ctx, snapshot, name)
 }
 
+// CloneKept implements backend.KeptSources.
+func (m fencingMeta) CloneKept(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
+	if m.b.ReadOnly() {
+		return backend.VolumeInfo{}, fmt.Errorf("create clone: the disk is %w", backend.ErrReadOnly)
+	}
+	return m.MDS.CloneKept(ctx, snapshot, name)
+}
+
 // CloneBackup implements backend.Clones.
 func (m fencingMeta) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
 	if m.b.ReadOnly() {

@@ -16,8 +16,37 @@ import (
 
 // CloneVolume implements backend.Clones.
 func (m *MDS) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
+	return m.cloneSnapshot(ctx, snapshot, name, (*store.Snapshot).Named)
+}
+
+// CloneKept implements backend.KeptSources.
+func (m *MDS) CloneKept(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
+	return m.cloneSnapshot(ctx, snapshot, name, (*store.Snapshot).Ready)
+}
+
+// KeptSources implements backend.KeptSources.
+func (m *MDS) KeptSources(ctx context.Context, volume backend.VolumeID) (kept []backend.VolumeInfo, err error) {
+	err = m.db.View(ctx, func(tx store.Txn) error {
+		v, err := store.GetVolume(tx, volume)
+		if err != nil {
+			return err
+		}
+		all, err := store.SnapshotsOf(tx, volume)
+		kept = nil
+		for _, s := range all {
+			if s.Ready() && s.Hidden {
+				kept = append(kept, s.Info(v))
+			}
+		}
+		return err
+	})
+	return kept, err
+}
+
+// cloneSnapshot clones a snapshot, unless usable refuses its state.
+func (m *MDS) cloneSnapshot(ctx context.Context, snapshot backend.VolumeID, name string, usable func(*store.Snapshot) bool) (backend.VolumeInfo, error) {
 	return m.createClone(ctx, name, func(tx store.Txn, v *store.Volume) error {
-		source, err := retainSource(tx, snapshot)
+		source, err := retainSource(tx, snapshot, usable)
 		v.Size, v.Geometry, v.Origin = source.Size, source.Geometry, &store.Origin{Source: snapshot, Name: source.Name}
 		return err
 	})
@@ -88,9 +117,9 @@ func replaceBackupRecord(tx store.Txn, clone backend.VolumeID, next *backend.Rec
 const checkPatience = 500 * time.Millisecond
 
 // retainSource counts one more clone of a snapshot.
-func retainSource(tx store.Txn, id backend.VolumeID) (backend.VolumeInfo, error) {
+func retainSource(tx store.Txn, id backend.VolumeID, usable func(*store.Snapshot) bool) (backend.VolumeInfo, error) {
 	v, s, err := store.GetSnapshot(tx, id)
-	if err == nil && (!s.Named() || v.State != backend.VolumeActive) {
+	if err == nil && (!usable(s) || v.State != backend.VolumeActive) {
 		err = fmt.Errorf("%w: the snapshot was removed", backend.ErrNotFound)
 	}
 	if err == nil {

@@ -42,6 +42,15 @@ func (s *metaService) CloneVolume(ctx context.Context, r *pb.CloneVolumeRequest)
 	return reply(pb.VolumeOf)(s.mds.CloneVolume(ctx, backend.VolumeID(r.GetSnapshot()), string(r.GetName())))
 }
 
+func (s *metaService) CloneKept(ctx context.Context, r *pb.CloneVolumeRequest) (*pb.Volume, error) {
+	return reply(pb.VolumeOf)(s.mds.CloneKept(ctx, backend.VolumeID(r.GetSnapshot()), string(r.GetName())))
+}
+
+func (s *metaService) ListKeptSources(ctx context.Context, r *pb.ListKeptSourcesRequest) (*pb.VolumePage, error) {
+	kept, err := s.mds.KeptSources(ctx, backend.VolumeID(r.GetVolume()))
+	return &pb.VolumePage{Volumes: each.Map(kept, pb.VolumeOf)}, err
+}
+
 func (s *metaService) CloneBackup(ctx context.Context, r *pb.CloneBackupRequest) (*pb.Volume, error) {
 	spec := backend.VolumeSpec{Name: string(r.GetName()), Size: r.GetSizeBytes(), Geometry: r.GetGeometry().ToBackend()}
 	return reply(pb.VolumeOf)(s.mds.CloneBackup(ctx, spec, string(r.GetBackup()), r.GetAccess()))

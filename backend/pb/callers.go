@@ -28,6 +28,8 @@ var callers = map[string][]string{
 	Meta_DropSnapshot_FullMethodName:    {"gateway", "admin"},
 	Meta_MarkRollback_FullMethodName:    {"gateway"},
 	Meta_CloneVolume_FullMethodName:     {"gateway", "admin"},
+	Meta_ListKeptSources_FullMethodName: {"gateway"},
+	Meta_CloneKept_FullMethodName:       {"gateway"},
 	Meta_CloneBackup_FullMethodName:     {"gateway"},
 	Meta_GetSource_FullMethodName:       {"gateway"},
 	Meta_DetachSource_FullMethodName:    {"gateway"},

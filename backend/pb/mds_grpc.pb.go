@@ -44,6 +44,8 @@ const (
 	Meta_DropSnapshot_FullMethodName    = "/curve.nbd.mds.v1.Meta/DropSnapshot"
 	Meta_MarkRollback_FullMethodName    = "/curve.nbd.mds.v1.Meta/MarkRollback"
 	Meta_CloneVolume_FullMethodName     = "/curve.nbd.mds.v1.Meta/CloneVolume"
+	Meta_ListKeptSources_FullMethodName = "/curve.nbd.mds.v1.Meta/ListKeptSources"
+	Meta_CloneKept_FullMethodName       = "/curve.nbd.mds.v1.Meta/CloneKept"
 	Meta_CloneBackup_FullMethodName     = "/curve.nbd.mds.v1.Meta/CloneBackup"
 	Meta_GetSource_FullMethodName       = "/curve.nbd.mds.v1.Meta/GetSource"
 	Meta_DetachSource_FullMethodName    = "/curve.nbd.mds.v1.Meta/DetachSource"
@@ -87,6 +89,9 @@ type MetaClient interface {
 	// MarkRollback may be sent again.
 	MarkRollback(ctx context.Context, in *MarkRollbackRequest, opts ...grpc.CallOption) (*MarkRollbackReply, error)
 	CloneVolume(ctx context.Context, in *CloneVolumeRequest, opts ...grpc.CallOption) (*Volume, error)
+	// ListKeptSources lists the removed snapshots of a volume that are kept for clones, and CloneKept clones one.
+	ListKeptSources(ctx context.Context, in *ListKeptSourcesRequest, opts ...grpc.CallOption) (*VolumePage, error)
+	CloneKept(ctx context.Context, in *CloneVolumeRequest, opts ...grpc.CallOption) (*Volume, error)
 	// CloneBackup creates a volume that reads from a backup what it does not have yet.
 	CloneBackup(ctx context.Context, in *CloneBackupRequest, opts ...grpc.CallOption) (*Volume, error)
 	// GetSource describes the source of a clone, also one that has lost its name.
@@ -239,6 +244,26 @@ func (c *metaClient) CloneVolume(ctx context.Context, in *CloneVolumeRequest, op
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Volume)
 	err := c.cc.Invoke(ctx, Meta_CloneVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) ListKeptSources(ctx context.Context, in *ListKeptSourcesRequest, opts ...grpc.CallOption) (*VolumePage, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VolumePage)
+	err := c.cc.Invoke(ctx, Meta_ListKeptSources_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) CloneKept(ctx context.Context, in *CloneVolumeRequest, opts ...grpc.CallOption) (*Volume, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Volume)
+	err := c.cc.Invoke(ctx, Meta_CloneKept_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -475,6 +500,9 @@ type MetaServer interface {
 	// MarkRollback may be sent again.
 	MarkRollback(context.Context, *MarkRollbackRequest) (*MarkRollbackReply, error)
 	CloneVolume(context.Context, *CloneVolumeRequest) (*Volume, error)
+	// ListKeptSources lists the removed snapshots of a volume that are kept for clones, and CloneKept clones one.
+	ListKeptSources(context.Context, *ListKeptSourcesRequest) (*VolumePage, error)
+	CloneKept(context.Context, *CloneVolumeRequest) (*Volume, error)
 	// CloneBackup creates a volume that reads from a backup what it does not have yet.
 	CloneBackup(context.Context, *CloneBackupRequest) (*Volume, error)
 	// GetSource describes the source of a clone, also one that has lost its name.
@@ -548,6 +576,12 @@ func (UnimplementedMetaServer) MarkRollback(context.Context, *MarkRollbackReques
 }
 func (UnimplementedMetaServer) CloneVolume(context.Context, *CloneVolumeRequest) (*Volume, error) {
 	return nil, status.Error(codes.Unimplemented, "method CloneVolume not implemented")
+}
+func (UnimplementedMetaServer) ListKeptSources(context.Context, *ListKeptSourcesRequest) (*VolumePage, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListKeptSources not implemented")
+}
+func (UnimplementedMetaServer) CloneKept(context.Context, *CloneVolumeRequest) (*Volume, error) {
+	return nil, status.Error(codes.Unimplemented, "method CloneKept not implemented")
 }
 func (UnimplementedMetaServer) CloneBackup(context.Context, *CloneBackupRequest) (*Volume, error) {
 	return nil, status.Error(codes.Unimplemented, "method CloneBackup not implemented")
@@ -845,6 +879,42 @@ func _Meta_CloneVolume_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MetaServer).CloneVolume(ctx, req.(*CloneVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_ListKeptSources_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListKeptSourcesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).ListKeptSources(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_ListKeptSources_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).ListKeptSources(ctx, req.(*ListKeptSourcesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_CloneKept_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CloneVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).CloneKept(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_CloneKept_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).CloneKept(ctx, req.(*CloneVolumeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1281,6 +1351,14 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CloneVolume",
 			Handler:    _Meta_CloneVolume_Handler,
+		},
+		{
+			MethodName: "ListKeptSources",
+			Handler:    _Meta_ListKeptSources_Handler,
+		},
+		{
+			MethodName: "CloneKept",
+			Handler:    _Meta_CloneKept_Handler,
 		},
 		{
 			MethodName: "CloneBackup",

@@ -14,6 +14,20 @@ func (m *Meta) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name 
 	return converted(ask(ctx, m, pb.MetaClient.CloneVolume, &pb.CloneVolumeRequest{RequestId: newRequestID(), Snapshot: uint64(snapshot), Name: []byte(name)}))
 }
 
+// KeptSources implements backend.KeptSources. An MDS of release 3 answers ErrNotSupported.
+func (m *Meta) KeptSources(ctx context.Context, volume backend.VolumeID) (kept []backend.VolumeInfo, err error) {
+	page, err := ask(ctx, m, pb.MetaClient.ListKeptSources, &pb.ListKeptSourcesRequest{Volume: uint64(volume)})
+	for _, v := range page.GetVolumes() {
+		kept = append(kept, v.Described())
+	}
+	return kept, err
+}
+
+// CloneKept implements backend.KeptSources.
+func (m *Meta) CloneKept(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
+	return converted(ask(ctx, m, pb.MetaClient.CloneKept, &pb.CloneVolumeRequest{RequestId: newRequestID(), Snapshot: uint64(snapshot), Name: []byte(name)}))
+}
+
 // CloneBackup implements backend.Clones.
 func (m *Meta) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
 	return converted(ask(ctx, m, pb.MetaClient.CloneBackup, &pb.CloneBackupRequest{

@@ -26,6 +26,8 @@ type Device struct {
 	AttachedBy string `json:"attached_by"`
 	// Image is the volume in Curve's spelling, cbd:..., if it was mapped by that name.
 	Image string `json:"image,omitempty"`
+	// Standby says that it was mapped with --standby.
+	Standby bool `json:"standby,omitempty"`
 }
 
 // DeviceOf describes a device.
@@ -39,7 +41,7 @@ func DeviceOf(d *controlpb.Device) Device {
 		SizeBytes: d.SizeBytes, BlockBytes: d.BlockBytes, ReadOnly: d.ReadOnly, Connections: int(d.Connections),
 		TimeoutSeconds:  time.Duration(d.TimeoutNs).Seconds(),
 		ReattachSeconds: time.Duration(d.ReattachTimeoutNs).Seconds(),
-		AttachedSince:   timeOf(d.AttachedAtNs), AttachedBy: by, Image: d.Image,
+		AttachedSince:   timeOf(d.AttachedAtNs), AttachedBy: by, Image: d.Image, Standby: d.Standby,
 	}
 }
 

@@ -16,6 +16,9 @@ import (
 // changePage is how many extents one answer covers: below 1 MiB.
 const changePage = 64 << 10
 
+// headBytes covers the superblocks of ext4 and XFS, and the first header of LUKS2.
+const headBytes = 16 << 10
+
 // AddLayers has the server answer the calls of layers.proto. Call it before Serve.
 func (s *Server) AddLayers(g *gateway.Gateway, tasks *volumetask.Service) {
 	controlpb.RegisterLayersServer(s.grpc, &layerService{gateway: g, tasks: tasks, volumes: s.service})
@@ -45,9 +48,18 @@ func (s *layerService) CloneVolume(ctx context.Context, req *controlpb.CloneVolu
 	return pb.VolumeOf(v), err
 }
 
+func (s *layerService) CloneUnchanged(ctx context.Context, req *controlpb.CloneVolumeRequest) (*pb.Volume, error) {
+	v, err := s.gateway.CloneUnchanged(ctx, req.GetSource(), req.GetName())
+	return pb.VolumeOf(v), err
+}
+
 func (s *layerService) GetCloneDepth(ctx context.Context, req *pb.GetVolumeRequest) (*controlpb.CloneDepth, error) {
 	depth, err := s.gateway.CloneDepth(ctx, string(req.GetName()))
-	return &controlpb.CloneDepth{Sources: int32(depth)}, err
+	if err != nil {
+		return nil, err
+	}
+	kept, err := s.gateway.KeptSources(ctx, string(req.GetName()))
+	return &controlpb.CloneDepth{Sources: int32(depth), KeptSources: int32(len(kept))}, err
 }
 
 func (s *layerService) StartFlatten(ctx context.Context, req *pb.GetVolumeRequest) (*controlpb.Task, error) {
@@ -66,8 +78,23 @@ func (s *layerService) StartRollback(ctx context.Context, req *controlpb.StartRo
 }
 
 func (s *layerService) ListChanges(ctx context.Context, req *controlpb.ListChangesRequest) (*controlpb.ChangePage, error) {
-	off, page := req.GetOffset(), &controlpb.ChangePage{}
-	extents, err := s.gateway.Changes(ctx, req.GetSnapshot(), req.GetLater(), off, changePage)
+	extents, err := s.gateway.Changes(ctx, req.GetSnapshot(), req.GetLater(), req.GetOffset(), changePage)
+	return rangesOf(extents, req.GetOffset()), err
+}
+
+func (s *layerService) ListAllocated(ctx context.Context, req *controlpb.ListAllocatedRequest) (*controlpb.ChangePage, error) {
+	extents, err := s.gateway.Allocation(ctx, req.GetName(), req.GetOffset(), changePage)
+	return rangesOf(extents, req.GetOffset()), err
+}
+
+func (s *layerService) GetHead(ctx context.Context, req *pb.GetVolumeRequest) (*controlpb.Head, error) {
+	data, err := s.gateway.Head(ctx, string(req.GetName()), headBytes)
+	return &controlpb.Head{Data: data}, err
+}
+
+// rangesOf leaves out the holes among extents that begin at off.
+func rangesOf(extents []backend.Extent, off int64) *controlpb.ChangePage {
+	page := &controlpb.ChangePage{}
 	for _, e := range extents {
 		if !e.Hole {
 			page.Ranges = append(page.Ranges, &controlpb.ChangePage_Range{Offset: off, Length: e.Length})
@@ -77,5 +104,5 @@ func (s *layerService) ListChanges(ctx context.Context, req *controlpb.ListChang
 	if len(extents) == changePage {
 		page.NextOffset = off
 	}
-	return page, err
+	return page
 }

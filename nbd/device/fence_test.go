@@ -1,6 +1,7 @@
 package device
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -71,4 +72,20 @@ func TestADeviceThatWaitsForItsVolumeIsAProblem(t *testing.T) {
 		t.Errorf("at once: %v", early)
 	}
 	testkit.ExpectProblem(t, testkit.ProblemsOf(r.Troubles(0)), problem.VolumeStalled, "a")
+}
+
+func TestADeviceInStandbyStandsAloneAndIsFencedOnceItHasHadItsVolume(t *testing.T) {
+	first, second := newMachines(t)
+	standby, beside := spec("a"), spec("a")
+	standby.Standby, beside.Shared = true, true
+	first.mapped(standby)
+	if _, err := first.Map(t.Context(), beside); !errors.Is(err, backend.ErrExists) {
+		t.Errorf("a second device: %v", err)
+	}
+	first.restart()
+	first.until("it works again", first.attached)
+	first.end()
+	second.mapped(standby)
+	first.restart()
+	first.until("it is fenced", func() bool { return first.Devices()[0].State == StateMoved && first.Devices()[0].Standby })
 }

@@ -99,9 +99,9 @@ type Device struct {
 	Reattach        time.Duration
 	Since           time.Time
 	PID             int
-	// Ioctl and Image: see Spec.
-	Ioctl bool
-	Image string
+	// Ioctl, Standby and Image: see Spec.
+	Ioctl, Standby bool
+	Image          string
 }
 
 func (m *mapping) device() Device {
@@ -111,7 +111,7 @@ func (m *mapping) device() Device {
 	return Device{
 		Path: m.path(), Volume: r.Volume, State: m.state, Problem: m.problem, Size: m.size, BlockSize: r.BlockSize, ReadOnly: r.ReadOnly,
 		Connections: r.Connections, Timeout: r.Timeout, Reattach: r.Reattach, Since: r.Since, PID: os.Getpid(),
-		Ioctl: r.Ioctl, Image: r.Image,
+		Ioctl: r.Ioctl, Standby: r.Standby, Image: r.Image,
 	}
 }
 
@@ -124,6 +124,9 @@ func (m *Manager) Map(ctx context.Context, spec Spec) (Device, error) {
 	if err := spec.check(); err != nil {
 		return Device{}, err
 	}
+	if err := m.gateway.CheckMigratable(); err != nil && spec.Standby {
+		return Device{}, err
+	}
 	info, err := m.gateway.Describe(ctx, spec.Volume)
 	if err != nil {
 		return Device{}, err
@@ -131,7 +134,7 @@ func (m *Manager) Map(ctx context.Context, spec Spec) (Device, error) {
 	d := newMapping(m, record{
 		Index: spec.Index, Volume: info.Name, Backend: backendID(info.Name), ReadOnly: spec.ReadOnly || info.ReadOnly,
 		BlockSize: spec.BlockSize, Connections: spec.Connections, Timeout: spec.Timeout, Reattach: spec.Reattach, Since: time.Now().UTC().Truncate(time.Second),
-		Ioctl: spec.Ioctl, Image: spec.Image, Movable: spec.Movable,
+		Ioctl: spec.Ioctl, Image: spec.Image, Movable: spec.Movable, Standby: spec.Standby,
 	}, StateConnecting)
 	if err := m.add(d, spec.Shared); err != nil {
 		return Device{}, err
@@ -179,7 +182,7 @@ func (m *Manager) add(d *mapping, shared bool) error {
 		return fmt.Errorf("gateway is shutting down: %w", backend.ErrClosed)
 	}
 	for _, other := range m.all {
-		if other.record.Volume == d.record.Volume && !shared {
+		if other.record.Volume == d.record.Volume && (!shared || other.record.Standby) {
 			return fmt.Errorf("%w: %s is mapped to %s already", backend.ErrExists, d.record.Volume, other.device().Path)
 		}
 	}
@@ -191,7 +194,7 @@ func (m *Manager) add(d *mapping, shared bool) error {
 	return nil
 }
 
-// amend changes the record of a mapping that has no keeper yet.
+// amend changes the record of a mapping.
 func (m *Manager) amend(d *mapping, change func(*record)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -36,7 +36,7 @@ const (
 // mapping is one device. Its keeper goroutine replaces connections that break.
 type mapping struct {
 	manager *Manager
-	// record changes only before the keeper runs, under both locks: see amend.
+	// record changes only under both locks: see amend. Once the keeper runs, only its holding does.
 	record record
 
 	// live is the number of connections that are served.
@@ -176,8 +176,10 @@ func (m *mapping) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := m.hold(ctx); err != nil {
-		return err
+	if !m.record.Standby { // such a device becomes the holder when it gets the volume
+		if err := m.hold(ctx); err != nil {
+			return err
+		}
 	}
 	if m.record.BlockSize == 0 {
 		size, err := blockSize(ctx, h)

@@ -54,6 +54,9 @@ type Spec struct {
 	// Movable is for a volume that an orchestrator gives to one machine after another. A writable device fails for
 	// good unless the cluster can confirm that no other has had its volume since. A read-only device takes no lease, so many machines can have one.
 	Movable bool
+	// Standby is for the disk of a virtual machine that migrates. It can be mapped while another machine has the
+	// volume, and its first write takes the volume over from a device that has Standby too. That one fails for good.
+	Standby bool
 }
 
 // complete sets the defaults.
@@ -75,6 +78,8 @@ func (s Spec) check() error {
 		return fmt.Errorf("%w: %d connections: give 1 to %d", backend.ErrInvalid, s.Connections, MaxConnections)
 	case s.BlockSize != 0 && (s.BlockSize < DefaultBlockSize || s.BlockSize > MaxBlockSize || s.BlockSize&(s.BlockSize-1) != 0):
 		return fmt.Errorf("%w: blocks of %d bytes: give 512, 1024, 2048 or 4096", backend.ErrInvalid, s.BlockSize)
+	case s.Standby && (s.ReadOnly || s.Shared):
+		return fmt.Errorf("%w: a device in standby must be writable, and the only one of its volume on this machine", backend.ErrInvalid)
 	case s.Timeout < MinTimeout:
 		return fmt.Errorf("%w: timeout %v: give %v or more", backend.ErrInvalid, s.Timeout, MinTimeout)
 	case s.Reattach < s.Timeout || s.Reattach > MaxReattach:

@@ -48,12 +48,10 @@ type record struct {
 	Ioctl bool `json:"ioctl,omitempty"`
 	// Image is that of the Spec.
 	Image string `json:"image,omitempty"`
-	// Movable is that of the Spec, and Holder the key of the record that names this mapping, if any.
-	Movable bool   `json:"movable,omitempty"`
-	Holder  string `json:"holder,omitempty"`
-	// HolderVersion is the version with which that record was written, and Displaces says that it named another device before.
-	HolderVersion uint64 `json:"holder_version,omitempty"`
-	Displaces     bool   `json:"displaces,omitempty"`
+	// Movable and Standby are those of the Spec.
+	Movable bool `json:"movable,omitempty"`
+	Standby bool `json:"standby,omitempty"`
+	holding
 }
 
 func (r record) valid() bool {

@@ -114,6 +114,9 @@ func (m *Manager) claim(ctx context.Context, d *mapping) (release func(), err er
 		users, _ = m.system.Users(d.record.Index)
 		return nil, busyError(d.path()+" is in use", users)
 	}
+	if err != nil && d.hasMigrated(ctx) {
+		return func() {}, nil
+	}
 	return release, err
 }
 

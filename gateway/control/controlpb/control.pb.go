@@ -1391,7 +1391,9 @@ type Device struct {
 	Ioctl      bool  `protobuf:"varint,12,opt,name=ioctl,proto3" json:"ioctl,omitempty"`
 	BlockBytes int64 `protobuf:"varint,13,opt,name=block_bytes,json=blockBytes,proto3" json:"block_bytes,omitempty"`
 	// That of the request that mapped it.
-	Image         string `protobuf:"bytes,14,opt,name=image,proto3" json:"image,omitempty"`
+	Image string `protobuf:"bytes,14,opt,name=image,proto3" json:"image,omitempty"`
+	// See device.Spec.
+	Standby       bool `protobuf:"varint,15,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1524,6 +1526,13 @@ func (x *Device) GetImage() string {
 	return ""
 }
 
+func (x *Device) GetStandby() bool {
+	if x != nil {
+		return x.Standby
+	}
+	return false
+}
+
 type DeviceList struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Devices       []*Device              `protobuf:"bytes,1,rep,name=devices,proto3" json:"devices,omitempty"`
@@ -1591,6 +1600,7 @@ type MapVolumeRequest struct {
 	Image string `protobuf:"bytes,12,opt,name=image,proto3" json:"image,omitempty"`
 	// See device.Spec.
 	Movable       bool `protobuf:"varint,13,opt,name=movable,proto3" json:"movable,omitempty"`
+	Standby       bool `protobuf:"varint,14,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1712,6 +1722,13 @@ func (x *MapVolumeRequest) GetImage() string {
 func (x *MapVolumeRequest) GetMovable() bool {
 	if x != nil {
 		return x.Movable
+	}
+	return false
+}
+
+func (x *MapVolumeRequest) GetStandby() bool {
+	if x != nil {
+		return x.Standby
 	}
 	return false
 }
@@ -3047,7 +3064,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\bsince_ns\x18\x04 \x01(\x03R\asinceNs\x12\x18\n" +
 	"\aproblem\x18\x05 \x01(\fR\aproblem\x12\x1f\n" +
 	"\vmuted_until\x18\x06 \x01(\tR\n" +
-	"mutedUntil\"\x96\x03\n" +
+	"mutedUntil\"\xb0\x03\n" +
 	"\x06Device\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x14\n" +
@@ -3066,10 +3083,11 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\x05ioctl\x18\f \x01(\bR\x05ioctl\x12\x1f\n" +
 	"\vblock_bytes\x18\r \x01(\x03R\n" +
 	"blockBytes\x12\x14\n" +
-	"\x05image\x18\x0e \x01(\tR\x05image\"D\n" +
+	"\x05image\x18\x0e \x01(\tR\x05image\x12\x18\n" +
+	"\astandby\x18\x0f \x01(\bR\astandby\"D\n" +
 	"\n" +
 	"DeviceList\x126\n" +
-	"\adevices\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.DeviceR\adevices\"\x8c\x03\n" +
+	"\adevices\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.DeviceR\adevices\"\xa6\x03\n" +
 	"\x10MapVolumeRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x1b\n" +
@@ -3086,7 +3104,8 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\vblock_bytes\x18\v \x01(\x03R\n" +
 	"blockBytes\x12\x14\n" +
 	"\x05image\x18\f \x01(\tR\x05image\x12\x18\n" +
-	"\amovable\x18\r \x01(\bR\amovable\"B\n" +
+	"\amovable\x18\r \x01(\bR\amovable\x12\x18\n" +
+	"\astandby\x18\x0e \x01(\bR\astandby\"B\n" +
 	"\x12UnmapDeviceRequest\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x14\n" +

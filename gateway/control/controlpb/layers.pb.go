@@ -81,7 +81,9 @@ func (x *CloneVolumeRequest) GetName() string {
 type CloneDepth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// How many sources a read may have to look through.
-	Sources       int32 `protobuf:"varint,1,opt,name=sources,proto3" json:"sources,omitempty"`
+	Sources int32 `protobuf:"varint,1,opt,name=sources,proto3" json:"sources,omitempty"`
+	// How many removed snapshots of the volume are kept for its clones.
+	KeptSources   int32 `protobuf:"varint,2,opt,name=kept_sources,json=keptSources,proto3" json:"kept_sources,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -119,6 +121,13 @@ func (*CloneDepth) Descriptor() ([]byte, []int) {
 func (x *CloneDepth) GetSources() int32 {
 	if x != nil {
 		return x.Sources
+	}
+	return 0
+}
+
+func (x *CloneDepth) GetKeptSources() int32 {
+	if x != nil {
+		return x.KeptSources
 	}
 	return 0
 }
@@ -290,6 +299,102 @@ func (x *ChangePage) GetNextOffset() int64 {
 	return 0
 }
 
+type ListAllocatedRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Offset        int64                  `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListAllocatedRequest) Reset() {
+	*x = ListAllocatedRequest{}
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListAllocatedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListAllocatedRequest) ProtoMessage() {}
+
+func (x *ListAllocatedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListAllocatedRequest.ProtoReflect.Descriptor instead.
+func (*ListAllocatedRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ListAllocatedRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ListAllocatedRequest) GetOffset() int64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+type Head struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Head) Reset() {
+	*x = Head{}
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Head) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Head) ProtoMessage() {}
+
+func (x *Head) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Head.ProtoReflect.Descriptor instead.
+func (*Head) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Head) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
 type ChangePage_Range struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Offset        int64                  `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
@@ -300,7 +405,7 @@ type ChangePage_Range struct {
 
 func (x *ChangePage_Range) Reset() {
 	*x = ChangePage_Range{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -312,7 +417,7 @@ func (x *ChangePage_Range) String() string {
 func (*ChangePage_Range) ProtoMessage() {}
 
 func (x *ChangePage_Range) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -349,10 +454,11 @@ const file_gateway_control_controlpb_layers_proto_rawDesc = "" +
 	"&gateway/control/controlpb/layers.proto\x12\x14curve.nbd.control.v1\x1a\x14backend/pb/mds.proto\x1a%gateway/control/controlpb/tasks.proto\"@\n" +
 	"\x12CloneVolumeRequest\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"&\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"I\n" +
 	"\n" +
 	"CloneDepth\x12\x18\n" +
-	"\asources\x18\x01 \x01(\x05R\asources\"L\n" +
+	"\asources\x18\x01 \x01(\x05R\asources\x12!\n" +
+	"\fkept_sources\x18\x02 \x01(\x05R\vkeptSources\"L\n" +
 	"\x14StartRollbackRequest\x12\x1a\n" +
 	"\bsnapshot\x18\x01 \x01(\tR\bsnapshot\x12\x18\n" +
 	"\adiscard\x18\x02 \x01(\bR\adiscard\"^\n" +
@@ -367,13 +473,21 @@ const file_gateway_control_controlpb_layers_proto_rawDesc = "" +
 	"nextOffset\x1a7\n" +
 	"\x05Range\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x16\n" +
-	"\x06length\x18\x02 \x01(\x03R\x06length2\xb6\x03\n" +
+	"\x06length\x18\x02 \x01(\x03R\x06length\"B\n" +
+	"\x14ListAllocatedRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\x03R\x06offset\"\x1a\n" +
+	"\x04Head\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data2\xb6\x05\n" +
 	"\x06Layers\x12Q\n" +
-	"\vCloneVolume\x12(.curve.nbd.control.v1.CloneVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12U\n" +
+	"\vCloneVolume\x12(.curve.nbd.control.v1.CloneVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12T\n" +
+	"\x0eCloneUnchanged\x12(.curve.nbd.control.v1.CloneVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12U\n" +
 	"\rGetCloneDepth\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a .curve.nbd.control.v1.CloneDepth\x12N\n" +
 	"\fStartFlatten\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x1a.curve.nbd.control.v1.Task\x12W\n" +
 	"\rStartRollback\x12*.curve.nbd.control.v1.StartRollbackRequest\x1a\x1a.curve.nbd.control.v1.Task\x12Y\n" +
-	"\vListChanges\x12(.curve.nbd.control.v1.ListChangesRequest\x1a .curve.nbd.control.v1.ChangePageB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
+	"\vListChanges\x12(.curve.nbd.control.v1.ListChangesRequest\x1a .curve.nbd.control.v1.ChangePage\x12]\n" +
+	"\rListAllocated\x12*.curve.nbd.control.v1.ListAllocatedRequest\x1a .curve.nbd.control.v1.ChangePage\x12I\n" +
+	"\aGetHead\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x1a.curve.nbd.control.v1.HeadB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
 
 var (
 	file_gateway_control_controlpb_layers_proto_rawDescOnce sync.Once
@@ -387,35 +501,43 @@ func file_gateway_control_controlpb_layers_proto_rawDescGZIP() []byte {
 	return file_gateway_control_controlpb_layers_proto_rawDescData
 }
 
-var file_gateway_control_controlpb_layers_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_gateway_control_controlpb_layers_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_gateway_control_controlpb_layers_proto_goTypes = []any{
 	(*CloneVolumeRequest)(nil),   // 0: curve.nbd.control.v1.CloneVolumeRequest
 	(*CloneDepth)(nil),           // 1: curve.nbd.control.v1.CloneDepth
 	(*StartRollbackRequest)(nil), // 2: curve.nbd.control.v1.StartRollbackRequest
 	(*ListChangesRequest)(nil),   // 3: curve.nbd.control.v1.ListChangesRequest
 	(*ChangePage)(nil),           // 4: curve.nbd.control.v1.ChangePage
-	(*ChangePage_Range)(nil),     // 5: curve.nbd.control.v1.ChangePage.Range
-	(*pb.GetVolumeRequest)(nil),  // 6: curve.nbd.mds.v1.GetVolumeRequest
-	(*pb.Volume)(nil),            // 7: curve.nbd.mds.v1.Volume
-	(*Task)(nil),                 // 8: curve.nbd.control.v1.Task
+	(*ListAllocatedRequest)(nil), // 5: curve.nbd.control.v1.ListAllocatedRequest
+	(*Head)(nil),                 // 6: curve.nbd.control.v1.Head
+	(*ChangePage_Range)(nil),     // 7: curve.nbd.control.v1.ChangePage.Range
+	(*pb.GetVolumeRequest)(nil),  // 8: curve.nbd.mds.v1.GetVolumeRequest
+	(*pb.Volume)(nil),            // 9: curve.nbd.mds.v1.Volume
+	(*Task)(nil),                 // 10: curve.nbd.control.v1.Task
 }
 var file_gateway_control_controlpb_layers_proto_depIdxs = []int32{
-	5, // 0: curve.nbd.control.v1.ChangePage.ranges:type_name -> curve.nbd.control.v1.ChangePage.Range
-	0, // 1: curve.nbd.control.v1.Layers.CloneVolume:input_type -> curve.nbd.control.v1.CloneVolumeRequest
-	6, // 2: curve.nbd.control.v1.Layers.GetCloneDepth:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	6, // 3: curve.nbd.control.v1.Layers.StartFlatten:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	2, // 4: curve.nbd.control.v1.Layers.StartRollback:input_type -> curve.nbd.control.v1.StartRollbackRequest
-	3, // 5: curve.nbd.control.v1.Layers.ListChanges:input_type -> curve.nbd.control.v1.ListChangesRequest
-	7, // 6: curve.nbd.control.v1.Layers.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
-	1, // 7: curve.nbd.control.v1.Layers.GetCloneDepth:output_type -> curve.nbd.control.v1.CloneDepth
-	8, // 8: curve.nbd.control.v1.Layers.StartFlatten:output_type -> curve.nbd.control.v1.Task
-	8, // 9: curve.nbd.control.v1.Layers.StartRollback:output_type -> curve.nbd.control.v1.Task
-	4, // 10: curve.nbd.control.v1.Layers.ListChanges:output_type -> curve.nbd.control.v1.ChangePage
-	6, // [6:11] is the sub-list for method output_type
-	1, // [1:6] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	7,  // 0: curve.nbd.control.v1.ChangePage.ranges:type_name -> curve.nbd.control.v1.ChangePage.Range
+	0,  // 1: curve.nbd.control.v1.Layers.CloneVolume:input_type -> curve.nbd.control.v1.CloneVolumeRequest
+	0,  // 2: curve.nbd.control.v1.Layers.CloneUnchanged:input_type -> curve.nbd.control.v1.CloneVolumeRequest
+	8,  // 3: curve.nbd.control.v1.Layers.GetCloneDepth:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	8,  // 4: curve.nbd.control.v1.Layers.StartFlatten:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	2,  // 5: curve.nbd.control.v1.Layers.StartRollback:input_type -> curve.nbd.control.v1.StartRollbackRequest
+	3,  // 6: curve.nbd.control.v1.Layers.ListChanges:input_type -> curve.nbd.control.v1.ListChangesRequest
+	5,  // 7: curve.nbd.control.v1.Layers.ListAllocated:input_type -> curve.nbd.control.v1.ListAllocatedRequest
+	8,  // 8: curve.nbd.control.v1.Layers.GetHead:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	9,  // 9: curve.nbd.control.v1.Layers.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
+	9,  // 10: curve.nbd.control.v1.Layers.CloneUnchanged:output_type -> curve.nbd.mds.v1.Volume
+	1,  // 11: curve.nbd.control.v1.Layers.GetCloneDepth:output_type -> curve.nbd.control.v1.CloneDepth
+	10, // 12: curve.nbd.control.v1.Layers.StartFlatten:output_type -> curve.nbd.control.v1.Task
+	10, // 13: curve.nbd.control.v1.Layers.StartRollback:output_type -> curve.nbd.control.v1.Task
+	4,  // 14: curve.nbd.control.v1.Layers.ListChanges:output_type -> curve.nbd.control.v1.ChangePage
+	4,  // 15: curve.nbd.control.v1.Layers.ListAllocated:output_type -> curve.nbd.control.v1.ChangePage
+	6,  // 16: curve.nbd.control.v1.Layers.GetHead:output_type -> curve.nbd.control.v1.Head
+	9,  // [9:17] is the sub-list for method output_type
+	1,  // [1:9] is the sub-list for method input_type
+	1,  // [1:1] is the sub-list for extension type_name
+	1,  // [1:1] is the sub-list for extension extendee
+	0,  // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_gateway_control_controlpb_layers_proto_init() }
@@ -430,7 +552,7 @@ func file_gateway_control_controlpb_layers_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_control_controlpb_layers_proto_rawDesc), len(file_gateway_control_controlpb_layers_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

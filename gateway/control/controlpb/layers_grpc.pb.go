@@ -23,11 +23,14 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Layers_CloneVolume_FullMethodName   = "/curve.nbd.control.v1.Layers/CloneVolume"
-	Layers_GetCloneDepth_FullMethodName = "/curve.nbd.control.v1.Layers/GetCloneDepth"
-	Layers_StartFlatten_FullMethodName  = "/curve.nbd.control.v1.Layers/StartFlatten"
-	Layers_StartRollback_FullMethodName = "/curve.nbd.control.v1.Layers/StartRollback"
-	Layers_ListChanges_FullMethodName   = "/curve.nbd.control.v1.Layers/ListChanges"
+	Layers_CloneVolume_FullMethodName    = "/curve.nbd.control.v1.Layers/CloneVolume"
+	Layers_CloneUnchanged_FullMethodName = "/curve.nbd.control.v1.Layers/CloneUnchanged"
+	Layers_GetCloneDepth_FullMethodName  = "/curve.nbd.control.v1.Layers/GetCloneDepth"
+	Layers_StartFlatten_FullMethodName   = "/curve.nbd.control.v1.Layers/StartFlatten"
+	Layers_StartRollback_FullMethodName  = "/curve.nbd.control.v1.Layers/StartRollback"
+	Layers_ListChanges_FullMethodName    = "/curve.nbd.control.v1.Layers/ListChanges"
+	Layers_ListAllocated_FullMethodName  = "/curve.nbd.control.v1.Layers/ListAllocated"
+	Layers_GetHead_FullMethodName        = "/curve.nbd.control.v1.Layers/GetHead"
 )
 
 // LayersClient is the client API for Layers service.
@@ -35,10 +38,16 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type LayersClient interface {
 	CloneVolume(ctx context.Context, in *CloneVolumeRequest, opts ...grpc.CallOption) (*pb.Volume, error)
+	// CloneUnchanged clones a volume only if that takes no new snapshot: see Gateway.CloneUnchanged.
+	CloneUnchanged(ctx context.Context, in *CloneVolumeRequest, opts ...grpc.CallOption) (*pb.Volume, error)
 	GetCloneDepth(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*CloneDepth, error)
 	StartFlatten(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*Task, error)
 	StartRollback(ctx context.Context, in *StartRollbackRequest, opts ...grpc.CallOption) (*Task, error)
 	ListChanges(ctx context.Context, in *ListChangesRequest, opts ...grpc.CallOption) (*ChangePage, error)
+	// ListAllocated lists the ranges outside of which a volume or a snapshot reads as zeros.
+	ListAllocated(ctx context.Context, in *ListAllocatedRequest, opts ...grpc.CallOption) (*ChangePage, error)
+	// GetHead returns the first 16 KiB of a volume or a snapshot, and takes it from no other gateway.
+	GetHead(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*Head, error)
 }
 
 type layersClient struct {
@@ -53,6 +62,16 @@ func (c *layersClient) CloneVolume(ctx context.Context, in *CloneVolumeRequest, 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(pb.Volume)
 	err := c.cc.Invoke(ctx, Layers_CloneVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *layersClient) CloneUnchanged(ctx context.Context, in *CloneVolumeRequest, opts ...grpc.CallOption) (*pb.Volume, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(pb.Volume)
+	err := c.cc.Invoke(ctx, Layers_CloneUnchanged_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -99,15 +118,41 @@ func (c *layersClient) ListChanges(ctx context.Context, in *ListChangesRequest, 
 	return out, nil
 }
 
+func (c *layersClient) ListAllocated(ctx context.Context, in *ListAllocatedRequest, opts ...grpc.CallOption) (*ChangePage, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChangePage)
+	err := c.cc.Invoke(ctx, Layers_ListAllocated_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *layersClient) GetHead(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*Head, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Head)
+	err := c.cc.Invoke(ctx, Layers_GetHead_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // LayersServer is the server API for Layers service.
 // All implementations must embed UnimplementedLayersServer
 // for forward compatibility.
 type LayersServer interface {
 	CloneVolume(context.Context, *CloneVolumeRequest) (*pb.Volume, error)
+	// CloneUnchanged clones a volume only if that takes no new snapshot: see Gateway.CloneUnchanged.
+	CloneUnchanged(context.Context, *CloneVolumeRequest) (*pb.Volume, error)
 	GetCloneDepth(context.Context, *pb.GetVolumeRequest) (*CloneDepth, error)
 	StartFlatten(context.Context, *pb.GetVolumeRequest) (*Task, error)
 	StartRollback(context.Context, *StartRollbackRequest) (*Task, error)
 	ListChanges(context.Context, *ListChangesRequest) (*ChangePage, error)
+	// ListAllocated lists the ranges outside of which a volume or a snapshot reads as zeros.
+	ListAllocated(context.Context, *ListAllocatedRequest) (*ChangePage, error)
+	// GetHead returns the first 16 KiB of a volume or a snapshot, and takes it from no other gateway.
+	GetHead(context.Context, *pb.GetVolumeRequest) (*Head, error)
 	mustEmbedUnimplementedLayersServer()
 }
 
@@ -121,6 +166,9 @@ type UnimplementedLayersServer struct{}
 func (UnimplementedLayersServer) CloneVolume(context.Context, *CloneVolumeRequest) (*pb.Volume, error) {
 	return nil, status.Error(codes.Unimplemented, "method CloneVolume not implemented")
 }
+func (UnimplementedLayersServer) CloneUnchanged(context.Context, *CloneVolumeRequest) (*pb.Volume, error) {
+	return nil, status.Error(codes.Unimplemented, "method CloneUnchanged not implemented")
+}
 func (UnimplementedLayersServer) GetCloneDepth(context.Context, *pb.GetVolumeRequest) (*CloneDepth, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetCloneDepth not implemented")
 }
@@ -132,6 +180,12 @@ func (UnimplementedLayersServer) StartRollback(context.Context, *StartRollbackRe
 }
 func (UnimplementedLayersServer) ListChanges(context.Context, *ListChangesRequest) (*ChangePage, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListChanges not implemented")
+}
+func (UnimplementedLayersServer) ListAllocated(context.Context, *ListAllocatedRequest) (*ChangePage, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListAllocated not implemented")
+}
+func (UnimplementedLayersServer) GetHead(context.Context, *pb.GetVolumeRequest) (*Head, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetHead not implemented")
 }
 func (UnimplementedLayersServer) mustEmbedUnimplementedLayersServer() {}
 func (UnimplementedLayersServer) testEmbeddedByValue()                {}
@@ -168,6 +222,24 @@ func _Layers_CloneVolume_Handler(srv interface{}, ctx context.Context, dec func(
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(LayersServer).CloneVolume(ctx, req.(*CloneVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Layers_CloneUnchanged_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CloneVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LayersServer).CloneUnchanged(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Layers_CloneUnchanged_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LayersServer).CloneUnchanged(ctx, req.(*CloneVolumeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -244,6 +316,42 @@ func _Layers_ListChanges_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Layers_ListAllocated_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListAllocatedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LayersServer).ListAllocated(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Layers_ListAllocated_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LayersServer).ListAllocated(ctx, req.(*ListAllocatedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Layers_GetHead_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(pb.GetVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LayersServer).GetHead(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Layers_GetHead_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LayersServer).GetHead(ctx, req.(*pb.GetVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Layers_ServiceDesc is the grpc.ServiceDesc for Layers service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -254,6 +362,10 @@ var Layers_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CloneVolume",
 			Handler:    _Layers_CloneVolume_Handler,
+		},
+		{
+			MethodName: "CloneUnchanged",
+			Handler:    _Layers_CloneUnchanged_Handler,
 		},
 		{
 			MethodName: "GetCloneDepth",
@@ -270,6 +382,14 @@ var Layers_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListChanges",
 			Handler:    _Layers_ListChanges_Handler,
+		},
+		{
+			MethodName: "ListAllocated",
+			Handler:    _Layers_ListAllocated_Handler,
+		},
+		{
+			MethodName: "GetHead",
+			Handler:    _Layers_GetHead_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -62,6 +62,10 @@ func Map(ctx context.Context, g Gateway, req *controlpb.MapVolumeRequest, o MapO
 		if err != nil {
 			return nil, err
 		}
+		if req.Standby && !d.Standby { // a gateway of release 3 ignores the request
+			_, err := gw.UnmapDevice(deadline, &controlpb.UnmapDeviceRequest{Target: d.Path, Force: true})
+			return nil, errors.Join(fmt.Errorf("%w: the running gateway is too old for --standby: restart it", backend.ErrNotSupported), err)
+		}
 		if o.Boot || asCurve {
 			entry := curvetab.EntryOf(d, req)
 			if asCurve {

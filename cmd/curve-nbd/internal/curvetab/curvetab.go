@@ -241,6 +241,8 @@ func (e Entry) Request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
 			req.ReadOnly = true
 		case "no-exclusive":
 			req.Shared = true
+		case "standby":
+			req.Standby = true
 		case "try-ioctl":
 			req.TryIoctl = true
 		case "device":
@@ -264,7 +266,7 @@ func (e Entry) Request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
 		case "reattach-timeout":
 			req.ReattachTimeoutNs, err = tabDuration(value)
 		default:
-			err = errors.New("there is no such option: use defaults, or read-only, no-exclusive, connections=N, block-size=N, timeout=D and reattach-timeout=D with commas and no spaces")
+			err = errors.New("there is no such option: use defaults, or read-only, no-exclusive, standby, connections=N, block-size=N, timeout=D and reattach-timeout=D with commas and no spaces")
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%w: option %q of %s: %w", backend.ErrInvalid, option, e.Image, err)
@@ -302,6 +304,9 @@ func Options(d api.Device) string {
 	var list []string
 	if d.ReadOnly {
 		list = append(list, "read-only")
+	}
+	if d.Standby {
+		list = append(list, "standby")
 	}
 	if d.BlockBytes != device.DefaultBlockSize {
 		list = append(list, fmt.Sprintf("block-size=%d", d.BlockBytes))

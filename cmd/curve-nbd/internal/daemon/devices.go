@@ -93,7 +93,7 @@ func (d *lazyDriver) Disconnect(index int) error {
 func (d *devices) MapVolume(ctx context.Context, req *controlpb.MapVolumeRequest) (*controlpb.Device, error) {
 	spec := device.Spec{
 		Volume: req.Volume, Index: kernel.AnyDevice, ReadOnly: req.ReadOnly, Connections: int(req.Connections), BlockSize: req.BlockBytes,
-		Timeout: time.Duration(req.TimeoutNs), Reattach: time.Duration(req.ReattachTimeoutNs), Shared: req.Shared, Image: req.Image, Movable: req.Movable,
+		Timeout: time.Duration(req.TimeoutNs), Reattach: time.Duration(req.ReattachTimeoutNs), Shared: req.Shared, Image: req.Image, Movable: req.Movable, Standby: req.Standby,
 	}
 	if req.Device != "" {
 		var err error
@@ -141,6 +141,6 @@ func deviceMessage(d device.Device) *controlpb.Device {
 	return &controlpb.Device{
 		Path: d.Path, Volume: d.Volume, State: d.State, Problem: d.Problem, SizeBytes: d.Size, BlockBytes: d.BlockSize, ReadOnly: d.ReadOnly,
 		Connections: int32(d.Connections), TimeoutNs: int64(d.Timeout), ReattachTimeoutNs: int64(d.Reattach),
-		AttachedAtNs: pb.NsOf(d.Since), Pid: int64(d.PID), Ioctl: d.Ioctl, Image: d.Image,
+		AttachedAtNs: pb.NsOf(d.Since), Pid: int64(d.PID), Ioctl: d.Ioctl, Image: d.Image, Standby: d.Standby,
 	}
 }

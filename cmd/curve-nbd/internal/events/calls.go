@@ -31,7 +31,7 @@ var GatewayCalls = map[string]Call{
 	"CreateVolume": {"volume create", "name", nil}, "ResizeVolume": {"volume resize", "name", nil},
 	"SetQos": {"volume set", "name", nil}, "RenameVolume": {"volume rename", "name", nil},
 	"RemoveVolume": {"volume rm", "name", nil}, "RecoverVolume": {"volume recover", "id_or_name", nil},
-	"CloneVolume": {"volume clone", "name", nil}, "StartFlatten": {"volume flatten", "name", nil},
+	"CloneVolume": {"volume clone", "name", nil}, "CloneUnchanged": {"volume clone", "name", nil}, "StartFlatten": {"volume flatten", "name", nil},
 	"AllowClient": {"volume allow", "volume", nil}, "DisallowClient": {"volume disallow", "volume", nil},
 	"DisconnectClients": {"volume disconnect", "volume", nil}, "StartRollback": {"volume snapshot rollback", "snapshot", nil},
 	"CreateSnapshots": {"volume snapshot create", "names", nil}, "RemoveSnapshot": {"volume snapshot rm", "name", nil},

@@ -1,0 +1,59 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+func TestMigratableDiskIsRecordedBeforeItsFirstWriteAndFencesTheFormer(t *testing.T) {
+	hosts := newHosts(t)
+	var recorded []string
+	refusals := []error{nil, backend.ErrNoSpace, backend.ErrUnreachable, nil}
+	attach := func(g *Gateway) *Handle {
+		h, err := g.StandByMigratable(ctx, "v", func(context.Context) error {
+			recorded = append(recorded, g.opts.Owner)
+			return refusals[len(recorded)-1]
+		})
+		must(t, err)
+		t.Cleanup(h.Release)
+		return h
+	}
+	source := attach(hosts.a)
+	write(t, source, 0, 1)
+	beside, err := hosts.a.Open(ctx, "v") // as `volume export` does
+	must(t, err)
+	beside.Release()
+
+	target := attach(hosts.b)
+	if wantBlock(t, target, 0, 1); len(recorded) != 1 || hosts.owner(t) != "a" {
+		t.Fatalf("after a read: recorded %v, and the owner is %q", recorded, hosts.owner(t))
+	}
+	if err := serve(target, backend.OpWrite, 0, block(9)); !errors.Is(err, backend.ErrNoSpace) {
+		t.Fatalf("a write whose takeover cannot be recorded: %v", err)
+	}
+	wantBlock(t, target, 0, 1)
+	write(t, target, 0, 2)
+	if err := serve(source, backend.OpWrite, 0, block(3)); !errors.Is(err, backend.ErrStaleEpoch) {
+		t.Errorf("a late write: %v", err)
+	}
+	if wantBlock(t, target, 0, 2); len(recorded) != len(refusals) {
+		t.Errorf("recorded %v", recorded)
+	}
+}
+
+func TestMigratableDiskTakesNothingFromAnOrdinaryOne(t *testing.T) {
+	hosts := newHosts(t)
+	disk, err := hosts.a.Open(ctx, "v")
+	must(t, err)
+	defer disk.Release()
+	target, err := hosts.b.StandByMigratable(ctx, "v", func(context.Context) error { return errors.New("it has taken the volume") })
+	must(t, err)
+	defer target.Release()
+	if err := serve(target, backend.OpWrite, 0, block(1)); !errors.Is(err, backend.ErrReadOnly) {
+		t.Errorf("got %v", err)
+	}
+	write(t, disk, 0, 2)
+}
