@@ -26,5 +26,5 @@ func CheckCluster(header metadata.MD, own string) error {
 		return nil
 	}
 	return status.Errorf(codes.Unavailable, "the MDS is of another cluster than %.40q, or has lost its metadata: "+
-		"see `curve-nbd mds rebuild --help`; to change to the other cluster, start a gateway again, and a chunkserver on an empty directory", meant[0])
+		"see `curve-nbd mds rebuild --help`; to change to the other cluster, start a gateway again, and a chunkserver on a new directory, keeping its old one", meant[0])
 }

@@ -50,6 +50,7 @@ curve-nbd token create.`,
 		Flags:  slices.Concat(mdsFlags(), linkFlags(), backupFlags(), logFlags()),
 		Action: runMDS,
 		Subcommands: []*cli.Command{
+			mdsInitCommand(),
 			mdsListCommand(),
 			mdsTransferCommand(),
 			mdsRemoveCommand(),

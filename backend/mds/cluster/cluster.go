@@ -296,7 +296,7 @@ func (c *Cluster) checkCluster(ctx context.Context, info backend.ServerInfo) (id
 	id, err = txn.Read(ctx, c.db, store.ClusterID)
 	if err == nil && info.Cluster != "" && info.Cluster != id {
 		err = fmt.Errorf("%w: the chunkserver belongs to cluster %.40q, and this is %q, another one or one that has lost its metadata: "+
-			"give the MDS its metadata back, or start the chunkserver on an empty directory", backend.ErrInvalid, info.Cluster, id)
+			"give the MDS its metadata back, from its disk or with `curve-nbd mds rebuild`; for a new cluster, keep this directory and give the chunkserver a new one", backend.ErrInvalid, info.Cluster, id)
 	}
 	return id, err
 }

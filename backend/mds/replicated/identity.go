@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -75,7 +76,7 @@ func (m *Member) checkOthersStopped(ctx context.Context) error {
 		_, err := m.askWho(asking, address, nil)
 		cancel()
 		if err == nil {
-			return fmt.Errorf("%w: it holds restored metadata, but the MDS at %s still runs: stop that MDS, or join it with an empty or new directory", backend.ErrInvalid, address)
+			return fmt.Errorf("%w: it holds restored metadata, but the MDS at %s still runs: stop that MDS, or keep this directory and join it with a new one", backend.ErrInvalid, address)
 		}
 	}
 	return ctx.Err()
@@ -120,8 +121,9 @@ func (m *Member) setIdentity() error {
 	return m.entries.Set(identityKey, b)
 }
 
-// checkNeighbours refuses to start where those that it was told to join are of another cluster, and
-// where this member runs already, at another address. That they do not answer is no reason.
+// checkNeighbours refuses to start where this member runs already, at another address. Among those that it was told
+// to join, an MDS of another cluster stops it only if that cluster has data and this one has none: the other may be a
+// member that has lost its directory, and this one may have the only metadata. That they do not answer is no reason.
 func (m *Member) checkNeighbours(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, checkPatience)
 	defer cancel()
@@ -130,17 +132,21 @@ func (m *Member) checkNeighbours(ctx context.Context) error {
 			continue
 		}
 		who, err := m.askWho(ctx, address, nil)
-		if err == nil && who.GetCluster() != m.self.Cluster {
-			return fmt.Errorf("%w: it is an MDS of cluster %s, and the one at %s is of cluster %s: to join that one, give an empty or new directory",
+		if err != nil || who.GetCluster() == m.self.Cluster {
+			continue
+		}
+		if m.unused() && !who.GetUnused() {
+			return fmt.Errorf("%w: it is an MDS of cluster %s, which has no data, and the one at %s is of cluster %s: to join that one, keep this directory and give a new one",
 				backend.ErrInvalid, m.self.Cluster, address, who.GetCluster())
 		}
+		m.log.Warn("ignoring an MDS of another cluster: if it should be a member of this one, check that its disk is mounted", "at", address, "cluster", who.GetCluster())
 	}
 	if m.self.Address == m.opts.Address {
 		return nil
 	}
 	who, err := m.askWho(ctx, m.self.Address, nil)
 	if err == nil && who.GetCluster() == m.self.Cluster && backend.ServerID(who.GetSelf()) == m.self.ID {
-		return fmt.Errorf("%w: mds%d runs at %s already, so this is a copy of its directory: to add an MDS, give an empty or new one",
+		return fmt.Errorf("%w: mds%d runs at %s already, so this is a copy of its directory: to add an MDS, give it a new one",
 			backend.ErrExists, m.self.ID, m.self.Address)
 	}
 	return m.setIdentity()
@@ -152,7 +158,11 @@ func (m *Member) joinNew(ctx context.Context) error {
 	if empty, err := m.state.Empty(); err != nil {
 		return err
 	} else if !empty {
-		return fmt.Errorf("%w: it holds the metadata of another cluster or machine: to join, give an empty or new directory", backend.ErrInvalid)
+		return fmt.Errorf("%w: it holds the metadata of another cluster or machine: to join, keep this directory and give a new one", backend.ErrInvalid)
+	}
+	if !slices.ContainsFunc(m.opts.Join, func(address string) bool { return address != m.opts.Address }) {
+		return fmt.Errorf("%w: it is empty, and there is no other MDS to join: mount its disk. If the metadata are lost, see `curve-nbd mds rebuild --help`; "+
+			"`curve-nbd mds init` begins a new cluster", backend.ErrInvalid)
 	}
 	uuid, err := m.entries.Get(uuidKey)
 	if err != nil {

@@ -78,7 +78,7 @@ func (m *Member) runJoin() {
 			err := m.askAgain()
 			switch {
 			case errors.Is(err, backend.ErrNotFound):
-				m.fail(fmt.Errorf("this MDS was removed from its cluster: give it an empty directory to join again: %w", err))
+				m.fail(fmt.Errorf("this MDS was removed from its cluster: to join again, keep this directory and give it a new one: %w", err))
 				return
 			case err != nil && err.Error() != said && m.life.Err() == nil:
 				said = err.Error()
@@ -175,7 +175,7 @@ func (m *Member) recordMember(ctx context.Context, t *term, r *pb.JoinRequest) (
 				return fmt.Errorf("%w: mds%d listens on all addresses of its machine: start it again with --advertise HOST:PORT, so that others find it", backend.ErrInvalid, id)
 			}
 			if address == r.GetAddress() && id != one.ID {
-				return fmt.Errorf("%w: mds%d is at %s already, with another data directory: take it out first with `curve-nbd mds remove mds%d`",
+				return fmt.Errorf("%w: mds%d is at %s already, with another data directory: check that its disk is mounted; if that is lost, take it out first with `curve-nbd mds remove mds%d`",
 					backend.ErrExists, id, address, id)
 			}
 		}

@@ -99,10 +99,12 @@ func TestWhoMustNotJoinIsToldWhatToDo(t *testing.T) {
 			t.Fatal(err)
 		}
 
+		g.leader().withCopyset()
+		eventually(t, "the first member knows of the copyset", func() bool { return !g[0].who().GetUnused() })
 		other := startOne(t)
 		other.store()
 		other.stop()
-		refused(t, "a member of another cluster", other.start(g[0].address), backend.ErrInvalid, "empty or new directory")
+		refused(t, "a member of another cluster", other.start(g[0].address), backend.ErrInvalid, "keep this directory")
 
 		machine := newOne(t)
 		db, err := store.OpenBolt(filepath.Join(machine.dir, replicated.FileName))
@@ -113,7 +115,7 @@ func TestWhoMustNotJoinIsToldWhatToDo(t *testing.T) {
 			t.Fatal(err)
 		}
 		db.Close()
-		refused(t, "a directory with other metadata", machine.start(g[0].address), backend.ErrInvalid, "empty or new directory")
+		refused(t, "a directory with other metadata", machine.start(g[0].address), backend.ErrInvalid, "keep this directory")
 
 		one.stop()
 		if err := os.RemoveAll(filepath.Join(one.dir, replicated.LogName)); err != nil {

@@ -137,7 +137,7 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 func (m *Member) path(name string) string { return filepath.Join(m.dir, name) }
 
 // toReplace is what helps when a directory is of no use any more.
-const toReplace = "If other MDS serve, take this one out with `curve-nbd mds remove`, and let an empty directory --join them; " +
+const toReplace = "If other MDS serve, take this one out with `curve-nbd mds remove`, keep this directory, and let a new one --join them; " +
 	"if not, `curve-nbd mds rebuild` has newer metadata than a backup"
 
 // advise adds that to errors that mean damage.

@@ -73,7 +73,7 @@ func (m *Member) checkOlder(address string, who *pb.MemberList) error {
 	}
 	return fmt.Errorf("%w: it knows newer metadata than the MDS at %s, which leads: the others were set back to old copies. "+
 		"To go on from the newer ones, stop all MDS, use `curve-nbd mds restore %s --data-dir NEW`, and have the others join that one; "+
-		"to do without them, use `curve-nbd mds remove mds%d`, and start this one on an empty directory",
+		"to do without them, use `curve-nbd mds remove mds%d`, keep this directory, and start this MDS on a new one",
 		backend.ErrInvalid, address, m.dir, m.self.ID)
 }
 

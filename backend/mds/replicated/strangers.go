@@ -64,7 +64,7 @@ func (m *Member) checkReplaced(book map[backend.ServerID]string, address string,
 		return nil
 	}
 	return fmt.Errorf("%w: the cluster goes on without this MDS: it was removed, or the metadata were restored or rebuilt. "+
-		"Start it on an empty directory, with --join %s", backend.ErrInvalid, address)
+		"Keep this directory, and start it on a new one, with --join %s", backend.ErrInvalid, address)
 }
 
 // giveWay ends a new cluster of one MDS where another cluster expects a member.
@@ -72,8 +72,8 @@ func (m *Member) giveWay(r *pb.WhoRequest) {
 	if r.GetExpected() == 0 || r.GetCluster() == m.self.Cluster || len(m.book()) > 1 || !m.unused() {
 		return
 	}
-	m.fail(fmt.Errorf("%w: it has begun a new cluster, but the MDS of cluster %.40q expect mds%d at %s. Give it that one's directory; "+
-		"if that is lost, use `curve-nbd mds remove mds%[3]d`, empty this one, and start with --join and the address of another MDS "+
+	m.fail(fmt.Errorf("%w: it has begun a new cluster, but the MDS of cluster %.40q expect mds%d at %s. Give it that one's directory, whose disk may not be mounted; "+
+		"if that is lost, use `curve-nbd mds remove mds%[3]d`, move this one away, and start with --join and the address of another MDS "+
 		"(after `cluster init`: delete /etc/curve/servers/mds.yaml too, and run `cluster join`)",
 		backend.ErrExists, r.GetCluster(), r.GetExpected(), m.opts.Address))
 }
@@ -107,6 +107,6 @@ func (m *Member) checkGivenUp() error {
 }
 
 func (m *Member) adviseReplaced(why error) error {
-	return fmt.Errorf("%w. If that one has all volumes, start this one on a new directory, with --join and its address. "+
+	return fmt.Errorf("%w. If that one has all volumes, keep this directory, and start this MDS on a new one, with --join and its address. "+
 		"To go on from this one instead, stop the other, and use `curve-nbd mds restore %s --data-dir NEW`", why, m.dir)
 }

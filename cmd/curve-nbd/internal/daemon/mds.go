@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -29,6 +30,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/clusterwatch"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/mounts"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/rates"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
@@ -65,7 +67,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	if err != nil {
 		return err
 	}
-	if err := s.guardDisk(c.DataDir); err != nil {
+	if err := cmp.Or(s.guardDisk(c.DataDir), c.checkFoundedOnce()); err != nil {
 		return err
 	}
 	on, err := s.listenAtHome(ctx, c.Listen, c.DataDir)
@@ -79,6 +81,11 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	member, err := c.open(ctx, s, links, members, terms, journal)
 	if err != nil {
 		return errors.Join(err, clients.Close())
+	}
+	if c.isOfPackage() {
+		if err := mounts.NoteUse(c.DataDir, c.TLS.Dir); err != nil {
+			s.log.Warn("cannot note that this MDS has metadata", "error", err)
+		}
 	}
 	tokens.terms.Store(terms)
 	s.keepRunning("certificates", func(ctx context.Context) { links.Follow(ctx, member.Others) })
@@ -184,7 +191,7 @@ func claimDir(dir string, names ...string) error {
 	}
 	for _, e := range entries {
 		if name := e.Name(); name != "lost+found" && !slices.Contains(names, name) {
-			return fmt.Errorf("data directory %s: %w: it holds %s, which is not the MDS's; give an empty or new directory", dir, backend.ErrInvalid, name)
+			return fmt.Errorf("data directory %s: %w: it holds %s, which is not the MDS's; give the MDS a directory of its own", dir, backend.ErrInvalid, name)
 		}
 	}
 	// The name of a new directory is durable before anything in it is.

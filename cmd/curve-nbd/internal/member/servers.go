@@ -32,6 +32,9 @@ func (p *planner) planMDS(ctx context.Context, others []string, free *ports) (al
 		}
 		p.findings = append(p.findings, doctor.Disk(p.Mounts, filepath.Dir(s.DataDir))...)
 		p.planSettings(s)
+		if mounts.WasUsed(s.DataDir, s.TLSDir) {
+			p.add(func(context.Context) error { return mounts.Forget(s.DataDir, s.TLSDir) }, nil, "let the MDS begin anew in %s", s.DataDir)
+		}
 		undo = func(ctx context.Context) error {
 			if len(others) > 0 {
 				if err := p.cluster.removeMDS(ctx, s.address()); err != nil {

@@ -7,6 +7,7 @@ package mounts
 
 import (
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -126,15 +127,32 @@ func (t Table) Remember(dir, notes string) error {
 	note, point := notePath(dir, notes), t.Of(dir).Point
 	switch {
 	case point == t.Of(notes).Point || point == "/": // this disk cannot be missing alone
-		return Forget(dir, notes)
+		return os.RemoveAll(note)
 	case point == readFile(note):
 		return nil
 	}
 	return renameio.WriteFile(note, []byte(point), 0o644, renameio.WithTempDir(notes))
 }
 
-// Forget removes the note of a data directory.
-func Forget(dir, notes string) error { return os.RemoveAll(notePath(dir, notes)) }
+// NoteUse notes that a data directory has had data.
+func NoteUse(dir, notes string) error {
+	if WasUsed(dir, notes) {
+		return nil
+	}
+	return renameio.WriteFile(usedPath(dir, notes), []byte(dir), 0o644, renameio.WithTempDir(notes))
+}
+
+// WasUsed says whether NoteUse was called for a directory since the last Forget.
+func WasUsed(dir, notes string) bool { return readFile(usedPath(dir, notes)) != "" }
+
+// Forget removes the notes of a data directory.
+func Forget(dir, notes string) error {
+	return errors.Join(os.RemoveAll(notePath(dir, notes)), os.RemoveAll(usedPath(dir, notes)))
+}
+
+func usedPath(dir, notes string) string {
+	return filepath.Join(notes, fmt.Sprintf("used-%.8x.txt", sha256.Sum256([]byte(Resolve(dir)))))
+}
 
 func notePath(dir, notes string) string {
 	return filepath.Join(notes, fmt.Sprintf("mount-%.8x.txt", sha256.Sum256([]byte(Resolve(dir)))))

@@ -1,0 +1,33 @@
+package main
+
+import (
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
+)
+
+func mdsInitCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "init",
+		Usage: "found a cluster in an empty directory, without starting its first MDS",
+		Description: `An MDS without --join founds a cluster whenever its directory is empty, also if its disk is
+only not mounted. If a service manager starts the MDS, found the cluster once with this
+command instead, and give every MDS --join with the addresses of all. The Helm chart does so.
+
+   curve-nbd mds init --data-dir /var/lib/curve-mds
+   curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.1:6700 \
+      --join 10.0.0.1:6700,10.0.0.2:6700,10.0.0.3:6700
+
+Exit code 5 means that the directory has metadata already.`,
+		Flags: []cli.Flag{&cli.StringFlag{Name: "data-dir", Usage: "keep the metadata in `DIR` (required)"}},
+		Action: func(ctx *cli.Context) error {
+			if _, err := cmdline.Arguments(ctx); err != nil {
+				return err
+			} else if err := required(ctx, "data-dir"); err != nil {
+				return err
+			}
+			return daemon.FoundCluster(ctx.String("data-dir"))
+		},
+	}
+}
