@@ -21,13 +21,14 @@ func csiCommand() *cli.Command {
 		Name:  "csi",
 		Usage: "give Kubernetes the volumes of a gateway",
 		Description: `Serves the Container Storage Interface as the driver ` + csidriver.Name + `, beside a gateway.
-It keeps no state, and may be restarted while pods use their volumes. The Helm chart runs it.
+It stores no state, and may be restarted while pods use their volumes. The Helm chart runs it.
 
    curve-nbd csi --endpoint unix:/csi/csi.sock --node-id node1`,
 		Flags: append([]cli.Flag{
 			&cli.StringFlag{Name: "endpoint", Usage: "listen on `unix:PATH` (required)"},
 			&cli.StringFlag{Name: "node-id", Usage: "this node is `NAME`", DefaultText: "the host's name"},
 			&cli.StringFlag{Name: "directory", Usage: "name the volumes `NAME`/...", Value: "csi"},
+			&cli.StringFlag{Name: "pod-dir", Usage: "refuse to start unless mounts reach kubelet, whose directory for this pod is `DIR`"},
 			controlFlag("ask the gateway at `unix:PATH`"), cmdline.ConfigFlag(),
 		}, logFlags()...),
 		Action: serveCSI,
@@ -39,6 +40,11 @@ func serveCSI(ctx *cli.Context) error {
 	path, pathErr := control.SocketPath(ctx.String("endpoint"))
 	if err := cmp.Or(required(ctx, "endpoint"), pathErr, logErr, csidriver.CheckDirectory(ctx.String("directory"))); err != nil {
 		return err
+	}
+	if dir := ctx.String("pod-dir"); dir != "" {
+		if err := csidriver.CheckPodDir(dir); err != nil {
+			return err
+		}
 	}
 	on, err := control.ListenUnix(path, control.SocketMode)
 	if err != nil {

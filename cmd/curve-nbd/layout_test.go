@@ -150,7 +150,7 @@ var mayImport = map[string][]string{
 
 	internal + "lazyimport": {"backend", "backend/mds/store", "backend/records", "gateway", "gateway/task", "gateway/volumetask", "nbd/client", "volume"},
 
-	internal + "csidriver":       {"backend", "backend/pb", "backend/topology", "gateway/control/...", "nbd/device", internal + "admin", internal + "csidriver/media", internal + "plain"},
+	internal + "csidriver":       {"backend", "backend/pb", "backend/topology", "gateway/control/...", "gateway/api", "gateway/task", "nbd/device", internal + "admin", internal + "csidriver/media", internal + "plain"},
 	internal + "csidriver/media": {"backend"},
 
 	internal + "events":  {"backend", "backend/pb", "backend/records", internal + "plain"},

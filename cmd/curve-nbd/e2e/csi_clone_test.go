@@ -1,10 +1,13 @@
 package e2e
 
 import (
+	"flag"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 
@@ -116,4 +119,39 @@ func TestCSIRecyclesDataThatItHasNotMade(t *testing.T) {
 		p.must("volume", "recover", id)
 	}
 	p.create("restored", claim+"@mine")
+}
+
+var goldenClones = flag.Int("clones", backend.MaxSnapshots+10, "how many clones of one claim to make")
+
+func TestCSIClonesOfAGoldenImageShareOneSnapshotAndLeaveNothing(t *testing.T) {
+	t.Parallel()
+	if testing.Short() {
+		t.Skip("runs in make test-all")
+	}
+	alone := serve(t, nil, "--data-dir", t.TempDir(), "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock"))
+	for _, g := range []*gateway{alone, clusterUp(t, "--chunkservers", "1").serve()} {
+		p := newProvisioner(g)
+		golden := p.create("golden", "")
+		g.brieflyOpen(golden, func(m marked) { m.write(0, 1) })
+		var clones []string
+		var took []time.Duration
+		for i := range *goldenClones {
+			began := time.Now()
+			clones = append(clones, p.create(fmt.Sprint("vm-", i), golden))
+			took = append(took, time.Since(began))
+		}
+		median := func(nine []time.Duration) time.Duration { return slices.Sorted(slices.Values(nine))[4] }
+		t.Logf("the median of nine clones: %v around the tenth, %v at the end", median(took[5:14]), median(took[len(took)-9:]))
+		g.brieflyOpen(golden, func(m marked) { m.write(0, 2) })
+		clones = append(clones, p.create("newer", golden))
+		g.brieflyOpen(clones[len(clones)-2], func(m marked) { m.want(0, 1) })
+		g.brieflyOpen(clones[len(clones)-1], func(m marked) { m.want(0, 2) })
+		if used := g.must("volume", "du", clones[len(clones)-2], "-o", "json"); !strings.Contains(used, `_bytes": 0`) {
+			t.Errorf("the last clone is a copy: %s", used)
+		}
+		for _, id := range append([]string{golden}, clones...) {
+			p.delete(id)
+		}
+		p.wantNothingLeft()
+	}
 }

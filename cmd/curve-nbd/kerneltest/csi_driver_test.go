@@ -25,6 +25,8 @@ type driver struct {
 	csi.ControllerClient
 	csi.NodeClient
 	process *exec.Cmd
+	// wrapper is a command that runs the driver, as a container would.
+	wrapper []string
 }
 
 func startDriver(g *gateway) *driver {
@@ -58,7 +60,8 @@ func (d *driver) kill() {
 // restart kills the driver and starts another. Programs in the gateway's directory replace those of the system.
 func (d *driver) restart() {
 	d.kill()
-	d.process = exec.Command(os.Getenv("CURVE_NBD"), "csi", "--endpoint", d.endpoint(), "--control", d.control)
+	command := append(d.wrapper, os.Getenv("CURVE_NBD"), "csi", "--endpoint", d.endpoint(), "--control", d.control)
+	d.process = exec.Command(command[0], command[1:]...)
 	d.process.Env = append(os.Environ(), "PATH="+d.dir+":"+os.Getenv("PATH"))
 	sure(0, d.process.Start())(d.t)
 	d.until("the driver listens", func() bool {
@@ -71,7 +74,9 @@ func (d *driver) restart() {
 type claim struct {
 	*csi.Volume
 	fs, passphrase string
-	mode           csi.VolumeCapability_AccessMode_Mode
+	// class is a further parameter that is "true".
+	class string
+	mode  csi.VolumeCapability_AccessMode_Mode
 }
 
 func (c claim) capability() *csi.VolumeCapability {
@@ -92,6 +97,9 @@ func (d *driver) provision(name string, mib int64, c claim) claim {
 		Name: name, CapacityRange: &csi.CapacityRange{RequiredBytes: mib << 20}, VolumeCapabilities: []*csi.VolumeCapability{c.capability()},
 		Parameters: map[string]string{"encrypted": fmt.Sprint(c.passphrase != "")},
 	}
+	if c.class != "" {
+		req.Parameters[c.class] = "true"
+	}
 	if c.Volume != nil {
 		req.VolumeContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: c.VolumeId}}}
 	}
@@ -102,6 +110,7 @@ func (d *driver) provision(name string, mib int64, c claim) claim {
 func (d *driver) path(c claim, kind string) string { return filepath.Join(d.dir, kind, c.VolumeId) }
 
 func (d *driver) stage(c claim) error {
+	sure(0, os.MkdirAll(d.path(c, "stage"), 0o750))(d.t)
 	_, err := d.NodeStageVolume(d.t.Context(), &csi.NodeStageVolumeRequest{
 		VolumeId: c.VolumeId, StagingTargetPath: d.path(c, "stage"), VolumeCapability: c.capability(), VolumeContext: c.VolumeContext,
 		Secrets: map[string]string{"passphrase": c.passphrase},
@@ -110,6 +119,7 @@ func (d *driver) stage(c claim) error {
 }
 
 func (d *driver) publish(c claim, pod string) error {
+	sure(0, os.MkdirAll(filepath.Dir(d.path(c, pod)), 0o750))(d.t)
 	_, err := d.NodePublishVolume(d.t.Context(), &csi.NodePublishVolumeRequest{
 		VolumeId: c.VolumeId, StagingTargetPath: d.path(c, "stage"), TargetPath: d.path(c, pod), VolumeCapability: c.capability(), VolumeContext: c.VolumeContext,
 	})
@@ -126,9 +136,14 @@ func (d *driver) use(c claim) string {
 	return d.path(c, "pod") + "/file"
 }
 
-func (d *driver) release(c claim) {
+func (d *driver) unpublish(c claim) {
 	d.t.Helper()
 	sure(d.NodeUnpublishVolume(d.t.Context(), &csi.NodeUnpublishVolumeRequest{VolumeId: c.VolumeId, TargetPath: d.path(c, "pod")}))(d.t)
+}
+
+func (d *driver) release(c claim) {
+	d.t.Helper()
+	d.unpublish(c)
 	sure(d.NodeUnstageVolume(d.t.Context(), &csi.NodeUnstageVolumeRequest{VolumeId: c.VolumeId, StagingTargetPath: d.path(c, "stage")}))(d.t)
 }
 

@@ -22,7 +22,8 @@ func csiTests() []part {
 	return []part{
 		{"CSI life of a claim", testClaimLife}, {"CSI formats only blank volumes", testFormatsOnlyBlank},
 		{"CSI killed while it formats", testKilledFormat}, {"CSI restarts", testDriverRestarts},
-		{"CSI two nodes", testTwoNodes}, {"CSI sanity", testSanity},
+		{"CSI two nodes", testTwoNodes}, {"CSI sanity", testSanity}, {"CSI replaced pod", testReplacedPod},
+		{"CSI space comes back", testSpaceComesBack}, {"CSI migration", testMigration}, {"CSI private mounts", testPrivateMounts},
 	}
 }
 
@@ -34,6 +35,7 @@ func testSanity(t *testing.T) {
 			c := sanity.NewTestConfig()
 			c.Address, c.TargetPath, c.StagingPath = d.endpoint(), d.dir+"/target", d.dir+"/staging"
 			c.TestVolumeAccessType, c.TestVolumeSize, c.TestVolumeExpandSize, c.IdempotentCount = access, 32<<20, 64<<20, 2
+			c.TestVolumeMutableParameters = map[string]string{"iops": "50000"}
 			ginkgo.Describe(access+" "+d.backend[0], func() { t.Cleanup(sanity.GinkgoTest(&c).Finalize) })
 		}
 	}
@@ -62,7 +64,7 @@ func testClaimLife(t *testing.T) {
 		wantSize := func(c claim, mib int64) {
 			t.Helper()
 			stats := sure(d.NodeGetVolumeStats(t.Context(), &csi.NodeGetVolumeStatsRequest{VolumeId: c.VolumeId, VolumePath: d.path(c, "pod")}))(t)
-			if got := stats.Usage[0].Total >> 20; got > mib || got < mib-100 {
+			if got := stats.Usage[0].Total >> 20; got > mib || got < mib-100 || c.fs == "" && got != mib {
 				t.Errorf("%+v has %d MiB, want about %d", c, got, mib)
 			}
 		}

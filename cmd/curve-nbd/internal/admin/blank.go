@@ -2,6 +2,7 @@ package admin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 )
 
@@ -27,4 +28,17 @@ func (g Gateway) IsBlank(ctx context.Context, volume string, from, to int64) (bo
 		from += length
 	}
 	return true, nil
+}
+
+// WriteHead writes data to the start of a volume, durably.
+func (g Gateway) WriteHead(ctx context.Context, volume string, data []byte) error {
+	e, err := g.open(ctx, volume)
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(e.WriteAt(ctx, data, 0), e.Flush(ctx)); err != nil {
+		e.Abandon()
+		return err
+	}
+	return e.Close(ctx)
 }

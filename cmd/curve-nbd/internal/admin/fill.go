@@ -137,6 +137,21 @@ func (g Gateway) whenClosed(ctx context.Context, limit time.Duration, ask func(c
 	}
 }
 
+// RenameWhenClosed renames a volume that this process has just closed, which takes the gateway a moment.
+func (g Gateway) RenameWhenClosed(ctx context.Context, name, newName string) (backend.VolumeInfo, error) {
+	return g.whenClosed(ctx, closeLimit, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		return gw.RenameVolume(ctx, name, newName)
+	})
+}
+
+// DiscardWhenClosed is Discard for a volume that this process has just closed.
+func (g Gateway) DiscardWhenClosed(ctx context.Context, name string) error {
+	_, err := g.whenClosed(ctx, closeLimit, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		return Discard(ctx, gw, name)
+	})
+	return err
+}
+
 // remove removes the volume, even after a signal.
 func (f *filling) remove() error {
 	remove := func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {

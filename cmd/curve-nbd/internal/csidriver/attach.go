@@ -34,6 +34,8 @@ type attachment struct {
 	*controlpb.Device
 	export *controlpb.Export
 	crypt  media.Crypt
+	// all are the devices of the gateway, for any volume.
+	all []*controlpb.Device
 }
 
 // isLost says that another node has had the volume since, so that all requests fail.
@@ -49,11 +51,17 @@ func (a attachment) top() string {
 	return a.GetPath()
 }
 
+// owns says whether a mount at one of the volume's paths is of its device, or of an earlier one that is gone.
+func (a attachment) owns(at *media.Mount) bool {
+	return at.IsOf(a.top()) || at.IsOnNBD() && !slices.ContainsFunc(a.all, func(d *controlpb.Device) bool { return at.IsOf(d.Path) })
+}
+
 func (n *node) attachment(ctx context.Context, volume string) (attachment, error) {
 	return admin.Call(ctx, n.Gateway, func(ctx context.Context, gw *control.Client) (attachment, error) {
 		a := attachment{crypt: media.Crypt("curve-nbd-" + hashOf(n.Gateway.Address+" "+volume))}
 		list, err := gw.ListDevices(ctx, &controlpb.ListDevicesRequest{})
-		i := slices.IndexFunc(list.GetDevices(), func(d *controlpb.Device) bool { return d.Volume == volume })
+		a.all = list.GetDevices()
+		i := slices.IndexFunc(a.all, func(d *controlpb.Device) bool { return d.Volume == volume })
 		if i < 0 {
 			return a, err
 		}
@@ -70,13 +78,13 @@ func (n *node) attachment(ctx context.Context, volume string) (attachment, error
 	})
 }
 
-// attach maps a volume, once no other node holds its lease.
-func (n *node) attach(ctx context.Context, volume string, readOnly bool) (*controlpb.Device, error) {
+// attach maps a volume, once no other node holds its lease. A device in standby need not wait for that.
+func (n *node) attach(ctx context.Context, req *controlpb.MapVolumeRequest) (*controlpb.Device, error) {
+	volume := req.Volume
 	return admin.Call(ctx, n.Gateway, func(ctx context.Context, gw *control.Client) (*controlpb.Device, error) {
 		if _, err := find(ctx, gw, volume, false); err != nil {
 			return nil, err
 		}
-		req := &controlpb.MapVolumeRequest{Volume: volume, ReadOnly: readOnly, Movable: true}
 		d, refusal := gw.MapVolume(ctx, req)
 		for began, held := time.Now(), time.Now(); errors.Is(refusal, backend.ErrBusy); {
 			if time.Since(began) > leasePatience || !await.Sleep(ctx, pollEvery) {
@@ -90,6 +98,10 @@ func (n *node) attach(ctx context.Context, volume string, readOnly bool) (*contr
 				d, refusal = gw.MapVolume(ctx, req)
 			}
 		}
+		if refusal == nil && req.Standby && !d.Standby {
+			_, err := gw.UnmapDevice(ctx, &controlpb.UnmapDeviceRequest{Target: volume, Force: true})
+			return nil, cmp.Or(err, status.Error(codes.Unavailable, "the gateway of this node is too old for migratable volumes: wait until its pod is upgraded"))
+		}
 		return d, refusal
 	})
 }
@@ -100,11 +112,7 @@ func (n *node) detach(ctx context.Context, volume, staging string) error {
 	if err != nil {
 		return err
 	}
-	// The kernel would not notice a bound device node, which would later lead to another volume.
-	if at, err := publications(a, staging); err != nil || len(at) > 0 {
-		return cmp.Or(err, status.Errorf(codes.FailedPrecondition, "the volume is still mounted at %s", strings.Join(at, ", ")))
-	}
-	if err := media.Unmount(staging); err != nil {
+	if err := unmount(a, staging); err != nil {
 		return err
 	}
 	if err := a.crypt.Close(); err != nil || a.Device == nil {
@@ -120,10 +128,16 @@ func (n *node) detach(ctx context.Context, volume, staging string) error {
 	})
 }
 
+// unmount removes the mount at the staging path, also from other containers, unless the volume is still published.
+func unmount(a attachment, staging string) error {
+	// The kernel would not notice a bound device node, which would later lead to another volume.
+	if at, err := publications(a, staging); err != nil || len(at) > 0 {
+		return cmp.Or(err, status.Errorf(codes.FailedPrecondition, "the volume is still mounted at %s", strings.Join(at, ", ")))
+	}
+	return media.UnmountEverywhere(staging)
+}
+
 // publications lists where a volume is mounted, besides its staging path.
 func publications(a attachment, staging string) ([]string, error) {
-	if a.Device == nil {
-		return nil, nil
-	}
 	return media.OtherMounts(a.top(), staging)
 }

@@ -13,40 +13,28 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/csidriver/media"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
-// clone makes the volume under another name, and continues where an earlier call has stopped.
-func (c creation) clone(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-	unfinished := c.name + unfinishedMark
-	v, err := gw.Volume(ctx, unfinished)
-	if errors.Is(err, backend.ErrNotFound) {
-		v, err = c.beginClone(ctx, gw, unfinished)
-	} else if err == nil && !c.hasSource(v) {
-		return v, status.Errorf(codes.AlreadyExists, "volume %s is being made from another source", c.name)
-	}
-	if err == nil {
-		v, err = c.finishClone(ctx, gw, v)
-	}
-	if errors.Is(err, backend.ErrBusy) {
-		return v, status.Errorf(codes.Aborted, "the clone is not ready yet: %s", plain.Name(err.Error()))
-	} else if err != nil && isFinal(err) {
-		_, left := admin.Discard(ctx, gw, unfinished)
-		err = errors.Join(err, ignoreMissing(left), c.removeInterim(ctx, gw))
-	}
-	return v, err
-}
+// mostKept is how many snapshots the clones of one claim may keep. The rest is left for VolumeSnapshots and schedules.
+const mostKept = backend.MaxSnapshots / 2
 
 func (c creation) beginClone(ctx context.Context, gw *control.Client, name string) (backend.VolumeInfo, error) {
 	restores := c.req.VolumeContentSource.GetSnapshot() != nil
 	source, err := find(ctx, gw, c.source, restores)
 	if err != nil {
 		return source, fmt.Errorf("the source: %w", err)
-	} else if _, err := c.cloneSize(ctx, gw, source.Size); err != nil {
+	} else if _, _, err := c.checkSource(ctx, gw, source); err != nil { // before CurveBS copies it
 		return source, err
 	} else if restores {
 		return gw.CloneVolume(ctx, c.source, name)
+	}
+	shared, err := gw.Layers().CloneUnchanged(ctx, &controlpb.CloneVolumeRequest{Source: c.source, Name: name})
+	if !errors.Is(err, backend.ErrConflict) {
+		return shared.Described(), err
 	}
 	if _, err := gw.CreateSnapshots(ctx, []string{c.interim()}); err != nil && !errors.Is(err, backend.ErrExists) {
 		return source, err
@@ -58,6 +46,9 @@ func (c creation) beginClone(ctx context.Context, gw *control.Client, name strin
 func (c creation) interim() string { return c.source + "@" + interimMark + hashOf(c.req.Name) }
 
 func (c creation) removeInterim(ctx context.Context, gw *control.Client) error {
+	if c.req.VolumeContentSource.GetVolume() == nil {
+		return nil
+	}
 	_, err := find(ctx, gw, c.interim(), true)
 	if err == nil {
 		_, err = gw.RemoveSnapshot(ctx, c.interim())
@@ -65,44 +56,61 @@ func (c creation) removeInterim(ctx context.Context, gw *control.Client) error {
 	return ignoreMissing(err)
 }
 
-func (c creation) cloneSize(ctx context.Context, gw *control.Client, source int64) (int64, error) {
-	unit, least, err := admin.SizeRules(ctx, gw)
+// checkSource refuses a source, or its clone, that does not fit the claim. It returns the size that the claim needs.
+func (c creation) checkSource(ctx context.Context, gw *control.Client, v backend.VolumeInfo) (head media.Head, size int64, err error) {
+	head, known, err := headOf(ctx, gw, v)
+	if known {
+		err = c.checkContent(head)
+	}
 	if err != nil {
-		return 0, err
+		return head, 0, err
+	} else if c.blockSize != 0 && c.blockSize != v.Geometry.BlockSize {
+		return head, 0, misfit("it has blocks of %d bytes, and the class asks for %d: use a class without blockSize", v.Geometry.BlockSize, c.blockSize)
 	}
-	asked := &csi.CapacityRange{RequiredBytes: cmp.Or(c.req.CapacityRange.GetRequiredBytes(), source), LimitBytes: c.req.CapacityRange.GetLimitBytes()}
-	size, err := sizeWithin(asked, max(least, c.leastSize(c.req.VolumeCapabilities)), unit)
-	if err == nil && size < source {
-		err = status.Errorf(codes.OutOfRange, "%s is less than the source has: ask for at least %s", plain.Size(size), plain.Size(source))
+	usable := max(v.Size-c.header(), 1)
+	asked := &csi.CapacityRange{RequiredBytes: cmp.Or(c.req.CapacityRange.GetRequiredBytes(), usable), LimitBytes: c.req.CapacityRange.GetLimitBytes()}
+	if size, err = c.size(ctx, gw, asked); err == nil && size < v.Size {
+		err = status.Errorf(codes.OutOfRange, "%s is less than the source has: ask for at least %s", plain.Size(size-c.header()), plain.Size(usable))
 	}
-	return size, err
+	return head, size, err
 }
 
-func (c creation) finishClone(ctx context.Context, gw *control.Client, v backend.VolumeInfo) (backend.VolumeInfo, error) {
-	size, err := c.cloneSize(ctx, gw, v.Size)
+// finishClone gives a clone or a restored backup all that its class asks for, except for the reservation of a LUKS
+// header. It returns whether the volume is blank, and so may need that.
+func (c creation) finishClone(ctx context.Context, gw *control.Client, v backend.VolumeInfo) (blank bool, err error) {
+	head, size, err := c.checkSource(ctx, gw, v)
+	if err == nil && v.Source == backend.FromBackup {
+		err = c.awaitRestore(ctx, gw, v.Name)
+	}
+	if blank = head.Kind == media.Zeros; err == nil && blank {
+		err = c.checkZeros(ctx, v.Name)
+	}
 	if err == nil {
-		err = c.flattenIfDeepest(ctx, gw, v.Name)
+		err = c.flattenIfNeeded(ctx, gw, v)
 	}
 	if err == nil { // after the flatten, as CurveBS keeps a snapshot that a clone reads from
 		err = c.removeInterim(ctx, gw)
 	}
 	if err == nil && size > v.Size {
-		v, err = gw.ResizeVolume(ctx, v.Name, size)
+		_, err = gw.ResizeVolume(ctx, v.Name, size)
 	}
 	if err == nil && c.limits != v.QoS {
-		v, err = gw.SetQoS(ctx, v.Name, c.limits)
+		_, err = gw.SetQoS(ctx, v.Name, c.limits)
 	}
-	if err != nil {
-		return v, err
-	}
-	return gw.RenameVolume(ctx, v.Name, c.name)
+	return blank, err
 }
 
-// flattenIfDeepest keeps each claim below the greatest depth, so that all its snapshots can be restored.
-func (c creation) flattenIfDeepest(ctx context.Context, gw *control.Client, name string) error {
-	clone := &pb.GetVolumeRequest{Name: []byte(name)}
-	depth, err := gw.Layers().GetCloneDepth(ctx, clone)
-	if err != nil || depth.Sources < backend.MaxSourceDepth {
+// flattenIfNeeded makes a copy of a clone that would otherwise block later calls: at the greatest depth its snapshots
+// could not be restored, and a source that changes between its clones would run out of snapshots.
+func (c creation) flattenIfNeeded(ctx context.Context, gw *control.Client, v backend.VolumeInfo) error {
+	clone := &pb.GetVolumeRequest{Name: []byte(v.Name)}
+	own, err := gw.Layers().GetCloneDepth(ctx, clone)
+	var source *controlpb.CloneDepth
+	if err == nil && v.SourceName == c.interim() {
+		source, err = gw.Layers().GetCloneDepth(ctx, &pb.GetVolumeRequest{Name: []byte(c.source)})
+		err = ignoreMissing(err)
+	}
+	if err != nil || own.Sources < backend.MaxSourceDepth && source.GetKeptSources() < mostKept {
 		return err
 	}
 	task, err := gw.Layers().StartFlatten(ctx, clone)

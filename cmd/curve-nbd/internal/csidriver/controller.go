@@ -26,6 +26,7 @@ func (c *controller) ControllerGetCapabilities(ctx context.Context, _ *csi.Contr
 	all := []csi.ControllerServiceCapability_RPC_Type{
 		csi.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME, csi.ControllerServiceCapability_RPC_LIST_VOLUMES,
 		csi.ControllerServiceCapability_RPC_EXPAND_VOLUME, csi.ControllerServiceCapability_RPC_SINGLE_NODE_MULTI_WRITER,
+		csi.ControllerServiceCapability_RPC_MODIFY_VOLUME,
 	}
 	gateway, err := admin.Call(ctx, c.Gateway, admin.GetStatus)
 	if gateway.GetCurvebs() == nil || len(gateway.GetCurvebs().SnapshotServers) > 0 {
@@ -48,23 +49,37 @@ func (c *controller) ControllerExpandVolume(ctx context.Context, req *csi.Contro
 	if err := require(req, "volume_id", "capacity_range"); err != nil {
 		return nil, err
 	}
-	v, err := admin.Call(ctx, c.Gateway, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+	return admin.Call(ctx, c.Gateway, func(ctx context.Context, gw *control.Client) (*csi.ControllerExpandVolumeResponse, error) {
 		v, err := find(ctx, gw, req.VolumeId, false)
-		if err != nil || fits(v.Size, req.CapacityRange) {
-			return v, err
-		}
-		unit, _, err := admin.SizeRules(ctx, gw)
 		if err != nil {
-			return v, err
+			return nil, err
 		}
-		size, err := sizeWithin(req.CapacityRange, v.Size, unit)
-		if err != nil {
-			return v, err
+		head, _, err := headOf(ctx, gw, v)
+		if err == nil && !fits(v.Size-head.Header(), req.CapacityRange) {
+			v, err = grow(ctx, gw, v, req.CapacityRange, head.Header())
 		}
-		return gw.ResizeVolume(ctx, v.Name, size)
+		// The node of a block volume may have an encryption to grow.
+		return &csi.ControllerExpandVolumeResponse{CapacityBytes: v.Size - head.Header(), NodeExpansionRequired: true}, err
 	})
-	// Only the node knows whether a block volume is encrypted.
-	return &csi.ControllerExpandVolumeResponse{CapacityBytes: v.Size, NodeExpansionRequired: true}, err
+}
+
+// ControllerModifyVolume changes limits. The gateway that has the volume learns of them within a second.
+func (c *controller) ControllerModifyVolume(ctx context.Context, req *csi.ControllerModifyVolumeRequest) (*csi.ControllerModifyVolumeResponse, error) {
+	_, err := modifyLimits(backend.QoS{}, req.MutableParameters)
+	if err = cmp.Or(require(req, "volume_id", "mutable_parameters"), err); err != nil {
+		return nil, err
+	}
+	return &csi.ControllerModifyVolumeResponse{}, c.Gateway.Ask(ctx, func(ctx context.Context, gw *control.Client) error {
+		v, err := find(ctx, gw, req.VolumeId, false)
+		if err != nil {
+			return err
+		}
+		limits, err := modifyLimits(v.QoS, req.MutableParameters)
+		if err == nil && limits != v.QoS {
+			_, err = gw.SetQoS(ctx, v.Name, limits)
+		}
+		return err
+	})
 }
 
 func (c *controller) ValidateVolumeCapabilities(ctx context.Context, req *csi.ValidateVolumeCapabilitiesRequest) (*csi.ValidateVolumeCapabilitiesResponse, error) {
@@ -74,12 +89,15 @@ func (c *controller) ValidateVolumeCapabilities(ctx context.Context, req *csi.Va
 	if _, err := c.volume(ctx, req.VolumeId); err != nil {
 		return nil, err
 	}
-	_, err := parseClass(req.Parameters)
-	if err = cmp.Or(checkCapabilities(req.VolumeCapabilities...), err); err != nil {
+	asked, classErr := parseClass(req.Parameters)
+	own, contextErr := classOfVolume(req.VolumeContext)
+	_, limitsErr := modifyLimits(backend.QoS{}, req.MutableParameters)
+	own.migratable = own.migratable || asked.migratable
+	if err := cmp.Or(classErr, contextErr, limitsErr, own.checkCapabilities(req.VolumeCapabilities...)); err != nil {
 		return &csi.ValidateVolumeCapabilitiesResponse{Message: status.Convert(err).Message()}, nil
 	}
 	return &csi.ValidateVolumeCapabilitiesResponse{Confirmed: &csi.ValidateVolumeCapabilitiesResponse_Confirmed{
-		VolumeContext: req.VolumeContext, VolumeCapabilities: req.VolumeCapabilities, Parameters: req.Parameters,
+		VolumeContext: req.VolumeContext, VolumeCapabilities: req.VolumeCapabilities, Parameters: req.Parameters, MutableParameters: req.MutableParameters,
 	}}, nil
 }
 
@@ -107,13 +125,14 @@ func (c *controller) ListVolumes(ctx context.Context, req *csi.ListVolumesReques
 
 // GetCapacity returns the free space. Volumes are thin, so a larger one can be made.
 func (c *controller) GetCapacity(ctx context.Context, req *csi.GetCapacityRequest) (*csi.GetCapacityResponse, error) {
-	if _, err := parseClass(req.Parameters); err != nil {
+	class, err := parseClass(req.Parameters)
+	if err != nil {
 		return nil, err
 	}
-	if slices.ContainsFunc(req.VolumeCapabilities, isShared) {
+	if slices.ContainsFunc(req.VolumeCapabilities, isShared) && class.checkCapabilities(req.VolumeCapabilities...) != nil {
 		return &csi.GetCapacityResponse{}, nil
 	}
 	var space topology.Capacity
-	err := c.Gateway.View(ctx, "promised", nil, &space)
+	err = c.Gateway.View(ctx, "promised", nil, &space)
 	return &csi.GetCapacityResponse{AvailableCapacity: max(space.UsableBytes-space.UsedBytes, 0), MaximumVolumeSize: wrapperspb.Int64(backend.MaxVolumeSize)}, err
 }

@@ -36,7 +36,9 @@ func TestRepeatedCreatesGiveOneVolumeWithTheClassLimits(t *testing.T) {
 	}
 	req.Parameters["iops"] = "600"
 	r.want(codes.AlreadyExists, "other limits", errOf(r.CreateVolume(r.ctx, req)))
-	req.Parameters["iops"], req.CapacityRange.RequiredBytes = "500", 64*mib
+	req.Parameters["iops"], req.Parameters["blockSize"] = "500", "4096"
+	r.want(codes.AlreadyExists, "another block size", errOf(r.CreateVolume(r.ctx, req)))
+	req.Parameters["blockSize"], req.CapacityRange.RequiredBytes = "0", 64*mib
 	r.want(codes.AlreadyExists, "another size", errOf(r.CreateVolume(r.ctx, req)))
 }
 
@@ -58,10 +60,11 @@ func TestClaimThatCannotBeServedMakesNoVolume(t *testing.T) {
 		"empty and read-only":  {with("ext4", manyReaders), codes.InvalidArgument},
 		"a misspelt parameter": {func(req *request) { req.Parameters = map[string]string{"encrypt": "true"} }, codes.InvalidArgument},
 		"a negative limit":     {func(req *request) { req.Parameters = map[string]string{"iops": "-1"} }, codes.InvalidArgument},
-		"mutable parameters":   {func(req *request) { req.MutableParameters = map[string]string{"iops": "1"} }, codes.InvalidArgument},
+		"an unknown attribute": {func(req *request) { req.MutableParameters = map[string]string{"tier": "gold"} }, codes.InvalidArgument},
 		"a negative size":      {func(req *request) { req.CapacityRange.RequiredBytes = -1 }, codes.InvalidArgument},
 		"too large":            {func(req *request) { req.CapacityRange.RequiredBytes = backend.MaxVolumeSize + 1 }, codes.OutOfRange},
 		"too small for XFS":    {func(req *request) { with("xfs", oneWriter)(req); req.CapacityRange.LimitBytes = 8 * mib }, codes.OutOfRange},
+		"a missing backup":     {func(req *request) { req.VolumeContentSource = fromSnapshot("offsite://gone@s") }, codes.NotFound},
 		"a missing source":     {func(req *request) { req.VolumeContentSource = fromSnapshot("gone@s") }, codes.NotFound},
 	} {
 		req := claim("pvc", 8*mib)
@@ -73,14 +76,27 @@ func TestClaimThatCannotBeServedMakesNoVolume(t *testing.T) {
 	}
 }
 
-func TestEncryptedClaimHasRoomForItsHeaderAndTellsTheNode(t *testing.T) {
+func TestAttributesClassChangesOnlyTheLimitsThatItNames(t *testing.T) {
 	t.Parallel()
 	r, req := newRig(t), claim("pvc", mib)
-	req.Parameters = map[string]string{"encrypted": "true"}
-	made, err := r.CreateVolume(r.ctx, req)
-	if v := made.GetVolume(); err != nil || v.CapacityBytes <= 16*mib || v.VolumeContext["encrypted"] != "true" {
-		t.Errorf("got %v, %v", v, err)
+	req.Parameters, req.MutableParameters = map[string]string{"iops": "500", "bps": "10M"}, map[string]string{"iops": "600"}
+	id := r.create(req)
+	for _, step := range []struct {
+		parameters map[string]string
+		code       codes.Code
+		want       backend.QoS
+	}{
+		{nil, codes.InvalidArgument, backend.QoS{IOPS: 600, BPS: 10 * mib}},
+		{map[string]string{"bps": "1M", "encrypted": "true"}, codes.InvalidArgument, backend.QoS{IOPS: 600, BPS: 10 * mib}},
+		{map[string]string{"iops": "2k"}, codes.OK, backend.QoS{IOPS: 2000, BPS: 10 * mib}},
+		{map[string]string{"bps": "0"}, codes.OK, backend.QoS{IOPS: 2000}},
+	} {
+		r.want(step.code, fmt.Sprint(step.parameters), errOf(r.ControllerModifyVolume(r.ctx, &csi.ControllerModifyVolumeRequest{VolumeId: id, MutableParameters: step.parameters})))
+		if v, err := r.gw.Volume(r.ctx, id); err != nil || v.QoS != step.want {
+			t.Errorf("after %v: %+v, %v", step.parameters, v.QoS, err)
+		}
 	}
+	r.want(codes.NotFound, "no volume", errOf(r.ControllerModifyVolume(r.ctx, &csi.ControllerModifyVolumeRequest{VolumeId: "gone", MutableParameters: req.MutableParameters})))
 }
 
 func TestDeletePurgesOnlyWhatTheDriverAloneHasMade(t *testing.T) {

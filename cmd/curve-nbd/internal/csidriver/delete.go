@@ -47,10 +47,32 @@ func (c *controller) remove(ctx context.Context, gw *control.Client, id string) 
 	if i := slices.IndexFunc(snapshots, isOurs); i >= 0 {
 		return status.Errorf(codes.FailedPrecondition, "the volume holds the snapshot %s, and stays until its VolumeSnapshots are deleted", snapshots[i].Name)
 	}
-	if provisioned && len(snapshots) == 0 {
+	if err := removeBackupBases(ctx, gw, snapshots); err != nil {
+		return err
+	}
+	if provisioned && len(slices.DeleteFunc(snapshots, isBackupBase)) == 0 {
 		_, err = admin.Discard(ctx, gw, id)
 	} else {
 		_, err = gw.RemoveVolume(ctx, id, false)
 	}
 	return err
+}
+
+// removeBackupBases removes the snapshots that backups have left, once those are complete. The backups stay.
+func removeBackupBases(ctx context.Context, gw *control.Client, snapshots []backend.VolumeInfo) error {
+	for _, s := range snapshots {
+		if !isBackupBase(s) {
+			continue
+		}
+		last, err := backupTask(ctx, gw, s.Name)
+		if isRunning(last) {
+			return status.Errorf(codes.FailedPrecondition, "the volume stays until the backup of %s is complete", s.Name)
+		} else if err == nil {
+			_, err = gw.RemoveSnapshot(ctx, s.Name)
+		}
+		if ignoreMissing(err) != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -23,12 +23,16 @@ type groups struct {
 
 var errOtherMembers = status.Error(codes.InvalidArgument, "the group has other snapshots than the request names")
 
-func groupOf(id string, members []backend.VolumeInfo) *csi.VolumeGroupSnapshot {
+func groupOf(ctx context.Context, gw *control.Client, id string, members []backend.VolumeInfo) (*csi.VolumeGroupSnapshot, error) {
 	g := &csi.VolumeGroupSnapshot{GroupSnapshotId: id, ReadyToUse: true}
 	for _, s := range slices.SortedFunc(slices.Values(members), func(a, b backend.VolumeInfo) int { return cmp.Compare(a.Name, b.Name) }) {
-		g.Snapshots, g.CreationTime = append(g.Snapshots, snapshotOf(s)), timestamppb.New(s.CreatedAt)
+		described, err := snapshotOf(ctx, gw, s)
+		if err != nil {
+			return nil, err
+		}
+		g.Snapshots, g.CreationTime = append(g.Snapshots, described), timestamppb.New(s.CreatedAt)
 	}
-	return g
+	return g, nil
 }
 
 func (g *groups) GroupControllerGetCapabilities(ctx context.Context, _ *csi.GroupControllerGetCapabilitiesRequest) (*csi.GroupControllerGetCapabilitiesResponse, error) {
@@ -43,12 +47,18 @@ func (g *groups) GroupControllerGetCapabilities(ctx context.Context, _ *csi.Grou
 }
 
 func (g *groups) CreateVolumeGroupSnapshot(ctx context.Context, req *csi.CreateVolumeGroupSnapshotRequest) (*csi.CreateVolumeGroupSnapshotResponse, error) {
-	if err := cmp.Or(require(req, "name", "source_volume_ids"), checkSnapshotClass(req.Parameters)); err != nil {
+	if err := cmp.Or(require(req, "name", "source_volume_ids"), checkGroupClass(req.Parameters)); err != nil {
 		return nil, err
 	}
 	id := groupMark + hashOf(req.Name)
 	made, err := g.snapshot(ctx, id, slices.Compact(slices.Sorted(slices.Values(req.SourceVolumeIds))))
-	return &csi.CreateVolumeGroupSnapshotResponse{GroupSnapshot: groupOf(id, made)}, err
+	if err != nil {
+		return nil, err
+	}
+	return admin.Call(ctx, g.Gateway, func(ctx context.Context, gw *control.Client) (*csi.CreateVolumeGroupSnapshotResponse, error) {
+		group, err := groupOf(ctx, gw, id, made)
+		return &csi.CreateVolumeGroupSnapshotResponse{GroupSnapshot: group}, err
+	})
 }
 
 func (g *groups) GetVolumeGroupSnapshot(ctx context.Context, req *csi.GetVolumeGroupSnapshotRequest) (*csi.GetVolumeGroupSnapshotResponse, error) {
@@ -62,7 +72,11 @@ func (g *groups) GetVolumeGroupSnapshot(ctx context.Context, req *csi.GetVolumeG
 		} else if err == nil && len(req.SnapshotIds) > 0 && !haveNames(members, req.SnapshotIds) {
 			err = errOtherMembers
 		}
-		return &csi.GetVolumeGroupSnapshotResponse{GroupSnapshot: groupOf(req.GroupSnapshotId, members)}, err
+		if err != nil {
+			return nil, err
+		}
+		group, err := groupOf(ctx, gw, req.GroupSnapshotId, members)
+		return &csi.GetVolumeGroupSnapshotResponse{GroupSnapshot: group}, err
 	})
 }
 

@@ -47,11 +47,17 @@ func (n *node) NodeGetVolumeHealth(ctx context.Context, req *csi.NodeGetVolumeHe
 		health.HealthStatuses = []*csi.VolumeHealth_VolumeHealthEntry{{Status: kind, Reason: reason, Message: message}}
 	}
 	a, err := n.attachment(ctx, req.VolumeId)
+	var at *media.Mount
+	if err == nil {
+		at, err = media.FirstMount(a.top(), req.StagingTargetPath, req.VolumePublishPath)
+	}
 	switch waited := time.Duration(a.export.GetOldestQueuedNs()); {
 	case errors.Is(err, control.ErrUnreachable):
 		found(csi.VolumeHealthErrorType_INACCESSIBLE, "GatewayDown", "IO waits for the gateway of this node: see its pod")
 		err = nil
 	case err != nil:
+	case a.Device == nil && at != nil:
+		found(csi.VolumeHealthErrorType_INACCESSIBLE, "Detached", "the device of the volume is gone, so all IO on this node fails: delete its pods here")
 	case a.Device == nil:
 		_, err = n.volume(ctx, req.VolumeId)
 	case a.isLost():
@@ -60,6 +66,8 @@ func (n *node) NodeGetVolumeHealth(ctx context.Context, req *csi.NodeGetVolumeHe
 		found(csi.VolumeHealthErrorType_INACCESSIBLE, "Reattaching", "IO waits: "+a.Problem)
 	case waited > stallAfter:
 		found(csi.VolumeHealthErrorType_DEGRADED, "Stalled", fmt.Sprintf("a request has waited for %v: see `curve-nbd cluster status`", waited.Round(time.Second)))
+	case at != nil && at.IsDead():
+		found(csi.VolumeHealthErrorType_INACCESSIBLE, "FileSystemStopped", "the file system has stopped after an error, which the node's kernel log names: delete its pods, and it is mounted anew")
 	}
 	return &csi.NodeGetVolumeHealthResponse{VolumeHealth: health}, err
 }

@@ -33,6 +33,7 @@ case ${0##*/} in
 blkid) read -r kind <"$last"; [ -n "$kind" ] || exit 2; echo "TYPE=$kind" ;;
 mkfs.*) echo "${0##*.}" 1<>"$last" ;;
 mount)
+	echo "$*" >"$NODE/options"
 	case "$*" in *bad-option*) exit 32 ;; *" ro "*) mode=ro ;; *) mode=rw ;; esac
 	echo "1 1 43:${before##*nbd} / $last $mode - $2 $before rw" >>"$NODE/mountinfo" ;;
 umount)
@@ -61,6 +62,7 @@ func newNode(t *testing.T) *nodeRig {
 		must(t, os.Symlink("tools", root+"/"+name))
 	}
 	must(t, os.WriteFile(root+"/mountinfo", nil, 0o600))
+	must(t, os.Mkdir(root+"/staging", 0o750))
 	t.Setenv("PATH", root)
 	t.Setenv("NODE", root)
 	original := media.Kernel
@@ -122,7 +124,7 @@ func (n *nodeRig) mapVolume(ctx context.Context, req *controlpb.MapVolumeRequest
 			return nil, err
 		}
 	}
-	n.devices[v.Name] = &controlpb.Device{Path: file, Volume: v.Name, State: device.StateAttached, SizeBytes: v.Size, ReadOnly: req.ReadOnly}
+	n.devices[v.Name] = &controlpb.Device{Path: file, Volume: v.Name, State: device.StateAttached, SizeBytes: v.Size, ReadOnly: req.ReadOnly, Standby: req.Standby}
 	return n.devices[v.Name], os.Truncate(file, v.Size)
 }
 

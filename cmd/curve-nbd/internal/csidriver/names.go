@@ -26,11 +26,13 @@ const (
 	maxVolumeLabel   = 50
 	maxSnapshotLabel = 20
 	leastNamespace   = 16
+	maxTarget        = 20
 
 	snapshotMark = "csi-"
 	groupMark    = "csigroup-"
+	backupMark   = "bak-"
 	interimMark  = "csiclone-"
-	// unfinishedMark ends the name of a clone until it has its size and limits.
+	// unfinishedMark ends the name of a volume until it has all that its class asks for.
 	unfinishedMark = ".unfinished"
 )
 

@@ -3,22 +3,29 @@ package csidriver
 import (
 	"cmp"
 	"context"
+	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/csidriver/media"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
 // node gives the pods of one machine their volumes.
 type node struct {
 	csi.UnimplementedNodeServer
 	Options
+	// passphrases has those of the staged volumes by their IDs, for a publish that must repeat the stage.
+	passphrases sync.Map
 }
 
 func (n *node) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
@@ -37,7 +44,7 @@ func (*node) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesReques
 }
 
 func (n *node) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
-	if err := cmp.Or(require(req, "volume_id", "target_path", "volume_capability"), checkCapabilities(req.VolumeCapability)); err != nil {
+	if err := require(req, "volume_id", "target_path", "volume_capability"); err != nil {
 		return nil, err
 	}
 	a, source, err := n.staged(ctx, req)
@@ -64,30 +71,33 @@ func (n *node) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolume
 	return &csi.NodePublishVolumeResponse{}, media.Bind(source, req.TargetPath, readOnly)
 }
 
-// staged returns the directory or the device to publish. A pod must get neither the node's own directory, nor the
-// device below the encryption.
+// staged returns the directory or the device to publish, and repeats the stage if that no longer works. A pod must get
+// neither the node's own directory, nor the device below the encryption.
 func (n *node) staged(ctx context.Context, req *csi.NodePublishVolumeRequest) (a attachment, source string, err error) {
-	encrypted, err := isEncrypted(req.VolumeContext)
+	s, err := n.staging(req)
 	if err != nil {
 		return a, "", err
 	}
-	if a, err = n.attachment(ctx, req.VolumeId); err == nil && a.Device == nil {
-		_, err = n.volume(ctx, req.VolumeId)
+	if a, err = n.attachment(ctx, s.volume); err == nil && a.Device == nil {
+		_, err = n.volume(ctx, s.volume)
 	}
-	if err != nil {
+	if err == nil && s.path == "" {
+		err = status.Error(codes.FailedPrecondition, "the request has no staging_target_path: the volume must be staged first")
+	}
+	if err = cmp.Or(err, checkSeen(ctx, filepath.Dir(req.TargetPath), req.TargetPath)); err != nil {
 		return a, "", err
 	}
-	at, err := media.MountAt(req.StagingTargetPath)
-	switch {
-	case a.isLost():
-		return a, "", status.Error(codes.FailedPrecondition, lostText)
-	case a.Device == nil || req.StagingTargetPath == "" || encrypted && !a.crypt.IsOpen():
-	case req.VolumeCapability.GetBlock() != nil:
-		return a, a.top(), nil
-	case at != nil && at.IsOf(a.top()):
-		return a, req.StagingTargetPath, nil
+	at, err := media.MountAt(s.path)
+	if err == nil && !s.isDone(a, at) {
+		n.Log.Warn("the volume is staged again for a new pod", "volume", s.volume)
+		if err = s.run(ctx); err == nil {
+			a, err = n.attachment(ctx, s.volume)
+		}
 	}
-	return a, "", cmp.Or(err, status.Error(codes.FailedPrecondition, "the volume is not staged on this node"))
+	if s.capability.GetBlock() != nil {
+		return a, a.top(), err
+	}
+	return a, s.path, err
 }
 
 func (*node) NodeUnpublishVolume(_ context.Context, req *csi.NodeUnpublishVolumeRequest) (*csi.NodeUnpublishVolumeResponse, error) {
@@ -123,6 +133,15 @@ func (n *node) NodeExpandVolume(ctx context.Context, req *csi.NodeExpandVolumeRe
 	if err == nil && v.Size < req.CapacityRange.GetRequiredBytes() {
 		err = status.Errorf(codes.OutOfRange, "the volume has only %s: the controller must expand it first", plain.Size(v.Size))
 	}
+	var header int64
+	if a.crypt.IsOpen() { // the controller does not recognise every LUKS header
+		header = media.HeaderSize
+	}
+	if err == nil && v.Size-header < req.CapacityRange.GetRequiredBytes() {
+		v, err = admin.Call(ctx, n.Gateway, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+			return grow(ctx, gw, v, req.CapacityRange, header)
+		})
+	}
 	for began := time.Now(); err == nil && a.GetSizeBytes() < v.Size; { // this gateway learns of the size with its next renewal
 		if time.Since(began) > leasePatience || !await.Sleep(ctx, pollEvery) {
 			return nil, status.Error(codes.Unavailable, "the device has not grown yet: see `curve-nbd list-mapped` on this node")
@@ -138,5 +157,5 @@ func (n *node) NodeExpandVolume(ctx context.Context, req *csi.NodeExpandVolumeRe
 	if err == nil && at != nil {
 		err = at.Grow(a.top())
 	}
-	return &csi.NodeExpandVolumeResponse{CapacityBytes: v.Size}, err
+	return &csi.NodeExpandVolumeResponse{CapacityBytes: v.Size - header}, err
 }

@@ -95,12 +95,13 @@ func TestPodGetsNeitherAnUnstagedPathNorTheDeviceBelowTheEncryption(t *testing.T
 	n, c := newNode(t), capability("block", oneWriter)
 	id, encrypted := n.create(claim("pvc", 32*mib)), map[string]string{"encrypted": "true"}
 	n.want(codes.NotFound, "publish no volume", n.publish("gone", "pod", c, false))
+	must(t, os.Remove(n.root+"/staging"))
 	n.want(codes.FailedPrecondition, "publish before the stage", n.publish(id, "pod", c, false))
+	must(t, os.Mkdir(n.root+"/staging", 0o750))
 	n.want(codes.InvalidArgument, "stage without a passphrase", errOf(n.NodeStageVolume(n.ctx, &csi.NodeStageVolumeRequest{
 		VolumeId: id, StagingTargetPath: n.root + "/staging", VolumeCapability: c, VolumeContext: encrypted,
 	})))
 	must(t, n.stage(id, c))
-	n.want(codes.FailedPrecondition, "publish a file system that is not mounted", n.publish(id, "pod", capability("ext4", oneWriter), false))
 	n.want(codes.FailedPrecondition, "publish before the decryption", errOf(n.NodePublishVolume(n.ctx, &csi.NodePublishVolumeRequest{
 		VolumeId: id, StagingTargetPath: n.root + "/staging", TargetPath: n.root + "/pod", VolumeCapability: c, VolumeContext: encrypted,
 	})))

@@ -1,6 +1,6 @@
 // Package csidriver is the driver for the Container Storage Interface, beside a gateway.
 //
-// It keeps no state. The ID of a volume or a snapshot is its name at the gateway, and each call looks at the gateway and
+// It stores no state. The ID of a volume or a snapshot is its name at the gateway, and each call looks at the gateway and
 // the kernel for what is left to do. Devices belong to the gateway, so the driver may be killed at any time.
 package csidriver
 
@@ -45,13 +45,15 @@ type Options struct {
 
 // Serve answers calls until ctx ends, and finishes those that are under way.
 func Serve(ctx context.Context, on net.Listener, o Options) error {
-	server := grpc.NewServer(grpc.UnaryInterceptor((&calls{log: o.Log}).intercept))
+	all := &calls{log: o.Log}
+	server := grpc.NewServer(grpc.UnaryInterceptor(all.intercept), grpc.StreamInterceptor(all.interceptStream))
 	csi.RegisterIdentityServer(server, &identity{Options: o})
 	csi.RegisterControllerServer(server, &controller{Options: o})
 	csi.RegisterGroupControllerServer(server, &groups{Options: o})
+	csi.RegisterSnapshotMetadataServer(server, &changes{Options: o})
 	csi.RegisterNodeServer(server, &node{Options: o})
 	defer context.AfterFunc(ctx, server.GracefulStop)()
-	return server.Serve(on)
+	return server.Serve(callerListener{on})
 }
 
 // calls lets one call at a time work on a volume or a name, and gives errors their status codes.
@@ -95,6 +97,14 @@ func (c *calls) intercept(ctx context.Context, req any, info *grpc.UnaryServerIn
 	return reply, nil
 }
 
+func (c *calls) interceptStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	if err := handler(service, stream); err != nil {
+		c.log.Warn("call failed", "method", path.Base(info.FullMethod), "error", err)
+		return statusOf(err)
+	}
+	return nil
+}
+
 // mdsPatience lets a call outlast an election of the MDS, so that the claim gets no warning for it.
 const mdsPatience = 30 * time.Second
 
@@ -111,6 +121,7 @@ var statusCodes = []struct {
 	{backend.ErrNotFound, codes.NotFound}, {backend.ErrExists, codes.AlreadyExists}, {backend.ErrInvalid, codes.InvalidArgument},
 	{backend.ErrNotSupported, codes.InvalidArgument}, {backend.ErrBusy, codes.FailedPrecondition}, {backend.ErrReadOnly, codes.FailedPrecondition},
 	{backend.ErrNoSpace, codes.ResourceExhausted}, {backend.ErrDenied, codes.PermissionDenied}, {media.ErrForeign, codes.FailedPrecondition},
+	{media.ErrUnseen, codes.FailedPrecondition},
 }
 
 func statusOf(err error) error {

@@ -18,19 +18,31 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
-func snapshotOf(s backend.VolumeInfo) *csi.Snapshot {
-	volume, name, _ := backend.SplitSnapshot(s.Name)
-	described := &csi.Snapshot{SnapshotId: s.Name, SourceVolumeId: volume, SizeBytes: s.Size, CreationTime: timestamppb.New(s.CreatedAt), ReadyToUse: true}
-	if strings.HasPrefix(name, groupMark) {
-		described.GroupSnapshotId = name
+// snapshotOf describes a snapshot, also after an error. Its size is without the LUKS header, because Kubernetes would
+// refuse to restore it into a claim of the size that its source has.
+func snapshotOf(ctx context.Context, gw *control.Client, s backend.VolumeInfo) (*csi.Snapshot, error) {
+	volume, _, _ := backend.SplitSnapshot(s.Name)
+	head, _, err := headOf(ctx, gw, s)
+	return &csi.Snapshot{
+		SnapshotId: s.Name, SourceVolumeId: volume, GroupSnapshotId: groupIDOf(s), SizeBytes: s.Size - head.Header(),
+		CreationTime: timestamppb.New(s.CreatedAt), ReadyToUse: true,
+	}, err
+}
+
+// groupIDOf returns "" for a snapshot that belongs to no group.
+func groupIDOf(s backend.VolumeInfo) string {
+	if _, name, _ := backend.SplitSnapshot(s.Name); strings.HasPrefix(name, groupMark) {
+		return name
 	}
-	return described
+	return ""
 }
 
 // snapshotsNamed returns the snapshots of all volumes that have one name.
 func snapshotsNamed(ctx context.Context, gw *control.Client, name string) ([]backend.VolumeInfo, error) {
 	all, err := gw.Snapshots(ctx, "")
-	return slices.DeleteFunc(all, func(s backend.VolumeInfo) bool { return !isOurs(s) || !strings.HasSuffix(s.Name, "@"+name) }), err
+	return slices.DeleteFunc(all, func(s backend.VolumeInfo) bool {
+		return !isOurs(s) && !isBackupBase(s) || !strings.HasSuffix(s.Name, "@"+name)
+	}), err
 }
 
 func haveNames(snapshots []backend.VolumeInfo, names []string) bool {
@@ -64,14 +76,21 @@ func (o Options) snapshot(ctx context.Context, name string, volumes []string) ([
 }
 
 func (c *controller) CreateSnapshot(ctx context.Context, req *csi.CreateSnapshotRequest) (*csi.CreateSnapshotResponse, error) {
-	if err := cmp.Or(require(req, "name", "source_volume_id"), checkSnapshotClass(req.Parameters)); err != nil {
+	target, err := parseSnapshotClass(req.Parameters)
+	if err = cmp.Or(require(req, "name", "source_volume_id"), err); err != nil {
 		return nil, err
 	}
-	made, err := c.snapshot(ctx, snapshotName(req), []string{req.SourceVolumeId})
-	if err != nil {
-		return nil, err
-	}
-	return &csi.CreateSnapshotResponse{Snapshot: snapshotOf(made[0])}, nil
+	made, err := admin.Call(ctx, c.Gateway, func(ctx context.Context, gw *control.Client) (*csi.Snapshot, error) {
+		if target != "" {
+			return c.createBackup(ctx, gw, backupID{target, req.SourceVolumeId, backupMark + hashOf(req.Name)})
+		}
+		made, err := c.snapshot(ctx, snapshotName(req), []string{req.SourceVolumeId})
+		if err != nil {
+			return nil, err
+		}
+		return snapshotOf(ctx, gw, made[0])
+	})
+	return &csi.CreateSnapshotResponse{Snapshot: made}, err
 }
 
 func (c *controller) DeleteSnapshot(ctx context.Context, req *csi.DeleteSnapshotRequest) (*csi.DeleteSnapshotResponse, error) {
@@ -79,8 +98,11 @@ func (c *controller) DeleteSnapshot(ctx context.Context, req *csi.DeleteSnapshot
 		return nil, err
 	}
 	return &csi.DeleteSnapshotResponse{}, ignoreMissing(c.Gateway.Ask(ctx, func(ctx context.Context, gw *control.Client) error {
+		if b, is := parseBackupID(req.SnapshotId); is {
+			return c.deleteBackup(ctx, gw, b)
+		}
 		s, err := find(ctx, gw, req.SnapshotId, true)
-		if err == nil && snapshotOf(s).GroupSnapshotId != "" {
+		if err == nil && groupIDOf(s) != "" {
 			return status.Error(codes.InvalidArgument, "the snapshot belongs to a group: delete its VolumeGroupSnapshot")
 		} else if err == nil {
 			_, err = gw.RemoveSnapshot(ctx, s.Name)
@@ -93,14 +115,28 @@ func (c *controller) GetSnapshot(ctx context.Context, req *csi.GetSnapshotReques
 	if err := require(req, "snapshot_id"); err != nil {
 		return nil, err
 	}
-	return admin.Call(ctx, c.Gateway, func(ctx context.Context, gw *control.Client) (*csi.GetSnapshotResponse, error) {
+	found, err := admin.Call(ctx, c.Gateway, func(ctx context.Context, gw *control.Client) (*csi.Snapshot, error) {
+		if b, is := parseBackupID(req.SnapshotId); is {
+			return b.get(ctx, gw)
+		}
 		s, err := find(ctx, gw, req.SnapshotId, true)
-		return &csi.GetSnapshotResponse{Snapshot: snapshotOf(s)}, err
+		if err != nil {
+			return nil, err
+		}
+		return snapshotOf(ctx, gw, s)
 	})
+	return &csi.GetSnapshotResponse{Snapshot: found}, err
 }
 
-// ListSnapshots lists the driver's snapshots. Any other is found by its ID, so that it can be imported.
+// ListSnapshots lists the driver's snapshots. Any other, and a backup, is found by its ID, so that it can be imported.
 func (c *controller) ListSnapshots(ctx context.Context, req *csi.ListSnapshotsRequest) (*csi.ListSnapshotsResponse, error) {
+	if b, is := parseBackupID(req.SnapshotId); is {
+		found, err := admin.Call(ctx, c.Gateway, b.get)
+		if status.Code(err) == codes.NotFound {
+			return &csi.ListSnapshotsResponse{}, nil
+		}
+		return &csi.ListSnapshotsResponse{Entries: []*csi.ListSnapshotsResponse_Entry{{Snapshot: found}}}, err
+	}
 	of, _, _ := backend.SplitSnapshot(req.SnapshotId)
 	of = cmp.Or(req.SourceVolumeId, of)
 	all, err := admin.Call(ctx, c.Gateway, func(ctx context.Context, gw *control.Client) ([]backend.VolumeInfo, error) {
@@ -116,9 +152,18 @@ func (c *controller) ListSnapshots(ctx context.Context, req *csi.ListSnapshotsRe
 		return !isOurs(s) || of == "" && !strings.HasPrefix(s.Name, c.Directory+"/")
 	})
 	part, next, err := page(all, req.StartingToken, req.MaxEntries)
-	reply := &csi.ListSnapshotsResponse{NextToken: next}
-	for _, s := range part {
-		reply.Entries = append(reply.Entries, &csi.ListSnapshotsResponse_Entry{Snapshot: snapshotOf(s)})
+	if err != nil {
+		return nil, err
 	}
-	return reply, err
+	reply := &csi.ListSnapshotsResponse{NextToken: next}
+	return reply, c.Gateway.Ask(ctx, func(ctx context.Context, gw *control.Client) error {
+		for _, s := range part {
+			described, err := snapshotOf(ctx, gw, s)
+			if err != nil {
+				return err
+			}
+			reply.Entries = append(reply.Entries, &csi.ListSnapshotsResponse_Entry{Snapshot: described})
+		}
+		return nil
+	})
 }

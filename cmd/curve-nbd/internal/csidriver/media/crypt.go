@@ -17,6 +17,8 @@ const (
 
 	luks   = "crypto_LUKS"
 	sector = 512
+	// The default for deriving a key is 1 GiB of memory, for each volume that is staged at a time.
+	keyMemoryKiB, keyIterations = 65536, 4
 )
 
 // Crypt is the name of a dm-crypt device.
@@ -34,37 +36,48 @@ func (c Crypt) IsOpen() bool {
 	})
 }
 
+// Key opens an encrypted disk.
+type Key struct {
+	Passphrase string
+	// FileSystem is noted in a new header, as what will be inside. It is "" for a block volume.
+	FileSystem string
+}
+
 // Open returns the decrypted form of a disk, which gets a LUKS2 header if it is blank.
-func (c Crypt) Open(d Disk, passphrase string) (Disk, error) {
+func (c Crypt) Open(d Disk, key Key) (Disk, error) {
 	if size, _ := Size(c.Path()); size == 0 || !c.IsOpen() {
-		if err := c.unlock(d, passphrase); err != nil {
+		if err := c.unlock(d, key); err != nil {
 			return d, err
 		}
 	}
 	outer, outerErr := Size(d.Path)
 	inner, innerErr := Size(c.Path())
 	header := min(outer-inner, HeaderSize) // the difference is larger if the disk has just grown
-	return Disk{Path: c.Path(), ReadOnly: d.ReadOnly, IsBlank: func(from, to int64) (bool, error) {
+	return Disk{Path: c.Path(), ReadOnly: d.ReadOnly, Discards: d.Discards, IsBlank: func(from, to int64) (bool, error) {
 		return d.IsBlank(header+from, header+to)
 	}}, cmp.Or(outerErr, innerErr)
 }
 
-func (c Crypt) unlock(d Disk, passphrase string) error {
+func (c Crypt) unlock(d Disk, key Key) error {
 	if err := c.Close(); err != nil {
 		return err
 	}
-	if err := d.ensureHeader(passphrase); err != nil {
+	if err := d.ensureHeader(key); err != nil {
 		return err
 	}
 	// With the key in the kernel's keyring, Grow would need the passphrase.
-	_, err := run(passphrase, "cryptsetup", "open", "--disable-keyring", "--key-file=-", d.Path, string(c))
+	command := []string{"cryptsetup", "open", "--disable-keyring", "--key-file=-", d.Path, string(c)}
+	if d.Discards {
+		command = append(command, "--allow-discards")
+	}
+	_, err := run(key.Passphrase, command...)
 	if exitCode(err) == 2 {
 		return fmt.Errorf("%w: wrong passphrase: the Secret must have the one that the volume, or its source, was first used with", backend.ErrInvalid)
 	}
 	return err
 }
 
-func (d Disk) ensureHeader(passphrase string) error {
+func (d Disk) ensureHeader(key Key) error {
 	found, err := d.look()
 	switch {
 	case err != nil:
@@ -78,9 +91,12 @@ func (d Disk) ensureHeader(passphrase string) error {
 			return err
 		}
 	}
-	// The default for deriving the key is 1 GiB of memory, for each volume that is staged at a time.
-	return d.format(found, passphrase, "cryptsetup", "luksFormat", "--batch-mode", "--type=luks2", "--key-file=-",
-		fmt.Sprint("--offset=", HeaderSize/sector), "--pbkdf-memory=65536", "--pbkdf-force-iterations=4")
+	command := []string{
+		"cryptsetup", "luksFormat", "--batch-mode", "--type=luks2", "--key-file=-", fmt.Sprint("--offset=", HeaderSize/sector),
+		fmt.Sprint("--pbkdf-memory=", keyMemoryKiB), fmt.Sprint("--pbkdf-force-iterations=", keyIterations),
+		"--subsystem=" + luksSubsystem, "--label=" + cmp.Or(key.FileSystem, "block"),
+	}
+	return d.format(found, key.Passphrase, command...)
 }
 
 // Grow extends an open device to the size of its disk.

@@ -29,6 +29,10 @@ type Disk struct {
 	Path string
 	// ReadOnly forbids formatting, and makes a mount read-only.
 	ReadOnly bool
+	// Discards says that a discard frees space in the storage below.
+	Discards bool
+	// KeepsZeros says that a blank disk reads as zeros wherever it has not been written, also after other writes.
+	KeepsZeros bool
 	// IsBlank says whether the storage below a range has only zeros.
 	IsBlank func(from, to int64) (bool, error)
 }
@@ -56,6 +60,8 @@ type content struct {
 	kind   string
 	markAt int64
 	marked bool
+	// reserved says that the disk begins with a Reservation, and so has nothing in the place of a LUKS header.
+	reserved bool
 }
 
 func (d Disk) look() (c content, err error) {
@@ -70,6 +76,9 @@ func (d Disk) look() (c content, err error) {
 		return c, fmt.Errorf("the volume cannot be read, and was not formatted: %w", err)
 	}
 	c.marked = string(mark) == markText
+	if c.reserved = ParseHead(head).Kind == Reserved; c.reserved {
+		return c, nil
+	}
 	c.kind, err = mount.NewSafeFormatAndMount(nil, utilexec.New()).GetDiskFormat(d.Path)
 	if inProgress := head[126]; c.marked && c.kind == XFS && inProgress != 0 { // mkfs.xfs writes its superblock first
 		c.kind = ""
@@ -103,7 +112,11 @@ func (d Disk) format(c content, stdin string, command ...string) error {
 		return fmt.Errorf("%w, as it is empty and read-only: make a ReadOnlyMany claim from a snapshot or from another claim", ErrForeign)
 	}
 	if !c.marked {
-		if blank, err := d.IsBlank(0, backend.MaxVolumeSize); err != nil || !blank {
+		var from int64
+		if c.reserved {
+			from = HeaderSize
+		}
+		if blank, err := d.IsBlank(from, backend.MaxVolumeSize); err != nil || !blank {
 			return cmp.Or(err, fmt.Errorf("%w, as it has data of an unknown kind: use it as a block volume, or repair it", ErrForeign))
 		}
 		if err := d.write(c.markAt, []byte(markText)); err != nil {
@@ -126,7 +139,7 @@ func (d Disk) zeroAroundMark(c content) error {
 	if err != nil {
 		return err
 	}
-	for _, r := range []struct{ from, to int64 }{{max(0, size-backend.MaxChunkSize), c.markAt}, {c.markAt + markBlock, size}} {
+	for _, r := range []struct{ from, to int64 }{{max(markBlock, size-backend.MaxChunkSize), c.markAt}, {c.markAt + markBlock, size}} {
 		if r.from >= r.to {
 			continue
 		}

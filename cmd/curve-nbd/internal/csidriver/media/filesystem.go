@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 
 	"k8s.io/mount-utils"
@@ -32,14 +31,14 @@ func (d Disk) Mount(path, kind string, options []string) error {
 	if err != nil {
 		return err
 	}
-	if options = slices.Clone(options); kind == XFS { // a clone has the UUID of its source
+	if options = slices.Clone(options); d.Discards && !d.ReadOnly { // first, so that nodiscard overrides it
+		options = slices.Insert(options, 0, "discard")
+	}
+	if kind == XFS { // a clone has the UUID of its source
 		options = append(options, "nouuid")
 	}
 	if d.ReadOnly {
 		options = append(options, "ro")
-	}
-	if err := os.MkdirAll(path, 0o750); err != nil {
-		return err
 	}
 	if _, err := run("", append([]string{"mount"}, mount.MakeMountArgs(d.Path, path, kind, options)...)...); err != nil {
 		return fmt.Errorf("%w: check the mount options, and the kernel's log on the node: %w", ErrMount, err)
@@ -47,6 +46,8 @@ func (d Disk) Mount(path, kind string, options []string) error {
 	at, err := MountAt(path)
 	if at == nil {
 		return cmp.Or(err, ErrMount)
+	} else if at.IsDead() {
+		return errors.New("the file system has stopped after an error, and a process on this node still has a file of it open: end that process")
 	}
 	return at.Grow(d.Path)
 }
@@ -57,11 +58,10 @@ func (d Disk) prepare(want string) (string, error) {
 	switch {
 	case err != nil:
 		return "", err
-	case found.kind == "":
-		want = cmp.Or(want, Ext4)
-		return want, d.format(found, "", mkfs[want]...)
-	case found.kind == luks:
+	case found.kind == luks || found.reserved:
 		return "", fmt.Errorf(`%w, as it is encrypted: use a class with encrypted: "true"`, ErrForeign)
+	case found.kind == "":
+		return cmp.Or(want, Ext4), d.makeFileSystem(found, cmp.Or(want, Ext4))
 	case mkfs[found.kind] == nil || found.kind != cmp.Or(want, found.kind):
 		return "", fmt.Errorf("%w with %s, as it has other content (%s): use a class of that file system, or a block volume", ErrForeign, cmp.Or(want, Ext4), found.kind)
 	case found.kind == Ext4 && !d.ReadOnly:
@@ -70,6 +70,17 @@ func (d Disk) prepare(want string) (string, error) {
 		}
 	}
 	return found.kind, d.unmark(found)
+}
+
+// makeFileSystem keeps ext4 from writing zeros over zeros: its journal and inode tables would take 2 % of the volume.
+func (d Disk) makeFileSystem(found content, kind string) error {
+	if kind == Ext4 && d.KeepsZeros && !found.marked {
+		err := d.format(found, "", append(slices.Clone(mkfs[kind]), "-Enodiscard,assume_storage_prezeroed=1")...)
+		if found.marked = true; exitCode(err) != 1 { // e2fsprogs before 1.47 refuses the option
+			return err
+		}
+	}
+	return d.format(found, "", mkfs[kind]...)
 }
 
 // Grow extends a writable file system to the size of its device.

@@ -16,7 +16,12 @@ var Kernel = struct {
 	// NumberOf returns 0 for a path that is no block device.
 	NumberOf func(device string) uint64
 	Bind     func(source, target string, readOnly bool) error
-}{"/proc/self/mountinfo", numberOf, bind}
+	// Probe returns the error of a file system that has shut down.
+	Probe func(path string) error
+}{"/proc/self/mountinfo", numberOf, bind, probe}
+
+// nbdMajor is the major number of /dev/nbdN.
+const nbdMajor = 43
 
 // Mount is a file system, or the node of a device that is bound to a file.
 type Mount struct{ mount.MountInfo }
@@ -24,13 +29,17 @@ type Mount struct{ mount.MountInfo }
 // MountAt returns the top mount at a path, or nil. It does not touch the file system, which may hang.
 func MountAt(path string) (*Mount, error) {
 	all, err := mount.ParseMountInfo(Kernel.MountTable)
+	return topMount(all, path), err
+}
+
+func topMount(all []mount.MountInfo, path string) *Mount {
 	path = resolve(path)
 	for _, m := range slices.Backward(all) {
 		if m.MountPoint == path {
-			return &Mount{m}, nil
+			return &Mount{m}
 		}
 	}
-	return nil, err
+	return nil
 }
 
 func resolve(path string) string {
@@ -41,16 +50,47 @@ func resolve(path string) string {
 	return path
 }
 
-// OtherMounts lists the mount points of a device, except for one.
+// FirstMount returns the mount at the first of some paths that has one, or else any mount of a device, or nil.
+func FirstMount(device string, paths ...string) (*Mount, error) {
+	all, err := mount.ParseMountInfo(Kernel.MountTable)
+	for _, path := range paths {
+		if at := topMount(all, path); at != nil {
+			return at, nil
+		}
+	}
+	if i := slices.IndexFunc(all, func(m mount.MountInfo) bool { return (&Mount{m}).IsOf(device) }); i >= 0 {
+		return &Mount{all[i]}, nil
+	}
+	return nil, err
+}
+
+// OtherMounts lists the mount points of a device, and of the file system that is mounted at except, but not that path.
 func OtherMounts(device, except string) (paths []string, err error) {
 	all, err := mount.ParseMountInfo(Kernel.MountTable)
-	except = resolve(except)
+	at, except := topMount(all, except), resolve(except)
 	for _, m := range all {
-		if m.MountPoint != except && (&Mount{m}).IsOf(device) {
+		if m.MountPoint != except && ((&Mount{m}).IsOf(device) || at != nil && at.IsOnNBD() && m.Major == at.Major && m.Minor == at.Minor) {
 			paths = append(paths, m.MountPoint)
 		}
 	}
 	return paths, err
+}
+
+// IsOnNBD says whether the mount is a file system on an nbd device, which may have been disconnected.
+func (m *Mount) IsOnNBD() bool { return m.Major == nbdMajor }
+
+// IsDead says whether the file system has shut down after an error, or has made itself read-only.
+func (m *Mount) IsDead() bool {
+	has := func(option string) bool { return slices.Contains(m.SuperOptions, option) }
+	return !m.IsDevice() && (has("ro") && !m.IsReadOnly() || has("emergency_ro") || Kernel.Probe(m.MountPoint) != nil)
+}
+
+// probe asks for an extended attribute. Unlike statfs, both ext4 and XFS refuse that after a shutdown.
+func probe(path string) error {
+	if _, err := unix.Getxattr(path, "user.curve-nbd", nil); errors.Is(err, unix.EIO) {
+		return err
+	}
+	return nil
 }
 
 // IsDevice tells a bound device node from a file system on the device.
@@ -73,11 +113,11 @@ func numberOf(device string) uint64 {
 	return s.Rdev
 }
 
-// Bind shows a directory or a device at a new path too.
+// Bind shows a directory or a device at a new path too, in a directory that exists.
 func Bind(source, target string, readOnly bool) (err error) {
 	if Kernel.NumberOf(source) == 0 {
-		err = os.MkdirAll(target, 0o750)
-	} else if err = os.MkdirAll(filepath.Dir(target), 0o750); err == nil {
+		err = os.Mkdir(target, 0o750)
+	} else {
 		err = unix.Mknod(target, unix.S_IFREG|0o600, 0)
 	}
 	if err != nil && !errors.Is(err, os.ErrExist) {
@@ -121,6 +161,19 @@ func Unmount(path string) error {
 			return err
 		}
 	}
+}
+
+// UnmountEverywhere is Unmount for a directory that stays. A container that has started with a private copy of the
+// mount would keep the device busy, but the kernel detaches such copies when their mount point is removed.
+func UnmountEverywhere(dir string) error {
+	if err := Unmount(dir); err != nil {
+		return err
+	}
+	info, err := os.Stat(dir)
+	if err != nil || unix.Rmdir(dir) != nil { // it is gone already, or has never been a mount point of ours
+		return nil
+	}
+	return os.Mkdir(dir, info.Mode().Perm())
 }
 
 // Unbind undoes Bind.
