@@ -7,6 +7,10 @@ cluster:
   retired: []
   # The directory on each of these nodes. Mount a disk there.
   dataDir: /var/lib/curve-nbd-cluster
+  # The zone of a node, as NAME: ZONE. The default is its label topology.kubernetes.io/zone, or else its name.
+  zones: {}
+  # Annotate these nodes, so that the cluster autoscaler and Karpenter do not remove them.
+  markNodes: true
   mdsArgs: []
   chunkserverArgs: []
 
@@ -31,6 +35,7 @@ storageClass:
   name: curve-nbd
   default: false
   reclaimPolicy: Delete
+  mountOptions: []
   parameters: {}
 
 image: localhost/curve-nbd:latest
@@ -41,12 +46,24 @@ sidecars:
   provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
   resizer: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
   snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
+  snapshotMetadata: registry.k8s.io/sig-storage/csi-snapshot-metadata:v1.1.0
   registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.18.0
 
+# The --root-dir of kubelet, and not a link to it. MicroK8s has /var/snap/microk8s/common/var/lib/kubelet, and k0s has
+# /var/lib/k0s/kubelet.
 kubeletDir: /var/lib/kubelet
+# For nodes with SELinux: kubelet labels a volume with a mount option, rather than each of its files.
+seLinuxMount: false
+
+metrics:
+  # Serve /metrics on the network, with a Service for each kind of pod, and a ServiceMonitor if its CRD is there.
+  enabled: false
+  # The labels by which your Prometheus selects ServiceMonitors.
+  monitorLabels: {}
+
 # The nodes whose pods can use volumes.
 nodeSelector: {kubernetes.io/os: linux}
-# For the controller and the Job of the certificates. The other pods tolerate all taints.
+# For the controller and the Job that marks the nodes. The other pods tolerate all taints.
 tolerations: []
 
 resources:

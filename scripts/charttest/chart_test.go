@@ -75,7 +75,7 @@ func objects(t *testing.T, values string, flags ...string) (all []object) {
 func TestEachBackendGetsItsContainersWithLeastPrivilege(t *testing.T) {
 	const always = "controller/driver controller/gateway controller/provisioner controller/resizer gateway/gateway:privileged node/driver:privileged node/registrar "
 	for values, want := range map[string]string{
-		threeNodes:                            always + "controller/snapshotter certificates/certificates chunkserver/chunkserver mds/mds",
+		threeNodes:                            always + "controller/snapshotter certificates/certificates certificates-0/certificates certificates-1/certificates nodes/nodes chunkserver/chunkserver mds/mds",
 		"mds=192.0.2.1:6700,gateway.secret=s": always + "controller/snapshotter",
 		"curvebs=192.0.2.1:6700,gateway.args={--curve-user=u}":                                        always,
 		"curvebs=192.0.2.1:6700,gateway.args={--curve-user=u,--curve-snapshot-server=192.0.2.1:5555}": always + "controller/snapshotter",
@@ -126,12 +126,30 @@ func TestBadValuesAreRefusedWithTheirCause(t *testing.T) {
 		"mds=192.0.2.1:6700":                                   "gateway.secret",
 		"curvebs=192.0.2.1:6700":                               "--curve-user",
 		threeNodes + ",cluster.retired={a}":                    "remove it from one",
+		threeNodes + ",cluster.zones.a=it's":                   "zones",
 		threeNodes + ",directory=..":                           "directory",
 		threeNodes + ",imagePullSecrets={registry}":            "imagePullSecrets",
 		threeNodes + ",storageClass.parameters.encrypted=true": "node-stage-secret-name",
 	} {
 		if out, err := render(t, values); err == nil || !strings.Contains(out, says) {
 			t.Errorf("%s: %v: %.300s", values, err, out)
+		}
+	}
+}
+
+func TestOptionalPartsAppearWithTheirValuesOrTheirCRDs(t *testing.T) {
+	plain, err := render(t, threeNodes)
+	full, fullErr := render(t, threeNodes+",metrics.enabled=true,seLinuxMount=true,cluster.zones.a=east,storageClass.mountOptions={noatime}",
+		"--api-versions=snapshot.storage.k8s.io/v1,cbt.storage.k8s.io/v1beta1,monitoring.coreos.com/v1/ServiceMonitor")
+	if err != nil || fullErr != nil {
+		t.Fatal(plain, full)
+	}
+	for _, part := range []string{
+		"--http-listen=:6701", "--http-listen=:6702", "kind: ServiceMonitor", "seLinuxMount: true", "/etc/selinux", "zone='east'",
+		`mountOptions: ["noatime"]`, "kind: SnapshotMetadataService", "tokenreviews",
+	} {
+		if strings.Contains(plain, part) || !strings.Contains(full, part) {
+			t.Errorf("%s: %v by default, and %v when asked for", part, strings.Contains(plain, part), strings.Contains(full, part))
 		}
 	}
 }

@@ -1,6 +1,3 @@
-# Only the founder may begin a cluster. If it has lost its disk, it joins the others instead.
-if [ "$NODE" != "$FOUNDER" ] || { [ ! -d /data/mds ] && curve-nbd mds list --timeout 5s >/dev/null 2>&1; }; then
-  : >/data/joins
-fi
-[ ! -e /data/joins ] || set -- --join "$CURVE_MDS" "$@"
-exec curve-nbd mds --data-dir /data/mds --listen "$address:6700" "$@"
+# With --join, an empty directory never founds a cluster. Only the Job of the first installation does.
+[ -e /data/mds/meta.db ] || echo "This MDS has no metadata, and joins the others. If none has any, see \"The cluster does not start\" in docs/guide/kubernetes.md."
+exec curve-nbd mds --data-dir /data/mds --listen "$address:6700" --join "$CURVE_MDS" "$@"

@@ -1,10 +1,13 @@
 {{/* The layout of the chart's own cluster, as JSON. It refuses changes that would lose data. */}}
 {{- define "curve.cluster" -}}
 {{- $was := dig "data" "layout" "{}" (lookup "v1" "ConfigMap" .Release.Namespace "curve-nbd-cluster") | fromJson -}}
-{{- $nodes := list }}{{ $hosts := dict -}}
+{{- $nodes := list }}{{ $hosts := dict }}{{ $zones := dict -}}
 {{- range .Values.cluster.nodes -}}
   {{- $given := split "=" . }}{{ $name := $given._0 }}{{ $ip := $given._1 -}}
-  {{- range dig "status" "addresses" list (lookup "v1" "Node" "" $name) -}}
+  {{- $node := lookup "v1" "Node" "" $name -}}
+  {{- $zone := dig "metadata" "labels" "topology.kubernetes.io/zone" "" $node | default (dig "zones" $name $name $was) -}}
+  {{- $_ := set $zones $name (dig "cluster" "zones" $name $zone $.Values.AsMap) -}}
+  {{- range dig "status" "addresses" list $node -}}
     {{- if eq .type "InternalIP" }}{{ $ip = $ip | default .address }}{{ end -}}
   {{- end -}}
   {{- if not $ip }}{{ fail (printf "cluster.nodes: found no address of node %s: check `kubectl get nodes`, or write %s=IP" $name $name) }}{{ end -}}
@@ -16,7 +19,7 @@
 {{- end -}}
 {{- if ne (len $nodes) (len (uniq (values $hosts))) }}{{ fail "cluster.nodes: each node needs its own address" }}{{ end -}}
 {{- $three := min 3 (len $nodes) -}}
-{{- $now := dict "hosts" $hosts "chunkserver" $nodes "mds" (slice $nodes 0 $three) "dataDir" .Values.cluster.dataDir
+{{- $now := dict "hosts" $hosts "zones" $zones "chunkserver" $nodes "mds" (slice $nodes 0 $three) "dataDir" .Values.cluster.dataDir
       "founder" ($was.founder | default (first $nodes)) "replicas" ($was.replicas | default $three) -}}
 {{- range $role := list "chunkserver" "mds" }}{{ range dig $role list $was -}}
   {{- if not (or (has . (get $now $role)) (has . $.Values.cluster.retired)) -}}
@@ -42,4 +45,23 @@
 {{- $cluster := include "curve.cluster" . | fromJson }}{{ $own := list -}}
 {{- range $cluster.mds }}{{ $own = append $own (printf "%s:6700" (get $cluster.hosts .)) }}{{ end -}}
 {name: {{ if .Values.curvebs }}CURVE_CURVE_MDS{{ else }}CURVE_MDS{{ end }}, value: {{ or $own .Values.mds .Values.curvebs | join "," | quote }}}
+{{- end }}
+
+{{/* The container that checks and prepares directories on a node's disk, for a list of the root context and their names. */}}
+{{- define "curve.disk" -}}
+{{- $ := index . 0 }}{{ $names := index . 1 -}}
+- name: disk
+  {{- include "curve.image" $ | nindent 2 }}
+  command: [sh, -c, {{ $.Files.Get "files/disk.sh" | quote }}, disk{{ range $names }}, /data/{{ . }}{{ end }}]
+  env: [{name: CHART_DATA_DIR, value: {{ quote $.Values.cluster.dataDir }}}]
+  securityContext: {runAsNonRoot: false, runAsUser: 0, allowPrivilegeEscalation: false, capabilities: {drop: [ALL], add: [CHOWN]}}
+  volumeMounts: [{name: notes, mountPath: /notes}{{ range $names }}, {name: {{ . }}, mountPath: /data/{{ . }}}{{ end }}]
+{{- end }}
+
+{{- define "curve.diskVolumes" -}}
+{{- $ := index . 0 -}}
+- {name: notes, hostPath: {path: /var/lib/curve-nbd-notes, type: DirectoryOrCreate}}
+{{- range index . 1 }}
+- {name: {{ . }}, hostPath: {path: "{{ $.Values.cluster.dataDir }}/{{ . }}", type: DirectoryOrCreate}}
+{{- end }}
 {{- end }}

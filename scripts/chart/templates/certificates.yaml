@@ -1,55 +1,59 @@
-{{- define "curve.hook" -}}
-name: curve-nbd-certificates
-labels: {{ include "curve.labels" "certificates" }}
-annotations:
-  helm.sh/hook: pre-install,pre-upgrade
-  helm.sh/hook-weight: {{ quote . }}
-  helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-{{- end }}
 {{- $found := list }}
 {{- range list "mds" "chunkserver" "gateway" }}
   {{- if lookup "v1" "Secret" $.Release.Namespace (print "curve-nbd-" .) }}{{ $found = append $found . }}{{ end }}
 {{- end }}
-{{- if and .Values.cluster.nodes (lt (len $found) 3) }}
-{{- if and (not (has "mds" $found)) (or $found (lookup "v1" "ConfigMap" .Release.Namespace "curve-nbd-cluster")) }}
-  {{- fail (printf "the Secret curve-nbd-mds is gone, and a new authority would lock the servers out: create it from ca-cert.pem and ca-key.pem in %s/mds/tls on the first node" .Values.cluster.dataDir) }}
-{{- end }}
+{{- $new := not (lookup "v1" "ConfigMap" .Release.Namespace "curve-nbd-cluster") }}
+{{- if and .Values.cluster.nodes (or $new (lt (len $found) 3)) }}
+{{- $cluster := include "curve.cluster" . | fromJson }}
 apiVersion: v1
 kind: ServiceAccount
-metadata: {{- include "curve.hook" 0 | nindent 2 }}
+metadata: {{ include "curve.hook" (list "certificates" "pre" 0) }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {{- include "curve.hook" 0 | nindent 2 }}
+metadata: {{ include "curve.hook" (list "certificates" "pre" 0) }}
 rules: [{apiGroups: [""], resources: [secrets], verbs: [create]}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {{- include "curve.hook" 1 | nindent 2 }}
+metadata: {{ include "curve.hook" (list "certificates" "pre" 1) }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: curve-nbd-certificates}
 subjects: [{kind: ServiceAccount, name: curve-nbd-certificates, namespace: {{ quote .Release.Namespace }}}]
+{{- range $i, $node := reverse $cluster.mds }}
+{{- $last := eq (add1 $i) (len $cluster.mds) }}
 ---
 apiVersion: batch/v1
 kind: Job
-metadata: {{- include "curve.hook" 2 | nindent 2 }}
+metadata: {{ include "curve.hook" (list (ternary "certificates" (print "certificates-" $i) $last) "pre" (add 2 $i)) }}
 spec:
   backoffLimit: 2
   template:
     metadata: {labels: {{ include "curve.labels" "certificates" }}}
     spec:
-      {{- include "curve.pod" . | nindent 6 }}
+      {{- include "curve.pod" $ | nindent 6 }}
       serviceAccountName: curve-nbd-certificates
       restartPolicy: Never
-      nodeSelector: {{ include "curve.strings" .Values.nodeSelector }}
-      tolerations: {{ toJson .Values.tolerations }}
-      securityContext: {{ include "curve.user" . }}
+      nodeName: {{ quote $node }}
+      tolerations: [{operator: Exists}]
+      securityContext: {{ include "curve.userOnHost" $ }}
+      initContainers: {{- include "curve.disk" (list $ (list "mds" "chunkserver")) | nindent 8 }}
       containers:
         - name: certificates
-          {{- include "curve.image" . | nindent 10 }}
-          command: [sh, -c, {{ .Files.Get "files/certificates.sh" | quote }}]
-          securityContext: {{ include "curve.confined" . }}
-          volumeMounts: [{name: secret, mountPath: /secret}, {name: tmp, mountPath: /tmp}]
+          {{- include "curve.image" $ | nindent 10 }}
+          command: [sh, -c, {{ print ($.Files.Get "files/api.sh") ($.Files.Get "files/certificates.sh") | quote }}]
+          env:
+            - {name: LAST, value: {{ quote $last }}}
+            - {name: MAY_FOUND, value: {{ quote $new }}}
+            - {name: CHART_DATA_DIR, value: {{ quote $cluster.dataDir }}}
+          securityContext: {{ include "curve.confined" $ }}
+          volumeMounts:
+            - {name: mds, mountPath: /data/mds}
+            - {name: chunkserver, mountPath: /data/chunkserver, readOnly: true}
+            - {name: secret, mountPath: /secret}
+            - {name: tmp, mountPath: /tmp}
       volumes:
+        {{- include "curve.diskVolumes" (list $ (list "mds" "chunkserver")) | nindent 8 }}
         - {name: secret, secret: {secretName: curve-nbd-mds, optional: true}}
         - {name: tmp, emptyDir: {medium: Memory}}
+{{- end }}
 {{- end }}

@@ -4,6 +4,7 @@ metadata: {name: csi.curve-nbd}
 spec:
   attachRequired: false # a volume's lease keeps a second node out
   fsGroupPolicy: File
+  seLinuxMount: {{ dig "seLinuxMount" false .Values.AsMap }}
 {{- with .Values.storageClass }}{{ if .name }}
 ---
 apiVersion: storage.k8s.io/v1
@@ -14,6 +15,9 @@ metadata:
 provisioner: csi.curve-nbd
 allowVolumeExpansion: true
 reclaimPolicy: {{ .reclaimPolicy }}
+{{- with .mountOptions }}
+mountOptions: {{ toJson . }}
+{{- end }}
 {{- with .parameters }}
 {{- if and (eq (toString .encrypted) "true") (not (hasKey . "csi.storage.k8s.io/node-stage-secret-name")) }}
   {{- fail "storageClass.parameters: encrypted needs csi.storage.k8s.io/node-stage-secret-name and -namespace" }}

@@ -28,7 +28,7 @@ spec:
       priorityClassName: system-node-critical
       terminationGracePeriodSeconds: 120
       tolerations: [{operator: Exists}]
-      securityContext: {{ include "curve.user" $ }}
+      securityContext: {{ include "curve.userOnHost" $ }}
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -36,12 +36,7 @@ spec:
               {{- range get $cluster $role }}
               - matchFields: [{key: metadata.name, operator: In, values: [{{ quote . }}]}]
               {{- end }}
-      initContainers:
-        - name: chown
-          {{- include "curve.image" $ | nindent 10 }}
-          command: [chown, "65532:65532", /data]
-          securityContext: {runAsNonRoot: false, runAsUser: 0, allowPrivilegeEscalation: false, capabilities: {drop: [ALL], add: [CHOWN]}}
-          volumeMounts: [{name: data, mountPath: /data}]
+      initContainers: {{- include "curve.disk" (list $ (list $role)) | nindent 8 }}
       containers:
         - name: {{ $role }}
           {{- include "curve.image" $ | nindent 10 }}
@@ -53,12 +48,12 @@ spec:
               chmod 0700 /data
               case $NODE in
                 {{- range get $cluster $role }}
-                {{ . }}) address='{{ get $cluster.hosts . }}' ;;
+                {{ . }}) address='{{ get $cluster.hosts . }}'{{ if eq $role "chunkserver" }} zone='{{ get $cluster.zones . }}'{{ end }} ;;
                 {{- end }}
               esac
               {{- $.Files.Get (printf "files/%s.sh" $role) | nindent 14 }}
             - {{ $role }}
-            - --http-listen=127.0.0.1:{{ $http }}
+            - --http-listen={{ include "curve.httpHost" $ }}:{{ $http }}
             {{- if eq $role "mds" }}
             - --replicas={{ $cluster.replicas }}
             - --min-servers={{ $cluster.replicas }}
@@ -68,7 +63,6 @@ spec:
           env:
             - {{ include "curve.backend" $ }}
             - {name: CURVE_TLS_DIR, value: /data/tls}
-            - {name: FOUNDER, value: {{ quote $cluster.founder }}}
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             # Problems name the disk as the node has it, and give commands for this namespace.
             - {name: CHART_NAMESPACE, value: {{ quote $.Release.Namespace }}}
@@ -77,11 +71,11 @@ spec:
           resources: {{ dig "resources" $role dict $.Values.AsMap | toJson }}
           securityContext: {{ include "curve.confined" $ }}
           volumeMounts:
-            - {name: data, mountPath: /data}
+            - {name: {{ $role }}, mountPath: /data}
             - {name: secret, mountPath: /secret}
             - {name: tmp, mountPath: /tmp}
       volumes:
-        - {name: data, hostPath: {path: "{{ $cluster.dataDir }}/{{ $role }}", type: DirectoryOrCreate}}
+        {{- include "curve.diskVolumes" (list $ (list $role)) | nindent 8 }}
         - {name: secret, secret: {secretName: curve-nbd-{{ $role }}}}
         - {name: tmp, emptyDir: {}}
 {{- end }}

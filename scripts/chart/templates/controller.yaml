@@ -33,7 +33,7 @@ spec:
             - -c
             - |
               {{- .Files.Get "files/secret.sh" | nindent 14 }}
-              exec curve-nbd serve --http-listen 127.0.0.1:9480 "$@"
+              exec curve-nbd serve --http-listen {{ include "curve.httpHost" . }}:9480 "$@"
             - gateway
           args: {{ toJson .Values.gateway.args }}
           workingDir: /tmp
@@ -65,7 +65,18 @@ spec:
           securityContext: {{ include "curve.confined" $ }}
           volumeMounts: [{name: csi, mountPath: /csi}, {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount}]
         {{- end }}
+        {{- if include "curve.changes" . }}
+        - name: snapshot-metadata
+          image: {{ .Values.sidecars.snapshotMetadata | required "sidecars.snapshotMetadata is missing: upgrade with --reset-then-reuse-values" | quote }}
+          args: [--csi-address=/csi/csi.sock, --tls-cert=/tls/tls.crt, --tls-key=/tls/tls.key]
+          resources: {{ toJson ($.Values.resources).sidecar }}
+          securityContext: {{ include "curve.confined" . }}
+          volumeMounts: [{name: csi, mountPath: /csi}, {name: tls, mountPath: /tls}, {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount}]
+        {{- end }}
       volumes:
+        {{- if include "curve.changes" . }}
+        - {name: tls, secret: {secretName: curve-nbd-snapshot-metadata}}
+        {{- end }}
         - {name: control, emptyDir: {}}
         - {name: csi, emptyDir: {}}
         - {name: tmp, emptyDir: {medium: Memory}}

@@ -28,6 +28,9 @@ spec:
               {{- print (.Files.Get "files/secret.sh") (.Files.Get "files/gateway.sh") | nindent 14 }}
             - gateway
             - --owner={{ .Values.directory }}/$(NODE)
+            {{- if include "curve.metrics" . }}
+            - --http-listen=:6702
+            {{- end }}
           args: {{ toJson .Values.gateway.args }}
           workingDir: /tmp
           env:
