@@ -40,7 +40,7 @@ var (
 	}
 	// commandsWithoutMDS start servers, are for when all MDS are lost, need a kernel with nbd, or ask nobody.
 	commandsWithoutMDS = []string{
-		"serve", "cluster up", "cluster start", "cluster stop", "cluster down", "mds rebuild", "mds restore",
+		"serve", "cluster up", "cluster start", "cluster stop", "cluster down", "mds init", "mds rebuild", "mds restore",
 		"cert client", "cert server", "cert list", "cert revoke", "cert renew", "token create", "token cancel",
 		"map", "unmap", "csi", "bench", "completion", "man", "version",
 		"top", // needs a terminal: see top_test.go
