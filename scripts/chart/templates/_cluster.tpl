@@ -20,7 +20,7 @@
 {{- if ne (len $nodes) (len (uniq (values $hosts))) }}{{ fail "cluster.nodes: each node needs its own address" }}{{ end -}}
 {{- $three := min 3 (len $nodes) -}}
 {{- $now := dict "hosts" $hosts "zones" $zones "chunkserver" $nodes "mds" (slice $nodes 0 $three) "dataDir" .Values.cluster.dataDir
-      "founder" ($was.founder | default (first $nodes)) "replicas" ($was.replicas | default $three) -}}
+      "replicas" ($was.replicas | default $three) -}}
 {{- range $role := list "chunkserver" "mds" }}{{ range dig $role list $was -}}
   {{- if not (or (has . (get $now $role)) (has . $.Values.cluster.retired)) -}}
     {{- fail (printf "node %s would lose its %s: keep its place in cluster.nodes, or retire its servers and name it in cluster.retired" . $role) -}}
