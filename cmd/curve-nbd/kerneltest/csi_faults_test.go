@@ -21,6 +21,7 @@ func (d *driver) health(c claim) string {
 }
 
 // testReplacedPod harms a volume while another container has a copy of its mount, and then only replaces the pod.
+// The driver restarts after the stage, and a publish has no passphrase.
 func testReplacedPod(t *testing.T) {
 	must(t, "modprobe", "-a", "dm-crypt", "xts", "ecb")
 	d := startDriver(startGateway(t))
@@ -45,6 +46,7 @@ func testReplacedPod(t *testing.T) {
 		sure(0, collector.Start())(t)
 		sure(started.Read(make([]byte, 1)))(t)
 
+		d.restart()
 		if row.harm(c); !strings.Contains(d.health(c), row.reason) {
 			t.Errorf("%+v: the health is %s", c, d.health(c))
 		}

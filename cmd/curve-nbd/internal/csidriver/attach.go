@@ -56,9 +56,14 @@ func (a attachment) owns(at *media.Mount) bool {
 	return at.IsOf(a.top()) || at.IsOnNBD() && !slices.ContainsFunc(a.all, func(d *controlpb.Device) bool { return at.IsOf(d.Path) })
 }
 
+// cryptOf names the dm-crypt device that a volume has if it is encrypted.
+func (n *node) cryptOf(volume string) media.Crypt {
+	return media.Crypt("curve-nbd-" + hashOf(n.Gateway.Address+" "+volume))
+}
+
 func (n *node) attachment(ctx context.Context, volume string) (attachment, error) {
 	return admin.Call(ctx, n.Gateway, func(ctx context.Context, gw *control.Client) (attachment, error) {
-		a := attachment{crypt: media.Crypt("curve-nbd-" + hashOf(n.Gateway.Address+" "+volume))}
+		a := attachment{crypt: n.cryptOf(volume)}
 		list, err := gw.ListDevices(ctx, &controlpb.ListDevicesRequest{})
 		a.all = list.GetDevices()
 		i := slices.IndexFunc(a.all, func(d *controlpb.Device) bool { return d.Volume == volume })
@@ -85,7 +90,7 @@ func (n *node) attach(ctx context.Context, req *controlpb.MapVolumeRequest) (*co
 		if _, err := find(ctx, gw, volume, false); err != nil {
 			return nil, err
 		}
-		d, refusal := gw.MapVolume(ctx, req)
+		d, refusal := admin.MapVolume(ctx, gw, req)
 		for began, held := time.Now(), time.Now(); errors.Is(refusal, backend.ErrBusy); {
 			if time.Since(began) > leasePatience || !await.Sleep(ctx, pollEvery) {
 				return nil, fmt.Errorf("another node uses the volume, and keeps it until its pod ends or the node falls silent: %w", refusal)
@@ -95,12 +100,8 @@ func (n *node) attach(ctx context.Context, req *controlpb.MapVolumeRequest) (*co
 			} else if v.Owner != "" {
 				held = time.Now()
 			} else if time.Since(held) >= restartTime {
-				d, refusal = gw.MapVolume(ctx, req)
+				d, refusal = admin.MapVolume(ctx, gw, req)
 			}
-		}
-		if refusal == nil && req.Standby && !d.Standby {
-			_, err := gw.UnmapDevice(ctx, &controlpb.UnmapDeviceRequest{Target: volume, Force: true})
-			return nil, cmp.Or(err, status.Error(codes.Unavailable, "the gateway of this node is too old for migratable volumes: wait until its pod is upgraded"))
 		}
 		return d, refusal
 	})

@@ -5,7 +5,6 @@ import (
 	"context"
 	"path/filepath"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -24,8 +23,7 @@ import (
 type node struct {
 	csi.UnimplementedNodeServer
 	Options
-	// passphrases has those of the staged volumes by their IDs, for a publish that must repeat the stage.
-	passphrases sync.Map
+	passphrases passphrases
 }
 
 func (n *node) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {

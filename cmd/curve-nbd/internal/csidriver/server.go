@@ -1,6 +1,6 @@
 // Package csidriver is the driver for the Container Storage Interface, beside a gateway.
 //
-// It stores no state. The ID of a volume or a snapshot is its name at the gateway, and each call looks at the gateway and
+// It stores nothing on a disk. The ID of a volume or a snapshot is its name at the gateway, and each call looks at the gateway and
 // the kernel for what is left to do. Devices belong to the gateway, so the driver may be killed at any time.
 package csidriver
 
@@ -51,7 +51,7 @@ func Serve(ctx context.Context, on net.Listener, o Options) error {
 	csi.RegisterControllerServer(server, &controller{Options: o})
 	csi.RegisterGroupControllerServer(server, &groups{Options: o})
 	csi.RegisterSnapshotMetadataServer(server, &changes{Options: o})
-	csi.RegisterNodeServer(server, &node{Options: o})
+	csi.RegisterNodeServer(server, &node{Options: o, passphrases: passphrases{dir: passphraseDir}})
 	defer context.AfterFunc(ctx, server.GracefulStop)()
 	return server.Serve(callerListener{on})
 }

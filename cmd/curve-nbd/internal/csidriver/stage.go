@@ -34,7 +34,7 @@ func (n *node) NodeUnstageVolume(ctx context.Context, req *csi.NodeUnstageVolume
 		err = n.detach(ctx, req.VolumeId, req.StagingTargetPath)
 	}
 	if err == nil {
-		n.passphrases.Delete(req.VolumeId)
+		err = n.passphrases.forget(n.cryptOf(req.VolumeId))
 	}
 	return &csi.NodeUnstageVolumeResponse{}, err
 }
@@ -62,8 +62,7 @@ type staging struct {
 func (n *node) staging(req stageRequest) (s staging, err error) {
 	s = staging{node: n, volume: req.GetVolumeId(), path: req.GetStagingTargetPath(), capability: req.GetVolumeCapability()}
 	if s.passphrase = req.GetSecrets()[passphraseKey]; s.passphrase == "" {
-		earlier, _ := n.passphrases.Load(s.volume)
-		s.passphrase, _ = earlier.(string)
+		s.passphrase = n.passphrases.get(n.cryptOf(s.volume))
 	}
 	if s.class, err = classOfVolume(req.GetVolumeContext()); err != nil {
 		return s, err
@@ -91,8 +90,10 @@ func (s staging) run(ctx context.Context) error {
 			err = s.stage(ctx, true)
 		}
 	}
-	if err == nil && s.encrypted {
-		s.node.passphrases.Store(s.volume, s.passphrase)
+	if err == nil && s.encrypted && s.passphrase != "" {
+		if err := s.node.passphrases.keep(s.node.cryptOf(s.volume), s.passphrase); err != nil {
+			s.node.Log.Warn("the next driver will not be able to unlock the volume again", "volume", s.volume, "error", err)
+		}
 	}
 	return err
 }
@@ -113,7 +114,7 @@ func (s staging) stage(ctx context.Context, readOnly bool) error {
 	keepsDevice := a.Device != nil && !a.isLost() && a.ReadOnly == readOnly
 	switch {
 	case s.encrypted && s.passphrase == "" && !(keepsDevice && a.crypt.IsOpen()):
-		return status.Errorf(codes.FailedPrecondition, "the volume must be unlocked again, and the driver no longer has its passphrase: "+
+		return status.Errorf(codes.FailedPrecondition, "the volume must be unlocked again, and the driver does not have its passphrase: "+
 			"run the pod on another node, or let this node be without it for a minute. A class with %snode-publish-secret-name avoids that", reservedPrefix)
 	case !keepsDevice:
 		if err := s.node.detach(ctx, s.volume, s.path); err != nil {
