@@ -3,8 +3,7 @@ package nbd
 import (
 	"fmt"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/opencurve/curve-nbd/backend/socket"
 	"github.com/opencurve/curve-nbd/gateway"
 )
 
@@ -13,18 +12,10 @@ func (c *conn) Peer() gateway.Peer {
 	if c.attached {
 		return gateway.Peer{Address: "kernel", UID: -1, Kernel: true}
 	}
-	p := gateway.Peer{Address: c.Remote(), UID: -1}
-	if c.Socket.LocalAddr().Network() != "unix" || c.Raw() == nil {
-		return p
+	if pid, uid, known := socket.Peer(c.Socket); known {
+		return gateway.Peer{Address: fmt.Sprintf("pid:%d", pid), PID: pid, UID: uid}
 	}
-	// The process that connected; it may have given the socket to another since.
-	_ = c.Raw().Control(func(fd uintptr) {
-		if cred, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
-			p.PID, p.UID = int(cred.Pid), int(cred.Uid)
-			p.Address = fmt.Sprintf("pid:%d", cred.Pid)
-		}
-	})
-	return p
+	return gateway.Peer{Address: c.Remote(), UID: -1}
 }
 
 // HungUp implements gateway.Link.

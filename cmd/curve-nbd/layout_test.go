@@ -82,7 +82,7 @@ var mayImport = map[string][]string{
 	"gateway/volumetask":          {"backend", "gateway", "gateway/task", "volume", "gateway/internal/progress"},
 	"gateway/stream":              {"backend", "backend/socket"},
 	"gateway/stream/streamtest":   {},
-	"nbd":                         {"backend", "volume", "gateway", "gateway/stream", "nbd/..."},
+	"nbd":                         {"backend", "backend/socket", "volume", "gateway", "gateway/stream", "nbd/..."},
 	"nbd/kernel":                  {"backend"},
 	"nbd/device":                  {"backend", "backend/records", "gateway", "nbd", "nbd/kernel"},
 	"nbd/nbdtest":                 {},
@@ -150,10 +150,10 @@ var mayImport = map[string][]string{
 
 	internal + "lazyimport": {"backend", "backend/mds/store", "backend/records", "gateway", "gateway/task", "gateway/volumetask", "nbd/client", "volume"},
 
-	internal + "csidriver":       {"backend", "backend/pb", "backend/topology", "gateway/control/...", "gateway/api", "gateway/task", "nbd/device", internal + "admin", internal + "csidriver/media", internal + "plain"},
+	internal + "csidriver":       {"backend", "backend/pb", "backend/socket", "backend/topology", "gateway/control/...", "gateway/api", "gateway/task", "nbd/device", internal + "admin", internal + "csidriver/media", internal + "plain"},
 	internal + "csidriver/media": {"backend"},
 
-	internal + "events":  {"backend", "backend/pb", "backend/records", internal + "plain"},
+	internal + "events":  {"backend", "backend/pb", "backend/records", "backend/socket", internal + "plain"},
 	internal + "rates":   {"backend", "backend/identity", "backend/pb", "gateway", internal + "endpoint"},
 	internal + "monitor": {"backend/...", "gateway/...", internal + "admin", internal + "events", internal + "rates", internal + "roster", internal + "store", internal + "endpoint", internal + "health", internal + "site"},
 	internal + "web":     {"backend", "backend/identity", internal + "endpoint"},

@@ -96,7 +96,7 @@ func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task
 	}
 	defer repo.Close()
 	spec := task.Spec{
-		Kind: kindBackup, Subject: v.Name + " to " + a.To.URL, Args: &a, Local: a.To.IsDir(),
+		Kind: kindBackup, Subject: v.Name + " to " + a.To.URL, Volume: v.Name, Args: &a, Local: a.To.IsDir(),
 		Resource: series + " " + a.To.snapshotPrefix(),
 	}
 	if err := s.tasks.CheckFree(ctx, spec.Resource); err != nil {

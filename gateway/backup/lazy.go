@@ -90,7 +90,7 @@ func (s *Service) RestoreLazily(ctx context.Context, from Target, backup, name s
 	}
 	s.log.Info("volume reads from a backup until it is restored", "volume", v.Name, "backup", m.Name(), "place", from.URL)
 	t, err = s.tasks.Start(ctx, task.Spec{
-		Kind: kindLazyRestore, Subject: backup + " as " + v.Name, Resource: sourceOf(v), Args: lazyArgs{v.ID, skipDamaged}, Local: from.IsDir(),
+		Kind: kindLazyRestore, Subject: backup + " as " + v.Name, Volume: v.Name, Resource: sourceOf(v), Args: lazyArgs{v.ID, skipDamaged}, Local: from.IsDir(),
 	})
 	if err != nil {
 		err = fmt.Errorf("%s can be used, and reads from %s, but no new task was started: %w", v.Name, from.URL, err)

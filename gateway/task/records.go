@@ -27,7 +27,7 @@ func (r *Runner) Start(ctx context.Context, spec Spec) (Task, error) {
 		return Task{}, err
 	}
 	rec := &record{Format: format, Args: args, Task: Task{
-		ID: cmp.Or(spec.ID, fmt.Sprintf("%08x", rand.Uint32())), Kind: spec.Kind, Subject: spec.Subject, Resource: spec.Resource, Needs: spec.Needs,
+		ID: cmp.Or(spec.ID, fmt.Sprintf("%08x", rand.Uint32())), Kind: spec.Kind, Subject: spec.Subject, Volume: spec.Volume, Resource: spec.Resource, Needs: spec.Needs,
 		State: Waiting, Created: time.Now(),
 	}}
 	if spec.Local {

@@ -57,6 +57,8 @@ type Spec struct {
 	Kind string
 	// Subject tells people what it works on.
 	Subject string
+	// Volume lets programs find it: the snapshot or volume that a backup reads, or that a lazy restore fills.
+	Volume string
 	// Resource names what it works on. Start refuses a task while another one has the same. That is no
 	// lock: two calls at the same moment may both succeed.
 	Resource string
@@ -73,6 +75,7 @@ type Task struct {
 	ID       string `json:"id"`
 	Kind     string `json:"kind"`
 	Subject  string `json:"subject"`
+	Volume   string `json:"volume,omitempty"`
 	Resource string `json:"resource,omitempty"`
 	Needs    string `json:"needs,omitempty"`
 	State    State  `json:"state"`

@@ -163,6 +163,7 @@ type Task struct {
 	ResultJson    []byte                 `protobuf:"bytes,11,opt,name=result_json,json=resultJson,proto3" json:"result_json,omitempty"`
 	CreatedAt     int64                  `protobuf:"varint,12,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	EndedAt       int64                  `protobuf:"varint,13,opt,name=ended_at,json=endedAt,proto3" json:"ended_at,omitempty"`
+	Volume        string                 `protobuf:"bytes,14,opt,name=volume,proto3" json:"volume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -288,6 +289,13 @@ func (x *Task) GetEndedAt() int64 {
 	return 0
 }
 
+func (x *Task) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
 var File_gateway_control_controlpb_tasks_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_tasks_proto_rawDesc = "" +
@@ -297,7 +305,7 @@ const file_gateway_control_controlpb_tasks_proto_rawDesc = "" +
 	"\vTaskRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"<\n" +
 	"\bTaskList\x120\n" +
-	"\x05tasks\x18\x01 \x03(\v2\x1a.curve.nbd.control.v1.TaskR\x05tasks\"\xd9\x02\n" +
+	"\x05tasks\x18\x01 \x03(\v2\x1a.curve.nbd.control.v1.TaskR\x05tasks\"\xf1\x02\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x18\n" +
@@ -315,7 +323,8 @@ const file_gateway_control_controlpb_tasks_proto_rawDesc = "" +
 	"resultJson\x12\x1d\n" +
 	"\n" +
 	"created_at\x18\f \x01(\x03R\tcreatedAt\x12\x19\n" +
-	"\bended_at\x18\r \x01(\x03R\aendedAt2\xf4\x01\n" +
+	"\bended_at\x18\r \x01(\x03R\aendedAt\x12\x16\n" +
+	"\x06volume\x18\x0e \x01(\tR\x06volume2\xf4\x01\n" +
 	"\x05Tasks\x12S\n" +
 	"\tListTasks\x12&.curve.nbd.control.v1.ListTasksRequest\x1a\x1e.curve.nbd.control.v1.TaskList\x12I\n" +
 	"\bWaitTask\x12!.curve.nbd.control.v1.TaskRequest\x1a\x1a.curve.nbd.control.v1.Task\x12K\n" +

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"regexp"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -70,11 +69,11 @@ func (b backupID) list(ctx context.Context, gw *control.Client, unknown codes.Co
 	return all, slices.DeleteFunc(slices.Clone(all), func(one api.Backup) bool { return one.Snapshot != b.snapshot }), err
 }
 
-// newestTask returns the newest task of a kind whose subject matches, or nil.
-func newestTask(ctx context.Context, gw *control.Client, kind string, matches func(subject string) bool) (*controlpb.Task, error) {
+// newestTask returns the newest task of a kind for a volume or a snapshot, or nil.
+func newestTask(ctx context.Context, gw *control.Client, kind, volume string) (*controlpb.Task, error) {
 	list, err := gw.Tasks().ListTasks(ctx, &controlpb.ListTasksRequest{})
 	for _, t := range slices.Backward(list.GetTasks()) {
-		if t.Kind == kind && matches(t.Subject) {
+		if t.Kind == kind && t.Volume == volume {
 			return t, nil
 		}
 	}
@@ -85,7 +84,7 @@ func isRunning(t *controlpb.Task) bool { return t != nil && !task.State(t.State)
 
 // backupTask returns the newest task that backs a snapshot up, or nil.
 func backupTask(ctx context.Context, gw *control.Client, snapshot string) (*controlpb.Task, error) {
-	return newestTask(ctx, gw, "backup", func(subject string) bool { return strings.HasPrefix(subject, snapshot+" ") })
+	return newestTask(ctx, gw, "backup", snapshot)
 }
 
 // cancelTask ends a task, unless it is nil or has ended, and waits for that.

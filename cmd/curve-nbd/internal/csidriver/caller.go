@@ -7,9 +7,9 @@ import (
 	"net"
 	"regexp"
 
-	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/peer"
 
+	"github.com/opencurve/curve-nbd/backend/socket"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/csidriver/media"
 )
 
@@ -30,19 +30,11 @@ func (c callerConn) RemoteAddr() net.Addr { return c.caller }
 
 func (l callerListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
-	socket, isUnix := conn.(*net.UnixConn)
-	if !isUnix {
-		return conn, err
+	if err != nil {
+		return nil, err
 	}
-	known := callerConn{Conn: conn}
-	if raw, err := socket.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { // an unknown caller counts as one in another container
-			if who, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
-				known.caller = caller(who.Pid)
-			}
-		})
-	}
-	return known, nil
+	pid, _, _ := socket.Peer(conn) // an unknown caller counts as one in another container
+	return callerConn{conn, caller(pid)}, nil
 }
 
 // kubeletsDir matches the paths that kubelet gives a driver. Its group is kubelet's root directory.

@@ -3,7 +3,6 @@ package csidriver
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
@@ -37,7 +36,7 @@ func (b backupID) startRestore(ctx context.Context, gw *control.Client, name str
 }
 
 func restoreTask(ctx context.Context, gw *control.Client, name string) (*controlpb.Task, error) {
-	return newestTask(ctx, gw, "lazy-restore", func(subject string) bool { return strings.HasSuffix(subject, " "+name) })
+	return newestTask(ctx, gw, "lazy-restore", name)
 }
 
 // awaitRestore returns when the volume no longer needs its backup.

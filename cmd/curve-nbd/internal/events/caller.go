@@ -8,8 +8,9 @@ import (
 	"os/user"
 	"strconv"
 
-	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/peer"
+
+	"github.com/opencurve/curve-nbd/backend/socket"
 )
 
 // User names the user of a process. After sudo that is "alice as root", by the login user that the kernel keeps.
@@ -56,14 +57,8 @@ func (c userConn) RemoteAddr() net.Addr { return userAddr{c.LocalAddr(), c.user}
 
 func (l userListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
-	if local, ok := conn.(*net.UnixConn); ok {
-		if raw, err := local.SyscallConn(); err == nil {
-			_ = raw.Control(func(fd uintptr) { // else the caller stays unknown
-				if cred, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
-					conn = userConn{conn, User(int(cred.Pid), int(cred.Uid))}
-				}
-			})
-		}
+	if pid, uid, known := socket.Peer(conn); known {
+		conn = userConn{conn, User(pid, uid)}
 	}
 	return conn, err
 }
