@@ -36,6 +36,7 @@ storageClass:
   default: false
   reclaimPolicy: Delete
   mountOptions: []
+  # Kubernetes cannot change these or reclaimPolicy: delete the StorageClass before such an upgrade. Its volumes stay.
   parameters: {}
 
 image: localhost/curve-nbd:latest

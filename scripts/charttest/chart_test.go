@@ -123,6 +123,7 @@ func TestBadValuesAreRefusedWithTheirCause(t *testing.T) {
 		"cluster.nodes={a}":                                    "write a=IP",
 		"cluster.nodes={a=192.0.2.1:6700}":                     "without a port",
 		"cluster.nodes={a=192.0.2.1,b=192.0.2.1}":              "its own address",
+		"cluster.nodes={a=192.0.2.1},cluster.zones.b=x":        "not in cluster.nodes",
 		"mds=192.0.2.1:6700":                                   "gateway.secret",
 		"curvebs=192.0.2.1:6700":                               "--curve-user",
 		threeNodes + ",cluster.retired={a}":                    "remove it from one",

@@ -18,6 +18,9 @@
   {{- $_ := set $hosts $name (ternary (printf "[%s]" $ip) $ip (contains ":" $ip)) -}}
 {{- end -}}
 {{- if ne (len $nodes) (len (uniq (values $hosts))) }}{{ fail "cluster.nodes: each node needs its own address" }}{{ end -}}
+{{- range $name, $_ := dig "cluster" "zones" dict .Values.AsMap -}}
+  {{- if not (or (has $name $nodes) (has $name $.Values.cluster.retired)) }}{{ fail (printf "cluster.zones names %s, which is not in cluster.nodes" $name) }}{{ end -}}
+{{- end -}}
 {{- $three := min 3 (len $nodes) -}}
 {{- $now := dict "hosts" $hosts "zones" $zones "chunkserver" $nodes "mds" (slice $nodes 0 $three) "dataDir" .Values.cluster.dataDir
       "replicas" ($was.replicas | default $three) -}}

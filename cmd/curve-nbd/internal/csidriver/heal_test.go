@@ -41,6 +41,11 @@ func TestReplacingThePodEndsEveryBadState(t *testing.T) {
 			if harm(n, id); health() != reason {
 				t.Errorf("the health is %q", health())
 			}
+			stats, err := n.NodeGetVolumeStats(n.ctx, &csi.NodeGetVolumeStatsRequest{VolumeId: id, VolumePath: n.root + "/old"})
+			must(t, err)
+			if condition := string(stats.ProtoReflect().GetUnknown()); condition[0] != 0x12 || !strings.Contains(condition, "\x08\x01\x12") || !strings.Contains(condition, "delete its pods") {
+				t.Errorf("kubelet gets the condition %q", condition)
+			}
 			n.want(codes.FailedPrecondition, "publish beside the old pod", n.publish(id, "new", c, false))
 			must(t, n.unpublish(id, "old"))
 			must(t, n.publish(id, "new", c, false))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -23,6 +24,22 @@ func (n *node) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVolumeSta
 	if err := require(req, "volume_id", "volume_path"); err != nil {
 		return nil, err
 	}
+	var trouble string
+	health, _ := n.NodeGetVolumeHealth(ctx, &csi.NodeGetVolumeHealthRequest{VolumeId: req.VolumeId, VolumePublishPath: req.VolumePath}) // usage fails too
+	for _, entry := range health.GetVolumeHealth().GetHealthStatuses() {
+		trouble = strings.ToValidUTF8(entry.Message, "?")
+		n.Log.Warn("the volume of a pod is not healthy", "volume", req.VolumeId, "path", req.VolumePath, "reason", entry.Reason, "message", trouble)
+	}
+	reply, err := n.usage(ctx, req)
+	if err != nil && trouble == "" {
+		return nil, err
+	} else if err != nil { // kubelet drops a reply without a usage
+		reply = &csi.NodeGetVolumeStatsResponse{Usage: []*csi.VolumeUsage{{Unit: csi.VolumeUsage_BYTES}}}
+	}
+	return withCondition(reply, trouble), nil
+}
+
+func (n *node) usage(ctx context.Context, req *csi.NodeGetVolumeStatsRequest) (*csi.NodeGetVolumeStatsResponse, error) {
 	a, at, err := n.mounted(ctx, req.VolumeId, req.VolumePath)
 	if err != nil {
 		return nil, err

@@ -34,7 +34,7 @@ func (*node) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesReques
 	reply := &csi.NodeGetCapabilitiesResponse{}
 	for _, t := range []csi.NodeServiceCapability_RPC_Type{
 		csi.NodeServiceCapability_RPC_STAGE_UNSTAGE_VOLUME, csi.NodeServiceCapability_RPC_EXPAND_VOLUME, csi.NodeServiceCapability_RPC_GET_VOLUME_STATS,
-		csi.NodeServiceCapability_RPC_GET_VOLUME_HEALTH, csi.NodeServiceCapability_RPC_SINGLE_NODE_MULTI_WRITER,
+		csi.NodeServiceCapability_RPC_GET_VOLUME_HEALTH, csi.NodeServiceCapability_RPC_SINGLE_NODE_MULTI_WRITER, volumeCondition,
 	} {
 		reply.Capabilities = append(reply.Capabilities, &csi.NodeServiceCapability{Type: &csi.NodeServiceCapability_Rpc{Rpc: &csi.NodeServiceCapability_RPC{Type: t}}})
 	}
@@ -126,6 +126,8 @@ func (n *node) NodeExpandVolume(ctx context.Context, req *csi.NodeExpandVolumeRe
 	a, at, err := n.mounted(ctx, req.VolumeId, req.VolumePath)
 	if stagedBlock := a.Device != nil && req.VolumeCapability.GetBlock() != nil && status.Code(err) == codes.NotFound; err != nil && !stagedBlock {
 		return nil, err
+	} else if a.isLost() {
+		return nil, status.Error(codes.FailedPrecondition, lostText)
 	}
 	v, err := n.volume(ctx, req.VolumeId)
 	if err == nil && v.Size < req.CapacityRange.GetRequiredBytes() {

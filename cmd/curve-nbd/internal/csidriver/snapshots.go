@@ -131,7 +131,12 @@ func (c *controller) GetSnapshot(ctx context.Context, req *csi.GetSnapshotReques
 // ListSnapshots lists the driver's snapshots. Any other, and a backup, is found by its ID, so that it can be imported.
 func (c *controller) ListSnapshots(ctx context.Context, req *csi.ListSnapshotsRequest) (*csi.ListSnapshotsResponse, error) {
 	if b, is := parseBackupID(req.SnapshotId); is {
-		found, err := admin.Call(ctx, c.Gateway, b.get)
+		found, err := admin.Call(ctx, c.Gateway, func(ctx context.Context, gw *control.Client) (*csi.Snapshot, error) {
+			if _, _, err := b.list(ctx, gw, codes.FailedPrecondition); err != nil { // an empty list would hide that the target is missing
+				return nil, err
+			}
+			return b.get(ctx, gw)
+		})
 		if status.Code(err) == codes.NotFound {
 			return &csi.ListSnapshotsResponse{}, nil
 		}

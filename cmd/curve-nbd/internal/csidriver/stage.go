@@ -114,8 +114,8 @@ func (s staging) stage(ctx context.Context, readOnly bool) error {
 	keepsDevice := a.Device != nil && !a.isLost() && a.ReadOnly == readOnly
 	switch {
 	case s.encrypted && s.passphrase == "" && !(keepsDevice && a.crypt.IsOpen()):
-		return status.Errorf(codes.FailedPrecondition, "the volume must be unlocked again, and the driver does not have its passphrase: "+
-			"run the pod on another node, or let this node be without it for a minute. A class with %snode-publish-secret-name avoids that", reservedPrefix)
+		return status.Error(codes.FailedPrecondition, "the volume must be unlocked again, and the driver does not have its passphrase: "+
+			"run the pod on another node, or let this node be without it for a minute")
 	case !keepsDevice:
 		if err := s.node.detach(ctx, s.volume, s.path); err != nil {
 			return fmt.Errorf("this node has an earlier device of the volume, whose pods must end first: %w", err)
