@@ -36,6 +36,8 @@ type Peer struct {
 	PID, UID int
 	// Kernel: it is a block device of this machine.
 	Kernel bool
+	// Vhost: it is a virtual machine at a vhost-user socket.
+	Vhost bool
 }
 
 // Client is a connection that has an export open.

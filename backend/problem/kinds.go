@@ -68,6 +68,7 @@ const (
 	VolumeErrors     Kind = "volume-errors"
 	VolumeLost       Kind = "volume-lost"
 	VolumeUnmapped   Kind = "volume-unmapped"
+	VhostFailing     Kind = "vhost-failing"
 	SourceAway       Kind = "source-away"
 	SnapshotsFailing Kind = "snapshots-failing"
 	BackupFailing    Kind = "backup-failing"
@@ -104,7 +105,7 @@ var bySeverity = map[Severity][]Kind{
 		ChunkserverDown, ChunkserverLate, ChunkserverUnknown, ChunkserverUnheard, ChunkserverUnreachable, RepairPaused, ServerFailed,
 		GatewayDown, GatewayNotServing, ClockSkew, DiskFailing, DiskHung, DiskSlow, DiskFull, DiskNearlyFull, StorageFull, DamageFound,
 		LeaderUnheard, OneReplica, ReplicasTogether, ReplicaBehind, ReplicaFailed, WritesStuck,
-		SnapshotsFailing, BackupFailing, BackupPlaceHung, CurveBSShared, CurveBSFenceGap,
+		VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, CurveBSShared, CurveBSFenceGap,
 		CertificateExpiring, CertificateExpired, CertificateRefused, CertificateUnusable, AuthorityOutdated, ViewStale, Unclassified,
 	},
 	Planned: {Maintenance, Retiring},

@@ -65,3 +65,16 @@ func (p *busyPoll) learn(hit bool) {
 		p.patience /= 2
 	}
 }
+
+// Spinner is the same polling for a front end whose requests come through memory. The zero value is ready.
+type Spinner struct{ poll busyPoll }
+
+// Await polls for the next request for as long as that has paid off lately, and returns whether it came.
+func (s *Spinner) Await(came func() bool) bool {
+	hit := false
+	for spins := 0; several && !hit && spins < s.poll.nextSpins(); spins++ {
+		hit = came()
+	}
+	s.poll.learn(hit)
+	return hit
+}

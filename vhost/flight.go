@@ -1,0 +1,162 @@
+package vhost
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/vhost/internal/wire"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// flight has the requests of a queue between their start and their answer. Each is in one of these places:
+//
+//	begin ─► advance ─────────────► answer ─► report
+//	          │   ▲
+//	          ▼   └─ usePosted ◄─ the volume, or the wait for a buffer
+type flight struct {
+	// open counts the requests that have begun and are not answered.
+	open int
+	// starved has the requests that need a buffer, in order. A goroutine waits for that of the first.
+	starved []*request
+	// inHand has the posted requests that are being used, and current is the one that the goroutine works on. After a
+	// fault in the guest's memory, abandon finds their buffers here.
+	inHand  []*request
+	current *request
+	// answered has the requests of this batch, until they are counted.
+	answered []*request
+	tally    gateway.Tally
+	// now is when the batch began, and served and bytes are its size so far.
+	now    time.Time
+	served int
+	bytes  int64
+}
+
+func (q *queue) begin(r *request) {
+	r.queue, r.began = q, q.now
+	r.piece.Reset()
+	q.open++
+	q.served++
+	if err := r.decode(q.device); err != nil || r.op == 0 {
+		q.answer(r, err)
+	} else {
+		q.advance(r)
+	}
+}
+
+// advance serves the pieces of a request until it is answered or has to wait.
+func (q *queue) advance(r *request) {
+	d := q.device
+	for q.current = r; d.ctx.Err() == nil; {
+		if r.away {
+			r.away = false
+		} else if r.buffer == nil && !q.lend(r) {
+			q.current = nil
+			return
+		} else if r.piece.Err = r.fillPiece(&d.memory); r.piece.Err == nil && !d.volume.Try(&r.piece) {
+			r.away, q.current = true, nil
+			q.outside.Add(1)
+			d.volume.Submit(&r.piece)
+			return
+		}
+		q.bytes += int64(len(r.piece.Data))
+		err := r.usePiece(&d.memory)
+		if r.releaseBuffer(); err != nil || r.done == r.length {
+			q.current = nil
+			q.answer(r, err)
+			return
+		}
+	}
+	r.releaseBuffer()
+}
+
+// lend gives a request a buffer, or has it wait for one behind those that do so already.
+func (q *queue) lend(r *request) bool {
+	if len(q.starved) == 0 {
+		if r.buffer = q.device.volume.TryBuffer(r.payload()); r.buffer != nil {
+			return true
+		}
+	}
+	if q.starved = append(q.starved, r); len(q.starved) == 1 {
+		q.awaitBuffer(r)
+	}
+	return false
+}
+
+// awaitBuffer waits on another goroutine, because this one must go on to return the buffers of requests that complete.
+func (q *queue) awaitBuffer(r *request) {
+	q.outside.Add(1)
+	go func(h *gateway.Handle) {
+		r.buffer, _ = h.Buffer(q.device.ctx, r.payload()) // it fails only when the connection has ended
+		q.post(r)
+	}(q.device.volume.Handle)
+}
+
+func (q *queue) usePosted() {
+	q.mu.Lock()
+	q.inHand, q.posted = q.posted, q.inHand[:0]
+	q.mu.Unlock()
+	for i, r := range q.inHand {
+		if q.inHand[i] = nil; !r.away {
+			if q.starved = slices.Delete(q.starved, 0, 1); len(q.starved) > 0 {
+				q.awaitBuffer(q.starved[0])
+			}
+		}
+		q.advance(r)
+	}
+}
+
+// answer gives the guest the outcome of a request. A request that has failed only because the gateway stops gets no
+// answer: it stays in flight, and the next gateway serves it.
+func (q *queue) answer(r *request, err error) {
+	status := [1]byte{wire.StatusOK}
+	switch {
+	case err == nil:
+	case errors.Is(err, backend.ErrClosed), q.device.ctx.Err() != nil:
+		q.device.fail(context.Canceled)
+		return
+	case errors.Is(err, backend.ErrNotSupported):
+		status[0] = wire.StatusUnsupported
+	default:
+		status[0] = wire.StatusIOError
+	}
+	q.device.memory.Write(r.chain.Status, status[:])
+	q.ledger.Answer(r.head, uint32(min(r.written+1, math.MaxUint32)))
+	q.open--
+	if r.op != 0 {
+		q.tally.Add(r.op, r.length, err)
+	}
+	q.answered = append(q.answered, r)
+}
+
+// report counts the requests that the batch has answered.
+func (q *queue) report() {
+	if len(q.answered) == 0 {
+		return
+	}
+	h, ended := q.device.volume, volume.Now()
+	h.Count(&q.tally)
+	for i, r := range q.answered {
+		if r.op != 0 {
+			h.ObserveCommand(r.op, r.began, ended, &r.piece)
+		}
+		r.chain.DropBuffers()
+		r.queue, q.answered[i] = nil, nil
+		requests.Put(r)
+	}
+	q.answered = q.answered[:0]
+}
+
+// abandon returns the buffers of the requests that are left when the connection ends, once the volume is done with them.
+func (q *queue) abandon() {
+	q.outside.Wait()
+	for _, r := range slices.Concat(q.posted, q.inHand, []*request{q.current}) {
+		if r != nil {
+			r.releaseBuffer()
+		}
+	}
+}

@@ -1,0 +1,183 @@
+package guest
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/vhost/internal/wire"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// The in-flight area says which requests were taken from the rings and not answered. The rings cannot say that, because
+// answers come in any order. The client keeps the area while the gateway is away, and drops it when the guest resets the
+// device. So it is a stored format, which a later gateway must be able to read. It consists of 64-bit words:
+//
+//	| version | volume | and for each queue: | cleared | an entry for each descriptor |
+//
+// A new area is all zeros. volume is a hash of the volume's identity. An entry is 0, or the order in which the request
+// with that head was taken. Entries are cleared after their answers are published, and cleared is the used index up to
+// which that has happened, with the bit isSet.
+const (
+	inflightVersion = 1
+	headerWords     = 2
+	wordSize        = 8
+	isSet           = 1 << 16
+)
+
+// Inflight is the in-flight area of a device. The zero value is none.
+type Inflight struct {
+	mapping
+	queues, queueSize int
+}
+
+func inflightSize(about wire.Inflight) uint64 {
+	return (headerWords + uint64(about.Queues)*(1+uint64(about.QueueSize))) * wordSize
+}
+
+// CreateInflight returns the file of a new area, and its description.
+func CreateInflight(asked wire.Inflight) (fd int, made wire.Inflight, err error) {
+	if asked.QueueSize > MaxRingSize {
+		return -1, made, fmt.Errorf("a queue has %d entries: give it at most %d", asked.QueueSize, MaxRingSize)
+	}
+	if fd, err = unix.MemfdCreate("curve-nbd-inflight", unix.MFD_CLOEXEC); err != nil {
+		return -1, made, err
+	}
+	made = wire.Inflight{Size: inflightSize(asked), Queues: asked.Queues, QueueSize: asked.QueueSize}
+	if err := unix.Ftruncate(fd, int64(made.Size)); err != nil {
+		return -1, made, errors.Join(err, unix.Close(fd))
+	}
+	return fd, made, nil
+}
+
+// Open replaces the area. No Ledger of the former one may be in use.
+func (a *Inflight) Open(about wire.Inflight, fd int, quota *volume.Limits) (err error) {
+	if a.Close(); about.Size < inflightSize(about) || about.Offset%wordSize != 0 {
+		return errors.New("the in-flight area is not one of this program: reboot the guest")
+	}
+	if a.mapping, err = mapFile(fd, about.Offset, about.Size, quota); err == nil {
+		a.queues, a.queueSize = int(about.Queues), int(about.QueueSize)
+	}
+	return err
+}
+
+// Close unmaps the area.
+func (a *Inflight) Close() {
+	a.unmap()
+	*a = Inflight{}
+}
+
+func (a *Inflight) words() []atomic.Uint64 {
+	return unsafe.Slice((*atomic.Uint64)(unsafe.Pointer(unsafe.SliceData(a.data))), len(a.data)/wordSize)
+}
+
+// Claim notes in a new area which volume the guest uses, and refuses an area of another volume. A running guest must
+// never go on with a volume that has only got the name of its own.
+func (a *Inflight) Claim(volume uint64) error {
+	words := a.words()
+	if len(words) == 0 {
+		return nil
+	}
+	if words[0].CompareAndSwap(0, inflightVersion); words[0].Load() != inflightVersion {
+		return errors.New("another program or a later release has served the guest until now: go back to that, or reboot the guest")
+	}
+	if words[1].CompareAndSwap(0, volume); words[1].Load() != volume {
+		return errors.New("the guest was started with another volume of this name: bring that back and run `curve-nbd volume disconnect`, or restart the guest")
+	}
+	return nil
+}
+
+// Ledger returns the part of the area for a ring. Without an area, it returns one that only this process has.
+func (a *Inflight) Ledger(queue int, r *Ring) (*Ledger, error) {
+	l := &Ledger{ring: r, taken: make([]bool, r.size)}
+	switch {
+	case a.data == nil:
+	case queue >= a.queues || r.Size() > a.queueSize:
+		return nil, fmt.Errorf("the in-flight area has no room for queue %d with %d entries", queue, r.size)
+	default:
+		part := a.words()[headerWords+queue*(1+a.queueSize):]
+		l.cleared, l.entries = &part[0], part[1:][:r.size]
+	}
+	return l, nil
+}
+
+// Ledger knows which requests of one ring are in flight.
+type Ledger struct {
+	ring *Ring
+	// taken is by head. It is what the gateway relies on, as the client can change the entries.
+	taken []bool
+	// cleared and entries are in the area, or nil.
+	cleared *atomic.Uint64
+	entries []atomic.Uint64
+	order   uint64
+	// answered has the heads whose answers are not published yet.
+	answered []uint16
+}
+
+// Resume begins the ring, and returns the requests that an earlier gateway has left unanswered, oldest first.
+func (l *Ledger) Resume() (again []uint16) {
+	r := l.ring
+	if r.Begin(); l.cleared == nil {
+		return nil
+	}
+	// A crash may have come between the publishing of answers and the clearing of their entries.
+	cleared := l.cleared.Load()
+	if cleared&isSet != 0 && r.published-uint16(cleared) <= r.size {
+		for i := uint16(cleared); i != r.published; i++ {
+			l.entries[load16(r.used[r.usedAt(i):])&(r.size-1)].Store(0)
+		}
+	}
+	l.cleared.Store(isSet | uint64(r.published))
+	orders := make([]uint64, r.size)
+	for head := range r.size {
+		if orders[head] = l.entries[head].Load(); orders[head] != 0 {
+			again, l.taken[head], l.order = append(again, head), true, max(l.order, orders[head])
+		}
+	}
+	slices.SortFunc(again, func(a, b uint16) int { return cmp.Compare(orders[a], orders[b]) })
+	if cleared&isSet != 0 { // after a crash, the base that the client gives is only a guess
+		r.Next = r.published + uint16(len(again))
+	}
+	return again
+}
+
+// Take notes that the request at the ring's Next is being served, and moves on.
+func (l *Ledger) Take(head uint16) error {
+	if l.taken[head] {
+		return fmt.Errorf("descriptor %d begins a request while it is still in flight", head)
+	}
+	l.taken[head] = true
+	if l.order++; l.entries != nil {
+		l.entries[head].Store(l.order)
+	}
+	l.ring.Next++
+	return nil
+}
+
+// Answer ends a request. The guest sees that after Publish.
+func (l *Ledger) Answer(head uint16, written uint32) {
+	l.ring.Put(head, written)
+	l.answered = append(l.answered, head)
+}
+
+// Publish shows the guest the answers, and returns whether it wants an interrupt.
+func (l *Ledger) Publish() (interrupt bool) {
+	if len(l.answered) == 0 {
+		return false
+	}
+	interrupt = l.ring.Publish()
+	for _, head := range l.answered {
+		if l.taken[head] = false; l.entries != nil {
+			l.entries[head].Store(0)
+		}
+	}
+	if l.answered = l.answered[:0]; l.cleared != nil {
+		l.cleared.Store(isSet | uint64(l.ring.published))
+	}
+	return interrupt
+}

@@ -1,0 +1,121 @@
+package vhost
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/vhost/internal/wire"
+)
+
+const (
+	// openTimeout bounds one attempt to open a volume, and reopenPause is the time between two.
+	openTimeout = 10 * time.Second
+	reopenPause = 250 * time.Millisecond
+)
+
+// openVolume is a connection's access to its volume.
+type openVolume struct {
+	*gateway.Handle
+	serial [wire.SerialSize]byte
+	// hash stands for the volume's identity, and is never 0.
+	hash uint64
+}
+
+// opening gets the volume for a connection, in the background and for as long as that takes.
+//
+// QEMU stops the whole guest while it waits for a reply, and some of its releases never reconnect after a handshake
+// that has failed. So a client that reconnects gets all its replies at once, and only its queues wait for the volume.
+type opening struct {
+	// tried is closed when the first attempt has ended.
+	tried chan struct{}
+
+	mu sync.Mutex // guards the fields below
+	// failure is the error of the last attempt, and since is the time of the first that failed.
+	failure error
+	since   time.Time
+}
+
+func (o *opening) note(err error) (isNew bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if isNew = o.failure == nil && err != nil; isNew {
+		o.since = time.Now()
+	}
+	o.failure = err
+	return isNew
+}
+
+func (o *opening) state() (since time.Time, failure error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.since, o.failure
+}
+
+// open runs until the device has its volume or the connection has ended. earlier are the connections to the same
+// volume that there were when this one came.
+func (c *conn) open(earlier []*conn) {
+	tried := sync.OnceFunc(func() { close(c.opening.tried) })
+	defer tried()
+	for {
+		v, err := c.tryOpen(earlier)
+		if err == nil {
+			v.Introduce(c)
+			_ = c.change(func() error {
+				c.volume = v
+				return nil
+			})
+		}
+		if c.ctx.Err() == nil && c.opening.note(err) {
+			c.log.Warn("the guest waits for its volume", "error", err)
+		}
+		if tried(); err == nil || !await.Sleep(c.ctx, reopenPause) {
+			return
+		}
+	}
+}
+
+func (c *conn) tryOpen(earlier []*conn) (*openVolume, error) {
+	ctx, cancel := context.WithTimeout(c.ctx, openTimeout)
+	defer cancel()
+	// A client that reconnects sends its requests again. The old copy of a write must not land after a newer write.
+	for _, other := range earlier {
+		if other.endIfHungUp(); other.ctx.Err() == nil {
+			continue
+		}
+		select {
+		case <-other.ended:
+		case <-ctx.Done():
+			return nil, errors.New("requests of an earlier connection are still in flight: `curve-nbd status` shows what they wait for")
+		}
+	}
+	gw := c.socket.server.gateway
+	open := gw.OpenOrStandBy
+	if c.disk.ReadOnly {
+		open = gw.OpenToRead
+	}
+	h, err := open(ctx, c.disk.Volume)
+	if errors.Is(err, backend.ErrNotFound) {
+		return nil, fmt.Errorf("%w: bring the volume back with `curve-nbd volume recover`, or remove the socket with `curve-nbd vhost rm`", err)
+	} else if err != nil {
+		return nil, err
+	}
+	identity, err := h.Identity(ctx)
+	if err != nil {
+		h.Release()
+		return nil, err
+	}
+	sum := sha256.Sum256([]byte(identity))
+	v := &openVolume{Handle: h, hash: binary.LittleEndian.Uint64(sum[:]) | 1}
+	copy(v.serial[:], cmp.Or(c.disk.Serial, hex.EncodeToString(sum[:])))
+	return v, nil
+}

@@ -1,0 +1,186 @@
+package vhost
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/opencurve/curve-nbd/gateway/stream"
+	"github.com/opencurve/curve-nbd/vhost/internal/guest"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// A batch ends with so many requests or bytes. Then the guest gets its answers, and another queue its turn.
+const (
+	batchRequests = 16
+	batchBytes    = 256 << 10
+)
+
+// queue is a virtqueue from its start to its stop. One goroutine does all its work, also that on requests which the
+// volume completes elsewhere. So the rings need no lock, and a client that makes an access slow delays nobody else.
+type queue struct {
+	device *device
+	index  int
+	ring   *guest.Ring
+	ledger *guest.Ledger
+	kick   *guest.Kick
+	// signals belong to the device, and outlast a stop.
+	signals *signals
+	// stopping has the goroutine take no further request, and end when all are answered. It then closes ended.
+	stopping atomic.Bool
+	ended    chan struct{}
+
+	// The goroutine owns these fields.
+	resumed, claimed bool
+	// again has the requests that an earlier gateway has left unanswered.
+	again []uint16
+	// broken says that the guest has violated the protocol. The queue then takes no more requests until it restarts.
+	broken bool
+	flight
+	spinner stream.Spinner
+
+	mu sync.Mutex // guards posted
+	// posted has the requests that have come back from the volume, or have got a buffer.
+	posted []*request
+	// outside counts the requests that will be posted.
+	outside sync.WaitGroup
+}
+
+// run is the goroutine of the queue.
+func (q *queue) run() {
+	defer close(q.ended)
+	defer q.kick.Close()
+	if err := guest.Guard(func() error { return q.kick.Run(q.work) }); err != nil {
+		q.device.fail(err)
+	}
+	if q.abandon(); q.broken {
+		q.device.broken.Add(-1)
+	}
+}
+
+// post gives a request back to the goroutine. It may be called from any other.
+func (q *queue) post(r *request) {
+	q.mu.Lock()
+	q.posted = append(q.posted, r)
+	q.mu.Unlock()
+	q.kick.Wake()
+	q.outside.Done()
+}
+
+// work serves the queue until it has to wait, and returns whether the queue has ended.
+func (q *queue) work() bool {
+	for q.device.ctx.Err() == nil {
+		if q.batch() {
+			continue
+		}
+		return q.stopping.Load() && q.isDrained() || q.device.ctx.Err() != nil
+	}
+	return true
+}
+
+func (q *queue) isDrained() bool { return q.resumed && q.open == 0 && (len(q.again) == 0 || q.broken) }
+
+// batch serves some requests, and returns whether there are more.
+func (q *queue) batch() (more bool) {
+	d := q.device
+	d.turns <- struct{}{}
+	defer func() { <-d.turns }()
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	if d.ctx.Err() != nil || !q.prepare() {
+		return false
+	}
+	q.now, q.served, q.bytes = volume.Now(), 0, 0
+	q.usePosted()
+	for q.served < batchRequests && q.bytes < batchBytes && q.takeOne() {
+	}
+	if d.ctx.Err() != nil { // the rings may belong to the next connection already
+		return false
+	}
+	if q.ledger.Publish() {
+		q.signals.call.Load().Raise()
+	}
+	q.report()
+	switch {
+	case q.mayTakeAgain():
+		return true
+	case !q.mayTakeNew():
+		return false
+	case q.ring.HasRequest():
+		return true
+	case q.served > 0 && q.open == 0 && q.spinner.Await(q.ring.HasRequest):
+		return true
+	}
+	q.ring.AskForKick()
+	return q.ring.HasRequest()
+}
+
+// prepare returns whether requests can be served now. The device wakes the queue when that may have changed.
+func (q *queue) prepare() bool {
+	d, stopping := q.device, q.stopping.Load()
+	if !q.ring.IsLocated() { // a client removes a region before it adds the one that replaces it
+		if stopping {
+			d.fail(errors.New("the client has removed the memory of a queue that was running"))
+		}
+		return false
+	}
+	if d.memory.AwaitsLog() && !stopping {
+		return false
+	}
+	if !q.resumed {
+		q.resumed, q.again = true, q.ledger.Resume()
+		q.signals.call.Load().Raise() // the last gateway may have died before its interrupt
+	}
+	if d.volume != nil && !q.claimed {
+		q.claimed = true
+		if err := d.inflight.Claim(d.volume.hash); err != nil {
+			q.breakDown(err)
+		} else if len(q.again) > 0 {
+			d.log.Info("requests that were in flight are served again", "queue", q.index, "requests", len(q.again))
+		}
+	}
+	return d.volume != nil
+}
+
+// mayTakeAgain and mayTakeNew say whether a request of either source could begin. None begins while others wait for a
+// buffer, so the gateway's limits on buffers also bound the memory for requests.
+func (q *queue) mayTakeAgain() bool { return len(q.again) > 0 && !q.broken && len(q.starved) == 0 }
+
+func (q *queue) mayTakeNew() bool {
+	return len(q.again) == 0 && !q.broken && len(q.starved) == 0 && !q.stopping.Load() && !q.signals.disabled.Load()
+}
+
+// takeOne begins the next request, and returns false if there is none.
+func (q *queue) takeOne() bool {
+	isOld := q.mayTakeAgain()
+	if !isOld && !(q.mayTakeNew() && q.ring.HasRequest()) {
+		return false
+	}
+	r := requests.Get().(*request)
+	var err error
+	if isOld {
+		r.head, q.again = q.again[0], q.again[1:]
+	} else {
+		r.head, err = q.ring.Peek()
+	}
+	if err == nil {
+		err = q.ring.Walk(r.head, &r.chain)
+	}
+	if err == nil && !isOld {
+		err = q.ledger.Take(r.head)
+	}
+	if err != nil {
+		q.breakDown(fmt.Errorf("the guest has damaged its queue %d, which stands still until the guest resets the device or reboots: %w", q.index, err))
+		return false
+	}
+	q.begin(r)
+	return true
+}
+
+func (q *queue) breakDown(why error) {
+	q.broken = true
+	q.device.broken.Add(1)
+	q.device.complain(why)
+	q.signals.err.Load().Raise()
+}

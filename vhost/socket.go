@@ -1,0 +1,128 @@
+package vhost
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+const (
+	// acceptPause follows a failed accept, such as one without a free file descriptor.
+	acceptPause = 100 * time.Millisecond
+	// complaintLasts is how long the failure of a client that has left stays a problem.
+	complaintLasts = 5 * time.Minute
+)
+
+// Socket is a listener that offers one disk.
+type Socket struct {
+	server   *Server
+	disk     Disk
+	listener net.Listener
+	log      *slog.Logger
+	quota    *volume.Limits
+	// complaints bounds the log: a client that is refused comes back every second.
+	complaints *rate.Limiter
+	accepting  sync.WaitGroup
+
+	mu sync.Mutex // guards the fields below
+	// complaint is the last failure of a client. first and last are the times of the failures that led up to it.
+	complaint   error
+	first, last time.Time
+}
+
+func (k *Socket) accept() {
+	for {
+		nc, err := k.listener.Accept()
+		switch local, isUnix := nc.(*net.UnixConn); {
+		case errors.Is(err, net.ErrClosed):
+			return
+		case err != nil:
+			k.complain(fmt.Errorf("cannot accept a connection: %w", err), k.log)
+			time.Sleep(acceptPause)
+		case !isUnix || k.Clients() >= k.server.opts.MaxConnections:
+			k.complain(fmt.Errorf("%d clients are connected; serve --max-connections allows no more", k.Clients()), k.log)
+			_ = nc.Close()
+		default:
+			k.server.run(newConn(k, local))
+		}
+	}
+}
+
+func (k *Socket) complain(err error, log *slog.Logger) {
+	if k.complaints.Allow() {
+		log.Warn("a vhost-user client has failed", "error", err)
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if time.Since(k.last) > complaintLasts {
+		k.first = time.Now()
+	}
+	k.complaint, k.last = err, time.Now()
+}
+
+func (k *Socket) conns() []*conn { return k.server.which(func(c *conn) bool { return c.socket == k }) }
+
+// Clients is the number of connections.
+func (k *Socket) Clients() int { return len(k.conns()) }
+
+// Troubles reports a guest that waits for the volume, and the last failure of a client. That counts while a queue
+// stands still, and otherwise for five minutes or until a client starts a queue.
+func (k *Socket) Troubles() (found []backend.Trouble) {
+	subject := problem.Volume.Named(k.disk.Volume)
+	k.mu.Lock()
+	complaint, first, last := k.complaint, k.first, k.last
+	k.mu.Unlock()
+	lasts := time.Since(last) < complaintLasts
+	for _, c := range k.conns() {
+		if since, err := c.opening.state(); err != nil && len(found) == 0 {
+			p := problem.New(problem.VolumeStalled, subject, "a virtual machine waits for %s: %v", subject.Name, err)
+			found = append(found, backend.TroubleOf(p.Explained("its requests wait", "mend the cause; the gateway keeps trying"), since))
+		}
+		lasts = lasts || c.broken.Load() > 0
+	}
+	if complaint != nil && lasts {
+		p := problem.New(problem.VhostFailing, subject, "a vhost-user client of %s has failed: %v", subject.Name, complaint)
+		found = append(found, backend.TroubleOf(p.Explained("that virtual machine cannot use the disk; the volume is intact", "mend the cause, and start the machine again"), first))
+	}
+	return found
+}
+
+// forgive ends the problem of earlier clients.
+func (k *Socket) forgive() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.last = time.Time{}
+}
+
+// Close closes the listener, answers the requests that were taken, and ends the connections. When ctx ends first, it
+// cuts them off. Their clients then send those requests again to the next server.
+func (k *Socket) Close(ctx context.Context) error {
+	_ = k.listener.Close()
+	k.accepting.Wait()
+	k.server.forget(k)
+	conns := k.conns()
+	for _, c := range conns {
+		c.drain()
+	}
+	for _, c := range conns {
+		select {
+		case <-c.ended:
+		case <-ctx.Done():
+			for _, c := range conns {
+				c.Cut("its socket was closed while requests were in flight")
+			}
+			return ctx.Err()
+		}
+	}
+	return nil
+}
