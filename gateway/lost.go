@@ -36,6 +36,9 @@ func (e *export) checkName(ctx context.Context) error {
 	return err
 }
 
+// IsLost says that all requests of the handle fail, because its volume has gone to another gateway or is gone.
+func (h *Handle) IsLost() bool { return h.export.isLost() }
+
 // isLost says that another gateway has taken the volume over, or another volume its name.
 func (e *export) isLost() bool {
 	return e.replaced.Load() || e.standby.Load() == nil && e.volume().Lost() != nil

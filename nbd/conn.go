@@ -21,6 +21,8 @@ type conn struct {
 	server *Server
 
 	format format
+	// sealed says that the connection uses TLS.
+	sealed bool
 	// client is the name in the client's certificate, "" without TLS. The watchdog reads certificate.
 	client      string
 	certificate atomic.Pointer[x509.Certificate]
@@ -35,6 +37,8 @@ type conn struct {
 	over     chan struct{}
 	hung     hangUp
 	attached bool // by Attach
+	// movable says that the connection can be passed on to a successor. Drain reads it.
+	movable atomic.Bool
 	// contexts are the meta contexts that were agreed on. Their ids count from 1.
 	contexts []metaContext
 
@@ -70,13 +74,20 @@ func (c *conn) Serve() {
 	if err == nil {
 		log = log.With("volume", c.handle.Info().Name)
 		log.Debug("client attached", "structured", c.format.structured, "extended", c.format.extended)
+		c.noteMovable()
 		err = c.transmit()
+	}
+	var state string
+	if err == stream.ErrInterrupted && !c.attached {
+		state, err = c.agreement()
 	}
 	if c.handle != nil {
 		c.finish()
 	}
 	if err == stream.ErrInterrupted {
 		err = c.detach()
+	} else if err == nil && state != "" {
+		err = c.passOn(state)
 	}
 	var cut stream.CutOff
 	switch cause := context.Cause(c.Context()); {
@@ -99,6 +110,9 @@ func (c *conn) Serve() {
 func (c *conn) handshake() error {
 	if c.handle != nil {
 		return nil
+	}
+	if handed, was := c.server.handOver.resuming.LoadAndDelete(c.Socket); was {
+		return c.resume(handed.(agreement))
 	}
 	if err := c.negotiate(c.Context()); err != nil {
 		return err

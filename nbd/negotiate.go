@@ -19,7 +19,6 @@ var errHandshakeOver = errors.New("client ended the handshake")
 type negotiation struct {
 	*conn
 	noZeroes bool
-	sealed   bool // TLS has begun
 	// selected are the meta contexts that the client wants of metaExport.
 	metaExport string
 	selected   []metaContext
@@ -217,23 +216,30 @@ func (n *negotiation) enter(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	open := n.server.gateway.OpenToRead
-	if writes {
-		open = n.server.gateway.OpenOrStandBy
-	}
-	err = n.Admit(func() (err error) {
-		n.handle, err = open(ctx, name)
-		return err
-	})
-	if err != nil {
+	if err := n.openExport(ctx, name, writes); err != nil {
 		return err
 	}
-	n.begin(writes)
-	n.handle.Introduce(n.conn)
 	if n.metaExport == n.handle.Info().Name {
 		n.contexts = n.selected
 	}
 	return nil
+}
+
+// openExport gives the connection its handle, and a place among the listener's clients.
+func (c *conn) openExport(ctx context.Context, name string, writes bool) error {
+	open := c.server.gateway.OpenToRead
+	if writes {
+		open = c.server.gateway.OpenOrStandBy
+	}
+	err := c.Admit(func() (err error) {
+		c.handle, err = open(ctx, name)
+		return err
+	})
+	if err == nil {
+		c.begin(writes)
+		c.handle.Introduce(c)
+	}
+	return err
 }
 
 func (n *negotiation) list(ctx context.Context, data []byte) error {

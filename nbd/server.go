@@ -53,6 +53,7 @@ type Server struct {
 	names   exportNames
 	// strangers bounds the lines that failed handshakes add to the log: anybody can cause them.
 	strangers *rate.Limiter
+	handOver  handOver
 }
 
 // NewServer returns a server without listeners. Shutdown ends it.

@@ -1,0 +1,177 @@
+package nbd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// A gateway that is replaced passes the connections of its local clients on to its successor. It stops each between
+// two requests, and sends the socket with what the handshake has settled. The client notices only a pause. A connection
+// with TLS cannot be passed on, because crypto/tls does not give its keys away.
+
+const (
+	// resumeTimeout bounds how long a successor tries to open the volume of a client, and resumePause is the time
+	// between two attempts.
+	resumeTimeout = time.Minute
+	resumePause   = 200 * time.Millisecond
+)
+
+// Handed is a connection on its way from one gateway to the next.
+type Handed struct {
+	Socket *os.File
+	// State is what the client and the gateway have agreed on, in JSON.
+	State string
+}
+
+// agreement is Handed.State. A successor closes a connection with another version.
+type agreement struct {
+	Version  int    `json:"v"`
+	Listener string `json:"on"`
+	Volume   string `json:"volume"`
+	// Identity keeps the client from going on with a volume that has only got the name of its own.
+	Identity   string `json:"id"`
+	Structured bool   `json:"structured,omitempty"`
+	Extended   bool   `json:"extended,omitempty"`
+	ReadOnly   bool   `json:"ro,omitempty"`
+	// Allocation says that base:allocation is the one meta context.
+	Allocation bool `json:"allocation,omitempty"`
+}
+
+const agreementVersion = 1
+
+// handOver has the connections that a server passes on, and those that it has got.
+type handOver struct {
+	// from is nil until HandOver.
+	from atomic.Pointer[func(net.Addr) bool]
+	// resuming has the agreement of each net.Conn that was handed to this server and is not served yet.
+	resuming sync.Map
+
+	mu     sync.Mutex // guards handed
+	handed []Handed
+}
+
+// HandOver is Drain, but returns the connections on those unix listeners for which from returns true, instead of
+// closing them. All requests that were read from them are answered.
+func (s *Server) HandOver(ctx context.Context, from func(net.Addr) bool) ([]Handed, error) {
+	s.handOver.from.Store(&from)
+	err := s.Drain(ctx)
+	s.handOver.mu.Lock()
+	defer s.handOver.mu.Unlock()
+	return slices.Clone(s.handOver.handed), err
+}
+
+// noteMovable is called after the handshake. A dirty bitmap has state that the next gateway would lack.
+func (c *conn) noteMovable() {
+	_, isUnix := c.Socket.(*net.UnixConn)
+	hasBitmap := slices.ContainsFunc(c.contexts, func(m metaContext) bool { return m.name != allocationContext })
+	c.movable.Store(isUnix && !c.attached && !c.sealed && !hasBitmap && len(c.contexts) <= 1)
+}
+
+// Drain implements stream.Client.
+func (c *conn) Drain() {
+	if from := c.server.handOver.from.Load(); from != nil && c.movable.Load() && (*from)(c.Listener().Addr()) {
+		c.In.Interrupt()
+	} else {
+		c.Conn.Drain()
+	}
+}
+
+// agreement describes a connection that is to be passed on. It fails if another gateway has taken the volume over:
+// the successor would give the client's next write the volume back.
+func (c *conn) agreement() (string, error) {
+	ctx, cancel := context.WithTimeout(c.Context(), describePatience)
+	defer cancel()
+	identity, err := c.handle.Identity(ctx)
+	if err == nil && c.handle.IsLost() {
+		err = fmt.Errorf("%w: the client has lost its volume", backend.ErrStaleEpoch)
+	}
+	state, _ := json.Marshal(agreement{ // it has only strings and booleans
+		agreementVersion, c.Listener().Addr().String(), c.handle.Info().Name, identity, c.format.structured, c.format.extended, c.readOnly, len(c.contexts) > 0,
+	})
+	return string(state), err
+}
+
+// passOn keeps the socket for HandOver. The connection must have no request under way.
+func (c *conn) passOn(state string) error {
+	if err := c.detach(); err != nil {
+		return err
+	}
+	h := &c.server.handOver
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.handed = append(h.handed, Handed{c.detached, state})
+	return nil
+}
+
+// Resume returns a listener that first accepts those of the handed connections which have come through its address. So
+// they count in its limits, and obey its rule for TLS. The caller closes the sockets of handed afterwards.
+func (s *Server) Resume(l net.Listener, handed []Handed) net.Listener {
+	r := &resuming{Listener: l, first: make(chan net.Conn, len(handed))}
+	for _, h := range handed {
+		var a agreement
+		if json.Unmarshal([]byte(h.State), &a) != nil || a.Version != agreementVersion || a.Listener != l.Addr().String() {
+			continue
+		}
+		if nc, err := net.FileConn(h.Socket); err == nil {
+			s.handOver.resuming.Store(nc, a)
+			r.first <- nc
+		}
+	}
+	close(r.first)
+	return r
+}
+
+type resuming struct {
+	net.Listener
+	first chan net.Conn
+}
+
+func (r *resuming) Accept() (net.Conn, error) {
+	if nc, has := <-r.first; has {
+		return nc, nil
+	}
+	return r.Listener.Accept()
+}
+
+func (r *resuming) Close() error {
+	for nc := range r.first {
+		_ = nc.Close()
+	}
+	return r.Listener.Close()
+}
+
+// resume takes the place of the handshake for a connection that was handed over.
+func (c *conn) resume(a agreement) error {
+	if c.encryption().Required {
+		return errors.New("the client has come without TLS, which this gateway requires")
+	}
+	ctx, cancel := context.WithTimeout(c.Context(), resumeTimeout)
+	defer cancel()
+	c.format = format{structured: a.Structured, extended: a.Extended}
+	if a.Allocation {
+		c.contexts = []metaContext{{name: allocationContext}}
+	}
+	err := c.openExport(ctx, a.Volume, !a.ReadOnly)
+	for errors.Is(err, backend.ErrUnreachable) && !c.Draining() && ctx.Err() == nil {
+		time.Sleep(resumePause)
+		err = c.openExport(ctx, a.Volume, !a.ReadOnly)
+	}
+	if err != nil {
+		return err
+	}
+	identity, err := c.handle.Identity(ctx)
+	if err == nil && identity != a.Identity {
+		err = fmt.Errorf("%w: another volume has the name %q now", backend.ErrNotFound, a.Volume)
+	}
+	return err
+}
