@@ -39,6 +39,8 @@ type export struct {
 	kept atomic.Bool
 	// migratable counts the handles of disks that let another gateway take the volume over.
 	migratable atomic.Int32
+	// missed: a request has failed since the volume was lost.
+	missed atomic.Bool
 	// takenBy is the gateway that has taken the volume over, "" for unknown.
 	takenBy atomic.Value
 

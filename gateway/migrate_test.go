@@ -57,3 +57,22 @@ func TestMigratableDiskTakesNothingFromAnOrdinaryOne(t *testing.T) {
 	}
 	write(t, disk, 0, 2)
 }
+
+func TestMigrationIsNoLossUntilARequestFailsAtTheSource(t *testing.T) {
+	hosts := newHosts(t)
+	var disks []*Handle
+	for _, g := range []*Gateway{hosts.a, hosts.b} {
+		h, err := g.StandByMigratable(ctx, "v", func(context.Context) error { return nil })
+		must(t, err)
+		defer h.Release()
+		write(t, h, 0, 1)
+		disks = append(disks, h)
+	}
+	var late Tally
+	late.Add(backend.OpWrite, 0, serve(disks[0], backend.OpWrite, 0, block(2)))
+	before := hosts.a.Status().Exports[0]
+	disks[0].Count(&late)
+	if after := hosts.a.Status().Exports[0]; before.Lost == "" || !before.Migrated || after.Migrated {
+		t.Errorf("the export is %+v, and then %+v", before, after)
+	}
+}

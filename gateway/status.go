@@ -24,6 +24,8 @@ type Status struct {
 	Listeners []string
 	// OpenNBD are the addresses at which NBD clients from the network need no certificate.
 	OpenNBD []string
+	// SecureNBD are the addresses at which NBD clients must use TLS. The owner of the listeners fills it in.
+	SecureNBD []string
 	// InFlightRequests and InFlightBytes are in buffers that are lent.
 	InFlightRequests, InFlightBytes int64
 	// BufferBytes is the memory in all buffers.
@@ -74,6 +76,8 @@ type ExportStatus struct {
 	Owner   string
 	// Lost says that another gateway has taken the volume over, "" if none has.
 	Lost string
+	// Migrated says that the loss is the planned end of a migratable disk: no request has failed since.
+	Migrated bool
 }
 
 // Stall is a copyset that gives no answer.
@@ -159,5 +163,6 @@ func (e *export) status() ExportStatus {
 		}
 	}
 	s.Lost = e.whyLost()
+	s.Migrated = s.Lost != "" && e.migratable.Load() > 0 && !e.missed.Load() && !e.gone.Load() && !e.replaced.Load()
 	return s
 }

@@ -39,7 +39,7 @@ func HealthOf(s Status, serving bool, stallAfter time.Duration) Health {
 		add(t.asProblem(), t.String())
 	}
 	for _, e := range s.Exports {
-		if e.Lost != "" {
+		if e.Lost != "" && !e.Migrated {
 			p := problem.New(problem.VolumeLost, problem.Volume.Named(e.Name), "export %s is lost: %s", e.Name, e.Lost)
 			add(p.Explained("its clients at this gateway get errors", "stop these clients, or connect them to the gateway that has the volume now"), p.What)
 		}

@@ -95,6 +95,8 @@ type Export struct {
 	Stalls        []Stall `json:"stalls"`
 	// Lost says why the export no longer serves requests, "" while it does.
 	Lost string `json:"lost"`
+	// Migrated says that it is lost to a live migration, and that no request has failed since. That is no problem.
+	Migrated bool `json:"migrated,omitempty"`
 	// Standby: the volume is open at another gateway, HeldBy, and clients here only read
 	// it. HeldBy is "" once that one has closed it.
 	Standby bool   `json:"standby"`
@@ -116,7 +118,7 @@ type Stall struct {
 	Leader string `json:"leader"`
 }
 
-// Client is an NBD client, or a block device, that has an export open.
+// Client is an NBD client, a vhost-user client or a block device that has an export open.
 type Client struct {
 	ID uint64 `json:"id"`
 	// Address is HOST:PORT, pid:N at a unix socket, or the path of a block device.
@@ -125,6 +127,8 @@ type Client struct {
 	PID    int64 `json:"pid"`
 	UID    int64 `json:"uid"`
 	Kernel bool  `json:"kernel"`
+	// Vhost says that it is a virtual machine at a vhost-user socket.
+	Vhost bool `json:"vhost,omitempty"`
 	// LastActive is when its last request was done.
 	Since      string `json:"since"`
 	LastActive string `json:"last_active"`
@@ -185,7 +189,7 @@ func exportOf(e *controlpb.Export) Export {
 		Name: e.Name, SizeBytes: e.SizeBytes, Epoch: e.Epoch, Connections: e.Connections,
 		Queued: e.Queued, OldestSeconds: time.Duration(e.OldestQueuedNs).Seconds(),
 		Reads: e.Reads, ReadBytes: e.ReadBytes, Writes: e.Writes, WriteBytes: e.WriteBytes, Errors: e.Errors,
-		Stalls: each(e.Stalls, stallOf), Lost: e.Lost, Standby: e.Standby, HeldBy: e.Owner,
+		Stalls: each(e.Stalls, stallOf), Lost: e.Lost, Migrated: e.Migrated, Standby: e.Standby, HeldBy: e.Owner,
 		Clients: ClientsOf(e.Clients, time.Now()),
 	}
 }
@@ -202,7 +206,7 @@ func ClientsOf(clients []*controlpb.Client, now time.Time) []Client {
 	return each(clients, func(c *controlpb.Client) Client {
 		since, active := pb.TimeOf(c.SinceNs), pb.TimeOf(c.ActiveNs)
 		return Client{
-			ID: c.Id, Address: c.Address, PID: c.Pid, UID: c.Uid, Kernel: c.Kernel,
+			ID: c.Id, Address: c.Address, PID: c.Pid, UID: c.Uid, Kernel: c.Kernel, Vhost: c.Vhost,
 			Since: timeText(since), LastActive: timeText(active), InFlight: c.InFlight,
 			Reads: c.Reads, ReadBytes: c.ReadBytes, Writes: c.Writes, WriteBytes: c.WriteBytes,
 			Age: now.Sub(since), Idle: now.Sub(active),

@@ -14,7 +14,7 @@ func StatusOf(s gateway.Status) *controlpb.Status {
 	m := &controlpb.Status{
 		Version: s.Version, Pid: int64(s.PID), StartedAtNs: pb.NsOf(s.StartedAt), DataDir: s.DataDir, Listeners: s.Listeners,
 		InFlightRequests: s.InFlightRequests, InFlightBytes: s.InFlightBytes, BufferBytes: s.BufferBytes, ReadOnly: s.ReadOnly,
-		ClusterTls: s.ClusterTLS, OpenNbd: s.OpenNBD, LimitWarnings: s.LimitWarnings,
+		ClusterTls: s.ClusterTLS, OpenNbd: s.OpenNBD, SecureNbd: s.SecureNBD, LimitWarnings: s.LimitWarnings,
 	}
 	if c := s.CurveBS; c != nil {
 		m.Curvebs = &controlpb.CurveBS{Mds: c.MDS, ClusterId: c.ClusterID, User: c.User, Unfenced: c.Unfenced,
@@ -31,7 +31,7 @@ func StatusOf(s gateway.Status) *controlpb.Status {
 			Name: e.Name, SizeBytes: e.SizeBytes, Epoch: uint64(e.Epoch), Connections: e.Connections,
 			Queued: int64(e.Queued), OldestQueuedNs: int64(e.OldestQueued),
 			Reads: e.Reads, Writes: e.Writes, ReadBytes: e.ReadBytes, WriteBytes: e.WriteBytes, Errors: e.Errors,
-			Stalls: stallsOf(e.Stalls), Lost: e.Lost, Standby: e.Standby, Owner: e.Owner, Clients: clientsOf(e.Clients),
+			Stalls: stallsOf(e.Stalls), Lost: e.Lost, Migrated: e.Migrated, Standby: e.Standby, Owner: e.Owner, Clients: clientsOf(e.Clients),
 		})
 	}
 	return m
@@ -57,7 +57,7 @@ func stallsOf(stalls []gateway.Stall) (m []*controlpb.Stall) {
 func clientsOf(clients []gateway.Client) (m []*controlpb.Client) {
 	for _, c := range clients {
 		m = append(m, &controlpb.Client{
-			Id: c.ID, Address: c.Address, Pid: int64(c.PID), Uid: int64(c.UID), Kernel: c.Kernel,
+			Id: c.ID, Address: c.Address, Pid: int64(c.PID), Uid: int64(c.UID), Kernel: c.Kernel, Vhost: c.Vhost,
 			SinceNs: pb.NsOf(c.Since), ActiveNs: pb.NsOf(c.Active), InFlight: c.InFlight,
 			Reads: c.Reads, Writes: c.Writes, ReadBytes: c.ReadBytes, WriteBytes: c.WriteBytes,
 		})

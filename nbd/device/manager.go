@@ -107,9 +107,12 @@ type Device struct {
 func (m *mapping) device() Device {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	r := m.record
+	r, state := m.record, m.state
+	if r.Standby && state == StateAttached && m.anchor != nil && m.anchor.IsLost() {
+		state = StateMoved
+	}
 	return Device{
-		Path: m.path(), Volume: r.Volume, State: m.state, Problem: m.problem, Size: m.size, BlockSize: r.BlockSize, ReadOnly: r.ReadOnly,
+		Path: m.path(), Volume: r.Volume, State: state, Problem: m.problem, Size: m.size, BlockSize: r.BlockSize, ReadOnly: r.ReadOnly,
 		Connections: r.Connections, Timeout: r.Timeout, Reattach: r.Reattach, Since: r.Since, PID: os.Getpid(),
 		Ioctl: r.Ioctl, Standby: r.Standby, Image: r.Image,
 	}
@@ -143,7 +146,7 @@ func (m *Manager) Map(ctx context.Context, spec Spec) (Device, error) {
 		d.stop()
 		close(d.kept)
 		m.forget(d)
-		return Device{}, fmt.Errorf("map %s: %w", info.Name, err)
+		return Device{}, err
 	}
 	d.set(StateAttached, nil)
 	m.announce(d)

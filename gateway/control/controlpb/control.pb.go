@@ -545,9 +545,11 @@ type Export struct {
 	Lost string `protobuf:"bytes,13,opt,name=lost,proto3" json:"lost,omitempty"`
 	// The volume is open at another gateway, the owner, and clients here only read it.
 	// An empty owner has closed it.
-	Standby       bool      `protobuf:"varint,60,opt,name=standby,proto3" json:"standby,omitempty"`
-	Owner         string    `protobuf:"bytes,61,opt,name=owner,proto3" json:"owner,omitempty"`
-	Clients       []*Client `protobuf:"bytes,62,rep,name=clients,proto3" json:"clients,omitempty"`
+	Standby bool      `protobuf:"varint,60,opt,name=standby,proto3" json:"standby,omitempty"`
+	Owner   string    `protobuf:"bytes,61,opt,name=owner,proto3" json:"owner,omitempty"`
+	Clients []*Client `protobuf:"bytes,62,rep,name=clients,proto3" json:"clients,omitempty"`
+	// It is lost to a live migration, and no request has failed since.
+	Migrated      bool `protobuf:"varint,63,opt,name=migrated,proto3" json:"migrated,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -694,6 +696,13 @@ func (x *Export) GetClients() []*Client {
 	return nil
 }
 
+func (x *Export) GetMigrated() bool {
+	if x != nil {
+		return x.Migrated
+	}
+	return false
+}
+
 // Client is a connection that has an export open.
 type Client struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -707,12 +716,14 @@ type Client struct {
 	Kernel  bool  `protobuf:"varint,5,opt,name=kernel,proto3" json:"kernel,omitempty"`
 	SinceNs int64 `protobuf:"varint,6,opt,name=since_ns,json=sinceNs,proto3" json:"since_ns,omitempty"`
 	// When its last request was done.
-	ActiveNs      int64  `protobuf:"varint,7,opt,name=active_ns,json=activeNs,proto3" json:"active_ns,omitempty"`
-	InFlight      int64  `protobuf:"varint,8,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
-	Reads         uint64 `protobuf:"varint,9,opt,name=reads,proto3" json:"reads,omitempty"`
-	Writes        uint64 `protobuf:"varint,10,opt,name=writes,proto3" json:"writes,omitempty"`
-	ReadBytes     uint64 `protobuf:"varint,11,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
-	WriteBytes    uint64 `protobuf:"varint,12,opt,name=write_bytes,json=writeBytes,proto3" json:"write_bytes,omitempty"`
+	ActiveNs   int64  `protobuf:"varint,7,opt,name=active_ns,json=activeNs,proto3" json:"active_ns,omitempty"`
+	InFlight   int64  `protobuf:"varint,8,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
+	Reads      uint64 `protobuf:"varint,9,opt,name=reads,proto3" json:"reads,omitempty"`
+	Writes     uint64 `protobuf:"varint,10,opt,name=writes,proto3" json:"writes,omitempty"`
+	ReadBytes  uint64 `protobuf:"varint,11,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
+	WriteBytes uint64 `protobuf:"varint,12,opt,name=write_bytes,json=writeBytes,proto3" json:"write_bytes,omitempty"`
+	// It is a virtual machine at a vhost-user socket.
+	Vhost         bool `protobuf:"varint,13,opt,name=vhost,proto3" json:"vhost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -829,6 +840,13 @@ func (x *Client) GetWriteBytes() uint64 {
 		return x.WriteBytes
 	}
 	return 0
+}
+
+func (x *Client) GetVhost() bool {
+	if x != nil {
+		return x.Vhost
+	}
+	return false
 }
 
 type ClientList struct {
@@ -1039,6 +1057,8 @@ type Status struct {
 	Curvebs *CurveBS `protobuf:"bytes,54,opt,name=curvebs,proto3" json:"curvebs,omitempty"`
 	// Limits that are near.
 	LimitWarnings []string `protobuf:"bytes,60,rep,name=limit_warnings,json=limitWarnings,proto3" json:"limit_warnings,omitempty"`
+	// The addresses at which NBD clients must use TLS.
+	SecureNbd     []string `protobuf:"bytes,61,rep,name=secure_nbd,json=secureNbd,proto3" json:"secure_nbd,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1174,6 +1194,13 @@ func (x *Status) GetCurvebs() *CurveBS {
 func (x *Status) GetLimitWarnings() []string {
 	if x != nil {
 		return x.LimitWarnings
+	}
+	return nil
+}
+
+func (x *Status) GetSecureNbd() []string {
+	if x != nil {
+		return x.SecureNbd
 	}
 	return nil
 }
@@ -2977,7 +3004,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"0\n" +
 	"\x05Usage\x12'\n" +
 	"\x0fallocated_bytes\x18\x01 \x01(\x03R\x0eallocatedBytes\"\x12\n" +
-	"\x10GetStatusRequest\"\xec\x03\n" +
+	"\x10GetStatusRequest\"\x88\x04\n" +
 	"\x06Export\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -2998,7 +3025,8 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\x04lost\x18\r \x01(\tR\x04lost\x12\x18\n" +
 	"\astandby\x18< \x01(\bR\astandby\x12\x14\n" +
 	"\x05owner\x18= \x01(\tR\x05owner\x126\n" +
-	"\aclients\x18> \x03(\v2\x1c.curve.nbd.control.v1.ClientR\aclients\"\xb1\x02\n" +
+	"\aclients\x18> \x03(\v2\x1c.curve.nbd.control.v1.ClientR\aclients\x12\x1a\n" +
+	"\bmigrated\x18? \x01(\bR\bmigrated\"\xc7\x02\n" +
 	"\x06Client\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x10\n" +
@@ -3014,7 +3042,8 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\n" +
 	"read_bytes\x18\v \x01(\x04R\treadBytes\x12\x1f\n" +
 	"\vwrite_bytes\x18\f \x01(\x04R\n" +
-	"writeBytes\"D\n" +
+	"writeBytes\x12\x14\n" +
+	"\x05vhost\x18\r \x01(\bR\x05vhost\"D\n" +
 	"\n" +
 	"ClientList\x126\n" +
 	"\aclients\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.ClientR\aclients\"J\n" +
@@ -3027,7 +3056,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\awaiting\x18\x03 \x01(\x03R\awaiting\x12\x10\n" +
 	"\x03for\x18\x04 \x01(\tR\x03for\x12\x16\n" +
 	"\x06leader\x18\x05 \x01(\rR\x06leader\x12\x12\n" +
-	"\x04term\x18\x06 \x01(\x04R\x04term\"\xb6\x04\n" +
+	"\x04term\x18\x06 \x01(\x04R\x04term\"\xd5\x04\n" +
 	"\x06Status\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x03R\x03pid\x12\"\n" +
@@ -3044,7 +3073,9 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"clusterTls\x12\x19\n" +
 	"\bopen_nbd\x185 \x03(\tR\aopenNbd\x127\n" +
 	"\acurvebs\x186 \x01(\v2\x1d.curve.nbd.control.v1.CurveBSR\acurvebs\x12%\n" +
-	"\x0elimit_warnings\x18< \x03(\tR\rlimitWarnings\"\xf1\x01\n" +
+	"\x0elimit_warnings\x18< \x03(\tR\rlimitWarnings\x12\x1d\n" +
+	"\n" +
+	"secure_nbd\x18= \x03(\tR\tsecureNbd\"\xf1\x01\n" +
 	"\aCurveBS\x12\x10\n" +
 	"\x03mds\x18\x01 \x03(\tR\x03mds\x12\x1d\n" +
 	"\n" +
