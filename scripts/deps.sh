@@ -50,9 +50,11 @@ needs_test=(
   groff:groff-base
   openssl:openssl
 )
-needs_qemu=( # the guest that boots from a unit, beside what test needs
+needs_qemu=( # the guests of QEMU and libvirt, beside what test needs
   qemu-system-x86_64:qemu-system-x86
   cpio:cpio
+  virsh:libvirt-clients
+  libvirtd:libvirt-daemon
 )
 needs_monitoring=(prometheus:prometheus promtool:prometheus chromium:chromium tmux:tmux) # alerts, the page and top
 needs_clients=( # scripts/clients.sh, beside what test needs
@@ -60,7 +62,7 @@ needs_clients=( # scripts/clients.sh, beside what test needs
 )
 needs_bench=(
   fio:fio nbdkit:nbdkit qemu-nbd:qemu-utils nbdinfo:libnbd-bin python3:python3-minimal
-  tgtd:tgt iscsi-perf:libiscsi-bin "@/usr/lib/$(uname -m)-linux-gnu/qemu/block-iscsi.so:qemu-block-extra"
+  qemu-storage-daemon:qemu-system-common tgtd:tgt iscsi-perf:libiscsi-bin "@/usr/lib/$(uname -m)-linux-gnu/qemu/block-iscsi.so:qemu-block-extra"
 )
 needs_ceph=(ceph-mon:ceph-mon ceph-osd:ceph-osd rbd:ceph-common) # the sets cluster and sustained of the bench
 needs_iscsi=( # scripts/iscsi-conformance.sh

@@ -3,22 +3,24 @@
 # file system and runs the kernel tests in it: volumes as /dev/nbdN, with file
 # systems on them.
 #
-#   scripts/e2e-kernel.sh [-t SECONDS] [-m MIB] [-n TAP] [-s | -c COMMAND] [TEST...]
+#   scripts/e2e-kernel.sh [-t SECONDS] [-m MIB] [-n TAP] [-v SOCKET] [-s | -c COMMAND] [TEST...]
 #
 # TESTs are names for go test -run, below TestKernel: all if none is given, those of
 # iSCSI units for "iSCSI". -c runs a shell command in the guest. -s runs TestSystemd, in
 # a guest whose first process is systemd and which is booted twice; its files are kept in
 # between. The exit code is the guest's; 124 when it took too long, 125 when the guest
 # could not be started. -n gives it the network device vec0, which leads to a tap device.
+# -v gives it the disk of a vhost-user socket, which is /dev/vda after `modprobe virtio_blk`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-limit=900 memory=1536 command='' systemd='' network=()
-while getopts t:m:n:sc: flag; do
+limit=900 memory=1536 command='' systemd='' devices=()
+while getopts t:m:n:v:sc: flag; do
   case $flag in
     t) limit=$OPTARG ;;
     m) memory=$OPTARG ;;
-    n) network=("vec0:transport=tap,ifname=$OPTARG,vec=0") ;;
+    n) devices+=("vec0:transport=tap,ifname=$OPTARG,vec=0") ;;
+    v) devices+=("virtio_uml.device=$OPTARG:2") ;;
     s) systemd=yes ;;
     c) command=$OPTARG ;;
     *) exit 125 ;;
@@ -74,7 +76,7 @@ if chrt --rr 1 true 2>/dev/null; then soon+=(chrt --rr 1); fi
 boot() {
   rm -f "$job/status"
   TMPDIR=$shm HOME=$job LD_PRELOAD=$job/ptrace-pad.so timeout -k 5 "$limit" \
-    "${soon[@]}" linux.uml mem="${memory}M" root=/dev/root rootfstype=hostfs rootflags=/ ro init="$job/init" "${disk[@]}" "${network[@]}" \
+    "${soon[@]}" linux.uml mem="${memory}M" root=/dev/root rootfstype=hostfs rootflags=/ ro init="$job/init" "${disk[@]}" "${devices[@]}" \
     job="$job" "$@" con=null con0=null,fd:1 quiet loglevel=1 umid="curve-kernel-$$" </dev/null 2>"$job/errors" |
     sed -u -e 's/\r$//' -e '/^reboot: \|^Core dump limits\|^\t\(soft\|hard\) \|^Checking \|^mmapper_init\|^Failed to initialize ubd/d'
 }

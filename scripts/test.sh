@@ -35,7 +35,7 @@ main_job=(
   TestVolumeOutlivesEveryServer TestClusterLetsInItsOwn TestImagesComeBackAsTheyWere TestBackupOutlivesItsCluster
   TestStoresOfReleasesOpen TestStoresOfReleasesHaveEveryFormat TestKernel
   TestCurveBSImportKeepsItsHolesWhenEachChunkIsWritten TestCurveBSVolumeThatCannotBeServedCostsOnlyItself
-  TestCSISnapshotsAndClonesOnCurveBS
+  TestCSISnapshotsAndClonesOnCurveBS TestKernelRunsExt4OnAVhostDisk TestVhostSocketsReturnAfterARestart TestReplaceKeepsLocalNBDClients
 )
 
 # find_simulations names the tests of a directory that are too slow with the race detector: those that

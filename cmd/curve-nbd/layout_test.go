@@ -93,7 +93,7 @@ var mayImport = map[string][]string{
 	"iscsi/target":                {"backend", "volume", "gateway", "gateway/stream", "iscsi", "iscsi/registry", "iscsi/scsi", "backend/records"},
 	"cmd/curve-nbd/e2e":           {},
 	"cmd/curve-nbd/kerneltest":    {},
-	"scripts/bench":               {"backend/identity", "backend/playground", "nbd/client", "scripts/iscsitarget"},
+	"scripts/bench":               {"backend/identity", "backend/playground", "nbd/client", "scripts/iscsitarget", "vhost/vhosttest"},
 	"scripts/iscsi-conformance":   {"scripts/iscsitarget", "scripts/testcu"},
 	"scripts/charttest":           {},
 	"scripts/iscsitarget":         {},
@@ -109,6 +109,13 @@ var mayImport = map[string][]string{
 
 	"gateway/internal/...": {"backend"},
 
+	"vhost":                 {"backend", "backend/socket", "volume", "gateway", "gateway/stream", "vhost/internal/..."},
+	"vhost/internal/guest":  {"volume", "vhost/internal/wire"},
+	"vhost/internal/wire":   {},
+	"vhost/vhosttest":       {"vhost/internal/wire"},
+	internal + "vhosttable": {"backend", "backend/records", "gateway", "gateway/control/...", "vhost", internal + "endpoint"},
+	internal + "attachinfo": {"backend", "gateway/control/...", internal + "plain", internal + "usage"},
+
 	"gateway/vdisk":                   {"backend", "backend/curvebs", "backend/embedded", "backend/identity", "backend/remote", "gateway", "volume"},
 	"gateway/vdisk/examples/...":      {"backend", "gateway/vdisk"},
 	"gateway/vdisk/internal/qemutest": {"gateway/vdisk"},
@@ -123,10 +130,10 @@ var mayImport = map[string][]string{
 	internal + "endpoint":            {"backend", "backend/identity", "gateway/control", internal + "usage"},
 	internal + "certs":               {"backend", "backend/identity", internal + "usage"},
 	internal + "store":               {"backend/...", "gateway", internal + "certs", internal + "endpoint"},
-	internal + "daemon":              {"backend/...", "gateway/...", "iscsi/...", "nbd/...", internal + "admin", internal + "certs", internal + "daemon/...", internal + "endpoint", internal + "store", internal + "usage", internal + "mounts", internal + "roster", internal + "events", internal + "monitor", internal + "rates", internal + "web", internal + "lazyimport", internal + "health", internal + "site", internal + "boot", internal + "clock", internal + "gatewayname"},
+	internal + "daemon":              {"backend/...", "gateway/...", "iscsi/...", "nbd/...", internal + "admin", internal + "certs", internal + "daemon/...", internal + "endpoint", internal + "store", internal + "usage", internal + "mounts", internal + "roster", internal + "events", internal + "monitor", internal + "rates", internal + "web", internal + "lazyimport", internal + "health", internal + "site", internal + "boot", internal + "clock", internal + "gatewayname", internal + "vhosttable", "vhost"},
 	internal + "daemon/clusterwatch": {"backend/...", internal + "clock", internal + "endpoint", internal + "events", internal + "health", internal + "roster", internal + "site"},
 	internal + "daemon/systemd":      {},
-	internal + "daemon/handover":     {"backend", "backend/embedded", "nbd/device"},
+	internal + "daemon/handover":     {"backend", "backend/embedded", "nbd", "nbd/device", "nbd/kernel"},
 	internal + "daemon/background":   {"backend/process", "gateway/control", internal + "admin", internal + "daemon/handover", internal + "daemon/systemd"},
 	internal + "plain":               {"backend"},
 	internal + "render":              {internal + "plain", internal + "usage"},
@@ -200,7 +207,7 @@ var vagueNames = []string{"util", "utils", "common", "helper", "helpers", "types
 
 // topLevel is all that may be committed at the top of the tree, besides dot-files.
 var topLevel = []string{
-	"go.mod", "go.sum", "backend", "cmd", "docs", "gateway", "iscsi", "nbd", "scripts", "volume",
+	"go.mod", "go.sum", "backend", "cmd", "docs", "gateway", "iscsi", "nbd", "scripts", "vhost", "volume",
 	"CHANGELOG.md", "CONTRIBUTING.md", "DESIGN.md", "LICENSE", "Makefile", "README.md",
 }
 

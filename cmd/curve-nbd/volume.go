@@ -39,6 +39,7 @@ pg-data or team/db-1; every volume is offered as the NBD export of that name.
 			volumeCloneCommand(),
 			volumeFlattenCommand(),
 			volumeScheduleCommand(),
+			volumeAttachInfoCommand(),
 			volumeDisconnectCommand(),
 			volumeAllowCommand(),
 			volumeDisallowCommand(),

@@ -174,6 +174,9 @@ func (list clientList) Table(t table.Writer) {
 		if c.PID != 0 {
 			from += fmt.Sprintf(" uid:%d", c.UID)
 		}
+		if c.Vhost {
+			from += " vhost"
+		}
 		t.AppendRow(table.Row{c.ID, from, ageText(c.Age), plain.Size(int64(c.ReadBytes)), plain.Size(int64(c.WriteBytes)), c.InFlight, ageText(c.Idle)})
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/iscsi/target"
+	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/access"
 )
 
@@ -30,10 +31,13 @@ func listenAll(s *server, kind string, addresses []string, listen func(string) (
 	return all, nil
 }
 
-func (p *gatewayParts) startNBD(s *server, rules *access.Rules) error {
+func (p *gatewayParts) startNBD(s *server, rules *access.Rules, handed []nbd.Handed) error {
 	listeners, err := listenAll(s, "nbd", p.config.NBDListen, endpoint.Listen)
 	if err != nil {
 		return err
+	}
+	for i, l := range listeners {
+		listeners[i] = p.nbd.Resume(l, handed)
 	}
 	if err := p.tls.secure(s, p.config.NBDTLS, listeners, p.store.Links, rules, p.gw.AddOpenNBD); err != nil {
 		endpoint.CloseAll(listeners)

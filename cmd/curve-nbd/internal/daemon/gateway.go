@@ -27,6 +27,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/vhosttable"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/backup"
@@ -120,6 +121,7 @@ func (c *GatewayConfig) start(ctx context.Context, s *server) error {
 	if err != nil {
 		return err
 	}
+	defer received.CloseClients()
 	successor := handover.NewSuccessor()
 	s.replaced = successor.Came()
 	s.running.push("successor", closeTimeout, successor.Send)
@@ -150,7 +152,7 @@ func (c *GatewayConfig) start(ctx context.Context, s *server) error {
 	if st.Cluster != nil && c.MDSCache != "" {
 		s.keepRunning("MDS cache", func(ctx context.Context) { c.cacheMDS(ctx, st.Cluster) })
 	}
-	return p.start(ctx, s, received.Devices)
+	return p.start(ctx, s, received)
 }
 
 // gatewayParts connects the parts of a gateway, and sets the order in which they start and stop.
@@ -171,6 +173,8 @@ type gatewayParts struct {
 	name *gatewayname.Name
 	// mapped is devices, for troubles, which may be asked for before that is set.
 	mapped atomic.Pointer[devices]
+	// vhost is nil until it has started, and troubles may be asked for before that.
+	vhost atomic.Pointer[vhosttable.Table]
 }
 
 // openExports starts the exports that all front ends share.
@@ -204,7 +208,7 @@ func (p *gatewayParts) openExports(s *server) (err error) {
 	return nil
 }
 
-// troubles reports health problems of certificates, CurveBS, schedules, backup places, the clock and devices.
+// troubles reports health problems of certificates, CurveBS, schedules, backup places, the clock, devices and vhost-user sockets.
 func (p *gatewayParts) troubles() []backend.Trouble {
 	all := p.tls.troubles(p.store.Links, p.clock.Lenient())
 	if p.store.Curve != nil {
@@ -212,6 +216,9 @@ func (p *gatewayParts) troubles() []backend.Trouble {
 	}
 	if d := p.mapped.Load(); d != nil {
 		all = append(all, d.manager.Troubles(DefaultStallAfter)...)
+	}
+	if sockets := p.vhost.Load(); sockets != nil {
+		all = append(all, sockets.Troubles()...)
 	}
 	return slices.Concat(all, p.tasks.troubles(), p.tasks.placeTroubles(), p.clockTroubles(), boot.Troubles(p.config.controlPath, p.isMapped))
 }
@@ -222,7 +229,7 @@ func (p *gatewayParts) isMapped(volume string) bool {
 }
 
 // start brings the front ends up last: a wrong address is found out before a client got in.
-func (p *gatewayParts) start(ctx context.Context, s *server, handed []device.Handed) error {
+func (p *gatewayParts) start(ctx context.Context, s *server, handed handover.State) error {
 	c := p.config
 	p.nbd = nbd.NewServer(p.gw, nbd.Options{MaxConnections: c.MaxConnections, HandshakeTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, Logger: s.log})
 	var shared backend.RecordStore
@@ -233,8 +240,11 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed []device.Han
 	p.mapped.Store(p.devices)
 	s.running.pushClose("device keepers", p.devices.close)
 	// First, as they wait: the devices of the last gateway on this control socket.
-	if err := p.devices.manager.Restore(handed); err != nil {
+	if err := p.devices.manager.Restore(handed.Devices); err != nil {
 		return fmt.Errorf("devices that were mapped: %w", err)
+	}
+	if err := p.startVhost(ctx, s); err != nil {
+		return err
 	}
 	targets := openTargets(p.store, s.log)
 	s.running.pushClose("iSCSI targets", targets.registry.Close)
@@ -256,7 +266,7 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed []device.Han
 			s.keepRunning("watch of the name", func(ctx context.Context) { s.report("gateway", p.name.Watch(ctx, started)) })
 		}
 	}
-	if err := p.startNBD(s, access.rules); err != nil {
+	if err := p.startNBD(s, access.rules, handed.Clients); err != nil {
 		return err
 	}
 	iscsi, err := p.startISCSI(ctx, s, targets.registry)
@@ -284,8 +294,9 @@ func (p *gatewayParts) startControl(s *server, targets *targets, access permissi
 	}
 	// Tasks need the control socket: it shows that no other gateway has the same name.
 	s.running.push("tasks", closeTimeout, p.tasks.start(p.config.Store.ReadOnly))
-	server := control.NewServer(reviewedStatus{usersSnapshots{p.gw, p.tasks.schedules.Load(), p.tasks.volumes}, p.monitor}, p.devices, targets, access)
+	server := control.NewServer(reviewedStatus{usersSnapshots{p.gw, p.tasks.schedules.Load(), p.tasks.volumes}, p.monitor, &p.tls}, p.devices, targets, access)
 	server.AddImports(p.tasks.imports.Start)
+	server.AddVhost(p.vhost.Load())
 	server.AddLayers(p.gw, p.tasks.volumes)
 	server.AddTasks(p.tasks.runner)
 	server.AddBackups(p.tasks.backups, p.tasks.schedules.Load(), p.tasks.runner)

@@ -49,9 +49,16 @@ func (p *gatewayParts) startMonitor(s *server) {
 type reviewedStatus struct {
 	usersSnapshots
 	monitor *monitor.Monitor
+	tls     *nbdTLS
 }
 
-func (r reviewedStatus) Status() gateway.Status { return r.monitor.Reviewed(r.usersSnapshots.Status()) }
+func (r reviewedStatus) Status() gateway.Status {
+	s := r.monitor.Reviewed(r.usersSnapshots.Status())
+	if required := r.tls.required.Load(); required != nil {
+		s.SecureNBD = *required
+	}
+	return s
+}
 
 // audit intercepts the calls on the control socket.
 func (p *gatewayParts) audit(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {

@@ -50,6 +50,8 @@ func tlsFor(mode string, on net.Addr) (offered, required bool) {
 // nbdTLS has the certificates for NBD clients, once a listener needs them.
 type nbdTLS struct {
 	source atomic.Pointer[identity.Source]
+	// required has the addresses of the listeners that take no client without TLS.
+	required atomic.Pointer[[]string]
 }
 
 // secure wraps the listeners that offer TLS in this mode. It calls exposed for each that lets the network in without.
@@ -77,9 +79,14 @@ func (t *nbdTLS) secure(s *server, mode string, listeners []net.Listener, cluste
 	}
 	t.source.Store(source)
 	s.keepRunning("certificates", source.Follow)
+	var secure []string
+	defer t.required.Store(&secure)
 	for i, l := range listeners {
 		if offered, required := tlsFor(mode, l.Addr()); offered {
 			listeners[i] = nbd.WithTLS(l, nbd.Encryption{TLS: source.ForClients(), Check: source.CheckClient, Access: rules, Required: required})
+			if required {
+				secure = append(secure, l.Addr().String())
+			}
 			s.log.Info("NBD clients may encrypt", "address", l.Addr().String(), "must", required, "certificates", s.config.TLS.Dir)
 		}
 	}

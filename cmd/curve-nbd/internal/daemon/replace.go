@@ -204,7 +204,7 @@ func (p *gatewayParts) awaitSuccessor(s *server) error {
 	return nil
 }
 
-// stopDevices leaves the devices to the next gateway. A successor has their sockets,
+// stopDevices leaves the devices to the next gateway. A successor has their sockets and those of local NBD clients,
 // and they stand still from HandOver until it serves them: what can be done before is.
 func (p *gatewayParts) stopDevices(ctx context.Context) error {
 	if !p.successor.Asked() {
@@ -212,7 +212,9 @@ func (p *gatewayParts) stopDevices(ctx context.Context) error {
 	}
 	draining, cancel := context.WithTimeout(ctx, p.config.DrainTimeout)
 	defer cancel()
-	err := p.nbd.Drain(draining)
+	// The commands that move data also depend on their control connection, which ends.
+	clients, err := p.nbd.HandOver(draining, func(on net.Addr) bool { return on.String() != control.DataPath(p.config.controlPath) })
+	p.successor.State.Clients = clients
 	if p.store.Local != nil { // leaves little to do for Close
 		// What fails here fails again, and is reported, when the backend is closed.
 		if err := p.store.Local.Sync(ctx); err != nil {

@@ -37,6 +37,7 @@ var GatewayCalls = map[string]Call{
 	"CreateSnapshots": {"volume snapshot create", "names", nil}, "RemoveSnapshot": {"volume snapshot rm", "name", nil},
 	"SetSchedule": {"volume schedule set", "volume", nil}, "RemoveSchedule": {"volume schedule rm", "volume", nil},
 	"MapVolume": {"map", "volume", nil}, "UnmapDevice": {"unmap", "target", nil},
+	"AddVhostSocket": {"vhost add", "volume", nil}, "RemoveVhostSocket": {"vhost rm", "volume", nil},
 	"CreateTarget": {"target create", "name", nil}, "RemoveTarget": {"target rm", "name", nil},
 	"AddUnit": {"lun add", "volume", nil}, "RemoveUnit": {"lun rm", "target", nil},
 	"AllowInitiator": {"acl add", "target", nil}, "DisallowInitiator": {"acl rm", "target", nil},
@@ -68,7 +69,7 @@ func (w *Writer) Report(ctx context.Context, command, subject, detail string) er
 }
 
 // shownFields are the fields with text that an event may repeat. Any other may be a secret.
-var shownFields = []protoreflect.Name{"name", "new_name", "source", "client", "device", "target", "alias", "unit", "initiator", "user", "backup", "url", "speed", "kind"}
+var shownFields = []protoreflect.Name{"name", "new_name", "source", "client", "device", "target", "alias", "unit", "initiator", "user", "backup", "url", "speed", "kind", "path", "group"}
 
 // Audit returns an interceptor that adds an event for each of the calls that succeeds.
 func (w *Writer) Audit(calls map[string]Call, caller func(context.Context) (who, from string)) grpc.UnaryServerInterceptor {

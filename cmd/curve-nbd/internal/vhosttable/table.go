@@ -1,0 +1,274 @@
+// Package vhosttable keeps the vhost-user sockets of a gateway, and answers the commands about them.
+//
+// Each socket is a record under the gateway's name. So the sockets return after a restart or a boot, on any backend
+// and in a container without a disk, and no other gateway of the cluster opens them.
+package vhosttable
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/records"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/vhost"
+)
+
+const (
+	// loadTimeout bounds one attempt to read the records, and retryEvery is the time between two.
+	loadTimeout = 3 * time.Second
+	retryEvery  = time.Second
+	// cutAfter is how long a removal lets the requests of clients finish.
+	cutAfter = 2 * time.Second
+)
+
+// Options of Open. All are required, except for ReadOnly and Name.
+type Options struct {
+	Gateway *gateway.Gateway
+	Server  *vhost.Server
+	Records backend.RecordStore
+	// Name is that of the gateway, or "" if no other gateway has its records.
+	Name string
+	// Dir is the absolute path of the directory for sockets without a path of their own.
+	Dir string
+	// ReadOnly says that the gateway refuses all writes.
+	ReadOnly bool
+	Log      *slog.Logger
+}
+
+// Table has the sockets. It implements controlpb.VhostServer.
+type Table struct {
+	controlpb.UnsafeVhostServer
+	opts Options
+	// changing lets one change at a time wait for the records. It guards loaded.
+	changing chan struct{}
+	loaded   bool
+
+	mu sync.Mutex // guards rows
+	// rows are by volume.
+	rows map[string]row
+}
+
+// row is a socket. Either it listens, or it has a failure.
+type row struct {
+	entry
+	socket  *vhost.Socket
+	failure error
+	since   time.Time
+}
+
+// Open opens the sockets that the gateway has had. Run keeps trying those that fail.
+func Open(ctx context.Context, o Options) *Table {
+	t := &Table{opts: o, changing: make(chan struct{}, 1), rows: map[string]row{}}
+	if err := t.restore(ctx); err != nil {
+		o.Log.Warn("the vhost-user sockets are opened when the metadata answer", "error", err)
+	}
+	return t
+}
+
+// Run lasts until ctx ends. The sockets stay open until the server's Shutdown.
+func (t *Table) Run(ctx context.Context) {
+	for range await.Ticks(ctx, retryEvery) {
+		if t.restore(ctx) == nil && !slices.ContainsFunc(t.all(), func(r row) bool { return r.failure != nil }) {
+			return // Add makes no row that has failed
+		}
+	}
+}
+
+func (t *Table) restore(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
+	defer cancel()
+	return t.change(ctx, func() error {
+		for _, r := range t.all() {
+			if r.socket != nil {
+				continue
+			}
+			if r.socket, r.failure = t.listen(r.entry); r.failure != nil && r.since.IsZero() {
+				r.since = time.Now()
+				t.opts.Log.Error("a vhost-user socket cannot be opened", "volume", r.Volume, "error", r.failure)
+			}
+			t.put(r)
+		}
+		return nil
+	})
+}
+
+// change calls do when the records are loaded, and no other change is under way.
+func (t *Table) change(ctx context.Context, do func() error) error {
+	select {
+	case t.changing <- struct{}{}:
+		defer func() { <-t.changing }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if !t.loaded {
+		stored, err := t.opts.Records.Records(ctx, prefixOf(t.opts.Name))
+		if err != nil {
+			return err
+		}
+		for _, record := range stored {
+			if e, err := decode(record.Data); err != nil {
+				t.opts.Log.Error("a vhost-user socket is left out: add it again", "volume", e.Volume, "error", err)
+			} else {
+				t.put(row{entry: e})
+			}
+		}
+		t.loaded = true
+	}
+	return do()
+}
+
+func (t *Table) listen(e entry) (_ *vhost.Socket, err error) {
+	gid := -1
+	if e.Group != "" {
+		if gid, err = endpoint.GroupID(e.Group); err != nil {
+			return nil, fmt.Errorf("%w: %w: create it, or name the group that QEMU runs in", backend.ErrInvalid, err)
+		}
+	}
+	l, err := endpoint.ListenControl(e.pathIn(t.opts.Dir), gid)
+	if err != nil {
+		return nil, err
+	}
+	d := e.disk()
+	d.ReadOnly = d.ReadOnly || t.opts.ReadOnly
+	return t.opts.Server.Serve(l, d), nil
+}
+
+func (t *Table) put(r row) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.rows[r.Volume] = r
+}
+
+func (t *Table) get(volume string) (row, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	r, has := t.rows[volume]
+	return r, has
+}
+
+func (t *Table) all() []row {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.SortedFunc(maps.Values(t.rows), func(a, b row) int { return cmp.Compare(a.Volume, b.Volume) })
+}
+
+// store replaces the record of a volume, or deletes it if data is nil.
+func (t *Table) store(ctx context.Context, volume string, data []byte) error {
+	_, err := records.Update(ctx, t.opts.Records, prefixOf(t.opts.Name)+hashOf(volume), func(backend.Record) ([]byte, error) { return data, nil })
+	return err
+}
+
+// AddVhostSocket implements controlpb.VhostServer.
+func (t *Table) AddVhostSocket(ctx context.Context, req *controlpb.VhostSocket) (*controlpb.VhostSocket, error) {
+	v, err := t.opts.Gateway.Volume(ctx, req.Volume)
+	if err != nil {
+		return nil, err
+	}
+	r := row{entry: entry{
+		Format: format, Volume: v.Name, Path: req.Path, Group: req.Group, ReadOnly: req.ReadOnly || v.State == backend.VolumeSnapshot,
+		BlockSize: cmp.Or(req.BlockBytes, 512), Serial: req.Serial,
+	}}
+	if err := r.check(); err != nil {
+		return nil, err
+	}
+	err = t.change(ctx, func() (err error) {
+		if old, has := t.get(r.Volume); has && old.entry != r.entry {
+			return fmt.Errorf("%w: %q has a socket with other settings: see `vhost list`, and `vhost rm` it first", backend.ErrExists, r.Volume)
+		} else if old.socket != nil {
+			r = old
+			return nil
+		}
+		if r.socket, err = t.listen(r.entry); err != nil {
+			return fmt.Errorf("%w (--socket PATH)", err)
+		}
+		data, _ := json.Marshal(r.entry) // it has only strings and numbers
+		if err := t.store(ctx, r.Volume, data); err != nil {
+			return errors.Join(err, r.socket.Close(ctx))
+		}
+		t.put(r)
+		return nil
+	})
+	return t.describe(r), err
+}
+
+// RemoveVhostSocket implements controlpb.VhostServer.
+func (t *Table) RemoveVhostSocket(ctx context.Context, req *controlpb.RemoveVhostSocketRequest) (removed *controlpb.VhostSocket, err error) {
+	err = t.change(ctx, func() error {
+		r, has := t.get(strings.TrimPrefix(req.Volume, "/"))
+		if removed = t.describe(r); !has {
+			return fmt.Errorf("%w: %q has no vhost-user socket at this gateway: `vhost list` shows those that do", backend.ErrNotFound, req.Volume)
+		} else if removed.Clients > 0 && !req.Force {
+			return fmt.Errorf("%w: a virtual machine uses the socket of %q: shut it down or detach the disk, or give --force", backend.ErrBusy, r.Volume)
+		}
+		if err := t.store(ctx, r.Volume, nil); err != nil {
+			return err
+		}
+		t.mu.Lock()
+		delete(t.rows, r.Volume)
+		t.mu.Unlock()
+		if r.socket != nil {
+			closing, cancel := context.WithTimeout(ctx, cutAfter)
+			defer cancel()
+			_ = r.socket.Close(closing) // clients whose requests take longer are cut off
+		}
+		return nil
+	})
+	return removed, err
+}
+
+// ListVhostSockets implements controlpb.VhostServer.
+func (t *Table) ListVhostSockets(ctx context.Context, _ *controlpb.ListVhostSocketsRequest) (*controlpb.VhostSocketList, error) {
+	list := &controlpb.VhostSocketList{}
+	return list, t.change(ctx, func() error {
+		for _, r := range t.all() {
+			list.Sockets = append(list.Sockets, t.describe(r))
+		}
+		return nil
+	})
+}
+
+func (t *Table) describe(r row) *controlpb.VhostSocket {
+	m := &controlpb.VhostSocket{
+		Volume: r.Volume, Path: r.pathIn(t.opts.Dir), Group: r.Group, ReadOnly: r.ReadOnly || t.opts.ReadOnly, BlockBytes: r.BlockSize, Serial: r.Serial,
+	}
+	if r.socket != nil {
+		m.Clients = int64(r.socket.Clients())
+	}
+	if troubles := r.troubles(); len(troubles) > 0 {
+		m.Problem = strings.ToValidUTF8(troubles[0].AsProblem().What, "?")
+	}
+	return m
+}
+
+func (r row) troubles() []backend.Trouble {
+	switch {
+	case r.socket != nil:
+		return r.socket.Troubles()
+	case r.failure == nil: // it is about to be opened
+		return nil
+	}
+	p := problem.New(problem.VhostFailing, problem.Volume.Named(r.Volume), "the vhost-user socket of %s cannot be opened: %v", r.Volume, r.failure)
+	return []backend.Trouble{backend.TroubleOf(p.Explained("its virtual machine waits, or cannot start", "mend the cause; the gateway keeps trying"), r.since)}
+}
+
+// Troubles reports the sockets that cannot be opened, and the troubles of the others' clients.
+func (t *Table) Troubles() (all []backend.Trouble) {
+	for _, r := range t.all() {
+		all = append(all, r.troubles()...)
+	}
+	return all
+}

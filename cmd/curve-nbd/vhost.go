@@ -1,0 +1,137 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+)
+
+func vhostCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "vhost",
+		Usage: "give volumes to virtual machines through vhost-user-blk",
+		Description: `A vhost-user socket gives one volume to a virtual machine on the gateway's own host. The gateway
+reads the guest's requests straight from its memory, which is several times as fast as NBD.
+
+   curve-nbd vhost add vm1-root --group kvm
+   curve-nbd volume attach-info vm1-root --for libvirt
+
+The sockets belong to this gateway, and return after its restart and after a boot.`,
+		Subcommands: []*cli.Command{vhostAddCommand(), vhostListCommand(), vhostRmCommand()},
+	}
+}
+
+func vhostAddCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "add",
+		Usage:     "make a socket for a volume or a snapshot",
+		ArgsUsage: "VOLUME",
+		Description: `Makes the socket, and prints its path. Only the gateway's user and the members of --group may
+connect. The guest's memory must be shared. Repeating the command changes nothing.
+
+   curve-nbd vhost add vm1-root --group kvm
+   curve-nbd vhost add installer@v1 --socket /run/vms/installer.sock`,
+		Flags: resultFlags(
+			&cli.StringFlag{Name: "group", Usage: "let the members of `GROUP` connect, such as the one that QEMU runs in"},
+			&cli.StringFlag{Name: "socket", Usage: "listen on `PATH`", DefaultText: "in a directory beside the control socket"},
+			&cli.BoolFlag{Name: "read-only", Usage: "refuse the guest's writes"},
+			&cli.Int64Flag{Name: "block-size", Usage: "show the guest logical blocks of `BYTES`: 512 or 4096", Value: 512},
+			&cli.StringFlag{Name: "serial", Usage: "give the disk the serial number `TEXT`, of up to 20 characters", DefaultText: "one that follows from the volume"},
+		),
+		BashComplete: completeVolumes,
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) (err error) {
+			req := &controlpb.VhostSocket{
+				Volume: ctx.Args().First(), Group: ctx.String("group"), ReadOnly: ctx.Bool("read-only"), BlockBytes: ctx.Int64("block-size"), Serial: ctx.String("serial"),
+			}
+			if path := ctx.String("socket"); path != "" {
+				if req.Path, err = filepath.Abs(path); err != nil {
+					return err
+				}
+			}
+			made, err := gw.Vhost().AddVhostSocket(deadline, req)
+			if err != nil {
+				return err
+			} else if ctx.String("output") != "table" {
+				return show(ctx, vhostSocketOf(made))
+			}
+			_, err = fmt.Fprintln(ctx.App.Writer, made.Path)
+			return err
+		}),
+	}
+}
+
+func vhostListCommand() *cli.Command {
+	return &cli.Command{
+		Name:    "list",
+		Aliases: []string{"ls"},
+		Usage:   "list the sockets of this gateway",
+		Description: `Lists the sockets, with the number of their clients, and what has gone wrong with them lately.
+
+   curve-nbd vhost list
+   curve-nbd vhost list -o json`,
+		Flags: resultFlags(),
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			found, err := gw.Vhost().ListVhostSockets(deadline, &controlpb.ListVhostSocketsRequest{})
+			list := vhostSocketList{}
+			for _, s := range found.GetSockets() {
+				if list = append(list, vhostSocketOf(s)); s.Problem != "" {
+					defer say(ctx, "%s", plain.Name(s.Problem))
+				}
+			}
+			return showOrFail(ctx, list, err)
+		}),
+	}
+}
+
+func vhostRmCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "rm",
+		Usage:     "remove the socket of a volume",
+		ArgsUsage: "VOLUME",
+		Description: `Removes the socket; the volume stays. Fails with exit code 4 while a virtual machine is connected,
+unless you give --force. The guest's requests then wait until the socket is back.
+
+   curve-nbd vhost rm vm1-root`,
+		Flags:        clientFlags(&cli.BoolFlag{Name: "force", Aliases: []string{"f"}, Usage: "disconnect its clients"}),
+		BashComplete: completeVolumes,
+		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			_, err := gw.Vhost().RemoveVhostSocket(deadline, &controlpb.RemoveVhostSocketRequest{Volume: ctx.Args().First(), Force: ctx.Bool("force")})
+			return report(ctx, err, "removed the socket of %s; the volume stays", plain.Name(ctx.Args().First()))
+		}),
+	}
+}
+
+// vhostSocket is the JSON of a socket.
+type vhostSocket struct {
+	Volume    string `json:"volume"`
+	Socket    string `json:"socket"`
+	Group     string `json:"group"`
+	ReadOnly  bool   `json:"read_only"`
+	BlockSize int64  `json:"block_size"`
+	Serial    string `json:"serial"`
+	Clients   int64  `json:"clients"`
+	Problem   string `json:"problem"`
+}
+
+func vhostSocketOf(s *controlpb.VhostSocket) vhostSocket {
+	return vhostSocket{s.Volume, s.Path, s.Group, s.ReadOnly, s.BlockBytes, s.Serial, s.Clients, s.Problem}
+}
+
+func (s vhostSocket) Table(t table.Writer) { vhostSocketList{s}.Table(t) }
+
+type vhostSocketList []vhostSocket
+
+func (list vhostSocketList) Table(t table.Writer) {
+	t.AppendHeader(table.Row{"Volume", "Socket", "Clients", render.Minor("Group"), render.Minor("May"), render.Minor("Block"), render.Minor("Serial")})
+	for _, s := range list {
+		t.AppendRow(table.Row{s.Volume, s.Socket, s.Clients, orDash(s.Group), mayText(s.ReadOnly), s.BlockSize, orDash(s.Serial)})
+	}
+}
