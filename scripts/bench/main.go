@@ -47,14 +47,17 @@ func main() {
 	if len(os.Args) > 1 && os.Args[1] == "gotgt" {
 		exit(serveGoTgt(os.Args[2:]))
 	}
+	if len(os.Args) > 1 && os.Args[1] == "flood" {
+		exit(flood(os.Args[2:]))
+	}
 	var c config
 	flag.StringVar(&c.bin, "bin", "bin/curve-nbd", "the curve-nbd to measure")
 	flag.StringVar(&c.old, "old", "", "another curve-nbd to measure in turn with it, such as that of the parent commit")
 	flag.StringVar(&c.dir, "dir", "", "where the files of the file servers go (default: a new directory in .cache)")
 	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 4096")
-	flag.IntVar(&c.rounds, "rounds", 3, "times that each server runs each workload; default of the set sustained: 5")
+	flag.IntVar(&c.rounds, "rounds", 3, "times that each server runs each workload; default of the sets sustained and vhost*: 5")
 	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 20s")
-	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file", "which comparisons: memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file")
+	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, vhost, vhost-cluster, vhost-neighbours")
 	flag.DurationVar(&c.age, "age", 10*time.Minute, "how long the set aged kills and restarts servers before it measures; default of the set soak: 1h")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
 	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster, and so whether Ceph encrypts; default of the set sustained: off")
@@ -105,7 +108,15 @@ func run(c config) error {
 		}
 		c := c
 		fill := workload{name: "fill", rw: "write", bs: "1M", depth: 8, numJobs: 1}
+		if strings.HasPrefix(set, "vhost") && !c.given["rounds"] {
+			c.rounds = 5
+		}
 		switch set {
+		case "vhost-neighbours":
+			if err := runNeighbours(c); err != nil {
+				return err
+			}
+			continue
 		case "wide":
 			c.sizeMiB, fill = wideMiB, wideFill
 		case "growth":
@@ -147,7 +158,7 @@ func run(c config) error {
 			return fmt.Errorf("no server of %s is called %q", set, c.server)
 		}
 		results := newResults(set, servers)
-		if set != "copysets" { // it has no peer
+		if set != "copysets" && !strings.HasPrefix(set, "vhost") { // the chart has the peers of NBD and iSCSI
 			comparisons = append(comparisons, results)
 		}
 		err = compare(c, results, fill, interrupted)

@@ -60,9 +60,9 @@ func pinFile(path string, lock func([]byte) error) ([]byte, error) {
 // cachedDirs are those whose files a set expects in the page cache. Ceph has a cache of its own.
 func cachedDirs(c config, set string) (dirs []string) {
 	switch set {
-	case "file", "iscsi-file":
+	case "file", "iscsi-file", "vhost":
 		dirs = []string{c.dir}
-	case "cluster":
+	case "cluster", "vhost-cluster":
 		dirs, _ = filepath.Glob(filepath.Join(c.dir, "cluster*", "cs*", "chunks"))
 	}
 	return dirs

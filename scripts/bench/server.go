@@ -44,6 +44,11 @@ type server struct {
 	counts      map[string]int
 	// startCeph is set where there is no gateway, and fio is a client of Ceph.
 	startCeph func() error
+	// vhost, if set, is the vhost-user socket that is measured, and front is the qemu-storage-daemon that serves it.
+	// shares is set if another server has started the gateway behind it.
+	vhost  string
+	front  *exec.Cmd
+	shares *server
 	// others are processes that serve with it; down ends them.
 	others []process
 	down   func()
@@ -121,6 +126,8 @@ func serversOf(set string, c config) ([]*server, error) {
 		return clusterServers(c, ours)
 	case "sustained", "sustained-tls":
 		return sustainedServers(c, ours)
+	case "vhost", "vhost-cluster":
+		return vhostServers(set, c, ours)
 	case "copysets":
 		return copysetServers(c)
 	case "aged":
@@ -128,7 +135,7 @@ func serversOf(set string, c config) ([]*server, error) {
 	case "iscsi-memory", "iscsi-file":
 		return iscsiServers(set, c)
 	}
-	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory or iscsi-file", set)
+	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, vhost, vhost-cluster or vhost-neighbours", set)
 }
 
 func (s *server) start() error {
@@ -140,7 +147,7 @@ func (s *server) start() error {
 			return err
 		}
 	}
-	if s.file != "" {
+	if s.file != "" || s.shares != nil {
 		return nil
 	}
 	if s.startCeph != nil {
@@ -204,6 +211,9 @@ func (s *server) stop() {
 	if s.down != nil {
 		defer s.down()
 	}
+	if s.front != nil && s.front.Process != nil {
+		_, _ = s.front.Process.Kill(), s.front.Wait()
+	}
 	if s.ready && s.cleanup != nil {
 		if err := s.command(s.cleanup...); err != nil {
 			fmt.Fprintln(os.Stderr, err)
@@ -248,6 +258,9 @@ type result struct {
 func (s *server) run(w workload, runtime time.Duration, sizeMiB int) (result, error) {
 	if s.target != nil {
 		return s.iscsi(w, runtime, sizeMiB)
+	}
+	if s.vhost != "" && runtime > 0 {
+		return s.guest(w, runtime, sizeMiB)
 	}
 	return s.fio(w, runtime, sizeMiB)
 }

@@ -27,6 +27,8 @@ func workloads(set, filter string) []workload {
 		all = iscsiWorkloads
 	case "iscsi-file":
 		all = append(slices.Clone(iscsiWorkloads), durableWorkloads...)
+	case "vhost", "vhost-cluster":
+		all = vhostWorkloads
 	case "wide":
 		all = wideWorkloads
 	case "sustained", "aged":
