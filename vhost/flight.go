@@ -57,7 +57,7 @@ func (q *queue) advance(r *request) {
 		} else if r.buffer == nil && !q.lend(r) {
 			q.current = nil
 			return
-		} else if r.piece.Err = r.fillPiece(&d.memory); r.piece.Err == nil && !d.volume.Try(&r.piece) {
+		} else if r.piece.Err = r.fillPiece(&d.memory); r.piece.Err == nil && (q.overlaps(r) || !d.volume.Try(&r.piece)) {
 			r.away, q.current = true, nil
 			q.outside.Add(1)
 			d.volume.Submit(&r.piece)
@@ -72,6 +72,12 @@ func (q *queue) advance(r *request) {
 		}
 	}
 	r.releaseBuffer()
+}
+
+// overlaps says that a piece should go to the volume's workers even if it need not wait. For a large one, the change of
+// threads costs little, and this goroutine can copy the payload of another request meanwhile.
+func (q *queue) overlaps(r *request) bool {
+	return len(r.piece.Data) >= batchBytes && (q.open > 1 || q.ring.HasRequest())
 }
 
 // lend gives a request a buffer, or has it wait for one behind those that do so already.
