@@ -140,9 +140,9 @@ func (list permissionList) Table(t table.Writer) {
 func volumeDisconnectCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "disconnect",
-		Usage:     "disconnect the NBD clients of a volume",
+		Usage:     "disconnect the NBD and vhost-user clients of a volume",
 		ArgsUsage: "NAME",
-		Description: `Closes the connections of all NBD clients of a volume, or of one, and returns when they
+		Description: `Closes the connections of all these clients of a volume, or of one, and returns when they
 no longer have it open. They may connect again. curve-nbd status lists them. For block
 devices use unmap, for iSCSI initiators acl rm.
 

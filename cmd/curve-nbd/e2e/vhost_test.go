@@ -266,3 +266,25 @@ func TestReplaceKeepsLocalNBDClients(t *testing.T) {
 		t.Errorf("%v after %d rounds: %.2000s", err, n, &said)
 	}
 }
+
+func TestVhostOnCurveBS(t *testing.T) {
+	t.Parallel()
+	u := newCurveUser(t)
+	flags := u.flags(t.TempDir())
+	g, name := serve(t, nil, flags...), u.name+"/a b,<'c'>"
+	g.must("volume", "create", name, "--size", "10G")
+	socket := g.addVhost(name)
+	vm := connectGuest(t, socket)
+	guestIO(t, vm, []byte("a whole block"))
+	const discard = 1 << 13
+	sector := vhosttest.Request{Type: 1, Data: []vhosttest.Span{{Address: vm.DataAt + 2, Len: 512}}} // CurveBS has blocks of 4 KiB
+	if answer, err := vm.Queues[0].Do(sector); err != nil || answer.Status != 0 || vm.Features&discard != 0 {
+		t.Errorf("got %+v, %v, and the features %b", answer, err, vm.Features)
+	}
+	g = serveAt(t, g.control, nil, append(flags, "--replace")...)
+	must(t, vm.Connect(socket))
+	got, _ := guestIO(t, vm, nil)
+	if xml := g.must("volume", "attach-info", name, "--for", "libvirt", "--via", "nbd"); string(got) != "whole block" || !strings.Contains(xml, "a b,&lt;&#39;c&#39;&gt;'") {
+		t.Errorf("the guest has read %q, and the XML is %s", got, xml)
+	}
+}
