@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/blocksum"
 )
 
 // A chunk file, in bytes from its start; integers are little endian:
@@ -83,7 +84,7 @@ var (
 
 // blockSum returns the table entry of a block that has space. It is never 0.
 func blockSum(b []byte) uint32 {
-	if sum := crc32.Checksum(b, castagnoli); sum != 0 {
+	if sum := blocksum.Of(b); sum != 0 {
 		return sum
 	}
 	return 1

@@ -10,12 +10,13 @@
 package bulk
 
 import (
-	"hash/crc32"
 	"io"
 	"runtime"
 	"sync"
 	"unsafe"
 	"weak"
+
+	"github.com/opencurve/curve-nbd/backend/internal/blocksum"
 )
 
 const (
@@ -63,7 +64,7 @@ func Read(r io.Reader, n int) ([]byte, error) {
 			return nil, err
 		}
 		for read += got; summed < read; summed += BlockBytes {
-			sums = append(sums, crc32.Checksum(p[summed:][:BlockBytes], castagnoli))
+			sums = append(sums, blocksum.Of(p[summed:][:BlockBytes]))
 		}
 	}
 	register(memory, sums)

@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/blocksum"
 	"github.com/opencurve/curve-nbd/backend/internal/bulk"
 )
 
@@ -91,7 +92,7 @@ func (p *Pool) Write(l *Payload, entry []byte) error {
 	next, filled := l.First, 0
 	for i, block := range l.blocks(entry) {
 		if i >= known {
-			l.Sums[i] = crc32.Checksum(block, castagnoli)
+			l.Sums[i] = blocksum.Of(block)
 		}
 		if filled += copy(buf[filled:], block); filled < len(buf) && i < len(l.Sums)-1 {
 			continue
@@ -148,7 +149,7 @@ func (p *Pool) Read(l *Payload, rest []byte) ([]byte, error) {
 		next += Place(part.Count)
 	}
 	for i, block := range l.blocks(entry) {
-		if crc32.Checksum(block, castagnoli) != l.Sums[i] {
+		if blocksum.Of(block) != l.Sums[i] {
 			return nil, fmt.Errorf("%w: payload at %#x of %s", backend.ErrChecksum, l.First.offset()+int64(i)*BlockSize, fileName(l.First.file()))
 		}
 	}
