@@ -1,0 +1,62 @@
+package guest
+
+import (
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/vhost/internal/wire"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+func TestCrashAtAnyStepLeavesExactlyTheUnpublishedRequests(t *testing.T) {
+	const size = 8
+	memory, area := &Memory{Quota: volume.NewLimits(nil, 9, 1<<20)}, new(Inflight)
+	file, fileErr := unix.MemfdCreate("guest", unix.MFD_CLOEXEC)
+	areaFile, about, areaErr := CreateInflight(wire.Inflight{Queues: 2, QueueSize: size})
+	if err := errors.Join(fileErr, areaErr, unix.Ftruncate(file, 4096), memory.Add(wire.Region{Size: 4096}, file), area.Open(about, areaFile, memory.Quota)); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { memory.Close(); area.Close(); unix.Close(file); unix.Close(areaFile) }()
+
+	// open has the heads that the guest still waits for, oldest first.
+	var open []uint16
+	var taken uint16
+	rng := rand.New(rand.NewPCG(1, 2))
+	for life := range 60_000 { // the indexes wrap around
+		ring, _ := NewRing(memory, size, 0)
+		ring.Address = wire.VringAddr{Avail: 1024, Used: 2048}
+		locateErr := ring.Locate()
+		ledger, err := area.Ledger(1, ring)
+		if err = errors.Join(locateErr, err); err != nil {
+			t.Fatal(err)
+		}
+		if again := ledger.Resume(); !slices.Equal(again, open) || ring.Next != taken {
+			t.Fatalf("life %d goes on with %v at %d, want %v at %d", life, again, ring.Next, open, taken)
+		}
+		for range rng.IntN(size) {
+			if head := uint16(rng.IntN(size)); ledger.Take(head) == nil {
+				open, taken = append(open, head), taken+1
+			}
+		}
+		left := slices.DeleteFunc(slices.Clone(open), func(head uint16) bool {
+			if rng.IntN(2) == 0 {
+				return false
+			}
+			ledger.Answer(head, 1)
+			return true
+		})
+		switch rng.IntN(3) {
+		case 0: // it dies before the guest sees the answers
+			continue
+		case 1: // it dies before it has cleared their entries
+			ring.Publish()
+		default:
+			ledger.Publish()
+		}
+		open = left
+	}
+}
