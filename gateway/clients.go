@@ -264,6 +264,6 @@ func (g *Gateway) openHere(name string, err error) error {
 	if more := len(found) - most; more > 0 {
 		names = append(names, fmt.Sprintf("%d more", more))
 	}
-	return fmt.Errorf("%w: volume %q is open here for %s: `volume disconnect` cuts NBD clients off",
+	return fmt.Errorf("%w: volume %q is open here for %s: `volume disconnect` cuts NBD and vhost-user clients off",
 		backend.ErrBusy, name, strings.Join(names, ", "))
 }

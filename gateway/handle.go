@@ -80,7 +80,12 @@ func (h *Handle) Queued() (requests int, oldest time.Duration) { return h.export
 // same.
 func (h *Handle) Identity(ctx context.Context) (string, error) {
 	cluster, err := h.export.gateway.meta.ClusterID(ctx)
-	return fmt.Sprintf("%s/%d", cluster, uint64(h.export.volume().ID())), err
+	return IdentityOf(cluster, h.export.volume().ID()), err
+}
+
+// IdentityOf is Handle.Identity for a volume that is not open.
+func IdentityOf(cluster string, id backend.VolumeID) string {
+	return fmt.Sprintf("%s/%d", cluster, uint64(id))
 }
 
 // Epoch is that of the open behind the export.

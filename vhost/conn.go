@@ -1,6 +1,7 @@
 package vhost
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,15 +28,23 @@ type conn struct {
 	pid, uid int
 	opening  opening
 	growth   growth
-	// answering says that nobody reads the socket now, so nobody would notice the client's end.
-	answering atomic.Bool
-	draining  atomic.Bool
+	setup    setup
+	// earlierMessages are those of a connection that was handed over.
+	earlierMessages []*net.UnixConn
+	// silentSince is nil once the client has said something.
+	silentSince atomic.Pointer[time.Time]
+
+	phase sync.Mutex // guards answering and draining
+	// answering says that the goroutine is not waiting for the next message. So it would not notice the client's end, and
+	// must not be interrupted: a message that was begun could not be handed over.
+	answering, draining bool
 	// ended is closed when none of its requests is under way, and the volume is released.
 	ended chan struct{}
 }
 
 func newConn(k *Socket, nc *net.UnixConn) *conn {
-	c := &conn{socket: k, nc: nc, ended: make(chan struct{}), opening: opening{tried: make(chan struct{})}}
+	c := &conn{socket: k, nc: nc, setup: setup{}, ended: make(chan struct{}), opening: opening{tried: make(chan struct{})}}
+	c.silentSince.Store(new(time.Now()))
 	c.pid, c.uid, _ = socket.Peer(nc)
 	c.disk, c.log, c.turns, c.memory.Quota = k.disk, k.log.With("remote", c.Peer().Address), newTurns(), k.quota
 	c.ctx, c.fail = context.WithCancelCause(context.Background())
@@ -52,17 +61,23 @@ func (c *conn) serve(earlier []*conn) {
 		_ = c.change(c.nc.Close) // between two batches, as the client then reads how far the queues have come
 	})
 	// A connection that says nothing, such as a probe of the socket, does not open the volume.
-	err := c.readMessages(sync.OnceFunc(func() { helpers.Go(func() { c.open(earlier) }) }))
-	if c.draining.Load() {
-		c.answering.Store(true)
-		c.stopAll()
-		err = context.Canceled
+	heard := sync.OnceFunc(func() {
+		c.silentSince.Store(nil)
+		helpers.Go(func() { c.open(earlier) })
+	})
+	err := c.replay(heard)
+	if err == nil {
+		err = c.readMessages(heard)
+	}
+	if err == nil {
+		c.leave()
 	}
 	c.fail(err)
 	c.logEnd(context.Cause(c.ctx))
 	c.stopAll()
 	helpers.Wait()
 	c.close()
+	c.setup.close()
 	_ = c.change(func() error {
 		c.growth.channel.Swap(nil).Close()
 		return nil
@@ -72,30 +87,60 @@ func (c *conn) serve(earlier []*conn) {
 	}
 }
 
+// readMessages returns nil between two messages once the connection is drained.
 func (c *conn) readMessages(heard func()) error {
-	for {
-		m, err := wire.Read(c.nc)
-		if err != nil {
-			return err
+	raw, err := c.nc.SyscallConn()
+	for err == nil {
+		if !c.setAnswering(false) {
+			err = raw.Read(func(fd uintptr) bool { return isReady(fd, unix.POLLIN) })
 		}
-		heard()
-		c.answering.Store(true)
-		err = c.serveMessage(&m)
-		if c.answering.Store(false); err != nil {
-			return err
+		if c.setAnswering(true) {
+			return nil
+		}
+		var m wire.Message
+		if err == nil {
+			m, err = wire.Read(c.nc)
+		}
+		if err == nil {
+			heard()
+			err = c.serveMessage(&m)
+		}
+	}
+	return err
+}
+
+func (c *conn) setAnswering(answering bool) (draining bool) {
+	c.phase.Lock()
+	defer c.phase.Unlock()
+	c.answering = answering
+	return c.draining
+}
+
+// isReady says that a socket has one of the events, or has ended.
+func isReady(fd uintptr, events int16) bool {
+	for {
+		if n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: events}}, 0); err != unix.EINTR {
+			return n > 0
 		}
 	}
 }
 
-func (c *conn) serveMessage(m *wire.Message) error {
+// apply does what a message asks for, and closes it.
+func (c *conn) apply(m *wire.Message) (reply wire.Message, err error) {
 	defer m.Close()
-	reply, err := c.answer(m)
+	if err = c.setup.note(m); err == nil {
+		reply, err = c.answer(m)
+	}
+	if _, isVolumes := errors.AsType[volumeError](err); err != nil && !isVolumes {
+		err = fmt.Errorf("its vhost-user request of type %d is refused: %w", m.Kind, err)
+	}
+	return reply, err
+}
+
+func (c *conn) serveMessage(m *wire.Message) error {
+	reply, err := c.apply(m)
 	defer reply.Close()
-	if _, isVolumes := errors.AsType[volumeError](err); isVolumes {
-		return err
-	} else if err != nil {
-		return fmt.Errorf("message %d of the client is refused: %w", m.Kind, err)
-	} else if err := c.ctx.Err(); err != nil { // a queue has ended without answering its requests
+	if err = cmp.Or(err, c.ctx.Err()); err != nil { // a queue may have ended without answering its requests
 		return err
 	}
 	if reply.Body == nil && m.Flags&wire.FlagNeedReply == 0 {
@@ -120,13 +165,18 @@ func (c *conn) logEnd(cause error) {
 
 // drain has the connection answer the requests that it has taken, and then end.
 func (c *conn) drain() {
-	c.draining.Store(true)
-	_ = c.nc.SetReadDeadline(time.Unix(1, 0))
+	c.phase.Lock()
+	defer c.phase.Unlock()
+	if c.draining = true; !c.answering {
+		_ = c.nc.SetReadDeadline(time.Unix(1, 0))
+	}
 }
 
 // look does what no event of the connection triggers. It never waits.
 func (c *conn) look() {
-	if c.answering.Load() {
+	c.phase.Lock()
+	answering := c.answering
+	if c.phase.Unlock(); answering {
 		c.endIfHungUp()
 	}
 	for s := range c.eachSlot {
@@ -139,7 +189,7 @@ func (c *conn) look() {
 func (c *conn) endIfHungUp() {
 	if raw, err := c.nc.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) { // it fails if the connection has ended already
-			if n, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0); n > 0 {
+			if isReady(fd, unix.POLLRDHUP) {
 				c.fail(io.EOF)
 			}
 		})

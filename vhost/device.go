@@ -21,6 +21,8 @@ type device struct {
 	ctx      context.Context
 	fail     context.CancelCauseFunc
 	complain func(error)
+	// leaving says that the queues stop because the gateway does.
+	leaving atomic.Bool
 	// broken counts the queues that stand still after a fault of the guest.
 	broken atomic.Int32
 	// turns lets a guest's queues use half of the processors at a time. With more, a guest that floods many queues

@@ -2,6 +2,7 @@ package vhost
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"fmt"
 	"math/bits"
 	"strings"
@@ -19,8 +20,10 @@ const (
 	// maxRangeSectors bounds a discard and a write of zeroes: 2 GiB.
 	maxRangeSectors = 1 << 22
 
+	// protocolFeatures leave out memory slots, which would allow more than 8 regions. With them, QEMU sends only changes
+	// of the memory, so a gateway that has restarted while the guest was paused would never get it.
 	protocolFeatures = wire.ProtocolQueues | wire.ProtocolLog | wire.ProtocolReplyAck | wire.ProtocolBackendReq |
-		wire.ProtocolConfig | wire.ProtocolInflight | wire.ProtocolMemSlots
+		wire.ProtocolConfig | wire.ProtocolInflight
 )
 
 // Disk says how guests see a volume.
@@ -28,11 +31,15 @@ type Disk struct {
 	// Volume is the name of a volume or a snapshot.
 	Volume   string
 	ReadOnly bool
-	// BlockSize is the logical block size, 512 or 4096. The default is 512, which is also what a guest sees through
-	// QEMU's NBD client, so that its partition table fits both.
+	// BlockSize is the logical block size: 512, the default, or 4096.
 	BlockSize int64
-	// Serial has up to 20 characters. The default follows from the volume's identity, so all gateways give the same.
+	// Serial has up to 20 characters. The default is that of DefaultSerial.
 	Serial string
+}
+
+// DefaultSerial returns the serial number for the gateway.Handle.Identity of a volume, so all gateways give the same.
+func DefaultSerial(identity string) string {
+	return fmt.Sprintf("%.*x", wire.SerialSize/2, sha256.Sum256([]byte(identity)))
 }
 
 // Check returns backend.ErrInvalid for settings that a guest could not use.

@@ -128,7 +128,9 @@ func (q *queue) answer(r *request, err error) {
 	case errors.Is(err, backend.ErrNotSupported):
 		status[0] = wire.StatusUnsupported
 	default:
-		status[0] = wire.StatusIOError
+		if status[0] = wire.StatusIOError; errors.Is(err, errUnshared) {
+			q.device.complain(err)
+		}
 	}
 	q.device.memory.Write(r.chain.Status, status[:])
 	q.ledger.Answer(r.head, uint32(min(r.written+1, math.MaxUint32)))

@@ -76,7 +76,7 @@ func FuzzMessages(f *testing.F) {
 		f.Add(append([]byte{byte(kind), files, byte(len(body))}, body...))
 	}
 	seed(wire.SetMemTable, 1, wire.MemTable{Count: 1}, wire.Region{Size: 4 * mib, Client: 1 << 40})
-	seed(wire.AddMemReg, 1, uint64(0), wire.Region{Guest: 1 << 32, Size: 4096, Offset: 1})
+	seed(wire.SetMemTable, 1, wire.MemTable{Count: 1}, wire.Region{Guest: 1 << 32, Size: 4096, Offset: 1})
 	seed(wire.SetLogBase, 1, wire.Log{Size: 5, Offset: 4092})
 	seed(wire.SetInflightFD, 1, wire.Inflight{Size: 4096, Queues: 1, QueueSize: 128})
 	seed(wire.GetInflightFD, 0, wire.Inflight{Queues: 9, QueueSize: 8})

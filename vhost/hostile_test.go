@@ -113,20 +113,20 @@ func TestBadMessageEndsItsConnectionWithTheCause(t *testing.T) {
 		return errors.Join(g.Send(wire.SetVringNum, nil, uint32(0), uint32(8)), g.Send(wire.SetVringAddr, nil, a), g.Send(wire.SetVringKick, []int{g.Queues[0].Kick}, uint64(0)))
 	}
 	region := func(g *vhosttest.Guest, fd int, r wire.Region) error {
-		return g.Send(wire.AddMemReg, []int{fd}, uint64(0), r)
+		return g.Send(wire.SetMemTable, []int{fd}, wire.MemTable{Count: 1}, r)
 	}
 	for words, send := range map[string]func(*vhosttest.Guest) error{
-		"message 99 of the client": func(g *vhosttest.Guest) error { return g.Send(99, nil) },
-		"no vhost-user message":    func(g *vhosttest.Guest) error { return g.Send(wire.SetConfig, nil, make([]byte, 5000)) },
-		"4 bytes instead of 8":     func(g *vhosttest.Guest) error { return g.Send(wire.SetFeatures, nil, uint32(0)) },
-		"packed rings":             func(g *vhosttest.Guest) error { return g.Send(wire.SetFeatures, nil, uint64(wire.FeaturePackedRing)) },
-		"at most 256 queues":       func(g *vhosttest.Guest) error { return g.Send(wire.SetVringNum, nil, uint32(256), uint32(8)) },
-		"more than 8 file":         func(g *vhosttest.Guest) error { return g.Send(wire.SetMemTable, append(make([]int, 8), g.File)) },
-		"neither an eventfd":       func(g *vhosttest.Guest) error { return g.Send(wire.SetVringCall, pipe[1:], uint64(0)) },
-		"is no eventfd":            func(g *vhosttest.Guest) error { return g.Send(wire.SetVringKick, pipe[:1], uint64(0)) },
-		"a power of two":           func(g *vhosttest.Guest) error { return g.Send(wire.SetVringKick, []int{g.Queues[0].Kick}, uint64(0)) },
-		"of a local file system":   func(g *vhosttest.Guest) error { return region(g, pipe[0], wire.Region{Size: 4096}) },
-		"no range of a file":       func(g *vhosttest.Guest) error { return region(g, g.File, wire.Region{Size: 1 << 30}) },
+		"of type 99 is refused":  func(g *vhosttest.Guest) error { return g.Send(99, nil) },
+		"no vhost-user message":  func(g *vhosttest.Guest) error { return g.Send(wire.SetConfig, nil, make([]byte, 5000)) },
+		"4 bytes instead of 8":   func(g *vhosttest.Guest) error { return g.Send(wire.SetFeatures, nil, uint32(0)) },
+		"packed rings":           func(g *vhosttest.Guest) error { return g.Send(wire.SetFeatures, nil, uint64(wire.FeaturePackedRing)) },
+		"at most 256 queues":     func(g *vhosttest.Guest) error { return g.Send(wire.SetVringNum, nil, uint32(256), uint32(8)) },
+		"more than 8 file":       func(g *vhosttest.Guest) error { return g.Send(wire.SetMemTable, append(make([]int, 8), g.File)) },
+		"neither an eventfd":     func(g *vhosttest.Guest) error { return g.Send(wire.SetVringCall, pipe[1:], uint64(0)) },
+		"is no eventfd":          func(g *vhosttest.Guest) error { return g.Send(wire.SetVringKick, pipe[:1], uint64(0)) },
+		"a power of two":         func(g *vhosttest.Guest) error { return g.Send(wire.SetVringKick, []int{g.Queues[0].Kick}, uint64(0)) },
+		"of a local file system": func(g *vhosttest.Guest) error { return region(g, pipe[0], wire.Region{Size: 4096}) },
+		"no range of a file":     func(g *vhosttest.Guest) error { return region(g, g.File, wire.Region{Size: 1 << 30}) },
 		"wraps around": func(g *vhosttest.Guest) error {
 			return region(g, g.File, wire.Region{Guest: math.MaxUint64, Size: 4096})
 		},

@@ -23,8 +23,6 @@ func (c *conn) answer(m *wire.Message) (reply wire.Message, err error) {
 		reply.Body = wire.Body(uint64(protocolFeatures))
 	case wire.GetQueueNum:
 		reply.Body = wire.Body(uint64(maxQueues))
-	case wire.GetMaxMemSlots:
-		reply.Body = wire.Body(uint64(guest.MaxRegions))
 	case wire.SetOwner, wire.SetProtocolFeatures, wire.SetLogFD, wire.SetConfig: // nothing here depends on them
 	case wire.ResetOwner:
 		d.stopAll()
@@ -37,7 +35,7 @@ func (c *conn) answer(m *wire.Message) (reply wire.Message, err error) {
 		})
 	case wire.SetBackendReqFD:
 		err = replaceSignal(d, &c.growth.channel, m)
-	case wire.SetMemTable, wire.AddMemReg, wire.RemMemReg:
+	case wire.SetMemTable:
 		err = d.change(func() error { return changeMemory(&d.memory, m) })
 	case wire.SetLogBase:
 		reply.Body = wire.Body(uint64(0))
@@ -48,7 +46,7 @@ func (c *conn) answer(m *wire.Message) (reply wire.Message, err error) {
 		err = withFile(m, d.setInflight)
 	case wire.SetVringNum, wire.SetVringBase, wire.GetVringBase, wire.SetVringEnable:
 		err = with(m, func(state wire.VringState) (err error) {
-			reply.Body, err = d.setVringState(m.Kind, state)
+			reply.Body, err = c.setVringState(m.Kind, state)
 			return err
 		})
 	case wire.SetVringAddr:
@@ -89,12 +87,6 @@ func (d *device) setFeatures(features uint64) error {
 }
 
 func changeMemory(memory *guest.Memory, m *wire.Message) error {
-	switch m.Kind {
-	case wire.AddMemReg:
-		return withFile(m, func(s wire.MemSlot, fd int) error { return memory.Add(s.Region, fd) })
-	case wire.RemMemReg:
-		return with(m, func(s wire.MemSlot) error { return memory.Remove(s.Region) })
-	}
 	return with(m, func(table wire.MemTable) error {
 		if int(table.Count) != len(m.Files) {
 			return fmt.Errorf("it has %d regions and %d file descriptors", table.Count, len(m.Files))
@@ -128,7 +120,8 @@ func newInflight(m *wire.Message) (reply wire.Message, err error) {
 }
 
 // setVringState serves the messages with one number about a queue. A size and a base count from the queue's next start.
-func (d *device) setVringState(kind wire.Kind, state wire.VringState) (reply []byte, err error) {
+func (c *conn) setVringState(kind wire.Kind, state wire.VringState) (reply []byte, err error) {
+	d := &c.device
 	s, err := d.slot(state.Index)
 	if err != nil {
 		return nil, err
@@ -139,6 +132,10 @@ func (d *device) setVringState(kind wire.Kind, state wire.VringState) (reply []b
 	case wire.SetVringBase:
 		s.base = uint16(state.Number)
 	case wire.GetVringBase:
+		if s.size == 0 && !c.setup.has(wire.SetOwner) {
+			// QEMU has missed the reconnect, and means a queue of the last gateway. After an empty reply, it reads the ring itself.
+			return []byte{}, nil
+		}
 		d.stop(s)
 		return wire.Body(wire.VringState{Index: state.Index, Number: uint32(s.base)}), nil
 	case wire.SetVringEnable:
@@ -182,6 +179,9 @@ func (c *conn) setVringFile(m *wire.Message, which wire.VringFile) error {
 	d.stop(s)
 	kick, err := guest.NewKick(fd, d.memory.Quota)
 	if err == nil {
+		if !d.isRunning() {
+			c.socket.warnOfOthers(c)
+		}
 		err = d.start(int(which.Index), s, kick, c.pid)
 	}
 	if c.growth.announced.Store(0); err == nil && c.broken.Load() == 0 {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"sync"
@@ -116,6 +115,6 @@ func (c *conn) tryOpen(earlier []*conn) (*openVolume, error) {
 	}
 	sum := sha256.Sum256([]byte(identity))
 	v := &openVolume{Handle: h, hash: binary.LittleEndian.Uint64(sum[:]) | 1}
-	copy(v.serial[:], cmp.Or(c.disk.Serial, hex.EncodeToString(sum[:])))
+	copy(v.serial[:], cmp.Or(c.disk.Serial, DefaultSerial(identity)))
 	return v, nil
 }

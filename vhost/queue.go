@@ -79,7 +79,11 @@ func (q *queue) work() bool {
 	return true
 }
 
-func (q *queue) isDrained() bool { return q.resumed && q.open == 0 && (len(q.again) == 0 || q.broken) }
+// isDrained says that the queue may stop. What an earlier gateway has left stays in the in-flight area, which is enough
+// for the next gateway, but not for a migration.
+func (q *queue) isDrained() bool {
+	return q.open == 0 && (q.device.leaving.Load() || q.resumed && (len(q.again) == 0 || q.broken))
+}
 
 // batch serves some requests, and returns whether there are more.
 func (q *queue) batch() (more bool) {
@@ -119,7 +123,7 @@ func (q *queue) batch() (more bool) {
 // prepare returns whether requests can be served now. The device wakes the queue when that may have changed.
 func (q *queue) prepare() bool {
 	d, stopping := q.device, q.stopping.Load()
-	if !q.ring.IsLocated() { // a client removes a region before it adds the one that replaces it
+	if !q.ring.IsLocated() { // a later table may have it again
 		if stopping {
 			d.fail(errors.New("the client has removed the memory of a queue that was running"))
 		}

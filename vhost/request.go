@@ -16,7 +16,8 @@ import (
 
 var (
 	errUnsupported = fmt.Errorf("%w: a request of the guest", backend.ErrNotSupported)
-	errMalformed   = fmt.Errorf("%w: a request has a wrong length, or a buffer outside of the guest's memory", backend.ErrInvalid)
+	errMalformed   = fmt.Errorf("%w: a request has a wrong length", backend.ErrInvalid)
+	errUnshared    = fmt.Errorf("%w: a request has a buffer outside of the shared memory, and fails: share all of the guest's memory, also what is hot-plugged", backend.ErrInvalid)
 )
 
 // request is a block request of the guest. Its payload passes through a buffer of the gateway, a piece of at most
@@ -48,8 +49,10 @@ var requests = sync.Pool{New: func() any { return new(request) }}
 func (r *request) decode(d *device) error {
 	r.op, r.flags, r.off, r.length, r.done, r.written = 0, 0, 0, 0, 0, 0
 	var header [wire.RequestHeaderSize]byte
-	if !r.chain.Out.Read(&d.memory, header[:]) {
+	if r.chain.Out.Len < wire.RequestHeaderSize {
 		return errMalformed
+	} else if !r.chain.Out.Read(&d.memory, header[:]) {
+		return errUnshared
 	}
 	sector := binary.LittleEndian.Uint64(header[8:])
 	var err error
@@ -64,7 +67,7 @@ func (r *request) decode(d *device) error {
 		sector, err = r.decodeRange(kind, &d.memory)
 	case wire.TypeGetID:
 		if r.written = min(r.chain.In.Len, wire.SerialSize); !r.chain.In.Write(&d.memory, d.volume.serial[:r.written]) {
-			return errMalformed
+			return errUnshared
 		}
 		return nil
 	default:
@@ -136,7 +139,7 @@ func (r *request) fillPiece(m *guest.Memory) error {
 		p.Arrived = time.Time{} // or a long request would look like a stall
 	}
 	if r.op == backend.OpWrite && !r.chain.Out.Read(m, p.Data) {
-		return errMalformed
+		return errUnshared
 	}
 	return nil
 }
@@ -149,7 +152,7 @@ func (r *request) usePiece(m *guest.Memory) error {
 	}
 	if r.done += p.Len; r.op == backend.OpRead {
 		if !r.chain.In.Write(m, p.Data) {
-			return errMalformed
+			return errUnshared
 		}
 		r.written = r.done
 	}

@@ -73,8 +73,6 @@ func TestWrongRequestsFailAndChangeNothing(t *testing.T) {
 	r.want(q, wire.StatusIOError, wire.TypeWrite, last-2*mib/512, data(g, 0, 3*mib))
 	r.want(q, wire.StatusIOError, wire.TypeWrite, 1<<55, data(g, 0, 512)) // which is 0 if it overflows
 	r.want(q, wire.StatusIOError, wire.TypeWrite, 0, data(g, 0, 100))
-	r.want(q, wire.StatusIOError, wire.TypeWrite, 0, data(g, 0, 512), span{Address: len(g.Memory) - 256, Len: 512})
-	r.want(q, wire.StatusIOError, wire.TypeRead, 0, span{Address: -256, Len: 512})
 	r.want(q, wire.StatusIOError, wire.TypeDiscard, 0, blockRange(g, last, 2, 0))
 	r.want(q, wire.StatusIOError, wire.TypeDiscard, 0, data(g, 0, 8))
 	r.want(q, wire.StatusUnsupported, wire.TypeDiscard, 0, blockRange(g, 0, 8, wire.FlagUnmap))
@@ -83,6 +81,9 @@ func TestWrongRequestsFailAndChangeNothing(t *testing.T) {
 	if stored := r.stored(0, volumeSize); slices.Max(stored) != 0 || len(r.problems()) > 0 || len(r.gw.Troubles()) > 0 {
 		t.Errorf("the volume has changed, or there are the troubles %v and %v", r.problems(), r.gw.Troubles())
 	}
+	r.want(q, wire.StatusIOError, wire.TypeWrite, 0, data(g, 0, 512), span{Address: len(g.Memory) - 256, Len: 512})
+	r.want(q, wire.StatusIOError, wire.TypeRead, 0, span{Address: -256, Len: 512})
+	r.wantComplaint("also what is hot-plugged")
 	r.want(q, wire.StatusOK, wire.TypeWrite, last, data(g, 0, 512))
 }
 

@@ -9,6 +9,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -40,14 +41,16 @@ type Options struct {
 
 // Server serves the volumes of a gateway on any number of sockets.
 type Server struct {
-	gateway *gateway.Gateway
-	opts    Options
-	quota   *volume.Limits
-	serving sync.WaitGroup // the connections and the goroutine that looks after them
+	gateway   *gateway.Gateway
+	opts      Options
+	quota     *volume.Limits
+	handsOver atomic.Bool
+	serving   sync.WaitGroup // the connections and the goroutine that looks after them
 
 	mu      sync.Mutex // guards all below
 	sockets map[*Socket]struct{}
 	conns   map[*conn]struct{}
+	handed  []Handed
 	// stopLooking is nil while there is no connection.
 	stopLooking context.CancelFunc
 }

@@ -21,7 +21,12 @@ const (
 	acceptPause = 100 * time.Millisecond
 	// complaintLasts is how long the failure of a client that has left stays a problem.
 	complaintLasts = 5 * time.Minute
+	// silenceLimit is far more than a client takes to begin its handshake.
+	silenceLimit = 5 * time.Second
 )
+
+var errSilent = errors.New("it has connected, but sets up no disk, as QEMU 7.2 does after it has lost a gateway while the guest was paused: " +
+	"resume the guest, or pause and resume it")
 
 // Socket is a listener that offers one disk.
 type Socket struct {
@@ -72,6 +77,20 @@ func (k *Socket) complain(err error, log *slog.Logger) {
 
 func (k *Socket) conns() []*conn { return k.server.which(func(c *conn) bool { return c.socket == k }) }
 
+// warnOfOthers is called when a client starts its first queue. In a migration, the source has stopped its own by then.
+func (k *Socket) warnOfOthers(c *conn) {
+	for _, other := range k.conns() {
+		if other == c || k.disk.ReadOnly || !other.mu.TryRLock() {
+			continue
+		}
+		runs := other.isRunning() && !other.HungUp()
+		if other.mu.RUnlock(); runs {
+			c.log.Warn("two virtual machines can write to this disk at once, which damages an ordinary file system", "other", other.Peer().Address)
+			return
+		}
+	}
+}
+
 // Clients is the number of connections.
 func (k *Socket) Clients() int { return len(k.conns()) }
 
@@ -88,11 +107,14 @@ func (k *Socket) Troubles() (found []backend.Trouble) {
 			p := problem.New(problem.VolumeStalled, subject, "a virtual machine waits for %s: %v", subject.Name, err)
 			found = append(found, backend.TroubleOf(p.Explained("its requests wait", "mend the cause; the gateway keeps trying"), since))
 		}
+		if since := c.silentSince.Load(); since != nil && time.Since(*since) > silenceLimit {
+			complaint, first, lasts = errSilent, *since, true
+		}
 		lasts = lasts || c.broken.Load() > 0
 	}
 	if complaint != nil && lasts {
 		p := problem.New(problem.VhostFailing, subject, "a vhost-user client of %s has failed: %v", subject.Name, complaint)
-		found = append(found, backend.TroubleOf(p.Explained("that virtual machine cannot use the disk; the volume is intact", "mend the cause, and start the machine again"), first))
+		found = append(found, backend.TroubleOf(p.Explained("that virtual machine cannot use the disk", "mend the cause"), first))
 	}
 	return found
 }

@@ -133,7 +133,7 @@ var mayImport = map[string][]string{
 	internal + "daemon":              {"backend/...", "gateway/...", "iscsi/...", "nbd/...", internal + "admin", internal + "certs", internal + "daemon/...", internal + "endpoint", internal + "store", internal + "usage", internal + "mounts", internal + "roster", internal + "events", internal + "monitor", internal + "rates", internal + "web", internal + "lazyimport", internal + "health", internal + "site", internal + "boot", internal + "clock", internal + "gatewayname", internal + "vhosttable", "vhost"},
 	internal + "daemon/clusterwatch": {"backend/...", internal + "clock", internal + "endpoint", internal + "events", internal + "health", internal + "roster", internal + "site"},
 	internal + "daemon/systemd":      {},
-	internal + "daemon/handover":     {"backend", "backend/embedded", "nbd", "nbd/device", "nbd/kernel"},
+	internal + "daemon/handover":     {"backend", "backend/embedded", "nbd", "nbd/device", "nbd/kernel", "vhost"},
 	internal + "daemon/background":   {"backend/process", "gateway/control", internal + "admin", internal + "daemon/handover", internal + "daemon/systemd"},
 	internal + "plain":               {"backend"},
 	internal + "render":              {internal + "plain", internal + "usage"},

@@ -4,10 +4,12 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"syscall"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/control"
@@ -43,7 +45,7 @@ connect. The guest's memory must be shared. Repeating the command changes nothin
 			&cli.StringFlag{Name: "group", Usage: "let the members of `GROUP` connect, such as the one that QEMU runs in"},
 			&cli.StringFlag{Name: "socket", Usage: "listen on `PATH`", DefaultText: "in a directory beside the control socket"},
 			&cli.BoolFlag{Name: "read-only", Usage: "refuse the guest's writes"},
-			&cli.Int64Flag{Name: "block-size", Usage: "show the guest logical blocks of `BYTES`: 512 or 4096", Value: 512},
+			&cli.Int64Flag{Name: "block-size", Usage: "show the guest logical blocks of `BYTES`: 512 or 4096", DefaultText: "the volume's, or 512 on CurveBS"},
 			&cli.StringFlag{Name: "serial", Usage: "give the disk the serial number `TEXT`, of up to 20 characters", DefaultText: "one that follows from the volume"},
 		),
 		BashComplete: completeVolumes,
@@ -59,13 +61,29 @@ connect. The guest's memory must be shared. Repeating the command changes nothin
 			made, err := gw.Vhost().AddVhostSocket(deadline, req)
 			if err != nil {
 				return err
-			} else if ctx.String("output") != "table" {
+			}
+			if dir := closedDir(made.Path, made.Group); dir != "" {
+				say(ctx, "warning: the group %s cannot enter %s: remove the socket, and add it with --socket in another directory", plain.Name(made.Group), plain.Name(dir))
+			}
+			if ctx.String("output") != "table" {
 				return show(ctx, vhostSocketOf(made))
 			}
 			_, err = fmt.Fprintln(ctx.App.Writer, made.Path)
 			return err
 		}),
 	}
+}
+
+// closedDir returns a directory above a socket that keeps the members of a group out, or "".
+func closedDir(socket, group string) string {
+	gid, err := endpoint.GroupID(group)
+	for dir := filepath.Dir(socket); err == nil && dir != "/"; dir = filepath.Dir(dir) {
+		var s syscall.Stat_t
+		if syscall.Stat(dir, &s) == nil && s.Mode&syscall.S_IXOTH == 0 && (int(s.Gid) != gid || s.Mode&syscall.S_IXGRP == 0) {
+			return dir
+		}
+	}
+	return ""
 }
 
 func vhostListCommand() *cli.Command {

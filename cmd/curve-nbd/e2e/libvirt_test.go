@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
 // nobody is the user and the group that libvirt and QEMU run as.
@@ -58,7 +60,9 @@ func startHypervisor(t *testing.T, number int) *hypervisor {
 	return h
 }
 
-func (h *hypervisor) uri() string { return "qemu+unix:///session?socket=" + h.dir + "/libvirt/libvirt-sock" }
+func (h *hypervisor) uri() string {
+	return "qemu+unix:///session?socket=" + h.dir + "/libvirt/libvirt-sock"
+}
 
 func (h *hypervisor) try(args ...string) outcome {
 	h.t.Helper()
@@ -95,6 +99,14 @@ type checkedGuest struct {
 	moved time.Time
 }
 
+// oddMemory is QEMU with 8 KiB more memory than libvirt asks for. Without KVM, QEMU 7.2 loses writes of the guest itself
+// in a migration, with any kind of disk, if the memory is a multiple of 256 KiB: its fast scan of the dirty bitmap then
+// leaves pages writable in the emulated TLB.
+const oddMemory = `#!/bin/bash
+args=("${@/'"size":201326592'/'"size":201334784'}")
+exec qemu-system-x86_64 "${args[@]/#192/196616k}"
+`
+
 func newCheckedGuest(t *testing.T) *checkedGuest {
 	g := &checkedGuest{t: t, dir: openDir(t)}
 	build := exec.Command("sh", "-c", `../../../scripts/qemu-guest.sh "$0" && CGO_ENABLED=0 go build -o "$0/pagecheck" ./testdata/pagecheck &&
@@ -102,10 +114,17 @@ func newCheckedGuest(t *testing.T) *checkedGuest {
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
+	testkit.InstallProgram(t, g.dir+"/qemu", []byte(oddMemory))
+	must(t, os.Chmod(g.dir+"/qemu", 0o755))
 	port, err := net.Listen("unix", g.dir+"/port")
 	must(t, err)
 	must(t, os.Chown(g.dir+"/port", nobody, nobody))
-	t.Cleanup(func() { port.Close() })
+	t.Cleanup(func() {
+		port.Close()
+		if console, _ := os.ReadFile(g.dir + "/console"); t.Failed() {
+			t.Logf("the guest's console:\n%.5000s", console)
+		}
+	})
 	go func() {
 		for conn, err := port.Accept(); err == nil; conn, err = port.Accept() {
 			go g.listen(conn)
@@ -119,8 +138,8 @@ func (g *checkedGuest) domain(disk string) string {
 	return fmt.Sprintf(`<domain type='qemu'><name>vm</name><uuid>0b1f6a52-3c0e-4b57-9a55-0c1d2e3f4a50</uuid><memory unit='MiB'>192</memory><vcpu>2</vcpu>
 		<memoryBacking><source type='memfd'/><access mode='shared'/></memoryBacking>
 		<os><type arch='x86_64' machine='pc'>hvm</type><kernel>%[1]s/vmlinuz</kernel><initrd>%[1]s/initrd</initrd>
-		<cmdline>console=ttyS0 no_timer_check rdinit=/pagecheck</cmdline></os><features><acpi/></features>
-		<devices>%[2]s<controller type='usb' model='none'/><memballoon model='none'/><serial type='null'/>
+		<cmdline>console=ttyS0 quiet no_timer_check rdinit=/pagecheck</cmdline></os><features><acpi/></features>
+		<devices><emulator>%[1]s/qemu</emulator>%[2]s<controller type='usb' model='none'/><memballoon model='none'/><serial type='file'><source path='%[1]s/console' append='on'/></serial>
 		<serial type='unix'><source mode='connect' path='%[1]s/port'/></serial></devices></domain>`, g.dir, disk)
 }
 

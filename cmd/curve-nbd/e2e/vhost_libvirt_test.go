@@ -37,6 +37,14 @@ func startVMHosts(t *testing.T) (*cluster, [2]*vmHost) {
 	return c, hosts
 }
 
+func (h *vmHost) crash() {
+	h.gw.signal(syscall.SIGKILL)
+	h.gw.wait()
+	h.gw = serveAt(h.t, h.gw.control, nil, h.flags...)
+}
+
+func (h *vmHost) upgrade() { h.gw = serveAt(h.t, h.gw.control, nil, append(h.flags, "--replace")...) }
+
 func (h *vmHost) migrate(g *checkedGuest, to *vmHost) {
 	h.t.Helper()
 	moved := strings.ReplaceAll(h.virsh("dumpxml", "--migratable", "vm"), h.dir+"/disk.sock", to.dir+"/disk.sock")
@@ -67,12 +75,8 @@ func TestVhostGuestOfLibvirtOutlivesItsGatewayAndMigrates(t *testing.T) {
 		}
 	}
 	repeat("the start", 1, func() { h.virsh("create", h.file(g.domain(h.disk))) })
-	repeat("a kill", kills, func() {
-		h.gw.signal(syscall.SIGKILL)
-		h.gw.wait()
-		h.gw = serveAt(t, h.gw.control, nil, h.flags...)
-	})
-	repeat("an upgrade", upgrades, func() { h.gw = serveAt(t, h.gw.control, nil, append(h.flags, "--replace")...) })
+	repeat("a kill", kills, h.crash)
+	repeat("an upgrade", upgrades, h.upgrade)
 	repeat("the death of a leader", 1, func() { c.kill(c.awaitHealthy().mostLeading()) })
 	repeat("growth", 1, func() {
 		size *= 2
@@ -105,4 +109,54 @@ func TestVhostMigrationWithoutTheDirtyLogIsNoticed(t *testing.T) {
 		t.Fatal("the guest has noticed nothing")
 	}
 	t.Log(err)
+}
+
+// Neither of these guests is reconnected as it should be, by QEMU 7.2 and libvirt 9.0.
+func TestVhostGuestThatIsPausedOrHasAHotPluggedDisk(t *testing.T) {
+	t.Parallel()
+	h, g := &vmHost{hypervisor: startHypervisor(t, 0), flags: []string{"--data-dir", t.TempDir()}}, newCheckedGuest(t)
+	h.gw = serve(t, nil, h.flags...)
+	h.gw.must("volume", "create", "disk", "--size", "256M")
+	h.gw.must("vhost", "add", "disk", "--group", itoa(nobody), "--socket", h.dir+"/disk.sock")
+	after := func(what string) {
+		t.Helper()
+		if _, err := g.goesOn(256<<20, patience); err != nil {
+			t.Fatalf("after %s: %v", what, err)
+		}
+	}
+	awaitClient := func() {
+		for began := time.Now(); mustJSON[[]vhostSocketJSON](h.gw, "vhost", "list")[0].Clients == 0 && time.Since(began) < patience; {
+			time.Sleep(100 * time.Millisecond)
+		}
+	}
+	h.virsh("define", h.file(g.domain("")))
+	h.virsh("start", "vm")
+	h.virsh("attach-device", "vm", h.file(h.gw.must("volume", "attach-info", "disk", "--for", "libvirt", "--device", "vda")), "--persistent")
+	after("the hot-plug")
+	h.upgrade()
+	after("an upgrade")
+	h.virsh("suspend", "vm")
+	h.upgrade()
+	h.virsh("resume", "vm")
+	after("an upgrade in a pause")
+
+	h.virsh("managedsave", "vm")
+	h.virsh("start", "vm") // from now on it reconnects
+	after("a restore")
+	h.virsh("suspend", "vm")
+	h.crash()
+	awaitClient()
+	h.virsh("resume", "vm")
+	after("a crash in a pause")
+
+	h.gw.signal(syscall.SIGKILL)
+	h.gw.wait()
+	control := h.gw.control
+	h.gw = launch(t, nil, append([]string{"serve", "--control", control}, h.flags...)...)
+	h.gw.control = control
+	h.gw.awaitLog("listening nbd")
+	awaitClient()
+	h.virsh("suspend", "vm")
+	h.virsh("resume", "vm")
+	after("the next crash, and the cure")
 }

@@ -31,9 +31,9 @@ type VhostSocket struct {
 	// The group that may connect besides the gateway's user, or "".
 	Group    string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
 	ReadOnly bool   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// 512 or 4096. In a request, 0 is 512.
+	// 512 or 4096. In a request, 0 is the volume's own, or 512 on CurveBS.
 	BlockBytes int64 `protobuf:"varint,5,opt,name=block_bytes,json=blockBytes,proto3" json:"block_bytes,omitempty"`
-	// "" for one that follows from the volume.
+	// In a request, "" for one that follows from the volume.
 	Serial string `protobuf:"bytes,6,opt,name=serial,proto3" json:"serial,omitempty"`
 	// The fields below are only in replies.
 	Clients int64 `protobuf:"varint,7,opt,name=clients,proto3" json:"clients,omitempty"`
@@ -182,6 +182,50 @@ func (x *RemoveVhostSocketRequest) GetForce() bool {
 	return false
 }
 
+type GetVhostDiskRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetVhostDiskRequest) Reset() {
+	*x = GetVhostDiskRequest{}
+	mi := &file_gateway_control_controlpb_vhost_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetVhostDiskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetVhostDiskRequest) ProtoMessage() {}
+
+func (x *GetVhostDiskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_vhost_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetVhostDiskRequest.ProtoReflect.Descriptor instead.
+func (*GetVhostDiskRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_vhost_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *GetVhostDiskRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
 type ListVhostSocketsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -190,7 +234,7 @@ type ListVhostSocketsRequest struct {
 
 func (x *ListVhostSocketsRequest) Reset() {
 	*x = ListVhostSocketsRequest{}
-	mi := &file_gateway_control_controlpb_vhost_proto_msgTypes[2]
+	mi := &file_gateway_control_controlpb_vhost_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -202,7 +246,7 @@ func (x *ListVhostSocketsRequest) String() string {
 func (*ListVhostSocketsRequest) ProtoMessage() {}
 
 func (x *ListVhostSocketsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_vhost_proto_msgTypes[2]
+	mi := &file_gateway_control_controlpb_vhost_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -215,7 +259,7 @@ func (x *ListVhostSocketsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVhostSocketsRequest.ProtoReflect.Descriptor instead.
 func (*ListVhostSocketsRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_vhost_proto_rawDescGZIP(), []int{2}
+	return file_gateway_control_controlpb_vhost_proto_rawDescGZIP(), []int{3}
 }
 
 type VhostSocketList struct {
@@ -227,7 +271,7 @@ type VhostSocketList struct {
 
 func (x *VhostSocketList) Reset() {
 	*x = VhostSocketList{}
-	mi := &file_gateway_control_controlpb_vhost_proto_msgTypes[3]
+	mi := &file_gateway_control_controlpb_vhost_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -239,7 +283,7 @@ func (x *VhostSocketList) String() string {
 func (*VhostSocketList) ProtoMessage() {}
 
 func (x *VhostSocketList) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_vhost_proto_msgTypes[3]
+	mi := &file_gateway_control_controlpb_vhost_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -252,7 +296,7 @@ func (x *VhostSocketList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VhostSocketList.ProtoReflect.Descriptor instead.
 func (*VhostSocketList) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_vhost_proto_rawDescGZIP(), []int{3}
+	return file_gateway_control_controlpb_vhost_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *VhostSocketList) GetSockets() []*VhostSocket {
@@ -279,13 +323,16 @@ const file_gateway_control_controlpb_vhost_proto_rawDesc = "" +
 	"\aproblem\x18\b \x01(\tR\aproblem\"H\n" +
 	"\x18RemoveVhostSocketRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\x19\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"-\n" +
+	"\x13GetVhostDiskRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\"\x19\n" +
 	"\x17ListVhostSocketsRequest\"N\n" +
 	"\x0fVhostSocketList\x12;\n" +
-	"\asockets\x18\x01 \x03(\v2!.curve.nbd.control.v1.VhostSocketR\asockets2\xb1\x02\n" +
+	"\asockets\x18\x01 \x03(\v2!.curve.nbd.control.v1.VhostSocketR\asockets2\x8f\x03\n" +
 	"\x05Vhost\x12V\n" +
 	"\x0eAddVhostSocket\x12!.curve.nbd.control.v1.VhostSocket\x1a!.curve.nbd.control.v1.VhostSocket\x12f\n" +
-	"\x11RemoveVhostSocket\x12..curve.nbd.control.v1.RemoveVhostSocketRequest\x1a!.curve.nbd.control.v1.VhostSocket\x12h\n" +
+	"\x11RemoveVhostSocket\x12..curve.nbd.control.v1.RemoveVhostSocketRequest\x1a!.curve.nbd.control.v1.VhostSocket\x12\\\n" +
+	"\fGetVhostDisk\x12).curve.nbd.control.v1.GetVhostDiskRequest\x1a!.curve.nbd.control.v1.VhostSocket\x12h\n" +
 	"\x10ListVhostSockets\x12-.curve.nbd.control.v1.ListVhostSocketsRequest\x1a%.curve.nbd.control.v1.VhostSocketListB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
 
 var (
@@ -300,23 +347,26 @@ func file_gateway_control_controlpb_vhost_proto_rawDescGZIP() []byte {
 	return file_gateway_control_controlpb_vhost_proto_rawDescData
 }
 
-var file_gateway_control_controlpb_vhost_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_gateway_control_controlpb_vhost_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_gateway_control_controlpb_vhost_proto_goTypes = []any{
 	(*VhostSocket)(nil),              // 0: curve.nbd.control.v1.VhostSocket
 	(*RemoveVhostSocketRequest)(nil), // 1: curve.nbd.control.v1.RemoveVhostSocketRequest
-	(*ListVhostSocketsRequest)(nil),  // 2: curve.nbd.control.v1.ListVhostSocketsRequest
-	(*VhostSocketList)(nil),          // 3: curve.nbd.control.v1.VhostSocketList
+	(*GetVhostDiskRequest)(nil),      // 2: curve.nbd.control.v1.GetVhostDiskRequest
+	(*ListVhostSocketsRequest)(nil),  // 3: curve.nbd.control.v1.ListVhostSocketsRequest
+	(*VhostSocketList)(nil),          // 4: curve.nbd.control.v1.VhostSocketList
 }
 var file_gateway_control_controlpb_vhost_proto_depIdxs = []int32{
 	0, // 0: curve.nbd.control.v1.VhostSocketList.sockets:type_name -> curve.nbd.control.v1.VhostSocket
 	0, // 1: curve.nbd.control.v1.Vhost.AddVhostSocket:input_type -> curve.nbd.control.v1.VhostSocket
 	1, // 2: curve.nbd.control.v1.Vhost.RemoveVhostSocket:input_type -> curve.nbd.control.v1.RemoveVhostSocketRequest
-	2, // 3: curve.nbd.control.v1.Vhost.ListVhostSockets:input_type -> curve.nbd.control.v1.ListVhostSocketsRequest
-	0, // 4: curve.nbd.control.v1.Vhost.AddVhostSocket:output_type -> curve.nbd.control.v1.VhostSocket
-	0, // 5: curve.nbd.control.v1.Vhost.RemoveVhostSocket:output_type -> curve.nbd.control.v1.VhostSocket
-	3, // 6: curve.nbd.control.v1.Vhost.ListVhostSockets:output_type -> curve.nbd.control.v1.VhostSocketList
-	4, // [4:7] is the sub-list for method output_type
-	1, // [1:4] is the sub-list for method input_type
+	2, // 3: curve.nbd.control.v1.Vhost.GetVhostDisk:input_type -> curve.nbd.control.v1.GetVhostDiskRequest
+	3, // 4: curve.nbd.control.v1.Vhost.ListVhostSockets:input_type -> curve.nbd.control.v1.ListVhostSocketsRequest
+	0, // 5: curve.nbd.control.v1.Vhost.AddVhostSocket:output_type -> curve.nbd.control.v1.VhostSocket
+	0, // 6: curve.nbd.control.v1.Vhost.RemoveVhostSocket:output_type -> curve.nbd.control.v1.VhostSocket
+	0, // 7: curve.nbd.control.v1.Vhost.GetVhostDisk:output_type -> curve.nbd.control.v1.VhostSocket
+	4, // 8: curve.nbd.control.v1.Vhost.ListVhostSockets:output_type -> curve.nbd.control.v1.VhostSocketList
+	5, // [5:9] is the sub-list for method output_type
+	1, // [1:5] is the sub-list for method input_type
 	1, // [1:1] is the sub-list for extension type_name
 	1, // [1:1] is the sub-list for extension extendee
 	0, // [0:1] is the sub-list for field type_name
@@ -333,7 +383,7 @@ func file_gateway_control_controlpb_vhost_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_control_controlpb_vhost_proto_rawDesc), len(file_gateway_control_controlpb_vhost_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

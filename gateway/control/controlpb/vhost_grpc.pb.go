@@ -23,6 +23,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Vhost_AddVhostSocket_FullMethodName    = "/curve.nbd.control.v1.Vhost/AddVhostSocket"
 	Vhost_RemoveVhostSocket_FullMethodName = "/curve.nbd.control.v1.Vhost/RemoveVhostSocket"
+	Vhost_GetVhostDisk_FullMethodName      = "/curve.nbd.control.v1.Vhost/GetVhostDisk"
 	Vhost_ListVhostSockets_FullMethodName  = "/curve.nbd.control.v1.Vhost/ListVhostSockets"
 )
 
@@ -33,6 +34,8 @@ type VhostClient interface {
 	// It also succeeds if the volume has a socket with the same settings.
 	AddVhostSocket(ctx context.Context, in *VhostSocket, opts ...grpc.CallOption) (*VhostSocket, error)
 	RemoveVhostSocket(ctx context.Context, in *RemoveVhostSocketRequest, opts ...grpc.CallOption) (*VhostSocket, error)
+	// The disk that guests see of a volume: that of its socket, or without a path the one that a new socket would have.
+	GetVhostDisk(ctx context.Context, in *GetVhostDiskRequest, opts ...grpc.CallOption) (*VhostSocket, error)
 	ListVhostSockets(ctx context.Context, in *ListVhostSocketsRequest, opts ...grpc.CallOption) (*VhostSocketList, error)
 }
 
@@ -64,6 +67,16 @@ func (c *vhostClient) RemoveVhostSocket(ctx context.Context, in *RemoveVhostSock
 	return out, nil
 }
 
+func (c *vhostClient) GetVhostDisk(ctx context.Context, in *GetVhostDiskRequest, opts ...grpc.CallOption) (*VhostSocket, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VhostSocket)
+	err := c.cc.Invoke(ctx, Vhost_GetVhostDisk_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *vhostClient) ListVhostSockets(ctx context.Context, in *ListVhostSocketsRequest, opts ...grpc.CallOption) (*VhostSocketList, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(VhostSocketList)
@@ -81,6 +94,8 @@ type VhostServer interface {
 	// It also succeeds if the volume has a socket with the same settings.
 	AddVhostSocket(context.Context, *VhostSocket) (*VhostSocket, error)
 	RemoveVhostSocket(context.Context, *RemoveVhostSocketRequest) (*VhostSocket, error)
+	// The disk that guests see of a volume: that of its socket, or without a path the one that a new socket would have.
+	GetVhostDisk(context.Context, *GetVhostDiskRequest) (*VhostSocket, error)
 	ListVhostSockets(context.Context, *ListVhostSocketsRequest) (*VhostSocketList, error)
 	mustEmbedUnimplementedVhostServer()
 }
@@ -97,6 +112,9 @@ func (UnimplementedVhostServer) AddVhostSocket(context.Context, *VhostSocket) (*
 }
 func (UnimplementedVhostServer) RemoveVhostSocket(context.Context, *RemoveVhostSocketRequest) (*VhostSocket, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveVhostSocket not implemented")
+}
+func (UnimplementedVhostServer) GetVhostDisk(context.Context, *GetVhostDiskRequest) (*VhostSocket, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetVhostDisk not implemented")
 }
 func (UnimplementedVhostServer) ListVhostSockets(context.Context, *ListVhostSocketsRequest) (*VhostSocketList, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListVhostSockets not implemented")
@@ -158,6 +176,24 @@ func _Vhost_RemoveVhostSocket_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Vhost_GetVhostDisk_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetVhostDiskRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VhostServer).GetVhostDisk(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Vhost_GetVhostDisk_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VhostServer).GetVhostDisk(ctx, req.(*GetVhostDiskRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Vhost_ListVhostSockets_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListVhostSocketsRequest)
 	if err := dec(in); err != nil {
@@ -190,6 +226,10 @@ var Vhost_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RemoveVhostSocket",
 			Handler:    _Vhost_RemoveVhostSocket_Handler,
+		},
+		{
+			MethodName: "GetVhostDisk",
+			Handler:    _Vhost_GetVhostDisk_Handler,
 		},
 		{
 			MethodName: "ListVhostSockets",

@@ -2,7 +2,6 @@ package guest
 
 import (
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"unsafe"
 
@@ -10,12 +9,8 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-const (
-	// MaxRegions is how many regions a guest's memory may have.
-	MaxRegions = 256
-	// logPage is how much memory one bit of the dirty log stands for, whatever the size of the machine's pages.
-	logPage = 4096
-)
+// logPage is how much memory one bit of the dirty log stands for, whatever the size of the machine's pages.
+const logPage = 4096
 
 // Memory is the memory of a guest. Read, Write and rings may use it concurrently, but not while it is changed.
 type Memory struct {
@@ -35,9 +30,6 @@ type region struct {
 
 // Add maps a region from its file.
 func (m *Memory) Add(r wire.Region, fd int) error {
-	if len(m.regions) == MaxRegions {
-		return ErrQuota
-	}
 	if r.Guest+r.Size < r.Guest || r.Client+r.Size < r.Client {
 		return fmt.Errorf("a region of %d bytes at %#x wraps around", r.Size, r.Guest)
 	}
@@ -46,19 +38,6 @@ func (m *Memory) Add(r wire.Region, fd int) error {
 		m.regions = append(m.regions, region{r.Guest, r.Client, mapped})
 	}
 	return err
-}
-
-// Remove unmaps a region.
-func (m *Memory) Remove(r wire.Region) error {
-	i := slices.IndexFunc(m.regions, func(has region) bool {
-		return has.guest == r.Guest && has.client == r.Client && uint64(len(has.data)) == r.Size
-	})
-	if i < 0 {
-		return fmt.Errorf("there is no region of %d bytes at %#x", r.Size, r.Guest)
-	}
-	m.regions[i].unmap()
-	m.regions = slices.Delete(m.regions, i, i+1)
-	return nil
 }
 
 // RemoveAll unmaps all regions.

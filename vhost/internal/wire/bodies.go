@@ -27,7 +27,6 @@ const (
 	ProtocolBackendReq = 1 << 5
 	ProtocolConfig     = 1 << 9
 	ProtocolInflight   = 1 << 12
-	ProtocolMemSlots   = 1 << 15
 )
 
 // VringState is one number about a queue: its size, its position, or whether it is enabled.
@@ -54,12 +53,6 @@ type Region struct{ Guest, Size, Client, Offset uint64 }
 
 // MemTable is the start of SetMemTable, which Count regions follow.
 type MemTable struct{ Count, _ uint32 }
-
-// MemSlot is the body of AddMemReg and RemMemReg.
-type MemSlot struct {
-	_ uint64
-	Region
-}
 
 // Log is the body of SetLogBase.
 type Log struct{ Size, Offset uint64 }

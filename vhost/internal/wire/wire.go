@@ -43,9 +43,6 @@ const (
 	SetConfig           Kind = 25
 	GetInflightFD       Kind = 31
 	SetInflightFD       Kind = 32
-	GetMaxMemSlots      Kind = 36
-	AddMemReg           Kind = 37
-	RemMemReg           Kind = 38
 )
 
 // ConfigChanged is the message by which a server announces a new size, on the socket of SetBackendReqFD.
@@ -114,14 +111,22 @@ func (m Message) Encode() []byte {
 	return append(Body(m.Kind, m.Flags|version, uint32(len(m.Body))), m.Body...)
 }
 
+func (m Message) rights() []byte {
+	if len(m.Files) == 0 {
+		return nil
+	}
+	return unix.UnixRights(m.Files...)
+}
+
 // Write sends the message. Its file descriptors stay open.
 func (m Message) Write(conn *net.UnixConn) error {
-	var rights []byte
-	if len(m.Files) > 0 {
-		rights = unix.UnixRights(m.Files...)
-	}
-	_, _, err := conn.WriteMsgUnix(m.Encode(), rights, nil)
+	_, _, err := conn.WriteMsgUnix(m.Encode(), m.rights(), nil)
 	return err
+}
+
+// WriteNow is Write without waiting. A unix socket takes so short a message whole or not at all.
+func (m Message) WriteNow(fd int) error {
+	return unix.Sendmsg(fd, m.Encode(), m.rights(), nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 }
 
 // TakeFile returns the only file descriptor of the message, which Close then leaves open.

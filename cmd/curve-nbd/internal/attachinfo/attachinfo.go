@@ -5,6 +5,7 @@ package attachinfo
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -43,6 +44,10 @@ type Route struct {
 	Via      Via
 	Volume   string
 	ReadOnly bool
+	// Serial and BlockSize are those of a vhost-user disk, so that the guest sees the same on each front end. They are
+	// zero at a gateway of release 3.
+	Serial    string
+	BlockSize int64
 	// Socket is the path of a unix socket. If it is "", Host and Port are set.
 	Socket, Host, Port string
 	// TLS says that an NBD client needs a certificate.
@@ -68,14 +73,15 @@ func Find(ctx context.Context, gw *control.Client, req Request) (Route, error) {
 		return Route{}, err
 	}
 	r := Route{Via: cmp.Or(req.Via, NBD), Volume: v.Name, ReadOnly: status.ReadOnly || v.State == backend.VolumeSnapshot}
-	if req.Via == Vhost || req.Via == "" && req.Host == "" {
-		list, err := gw.Vhost().ListVhostSockets(ctx, &controlpb.ListVhostSocketsRequest{})
-		if i := slices.IndexFunc(list.GetSockets(), func(s *controlpb.VhostSocket) bool { return s.Volume == v.Name }); i >= 0 {
-			r.Via, r.Socket, r.ReadOnly = Vhost, list.Sockets[i].Path, list.Sockets[i].ReadOnly
-			return r, nil
-		} else if req.Via == Vhost {
-			return r, cmp.Or(err, fmt.Errorf("%w: the volume has no vhost-user socket: run `curve-nbd vhost add %s`", backend.ErrNotFound, plain.ShellWord(v.Name)))
-		}
+	disk, err := gw.Vhost().GetVhostDisk(ctx, &controlpb.GetVhostDiskRequest{Volume: v.Name})
+	switch r.Serial, r.BlockSize = disk.GetSerial(), disk.GetBlockBytes(); {
+	case err != nil && (req.Via == Vhost || !errors.Is(err, backend.ErrNotSupported)):
+		return r, err
+	case disk.GetPath() != "" && (req.Via == Vhost || req.Via == "" && req.Host == ""):
+		r.Via, r.Socket, r.ReadOnly = Vhost, disk.Path, disk.ReadOnly
+		return r, nil
+	case req.Via == Vhost:
+		return r, fmt.Errorf("%w: the volume has no vhost-user socket: run `curve-nbd vhost add %s`", backend.ErrNotFound, plain.ShellWord(v.Name))
 	}
 	if err := r.chooseListener(status, req.Host); err != nil || r.Via == NBD {
 		return r, err

@@ -30,7 +30,10 @@ func Libvirt(r Route, device string) (disk string, notes []string, _ error) {
 		line("<disk type='vhostuser' device='disk' snapshot='no'>\n  <driver name='qemu' type='raw'/>")
 		line("  <source type='unix' path='%s'>\n    <reconnect enabled='yes' timeout='1'/>\n  </source>", r.Socket)
 		line("  <target dev='%s' bus='virtio'/>\n</disk>", device)
-		return b.String(), []string{"the domain needs <memoryBacking><source type='memfd'/><access mode='shared'/></memoryBacking>"}, nil
+		return b.String(), []string{
+			"the domain needs <memoryBacking><source type='memfd'/><access mode='shared'/></memoryBacking>",
+			"libvirt 9.0 turns reconnecting off for a disk that it hot-plugs: to outlive a crash of the gateway, the domain must be started with the disk",
+		}, nil
 	}
 	line("<disk type='network' device='disk'>\n  <driver name='qemu' type='raw' cache='none' discard='unmap' error_policy='stop'/>")
 	if r.Via == ISCSI {
@@ -57,6 +60,9 @@ func Libvirt(r Route, device string) (disk string, notes []string, _ error) {
 	}
 	if line("  </source>"); r.ReadOnly {
 		line("  <readonly/>")
+	}
+	if r.BlockSize != 0 {
+		line("  <blockio logical_block_size='%s' physical_block_size='4096'/>\n  <serial>%s</serial>", fmt.Sprint(r.BlockSize), r.Serial)
 	}
 	line("  <target dev='%s' bus='virtio'/>\n</disk>", device)
 	return b.String(), notes, nil

@@ -78,7 +78,11 @@ func (q QEMU) Options(r Route) (line string, notes []string, _ error) {
 	case r.User != "":
 		words, node = append(words, option("-object", "secret", "id", secret, "file", q.Credentials)), append(node, "user", r.User, "password-secret", secret)
 	}
-	return strings.Join(append(words, option("-blockdev", string(r.Via), node...), option("-device", "virtio-blk-pci", "drive", id)), " "), notes, nil
+	device := []string{"drive", id, "serial", r.Serial}
+	if r.BlockSize != 0 {
+		device = append(device, "logical_block_size", fmt.Sprint(r.BlockSize), "physical_block_size", "4096")
+	}
+	return strings.Join(append(words, option("-blockdev", string(r.Via), node...), option("-device", "virtio-blk-pci", device...)), " "), notes, nil
 }
 
 func allowNote(r Route) string {

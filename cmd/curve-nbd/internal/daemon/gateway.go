@@ -243,7 +243,7 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed handover.Sta
 	if err := p.devices.manager.Restore(handed.Devices); err != nil {
 		return fmt.Errorf("devices that were mapped: %w", err)
 	}
-	if err := p.startVhost(ctx, s); err != nil {
+	if err := p.startVhost(ctx, s, handed.Guests); err != nil {
 		return err
 	}
 	targets := openTargets(p.store, s.log)

@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"maps"
 	"slices"
@@ -39,7 +40,7 @@ const (
 type Options struct {
 	Gateway *gateway.Gateway
 	Server  *vhost.Server
-	Records backend.RecordStore
+	Meta    backend.Meta
 	// Name is that of the gateway, or "" if no other gateway has its records.
 	Name string
 	// Dir is the absolute path of the directory for sockets without a path of their own.
@@ -70,11 +71,17 @@ type row struct {
 	since   time.Time
 }
 
-// Open opens the sockets that the gateway has had. Run keeps trying those that fail.
-func Open(ctx context.Context, o Options) *Table {
+// Open opens the sockets that the gateway has had, and resumes the connections that were handed over for them. Run
+// keeps trying the sockets that fail.
+func Open(ctx context.Context, o Options, handed []vhost.Handed) *Table {
 	t := &Table{opts: o, changing: make(chan struct{}, 1), rows: map[string]row{}}
 	if err := t.restore(ctx); err != nil {
 		o.Log.Warn("the vhost-user sockets are opened when the metadata answer", "error", err)
+	}
+	for _, h := range handed {
+		if r, _ := t.get(h.Volume); r.socket == nil || r.socket.Resume(h) != nil {
+			o.Log.Warn("a vhost-user client that was handed over has to reconnect", "volume", h.Volume)
+		}
 	}
 	return t
 }
@@ -115,7 +122,7 @@ func (t *Table) change(ctx context.Context, do func() error) error {
 		return ctx.Err()
 	}
 	if !t.loaded {
-		stored, err := t.opts.Records.Records(ctx, prefixOf(t.opts.Name))
+		stored, err := t.opts.Meta.Records(ctx, prefixOf(t.opts.Name))
 		if err != nil {
 			return err
 		}
@@ -168,7 +175,7 @@ func (t *Table) all() []row {
 
 // store replaces the record of a volume, or deletes it if data is nil.
 func (t *Table) store(ctx context.Context, volume string, data []byte) error {
-	_, err := records.Update(ctx, t.opts.Records, prefixOf(t.opts.Name)+hashOf(volume), func(backend.Record) ([]byte, error) { return data, nil })
+	_, err := records.Update(ctx, t.opts.Meta, prefixOf(t.opts.Name)+hashOf(volume), func(backend.Record) ([]byte, error) { return data, nil })
 	return err
 }
 
@@ -180,7 +187,7 @@ func (t *Table) AddVhostSocket(ctx context.Context, req *controlpb.VhostSocket) 
 	}
 	r := row{entry: entry{
 		Format: format, Volume: v.Name, Path: req.Path, Group: req.Group, ReadOnly: req.ReadOnly || v.State == backend.VolumeSnapshot,
-		BlockSize: cmp.Or(req.BlockBytes, 512), Serial: req.Serial,
+		BlockSize: cmp.Or(req.BlockBytes, t.defaultBlockSize(v)), Serial: req.Serial,
 	}}
 	if err := r.check(); err != nil {
 		return nil, err
@@ -192,8 +199,10 @@ func (t *Table) AddVhostSocket(ctx context.Context, req *controlpb.VhostSocket) 
 			r = old
 			return nil
 		}
-		if r.socket, err = t.listen(r.entry); err != nil {
-			return fmt.Errorf("%w (--socket PATH)", err)
+		if r.socket, err = t.listen(r.entry); errors.Is(err, fs.ErrPermission) {
+			return fmt.Errorf("%w: the gateway's user must be able to write the socket's directory, and must be in --group", err)
+		} else if err != nil {
+			return err
 		}
 		data, _ := json.Marshal(r.entry) // it has only strings and numbers
 		if err := t.store(ctx, r.Volume, data); err != nil {
@@ -202,7 +211,34 @@ func (t *Table) AddVhostSocket(ctx context.Context, req *controlpb.VhostSocket) 
 		t.put(r)
 		return nil
 	})
-	return t.describe(r), err
+	return t.describeWithVolume(ctx, r), err
+}
+
+// defaultBlockSize is that of an iSCSI unit. All volumes of CurveBS have blocks of 4 KiB, but ordinary images need 512.
+func (t *Table) defaultBlockSize(v backend.VolumeInfo) int64 {
+	if t.opts.Gateway.Traits().OtherWriters {
+		return 512
+	}
+	return v.Geometry.BlockSize
+}
+
+// GetVhostDisk implements controlpb.VhostServer.
+func (t *Table) GetVhostDisk(ctx context.Context, req *controlpb.GetVhostDiskRequest) (disk *controlpb.VhostSocket, _ error) {
+	v, err := t.opts.Gateway.Volume(ctx, req.Volume)
+	if err != nil {
+		return nil, err
+	}
+	err = t.change(ctx, func() error {
+		r, has := t.get(v.Name)
+		if !has {
+			r.entry = entry{Volume: v.Name, BlockSize: t.defaultBlockSize(v)}
+		}
+		if disk = t.describeWithVolume(ctx, r); !has {
+			disk.Path = ""
+		}
+		return nil
+	})
+	return disk, err
 }
 
 // RemoveVhostSocket implements controlpb.VhostServer.
@@ -234,11 +270,25 @@ func (t *Table) RemoveVhostSocket(ctx context.Context, req *controlpb.RemoveVhos
 func (t *Table) ListVhostSockets(ctx context.Context, _ *controlpb.ListVhostSocketsRequest) (*controlpb.VhostSocketList, error) {
 	list := &controlpb.VhostSocketList{}
 	return list, t.change(ctx, func() error {
+		ctx, cancel := context.WithTimeout(ctx, loadTimeout) // the list is of use without an MDS too
+		defer cancel()
 		for _, r := range t.all() {
-			list.Sockets = append(list.Sockets, t.describe(r))
+			list.Sockets = append(list.Sockets, t.describeWithVolume(ctx, r))
 		}
 		return nil
 	})
+}
+
+// describeWithVolume adds what only the metadata know, if they answer.
+func (t *Table) describeWithVolume(ctx context.Context, r row) *controlpb.VhostSocket {
+	m := t.describe(r)
+	v, err := t.opts.Meta.Volume(ctx, r.Volume)
+	if errors.Is(err, backend.ErrNotFound) {
+		m.Problem = fmt.Sprintf("the volume %s is gone or has another name: `curve-nbd vhost rm` removes its socket", r.Volume)
+	} else if cluster, unknown := t.opts.Meta.ClusterID(ctx); err == nil && unknown == nil && m.Serial == "" {
+		m.Serial = vhost.DefaultSerial(gateway.IdentityOf(cluster, v.ID))
+	}
+	return m
 }
 
 func (t *Table) describe(r row) *controlpb.VhostSocket {

@@ -1,7 +1,7 @@
 // Package handover is the protocol by which a gateway replaces a running one, on a socket beside the control socket.
 //
 // The new gateway asks with TakeOver. The old one refuses and keeps running, or stops. When it has closed everything
-// else, it sends the sockets of its block devices and local NBD clients, and the inventory of its data directory.
+// else, it sends the sockets of its block devices and local clients, and the inventory of its data directory.
 package handover
 
 import (
@@ -20,6 +20,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/device"
+	"github.com/opencurve/curve-nbd/vhost"
 )
 
 // replaceTimeout bounds how long the gateway that is replaced may take to let go. It ends in any case once it has
@@ -48,6 +49,7 @@ const requestTimeout = 5 * time.Second
 type State struct {
 	Devices []device.Handed
 	Clients []nbd.Handed
+	Guests  []vhost.Handed
 	// Inventory lets the backend open its data directory quickly.
 	Inventory []byte
 }
@@ -80,14 +82,14 @@ func TakeOver(ctx context.Context, controlPath string, log *slog.Logger) (got St
 		}
 		return got, fmt.Errorf("the running gateway did not hand over: %w: see its log; if it has ended, start without --replace", err)
 	}
-	got.Devices, got.Clients = splitClients(handed)
+	got = stateOf(handed)
 	// Up to the end of the stream. What is cut short counts for nothing, and is not
 	// needed.
 	if got.Inventory, err = io.ReadAll(io.LimitReader(conn, embedded.MaxInventory)); err != nil {
 		log.Warn("no inventory from the gateway that ran: the backend checks its directory instead", "error", err)
 		got.Inventory = nil
 	}
-	log.Info("took over from the gateway that ran", "devices", len(got.Devices), "clients", len(got.Clients))
+	log.Info("took over from the gateway that ran", "devices", len(got.Devices), "clients", len(got.Clients), "guests", len(got.Guests))
 	return got, nil
 }
 
@@ -157,7 +159,7 @@ func (s *Successor) Send(context.Context) error {
 	defer s.conn.Close()
 	s.conn.SetDeadline(time.Now().Add(sendTimeout))
 	defer s.State.CloseClients()
-	if err := device.Send(s.conn, withClients(s.State.Devices, s.State.Clients)); err != nil {
+	if err := device.Send(s.conn, s.State.list()); err != nil {
 		return fmt.Errorf("hand over to the gateway that replaces this one: %w", err)
 	}
 	_, _ = s.conn.Write(s.State.Inventory) // an older program takes none
