@@ -1,7 +1,6 @@
 package vhost
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -139,8 +138,11 @@ func (c *conn) apply(m *wire.Message) (reply wire.Message, err error) {
 
 func (c *conn) serveMessage(m *wire.Message) error {
 	reply, err := c.apply(m)
+	if err != nil {
+		return err
+	}
 	defer reply.Close()
-	if err = cmp.Or(err, c.ctx.Err()); err != nil { // a queue may have ended without answering its requests
+	if err := c.ctx.Err(); err != nil { // a queue may have ended without answering its requests
 		return err
 	}
 	if reply.Body == nil && m.Flags&wire.FlagNeedReply == 0 {
