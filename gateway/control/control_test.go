@@ -159,16 +159,16 @@ func assertSameVolume(t *testing.T, got, want backend.VolumeInfo) {
 func TestStatusArrivesWhole(t *testing.T) {
 	export := gateway.ExportStatus{
 		Name: "pg", SizeBytes: 4, Epoch: 5, Connections: 6, Queued: 7, OldestQueued: 8 * time.Second,
-		Reads: 9, Writes: 10, ReadBytes: 11, WriteBytes: 12, Errors: 13, Lost: "opened elsewhere", Standby: true, Owner: "a",
+		Reads: 9, Writes: 10, ReadBytes: 11, WriteBytes: 12, Errors: 13, Lost: "opened elsewhere", Migrated: true, Standby: true, Owner: "a",
 		Clients: []gateway.Client{{
-			Peer: gateway.Peer{Address: "pid:18", PID: 18, UID: 19, Kernel: true},
+			Peer: gateway.Peer{Address: "pid:18", PID: 18, UID: 19, Kernel: true, Vhost: true},
 			ID:   20, Since: time.Unix(1700000002, 0), Active: time.Unix(1700000003, 0), InFlight: 21,
 			Reads: 22, Writes: 23, ReadBytes: 24, WriteBytes: 25,
 		}},
 		Stalls: []gateway.Stall{{Copyset: 14, Since: time.Unix(1700000001, 5), Waiting: 15, For: "a leader", Leader: 16, Term: 17}},
 	}
 	m := StatusOf(gateway.Status{
-		Version: "v2", PID: 42, StartedAt: time.Unix(1700000000, 123), DataDir: "/d", ClusterTLS: "off", CurveBS: &gateway.CurveBS{MDS: []string{"a:1"}, ClusterID: "id", User: "alice", Unfenced: true}, LimitWarnings: []string{"near"}, OpenNBD: []string{"b"},
+		Version: "v2", PID: 42, StartedAt: time.Unix(1700000000, 123), DataDir: "/d", ClusterTLS: "off", CurveBS: &gateway.CurveBS{MDS: []string{"a:1"}, ClusterID: "id", User: "alice", Unfenced: true}, LimitWarnings: []string{"near"}, OpenNBD: []string{"b"}, SecureNBD: []string{"10.0.0.1:10810"},
 		Listeners: []string{"nbd unix:/a", "nbd tcp:b"}, InFlightRequests: 1, InFlightBytes: 2, BufferBytes: 3,
 		Exports:  []gateway.ExportStatus{export},
 		ReadOnly: true, Troubles: []gateway.Trouble{{Volume: "pg", What: "no space", Requests: 18, Since: time.Unix(1700000002, 0),
@@ -287,7 +287,7 @@ func TestMappedVolumeIsNotRenamed(t *testing.T) {
 
 func TestStatusSaysWhichDeviceAClientIs(t *testing.T) {
 	status := &controlpb.Status{Exports: []*controlpb.Export{{Name: "pg", Clients: []*controlpb.Client{
-		{Address: "kernel", Kernel: true}, {Address: "pid:1"},
+		{Address: "kernel", Kernel: true, Vhost: true}, {Address: "pid:1"},
 	}}}}
 	nameDevices(status, []*controlpb.Device{{Path: "/dev/nbd0", Volume: "other"}, {Path: "/dev/nbd1", Volume: "pg"}})
 	if c := status.Exports[0].Clients; c[0].Address != "/dev/nbd1" || c[1].Address != "pid:1" {
