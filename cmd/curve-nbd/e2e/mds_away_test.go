@@ -26,6 +26,7 @@ var (
 		"chap set " + vm1 + " --user u --secret-file SECRET", "chap list " + vm1, "chap rm " + vm1 + " --user u",
 		"volume snapshot create idle@now", "volume snapshot list", "volume snapshot rm idle@old", "volume snapshot rollback idle@old",
 		"volume snapshot diff idle@old", "volume clone idle cloned", "volume flatten idle",
+		"vhost add idle", "vhost list", "vhost rm v", "volume attach-info v",
 		"list-mapped", "status", "health", "health mute no-mds", "health unmute no-mds", "iostat", "df", "events", "support NEW",
 		"task list", "task wait 1", "task cancel 1",
 		"backup create idle --to NEW", "backup list t", "backup restore t idle/latest back", "backup verify t", "backup rm t idle/latest",
@@ -60,6 +61,7 @@ func TestCommandsSayThatTheMDSIsAway(t *testing.T) {
 	g.must("volume", "create", "idle", "--size", "64M")
 	g.must("target", "create", vm1)
 	g.must("lun", "add", vm1, "v")
+	g.addVhost("v")
 	for _, busy := range []string{"hangs", "killed"} {
 		g.must("volume", "create", busy, "--size", "64M")
 		g.open(busy)

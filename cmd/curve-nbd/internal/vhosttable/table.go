@@ -32,6 +32,8 @@ const (
 	// loadTimeout bounds one attempt to read the records, and retryEvery is the time between two.
 	loadTimeout = 3 * time.Second
 	retryEvery  = time.Second
+	// lookupTimeout bounds what a list asks the metadata, as it is of use without an MDS too.
+	lookupTimeout = time.Second
 	// cutAfter is how long a removal lets the requests of clients finish.
 	cutAfter = 2 * time.Second
 )
@@ -270,7 +272,7 @@ func (t *Table) RemoveVhostSocket(ctx context.Context, req *controlpb.RemoveVhos
 func (t *Table) ListVhostSockets(ctx context.Context, _ *controlpb.ListVhostSocketsRequest) (*controlpb.VhostSocketList, error) {
 	list := &controlpb.VhostSocketList{}
 	return list, t.change(ctx, func() error {
-		ctx, cancel := context.WithTimeout(ctx, loadTimeout) // the list is of use without an MDS too
+		ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 		defer cancel()
 		for _, r := range t.all() {
 			list.Sockets = append(list.Sockets, t.describeWithVolume(ctx, r))
