@@ -71,7 +71,8 @@ run() { # run LOG FLAG... PACKAGE...: does nothing without a package
 if [[ ${1:-} == all ]]; then
   CGO_ENABLED=1 run units -race -p 3 "${units[@]}"
   run simulations -run "$(any_of "${simulations[@]}")" "${simulated[@]}"
-  run programs -parallel 4 "${programs[@]}"
+  # One package at a time: beside four emulated guests, the servers and proxies of a fault test get too little CPU time to keep a leader.
+  run programs -p 1 -parallel 4 "${programs[@]}"
   if [[ -z ${PACKAGES:-} ]]; then cd scripts/image && run image ./... && cd ../..; fi # a module of its own
 else
   run units -short -p 4 "${units[@]}"
