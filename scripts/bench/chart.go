@@ -36,7 +36,7 @@ func writeChart(path string, comparisons []*results) error {
 	var titles, bars []chartLine
 	y := 2 * chartRow
 	for _, r := range comparisons {
-		if len(r.servers) < 2 {
+		if len(r.peers()) == 0 {
 			continue
 		}
 		y += chartRow * 3 / 2
@@ -54,10 +54,16 @@ func writeChart(path string, comparisons []*results) error {
 	return chartTemplate.Execute(f, map[string]any{"Titles": titles, "Bars": bars, "Origin": chartOrigin, "Height": y + chartRow})
 }
 
+// peers returns the servers that are not builds of ours.
+func (r *results) peers() []*server {
+	return slices.DeleteFunc(slices.Clone(r.servers[1:]), func(s *server) bool { return s.old })
+}
+
 func (r *results) bar(workload string, y int) chartLine {
 	rate := func(s *server) float64 { return median(r.runs[workload][s.name], iops) }
-	peer := slices.MaxFunc(r.servers[1:], func(a, b *server) int { return int(rate(a) - rate(b)) })
-	bar := chartLine{Label: workload, Peer: peer.name, Ratio: rate(r.servers[0]) / rate(peer), Y: y, Color: "#2a7ab0"}
+	peer := slices.MaxFunc(r.peers(), func(a, b *server) int { return int(rate(a) - rate(b)) })
+	speed := ratioOf(r.runs[workload][r.servers[0].name], r.runs[workload][peer.name], iops)
+	bar := chartLine{Label: workload, Peer: peer.name, Ratio: speed.median, Y: y, Color: "#2a7ab0"}
 	length := int(chartPerOctave * math.Log2(bar.Ratio))
 	bar.X, bar.Width, bar.End = chartOrigin+min(length, 0), max(length, -length), chartOrigin+max(length, 0)
 	if length < 0 {

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -55,20 +56,23 @@ func main() {
 	flag.StringVar(&c.old, "old", "", "another curve-nbd to measure in turn with it, such as that of the parent commit")
 	flag.StringVar(&c.dir, "dir", "", "where the files of the file servers go (default: a new directory in .cache)")
 	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 4096")
-	flag.IntVar(&c.rounds, "rounds", 3, "times that each server runs each workload; default of the sets sustained and vhost*: 5")
+	flag.IntVar(&c.rounds, "rounds", 7, "times that each server runs each workload")
 	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 20s")
 	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, vhost, vhost-cluster, vhost-neighbours")
 	flag.DurationVar(&c.age, "age", 10*time.Minute, "how long the set aged kills and restarts servers before it measures; default of the set soak: 1h")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
 	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster, and so whether Ceph encrypts; default of the set sustained: off")
 	flag.StringVar((*string)(&c.oldTLS), "old-tls", "require", "--tls of the cluster of -old")
-	flag.StringVar(&c.workload, "workload", "", "only workloads whose name contains this; in the set snapshots some of cut,first,read,clone,rollback,rm")
+	flag.StringVar(&c.workload, "workload", "", "only workloads whose name matches this regular expression; in the set snapshots some of cut,first,read,clone,rollback,rm")
 	flag.StringVar(&c.server, "server", "", "only servers whose name contains one of these words, divided by commas")
 	flag.StringVar(&c.jsonFile, "json", "", "write every single result to this file too")
 	flag.StringVar(&c.chartFile, "chart", "", "draw the ratios to the fastest peers in this SVG file")
 	flag.Parse()
 	c.given = make(map[string]bool)
 	flag.Visit(func(f *flag.Flag) { c.given[f.Name] = true })
+	if err := isolate(); err != nil {
+		exit(err)
+	}
 	exit(run(c))
 }
 
@@ -108,9 +112,6 @@ func run(c config) error {
 		}
 		c := c
 		fill := workload{name: "fill", rw: "write", bs: "1M", depth: 8, numJobs: 1}
-		if strings.HasPrefix(set, "vhost") && !c.given["rounds"] {
-			c.rounds = 5
-		}
 		switch set {
 		case "vhost-neighbours":
 			if err := runNeighbours(c); err != nil {
@@ -151,6 +152,7 @@ func run(c config) error {
 			if err != nil {
 				return err
 			}
+			before[0].old = true
 			servers = slices.Insert(servers, 1, before[0])
 		}
 		servers = slices.DeleteFunc(servers, func(s *server) bool { return !c.wants(s.name) })
@@ -186,12 +188,23 @@ func (c config) wants(server string) bool {
 // workload on each in turn.
 func compare(c config, results *results, fill workload, interrupted <-chan os.Signal) error {
 	set, servers := results.set, results.servers
+	filter, err := regexp.Compile(c.workload)
+	if err != nil {
+		return fmt.Errorf("-workload: %w", err)
+	}
 	for _, s := range servers {
 		if err := s.start(); err != nil {
 			return fmt.Errorf("%s: %w", s.name, err)
 		}
 		if _, err := s.run(fill, 0, c.sizeMiB); err != nil {
 			return fmt.Errorf("fill %s: %w", s.name, err)
+		}
+		if set == "file" || set == "wide" {
+			idle, err := s.connectIdle()
+			if err != nil {
+				return fmt.Errorf("connect to %s: %w", s.name, err)
+			}
+			defer idle.Close()
 		}
 		if s.age != nil {
 			if err := s.age(); err != nil {
@@ -201,7 +214,11 @@ func compare(c config, results *results, fill workload, interrupted <-chan os.Si
 	}
 	defer pinAll(cachedDirs(c, set), unix.Mlock)()
 	warmed := false
-	for _, w := range workloads(set, c.workload) {
+	for _, w := range workloads(set, filter) {
+		if w.delayed() && !isolated() {
+			fmt.Fprintf(os.Stderr, "%s: NOT RUN: it needs root and ip, and cannot run with CURVEBS_MDS\n", w.name)
+			continue
+		}
 		if servers[0].steady && !warmed && !w.cold() && strings.Contains(w.rw, "read") { // cached reads come last
 			for _, s := range servers {
 				release, err := s.warm(c)

@@ -1,12 +1,10 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"unsafe"
@@ -70,26 +68,23 @@ func cachedDirs(c config, set string) (dirs []string) {
 
 func (w workload) cold() bool { return strings.HasSuffix(w.name, "cold") }
 
-// measure runs one round of a workload. A cold round goes over the export as often as its time needs, each time with an
-// empty page cache, and its result is the median pass.
-func (s *server) measure(c config, w workload) (result, error) {
-	if !w.cold() {
-		return s.run(w, c.runtime, c.sizeMiB)
-	}
-	var passes []result
-	for seconds := 0.0; len(passes) == 0 || seconds < c.runtime.Seconds(); {
+// measure runs one round of a workload. A cold round begins with an empty page cache, and reads no block twice: it
+// ends early if it has gone over the export.
+func (s *server) measure(c config, w workload) (r result, err error) {
+	if w.cold() {
 		syscall.Sync()
 		if err := filepath.WalkDir(c.dir, dropCache); err != nil {
-			return result{}, err
+			return r, err
 		}
-		r, err := s.run(w, 0, c.sizeMiB)
-		if err != nil {
-			return result{}, err
-		}
-		passes, seconds = append(passes, r), seconds+float64(c.sizeMiB)/r.MiBps
 	}
-	slices.SortFunc(passes, func(a, b result) int { return cmp.Compare(a.IOPS, b.IOPS) })
-	return passes[(len(passes)-1)/2], nil
+	if !w.delayed() {
+		return s.run(w, c.runtime, c.sizeMiB)
+	}
+	err = withDelay(oneWayDelay, func() (err error) {
+		r, err = s.run(w, c.runtime, c.sizeMiB)
+		return err
+	})
+	return r, err
 }
 
 // dropCache ignores files that the servers remove meanwhile.
@@ -106,8 +101,9 @@ func dropCache(path string, entry fs.DirEntry, err error) error {
 }
 
 // warm has a server read its whole export, and keeps the chunkservers' cached pages until release is called.
+// Its reads are too small to bypass the page cache.
 func (s *server) warm(c config) (release func(), err error) {
-	if _, err := s.run(workload{name: "warm", rw: "read", bs: "1M", depth: 16, numJobs: 1}, 0, c.sizeMiB); err != nil {
+	if _, err := s.run(workload{name: "warm", rw: "read", bs: "128k", depth: 32, numJobs: 1}, 0, c.sizeMiB); err != nil {
 		return nil, err
 	}
 	return pinAll(cachedDirs(c, "cluster"), lockCached), nil

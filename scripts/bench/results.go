@@ -65,11 +65,11 @@ func (r *results) print(w io.Writer) {
 			}
 			cell := fmt.Sprintf("%s, %.1f us", rate, median(runs, cpu))
 			if s.file != "" {
-				cell = fmt.Sprintf("%s (%.2fx)", rate, median(ours, iops)/median(runs, iops))
+				cell = fmt.Sprintf("%s (%v)", rate, ratioOf(ours, runs, iops))
 			} else if i == 0 {
 				cell = "**" + rate + "**" + cell[len(rate):] + byProcess(runs)
 			} else {
-				cell += fmt.Sprintf(" (%.2fx, cpu %.2fx)", median(ours, iops)/median(runs, iops), median(ours, cpu)/median(runs, cpu))
+				cell += fmt.Sprintf(" (%v, cpu %v)", ratioOf(ours, runs, iops), ratioOf(ours, runs, cpu))
 			}
 			if s.steady {
 				cell += fmt.Sprintf("; p99 %.1f ms, p99.9 %.1f ms, at the end %.2fx", median(runs, p99), median(runs, func(r result) float64 { return r.P999Millis }),

@@ -17,6 +17,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
+	nbdclient "github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/scripts/iscsitarget"
 )
 
@@ -31,6 +32,8 @@ type server struct {
 	// cleanup is a command to run before it stops, if it became ready.
 	cleanup []string
 	ready   bool
+	// old: it is the build of the flag -old.
+	old bool
 	// tlsHome has the certificates of fio, if it is to encrypt.
 	tlsHome string
 	files   []string // sparse files to make first
@@ -207,6 +210,18 @@ func (s *server) waitListening() error {
 	return fmt.Errorf("does not listen on %s: %s", s.socket, s.log.String())
 }
 
+// connectIdle opens an NBD connection that sends no request. Our gateway flushes a volume when its last client leaves,
+// and the peers do not, so without this connection only we would pay for a flush after each run.
+func (s *server) connectIdle() (*nbdclient.Conn, error) {
+	target, err := nbdclient.ParseURI(s.uri())
+	if err != nil {
+		return nil, err
+	}
+	return nbdclient.Open(context.Background(), target, nbdclient.Options{})
+}
+
+func (s *server) uri() string { return "nbd+unix:///" + s.export + "?socket=" + s.socket }
+
 func (s *server) stop() {
 	if s.down != nil {
 		defer s.down()
@@ -267,7 +282,7 @@ func (s *server) run(w workload, runtime time.Duration, sizeMiB int) (result, er
 
 // fio runs one workload; with no runtime it goes over the export once.
 func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, error) {
-	uri := "nbd+unix:///" + s.export + "?socket=" + s.socket
+	uri := s.uri()
 	if s.tlsHome != "" {
 		uri = strings.Replace(uri, "nbd", "nbds", 1)
 	}
@@ -291,7 +306,10 @@ func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, er
 	}
 	args = append(args, "--size="+strconv.Itoa(sizeMiB)+"M", "--group_reporting", "--output-format=json", "--output="+out)
 	if runtime > 0 {
-		args = append(args, "--time_based", fmt.Sprintf("--runtime=%dms", runtime.Milliseconds()))
+		args = append(args, fmt.Sprintf("--runtime=%dms", runtime.Milliseconds()))
+	}
+	if runtime > 0 && !w.cold() {
+		args = append(args, "--time_based")
 	}
 	if s.steady && runtime > 0 {
 		syscall.Sync() // or this server shares the disk with what the last one has left

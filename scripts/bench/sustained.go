@@ -32,9 +32,6 @@ func (c config) sustained(set string) config {
 	if !c.given["time"] {
 		c.runtime = 20 * time.Second
 	}
-	if !c.given["rounds"] {
-		c.rounds = 5
-	}
 	return c
 }
 

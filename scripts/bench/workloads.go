@@ -1,8 +1,8 @@
 package main
 
 import (
+	"regexp"
 	"slices"
-	"strings"
 )
 
 // workload is one fio job. Every job of numjobs is a connection of its own.
@@ -19,8 +19,8 @@ type workload struct {
 	gib int
 }
 
-// workloads are those of a set whose names contain filter.
-func workloads(set, filter string) []workload {
+// workloads are those of a set whose names match filter.
+func workloads(set string, filter *regexp.Regexp) []workload {
 	all := nbdWorkloads
 	switch set {
 	case "iscsi-memory":
@@ -40,7 +40,7 @@ func workloads(set, filter string) []workload {
 	}
 	var chosen []workload
 	for _, w := range all {
-		if strings.Contains(w.name, filter) {
+		if filter.MatchString(w.name) {
 			chosen = append(chosen, w)
 		}
 	}
@@ -79,16 +79,21 @@ var (
 	}
 	sustainedWorkloads = []workload{
 		{"1M write QD16", "write", "1M", 16, 1, "", 0},
+		{"1M write QD16, with delay", "write", "1M", 16, 1, "", 0},
 		{"128k write QD16", "write", "128k", 16, 1, "", 0},
 		{"1M randwrite QD16, unaligned", "randwrite", "1M", 16, 1, "", 0},
 		{"4k randwrite QD1", "randwrite", "4k", 1, 1, "", 0},
 		{"4k randwrite QD32", "randwrite", "4k", 32, 1, "", 0},
 		{"4k randwrite QD128", "randwrite", "4k", 128, 1, "", 0},
+		{"4k randwrite QD1, with delay", "randwrite", "4k", 1, 1, "", 0},
+		{"4k randwrite QD32, with delay", "randwrite", "4k", 32, 1, "", 0},
 		{"1M read QD16, cold", "read", "1M", 16, 1, "", 0},
+		{"4k randread QD32, cold", "randread", "4k", 32, 1, "", 0},
 		{"1M read QD16", "read", "1M", 16, 1, "", 0},
 		{"4k randread QD1", "randread", "4k", 1, 1, "", 0},
 		{"4k randread QD32", "randread", "4k", 32, 1, "", 0},
 		{"4k randread QD128", "randread", "4k", 128, 1, "", 0},
+		{"4k randread QD1, with delay", "randread", "4k", 1, 1, "", 0},
 	}
 	encryptedWorkloads = []workload{
 		{"1M write QD16", "write", "1M", 16, 1, "", 0},
