@@ -63,9 +63,8 @@ func Read(r io.Reader, n int) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		for read += got; summed < read; summed += BlockBytes {
-			sums = append(sums, blocksum.Of(p[summed:][:BlockBytes]))
-		}
+		read += got
+		sums, summed = blocksum.Append(sums, p[summed:read]), read
 	}
 	register(memory, sums)
 	return p, nil

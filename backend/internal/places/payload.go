@@ -87,13 +87,11 @@ func (p *Pool) Write(l *Payload, entry []byte) error {
 	defer func() { <-p.writes }()
 	buf := getBuffer()
 	defer putBuffer(buf)
-	l.Sums = make([]uint32, l.Count*blocksPerPlace)
-	known := copy(l.Sums, l.receivedSums(entry))
+	if l.Sums = l.receivedSums(entry); l.Sums == nil {
+		l.Sums = l.sumsOf(entry)
+	}
 	next, filled := l.First, 0
 	for i, block := range l.blocks(entry) {
-		if i >= known {
-			l.Sums[i] = blocksum.Of(block)
-		}
 		if filled += copy(buf[filled:], block); filled < len(buf) && i < len(l.Sums)-1 {
 			continue
 		}
@@ -107,12 +105,21 @@ func (p *Pool) Write(l *Payload, entry []byte) error {
 	return nil
 }
 
-// receivedSums returns the checksums that were computed when the entry was received, from the payload's first block
-// on. It returns nil if they are of other blocks.
+// sumsOf computes the checksums of the payload's blocks in its entry.
+func (l *Payload) sumsOf(entry []byte) []uint32 {
+	sums := make([]uint32, 0, l.Count*blocksPerPlace)
+	for _, part := range l.Parts {
+		sums = blocksum.Append(sums, entry[part.Off:part.end()])
+	}
+	return sums
+}
+
+// receivedSums returns the checksums of the payload's blocks that were computed when the entry was received. It
+// returns nil if those are of other blocks.
 func (l *Payload) receivedSums(entry []byte) []uint32 {
 	tail := entry[l.Parts[0].Off:]
 	if sums := bulk.Sums(tail); len(l.Parts) == 1 && len(sums)*BlockSize == len(tail) {
-		return sums
+		return slices.Clone(sums[:l.Count*blocksPerPlace])
 	}
 	return nil
 }
@@ -148,8 +155,8 @@ func (p *Pool) Read(l *Payload, rest []byte) ([]byte, error) {
 		}
 		next += Place(part.Count)
 	}
-	for i, block := range l.blocks(entry) {
-		if blocksum.Of(block) != l.Sums[i] {
+	for i, sum := range l.sumsOf(entry) {
+		if sum != l.Sums[i] {
 			return nil, fmt.Errorf("%w: payload at %#x of %s", backend.ErrChecksum, l.First.offset()+int64(i)*BlockSize, fileName(l.First.file()))
 		}
 	}
