@@ -8,6 +8,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/backend/internal/aio"
 )
 
 // directAlign is the alignment that a write past the page cache needs, for its offset, its length
@@ -34,7 +36,7 @@ type direct struct {
 func (d *direct) open(fd int) int {
 	d.once.Do(func() {
 		var err error
-		d.fd, err = unix.Open(fmt.Sprintf("/proc/self/fd/%d", fd), unix.O_WRONLY|unix.O_CLOEXEC|unix.O_DIRECT, 0)
+		d.fd, err = reopenDirect(fd, unix.O_WRONLY)
 		if err != nil {
 			d.fd = -1
 		}
@@ -98,6 +100,36 @@ func (f *osFile) WriteThrough(p []byte, off int64) error {
 	return nil
 }
 
+// WriteThroughAsync implements filesys.WriteThroughAsync.
+func (f *osFile) WriteThroughAsync(p []byte, off int64) error {
+	if !aligned(p, off) || f.direct.open(f.fd) < 0 {
+		return errNoDirectIO
+	}
+	return aio.WriteDurable(f.direct.fd, p, off)
+}
+
+// ReadDirect implements filesys.ReadDirect. Its descriptor lasts for one read, which costs little beside a large read,
+// so that an open chunk takes no second one.
+func (f *osFile) ReadDirect(p []byte, off int64) error {
+	if !aligned(p, off) {
+		return errNoDirectIO
+	}
+	fd, err := reopenDirect(f.fd, unix.O_RDONLY)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	_, err = (&osFile{fd: fd}).ReadAt(p, off)
+	return err
+}
+
+var errNoDirectIO = fmt.Errorf("%w: direct IO", errors.ErrUnsupported)
+
+// reopenDirect returns another descriptor of an open file, with O_DIRECT.
+func reopenDirect(fd, mode int) (int, error) {
+	return unix.Open(fmt.Sprintf("/proc/self/fd/%d", fd), mode|unix.O_CLOEXEC|unix.O_DIRECT, 0)
+}
+
 func aligned(p []byte, off int64) bool {
 	return len(p)%directAlign == 0 && off%directAlign == 0 && uintptr(unsafe.Pointer(unsafe.SliceData(p)))%directAlign == 0
 }
@@ -109,7 +141,7 @@ func (f *osFile) DirectSector() int64 {
 	if f.kind() == unix.BTRFS_SUPER_MAGIC {
 		return large
 	}
-	fd, err := unix.Open(fmt.Sprintf("/proc/self/fd/%d", f.fd), unix.O_RDONLY|unix.O_CLOEXEC|unix.O_DIRECT, 0)
+	fd, err := reopenDirect(f.fd, unix.O_RDONLY)
 	if err != nil {
 		return directAlign
 	}

@@ -18,6 +18,8 @@ func OS() FS { return &osFS{} }
 type osFS struct {
 	// noNowait: the file system does not support RWF_NOWAIT.
 	noNowait atomic.Bool
+	// noCachestat: the kernel is older than 6.5, or a container forbids the system call cachestat.
+	noCachestat atomic.Bool
 }
 
 func (*osFS) MkdirAll(path string) error { return os.MkdirAll(path, 0o700) }
@@ -180,10 +182,15 @@ func firstWrite(off int64, n int) int {
 }
 
 func (f *osFile) WriteAt(p []byte, off int64) (int, error) {
+	// Overwriting cached pages creates no folios, so it needs no bound. Asking pays only if it is one system call.
+	cached := len(p) > 2*writeUnit && !f.fs.noCachestat.Load() && f.Uncached(off, int64(len(p))) == 0
 	done := 0
 	for done < len(p) {
-		at := off + int64(done)
-		n, err := unix.Pwrite(f.fd, p[done:][:firstWrite(at, len(p)-done)], at)
+		next, at := p[done:], off+int64(done)
+		if !cached {
+			next = next[:firstWrite(at, len(next))]
+		}
+		n, err := unix.Pwrite(f.fd, next, at)
 		switch {
 		case err == unix.EINTR:
 			continue

@@ -27,6 +27,8 @@ type readOnlyFile struct{ *osFile }
 
 func (readOnlyFile) WriteAt([]byte, int64) (int, error)     { return 0, unix.EROFS }
 func (readOnlyFile) WriteDirect([]byte, int64) (int, error) { return 0, unix.EROFS }
+func (readOnlyFile) WriteThrough([]byte, int64) error       { return unix.EROFS }
+func (readOnlyFile) WriteThroughAsync([]byte, int64) error  { return unix.EROFS }
 func (readOnlyFile) PunchHole(int64, int64) error           { return unix.EROFS }
 func (readOnlyFile) StartSync(int64, int64)                 {}
 func (readOnlyFile) WriteOut(int64, int64) error            { return unix.EROFS }

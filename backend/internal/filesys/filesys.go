@@ -83,3 +83,30 @@ func WriteThrough(f disk.File, p []byte, off int64) error {
 	}
 	return errors.ErrUnsupported
 }
+
+// WriteThroughAsync writes a range past the page cache and makes it durable, without blocking a thread. It does nothing
+// for other changes of the file. After errors.ErrUnsupported, the default, the caller writes and syncs itself.
+func WriteThroughAsync(f disk.File, p []byte, off int64) error {
+	if kind, ok := f.(interface{ WriteThroughAsync([]byte, int64) error }); ok {
+		return kind.WriteThroughAsync(p, off)
+	}
+	return errors.ErrUnsupported
+}
+
+// Uncached returns about how many bytes of a range the page cache lacks. It does not read the disk. The default is 0.
+func Uncached(f disk.File, off, length int64) int64 {
+	if kind, ok := f.(interface{ Uncached(off, length int64) int64 }); ok {
+		return kind.Uncached(off, length)
+	}
+	return 0
+}
+
+// ReadDirect fills p from the disk, and adds nothing to the page cache. It sees all earlier writes, because the kernel
+// first writes the range's dirty pages back. It fails unless p and off are aligned to the disk's sectors, and the file
+// has the whole range. The default is errors.ErrUnsupported.
+func ReadDirect(f disk.File, p []byte, off int64) error {
+	if kind, ok := f.(interface{ ReadDirect([]byte, int64) error }); ok {
+		return kind.ReadDirect(p, off)
+	}
+	return errors.ErrUnsupported
+}

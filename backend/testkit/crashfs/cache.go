@@ -43,3 +43,35 @@ func (f *file) WriteThrough(p []byte, off int64) error {
 	f.ino.size = sizes{cached: f.ino.size.cached, durable: f.ino.size.cached}
 	return nil
 }
+
+// WriteThroughAsync has the effect of WriteThrough: this disk has no threads to spare.
+func (f *file) WriteThroughAsync(p []byte, off int64) error { return f.WriteThrough(p, off) }
+
+// Uncached takes all data for evicted that has no unsynced change, so that tests go through direct reads.
+func (f *file) Uncached(off, length int64) (missing int64) {
+	d := f.fs.disk
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for size, end := int64(d.opts.Unit), off+length; off < end; off += size {
+		if u := f.ino.units[off/size]; u == nil || !u.dirty {
+			missing += size
+		}
+	}
+	return missing
+}
+
+// ReadDirect reads whole units. Where a failed sync has left data only in the cache, it returns what the disk has.
+func (f *file) ReadDirect(p []byte, off int64) error {
+	if _, err := f.ReadAt(p, off); err != nil {
+		return err
+	}
+	d := f.fs.disk
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for size := int64(d.opts.Unit); len(p) > 0; p, off = p[size:], off+size {
+		if u := f.ino.units[off/size]; u != nil && !u.dirty {
+			clear(p[copy(p[:size], u.durable):size])
+		}
+	}
+	return nil
+}

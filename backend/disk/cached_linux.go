@@ -1,0 +1,44 @@
+package disk
+
+import (
+	"os"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+var pageBytes = int64(os.Getpagesize())
+
+// Uncached implements filesys.Uncached. A read with RWF_NOWAIT cannot answer this question, because it starts to read
+// what is missing.
+func (f *osFile) Uncached(off, length int64) int64 {
+	first := off &^ (pageBytes - 1)
+	pages := (off + length - first + pageBytes - 1) / pageBytes
+	return min((pages-f.cachedPages(first, pages))*pageBytes, length)
+}
+
+// cachedPages counts how many of the pages from off on are in the page cache. If the kernel does not tell, all count.
+func (f *osFile) cachedPages(off, pages int64) int64 {
+	if !f.fs.noCachestat.Load() {
+		var stat unix.Cachestat_t
+		if unix.Cachestat(uint(f.fd), &unix.CachestatRange{Off: uint64(off), Len: uint64(pages * pageBytes)}, &stat, 0) == nil {
+			return int64(stat.Cache)
+		}
+		f.fs.noCachestat.Store(true)
+	}
+	mapping, err := unix.Mmap(f.fd, off, int(pages*pageBytes), unix.PROT_READ, unix.MAP_SHARED)
+	if err != nil {
+		return pages
+	}
+	defer unix.Munmap(mapping)
+	states := make([]byte, pages)
+	_, _, errno := unix.Syscall(unix.SYS_MINCORE, uintptr(unsafe.Pointer(&mapping[0])), uintptr(len(mapping)), uintptr(unsafe.Pointer(&states[0])))
+	if errno != 0 {
+		return pages
+	}
+	cached := int64(0)
+	for _, state := range states {
+		cached += int64(state & 1)
+	}
+	return cached
+}

@@ -1,0 +1,46 @@
+package disk
+
+import (
+	"bytes"
+	"errors"
+	"path/filepath"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+func TestDirectReadSeesDirtyPagesAndCachesNothing(t *testing.T) {
+	const mib = 1 << 20
+	t.Setenv("TMPDIR", "/var/tmp") // tmpfs has everything in the cache
+	for _, withMincore := range []bool{false, true} {
+		fsys := &osFS{}
+		fsys.noCachestat.Store(withMincore)
+		created, err := fsys.Create(filepath.Join(t.TempDir(), "f"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		f := created.(*osFile)
+		defer f.Close()
+		if kind := f.kind(); kind != unix.EXT4_SUPER_MAGIC && kind != unix.XFS_SUPER_MAGIC {
+			t.Skip("/var/tmp is neither ext4 nor XFS")
+		}
+		want, got := append(AlignedBuffer(mib), bytes.Repeat([]byte("old."), mib/4)...), AlignedBuffer(mib)[:mib]
+		_, stored := f.WriteDirect(want, 0)
+		_, changed := f.WriteAt(want[:copy(want, bytes.Repeat([]byte("new."), mib/16))], 0)
+		if err := errors.Join(stored, changed); err != nil {
+			t.Fatal(err)
+		}
+		if dirty, all := f.Uncached(100, 5000), f.Uncached(0, mib); dirty != 0 || all != mib*3/4 {
+			t.Errorf("mincore %v: the cache lacks %d of the dirty bytes and %d of all, want 0 and three quarters", withMincore, dirty, all)
+		}
+		if err := f.ReadDirect(got, 0); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("a direct read returns other data than was written: %v", err)
+		}
+		if n := f.Uncached(mib/2, mib/2); n != mib/2 {
+			t.Errorf("a direct read has cached %d bytes", mib/2-n)
+		}
+		if err := f.ReadDirect(got, 4096); err == nil {
+			t.Error("a direct read beyond the end succeeds")
+		}
+	}
+}

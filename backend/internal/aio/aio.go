@@ -1,0 +1,193 @@
+// Package aio makes durable direct writes with Linux AIO, and waits for them in Go's poller.
+//
+// A goroutine that blocks in write and fdatasync keeps its thread. Go's monitor thread notices that, and wakes another
+// thread for the other goroutines, which for a small write costs more CPU time than the write itself. Here the kernel
+// signals an eventfd instead, so the goroutine waits as it does for a socket.
+//
+// io_uring does not fit. It finishes a request on the thread that submitted it, which by then may be blocked in the
+// fsync of another goroutine. And its writes can outlive their process, and so the lock on the data directory.
+package aio
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"runtime"
+	"sync"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/cpu"
+	"golang.org/x/sys/unix"
+)
+
+// WriteDurable writes p at off of a file that is open with O_DIRECT, and returns when that range is on stable storage.
+//
+// After errors.ErrUnsupported, the kernel has refused the request, and the caller writes in another way. Any other
+// error counts as a failed fsync: nothing is known about the range.
+func WriteDurable(fd int, p []byte, off int64) error {
+	q, err := takeQueue()
+	if err != nil {
+		return err
+	}
+	defer q.release()
+	return q.write(fd, p, off)
+}
+
+// queues has the queues that are not in use. They last as long as the process, because destroying one takes tens of
+// milliseconds. There are as many as there have been writes at the same time.
+var queues struct {
+	mu   sync.Mutex
+	idle []*queue
+	// refusal is why the kernel gives no more queues: it lacks AIO, seccomp forbids it, or fs.aio-max-nr is used up.
+	refusal error
+}
+
+func takeQueue() (*queue, error) {
+	queues.mu.Lock()
+	defer queues.mu.Unlock()
+	if last := len(queues.idle) - 1; last >= 0 {
+		q := queues.idle[last]
+		queues.idle = queues.idle[:last]
+		return q, nil
+	}
+	if queues.refusal != nil {
+		return nil, queues.refusal
+	}
+	q, err := newQueue()
+	if err != nil {
+		queues.refusal = refused(err)
+	}
+	return q, queues.refusal
+}
+
+func (q *queue) release() {
+	queues.mu.Lock()
+	defer queues.mu.Unlock()
+	queues.idle = append(queues.idle, q)
+}
+
+func refused(cause error) error { return fmt.Errorf("%w: Linux AIO: %v", errors.ErrUnsupported, cause) }
+
+// request is struct iocb of linux/aio_abi.h, on a little-endian machine.
+type request struct {
+	data             uint64
+	key, rwFlags     uint32
+	opcode, priority uint16
+	fd               uint32
+	buf, bytes       uint64
+	offset           int64
+	_                uint64
+	flags, eventFD   uint32
+}
+
+const (
+	opWrite     = 1 // IOCB_CMD_PWRITE
+	flagEventFD = 1 // IOCB_FLAG_RESFD
+)
+
+// completion is struct io_event.
+type completion struct {
+	_, _ uint64
+	// result is the number of bytes that were written, or an errno with a minus sign.
+	result int64
+	_      int64
+}
+
+// queue is an AIO context with room for one request.
+type queue struct {
+	context uintptr
+	eventFD uint32
+	// poller waits for the eventfd. It is edge-triggered, so the eventfd's counter is never read.
+	poller syscall.RawConn
+	// onReady is the method step, allocated once.
+	onReady func(uintptr) bool
+
+	request   request
+	payload   runtime.Pinner
+	submitted bool
+	outcome   error
+}
+
+func newQueue() (*queue, error) {
+	if cpu.IsBigEndian {
+		return nil, errors.New("this is a big-endian machine")
+	}
+	fd, err := unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
+	if err != nil {
+		return nil, os.NewSyscallError("eventfd", err)
+	}
+	q, event := &queue{eventFD: uint32(fd)}, os.NewFile(uintptr(fd), "aio")
+	q.onReady = q.step
+	if q.poller, err = event.SyscallConn(); err != nil {
+		return nil, errors.Join(err, event.Close())
+	}
+	if _, _, errno := unix.Syscall(unix.SYS_IO_SETUP, 1, uintptr(unsafe.Pointer(&q.context)), 0); errno != 0 {
+		return nil, errors.Join(os.NewSyscallError("io_setup", errno), event.Close())
+	}
+	// A seccomp filter may forbid this call alone. That must show before a write is in flight.
+	if _, _, err := q.collect(); err != nil {
+		return nil, errors.Join(err, event.Close())
+	}
+	return q, nil
+}
+
+func (q *queue) write(fd int, p []byte, off int64) error {
+	q.payload.Pin(&p[0])
+	defer q.payload.Unpin()
+	q.request = request{
+		opcode: opWrite, rwFlags: unix.RWF_DSYNC, fd: uint32(fd), offset: off,
+		buf: uint64(uintptr(unsafe.Pointer(&p[0]))), bytes: uint64(len(p)), flags: flagEventFD, eventFD: q.eventFD,
+	}
+	q.submitted, q.outcome = false, nil
+	if err := q.poller.Read(q.onReady); err != nil {
+		return err
+	}
+	return q.outcome
+}
+
+// step reports whether the request has its outcome. The poller calls it once after it has forgotten earlier signals,
+// which is the moment to submit, and then after each signal.
+func (q *queue) step(uintptr) (done bool) {
+	if !q.submitted {
+		q.submitted, q.outcome = true, q.submit()
+		return q.outcome != nil
+	}
+	c, done, err := q.collect()
+	if q.outcome = err; done {
+		q.outcome = c.outcome(int64(q.request.bytes))
+	}
+	return done || err != nil
+}
+
+// submit may block, for the file system's journal or a full queue of the disk, so Go's scheduler knows of the call.
+func (q *queue) submit() error {
+	list := [1]*request{&q.request}
+	if _, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, q.context, 1, uintptr(unsafe.Pointer(&list))); errno != 0 {
+		return refused(os.NewSyscallError("io_submit", errno))
+	}
+	return nil
+}
+
+// collect takes the completion if there is one. It never blocks.
+func (q *queue) collect() (c completion, found bool, err error) {
+	var noWait unix.Timespec
+	n, _, errno := unix.RawSyscall6(unix.SYS_IO_GETEVENTS, q.context, 0, 1, uintptr(unsafe.Pointer(&c)), uintptr(unsafe.Pointer(&noWait)), 0)
+	if errno != 0 && errno != unix.EINTR { // EINTR only ever replaces the count 0
+		return c, false, os.NewSyscallError("io_getevents", errno)
+	}
+	return c, n == 1, nil
+}
+
+func (c completion) outcome(length int64) error {
+	switch {
+	case c.result == length:
+		return nil
+	case c.result >= 0:
+		return fmt.Errorf("%w: %d of %d bytes", io.ErrShortWrite, c.result, length)
+	case c.result == -int64(unix.EINVAL), c.result == -int64(unix.EINTR): // the disk needs another alignment, or a signal came first
+		return refused(syscall.Errno(-c.result))
+	}
+	return syscall.Errno(-c.result)
+}
