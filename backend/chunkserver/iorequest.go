@@ -15,7 +15,7 @@ type request struct {
 	op backend.Op
 	st *ioStream
 	id uint64
-	// reply is the frame for the reply to a read: room for the header, then op.Data.
+	// reply ends with the frame for the reply to a read: room for the header, then op.Data.
 	reply *[]byte
 	// head is the frame for all other replies.
 	head [pb.ReplySize]byte
@@ -65,8 +65,8 @@ func (st *ioStream) startOp(frame []byte) error {
 	r.admitted = size
 	switch r.op.Kind {
 	case backend.OpRead:
-		r.reply = pb.Pool.Get(pb.ReplySize + int(size))
-		r.op.Data = (*r.reply)[pb.ReplySize:]
+		r.reply = pb.Pool.Get(dataStart(size) + int(size))
+		r.op.Data = (*r.reply)[dataStart(size):]
 	case backend.OpWrite:
 		r.op.Data = frame[pb.OpSize:]
 	}
@@ -78,6 +78,15 @@ func (st *ioStream) startOp(frame []byte) error {
 	// r may be in use for another request now. The replica has copied the payload of a change, or keeps its
 	// buffer of package bulk.
 	return nil
+}
+
+// dataStart returns where the data of a read begins in its buffer. A large buffer begins at a page boundary, and so
+// must data that is read with direct IO.
+func dataStart(size int64) int {
+	if size >= 64<<10 {
+		return 4096
+	}
+	return pb.ReplySize
 }
 
 var noCopyset error = backend.ErrNoCopyset
@@ -160,13 +169,13 @@ func (r *request) replyBytes() int64 {
 func (r *request) frame() []byte {
 	reply := pb.Reply{Request: r.id, Status: pb.StatusOf(r.op.Err)}
 	if reply.Status == pb.StatusOK && r.op.Kind == backend.OpRead && !r.cancelled {
-		b := r.reply
+		b := (*r.reply)[dataStart(r.op.Len)-pb.ReplySize:]
 		if reply.Hole = r.op.Hole; reply.Hole {
-			*b = (*b)[:pb.ReplySize]
+			b = b[:pb.ReplySize]
 		}
-		reply.Length = len(*b) - pb.ReplySize
-		pb.PutReply(*b, reply)
-		return *b
+		reply.Length = len(b) - pb.ReplySize
+		pb.PutReply(b, reply)
+		return b
 	}
 	text := ""
 	switch reply.Status {

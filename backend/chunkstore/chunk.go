@@ -104,6 +104,8 @@ type chunk struct {
 	// poison is set when a sync fails, and cleared when the file is removed.
 	poison atomic.Pointer[poisonError]
 
+	misses misses
+
 	// touched is common.tick at the last change.
 	touched atomic.Uint32
 	// used says that the chunk was used since a clock last came by.

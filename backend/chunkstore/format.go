@@ -92,9 +92,11 @@ func blockSum(b []byte) uint32 {
 
 // entryOf is blockSum for a layer. In an upper one, zeroBlockSum says that the block need not be read, so
 // other data with that checksum gets another entry.
-func entryOf(block []byte, upper bool) uint32 {
-	sum := blockSum(block)
-	if upper && sum == zeroBlockSum && !isZero(block) {
+func entryOf(block []byte, upper bool) uint32 { return entryWith(blocksum.Of(block), block, upper) }
+
+// entryWith returns the table entry of a block whose CRC-32C is known.
+func entryWith(sum uint32, block []byte, upper bool) uint32 {
+	if sum == 0 || upper && sum == zeroBlockSum && !isZero(block) {
 		return 1
 	}
 	return sum

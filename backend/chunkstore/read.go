@@ -2,6 +2,7 @@ package chunkstore
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -140,7 +141,7 @@ func (c *chunk) read(p []byte, off int64, how access) (hole bool, err error) {
 				break
 			}
 			hole = false
-			err = c.readBlocks(p[:n], block, how)
+			err = c.readRun(p[:n], block, how)
 		}
 		if err != nil {
 			return false, err
@@ -172,22 +173,33 @@ func (c *chunk) readPart(p []byte, block int, in int64, how access) error {
 
 // readBlocks fills p with whole blocks that have space and verifies each.
 func (c *chunk) readBlocks(p []byte, block int, how access) error {
-	off := c.lay.dataOff + int64(block)*blockSize
-	if how == noWait {
-		if _, err := c.file.TryReadAt(p, off); err != nil {
-			return disk.ErrWouldBlock
+	for off, piece := range piecesOf(p, int64(block)*blockSize) {
+		if how == noWait {
+			if _, err := c.file.TryReadAt(piece, c.lay.dataOff+off); err != nil {
+				return disk.ErrWouldBlock
+			}
+		} else if err := c.readFile(piece, c.lay.dataOff+off); err != nil {
+			return err
 		}
-	} else if err := c.readFile(p, off); err != nil {
-		return err
+		if err := c.verify(piece, int(off/blockSize)); err != nil {
+			clear(p)
+			return err
+		}
 	}
-	for i := 0; i < len(p); i += blockSize {
-		if sum, want := entryOf(p[i:i+blockSize], c.upper), c.table.entry(block+i/blockSize); sum != want {
-			clear(p)
-			return fmt.Errorf("%w: %v of %v: block %d has sum %#x, expected %#x",
-				backend.ErrChecksum, c.id, c.vol.id, block+i/blockSize, sum, want)
-		} else if isLost(sum, p[i:i+blockSize]) {
-			clear(p)
-			return fmt.Errorf("%w: %v of %v: block %d is lost", backend.ErrChecksum, c.id, c.vol.id, block+i/blockSize)
+	return nil
+}
+
+// verify compares the blocks in p, of which block is the first, with the table.
+func (c *chunk) verify(p []byte, block int) error {
+	var entries pieceEntries
+	for piece := range slices.Chunk(p, pieceBytes) {
+		for i, sum := range entries.of(piece, c.upper) {
+			if want := c.table.entry(block); sum != want {
+				return fmt.Errorf("%w: %v of %v: block %d has sum %#x, expected %#x", backend.ErrChecksum, c.id, c.vol.id, block, sum, want)
+			} else if isLost(sum, piece[i*blockSize:][:blockSize]) {
+				return fmt.Errorf("%w: %v of %v: block %d is lost", backend.ErrChecksum, c.id, c.vol.id, block)
+			}
+			block++
 		}
 	}
 	return nil

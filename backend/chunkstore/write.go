@@ -75,21 +75,37 @@ func (w *writer) write(c *chunk, p []byte, off int64, how access) error {
 	if err := w.space.allowBlocks(c, first, last, how); err != nil {
 		return err
 	}
-	if _, err := c.file.WriteAt(p, c.lay.dataOff+off); err != nil {
-		return w.adoptAfter(c, first, last, "write", err)
-	}
-	for block := first; block <= last; block++ {
-		switch at := int64(block)*blockSize - off; {
-		case block == first && headSum != 0:
-			c.setEntry(block, headSum)
-		case block == last && tailSum != 0:
-			c.setEntry(block, tailSum)
-		default:
-			c.setEntry(block, entryOf(p[at:at+blockSize], c.upper))
-			c.trust(block)
+	for at, piece := range piecesOf(p, off) {
+		if err := c.writePiece(piece, at); err != nil {
+			if at > off {
+				w.syncer.changed(c)
+			}
+			return w.adoptAfter(c, first, last, "write", err)
 		}
 	}
+	if headSum != 0 {
+		c.setEntry(first, headSum)
+	}
+	if tailSum != 0 {
+		c.setEntry(last, tailSum)
+	}
 	w.syncer.changed(c)
+	return nil
+}
+
+// writePiece stores a piece at off, and sets the table entries of the blocks that it covers whole.
+func (c *chunk) writePiece(piece []byte, off int64) error {
+	var room pieceEntries
+	skip := min(-off&(blockSize-1), int64(len(piece)))
+	entries := room.of(piece[skip:], c.upper)
+	if _, err := c.file.WriteAt(piece, c.lay.dataOff+off); err != nil {
+		return err
+	}
+	for i, entry := range entries {
+		block := int((off+skip)/blockSize) + i
+		c.setEntry(block, entry)
+		c.trust(block)
+	}
 	return nil
 }
 

@@ -203,13 +203,10 @@ func (f *File) TryReadAt(b []byte, off int64) (n int, err error) {
 		return f.File.TryReadAt(b, off)
 	}
 	for p := range f.pieces(m, off, int64(len(b))) {
-		var from *file
-		if p.place == 0 {
-			_, err = f.File.TryReadAt(b[p.from:p.to], off+p.from)
-		} else if from, err = f.pool.files.use(p.place.file(), ifOpen); err == nil {
-			_, err = from.TryReadAt(b[p.from:p.to], p.place.offset()+p.off)
-			from.done()
-		}
+		err = f.withPiece(p, off, ifOpen, func(in disk.File, at int64) error {
+			_, err := in.TryReadAt(b[p.from:p.to], at)
+			return err
+		})
 		if err != nil {
 			return 0, err
 		}

@@ -1,0 +1,53 @@
+package places
+
+import (
+	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
+)
+
+// Uncached implements filesys.Uncached. A file of places that is not open counts as uncached, because opening it drops
+// its cache.
+func (f *File) Uncached(off, length int64) (missing int64) {
+	m := f.mapping.Load()
+	if m == nil {
+		return filesys.Uncached(f.File, off, length)
+	}
+	for p := range f.pieces(m, off, length) {
+		n := p.to - p.from
+		_ = f.withPiece(p, off, ifOpen, func(in disk.File, at int64) error {
+			n = filesys.Uncached(in, at, n)
+			return nil
+		})
+		missing += n
+	}
+	return missing
+}
+
+// ReadDirect implements filesys.ReadDirect.
+func (f *File) ReadDirect(b []byte, off int64) error {
+	m := f.mapping.Load()
+	if m == nil {
+		return filesys.ReadDirect(f.File, b, off)
+	}
+	for p := range f.pieces(m, off, int64(len(b))) {
+		err := f.withPiece(p, off, ifExists, func(in disk.File, at int64) error { return filesys.ReadDirect(in, b[p.from:p.to], at) })
+		if err != nil {
+			return err
+		}
+	}
+	f.applyMasks(m, b, off)
+	return nil
+}
+
+// withPiece calls do with the file that has a piece of the range at off, and the piece's offset in that file.
+func (f *File) withPiece(p piece, off int64, how access, do func(in disk.File, at int64) error) error {
+	if p.place == 0 {
+		return do(f.File, off+p.from)
+	}
+	in, err := f.pool.files.use(p.place.file(), how)
+	if err != nil {
+		return err
+	}
+	defer in.done()
+	return do(in.File, p.place.offset()+p.off)
+}
