@@ -76,6 +76,8 @@ type fleetVolumes struct {
 
 type fleetOptions struct {
 	copysets int
+	// dir, if set, has the data directories, which are named after their servers.
+	dir string
 	// chunkSize is that of the volumes whose replicas are compared, 0 for the default.
 	chunkSize int64
 	// requestBlocks is the size of the requests of a load, in blocks. Default 1.
@@ -117,7 +119,7 @@ func freeAddress(t *testing.T) string {
 
 func startFleet(t *testing.T, o fleetOptions) *fleet {
 	t.Helper()
-	f := &fleet{t: t, whole: t, o: o, dir: socketDir(t), net: faults.NewNetwork(1), servers: map[string]*fleetServer{}, volumes: &fleetVolumes{}}
+	f := &fleet{t: t, whole: t, o: o, dir: cmp.Or(o.dir, socketDir(t)), net: faults.NewNetwork(1), servers: map[string]*fleetServer{}, volumes: &fleetVolumes{}}
 	t.Cleanup(f.net.Close)
 	f.mds = &fleetServer{name: "mds", listen: freeAddress(t), args: func(s *fleetServer) []string {
 		args := []string{"mds", "--data-dir", filepath.Join(f.dir, "mds"), "--listen", s.listen, "--copysets", fmt.Sprint(o.copysets), "--min-servers", "3"}
