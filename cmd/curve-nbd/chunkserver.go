@@ -60,6 +60,7 @@ func chunkserverFlags() []cli.Flag {
 		newSetting("zone", certs.HostName(), "it shares its fate (rack, power) with the others in zone `NAME`: replicas go to different ones", "the host's name"),
 		optional[string]("machine", "it runs in a container or virtual machine on the host `NAME`: replicas go to different hosts; chunkservers that advertise one IP address or host name count as one machine regardless", "this host"),
 		setting("log-sync", "overlapped", "sync the log while replicating (overlapped), or before (blocking): `overlapped|blocking`"),
+		setting("no-aio", false, "write the log without Linux AIO: writes take more CPU time, and peers notice a crash some 30 ms sooner"),
 		httpListenFlag(),
 		setting("drain-timeout", daemon.DefaultDrainTimeout, "stop without having handed all leaderships over `D` after the signal"),
 		optional[string]("reserve", "take no more changes with less than `SIZE` of the disk free", "3 % of the disk, at least 1GiB"),
@@ -103,6 +104,7 @@ func chunkserverOptions(ctx *cli.Context) (o chunkserver.Options, err error) {
 	if o.ScrubEvery = ctx.Duration("scrub-every"); o.ScrubEvery <= 0 {
 		o.ScrubEvery = -1
 	}
+	o.Log.NoAIO = ctx.Bool("no-aio")
 	sync := ctx.String("log-sync")
 	if o.Log.Blocking = sync == "blocking"; !o.Log.Blocking && sync != "overlapped" {
 		return o, usage.Errorf("--log-sync %q: use overlapped or blocking", sync)

@@ -28,6 +28,9 @@ type Options struct {
 	// Blocking makes StoreLogs and DeleteRange wait for the sync. Otherwise they return when their
 	// records are queued, and callers use AfterDurable.
 	Blocking bool
+	// NoAIO makes the log use write and fdatasync instead of Linux AIO. That takes more CPU time. But the kernel needs
+	// tens of milliseconds longer to end a process that has used AIO, so its peers notice a crash that much later.
+	NoAIO bool
 	// Failed is called once if the log cannot be written any more. The process must then stop
 	// serving: only what was reported durable can be relied on. It is called on a goroutine of the
 	// log and must not call Close.

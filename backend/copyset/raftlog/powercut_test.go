@@ -344,6 +344,7 @@ func TestDurableRecordsSurviveEveryPowerCut(t *testing.T) {
 			for seed := range *schedules {
 				p := newPowerCuts(seed, c.unit, c.blocking, "")
 				p.floods = seed%2 == 1 && !c.blocking
+				p.opts.NoAIO = (seed%2 == 1) == (c.unit == 512)
 				if err := p.run(testkit.Steps(c.steps)); err != nil {
 					t.Fatalf("seed %d: %v", seed, err)
 				}

@@ -32,6 +32,7 @@ type writer struct {
 	buf     []byte
 	count   uint32
 	sectors sectorWriter
+	async   asyncWriter
 	// promised is how many bytes of records must still go into this batch.
 	promised int64
 	// last is the position of the last batch in this segment. synced is how far the log was durable
@@ -117,7 +118,7 @@ func (w *writer) writeRound() (bool, error) {
 			return false, err
 		}
 	}
-	if err := w.flush(0); err != nil {
+	if err := w.writeBatch(0, !w.dirty); err != nil {
 		return false, err
 	}
 	if w.l.opts.planted.has(finishEarly) {
@@ -226,7 +227,11 @@ func (w *writer) nextSegment() error {
 }
 
 // flush writes the batch under construction.
-func (w *writer) flush(flags uint8) error {
+func (w *writer) flush(flags uint8) error { return w.writeBatch(flags, false) }
+
+// writeBatch writes the batch under construction. If it is the sole one that the next sync has to cover, it may become
+// durable at once.
+func (w *writer) writeBatch(flags uint8, sole bool) (err error) {
 	if w.count == 0 {
 		return nil
 	}
@@ -237,10 +242,19 @@ func (w *writer) flush(flags uint8) error {
 	h.encode(w.buf)
 	var zeros [sectorBytes]byte
 	w.buf = append(w.buf, zeros[:h.bytes()-int64(len(w.buf))]...)
-	w.dirty = true
 	out, off := w.sectors.extend(w.buf, w.end)
-	if err := w.overwrite(disk.File.WriteDirect, w.head.file, w.head.path, out, off); err != nil {
+	durable := false
+	if sole {
+		durable, err = w.async.write(w.l, w.head, out, off)
+	}
+	if !durable && err == nil {
+		err = w.overwrite(disk.File.WriteDirect, w.head.file, w.head.path, out, off)
+	}
+	if err != nil {
 		return err
+	}
+	if w.dirty = !durable; durable {
+		w.synced = at(w.head.seq, w.end+h.bytes())
 	}
 	w.l.meters.batches.Inc()
 	w.l.meters.bytes.Add(float64(len(w.buf)))

@@ -81,6 +81,7 @@ func (m *Member) logOptions() raftlog.Options {
 		SegmentBytes: rare.Size(8<<20, 64<<10), CacheBytes: 4 << 20, QueueBytes: 16 << 20, Reserve: 1,
 		Failed: func(err error) { m.fail(fmt.Errorf("the raft log cannot be written: %w", err)) },
 		Logger: m.log,
+		NoAIO:  true, // an MDS writes little, and its failover counts for more
 	}
 }
 
