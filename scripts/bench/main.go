@@ -55,7 +55,7 @@ func main() {
 	flag.StringVar(&c.bin, "bin", "bin/curve-nbd", "the curve-nbd to measure")
 	flag.StringVar(&c.old, "old", "", "another curve-nbd to measure in turn with it, such as that of the parent commit")
 	flag.StringVar(&c.dir, "dir", "", "where the files of the file servers go (default: a new directory in .cache)")
-	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 4096")
+	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 4096, of the set file: 256")
 	flag.IntVar(&c.rounds, "rounds", 7, "times that each server runs each workload")
 	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 20s")
 	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, vhost, vhost-cluster, vhost-neighbours")
@@ -118,6 +118,10 @@ func run(c config) error {
 				return err
 			}
 			continue
+		case "file":
+			if !c.given["size"] { // nobody flushes, and the kernel throttles all writers if too many pages are dirty
+				c.sizeMiB = 256
+			}
 		case "wide":
 			c.sizeMiB, fill = wideMiB, wideFill
 		case "growth":
