@@ -148,6 +148,9 @@ func launch(t *testing.T, variables []string, args ...string) *gateway {
 	t.Helper()
 	cmd := exec.Command(program, args...)
 	cmd.Env = append(cleanEnv(), variables...)
+	// With autogroups, Linux divides CPU time among sessions first, and each server of `cluster up` has its own. In the
+	// session of the tests, all other servers and the proxies together would get as much as one of those.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	return start(t, cmd)
 }
 
