@@ -72,14 +72,14 @@ func refused(cause error) error { return fmt.Errorf("%w: Linux AIO: %v", errors.
 
 // request is struct iocb of linux/aio_abi.h, on a little-endian machine.
 type request struct {
-	data             uint64
-	key, rwFlags     uint32
-	opcode, priority uint16
-	fd               uint32
-	buf, bytes       uint64
-	offset           int64
-	_                uint64
-	flags, eventFD   uint32
+	_              uint64
+	_, rwFlags     uint32
+	opcode, _      uint16
+	fd             uint32
+	buf, bytes     uint64
+	offset         int64
+	_              uint64
+	flags, eventFD uint32
 }
 
 const (
