@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -205,6 +206,33 @@ func TestQuorumGoesOnThoughTheSourceHasDeletedAChunk(t *testing.T) {
 		g.wantSameChunks()
 		if pulled, what := behind.replica.Load().Pulled(), behind.replica.Load().Trouble(); pulled != 1 || what != "" {
 			t.Errorf("the follower has pulled %d blocks, and its trouble is %q", pulled, what)
+		}
+	})
+}
+
+func TestPeerThatLaggedIsAskedAgainOnceItHasCaughtUp(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g, c, _ := newFilledRig(t, 2)
+		l, slow := g.leader(), g.follower()
+		g.stop(g.third(l, slow).id)
+		answers := func() bool {
+			r := l.replica.Load()
+			return len(slices.Collect(r.answering(t.Context(), []backend.ServerID{slow.id}, chunkRef(2), testVolume, r.applied.Load()))) == 1
+		}
+		slow.replica.Load().applyMu.Lock()
+		c.write(1, 0, pattern(99, BlockBytes))
+		time.Sleep(time.Second)
+		if answers() {
+			t.Error("a peer that applies nothing counts as a source")
+		}
+		if took := takes(func() { answers() }); took > 0 {
+			t.Errorf("the leader has waited %v more for a peer that has just timed out", took)
+		}
+		slow.replica.Load().applyMu.Unlock()
+		g.awaitAllApplied()
+		time.Sleep(time.Millisecond)
+		if !answers() {
+			t.Error("the peer has caught up, but the leader does not ask it")
 		}
 	})
 }

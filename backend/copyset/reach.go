@@ -68,9 +68,13 @@ func (c *core) answering(ctx context.Context, servers []backend.ServerID, ref ba
 				_, err := c.export(ctx, server, req, peerTimeout, func(Block) error { return nil })
 				if err != nil && !errors.Is(err, backend.ErrChecksum) && !errors.Is(err, backend.ErrExists) {
 					c.slog.Debug("a peer cannot send blocks now", "chunk", ref.ID, "peer", uint32(server), "err", err)
-					server = 0
+					answers <- 0
+				} else {
+					answers <- server
 				}
-				answers <- server
+				if err == errSilent {
+					c.awaitAnswer(server, req)
+				}
 			}
 			if c.silent.has(server) || !c.spawn(ask) {
 				answers <- 0
@@ -81,5 +85,17 @@ func (c *core) answering(ctx context.Context, servers []backend.ServerID, ref ba
 				return
 			}
 		}
+	}
+}
+
+// awaitAnswer keeps one request open to a peer that has let the timeout pass, and counts the peer as reachable again as
+// soon as it answers. A timeout does not prove that a peer hangs: it answers only once it has applied the entries that
+// the request names, and it may itself have been waiting for a third replica.
+func (c *core) awaitAnswer(server backend.ServerID, req ExportRequest) {
+	ctx, cancel := context.WithTimeout(c.ctx, shunFactor*peerTimeout)
+	defer cancel()
+	_, err := c.opts.Peers.Export(ctx, server, c.opts.ID, req, func(Block) error { return nil })
+	if ctx.Err() == nil && !errors.Is(err, backend.ErrUnreachable) {
+		c.silent.until.Delete(server)
 	}
 }
