@@ -15,6 +15,9 @@ const (
 	// bufferedWrite is the largest write whose payload is served from the read
 	// buffer. That of a larger one is read into a buffer of its own.
 	bufferedWrite = 16 << 10
+	// cachedWrite is the largest write that the reader stores itself although more requests wait. Its payload is still in
+	// the cache of the reader's processor, which saves more time than a second processor would.
+	cachedWrite = 256 << 10
 )
 
 // errDisconnect: the client has sent a disconnect.
@@ -308,7 +311,7 @@ func (c *conn) writeLarge(cmd *command) error {
 	c.prepareInline(cmd, buf.Data[:n])
 	// When the client has sent more already, the store copies this payload while the reader
 	// reads the next.
-	pipelined := len(c.In.Bytes()) > 0 || c.In.More() == nil
+	pipelined := n > cachedWrite && (len(c.In.Bytes()) > 0 || c.In.More() == nil)
 	if pipelined || !c.handle.Try(&c.inline) {
 		return c.submit(cmd, buf, buf.Data[:n])
 	}
