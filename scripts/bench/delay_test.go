@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"io"
 	"net"
 	"os"
@@ -15,6 +16,8 @@ func TestDelayHitsAnOpenConnectionInBothDirections(t *testing.T) {
 		child.Env = append(os.Environ(), "BENCH_TEST_CHILD=1")
 		if out, err := child.CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
+		} else if bytes.Contains(out, []byte("--- SKIP")) {
+			t.Skipf("%s", out)
 		}
 		return
 	}
