@@ -173,11 +173,16 @@ func (q *queue) submit() error {
 // collect takes the completion if there is one. It never blocks.
 func (q *queue) collect() (c completion, found bool, err error) {
 	var noWait unix.Timespec
-	n, _, errno := unix.RawSyscall6(unix.SYS_IO_GETEVENTS, q.context, 0, 1, uintptr(unsafe.Pointer(&c)), uintptr(unsafe.Pointer(&noWait)), 0)
-	if errno != 0 && errno != unix.EINTR { // EINTR only ever replaces the count 0
-		return c, false, os.NewSyscallError("io_getevents", errno)
+	for {
+		n, _, errno := unix.RawSyscall6(unix.SYS_IO_GETEVENTS, q.context, 0, 1, uintptr(unsafe.Pointer(&c)), uintptr(unsafe.Pointer(&noWait)), 0)
+		switch errno {
+		case 0:
+			return c, n == 1, nil
+		case unix.EINTR: // the eventfd will not be signalled a second time
+		default:
+			return c, false, os.NewSyscallError("io_getevents", errno)
+		}
 	}
-	return c, n == 1, nil
 }
 
 func (c completion) outcome(length int64) error {
