@@ -2,6 +2,7 @@ package disk
 
 import (
 	"os"
+	"sync"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -17,9 +18,27 @@ func (f *osFile) Uncached(off, length int64) int64 {
 	return min((pages-f.cachedPages(first, pages))*pageBytes, length)
 }
 
+// pageOwner remembers whether the cached pages of a file belong to its own inode. On a stacked file system such as
+// overlayfs they belong to a file below it, and cachestat finds none.
+type pageOwner struct {
+	asked sync.Once
+	self  bool
+}
+
+// hasCachestat reports whether the system call cachestat is available, and is known to be right about this file.
+func (f *osFile) hasCachestat() bool {
+	f.pages.asked.Do(func() {
+		switch f.kind() {
+		case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.TMPFS_MAGIC:
+			f.pages.self = true
+		}
+	})
+	return f.pages.self && !f.fs.noCachestat.Load()
+}
+
 // cachedPages counts how many of the pages from off on are in the page cache. If the kernel does not tell, all count.
 func (f *osFile) cachedPages(off, pages int64) int64 {
-	if !f.fs.noCachestat.Load() {
+	if f.hasCachestat() {
 		var stat unix.Cachestat_t
 		if unix.Cachestat(uint(f.fd), &unix.CachestatRange{Off: uint64(off), Len: uint64(pages * pageBytes)}, &stat, 0) == nil {
 			return int64(stat.Cache)

@@ -3,6 +3,7 @@ package disk
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"path/filepath"
 	"testing"
 
@@ -42,5 +43,25 @@ func TestDirectReadSeesDirtyPagesAndCachesNothing(t *testing.T) {
 		if err := f.ReadDirect(got, 4096); err == nil {
 			t.Error("a direct read beyond the end succeeds")
 		}
+	}
+}
+
+func TestCachedPagesAreSeenThroughOverlayFS(t *testing.T) {
+	merged := t.TempDir()
+	layers := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s", t.TempDir(), t.TempDir(), t.TempDir())
+	if err := unix.Mount("overlay", merged, "overlay", 0, layers); err != nil {
+		t.Skip("cannot mount overlayfs:", err)
+	}
+	defer unix.Unmount(merged, unix.MNT_DETACH)
+	f, err := OS().Create(filepath.Join(merged, "f"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if _, err := f.WriteAt(make([]byte, 1<<20), 0); err != nil {
+		t.Fatal(err)
+	}
+	if n := f.(*osFile).Uncached(0, 1<<20); n != 0 {
+		t.Errorf("the cache is said to lack %d bytes that have just been written", n)
 	}
 }

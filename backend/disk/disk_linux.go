@@ -130,6 +130,7 @@ type osFile struct {
 	fd     int
 	fs     *osFS
 	direct direct
+	pages  pageOwner
 }
 
 func (f *osFile) ReadAt(p []byte, off int64) (int, error) {
@@ -183,7 +184,7 @@ func firstWrite(off int64, n int) int {
 
 func (f *osFile) WriteAt(p []byte, off int64) (int, error) {
 	// Overwriting cached pages creates no folios, so it needs no bound. Asking pays only if it is one system call.
-	cached := len(p) > 2*writeUnit && !f.fs.noCachestat.Load() && f.Uncached(off, int64(len(p))) == 0
+	cached := len(p) > 2*writeUnit && f.hasCachestat() && f.Uncached(off, int64(len(p))) == 0
 	done := 0
 	for done < len(p) {
 		next, at := p[done:], off+int64(done)
