@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/vhost/vhosttest"
 )
@@ -43,6 +44,7 @@ func runNeighbours(c config) error {
 	if err := own.command(c.bin, "vhost", "add", second.export, "--socket", second.vhost); err != nil {
 		return err
 	}
+	defer pinAll(cachedDirs(c, "vhost"), unix.Mlock)()
 	fmt.Println("\n| the neighbour | p99 of 4k reads at depth 1 beside a guest | beside an NBD client |\n|---|---|---|")
 	for _, w := range []workload{
 		{"4k reads, 1 queue or connection", "randread", "4k", floodDepth, 1, "", 0}, {"4k reads, 4 of them", "randread", "4k", floodDepth, 4, "", 0},
