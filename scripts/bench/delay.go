@@ -40,6 +40,11 @@ func isolated() bool { return network() != "" && os.Getenv(isolatedVariable) == 
 // outside.
 func isolate() error {
 	if isolated() {
+		// BBR sizes its window by the shortest round trip of the last ten seconds, which may be from before the delay.
+		// Reno is the one algorithm that every namespace may choose.
+		if err := os.WriteFile("/proc/sys/net/ipv4/tcp_congestion_control", []byte("reno"), 0); err != nil {
+			fmt.Fprintln(os.Stderr, "the machine's congestion control stays in use:", err)
+		}
 		return ip("link set lo up", "rule add pref 20 lookup local", "rule del pref 0")
 	}
 	runtime.LockOSThread() // only this thread moves, and exec ends the others
