@@ -44,6 +44,7 @@ type conn struct {
 func newConn(k *Socket, nc *net.UnixConn) *conn {
 	c := &conn{socket: k, nc: nc, setup: setup{}, ended: make(chan struct{}), opening: opening{tried: make(chan struct{})}}
 	c.silentSince.Store(new(time.Now()))
+	c.presence = &presence{&k.server.activity}
 	c.pid, c.uid, _ = socket.Peer(nc)
 	c.disk, c.log, c.turns, c.memory.Quota = k.disk, k.log.With("remote", c.Peer().Address), newTurns(), k.quota
 	c.ctx, c.fail = context.WithCancelCause(context.Background())

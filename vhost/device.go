@@ -27,7 +27,8 @@ type device struct {
 	broken atomic.Int32
 	// turns lets a guest's queues use half of the processors at a time. With more, a guest that floods many queues
 	// would leave no processor to notice the requests of other clients.
-	turns chan struct{}
+	turns    chan struct{}
+	presence *presence
 
 	// mu guards the fields below. A queue holds it for reading during a batch, and change holds it for writing. So
 	// the memory can be mapped anew while requests wait for the volume.

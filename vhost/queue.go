@@ -39,6 +39,7 @@ type queue struct {
 	broken bool
 	flight
 	spinner stream.Spinner
+	yielder yielder
 
 	mu sync.Mutex // guards posted
 	// posted has the requests that have come back from the volume, or have got a buffer.
@@ -96,8 +97,12 @@ func (q *queue) batch() (more bool) {
 		return false
 	}
 	q.now, q.served, q.bytes = volume.Now(), 0, 0
+	q.yielder.beginBatch(d.presence, q.now)
 	q.usePosted()
 	for q.served < batchRequests && q.bytes < batchBytes && q.takeOne() {
+		if q.ring.HasRequest() {
+			q.yielder.offer(volume.Now, yieldProcessor)
+		}
 	}
 	if d.ctx.Err() != nil { // the rings may belong to the next connection already
 		return false

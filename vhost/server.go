@@ -44,6 +44,7 @@ type Server struct {
 	gateway   *gateway.Gateway
 	opts      Options
 	quota     *volume.Limits
+	activity  activity
 	handsOver atomic.Bool
 	serving   sync.WaitGroup // the connections and the goroutine that looks after them
 

@@ -1,0 +1,58 @@
+package vhost
+
+import (
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// The thread of a flooded queue never sleeps. A thread of another guest that the kernel puts on the same processor
+// would wait for the end of its time slice, which takes milliseconds. So a queue yields the processor between two
+// requests while other guests are active. A guest that is alone pays nothing for this.
+
+// neighbourWindow is how long another guest counts as active after its last batch.
+const neighbourWindow = 10 * time.Millisecond
+
+// maxCredit is how much time a queue can save up for yields. With it, one long yield does not suspend the next ones.
+const maxCredit = 40 * time.Millisecond
+
+// activity tells the queues of a server whether several guests use it.
+type activity struct {
+	// last stands for the guest that began the latest batch. It is no pointer to the device, which it would keep alive.
+	last atomic.Pointer[presence]
+}
+
+// presence is one guest's view of the activity.
+type presence struct{ all *activity }
+
+// yielder decides when one queue yields.
+type yielder struct {
+	// The queue yields from notBefore to until.
+	notBefore, until time.Time
+}
+
+// beginBatch notes whether another guest was served since the last batch of this one.
+func (y *yielder) beginBatch(guest *presence, now time.Time) {
+	if last := guest.all.last.Load(); last != guest {
+		if guest.all.last.Store(guest); last != nil {
+			y.until = now.Add(neighbourWindow)
+		}
+	} else if now.After(y.until) {
+		y.until = time.Time{}
+	}
+}
+
+// offer calls yield if it is due. On average the queue works for at least as long as it is away, because a busy vCPU on
+// the same processor would otherwise get a whole time slice for each request.
+func (y *yielder) offer(now func() time.Time, yield func()) {
+	if y.until.IsZero() {
+		return
+	}
+	if left := now(); !left.Before(y.notBefore) {
+		yield()
+		y.notBefore = left.Add(2*now().Sub(left) - min(left.Sub(y.notBefore), maxCredit))
+	}
+}
+
+func yieldProcessor() { _, _, _ = unix.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0) }
