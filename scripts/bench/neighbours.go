@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strconv"
 	"time"
@@ -33,8 +34,10 @@ func runNeighbours(c config) error {
 	if err := own.start(); err != nil {
 		return err
 	}
-	if err := measureIdle(c, own); err != nil {
-		return err
+	if c.workload == "" {
+		if err := measureIdle(c, own); err != nil {
+			return err
+		}
 	}
 	for _, s := range []*server{own, second} {
 		if _, err := s.fio(workload{rw: "write", bs: "1M", depth: 8, numJobs: 1}, 0, c.sizeMiB); err != nil {
@@ -50,6 +53,11 @@ func runNeighbours(c config) error {
 		{"4k reads, 1 queue or connection", "randread", "4k", floodDepth, 1, "", 0}, {"4k reads, 4 of them", "randread", "4k", floodDepth, 4, "", 0},
 		{"4k writes, 1", "randwrite", "4k", floodDepth, 1, "", 0}, {"4k writes, 4", "randwrite", "4k", floodDepth, 4, "", 0},
 	} {
+		if chosen, err := regexp.MatchString(c.workload, w.name); err != nil {
+			return err
+		} else if !chosen {
+			continue
+		}
 		lasts := c.runtime + 2*time.Second
 		floods := []func() error{
 			func() error { // in a process of its own, like fio
@@ -79,6 +87,7 @@ func flood(args []string) error {
 }
 
 func measureBeside(flood func() error, s *server, c config) (result, error) {
+	unix.Sync() // or the writeback of the last flood would count against this one
 	flooded := make(chan error, 1)
 	go func() { flooded <- flood() }()
 	time.Sleep(time.Second)
