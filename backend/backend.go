@@ -118,6 +118,8 @@ const (
 	// OpenBackground is for work that can wait. It takes the volume only from a dead open of the same
 	// owner, or from one that has been silent for twice the lease time. Every open takes the volume from it.
 	OpenBackground
+	// OpenFailover only takes the volume from another owner whose Presence has Failed.
+	OpenFailover
 )
 
 // Lease is the right to use a volume under an epoch.
@@ -148,6 +150,10 @@ type Open struct {
 	Mark uint64
 	// Stalls are what has given this open no answer for some time, for operators.
 	Stalls []Stall
+	// Multipath, from the owner, allows OpenFailover: all its clients can go on at another gateway, and it renews
+	// every MultipathHeartbeat. With Follows, it asks for the Presence of the owner. Epoch is then that of the last
+	// update with a presence, or 0.
+	Multipath bool
 }
 
 // Stall is a copyset that gives an open no answer, or a chunkserver whose copysets others lead.
@@ -174,6 +180,8 @@ type VolumeUpdate struct {
 	Free bool
 	// Mark identifies this state; it is never 0.
 	Mark uint64
+	// Presence is that of the owner, for an Open that has asked for it.
+	Presence Presence
 }
 
 // Resumer is a Meta that can be restored from a backup.

@@ -46,9 +46,9 @@ type lease struct {
 	// stalls lists the stalled copysets, for the MDS.
 	stalls func() []backend.Stall
 
-	// disk: see backend.Open.
-	disk atomic.Bool
-	mark atomic.Uint64 // of the last backend.VolumeUpdate
+	// disk and multipath: see backend.Open.
+	disk, multipath atomic.Bool
+	mark            atomic.Uint64 // of the last backend.VolumeUpdate
 	// proven is when the last proof was asked for, as time since clockStart; 0 for never.
 	proven atomic.Int64
 	// claimed is closed when no earlier open can serve the volume any more.
@@ -60,11 +60,14 @@ type lease struct {
 func (v *Volume) State() backend.Open { return v.lease.state() }
 
 func (l *lease) state() backend.Open {
-	return backend.Open{Volume: l.id, Epoch: l.epoch, Follows: l.follows, Disk: l.disk.Load(), Mark: l.mark.Load(), Stalls: l.stalls()}
+	return backend.Open{Volume: l.id, Epoch: l.epoch, Follows: l.follows, Disk: l.disk.Load(), Mark: l.mark.Load(), Stalls: l.stalls(), Multipath: l.multipath.Load()}
 }
 
 // SetDisk notes that the volume is used as a disk; see backend.Open.
 func (v *Volume) SetDisk() { v.lease.disk.Store(true) }
+
+// SetMultipath notes whether a standby may take the volume before its lease has expired; see backend.Open.
+func (v *Volume) SetMultipath(is bool) { v.lease.multipath.Store(is) }
 
 // ApplyUpdate applies an update that backend.Meta.Renew has returned for this open.
 func (v *Volume) ApplyUpdate(u backend.VolumeUpdate) {

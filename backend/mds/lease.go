@@ -21,6 +21,7 @@ import (
 //	open by another             exclusive  ErrBusy
 //	                            move       ErrBusy if it is a disk there, else opened
 //	                            take-over  opened
+//	                            failover   opened; the caller has checked that the owner has failed
 func (m *MDS) acquire(v *store.Volume, owner string, mode backend.OpenMode) (taken bool, err error) {
 	if v.RollingBack && mode != backend.OpenRollback {
 		return false, backend.ErrRollingBack
@@ -31,7 +32,7 @@ func (m *MDS) acquire(v *store.Volume, owner string, mode backend.OpenMode) (tak
 	if held && background && (m.renewals.alive(v) || v.Lease.Owner() != owner && m.renewals.heardLately(v)) {
 		return false, openBy(v, backend.ErrBusy)
 	}
-	if held && v.Lease.Owner() != owner && mode != backend.OpenTakeOver && m.renewals.alive(v) {
+	if held && v.Lease.Owner() != owner && mode != backend.OpenTakeOver && mode != backend.OpenFailover && m.renewals.alive(v) {
 		err := backend.ErrBusy
 		if mode == backend.OpenMove {
 			err = m.renewals.checkMove(v)
@@ -92,7 +93,7 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 	if err != nil {
 		return backend.Lease{}, err
 	}
-	if mode > backend.OpenBackground {
+	if mode > backend.OpenFailover {
 		return backend.Lease{}, fmt.Errorf("open volume %q: %w: mode %d: use OpenExclusive, OpenTakeOver or OpenMove", name, backend.ErrInvalid, mode)
 	}
 	if err := store.CheckOwner(owner); err != nil {
@@ -112,6 +113,11 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 		v, err := findVolume(tx, name)
 		if err != nil {
 			return store.Request{}, err
+		}
+		if mode == backend.OpenFailover {
+			if err := m.checkFailover(ctx, v, owner); err != nil {
+				return store.Request{}, err
+			}
 		}
 		before, former = v.Epoch, v.Lease
 		v.Partial = v.Partial || partial
@@ -221,7 +227,7 @@ func (m *MDS) Renew(ctx context.Context, opens []backend.Open) (updates []backen
 		updates, held = nil, held[:0]
 		clear(stalls)
 		for i, o := range opens {
-			n, err := m.updateFor(tx, o)
+			n, err := m.updateFor(ctx, tx, o)
 			if err != nil {
 				return fmt.Errorf("renew %s: %w", o.Volume, err)
 			}
@@ -247,6 +253,7 @@ func (m *MDS) Renew(ctx context.Context, opens []backend.Open) (updates []backen
 	})
 	for _, o := range held {
 		m.renewals.renew(o)
+		m.owners.hear(o, connectionOf(ctx))
 	}
 	for owner, of := range stalls {
 		m.Cluster.Stalled(owner, of)
@@ -257,8 +264,8 @@ func (m *MDS) Renew(ctx context.Context, opens []backend.Open) (updates []backen
 // updateFor says what has become of an open. Its mark is a hash of the stored volume: while that
 // stays the same, nothing has changed for an opener, and the volume need not be decoded.
 // Whether an opener is alive is not stored, so for opens that follow, the lowest bit says
-// whether the volume is free. The mark of a deleted volume is 1.
-func (m *MDS) updateFor(tx store.Txn, o backend.Open) (backend.VolumeUpdate, error) {
+// whether the volume is free, and two others vary with the presence of its owner. The mark of a deleted volume is 1.
+func (m *MDS) updateFor(ctx context.Context, tx store.Txn, o backend.Open) (backend.VolumeUpdate, error) {
 	if m.servesSnapshot(o.Volume) {
 		return updateForSnapshot(tx, o)
 	}
@@ -283,6 +290,9 @@ func (m *MDS) updateFor(tx store.Txn, o backend.Open) (backend.VolumeUpdate, err
 	n.Lost = n.Resume || v.Epoch != o.Epoch || v.Lease == nil && !o.Follows
 	if o.Follows && v.State == backend.VolumeActive && (v.Lease == nil || !m.renewals.alive(v)) {
 		n.Free, n.Mark = true, n.Mark|1
+	} else if o.Follows && o.Multipath && v.Lease != nil {
+		n.Presence = m.presenceOf(ctx, v, o)
+		n.Mark ^= uint64(n.Presence) << 2
 	}
 	return n, nil
 }

@@ -58,6 +58,7 @@ type MDS struct {
 	renewals  *renewals
 	chunks    ChunkKeeper
 	sign      pb.SignFunc
+	owners    ownerWatch
 	takenOver func(volume, from, to string) // nil if nobody is told
 	// firstEpoch is below those of this term, and above all that an earlier MDS may have given out after
 	// the last change that this one knows.

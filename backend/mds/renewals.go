@@ -73,7 +73,7 @@ func (r *renewals) heardLately(v *store.Volume) bool {
 }
 
 var (
-	errDisk    = fmt.Errorf("%w: it is a block device or an iSCSI unit there", backend.ErrBusy)
+	errDisk    = fmt.Errorf("%w: it is a block device or an iSCSI unit there, or an NVMe namespace", backend.ErrBusy)
 	errUnknown = fmt.Errorf("%w: the MDS has just started and does not know yet whether it is a disk there", backend.ErrUnreachable)
 )
 

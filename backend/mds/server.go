@@ -65,6 +65,7 @@ func NewServerOf(cluster string, current func(context.Context) (*MDS, error)) *S
 			grpc.KeepaliveParams(keepalive.ServerParameters{Time: deadClient, Timeout: deadClient}),
 			grpc.ChainUnaryInterceptor(pb.AuthorizeUnary, s.interceptAdded, intercept),
 			grpc.StreamInterceptor(pb.AuthorizeStream),
+			grpc.StatsHandler(connectionTags{}),
 			grpc.WaitForHandlers(true),
 		),
 		health: health.NewServer(),

@@ -46,6 +46,8 @@ const (
 	OpenMode_OPEN_MODE_ROLLBACK OpenMode = 5
 	// OPEN_MODE_BACKGROUND takes the volume from nobody, and loses it to any other open.
 	OpenMode_OPEN_MODE_BACKGROUND OpenMode = 6
+	// OPEN_MODE_FAILOVER only takes the volume from a multipath owner that is silent or gone.
+	OpenMode_OPEN_MODE_FAILOVER OpenMode = 7
 )
 
 // Enum value maps for OpenMode.
@@ -57,6 +59,7 @@ var (
 		4: "OPEN_MODE_MOVE",
 		5: "OPEN_MODE_ROLLBACK",
 		6: "OPEN_MODE_BACKGROUND",
+		7: "OPEN_MODE_FAILOVER",
 	}
 	OpenMode_value = map[string]int32{
 		"OPEN_MODE_UNSPECIFIED": 0,
@@ -65,6 +68,7 @@ var (
 		"OPEN_MODE_MOVE":        4,
 		"OPEN_MODE_ROLLBACK":    5,
 		"OPEN_MODE_BACKGROUND":  6,
+		"OPEN_MODE_FAILOVER":    7,
 	}
 )
 
@@ -6853,7 +6857,9 @@ type RenewRequest_Open struct {
 	// stalls have given no answer for some time.
 	Stalls []*RenewRequest_Stall `protobuf:"bytes,6,rep,name=stalls,proto3" json:"stalls,omitempty"`
 	// drained: all its changes are complete, and no more will come.
-	Drained       bool `protobuf:"varint,7,opt,name=drained,proto3" json:"drained,omitempty"`
+	Drained bool `protobuf:"varint,7,opt,name=drained,proto3" json:"drained,omitempty"`
+	// multipath allows OPEN_MODE_FAILOVER or, with follows, asks for the presence of the owner.
+	Multipath     bool `protobuf:"varint,8,opt,name=multipath,proto3" json:"multipath,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6933,6 +6939,13 @@ func (x *RenewRequest_Open) GetStalls() []*RenewRequest_Stall {
 func (x *RenewRequest_Open) GetDrained() bool {
 	if x != nil {
 		return x.Drained
+	}
+	return false
+}
+
+func (x *RenewRequest_Open) GetMultipath() bool {
+	if x != nil {
+		return x.Multipath
 	}
 	return false
 }
@@ -7018,7 +7031,9 @@ type RenewReply_Update struct {
 	// free, for who follows: nobody who lives has the volume.
 	Free bool `protobuf:"varint,5,opt,name=free,proto3" json:"free,omitempty"`
 	// resume, if lost: the metadata were restored, and the open may go on with ResumeVolume.
-	Resume        bool `protobuf:"varint,6,opt,name=resume,proto3" json:"resume,omitempty"`
+	Resume bool `protobuf:"varint,6,opt,name=resume,proto3" json:"resume,omitempty"`
+	// presence of the owner: 0 not watched, 1 heard, 2 silent, 3 gone.
+	Presence      uint32 `protobuf:"varint,7,opt,name=presence,proto3" json:"presence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7093,6 +7108,13 @@ func (x *RenewReply_Update) GetResume() bool {
 		return x.Resume
 	}
 	return false
+}
+
+func (x *RenewReply_Update) GetPresence() uint32 {
+	if x != nil {
+		return x.Presence
+	}
+	return 0
 }
 
 // ObsoleteRecord is a backend.ObsoleteRecord.
@@ -7481,9 +7503,9 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12.\n" +
 	"\x04mode\x18\x03 \x01(\x0e2\x1a.curve.nbd.mds.v1.OpenModeR\x04mode\x12\x18\n" +
 	"\asession\x18\x04 \x01(\x04R\asession\x12\x16\n" +
-	"\x06closed\x18\x05 \x01(\bR\x06closed\"\x8a\x03\n" +
+	"\x06closed\x18\x05 \x01(\bR\x06closed\"\xa8\x03\n" +
 	"\fRenewRequest\x129\n" +
-	"\x05opens\x18\x01 \x03(\v2#.curve.nbd.mds.v1.RenewRequest.OpenR\x05opens\x1a\xce\x01\n" +
+	"\x05opens\x18\x01 \x03(\v2#.curve.nbd.mds.v1.RenewRequest.OpenR\x05opens\x1a\xec\x01\n" +
 	"\x04Open\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x18\n" +
@@ -7491,22 +7513,24 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x04disk\x18\x04 \x01(\bR\x04disk\x12\x12\n" +
 	"\x04mark\x18\x05 \x01(\x06R\x04mark\x12<\n" +
 	"\x06stalls\x18\x06 \x03(\v2$.curve.nbd.mds.v1.RenewRequest.StallR\x06stalls\x12\x18\n" +
-	"\adrained\x18\a \x01(\bR\adrained\x1an\n" +
+	"\adrained\x18\a \x01(\bR\adrained\x12\x1c\n" +
+	"\tmultipath\x18\b \x01(\bR\tmultipath\x1an\n" +
 	"\x05Stall\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x19\n" +
 	"\bsince_ns\x18\x02 \x01(\x03R\asinceNs\x12\x16\n" +
 	"\x06server\x18\x03 \x01(\rR\x06server\x12\x18\n" +
-	"\arefusal\x18\x04 \x01(\tR\arefusal\"\xf0\x01\n" +
+	"\arefusal\x18\x04 \x01(\tR\arefusal\"\x8c\x02\n" +
 	"\n" +
 	"RenewReply\x12=\n" +
-	"\aupdates\x18\x01 \x03(\v2#.curve.nbd.mds.v1.RenewReply.UpdateR\aupdates\x1a\xa2\x01\n" +
+	"\aupdates\x18\x01 \x03(\v2#.curve.nbd.mds.v1.RenewReply.UpdateR\aupdates\x1a\xbe\x01\n" +
 	"\x06Update\x120\n" +
 	"\x06volume\x18\x01 \x01(\v2\x18.curve.nbd.mds.v1.VolumeR\x06volume\x12\x12\n" +
 	"\x04lost\x18\x02 \x01(\bR\x04lost\x12\x12\n" +
 	"\x04mark\x18\x03 \x01(\x06R\x04mark\x12\x12\n" +
 	"\x04open\x18\x04 \x01(\rR\x04open\x12\x12\n" +
 	"\x04free\x18\x05 \x01(\bR\x04free\x12\x16\n" +
-	"\x06resume\x18\x06 \x01(\bR\x06resume\"\x93\x02\n" +
+	"\x06resume\x18\x06 \x01(\bR\x06resume\x12\x1a\n" +
+	"\bpresence\x18\a \x01(\rR\bpresence\"\x93\x02\n" +
 	"\x13ResumeVolumeRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x14\n" +
@@ -7874,14 +7898,15 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x11RepairLostRequest\x12\x1c\n" +
 	"\tconfirmed\x18\x01 \x01(\bR\tconfirmed\"+\n" +
 	"\x0fRepairLostReply\x12\x18\n" +
-	"\aservers\x18\x01 \x03(\rR\aservers*\xa3\x01\n" +
+	"\aservers\x18\x01 \x03(\rR\aservers*\xbb\x01\n" +
 	"\bOpenMode\x12\x19\n" +
 	"\x15OPEN_MODE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13OPEN_MODE_EXCLUSIVE\x10\x01\x12\x17\n" +
 	"\x13OPEN_MODE_TAKE_OVER\x10\x03\x12\x12\n" +
 	"\x0eOPEN_MODE_MOVE\x10\x04\x12\x16\n" +
 	"\x12OPEN_MODE_ROLLBACK\x10\x05\x12\x18\n" +
-	"\x14OPEN_MODE_BACKGROUND\x10\x06\"\x04\b\x02\x10\x022\xd8\x16\n" +
+	"\x14OPEN_MODE_BACKGROUND\x10\x06\x12\x16\n" +
+	"\x12OPEN_MODE_FAILOVER\x10\a\"\x04\b\x02\x10\x022\xd8\x16\n" +
 	"\x04Meta\x12O\n" +
 	"\fCreateVolume\x12%.curve.nbd.mds.v1.CreateVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12I\n" +
 	"\tGetVolume\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12Q\n" +

@@ -79,6 +79,7 @@ var openModes = map[OpenMode]backend.OpenMode{
 	OpenMode_OPEN_MODE_MOVE:       backend.OpenMove,
 	OpenMode_OPEN_MODE_ROLLBACK:   backend.OpenRollback,
 	OpenMode_OPEN_MODE_BACKGROUND: backend.OpenBackground,
+	OpenMode_OPEN_MODE_FAILOVER:   backend.OpenFailover,
 }
 
 // OpenModeOf is a mode as it goes over the wire; unspecified for one that is not
@@ -131,7 +132,7 @@ func shortRefusal(text string) string {
 func RenewRequestOf(opens []backend.Open) *RenewRequest {
 	m := &RenewRequest{Opens: make([]*RenewRequest_Open, len(opens))}
 	for i, o := range opens {
-		m.Opens[i] = &RenewRequest_Open{Volume: uint64(o.Volume), Epoch: uint64(o.Epoch), Follows: o.Follows, Disk: o.Disk, Drained: o.Drained, Mark: o.Mark}
+		m.Opens[i] = &RenewRequest_Open{Volume: uint64(o.Volume), Epoch: uint64(o.Epoch), Follows: o.Follows, Disk: o.Disk, Drained: o.Drained, Mark: o.Mark, Multipath: o.Multipath}
 		for _, s := range o.Stalls {
 			m.Opens[i].Stalls = append(m.Opens[i].Stalls, &RenewRequest_Stall{
 				Copyset: uint32(s.Copyset), Server: uint32(s.Server), SinceNs: NsOf(s.Since), Refusal: shortRefusal(s.Refusal),
@@ -147,7 +148,7 @@ func (m *RenewRequest) ToBackend() []backend.Open {
 	for i, o := range m.GetOpens() {
 		opens[i] = backend.Open{
 			Volume: backend.VolumeID(o.GetVolume()), Epoch: backend.Epoch(o.GetEpoch()),
-			Follows: o.GetFollows(), Disk: o.GetDisk(), Drained: o.GetDrained(), Mark: o.GetMark(),
+			Follows: o.GetFollows(), Disk: o.GetDisk(), Drained: o.GetDrained(), Mark: o.GetMark(), Multipath: o.GetMultipath(),
 		}
 		for _, s := range o.GetStalls() {
 			opens[i].Stalls = append(opens[i].Stalls, backend.Stall{
@@ -167,7 +168,7 @@ func RenewReplyOf(updates []backend.VolumeUpdate) *RenewReply {
 		if n.Volume.Name != "" {
 			v = VolumeOf(n.Volume)
 		}
-		m.Updates[i] = &RenewReply_Update{Volume: v, Lost: n.Lost, Mark: n.Mark, Open: uint32(n.Open), Free: n.Free, Resume: n.Resume}
+		m.Updates[i] = &RenewReply_Update{Volume: v, Lost: n.Lost, Mark: n.Mark, Open: uint32(n.Open), Free: n.Free, Resume: n.Resume, Presence: uint32(n.Presence)}
 	}
 	return m
 }
@@ -178,7 +179,7 @@ func (m *RenewReply) ToBackend() ([]backend.VolumeUpdate, error) {
 	for i, n := range m.GetUpdates() {
 		updates[i] = backend.VolumeUpdate{
 			Open: int(n.GetOpen()), Volume: backend.VolumeInfo{ID: backend.VolumeID(n.GetVolume().GetId())},
-			Lost: n.GetLost(), Resume: n.GetResume(), Free: n.GetFree(), Mark: n.GetMark(),
+			Lost: n.GetLost(), Resume: n.GetResume(), Free: n.GetFree(), Mark: n.GetMark(), Presence: backend.Presence(n.GetPresence()),
 		}
 		if len(n.GetVolume().GetName()) == 0 && n.GetLost() {
 			continue // it was removed
