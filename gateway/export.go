@@ -39,6 +39,10 @@ type export struct {
 	kept atomic.Bool
 	// migratable counts the handles of disks that let another gateway take the volume over.
 	migratable atomic.Int32
+	// multipath counts the handles of OpenMultipath, and singlePath all others.
+	multipath, singlePath atomic.Int32
+	// updated is the channel of Handle.Updated, or nil.
+	updated atomic.Pointer[chan struct{}]
 	// missed: a request has failed since the volume was lost.
 	missed atomic.Bool
 	// takenBy is the gateway that has taken the volume over, "" for unknown.

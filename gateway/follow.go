@@ -9,9 +9,11 @@ import (
 
 // follower is a front end that waits for a volume.
 type follower struct {
-	volume  backend.VolumeID
-	owner   string        // the gateway, as others know it
-	mark    atomic.Uint64 // of the last update
+	volume backend.VolumeID
+	owner  string        // the gateway, as others know it
+	mark   atomic.Uint64 // of the last update
+	// watched is the epoch of the owner if the last update had its presence, else 0.
+	watched atomic.Uint64
 	updates chan backend.VolumeUpdate
 }
 
@@ -20,26 +22,33 @@ type follower struct {
 // gateway has the volume, so it can be opened here. Every call needs one stop.
 func (g *Gateway) Follow(id backend.VolumeID) (updates <-chan backend.VolumeUpdate, stop func()) {
 	f := &follower{volume: id, owner: g.opts.Owner, updates: make(chan backend.VolumeUpdate, 1)}
+	r := &g.renewal
+	if g.hasFailover() {
+		r = &g.heartbeat
+	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.renewal.followers = append(g.renewal.followers, f)
-	g.renewal.begin()
+	r.followers = append(r.followers, f)
+	r.begin()
 	return f.updates, func() {
 		g.mu.Lock()
-		g.renewal.followers = slices.DeleteFunc(g.renewal.followers, func(other *follower) bool { return other == f })
-		rest := g.renewal.end()
+		r.followers = slices.DeleteFunc(r.followers, func(other *follower) bool { return other == f })
+		rest := r.end()
 		g.mu.Unlock()
 		rest()
 	}
 }
 
 func (f *follower) state() backend.Open {
-	return backend.Open{Volume: f.volume, Follows: true, Mark: f.mark.Load()}
+	return backend.Open{Volume: f.volume, Epoch: backend.Epoch(f.watched.Load()), Follows: true, Multipath: true, Mark: f.mark.Load()}
 }
 
 // update replaces an update that was not received.
 func (f *follower) update(_ backend.Open, u backend.VolumeUpdate) {
 	f.mark.Store(u.Mark)
+	if f.watched.Store(0); u.Presence != backend.PresenceUnwatched {
+		f.watched.Store(uint64(u.Volume.Epoch))
+	}
 	u.Free = u.Free || u.Volume.Owner == f.owner
 	select {
 	case <-f.updates:

@@ -74,8 +74,8 @@ type Gateway struct {
 	started   time.Time
 	borrowed  sync.Map // the loans under way, by the id of their volume
 
-	mu      sync.Mutex // guards all below
-	renewal renewal
+	mu                 sync.Mutex // guards all below
+	renewal, heartbeat renewal
 	// exports by exportKey: those that are open, opening or closing.
 	exports map[string]*export
 	// lost are exports whose volume was taken over, and that still have clients.
@@ -112,7 +112,7 @@ func New(meta backend.Meta, chunks backend.Chunks, o Options) *Gateway {
 		exports: make(map[string]*export),
 		lost:    make(map[*export]struct{}),
 	}
-	g.renewal.gateway = g
+	g.renewal, g.heartbeat = renewal{gateway: g, run: g.renewLeases}, renewal{gateway: g, run: g.sendHeartbeats}
 	g.buffers = &bufferPool{limit: o.MaxBytes, shares: &g.shares}
 	g.stats = newStats(g, o.Metrics)
 	return g

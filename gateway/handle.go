@@ -28,13 +28,14 @@ type Handle struct {
 	client *client // nil until Introduce
 	// clients is how many status counts for the handle; 0 once it is released.
 	clients atomic.Int64
-	// migratable says that it is counted in the field of its export with that name.
-	migratable bool
+	// migratable and multipath say that it is counted in the field of its export with that name.
+	migratable, multipath bool
 }
 
 func newHandle(e *export) *Handle {
 	h := &Handle{export: e, counts: &e.stats.opCounters, limits: ClientLimits()}
 	h.clients.Store(1)
+	e.singlePath.Add(1)
 	e.stats.connections.Add(1)
 	return h
 }
@@ -63,6 +64,7 @@ func (h *Handle) Release() {
 	if h.migratable {
 		h.endMigratable()
 	}
+	h.endPath()
 	h.export.release()
 	if h.client != nil { // who disconnects it finds the volume free then
 		h.export.gateway.clients.remove(h.client)
@@ -100,11 +102,16 @@ func (h *Handle) ProveOwner(ctx context.Context) error { return h.export.volume(
 // Buffer lends memory for a payload of n bytes, at most MaxBuffer, as soon as the limits allow
 // it. A request without payload needs a buffer of 0 bytes.
 func (h *Handle) Buffer(ctx context.Context, n int64) (*Buffer, error) {
+	return h.BufferFor(ctx, h.limits, n)
+}
+
+// BufferFor is Buffer for one of several clients that share the handle. Each has ClientLimits of its own.
+func (h *Handle) BufferFor(ctx context.Context, client *volume.Limits, n int64) (*Buffer, error) {
 	g := h.export.gateway
-	if err := g.shares.wait(ctx, func() bool { return h.export.hasShare(h.limits, n) }); err != nil {
+	if err := g.shares.wait(ctx, func() bool { return h.export.hasShare(client, n) }); err != nil {
 		return nil, err
 	}
-	return g.buffers.get(ctx, h.limits, h.export.limits, n)
+	return g.buffers.get(ctx, client, h.export.limits, n)
 }
 
 // TryBuffer returns nil where Buffer would wait.

@@ -15,11 +15,11 @@ const (
 	renewTimeout = 2 * time.Second
 )
 
-// renewal renews the opens of all exports at Meta, once a second, in one call. The answer has
-// updates for exports and followers: another size, other limits, another owner. IO never
-// depends on it.
+// renewal is a goroutine that renews opens at Meta while it has users. The answers have updates for exports and
+// followers: another size, other limits, another owner. IO never depends on it.
 type renewal struct {
 	gateway *Gateway
+	run     func(context.Context)
 
 	// Guarded by gateway.mu:
 	followers []*follower
@@ -45,7 +45,10 @@ func (r *renewal) begin() {
 	var ctx context.Context
 	ctx, r.cancel = context.WithCancel(context.Background())
 	r.ended = make(chan struct{})
-	go r.run(ctx, r.ended)
+	go func(ended chan struct{}) {
+		defer close(ended)
+		r.run(ctx)
+	}(r.ended)
 }
 
 func (r *renewal) end() (wait func()) {
@@ -58,26 +61,26 @@ func (r *renewal) end() (wait func()) {
 	return func() { <-ended }
 }
 
-func (r *renewal) run(ctx context.Context, ended chan<- struct{}) {
-	defer close(ended)
-	defer r.gateway.reach.unreached.Store(nil)
+// renewLeases renews the opens of all exports once a second, in one call.
+func (g *Gateway) renewLeases(ctx context.Context) {
+	defer g.reach.unreached.Store(nil)
 	var failingSince time.Time
 	for range await.Ticks(ctx, renewEvery) {
 		began := time.Now()
-		r.gateway.reach.check(ctx, r.gateway.traits.Reach)
-		err := r.gateway.renew(ctx, r.gateway.toRenew())
+		g.reach.check(ctx, g.traits.Reach)
+		err := g.renew(ctx, g.toRenew())
 		switch {
 		case ctx.Err() != nil:
 			return
 		case err != nil && failingSince.IsZero():
 			failingSince = began
 			effect := "IO goes on"
-			if r.gateway.traits.WritesNeedMDS {
+			if g.traits.WritesNeedMDS {
 				effect = "writes will wait if that lasts"
 			}
-			r.gateway.log.Warn("the MDS does not hear that this gateway lives; "+effect, "error", err)
+			g.log.Warn("the MDS does not hear that this gateway lives; "+effect, "error", err)
 		case err == nil && !failingSince.IsZero():
-			r.gateway.log.Info("the MDS hears this gateway again", "after", time.Since(failingSince).Round(time.Millisecond))
+			g.log.Info("the MDS hears this gateway again", "after", time.Since(failingSince).Round(time.Millisecond))
 			failingSince = time.Time{}
 		}
 	}
@@ -89,9 +92,13 @@ func (g *Gateway) toRenew() []renewed {
 	for _, e := range g.allExports() {
 		all = append(all, e)
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for _, f := range g.renewal.followers {
+	return append(all, g.renewal.following()...)
+}
+
+func (r *renewal) following() (all []renewed) {
+	r.gateway.mu.Lock()
+	defer r.gateway.mu.Unlock()
+	for _, f := range r.followers {
 		all = append(all, f)
 	}
 	return all
@@ -117,7 +124,11 @@ func (g *Gateway) renew(ctx context.Context, some []renewed) error {
 	return err
 }
 
-func (e *export) state() backend.Open { return e.volume().State() }
+func (e *export) state() backend.Open {
+	v := e.volume()
+	v.SetMultipath(e.isMultipath())
+	return v.State()
+}
 
 // update applies an update, unless it is for an earlier open.
 func (e *export) update(of backend.Open, u backend.VolumeUpdate) {
@@ -136,14 +147,17 @@ func (e *export) update(of backend.Open, u backend.VolumeUpdate) {
 		e.takenBy.Store(u.Volume.Owner)
 	}
 	v.ApplyUpdate(u)
+	if c := e.updated.Swap(nil); c != nil {
+		close(*c)
+	}
 }
 
 // noteDisk tells the MDS that the export is a disk: a kernel device or an iSCSI unit. A write
 // through another gateway must not take its volume over, since a file system may be mounted on
-// it.
+// it. A disk that joins multipath clients tells the MDS again, as it needs the whole lease.
 func (e *export) noteDisk(ctx context.Context) {
 	v := e.volume()
-	if v.State().Disk || e.migratable.Load() > 0 {
+	if v.State().Disk && (e.multipath.Load() == 0 || e.isMultipath()) || e.migratable.Load() > 0 {
 		return
 	}
 	v.SetDisk()

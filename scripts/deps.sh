@@ -53,6 +53,7 @@ needs_test=(
 needs_qemu=( # the guests of QEMU and libvirt, beside what test needs
   qemu-system-x86_64:qemu-system-x86
   cpio:cpio
+  nvme:nvme-cli
   virsh:libvirt-clients
   libvirtd:libvirt-daemon
 )

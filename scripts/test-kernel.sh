@@ -15,5 +15,6 @@ run scripts/e2e-kernel.sh -t 7200
 run go test -count=1 -v -timeout 60m -run '^(TestSystemd|TestDatabaseSnapshots)$' ./cmd/curve-nbd/kerneltest
 run go test -count=1 -v -timeout 120m -run '^TestMachines' ./cmd/curve-nbd/kerneltest
 run go test -count=1 -v -timeout 30m -run '^(TestQemuBootsFromAUnit|TestQemuBootsFromAUnitOnCurveBS|TestVirtualMachineMovesBetweenHosts|TestVhostGuestOfLibvirtOutlivesItsGatewayAndMigrates)$' ./cmd/curve-nbd/e2e
+run go test -count=1 -v -timeout 60m -run '^TestGatewayFailoverOver' ./cmd/curve-nbd/e2e
 
 scripts/summary.sh "make test-kernel" "$status" $((SECONDS - start)) "$log"

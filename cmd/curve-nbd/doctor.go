@@ -21,9 +21,10 @@ func doctorCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "doctor",
 		Usage: "check this machine, its disks, and its network to the cluster",
-		Description: `Checks file systems, free space, sync latency, open files and the nbd module. With a cluster,
-it also checks every port in both directions, the MTU, clocks, certificates and versions.
-Run it on each machine. The exit code is 7 if a check has failed; warnings leave it at 0.
+		Description: `Checks file systems, free space, sync latency, open files, the nbd module and NVMe connections.
+With a cluster, it also checks every port in both directions, the MTU, clocks, certificates
+and versions. Run it on each machine. The exit code is 7 if a check has failed;
+warnings leave it at 0.
 
    curve-nbd doctor
    curve-nbd doctor --disk /srv/d1     # a disk that is not in use yet`,
@@ -76,6 +77,7 @@ func examineMachine(ctx *cli.Context) (doctor.Report, error) {
 		}
 		r = append(r, doctor.Disk(m.Mounts, disk)...)
 	}
+	r = append(r, doctor.NVMeControllers(os.DirFS("/sys"))...)
 	return append(r, doctor.NBDModule(ctx.Context)), nil
 }
 

@@ -90,16 +90,16 @@ var mayImport = map[string][]string{
 	"nbd/...":                     {"backend", "nbd/..."},
 	"iscsi":                       {},
 	"iscsi/scsi":                  {"backend", "volume", "gateway"},
-	"iscsi/registry":              {"backend", "iscsi", "backend/records"},
-	"iscsi/target":                {"backend", "volume", "gateway", "gateway/stream", "iscsi", "iscsi/registry", "iscsi/scsi", "backend/records"},
+	"iscsi/registry":              {"backend", "iscsi", "nvme", "backend/records"},
+	"iscsi/target":                {"backend", "volume", "gateway", "gateway/multipath", "gateway/stream", "iscsi", "iscsi/registry", "iscsi/scsi", "backend/records"},
 	"cmd/curve-nbd/e2e":           {},
 	"cmd/curve-nbd/kerneltest":    {},
-	"scripts/bench":               {"backend/identity", "backend/playground", "nbd/client", "scripts/iscsitarget", "vhost/vhosttest"},
+	"scripts/bench":               {"backend/identity", "backend/playground", "nbd/client", "nvme/nvmetest", "scripts/iscsitarget", "vhost/vhosttest"},
 	"scripts/iscsi-conformance":   {"scripts/iscsitarget", "scripts/testcu"},
 	"scripts/charttest":           {},
 	"scripts/iscsitarget":         {},
 	"scripts/testcu":              {},
-	"cmd/curve-nbd":               {"backend/...", "volume", "gateway/...", "iscsi/...", "nbd/...", internal + "..."},
+	"cmd/curve-nbd":               {"nvme", "backend/...", "volume", "gateway/...", "iscsi/...", "nbd/...", internal + "..."},
 	"backend/internal/latch":      {},
 	"backend/internal/stall":      {},
 	marks:                         {},
@@ -115,7 +115,7 @@ var mayImport = map[string][]string{
 	"vhost/internal/wire":   {},
 	"vhost/vhosttest":       {"vhost/internal/wire"},
 	internal + "vhosttable": {"backend", "backend/records", "gateway", "gateway/control/...", "vhost", internal + "endpoint"},
-	internal + "attachinfo": {"backend", "gateway/control/...", internal + "plain", internal + "usage"},
+	internal + "attachinfo": {"nvme", "backend", "gateway/control/...", internal + "plain", internal + "usage"},
 
 	"gateway/vdisk":                   {"backend", "backend/curvebs", "backend/embedded", "backend/identity", "backend/remote", "gateway", "volume"},
 	"gateway/vdisk/examples/...":      {"backend", "gateway/vdisk"},
@@ -131,7 +131,7 @@ var mayImport = map[string][]string{
 	internal + "endpoint":            {"backend", "backend/identity", "gateway/control", internal + "usage"},
 	internal + "certs":               {"backend", "backend/identity", internal + "usage"},
 	internal + "store":               {"backend/...", "gateway", internal + "certs", internal + "endpoint"},
-	internal + "daemon":              {"backend/...", "gateway/...", "iscsi/...", "nbd/...", internal + "admin", internal + "certs", internal + "daemon/...", internal + "endpoint", internal + "store", internal + "usage", internal + "mounts", internal + "roster", internal + "events", internal + "monitor", internal + "rates", internal + "web", internal + "lazyimport", internal + "health", internal + "site", internal + "boot", internal + "clock", internal + "gatewayname", internal + "vhosttable", "vhost"},
+	internal + "daemon":              {"nvme/target", "backend/...", "gateway/...", "iscsi/...", "nbd/...", internal + "admin", internal + "certs", internal + "daemon/...", internal + "endpoint", internal + "store", internal + "usage", internal + "mounts", internal + "roster", internal + "events", internal + "monitor", internal + "rates", internal + "web", internal + "lazyimport", internal + "health", internal + "site", internal + "boot", internal + "clock", internal + "gatewayname", internal + "vhosttable", "vhost"},
 	internal + "daemon/clusterwatch": {"backend/...", internal + "clock", internal + "endpoint", internal + "events", internal + "health", internal + "roster", internal + "site"},
 	internal + "daemon/systemd":      {},
 	internal + "daemon/handover":     {"backend", "backend/embedded", "nbd", "nbd/device", "nbd/kernel", "vhost"},
@@ -171,6 +171,12 @@ var mayImport = map[string][]string{
 	"backend/copyset/internal/journal":        {"backend", "backend/copyset/internal/state"},
 	"backend/copyset/internal/state":          {"backend"},
 
+	"gateway/multipath": {"backend", "backend/records", "gateway"},
+	"nvme":              {"nvme/internal/dhchap"},
+	"nvme/internal/...": {},
+	"nvme/nvmetest":     {"nvme/internal/wire"},
+	"nvme/target":       {"backend", "volume", "gateway", "gateway/multipath", "gateway/stream", "iscsi/registry", "nvme", "nvme/internal/..."},
+
 	"backend/internal/blocksum": {},
 	"backend/internal/bulk":     {"backend/internal/blocksum"},
 	"backend/internal/places":   {"backend", "backend/internal/blocksum", "backend/internal/bulk", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/internal/latch"},
@@ -209,7 +215,7 @@ var vagueNames = []string{"util", "utils", "common", "helper", "helpers", "types
 
 // topLevel is all that may be committed at the top of the tree, besides dot-files.
 var topLevel = []string{
-	"go.mod", "go.sum", "backend", "cmd", "docs", "gateway", "iscsi", "nbd", "scripts", "vhost", "volume",
+	"go.mod", "go.sum", "backend", "cmd", "docs", "gateway", "iscsi", "nbd", "nvme", "scripts", "vhost", "volume",
 	"CHANGELOG.md", "CONTRIBUTING.md", "DESIGN.md", "LICENSE", "Makefile", "README.md",
 }
 

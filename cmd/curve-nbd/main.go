@@ -48,7 +48,7 @@ func newApp(stdout, stderr io.Writer) *cli.App {
 		Name:      "curve-nbd",
 		Usage:     "Curve volumes as network block devices and iSCSI targets",
 		UsageText: "curve-nbd COMMAND [command options] [arguments]",
-		Description: `A gateway that offers volumes over NBD and iSCSI, and the store behind them.
+		Description: `A gateway that offers volumes over NBD, iSCSI and NVMe/TCP, and the store behind them.
 
 Start a gateway, make a volume, look at it:
    curve-nbd serve --data-dir ./data --nbd-listen tcp:127.0.0.1:10809

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -27,7 +28,7 @@ func serveCommand() *cli.Command {
 		Name:  "serve",
 		Usage: "run a gateway",
 		Description: `Offers every volume of a data directory, or of a cluster, as an NBD export, and
-those that are logical units of targets over iSCSI if it is asked to, until SIGTERM
+those that are logical units of targets over iSCSI or NVMe/TCP if asked to, until SIGTERM
 or Ctrl-C: then it stops accepting, finishes and flushes what is in flight, and
 exits with 0. A second signal, a second or more later, stops it at once, with 1.
 
@@ -38,6 +39,7 @@ exits with 0. A second signal, a second or more later, stops it at once, with 1.
    curve-nbd serve --mds 10.0.0.1:6700 --nbd-listen unix:/run/curve-nbd/nbd.sock
    curve-nbd serve --memory --nbd-listen tcp:127.0.0.1:0   # a scratch gateway
    curve-nbd serve --iscsi-listen 127.0.0.1:3260           # targets too: see curve-nbd target
+   curve-nbd serve --nvme-listen 127.0.0.1:4420            # those whose names begin with nqn.
 
 With --curve-mds or --curve-conf it offers the volumes of a CurveBS cluster instead. Then
 --data-dir keeps only the iSCSI targets and access rules; with --mds, gateways share them.
@@ -64,7 +66,7 @@ to a unix socket is up to the umask, or to what stands behind its path:
 
 NBD clients from the network encrypt and need a certificate: see curve-nbd cert. On
 unix sockets and 127.0.0.1, who reaches a listener may use every volume, unless --nbd-tls
-says otherwise. iSCSI has access lists and CHAP, and no encryption.`,
+says otherwise. iSCSI and NVMe have access lists and CHAP, and no encryption.`,
 		Flags: slices.Concat(serveFlags(), curveFlags(), tlsFlags(), []cli.Flag{linkModeFlag(), tokenFlag("join")}, logFlags()),
 		Action: func(ctx *cli.Context) error {
 			if ctx.Bool(backgroundFlag) {
@@ -94,6 +96,8 @@ func serveFlags() []cli.Flag {
 		optional[[]string]("nbd-listen", "serve NBD on `ADDR`,...: unix:PATH[?mode=M&group=G] or tcp:HOST:PORT", "nbd.sock beside the control socket"),
 		optional[[]string]("iscsi-listen", "serve iSCSI targets on `HOST:PORT`,...; 0.0.0.0 is all of IPv4, [::] all there is", "off"),
 		setting("iscsi-portal-group", 1, "be portal group `N`; each gateway of a cluster has its own"),
+		optional[[]string]("nvme-listen", "serve NVMe/TCP subsystems on `HOST:PORT`,...; the usual port is 4420", "off"),
+		optional[int]("nvme-portal-group", "be portal group `N` for NVMe, up to 63; each gateway of a cluster has its own", "that of iSCSI"),
 		httpListenFlag(),
 		controlFlag("listen for the other commands on `unix:PATH`"),
 		optional[string]("control-group", "let the members of `GROUP` use the control socket, which gives them the rights of the gateway's user", ""),
@@ -130,6 +134,10 @@ func gatewayConfig(ctx *cli.Context, shared daemon.Config) (c daemon.GatewayConf
 	}
 	if group < 1 || group > 65535 {
 		return c, usage.Errorf("--iscsi-portal-group %d: give 1 to 65535, another one for each gateway of a cluster", group)
+	}
+	group = cmp.Or(ctx.Int("nvme-portal-group"), group)
+	if c.NVMeListen, c.NVMePortalGroup = ctx.StringSlice("nvme-listen"), uint16(group); len(c.NVMeListen) > 0 && (group < 1 || group > daemon.MaxNVMePortalGroup) {
+		return c, usage.Errorf("NVMe has no portal group %d: give --nvme-portal-group 1 to %d, another one for each gateway of a cluster", group, daemon.MaxNVMePortalGroup)
 	}
 	if c.MaxBytes, err = plain.ParseSize("--max-inflight-bytes", ctx.String("max-inflight-bytes")); err != nil {
 		return c, err

@@ -23,7 +23,7 @@ func statusCommand() *cli.Command {
 		Name:  "status",
 		Usage: "show what a gateway is doing",
 		Description: `Shows the gateway, its listeners, the exports that clients have open, the clients, and the
-iSCSI initiators that are logged in. WAITING is the longest wait of a request, apart from
+iSCSI and NVMe hosts that are logged in. WAITING is the longest wait of a request, apart from
 the volume's own limits: when it keeps growing, the volume stalls.
 For each client, FOR is how long it has been connected,
 NOW how many requests it has in flight, and IDLE how long ago the last one was done.

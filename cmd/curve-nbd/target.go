@@ -15,12 +15,13 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/nvme"
 )
 
 func targetCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "target",
-		Usage: "create, show and remove iSCSI targets",
+		Usage: "create, show and remove iSCSI targets and NVMe subsystems",
 		Description: `An iSCSI target is what an initiator (QEMU, open-iscsi, Windows, ESXi) logs in to.
 Its logical units are volumes. A new target has no units and lets nobody in:
 
@@ -28,6 +29,9 @@ Its logical units are volumes. A new target has no units and lets nobody in:
    curve-nbd lun add iqn.2026-11.io.curve:vm1 pg-data
    curve-nbd acl add iqn.2026-11.io.curve:vm1 any
    curve-nbd target sessions                # who is logged in, and what they do
+
+A target whose name begins with nqn. is an NVMe/TCP subsystem instead. All commands take its
+NQN in place of an IQN. Its units are namespaces, and its initiators are hosts.
 
 All gateways of a cluster have the same targets. A change reaches them within seconds.`,
 		Subcommands: []*cli.Command{
@@ -47,7 +51,8 @@ func targetCreateCommand() *cli.Command {
 		ArgsUsage: "IQN",
 		Description: `Creates a target that has no units and lets nobody in. Its name is
 iqn.YYYY-MM.REVERSED-DOMAIN:ANYTHING, with a domain of yours and a month in which you had
-it; eui. and naa. names work too. Capital letters become small ones.
+it; eui. and naa. names work too. Capital letters become small ones. A name like
+nqn.2026-12.io.curve:db makes an NVMe subsystem, and keeps its capital letters.
 
    curve-nbd target create iqn.2026-11.io.curve:vm1
    curve-nbd target create iqn.2026-11.io.curve:vm1 --alias "the database"`,
@@ -66,11 +71,15 @@ it; eui. and naa. names work too. Capital letters become small ones.
 
 // sayNotServed warns whoever creates a target at a gateway that no initiator can reach.
 func sayNotServed(ctx *cli.Context, deadline context.Context, gw *control.Client) {
+	protocol := "iscsi"
+	if nvme.IsName(ctx.Args().First()) {
+		protocol = "nvme"
+	}
 	s, err := gw.GetStatus(deadline, &controlpb.GetStatusRequest{})
-	if err != nil || slices.ContainsFunc(s.Listeners, func(l string) bool { return strings.HasPrefix(l, "iscsi ") }) {
+	if err != nil || slices.ContainsFunc(s.Listeners, func(l string) bool { return strings.HasPrefix(l, protocol+" ") }) {
 		return
 	}
-	say(ctx, "this gateway does not serve targets: start it with --iscsi-listen HOST:PORT, if no other one does")
+	say(ctx, "this gateway does not serve the target: start it with --%s-listen HOST:PORT, if no other one does", protocol)
 }
 
 func targetListCommand() *cli.Command {

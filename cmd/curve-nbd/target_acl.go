@@ -22,7 +22,7 @@ const anyInitiator = "any"
 func aclCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "acl",
-		Usage: "control which initiators may log in to iSCSI targets",
+		Usage: "control which initiators may log in to targets",
 		Description: `A target lets in only the initiators on its access list, so a new target is never open
 by mistake. To let everybody in, add "any":
 
@@ -47,7 +47,7 @@ func aclAddCommand() *cli.Command {
 		Description: `Lets an initiator see all units of a target, including later ones, or only those of
 --lun. This replaces what the initiator was allowed before, at once: it loses other units
 even if it uses them. Linux has its initiator name in /etc/iscsi/initiatorname.iscsi; QEMU
-is iqn.2008-11.org.linux-kvm:NAME by default.
+is iqn.2008-11.org.linux-kvm:NAME by default. An NVMe host has its name in /etc/nvme/hostnqn.
 
    curve-nbd acl add iqn.2026-11.io.curve:vm1 iqn.1993-08.org.debian:01:host1
    curve-nbd acl add iqn.2026-11.io.curve:vm1 iqn.1993-08.org.debian:01:host2 --lun 0,2

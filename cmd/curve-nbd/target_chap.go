@@ -24,7 +24,7 @@ import (
 func chapCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "chap",
-		Usage: "manage the secrets of initiators and iSCSI targets",
+		Usage: "manage the secrets of initiators and targets",
 		Description: `Once a target has a CHAP user, an initiator must know the name and the secret of a user
 to log in. With --mutual the target gets a secret of its own, for initiators that check the
 target too; it must differ from every user's. --discovery is for discovery sessions, in
@@ -61,6 +61,9 @@ Initiators that are logged in stay logged in, and need the new secret at the nex
 
 With --initiator, only that one can log in as the user. Else any host that has a secret can claim
 to be another host on the access list.
+
+An NVMe subsystem takes the secrets of nvme gen-dhchap-key. Give the NQN of the host as --user,
+and that of the subsystem with --mutual.
 
    (umask 077; head -c 12 /dev/urandom | base64 | tr -d '\n' > u.secret)   # 16 letters
    curve-nbd chap set iqn.2026-11.io.curve:vm1 --user u --secret-file u.secret

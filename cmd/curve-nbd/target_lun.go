@@ -23,7 +23,7 @@ import (
 func lunCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "lun",
-		Usage: "offer volumes as logical units of iSCSI targets",
+		Usage: "offer volumes as logical units of iSCSI targets, or as NVMe namespaces",
 		Description: `A logical unit (LUN) is a volume that a target offers under a number. A volume may be a
 unit of several targets, and have NBD clients as well: all of them share the data.
 
@@ -50,6 +50,7 @@ func lunAddCommand() *cli.Command {
 		ArgsUsage: "IQN VOLUME",
 		Description: `Adds a volume under the lowest free number, or under that of --lun. The unit belongs to
 this volume, not to its name: a volume that gets the name later does not take its place.
+In an NVMe subsystem the number is the namespace id, from 1 on.
 
    curve-nbd lun add iqn.2026-11.io.curve:vm1 pg-data
    curve-nbd lun add iqn.2026-11.io.curve:vm1 images/debian --lun 10 --read-only
@@ -186,7 +187,7 @@ func lunResizeCommand() *cli.Command {
 		Description: `Sets the size of a unit's volume, which may be in use, as volume resize does. Volumes
 only grow: shrinking would lose data. Initiators get a unit attention with their next
 command, and see the new size when they scan again; on Linux that is
-iscsiadm -m session --rescan.
+iscsiadm -m session --rescan. NVMe hosts see it by themselves.
 
    curve-nbd lun resize iqn.2026-11.io.curve:vm1 0 20G
    curve-nbd lun resize iqn.2026-11.io.curve:vm1 pg-data 20G`,

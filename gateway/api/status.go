@@ -22,7 +22,7 @@ type Status struct {
 	// BufferBytes is the memory in payload buffers.
 	BufferBytes int64    `json:"buffer_bytes"`
 	Exports     []Export `json:"exports"`
-	// Sessions are the iSCSI initiators that are logged in.
+	// Sessions are the iSCSI initiators and NVMe controllers that are logged in.
 	Sessions []Session `json:"sessions"`
 	// OpenNBD are the addresses at which NBD clients from the network need no certificate.
 	OpenNBD []string `json:"open_nbd,omitempty"`

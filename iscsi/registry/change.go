@@ -15,9 +15,9 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi"
 )
 
-// parseTarget is iscsi.ParseName for a caller's argument.
+// parseTarget is ParseName for a caller's argument.
 func parseTarget(name string) (string, error) {
-	parsed, err := iscsi.ParseName(name)
+	parsed, err := ParseName(name)
 	if err != nil {
 		return "", fmt.Errorf("%w: target name: %w", backend.ErrInvalid, err)
 	}
@@ -42,7 +42,7 @@ func (r *Registry) Create(ctx context.Context, name, alias string) (*Target, err
 	case err != nil:
 		return nil, err
 	}
-	r.log.Info("iSCSI target created", "target", name)
+	r.log.Info(protocolOf(name)+" target created", "target", name)
 	r.changed(ctx)
 	return t, nil
 }
@@ -64,7 +64,7 @@ func (r *Registry) Remove(ctx context.Context, name string, force bool) error {
 		return nil, nil
 	})
 	if removed {
-		r.log.Info("iSCSI target removed", "target", name, "forced", force)
+		r.log.Info(protocolOf(name)+" target removed", "target", name, "forced", force)
 		r.changed(ctx)
 	}
 	return err
@@ -139,7 +139,7 @@ func (r *Registry) AddUnit(ctx context.Context, target string, unit Unit) (Unit,
 		return Unit{}, fmt.Errorf("%w: physical blocks of %d bytes: volume %q has blocks of %d", backend.ErrInvalid, unit.PhysicalBlock, volume, block)
 	}
 	_ = r.Refresh(ctx) // it has said so itself; what is known is good enough for this
-	if err := r.agrees(unit); err != nil {
+	if err := cmp.Or(r.CheckProtocol(target, unit.ID), r.agrees(unit)); err != nil {
 		return Unit{}, err
 	}
 	_, err = r.edit(ctx, target, func(t *Target) error {
@@ -158,7 +158,7 @@ func (r *Registry) AddUnit(ctx context.Context, target string, unit Unit) (Unit,
 		t.Units = slices.Insert(t.Units, at, unit)
 		return nil
 	})
-	r.note(err, "iSCSI unit added", "target", target, "unit", unit.Number, "volume", unit.Volume, "read_only", unit.ReadOnly)
+	r.note(err, protocolOf(target)+" unit added", "target", target, "unit", unit.Number, "volume", unit.Volume, "read_only", unit.ReadOnly)
 	return unit, err
 }
 
@@ -178,11 +178,11 @@ func (r *Registry) agrees(unit Unit) error {
 
 func (t *Target) freeNumber() int {
 	for i, u := range t.Units {
-		if u.Number != i {
-			return i
+		if u.Number != t.firstNumber()+i {
+			return t.firstNumber() + i
 		}
 	}
-	return len(t.Units)
+	return t.firstNumber() + len(t.Units)
 }
 
 // FindUnit returns the unit with the number ref or, if there is none, the one of the volume ref.
@@ -225,7 +225,7 @@ func (r *Registry) RemoveUnit(ctx context.Context, target, ref string, force boo
 		}
 		return nil
 	})
-	r.note(err, "iSCSI unit removed", "target", target, "unit", gone.Number, "volume", gone.Volume, "forced", force)
+	r.note(err, protocolOf(target)+" unit removed", "target", target, "unit", gone.Number, "volume", gone.Volume, "forced", force)
 	return gone, err
 }
 
@@ -233,7 +233,7 @@ func (r *Registry) RemoveUnit(ctx context.Context, target, ref string, force boo
 // later ones. It replaces an earlier Allow for the initiator. ErrNotFound for a unit that does
 // not exist.
 func (r *Registry) Allow(ctx context.Context, target, initiator string, units []int) (*Target, error) {
-	initiator, err := parseInitiator(initiator)
+	initiator, err := parseInitiator(target, initiator)
 	if err != nil {
 		return nil, err
 	}
@@ -253,7 +253,7 @@ func (r *Registry) Allow(ctx context.Context, target, initiator string, units []
 		}
 		return nil
 	})
-	r.note(err, "iSCSI initiator let in", "target", target, "initiator", initiator, "all_units", access.Units == nil, "units", access.Units)
+	r.note(err, protocolOf(target)+" initiator let in", "target", target, "initiator", initiator, "all_units", access.Units == nil, "units", access.Units)
 	return changed, err
 }
 
@@ -263,7 +263,7 @@ func (t *Target) accessOf(initiator string) int {
 
 // Disallow undoes Allow. ErrNotFound.
 func (r *Registry) Disallow(ctx context.Context, target, initiator string) (*Target, error) {
-	initiator, err := parseInitiator(initiator)
+	initiator, err := parseInitiator(target, initiator)
 	if err != nil {
 		return nil, err
 	}
@@ -275,6 +275,6 @@ func (r *Registry) Disallow(ctx context.Context, target, initiator string) (*Tar
 		t.Access = slices.Delete(t.Access, i, i+1)
 		return nil
 	})
-	r.note(err, "iSCSI initiator let in no more", "target", target, "initiator", initiator)
+	r.note(err, protocolOf(target)+" initiator let in no more", "target", target, "initiator", initiator)
 	return changed, err
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/nvme"
 )
 
 // Bounds of one target. Its record has one too, backend.MaxRecordData.
@@ -28,19 +29,19 @@ const (
 // check returns ErrInvalid for a target that breaks a rule. It is called before a target is
 // stored and after it was loaded.
 func (t *Target) check() error {
-	if name, err := iscsi.ParseName(t.Name); err != nil || name != t.Name {
+	if name, err := ParseName(t.Name); err != nil || name != t.Name {
 		return fmt.Errorf("%w: target name %q: %w", backend.ErrInvalid, t.Name, cmp.Or(err, errNotLower))
 	}
 	if err := checkText("alias", t.Alias, MaxAlias); err != nil && t.Alias != "" {
 		return err
 	}
-	if err := t.checkUnits(); err != nil {
+	if err := cmp.Or(t.checkUnits(), t.checkNamespaces()); err != nil {
 		return err
 	}
 	if err := t.checkAccess(); err != nil {
 		return err
 	}
-	return checkLogin(t.Users, t.Mutual)
+	return checkLogin(t.Name, t.Users, t.Mutual)
 }
 
 var errNotLower = fmt.Errorf("%w: write it in lower case", iscsi.ErrName)
@@ -92,7 +93,7 @@ func (t *Target) checkAccess() error {
 	}
 	seen := make(map[string]bool, len(t.Access))
 	for _, a := range t.Access {
-		name, err := parseInitiator(a.Initiator)
+		name, err := parseInitiator(t.Name, a.Initiator)
 		switch {
 		case err != nil:
 			return err
@@ -115,12 +116,12 @@ func (t *Target) checkAccess() error {
 	return nil
 }
 
-// parseInitiator is iscsi.ParseName that accepts AnyInitiator, too.
-func parseInitiator(s string) (string, error) {
+// parseInitiator is parseNameFor that accepts AnyInitiator, too.
+func parseInitiator(target, s string) (string, error) {
 	if strings.EqualFold(s, AnyInitiator) {
 		return AnyInitiator, nil
 	}
-	name, err := iscsi.ParseName(s)
+	name, err := parseNameFor(target, s)
 	if err != nil {
 		return "", fmt.Errorf("%w: initiator: %w; or %q", backend.ErrInvalid, err, AnyInitiator)
 	}
@@ -128,12 +129,12 @@ func parseInitiator(s string) (string, error) {
 }
 
 // checkLogin checks CHAP users and the credential of the target.
-func checkLogin(users []Credential, mutual *Credential) error {
+func checkLogin(target string, users []Credential, mutual *Credential) error {
 	if len(users) > MaxUsers {
 		return fmt.Errorf("%w: %d users: at most %d", backend.ErrInvalid, len(users), MaxUsers)
 	}
 	for i, u := range users {
-		if err := u.check(); err != nil {
+		if err := u.check(target); err != nil {
 			return err
 		}
 		if i > 0 && users[i-1].Name >= u.Name {
@@ -143,7 +144,7 @@ func checkLogin(users []Credential, mutual *Credential) error {
 	if mutual == nil {
 		return nil
 	}
-	if err := mutual.check(); err != nil {
+	if err := mutual.check(target); err != nil {
 		return err
 	}
 	if i := slices.IndexFunc(users, func(u Credential) bool { return u.Secret.Equal(mutual.Secret) }); i >= 0 {
@@ -152,9 +153,14 @@ func checkLogin(users []Credential, mutual *Credential) error {
 	return nil
 }
 
-func (c Credential) check() error {
+func (c Credential) check(target string) error {
 	if err := checkText("user", c.Name, MaxUser); err != nil {
 		return err
+	}
+	if nvme.IsName(target) {
+		if err := nvme.CheckSecret(c.Secret.RevealForStorage()); err != nil {
+			return fmt.Errorf("%w: user %q: %w", backend.ErrInvalid, c.Name, err)
+		}
 	}
 	if n := c.Secret.Len(); n < iscsi.MinSecret || n > MaxSecret {
 		return fmt.Errorf("%w: the secret of user %q has %d bytes: give %d to %d (Windows takes 12 to 16)", backend.ErrInvalid, c.Name, n, iscsi.MinSecret, MaxSecret)
@@ -162,7 +168,7 @@ func (c Credential) check() error {
 	if c.Initiator == "" {
 		return nil
 	}
-	name, err := iscsi.ParseName(c.Initiator)
+	name, err := parseNameFor(target, c.Initiator)
 	if err == nil && name != c.Initiator {
 		err = errNotLower
 	}

@@ -1,4 +1,4 @@
-// Package registry has the iSCSI targets: their units, the initiators that may log in, and
+// Package registry has the iSCSI targets and NVMe subsystems: their units, the initiators that may log in, and
 // their CHAP users. Each target is a record in the metadata of the cluster, so all gateways
 // serve the same ones.
 //

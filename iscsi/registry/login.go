@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/iscsi"
 )
 
 // Discovery stands for discovery sessions, in place of the name of a target.
@@ -50,10 +49,10 @@ func (r *Registry) SetUser(ctx context.Context, of string, c Credential) (Login,
 	keep := c.Initiator == ""
 	if c.Initiator == AnyInitiator {
 		c.Initiator = ""
-	} else if name, err := iscsi.ParseName(c.Initiator); err == nil {
+	} else if name, err := parseNameFor(of, c.Initiator); err == nil {
 		c.Initiator = name
 	}
-	if err := c.check(); err != nil {
+	if err := c.check(of); err != nil {
 		return Login{}, err
 	}
 	login, err := r.editLogin(ctx, of, func(l *Login) error {
@@ -93,7 +92,7 @@ func (r *Registry) RemoveUser(ctx context.Context, of, user string) (Login, erro
 // SetMutual sets the credential by which a target, or Discovery, proves itself to initiators
 // that ask. Its secret must differ from those of all users.
 func (r *Registry) SetMutual(ctx context.Context, of string, c Credential) (Login, error) {
-	if err := c.check(); err != nil {
+	if err := c.check(of); err != nil {
 		return Login{}, err
 	}
 	login, err := r.editLogin(ctx, of, func(l *Login) error {

@@ -75,7 +75,7 @@ func (r *Registry) Close() error {
 	return nil
 }
 
-// Target returns a target by its name in the form of iscsi.ParseName. It does no
+// Target returns a target by its name in the form of ParseName. It does no
 // IO.
 func (r *Registry) Target(name string) (*Target, bool) { return r.picture.target(name) }
 
@@ -118,6 +118,9 @@ func (r *Registry) apply(changed []backend.Record) {
 	for _, record := range changed {
 		var err error
 		name, isTarget := strings.CutPrefix(record.Key, targetPrefix)
+		if !isTarget {
+			name, isTarget = strings.CutPrefix(record.Key, subsystemPrefix)
+		}
 		switch {
 		case isTarget && record.Version == 0:
 			targets[name] = nil

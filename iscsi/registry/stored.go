@@ -12,13 +12,16 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/nvme"
 )
 
 // Keys of the records.
 const (
 	targetPrefix = "iscsi/target/"
-	discoveryKey = "iscsi/discovery"
-	keyPrefix    = "iscsi/"
+	// Subsystems share the prefix that gateways watch. Releases without NVMe ignore them.
+	subsystemPrefix = "iscsi/nvme-subsystem/"
+	discoveryKey    = "iscsi/discovery"
+	keyPrefix       = "iscsi/"
 )
 
 // storedFormat is the version of the format. Records of later versions are refused: what this
@@ -128,7 +131,7 @@ func decodeTarget(key string, data []byte) (*Target, error) {
 }
 
 func (l Login) encode() ([]byte, error) {
-	if err := checkLogin(l.Users, l.Mutual); err != nil {
+	if err := checkLogin(Discovery, l.Users, l.Mutual); err != nil {
 		return nil, err
 	}
 	return encodeStored("discovery", storedDiscovery{Format: formatOf(l.Users), Users: storeUsers(l.Users), Mutual: storeMutual(l.Mutual)})
@@ -140,7 +143,7 @@ func decodeDiscovery(data []byte) (Login, error) {
 		return Login{}, err
 	}
 	l := Login{Users: loadUsers(s.Users), Mutual: loadMutual(s.Mutual)}
-	if err := checkLogin(l.Users, l.Mutual); err != nil {
+	if err := checkLogin(Discovery, l.Users, l.Mutual); err != nil {
 		return Login{}, damaged(discoveryKey, err)
 	}
 	return l, nil
@@ -223,4 +226,9 @@ func damaged(key string, err error) error {
 	return fmt.Errorf("%w: record %q: %v", backend.ErrIO, key, err)
 }
 
-func targetKey(name string) string { return targetPrefix + name }
+func targetKey(name string) string {
+	if nvme.IsName(name) {
+		return subsystemPrefix + name
+	}
+	return targetPrefix + name
+}

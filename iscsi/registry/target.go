@@ -8,9 +8,9 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi"
 )
 
-// Target is the configuration of an iSCSI target. It is never changed: a change makes a new one.
+// Target is the configuration of an iSCSI target or an NVMe subsystem. It is never changed: a change makes a new one.
 type Target struct {
-	// Name is in the form of iscsi.ParseName.
+	// Name is in the form of ParseName.
 	Name  string
 	Alias string
 	// Units by number, ascending.

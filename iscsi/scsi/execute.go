@@ -53,8 +53,17 @@ func (u *Unit) plan(c *Command) *Sense {
 	}
 	// The path comes first: in standby the reservations that are known may be old.
 	if op.ready {
-		if s := notReady(AccessState(n.state.Load())); s != nil {
+		state := AccessState(n.state.Load())
+		waits := !u.Active() && c.CDB[0] != opTestUnitReady
+		if waits && u.wanted != nil {
+			u.wanted()
+		}
+		if s := notReady(state); s != nil {
 			return s
+		}
+		if waits && u.offered.Load() {
+			c.Status = Busy
+			return nil
 		}
 	}
 	if c.access = op.access; op.accessOf != nil {
@@ -123,6 +132,9 @@ func begin(u *Unit, c *Command) verdict {
 		return done
 	}
 	if c.op.ready && !u.acquireMedium(c) {
+		if c.CDB[0] == opTestUnitReady && u.offered.Load() {
+			return done
+		}
 		return c.fail(standby())
 	}
 	if c.Direction == DataOut && lengthOf(c.Out) < c.Transfer {

@@ -124,6 +124,14 @@ func (u *Unit) Deactivate(done func()) {
 	m.release()
 }
 
+// Offer has a unit in standby report the state active/non-optimized, or no longer. It then passes TEST UNIT READY, so
+// that multipath software uses the path if it has no better one, and answers reads and writes with BUSY until Activate.
+func (u *Unit) Offer(usable bool) {
+	if u.offered.Swap(usable) != usable && !u.Active() {
+		u.changeState()
+	}
+}
+
 // changeState tells initiators the state of their paths after the medium came or went.
 func (u *Unit) changeState() {
 	u.mu.Lock()

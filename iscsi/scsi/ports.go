@@ -43,6 +43,9 @@ func (u *Unit) stateOf(groups []PortGroup, port uint16) AccessState {
 		state = g.State
 	}
 	if u.medium.Load() == nil && (state == ActiveOptimized || state == ActiveNonOptimized) {
+		if u.offered.Load() {
+			return ActiveNonOptimized
+		}
 		return Standby
 	}
 	return state

@@ -51,6 +51,8 @@ type Options struct {
 	// Lost is called, once for each medium, when a request shows that another gateway has
 	// taken the volume. Deactivate is to follow. Lost must not block, nor call the unit.
 	Lost func()
+	// Wanted is called when a read or a write arrives in standby. It must not block, and may be nil.
+	Wanted func()
 	// Busy is called when a SANITIZE begins, and the function that it returns when the
 	// SANITIZE is over. It goes on without any nexus until the unit is closed. May be nil.
 	Busy func() (over func())
@@ -65,6 +67,8 @@ type Unit struct {
 	names       names
 	enforced    func(context.Context, uint64) bool
 	lost        func()
+	wanted      func()
+	offered     atomic.Bool // see Offer
 	busy        func() func()
 	protected   bool
 	elsewhere   bool // Options.PortsElsewhere
@@ -128,6 +132,7 @@ func New(ctx context.Context, o Options) (*Unit, error) {
 		names:        namesOf(o.Identity),
 		enforced:     o.Enforced,
 		lost:         o.Lost,
+		wanted:       o.Wanted,
 		busy:         o.Busy,
 		protected:    o.ReadOnly,
 		elsewhere:    o.PortsElsewhere,

@@ -31,7 +31,7 @@ type batch struct {
 // frame returns memory for the answer of a read, or nil. It can be used again until commit.
 func (b *batch) frame(l *lun, size int) []byte {
 	if b.arena == nil {
-		h := l.unit.handle.Load()
+		h := l.unit.path.Handle()
 		if h == nil {
 			return nil
 		}

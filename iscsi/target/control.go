@@ -237,7 +237,10 @@ func (s *session) textAnswer(r *iscsi.TextRequest) *notice {
 // sendTargets lists all targets that the initiator may use, in a discovery session, else its own
 // (appendix C).
 func (s *session) sendTargets(which string) []iscsi.DiscoveredTarget {
-	portals := s.conn.portals()
+	var portals []iscsi.Portal
+	for _, p := range s.server.portals.List(s.conn.ctx, s.conn.Socket.LocalAddr()) {
+		portals = append(portals, iscsi.Portal{Host: p.Host, Port: p.Port, Group: p.Group})
+	}
 	if !s.discovery {
 		if name, err := iscsi.ParseName(which); which != "" && (err != nil || name != s.target) {
 			return nil
@@ -250,7 +253,7 @@ func (s *session) sendTargets(which string) []iscsi.DiscoveredTarget {
 		if which != iscsi.SendTargetsAll && t.Name != name {
 			continue
 		}
-		if _, allowed := t.Sees(s.initiator); allowed {
+		if _, allowed := t.Sees(s.initiator); allowed && !t.IsSubsystem() {
 			found = append(found, iscsi.DiscoveredTarget{Name: t.Name, Portals: portals})
 		}
 	}

@@ -60,17 +60,15 @@ func (u *unit) sharesReservations() bool {
 
 // askEnforced says whether the gateway that has the volume enforces the version.
 func (u *unit) askEnforced(ctx context.Context, version uint64) (bool, error) {
-	v, err := u.server.gateway.Volume(ctx, u.from.Volume)
+	v, err := u.path.Volume(ctx)
 	switch {
 	case err != nil:
 		return false, err
-	case v.ID != u.key.volume:
-		return false, errReplaced
 	case v.Owner == "":
-		await.Wake(u.free) // so that this gateway opens it
+		u.path.Free() // so that this gateway opens it
 		return false, nil
 	}
-	h := u.handle.Load()
+	h := u.path.Handle()
 	if h == nil || h.Epoch() < v.Epoch {
 		u.lostBy(h)
 		e, err := u.server.enforcementOf(ctx, u.key.volume)
@@ -84,8 +82,8 @@ func (u *unit) askEnforced(ctx context.Context, version uint64) (bool, error) {
 // lostBy puts the unit in standby if h is its handle still, whose volume another gateway
 // has taken.
 func (u *unit) lostBy(h *gateway.Handle) {
-	if h != nil && h == u.handle.Load() {
-		await.Wake(u.lost)
+	if h != nil && h == u.path.Handle() {
+		u.path.Lost()
 	}
 }
 
@@ -112,7 +110,7 @@ func (u *unit) followReservations(ctx context.Context) {
 // enforceChanges is one round of followReservations.
 func (u *unit) enforceChanges(ctx context.Context, recorded *enforcement) error {
 	version, err := u.Refresh(ctx)
-	h := u.handle.Load()
+	h := u.path.Handle()
 	if err != nil || version == 0 || h == nil {
 		return err
 	}
@@ -169,7 +167,7 @@ func (s *Server) watchReservations(ctx context.Context) {
 	}
 	mark := uint64(0)
 	for range await.Ticks(ctx, watchEvery) {
-		if !s.units.any() {
+		if s.units.Count(func(*unit) bool { return true }) == 0 {
 			continue // one that opens looks for itself
 		}
 		changed, next, err := s.opts.Records.RecordChanges(ctx, reservationPrefix, mark)
@@ -185,18 +183,9 @@ func (s *Server) watchReservations(ctx context.Context) {
 	}
 }
 
-// any says whether there are units.
-func (us *units) any() bool {
-	us.mu.Lock()
-	defer us.mu.Unlock()
-	return len(us.open) > 0
-}
-
 // reservationsChanged has the unit of a volume load its reservations.
 func (us *units) reservationsChanged(id backend.VolumeID) {
-	us.mu.Lock()
-	defer us.mu.Unlock()
-	if u := us.open[unitKey{volume: id}]; u != nil {
+	if u, found := us.Find(unitKey{volume: id}); found {
 		await.Wake(u.reservations)
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
@@ -118,7 +119,7 @@ func (t *unitTable) set(ctx context.Context) error {
 			next = append(next, t.attach(r, u))
 		case errors.Is(err, backend.ErrNotFound):
 			t.session.server.log.Error("a logical unit has no volume", "target", t.session.target, "error", err)
-		case isLasting(err):
+		case multipath.IsLasting(err):
 			t.session.server.log.Error("a logical unit cannot be served", "target", t.session.target, "error", err)
 			broken = errors.Join(broken, err)
 		default:
@@ -131,12 +132,6 @@ func (t *unitTable) set(ctx context.Context) error {
 	slices.SortFunc(next, func(a, b *lun) int { return a.Number - b.Number })
 	t.list.Store(&next)
 	return trouble
-}
-
-// isLasting says whether a unit would fail in the same way at the next login.
-func isLasting(err error) bool {
-	lasting := []error{backend.ErrIO, backend.ErrChecksum, backend.ErrInvalid, backend.ErrNotSupported, backend.ErrDenied}
-	return slices.ContainsFunc(lasting, func(kind error) bool { return errors.Is(err, kind) })
 }
 
 // keep detaches the units that are not wanted, and returns the others.

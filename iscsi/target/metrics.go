@@ -35,19 +35,7 @@ func unitsGauge(s *Server, state string, active bool) prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "curve_iscsi_units", Help: "Logical units that initiators have open here: active, or in standby while another gateway has the volume.",
 		ConstLabels: prometheus.Labels{"state": state},
-	}, func() float64 { return float64(s.units.count(active)) })
-}
-
-// count returns how many open units are active, or are not.
-func (us *units) count(active bool) (n int) {
-	us.mu.Lock()
-	defer us.mu.Unlock()
-	for _, u := range us.open {
-		if u.ready && u.Active() == active {
-			n++
-		}
-	}
-	return n
+	}, func() float64 { return float64(s.units.Count(func(u *unit) bool { return u.Active() == active })) })
 }
 
 const (

@@ -47,7 +47,7 @@ func (t *task) getRoom(slices *[][]byte, n int64) bool {
 	if n == 0 {
 		return true
 	}
-	volume := t.lun.unit.handle.Load()
+	volume := t.lun.unit.path.Handle()
 	if volume == nil { // the command moves parameters only
 		return t.getSpill(slices, n, maxSpill)
 	}

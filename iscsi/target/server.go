@@ -12,8 +12,8 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/gateway/stream"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
@@ -97,11 +97,8 @@ type Server struct {
 	unwelcome *rate.Limiter
 	spill     spill
 	metrics   metrics
+	portals   *multipath.Portals
 
-	mu      sync.Mutex // guards all below
-	portals []*net.TCPAddr
-
-	listening chan struct{} // there is one more portal
 	// watchdog has what watches targets, reservations and other gateways; unwatch ends it.
 	watchdog sync.WaitGroup
 	unwatch  func()
@@ -116,9 +113,12 @@ func NewServer(g *gateway.Gateway, d Directory, o Options) *Server {
 		opts:      o,
 		log:       o.Logger,
 		unwelcome: rate.NewLimiter(10, 100),
-		listening: make(chan struct{}, 1),
 	}
-	s.units = newUnits(s)
+	var shared multipath.Records
+	if o.Shared {
+		shared = o.Records
+	}
+	s.units, s.portals = newUnits(s), multipath.NewPortals("iscsi", o.PortalGroup, shared, o.Logger)
 	s.metrics = newMetrics(s, o.Metrics)
 	s.Server = stream.NewServer(stream.Options{
 		NewClient:      func(c *stream.Conn) stream.Client { return newConn(s, c) },
@@ -128,7 +128,7 @@ func NewServer(g *gateway.Gateway, d Directory, o Options) *Server {
 		Logger:         o.Logger,
 	})
 	ctx, cancel := context.WithCancel(context.Background())
-	s.watchdog.Go(func() { s.announcePortals(ctx) })
+	s.watchdog.Go(func() { s.portals.Announce(ctx) })
 	s.watchdog.Go(func() { s.watchReservations(ctx) })
 	s.watchdog.Go(func() { s.sweepReservations(ctx) })
 	forget := d.OnChange(func(names []string) { s.watchdog.Go(func() { s.targetsChanged(names) }) })
@@ -160,12 +160,7 @@ func (o *Options) setDefaults() {
 // Serve accepts connections until Drain or Shutdown, then returns nil, or until the
 // listener fails.
 func (s *Server) Serve(l net.Listener) error {
-	if a, ok := l.Addr().(*net.TCPAddr); ok {
-		s.mu.Lock()
-		s.portals = append(s.portals, a)
-		s.mu.Unlock()
-		await.Wake(s.listening)
-	}
+	s.portals.Add(l.Addr())
 	return s.Server.Serve(l)
 }
 
@@ -183,7 +178,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	s.unwatch()
 	err := s.Server.Shutdown(ctx)
 	s.watchdog.Wait()
-	s.units.quit()
+	s.units.Drain((*unit).Quit) // a SANITIZE may still keep one open
 	s.units.absent.Close()
 	return err
 }

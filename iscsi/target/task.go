@@ -100,7 +100,7 @@ func (t *task) observe() {
 	if t.lun == nil || t.began.IsZero() {
 		return
 	}
-	kind, h := t.command.Kind(), t.lun.unit.handle.Load()
+	kind, h := t.command.Kind(), t.lun.unit.path.Handle()
 	if kind != 0 && h != nil {
 		h.ObserveCommand(kind, t.began, volume.Now(), t.command.LastRequest())
 	}

@@ -55,10 +55,10 @@ func main() {
 	flag.StringVar(&c.bin, "bin", "bin/curve-nbd", "the curve-nbd to measure")
 	flag.StringVar(&c.old, "old", "", "another curve-nbd to measure in turn with it, such as that of the parent commit")
 	flag.StringVar(&c.dir, "dir", "", "where the files of the file servers go (default: a new directory in .cache)")
-	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 4096, of the set file: 256")
+	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 4096, of the sets file and nvme: 256")
 	flag.IntVar(&c.rounds, "rounds", 7, "times that each server runs each workload")
 	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 20s")
-	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, vhost, vhost-cluster, vhost-neighbours")
+	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, vhost, vhost-cluster, vhost-neighbours")
 	flag.DurationVar(&c.age, "age", 10*time.Minute, "how long the set aged kills and restarts servers before it measures; default of the set soak: 1h")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
 	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster, and so whether Ceph encrypts; default of the set sustained: off")
@@ -118,7 +118,12 @@ func run(c config) error {
 				return err
 			}
 			continue
-		case "file":
+		case "nvme-idle":
+			if err := runIdleControllers(c); err != nil {
+				return err
+			}
+			continue
+		case "file", "nvme":
 			if !c.given["size"] { // nobody flushes, and the kernel throttles all writers if too many pages are dirty
 				c.sizeMiB = 256
 			}
@@ -164,7 +169,7 @@ func run(c config) error {
 			return fmt.Errorf("no server of %s is called %q", set, c.server)
 		}
 		results := newResults(set, servers)
-		if set != "copysets" && !strings.HasPrefix(set, "vhost") { // the chart has the peers of NBD and iSCSI
+		if set != "copysets" && set != "nvme" && !strings.HasPrefix(set, "vhost") { // the chart has the peers of NBD and iSCSI
 			comparisons = append(comparisons, results)
 		}
 		err = compare(c, results, fill, interrupted)
@@ -203,7 +208,7 @@ func compare(c config, results *results, fill workload, interrupted <-chan os.Si
 		if _, err := s.run(fill, 0, c.sizeMiB); err != nil {
 			return fmt.Errorf("fill %s: %w", s.name, err)
 		}
-		if set == "file" || set == "wide" {
+		if set == "file" || set == "nvme" || set == "wide" {
 			idle, err := s.connectIdle()
 			if err != nil {
 				return fmt.Errorf("connect to %s: %w", s.name, err)

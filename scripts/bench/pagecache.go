@@ -58,7 +58,7 @@ func pinFile(path string, lock func([]byte) error) ([]byte, error) {
 // cachedDirs are those whose files a set expects in the page cache. Ceph has a cache of its own.
 func cachedDirs(c config, set string) (dirs []string) {
 	switch set {
-	case "file", "iscsi-file", "vhost":
+	case "file", "iscsi-file", "nvme", "vhost":
 		dirs = []string{c.dir}
 	case "cluster", "vhost-cluster":
 		dirs, _ = filepath.Glob(filepath.Join(c.dir, "cluster*", "cs*", "chunks"))

@@ -52,6 +52,9 @@ type server struct {
 	vhost  string
 	front  *exec.Cmd
 	shares *server
+	// portal, if set, is the TCP address that is measured, with the client that dial returns.
+	portal string
+	dial   func(address string) (lightClient, error)
 	// others are processes that serve with it; down ends them.
 	others []process
 	down   func()
@@ -131,6 +134,8 @@ func serversOf(set string, c config) ([]*server, error) {
 		return sustainedServers(c, ours)
 	case "vhost", "vhost-cluster":
 		return vhostServers(set, c, ours)
+	case "nvme":
+		return nvmeServers(c)
 	case "copysets":
 		return copysetServers(c)
 	case "aged":
@@ -138,7 +143,7 @@ func serversOf(set string, c config) ([]*server, error) {
 	case "iscsi-memory", "iscsi-file":
 		return iscsiServers(set, c)
 	}
-	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, vhost, vhost-cluster or vhost-neighbours", set)
+	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, vhost, vhost-cluster or vhost-neighbours", set)
 }
 
 func (s *server) start() error {
@@ -274,7 +279,7 @@ func (s *server) run(w workload, runtime time.Duration, sizeMiB int) (result, er
 	if s.target != nil {
 		return s.iscsi(w, runtime, sizeMiB)
 	}
-	if s.vhost != "" && runtime > 0 {
+	if (s.vhost != "" || s.portal != "") && runtime > 0 {
 		return s.guest(w, runtime, sizeMiB)
 	}
 	return s.fio(w, runtime, sizeMiB)

@@ -80,7 +80,7 @@ func (s *server) startFront() error {
 	return err
 }
 
-// guest runs a workload through the vhost-user socket.
+// guest runs a workload through the vhost-user socket, or through the portal.
 func (s *server) guest(w workload, runtime time.Duration, sizeMiB int) (r result, err error) {
 	if err := s.startFront(); err != nil {
 		return r, err
@@ -91,7 +91,12 @@ func (s *server) guest(w workload, runtime time.Duration, sizeMiB int) (r result
 	if err != nil {
 		return r, err
 	}
-	if r.IOPS, err = runGuest(s.vhost, w.numJobs, load); err != nil {
+	if s.portal != "" {
+		r.IOPS, err = s.runLight(load)
+	} else {
+		r.IOPS, err = runGuest(s.vhost, w.numJobs, load)
+	}
+	if err != nil {
 		return r, err
 	}
 	after, err := s.cpuTimes()

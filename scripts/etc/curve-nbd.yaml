@@ -14,5 +14,6 @@ data_dir: /var/lib/curve-nbd
 
 # nbd_listen: [unix:/run/curve-nbd/nbd.sock, tcp:127.0.0.1:10809]
 # iscsi_listen: [127.0.0.1:3260]
+# nvme_listen: [127.0.0.1:4420]
 # http_listen: 127.0.0.1:9480
 # log_level: info

@@ -44,6 +44,8 @@ type cluster struct {
 	preempting atomic.Bool
 	// filled: a disk has been full, so a request may fail for lack of space.
 	filled atomic.Bool
+	// moves counts how often a gateway has taken a volume from another.
+	moves atomic.Int64
 	// detached has the ids of the clones that have no source any more.
 	detached sync.Map
 	// rottedBlocks has, for the content of each block in which a bit has rotted, the content before.
@@ -64,7 +66,7 @@ type cluster struct {
 type settings struct {
 	firstServers           int
 	logLimit, segmentBytes int64
-	offlineAfter           time.Duration
+	offlineAfter, leaseTTL time.Duration
 	// cleanAfter is how long a chunk file keeps its dirty mark.
 	cleanAfter time.Duration
 	// oldZeroing: gateways omit FlagClone from a zeroing without a hole on a clone that has no source any more, as
@@ -80,6 +82,7 @@ func newCluster(seed uint64, planted bug, tempDir string) *cluster {
 	c.settings = settings{
 		firstServers: pick(c, 3, 3, 3, 4, 5), logLimit: pick(c, int64(128<<10), 256<<10, 2<<20, 64<<20), segmentBytes: 1 << 20,
 		offlineAfter: pick(c, 2*time.Second, time.Hour), cleanAfter: pick(c, time.Second, 30*time.Second), oldZeroing: c.oneIn(2),
+		leaseTTL: leaseTTL,
 	}
 	return c
 }

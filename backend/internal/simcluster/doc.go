@@ -25,6 +25,8 @@
 //  4. All faults end. The cluster must settle without further requests, and serve every volume and snapshot.
 //  5. The power is cut, and the replicas of each chunk and layer must have the same bytes (settle_test.go).
 //
+// The failover between gateways has runs of its own, with their real exports and NVMe front ends (failover_test.go).
+//
 // # Invariants
 //
 // These are checked all the time:

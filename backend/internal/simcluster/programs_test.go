@@ -126,7 +126,8 @@ func (p *process) runMDS() error {
 
 func (p *process) beginTerm(db store.Store, chunks *remote.Chunks) (*mds.MDS, error) {
 	m, err := mds.New(db, mds.Options{
-		LeaseTTL: leaseTTL, Log: p.log, Chunks: chunks, Snapshots: chunks, Replaced: p.exit,
+		LeaseTTL: p.c.leaseTTL, Log: p.log, Chunks: chunks, Snapshots: chunks, Replaced: p.exit,
+		TakenOver: func(_, _, _ string) { p.c.moves.Add(1) },
 		Cluster: &mdscluster.Options{
 			UnstableAfter: 3 * reportEvery, OfflineAfter: p.c.offlineAfter, BalanceEvery: 2 * time.Second,
 			Auto: mdscluster.AutoCopysets{MinServers: p.c.firstServers, Count: firstCopysets},

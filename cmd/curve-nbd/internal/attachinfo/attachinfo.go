@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/nvme"
 )
 
 // Via is a front end.
@@ -137,6 +138,10 @@ func (r *Route) chooseUnit(targets []*controlpb.Target, id backend.VolumeID, ini
 	for _, t := range targets {
 		for _, u := range t.Units {
 			if u.VolumeId != uint64(id) {
+				continue
+			}
+			if nvme.IsName(t.Name) {
+				cure = fmt.Sprintf("it is a namespace of the NVMe subsystem %s, for which QEMU has no client: choose another --via", t.Name)
 				continue
 			}
 			cure = fmt.Sprintf("the target %s does not let the initiator see it: run `curve-nbd acl add`", t.Name)

@@ -1,18 +1,14 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
-	"strings"
 	"sync"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/iscsi/registry"
-	"github.com/opencurve/curve-nbd/iscsi/target"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/access"
 )
@@ -54,40 +50,6 @@ func (p *gatewayParts) startNBD(s *server, rules *access.Rules, handed []nbd.Han
 		return p.nbd.Shutdown(ctx)
 	})
 	return nil
-}
-
-// startISCSI opens the portals. It returns nil if none are asked for.
-func (p *gatewayParts) startISCSI(ctx context.Context, s *server, targets *registry.Registry) (*target.Server, error) {
-	c := p.config
-	if len(c.ISCSIListen) == 0 {
-		return nil, nil
-	}
-	// Before the first initiator comes, the targets have to be known: one that finds
-	// none would give up.
-	if err := targets.Refresh(ctx); err != nil {
-		return nil, fmt.Errorf("iSCSI targets: %w", err)
-	}
-	cluster, err := p.store.Meta.ClusterID(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("id of the cluster: %w", err)
-	}
-	listeners, err := listenAll(s, "iscsi", c.ISCSIListen, func(address string) (net.Listener, error) {
-		l, err := endpoint.ListenTCP(strings.TrimPrefix(address, "tcp:"))
-		if err == nil && !endpoint.IsLoopback(l.Addr()) {
-			s.log.Warn("iSCSI is open to the network without encryption: use CHAP, and a network you trust", "address", l.Addr().String())
-		}
-		return l, err
-	})
-	if err != nil {
-		return nil, err
-	}
-	iscsi := target.NewServer(p.gw, targets, target.Options{
-		MaxConnections: c.MaxConnections, LoginTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, PortalGroup: cmp.Or(c.PortalGroup, 1),
-		Records: p.store.Meta, Cluster: cluster, Shared: c.Store.HasCluster(), Logger: s.log, Metrics: s.metrics,
-	})
-	targets.SetSessions(iscsi)
-	p.serve(s, "iscsi", listeners, iscsi.Serve, iscsi.Shutdown)
-	return iscsi, nil
 }
 
 // serve runs a front end on its listeners, and has it drained at the stop.

@@ -37,7 +37,7 @@ import (
 	"github.com/opencurve/curve-nbd/nbd/device"
 )
 
-// maxListeners bounds NBDListen and ISCSIListen; each may report one failure.
+// maxListeners bounds NBDListen, ISCSIListen and NVMeListen; each may report one failure.
 const maxListeners = 64
 
 // GatewayConfig has the settings of a gateway. It needs Control and a Store; other zero values are the defaults.
@@ -62,6 +62,9 @@ type GatewayConfig struct {
 	// ISCSIListen has addresses as HOST:PORT. Each gateway of a cluster needs a PortalGroup of its own.
 	ISCSIListen []string
 	PortalGroup uint16
+	// NVMeListen and NVMePortalGroup are the same for NVMe/TCP.
+	NVMeListen      []string
+	NVMePortalGroup uint16
 
 	// MaxConnections counts for each address. MaxRequests and MaxBytes bound what all clients have in flight.
 	MaxConnections        int
@@ -85,6 +88,8 @@ func RunGateway(ctx context.Context, c GatewayConfig) (err error) {
 		return usage.Errorf("--nbd-listen names %d addresses, at most %d", len(c.NBDListen), maxListeners)
 	case len(c.ISCSIListen) > maxListeners:
 		return usage.Errorf("--iscsi-listen names %d addresses, at most %d", len(c.ISCSIListen), maxListeners)
+	case len(c.NVMeListen) > maxListeners:
+		return usage.Errorf("--nvme-listen names %d addresses, at most %d", len(c.NVMeListen), maxListeners)
 	}
 	if c.controlPath, err = control.SocketPath(c.Control); err != nil {
 		return fmt.Errorf("--control: %w", err)
@@ -269,14 +274,14 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed handover.Sta
 	if err := p.startNBD(s, access.rules, handed.Clients); err != nil {
 		return err
 	}
-	iscsi, err := p.startISCSI(ctx, s, targets.registry)
+	portals, err := p.startPortals(ctx, s, targets.registry)
 	if err != nil {
 		return err
 	}
-	p.watchLimits(targets, access, iscsi)
+	p.watchLimits(targets, access, portals)
 	s.running.push("devices", c.DrainTimeout+closeTimeout, p.stopDevices)
-	if iscsi != nil { // stopped first of all: nobody waits for initiators to leave while devices stand still
-		s.running.push("iscsi initiators", c.DrainTimeout, iscsi.Drain)
+	if portals != nil { // stopped first of all: nobody waits for initiators to leave while devices stand still
+		s.running.push("initiators", c.DrainTimeout, portals.drain)
 	}
 	if err := p.awaitSuccessor(s); err != nil {
 		return err

@@ -50,7 +50,7 @@ func (c *GatewayConfig) checkSuccession(ctx context.Context) error {
 		return err
 	}
 	addresses := append([]string{}, c.NBDListen...)
-	for _, address := range append([]string{c.HTTPListen}, c.ISCSIListen...) {
+	for _, address := range slices.Concat([]string{c.HTTPListen}, c.ISCSIListen, c.NVMeListen) {
 		if address != "" {
 			addresses = append(addresses, "tcp:"+strings.TrimPrefix(address, "tcp:"))
 		}

@@ -61,7 +61,7 @@ type Config struct {
 
 // Listener is an address on which a server listens. A port 0 in the settings is resolved here.
 type Listener struct {
-	Kind    string // control, nbd, iscsi, http, mds, chunkserver or peers
+	Kind    string // control, nbd, iscsi, nvme, http, mds, chunkserver or peers
 	Address string
 }
 
@@ -91,7 +91,7 @@ type server struct {
 func runServer(ctx context.Context, c Config, start func(context.Context, *server) error) (err error) {
 	now := clock.New(time.Now)
 	c.TLS.Now = now.Lenient
-	s := &server{config: c, log: c.Log, clock: now, metrics: prometheus.NewRegistry(), failed: make(chan error, maxListeners+maxParts)}
+	s := &server{config: c, log: c.Log, clock: now, metrics: prometheus.NewRegistry(), failed: make(chan error, 3*maxListeners+maxParts)}
 	s.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	s.log.Info("starting", "version", c.Version, "pid", os.Getpid())
 	raiseFileLimit(s.log)

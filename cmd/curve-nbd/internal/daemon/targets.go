@@ -59,7 +59,7 @@ func (t *targets) GetTarget(ctx context.Context, req *controlpb.GetTargetRequest
 }
 
 func (t *targets) find(ctx context.Context, name string) (*registry.Target, error) {
-	parsed, err := iscsi.ParseName(name)
+	parsed, err := registry.ParseName(name)
 	if err != nil {
 		return nil, fmt.Errorf("%w: target name: %w", backend.ErrInvalid, err)
 	}

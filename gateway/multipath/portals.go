@@ -1,24 +1,25 @@
-package target
+package multipath
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
 	"strconv"
-	"strings"
+	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/records"
-	"github.com/opencurve/curve-nbd/iscsi"
 )
 
 // Each gateway stores its portals in a record of the metadata. Discovery at one gateway so
 // lists the portals of all that serve the same targets.
 const (
-	portalPrefix = "iscsi-portal/"
 	// announceEvery is how often a gateway renews its record, portalLife how long others list its
 	// portals without that. It is long, as clocks differ, and a portal that is gone costs an
 	// initiator one login that fails.
@@ -36,22 +37,63 @@ type portalRecord struct {
 	Updated   time.Time `json:"updated"`
 }
 
-// portals returns the address the initiator reached us at, our others, and those of the
-// gateways that serve the same.
-func (c *conn) portals() []iscsi.Portal {
-	own := iscsi.Portal{Group: c.server.opts.PortalGroup, Host: fmt.Sprint(c.Socket.LocalAddr())}
-	if a, ok := c.Socket.LocalAddr().(*net.TCPAddr); ok {
+// Portal is an address of a gateway. All portals of one gateway have the same Group.
+type Portal struct {
+	Host  string
+	Port  int
+	Group uint16
+}
+
+// Records is what Portals needs of backend.Meta.
+type Records interface {
+	Record(ctx context.Context, key string) (backend.Record, error)
+	Records(ctx context.Context, prefix string) ([]backend.Record, error)
+	PutRecord(ctx context.Context, key string, data []byte, version uint64) (uint64, error)
+	DeleteRecord(ctx context.Context, key string, version uint64) error
+}
+
+// Portals knows where the gateways serve one protocol.
+type Portals struct {
+	prefix    string
+	group     uint16
+	records   Records
+	log       *slog.Logger
+	listening chan struct{} // there is one more portal
+
+	mu  sync.Mutex // guards own
+	own []*net.TCPAddr
+}
+
+// NewPortals returns those of a protocol, such as "iscsi". shared is nil for a gateway that is alone.
+func NewPortals(protocol string, group uint16, shared Records, log *slog.Logger) *Portals {
+	return &Portals{prefix: protocol + "-portal/", group: group, records: shared, log: log, listening: make(chan struct{}, 1)}
+}
+
+// Add notes the address of a listener.
+func (s *Portals) Add(address net.Addr) {
+	if a, ok := address.(*net.TCPAddr); ok {
+		s.mu.Lock()
+		s.own = append(s.own, a)
+		s.mu.Unlock()
+		await.Wake(s.listening)
+	}
+}
+
+// List returns the address that an initiator has reached, the others of this gateway, and those of other gateways.
+func (s *Portals) List(ctx context.Context, reached net.Addr) []Portal {
+	own := Portal{Group: s.group, Host: fmt.Sprint(reached)}
+	if a, ok := reached.(*net.TCPAddr); ok {
 		own.Host, own.Port = a.IP.String(), a.Port
 	}
-	portals := append([]iscsi.Portal{own}, c.server.otherPortals(own)...)
-	if !c.server.opts.Shared || c.server.opts.Records == nil {
+	portals := append([]Portal{own}, s.otherPortals(own)...)
+	if s.records == nil {
 		return portals
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, portalPatience)
+	ctx, cancel := context.WithTimeout(ctx, portalPatience)
 	defer cancel()
-	stored, err := c.server.opts.Records.Records(ctx, portalPrefix)
+	stored, err := s.records.Records(ctx, s.prefix)
 	if err != nil {
-		c.server.log.Warn("the other portals are not known", "error", err)
+		s.log.Warn("the other portals are not known", "error", err)
 	}
 	now := time.Now()
 	for _, r := range stored {
@@ -65,19 +107,19 @@ func (c *conn) portals() []iscsi.Portal {
 // otherPortals are the portals of this gateway without the one that was reached. A listener on
 // all addresses of the machine has no others: nobody has said which of them are for
 // initiators. Those of the loopback are for initiators on this machine only.
-func (s *Server) otherPortals(reached iscsi.Portal) (others []iscsi.Portal) {
+func (s *Portals) otherPortals(reached Portal) (others []Portal) {
 	local := net.ParseIP(reached.Host).IsLoopback()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, a := range s.portals {
+	for _, a := range s.own {
 		if a.IP.IsUnspecified() || a.IP.IsLoopback() && !local {
 			continue
 		}
-		if p := (iscsi.Portal{Host: a.IP.String(), Port: a.Port, Group: reached.Group}); p != reached {
+		if p := (Portal{Host: a.IP.String(), Port: a.Port, Group: reached.Group}); p != reached {
 			others = append(others, p)
 		}
 	}
-	slices.SortFunc(others, func(a, b iscsi.Portal) int { return strings.Compare(a.String(), b.String()) })
+	slices.SortFunc(others, func(a, b Portal) int { return cmp.Or(cmp.Compare(a.Host, b.Host), a.Port-b.Port) })
 	return others
 }
 
@@ -93,23 +135,23 @@ func decodePortals(b []byte) (portalRecord, error) {
 }
 
 // portals returns the portals of a record, without invalid addresses.
-func (p *portalRecord) portals() (all []iscsi.Portal) {
+func (p *portalRecord) portals() (all []Portal) {
 	for _, a := range p.Addresses {
 		host, port, err := net.SplitHostPort(a)
 		number, notNumber := strconv.ParseUint(port, 10, 16)
 		if err == nil && notNumber == nil && host != "" {
-			all = append(all, iscsi.Portal{Host: host, Port: int(number), Group: p.Group})
+			all = append(all, Portal{Host: host, Port: int(number), Group: p.Group})
 		}
 	}
 	return all
 }
 
-// announcePortals keeps the record of this gateway until ctx ends, and then removes it.
-func (s *Server) announcePortals(ctx context.Context) {
-	if !s.opts.Shared || s.opts.Records == nil {
+// Announce keeps the record of this gateway until ctx ends, and then removes it.
+func (s *Portals) Announce(ctx context.Context) {
+	if s.records == nil {
 		return
 	}
-	key := portalPrefix + strconv.Itoa(int(s.opts.PortalGroup))
+	key := s.prefix + strconv.Itoa(int(s.group))
 	ticker := time.NewTicker(announceEvery)
 	defer ticker.Stop()
 	trouble := false
@@ -126,7 +168,7 @@ func (s *Server) announcePortals(ctx context.Context) {
 			if version != 0 {
 				ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), portalPatience)
 				defer cancel()
-				_ = s.opts.Records.DeleteRecord(ctx, key, version) // it is forgotten after a while anyway
+				_ = s.records.DeleteRecord(ctx, key, version) // it is forgotten after a while anyway
 			}
 			return
 		}
@@ -134,22 +176,22 @@ func (s *Server) announcePortals(ctx context.Context) {
 }
 
 // announcePortal writes the record, whatever was in it, and returns its version.
-func (s *Server) announcePortal(ctx context.Context, key string) (uint64, error) {
+func (s *Portals) announcePortal(ctx context.Context, key string) (uint64, error) {
 	addresses := s.addresses()
 	if len(addresses) == 0 {
 		return 0, nil
 	}
-	return records.Update(ctx, s.opts.Records, key, func(backend.Record) ([]byte, error) {
-		return json.Marshal(portalRecord{Group: s.opts.PortalGroup, Addresses: addresses, Updated: time.Now().UTC()})
+	return records.Update(ctx, s.records, key, func(backend.Record) ([]byte, error) {
+		return json.Marshal(portalRecord{Group: s.group, Addresses: addresses, Updated: time.Now().UTC()})
 	})
 }
 
 // addresses are those of all listeners; one that listens everywhere has those of the
 // machine, without the loopback's.
-func (s *Server) addresses() (all []string) {
+func (s *Portals) addresses() (all []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, a := range s.portals {
+	for _, a := range s.own {
 		if !a.IP.IsUnspecified() {
 			all = append(all, a.String())
 			continue

@@ -1,0 +1,179 @@
+package target
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/opencurve/curve-nbd/iscsi/registry"
+	"github.com/opencurve/curve-nbd/nvme"
+	"github.com/opencurve/curve-nbd/nvme/internal/dhchap"
+	"github.com/opencurve/curve-nbd/nvme/internal/wire"
+)
+
+// admission is how far a queue has got with Connect and authentication. Until it is admitted, it opens no volume and
+// cannot affect a controller.
+type admission struct {
+	request  wire.Connect
+	admitted bool
+	// exchange is the authentication that is under way, and users has the names of the secrets that it accepts.
+	exchange *dhchap.Exchange
+	users    []string
+}
+
+// refusal fails a command with a status, and then ends the connection.
+type refusal struct {
+	status wire.Status
+	result uint64
+	error
+}
+
+func refuse(status wire.Status, result uint64, format string, args ...any) error {
+	return &refusal{status, result, fmt.Errorf(format, args...)}
+}
+
+// errNoController allows a retry, since the gateway may have restarted between two queues of a host.
+var errNoController = refuse(wire.ConnectInvalid&^wire.NoRetry, wire.WrongController, "an IO queue names a controller that does not exist")
+
+// subsystemFor returns a subsystem if its access list has the host, or else a refusal.
+func (s *Server) subsystemFor(name, host string) (*registry.Target, error) {
+	t, found := s.registry.Target(name)
+	if !found || !t.IsSubsystem() {
+		return nil, refuse(wire.ConnectInvalid, wire.WrongSubsystem, "there is no such subsystem: see `curve-nbd target list`")
+	} else if _, allowed := t.Sees(host); !allowed {
+		return nil, refuse(wire.ConnectHost, 0, "the host is not on the access list: see `curve-nbd acl add`")
+	}
+	return t, nil
+}
+
+// refreshTimeout bounds how long a host waits for changes that were just made at another gateway.
+const refreshTimeout = 400 * time.Millisecond
+
+func (s *Server) refresh(ctx context.Context) {
+	if s.opts.Shared != nil && s.strangers.Allow() {
+		ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
+		defer cancel()
+		_ = s.registry.Refresh(ctx) // without an MDS, what is known has to do
+	}
+}
+
+// connect serves the command Connect, and returns its result.
+func (q *queue) connect(c *wire.Command, data []byte) (result uint64, err error) {
+	r, status := wire.DecodeConnect(c, data)
+	switch q.request = r; {
+	case status != wire.Success:
+		return 0, refuse(status, 0, "its Connect has a wrong length or format")
+	case r.Entries < 2 || r.Entries > maxEntries:
+		return 0, refuse(wire.ConnectInvalid, wire.WrongEntries, "it asks for a queue of %d entries: use 2 to %d", r.Entries, maxEntries)
+	case nvme.CheckName(r.Host) != nil:
+		return 0, refuse(wire.ConnectInvalid, wire.WrongHost, "host name: %w", nvme.CheckName(r.Host))
+	case r.Queue == 0:
+		q.server.refresh(q.Context())
+	}
+	subsystem := new(registry.Target)
+	if r.Subsystem != nvme.DiscoveryName {
+		if subsystem, err = q.server.subsystemFor(r.Subsystem, r.Host); err != nil {
+			return 0, err
+		}
+	}
+	q.id, q.entries = r.Queue, uint64(r.Entries)
+	if q.controller, err = q.controllerFor(r); err != nil {
+		return 0, err
+	} else if len(subsystem.Users) > 0 {
+		return uint64(q.controller.id) | wire.MustAuthenticate, nil
+	}
+	return uint64(q.controller.id), q.admit("")
+}
+
+func (q *queue) controllerFor(r wire.Connect) (*controller, error) {
+	switch c := q.server.controllers.find(r.Subsystem, r.Controller); {
+	case r.Queue == 0 && r.Controller == wire.AnyController:
+		return newController(q, r), nil
+	case r.Queue == 0:
+		return nil, refuse(wire.ConnectInvalid, wire.WrongController, "it asks for a static controller, and all are dynamic")
+	case c == nil:
+		return nil, errNoController
+	case c.host != r.Host:
+		return nil, refuse(wire.ConnectInvalid, wire.WrongHost, "an IO queue names the controller of another host")
+	case c.hostID != r.HostID && r.HostID != [16]byte{}:
+		return nil, refuse(wire.ConnectInvalid, wire.WrongHostID, "an IO queue has another host id than its controller")
+	default:
+		return c, nil
+	}
+}
+
+// admit starts the controller of an admin queue, or adds an IO queue to its controller.
+func (q *queue) admit(user string) (err error) {
+	ctx, cancel := context.WithTimeout(q.Context(), q.server.opts.ConnectTimeout)
+	defer cancel()
+	switch c := q.controller; {
+	case q.id != 0:
+		err = q.Admit(func() error { return c.join(q) })
+	case c.isDiscovery(): // anybody may discover, so it keeps a place that it loses when others need it
+		err = c.start(ctx)
+	default:
+		c.user = user
+		if err = q.Admit(func() error { return c.start(ctx) }); err == nil {
+			q.log().Info("NVMe host connected", "controller", c.id, "user", user)
+		}
+	}
+	if _, refused := errors.AsType[*refusal](err); refused {
+		return err
+	} else if err != nil {
+		return &refusal{wire.ConnectBusy, 0, err}
+	}
+	q.admitted = true
+	q.setDeadline(time.Time{})
+	q.server.connects.WithLabelValues("ok").Inc()
+	return nil
+}
+
+// authenticate serves Authentication Send and Receive. A queue that is admitted may authenticate again.
+func (q *queue) authenticate(t *task, c *wire.Command, data []byte) error {
+	if c.Dword(10)&^0xff != wire.AuthProtocol || int64(c.Dword(11)) != c.DataLen() || q.controller.isDiscovery() {
+		t.status = wire.InvalidField
+		return nil
+	}
+	if q.exchange == nil {
+		if err := q.beginExchange(); err != nil {
+			return err
+		}
+	}
+	e := q.exchange
+	if c.SendsData() {
+		e.Put(data)
+	} else {
+		t.out = e.Take()
+	}
+	switch over, err := e.Outcome(); {
+	case !over:
+		return nil
+	case err != nil: // the command itself succeeds, and its data has the reason
+		return refuse(wire.Success, 0, "authentication has failed: %w", err)
+	}
+	if q.exchange = nil; q.admitted {
+		return nil
+	}
+	return q.admit(q.users[e.Proven])
+}
+
+func (q *queue) beginExchange() error {
+	t, err := q.server.subsystemFor(q.request.Subsystem, q.request.Host)
+	if err != nil {
+		return err
+	}
+	q.exchange, q.users = &dhchap.Exchange{Host: q.request.Host, Subsystem: t.Name}, nil
+	for _, user := range t.UsersFor(q.request.Host) {
+		secret, err := dhchap.ParseSecret(user.Secret.RevealForStorage())
+		if err != nil {
+			return err
+		}
+		q.exchange.Accepted, q.users = append(q.exchange.Accepted, secret), append(q.users, user.Name)
+	}
+	if t.Mutual != nil {
+		q.exchange.Own = new(dhchap.Secret)
+		*q.exchange.Own, err = dhchap.ParseSecret(t.Mutual.Secret.RevealForStorage())
+	}
+	return err
+}

@@ -1,0 +1,191 @@
+package target
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/gateway/stream"
+	"github.com/opencurve/curve-nbd/nvme"
+	"github.com/opencurve/curve-nbd/nvme/internal/wire"
+)
+
+const (
+	// maxQueues bounds the IO queues of a controller, and maxEntries the commands in each.
+	maxQueues, maxEntries = 128, 128
+	// keepAliveGrace is added to a host's keep-alive timeout, for a machine that is busy.
+	keepAliveGrace = time.Second
+	// discoveryTimeout is the keep-alive timeout of a discovery controller that has not asked for one.
+	discoveryTimeout = 2 * time.Minute
+	// attachAgain is the pause after a new namespace could not be opened for a reason that may pass.
+	attachAgain = time.Second
+)
+
+// route is one host's way to a subsystem. A host that reconnects gets a new controller with the same route.
+type route struct {
+	subsystem, host string
+	hostID          [16]byte
+	// from is the IP address of the host, and to the portal.
+	from, to string
+}
+
+// controller is one association of a host with a subsystem.
+type controller struct {
+	route
+	server *Server
+	admin  *queue
+	id     uint16
+	// serial is higher in later controllers.
+	serial uint64
+	// user is the name of the secret that the host has proven, or "".
+	user     string
+	since    time.Time
+	attached attachments
+	events   events
+	traffic  traffic
+	// changed wakes the goroutine that follows the registry.
+	changed chan struct{}
+	// succession ends the controller's predecessors before its first change to a volume.
+	succession sync.Once
+	// reading counts the IO queues that may still start commands, and running all goroutines that use namespaces.
+	reading, running sync.WaitGroup
+
+	// The reader of the admin queue owns these fields.
+	config    uint32
+	unflushed bool // the flush for a shutdown has failed
+	keepAlive time.Duration
+	expiry    *time.Timer
+	features  map[byte]uint32
+	discovery discoveryLog
+
+	mu      sync.Mutex // guards all below
+	enabled bool
+	granted uint16
+	// queues keeps those that have ended too. Their ids are not given out again, so a host that repeats commands
+	// needs a new controller.
+	queues map[uint16]*queue
+}
+
+func newController(q *queue, r wire.Connect) *controller {
+	from, _, _ := net.SplitHostPort(q.Remote())
+	c := &controller{
+		route:  route{r.Subsystem, r.Host, r.HostID, from, q.Socket.LocalAddr().String()},
+		server: q.server, admin: q, since: time.Now(), changed: make(chan struct{}, 1), granted: maxQueues, queues: map[uint16]*queue{},
+		keepAlive: time.Duration(r.KeepAliveMillis) * time.Millisecond, features: defaultFeatures(),
+	}
+	c.attached.controller = c
+	q.server.controllers.number(c)
+	return c
+}
+
+func (c *controller) isDiscovery() bool { return c.subsystem == nvme.DiscoveryName }
+
+// start opens the namespaces of a controller whose host is admitted. end must follow, also after an error.
+func (c *controller) start(ctx context.Context) error {
+	if added := c.server.controllers.add(c); c.isDiscovery() {
+		return nil // it needs its entry only for events
+	} else if !added {
+		return fmt.Errorf("the subsystem has %d controllers at this gateway: use a further gateway", idsPerGroup)
+	}
+	if err := c.attached.update(ctx); err != nil {
+		return err
+	}
+	c.events.forget()
+	c.running.Go(c.followRegistry)
+	return nil
+}
+
+// subsystemChanged does not wait, and ends the controller at once if its host is no longer allowed.
+func (c *controller) subsystemChanged() {
+	if _, err := c.attached.wanted(); err != nil {
+		c.cut(stream.CutOff(err.Error()))
+	}
+	await.Wake(c.changed)
+}
+
+func (c *controller) followRegistry() {
+	for ctx := c.admin.Context(); ; {
+		select {
+		case <-c.changed:
+		case <-ctx.Done():
+			return
+		}
+		for c.attached.update(ctx) != nil && await.Sleep(ctx, attachAgain) {
+		}
+	}
+}
+
+// setExpiry restarts or stops the keep-alive timer. It stands still while the gateway is busy with an admin command,
+// since the host's Keep Alive then waits in the socket.
+func (c *controller) setExpiry(runs bool) {
+	timeout := c.keepAlive
+	if timeout == 0 && c.isDiscovery() {
+		timeout = discoveryTimeout
+	}
+	switch runs = runs && timeout > 0; {
+	case runs && c.expiry == nil:
+		c.expiry = time.AfterFunc(timeout+keepAliveGrace, func() { c.cut(stream.CutOff("its keep-alive timeout has expired")) })
+	case runs:
+		c.expiry.Reset(timeout + keepAliveGrace)
+	case c.expiry != nil:
+		c.expiry.Stop()
+	}
+}
+
+// join adds an IO queue. The queue must later count reading and running down.
+func (c *controller) join(q *queue) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case c.admin.Context().Err() != nil:
+		return errNoController
+	case q.id > c.granted || c.isDiscovery():
+		return refuse(wire.ConnectInvalid, wire.WrongQueue, "the controller has no queue %d", q.id)
+	case !c.enabled || c.queues[q.id] != nil:
+		return refuse(wire.OutOfSequence, 0, "queue %d was connected before, or its controller is not enabled", q.id)
+	}
+	c.queues[q.id] = q
+	c.reading.Add(1)
+	c.running.Add(1)
+	return nil
+}
+
+// setEnabled lets IO queues connect, or closes them.
+func (c *controller) setEnabled(enabled bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.enabled = enabled; !enabled {
+		for _, q := range c.queues {
+			q.Fail(nil)
+		}
+	}
+}
+
+// grant answers the host's wish for a number of IO queues. One host gets at most an eighth of a listener's connections.
+func (c *controller) grant(wish int) (granted int, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.queues) == 0 {
+		c.granted = uint16(min(wish, maxQueues, max(1, c.server.opts.MaxConnections/8)))
+	}
+	return int(c.granted), len(c.queues) == 0
+}
+
+// cut closes all connections of the controller.
+func (c *controller) cut(cause error) {
+	c.admin.Fail(cause)
+	c.setEnabled(false)
+}
+
+// end waits for the controller's last command, and releases its namespaces.
+func (c *controller) end() {
+	c.cut(nil)
+	c.setExpiry(false)
+	c.events.dropRequests()
+	c.running.Wait()
+	c.attached.close()
+	c.server.controllers.remove(c)
+}

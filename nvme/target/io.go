@@ -1,0 +1,161 @@
+package target
+
+import (
+	"math"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/nvme/internal/wire"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// maxInline is the largest write of a busy queue that the reader stores itself. With larger ones, it gains more from
+// receiving the next one meanwhile.
+const maxInline = 256 << 10
+
+// serveIO begins an IO command. data is what has come with it, in the memory of the input.
+func (q *queue) serveIO(t *task, c *wire.Command, data []byte) error {
+	if t.status = t.decode(c); t.status != wire.Success || t.Op == 0 {
+		return q.batch.add(t)
+	}
+	if t.medium = t.to.namespace.acquire(); t.medium == nil {
+		t.to.namespace.turnedTo()
+		t.status = wire.Inaccessible
+		return q.batch.add(t)
+	}
+	if t.began = volume.Now(); t.Op.Changes() {
+		q.controller.succession.Do(q.controller.endPredecessors)
+	}
+	switch {
+	case t.Op == backend.OpRead:
+		return q.serveRead(t)
+	case t.payload == int64(len(data)):
+		t.Data = data
+		return q.execute(t)
+	case t.tryBuffer():
+		return q.batch.add(q.solicited.add(t))
+	}
+	t.to.starved.add(t)
+	return nil
+}
+
+// decode fills the request of an IO command. It leaves Op zero for a command that has nothing to do.
+func (t *task) decode(c *wire.Command) wire.Status {
+	switch c.Opcode() {
+	case wire.OpRead:
+		t.Op = backend.OpRead
+	case wire.OpWrite:
+		t.Op = backend.OpWrite
+	case wire.OpFlush:
+		t.Op = backend.OpFlush
+	case wire.OpWriteZeroes:
+		if t.Op = backend.OpZero; c.Dword(12)&wire.Deallocate == 0 {
+			t.Flags = backend.FlagNoHole
+		}
+	case wire.OpDataset:
+		if t.queue.server.gateway.Traits().NoTrim {
+			return wire.InvalidOpcode
+		} else if c.Dword(11)&wire.DatasetDeallocate != 0 { // its other attributes are hints
+			t.Op = backend.OpTrim
+		}
+	default:
+		return wire.InvalidOpcode
+	}
+	switch t.to = t.queue.controller.attached.find(c.Namespace()); {
+	case t.to == nil:
+		return wire.InvalidNamespace
+	case t.Op.Changes() && t.to.unit.ReadOnly:
+		return wire.WriteProtected
+	}
+	return t.decodeLengths(c)
+}
+
+func (t *task) decodeLengths(c *wire.Command) wire.Status {
+	needed, inRange := int64(0), true
+	switch t.payload = c.DataLen(); c.Opcode() {
+	case wire.OpFlush:
+	case wire.OpDataset: // Linux may send a longer list than it uses
+		t.listLen = (int64(byte(c.Dword(10))) + 1) * wire.RangeSize
+		needed = max(t.listLen, min(t.payload, wire.PageSize))
+	default:
+		if t.Off, t.Len, inRange = t.to.bytes(c.Qword(10), uint64(uint16(c.Dword(12)))+1); t.Op != backend.OpZero {
+			needed = t.Len
+		}
+		if t.Op.Changes() && c.Dword(12)&wire.FUA != 0 {
+			t.Flags |= backend.FlagFUA
+		}
+	}
+	switch {
+	case t.payload != needed:
+		return wire.InvalidLength
+	case !inRange:
+		return wire.LBAOutOfRange
+	}
+	return wire.Success
+}
+
+// decodeRanges checks the list of a deallocation, and sets the request to a range that covers all of it.
+func (t *task) decodeRanges() wire.Status {
+	from, to := int64(math.MaxInt64), int64(0)
+	for entry := range slices.Chunk(t.Data[:t.listLen], wire.RangeSize) {
+		off, length, ok := t.to.bytes(wire.DecodeRange(entry))
+		if !ok {
+			return wire.LBAOutOfRange
+		}
+		from, to = min(from, off), max(to, off+length)
+	}
+	t.Off, t.Len = from, to-from
+	return wire.Success
+}
+
+func (q *queue) serveRead(t *task) error {
+	if t.Len <= maxCopied {
+		t.Data = q.batch.spaceFor(t)
+	} else {
+		t.tryBuffer()
+	}
+	switch {
+	case t.Data != nil && t.medium.Try(&t.Request):
+		t.complete()
+		return q.batch.add(t)
+	case t.buffer != nil || t.tryBuffer():
+		q.writer.Begin()
+		t.submit()
+	default:
+		t.to.starved.add(t)
+	}
+	return nil
+}
+
+// execute runs a change or a flush that has all its data.
+func (q *queue) execute(t *task) error {
+	if t.status == wire.Success && t.Op == backend.OpTrim {
+		t.status = t.decodeRanges()
+	}
+	if t.status != wire.Success {
+		return q.batch.add(t)
+	}
+	if t.Op != backend.OpTrim && (t.payload <= maxInline || q.taken.Load()-q.answered.Load() == 1) && t.tryChange() {
+		t.complete()
+		return q.batch.add(t)
+	}
+	if err := t.keepData(); err != nil {
+		t.free()
+		return err
+	}
+	if q.writer.Begin(); t.Op == backend.OpFlush || t.to.namespace.order.enter(t) {
+		t.submit()
+	}
+	return nil
+}
+
+// tryChange executes a change or a flush on the reader, unless it would have to wait.
+func (t *task) tryChange() bool {
+	if order := &t.to.namespace.order; t.Op != backend.OpFlush {
+		if !order.tryEnter(t) {
+			return false
+		}
+		defer order.leave(t)
+	}
+	return t.medium.Try(&t.Request)
+}

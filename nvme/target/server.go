@@ -1,0 +1,107 @@
+// Package target is the NVMe/TCP front end of a gateway. It serves those targets of package registry whose names are
+// NQNs as subsystems, and their units as namespaces.
+//
+// Each connection is one queue, with a goroutine that reads it (queue.go). A host's admin queue and its IO queues form
+// a controller, which ends as a whole with its admin queue (controller.go). All controllers share one namespace for
+// each volume (namespace.go), and each sees it through an attachment of its own (attachment.go).
+package target
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
+	"github.com/opencurve/curve-nbd/gateway/stream"
+	"github.com/opencurve/curve-nbd/iscsi/registry"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// Options of NewServer. The zero value works.
+type Options struct {
+	// ConnectTimeout is how long a queue may take to connect and to authenticate.
+	ConnectTimeout time.Duration
+	// StallTimeout is how long a host may make no progress in the middle of a command or of an answer.
+	StallTimeout time.Duration
+	// MaxConnections bounds the queues of each listener. As many again may be connecting or discovering.
+	MaxConnections int
+	// PortalGroup is from 1 to MaxPortalGroup, and differs between gateways that serve the same subsystems.
+	PortalGroup uint16
+	// Shared has the records of a cluster whose other gateways may serve the same volumes. It is nil for none.
+	Shared multipath.Records
+	// Cluster is the id of the cluster, from which the identifiers of namespaces are derived.
+	Cluster string
+	Logger  *slog.Logger
+	Metrics prometheus.Registerer
+}
+
+// Server serves the subsystems of a registry on any number of listeners.
+type Server struct {
+	*stream.Server
+	gateway     *gateway.Gateway
+	registry    *registry.Registry
+	opts        Options
+	portals     *multipath.Portals
+	namespaces  multipath.Table[backend.VolumeID, *namespace]
+	controllers controllers
+	reserve     *volume.Limits
+	connects    *prometheus.CounterVec
+	// strangers bounds the log lines and the calls to the MDS that hosts can cause before they are admitted.
+	strangers *rate.Limiter
+
+	background sync.WaitGroup
+	stop       func()
+}
+
+// NewServer returns a server without listeners. Shutdown ends it.
+func NewServer(g *gateway.Gateway, r *registry.Registry, o Options) *Server {
+	o.ConnectTimeout, o.StallTimeout = cmp.Or(o.ConnectTimeout, 15*time.Second), cmp.Or(o.StallTimeout, time.Minute)
+	o.MaxConnections, o.PortalGroup = cmp.Or(o.MaxConnections, 1024), cmp.Or(o.PortalGroup, 1)
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	s := &Server{
+		gateway: g, registry: r, opts: o, portals: multipath.NewPortals("nvme", o.PortalGroup, o.Shared, o.Logger),
+		reserve: volume.NewLimits(nil, serverReserve, serverReserve), strangers: rate.NewLimiter(10, 100),
+	}
+	s.controllers.init(o.PortalGroup)
+	s.registerMetrics()
+	s.Server = stream.NewServer(stream.Options{
+		NewClient:      func(c *stream.Conn) stream.Client { return &queue{Conn: c, server: s} },
+		MaxConnections: o.MaxConnections, StallTimeout: o.StallTimeout, Logger: o.Logger,
+	})
+	ctx, cancel := context.WithCancel(context.Background())
+	s.background.Go(func() { s.portals.Announce(ctx) })
+	forget := r.OnChange(s.controllers.subsystemsChanged)
+	s.stop = func() { forget(); cancel() }
+	return s
+}
+
+// Serve accepts connections until Drain or Shutdown, then returns nil, or until the listener fails.
+func (s *Server) Serve(l net.Listener) error {
+	s.portals.Add(l.Addr())
+	return s.Server.Serve(l)
+}
+
+// Shutdown closes all connections, and waits for the commands in execution. Hosts repeat the unanswered ones.
+func (s *Server) Shutdown(ctx context.Context) error {
+	s.stop()
+	defer s.background.Wait()
+	return s.Server.Shutdown(ctx)
+}
+
+// Sessions implements registry.Sessions, with one session for each controller.
+func (s *Server) Sessions(subsystem string) (all []registry.SessionInfo) {
+	for _, c := range s.controllers.of(subsystem) {
+		all = append(all, registry.SessionInfo{
+			Target: subsystem, Initiator: c.host, User: c.user, Address: c.admin.Remote(), Since: c.since, Traffic: c.traffic.load(),
+		})
+	}
+	return all
+}

@@ -1,0 +1,120 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/nvme/nvmetest"
+	"github.com/opencurve/curve-nbd/vhost/vhosttest"
+)
+
+// The set "nvme" compares our three front ends for TCP, each on a gateway of its own. The set "nvme-idle" measures
+// what idle controllers cost.
+
+const benchNQN, benchIQN = "nqn.2026-12.io.curve:bench", "iqn.2026-12.io.curve:bench"
+
+func nvmeServers(c config) (all []*server, _ error) {
+	for _, front := range []struct {
+		name, target string
+		dial         func(string) (lightClient, error)
+	}{{"NVMe", benchNQN, dialNVMe}, {"NBD", "", dialNBD}, {"iSCSI", benchIQN, dialISCSI}} {
+		own := c
+		own.label += "-" + front.name
+		servers, err := serversOf("file", own)
+		if err != nil {
+			return nil, err
+		}
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			return nil, err
+		}
+		s := servers[0]
+		s.name, s.portal, s.dial = "curve-nbd "+front.name+c.label, l.Addr().String(), front.dial
+		if s.argv = append(s.argv, "--"+strings.ToLower(front.name)+"-listen", "tcp:"+s.portal); front.target != "" {
+			s.setup = append(s.setup, targetCommands(c, front.target, s.export)...)
+		}
+		if all = append(all, s); l.Close() != nil {
+			return nil, fmt.Errorf("%s stays in use", s.portal)
+		}
+	}
+	return all, nil
+}
+
+func targetCommands(c config, target, volume string) [][]string {
+	return [][]string{{c.bin, "target", "create", target}, {c.bin, "lun", "add", target, volume}, {c.bin, "acl", "add", target, "any"}}
+}
+
+// runLight keeps one connection at the depth of a load.
+func (s *server) runLight(l vhosttest.Load) (perSecond float64, _ error) {
+	client, err := s.dial(s.portal)
+	if err != nil {
+		return 0, err
+	}
+	defer client.Close()
+	memory := make([]byte, l.Depth*l.Size)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(memory)
+	add := func(id int) {
+		client.add(id, l.Write, int64(rand.IntN(l.Span/l.Size)*l.Size), memory[id*l.Size:][:l.Size])
+	}
+	for id := range l.Depth {
+		add(id)
+	}
+	began, done := time.Now(), 0
+	for open := l.Depth; open > 0; done++ {
+		if id, err := client.await(); err != nil {
+			return 0, err
+		} else if time.Since(began) < l.For {
+			add(id)
+		} else {
+			open--
+		}
+	}
+	return float64(done) / time.Since(began).Seconds(), nil
+}
+
+// runIdleControllers connects hosts to volumes of their own. Each sends a Keep Alive as often as Linux does by default.
+func runIdleControllers(c config) error {
+	const keepAliveTimeout = 5 * time.Second
+	servers, err := nvmeServers(c)
+	if err != nil {
+		return err
+	}
+	s := servers[0]
+	defer s.stop()
+	for i := range idleGuests {
+		volume := fmt.Sprint("idle", i)
+		s.setup = append(append(s.setup, []string{c.bin, "volume", "create", volume, "--size", "1G"}), targetCommands(c, fmt.Sprint(benchNQN, i), volume)...)
+	}
+	if err := s.start(); err != nil {
+		return err
+	}
+	failed := make(chan error, idleGuests)
+	for i := range idleGuests {
+		host := nvmetest.Host{Address: s.portal, Subsystem: fmt.Sprint(benchNQN, i), KeepAliveMillis: uint32(keepAliveTimeout.Milliseconds())}
+		controller, err := host.Attach(idleQueues)
+		if err != nil {
+			return err
+		}
+		defer controller.Close()
+		go func() {
+			for time.Sleep(rand.N(keepAliveTimeout / 2)); err == nil; time.Sleep(keepAliveTimeout / 2) {
+				_, err = controller.Queues[0].Do(nvmetest.KeepAlive)
+			}
+			failed <- err
+		}()
+	}
+	before, beforeErr := s.cpuTimes()
+	select {
+	case err = <-failed:
+	case <-time.After(idleFor):
+	}
+	after, afterErr := s.cpuTimes()
+	if err = cmp.Or(err, beforeErr, afterErr); err == nil {
+		fmt.Printf("\n%d idle controllers with %d IO queues each: %.2f %% of a core\n", idleGuests, idleQueues, 100*(after[0]-before[0]).Seconds()/idleFor.Seconds())
+	}
+	return err
+}
