@@ -12,7 +12,7 @@ const (
 	// maxCopied is the most data that an answer has within a batch. More is sent from the task's own memory.
 	maxCopied = 64 << 10
 	// A batch is sent when it has so many bytes or answers, so that the host can work while the reader goes on.
-	batchBytes, batchAnswers = 128 << 10, 32
+	batchBytes, batchAnswers = 128 << 10, 16
 )
 
 type batchMemory [batchBytes + maxCopied + 2*wire.MaxFront]byte

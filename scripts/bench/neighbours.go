@@ -20,8 +20,9 @@ import (
 
 const (
 	idleGuests, idleQueues = 100, 4
-	idleFor                = 20 * time.Second
-	floodDepth             = 128
+	// idleAfter lets the gateway collect the garbage of the setup.
+	idleAfter, idleFor = 5 * time.Second, 30 * time.Second
+	floodDepth         = 128
 )
 
 func runNeighbours(c config) error {
@@ -129,6 +130,7 @@ func measureIdle(c config, s *server) error {
 	if err != nil {
 		return err
 	}
+	time.Sleep(idleAfter)
 	before, beforeErr := gateway.Stat()
 	time.Sleep(idleFor)
 	after, afterErr := gateway.Stat()

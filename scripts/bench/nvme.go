@@ -79,6 +79,7 @@ func (s *server) runLight(l vhosttest.Load) (perSecond float64, _ error) {
 // runIdleControllers connects hosts to volumes of their own. Each sends a Keep Alive as often as Linux does by default.
 func runIdleControllers(c config) error {
 	const keepAliveTimeout = 5 * time.Second
+	c.label = "-idle"
 	servers, err := nvmeServers(c)
 	if err != nil {
 		return err
@@ -107,6 +108,7 @@ func runIdleControllers(c config) error {
 			failed <- err
 		}()
 	}
+	time.Sleep(idleAfter)
 	before, beforeErr := s.cpuTimes()
 	select {
 	case err = <-failed:
