@@ -22,6 +22,9 @@ const (
 	discoveryTimeout = 2 * time.Minute
 	// attachAgain is the pause after a new namespace could not be opened for a reason that may pass.
 	attachAgain = time.Second
+	// reconnectGrace is how long the volumes of a host that has hung up without a shutdown stay at this gateway. A
+	// standby would otherwise take them each time that the host reconnects after a timeout.
+	reconnectGrace = 2 * time.Second
 )
 
 // route is one host's way to a subsystem. A host that reconnects gets a new controller with the same route.
@@ -181,11 +184,14 @@ func (c *controller) cut(cause error) {
 }
 
 // end waits for the controller's last command, and releases its namespaces.
-func (c *controller) end() {
+func (c *controller) end(hungUp bool) {
 	c.cut(nil)
 	c.setExpiry(false)
 	c.events.dropRequests()
 	c.running.Wait()
-	c.attached.close()
 	c.server.controllers.remove(c)
+	if hungUp && c.config&configShutdown == 0 && c.server.opts.Shared != nil && len(c.attached.all()) > 0 {
+		time.Sleep(reconnectGrace)
+	}
+	c.attached.close()
 }

@@ -53,7 +53,7 @@ func (q *queue) Serve() {
 	q.Fail(nil)
 	switch {
 	case q.id == 0 && q.controller != nil:
-		q.controller.end()
+		q.controller.end(isHangUp(err))
 	case q.admitted:
 		q.controller.reading.Done()
 		defer q.controller.running.Done()
@@ -212,7 +212,7 @@ func (q *queue) logEnd(err error) {
 	if cause := context.Cause(q.Context()); cause != nil {
 		err = cause
 	}
-	hungUp := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+	hungUp := isHangUp(err)
 	ordinary := hungUp || errors.Is(err, context.Canceled) || q.Draining() || err == stream.ErrCrowded
 	known := q.admitted && !q.controller.isDiscovery()
 	if hungUp && !q.admitted && q.controller != nil {
@@ -231,4 +231,8 @@ func (q *queue) logEnd(err error) {
 	default:
 		q.log().Warn("NVMe host refused", "reason", err)
 	}
+}
+
+func isHangUp(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }

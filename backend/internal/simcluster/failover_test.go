@@ -39,6 +39,10 @@ func TestStandbyTakesOverOnGoodEvidenceOnly(t *testing.T) {
 			}
 			return m.crash(owner)
 		}},
+		{name: "a host that reconnects", stays: true, inject: func(m *multipath, owner int) func() {
+			m.paths[owner].Load().Close()
+			return func() {}
+		}},
 		{name: "a host that insists on the standby during MDS failovers and resets", stays: true, inject: func(m *multipath, owner int) func() {
 			heal := m.insistOn(1 - owner)
 			for _, f := range []fault{kill, powerCut} {
@@ -69,7 +73,8 @@ func TestPartitionsOfEveryShapeMoveAVolumeAtMostOnce(t *testing.T) {
 			if testing.Short() && (way != both || shape > 7) {
 				continue
 			}
-			f := gatewayFault{name: fmt.Sprintf("the links %06b cut in direction %d", shape, way), stays: shape&toInitiator == 0 || shape&toMDS == 0}
+			// An owner that hears the initiator hang up releases the volume.
+			f := gatewayFault{name: fmt.Sprintf("the links %06b cut in direction %d", shape, way), stays: shape&toInitiator == 0 || shape&toMDS == 0 && way != outward}
 			if shape&^toChunks == toMDS|toInitiator && way == both {
 				f.within = 3 * time.Second
 			}
@@ -141,6 +146,9 @@ func (m *multipath) judge(f gatewayFault) error {
 		return fmt.Errorf("%s: no write within %v", f.name, f.within)
 	}
 	time.Sleep(6*time.Second - f.within)
+	if _, now := m.pathWith(optimized); f.stays && now == 1-owner {
+		return fmt.Errorf("%s: the standby has opened the volume", f.name)
+	}
 	if moves := m.moves.Load() - before; moves > 1 || f.stays && moves > 0 || f.within > 0 && moves == 0 {
 		return fmt.Errorf("%s: the volume has moved %d times", f.name, moves)
 	}
