@@ -43,6 +43,9 @@ type Writer[A any] struct {
 	finished []A
 	begun    []A // at most one, whose SendRest must follow
 	closing  bool
+	// direct says that SendNow is running. The goroutine must not start a Send meanwhile: after Begun, that would wait
+	// for a SendRest which only the goroutine itself can call.
+	direct bool
 }
 
 // Init must be called first.
@@ -67,15 +70,19 @@ func (w *Writer[A]) Finish(a A) {
 		w.finishLocked(&w.finished, a)
 		return
 	}
+	w.direct = true
 	w.mu.Unlock()
-	switch w.answers.SendNow(a) {
+	sending := w.answers.SendNow(a)
+	w.mu.Lock()
+	switch w.direct = false; sending {
 	case Sent:
-		w.Drop()
+		if w.inFlight--; w.closing || len(w.finished) > 0 {
+			w.wake.Signal()
+		}
+		w.mu.Unlock()
 	case Begun:
-		w.mu.Lock()
 		w.finishLocked(&w.begun, a)
 	default:
-		w.mu.Lock()
 		w.finishLocked(&w.finished, a)
 	}
 }
@@ -113,7 +120,7 @@ func (w *Writer[A]) run() {
 		w.inFlight -= len(begun) + len(finished)
 		clear(begun)
 		clear(finished)
-		for len(w.begun)+len(w.finished) == 0 && (!w.closing || w.inFlight > 0) {
+		for w.direct || len(w.begun)+len(w.finished) == 0 && (!w.closing || w.inFlight > 0) {
 			w.wake.Wait()
 		}
 		begun, w.begun = w.begun, begun[:0]

@@ -3,6 +3,7 @@ package stream
 import (
 	"bytes"
 	"io"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -182,5 +183,34 @@ func TestOutputWritesNowWhatThePeerTakes(t *testing.T) {
 	defer out.Unlock()
 	if _, err := out.WriteNow([][]byte{[]byte("late")}); err == nil {
 		t.Error("a closed connection takes a reply")
+	}
+}
+
+// slowStart is a script whose SendNow waits.
+type slowStart struct{ *script }
+
+func (s slowStart) SendNow(a string) Sending {
+	<-s.hold
+	return s.script.SendNow(a)
+}
+
+func TestWriterSendsTheRestOfAnAnswerBeforeOneThatFinishedMeanwhile(t *testing.T) {
+	for sending, want := range map[Sending]string{Begun: "now a, rest of a, sent b", Sent: "now a, sent b"} {
+		synctest.Test(t, func(t *testing.T) {
+			s := slowStart{&script{sending: sending, hold: make(chan struct{})}}
+			var w Writer[string]
+			w.Init(s)
+			for _, a := range []string{"a", "b"} {
+				w.Begin()
+				go w.Finish(a)
+				synctest.Wait()
+			}
+			close(s.hold)
+			synctest.Wait()
+			if got := strings.Join(s.did, ", "); got != want {
+				t.Errorf("got %s, want %s", got, want)
+			}
+			w.Close()
+		})
 	}
 }
