@@ -146,3 +146,18 @@ func machine(t *testing.T) (all []netip.Addr) {
 	}
 	return all
 }
+
+func TestDiscoveryLeavesNVMeSubsystemsOut(t *testing.T) {
+	const nqn = "nqn.2026-12.io.curve:db"
+	p := serve(t, setup{})
+	_, err := p.registry.Create(t.Context(), nqn, "")
+	must(t, err)
+	_, err = p.registry.Allow(t.Context(), nqn, "any", nil)
+	must(t, err)
+	i := p.dial(t)
+	defer i.close()
+	i.discover()
+	if pairs, _ := i.ask("SendTargets=All"); len(pairs) != 2 || pairs[0] != "TargetName="+targetName {
+		t.Errorf("got %q", pairs)
+	}
+}

@@ -1,0 +1,19 @@
+package scsi
+
+import "testing"
+
+func TestStandbyThatIsOfferedPassesPathChecksAndReportsOnlyIO(t *testing.T) {
+	wanted := 0
+	r, _ := standbyRig(t, Options{Wanted: func() { wanted++ }})
+	r.unit.Offer(true)
+	r.fails(r.a, turCDB, nil, 0, UnitAttention, AccessStateChanged)
+	r.good(r.a, turCDB, nil, 0)
+	if got := r.do(r.a, span16(opWrite16, 0, 0, 1), filled(1, 1), 0); got.Status != Busy {
+		t.Errorf("a write ends with %+v", got)
+	}
+	r.unit.Offer(false)
+	r.fails(r.a, turCDB, nil, 0, UnitAttention, AccessStateChanged)
+	if r.fails(r.a, turCDB, nil, 0, NotReady, NotReadyStandby); wanted != 1 {
+		t.Errorf("%d commands count as IO", wanted)
+	}
+}
