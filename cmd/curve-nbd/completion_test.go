@@ -36,7 +36,7 @@ func TestCompletionOffersWhatMayComeNext(t *testing.T) {
 		{"subcommands for help", "help volume rec", "recover recycled"},
 		{"flags of the command, not of others", "volume list --", "--help --recycled --output --control --control-timeout --config"},
 		{"flags with one letter", "volume list -o", "-o"},
-		{"flags that are given already, but for lists", "serve --nbd-listen unix:/a --owner a --n", "--nbd-listen --nbd-tls"},
+		{"flags that are given already, but for lists", "serve --nbd-listen unix:/a --owner a --nb", "--nbd-listen --nbd-tls"},
 		{"values to choose from", "volume list -o ", "table json yaml"},
 		{"values behind an equals sign", "volume list --output=j", "--output=json"},
 		{"values of which there may be more", "bench --backend memory,n", "memory,null"},
