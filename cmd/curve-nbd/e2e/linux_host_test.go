@@ -90,7 +90,7 @@ func (h *linuxHost) startLoad() {
 	h.t.Helper()
 	h.must("fio --name=load --filename=/mnt/load --size=4M --rw=randwrite --bssplit=4k/80:64k/20 --ioengine=libaio --iodepth=8 --direct=1 " +
 		"--rate_iops=100 --verify=crc32c --verify_backlog=16 --verify_fatal=1 --verify_state_save=0 --time_based --runtime=24h --thread " +
-		"--clocksource=clock_gettime --output-format=terse --output=/tmp/load & load=$!")
+		"--clocksource=clock_gettime --eta=never --output-format=terse --output=/tmp/load & load=$!")
 	h.progress()
 }
 
