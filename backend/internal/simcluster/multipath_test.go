@@ -69,8 +69,9 @@ func (m *multipath) serve(i int) {
 	e, r := exports.New(g.meta, g.chunks, exports.Options{Owner: g.host, Logger: g.log}), registry.New(g.meta, registry.Options{Logger: g.log})
 	s := target.NewServer(e, r, target.Options{Shared: g.meta, PortalGroup: uint16(i + 1), Logger: g.log})
 	m.exports[i] = e
+	listener := g.net.Listen(4420)
 	m.tasks.Go(func() {
-		_ = s.Serve(g.net.Listen(4420)) // it fails when the process dies
+		_ = s.Serve(listener) // it fails when the process dies
 		_, _, _ = e.Close(g.life), s.Shutdown(g.life), r.Close()
 	})
 }
