@@ -129,6 +129,7 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 		if err != nil {
 			return store.Request{}, err
 		}
+		m.renewals.renew(backend.Open{Volume: v.ID, Epoch: v.Epoch}) // or the next transaction would find the lease expired
 		lease = backend.Lease{Volume: v.Info(), Epoch: v.Epoch, Mode: mode, Session: backend.SessionID(session), Taken: taken}
 		return store.Request{Volume: v.ID, Epoch: lease.Epoch, Session: lease.Session}, store.PutVolume(tx, v)
 	}, func(tx store.Txn, done store.Request) error {
