@@ -240,7 +240,7 @@ func (g *Gateway) acquireAlone(ctx context.Context, e *export) (*export, error) 
 	case closed:
 		return nil, fmt.Errorf("gateway is shutting down: %w", backend.ErrClosed)
 	case taken:
-		return nil, g.openHere(name, fmt.Errorf("%w: volume %q is open here", backend.ErrBusy, name))
+		return nil, g.openHere(name, fmt.Errorf("%w: volume %q is open here: stop its clients, which `status` shows", backend.ErrBusy, name))
 	}
 	return e.open(ctx, false)
 }

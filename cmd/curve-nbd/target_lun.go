@@ -50,7 +50,8 @@ func lunAddCommand() *cli.Command {
 		ArgsUsage: "IQN VOLUME",
 		Description: `Adds a volume under the lowest free number, or under that of --lun. The unit belongs to
 this volume, not to its name: a volume that gets the name later does not take its place.
-In an NVMe subsystem the number is the namespace id, from 1 on.
+In an NVMe subsystem the number is the namespace id, from 1 on, and is not given to another
+volume later.
 
    curve-nbd lun add iqn.2026-11.io.curve:vm1 pg-data
    curve-nbd lun add iqn.2026-11.io.curve:vm1 images/debian --lun 10 --read-only

@@ -144,7 +144,7 @@ func volumeDisconnectCommand() *cli.Command {
 		ArgsUsage: "NAME",
 		Description: `Closes the connections of all these clients of a volume, or of one, and returns when they
 no longer have it open. They may connect again. curve-nbd status lists them. For block
-devices use unmap, for iSCSI initiators acl rm.
+devices use unmap, for iSCSI initiators and NVMe hosts acl rm.
 
    curve-nbd volume disconnect pg-data
    curve-nbd volume disconnect pg-data --client 10.0.0.9:40000

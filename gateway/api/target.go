@@ -81,7 +81,7 @@ func TargetOf(t *controlpb.Target) Target {
 // UnitOf describes a unit of a target. The caller adds its size.
 func UnitOf(target string, u *controlpb.Unit) Unit {
 	return Unit{
-		Target: strings.ToLower(target), Number: u.Number, Volume: u.Volume, VolumeID: u.VolumeId,
+		Target: storedName(target), Number: u.Number, Volume: u.Volume, VolumeID: u.VolumeId,
 		ReadOnly: u.ReadOnly, Removable: u.Removable, PhysicalBlock: u.PhysicalBlockBytes, LogicalBlock: u.LogicalBlockBytes,
 	}
 }
@@ -102,7 +102,7 @@ func AccessOf(t *controlpb.Target) []Access {
 // LoginOf describes the CHAP users of a target, or of discovery sessions if that is "".
 func LoginOf(target string, l *controlpb.Login) Login {
 	return Login{
-		Target: strings.ToLower(target), Discovery: target == "",
+		Target: storedName(target), Discovery: target == "",
 		Users: append([]string{}, l.Users...), MutualUser: l.MutualUser,
 		// An older gateway does not say any.
 		Initiators: append(append([]string{}, l.Initiators...), make([]string, max(0, len(l.Users)-len(l.Initiators)))...),
@@ -121,4 +121,12 @@ func SessionsOf(targets []*controlpb.Target) []Session {
 		}
 	}
 	return list
+}
+
+// storedName is the name of a target as listings have it. Only NVMe names are case-sensitive.
+func storedName(target string) string {
+	if strings.HasPrefix(target, "nqn.") {
+		return target
+	}
+	return strings.ToLower(target)
 }

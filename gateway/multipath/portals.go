@@ -155,8 +155,10 @@ func (s *Portals) Announce(ctx context.Context) {
 	ticker := time.NewTicker(announceEvery)
 	defer ticker.Stop()
 	trouble := false
+	var version uint64
 	for {
-		version, err := s.announcePortal(ctx, key)
+		var err error
+		version, err = s.announcePortal(ctx, key, version)
 		if err != nil && !trouble && ctx.Err() == nil {
 			s.log.Warn("other gateways do not learn of this one's portals yet", "error", err)
 		}
@@ -175,13 +177,17 @@ func (s *Portals) Announce(ctx context.Context) {
 	}
 }
 
-// announcePortal writes the record, whatever was in it, and returns its version.
-func (s *Portals) announcePortal(ctx context.Context, key string) (uint64, error) {
+// announcePortal writes the record, whatever was in it, and returns its version. last is that of the
+// previous call, or 0.
+func (s *Portals) announcePortal(ctx context.Context, key string, last uint64) (uint64, error) {
 	addresses := s.addresses()
 	if len(addresses) == 0 {
 		return 0, nil
 	}
-	return records.Update(ctx, s.records, key, func(backend.Record) ([]byte, error) {
+	return records.Update(ctx, s.records, key, func(stored backend.Record) ([]byte, error) {
+		if other, err := decodePortals(stored.Data); err == nil && last != 0 && stored.Version > last && !slices.Equal(other.Addresses, addresses) {
+			s.log.Warn("another gateway has the same portal group, so discovery misses paths: give each its own", "group", s.group, "other", other.Addresses)
+		}
 		return json.Marshal(portalRecord{Group: s.group, Addresses: addresses, Updated: time.Now().UTC()})
 	})
 }

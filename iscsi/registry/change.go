@@ -144,7 +144,7 @@ func (r *Registry) AddUnit(ctx context.Context, target string, unit Unit) (Unit,
 	}
 	_, err = r.edit(ctx, target, func(t *Target) error {
 		if unit.Number = number; number == AnyNumber {
-			unit.Number = t.freeNumber()
+			unit.Number = t.freeNumber(unit.ID)
 		}
 		for _, u := range t.Units {
 			switch {
@@ -153,6 +153,9 @@ func (r *Registry) AddUnit(ctx context.Context, target string, unit Unit) (Unit,
 			case u.Number == unit.Number:
 				return fmt.Errorf("%w: unit %d is volume %q: remove it first, or choose another number", backend.ErrExists, u.Number, u.Volume)
 			}
+		}
+		if err := t.reuse(unit); err != nil {
+			return err
 		}
 		at, _ := slices.BinarySearchFunc(t.Units, unit.Number, func(u Unit, n int) int { return u.Number - n })
 		t.Units = slices.Insert(t.Units, at, unit)
@@ -176,13 +179,16 @@ func (r *Registry) agrees(unit Unit) error {
 	return nil
 }
 
-func (t *Target) freeNumber() int {
+func (t *Target) freeNumber(volume backend.VolumeID) int {
+	if t.IsSubsystem() {
+		return t.freeNamespace(volume)
+	}
 	for i, u := range t.Units {
-		if u.Number != t.firstNumber()+i {
-			return t.firstNumber() + i
+		if u.Number != i {
+			return i
 		}
 	}
-	return t.firstNumber() + len(t.Units)
+	return len(t.Units)
 }
 
 // FindUnit returns the unit with the number ref or, if there is none, the one of the volume ref.
@@ -219,6 +225,9 @@ func (r *Registry) RemoveUnit(ctx context.Context, target, ref string, force boo
 			}
 		}
 		t.Units = slices.DeleteFunc(t.Units, func(u Unit) bool { return u.Number == gone.Number })
+		if t.IsSubsystem() {
+			t.retired = append(t.retired, retiredUnit{gone.Number, gone.ID})
+		}
 		for i := range t.Access {
 			// An empty list, as nil means all units.
 			t.Access[i].Units = slices.DeleteFunc(t.Access[i].Units, func(n int) bool { return n == gone.Number })

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/nvme"
 )
 
 // Discovery stands for discovery sessions, in place of the name of a target.
@@ -45,7 +46,11 @@ func (r *Registry) editLogin(ctx context.Context, of string, fn func(*Login) err
 // SetUser adds a CHAP user to a target, or to Discovery, or replaces the one of that name.
 // With the first user CHAP becomes required.
 // Without an Initiator, a user keeps the one that it has; AnyInitiator unbinds it.
+// In a subsystem, a user whose name is an NQN is bound to that host by default.
 func (r *Registry) SetUser(ctx context.Context, of string, c Credential) (Login, error) {
+	if nvme.IsName(of) && nvme.IsName(c.Name) {
+		c.Initiator = cmp.Or(c.Initiator, c.Name)
+	}
 	keep := c.Initiator == ""
 	if c.Initiator == AnyInitiator {
 		c.Initiator = ""

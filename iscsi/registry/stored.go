@@ -46,6 +46,7 @@ type storedTarget struct {
 	Users     []storedCredential `json:"users"`
 	Mutual    *storedCredential  `json:"mutual,omitempty"`
 	CreatedAt int64              `json:"created_at"` // unix time in nanoseconds
+	Retired   []retiredUnit      `json:"retired,omitempty"`
 }
 
 type storedUnit struct {
@@ -89,7 +90,7 @@ func (t *Target) encode() ([]byte, error) {
 	s := storedTarget{
 		Format: formatOf(t.Users), Name: t.Name, Alias: t.Alias, CreatedAt: t.CreatedAt.UnixNano(),
 		Units: make([]storedUnit, len(t.Units)), Access: make([]storedAccess, len(t.Access)),
-		Users: storeUsers(t.Users), Mutual: storeMutual(t.Mutual),
+		Users: storeUsers(t.Users), Mutual: storeMutual(t.Mutual), Retired: t.retired,
 	}
 	for i, u := range t.Units {
 		if u.PhysicalBlock == DefaultPhysicalBlock {
@@ -111,7 +112,7 @@ func decodeTarget(key string, data []byte) (*Target, error) {
 	t := &Target{
 		Name: s.Name, Alias: s.Alias, CreatedAt: time.Unix(0, s.CreatedAt).UTC(),
 		Units: make([]Unit, len(s.Units)), Access: make([]Access, len(s.Access)),
-		Users: loadUsers(s.Users), Mutual: loadMutual(s.Mutual),
+		Users: loadUsers(s.Users), Mutual: loadMutual(s.Mutual), retired: s.Retired,
 	}
 	for i, u := range s.Units {
 		u.PhysicalBlock = cmp.Or(u.PhysicalBlock, DefaultPhysicalBlock)

@@ -2,6 +2,8 @@ package registry
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/iscsi"
@@ -19,7 +21,11 @@ func ParseName(name string) (string, error) {
 	if name == nvme.DiscoveryName {
 		return "", fmt.Errorf("%s is reserved for discovery: choose another name", name)
 	}
-	return parseNameFor(name, name)
+	parsed, err := parseNameFor(name, name)
+	if err != nil && !strings.Contains(name, ".") {
+		err = fmt.Errorf("%w, or with nqn. for NVMe", err)
+	}
+	return parsed, err
 }
 
 // parseNameFor checks a name by the rules of a target's protocol.
@@ -30,12 +36,45 @@ func parseNameFor(target, name string) (string, error) {
 	return iscsi.ParseName(name)
 }
 
-// firstNumber is that of a target's first unit.
-func (t *Target) firstNumber() int {
-	if t.IsSubsystem() {
-		return 1
+// retiredUnit is a namespace that was removed. Its id goes to no other volume while there are unused ones, because Linux
+// sends its queued writes after a reconnect before it notices that an id means another disk.
+type retiredUnit struct {
+	Number int              `json:"number"`
+	ID     backend.VolumeID `json:"volume_id"`
+}
+
+// freeNamespace returns the id that a volume had before, or else one that was never used, or else the one that has
+// been free for longest.
+func (t *Target) freeNamespace(volume backend.VolumeID) int {
+	used := map[int]bool{}
+	for _, u := range t.Units {
+		used[u.Number] = true
 	}
-	return 0
+	for _, r := range t.retired {
+		if used[r.Number] = true; r.ID == volume {
+			return r.Number
+		}
+	}
+	n := 1
+	for used[n] {
+		n++
+	}
+	if n > MaxUnits && len(t.retired) > 0 {
+		return t.retired[0].Number
+	}
+	return n
+}
+
+// reuse takes the number of a new unit out of the retired ones, if it may have it.
+func (t *Target) reuse(u Unit) error {
+	i := slices.IndexFunc(t.retired, func(r retiredUnit) bool { return r.Number == u.Number })
+	if i < 0 {
+		return nil
+	} else if t.retired[i].ID != u.ID && u.Number != t.freeNamespace(u.ID) {
+		return fmt.Errorf("%w: namespace %d was another volume, whose hosts could still write to it: leave --lun out, or choose another number", backend.ErrInvalid, u.Number)
+	}
+	t.retired = slices.Delete(t.retired, i, i+1)
+	return nil
 }
 
 func (t *Target) checkNamespaces() error {
@@ -64,10 +103,10 @@ func (r *Registry) CheckProtocol(target string, volume backend.VolumeID) error {
 }
 
 // UsersFor returns the users whose secrets an NVMe host may prove. DH-HMAC-CHAP sends no user name, so that is only a
-// label, except that a user whose name is an NQN is for that host alone.
+// label.
 func (t *Target) UsersFor(host string) (users []Credential) {
 	for _, u := range t.Users {
-		if u.Initiator == host || u.Initiator == "" && (u.Name == host || !nvme.IsName(u.Name)) {
+		if u.Initiator == host || u.Initiator == "" {
 			users = append(users, u)
 		}
 	}

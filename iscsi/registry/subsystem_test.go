@@ -13,7 +13,7 @@ const (
 	subsystemKey    = "iscsi/nvme-subsystem/nqn.2026-12.io.curve:DB"
 	storedSubsystem = `{"format":1,"name":"nqn.2026-12.io.curve:DB","units":[{"number":1,"volume":"db","volume_id":7}],` +
 		`"access":[{"initiator":"nqn.2026-12.io.curve:Host","units":null}],` +
-		`"users":[{"name":"u","secret":"REhIQy0xOjAwOmZFWXJzQmpWUHB3dm83YVFQQkQ4SWtTQnU4T3ZZYitBSk55VTN1NXNWaTJINkVKTjo="}],"created_at":1}`
+		`"users":[{"name":"u","secret":"REhIQy0xOjAwOmZFWXJzQmpWUHB3dm83YVFQQkQ4SWtTQnU4T3ZZYitBSk55VTN1NXNWaTJINkVKTjo="}],"created_at":1,"retired":[{"number":2,"volume_id":8}]}`
 )
 
 func TestSubsystemKeepsItsRecordAndFollowsTheRulesOfNVMe(t *testing.T) {
@@ -41,11 +41,21 @@ func TestSubsystemKeepsItsRecordAndFollowsTheRulesOfNVMe(t *testing.T) {
 
 func TestHostCannotUseTheSecretOfAnother(t *testing.T) {
 	const a, b = "nqn.2026-12.io.curve:a", "nqn.2026-12.io.curve:b"
-	s, got := Target{Users: []Credential{{Name: a}, {Name: b}, {Name: "all"}, {Name: "new-a", Initiator: a}, {Name: "new-b", Initiator: b}}}, ""
+	s, got := Target{Users: []Credential{{Name: a, Initiator: a}, {Name: b, Initiator: b}, {Name: "all"}, {Name: "new-a", Initiator: a}, {Name: "new-b", Initiator: b}}}, ""
 	for _, u := range s.UsersFor(a) {
 		got += u.Name + " "
 	}
 	if got != a+" all new-a " {
 		t.Errorf("host a may be %s", got)
+	}
+}
+
+func TestSubsystemThatHasUsedAllIDsReusesTheOldest(t *testing.T) {
+	s := Target{Name: "nqn.2026-12.io.curve:db"}
+	for n := MaxUnits; n > 0; n-- {
+		s.retired = append(s.retired, retiredUnit{n, 1})
+	}
+	if n := s.freeNumber(2); n != MaxUnits || s.reuse(Unit{Number: n, ID: 2}) != nil || len(s.retired) != MaxUnits-1 {
+		t.Errorf("the new volume gets the id %d, and %d stay retired", n, len(s.retired))
 	}
 }

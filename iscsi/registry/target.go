@@ -22,6 +22,8 @@ type Target struct {
 	// Mutual is what the target proves itself with; nil if it cannot.
 	Mutual    *Credential
 	CreatedAt time.Time
+	// retired has the namespaces that were removed from a subsystem, the oldest first.
+	retired []retiredUnit
 }
 
 // Unit is a volume as a logical unit of a target.

@@ -95,3 +95,20 @@ func TestSilentConnectionsLockNobodyOut(t *testing.T) {
 		t.Errorf("a host beyond the limit gets %v, and must be allowed to try again", err)
 	}
 }
+
+func TestWriteForARemovedNamespaceReachesNoOtherVolume(t *testing.T) {
+	r := newRig(t, target.Options{})
+	must(t, second(r.registry.RemoveUnit(t.Context(), subsystem, "a", false)))
+	r.addVolume(registry.Unit{Volume: "b"})
+	_, io := r.attach(r.host)
+	if _, err := io.Do(nvmetest.Write(1, 0, filled(1, 512))); err != nvmetest.Failure(wire.InvalidNamespace) {
+		t.Errorf("a write that was queued for the old namespace ends with %v", err)
+	}
+	must(t, second(r.registry.RemoveUnit(t.Context(), subsystem, "b", true)))
+	if _, err := r.registry.AddUnit(t.Context(), subsystem, registry.Unit{Volume: "b", Number: 1}); err == nil {
+		t.Error("another volume gets the id when it asks for it")
+	}
+	if u, err := r.registry.AddUnit(t.Context(), subsystem, registry.Unit{Volume: "a", Number: registry.AnyNumber}); err != nil || u.Number != 1 {
+		t.Errorf("the first volume returns as %d: %v", u.Number, err)
+	}
+}

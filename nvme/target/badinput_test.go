@@ -154,6 +154,9 @@ func TestEachQueueMustAuthenticate(t *testing.T) {
 	defer c.Close()
 	secret := iscsi.NewSecret("DHHC-1:00:fEYrsBjVPpwvo7aQPBD8IkSBu8OvYb+AJNyU3u5sVi2H6EJN:")
 	must(t, second(r.registry.SetUser(t.Context(), subsystem, registry.Credential{Name: otherHost, Secret: secret})))
+	if s, _ := r.registry.Target(subsystem); len(s.UsersFor(nvmetest.DefaultName)) > 0 {
+		t.Error("the secret of one host is valid for another")
+	}
 	for queue, controller := range map[uint16]uint16{0: wire.AnyController, 2: c.ID} {
 		q := r.open(r.host)
 		result, _ := q.Do(r.host.Connect(queue, controller))

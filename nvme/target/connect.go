@@ -113,7 +113,7 @@ func (q *queue) admit(user string) (err error) {
 	case c.isDiscovery(): // anybody may discover, so it keeps a place that it loses when others need it
 		err = c.start(ctx)
 	default:
-		c.user = user
+		c.user.Store(&user)
 		if err = q.Admit(func() error { return c.start(ctx) }); err == nil {
 			q.log().Info("NVMe host connected", "controller", c.id, "user", user)
 		}
@@ -153,6 +153,7 @@ func (q *queue) authenticate(t *task, c *wire.Command, data []byte) error {
 		return refuse(wire.Success, 0, "authentication has failed: %w", err)
 	}
 	if q.exchange = nil; q.admitted {
+		q.controller.user.Store(&q.users[e.Proven])
 		return nil
 	}
 	return q.admit(q.users[e.Proven])

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/await"
@@ -43,8 +44,8 @@ type controller struct {
 	id     uint16
 	// serial is higher in later controllers.
 	serial uint64
-	// user is the name of the secret that the host has proven, or "".
-	user     string
+	// user is the name of the secret that the host has last proven, or "".
+	user     atomic.Pointer[string]
 	since    time.Time
 	attached attachments
 	events   events
@@ -80,6 +81,7 @@ func newController(q *queue, r wire.Connect) *controller {
 		keepAlive: time.Duration(r.KeepAliveMillis) * time.Millisecond, features: defaultFeatures(),
 	}
 	c.attached.controller = c
+	c.user.Store(new(""))
 	q.server.controllers.number(c)
 	return c
 }

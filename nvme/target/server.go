@@ -100,7 +100,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 func (s *Server) Sessions(subsystem string) (all []registry.SessionInfo) {
 	for _, c := range s.controllers.of(subsystem) {
 		all = append(all, registry.SessionInfo{
-			Target: subsystem, Initiator: c.host, User: c.user, Address: c.admin.Remote(), Since: c.since, Traffic: c.traffic.load(),
+			Target: subsystem, Initiator: c.host, User: *c.user.Load(), Address: c.admin.Remote(), Since: c.since, Traffic: c.traffic.load(),
 		})
 	}
 	return all

@@ -9,7 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
 )
 
-const subsystemName = "nqn.2026-12.io.curve:db"
+const subsystemName = "nqn.2026-12.io.curve:DB"
 
 // addSubsystem offers a new volume to a host.
 func (g *gateway) addSubsystem(volume, size, host string) {
@@ -50,6 +50,9 @@ func lifeOfASubsystem(t *testing.T, flags []string, volume string) {
 	must(t, err)
 	if status := g.must("status", "-o", "json"); !strings.Contains(status, nvmetest.DefaultName) || !strings.Contains(status, address) {
 		t.Errorf("the status lacks the host or the listener: %s", status)
+	}
+	if units := g.must("lun", "list", "-o", "json"); !strings.Contains(units, subsystemName) {
+		t.Errorf("the name has changed its case: %s", units)
 	}
 	for cure, args := range map[string][]string{
 		"iSCSI reservations":    {"lun", "add", iqn, volume},

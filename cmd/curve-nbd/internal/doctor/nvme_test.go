@@ -15,10 +15,11 @@ func TestNVMeControllersThatWouldFailOrPauseGetACure(t *testing.T) {
 		{dir + "state", "connecting", "start the gateway"},
 		{dir + "ctrl_loss_tmo", "600", "--ctrl-loss-tmo=-1"},
 		{dir + "reconnect_delay", "10", "--reconnect-delay=1"},
+		{dir + "nvme0c0n1/ana_state", "inaccessible", "no usable path"},
 		{multipath, "N", "nvme_core.multipath=Y"},
 	} {
 		sys := fstest.MapFS{}
-		for _, f := range [][3]string{{dir + "model", "curve-nbd   "}, {dir + "state", "live"}, {dir + "ctrl_loss_tmo", "off"}, {dir + "reconnect_delay", "1"}, {multipath, "Y"}, tc} {
+		for _, f := range [][3]string{{dir + "model", "curve-nbd   "}, {dir + "state", "live"}, {dir + "ctrl_loss_tmo", "off"}, {dir + "reconnect_delay", "1"}, {dir + "nvme0c0n1/nsid", "1"}, {multipath, "Y"}, tc} {
 			sys[f[0]] = &fstest.MapFile{Data: []byte(f[1] + "\n")}
 		}
 		if got := fmt.Sprint(NVMeControllers(sys)); !strings.Contains(got, tc[2]) {
