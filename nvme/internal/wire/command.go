@@ -160,7 +160,7 @@ const (
 const (
 	WrongQueue      = 42
 	WrongEntries    = 44
-	WrongHostID     = 1<<16 | 0
+	WrongHostID     = 1 << 16
 	WrongController = 1<<16 | 16
 	WrongSubsystem  = 1<<16 | 256
 	WrongHost       = 1<<16 | 512
