@@ -54,7 +54,7 @@ func (u *Unit) plan(c *Command) *Sense {
 	// The path comes first: in standby the reservations that are known may be old.
 	if op.ready {
 		state := AccessState(n.state.Load())
-		waits := !u.Active() && c.CDB[0] != opTestUnitReady
+		waits := !u.Active() && !op.probe
 		if waits && u.wanted != nil {
 			u.wanted()
 		}
@@ -132,7 +132,7 @@ func begin(u *Unit, c *Command) verdict {
 		return done
 	}
 	if c.op.ready && !u.acquireMedium(c) {
-		if c.CDB[0] == opTestUnitReady && u.offered.Load() {
+		if c.op.probe && u.offered.Load() {
 			return done
 		}
 		return c.fail(standby())

@@ -17,3 +17,13 @@ func TestStandbyThatIsOfferedPassesPathChecksAndReportsOnlyIO(t *testing.T) {
 		t.Errorf("%d commands count as IO", wanted)
 	}
 }
+
+// A SANITIZE or an eject runs this barrier, which has no CDB, and the unit may go into standby just before.
+func TestBarrierFailsInStandby(t *testing.T) {
+	r, _ := standbyRig(t, Options{})
+	for _, offered := range []bool{false, true} {
+		if r.unit.Offer(offered); r.unit.quiesce() == nil {
+			t.Errorf("offered %v: the barrier has passed without a medium", offered)
+		}
+	}
+}

@@ -28,6 +28,7 @@ type operation struct {
 	partial  bool // writes what comes, if that is less than the CDB says
 	quiet    bool // does not report unit attentions
 	ready    bool // needs an active path, and the medium
+	probe    bool // only checks the path, so a standby that is offered passes it
 	full     bool // needs the medium, and works in standby
 	empty    bool // works though the medium is ejected
 	calm     bool // works during a SANITIZE, as quiet ones do

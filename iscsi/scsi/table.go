@@ -91,7 +91,7 @@ func maintenanceIn(name string, action int, mask [16]byte, o operation) operatio
 }
 
 var table = []operation{
-	simple("TEST UNIT READY", opTestUnitReady, noAction, 6, bitsAt(), operation{access: accessOther, ready: true, execute: executeNothing}),
+	simple("TEST UNIT READY", opTestUnitReady, noAction, 6, bitsAt(), operation{access: accessOther, ready: true, probe: true, execute: executeNothing}),
 	simple("REQUEST SENSE", opRequestSense, noAction, 6, bitsAt(1, 1, 4, 0xff),
 		operation{quiet: true, decode: decodeAllocation8(4), execute: executeRequestSense}),
 	simple("INQUIRY", opInquiry, noAction, 6, bitsAt(1, 1, 2, 0xff, 3, 0xff, 4, 0xff),
