@@ -68,6 +68,8 @@ type VolumeSpec struct {
 	Size     int64
 	Geometry Geometry
 	QoS      QoS
+	// Pool is "" for the default pool.
+	Pool string
 }
 
 // VolumeInfo describes a volume.
@@ -100,6 +102,9 @@ type VolumeInfo struct {
 	Clones int
 	// Grant lets the caller of Meta.Volume read under Epoch. In a Lease it lets the owner write too.
 	Grant Grant
+	// Pool gets its new segments, and is "" for the default pool. Until a move there has ended, MovingFrom is the PoolName
+	// of the pool before.
+	Pool, MovingFrom string
 }
 
 // OpenMode says whether an open may take the volume from another owner. A volume has one owner at a
@@ -206,4 +211,6 @@ type Resumption struct {
 	Opened VolumeInfo
 	// Flattened: the open has flattened it since.
 	Flattened bool
+	// KnowsPools says that Opened has the present pool of the volume. Older programs leave that out.
+	KnowsPools bool
 }

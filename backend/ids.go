@@ -88,7 +88,7 @@ type OwnedChunk struct {
 }
 
 // Segment is the unit of allocation: the chunks for Geometry.SegmentSize bytes of a volume, in
-// order of their offsets without striping. It never changes once it is allocated.
+// order of their offsets without striping. Only a move to another pool replaces its chunks.
 type Segment struct {
 	Index  SegmentIndex
 	Chunks []ChunkRef

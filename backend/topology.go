@@ -82,8 +82,12 @@ type ServerInfo struct {
 	// Program is the version that `curve-nbd version` prints, for Register and in the answer of Servers. It is ""
 	// up to release 2, and if the server has not reported to this MDS.
 	Program string
-	// Version numbers the features of that program. It is only in the answer of Servers, and 0 if it is not known.
+	// Version numbers the features of that program. It is 0 if it is not known.
 	Version uint32
+	// Pool is zero for the default pool. It has more than its name only in the answer to Register, and in later calls of that.
+	Pool Pool
+	// Medium is only in the answer of Servers.
+	Medium Medium
 }
 
 // NoChanges is how full a chunkserver is when it begins to refuse changes, as a part of its capacity.
@@ -200,6 +204,7 @@ type Report struct {
 	Program string
 	// Follows: that MDS has answered within FollowsFor. Only who asks the server hears this: a heartbeat leaves it out.
 	Follows bool
+	Medium  Medium
 }
 
 // FollowsFor is how long after its last answer a chunkserver says that its MDS lives: two heartbeats.
@@ -321,6 +326,8 @@ type CopysetInfo struct {
 	// LeftBytes is what they still have to copy. MoveReason is why, "" if that is not known.
 	LeftBytes  int64
 	MoveReason string
+	// Pool is "" for the default pool.
+	Pool string
 }
 
 // ClusterNotes are findings that only the MDS can make, because they depend on its options and limits.
@@ -329,6 +336,8 @@ type ClusterNotes struct {
 	Awaited string
 	// Warnings name the limits that are nearly reached.
 	Warnings []string
+	// Pools is empty if the cluster has only the default pool.
+	Pools []PoolInfo
 }
 
 // Explanation says what is planned for a copyset, and for each chunkserver what speaks against it.
@@ -364,6 +373,8 @@ type MDSInfo struct {
 	Program string
 	// Now is what its clock showed when it answered. It is zero up to release 3.
 	Now time.Time
+	// Version numbers the features of its program. It is 0 up to release 3.
+	Version uint32
 }
 
 // Restore says that the metadata were restored from an older copy, and that nobody has accepted yet
@@ -392,6 +403,8 @@ const (
 	FateDeleted Fate = "deleted"
 	// FateFlattened: it is a clone whose source was deleted. Accepting the restore detaches it.
 	FateFlattened Fate = "flattened"
+	// FateMoved means that its data has moved to chunks that the copy does not know. The restore cannot be accepted.
+	FateMoved Fate = "moved"
 )
 
 // NewerChunks are chunks of one volume that are newer than the restored metadata.

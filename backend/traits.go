@@ -22,6 +22,7 @@ type Traits struct {
 	Resumer   Resumer
 	Recoverer Recoverer
 	Searcher  Searcher
+	Pools     Pools
 	// SnapshotServer comes from a method of Meta with the same name. It takes the place of Snapshots and Clones.
 	SnapshotServer SnapshotServer
 }
@@ -83,6 +84,7 @@ func TraitsOf(meta Meta, chunks Chunks) (t Traits) {
 	t.Resumer, _ = meta.(Resumer)
 	t.Recoverer, _ = meta.(Recoverer)
 	t.Searcher, _ = meta.(Searcher)
+	t.Pools, _ = meta.(Pools)
 	if m, ok := meta.(interface{ SnapshotServer() SnapshotServer }); ok {
 		t.SnapshotServer = m.SnapshotServer()
 	}

@@ -12,9 +12,13 @@ import (
 // CloneVolume makes a volume that begins as the snapshot VOLUME@SNAPSHOT, or as a volume is now. It copies
 // nothing, and the clone can be opened at once.
 func (g *Gateway) CloneVolume(ctx context.Context, source, name string) (backend.VolumeInfo, error) {
-	meta := g.traits.Clones
+	return g.CloneIntoPool(ctx, source, name, "")
+}
+
+// CloneIntoPool is CloneVolume for a clone in the given pool, or for "" in that of its source.
+func (g *Gateway) CloneIntoPool(ctx context.Context, source, name, pool string) (backend.VolumeInfo, error) {
 	switch {
-	case meta == nil:
+	case g.traits.Clones == nil:
 		return backend.VolumeInfo{}, g.lacks("be cloned")
 	case g.isSnapshot(name):
 		return backend.VolumeInfo{}, fmt.Errorf("%w: %.80q is the name of a snapshot: the source comes first, then the new volume", backend.ErrInvalid, name)
@@ -26,9 +30,23 @@ func (g *Gateway) CloneVolume(ctx context.Context, source, name string) (backend
 	case of.State == backend.VolumeRollingBack:
 		return of, backend.ErrRollingBack
 	case of.State != backend.VolumeSnapshot:
-		return g.clonePresent(ctx, of.Name, name)
+		return g.clonePresent(ctx, of.Name, name, pool)
 	}
-	v, err := meta.CloneVolume(ctx, of.ID, name)
+	return g.cloneSnapshot(ctx, of, name, pool, false)
+}
+
+// cloneSnapshot clones a snapshot. kept says that it was removed, and is kept for its clones.
+func (g *Gateway) cloneSnapshot(ctx context.Context, of backend.VolumeInfo, name, pool string, kept bool) (v backend.VolumeInfo, err error) {
+	switch elsewhere := pool != "" && backend.PoolKey(pool) != of.Pool; {
+	case elsewhere && g.traits.Pools == nil:
+		err = errNoPools
+	case elsewhere:
+		v, err = g.traits.Pools.CloneIntoPool(ctx, of.ID, name, pool, kept)
+	case kept:
+		v, err = g.traits.Kept.CloneKept(ctx, of.ID, name)
+	default:
+		v, err = g.traits.Clones.CloneVolume(ctx, of.ID, name)
+	}
 	if err == nil {
 		g.log.Info("volume cloned", "volume", v.Name, "id", uint64(v.ID), "source", of.Name)
 	}
@@ -53,20 +71,23 @@ func (g *Gateway) CloneBackup(ctx context.Context, spec backend.VolumeSpec, back
 	if g.traits.Clones == nil || g.traits.Layers == nil {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the volumes of this gateway cannot read from a backup: leave --lazy out", backend.ErrNotSupported)
 	}
+	if err := g.CheckPool(ctx, spec.Pool); err != nil {
+		return backend.VolumeInfo{}, err
+	}
 	return g.traits.Clones.CloneBackup(ctx, spec, backup, access)
 }
 
 // clonePresent clones a volume as it is now. If that takes a new snapshot, it removes the snapshot afterwards, which
 // then lives as long as clones need it.
-func (g *Gateway) clonePresent(ctx context.Context, source, name string) (backend.VolumeInfo, error) {
-	if v, err := g.CloneUnchanged(ctx, source, name); !errors.Is(err, backend.ErrConflict) {
+func (g *Gateway) clonePresent(ctx context.Context, source, name, pool string) (backend.VolumeInfo, error) {
+	if v, err := g.CloneUnchanged(ctx, source, name, pool); !errors.Is(err, backend.ErrConflict) {
 		return v, err
 	}
 	snapshot := source + "@clone-" + time.Now().UTC().Format("20060102-150405.000000")
 	if _, err := g.CreateSnapshots(ctx, []string{snapshot}); err != nil {
 		return backend.VolumeInfo{}, err
 	}
-	v, err := g.CloneVolume(ctx, snapshot, name)
+	v, err := g.CloneIntoPool(ctx, snapshot, name, pool)
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
 	if _, err := g.RemoveSnapshot(ctx, snapshot); err != nil {

@@ -32,9 +32,9 @@ func (g *Gateway) KeptSources(ctx context.Context, name string) ([]backend.Volum
 	return kept, err
 }
 
-// CloneUnchanged is CloneVolume for a volume that has not changed since its last clone. It makes no snapshot, and
+// CloneUnchanged is CloneIntoPool for a volume that has not changed since its last clone. It makes no snapshot, and
 // returns backend.ErrConflict if it would need one.
-func (g *Gateway) CloneUnchanged(ctx context.Context, source, name string) (backend.VolumeInfo, error) {
+func (g *Gateway) CloneUnchanged(ctx context.Context, source, name, pool string) (backend.VolumeInfo, error) {
 	kept, err := g.KeptSources(ctx, source)
 	if err != nil {
 		return backend.VolumeInfo{}, err
@@ -42,11 +42,9 @@ func (g *Gateway) CloneUnchanged(ctx context.Context, source, name string) (back
 	if len(kept) == 0 || !g.isUnchanged(ctx, source, kept[len(kept)-1]) {
 		return backend.VolumeInfo{}, errChanged
 	}
-	v, err := g.traits.Kept.CloneKept(ctx, kept[len(kept)-1].ID, name)
+	v, err := g.cloneSnapshot(ctx, kept[len(kept)-1], name, pool, true)
 	if errors.Is(err, backend.ErrNotFound) { // the last clone of the snapshot has just gone
 		return v, errChanged
-	} else if err == nil {
-		g.log.Info("volume cloned", "volume", v.Name, "id", uint64(v.ID), "source", v.SourceName)
 	}
 	return v, err
 }

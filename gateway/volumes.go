@@ -28,7 +28,7 @@ func (g *Gateway) checkNotReadOnly() error {
 
 // CreateVolume makes an empty volume; it can be opened at once.
 func (g *Gateway) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
-	if err := g.checkNotReadOnly(); err != nil {
+	if err := cmp.Or(g.checkNotReadOnly(), g.CheckPool(ctx, spec.Pool)); err != nil {
 		return backend.VolumeInfo{}, err
 	}
 	v, err := g.meta.CreateVolume(ctx, spec)
@@ -328,7 +328,10 @@ func (g *Gateway) Usage(ctx context.Context, name string) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	var total int64
+	return g.usageOf(ctx, segments)
+}
+
+func (g *Gateway) usageOf(ctx context.Context, segments []backend.Segment) (total int64, err error) {
 	err = inBatches(ctx, segments, func(batch []backend.ChunkRef) error {
 		used, err := g.chunks.Usage(ctx, batch)
 		total += used

@@ -16,6 +16,7 @@ needs_test=(
   nbdfuse:libnbd-bin
   nbd-client:nbd-client
   nbdkit:nbdkit
+  strace:strace
   qemu-img:qemu-utils
   fio:fio
   sqlite3:sqlite3

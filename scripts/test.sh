@@ -30,7 +30,7 @@ start=$SECONDS
 
 # main_job are the tests of the whole program that `make test` runs.
 main_job=(
-  TestLifeOfAVolume TestLifeOfATarget TestLifeOfASubsystem TestNBDAndISCSIShareAVolume TestQemuUsesAUnit TestQemuUsesAVolumeOfACluster
+  TestLifeOfAVolume TestLifeOfATarget TestLifeOfASubsystem TestLifeOfAPool TestNBDAndISCSIShareAVolume TestQemuUsesAUnit TestQemuUsesAVolumeOfACluster
   TestReadmeQuickStartWorksAsItStands TestFlushedBlocksSurviveKill9 TestTermFinishesAndKeepsWhatIsInFlight
   TestVolumeOutlivesEveryServer TestClusterLetsInItsOwn TestImagesComeBackAsTheyWere TestBackupOutlivesItsCluster
   TestStoresOfReleasesOpen TestStoresOfReleasesHaveEveryFormat TestKernel

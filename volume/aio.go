@@ -42,6 +42,7 @@ type pipeline struct {
 	aio       *queue[*Request]
 	splitters sync.WaitGroup
 	queued    inflight
+	mover     mover
 }
 
 const (
@@ -142,6 +143,7 @@ func (pl *pipeline) proceed(r *Request) {
 		pl.throttler.throttled.push(r)
 	case pl.clone != nil && pl.clone.divert(r):
 	case pl.blocks != nil && pl.blocks.divert(r):
+	case pl.mover.current.Load().divert(r):
 	case !pl.submitWhole(r):
 		pl.aio.push(r)
 	}
@@ -257,6 +259,9 @@ func (pl *pipeline) sendPlace(r *Request, segment *backend.Segment, p place, out
 
 // placeOp returns the backend operation for the part of r at p.
 func (v *common) placeOp(r *Request, segment *backend.Segment, p place) backend.Op {
+	if r.mirror != nil {
+		segment = r.mirror
+	}
 	op := backend.Op{
 		Kind:  r.Op,
 		Flags: r.Flags,

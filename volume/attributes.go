@@ -7,14 +7,16 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// attributes has what Meta may change while the volume is open: its size, which only grows, and its QoS.
+// attributes has what Meta may change while the volume is open: its size, which only grows, its QoS and its pool.
 type attributes struct {
 	*common
 	throttler *throttler
 
-	size    atomic.Int64
-	opened  atomic.Pointer[backend.VolumeInfo] // see backend.Resumption
-	growing sync.Mutex                         // serialises growTo
+	size   atomic.Int64
+	opened atomic.Pointer[backend.VolumeInfo] // see backend.Resumption
+	// moved says that segments may have moved to another pool since the volume was opened.
+	moved   atomic.Bool
+	growing sync.Mutex // serialises growTo
 }
 
 func (a *attributes) setInfo(info backend.VolumeInfo) {
@@ -26,9 +28,15 @@ func (a *attributes) setInfo(info backend.VolumeInfo) {
 	}
 	a.throttler.limit(info.QoS)
 	opened := *a.opened.Load()
-	opened.QoS = info.QoS
+	if opened.MovingFrom != "" || opened.Pool != info.Pool {
+		a.moved.Store(true)
+	}
+	opened.QoS, opened.Pool, opened.MovingFrom = info.QoS, info.Pool, info.MovingFrom
 	a.opened.Store(&opened)
 }
+
+// moveHasEnded says whether segments have moved since the volume was opened, and no more will.
+func (a *attributes) moveHasEnded() bool { return a.moved.Load() && a.opened.Load().MovingFrom == "" }
 
 // A volume may have any size, but a disk made of it (a kernel device, an iSCSI unit) ends with
 // a whole block. A write to the rest of that block makes the volume longer, so that copies of

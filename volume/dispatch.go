@@ -123,5 +123,8 @@ func (p *piece) Requeue(o *route.Operation) { p.req.pipeline.dispatcher.resend[p
 // Unwanted implements route.Caller.
 func (p *piece) Unwanted() bool { return p.req.Unwanted() }
 
+// Disposable implements route.Caller.
+func (p *piece) Disposable() bool { return p.req.mirror != nil }
+
 // Finished implements route.Caller.
 func (p *piece) Finished(now time.Time) { p.req.pieceDone(p, now) }

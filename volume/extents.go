@@ -14,7 +14,7 @@ import (
 func (v *Volume) Extents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
 	c := v.clone
 	if !c.enter() {
-		return v.walker.ownExtents(ctx, off, length, maxExtents, dst)
+		return v.pipeline.mover.extents(dst, func() ([]backend.Extent, error) { return v.walker.ownExtents(ctx, off, length, maxExtents, dst) })
 	}
 	defer c.exit()
 	if !v.lease.holeAt(Now()) { // see clone.divert

@@ -11,6 +11,7 @@ type inflight struct {
 	mu           sync.Mutex // guards all below, and the links of the requests
 	first, last  *Request
 	requestCount int
+	added        uint64
 }
 
 func (l *inflight) add(r *Request) {
@@ -24,6 +25,22 @@ func (l *inflight) add(r *Request) {
 	}
 	l.last = r
 	l.requestCount++
+	l.added++
+	r.number = l.added
+}
+
+// lastNumber returns the number of the request that was added last.
+func (l *inflight) lastNumber() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.added
+}
+
+// hasUpTo says whether any request with at most this number is incomplete.
+func (l *inflight) hasUpTo(number uint64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.first != nil && l.first.number <= number
 }
 
 func (l *inflight) remove(r *Request) {

@@ -81,6 +81,9 @@ func (v *Volume) ApplyUpdate(u backend.VolumeUpdate) {
 		return
 	}
 	v.SetInfo(u.Volume)
+	if v.follows && v.attributes.moveHasEnded() { // it must follow anew, as the former pool may be switched off
+		v.router.FailAll(backend.ErrStaleEpoch)
+	}
 }
 
 // SetInfo applies the size and the QoS that Meta has recorded. It ignores a size below the

@@ -56,12 +56,15 @@ type Request struct {
 	own bool
 	// hides: it frees what the source of a clone shows, and needs a segment to note that.
 	hides bool
+	// mirror has the chunks to use in place of the segment's own, for the copy of a segment that moves.
+	mirror *backend.Segment
 	// paid: the request has taken its tokens from the throttle.
 	paid bool
 	// lock is held on the blocks of a change until it is complete, nil for none; see blockWriter.
 	lock *rangeLock
-	// older and newer link the volume's queued requests (inflight.go).
+	// older and newer link the volume's queued requests, and number counts them (inflight.go).
 	older, newer *Request
+	number       uint64
 	// heldSince is when the throttle began to hold the request, zero while it does not. heldFor is how long the
 	// request has waited for the QoS limits since Arrived, apart from that. Both change only under inflight.mu while the
 	// request is queued.

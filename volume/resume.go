@@ -70,7 +70,7 @@ func (rs *resumer) resume(ctx context.Context, meta backend.Resumer) error {
 	if err != nil && !errors.Is(err, backend.ErrNotFound) { // the volume may be newer than the backup
 		return err
 	}
-	r := backend.Resumption{Volume: rs.id, Epoch: rs.epoch, Owner: rs.owner, Size: rs.attributes.size.Load(), Opened: *rs.attributes.opened.Load()}
+	r := backend.Resumption{Volume: rs.id, Epoch: rs.epoch, Owner: rs.owner, Size: rs.attributes.size.Load(), Opened: *rs.attributes.opened.Load(), KnowsPools: true}
 	r.Flattened = rs.clone != nil && rs.clone.flat.Load()
 	missing := rs.segments.without(known)
 	for page := range slices.Chunk(missing, resumedAtOnce) {
@@ -89,7 +89,7 @@ func (t *segmentTable) without(known []backend.Segment) (rest []backend.Segment)
 		for len(known) > 0 && known[0].Index < s.Index {
 			known = known[1:]
 		}
-		if len(known) == 0 || known[0].Index != s.Index {
+		if len(known) == 0 || known[0].Index != s.Index || !slices.Equal(known[0].Chunks, s.Chunks) {
 			rest = append(rest, *s)
 		}
 		if s.Index == math.MaxUint32 {

@@ -11,7 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// segmentMap has the segments that an open knows, and the copysets that they are on. It only grows.
+// segmentMap has the segments that an open knows, and the copysets that they are on. It loses no segment.
 type segmentMap struct {
 	*common
 	segmentTable
@@ -23,11 +23,30 @@ type segmentMap struct {
 	copysets  map[backend.CopysetID]struct{}
 }
 
-// addSegment adds an allocated segment.
+// addSegment adds an allocated segment. Its new chunks after a move have higher ids, and a late answer of Meta must not
+// bring the old ones back.
 func (m *segmentMap) addSegment(s *backend.Segment) {
-	m.add(s)
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if known := m.get(s.Index); known != nil && m.traits.Pools != nil && known.Chunks[0].ID > s.Chunks[0].ID {
+		return
+	}
+	m.add(s)
+	m.addWitnesses(s)
+}
+
+// dismissWitnesses chooses the witnesses anew, among all segments but one.
+func (m *segmentMap) dismissWitnesses(of backend.SegmentIndex) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.witnesses = nil
+	clear(m.copysets)
+	for _, s := range m.without([]backend.Segment{*m.get(of)}) {
+		m.addWitnesses(&s)
+	}
+}
+
+func (m *segmentMap) addWitnesses(s *backend.Segment) {
 	for _, chunk := range s.Chunks {
 		if _, known := m.copysets[chunk.Copyset]; !known {
 			m.copysets[chunk.Copyset] = struct{}{}

@@ -47,6 +47,8 @@ type identity struct {
 	Cluster string `json:"cluster,omitempty"`
 	// Key is the secret seed of the key that proves the UUID. Older directories have none.
 	Key []byte `json:"key,omitempty"`
+	// Pool comes with Server, and is zero for the default pool.
+	Pool backend.Pool `json:"pool,omitzero"`
 }
 
 func newIdentity(cluster string) identity {

@@ -32,6 +32,11 @@ type Options struct {
 	Zone string
 	// Machine names the failure domain below the zone. By default it is this host.
 	Machine string
+	// Pool is the pool that a new data directory joins. An existing one stays in its pool, which must be this one unless
+	// it is "".
+	Pool string
+	// Medium is the kind of the disk.
+	Medium backend.Medium
 
 	// Listen and PeerListen are the addresses, HOST:PORT, of the chunk service and of the raft
 	// links. Port 0 chooses a free port. Listener and PeerListener, if set, are used instead; the

@@ -1,6 +1,7 @@
 package chunkserver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,8 +49,18 @@ func (r *registrar) info() backend.ServerInfo {
 		ID: r.id(), UUID: r.dir.identity.UUID, Address: r.address, PeerAddress: r.peerAddress,
 		Zone: r.opts.Zone, Machine: r.opts.Machine, PID: os.Getpid(), Cluster: r.dir.life.Cluster,
 		Life:     &backend.Life{Number: r.dir.life.Number, Starts: r.dir.life.Starts, AsIs: r.dir.life.AsIs},
-		Metadata: r.metadata.newest(), Program: version.Program(),
+		Metadata: r.metadata.newest(), Program: version.Program(), Version: version.Current,
+		Pool: cmp.Or(r.dir.identity.Pool, backend.Pool{Name: backend.PoolKey(r.opts.Pool)}),
 	}
+}
+
+// checkPool refuses a pool other than the one that the directory has joined.
+func (r *registrar) checkPool() error {
+	if has := backend.PoolName(r.dir.identity.Pool.Name); r.id() != 0 && r.opts.Pool != "" && r.opts.Pool != has {
+		return fmt.Errorf("%w: the data directory %s is in pool %s, not %.40q: leave the pool out, or retire %s and start it on an empty directory",
+			backend.ErrInvalid, r.dir.path, has, r.opts.Pool, r.id().Name())
+	}
+	return nil
 }
 
 // register makes the server known to the MDS under its UUID.
@@ -84,7 +95,7 @@ func (r *registrar) register(ctx context.Context) error {
 		return fmt.Errorf("%w: the MDS says that this is %v, but the data directory %s belongs to %v: is this another cluster's MDS?",
 			backend.ErrInvalid, got.ID, r.dir.path, id.Server)
 	}
-	id.Server = got.ID
+	id.Server, id.Pool = got.ID, got.Pool
 	return r.dir.setIdentity(id)
 }
 
@@ -104,7 +115,7 @@ func (r *registrar) registerFirst(ctx context.Context, must bool) (registered bo
 		switch {
 		case err == nil:
 			return true, nil
-		case twin && (must || time.Since(begin) > busyLimit), must && errors.Is(err, backend.ErrInvalid), errors.Is(err, backend.ErrNotFound):
+		case twin && (must || time.Since(begin) > busyLimit), must && (errors.Is(err, backend.ErrInvalid) || errors.Is(err, backend.ErrNotSupported)), errors.Is(err, backend.ErrNotFound):
 			return false, fmt.Errorf("register at the MDS: %w", err)
 		case !must && !twin:
 			return false, nil // the reporter goes on

@@ -185,6 +185,9 @@ func (s *Server) Start(ctx context.Context) error {
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
 
+	if err := s.registrar.checkPool(); err != nil {
+		return err
+	}
 	registered, err := s.registrar.beginLife(ctx)
 	if err != nil {
 		return err

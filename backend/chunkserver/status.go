@@ -23,7 +23,7 @@ func (s *reporter) statusMessage(brief bool) *pb.ServerStatus {
 	used, free := s.space.usage()
 	problems, _ := s.problems()
 	m := &pb.ServerStatus{
-		Server: uint32(s.id()), Uuid: s.dir.identity.UUID, Incarnation: s.incarnation, Zone: s.opts.Zone,
+		Server: uint32(s.id()), Uuid: s.dir.identity.UUID, Incarnation: s.incarnation, Zone: s.opts.Zone, Pool: s.dir.identity.Pool.Name,
 		Pid: int64(os.Getpid()), Trouble: describe(problems), Draining: s.draining.Load(),
 		UsedBytes: used, FreeBytes: free, LogBytes: s.raftLog.Bytes(),
 		SyncNs: int64(max(s.watch.syncTime(), 1)), Full: s.space.full.Load(),
@@ -48,7 +48,7 @@ func (s *reporter) makeReport() backend.Report {
 	used, free := s.space.usage()
 	r := backend.Report{
 		Server: s.id(), UUID: s.dir.identity.UUID, Process: s.process, Number: number, UsedBytes: used, FreeBytes: free,
-		ReserveBytes: s.space.reserved.Load(), Machine: s.opts.Machine,
+		ReserveBytes: s.space.reserved.Load(), Machine: s.opts.Machine, Medium: s.opts.Medium,
 		Draining: s.draining.Load(), Metadata: s.metadata.newest(), Version: version.Current, Program: version.Program(),
 	}
 	problems, onlyLostData := s.problems()

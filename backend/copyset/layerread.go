@@ -162,7 +162,7 @@ func (r *reader) leadersExtents(ctx context.Context, probe backend.Op, dst []bac
 		switch {
 		case err == nil:
 			return dst, nil
-		case !errors.Is(err, errParked) && (state.IsSnapshot(probe.Volume) || !errors.Is(err, backend.ErrStaleEpoch)):
+		case !errors.Is(err, errParked) && (state.IsSnapshot(probe.Volume) || r.state.IsFenced(probe.Chunk.ID) || !errors.Is(err, backend.ErrStaleEpoch)):
 			return dst[:kept], err
 		}
 		if err := r.awaitReadable(ctx, l); err != nil {

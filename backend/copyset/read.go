@@ -128,7 +128,7 @@ func (r *reader) readable(op *backend.Op, l *leadership, redo uint64) error {
 		!time.Now().Before(r.net.LeaseUntil()):
 		return errParked
 	}
-	return nil
+	return r.state.CheckFence(op)
 }
 
 func (r *reader) submit(op *backend.Op) {

@@ -2,6 +2,7 @@ package copyset
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -127,7 +128,7 @@ func (w *writer) submitLater(op *backend.Op) {
 		}
 		w.laterBytes.Add(-weight)
 		if err != nil {
-			finish(op, err)
+			finish(op, cmp.Or(w.state.CheckFence(op), err))
 			return
 		}
 		w.admit(op, true)

@@ -49,7 +49,7 @@ func adoptVolume(tx store.Txn, r backend.Resumption) (*store.Volume, error) {
 	}
 	v := &store.Volume{
 		ID: r.Volume, Size: of.Size, Geometry: of.Geometry, QoS: of.QoS, State: backend.VolumeActive, CreatedAt: of.CreatedAt.UnixNano(),
-		Lease: store.NewLease(r.Owner), Unclosed: true, Floor: backend.Epoch(floor), Restored: true, Partial: of.Partial,
+		Lease: store.NewLease(r.Owner), Unclosed: true, Floor: backend.Epoch(floor), Restored: true, Partial: of.Partial, Pool: of.Pool,
 	}
 	if err := adoptOrigin(tx, v, r); err != nil {
 		return nil, err
@@ -90,10 +90,13 @@ func adoptOrigin(tx store.Txn, v *store.Volume, r backend.Resumption) error {
 	return errors.Join(store.PutVolume(tx, of), store.PutSnapshot(tx, source))
 }
 
-// adoptChanges repeats a flatten and a rename that the copy lacks. The caller stores v.
+// adoptChanges repeats a flatten, a move and a rename that the copy lacks. The caller stores v.
 func adoptChanges(tx store.Txn, v *store.Volume, r backend.Resumption) error {
 	if r.Opened.ID != v.ID {
 		return nil
+	}
+	if r.KnowsPools {
+		v.Pool, v.MovingFrom = r.Opened.Pool, r.Opened.MovingFrom
 	}
 	if r.Opened.Source == 0 || r.Flattened {
 		if err := detach(tx, v); err != nil {

@@ -16,12 +16,12 @@ import (
 
 // CloneVolume implements backend.Clones.
 func (m *MDS) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
-	return m.cloneSnapshot(ctx, snapshot, name, (*store.Snapshot).Named)
+	return m.cloneSnapshot(ctx, snapshot, name, "", (*store.Snapshot).Named)
 }
 
 // CloneKept implements backend.KeptSources.
 func (m *MDS) CloneKept(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
-	return m.cloneSnapshot(ctx, snapshot, name, (*store.Snapshot).Ready)
+	return m.cloneSnapshot(ctx, snapshot, name, "", (*store.Snapshot).Ready)
 }
 
 // KeptSources implements backend.KeptSources.
@@ -43,11 +43,12 @@ func (m *MDS) KeptSources(ctx context.Context, volume backend.VolumeID) (kept []
 	return kept, err
 }
 
-// cloneSnapshot clones a snapshot, unless usable refuses its state.
-func (m *MDS) cloneSnapshot(ctx context.Context, snapshot backend.VolumeID, name string, usable func(*store.Snapshot) bool) (backend.VolumeInfo, error) {
+// cloneSnapshot clones a snapshot, unless usable refuses its state. Without a pool, the clone is in that of its source.
+func (m *MDS) cloneSnapshot(ctx context.Context, snapshot backend.VolumeID, name, pool string, usable func(*store.Snapshot) bool) (backend.VolumeInfo, error) {
 	return m.createClone(ctx, name, func(tx store.Txn, v *store.Volume) error {
 		source, err := retainSource(tx, snapshot, usable)
 		v.Size, v.Geometry, v.Origin = source.Size, source.Geometry, &store.Origin{Source: snapshot, Name: source.Name}
+		v.Pool = backend.PoolKey(cmp.Or(pool, source.Pool))
 		return err
 	})
 }
@@ -70,6 +71,7 @@ func (m *MDS) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup s
 	}
 	return m.createClone(ctx, spec.Name, func(tx store.Txn, v *store.Volume) error {
 		v.Size, v.Geometry, v.Origin = spec.Size, geometry, &store.Origin{Source: backend.FromBackup, Name: backup}
+		v.Pool = backend.PoolKey(spec.Pool)
 		if m.snapshots == nil { // on one machine, these may be the first layers
 			if err := store.ClaimForSnapshots(tx); err != nil {
 				return err

@@ -57,6 +57,7 @@ type MDS struct {
 	log       *slog.Logger
 	renewals  *renewals
 	chunks    ChunkKeeper
+	fences    chunkFences // nil if volumes cannot move
 	sign      pb.SignFunc
 	owners    ownerWatch
 	takenOver func(volume, from, to string) // nil if nobody is told
@@ -115,6 +116,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 		m.uptime.stored, err = txn.Read(context.Background(), db, store.Uptime)
 	}
 	if err == nil && opts.Cluster != nil {
+		m.fences, _ = opts.Chunks.(chunkFences)
 		of := *opts.Cluster
 		of.Survey = opts.Survey
 		m.Cluster, err = cluster.Open(db, of, opts.Now, opts.Log)

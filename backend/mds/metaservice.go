@@ -27,7 +27,7 @@ type metaService struct {
 
 func (s *metaService) CreateVolume(ctx context.Context, r *pb.CreateVolumeRequest) (*pb.Volume, error) {
 	return reply(pb.VolumeOf)(s.mds.CreateVolume(ctx, backend.VolumeSpec{
-		Name: string(r.GetName()), Size: r.GetSizeBytes(), Geometry: r.GetGeometry().ToBackend(), QoS: r.GetQos().ToBackend(),
+		Name: string(r.GetName()), Size: r.GetSizeBytes(), Geometry: r.GetGeometry().ToBackend(), QoS: r.GetQos().ToBackend(), Pool: r.GetPool(),
 	}))
 }
 

@@ -25,6 +25,9 @@ type recorded struct {
 	snapshots []store.Snapshot
 	// oldest has, for each of its copysets, the first chunk of the oldest segment there.
 	oldest map[backend.CopysetID]backend.ChunkID
+	// firstChunks has the first chunk of each segment.
+	firstChunks map[backend.SegmentIndex]backend.ChunkRef
+	spare       store.Spare
 }
 
 // recordedVolumes returns all volumes by id, so a source comes before its clones.
@@ -45,7 +48,11 @@ func (m *MDS) recordedVolumes(ctx context.Context) (all []recorded, err error) {
 				return err
 			}
 			snapshots = slices.DeleteFunc(snapshots, func(s store.Snapshot) bool { return !s.Ready() })
-			all = append(all, recorded{v, snapshots, map[backend.CopysetID]backend.ChunkID{}})
+			spare, err := store.GetSpare(tx, v.ID)
+			if err != nil {
+				return err
+			}
+			all = append(all, recorded{v, snapshots, map[backend.CopysetID]backend.ChunkID{}, map[backend.SegmentIndex]backend.ChunkRef{}, spare})
 		}
 		return nil
 	})
@@ -59,6 +66,7 @@ func (m *MDS) recordedVolumes(ctx context.Context) (all []recorded, err error) {
 func (v recorded) noteSegments(page []backend.Segment) error {
 	for _, s := range page {
 		first := s.Chunks[0].ID
+		v.firstChunks[s.Index] = s.Chunks[0]
 		for _, c := range s.Chunks {
 			v.oldest[c.Copyset] = min(cmp.Or(v.oldest[c.Copyset], first), first)
 		}
@@ -122,17 +130,23 @@ func (m *MDS) findObsolete(ctx context.Context, all []newer) (found []backend.Ob
 	if err != nil {
 		return nil, err
 	}
+	moved, err := m.findMoved(ctx, volumes)
+	if err != nil {
+		return nil, err
+	}
 	note := func(of backend.VolumeInfo, fate backend.Fate) {
 		found = append(found, backend.ObsoleteRecord{Volume: of.ID, Name: of.Name, Fate: fate})
 	}
 	for _, v := range volumes {
 		orphan := deleted[v.Info().Source]
 		// No copyset hears of the purge of a clone without chunks.
-		purged := deleted[v.ID] || orphan && len(v.oldest) == 0 && newerOf(all, v.ID) == nil
+		purged := deleted[v.ID] || orphan && len(v.oldest) == 0 && newerOf(all, v.ID) == nil || moved[v.ID] && v.State != backend.VolumeActive
 		switch {
 		case v.State == store.VolumePurging:
 		case purged:
 			note(v.Info(), backend.FateDeleted)
+		case moved[v.ID]:
+			note(v.Info(), backend.FateMoved)
 		case orphan:
 			note(v.Info(), backend.FateFlattened)
 		}

@@ -140,7 +140,10 @@ func (m *MDS) markPurging(ctx context.Context, id backend.VolumeID, allowed func
 		v.State = store.VolumePurging
 		return store.PutVolume(tx, v)
 	})
-	if err = cmp.Or(err, needed); err != nil {
+	if err = cmp.Or(err, needed); err == nil {
+		err = m.freeSpare(ctx, id, anyVolume)
+	}
+	if err != nil {
 		return fmt.Errorf("purge %s: %w", id, err)
 	}
 	return nil

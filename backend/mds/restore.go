@@ -173,7 +173,7 @@ func (m *MDS) AcceptRestore(ctx context.Context) error {
 		return m.AcceptRestore(ctx)
 	}
 	obsolete, err := m.findObsolete(ctx, all)
-	if err = cmp.Or(err, checkFlattened(obsolete, all)); err != nil {
+	if err = cmp.Or(err, checkFlattened(obsolete, all), checkMoved(obsolete)); err != nil {
 		return err
 	}
 	if err := m.db.Update(ctx, endAdoption); err != nil {

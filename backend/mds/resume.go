@@ -31,8 +31,12 @@ func (m *MDS) ResumeVolume(ctx context.Context, r backend.Resumption) error {
 		if err := reactivate(tx, v); err != nil {
 			return err
 		}
+		keep := keepSegment
+		if r.KnowsPools {
+			keep = keepMovedSegment
+		}
 		for _, s := range r.Segments {
-			if err := keepSegment(tx, v, s); err != nil {
+			if err := keep(tx, v, s); err != nil {
 				return err
 			}
 		}

@@ -111,7 +111,7 @@ func (m *MDS) newChunks(tx store.Txn, v *store.Volume, index backend.SegmentInde
 		copysets = slices.Repeat([]backend.CopysetID{onlyCopyset}, n)
 	} else if err := copysetsNear(tx, v.ID, index, copysets); err != nil {
 		return nil, err
-	} else if err := m.PlaceChunks(tx, v.ID, copysets); err != nil {
+	} else if err := m.PlaceChunksIn(tx, v.Pool, v.ID, copysets); err != nil {
 		return nil, err
 	}
 	chunks := make([]backend.ChunkRef, n)

@@ -52,7 +52,7 @@ func (s *metaService) ListKeptSources(ctx context.Context, r *pb.ListKeptSources
 }
 
 func (s *metaService) CloneBackup(ctx context.Context, r *pb.CloneBackupRequest) (*pb.Volume, error) {
-	spec := backend.VolumeSpec{Name: string(r.GetName()), Size: r.GetSizeBytes(), Geometry: r.GetGeometry().ToBackend()}
+	spec := backend.VolumeSpec{Name: string(r.GetName()), Size: r.GetSizeBytes(), Geometry: r.GetGeometry().ToBackend(), Pool: r.GetPool()}
 	return reply(pb.VolumeOf)(s.mds.CloneBackup(ctx, spec, string(r.GetBackup()), r.GetAccess()))
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -45,7 +46,7 @@ func (s *topologyService) ListCopysets(ctx context.Context, _ *pb.ListCopysetsRe
 		return nil, err
 	}
 	list, notes := pb.CopysetsOf(infos), s.mds.Notes()
-	list.Awaited, list.Warnings = notes.Awaited, notes.Warnings
+	list.Awaited, list.Warnings, list.Pools = notes.Awaited, notes.Warnings, each.Map(notes.Pools, pb.PoolOf)
 	return list, nil
 }
 

@@ -27,7 +27,7 @@ func (m *MDS) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backen
 		return backend.VolumeInfo{}, err
 	}
 	return m.create(ctx, "volume", name, func(_ store.Txn, v *store.Volume) error {
-		v.Size, v.Geometry, v.QoS = spec.Size, geometry, spec.QoS
+		v.Size, v.Geometry, v.QoS, v.Pool = spec.Size, geometry, spec.QoS, backend.PoolKey(spec.Pool)
 		return nil
 	})
 }
@@ -41,6 +41,9 @@ func (m *MDS) create(ctx context.Context, kind, name string, describe func(store
 		}
 		v := &store.Volume{ID: backend.VolumeID(id), Name: name, State: backend.VolumeActive, CreatedAt: m.now().UnixNano()}
 		if err := describe(tx, v); err != nil {
+			return nil, err
+		}
+		if err := m.CheckRoom(v.Pool, 0); err != nil {
 			return nil, err
 		}
 		if err := link(tx, name, v.ID); err != nil {

@@ -696,6 +696,58 @@ func (*DeleteChunksReply) Descriptor() ([]byte, []int) {
 	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{10}
 }
 
+type ChunkIDs struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Copyset       uint32                 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
+	Chunks        []uint64               `protobuf:"varint,2,rep,packed,name=chunks,proto3" json:"chunks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChunkIDs) Reset() {
+	*x = ChunkIDs{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChunkIDs) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChunkIDs) ProtoMessage() {}
+
+func (x *ChunkIDs) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChunkIDs.ProtoReflect.Descriptor instead.
+func (*ChunkIDs) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ChunkIDs) GetCopyset() uint32 {
+	if x != nil {
+		return x.Copyset
+	}
+	return 0
+}
+
+func (x *ChunkIDs) GetChunks() []uint64 {
+	if x != nil {
+		return x.Chunks
+	}
+	return nil
+}
+
 type ExportChunkRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Chunk  *ChunkRef              `protobuf:"bytes,1,opt,name=chunk,proto3" json:"chunk,omitempty"`
@@ -720,7 +772,7 @@ type ExportChunkRequest struct {
 
 func (x *ExportChunkRequest) Reset() {
 	*x = ExportChunkRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[11]
+	mi := &file_backend_pb_chunk_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -732,7 +784,7 @@ func (x *ExportChunkRequest) String() string {
 func (*ExportChunkRequest) ProtoMessage() {}
 
 func (x *ExportChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[11]
+	mi := &file_backend_pb_chunk_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -745,7 +797,7 @@ func (x *ExportChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunkRequest.ProtoReflect.Descriptor instead.
 func (*ExportChunkRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{11}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ExportChunkRequest) GetChunk() *ChunkRef {
@@ -824,7 +876,7 @@ type ListChangesRequest struct {
 
 func (x *ListChangesRequest) Reset() {
 	*x = ListChangesRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[12]
+	mi := &file_backend_pb_chunk_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -836,7 +888,7 @@ func (x *ListChangesRequest) String() string {
 func (*ListChangesRequest) ProtoMessage() {}
 
 func (x *ListChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[12]
+	mi := &file_backend_pb_chunk_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -849,7 +901,7 @@ func (x *ListChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChangesRequest.ProtoReflect.Descriptor instead.
 func (*ListChangesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{12}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListChangesRequest) GetCopyset() uint32 {
@@ -893,7 +945,7 @@ type ListChangesReply struct {
 
 func (x *ListChangesReply) Reset() {
 	*x = ListChangesReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[13]
+	mi := &file_backend_pb_chunk_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -905,7 +957,7 @@ func (x *ListChangesReply) String() string {
 func (*ListChangesReply) ProtoMessage() {}
 
 func (x *ListChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[13]
+	mi := &file_backend_pb_chunk_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -918,7 +970,7 @@ func (x *ListChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChangesReply.ProtoReflect.Descriptor instead.
 func (*ListChangesReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{13}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListChangesReply) GetChunks() []*ListChangesReply_Chunk {
@@ -960,7 +1012,7 @@ type ExportChunkReply struct {
 
 func (x *ExportChunkReply) Reset() {
 	*x = ExportChunkReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[14]
+	mi := &file_backend_pb_chunk_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -972,7 +1024,7 @@ func (x *ExportChunkReply) String() string {
 func (*ExportChunkReply) ProtoMessage() {}
 
 func (x *ExportChunkReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[14]
+	mi := &file_backend_pb_chunk_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -985,7 +1037,7 @@ func (x *ExportChunkReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunkReply.ProtoReflect.Descriptor instead.
 func (*ExportChunkReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{14}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ExportChunkReply) GetBlocks() []*ExportChunkReply_Block {
@@ -1013,7 +1065,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[15]
+	mi := &file_backend_pb_chunk_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1025,7 +1077,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[15]
+	mi := &file_backend_pb_chunk_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1038,7 +1090,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{15}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TransferLeaderRequest) GetCopyset() uint32 {
@@ -1063,7 +1115,7 @@ type TransferLeaderReply struct {
 
 func (x *TransferLeaderReply) Reset() {
 	*x = TransferLeaderReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[16]
+	mi := &file_backend_pb_chunk_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1075,7 +1127,7 @@ func (x *TransferLeaderReply) String() string {
 func (*TransferLeaderReply) ProtoMessage() {}
 
 func (x *TransferLeaderReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[16]
+	mi := &file_backend_pb_chunk_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1088,7 +1140,7 @@ func (x *TransferLeaderReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderReply.ProtoReflect.Descriptor instead.
 func (*TransferLeaderReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{16}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{17}
 }
 
 type GetServerStatusRequest struct {
@@ -1101,7 +1153,7 @@ type GetServerStatusRequest struct {
 
 func (x *GetServerStatusRequest) Reset() {
 	*x = GetServerStatusRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[17]
+	mi := &file_backend_pb_chunk_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1113,7 +1165,7 @@ func (x *GetServerStatusRequest) String() string {
 func (*GetServerStatusRequest) ProtoMessage() {}
 
 func (x *GetServerStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[17]
+	mi := &file_backend_pb_chunk_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1126,7 +1178,7 @@ func (x *GetServerStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetServerStatusRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{17}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetServerStatusRequest) GetBrief() bool {
@@ -1171,14 +1223,16 @@ type ServerStatus struct {
 	// The server knows entries that revert chunks.
 	Reverts bool `protobuf:"varint,42,opt,name=reverts,proto3" json:"reverts,omitempty"`
 	// The trouble as values, as package problem encodes them. Servers up to release 3 send none.
-	Problems      []byte `protobuf:"bytes,50,opt,name=problems,proto3" json:"problems,omitempty"`
+	Problems []byte `protobuf:"bytes,50,opt,name=problems,proto3" json:"problems,omitempty"`
+	// It is empty for the default pool.
+	Pool          string `protobuf:"bytes,51,opt,name=pool,proto3" json:"pool,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[18]
+	mi := &file_backend_pb_chunk_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1190,7 +1244,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[18]
+	mi := &file_backend_pb_chunk_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1203,7 +1257,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{18}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ServerStatus) GetServer() uint32 {
@@ -1360,6 +1414,13 @@ func (x *ServerStatus) GetProblems() []byte {
 	return nil
 }
 
+func (x *ServerStatus) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
+}
+
 type SnapshotCopysetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Copyset       uint32                 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
@@ -1369,7 +1430,7 @@ type SnapshotCopysetRequest struct {
 
 func (x *SnapshotCopysetRequest) Reset() {
 	*x = SnapshotCopysetRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[19]
+	mi := &file_backend_pb_chunk_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1381,7 +1442,7 @@ func (x *SnapshotCopysetRequest) String() string {
 func (*SnapshotCopysetRequest) ProtoMessage() {}
 
 func (x *SnapshotCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[19]
+	mi := &file_backend_pb_chunk_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1394,7 +1455,7 @@ func (x *SnapshotCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotCopysetRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{19}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SnapshotCopysetRequest) GetCopyset() uint32 {
@@ -1412,7 +1473,7 @@ type SnapshotCopysetReply struct {
 
 func (x *SnapshotCopysetReply) Reset() {
 	*x = SnapshotCopysetReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[20]
+	mi := &file_backend_pb_chunk_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1424,7 +1485,7 @@ func (x *SnapshotCopysetReply) String() string {
 func (*SnapshotCopysetReply) ProtoMessage() {}
 
 func (x *SnapshotCopysetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[20]
+	mi := &file_backend_pb_chunk_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1437,7 +1498,7 @@ func (x *SnapshotCopysetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotCopysetReply.ProtoReflect.Descriptor instead.
 func (*SnapshotCopysetReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{20}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{21}
 }
 
 type ScrubCopysetRequest struct {
@@ -1449,7 +1510,7 @@ type ScrubCopysetRequest struct {
 
 func (x *ScrubCopysetRequest) Reset() {
 	*x = ScrubCopysetRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[21]
+	mi := &file_backend_pb_chunk_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1461,7 +1522,7 @@ func (x *ScrubCopysetRequest) String() string {
 func (*ScrubCopysetRequest) ProtoMessage() {}
 
 func (x *ScrubCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[21]
+	mi := &file_backend_pb_chunk_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1474,7 +1535,7 @@ func (x *ScrubCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubCopysetRequest.ProtoReflect.Descriptor instead.
 func (*ScrubCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{21}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ScrubCopysetRequest) GetCopyset() uint32 {
@@ -1495,7 +1556,7 @@ type ScrubCopysetReply struct {
 
 func (x *ScrubCopysetReply) Reset() {
 	*x = ScrubCopysetReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[22]
+	mi := &file_backend_pb_chunk_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1507,7 +1568,7 @@ func (x *ScrubCopysetReply) String() string {
 func (*ScrubCopysetReply) ProtoMessage() {}
 
 func (x *ScrubCopysetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[22]
+	mi := &file_backend_pb_chunk_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1520,7 +1581,7 @@ func (x *ScrubCopysetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubCopysetReply.ProtoReflect.Descriptor instead.
 func (*ScrubCopysetReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{22}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ScrubCopysetReply) GetChunks() int64 {
@@ -1555,7 +1616,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[23]
+	mi := &file_backend_pb_chunk_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1567,7 +1628,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[23]
+	mi := &file_backend_pb_chunk_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1580,7 +1641,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{23}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetHistoryRequest) GetCopyset() uint32 {
@@ -1611,7 +1672,7 @@ type GetHistoryReply struct {
 
 func (x *GetHistoryReply) Reset() {
 	*x = GetHistoryReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[24]
+	mi := &file_backend_pb_chunk_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1623,7 +1684,7 @@ func (x *GetHistoryReply) String() string {
 func (*GetHistoryReply) ProtoMessage() {}
 
 func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[24]
+	mi := &file_backend_pb_chunk_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1636,7 +1697,7 @@ func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryReply.ProtoReflect.Descriptor instead.
 func (*GetHistoryReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{24}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetHistoryReply) GetTerms() []*LogEntry {
@@ -1670,7 +1731,7 @@ type LogEntry struct {
 
 func (x *LogEntry) Reset() {
 	*x = LogEntry{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[25]
+	mi := &file_backend_pb_chunk_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1682,7 +1743,7 @@ func (x *LogEntry) String() string {
 func (*LogEntry) ProtoMessage() {}
 
 func (x *LogEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[25]
+	mi := &file_backend_pb_chunk_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1695,7 +1756,7 @@ func (x *LogEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogEntry.ProtoReflect.Descriptor instead.
 func (*LogEntry) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{25}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LogEntry) GetIndex() uint64 {
@@ -1725,7 +1786,7 @@ type GetDigestRequest struct {
 
 func (x *GetDigestRequest) Reset() {
 	*x = GetDigestRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[26]
+	mi := &file_backend_pb_chunk_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1737,7 +1798,7 @@ func (x *GetDigestRequest) String() string {
 func (*GetDigestRequest) ProtoMessage() {}
 
 func (x *GetDigestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[26]
+	mi := &file_backend_pb_chunk_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1750,7 +1811,7 @@ func (x *GetDigestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDigestRequest.ProtoReflect.Descriptor instead.
 func (*GetDigestRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{26}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetDigestRequest) GetCopyset() uint32 {
@@ -1784,7 +1845,7 @@ type Digest struct {
 
 func (x *Digest) Reset() {
 	*x = Digest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[27]
+	mi := &file_backend_pb_chunk_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1796,7 +1857,7 @@ func (x *Digest) String() string {
 func (*Digest) ProtoMessage() {}
 
 func (x *Digest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[27]
+	mi := &file_backend_pb_chunk_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1809,7 +1870,7 @@ func (x *Digest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digest.ProtoReflect.Descriptor instead.
 func (*Digest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{27}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Digest) GetSums() []uint32 {
@@ -1832,7 +1893,7 @@ type MendChunkRequest struct {
 
 func (x *MendChunkRequest) Reset() {
 	*x = MendChunkRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[28]
+	mi := &file_backend_pb_chunk_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1844,7 +1905,7 @@ func (x *MendChunkRequest) String() string {
 func (*MendChunkRequest) ProtoMessage() {}
 
 func (x *MendChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[28]
+	mi := &file_backend_pb_chunk_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1857,7 +1918,7 @@ func (x *MendChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MendChunkRequest.ProtoReflect.Descriptor instead.
 func (*MendChunkRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{28}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MendChunkRequest) GetVolume() uint64 {
@@ -1896,7 +1957,7 @@ type MendChunkReply struct {
 
 func (x *MendChunkReply) Reset() {
 	*x = MendChunkReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[29]
+	mi := &file_backend_pb_chunk_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1908,7 +1969,7 @@ func (x *MendChunkReply) String() string {
 func (*MendChunkReply) ProtoMessage() {}
 
 func (x *MendChunkReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[29]
+	mi := &file_backend_pb_chunk_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1921,7 +1982,7 @@ func (x *MendChunkReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MendChunkReply.ProtoReflect.Descriptor instead.
 func (*MendChunkReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{29}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{30}
 }
 
 type GetVersionsRequest struct {
@@ -1935,7 +1996,7 @@ type GetVersionsRequest struct {
 
 func (x *GetVersionsRequest) Reset() {
 	*x = GetVersionsRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[30]
+	mi := &file_backend_pb_chunk_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1947,7 +2008,7 @@ func (x *GetVersionsRequest) String() string {
 func (*GetVersionsRequest) ProtoMessage() {}
 
 func (x *GetVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[30]
+	mi := &file_backend_pb_chunk_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1960,7 +2021,7 @@ func (x *GetVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionsRequest.ProtoReflect.Descriptor instead.
 func (*GetVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{30}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetVersionsRequest) GetCopyset() uint32 {
@@ -1987,7 +2048,7 @@ type GetVersionsReply struct {
 
 func (x *GetVersionsReply) Reset() {
 	*x = GetVersionsReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[31]
+	mi := &file_backend_pb_chunk_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1999,7 +2060,7 @@ func (x *GetVersionsReply) String() string {
 func (*GetVersionsReply) ProtoMessage() {}
 
 func (x *GetVersionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[31]
+	mi := &file_backend_pb_chunk_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2012,7 +2073,7 @@ func (x *GetVersionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionsReply.ProtoReflect.Descriptor instead.
 func (*GetVersionsReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{31}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetVersionsReply) GetNewest() map[uint64]uint32 {
@@ -2036,7 +2097,7 @@ type StepSnapshotRequest struct {
 
 func (x *StepSnapshotRequest) Reset() {
 	*x = StepSnapshotRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[32]
+	mi := &file_backend_pb_chunk_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2048,7 +2109,7 @@ func (x *StepSnapshotRequest) String() string {
 func (*StepSnapshotRequest) ProtoMessage() {}
 
 func (x *StepSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[32]
+	mi := &file_backend_pb_chunk_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2061,7 +2122,7 @@ func (x *StepSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*StepSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{32}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StepSnapshotRequest) GetCopyset() uint32 {
@@ -2107,7 +2168,7 @@ type StepSnapshotReply struct {
 
 func (x *StepSnapshotReply) Reset() {
 	*x = StepSnapshotReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[33]
+	mi := &file_backend_pb_chunk_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2119,7 +2180,7 @@ func (x *StepSnapshotReply) String() string {
 func (*StepSnapshotReply) ProtoMessage() {}
 
 func (x *StepSnapshotReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[33]
+	mi := &file_backend_pb_chunk_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2132,7 +2193,7 @@ func (x *StepSnapshotReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepSnapshotReply.ProtoReflect.Descriptor instead.
 func (*StepSnapshotReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{33}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{34}
 }
 
 // RevertChunksRequest is a backend.Revert.
@@ -2148,7 +2209,7 @@ type RevertChunksRequest struct {
 
 func (x *RevertChunksRequest) Reset() {
 	*x = RevertChunksRequest{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[34]
+	mi := &file_backend_pb_chunk_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2160,7 +2221,7 @@ func (x *RevertChunksRequest) String() string {
 func (*RevertChunksRequest) ProtoMessage() {}
 
 func (x *RevertChunksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[34]
+	mi := &file_backend_pb_chunk_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2173,7 +2234,7 @@ func (x *RevertChunksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertChunksRequest.ProtoReflect.Descriptor instead.
 func (*RevertChunksRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{34}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RevertChunksRequest) GetCopyset() uint32 {
@@ -2212,7 +2273,7 @@ type RevertChunksReply struct {
 
 func (x *RevertChunksReply) Reset() {
 	*x = RevertChunksReply{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[35]
+	mi := &file_backend_pb_chunk_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2224,7 +2285,7 @@ func (x *RevertChunksReply) String() string {
 func (*RevertChunksReply) ProtoMessage() {}
 
 func (x *RevertChunksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[35]
+	mi := &file_backend_pb_chunk_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2237,7 +2298,7 @@ func (x *RevertChunksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertChunksReply.ProtoReflect.Descriptor instead.
 func (*RevertChunksReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{35}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{36}
 }
 
 type ListChangesReply_Chunk struct {
@@ -2250,7 +2311,7 @@ type ListChangesReply_Chunk struct {
 
 func (x *ListChangesReply_Chunk) Reset() {
 	*x = ListChangesReply_Chunk{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[36]
+	mi := &file_backend_pb_chunk_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2262,7 +2323,7 @@ func (x *ListChangesReply_Chunk) String() string {
 func (*ListChangesReply_Chunk) ProtoMessage() {}
 
 func (x *ListChangesReply_Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[36]
+	mi := &file_backend_pb_chunk_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2275,7 +2336,7 @@ func (x *ListChangesReply_Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChangesReply_Chunk.ProtoReflect.Descriptor instead.
 func (*ListChangesReply_Chunk) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{13, 0}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{14, 0}
 }
 
 func (x *ListChangesReply_Chunk) GetId() uint64 {
@@ -2303,7 +2364,7 @@ type ExportChunkReply_Block struct {
 
 func (x *ExportChunkReply_Block) Reset() {
 	*x = ExportChunkReply_Block{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[37]
+	mi := &file_backend_pb_chunk_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2315,7 +2376,7 @@ func (x *ExportChunkReply_Block) String() string {
 func (*ExportChunkReply_Block) ProtoMessage() {}
 
 func (x *ExportChunkReply_Block) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[37]
+	mi := &file_backend_pb_chunk_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2328,7 +2389,7 @@ func (x *ExportChunkReply_Block) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunkReply_Block.ProtoReflect.Descriptor instead.
 func (*ExportChunkReply_Block) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{14, 0}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{15, 0}
 }
 
 func (x *ExportChunkReply_Block) GetIndex() uint32 {
@@ -2357,7 +2418,7 @@ type ExportChunkReply_Done struct {
 
 func (x *ExportChunkReply_Done) Reset() {
 	*x = ExportChunkReply_Done{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[38]
+	mi := &file_backend_pb_chunk_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2369,7 +2430,7 @@ func (x *ExportChunkReply_Done) String() string {
 func (*ExportChunkReply_Done) ProtoMessage() {}
 
 func (x *ExportChunkReply_Done) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[38]
+	mi := &file_backend_pb_chunk_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2382,7 +2443,7 @@ func (x *ExportChunkReply_Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunkReply_Done.ProtoReflect.Descriptor instead.
 func (*ExportChunkReply_Done) Descriptor() ([]byte, []int) {
-	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{14, 1}
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{15, 1}
 }
 
 func (x *ExportChunkReply_Done) GetExists() bool {
@@ -2456,7 +2517,10 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x06chunks\x18\x03 \x03(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x06chunks\x12\x14\n" +
 	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x14\n" +
 	"\x05grant\x18\x05 \x01(\fR\x05grant\"\x13\n" +
-	"\x11DeleteChunksReply\"\xa3\x02\n" +
+	"\x11DeleteChunksReply\"<\n" +
+	"\bChunkIDs\x12\x18\n" +
+	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x16\n" +
+	"\x06chunks\x18\x02 \x03(\x04R\x06chunks\"\xa3\x02\n" +
 	"\x12ExportChunkRequest\x122\n" +
 	"\x05chunk\x18\x01 \x01(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x05chunk\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x04R\x06volume\x12\x1f\n" +
@@ -2501,7 +2565,7 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x02to\x18\x02 \x01(\rR\x02to\"\x15\n" +
 	"\x13TransferLeaderReply\".\n" +
 	"\x16GetServerStatusRequest\x12\x14\n" +
-	"\x05brief\x18\x01 \x01(\bR\x05brief\"\x98\x05\n" +
+	"\x05brief\x18\x01 \x01(\bR\x05brief\"\xac\x05\n" +
 	"\fServerStatus\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12 \n" +
@@ -2527,7 +2591,8 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\tsnapshots\x18( \x01(\bR\tsnapshots\x12\x16\n" +
 	"\x06clones\x18) \x01(\bR\x06clones\x12\x18\n" +
 	"\areverts\x18* \x01(\bR\areverts\x12\x1a\n" +
-	"\bproblems\x182 \x01(\fR\bproblems\"2\n" +
+	"\bproblems\x182 \x01(\fR\bproblems\x12\x12\n" +
+	"\x04pool\x183 \x01(\tR\x04pool\"2\n" +
 	"\x16SnapshotCopysetRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\"\x16\n" +
 	"\x14SnapshotCopysetReply\"/\n" +
@@ -2580,14 +2645,17 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\bsnapshot\x18\x02 \x01(\x04R\bsnapshot\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06chunks\x18\x04 \x03(\x06R\x06chunks\"\x13\n" +
-	"\x11RevertChunksReply2\xb7\f\n" +
+	"\x11RevertChunksReply2\xcc\r\n" +
 	"\x05Chunk\x12X\n" +
 	"\n" +
 	"GetExtents\x12%.curve.nbd.chunk.v1.GetExtentsRequest\x1a#.curve.nbd.chunk.v1.GetExtentsReply\x12R\n" +
 	"\bGetUsage\x12#.curve.nbd.chunk.v1.GetUsageRequest\x1a!.curve.nbd.chunk.v1.GetUsageReply\x12X\n" +
 	"\n" +
 	"ListChunks\x12%.curve.nbd.chunk.v1.ListChunksRequest\x1a#.curve.nbd.chunk.v1.ListChunksReply\x12[\n" +
-	"\vFindDeleted\x12&.curve.nbd.chunk.v1.FindDeletedRequest\x1a$.curve.nbd.chunk.v1.FindDeletedReply\x12^\n" +
+	"\vFindDeleted\x12&.curve.nbd.chunk.v1.FindDeletedRequest\x1a$.curve.nbd.chunk.v1.FindDeletedReply\x12I\n" +
+	"\vFenceChunks\x12\x1c.curve.nbd.chunk.v1.ChunkIDs\x1a\x1c.curve.nbd.chunk.v1.ChunkIDs\x12H\n" +
+	"\n" +
+	"FindFenced\x12\x1c.curve.nbd.chunk.v1.ChunkIDs\x1a\x1c.curve.nbd.chunk.v1.ChunkIDs\x12^\n" +
 	"\fDeleteChunks\x12'.curve.nbd.chunk.v1.DeleteChunksRequest\x1a%.curve.nbd.chunk.v1.DeleteChunksReply\x12]\n" +
 	"\vExportChunk\x12&.curve.nbd.chunk.v1.ExportChunkRequest\x1a$.curve.nbd.chunk.v1.ExportChunkReply0\x01\x12]\n" +
 	"\vListChanges\x12&.curve.nbd.chunk.v1.ListChangesRequest\x1a$.curve.nbd.chunk.v1.ListChangesReply0\x01\x12d\n" +
@@ -2615,7 +2683,7 @@ func file_backend_pb_chunk_proto_rawDescGZIP() []byte {
 	return file_backend_pb_chunk_proto_rawDescData
 }
 
-var file_backend_pb_chunk_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_backend_pb_chunk_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_backend_pb_chunk_proto_goTypes = []any{
 	(*ChunkRef)(nil),               // 0: curve.nbd.chunk.v1.ChunkRef
 	(*GetExtentsRequest)(nil),      // 1: curve.nbd.chunk.v1.GetExtentsRequest
@@ -2628,37 +2696,38 @@ var file_backend_pb_chunk_proto_goTypes = []any{
 	(*FindDeletedReply)(nil),       // 8: curve.nbd.chunk.v1.FindDeletedReply
 	(*DeleteChunksRequest)(nil),    // 9: curve.nbd.chunk.v1.DeleteChunksRequest
 	(*DeleteChunksReply)(nil),      // 10: curve.nbd.chunk.v1.DeleteChunksReply
-	(*ExportChunkRequest)(nil),     // 11: curve.nbd.chunk.v1.ExportChunkRequest
-	(*ListChangesRequest)(nil),     // 12: curve.nbd.chunk.v1.ListChangesRequest
-	(*ListChangesReply)(nil),       // 13: curve.nbd.chunk.v1.ListChangesReply
-	(*ExportChunkReply)(nil),       // 14: curve.nbd.chunk.v1.ExportChunkReply
-	(*TransferLeaderRequest)(nil),  // 15: curve.nbd.chunk.v1.TransferLeaderRequest
-	(*TransferLeaderReply)(nil),    // 16: curve.nbd.chunk.v1.TransferLeaderReply
-	(*GetServerStatusRequest)(nil), // 17: curve.nbd.chunk.v1.GetServerStatusRequest
-	(*ServerStatus)(nil),           // 18: curve.nbd.chunk.v1.ServerStatus
-	(*SnapshotCopysetRequest)(nil), // 19: curve.nbd.chunk.v1.SnapshotCopysetRequest
-	(*SnapshotCopysetReply)(nil),   // 20: curve.nbd.chunk.v1.SnapshotCopysetReply
-	(*ScrubCopysetRequest)(nil),    // 21: curve.nbd.chunk.v1.ScrubCopysetRequest
-	(*ScrubCopysetReply)(nil),      // 22: curve.nbd.chunk.v1.ScrubCopysetReply
-	(*GetHistoryRequest)(nil),      // 23: curve.nbd.chunk.v1.GetHistoryRequest
-	(*GetHistoryReply)(nil),        // 24: curve.nbd.chunk.v1.GetHistoryReply
-	(*LogEntry)(nil),               // 25: curve.nbd.chunk.v1.LogEntry
-	(*GetDigestRequest)(nil),       // 26: curve.nbd.chunk.v1.GetDigestRequest
-	(*Digest)(nil),                 // 27: curve.nbd.chunk.v1.Digest
-	(*MendChunkRequest)(nil),       // 28: curve.nbd.chunk.v1.MendChunkRequest
-	(*MendChunkReply)(nil),         // 29: curve.nbd.chunk.v1.MendChunkReply
-	(*GetVersionsRequest)(nil),     // 30: curve.nbd.chunk.v1.GetVersionsRequest
-	(*GetVersionsReply)(nil),       // 31: curve.nbd.chunk.v1.GetVersionsReply
-	(*StepSnapshotRequest)(nil),    // 32: curve.nbd.chunk.v1.StepSnapshotRequest
-	(*StepSnapshotReply)(nil),      // 33: curve.nbd.chunk.v1.StepSnapshotReply
-	(*RevertChunksRequest)(nil),    // 34: curve.nbd.chunk.v1.RevertChunksRequest
-	(*RevertChunksReply)(nil),      // 35: curve.nbd.chunk.v1.RevertChunksReply
-	(*ListChangesReply_Chunk)(nil), // 36: curve.nbd.chunk.v1.ListChangesReply.Chunk
-	(*ExportChunkReply_Block)(nil), // 37: curve.nbd.chunk.v1.ExportChunkReply.Block
-	(*ExportChunkReply_Done)(nil),  // 38: curve.nbd.chunk.v1.ExportChunkReply.Done
-	nil,                            // 39: curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
-	(*ReplicaReport)(nil),          // 40: curve.nbd.mds.v1.ReplicaReport
-	(*Progress)(nil),               // 41: curve.nbd.mds.v1.Progress
+	(*ChunkIDs)(nil),               // 11: curve.nbd.chunk.v1.ChunkIDs
+	(*ExportChunkRequest)(nil),     // 12: curve.nbd.chunk.v1.ExportChunkRequest
+	(*ListChangesRequest)(nil),     // 13: curve.nbd.chunk.v1.ListChangesRequest
+	(*ListChangesReply)(nil),       // 14: curve.nbd.chunk.v1.ListChangesReply
+	(*ExportChunkReply)(nil),       // 15: curve.nbd.chunk.v1.ExportChunkReply
+	(*TransferLeaderRequest)(nil),  // 16: curve.nbd.chunk.v1.TransferLeaderRequest
+	(*TransferLeaderReply)(nil),    // 17: curve.nbd.chunk.v1.TransferLeaderReply
+	(*GetServerStatusRequest)(nil), // 18: curve.nbd.chunk.v1.GetServerStatusRequest
+	(*ServerStatus)(nil),           // 19: curve.nbd.chunk.v1.ServerStatus
+	(*SnapshotCopysetRequest)(nil), // 20: curve.nbd.chunk.v1.SnapshotCopysetRequest
+	(*SnapshotCopysetReply)(nil),   // 21: curve.nbd.chunk.v1.SnapshotCopysetReply
+	(*ScrubCopysetRequest)(nil),    // 22: curve.nbd.chunk.v1.ScrubCopysetRequest
+	(*ScrubCopysetReply)(nil),      // 23: curve.nbd.chunk.v1.ScrubCopysetReply
+	(*GetHistoryRequest)(nil),      // 24: curve.nbd.chunk.v1.GetHistoryRequest
+	(*GetHistoryReply)(nil),        // 25: curve.nbd.chunk.v1.GetHistoryReply
+	(*LogEntry)(nil),               // 26: curve.nbd.chunk.v1.LogEntry
+	(*GetDigestRequest)(nil),       // 27: curve.nbd.chunk.v1.GetDigestRequest
+	(*Digest)(nil),                 // 28: curve.nbd.chunk.v1.Digest
+	(*MendChunkRequest)(nil),       // 29: curve.nbd.chunk.v1.MendChunkRequest
+	(*MendChunkReply)(nil),         // 30: curve.nbd.chunk.v1.MendChunkReply
+	(*GetVersionsRequest)(nil),     // 31: curve.nbd.chunk.v1.GetVersionsRequest
+	(*GetVersionsReply)(nil),       // 32: curve.nbd.chunk.v1.GetVersionsReply
+	(*StepSnapshotRequest)(nil),    // 33: curve.nbd.chunk.v1.StepSnapshotRequest
+	(*StepSnapshotReply)(nil),      // 34: curve.nbd.chunk.v1.StepSnapshotReply
+	(*RevertChunksRequest)(nil),    // 35: curve.nbd.chunk.v1.RevertChunksRequest
+	(*RevertChunksReply)(nil),      // 36: curve.nbd.chunk.v1.RevertChunksReply
+	(*ListChangesReply_Chunk)(nil), // 37: curve.nbd.chunk.v1.ListChangesReply.Chunk
+	(*ExportChunkReply_Block)(nil), // 38: curve.nbd.chunk.v1.ExportChunkReply.Block
+	(*ExportChunkReply_Done)(nil),  // 39: curve.nbd.chunk.v1.ExportChunkReply.Done
+	nil,                            // 40: curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
+	(*ReplicaReport)(nil),          // 41: curve.nbd.mds.v1.ReplicaReport
+	(*Progress)(nil),               // 42: curve.nbd.mds.v1.Progress
 }
 var file_backend_pb_chunk_proto_depIdxs = []int32{
 	0,  // 0: curve.nbd.chunk.v1.GetExtentsRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
@@ -2666,50 +2735,54 @@ var file_backend_pb_chunk_proto_depIdxs = []int32{
 	0,  // 2: curve.nbd.chunk.v1.ListChunksReply.chunks:type_name -> curve.nbd.chunk.v1.ChunkRef
 	0,  // 3: curve.nbd.chunk.v1.DeleteChunksRequest.chunks:type_name -> curve.nbd.chunk.v1.ChunkRef
 	0,  // 4: curve.nbd.chunk.v1.ExportChunkRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
-	36, // 5: curve.nbd.chunk.v1.ListChangesReply.chunks:type_name -> curve.nbd.chunk.v1.ListChangesReply.Chunk
-	37, // 6: curve.nbd.chunk.v1.ExportChunkReply.blocks:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Block
-	38, // 7: curve.nbd.chunk.v1.ExportChunkReply.done:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Done
-	40, // 8: curve.nbd.chunk.v1.ServerStatus.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	41, // 9: curve.nbd.chunk.v1.ServerStatus.metadata:type_name -> curve.nbd.mds.v1.Progress
-	25, // 10: curve.nbd.chunk.v1.GetHistoryReply.terms:type_name -> curve.nbd.chunk.v1.LogEntry
+	37, // 5: curve.nbd.chunk.v1.ListChangesReply.chunks:type_name -> curve.nbd.chunk.v1.ListChangesReply.Chunk
+	38, // 6: curve.nbd.chunk.v1.ExportChunkReply.blocks:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Block
+	39, // 7: curve.nbd.chunk.v1.ExportChunkReply.done:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Done
+	41, // 8: curve.nbd.chunk.v1.ServerStatus.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	42, // 9: curve.nbd.chunk.v1.ServerStatus.metadata:type_name -> curve.nbd.mds.v1.Progress
+	26, // 10: curve.nbd.chunk.v1.GetHistoryReply.terms:type_name -> curve.nbd.chunk.v1.LogEntry
 	0,  // 11: curve.nbd.chunk.v1.MendChunkRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
-	39, // 12: curve.nbd.chunk.v1.GetVersionsReply.newest:type_name -> curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
+	40, // 12: curve.nbd.chunk.v1.GetVersionsReply.newest:type_name -> curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
 	1,  // 13: curve.nbd.chunk.v1.Chunk.GetExtents:input_type -> curve.nbd.chunk.v1.GetExtentsRequest
 	3,  // 14: curve.nbd.chunk.v1.Chunk.GetUsage:input_type -> curve.nbd.chunk.v1.GetUsageRequest
 	5,  // 15: curve.nbd.chunk.v1.Chunk.ListChunks:input_type -> curve.nbd.chunk.v1.ListChunksRequest
 	7,  // 16: curve.nbd.chunk.v1.Chunk.FindDeleted:input_type -> curve.nbd.chunk.v1.FindDeletedRequest
-	9,  // 17: curve.nbd.chunk.v1.Chunk.DeleteChunks:input_type -> curve.nbd.chunk.v1.DeleteChunksRequest
-	11, // 18: curve.nbd.chunk.v1.Chunk.ExportChunk:input_type -> curve.nbd.chunk.v1.ExportChunkRequest
-	12, // 19: curve.nbd.chunk.v1.Chunk.ListChanges:input_type -> curve.nbd.chunk.v1.ListChangesRequest
-	15, // 20: curve.nbd.chunk.v1.Chunk.TransferLeader:input_type -> curve.nbd.chunk.v1.TransferLeaderRequest
-	17, // 21: curve.nbd.chunk.v1.Chunk.GetServerStatus:input_type -> curve.nbd.chunk.v1.GetServerStatusRequest
-	19, // 22: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:input_type -> curve.nbd.chunk.v1.SnapshotCopysetRequest
-	21, // 23: curve.nbd.chunk.v1.Chunk.ScrubCopyset:input_type -> curve.nbd.chunk.v1.ScrubCopysetRequest
-	23, // 24: curve.nbd.chunk.v1.Chunk.GetHistory:input_type -> curve.nbd.chunk.v1.GetHistoryRequest
-	26, // 25: curve.nbd.chunk.v1.Chunk.GetDigest:input_type -> curve.nbd.chunk.v1.GetDigestRequest
-	28, // 26: curve.nbd.chunk.v1.Chunk.MendChunk:input_type -> curve.nbd.chunk.v1.MendChunkRequest
-	30, // 27: curve.nbd.chunk.v1.Chunk.GetVersions:input_type -> curve.nbd.chunk.v1.GetVersionsRequest
-	32, // 28: curve.nbd.chunk.v1.Chunk.StepSnapshot:input_type -> curve.nbd.chunk.v1.StepSnapshotRequest
-	34, // 29: curve.nbd.chunk.v1.Chunk.RevertChunks:input_type -> curve.nbd.chunk.v1.RevertChunksRequest
-	2,  // 30: curve.nbd.chunk.v1.Chunk.GetExtents:output_type -> curve.nbd.chunk.v1.GetExtentsReply
-	4,  // 31: curve.nbd.chunk.v1.Chunk.GetUsage:output_type -> curve.nbd.chunk.v1.GetUsageReply
-	6,  // 32: curve.nbd.chunk.v1.Chunk.ListChunks:output_type -> curve.nbd.chunk.v1.ListChunksReply
-	8,  // 33: curve.nbd.chunk.v1.Chunk.FindDeleted:output_type -> curve.nbd.chunk.v1.FindDeletedReply
-	10, // 34: curve.nbd.chunk.v1.Chunk.DeleteChunks:output_type -> curve.nbd.chunk.v1.DeleteChunksReply
-	14, // 35: curve.nbd.chunk.v1.Chunk.ExportChunk:output_type -> curve.nbd.chunk.v1.ExportChunkReply
-	13, // 36: curve.nbd.chunk.v1.Chunk.ListChanges:output_type -> curve.nbd.chunk.v1.ListChangesReply
-	16, // 37: curve.nbd.chunk.v1.Chunk.TransferLeader:output_type -> curve.nbd.chunk.v1.TransferLeaderReply
-	18, // 38: curve.nbd.chunk.v1.Chunk.GetServerStatus:output_type -> curve.nbd.chunk.v1.ServerStatus
-	20, // 39: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:output_type -> curve.nbd.chunk.v1.SnapshotCopysetReply
-	22, // 40: curve.nbd.chunk.v1.Chunk.ScrubCopyset:output_type -> curve.nbd.chunk.v1.ScrubCopysetReply
-	24, // 41: curve.nbd.chunk.v1.Chunk.GetHistory:output_type -> curve.nbd.chunk.v1.GetHistoryReply
-	27, // 42: curve.nbd.chunk.v1.Chunk.GetDigest:output_type -> curve.nbd.chunk.v1.Digest
-	29, // 43: curve.nbd.chunk.v1.Chunk.MendChunk:output_type -> curve.nbd.chunk.v1.MendChunkReply
-	31, // 44: curve.nbd.chunk.v1.Chunk.GetVersions:output_type -> curve.nbd.chunk.v1.GetVersionsReply
-	33, // 45: curve.nbd.chunk.v1.Chunk.StepSnapshot:output_type -> curve.nbd.chunk.v1.StepSnapshotReply
-	35, // 46: curve.nbd.chunk.v1.Chunk.RevertChunks:output_type -> curve.nbd.chunk.v1.RevertChunksReply
-	30, // [30:47] is the sub-list for method output_type
-	13, // [13:30] is the sub-list for method input_type
+	11, // 17: curve.nbd.chunk.v1.Chunk.FenceChunks:input_type -> curve.nbd.chunk.v1.ChunkIDs
+	11, // 18: curve.nbd.chunk.v1.Chunk.FindFenced:input_type -> curve.nbd.chunk.v1.ChunkIDs
+	9,  // 19: curve.nbd.chunk.v1.Chunk.DeleteChunks:input_type -> curve.nbd.chunk.v1.DeleteChunksRequest
+	12, // 20: curve.nbd.chunk.v1.Chunk.ExportChunk:input_type -> curve.nbd.chunk.v1.ExportChunkRequest
+	13, // 21: curve.nbd.chunk.v1.Chunk.ListChanges:input_type -> curve.nbd.chunk.v1.ListChangesRequest
+	16, // 22: curve.nbd.chunk.v1.Chunk.TransferLeader:input_type -> curve.nbd.chunk.v1.TransferLeaderRequest
+	18, // 23: curve.nbd.chunk.v1.Chunk.GetServerStatus:input_type -> curve.nbd.chunk.v1.GetServerStatusRequest
+	20, // 24: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:input_type -> curve.nbd.chunk.v1.SnapshotCopysetRequest
+	22, // 25: curve.nbd.chunk.v1.Chunk.ScrubCopyset:input_type -> curve.nbd.chunk.v1.ScrubCopysetRequest
+	24, // 26: curve.nbd.chunk.v1.Chunk.GetHistory:input_type -> curve.nbd.chunk.v1.GetHistoryRequest
+	27, // 27: curve.nbd.chunk.v1.Chunk.GetDigest:input_type -> curve.nbd.chunk.v1.GetDigestRequest
+	29, // 28: curve.nbd.chunk.v1.Chunk.MendChunk:input_type -> curve.nbd.chunk.v1.MendChunkRequest
+	31, // 29: curve.nbd.chunk.v1.Chunk.GetVersions:input_type -> curve.nbd.chunk.v1.GetVersionsRequest
+	33, // 30: curve.nbd.chunk.v1.Chunk.StepSnapshot:input_type -> curve.nbd.chunk.v1.StepSnapshotRequest
+	35, // 31: curve.nbd.chunk.v1.Chunk.RevertChunks:input_type -> curve.nbd.chunk.v1.RevertChunksRequest
+	2,  // 32: curve.nbd.chunk.v1.Chunk.GetExtents:output_type -> curve.nbd.chunk.v1.GetExtentsReply
+	4,  // 33: curve.nbd.chunk.v1.Chunk.GetUsage:output_type -> curve.nbd.chunk.v1.GetUsageReply
+	6,  // 34: curve.nbd.chunk.v1.Chunk.ListChunks:output_type -> curve.nbd.chunk.v1.ListChunksReply
+	8,  // 35: curve.nbd.chunk.v1.Chunk.FindDeleted:output_type -> curve.nbd.chunk.v1.FindDeletedReply
+	11, // 36: curve.nbd.chunk.v1.Chunk.FenceChunks:output_type -> curve.nbd.chunk.v1.ChunkIDs
+	11, // 37: curve.nbd.chunk.v1.Chunk.FindFenced:output_type -> curve.nbd.chunk.v1.ChunkIDs
+	10, // 38: curve.nbd.chunk.v1.Chunk.DeleteChunks:output_type -> curve.nbd.chunk.v1.DeleteChunksReply
+	15, // 39: curve.nbd.chunk.v1.Chunk.ExportChunk:output_type -> curve.nbd.chunk.v1.ExportChunkReply
+	14, // 40: curve.nbd.chunk.v1.Chunk.ListChanges:output_type -> curve.nbd.chunk.v1.ListChangesReply
+	17, // 41: curve.nbd.chunk.v1.Chunk.TransferLeader:output_type -> curve.nbd.chunk.v1.TransferLeaderReply
+	19, // 42: curve.nbd.chunk.v1.Chunk.GetServerStatus:output_type -> curve.nbd.chunk.v1.ServerStatus
+	21, // 43: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:output_type -> curve.nbd.chunk.v1.SnapshotCopysetReply
+	23, // 44: curve.nbd.chunk.v1.Chunk.ScrubCopyset:output_type -> curve.nbd.chunk.v1.ScrubCopysetReply
+	25, // 45: curve.nbd.chunk.v1.Chunk.GetHistory:output_type -> curve.nbd.chunk.v1.GetHistoryReply
+	28, // 46: curve.nbd.chunk.v1.Chunk.GetDigest:output_type -> curve.nbd.chunk.v1.Digest
+	30, // 47: curve.nbd.chunk.v1.Chunk.MendChunk:output_type -> curve.nbd.chunk.v1.MendChunkReply
+	32, // 48: curve.nbd.chunk.v1.Chunk.GetVersions:output_type -> curve.nbd.chunk.v1.GetVersionsReply
+	34, // 49: curve.nbd.chunk.v1.Chunk.StepSnapshot:output_type -> curve.nbd.chunk.v1.StepSnapshotReply
+	36, // 50: curve.nbd.chunk.v1.Chunk.RevertChunks:output_type -> curve.nbd.chunk.v1.RevertChunksReply
+	32, // [32:51] is the sub-list for method output_type
+	13, // [13:32] is the sub-list for method input_type
 	13, // [13:13] is the sub-list for extension type_name
 	13, // [13:13] is the sub-list for extension extendee
 	0,  // [0:13] is the sub-list for field type_name
@@ -2727,7 +2800,7 @@ func file_backend_pb_chunk_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_chunk_proto_rawDesc), len(file_backend_pb_chunk_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   40,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

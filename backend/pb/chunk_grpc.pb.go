@@ -29,6 +29,8 @@ const (
 	Chunk_GetUsage_FullMethodName        = "/curve.nbd.chunk.v1.Chunk/GetUsage"
 	Chunk_ListChunks_FullMethodName      = "/curve.nbd.chunk.v1.Chunk/ListChunks"
 	Chunk_FindDeleted_FullMethodName     = "/curve.nbd.chunk.v1.Chunk/FindDeleted"
+	Chunk_FenceChunks_FullMethodName     = "/curve.nbd.chunk.v1.Chunk/FenceChunks"
+	Chunk_FindFenced_FullMethodName      = "/curve.nbd.chunk.v1.Chunk/FindFenced"
 	Chunk_DeleteChunks_FullMethodName    = "/curve.nbd.chunk.v1.Chunk/DeleteChunks"
 	Chunk_ExportChunk_FullMethodName     = "/curve.nbd.chunk.v1.Chunk/ExportChunk"
 	Chunk_ListChanges_FullMethodName     = "/curve.nbd.chunk.v1.Chunk/ListChanges"
@@ -53,6 +55,9 @@ type ChunkClient interface {
 	GetUsage(ctx context.Context, in *GetUsageRequest, opts ...grpc.CallOption) (*GetUsageReply, error)
 	ListChunks(ctx context.Context, in *ListChunksRequest, opts ...grpc.CallOption) (*ListChunksReply, error)
 	FindDeleted(ctx context.Context, in *FindDeletedRequest, opts ...grpc.CallOption) (*FindDeletedReply, error)
+	// FenceChunks makes chunks refuse all IO for good, and FindFenced returns those of some chunks that do.
+	FenceChunks(ctx context.Context, in *ChunkIDs, opts ...grpc.CallOption) (*ChunkIDs, error)
+	FindFenced(ctx context.Context, in *ChunkIDs, opts ...grpc.CallOption) (*ChunkIDs, error)
 	DeleteChunks(ctx context.Context, in *DeleteChunksRequest, opts ...grpc.CallOption) (*DeleteChunksReply, error)
 	// ExportChunk gives blocks of one chunk to another replica. The last message
 	// carries `done` and no blocks.
@@ -124,6 +129,26 @@ func (c *chunkClient) FindDeleted(ctx context.Context, in *FindDeletedRequest, o
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FindDeletedReply)
 	err := c.cc.Invoke(ctx, Chunk_FindDeleted_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *chunkClient) FenceChunks(ctx context.Context, in *ChunkIDs, opts ...grpc.CallOption) (*ChunkIDs, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChunkIDs)
+	err := c.cc.Invoke(ctx, Chunk_FenceChunks_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *chunkClient) FindFenced(ctx context.Context, in *ChunkIDs, opts ...grpc.CallOption) (*ChunkIDs, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChunkIDs)
+	err := c.cc.Invoke(ctx, Chunk_FindFenced_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -287,6 +312,9 @@ type ChunkServer interface {
 	GetUsage(context.Context, *GetUsageRequest) (*GetUsageReply, error)
 	ListChunks(context.Context, *ListChunksRequest) (*ListChunksReply, error)
 	FindDeleted(context.Context, *FindDeletedRequest) (*FindDeletedReply, error)
+	// FenceChunks makes chunks refuse all IO for good, and FindFenced returns those of some chunks that do.
+	FenceChunks(context.Context, *ChunkIDs) (*ChunkIDs, error)
+	FindFenced(context.Context, *ChunkIDs) (*ChunkIDs, error)
 	DeleteChunks(context.Context, *DeleteChunksRequest) (*DeleteChunksReply, error)
 	// ExportChunk gives blocks of one chunk to another replica. The last message
 	// carries `done` and no blocks.
@@ -335,6 +363,12 @@ func (UnimplementedChunkServer) ListChunks(context.Context, *ListChunksRequest) 
 }
 func (UnimplementedChunkServer) FindDeleted(context.Context, *FindDeletedRequest) (*FindDeletedReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method FindDeleted not implemented")
+}
+func (UnimplementedChunkServer) FenceChunks(context.Context, *ChunkIDs) (*ChunkIDs, error) {
+	return nil, status.Error(codes.Unimplemented, "method FenceChunks not implemented")
+}
+func (UnimplementedChunkServer) FindFenced(context.Context, *ChunkIDs) (*ChunkIDs, error) {
+	return nil, status.Error(codes.Unimplemented, "method FindFenced not implemented")
 }
 func (UnimplementedChunkServer) DeleteChunks(context.Context, *DeleteChunksRequest) (*DeleteChunksReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteChunks not implemented")
@@ -464,6 +498,42 @@ func _Chunk_FindDeleted_Handler(srv interface{}, ctx context.Context, dec func(i
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ChunkServer).FindDeleted(ctx, req.(*FindDeletedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Chunk_FenceChunks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ChunkIDs)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ChunkServer).FenceChunks(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Chunk_FenceChunks_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ChunkServer).FenceChunks(ctx, req.(*ChunkIDs))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Chunk_FindFenced_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ChunkIDs)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ChunkServer).FindFenced(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Chunk_FindFenced_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ChunkServer).FindFenced(ctx, req.(*ChunkIDs))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -710,6 +780,14 @@ var Chunk_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FindDeleted",
 			Handler:    _Chunk_FindDeleted_Handler,
+		},
+		{
+			MethodName: "FenceChunks",
+			Handler:    _Chunk_FenceChunks_Handler,
+		},
+		{
+			MethodName: "FindFenced",
+			Handler:    _Chunk_FindFenced_Handler,
 		},
 		{
 			MethodName: "DeleteChunks",

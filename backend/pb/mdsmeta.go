@@ -17,6 +17,7 @@ func VolumeOf(v backend.VolumeInfo) *Volume {
 		State: string(v.State), Epoch: uint64(v.Epoch), Owner: []byte(v.Owner),
 		CreatedAtNs: NsOf(v.CreatedAt), RecycledAtNs: NsOf(v.RecycledAt), Restored: v.Restored, Partial: v.Partial,
 		Source: uint64(v.Source), SourceName: []byte(v.SourceName), Clones: uint32(v.Clones), Cloned: v.Cloned,
+		Pool: v.Pool, MovingFrom: v.MovingFrom,
 	}
 }
 
@@ -38,6 +39,7 @@ func (m *Volume) Described() backend.VolumeInfo {
 		State: backend.VolumeState(m.GetState()), Epoch: backend.Epoch(m.GetEpoch()), Owner: string(m.GetOwner()),
 		CreatedAt: TimeOf(m.GetCreatedAtNs()), RecycledAt: TimeOf(m.GetRecycledAtNs()), Restored: m.GetRestored(), Partial: m.GetPartial(), Grant: backend.Grant(m.GetGrant()),
 		Source: backend.VolumeID(m.GetSource()), SourceName: string(m.GetSourceName()), Clones: int(m.GetClones()), Cloned: m.GetCloned(),
+		Pool: m.GetPool(), MovingFrom: m.GetMovingFrom(),
 	}
 }
 
@@ -237,7 +239,7 @@ func TimeOf(ns int64) time.Time {
 func ResumeVolumeRequestOf(r backend.Resumption) *ResumeVolumeRequest {
 	m := &ResumeVolumeRequest{Volume: uint64(r.Volume), Epoch: uint64(r.Epoch), Owner: []byte(r.Owner), SizeBytes: r.Size, More: r.More}
 	if r.Opened.ID != 0 {
-		m.Opened, m.Flattened = VolumeOf(r.Opened), r.Flattened
+		m.Opened, m.Flattened, m.KnowsPools = VolumeOf(r.Opened), r.Flattened, r.KnowsPools
 	}
 	m.Segments = each.Map(r.Segments, SegmentOf)
 	return m
@@ -253,7 +255,7 @@ func (m *ResumeVolumeRequest) ToBackend() (backend.Resumption, error) {
 		if err != nil {
 			return r, err
 		}
-		r.Opened, r.Flattened = opened, m.GetFlattened()
+		r.Opened, r.Flattened, r.KnowsPools = opened, m.GetFlattened(), m.GetKnowsPools()
 	}
 	for _, one := range m.GetSegments() {
 		s, err := one.ToBackend()

@@ -32,14 +32,14 @@ func ServerOf(s backend.ServerInfo) *Server {
 		Copysets: int64(s.Copysets), Leaders: int64(s.Leaders), Older: s.Older, Cluster: s.Cluster, SinceNs: NsOf(s.Since), Silent: s.Silent,
 		UnreachedBy: s.UnreachedBy, UnreachedSinceNs: NsOf(s.UnreachedSince),
 		ReserveBytes: s.ReserveBytes, MaintainedUntilNs: NsOf(s.MaintainedUntil), Waits: s.Waits, Late: s.Late, OnlyLostData: s.OnlyLostData,
-		Program: s.Program, Version: s.Version, Problems: s.Problems.Encode(),
+		Program: s.Program, Version: s.Version, Problems: s.Problems.Encode(), Pool: PoolOf(backend.PoolInfo{Pool: s.Pool}), Medium: string(s.Medium),
 	}
 }
 
 // RegisterOf is a chunkserver that registers, as it goes over the wire.
 func RegisterOf(s backend.ServerInfo) *RegisterRequest {
 	m := &RegisterRequest{Uuid: s.UUID, Address: s.Address, PeerAddress: s.PeerAddress, Zone: s.Zone, Machine: s.Machine, Pid: int64(s.PID), Cluster: s.Cluster, Server: uint32(s.ID), Metadata: ProgressOf(s.Metadata)}
-	m.Program = s.Program
+	m.Program, m.Version, m.Pool = s.Program, s.Version, PoolOf(backend.PoolInfo{Pool: s.Pool})
 	if s.Life != nil {
 		m.StartNumber, m.Starts, m.AsIs = s.Life.Number, s.Life.Starts, s.Life.AsIs
 	}
@@ -51,7 +51,7 @@ func (m *RegisterRequest) ToBackend() backend.ServerInfo {
 	s := backend.ServerInfo{
 		ID: backend.ServerID(m.GetServer()), UUID: m.GetUuid(), Address: m.GetAddress(), PeerAddress: m.GetPeerAddress(),
 		Zone: m.GetZone(), Machine: m.GetMachine(), PID: int(m.GetPid()), Cluster: m.GetCluster(), Metadata: m.GetMetadata().ToBackend(),
-		Program: m.GetProgram(),
+		Program: m.GetProgram(), Version: m.GetVersion(), Pool: m.GetPool().ToBackend().Pool,
 	}
 	if m.GetStartNumber() != 0 {
 		s.Life = &backend.Life{Number: m.GetStartNumber(), Starts: m.GetStarts(), AsIs: m.GetAsIs()}
@@ -74,6 +74,7 @@ func (m *Server) ToBackend() (backend.ServerInfo, error) {
 		UnreachedBy: m.GetUnreachedBy(), UnreachedSince: TimeOf(m.GetUnreachedSinceNs()),
 		ReserveBytes: m.GetReserveBytes(), MaintainedUntil: TimeOf(m.GetMaintainedUntilNs()), Waits: m.GetWaits(), Late: m.GetLate(), OnlyLostData: m.GetOnlyLostData(),
 		Program: m.GetProgram(), Version: m.GetVersion(), Problems: problem.Decode(m.GetProblems()),
+		Pool: m.GetPool().ToBackend().Pool, Medium: backend.Medium(m.GetMedium()),
 	}
 	if s.ID == 0 || s.Address == "" {
 		return backend.ServerInfo{}, fmt.Errorf("%w: the MDS answered with %s at %.80q", backend.ErrIO, s.ID, s.Address)
@@ -152,7 +153,7 @@ func HeartbeatOf(r backend.Report) *HeartbeatRequest {
 		// It may quote an operating system, and so have invalid UTF-8.
 		Trouble: strings.ToValidUTF8(r.Trouble, "?"), Draining: r.Draining, Replicas: each.Map(r.Replicas, ReplicaOf),
 		Process: r.Process, Number: r.Number, Metadata: ProgressOf(r.Metadata), ReserveBytes: r.ReserveBytes, OnlyLostData: r.OnlyLostData,
-		Machine: r.Machine, Version: r.Version, Program: r.Program, Book: r.Book, Problems: r.Problems.Encode(),
+		Machine: r.Machine, Version: r.Version, Program: r.Program, Book: r.Book, Problems: r.Problems.Encode(), Medium: string(r.Medium),
 	}
 }
 
@@ -163,7 +164,7 @@ func (m *HeartbeatRequest) ToBackend() backend.Report {
 		Trouble: m.GetTrouble(), Draining: m.GetDraining(), Replicas: each.Map(m.GetReplicas(), (*ReplicaReport).ToBackend),
 		Process: m.GetProcess(), Number: m.GetNumber(), Metadata: m.GetMetadata().ToBackend(), ReserveBytes: m.GetReserveBytes(),
 		OnlyLostData: m.GetOnlyLostData(), Machine: m.GetMachine(), Version: m.GetVersion(), Program: m.GetProgram(), Book: m.GetBook(),
-		Problems: problem.Decode(m.GetProblems()),
+		Problems: problem.Decode(m.GetProblems()), Medium: backend.Medium(m.GetMedium()),
 	}
 }
 
@@ -195,7 +196,7 @@ func (m *HeartbeatReply) ToBackend() (backend.Instructions, error) {
 		Metadata: m.GetMetadata().ToBackend(), Speed: backend.Speed(m.GetSpeed()), Version: m.GetVersion(), Book: m.GetBook(),
 	}
 	for i, r := range m.GetInstructions() {
-		if r.GetCopyset() == 0 || len(r.GetPeers()) == 0 {
+		if r.GetCopyset() == 0 || len(r.GetPeers()) == 0 && !r.GetWipe() { // a dissolved copyset has no peers
 			return backend.Instructions{}, fmt.Errorf("%w: the MDS wants copyset %d to have %d peers", backend.ErrIO, r.GetCopyset(), len(r.GetPeers()))
 		}
 		o.Replicas[i] = backend.Instruction{
@@ -216,7 +217,7 @@ func CopysetsOf(infos []backend.CopysetInfo) *CopysetList {
 			Replicas: make([]*ReplicaReport, len(c.Peers)), Chunks: c.Chunks, LeaderlessSinceNs: NsOf(c.LeaderlessSince),
 			StalledGateway: c.StalledGateway, StalledSinceNs: NsOf(c.StalledSince), StalledRefusal: c.StalledRefusal,
 			Leaving:   each.ID[uint32](c.Leaving),
-			ReadyInNs: int64(c.ReadyIn), LeftBytes: c.LeftBytes, MoveReason: c.MoveReason,
+			ReadyInNs: int64(c.ReadyIn), LeftBytes: c.LeftBytes, MoveReason: c.MoveReason, Pool: c.Pool,
 		}
 		for j, p := range c.Peers {
 			d.Replicas[j] = ReplicaOf(c.Replicas[p])
@@ -242,7 +243,7 @@ func (m *CopysetList) ToBackend() ([]backend.CopysetInfo, error) {
 			Replicas: make(map[backend.ServerID]backend.ReplicaStatus, len(c.Peers)), Chunks: d.GetChunks(), LeaderlessSince: TimeOf(d.GetLeaderlessSinceNs()),
 			StalledGateway: d.GetStalledGateway(), StalledSince: TimeOf(d.GetStalledSinceNs()), StalledRefusal: d.GetStalledRefusal(),
 			Leaving: each.ID[backend.ServerID](d.GetLeaving()),
-			ReadyIn: time.Duration(d.GetReadyInNs()), LeftBytes: d.GetLeftBytes(), MoveReason: d.GetMoveReason(),
+			ReadyIn: time.Duration(d.GetReadyInNs()), LeftBytes: d.GetLeftBytes(), MoveReason: d.GetMoveReason(), Pool: d.GetPool(),
 		}
 		for j, p := range c.Peers {
 			infos[i].Replicas[p] = d.GetReplicas()[j].ToBackend()

@@ -52,7 +52,7 @@ func (s Severity) Compare(other Severity) int {
 // Subject is what has a problem.
 type Subject struct {
 	Type SubjectType `json:"type"`
-	// Name is the name that commands take: cs2, mds1, or that of a volume, a machine or a backup place. A gateway has
+	// Name is the name that commands take: cs2, mds1, or that of a volume, a pool, a machine or a backup place. A gateway has
 	// the name of its machine. Copysets have their numbers, such as "3,7-9".
 	Name string `json:"name"`
 	// These say where a server is, as far as that is known. Disk is the mount point of its data directory.
@@ -68,6 +68,7 @@ type SubjectType string
 // The types of subjects. A disk is the subject Chunkserver, MDS or Gateway of the server that uses it.
 const (
 	Cluster     SubjectType = "cluster"
+	Pool        SubjectType = "pool"
 	Machine     SubjectType = "machine"
 	MDS         SubjectType = "mds"
 	Chunkserver SubjectType = "chunkserver"
@@ -110,6 +111,8 @@ type Facts struct {
 	Until string `json:"until,omitempty"`
 	// Servers names the servers that are missing, with commas between them.
 	Servers string `json:"servers,omitempty"`
+	// Pool is that of the copysets, unless it is the default pool.
+	Pool string `json:"pool,omitempty"`
 }
 
 // New returns a problem with the severity of its kind. Code that does not know the name of its own server leaves the

@@ -32,7 +32,7 @@ func (m *Meta) CloneKept(ctx context.Context, snapshot backend.VolumeID, name st
 func (m *Meta) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
 	return converted(ask(ctx, m, pb.MetaClient.CloneBackup, &pb.CloneBackupRequest{
 		RequestId: newRequestID(), Name: []byte(spec.Name), SizeBytes: spec.Size, Geometry: pb.GeometryOf(spec.Geometry),
-		Backup: []byte(backup), Access: access,
+		Backup: []byte(backup), Access: access, Pool: spec.Pool,
 	}))
 }
 

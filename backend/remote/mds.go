@@ -333,7 +333,7 @@ func (m *Meta) MDS(ctx context.Context) (list []backend.MDSInfo, err error) {
 		if who := answers[info.Address]; who != nil && who.GetSelf() == member.GetId() {
 			info.Alive, info.Applied, info.Trouble = true, who.GetApplied(), who.GetTrouble()
 			info.Program, info.Problems = version.Printable(who.GetProgram()), problem.Decode(who.GetProblems())
-			info.Now = pb.TimeOf(who.GetNowNs())
+			info.Now, info.Version = pb.TimeOf(who.GetNowNs()), who.GetVersion()
 		}
 		info.Since = troubledSince(info, answers[info.Address], answers[known.GetLeaderAddress()])
 		list = append(list, info)

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -24,6 +25,9 @@ func askTopology[Req, Resp any](ctx context.Context, m *Meta, method topologyCal
 
 // Register implements backend.Topology.
 func (m *Meta) Register(ctx context.Context, info backend.ServerInfo) (backend.ServerInfo, error) {
+	if info.Pool.Name != "" {
+		return converted(askPools(ctx, m, pb.PoolsClient.RegisterInPool, pb.RegisterOf(info)))
+	}
 	return converted(askTopology(ctx, m, pb.TopologyClient.Register, pb.RegisterOf(info)))
 }
 
@@ -50,7 +54,7 @@ func (m *Meta) Copysets(ctx context.Context) ([]backend.CopysetInfo, error) {
 func (m *Meta) CopysetsWithNotes(ctx context.Context) ([]backend.CopysetInfo, backend.ClusterNotes, error) {
 	resp, err := askTopology(ctx, m, pb.TopologyClient.ListCopysets, &pb.ListCopysetsRequest{})
 	infos, err := converted(resp, err)
-	return infos, backend.ClusterNotes{Awaited: resp.GetAwaited(), Warnings: resp.GetWarnings()}, err
+	return infos, backend.ClusterNotes{Awaited: resp.GetAwaited(), Warnings: resp.GetWarnings(), Pools: each.Map(resp.GetPools(), (*pb.PoolInfo).ToBackend)}, err
 }
 
 // CreateCopysets implements backend.Topology.

@@ -36,7 +36,7 @@ func converted[V any, Resp interface{ ToBackend() (V, error) }](resp Resp, err e
 func (m *Meta) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
 	return converted(ask(ctx, m, pb.MetaClient.CreateVolume, &pb.CreateVolumeRequest{
 		RequestId: newRequestID(), Name: []byte(spec.Name), SizeBytes: spec.Size,
-		Geometry: pb.GeometryOf(spec.Geometry), Qos: pb.QosOf(spec.QoS),
+		Geometry: pb.GeometryOf(spec.Geometry), Qos: pb.QosOf(spec.QoS), Pool: spec.Pool,
 	}))
 }
 

@@ -17,8 +17,15 @@ type Capacity struct {
 }
 
 // Capacity sums up the chunkservers that are neither retired nor offline. A machine holds one replica of a chunk,
-// so space that the other machines cannot match is not usable.
+// so space that the other machines cannot match is not usable. With several pools it is their sum, and Replicas is that of
+// the default pool.
 func (s *Status) Capacity() (c Capacity) {
+	if len(s.Pools) > 0 {
+		for _, p := range s.Pools {
+			c = Capacity{c.RawBytes + p.RawBytes, c.UsableBytes + p.UsableBytes, c.UsedBytes + p.UsedBytes, s.Pools[0].Replicas}
+		}
+		return c
+	}
 	byMachine, byDisk := map[string]int64{}, []int64(nil)
 	for _, server := range s.Chunkservers {
 		if server.State != string(backend.ServerRetired) && server.State != string(backend.ServerOffline) {

@@ -24,7 +24,8 @@ func timeText(t time.Time) string {
 // judge finds what is wrong.
 func (s *Status) judge() {
 	s.endRetirements()
-	s.Warnings = append(s.machineWarnings(), s.notes.Warnings...)
+	s.Pools = s.viewPools()
+	s.Warnings = slices.Concat(s.machineWarnings(), s.poolWarnings(), s.notes.Warnings)
 	s.SetProblems(s.problems())
 }
 

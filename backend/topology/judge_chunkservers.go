@@ -11,7 +11,7 @@ import (
 )
 
 // makeSpace is what helps a chunkserver that is full.
-const makeSpace = "replicas move to chunkservers with space: add one in its zone; or trim, or `curve-nbd volume rm --purge` (the recycle bin takes space too)"
+const makeSpace = "replicas move to chunkservers with space: add one in its zone and pool; or trim, or `curve-nbd volume rm --purge` (the recycle bin takes space too)"
 
 // noNewChunks is what it means that a chunkserver is full, or nearly.
 const noNewChunks = "new chunks go to other copysets if there are any; where a second server is as full, the first write to a GiB of a volume fails"

@@ -19,7 +19,9 @@ type copysetProblem struct {
 	// server is the chunkserver whose replicas have the problem, "" if it is one of whole copysets.
 	server string
 	// missing names the chunkservers without which there is no quorum.
-	missing  string
+	missing string
+	// pool is that of the copysets.
+	pool     string
 	copysets []uint32
 	chunks   int64
 	since    string // the earliest, "" if none is known
@@ -33,7 +35,7 @@ type copysetProblem struct {
 func (s *Status) judgeCopysets() (found []Problem) {
 	var waits, unsafe []copysetProblem
 	var moves []string
-	servers := s.index()
+	servers, domains := s.index(), s.failureDomains()
 	for _, c := range s.Copysets {
 		if p, bad := s.judgeService(c, servers); bad {
 			waits = addProblem(waits, c, p)
@@ -53,9 +55,9 @@ func (s *Status) judgeCopysets() (found []Problem) {
 				unsafe = addProblem(unsafe, c, p)
 			}
 		}
-		if p, bad := servers.judgeMachines(c); bad {
+		if p, bad := domains[c.Pool].judgeMachines(c); bad {
 			unsafe = addProblem(unsafe, c, p)
-		} else if p, bad := servers.judgeZones(c); bad {
+		} else if p, bad := domains[c.Pool].judgeZones(c); bad {
 			unsafe = addProblem(unsafe, c, p)
 		}
 	}
@@ -193,7 +195,10 @@ func (x serverIndex) blame(ids ...string) string {
 
 // addProblem adds a problem of a copyset to the same one of others.
 func addProblem(all []copysetProblem, c Copyset, p copysetProblem) []copysetProblem {
-	i := slices.IndexFunc(all, func(o copysetProblem) bool { return o.kind == p.kind && o.has == p.has && o.do == p.do })
+	p.pool = c.Pool
+	i := slices.IndexFunc(all, func(o copysetProblem) bool {
+		return o.kind == p.kind && o.pool == p.pool && o.has == p.has && o.do == p.do
+	})
 	if i < 0 {
 		all, i = append(all, p), len(all)
 	}
@@ -218,12 +223,15 @@ func (p copysetProblem) problem() Problem {
 	if len(ids) > 1 {
 		what = "copysets " + someOf(ids) + " " + p.have
 	}
+	if p.pool != "" {
+		what = "in pool " + p.pool + ", " + what
+	}
 	if p.server != "" {
 		subject = problem.Chunkserver.Named(p.server)
 	}
 	means := cmp.Or(p.means, fmt.Sprintf("reads and writes wait (chunks: %d); nothing that was acknowledged is lost", p.chunks))
 	found := problem.New(p.kind, subject, "%s", what).Explained(means, strings.ReplaceAll(p.do, "COPYSET", ids[0]))
-	found.Since, found.Facts = p.since, problem.Facts{Copysets: len(ids), Chunks: p.chunks, Servers: p.missing}
+	found.Since, found.Facts = p.since, problem.Facts{Copysets: len(ids), Chunks: p.chunks, Servers: p.missing, Pool: p.pool}
 	return found
 }
 

@@ -54,11 +54,11 @@ func (s *Status) machineWarnings() (found []string) {
 	if len(s.MDS) == 2 && !slices.ContainsFunc(s.MDS, func(m MDS) bool { return m.State == stateJoining }) {
 		found = append(found, "there are two MDS, and no volume can be opened while either is down: have a third join")
 	}
-	x := s.index()
+	x, domains := s.index(), s.failureDomains()
 	shared := 0
 	for _, c := range s.Copysets {
-		_, n := x.mostOnOneMachine(c.Peers)
-		if _, bad := x.judgeMachines(c); n > 1 && !bad {
+		_, n := domains[c.Pool].mostOnOneMachine(c.Peers)
+		if _, bad := domains[c.Pool].judgeMachines(c); n > 1 && !bad {
 			shared++
 		}
 	}
@@ -94,7 +94,7 @@ func retirementCrowds(id backend.ServerID, servers []backend.ServerInfo, copyset
 			return slices.ContainsFunc(c.Peers, func(peer backend.ServerID) bool { return peer != id && on[peer] == name })
 		}
 		apart := func(s backend.ServerInfo) bool {
-			return s.State == backend.ServerOnline && s.ID != id && !taken(on[s.ID])
+			return s.State == backend.ServerOnline && s.Pool.Name == c.Pool && s.ID != id && !taken(on[s.ID])
 		}
 		if on[id] != "" && slices.Contains(c.Peers, id) && !taken(on[id]) && !slices.ContainsFunc(servers, apart) {
 			return fmt.Sprintf("its replica of %v can only go to a machine that has one already: start a chunkserver on another machine", c.ID)

@@ -137,7 +137,7 @@ func (f *facts) believe(known addresses, said map[backend.ServerID]*pb.ServerSta
 			ID: id, UUID: s.GetUuid(), Address: known[id].Address, PeerAddress: known[id].PeerAddress,
 			Zone: s.GetZone(), PID: int(s.GetPid()), State: backend.ServerOnline,
 			UsedBytes: s.GetUsedBytes(), FreeBytes: s.GetFreeBytes(), Trouble: s.GetTrouble(), Copysets: len(s.GetReplicas()),
-			Problems: problem.Decode(s.GetProblems()),
+			Problems: problem.Decode(s.GetProblems()), Pool: backend.Pool{Name: s.GetPool()},
 		}
 		for _, report := range s.GetReplicas() {
 			r := report.ToBackend()
@@ -148,6 +148,7 @@ func (f *facts) believe(known addresses, said map[backend.ServerID]*pb.ServerSta
 			if c == nil {
 				c = &backend.CopysetInfo{
 					Copyset:  backend.Copyset{ID: r.Copyset},
+					Pool:     s.GetPool(),
 					Replicas: map[backend.ServerID]backend.ReplicaStatus{},
 				}
 				copysets[c.ID] = c

@@ -14,9 +14,12 @@ func RetirementWaits(id backend.ServerID, servers []backend.ServerInfo, copysets
 	}
 	for _, c := range copysets {
 		couldTake := func(s backend.ServerInfo) bool {
-			return s.State == backend.ServerOnline && !slices.Contains(c.Peers, s.ID)
+			return s.State == backend.ServerOnline && s.Pool.Name == c.Pool && !slices.Contains(c.Peers, s.ID)
 		}
 		if len(servers) > 0 && slices.Contains(c.Peers, id) && !slices.ContainsFunc(servers, couldTake) {
+			if c.Pool != "" {
+				return fmt.Sprintf("no chunkserver of pool %s can take its replica of %v: it goes on serving until you start another one, or the pool has no volumes", c.Pool, c.ID)
+			}
 			return fmt.Sprintf("no chunkserver can take its replica of %v: it goes on serving until you start another one", c.ID)
 		}
 	}

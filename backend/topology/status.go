@@ -29,6 +29,8 @@ type Status struct {
 	MDS          []MDS         `json:"mds"`
 	Chunkservers []Chunkserver `json:"chunkservers"`
 	Copysets     []Copyset     `json:"copysets"`
+	// Pools is empty if the cluster has only the default pool.
+	Pools []Pool `json:"pools,omitempty"`
 	// Err is why no MDS answered; nil if one did.
 	Err error `json:"-"`
 	// ClockAhead is by how much the viewer's clock is ahead of the cluster's, in whole hours.
@@ -99,6 +101,9 @@ type Chunkserver struct {
 	Disk   string `json:"disk,omitempty"`
 	Device string `json:"device,omitempty"`
 	Serial string `json:"serial,omitempty"`
+	// Pool is left out for the default pool, and Medium if the kind of the disk is not known.
+	Pool   string         `json:"pool,omitempty"`
+	Medium backend.Medium `json:"medium,omitempty"`
 	// reported are the problems that it reports of itself.
 	reported problem.List
 	// usable is how much it can store, what it has included.
@@ -144,6 +149,8 @@ type Copyset struct {
 	// LeftBytes is what they still have to copy, and MoveReason why.
 	LeftBytes  int64  `json:"left_bytes,omitempty"`
 	MoveReason string `json:"move_reason,omitempty"`
+	// Pool is left out for the default pool.
+	Pool string `json:"pool,omitempty"`
 	// lost has the lost ranges that each peer reports.
 	lost map[string][]backend.LostRange
 	// voters have the data and a say. While a replica is being made, they are not the peers.
@@ -262,7 +269,7 @@ func (f *facts) viewChunkservers() []Chunkserver {
 	}
 	for i, s := range f.servers {
 		views = append(views, Chunkserver{
-			ID: s.ID.Name(), PID: s.PID, Address: s.Address, PeerAddress: s.PeerAddress, Zone: s.Zone, Machine: machines[i],
+			ID: s.ID.Name(), PID: s.PID, Address: s.Address, PeerAddress: s.PeerAddress, Zone: s.Zone, Machine: machines[i], Pool: s.Pool.Name, Medium: s.Medium,
 			State: string(s.State), Trouble: s.Trouble, Leaders: s.Leaders, Copysets: s.Copysets,
 			UsedBytes: s.UsedBytes, FreeBytes: s.FreeBytes, Since: timeText(s.Since), Silent: s.Silent,
 			UnreachedBy: s.UnreachedBy, UnreachedSince: timeText(s.UnreachedSince),
@@ -312,7 +319,7 @@ func (f *facts) heldByStranger(name string) int {
 
 func viewCopyset(c backend.CopysetInfo, down map[string]bool) Copyset {
 	v := Copyset{
-		ID: uint32(c.ID), Leader: c.Leader.Name(), Peers: []string{}, Term: c.Term,
+		ID: uint32(c.ID), Leader: c.Leader.Name(), Peers: []string{}, Term: c.Term, Pool: c.Pool,
 		Applied: c.Applied, Chunks: c.Chunks, Replicas: []Replica{}, LeaderlessSince: timeText(c.LeaderlessSince),
 		StalledGateway: c.StalledGateway, StalledSince: timeText(c.StalledSince), StalledRefusal: c.StalledRefusal,
 		ReadySeconds: int64(c.ReadyIn.Seconds()), LeftBytes: c.LeftBytes, MoveReason: c.MoveReason, lost: map[string][]backend.LostRange{},

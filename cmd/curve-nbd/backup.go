@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 	"google.golang.org/grpc"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
@@ -119,6 +120,7 @@ backup what the task has not copied yet. If the task ends early, repeat the comm
 		Flags: slices.Concat([]cli.Flag{
 			&cli.BoolFlag{Name: "lazy", Usage: "let clients use the volume while it is restored; implies --detach"},
 			&cli.BoolFlag{Name: "skip-damaged", Usage: "leave zeros where the backup is damaged, list those ranges, and exit with 7"},
+			volumePoolFlag(backend.DefaultPool),
 		}, placeFlags(), taskFlags()),
 		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
 			if ctx.Bool("lazy") {
@@ -126,8 +128,12 @@ backup what the task has not copied yet. If the task ends early, repeat the comm
 					return err
 				}
 			}
+			pool, err := chosenPool(ctx, gatewayOf(ctx, "control"))
+			if err != nil {
+				return err
+			}
 			return runTask(ctx, &restoredView{}, backupRequest(controlpb.BackupsClient.RestoreBackup, &controlpb.RestoreBackupRequest{
-				Place: place, Backup: ctx.Args().Get(1), Volume: ctx.Args().Get(2), SkipDamaged: ctx.Bool("skip-damaged"), Lazy: ctx.Bool("lazy"),
+				Place: place, Backup: ctx.Args().Get(1), Volume: ctx.Args().Get(2), SkipDamaged: ctx.Bool("skip-damaged"), Lazy: ctx.Bool("lazy"), Pool: pool,
 			}))
 		}),
 	}

@@ -59,6 +59,7 @@ func chunkserverFlags() []cli.Flag {
 		optional[string]("advertise-peer", "tell other chunkservers to connect to `HOST:PORT`", "where it listens"),
 		newSetting("zone", certs.HostName(), "it shares its fate (rack, power) with the others in zone `NAME`: replicas go to different ones", "the host's name"),
 		optional[string]("machine", "it runs in a container or virtual machine on the host `NAME`: replicas go to different hosts; chunkservers that advertise one IP address or host name count as one machine regardless", "this host"),
+		optional[string]("pool", "a new data directory joins `POOL`, and stays there", "the pool that it is in, or default"),
 		setting("log-sync", "overlapped", "sync the log while replicating (overlapped), or before (blocking): `overlapped|blocking`"),
 		setting("no-aio", false, "write the log without Linux AIO: writes take more CPU time, and peers notice a crash some 30 ms sooner"),
 		httpListenFlag(),
@@ -103,6 +104,11 @@ func chunkserverOptions(ctx *cli.Context) (o chunkserver.Options, err error) {
 	}
 	if o.ScrubEvery = ctx.Duration("scrub-every"); o.ScrubEvery <= 0 {
 		o.ScrubEvery = -1
+	}
+	if o.Pool = ctx.String("pool"); o.Pool != "" {
+		if _, err := parsePool(o.Pool); err != nil {
+			return o, err
+		}
 	}
 	o.Log.NoAIO = ctx.Bool("no-aio")
 	sync := ctx.String("log-sync")

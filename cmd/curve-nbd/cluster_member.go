@@ -21,6 +21,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/member"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/mounts"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
@@ -30,9 +31,14 @@ func dryRunFlag() cli.Flag {
 	return &cli.BoolFlag{Name: "dry-run", Usage: "run the checks and print the steps, but change nothing"}
 }
 
+func diskPoolFlag() cli.Flag {
+	return &cli.StringFlag{Name: "pool", Usage: "put new disks into `POOL`", DefaultText: "default"}
+}
+
 func memberFlags(own ...cli.Flag) []cli.Flag {
 	return append([]cli.Flag{
 		&cli.StringSliceFlag{Name: "disk", Usage: "run a chunkserver on the disk that is mounted on `DIR`; repeat it for each disk"},
+		diskPoolFlag(),
 		&cli.StringFlag{Name: "address", Usage: "other machines reach this one at `HOST`, an IP address or a name", DefaultText: "an address that lasts, on the route to the cluster or on the default route"},
 		&cli.StringFlag{Name: "zone", Usage: "the machine can fail together with the others in zone `NAME`, such as a rack", DefaultText: "the host's name"},
 		&cli.StringFlag{Name: "machine", Usage: "this is a virtual machine on the physical host `NAME`"},
@@ -49,6 +55,7 @@ func clusterInitCommand() *cli.Command {
 		Description: `Checks the machine, writes its settings, and has systemd run an MDS, a chunkserver for each
 disk, and a gateway. It prints the command for the next machines. The cluster stores data
 once three machines have disks. A failure is undone, and the command can be repeated.
+With --pool, it creates that pool with three replicas.
 
    curve-nbd cluster init --disk /srv/d1 --disk /srv/d2`,
 		Flags: memberFlags(),
@@ -63,7 +70,11 @@ once three machines have disks. A failure is undone, and the command can be repe
 			token, err := thisMachine(ctx).Invite(ctx.Context, invitationLife)
 			if err == nil {
 				say(ctx, "\nThe cluster stores data once three machines have disks. Run this on each further machine, with its\nown disks. The token gives full control of the cluster for an hour; `curve-nbd cluster token` makes another.\n")
-				_, err = fmt.Fprintf(ctx.App.Writer, "sudo curve-nbd cluster join %s --disk %s\n", token, mounts.Resolve(append(r.Disks, "/srv/d1")[0]))
+				disk := mounts.Resolve(append(r.Disks, "/srv/d1")[0])
+				if r.Pool != "" {
+					disk += " --pool " + r.Pool
+				}
+				_, err = fmt.Fprintf(ctx.App.Writer, "sudo curve-nbd cluster join %s --disk %s\n", token, disk)
 			}
 			return err
 		},
@@ -162,11 +173,12 @@ func clusterAddDiskCommand() *cli.Command {
 		Description: `DIR is the disk's mount point. The cluster moves data to the disk by itself. If DIR had
 another disk before, the replicas of the old disk are rebuilt at once.
 
-   curve-nbd cluster add-disk /srv/d3`,
-		Flags: []cli.Flag{dryRunFlag()},
+   curve-nbd cluster add-disk /srv/d3
+   curve-nbd cluster add-disk /srv/hdd1 --pool bulk`,
+		Flags: []cli.Flag{diskPoolFlag(), dryRunFlag()},
 		Action: func(ctx *cli.Context) error {
 			return changeMachine(ctx, func(running context.Context, m member.Machine) (*member.Plan, error) {
-				return m.AddDisks(running, ctx.Args().Slice())
+				return m.AddDisks(running, ctx.Args().Slice(), ctx.String("pool"))
 			})
 		},
 	}
@@ -261,7 +273,7 @@ few machines or too little space would be left.
 func thisMachine(ctx *cli.Context) member.Machine {
 	return member.Machine{
 		Services: member.Systemd{}, Mounts: mounts.Read(), Say: func(line string) { say(ctx, "%s", plain.Lines(line)) },
-		CheckSettings: checkSettings,
+		CheckSettings: checkSettings, Medium: site.MediumOf,
 	}
 }
 
@@ -274,7 +286,7 @@ func checkSettings(command, file string) error {
 
 func memberRequest(ctx *cli.Context) (r member.Request, err error) {
 	r = member.Request{
-		Disks: ctx.StringSlice("disk"), Zone: ctx.String("zone"), Machine: ctx.String("machine"),
+		Disks: ctx.StringSlice("disk"), Pool: ctx.String("pool"), Zone: ctx.String("zone"), Machine: ctx.String("machine"),
 		Group: ctx.String("control-group"), NoMDS: ctx.Bool("no-mds"), GatewayOnly: ctx.Bool("gateway-only"), NoMetrics: ctx.Bool("no-metrics"), DryRun: ctx.Bool("dry-run"),
 	}
 	if r.Group == "" {

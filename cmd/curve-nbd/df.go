@@ -18,6 +18,7 @@ func dfCommand() *cli.Command {
 		Usage: "show how full the store is, and how long its space lasts",
 		Description: `RAW is the space of all disks. USABLE and USED count replicated data once. PROMISED
 is the sum of the sizes of all volumes. DAYS LEFT is shown while the used space grows.
+A cluster with several pools has a row for each.
 
    curve-nbd df`,
 		Flags: resultFlags(),
@@ -32,6 +33,19 @@ is the sum of the sizes of all volumes. DAYS LEFT is shown while the used space 
 type spaceView monitor.Space
 
 func (v spaceView) Table(t table.Writer) {
+	header := table.Row{"raw", "usable", "used", "use%", "promised", "days left", "full on"}
+	if len(v.Pools) == 0 {
+		t.AppendHeader(header)
+		t.AppendRow(spaceRow(v.Fill))
+		return
+	}
+	t.AppendHeader(append(table.Row{"pool"}, header...))
+	for _, p := range v.Pools {
+		t.AppendRow(append(table.Row{plain.Name(p.Name)}, spaceRow(p.Fill)...))
+	}
+}
+
+func spaceRow(v monitor.Fill) table.Row {
 	raw, usable, used, share, days := "-", "-", "-", "-", "-"
 	if v.RawBytes > 0 {
 		raw, usable, used = plain.Size(v.RawBytes), plain.Size(v.UsableBytes), plain.Size(v.UsedBytes)
@@ -42,16 +56,15 @@ func (v spaceView) Table(t table.Writer) {
 	if v.DaysLeft != nil {
 		days = fmt.Sprintf("%.1f", *v.DaysLeft)
 	}
-	t.AppendHeader(table.Row{"raw", "usable", "used", "use%", "promised", "days left", "full on"})
-	t.AppendRow(table.Row{raw, usable, used, share, plain.Size(v.PromisedBytes), days, orDash(v.FullOn)})
+	return table.Row{raw, usable, used, share, plain.Size(v.PromisedBytes), days, orDash(v.FullOn)}
 }
 
-// noteOverpromise says so if the volumes are larger than the store. It is silent without a prompt answer.
-func noteOverpromise(ctx *cli.Context) {
+// noteOverpromise says so if the volumes of a pool are larger than its space. It is silent without a prompt answer.
+func noteOverpromise(ctx *cli.Context, pool string) {
 	gw := gatewayOf(ctx, "control")
 	gw.Timeout = 300 * time.Millisecond
 	var s monitor.Space
-	if gw.View(ctx.Context, "promised", nil, &s) == nil && s.UsableBytes > 0 && s.PromisedBytes > s.UsableBytes {
+	if gw.View(ctx.Context, "promised", url.Values{"pool": {pool}}, &s) == nil && s.UsableBytes > 0 && s.PromisedBytes > s.UsableBytes {
 		say(ctx, "note: %s are now promised to volumes, more than the %s that are usable: watch `curve-nbd df`",
 			plain.Size(s.PromisedBytes), plain.Size(s.UsableBytes))
 	}

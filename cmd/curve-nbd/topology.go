@@ -246,14 +246,15 @@ func (list mdsList) Table(t table.Writer) {
 }
 
 func (list chunkserverList) Table(t table.Writer) {
-	t.AppendHeader(table.Row{"ID", render.Minor("PID"), "Address", "Zone", "State", "Leaders", "Copysets", "Used", "Free", render.Minor("Version"), "Disk"})
+	withPool := poolColumn(list, func(c topology.Chunkserver) string { return c.Pool })
+	t.AppendHeader(withPool(table.Row{"ID", render.Minor("PID"), "Address", "Zone", "State", "Leaders", "Copysets", "Used", "Free", render.Minor("Version"), "Disk"}, "Pool"))
 	for _, c := range list {
 		c.State = c.Condition()
 		if c.MaintainedUntil != "" {
 			c.State += ", in maintenance"
 		}
-		t.AppendRow(table.Row{c.ID, pidText(c.PID), c.Address, orDash(c.Zone), c.State, c.Leaders, c.Copysets,
-			plain.Size(c.UsedBytes), plain.Size(c.FreeBytes), orDash(c.Version), diskText(c)})
+		t.AppendRow(withPool(table.Row{c.ID, pidText(c.PID), c.Address, orDash(c.Zone), c.State, c.Leaders, c.Copysets,
+			plain.Size(c.UsedBytes), plain.Size(c.FreeBytes), orDash(c.Version), diskText(c)}, c.Pool))
 	}
 }
 

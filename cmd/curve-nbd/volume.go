@@ -38,6 +38,7 @@ pg-data or team/db-1; every volume is offered as the NBD export of that name.
 			volumeSnapshotCommand(),
 			volumeCloneCommand(),
 			volumeFlattenCommand(),
+			volumeMoveCommand(),
 			volumeScheduleCommand(),
 			volumeAttachInfoCommand(),
 			volumeDisconnectCommand(),
@@ -84,6 +85,11 @@ func (v volumeView) Table(t table.Writer) {
 	} else if v.Source != "" {
 		t.AppendRow(table.Row{"Clone of", v.Source})
 	}
+	if v.MovingFrom != "" {
+		t.AppendRow(table.Row{"Pool", backend.PoolName(v.Pool) + ", moving from " + v.MovingFrom})
+	} else if v.Pool != "" {
+		t.AppendRow(table.Row{"Pool", v.Pool})
+	}
 	if v.Clones > 0 {
 		t.AppendRow(table.Row{"Clones", v.Clones})
 	}
@@ -99,9 +105,10 @@ func (v volumeView) Table(t table.Writer) {
 type volumeList []api.Volume
 
 func (list volumeList) Table(t table.Writer) {
-	t.AppendHeader(table.Row{"Name", "ID", "Size", render.Minor("Block"), "State", "Open by", render.Minor("Created"), render.Minor("Limits")})
+	withPool := poolColumn(list, func(v api.Volume) string { return v.Pool })
+	t.AppendHeader(withPool(table.Row{"Name", "ID", "Size", render.Minor("Block"), "State", "Open by", render.Minor("Created"), render.Minor("Limits")}, "Pool"))
 	for _, v := range list {
-		t.AppendRow(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.BlockSize, v.State, orDash(v.Owner), v.CreatedAt, limitsText(v)})
+		t.AppendRow(withPool(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.BlockSize, v.State, orDash(v.Owner), v.CreatedAt, limitsText(v)}, v.Pool))
 	}
 }
 

@@ -30,7 +30,7 @@ On CurveBS, flatten a clone before you rename it, snapshot it, or remove its sna
 
    curve-nbd volume clone pg-data@monday test
    curve-nbd volume clone pg-data test --full    # and copy all data, as flatten does`,
-		Flags:        taskFlags(&cli.BoolFlag{Name: "full", Usage: "flatten the clone; it can be used meanwhile"}),
+		Flags:        taskFlags(&cli.BoolFlag{Name: "full", Usage: "flatten the clone; it can be used meanwhile"}, volumePoolFlag("that of the source")),
 		BashComplete: completeSnapshots,
 		Action:       cloneVolume,
 	}
@@ -40,7 +40,11 @@ func cloneVolume(ctx *cli.Context) error {
 	if ctx.Bool("detach") && !ctx.Bool("full") {
 		return usage.Errorf("--detach is for --full: without that, the command returns as soon as the clone can be used")
 	}
-	v, err := admin.Clone(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First(), ctx.Args().Get(1))
+	pool, err := chosenPool(ctx, gatewayOf(ctx, "control"))
+	if err != nil {
+		return err
+	}
+	v, err := admin.Clone(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First(), ctx.Args().Get(1), pool)
 	if err != nil {
 		return err
 	}

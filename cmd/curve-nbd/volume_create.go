@@ -38,6 +38,7 @@ size only: disk images, boot loaders and most initiators expect 512.
 // settingFlags are the settings of a new volume besides its size and block size.
 func settingFlags() []cli.Flag {
 	return []cli.Flag{
+		volumePoolFlag(backend.DefaultPool),
 		&cli.StringFlag{Name: "chunk-size", Usage: "`SIZE` of a chunk, the unit of placement", DefaultText: "16M"},
 		&cli.StringFlag{Name: "segment-size", Usage: "`SIZE` of a segment, the unit of allocation", DefaultText: "1G"},
 		&cli.StringFlag{Name: "stripe-unit", Usage: "write `SIZE` to one chunk, then go on to the next; needs --stripe-count"},
@@ -68,7 +69,7 @@ func createVolume(ctx *cli.Context) error {
 	}
 	v, err := admin.Create(ctx.Context, gatewayOf(ctx, "control"), spec)
 	if err == nil {
-		defer noteOverpromise(ctx)
+		defer noteOverpromise(ctx, v.Pool)
 	}
 	return showOrFail(ctx, viewOf(v), err)
 }
@@ -101,5 +102,8 @@ func volumeSpec(ctx *cli.Context, name string) (spec backend.VolumeSpec, err err
 	spec.Size, g.BlockSize, g.ChunkSize, g.SegmentSize = size("size"), size("block-size"), size("chunk-size"), size("segment-size")
 	g.StripeUnit, q.BPS, q.BPSBurst = size("stripe-unit"), size("bps"), size("bps-burst")
 	g.StripeCount, q.IOPS, q.IOPSBurst = count("stripe-count"), count("iops"), count("iops-burst")
+	if err == nil {
+		spec.Pool, err = chosenPool(ctx, gatewayOf(ctx, "control"))
+	}
 	return spec, err
 }

@@ -177,7 +177,7 @@ A volume that is in use keeps changing, and the copy has only some of the change
 command warns you; unmount the volume first for a consistent copy.
 
 ` + lazyHelp,
-		Flags: resultFlags(append(lazyFlags(),
+		Flags: resultFlags(append(lazyFlags(), volumePoolFlag("that of the source, at the same gateway"),
 			&cli.StringFlag{Name: "from", Usage: "copy from the gateway at `unix:PATH`", DefaultText: "that of --control"},
 			&cli.StringFlag{Name: "to", Usage: "copy to the gateway at `unix:PATH`", DefaultText: "that of --control"},
 		)...),
@@ -194,12 +194,16 @@ func copyVolume(ctx *cli.Context) error {
 	if ctx.IsSet("to") {
 		to = gatewayOf(ctx, "to")
 	}
+	pool, err := chosenPool(ctx, to)
+	if err != nil {
+		return err
+	}
 	if asksForLazy(ctx) {
-		return copyLazily(ctx, from, to)
+		return copyLazily(ctx, from, to, pool)
 	}
 	working, stop := untilSignal(ctx)
 	defer stop()
-	made, err := admin.Copy(working, from, to, ctx.Args().First(), ctx.Args().Get(1))
+	made, err := admin.Copy(working, from, to, ctx.Args().First(), ctx.Args().Get(1), pool)
 	if made == nil {
 		return err
 	}

@@ -31,6 +31,9 @@ type Volume struct {
 	Importing bool `json:"importing,omitempty"`
 	// Clones counts the clones that read from it, or from its snapshots.
 	Clones int `json:"clones,omitempty"`
+	// Pool is left out for the default pool. MovingFrom names the former pool until a move has ended.
+	Pool       string `json:"pool,omitempty"`
+	MovingFrom string `json:"moving_from,omitempty"`
 }
 
 // VolumeOf describes a volume.
@@ -43,7 +46,7 @@ func VolumeOf(v backend.VolumeInfo) Volume {
 		Epoch: uint64(v.Epoch), State: string(v.State), Owner: v.Owner,
 		IOPS: v.QoS.IOPS, IOPSBurst: v.QoS.IOPSBurst, BPS: v.QoS.BPS, BPSBurst: v.QoS.BPSBurst,
 		CreatedAt: timeText(v.CreatedAt), RecycledAt: timeText(v.RecycledAt), Source: v.SourceName, Clones: v.Clones,
-		Restoring: v.Source == backend.FromBackup && !v.Importing(), Importing: v.Importing(),
+		Restoring: v.Source == backend.FromBackup && !v.Importing(), Importing: v.Importing(), Pool: v.Pool, MovingFrom: v.MovingFrom,
 	}
 }
 

@@ -60,9 +60,10 @@ type lazyArgs struct {
 // the volume reads from the backup what it lacks. It stays if the task fails or is cancelled, as clients may have
 // written to it. Another call goes on then, and may name another place or other credentials. ErrNotFound, ErrExists.
 func (s *Service) RestoreLazily(ctx context.Context, from Target, backup, name string, skipDamaged bool) (t task.Task, err error) {
-	if err := s.gw.CheckSnapshots("be restored from a backup"); err != nil {
-		return task.Task{}, err
-	}
+	return s.RestoreWith(ctx, from, backup, name, RestoreOptions{SkipDamaged: skipDamaged, Lazy: true})
+}
+
+func (s *Service) restoreLazily(ctx context.Context, from Target, backup, name string, o RestoreOptions) (t task.Task, err error) {
 	if err := s.tasks.CheckFree(ctx, "name "+strings.TrimPrefix(name, "/")); err != nil {
 		return t, err
 	}
@@ -84,13 +85,13 @@ func (s *Service) RestoreLazily(ctx context.Context, from Target, backup, name s
 	if err != nil {
 		return t, err
 	}
-	v, err := s.attach(ctx, strings.TrimPrefix(name, "/"), m, origin{from, ref})
+	v, err := s.attach(ctx, strings.TrimPrefix(name, "/"), o.Pool, m, origin{from, ref})
 	if err != nil {
 		return t, err
 	}
 	s.log.Info("volume reads from a backup until it is restored", "volume", v.Name, "backup", m.Name(), "place", from.URL)
 	t, err = s.tasks.Start(ctx, task.Spec{
-		Kind: kindLazyRestore, Subject: backup + " as " + v.Name, Volume: v.Name, Resource: sourceOf(v), Args: lazyArgs{v.ID, skipDamaged}, Local: from.IsDir(),
+		Kind: kindLazyRestore, Subject: backup + " as " + v.Name, Volume: v.Name, Resource: sourceOf(v), Args: lazyArgs{v.ID, o.SkipDamaged}, Local: from.IsDir(),
 	})
 	if err != nil {
 		err = fmt.Errorf("%s can be used, and reads from %s, but no new task was started: %w", v.Name, from.URL, err)
@@ -99,7 +100,7 @@ func (s *Service) RestoreLazily(ctx context.Context, from Target, backup, name s
 }
 
 // attach creates the volume, or replaces the origin of one that reads from the same backup.
-func (s *Service) attach(ctx context.Context, name string, m *repository.Manifest, o origin) (backend.VolumeInfo, error) {
+func (s *Service) attach(ctx context.Context, name, pool string, m *repository.Manifest, o origin) (backend.VolumeInfo, error) {
 	data, err := json.Marshal(o)
 	if err != nil {
 		return backend.VolumeInfo{}, err
@@ -110,7 +111,7 @@ func (s *Service) attach(ctx context.Context, name string, m *repository.Manifes
 		if err := s.checkNameFree(ctx, name); err != nil {
 			return v, err
 		}
-		return s.gw.CloneBackup(ctx, backend.VolumeSpec{Name: name, Size: m.Snapshot.Size, Geometry: m.Snapshot.Geometry}, m.Name(), data)
+		return s.gw.CloneBackup(ctx, backend.VolumeSpec{Name: name, Size: m.Snapshot.Size, Geometry: m.Snapshot.Geometry, Pool: pool}, m.Name(), data)
 	case v.SourceName != m.Name():
 		return v, fmt.Errorf("%w: volume %s is being restored from %s: name that backup to go on, or another volume", backend.ErrExists, v.Name, v.SourceName)
 	}

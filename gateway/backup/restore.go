@@ -19,6 +19,7 @@ type restoreArgs struct {
 	Ref         repository.Ref `json:"ref"`
 	Volume      string         `json:"volume"`
 	SkipDamaged bool           `json:"skip_damaged,omitempty"`
+	Pool        string         `json:"pool,omitempty"`
 }
 
 // partialName is that of the volume until it is complete. It is in no directory, so that the rules that let
@@ -29,10 +30,25 @@ var errPartial = fmt.Errorf("%w: a restore is filling it: wait for that, or rest
 
 // Restore starts to copy a backup into a new volume. ErrNotFound, ErrExists.
 func (s *Service) Restore(ctx context.Context, from Target, backup, volume string, skipDamaged bool) (t task.Task, err error) {
-	if err := s.gw.CheckSnapshots("be restored from a backup"); err != nil {
+	return s.RestoreWith(ctx, from, backup, volume, RestoreOptions{SkipDamaged: skipDamaged})
+}
+
+// RestoreOptions are those of RestoreWith.
+type RestoreOptions struct {
+	// Pool is that of the new volume, "" for the default pool. A backup names none, so that any cluster can restore it.
+	Pool              string
+	SkipDamaged, Lazy bool
+}
+
+// RestoreWith is Restore or RestoreLazily with all options.
+func (s *Service) RestoreWith(ctx context.Context, from Target, backup, volume string, o RestoreOptions) (t task.Task, err error) {
+	if err := cmp.Or(s.gw.CheckSnapshots("be restored from a backup"), s.gw.CheckPool(ctx, o.Pool)); err != nil {
 		return task.Task{}, err
 	}
-	a := restoreArgs{From: from, Volume: strings.TrimPrefix(volume, "/"), SkipDamaged: skipDamaged}
+	if o.Lazy {
+		return s.restoreLazily(ctx, from, backup, volume, o)
+	}
+	a := restoreArgs{From: from, Volume: strings.TrimPrefix(volume, "/"), SkipDamaged: o.SkipDamaged, Pool: o.Pool}
 	if err := s.checkNameFree(ctx, a.Volume); err != nil {
 		return t, err
 	}
@@ -89,7 +105,7 @@ func (s *Service) runRestore(ctx context.Context, run *task.Run) (any, error) {
 	case err != nil && !errors.Is(err, backend.ErrNotFound):
 		return nil, err
 	}
-	if err := s.makePartial(ctx, run, m.Snapshot, &at); err != nil {
+	if err := s.makePartial(ctx, run, m.Snapshot, a.Pool, &at); err != nil {
 		return nil, err
 	}
 	to, err := s.gw.OpenAlone(ctx, partialName(run), errPartial)
@@ -108,13 +124,13 @@ func (s *Service) runRestore(ctx context.Context, run *task.Run) (any, error) {
 }
 
 // makePartial creates the volume, or checks that it is still the one of the checkpoint.
-func (s *Service) makePartial(ctx context.Context, run *task.Run, like repository.Snapshot, at *repository.RestorePoint) error {
+func (s *Service) makePartial(ctx context.Context, run *task.Run, like repository.Snapshot, pool string, at *repository.RestorePoint) error {
 	if err := run.Save(ctx, at); err != nil { // only the task's owner may create it
 		return err
 	}
 	v, err := s.gw.Volume(ctx, partialName(run))
 	if at.Volume == 0 && errors.Is(err, backend.ErrNotFound) {
-		v, err = s.gw.CreateVolume(ctx, backend.VolumeSpec{Name: partialName(run), Size: like.Size, Geometry: like.Geometry})
+		v, err = s.gw.CreateVolume(ctx, backend.VolumeSpec{Name: partialName(run), Size: like.Size, Geometry: like.Geometry, Pool: pool})
 	}
 	if err != nil {
 		return err

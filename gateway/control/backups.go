@@ -61,11 +61,8 @@ func (s *backupService) CreateBackup(ctx context.Context, req *controlpb.CreateB
 func (s *backupService) RestoreBackup(ctx context.Context, req *controlpb.RestoreBackupRequest) (*controlpb.Task, error) {
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
-	restore := s.backups.Restore
-	if req.GetLazy() {
-		restore = s.backups.RestoreLazily
-	}
-	return startedTask(restore(ctx, placeOf(req.GetPlace()), req.GetBackup(), req.GetVolume(), req.GetSkipDamaged()))
+	o := backup.RestoreOptions{Pool: req.GetPool(), SkipDamaged: req.GetSkipDamaged(), Lazy: req.GetLazy()}
+	return startedTask(s.backups.RestoreWith(ctx, placeOf(req.GetPlace()), req.GetBackup(), req.GetVolume(), o))
 }
 
 func (s *backupService) VerifyBackups(ctx context.Context, req *controlpb.VerifyBackupsRequest) (*controlpb.Task, error) {

@@ -84,7 +84,7 @@ func (c *Client) Serving(ctx context.Context) (bool, error) {
 // CreateVolume makes an empty volume.
 func (c *Client) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
 	return volume(c.ControlClient.CreateVolume(ctx, &controlpb.CreateVolumeRequest{
-		Name: spec.Name, SizeBytes: spec.Size, Geometry: pb.GeometryOf(spec.Geometry), Qos: pb.QosOf(spec.QoS),
+		Name: spec.Name, SizeBytes: spec.Size, Geometry: pb.GeometryOf(spec.Geometry), Qos: pb.QosOf(spec.QoS), Pool: spec.Pool,
 	}))
 }
 

@@ -18,7 +18,7 @@ func (s *Server) AddImports(start func(ctx context.Context, uri string, spec bac
 // unfinished, it goes on from uri, which must have the same disk unless acceptChanged is set.
 func (c *Client) StartImport(ctx context.Context, uri string, spec backend.VolumeSpec, acceptChanged bool) (*controlpb.Task, error) {
 	return controlpb.NewImportsClient(c.conn).StartImport(ctx, &controlpb.StartImportRequest{
-		Source: uri, Name: spec.Name, SizeBytes: spec.Size, Geometry: pb.GeometryOf(spec.Geometry), Qos: pb.QosOf(spec.QoS), AcceptChanged: acceptChanged,
+		Source: uri, Name: spec.Name, SizeBytes: spec.Size, Geometry: pb.GeometryOf(spec.Geometry), Qos: pb.QosOf(spec.QoS), AcceptChanged: acceptChanged, Pool: spec.Pool,
 	})
 }
 
@@ -30,6 +30,6 @@ type importService struct {
 func (s *importService) StartImport(ctx context.Context, req *controlpb.StartImportRequest) (*controlpb.Task, error) {
 	ctx, cancel := beforeDeadline(ctx) // The error for a silent export must name it, and not the gateway.
 	defer cancel()
-	spec := backend.VolumeSpec{Name: req.GetName(), Size: req.GetSizeBytes(), Geometry: req.GetGeometry().ToBackend(), QoS: req.GetQos().ToBackend()}
+	spec := backend.VolumeSpec{Name: req.GetName(), Size: req.GetSizeBytes(), Geometry: req.GetGeometry().ToBackend(), QoS: req.GetQos().ToBackend(), Pool: req.GetPool()}
 	return startedTask(s.start(ctx, req.GetSource(), spec, req.GetAcceptChanged()))
 }

@@ -29,7 +29,7 @@ func (c *Client) Layers() controlpb.LayersClient { return controlpb.NewLayersCli
 
 // CloneVolume makes a volume that begins as a snapshot, or as another volume is now.
 func (c *Client) CloneVolume(ctx context.Context, source, name string) (backend.VolumeInfo, error) {
-	return volume(c.Layers().CloneVolume(ctx, &controlpb.CloneVolumeRequest{Source: source, Name: name}))
+	return c.CloneIntoPool(ctx, source, name, "")
 }
 
 type layerService struct {
@@ -40,16 +40,16 @@ type layerService struct {
 }
 
 func (s *layerService) CloneVolume(ctx context.Context, req *controlpb.CloneVolumeRequest) (*pb.Volume, error) {
-	clone := s.gateway.CloneVolume
-	if s.tasks != nil {
-		clone = s.tasks.CloneVolume
+	if s.tasks != nil && s.gateway.Traits().SnapshotServer != nil && backend.PoolKey(req.GetPool()) == "" {
+		v, err := s.tasks.CloneVolume(ctx, req.GetSource(), req.GetName())
+		return pb.VolumeOf(v), err
 	}
-	v, err := clone(ctx, req.GetSource(), req.GetName())
+	v, err := s.gateway.CloneIntoPool(ctx, req.GetSource(), req.GetName(), req.GetPool())
 	return pb.VolumeOf(v), err
 }
 
 func (s *layerService) CloneUnchanged(ctx context.Context, req *controlpb.CloneVolumeRequest) (*pb.Volume, error) {
-	v, err := s.gateway.CloneUnchanged(ctx, req.GetSource(), req.GetName())
+	v, err := s.gateway.CloneUnchanged(ctx, req.GetSource(), req.GetName(), req.GetPool())
 	return pb.VolumeOf(v), err
 }
 

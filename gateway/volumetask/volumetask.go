@@ -3,6 +3,7 @@ package volumetask
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 
@@ -30,6 +31,7 @@ func New(g *gateway.Gateway, runner *task.Runner) *Service {
 	s := &Service{gateway: g, runner: runner, remote: newRemoteWork(g, runner)}
 	runner.Register(kindFlatten, task.Kind{Run: s.flatten})
 	runner.Register(kindRollback, task.Kind{Run: s.rollBack, Urgent: true})
+	runner.Register(kindMove, task.Kind{Run: s.move, Undo: s.undoMove, Queue: func(json.RawMessage) string { return kindMove }})
 	return s
 }
 

@@ -72,6 +72,8 @@ type settings struct {
 	// oldZeroing: gateways omit FlagClone from a zeroing without a hole on a clone that has no source any more, as
 	// release 3 does. The copysets must heal what that leaves.
 	oldZeroing bool
+	// pooled says that the cluster has a second pool.
+	pooled bool
 }
 
 func newCluster(seed uint64, planted bug, tempDir string) *cluster {
@@ -99,7 +101,7 @@ func (c *cluster) start() (err error) {
 		c.startGateway(i)
 	}
 	for _, host := range mdsHosts {
-		m := c.newMachine(host, (*process).runMDS)
+		m := c.newMachine(host, "", (*process).runMDS)
 		c.mds = append(c.mds, m)
 		if err := c.await("an MDS starts", m.serves); err != nil {
 			return err
@@ -109,15 +111,15 @@ func (c *cluster) start() (err error) {
 		return err
 	}
 	for range c.firstServers {
-		if err := c.await("a chunkserver starts", c.addServer().serves); err != nil {
+		if err := c.await("a chunkserver starts", c.addServer("").serves); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (c *cluster) addServer() *machine {
-	m := c.newMachine(fmt.Sprintf("10.0.0.%d", len(c.servers)+1), (*process).runChunkserver)
+func (c *cluster) addServer(pool string) *machine {
+	m := c.newMachine(fmt.Sprintf("10.0.0.%d", len(c.servers)+1), pool, (*process).runChunkserver)
 	c.servers = append(c.servers, m)
 	return m
 }

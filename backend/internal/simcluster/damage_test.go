@@ -170,7 +170,7 @@ func (n *nemesis) replace(m *machine) {
 	n.refusals.faultsChanged(false)
 	m.stop(n.oneIn(2))
 	m.gone = true
-	n.addServer()
+	n.addServer(m.pool)
 	n.order("retire "+m.host, func() error { return n.meta.Retire(n.life, m.id()) })
 	serverReplaced.Reached()
 }

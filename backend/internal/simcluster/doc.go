@@ -11,7 +11,8 @@
 // Two users each send all kinds of requests to a volume, and compare every byte with a model (user_test.go,
 // model_test.go). They also make snapshots and clones, flatten, restore, roll back and remove volumes
 // (lifecycle_test.go). The clients of a third volume race for a few blocks, and their history must be linearizable
-// (load_test.go). The gateways take all of these volumes from each other.
+// (load_test.go). The gateways take all of these volumes from each other. In some seeds, the volumes also move between
+// two pools (pools_test.go).
 //
 // # Phases of a seed
 //
@@ -36,6 +37,7 @@
 //   - No replica installs the same raft snapshot again and again, and no server with an undamaged disk gives up.
 //   - A request fails only if its gateway has crashed or lost the volume, or for lack of space. Each aligned sector of
 //     such a change is then as before or as after, and stays so.
+//   - No replica is outside the pool of its copyset.
 //   - No refusal repeats while nothing changes (refusals_test.go).
 //
 // # A seed that fails

@@ -319,7 +319,7 @@ func (n *nemesis) transfer(m *machine) func() {
 
 // retire has the replicas of one machine moved to the others, if there are enough.
 func (n *nemesis) retire(m *machine) func() {
-	if !n.retired && (n.firstServers > 3 || n.grown) && m.id() != 0 {
+	if !n.retired && (n.firstServers > 3 || n.grown) && m.id() != 0 && m.pool == "" {
 		n.retired = true
 		n.order("retire "+m.host, func() error { return n.meta.Retire(n.life, m.id()) })
 	}
@@ -330,12 +330,11 @@ func (n *nemesis) retire(m *machine) func() {
 func (n *nemesis) grow(*machine) func() {
 	if !n.grown {
 		n.grown = true
-		n.addServer()
+		n.addServer("")
 		n.copysets++
-		count := n.copysets
 		n.tasks.Go(func() {
 			// The MDS refuses while too few chunkservers are well. A cluster without the copyset never counts as settled.
-			for n.meta.CreateCopysets(n.life, count, 3) != nil && n.sleep(time.Second) {
+			for n.meta.CreateCopysets(n.life, firstCopysets+1, 3) != nil && n.sleep(time.Second) {
 			}
 		})
 	}

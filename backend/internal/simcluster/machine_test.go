@@ -19,6 +19,7 @@ import (
 type machine struct {
 	c    *cluster
 	host string
+	pool string
 	// program runs until its process dies, or returns why it cannot start.
 	program func(*process) error
 	disk    drive
@@ -50,8 +51,8 @@ type process struct {
 	predecessor <-chan struct{}
 }
 
-func (c *cluster) newMachine(host string, program func(*process) error) *machine {
-	m := &machine{c: c, host: host, program: program}
+func (c *cluster) newMachine(host, pool string, program func(*process) error) *machine {
+	m := &machine{c: c, host: host, pool: pool, program: program}
 	m.disk.init(c)
 	m.start()
 	return m

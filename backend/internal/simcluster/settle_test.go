@@ -32,6 +32,7 @@ func (n *nemesis) settle() (all []backend.CopysetInfo, err error) {
 	err = n.await("the cluster settles", func() bool {
 		n.replaceIfRefused()
 		all, _ = n.meta.Copysets(n.life) // without an answer there are none
+		n.checkPools(all)
 		var applied []uint64
 		for _, info := range all {
 			applied = append(applied, info.Applied)

@@ -38,6 +38,7 @@ func damagesSource(seed uint64) bool    { return seed%8 == 4 || seed%8 == 7 }
 func losesBlock(seed uint64) bool       { return seed%16 == 3 }
 func congestsLeaders(seed uint64) bool  { return seed%8 == 5 }
 func missesFounding(seed uint64) bool   { return seed%8 == 6 }
+func hasTwoPools(seed uint64) bool      { return seed%8 == 0 || seed%16 == 10 }
 
 // simulate runs one seed in this process.
 func simulate(t *testing.T, seed uint64, planted bug) outcome {
@@ -96,6 +97,7 @@ func (n *nemesis) exercise() error {
 		run  func() error
 	}{
 		{"the start", true, n.startSettled},
+		{"a second pool", hasTwoPools(n.seed), n.addPool},
 		{"an absence", measuresAbsence(n.seed), n.measureAbsence},
 		{"the first requests", true, n.startClients},
 		{"restarts", measuresRestarts(n.seed), n.measureRestarts},
@@ -134,6 +136,10 @@ func (n *nemesis) startClients() (err error) {
 		return err
 	}
 	n.tasks.Go(n.load.run)
+	if n.pooled {
+		n.tasks.Go(n.load.keepMoving)
+		n.tasks.Go(n.load.keepFollowing)
+	}
 	for _, name := range []string{"a", "b"} {
 		u := newUser(n.cluster, name)
 		n.users = append(n.users, u)

@@ -19,8 +19,10 @@ const (
 	Release2 = 2
 	// Release3 has places and large raft snapshots. It is the first that reports its version.
 	Release3 = 3
+	// Release4 has pools, and fences the chunks that have moved between them.
+	Release4 = 4
 	// Current is the version of this program.
-	Current = Release3
+	Current = Release4
 )
 
 // Feature is something that a replica of an earlier version cannot apply.
@@ -41,6 +43,7 @@ var (
 	WriteOnce = Feature{Name: "places", Since: Release3}
 	// LargeState is a raft snapshot of more than 256 MiB.
 	LargeState = Feature{Name: "large raft snapshots", Since: Release3}
+	Pools      = Feature{Name: "pools", Since: Release4}
 )
 
 // Missing returns the error for a server that lacks the feature.
@@ -56,7 +59,7 @@ func Lacking(version uint32) (names []string) {
 	}{
 		{Snapshots, "snapshots"}, {Clones, "clones"}, {Reverts, "rollbacks without a copy"},
 		{Digests, "the comparison of replicas"}, {WriteOnce, "writing large payloads only once"},
-		{LargeState, "snapshots of copysets above 3 TiB"},
+		{LargeState, "snapshots of copysets above 3 TiB"}, {Pools, "pools"},
 	} {
 		if version < f.Since {
 			names = append(names, f.text)

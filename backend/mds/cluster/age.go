@@ -156,10 +156,11 @@ func (c *Cluster) adopt(ctx context.Context, r *backend.Report) error {
 func (t *topology) unknown(r *backend.Report) (found []store.Copyset) {
 	for _, s := range r.Replicas {
 		_, known := t.copyset(s.Copyset)
-		if known || s.Leader != r.Server || s.State != backend.ReplicaOK || len(s.Learners) > 0 || len(s.Voters) == 0 || s.Copyset > t.last {
+		if known || slices.Contains(t.dissolved, s.Copyset) || s.Leader != r.Server || s.State != backend.ReplicaOK || len(s.Learners) > 0 || len(s.Voters) == 0 || s.Copyset > t.last {
 			continue
 		}
-		found = append(found, store.Copyset{ID: s.Copyset, Peers: slices.Clone(s.Voters), Generation: 1, Started: true})
+		leader, _ := t.find(r.Server)
+		found = append(found, store.Copyset{ID: s.Copyset, Peers: slices.Clone(s.Voters), Generation: 1, Started: true, Pool: leader.Pool})
 	}
 	return found
 }

@@ -30,8 +30,13 @@ const (
 // fittest copysets. placed may come with copysets that the volume has already, which a large cluster prefers.
 // backend.ErrUnreachable, backend.ErrNoSpace.
 func (c *Cluster) PlaceChunks(tx store.Txn, volume backend.VolumeID, placed []backend.CopysetID) error {
+	return c.PlaceChunksIn(tx, "", volume, placed)
+}
+
+// PlaceChunksIn is PlaceChunks for any pool, and not only the default one.
+func (c *Cluster) PlaceChunksIn(tx store.Txn, pool string, volume backend.VolumeID, placed []backend.CopysetID) error {
 	c.mu.Lock()
-	fittest, err := c.view().fittestCopysets()
+	fittest, err := c.view().in(pool).fittestCopysets()
 	c.mu.Unlock()
 	if err != nil {
 		return err
@@ -54,13 +59,13 @@ func (c *Cluster) PlaceChunks(tx store.Txn, volume backend.VolumeID, placed []ba
 // fittestCopysets returns the copysets of the best fitness that any has.
 func (v *view) fittestCopysets() ([]backend.CopysetID, error) {
 	if len(v.copysets) == 0 {
-		return nil, fmt.Errorf("%w: the cluster has no copysets to place chunks on: start chunkservers and create copysets", backend.ErrUnreachable)
+		return nil, fmt.Errorf("%w: %s has no copysets to place chunks on: start chunkservers and create copysets", backend.ErrUnreachable, v.title())
 	}
 	best := fitFull
 	var ids []backend.CopysetID
 	for _, record := range v.copysets {
 		fit := v.fitness(record.Peers)
-		if !record.Started && record.ID > v.first { // its servers may not reach each other
+		if !record.Started && record.ID > v.first[v.pool] { // its servers may not reach each other
 			fit = max(fit, fitDown)
 		}
 		if v.reported[record.ID].stateFill() >= nearLimit {
@@ -74,7 +79,7 @@ func (v *view) fittestCopysets() ([]backend.CopysetID, error) {
 		}
 	}
 	if best == fitFull {
-		return nil, fmt.Errorf("%w: none of the %d copysets has a majority of chunkservers that are less than %.0f %% full: add chunkservers, or remove volumes", backend.ErrNoSpace, len(v.copysets), 100*schedule.NoChunks)
+		return nil, fmt.Errorf("%w: none of the %d copysets of %s has a majority of chunkservers that are less than %.0f %% full: add chunkservers, or remove volumes", backend.ErrNoSpace, len(v.copysets), v.title(), 100*schedule.NoChunks)
 	}
 	return ids, nil
 }

@@ -58,8 +58,8 @@ type Cluster struct {
 	nothing   time.Time // when it last found nothing to do
 	spread    time.Time // when a replica last moved to make servers more equal
 	grown     time.Time // when it last looked for missing copysets, or a new server joined
-	// first is the highest id of the cluster's first copysets, if this MDS has created them.
-	first backend.CopysetID
+	// first has the highest id of each pool's first copysets, if this MDS has created them.
+	first map[string]backend.CopysetID
 }
 
 // Open returns the cluster that is stored in db.
@@ -81,6 +81,7 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 		stalls:   map[backend.CopysetID]stall{},
 
 		unreached: map[backend.ServerID]stall{},
+		first:     map[string]backend.CopysetID{},
 	}
 	c.change <- struct{}{}
 	if leased, ok := db.(store.Leased); ok {
@@ -97,6 +98,9 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 		if t.copysets, err = store.Copysets(tx); err != nil {
 			return err
 		}
+		if t.pools, err = store.Pools(tx); err != nil {
+			return err
+		}
 		last, err := store.CopysetIDs.Last(tx)
 		if err != nil {
 			return err
@@ -109,6 +113,7 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 		return err
 	})
 	t.book = bookOf(t.servers)
+	t.setDissolvedAside()
 	c.stored.Store(&t)
 	c.witnesses.init(&t, c.start)
 	return c, err
@@ -124,6 +129,19 @@ type topology struct {
 	// version is the cluster version, 0 while a chunkserver reports none.
 	version uint32
 	book    uint64 // see bookOf
+	// pools are the named pools, by name. dissolved are the copysets that have ended with their pool.
+	pools     []backend.Pool
+	dissolved []backend.CopysetID
+}
+
+// setDissolvedAside takes the dissolved copysets off the list of a topology that is not shared yet.
+func (t *topology) setDissolvedAside() {
+	t.copysets = slices.DeleteFunc(t.copysets, func(c store.Copyset) bool {
+		if c.Dissolved {
+			t.dissolved = append(slices.Clip(t.dissolved), c.ID)
+		}
+		return c.Dissolved
+	})
 }
 
 func serverIndex(servers []store.Server, id backend.ServerID) (int, bool) {
@@ -144,7 +162,8 @@ func (t *topology) copyset(id backend.CopysetID) (store.Copyset, bool) {
 
 // with returns a topology with new or changed servers and copysets.
 func (t *topology) with(servers []store.Server, copysets []store.Copyset) *topology {
-	next := &topology{servers: slices.Clone(t.servers), copysets: slices.Clone(t.copysets), last: t.last, orders: t.orders, version: t.version, book: t.book}
+	next := new(*t)
+	next.servers, next.copysets = slices.Clone(t.servers), slices.Clone(t.copysets)
 	for _, s := range servers {
 		i, known := serverIndex(next.servers, s.ID)
 		if !known {
@@ -163,6 +182,7 @@ func (t *topology) with(servers []store.Server, copysets []store.Copyset) *topol
 		next.copysets[i] = c
 		next.last = max(next.last, c.ID)
 	}
+	next.setDissolvedAside()
 	return next
 }
 
@@ -223,7 +243,7 @@ func (c *Cluster) Register(ctx context.Context, info backend.ServerInfo) (backen
 }
 
 func (c *Cluster) register(ctx context.Context, info backend.ServerInfo) (backend.ServerInfo, error) {
-	record := store.Server{UUID: info.UUID, Address: info.Address, PeerAddress: info.PeerAddress, Zone: info.Zone, PID: info.PID}
+	record := store.Server{UUID: info.UUID, Address: info.Address, PeerAddress: info.PeerAddress, Zone: info.Zone, PID: info.PID, Pool: info.Pool.Name}
 	if err := errors.Join(record.Check(), checkLife(info.Life), machine.Check(info.Machine)); err != nil {
 		return backend.ServerInfo{}, err
 	}
@@ -239,6 +259,10 @@ func (c *Cluster) register(ctx context.Context, info backend.ServerInfo) (backen
 		return backend.ServerInfo{}, err
 	}
 	defer unlock()
+	pool, err := c.admitToPool(ctx, info)
+	if err != nil {
+		return backend.ServerInfo{}, err
+	}
 	known := c.stored.Load().servers
 	i := slices.IndexFunc(known, func(s store.Server) bool { return s.UUID == record.UUID })
 	switch {
@@ -286,7 +310,7 @@ func (c *Cluster) register(ctx context.Context, info backend.ServerInfo) (backen
 	}
 	c.noteRestart(record.ID, s)
 	registered := c.info(record, c.now())
-	registered.Cluster = cluster
+	registered.Cluster, registered.Pool = cluster, pool
 	return registered, nil
 }
 
@@ -363,7 +387,7 @@ func (c *Cluster) Servers(ctx context.Context) ([]backend.ServerInfo, error) {
 		v.servers[i].Machine = name
 		s := &v.servers[i]
 		if reported := c.servers[s.ID]; reported != nil {
-			s.Program, s.Version = reported.program, reported.release()
+			s.Program, s.Version, s.Medium = reported.program, reported.release(), reported.medium
 		} else if s.Silent { // it has not reported to this MDS
 			s.Copysets = len(c.stored.Load().on(s.ID))
 		}

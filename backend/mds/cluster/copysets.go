@@ -74,7 +74,7 @@ func (rs replicas) leaving(peers []backend.ServerID, heard func(backend.ServerID
 
 // describe fills info with what is stored and reported about a copyset.
 func (rs replicas) describe(info *backend.CopysetInfo, record store.Copyset) {
-	info.ID, info.Peers = record.ID, slices.Clone(record.Peers)
+	info.ID, info.Peers, info.Pool = record.ID, slices.Clone(record.Peers), record.Pool
 	info.Replicas = make(map[backend.ServerID]backend.ReplicaStatus, len(record.Peers))
 	for _, p := range record.Peers {
 		if r := rs[p]; r != nil {
@@ -113,7 +113,7 @@ func (c *Cluster) schedule(ctx context.Context) {
 
 // runSchedule is called with the lock held.
 func (c *Cluster) runSchedule(ctx context.Context) error {
-	if len(c.stored.Load().copysets) > 0 {
+	if known := c.stored.Load(); len(known.copysets) > 0 || len(known.pools) > 0 {
 		return errors.Join(c.carryOut(ctx, c.plan()), c.grow(ctx))
 	}
 	c.mu.Lock()

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -13,7 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
-// CreateCopysets implements backend.Topology.
+// CreateCopysets implements backend.Topology, for the default pool.
 func (c *Cluster) CreateCopysets(ctx context.Context, n, replicas int) error {
 	if err := c.usable(ctx); err != nil {
 		return fmt.Errorf("create copysets: %w", err)
@@ -30,7 +31,7 @@ func (c *Cluster) CreateCopysets(ctx context.Context, n, replicas int) error {
 	}
 	defer unlock()
 	c.mu.Lock()
-	created, err := c.newCopysets(c.view(), n, replicas)
+	created, err := c.newCopysets(c.view().in(""), n, replicas)
 	c.mu.Unlock()
 	if err == nil {
 		err = c.create(ctx, created)
@@ -47,8 +48,8 @@ func (c *Cluster) create(ctx context.Context, created []store.Copyset) error {
 		return nil
 	}
 	c.mu.Lock()
-	if len(c.stored.Load().copysets) == 0 {
-		c.first = created[len(created)-1].ID
+	if pool := created[0].Pool; len(c.view().in(pool).copysets) == 0 {
+		c.first[pool] = created[len(created)-1].ID
 	} else {
 		c.spread = c.now() // old replicas follow
 		for _, record := range created {
@@ -59,7 +60,7 @@ func (c *Cluster) create(ctx context.Context, created []store.Copyset) error {
 	if err := c.save(ctx, nil, created); err != nil {
 		return err
 	}
-	c.log.Info("copysets created", "copysets", len(created), "replicas", len(created[0].Peers))
+	c.log.Info("copysets created", "copysets", len(created), "replicas", len(created[0].Peers), "pool", backend.PoolName(created[0].Pool))
 	return nil
 }
 
@@ -87,7 +88,7 @@ func (c *Cluster) newCopysets(v *view, n, replicas int) ([]store.Copyset, error)
 func (v *view) records(placed [][]backend.ServerID) []store.Copyset {
 	created := make([]store.Copyset, len(placed))
 	for i, peers := range placed {
-		created[i] = store.Copyset{ID: v.last + 1 + backend.CopysetID(i), Peers: peers, Generation: 1}
+		created[i] = store.Copyset{ID: v.last + 1 + backend.CopysetID(i), Peers: peers, Generation: 1, Pool: v.pool}
 	}
 	return created
 }
@@ -102,20 +103,29 @@ func (v *view) usable() []backend.ServerInfo {
 // firstCopysets returns the copysets that Options.Auto asks for, none if too few servers are online. Call it with
 // mu held.
 func (c *Cluster) firstCopysets(v *view) ([]store.Copyset, error) {
-	auto, usable := c.opts.Auto, v.usable()
-	if auto.MinServers == 0 || c.awaited(v) != "" {
+	if !c.isAutomatic(v) || c.awaited(v) != "" {
 		return nil, nil
 	}
-	return c.newCopysets(v, c.wanted(usable, auto.Replicas), auto.Replicas)
+	replicas := c.definition(v).Replicas
+	return c.newCopysets(v, c.wanted(v, v.usable(), replicas), replicas)
 }
+
+// isAutomatic says whether a pool gets its copysets without being asked.
+func (c *Cluster) isAutomatic(v *view) bool { return v.pool != "" || c.opts.Auto.MinServers > 0 }
 
 // awaited says what the first copysets wait for, "" for nothing. Call it with mu held.
 func (c *Cluster) awaited(v *view) string {
 	auto := c.opts.Auto
-	if auto.MinServers == 0 || len(v.copysets) > 0 {
+	if !c.isAutomatic(v) || len(v.copysets) > 0 {
 		return ""
 	}
 	usable := v.usable()
+	if pool := c.definition(v); v.pool != "" {
+		if n := countDistinct(c.domainsOf(usable, pool.Domain)); n < pool.Replicas {
+			return fmt.Sprintf("one %s for each replica (%d of %d are online with space)", pool.Domain, n, pool.Replicas)
+		}
+		return ""
+	}
 	machines := slices.Compact(slices.Sorted(slices.Values(c.machinesOf(usable))))
 	if len(machines) < auto.MinMachines {
 		return fmt.Sprintf("chunkservers on %d machines (machines so far: %d)", auto.MinMachines, len(machines))
@@ -126,9 +136,10 @@ func (c *Cluster) awaited(v *view) string {
 	return ""
 }
 
-// wanted returns how many copysets a cluster of these servers shall have.
-func (c *Cluster) wanted(servers []backend.ServerInfo, replicas int) int {
-	return min(cmp.Or(c.opts.Auto.Count, copysetsFor(servers, replicas)), maxCopysets)
+// wanted returns how many copysets a pool with these servers shall have.
+func (c *Cluster) wanted(v *view, servers []backend.ServerInfo, replicas int) int {
+	inOtherPools := len(c.stored.Load().copysets) - len(v.copysets)
+	return min(cmp.Or(c.opts.Auto.Count, copysetsFor(servers, replicas)), maxCopysets-inOtherPools)
 }
 
 const (
@@ -157,37 +168,55 @@ func copysetsFor(servers []backend.ServerInfo, replicas int) int {
 // one machine get their copysets together.
 const growEvery = 10 * time.Second
 
-// grow adds the copysets that Options.Auto asks for to a cluster that has some. Call it with the lock held.
-func (c *Cluster) grow(ctx context.Context) error {
-	created := c.missingCopysets()
-	if len(created) == 0 {
-		return nil
+// grow gives each pool the copysets that its disks need. Call it with the lock held.
+func (c *Cluster) grow(ctx context.Context) (err error) {
+	c.mu.Lock()
+	due := c.now().Sub(c.grown) >= growEvery
+	if due {
+		c.grown = c.now()
 	}
-	// Old metadata lack copysets that exist: see adopt.
+	c.mu.Unlock()
+	known := c.stored.Load()
+	for _, pool := range append([]backend.Pool{{}}, known.pools...) {
+		if due || !slices.ContainsFunc(known.copysets, func(one store.Copyset) bool { return one.Pool == pool.Name }) {
+			err = errors.Join(err, c.growPool(ctx, pool.Name))
+		}
+	}
+	return err
+}
+
+func (c *Cluster) growPool(ctx context.Context, pool string) error {
+	c.mu.Lock()
+	v := c.view().in(pool)
+	created, err := c.missingCopysets(v)
+	c.mu.Unlock()
+	if err != nil || len(created) == 0 && !c.isWindingUp(v) {
+		return err
+	}
+	// Old metadata lack copysets and volumes that exist: see adopt.
 	if why, _, _ := c.doubt(); why != "" {
 		return nil
 	}
 	if restored, err := txn.Read(ctx, c.db, store.GetRestored); err != nil || restored != nil {
 		return err
 	}
+	if c.isWindingUp(v) {
+		return c.dissolveIfEmpty(ctx, v)
+	}
 	return c.create(ctx, created)
 }
 
-// missingCopysets returns those that can be added now.
-func (c *Cluster) missingCopysets() []store.Copyset {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.opts.Auto.MinServers == 0 || c.now().Sub(c.grown) < growEvery {
-		return nil
+// missingCopysets returns those that a pool can get now. Call it with mu held.
+func (c *Cluster) missingCopysets(v *view) ([]store.Copyset, error) {
+	if len(v.copysets) == 0 {
+		return c.firstCopysets(v)
 	}
-	c.grown = c.now()
-	v := c.view()
 	replicas := v.replicasOfEach()
-	missing := c.wanted(v.staying(), replicas) - len(v.copysets)
-	if missing <= 0 {
-		return nil
+	missing := c.wanted(v, v.staying(), replicas) - len(v.copysets)
+	if missing <= 0 || !c.isAutomatic(v) {
+		return nil, nil
 	}
-	return v.records(schedule.Grow(c.situation(v), c.policy(), missing, replicas))
+	return v.records(schedule.Grow(c.situation(v), c.policy(), missing, replicas)), nil
 }
 
 // replicasOfEach is the replication factor of a cluster that has copysets. The option counts only for the first ones,

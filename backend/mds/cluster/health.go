@@ -58,7 +58,7 @@ func (c *Cluster) holdsNothing(id backend.ServerID, offline bool) bool {
 
 // votesIn says whether a server is known to have a vote in a copyset. Call it with mu held.
 func (c *Cluster) votesIn(copyset backend.CopysetID, id backend.ServerID) bool {
-	return slices.Contains(c.reported[copyset].voters(nil, c.heardAt(c.now())), id)
+	return slices.Contains(c.reported[copyset].voters(nil, c.heardAt(c.now())), id) && !slices.Contains(c.stored.Load().dissolved, copyset)
 }
 
 // countingOn is how many copysets shall be on a server, or have not replaced it yet.

@@ -34,6 +34,7 @@ type server struct {
 	machine    string // its identity, "" if it reports none
 	version    uint32 // see backend.Report
 	program    string // likewise
+	medium     backend.Medium
 	trouble    string
 	problems   problem.List // the trouble as values
 	troubled   time.Time    // since when there is trouble
@@ -67,7 +68,7 @@ func (c *Cluster) alive(id backend.ServerID) bool {
 // released, its servers for ever.
 func (c *Cluster) view() *view {
 	stored, now := c.stored.Load(), c.now()
-	v := &view{servers: make([]backend.ServerInfo, 0, len(stored.servers)), copysets: stored.copysets, last: stored.last, first: c.first, reported: c.reported}
+	v := &view{servers: make([]backend.ServerInfo, 0, len(stored.servers)), copysets: stored.copysets, last: stored.last, first: c.first, reported: c.reported, pools: stored.pools}
 	for _, s := range stored.servers {
 		if !s.Forgotten {
 			v.servers = append(v.servers, c.info(s, now))
@@ -78,7 +79,7 @@ func (c *Cluster) view() *view {
 
 // info describes a server. Call it with mu held.
 func (c *Cluster) info(s store.Server, now time.Time) backend.ServerInfo {
-	i := backend.ServerInfo{ID: s.ID, UUID: s.UUID, Address: s.Address, PeerAddress: s.PeerAddress, Zone: s.Zone, PID: s.PID}
+	i := backend.ServerInfo{ID: s.ID, UUID: s.UUID, Address: s.Address, PeerAddress: s.PeerAddress, Zone: s.Zone, PID: s.PID, Pool: backend.Pool{Name: s.Pool}}
 	last, seen := c.start, false
 	well := true
 	if r := c.servers[s.ID]; r != nil {
@@ -241,6 +242,9 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 	if heartbeat {
 		c.heartbeats++
 		s.heartbeat, s.version, s.program = c.heartbeats, r.Version, version.Printable(r.Program)
+		if s.medium = ""; r.Medium == backend.SSD || r.Medium == backend.HDD {
+			s.medium = r.Medium
+		}
 	}
 	s.used, s.free, s.reserve, s.draining = r.UsedBytes, r.FreeBytes, r.ReserveBytes, r.Draining
 	s.onlyLost, s.machine = r.OnlyLostData, r.Machine

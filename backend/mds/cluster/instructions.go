@@ -66,6 +66,8 @@ func (c *Cluster) instructions(known *topology, server backend.ServerID) []backe
 		record, exists := known.copyset(id)
 		if i, ok := instructionFor(record, c.reported[id], server); exists && ok {
 			list = append(list, i)
+		} else if !exists && slices.Contains(known.dissolved, id) {
+			list = append(list, backend.Instruction{Copyset: id, Wipe: true})
 		}
 	}
 	return list

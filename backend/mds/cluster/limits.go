@@ -41,8 +41,10 @@ func (c *Cluster) limitWarnings(v *view) (found []string) {
 			found = append(found, fmt.Sprintf("the cluster has %d of at most %d %s", l.used, l.limit, l.what))
 		}
 	}
-	if replicas, servers := len(v.copysets)*v.replicasOfEach(), len(v.staying()); c.opts.Auto.Count > 0 && replicas > 0 && replicas < servers {
-		found = append(found, fmt.Sprintf("the copysets have %d replicas in all, so some of the %d chunkservers stay empty: raise --copysets", replicas, servers))
+	for _, pool := range v.byPool() {
+		if replicas, servers := len(pool.copysets)*pool.replicasOfEach(), len(pool.staying()); c.opts.Auto.Count > 0 && replicas > 0 && replicas < servers {
+			found = append(found, fmt.Sprintf("the copysets have %d replicas in all, so some of the %d chunkservers stay empty: raise --copysets", replicas, servers))
+		}
 	}
 	return append(found, v.stateWarnings(stored.version)...)
 }

@@ -12,5 +12,9 @@ func (c *Cluster) Notes() backend.ClusterNotes {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	v := c.view()
-	return backend.ClusterNotes{Awaited: c.awaited(v), Warnings: c.limitWarnings(v)}
+	notes := backend.ClusterNotes{Awaited: c.awaited(v.in("")), Warnings: c.limitWarnings(v)}
+	if len(v.pools) > 0 {
+		notes.Awaited, notes.Pools = "", c.describePools(v)
+	}
+	return notes
 }

@@ -47,7 +47,7 @@ type AutoCopysets struct {
 	MinMachines int
 	// Replicas of each of the first copysets. Default 3. Later ones have as many as these.
 	Replicas int
-	// Count of copysets in all, 0 for as many as the disks need. Copysets are never removed.
+	// Count of copysets in each pool, 0 for as many as its disks need. A smaller count removes none.
 	Count int
 }
 

@@ -71,7 +71,7 @@ func (c *Cluster) situation(v *view) schedule.View {
 }
 
 func serverFor(s *backend.ServerInfo) schedule.Server {
-	one := schedule.Server{ID: s.ID, Zone: s.Zone, Capacity: s.Capacity(), Filled: s.Filled(), SilentSince: s.Since, State: schedule.Unwell}
+	one := schedule.Server{ID: s.ID, Zone: s.Zone, Capacity: s.Capacity(), Filled: s.Filled(), SilentSince: s.Since, State: schedule.Unwell, Pool: s.Pool.Name}
 	one.CutOff = s.Problems.Has(problem.ChunkserverUnreachable)
 	switch {
 	case s.State == backend.ServerOffline:
@@ -89,7 +89,7 @@ func serverFor(s *backend.ServerInfo) schedule.Server {
 }
 
 func copysetFor(record store.Copyset, reported replicas, heard func(backend.ServerID) bool) schedule.Copyset {
-	c := schedule.Copyset{ID: record.ID, Peers: record.Peers}
+	c := schedule.Copyset{ID: record.ID, Peers: record.Peers, Pool: record.Pool}
 	leader := reported.leader()
 	if !record.Started || leader == nil {
 		// All replicas of a new copyset must start with the same peers, and without a leader nobody could

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
@@ -15,28 +16,28 @@ func (c *Cluster) ClusterVersion() uint32 {
 	return c.stored.Load().version
 }
 
-// lowestVersion returns the version that all chunkservers have. A server that has not reported to this MDS has
-// the stored one.
-func (c *Cluster) lowestVersion() uint32 {
+// oldestServer returns the version that all chunkservers have, and one that has no more. A server that has not reported
+// to this MDS has the stored version.
+func (c *Cluster) oldestServer() (lowest uint32, of backend.ServerID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	stored, lowest := c.stored.Load(), uint32(version.Current)
 	for _, record := range stored.servers {
-		switch s := c.servers[record.ID]; {
-		case record.Forgotten:
-		case s == nil || s.heartbeat == 0:
-			lowest = min(lowest, stored.version)
-		default:
-			lowest = min(lowest, s.version)
+		has := stored.version
+		if s := c.servers[record.ID]; s != nil && s.heartbeat != 0 {
+			has = s.version
+		}
+		if !record.Forgotten && has < lowest {
+			lowest, of = has, record.ID
 		}
 	}
-	return lowest
+	return lowest, of
 }
 
 // updateVersion raises the cluster version when all chunkservers have a newer one. It lowers the version when an
 // earlier release joins, so that features ask that server again.
 func (c *Cluster) updateVersion(ctx context.Context) error {
-	if c.lowestVersion() == c.ClusterVersion() {
+	if lowest, _ := c.oldestServer(); lowest == c.ClusterVersion() {
 		return nil
 	}
 	unlock, err := c.lock(ctx)
@@ -45,7 +46,7 @@ func (c *Cluster) updateVersion(ctx context.Context) error {
 	}
 	defer unlock()
 	next := *c.stored.Load()
-	if next.version = c.lowestVersion(); next.version == c.ClusterVersion() {
+	if next.version, _ = c.oldestServer(); next.version == c.ClusterVersion() {
 		return nil
 	}
 	if err := c.db.Update(context.WithoutCancel(ctx), func(tx store.Txn) error { return store.PutClusterVersion(tx, next.version) }); err != nil {

@@ -11,11 +11,14 @@ import (
 // view is what is known of the cluster at one moment. Every decision is a function of a view, and does not change
 // it.
 type view struct {
-	servers  []backend.ServerInfo // by id
-	copysets []store.Copyset      // by id
-	last     backend.CopysetID    // that was given out
-	first    backend.CopysetID    // see Cluster.first
+	servers  []backend.ServerInfo         // by id
+	copysets []store.Copyset              // by id
+	last     backend.CopysetID            // that was given out
+	first    map[string]backend.CopysetID // see Cluster.first
 	reported map[backend.CopysetID]replicas
+	// pools are the named pools of the cluster. pool is the one to which the view is narrowed, if it is.
+	pools []backend.Pool
+	pool  string
 }
 
 // replicas are the replicas of one copyset, as their chunkservers last reported them.

@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
@@ -33,7 +35,7 @@ const (
 
 // askToJoin asks the leader, whom any member knows, to take this one in.
 func (m *Member) askToJoin(ctx context.Context, at []string, uuid string, started bool) (reply *pb.JoinReply, err error) {
-	req := &pb.JoinRequest{Uuid: uuid, Address: m.opts.Address, Started: started, Applied: m.applied.Load()}
+	req := &pb.JoinRequest{Uuid: uuid, Address: m.opts.Address, Started: started, Applied: m.applied.Load(), Version: version.Current}
 	at = slices.DeleteFunc(slices.Clone(at), func(address string) bool { return address == m.opts.Address })
 	err = fmt.Errorf("%w: no other MDS is known", backend.ErrUnreachable)
 	for i := 0; i < len(at) && i < 2*maxMembers; i++ {
@@ -110,7 +112,7 @@ func (m *Member) settled() bool {
 
 func (m *Member) askAgain() error {
 	if m.office.Load() != nil { // the leader itself, at a new address
-		_, err := m.join(m.life, &pb.JoinRequest{Uuid: m.self.UUID, Address: m.opts.Address, Started: true, Applied: m.applied.Load()})
+		_, err := m.join(m.life, &pb.JoinRequest{Uuid: m.self.UUID, Address: m.opts.Address, Started: true, Applied: m.applied.Load(), Version: version.Current})
 		return err
 	}
 	var at []string
@@ -181,6 +183,9 @@ func (m *Member) recordMember(ctx context.Context, t *term, r *pb.JoinRequest) (
 		}
 		if one.ID != 0 {
 			return nil
+		}
+		if pooled, err := store.HasHadPools(tx); err != nil || pooled && r.GetVersion() < version.Pools.Since {
+			return cmp.Or(err, fmt.Errorf("%w: a cluster with pools takes no MDS of an older release: upgrade it", backend.ErrNotSupported))
 		}
 		if len(all) >= maxMembers {
 			return fmt.Errorf("%w: the cluster has %d MDS: remove one first", backend.ErrInvalid, len(all))

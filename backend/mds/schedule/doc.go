@@ -15,6 +15,7 @@
 //
 // # What always holds
 //
+//   - No replica leaves its pool.
 //   - A copyset changes one peer at a time, and only while its members are its peers. The new one is taken
 //     in before the old one goes: no step leaves fewer good replicas.
 //   - Only the replacement of a lost or retiring server can leave a copyset on fewer machines, and only if no other
@@ -24,6 +25,6 @@
 //     the squares of how full servers are falls with each move: moves end, and nothing goes back and forth. An exchange
 //     of two small replicas leaves that sum as it is, and lowers the same sum for the data alone.
 //   - A server sends and receives few copies at a time, and those that are under way count.
-//   - If a third of the servers fall silent at once, the cause is probably not in their disks: nothing is
+//   - If a third of all servers or of a pool fall silent at once, the cause is probably not in their disks: nothing is
 //     made again before they return, or an operator says so.
 package schedule

@@ -7,22 +7,26 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Explain says what Plan decides about a copyset, and for each server why it does or does not get a replica.
+// Explain says what Plan decides about a copyset, and for each server of its pool why it does or does not get a replica.
 // backend.ErrNotFound.
 func Explain(v View, o Policy, id backend.CopysetID) (e backend.Explanation, err error) {
-	p := newPlanner(v, o, 0)
-	i := slices.IndexFunc(p.copysets, func(c *copyset) bool { return c.ID == id })
-	if i < 0 {
-		return e, fmt.Errorf("%w: no %s", backend.ErrNotFound, id)
+	for _, pool := range v.pools(o) {
+		if i := slices.IndexFunc(pool.Copysets, func(c Copyset) bool { return c.ID == id }); i >= 0 {
+			p := newPlanner(pool, o, 0)
+			return p.explain(p.copysets[i]), nil
+		}
 	}
-	c := p.copysets[i]
+	return e, fmt.Errorf("%w: no %s", backend.ErrNotFound, id)
+}
+
+func (p *planner) explain(c *copyset) (e backend.Explanation) {
 	out, need := p.needOf(c)
 	for _, s := range p.servers {
 		e.Servers = append(e.Servers, backend.Verdict{Server: s.ID, Text: p.verdict(c, s, out, need)})
 	}
 	p.plan()
 	e.Plan = p.describe(c, out, need)
-	return e, nil
+	return e
 }
 
 // needOf returns the replica that should move, and why; nil for none.

@@ -53,7 +53,7 @@ func drawCluster(t *rapid.T) View {
 // TestStepsAreSafe: whatever a cluster looks like, no step makes it worse where it counts.
 func TestStepsAreSafe(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		v := drawCluster(t)
+		v := drawPools(t)
 		server := func(id backend.ServerID) *Server { return &v.Servers[id-1] }
 		zonesOf := func(ids []backend.ServerID) int {
 			zones := map[string]bool{}
@@ -86,7 +86,7 @@ func TestStepsAreSafe(t *testing.T) {
 				continue
 			}
 			in, out := server(s.In), server(s.Out)
-			if in.State != Ready || slices.Contains(c.Peers, s.In) || !slices.Contains(c.Peers, s.Out) {
+			if in.State != Ready || in.Pool != c.Pool || slices.Contains(c.Peers, s.In) || !slices.Contains(c.Peers, s.Out) {
 				t.Fatalf("%+v: server %+v gets a replica of %+v", s, *in, c)
 			}
 			if c.Leader == 0 || c.Changing && out.State != Gone && out.State != Retiring && (out.Filled < backend.NoChanges || !slices.Contains(c.Copying, s.Out)) {

@@ -20,7 +20,11 @@ const (
 // Waiting returns the servers that are gone, and whose replicas are not made again yet, because too many fell
 // silent at once.
 func Waiting(v View, o Policy) []backend.ServerID {
-	return slices.Sorted(maps.Keys(newPlanner(v, o, 0).waits))
+	all := map[backend.ServerID]bool{}
+	for _, pool := range v.pools(o) {
+		maps.Copy(all, newPlanner(pool, o, 0).waits)
+	}
+	return slices.Sorted(maps.Keys(all))
 }
 
 // waiting is Waiting for the planner. Servers without replicas do not count.
@@ -38,6 +42,7 @@ func (p *planner) waiting() map[backend.ServerID]bool {
 	}
 	slices.SortFunc(away, func(a, b *server) int { return cmp.Compare(a.SilentSince.UnixNano(), b.SilentSince.UnixNano()) })
 	waits := map[backend.ServerID]bool{}
+	maps.Copy(waits, p.now.outage)
 	for first, last := 0, 0; last < len(away); last++ {
 		for away[last].SilentSince.Sub(away[first].SilentSince) > atOnce {
 			first++

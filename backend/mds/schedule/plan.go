@@ -8,10 +8,13 @@ import (
 )
 
 // Plan returns the steps to take now.
-func Plan(v View, o Policy) []Step {
-	p := newPlanner(v, o, 0)
-	p.plan()
-	return p.steps
+func Plan(v View, o Policy) (steps []Step) {
+	for _, pool := range v.pools(o) {
+		p := newPlanner(pool, o, 0)
+		p.plan()
+		steps = append(steps, p.steps...)
+	}
+	return steps
 }
 
 func (p *planner) plan() {

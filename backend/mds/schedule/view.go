@@ -21,6 +21,8 @@ type View struct {
 	Copysets []Copyset // by id
 	// Spread is when a replica last moved for the need Space.
 	Spread time.Time
+	// outage has, in the view of one pool, the servers that an outage of the whole cluster has taken.
+	outage map[backend.ServerID]bool
 }
 
 // State says what a server can be used for.
@@ -57,6 +59,8 @@ type Server struct {
 	Excused bool
 	// CutOff: it reports, but no copy gets through to it.
 	CutOff bool
+	// Pool is "" for the default pool. Place and Grow take a view with only one pool.
+	Pool string
 }
 
 // filledWith is how full the server is with so many bytes more.
@@ -86,6 +90,7 @@ type Copyset struct {
 	LeaderSince time.Time
 	// Load is how many operations the leader serves in a second.
 	Load float64
+	Pool string
 }
 
 // Policy has the limits.

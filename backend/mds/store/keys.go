@@ -12,11 +12,13 @@ import (
 //	n <directory id:8> <element>             name: a directory or a volume (Entry)
 //	v <volume id:8>                          Volume
 //	s <volume id:8> <segment index:4>        segment: its chunks
+//	x <volume id:8>                          Spare
 //	p <volume id:8> <version:4>              Snapshot
 //	r <recycled at, unix ns:8> <volume id:8> recycle bin, oldest first; the uptime then:8, or no value
 //	q <request id:16>                        outcome of a request (Request)
 //	d <chunkserver id:4>                     Server
 //	k <copyset id:4>                         Copyset
+//	o <name>                                 backend.Pool
 //	g <member id:4>                          Member of the raft group of the metadata
 //	u <copyset id:4>                         number of chunks on the copyset:8
 //	f <key>                                  record of a front end
@@ -45,6 +47,8 @@ const (
 	keyUse      = 'u'
 	keyRecord   = 'f'
 	keyToken    = 't'
+	keyPool     = 'o'
+	keySpare    = 'x'
 
 	keyFormat    = "mformat"
 	keyStoreID   = "mstore"

@@ -12,12 +12,14 @@ import (
 // Versions of the layout. layoutCluster, from the first chunkserver on, keeps programs out
 // that would allocate chunks without looking at the copysets; layoutGroup keeps those out that
 // would change the file without the raft group that it belongs to. layoutSnapshots, of one machine,
-// keeps those out that would overwrite what snapshots show.
+// keeps those out that would overwrite what snapshots show. layoutPools follows layoutGroup, and keeps those out
+// that would mix the disks of several pools.
 const (
 	layoutMachine   = 1
 	layoutCluster   = 2
 	layoutGroup     = 3
 	layoutSnapshots = 4
+	layoutPools     = 5
 )
 
 // Claim prepares an empty store, and checks that any other is the store of that id ("" for
@@ -36,8 +38,8 @@ func Claim(tx Txn, storeID string) (ofCluster bool, err error) {
 		}
 		return false, nameCluster(tx)
 	}
-	if len(layout) != 1 || layout[0] < layoutMachine || layout[0] > layoutSnapshots {
-		return false, fmt.Errorf("%w: metadata layout % x: this program knows %d to %d: use the program that wrote it", backend.ErrNotSupported, layout, layoutMachine, layoutSnapshots)
+	if len(layout) != 1 || layout[0] < layoutMachine || layout[0] > layoutPools {
+		return false, fmt.Errorf("%w: metadata layout % x: this program knows %d to %d: use the program that wrote it", backend.ErrNotSupported, layout, layoutMachine, layoutPools)
 	}
 	found, err := tx.Get([]byte(keyStoreID))
 	if err != nil {
@@ -52,7 +54,9 @@ func Claim(tx Txn, storeID string) (ofCluster bool, err error) {
 	return isOfCluster(layout[0]), errors.Join(err, nameCluster(tx))
 }
 
-func isOfCluster(layout byte) bool { return layout == layoutCluster || layout == layoutGroup }
+func isOfCluster(layout byte) bool {
+	return layout == layoutCluster || layout == layoutGroup || layout == layoutPools
+}
 
 // ClaimForCluster notes that the store is that of a cluster of chunkservers. ErrInvalid if
 // chunks were allocated before it had any.
@@ -85,7 +89,11 @@ func claimForGroup(tx Txn) error {
 	if err != nil {
 		return err
 	}
-	if err := tx.Put([]byte(keyFormat), []byte{layoutGroup}); err != nil {
+	pooled, err := HasHadPools(tx)
+	if err == nil && !pooled {
+		err = tx.Put([]byte(keyFormat), []byte{layoutGroup})
+	}
+	if err != nil {
 		return err
 	}
 	return ensureHistory(tx)

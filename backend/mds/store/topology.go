@@ -45,6 +45,8 @@ type Server struct {
 	Start       uint64 `json:"start,omitempty"`
 	// Forgotten: it is off the list, and refused if it comes back.
 	Forgotten bool `json:"forgotten,omitempty"`
+	// Pool is "" for the default pool.
+	Pool string `json:"pool,omitempty"`
 }
 
 // Check reports, as ErrInvalid, what is wrong with the server. It ignores the ID.
@@ -99,6 +101,9 @@ type Copyset struct {
 	// must not vote any more if they come back, until they have said that they do not.
 	Survivor backend.ServerID   `json:"survivor,omitempty"`
 	Lost     []backend.ServerID `json:"lost,omitempty"`
+	// Pool is "" for the default pool. Dissolved says that the copyset has ended with it, so its replicas are wiped.
+	Pool      string `json:"pool,omitempty"`
+	Dissolved bool   `json:"dissolved,omitempty"`
 }
 
 func (c *Copyset) check() error {

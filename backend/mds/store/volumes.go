@@ -56,6 +56,9 @@ type Volume struct {
 	// Unix time in nanoseconds.
 	CreatedAt  int64 `json:"created_at"`
 	RecycledAt int64 `json:"recycled_at,omitempty"`
+	// Pool and MovingFrom are those of backend.VolumeInfo.
+	Pool       string `json:"pool,omitempty"`
+	MovingFrom string `json:"moving_from,omitempty"`
 }
 
 // Lease says who has a volume open under its current epoch. Its format is older than the
@@ -166,7 +169,7 @@ func (v *Volume) check() error {
 // Info describes the volume to users.
 func (v *Volume) Info() backend.VolumeInfo {
 	i := backend.VolumeInfo{
-		ID: v.ID, Name: v.Name, Size: v.Size, Geometry: v.Geometry, QoS: v.QoS,
+		ID: v.ID, Name: v.Name, Size: v.Size, Geometry: v.Geometry, QoS: v.QoS, Pool: v.Pool, MovingFrom: v.MovingFrom,
 		State: v.State, Epoch: v.Epoch, Restored: v.Restored, Partial: v.Partial, CreatedAt: time.Unix(0, v.CreatedAt).UTC(),
 	}
 	i.Clones, i.Cloned = v.Clones, v.Origin != nil

@@ -276,7 +276,8 @@ type RestoreBackupRequest struct {
 	Volume      string                 `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
 	SkipDamaged bool                   `protobuf:"varint,4,opt,name=skip_damaged,json=skipDamaged,proto3" json:"skip_damaged,omitempty"`
 	// The volume can be used while it is restored.
-	Lazy          bool `protobuf:"varint,5,opt,name=lazy,proto3" json:"lazy,omitempty"`
+	Lazy          bool   `protobuf:"varint,5,opt,name=lazy,proto3" json:"lazy,omitempty"`
+	Pool          string `protobuf:"bytes,6,opt,name=pool,proto3" json:"pool,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -344,6 +345,13 @@ func (x *RestoreBackupRequest) GetLazy() bool {
 		return x.Lazy
 	}
 	return false
+}
+
+func (x *RestoreBackupRequest) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
 }
 
 type AbandonBackupRequest struct {
@@ -759,13 +767,14 @@ const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
 	"\vauthorities\x18\x0e \x01(\tR\vauthorities\"|\n" +
 	"\x13CreateBackupRequest\x127\n" +
 	"\x05place\x18\x01 \x01(\v2!.curve.nbd.control.v1.BackupPlaceR\x05place\x12,\n" +
-	"\x12volume_or_snapshot\x18\x02 \x01(\tR\x10volumeOrSnapshot\"\xb6\x01\n" +
+	"\x12volume_or_snapshot\x18\x02 \x01(\tR\x10volumeOrSnapshot\"\xca\x01\n" +
 	"\x14RestoreBackupRequest\x127\n" +
 	"\x05place\x18\x01 \x01(\v2!.curve.nbd.control.v1.BackupPlaceR\x05place\x12\x16\n" +
 	"\x06backup\x18\x02 \x01(\tR\x06backup\x12\x16\n" +
 	"\x06volume\x18\x03 \x01(\tR\x06volume\x12!\n" +
 	"\fskip_damaged\x18\x04 \x01(\bR\vskipDamaged\x12\x12\n" +
-	"\x04lazy\x18\x05 \x01(\bR\x04lazy\".\n" +
+	"\x04lazy\x18\x05 \x01(\bR\x04lazy\x12\x12\n" +
+	"\x04pool\x18\x06 \x01(\tR\x04pool\".\n" +
 	"\x14AbandonBackupRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\"{\n" +
 	"\x14VerifyBackupsRequest\x127\n" +

@@ -179,6 +179,7 @@ type CreateVolumeRequest struct {
 	SizeBytes     int64                  `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	Geometry      *pb.Geometry           `protobuf:"bytes,3,opt,name=geometry,proto3" json:"geometry,omitempty"`
 	Qos           *pb.Qos                `protobuf:"bytes,4,opt,name=qos,proto3" json:"qos,omitempty"`
+	Pool          string                 `protobuf:"bytes,5,opt,name=pool,proto3" json:"pool,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -239,6 +240,13 @@ func (x *CreateVolumeRequest) GetQos() *pb.Qos {
 		return x.Qos
 	}
 	return nil
+}
+
+func (x *CreateVolumeRequest) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
 }
 
 type RenameVolumeRequest struct {
@@ -2983,13 +2991,14 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\"T\n" +
 	"\x0ePermissionList\x12B\n" +
 	"\vpermissions\x18\x01 \x03(\v2 .curve.nbd.control.v1.PermissionR\vpermissions\"\x18\n" +
-	"\x16ListPermissionsRequest\"\xa9\x01\n" +
+	"\x16ListPermissionsRequest\"\xbd\x01\n" +
 	"\x13CreateVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\x126\n" +
 	"\bgeometry\x18\x03 \x01(\v2\x1a.curve.nbd.mds.v1.GeometryR\bgeometry\x12'\n" +
-	"\x03qos\x18\x04 \x01(\v2\x15.curve.nbd.mds.v1.QosR\x03qos\"D\n" +
+	"\x03qos\x18\x04 \x01(\v2\x15.curve.nbd.mds.v1.QosR\x03qos\x12\x12\n" +
+	"\x04pool\x18\x05 \x01(\tR\x04pool\"D\n" +
 	"\x13RenameVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bnew_name\x18\x02 \x01(\tR\anewName\"?\n" +

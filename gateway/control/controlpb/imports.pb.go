@@ -34,7 +34,8 @@ type StartImportRequest struct {
 	Geometry  *pb.Geometry `protobuf:"bytes,4,opt,name=geometry,proto3" json:"geometry,omitempty"`
 	Qos       *pb.Qos      `protobuf:"bytes,5,opt,name=qos,proto3" json:"qos,omitempty"`
 	// An unfinished import goes on although the export is not what it began with.
-	AcceptChanged bool `protobuf:"varint,6,opt,name=accept_changed,json=acceptChanged,proto3" json:"accept_changed,omitempty"`
+	AcceptChanged bool   `protobuf:"varint,6,opt,name=accept_changed,json=acceptChanged,proto3" json:"accept_changed,omitempty"`
+	Pool          string `protobuf:"bytes,7,opt,name=pool,proto3" json:"pool,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -111,11 +112,18 @@ func (x *StartImportRequest) GetAcceptChanged() bool {
 	return false
 }
 
+func (x *StartImportRequest) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
+}
+
 var File_gateway_control_controlpb_imports_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_imports_proto_rawDesc = "" +
 	"\n" +
-	"'gateway/control/controlpb/imports.proto\x12\x14curve.nbd.control.v1\x1a\x14backend/pb/mds.proto\x1a%gateway/control/controlpb/tasks.proto\"\xe7\x01\n" +
+	"'gateway/control/controlpb/imports.proto\x12\x14curve.nbd.control.v1\x1a\x14backend/pb/mds.proto\x1a%gateway/control/controlpb/tasks.proto\"\xfb\x01\n" +
 	"\x12StartImportRequest\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -123,7 +131,8 @@ const file_gateway_control_controlpb_imports_proto_rawDesc = "" +
 	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x126\n" +
 	"\bgeometry\x18\x04 \x01(\v2\x1a.curve.nbd.mds.v1.GeometryR\bgeometry\x12'\n" +
 	"\x03qos\x18\x05 \x01(\v2\x15.curve.nbd.mds.v1.QosR\x03qos\x12%\n" +
-	"\x0eaccept_changed\x18\x06 \x01(\bR\racceptChanged2^\n" +
+	"\x0eaccept_changed\x18\x06 \x01(\bR\racceptChanged\x12\x12\n" +
+	"\x04pool\x18\a \x01(\tR\x04pool2^\n" +
 	"\aImports\x12S\n" +
 	"\vStartImport\x12(.curve.nbd.control.v1.StartImportRequest\x1a\x1a.curve.nbd.control.v1.TaskB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
 

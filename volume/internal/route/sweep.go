@@ -225,7 +225,7 @@ func (c *copyset) expired(o *Operation, clock *sweepClock) error {
 	if err := c.router.Fatal(); err != nil {
 		return err
 	}
-	if (!o.changes() || errors.Is(o.lastErr, backend.ErrNoSpace)) && o.caller.Unwanted() {
+	if (!o.changes() || errors.Is(o.lastErr, backend.ErrNoSpace) || o.caller.Disposable()) && o.caller.Unwanted() {
 		return c.expiredError(o, "nobody waits for it")
 	}
 	if c.isFull(o, clock) {

@@ -90,6 +90,9 @@ func (m *Machine) Publish(w *Writes) {
 // Admit decides whether op is applied, and if so adds it to w. op is in w's next
 // slot but one.
 func (m *Machine) Admit(w *Writes, op *backend.Op) error {
+	if err := m.CheckFence(op); err != nil {
+		return err
+	}
 	versions, layered, first := m.versionsFor(op)
 	ofClone := op.Flags.Has(backend.FlagClone)
 	if layered {

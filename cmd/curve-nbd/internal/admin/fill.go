@@ -225,17 +225,25 @@ func (g Gateway) idle(ctx context.Context, name string) (backend.VolumeInfo, err
 
 // Copy copies a volume with its settings, as far as the target's backend allows. The gateways may be the same. It
 // returns the copy if that is complete, even with an error from closing the source.
-func Copy(ctx context.Context, from, to Gateway, name, newName string) (*backend.VolumeInfo, error) {
+func Copy(ctx context.Context, from, to Gateway, name, newName, pool string) (*backend.VolumeInfo, error) {
 	src, v, err := from.openSource(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	made, err := to.fillCopy(ctx, from, src, backend.VolumeSpec{Name: newName, Size: src.Size(), Geometry: v.Geometry, QoS: v.QoS})
+	made, err := to.fillCopy(ctx, from, src, backend.VolumeSpec{Name: newName, Size: src.Size(), Geometry: v.Geometry, QoS: v.QoS, Pool: poolOfCopy(from, to, v, pool)})
 	if err != nil {
 		src.Abandon()
 		return nil, err
 	}
 	return &made, src.Close(ctx)
+}
+
+// poolOfCopy keeps a copy in the pool of its source, unless the user has chosen one. Another gateway may not have that pool.
+func poolOfCopy(from, to Gateway, source backend.VolumeInfo, chosen string) string {
+	if chosen == "" && from.Address == to.Address {
+		return source.Pool
+	}
+	return chosen
 }
 
 func (g Gateway) fillCopy(ctx context.Context, from Gateway, src *image.Export, spec backend.VolumeSpec) (made backend.VolumeInfo, err error) {

@@ -34,7 +34,7 @@ func ImportLazily(ctx context.Context, g Gateway, source string, spec backend.Vo
 }
 
 // CopyLazily imports a volume of another gateway lazily, with its settings, through that gateway's private NBD socket.
-func CopyLazily(ctx context.Context, from, to Gateway, name, newName string, acceptChanged bool) (*controlpb.Task, error) {
+func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool string, acceptChanged bool) (*controlpb.Task, error) {
 	existing, err := Call(ctx, to, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		return gw.Volume(deadline, newName)
 	})
@@ -61,5 +61,5 @@ func CopyLazily(ctx context.Context, from, to Gateway, name, newName string, acc
 		return nil, err
 	}
 	source := lazyimport.URI(client.Target{Network: "unix", Address: control.DataPath(socket), Export: v.Name})
-	return ImportLazily(ctx, to, source, backend.VolumeSpec{Name: newName, Geometry: v.Geometry, QoS: v.QoS}, acceptChanged)
+	return ImportLazily(ctx, to, source, backend.VolumeSpec{Name: newName, Geometry: v.Geometry, QoS: v.QoS, Pool: poolOfCopy(from, to, v, pool)}, acceptChanged)
 }

@@ -53,10 +53,10 @@ func CreateSnapshots(ctx context.Context, g Gateway, names []string, freeze bool
 	return nil, err
 }
 
-// Clone makes a volume that begins as a snapshot, or as another volume is now.
-func Clone(ctx context.Context, g Gateway, source, name string) (backend.VolumeInfo, error) {
+// Clone makes a volume that begins as a snapshot, or as another volume is now. pool may be "".
+func Clone(ctx context.Context, g Gateway, source, name, pool string) (backend.VolumeInfo, error) {
 	return callSnapshotServer(ctx, g, "curve-clone", name, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-		return gw.CloneVolume(ctx, source, name)
+		return gw.CloneIntoPool(ctx, source, name, pool)
 	})
 }
 

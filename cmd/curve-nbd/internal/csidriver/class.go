@@ -35,6 +35,8 @@ type class struct {
 	migratable bool
 	limits     backend.QoS
 	blockSize  int64
+	// pool is that of all volumes of the class, also of the clones of volumes in other pools.
+	pool string
 }
 
 func (c *class) switches() map[string]*bool {
@@ -85,8 +87,10 @@ func parseClass(parameters map[string]string) (c class, err error) {
 			*on, err = plain.ParseSwitch(text)
 		case key == "blockSize":
 			c.blockSize, err = parseSizeOrZero(text)
+		case key == "pool":
+			c.pool, err = backend.PoolKey(text), backend.CheckPoolName(text)
 		case !known:
-			err = errors.New("it is unknown: use encrypted, allowDiscards, migratable, blockSize, " + reservedPrefix + "fstype, " + limitKeys)
+			err = errors.New("it is unknown: use encrypted, allowDiscards, migratable, blockSize, pool, " + reservedPrefix + "fstype, " + limitKeys)
 		}
 		return err
 	})

@@ -23,23 +23,23 @@ import (
 const mostKept = backend.MaxSnapshots / 2
 
 func (c creation) beginClone(ctx context.Context, gw *control.Client, name string) (backend.VolumeInfo, error) {
-	restores := c.req.VolumeContentSource.GetSnapshot() != nil
+	restores, pool := c.req.VolumeContentSource.GetSnapshot() != nil, backend.PoolName(c.pool)
 	source, err := find(ctx, gw, c.source, restores)
 	if err != nil {
 		return source, fmt.Errorf("the source: %w", err)
 	} else if _, _, err := c.checkSource(ctx, gw, source); err != nil { // before CurveBS copies it
 		return source, err
 	} else if restores {
-		return gw.CloneVolume(ctx, c.source, name)
+		return gw.CloneIntoPool(ctx, c.source, name, pool)
 	}
-	shared, err := gw.Layers().CloneUnchanged(ctx, &controlpb.CloneVolumeRequest{Source: c.source, Name: name})
+	shared, err := gw.Layers().CloneUnchanged(ctx, &controlpb.CloneVolumeRequest{Source: c.source, Name: name, Pool: pool})
 	if !errors.Is(err, backend.ErrConflict) {
 		return shared.Described(), err
 	}
 	if _, err := gw.CreateSnapshots(ctx, []string{c.interim()}); err != nil && !errors.Is(err, backend.ErrExists) {
 		return source, err
 	}
-	return gw.CloneVolume(ctx, c.interim(), name)
+	return gw.CloneIntoPool(ctx, c.interim(), name, pool)
 }
 
 // interim is the snapshot through which a volume is cloned. Its name lets a repeated call find it.

@@ -3,6 +3,7 @@ package csidriver
 import (
 	"cmp"
 	"context"
+	"net/url"
 	"slices"
 	"strings"
 
@@ -123,7 +124,7 @@ func (c *controller) ListVolumes(ctx context.Context, req *csi.ListVolumesReques
 	return reply, err
 }
 
-// GetCapacity returns the free space. Volumes are thin, so a larger one can be made.
+// GetCapacity returns the free space of the class's pool. Volumes are thin, so a larger one can be made.
 func (c *controller) GetCapacity(ctx context.Context, req *csi.GetCapacityRequest) (*csi.GetCapacityResponse, error) {
 	class, err := parseClass(req.Parameters)
 	if err != nil {
@@ -133,6 +134,6 @@ func (c *controller) GetCapacity(ctx context.Context, req *csi.GetCapacityReques
 		return &csi.GetCapacityResponse{}, nil
 	}
 	var space topology.Capacity
-	err = c.Gateway.View(ctx, "promised", nil, &space)
+	err = c.Gateway.View(ctx, "promised", url.Values{"pool": {class.pool}}, &space)
 	return &csi.GetCapacityResponse{AvailableCapacity: max(space.UsableBytes-space.UsedBytes, 0), MaximumVolumeSize: wrapperspb.Int64(backend.MaxVolumeSize)}, err
 }

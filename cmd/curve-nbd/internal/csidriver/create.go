@@ -50,6 +50,11 @@ func (c creation) run(ctx context.Context, gw *control.Client) (backend.VolumeIn
 	} else if !errors.Is(err, backend.ErrNotFound) {
 		return v, err
 	}
+	if err := gw.CheckPool(ctx, c.pool); errors.Is(err, backend.ErrNotFound) || errors.Is(err, backend.ErrNotSupported) {
+		return v, status.Errorf(codes.InvalidArgument, "parameter \"pool\" of the StorageClass: %v", err)
+	} else if err != nil {
+		return v, err
+	}
 	if c.migratable {
 		if curveBS, err := admin.CurveBSOf(ctx, gw); err != nil || curveBS != nil {
 			return v, cmp.Or(err, status.Error(codes.InvalidArgument, "volumes on CurveBS cannot migrate between nodes: use a class without migratable"))
@@ -66,7 +71,7 @@ func (c creation) createEmpty(ctx context.Context, gw *control.Client, name stri
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
-	return gw.CreateVolume(ctx, backend.VolumeSpec{Name: name, Size: size, QoS: c.limits, Geometry: backend.Geometry{BlockSize: c.blockSize}})
+	return gw.CreateVolume(ctx, backend.VolumeSpec{Name: name, Size: size, QoS: c.limits, Pool: c.pool, Geometry: backend.Geometry{BlockSize: c.blockSize}})
 }
 
 // size returns the size of a volume that gives a pod the capacity which is asked for.
@@ -107,7 +112,7 @@ func (c creation) createInSteps(ctx context.Context, gw *control.Client) (backen
 
 func (c creation) begin(ctx context.Context, gw *control.Client, name string) (backend.VolumeInfo, error) {
 	if b, is := c.backup(); is {
-		return b.beginRestore(ctx, gw, name)
+		return b.beginRestore(ctx, gw, name, c.pool)
 	} else if c.req.VolumeContentSource != nil {
 		return c.beginClone(ctx, gw, name)
 	}
@@ -127,6 +132,8 @@ func (c creation) checkSame(ctx context.Context, gw *control.Client, v backend.V
 		return status.Errorf(codes.AlreadyExists, "volume %s exists with another source", v.Name)
 	case c.blockSize != 0 && c.blockSize != v.Geometry.BlockSize:
 		return status.Errorf(codes.AlreadyExists, "volume %s exists with another blockSize, %d", v.Name, v.Geometry.BlockSize)
+	case c.pool != "" && c.pool != v.Pool:
+		return status.Errorf(codes.AlreadyExists, "volume %s exists in another pool, %s", v.Name, backend.PoolName(v.Pool))
 	case c.limits != backend.QoS{} && c.limits != v.QoS:
 		return status.Errorf(codes.AlreadyExists, "volume %s exists with other limits", v.Name)
 	}

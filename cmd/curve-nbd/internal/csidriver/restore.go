@@ -19,20 +19,20 @@ func (c creation) backup() (_ backupID, is bool) {
 	return parseBackupID(c.req.VolumeContentSource.GetSnapshot().GetSnapshotId())
 }
 
-func (b backupID) beginRestore(ctx context.Context, gw *control.Client, name string) (backend.VolumeInfo, error) {
-	if _, err := b.startRestore(ctx, gw, name); err != nil {
+func (b backupID) beginRestore(ctx context.Context, gw *control.Client, name, pool string) (backend.VolumeInfo, error) {
+	if _, err := b.startRestore(ctx, gw, name, pool); err != nil {
 		return backend.VolumeInfo{}, err
 	}
 	return gw.Volume(ctx, name)
 }
 
 // startRestore creates the volume, or goes on with one that reads from this backup.
-func (b backupID) startRestore(ctx context.Context, gw *control.Client, name string) (*controlpb.Task, error) {
+func (b backupID) startRestore(ctx context.Context, gw *control.Client, name, pool string) (*controlpb.Task, error) {
 	complete, err := b.find(ctx, gw)
 	if err != nil {
 		return nil, err
 	}
-	return gw.Backups().RestoreBackup(ctx, &controlpb.RestoreBackupRequest{Place: b.place(), Backup: complete.Name, Volume: name, Lazy: true})
+	return gw.Backups().RestoreBackup(ctx, &controlpb.RestoreBackupRequest{Place: b.place(), Backup: complete.Name, Volume: name, Lazy: true, Pool: pool})
 }
 
 func restoreTask(ctx context.Context, gw *control.Client, name string) (*controlpb.Task, error) {
@@ -48,7 +48,7 @@ func (c creation) awaitRestore(ctx context.Context, gw *control.Client, name str
 			return err
 		}
 		b, _ := c.backup()
-		t, err = b.startRestore(ctx, gw, name)
+		t, err = b.startRestore(ctx, gw, name, c.pool)
 	}
 	if err != nil {
 		return err

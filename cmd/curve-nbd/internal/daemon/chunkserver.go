@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 )
 
@@ -46,7 +47,7 @@ func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 	}
 	opts := c.Options
 	opts.Logger, opts.Metrics, opts.Fatal = s.log, s.metrics, func(err error) { s.report("chunkserver", err) }
-	opts.Diagnostics = diagnosticsService{server: s}
+	opts.Diagnostics, opts.Medium = diagnosticsService{server: s}, site.MediumOf(c.DataDir)
 	if opts.Unfenced {
 		s.log.Warn("former owners of volumes and late duplicates of writes are let through; this is for tests only")
 	}

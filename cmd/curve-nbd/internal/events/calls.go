@@ -46,7 +46,7 @@ var GatewayCalls = map[string]Call{
 	"RemoveBackup": {"backup rm", "backup", nil}, "AbandonBackup": {"backup abandon", "volume", nil},
 	"AddBackupTarget": {"backup target add", "name", nil}, "RemoveBackupTarget": {"backup target rm", "name", nil},
 	"PruneBackups": {"backup prune", "", nil}, "CancelTask": {"task cancel", "id", nil},
-	"StartImport": {"volume import", "name", nil},
+	"StartImport": {"volume import", "name", nil}, "StartMove": {"volume move", "name", nil},
 	"MuteProblem": {"health mute", "subject", nil}, "UnmuteProblem": {"health unmute", "subject", nil},
 }
 
@@ -69,7 +69,7 @@ func (w *Writer) Report(ctx context.Context, command, subject, detail string) er
 }
 
 // shownFields are the fields with text that an event may repeat. Any other may be a secret.
-var shownFields = []protoreflect.Name{"name", "new_name", "source", "client", "device", "target", "alias", "unit", "initiator", "user", "backup", "url", "speed", "kind", "path", "group"}
+var shownFields = []protoreflect.Name{"name", "new_name", "source", "client", "device", "target", "alias", "unit", "initiator", "user", "backup", "url", "speed", "kind", "path", "group", "pool", "failure_domain"}
 
 // Audit returns an interceptor that adds an event for each of the calls that succeeds.
 func (w *Writer) Audit(calls map[string]Call, caller func(context.Context) (who, from string)) grpc.UnaryServerInterceptor {

@@ -35,7 +35,7 @@ type Evidence struct {
 // come last. A problem that several parts report is listed once.
 func (e Evidence) Problems(now time.Time) []problem.Problem {
 	all := e.machinesDown(slices.Concat(e.withRefusals(e.Cluster.Problems), e.lateServers(), e.lostGateways()), now)
-	all = slices.Concat(all, e.clockProblems(), e.certificateProblems(now.Add(-e.Cluster.ClockAhead)), StorageFull(problem.WholeCluster(), e.Cluster.Capacity()))
+	all = slices.Concat(all, e.clockProblems(), e.certificateProblems(now.Add(-e.Cluster.ClockAhead)), e.fullPools())
 	// The viewer knows more of its own problems than the MDS has heard of them.
 	all = append(addNew(slices.Clone(e.Own), all)[len(e.Own):], e.Own...)
 	for _, r := range e.Reports {
@@ -95,13 +95,28 @@ func Located(own []problem.Problem, at site.Site) []problem.Problem {
 	return own
 }
 
+// fullPools judges each pool alone, so that a full one does not hide behind an empty one.
+func (e Evidence) fullPools() (found []problem.Problem) {
+	if len(e.Cluster.Pools) == 0 {
+		return StorageFull(problem.WholeCluster(), e.Cluster.Capacity())
+	}
+	for _, p := range e.Cluster.Pools {
+		found = append(found, StorageFull(problem.Pool.Named(p.Name), p.Capacity)...)
+	}
+	return found
+}
+
 // StorageFull returns the problem of storage that is nearly used up, if it is.
 func StorageFull(subject problem.Subject, c topology.Capacity) []problem.Problem {
 	share := float64(c.UsedBytes) / float64(max(c.UsableBytes, 1))
 	if c.UsableBytes == 0 || share < FullShare {
 		return nil
 	}
-	p := problem.New(problem.StorageFull, subject, "the storage is %.0f %% full", 100*share)
+	what := "the storage"
+	if subject.Type == problem.Pool {
+		what = "pool " + subject.Name
+	}
+	p := problem.New(problem.StorageFull, subject, "%s is %.0f %% full", what, 100*share)
 	p.Facts.UsedPercent = int(100 * share)
 	return []problem.Problem{p.Explained("writes fail when it is full", "add space, or remove snapshots and volumes")}
 }

@@ -84,7 +84,7 @@ func TestAGatewayAloneGetsNoAdminsRights(t *testing.T) {
 		if s.wantValid("after joining", "gateway", "mds", "viewer"); len(b.units) != 1 || b.signs() {
 			t.Errorf("it has\n%s", b.picture())
 		}
-		b.refuses(usage.Err, "has no disks", func() error { return b.run(b.AddDisks(t.Context(), []string{b.path("/d1")})) })
+		b.refuses(usage.Err, "has no disks", func() error { return b.run(b.AddDisks(t.Context(), []string{b.path("/d1")}, "")) })
 		must(t, b.leave())
 		s.wantValid("after leaving", "mds")
 	}

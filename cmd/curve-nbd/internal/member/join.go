@@ -25,6 +25,8 @@ const maxName = 63
 // Request says how a machine takes part in a cluster. All fields are optional.
 type Request struct {
 	Disks []string
+	// Pool is that of the new ones among the disks.
+	Pool string
 	// Address has passed CheckAddress.
 	Address string
 	// Zone and Machine are the failure domains of its chunkservers.
@@ -39,6 +41,8 @@ type Request struct {
 	NoMetrics bool
 	// DryRun says that the plan will not be run, so it reserves nothing in the cluster.
 	DryRun bool
+	// founds says that the machine is the first of its cluster.
+	founds bool
 }
 
 // Init plans a new cluster with this machine as its first.
@@ -52,6 +56,7 @@ func (m Machine) Init(ctx context.Context, r Request) (*Plan, error) {
 			return err
 		}
 		p.planAuthority()
+		r.founds = true
 		return p.planServers(ctx, r, true)
 	})
 }
@@ -86,7 +91,7 @@ func (m Machine) Join(ctx context.Context, invitation identity.Invitation, r Req
 var errGatewayOnly = usage.Errorf("a machine that joins as a gateway alone has no disks: for a chunkserver, it must join with a token of `curve-nbd cluster token`, without --gateway-only")
 
 // AddDisks plans a chunkserver for each disk, also for a new disk at the place of an old one.
-func (m Machine) AddDisks(ctx context.Context, disks []string) (*Plan, error) {
+func (m Machine) AddDisks(ctx context.Context, disks []string, pool string) (*Plan, error) {
 	return m.plan(func(p *planner) error {
 		if p.profile.GatewayOnly {
 			return errGatewayOnly
@@ -96,7 +101,7 @@ func (m Machine) AddDisks(ctx context.Context, disks []string) (*Plan, error) {
 		}
 		free := p.freePorts()
 		defer free.release()
-		err := p.planDisks(ctx, disks, p.cluster.mdsAddresses(), free)
+		err := p.planDisks(ctx, Request{Disks: disks, Pool: pool}, p.cluster.mdsAddresses(), free)
 		p.checkNetwork(ctx, free.chosen)
 		return err
 	})
@@ -115,7 +120,7 @@ func (p *planner) planServers(ctx context.Context, r Request, withMDS bool) (err
 			return err
 		}
 	}
-	if err := cmp.Or(p.planGateway(ctx, mds, r.Group), p.planDisks(ctx, r.Disks, mds, free)); err != nil {
+	if err := cmp.Or(p.planGateway(ctx, mds, r.Group), p.planDisks(ctx, r, mds, free)); err != nil {
 		return err
 	}
 	if p.cluster != nil {

@@ -133,7 +133,7 @@ func TestAddedDiskTakesNoPortOfAStoppedServer(t *testing.T) {
 	b, old := boxes[0], boxes[0].chunkserver()
 	must(t, b.Stop(t.Context(), old.unit()))
 	must(t, os.Symlink("d2", b.path("/link")))
-	must(t, b.run(b.AddDisks(t.Context(), []string{b.path("/d2"), b.path("/link")})))
+	must(t, b.run(b.AddDisks(t.Context(), []string{b.path("/d2"), b.path("/link")}, "")))
 	s.edit(func() {
 		added := s.servers[len(s.servers)-1]
 		ports := slices.Compact(slices.Sorted(slices.Values([]string{old.Listen, old.PeerListen, added.Address, added.PeerAddress})))
@@ -155,7 +155,7 @@ func TestNewDiskInThePlaceOfADeadOneRetiresIt(t *testing.T) {
 	if found := failures(); !strings.Contains(found, "cluster add-disk "+dead.disk()) || !strings.Contains(found, dead.unit()) {
 		t.Errorf("doctor finds %q", found)
 	}
-	must(t, b.run(b.AddDisks(t.Context(), b.request.Disks)))
+	must(t, b.run(b.AddDisks(t.Context(), b.request.Disks, "")))
 	if found := failures(); found != "" {
 		t.Errorf("afterwards doctor finds %q", found)
 	}
@@ -168,7 +168,7 @@ func TestNewDiskInThePlaceOfADeadOneRetiresIt(t *testing.T) {
 
 func TestCommandsForMembersChangeNoOtherMachine(t *testing.T) {
 	b := newSite(t).newBox()
-	b.refuses(backend.ErrNotFound, "cluster init", func() error { return b.run(b.AddDisks(t.Context(), b.request.Disks)) })
+	b.refuses(backend.ErrNotFound, "cluster init", func() error { return b.run(b.AddDisks(t.Context(), b.request.Disks, "")) })
 	b.refuses(backend.ErrNotFound, "cluster init", func() error { return b.run(b.RemoveDisk(t.Context(), b.request.Disks[0])) })
 	b.refuses(backend.ErrNotFound, "cluster init", func() error { return b.run(b.Restart(t.Context())) })
 	before := b.picture()
@@ -203,7 +203,7 @@ func TestEachServerGetsAPortForMetricsUnlessThatIsDeclined(t *testing.T) {
 		b := s.newBox()
 		b.request.NoMetrics = declined
 		must(t, b.run(b.setUp()))
-		must(t, b.run(b.AddDisks(t.Context(), []string{b.path("/d2")})))
+		must(t, b.run(b.AddDisks(t.Context(), []string{b.path("/d2")}, "")))
 		state, err := b.read()
 		must(t, err)
 		ports := map[string]bool{}

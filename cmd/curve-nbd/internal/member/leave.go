@@ -72,21 +72,36 @@ func isAmong(servers []server, c backend.ServerInfo) bool {
 	return slices.ContainsFunc(servers, func(s server) bool { return s.address() == c.Address })
 }
 
-// checkRoom returns backend.ErrBusy unless the other chunkservers can take the replicas, each on a machine of its own.
+// checkRoom returns backend.ErrBusy unless the other chunkservers can take the replicas, each in a failure domain of its own.
 // A retirement cannot be taken back.
 func (c *cluster) checkRoom(ctx context.Context, leaving []server) error {
-	copysets, err := c.Copysets(ctx)
+	copysets, notes, err := c.CopysetsWithNotes(ctx)
 	if err != nil || len(copysets) == 0 {
 		return err
+	} else if len(notes.Pools) == 0 {
+		return c.checkRoomIn(backend.Pool{Replicas: len(copysets[0].Peers)}, leaving)
 	}
+	pools, err := c.ListPools(ctx)
+	for _, pool := range pools {
+		if lacks := c.checkRoomIn(pool.Pool, leaving); lacks != nil && pool.Volumes > 0 { // an empty pool may lose all its disks
+			return fmt.Errorf("%w, or move or purge the volumes of pool %s", lacks, pool.Name)
+		}
+	}
+	return err
+}
+
+func (c *cluster) checkRoomIn(pool backend.Pool, leaving []server) error {
 	var moved int64
-	held, replicas := 0, len(copysets[0].Peers)
+	held, domain := 0, cmp.Or(pool.Domain, backend.DomainMachine)
 	room := map[string]int64{}
 	for _, s := range c.chunkservers {
-		if isAmong(leaving, s) {
+		switch {
+		case s.Pool.Name != backend.PoolKey(pool.Name):
+		case isAmong(leaving, s):
 			moved, held = moved+s.UsedBytes, held+s.Copysets
-		} else if s.State == backend.ServerOnline {
-			room[s.Machine] += max(0, int64(fullShare*float64(s.Capacity()))-s.UsedBytes)
+		case s.State == backend.ServerOnline:
+			in := map[backend.FailureDomain]string{backend.DomainDisk: s.ID.Name(), backend.DomainMachine: s.Machine, backend.DomainZone: s.Zone}
+			room[in[domain]] += max(0, int64(fullShare*float64(s.Capacity()))-s.UsedBytes)
 		}
 	}
 	var total int64
@@ -95,8 +110,8 @@ func (c *cluster) checkRoom(ctx context.Context, leaving []server) error {
 	}
 	switch {
 	case held == 0:
-	case len(room) < replicas:
-		return fmt.Errorf("%w: %d replicas need as many machines, and only %d with a working disk would be left: add the replacement first", backend.ErrBusy, replicas, len(room))
+	case len(room) < pool.Replicas:
+		return fmt.Errorf("%w: %d replicas need as many %ss, and only %d with a working disk would be left: add the replacement first", backend.ErrBusy, pool.Replicas, domain, len(room))
 	case total < moved:
 		return fmt.Errorf("%w: %s must move, and the other disks have room for %s: add a disk first", backend.ErrBusy, plain.Size(moved), plain.Size(total))
 	}

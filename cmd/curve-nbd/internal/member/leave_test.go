@@ -62,7 +62,7 @@ func TestLeaveRefusesWhileTheReplicasHaveNoRoom(t *testing.T) {
 func TestDiskIsErasedOnlyAfterItsReplicasHaveMoved(t *testing.T) {
 	s, boxes := newCluster(t, 3)
 	b, old := boxes[2], boxes[2].chunkserver()
-	must(t, b.run(b.AddDisks(t.Context(), []string{b.path("/d2")})))
+	must(t, b.run(b.AddDisks(t.Context(), []string{b.path("/d2")}, "")))
 	b.refuses(backend.ErrNotFound, old.disk(), func() error { return b.run(b.RemoveDisk(t.Context(), b.path("/d3"))) })
 	s.edit(func() { s.slowMoves = true })
 	ctx, interrupt := context.WithCancel(t.Context())

@@ -51,6 +51,8 @@ type Machine struct {
 	Say func(line string)
 	// CheckSettings returns what a command would find wrong with a file of settings. Restart needs it.
 	CheckSettings func(command, file string) error
+	// Medium returns the kind of the disk below a directory. It may be nil.
+	Medium func(dir string) backend.Medium
 }
 
 // profile is what all servers of a machine have in common.
@@ -78,6 +80,7 @@ type server struct {
 	MinMachines int      `yaml:"min_machines,omitempty"`
 	Zone        string   `yaml:"zone,omitempty"`
 	Machine     string   `yaml:"machine,omitempty"`
+	Pool        string   `yaml:"pool,omitempty"`
 	TLSDir      string   `yaml:"tls_dir"`
 	HTTPListen  string   `yaml:"http_listen,omitempty"`
 	// Advertise is only read.

@@ -67,19 +67,27 @@ func (p *planner) planMDS(ctx context.Context, others []string, free *ports) (al
 	return all, nil
 }
 
-// planDisks adds the steps for the chunkservers of these disks.
-func (p *planner) planDisks(ctx context.Context, disks, mds []string, free *ports) (err error) {
-	if disks, err = p.checkDisks(disks); err != nil {
+// planDisks adds the steps for the chunkservers of a request's disks.
+func (p *planner) planDisks(ctx context.Context, r Request, mds []string, free *ports) error {
+	disks, err := p.checkDisks(r.Disks)
+	if err = cmp.Or(err, p.planPool(ctx, r.Pool, r.founds)); err != nil {
 		return err
 	}
+	pool := backend.PoolKey(r.Pool)
+	p.checkKinds(slices.DeleteFunc(slices.Clone(disks), func(disk string) bool {
+		return !isEmpty(filepath.Join(disk, diskDir)) || slices.ContainsFunc(p.chunkservers, func(s server) bool { return s.disk() == disk })
+	}), pool)
 	for _, disk := range disks {
 		if i := slices.IndexFunc(p.chunkservers, func(s server) bool { return s.disk() == disk }); i >= 0 {
+			if has := p.chunkservers[i].Pool; r.Pool != "" && has != pool {
+				p.find(doctor.Failed, disk+" is in pool "+backend.PoolName(has), "leave --pool out, or run `curve-nbd cluster remove-disk "+disk+"` first")
+			}
 			p.planKnownDisk(ctx, p.chunkservers[i])
 			continue
 		}
-		s := server{DataDir: filepath.Join(disk, diskDir), MDS: mds, MDSCache: p.path(cacheFile), Zone: p.profile.Zone, Machine: p.profile.Machine, TLSDir: p.path(tlsDir)}
+		s := server{DataDir: filepath.Join(disk, diskDir), MDS: mds, MDSCache: p.path(cacheFile), Zone: p.profile.Zone, Machine: p.profile.Machine, Pool: pool, TLSDir: p.path(tlsDir)}
 		if had, ok := p.former.chunkserverIn(s.DataDir); ok { // firewalls and monitoring know these ports
-			s.Listen, s.PeerListen = had.Address, had.PeerAddress
+			s.Listen, s.PeerListen, s.Pool = had.Address, had.PeerAddress, had.Pool.Name
 		} else if s.Listen, err = free.next(chunkserverPort); err == nil {
 			s.PeerListen, err = free.next(chunkserverPort)
 		}
@@ -110,6 +118,7 @@ func (p *planner) planKnownDisk(ctx context.Context, s server) {
 	}
 	p.planStart(s, nil, func(ctx context.Context) error { return p.heard(ctx, s) })
 	if replaced {
+		p.checkKinds([]string{s.disk()}, s.Pool)
 		p.add(func(ctx context.Context) error {
 			all, err := p.cluster.at(ctx, s.address())
 			for _, old := range all[:max(0, len(all)-1)] {

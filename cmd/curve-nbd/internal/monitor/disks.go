@@ -44,9 +44,17 @@ func (m *Monitor) diskProblems() (found []problem.Problem) {
 }
 
 // fillingWarning warns of storage that is not full enough yet to be a problem.
-func fillingWarning(s Space) []string {
-	if share := float64(s.UsedBytes) / float64(max(s.UsableBytes, 1)); share > fillingShare && share < health.FullShare {
-		return []string{fmt.Sprintf("the storage is %.0f %% full", 100*share)}
+func fillingWarning(s Space) (found []string) {
+	judge := func(title string, f Fill) {
+		if share := float64(f.UsedBytes) / float64(max(f.UsableBytes, 1)); share > fillingShare && share < health.FullShare {
+			found = append(found, fmt.Sprintf("%s is %.0f %% full", title, 100*share))
+		}
 	}
-	return nil
+	if len(s.Pools) == 0 {
+		judge("the storage", s.Fill)
+	}
+	for _, p := range s.Pools {
+		judge("pool "+p.Name, p.Fill)
+	}
+	return found
 }

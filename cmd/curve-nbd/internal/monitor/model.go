@@ -46,8 +46,20 @@ type Sample struct {
 	Load `yaml:",inline"`
 }
 
-// Space is the view "df". The Capacity is zero if the backend does not tell it.
+// Space is the view "df". Pools is empty unless a cluster has several.
 type Space struct {
+	Fill  `yaml:",inline"`
+	Pools []PoolSpace `json:"pools,omitempty"`
+}
+
+// PoolSpace is the space of one pool.
+type PoolSpace struct {
+	Name string `json:"name"`
+	Fill `yaml:",inline"`
+}
+
+// Fill says how full the store or a pool is. The Capacity is zero if the backend does not tell it.
+type Fill struct {
 	topology.Capacity `yaml:",inline"`
 	// PromisedBytes is the sum of the sizes of all volumes.
 	PromisedBytes int64 `json:"promised_bytes"`

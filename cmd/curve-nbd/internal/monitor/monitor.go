@@ -61,7 +61,7 @@ type Monitor struct {
 	gateways *cache[[]roster.Gateway]
 	loads    *cache[loads]
 	catalog  *cache[catalog]
-	usage    *cache[[]Usage]
+	usage    *cache[histories]
 	tasks    *cache[[]Task]
 	events   *cache[events.Log]
 	sizes    sizes
@@ -154,7 +154,7 @@ func (m *Monitor) View(ctx context.Context, name string, values url.Values) (any
 	case "df":
 		return m.df(ctx, q.fresh)
 	case "promised":
-		return m.promised(ctx)
+		return m.promised(ctx, q.pool)
 	case "volumes":
 		return m.volumes(ctx, q)
 	case "snapshots":
@@ -170,6 +170,7 @@ func (m *Monitor) View(ctx context.Context, name string, values url.Values) (any
 // query has the parameters of all views.
 type query struct {
 	search, volume, sort string
+	pool                 string
 	after, offset, limit int
 	fresh, cluster       bool
 	stallAfter           time.Duration
@@ -182,6 +183,7 @@ const (
 
 func parseQuery(values url.Values) (q query, err error) {
 	q = query{search: values.Get("search"), volume: values.Get("volume"), sort: values.Get("sort"), fresh: values.Has("fresh"), limit: defaultLimit}
+	q.pool = backend.PoolKey(values.Get("pool"))
 	if q.cluster, q.stallAfter = values.Has("cluster"), health.StallAfter; values.Has("stall_after") {
 		if q.stallAfter, err = time.ParseDuration(values.Get("stall_after")); err != nil {
 			return q, fmt.Errorf("%w: stall_after %.40q: give a duration such as 30s", backend.ErrInvalid, values.Get("stall_after"))

@@ -22,7 +22,7 @@ func TestForecastFollowsTheLastWeek(t *testing.T) {
 	now, used := time.Date(2027, 1, 1, 12, 0, 0, 0, time.UTC), int64(0)
 	for range 10 * 48 { // 48 GiB a day
 		now, used = now.Add(30*time.Minute), used+1<<30
-		addUsage(t.Context(), b.Meta(), used, now)
+		addUsage(t.Context(), b.Meta(), usageKey, used, now)
 	}
 	r, _ := b.Meta().Record(t.Context(), usageKey)
 	hours, err := decodeUsage(r)

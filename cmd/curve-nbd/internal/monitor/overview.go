@@ -17,7 +17,7 @@ const maxBusiest = 5
 func (m *Monitor) overview(ctx context.Context) Overview {
 	var (
 		volumes loaded[catalog]
-		usage   []Usage
+		usage   histories
 		asking  sync.WaitGroup
 	)
 	asking.Go(func() { volumes = m.catalog.get() })
@@ -27,7 +27,7 @@ func (m *Monitor) overview(ctx context.Context) Overview {
 	o := Overview{
 		Backend: m.backend(), Host: m.Rates.Host, Version: m.Version, Volumes: len(volumes.value.volumes), Total: f.load.Total,
 		Busiest: []NamedLoad{}, Problems: f.problems, Warnings: []string{},
-		Space: forecast(m.capacity(f.cluster.value), volumes.value.promised, usage, time.Now()),
+		Space: m.space(f.cluster.value, volumes.value.promised, usage),
 	}
 	for _, v := range f.load.Volumes[:min(len(f.load.Volumes), maxBusiest)] {
 		if v.Load != (Load{}) {

@@ -17,7 +17,7 @@ const promiseLife = time.Minute
 // promise is a running sum of the sizes of all volumes, so that `volume create` need not list them each time.
 type promise struct {
 	mu    sync.Mutex
-	bytes int64
+	bytes sizesByPool
 	at    time.Time
 }
 
@@ -27,40 +27,61 @@ func (m *Monitor) Changed(method string, reply any) {
 	p := &m.promise
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.bytes == nil {
+		return
+	}
 	switch method {
 	case controlpb.Control_CreateVolume_FullMethodName, controlpb.Control_RecoverVolume_FullMethodName, controlpb.Layers_CloneVolume_FullMethodName:
-		p.bytes += min(v.GetSizeBytes(), math.MaxInt64-p.bytes)
+		p.bytes.add(v.GetPool(), v.GetSizeBytes())
 	case controlpb.Control_RemoveVolume_FullMethodName:
-		p.bytes -= min(v.GetSizeBytes(), p.bytes)
-	case controlpb.Control_ResizeVolume_FullMethodName:
+		p.bytes[v.GetPool()] -= min(v.GetSizeBytes(), p.bytes[v.GetPool()])
+	case controlpb.Control_ResizeVolume_FullMethodName, controlpb.Layers_StartMove_FullMethodName:
 		p.at = time.Time{}
 	}
 }
 
-func (m *Monitor) promised(ctx context.Context) (s Space, err error) {
-	if s.Capacity, err = m.askCapacity(ctx, false); err != nil || s.UsableBytes == 0 {
+// promised describes one pool. An unknown one has no space.
+func (m *Monitor) promised(ctx context.Context, pool string) (s Space, err error) {
+	cluster, err := m.askCluster(ctx, false)
+	if s.Capacity = m.capacity(*cluster.In(pool)); err != nil || s.UsableBytes == 0 {
 		return s, err
 	}
 	p := &m.promise
 	p.mu.Lock()
-	s.PromisedBytes = p.bytes
+	s.PromisedBytes = p.bytes[pool]
 	known := time.Since(p.at) < promiseLife
 	p.mu.Unlock()
 	if known {
 		return s, nil
 	}
 	volumes, err := m.Store.Meta.Volumes(ctx, "")
-	if s.PromisedBytes = sumOfSizes(volumes); err == nil {
+	sums := sumOfSizes(volumes)
+	if s.PromisedBytes = sums[pool]; err == nil {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.bytes, p.at = s.PromisedBytes, time.Now()
+		p.bytes, p.at = sums, time.Now()
 	}
 	return s, err
 }
 
-func sumOfSizes(volumes []backend.VolumeInfo) (sum int64) {
-	for i := range volumes {
-		sum += min(volumes[i].Size, math.MaxInt64-sum)
+// sizesByPool has sums of the sizes of volumes, which stop at the largest number.
+type sizesByPool map[string]int64
+
+func (sums sizesByPool) add(pool string, size int64) {
+	sums[pool] += min(size, math.MaxInt64-sums[pool])
+}
+
+func (sums sizesByPool) total() (all int64) {
+	for _, sum := range sums {
+		all += min(sum, math.MaxInt64-all)
 	}
-	return sum
+	return all
+}
+
+func sumOfSizes(volumes []backend.VolumeInfo) sizesByPool {
+	sums := sizesByPool{}
+	for i := range volumes {
+		sums.add(volumes[i].Pool, volumes[i].Size)
+	}
+	return sums
 }

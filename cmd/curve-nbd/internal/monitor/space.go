@@ -3,7 +3,6 @@ package monitor
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -48,26 +47,39 @@ func (m *Monitor) capacity(cluster topology.Status) topology.Capacity {
 	return cluster.Capacity()
 }
 
-func (m *Monitor) askCapacity(ctx context.Context, fresh bool) (topology.Capacity, error) {
+// askCluster returns the zero value for a store that is no cluster.
+func (m *Monitor) askCluster(ctx context.Context, fresh bool) (topology.Status, error) {
 	if m.Store.Cluster == nil {
-		return m.capacity(topology.Status{}), nil
+		return topology.Status{}, nil
 	}
-	cluster, err := m.cluster.answer(ctx, fresh)
-	return m.capacity(cluster), err
+	return m.cluster.answer(ctx, fresh)
 }
 
 func (m *Monitor) df(ctx context.Context, fresh bool) (Space, error) {
-	capacity, err := m.askCapacity(ctx, fresh)
+	cluster, err := m.askCluster(ctx, fresh)
 	if err != nil {
 		return Space{}, err
 	}
 	c, err := m.catalog.answer(ctx, fresh)
-	return forecast(capacity, c.promised, m.usage.get().value, time.Now()), err
+	return m.space(cluster, c.promised, m.usage.get().value), err
+}
+
+// histories has the samples of the whole store and of each pool, by the key of their record.
+type histories map[string][]Usage
+
+func poolUsageKey(pool string) string { return usageKey + "/" + pool }
+
+func (m *Monitor) space(cluster topology.Status, promised sizesByPool, past histories) Space {
+	s := Space{Fill: forecast(m.capacity(cluster), promised.total(), past[usageKey], time.Now())}
+	for _, p := range cluster.Pools {
+		s.Pools = append(s.Pools, PoolSpace{p.Name, forecast(p.Capacity, promised[backend.PoolKey(p.Name)], past[poolUsageKey(p.Name)], time.Now())})
+	}
+	return s
 }
 
 // forecast fits a line to the last week by least squares. It needs a sample that is an hour old.
-func forecast(c topology.Capacity, promised int64, history []Usage, now time.Time) Space {
-	s := Space{Capacity: c, PromisedBytes: promised, History: lastWeek(history, now)}
+func forecast(c topology.Capacity, promised int64, history []Usage, now time.Time) Fill {
+	s := Fill{Capacity: c, PromisedBytes: promised, History: lastWeek(history, now)}
 	if c.UsableBytes == 0 || len(s.History) == 0 || now.Unix()-s.History[0].At < hour {
 		return s
 	}
@@ -97,30 +109,38 @@ type usageRecord struct {
 func decodeUsage(r backend.Record) ([]Usage, error) {
 	var u usageRecord
 	if r.Version != 0 && (len(r.Data) > backend.MaxRecordData || json.Unmarshal(r.Data, &u) != nil || u.Format != usageFormat) {
-		return nil, fmt.Errorf("%w: record %s is damaged, or of a newer version", backend.ErrNotSupported, usageKey)
+		return nil, fmt.Errorf("%w: record %s is damaged, or of a newer version", backend.ErrNotSupported, r.Key)
 	}
 	return u.Hours, nil
 }
 
-func (m *Monitor) loadUsage(ctx context.Context) ([]Usage, error) {
-	r, err := m.Store.Meta.Record(ctx, usageKey)
-	if err != nil && !errors.Is(err, backend.ErrNotFound) {
-		return nil, err
+func (m *Monitor) loadUsage(ctx context.Context) (histories, error) {
+	stored, err := m.Store.Meta.Records(ctx, usageKey)
+	all := histories{}
+	for i := 0; i < len(stored) && err == nil; i++ {
+		all[stored[i].Key], err = decodeUsage(stored[i])
 	}
-	return decodeUsage(r)
+	return all, err
 }
 
 // recordUsage stores a sample for each hour. The gateway that is first also tidies up. The next look repeats what fails.
 func (m *Monitor) recordUsage(ctx context.Context) {
 	for range await.Ticks(ctx, usageEvery) {
-		if c, err := m.askCapacity(ctx, true); err == nil && c.UsableBytes > 0 && addUsage(ctx, m.Store.Meta, c.UsedBytes, time.Now()) {
+		cluster, err := m.askCluster(ctx, true)
+		sample := func(key string, c topology.Capacity) bool {
+			return err == nil && c.UsableBytes > 0 && addUsage(ctx, m.Store.Meta, key, c.UsedBytes, time.Now())
+		}
+		for _, p := range cluster.Pools {
+			sample(poolUsageKey(p.Name), p.Capacity)
+		}
+		if sample(usageKey, m.capacity(cluster)) {
 			_ = m.forgetBackups(ctx)
 		}
 	}
 }
 
-func addUsage(ctx context.Context, store backend.RecordStore, used int64, now time.Time) (added bool) {
-	added, _ = records.Edit(ctx, store, usageKey, backend.ErrBusy, func(old backend.Record) ([]byte, error) {
+func addUsage(ctx context.Context, store backend.RecordStore, key string, used int64, now time.Time) (added bool) {
+	added, _ = records.Edit(ctx, store, key, backend.ErrBusy, func(old backend.Record) ([]byte, error) {
 		hours, err := decodeUsage(old)
 		if err != nil || slices.ContainsFunc(hours, func(u Usage) bool { return u.At/hour == now.Unix()/hour }) {
 			return old.Data, err

@@ -26,7 +26,7 @@ type catalog struct {
 	volumes   []backend.VolumeInfo
 	snapshots map[string][]backend.VolumeInfo
 	backups   map[backend.VolumeID]time.Time
-	promised  int64
+	promised  sizesByPool
 }
 
 func (m *Monitor) loadCatalog(ctx context.Context) (c catalog, err error) {

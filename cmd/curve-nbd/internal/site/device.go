@@ -25,11 +25,8 @@ func deviceOf(sys string, m mounts.Mount) (device, serial string) {
 	if !strings.HasPrefix(m.Source, "/dev/") {
 		return "", ""
 	}
-	dir, err := filepath.EvalSymlinks(filepath.Join(sys, "dev/block", m.Device))
-	if err != nil { // btrfs has device numbers of its own
-		dir, err = filepath.EvalSymlinks(filepath.Join(sys, "class/block", filepath.Base(m.Source)))
-	}
-	if err != nil {
+	dir, ok := deviceDir(sys, m)
+	if !ok {
 		return m.Source, ""
 	}
 	if device = m.Source; device == "/dev/root" { // the kernel's name for what it has booted from
@@ -37,6 +34,15 @@ func deviceOf(sys string, m mounts.Mount) (device, serial string) {
 	}
 	serials := serialsOf(dir, maxStacked)
 	return device, strings.Join(serials[:min(len(serials), maxSerials)], " ")
+}
+
+// deviceDir returns the directory in sysfs of a mount's block device.
+func deviceDir(sys string, m mounts.Mount) (dir string, ok bool) {
+	dir, err := filepath.EvalSymlinks(filepath.Join(sys, "dev/block", m.Device))
+	if err != nil { // btrfs has device numbers of its own
+		dir, err = filepath.EvalSymlinks(filepath.Join(sys, "class/block", filepath.Base(m.Source)))
+	}
+	return dir, err == nil
 }
 
 // serialsOf returns the serial number of the disk with this directory in sysfs, or those of the disks that it consists of.

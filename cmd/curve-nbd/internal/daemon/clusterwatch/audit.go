@@ -29,6 +29,8 @@ var operatorCalls = map[string]events.Call{
 	"SetSpeed":       {Action: "cluster speed", Changes: func(req any) bool { return req.(*pb.SetSpeedRequest).GetSpeed() != "" }},
 	"RepairLost":     {Action: "cluster repair", Changes: confirmed},
 	"RecoverCopyset": {Action: "copyset recover", Subject: "copyset", Changes: confirmed},
+	"CreatePool":     {Action: "pool create", Subject: "name"},
+	"RemovePool":     {Action: "pool rm", Subject: "name"},
 	"AcceptRestore":  {Action: "mds accept-restore"},
 }
 

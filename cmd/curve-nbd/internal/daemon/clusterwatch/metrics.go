@@ -20,6 +20,8 @@ var (
 	copysetsDesc     = prometheus.NewDesc("curve_cluster_copysets", "Copysets: healthy, degraded, unavailable or no_majority.", []string{"state"}, nil)
 	damageDesc       = prometheus.NewDesc("curve_cluster_damaged_copysets", "Copysets with a damaged replica, or with lost blocks.", []string{"kind"}, nil)
 	capacityDesc     = prometheus.NewDesc("curve_cluster_capacity_bytes", "Space: raw counts every replica, usable and used count data once.", []string{"kind"}, nil)
+	poolCapacityDesc = prometheus.NewDesc("curve_cluster_pool_capacity_bytes", "Space of a pool: raw counts every replica, usable and used count data once.", []string{"pool", "kind"}, nil)
+	poolCopysetsDesc = prometheus.NewDesc("curve_cluster_pool_copysets", "Copysets of a pool: healthy, degraded, unavailable or no_majority.", []string{"pool", "state"}, nil)
 	movesDesc        = prometheus.NewDesc("curve_cluster_moves", "Copysets that copy a replica: repair or rebalance.", []string{"kind"}, nil)
 	leftDesc         = prometheus.NewDesc("curve_cluster_move_left_bytes", "Bytes that moves still have to copy.", nil, nil)
 	versionsDesc     = prometheus.NewDesc("curve_cluster_versions", "Running MDS and chunkservers by version.", []string{"version"}, nil)
@@ -38,7 +40,7 @@ func (w *Watcher) Collect(to chan<- prometheus.Metric) {
 	sum, space := s.Summary(), s.Capacity()
 	g.set(problemsDesc, float64(len(s.Problems)))
 	health.Collector(w.Problems).Collect(to)
-	g.count(copysetsDesc, counts{"healthy": sum.Healthy, "degraded": sum.Degraded, "unavailable": sum.Unavailable, "no_majority": sum.NoMajority})
+	g.count(copysetsDesc, copysetStates(sum))
 	g.count(damageDesc, counts{"replica": sum.Damaged, "lost": sum.Lost})
 	g.count(movesDesc, counts{"repair": sum.Repairing, "rebalance": sum.Rebalancing})
 	g.set(leftDesc, float64(sum.LeftBytes))
@@ -46,6 +48,7 @@ func (w *Watcher) Collect(to chan<- prometheus.Metric) {
 	g.set(capacityDesc, float64(space.UsableBytes), "usable")
 	g.set(capacityDesc, float64(space.UsedBytes), "used")
 	g.servers(s)
+	g.pools(s)
 	certificates := counts{"valid": 0, "expiring": 0, "expired": 0, "unknown": 0}
 	for _, c := range valueOf(&w.surveys) {
 		certificates[c.certificateState(time.Now().Add(-s.ClockAhead))]++
@@ -57,6 +60,26 @@ type (
 	gauges chan<- prometheus.Metric
 	counts map[string]int
 )
+
+func copysetStates(sum topology.Summary) counts {
+	return counts{"healthy": sum.Healthy, "degraded": sum.Degraded, "unavailable": sum.Unavailable, "no_majority": sum.NoMajority}
+}
+
+// pools also describes a cluster with only the default pool, so that one query fits every cluster.
+func (g gauges) pools(s *topology.Status) {
+	pools := s.Pools
+	if len(pools) == 0 {
+		pools = []topology.Pool{{Name: backend.DefaultPool, Capacity: s.Capacity()}}
+	}
+	for _, p := range pools {
+		for kind, bytes := range map[string]int64{"raw": p.RawBytes, "usable": p.UsableBytes, "used": p.UsedBytes} {
+			g.set(poolCapacityDesc, float64(bytes), p.Name, kind)
+		}
+		for state, n := range copysetStates(s.In(p.Name).Summary()) {
+			g.set(poolCopysetsDesc, float64(n), p.Name, state)
+		}
+	}
+}
 
 func (g gauges) servers(s *topology.Status) {
 	versions, members := counts{}, counts{"serving": 0, "follower": 0, "joining": 0, down: 0}

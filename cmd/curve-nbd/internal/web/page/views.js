@@ -59,6 +59,10 @@ const eventList = (title, list) => section(title, table([
   word("Who", (e) => e.who), word("From", (e) => e.from), text("Detail", (e) => e.detail),
 ], list.reverse(), "There are no such events."));
 
+/** Only a cluster with several pools has this column.
+ * @type {(overview: object) => object[]} */
+const poolColumn = (o) => (o.space.pools ? [word("Pool", (x) => [x.pool ?? "default", x.moving_from && `, moving from ${x.moving_from}`])] : []);
+
 /** @type {View} */
 async function overview(get, _, o) {
   const s = o.space, promised = `${bytes(s.promised_bytes)} promised`;
@@ -70,6 +74,10 @@ async function overview(get, _, o) {
     above: [o.problems.length > 0 && section("Problems", o.problems.map(problem)), tiles(o.total, space)],
     chartsOf: "",
     below: [
+      Boolean(s.pools) && section("Pools", table([
+        word("Pool", (p) => p.name), word("Fill", (p) => bar(p.used_bytes, p.usable_bytes)), number("Usable", (p) => bytes(p.usable_bytes)),
+        number("Promised", (p) => bytes(p.promised_bytes)), number("Replicas", (p) => p.replicas), word("Full on", (p) => p.full_on || "–"),
+      ], s.pools, "")),
       section("Busiest volumes", table(loadColumns, o.busiest, "No volume has IO.")),
       o.warnings.length > 0 && section("Warnings", o.warnings.map((w) => element("p", {}, withCommands(w)))),
       eventList("Latest events", await get("events", { limit: 5 }).catch(() => [])),
@@ -98,7 +106,7 @@ async function volumes(get, { search = "", sort = "-queue", offset = "0" }) {
 }
 
 /** @type {View} */
-async function volume(get, query) {
+async function volume(get, query, o) {
   const name = (query.volume ?? "").split("@")[0];
   const [{ volumes: [v] }, snapshots, log] = await Promise.all(["volumes", "snapshots", "events"].map((view) => get(view, { volume: name })));
   if (v?.name !== name) return { above: section(name, soft("There is no such volume.")) };
@@ -108,7 +116,7 @@ async function volume(get, query) {
       element("section", {}, table([
         loadColumns[0], word("State", () => v.state), word("Clients", () => v.clients), text("Owner", () => v.owner || "–"),
         word("Limits", () => limits || "–"), word("Clone of", () => v.source ?? "–"), word("Created", () => time(v.created_at)),
-        word("Last backup", () => time(v.last_backup_at)),
+        word("Last backup", () => time(v.last_backup_at)), ...poolColumn(o),
       ], [v], "")),
       tiles(v.load, tile("Used", bytes(v.allocated_bytes), `of ${bytes(v.size_bytes)}`)),
     ],
@@ -136,7 +144,7 @@ async function machines(get, _, o) {
         word("Device", (c) => [c.device ?? "–", c.serial && ` (${c.serial})`]),
         word("State", (c) => state(c.silent && c.state === "unstable" ? "down" : c.late ? "late" : c.state, c.late || c.state !== "online")),
         word("Fill", (c) => bar(c.used_bytes, c.used_bytes + c.free_bytes)), number("Free", (c) => bytes(c.free_bytes)),
-        number("Leaders", (c) => `${c.leaders} of ${c.copysets}`), ...common,
+        number("Leaders", (c) => `${c.leaders} of ${c.copysets}`), ...poolColumn(o), ...common,
       ], disks, "No chunkserver has joined.")),
       section("Metadata servers", table([
         word("MDS", (m) => m.id), word("Machine", (m) => m.host ?? "–"), word("State", (m) => state(m.state, m.state === "down")), ...common,

@@ -1,0 +1,286 @@
+//go:build planted && !race
+
+package simcluster
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
+	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// twoPools is a cluster with a full volume "v" in its default pool.
+type twoPools struct {
+	*nemesis
+	t     *testing.T
+	owner *open
+	data  []byte
+}
+
+func withTwoPools(t *testing.T, test func(p twoPools)) {
+	rare.Simulate()
+	virtual.Run(t, func(t *testing.T) {
+		p := twoPools{nemesis: &nemesis{cluster: newCluster(*firstSeed, "", t.TempDir()), copysets: firstCopysets}, t: t}
+		p.firstServers, p.offlineAfter, p.data = 3, time.Hour, p.noise(volumeBytes)
+		defer p.close()
+		p.must(p.startSettled())
+		p.must(p.addPool())
+		_, err := p.meta.CreateVolume(p.life, volumeSpec("v", volumeBytes, segmentBytes))
+		p.must(err)
+		p.owner, err = p.gateways[0].Load().open("v", backend.OpenExclusive, nil)
+		p.must(err)
+		p.must(p.owner.write(0, p.data))
+		if test(p); p.failed() {
+			t.Error(p.violations)
+		}
+	})
+}
+
+func (p twoPools) must(err error) {
+	p.t.Helper()
+	if err != nil {
+		p.t.Fatal(err)
+	}
+}
+
+func (p twoPools) refused(err, kind error, says string) {
+	p.t.Helper()
+	if !errors.Is(err, kind) || !strings.Contains(err.Error(), says) {
+		p.t.Errorf("got %v, want %v with %q", err, kind, says)
+	}
+}
+
+func errOf[T any](_ T, err error) error { return err }
+
+func (p twoPools) wantData(o *open) {
+	p.t.Helper()
+	if got, err := o.read(0, volumeBytes); err != nil || !bytes.Equal(got, p.data) {
+		p.t.Errorf("the volume has other data (%v)", err)
+	}
+}
+
+func (p twoPools) wantEmpty(pool string) {
+	p.t.Helper()
+	all, err := p.meta.Copysets(p.life)
+	p.must(err)
+	for _, info := range all {
+		if chunks, err := p.operator.List(p.life, info.ID, 0, backend.MaxLayeredChunk); info.Pool == pool && (err != nil || len(chunks) > 0 || info.Chunks > 0) {
+			p.t.Errorf("%v has %d chunks, and the MDS counts %d (%v)", info.ID, len(chunks), info.Chunks, err)
+		}
+	}
+}
+
+// busy has clients change and list the volume until stop, which returns the longest time that a change took.
+func (p twoPools) busy() (stop func() time.Duration) {
+	const clients = 4
+	var stopped atomic.Bool
+	var all sync.WaitGroup
+	var longest [clients]time.Duration
+	for i := range int64(clients) {
+		all.Go(func() {
+			const share = volumeBytes / (clients + 1) // one share spans both segments
+			for ; !stopped.Load(); time.Sleep(below(p.cluster, 5*time.Millisecond)) {
+				ch := change{op: pick(p.cluster, backend.OpWrite, backend.OpWrite, backend.OpZero), length: 1 + below(p.cluster, int64(3*blockBytes))}
+				if ch.off = i*share + below(p.cluster, share-ch.length); ch.op == backend.OpWrite {
+					ch.data = p.noise(ch.length)
+				}
+				began := time.Now()
+				err := p.owner.do(ch.request())
+				longest[i] = max(longest[i], time.Since(began))
+				if err = errors.Join(err, errOf(p.owner.Extents(p.life, 0, volumeBytes, 100, nil))); err != nil {
+					p.t.Error(err)
+					return
+				}
+				ch.applyTo(p.data, 0)
+			}
+		})
+	}
+	return func() time.Duration {
+		stopped.Store(true)
+		all.Wait()
+		return slices.Max(longest[:])
+	}
+}
+
+func TestVolumeInUseMovesBetweenPoolsAndLeavesNothing(t *testing.T) {
+	withTwoPools(t, func(p twoPools) {
+		for _, way := range slices.Repeat([][2]string{{"", secondPool}, {secondPool, ""}}, 3) {
+			reader, err := p.owner.g.otherGateway().follow("v")
+			p.must(err)
+			p.wantData(reader)
+			stop := p.busy()
+			err = p.owner.moveTo(way[1])
+			if longest := stop(); err != nil || longest > time.Second {
+				t.Errorf("the move ends with %v, and a change took %v", err, longest)
+			}
+			p.wantData(p.owner)
+			p.wantEmpty(way[0])
+			p.refused(errOf(reader.Extents(p.life, 0, volumeBytes, 1, nil)), backend.ErrStaleEpoch, "")
+			p.refused(errOf(reader.read(0, 1)), backend.ErrStaleEpoch, "")
+			p.must(reader.Close(p.life))
+		}
+	})
+}
+
+func TestMoveToAPoolThatHasStoppedFailsNoClient(t *testing.T) {
+	withTwoPools(t, func(p twoPools) {
+		for _, m := range p.servers[3:] {
+			m.stop(false)
+		}
+		for _, bound := range []time.Duration{6 * time.Second, 100 * time.Millisecond} { // a repetition holds nobody up
+			ended := make(chan error)
+			go func() { ended <- p.owner.moveTo(secondPool) }()
+			time.Sleep(500 * time.Millisecond)
+			began := time.Now()
+			p.data[0]++
+			if p.must(p.owner.write(0, p.data[:1])); time.Since(began) > bound {
+				t.Errorf("a write took %v, want at most %v", time.Since(began), bound)
+			}
+			p.refused(<-ended, backend.ErrUnreachable, "")
+		}
+		p.refused(errOf(p.meta.CreateSnapshots(p.life, []string{"v@s"})), backend.ErrBusy, "volume move v --pool bulk")
+		for _, m := range p.servers[3:] {
+			m.start()
+		}
+		p.must(errOf(p.settle()))
+		p.wantData(p.owner)
+		p.owner.close()
+		p.must(errOf(p.meta.RemoveVolume(p.life, "v")))
+		time.Sleep(5 * time.Second)
+		p.wantEmpty(secondPool)
+	})
+}
+
+func TestNextOwnerWaitsUntilTheOldChunksAreFenced(t *testing.T) {
+	withTwoPools(t, func(p twoPools) {
+		other := p.owner.g.otherGateway()
+		reader, err := other.follow("v")
+		p.must(err)
+		defer reader.Close(p.life)
+		p.must(errOf(p.meta.BeginMove(p.life, p.owner.ID(), secondPool, 0)))
+		p.must(p.owner.MoveSegment(p.life, 1, noProgress))
+		err = p.owner.MoveSegment(p.life, 0, func(done, total int64) {
+			if done == total { // the MDS records the switch, but cannot fence
+				for _, m := range p.servers[:3] {
+					p := m.process.Load()
+					p.die()
+					p.net.Kill()
+				}
+				time.AfterFunc(time.Second, p.owner.g.crash)
+			}
+		})
+		if err == nil {
+			t.Fatal("the switch has ended without a fence")
+		}
+		p.refused(errOf(other.open("v", backend.OpenTakeOver, nil)), backend.ErrUnreachable, "fence")
+		for _, m := range p.servers[:3] {
+			m.stop(false)
+			m.start()
+		}
+		p.must(errOf(p.settle()))
+		next, err := other.open("v", backend.OpenTakeOver, nil)
+		p.must(err)
+		p.wantData(next)
+		p.refused(errOf(reader.read(0, 1)), backend.ErrStaleEpoch, "")
+	})
+}
+
+func TestCancelledCopyOfASegmentChangesNothing(t *testing.T) {
+	withTwoPools(t, func(p twoPools) {
+		p.must(errOf(p.meta.BeginMove(p.life, p.owner.ID(), secondPool, 0)))
+		ctx, cancel := context.WithCancel(p.life)
+		defer cancel()
+		stop := p.busy()
+		for _, interrupt := range []func(){func() { _ = p.meta.EndMove(p.life, p.owner.ID()) }, cancel} {
+			var progress volume.Progress = func(done, _ int64) {
+				if done == 0 {
+					interrupt()
+				}
+			}
+			if p.owner.MoveSegment(ctx, 0, progress) == nil {
+				t.Error("the segment has moved")
+			}
+		}
+		err := p.owner.moveTo(backend.DefaultPool)
+		stop()
+		p.must(err)
+		p.wantData(p.owner)
+		p.wantEmpty(secondPool)
+	})
+}
+
+func TestPoolsRefuseWhatCannotWork(t *testing.T) {
+	withTwoPools(t, func(p twoPools) {
+		create := func(name string, replicas int, domain backend.FailureDomain) error {
+			return p.meta.CreatePool(p.life, backend.Pool{Name: name, Replicas: replicas, Domain: domain})
+		}
+		move := func(id backend.VolumeID, pool string, bytes int64) error {
+			return errOf(p.meta.BeginMove(p.life, id, pool, bytes))
+		}
+		p.must(create(secondPool, 3, backend.DomainMachine))
+		p.refused(create(secondPool, 2, backend.DomainMachine), backend.ErrExists, "cannot change")
+		p.refused(create("default", 3, backend.DomainMachine), backend.ErrInvalid, "another name")
+		p.refused(create("A b", 3, backend.DomainMachine), backend.ErrInvalid, "lowercase")
+		p.refused(create("x", 0, backend.DomainMachine), backend.ErrInvalid, "1 to 7")
+		p.refused(create("x", 3, "rack"), backend.ErrInvalid, "disk, machine or zone")
+		p.must(create("racks", 2, backend.DomainZone))
+		for range 2 { // they have the same zone
+			p.must(p.await("a chunkserver starts", p.addServer("racks").serves))
+		}
+		p.refused(errOf(p.meta.CreateVolume(p.life, backend.VolumeSpec{Name: "w", Size: 1, Pool: "racks"})), backend.ErrInvalid, "one zone for each replica (1 of 2")
+		p.refused(errOf(p.meta.CreateVolume(p.life, backend.VolumeSpec{Name: "w", Size: 1, Pool: "x"})), backend.ErrNotFound, "pool list")
+		p.refused(errOf(p.meta.Register(p.life, backend.ServerInfo{UUID: "old", Address: "a:1", PeerAddress: "a:2"})), backend.ErrNotFound, "upgrade")
+		p.refused(move(p.owner.ID(), secondPool, 95<<30), backend.ErrNoSpace, "no room for 95GiB")
+
+		snapshots, err := p.meta.CreateSnapshots(p.life, []string{"v@monday"})
+		p.must(err)
+		p.refused(move(p.owner.ID(), secondPool, 1), backend.ErrBusy, "v@monday")
+		clone, err := p.meta.CloneIntoPool(p.life, snapshots[0].ID, "c", secondPool, false)
+		p.must(errors.Join(err, errOf(p.meta.RemoveSnapshot(p.life, "v@monday"))))
+		p.refused(move(p.owner.ID(), secondPool, 1), backend.ErrBusy, "flatten or purge")
+		p.refused(move(clone.ID, "", 1), backend.ErrBusy, "volume flatten c")
+		if v, _ := p.meta.Volume(p.life, "v"); v.Pool != "" || v.MovingFrom != "" || clone.Pool != secondPool {
+			t.Errorf("the volume is %+v, and its clone %+v", v, clone)
+		}
+		p.mds[2].stop(false)
+		p.refused(create("x", 3, backend.DomainDisk), backend.ErrBusy, "mds3 does not answer")
+	})
+}
+
+func TestEmptyPoolCanLoseItsDisksAndBeRemoved(t *testing.T) {
+	withTwoPools(t, func(p twoPools) {
+		p.must(p.owner.moveTo(secondPool))
+		p.refused(p.meta.RemovePool(p.life, secondPool), backend.ErrBusy, "has volumes")
+		for _, m := range p.servers[3:] {
+			p.must(p.meta.Retire(p.life, m.id()))
+		}
+		time.Sleep(25 * time.Second)
+		p.refused(p.meta.CheckPool(p.life, secondPool), backend.ErrInvalid, "3 disks that do not retire")
+		p.must(p.owner.moveTo(backend.DefaultPool))
+		p.refused(p.meta.RemovePool(p.life, secondPool), backend.ErrBusy, "has disks")
+		p.must(p.await("the disks retire", func() bool {
+			all, err := p.meta.Servers(p.life)
+			return err == nil && !slices.ContainsFunc(all, func(s backend.ServerInfo) bool { return s.State == backend.ServerRetiring })
+		}))
+		for _, m := range p.servers[3:] {
+			m.stop(false)
+			p.must(p.await("a chunkserver is forgotten", func() bool { return p.meta.Forget(p.life, m.id()) == nil }))
+		}
+		p.must(p.meta.RemovePool(p.life, secondPool))
+		p.record.leader(mdsGroup).stop(false)
+		if all, err := p.meta.Copysets(p.life); err != nil || len(all) != firstCopysets {
+			t.Errorf("the next MDS has %d copysets (%v)", len(all), err)
+		}
+		p.wantData(p.owner)
+	})
+}

@@ -1,0 +1,70 @@
+package mds
+
+import (
+	"context"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/pb"
+)
+
+// poolService implements pb's service Pools.
+type poolService struct {
+	pb.UnimplementedPoolsServer
+	mds *MDS
+}
+
+func (s *poolService) CreatePool(ctx context.Context, r *pb.PoolInfo) (*pb.PoolsReply, error) {
+	return &pb.PoolsReply{}, s.mds.CreatePool(ctx, r.ToBackend().Pool)
+}
+
+func (s *poolService) RemovePool(ctx context.Context, r *pb.PoolRequest) (*pb.PoolsReply, error) {
+	return &pb.PoolsReply{}, s.mds.RemovePool(ctx, r.GetName())
+}
+
+func (s *poolService) ListPools(ctx context.Context, _ *pb.ListPoolsRequest) (*pb.PoolList, error) {
+	all, err := s.mds.ListPools(ctx)
+	return &pb.PoolList{Pools: each.Map(all, pb.PoolOf)}, err
+}
+
+func (s *poolService) CheckPool(_ context.Context, r *pb.PoolRequest) (*pb.PoolsReply, error) {
+	return &pb.PoolsReply{}, s.mds.CheckRoom(backend.PoolKey(r.GetName()), 0)
+}
+
+func (s *poolService) RegisterInPool(ctx context.Context, r *pb.RegisterRequest) (*pb.Server, error) {
+	return (&topologyService{mds: s.mds}).Register(ctx, r)
+}
+
+func (s *poolService) CloneIntoPool(ctx context.Context, r *pb.CloneIntoPoolRequest) (*pb.Volume, error) {
+	usable := (*store.Snapshot).Named
+	if r.GetKept() {
+		usable = (*store.Snapshot).Ready
+	}
+	return reply(pb.VolumeOf)(s.mds.cloneSnapshot(ctx, backend.VolumeID(r.GetSnapshot()), string(r.GetName()), r.GetPool(), usable))
+}
+
+func (s *poolService) ListMisplaced(ctx context.Context, r *pb.MoveRequest) (*pb.SegmentIndexes, error) {
+	found, err := s.mds.misplaced(ctx, backend.VolumeID(r.GetVolume()), backend.PoolKey(r.GetPool()))
+	return &pb.SegmentIndexes{Indexes: each.ID[uint32](found)}, err
+}
+
+func (s *poolService) BeginMove(ctx context.Context, r *pb.MoveRequest) (*pb.Volume, error) {
+	return reply(pb.VolumeOf)(s.mds.beginMove(ctx, backend.VolumeID(r.GetVolume()), backend.PoolKey(r.GetPool()), r.GetBytes()))
+}
+
+func (s *poolService) PrepareSegment(ctx context.Context, r *pb.AllocateSegmentRequest) (*pb.Segment, error) {
+	return reply(pb.SegmentOf)(s.mds.prepareSegment(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), backend.SegmentIndex(r.GetIndex())))
+}
+
+func (s *poolService) SwitchSegment(ctx context.Context, r *pb.SwitchSegmentRequest) (*pb.PoolsReply, error) {
+	to, err := r.GetSegment().ToBackend()
+	if err != nil {
+		return nil, err
+	}
+	return &pb.PoolsReply{}, s.mds.switchSegment(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), to)
+}
+
+func (s *poolService) EndMove(ctx context.Context, r *pb.MoveRequest) (*pb.PoolsReply, error) {
+	return &pb.PoolsReply{}, s.mds.endMove(ctx, backend.VolumeID(r.GetVolume()))
+}

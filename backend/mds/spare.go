@@ -1,0 +1,129 @@
+package mds
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
+)
+
+// A segment that moves has a spare set of chunks: first its copy, and after the switch its old chunks. The spare is
+// recorded before its first write and until after its deletion, so no crash leaks space. The old chunks are fenced before
+// anybody may change the new ones, so a gateway that only reads, and knows nothing of the move, gets no stale data.
+
+// chunkFences is what moves need of Options.Chunks. remote.Chunks has it.
+type chunkFences interface {
+	FenceChunks(ctx context.Context, copyset backend.CopysetID, chunks []backend.ChunkID) error
+	FindFenced(ctx context.Context, copyset backend.CopysetID, chunks []backend.ChunkID) ([]backend.ChunkID, error)
+}
+
+// spareTimeout bounds the wait for copysets, so that the caller hears which one is missing before its own timeout.
+const spareTimeout = 2500 * time.Millisecond
+
+func (m *MDS) spareOf(ctx context.Context, id backend.VolumeID) (store.Spare, error) {
+	return txn.Read(ctx, m.db, func(tx store.Txn) (store.Spare, error) { return store.GetSpare(tx, id) })
+}
+
+func isFilling(spare store.Spare, s backend.Segment) bool {
+	return spare.State == store.SpareFilling && spare.Index == s.Index && slices.Equal(spare.Chunks, s.Chunks)
+}
+
+func checkNoSpare(tx store.Txn, id backend.VolumeID) error {
+	spare, err := store.GetSpare(tx, id)
+	if err == nil && spare.State != store.NoSpare {
+		err = fmt.Errorf("%w: segment %d is being copied", backend.ErrConflict, spare.Index)
+	}
+	return err
+}
+
+func anyVolume(*store.Volume) error { return nil }
+
+// freeSpare fences and deletes the spare chunks of a volume, unless allowed returns an error.
+func (m *MDS) freeSpare(ctx context.Context, id backend.VolumeID, allowed func(*store.Volume) error) error {
+	spare, err := m.spareOf(ctx, id)
+	if err != nil || spare.State == store.NoSpare {
+		return err
+	}
+	err = m.changeMoving(ctx, id, func(tx store.Txn, v *store.Volume) (err error) {
+		if err := allowed(v); err != nil {
+			return err
+		}
+		if spare, err = store.GetSpare(tx, id); err != nil || spare.State != store.SpareFilling {
+			return err
+		}
+		spare.State = store.SpareAbandoned // from now on, no switch accepts these chunks
+		return store.PutSpare(tx, id, spare)
+	})
+	if err != nil || spare.State == store.NoSpare {
+		return err
+	}
+	if err := m.fence(ctx, spare.Chunks); err != nil {
+		return err
+	}
+	if err := m.chunks.DeleteBefore(ctx, id, 1, spare.Chunks); err != nil { // no open has an epoch below 1
+		return fmt.Errorf("%w: delete the chunks that a move has left: %v", backend.ErrUnreachable, err)
+	}
+	return m.db.Update(ctx, func(tx store.Txn) error {
+		if now, err := store.GetSpare(tx, id); err != nil || !slices.Equal(now.Chunks, spare.Chunks) {
+			return err
+		}
+		return errors.Join(subtractChunks(tx, countByCopyset(spare.Chunks)), store.PutSpare(tx, id, store.Spare{}))
+	})
+}
+
+func countByCopyset(chunks []backend.ChunkRef) map[backend.CopysetID]int64 {
+	counts := map[backend.CopysetID]int64{}
+	for _, c := range chunks {
+		counts[c.Copyset]++
+	}
+	return counts
+}
+
+// fence makes the chunks of a segment refuse all IO. The first chunk goes first, so that it can stand for the segment
+// after a restore of the metadata.
+func (m *MDS) fence(ctx context.Context, chunks []backend.ChunkRef) error {
+	ctx, cancel := context.WithTimeout(ctx, spareTimeout)
+	defer cancel()
+	for _, round := range [][]backend.ChunkRef{chunks[:1], chunks[1:]} {
+		err := eachCopyset(round, func(copyset backend.CopysetID, ids []backend.ChunkID) error {
+			return m.fences.FenceChunks(ctx, copyset, ids)
+		})
+		if err != nil {
+			return fmt.Errorf("%w: fence the chunks that a move has left: %v", backend.ErrUnreachable, err)
+		}
+	}
+	return nil
+}
+
+// eachCopyset calls do concurrently for the chunks of each copyset.
+func eachCopyset(chunks []backend.ChunkRef, do func(backend.CopysetID, []backend.ChunkID) error) error {
+	groups := map[backend.CopysetID][]backend.ChunkID{}
+	for _, c := range chunks {
+		groups[c.Copyset] = append(groups[c.Copyset], c.ID)
+	}
+	var calls errgroup.Group
+	calls.SetLimit(stepsAtOnce)
+	for copyset, ids := range groups {
+		calls.Go(func() error { return do(copyset, ids) })
+	}
+	return calls.Wait()
+}
+
+// fenceReplaced fences the old chunks of a segment that was just switched, if a volume has such chunks.
+func (m *MDS) fenceReplaced(ctx context.Context, id backend.VolumeID) error {
+	if m.fences == nil {
+		return nil
+	}
+	spare, err := m.spareOf(ctx, id)
+	if err != nil || spare.State != store.SpareReplaced {
+		return err
+	}
+	return m.fence(ctx, spare.Chunks)
+}

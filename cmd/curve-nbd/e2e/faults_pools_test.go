@@ -1,0 +1,189 @@
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+)
+
+// fioOn returns a command that runs fio with verification on a volume.
+func (g *gateway) fioOn(volume string, args ...string) *exec.Cmd {
+	uri := fmt.Sprintf("--uri=nbd+unix:///%s?socket=%s", volume, strings.TrimPrefix(g.address("nbd"), "unix:"))
+	common := []string{"--name=job", "--thread", "--ioengine=nbd", uri, "--verify=crc32c", "--verify_fatal=1", "--verify_state_save=0", "--output-format=json"}
+	return exec.CommandContext(g.t.Context(), "fio", append(common, args...)...)
+}
+
+// steadyWrites writes random blocks at a fixed rate, and reads them back.
+func (g *gateway) steadyWrites(volume string, lasts time.Duration, args ...string) *exec.Cmd {
+	return g.fioOn(volume, append([]string{
+		"--rw=randwrite", "--size=32m", "--iodepth=2", "--rate_iops=300", "--verify_backlog=64", "--time_based", fmt.Sprint("--runtime=", int(lasts.Seconds())),
+	}, args...)...)
+}
+
+// writeLatencies fails the test unless fio succeeds.
+func writeLatencies(t *testing.T, fio *exec.Cmd) (p99, longest time.Duration) {
+	t.Helper()
+	o := finish(t, fio)
+	var result struct {
+		Jobs []struct {
+			Write struct {
+				Latency struct {
+					Max        time.Duration
+					Percentile map[string]time.Duration
+				} `json:"clat_ns"`
+			}
+		}
+	}
+	if err := json.Unmarshal([]byte(o.stdout[max(0, strings.Index(o.stdout, "{")):]), &result); err != nil || o.code != 0 {
+		t.Fatalf("fio: exit code %d, %v: %s%s", o.code, err, o.stderr, o.stdout)
+	}
+	l := result.Jobs[0].Write.Latency
+	return l.Percentile["99.000000"], l.Max
+}
+
+func smallDisk(t *testing.T) string {
+	dir := t.TempDir()
+	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=512m"); err != nil {
+		t.Skipf("SKIPPED, NOT TESTED: cannot mount a disk: %v", err)
+	}
+	t.Cleanup(func() { must(t, syscall.Unmount(dir, syscall.MNT_DETACH)) })
+	return dir
+}
+
+func TestTroubleOfOnePoolLeavesTheOtherAlone(t *testing.T) {
+	parallelInShortForm(t)
+	nbdtest.NeedTools(t, "fio", "strace")
+	c := clusterUp(t, "--copysets", "3")
+	disks := c.addBulkPool(smallDisk(t), smallDisk(t), smallDisk(t))
+	g, round := c.serve(), inForm(time.Second, 5*time.Second)
+	g.mustAll("volume create db 1G", "volume create archive 1G --pool bulk", "volume create filler 1G --pool bulk")
+	// measure returns the median p99 of db, while a client tries to use archive.
+	measure := func(state string, archiveWorks bool) time.Duration {
+		var all []time.Duration
+		for range inForm(1, 7) {
+			beside := g.steadyWrites("archive", round, "--iodepth=16")
+			must(t, beside.Start())
+			p99, _ := writeLatencies(t, g.steadyWrites("db", round))
+			if all = append(all, p99); !archiveWorks {
+				_ = beside.Process.Kill()
+			}
+			if err := beside.Wait(); err != nil && archiveWorks {
+				t.Errorf("%s: fio on archive: %v", state, err)
+			}
+		}
+		slices.Sort(all)
+		t.Logf("the other pool is %s: p99 %v", state, all)
+		return all[len(all)/2]
+	}
+	usual := measure("healthy", true)
+	judge := func(state string, archiveWorks bool) {
+		if p99 := measure(state, archiveWorks); longFaults && p99 > usual*3/2 {
+			t.Errorf("while the other pool is %s, the p99 is %v, and else %v", state, p99, usual)
+		}
+	}
+	slow := func(d *poolDisk) {
+		const syncs = "fsync,fdatasync,pwritev2"
+		d.restart("strace", "-D", "-f", "--seccomp-bpf", "-o", os.DevNull, "-e", "trace="+syncs, "-e", "inject="+syncs+":delay_exit=20000")
+	}
+
+	slow(disks[0])
+	g.eventually("health names no slow disk", func() bool {
+		return strings.Contains(g.cli("health", "-o", "json").stdout, "chunkserver cs4 is unstable: the disk is slow")
+	})
+	slow(disks[1])
+	slow(disks[2])
+	c.await("a pool that is slow as a whole is healthy", func(v clusterJSON) bool { return len(v.In("bulk").Copysets) > 0 && len(v.Reasons) == 0 })
+	judge("slow", true)
+
+	for _, d := range disks {
+		d.restart()
+	}
+	if o := finish(t, g.fioOn("filler", "--rw=write", "--bs=1m", "--size=1g")); o.code == 0 {
+		t.Fatal("the pool has taken more than its disks hold")
+	}
+	g.eventually("health names no full pool", func() bool { return strings.Contains(g.cli("health", "-o", "json").stdout, `"type": "pool"`) })
+	wantExit(t, g.cli("volume", "move", "db", "--pool", "bulk"), exitFailure, "no room")
+	judge("full", false)
+
+	for _, d := range disks {
+		d.killAndWait()
+	}
+	judge("stopped", false)
+	g.mustAll("volume create later 1G", "volume snapshot create db@s")
+	marked{g.open("later"), t}.write(0, 1)
+}
+
+func TestVolumeMovesThereAndBackThroughKills(t *testing.T) {
+	parallelInShortForm(t)
+	nbdtest.NeedTools(t, "fio")
+	size := inForm[int64](256<<20, 2<<30)
+	c, bulk := clusterUp(t, "--copysets", "3"), t.TempDir()
+	disks := c.addBulkPool(bulk+"/1", bulk+"/2", bulk+"/3")
+	g := c.serve()
+	g.must("volume", "create", "v", fmt.Sprint(size), "--segment-size", fmt.Sprint(size/8))
+	content := []string{"--rw=write", "--bs=1m", "--iodepth=4", fmt.Sprint("--size=", size)}
+	writeLatencies(t, g.fioOn("v", append(content, "--do_verify=0")...))
+	chunks := c.chunksIn("default")
+	awaitMoved := func(from string, eighths int64) {
+		g.eventually("the move stands still", func() bool { return c.chunksIn(from) <= chunks*(8-eighths)/8 })
+	}
+	for _, way := range []struct{ from, to, files string }{{"default", "bulk", c.Path("cs*")}, {"bulk", "default", bulk + "/*"}} {
+		id := g.startTask("volume move v --pool " + way.to)
+		for i, kill := range []func(){
+			func() { g.killAndWait(); g = g.serveAgain() },
+			func() { c.kill("mds1"); c.must("cluster", "start", "mds1") },
+			func() { disks[0].restart() },
+			func() { c.kill("cs1"); c.must("cluster", "start", "cs1") },
+		} {
+			awaitMoved(way.from, int64(i+1))
+			t.Logf("kill %d with %d of %d chunks left in %s", i+1, c.chunksIn(way.from), chunks, way.from)
+			kill()
+		}
+		g.must("task", "wait", id)
+		writeLatencies(t, g.fioOn("v", append(content, "--verify_only")...))
+		c.await("the source's space is free", func(v clusterJSON) bool {
+			files, _ := filepath.Glob(way.files + "/chunks/??/????????????????")
+			return len(files) == 0 && v.In(way.from).Capacity().UsedBytes < size/4+256<<20 // the logs stay
+		})
+		if from, to := c.chunksIn(way.from), c.chunksIn(way.to); from != 0 || to != chunks {
+			t.Errorf("of %d chunks, %s has %d, and %s %d", chunks, way.from, from, way.to, to)
+		}
+	}
+
+	// A quorum of the target hangs, so the move cannot end before it is cancelled.
+	disks[0].standStill()
+	disks[1].standStill()
+	id := g.startTask("volume move v --pool bulk")
+	g.eventually("the move does not begin", func() bool { return c.chunksIn("bulk") > 0 })
+	cancel := exec.Command(program, "task", "cancel", id, "--control", g.control)
+	cancel.Env = cleanEnv()
+	must(t, cancel.Start())
+	g.eventually("the volume does not turn back", func() bool { return mustJSON[[]api.Volume](g, "volume", "list")[0].Pool == "" })
+	disks[0].signal(syscall.SIGCONT)
+	disks[1].signal(syscall.SIGCONT)
+	must(t, cancel.Wait())
+	wantExit(t, g.cli("task", "wait", id), exitFailure, "cancelled")
+	g.wantInPool("", "v")
+	writeLatencies(t, g.fioOn("v", append(content, "--verify_only")...))
+
+	c.awaitHealthy()
+	marked{g.open("v"), t}.write(0, 0) // it keeps the volume open between the runs of fio
+	began, longest := time.Now(), time.Duration(0)
+	for g.startTask("volume move v --pool bulk"); longest == 0 || c.chunksIn("default") > 0; {
+		_, took := writeLatencies(t, g.steadyWrites("v", inForm(2*time.Second, 10*time.Second), fmt.Sprint("--size=", size), "--iodepth=16"))
+		longest = max(longest, took)
+	}
+	if t.Logf("under load, the move took at most %v, and the longest write %v", time.Since(began), longest); longFaults && longest > time.Second {
+		t.Errorf("a write has waited for %v", longest)
+	}
+}

@@ -1,0 +1,32 @@
+package control
+
+import (
+	"context"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+)
+
+// CheckPool returns why the gateway cannot make a volume in a pool. Call it before a request that names one, because a
+// gateway of release 3 would ignore the name.
+func (c *Client) CheckPool(ctx context.Context, pool string) error {
+	if pool == "" {
+		return nil
+	}
+	_, err := c.Layers().CheckPool(ctx, &pb.PoolRequest{Name: pool})
+	return err
+}
+
+// CloneIntoPool is CloneVolume for a clone in the given pool, or for "" in that of its source.
+func (c *Client) CloneIntoPool(ctx context.Context, source, name, pool string) (backend.VolumeInfo, error) {
+	return volume(c.Layers().CloneVolume(ctx, &controlpb.CloneVolumeRequest{Source: source, Name: name, Pool: pool}))
+}
+
+func (s *layerService) CheckPool(ctx context.Context, req *pb.PoolRequest) (*pb.PoolsReply, error) {
+	return &pb.PoolsReply{}, s.gateway.CheckPool(ctx, req.GetName())
+}
+
+func (s *layerService) StartMove(ctx context.Context, req *controlpb.StartMoveRequest) (*controlpb.Task, error) {
+	return startedTask(s.tasks.StartMove(ctx, req.GetName(), req.GetPool()))
+}
