@@ -16,8 +16,8 @@ type Capacity struct {
 	Replicas    int   `json:"replicas"`
 }
 
-// Capacity sums up the chunkservers that are neither retired nor offline. A machine holds one replica of a chunk,
-// so space that the other machines cannot match is not usable. With several pools it is their sum, and Replicas is that of
+// Capacity sums up the chunkservers that are neither retired nor offline. A failure domain holds one replica of a chunk,
+// so space that the others cannot match is not usable. With several pools it is their sum, and Replicas is that of
 // the default pool.
 func (s *Status) Capacity() (c Capacity) {
 	if len(s.Pools) > 0 {
@@ -26,12 +26,16 @@ func (s *Status) Capacity() (c Capacity) {
 		}
 		return c
 	}
-	byMachine, byDisk := map[string]int64{}, []int64(nil)
+	byDomain, byDisk := map[string]int64{}, []int64(nil)
 	for _, server := range s.Chunkservers {
 		if server.State != string(backend.ServerRetired) && server.State != string(backend.ServerOffline) {
 			c.RawBytes += server.UsedBytes + server.FreeBytes
 			c.UsedBytes += server.UsedBytes
-			byMachine[cmp.Or(server.Machine, server.ID)] += server.usable
+			domain := cmp.Or(server.Machine, server.ID)
+			if s.byZone {
+				domain = server.Zone
+			}
+			byDomain[domain] += server.usable
 			byDisk = append(byDisk, server.usable)
 		}
 	}
@@ -39,7 +43,7 @@ func (s *Status) Capacity() (c Capacity) {
 		return Capacity{RawBytes: c.RawBytes}
 	}
 	c.Replicas = max(1, len(s.Copysets[0].Peers))
-	domains := slices.Sorted(maps.Values(byMachine))
+	domains := slices.Sorted(maps.Values(byDomain))
 	if len(domains) < c.Replicas {
 		domains = slices.Sorted(slices.Values(byDisk))
 	}

@@ -19,6 +19,7 @@ type Pool struct {
 func (s *Status) In(pool string) *Status {
 	pool = backend.PoolKey(pool)
 	return &Status{
+		byZone:       slices.ContainsFunc(s.notes.Pools, func(p backend.PoolInfo) bool { return p.Name == pool && p.Domain == backend.DomainZone }),
 		Chunkservers: slices.DeleteFunc(slices.Clone(s.Chunkservers), func(c Chunkserver) bool { return c.Pool != pool }),
 		Copysets:     slices.DeleteFunc(slices.Clone(s.Copysets), func(c Copyset) bool { return c.Pool != pool }),
 	}

@@ -39,6 +39,8 @@ type Status struct {
 	away string
 	// notes are the findings of the MDS.
 	notes backend.ClusterNotes
+	// byZone is set for the part of a cluster that is a pool whose failure domain is the zone.
+	byZone bool
 }
 
 // MDS is a metadata server.

@@ -51,7 +51,7 @@ the first pool, the cluster cannot go back to a release without pools.
 			case pool.Replicas == 2:
 				say(ctx, "warning: a quorum of two replicas needs both, so IO waits while any disk of the pool is down")
 			}
-			return report(ctx, nil, "pool %[1]s exists: give it disks with `sudo curve-nbd cluster add-disk DIR --pool %[1]s`", name)
+			return report(ctx, nil, "pool %[1]s is set up: give it disks with `sudo curve-nbd cluster add-disk DIR --pool %[1]s`", name)
 		}),
 	}
 }

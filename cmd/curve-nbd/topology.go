@@ -267,7 +267,8 @@ func diskText(c topology.Chunkserver) string {
 }
 
 func (list copysetList) Table(t table.Writer) {
-	t.AppendHeader(table.Row{"ID", "Leader", "Peers", "Term", "Applied", "Lag", "Chunks", "Not OK"})
+	withPool := poolColumn(list, func(c topology.Copyset) string { return c.Pool })
+	t.AppendHeader(withPool(table.Row{"ID", "Leader", "Peers", "Term", "Applied", "Lag", "Chunks", "Not OK"}, "Pool"))
 	for _, c := range list {
 		var notOK []string
 		for _, r := range c.Replicas {
@@ -275,8 +276,8 @@ func (list copysetList) Table(t table.Writer) {
 				notOK = append(notOK, r.ID+" "+r.State)
 			}
 		}
-		t.AppendRow(table.Row{c.ID, orDash(c.Leader), strings.Join(c.Peers, ","), c.Term, c.Applied, c.Lag, c.Chunks,
-			orDash(strings.Join(notOK, ", "))})
+		t.AppendRow(withPool(table.Row{c.ID, orDash(c.Leader), strings.Join(c.Peers, ","), c.Term, c.Applied, c.Lag, c.Chunks,
+			orDash(strings.Join(notOK, ", "))}, c.Pool))
 	}
 }
 

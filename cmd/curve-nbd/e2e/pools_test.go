@@ -228,3 +228,22 @@ func TestClusterOfRelease3GainsAPool(t *testing.T) {
 	program = old
 	wantExit(t, cli(t, nil, c.chunkserverArgs(t.TempDir())...), exitNotFound, "upgrade it")
 }
+
+func TestClusterWhoseDisksAreAllInANamedPool(t *testing.T) {
+	t.Parallel()
+	first := newBox(t, "127.38.9.1")
+	first.request.Pool = "fast"
+	must(t, first.run(first.Init(t.Context(), first.request)))
+	for _, address := range []string{"127.38.9.2", "127.38.9.3"} {
+		wantExit(t, cli(t, first.env(), "volume", "create", "v", "1G", "--pool", "fast"), exitUsage, "machine")
+		b := newBox(t, address)
+		b.request.Pool = "fast"
+		must(t, b.run(b.join(first)))
+	}
+	waitFor(t, "the cluster is healthy", func() bool {
+		return strings.Contains(first.says("copyset list -o json"), `"fast"`) && cli(t, first.env(), "cluster", "status").code == 0
+	})
+	must(t, os.WriteFile(first.Root+"/image", []byte("data"), 0o600))
+	first.says("volume import " + first.Root + "/image v --pool fast")
+	wantExit(t, cli(t, first.env(), "volume", "create", "w", "1G"), exitUsage, "pool default")
+}

@@ -123,7 +123,7 @@ func TestEventWaitsForTheMetadataAndHasNoSecret(t *testing.T) {
 }
 
 func TestEveryChangeAtAGatewayIsAudited(t *testing.T) {
-	reads := regexp.MustCompile("^(Get|List|Wait|Verify)")
+	reads := regexp.MustCompile("^(Get|List|Wait|Verify|Check)")
 	for _, service := range []grpc.ServiceDesc{controlpb.Control_ServiceDesc, controlpb.Backups_ServiceDesc, controlpb.Layers_ServiceDesc, controlpb.Tasks_ServiceDesc} {
 		for _, m := range service.Methods {
 			if _, audited := GatewayCalls[m.MethodName]; audited == reads.MatchString(m.MethodName) {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"math"
 	"net"
 	"os"
 	"path/filepath"
@@ -43,6 +44,7 @@ func must(t *testing.T, err error) {
 type site struct {
 	pb.UnimplementedTopologyServer
 	pb.UnimplementedMetaServer
+	pb.UnimplementedPoolsServer
 	t *testing.T
 	// subnet has loopback addresses that no other test of the process has.
 	subnet string
@@ -53,6 +55,7 @@ type site struct {
 	members  []*pb.Member
 	servers  []*backend.ServerInfo
 	copysets []backend.CopysetInfo
+	pools    []*pb.PoolInfo
 	seats    backend.Record
 	// ledger has the records of package health.
 	ledger backend.RecordStore
@@ -120,7 +123,18 @@ func (s *site) ListServers(context.Context, *pb.ListServersRequest) (*pb.ServerL
 }
 
 func (s *site) ListCopysets(context.Context, *pb.ListCopysetsRequest) (*pb.CopysetList, error) {
-	return pb.CopysetsOf(s.copysets), nil
+	list := pb.CopysetsOf(s.copysets)
+	list.Pools = s.pools
+	return list, nil
+}
+
+func (s *site) ListPools(context.Context, *pb.ListPoolsRequest) (*pb.PoolList, error) {
+	return &pb.PoolList{Pools: s.pools}, nil
+}
+
+func (s *site) CreatePool(_ context.Context, pool *pb.PoolInfo) (*pb.PoolsReply, error) {
+	s.pools = append(s.pools, pool)
+	return new(pb.PoolsReply), nil
 }
 
 func (s *site) server(id uint32) *backend.ServerInfo {
@@ -182,7 +196,7 @@ type oneMDS struct {
 
 func (m oneMDS) Who(context.Context, *pb.WhoRequest) (*pb.MemberList, error) {
 	all := slices.Clone(m.site.members)
-	return &pb.MemberList{Self: m.id, Leader: all[0].Id, LeaderAddress: all[0].Address, Term: 1, Members: all}, nil
+	return &pb.MemberList{Self: m.id, Leader: all[0].Id, LeaderAddress: all[0].Address, Term: 1, Members: all, Version: math.MaxUint32}, nil
 }
 
 func (m oneMDS) RemoveMember(_ context.Context, r *pb.RemoveMemberRequest) (*pb.RemoveMemberReply, error) {
@@ -303,6 +317,7 @@ func (b *box) serve(s server) (stop func()) {
 		pb.RegisterMembersServer(service, oneMDS{site: site, id: id})
 		pb.RegisterTopologyServer(service, site)
 		pb.RegisterMetaServer(service, site)
+		pb.RegisterPoolsServer(service, site)
 		healthpb.RegisterHealthServer(service, health.NewServer())
 		listen(s.Listen, func(on net.Listener) net.Listener {
 			return links.ListenAsMDS(on, func(context.Context, string, [sha256.Size]byte) error { return nil })
@@ -312,6 +327,7 @@ func (b *box) serve(s server) (stop func()) {
 		return func() { unfollow(); service.Stop(); serving.Wait() }
 	}
 	c := site.server(id)
+	c.Pool.Name = s.Pool
 	c.Address, c.PeerAddress, c.Zone, c.Machine, c.PID, c.Silent = s.Listen, s.PeerListen, s.Zone, s.Machine, os.Getpid(), false
 	for _, address := range []string{s.Listen, s.PeerListen} {
 		listen(address, func(on net.Listener) net.Listener { return links.Listen(on, identity.Members...) })
