@@ -195,7 +195,12 @@ func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (ba
 	if err == nil && purge {
 		err = g.mayPurge(ctx)
 	}
-	if err == nil {
+	switch {
+	case err != nil:
+	case purge && old.Clones == 0 && g.traits.Pools != nil:
+		// On a cluster, the deletion fences every owner. To fence one first would need copysets that may be lost for good.
+		err = g.checkUnfollowed(old)
+	default:
 		err = g.shutOut(ctx, old)
 	}
 	if err != nil {

@@ -246,3 +246,23 @@ func (mv *mover) extents(dst []backend.Extent, list func() ([]backend.Extent, er
 		}
 	}
 }
+
+// reportMoved precedes the close of an open that has moved segments. If the metadata were restored meanwhile, nobody else
+// knows the new chunks, and the restore itself ends the move's task, usually before the next renewal.
+func (v *Volume) reportMoved() {
+	if v.pipeline.mover.switches.Load() == 0 || v.traits.Resumer == nil || v.Lost() != nil || !v.gate.enter() {
+		return
+	}
+	defer v.gate.exit()
+	ctx, cancel := context.WithTimeout(v.ctx, resumeTimeout)
+	defer cancel()
+	if updates, err := v.meta.Renew(ctx, []backend.Open{v.State()}); err != nil || len(updates) != 1 || !updates[0].Resume {
+		return
+	}
+	// The MDS may have to hear of the new pool first. Afterwards, a switch that the restore has interrupted can end.
+	for n := 0; v.resumer.resume(ctx, v.traits.Resumer) != nil || v.pipeline.mover.current.Load() != nil; n++ {
+		if !await.Sleep(ctx, route.Pause(n)) {
+			return
+		}
+	}
+}

@@ -232,7 +232,10 @@ func (v *Volume) Lost() error { return v.router.Fatal() }
 // Close waits for the requests in flight, flushes the volume and closes the lease. When ctx
 // ends first, requests that wait for the MDS, the throttle or a leader fail. Close still
 // waits for those in the backend, which uses their buffers; replicas cancel them.
-func (v *Volume) Close(ctx context.Context) error { return v.close(ctx, false) }
+func (v *Volume) Close(ctx context.Context) error {
+	v.reportMoved()
+	return v.close(ctx, false)
+}
 
 // Suspend is Close for an owner that will open the volume again soon, as after a restart. On a cluster, the lease keeps
 // other gateways out until then, or until it expires.

@@ -24,7 +24,7 @@ func (m *MDS) findFenced(ctx context.Context, chunks []backend.ChunkRef) (map[ba
 	}
 	var mu sync.Mutex // guards fenced
 	fenced := map[backend.ChunkID]bool{}
-	return fenced, eachCopyset(chunks, func(copyset backend.CopysetID, ids []backend.ChunkID) error {
+	return fenced, eachCopyset(m.Remaining(chunks), func(copyset backend.CopysetID, ids []backend.ChunkID) error {
 		found, err := m.fences.FindFenced(ctx, copyset, ids)
 		if errors.Is(err, backend.ErrNotSupported) && m.ClusterVersion() < version.Pools.Since {
 			return nil

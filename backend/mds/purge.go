@@ -27,6 +27,8 @@ const (
 	// purgeForever is the pause while the recycle bin is empty: WakePurger ends it.
 	purgeForever = time.Duration(math.MaxInt64)
 
+	// purgeTimeout bounds one batch, so that a pool that has stopped does not keep the others from freeing space.
+	purgeTimeout = time.Minute
 	// purgePause bounds the pause between two batches of a volume.
 	purgePause = 2 * time.Second
 
@@ -193,7 +195,9 @@ func (p *Purger) purge(ctx context.Context, id backend.VolumeID, cutoff time.Dur
 		for batch := range backend.ChunkBatches(page) {
 			// Only the time tells how many of the chunks exist. An equal pause keeps volumes in use fast.
 			began := time.Now()
-			if err := p.delete(ctx, id, batch); err != nil {
+			deleting, cancel := context.WithTimeout(ctx, purgeTimeout)
+			err := p.delete(deleting, id, p.mds.Remaining(batch))
+			if cancel(); err != nil {
 				return err
 			}
 			if !await.Sleep(ctx, min(time.Since(began), purgePause)) {

@@ -67,7 +67,7 @@ func (m *MDS) freeSpare(ctx context.Context, id backend.VolumeID, allowed func(*
 	if err := m.fence(ctx, spare.Chunks); err != nil {
 		return err
 	}
-	if err := m.chunks.DeleteBefore(ctx, id, 1, spare.Chunks); err != nil { // no open has an epoch below 1
+	if err := m.chunks.DeleteBefore(ctx, id, 1, m.Remaining(spare.Chunks)); err != nil { // no open has an epoch below 1
 		return fmt.Errorf("%w: delete the chunks that a move has left: %v", backend.ErrUnreachable, err)
 	}
 	return m.db.Update(ctx, func(tx store.Txn) error {
@@ -92,7 +92,7 @@ func (m *MDS) fence(ctx context.Context, chunks []backend.ChunkRef) error {
 	ctx, cancel := context.WithTimeout(ctx, spareTimeout)
 	defer cancel()
 	for _, round := range [][]backend.ChunkRef{chunks[:1], chunks[1:]} {
-		err := eachCopyset(round, func(copyset backend.CopysetID, ids []backend.ChunkID) error {
+		err := eachCopyset(m.Remaining(round), func(copyset backend.CopysetID, ids []backend.ChunkID) error {
 			return m.fences.FenceChunks(ctx, copyset, ids)
 		})
 		if err != nil {

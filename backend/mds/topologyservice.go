@@ -55,6 +55,7 @@ func (s *topologyService) CreateCopysets(ctx context.Context, r *pb.CreateCopyse
 }
 
 func (s *topologyService) ForgetServer(ctx context.Context, r *pb.ForgetServerRequest) (*pb.ForgetServerReply, error) {
+	defer s.mds.WakePurger() // a purge may have waited for this chunkserver
 	return &pb.ForgetServerReply{}, s.mds.Forget(ctx, backend.ServerID(r.GetServer()))
 }
 

@@ -138,13 +138,14 @@ func (s *Status) remedyOf(c Chunkserver, kind problem.Kind) string {
 // effectOnData says what it means that a chunkserver does not work well, and how many copysets have a replica on it.
 func (s *Status) effectOnData(c Chunkserver) (means string, held int) {
 	unsure, othersFull := slices.ContainsFunc(s.Chunkservers, s.awaitsData), false
+	alone := true
 	full := map[string]bool{}
 	for _, other := range s.Chunkservers {
 		full[other.ID] = other.ID != c.ID && other.isFull()
 	}
 	for _, g := range s.Copysets {
 		if slices.Contains(g.Peers, c.ID) || slices.Contains(g.voters, c.ID) {
-			held++
+			held, alone = held+1, alone && len(g.Peers) == 1 && len(g.voters) <= 1
 			unsure = unsure || g.Leader == "" || slices.ContainsFunc(g.Replicas, func(r Replica) bool { return r.ID != c.ID && r.BehindSince != "" })
 			othersFull = othersFull || slices.ContainsFunc(g.Peers, func(id string) bool { return full[id] })
 		}
@@ -156,6 +157,8 @@ func (s *Status) effectOnData(c Chunkserver) (means string, held int) {
 		return fmt.Sprintf("it holds no data that is still needed: other chunkservers have replaced its replicas (copysets: %d)", c.Copysets), 0
 	case held == 0:
 		return "it holds no data", 0
+	case alone && (gone || c.State != string(backend.ServerRetiring)):
+		return fmt.Sprintf("it has the only replica of its data (copysets: %d), so the volumes share its trouble", held), held
 	case gone && unsure:
 		return fmt.Sprintf("one replica less of its data (copysets: %d)", held), held
 	case gone:

@@ -133,10 +133,12 @@ type serverIndex struct {
 	zones map[string]bool
 	// machines has the zones of each machine with a chunkserver that reports and has not retired.
 	machines map[string][]string
+	// byZone says that the servers are a pool whose failure domain is the zone.
+	byZone bool
 }
 
 func (s *Status) index() serverIndex {
-	x := serverIndex{map[string]Chunkserver{}, map[string]bool{}, map[string][]string{}}
+	x := serverIndex{map[string]Chunkserver{}, map[string]bool{}, map[string][]string{}, s.byZone}
 	for _, c := range s.Chunkservers {
 		if x.byID[c.ID] = c; c.State == string(backend.ServerOnline) {
 			x.zones[c.Zone] = true
@@ -148,10 +150,14 @@ func (s *Status) index() serverIndex {
 	return x
 }
 
-// judgeZones says whether a copyset depends on one zone, although there are enough.
+// judgeZones says whether a copyset depends on one zone, although there are enough or its pool demands them.
 func (x serverIndex) judgeZones(c Copyset) (p copysetProblem, bad bool) {
+	do := "wait: replicas move to other zones; if they do not, `curve-nbd cluster explain COPYSET` says why"
 	if len(x.zones) < len(c.Peers) {
-		return p, false
+		if !x.byZone {
+			return p, false
+		}
+		do = fmt.Sprintf("add a disk to pool %s in another zone: %d replicas need as many zones, and %d have one", c.Pool, len(c.Peers), len(x.zones))
 	}
 	in := map[string]int{}
 	for _, id := range c.Peers {
@@ -160,7 +166,7 @@ func (x serverIndex) judgeZones(c Copyset) (p copysetProblem, bad bool) {
 			return copysetProblem{
 				kind: problem.ReplicasTogether, has: "has most replicas in zone " + zone, have: "have most replicas in zone " + zone,
 				means: "if that zone fails, reads and writes wait",
-				do:    "wait: replicas move to other zones; if they do not, `curve-nbd cluster explain COPYSET` says why",
+				do:    do,
 			}, true
 		}
 	}

@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -34,6 +35,27 @@ func TestUsableSpaceOfAPoolFollowsItsFailureDomain(t *testing.T) {
 		}
 		if got := f.status().Pools[0].UsableBytes; got != want {
 			t.Errorf("by %s, %d bytes are usable, want %d", domain, got, want)
+		}
+	}
+}
+
+func TestTroubleOfAnOnlyReplicaPromisesNoOthers(t *testing.T) {
+	s := Status{Chunkservers: []Chunkserver{{}}, Copysets: []Copyset{{Peers: []string{"cs1"}}}}
+	s.Chunkservers[0].ID = "cs1"
+	if means, held := s.effectOnData(s.Chunkservers[0]); held != 1 || !strings.Contains(means, "the only replica") {
+		t.Errorf("for %d copysets: %s", held, means)
+	}
+}
+
+func TestPoolThatHasLostOneOfItsZonesIsDegraded(t *testing.T) {
+	for domain, want := range map[backend.FailureDomain]bool{backend.DomainMachine: false, backend.DomainZone: true} {
+		f, pool := factsOnMachines("abc"), backend.Pool{Name: "bulk", Replicas: 3, Domain: domain}
+		f.notes.Pools, f.copysets[0].Pool = []backend.PoolInfo{{Pool: pool}}, pool.Name
+		for i, zone := range []string{"x", "y", "y"} {
+			f.servers[i].Pool, f.servers[i].Zone = pool, zone
+		}
+		if found := f.status().Problems; slices.ContainsFunc(found, func(p Problem) bool { return strings.Contains(p.Do, "pool bulk in another zone") }) != want {
+			t.Errorf("by %s: %+v", domain, found)
 		}
 	}
 }

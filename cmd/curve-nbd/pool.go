@@ -9,6 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/gateway/api"
 )
 
 func poolCommand() *cli.Command {
@@ -47,7 +48,7 @@ the first pool, the cluster cannot go back to a release without pools.
 			case err != nil:
 				return err
 			case pool.Replicas == 1:
-				say(ctx, "warning: with one replica, the loss of any disk damages all volumes of the pool")
+				say(ctx, "warning: with one replica, the loss of any disk costs all volumes of the pool")
 			case pool.Replicas == 2:
 				say(ctx, "warning: a quorum of two replicas needs both, so IO waits while any disk of the pool is down")
 			}
@@ -119,4 +120,12 @@ func poolColumn[T any](list []T, poolOf func(T) string) func(row table.Row, pool
 		}
 	}
 	return func(row table.Row, _ string) table.Row { return row }
+}
+
+// poolText says where a volume is, "" if it is wholly in the default pool.
+func poolText(v api.Volume) string {
+	if v.MovingFrom == "" {
+		return v.Pool
+	}
+	return backend.PoolName(v.Pool) + ", moving from " + v.MovingFrom
 }

@@ -85,10 +85,8 @@ func (v volumeView) Table(t table.Writer) {
 	} else if v.Source != "" {
 		t.AppendRow(table.Row{"Clone of", v.Source})
 	}
-	if v.MovingFrom != "" {
-		t.AppendRow(table.Row{"Pool", backend.PoolName(v.Pool) + ", moving from " + v.MovingFrom})
-	} else if v.Pool != "" {
-		t.AppendRow(table.Row{"Pool", v.Pool})
+	if pool := poolText(api.Volume(v)); pool != "" {
+		t.AppendRow(table.Row{"Pool", pool})
 	}
 	if v.Clones > 0 {
 		t.AppendRow(table.Row{"Clones", v.Clones})
@@ -105,10 +103,10 @@ func (v volumeView) Table(t table.Writer) {
 type volumeList []api.Volume
 
 func (list volumeList) Table(t table.Writer) {
-	withPool := poolColumn(list, func(v api.Volume) string { return v.Pool })
+	withPool := poolColumn(list, poolText)
 	t.AppendHeader(withPool(table.Row{"Name", "ID", "Size", render.Minor("Block"), "State", "Open by", render.Minor("Created"), render.Minor("Limits")}, "Pool"))
 	for _, v := range list {
-		t.AppendRow(withPool(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.BlockSize, v.State, orDash(v.Owner), v.CreatedAt, limitsText(v)}, v.Pool))
+		t.AppendRow(withPool(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.BlockSize, v.State, orDash(v.Owner), v.CreatedAt, limitsText(v)}, poolText(v)))
 	}
 }
 

@@ -125,7 +125,12 @@ this name. Give a NEW-NAME if the old name is taken. CurveBS can do this from 1.
 
 func recoverVolume(ctx *cli.Context) error {
 	return showVolume(ctx, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-		return gw.RecoverVolume(deadline, ctx.Args().First(), ctx.Args().Get(1))
+		v, err := gw.RecoverVolume(deadline, ctx.Args().First(), ctx.Args().Get(1))
+		if v.MovingFrom != "" {
+			say(ctx, "warning: it was removed during a move, and needs two pools: finish that with `%s volume move %s --pool %s`",
+				ctx.App.Name, plain.Name(v.Name), plain.Name(backend.PoolName(v.Pool)))
+		}
+		return v, err
 	})
 }
 

@@ -78,9 +78,10 @@ func listRecycled(ctx *cli.Context) error {
 type recycledList []api.Volume
 
 func (list recycledList) Table(t table.Writer) {
-	t.AppendHeader(table.Row{"Name", "ID", "Size", "Recycled"})
+	withPool := poolColumn(list, poolText)
+	t.AppendHeader(withPool(table.Row{"Name", "ID", "Size", "Recycled"}, "Pool"))
 	for _, v := range list {
-		t.AppendRow(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.RecycledAt})
+		t.AppendRow(withPool(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.RecycledAt}, poolText(v)))
 	}
 }
 

@@ -265,7 +265,7 @@ func TestEmptyPoolCanLoseItsDisksAndBeRemoved(t *testing.T) {
 			p.must(p.meta.Retire(p.life, m.id()))
 		}
 		time.Sleep(25 * time.Second)
-		p.refused(p.meta.CheckPool(p.life, secondPool), backend.ErrInvalid, "3 disks that do not retire")
+		p.refused(p.meta.CheckPool(p.life, secondPool), backend.ErrInvalid, "a disk that does not retire")
 		p.must(p.owner.moveTo(backend.DefaultPool))
 		p.refused(p.meta.RemovePool(p.life, secondPool), backend.ErrBusy, "has disks")
 		p.must(p.await("the disks retire", func() bool {
@@ -282,5 +282,61 @@ func TestEmptyPoolCanLoseItsDisksAndBeRemoved(t *testing.T) {
 			t.Errorf("the next MDS has %d copysets (%v)", len(all), err)
 		}
 		p.wantData(p.owner)
+	})
+}
+
+func TestPoolGoesOnAfterTheLossOfAllReplicas(t *testing.T) {
+	withTwoPools(t, func(p twoPools) {
+		spec := volumeSpec("lost", volumeBytes, segmentBytes)
+		spec.Pool = secondPool
+		p.must(errOf(p.meta.CreateVolume(p.life, spec)))
+		lost, err := p.owner.g.open("lost", backend.OpenExclusive, nil)
+		p.must(err)
+		p.must(lost.write(0, p.data))
+		lost.close()
+		snapshots, err := p.meta.CreateSnapshots(p.life, []string{"lost@s"})
+		p.must(err)
+		p.must(errOf(p.meta.CloneIntoPool(p.life, snapshots[0].ID, "clone", backend.DefaultPool, false)))
+		disks := p.servers[3:]
+		forget := func() error {
+			time.Sleep(10 * time.Second)
+			return p.meta.Forget(p.life, disks[0].id())
+		}
+		disks[0].stop(false)
+		disks[1].stop(false)
+		p.refused(p.owner.moveTo(secondPool), backend.ErrUnreachable, "")
+		p.refused(forget(), backend.ErrBusy, "count on it")
+		disks[2].stop(false)
+		p.refused(forget(), backend.ErrBusy, "data of lost, clone:")
+		p.must(errOf(p.meta.RemoveVolume(p.life, "lost")))
+		p.refused(forget(), backend.ErrBusy, "data of clone:")
+		p.must(errOf(p.meta.RemoveVolume(p.life, "clone")))
+		p.must(errors.Join(forget(), p.meta.Forget(p.life, disks[1].id()), p.meta.Forget(p.life, disks[2].id())))
+		p.must(p.owner.moveTo(backend.DefaultPool))
+		p.must(p.await("the recycle bin is empty", func() bool {
+			bin, err := p.meta.Recycled(p.life)
+			return err == nil && len(bin) == 0
+		}))
+		for range disks {
+			p.must(p.await("a chunkserver starts", p.addServer(secondPool).serves))
+		}
+		p.must(p.await("the pool takes the volume", func() bool { return p.owner.moveTo(secondPool) == nil }))
+		p.wantData(p.owner)
+	})
+}
+
+func TestStoppedPoolDoesNotHoldUpThePurgesOfOthers(t *testing.T) {
+	withTwoPools(t, func(p twoPools) {
+		p.must(p.owner.moveTo(secondPool))
+		p.owner.close()
+		for _, m := range p.servers[3:] {
+			m.stop(false)
+		}
+		p.must(errOf(p.meta.CreateVolume(p.life, volumeSpec("w", volumeBytes, segmentBytes))))
+		p.must(errors.Join(errOf(p.meta.RemoveVolume(p.life, "v")), errOf(p.meta.RemoveVolume(p.life, "w"))))
+		time.Sleep(130 * time.Second)
+		if bin, err := p.meta.Recycled(p.life); err != nil || len(bin) != 1 || bin[0].Name != "v" {
+			t.Errorf("the recycle bin has %+v (%v)", bin, err)
+		}
 	})
 }

@@ -35,6 +35,9 @@ func (c *Cluster) PlaceChunks(tx store.Txn, volume backend.VolumeID, placed []ba
 
 // PlaceChunksIn is PlaceChunks for any pool, and not only the default one.
 func (c *Cluster) PlaceChunksIn(tx store.Txn, pool string, volume backend.VolumeID, placed []backend.CopysetID) error {
+	if closed := c.dissolving.Load(); closed != nil && *closed == pool {
+		return fmt.Errorf("%w: lost copysets of pool %s are being dissolved", backend.ErrUnreachable, backend.PoolName(pool))
+	}
 	c.mu.Lock()
 	fittest, err := c.view().in(pool).fittestCopysets()
 	c.mu.Unlock()

@@ -38,6 +38,8 @@ type Cluster struct {
 	witnesses witnesses
 	// replaced: see checkNotReplaced.
 	replaced atomic.Bool
+	// dissolving names a pool that takes no new chunks, because some of its copysets are about to end.
+	dissolving atomic.Pointer[string]
 	// waking is held by checkAfterSilence, so that one heartbeat asks for all.
 	waking latch.Mutex
 

@@ -114,6 +114,9 @@ func (c *Cluster) Forget(ctx context.Context, id backend.ServerID) error {
 	case c.alive(id):
 		return fmt.Errorf("forget %s: %w: it is alive: retire it, wait until it holds nothing, and stop it", id, backend.ErrBusy)
 	}
+	if err := c.dissolveLost(ctx, known.servers[i]); err != nil {
+		return fmt.Errorf("forget %s: %w", id, err)
+	}
 	if held := c.countingOn(id); held > 0 {
 		return fmt.Errorf("forget %s: %w: %d copysets count on it: their replicas move to other chunkservers if there are enough; `curve-nbd cluster status` says what they wait for",
 			id, backend.ErrBusy, held)

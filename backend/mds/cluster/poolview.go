@@ -71,7 +71,7 @@ func countDistinct(names []string) int {
 // lacking says what a pool needs before it takes volumes, "" for nothing. Call it with mu held.
 func (c *Cluster) lacking(v *view) string {
 	if c.isWindingUp(v) {
-		return fmt.Sprintf("%d disks that do not retire", v.replicasOfEach())
+		return fmt.Sprintf("a disk that does not retire for each replica (%d)", v.replicasOfEach())
 	}
 	return c.awaited(v)
 }

@@ -73,7 +73,7 @@ func (rs replicas) recovery(record store.Copyset, alive func(backend.ServerID) b
 	case 2*left > votes:
 		return r, fmt.Errorf("%w: %s needs no recovery: %d of its %d replicas are well", backend.ErrInvalid, record.ID, left, votes)
 	case r.Survivor == 0:
-		return r, fmt.Errorf("%w: no replica of %s is well: start one of its chunkservers first, with --accept-older if its directory is from a backup",
+		return r, fmt.Errorf("%w: no replica of %s is well: start one of its chunkservers first, with --accept-older if its directory is from a backup; if all are lost, see docs/guide/recovery.md",
 			backend.ErrInvalid, record.ID)
 	}
 	if leader := rs[r.Survivor].status.Leader; leader != 0 && !alive(leader) {

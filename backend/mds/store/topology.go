@@ -101,7 +101,7 @@ type Copyset struct {
 	// must not vote any more if they come back, until they have said that they do not.
 	Survivor backend.ServerID   `json:"survivor,omitempty"`
 	Lost     []backend.ServerID `json:"lost,omitempty"`
-	// Pool is "" for the default pool. Dissolved says that the copyset has ended with it, so its replicas are wiped.
+	// Pool is "" for the default pool. Dissolved says that the copyset has ended, so its replicas are wiped.
 	Pool      string `json:"pool,omitempty"`
 	Dissolved bool   `json:"dissolved,omitempty"`
 }

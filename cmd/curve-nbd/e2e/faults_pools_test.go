@@ -187,3 +187,55 @@ func TestVolumeMovesThereAndBackThroughKills(t *testing.T) {
 		t.Errorf("a write has waited for %v", longest)
 	}
 }
+
+func TestPoolOfOneReplicaOutlivesItsDisk(t *testing.T) {
+	t.Parallel()
+	c := clusterUp(t, "--chunkservers", "1", "--copysets", "2")
+	disk, g := c.addBulkPool(t.TempDir())[0], c.serve()
+	g.must("volume", "create", "v", "1G", "--pool", "bulk")
+	marked{g.open("v"), t}.write(0, 1)
+	disk.killAndWait()
+	g.killAndWait() // it leaves a lease whose owner nobody can fence
+	g = c.serve()
+	g.eventually("the refusal names no volume", func() bool { return strings.Contains(c.cli("chunkserver", "forget", "cs2").stderr, "data of v:") })
+	g.eventually("the volume stays", func() bool {
+		return strings.Contains(g.cli("volume", "rm", "v", "--purge", "--yes").stderr, "its space was not freed")
+	})
+	c.must("chunkserver", "forget", "cs2")
+	c.addBulkPool(t.TempDir())
+	g.must("volume", "create", "v", "1G", "--pool", "bulk")
+	marked{g.open("v"), t}.write(0, 2)
+	c.awaitHealthy()
+}
+
+func TestRestoreOfTheMetadataDuringAMoveLosesNothing(t *testing.T) {
+	t.Parallel()
+	const segments, segmentSize = 200, 16 << 20
+	c := clusterUp(t, "--chunkservers", "1", "--copysets", "2")
+	c.addBulkPool(t.TempDir())
+	g := c.serve()
+	g.must("volume", "create", "v", itoa(segments*segmentSize), "--segment-size", itoa(segmentSize))
+	g.brieflyOpen("v", func(v marked) {
+		for i := range uint64(segments) {
+			v.write(i*segmentSize, byte(i+1))
+		}
+	})
+	backup, dir := filepath.Join(t.TempDir(), "backup"), c.Path("mds1")
+	c.must("mds", "backup", backup)
+	g.startTask("volume move v --pool bulk")
+	for g.standStill(); c.chunksIn("bulk") < 3; g.standStill() { // short turns keep the move from ending
+		g.signal(syscall.SIGCONT)
+		time.Sleep(10 * time.Millisecond)
+	}
+	c.kill("mds1")
+	g.signal(syscall.SIGCONT)
+	must(t, os.RemoveAll(dir))
+	c.must("mds", "restore", backup, "--data-dir", dir)
+	c.must("cluster", "start", "mds1")
+	g.eventually("the restore is not accepted", func() bool { return c.cli("mds", "accept-restore", "--yes").code == 0 })
+	g.must("volume", "move", "v", "--pool", "bulk")
+	v := marked{g.open("v"), t}
+	for i := range uint64(segments) {
+		v.want(i*segmentSize, byte(i+1))
+	}
+}
