@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/testkit"
@@ -115,11 +116,22 @@ func (c *lossyConn) Write(b []byte) (int, error) {
 
 // Pings pass where the MTU is too small for data. Calls do not pass if their connection needs a TLS handshake first.
 func TestLeaderWhoseLargePacketsVanishHandsOver(t *testing.T) {
-	t.Run("calls pass", func(t *testing.T) { testLargePacketsVanish(t, 1400) })
-	t.Run("calls vanish too", func(t *testing.T) { testLargePacketsVanish(t, 0) })
+	t.Run("calls pass", func(t *testing.T) { testLargePacketsVanish(t, 1400, 5*time.Second, nil) })
+	t.Run("calls vanish too", func(t *testing.T) { testLargePacketsVanish(t, 0, 5*time.Second, nil) })
+	t.Run("it is elected again", func(t *testing.T) {
+		testLargePacketsVanish(t, 1400, 20*time.Second, func(leader, follower *Server) error {
+			link := leader.hosts.link(1)
+			link.Release(context.Background())
+			link.Follow()
+			link.Abdicate(leader.replicas.get(1).Status().Term)
+			time.Sleep(time.Millisecond)
+			return raftnode.Campaign(follower.hosts.link(1), 2, 1)
+		})
+	})
 }
 
-func testLargePacketsVanish(t *testing.T, mtuOfCalls int) {
+// meanwhile, unless nil, runs while the first write is stuck.
+func testLargePacketsVanish(t *testing.T, mtuOfCalls int, bound time.Duration, meanwhile func(leader, follower *Server) error) {
 	virtual.Run(t, func(t *testing.T) {
 		var drop atomic.Bool
 		c := startCluster(t, 3, 1, func(i int, o *Options) {
@@ -141,10 +153,16 @@ func testLargePacketsVanish(t *testing.T, mtuOfCalls int) {
 		r := c.dial()
 		c.makeLeader(1)
 		r.write(1, 100, 0, 1)
-		drop.Store(true)
+		if drop.Store(true); meanwhile != nil {
+			time.AfterFunc(500*time.Millisecond, func() {
+				if err := meanwhile(c.servers[0], c.servers[1]); err != nil {
+					t.Error(err)
+				}
+			})
+		}
 		began := time.Now()
 		r.write(1, 100, 4096, 2)
-		if took := time.Since(began); took > 5*time.Second {
+		if took := time.Since(began); took > bound {
 			t.Errorf("the write took %v", took)
 		}
 		c.leads("another leader", func(l backend.ServerID) bool { return l != 1 })
@@ -187,6 +205,24 @@ func TestCopysetServesAgainAfterAForcedElectionThatNobodyHolds(t *testing.T) {
 		r.wantBlock(1, 100, 0, 1)
 		if took := time.Since(began); took > 5*time.Second {
 			t.Errorf("the read took %v", took)
+		}
+	})
+}
+
+func TestClaimDuringAForcedElectionDoesNotMakeTheLeaderCampaign(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, nil)
+		r := c.dial()
+		c.makeLeader(1)
+		r.write(1, 100, 0, 1)
+		time.Sleep(time.Second)
+		link, leader := c.servers[0].hosts.link(1), c.servers[0].replicas.get(1)
+		term := leader.Status().Term
+		link.Release(t.Context())
+		link.Follow()
+		err := c.servers[1].hosts.link(1).Claim(1)
+		if time.Sleep(10 * time.Millisecond); err != nil || leader.Status().Term != term {
+			t.Errorf("after a claim in term %d, the leader is in term %d (%v)", term, leader.Status().Term, err)
 		}
 	})
 }

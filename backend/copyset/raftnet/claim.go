@@ -15,17 +15,21 @@ func (g *Group) Claim(leader backend.ServerID) error {
 }
 
 // claimed answers a TimeoutNow if it is a claim. Any other one is for raft, such as that of an old
-// leader which does not know yet that this replica leads.
+// leader which does not know yet that this replica leads. A leader that has just given up its term drops a claim,
+// because raft would stand for election and take the leadership back.
 func (g *Group) claimed(in *inbound) bool {
 	fn := g.onClaim.Load()
 	g.mu.Lock()
 	from := in.link.peer
-	claim := fn != nil && !g.isClosed && g.leading.on && g.memberLocked(from).supports == g.leading.term
+	leads, hasGivenUp := g.leading.on, g.leading.term != 0 && g.leading.term == g.term
+	claim := fn != nil && !g.isClosed && (leads || hasGivenUp) && g.memberLocked(from).supports == g.leading.term
 	g.mu.Unlock()
 	if !claim {
 		return false
 	}
-	(*fn)(from)
+	if leads {
+		(*fn)(from)
+	}
 	in.send(appendVoteAnswer(nil, 0, true))
 	return true
 }

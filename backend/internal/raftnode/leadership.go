@@ -20,6 +20,7 @@ type Leadership struct {
 	// Ctx ends as soon as raft steps down.
 	Ctx    context.Context
 	cancel context.CancelFunc
+	serves atomic.Bool
 }
 
 // Role is what a member does as the leader. The Node calls its methods on one goroutine, in order.
@@ -48,6 +49,7 @@ type leadershipState struct {
 	leaseMu sync.Mutex
 	// transfer has a token during a transfer.
 	transfer chan struct{}
+	stranded atomic.Pointer[strandings]
 }
 
 func (s *leadershipState) init() {
@@ -85,6 +87,7 @@ func (n *Node) runLeadership() {
 			}
 		case l := <-s.ready:
 			if l.Ctx.Err() == nil {
+				l.serves.Store(true)
 				n.opts.Role.Serve(l)
 			}
 		case <-ended:
@@ -102,6 +105,7 @@ func (n *Node) elected() {
 	n.leadership.current.Store(l)
 	n.configure()
 	n.takeLease(l)
+	n.spawn(func() { n.leaveIfStranded(l) })
 	n.opts.Role.Elected(l, func(err error) {
 		if err != nil {
 			n.stepDown(l)
