@@ -28,7 +28,7 @@ type poolDisk struct {
 func (c *cluster) addBulkPool(dirs ...string) (disks []*poolDisk) {
 	c.must("pool", "create", "bulk", "--failure-domain", "disk", "--replicas", itoa(len(dirs)))
 	for _, dir := range dirs {
-		d := &poolDisk{args: c.chunkserverArgs(dir)}
+		d := &poolDisk{args: append(c.chunkserverArgs(dir), "--no-aio")} // strace cannot delay asynchronous writes
 		d.gateway = launch(c.t, nil, append(slices.Clone(d.args), "--pool", "bulk")...)
 		d.address("chunkserver")
 		disks = append(disks, d)
@@ -42,7 +42,7 @@ func (c *cluster) chunkserverArgs(dir string) []string {
 	must(c.t, err)
 	return []string{
 		"chunkserver", "--data-dir", dir, "--mds", mds[0].Address, "--listen", freeAddress(c.t), "--peer-listen", freeAddress(c.t),
-		"--reserve", "64M", "--no-aio",
+		"--reserve", "64M",
 	}
 }
 
