@@ -39,6 +39,25 @@ func (b *Buffer) Release() {
 	b.pool.shares.released()
 }
 
+// Voucher is the right to a Buffer. It counts in the same limits, but has no memory yet.
+type Voucher struct {
+	pool           *bufferPool
+	class          int
+	client, export *volume.Limits
+}
+
+// Postpone trades a buffer whose data will not arrive soon for a Voucher. Fewer buffers then take turns, and they stay in
+// the processor's cache. The buffer must not be used afterwards.
+func (b *Buffer) Postpone() Voucher {
+	v := Voucher{b.pool, b.class, b.client, b.export}
+	b.client, b.export = nil, nil
+	b.pool.put(b)
+	return v
+}
+
+// Redeem returns the buffer without waiting. Call it exactly once.
+func (v Voucher) Redeem() *Buffer { return v.pool.lend(v.class, v.client, v.export) }
+
 // bufferPool keeps released buffers for the next request, as long as all buffers together stay
 // below limit.
 type bufferPool struct {

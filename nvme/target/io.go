@@ -9,10 +9,6 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// maxInline is the largest write of a busy queue that the reader stores itself. With larger ones, it gains more from
-// receiving the next one meanwhile.
-const maxInline = 256 << 10
-
 // serveIO begins an IO command. data is what has come with it, in the memory of the input.
 func (q *queue) serveIO(t *task, c *wire.Command, data []byte) error {
 	if t.status = t.decode(c); t.status != wire.Success || t.Op == 0 {
@@ -135,7 +131,7 @@ func (q *queue) execute(t *task) error {
 	if t.status != wire.Success {
 		return q.batch.add(t)
 	}
-	if t.Op != backend.OpTrim && (t.payload <= maxInline || q.taken.Load()-q.answered.Load() == 1) && t.tryChange() {
+	if t.Op != backend.OpTrim && t.tryChange() {
 		t.complete()
 		return q.batch.add(t)
 	}

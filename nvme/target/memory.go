@@ -28,6 +28,14 @@ func (t *task) tryBuffer() bool {
 	return t.buffer != nil
 }
 
+// redeem gives a task whose data was asked for its memory, unless it has that already.
+func (t *task) redeem() {
+	if t.buffer == nil {
+		t.buffer = t.voucher.Redeem()
+		t.Data = t.buffer.Data[:t.payload]
+	}
+}
+
 // keepData copies the data of a task out of the input. It fails only if the connection ends.
 func (t *task) keepData() error {
 	data := t.Data

@@ -27,6 +27,7 @@ func (s *solicited) add(t *task) (r2t *task) {
 		t.free()
 		return r2t
 	}
+	t.voucher, t.buffer, t.Data = t.buffer.Postpone(), nil, nil
 	if s.byTag == nil {
 		s.byTag = map[uint16]*task{}
 	}
@@ -60,6 +61,7 @@ func (s *solicited) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, t := range s.byTag {
+		t.redeem()
 		t.free()
 	}
 	s.byTag, s.closed = nil, true
@@ -82,6 +84,7 @@ func (q *queue) receive(l wire.Layout) error {
 		return wire.Fatalf(wire.InvalidHeader, wire.FieldFlags, "the flag for the last data of a command is wrong")
 	}
 	q.In.Skip(l.DataAt)
+	t.redeem()
 	data, digest := t.Data[x.Offset:][:x.Len], t.frame[:l.Len-l.DataAt-l.DataLen]
 	err := q.batch.flush()
 	if err == nil {

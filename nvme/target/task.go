@@ -39,6 +39,8 @@ type taskState struct {
 	// listLen is the part of the payload that has the ranges of a deallocation, and trimmed their sum.
 	listLen, trimmed int64
 	buffer           *gateway.Buffer
+	// voucher stands for buffer from an R2T until the first data.
+	voucher gateway.Voucher
 	// reserved says that Data counts against the reserve of the namespace.
 	reserved bool
 	// place is its index among the running changes of its controller.
