@@ -155,7 +155,7 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 		m.takenOver(lease.Volume.Name, former.Owner(), owner)
 	}
 	// The last owner may have died in the middle of a move. Its readers must lose the old chunks before this one writes.
-	if err := m.fenceReplaced(ctx, lease.Volume.ID); err != nil {
+	if err := m.mover.fenceReplaced(ctx, lease.Volume.ID); err != nil {
 		return backend.Lease{}, fmt.Errorf("open volume %q: %w", name, err)
 	}
 	return lease, nil

@@ -57,7 +57,7 @@ type MDS struct {
 	log       *slog.Logger
 	renewals  *renewals
 	chunks    ChunkKeeper
-	fences    chunkFences // nil if volumes cannot move
+	mover     *mover
 	sign      pb.SignFunc
 	owners    ownerWatch
 	takenOver func(volume, from, to string) // nil if nobody is told
@@ -116,7 +116,6 @@ func New(db store.Store, opts Options) (*MDS, error) {
 		m.uptime.stored, err = txn.Read(context.Background(), db, store.Uptime)
 	}
 	if err == nil && opts.Cluster != nil {
-		m.fences, _ = opts.Chunks.(chunkFences)
 		of := *opts.Cluster
 		of.Survey = opts.Survey
 		m.Cluster, err = cluster.Open(db, of, opts.Now, opts.Log)
@@ -132,6 +131,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open metadata: %w", err)
 	}
+	m.mover = newMover(m.db, m.Cluster, m, opts.Chunks)
 	if opts.Snapshots != nil {
 		m.snapshots = opts.Snapshots
 		m.running.Go(m.runReaper)

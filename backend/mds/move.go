@@ -9,22 +9,46 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/cluster"
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
-// This file has the calls with which a gateway moves a volume to another pool. backend.Pools describes each of them.
+// mover keeps the metadata of volumes that move to another pool, while a gateway copies their data. backend.Pools
+// describes the gateway's calls.
+type mover struct {
+	db       store.Store
+	cluster  *cluster.Cluster
+	segments segmentTable
+	chunks   ChunkKeeper
+	fences   chunkFences // nil if volumes cannot move
+}
+
+// segmentTable lists the segments of volumes, and allocates chunks for them.
+type segmentTable interface {
+	eachPage(ctx context.Context, id backend.VolumeID, fn func([]backend.Segment) error) error
+	newChunks(tx store.Txn, v *store.Volume, index backend.SegmentIndex) ([]backend.ChunkRef, error)
+}
+
+// newMover returns a mover that refuses all moves if c is nil, or if chunks cannot fence.
+func newMover(db store.Store, c *cluster.Cluster, segments segmentTable, chunks ChunkKeeper) *mover {
+	m := &mover{db: db, cluster: c, segments: segments, chunks: chunks}
+	if c != nil {
+		m.fences, _ = chunks.(chunkFences)
+	}
+	return m
+}
 
 // maxMisplaced keeps the list of misplaced segments well below the size limit of a message.
 const maxMisplaced = 1_000_000
 
-func (m *MDS) misplaced(ctx context.Context, id backend.VolumeID, pool string) (found []backend.SegmentIndex, err error) {
+func (m *mover) misplaced(ctx context.Context, id backend.VolumeID, pool string) (found []backend.SegmentIndex, err error) {
 	if m.fences == nil {
 		return nil, errNoMoves
 	}
-	err = m.eachPage(ctx, id, func(page []backend.Segment) error {
+	err = m.segments.eachPage(ctx, id, func(page []backend.Segment) error {
 		for _, s := range page {
-			if !m.IsIn(pool, s.Chunks) && len(found) < maxMisplaced {
+			if !m.cluster.IsIn(pool, s.Chunks) && len(found) < maxMisplaced {
 				found = append(found, s.Index)
 			}
 		}
@@ -37,11 +61,11 @@ var errNoMoves = fmt.Errorf("%w: this MDS has no chunkservers between which to m
 
 // changeMoving runs a transaction on a volume whose chunks a move may replace. It waits until the metadata are known to be
 // the newest: in an old copy, chunks that seem to be spare may hold the only data.
-func (m *MDS) changeMoving(ctx context.Context, id backend.VolumeID, change func(store.Txn, *store.Volume) error) error {
+func (m *mover) changeMoving(ctx context.Context, id backend.VolumeID, change func(store.Txn, *store.Volume) error) error {
 	if m.fences == nil {
 		return errNoMoves
 	}
-	if err := m.AwaitWitnesses(ctx); err != nil {
+	if err := m.cluster.AwaitWitnesses(ctx); err != nil {
 		return err
 	}
 	return m.db.Update(ctx, func(tx store.Txn) error {
@@ -56,9 +80,9 @@ func (m *MDS) changeMoving(ctx context.Context, id backend.VolumeID, change func
 	})
 }
 
-func (m *MDS) beginMove(ctx context.Context, id backend.VolumeID, pool string, bytes int64) (info backend.VolumeInfo, err error) {
+func (m *mover) beginMove(ctx context.Context, id backend.VolumeID, pool string, bytes int64) (info backend.VolumeInfo, err error) {
 	err = m.changeMoving(ctx, id, func(tx store.Txn, v *store.Volume) error {
-		if err := cmp.Or(checkMovable(tx, v), m.CheckRoom(pool, bytes)); err != nil {
+		if err := cmp.Or(checkMovable(tx, v), m.cluster.CheckRoom(pool, bytes)); err != nil {
 			return err
 		}
 		if v.MovingFrom == "" || v.Pool != pool {
@@ -97,7 +121,7 @@ func checkMovable(tx store.Txn, v *store.Volume) error {
 	return nil
 }
 
-func (m *MDS) prepareSegment(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, index backend.SegmentIndex) (backend.Segment, error) {
+func (m *mover) prepareSegment(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, index backend.SegmentIndex) (backend.Segment, error) {
 	to := backend.Segment{Index: index}
 	owned := func(v *store.Volume) error { return checkEpoch(v, epoch) }
 	if err := m.freeSpare(ctx, id, owned); err != nil {
@@ -108,14 +132,14 @@ func (m *MDS) prepareSegment(ctx context.Context, id backend.VolumeID, epoch bac
 		if err = cmp.Or(err, owned(v), checkNoSpare(tx, id)); err != nil {
 			return err
 		}
-		if old == nil || v.MovingFrom == "" || m.IsIn(v.Pool, old) {
+		if old == nil || v.MovingFrom == "" || m.cluster.IsIn(v.Pool, old) {
 			return fmt.Errorf("%w: segment %d needs no move", backend.ErrExists, index)
 		}
 		// The removal of a snapshot is sent only to the copysets that the volume has at that time.
 		if has, err := store.HasSnapshots(tx, id); err != nil || has {
 			return cmp.Or(err, fmt.Errorf("%w: the chunkservers have not dropped its removed snapshots yet", backend.ErrBusy))
 		}
-		if to.Chunks, err = m.newChunks(tx, v, index); err != nil {
+		if to.Chunks, err = m.segments.newChunks(tx, v, index); err != nil {
 			return err
 		}
 		return store.PutSpare(tx, id, store.Spare{Segment: to, State: store.SpareFilling})
@@ -123,11 +147,11 @@ func (m *MDS) prepareSegment(ctx context.Context, id backend.VolumeID, epoch bac
 	return to, err
 }
 
-func (m *MDS) switchSegment(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, to backend.Segment) error {
+func (m *mover) switchSegment(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, to backend.Segment) error {
 	if m.fences == nil {
 		return errNoMoves
 	}
-	if err := m.AwaitWitnesses(ctx); err != nil {
+	if err := m.cluster.AwaitWitnesses(ctx); err != nil {
 		return err
 	}
 	at := store.SegmentID{Volume: id, Index: to.Index}
@@ -169,7 +193,7 @@ func replaceSegment(tx store.Txn, id backend.VolumeID, to backend.Segment) error
 	return errors.Join(store.PutSegment(tx, at, to.Chunks), store.PutSpare(tx, id, replaced))
 }
 
-func (m *MDS) endMove(ctx context.Context, id backend.VolumeID) error {
+func (m *mover) endMove(ctx context.Context, id backend.VolumeID) error {
 	before, err := txn.Read(ctx, m.db, func(tx store.Txn) (*store.Volume, error) { return store.GetVolume(tx, id) })
 	if err != nil || before.MovingFrom == "" {
 		return err

@@ -18,15 +18,15 @@ import (
 // Without either, they must not be freed as newer data: they have the only copy of older data too.
 
 // findFenced returns those of some chunks that a move has replaced.
-func (m *MDS) findFenced(ctx context.Context, chunks []backend.ChunkRef) (map[backend.ChunkID]bool, error) {
+func (m *mover) findFenced(ctx context.Context, chunks []backend.ChunkRef) (map[backend.ChunkID]bool, error) {
 	if m.fences == nil {
 		return nil, nil
 	}
 	var mu sync.Mutex // guards fenced
 	fenced := map[backend.ChunkID]bool{}
-	return fenced, eachCopyset(m.Remaining(chunks), func(copyset backend.CopysetID, ids []backend.ChunkID) error {
+	return fenced, eachCopyset(m.cluster.Remaining(chunks), func(copyset backend.CopysetID, ids []backend.ChunkID) error {
 		found, err := m.fences.FindFenced(ctx, copyset, ids)
-		if errors.Is(err, backend.ErrNotSupported) && m.ClusterVersion() < version.Pools.Since {
+		if errors.Is(err, backend.ErrNotSupported) && m.cluster.ClusterVersion() < version.Pools.Since {
 			return nil
 		}
 		mu.Lock()
@@ -39,7 +39,7 @@ func (m *MDS) findFenced(ctx context.Context, chunks []backend.ChunkRef) (map[ba
 }
 
 // wasSwitchedBeforeRestore says whether restored metadata lack the switch of a segment.
-func (m *MDS) wasSwitchedBeforeRestore(ctx context.Context, at store.SegmentID) (bool, error) {
+func (m *mover) wasSwitchedBeforeRestore(ctx context.Context, at store.SegmentID) (bool, error) {
 	chunks, err := txn.Read(ctx, m.db, func(tx store.Txn) ([]backend.ChunkRef, error) {
 		if restored, err := store.GetRestored(tx); restored == nil {
 			return nil, err
@@ -77,7 +77,7 @@ func keepMovedSegment(tx store.Txn, v *store.Volume, s backend.Segment) error {
 
 // findMoved returns the volumes with a segment whose new chunks the metadata do not know. It repeats a switch that they
 // have just missed.
-func (m *MDS) findMoved(ctx context.Context, volumes []recorded) (map[backend.VolumeID]bool, error) {
+func (m *mover) findMoved(ctx context.Context, volumes []recorded) (map[backend.VolumeID]bool, error) {
 	var asked []backend.ChunkRef
 	for _, v := range volumes {
 		for _, first := range v.firstChunks {

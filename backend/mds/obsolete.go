@@ -130,7 +130,7 @@ func (m *MDS) findObsolete(ctx context.Context, all []newer) (found []backend.Ob
 	if err != nil {
 		return nil, err
 	}
-	moved, err := m.findMoved(ctx, volumes)
+	moved, err := m.mover.findMoved(ctx, volumes)
 	if err != nil {
 		return nil, err
 	}

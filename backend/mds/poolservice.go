@@ -45,16 +45,16 @@ func (s *poolService) CloneIntoPool(ctx context.Context, r *pb.CloneIntoPoolRequ
 }
 
 func (s *poolService) ListMisplaced(ctx context.Context, r *pb.MoveRequest) (*pb.SegmentIndexes, error) {
-	found, err := s.mds.misplaced(ctx, backend.VolumeID(r.GetVolume()), backend.PoolKey(r.GetPool()))
+	found, err := s.mds.mover.misplaced(ctx, backend.VolumeID(r.GetVolume()), backend.PoolKey(r.GetPool()))
 	return &pb.SegmentIndexes{Indexes: each.ID[uint32](found)}, err
 }
 
 func (s *poolService) BeginMove(ctx context.Context, r *pb.MoveRequest) (*pb.Volume, error) {
-	return reply(pb.VolumeOf)(s.mds.beginMove(ctx, backend.VolumeID(r.GetVolume()), backend.PoolKey(r.GetPool()), r.GetBytes()))
+	return reply(pb.VolumeOf)(s.mds.mover.beginMove(ctx, backend.VolumeID(r.GetVolume()), backend.PoolKey(r.GetPool()), r.GetBytes()))
 }
 
 func (s *poolService) PrepareSegment(ctx context.Context, r *pb.AllocateSegmentRequest) (*pb.Segment, error) {
-	return reply(pb.SegmentOf)(s.mds.prepareSegment(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), backend.SegmentIndex(r.GetIndex())))
+	return reply(pb.SegmentOf)(s.mds.mover.prepareSegment(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), backend.SegmentIndex(r.GetIndex())))
 }
 
 func (s *poolService) SwitchSegment(ctx context.Context, r *pb.SwitchSegmentRequest) (*pb.PoolsReply, error) {
@@ -62,9 +62,9 @@ func (s *poolService) SwitchSegment(ctx context.Context, r *pb.SwitchSegmentRequ
 	if err != nil {
 		return nil, err
 	}
-	return &pb.PoolsReply{}, s.mds.switchSegment(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), to)
+	return &pb.PoolsReply{}, s.mds.mover.switchSegment(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), to)
 }
 
 func (s *poolService) EndMove(ctx context.Context, r *pb.MoveRequest) (*pb.PoolsReply, error) {
-	return &pb.PoolsReply{}, s.mds.endMove(ctx, backend.VolumeID(r.GetVolume()))
+	return &pb.PoolsReply{}, s.mds.mover.endMove(ctx, backend.VolumeID(r.GetVolume()))
 }

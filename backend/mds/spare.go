@@ -27,7 +27,7 @@ type chunkFences interface {
 // spareTimeout bounds the wait for copysets, so that the caller hears which one is missing before its own timeout.
 const spareTimeout = 2500 * time.Millisecond
 
-func (m *MDS) spareOf(ctx context.Context, id backend.VolumeID) (store.Spare, error) {
+func (m *mover) spareOf(ctx context.Context, id backend.VolumeID) (store.Spare, error) {
 	return txn.Read(ctx, m.db, func(tx store.Txn) (store.Spare, error) { return store.GetSpare(tx, id) })
 }
 
@@ -46,7 +46,7 @@ func checkNoSpare(tx store.Txn, id backend.VolumeID) error {
 func anyVolume(*store.Volume) error { return nil }
 
 // freeSpare fences and deletes the spare chunks of a volume, unless allowed returns an error.
-func (m *MDS) freeSpare(ctx context.Context, id backend.VolumeID, allowed func(*store.Volume) error) error {
+func (m *mover) freeSpare(ctx context.Context, id backend.VolumeID, allowed func(*store.Volume) error) error {
 	spare, err := m.spareOf(ctx, id)
 	if err != nil || spare.State == store.NoSpare {
 		return err
@@ -67,7 +67,7 @@ func (m *MDS) freeSpare(ctx context.Context, id backend.VolumeID, allowed func(*
 	if err := m.fence(ctx, spare.Chunks); err != nil {
 		return err
 	}
-	if err := m.chunks.DeleteBefore(ctx, id, 1, m.Remaining(spare.Chunks)); err != nil { // no open has an epoch below 1
+	if err := m.chunks.DeleteBefore(ctx, id, 1, m.cluster.Remaining(spare.Chunks)); err != nil { // no open has an epoch below 1
 		return fmt.Errorf("%w: delete the chunks that a move has left: %v", backend.ErrUnreachable, err)
 	}
 	return m.db.Update(ctx, func(tx store.Txn) error {
@@ -88,11 +88,11 @@ func countByCopyset(chunks []backend.ChunkRef) map[backend.CopysetID]int64 {
 
 // fence makes the chunks of a segment refuse all IO. The first chunk goes first, so that it can stand for the segment
 // after a restore of the metadata.
-func (m *MDS) fence(ctx context.Context, chunks []backend.ChunkRef) error {
+func (m *mover) fence(ctx context.Context, chunks []backend.ChunkRef) error {
 	ctx, cancel := context.WithTimeout(ctx, spareTimeout)
 	defer cancel()
 	for _, round := range [][]backend.ChunkRef{chunks[:1], chunks[1:]} {
-		err := eachCopyset(m.Remaining(round), func(copyset backend.CopysetID, ids []backend.ChunkID) error {
+		err := eachCopyset(m.cluster.Remaining(round), func(copyset backend.CopysetID, ids []backend.ChunkID) error {
 			return m.fences.FenceChunks(ctx, copyset, ids)
 		})
 		if err != nil {
@@ -117,7 +117,7 @@ func eachCopyset(chunks []backend.ChunkRef, do func(backend.CopysetID, []backend
 }
 
 // fenceReplaced fences the old chunks of a segment that was just switched, if a volume has such chunks.
-func (m *MDS) fenceReplaced(ctx context.Context, id backend.VolumeID) error {
+func (m *mover) fenceReplaced(ctx context.Context, id backend.VolumeID) error {
 	if m.fences == nil {
 		return nil
 	}
