@@ -23,6 +23,8 @@ type Progress func(done, total int64)
 // bulk is work on all that is not a hole in a list of extents.
 type bulk struct {
 	size int64
+	// depth replaces bulkDepth, unless it is 0.
+	depth int
 	// list returns up to bulkPage extents from off on.
 	list func(ctx context.Context, off, length int64) ([]backend.Extent, error)
 	work func(ctx context.Context, off, end int64) error
@@ -37,7 +39,7 @@ func (b bulk) run(ctx context.Context, progress Progress) error {
 	}
 	progress(0, total)
 	pieces, running := errgroup.WithContext(ctx)
-	pieces.SetLimit(bulkDepth)
+	pieces.SetLimit(cmp.Or(b.depth, bulkDepth))
 	err := b.eachPiece(running, func(off, end int64) {
 		pieces.Go(func() error {
 			if err := b.work(running, off, end); err != nil {

@@ -26,6 +26,8 @@ import (
 const (
 	// mirrorTimeout is how long a write to the new chunks may take. Clients wait for it, so the copy is then given up.
 	mirrorTimeout = 5 * time.Second
+	// moveDepth is how many pieces are copied at a time. A client's write queues behind all of them in the new pool.
+	moveDepth = 8
 	// drainEvery is the time between two looks at the requests that were in flight before a move.
 	drainEvery = 2 * time.Millisecond
 )
@@ -104,7 +106,8 @@ func (m *segmentMove) fill(to *backend.Segment, progress Progress) error {
 	m.mirror.Store(to)
 	resume()
 	return bulk{
-		size: min(m.end, roundUp(m.v.Size())) - m.off,
+		depth: moveDepth,
+		size:  min(m.end, roundUp(m.v.Size())) - m.off,
 		list: func(ctx context.Context, off, length int64) ([]backend.Extent, error) {
 			return m.v.walker.ownExtents(ctx, m.off+off, length, bulkPage, nil)
 		},
