@@ -18,7 +18,7 @@ func RetirementWaits(id backend.ServerID, servers []backend.ServerInfo, copysets
 		}
 		if len(servers) > 0 && slices.Contains(c.Peers, id) && !slices.ContainsFunc(servers, couldTake) {
 			if c.Pool != "" {
-				return fmt.Sprintf("no chunkserver of pool %s can take its replica of %v: it goes on serving until you start another one, or the pool has no volumes", c.Pool, c.ID)
+				return fmt.Sprintf("no chunkserver of pool %s can take its replica of %v: it goes on serving until you start another one, or the pool has no volumes, also in the recycle bin", c.Pool, c.ID)
 			}
 			return fmt.Sprintf("no chunkserver can take its replica of %v: it goes on serving until you start another one", c.ID)
 		}
