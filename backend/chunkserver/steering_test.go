@@ -95,25 +95,6 @@ func TestLeaderWithAMuchSlowerDiskHandsOver(t *testing.T) {
 	})
 }
 
-// lossyConn loses large packets while drop is set, and what follows them, as TCP sends nothing past
-// a gap.
-type lossyConn struct {
-	net.Conn
-	drop *atomic.Bool
-	mtu  int
-	lost atomic.Bool
-}
-
-func (c *lossyConn) Write(b []byte) (int, error) {
-	if c.drop.Load() && len(b) > c.mtu {
-		c.lost.Store(true)
-	}
-	if c.lost.Load() {
-		return len(b), nil
-	}
-	return c.Conn.Write(b)
-}
-
 // Pings pass where the MTU is too small for data. Calls do not pass if their connection needs a TLS handshake first.
 func TestLeaderWhoseLargePacketsVanishHandsOver(t *testing.T) {
 	t.Run("calls pass", func(t *testing.T) { testLargePacketsVanish(t, 1400, 5*time.Second, nil) })
@@ -145,9 +126,9 @@ func testLargePacketsVanish(t *testing.T, mtuOfCalls int, bound time.Duration, m
 					return nil, err
 				}
 				if strings.HasPrefix(address, "127.0.0.1:700") {
-					return &lossyConn{Conn: conn, drop: &drop, mtu: mtuOfCalls}, nil
+					return virtual.WithMTU(conn, mtuOfCalls, &drop), nil
 				}
-				return &lossyConn{Conn: conn, drop: &drop, mtu: 1400}, nil
+				return virtual.WithMTU(conn, 1400, &drop), nil
 			}
 		})
 		r := c.dial()

@@ -15,7 +15,7 @@ func (r *Replica) nodeOptions(log groupLog) raftnode.Options {
 	return raftnode.Options{
 		Group: r.opts.ID, Self: r.opts.Self, Heartbeat: r.opts.Heartbeat, Trailing: max(r.opts.TrailingLogs, 1),
 		Machine: r.fsm, Log: committedLog{log, r.storage}, Snapshots: r.storage.snaps, Links: pacedNet{r.net, r.members},
-		Role: &role{core: r.core, prop: r.prop}, Failed: r.fail, Logger: r.slog,
+		Role: &role{core: r.core, prop: r.prop}, Steered: true, Failed: r.fail, Logger: r.slog,
 	}
 }
 

@@ -21,6 +21,8 @@ type Options struct {
 	Heartbeat time.Duration
 	// Trailing is how many entries a raft snapshot leaves in the log, until SetTrailing changes it.
 	Trailing uint64
+	// Steered says that the caller replaces a serving leader that commits nothing. Otherwise the Node does that.
+	Steered bool
 
 	// Machine must have the state of the newest raft snapshot when the Node starts.
 	Machine   raft.BatchingFSM

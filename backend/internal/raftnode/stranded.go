@@ -8,12 +8,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 )
 
-// Votes and heartbeats are small, so a member whose large packets are lost can win an election, and then commit nothing.
-// Such a stranded leader never serves, and its heartbeats keep the others from electing another. So it makes one of them
+// Votes and heartbeats are small, so a member whose large packets are lost can become or stay the leader, and commit
+// nothing. The heartbeats of such a stranded leader keep the others from electing another. So it makes one of them
 // campaign. It does that only if they are a quorum without it, because otherwise it is the only member that can bring
 // a follower up to date, however long that takes.
 
-// strandedAfter is how long a new leader may commit nothing. The time doubles until the group commits again, so that one
+// strandedAfter is how long a leader may commit no entry. The time doubles until the group commits again, so that one
 // of the members serves if all are slow.
 const strandedAfter = 5 * time.Second
 
@@ -23,14 +23,14 @@ type strandings struct {
 	count  int
 }
 
-// leaveIfStranded watches a leadership until it serves or ends.
+// leaveIfStranded watches a leadership until it ends, or until it serves under Options.Steered.
 func (n *Node) leaveIfStranded(l *Leadership) {
 	past, since := strandings{}, time.Now()
 	if last := n.leadership.stranded.Load(); last != nil {
 		past = *last
 	}
 	for range await.Ticks(l.Ctx, strandedAfter/10) {
-		if l.serves.Load() {
+		if n.opts.Steered && l.serves.Load() {
 			return
 		}
 		if commit := n.CommitIndex(); commit != past.commit || commit >= n.LastIndex() {
@@ -43,7 +43,7 @@ func (n *Node) leaveIfStranded(l *Leadership) {
 			next := others[past.count%len(others)] // the previous one may have had too short a log
 			past.count++
 			n.leadership.stranded.Store(new(past))
-			n.opts.Logger.Warn("makes a follower campaign: no entry has committed since the election", "term", l.Term, "follower", uint32(next))
+			n.opts.Logger.Warn("makes a follower campaign: heartbeats arrive, but no entry commits", "term", l.Term, "follower", uint32(next))
 			ctx, cancel := l.within(n.life, stepTimeout)
 			if n.handOver(ctx, l, next) != nil {
 				n.takeLease(l)
