@@ -119,7 +119,7 @@ func run(c config) error {
 			}
 			continue
 		case "nvme-idle":
-			if err := runIdleControllers(c); err != nil {
+			if err := errors.Join(runIdleControllers("file", c), runIdleControllers("cluster", c)); err != nil {
 				return err
 			}
 			continue

@@ -17,31 +17,44 @@ import (
 
 const benchNQN, benchIQN = "nqn.2026-12.io.curve:bench", "iqn.2026-12.io.curve:bench"
 
+// tcpFront is a front end for TCP, with the name of its target if it needs one.
+type tcpFront struct {
+	name, target string
+	dial         func(string) (lightClient, error)
+}
+
+var nvmeFront = tcpFront{"NVMe", benchNQN, dialNVMe}
+
 func nvmeServers(c config) (all []*server, _ error) {
-	for _, front := range []struct {
-		name, target string
-		dial         func(string) (lightClient, error)
-	}{{"NVMe", benchNQN, dialNVMe}, {"NBD", "", dialNBD}, {"iSCSI", benchIQN, dialISCSI}} {
-		own := c
-		own.label += "-" + front.name
-		servers, err := serversOf("file", own)
+	for _, front := range []tcpFront{nvmeFront, {"NBD", "", dialNBD}, {"iSCSI", benchIQN, dialISCSI}} {
+		s, err := front.server("file", c)
 		if err != nil {
 			return nil, err
 		}
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			return nil, err
-		}
-		s := servers[0]
-		s.name, s.portal, s.dial = "curve-nbd "+front.name+c.label, l.Addr().String(), front.dial
-		if s.argv = append(s.argv, "--"+strings.ToLower(front.name)+"-listen", "tcp:"+s.portal); front.target != "" {
-			s.setup = append(s.setup, targetCommands(c, front.target, s.export)...)
-		}
-		if all = append(all, s); l.Close() != nil {
-			return nil, fmt.Errorf("%s stays in use", s.portal)
-		}
+		all = append(all, s)
 	}
 	return all, nil
+}
+
+// server returns our gateway of a set, with this front end on a free port.
+func (f tcpFront) server(set string, c config) (*server, error) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+	defer l.Close()
+	own := c
+	own.label += "-" + f.name
+	servers, err := serversOf(set, own)
+	if err != nil {
+		return nil, err
+	}
+	s := servers[0]
+	s.name, s.portal, s.dial = "curve-nbd "+f.name+c.label, l.Addr().String(), f.dial
+	if s.argv = append(s.argv, "--"+strings.ToLower(f.name)+"-listen", "tcp:"+s.portal); f.target != "" {
+		s.setup = append(s.setup, targetCommands(c, f.target, s.export)...)
+	}
+	return s, nil
 }
 
 func targetCommands(c config, target, volume string) [][]string {
@@ -76,15 +89,15 @@ func (s *server) runLight(l vhosttest.Load) (perSecond float64, _ error) {
 	return float64(done) / time.Since(began).Seconds(), nil
 }
 
-// runIdleControllers connects hosts to volumes of their own. Each sends a Keep Alive as often as Linux does by default.
-func runIdleControllers(c config) error {
+// runIdleControllers connects hosts to volumes of their own, at the gateway of a set. Each sends a Keep Alive as often as
+// Linux does by default.
+func runIdleControllers(set string, c config) error {
 	const keepAliveTimeout = 5 * time.Second
 	c.label = "-idle"
-	servers, err := nvmeServers(c)
+	s, err := nvmeFront.server(set, c)
 	if err != nil {
 		return err
 	}
-	s := servers[0]
 	defer s.stop()
 	for i := range idleGuests {
 		volume := fmt.Sprint("idle", i)
@@ -116,7 +129,7 @@ func runIdleControllers(c config) error {
 	}
 	after, afterErr := s.cpuTimes()
 	if err = cmp.Or(err, beforeErr, afterErr); err == nil {
-		fmt.Printf("\n%d idle controllers with %d IO queues each: %.2f %% of a core\n", idleGuests, idleQueues, 100*(after[0]-before[0]).Seconds()/idleFor.Seconds())
+		fmt.Printf("\n%s: %d idle controllers with %d IO queues each: %.2f %% of a core\n", set, idleGuests, idleQueues, 100*(after[0]-before[0]).Seconds()/idleFor.Seconds())
 	}
 	return err
 }
