@@ -32,7 +32,8 @@ of the gateway. On a cluster, another gateway takes it over after 20 seconds.
 			Aliases: []string{"ls"},
 			Usage:   "list tasks, oldest first",
 			Description: `Lists the tasks of all gateways, with the last 100 that have ended. A running task
-with an error is being tried again.
+with an error is being tried again. One that is stopping was cancelled or has failed,
+and is undoing its work.
 
    curve-nbd task list -o json`,
 			Flags:  resultFlags(),
@@ -106,7 +107,10 @@ func (list taskList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Task", "Work", "State", "Gateway", "Created", "Error"})
 	for _, one := range list {
 		state := one.State
-		if !task.State(state).Ended() && one.TotalBytes > 0 {
+		if one.Stopping {
+			state = "stopping"
+		}
+		if !task.State(one.State).Ended() && one.TotalBytes > 0 {
 			state += fmt.Sprintf(" %.0f%%", 100*float64(one.PositionBytes)/float64(one.TotalBytes))
 		}
 		t.AppendRow(table.Row{one.ID, one.Kind + " " + one.Subject, state, one.Owner, one.CreatedAt, one.Error})

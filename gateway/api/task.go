@@ -1,8 +1,9 @@
 package api
 
 import (
-	"cmp"
 	"encoding/json"
+	"slices"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
@@ -13,11 +14,13 @@ type Task struct {
 	Kind    string `json:"kind"`
 	Subject string `json:"subject"`
 	// State is waiting, running, done, failed or cancelled.
-	State         string `json:"state"`
+	State string `json:"state"`
+	// Stopping says that it was cancelled or has failed, and is still undoing its work.
+	Stopping      bool   `json:"stopping,omitempty"`
 	Owner         string `json:"owner"`
 	PositionBytes int64  `json:"position_bytes"`
 	TotalBytes    int64  `json:"total_bytes"`
-	// Error is why it has failed, or why it is being tried again.
+	// Error is why it has failed, and what holds it up or has kept it from undoing its work.
 	Error string `json:"error"`
 	// Result is what the command that started it shows in the end.
 	Result    json.RawMessage `json:"result,omitempty"`
@@ -27,9 +30,10 @@ type Task struct {
 
 // TaskOf describes a task.
 func TaskOf(t *controlpb.Task) Task {
+	reasons := slices.DeleteFunc([]string{t.GetError(), t.GetTrouble()}, func(s string) bool { return s == "" })
 	return Task{
-		ID: t.GetId(), Kind: t.GetKind(), Subject: t.GetSubject(), State: t.GetState(), Owner: t.GetOwner(),
-		PositionBytes: t.GetPositionBytes(), TotalBytes: t.GetTotalBytes(), Error: cmp.Or(t.GetError(), t.GetTrouble()),
+		ID: t.GetId(), Kind: t.GetKind(), Subject: t.GetSubject(), State: t.GetState(), Stopping: t.GetStopping(), Owner: t.GetOwner(),
+		PositionBytes: t.GetPositionBytes(), TotalBytes: t.GetTotalBytes(), Error: strings.Join(reasons, "; "),
 		Result: t.GetResultJson(), CreatedAt: timeOf(t.GetCreatedAt()), EndedAt: timeOf(t.GetEndedAt()),
 	}
 }

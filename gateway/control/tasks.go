@@ -65,7 +65,7 @@ func (s *taskService) CancelTask(ctx context.Context, req *controlpb.TaskRequest
 // TaskOf is a task as it goes over the wire.
 func TaskOf(t task.Task) *controlpb.Task {
 	return &controlpb.Task{
-		Id: t.ID, Kind: t.Kind, Subject: t.Subject, Volume: t.Volume, State: string(t.State), Owner: t.Owner,
+		Id: t.ID, Kind: t.Kind, Subject: t.Subject, Volume: t.Volume, State: string(t.State), Stopping: t.Stopping(), Owner: t.Owner,
 		PositionBytes: t.Position, TotalBytes: t.Total, Trouble: t.Trouble, Error: t.Error, Cause: t.Cause,
 		ResultJson: t.Result, CreatedAt: pb.NsOf(t.Created), EndedAt: pb.NsOf(t.Ended),
 	}

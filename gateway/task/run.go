@@ -153,7 +153,7 @@ func (r *Run) execute(owned, wanted context.Context) {
 	end := r.outcome(owned, wanted)
 	finish := func(rec *record) {
 		rec.State, rec.Result, rec.Error, rec.Cause, rec.Ended = end.State, end.Result, end.Error, end.Cause, time.Now()
-		rec.Claim, rec.Args, rec.Checkpoint, rec.Trouble = "", nil, nil, ""
+		rec.Claim, rec.Args, rec.Checkpoint, rec.Trouble = "", nil, nil, end.Trouble
 		if end.State == Done {
 			rec.Position, rec.Trouble = rec.Total, r.warning // the work has returned
 		}
@@ -181,7 +181,7 @@ func (r *Run) execute(owned, wanted context.Context) {
 // outcome does the work, or undoes it. What it returns counts only while owned has not ended.
 func (r *Run) outcome(owned, wanted context.Context) Task {
 	kind, end := r.runner.kinds[r.claimed.Kind], r.claimed.Task
-	if !r.claimed.stopping() {
+	if end.Trouble = ""; !r.claimed.Stopping() {
 		err := r.retry(wanted, func() (err error) {
 			end.Result, err = r.work(wanted, kind)
 			return err
@@ -211,6 +211,7 @@ func (r *Run) outcome(owned, wanted context.Context) Task {
 	})
 	if err != nil && owned.Err() == nil {
 		r.log.Warn("task could not remove all that it has made", "error", err)
+		end.Trouble = textOf(fmt.Errorf("its work is not fully undone: %w", err))
 	}
 	return end
 }

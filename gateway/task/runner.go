@@ -78,7 +78,7 @@ func New(meta Meta, o Options) *Runner {
 // queues says whether this gateway would claim a task as soon as it has a free slot, and not before.
 func (r *Runner) queues(rec *record) bool {
 	kind, known := r.kinds[rec.Kind]
-	return known && !kind.Urgent && rec.State == Waiting && !rec.stopping() && r.mayRun(rec)
+	return known && !kind.Urgent && rec.State == Waiting && !rec.Stopping() && r.mayRun(rec)
 }
 
 func (r *Runner) mayRun(rec *record) bool {
@@ -156,7 +156,7 @@ func (r *Runner) consider(ctx context.Context, rec *record, silent time.Duration
 
 func (r *Runner) claim(ctx context.Context, rec *record) {
 	run := &Run{runner: r, claimed: rec, seat: seat{queue: rec.queue}, checkpoint: rec.Checkpoint, position: rec.Position, total: rec.Total}
-	if !rec.stopping() && !r.kinds[rec.Kind].Urgent {
+	if !rec.Stopping() && !r.kinds[rec.Kind].Urgent {
 		if ok, _ := r.slots.take(&run.seat); !ok {
 			return
 		}

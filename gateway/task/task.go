@@ -84,7 +84,7 @@ type Task struct {
 	// Position and Total are bytes. Total is 0 while it is unknown.
 	Position int64 `json:"position,omitempty"`
 	Total    int64 `json:"total,omitempty"`
-	// Trouble is why it is being tried again, or the warning of a task that is done.
+	// Trouble is why it is being tried again, or the warning of a task that has ended, such as that its Undo has failed.
 	Trouble string `json:"trouble,omitempty"`
 	// Error is why it fails, and Cause the class of that: see ErrorOf.
 	Error string `json:"error,omitempty"`
@@ -95,6 +95,9 @@ type Task struct {
 	Created time.Time       `json:"created"`
 	Ended   time.Time       `json:"ended,omitzero"`
 }
+
+// Stopping says whether the task was cancelled or has failed, and only its Undo is left to do.
+func (t Task) Stopping() bool { return !t.State.Ended() && (t.Cancel || t.Error != "") }
 
 // record is a task as it is stored.
 type record struct {
@@ -119,9 +122,6 @@ func decode(stored backend.Record) (*record, error) {
 	}
 	return r, nil
 }
-
-// stopping says whether only Undo is left to do.
-func (r *record) stopping() bool { return r.Cancel || r.Error != "" }
 
 // causes are the errors that keep their meaning in a record.
 var causes = []struct {

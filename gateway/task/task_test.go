@@ -85,6 +85,10 @@ func inCluster(t *testing.T, test func(t *testing.T, join func(name string) *nod
 			n := &node{Meta: store.Meta(), t: t}
 			n.Runner = New(n, Options{Owner: name, Host: name})
 			n.Register("count", Kind{Run: n.count, Undo: func(context.Context, *Run) error { n.undone.Add(1); return nil }})
+			n.Register("hard to undo", Kind{Run: n.count, Undo: func(ctx context.Context, _ *Run) error {
+				await.Sleep(ctx, time.Minute)
+				return errors.New("the way back is full")
+			}})
 			n.Register("only at b", Kind{Urgent: true, Run: func(ctx context.Context, run *Run) (any, error) {
 				if name != "b" {
 					return nil, run.HandOver(ctx, "b")
@@ -186,6 +190,29 @@ func TestTroubleFailureAndCancel(t *testing.T) {
 		}
 		if a.expect(stuck, 5*time.Second, Cancelled); a.undone.Load() != 2 {
 			t.Errorf("%d tasks were undone", a.undone.Load())
+		}
+	})
+}
+
+func TestTaskShowsThatItUndoesItsWorkAndWhatStays(t *testing.T) {
+	inCluster(t, func(t *testing.T, join func(string) *node) {
+		a := join("a")
+		for how, end := range map[string]State{"fail": Failed, "stuck": Cancelled} {
+			started, err := a.Start(t.Context(), Spec{Kind: "hard to undo", Args: how})
+			if err != nil || started.Stopping() {
+				t.Fatalf("started as %+v, %v", started, err)
+			}
+			if a.expect(started.ID, 5*time.Second, Running); end == Cancelled {
+				if _, err := a.Cancel(t.Context(), started.ID); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if got := a.expect(started.ID, 10*time.Second, Running); !got.Stopping() {
+				t.Errorf("during its Undo, it is %+v", got)
+			}
+			if got := a.expect(started.ID, time.Hour, end); got.Stopping() || !strings.Contains(got.Trouble, "the way back is full") {
+				t.Errorf("after its Undo, it is %+v", got)
+			}
 		}
 	})
 }

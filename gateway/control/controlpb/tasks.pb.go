@@ -164,6 +164,7 @@ type Task struct {
 	CreatedAt     int64                  `protobuf:"varint,12,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	EndedAt       int64                  `protobuf:"varint,13,opt,name=ended_at,json=endedAt,proto3" json:"ended_at,omitempty"`
 	Volume        string                 `protobuf:"bytes,14,opt,name=volume,proto3" json:"volume,omitempty"`
+	Stopping      bool                   `protobuf:"varint,15,opt,name=stopping,proto3" json:"stopping,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -296,6 +297,13 @@ func (x *Task) GetVolume() string {
 	return ""
 }
 
+func (x *Task) GetStopping() bool {
+	if x != nil {
+		return x.Stopping
+	}
+	return false
+}
+
 var File_gateway_control_controlpb_tasks_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_tasks_proto_rawDesc = "" +
@@ -305,7 +313,7 @@ const file_gateway_control_controlpb_tasks_proto_rawDesc = "" +
 	"\vTaskRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"<\n" +
 	"\bTaskList\x120\n" +
-	"\x05tasks\x18\x01 \x03(\v2\x1a.curve.nbd.control.v1.TaskR\x05tasks\"\xf1\x02\n" +
+	"\x05tasks\x18\x01 \x03(\v2\x1a.curve.nbd.control.v1.TaskR\x05tasks\"\x8d\x03\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x18\n" +
@@ -324,7 +332,8 @@ const file_gateway_control_controlpb_tasks_proto_rawDesc = "" +
 	"\n" +
 	"created_at\x18\f \x01(\x03R\tcreatedAt\x12\x19\n" +
 	"\bended_at\x18\r \x01(\x03R\aendedAt\x12\x16\n" +
-	"\x06volume\x18\x0e \x01(\tR\x06volume2\xf4\x01\n" +
+	"\x06volume\x18\x0e \x01(\tR\x06volume\x12\x1a\n" +
+	"\bstopping\x18\x0f \x01(\bR\bstopping2\xf4\x01\n" +
 	"\x05Tasks\x12S\n" +
 	"\tListTasks\x12&.curve.nbd.control.v1.ListTasksRequest\x1a\x1e.curve.nbd.control.v1.TaskList\x12I\n" +
 	"\bWaitTask\x12!.curve.nbd.control.v1.TaskRequest\x1a\x1a.curve.nbd.control.v1.Task\x12K\n" +

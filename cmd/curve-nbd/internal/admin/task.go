@@ -26,13 +26,17 @@ func LookAtTask(id string) TaskCall {
 
 // TaskError returns why a task has failed or was cancelled, and otherwise nil.
 func TaskError(t *controlpb.Task) error {
+	var err error
 	switch task.State(t.State) {
 	case task.Failed:
-		return task.ErrorOf(t.Error, t.Cause)
+		err = task.ErrorOf(t.Error, t.Cause)
 	case task.Cancelled:
-		return fmt.Errorf("task %s was cancelled", t.Id)
+		err = fmt.Errorf("task %s was cancelled", t.Id)
 	}
-	return nil
+	if err != nil && t.Trouble != "" {
+		return fmt.Errorf("%w; %s", err, t.Trouble)
+	}
+	return err
 }
 
 // FollowTask returns a task when it has ended. It waits up to g.Timeout for a gateway that restarts. If ctx ends

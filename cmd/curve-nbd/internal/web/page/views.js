@@ -167,7 +167,7 @@ async function tasks(get, _, o) {
       ], cluster.copysets.filter((c) => c.move_reason || c.left_bytes || c.ready_seconds), "No replica is being copied.")),
       section("Tasks", table([
         word("Started", (t) => time(t.created_at)), word("Kind", (t) => t.kind), text("Subject", (t) => t.subject),
-        word("State", (t) => state(t.state, t.error !== "")), word("Progress", (t) => bar(t.position_bytes, t.total_bytes)),
+        word("State", (t) => state(t.stopping ? "stopping" : t.state, t.error !== "")), word("Progress", (t) => bar(t.position_bytes, t.total_bytes)),
         number("Time left", (t) => duration(t.seconds_left)), text("Error", (t) => t.error),
       ], list.reverse().sort((a, b) => (b.state === "running") - (a.state === "running")).slice(0, 200), "There are no tasks.")),
     ],
