@@ -83,7 +83,7 @@ type Pools interface {
 	// Misplaced lists the segments of a volume that are outside a pool, or the first million of them.
 	Misplaced(ctx context.Context, id VolumeID, pool string) ([]SegmentIndex, error)
 	// BeginMove assigns a volume to a pool that has room for so many more bytes. It returns the errors of CheckPool,
-	// ErrNoSpace, and ErrBusy for a volume with snapshots or a source.
+	// ErrNoSpace, and ErrBusy for a volume with snapshots or a source, or while too few disks of the pool run.
 	BeginMove(ctx context.Context, id VolumeID, pool string, bytes int64) (VolumeInfo, error)
 	// PrepareSegment allocates empty chunks for the copy of a segment, and frees those of any earlier copy. It returns
 	// ErrExists if the segment needs no move.

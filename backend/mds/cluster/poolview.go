@@ -77,7 +77,8 @@ func (c *Cluster) lacking(v *view) string {
 }
 
 // CheckRoom returns why a pool cannot take a volume with so many bytes of data: backend.ErrNotFound,
-// backend.ErrInvalid or backend.ErrNoSpace. A cluster without named pools takes every volume. It does no IO.
+// backend.ErrInvalid, backend.ErrBusy while too few of its disks run, or backend.ErrNoSpace. A cluster without named
+// pools takes every volume. It does no IO.
 func (c *Cluster) CheckRoom(pool string, bytes int64) error {
 	if pool == "" && (c == nil || len(c.stored.Load().pools) == 0) {
 		return nil
@@ -92,6 +93,10 @@ func (c *Cluster) CheckRoom(pool string, bytes int64) error {
 	v := c.view().in(pool)
 	if lacks := c.lacking(v); lacks != "" {
 		return fmt.Errorf("%w: %s needs %s: add disks with --pool %s, or choose another pool", backend.ErrInvalid, v.title(), lacks, backend.PoolName(pool))
+	}
+	if running, replicas := len(v.staying()), c.definition(v).Replicas; bytes > 0 && running < replicas {
+		return fmt.Errorf("%w: %s needs a running disk for each replica (%d of %d run): start its chunkservers; see `curve-nbd cluster status`",
+			backend.ErrBusy, v.title(), running, replicas)
 	}
 	if bytes > 0 && !c.fits(v, bytes) {
 		return fmt.Errorf("%w: the running disks of %s have no room for %s more below %.0f %% of their size: add or start disks, or free space; see `curve-nbd df`",

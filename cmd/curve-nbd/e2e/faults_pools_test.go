@@ -119,6 +119,10 @@ func TestTroubleOfOnePoolLeavesTheOtherAlone(t *testing.T) {
 		d.killAndWait()
 	}
 	judge("stopped", false)
+	g.eventually("a move is not refused for the stopped disks", func() bool {
+		o := g.cli("volume", "move", "db", "--pool", "bulk")
+		return o.code == exitBusy && strings.Contains(o.stderr, "start its chunkservers")
+	})
 	g.mustAll("volume create later 1G", "volume snapshot create db@s")
 	marked{g.open("later"), t}.write(0, 1)
 }
@@ -169,6 +173,9 @@ func TestVolumeMovesThereAndBackThroughKills(t *testing.T) {
 	cancel.Env = cleanEnv()
 	must(t, cancel.Start())
 	g.eventually("the volume does not turn back", func() bool { return mustJSON[[]api.Volume](g, "volume", "list")[0].Pool == "" })
+	if list := g.must("task", "list"); !strings.Contains(list, "stopping") {
+		t.Errorf("no task is stopping:\n%s", list)
+	}
 	disks[0].signal(syscall.SIGCONT)
 	disks[1].signal(syscall.SIGCONT)
 	must(t, cancel.Wait())
