@@ -124,6 +124,15 @@ func (g *Gateway) renew(ctx context.Context, some []renewed) error {
 	return err
 }
 
+// RenewNow renews the export of a volume at once, if this gateway has one, so that it learns what has changed in Meta.
+func (g *Gateway) RenewNow(ctx context.Context, name string) error {
+	e, err := g.stableExport(ctx, name)
+	if e == nil {
+		return err
+	}
+	return g.renew(ctx, []renewed{e})
+}
+
 func (e *export) state() backend.Open {
 	v := e.volume()
 	v.SetMultipath(e.isMultipath())

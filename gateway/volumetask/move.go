@@ -67,10 +67,16 @@ func (s *Service) undoMove(ctx context.Context, run *task.Run) error {
 	if err == nil {
 		_, err = s.gather(ctx, run, args.Volume)
 	}
-	return err
+	if err != nil {
+		return fmt.Errorf("the data is not back in pool %s; `curve-nbd volume move` takes it to either pool: %w", args.From, err)
+	}
+	return nil
 }
 
 // gather brings all segments of a volume into its pool. The task goes to the gateway that has the volume open.
+//
+// Restored metadata take both the segments and the pool of a volume from its open. So an export learns of the move
+// before the first segment changes, and of its end before the task is done, rather than with its next renewal.
 func (s *Service) gather(ctx context.Context, run *task.Run, id backend.VolumeID) (Moved, error) {
 	pools := s.gateway.Traits().Pools
 	v, err := s.gateway.VolumeByID(ctx, id)
@@ -79,10 +85,16 @@ func (s *Service) gather(ctx context.Context, run *task.Run, id backend.VolumeID
 		misplaced, err = pools.Misplaced(ctx, id, v.Pool)
 	}
 	if err == nil {
+		err = s.gateway.RenewNow(ctx, v.Name)
+	}
+	if err == nil {
 		err = s.gateway.Borrow(ctx, v, func(loan *gateway.Loan) error { return moveSegments(ctx, run, loan, v, misplaced) })
 	}
 	if err == nil {
 		err = pools.EndMove(ctx, id)
+	}
+	if err == nil {
+		err = s.gateway.RenewNow(ctx, v.Name)
 	}
 	if elsewhere, is := errors.AsType[*gateway.ElsewhereError](err); is {
 		err = cmp.Or(run.HandOver(ctx, elsewhere.Owner), err)

@@ -160,10 +160,11 @@ func TestMetadataFromBeforeAPoolGetItBack(t *testing.T) {
 	backup, dir := filepath.Join(t.TempDir(), "today.backup"), c.Path("mds1")
 	c.must("mds", "backup", backup)
 	c.addBulkPool(t.TempDir())
-	g.mustAll("volume move open --pool bulk", "volume move closed --pool bulk", "volume create new 1G --pool bulk")
+	g.mustAll("volume move closed --pool bulk", "volume create new 1G --pool bulk")
 	marked{g.open("new"), t}.write(0, 3)
 	pools := c.must("pool", "list", "-o", "json")
 
+	g.must("volume", "move", "open", "--pool", "bulk") // last, so that the MDS is gone before the next renewal
 	c.kill("mds1")
 	must(t, os.RemoveAll(dir))
 	c.must("mds", "restore", backup, "--data-dir", dir)
