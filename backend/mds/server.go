@@ -59,6 +59,7 @@ func NewServerOf(cluster string, current func(context.Context) (*MDS, error)) *S
 				return ctx, pb.CheckCluster(call.Header, cluster)
 			}),
 			grpc.MaxRecvMsgSize(maxRequestBytes),
+			grpc.StaticConnWindowSize(maxRequestBytes), // to size it dynamically, gRPC would send a ping after each request
 			grpc.MaxConcurrentStreams(maxCallsPerConnection),
 			grpc.ConnectionTimeout(handshakeTimeout),
 			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: clientPing, PermitWithoutStream: true}),

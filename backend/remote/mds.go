@@ -73,6 +73,7 @@ func (o *MetaOptions) dialMDS(address string) (*mdsConn, error) {
 		grpc.WithContextDialer(o.Dialer),
 		grpc.WithNoProxy(),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMetaAnswer)),
+		grpc.WithStaticConnWindowSize(maxMetaAnswer), // to size it dynamically, gRPC would send a ping after each answer
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: metaBackoff, Multiplier: 1.6, Jitter: 0.2, MaxDelay: metaBackoffMax},
 			MinConnectTimeout: o.AttemptTimeout,
