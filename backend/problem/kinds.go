@@ -30,6 +30,7 @@ const (
 	ServerFailed           Kind = "server-failed"
 	GatewayDown            Kind = "gateway-down"
 	GatewayNotServing      Kind = "gateway-not-serving"
+	PortalGroupShared      Kind = "portal-group-shared"
 	ClockSkew              Kind = "clock-skew"
 )
 
@@ -103,7 +104,8 @@ var bySeverity = map[Severity][]Kind{
 	Degraded: {
 		MachineDown, MDSDown, MDSNoVote, MDSDiverged, MetadataRestored, MetadataBackupFailing,
 		ChunkserverDown, ChunkserverLate, ChunkserverUnknown, ChunkserverUnheard, ChunkserverUnreachable, RepairPaused, ServerFailed,
-		GatewayDown, GatewayNotServing, ClockSkew, DiskFailing, DiskHung, DiskSlow, DiskFull, DiskNearlyFull, StorageFull, DamageFound,
+		GatewayDown, GatewayNotServing, PortalGroupShared, ClockSkew,
+		DiskFailing, DiskHung, DiskSlow, DiskFull, DiskNearlyFull, StorageFull, DamageFound,
 		LeaderUnheard, OneReplica, ReplicasTogether, ReplicaBehind, ReplicaFailed, WritesStuck,
 		VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, CurveBSShared, CurveBSFenceGap,
 		CertificateExpiring, CertificateExpired, CertificateRefused, CertificateUnusable, AuthorityOutdated, ViewStale, Unclassified,

@@ -50,8 +50,8 @@ func lunAddCommand() *cli.Command {
 		ArgsUsage: "IQN VOLUME",
 		Description: `Adds a volume under the lowest free number, or under that of --lun. The unit belongs to
 this volume, not to its name: a volume that gets the name later does not take its place.
-In an NVMe subsystem the number is the namespace id, from 1 on, and is not given to another
-volume later.
+In an NVMe subsystem the number is the namespace id, from 1 on. That of a removed namespace
+goes to another volume only when all 1024 have been used.
 
    curve-nbd lun add iqn.2026-11.io.curve:vm1 pg-data
    curve-nbd lun add iqn.2026-11.io.curve:vm1 images/debian --lun 10 --read-only
@@ -66,7 +66,7 @@ another gateway serves it. Both settings are the same for all units of a volume.
 
 A unit has the logical blocks of its volume. On CurveBS it has 512 bytes, or --block-size.`,
 		Flags: resultFlags(
-			&cli.IntFlag{Name: lunFlag, Usage: "use number `N`", DefaultText: "the lowest that is free"},
+			&cli.IntFlag{Name: lunFlag, Usage: "use number `N`", DefaultText: "the lowest that is free; over NVMe, a new one"},
 			&cli.BoolFlag{Name: "read-only", Usage: "refuse writes"},
 			&cli.BoolFlag{Name: "removable", Usage: "let initiators eject and load the volume like a medium"},
 			&cli.StringFlag{Name: physicalFlag, Usage: "report physical blocks of `512|4096` bytes", DefaultText: "4096"},

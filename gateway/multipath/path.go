@@ -79,7 +79,7 @@ func (p *Path) Open(ctx context.Context) (backend.VolumeInfo, error) {
 	case errors.Is(err, backend.ErrRollingBack) || !p.opts.Shared:
 		p.opts.Logger.Warn("the volume is busy: the logical unit is in standby", "reason", err)
 	default:
-		p.opts.Logger.Info("another gateway has the volume: the logical unit is in standby", "reason", err)
+		p.opts.Logger.Info("another gateway has the volume: the logical unit is in standby", "owner", v.Owner)
 	}
 	return v, nil
 }

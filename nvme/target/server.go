@@ -96,6 +96,9 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	return s.Server.Shutdown(ctx)
 }
 
+// Troubles reports another gateway that has the same portal group. It does no IO.
+func (s *Server) Troubles() []backend.Trouble { return s.portals.Troubles("--nvme-portal-group") }
+
 // Sessions implements registry.Sessions, with one session for each controller.
 func (s *Server) Sessions(subsystem string) (all []registry.SessionInfo) {
 	for _, c := range s.controllers.of(subsystem) {

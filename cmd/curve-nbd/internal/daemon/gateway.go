@@ -35,6 +35,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/device"
+	nvme "github.com/opencurve/curve-nbd/nvme/target"
 )
 
 // maxListeners bounds NBDListen, ISCSIListen and NVMeListen; each may report one failure.
@@ -178,8 +179,9 @@ type gatewayParts struct {
 	name *gatewayname.Name
 	// mapped is devices, for troubles, which may be asked for before that is set.
 	mapped atomic.Pointer[devices]
-	// vhost is nil until it has started, and troubles may be asked for before that.
+	// vhost and nvme are nil until they have started, and troubles may be asked for before that.
 	vhost atomic.Pointer[vhosttable.Table]
+	nvme  atomic.Pointer[nvme.Server]
 }
 
 // openExports starts the exports that all front ends share.
@@ -213,7 +215,8 @@ func (p *gatewayParts) openExports(s *server) (err error) {
 	return nil
 }
 
-// troubles reports health problems of certificates, CurveBS, schedules, backup places, the clock, devices and vhost-user sockets.
+// troubles reports health problems of certificates, CurveBS, schedules, backup places, the clock, devices,
+// vhost-user sockets and NVMe portals.
 func (p *gatewayParts) troubles() []backend.Trouble {
 	all := p.tls.troubles(p.store.Links, p.clock.Lenient())
 	if p.store.Curve != nil {
@@ -224,6 +227,9 @@ func (p *gatewayParts) troubles() []backend.Trouble {
 	}
 	if sockets := p.vhost.Load(); sockets != nil {
 		all = append(all, sockets.Troubles()...)
+	}
+	if server := p.nvme.Load(); server != nil {
+		all = append(all, server.Troubles()...)
 	}
 	return slices.Concat(all, p.tasks.troubles(), p.tasks.placeTroubles(), p.clockTroubles(), boot.Troubles(p.config.controlPath, p.isMapped))
 }

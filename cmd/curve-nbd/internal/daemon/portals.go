@@ -100,5 +100,7 @@ func (p *gatewayParts) newNVMe(s *server, targets *registry.Registry, cluster st
 	if c.Store.HasCluster() {
 		o.Shared = p.store.Meta
 	}
-	return nvme.NewServer(p.gw, targets, o)
+	server := nvme.NewServer(p.gw, targets, o)
+	p.nvme.Store(server)
+	return server
 }
