@@ -163,27 +163,35 @@ func TestLostPlacesOfADirtyChunkAreNeverExportedAsHoles(t *testing.T) {
 }
 
 func TestStartAfterADrainReadsLittleOfTheLog(t *testing.T) {
+	t.Run("payloads in the log", func(t *testing.T) { startAfterADrain(t, 32<<10) })
+	t.Run("payloads in places", func(t *testing.T) { startAfterADrain(t, 256<<10) })
+}
+
+func startAfterADrain(t *testing.T, length int64) {
 	virtual.Run(t, func(t *testing.T) {
 		p := startPlacing(t, version.Current)
-		for i := range int64(400) {
-			p.write(i%32*32<<10, 32<<10)
+		for off := int64(0); off < 12800<<10; off += length {
+			p.write(off%(1<<20), length)
 		}
 		time.Sleep(time.Second) // the writes have waited only for a majority, and entries that are not applied stay in the log
 		victim := p.follower()
 		if err := p.servers[victim].Drain(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		var read atomic.Int64
+		var read, ofPlaces atomic.Int64
 		p.disks[victim].OnCall(func(c crashfs.Call) error {
 			if c.Op == crashfs.OpRead {
 				read.Add(int64(c.Len))
+			}
+			if c.Op == crashfs.OpRead && c.Path == firstPlaces {
+				ofPlaces.Add(int64(c.Len))
 			}
 			return nil
 		})
 		p.start(victim)
 		time.Sleep(10 * time.Second)
-		if read.Load() > 6<<20 { // one segment, and the end of the one before
-			t.Errorf("the start has read %d KiB after writes of 12,800 KiB", read.Load()>>10)
+		if read.Load() > 6<<20 || ofPlaces.Load() >= 64<<10 { // one segment, the end of the one before, and no place
+			t.Errorf("the start has read %d KiB, of which %d KiB were payloads in places, after writes of 12,800 KiB", read.Load()>>10, ofPlaces.Load()>>10)
 		}
 		p.wantOnAll()
 	})

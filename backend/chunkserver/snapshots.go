@@ -108,8 +108,8 @@ func (s *snapshotter) takeSnapshot(id backend.CopysetID, r replica) bool {
 	return futile || wasOld && !old || s.pinning() != pinning || stillPlaced < placed
 }
 
-// compactAll shortens the log of a server that is about to stop, because the next start reads and replays all of it.
-// It waits no longer than ctx and compactTimeout.
+// compactAll shortens the log of a server that is about to stop, because the next start reads and replays all of it,
+// with the payloads that it has in places. It waits no longer than ctx and compactTimeout.
 func (s *snapshotter) compactAll(ctx context.Context) {
 	s.stopping.Store(true)
 	done := make(chan struct{})
@@ -118,7 +118,7 @@ func (s *snapshotter) compactAll(ctx context.Context) {
 		var work errgroup.Group
 		work.SetLimit(drainAtOnce)
 		for id, r := range s.replicas.each {
-			if s.hasOldEntries(id) && s.life.Err() == nil {
+			if (s.hasOldEntries(id) || s.raftLog.Group(id).PlacedBytes() > 0) && s.life.Err() == nil {
 				work.Go(r.Snapshot)
 			}
 		}

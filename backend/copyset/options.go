@@ -66,7 +66,7 @@ type Options struct {
 	// little behind. Default 16 MiB.
 	TrailingBytes func() int64
 	// TrailingWithin returns how far back they may lie in the log that all copysets share, in bytes. Default
-	// anywhere.
+	// anywhere. With 0, only those stay that lie wholly in the segment that is being written, so none with a payload.
 	TrailingWithin func() int64
 	// TrailingLogs, unless 0, is how many entries it keeps instead.
 	TrailingLogs uint64

@@ -51,12 +51,12 @@ func (f *fsm) releasePayloads(w *wave) {
 
 // lastSettled returns the newest entry with a payload if large writes have stopped, and otherwise 0. A follower that
 // is only a little behind has these entries by then. In the log, they would keep their places from being changed or
-// freed.
+// freed. It also returns that entry if no trailing entry may lie outside the log's newest segment, as payloads do.
 func (s *raftStorage) lastSettled() uint64 {
 	if s.opts.Log == nil {
 		return 0
 	}
-	if last := s.opts.Log.LastPlaced(); last != 0 && s.store.Places().Idle() >= places.IdleAfter {
+	if last := s.opts.Log.LastPlaced(); last != 0 && (s.opts.TrailingWithin() == 0 || s.store.Places().Idle() >= places.IdleAfter) {
 		return last
 	}
 	return 0
