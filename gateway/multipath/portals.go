@@ -9,13 +9,11 @@ import (
 	"net"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/records"
 )
 
@@ -61,20 +59,11 @@ type Portals struct {
 	records   Records
 	log       *slog.Logger
 	listening chan struct{} // there is one more portal
+	rival     rival
 
-	mu    sync.Mutex // guards all below
-	own   []*net.TCPAddr
-	rival rival
+	mu  sync.Mutex // guards own
+	own []*net.TCPAddr
 }
-
-// rival is another gateway with the same portal group. Both write the same record, and so notice each other.
-type rival struct {
-	addresses  []string
-	since, met time.Time
-}
-
-// isPresent allows for a few rounds in which this gateway happens to write twice in a row.
-func (r rival) isPresent() bool { return !r.met.IsZero() && time.Since(r.met) < 3*announceEvery }
 
 // NewPortals returns those of a protocol, such as "iscsi". shared is nil for a gateway that is alone.
 func NewPortals(protocol string, group uint16, shared Records, log *slog.Logger) *Portals {
@@ -198,33 +187,15 @@ func (s *Portals) announcePortal(ctx context.Context, key string, last uint64) (
 	}
 	return records.Update(ctx, s.records, key, func(stored backend.Record) ([]byte, error) {
 		if other, err := decodePortals(stored.Data); err == nil && last != 0 && stored.Version > last && !slices.Equal(other.Addresses, addresses) {
-			s.meetRival(other.Addresses)
+			s.log.Warn("another gateway has the same portal group, so discovery misses paths: give each its own", "group", s.group, "other", other.Addresses)
+			s.rival.meet(other.Addresses)
 		}
 		return json.Marshal(portalRecord{Group: s.group, Addresses: addresses, Updated: time.Now().UTC()})
 	})
 }
 
-func (s *Portals) meetRival(addresses []string) {
-	s.log.Warn("another gateway has the same portal group, so discovery misses paths: give each its own", "group", s.group, "other", addresses)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.rival.isPresent() {
-		s.rival.since = time.Now()
-	}
-	s.rival.addresses, s.rival.met = addresses, time.Now()
-}
-
 // Troubles reports another gateway that has the same portal group. flag is the one that sets the group.
-func (s *Portals) Troubles(flag string) []backend.Trouble {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.rival.isPresent() {
-		return nil
-	}
-	p := problem.New(problem.PortalGroupShared, problem.Subject{}, "the gateway at %.200s has portal group %d too", strings.Join(s.rival.addresses, ", "), s.group)
-	p = p.Explained("discovery lists only one of the two, so hosts may have no path to fail over to", "give each gateway its own "+flag)
-	return []backend.Trouble{backend.TroubleOf(p, s.rival.since)}
-}
+func (s *Portals) Troubles(flag string) []backend.Trouble { return s.rival.troubles(s.group, flag) }
 
 // addresses are those of all listeners; one that listens everywhere has those of the
 // machine, without the loopback's.
