@@ -83,6 +83,9 @@ type ExportStatus struct {
 // Stall is a copyset that gives no answer.
 type Stall = volume.Stall
 
+// CurveBS returns the field of that name in the Status, without a call to the MDS.
+func (g *Gateway) CurveBS() *CurveBS { return g.opts.CurveBS }
+
 // Status returns a snapshot. It checks first whether an MDS answers.
 func (g *Gateway) Status() Status {
 	g.checkMetaNow()

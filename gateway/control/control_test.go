@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -180,6 +181,35 @@ func TestStatusArrivesWhole(t *testing.T) {
 			if !part.ProtoReflect().Has(fields.Get(i)) {
 				t.Errorf("%s is missing", fields.Get(i).FullName())
 			}
+		}
+	}
+}
+
+// askedMeta counts the checks of whether an MDS answers.
+type askedMeta struct {
+	backend.Meta
+	checks atomic.Int64
+}
+
+func (m *askedMeta) ClusterID(ctx context.Context) (string, error) {
+	m.checks.Add(1)
+	return m.Meta.ClusterID(ctx)
+}
+
+func TestQuestionForTheBackendDoesNotWaitForTheMDS(t *testing.T) {
+	local, err := mds.New(store.NewMemory(), mds.Options{})
+	must(t, err)
+	meta, chunks := &askedMeta{Meta: local}, memory.New()
+	gw := gateway.New(meta, chunks, gateway.Options{CurveBS: &gateway.CurveBS{User: "alice"}})
+	t.Cleanup(func() { must(t, errors.Join(gw.Close(context.Background()), chunks.Close(), local.Close())) })
+	addr, _ := serve(t, gw)
+	client := dial(t, addr)
+	for _, only := range []bool{true, false} {
+		before := meta.checks.Load()
+		status, err := client.GetStatus(t.Context(), &controlpb.GetStatusRequest{OnlyCurvebs: only})
+		must(t, err)
+		if asked := meta.checks.Load() > before; asked == only || status.GetCurvebs().GetUser() != "alice" {
+			t.Errorf("only_curvebs is %v: the MDS was asked: %v; the answer has %v", only, asked, status.GetCurvebs())
 		}
 	}
 }

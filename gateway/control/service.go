@@ -207,7 +207,17 @@ func (s *service) GetUsage(ctx context.Context, req *pb.GetVolumeRequest) (*cont
 	return &controlpb.Usage{AllocatedBytes: allocated}, err
 }
 
-func (s *service) GetStatus(context.Context, *controlpb.GetStatusRequest) (*controlpb.Status, error) {
+// curveBSNamer is a Gateway that can name its CurveBS cluster without a whole Status, which waits for the MDS.
+type curveBSNamer interface {
+	CurveBS() *gateway.CurveBS
+}
+
+var _ curveBSNamer = (*gateway.Gateway)(nil)
+
+func (s *service) GetStatus(_ context.Context, req *controlpb.GetStatusRequest) (*controlpb.Status, error) {
+	if gw, ok := s.gw.(curveBSNamer); ok && req.GetOnlyCurvebs() {
+		return StatusOf(gateway.Status{CurveBS: gw.CurveBS()}), nil
+	}
 	status := StatusOf(s.gw.Status())
 	nameDevices(status, s.devices.Devices())
 	return status, nil

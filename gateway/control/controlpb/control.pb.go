@@ -498,7 +498,9 @@ func (x *Usage) GetAllocatedBytes() int64 {
 }
 
 type GetStatusRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// only_curvebs asks for the field curvebs alone, which takes no call to the MDS. An older gateway sends all fields.
+	OnlyCurvebs   bool `protobuf:"varint,1,opt,name=only_curvebs,json=onlyCurvebs,proto3" json:"only_curvebs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -531,6 +533,13 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
 	return file_gateway_control_controlpb_control_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *GetStatusRequest) GetOnlyCurvebs() bool {
+	if x != nil {
+		return x.OnlyCurvebs
+	}
+	return false
 }
 
 // Export is a volume that is open.
@@ -3012,8 +3021,9 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\x16CreateSnapshotsRequest\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"0\n" +
 	"\x05Usage\x12'\n" +
-	"\x0fallocated_bytes\x18\x01 \x01(\x03R\x0eallocatedBytes\"\x12\n" +
-	"\x10GetStatusRequest\"\x88\x04\n" +
+	"\x0fallocated_bytes\x18\x01 \x01(\x03R\x0eallocatedBytes\"5\n" +
+	"\x10GetStatusRequest\x12!\n" +
+	"\fonly_curvebs\x18\x01 \x01(\bR\vonlyCurvebs\"\x88\x04\n" +
 	"\x06Export\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +

@@ -101,7 +101,7 @@ func (g Gateway) adaptCopy(ctx context.Context, spec *backend.VolumeSpec, src *i
 
 // CurveBSOf returns the CurveBS cluster of a gateway, nil if it has another backend.
 func CurveBSOf(ctx context.Context, gw *control.Client) (*controlpb.CurveBS, error) {
-	status, err := gw.GetStatus(ctx, &controlpb.GetStatusRequest{})
+	status, err := gw.GetStatus(ctx, &controlpb.GetStatusRequest{OnlyCurvebs: true})
 	return status.GetCurvebs(), err
 }
 
