@@ -1,6 +1,7 @@
 package chunkserver
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net"
@@ -13,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
@@ -169,6 +171,85 @@ func TestFollowerTakesOverForAClientThatDoesNotReachTheLeader(t *testing.T) {
 		time.Sleep(200 * time.Millisecond)
 		c.leads("the first to keep it", func(l backend.ServerID) bool { return l == 1 })
 	})
+}
+
+// A snapshot needs three calls to each leader within one deadline, and is tried again as a whole.
+func TestCallerWithLittlePatienceGetsPastASlowLeader(t *testing.T) {
+	const patience = 2500 * time.Millisecond
+	for _, test := range []struct {
+		name  string
+		delay time.Duration // of all that the client sends to the first leader
+		moves bool
+	}{
+		{"all calls fit in", 700 * time.Millisecond, false},
+		{"the last call has little time left", 1200 * time.Millisecond, true},
+		{"the second call has little time left", 2400 * time.Millisecond, true},
+		{"no call is answered in time", 3 * time.Second, true},
+	} {
+		t.Run(test.name, virtual.Test(func(t *testing.T) {
+			c := startCluster(t, 3, 1, nil)
+			c.makeLeader(1)
+			first, err := c.mds.Server(t.Context(), 1)
+			if err != nil {
+				t.Fatal(err)
+			}
+			var delay atomic.Int64
+			client := remote.NewChunks(c.mds, remote.Options{Logger: testLogger(t), Dial: func(ctx context.Context, address string) (net.Conn, error) {
+				conn, err := virtual.Dial(ctx, address)
+				if err == nil && address == first.Address {
+					conn = newLateConn(conn, &delay)
+				}
+				return conn, err
+			}})
+			defer client.Close()
+			threeCalls := func() (err error) {
+				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				defer cancel()
+				for i := 0; i < 3 && err == nil; i++ {
+					_, err = client.Versions(ctx, 1, nil)
+				}
+				return err
+			}
+			if err := threeCalls(); err != nil {
+				t.Fatal(err)
+			}
+			delay.Store(int64(test.delay))
+			if err := threeCalls(); (err != nil) != test.moves {
+				t.Fatalf("the first try: %v", err)
+			}
+			time.Sleep(200 * time.Millisecond)
+			if err := threeCalls(); err != nil {
+				t.Errorf("the second try: %v", err)
+			}
+			if leader, _ := c.servers[1].leaders.route(1); (leader != 1) != test.moves {
+				t.Errorf("%v leads", leader)
+			}
+		}))
+	}
+}
+
+// lateConn delivers what is written to it after a delay, and in order.
+type lateConn struct {
+	net.Conn
+	delay *atomic.Int64
+	sent  chan struct{} // closed when the last write has been delivered
+}
+
+func newLateConn(conn net.Conn, delay *atomic.Int64) *lateConn {
+	c := &lateConn{Conn: conn, delay: delay, sent: make(chan struct{})}
+	close(c.sent)
+	return c
+}
+
+func (c *lateConn) Write(p []byte) (int, error) {
+	data, earlier, sent := bytes.Clone(p), c.sent, make(chan struct{})
+	c.sent = sent
+	time.AfterFunc(time.Duration(c.delay.Load()), func() {
+		defer close(sent)
+		<-earlier
+		_, _ = c.Conn.Write(data) // the reader notices a broken connection
+	})
+	return len(p), nil
 }
 
 // The leader gives up its lease before it makes followers campaign. Here none of them does, and the one that is left

@@ -73,8 +73,7 @@ type Chunks struct {
 	servers atomic.Pointer[map[backend.ServerID]*server]
 	mu      sync.Mutex
 	closed  atomic.Bool
-	// claiming has the copysets with a Claim under way. Guarded by mu.
-	claiming map[backend.CopysetID]bool
+	claims  claims
 	// life ends with Close; running are the servers' goroutines.
 	life    context.Context
 	stop    context.CancelFunc
@@ -89,6 +88,7 @@ func NewChunks(where Resolver, o Options) *Chunks {
 	c := &Chunks{opts: o.withDefaults(), where: where}
 	c.log = c.opts.Logger
 	c.routes.init(c.log)
+	c.claims.init()
 	c.servers.Store(&map[backend.ServerID]*server{})
 	c.life, c.stop = context.WithCancel(context.Background())
 	return c

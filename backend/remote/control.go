@@ -79,8 +79,9 @@ func (c *Chunks) ended(ctx context.Context) error {
 func (c *Chunks) onLeader(ctx context.Context, copyset backend.CopysetID, do func(context.Context, pb.ChunkClient) error) error {
 	var last error // why the last attempt failed
 	var suspect route
-	nextClaim := time.Now().Add(claimAfter)
-	for claims := 0; ; {
+	var slow route // the leader of the last attempt, if that failed and the server is slow
+	defer func() { c.claimAtDeadline(ctx, copyset, slow) }()
+	for nextClaim := time.Now().Add(claimAfter); ; {
 		known, changed := c.routes.leader(copyset)
 		if known.leader == 0 || known == suspect {
 			if err := c.askAll(ctx, copyset, changed); err != nil {
@@ -91,8 +92,12 @@ func (c *Chunks) onLeader(ctx context.Context, copyset backend.CopysetID, do fun
 			}
 		}
 		attempt, cancel := context.WithTimeout(ctx, callTimeout)
+		began := time.Now()
 		err := c.call(attempt, known.leader, do)
 		cancel()
+		if slow = (route{}); c.claims.isSlow(known.leader, time.Since(began)) && err != nil {
+			slow = known
+		}
 		var hint *backend.NotLeaderError
 		switch {
 		case err == nil:
@@ -106,8 +111,7 @@ func (c *Chunks) onLeader(ctx context.Context, copyset backend.CopysetID, do fun
 		}
 		last, suspect = err, known
 		if now := time.Now(); !errors.Is(err, backend.ErrNotLeader) && now.After(nextClaim) {
-			c.claimFrom(ctx, known.leader, copyset, claims)
-			claims++
+			c.claimFrom(known.leader, copyset)
 			nextClaim = now.Add(claimTimeout)
 		}
 	}
