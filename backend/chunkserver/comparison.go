@@ -1,6 +1,7 @@
 package chunkserver
 
 import (
+	"math/bits"
 	"slices"
 	"time"
 
@@ -22,6 +23,9 @@ const (
 	// of them in a row must find this one much slower. Servers that share a busy disk differ for moments.
 	compareEvery = time.Second
 	slowLooks    = 5
+	// sickLooks is how many of the last 64 comparisons must have found it so before operators are told. Handing
+	// over costs little, but a report degrades the cluster and suggests a new disk.
+	sickLooks = 30
 	// slowSync is the sync time below which a disk is never too slow to lead, and sickSync that below
 	// which it is never reported: some disks are just slower than others.
 	slowSync = 5 * time.Millisecond
@@ -44,21 +48,20 @@ func (w *watchdog) syncTime() time.Duration {
 }
 
 // runComparison finds out whether the disk is much slower than those of the others. Then others should
-// lead, and operators are told: clients hardly notice it any more, and would after the next fault.
+// lead. If it lasts, operators are told: clients hardly notice it any more, and would after the next fault.
 func (w *watchdog) runComparison() {
-	looks := 0
+	var history uint64 // a bit for each comparison, the newest lowest, which is set if the disk was much slower
 	for await.Sleep(w.life, beat.Until(compareEvery)) {
 		self, others := w.syncTime(), time.Duration(0)
 		if self >= slowSync {
 			others = w.syncTimeOfOthers()
 		}
-		if others == 0 || self < leadership.MuchFaster*others {
-			looks = 0
-		} else {
-			looks++
+		if history <<= 1; others > 0 && self >= leadership.MuchFaster*others {
+			history |= 1
 		}
+		looks := bits.TrailingZeros64(^history)
 		var slow problem.Problem
-		if looks >= slowLooks && self >= sickSync {
+		if looks >= slowLooks && bits.OnesCount64(history) >= sickLooks && self >= sickSync {
 			slow = ownProblem(problem.DiskSlow, "the disk is slow: a sync takes %v, on other chunkservers %v", self.Round(time.Millisecond), others.Round(100*time.Microsecond))
 		}
 		w.trouble.Report(troubleSlow, slow)

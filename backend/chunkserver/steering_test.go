@@ -97,6 +97,32 @@ func TestLeaderWithAMuchSlowerDiskHandsOver(t *testing.T) {
 	})
 }
 
+func TestDiskThatIsSlowForMomentsIsNotReported(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, nil)
+		r := c.dial()
+		var slow atomic.Bool
+		c.disks[0].OnCall(func(call crashfs.Call) error {
+			if call.Op == crashfs.OpSyncData && slow.Load() {
+				time.Sleep(80 * time.Millisecond)
+			}
+			return nil
+		})
+		noticed := false
+		for began := time.Now(); time.Since(began) < 2*time.Minute; time.Sleep(100 * time.Millisecond) {
+			slow.Store(time.Since(began)%time.Minute < 12*time.Second)
+			r.write(1, 100, 0, 1)
+			noticed = noticed || c.servers[0].watch.slow.Load()
+			if trouble := c.servers[0].trouble.String(); trouble != "" {
+				t.Fatalf("after %v: %s", time.Since(began), trouble)
+			}
+		}
+		if !noticed {
+			t.Error("the disk never counted as too slow to lead")
+		}
+	})
+}
+
 // Pings pass where the MTU is too small for data. Calls do not pass if their connection needs a TLS handshake first.
 func TestLeaderWhoseLargePacketsVanishHandsOver(t *testing.T) {
 	t.Run("calls pass", func(t *testing.T) { testLargePacketsVanish(t, 1400, 5*time.Second, nil) })
@@ -175,7 +201,7 @@ func TestFollowerTakesOverForAClientThatDoesNotReachTheLeader(t *testing.T) {
 
 // A snapshot needs three calls to each leader within one deadline, and is tried again as a whole.
 func TestCallerWithLittlePatienceGetsPastASlowLeader(t *testing.T) {
-	const patience = 2500 * time.Millisecond
+	const deadline = 2500 * time.Millisecond
 	for _, test := range []struct {
 		name  string
 		delay time.Duration // of all that the client sends to the first leader
@@ -203,7 +229,7 @@ func TestCallerWithLittlePatienceGetsPastASlowLeader(t *testing.T) {
 			}})
 			defer client.Close()
 			threeCalls := func() (err error) {
-				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				ctx, cancel := context.WithTimeout(t.Context(), deadline)
 				defer cancel()
 				for i := 0; i < 3 && err == nil; i++ {
 					_, err = client.Versions(ctx, 1, nil)
