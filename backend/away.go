@@ -13,6 +13,10 @@ const (
 	// CheckTimeout bounds that check. Together they let a command say within 2 s that the MDS is
 	// away, and leave time for another MDS to take over.
 	CheckTimeout = 700 * time.Millisecond
+	// checkTries bounds the checks in a row that fail while this process gets little CPU time, and pulseEvery is
+	// how often the process tests whether it runs.
+	checkTries = 8
+	pulseEvery = 20 * time.Millisecond
 )
 
 // WhileMetaAnswers runs do, which may wait for the MDS. If that takes long, it checks again and again
@@ -27,7 +31,7 @@ func WhileMetaAnswers(ctx context.Context, check, do func(context.Context) error
 	timer := time.AfterFunc(slowAfter, func() {
 		defer checking.Done()
 		for ctx.Err() == nil {
-			if err := checkMeta(ctx, check); err != nil && ctx.Err() == nil {
+			if err := checkMeta(ctx, check, isStarved); err != nil && ctx.Err() == nil {
 				away = err
 				cancel(err)
 				return
@@ -50,12 +54,33 @@ func WhileMetaAnswers(ctx context.Context, check, do func(context.Context) error
 	return err
 }
 
-// checkMeta returns an error only if no MDS answers. Any answer will do.
-func checkMeta(ctx context.Context, check func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, CheckTimeout)
-	defer cancel()
-	if err := check(ctx); errors.Is(err, ErrUnreachable) {
-		return err
+// checkMeta returns an error only if no MDS answers. Any answer will do. A check that times out says little about the
+// MDS if this process was starved meanwhile, as on an overloaded machine, so it is then repeated.
+func checkMeta(ctx context.Context, check func(context.Context) error, starved func(context.Context, time.Time) bool) (err error) {
+	for range checkTries {
+		try, cancel := context.WithTimeout(ctx, CheckTimeout)
+		began, doubtful := time.Now(), make(chan bool, 1)
+		go func() { doubtful <- starved(try, began) }()
+		err = check(try)
+		cancel()
+		if repeat := <-doubtful; !errors.Is(err, ErrUnreachable) {
+			return nil
+		} else if !repeat || ctx.Err() != nil {
+			break
+		}
 	}
-	return nil
+	return err
+}
+
+// isStarved waits until ctx ends, and says whether this process has not run for more than a quarter of the time since began.
+func isStarved(ctx context.Context, began time.Time) bool {
+	ticker := time.NewTicker(pulseEvery) // it drops the ticks that are not received in time
+	defer ticker.Stop()
+	for ran := pulseEvery; ; ran += pulseEvery {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return ran < time.Since(began)*3/4
+		}
+	}
 }

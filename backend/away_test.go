@@ -51,3 +51,40 @@ func TestCommandsEndSoonOnlyWhileNoMDSAnswers(t *testing.T) {
 		})
 	}
 }
+
+func TestStarvedProcessDoesNotBlameTheMDSAtOnce(t *testing.T) {
+	for _, c := range []struct {
+		name string
+		// The first lateChecks time out, and the process is starved during the first starvedChecks.
+		lateChecks, starvedChecks int
+		want                      error
+		wantChecks                int
+	}{
+		{"it runs, and the MDS is late", 1, 0, ErrUnreachable, 1},
+		{"it is starved, and the MDS answers in the end", 3, 3, nil, 4},
+		{"it runs again, and the MDS is still late", 100, 2, ErrUnreachable, 3},
+		{"it stays starved, and the MDS stays away", 100, 100, ErrUnreachable, checkTries},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				checks, start := 0, time.Now()
+				check := func(ctx context.Context) error {
+					if checks++; checks > c.lateChecks {
+						return nil
+					}
+					<-ctx.Done()
+					return ErrUnreachable
+				}
+				starved := func(ctx context.Context, began time.Time) bool {
+					if began.Sub(start) < time.Duration(c.starvedChecks)*CheckTimeout {
+						time.Sleep(CheckTimeout / 2) // in which it receives no tick
+					}
+					return isStarved(ctx, began)
+				}
+				if err := checkMeta(t.Context(), check, starved); !errors.Is(err, c.want) || checks != c.wantChecks {
+					t.Errorf("got %v after %d checks, want %v after %d", err, checks, c.want, c.wantChecks)
+				}
+			})
+		})
+	}
+}
