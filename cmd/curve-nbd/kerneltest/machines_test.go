@@ -46,14 +46,19 @@ func TestMachinesMakeACluster(t *testing.T) {
 	s.on(2, "systemctl stop curve-nbd-chunkserver@srv-d1; umount /srv/d1; mkfs.ext4 -q -F /dev/ubdb; mount /srv/d1; curve-nbd cluster add-disk /srv/d1")
 	s.healthy("a replaced disk", 3)
 
+	s.on(2, mountDisk("ubdc", "/srv/disk-2")+"; curve-nbd cluster add-disk /srv/disk-2")
+	s.healthy("a second disk", 4)
+	s.on(2, "dpkg -i new/*.deb; curve-nbd cluster restart")
+	s.on(2, "curve-nbd cluster remove-disk /srv/disk-2")
+
+	// System calls are so slow in these guests that the heartbeats of four can use up two processors. So only the steps
+	// that need a fourth machine run with one.
 	s.prepare("new", 4)
 	join = "curve-nbd cluster join " + strings.TrimSpace(s.on(3, "curve-nbd cluster token"))
-	s.on(4, join+" --disk /srv/d1; "+mountDisk("ubdc", "/srv/disk-2")+"; curve-nbd cluster add-disk /srv/disk-2")
-	if status := s.healthy("a fourth machine", 5); len(status.MDS) != 3 {
+	s.on(4, join+" --disk /srv/d1")
+	if status := s.healthy("a fourth machine", 4); len(status.MDS) != 3 {
 		t.Errorf("MDS: %v", status.MDS)
 	}
-	s.on(2, "dpkg -i new/*.deb; curve-nbd cluster restart")
-	s.on(4, "curve-nbd cluster remove-disk /srv/disk-2")
 	s.on(3, "curve-nbd cluster leave; cmp /etc/curve/curve-nbd.yaml /usr/share/curve-nbd/curve-nbd.yaml; curve-nbd health; dpkg -P curve-nbd; test ! -e /etc/curve")
 	s.on(4, join)
 	if status := s.healthy("the fourth machine has replaced the third", 3); len(status.MDS) != 3 {
