@@ -42,7 +42,7 @@ shm=$(mktemp -d /dev/shm/curve-kernel.XXXXXX)
 trap 'rm -rf "$job" "$shm"' EXIT
 trap 'exit 143' TERM INT HUP
 
-gcc -O2 -shared -fPIC -o "$job/ptrace-pad.so" scripts/kernel/ptrace-pad.c || failed "cannot compile scripts/kernel/ptrace-pad.c"
+gcc -O2 -shared -fPIC -o "$job/preload.so" scripts/kernel/*.c || failed "cannot compile scripts/kernel/*.c"
 cp scripts/kernel/{init,init-systemd} "$job"
 chmod +x "$job/init"
 CGO_ENABLED=0 go build -o "$job/curve-nbd" ./cmd/curve-nbd
@@ -75,8 +75,8 @@ if chrt --rr 1 true 2>/dev/null; then soon+=(chrt --rr 1); fi
 # boot runs the guest once. The status file is there once its job is done.
 boot() {
   rm -f "$job/status"
-  TMPDIR=$shm HOME=$job LD_PRELOAD=$job/ptrace-pad.so timeout -k 5 "$limit" \
-    "${soon[@]}" linux.uml mem="${memory}M" root=/dev/root rootfstype=hostfs rootflags=/ ro init="$job/init" "${disk[@]}" "${devices[@]}" \
+  TMPDIR=$shm HOME=$job timeout -k 5 "$limit" \
+    "${soon[@]}" env LD_PRELOAD="$job/preload.so" linux.uml mem="${memory}M" root=/dev/root rootfstype=hostfs rootflags=/ ro init="$job/init" "${disk[@]}" "${devices[@]}" \
     job="$job" "$@" con=null con0=null,fd:1 quiet loglevel=1 umid="curve-kernel-$$" </dev/null 2>"$job/errors" |
     sed -u -e 's/\r$//' -e '/^reboot: \|^Core dump limits\|^\t\(soft\|hard\) \|^Checking \|^mmapper_init\|^Failed to initialize ubd/d'
 }

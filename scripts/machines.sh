@@ -24,7 +24,7 @@ network=curve-$(md5sum <<<"$dir" | cut -c1-8)
 
 prepare() {
   [[ ! -e /run/netns/$network ]] || return 0
-  gcc -O2 -shared -fPIC -o "$dir/ptrace-pad.so" "$kernel/ptrace-pad.c"
+  gcc -O2 -shared -fPIC -o "$dir/preload.so" "$kernel"/*.c
   install -m 0755 -t "$dir" "$kernel"/init*
   ip netns add "$network"
   printf 'link add br0 up type bridge\naddr add %s.254/24 dev br0\nlink set br0 address 02:00:00:00:00:fe\n' "$(<"$dir/subnet")" | ip -n "$network" -batch -
@@ -48,7 +48,7 @@ power_on() {
   # A guest switches between host processes at each system call, which is fastest on one processor,
   # and very slow if it has to queue behind other programs each time.
   HOME=$home TMPDIR=/dev/shm setsid flock "$home" ip netns exec "$network" nice -n -15 taskset -c $(($1 % $(nproc))) \
-    env LD_PRELOAD="$dir/ptrace-pad.so" linux.uml mem=1536M root=/dev/root rootfstype=hostfs rootflags=/ ro init="$dir/init" "${disks[@]}" \
+    env LD_PRELOAD="$dir/preload.so" linux.uml mem=1536M root=/dev/root rootfstype=hostfs rootflags=/ ro init="$dir/init" "${disks[@]}" \
     "vec0:transport=tap,ifname=tap$1,vec=0,mac=02:00:00:00:00:$(printf %02x "$1")" job="$dir" machine="$1" boot="$(wc -l <"$home/boots")" \
     con=null con0=null,fd:1 quiet loglevel=1 umid=guest </dev/null >>"$home/console" 2>&1 &
 }
