@@ -15,7 +15,7 @@ help:
 	@echo 'make test    unit tests, simulations, the main job with real clients, one guest boot: 5 minutes'
 	@echo 'make test-all  every test, and the race detector: an hour or more'
 	@echo 'make test-faults  the long form of the fault tests, with bounds on stalls: an hour'
-	@echo 'make test-kernel  the long form of the kernel tests: two hours of /dev/nbdX, iSCSI and accidents in guests'
+	@echo 'make test-kernel  the long form of the kernel tests: hours of /dev/nbdX, iSCSI and accidents in guests'
 	@echo 'make simulate  a campaign of the cluster simulation, for FOR (10m) or of SEEDS seeds'
 	@echo 'make check   gofmt, vet, staticcheck, generated code, go.mod: what a commit must pass'
 	@echo 'make vuln    known vulnerabilities in what the program calls; run it before a release'
