@@ -125,7 +125,7 @@ func TestCampaignRefusesPathsThatAreTooRare(t *testing.T) {
 	}
 }
 
-// The simulation is not told of the bugs. It must run into each of them with its usual faults.
+// The simulation is not told of the bugs. It must run into each of them with its usual faults and phases.
 func TestSimulationFindsPlantedBugs(t *testing.T) {
 	if os.Getenv("CURVE_FAULTS_LONG") != "1" {
 		t.Skip("it needs hundreds of seeds: runs in make test-faults")
@@ -139,8 +139,8 @@ func TestSimulationFindsPlantedBugs(t *testing.T) {
 		{"forget-clone-base", 200, "VIOLATION: .*a snapshot was made or removed meanwhile"},
 		{"catch-up-needs-every-file", 200, `(failed to restore snapshot .* is missing(?s:.*)){3}VIOLATION: .*(no progress|a refusal repeats)`},
 		{"forget-changes", 200, "VIOLATION: .*an absence costs too much"},
-		{placeholderSent, 5000, "VIOLATION: .*differs: LogNoop here"},
-		{heartbeatHandlerUsed, 5000, "VIOLATION: .*back from"},
+		{placeholderSent, 400, "VIOLATION: .*differs: LogNoop here"},
+		{heartbeatHandlerUsed, 400, "VIOLATION: .*back from"},
 		{noRestart, 5000, `VIOLATION: .*waiting for entry \d+ of copyset \d+, which ends at`},
 	} {
 		t.Run(string(c.bug), func(t *testing.T) {

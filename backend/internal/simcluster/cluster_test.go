@@ -42,6 +42,8 @@ type cluster struct {
 	refusals refusals
 	// preempting: goroutines of raft are delayed at random.
 	preempting atomic.Bool
+	// standstill, unless nil, is the next planned delay of a goroutine of raft. The goroutine sets it back to nil.
+	standstill atomic.Pointer[standstill]
 	// filled: a disk has been full, so a request may fail for lack of space.
 	filled atomic.Bool
 	// moves counts how often a gateway has taken a volume from another.

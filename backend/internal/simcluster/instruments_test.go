@@ -179,12 +179,18 @@ func (l watchedLog) GetLog(index uint64, entry *raft.Log) error {
 	err := l.Log.GetLog(index, entry)
 	if last, _ := l.LastIndex(); index < last { // a follower catches up
 		l.r.preempt(4)
+		if index == last-1 {
+			l.beforeLastEntry(last)
+		}
 	}
 	return err
 }
 
 func (l watchedLog) GetUint64(key []byte) (uint64, error) {
 	defer l.r.preempt(3)
+	if string(key) == raftgroup.KeyTerm {
+		defer l.r.standStill(storingTermAgain)
+	}
 	return l.Log.GetUint64(key)
 }
 

@@ -36,6 +36,7 @@ func measuresAbsence(seed uint64) bool  { return seed%8 == 1 }
 func measuresRestarts(seed uint64) bool { return seed%16 == 2 }
 func damagesSource(seed uint64) bool    { return seed%8 == 4 || seed%8 == 7 }
 func losesBlock(seed uint64) bool       { return seed%16 == 3 }
+func meetsHazards(seed uint64) bool     { return seed%16 == 11 }
 func congestsLeaders(seed uint64) bool  { return seed%8 == 5 }
 func missesFounding(seed uint64) bool   { return seed%8 == 6 }
 func hasTwoPools(seed uint64) bool      { return seed%8 == 0 || seed%16 == 10 }
@@ -85,6 +86,9 @@ func (n *nemesis) exercise() error {
 	if congestsLeaders(n.seed) { // a move could make the slow chunkserver a part of every quorum
 		n.firstServers, n.offlineAfter = 3, time.Hour
 	}
+	if meetsHazards(n.seed) { // no replica may move, and a few writes must fill the log
+		n.firstServers, n.offlineAfter, n.logLimit = 3, time.Hour, 128<<10
+	}
 	if missesFounding(n.seed) { // the MDS must begin to replace the founder
 		n.firstServers, n.offlineAfter = 3, 2*time.Second
 	}
@@ -99,6 +103,7 @@ func (n *nemesis) exercise() error {
 		{"the start", true, n.startSettled},
 		{"a second pool", hasTwoPools(n.seed), n.addPool},
 		{"an absence", measuresAbsence(n.seed), n.measureAbsence},
+		{"hazards of the raft library", meetsHazards(n.seed), n.meetHazards},
 		{"the first requests", true, n.startClients},
 		{"restarts", measuresRestarts(n.seed), n.measureRestarts},
 		{"a damaged source", damagesSource(n.seed), n.damageSource},
