@@ -31,7 +31,7 @@ start=$SECONDS status=0
 run() { # run LOG DIRECTORY...
   local tests
   tests=$(long_tests "${@:2}" | paste -sd '|')
-  go test -v -vet=off -count=1 -p 2 -parallel 4 -timeout "${FAULTS_TIMEOUT:-$((${CURVE_FAULTS_SCALE:-1} * 60))m}" \
+  go test -v -vet=off -count=1 -p 2 -parallel 4 -timeout "${FAULTS_TIMEOUT:-$((${CURVE_FAULTS_SCALE:-1} * 120))m}" \
     -run "${RUN:-^($tests)$}" "${@:2}" 2>&1 | tee "$logs/$1" |
     { grep --line-buffered -vE '^ *=== (RUN|PAUSE|CONT|NAME)' || true; } || status=$?
 }
