@@ -68,6 +68,7 @@ test-all:
 
 test-faults:
 	@scripts/deps.sh test
+	@scripts/deps.sh qemu
 	@scripts/test-faults.sh
 
 test-kernel:
