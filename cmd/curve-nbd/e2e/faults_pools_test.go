@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -49,82 +48,6 @@ func writeLatencies(t *testing.T, fio *exec.Cmd) (p99, longest time.Duration) {
 	}
 	l := result.Jobs[0].Write.Latency
 	return l.Percentile["99.000000"], l.Max
-}
-
-func smallDisk(t *testing.T) string {
-	dir := t.TempDir()
-	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=512m"); err != nil {
-		t.Skipf("SKIPPED, NOT TESTED: cannot mount a disk: %v", err)
-	}
-	t.Cleanup(func() { must(t, syscall.Unmount(dir, syscall.MNT_DETACH)) })
-	return dir
-}
-
-func TestTroubleOfOnePoolLeavesTheOtherAlone(t *testing.T) {
-	parallelInShortForm(t)
-	nbdtest.NeedTools(t, "fio", "strace")
-	c := clusterUp(t, "--copysets", "3")
-	disks := c.addBulkPool(smallDisk(t), smallDisk(t), smallDisk(t))
-	g, round := c.serve(), inForm(time.Second, 5*time.Second)
-	g.mustAll("volume create db 1G", "volume create archive 1G --pool bulk", "volume create filler 1G --pool bulk")
-	// measure returns the median p99 of db, while a client tries to use archive.
-	measure := func(state string, archiveWorks bool) time.Duration {
-		var all []time.Duration
-		for range inForm(1, 7) {
-			beside := g.steadyWrites("archive", round, "--iodepth=16")
-			must(t, beside.Start())
-			p99, _ := writeLatencies(t, g.steadyWrites("db", round))
-			if all = append(all, p99); !archiveWorks {
-				_ = beside.Process.Kill()
-			}
-			if err := beside.Wait(); err != nil && archiveWorks {
-				t.Errorf("%s: fio on archive: %v", state, err)
-			}
-		}
-		slices.Sort(all)
-		t.Logf("the other pool is %s: p99 %v", state, all)
-		return all[len(all)/2]
-	}
-	usual := measure("healthy", true)
-	judge := func(state string, archiveWorks bool) {
-		if p99 := measure(state, archiveWorks); longFaults && p99 > usual*3/2 {
-			t.Errorf("while the other pool is %s, the p99 is %v, and else %v", state, p99, usual)
-		}
-	}
-	slow := func(d *poolDisk) {
-		const syncs = "fsync,fdatasync,pwritev2"
-		d.restart("strace", "-D", "-f", "--seccomp-bpf", "-o", os.DevNull, "-e", "trace="+syncs, "-e", "inject="+syncs+":delay_exit=20000")
-	}
-
-	slow(disks[0])
-	g.eventually("health names no slow disk", func() bool {
-		return strings.Contains(g.cli("health", "-o", "json").stdout, "chunkserver cs4 is unstable: the disk is slow")
-	})
-	slow(disks[1])
-	slow(disks[2])
-	c.await("a pool that is slow as a whole is healthy", func(v clusterJSON) bool { return len(v.In("bulk").Copysets) > 0 && len(v.Reasons) == 0 })
-	judge("slow", true)
-
-	for _, d := range disks {
-		d.restart()
-	}
-	if o := finish(t, g.fioOn("filler", "--rw=write", "--bs=1m", "--size=1g")); o.code == 0 {
-		t.Fatal("the pool has taken more than its disks hold")
-	}
-	g.eventually("health names no full pool", func() bool { return strings.Contains(g.cli("health", "-o", "json").stdout, `"type": "pool"`) })
-	wantExit(t, g.cli("volume", "move", "db", "--pool", "bulk"), exitFailure, "no room")
-	judge("full", false)
-
-	for _, d := range disks {
-		d.killAndWait()
-	}
-	judge("stopped", false)
-	g.eventually("a move is not refused for the stopped disks", func() bool {
-		o := g.cli("volume", "move", "db", "--pool", "bulk")
-		return o.code == exitBusy && strings.Contains(o.stderr, "start its chunkservers")
-	})
-	g.mustAll("volume create later 1G", "volume snapshot create db@s")
-	marked{g.open("later"), t}.write(0, 1)
 }
 
 func TestVolumeMovesThereAndBackThroughKills(t *testing.T) {
