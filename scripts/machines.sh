@@ -7,6 +7,7 @@
 #   scripts/machines.sh DIR halt N...      shut machines down in good order
 #   scripts/machines.sh DIR cut N...       cut their power
 #   scripts/machines.sh DIR move A.B.C     give machines that boot from now on the address A.B.C.N
+#   scripts/machines.sh DIR slow FACTOR    before the first boot: slow the machines' clocks, for a host with few processors
 #   scripts/machines.sh DIR end            cut the power of all, and remove the network
 #
 # DIR must not be below /tmp, which is each guest's own. A machine has the empty disks /dev/ubdb and
@@ -34,7 +35,7 @@ prepare() {
 running() { [[ -d $dir/n$1 ]] && ! flock -n "$dir/n$1" true; }
 
 power_on() {
-  local home=$dir/n$1 disks=() disk
+  local home=$dir/n$1 disks=() disk preload=$dir/preload.so
   ! running "$1" || return 0
   if [[ ! -d $home ]]; then
     mkdir "$home"
@@ -44,11 +45,12 @@ power_on() {
   ip -n "$network" link show "tap$1" &>/dev/null ||
     printf 'tuntap add tap%s mode tap\nlink set tap%s master br0 up\n' "$1" "$1" | ip -n "$network" -batch -
   echo >>"$home/boots"
+  [[ ! -e $dir/slow-clock.so ]] || preload=$dir/slow-clock.so:$preload
   for disk in "$home"/ubd?; do disks+=("${disk##*/}=$disk"); done
   # A guest switches between host processes at each system call, which is fastest on one processor,
   # and very slow if it has to queue behind other programs each time.
   HOME=$home TMPDIR=/dev/shm setsid flock "$home" ip netns exec "$network" nice -n -15 taskset -c $(($1 % $(nproc))) \
-    env LD_PRELOAD="$dir/preload.so" linux.uml mem=1536M root=/dev/root rootfstype=hostfs rootflags=/ ro init="$dir/init" "${disks[@]}" \
+    env LD_PRELOAD="$preload" linux.uml mem=1536M root=/dev/root rootfstype=hostfs rootflags=/ ro init="$dir/init" "${disks[@]}" \
     "vec0:transport=tap,ifname=tap$1,vec=0,mac=02:00:00:00:00:$(printf %02x "$1")" job="$dir" machine="$1" boot="$(wc -l <"$home/boots")" \
     con=null con0=null,fd:1 quiet loglevel=1 umid=guest </dev/null >>"$home/console" 2>&1 &
 }
@@ -88,9 +90,14 @@ case $action in
     echo "$1" >"$dir/subnet"
     printf 'addr flush dev br0\naddr add %s.254/24 dev br0\n' "$1" | ip -n "$network" -batch -
     ;;
+  slow)
+    [[ ${1:-} =~ ^[1-9]$ ]] || failed "slow needs a factor from 1 to 9"
+    ! compgen -G "$dir/n[0-9]*" >/dev/null || failed "machines have booted in $dir, and their dates would differ from those of new ones: use another directory"
+    gcc -O2 -shared -fPIC -DFACTOR="$1" -DEPOCH="$(date +%s)" -o "$dir/slow-clock.so" "$kernel/optional/slow-clock.c"
+    ;;
   end)
     for home in "$dir"/n[0-9]*; do power_off "${home##*/n}"; done
     [[ ! -e /run/netns/$network ]] || ip netns delete "$network"
     ;;
-  *) failed "unknown action $action: use boot, run, halt, cut, move or end" ;;
+  *) failed "unknown action $action: use boot, run, halt, cut, move, slow or end" ;;
 esac

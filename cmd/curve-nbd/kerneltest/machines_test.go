@@ -9,7 +9,7 @@ import (
 
 // TestMachinesMakeACluster follows docs/guide/cluster.md.
 func TestMachinesMakeACluster(t *testing.T) {
-	s := newSite(t)
+	s := newCrowdedSite(t)
 	s.prepare("new", 1, 2, 3)
 	s.refused(1, "curve-nbd cluster init --disk /srv/d1 --address n1", "127.0.1.1")
 	printed := s.on(1, "useradd -m alice; SUDO_USER=alice SUDO_GID=$(id -g alice) curve-nbd cluster init --disk /srv/d1")
@@ -83,7 +83,7 @@ const (
 
 // TestMachinesUpgradeFromRelease2 follows docs/guide/upgrade.md. It needs the history of the repository.
 func TestMachinesUpgradeFromRelease2(t *testing.T) {
-	s := newSite(t)
+	s := newCrowdedSite(t)
 	s.host("git clone -q -n . $0/source && git -C $0/source checkout -q %s && COMPRESSION=none $0/source/scripts/deb.sh $0/old", release2)
 	s.prepare("old", 1, 2, 3)
 	s.on(1, ownUnits)

@@ -54,6 +54,14 @@ func newSite(t *testing.T) *site {
 	return s
 }
 
+// newCrowdedSite is a site for four machines at once, two of them under load. In real time they need more than two
+// processors to send their heartbeats punctually, so their clocks run at half speed. The test's deadlines are in real time.
+func newCrowdedSite(t *testing.T) *site {
+	s := newSite(t)
+	s.host("scripts/machines.sh $0 slow 2")
+	return s
+}
+
 // host runs a script in the checkout. $0 is the site's directory.
 func (s *site) host(format string, args ...any) {
 	s.t.Helper()
