@@ -19,6 +19,7 @@ type failoverPair struct {
 	gateways [2]*gateway
 	flags    [2][]string
 	portals  [2]string
+	proxies  [2]*faults.Proxy // of the portals
 }
 
 func pairName(i int) string { return "gateway" + itoa(i) }
@@ -34,7 +35,7 @@ func startFailoverPair(t *testing.T, protocol string) *failoverPair {
 		address := freeAddress(t)
 		portal, err := p.outer.Listen(pairName(i), address)
 		must(t, err)
-		p.portals[i] = portal.Addr()
+		p.portals[i], p.proxies[i] = portal.Addr(), portal
 		p.flags[i] = []string{"--mds", mds.Addr(), "--" + protocol + "-listen", address, "--" + protocol + "-portal-group", itoa(i + 1)}
 		p.startGateway(i, "unix:"+socketDir(t)+"/control.sock")
 	}
@@ -49,10 +50,17 @@ func (p *failoverPair) startGateway(i int, control string) {
 	g.waitReady()
 }
 
+// killGateway also closes the portal, as the death of its process would. A proxy may take a dying process for alive, and
+// then accepts a connection only to reset it. After that, open-iscsi before 2.1.9 may never log in again.
 func (p *failoverPair) killGateway(i int) (heal func()) {
 	g := p.gateways[i]
+	must(p.t, p.proxies[i].Refuse(true))
 	g.signal(syscall.SIGKILL)
-	return func() { g.wait(); p.startGateway(i, g.control) }
+	return func() {
+		g.wait()
+		p.startGateway(i, g.control)
+		must(p.t, p.proxies[i].Refuse(false))
+	}
 }
 
 func (p *failoverPair) stopGateway(i int) (heal func()) {
