@@ -60,6 +60,10 @@ type Portals struct {
 	log       *slog.Logger
 	listening chan struct{} // there is one more portal
 	rival     rival
+	// written has the values that this gateway has sent and that the record may still hold. A write that fails or
+	// is cancelled may have been stored with an unknown version, so the gateway recognizes its record by the value.
+	// Only the goroutine of Announce uses it.
+	written []string
 
 	mu  sync.Mutex // guards own
 	own []*net.TCPAddr
@@ -168,11 +172,7 @@ func (s *Portals) Announce(ctx context.Context) {
 		case <-ticker.C:
 		case <-s.listening: // there is one more
 		case <-ctx.Done():
-			if version != 0 {
-				ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), portalPatience)
-				defer cancel()
-				_ = s.records.DeleteRecord(ctx, key, version) // it is forgotten after a while anyway
-			}
+			s.withdraw(ctx, key)
 			return
 		}
 	}
@@ -190,7 +190,26 @@ func (s *Portals) announcePortal(ctx context.Context, key string, last uint64) (
 			s.log.Warn("another gateway has the same portal group, so discovery misses paths: give each its own", "group", s.group, "other", other.Addresses)
 			s.rival.meet(other.Addresses)
 		}
-		return json.Marshal(portalRecord{Group: s.group, Addresses: addresses, Updated: time.Now().UTC()})
+		data, err := json.Marshal(portalRecord{Group: s.group, Addresses: addresses, Updated: time.Now().UTC()})
+		s.written = slices.DeleteFunc(s.written, func(value string) bool { return value != string(stored.Data) })
+		s.written = append(s.written, string(data))
+		return data, err
+	})
+}
+
+// withdraw deletes the record, unless a successor in the same portal group has overwritten it. It works after ctx
+// has ended. If it fails, the record expires after portalLife.
+func (s *Portals) withdraw(ctx context.Context, key string) {
+	if len(s.written) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), portalPatience)
+	defer cancel()
+	_, _ = records.Update(ctx, s.records, key, func(stored backend.Record) ([]byte, error) {
+		if !slices.Contains(s.written, string(stored.Data)) {
+			return nil, backend.ErrNotFound
+		}
+		return nil, nil
 	})
 }
 
