@@ -93,7 +93,13 @@ func TestWaitingOverTLS(t *testing.T) {
 	if err := c.In.More(); err != ErrNothingYet {
 		t.Errorf("more with nothing there: %v", err)
 	}
-	c.In.SetDeadline(time.Now().Add(time.Millisecond))
+	// The deadline is set from within the read: one that expires before it would keep the reader from ever waiting.
+	read := c.In.below.in.readReady
+	c.In.below.in.readReady = func(fd uintptr) bool {
+		c.In.below.in.readReady = read
+		c.In.SetDeadline(time.Now())
+		return read(fd)
+	}
 	if err := c.In.Fill(false); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("a silent client: %v", err)
 	}
