@@ -46,7 +46,8 @@ func (g *merger) run() {
 	}
 }
 
-// mergeAll goes on with the other chunks if one fails, and returns the last error.
+// mergeAll goes on with the other chunks if one fails, and returns the last error. A chunk that is refused for a
+// temporary reason waits for the next look, so that no chunk can keep the others from being merged.
 func (g *merger) mergeAll(l *leadership) (failed error) {
 	for _, id := range g.state.Layers.ChunkIDs() {
 		for g.lead.Load() == l {
@@ -55,10 +56,10 @@ func (g *merger) mergeAll(l *leadership) (failed error) {
 			if !some {
 				break
 			}
-			if err := g.merge(work); errors.Is(err, chunkstore.ErrUnverified) {
-				g.state.MergeDue.Store(true) // more peers may answer at the next look
+			if err := g.merge(work); errors.Is(err, chunkstore.ErrUnverified) || errors.Is(err, backend.ErrOverload) {
+				g.state.MergeDue.Store(true)
 				break
-			} else if err != nil && !errors.Is(err, backend.ErrOverload) {
+			} else if err != nil {
 				failed = err
 				break
 			}

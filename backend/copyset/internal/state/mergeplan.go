@@ -10,8 +10,12 @@ type MergeWork struct {
 	Blocks  []int
 }
 
-// NextMerge returns a layer of a chunk that can be merged or deleted, if there is one.
+// NextMerge returns a layer of a chunk that can be merged or deleted, if there is one. A fenced chunk has none: it
+// cannot be read, and will be deleted with all its layers.
 func (m *Machine) NextMerge(id backend.ChunkID) (work MergeWork, some bool) {
+	if m.IsFenced(id) {
+		return work, false
+	}
 	info, _ := m.Chunks.Get(id)
 	s := m.Layers.Shown(id) // first: versions that are older than a layer would not know its span
 	v, some := m.Layers.VersionsOf(info.Volume)
