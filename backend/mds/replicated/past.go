@@ -11,7 +11,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
@@ -23,12 +22,13 @@ const pastPatience = 300 * time.Millisecond
 // checkPast refuses to take part with metadata that do not go with the log, or that the others lack. To
 // raft, old copies of a majority are as good as what they were: with this member, they might go on from
 // its changes and drop those that they have made since.
-func (m *Member) checkPast(log raftgroup.Log) error {
+func (m *Member) checkPast() error {
 	if m.state.Mark().Index < m.snaps.needs() {
 		return fmt.Errorf("%w: %s was lost, or is older than its log. %s", backend.ErrInvalid, FileName, toReplace)
 	}
-	_, none := raft.NewInmemTransport("")
-	conf, err := raft.GetConfiguration(raftnode.Config(m.self.ID, m.opts.Heartbeat, memberLogger(m.log)), fsm{m}, log, &raftgroup.Ballots{StableLog: m.entries}, &m.snaps, none)
+	conf, err := raftnode.StoredConfiguration(raftnode.Options{
+		Self: m.self.ID, Heartbeat: m.opts.Heartbeat, Machine: fsm{m}, Log: m.entries, Snapshots: &m.snaps, Logger: memberLogger(m.log),
+	})
 	if err != nil {
 		return err
 	}

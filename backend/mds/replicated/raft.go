@@ -26,8 +26,7 @@ func (m *Member) startRaft() error {
 	if cut := m.snaps.newest(); cut != nil {
 		m.applied.Store(max(m.applied.Load(), cut.Index))
 	}
-	log := raftgroup.Log{LogStore: m.entries, Snapshot: m.snaps.newest}
-	if err := m.checkPast(log); err != nil {
+	if err := m.checkPast(); err != nil {
 		return err
 	}
 	n, err := raftnet.Start(m.netOptions())
