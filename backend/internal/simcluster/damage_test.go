@@ -171,7 +171,7 @@ func (n *nemesis) replace(m *machine) {
 	m.stop(n.oneIn(2))
 	m.gone = true
 	n.addServer(m.pool)
-	n.order("retire "+m.host, func() error { return n.meta.Retire(n.life, m.id()) })
+	n.orderRetirement(m)
 	serverReplaced.Reached()
 }
 

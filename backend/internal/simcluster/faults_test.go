@@ -321,7 +321,7 @@ func (n *nemesis) transfer(m *machine) func() {
 func (n *nemesis) retire(m *machine) func() {
 	if !n.retired && (n.firstServers > 3 || n.grown) && m.id() != 0 && m.pool == "" {
 		n.retired = true
-		n.order("retire "+m.host, func() error { return n.meta.Retire(n.life, m.id()) })
+		n.orderRetirement(m)
 	}
 	return nil
 }

@@ -285,6 +285,26 @@ func TestEmptyPoolCanLoseItsDisksAndBeRemoved(t *testing.T) {
 	})
 }
 
+func TestPoolWithTooFewRemainingDisksServesIOAndTakesVolumesAfterAReplacement(t *testing.T) {
+	withTwoPools(t, func(p twoPools) {
+		create := func(name string) error {
+			return errOf(p.meta.CreateVolume(p.life, volumeSpec(name, volumeBytes, segmentBytes)))
+		}
+		dead := p.servers[2]
+		dead.stop(false)
+		p.must(create("before"))
+		p.must(p.meta.Retire(p.life, dead.id()))
+		p.refused(create("after"), backend.ErrInvalid, "add disks with --pool default")
+		p.data = p.noise(volumeBytes)
+		p.must(p.owner.write(0, p.data))
+		p.wantData(p.owner)
+
+		replacement := p.addServer("")
+		p.must(p.await("the replacement has registered", func() bool { return replacement.id() != 0 }))
+		p.must(create("after"))
+	})
+}
+
 func TestPoolGoesOnAfterTheLossOfAllReplicas(t *testing.T) {
 	withTwoPools(t, func(p twoPools) {
 		spec := volumeSpec("lost", volumeBytes, segmentBytes)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -72,14 +73,24 @@ func (o *open) moveTo(pool string) error {
 	return g.explain(err)
 }
 
+// orderRetirement retires a chunkserver in the background. With several pools, it first waits until the new
+// chunkservers of that pool have registered, since a pool with fewer remaining disks than replicas refuses new volumes.
+func (n *nemesis) orderRetirement(m *machine) {
+	joins := func(other *machine) bool { return other.pool == m.pool && !other.gone && other.id() == 0 }
+	n.order("retire "+m.host, func() error {
+		for n.pooled && slices.ContainsFunc(n.servers, joins) && n.sleep(100*time.Millisecond) {
+		}
+		return n.meta.Retire(n.life, m.id())
+	})
+}
+
 func (u *user) move() {
 	pool := pick(u.c, backend.DefaultPool, secondPool)
 	u.insist("move "+u.current.name, func() (err error) {
 		if u.perhapsChanging(func() { err = u.owner.moveTo(pool) }); err != nil {
 			u.closeVolume()
 		}
-		// A task repeats a conflict. A pool is invalid until the replacement of a retired chunkserver has joined.
-		if errors.Is(err, backend.ErrConflict) || errors.Is(err, backend.ErrInvalid) {
+		if errors.Is(err, backend.ErrConflict) { // a task repeats it
 			return fmt.Errorf("%w: %v", backend.ErrBusy, err)
 		}
 		return err
