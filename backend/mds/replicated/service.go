@@ -32,7 +32,8 @@ func memberOf(s raft.Server) *pb.Member {
 	return &pb.Member{Id: uint32(raftnet.ParsePeer(s.ID)), Address: string(s.Address), Voter: s.Suffrage == raft.Voter}
 }
 
-// Who implements pb.MembersServer. It does not wait for anything.
+// Who implements pb.MembersServer. It waits only to confirm its leadership before it calls the group's metadata
+// older than the caller's: a deposed leader lacks the changes of its successor, which proves nothing about the group.
 func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, error) {
 	s.giveWay(r)
 	if role := pb.Caller(ctx).Role; role == "mds" || role == "" {
@@ -53,8 +54,9 @@ func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, er
 	}
 	s.addTroubles(list)
 	var err error
-	if seen := r.GetMetadata(); seen != nil && s.office.Load() != nil {
+	if seen, office := r.GetMetadata(), s.office.Load(); seen != nil && office != nil {
 		list.Older, err = s.lacks(ctx, seen.ToBackend())
+		list.Older = list.Older && office.confirm(ctx) == nil
 	}
 	return list, err
 }
