@@ -94,7 +94,7 @@ func (r *replay) expectChunks() error {
 	if r.last, err = r.storage.log.LastIndex(); err != nil {
 		return err
 	}
-	_, interrupted := r.storage.snaps.pending() // an installation, which may have deleted chunks
+	interrupted := r.storage.snaps.interruptedSinceNewest() // an installation, which may have deleted chunks
 	for _, a := range ages {
 		if _, exists := r.store.Age(a.id); exists || !interrupted {
 			r.store.Expect(a.id, max(a.age, 1))
