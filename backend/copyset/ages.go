@@ -84,7 +84,8 @@ type replay struct {
 // leader may have cut the log short since.
 func (r *replay) end() uint64 { return min(r.last, r.node.LastIndex()) }
 
-// expectChunks tells the store which files there must be.
+// expectChunks tells the store which files there must be. That includes files that were deleted ahead of the log, by an
+// interrupted installation or on a full disk: only a peer can tell those from lost ones, and their repair asks one.
 func (r *replay) expectChunks() error {
 	ages, err := r.storage.snaps.ages()
 	if err != nil {
@@ -94,11 +95,8 @@ func (r *replay) expectChunks() error {
 	if r.last, err = r.storage.log.LastIndex(); err != nil {
 		return err
 	}
-	interrupted := r.storage.snaps.interruptedSinceNewest() // an installation, which may have deleted chunks
 	for _, a := range ages {
-		if _, exists := r.store.Age(a.id); exists || !interrupted {
-			r.store.Expect(a.id, max(a.age, 1))
-		}
+		r.store.Expect(a.id, max(a.age, 1))
 	}
 	return nil
 }

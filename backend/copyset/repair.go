@@ -201,7 +201,7 @@ func (r *repairer) repairOrGiveUp(job *repairJob) error {
 func (r *repairer) repairForApply(op *backend.Op) (refusal, err error) {
 	cause := op.Err
 	if !r.replay.deletedAgain(op.Chunk.ID) {
-		r.store.ConfirmLoss(cause)
+		defer r.reportLoss(op.Chunk.ID, cause)
 	}
 	repairWhileHeld.Reached()
 	job := &repairJob{ref: op.Chunk, vol: op.Volume}
@@ -225,6 +225,14 @@ func (r *repairer) repairForApply(op *backend.Op) (refusal, err error) {
 		if err := r.sleep(repairRetry); err != nil {
 			return nil, err
 		}
+	}
+}
+
+// reportLoss counts a missing file as damage, after its repair. A chunk that still has no file has no data on the peer
+// either, so this replica had only deleted it ahead of its log.
+func (r *repairer) reportLoss(id backend.ChunkID, cause error) {
+	if _, exists := r.store.Age(id); exists {
+		r.store.ConfirmLoss(cause)
 	}
 }
 

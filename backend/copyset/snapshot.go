@@ -34,8 +34,6 @@ type snapshots struct {
 	// leftover: a restart has interrupted an installation, of entry leftIndex if that is known.
 	leftover  bool
 	leftIndex uint64
-	// leftNumber is the highest file number of the installations that were found at the start.
-	leftNumber uint64
 	// unreadable is the error of a snapshot file that could not be read, nil if there is none.
 	unreadable error
 	number     uint64
@@ -77,7 +75,6 @@ func openSnapshots(fsys disk.FS, dir string, id backend.CopysetID, log *slog.Log
 		}
 		s.number = max(s.number, n)
 		if !strings.HasPrefix(name, snapshotPrefix) {
-			s.leftNumber = max(s.leftNumber, n)
 			continue
 		}
 		meta, st, err := s.load(name)
@@ -137,19 +134,6 @@ func (s *snapshots) pending() (index uint64, yes bool) {
 		return *p, true
 	}
 	return 0, false
-}
-
-// interruptedSinceNewest says, at a start, whether an unfinished installation may have deleted chunk files that the
-// newest snapshot lists. An installation that this snapshot completed does not count, although a power cut can bring
-// its file back.
-func (s *snapshots) interruptedSinceNewest() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.leftover || s.meta == nil {
-		return s.leftover
-	}
-	number, _ := snapshotNumber(s.meta.ID)
-	return s.leftNumber > number || s.leftIndex > s.meta.Index
 }
 
 // notePending follows each change of installing and leftover.
