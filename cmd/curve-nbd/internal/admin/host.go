@@ -26,6 +26,8 @@ const (
 	// gatewayStart is how long a gateway that map starts may take until it serves.
 	gatewayStart = 60 * time.Second
 	gatewayPoll  = 20 * time.Millisecond
+	// probeTimeout bounds one health check of a gateway.
+	probeTimeout = time.Second
 )
 
 // Host has the settings of this machine that matter for block devices.
@@ -47,7 +49,7 @@ func (h Host) ensureGateway(ctx context.Context, g Gateway, name curvetab.Image)
 	if err != nil {
 		return err
 	}
-	if serves(ctx, address) {
+	if isRunning(ctx, address) {
 		return nil
 	}
 	program, err := os.Executable()
@@ -154,9 +156,16 @@ func gatewayEnv(env []string) (settings []string) {
 	return settings
 }
 
+// isRunning says whether there is a gateway to send a request to. One that accepts the connection but lets the health
+// check time out is only slow: a second gateway could not take its socket, so the request must wait for it.
+func isRunning(ctx context.Context, address string) bool {
+	began := time.Now()
+	return serves(ctx, address) || time.Since(began) >= probeTimeout
+}
+
 // serves says whether a gateway answers and takes new work.
 func serves(ctx context.Context, address string) bool {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	client, err := control.Dial(ctx, address)
 	if err != nil {
