@@ -105,8 +105,8 @@ func TestPreVotesTakeTheirTurnInACampaign(t *testing.T) {
 	over("the voter has a newer term", done, outcome{term: 9})
 
 	older, newer := ask(2), ask(2)
+	over("there is a newer pre-vote, and no turn comes", older, outcome{term: 2})
 	turn()
-	over("there is a newer pre-vote", older, outcome{err: errNoPreVote})
 	answer(2, true)
 	over("the newer one", newer, outcome{granted: true, term: 2})
 

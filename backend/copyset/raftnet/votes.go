@@ -245,7 +245,10 @@ func (g *Group) RequestPreVote(id raft.ServerID, _ raft.ServerAddress, args *raf
 	g.adjustElectionTimeout() // for raft's next try
 	q := g.newPreVote(ParsePeer(id), args.Term)
 	for {
-		if err := g.awaitTurn(q); err != nil {
+		if err := g.awaitTurn(q); errors.Is(err, errReplaced) {
+			*resp = raft.RequestPreVoteResponse{RPCHeader: responseHeader, Term: args.Term} // raft would log an error
+			return nil
+		} else if err != nil {
 			return err
 		}
 		c, err := g.control(q.member.id, typePreVote, voteTimeout, func(m *message) {
@@ -273,12 +276,18 @@ type preVote struct {
 	// the next turn.
 	turn    uint64
 	waiting bool
+	// replaced is closed when raft asks the member again. Without a quorum it does so after each election timeout, while
+	// no turn comes, so the older requests must not wait for one.
+	replaced chan struct{}
 }
 
 func (g *Group) newPreVote(to backend.ServerID, term uint64) *preVote {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	q := &preVote{member: g.memberLocked(to), term: term}
+	q := &preVote{member: g.memberLocked(to), term: term, replaced: make(chan struct{})}
+	if older := q.member.preVote; older != nil {
+		close(older.replaced)
+	}
 	q.member.preVote = q
 	if !g.camp.on {
 		g.beginLocked(false)
@@ -289,7 +298,10 @@ func (g *Group) newPreVote(to backend.ServerID, term uint64) *preVote {
 	return q
 }
 
-var errNoPreVote = errors.New("pre-vote cancelled: there is a newer one, a newer term, or a leader")
+var (
+	errNoPreVote = errors.New("pre-vote cancelled: there is a newer one, a newer term, or a leader")
+	errReplaced  = errors.New("pre-vote replaced while it waited for its turn")
+)
 
 // awaitTurn waits for this replica's turn in the campaign, if there is one.
 func (g *Group) awaitTurn(q *preVote) error {
@@ -309,6 +321,8 @@ func (g *Group) awaitTurn(q *preVote) error {
 		}
 		select {
 		case <-turned:
+		case <-q.replaced:
+			return errReplaced
 		case <-*g.retired.Load():
 			return raft.ErrTransportShutdown
 		case <-g.closed:
