@@ -60,7 +60,13 @@ func (s *leadershipState) init() {
 
 // observe ends the leadership at the moment when raft does. NotifyCh reports that only after raft has stored
 // the new term, and the disk may hang.
+//
+// When raft loses its leader, observe also passes the configuration on. A follower otherwise does that when it applies
+// the entry, which takes a leader, but the election counts the voters of the newest entry in the log.
 func (n *Node) observe(o *raft.Observation) bool {
+	if leader, ok := o.Data.(raft.LeaderObservation); ok && leader.LeaderID == "" {
+		n.spawn(n.configure)
+	}
 	if state, ok := o.Data.(raft.RaftState); ok && state != raft.Leader {
 		if l := n.leadership.current.Load(); l != nil {
 			l.cancel()

@@ -48,6 +48,8 @@ func MembersOf(c raft.Configuration) (voters, learners []backend.ServerID) {
 
 // configure passes the newest configuration on.
 func (n *Node) configure() {
+	n.configureMu.Lock()
+	defer n.configureMu.Unlock()
 	conf := n.Configuration()
 	voters, _ := MembersOf(conf)
 	n.opts.Links.Configure(voters)

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
 // Node is one member of a raft group. Its methods may be called concurrently.
@@ -21,6 +22,8 @@ type Node struct {
 	raft       atomic.Pointer[instance]
 	leader     raftgroup.Leader
 	leadership leadershipState
+	// configureMu keeps an older configuration from reaching the links after a newer one.
+	configureMu latch.Mutex
 
 	// settingsMu guards the settings that change while raft runs. They are kept for a restart.
 	settingsMu      sync.Mutex
