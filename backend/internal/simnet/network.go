@@ -167,12 +167,17 @@ func (p *Process) killLocked() {
 	}
 }
 
-// Listen listens at a port of the process's host. It replaces a listener that is there.
+// Listen listens at a port of the process's host. It replaces a listener that is there. The goroutines of a dead
+// process run on for a while, and get a closed listener.
 func (p *Process) Listen(port int) net.Listener {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
 	l := &listener{owner: p, address: address(fmt.Sprintf("%s:%d", p.host, port)), backlog: make(chan *conn, 128), closed: make(chan struct{})}
-	p.net.listeners[string(l.address)] = l
+	if p.dead {
+		close(l.closed)
+	} else {
+		p.net.listeners[string(l.address)] = l
+	}
 	return l
 }
 
