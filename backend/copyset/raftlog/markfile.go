@@ -44,8 +44,11 @@ func openMarks(fsys disk.FS, dir string) (markFile, mark, error) {
 }
 
 // writeMark records how far the log is durable.
-func (w *writer) writeMark() error {
-	w.mark = mark{count: w.mark.count + 1, head: w.head.seq, durable: w.synced, roster: w.roster()}
+func (w *writer) writeMark() error { return w.writeMarkAt(w.head.seq, w.synced) }
+
+// writeMarkAt writes a mark that names head as the newest segment, with the groups as they are at the position durable.
+func (w *writer) writeMarkAt(head uint32, durable position) error {
+	w.mark = mark{count: w.mark.count + 1, head: head, durable: durable, roster: w.roster()}
 	w.markBuf = w.mark.encode(w.markBuf)
 	if err := w.overwrite(disk.File.WriteAt, w.marks.file, "the mark", w.markBuf, int64(w.mark.count%2)*markSlot); err != nil {
 		return err

@@ -337,6 +337,9 @@ func (r *recovery) startWriting(w *writer, end position) error {
 
 // beginSegment puts a new segment to use behind the end of the log.
 func (r *recovery) beginSegment(w *writer, end position) error {
+	if err := r.recordDamage(w, end); err != nil {
+		return err
+	}
 	next, err := r.l.pool.get(0)
 	if err != nil {
 		return err
@@ -345,6 +348,18 @@ func (r *recovery) beginSegment(w *writer, end position) error {
 		return errors.Join(err, next.close())
 	}
 	return w.sync()
+}
+
+// recordDamage durably notes the damaged groups in the mark. That must precede the header of a new segment, which names
+// only the segments that are left: after a crash, the log would look whole without the lost ones.
+func (r *recovery) recordDamage(w *writer, end position) error {
+	if len(r.l.Damaged()) == 0 {
+		return nil
+	}
+	if len(r.used) == 0 {
+		end = at(w.nextSeq, dataStart) // a mark that is older than all segments is ignored
+	}
+	return w.writeMarkAt(r.mark.head, end)
 }
 
 // complete says whether a file has its full size, and space for all of it.
