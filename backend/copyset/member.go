@@ -34,8 +34,9 @@ type membership struct {
 	pipelines atomic.Int32
 	// removal is the last one that this replica has begun as the leader.
 	removal atomic.Pointer[removal]
-	// mu is held during a change of the members.
-	mu latch.Mutex
+	// mu is held during a change of the members, and guards departure.
+	mu        latch.Mutex
+	departure departure
 }
 
 // loadCommittedConf sets committedConf from the newest raft snapshot, or else from the first entry, which all founders
@@ -146,7 +147,7 @@ func (m *membership) reconcile(ctx context.Context, want, rebuild []backend.Serv
 		}
 	}
 	if !has(want, m.opts.Self) {
-		return false, m.transfer(ctx, 0) // to any voter that keeps up: all the others are wanted
+		return false, m.leave(ctx, l) // all the others are wanted
 	}
 	return !slices.ContainsFunc(want, func(id backend.ServerID) bool { return !has(voters, id) }), nil
 }

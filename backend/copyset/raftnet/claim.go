@@ -1,6 +1,10 @@
 package raftnet
 
-import "github.com/opencurve/curve-nbd/backend"
+import (
+	"errors"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
 
 // OnClaim sets what is called on a leader when a follower asks for the leadership: see Claim. fn
 // must not block.
@@ -14,8 +18,7 @@ func (g *Group) Claim(leader backend.ServerID) error {
 	return err
 }
 
-// claimed answers a TimeoutNow if it is a claim. Any other one is for raft, such as that of an old
-// leader which does not know yet that this replica leads. A leader that has just given up its term drops a claim,
+// claimed answers a TimeoutNow if it is a claim. A leader that has just given up its term drops a claim,
 // because raft would stand for election and take the leadership back.
 func (g *Group) claimed(in *inbound) bool {
 	fn := g.onClaim.Load()
@@ -32,4 +35,17 @@ func (g *Group) claimed(in *inbound) bool {
 	}
 	in.send(appendVoteAnswer(nil, 0, true))
 	return true
+}
+
+var errDeposed = errors.New("no election is started: the group has another leader")
+
+// hasOtherLeader says whether the present term has a leader, and it is not the sender of a TimeoutNow. That message has
+// no term, so raft would obey a deposed leader too. One whose disk hangs cannot store the new term and goes on handing
+// over, which would depose each of its successors.
+func (g *Group) hasOtherLeader(sender backend.ServerID) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	leads := g.leading.on && g.leading.term == g.term
+	follows := g.follows.leader != 0 && g.follows.term == g.term
+	return leads || follows && g.follows.leader != sender
 }

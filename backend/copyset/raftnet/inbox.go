@@ -196,6 +196,8 @@ func (in *inboundLink) request(h head, body []byte) error {
 	case h.kind == typeVote:
 		g.vote(r)
 	case h.kind == typeTimeoutNow && g.claimed(r):
+	case h.kind == typeTimeoutNow && g.hasOtherLeader(in.peer.id):
+		r.refuse(errDeposed)
 	default:
 		g.deliver(r)
 	}
