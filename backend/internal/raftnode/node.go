@@ -11,7 +11,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
 // Node is one member of a raft group. Its methods may be called concurrently.
@@ -23,7 +22,7 @@ type Node struct {
 	leader     raftgroup.Leader
 	leadership leadershipState
 	// configureMu keeps an older configuration from reaching the links after a newer one.
-	configureMu latch.Mutex
+	configureMu sync.Mutex
 
 	// settingsMu guards the settings that change while raft runs. They are kept for a restart.
 	settingsMu      sync.Mutex
