@@ -28,6 +28,8 @@ type hangingDisk struct {
 	refused atomic.Int64
 	// beforeRead, unless nil, is called before each read.
 	beforeRead func()
+	// failsSync, unless nil, decides whether an fsync fails with EIO.
+	failsSync func() bool
 }
 
 type hangingFile struct {
@@ -48,6 +50,9 @@ func (d *hangingDisk) Create(path string) (disk.File, error) { return d.wrap(d.F
 func (f *hangingFile) SyncData() error {
 	if until := f.d.hang.Load(); until != nil {
 		<-*until
+	}
+	if f.d.failsSync != nil && f.d.failsSync() {
+		return syscall.EIO
 	}
 	return f.File.SyncData()
 }

@@ -11,34 +11,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
-// dyingDisk fails every fsync of a file after a number of good ones.
-type dyingDisk struct {
-	disk.FS
-	goodSyncs atomic.Int64
-}
-
-type dyingFile struct {
-	disk.File
-	d *dyingDisk
-}
-
-func (d *dyingDisk) wrap(f disk.File, err error) (disk.File, error) {
-	if err != nil {
-		return nil, err
-	}
-	return dyingFile{f, d}, nil
-}
-
-func (d *dyingDisk) Open(path string) (disk.File, error)   { return d.wrap(d.FS.Open(path)) }
-func (d *dyingDisk) Create(path string) (disk.File, error) { return d.wrap(d.FS.Create(path)) }
-
-func (f dyingFile) SyncData() error {
-	if f.d.goodSyncs.Add(-1) < 0 {
-		return syscall.EIO
-	}
-	return f.File.SyncData()
-}
-
 func TestFailureOfAnyFsyncDuringAStartIsAnErrorAndLosesNothing(t *testing.T) {
 	for good, started := int64(0), false; !started && !t.Failed(); good++ {
 		virtual.Run(t, func(t *testing.T) {
@@ -51,9 +23,8 @@ func TestFailureOfAnyFsyncDuringAStartIsAnErrorAndLosesNothing(t *testing.T) {
 			}
 			o.stop()
 
-			d := &dyingDisk{FS: disk.OS()}
-			d.goodSyncs.Store(good)
-			o.fs = d
+			var syncs atomic.Int64
+			o.fs = &hangingDisk{FS: disk.OS(), failsSync: func() bool { return syncs.Add(1) > good }}
 			err := o.start()
 			if started = err == nil; started {
 				if good == 0 {
