@@ -25,6 +25,8 @@ type link struct {
 	kind        uint8
 	peer        backend.ServerID
 	incarnation uint64
+	// serial numbers the inbound links in the order in which their connections were accepted.
+	serial uint64
 	// entries continue the body of a large AppendEntries while read has it handled.
 	entries [][]byte
 	// unanswered counts the AppendEntries that were read, until their answers are queued.

@@ -198,7 +198,7 @@ func (n *Net) Close() error {
 // accept serves the listener.
 func (n *Net) accept() {
 	limit := make(chan struct{}, maxHandshakes)
-	for {
+	for serial := uint64(1); ; serial++ {
 		conn, err := n.opts.Listener.Accept()
 		if n.ctx.Err() != nil {
 			if err == nil {
@@ -219,7 +219,7 @@ func (n *Net) accept() {
 			conn.Close()
 			continue
 		}
-		n.wg.Go(func() { n.serve(conn, func() { <-limit }) })
+		n.wg.Go(func() { n.serve(conn, serial, func() { <-limit }) })
 	}
 }
 
@@ -244,7 +244,7 @@ func (n *Net) endHandshake(conn net.Conn) {
 }
 
 // serve handles an inbound connection. It calls shaken after the handshake.
-func (n *Net) serve(conn net.Conn, shaken func()) {
+func (n *Net) serve(conn net.Conn, serial uint64, shaken func()) {
 	defer conn.Close()
 	if !n.beginHandshake(conn) {
 		shaken()
@@ -262,6 +262,7 @@ func (n *Net) serve(conn net.Conn, shaken func()) {
 		return
 	}
 	l := newLink(conn, h.kind, h)
+	l.serial = serial
 	attached := p.attachInbound(l)
 	n.endHandshake(conn)
 	if attached && n.ctx.Err() == nil {

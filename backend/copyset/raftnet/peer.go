@@ -320,7 +320,9 @@ func (p *peer) checkDead() {
 	}
 }
 
-// attachInbound adds a link from the peer.
+// attachInbound adds a link from the peer, and returns false if the link is obsolete. A peer has one
+// control link and one data link. Handshakes may end in any order, so of two links of a kind the one
+// that was accepted later stays.
 func (p *peer) attachInbound(l *link) bool {
 	if !p.noteIncarnation(l.incarnation) {
 		return false
@@ -330,6 +332,9 @@ func (p *peer) attachInbound(l *link) bool {
 	defer p.mu.Unlock()
 	for old := range p.inbound {
 		if old.kind == l.kind && l.kind != kindSnapshot {
+			if old.serial > l.serial {
+				return false
+			}
 			// The peer has replaced this link. There are no calls on inbound links, so closing
 			// it takes only the link's own lock.
 			old.close(errLinkClosed)
