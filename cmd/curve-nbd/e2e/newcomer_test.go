@@ -68,7 +68,7 @@ func (n *newcomer) command(variables []string, name string, args ...string) *exe
 	n.t.Cleanup(cancel)
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Dir = n.home
-	cmd.Env = append([]string{"HOME=" + n.home, "PATH=/usr/bin:/bin", "CURVE_CONFIG=" + os.DevNull}, variables...)
+	cmd.Env = append([]string{"HOME=" + n.home, "PATH=/usr/bin:/bin", "CURVE_CONFIG=" + os.DevNull, "CURVE_TAB=" + n.home + "/curvetab"}, variables...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if n.uid != os.Getuid() {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: uint32(n.uid), Gid: uint32(n.uid)}
