@@ -72,8 +72,7 @@ func modeOf(name string) fs.FileMode {
 
 // locked makes the directory if it is missing, and runs do while no other process changes its files.
 func locked(dir string, do func() error) error {
-	// Others may have to read what is beside it, such as the settings in /etc/curve.
-	if err := errors.Join(os.MkdirAll(filepath.Dir(filepath.Clean(dir)), 0o755), os.MkdirAll(dir, 0o700)); err != nil {
+	if err := disk.MakePrivateDir(dir); err != nil {
 		return disk.Error("make a directory for certificates", err)
 	}
 	d, err := os.Open(dir)

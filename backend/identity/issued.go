@@ -58,7 +58,7 @@ func issue(dir, out string, r request) (issued Issued, err error) {
 		return issued, errors.Join(fmt.Errorf("%w: %s", backend.ErrExists, certificatePath), err)
 	}
 	err = signing(dir, func(t *trust, a *authority) error {
-		if err := os.MkdirAll(out, 0o700); err != nil {
+		if err := disk.MakePrivateDir(out); err != nil {
 			return disk.Error("make the directory "+out, err)
 		}
 		r.serial = t.newSerial(r.name)

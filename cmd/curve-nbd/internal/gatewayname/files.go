@@ -12,6 +12,7 @@ import (
 	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
 
+	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/textfile"
 )
@@ -87,7 +88,7 @@ func openFiles(o Options) *files {
 	_ = os.MkdirAll(filepath.Dir(o.Control), 0o755) // the control socket reports a failure
 	f := &files{opts: o, places: []place{{o.Control + ".name", inodeOf(filepath.Dir(o.Control))}}}
 	path := filepath.Join(o.Dir, fmt.Sprintf("gateway-%.8x", sha256.Sum256([]byte(o.Control))))
-	_ = os.MkdirAll(o.Dir, 0o700)
+	_ = disk.MakePrivateDir(o.Dir)
 	lock, err := os.OpenFile(path+".lock", os.O_RDONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
 		o.Log.Info("the gateway's name is kept only until the next reboot", "error", err)

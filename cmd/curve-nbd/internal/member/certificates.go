@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/doctor"
@@ -143,7 +144,7 @@ func (p *planner) changeCertificates(what string, change func(ctx context.Contex
 func (m Machine) makeServerDir(dir string) error {
 	uid, gid, err := m.Services.Owner()
 	if err == nil {
-		err = os.MkdirAll(dir, 0o700)
+		err = disk.MakePrivateDir(dir)
 	}
 	if err != nil {
 		return err
