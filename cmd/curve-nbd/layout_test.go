@@ -150,7 +150,7 @@ var mayImport = map[string][]string{
 	internal + "roster":      {"backend", "backend/identity", "backend/pb", internal + "endpoint", internal + "site"},
 	internal + "boot":        {"backend", "gateway/control", internal + "curvetab", internal + "plain"},
 	internal + "clock":       {"backend", "backend/topology"},
-	internal + "gatewayname": {"backend", "backend/mds/store", internal + "roster"},
+	internal + "gatewayname": {"backend", "backend/disk", "backend/mds/store", internal + "roster"},
 	internal + "site":        {"backend", internal + "mounts"},
 	internal + "health":      {"backend", "backend/identity", "backend/pb", "backend/records", "backend/topology", internal + "endpoint", internal + "events", internal + "roster", internal + "site"},
 	internal + "doctor":      {"backend/...", internal + "endpoint", internal + "mounts", internal + "plain", internal + "roster"},
