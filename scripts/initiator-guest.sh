@@ -32,7 +32,10 @@ copy_modules "$kernel" "$work/modules" virtio_pci virtio_net 9pnet_virtio 9p ove
 rm -r "$work"
 
 share() { echo "local,path=${1//,/,,},mount_tag=$2,security_model=none,multidevs=remap"; }
-exec qemu-system-x86_64 -accel tcg -cpu qemu64,+rdrand,+ssse3,+sse4.1,+sse4.2 -smp 2 -m 1024 -nodefaults -no-user-config -display none -no-reboot \
+# One thread emulates both CPUs. With a thread each, QEMU before 8.1 can keep a stale translation of code that the kernel
+# has just patched, and the guest panics with "Oops: int3".
+exec qemu-system-x86_64 -accel tcg,thread=single -cpu qemu64,+rdrand,+ssse3,+sse4.1,+sse4.2 -smp 2 -m 1024 \
+  -nodefaults -no-user-config -display none -no-reboot \
   -kernel "$kernel"/boot/vmlinuz-* -initrd "$dir/initrd" -append "console=ttyS0 loglevel=5 panic=-1 no_timer_check mitigations=off" \
   -serial "file:$dir/console" -serial stdio -nic user,model=virtio-net-pci,ipv6=off \
   -virtfs "$(share / root),readonly=on" -virtfs "$(share "$kernel/lib/modules" modules),readonly=on" -virtfs "$(share "$dir" share)"

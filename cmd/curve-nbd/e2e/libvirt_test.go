@@ -99,11 +99,16 @@ type checkedGuest struct {
 	moved time.Time
 }
 
-// oddMemory is QEMU with 8 KiB more memory than libvirt asks for. Without KVM, QEMU 7.2 loses writes of the guest itself
-// in a migration, with any kind of disk, if the memory is a multiple of 256 KiB: its fast scan of the dirty bitmap then
-// leaves pages writable in the emulated TLB.
-const oddMemory = `#!/bin/bash
+// qemuWrapper changes libvirt's arguments to avoid two bugs that QEMU 7.2 has without KVM.
+//
+// It adds 8 KiB of memory. QEMU loses writes of the guest itself in a migration, with any kind of disk, if the memory is
+// a multiple of 256 KiB: its fast scan of the dirty bitmap then leaves pages writable in the emulated TLB.
+//
+// It also emulates both CPUs in one thread. With a thread each, QEMU can keep a stale translation of code that the
+// kernel has just patched, and the guest panics.
+const qemuWrapper = `#!/bin/bash
 args=("${@/'"size":201326592'/'"size":201334784'}")
+args=("${args[@]/#tcg/tcg,thread=single}")
 exec qemu-system-x86_64 "${args[@]/#192/196616k}"
 `
 
@@ -114,7 +119,7 @@ func newCheckedGuest(t *testing.T) *checkedGuest {
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	testkit.InstallProgram(t, g.dir+"/qemu", []byte(oddMemory))
+	testkit.InstallProgram(t, g.dir+"/qemu", []byte(qemuWrapper))
 	must(t, os.Chmod(g.dir+"/qemu", 0o755))
 	port, err := net.Listen("unix", g.dir+"/port")
 	must(t, err)
