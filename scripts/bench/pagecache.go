@@ -101,12 +101,27 @@ func dropCache(path string, entry fs.DirEntry, err error) error {
 }
 
 // warm has a server read its whole export, and keeps the chunkservers' cached pages until release is called.
-// Its reads are too small to bypass the page cache.
+// Its reads are too small to bypass the page cache. A machine that drops idle pages can lose the start of the export
+// before the end is read, so the passes go on until one hardly needs the disk. Ceph has a cache of its own, and gets one.
 func (s *server) warm(c config) (release func(), err error) {
-	if _, err := s.run(workload{name: "warm", rw: "read", bs: "128k", depth: 32, numJobs: 1}, 0, c.sizeMiB); err != nil {
-		return nil, err
+	const maxPasses = 4
+	release = func() {}
+	for pass := 1; pass <= maxPasses; pass++ {
+		before := diskBytes(c.dir, sectorsRead)
+		if _, err := s.run(workload{name: "warm", rw: "read", bs: "128k", depth: 32, numJobs: 1}, 0, c.sizeMiB); err != nil {
+			release()
+			return nil, err
+		}
+		missed := (diskBytes(c.dir, sectorsRead) - before) / float64(c.sizeMiB<<20)
+		releaseEarlier := release
+		release = pinAll(cachedDirs(c, "cluster"), lockCached)
+		releaseEarlier()
+		fmt.Fprintf(os.Stderr, "%s: warm-up pass %d read %.0f %% from the disk\n", s.name, pass, 100*missed)
+		if missed < 0.01 || s.startCeph != nil {
+			break
+		}
 	}
-	return pinAll(cachedDirs(c, "cluster"), lockCached), nil
+	return release, nil
 }
 
 // pinAll is pinFiles for several directories. It only warns of a failure, because only root may lock that much memory.
