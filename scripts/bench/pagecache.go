@@ -102,7 +102,8 @@ func dropCache(path string, entry fs.DirEntry, err error) error {
 
 // warm has a server read its whole export, and keeps the chunkservers' cached pages until release is called.
 // Its reads are too small to bypass the page cache. A machine that drops idle pages can lose the start of the export
-// before the end is read, so the passes go on until one hardly needs the disk. Ceph has a cache of its own, and gets one.
+// before the end is read, so the passes go on until one hardly needs the disk. Ceph does not use the page cache, so
+// it gets a single pass.
 func (s *server) warm(c config) (release func(), err error) {
 	const maxPasses = 4
 	release = func() {}
