@@ -136,6 +136,8 @@ type Lease struct {
 	Session SessionID
 	// Taken: the last owner has not closed the volume, and may not know that it has lost it.
 	Taken bool
+	// Previous is the epoch of the open before this one, or 0 if there was none or that is not known.
+	Previous Epoch
 }
 
 // Open is an open of a volume, for Meta.Renew.

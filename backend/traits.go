@@ -48,6 +48,8 @@ type Lacks struct {
 	AppliesRepeats bool
 	// NoRecovery: volumes cannot be brought back from the recycle bin.
 	NoRecovery bool
+	// NoEpochs says that the storage neither counts opens nor refuses a former owner.
+	NoEpochs bool
 	// WritesNeedMDS: all writes wait once no MDS has answered for some seconds.
 	WritesNeedMDS bool
 	// MDSFailover is how long no MDS may answer after one has failed, if that is longer than a moment.

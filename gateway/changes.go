@@ -40,7 +40,7 @@ func (g *Gateway) EarlierSnapshots(ctx context.Context, export string) (names []
 
 // Changes is that of volume.Volume.
 func (h *Handle) Changes(ctx context.Context, since *volume.Baseline, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
-	return h.export.extents(ctx, func(v *volume.Volume) ([]backend.Extent, error) {
+	return h.attachment.extents(ctx, func(v *volume.Volume) ([]backend.Extent, error) {
 		return v.Changes(ctx, since, off, length, maxExtents, dst)
 	})
 }

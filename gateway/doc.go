@@ -5,15 +5,14 @@
 //
 // # Life of an export
 //
-// Open returns a handle, and opens the volume for the first one. The last Release flushes and
-// closes it. A front end finishes its requests before it releases, and all front ends stop
-// before Close.
+// Every use of a volume is an attachment (attach.go), and each connection of its client has a handle. The first
+// attachment opens the volume, and the last Release flushes and closes it. A front end finishes its requests before it
+// releases, and all front ends stop before Close.
 //
-// In a cluster another gateway may have the volume. Then OpenOrStandBy returns an export in
-// standby (standby.go): its clients read, and the first write takes the volume over. When
-// another gateway takes a volume over, its export here is lost (lost.go): the clients get
-// errors, and new clients get a new export. A front end that needs the volume for itself waits
-// for it (follow.go).
+// In a cluster another gateway may have the volume. Then the export is in standby (standby.go): its clients read, and
+// the first write takes the volume over. When another gateway takes a volume over, the clients that have not written go
+// back to standby, and the others are fenced once that gateway lets a client write (ownership.go). A front end that
+// needs the volume for itself waits for it (follow.go). docs/design/attachments.md has the rules.
 //
 // # Memory
 //

@@ -3,11 +3,13 @@ package gateway
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -15,38 +17,46 @@ import (
 type export struct {
 	gateway *Gateway
 	name    string
+	id      backend.VolumeID
 	// readOnly: every change is refused.
 	readOnly bool
-	// readersOf is the volume if the export is that of OpenToRead, else 0.
-	readersOf backend.VolumeID
+	// forReaders says that the export never owns its volume. On that of a writer, readers would keep the lease after
+	// the writer has left.
+	forReaders bool
+	// aside says that it is the export of a rollback, beside one whose clients wait for that.
+	aside bool
 	// refusal is what clients get who ask for it, if it is open for one user alone.
 	refusal error
-	// forRollback: that user is a rollback.
-	forRollback bool
-	stats       *exportStats
-	limits      *volume.Limits // the permits of all its clients
+	stats   *exportStats
+	limits  *volume.Limits // the permits of all its clients
 
-	// current is the open that requests go to. Only an export in standby replaces it.
+	// current is the newest open. It is replaced under both turn and mu.
 	current atomic.Pointer[volume.Volume]
-	standby atomic.Pointer[standby] // nil for an export that has its volume
-	// opens are the goroutines that open the volume again, or close an earlier open.
-	opens sync.WaitGroup
-	// gone: the metadata do not have the volume any more.
-	gone atomic.Bool
-	// replaced: the export is in standby, and another volume has got the name of its own.
-	replaced atomic.Bool
+	// turn is the lock of whoever replaces the open or lets a client write. It is held during calls to the MDS.
+	turn    chan struct{}
+	waiting waiting
+	// background are the goroutines that open the volume again, or close an earlier open. life ends their attempts.
+	background              sync.WaitGroup
+	life                    context.Context
+	stop                    context.CancelFunc
+	sayUnopened, sayRefused sync.Once
 	// kept: the next gateway of this name will open the volume again, so the close keeps the lease.
 	kept atomic.Bool
-	// migratable counts the handles of disks that let another gateway take the volume over.
-	migratable atomic.Int32
-	// multipath counts the handles of OpenMultipath, and singlePath all others.
-	multipath, singlePath atomic.Int32
+	// awaited says that a client will come back after the close.
+	awaited atomic.Bool
 	// updated is the channel of Handle.Updated, or nil.
 	updated atomic.Pointer[chan struct{}]
-	// missed: a request has failed since the volume was lost.
-	missed atomic.Bool
-	// takenBy is the gateway that has taken the volume over, "" for unknown.
-	takenBy atomic.Value
+
+	mu sync.Mutex // guards the fields below and the attachments; it comes before gateway.mu
+	// attached are the attachments whose state is not final. The slice is replaced when one leaves.
+	attached []*attachment
+	// tenure is nil unless the export owns its volume.
+	tenure *attach.Tenure
+	// vacated says that a writer whose policy has Sole has left the present open.
+	vacated bool
+	// While the export does not own its volume, owner is who does, and missing is not nil if the name does not lead to it.
+	owner   string
+	missing error
 
 	// Guarded by gateway.mu:
 	handles int
@@ -55,16 +65,54 @@ type export struct {
 	ready   chan struct{} // closed when the present open or close has ended
 }
 
-// volume is the open that requests go to.
+func newExport(g *Gateway, v backend.VolumeInfo, r attach.Request) *export {
+	e := &export{gateway: g, name: v.Name, id: v.ID, forReaders: r.Claim == attach.Never, refusal: r.Refusal,
+		turn: make(chan struct{}, 1), ready: make(chan struct{}), handles: 1}
+	e.readOnly = g.opts.ReadOnly || g.isSnapshot(v.Name) || e.forReaders
+	e.waiting = waiting{export: e, wake: make(chan struct{}, 1)}
+	e.life, e.stop = context.WithCancel(context.Background())
+	return e
+}
+
+// volume is the newest open.
 func (e *export) volume() *volume.Volume { return e.current.Load() }
 
-func (e *export) key() string { return exportKey(e.name, e.readersOf) }
+// key is the place of the export in the table. That of readers has the id, because they always look the name up.
+func (e *export) key() string {
+	if e.aside {
+		return e.name + "\x00"
+	} else if !e.forReaders {
+		return e.name
+	}
+	return fmt.Sprintf("%s\x00%d", e.name, uint64(e.id))
+}
+
+// presentTenure returns nil unless the export owns its volume, as far as it knows.
+func (e *export) presentTenure() *attach.Tenure {
+	e.noteLoss()
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.tenure
+}
+
+func (e *export) takeTurn(ctx context.Context) (done func(), err error) {
+	if e.life.Err() != nil {
+		return nil, backend.ErrClosed
+	}
+	select {
+	case e.turn <- struct{}{}:
+		return func() { <-e.turn }, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case <-e.life.Done():
+		return nil, backend.ErrClosed
+	}
+}
 
 // options of an open of a volume.
-func (g *Gateway) options(mode backend.OpenMode) volume.Options {
+func (g *Gateway) options() volume.Options {
 	return volume.Options{
 		Owner: g.opts.Owner,
-		Mode:  mode,
 		// The permits of one volume leave some for the others.
 		MaxRequests: g.opts.MaxRequests / 2,
 		MaxBytes:    g.opts.MaxBytes * 3 / 4,
@@ -78,11 +126,11 @@ func (g *Gateway) options(mode backend.OpenMode) volume.Options {
 	}
 }
 
-// open opens the volume for the first handle. Where another gateway has it, the export
-// is in standby if mayStandBy.
-func (e *export) open(ctx context.Context, mayStandBy bool) (*export, error) {
+// open opens the volume for the first attachment.
+func (e *export) open(ctx context.Context, r attach.Request) error {
 	g := e.gateway
-	v, err := e.openVolume(ctx, mayStandBy)
+	err := e.openFirst(ctx, r)
+	v := e.volume()
 	if err == nil {
 		awaitClaim(ctx, v)
 	}
@@ -90,48 +138,43 @@ func (e *export) open(ctx context.Context, mayStandBy bool) (*export, error) {
 	defer g.mu.Unlock()
 	defer close(e.ready)
 	if err != nil {
-		delete(g.exports, e.key())
-		return nil, err
+		g.unlistLocked(e)
+		return err
 	}
-	e.current.Store(v)
 	e.limits = v.Limits()
 	e.stats = g.stats.forExport(e.name)
 	e.opened = true
 	g.renewal.begin()
-	if e.standby.Load() == nil {
+	if !v.State().Follows {
 		g.log.Info("export opened", "volume", e.name, "size", v.Size(), "epoch", v.Epoch())
 	}
-	return e, nil
+	return nil
 }
 
-func (e *export) openVolume(ctx context.Context, mayStandBy bool) (*volume.Volume, error) {
+func (e *export) openFirst(ctx context.Context, r attach.Request) error {
 	g := e.gateway
-	if e.readersOf != 0 || mayStandBy && g.traits.OtherWriters {
-		return e.standBy(ctx, backend.ErrNotSupported)
+	switch {
+	case r.Rollback:
+		return e.own(ctx, backend.OpenRollback, attach.Purpose{})
+	case r.Claim == attach.AtOnce && r.Stamp != 0:
+		return e.own(ctx, returnMode, attach.Purpose{Stamp: r.Stamp, Wary: r.Wary})
+	case r.Claim == attach.AtOnce:
+		return e.own(ctx, backend.OpenExclusive, attach.Purpose{})
+	case e.forReaders, g.traits.OtherWriters:
+		return e.standBy(ctx)
 	}
-	mode := backend.OpenExclusive
-	if e.forRollback {
-		mode = backend.OpenRollback
-	} else if g.opts.TakeOver {
-		mode = backend.OpenTakeOver
-	} else if mayStandBy {
-		// The owner may still serve the volume though the MDS does not hear from it: a client
-		// that only reads must not take the volume away.
-		info, err := g.meta.Volume(ctx, e.name)
-		if err != nil {
-			return nil, err
+	info, err := e.lookUp(ctx)
+	if err != nil {
+		return err
+	}
+	// The owner may still serve the volume though the MDS does not hear from it: a client that only reads must not take
+	// the volume away.
+	if g.opts.TakeOver || !g.isOther(info.Owner) {
+		if err := e.ownFound(ctx, info, backend.OpenExclusive, attach.Purpose{}); !errors.Is(err, backend.ErrBusy) {
+			return err
 		}
-		if info.Owner != "" && info.Owner != g.opts.Owner {
-			if v, err := e.standBy(ctx, backend.ErrBusy); !errors.Is(err, backend.ErrBusy) {
-				return v, err
-			}
-		}
 	}
-	v, err := volume.Open(ctx, g.meta, g.chunks, e.name, g.options(mode))
-	if mayStandBy && errors.Is(err, backend.ErrBusy) {
-		return e.standBy(ctx, err)
-	}
-	return v, err
+	return e.standBy(ctx)
 }
 
 // claimPatience is how long a new client waits until earlier openers are shut out.
@@ -194,26 +237,43 @@ func (e *export) close(ctx context.Context) error {
 	}
 	e.closing = true
 	e.ready = make(chan struct{})
+	if e.handles == 0 { // no request waits for an open
+		e.stop()
+	}
 	g.mu.Unlock()
 
-	if s := e.standby.Load(); s != nil {
-		s.close(ctx)
-	}
-	e.opens.Wait()
+	e.waiting.close()
+	defer context.AfterFunc(ctx, e.stop)()
+	e.background.Wait()
+	e.stop()
+	e.turn <- struct{}{} // and never given back
+	e.background.Wait()
+	e.endTenure(ctx)
 	end := e.volume().Close
 	if e.kept.Load() {
 		end = e.volume().Suspend
 	}
 	err := end(ctx)
 	g.mu.Lock()
-	if g.exports[e.key()] == e {
-		delete(g.exports, e.key())
-	}
-	delete(g.lost, e)
+	g.unlistLocked(e)
 	rest := g.renewal.end()
 	close(e.ready)
 	g.mu.Unlock()
 	rest()
 	g.log.Info("export closed", "volume", e.name)
 	return err
+}
+
+// endTenure tells the ledger whether a writer of the export may return. A failure can only fence that one without need,
+// or leave an entry behind.
+func (e *export) endTenure(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
+	defer cancel()
+	switch t := e.presentTenure(); {
+	case t == nil:
+	case e.kept.Load() || e.awaited.Load():
+		_ = t.Keep(ctx)
+	default:
+		_ = t.End(ctx)
+	}
 }

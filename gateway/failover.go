@@ -2,60 +2,43 @@ package gateway
 
 import (
 	"context"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // An export is multipath while all its clients can also reach the volume through other gateways. Its owner then sends
 // heartbeats, and a standby may take the volume soon after they stop. Any other client, such as a block device, needs
 // this very gateway to come back, so the export then keeps its whole lease.
 
-// OpenMultipath is Open for a unit of a target that other gateways serve too.
-func (g *Gateway) OpenMultipath(ctx context.Context, name string) (*Handle, error) {
-	if !g.hasFailover() {
-		return g.Open(ctx, name)
-	}
-	h, err := g.openFor(ctx, name, false)
-	if err != nil {
-		return nil, err
-	}
-	h.multipath = true
-	h.export.multipath.Add(1)
-	h.export.singlePath.Add(-1)
-	g.mu.Lock()
-	g.heartbeat.begin()
-	g.mu.Unlock()
-	h.export.noteDisk(ctx)
-	return h, nil
-}
-
 // FailOver moves the lease of a volume here if its owner has failed; see backend.Presence. An open must follow, which
 // fences the former owner. ErrBusy.
 func (g *Gateway) FailOver(ctx context.Context, name string) error {
-	_, err := g.meta.OpenVolume(ctx, name, g.opts.Owner, backend.OpenFailover)
+	v, err := g.meta.Volume(ctx, name)
+	if err == nil {
+		_, _, err = g.lease(ctx, v, backend.OpenFailover, attach.Purpose{})
+	}
 	return err
 }
 
 // hasFailover says whether the MDS of the backend watches owners.
 func (g *Gateway) hasFailover() bool { return g.traits.Replicas != nil && !g.traits.OtherWriters }
 
-func (e *export) isMultipath() bool {
-	return e.multipath.Load() > 0 && e.singlePath.Load() == 0 && !e.kept.Load()
+// anyAttached says whether an attachment of the export has a property.
+func (e *export) anyAttached(has func(*attachment) bool) bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return slices.ContainsFunc(e.attached, has)
 }
 
-// endPath takes a handle that is released out of the counts of its export.
-func (h *Handle) endPath() {
-	e, g := h.export, h.export.gateway
-	if !h.multipath {
-		e.singlePath.Add(-1)
-		return
-	}
-	e.multipath.Add(-1)
-	g.mu.Lock()
-	rest := g.heartbeat.end()
-	g.mu.Unlock()
-	rest()
+func (e *export) hasMultipath() bool {
+	return e.anyAttached(func(a *attachment) bool { return a.Multipath })
+}
+
+func (e *export) isMultipath() bool {
+	return e.hasMultipath() && !e.anyAttached(func(a *attachment) bool { return !a.Multipath }) && !e.kept.Load()
 }
 
 // sendHeartbeats renews the exports that have multipath clients, and asks for the followers, until ctx ends.
@@ -63,7 +46,7 @@ func (g *Gateway) sendHeartbeats(ctx context.Context) {
 	for range await.NowAndTicks(ctx, backend.MultipathHeartbeat) {
 		some := g.heartbeat.following()
 		for _, e := range g.openExports() {
-			if e.multipath.Load() > 0 {
+			if e.hasMultipath() {
 				some = append(some, e)
 			}
 		}
@@ -78,5 +61,12 @@ func (h *Handle) Updated() <-chan struct{} {
 		if c := next.Load(); c != nil {
 			return *c
 		}
+	}
+}
+
+// announce closes the channel of Handle.Updated.
+func (e *export) announce() {
+	if c := e.updated.Swap(nil); c != nil {
+		close(*c)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // follower is a front end that waits for a volume.
@@ -15,22 +16,26 @@ type follower struct {
 	// watched is the epoch of the owner if the last update had its presence, else 0.
 	watched atomic.Uint64
 	updates chan backend.VolumeUpdate
+	size    atomic.Int64 // of the last update
 }
 
 // Follow is for a front end that waits for a volume which another gateway has. The channel has
 // the newest update of the volume, the first one after a second or so. Free says that no live
-// gateway has the volume, so it can be opened here. Every call needs one stop.
+// gateway has the volume, so it can be opened here. Every call needs one stop, and until then
+// the front end counts as attached in standby.
 func (g *Gateway) Follow(id backend.VolumeID) (updates <-chan backend.VolumeUpdate, stop func()) {
 	f := &follower{volume: id, owner: g.opts.Owner, updates: make(chan backend.VolumeUpdate, 1)}
 	r := &g.renewal
 	if g.hasFailover() {
 		r = &g.heartbeat
 	}
+	entry := g.roll.add(id, attach.Client{Kind: attach.Unit, State: attach.Standby, Guards: true}, f.size.Load)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	r.followers = append(r.followers, f)
 	r.begin()
 	return f.updates, func() {
+		entry.remove(false)
 		g.mu.Lock()
 		r.followers = slices.DeleteFunc(r.followers, func(other *follower) bool { return other == f })
 		rest := r.end()
@@ -46,6 +51,7 @@ func (f *follower) state() backend.Open {
 // update replaces an update that was not received.
 func (f *follower) update(_ backend.Open, u backend.VolumeUpdate) {
 	f.mark.Store(u.Mark)
+	f.size.Store(u.Volume.Size)
 	if f.watched.Store(0); u.Presence != backend.PresenceUnwatched {
 		f.watched.Store(uint64(u.Volume.Epoch))
 	}

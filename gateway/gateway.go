@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -68,6 +69,7 @@ type Gateway struct {
 	stages    *volume.Stats
 	stats     *stats
 	clients   clients
+	roll      *roll
 	failing   failing
 	metaWatch metaWatch
 	reach     reach
@@ -76,10 +78,10 @@ type Gateway struct {
 
 	mu                 sync.Mutex // guards all below
 	renewal, heartbeat renewal
-	// exports by exportKey: those that are open, opening or closing.
+	// exports by their key: those that are open, opening or closing.
 	exports map[string]*export
-	// lost are exports whose volume was taken over, and that still have clients.
-	lost         map[*export]struct{}
+	// ended are the attachments whose state is final, and that still have handles.
+	ended        map[*attachment]struct{}
 	listeners    []string
 	openNBD      []string
 	limitSources []func() []string
@@ -110,11 +112,14 @@ func New(meta backend.Meta, chunks backend.Chunks, o Options) *Gateway {
 		failing: failing{log: o.Logger, curveBS: o.CurveBS != nil},
 		started: time.Now(),
 		exports: make(map[string]*export),
-		lost:    make(map[*export]struct{}),
+		ended:   make(map[*attachment]struct{}),
 	}
 	g.renewal, g.heartbeat = renewal{gateway: g, run: g.renewLeases}, renewal{gateway: g, run: g.sendHeartbeats}
 	g.buffers = &bufferPool{limit: o.MaxBytes, shares: &g.shares}
-	g.stats = newStats(g, o.Metrics)
+	g.stats, g.roll = newStats(g, o.Metrics), newRoll(g)
+	if raiser, raises := meta.(attach.Raiser); raises {
+		raiser.OnRaise(g.epochRaised)
+	}
 	return g
 }
 
@@ -136,9 +141,8 @@ func (g *Gateway) Describe(ctx context.Context, name string) (Info, error) {
 	if g.opts.Disk != nil {
 		g.opts.Disk.CheckDisk() // Info.ReadOnly depends on it
 	}
-	// An open export is known without asking Meta, so clients can connect to it while the MDS is
-	// away.
-	if e := g.lookup(strings.TrimPrefix(name, "/")); e != nil {
+	// An open export needs no answer of Meta, so clients can connect to it while the MDS is away.
+	if e := g.lookup(strings.TrimPrefix(name, "/")); e != nil && e.refresh(ctx) == nil {
 		return e.info(), nil
 	}
 	v, err := g.meta.Volume(ctx, name)
@@ -162,130 +166,6 @@ func (g *Gateway) List(ctx context.Context) ([]string, error) {
 	return names, nil
 }
 
-// Open returns a handle of the export, and opens the volume for the first one. It is for
-// disks: a write through another gateway does not take the volume over. Every success needs
-// one Release. ErrNotFound, ErrBusy, ErrClosed.
-func (g *Gateway) Open(ctx context.Context, name string) (*Handle, error) {
-	if g.opts.ReadOnly && g.traits.OtherWriters {
-		return g.OpenToRead(ctx, name)
-	}
-	return g.open(ctx, name, false)
-}
-
-// OpenOrStandBy is Open for clients that can use a volume while another gateway has it, such as the
-// target of a live migration: they read, and their first write takes the volume over.
-func (g *Gateway) OpenOrStandBy(ctx context.Context, name string) (*Handle, error) {
-	if g.opts.ReadOnly {
-		return g.openToInspect(ctx, name)
-	}
-	return g.open(ctx, name, true)
-}
-
-func (g *Gateway) open(ctx context.Context, name string, mayStandBy bool) (*Handle, error) {
-	h, err := g.openFor(ctx, name, mayStandBy)
-	if err == nil && !mayStandBy {
-		h.export.noteDisk(ctx)
-	}
-	return h, err
-}
-
-// openFor returns a handle of an export that has its volume or, if mayStandBy, follows it.
-func (g *Gateway) openFor(ctx context.Context, name string, mayStandBy bool) (*Handle, error) {
-	// Clients may write a name in more than one way; the table has one of them.
-	info, err := g.Describe(ctx, name)
-	if err != nil {
-		return nil, err
-	}
-	if mayStandBy {
-		g.lookAtOwner(ctx, info.Name)
-	}
-	e, err := g.acquire(ctx, info.Name, 0, mayStandBy)
-	if err != nil {
-		return nil, err
-	}
-	if s := e.standby.Load(); s != nil && !mayStandBy {
-		if err := s.claim(ctx); err != nil {
-			e.release()
-			return nil, err
-		}
-	}
-	return newHandle(e), nil
-}
-
-// OpenAlone is Open for work that no client may disturb. Until the handle is released, other opens at this
-// gateway fail with refusal. ErrBusy if the volume is open.
-func (g *Gateway) OpenAlone(ctx context.Context, name string, refusal error) (*Handle, error) {
-	e, err := g.acquireAlone(ctx, &export{name: name, refusal: refusal, readOnly: g.opts.ReadOnly})
-	if err != nil {
-		return nil, err
-	}
-	e.noteDisk(ctx)
-	return newHandle(e), nil
-}
-
-// acquireAlone opens e, which has a name and a refusal.
-func (g *Gateway) acquireAlone(ctx context.Context, e *export) (*export, error) {
-	name := e.name
-	if _, err := g.stableExport(ctx, name); err != nil { // its last client may just have left
-		return nil, err
-	}
-	e.gateway, e.ready, e.handles = g, make(chan struct{}), 1
-	g.mu.Lock()
-	closed, taken := g.closed, g.exports[name] != nil
-	if !closed && !taken {
-		g.exports[name] = e
-	}
-	g.mu.Unlock()
-	switch {
-	case closed:
-		return nil, fmt.Errorf("gateway is shutting down: %w", backend.ErrClosed)
-	case taken:
-		return nil, g.openHere(name, fmt.Errorf("%w: volume %q is open here: stop its clients, which `status` shows", backend.ErrBusy, name))
-	}
-	return e.open(ctx, false)
-}
-
-// acquire returns the open export, with one more handle counted.
-func (g *Gateway) acquire(ctx context.Context, name string, readersOf backend.VolumeID, mayStandBy bool) (*export, error) {
-	key, readOnly := exportKey(name, readersOf), g.opts.ReadOnly || g.isSnapshot(name) || readersOf != 0
-	for {
-		g.mu.Lock()
-		if g.closed {
-			g.mu.Unlock()
-			return nil, fmt.Errorf("gateway is shutting down: %w", backend.ErrClosed)
-		}
-		e := g.exports[key]
-		if e == nil {
-			e = &export{gateway: g, name: name, readersOf: readersOf, readOnly: readOnly, ready: make(chan struct{}), handles: 1}
-			g.exports[key] = e
-			g.mu.Unlock()
-			return e.open(ctx, mayStandBy)
-		}
-		changing := e.ready
-		if e.opened && !e.closing {
-			if e.refusal != nil {
-				g.mu.Unlock()
-				return nil, fmt.Errorf("open volume %q: %w", name, e.refusal)
-			}
-			if e.isLost() {
-				g.setAside(e)
-				g.mu.Unlock()
-				continue
-			}
-			e.handles++
-			g.mu.Unlock()
-			return e, nil
-		}
-		g.mu.Unlock()
-		// It is opening or closing.
-		select {
-		case <-changing:
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
-	}
-}
-
 // lookup returns the open export of that name, or nil.
 func (g *Gateway) lookup(name string) *export {
 	g.mu.Lock()
@@ -294,6 +174,13 @@ func (g *Gateway) lookup(name string) *export {
 		return e
 	}
 	return nil
+}
+
+// unlistLocked takes an export out of the table, unless another has its place already.
+func (g *Gateway) unlistLocked(e *export) {
+	if g.exports[e.key()] == e {
+		delete(g.exports, e.key())
+	}
 }
 
 // openExports returns the exports that are open.
@@ -326,8 +213,10 @@ func (g *Gateway) AddListener(address string) {
 // KeepForSuccessor has the lease of an open volume outlast this gateway, which is stopping. No other gateway can then
 // open the volume before this one has restarted, unless that takes longer than the lease.
 func (g *Gateway) KeepForSuccessor(name string) {
-	if e := g.lookup(name); e != nil && !g.isSnapshot(name) {
-		e.kept.Store(true)
+	for _, e := range g.openExports() {
+		if e.name == name && !g.isSnapshot(name) {
+			e.kept.Store(true)
+		}
 	}
 }
 
@@ -337,9 +226,13 @@ func (g *Gateway) Close(ctx context.Context) error {
 	g.closed = true
 	g.mu.Unlock()
 	var errs []error
-	for _, e := range g.allExports() {
+	for _, e := range g.openExports() {
 		errs = append(errs, e.close(ctx))
 	}
+	for _, a := range g.endedAttachments() {
+		<-a.left
+	}
+	g.roll.close()
 	g.failing.close()
 	return errors.Join(errs...)
 }

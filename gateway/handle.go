@@ -1,12 +1,14 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -21,21 +23,20 @@ const (
 
 // Handle is a client's access to an export. Methods may be called concurrently.
 type Handle struct {
-	export *export
-	limits *volume.Limits // of the client; the export has its own
+	attachment *attachment
+	export     *export        // of the attachment
+	limits     *volume.Limits // of the client; the export has its own
 	// counts are the export's, or those of its client.
 	counts *opCounters
 	client *client // nil until Introduce
 	// clients is how many status counts for the handle; 0 once it is released.
 	clients atomic.Int64
-	// migratable and multipath say that it is counted in the field of its export with that name.
-	migratable, multipath bool
 }
 
-func newHandle(e *export) *Handle {
-	h := &Handle{export: e, counts: &e.stats.opCounters, limits: ClientLimits()}
+func newHandle(a *attachment) *Handle {
+	e := a.export
+	h := &Handle{attachment: a, export: e, counts: &e.stats.opCounters, limits: ClientLimits()}
 	h.clients.Store(1)
-	e.singlePath.Add(1)
 	e.stats.connections.Add(1)
 	return h
 }
@@ -61,15 +62,14 @@ func (h *Handle) SetClients(n int) {
 // handle of an export flushes and closes it. Buffers may come back later.
 func (h *Handle) Release() {
 	h.export.stats.connections.Add(-h.clients.Swap(0))
-	if h.migratable {
-		h.endMigratable()
-	}
-	h.endPath()
-	h.export.release()
+	h.attachment.release()
 	if h.client != nil { // who disconnects it finds the volume free then
 		h.export.gateway.clients.remove(h.client)
 	}
 }
+
+// Attachment returns the attachment behind the handle. It is for the front ends of this module.
+func (h *Handle) Attachment() attach.Attachment { return h.attachment }
 
 // Info describes the export as it is now; the size may have grown.
 func (h *Handle) Info() Info { return h.export.info() }
@@ -87,17 +87,33 @@ func (h *Handle) Identity(ctx context.Context) (string, error) {
 
 // IdentityOf is Handle.Identity for a volume that is not open.
 func IdentityOf(cluster string, id backend.VolumeID) string {
-	return fmt.Sprintf("%s/%d", cluster, uint64(id))
+	return attach.Identity{Cluster: cluster, Volume: id}.String()
 }
 
 // Epoch is that of the open behind the export.
-func (h *Handle) Epoch() backend.Epoch { return h.export.volume().Epoch() }
+func (h *Handle) Epoch() backend.Epoch {
+	v, _ := h.attachment.open()
+	return v.Epoch()
+}
 
 // AwaitClaim is that of volume.Volume.
-func (h *Handle) AwaitClaim(ctx context.Context) error { return h.export.volume().AwaitClaim(ctx) }
+func (h *Handle) AwaitClaim(ctx context.Context) error {
+	return h.ask(ctx, (*volume.Volume).AwaitClaim)
+}
 
 // ProveOwner is that of volume.Volume.
-func (h *Handle) ProveOwner(ctx context.Context) error { return h.export.volume().ProveOwner(ctx) }
+func (h *Handle) ProveOwner(ctx context.Context) error {
+	return h.ask(ctx, (*volume.Volume).ProveOwner)
+}
+
+// ask puts a question to the open that the client uses, unless the client has lost that.
+func (h *Handle) ask(ctx context.Context, question func(*volume.Volume, context.Context) error) error {
+	v, err := h.attachment.open()
+	if err == nil {
+		err = question(v, ctx)
+	}
+	return h.attachment.finalOr(err)
+}
 
 // Buffer lends memory for a payload of n bytes, at most MaxBuffer, as soon as the limits allow
 // it. A request without payload needs a buffer of 0 bytes.
@@ -138,50 +154,42 @@ func (e *export) hasShare(client *volume.Limits, n int64) bool {
 // Try is that of volume.Volume, behind the export's own rules.
 func (h *Handle) Try(r *volume.Request) bool {
 	if r.Op.Changes() && h.export.readOnly {
-		r.Err = ErrReadOnly
+		r.Err = h.attachment.finalOr(ErrReadOnly)
 		return true
 	}
-	return h.export.volume().Try(r)
+	return h.attachment.try(r)
 }
 
 // Submit is that of volume.Volume, behind the export's own rules.
 func (h *Handle) Submit(r *volume.Request) {
 	if r.Op.Changes() && h.export.readOnly {
-		r.Err = ErrReadOnly
+		r.Err = h.attachment.finalOr(ErrReadOnly)
 		r.Done.RequestDone(r)
 		return
 	}
 	if h.client != nil {
 		r.Wanted = h.client.wanted
 	}
-	if s := h.export.standby.Load(); s != nil {
-		s.submit(r)
-		return
-	}
-	h.export.volume().Submit(r)
+	h.attachment.submit(r)
 }
 
 // Check is that of volume.Volume, behind the export's own rules.
 func (h *Handle) Check(r *volume.Request) error {
 	if r.Op.Changes() && h.export.readOnly {
-		return ErrReadOnly
+		return h.attachment.finalOr(ErrReadOnly)
 	}
-	return h.export.volume().Check(r)
+	e := h.export
+	if err := e.volume().Check(r); !mayHaveGrown(e.volume(), err) {
+		return err
+	}
+	return cmp.Or(e.refresh(e.life), e.volume().Check(r))
 }
 
 // Extents is that of volume.Volume.
 func (h *Handle) Extents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
-	return h.export.extents(ctx, func(v *volume.Volume) ([]backend.Extent, error) {
+	return h.attachment.extents(ctx, func(v *volume.Volume) ([]backend.Extent, error) {
 		return v.Extents(ctx, off, length, maxExtents, dst)
 	})
-}
-
-// extents asks the open that requests go to.
-func (e *export) extents(ctx context.Context, ask func(*volume.Volume) ([]backend.Extent, error)) ([]backend.Extent, error) {
-	if s := e.standby.Load(); s != nil {
-		return s.extents(ctx, ask)
-	}
-	return ask(e.volume())
 }
 
 // Count adds t to the export's counters and clears it.
@@ -195,6 +203,9 @@ func (h *Handle) Count(t *Tally) {
 		stats.bytes[op].Add(t.bytes[op])
 	}
 	if t.failures != nil {
+		if h.IsLost() {
+			h.attachment.missed.Store(true)
+		}
 		h.export.failed(t.failures)
 	}
 	*t = Tally{}

@@ -6,15 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/volume"
 )
-
-// reopenPause keeps work in the background from racing with whoever has just taken its volume.
-const reopenPause = 100 * time.Millisecond
 
 // ElsewhereError is the ErrBusy of work that only the gateway can do which has the volume open.
 type ElsewhereError struct{ Owner string }
@@ -31,6 +27,8 @@ func (g *Gateway) Borrow(ctx context.Context, v backend.VolumeInfo, work func(*L
 		return fmt.Errorf("this gateway is %w", backend.ErrReadOnly)
 	}
 	l := &Loan{gateway: g, name: v.Name, id: v.ID}
+	// The work is listed, but guards nothing: it ends when its volume is removed.
+	defer g.roll.add(v.ID, attach.Client{Kind: attach.Task, State: attach.Holding}, nil).remove(false)
 	g.borrowed.Store(v.ID, l)
 	defer g.borrowed.CompareAndDelete(v.ID, l)
 	defer func() { err = cmp.Or(err, l.end(ctx)) }()
@@ -60,19 +58,18 @@ type Loan struct {
 // Do takes a step. If a client opens or closes the volume meanwhile, it repeats the step with the next open. So
 // clients that come and go do not set the work back. ctx has to end with that of Borrow.
 func (l *Loan) Do(ctx context.Context, step func(*volume.Volume) error) error {
-	for {
+	interrupted := false
+	return attach.Retry(ctx, nil, func() error {
 		v, err := l.get(ctx)
-		if err != nil {
+		if interrupted = false; err != nil {
 			return err
 		}
-		if err = step(v); !errors.Is(err, backend.ErrStaleEpoch) && !errors.Is(err, backend.ErrClosed) {
-			return err
+		err = step(v)
+		if interrupted = errors.Is(err, backend.ErrStaleEpoch) || errors.Is(err, backend.ErrClosed) || err != nil && v.Lost() != nil; interrupted {
+			l.drop(ctx, v)
 		}
-		l.drop(ctx, v)
-		if !await.Sleep(ctx, reopenPause) {
-			return err
-		}
-	}
+		return err
+	}, func(error) bool { return interrupted })
 }
 
 func (l *Loan) get(ctx context.Context) (*volume.Volume, error) {
@@ -84,25 +81,12 @@ func (l *Loan) get(ctx context.Context) (*volume.Volume, error) {
 	case l.current != nil:
 		return l.current, nil
 	}
-	g, gone := l.gateway, fmt.Errorf("%w: %q was renamed or removed", backend.ErrBusy, l.name)
-	info, err := g.meta.Volume(ctx, l.name)
-	if errors.Is(err, backend.ErrNotFound) || err == nil && info.ID != l.id {
-		return nil, gone
+	v, opened, err := l.borrow(ctx)
+	if errors.Is(err, backend.ErrNotFound) {
+		return nil, fmt.Errorf("%w: %q was renamed or removed", backend.ErrBusy, l.name)
 	}
-	if err != nil {
-		return nil, err
-	}
-	v, opened, err := g.borrow(ctx, l.name)
-	if errors.Is(err, backend.ErrBusy) && info.Owner != "" && info.Owner != g.opts.Owner {
-		return nil, &ElsewhereError{info.Owner}
-	}
-	if err != nil {
-		return nil, err
-	}
-	if l.current, l.opened = v, opened; v.ID() != l.id {
-		return nil, errors.Join(gone, l.closeLocked(ctx))
-	}
-	return v, nil
+	l.current, l.opened = v, opened
+	return v, err
 }
 
 func (l *Loan) drop(ctx context.Context, v *volume.Volume) {
@@ -130,29 +114,35 @@ func (l *Loan) closeLocked(ctx context.Context) (err error) {
 
 // borrow returns the open of an export, which may be closed at any time. If no export has the volume, it
 // opens it in the background. No client here opens it meanwhile: Meta could take that one for dead.
-func (g *Gateway) borrow(ctx context.Context, name string) (v *volume.Volume, opened bool, err error) {
-	e, err := g.stableExport(ctx, name)
+func (l *Loan) borrow(ctx context.Context) (v *volume.Volume, opened bool, err error) {
+	g := l.gateway
+	e, err := g.stableExport(ctx, l.name)
 	if err != nil {
 		return nil, false, err
 	}
-	if e == nil || e.isLost() {
-		release, ok := g.reserve(name)
-		if !ok {
-			return nil, false, fmt.Errorf("%w: %q is being opened", backend.ErrBusy, name)
-		}
-		defer release()
+	var release func()
+	if e == nil {
+		release, _ = g.reserve(l.name)
 	} else {
-		if s := e.standby.Load(); s != nil {
-			if err := s.acquireTurn(ctx); err != nil {
-				return nil, false, err
-			}
-			defer func() { <-s.turn }()
-		}
-		if e.standby.Load() == nil {
-			return e.volume(), false, nil
-		}
+		release, _ = e.takeTurn(ctx)
 	}
-	v, err = volume.Open(ctx, g.meta, g.chunks, name, g.options(backend.OpenBackground))
+	if release == nil {
+		return nil, false, fmt.Errorf("%w: %q is being opened or closed", backend.ErrBusy, l.name)
+	}
+	defer release()
+	if e != nil && e.id == l.id && e.presentTenure() != nil {
+		return e.volume(), false, nil
+	}
+	info, err := g.meta.Volume(ctx, l.name)
+	if err == nil {
+		err = g.checkIdentity(ctx, attach.Identity{Volume: l.id}, info)
+	}
+	if err == nil {
+		v, _, err = g.openVolume(ctx, info, backend.OpenBackground, attach.Purpose{Harmless: true})
+	}
+	if errors.Is(err, backend.ErrBusy) && g.isOther(info.Owner) {
+		err = &ElsewhereError{info.Owner}
+	}
 	return v, err == nil, err
 }
 
@@ -161,11 +151,8 @@ func (g *Gateway) borrow(ctx context.Context, name string) (v *volume.Volume, op
 func (g *Gateway) reserve(name string) (release func(), ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if e := g.exports[name]; e != nil {
-		if !e.opened || e.closing || !e.isLost() {
-			return nil, false
-		}
-		g.setAside(e)
+	if g.exports[name] != nil {
+		return nil, false
 	}
 	e := &export{gateway: g, name: name, ready: make(chan struct{})}
 	g.exports[name] = e

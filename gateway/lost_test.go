@@ -71,9 +71,12 @@ func TestNoGatewayIsBlamedForAVolumeThatIsGone(t *testing.T) {
 	h := openVM(t, hosts.a)
 	defer h.Release()
 	write(t, h, 0, 1)
-	e := hosts.a.openExports()[0]
-	e.update(e.state(), backend.VolumeUpdate{Lost: true, Mark: 1})
-	if why := e.whyLost(); !strings.Contains(why, "purged") {
+	hosts.later.Store(int64(2 * leaseTTL))
+	succeeds(t)(hosts.b.RemoveVolume(ctx, "v", true))
+	if err := serve(h, backend.OpWrite, 0, block(2)); !errors.Is(err, backend.ErrStaleEpoch) {
+		t.Errorf("a write: %v", err)
+	}
+	if why := hosts.a.Status().Exports[0].Lost; !strings.Contains(why, "purged") {
 		t.Errorf("it says %q", why)
 	}
 }

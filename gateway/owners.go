@@ -2,9 +2,13 @@ package gateway
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // ownersAtOnce bounds the size of one question to the MDS.
@@ -40,5 +44,51 @@ func (g *Gateway) dropExpiredOwners(ctx context.Context, volumes []backend.Volum
 // holds says whether the lease is that of an export here, or of work in the background here.
 func (g *Gateway) holds(v backend.VolumeInfo) bool {
 	_, borrowed := g.borrowed.Load(v.ID)
-	return v.Owner == g.opts.Owner && (borrowed || g.lookup(v.Name) != nil)
+	return v.Owner == g.opts.Owner && (borrowed || g.owns(v.Name))
+}
+
+// owns says whether an export here owns the volume of that name.
+func (g *Gateway) owns(name string) bool {
+	e := g.lookup(name)
+	return e != nil && e.presentTenure() != nil
+}
+
+// Attachments lists who uses a volume, or for 0 any volume. everywhere is false if other gateways may have clients that
+// this one cannot see: on CurveBS, and with an MDS of release 4. It is for the commands of this module.
+func (g *Gateway) Attachments(ctx context.Context, id backend.VolumeID) (all []attach.Report, everywhere bool, err error) {
+	var ids []backend.VolumeID
+	if id != 0 {
+		ids = append(ids, id)
+	}
+	here := slices.DeleteFunc(g.roll.reports(ids), func(r attach.Report) bool { return len(r.Clients) == 0 })
+	if g.roll.registry == nil {
+		return here, g.traits.Replicas == nil, nil
+	}
+	all, err = g.roll.registry.ListAttachments(ctx, id)
+	if errors.Is(err, backend.ErrNotSupported) {
+		return here, false, nil
+	}
+	all = slices.DeleteFunc(all, func(r attach.Report) bool { return r.Process == g.roll.process })
+	return append(here, all...), true, err
+}
+
+// checkUnguarded returns ErrBusy while clients here need a volume, which the MDS may not know.
+func (g *Gateway) checkUnguarded(v backend.VolumeInfo) error {
+	if err := attach.CheckUnguarded(g.roll.reports([]backend.VolumeID{v.ID})...); err != nil {
+		return g.openHere(v.Name, fmt.Errorf("volume %q: %w", v.Name, err))
+	}
+	return nil
+}
+
+// awaitGrowth returns when all gateways with clients of a volume know its size, which they learn by their next renewal.
+// One that is cut off from the MDS learns it later.
+func (g *Gateway) awaitGrowth(ctx context.Context, v backend.VolumeInfo) {
+	ctx, cancel := context.WithTimeout(ctx, renewEvery+renewTimeout)
+	defer cancel()
+	for range await.NowAndTicks(ctx, renewEvery/20) {
+		all, _, err := g.Attachments(ctx, v.ID)
+		if err == nil && !slices.ContainsFunc(all, func(r attach.Report) bool { return r.Size != 0 && r.Size < v.Size }) {
+			return
+		}
+	}
 }

@@ -93,7 +93,7 @@ func TestAfterARestoreAReaderWaitsForAWriter(t *testing.T) {
 	hosts.later.Store(int64(2 * leaseTTL))
 	reader := openWith(t, hosts.b.OpenToRead)
 	e := reader.export
-	if err := e.standby.Load().once(ctx, []pending{{refused: e.volume()}}); !errors.Is(err, errUnopened) || hosts.owner(t) == "b" {
+	if err := e.provide(ctx, need{attachment: reader.attachment, refused: e.volume()}); !errors.Is(err, errUnopened) || hosts.owner(t) == "b" {
 		t.Errorf("%v, and the volume is %q's", err, hosts.owner(t))
 	}
 	_, read := readLater(reader, 0)

@@ -89,7 +89,7 @@ func (g *Gateway) renewLeases(ctx context.Context) {
 // toRenew returns all exports and all followers.
 func (g *Gateway) toRenew() []renewed {
 	var all []renewed
-	for _, e := range g.allExports() {
+	for _, e := range g.openExports() {
 		all = append(all, e)
 	}
 	return append(all, g.renewal.following()...)
@@ -136,40 +136,38 @@ func (g *Gateway) RenewNow(ctx context.Context, name string) error {
 func (e *export) state() backend.Open {
 	v := e.volume()
 	v.SetMultipath(e.isMultipath())
-	return v.State()
+	open := v.State()
+	open.Disk = !open.Follows && e.anyAttached(func(a *attachment) bool { return a.Pins })
+	return open
 }
 
 // update applies an update, unless it is for an earlier open.
 func (e *export) update(of backend.Open, u backend.VolumeUpdate) {
 	v := e.volume()
-	if v.Epoch() != of.Epoch {
+	if v.Epoch() != of.Epoch || v.State().Follows != of.Follows {
 		return
 	}
 	if u.Volume.Size > v.Size() {
 		e.gateway.log.Info("volume was resized elsewhere", "volume", e.name, "size", u.Volume.Size)
+		v.SetInfo(u.Volume) // also if the open is lost, as it is replaced only for a request
+		e.gateway.roll.changed(e.id)
 	}
-	if s := e.standby.Load(); s != nil {
-		s.setOwner(u.Volume.Owner)
-	}
-	if u.Lost && !u.Resume {
-		e.gone.Store(u.Volume.Name == "")
-		e.takenBy.Store(u.Volume.Owner)
+	if of.Follows || u.Lost && !u.Resume {
+		e.mu.Lock()
+		if e.owner, e.missing = u.Volume.Owner, nil; u.Volume.Name != e.name || u.Volume.State == backend.VolumeRecycled {
+			e.missing = backend.ErrNotFound
+		}
+		e.mu.Unlock()
 	}
 	v.ApplyUpdate(u)
-	if c := e.updated.Swap(nil); c != nil {
-		close(*c)
-	}
+	e.noteLoss()
+	e.announce()
 }
 
 // noteDisk tells the MDS that the export is a disk: a kernel device or an iSCSI unit. A write
 // through another gateway must not take its volume over, since a file system may be mounted on
 // it. A disk that joins multipath clients tells the MDS again, as it needs the whole lease.
 func (e *export) noteDisk(ctx context.Context) {
-	v := e.volume()
-	if v.State().Disk && (e.multipath.Load() == 0 || e.isMultipath()) || e.migratable.Load() > 0 {
-		return
-	}
-	v.SetDisk()
 	if err := e.gateway.renew(ctx, []renewed{e}); err != nil {
 		e.gateway.log.Warn("other gateways do not know yet that the volume is a disk here: a write there may take it over", "volume", e.name, "error", err)
 	}

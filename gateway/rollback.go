@@ -8,6 +8,7 @@ import (
 	"github.com/docker/go-units"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -25,6 +26,9 @@ func (g *Gateway) BeginRollback(ctx context.Context, name string, discard bool) 
 			if _, err := r.meta.CreateSnapshots(ctx, []string{kept}); err != nil {
 				return fmt.Errorf("keep what %q holds now (--discard does without): %w", r.volume.Name(), err)
 			}
+		}
+		if err := r.begin(ctx); err != nil {
+			return err
 		}
 		return r.meta.MarkRollback(ctx, r.volume.ID(), r.volume.Epoch(), true)
 	})
@@ -82,6 +86,12 @@ type rollback struct {
 	meta             backend.Snapshots
 	volume, snapshot *volume.Volume
 	underWay         bool
+	attachment       *attachment
+}
+
+// begin makes the rollback the volume's writer, which outdates the clients that are away. One that is refused must not.
+func (r rollback) begin(ctx context.Context) error {
+	return r.attachment.export.provide(ctx, need{attachment: r.attachment, change: true})
 }
 
 func (g *Gateway) withRollback(ctx context.Context, name string, do func(rollback) error) error {
@@ -94,17 +104,20 @@ func (g *Gateway) withRollback(ctx context.Context, name string, do func(rollbac
 	case g.opts.ReadOnly || g.readOnly():
 		return fmt.Errorf("roll back: this gateway is %w", backend.ErrReadOnly)
 	}
-	snapshot, err := g.Open(ctx, name)
+	snapshot, err := g.openToInspect(ctx, name)
 	if err != nil {
 		return err
 	}
 	defer snapshot.Release()
 	of, _, _ := backend.SplitSnapshot(snapshot.export.name)
-	e, err := g.acquireForRollback(ctx, of)
+	h, err := g.Attach(ctx, attach.Request{
+		Volume: of, Policy: attach.Policy{Ends: true}, Kind: attach.Task, Client: "rollback", Refusal: backend.ErrRollingBack, Rollback: true,
+	})
 	if err != nil {
 		return err
 	}
-	defer e.release()
+	defer h.Release()
+	e := h.export
 	if err := e.volume().AwaitClaim(ctx); err != nil { // an earlier owner may still change something
 		return err
 	}
@@ -112,10 +125,5 @@ func (g *Gateway) withRollback(ctx context.Context, name string, do func(rollbac
 	if err != nil {
 		return err
 	}
-	return do(rollback{meta, e.volume(), snapshot.export.volume(), info.State == backend.VolumeRollingBack})
-}
-
-// acquireForRollback opens an export that no client can join.
-func (g *Gateway) acquireForRollback(ctx context.Context, name string) (*export, error) {
-	return g.acquireAlone(ctx, &export{name: name, refusal: backend.ErrRollingBack, forRollback: true})
+	return do(rollback{meta, e.volume(), snapshot.export.volume(), info.State == backend.VolumeRollingBack, h.attachment})
 }

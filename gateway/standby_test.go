@@ -353,7 +353,7 @@ func TestGatewayClosesWhileAWriteWaitsForTheVolume(t *testing.T) {
 	hosts.meta.cut.Store(true)
 	written := make(chan error, 1)
 	go func() { written <- serve(target, backend.OpWrite, 0, block(2)) }()
-	for target.export.standby.Load().idle() {
+	for target.export.waiting.idle() {
 		time.Sleep(time.Millisecond)
 	}
 	short, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
@@ -367,8 +367,7 @@ func TestGatewayClosesWhileAWriteWaitsForTheVolume(t *testing.T) {
 	hosts.meta.cut.Store(false)
 }
 
-func (s *standby) idle() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return !s.looking
+func (w *waiting) idle() bool {
+	n, _ := w.backlog()
+	return n == 0
 }

@@ -152,7 +152,7 @@ func (s *stats) Collect(ch chan<- prometheus.Metric) {
 	type load struct{ size, queued, oldest float64 }
 	loads := make(map[string]load) // readers have a second export of the name
 	for _, e := range s.gateway.openExports() {
-		n, oldest := e.volume().Waiting()
+		n, oldest := e.backlog()
 		l := loads[e.name]
 		loads[e.name] = load{max(l.size, float64(e.volume().Size())), l.queued + float64(n), max(l.oldest, oldest.Seconds())}
 	}
@@ -162,11 +162,11 @@ func (s *stats) Collect(ch chan<- prometheus.Metric) {
 		gauge(descOldest, l.oldest, name)
 	}
 	lost := make(map[string]float64)
-	for _, e := range s.gateway.allExports() {
-		lost[e.name] += 0
-		if e.isLost() {
-			lost[e.name] = 1
-		}
+	for name := range loads {
+		lost[name] = 0
+	}
+	for _, a := range s.gateway.endedAttachments() {
+		lost[a.export.name] = 1
 	}
 	for name, is := range lost {
 		gauge(descLost, is, name)

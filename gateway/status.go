@@ -105,8 +105,8 @@ func (g *Gateway) Status() Status {
 	s.BufferBytes = g.buffers.heldBytes()
 	s.ReadOnly, s.Troubles, s.LimitWarnings = g.readOnly(), g.Troubles(), g.limitWarnings()
 	g.clients.gather()
-	s.Exports = statusOf(g.allExports())
-	sort.Slice(s.Exports, func(i, j int) bool { return s.Exports[i].Name < s.Exports[j].Name })
+	s.Exports = append(statusOf(g.openExports()), g.lostExports()...)
+	sort.SliceStable(s.Exports, func(i, j int) bool { return s.Exports[i].Name < s.Exports[j].Name })
 	return s
 }
 
@@ -114,19 +114,24 @@ func (g *Gateway) Status() Status {
 // waiting. It does no IO, so it may be called often.
 func (g *Gateway) Glance() Status {
 	calm := func(e *export) bool {
-		queued, _ := e.volume().Waiting()
-		return queued == 0 && !e.isLost()
+		queued, _ := e.backlog()
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		return queued == 0 && e.missing == nil
 	}
-	return Status{CurveBS: g.opts.CurveBS, Troubles: g.Troubles(), Exports: statusOf(slices.DeleteFunc(g.allExports(), calm))}
+	return Status{CurveBS: g.opts.CurveBS, Troubles: g.Troubles(), Exports: append(statusOf(slices.DeleteFunc(g.openExports(), calm)), g.lostExports()...)}
 }
 
 // statusOf shows readers with the other clients of their volume, whose counters they share.
 func statusOf(exports []*export) (all []ExportStatus) {
-	slices.SortFunc(exports, func(a, b *export) int { return cmp.Compare(a.readersOf, b.readersOf) }) // readers last
+	slices.SortFunc(exports, func(a, b *export) int { return cmp.Compare(a.key(), b.key()) }) // readers last
 	places := make(map[string]int)
 	for _, e := range exports {
-		s := e.status()
-		if i, ok := places[e.name]; ok && e.readersOf != 0 {
+		s, used := e.status()
+		if !used {
+			continue
+		}
+		if i, ok := places[e.name]; ok && e.forReaders {
 			with := &all[i]
 			with.Queued, with.OldestQueued = with.Queued+s.Queued, max(with.OldestQueued, s.OldestQueued)
 			with.Clients, with.Stalls = append(with.Clients, s.Clients...), append(with.Stalls, s.Stalls...)
@@ -140,32 +145,47 @@ func statusOf(exports []*export) (all []ExportStatus) {
 	return all
 }
 
-func (e *export) status() ExportStatus {
-	queued, oldest := e.volume().Waiting()
+// backlog returns how many requests are not answered, and the longest time that one has waited for the storage or an open.
+func (e *export) backlog() (requests int, longest time.Duration) {
+	requests, longest = e.volume().Waiting()
+	more, since := e.waiting.backlog()
+	return requests + more, max(longest, since)
+}
+
+// status describes the export with the clients that work. used is false if it has lost its volume and all of them.
+func (e *export) status() (s ExportStatus, used bool) {
+	g := e.gateway
+	s = e.counted(slices.DeleteFunc(g.clients.of(e), func(c *client) bool { return c.handle.IsLost() }))
+	s.Queued, s.OldestQueued = e.backlog()
+	s.Stalls = e.volume().Stalls()
+	owns := e.presentTenure() != nil
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	// On CurveBS, an export that only waits for its first write stands by for nobody.
+	if !owns && !e.forReaders && (!g.traits.OtherWriters || g.isOther(e.owner)) {
+		s.Standby, s.Owner = true, e.owner
+	}
+	if !owns && e.missing != nil {
+		s.Standby, s.Lost = false, e.whyLostLocked()
+	}
+	return s, owns || len(e.attached) > 0
+}
+
+// counted returns the part of an export's status that does not depend on who has the volume.
+func (e *export) counted(clients []*client) ExportStatus {
 	s := ExportStatus{
-		Name:         e.name,
-		SizeBytes:    e.volume().Size(),
-		Epoch:        e.volume().Epoch(),
-		Connections:  e.stats.connections.Load(),
-		Queued:       queued,
-		OldestQueued: oldest,
-		Reads:        e.stats.requests[backend.OpRead].Load(),
-		Writes:       e.stats.requests[backend.OpWrite].Load(),
-		ReadBytes:    e.stats.bytes[backend.OpRead].Load(),
-		WriteBytes:   e.stats.bytes[backend.OpWrite].Load(),
-		Clients:      e.gateway.clients.view(e.gateway.clients.of(e)),
-		Stalls:       e.volume().Stalls(),
+		Name:        e.name,
+		SizeBytes:   e.volume().Size(),
+		Epoch:       e.volume().Epoch(),
+		Connections: e.stats.connections.Load(),
+		Reads:       e.stats.requests[backend.OpRead].Load(),
+		Writes:      e.stats.requests[backend.OpWrite].Load(),
+		ReadBytes:   e.stats.bytes[backend.OpRead].Load(),
+		WriteBytes:  e.stats.bytes[backend.OpWrite].Load(),
+		Clients:     e.gateway.clients.view(clients),
 	}
 	for op := range e.stats.errors {
 		s.Errors += e.stats.errors[op].Load()
 	}
-	if standby := e.standby.Load(); standby != nil && e.readersOf == 0 {
-		// An export that only waits for its first write stands by for nobody.
-		if g, owner := e.gateway, standby.ownedBy(); !g.traits.OtherWriters || owner != "" && owner != g.opts.Owner {
-			s.Standby, s.Owner = true, owner
-		}
-	}
-	s.Lost = e.whyLost()
-	s.Migrated = s.Lost != "" && e.migratable.Load() > 0 && !e.missed.Load() && !e.gone.Load() && !e.replaced.Load()
 	return s
 }

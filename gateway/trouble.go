@@ -228,9 +228,6 @@ func (f *failing) list() (all []Trouble) {
 
 // failed counts requests that failed.
 func (e *export) failed(f *failures) {
-	if e.isLost() {
-		e.missed.Store(true)
-	}
 	all := uint64(0)
 	for op, n := range f.errors {
 		e.stats.errors[op].Add(n)

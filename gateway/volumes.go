@@ -11,7 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
 	"github.com/opencurve/curve-nbd/gateway/internal/progress"
-	"github.com/opencurve/curve-nbd/volume"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // Operations on volumes, by name. Meta does them, and the gateway updates its open exports.
@@ -84,7 +84,10 @@ func (g *Gateway) ResizeVolume(ctx context.Context, name string, size int64) (ba
 		return v, err
 	}
 	g.log.Info("volume resized", "volume", v.Name, "size", v.Size)
-	return v, g.update(ctx, v)
+	if err = g.update(ctx, v); err == nil {
+		g.awaitGrowth(ctx, v)
+	}
+	return v, err
 }
 
 // SetQoS sets the limits of the volume's load.
@@ -97,7 +100,7 @@ func (g *Gateway) SetQoS(ctx context.Context, name string, qos backend.QoS) (bac
 		return v, err
 	}
 	g.log.Info("volume limited", "volume", v.Name, "iops", qos.IOPS, "bytes_per_second", qos.BPS)
-	for _, e := range g.allExports() { // a backup reads a snapshot
+	for _, e := range g.openExports() { // a backup reads a snapshot
 		if strings.HasPrefix(e.name, v.Name+"@") {
 			e.volume().SetInfo(backend.VolumeInfo{QoS: v.QoS})
 		}
@@ -109,12 +112,14 @@ func (g *Gateway) SetQoS(ctx context.Context, name string, qos backend.QoS) (bac
 // learn of it by their next renewal.
 func (g *Gateway) update(ctx context.Context, v backend.VolumeInfo) error {
 	// An export that is being opened may have read the old values.
-	e, err := g.stableExport(ctx, v.Name)
-	if err != nil {
+	if _, err := g.stableExport(ctx, v.Name); err != nil {
 		return fmt.Errorf("changed, but its export does not know yet: %w", err)
 	}
-	if e != nil {
-		e.volume().SetInfo(v)
+	for _, e := range g.openExports() {
+		if e.id == v.ID {
+			e.volume().SetInfo(v)
+			e.announce()
+		}
 	}
 	return nil
 }
@@ -168,17 +173,17 @@ func (g *Gateway) stableExport(ctx context.Context, name string) (*export, error
 // shutOut fences an owner that the MDS does not hear from, before its volume is removed or
 // renamed: it may only be cut off from the MDS, and still write. ErrBusy while clients here read it.
 func (g *Gateway) shutOut(ctx context.Context, v backend.VolumeInfo) error {
-	if err := g.checkUnfollowed(v); err != nil {
+	if err := g.checkUnguarded(v); err != nil {
 		return err
 	}
-	if v.Owner == "" || g.lookup(v.Name) != nil {
+	if v.Owner == "" || g.owns(v.Name) {
 		return nil
 	}
 	updates, err := g.meta.Renew(ctx, []backend.Open{{Volume: v.ID, Follows: true}})
 	if err != nil || len(updates) != 1 || !updates[0].Free {
 		return err // a live owner makes Meta refuse the operation
 	}
-	open, err := volume.Open(ctx, g.meta, g.chunks, v.Name, g.options(backend.OpenExclusive))
+	open, _, err := g.openVolume(ctx, v, backend.OpenExclusive, attach.Purpose{Harmless: true})
 	if err != nil {
 		return err
 	}
@@ -199,7 +204,7 @@ func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (ba
 	case err != nil:
 	case purge && old.Clones == 0 && g.traits.Pools != nil:
 		// On a cluster, the deletion fences every owner. To fence one first would need copysets that may be lost for good.
-		err = g.checkUnfollowed(old)
+		err = g.checkUnguarded(old)
 	default:
 		err = g.shutOut(ctx, old)
 	}

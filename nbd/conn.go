@@ -77,7 +77,7 @@ func (c *conn) Serve() {
 		c.noteMovable()
 		err = c.transmit()
 	}
-	var state string
+	var state *agreement
 	if err == stream.ErrInterrupted && !c.attached {
 		state, err = c.agreement()
 	}
@@ -86,7 +86,7 @@ func (c *conn) Serve() {
 	}
 	if err == stream.ErrInterrupted {
 		err = c.detach()
-	} else if err == nil && state != "" {
+	} else if err == nil && state != nil {
 		err = c.passOn(state)
 	}
 	var cut stream.CutOff

@@ -4,27 +4,19 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net"
 	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // A gateway that is replaced passes the connections of its local clients on to its successor. It stops each between
 // two requests, and sends the socket with what the handshake has settled. The client notices only a pause. A connection
 // with TLS cannot be passed on, because crypto/tls does not give its keys away.
-
-const (
-	// resumeTimeout bounds how long a successor tries to open the volume of a client, and resumePause is the time
-	// between two attempts.
-	resumeTimeout = time.Minute
-	resumePause   = 200 * time.Millisecond
-)
 
 // Handed is a connection on its way from one gateway to the next.
 type Handed struct {
@@ -45,9 +37,12 @@ type agreement struct {
 	ReadOnly   bool   `json:"ro,omitempty"`
 	// Allocation says that base:allocation is the one meta context.
 	Allocation bool `json:"allocation,omitempty"`
+	// Stamp is nil from release 4, so the client may have written.
+	Stamp *attach.Stamp `json:"stamp"`
 }
 
-const agreementVersion = 1
+// An outdated client has a version of its own, because a successor of release 4 would ignore its stamp.
+const agreementVersion, outdatedVersion = 1, 2
 
 // handOver has the connections that a server passes on, and those that it has got.
 type handOver struct {
@@ -86,30 +81,32 @@ func (c *conn) Drain() {
 	}
 }
 
-// agreement describes a connection that is to be passed on. It fails if another gateway has taken the volume over:
-// the successor would give the client's next write the volume back.
-func (c *conn) agreement() (string, error) {
+// agreement describes a connection that is to be passed on, but for its stamp, which requests in flight may still change.
+func (c *conn) agreement() (*agreement, error) {
 	ctx, cancel := context.WithTimeout(c.Context(), describePatience)
 	defer cancel()
 	identity, err := c.handle.Identity(ctx)
-	if err == nil && c.handle.IsLost() {
-		err = fmt.Errorf("%w: the client has lost its volume", backend.ErrStaleEpoch)
+	if err != nil {
+		return nil, err
 	}
-	state, _ := json.Marshal(agreement{ // it has only strings and booleans
-		agreementVersion, c.Listener().Addr().String(), c.handle.Info().Name, identity, c.format.structured, c.format.extended, c.readOnly, len(c.contexts) > 0,
-	})
-	return string(state), err
+	name := c.handle.Info().Name
+	c.server.gateway.KeepForSuccessor(name)
+	return &agreement{agreementVersion, c.Listener().Addr().String(), name, identity, c.format.structured, c.format.extended, c.readOnly, len(c.contexts) > 0, nil}, nil
 }
 
 // passOn keeps the socket for HandOver. The connection must have no request under way.
-func (c *conn) passOn(state string) error {
+func (c *conn) passOn(a *agreement) error {
+	if a.Stamp = new(c.handle.Attachment().Stamp()); *a.Stamp == attach.OutdatedStamp {
+		a.Version = outdatedVersion
+	}
+	state, _ := json.Marshal(a) // it has only plain fields
 	if err := c.detach(); err != nil {
 		return err
 	}
 	h := &c.server.handOver
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.handed = append(h.handed, Handed{c.detached, state})
+	h.handed = append(h.handed, Handed{c.detached, string(state)})
 	return nil
 }
 
@@ -119,7 +116,7 @@ func (s *Server) Resume(l net.Listener, handed []Handed) net.Listener {
 	r := &resuming{Listener: l, first: make(chan net.Conn, len(handed))}
 	for _, h := range handed {
 		var a agreement
-		if json.Unmarshal([]byte(h.State), &a) != nil || a.Version != agreementVersion || a.Listener != l.Addr().String() {
+		if json.Unmarshal([]byte(h.State), &a) != nil || a.Version != agreementVersion && a.Version != outdatedVersion || a.Listener != l.Addr().String() {
 			continue
 		}
 		if nc, err := net.FileConn(h.Socket); err == nil {
@@ -155,23 +152,18 @@ func (c *conn) resume(a agreement) error {
 	if c.encryption().Required {
 		return errors.New("the client has come without TLS, which this gateway requires")
 	}
-	ctx, cancel := context.WithTimeout(c.Context(), resumeTimeout)
-	defer cancel()
 	c.format = format{structured: a.Structured, extended: a.Extended}
 	if a.Allocation {
 		c.contexts = []metaContext{{name: allocationContext}}
 	}
-	err := c.openExport(ctx, a.Volume, !a.ReadOnly)
-	for errors.Is(err, backend.ErrUnreachable) && !c.Draining() && ctx.Err() == nil {
-		time.Sleep(resumePause)
-		err = c.openExport(ctx, a.Volume, !a.ReadOnly)
+	r := c.request(a.Volume, !a.ReadOnly)
+	if r.Identity, r.Stays = attach.ParseIdentity(a.Identity), true; a.Stamp != nil {
+		r.Stamp = *a.Stamp
+	} else {
+		r.Caches = !a.ReadOnly
 	}
-	if err != nil {
-		return err
+	r.Again = func(err error) bool {
+		return (attach.Unanswered(err) || errors.Is(err, backend.ErrBusy)) && !c.Draining() && !c.HungUp()
 	}
-	identity, err := c.handle.Identity(ctx)
-	if err == nil && identity != a.Identity {
-		err = fmt.Errorf("%w: another volume has the name %q now", backend.ErrNotFound, a.Volume)
-	}
-	return err
+	return c.openExport(c.Context(), r)
 }

@@ -5,10 +5,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"net"
+	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // errHandshakeOver ends a handshake that the client ended by the rules.
@@ -216,7 +219,7 @@ func (n *negotiation) enter(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	if err := n.openExport(ctx, name, writes); err != nil {
+	if err := n.openExport(ctx, n.request(name, writes)); err != nil {
 		return err
 	}
 	if n.metaExport == n.handle.Info().Name {
@@ -225,18 +228,27 @@ func (n *negotiation) enter(ctx context.Context, name string) error {
 	return nil
 }
 
-// openExport gives the connection its handle, and a place among the listener's clients.
-func (c *conn) openExport(ctx context.Context, name string, writes bool) error {
-	open := c.server.gateway.OpenToRead
-	if writes {
-		open = c.server.gateway.OpenOrStandBy
+// request describes the client to the gateway. NBD does not say which connections belong to one client, so all those of
+// one process, or of one host and certificate, count as one.
+func (c *conn) request(name string, writes bool) attach.Request {
+	r := attach.Request{Volume: name, Policy: attach.Reader, Kind: attach.NBD, Client: c.Peer().Address}
+	if from, isTCP := c.Socket.RemoteAddr().(*net.TCPAddr); isTCP {
+		r.Client = from.IP.String()
 	}
+	if r.Client = strings.TrimSpace(r.Client + " " + c.client); writes {
+		r.Policy, r.Key = attach.Roaming, "nbd "+r.Client
+	}
+	return r
+}
+
+// openExport gives the connection its handle, and a place among the listener's clients.
+func (c *conn) openExport(ctx context.Context, r attach.Request) error {
 	err := c.Admit(func() (err error) {
-		c.handle, err = open(ctx, name)
+		c.handle, err = c.server.gateway.Attach(ctx, r)
 		return err
 	})
 	if err == nil {
-		c.begin(writes)
+		c.begin(r.Claim != attach.Never)
 		c.handle.Introduce(c)
 	}
 	return err

@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/socket"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/stream"
+	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/vhost/internal/wire"
 )
 
@@ -30,6 +31,8 @@ type conn struct {
 	setup    setup
 	// earlierMessages are those of a connection that was handed over.
 	earlierMessages []*net.UnixConn
+	// history does not change once the volume is being opened.
+	history history
 	// silentSince is nil once the client has said something.
 	silentSince atomic.Pointer[time.Time]
 
@@ -49,6 +52,7 @@ func newConn(k *Socket, nc *net.UnixConn) *conn {
 	c.disk, c.log, c.turns, c.memory.Quota = k.disk, k.log.With("remote", c.Peer().Address), newTurns(), k.quota
 	c.ctx, c.fail = context.WithCancelCause(context.Background())
 	c.complain = func(err error) { k.complain(err, c.log) }
+	c.begin = c.beginRun
 	return c
 }
 
@@ -83,6 +87,9 @@ func (c *conn) serve(earlier []*conn) {
 		return nil
 	})
 	if c.volume != nil {
+		if !isHangUp(context.Cause(c.ctx)) && c.volume.Attachment().State() == attach.Writing {
+			c.volume.Attachment().Expect()
+		}
 		c.volume.Release()
 	}
 }
@@ -155,11 +162,16 @@ func (c *conn) serveMessage(m *wire.Message) error {
 	return reply.Write(c.nc)
 }
 
+// isHangUp says whether the client has ended the connection. After any other end, it reconnects.
+func isHangUp(cause error) bool {
+	return errors.Is(cause, io.EOF) || errors.Is(cause, syscall.ECONNRESET) || errors.Is(cause, syscall.EPIPE)
+}
+
 func (c *conn) logEnd(cause error) {
 	switch cut, isCut := errors.AsType[stream.CutOff](cause); {
 	case isCut:
 		c.log.Warn("client cut off", "reason", cut)
-	case errors.Is(cause, io.EOF), errors.Is(cause, syscall.ECONNRESET), errors.Is(cause, syscall.EPIPE), errors.Is(cause, context.Canceled):
+	case isHangUp(cause), errors.Is(cause, context.Canceled):
 		c.log.Debug("client left")
 	default:
 		c.complain(cause)

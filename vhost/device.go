@@ -29,6 +29,9 @@ type device struct {
 	// would leave no processor to notice the requests of other clients.
 	turns    chan struct{}
 	presence *presence
+	run      run
+	// begin must succeed before a queue serves its first request.
+	begin func() error
 
 	// mu guards the fields below. A queue holds it for reading during a batch, and change holds it for writing. So
 	// the memory can be mapped anew while requests wait for the volume.
@@ -140,7 +143,9 @@ func (d *device) stop(s *slot) {
 	<-q.ended
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	s.running, s.base = nil, q.ring.Next
+	if s.running, s.base = nil, q.ring.Next; !d.isRunning() {
+		d.run.end()
+	}
 }
 
 func (d *device) stopAll() {

@@ -35,6 +35,8 @@ type Disk struct {
 	BlockSize int64
 	// Serial has up to 20 characters. The default is that of DefaultSerial.
 	Serial string
+	// Shared lets several guests run on the disk at once, as a cluster file system needs it.
+	Shared bool
 }
 
 // DefaultSerial returns the serial number for the gateway.Handle.Identity of a volume, so all gateways give the same.

@@ -3,6 +3,7 @@ package vhost
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"maps"
@@ -164,6 +165,7 @@ func (c *conn) leave() {
 				_ = c.setup.note(&wire.Message{Kind: wire.SetVringBase, Body: wire.Body(wire.VringState{Index: uint32(i), Number: uint32(s.base)})}) // it has no file
 			}
 		}
+		c.setup[placeOf(historyKind, 0)] = c.passHistory().message() // it sorts first
 		handed.Files, err = c.setup.write(handed.Files)
 	}
 	if err != nil {
@@ -195,7 +197,9 @@ func (k *Socket) Resume(h Handed) error {
 		return cmp.Or(err, errors.New("a file is no unix socket"))
 	}
 	c := newConn(k, conns[0])
-	c.earlierMessages = conns[1:]
+	if c.earlierMessages = conns[1:]; len(conns) > 1 {
+		c.history = history{Shares: true, unknown: true}
+	}
 	k.server.run(c)
 	return nil
 }
@@ -212,6 +216,9 @@ func (c *conn) replay(heard func()) error {
 			m, err := wire.Read(from)
 			if errors.Is(err, io.EOF) {
 				break
+			} else if err == nil && m.Kind == historyKind {
+				c.history = history{}
+				err = json.Unmarshal(m.Body, &c.history)
 			} else if err == nil {
 				heard()
 				_, err = c.apply(&m)

@@ -49,7 +49,7 @@ func TestTruncatedFileEndsOnlyItsOwnClient(t *testing.T) {
 		"the rings": func(*vhosttest.Guest) int { return 0 }, "the payload": func(g *vhosttest.Guest) int { return g.DataAt },
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, Disk{})
+			r := newRig(t, Disk{Shared: true})
 			other, otherQueue := r.connect(vhosttest.Options{})
 			r.want(otherQueue, wire.StatusOK, wire.TypeWrite, 0, data(other, 0, 4096))
 			g, q := r.connect(vhosttest.Options{})

@@ -179,9 +179,6 @@ func (c *conn) setVringFile(m *wire.Message, which wire.VringFile) error {
 	d.stop(s)
 	kick, err := guest.NewKick(fd, d.memory.Quota)
 	if err == nil {
-		if !d.isRunning() {
-			c.socket.warnOfOthers(c)
-		}
 		err = d.start(int(which.Index), s, kick, c.pid)
 	}
 	if c.growth.announced.Store(0); err == nil && c.broken.Load() == 0 {

@@ -11,22 +11,20 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/vhost/internal/wire"
 )
 
-const (
-	// openTimeout bounds one attempt to open a volume, and reopenPause is the time between two.
-	openTimeout = 10 * time.Second
-	reopenPause = 250 * time.Millisecond
-)
+// openTimeout bounds one attempt to open a volume.
+const openTimeout = 10 * time.Second
 
 // openVolume is a connection's access to its volume.
 type openVolume struct {
 	*gateway.Handle
-	serial [wire.SerialSize]byte
-	// hash stands for the volume's identity, and is never 0.
+	serial   [wire.SerialSize]byte
+	identity string
+	// hash stands for the identity in the in-flight area, and is never 0.
 	hash uint64
 }
 
@@ -64,8 +62,8 @@ func (o *opening) state() (since time.Time, failure error) {
 // volume that there were when this one came.
 func (c *conn) open(earlier []*conn) {
 	tried := sync.OnceFunc(func() { close(c.opening.tried) })
-	defer tried()
-	for {
+	_ = attach.Retry(c.ctx, nil, func() error {
+		defer tried()
 		v, err := c.tryOpen(earlier)
 		if err == nil {
 			v.Introduce(c)
@@ -77,10 +75,8 @@ func (c *conn) open(earlier []*conn) {
 		if c.ctx.Err() == nil && c.opening.note(err) {
 			c.log.Warn("the guest waits for its volume", "error", err)
 		}
-		if tried(); err == nil || !await.Sleep(c.ctx, reopenPause) {
-			return
-		}
-	}
+		return err
+	}, attach.Always)
 }
 
 func (c *conn) tryOpen(earlier []*conn) (*openVolume, error) {
@@ -97,12 +93,7 @@ func (c *conn) tryOpen(earlier []*conn) (*openVolume, error) {
 			return nil, errors.New("requests of an earlier connection are still in flight: `curve-nbd status` shows what they wait for")
 		}
 	}
-	gw := c.socket.server.gateway
-	open := gw.OpenOrStandBy
-	if c.disk.ReadOnly {
-		open = gw.OpenToRead
-	}
-	h, err := open(ctx, c.disk.Volume)
+	h, err := c.socket.server.gateway.Attach(ctx, c.request())
 	if errors.Is(err, backend.ErrNotFound) {
 		return nil, fmt.Errorf("%w: bring the volume back with `curve-nbd volume recover`, or remove the socket with `curve-nbd vhost rm`", err)
 	} else if err != nil {
@@ -114,7 +105,7 @@ func (c *conn) tryOpen(earlier []*conn) (*openVolume, error) {
 		return nil, err
 	}
 	sum := sha256.Sum256([]byte(identity))
-	v := &openVolume{Handle: h, hash: binary.LittleEndian.Uint64(sum[:]) | 1}
+	v := &openVolume{Handle: h, identity: identity, hash: binary.LittleEndian.Uint64(sum[:]) | 1}
 	copy(v.serial[:], cmp.Or(c.disk.Serial, DefaultSerial(identity)))
 	return v, nil
 }

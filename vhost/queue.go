@@ -143,7 +143,7 @@ func (q *queue) prepare() bool {
 	}
 	if d.volume != nil && !q.claimed {
 		q.claimed = true
-		if err := d.inflight.Claim(d.volume.hash); err != nil {
+		if err := d.begin(); err != nil {
 			q.breakDown(err)
 		} else if len(q.again) > 0 {
 			d.log.Info("requests that were in flight are served again", "queue", q.index, "requests", len(q.again))

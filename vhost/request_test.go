@@ -88,7 +88,7 @@ func TestWrongRequestsFailAndChangeNothing(t *testing.T) {
 }
 
 func TestRequestsCarryTheirFlagsAndADiscardFreesSpace(t *testing.T) {
-	r := newRig(t, Disk{})
+	r := newRig(t, Disk{Shared: true})
 	r.chunks.away.Store(true)
 	g, q := r.connect(vhosttest.Options{})
 	old, oldQueue := r.connect(vhosttest.Options{Without: wire.FeatureFlush})

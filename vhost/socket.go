@@ -77,20 +77,6 @@ func (k *Socket) complain(err error, log *slog.Logger) {
 
 func (k *Socket) conns() []*conn { return k.server.which(func(c *conn) bool { return c.socket == k }) }
 
-// warnOfOthers is called when a client starts its first queue. In a migration, the source has stopped its own by then.
-func (k *Socket) warnOfOthers(c *conn) {
-	for _, other := range k.conns() {
-		if other == c || k.disk.ReadOnly || !other.mu.TryRLock() {
-			continue
-		}
-		runs := other.isRunning() && !other.HungUp()
-		if other.mu.RUnlock(); runs {
-			c.log.Warn("two virtual machines can write to this disk at once, which damages an ordinary file system", "other", other.Peer().Address)
-			return
-		}
-	}
-}
-
 // Clients is the number of connections.
 func (k *Socket) Clients() int { return len(k.conns()) }
 
@@ -109,6 +95,9 @@ func (k *Socket) Troubles() (found []backend.Trouble) {
 		}
 		if since := c.silentSince.Load(); since != nil && time.Since(*since) > silenceLimit {
 			complaint, first, lasts = errSilent, *since, true
+		}
+		if refusal := c.run.refusal.Load(); refusal != nil {
+			complaint, lasts = *refusal, true
 		}
 		lasts = lasts || c.broken.Load() > 0
 	}

@@ -78,13 +78,13 @@ func (pl *pipeline) submit(r *Request) {
 	r.cursor, r.hole = r.Off, noHole
 	if !pl.gate.enter() {
 		r.Err = backend.ErrClosed
-		r.Done.RequestDone(r)
+		r.report()
 		return
 	}
 	if err := pl.checkData(r); err != nil || r.nothingToDo() || pl.replicated() && pl.needsNoIO(r, &err) {
 		r.Err = err
 		pl.gate.exit()
-		r.Done.RequestDone(r)
+		r.report()
 		return
 	}
 	if r.Arrived.IsZero() {

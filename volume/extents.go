@@ -177,7 +177,10 @@ func (w *walker) findHoles(ctx context.Context, from backend.SegmentIndex) (to i
 		err = w.checkKnown(ctx, from)
 	}
 	if err == nil {
-		err = w.segments.checkExists(ctx)
+		err = w.segments.checkLayout(ctx)
+	}
+	if err != nil {
+		return 0, err
 	}
 	for i := range segments {
 		w.segments.addSegment(&segments[i])

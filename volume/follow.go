@@ -32,7 +32,16 @@ func Follow(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name 
 	lease := backend.Lease{Volume: info, Epoch: info.Epoch, Session: 1}
 	o.follows = true
 	v, err = newVolume(ctx, meta, chunks, lease, o)
-	if info.Source != 0 && errors.Is(err, backend.ErrNotFound) { // its owner may just have flattened it
+	if err == nil {
+		v.lease.markClaimed() // there is nothing to claim
+		v.start()
+		if err = v.segments.checkLayout(ctx); err != nil {
+			_ = v.Close(ctx) // it has no lease and no requests
+		}
+	}
+	if errors.Is(err, errLayout) {
+		return Follow(ctx, meta, chunks, name, o)
+	} else if info.Source != 0 && errors.Is(err, backend.ErrNotFound) { // its owner may just have flattened it
 		if now, err := meta.Volume(ctx, name); err == nil && now.Source == 0 {
 			return Follow(ctx, meta, chunks, name, o)
 		}
@@ -40,20 +49,30 @@ func Follow(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name 
 	if err != nil {
 		return nil, info, err
 	}
-	v.lease.markClaimed() // there is nothing to claim
-	v.start()
 	return v, info, nil
 }
 
-// checkExists returns ErrStaleEpoch if a volume that is followed was removed, which no lease prevents. After
-// a purge, Meta finds none of its segments, but they are no holes.
-func (m *segmentMap) checkExists(ctx context.Context) error {
+// A follower combines what it has learned at different times: that the volume is a clone, and where its segments are.
+// Chunks that it knows refuse it once they have moved or were opened anew. But what Meta tells it later may belong to
+// another layout: after a flatten and a move, the new chunks no longer say which blocks hide the source, and after a
+// purge, Meta finds no segments though they are no holes. So a follower uses no answer of Meta about a segment until it
+// has seen that the volume is still what it has opened.
+
+var errLayout = fmt.Errorf("%w: it was flattened, rolled back or removed", backend.ErrStaleEpoch)
+
+// hasLayout says whether a follower can still read a volume that Meta describes so.
+func (v *common) hasLayout(now backend.VolumeInfo) bool {
+	return now.Size > 0 && now.State != backend.VolumeRecycled && now.State != backend.VolumeRollingBack && (now.Source != 0) == v.hasSource
+}
+
+// checkLayout returns ErrStaleEpoch if a follower has to follow its volume anew.
+func (m *segmentMap) checkLayout(ctx context.Context) error {
 	if !m.follows {
 		return nil
 	}
 	updates, err := m.meta.Renew(ctx, []backend.Open{{Volume: m.id, Epoch: m.epoch, Follows: true}})
-	if len(updates) == 1 && (updates[0].Volume.Size == 0 || updates[0].Volume.State == backend.VolumeRecycled) {
-		return fmt.Errorf("%w: volume %q was removed", backend.ErrStaleEpoch, m.name)
+	if len(updates) == 1 && !m.hasLayout(updates[0].Volume) {
+		return fmt.Errorf("volume %q: %w", m.name, errLayout)
 	}
 	return err
 }

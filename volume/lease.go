@@ -81,7 +81,7 @@ func (v *Volume) ApplyUpdate(u backend.VolumeUpdate) {
 		return
 	}
 	v.SetInfo(u.Volume)
-	if v.follows && v.attributes.moveHasEnded() { // it must follow anew, as the former pool may be switched off
+	if v.follows && (v.attributes.moveHasEnded() || !v.hasLayout(u.Volume)) { // the former pool or source may be switched off
 		v.router.FailAll(backend.ErrStaleEpoch)
 	}
 }

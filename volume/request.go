@@ -31,6 +31,8 @@ type Request struct {
 	// Done is called exactly once, when the request is complete, on any goroutine. It must not
 	// block. It is not called after a Try that returned true.
 	Done Completer
+	// Relay, if set, is called in place of Done. A layer between the front end and the volume sets it for one Submit.
+	Relay Completer
 
 	// Err is the outcome: the first error of the pieces, or nil.
 	Err error
@@ -180,5 +182,14 @@ func (r *Request) complete() {
 	}
 	pl.queued.remove(r)
 	pl.gate.exit()
-	r.Done.RequestDone(r)
+	r.report()
+}
+
+// report tells whoever has submitted the request that it is complete.
+func (r *Request) report() {
+	to := r.Relay
+	if r.Relay = nil; to == nil {
+		to = r.Done
+	}
+	to.RequestDone(r)
 }

@@ -83,9 +83,12 @@ func (m *segmentMap) lookUp(ctx context.Context, q question) (*backend.Segment, 
 	}
 	switch {
 	case q.topic == topicSegment && errors.Is(err, backend.ErrNotFound):
-		return nil, m.checkExists(ctx)
+		return nil, m.checkLayout(ctx)
 	case err != nil:
 		return nil, fmt.Errorf("segment %d of %v: %w", q.segment, m.id, err)
+	}
+	if err := m.checkLayout(ctx); err != nil {
+		return nil, err
 	}
 	m.addSegment(&s)
 	return &s, nil

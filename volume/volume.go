@@ -101,6 +101,12 @@ func Open(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name st
 	if err != nil {
 		return nil, err
 	}
+	return OpenLeased(ctx, meta, chunks, lease, o)
+}
+
+// OpenLeased opens a volume under a lease that the caller has just got from meta, and takes that lease over, also if it
+// fails. It ignores Options.Mode.
+func OpenLeased(ctx context.Context, meta backend.Meta, chunks backend.Chunks, lease backend.Lease, o Options) (*Volume, error) {
 	v, err := newVolume(ctx, meta, chunks, lease, o)
 	claim := lease.Taken && backend.TraitsOf(meta, chunks).Replicas != nil
 	switch {

@@ -8,6 +8,7 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -64,6 +65,8 @@ type Cluster struct {
 	files    *fileTable
 	meta     *meta
 	chunks   *chunks
+	// raised is the function of meta.OnRaise, or nil.
+	raised atomic.Pointer[func(id backend.VolumeID, opened, now backend.Epoch)]
 }
 
 // Connect returns a client once an MDS has accepted the user. ErrInvalid, ErrUnreachable, ErrDenied.

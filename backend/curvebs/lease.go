@@ -62,7 +62,7 @@ func (m *meta) OpenVolume(ctx context.Context, name, owner string, mode backend.
 	info := m.info(*f.path.Load(), described)
 	info.Epoch, info.Owner = f.session.Load().opened, owner
 	// Taken, since a client that was cut off from the MDS for 50 s is in no list, and may still write.
-	return backend.Lease{Volume: info, Epoch: info.Epoch, Mode: mode, Session: backend.SessionID(rand.Uint64() | 1), Taken: true}, nil
+	return backend.Lease{Volume: info, Epoch: info.Epoch, Mode: mode, Session: backend.SessionID(rand.Uint64() | 1), Taken: true, Previous: f.session.Load().previous}, nil
 }
 
 // checkOpen refuses an open before it has changed anything at the MDS. Up to release 1.2.3, and in 1.3, the list
@@ -168,6 +168,9 @@ func (m *meta) beginSession(ctx context.Context, f *file, owner string) (*sessio
 		}
 	}
 	s := newSession(m.Cluster, f, owner, epoch, leaseTime)
+	if !repeated {
+		s.previous = s.opened - 1
+	}
 	s.lease.extend(answer.GetFile().GetSn(), asked)
 	s.fence.setEpoch(epoch, m.topology.note(answer.Chunkservers))
 	f.session.Store(s)

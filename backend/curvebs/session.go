@@ -27,8 +27,10 @@ type session struct {
 	client  client
 	// opened is the epoch of the lease. The fence has the present one.
 	opened backend.Epoch
-	fence  *fence
-	lease  writeLease
+	// previous is the epoch before the open, or 0 if a repeated call may have raised it twice.
+	previous backend.Epoch
+	fence    *fence
+	lease    writeLease
 	// unrenewed is why the MDS refuses renewals, if it does.
 	unrenewed refusal
 	closed    atomic.Bool
@@ -143,6 +145,11 @@ func (s *session) renew(ctx context.Context) (*curvepb.File, error) {
 	return described, nil
 }
 
+// OnRaise implements attach.Raiser, so that a gateway can tell the epochs of its own opens from those of other writers.
+func (m *meta) OnRaise(tell func(id backend.VolumeID, opened, now backend.Epoch)) {
+	m.raised.Store(&tell)
+}
+
 // increase raises the epoch of an open volume. The MDS does not compare it with ours, so an open that has lost
 // the volume would take it back. That is why the epoch is checked before and after.
 //
@@ -174,6 +181,9 @@ func (s *session) increase(ctx context.Context, from uint64) (uint64, []*server,
 		case err == nil:
 			epoch := answer.File.GetEpoch()
 			s.cluster.log.Info("raised the epoch, to keep out a write that a chunkserver has not answered", "volume", s.file.name(), "epoch", epoch)
+			if tell := s.cluster.raised.Load(); tell != nil {
+				(*tell)(s.file.id, s.opened, backend.Epoch(epoch))
+			}
 			return epoch, s.cluster.topology.note(answer.Chunkservers), nil
 		case errors.Is(err, backend.ErrNotFound):
 			return 0, nil, s.fence.lose("it was removed or renamed")

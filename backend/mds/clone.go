@@ -101,7 +101,12 @@ func (m *MDS) createClone(ctx context.Context, name string, describe func(store.
 
 // replaceBackupRecord stores the data of next as the backend.BackupRecord of a clone; nil deletes the record.
 func replaceBackupRecord(tx store.Txn, clone backend.VolumeID, next *backend.Record) error {
-	old, err := store.GetRecord(tx, backend.BackupRecord(clone))
+	return setRecord(tx, backend.BackupRecord(clone), next)
+}
+
+// setRecord stores the data of next under a key, whatever is there; nil deletes the record.
+func setRecord(tx store.Txn, key string, next *backend.Record) error {
+	old, err := store.GetRecord(tx, key)
 	if err != nil || old.Version == 0 && next == nil { // restored metadata may lack it
 		return err
 	}

@@ -1,11 +1,13 @@
 package mds
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // acquire gives owner the lease of v under a new epoch, which fences the earlier opener. taken
@@ -54,19 +56,28 @@ func openBy(v *store.Volume, err error) error {
 	return fmt.Errorf("%w: open by %q: close it there first", err, v.Lease.Owner())
 }
 
-// endLease takes the lease from an opener that is not alive. ErrBusy if it is, or if a snapshot is open.
-func (m *MDS) endLease(v *store.Volume) error {
-	if err := m.checkUnread(v.ID); err != nil {
+// endLease takes the lease from an opener that is not alive. ErrBusy if the volume or one of its snapshots is in use.
+func (m *MDS) endLease(tx store.Txn, v *store.Volume) error {
+	if err := cmp.Or(m.checkUnread(v.ID), m.checkUnused(tx, v, "")); err != nil {
 		return err
 	}
-	switch {
-	case v.Lease == nil:
-	case m.renewals.alive(v):
-		return openBy(v, backend.ErrBusy)
-	default:
+	if v.Lease != nil {
 		v.Lease, v.Unclosed = nil, true
 	}
 	return nil
+}
+
+// checkUnused returns ErrBusy, and names the clients, while any gateway but the caller has the lease of a volume, or a
+// client without a lease guards it.
+func (m *MDS) checkUnused(tx store.Txn, v *store.Volume, caller string) error {
+	reports, err := m.attached.list(tx, v.ID)
+	if err != nil || v.Lease == nil || v.Lease.Owner() == caller || !m.renewals.alive(v) {
+		return cmp.Or(err, attach.CheckUnguarded(reports...))
+	}
+	if names := attach.Names(reports, func(c attach.Client) bool { return !c.State.Final() }); names != "" {
+		return fmt.Errorf("%w; it is attached to %s", openBy(v, backend.ErrBusy), names)
+	}
+	return openBy(v, backend.ErrBusy)
 }
 
 // checkEpoch reports, as ErrStaleEpoch, that v is not open under epoch.
@@ -119,6 +130,11 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 				return store.Request{}, err
 			}
 		}
+		if mode == backend.OpenRollback && !v.RollingBack {
+			if err := m.checkUnused(tx, v, owner); err != nil {
+				return store.Request{}, err
+			}
+		}
 		before, former = v.Epoch, v.Lease
 		v.Partial = v.Partial || partial
 		taken, err := m.acquire(v, owner, mode)
@@ -130,7 +146,7 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 			return store.Request{}, err
 		}
 		m.renewals.renew(backend.Open{Volume: v.ID, Epoch: v.Epoch}) // or the next transaction would find the lease expired
-		lease = backend.Lease{Volume: v.Info(), Epoch: v.Epoch, Mode: mode, Session: backend.SessionID(session), Taken: taken}
+		lease = backend.Lease{Volume: v.Info(), Epoch: v.Epoch, Mode: mode, Session: backend.SessionID(session), Taken: taken, Previous: before}
 		return store.Request{Volume: v.ID, Epoch: lease.Epoch, Session: lease.Session}, store.PutVolume(tx, v)
 	}, func(tx store.Txn, done store.Request) error {
 		former = nil

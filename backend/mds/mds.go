@@ -56,6 +56,7 @@ type MDS struct {
 	now       func() time.Time
 	log       *slog.Logger
 	renewals  *renewals
+	attached  *registry
 	chunks    ChunkKeeper
 	mover     *mover
 	sign      pb.SignFunc
@@ -102,6 +103,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	m := &MDS{db: &observedStore{Store: db, records: newRecordJournal()}, now: opts.Now, log: opts.Log, chunks: opts.Chunks, sign: opts.Sign, renewals: newRenewals(opts.LeaseTTL, opts.Now), reaperWanted: make(chan struct{}, 1),
 		wakePurger: make(chan struct{}, 1), takenOver: opts.TakenOver}
 	m.began, m.uptime.since = opts.Now(), time.Now()
+	m.attached = newRegistry(m.db, opts.LeaseTTL, opts.Now)
 	m.background, m.stop = context.WithCancel(context.Background())
 	var ofCluster bool
 	claim := func(tx store.Txn) (err error) {

@@ -12,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // deleteBatch is how many segments of a purged volume one transaction deletes.
@@ -31,7 +32,7 @@ func (m *MDS) RemoveVolume(ctx context.Context, name string) (backend.VolumeInfo
 		if err != nil {
 			return nil, err
 		}
-		if err := m.endLease(v); err != nil {
+		if err := m.endLease(tx, v); err != nil {
 			return nil, err
 		}
 		if err := unlink(tx, name); err != nil {
@@ -218,7 +219,7 @@ func deletePart(tx store.Txn, id backend.VolumeID) (done bool, err error) {
 			return false, err
 		}
 	}
-	if err := errors.Join(releaseSource(tx, v), store.DeleteRecycled(tx, v)); err != nil {
+	if err := errors.Join(releaseSource(tx, v), store.DeleteRecycled(tx, v), setRecord(tx, attach.EntryKey(id), nil)); err != nil {
 		return false, err
 	}
 	return true, store.DeleteVolume(tx, id)

@@ -283,6 +283,9 @@ func (m *MDS) MarkRollback(ctx context.Context, id backend.VolumeID, epoch backe
 		if err == nil && underWay {
 			err = checkAccepted(tx)
 		}
+		if err == nil && underWay && !v.RollingBack { // a reader may have come since the open
+			err = m.checkUnused(tx, v, v.Lease.Owner())
+		}
 		if err != nil {
 			return fmt.Errorf("roll back %v: %w", id, err)
 		}

@@ -195,7 +195,7 @@ func (m *MDS) RenameVolume(ctx context.Context, id backend.VolumeID, newName str
 		if v.Name == name {
 			return nil
 		}
-		if err := m.endLease(v); err != nil {
+		if err := m.endLease(tx, v); err != nil {
 			return err
 		}
 		// In this order, "a" can become "a/b", and "a/b" become "a".

@@ -95,6 +95,9 @@ var callers = map[string][]string{
 	Rates_ListLoads_FullMethodName:          {"gateway", "admin", "viewer"},
 	Rates_GetLoadHistory_FullMethodName:     {"gateway", "admin", "viewer"},
 
+	Attachments_ReportAttachments_FullMethodName: {"gateway"},
+	Attachments_ListAttachments_FullMethodName:   {"gateway", "admin"},
+
 	Diagnostics_GetDiagnostics_FullMethodName: {"mds", "admin"},
 
 	MetadataCopies_ListCopies_FullMethodName: {"admin"},

@@ -1889,7 +1889,9 @@ type Lease struct {
 	Session uint64                 `protobuf:"varint,4,opt,name=session,proto3" json:"session,omitempty"`
 	// closed: nobody had the volume. Otherwise the last opener may not know yet that it
 	// has lost it.
-	Closed        bool `protobuf:"varint,5,opt,name=closed,proto3" json:"closed,omitempty"`
+	Closed bool `protobuf:"varint,5,opt,name=closed,proto3" json:"closed,omitempty"`
+	// The epoch of the open before this one, 0 if that is not known.
+	PreviousEpoch uint64 `protobuf:"varint,6,opt,name=previous_epoch,json=previousEpoch,proto3" json:"previous_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1957,6 +1959,13 @@ func (x *Lease) GetClosed() bool {
 		return x.Closed
 	}
 	return false
+}
+
+func (x *Lease) GetPreviousEpoch() uint64 {
+	if x != nil {
+		return x.PreviousEpoch
+	}
+	return 0
 }
 
 // RenewRequest says that opens live. At most 65536.
@@ -7703,13 +7712,14 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x14\n" +
 	"\x05owner\x18\x03 \x01(\fR\x05owner\x12.\n" +
-	"\x04mode\x18\x04 \x01(\x0e2\x1a.curve.nbd.mds.v1.OpenModeR\x04mode\"\xb1\x01\n" +
+	"\x04mode\x18\x04 \x01(\x0e2\x1a.curve.nbd.mds.v1.OpenModeR\x04mode\"\xd8\x01\n" +
 	"\x05Lease\x120\n" +
 	"\x06volume\x18\x01 \x01(\v2\x18.curve.nbd.mds.v1.VolumeR\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12.\n" +
 	"\x04mode\x18\x03 \x01(\x0e2\x1a.curve.nbd.mds.v1.OpenModeR\x04mode\x12\x18\n" +
 	"\asession\x18\x04 \x01(\x04R\asession\x12\x16\n" +
-	"\x06closed\x18\x05 \x01(\bR\x06closed\"\xa8\x03\n" +
+	"\x06closed\x18\x05 \x01(\bR\x06closed\x12%\n" +
+	"\x0eprevious_epoch\x18\x06 \x01(\x04R\rpreviousEpoch\"\xa8\x03\n" +
 	"\fRenewRequest\x129\n" +
 	"\x05opens\x18\x01 \x03(\v2#.curve.nbd.mds.v1.RenewRequest.OpenR\x05opens\x1a\xec\x01\n" +
 	"\x04Open\x12\x16\n" +

@@ -106,7 +106,7 @@ func (m OpenMode) ToBackend() (backend.OpenMode, error) {
 
 // LeaseOf is a lease as it goes over the wire.
 func LeaseOf(l backend.Lease) *Lease {
-	return &Lease{Volume: VolumeOf(l.Volume), Epoch: uint64(l.Epoch), Mode: OpenModeOf(l.Mode), Session: uint64(l.Session), Closed: !l.Taken}
+	return &Lease{Volume: VolumeOf(l.Volume), Epoch: uint64(l.Epoch), Mode: OpenModeOf(l.Mode), Session: uint64(l.Session), Closed: !l.Taken, PreviousEpoch: uint64(l.Previous)}
 }
 
 // ToBackend converts the lease. ErrIO if it is not valid.
@@ -119,7 +119,8 @@ func (m *Lease) ToBackend() (backend.Lease, error) {
 	if err != nil || m.GetEpoch() == 0 || m.GetSession() == 0 {
 		return backend.Lease{}, fmt.Errorf("%w: the MDS answered with a lease of epoch %d, session %d, mode %d", backend.ErrIO, m.GetEpoch(), m.GetSession(), m.GetMode())
 	}
-	return backend.Lease{Volume: v, Epoch: backend.Epoch(m.GetEpoch()), Mode: mode, Session: backend.SessionID(m.GetSession()), Taken: !m.GetClosed()}, nil
+	return backend.Lease{Volume: v, Epoch: backend.Epoch(m.GetEpoch()), Mode: mode, Session: backend.SessionID(m.GetSession()), Taken: !m.GetClosed(),
+		Previous: backend.Epoch(m.GetPreviousEpoch())}, nil
 }
 
 // maxRefusalBytes bounds the reason of a stall.

@@ -18,12 +18,13 @@ import (
 )
 
 const (
-	modulePath = "github.com/opencurve/curve-nbd"
-	internal   = "cmd/curve-nbd/internal/"
-	waits      = "backend/await"         // every package may import it
-	texts      = "backend/textfile"      // likewise
-	marks      = "backend/internal/rare" // likewise
-	problems   = "backend/problem"       // likewise
+	modulePath  = "github.com/opencurve/curve-nbd"
+	internal    = "cmd/curve-nbd/internal/"
+	waits       = "backend/await"         // every package may import it
+	texts       = "backend/textfile"      // likewise
+	marks       = "backend/internal/rare" // likewise
+	problems    = "backend/problem"       // likewise
+	attachments = "internal/attach"       // likewise, as it is a part of the contract between front ends and backends
 )
 
 // mayImport says which of our packages each of our packages may import: always
@@ -43,7 +44,7 @@ var mayImport = map[string][]string{
 	"backend/identity":            {"backend", "backend/disk", "backend/socket", "backend/internal/each"},
 	"backend/chunkstore":          {"backend", "backend/disk", "backend/internal/blocksum", "backend/internal/filesys", "backend/internal/latch", "backend/internal/places"},
 	"backend/embedded":            {"backend", "backend/disk", "backend/internal/filesys", "backend/mds", "backend/mds/store", "backend/chunkstore", "backend/memory", "backend/internal/each"},
-	"backend/mds":                 {"backend", "backend/internal/latch", "backend/mds/...", "backend/pb", "backend/internal/version", "backend/socket", "backend/internal/each", "backend/internal/probe"},
+	"backend/mds":                 {"backend", "backend/internal/attachwire", "backend/internal/latch", "backend/mds/...", "backend/pb", "backend/internal/version", "backend/socket", "backend/internal/each", "backend/internal/probe"},
 	"backend/mds/backup":          {"backend", "backend/disk", "backend/mds/store", "backend/internal/filesys"},
 	"backend/mds/cluster":         {"backend", "backend/internal/each", "backend/internal/latch", "backend/internal/machine", "backend/mds/schedule", "backend/mds/store", "backend/internal/lineage", "backend/internal/version", "backend/mds/internal/txn"},
 	"backend/mds/schedule":        {"backend"},
@@ -56,7 +57,7 @@ var mayImport = map[string][]string{
 	"backend/copyset/raftlog":     {"backend", "backend/disk", "backend/internal/filesys", "backend/internal/latch", "backend/internal/places"},
 	"backend/copyset/raftnet":     {"backend", "backend/internal/bulk", "backend/beat", "backend/socket"},
 	"backend/chunkserver":         {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/internal/places", "backend/chunkstore", "backend/copyset/...", "backend/internal/machine", "backend/internal/raftnode", "backend/internal/stall", "backend/chunkserver/...", "backend/mds/keeper", "backend/pb", "backend/socket", "backend/internal/version", "backend/internal/each", "backend/internal/probe"},
-	"backend/remote":              {"backend", "backend/pb", "backend/internal/version", "backend/internal/each"},
+	"backend/remote":              {"backend", "backend/internal/attachwire", "backend/pb", "backend/internal/version", "backend/internal/each"},
 	"backend/memory":              {"backend"},
 	"backend/socket":              {},
 	"backend/records":             {"backend"},
@@ -109,6 +110,9 @@ var mayImport = map[string][]string{
 	"backend/internal/raftnode":   {"backend", "backend/copyset/raftgroup", "backend/copyset/raftnet"},
 
 	"gateway/internal/...": {"backend"},
+
+	attachments:                   {"backend", "backend/records"},
+	"backend/internal/attachwire": {"backend", "backend/internal/each", "backend/pb"},
 
 	"vhost":                 {"backend", "backend/socket", "volume", "gateway", "gateway/stream", "vhost/internal/..."},
 	"vhost/internal/guest":  {"volume", "vhost/internal/wire"},
@@ -215,7 +219,7 @@ var vagueNames = []string{"util", "utils", "common", "helper", "helpers", "types
 
 // topLevel is all that may be committed at the top of the tree, besides dot-files.
 var topLevel = []string{
-	"go.mod", "go.sum", "backend", "cmd", "docs", "gateway", "iscsi", "nbd", "nvme", "scripts", "vhost", "volume",
+	"go.mod", "go.sum", "backend", "cmd", "docs", "gateway", "internal", "iscsi", "nbd", "nvme", "scripts", "vhost", "volume",
 	"CHANGELOG.md", "CONTRIBUTING.md", "DESIGN.md", "LICENSE", "Makefile", "README.md",
 }
 
@@ -334,7 +338,7 @@ func checkImport(from, imported string, allowed []string) string {
 	switch {
 	case ours && matchesAny(to, testsOnly) && !matchesAny(from, testsOnly):
 		return "only tests may import " + to + ": " + from + " does"
-	case ours && to != waits && to != texts && to != marks && to != problems && !matchesAny(to, allowed):
+	case ours && to != waits && to != texts && to != marks && to != problems && to != attachments && !matchesAny(to, allowed):
 		return fmt.Sprintf("%s must not import %s: it may import %s", from, to, strings.Join(allowed, ", "))
 	case imported == "testing" && !matchesAny(from, testsOnly):
 		return forbidden + " in production code"

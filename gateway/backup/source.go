@@ -9,6 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // source is a repository.Source. It keeps its snapshots open, so that nobody removes them.
@@ -34,7 +35,7 @@ func openSource(ctx context.Context, gw *gateway.Gateway, of repository.Snapshot
 // open returns ErrNotFound also if another snapshot has the name now.
 func (s *source) open(ctx context.Context, want repository.Snapshot) (*gateway.Handle, error) {
 	name := s.volume + "@" + want.Name
-	h, err := s.gw.Open(ctx, name)
+	h, err := s.gw.Attach(ctx, attach.Request{Volume: name, Policy: attach.Reader, Kind: attach.Task, Client: "backup"})
 	if err != nil {
 		return nil, err
 	}

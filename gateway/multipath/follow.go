@@ -6,19 +6,15 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // A standby takes the volume when it is free, when its owner is gone, or when the owner is silent and an initiator has
 // turned to the standby. Silence alone is not enough, since an owner that is slow or has lost the MDS may still serve.
 // An initiator alone is not enough either, or two hosts with different paths would pass the volume back and forth.
 
-const (
-	// openAgain is the pause after a takeover has failed. The MDS may be unreachable, or a client here may still have
-	// an earlier open of the volume.
-	openAgain = time.Second
-	// wantedFor is how long a request to the standby counts as a sign that an initiator has turned to it.
-	wantedFor = time.Second
-)
+// wantedFor is how long a request to the standby counts as a sign that an initiator has turned to it.
+const wantedFor = time.Second
 
 // Follow moves the path between active and standby until ctx ends.
 func (p *Path) Follow(ctx context.Context, front Front) {
@@ -56,38 +52,47 @@ func (p *Path) standBy(ctx context.Context, front Front) {
 	updates, stop := p.opts.Gateway.Follow(p.opts.ID)
 	defer stop()
 	defer front.Offer(false)
-	var last backend.VolumeUpdate
-	var wanted time.Time
-	var pause <-chan time.Time
+	w := watch{path: p, front: front, updates: updates}
+	_ = attach.Retry(ctx, nil, func() error {
+		free, err := w.awaitChance(ctx)
+		if err == nil && !((free || p.failOver(ctx, w.last)) && p.activate(ctx, front)) {
+			front.Offer(false)
+			return backend.ErrBusy
+		}
+		return err
+	}, attach.Always)
+}
+
+// watch is what a path in standby knows of its volume and its initiators.
+type watch struct {
+	path    *Path
+	front   Front
+	updates <-chan backend.VolumeUpdate
+	last    backend.VolumeUpdate
+	wanted  time.Time
+}
+
+// awaitChance returns when the volume is free, or may be taken from an owner that has failed.
+func (w *watch) awaitChance(ctx context.Context) (free bool, err error) {
 	for {
-		free := false
+		if len(w.updates) == 0 {
+			free = w.last.Free && w.last.Volume.State != backend.VolumeRollingBack
+			silent := w.last.Presence == backend.PresenceSilent
+			if free || w.last.Presence == backend.PresenceGone || silent && time.Since(w.wanted) < wantedFor {
+				return free, nil
+			}
+			w.front.Offer(silent)
+		}
 		select {
-		case last = <-updates:
-			front.Resized(last.Volume.Size)
-			pause = nil
-		case <-p.free:
-			free, pause = true, nil
-		case <-p.wanted:
-			wanted = time.Now()
-		case <-pause:
-			pause = nil
+		case w.last = <-w.updates:
+			w.front.Resized(w.last.Volume.Size)
+		case <-w.path.free:
+			return true, nil
+		case <-w.path.wanted:
+			w.wanted = time.Now()
 		case <-ctx.Done():
-			return
+			return false, ctx.Err()
 		}
-		if pause != nil {
-			continue
-		}
-		free = free || last.Free && last.Volume.State != backend.VolumeRollingBack
-		silent := last.Presence == backend.PresenceSilent
-		if !free && last.Presence != backend.PresenceGone && !(silent && time.Since(wanted) < wantedFor) {
-			front.Offer(silent)
-			continue
-		}
-		if (free || p.failOver(ctx, last)) && p.activate(ctx, front) {
-			return
-		}
-		front.Offer(false)
-		pause = time.After(openAgain)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // Front is the protocol's side of a Path. Its methods are called one at a time.
@@ -92,10 +93,12 @@ func IsLasting(err error) bool {
 
 // openVolume returns ErrBusy also if another gateway has taken the volume, and a client here still has it open.
 func (p *Path) openVolume(ctx context.Context) (*gateway.Handle, error) {
+	r := attach.Request{Volume: p.opts.Volume, Identity: attach.Identity{Volume: p.opts.ID}, Policy: attach.LocalUnit, Kind: attach.Unit}
 	if !p.opts.Shared {
-		return p.opts.Gateway.OpenOnWrite(ctx, p.opts.Volume)
+		return p.opts.Gateway.Attach(ctx, r)
 	}
-	h, err := p.opts.Gateway.OpenMultipath(ctx, p.opts.Volume) // the open decides which path is the active one
+	r.Policy = attach.SharedUnit
+	h, err := p.opts.Gateway.Attach(ctx, r) // the open decides which path is the active one
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // newMachines returns two machines with a kernel each, which have the same volumes and records.
@@ -23,7 +24,7 @@ func newMachines(t *testing.T) (first, second *rig) {
 }
 
 func (r *rig) holders() []backend.Record {
-	all, err := r.shared.Records(r.t.Context(), "device-holder/")
+	all, err := r.shared.Records(r.t.Context(), "writer/")
 	must(r.t, err)
 	return all
 }
@@ -74,7 +75,7 @@ func TestADeviceThatWaitsForItsVolumeIsAProblem(t *testing.T) {
 	testkit.ExpectProblem(t, testkit.ProblemsOf(r.Troubles(0)), problem.VolumeStalled, "a")
 }
 
-func TestADeviceInStandbyStandsAloneAndIsFencedOnceItHasHadItsVolume(t *testing.T) {
+func TestADeviceInStandbyStandsAloneAndIsFencedOnlyOnceItHasWritten(t *testing.T) {
 	first, second := newMachines(t)
 	standby, beside := spec("a"), spec("a")
 	standby.Standby, beside.Shared = true, true
@@ -85,7 +86,43 @@ func TestADeviceInStandbyStandsAloneAndIsFencedOnceItHasHadItsVolume(t *testing.
 	first.restart()
 	first.until("it works again", first.attached)
 	first.end()
-	second.mapped(standby)
+	second.mapOnce("a")
+	first.restart()
+	first.until("it works, as it has not written", first.attached)
+	first.kernel.mu.Lock()
+	socket := first.kernel.devices[0].sockets[0]
+	first.kernel.mu.Unlock()
+	must(t, write(socket))
+	first.end()
+	second.mapOnce("a")
 	first.restart()
 	first.until("it is fenced", func() bool { return first.Devices()[0].State == StateMoved && first.Devices()[0].Standby })
+}
+
+// asOfRelease4 ends the manager, and makes its device one that release 4 has mapped: it has a record instead of a stamp.
+func (r *rig) asOfRelease4() {
+	r.end()
+	all, err := loadState(r.path)
+	must(r.t, err)
+	d := &all[0]
+	d.Stamp, d.Holder = 0, holderKey(attach.ParseIdentity(d.Identity).Volume)
+	d.HolderVersion, err = r.shared.PutRecord(r.t.Context(), d.Holder, []byte(d.Backend), 0)
+	must(r.t, errors.Join(err, saveState(r.path, all)))
+}
+
+func TestADeviceOfRelease4IsJudgedByItsRecord(t *testing.T) {
+	for _, want := range []string{StateAttached, StateMoved} {
+		t.Run(want, func(t *testing.T) {
+			first, second := newMachines(t)
+			first.mapped(spec("a"))
+			if first.asOfRelease4(); want == StateMoved {
+				second.mapOnce("a")
+			}
+			first.restart()
+			first.until("it is "+want, func() bool { return first.Devices()[0].State == want })
+			if all, err := loadState(first.path); err != nil || all[0].Stamp == 0 {
+				t.Errorf("it has no stamp: %+v, %v", all, err)
+			}
+		})
+	}
 }

@@ -25,7 +25,7 @@ const (
 	StateAttached    = "attached"
 	StateReattaching = "reattaching"
 	StateDetaching   = "detaching"
-	// StateMoved: a device of another machine has had the volume since, so all requests fail.
+	// StateMoved: another writer has had the volume since, so all requests fail.
 	StateMoved = "moved"
 )
 
@@ -57,7 +57,7 @@ type Options struct {
 	System System
 	// StatePath is the file that lists what is mapped.
 	StatePath string
-	// Records are shared with the gateways of other machines, or nil.
+	// Records are shared with the gateways of other machines, or nil. Only devices of releases 3 and 4 need them.
 	Records backend.RecordStore
 	Logger  *slog.Logger
 }
@@ -108,7 +108,7 @@ func (m *mapping) device() Device {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	r, state := m.record, m.state
-	if r.Standby && state == StateAttached && m.anchor != nil && m.anchor.IsLost() {
+	if state == StateAttached && m.anchor != nil && m.anchor.IsLost() {
 		state = StateMoved
 	}
 	return Device{
@@ -217,7 +217,6 @@ func (m *Manager) forget(d *mapping) {
 	if err != nil {
 		m.log.Warn("device is gone, but still written down", "device", d.path(), "error", err)
 	}
-	d.dropHolder()
 	d.release()
 }
 

@@ -10,20 +10,17 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cenkalti/backoff/v5"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
 const (
-	// retryFirst and retryMost are the shortest and the longest wait between attempts to
-	// replace connections.
+	// retryFirst is the time between two looks at a device that the kernel is setting up.
 	retryFirst = 20 * time.Millisecond
-	retryMost  = time.Second
 	// sizeCheck is how often the size of a volume is compared with its device's:
 	// another gateway may have resized it.
 	sizeCheck = time.Second
@@ -36,7 +33,7 @@ const (
 // mapping is one device. Its keeper goroutine replaces connections that break.
 type mapping struct {
 	manager *Manager
-	// record changes only under both locks: see amend. Once the keeper runs, only its holding does.
+	// record changes only under both locks: see amend. Once the keeper runs, only its identity and stamp do.
 	record record
 
 	// live is the number of connections that are served.
@@ -56,9 +53,6 @@ type mapping struct {
 	life context.Context
 	stop context.CancelFunc
 	kept chan struct{}
-
-	// epoch is the last one under which the mapping was the volume's holder. It belongs to the keeper.
-	epoch backend.Epoch
 
 	mu      sync.Mutex // guards all below
 	anchor  *gateway.Handle
@@ -141,22 +135,18 @@ func (m *mapping) open(ctx context.Context) (*gateway.Handle, error) {
 	return h, nil
 }
 
-// identify refuses another volume that has got the same name: a mounted file system would
-// read and write its blocks.
+// identify notes which volume a new device has, as another may get its name.
 func (m *mapping) identify(ctx context.Context, h *gateway.Handle) error {
-	identity, err := h.Identity(ctx)
-	switch {
-	case errors.Is(err, backend.ErrReadOnly): // a copy of old that has none, and cannot be given one
+	if m.record.Identity != "" {
 		return nil
-	case err != nil:
-		return err
-	case m.record.Identity == "":
-		m.manager.amend(m, func(r *record) { r.Identity = identity })
-	case m.record.Identity != identity:
-		return fmt.Errorf("%w: this gateway's volume %s is not the one that the device was made of: start a gateway on that one's data, or unmap the device by force",
-			backend.ErrConflict, m.record.Volume)
 	}
-	return nil
+	identity, err := h.Identity(ctx)
+	if err == nil {
+		m.manager.amend(m, func(r *record) { r.Identity = identity })
+	} else if errors.Is(err, backend.ErrReadOnly) { // a copy of old that has none, and cannot be given one
+		return nil
+	}
+	return err
 }
 
 // release closes the volume.
@@ -175,11 +165,6 @@ func (m *mapping) connect(ctx context.Context) error {
 	h, err := m.open(ctx)
 	if err != nil {
 		return err
-	}
-	if !m.record.Standby { // such a device becomes the holder when it gets the volume
-		if err := m.hold(ctx); err != nil {
-			return err
-		}
 	}
 	if m.record.BlockSize == 0 {
 		size, err := blockSize(ctx, h)
@@ -239,40 +224,35 @@ func (m *mapping) keep() {
 	defer close(m.kept)
 	check := time.NewTicker(sizeCheck)
 	defer check.Stop()
-	retry := time.NewTimer(0)
-	defer retry.Stop()
-	waits := backoff.ExponentialBackOff{InitialInterval: retryFirst, Multiplier: 2, MaxInterval: retryMost}
 	for {
+		err := attach.Retry(m.life, m.wake, m.restore, func(err error) bool {
+			if errors.Is(err, errGone) || errors.Is(err, errMoved) && m.failRequests() == nil {
+				return false
+			}
+			m.set(StateReattaching, err)
+			return true
+		})
+		switch {
+		case m.life.Err() != nil:
+			return
+		case errors.Is(err, errGone):
+			m.manager.log.Warn("device is gone", "device", m.path(), "volume", m.record.Volume, "reason", err)
+			m.manager.announce(m)
+			go m.manager.forget(m) // it waits for this goroutine
+			return
+		case err != nil:
+			m.manager.log.Error("device is fenced", "device", m.path(), "volume", m.record.Volume, "reason", err)
+			m.set(StateMoved, err)
+			return
+		}
+		m.update()
+		m.set(StateAttached, m.reduced())
 		select {
 		case <-m.life.Done():
 			return
 		case <-m.wake:
 		case <-check.C:
-		case <-retry.C:
 		}
-		err := m.restore()
-		if m.life.Err() != nil {
-			return
-		}
-		if errors.Is(err, errGone) {
-			m.manager.log.Warn("device is gone", "device", m.path(), "volume", m.record.Volume, "reason", err)
-			m.manager.announce(m)
-			go m.manager.forget(m) // it waits for this goroutine
-			return
-		}
-		if errors.Is(err, errMoved) && m.failRequests() == nil {
-			m.manager.log.Error("device is fenced", "device", m.path(), "volume", m.record.Volume, "reason", err)
-			m.set(StateMoved, err)
-			return
-		}
-		if err == nil {
-			m.update()
-			waits.Reset()
-			m.set(StateAttached, m.reduced())
-			continue
-		}
-		m.set(StateReattaching, err)
-		retry.Reset(waits.NextBackOff())
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/google/renameio/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
@@ -51,6 +52,8 @@ type record struct {
 	// Movable and Standby are those of the Spec.
 	Movable bool `json:"movable,omitempty"`
 	Standby bool `json:"standby,omitempty"`
+	// Stamp is 0 until the device has been its volume's writer.
+	Stamp attach.Stamp `json:"stamp,omitempty"`
 	holding
 }
 

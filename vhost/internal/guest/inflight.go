@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"sync/atomic"
 	"unsafe"
@@ -18,11 +19,11 @@ import (
 // answers come in any order. The client keeps the area while the gateway is away, and drops it when the guest resets the
 // device. So it is a stored format, which a later gateway must be able to read. It consists of 64-bit words:
 //
-//	| version | volume | and for each queue: | cleared | an entry for each descriptor |
+//	| version | volume | and for each queue: | cleared | an entry for each descriptor | and then: | note |
 //
 // A new area is all zeros. volume is a hash of the volume's identity. An entry is 0, or the order in which the request
 // with that head was taken. Entries are cleared after their answers are published, and cleared is the used index up to
-// which that has happened, with the bit isSet.
+// which that has happened, with the bit isSet. note.go has the last word.
 const (
 	inflightVersion = 1
 	headerWords     = 2
@@ -34,6 +35,7 @@ const (
 type Inflight struct {
 	mapping
 	queues, queueSize int
+	note              *Note
 }
 
 func inflightSize(about wire.Inflight) uint64 {
@@ -48,7 +50,7 @@ func CreateInflight(asked wire.Inflight) (fd int, made wire.Inflight, err error)
 	if fd, err = unix.MemfdCreate("curve-nbd-inflight", unix.MFD_CLOEXEC); err != nil {
 		return -1, made, err
 	}
-	made = wire.Inflight{Size: inflightSize(asked), Queues: asked.Queues, QueueSize: asked.QueueSize}
+	made = wire.Inflight{Size: inflightSize(asked) + wordSize, Queues: asked.Queues, QueueSize: asked.QueueSize}
 	if err := unix.Ftruncate(fd, int64(made.Size)); err != nil {
 		return -1, made, errors.Join(err, unix.Close(fd))
 	}
@@ -60,15 +62,27 @@ func (a *Inflight) Open(about wire.Inflight, fd int, quota *volume.Limits) (err 
 	if a.Close(); about.Size < inflightSize(about) || about.Offset%wordSize != 0 {
 		return errors.New("the in-flight area is not one of this program: reboot the guest")
 	}
-	if a.mapping, err = mapFile(fd, about.Offset, about.Size, quota); err == nil {
-		a.queues, a.queueSize = int(about.Queues), int(about.QueueSize)
+	if a.mapping, err = mapFile(fd, about.Offset, about.Size, quota); err != nil {
+		return err
+	}
+	a.queues, a.queueSize = int(about.Queues), int(about.QueueSize)
+	var file unix.Stat_t
+	end := int64(about.Offset + inflightSize(about))
+	if err := unix.Fstat(fd, &file); err != nil || about.Size < inflightSize(about)+wordSize && file.Size > end+wordSize {
+		return err // the client uses the rest of the file for something else
+	}
+	own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+	if err == nil {
+		a.note = &Note{os.NewFile(uintptr(own), "in-flight area"), end}
 	}
 	return err
 }
 
 // Close unmaps the area.
 func (a *Inflight) Close() {
-	a.unmap()
+	if a.unmap(); a.note != nil {
+		_ = a.note.file.Close()
+	}
 	*a = Inflight{}
 }
 

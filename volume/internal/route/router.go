@@ -379,7 +379,7 @@ func (r *Router) Fatal() error {
 
 func (r *Router) logFatal(err error) {
 	if errors.Is(err, backend.ErrStaleEpoch) {
-		r.log.Warn("another gateway has taken the volume over: requests of clients here fail", "error", err)
+		r.log.Warn("another gateway has taken the volume over", "error", err)
 		return
 	}
 	r.log.Error("all requests of the volume fail", "error", err)

@@ -1,0 +1,29 @@
+// Package attachwire converts the reports of attachments to and from the messages of the MDS.
+package attachwire
+
+import (
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/attach"
+)
+
+// Encode returns the message of a report.
+func Encode(r attach.Report) *pb.AttachmentReport {
+	return &pb.AttachmentReport{
+		Volume: uint64(r.Volume), Gateway: []byte(r.Gateway), Process: r.Process, Sequence: r.Sequence, SizeBytes: r.Size,
+		Clients: each.Map(r.Clients, func(c attach.Client) *pb.AttachmentReport_Client {
+			return &pb.AttachmentReport_Client{Kind: string(c.Kind), Name: []byte(c.Name), State: string(c.State), Guards: c.Guards}
+		}),
+	}
+}
+
+// Decode returns the report of a message. It does not check it.
+func Decode(m *pb.AttachmentReport) attach.Report {
+	return attach.Report{
+		Volume: backend.VolumeID(m.GetVolume()), Gateway: string(m.GetGateway()), Process: m.GetProcess(), Sequence: m.GetSequence(), Size: m.GetSizeBytes(),
+		Clients: each.Map(m.GetClients(), func(c *pb.AttachmentReport_Client) attach.Client {
+			return attach.Client{Kind: attach.Kind(c.GetKind()), Name: string(c.GetName()), State: attach.State(c.GetState()), Guards: c.GetGuards()}
+		}),
+	}
+}

@@ -1,0 +1,205 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
+)
+
+// attemptTimeout bounds one attempt to attach if another may follow, so that the front end hears why it waits.
+const attemptTimeout = 10 * time.Second
+
+// Attach makes an attachment, and returns a handle of it. Every success needs one Release. It is for the front ends of
+// this module; other programs use Open and its variants. ErrNotFound, ErrBusy, ErrStaleEpoch, ErrClosed.
+func (g *Gateway) Attach(ctx context.Context, r attach.Request) (h *Handle, err error) {
+	if r.Again == nil {
+		return g.attachOnce(ctx, r)
+	}
+	err = attach.Retry(ctx, nil, func() (err error) {
+		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		defer cancel()
+		h, err = g.attachOnce(ctx, r)
+		return err
+	}, r.Again)
+	return h, err
+}
+
+func (g *Gateway) attachOnce(ctx context.Context, r attach.Request) (*Handle, error) {
+	h, err := g.attachUnlessOutdated(ctx, r)
+	if r.Stays && errors.Is(err, attach.ErrOutdated) { // as a reader, it disturbs nobody
+		if h, err = g.attachUnlessOutdated(ctx, attach.Request{Volume: r.Volume, Policy: attach.Reader, Kind: r.Kind, Client: r.Client}); err == nil {
+			_ = h.attachment.outdate(ctx)
+		}
+	}
+	return h, err
+}
+
+func (g *Gateway) attachUnlessOutdated(ctx context.Context, r attach.Request) (*Handle, error) {
+	if r.Stamp == attach.OutdatedStamp {
+		return nil, attach.ErrOutdated
+	}
+	if g.opts.Disk != nil {
+		g.opts.Disk.CheckDisk() // Info.ReadOnly depends on it
+	}
+	r.Policy = g.adapt(r)
+	v, err := g.find(ctx, r)
+	if err == nil {
+		err = g.checkIdentity(ctx, r.Identity, v)
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case r.Rollback && v.State != backend.VolumeRollingBack:
+		if err := g.checkUnguarded(v); err != nil {
+			return nil, err
+		}
+	case r.Claim == attach.AtOnceOrUnseen && g.isOther(v.Owner) && !g.opts.TakeOver:
+		return nil, fmt.Errorf("%w: %s has volume %q open", backend.ErrBusy, v.Owner, v.Name)
+	case r.Claim == attach.AtOnceOrUnseen, r.Claim == attach.IfRestored && v.Restored:
+		r.Claim = attach.ByWriting
+	case r.Claim == attach.IfRestored:
+		r.Claim = attach.Never
+	}
+	e, err := g.acquire(ctx, v, r)
+	if err != nil {
+		return nil, err
+	}
+	defer e.release()
+	if e.id != v.ID {
+		return nil, replacedError(v.Name)
+	}
+	a, err := e.admit(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	return newHandle(a), nil
+}
+
+// adapt returns the policy of a request as this gateway and its backend can carry it out.
+func (g *Gateway) adapt(r attach.Request) attach.Policy {
+	p, snapshot := r.Policy, g.isSnapshot(r.Volume)
+	switch {
+	case snapshot, g.traits.Replicas == nil: // an open excludes nobody
+		p.Claim = attach.AtOnce
+	case r.Refusal != nil, p.Claim == attach.Never:
+	case g.opts.ReadOnly && (p.Claim == attach.ByWriting || g.traits.OtherWriters):
+		p.Claim = attach.IfRestored
+	case p.Claim == attach.AtOnceOrUnseen && !g.traits.OtherWriters, r.Stamp != 0:
+		p.Claim = attach.AtOnce
+	}
+	p.Ends = p.Ends || snapshot
+	p.Caches = p.Caches && !snapshot && !g.opts.ReadOnly
+	p.Multipath = p.Multipath && g.hasFailover()
+	return p
+}
+
+// find looks up the volume of a request. An open export can do without an answer of the MDS, so that more clients can
+// connect to it while that is away. Only the name and the id are known then.
+func (g *Gateway) find(ctx context.Context, r attach.Request) (backend.VolumeInfo, error) {
+	if e := g.lookup(strings.TrimPrefix(r.Volume, "/")); e != nil && !r.Rollback && (r.Claim == attach.AtOnce || r.Claim == attach.ByWriting) {
+		if e.proveOwner(ctx); e.refresh(ctx) == nil {
+			return backend.VolumeInfo{Name: e.name, ID: e.id}, nil
+		}
+	}
+	return g.meta.Volume(ctx, r.Volume)
+}
+
+// checkIdentity refuses a volume that has only got the name of the client's own, before an open fences its clients.
+func (g *Gateway) checkIdentity(ctx context.Context, want attach.Identity, v backend.VolumeInfo) error {
+	if want.Volume != 0 && want.Volume != v.ID {
+		return replacedError(v.Name)
+	} else if want.Cluster == "" {
+		return nil
+	}
+	switch cluster, err := g.meta.ClusterID(ctx); {
+	case errors.Is(err, backend.ErrReadOnly): // an old data directory has no id, and cannot be given one
+		return nil
+	case err == nil && cluster != want.Cluster:
+		return replacedError(v.Name)
+	default:
+		return err
+	}
+}
+
+func replacedError(name string) error { return fmt.Errorf("volume %q: %w", name, attach.ErrReplaced) }
+
+// isOther says whether the owner of a volume is another gateway.
+func (g *Gateway) isOther(owner string) bool { return owner != "" && owner != g.opts.Owner }
+
+// acquire returns the open export for a request, and opens it if there is none. The caller must release it.
+func (g *Gateway) acquire(ctx context.Context, v backend.VolumeInfo, r attach.Request) (*export, error) {
+	for fresh := newExport(g, v, r); ; {
+		g.mu.Lock()
+		e := g.exports[fresh.key()]
+		switch {
+		case g.closed:
+			g.mu.Unlock()
+			return nil, fmt.Errorf("gateway is shutting down: %w", backend.ErrClosed)
+		case e == nil:
+			g.exports[fresh.key()] = fresh
+			g.mu.Unlock()
+			return fresh, fresh.open(ctx, r)
+		case !e.opened || e.closing:
+		case r.Rollback && v.State == backend.VolumeRollingBack && e.refusal == nil:
+			// These clients were cut off from the MDS when the rollback began. They wait for its end, so it cannot wait for theirs.
+			fresh.aside = true
+			g.mu.Unlock()
+			continue
+		case r.Refusal != nil:
+			g.mu.Unlock()
+			return nil, g.openHere(v.Name, fmt.Errorf("%w: volume %q is open here: stop its clients, which `status` shows", backend.ErrBusy, v.Name))
+		case e.refusal != nil:
+			g.mu.Unlock()
+			return nil, fmt.Errorf("open volume %q: %w", v.Name, e.refusal)
+		default:
+			e.handles++
+			g.mu.Unlock()
+			return e, nil
+		}
+		changing := e.ready
+		g.mu.Unlock()
+		select {
+		case <-changing:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// admit makes an attachment of an open export, and brings it to the state in which its client begins.
+func (e *export) admit(ctx context.Context, r attach.Request) (*attachment, error) {
+	before := e.state()
+	a := e.join(r)
+	err := e.settle(ctx, a, r.Claim)
+	if err == nil && a.State() == attach.Standby {
+		// No lease shows this client. Once the MDS has heard of it, a volume that is still there stays.
+		e.gateway.roll.flush(ctx, e.id)
+		err = e.refresh(ctx)
+	}
+	if err != nil {
+		a.release()
+		return nil, err
+	}
+	if now := e.state(); now.Disk && (!before.Disk || now.Multipath != before.Multipath) {
+		e.noteDisk(ctx)
+	}
+	return a, nil
+}
+
+func (e *export) settle(ctx context.Context, a *attachment, claim attach.Claim) error {
+	var err error
+	switch state := a.State(); {
+	case state == attach.Returning && claim != attach.AtOnce: // a further connection, whose requests can wait
+	case state == attach.Returning, state == attach.Standby && claim == attach.AtOnce, state == attach.Holding && a.Caches:
+		err = e.provide(ctx, need{attachment: a, claim: true, change: a.Caches})
+	}
+	if t := e.presentTenure(); err == nil && t != nil && a.Remember != nil {
+		return t.Keep(ctx)
+	}
+	return err
+}

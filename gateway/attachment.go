@@ -1,0 +1,238 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync/atomic"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// attachment is one client's use of an export, with a Handle for each of the client's connections. It keeps the export
+// open until the last handle is released, or its state is final.
+type attachment struct {
+	attach.Request
+	export *export
+	entry  *rollEntry
+	// writes is the open for the client's requests while its state is Writing, else nil. A writer never follows the
+	// export to another open by itself, so no race can take its write past the check whether it is outdated.
+	writes atomic.Pointer[volume.Volume]
+	// unwritten says that the client reads from whichever open the export has.
+	unwritten atomic.Bool
+	// missed says that a request has failed since the state became final.
+	missed atomic.Bool
+	// left is closed when it no longer keeps the export open.
+	left chan struct{}
+
+	// The export's mu guards all below.
+	state   attach.State
+	stamp   attach.Stamp
+	handles int
+	// fenced says that it is Returning because the storage has refused its open.
+	fenced bool
+	// last is the export's open at the moment when the attachment stopped using it, and failure is the error of its
+	// requests in a final state.
+	last    *volume.Volume
+	failure error
+}
+
+// join returns the attachment for a new connection, which is a new one unless the client has another connection.
+func (e *export) join(r attach.Request) *attachment {
+	g := e.gateway
+	e.noteLoss()
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	var a *attachment
+	if i := slices.IndexFunc(e.attached, func(a *attachment) bool { return r.Key != "" && a.Key == r.Key }); i >= 0 {
+		a = e.attached[i]
+	} else {
+		r.Pins = r.Pins && !slices.ContainsFunc(e.attached, func(a *attachment) bool { return a.Migrates })
+		a = &attachment{Request: r, export: e, state: attach.Standby, left: make(chan struct{})}
+		a.entry = g.roll.add(e.id, a.describeLocked(), func() int64 { return e.volume().Size() })
+		a.unwritten.Store(true)
+		if e.attached = append(e.attached, a); e.tenure != nil {
+			a.applyLocked(attach.Opened)
+		}
+		g.mu.Lock()
+		if e.handles++; a.Multipath {
+			g.heartbeat.begin()
+		}
+		g.mu.Unlock()
+	}
+	a.handles++
+	a.showLocked(r.Stamp)
+	return a
+}
+
+// applyLocked takes the attachment to the state that follows an event. It is the only place where the state changes.
+func (a *attachment) applyLocked(event attach.Event) {
+	e, next := a.export, a.state.After(event)
+	if next == a.state {
+		return
+	}
+	if a.state != attach.Returning {
+		a.last = e.volume()
+	}
+	a.state = next
+	if a.unwritten.Store(next.Unwritten()); next == attach.Writing {
+		a.writes.Store(e.volume())
+	} else {
+		a.writes.Store(nil)
+	}
+	a.entry.set(a.describeLocked())
+}
+
+func (a *attachment) describeLocked() attach.Client {
+	// A writer, and a client that ends with the lease, are guarded by that lease.
+	guards := a.state == attach.Standby || a.state == attach.Returning || a.state == attach.Holding && !a.Ends
+	return attach.Client{Kind: a.Kind, Name: a.Client, State: a.state, Guards: guards}
+}
+
+// endLocked makes the state final, with the event Displaced or Dropped. The attachment lets go of the export in the
+// background, since that may close the volume.
+func (a *attachment) endLocked(event attach.Event, failure error) {
+	e, g := a.export, a.export.gateway
+	if !a.unlistLocked() {
+		return
+	}
+	if a.failure = failure; event == attach.Displaced {
+		a.stamp = attach.OutdatedStamp
+	}
+	a.applyLocked(event)
+	g.mu.Lock()
+	g.ended[a] = struct{}{}
+	g.mu.Unlock()
+	e.announce()
+	go a.leave()
+}
+
+// unlistLocked takes the attachment off its export's list, and returns false if it was not on it.
+func (a *attachment) unlistLocked() bool {
+	e := a.export
+	i := slices.Index(e.attached, a)
+	if i >= 0 {
+		e.attached = slices.Delete(slices.Clone(e.attached), i, i+1) // a loop over the list may be under way
+	}
+	return i >= 0
+}
+
+// outdate fences the client for good.
+func (a *attachment) outdate(ctx context.Context) error {
+	a.remind(ctx, attach.OutdatedStamp)
+	e := a.export
+	e.gateway.log.Warn("a client is fenced, because another writer has had its volume", "volume", e.name, "kind", a.Kind, "client", a.Client)
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	a.endLocked(attach.Displaced, attach.ErrOutdated)
+	return attach.ErrOutdated
+}
+
+// remind gives a client that has a stamp a later one. A failure does little harm, as the ledger can judge the old one too.
+func (a *attachment) remind(ctx context.Context, s attach.Stamp) {
+	if a.Remember == nil {
+		return
+	}
+	if err := a.Remember(ctx, s); err != nil {
+		a.export.gateway.log.Warn("a client keeps an old stamp", "volume", a.export.name, "client", a.Client, "error", err)
+	}
+}
+
+// release gives one handle back. After the last one, it returns when the volume is free of this client.
+func (a *attachment) release() {
+	e, g := a.export, a.export.gateway
+	e.mu.Lock()
+	if a.handles--; a.handles > 0 {
+		e.mu.Unlock()
+		return
+	}
+	listed := a.unlistLocked()
+	e.vacated = e.vacated || a.Sole && a.state == attach.Writing
+	e.mu.Unlock()
+	if a.entry.remove(listed && e.kept.Load()); listed {
+		a.leave()
+	}
+	<-a.left
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	delete(g.ended, a)
+}
+
+func (a *attachment) leave() {
+	defer close(a.left)
+	if g := a.export.gateway; a.Multipath {
+		g.mu.Lock()
+		rest := g.heartbeat.end()
+		g.mu.Unlock()
+		rest()
+	}
+	a.export.release()
+}
+
+// route returns the open that can serve a request now, or nil if the request has to wait or to fail.
+func (a *attachment) route(change bool) *volume.Volume {
+	if v := a.writes.Load(); v != nil || change || !a.unwritten.Load() {
+		return v
+	}
+	return a.export.volume()
+}
+
+// open returns the open that the client uses, or has used last. The error is not nil in the second case.
+func (a *attachment) open() (*volume.Volume, error) {
+	a.export.mu.Lock()
+	defer a.export.mu.Unlock()
+	if v := a.route(false); v != nil {
+		return v, nil
+	}
+	return a.last, cmp.Or(a.failure, backend.ErrStaleEpoch)
+}
+
+// State implements attach.Attachment.
+func (a *attachment) State() attach.State {
+	a.export.noteLoss()
+	a.export.mu.Lock()
+	defer a.export.mu.Unlock()
+	return a.state
+}
+
+// Stamp implements attach.Attachment.
+func (a *attachment) Stamp() attach.Stamp {
+	a.export.mu.Lock()
+	defer a.export.mu.Unlock()
+	return a.stamp
+}
+
+// Return implements attach.Attachment.
+func (a *attachment) Return(s attach.Stamp) {
+	a.export.mu.Lock()
+	defer a.export.mu.Unlock()
+	if a.showLocked(s); a.state == attach.Returning {
+		a.judgeSoon()
+	}
+}
+
+func (a *attachment) showLocked(s attach.Stamp) {
+	switch {
+	case s == attach.OutdatedStamp:
+		a.endLocked(attach.Displaced, attach.ErrOutdated)
+	case s != 0 && a.state.Unwritten():
+		if a.stamp = s; !a.export.readOnly { // a read-only gateway only passes the stamp on
+			a.applyLocked(attach.Returned)
+		}
+	}
+}
+
+// judgeSoon has a Returning client cleared or outdated without waiting for its next request.
+func (a *attachment) judgeSoon() {
+	released := func() bool {
+		a.export.mu.Lock()
+		defer a.export.mu.Unlock()
+		return a.handles == 0
+	}
+	a.export.waiting.add(pending{need: need{attachment: a}, forsaken: released, next: func(error) {}})
+}
+
+// Expect implements attach.Attachment.
+func (a *attachment) Expect() { a.export.awaited.Store(true) }

@@ -1,0 +1,138 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// errand is a submitted request on its way to an open that serves it. It is the request's Relay, so that the
+// front end sees nothing of an open that has refused the request and was replaced.
+type errand struct {
+	attachment *attachment
+	request    *volume.Request
+	sentTo     *volume.Volume
+	// refreshed says that the size of the volume was looked up for this request.
+	refreshed bool
+}
+
+var errands = sync.Pool{New: func() any { return new(errand) }}
+
+func changes(r *volume.Request) bool { return r.Op.Changes() && r.Len != 0 }
+
+// try serves a request on the caller if the attachment has an open for it, and the outcome there is final.
+func (a *attachment) try(r *volume.Request) bool {
+	v := a.route(changes(r))
+	if v == nil || !v.Try(r) {
+		return false
+	}
+	if r.Err != nil && (a.isRefusal(v, r.Err) || mayHaveGrown(v, r.Err)) {
+		r.Renew()
+		return false
+	}
+	return true
+}
+
+func (a *attachment) submit(r *volume.Request) {
+	q := errands.Get().(*errand)
+	q.attachment, q.request = a, r
+	q.send()
+}
+
+// isRefusal says whether an error is about the open, so that another one may serve the request.
+func (a *attachment) isRefusal(v *volume.Volume, err error) bool {
+	return errors.Is(err, backend.ErrStaleEpoch) || v != a.route(false)
+}
+
+// mayHaveGrown says whether a request is past the end of a volume that another gateway can resize.
+func mayHaveGrown(v *volume.Volume, err error) bool {
+	return v.Replicated() && errors.Is(err, volume.ErrOutOfRange)
+}
+
+// finalOr returns the error of an attachment whose state is final, and otherwise err. The export of such an attachment
+// may be closed, and a front end would take that for the end of the gateway.
+func (a *attachment) finalOr(err error) error {
+	if a.State().Final() {
+		_, err = a.open()
+	}
+	return err
+}
+
+func (q *errand) send() {
+	a, r := q.attachment, q.request
+	if q.sentTo = a.route(changes(r)); q.sentTo != nil {
+		r.Relay = q
+		q.sentTo.Submit(r)
+	} else if r.Err = a.export.volume().Check(r); r.Err != nil { // what is refused anyway must take nothing over
+		q.RequestDone(r)
+	} else {
+		q.wait()
+	}
+}
+
+// RequestDone implements volume.Completer.
+func (q *errand) RequestDone(r *volume.Request) {
+	switch e := q.attachment.export; {
+	case r.Err == nil:
+		q.finish()
+	case q.sentTo != nil && q.attachment.isRefusal(q.sentTo, r.Err):
+		q.wait()
+	case !q.refreshed && mayHaveGrown(e.volume(), r.Err):
+		q.refreshed = true
+		go func() { q.next(e.refresh(e.life)) }()
+	default:
+		q.finish()
+	}
+}
+
+func (q *errand) wait() {
+	a, r := q.attachment, q.request
+	if err := a.finalOr(nil); err != nil {
+		q.next(err)
+		return
+	}
+	a.export.waiting.add(pending{need: need{attachment: a, change: changes(r), refused: q.sentTo}, forsaken: r.Unwanted, next: q.next})
+}
+
+// next routes the request again, or fails it.
+func (q *errand) next(err error) {
+	if err == nil {
+		q.request.Renew()
+		q.send()
+		return
+	}
+	if !errors.Is(err, errNoOtherOpen) {
+		q.request.Err = q.attachment.finalOr(err)
+	}
+	q.finish()
+}
+
+func (q *errand) finish() {
+	r := q.request
+	*q = errand{}
+	errands.Put(q)
+	r.Done.RequestDone(r)
+}
+
+// extents asks one open after the other until one has the answer.
+func (a *attachment) extents(ctx context.Context, ask func(*volume.Volume) ([]backend.Extent, error)) (found []backend.Extent, err error) {
+	for {
+		v := a.route(false)
+		if v != nil {
+			if found, err = ask(v); mayHaveGrown(v, err) && a.export.refresh(ctx) == nil {
+				found, err = ask(v)
+			}
+			if err == nil || ctx.Err() != nil || !a.isRefusal(v, err) {
+				return found, err
+			}
+		}
+		if failure := a.export.waiting.await(ctx, need{attachment: a, refused: v}); errors.Is(failure, errNoOtherOpen) {
+			return found, err
+		} else if failure != nil {
+			return nil, a.finalOr(failure)
+		}
+	}
+}

@@ -1,0 +1,276 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// An export either owns its volume, or follows it: then it reads under the epoch of the last open, wherever that was.
+// This file takes an export from one to the other, and its attachments through their states. The steps that call the
+// MDS run under the export's turn, one at a time. The open is replaced while requests are in flight. Those that the old
+// one refuses go to the new one, so clients only see that they take longer.
+
+// need is what an attachment lacks for a request, or to begin.
+type need struct {
+	*attachment
+	// change says that the client is about to write, and claim that it needs the volume unless another gateway has it.
+	change, claim bool
+	// refused is the open that has refused the request, or nil.
+	refused *volume.Volume
+}
+
+// provide makes one attempt to meet a need. After a success, the request is routed again.
+func (e *export) provide(ctx context.Context, n need) error {
+	done, err := e.takeTurn(ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
+	switch state := n.State(); {
+	case state.Final():
+		_, err := n.open()
+		return err
+	case state == attach.Returning:
+		return e.readmit(ctx, n.attachment)
+	case state == attach.Standby && n.claim:
+		err = e.own(ctx, backend.OpenExclusive, attach.Purpose{})
+	case state == attach.Standby && n.change, state == attach.Holding && n.change && e.needsNewEpoch():
+		err = e.takeOver(ctx)
+	case state == attach.Standby && n.refused == e.volume():
+		return e.followAnew(ctx)
+	case n.refused == e.volume(): // the open still owns the volume, so the error is about something else
+		return errNoOtherOpen
+	}
+	if err == nil && n.change && n.State() == attach.Holding {
+		return e.letWrite(ctx, n.attachment)
+	}
+	return err
+}
+
+// errNoOtherOpen says that a request keeps the error with which it was refused.
+var errNoOtherOpen = errors.New("no other open would serve it")
+
+// lease gets the lease of a volume. Every open of this gateway goes through it, so the ledger sees them all.
+func (g *Gateway) lease(ctx context.Context, v backend.VolumeInfo, mode backend.OpenMode, p attach.Purpose) (backend.Lease, *attach.Tenure, error) {
+	ledger := &attach.Ledger{Records: g.meta, Traits: g.traits, Gateway: g.opts.Owner, Log: g.log}
+	return ledger.Open(ctx, v, p, func() (backend.Lease, error) {
+		lease, err := g.meta.OpenVolume(ctx, v.Name, g.opts.Owner, mode)
+		if err != nil || lease.Volume.ID == v.ID {
+			return lease, err
+		} else if !lease.Taken { // otherwise the next open must still fence the former owner
+			err = g.meta.CloseVolume(ctx, lease.Volume.ID, lease.Epoch)
+		}
+		return backend.Lease{}, errors.Join(replacedError(v.Name), err)
+	})
+}
+
+// openVolume opens a volume under a new lease.
+func (g *Gateway) openVolume(ctx context.Context, v backend.VolumeInfo, mode backend.OpenMode, p attach.Purpose) (*volume.Volume, *attach.Tenure, error) {
+	lease, t, err := g.lease(ctx, v, mode, p)
+	if err != nil {
+		return nil, nil, err
+	}
+	open, err := volume.OpenLeased(ctx, g.meta, g.chunks, lease, g.options())
+	return open, t, err
+}
+
+// own makes the export the owner of its volume.
+func (e *export) own(ctx context.Context, mode backend.OpenMode, p attach.Purpose) error {
+	info, err := e.lookUp(ctx)
+	if err != nil {
+		return err
+	}
+	return e.ownFound(ctx, info, mode, p)
+}
+
+func (e *export) ownFound(ctx context.Context, info backend.VolumeInfo, mode backend.OpenMode, p attach.Purpose) error {
+	g := e.gateway
+	if g.opts.TakeOver && mode != backend.OpenRollback {
+		mode, p.Forced = backend.OpenTakeOver, p.Stamp == 0
+	}
+	v, t, err := g.openVolume(ctx, info, mode, p)
+	if err != nil {
+		return err
+	}
+	if e.volume() != nil {
+		g.log.Info("the volume is here now", "volume", e.name, "epoch", v.Epoch(), "taken_from", info.Owner)
+	}
+	if e.replace(v, t); e.state().Disk {
+		e.noteDisk(ctx)
+	}
+	return nil
+}
+
+// takeOver gets the volume for a client's first write, unless it is a disk at another gateway.
+func (e *export) takeOver(ctx context.Context) error {
+	switch g, err := e.gateway, e.own(ctx, backend.OpenMove, attach.Purpose{}); {
+	case errors.Is(err, backend.ErrRollingBack):
+		return err
+	case g.traits.OtherWriters && (errors.Is(err, backend.ErrBusy) || errors.Is(err, backend.ErrNotSupported)):
+		e.sayRefused.Do(func() { g.log.Warn("writes are refused", "volume", e.name, "error", err) })
+		return fmt.Errorf("%w here: %v", ErrReadOnly, err)
+	case errors.Is(err, backend.ErrBusy):
+		return fmt.Errorf("%w here: %w: unmap it there, map it with --standby there too, or serve --take-over", ErrReadOnly, err)
+	default:
+		return err
+	}
+}
+
+// needsNewEpoch says whether a client that does not share the volume has written under the present open, and left. If
+// the next writer used the same epoch, that client's stamp would still be good. Clients that depend on the
+// present open keep it.
+func (e *export) needsNewEpoch() bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.vacated && !slices.ContainsFunc(e.attached, func(a *attachment) bool { return a.state == attach.Writing || a.Ends })
+}
+
+func (e *export) writersLocked() []*attachment {
+	return slices.DeleteFunc(slices.Clone(e.attached), func(a *attachment) bool { return a.state != attach.Writing })
+}
+
+// letWrite makes a writer of a client that has not written. Those whom that outdates, and the client's own next gateway,
+// can tell so before the first write is served.
+func (e *export) letWrite(ctx context.Context, a *attachment) (err error) {
+	e.mu.Lock()
+	t, writers := e.tenure, e.writersLocked()
+	e.mu.Unlock()
+	if t == nil {
+		return nil
+	}
+	if a.Sole || len(writers) == 0 {
+		err = t.Begin(ctx)
+	}
+	if errors.Is(err, backend.ErrStaleEpoch) {
+		e.volume().ApplyUpdate(backend.VolumeUpdate{Lost: true})
+		return fmt.Errorf("%w: volume %q has just been opened elsewhere", backend.ErrUnreachable, e.name)
+	}
+	if err == nil && a.Remember != nil {
+		if err = t.Keep(ctx); err == nil {
+			err = a.Remember(ctx, t.Stamp())
+		}
+	}
+	if err != nil {
+		return err
+	}
+	for _, other := range writers {
+		if a.Sole && other.Sole {
+			_ = other.outdate(ctx)
+		}
+	}
+	e.grant(a, t, attach.Wrote)
+	return nil
+}
+
+// grant lets a client write under the open of a tenure, unless that was lost meanwhile.
+func (e *export) grant(a *attachment, t *attach.Tenure, event attach.Event) {
+	stamp := t.Stamp()
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.tenure == t && a.state.After(event) == attach.Writing {
+		a.stamp, a.fenced = stamp, false
+		a.applyLocked(event)
+	}
+}
+
+// returnMode is how a writer gets its volume back. The ledger has shown by then that the present owner has not written,
+// so that one only goes back to standby.
+const returnMode = backend.OpenMove
+
+// readmit clears or outdates a client that is Returning.
+func (e *export) readmit(ctx context.Context, a *attachment) (err error) {
+	e.mu.Lock()
+	p := attach.Purpose{Stamp: a.stamp, Wary: a.Wary, Fenced: a.fenced}
+	e.mu.Unlock()
+	if e.presentTenure() == nil {
+		err = e.own(ctx, returnMode, p)
+	}
+	switch t := e.presentTenure(); {
+	case errors.Is(err, attach.ErrOutdated), err == nil && t != nil && !t.Admits(p.Stamp, a.Sole):
+		return a.outdate(ctx)
+	case errors.Is(err, backend.ErrNotFound):
+		err = fmt.Errorf("%w: %v", backend.ErrStaleEpoch, err)
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		a.endLocked(attach.Dropped, err)
+	case err == nil && t != nil:
+		a.remind(ctx, t.Stamp())
+		e.grant(a, t, attach.Cleared)
+	}
+	return err
+}
+
+// noteLoss tells the attachments if the storage or the MDS has refused the open by which the export owns its volume.
+func (e *export) noteLoss() {
+	if e.volume().Lost() == nil {
+		return
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	lost := e.volume().Lost()
+	if e.tenure == nil || lost == nil || !errors.Is(lost, backend.ErrStaleEpoch) {
+		return
+	}
+	e.tenure = nil
+	for _, a := range e.attached {
+		if a.Ends {
+			a.endLocked(attach.Dropped, lost)
+			continue
+		}
+		wrote := a.state == attach.Writing
+		if a.applyLocked(attach.Taken); wrote {
+			a.fenced = true
+			a.judgeSoon()
+		}
+	}
+}
+
+// replace makes next the open of the export and closes the old one. t is nil if next only follows the volume.
+func (e *export) replace(next *volume.Volume, t *attach.Tenure) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	former := e.current.Swap(next)
+	if e.tenure, e.vacated = t, false; t != nil {
+		e.owner, e.missing = "", nil
+		for _, a := range e.attached {
+			a.applyLocked(attach.Opened)
+		}
+	}
+	if former == nil {
+		return
+	}
+	e.announce()
+	e.background.Go(func() {
+		ctx, cancel := context.WithCancel(context.Background())
+		cancel() // nothing to wait for
+		_ = former.Close(ctx)
+	})
+}
+
+// epochRaised gives the writers of an open new stamps, when the backend has raised its epoch.
+func (g *Gateway) epochRaised(id backend.VolumeID, opened, now backend.Epoch) {
+	ctx, cancel := context.WithTimeout(context.Background(), renewTimeout)
+	defer cancel()
+	for _, e := range g.openExports() {
+		e.mu.Lock()
+		t, writers := e.tenure, e.writersLocked()
+		if t == nil || e.id != id || e.volume().Epoch() != opened {
+			e.mu.Unlock()
+			continue
+		}
+		for _, a := range writers {
+			a.stamp = attach.Stamp(now)
+		}
+		e.mu.Unlock()
+		for _, a := range writers {
+			a.remind(ctx, attach.Stamp(now))
+		}
+		_ = t.Raise(ctx, now) // the stamps are enough for the clients that are here
+	}
+}

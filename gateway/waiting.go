@@ -1,0 +1,132 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/attach"
+)
+
+// waiting has the requests of an export that no open can serve yet. One goroutine tries to meet their needs, for as
+// long as there are any.
+type waiting struct {
+	export *export
+	wake   chan struct{}
+
+	mu sync.Mutex // guards all below
+	// all is in the order of arrival. The goroutine runs while it is not empty, and alone removes from it.
+	all    []pending
+	closed bool
+}
+
+// pending is a request that waits.
+type pending struct {
+	need
+	since time.Time
+	// forsaken says that nobody waits for it any more.
+	forsaken func() bool
+	// next is called when the request can be routed again, or with an error.
+	next func(error)
+}
+
+// add has p.next called, usually on another goroutine.
+func (w *waiting) add(p pending) {
+	p.since = time.Now()
+	w.mu.Lock()
+	if w.closed {
+		w.mu.Unlock()
+		p.next(backend.ErrClosed)
+		return
+	}
+	defer w.mu.Unlock()
+	if w.all = append(w.all, p); len(w.all) == 1 {
+		w.export.background.Go(func() { _ = attach.Retry(context.Background(), w.wake, w.round, attach.Always) })
+	} else {
+		await.Wake(w.wake)
+	}
+}
+
+// await returns when a need is met or has failed.
+func (w *waiting) await(ctx context.Context, n need) error {
+	next := make(chan error, 1)
+	w.add(pending{need: n, forsaken: func() bool { return ctx.Err() != nil }, next: func(err error) { next <- err }})
+	select {
+	case err := <-next:
+		return err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+var errSomeWait = errors.New("some requests still wait")
+
+// round makes one attempt for each need, and returns nil if no request waits afterwards.
+func (w *waiting) round() error {
+	w.mu.Lock()
+	some := slices.Clone(w.all)
+	w.mu.Unlock()
+	outcomes := map[need]error{}
+	var left []pending
+	for _, p := range some {
+		err, tried := outcomes[p.need]
+		if !tried {
+			err = w.attempt(p)
+			outcomes[p.need] = err
+		}
+		switch deadline := w.export.gateway.opts.Deadline; {
+		case !mayPass(err):
+			p.next(err)
+		case p.forsaken():
+			p.next(fmt.Errorf("%w: the client is gone: %w", backend.ErrIO, err))
+		case w.export.life.Err() != nil, deadline > 0 && time.Since(p.since) >= deadline:
+			p.next(fmt.Errorf("%w: %w", backend.ErrIO, err))
+		default:
+			left = append(left, p)
+		}
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.all = append(left, w.all[len(some):]...); len(w.all) > 0 {
+		return errSomeWait
+	}
+	return nil
+}
+
+func (w *waiting) attempt(p pending) error {
+	ctx, cancel := w.export.life, func() {}
+	if d := w.export.gateway.opts.Deadline; d > 0 {
+		ctx, cancel = context.WithDeadline(ctx, p.since.Add(d))
+	}
+	defer cancel()
+	return w.export.provide(ctx, p.need)
+}
+
+// mayPass says whether a request waits after an attempt has failed: for the MDS, for the end of a rollback, or for a
+// gateway that has not written to let go of the volume.
+func mayPass(err error) bool {
+	return attach.Unanswered(err) || errors.Is(err, backend.ErrBusy) && !errors.Is(err, ErrReadOnly)
+}
+
+// backlog returns how many wait, and for how long the first has.
+func (w *waiting) backlog() (requests int, longest time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if len(w.all) == 0 {
+		return 0, 0
+	}
+	return len(w.all), time.Since(w.all[0].since)
+}
+
+// close refuses further requests.
+func (w *waiting) close() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.closed = true
+	await.Wake(w.wake)
+}

@@ -1,0 +1,199 @@
+package attach
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/records"
+)
+
+// Ledger decides whether a client that returns to a volume is outdated.
+//
+// Nobody writes without opening the volume, and each open raises its epoch. So a client is safe if the volume still has
+// the epoch of its stamp, and every later open counts as another writer. That needs nothing but epochs, and so holds on
+// every backend and against gateways of every release.
+//
+// But many opens bring no other writer: that of the client's own gateway after a crash, that of a flatten or a move,
+// and that of a client which only looks. Such an open vouches for itself in the volume's entry, and takes that back
+// before it lets a new client write. An entry that is missing or damaged can only fence a client without need.
+type Ledger struct {
+	Records backend.RecordStore
+	Traits  backend.Traits
+	// Gateway is the name under which this gateway opens volumes.
+	Gateway string
+	Log     *slog.Logger
+}
+
+// EntryKey is the key of the record with a volume's entry. It exists only while a writer may return.
+func EntryKey(id backend.VolumeID) string { return fmt.Sprint("writer/", uint64(id)) }
+
+const (
+	entryVersion  = 1
+	maxEntryBytes = 16 << 10
+	maxOpening    = 8
+)
+
+// entry says that no open after the epoch Since, up to Through, has let a new client write. The zero value is none.
+type entry struct {
+	Version int           `json:"v"`
+	Since   backend.Epoch `json:"since"`
+	Through backend.Epoch `json:"through"`
+	// Opening names the gateways that are about to make the next open. If one of them crashes before it can add its
+	// epoch, its name on the lease shows that the open was harmless.
+	Opening []string `json:"opening,omitempty"`
+}
+
+func decodeEntry(data []byte) (e entry) {
+	if len(data) > maxEntryBytes || json.Unmarshal(data, &e) != nil || e.Version != entryVersion || e.Since > e.Through {
+		return entry{}
+	}
+	return e
+}
+
+func entryAt(epoch backend.Epoch) entry {
+	return entry{Version: entryVersion, Since: epoch, Through: epoch}
+}
+
+// covers says whether an entry accounts for the last open of a volume.
+func (l *Ledger) covers(e entry, v backend.VolumeInfo) bool {
+	if l.Traits.Replicas == nil && len(e.Opening) > 0 { // a data directory forgets its leases when its process ends
+		return v.Epoch <= e.Through+1
+	}
+	return e.Version != 0 && (v.Epoch <= e.Through || slices.Contains(e.Opening, v.Owner))
+}
+
+// edit replaces the entry of a volume, or deletes it if change returns the zero value.
+func (l *Ledger) edit(ctx context.Context, id backend.VolumeID, change func(entry) entry) error {
+	errNone := errors.New("there is no entry to delete")
+	busy := fmt.Errorf("%w: other gateways keep opening %v", backend.ErrUnreachable, id)
+	_, err := records.Edit(ctx, l.Records, EntryKey(id), busy, func(old backend.Record) ([]byte, error) {
+		if next := change(decodeEntry(old.Data)); next.Version != 0 {
+			return json.Marshal(next)
+		} else if old.Version == 0 {
+			return nil, errNone
+		}
+		return nil, nil
+	})
+	if errors.Is(err, errNone) {
+		return nil
+	}
+	return err
+}
+
+// doWithout drops a lasting failure to vouch, since a volume must open on a full or read-only disk too.
+func (l *Ledger) doWithout(id backend.VolumeID, err error) error {
+	if err == nil || Unanswered(err) {
+		return err
+	}
+	l.Log.Warn("an open cannot be recorded, so a client that is away may be fenced without need", "id", uint64(id), "error", err)
+	return nil
+}
+
+// Purpose says what an open is for.
+type Purpose struct {
+	// Stamp is that of the client that returns, or 0. Wary is that of its Request.
+	Stamp Stamp
+	Wary  bool
+	// Fenced says that the storage has refused the open of that stamp.
+	Fenced bool
+	// Harmless says that the open will not change what the volume holds.
+	Harmless bool
+	// Forced says that an operator wants the present owner's clients fenced.
+	Forced bool
+}
+
+// outdates says whether a returning client is outdated, where since is the last open that may have brought a writer.
+func (l *Ledger) outdates(p Purpose, v backend.VolumeInfo, since backend.Epoch) bool {
+	switch stamp := backend.Epoch(p.Stamp); {
+	case p.Stamp == 0:
+		return false
+	case p.Stamp == OutdatedStamp:
+		return true
+	case p.Fenced && (v.Restored || v.Epoch <= stamp): // the metadata do not know who has fenced it
+		return true
+	case l.Traits.OtherWriters && v.Owner != "" && v.Owner != l.Gateway: // such a client may write without an open
+		return true
+	case l.Traits.NoEpochs:
+		return false
+	case stamp > v.Epoch:
+		return p.Wary || l.Traits.OtherWriters
+	default:
+		return stamp < since
+	}
+}
+
+// Open calls open for a volume that was just looked up, and vouches for it if a writer may return. For an outdated
+// client it returns ErrOutdated, and disturbs nobody. The caller must still ask Tenure.Admits afterwards, as another
+// writer may have come in between. If an error follows the open, the lease stays until it expires.
+func (l *Ledger) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open func() (backend.Lease, error)) (backend.Lease, *Tenure, error) {
+	t := &Tenure{ledger: l, volume: v.ID, turn: make(chan struct{}, 1), off: l.Traits.NoEpochs || v.State == backend.VolumeSnapshot}
+	var stored backend.Record
+	var err error
+	if !t.off {
+		if stored, err = l.Records.Record(ctx, EntryKey(v.ID)); Unanswered(err) {
+			return backend.Lease{}, nil, err
+		}
+	}
+	found := decodeEntry(stored.Data)
+	awaited, elsewhere := l.covers(found, v), v.Owner != "" && v.Owner != l.Gateway
+	if !awaited {
+		found = entryAt(v.Epoch)
+	}
+	if l.outdates(p, v, found.Since) {
+		return backend.Lease{}, nil, ErrOutdated
+	}
+	// An owner that the MDS does not hear may still have writers. Restored metadata may lack opens.
+	vouch := !t.off && !v.Restored && !(p.Forced && elsewhere) && (awaited || p.Stamp != 0 || p.Harmless && elsewhere)
+	if vouch {
+		err = l.edit(ctx, v.ID, func(e entry) entry { return l.announced(e, v) })
+		vouch = err == nil
+	} else if err = nil; len(stored.Data) > 0 {
+		err = l.edit(ctx, v.ID, l.withdrawn)
+	}
+	if err := l.doWithout(v.ID, err); err != nil {
+		return backend.Lease{}, nil, err
+	}
+	lease, err := open()
+	if err != nil || t.off {
+		t.opened, t.epoch = lease.Epoch, lease.Epoch
+		return lease, t, err
+	}
+	previous := cmp.Or(lease.Previous, v.Epoch)
+	t.opened, t.epoch, t.since, t.vouched, t.recorded = lease.Epoch, lease.Epoch, previous, vouch, vouch
+	if vouch {
+		err = l.edit(ctx, v.ID, func(e entry) entry {
+			if e.Version == 0 || e.Through < previous {
+				e = entryAt(previous)
+			}
+			t.since, e.Through = e.Since, max(e.Through, lease.Epoch)
+			return l.withdrawn(e)
+		})
+	} else if previous == v.Epoch && !(p.Forced && elsewhere) {
+		t.since = found.Since
+	}
+	return lease, t, l.doWithout(v.ID, err)
+}
+
+// announced returns the entry that says that this gateway is about to open a volume.
+func (l *Ledger) announced(e entry, v backend.VolumeInfo) entry {
+	if !l.covers(e, v) {
+		e = entryAt(v.Epoch)
+	}
+	if e.Through = max(e.Through, v.Epoch); !slices.Contains(e.Opening, l.Gateway) {
+		e.Opening = append(e.Opening[max(0, len(e.Opening)+1-maxOpening):], l.Gateway)
+	}
+	return e
+}
+
+// withdrawn returns an entry without the announcement of this gateway. A data directory has one gateway at a time, so
+// all of its announcements end.
+func (l *Ledger) withdrawn(e entry) entry {
+	e.Opening = slices.DeleteFunc(e.Opening, func(name string) bool { return name == l.Gateway || l.Traits.Replicas == nil })
+	return e
+}

@@ -1,0 +1,80 @@
+package attach
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// Registry is a backend.Meta that knows the attachments of all gateways. It refuses to remove, rename or roll back a
+// volume while one of them guards it. An MDS of release 4 returns backend.ErrNotSupported.
+type Registry interface {
+	// ReportAttachments replaces what the gateways have last said of the volumes. A report lasts as long as a lease.
+	ReportAttachments(ctx context.Context, reports []Report) error
+	// ListAttachments returns the reports about a volume, or for 0 about all volumes.
+	ListAttachments(ctx context.Context, volume backend.VolumeID) ([]Report, error)
+}
+
+// These limits bound one call of Registry.ReportAttachments.
+const (
+	MaxReports     = 512
+	MaxClients     = 32
+	MaxClientBytes = 128
+)
+
+// Report has the attachments of one volume at one gateway. One without clients withdraws the earlier ones.
+type Report struct {
+	Volume  backend.VolumeID
+	Gateway string
+	// Process is a random number of the gateway's process, and Sequence orders its reports, which may arrive late.
+	Process, Sequence uint64
+	// Size is the smallest size of the volume that one of the attachments goes by, or 0 if none needs it.
+	Size    int64
+	Clients []Client
+}
+
+// Client describes one attachment.
+type Client struct {
+	Kind  Kind
+	Name  string
+	State State
+	// Guards says that the client needs the volume to stay, whoever has its lease.
+	Guards bool
+}
+
+func (c Client) String() string {
+	return fmt.Sprintf("%s (%s)", strings.TrimSpace(string(c.Kind)+" "+c.Name), c.State)
+}
+
+// Unleased says that a client needs the volume although its gateway does not own it.
+func (r Report) Unleased() bool {
+	return slices.ContainsFunc(r.Clients, func(c Client) bool { return c.Guards && c.State != Holding })
+}
+
+// Names lists the first few of some clients with their gateways, for an error. It returns "" if there are none.
+func Names(reports []Report, which func(Client) bool) string {
+	const most = 3
+	var names []string
+	for _, r := range reports {
+		for _, c := range r.Clients {
+			if which(c) {
+				names = append(names, fmt.Sprintf("%v at %q", c, r.Gateway))
+			}
+		}
+	}
+	if len(names) > most {
+		names = append(names[:most], fmt.Sprintf("%d more", len(names)-most))
+	}
+	return strings.Join(names, ", ")
+}
+
+// CheckUnguarded returns backend.ErrBusy, with their names, if clients of the reports guard their volume.
+func CheckUnguarded(reports ...Report) error {
+	if names := Names(reports, func(c Client) bool { return c.Guards }); names != "" {
+		return fmt.Errorf("%w: it is attached to %s: stop or unmap that first; `volume disconnect` at its gateway cuts NBD and vhost-user clients off", backend.ErrBusy, names)
+	}
+	return nil
+}

@@ -1,0 +1,64 @@
+package device
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/records"
+	"github.com/opencurve/curve-nbd/internal/attach"
+)
+
+// A device of release 3 or 4 has no stamp. It names itself in a record instead, and counts as outdated once a later
+// device has done so. This file judges such a device when its gateway is upgraded, and fences one whose gateway is not.
+
+func holderKey(id backend.VolumeID) string { return fmt.Sprint("device-holder/", uint64(id)) }
+
+// holding is what such a device knows of the record that names it.
+type holding struct {
+	// Holder is the key of the record, and HolderVersion the version with which it was written.
+	Holder        string `json:"holder,omitempty"`
+	HolderVersion uint64 `json:"holder_version,omitempty"`
+	// Displaces says that the record named another device before.
+	Displaces bool `json:"displaces,omitempty"`
+}
+
+// checkHolder returns attach.ErrOutdated if a device has no stamp yet, and another has replaced it in its record.
+func (m *Manager) checkHolder(ctx context.Context, r record) error {
+	if r.Holder == "" || r.Stamp != 0 {
+		return nil
+	} else if m.records == nil {
+		return errors.New("this gateway is not on the cluster of the device's volume")
+	}
+	switch found, err := m.records.Record(ctx, r.Holder); {
+	case err != nil && !errors.Is(err, backend.ErrNotFound), err == nil && string(found.Data) == r.Backend:
+		return err
+	case r.isWary() || found.Version > r.HolderVersion:
+		return attach.ErrOutdated
+	}
+	return nil
+}
+
+// displaceHolder names a device in the record of its volume, if there is one that names a device of another machine.
+func (m *Manager) displaceHolder(ctx context.Context, r record) error {
+	if m.records == nil {
+		return nil
+	}
+	v, err := m.gateway.Volume(ctx, r.Volume)
+	if err != nil {
+		return err
+	}
+	errNobody := errors.New("no device is to be displaced")
+	_, err = records.Update(ctx, m.records, holderKey(v.ID), func(old backend.Record) ([]byte, error) {
+		if old.Version == 0 || slices.ContainsFunc(m.list(), func(here *mapping) bool { return here.record.Backend == string(old.Data) }) {
+			return nil, errNobody
+		}
+		return []byte(r.Backend), nil
+	})
+	if errors.Is(err, errNobody) {
+		return nil
+	}
+	return err
+}

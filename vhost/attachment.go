@@ -1,0 +1,135 @@
+package vhost
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/vhost/internal/guest"
+	"github.com/opencurve/curve-nbd/vhost/internal/wire"
+)
+
+// A guest outlives its connection, and so does its cache. Its stamp is therefore kept beside the in-flight area, which
+// the client shows again after a reconnect, and drops only when the guest resets the device. Not every client has such
+// an area, so a gateway that is replaced also passes the stamp to its successor.
+
+// history is what a gateway tells its successor about a guest. It travels as the body of a SetConfig message, which a
+// successor of release 4 ignores.
+type history struct {
+	Identity string       `json:"id,omitempty"`
+	Stamp    attach.Stamp `json:"stamp,omitempty"`
+	// Shares says that the guest was started under release 4, which let all guests share a disk.
+	Shares bool `json:"shares,omitempty"`
+	// unknown says that the last gateway has told nothing, so the guest may have written.
+	unknown bool
+}
+
+const historyKind = wire.SetConfig
+
+func (h history) message() wire.Message {
+	body, _ := json.Marshal(h) // it has only plain fields
+	return wire.Message{Kind: historyKind, Body: body}
+}
+
+// run is a guest's use of its disk, from the start of the first queue to the stop of the last.
+type run struct {
+	// writer is the attachment of a guest that runs and may write, else nil.
+	writer atomic.Pointer[attach.Attachment]
+	// refusal is not nil once the guest was refused because another one ran.
+	refusal atomic.Pointer[error]
+
+	mu    sync.Mutex // guards the fields below
+	begun bool
+	// note is in the in-flight area of the last run, or nil.
+	note *guest.Note
+}
+
+// request describes the connection's guest to the gateway.
+func (c *conn) request() attach.Request {
+	r := attach.Request{
+		Volume: c.disk.Volume, Identity: attach.ParseIdentity(c.history.Identity), Policy: attach.Reader, Kind: attach.Guest, Client: c.Peer().Address,
+	}
+	if !c.disk.ReadOnly {
+		r.Policy, r.Stamp, r.Stays, r.Remember = attach.Roaming, c.history.Stamp, true, c.run.remember
+		r.Sole, r.Caches = !c.shares(), c.history.unknown
+	}
+	return r
+}
+
+func (c *conn) shares() bool { return c.disk.Shared || c.history.Shares }
+
+func (r *run) remember(_ context.Context, s attach.Stamp) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	_, err := r.note.Raise(uint64(s))
+	return err
+}
+
+// beginRun is called by each queue before its first request. It shows the gateway the stamp of a guest that has
+// reconnected, and fences a guest that starts while another one runs. The caller holds the device's mu.
+func (c *conn) beginRun() (err error) {
+	r, a := &c.run, c.volume.Attachment()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err := c.inflight.Claim(c.volume.hash); err != nil || r.begun || c.disk.ReadOnly {
+		return err
+	}
+	r.note = c.inflight.Note()
+	stamp, err := r.note.Raise(uint64(a.Stamp()))
+	if err != nil {
+		return fmt.Errorf("the in-flight area cannot keep the guest's stamp: %w", err)
+	}
+	a.Return(attach.Stamp(stamp))
+	if other := c.socket.server.admit(c, a); other != nil {
+		a.Return(attach.OutdatedStamp)
+		_, err = r.note.Raise(uint64(attach.OutdatedStamp))
+		refusal := fmt.Errorf("the guest of %s is refused, and all its requests fail, because that of %s runs on this disk: "+
+			"stop it, or give `curve-nbd vhost add` --shared if the guests are made to share a disk", c.Peer().Address, other.Peer().Address)
+		r.refusal.Store(&refusal)
+		c.complain(refusal)
+	}
+	r.begun = true
+	return err
+}
+
+// end is called when the last queue has stopped.
+func (r *run) end() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.begun = false
+	r.writer.Store(nil)
+}
+
+// admit counts the guest of a connection as running, or returns another one that runs on its disk. In a migration, the
+// source has stopped its queues before the destination starts its own. A guest that may be outdated is in nobody's way.
+func (s *Server) admit(c *conn, a attach.Attachment) (rival *conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for other := range s.conns {
+		running := other.run.writer.Load()
+		if running == nil || other.disk.Volume != c.disk.Volume || c.shares() || a.State().Final() {
+			continue
+		}
+		other.endIfHungUp()
+		if state := (*running).State(); !other.HungUp() && (state == attach.Writing || state.Unwritten()) {
+			return other
+		}
+	}
+	c.run.writer.Store(&a)
+	return nil
+}
+
+// passHistory returns what the successor must know of the guest, whose queues have stopped.
+func (c *conn) passHistory() history {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	h := c.history
+	if c.volume != nil {
+		c.socket.server.gateway.KeepForSuccessor(c.volume.Info().Name)
+		h.Identity, h.Stamp = c.volume.identity, max(h.Stamp, c.volume.Attachment().Stamp())
+	}
+	return h
+}
