@@ -33,7 +33,7 @@ func TestStoresOfReleasesHaveEveryFormat(t *testing.T) {
 	archives, _ := filepath.Glob("testdata/releases/release-*.tar.xz")
 	listed, found := versions{}, versions{}
 	rows := regexp.MustCompile(`(?m)^\| ([^|]+) \| (\d+) \| release (\d+) \|`).FindAllStringSubmatch(string(page), -1)
-	for release := 1; release <= max(len(archives), 3); release++ {
+	for release := 1; release <= max(len(archives), 4); release++ {
 		for _, row := range rows {
 			if row[3] == strconv.Itoa(release) {
 				listed.note(row[1], row[2])
@@ -80,6 +80,9 @@ func (v versions) scanFile(path string) error {
 		v.note("copyset state", state[0])
 		if ages := state[le.Uint32(data[44:])+4:]; bytes.HasPrefix(ages, []byte("CurveAgs")) {
 			v.note("chunk ages", le.Uint32(ages[8:]))
+			if changed := ages[16+le.Uint32(ages[12:])+4:]; bytes.HasPrefix(changed, []byte("CurveChg")) {
+				v.note("changed blocks", le.Uint32(changed[8:]))
+			}
 		}
 	case has("CNBDRLOG"):
 		v.note("raft log", le.Uint32(data[8:]))
@@ -94,6 +97,8 @@ func (v versions) scanFile(path string) error {
 		v.scanJSON("encrypted backups", data)
 	case name == "curve-backup.json":
 		v.scanJSON("plain backups", data)
+	case strings.HasPrefix(name, "gateway-"):
+		v.scanJSON("name of a gateway", data)
 	case strings.HasPrefix(name, "identity."):
 		v.scanJSON("chunkserver directory", data)
 	}
@@ -102,9 +107,12 @@ func (v versions) scanFile(path string) error {
 
 // scanJSON reads the version from the first JSON object in data.
 func (v versions) scanJSON(format string, data []byte) {
-	var head struct{ Format, Version int }
+	var head struct {
+		Format, Version int
+		Import          int `json:"import_format"`
+	}
 	if json.NewDecoder(bytes.NewReader(data[max(0, bytes.IndexByte(data, '{')):])).Decode(&head) == nil {
-		v.note(format, max(head.Format, head.Version))
+		v.note(format, max(head.Format, head.Version, head.Import))
 	}
 }
 
@@ -128,11 +136,13 @@ func (v versions) scanMetadata(path string) error {
 		"mformat": "metadata layout", "n": "name record", "v": "volume record", "s": "segment record", "p": "snapshot record",
 		"q": "request record", "d": "server record", "k": "copyset record", "g": "member record", "f": "front end record",
 		"mrestored": "restore record", "mhistory": "history record", "mwriters": "writers record", "morders": "orders record",
-		"mversion": "cluster version",
+		"mversion": "cluster version", "o": "pool record", "x": "spare record",
 	}
 	byJSON := map[string]string{
 		"fiscsi/target/": "iSCSI target", "fnbd/client/": "NBD access rules", "ftask/": "task", "fschedule/": "schedule",
-		"fevents/": "events", "fmonitor/usage": "capacity history",
+		"fevents/": "events", "fmonitor/usage": "capacity history", "fiscsi/nvme-subsystem/": "NVMe subsystem",
+		"fvhost/": "vhost-user socket", "fbackup/source/": "source of a lazy import", "fgateway-name/": "claim of a gateway's name",
+		"fhealth/server/": "site and certificate of a server", "fhealth/mutes": "mutes", "fmonitor/problems/": "open problems",
 	}
 	db, err := bolt.Open(path, 0o600, &bolt.Options{ReadOnly: true})
 	if err != nil {

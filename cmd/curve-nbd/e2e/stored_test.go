@@ -16,7 +16,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/nvme/nvmetest"
 )
 
 // stored is a store that a release has written, unpacked. testdata/releases/make.sh describes it.
@@ -66,6 +68,12 @@ func TestStoresOfReleasesOpen(t *testing.T) {
 		{3, "killed-cluster", stored.openCluster},
 		{3, "restored-cluster", stored.openServers},
 		{3, "restored-cluster", stored.restoreMetadata},
+		{4, "machine", stored.openMachine},
+		{4, "machine-with-snapshots", stored.openMachineAndBackups},
+		{4, "killed-cluster", stored.openCluster},
+		{4, "restored-cluster", stored.openServers},
+		{4, "restored-cluster", stored.restoreMetadata},
+		{4, "cluster-with-pools", stored.openPools},
 	} {
 		t.Run(fmt.Sprintf("release %d %s", c.release, c.store), func(t *testing.T) {
 			t.Parallel()
@@ -76,7 +84,7 @@ func TestStoresOfReleasesOpen(t *testing.T) {
 
 func (s stored) serve(args ...string) *gateway {
 	s.t.Helper()
-	return serve(s.t, nil, append(args, "--nbd-listen", "unix:"+s.path("nbd.sock"), "--iscsi-listen", "127.0.0.1:0")...)
+	return serve(s.t, nil, append(args, "--nbd-listen", "unix:"+s.path("nbd.sock"), "--iscsi-listen", "127.0.0.1:0", "--nvme-listen", "127.0.0.1:0")...)
 }
 
 // openMachine keeps the recycle bin from expiring.
@@ -125,6 +133,31 @@ func (s stored) openServers() {
 	s.compare(s.serve("--mds", mds, "--owner", "gateway"))
 }
 
+// openPools completes the move and the lazy import that the release has left unfinished.
+func (s stored) openPools() {
+	mds := launch(s.t, nil, "mds", "--data-dir", s.path("mds"), "--listen", freeAddress(s.t), "--replicas", "1", "--min-servers", "1").address("mds")
+	for dir, pool := range map[string]string{"cs": "default", "bulk": "bulk"} {
+		launch(s.t, nil, "chunkserver", "--data-dir", s.path(dir), "--pool", pool, "--accept-older",
+			"--mds", mds, "--listen", freeAddress(s.t), "--peer-listen", freeAddress(s.t))
+	}
+	g := s.serve("--mds", mds, "--owner", "gateway")
+	qemuNBD(s.t, s.path("images/imported"), s.path("source.sock"), "--read-only", "--persistent", "--shared", "0")
+	g.must("volume", "import", "--lazy", "nbd+unix:///?socket="+s.path("source.sock"), "imported")
+	g.eventually("the import does not end", func() bool { return !g.isImporting("imported") })
+	g.eventually("the move does not end", func() bool {
+		info := mustJSON[api.Volume](g, "volume", "info", "moving")
+		return info.Pool == "bulk" && info.MovingFrom == ""
+	})
+	s.compare(g)
+	sockets := mustJSON[[]vhostSocketJSON](g, "vhost", "list")
+	if len(sockets) != 1 {
+		s.t.Fatalf("the vhost-user sockets are %v, want one", sockets)
+	}
+	if got, status := guestIO(s.t, connectGuest(s.t, sockets[0].Socket), nil); status != 0 || !bytes.Equal(got, s.read("images/archive")[:4096]) {
+		s.t.Errorf("the vhost-user disk returns status %d and %q", status, got)
+	}
+}
+
 func (s stored) restoreMetadata() {
 	must(s.t, os.RemoveAll(s.path("mds")))
 	if o := cli(s.t, nil, "mds", "restore", s.path("metadata.backup"), "--data-dir", s.path("mds")); o.code != 0 {
@@ -155,6 +188,32 @@ func (s stored) compareData(g *gateway) {
 	for target, image := range map[string]string{"shared": "plain", "bound": "clone"} {
 		if strings.Contains(targets, storedIQN+target) { // compareShown has checked that none is missing
 			s.compareUnit(g, target, image)
+		}
+	}
+	if strings.Contains(targets, storedNQN) {
+		s.compareSubsystems(g)
+	}
+}
+
+const storedNQN = "nqn.2026-12.io.curve:"
+
+// compareSubsystems reads a namespace, and checks that the subsystems still keep out a stranger and a host without its secret.
+func (s stored) compareSubsystems(g *gateway) {
+	s.t.Helper()
+	host := func(name, subsystem string) nvmetest.Host {
+		return nvmetest.Host{Address: strings.TrimPrefix(g.address("nvme"), "tcp:"), Name: storedNQN + name, Subsystem: storedNQN + subsystem}
+	}
+	c, err := host("host", "open").Attach(1)
+	must(s.t, err)
+	defer c.Close()
+	got := make([]byte, 16<<10)
+	if _, err := c.Queues[1].Do(nvmetest.Read(1, 0, got)); err != nil || !bytes.HasPrefix(s.read("images/nvme/open"), got) {
+		s.t.Errorf("the namespace differs from its image: %v", err)
+	}
+	for _, h := range []nvmetest.Host{host("stranger", "open"), host("host", "bound")} {
+		if c, err := h.Attach(1); err == nil {
+			c.Close()
+			s.t.Errorf("%s admits %s", h.Subsystem, h.Name)
 		}
 	}
 }

@@ -12,13 +12,16 @@ const firstCluster = "b90c05c"
 // release3 is the last commit whose raft log began a segment at each start.
 const release3 = "19e3e39d"
 
+// release4 is the last release. It is the first with pools, and the first that hands its clients to a successor.
+const release4 = "e5591e7f"
+
 // TestDirectoriesOfAnOldProgramOpen has those commits fill a data directory and a cluster. It changes program
 // meanwhile, so it must not be parallel.
 func TestDirectoriesOfAnOldProgramOpen(t *testing.T) {
 	if !longFaults {
 		t.Skip("it builds another program: see make test-faults")
 	}
-	for _, commit := range []string{firstCluster, release3} {
+	for _, commit := range []string{firstCluster, release3, release4} {
 		t.Run(commit, func(t *testing.T) { openDirectoriesOf(t, commit) })
 	}
 }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # make.sh NUMBER COMMIT: builds that release, has it write directories, and packs them into
-# release-NUMBER.tar.xz for stored_test.go. It needs root, qemu-utils and xz-utils, and a quarter of an hour.
+# release-NUMBER.tar.xz for stored_test.go. It needs root, qemu-utils, nbdkit and xz-utils, and a quarter of an hour.
 #
 # Each directory of the archive is a store, with what the test needs beside it:
 #   data/, cluster/, or mds/ and cs/   the store
@@ -25,9 +25,11 @@ hostname example
 mount -t tmpfs -o size=8G tmpfs /srv
 mount -t tmpfs tmpfs /run
 mkdir /srv/curve
+echo 11111111-1111-4111-8111-111111111111 >/run/boot_id
+mount --bind /run/boot_id /proc/sys/kernel/random/boot_id
 export CURVE_CONTROL=unix:/run/control.sock CURVE_CONFIG=/dev/null CURVE_TLS_DIR=/run/tls CURVE_TLS=off
 small=(--chunk-size 1M --segment-size 2M)
-iqn=iqn.2026-11.io.curve
+iqn=iqn.2026-11.io.curve nqn=nqn.2026-12.io.curve nbd=/run/nbd.sock
 
 await() {
   for _ in {1..300}; do "$@" >/dev/null 2>&1 && return; sleep 0.1; done
@@ -37,7 +39,7 @@ await() {
 begin() { mkdir -p "/srv/curve/$1"/{images,shown} && cd "/srv/curve/$1"; }
 
 serve() {
-  curve-nbd serve --nbd-listen unix:/run/nbd.sock "$@" 2>>/run/log &
+  curve-nbd serve --nbd-listen "unix:$nbd" "$@" 2>>/run/log &
   gateway=$!
   await curve-nbd status
 }
@@ -49,7 +51,7 @@ create() { # NAME SIZE FLAG...
 }
 
 change() { # NAME COMMAND: of qemu-io, to the volume and to its image
-  qemu-io -f raw -c "$2" "nbd+unix:///$1?socket=/run/nbd.sock"
+  qemu-io -f raw -c "$2" "nbd+unix:///$1?socket=$nbd"
   qemu-io -f raw -c "$2" "images/$1"
 }
 
@@ -57,14 +59,14 @@ writes=0
 put() { # NAME OFFSET...: 8 KiB at each, in lines that occur nowhere else
   local offset
   for offset in "${@:2}"; do
-    seq -f "write $((++writes)) line %0240g" 40 >/run/data
-    change "$1" "write -s /run/data $offset 8k"
+    seq -f "write $((++writes)) line %0240g" 40 >"$nbd.data"
+    change "$1" "write -s $nbd.data $offset 8k"
   done
 }
 
 put_large() { # NAME OFFSET: 136 KiB, of which a cluster writes the aligned 64 KiB to places
-  seq -f "write $((++writes)) line %01000g" 140 >/run/data
-  change "$1" "write -s /run/data $2 136k"
+  seq -f "write $((++writes)) line %01000g" 140 >"$nbd.data"
+  change "$1" "write -s $nbd.data $2 136k"
 }
 
 has_places() { put_large plain 2M && ls cluster/cs{1,2,3}/chunks/places/*; }
@@ -107,6 +109,16 @@ records() {
   curve-nbd acl add $iqn:bound any
   curve-nbd chap set $iqn:bound --user user --initiator $iqn:host --secret-file - <<<secret-of-the-user
   curve-nbd volume allow db/ --client vm1 --read-only
+  if ((release > 3)); then
+    for name in open bound; do
+      create nvme/$name 1M "${small[@]}"
+      put nvme/$name 4k
+      curve-nbd target create $nqn:$name
+      curve-nbd lun add $nqn:$name nvme/$name
+      curve-nbd acl add $nqn:$name $nqn:host
+    done
+    curve-nbd chap set $nqn:bound --user $nqn:host --initiator $nqn:host --secret-file - <<<DHHC-1:00:dGhlLXNlY3JldC1vZi10aGUtaG9zdC0zMi1ieXRlcy5f8wch:
+  fi
 }
 
 show_all() {
@@ -115,7 +127,9 @@ show_all() {
   [[ ! -e images/base ]] || show volume snapshot list base
 }
 
+# This one mostly waits, so it runs beside the others, with sockets of its own.
 machine() {
+  local CURVE_CONTROL=unix:/run/machine-control.sock nbd=/run/machine-nbd.sock
   begin machine
   serve --data-dir data
   volumes
@@ -213,7 +227,7 @@ restored_cluster() {
   ask 127.0.0.1:19810 delete 65537
   # The log of the deletions takes megabytes. Push it out, and move the state to a new server.
   create scratch 2M "${small[@]}"
-  for _ in {1..700}; do echo "write 0 1M"; done | qemu-io -f raw "nbd+unix:///scratch?socket=/run/nbd.sock"
+  for _ in {1..700}; do echo "write 0 1M"; done | qemu-io -f raw "nbd+unix:///scratch?socket=$nbd"
   await curve-nbd volume rm scratch --purge
   rm images/scratch
   ask 127.0.0.1:19810 snapshot 1
@@ -237,15 +251,70 @@ restored_cluster() {
   unset CURVE_MDS
 }
 
+has_masks() { # DIRECTORY: whether a chunk file there has format 3
+  put_large trimmed 0 && change trimmed "write -z -u 4k 4k" && sleep 2 && grep -rqaP '^CurveChk\x03' "$1/chunks"
+}
+
+# The chunkserver in bulk/ is a second pool. All are killed during a move to it, with a lazy import that has failed.
+cluster_with_pools() {
+  begin cluster-with-pools
+  local -x CURVE_MDS=127.0.0.1:19900
+  local mds default bulk
+  curve-nbd mds --data-dir mds --listen $CURVE_MDS --replicas 1 --min-servers 1 --copysets 1 2>>/run/log &
+  mds=$!
+  curve-nbd chunkserver --data-dir cs --listen 127.0.0.1:19910 --peer-listen 127.0.0.1:19911 2>>/run/log &
+  default=$!
+  await curve-nbd cluster status
+  serve
+  cp /run/tls/gateway-*.json .
+  await sh -c 'curve-nbd gateway list | grep example'
+  kill -9 $gateway # which stays an open problem
+  serve --owner gateway
+  await curve-nbd pool create bulk --replicas 1 --failure-domain disk
+  curve-nbd chunkserver --pool bulk --data-dir bulk --listen 127.0.0.1:19920 --peer-listen 127.0.0.1:19921 2>>/run/log &
+  bulk=$!
+  await sh -c 'curve-nbd copyset list | grep -w cs2'
+  create archive 2M "${small[@]}" --pool bulk
+  put archive 0 1020k
+  for name in moved moving trimmed; do
+    create $name 4M "${small[@]}"
+    put $name 0 2044k
+  done
+  curve-nbd volume move moved --pool bulk
+  put moved 4k
+  curve-nbd vhost add archive --serial stored-serial
+
+  seq -f "source line %01011g" 4096 >images/imported
+  printf '%s\n' "0 + 1" "0 0x350000 +" "0x351000 0xaf000 +" >/run/readable # all but a block outside the fingerprint
+  nbdkit --readonly --unix /run/source.sock --filter=ddrescue file images/imported ddrescue-mapfile=/run/readable
+  curve-nbd volume import --lazy "nbd+unix:///?socket=/run/source.sock" imported
+  await sh -c 'curve-nbd task list | grep -w failed'
+
+  await sh -c 'curve-nbd events | grep gateway-down'
+  curve-nbd health mute gateway-down --for 1h
+
+  await has_masks cs
+  for name in archive moved; do show volume info $name; done
+  kill -STOP $bulk
+  curve-nbd volume move moving --pool bulk --detach
+  sleep 2 # for the move to allocate the spare chunks of its first segment
+  kill -9 $gateway $mds $default $bulk
+}
+
 trap 'tail -n 20 /run/log >&2' ERR
 set -E
 {
-  machine
+  machine &
+  waiting=$!
   killed_cluster
   if ((release > 1)); then
     machine_with_snapshots
     restored_cluster
   fi
+  if ((release > 3)); then
+    cluster_with_pools
+  fi
+  wait $waiting
 } >/dev/null
 sleep 1 # for the killed to end
 cd /srv/curve

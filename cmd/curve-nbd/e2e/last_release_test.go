@@ -1,0 +1,97 @@
+package e2e
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// TestLastReleaseWorksWithThisProgram runs both programs together. It changes program, so it must not be parallel.
+func TestLastReleaseWorksWithThisProgram(t *testing.T) {
+	if !longFaults {
+		t.Skip("it builds another program: see make test-faults")
+	}
+	old := buildCommit(t, release4)
+	must(t, os.Symlink(sharedTLSDir(), filepath.Join(filepath.Dir(old), "tls")))
+	t.Run("gateways during a rolling upgrade", func(t *testing.T) { upgradeUnderMixedGateways(t, old) })
+	t.Run("replace on one machine", func(t *testing.T) { replaceGatewayOf(t, old, "--data-dir", t.TempDir()) })
+	t.Run("replace in a cluster", func(t *testing.T) {
+		mds, _, err := withProgram(old, func() *cluster { return clusterUp(t, "--copysets", "3") }).Servers()
+		must(t, err)
+		replaceGatewayOf(t, old, "--mds", mds[0].Address)
+	})
+}
+
+// withProgram has do start its servers and commands from another program.
+func withProgram[T any](other string, do func() T) T {
+	defer func(present string) { program = present }(program)
+	program = other
+	return do()
+}
+
+// upgradeUnderMixedGateways upgrades one server after the other, below a gateway of each program.
+func upgradeUnderMixedGateways(t *testing.T, old string) {
+	c := withProgram(old, func() *cluster { return clusterUp(t, "--copysets", "3") })
+	oldGateway := withProgram(old, func() *gateway { return c.serve("--owner", "old") })
+	newGateway := c.serve("--owner", "new")
+	handBackAndForth(t, "old-servers", oldGateway, newGateway)
+	for _, id := range []string{"cs1", "mds1", "cs2", "cs3"} {
+		c.must("cluster", "stop", id)
+		c.must("cluster", "start", id)
+		c.awaitHealthy()
+		handBackAndForth(t, "after-"+id, oldGateway, newGateway)
+	}
+	withProgram(old, func() string { return newGateway.must("volume", "list") })
+}
+
+// handBackAndForth moves a new volume twice in each direction. Each time, a client in standby follows the owner's
+// writes and takes the volume over with its own first write, which fences the former owner.
+func handBackAndForth(t *testing.T, volume string, from, to *gateway) {
+	t.Logf("volume %s", volume)
+	from.must("volume", "create", volume, "--size", "8G")
+	owner := marked{from.open(volume), t}
+	owner.write(0, 1)
+	for round := byte(1); round <= 4; round++ {
+		standby, newSegment := marked{to.open(volume), t}, uint64(round)<<30
+		standby.want(0, round)
+		owner.write(newSegment, round)
+		standby.want(newSegment, round)
+		standby.write(0, round+1)
+		if owner.Write(t.Context(), make([]byte, 4096), 0, 0) == nil {
+			t.Fatalf("the former owner still writes after takeover %d", round)
+		}
+		standby.want(0, round+1)
+		owner.Close()
+		owner, from, to = standby, to, from
+	}
+	owner.Close()
+}
+
+// replaceGatewayOf checks that an NBD client and a vhost-user guest keep their connections through `serve --replace`.
+func replaceGatewayOf(t *testing.T, old string, flags ...string) {
+	flags = append(flags, "--nbd-listen", "unix:"+socketDir(t)+"/nbd.sock")
+	g := withProgram(old, func() *gateway { return serve(t, nil, flags...) })
+	for _, name := range []string{"written", "unwritten", "guest"} {
+		g.must("volume", "create", name, "--size", "64M")
+	}
+	written, unwritten, vm := marked{g.open("written"), t}, marked{g.open("unwritten"), t}, connectGuest(t, g.addVhost("guest"))
+	written.write(0, 1)
+	unwritten.want(0, 0)
+	guestIO(t, vm, []byte("before"))
+
+	serveAt(t, g.control, nil, append(flags, "--replace")...)
+	g.wait()
+	written.want(0, 1)
+	for _, v := range []marked{written, unwritten} {
+		v.write(0, 2)
+		v.want(0, 2)
+	}
+	for _, want := range []string{"before", "after"} {
+		if got, status := guestIO(t, vm, nil); status != 0 || string(got) != want {
+			t.Errorf("the guest reads %q with status %d, want %q", got, status, want)
+		}
+		if _, status := guestIO(t, vm, []byte("after")); status != 0 {
+			t.Errorf("the guest's write has status %d", status)
+		}
+	}
+}
