@@ -18,7 +18,7 @@ for part in ${PARTS:-devices systemd machines qemu failover}; do
     devices) run scripts/e2e-kernel.sh -t 7200 ;;
     systemd) run go test -count=1 -v -timeout 60m -run '^(TestSystemd|TestDatabaseSnapshots)$' ./cmd/curve-nbd/kerneltest ;;
     machines) run go test -count=1 -v -timeout 180m -run '^TestMachines' ./cmd/curve-nbd/kerneltest ;;
-    qemu) run go test -count=1 -v -timeout 60m -run '^(TestQemuBootsFromAUnit|TestQemuBootsFromAUnitOnCurveBS|TestVirtualMachineMovesBetweenHosts|TestVhostGuestOfLibvirtOutlivesItsGatewayAndMigrates)$' ./cmd/curve-nbd/e2e ;;
+    qemu) run go test -count=1 -v -timeout 60m -run '^(TestQemuBootsFromAUnit|TestQemuBootsFromAUnitOnCurveBS|TestVirtualMachineMovesBetweenHosts|TestGuestWithARarelyWrittenDiskMigratesTenTimes|TestVhostGuestOfLibvirtOutlivesItsGatewayAndMigrates)$' ./cmd/curve-nbd/e2e ;;
     failover) run go test -count=1 -v -timeout 60m -run '^TestGatewayFailoverOver' ./cmd/curve-nbd/e2e ;;
     *) echo "unknown part $part: use devices, systemd, machines, qemu or failover" >&2 && exit 2 ;;
   esac

@@ -70,14 +70,25 @@ type machine struct {
 // startMachine starts a QEMU whose disk is the export of a gateway.
 func startMachine(t *testing.T, g *gateway, export string, args ...string) *machine {
 	t.Helper()
+	return launchMachine(t, append(nbdDiskOptions(g, export), args...)...)
+}
+
+func nbdDiskOptions(g *gateway, export string) []string {
 	_, socket, _ := strings.Cut(g.address("nbd"), ":")
+	return []string{
+		"-blockdev", fmt.Sprintf("driver=nbd,node-name=%[1]s,export=%[1]s,server.type=unix,server.path=%s", export, socket),
+		"-device", "virtio-blk-pci,drive=" + export,
+	}
+}
+
+// launchMachine starts a QEMU with the devices in args, and connects to its monitor.
+func launchMachine(t *testing.T, args ...string) *machine {
+	t.Helper()
 	qmp := filepath.Join(socketDir(t), "qmp")
 	m := &machine{t: t, exited: make(chan struct{})}
 	m.cmd = exec.Command("qemu-system-x86_64", append([]string{
 		"-accel", "tcg", "-m", "16", "-nodefaults", "-no-user-config", "-display", "none",
 		"-qmp", "unix:" + qmp + ",server=on,wait=off",
-		"-blockdev", fmt.Sprintf("driver=nbd,node-name=disk,export=%s,server.type=unix,server.path=%s", export, socket),
-		"-device", "virtio-blk-pci,drive=disk",
 	}, args...)...)
 	m.cmd.Stderr = &m.stderr
 	must(t, m.cmd.Start())
