@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
 	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
@@ -56,6 +58,29 @@ func (g *Gateway) owns(name string) bool {
 // Attachments lists who uses a volume, or for 0 any volume. everywhere is false if other gateways may have clients that
 // this one cannot see: on CurveBS, and with an MDS of release 4. It is for the commands of this module.
 func (g *Gateway) Attachments(ctx context.Context, id backend.VolumeID) (all []attach.Report, everywhere bool, err error) {
+	if all, everywhere, err = g.reports(ctx, id); err != nil {
+		return nil, everywhere, err
+	}
+	names := map[backend.VolumeID]string{}
+	for _, e := range g.openExports() {
+		names[e.id] = e.name
+	}
+	var unnamed []backend.VolumeID
+	for _, r := range all {
+		if names[r.Volume] == "" {
+			unnamed = append(unnamed, r.Volume)
+		}
+	}
+	found, err := lookup.Volumes(ctx, g.meta, unnamed...)
+	for i, r := range all {
+		if v := found[r.Volume]; v.State != backend.VolumeRecycled { // its name may be another volume's
+			all[i].Name = cmp.Or(names[r.Volume], v.Name)
+		}
+	}
+	return slices.DeleteFunc(all, func(r attach.Report) bool { return r.Name == "" }), everywhere, err
+}
+
+func (g *Gateway) reports(ctx context.Context, id backend.VolumeID) (all []attach.Report, everywhere bool, err error) {
 	var ids []backend.VolumeID
 	if id != 0 {
 		ids = append(ids, id)
@@ -86,7 +111,7 @@ func (g *Gateway) awaitGrowth(ctx context.Context, v backend.VolumeInfo) {
 	ctx, cancel := context.WithTimeout(ctx, renewEvery+renewTimeout)
 	defer cancel()
 	for range await.NowAndTicks(ctx, renewEvery/20) {
-		all, _, err := g.Attachments(ctx, v.ID)
+		all, _, err := g.reports(ctx, v.ID)
 		if err == nil && !slices.ContainsFunc(all, func(r attach.Report) bool { return r.Size != 0 && r.Size < v.Size }) {
 			return
 		}

@@ -153,6 +153,9 @@ func mapVolume(ctx *cli.Context) error {
 		TimeoutNs: int64(ctx.Duration("timeout")), ReattachTimeoutNs: int64(ctx.Duration("reattach-timeout")),
 		NbdsMax: ctx.String("nbds_max"), MaxPart: ctx.String("max_part"), Standby: ctx.Bool("standby"),
 	}, o)
+	if err == nil && !ctx.Bool("read-only") {
+		noteAtGateway(ctx, noteUnrecognised)
+	}
 	return err
 }
 

@@ -37,7 +37,8 @@ func vhostAddCommand() *cli.Command {
 		Usage:     "make a socket for a volume or a snapshot",
 		ArgsUsage: "VOLUME",
 		Description: `Makes the socket, and prints its path. Only the gateway's user and the members of --group may
-connect. The guest's memory must be shared. Repeating the command changes nothing.
+connect. The guest's memory must be shared. Repeating the command changes nothing. Without
+--shared, a guest that starts while another one runs on the disk is refused.
 
    curve-nbd vhost add vm1-root --group kvm
    curve-nbd vhost add installer@v1 --socket /run/vms/installer.sock`,
@@ -45,6 +46,7 @@ connect. The guest's memory must be shared. Repeating the command changes nothin
 			&cli.StringFlag{Name: "group", Usage: "let the members of `GROUP` connect, such as the one that QEMU runs in"},
 			&cli.StringFlag{Name: "socket", Usage: "listen on `PATH`", DefaultText: "in a directory beside the control socket"},
 			&cli.BoolFlag{Name: "read-only", Usage: "refuse the guest's writes"},
+			&cli.BoolFlag{Name: "shared", Usage: "let several guests of this host run on the disk at once, as for a cluster file system"},
 			&cli.Int64Flag{Name: "block-size", Usage: "show the guest logical blocks of `BYTES`: 512 or 4096", DefaultText: "the volume's, or 512 on CurveBS"},
 			&cli.StringFlag{Name: "serial", Usage: "give the disk the serial number `TEXT`, of up to 20 characters", DefaultText: "one that follows from the volume"},
 		),
@@ -52,6 +54,7 @@ connect. The guest's memory must be shared. Repeating the command changes nothin
 		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) (err error) {
 			req := &controlpb.VhostSocket{
 				Volume: ctx.Args().First(), Group: ctx.String("group"), ReadOnly: ctx.Bool("read-only"), BlockBytes: ctx.Int64("block-size"), Serial: ctx.String("serial"),
+				Shared: ctx.Bool("shared"),
 			}
 			if path := ctx.String("socket"); path != "" {
 				if req.Path, err = filepath.Abs(path); err != nil {
@@ -61,6 +64,9 @@ connect. The guest's memory must be shared. Repeating the command changes nothin
 			made, err := gw.Vhost().AddVhostSocket(deadline, req)
 			if err != nil {
 				return err
+			}
+			if !made.ReadOnly {
+				noteUnrecognised(deadline, ctx, gw)
 			}
 			if dir := closedDir(made.Path, made.Group); dir != "" {
 				say(ctx, "warning: the group %s cannot enter %s: remove the socket, and add it with --socket in another directory", plain.Name(made.Group), plain.Name(dir))
@@ -137,10 +143,11 @@ type vhostSocket struct {
 	Serial    string `json:"serial"`
 	Clients   int64  `json:"clients"`
 	Problem   string `json:"problem"`
+	Shared    bool   `json:"shared"`
 }
 
 func vhostSocketOf(s *controlpb.VhostSocket) vhostSocket {
-	return vhostSocket{s.Volume, s.Path, s.Group, s.ReadOnly, s.BlockBytes, s.Serial, s.Clients, s.Problem}
+	return vhostSocket{s.Volume, s.Path, s.Group, s.ReadOnly, s.BlockBytes, s.Serial, s.Clients, s.Problem, s.Shared}
 }
 
 func (s vhostSocket) Table(t table.Writer) { vhostSocketList{s}.Table(t) }
@@ -150,6 +157,10 @@ type vhostSocketList []vhostSocket
 func (list vhostSocketList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Volume", "Socket", "Clients", render.Minor("Group"), render.Minor("May"), render.Minor("Block"), render.Minor("Serial")})
 	for _, s := range list {
-		t.AppendRow(table.Row{s.Volume, s.Socket, s.Clients, orDash(s.Group), mayText(s.ReadOnly), s.BlockSize, orDash(s.Serial)})
+		may := mayText(s.ReadOnly)
+		if s.Shared {
+			may += ", shared"
+		}
+		t.AppendRow(table.Row{s.Volume, s.Socket, s.Clients, orDash(s.Group), may, s.BlockSize, orDash(s.Serial)})
 	}
 }

@@ -41,6 +41,7 @@ pg-data or team/db-1; every volume is offered as the NBD export of that name.
 			volumeMoveCommand(),
 			volumeScheduleCommand(),
 			volumeAttachInfoCommand(),
+			volumeClientsCommand(),
 			volumeDisconnectCommand(),
 			volumeAllowCommand(),
 			volumeDisallowCommand(),
@@ -93,7 +94,7 @@ func (v volumeView) Table(t table.Writer) {
 	}
 	t.AppendRow(table.Row{"State", v.State})
 	t.AppendRow(table.Row{"Epoch", v.Epoch})
-	t.AppendRow(table.Row{"Open by", orDash(v.Owner)})
+	t.AppendRow(table.Row{"Open by", openByText(api.Volume(v))})
 	t.AppendRow(table.Row{"Created", v.CreatedAt})
 	if v.RecycledAt != "" {
 		t.AppendRow(table.Row{"Recycled", v.RecycledAt})
@@ -106,7 +107,7 @@ func (list volumeList) Table(t table.Writer) {
 	withPool := poolColumn(list, poolText)
 	t.AppendHeader(withPool(table.Row{"Name", "ID", "Size", render.Minor("Block"), "State", "Open by", render.Minor("Created"), render.Minor("Limits")}, "Pool"))
 	for _, v := range list {
-		t.AppendRow(withPool(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.BlockSize, v.State, orDash(v.Owner), v.CreatedAt, limitsText(v)}, poolText(v)))
+		t.AppendRow(withPool(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.BlockSize, v.State, openByText(v), v.CreatedAt, limitsText(v)}, poolText(v)))
 	}
 }
 

@@ -63,7 +63,7 @@ func volumeRmCommand() *cli.Command {
 		Usage:     "remove a volume",
 		ArgsUsage: "NAME",
 		Description: `Moves a volume to the recycle bin: its name is free at once, its data is
-kept for a while. Fails with exit code 4 while a client has the volume open, and says
+kept for a while. Fails with exit code 4 while a client is attached at any gateway, and says
 which one, or while the volume is a unit of an iSCSI target.
 
    curve-nbd volume rm pg-data
@@ -84,6 +84,7 @@ func removeVolume(ctx *cli.Context) error {
 		if err != nil {
 			return err
 		}
+		noteUnseen(deadline, ctx, gw)
 		say(ctx, "moved %s to the recycle bin; %s", plain.Name(v.Name), wayBack(deadline, ctx.App.Name, gw, v))
 		return showToPrograms(ctx, viewOf(v))
 	})
@@ -92,7 +93,9 @@ func removeVolume(ctx *cli.Context) error {
 func purgeVolume(ctx *cli.Context) error {
 	var v backend.VolumeInfo
 	err := attend(ctx, "purge", func(work context.Context, gw *control.Client) (err error) {
-		v, err = gw.RemoveVolume(work, ctx.Args().First(), true)
+		if v, err = gw.RemoveVolume(work, ctx.Args().First(), true); err == nil {
+			noteUnseen(work, ctx, gw)
+		}
 		return err
 	})
 	if errors.Is(err, backend.ErrNotFound) {
@@ -171,6 +174,9 @@ The table of devices to map at boot gets the new name too. Other places that say
 
 func renameVolume(ctx *cli.Context) error {
 	v, err := admin.Rename(ctx.Context, gatewayOf(ctx, "control"), hostOf(ctx), ctx.Args().First(), ctx.Args().Get(1))
+	if err == nil {
+		noteAtGateway(ctx, noteUnseen)
+	}
 	return showOrFail(ctx, viewOf(v), err)
 }
 

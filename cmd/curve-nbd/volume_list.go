@@ -64,7 +64,11 @@ func listDirectory(ctx *cli.Context, deadline context.Context, gw *control.Clien
 	if err == nil && strings.Trim(ctx.Args().First(), "/") == "" {
 		defer noteUnlisted(deadline, ctx, gw)
 	}
-	return showOrFail(ctx, volumeList(api.VolumesOf(vs)), err)
+	list := api.VolumesOf(vs)
+	if err == nil {
+		err = addAttached(deadline, gw, list)
+	}
+	return showOrFail(ctx, volumeList(list), err)
 }
 
 func listRecycled(ctx *cli.Context) error {
@@ -112,7 +116,11 @@ func volumeInfoCommand() *cli.Command {
 				return show(ctx, view)
 			}
 			view.AllocatedBytes = &allocated
-			return showOrFail(ctx, view, err)
+			one := []api.Volume{api.Volume(view)}
+			if err == nil {
+				err = withGateway(ctx, func(deadline context.Context, gw *control.Client) error { return addAttached(deadline, gw, one) })
+			}
+			return showOrFail(ctx, volumeView(one[0]), err)
 		},
 	}
 }

@@ -99,7 +99,7 @@ func snapshotRollbackCommand() *cli.Command {
 		ArgsUsage: "VOLUME@SNAPSHOT",
 		Description: `Undoes what has changed since the snapshot. All snapshots stay, and a new one,
 before-rollback-TIME, keeps what the volume holds now. The volume keeps its size.
-Fails with exit code 4 while the volume is open. It is a task, and goes on after Ctrl-C
+Fails with exit code 4 while a client is attached. It is a task, and goes on after Ctrl-C
 or a crash. If you cancel it, the volume cannot be opened until you roll it back
 again, to any snapshot. On CurveBS a cancelled rollback has changed nothing, and the
 volume must not be an iSCSI unit, as it gets a new ID.
@@ -113,7 +113,11 @@ volume must not be an iSCSI unit, as it gets a new ID.
 
 func rollBack(ctx *cli.Context) error {
 	return runTask(ctx, new(rolledBack), func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
-		return gw.Layers().StartRollback(deadline, &controlpb.StartRollbackRequest{Snapshot: ctx.Args().First(), Discard: ctx.Bool("discard")})
+		t, err := gw.Layers().StartRollback(deadline, &controlpb.StartRollbackRequest{Snapshot: ctx.Args().First(), Discard: ctx.Bool("discard")})
+		if err == nil {
+			noteUnseen(deadline, ctx, gw)
+		}
+		return t, err
 	})
 }
 

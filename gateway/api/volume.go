@@ -34,6 +34,8 @@ type Volume struct {
 	// Pool is left out for the default pool. MovingFrom names the former pool until a move has ended.
 	Pool       string `json:"pool,omitempty"`
 	MovingFrom string `json:"moving_from,omitempty"`
+	// AlsoAttached names, in `volume list` and `volume info`, the gateways besides Owner at which it has clients.
+	AlsoAttached string `json:"also_attached,omitempty"`
 }
 
 // VolumeOf describes a volume.

@@ -27,7 +27,9 @@ const (
 
 // Report has the attachments of one volume at one gateway. One without clients withdraws the earlier ones.
 type Report struct {
-	Volume  backend.VolumeID
+	Volume backend.VolumeID
+	// Name is that of the volume. It is filled in for users, and not sent.
+	Name    string
 	Gateway string
 	// Process is a random number of the gateway's process, and Sequence orders its reports, which may arrive late.
 	Process, Sequence uint64

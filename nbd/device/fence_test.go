@@ -32,7 +32,7 @@ func (r *rig) holders() []backend.Record {
 func (r *rig) mapOnce(volume string) {
 	_, err := r.Unmap(r.t.Context(), r.mapped(spec(volume)).Path, false)
 	must(r.t, err)
-	r.until("it is unmapped", func() bool { return len(r.Devices()) == 0 })
+	r.until("it is unmapped", func() bool { return len(r.Devices())+len(r.gateway.Status().Exports) == 0 })
 }
 
 func TestADeviceFailsIfAnotherMachineHasHadItsVolumeMeanwhile(t *testing.T) {

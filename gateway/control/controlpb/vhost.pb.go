@@ -35,6 +35,8 @@ type VhostSocket struct {
 	BlockBytes int64 `protobuf:"varint,5,opt,name=block_bytes,json=blockBytes,proto3" json:"block_bytes,omitempty"`
 	// In a request, "" for one that follows from the volume.
 	Serial string `protobuf:"bytes,6,opt,name=serial,proto3" json:"serial,omitempty"`
+	// Several guests may run on the disk at once.
+	Shared bool `protobuf:"varint,9,opt,name=shared,proto3" json:"shared,omitempty"`
 	// The fields below are only in replies.
 	Clients int64 `protobuf:"varint,7,opt,name=clients,proto3" json:"clients,omitempty"`
 	// What is wrong with the socket or a client, or "".
@@ -113,6 +115,13 @@ func (x *VhostSocket) GetSerial() string {
 		return x.Serial
 	}
 	return ""
+}
+
+func (x *VhostSocket) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
 }
 
 func (x *VhostSocket) GetClients() int64 {
@@ -310,7 +319,7 @@ var File_gateway_control_controlpb_vhost_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_vhost_proto_rawDesc = "" +
 	"\n" +
-	"%gateway/control/controlpb/vhost.proto\x12\x14curve.nbd.control.v1\"\xd9\x01\n" +
+	"%gateway/control/controlpb/vhost.proto\x12\x14curve.nbd.control.v1\"\xf1\x01\n" +
 	"\vVhostSocket\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -318,7 +327,8 @@ const file_gateway_control_controlpb_vhost_proto_rawDesc = "" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x1f\n" +
 	"\vblock_bytes\x18\x05 \x01(\x03R\n" +
 	"blockBytes\x12\x16\n" +
-	"\x06serial\x18\x06 \x01(\tR\x06serial\x12\x18\n" +
+	"\x06serial\x18\x06 \x01(\tR\x06serial\x12\x16\n" +
+	"\x06shared\x18\t \x01(\bR\x06shared\x12\x18\n" +
 	"\aclients\x18\a \x01(\x03R\aclients\x12\x18\n" +
 	"\aproblem\x18\b \x01(\tR\aproblem\"H\n" +
 	"\x18RemoveVhostSocketRequest\x12\x16\n" +

@@ -157,6 +157,8 @@ func (m *Monitor) View(ctx context.Context, name string, values url.Values) (any
 		return m.promised(ctx, q.pool)
 	case "volumes":
 		return m.volumes(ctx, q)
+	case "attachments":
+		return m.attachments(ctx, q.volume)
 	case "snapshots":
 		c, err := m.catalog.answer(ctx, q.fresh)
 		return api.VolumesOf(c.snapshots[q.volume]), err
@@ -164,7 +166,7 @@ func (m *Monitor) View(ctx context.Context, name string, values url.Values) (any
 		log, err := m.events.answer(ctx, q.fresh)
 		return log.Find(events.Filter{After: uint64(q.after), Text: q.search, Volume: q.volume, Limit: q.limit}), err
 	}
-	return nil, fmt.Errorf("%w: no view %.40q: use overview, status, health, cluster, gateways, tasks, iostat, history, df, volumes, snapshots or events", backend.ErrNotFound, name)
+	return nil, fmt.Errorf("%w: no view %.40q: use overview, status, health, cluster, gateways, tasks, iostat, history, df, volumes, attachments, snapshots or events", backend.ErrNotFound, name)
 }
 
 // query has the parameters of all views.

@@ -30,6 +30,7 @@ type entry struct {
 	ReadOnly  bool   `json:"read_only,omitempty"`
 	BlockSize int64  `json:"block_size"`
 	Serial    string `json:"serial,omitempty"`
+	Shared    bool   `json:"shared,omitempty"`
 }
 
 func hashOf(name string) string { return fmt.Sprintf("%.16x", sha256.Sum256([]byte(name))) }
@@ -56,7 +57,7 @@ func (e entry) check() error {
 }
 
 func (e entry) disk() vhost.Disk {
-	return vhost.Disk{Volume: e.Volume, ReadOnly: e.ReadOnly, BlockSize: e.BlockSize, Serial: e.Serial}
+	return vhost.Disk{Volume: e.Volume, ReadOnly: e.ReadOnly, BlockSize: e.BlockSize, Serial: e.Serial, Shared: e.Shared}
 }
 
 var unusual = regexp.MustCompile(`[^\w@.-]`)

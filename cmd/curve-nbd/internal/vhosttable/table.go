@@ -188,7 +188,7 @@ func (t *Table) AddVhostSocket(ctx context.Context, req *controlpb.VhostSocket) 
 		return nil, err
 	}
 	r := row{entry: entry{
-		Format: format, Volume: v.Name, Path: req.Path, Group: req.Group, ReadOnly: req.ReadOnly || v.State == backend.VolumeSnapshot,
+		Format: format, Volume: v.Name, Path: req.Path, Group: req.Group, Shared: req.Shared, ReadOnly: req.ReadOnly || v.State == backend.VolumeSnapshot,
 		BlockSize: cmp.Or(req.BlockBytes, t.defaultBlockSize(v)), Serial: req.Serial,
 	}}
 	if err := r.check(); err != nil {
@@ -296,6 +296,7 @@ func (t *Table) describeWithVolume(ctx context.Context, r row) *controlpb.VhostS
 func (t *Table) describe(r row) *controlpb.VhostSocket {
 	m := &controlpb.VhostSocket{
 		Volume: r.Volume, Path: r.pathIn(t.opts.Dir), Group: r.Group, ReadOnly: r.ReadOnly || t.opts.ReadOnly, BlockBytes: r.BlockSize, Serial: r.Serial,
+		Shared: r.Shared,
 	}
 	if r.socket != nil {
 		m.Clients = int64(r.socket.Clients())

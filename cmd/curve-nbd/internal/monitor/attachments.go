@@ -1,0 +1,52 @@
+package monitor
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// Attachments says who uses the volumes.
+type Attachments struct {
+	Clients []Attachment `json:"clients"`
+	// Unseen says which clients this gateway cannot see, and is empty if it sees all.
+	Unseen string `json:"unseen"`
+}
+
+// Attachment is one use of a volume or a snapshot.
+type Attachment struct {
+	Volume  string `json:"volume"`
+	Gateway string `json:"gateway"`
+	Kind    string `json:"kind"`
+	Client  string `json:"client"`
+	State   string `json:"state"`
+}
+
+// attachments describes one volume, or for "" all. It has no cache, because people ask it before they remove a volume.
+func (m *Monitor) attachments(ctx context.Context, volume string) (Attachments, error) {
+	found := Attachments{Clients: []Attachment{}}
+	var v backend.VolumeInfo
+	var err error
+	if volume != "" {
+		if v, err = m.Gateway.Volume(ctx, volume); err != nil {
+			return found, err
+		}
+	}
+	reports, everywhere, err := m.Gateway.Attachments(ctx, v.ID)
+	if !everywhere && m.Store.Curve != nil {
+		found.Unseen = "CurveBS knows only the clients that have opened a volume to write, so this gateway cannot see others on other machines"
+	} else if !everywhere {
+		found.Unseen = "the MDS is of an earlier release, so this gateway cannot see clients of other gateways that have not written: upgrade the MDS"
+	}
+	for _, r := range reports {
+		for _, c := range r.Clients {
+			found.Clients = append(found.Clients, Attachment{r.Name, r.Gateway, string(c.Kind), c.Name, string(c.State)})
+		}
+	}
+	slices.SortStableFunc(found.Clients, func(a, b Attachment) int {
+		return cmp.Or(cmp.Compare(a.Volume, b.Volume), cmp.Compare(a.Gateway, b.Gateway))
+	})
+	return found, err
+}
