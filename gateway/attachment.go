@@ -87,7 +87,7 @@ func (a *attachment) applyLocked(event attach.Event) {
 
 func (a *attachment) describeLocked() attach.Client {
 	// A writer, and a client that ends with the lease, are guarded by that lease.
-	guards := a.state == attach.Standby || a.state == attach.Returning || a.state == attach.Holding && !a.Ends
+	guards := a.state == attach.Standby && !attach.OverlookStandby.Planted() || a.state == attach.Returning || a.state == attach.Holding && !a.Ends
 	return attach.Client{Kind: a.Kind, Name: a.Client, State: a.state, Guards: guards}
 }
 

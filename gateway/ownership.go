@@ -219,7 +219,7 @@ func (e *export) noteLoss() {
 	}
 	e.tenure = nil
 	for _, a := range e.attached {
-		if a.Ends {
+		if a.Ends || attach.FenceUnwritten.Planted() && a.state == attach.Holding {
 			a.endLocked(attach.Dropped, lost)
 			continue
 		}

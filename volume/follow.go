@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // errFollows: a change was submitted to a volume that only follows.
@@ -62,7 +63,8 @@ var errLayout = fmt.Errorf("%w: it was flattened, rolled back or removed", backe
 
 // hasLayout says whether a follower can still read a volume that Meta describes so.
 func (v *common) hasLayout(now backend.VolumeInfo) bool {
-	return now.Size > 0 && now.State != backend.VolumeRecycled && now.State != backend.VolumeRollingBack && (now.Source != 0) == v.hasSource
+	sameSource := (now.Source != 0) == v.hasSource || attach.MissFlatten.Planted()
+	return now.Size > 0 && now.State != backend.VolumeRecycled && now.State != backend.VolumeRollingBack && sameSource
 }
 
 // checkLayout returns ErrStaleEpoch if a follower has to follow its volume anew.

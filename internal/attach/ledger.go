@@ -133,6 +133,9 @@ func (l *Ledger) outdates(p Purpose, v backend.VolumeInfo, since backend.Epoch) 
 // writer may have come in between. If an error follows the open, the lease stays until it expires.
 func (l *Ledger) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open func() (backend.Lease, error)) (backend.Lease, *Tenure, error) {
 	t := &Tenure{ledger: l, volume: v.ID, turn: make(chan struct{}, 1), off: l.Traits.NoEpochs || v.State == backend.VolumeSnapshot}
+	if TrustOnCurveBS.Planted() && l.Traits.OtherWriters && !p.Fenced {
+		t.off, p.Stamp = true, 0
+	}
 	var stored backend.Record
 	var err error
 	if !t.off {

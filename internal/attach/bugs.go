@@ -1,0 +1,18 @@
+package attach
+
+// Bug is a mended fault that the model test of attachments puts back, to see that it finds it. Without the build tag
+// planted, none is ever in effect.
+type Bug int32
+
+const (
+	// NoBug is the product as it is.
+	NoBug Bug = iota
+	// TrustOnCurveBS lets every client write that returns to a volume of CurveBS.
+	TrustOnCurveBS
+	// FenceUnwritten fences a client that has not written when its gateway loses the volume.
+	FenceUnwritten
+	// OverlookStandby lets a volume be removed or rolled back under a client in standby.
+	OverlookStandby
+	// MissFlatten lets a follower go on reading from the source of a clone that was flattened.
+	MissFlatten
+)
