@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // gonePatience is how long the requests of a client that has hung up may make no progress
@@ -252,7 +253,12 @@ func (c *client) is(who string) bool {
 
 // openHere adds the clients of a volume at this gateway to the error that it is busy.
 func (g *Gateway) openHere(name string, err error) error {
-	found := g.clients.view(g.clients.ofVolume(name))
+	found := g.clients.view(slices.DeleteFunc(g.clients.ofVolume(name), func(c *client) bool { return c.handle.IsLost() }))
+	if e := g.lookup(name); e != nil && len(found) == 0 { // units and programs have no connection to show
+		if names := attach.Names(g.roll.reports([]backend.VolumeID{e.id}), attach.Client.Works); names != "" {
+			return fmt.Errorf("%w: volume %q is open here for %s: stop that first", backend.ErrBusy, name, names)
+		}
+	}
 	if len(found) == 0 {
 		return err
 	}

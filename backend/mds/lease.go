@@ -74,7 +74,7 @@ func (m *MDS) checkUnused(tx store.Txn, v *store.Volume, caller string) error {
 	if err != nil || v.Lease == nil || v.Lease.Owner() == caller || !m.renewals.alive(v) {
 		return cmp.Or(err, attach.CheckUnguarded(reports...))
 	}
-	if names := attach.Names(reports, func(c attach.Client) bool { return !c.State.Final() }); names != "" {
+	if names := attach.Names(reports, attach.Client.Works); names != "" {
 		return fmt.Errorf("%w; it is attached to %s", openBy(v, backend.ErrBusy), names)
 	}
 	return openBy(v, backend.ErrBusy)

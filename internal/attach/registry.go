@@ -51,6 +51,9 @@ func (c Client) String() string {
 	return fmt.Sprintf("%s (%s)", strings.TrimSpace(string(c.Kind)+" "+c.Name), c.State)
 }
 
+// Works says that the client can still use the volume.
+func (c Client) Works() bool { return !c.State.Final() }
+
 // Unleased says that a client needs the volume although its gateway does not own it.
 func (r Report) Unleased() bool {
 	return slices.ContainsFunc(r.Clients, func(c Client) bool { return c.Guards && c.State != Holding })
