@@ -67,6 +67,7 @@ func (q *errand) send() {
 		r.Relay = q
 		q.sentTo.Submit(r)
 	} else if r.Err = a.export.volume().Check(r); r.Err != nil { // what is refused anyway must take nothing over
+		r.Err = a.finalOr(r.Err)
 		q.RequestDone(r)
 	} else {
 		q.wait()

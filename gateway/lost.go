@@ -51,5 +51,5 @@ func (e *export) whyLostLocked() string {
 	case e.gateway.isOther(e.owner):
 		why = fmt.Sprintf("gateway %q has taken the volume over; what older clients here ask of it fails", e.owner)
 	}
-	return fmt.Sprintf("%s: `volume disconnect %s` cuts them off", why, e.name)
+	return fmt.Sprintf("%s: stop them; `volume disconnect %s` cuts them off, but an NBD client that reconnects counts as a new one", why, e.name)
 }

@@ -80,3 +80,11 @@ func TestNoGatewayIsBlamedForAVolumeThatIsGone(t *testing.T) {
 		t.Errorf("it says %q", why)
 	}
 }
+
+func TestFirstWriteTakesAVolumeBackWhoseLossHasGoneUnnoticed(t *testing.T) {
+	hosts := newHosts(t)
+	idle, other := openWith(t, hosts.a.OpenOrStandBy), openWith(t, hosts.b.OpenOrStandBy)
+	write(t, other, 0, 1)
+	write(t, idle, 4096, 2)
+	wantBlock(t, idle, 0, 1)
+}

@@ -32,6 +32,11 @@ func (e *export) provide(ctx context.Context, n need) error {
 		return err
 	}
 	defer done()
+	if n.change && !n.claim && n.State() == attach.Holding {
+		if err := e.checkLoss(ctx); err != nil {
+			return err
+		}
+	}
 	switch state := n.State(); {
 	case state.Final():
 		_, err := n.open()
@@ -51,6 +56,17 @@ func (e *export) provide(ctx context.Context, n need) error {
 		return e.letWrite(ctx, n.attachment)
 	}
 	return err
+}
+
+// checkLoss finds out whether the volume was taken since the last renewal, which a copyset can tell without the MDS. A
+// client whose first write went to a lost open would be outdated by a writer that came before it.
+func (e *export) checkLoss(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
+	defer cancel()
+	if err := e.volume().ProveOwner(ctx); !errors.Is(err, backend.ErrStaleEpoch) { // the open keeps that one
+		return err
+	}
+	return nil
 }
 
 // errNoOtherOpen says that a request keeps the error with which it was refused.

@@ -91,7 +91,7 @@ type rollback struct {
 
 // begin makes the rollback the volume's writer, which outdates the clients that are away. One that is refused must not.
 func (r rollback) begin(ctx context.Context) error {
-	return r.attachment.export.provide(ctx, need{attachment: r.attachment, change: true})
+	return r.attachment.export.provide(ctx, need{attachment: r.attachment, claim: true, change: true})
 }
 
 func (g *Gateway) withRollback(ctx context.Context, name string, do func(rollback) error) error {

@@ -3,6 +3,7 @@
 package simcluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -57,6 +58,32 @@ func TestModelOfAttachmentsFindsPlantedBugs(t *testing.T) {
 			t.Errorf("no seed has found %q", want)
 		}
 	}
+}
+
+// The gateway itself raises the epoch after a write that a chunkserver has not answered.
+func TestDeviceOnCurveBSIsNotOutdatedByItsOwnEpochs(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		at := newCurveSite(t)
+		err := withStory(1, at, func(s *story) error {
+			o := s.outposts[0]
+			device := &actor{role: roles[0], at: o}
+			s.actors = []*actor{device}
+			err := cmp.Or(s.connect(device), s.writeOne(o))
+			for i := range curvetest.Chunkservers {
+				at.cluster.Blackhole(i)
+			}
+			if err = cmp.Or(err, s.send(device.handle, backend.OpWrite, 0, make([]byte, blockBytes))()); err != nil {
+				return err
+			}
+			if v, err := o.meta.Volume(o.life, "v"); v.Epoch <= device.handle.Epoch() {
+				return fmt.Errorf("the epoch has not risen (%v)", err)
+			}
+			return cmp.Or(s.crash(o), s.outwait(o), s.connect(device), s.writeOne(o))
+		})
+		if err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 func runAttachments(t *testing.T, seed uint64) (err error) {

@@ -57,7 +57,22 @@ func (s *story) note(format string, args ...any) {
 	s.log = append(s.log, time.Now().Format("04:05.000 ")+fmt.Sprintf(format, args...))
 }
 
-func tellStory(seed uint64, at site) (err error) {
+func tellStory(seed uint64, at site) error {
+	return withStory(seed, at, func(s *story) error {
+		// The volume is a clone only at first, so it needs clients by then.
+		if err := cmp.Or(s.arrive(s.outposts[0]), s.arrive(s.outposts[1])); err != nil {
+			return err
+		}
+		for range storySteps {
+			if err := s.step(); err != nil {
+				return err
+			}
+		}
+		return s.conclude()
+	})
+}
+
+func withStory(seed uint64, at site, tell func(*story) error) (err error) {
 	s := &story{site: at, rnd: rand.New(rand.NewPCG(seed, 2)), stride: chunkBytes}
 	defer s.dying.Wait()
 	for i := range s.outposts {
@@ -68,12 +83,8 @@ func tellStory(seed uint64, at site) (err error) {
 		defer s.bury(s.outposts[i])
 	}
 	s.onCurveBS = s.outposts[0].Traits().OtherWriters
-	err = s.create(s.outposts[0])
-	for i := 0; i < storySteps && err == nil; i++ {
-		err = s.step()
-	}
-	if err == nil {
-		err = s.conclude()
+	if err = s.create(s.outposts[0]); err == nil {
+		err = tell(s)
 	}
 	if err != nil {
 		err = fmt.Errorf("%w, after:\n%s", err, strings.Join(s.log, "\n"))
@@ -94,7 +105,7 @@ func (s *story) step() error {
 		take   func(*outpost) error
 	}{
 		{8, s.arrive}, {5, s.comeBack}, {4, s.depart}, {6, s.readOne}, {10, s.writeOne}, {2, s.crash}, {2, s.replace}, {1, s.partition},
-		{1, s.outwait}, {1, s.changeMDS}, {2, s.flatten}, {3, s.move}, {2, s.rollBack}, {2, s.purge}, {1, s.grow},
+		{2, s.intrude}, {1, s.changeMDS}, {1, s.flatten}, {3, s.move}, {2, s.rollBack}, {2, s.purge}, {1, s.grow},
 	}
 	var urn []func(*outpost) error
 	for _, one := range steps {
@@ -230,6 +241,27 @@ func (s *story) crash(o *outpost) error {
 	s.note("gateway %d crashes", o.number)
 	s.bury(o)
 	return s.start(o)
+}
+
+// intrude has the gateway of a writer crash. Another client visits the volume, and may write, before the writer returns.
+func (s *story) intrude(o *outpost) error {
+	away := s.someone(func(a *actor) bool { return a.works() && a.wrote && a.remembers })
+	if away == nil {
+		return nil
+	}
+	visitor := &actor{role: role{name: "visitor", policy: attach.Roaming}, number: len(s.log), at: o}
+	if err := cmp.Or(s.crash(away.at), s.outwait(o), s.connect(visitor)); err != nil {
+		return err
+	}
+	err := s.read(visitor, 0)
+	if err == nil && s.rnd.IntN(2) == 0 {
+		err = s.beginWrite(visitor)()
+	}
+	visitor.handle.Release()
+	if err = cmp.Or(err, s.connect(away)); err != nil {
+		return err
+	}
+	return s.beginWrite(away)()
 }
 
 func (s *story) replace(o *outpost) error {
