@@ -32,6 +32,9 @@ func (a *attachment) blocks() uint64 { return uint64(a.namespace.size.Load() / a
 
 // bytes converts a range of blocks. It returns false if that ends beyond the namespace.
 func (a *attachment) bytes(first, count uint64) (off, length int64, ok bool) {
+	if first+count > a.blocks() {
+		a.namespace.catchUp()
+	}
 	blocks := a.blocks()
 	return int64(first) * a.blockSize, int64(count) * a.blockSize, first <= blocks && count <= blocks-first
 }

@@ -84,13 +84,24 @@ func (n *namespace) Offer(usable bool) {
 }
 
 func (n *namespace) Resized(size int64) {
-	if size <= n.size.Load() {
-		return
+	for grown := false; !grown; { // commands call this too, through catchUp
+		old := n.size.Load()
+		if size <= old {
+			return
+		}
+		grown = n.size.CompareAndSwap(old, size)
 	}
-	n.size.Store(size)
 	for key := range n.watchers.Range {
 		a := key.(*attachment)
 		a.controller.events.raiseChanged(a.id())
+	}
+}
+
+// catchUp takes in a growth that the gateway knows of, but that the path has not passed on yet.
+func (n *namespace) catchUp() {
+	if m := n.acquire(); m != nil {
+		defer m.release()
+		n.Resized(m.Info().Size)
 	}
 }
 
