@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -13,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/internal/progress"
 	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // These kinds differ from those of our own stores, so that a gateway without a snapshot server leaves them alone.
@@ -194,7 +194,7 @@ func (w *remoteWork) flatten(ctx context.Context, run *task.Run, args remoteArgs
 
 func (w *remoteWork) startRollback(ctx context.Context, snapshot string, discard bool) (task.Task, error) {
 	v, err := w.server.CheckReplace(ctx, snapshot)
-	if err = cmp.Or(err, w.checkUnread(v.Name)); err != nil {
+	if err = cmp.Or(w.checkUnattached(ctx, v), err); err != nil {
 		return task.Task{}, err
 	}
 	args := remoteArgs{Source: snapshot, Volume: v.Name, ID: v.ID, Epoch: v.Epoch, Size: v.Size, QoS: v.QoS}
@@ -204,12 +204,17 @@ func (w *remoteWork) startRollback(ctx context.Context, snapshot string, discard
 	return w.start(ctx, kindRemoteRollback, v.Name, args)
 }
 
-// checkUnread returns ErrBusy while this gateway exports a volume. The MDS does not know of clients that only read.
-func (w *remoteWork) checkUnread(name string) error {
-	if slices.ContainsFunc(w.gateway.Status().Exports, func(e gateway.ExportStatus) bool { return e.Name == name }) {
-		return fmt.Errorf("%w: volume %q is open here: stop its clients, which `status` shows", backend.ErrBusy, name)
+// checkUnattached returns ErrBusy, with their names, while clients of this gateway use a volume. The MDS does not
+// know of clients that only read.
+func (w *remoteWork) checkUnattached(ctx context.Context, v backend.VolumeInfo) error {
+	if v.ID == 0 { // the volume was not found
+		return nil
 	}
-	return nil
+	reports, _, err := w.gateway.Attachments(ctx, v.ID)
+	if names := attach.Names(reports, func(c attach.Client) bool { return !c.State.Final() }); names != "" {
+		return fmt.Errorf("%w: volume %q is open here for %s: stop or unmap that first", backend.ErrBusy, v.Name, names)
+	}
+	return err
 }
 
 // rollBack replaces the volume with a lazy clone, which takes seconds, and flattens that while it can be used. The
