@@ -112,6 +112,7 @@ var mayImport = map[string][]string{
 	"gateway/internal/...": {"backend"},
 
 	attachments:                   {"backend", "backend/records"},
+	"internal/guarantees":         {},
 	"backend/internal/attachwire": {"backend", "backend/internal/each", "backend/pb"},
 
 	"vhost":                 {"backend", "backend/socket", "volume", "gateway", "gateway/stream", "vhost/internal/..."},

@@ -1,0 +1,42 @@
+package guarantees
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/iscsi/registry"
+	"github.com/opencurve/curve-nbd/nvme/nvmetest"
+	nvmetarget "github.com/opencurve/curve-nbd/nvme/target"
+)
+
+func installNVMe(m *machine) server {
+	return &targetServer{m: m, prefix: "nqn.2026-12.io.curve:", login: loginNVMe, newPortal: func(targets *registry.Registry, cluster string) portal {
+		o := nvmetarget.Options{PortalGroup: m.portalGroup, Cluster: cluster, Logger: m.logger()}
+		if m.kind == onCluster {
+			o.Shared = m.link.meta
+		}
+		return nvmetarget.NewServer(m.gateway, targets, o)
+	}}
+}
+
+type nvmeSession struct{ controller *nvmetest.Controller }
+
+func loginNVMe(address, subsystem, host string) (session, error) {
+	c, err := nvmetest.Host{Address: address, Subsystem: subsystem, Name: host, Dial: dialPortal}.Attach(1)
+	return nvmeSession{c}, err
+}
+
+func (s nvmeSession) close() { s.controller.Close() }
+
+func (s nvmeSession) read(p []byte, off int64) error  { return s.do(nvmetest.Read(1, off, p)) }
+func (s nvmeSession) write(p []byte, off int64) error { return s.do(nvmetest.Write(1, off, p)) }
+
+func (s nvmeSession) do(c nvmetest.Command) error {
+	_, err := s.controller.Queues[1].Do(c)
+	if errors.Is(err, nvmetest.ErrInaccessible) {
+		return errStandby
+	} else if _, answered := errors.AsType[nvmetest.Failure](err); answered {
+		return fmt.Errorf("%w: %w", errRefused, err)
+	}
+	return err
+}

@@ -1,0 +1,60 @@
+package guarantees
+
+import "slices"
+
+// limit says why some cells of a rule are impossible. It must be a property of a protocol or of the design, and never a
+// fault of the code.
+type limit struct {
+	// An empty list stands for all front ends, or all backends.
+	fronts []*frontEnd
+	kinds  []*backendKind
+	reason string
+}
+
+func (l *limit) covers(f *frontEnd, b *backendKind) bool {
+	return (l.fronts == nil || slices.Contains(l.fronts, f)) && (l.kinds == nil || slices.Contains(l.kinds, b))
+}
+
+func of[T any](some ...T) []T { return some }
+
+var (
+	noServers = &limit{nil, of(onDirectory),
+		"A directory has no server but its gateway."}
+	oneGateway = &limit{nil, of(onDirectory),
+		"Only one process at a time can open a directory, so there is no second gateway."}
+	noPools = &limit{nil, of(onDirectory, onCurveBS),
+		"Only a cluster of curve-nbd moves volumes between pools."}
+	noChecksums = &limit{nil, of(onCurveBS),
+		"CurveBS stores the data, and gives the gateway no checksums to verify."}
+	unseenElsewhere = &limit{nil, of(onCurveBS),
+		"Curve's list of clients has only addresses, and cannot tell a reader from a writer. A gateway enters it only to write, so other gateways neither see its attachments nor can wait for them."}
+	newIdentity = &limit{nil, of(onCurveBS),
+		"On CurveBS, a rollback puts a new volume in the place of the old one, so there is none for a client to return to. Its requests wait or fail until it is attached anew."}
+	noMigration = &limit{nil, of(onCurveBS),
+		"On CurveBS, a write does not take a volume from a gateway that has it open."}
+	noStandbyDevice = &limit{of(viaDevice), of(onCurveBS),
+		"`map --standby` is refused on CurveBS, and any other writable device counts as a writer from its start."}
+
+	oneDevice = &limit{of(viaDevice), nil,
+		"Within one host, the source and the destination of a migration open the same device, so the gateway takes no part."}
+	nbdReconnects = &limit{of(viaNBD), nil,
+		"An NBD client that reconnects brings nothing that tells it from a new client."}
+	nbdFixedSize = &limit{of(viaNBD), nil,
+		"NBD tells a client the size only when it connects."}
+	otherPath = &limit{of(viaISCSI, viaNVMe), nil,
+		"The other writer may be the same host on another path, so an initiator may write again once its gateway has the volume back."}
+	standbyPath = &limit{of(viaISCSI, viaNVMe), nil,
+		"A target does not follow the writes of its initiators. While another gateway has the volume, its path is in standby and serves no IO."}
+	standbyUnlisted = &limit{of(viaISCSI, viaNVMe), nil,
+		"A path in standby serves no IO, and is no attachment. It counts when it has become active, about a second after the owner has left."}
+	opensAnew = &limit{of(viaLibrary), nil,
+		"The library's gateway ends with its program. A program that opens the volume anew is a new client."}
+	libraryWrites = &limit{of(viaLibrary), nil,
+		"A writable disk of the library counts as a writer from its start."}
+	noCommands = &limit{of(viaLibrary), nil,
+		"The library's gateway takes no commands, and runs no tasks."}
+	lockedByLibrary = &limit{of(viaLibrary), of(onDirectory),
+		"While a program has a directory open, no command can reach its volumes."}
+	sharedByDesign = &limit{of(viaDevice, viaNBD, viaISCSI, viaNVMe, viaLibrary), nil,
+		"Only vhost-user tells the gateway when a guest runs. Other clients of one gateway share the volume."}
+)

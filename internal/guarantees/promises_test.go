@@ -1,0 +1,115 @@
+package guarantees
+
+const e2e = "cmd/curve-nbd/e2e"
+
+// promises has the titles of the README, in its order.
+var promises = []promise{{
+	title: "A crash of the gateway loses no acknowledged write",
+	rules: []rule{
+		{"A write that was not flushed is there after a crash of its gateway.", writeSurvivesCrash, nil},
+	},
+	elsewhere: []citation{
+		{"In a directory, flushed writes survive a power cut.", "backend/chunkstore", "TestFlushedBlocksSurviveEveryPowerCut"},
+		{"In a cluster, acknowledged writes survive a power cut of all servers.", "backend/chunkserver", "TestPowerCutOfAllServersLosesNothingAcknowledged"},
+	},
+}, {
+	title: "A failed server causes a pause, not an IO error",
+	rules: []rule{
+		{"Reads and writes go on after the leading chunkserver has ended.", leaderFails, of(noServers)},
+	},
+	elsewhere: []citation{
+		{"Failover takes the [stated times](faults.md).", e2e, "TestFaults"},
+		{"An open volume works without an MDS.", e2e, "TestVolumeWithoutMDS"},
+		{"A second gateway takes over for iSCSI.", e2e, "TestGatewayFailoverOverISCSI"},
+		{"A second gateway takes over for NVMe/TCP.", e2e, "TestGatewayFailoverOverNVMe"},
+	},
+}, {
+	title: "Corruption is detected",
+	rules: []rule{
+		{"The read of a damaged block fails in a directory, and repairs it in a cluster.", blockRots, of(noChecksums)},
+	},
+}, {
+	title: "No read is stale",
+	rules: []rule{
+		{"Clients of one gateway see each other's writes.", clientsShare, nil},
+		{"A reader sees each write that another gateway has acknowledged.", readerFollows, of(oneGateway, standbyPath)},
+	},
+	elsewhere: []citation{
+		{"That holds while servers fail, under [two conditions](../guide/concepts.md#reads-are-not-stale).", e2e, "TestRandomFaultsStayLinearizable"},
+	},
+}, {
+	title: "A volume has one writing gateway",
+	rules: []rule{
+		{"A second gateway cannot open a writer's volume as a disk.", secondGatewayIsRefused, nil},
+		{"After a takeover, writes through the previous gateway fail.", takeoverFences, of(oneGateway)},
+	},
+}, {
+	title: "An outdated client never writes again",
+	rules: []rule{
+		{"A client that has written fails once another writer has had the volume, also after that one has left.", outdatedWhileConnected, of(oneGateway, otherPath)},
+		{"It still fails after `serve --replace`. NBD needs a unix socket without TLS.", fenceSurvivesReplace, of(oneGateway, otherPath, opensAnew)},
+		{"It fails if the other writer came during `serve --replace`. NBD needs a unix socket without TLS.", outdatedDuringReplace, of(otherPath, opensAnew)},
+		{"It fails if the other writer came after a crash of its gateway. A guest must bring its in-flight area.", outdatedAfterCrash, of(nbdReconnects, otherPath, opensAnew)},
+		{"It fails if the other writer came while its gateway was stopped, and after each further restart.", outdatedAfterRestart, of(nbdReconnects, otherPath, opensAnew)},
+	},
+}, {
+	title: "Nobody is fenced without need",
+	rules: []rule{
+		{"A writer goes on after crashes, restarts and replacements of its gateway.", ownRestartsAreHarmless, nil},
+		{"A writer goes on after a client has only read while its gateway was stopped.", lookIsHarmless, nil},
+		{"A writer goes on after a flatten while its gateway was stopped.", flattenIsHarmless, nil},
+		{"A writer goes on after a move while its gateway was stopped.", moveIsHarmless, of(noPools)},
+		{"A client that has not written goes on after other writers, and may then write. A device needs `--standby`.", unwrittenStandsBy, of(oneGateway, noStandbyDevice, libraryWrites)},
+		{"A disk migrates back and forth between gateways, whether or not it is written in between.", migratesOften, of(oneGateway, standbyPath, libraryWrites, noMigration)},
+	},
+}, {
+	title: "Whoever is attached counts",
+	rules: []rule{
+		{"Its gateway lists a client that reads, is idle or writes. Remove, purge, rename and rollback refuse and name it.", countsHere, of(noCommands)},
+		{"So does every other gateway.", countsElsewhere, of(oneGateway, unseenElsewhere)},
+		{"A client in standby still counts after the owner has left.", standbyCounts, of(oneGateway, unseenElsewhere, standbyUnlisted)},
+		{"No other gateway removes, renames or rolls back a writer's volume.", writerGuardsElsewhere, of(oneGateway)},
+		{"A gateway that cannot list a client says that its list may be incomplete.", blindnessIsAdmitted, of(lockedByLibrary)},
+		{"A socket or a target whose client has left holds nothing.", unusedHoldsNothing, of(lockedByLibrary)},
+		{"An outdated client holds nothing.", outdatedHoldsNothing, of(oneGateway, otherPath)},
+	},
+}, {
+	title: "Nobody reads by an outdated layout",
+	rules: []rule{
+		{"A writer keeps its data through a flatten and the removal of the source.", flattenReachesWriter, of(noCommands)},
+		{"A writer keeps its data through a move.", moveReachesWriter, of(noPools, noCommands)},
+		{"A reader follows a flatten at another gateway.", flattenReachesReader, of(oneGateway, standbyPath)},
+		{"A reader gets zeros after another gateway has flattened, trimmed and moved its clone.", moveReachesReader, of(noPools, standbyPath)},
+		{"A reader whose gateway was stopped during a rollback gets the snapshot's data.", rollbackReachesReader, of(newIdentity)},
+		{"A writer whose gateway was stopped during a rollback is outdated.", rollbackOutdates, of(nbdReconnects, otherPath, opensAnew, newIdentity)},
+		{"The next request after a resize can use the new space. A device must first get its size, within a second.", growthHere, of(nbdFixedSize, noCommands)},
+		{"That also holds for a resize at another gateway.", growthElsewhere, of(oneGateway, nbdFixedSize, unseenElsewhere)},
+	},
+}, {
+	title: "A second running guest on a disk is refused",
+	rules: []rule{
+		{"All requests of a second guest at the same gateway fail, unless the disk is shared.", secondGuestIsRefused, of(sharedByDesign)},
+		{"A disk migrates within one gateway.", migratesWithinHost, of(oneDevice)},
+	},
+}, {
+	title: "The cluster and NBD use mutual TLS on the network",
+	elsewhere: []citation{
+		{"Servers accept only certificates of their cluster.", e2e, "TestClusterLetsInItsOwn"},
+		{"NBD clients need a certificate.", e2e, "TestClientsWithACertificate"},
+	},
+}, {
+	title: "Memory is bounded",
+	elsewhere: []citation{
+		{"Many large writes over NBD leave the process within its bound.", e2e, "TestMemoryStaysBoundedUnderManyLargeWrites"},
+		{"Guests wait for memory.", "vhost", "TestQueuesThatAskForMoreThanTheClientsMemoryAllGetOn"},
+		{"iSCSI commands wait for memory.", "iscsi/target", "TestWritesBeyondAllMemory"},
+		{"NVMe commands wait for memory.", "nvme/target", "TestFullQueueNeedsBoundedMemoryAndCompletes"},
+	},
+}, {
+	title: "Scripts and stored data survive upgrades",
+	elsewhere: []citation{
+		{"Every released name stays.", "cmd/curve-nbd", "TestSurfaceIsKept"},
+		{"The stores of earlier releases open.", e2e, "TestStoresOfReleasesOpen"},
+		{"The last release works beside this one.", e2e, "TestLastReleaseWorksWithThisProgram"},
+	},
+}}

@@ -1,0 +1,132 @@
+package guarantees
+
+import (
+	"path"
+	"path/filepath"
+	"reflect"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// cellsAtOnce is far above the number of CPUs, because most cells wait for a timer of the product.
+const cellsAtOnce = 32
+
+// promise is one item of the README's section "What to rely on".
+type promise struct {
+	title string
+	rules []rule
+	// elsewhere has the parts that do not depend on a pair of a front end and a backend.
+	elsewhere []citation
+}
+
+// rule is one row of the table.
+type rule struct {
+	text   string
+	check  func(*cell)
+	limits []*limit
+}
+
+// citation names a test of another package, by its directory and its function.
+type citation struct{ text, dir, test string }
+
+// name is that of the rule's check.
+func (r rule) name() string {
+	return path.Ext(runtime.FuncForPC(reflect.ValueOf(r.check).Pointer()).Name())[1:]
+}
+
+// limitOf returns why a cell is impossible, or nil if it must pass.
+func (r rule) limitOf(f *frontEnd, b *backendKind) *limit {
+	for _, l := range r.limits {
+		if l.covers(f, b) {
+			return l
+		}
+	}
+	return nil
+}
+
+func allRules() (all []rule) {
+	for _, p := range promises {
+		all = append(all, p.rules...)
+	}
+	return all
+}
+
+func allPairs(yield func(*frontEnd, *backendKind) bool) {
+	for _, b := range backends {
+		for _, f := range frontEnds {
+			if !yield(f, b) {
+				return
+			}
+		}
+	}
+}
+
+func TestGuarantees(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(300)) // hundreds of short-lived gateways leave much garbage
+	shared := map[*backendKind]storage{}
+	for _, b := range backends {
+		if b.costly {
+			shared[b] = b.start(t)
+		}
+	}
+	var cells errgroup.Group
+	cells.SetLimit(cellsAtOnce)
+	for _, r := range allRules() {
+		for f, b := range allPairs {
+			if r.limitOf(f, b) != nil {
+				continue
+			}
+			cells.Go(func() error {
+				t.Run(path.Join(r.name(), f.name, b.name), func(t *testing.T) {
+					defer func() {
+						if t.Skipped() {
+							t.Error("a cell must pass, or have a limit that says why it cannot")
+						}
+					}()
+					r.check(newCell(t, f, b, shared[b]))
+				})
+				return nil
+			})
+		}
+	}
+	must(t, cells.Wait())
+}
+
+func TestEveryRuleRunsAndEveryLimitApplies(t *testing.T) {
+	for _, p := range promises {
+		if len(p.rules)+len(p.elsewhere) == 0 {
+			t.Errorf("nothing shows the promise %q", p.title)
+		}
+	}
+	for _, r := range allRules() {
+		used := map[*limit]bool{}
+		for f, b := range allPairs {
+			used[r.limitOf(f, b)] = true
+		}
+		if !used[nil] {
+			t.Errorf("%s runs nowhere", r.name())
+		}
+		for _, l := range r.limits {
+			if !used[l] || l.reason == "" {
+				t.Errorf("%s has a limit without a cell or without a reason: %q", r.name(), l.reason)
+			}
+		}
+	}
+}
+
+func TestCitedTestsExist(t *testing.T) {
+	for _, p := range promises {
+		for _, c := range p.elsewhere {
+			files, err := filepath.Glob(filepath.Join(root, c.dir, "*_test.go"))
+			must(t, err)
+			if !slices.ContainsFunc(files, func(file string) bool { return strings.Contains(readFile(t, file), "\nfunc "+c.test+"(") }) {
+				t.Errorf("%s has no %s, which is to show the promise %q", c.dir, c.test, p.title)
+			}
+		}
+	}
+}
