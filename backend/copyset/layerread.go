@@ -151,7 +151,9 @@ func (r *reader) leadersExtents(ctx context.Context, probe backend.Op, dst []bac
 			return dst[:kept], r.notLeader()
 		}
 		redo := r.gate.redo.Load()
-		probe.Epoch = r.state.Volumes.EpochOf(probe.Volume)
+		if probe.Epoch = r.state.Volumes.EpochOf(probe.Volume); probe.Epoch == state.DeletedEpoch { // Its deleted chunks would pass for holes.
+			return dst[:kept], r.state.StaleEpoch(probe.Volume, 0)
+		}
 		err := r.readable(&probe, l, redo)
 		if err == nil {
 			dst, err = find(ctx, &probe, dst[:kept])
