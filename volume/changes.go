@@ -49,9 +49,15 @@ func (v *Volume) Changes(ctx context.Context, since *Baseline, off, length int64
 	changed := w.lookAhead(backend.Survey{Changes: true, Since: version}, off, length, maxExtents, isOld)
 	layered := w.lookAhead(backend.Survey{Changes: true}, off, length, maxExtents, isNew)
 	allocated := w.lookAhead(backend.Survey{}, off, length, maxExtents, isNew)
+	// No copyset knows the snapshot of an unwritten clone, so restored metadata may have it although it was removed. The
+	// clone may then have been flattened and moved, which leaves no trace of the blocks that it has zeroed.
+	untraced := w.replicated() && since.info.Source != 0 && since.segments.next(0) == nil && (v.clone == nil || v.clone.flat.Load())
 	return w.walk(ctx, off, length, maxExtents, dst, w.byWholeChunks(off+length, func(p place, chunk backend.ChunkRef) ([]backend.Extent, error) {
 		if isOld(p.Segment) {
 			return w.wholeChanges(ctx, changed, p, chunk, version)
+		}
+		if untraced {
+			return []backend.Extent{{Length: chunk.Size}}, nil
 		}
 		// The copyset of a newer segment may not know the snapshot. All that the chunk has is new.
 		inLayers, err := w.wholeChanges(ctx, layered, p, chunk, 0)
