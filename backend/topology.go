@@ -378,7 +378,7 @@ type MDSInfo struct {
 }
 
 // Restore says that the metadata were restored from an older copy, and that nobody has accepted yet
-// what was lost. It is zero if there is nothing to accept.
+// what was lost. If there is nothing to accept, only Held may be set.
 type Restore struct {
 	// BackupAt is when the copy was made, zero if that is not known.
 	BackupAt, At time.Time
@@ -386,6 +386,24 @@ type Restore struct {
 	Newer []NewerChunks
 	// Obsolete are the volumes and snapshots that cannot be read as the copy has them, oldest volume first.
 	Obsolete []ObsoleteRecord
+	// Kept lists the volumes with data that the metadata cannot account for. The restore is not accepted until an
+	// operator has given up each. An MDS of release 4 or older leaves it empty, and frees all that is Newer.
+	Kept []KeptData
+	// Held lists the volumes that the copy has in the recycle bin. They do not expire until an operator gives them up.
+	Held []KeptData
+}
+
+// KeptData is what is kept of one volume after a restore of the metadata.
+type KeptData struct {
+	Volume VolumeID
+	// Name is "" if the whole volume is newer.
+	Name string
+	// Bytes is the space of its newer chunks. For a volume that is held, it is the volume's size.
+	Bytes int64
+	// Snapshots counts its snapshots that the metadata do not know.
+	Snapshots int
+	// Lost says that data from before the copy is missing too, so parts of the volume stay unreadable once it is given up.
+	Lost bool
 }
 
 // ObsoleteRecord is a volume or snapshot of restored metadata that refers to deleted data.
@@ -403,7 +421,7 @@ const (
 	FateDeleted Fate = "deleted"
 	// FateFlattened: it is a clone whose source was deleted. Accepting the restore detaches it.
 	FateFlattened Fate = "flattened"
-	// FateMoved means that its data has moved to chunks that the copy does not know. The restore cannot be accepted.
+	// FateMoved means that its data has moved to chunks that the copy does not know.
 	FateMoved Fate = "moved"
 )
 

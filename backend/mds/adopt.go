@@ -143,13 +143,3 @@ func linkFirstFree(tx store.Txn, v *store.Volume, names ...string) (err error) {
 	}
 	return err
 }
-
-// endAdoption sees to it that no volume is adopted while its chunks are freed.
-func endAdoption(tx store.Txn) error {
-	r, err := store.GetRestored(tx)
-	if err != nil || r == nil {
-		return err
-	}
-	r.VolumesUpTo = 0
-	return store.PutRestored(tx, r)
-}

@@ -230,7 +230,7 @@ func releaseSource(tx store.Txn, clone *store.Volume) error {
 	}
 	v.Clones--
 	s.Clones--
-	s.Removed = s.Hidden && s.Clones == 0
+	s.Removed = s.Removed || s.Hidden && s.Clones == 0
 	return errors.Join(store.PutVolume(tx, v), store.PutSnapshot(tx, s))
 }
 

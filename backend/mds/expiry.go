@@ -54,7 +54,7 @@ type removal struct {
 	at time.Duration
 }
 
-// removals lists them, the oldest first. The time of a volume that an older release has removed begins now.
+// removals lists those that are not held, the oldest first. The time of a volume that an older release has removed begins now.
 func (m *MDS) removals(ctx context.Context) (all []removal, err error) {
 	var undated []backend.VolumeID
 	now := m.uptime.now()
@@ -62,7 +62,11 @@ func (m *MDS) removals(ctx context.Context) (all []removal, err error) {
 		volumes, err := store.Recycled(tx)
 		for i := 0; i < len(volumes) && err == nil; i++ {
 			var at time.Duration
-			if at, err = store.RemovalUptime(tx, volumes[i]); volumes[i].State == store.VolumePurging {
+			standing, failed := store.GetStanding(tx, volumes[i].ID)
+			if failed != nil {
+				return failed
+			}
+			if at, err = store.RemovalUptime(tx, volumes[i]); volumes[i].State == store.VolumePurging || standing.Held {
 				continue
 			}
 			if all = append(all, removal{volumes[i].ID, cmp.Or(at, now)}); at == 0 {
@@ -109,6 +113,9 @@ func (m *MDS) date(ctx context.Context, ids []backend.VolumeID, now time.Duratio
 // for others: a volume may have been recovered and removed again since it was listed.
 func expiredBy(cutoff time.Duration) func(store.Txn, *store.Volume) error {
 	return func(tx store.Txn, v *store.Volume) error {
+		if s, err := store.GetStanding(tx, v.ID); err != nil || s.Held && v.State != store.VolumePurging {
+			return cmp.Or(err, fmt.Errorf("%w: it is held since a restore of the metadata", backend.ErrBusy))
+		}
 		at, err := store.RemovalUptime(tx, v)
 		if err == nil && v.State != store.VolumePurging && at > cutoff {
 			return fmt.Errorf("%w: it is kept for another %v", backend.ErrBusy, at-cutoff)

@@ -113,7 +113,7 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 	if err := m.AwaitWitnesses(ctx); err != nil { // it may find that epochs and sessions have to be skipped
 		return backend.Lease{}, err
 	}
-	partial, err := m.isPartial(ctx, name)
+	inv, err := m.inventoryForOpen(ctx, name)
 	if err != nil {
 		return backend.Lease{}, fmt.Errorf("open volume %q: %w", name, err)
 	}
@@ -136,7 +136,9 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 			}
 		}
 		before, former = v.Epoch, v.Lease
-		v.Partial = v.Partial || partial
+		if err := m.admitRestored(tx, v, inv); err != nil {
+			return store.Request{}, err
+		}
 		taken, err := m.acquire(v, owner, mode)
 		if err != nil {
 			return store.Request{}, err

@@ -67,6 +67,9 @@ type MDS struct {
 	firstEpoch backend.Epoch
 	// resumeBy: see ResumeWithin.
 	resumeBy time.Time
+	// inventoryTurn holds a token while somebody takes an inventory and acts on it. It guards recent.
+	inventoryTurn chan struct{}
+	recent        recentInventory
 
 	snapshots SnapshotKeeper
 	// cutting has the ids of the volumes of which snapshots are being made.
@@ -133,6 +136,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open metadata: %w", err)
 	}
+	m.inventoryTurn = make(chan struct{}, 1)
 	m.mover = newMover(m.db, m.Cluster, m, opts.Chunks)
 	if opts.Snapshots != nil {
 		m.snapshots = opts.Snapshots
@@ -140,6 +144,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	}
 	if opts.Survey != nil {
 		m.resumeBy = time.Now().Add(ResumeWithin)
+		m.running.Go(m.watchRestore)
 		m.running.Go(func() {
 			m.Survey(m.background)
 			if err := m.WatchRivals(m.background); err != nil && opts.Replaced != nil {

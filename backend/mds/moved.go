@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
+	"slices"
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -15,7 +15,6 @@ import (
 
 // Restored metadata may list segments that have moved to another pool since. The copysets remember which, because the old
 // chunks stay fenced. The new chunks come from a gateway that still has the volume open, or from the recorded spare.
-// Without either, they must not be freed as newer data: they have the only copy of older data too.
 
 // findFenced returns those of some chunks that a move has replaced.
 func (m *mover) findFenced(ctx context.Context, chunks []backend.ChunkRef) (map[backend.ChunkID]bool, error) {
@@ -68,56 +67,66 @@ func keepMovedSegment(tx store.Txn, v *store.Volume, s backend.Segment) error {
 	case isFilling(spare, s):
 		return replaceSegment(tx, v.ID, s)
 	case s.Chunks[0].ID > old[0].ID:
-		if err := errors.Join(subtractChunks(tx, countByCopyset(old)), store.DeleteSegment(tx, at)); err != nil {
+		if err := dropSegment(tx, at, old); err != nil {
 			return err
 		}
 	}
 	return keepSegment(tx, v, s)
 }
 
-// findMoved returns the volumes with a segment whose new chunks the metadata do not know. It repeats a switch that they
-// have just missed.
-func (m *mover) findMoved(ctx context.Context, volumes []recorded) (map[backend.VolumeID]bool, error) {
+// askForFences adds the fenced segments to an inventory, and finds the unplaced chunks that nobody can read any more.
+// It repeats a switch that the backup has just missed.
+func (m *mover) askForFences(ctx context.Context, inv *inventory) error {
 	var asked []backend.ChunkRef
-	for _, v := range volumes {
-		for _, first := range v.firstChunks {
+	for _, a := range inv.accounts {
+		asked = append(asked, a.unplaced...)
+		for _, first := range a.firstChunks {
 			asked = append(asked, first)
 		}
-		if v.spare.State == store.SpareFilling {
-			asked = append(asked, v.spare.Chunks[0])
+		if a.spare.State == store.SpareFilling {
+			asked = append(asked, a.spare.Chunks[0])
 		}
 	}
 	fenced, err := m.findFenced(ctx, asked)
 	if err != nil {
-		return nil, fmt.Errorf("find what has moved to another pool: %w", err)
+		return fmt.Errorf("find the chunks that are fenced: %w", err)
 	}
-	moved := map[backend.VolumeID]bool{}
-	for _, v := range volumes {
-		for index, first := range v.firstChunks {
+	for _, a := range inv.accounts {
+		for index, first := range a.firstChunks {
 			switch {
 			case !fenced[first.ID]:
-			case v.spare.State == store.SpareFilling && v.spare.Index == index && !fenced[v.spare.Chunks[0].ID]:
-				err = errors.Join(err, m.db.Update(ctx, func(tx store.Txn) error { return keepMovedSegment(tx, v.Volume, v.spare.Segment) }))
+			case a.spare.State == store.SpareFilling && a.spare.Index == index && !fenced[a.spare.Chunks[0].ID]:
+				err = errors.Join(err, m.db.Update(ctx, func(tx store.Txn) error { return keepMovedSegment(tx, a.volume, a.spare.Segment) }))
 			default:
-				moved[v.ID] = true
+				a.fenced = append(a.fenced, index)
 			}
 		}
-	}
-	return moved, err
-}
-
-// checkMoved returns ErrBusy if accepting a restore would free the only data of volumes that have moved.
-func checkMoved(obsolete []backend.ObsoleteRecord) error {
-	var names []string
-	for _, o := range obsolete {
-		if o.Fate == backend.FateMoved {
-			names = append(names, o.Name)
+		a.garbage = slices.DeleteFunc(slices.Clone(a.unplaced), func(c backend.ChunkRef) bool { return !fenced[c.ID] })
+		a.unplaced = slices.DeleteFunc(a.unplaced, func(c backend.ChunkRef) bool { return fenced[c.ID] })
+		if m.isUnfinishedCopy(a) {
+			a.garbage, a.unplaced = append(a.garbage, a.unplaced...), nil
 		}
 	}
-	if len(names) == 0 {
+	return err
+}
+
+// isUnfinishedCopy says whether the unplaced chunks of a volume are the copy of one segment, which a move was filling.
+// The owner proves it: it has handed back all segments, all of them can be read, and it says that the volume moves to
+// the pool of those chunks.
+func (m *mover) isUnfinishedCopy(a *account) bool {
+	if len(a.unplaced) == 0 || !a.standing.Resumed || a.isIncomplete() || a.volume.MovingFrom == "" || len(a.newerSnapshots) > 0 {
+		return false
+	}
+	span := a.unplaced[len(a.unplaced)-1].ID - a.unplaced[0].ID
+	return span < backend.ChunkID(a.volume.Geometry.ChunksPerSegment()) && m.cluster.IsIn(a.volume.Pool, a.unplaced)
+}
+
+// fenceIfPossible fences chunks, unless some chunkserver is too old for that.
+func (m *mover) fenceIfPossible(ctx context.Context, chunks []backend.ChunkRef) error {
+	if m.fences == nil || m.cluster.ClusterVersion() < version.Pools.Since {
 		return nil
 	}
-	return fmt.Errorf("%w: nothing was freed: newer chunks have the only data of volumes that moved to another pool after the copy: %.500s. "+
-		"To keep it, stop all MDS and use `curve-nbd mds rebuild --before-restore`, or a newer backup; to give it up, `curve-nbd volume rm` them first",
-		backend.ErrBusy, strings.Join(names, ", "))
+	return eachCopyset(chunks, func(copyset backend.CopysetID, ids []backend.ChunkID) error {
+		return m.fences.FenceChunks(ctx, copyset, ids)
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds"
 )
 
 func TestAcceptingARestoreCorrectsWhatWasDeletedSince(t *testing.T) {
@@ -34,7 +35,7 @@ func TestAcceptingARestoreCorrectsWhatWasDeletedSince(t *testing.T) {
 		for _, o := range found.Obsolete {
 			got = append(got, o.Name+" "+string(o.Fate))
 		}
-		want := []string{"pg@gone deleted", "flat flattened", "flat@empty deleted", "unwritten deleted", "spread flattened", "purged deleted"}
+		want := []string{"pg@gone deleted", "flat flattened", "flat@empty deleted", "unwritten flattened", "spread flattened", "purged deleted"}
 		if !slices.Equal(got, want) {
 			t.Errorf("obsolete are %q, want %q", got, want)
 		}
@@ -43,8 +44,13 @@ func TestAcceptingARestoreCorrectsWhatWasDeletedSince(t *testing.T) {
 		}
 		time.Sleep(2 * time.Hour) // leases end
 		r.ok(r.RemoveVolume(ctx, "spread"))
-		r.is(r.AcceptRestore(ctx), nil)
-		for _, name := range []string{"pg@gone", "flat@empty", "unwritten", "purged"} {
+		unwritten := r.info("unwritten").ID // Nothing shows whether it was flattened or purged.
+		r.is(r.AcceptRestore(ctx), backend.ErrBusy)
+		r.is(r.AcceptRestoreGivingUp(ctx, []backend.VolumeID{unwritten}), nil)
+		_, err = r.Segment(ctx, unwritten, 1)
+		r.is(err, backend.ErrIO)
+		r.is(r.cut(ctx, "unwritten@zeros"), backend.ErrIO)
+		for _, name := range []string{"pg@gone", "flat@empty", "purged"} {
 			_, err := r.Volume(ctx, name)
 			r.is(err, backend.ErrNotFound)
 		}
@@ -67,6 +73,30 @@ func TestRecycledVolumesGetTheirTimeAgainAfterARestore(t *testing.T) {
 		r.is(r.AcceptRestore(ctx), nil)
 		if bin, err := r.Recycled(ctx); err != nil || len(bin) != 1 || time.Since(bin[0].RecycledAt) >= time.Hour {
 			t.Errorf("the recycle bin has %+v, %v", bin, err)
+		}
+	})
+}
+
+func TestRecycledVolumesOfABackupExpireOnlyOnceGivenUp(t *testing.T) {
+	withCutRig(t, func(ctx context.Context, r *cutRig) {
+		for _, name := range []string{"held", "later"} {
+			r.ok(r.CreateVolume(ctx, backend.VolumeSpec{Name: name, Size: 1 << 30}))
+		}
+		held := r.info("held").ID
+		r.ok(r.RemoveVolume(ctx, "held"))
+		r.restore()
+		r.is(r.AcceptRestore(ctx), nil)
+		time.Sleep(2 * time.Hour) // leases end
+		r.ok(r.RemoveVolume(ctx, "later"))
+		r.StartPurger(mds.PurgeOptions{Keep: time.Minute})
+		for _, want := range []int{1, 0} {
+			time.Sleep(time.Hour)
+			bin, err := r.Recycled(ctx)
+			found, failed := r.Restore(ctx)
+			if r.is(errors.Join(err, failed), nil); len(bin) != want || len(found.Held) != want {
+				t.Errorf("the recycle bin has %+v, and %+v is held: want %d", bin, found.Held, want)
+			}
+			r.is(r.ReleaseHeld(ctx, []backend.VolumeID{held}), nil)
 		}
 	})
 }

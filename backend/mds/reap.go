@@ -10,7 +10,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -153,7 +152,7 @@ func (m *MDS) reap(ctx context.Context, id backend.VolumeID) error {
 func keepStep(all []store.Snapshot) (step backend.SnapshotStep, removed []backend.VolumeID) {
 	var keep []uint32
 	for _, s := range all {
-		if !s.Removed {
+		if !s.Removed || s.Clones > 0 { // After a restore, clones may still count on the record of a removed one.
 			keep = append(keep, s.Version)
 			continue
 		}
@@ -176,35 +175,12 @@ func abandonUnfinished(tx store.Txn, id backend.VolumeID) ([]store.Snapshot, err
 	return all, err
 }
 
-// abandonNewer has the reaper remove the snapshots that are newer than restored metadata.
-func (m *MDS) abandonNewer(ctx context.Context) error {
-	if m.snapshots == nil {
+// abandonUpTo has the reaper remove the snapshots up to a version that are newer than restored metadata. The caller
+// stores v.
+func abandonUpTo(tx store.Txn, v *store.Volume, version uint32) error {
+	if version < max(v.Version, 1) {
 		return nil
 	}
-	copysets, err := m.Copysets(ctx)
-	if err != nil {
-		return err
-	}
-	ids := each.Map(copysets, func(c backend.CopysetInfo) backend.CopysetID { return c.ID })
-	used, err := m.usedVersions(ctx, ids, nil)
-	if err != nil && !errors.Is(err, backend.ErrNotSupported) { // then there are none
-		return fmt.Errorf("find newer snapshots: %w", err)
-	}
-	for id, version := range used {
-		err := m.db.Update(ctx, func(tx store.Txn) error { return abandonUpTo(tx, id, version) })
-		if err != nil && !errors.Is(err, backend.ErrNotFound) {
-			return err
-		}
-	}
-	return nil
-}
-
-func abandonUpTo(tx store.Txn, id backend.VolumeID, version uint32) error {
-	v, err := store.GetVolume(tx, id)
-	if err != nil || version < max(v.Version, 1) {
-		return err
-	}
 	v.Version = version + 1
-	newest := &store.Snapshot{Volume: id, Version: version, Name: "unknown", Size: v.Size, Removed: true}
-	return errors.Join(store.PutVolume(tx, v), store.PutSnapshot(tx, newest))
+	return store.PutSnapshot(tx, &store.Snapshot{Volume: v.ID, Version: version, Name: "unknown", Size: v.Size, Removed: true})
 }

@@ -85,10 +85,9 @@ func (m *MDS) RecoverVolume(ctx context.Context, id backend.VolumeID, newName st
 		if err := link(tx, v.Name, id); err != nil {
 			return nil, err
 		}
-		if err := store.DeleteRecycled(tx, v); err != nil {
+		if err := leaveBin(tx, v); err != nil {
 			return nil, err
 		}
-		v.State, v.RecycledAt = backend.VolumeActive, 0
 		return v, store.PutVolume(tx, v)
 	})
 	if err != nil {

@@ -105,8 +105,14 @@ func TestWhatIsNewerThanARestoreIsKeptUntilItIsAccepted(t *testing.T) {
 	if err != nil || r.At.Unix() != 9 || r.BackupAt.Unix() != 5 || !slices.Equal(r.Newer, want) {
 		t.Errorf("restore %+v, %v, want %+v", r, err, want)
 	}
+	if err := m.AcceptRestore(t.Context()); !errors.Is(err, backend.ErrBusy) || len(chunks.chunks) != len(known.Chunks)+3 {
+		t.Errorf("with nothing given up: %v, and %d chunks are left", err, len(chunks.chunks))
+	}
+	if err := m.AcceptRestoreGivingUp(t.Context(), []backend.VolumeID{pg}); !errors.Is(err, backend.ErrBusy) || len(chunks.chunks) != len(known.Chunks)+2 {
+		t.Errorf("with one of two volumes given up: %v, and %d chunks are left", err, len(chunks.chunks))
+	}
 	for range 2 { // the first answer was lost
-		if err := m.AcceptRestore(t.Context()); err != nil {
+		if err := m.AcceptRestoreGivingUp(t.Context(), []backend.VolumeID{unknown}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -184,7 +190,7 @@ func TestAVolumeThatAnOldCopyKnowsInPartIsNotOpened(t *testing.T) {
 			if err := use("whole"); err != nil {
 				t.Errorf("a new part of a volume without newer chunks: %v", err)
 			}
-			if err := m.AcceptRestore(t.Context()); err != nil {
+			if err := m.AcceptRestoreGivingUp(t.Context(), []backend.VolumeID{part.ID}); err != nil {
 				t.Fatal(err)
 			}
 			if err := open("part"); err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
@@ -53,7 +54,7 @@ func (m *MDS) ResumeVolume(ctx context.Context, r backend.Resumption) error {
 			return err
 		}
 		v.Epoch, v.Lease, v.Restored = r.Epoch, store.NewLease(r.Owner), false
-		return store.PutVolume(tx, v)
+		return errors.Join(noteResumed(tx, v, r.Opened.Partial), store.PutVolume(tx, v))
 	})
 	if err != nil {
 		return fmt.Errorf("resume %s after a restore: %w", r.Volume, err)
@@ -63,6 +64,16 @@ func (m *MDS) ResumeVolume(ctx context.Context, r backend.Resumption) error {
 		m.log.Info("an open from before the restore goes on", "volume", uint64(r.Volume), "epoch", uint64(r.Epoch), "owner", r.Owner)
 	}
 	return nil
+}
+
+// noteResumed records that the metadata have all segments of a volume again. That is not so if its owner had opened it
+// as a partial volume, after an earlier restore. The caller stores v.
+func noteResumed(tx store.Txn, v *store.Volume, partial bool) error {
+	return store.ChangeStanding(tx, v.ID, func(s *store.Standing) {
+		if v.Partial = partial || s.Lost; !v.Partial {
+			s.Resumed, s.IncompleteSince = true, time.Time{}
+		}
+	})
 }
 
 // reactivate takes a volume out of the recycle bin that was recovered after the backup, as its open shows.
@@ -76,10 +87,9 @@ func reactivate(tx store.Txn, v *store.Volume) error {
 	if err := linkFirstFree(tx, v, v.Name); err != nil {
 		return err
 	}
-	if err := store.DeleteRecycled(tx, v); err != nil {
+	if err := leaveBin(tx, v); err != nil {
 		return err
 	}
-	v.State, v.RecycledAt = backend.VolumeActive, 0
 	return store.PutVolume(tx, v)
 }
 

@@ -1,6 +1,7 @@
 package mds
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -45,6 +46,9 @@ func (m *MDS) BeginSnapshots(ctx context.Context, names []string) (begun []backe
 func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32) (backend.VolumeInfo, error) {
 	v, snapshot, err := volumeOfSnapshot(tx, name)
 	if err != nil {
+		return backend.VolumeInfo{}, err
+	}
+	if err := checkPartial(tx, v); err != nil { // The snapshot would show zeros where the volume has lost data.
 		return backend.VolumeInfo{}, err
 	}
 	if v.Info().Importing() {
@@ -281,7 +285,7 @@ func (m *MDS) MarkRollback(ctx context.Context, id backend.VolumeID, epoch backe
 			err = checkEpoch(v, epoch)
 		}
 		if err == nil && underWay {
-			err = checkAccepted(tx)
+			err = cmp.Or(checkAccepted(tx), checkPartial(tx, v))
 		}
 		if err == nil && underWay && !v.RollingBack { // a reader may have come since the open
 			err = m.checkUnused(tx, v, v.Lease.Owner())

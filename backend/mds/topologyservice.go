@@ -67,8 +67,11 @@ func (s *topologyService) GetRestore(ctx context.Context, _ *pb.GetRestoreReques
 	return reply(pb.RestoreOf)(s.mds.Restore(ctx))
 }
 
-func (s *topologyService) AcceptRestore(ctx context.Context, _ *pb.AcceptRestoreRequest) (*pb.AcceptRestoreReply, error) {
-	return &pb.AcceptRestoreReply{}, s.mds.AcceptRestore(ctx)
+func (s *topologyService) AcceptRestore(ctx context.Context, r *pb.AcceptRestoreRequest) (*pb.AcceptRestoreReply, error) {
+	if held := r.GetReleaseHeld(); len(held) > 0 {
+		return &pb.AcceptRestoreReply{}, s.mds.ReleaseHeld(ctx, each.ID[backend.VolumeID](held))
+	}
+	return &pb.AcceptRestoreReply{}, s.mds.AcceptRestoreGivingUp(ctx, each.ID[backend.VolumeID](r.GetGiveUp()))
 }
 
 func (s *topologyService) RecoverCopyset(ctx context.Context, r *pb.RecoverCopysetRequest) (*pb.Recovery, error) {

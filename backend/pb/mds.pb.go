@@ -5125,7 +5125,7 @@ func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
 	return file_backend_pb_mds_proto_rawDescGZIP(), []int{74}
 }
 
-// Restore is all zeros where there is nothing to accept.
+// Restore has at most held volumes where there is nothing to accept.
 type Restore struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// When the backup was made, and when it was restored.
@@ -5133,6 +5133,8 @@ type Restore struct {
 	AtNs          int64                     `protobuf:"varint,2,opt,name=at_ns,json=atNs,proto3" json:"at_ns,omitempty"`
 	Newer         []*Restore_NewerChunks    `protobuf:"bytes,3,rep,name=newer,proto3" json:"newer,omitempty"`
 	Obsolete      []*Restore_ObsoleteRecord `protobuf:"bytes,4,rep,name=obsolete,proto3" json:"obsolete,omitempty"`
+	Kept          []*Restore_KeptData       `protobuf:"bytes,10,rep,name=kept,proto3" json:"kept,omitempty"`
+	Held          []*Restore_KeptData       `protobuf:"bytes,11,rep,name=held,proto3" json:"held,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5195,8 +5197,26 @@ func (x *Restore) GetObsolete() []*Restore_ObsoleteRecord {
 	return nil
 }
 
+func (x *Restore) GetKept() []*Restore_KeptData {
+	if x != nil {
+		return x.Kept
+	}
+	return nil
+}
+
+func (x *Restore) GetHeld() []*Restore_KeptData {
+	if x != nil {
+		return x.Held
+	}
+	return nil
+}
+
 type AcceptRestoreRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The volumes whose kept data an operator gives up.
+	GiveUp []uint64 `protobuf:"varint,6,rep,packed,name=give_up,json=giveUp,proto3" json:"give_up,omitempty"`
+	// The held volumes that may expire. A request that names some does nothing else.
+	ReleaseHeld   []uint64 `protobuf:"varint,7,rep,packed,name=release_held,json=releaseHeld,proto3" json:"release_held,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5229,6 +5249,20 @@ func (x *AcceptRestoreRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use AcceptRestoreRequest.ProtoReflect.Descriptor instead.
 func (*AcceptRestoreRequest) Descriptor() ([]byte, []int) {
 	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76}
+}
+
+func (x *AcceptRestoreRequest) GetGiveUp() []uint64 {
+	if x != nil {
+		return x.GiveUp
+	}
+	return nil
+}
+
+func (x *AcceptRestoreRequest) GetReleaseHeld() []uint64 {
+	if x != nil {
+		return x.ReleaseHeld
+	}
+	return nil
 }
 
 type AcceptRestoreReply struct {
@@ -7327,6 +7361,83 @@ func (x *RenewReply_Update) GetPresence() uint32 {
 	return 0
 }
 
+// KeptData is a backend.KeptData.
+type Restore_KeptData struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Snapshots     int64                  `protobuf:"varint,4,opt,name=snapshots,proto3" json:"snapshots,omitempty"`
+	Lost          bool                   `protobuf:"varint,5,opt,name=lost,proto3" json:"lost,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Restore_KeptData) Reset() {
+	*x = Restore_KeptData{}
+	mi := &file_backend_pb_mds_proto_msgTypes[112]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Restore_KeptData) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Restore_KeptData) ProtoMessage() {}
+
+func (x *Restore_KeptData) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[112]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Restore_KeptData.ProtoReflect.Descriptor instead.
+func (*Restore_KeptData) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75, 0}
+}
+
+func (x *Restore_KeptData) GetVolume() uint64 {
+	if x != nil {
+		return x.Volume
+	}
+	return 0
+}
+
+func (x *Restore_KeptData) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *Restore_KeptData) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *Restore_KeptData) GetSnapshots() int64 {
+	if x != nil {
+		return x.Snapshots
+	}
+	return 0
+}
+
+func (x *Restore_KeptData) GetLost() bool {
+	if x != nil {
+		return x.Lost
+	}
+	return false
+}
+
 // ObsoleteRecord is a backend.ObsoleteRecord.
 type Restore_ObsoleteRecord struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -7339,7 +7450,7 @@ type Restore_ObsoleteRecord struct {
 
 func (x *Restore_ObsoleteRecord) Reset() {
 	*x = Restore_ObsoleteRecord{}
-	mi := &file_backend_pb_mds_proto_msgTypes[112]
+	mi := &file_backend_pb_mds_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7351,7 +7462,7 @@ func (x *Restore_ObsoleteRecord) String() string {
 func (*Restore_ObsoleteRecord) ProtoMessage() {}
 
 func (x *Restore_ObsoleteRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[112]
+	mi := &file_backend_pb_mds_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7364,7 +7475,7 @@ func (x *Restore_ObsoleteRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore_ObsoleteRecord.ProtoReflect.Descriptor instead.
 func (*Restore_ObsoleteRecord) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75, 1}
 }
 
 func (x *Restore_ObsoleteRecord) GetVolume() uint64 {
@@ -7404,7 +7515,7 @@ type Restore_NewerChunks struct {
 
 func (x *Restore_NewerChunks) Reset() {
 	*x = Restore_NewerChunks{}
-	mi := &file_backend_pb_mds_proto_msgTypes[113]
+	mi := &file_backend_pb_mds_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7416,7 +7527,7 @@ func (x *Restore_NewerChunks) String() string {
 func (*Restore_NewerChunks) ProtoMessage() {}
 
 func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[113]
+	mi := &file_backend_pb_mds_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7429,7 +7540,7 @@ func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore_NewerChunks.ProtoReflect.Descriptor instead.
 func (*Restore_NewerChunks) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75, 1}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75, 2}
 }
 
 func (x *Restore_NewerChunks) GetVolume() uint64 {
@@ -7471,7 +7582,7 @@ type GetChangesReply_Entry struct {
 
 func (x *GetChangesReply_Entry) Reset() {
 	*x = GetChangesReply_Entry{}
-	mi := &file_backend_pb_mds_proto_msgTypes[114]
+	mi := &file_backend_pb_mds_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7483,7 +7594,7 @@ func (x *GetChangesReply_Entry) String() string {
 func (*GetChangesReply_Entry) ProtoMessage() {}
 
 func (x *GetChangesReply_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[114]
+	mi := &file_backend_pb_mds_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7530,7 +7641,7 @@ type Explanation_Verdict struct {
 
 func (x *Explanation_Verdict) Reset() {
 	*x = Explanation_Verdict{}
-	mi := &file_backend_pb_mds_proto_msgTypes[115]
+	mi := &file_backend_pb_mds_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7542,7 +7653,7 @@ func (x *Explanation_Verdict) String() string {
 func (*Explanation_Verdict) ProtoMessage() {}
 
 func (x *Explanation_Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[115]
+	mi := &file_backend_pb_mds_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7994,13 +8105,22 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x13RetireServerRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\"\x13\n" +
 	"\x11RetireServerReply\"\x13\n" +
-	"\x11GetRestoreRequest\"\xfe\x02\n" +
+	"\x11GetRestoreRequest\"\xee\x04\n" +
 	"\aRestore\x12 \n" +
 	"\fbackup_at_ns\x18\x01 \x01(\x03R\n" +
 	"backupAtNs\x12\x13\n" +
 	"\x05at_ns\x18\x02 \x01(\x03R\x04atNs\x12;\n" +
 	"\x05newer\x18\x03 \x03(\v2%.curve.nbd.mds.v1.Restore.NewerChunksR\x05newer\x12D\n" +
-	"\bobsolete\x18\x04 \x03(\v2(.curve.nbd.mds.v1.Restore.ObsoleteRecordR\bobsolete\x1aP\n" +
+	"\bobsolete\x18\x04 \x03(\v2(.curve.nbd.mds.v1.Restore.ObsoleteRecordR\bobsolete\x126\n" +
+	"\x04kept\x18\n" +
+	" \x03(\v2\".curve.nbd.mds.v1.Restore.KeptDataR\x04kept\x126\n" +
+	"\x04held\x18\v \x03(\v2\".curve.nbd.mds.v1.Restore.KeptDataR\x04held\x1a~\n" +
+	"\bKeptData\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\fR\x04name\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12\x1c\n" +
+	"\tsnapshots\x18\x04 \x01(\x03R\tsnapshots\x12\x12\n" +
+	"\x04lost\x18\x05 \x01(\bR\x04lost\x1aP\n" +
 	"\x0eObsoleteRecord\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
@@ -8009,8 +8129,10 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x16\n" +
 	"\x06chunks\x18\x03 \x01(\x03R\x06chunks\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\"\x16\n" +
-	"\x14AcceptRestoreRequest\"\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\"R\n" +
+	"\x14AcceptRestoreRequest\x12\x17\n" +
+	"\agive_up\x18\x06 \x03(\x04R\x06giveUp\x12!\n" +
+	"\frelease_held\x18\a \x03(\x04R\vreleaseHeld\"\x14\n" +
 	"\x12AcceptRestoreReply\"\x96\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
@@ -8224,7 +8346,7 @@ func file_backend_pb_mds_proto_rawDescGZIP() []byte {
 }
 
 var file_backend_pb_mds_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 116)
+var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 117)
 var file_backend_pb_mds_proto_goTypes = []any{
 	(OpenMode)(0),                  // 0: curve.nbd.mds.v1.OpenMode
 	(*Geometry)(nil),               // 1: curve.nbd.mds.v1.Geometry
@@ -8339,10 +8461,11 @@ var file_backend_pb_mds_proto_goTypes = []any{
 	(*RenewRequest_Open)(nil),      // 110: curve.nbd.mds.v1.RenewRequest.Open
 	(*RenewRequest_Stall)(nil),     // 111: curve.nbd.mds.v1.RenewRequest.Stall
 	(*RenewReply_Update)(nil),      // 112: curve.nbd.mds.v1.RenewReply.Update
-	(*Restore_ObsoleteRecord)(nil), // 113: curve.nbd.mds.v1.Restore.ObsoleteRecord
-	(*Restore_NewerChunks)(nil),    // 114: curve.nbd.mds.v1.Restore.NewerChunks
-	(*GetChangesReply_Entry)(nil),  // 115: curve.nbd.mds.v1.GetChangesReply.Entry
-	(*Explanation_Verdict)(nil),    // 116: curve.nbd.mds.v1.Explanation.Verdict
+	(*Restore_KeptData)(nil),       // 113: curve.nbd.mds.v1.Restore.KeptData
+	(*Restore_ObsoleteRecord)(nil), // 114: curve.nbd.mds.v1.Restore.ObsoleteRecord
+	(*Restore_NewerChunks)(nil),    // 115: curve.nbd.mds.v1.Restore.NewerChunks
+	(*GetChangesReply_Entry)(nil),  // 116: curve.nbd.mds.v1.GetChangesReply.Entry
+	(*Explanation_Verdict)(nil),    // 117: curve.nbd.mds.v1.Explanation.Verdict
 }
 var file_backend_pb_mds_proto_depIdxs = []int32{
 	1,   // 0: curve.nbd.mds.v1.Volume.geometry:type_name -> curve.nbd.mds.v1.Geometry
@@ -8375,139 +8498,141 @@ var file_backend_pb_mds_proto_depIdxs = []int32{
 	61,  // 27: curve.nbd.mds.v1.CopysetDescription.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
 	69,  // 28: curve.nbd.mds.v1.CopysetList.copysets:type_name -> curve.nbd.mds.v1.CopysetDescription
 	58,  // 29: curve.nbd.mds.v1.CopysetList.pools:type_name -> curve.nbd.mds.v1.PoolInfo
-	114, // 30: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
-	113, // 31: curve.nbd.mds.v1.Restore.obsolete:type_name -> curve.nbd.mds.v1.Restore.ObsoleteRecord
-	64,  // 32: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	79,  // 33: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
-	79,  // 34: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
-	64,  // 35: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
-	115, // 36: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
-	100, // 37: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
-	64,  // 38: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
-	116, // 39: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
-	111, // 40: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
-	3,   // 41: curve.nbd.mds.v1.RenewReply.Update.volume:type_name -> curve.nbd.mds.v1.Volume
-	4,   // 42: curve.nbd.mds.v1.Meta.CreateVolume:input_type -> curve.nbd.mds.v1.CreateVolumeRequest
-	5,   // 43: curve.nbd.mds.v1.Meta.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	18,  // 44: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
-	20,  // 45: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
-	21,  // 46: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
-	22,  // 47: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
-	23,  // 48: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
-	12,  // 49: curve.nbd.mds.v1.Meta.CutSnapshots:input_type -> curve.nbd.mds.v1.CutSnapshotsRequest
-	13,  // 50: curve.nbd.mds.v1.Meta.ListSnapshots:input_type -> curve.nbd.mds.v1.ListSnapshotsRequest
-	14,  // 51: curve.nbd.mds.v1.Meta.DropSnapshot:input_type -> curve.nbd.mds.v1.DropSnapshotRequest
-	16,  // 52: curve.nbd.mds.v1.Meta.MarkRollback:input_type -> curve.nbd.mds.v1.MarkRollbackRequest
-	6,   // 53: curve.nbd.mds.v1.Meta.CloneVolume:input_type -> curve.nbd.mds.v1.CloneVolumeRequest
-	7,   // 54: curve.nbd.mds.v1.Meta.ListKeptSources:input_type -> curve.nbd.mds.v1.ListKeptSourcesRequest
-	6,   // 55: curve.nbd.mds.v1.Meta.CloneKept:input_type -> curve.nbd.mds.v1.CloneVolumeRequest
-	8,   // 56: curve.nbd.mds.v1.Meta.CloneBackup:input_type -> curve.nbd.mds.v1.CloneBackupRequest
-	9,   // 57: curve.nbd.mds.v1.Meta.GetSource:input_type -> curve.nbd.mds.v1.GetSourceRequest
-	10,  // 58: curve.nbd.mds.v1.Meta.DetachSource:input_type -> curve.nbd.mds.v1.DetachSourceRequest
-	24,  // 59: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
-	25,  // 60: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
-	26,  // 61: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
-	28,  // 62: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
-	30,  // 63: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
-	32,  // 64: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
-	36,  // 65: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
-	34,  // 66: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
-	38,  // 67: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
-	41,  // 68: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
-	42,  // 69: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
-	43,  // 70: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
-	45,  // 71: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
-	48,  // 72: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
-	49,  // 73: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
-	51,  // 74: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
-	53,  // 75: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
-	55,  // 76: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
-	60,  // 77: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
-	63,  // 78: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
-	67,  // 79: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
-	68,  // 80: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
-	71,  // 81: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
-	73,  // 82: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
-	75,  // 83: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
-	77,  // 84: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
-	92,  // 85: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
-	94,  // 86: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
-	102, // 87: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
-	104, // 88: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
-	106, // 89: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
-	108, // 90: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
-	80,  // 91: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
-	82,  // 92: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
-	84,  // 93: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
-	86,  // 94: curve.nbd.mds.v1.Members.Claim:input_type -> curve.nbd.mds.v1.ClaimRequest
-	88,  // 95: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
-	90,  // 96: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
-	96,  // 97: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
-	98,  // 98: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
-	101, // 99: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
-	3,   // 100: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 101: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
-	19,  // 102: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 103: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 104: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 105: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 106: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
-	19,  // 107: curve.nbd.mds.v1.Meta.CutSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	19,  // 108: curve.nbd.mds.v1.Meta.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	15,  // 109: curve.nbd.mds.v1.Meta.DropSnapshot:output_type -> curve.nbd.mds.v1.DropSnapshotReply
-	17,  // 110: curve.nbd.mds.v1.Meta.MarkRollback:output_type -> curve.nbd.mds.v1.MarkRollbackReply
-	3,   // 111: curve.nbd.mds.v1.Meta.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
-	19,  // 112: curve.nbd.mds.v1.Meta.ListKeptSources:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 113: curve.nbd.mds.v1.Meta.CloneKept:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 114: curve.nbd.mds.v1.Meta.CloneBackup:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 115: curve.nbd.mds.v1.Meta.GetSource:output_type -> curve.nbd.mds.v1.Volume
-	11,  // 116: curve.nbd.mds.v1.Meta.DetachSource:output_type -> curve.nbd.mds.v1.DetachSourceReply
-	19,  // 117: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 118: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
-	27,  // 119: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
-	29,  // 120: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
-	31,  // 121: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
-	33,  // 122: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
-	37,  // 123: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
-	35,  // 124: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
-	39,  // 125: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
-	40,  // 126: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
-	40,  // 127: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
-	44,  // 128: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
-	46,  // 129: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
-	47,  // 130: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
-	50,  // 131: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
-	52,  // 132: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
-	54,  // 133: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
-	56,  // 134: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
-	57,  // 135: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
-	66,  // 136: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
-	59,  // 137: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
-	70,  // 138: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
-	72,  // 139: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
-	74,  // 140: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
-	76,  // 141: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
-	78,  // 142: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
-	93,  // 143: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
-	95,  // 144: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
-	103, // 145: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
-	105, // 146: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
-	107, // 147: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
-	109, // 148: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
-	81,  // 149: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
-	83,  // 150: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
-	85,  // 151: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
-	87,  // 152: curve.nbd.mds.v1.Members.Claim:output_type -> curve.nbd.mds.v1.ClaimReply
-	89,  // 153: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
-	91,  // 154: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
-	97,  // 155: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
-	99,  // 156: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
-	91,  // 157: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
-	100, // [100:158] is the sub-list for method output_type
-	42,  // [42:100] is the sub-list for method input_type
-	42,  // [42:42] is the sub-list for extension type_name
-	42,  // [42:42] is the sub-list for extension extendee
-	0,   // [0:42] is the sub-list for field type_name
+	115, // 30: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
+	114, // 31: curve.nbd.mds.v1.Restore.obsolete:type_name -> curve.nbd.mds.v1.Restore.ObsoleteRecord
+	113, // 32: curve.nbd.mds.v1.Restore.kept:type_name -> curve.nbd.mds.v1.Restore.KeptData
+	113, // 33: curve.nbd.mds.v1.Restore.held:type_name -> curve.nbd.mds.v1.Restore.KeptData
+	64,  // 34: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	79,  // 35: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
+	79,  // 36: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
+	64,  // 37: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
+	116, // 38: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
+	100, // 39: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
+	64,  // 40: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
+	117, // 41: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
+	111, // 42: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
+	3,   // 43: curve.nbd.mds.v1.RenewReply.Update.volume:type_name -> curve.nbd.mds.v1.Volume
+	4,   // 44: curve.nbd.mds.v1.Meta.CreateVolume:input_type -> curve.nbd.mds.v1.CreateVolumeRequest
+	5,   // 45: curve.nbd.mds.v1.Meta.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	18,  // 46: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
+	20,  // 47: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
+	21,  // 48: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
+	22,  // 49: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
+	23,  // 50: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
+	12,  // 51: curve.nbd.mds.v1.Meta.CutSnapshots:input_type -> curve.nbd.mds.v1.CutSnapshotsRequest
+	13,  // 52: curve.nbd.mds.v1.Meta.ListSnapshots:input_type -> curve.nbd.mds.v1.ListSnapshotsRequest
+	14,  // 53: curve.nbd.mds.v1.Meta.DropSnapshot:input_type -> curve.nbd.mds.v1.DropSnapshotRequest
+	16,  // 54: curve.nbd.mds.v1.Meta.MarkRollback:input_type -> curve.nbd.mds.v1.MarkRollbackRequest
+	6,   // 55: curve.nbd.mds.v1.Meta.CloneVolume:input_type -> curve.nbd.mds.v1.CloneVolumeRequest
+	7,   // 56: curve.nbd.mds.v1.Meta.ListKeptSources:input_type -> curve.nbd.mds.v1.ListKeptSourcesRequest
+	6,   // 57: curve.nbd.mds.v1.Meta.CloneKept:input_type -> curve.nbd.mds.v1.CloneVolumeRequest
+	8,   // 58: curve.nbd.mds.v1.Meta.CloneBackup:input_type -> curve.nbd.mds.v1.CloneBackupRequest
+	9,   // 59: curve.nbd.mds.v1.Meta.GetSource:input_type -> curve.nbd.mds.v1.GetSourceRequest
+	10,  // 60: curve.nbd.mds.v1.Meta.DetachSource:input_type -> curve.nbd.mds.v1.DetachSourceRequest
+	24,  // 61: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
+	25,  // 62: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
+	26,  // 63: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
+	28,  // 64: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
+	30,  // 65: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
+	32,  // 66: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
+	36,  // 67: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
+	34,  // 68: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
+	38,  // 69: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
+	41,  // 70: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
+	42,  // 71: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
+	43,  // 72: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
+	45,  // 73: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
+	48,  // 74: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
+	49,  // 75: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
+	51,  // 76: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
+	53,  // 77: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
+	55,  // 78: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
+	60,  // 79: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
+	63,  // 80: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
+	67,  // 81: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
+	68,  // 82: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
+	71,  // 83: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
+	73,  // 84: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
+	75,  // 85: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
+	77,  // 86: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
+	92,  // 87: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
+	94,  // 88: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
+	102, // 89: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
+	104, // 90: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
+	106, // 91: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
+	108, // 92: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
+	80,  // 93: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
+	82,  // 94: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
+	84,  // 95: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
+	86,  // 96: curve.nbd.mds.v1.Members.Claim:input_type -> curve.nbd.mds.v1.ClaimRequest
+	88,  // 97: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
+	90,  // 98: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
+	96,  // 99: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
+	98,  // 100: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
+	101, // 101: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
+	3,   // 102: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 103: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
+	19,  // 104: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
+	3,   // 105: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 106: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 107: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 108: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
+	19,  // 109: curve.nbd.mds.v1.Meta.CutSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	19,  // 110: curve.nbd.mds.v1.Meta.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	15,  // 111: curve.nbd.mds.v1.Meta.DropSnapshot:output_type -> curve.nbd.mds.v1.DropSnapshotReply
+	17,  // 112: curve.nbd.mds.v1.Meta.MarkRollback:output_type -> curve.nbd.mds.v1.MarkRollbackReply
+	3,   // 113: curve.nbd.mds.v1.Meta.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
+	19,  // 114: curve.nbd.mds.v1.Meta.ListKeptSources:output_type -> curve.nbd.mds.v1.VolumePage
+	3,   // 115: curve.nbd.mds.v1.Meta.CloneKept:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 116: curve.nbd.mds.v1.Meta.CloneBackup:output_type -> curve.nbd.mds.v1.Volume
+	3,   // 117: curve.nbd.mds.v1.Meta.GetSource:output_type -> curve.nbd.mds.v1.Volume
+	11,  // 118: curve.nbd.mds.v1.Meta.DetachSource:output_type -> curve.nbd.mds.v1.DetachSourceReply
+	19,  // 119: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
+	3,   // 120: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
+	27,  // 121: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
+	29,  // 122: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
+	31,  // 123: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
+	33,  // 124: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
+	37,  // 125: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
+	35,  // 126: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
+	39,  // 127: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
+	40,  // 128: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
+	40,  // 129: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
+	44,  // 130: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
+	46,  // 131: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
+	47,  // 132: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
+	50,  // 133: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
+	52,  // 134: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
+	54,  // 135: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
+	56,  // 136: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
+	57,  // 137: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
+	66,  // 138: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
+	59,  // 139: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
+	70,  // 140: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
+	72,  // 141: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
+	74,  // 142: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
+	76,  // 143: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
+	78,  // 144: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
+	93,  // 145: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
+	95,  // 146: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
+	103, // 147: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
+	105, // 148: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
+	107, // 149: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
+	109, // 150: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
+	81,  // 151: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
+	83,  // 152: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
+	85,  // 153: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
+	87,  // 154: curve.nbd.mds.v1.Members.Claim:output_type -> curve.nbd.mds.v1.ClaimReply
+	89,  // 155: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
+	91,  // 156: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
+	97,  // 157: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
+	99,  // 158: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
+	91,  // 159: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
+	102, // [102:160] is the sub-list for method output_type
+	44,  // [44:102] is the sub-list for method input_type
+	44,  // [44:44] is the sub-list for extension type_name
+	44,  // [44:44] is the sub-list for extension extendee
+	0,   // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_backend_pb_mds_proto_init() }
@@ -8521,7 +8646,7 @@ func file_backend_pb_mds_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_mds_proto_rawDesc), len(file_backend_pb_mds_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   116,
+			NumMessages:   117,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

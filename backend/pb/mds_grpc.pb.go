@@ -1480,7 +1480,7 @@ type TopologyClient interface {
 	// GetRestore says whether the metadata are those of a backup that nobody has accepted yet, and
 	// what the chunkservers have that is newer.
 	GetRestore(ctx context.Context, in *GetRestoreRequest, opts ...grpc.CallOption) (*Restore, error)
-	// AcceptRestore frees what is newer, and has volumes purged again.
+	// AcceptRestore frees what nobody needs or what is given up. It ends the restore if nothing else is kept.
 	AcceptRestore(ctx context.Context, in *AcceptRestoreRequest, opts ...grpc.CallOption) (*AcceptRestoreReply, error)
 	// RecoverCopyset has a copyset without a majority go on from one replica.
 	RecoverCopyset(ctx context.Context, in *RecoverCopysetRequest, opts ...grpc.CallOption) (*Recovery, error)
@@ -1658,7 +1658,7 @@ type TopologyServer interface {
 	// GetRestore says whether the metadata are those of a backup that nobody has accepted yet, and
 	// what the chunkservers have that is newer.
 	GetRestore(context.Context, *GetRestoreRequest) (*Restore, error)
-	// AcceptRestore frees what is newer, and has volumes purged again.
+	// AcceptRestore frees what nobody needs or what is given up. It ends the restore if nothing else is kept.
 	AcceptRestore(context.Context, *AcceptRestoreRequest) (*AcceptRestoreReply, error)
 	// RecoverCopyset has a copyset without a majority go on from one replica.
 	RecoverCopyset(context.Context, *RecoverCopysetRequest) (*Recovery, error)

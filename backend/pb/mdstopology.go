@@ -124,7 +124,7 @@ func (m *Progress) ToBackend() backend.Progress {
 
 // RestoreOf is a restore as it goes over the wire.
 func RestoreOf(r backend.Restore) *Restore {
-	m := &Restore{BackupAtNs: NsOf(r.BackupAt), AtNs: NsOf(r.At)}
+	m := &Restore{BackupAtNs: NsOf(r.BackupAt), AtNs: NsOf(r.At), Kept: each.Map(r.Kept, keptDataOf), Held: each.Map(r.Held, keptDataOf)}
 	for _, n := range r.Newer {
 		m.Newer = append(m.Newer, &Restore_NewerChunks{Volume: uint64(n.Volume), Name: []byte(n.Name), Chunks: int64(n.Chunks), Bytes: n.Bytes})
 	}
@@ -134,9 +134,18 @@ func RestoreOf(r backend.Restore) *Restore {
 	return m
 }
 
+func keptDataOf(k backend.KeptData) *Restore_KeptData {
+	return &Restore_KeptData{Volume: uint64(k.Volume), Name: []byte(k.Name), Bytes: k.Bytes, Snapshots: int64(k.Snapshots), Lost: k.Lost}
+}
+
+func (m *Restore_KeptData) toBackend() backend.KeptData {
+	return backend.KeptData{Volume: backend.VolumeID(m.GetVolume()), Name: string(m.GetName()), Bytes: m.GetBytes(), Snapshots: int(m.GetSnapshots()), Lost: m.GetLost()}
+}
+
 // ToBackend converts the restore.
 func (m *Restore) ToBackend() backend.Restore {
 	r := backend.Restore{BackupAt: TimeOf(m.GetBackupAtNs()), At: TimeOf(m.GetAtNs())}
+	r.Kept, r.Held = each.Map(m.GetKept(), (*Restore_KeptData).toBackend), each.Map(m.GetHeld(), (*Restore_KeptData).toBackend)
 	for _, n := range m.GetNewer() {
 		r.Newer = append(r.Newer, backend.NewerChunks{Volume: backend.VolumeID(n.GetVolume()), Name: string(n.GetName()), Chunks: int(n.GetChunks()), Bytes: n.GetBytes()})
 	}

@@ -68,6 +68,7 @@ const (
 	VolumeStalled    Kind = "volume-stalled"
 	VolumeErrors     Kind = "volume-errors"
 	VolumeLost       Kind = "volume-lost"
+	VolumeIncomplete Kind = "volume-incomplete"
 	VolumeUnmapped   Kind = "volume-unmapped"
 	VhostFailing     Kind = "vhost-failing"
 	SourceAway       Kind = "source-away"
@@ -107,7 +108,7 @@ var bySeverity = map[Severity][]Kind{
 		GatewayDown, GatewayNotServing, PortalGroupShared, ClockSkew,
 		DiskFailing, DiskHung, DiskSlow, DiskFull, DiskNearlyFull, StorageFull, DamageFound,
 		LeaderUnheard, OneReplica, ReplicasTogether, ReplicaBehind, ReplicaFailed, WritesStuck,
-		VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, CurveBSShared, CurveBSFenceGap,
+		VolumeIncomplete, VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, CurveBSShared, CurveBSFenceGap,
 		CertificateExpiring, CertificateExpired, CertificateRefused, CertificateUnusable, AuthorityOutdated, ViewStale, Unclassified,
 	},
 	Planned: {Maintenance, Retiring},

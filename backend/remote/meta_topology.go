@@ -143,8 +143,19 @@ func (m *Meta) Restore(ctx context.Context) (backend.Restore, error) {
 	return resp.ToBackend(), err
 }
 
-// AcceptRestore frees what is newer than restored metadata, for good.
-func (m *Meta) AcceptRestore(ctx context.Context) error {
-	_, err := askTopology(ctx, m, pb.TopologyClient.AcceptRestore, &pb.AcceptRestoreRequest{})
+// AcceptRestore ends a restore of the metadata. It returns ErrBusy while backend.Restore.Kept lists anything.
+func (m *Meta) AcceptRestore(ctx context.Context) error { return m.AcceptRestoreGivingUp(ctx, nil) }
+
+// AcceptRestoreGivingUp is AcceptRestore, but first destroys what is kept for some volumes.
+func (m *Meta) AcceptRestoreGivingUp(ctx context.Context, volumes []backend.VolumeID) error {
+	_, err := askTopology(ctx, m, pb.TopologyClient.AcceptRestore, &pb.AcceptRestoreRequest{GiveUp: each.ID[uint64](volumes)})
+	return err
+}
+
+// ReleaseHeld lets some of the volumes of backend.Restore.Held expire, after their whole time in the recycle bin.
+func (m *Meta) ReleaseHeld(ctx context.Context, volumes []backend.VolumeID) (err error) {
+	if len(volumes) > 0 {
+		_, err = askTopology(ctx, m, pb.TopologyClient.AcceptRestore, &pb.AcceptRestoreRequest{ReleaseHeld: each.ID[uint64](volumes)})
+	}
 	return err
 }

@@ -135,6 +135,7 @@ func (c *Cluster) beginAnew(ctx context.Context, restores uint64, newest backend
 // adopt takes in copysets that were made after the copy from which the metadata were restored: the
 // leader of one says who has it.
 func (c *Cluster) adopt(ctx context.Context, r *backend.Report) error {
+	c.noteStrays(r)
 	if len(c.stored.Load().unknown(r)) == 0 {
 		return nil
 	}

@@ -42,6 +42,8 @@ type Cluster struct {
 	dissolving atomic.Pointer[string]
 	// waking is held by checkAfterSilence, so that one heartbeat asks for all.
 	waking latch.Mutex
+	// strays has a stray for the id of each copyset that was reported with data while it was not stored.
+	strays sync.Map
 
 	mu         sync.Mutex // guards the fields below
 	heartbeats uint64     // received so far

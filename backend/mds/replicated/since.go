@@ -62,6 +62,7 @@ func (m *Member) addTroubles(list *pb.MemberList) {
 		since := pb.NsOf(t.Since)
 		list.TroubleSinceNs = min(cmp.Or(list.TroubleSinceNs, since), since)
 	}
+	problems = append(problems, m.volumeProblems()...)
 	list.Trouble, list.Problems = strings.Join(what, "; "), problem.ListOf(problems...).Encode()
 	for _, member := range list.Members {
 		id := backend.ServerID(member.Id)

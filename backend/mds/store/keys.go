@@ -13,6 +13,7 @@ import (
 //	v <volume id:8>                          Volume
 //	s <volume id:8> <segment index:4>        segment: its chunks
 //	x <volume id:8>                          Spare
+//	i <volume id:8>                          Standing
 //	p <volume id:8> <version:4>              Snapshot
 //	r <recycled at, unix ns:8> <volume id:8> recycle bin, oldest first; the uptime then:8, or no value
 //	q <request id:16>                        outcome of a request (Request)
@@ -49,6 +50,7 @@ const (
 	keyToken    = 't'
 	keyPool     = 'o'
 	keySpare    = 'x'
+	keyStanding = 'i'
 
 	keyFormat    = "mformat"
 	keyStoreID   = "mstore"

@@ -200,7 +200,8 @@ func FenceVolumes(tx Txn, from backend.VolumeID, restores uint64) (next backend.
 				v.Lease = NewLease(unknownOwner)
 			}
 		}
-		if err := PutVolume(tx, v); err != nil {
+		err := ChangeStanding(tx, v.ID, func(s *Standing) { s.Resumed, s.Held = false, v.State == backend.VolumeRecycled })
+		if err := errors.Join(err, PutVolume(tx, v)); err != nil {
 			return 0, err
 		}
 	}

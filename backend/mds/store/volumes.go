@@ -51,7 +51,7 @@ type Volume struct {
 	Floor    backend.Epoch `json:"floor,omitempty"`
 	Restored bool          `json:"restored,omitempty"`
 	// Partial: the chunkservers had chunks of it that the restored metadata do not know. It counts until
-	// somebody accepts the restore.
+	// somebody accepts the restore, and for good with Standing.Lost.
 	Partial bool `json:"partial,omitempty"`
 	// Unix time in nanoseconds.
 	CreatedAt  int64 `json:"created_at"`
@@ -253,7 +253,12 @@ func PutVolume(tx Txn, v *Volume) error {
 }
 
 // DeleteVolume deletes a volume.
-func DeleteVolume(tx Txn, id backend.VolumeID) error { return tx.Delete(volumeKey(id)) }
+func DeleteVolume(tx Txn, id backend.VolumeID) error {
+	if err := ChangeStanding(tx, id, func(s *Standing) { *s = Standing{Volume: id} }); err != nil {
+		return err
+	}
+	return tx.Delete(volumeKey(id))
+}
 
 // PutRecycled puts a volume into the recycle bin, under its RecycledAt.
 func PutRecycled(tx Txn, v *Volume) error {

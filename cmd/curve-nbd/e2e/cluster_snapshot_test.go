@@ -199,7 +199,8 @@ func TestClusterSnapshotsOutliveTheMDSAndTheirReplicas(t *testing.T) {
 	c.must("mds", "restore", backup, "--data-dir", dir)
 	c.must("cluster", "start", "mds1")
 	g.awaitLog("knows again that the volume is open here")
-	c.must("mds", "accept-restore", "--yes")
+	wantExit(t, c.cli("mds", "accept-restore", "--yes"), exitBusy, "which is kept: pg.")
+	c.must("mds", "accept-restore", "--yes", "--give-up", "pg")
 	g.must("volume", "snapshot", "create", "pg@new")
 	pg.write(0, 4)
 

@@ -14,6 +14,8 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
 
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/gateway/api"
 )
@@ -170,7 +172,10 @@ func TestMetadataFromBeforeAPoolGetItBack(t *testing.T) {
 	c.must("mds", "restore", backup, "--data-dir", dir)
 	c.must("cluster", "start", "mds1")
 	c.awaitBulkPool()
-	wantExit(t, c.cli("mds", "accept-restore", "--yes"), exitBusy, "moved to another pool after the copy: closed.")
+	wantExit(t, c.cli("mds", "accept-restore", "--yes"), exitBusy, "which is kept: closed.")
+	var status struct{ Problems []problem.Problem }
+	must(t, json.Unmarshal([]byte(c.cli("cluster", "status", "-o", "json").stdout), &status))
+	testkit.ExpectProblem(t, status.Problems, problem.VolumeIncomplete, "closed")
 	if o := g.cli("volume", "export", "closed", filepath.Join(t.TempDir(), "image")); o.code == 0 {
 		t.Error("a volume can be read whose chunks the metadata do not know")
 	}

@@ -102,7 +102,7 @@ func TestMetadataComeBackFromABackup(t *testing.T) {
 
 	newer := func(more ...string) (list []struct {
 		Name, Fate string
-		Chunks     int
+		ID, Chunks int
 	}) {
 		t.Helper()
 		text := c.must(append([]string{"mds", "accept-restore", "-o", "json"}, more...)...)
@@ -129,7 +129,10 @@ func TestMetadataComeBackFromABackup(t *testing.T) {
 			t.Errorf("newer than the backup: %+v, want one chunk of again, one of a volume without a name, and the purged one", list)
 		}
 	}
-	newer("--yes")
+	g.eventually("health names the volume", func() bool { return strings.Contains(g.cli("health", "-o", "json").stdout, "all data of volume again") })
+	wantExit(t, c.cli("mds", "accept-restore", "--yes"), exitBusy, "which is kept: again, ")
+	wantExit(t, c.cli("mds", "accept-restore", "--give-up", "again"), exitUsage, "--yes")
+	newer("--yes", "--give-up", "again", "--give-up", itoa(newer()[1].ID))
 	if list := newer(); len(list) != 0 {
 		t.Errorf("after it was accepted there is %+v", list)
 	}

@@ -1,0 +1,44 @@
+package admin
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// VolumesToGiveUp returns the ids of the volumes that an operator has named, by name or id, among those that a restore
+// of the metadata keeps. Once it is accepted, these are the volumes that it holds in the recycle bin.
+// An older MDS would free all newer chunks, so for that one all their volumes must be named.
+func VolumesToGiveUp(r backend.Restore, names []string) (ids []backend.VolumeID, err error) {
+	listed := map[backend.VolumeID]string{}
+	for _, n := range r.Newer {
+		listed[n.Volume] = n.Name
+	}
+	kept := r.Kept
+	if r.At.IsZero() { // Giving up the newer data of a held volume must not cost the whole volume.
+		kept = r.Held
+	}
+	for _, k := range kept {
+		listed[k.Volume] = k.Name
+	}
+	for _, name := range names {
+		var found []backend.VolumeID
+		for id, has := range listed {
+			if name != "" && name == has || name == fmt.Sprint(uint64(id)) {
+				found = append(found, id)
+			}
+		}
+		switch {
+		case len(found) == 0:
+			return nil, fmt.Errorf("%w: nothing is kept of %.80q, so nothing was given up: name only volumes that are listed", backend.ErrNotFound, name)
+		case len(found) > 1:
+			return nil, fmt.Errorf("%w: %.80q stands for %d of the listed volumes, so nothing was given up: use the ID", backend.ErrInvalid, name, len(found))
+		}
+		ids = append(ids, found[0])
+	}
+	if len(r.Kept) == 0 && slices.ContainsFunc(r.Newer, func(n backend.NewerChunks) bool { return !slices.Contains(ids, n.Volume) }) {
+		return nil, fmt.Errorf("%w: the MDS is of an older release, and would free all listed chunks: upgrade it, or name each volume with --give-up", backend.ErrBusy)
+	}
+	return ids, nil
+}
