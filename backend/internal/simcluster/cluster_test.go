@@ -15,6 +15,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/simnet"
+	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/remote"
 )
 
@@ -76,6 +77,9 @@ type settings struct {
 	oldZeroing bool
 	// pooled says that the cluster has a second pool.
 	pooled bool
+	// mdsCount and replicas are 3, unless a test needs no faults. recycleKeep is mds.PurgeOptions.Keep.
+	mdsCount, replicas int
+	recycleKeep        time.Duration
 }
 
 func newCluster(seed uint64, planted bug, tempDir string) *cluster {
@@ -86,7 +90,7 @@ func newCluster(seed uint64, planted bug, tempDir string) *cluster {
 	c.settings = settings{
 		firstServers: pick(c, 3, 3, 3, 4, 5), logLimit: pick(c, int64(128<<10), 256<<10, 2<<20, 64<<20), segmentBytes: 1 << 20,
 		offlineAfter: pick(c, 2*time.Second, time.Hour), cleanAfter: pick(c, time.Second, 30*time.Second), oldZeroing: c.oneIn(2),
-		leaseTTL: leaseTTL,
+		leaseTTL: leaseTTL, mdsCount: len(mdsHosts), replicas: 3, recycleKeep: mds.PurgeAtOnce,
 	}
 	return c
 }
@@ -102,14 +106,14 @@ func (c *cluster) start() (err error) {
 	for i := range c.gateways {
 		c.startGateway(i)
 	}
-	for _, host := range mdsHosts {
+	for _, host := range mdsHosts[:c.mdsCount] {
 		m := c.newMachine(host, "", (*process).runMDS)
 		c.mds = append(c.mds, m)
 		if err := c.await("an MDS starts", m.serves); err != nil {
 			return err
 		}
 	}
-	if err := c.await("three MDS vote", c.mdsSettled); err != nil {
+	if err := c.await("all MDS vote", c.mdsSettled); err != nil {
 		return err
 	}
 	for range c.firstServers {

@@ -27,7 +27,7 @@
 //  5. The power is cut, and the replicas of each chunk and layer must have the same bytes (settle_test.go).
 //
 // The failover between gateways has runs of its own, with their real exports and NVMe front ends (failover_test.go).
-// So have the rules of attachments, with three gateways (attach_test.go).
+// So have the rules of attachments (attach_test.go), and the restore of a backup of the metadata (restore_test.go).
 //
 // # Invariants
 //

@@ -25,10 +25,10 @@ var (
 )
 
 func (n *nemesis) addPool() error {
-	if err := n.meta.CreatePool(n.life, backend.Pool{Name: secondPool, Replicas: 3, Domain: backend.DomainMachine}); err != nil {
+	if err := n.meta.CreatePool(n.life, backend.Pool{Name: secondPool, Replicas: n.replicas, Domain: backend.DomainMachine}); err != nil {
 		return err
 	}
-	for range 3 {
+	for range n.replicas {
 		if err := n.await("a chunkserver starts", n.addServer(secondPool).serves); err != nil {
 			return err
 		}

@@ -130,7 +130,7 @@ func (p *process) beginTerm(db store.Store, chunks *remote.Chunks) (*mds.MDS, er
 		TakenOver: func(_, _, _ string) { p.c.moves.Add(1) },
 		Cluster: &mdscluster.Options{
 			UnstableAfter: 3 * reportEvery, OfflineAfter: p.c.offlineAfter, BalanceEvery: 2 * time.Second,
-			Auto: mdscluster.AutoCopysets{MinServers: p.c.firstServers, Count: firstCopysets},
+			Auto: mdscluster.AutoCopysets{MinServers: p.c.firstServers, Count: firstCopysets, Replicas: p.c.replicas},
 		},
 		Survey: func(ctx context.Context, id backend.ServerID) (backend.Report, error) {
 			status, err := chunks.ServerStatus(ctx, id)
@@ -138,7 +138,7 @@ func (p *process) beginTerm(db store.Store, chunks *remote.Chunks) (*mds.MDS, er
 		},
 	})
 	if err == nil {
-		m.StartPurger(mds.PurgeOptions{Keep: mds.PurgeAtOnce, Delete: chunks.Delete})
+		m.StartPurger(mds.PurgeOptions{Keep: p.c.recycleKeep, Delete: chunks.Delete})
 	}
 	return m, err
 }

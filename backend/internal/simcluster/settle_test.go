@@ -19,7 +19,7 @@ import (
 // mdsSettled says whether all MDS vote, and have the same metadata.
 func (c *cluster) mdsSettled() bool {
 	all, _ := c.meta.MDS(c.life) // without an answer there are none
-	return len(all) == len(mdsHosts) && !slices.ContainsFunc(all, func(m backend.MDSInfo) bool {
+	return len(all) == c.mdsCount && !slices.ContainsFunc(all, func(m backend.MDSInfo) bool {
 		return !m.Alive || !m.Voter || m.Applied != all[0].Applied
 	})
 }
