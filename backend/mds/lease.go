@@ -183,6 +183,7 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 // no error: the first answer may have been lost.
 func (m *MDS) CloseVolume(ctx context.Context, id backend.VolumeID, epoch backend.Epoch) error {
 	if m.servesSnapshot(id) {
+		m.renewals.closed.see(openKey{id, epoch})
 		m.renewals.readers.forget(openKey{id, epoch})
 		return nil
 	}

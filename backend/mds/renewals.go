@@ -17,6 +17,7 @@ type renewals struct {
 	disks   *lastSeen[openKey] // opens with backend.Open.Disk
 	drained *lastSeen[openKey] // opens with backend.Open.Drained
 	readers *lastSeen[openKey] // opens of snapshots
+	closed  *lastSeen[openKey] // opens of snapshots that have ended, whose last renewal may still come
 	lately  *lastSeen[openKey] // opens, for twice the lease time
 	// owners are gateways that send KeepAlive instead of Renew.
 	owners *lastSeen[string]
@@ -31,6 +32,7 @@ type openKey struct {
 func newRenewals(ttl time.Duration, now func() time.Time) *renewals {
 	return &renewals{
 		opens: newLastSeen[openKey](ttl, now), disks: newLastSeen[openKey](ttl, now), readers: newLastSeen[openKey](ttl, now),
+		closed: newLastSeen[openKey](ttl, now),
 		lately: newLastSeen[openKey](2*ttl, now), owners: newLastSeen[string](ttl, now), drained: newLastSeen[openKey](2*ttl, now),
 	}
 }
@@ -38,7 +40,9 @@ func newRenewals(ttl time.Duration, now func() time.Time) *renewals {
 func (r *renewals) renew(o backend.Open) {
 	key := openKey{o.Volume, o.Epoch}
 	if _, snapshot := o.Volume.Split(); snapshot != 0 {
-		r.readers.see(key)
+		if r.readers.see(key); r.closed.recent(key) {
+			r.readers.forget(key)
+		}
 		return
 	}
 	r.opens.see(key)
