@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -35,6 +36,7 @@ func cutOffHosts(t *testing.T) (a, b *Gateway, client *Handle) {
 	}
 	client = openVM(t, a)
 	write(t, client, 0, 1)
+	cut.silent.Store(true)
 	time.Sleep(5 * time.Millisecond) // the lease is over
 	return a, b, client
 }
@@ -71,9 +73,15 @@ func TestWhoIsCutOffDoesNotGoOnWithAVolumeThatIsGone(t *testing.T) {
 	}
 }
 
-// silentMeta does not hear that anybody lives.
-type silentMeta struct{ backend.Meta }
+// silentMeta can stop hearing that anybody lives.
+type silentMeta struct {
+	backend.Meta
+	silent atomic.Bool
+}
 
-func (silentMeta) Renew(context.Context, []backend.Open) ([]backend.VolumeUpdate, error) {
-	return nil, backend.ErrUnreachable
+func (m *silentMeta) Renew(ctx context.Context, opens []backend.Open) ([]backend.VolumeUpdate, error) {
+	if m.silent.Load() {
+		return nil, backend.ErrUnreachable
+	}
+	return m.Meta.Renew(ctx, opens)
 }

@@ -211,7 +211,7 @@ func (w *remoteWork) checkUnattached(ctx context.Context, v backend.VolumeInfo) 
 		return nil
 	}
 	reports, _, err := w.gateway.Attachments(ctx, v.ID)
-	if names := attach.Names(reports, func(c attach.Client) bool { return !c.State.Final() }); names != "" {
+	if names := attach.Names(reports, attach.Client.Works); names != "" {
 		return fmt.Errorf("%w: volume %q is open here for %s: stop or unmap that first", backend.ErrBusy, v.Name, names)
 	}
 	return err

@@ -109,9 +109,15 @@ func standbyCounts(c *cell) {
 	m.withAndWithoutSnapshot(func(snapshot string) {
 		owner := c.intrude("theirs")
 		cl := m.attach(a)
+		refusesIO := standbyPath.covers(c.front, c.kind)
+		if refusesIO { // the login does not wait for the MDS to hear of the path
+			operator.awaitListed(m, true)
+		}
 		owner.leave()
 		operator.wantCounted(m, snapshot)
-		c.want(cl, "theirs")
+		if !refusesIO {
+			c.want(cl, "theirs")
+		}
 		m.detach(cl)
 		operator.awaitFree(m)
 	})

@@ -45,8 +45,6 @@ var (
 		"The other writer may be the same host on another path, so an initiator may write again once its gateway has the volume back."}
 	standbyPath = &limit{of(viaISCSI, viaNVMe), nil,
 		"A target does not follow the writes of its initiators. While another gateway has the volume, its path is in standby and serves no IO."}
-	standbyUnlisted = &limit{of(viaISCSI, viaNVMe), nil,
-		"A path in standby serves no IO, and is no attachment. It counts when it has become active, about a second after the owner has left."}
 	opensAnew = &limit{of(viaLibrary), nil,
 		"The library's gateway ends with its program. A program that opens the volume anew is a new client."}
 	libraryWrites = &limit{of(viaLibrary), nil,

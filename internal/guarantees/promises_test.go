@@ -67,7 +67,7 @@ var promises = []promise{{
 	rules: []rule{
 		{"Its gateway lists a client that reads, is idle or writes. Remove, purge, rename and rollback refuse and name it.", countsHere, of(noCommands)},
 		{"So does every other gateway.", countsElsewhere, of(oneGateway, unseenElsewhere)},
-		{"A client in standby still counts after the owner has left.", standbyCounts, of(oneGateway, unseenElsewhere, standbyUnlisted)},
+		{"A client in standby still counts after the owner has left.", standbyCounts, of(oneGateway, unseenElsewhere)},
 		{"No other gateway removes, renames or rolls back a writer's volume.", writerGuardsElsewhere, of(oneGateway)},
 		{"A gateway that cannot list a client says that its list may be incomplete.", blindnessIsAdmitted, of(lockedByLibrary)},
 		{"A socket or a target whose client has left holds nothing.", unusedHoldsNothing, of(lockedByLibrary)},

@@ -26,7 +26,7 @@ var (
 		"chap set " + vm1 + " --user u --secret-file SECRET", "chap list " + vm1, "chap rm " + vm1 + " --user u",
 		"volume snapshot create idle@now", "volume snapshot list", "volume snapshot rm idle@old", "volume snapshot rollback idle@old",
 		"volume snapshot diff idle@old", "volume clone idle cloned", "volume flatten idle", "volume move idle --pool bulk",
-		"vhost add idle", "vhost list", "vhost rm v", "volume attach-info v",
+		"vhost add idle", "vhost list", "vhost rm v", "volume attach-info v", "volume clients v",
 		"list-mapped", "status", "health", "health mute no-mds", "health unmute no-mds", "iostat", "df", "events", "support NEW",
 		"task list", "task wait 1", "task cancel 1",
 		"backup create idle --to NEW", "backup list t", "backup restore t idle/latest back", "backup verify t", "backup rm t idle/latest",
