@@ -41,8 +41,10 @@ type run struct {
 	// refusal is not nil once the guest was refused because another one ran.
 	refusal atomic.Pointer[error]
 
-	mu    sync.Mutex // guards the fields below
-	begun bool
+	starting sync.Mutex // guards begun
+	begun    bool
+
+	mu sync.Mutex // guards note
 	// note is in the in-flight area of the last run, or nil.
 	note *guest.Note
 }
@@ -53,7 +55,7 @@ func (c *conn) request() attach.Request {
 		Volume: c.disk.Volume, Identity: attach.ParseIdentity(c.history.Identity), Policy: attach.Reader, Kind: attach.Guest, Client: c.Peer().Address,
 	}
 	if !c.disk.ReadOnly {
-		r.Policy, r.Stamp, r.Stays, r.Remember = attach.Roaming, c.history.Stamp, true, c.run.remember
+		r.Policy, r.Stamp, r.Stays, r.Remember = attach.Roaming, c.history.Stamp, true, c.remember
 		r.Sole, r.Caches = !c.shares(), c.history.unknown
 	}
 	return r
@@ -61,7 +63,16 @@ func (c *conn) request() attach.Request {
 
 func (c *conn) shares() bool { return c.disk.Shared || c.history.Shares }
 
-func (r *run) remember(_ context.Context, s attach.Stamp) error {
+// remember is called when the gateway has found the guest to be a writer, or to be outdated.
+func (c *conn) remember(_ context.Context, s attach.Stamp) error {
+	if err := c.run.raise(s); err != nil || s == attach.OutdatedStamp {
+		return err
+	}
+	c.refuseUnwritten()
+	return nil
+}
+
+func (r *run) raise(s attach.Stamp) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	_, err := r.note.Raise(uint64(s))
@@ -69,57 +80,90 @@ func (r *run) remember(_ context.Context, s attach.Stamp) error {
 }
 
 // beginRun is called by each queue before its first request. It shows the gateway the stamp of a guest that has
-// reconnected, and fences a guest that starts while another one runs. The caller holds the device's mu.
-func (c *conn) beginRun() (err error) {
+// reconnected. If two guests run on the disk now, it refuses the later one, unless only that one has written. The
+// caller holds the device's mu.
+func (c *conn) beginRun() error {
 	r, a := &c.run, c.volume.Attachment()
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.starting.Lock()
+	defer r.starting.Unlock()
 	if err := c.inflight.Claim(c.volume.hash); err != nil || r.begun || c.disk.ReadOnly {
 		return err
 	}
+	r.mu.Lock()
 	r.note = c.inflight.Note()
 	stamp, err := r.note.Raise(uint64(a.Stamp()))
+	r.mu.Unlock()
 	if err != nil {
 		return fmt.Errorf("the in-flight area cannot keep the guest's stamp: %w", err)
 	}
-	a.Return(attach.Stamp(stamp))
-	if other := c.socket.server.admit(c, a); other != nil {
-		a.Return(attach.OutdatedStamp)
-		_, err = r.note.Raise(uint64(attach.OutdatedStamp))
-		refusal := fmt.Errorf("the guest of %s is refused, and all its requests fail, because that of %s runs on this disk: "+
-			"stop it, or give `curve-nbd vhost add` --shared if the guests are made to share a disk", c.Peer().Address, other.Peer().Address)
-		r.refusal.Store(&refusal)
-		c.complain(refusal)
-	}
 	r.begun = true
-	return err
+	if other := c.socket.server.admit(c, a, attach.Stamp(stamp)); other != nil {
+		return c.refuse(a, other)
+	} else if a.State() == attach.Writing {
+		c.refuseUnwritten()
+	}
+	return nil
+}
+
+// refuse fences the connection's guest for good, in favour of another one.
+func (c *conn) refuse(a attach.Attachment, other *conn) error {
+	a.Return(attach.OutdatedStamp)
+	refusal := fmt.Errorf("the guest of %s is refused, and all its requests fail, because that of %s runs on this disk "+
+		"(stop the refused guest; if guests are made to share the disk, remove the socket and add it again with --shared)", c.Peer().Address, other.Peer().Address)
+	c.run.refusal.Store(&refusal)
+	c.complain(refusal)
+	return c.run.raise(attach.OutdatedStamp)
+}
+
+// refuseUnwritten fences the guests that started while this writer was paused or away, and have only read.
+func (c *conn) refuseUnwritten() {
+	s := c.socket.server
+	s.mu.Lock()
+	rivals := s.rivalsLocked(c)
+	s.mu.Unlock()
+	for other, a := range rivals {
+		if c.run.writer.Load() != nil && a.State().Unwritten() {
+			_ = other.refuse(a, c) // it stays fenced while it is connected
+		}
+	}
 }
 
 // end is called when the last queue has stopped.
 func (r *run) end() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.starting.Lock()
+	defer r.starting.Unlock()
 	r.begun = false
 	r.writer.Store(nil)
 }
 
 // admit counts the guest of a connection as running, or returns another one that runs on its disk. In a migration, the
 // source has stopped its queues before the destination starts its own. A guest that may be outdated is in nobody's way.
-func (s *Server) admit(c *conn, a attach.Attachment) (rival *conn) {
+func (s *Server) admit(c *conn, a attach.Attachment, stamp attach.Stamp) (rival *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for other := range s.conns {
-		running := other.run.writer.Load()
-		if running == nil || other.disk.Volume != c.disk.Volume || c.shares() || a.State().Final() {
-			continue
-		}
-		other.endIfHungUp()
-		if state := (*running).State(); !other.HungUp() && (state == attach.Writing || state.Unwritten()) {
+	a.Return(stamp)
+	for other, running := range s.rivalsLocked(c) {
+		if mine, theirs := a.State(), running.State(); !mine.Final() && theirs == attach.Writing || mine.Unwritten() && theirs.Unwritten() {
 			return other
 		}
 	}
 	c.run.writer.Store(&a)
 	return nil
+}
+
+// rivalsLocked returns the other guests that run on a connection's disk, unless its guest shares the disk.
+func (s *Server) rivalsLocked(c *conn) map[*conn]attach.Attachment {
+	rivals := map[*conn]attach.Attachment{}
+	for other := range s.conns {
+		running := other.run.writer.Load()
+		if running == nil || other == c || other.disk.Volume != c.disk.Volume || c.shares() {
+			continue
+		}
+		if other.endIfHungUp(); !other.HungUp() {
+			rivals[other] = *running
+		}
+	}
+	return rivals
 }
 
 // passHistory returns what the successor must know of the guest, whose queues have stopped.

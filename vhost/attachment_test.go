@@ -64,3 +64,28 @@ func TestGuestThatWasAwayIsOutdatedAlsoIfAReaderHasKeptTheVolumeOpen(t *testing.
 	r.wantWrite(first, wire.StatusIOError)
 	must(t, reader.Read(t.Context(), make([]byte, 4096), 0))
 }
+
+func TestWriterThatComesBackWinsOverAGuestThatHasOnlyRead(t *testing.T) {
+	for name, paused := range map[string]bool{"paused": true, "disconnected": false} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t, Disk{})
+			first, _ := r.connect(vhosttest.Options{})
+			r.wantWrite(first, wire.StatusOK)
+			if paused {
+				must(t, first.Stop())
+			} else {
+				r.disconnect(first)
+			}
+			second, _ := r.connect(vhosttest.Options{})
+			r.want(second.Queues[0], wire.StatusOK, wire.TypeRead, 0, data(second, 0, 4096))
+			if paused {
+				must(t, first.Start())
+			} else {
+				must(t, first.Connect(r.path))
+			}
+			r.wantWrite(first, wire.StatusOK)
+			r.wantWrite(second, wire.StatusIOError)
+			r.wantWrite(first, wire.StatusOK)
+		})
+	}
+}
