@@ -32,6 +32,8 @@ const (
 	// loadTimeout bounds one attempt to read the records, and retryEvery is the time between two.
 	loadTimeout = 3 * time.Second
 	retryEvery  = time.Second
+	// recordEvery is how soon restored metadata learn of the sockets that they lack.
+	recordEvery = 5 * time.Second
 	// lookupTimeout bounds what a list asks the metadata, as it is of use without an MDS too.
 	lookupTimeout = time.Second
 	// cutAfter is how long a removal lets the requests of clients finish.
@@ -92,9 +94,48 @@ func Open(ctx context.Context, o Options, handed []vhost.Handed) *Table {
 func (t *Table) Run(ctx context.Context) {
 	for range await.Ticks(ctx, retryEvery) {
 		if t.restore(ctx) == nil && !slices.ContainsFunc(t.all(), func(r row) bool { return r.failure != nil }) {
-			return // Add makes no row that has failed
+			break // Add makes no row that has failed
 		}
 	}
+	for range await.Ticks(ctx, recordEvery) {
+		_ = t.recordMissing(ctx) // an MDS that is away is reported elsewhere
+	}
+}
+
+// recordMissing stores the sockets again that restored metadata do not know. Otherwise their guests could not reconnect
+// after the gateway's next start.
+func (t *Table) recordMissing(ctx context.Context) error {
+	rows := t.all()
+	if len(rows) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
+	defer cancel()
+	stored, err := t.opts.Meta.Records(ctx, prefixOf(t.opts.Name))
+	if err != nil {
+		return err
+	}
+	known := map[entry]bool{}
+	for _, record := range stored {
+		e, _ := decode(record.Data)
+		known[e] = true
+	}
+	return t.change(ctx, func() error {
+		for _, r := range rows {
+			if now, _ := t.get(r.Volume); known[r.entry] || now.entry != r.entry {
+				continue
+			}
+			if err := t.record(ctx, r.entry); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func (t *Table) record(ctx context.Context, e entry) error {
+	data, _ := json.Marshal(e) // it has only strings and numbers
+	return t.store(ctx, e.Volume, data)
 }
 
 func (t *Table) restore(ctx context.Context) error {
@@ -206,8 +247,7 @@ func (t *Table) AddVhostSocket(ctx context.Context, req *controlpb.VhostSocket) 
 		} else if err != nil {
 			return err
 		}
-		data, _ := json.Marshal(r.entry) // it has only strings and numbers
-		if err := t.store(ctx, r.Volume, data); err != nil {
+		if err := t.record(ctx, r.entry); err != nil {
 			return errors.Join(err, r.socket.Close(ctx))
 		}
 		t.put(r)
