@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/internal/attach"
 )
@@ -29,7 +30,7 @@ func (g *Gateway) lostExports() (all []ExportStatus) {
 		last, _ := ended[0].open()
 		s := e.counted(g.clients.which(func(c *client) bool { return slices.Contains(ended, c.handle.attachment) }))
 		e.mu.Lock()
-		s.Epoch, s.Lost = last.Epoch(), e.whyLostLocked()
+		s.Epoch, s.Lost = last.Epoch(), e.whyLostLocked(ended)
 		s.Migrated = e.missing == nil && slices.ContainsFunc(ended, func(a *attachment) bool { return a.Migrates }) &&
 			!slices.ContainsFunc(ended, func(a *attachment) bool { return a.missed.Load() })
 		e.mu.Unlock()
@@ -38,9 +39,9 @@ func (g *Gateway) lostExports() (all []ExportStatus) {
 	return all
 }
 
-// whyLostLocked tells operators why requests of the export's clients fail.
-func (e *export) whyLostLocked() string {
-	why := "another writer has taken the volume over; what older clients here ask of it fails"
+// whyLostLocked tells operators why the requests of some of the export's clients fail, and names those clients.
+func (e *export) whyLostLocked(failing []*attachment) string {
+	why := "another writer has taken the volume over, or had it first; what the fenced clients here ask of it fails"
 	switch {
 	case e.gateway.isSnapshot(e.name):
 		why = "the snapshot was removed; what its clients ask of it fails"
@@ -51,5 +52,11 @@ func (e *export) whyLostLocked() string {
 	case e.gateway.isOther(e.owner):
 		why = fmt.Sprintf("gateway %q has taken the volume over; what older clients here ask of it fails", e.owner)
 	}
-	return fmt.Sprintf("%s: stop them; `volume disconnect %s` cuts them off, but an NBD client that reconnects counts as a new one", why, e.name)
+	var names []string
+	for _, a := range failing {
+		names = append(names, strings.TrimSpace(string(a.Kind)+" "+a.Client))
+	}
+	slices.Sort(names)
+	return fmt.Sprintf("%s: stop them (%s); `volume disconnect %s` cuts off all its clients here, but an NBD client that reconnects counts as a new one",
+		why, strings.Join(slices.Compact(names), ", "), e.name)
 }

@@ -166,7 +166,7 @@ func (e *export) status() (s ExportStatus, used bool) {
 		s.Standby, s.Owner = true, e.owner
 	}
 	if !owns && e.missing != nil {
-		s.Standby, s.Lost = false, e.whyLostLocked()
+		s.Standby, s.Lost = false, e.whyLostLocked(e.attached)
 	}
 	return s, owns || len(e.attached) > 0
 }

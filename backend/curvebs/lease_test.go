@@ -97,6 +97,17 @@ func TestGatewayGetsItsVolumesBackAfterACrash(t *testing.T) {
 	})
 }
 
+// fenced checks that the chunkservers alone keep a former owner's write from the 2 that the new owner wrote. The write
+// fails once its gateway reaches the MDS again, and learns that there was another writer.
+func (r *rig) fenced(old, owner disk, wall *firewall) {
+	write := old.putLater(0, 3)
+	time.Sleep(2 * time.Second)
+	owner.has(0, 2)
+	wall.block()
+	r.fails(<-write, backend.ErrStaleEpoch)
+	owner.has(0, 2)
+}
+
 func TestTakeOverFencesAnOwnerThatDoesNotHearOfIt(t *testing.T) {
 	anywhere(t, func(r *rig) {
 		var wall firewall
@@ -106,8 +117,7 @@ func TestTakeOverFencesAnOwnerThatDoesNotHearOfIt(t *testing.T) {
 		d := r.host("b", takingOver).open("v")
 		d.put(0, 2)
 		r.fails(old.ProveOwner(r.Context()), backend.ErrStaleEpoch)
-		r.fails(<-old.putLater(0, 3), backend.ErrStaleEpoch)
-		d.has(0, 2)
+		r.fenced(old, d, &wall)
 	})
 }
 
@@ -205,7 +215,7 @@ func TestTakeOverNeedsEveryChunkserverThatMayRun(t *testing.T) {
 		r.fake.Resume(2)
 		r.eventually("the end of the report", func() bool { return !b.troubled("") })
 		r.fake.Lead(2)
-		r.fails(<-old.putLater(0, 3), backend.ErrStaleEpoch)
+		r.fenced(old, d, &wall)
 
 		r.fake.Hang(0)
 		time.AfterFunc(2*time.Minute, func() { r.fake.Kill(0) }) // it learns the epoch when it starts

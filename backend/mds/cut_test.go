@@ -155,6 +155,17 @@ func TestSnapshotLacksNewerSegments(t *testing.T) {
 	})
 }
 
+func TestLateRenewalDoesNotKeepAClosedSnapshot(t *testing.T) {
+	withCutRig(t, func(ctx context.Context, r *cutRig) {
+		r.is(r.cut(ctx, "pg@a"), nil)
+		open := r.open("pg@a")
+		r.is(r.CloseVolume(ctx, open.Volume.ID, open.Epoch), nil)
+		_, err := r.Renew(ctx, []backend.Open{{Volume: open.Volume.ID, Epoch: open.Epoch}})
+		r.is(err, nil)
+		r.is(r.DropSnapshot(ctx, open.Volume.ID), nil)
+	})
+}
+
 func TestSnapshotStaysWhileItIsOpen(t *testing.T) {
 	withCutRig(t, func(ctx context.Context, r *cutRig) {
 		r.is(errors.Join(r.cut(ctx, "pg@a"), r.cut(ctx, "pg@b"), r.CloseVolume(ctx, r.lease.Volume.ID, r.lease.Epoch)), nil)

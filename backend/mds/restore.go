@@ -87,6 +87,7 @@ func (m *MDS) AcceptRestoreGivingUp(ctx context.Context, volumes []backend.Volum
 
 // accept takes a new inventory after each step that may have changed what the last one shows.
 func (m *MDS) accept(ctx context.Context, r *store.Restored, named []backend.VolumeID) error {
+	var freed []*account
 	inv, err := m.takeInventory(ctx, r)
 	if err != nil {
 		return err
@@ -104,6 +105,7 @@ func (m *MDS) accept(ctx context.Context, r *store.Restored, named []backend.Vol
 				return err
 			}
 		}
+		freed = chosen
 		if inv, err = m.takeInventory(ctx, r); err != nil {
 			return err
 		}
@@ -114,26 +116,32 @@ func (m *MDS) accept(ctx context.Context, r *store.Restored, named []backend.Vol
 			return err
 		}
 	}
-	if err := cmp.Or(inv.tooOld, inv.checkNothingKept()); err != nil {
+	if err := cmp.Or(inv.tooOld, inv.checkNothingKept(freed)); err != nil {
 		return err
 	}
 	return m.endRestore(ctx, inv)
 }
 
-// checkNothingKept returns ErrBusy with the volumes that an operator must decide on.
-func (inv *inventory) checkNothingKept() error {
-	var names []string
-	for _, a := range inv.inOrder() {
-		if a.needsOperator() {
-			names = append(names, cmp.Or(a.name(), fmt.Sprint(uint64(a.id))))
-		}
-	}
-	if len(names) == 0 {
+// checkNothingKept returns ErrBusy with the volumes that an operator must decide on. It also names those that were
+// just freed, so that nobody takes the refusal to mean that nothing has happened.
+func (inv *inventory) checkNothingKept(freed []*account) error {
+	kept, done := slices.DeleteFunc(inv.inOrder(), func(a *account) bool { return !a.needsOperator() }), ""
+	if len(kept) == 0 {
 		return nil
+	} else if len(freed) > 0 {
+		done = fmt.Sprintf("what was kept of %.500s is now freed for good, but ", namesOf(freed))
 	}
-	return fmt.Errorf("%w: the restore is not accepted, because the metadata cannot account for data of these volumes, which is kept: %.500s. "+
+	return fmt.Errorf("%w: %sthe restore is not accepted, because the metadata cannot account for data of these volumes, which is kept: %.500s. "+
 		"To get it back, stop all MDS and use `curve-nbd mds rebuild --before-restore`, or a newer backup; to do without it, add `--give-up VOLUME` for each",
-		backend.ErrBusy, strings.Join(names, ", "))
+		backend.ErrBusy, done, namesOf(kept))
+}
+
+func namesOf(accounts []*account) string {
+	var names []string
+	for _, a := range accounts {
+		names = append(names, cmp.Or(a.name(), fmt.Sprint(uint64(a.id))))
+	}
+	return strings.Join(names, ", ")
 }
 
 // endRestore accepts a restore whose inventory shows nothing that is kept.

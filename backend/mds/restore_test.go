@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -110,6 +111,8 @@ func TestWhatIsNewerThanARestoreIsKeptUntilItIsAccepted(t *testing.T) {
 	}
 	if err := m.AcceptRestoreGivingUp(t.Context(), []backend.VolumeID{pg}); !errors.Is(err, backend.ErrBusy) || len(chunks.chunks) != len(known.Chunks)+2 {
 		t.Errorf("with one of two volumes given up: %v, and %d chunks are left", err, len(chunks.chunks))
+	} else if !strings.Contains(err.Error(), "of pg is now freed") {
+		t.Errorf("the refusal does not say what was freed: %v", err)
 	}
 	for range 2 { // the first answer was lost
 		if err := m.AcceptRestoreGivingUp(t.Context(), []backend.VolumeID{unknown}); err != nil {

@@ -134,7 +134,7 @@ var memberRemedies = map[problem.Kind]string{
 	problem.DiskHung:              "see the kernel's log on its machine; another MDS leads if there is one",
 	problem.MDSDiverged:           "wait: it mends itself",
 	problem.MetadataBackupFailing: "make its --backup-dir writable, with space; it tries again within a minute",
-	problem.MetadataRestored:      "`curve-nbd mds accept-restore` shows what was lost, and asks before it goes on",
+	problem.MetadataRestored:      "`curve-nbd mds accept-restore` shows what the metadata lack, and changes nothing without --yes",
 }
 
 // judgeMember looks at one MDS while another one, or this one, serves.

@@ -127,7 +127,7 @@ var (
 	// ErrOutdated is the error of all requests of a client in the state Outdated.
 	ErrOutdated = fmt.Errorf("%w: another writer has had the volume, so what this client has cached is outdated", backend.ErrStaleEpoch)
 	// ErrReplaced says that a name does not lead to the volume that the client had.
-	ErrReplaced = fmt.Errorf("%w: the client's volume is gone, and another has its name", backend.ErrNotFound)
+	ErrReplaced = fmt.Errorf("%w: the client's volume was removed or renamed, and another has its name", backend.ErrNotFound)
 )
 
 // Identity tells a volume from every other one, whatever their names. A field that is zero is not known.

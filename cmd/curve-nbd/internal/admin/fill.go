@@ -217,7 +217,8 @@ func (g Gateway) idle(ctx context.Context, name string) (backend.VolumeInfo, err
 	return g.whenClosed(ctx, idleLimit, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		v, err := gw.Volume(deadline, name)
 		if err == nil && v.Owner != "" {
-			err = fmt.Errorf("%w: it is open by %s; if that gateway was killed, try again when its lease has expired (10 s by default, 50 s on CurveBS)", backend.ErrBusy, v.Owner)
+			err = fmt.Errorf("%w: the volume is open by %s, and `volume clients` shows for whom; if that gateway was killed, try again when its lease has expired (10 s by default, 50 s on CurveBS)",
+				backend.ErrBusy, v.Owner)
 		}
 		return v, err
 	})
