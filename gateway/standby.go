@@ -110,7 +110,11 @@ func (e *export) noteFound(info backend.VolumeInfo, err error) error {
 		g.unlistLocked(e)
 		g.mu.Unlock()
 		for _, a := range e.attached {
-			a.endLocked(attach.Dropped, err)
+			if a.state.Unwritten() {
+				a.endLocked(attach.Dropped, fmt.Errorf("%w: connect again to use that one", err))
+			} else {
+				a.endLocked(attach.Dropped, fmt.Errorf("%w: %v", backend.ErrStaleEpoch, err))
+			}
 		}
 	case errors.Is(err, backend.ErrNotFound):
 		e.missing = err
