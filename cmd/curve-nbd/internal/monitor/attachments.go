@@ -25,7 +25,15 @@ type Attachment struct {
 }
 
 // attachments describes one volume, or for "" all. It has no cache, because people ask it before they remove a volume.
-func (m *Monitor) attachments(ctx context.Context, volume string) (Attachments, error) {
+func (m *Monitor) attachments(ctx context.Context, volume string) (found Attachments, err error) {
+	err = backend.WhileMetaAnswers(ctx, m.Gateway.CheckMeta, func(ctx context.Context) (err error) {
+		found, err = m.listAttachments(ctx, volume)
+		return err
+	})
+	return found, err
+}
+
+func (m *Monitor) listAttachments(ctx context.Context, volume string) (Attachments, error) {
 	found := Attachments{Clients: []Attachment{}}
 	var v backend.VolumeInfo
 	var err error
