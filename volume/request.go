@@ -85,23 +85,19 @@ type Completer interface{ RequestDone(*Request) }
 // Reset prepares the request for another use.
 func (r *Request) Reset() {
 	r.Op, r.Flags, r.Off, r.Len, r.Data = 0, 0, 0, 0, nil
-	r.Err, r.Hole, r.Wanted = nil, false, nil
+	r.Arrived, r.Wanted, r.heldFor = time.Time{}, nil, 0
+	r.Renew()
+}
+
+// Renew prepares a complete request to be submitted again unchanged, perhaps to another open of
+// its volume. It writes no field that the front end has set, as the front end may be reading them to order its requests.
+func (r *Request) Renew() {
+	r.Err, r.Hole, r.Ended = nil, false, time.Time{}
 	r.pipeline, r.cursor, r.hole, r.paid = nil, 0, 0, false
 	r.pending.Store(0)
 	r.failed.Store(nil)
 	r.data.Store(false)
 	r.first = piece{}
-	r.Arrived, r.Ended, r.heldFor = time.Time{}, time.Time{}, 0
-}
-
-// Renew prepares a complete request to be submitted again unchanged, perhaps to another open of
-// its volume.
-func (r *Request) Renew() {
-	op, flags, off, length, data, arrived, wanted := r.Op, r.Flags, r.Off, r.Len, r.Data, r.Arrived, r.Wanted
-	held := r.heldFor
-	r.Reset()
-	r.heldFor = held
-	r.Op, r.Flags, r.Off, r.Len, r.Data, r.Arrived, r.Wanted = op, flags, off, length, data, arrived, wanted
 }
 
 // Unwanted says whether nobody wants the outcome any more.
