@@ -13,9 +13,6 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// cellsAtOnce is far above the number of CPUs, because most cells wait for a timer of the product.
-const cellsAtOnce = 32
-
 // promise is one item of the README's section "What to rely on".
 type promise struct {
 	title string
