@@ -5,8 +5,10 @@ import (
 	"io"
 	"net"
 	"os"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/opencurve/curve-nbd/iscsi"
@@ -71,10 +73,35 @@ func TestIdleDiscoveryIsCutOff(t *testing.T) {
 
 // An initiator that sends all the time answers pings too, and its PDUs say that it is
 // there.
-func TestBusyInitiatorIsNotTakenForSilent(t *testing.T) {
+func TestBusyInitiatorIsNotTakenForSilent(t *testing.T) { synctest.Test(t, stayBusy) }
+
+// pipes is a listener for tests in virtual time, in which a busy machine cannot make an initiator seem silent.
+type pipes struct {
+	net.Listener
+	conns chan net.Conn
+	once  sync.Once
+}
+
+func (p *pipes) Accept() (net.Conn, error) {
+	if conn, open := <-p.conns; open {
+		return conn, nil
+	}
+	return nil, net.ErrClosed
+}
+
+func (p *pipes) Close() error {
+	p.once.Do(func() { close(p.conns) })
+	return p.Listener.Close()
+}
+
+func stayBusy(t *testing.T) {
 	const keepAlive = 20 * time.Millisecond
-	p := serve(t, setup{options: target.Options{KeepAlive: keepAlive}})
-	i := p.login(t)
+	conns := make(chan net.Conn)
+	serve(t, setup{options: target.Options{KeepAlive: keepAlive}, leaky: true, listen: func(l net.Listener) net.Listener { return &pipes{Listener: l, conns: conns} }})
+	ours, theirs := net.Pipe()
+	conns <- theirs
+	i := newInitiator(t, ours)
+	i.login()
 	n := iscsi.NopOut{Immediate: true, DataLength: 512, InitiatorTaskTag: 5, TargetTransferTag: iscsi.ReservedTag, CmdSN: i.cmdSN}
 	var b iscsi.BHS
 	n.Encode(&b)
@@ -92,7 +119,7 @@ func TestBusyInitiatorIsNotTakenForSilent(t *testing.T) {
 			}
 		}
 	}()
-	for end := time.Now().Add(40 * keepAlive); time.Now().Before(end); {
+	for end := time.Now().Add(40 * keepAlive); time.Now().Before(end); time.Sleep(keepAlive / 4) {
 		i.raw(many)
 	}
 	if received.Load() == 0 {
