@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/stream"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/vhost/internal/guest"
 	"github.com/opencurve/curve-nbd/vhost/internal/wire"
 )
 
@@ -171,6 +172,8 @@ func (c *conn) logEnd(cause error) {
 	switch cut, isCut := errors.AsType[stream.CutOff](cause); {
 	case isCut:
 		c.log.Warn("client cut off", "reason", cut)
+	case isHangUp(cause) && c.setup.has(wire.SetInflightFD) && !c.setup.has(wire.SetMemTable):
+		c.complain(guest.ErrUnshared) // QEMU has begun to start the disk, and has found no memory that it could send
 	case isHangUp(cause), errors.Is(cause, context.Canceled):
 		c.log.Debug("client left")
 	default:

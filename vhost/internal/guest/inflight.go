@@ -23,7 +23,11 @@ import (
 //
 // A new area is all zeros. volume is a hash of the volume's identity. An entry is 0, or the order in which the request
 // with that head was taken. Entries are cleared after their answers are published, and cleared is the used index up to
-// which that has happened, with the bit isSet. note.go has the last word.
+// which that has happened, with the bit isSet. note.go describes the note.
+//
+// QEMU 10 names a queue size when it asks for the area, and then lets the guest choose a larger one. So the note is
+// followed by a second part for each queue, with MaxRingSize entries, which only such a queue uses. An area of 0.4.0
+// lacks these parts, and 0.4.0 ignores them.
 const (
 	inflightVersion = 1
 	headerWords     = 2
@@ -36,10 +40,17 @@ type Inflight struct {
 	mapping
 	queues, queueSize int
 	note              *Note
+	// largeAt is the first word of the parts for larger queues, or 0.
+	largeAt int
 }
 
 func inflightSize(about wire.Inflight) uint64 {
 	return (headerWords + uint64(about.Queues)*(1+uint64(about.QueueSize))) * wordSize
+}
+
+// extendedSize includes the note and the parts for larger queues.
+func extendedSize(about wire.Inflight) uint64 {
+	return inflightSize(about) + (1+uint64(about.Queues)*(1+MaxRingSize))*wordSize
 }
 
 // CreateInflight returns the file of a new area, and its description.
@@ -50,7 +61,7 @@ func CreateInflight(asked wire.Inflight) (fd int, made wire.Inflight, err error)
 	if fd, err = unix.MemfdCreate("curve-nbd-inflight", unix.MFD_CLOEXEC); err != nil {
 		return -1, made, err
 	}
-	made = wire.Inflight{Size: inflightSize(asked) + wordSize, Queues: asked.Queues, QueueSize: asked.QueueSize}
+	made = wire.Inflight{Size: extendedSize(asked), Queues: asked.Queues, QueueSize: asked.QueueSize}
 	if err := unix.Ftruncate(fd, int64(made.Size)); err != nil {
 		return -1, made, errors.Join(err, unix.Close(fd))
 	}
@@ -66,6 +77,9 @@ func (a *Inflight) Open(about wire.Inflight, fd int, quota *volume.Limits) (err 
 		return err
 	}
 	a.queues, a.queueSize = int(about.Queues), int(about.QueueSize)
+	if about.Size >= extendedSize(about) {
+		a.largeAt = int(inflightSize(about)/wordSize) + 1
+	}
 	var file unix.Stat_t
 	end := int64(about.Offset + inflightSize(about))
 	if err := unix.Fstat(fd, &file); err != nil || about.Size < inflightSize(about)+wordSize && file.Size > end+wordSize {
@@ -111,8 +125,11 @@ func (a *Inflight) Ledger(queue int, r *Ring) (*Ledger, error) {
 	l := &Ledger{ring: r, taken: make([]bool, r.size)}
 	switch {
 	case a.data == nil:
-	case queue >= a.queues || r.Size() > a.queueSize:
-		return nil, fmt.Errorf("the in-flight area has no room for queue %d with %d entries", queue, r.size)
+	case queue >= a.queues || r.Size() > a.queueSize && a.largeAt == 0:
+		return nil, fmt.Errorf("the in-flight area has no room for queue %d with %d entries: reboot the guest", queue, r.size)
+	case r.Size() > a.queueSize:
+		part := a.words()[a.largeAt+queue*(1+MaxRingSize):]
+		l.cleared, l.entries = &part[0], part[1:][:r.size]
 	default:
 		part := a.words()[headerWords+queue*(1+a.queueSize):]
 		l.cleared, l.entries = &part[0], part[1:][:r.size]

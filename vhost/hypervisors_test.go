@@ -1,0 +1,67 @@
+package vhost
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/vhost/internal/wire"
+	"github.com/opencurve/curve-nbd/vhost/vhosttest"
+)
+
+// startQueue starts the first queue of a guest that is connected, without any other message.
+func startQueue(g *vhosttest.Guest, base uint32) error {
+	q := g.Queues[0]
+	return errors.Join(
+		g.Send(wire.SetVringNum, nil, uint32(0), uint32(vhosttest.QueueSize)), g.Send(wire.SetVringBase, nil, uint32(0), base),
+		g.Send(wire.SetVringAddr, nil, ringsAt(clientBase)), g.Send(wire.SetVringCall, []int{q.Call}, uint64(0)),
+		g.Send(wire.SetFeatures, nil, g.Features), g.Send(wire.SetVringKick, []int{q.Kick}, uint64(0)), g.Sync())
+}
+
+// clientBase and ringsAt repeat the layout of a vhosttest.Guest.
+const clientBase = 1 << 40
+
+func ringsAt(at uint64) wire.VringAddr {
+	return wire.VringAddr{Desc: at, Avail: at + 4*kib, Used: at + 8*kib}
+}
+
+// newArea asks for an in-flight area, and sets it.
+func (r *rig) newArea(g *vhosttest.Guest, queueSize uint16) wire.Message {
+	area, err := g.Ask(wire.GetInflightFD, nil, wire.Inflight{Queues: 1, QueueSize: queueSize})
+	r.t.Cleanup(area.Close)
+	must(r.t, errors.Join(err, g.Send(wire.SetInflightFD, area.Files, area.Body)))
+	return area
+}
+
+func TestQueueThatIsLargerThanAnnouncedOutlivesItsGateway(t *testing.T) {
+	r := newRig(t, Disk{})
+	g := r.guest(vhosttest.Options{})
+	must(t, g.Dial(r.path))
+	area := r.newArea(g, 8)
+	must(t, errors.Join(g.ShareMemory(), startQueue(g, 0)))
+	r.chunks.hold(func(op *backend.Op) bool { return op.Off == 20*4096 })
+	addWrites(g, 30)
+	r.collect(g.Queues[0], 29)
+	until(t, "one write waits", func() bool { return r.chunks.waiting() == 1 })
+	r.chunks.release(backend.ErrClosed)
+	must(t, errors.Join(g.Dial(r.path), g.Send(wire.SetInflightFD, area.Files, area.Body), g.ShareMemory(), startQueue(g, 29)))
+	if slots := r.collect(g.Queues[0], 1); slots[0] != 20 {
+		t.Errorf("slot %d is served again", slots[0])
+	}
+}
+
+func TestClientThatGivesUpBeforeItSharesMemoryIsAProblem(t *testing.T) {
+	r := newRig(t, Disk{})
+	g := r.guest(vhosttest.Options{})
+	for _, starts := range []bool{false, true} {
+		if must(t, g.Dial(r.path)); starts {
+			r.newArea(g, vhosttest.QueueSize)
+		}
+		g.Finish()
+		until(t, "the connection has ended", func() bool { return r.socket.Clients() == 0 })
+		if starts != (len(r.problems()) > 0) {
+			t.Fatalf("it has begun to start the disk: %t; the problems are %v", starts, r.problems())
+		}
+	}
+	r.wantComplaint("not shared")
+}
