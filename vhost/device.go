@@ -51,6 +51,8 @@ type slot struct {
 	base    uint16
 	address wire.VringAddr
 	signals signals
+	// shortage is not nil while the queue's requests wait for space.
+	shortage atomic.Pointer[shortage]
 	// running is nil while the queue is stopped. It is guarded by the device's mu.
 	running *queue
 }
@@ -100,6 +102,7 @@ func (d *device) change(do func() error) error {
 // start runs a queue with the settings of its slot, and takes the kick over. pid is the client's process.
 func (d *device) start(index int, s *slot, kick *guest.Kick, pid int) error {
 	q := &queue{device: d, index: index, kick: kick, signals: &s.signals, ended: make(chan struct{})}
+	q.postponed.shortage = &s.shortage
 	var err error
 	if q.ring, err = guest.NewRing(&d.memory, s.size, d.features); err == nil {
 		q.ring.Address, q.ring.Next = s.address, s.base

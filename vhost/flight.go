@@ -54,6 +54,8 @@ func (q *queue) advance(r *request) {
 	for q.current = r; d.ctx.Err() == nil; {
 		if r.away {
 			r.away = false
+		} else if q.givesBack() {
+			r.piece.Err = errGivenBack
 		} else if r.buffer == nil && !q.lend(r) {
 			q.current = nil
 			return
@@ -125,6 +127,9 @@ func (q *queue) answer(r *request, err error) {
 	case errors.Is(err, backend.ErrClosed), q.device.ctx.Err() != nil:
 		q.device.fail(context.Canceled)
 		return
+	case lacksSpace(err), errors.Is(err, errGivenBack):
+		q.postpone(r, err)
+		return
 	case errors.Is(err, backend.ErrNotSupported):
 		status[0] = wire.StatusUnsupported
 	default:
@@ -134,11 +139,21 @@ func (q *queue) answer(r *request, err error) {
 	}
 	q.device.memory.Write(r.chain.Status, status[:])
 	q.ledger.Answer(r.head, uint32(min(r.written+1, math.MaxUint32)))
-	q.open--
+	if q.open--; !q.postponed.isEmpty() {
+		q.again = append(q.again, q.postponed.answered(r.head)...)
+	}
 	if r.op != 0 {
 		q.tally.Add(r.op, r.length, err)
 	}
 	q.answered = append(q.answered, r)
+}
+
+// postpone ends a request without an answer. It begins anew later.
+func (q *queue) postpone(r *request, cause error) {
+	if q.open--; q.postponed.add(r.head, cause) {
+		q.device.log.Warn("the guest waits for space", "queue", q.index, "error", cause)
+	}
+	r.recycle()
 }
 
 // report counts the requests that the batch has answered.
@@ -152,9 +167,8 @@ func (q *queue) report() {
 		if r.op != 0 {
 			h.ObserveCommand(r.op, r.began, ended, &r.piece)
 		}
-		r.chain.DropBuffers()
-		r.queue, q.answered[i] = nil, nil
-		requests.Put(r)
+		q.answered[i] = nil
+		r.recycle()
 	}
 	q.answered = q.answered[:0]
 }

@@ -65,3 +65,43 @@ func TestClientThatGivesUpBeforeItSharesMemoryIsAProblem(t *testing.T) {
 	}
 	r.wantComplaint("not shared")
 }
+
+func enable(g *vhosttest.Guest, on uint32) error {
+	return errors.Join(g.Send(wire.SetVringEnable, nil, wire.VringState{Number: on}), g.Sync())
+}
+
+func TestDisabledQueueHasAnsweredAllItsRequests(t *testing.T) {
+	r := newRig(t, Disk{})
+	g, q := r.connect(vhosttest.Options{})
+	r.chunks.hold(everything)
+	for slot := range 20 {
+		q.Add(slot, ioOrder{Type: wire.TypeWrite, Data: []span{data(g, 0, mib)}})
+	}
+	q.Show()
+	until(t, "writes wait for the store and in the ring", func() bool { return r.chunks.waiting() == 8 })
+	must(t, g.Send(wire.SetVringEnable, nil, wire.VringState{}))
+	until(t, "the queue is disabled", r.socket.conns()[0].slots[0].Load().signals.disabled.Load)
+	r.chunks.release(nil)
+	must(t, g.Sync())
+	for i := range 20 {
+		if !q.HasAnswer() {
+			t.Fatalf("only %d requests are answered", i)
+		}
+		r.collect(q, 1)
+	}
+	addWrites(g, 1)
+	wantNoAnswer(t, q)
+	must(t, enable(g, 1))
+	r.collect(q, 1)
+}
+
+// cloud-hypervisor restores a queue with the index of the available ring as its base.
+func TestRequestsBeforeTheBaseAreNotSkipped(t *testing.T) {
+	r := newRig(t, Disk{})
+	g := r.guest(vhosttest.Options{})
+	addWrites(g, 3)
+	must(t, g.Dial(r.path))
+	r.newArea(g, vhosttest.QueueSize)
+	must(t, errors.Join(g.ShareMemory(), startQueue(g, 3)))
+	r.collect(g.Queues[0], 3)
+}

@@ -139,10 +139,7 @@ func (c *conn) setVringState(kind wire.Kind, state wire.VringState) (reply []byt
 		d.stop(s)
 		return wire.Body(wire.VringState{Index: state.Index, Number: uint32(s.base)}), nil
 	case wire.SetVringEnable:
-		return nil, d.change(func() error {
-			s.signals.disabled.Store(state.Number == 0)
-			return nil
-		})
+		d.setEnabled(s, state.Number != 0, true)
 	}
 	return nil, nil
 }

@@ -30,11 +30,14 @@ type queue struct {
 	// stopping has the goroutine take no further request, and end when all are answered. It then closes ended.
 	stopping atomic.Bool
 	ended    chan struct{}
+	// pause is not nil while the client waits for a disabled queue to drain.
+	pause atomic.Pointer[pause]
 
 	// The goroutine owns these fields.
 	resumed, claimed bool
-	// again has the requests that an earlier gateway has left unanswered.
-	again []uint16
+	// again has the requests that an earlier gateway has left unanswered, and postponed ones whose turn has come.
+	again     []uint16
+	postponed postponed
 	// broken says that the guest has violated the protocol. The queue then takes no more requests until it restarts.
 	broken bool
 	flight
@@ -72,18 +75,16 @@ func (q *queue) post(r *request) {
 // work serves the queue until it has to wait, and returns whether the queue has ended.
 func (q *queue) work() bool {
 	for q.device.ctx.Err() == nil {
+		pause := q.pause.Load()
 		if q.batch() {
 			continue
+		}
+		if pause != nil && q.isDrained() {
+			close(q.pause.Swap(nil).done)
 		}
 		return q.stopping.Load() && q.isDrained() || q.device.ctx.Err() != nil
 	}
 	return true
-}
-
-// isDrained says that the queue may stop. What an earlier gateway has left stays in the in-flight area, which is enough
-// for the next gateway, but not for a migration.
-func (q *queue) isDrained() bool {
-	return q.open == 0 && (q.device.leaving.Load() || q.resumed && (len(q.again) == 0 || q.broken))
 }
 
 // batch serves some requests, and returns whether there are more.
@@ -110,7 +111,11 @@ func (q *queue) batch() (more bool) {
 	if q.ledger.Publish() {
 		q.signals.call.Load().Raise()
 	}
-	q.report()
+	if q.report(); !q.givesBack() {
+		q.again = append(q.again, q.postponed.next(q.kick)...)
+	} else if q.open == 0 {
+		q.giveBack()
+	}
 	switch {
 	case q.mayTakeAgain():
 		return true
@@ -127,7 +132,7 @@ func (q *queue) batch() (more bool) {
 
 // prepare returns whether requests can be served now. The device wakes the queue when that may have changed.
 func (q *queue) prepare() bool {
-	d, stopping := q.device, q.stopping.Load()
+	d, stopping := q.device, q.isDraining()
 	if !q.ring.IsLocated() { // a later table may have it again
 		if stopping {
 			d.fail(errors.New("the client has removed the memory of a queue that was running"))
@@ -154,10 +159,12 @@ func (q *queue) prepare() bool {
 
 // mayTakeAgain and mayTakeNew say whether a request of either source could begin. None begins while others wait for a
 // buffer, so the gateway's limits on buffers also bound the memory for requests.
-func (q *queue) mayTakeAgain() bool { return len(q.again) > 0 && !q.broken && len(q.starved) == 0 }
+func (q *queue) mayTakeAgain() bool {
+	return len(q.again) > 0 && !q.broken && len(q.starved) == 0 && !q.givesBack()
+}
 
 func (q *queue) mayTakeNew() bool {
-	return len(q.again) == 0 && !q.broken && len(q.starved) == 0 && !q.stopping.Load() && !q.signals.disabled.Load()
+	return len(q.again) == 0 && !q.broken && len(q.starved) == 0 && !q.stopping.Load() && (!q.signals.disabled.Load() || q.servesBacklog())
 }
 
 // takeOne begins the next request, and returns false if there is none.
@@ -172,6 +179,9 @@ func (q *queue) takeOne() bool {
 		r.head, q.again = q.again[0], q.again[1:]
 	} else {
 		r.head, err = q.ring.Peek()
+		if p := q.pause.Load(); p != nil {
+			p.backlog--
+		}
 	}
 	if err == nil {
 		err = q.ring.Walk(r.head, &r.chain)

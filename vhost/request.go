@@ -166,5 +166,11 @@ func (r *request) releaseBuffer() {
 	}
 }
 
+func (r *request) recycle() {
+	r.chain.DropBuffers()
+	r.queue = nil
+	requests.Put(r)
+}
+
 // RequestDone implements volume.Completer.
 func (r *request) RequestDone(*volume.Request) { r.queue.post(r) }

@@ -64,6 +64,9 @@ type slowChunks struct {
 	// holds is nil, or picks the operations that wait in held.
 	holds func(*backend.Op) bool
 	held  []*backend.Op
+	// refuses is nil, or picks the operations that fail with refusal.
+	refuses func(*backend.Op) bool
+	refusal error
 	// last is the last operation that has come, without its data.
 	last backend.Op
 }
@@ -75,9 +78,19 @@ func (s *slowChunks) Submit(op *backend.Op) {
 	defer s.mu.Unlock()
 	if s.last = (backend.Op{Kind: op.Kind, Flags: op.Flags}); s.holds != nil && s.holds(op) {
 		s.held = append(s.held, op)
+	} else if s.refuses != nil && s.refuses(op) {
+		op.Err = s.refusal
+		go op.Done.OpDone(op)
 	} else {
 		go s.Chunks.Submit(op)
 	}
+}
+
+func (s *slowChunks) refuse(with error, which func(*backend.Op) bool) {
+	s.away.Store(true)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.refusal, s.refuses = with, which
 }
 
 func (s *slowChunks) hold(which func(*backend.Op) bool) {

@@ -80,7 +80,7 @@ func (k *Socket) conns() []*conn { return k.server.which(func(c *conn) bool { re
 // Clients is the number of connections.
 func (k *Socket) Clients() int { return len(k.conns()) }
 
-// Troubles reports a guest that waits for the volume, and the last failure of a client. That counts while a queue
+// Troubles reports a guest that waits for the volume or for space, and the last failure of a client. That counts while a queue
 // stands still, and otherwise for five minutes or until a client starts a queue.
 func (k *Socket) Troubles() (found []backend.Trouble) {
 	subject := problem.Volume.Named(k.disk.Volume)
@@ -92,6 +92,12 @@ func (k *Socket) Troubles() (found []backend.Trouble) {
 		if since, err := c.opening.state(); err != nil && len(found) == 0 {
 			p := problem.New(problem.VolumeStalled, subject, "a virtual machine waits for %s: %v", subject.Name, err)
 			found = append(found, backend.TroubleOf(p.Explained("its requests wait", "mend the cause; the gateway keeps trying"), since))
+		}
+		for s := range c.eachSlot {
+			if short := s.shortage.Load(); short != nil && len(found) == 0 {
+				p := problem.New(problem.VolumeStalled, subject, "a virtual machine waits for space on %s: %v", subject.Name, short.cause)
+				found = append(found, backend.TroubleOf(p.Explained("its writes wait", "free or add space; the guest then goes on by itself"), short.since))
+			}
 		}
 		if since := c.silentSince.Load(); since != nil && time.Since(*since) > silenceLimit {
 			complaint, first, lasts = errSilent, *since, true

@@ -171,9 +171,7 @@ func (l *Ledger) Resume() (again []uint16) {
 		}
 	}
 	slices.SortFunc(again, func(a, b uint16) int { return cmp.Compare(orders[a], orders[b]) })
-	if cleared&isSet != 0 { // after a crash, the base that the client gives is only a guess
-		r.Next = r.published + uint16(len(again))
-	}
+	r.Next += uint16(len(again))
 	return again
 }
 
@@ -188,6 +186,17 @@ func (l *Ledger) Take(head uint16) error {
 	}
 	l.ring.Next++
 	return nil
+}
+
+// GiveBack returns all unanswered requests to the available ring, as if they had never been taken. All answers must
+// be published.
+func (l *Ledger) GiveBack(heads []uint16) {
+	for _, head := range slices.Backward(heads) { // in this order, a crash at any step leaves each request in one place
+		l.ring.putBack(head)
+		if l.taken[head] = false; l.entries != nil {
+			l.entries[head].Store(0)
+		}
+	}
 }
 
 // Answer ends a request. The guest sees that after Publish.

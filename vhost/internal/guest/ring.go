@@ -85,9 +85,12 @@ func load16(b []byte) uint16 {
 }
 
 // Begin continues the used ring where its last writer has stopped. That one may have crashed before it logged a write.
+//
+// The base that a client gives is not used. After a crash it is only a guess, and cloud-hypervisor gives the available
+// index, which would skip the requests that wait.
 func (r *Ring) Begin() {
 	r.answered = load16(r.used[indexAt:])
-	r.published = r.answered
+	r.published, r.Next = r.answered, r.answered
 	r.markUsed(0, len(r.used))
 }
 
@@ -104,6 +107,18 @@ func (r *Ring) Peek() (uint16, error) {
 		return 0, fmt.Errorf("a queue of %d entries names descriptor %d", r.size, head)
 	}
 	return head, nil
+}
+
+// putBack makes a head the next request. Answers come in any order, so its place may name one that is answered, and
+// must then be overwritten. The guest cannot have reused the place, as it never has more requests than entries.
+func (r *Ring) putBack(head uint16) {
+	r.Next--
+	at := entriesAt + availEntry*int(r.Next&(r.size-1))
+	if load16(r.avail[at:]) != head {
+		binary.LittleEndian.PutUint16(r.avail[at:], head)
+		_, in := r.memory.atClient(r.Address.Avail, len(r.avail))
+		r.memory.mark(in.guest+r.Address.Avail-in.client+uint64(at), availEntry)
+	}
 }
 
 // Put writes an answer, which the guest sees after Publish.

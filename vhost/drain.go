@@ -1,0 +1,60 @@
+package vhost
+
+// A queue drains before it stops, and when it is disabled. Afterwards each request is either answered or waits in the
+// available ring, so the guest's memory is all that a migration or a snapshot needs.
+
+// pause asks a queue to drain without stopping.
+type pause struct {
+	// backlog is how many more requests the queue may take from its ring.
+	backlog int
+	done    chan struct{}
+}
+
+// setEnabled returns for a queue that is disabled only when that has drained, because cloud-hypervisor before v52 does
+// nothing else before a snapshot. With backlog, the queue also serves the requests that wait in its ring.
+func (d *device) setEnabled(s *slot, enabled, backlog bool) {
+	q, p := s.running, &pause{done: make(chan struct{})}
+	drains := false
+	_ = d.change(func() error {
+		if drains = !s.signals.disabled.Swap(!enabled) && !enabled && q != nil; drains {
+			if backlog {
+				p.backlog = q.ring.Size()
+			}
+			q.pause.Store(p)
+		}
+		return nil
+	})
+	if drains {
+		select {
+		case <-p.done:
+		case <-q.ended:
+		}
+	}
+}
+
+func (q *queue) isDraining() bool { return q.stopping.Load() || q.pause.Load() != nil }
+
+// servesBacklog says that a disabled queue still takes requests from its ring.
+func (q *queue) servesBacklog() bool {
+	p := q.pause.Load()
+	return p != nil && p.backlog > 0 && q.postponed.isEmpty()
+}
+
+// givesBack says that the queue begins no more work, and will return its unanswered requests to the ring. A drain that
+// waited for space would hang the hypervisor.
+func (q *queue) givesBack() bool { return !q.postponed.isEmpty() && q.isDraining() }
+
+// giveBack must follow the publishing of all answers.
+func (q *queue) giveBack() {
+	q.ledger.GiveBack(append(q.postponed.takeAll(), q.again...))
+	q.again = nil
+	if p := q.pause.Load(); p != nil {
+		p.backlog = 0
+	}
+}
+
+// isDrained says that the queue may stop. What an earlier gateway has left stays in the in-flight area, which is enough
+// for the next gateway, but not for a migration.
+func (q *queue) isDrained() bool {
+	return q.open == 0 && q.postponed.isEmpty() && (q.device.leaving.Load() || q.resumed && (len(q.again) == 0 || q.broken))
+}

@@ -1,0 +1,87 @@
+package vhost
+
+import (
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/vhost/internal/guest"
+)
+
+// retryEvery is the time between two attempts with a postponed request.
+const retryEvery = 100 * time.Millisecond
+
+// errGivenBack ends a request that a draining queue will return to its ring.
+var errGivenBack = errors.New("the queue stops")
+
+// postponed has the requests of a queue that cannot succeed yet. Virtio has no status for a full store, so an error
+// would make the guest abort its file system.
+//
+// Only the head of a request is kept, and it begins anew. So it holds no buffer, and reads and discards go on. One
+// request at a time is tried again, and its answer releases the others.
+type postponed struct {
+	// waiting has the heads that wait for their next attempt. unanswered also has those that are being tried.
+	waiting    []uint16
+	unanswered map[uint16]bool
+	// due is set by the timer, which is nil if none was started since the last attempt.
+	timer *time.Timer
+	due   atomic.Bool
+	// shortage is not nil while requests wait for space. It belongs to the queue's slot.
+	shortage *atomic.Pointer[shortage]
+}
+
+type shortage struct {
+	since time.Time
+	cause error
+}
+
+// lacksSpace is false for a failed fsync, which has lost data whatever its cause was.
+func lacksSpace(err error) bool {
+	return errors.Is(err, backend.ErrNoSpace) && !errors.Is(err, backend.ErrIO)
+}
+
+func (p *postponed) isEmpty() bool { return len(p.unanswered) == 0 }
+
+// add returns true for the request with which a wait for space begins.
+func (p *postponed) add(head uint16, cause error) (isFirst bool) {
+	if p.unanswered == nil {
+		p.unanswered = map[uint16]bool{}
+	}
+	p.waiting, p.unanswered[head] = append(p.waiting, head), true
+	return lacksSpace(cause) && p.shortage.CompareAndSwap(nil, &shortage{time.Now(), cause})
+}
+
+// answered notes the answer to any request, and returns the heads that should be tried now.
+func (p *postponed) answered(head uint16) (released []uint16) {
+	if !p.unanswered[head] {
+		return nil
+	}
+	if delete(p.unanswered, head); p.isEmpty() {
+		p.shortage.Store(nil)
+	}
+	released, p.waiting = p.waiting, nil
+	return released
+}
+
+// next returns the head whose attempt is due, if any. Otherwise it has the queue woken in time.
+func (p *postponed) next(kick *guest.Kick) (due []uint16) {
+	switch {
+	case p.isEmpty() || len(p.waiting) < len(p.unanswered):
+	case p.timer == nil:
+		p.timer = time.AfterFunc(retryEvery, func() {
+			p.due.Store(true)
+			kick.Wake()
+		})
+	case p.due.Swap(false):
+		due, p.waiting, p.timer = p.waiting[:1], p.waiting[1:], nil
+	}
+	return due
+}
+
+// takeAll forgets all requests, and returns those that were waiting.
+func (p *postponed) takeAll() (heads []uint16) {
+	heads, p.waiting, p.unanswered = p.waiting, nil, nil
+	p.shortage.Store(nil)
+	return heads
+}
