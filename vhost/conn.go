@@ -30,6 +30,8 @@ type conn struct {
 	opening  opening
 	growth   growth
 	setup    setup
+	// protocol has the protocol features that the client has accepted.
+	protocol uint64
 	// earlierMessages are those of a connection that was handed over.
 	earlierMessages []*net.UnixConn
 	// history does not change once the volume is being opened.

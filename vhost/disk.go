@@ -23,7 +23,7 @@ const (
 	// protocolFeatures leave out memory slots, which would allow more than 8 regions. With them, QEMU sends only changes
 	// of the memory, so a gateway that has restarted while the guest was paused would never get it.
 	protocolFeatures = wire.ProtocolQueues | wire.ProtocolLog | wire.ProtocolReplyAck | wire.ProtocolBackendReq |
-		wire.ProtocolConfig | wire.ProtocolInflight
+		wire.ProtocolConfig | wire.ProtocolInflight | wire.ProtocolDeviceState
 )
 
 // Disk says how guests see a volume.

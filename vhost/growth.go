@@ -20,7 +20,11 @@ type growth struct {
 // config returns the reply to GetConfig. A client asks for it when it creates the device, so a guest does not start
 // with a volume that cannot be opened.
 func (c *conn) config(asked wire.ConfigRange) ([]byte, error) {
-	if uint64(asked.Offset)+uint64(asked.Size) > maxConfig {
+	offset := asked.Offset
+	if offset >= maxConfig { // cloud-hypervisor up to v50 counts from there, as the registers of virtio-mmio do
+		offset -= maxConfig
+	}
+	if uint64(offset)+uint64(asked.Size) > maxConfig {
 		return nil, fmt.Errorf("it asks for %d bytes at %d of a configuration of %d", asked.Size, asked.Offset, maxConfig)
 	}
 	<-c.opening.tried
@@ -34,7 +38,7 @@ func (c *conn) config(asked wire.ConfigRange) ([]byte, error) {
 	c.growth.read.Store(config.Sectors)
 	space := make([]byte, maxConfig)
 	copy(space, wire.Body(config))
-	return append(wire.Body(asked), space[asked.Offset:][:asked.Size]...), nil
+	return append(wire.Body(asked), space[offset:][:asked.Size]...), nil
 }
 
 // volumeError is the failure of a message that is not the client's fault.

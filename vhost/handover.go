@@ -41,7 +41,7 @@ func (h Handed) Close() {
 // setupOrder has the kinds of messages that make up a device, in an order that rebuilds it. Those from SetVringNum on
 // are about one queue.
 var setupOrder = []wire.Kind{
-	wire.SetOwner, wire.SetFeatures, wire.SetBackendReqFD, wire.SetMemTable, wire.SetLogBase, wire.SetInflightFD,
+	wire.SetOwner, wire.SetProtocolFeatures, wire.SetFeatures, wire.SetBackendReqFD, wire.SetMemTable, wire.SetLogBase, wire.SetInflightFD,
 	wire.SetVringNum, wire.SetVringAddr, wire.SetVringBase, wire.SetVringEnable, wire.SetVringCall, wire.SetVringErr, wire.SetVringKick,
 }
 

@@ -1,7 +1,12 @@
 package vhost
 
 import (
+	"bytes"
+	"context"
 	"errors"
+	"io"
+	"net"
+	"os"
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -104,4 +109,40 @@ func TestRequestsBeforeTheBaseAreNotSkipped(t *testing.T) {
 	r.newArea(g, vhosttest.QueueSize)
 	must(t, errors.Join(g.ShareMemory(), startQueue(g, 3)))
 	r.collect(g.Queues[0], 3)
+}
+
+func TestCloudHypervisorGetsTheRepliesOfItsVersion(t *testing.T) {
+	log := wire.Log{Size: 4096}
+	for protocol, wantLog := range map[uint64][]byte{wire.ProtocolLog: make([]byte, 8), wire.ProtocolLog | wire.ProtocolDeviceState: wire.Body(log)} {
+		r := newRig(t, Disk{})
+		conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: r.path})
+		must(t, err)
+		defer conn.Close()
+		ask := func(kind wire.Kind, files []int, values ...any) []byte {
+			t.Helper()
+			must(t, wire.Message{Kind: kind, Flags: wire.FlagNeedReply, Body: wire.Body(values...), Files: files}.Write(conn))
+			reply, err := wire.Read(conn)
+			must(t, err)
+			return reply.Body
+		}
+		offered, _ := wire.Decode[uint64](ask(wire.GetProtocolFeatures, nil))
+		ask(wire.SetProtocolFeatures, nil, offered&protocol)
+		asked := wire.ConfigRange{Offset: 256, Size: 8}
+		if got := ask(wire.GetConfig, nil, asked, uint64(0)); !bytes.Equal(got, wire.Body(asked, uint64(volumeSize/512))) {
+			t.Errorf("the configuration is %x", got)
+		}
+		r.replace(context.Background())
+		if got := ask(wire.SetLogBase, []int{r.guest(vhosttest.Options{}).File}, log); !bytes.Equal(got, wantLog) {
+			t.Errorf("with the features %x, the reply about the log is %x", protocol, got)
+		}
+		from, to, err := os.Pipe()
+		must(t, err)
+		accepted := ask(wire.SetDeviceStateFD, []int{int(to.Fd())}, uint64(0))
+		must(t, to.Close())
+		state, err := io.ReadAll(from)
+		must(t, errors.Join(err, from.Close()))
+		if got := append(accepted, ask(wire.CheckDeviceState, nil)...); len(state) > 0 || !bytes.Equal(got, wire.Body(uint64(wire.NoStateFile), uint64(0))) {
+			t.Errorf("the state is %x, and the replies are %x", state, got)
+		}
+	}
 }

@@ -23,7 +23,13 @@ func (c *conn) answer(m *wire.Message) (reply wire.Message, err error) {
 		reply.Body = wire.Body(uint64(protocolFeatures))
 	case wire.GetQueueNum:
 		reply.Body = wire.Body(uint64(maxQueues))
-	case wire.SetOwner, wire.SetProtocolFeatures, wire.SetLogFD, wire.SetConfig: // nothing here depends on them
+	case wire.SetProtocolFeatures:
+		c.protocol, err = wire.Decode[uint64](m.Body)
+	case wire.SetDeviceStateFD: // a stopped disk has no state beyond its rings, so closing the descriptor ends the transfer
+		reply.Body = wire.Body(uint64(wire.NoStateFile))
+	case wire.CheckDeviceState:
+		reply.Body = wire.Body(uint64(0))
+	case wire.SetOwner, wire.SetLogFD, wire.SetConfig: // nothing here depends on them
 	case wire.ResetOwner:
 		d.stopAll()
 	case wire.SetFeatures:
@@ -38,8 +44,10 @@ func (c *conn) answer(m *wire.Message) (reply wire.Message, err error) {
 	case wire.SetMemTable:
 		err = d.change(func() error { return changeMemory(&d.memory, m) })
 	case wire.SetLogBase:
-		reply.Body = wire.Body(uint64(0))
-		err = withFile(m, func(l wire.Log, fd int) error { return d.change(func() error { return d.memory.SetLog(l, fd) }) })
+		err = withFile(m, func(l wire.Log, fd int) error {
+			reply.Body = c.logReply(m, l)
+			return d.change(func() error { return d.memory.SetLog(l, fd) })
+		})
 	case wire.GetInflightFD:
 		return newInflight(m)
 	case wire.SetInflightFD:
@@ -57,6 +65,16 @@ func (c *conn) answer(m *wire.Message) (reply wire.Message, err error) {
 		err = errors.New("this gateway does not know it: use the socket for a vhost-user-blk device, without an IOMMU or post-copy migration")
 	}
 	return reply, err
+}
+
+// logReply returns the reply to SetLogBase. QEMU takes any, but rust-vmm's client reads a fixed length: an
+// acknowledgement before its version 0.16, and the description since. cloud-hypervisor moved to that version in v52,
+// which is also its first to accept ProtocolDeviceState.
+func (c *conn) logReply(m *wire.Message, l wire.Log) []byte {
+	if m.Flags&wire.FlagNeedReply != 0 && c.protocol&wire.ProtocolDeviceState == 0 {
+		return wire.Body(uint64(0))
+	}
+	return wire.Body(l)
 }
 
 // with calls do with the decoded body of a message.

@@ -21,12 +21,14 @@ const (
 
 // Features of the protocol.
 const (
-	ProtocolQueues     = 1 << 0
-	ProtocolLog        = 1 << 1
-	ProtocolReplyAck   = 1 << 3
-	ProtocolBackendReq = 1 << 5
-	ProtocolConfig     = 1 << 9
-	ProtocolInflight   = 1 << 12
+	ProtocolQueues      = 1 << 0
+	ProtocolLog         = 1 << 1
+	ProtocolReplyAck    = 1 << 3
+	ProtocolBackendReq  = 1 << 5
+	ProtocolConfig      = 1 << 9
+	ProtocolInflight    = 1 << 12
+	ProtocolMemSlots    = 1 << 15
+	ProtocolDeviceState = 1 << 19
 )
 
 // VringState is one number about a queue: its size, its position, or whether it is enabled.
@@ -53,6 +55,15 @@ type Region struct{ Guest, Size, Client, Offset uint64 }
 
 // MemTable is the start of SetMemTable, which Count regions follow.
 type MemTable struct{ Count, _ uint32 }
+
+// MemSlot is the body of AddMemReg and RemMemReg.
+type MemSlot struct {
+	_ uint64
+	Region
+}
+
+// NoStateFile is the reply to SetDeviceStateFD by which a server accepts the client's descriptor.
+const NoStateFile = 1 << 8
 
 // Log is the body of SetLogBase.
 type Log struct{ Size, Offset uint64 }

@@ -43,6 +43,11 @@ const (
 	SetConfig           Kind = 25
 	GetInflightFD       Kind = 31
 	SetInflightFD       Kind = 32
+	GetMaxMemSlots      Kind = 36
+	AddMemReg           Kind = 37
+	RemMemReg           Kind = 38
+	SetDeviceStateFD    Kind = 42
+	CheckDeviceState    Kind = 43
 )
 
 // ConfigChanged is the message by which a server announces a new size, on the socket of SetBackendReqFD.
