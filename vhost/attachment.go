@@ -23,6 +23,8 @@ type history struct {
 	Stamp    attach.Stamp `json:"stamp,omitempty"`
 	// Shares says that the guest was started under release 4, which let all guests share a disk.
 	Shares bool `json:"shares,omitempty"`
+	// Slots says that the client uses memory slots.
+	Slots bool `json:"slots,omitempty"`
 	// unknown says that the last gateway has told nothing, so the guest may have written.
 	unknown bool
 }
@@ -171,6 +173,7 @@ func (c *conn) passHistory() history {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	h := c.history
+	h.Slots = c.usesSlots
 	if c.volume != nil {
 		c.socket.server.gateway.KeepForSuccessor(c.volume.Info().Name)
 		h.Identity, h.Stamp = c.volume.identity, max(h.Stamp, c.volume.Attachment().Stamp())

@@ -32,6 +32,11 @@ type conn struct {
 	setup    setup
 	// protocol has the protocol features that the client has accepted.
 	protocol uint64
+	// regions are in the same order as those of the device's memory.
+	regions regionFiles
+	// usesSlots says that the client sends only the changes of its memory.
+	usesSlots  bool
+	hypervisor func() hypervisor
 	// earlierMessages are those of a connection that was handed over.
 	earlierMessages []*net.UnixConn
 	// history does not change once the volume is being opened.
@@ -55,6 +60,7 @@ func newConn(k *Socket, nc *net.UnixConn) *conn {
 	c.disk, c.log, c.turns, c.memory.Quota = k.disk, k.log.With("remote", c.Peer().Address), newTurns(), k.quota
 	c.ctx, c.fail = context.WithCancelCause(context.Background())
 	c.complain = func(err error) { k.complain(err, c.log) }
+	c.hypervisor = sync.OnceValue(func() hypervisor { return k.server.hypervisorOf(c.pid) })
 	c.begin = c.beginRun
 	return c
 }
@@ -85,6 +91,7 @@ func (c *conn) serve(earlier []*conn) {
 	helpers.Wait()
 	c.close()
 	c.setup.close()
+	c.regions.close()
 	_ = c.change(func() error {
 		c.growth.channel.Swap(nil).Close()
 		return nil
@@ -174,7 +181,7 @@ func (c *conn) logEnd(cause error) {
 	switch cut, isCut := errors.AsType[stream.CutOff](cause); {
 	case isCut:
 		c.log.Warn("client cut off", "reason", cut)
-	case isHangUp(cause) && c.setup.has(wire.SetInflightFD) && !c.setup.has(wire.SetMemTable):
+	case isHangUp(cause) && c.setup.has(wire.SetInflightFD) && len(c.regions) == 0 && !c.usesSlots:
 		c.complain(guest.ErrUnshared) // QEMU has begun to start the disk, and has found no memory that it could send
 	case isHangUp(cause), errors.Is(cause, context.Canceled):
 		c.log.Debug("client left")

@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/opencurve/curve-nbd/vhost/internal/guest"
 	"github.com/opencurve/curve-nbd/vhost/internal/wire"
@@ -39,6 +40,8 @@ type device struct {
 	features uint64
 	memory   guest.Memory
 	inflight guest.Inflight
+	// remapUntil is remapTime after the last change of a memory slot.
+	remapUntil time.Time
 	// volume is nil until it is open.
 	volume *openVolume
 	// slots has an entry for each queue that a message has named. Only the goroutine that reads messages changes it.

@@ -20,8 +20,7 @@ const (
 	// maxRangeSectors bounds a discard and a write of zeroes: 2 GiB.
 	maxRangeSectors = 1 << 22
 
-	// protocolFeatures leave out memory slots, which would allow more than 8 regions. With them, QEMU sends only changes
-	// of the memory, so a gateway that has restarted while the guest was paused would never get it.
+	// protocolFeatures are offered to every client. offersSlots decides about memory slots.
 	protocolFeatures = wire.ProtocolQueues | wire.ProtocolLog | wire.ProtocolReplyAck | wire.ProtocolBackendReq |
 		wire.ProtocolConfig | wire.ProtocolInflight | wire.ProtocolDeviceState
 )

@@ -127,7 +127,7 @@ func (q *queue) answer(r *request, err error) {
 	case errors.Is(err, backend.ErrClosed), q.device.ctx.Err() != nil:
 		q.device.fail(context.Canceled)
 		return
-	case lacksSpace(err), errors.Is(err, errGivenBack):
+	case lacksSpace(err), errors.Is(err, errGivenBack), errors.Is(err, errUnshared) && q.mayRemap():
 		q.postpone(r, err)
 		return
 	case errors.Is(err, backend.ErrNotSupported):
@@ -137,7 +137,10 @@ func (q *queue) answer(r *request, err error) {
 			q.device.complain(err)
 		}
 	}
-	q.device.memory.Write(r.chain.Status, status[:])
+	if !q.device.memory.Write(r.chain.Status, status[:]) && q.mayRemap() {
+		q.postpone(r, errUnshared)
+		return
+	}
 	q.ledger.Answer(r.head, uint32(min(r.written+1, math.MaxUint32)))
 	if q.open--; !q.postponed.isEmpty() {
 		q.again = append(q.again, q.postponed.answered(r.head)...)

@@ -77,6 +77,10 @@ func FuzzMessages(f *testing.F) {
 	}
 	seed(wire.SetMemTable, 1, wire.MemTable{Count: 1}, wire.Region{Size: 4 * mib, Client: 1 << 40})
 	seed(wire.SetMemTable, 1, wire.MemTable{Count: 1}, wire.Region{Guest: 1 << 32, Size: 4096, Offset: 1})
+	seed(wire.AddMemReg, 1, wire.MemSlot{Region: wire.Region{Guest: 1 << 32, Size: 4096}})
+	seed(wire.RemMemReg, 1, wire.MemSlot{Region: wire.Region{Size: 4096, Client: 1 << 40}})
+	seed(wire.SetDeviceStateFD, 1, uint64(1))
+	seed(wire.SetVringEnable, 0, uint64(0))
 	seed(wire.SetLogBase, 1, wire.Log{Size: 5, Offset: 4092})
 	seed(wire.SetInflightFD, 1, wire.Inflight{Size: 4096, Queues: 1, QueueSize: 128})
 	seed(wire.GetInflightFD, 0, wire.Inflight{Queues: 9, QueueSize: 8})
@@ -92,7 +96,7 @@ func FuzzMessages(f *testing.F) {
 		q.Show()
 		for sent := 0; len(input) >= 3 && sent < 50; sent++ { // the replies must fit into the socket
 			body := input[3:min(3+int(input[2]), len(input))]
-			_ = g.Send(wire.Kind(input[0]%40), files[int(input[1])%len(files)], body)
+			_ = g.Send(wire.Kind(input[0]%44), files[int(input[1])%len(files)], body)
 			input = input[3+len(body):]
 		}
 		g.Finish()

@@ -39,9 +39,9 @@ func (h Handed) Close() {
 }
 
 // setupOrder has the kinds of messages that make up a device, in an order that rebuilds it. Those from SetVringNum on
-// are about one queue.
+// are about one queue. The memory precedes them all, and is kept as regionFiles.
 var setupOrder = []wire.Kind{
-	wire.SetOwner, wire.SetProtocolFeatures, wire.SetFeatures, wire.SetBackendReqFD, wire.SetMemTable, wire.SetLogBase, wire.SetInflightFD,
+	wire.SetOwner, wire.SetProtocolFeatures, wire.SetFeatures, wire.SetBackendReqFD, wire.SetLogBase, wire.SetInflightFD,
 	wire.SetVringNum, wire.SetVringAddr, wire.SetVringBase, wire.SetVringEnable, wire.SetVringCall, wire.SetVringErr, wire.SetVringKick,
 }
 
@@ -71,7 +71,7 @@ func (s setup) note(m *wire.Message) error {
 		}
 	case slices.Contains(setupOrder, m.Kind):
 		s.drop(m.Kind, queue)
-		kept := wire.Message{Kind: m.Kind, Body: slices.Clone(m.Body[:min(len(m.Body), maxSetupBody(m.Kind))])}
+		kept := wire.Message{Kind: m.Kind, Body: slices.Clone(m.Body[:min(len(m.Body), maxSetupBody)])}
 		defer func() { s[placeOf(m.Kind, queue)] = kept }()
 		for _, fd := range m.Files[:min(len(m.Files), maxSetupFiles(m.Kind))] {
 			copied, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
@@ -85,17 +85,10 @@ func (s setup) note(m *wire.Message) error {
 }
 
 // maxSetupBody and maxSetupFiles bound what is kept of a message to what its kind uses, which the quota has counted.
-func maxSetupBody(kind wire.Kind) int {
-	if kind == wire.SetMemTable {
-		return wire.MaxBody
-	}
-	return len(wire.Body(wire.VringAddr{}))
-}
+var maxSetupBody = len(wire.Body(wire.VringAddr{}))
 
 func maxSetupFiles(kind wire.Kind) int {
 	switch kind {
-	case wire.SetMemTable:
-		return wire.MaxFiles
 	case wire.SetBackendReqFD, wire.SetLogBase, wire.SetInflightFD, wire.SetVringCall, wire.SetVringErr, wire.SetVringKick:
 		return 1
 	}
@@ -119,12 +112,19 @@ func (s setup) close() {
 	}
 }
 
-// write appends sockets with the messages to files. Nobody reads them yet, so it begins another when one is full.
-func (s setup) write(files []*os.File) ([]*os.File, error) {
+func (s setup) messages() (all []wire.Message) {
+	for _, place := range slices.SortedFunc(maps.Keys(s), func(a, b [2]int) int { return slices.Compare(a[:], b[:]) }) {
+		all = append(all, s[place])
+	}
+	return all
+}
+
+// writeMessages appends sockets with the messages to files. Nobody reads them yet, so it begins another when one is full.
+func writeMessages(files []*os.File, messages []wire.Message) ([]*os.File, error) {
 	writer := -1
 	defer func() { _ = unix.Close(writer) }()
-	for _, place := range slices.SortedFunc(maps.Keys(s), func(a, b [2]int) int { return slices.Compare(a[:], b[:]) }) {
-		for m := s[place]; writer < 0 || m.WriteNow(writer) != nil; {
+	for _, m := range messages {
+		for writer < 0 || m.WriteNow(writer) != nil {
 			if len(files) == maxHandedFiles {
 				return files, errors.New("its messages do not fit into the sockets")
 			}
@@ -165,8 +165,8 @@ func (c *conn) leave() {
 				_ = c.setup.note(&wire.Message{Kind: wire.SetVringBase, Body: wire.Body(wire.VringState{Index: uint32(i), Number: uint32(s.base)})}) // it has no file
 			}
 		}
-		c.setup[placeOf(historyKind, 0)] = c.passHistory().message() // it sorts first
-		handed.Files, err = c.setup.write(handed.Files)
+		first := []wire.Message{c.passHistory().message()}
+		handed.Files, err = writeMessages(handed.Files, slices.Concat(first, c.regions.messages(), c.setup.messages()))
 	}
 	if err != nil {
 		c.log.Warn("a vhost-user client cannot be handed over, and has to reconnect", "error", err)
@@ -219,6 +219,7 @@ func (c *conn) replay(heard func()) error {
 			} else if err == nil && m.Kind == historyKind {
 				c.history = history{}
 				err = json.Unmarshal(m.Body, &c.history)
+				c.usesSlots = c.history.Slots
 			} else if err == nil {
 				heard()
 				_, err = c.apply(&m)

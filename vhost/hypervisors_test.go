@@ -111,20 +111,32 @@ func TestRequestsBeforeTheBaseAreNotSkipped(t *testing.T) {
 	r.collect(g.Queues[0], 3)
 }
 
+// bareClient sends single messages, and asks for a reply to each.
+type bareClient struct {
+	*net.UnixConn
+	t testing.TB
+}
+
+func (r *rig) dial() bareClient {
+	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: r.path})
+	must(r.t, err)
+	r.t.Cleanup(func() { _ = conn.Close() })
+	return bareClient{conn, r.t}
+}
+
+func (c bareClient) ask(kind wire.Kind, files []int, values ...any) []byte {
+	c.t.Helper()
+	must(c.t, wire.Message{Kind: kind, Flags: wire.FlagNeedReply, Body: wire.Body(values...), Files: files}.Write(c.UnixConn))
+	reply, err := wire.Read(c.UnixConn)
+	must(c.t, err)
+	return reply.Body
+}
+
 func TestCloudHypervisorGetsTheRepliesOfItsVersion(t *testing.T) {
 	log := wire.Log{Size: 4096}
 	for protocol, wantLog := range map[uint64][]byte{wire.ProtocolLog: make([]byte, 8), wire.ProtocolLog | wire.ProtocolDeviceState: wire.Body(log)} {
 		r := newRig(t, Disk{})
-		conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: r.path})
-		must(t, err)
-		defer conn.Close()
-		ask := func(kind wire.Kind, files []int, values ...any) []byte {
-			t.Helper()
-			must(t, wire.Message{Kind: kind, Flags: wire.FlagNeedReply, Body: wire.Body(values...), Files: files}.Write(conn))
-			reply, err := wire.Read(conn)
-			must(t, err)
-			return reply.Body
-		}
+		ask := r.dial().ask
 		offered, _ := wire.Decode[uint64](ask(wire.GetProtocolFeatures, nil))
 		ask(wire.SetProtocolFeatures, nil, offered&protocol)
 		asked := wire.ConfigRange{Offset: 256, Size: 8}

@@ -1,7 +1,6 @@
 package vhost
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -20,7 +19,13 @@ func (c *conn) answer(m *wire.Message) (reply wire.Message, err error) {
 	case wire.GetFeatures:
 		reply.Body = wire.Body(d.disk.features(c.socket.server.gateway.Traits()))
 	case wire.GetProtocolFeatures:
-		reply.Body = wire.Body(uint64(protocolFeatures))
+		offered := uint64(protocolFeatures)
+		if c.offersSlots() {
+			offered |= wire.ProtocolMemSlots
+		}
+		reply.Body = wire.Body(offered)
+	case wire.GetMaxMemSlots:
+		reply.Body = wire.Body(uint64(guest.MaxRegions))
 	case wire.GetQueueNum:
 		reply.Body = wire.Body(uint64(maxQueues))
 	case wire.SetProtocolFeatures:
@@ -41,8 +46,8 @@ func (c *conn) answer(m *wire.Message) (reply wire.Message, err error) {
 		})
 	case wire.SetBackendReqFD:
 		err = replaceSignal(d, &c.growth.channel, m)
-	case wire.SetMemTable:
-		err = d.change(func() error { return changeMemory(&d.memory, m) })
+	case wire.SetMemTable, wire.AddMemReg, wire.RemMemReg:
+		err = c.changeMemory(m)
 	case wire.SetLogBase:
 		err = withFile(m, func(l wire.Log, fd int) error {
 			reply.Body = c.logReply(m, l)
@@ -51,7 +56,9 @@ func (c *conn) answer(m *wire.Message) (reply wire.Message, err error) {
 	case wire.GetInflightFD:
 		return newInflight(m)
 	case wire.SetInflightFD:
-		err = withFile(m, d.setInflight)
+		if err = withFile(m, d.setInflight); err == nil {
+			err = c.recoverMemory()
+		}
 	case wire.SetVringNum, wire.SetVringBase, wire.GetVringBase, wire.SetVringEnable:
 		err = with(m, func(state wire.VringState) (err error) {
 			reply.Body, err = c.setVringState(m.Kind, state)
@@ -104,27 +111,6 @@ func (d *device) setFeatures(features uint64) error {
 	})
 }
 
-func changeMemory(memory *guest.Memory, m *wire.Message) error {
-	return with(m, func(table wire.MemTable) error {
-		if int(table.Count) != len(m.Files) {
-			return fmt.Errorf("it has %d regions and %d file descriptors", table.Count, len(m.Files))
-		}
-		memory.RemoveAll()
-		rest := m.Body[binary.Size(table):]
-		for _, fd := range m.Files {
-			region, err := wire.Decode[wire.Region](rest)
-			if err == nil {
-				err = memory.Add(region, fd)
-			}
-			if err != nil {
-				return err
-			}
-			rest = rest[binary.Size(region):]
-		}
-		return nil
-	})
-}
-
 func newInflight(m *wire.Message) (reply wire.Message, err error) {
 	err = with(m, func(asked wire.Inflight) error {
 		fd, made, err := guest.CreateInflight(asked)
@@ -157,7 +143,7 @@ func (c *conn) setVringState(kind wire.Kind, state wire.VringState) (reply []byt
 		d.stop(s)
 		return wire.Body(wire.VringState{Index: state.Index, Number: uint32(s.base)}), nil
 	case wire.SetVringEnable:
-		d.setEnabled(s, state.Number != 0, true)
+		d.setEnabled(s, state.Number != 0, !c.hypervisor().isQEMU) // a backlog would only prolong the pause of QEMU's guest
 	}
 	return nil, nil
 }
@@ -195,6 +181,9 @@ func (c *conn) setVringFile(m *wire.Message, which wire.VringFile) error {
 	kick, err := guest.NewKick(fd, d.memory.Quota)
 	if err == nil {
 		err = d.start(int(which.Index), s, kick, c.pid)
+	}
+	if errors.Is(err, guest.ErrUnshared) && len(c.regions) == 0 {
+		return c.whyNoMemory()
 	}
 	if c.growth.announced.Store(0); err == nil && c.broken.Load() == 0 {
 		c.socket.forgive()

@@ -15,8 +15,8 @@ const retryEvery = 100 * time.Millisecond
 // errGivenBack ends a request that a draining queue will return to its ring.
 var errGivenBack = errors.New("the queue stops")
 
-// postponed has the requests of a queue that cannot succeed yet. Virtio has no status for a full store, so an error
-// would make the guest abort its file system.
+// postponed has the requests of a queue that cannot succeed yet, because the store is full or their memory is being
+// mapped anew. Virtio has no status for that, and an error would make the guest abort its file system.
 //
 // Only the head of a request is kept, and it begins anew. So it holds no buffer, and reads and discards go on. One
 // request at a time is tried again, and its answer releases the others.

@@ -186,6 +186,10 @@ func (q *queue) takeOne() bool {
 	if err == nil {
 		err = q.ring.Walk(r.head, &r.chain)
 	}
+	awaitsMemory := err != nil && errors.Is(err, guest.ErrOutside) && q.mayRemap()
+	if awaitsMemory {
+		err = nil
+	}
 	if err == nil && !isOld {
 		err = q.ledger.Take(r.head)
 	}
@@ -193,7 +197,12 @@ func (q *queue) takeOne() bool {
 		q.breakDown(fmt.Errorf("the guest has damaged its queue %d, which stands still until the guest resets the device or reboots: %w", q.index, err))
 		return false
 	}
-	q.begin(r)
+	if awaitsMemory {
+		q.postponed.add(r.head, guest.ErrOutside)
+		r.recycle()
+	} else {
+		q.begin(r)
+	}
 	return true
 }
 

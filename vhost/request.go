@@ -102,8 +102,10 @@ func (r *request) decodeRange(kind uint32, m *guest.Memory) (sector uint64, err 
 	var b [wire.RangeSize]byte
 	if r.chain.Out.Len > wire.RangeSize {
 		return 0, errUnsupported
-	} else if !r.chain.Out.Read(m, b[:]) {
+	} else if r.chain.Out.Len < wire.RangeSize {
 		return 0, errMalformed
+	} else if !r.chain.Out.Read(m, b[:]) {
+		return 0, errUnshared
 	}
 	le := binary.LittleEndian
 	sectors, flags := le.Uint32(b[8:]), le.Uint32(b[12:])

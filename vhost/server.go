@@ -47,6 +47,8 @@ type Server struct {
 	activity  activity
 	handsOver atomic.Bool
 	serving   sync.WaitGroup // the connections and the goroutine that looks after them
+	// hypervisorOf is replaced by tests.
+	hypervisorOf func(pid int) hypervisor
 
 	mu      sync.Mutex // guards all below
 	sockets map[*Socket]struct{}
@@ -59,7 +61,7 @@ type Server struct {
 // NewServer returns a server without sockets.
 func NewServer(g *gateway.Gateway, o Options) *Server {
 	o.MaxConnections, o.Logger = cmp.Or(o.MaxConnections, defaultMaxConnections), cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
-	return &Server{gateway: g, opts: o, quota: volume.NewLimits(nil, serverFiles, serverBytes), sockets: map[*Socket]struct{}{}, conns: map[*conn]struct{}{}}
+	return &Server{gateway: g, opts: o, hypervisorOf: hypervisorOf, quota: volume.NewLimits(nil, serverFiles, serverBytes), sockets: map[*Socket]struct{}{}, conns: map[*conn]struct{}{}}
 }
 
 // Serve offers a disk on a unix socket, in the background, until the result is closed. The disk must pass its Check,

@@ -12,6 +12,9 @@ import (
 // Windows exceeds that.
 const maxChain = 1024
 
+// ErrOutside is the error of a chain with a part that is in no region.
+var ErrOutside = errors.New("outside of the guest's shared memory")
+
 // Chain has the buffers of one request. It holds guest addresses and no pointers, so the memory may be mapped anew
 // while the request waits.
 type Chain struct {
@@ -91,8 +94,10 @@ func (r *Ring) Walk(head uint16, c *Chain) error {
 		switch at := uint64(index) * wire.DescSize; {
 		case tableLen == 0 && index < r.size:
 			desc = [wire.DescSize]byte(r.desc[at:])
-		case at+wire.DescSize > tableLen || !r.memory.Read(desc[:], table+at):
-			return fmt.Errorf("descriptor %d is outside of its table or of the guest's memory", index)
+		case at+wire.DescSize > tableLen:
+			return fmt.Errorf("descriptor %d is outside of its table", index)
+		case !r.memory.Read(desc[:], table+at):
+			return fmt.Errorf("descriptor %d is %w", index, ErrOutside)
 		}
 		le := binary.LittleEndian
 		address, size, flags := le.Uint64(desc[:]), le.Uint32(desc[8:]), le.Uint16(desc[12:])
@@ -128,7 +133,7 @@ func (c *Chain) split(outs int, m *Memory) error {
 	c.In.Len--
 	c.Out.rest, c.In.rest, c.Status = c.segments[:outs], c.segments[outs:], last.address+uint64(last.size)
 	if len(m.at(c.Status, 1)) == 0 {
-		return fmt.Errorf("the status of a request is at %#x, outside of the guest's memory", c.Status)
+		return fmt.Errorf("the status of a request is at %#x, %w", c.Status, ErrOutside)
 	}
 	return nil
 }

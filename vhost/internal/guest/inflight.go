@@ -26,8 +26,8 @@ import (
 // which that has happened, with the bit isSet. note.go describes the note.
 //
 // QEMU 10 names a queue size when it asks for the area, and then lets the guest choose a larger one. So the note is
-// followed by a second part for each queue, with MaxRingSize entries, which only such a queue uses. An area of 0.4.0
-// lacks these parts, and 0.4.0 ignores them.
+// followed by a second part for each queue, with MaxRingSize entries, which only such a queue uses. The list of
+// regions.go comes last. An area of 0.4.0 ends with the note, and 0.4.0 ignores what follows that.
 const (
 	inflightVersion = 1
 	headerWords     = 2
@@ -42,15 +42,17 @@ type Inflight struct {
 	note              *Note
 	// largeAt is the first word of the parts for larger queues, or 0.
 	largeAt int
+	// regionsAt is where the list of regions is in the note's file, or 0.
+	regionsAt int64
 }
 
 func inflightSize(about wire.Inflight) uint64 {
 	return (headerWords + uint64(about.Queues)*(1+uint64(about.QueueSize))) * wordSize
 }
 
-// extendedSize includes the note and the parts for larger queues.
+// extendedSize includes all that follows the first parts.
 func extendedSize(about wire.Inflight) uint64 {
-	return inflightSize(about) + (1+uint64(about.Queues)*(1+MaxRingSize))*wordSize
+	return inflightSize(about) + (1+uint64(about.Queues)*(1+MaxRingSize))*wordSize + regionListSize
 }
 
 // CreateInflight returns the file of a new area, and its description.
@@ -88,6 +90,9 @@ func (a *Inflight) Open(about wire.Inflight, fd int, quota *volume.Limits) (err 
 	own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err == nil {
 		a.note = &Note{os.NewFile(uintptr(own), "in-flight area"), end}
+		if a.largeAt != 0 {
+			a.regionsAt = int64(about.Offset + extendedSize(about) - regionListSize)
+		}
 	}
 	return err
 }

@@ -51,7 +51,7 @@ type mapping struct {
 	data []byte
 	// pages is data with the rest of its first and last page.
 	pages []byte
-	inode uint64
+	file  fileID
 	quota *volume.Limits
 }
 
@@ -83,7 +83,7 @@ func mapFile(fd int, offset, size uint64, quota *volume.Limits) (mapping, error)
 		return mapping{}, fmt.Errorf("map %d bytes of shared memory: %w", size, err)
 	}
 	_ = unix.Madvise(pages, unix.MADV_DONTDUMP) // a core file of the gateway must not have the guests' memory
-	return mapping{data: pages[offset-start:][:size:size], pages: pages, inode: file.Ino, quota: quota}, nil
+	return mapping{data: pages[offset-start:][:size:size], pages: pages, file: fileID{uint64(file.Dev), file.Ino}, quota: quota}, nil
 }
 
 // take is TryAcquire, but also refuses a size above the limit, which Limits would grant to a lone request.

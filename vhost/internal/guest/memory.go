@@ -2,6 +2,7 @@ package guest
 
 import (
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"unsafe"
 
@@ -32,12 +33,20 @@ type region struct {
 func (m *Memory) Add(r wire.Region, fd int) error {
 	if r.Guest+r.Size < r.Guest || r.Client+r.Size < r.Client {
 		return fmt.Errorf("a region of %d bytes at %#x wraps around", r.Size, r.Guest)
+	} else if len(m.regions) == MaxRegions {
+		return fmt.Errorf("the guest's memory has more than %d regions", MaxRegions)
 	}
 	mapped, err := mapFile(fd, r.Offset, r.Size, m.Quota)
 	if err == nil {
 		m.regions = append(m.regions, region{r.Guest, r.Client, mapped})
 	}
 	return err
+}
+
+// Remove unmaps a region. Regions are counted in the order of their adding.
+func (m *Memory) Remove(i int) {
+	m.regions[i].unmap()
+	m.regions = slices.Delete(m.regions, i, i+1)
 }
 
 // RemoveAll unmaps all regions.

@@ -59,10 +59,13 @@ func (r *Ring) Size() int { return int(r.size) }
 
 // Locate finds the ring, after any change of the memory. It touches no shared memory.
 func (r *Ring) Locate() error {
-	n := r.Size()
+	n, event := r.Size(), 0
+	if r.eventIndex {
+		event = eventSize
+	}
 	desc, _ := r.memory.atClient(r.Address.Desc, n*wire.DescSize)
-	avail, _ := r.memory.atClient(r.Address.Avail, entriesAt+n*availEntry+eventSize)
-	used, _ := r.memory.atClient(r.Address.Used, entriesAt+n*usedEntry+eventSize)
+	avail, _ := r.memory.atClient(r.Address.Avail, entriesAt+n*availEntry+event)
+	used, _ := r.memory.atClient(r.Address.Used, entriesAt+n*usedEntry+event)
 	r.desc, r.avail, r.used = nil, nil, nil
 	switch {
 	case desc == nil || avail == nil || used == nil:
