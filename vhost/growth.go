@@ -15,7 +15,25 @@ type growth struct {
 	// read is the number of sectors that the client has last read, and announced the one that it was last told about.
 	// announced returns to 0 when a queue starts, because QEMU ignores the message for a device that is stopped.
 	read, announced atomic.Uint64
+
+	// The goroutine that reads messages owns these fields. hasPaused says that the guest has stopped a queue on this
+	// connection, and hasNewArea that it has got an in-flight area since.
+	hasPaused, hasNewArea bool
+	// overstates has the next read of the size get one block more, and be corrected at once. QEMU 7.2 interrupts its
+	// guest only if the size differs from the one that QEMU has read last, whatever the guest knows.
+	overstates bool
 }
+
+// noteStart is called before a queue starts. A guest that comes with a used queue was migrated or restored. Its
+// hypervisor has read the present size, but the guest may know an older one.
+func (c *conn) noteStart(base uint16) {
+	if g := &c.growth; base != 0 && (g.hasNewArea || !g.hasPaused) {
+		g.read.Store(0)
+		g.overstates = g.hasNewArea && c.hypervisor().isQEMU
+	}
+}
+
+func (g *growth) announce() { g.channel.Load().Send(wire.Message{Kind: wire.ConfigChanged}.Encode()) }
 
 // config returns the reply to GetConfig. A client asks for it when it creates the device, so a guest does not start
 // with a volume that cannot be opened.
@@ -35,7 +53,14 @@ func (c *conn) config(asked wire.ConfigRange) ([]byte, error) {
 		return nil, volumeError{failure}
 	}
 	config := c.disk.config(c.volume.Info())
-	c.growth.read.Store(config.Sectors)
+	if g := &c.growth; offset == 0 {
+		if g.overstates {
+			g.overstates = false
+			config.Sectors += uint64(config.BlockSize / wire.SectorSize)
+			g.announce()
+		}
+		g.read.Store(config.Sectors)
+	}
 	space := make([]byte, maxConfig)
 	copy(space, wire.Body(config))
 	return append(wire.Body(asked), space[offset:][:asked.Size]...), nil
@@ -56,7 +81,7 @@ func (c *conn) announceGrowth() {
 		return
 	}
 	g, sectors := &c.growth, c.disk.sectors(c.volume.Info())
-	if sectors != g.read.Load() && c.isRunning() && g.announced.Swap(sectors) != sectors {
-		g.channel.Load().Send(wire.Message{Kind: wire.ConfigChanged}.Encode())
+	if sectors != g.read.Load() && c.isRunning() && g.channel.Load() != nil && g.announced.Swap(sectors) != sectors {
+		g.announce()
 	}
 }

@@ -113,7 +113,9 @@ func (all regionFiles) find(r wire.Region) int {
 
 func (c *conn) removeRegion(s wire.MemSlot) error {
 	i := c.regions.find(s.Region)
-	if i < 0 {
+	if i < 0 && !c.setup.has(wire.SetOwner) {
+		return nil // only the last gateway has had it
+	} else if i < 0 {
 		return fmt.Errorf("it removes %d bytes at %#x, which are no region", s.Size, s.Guest)
 	}
 	c.memory.Remove(i)

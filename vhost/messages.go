@@ -54,6 +54,7 @@ func (c *conn) answer(m *wire.Message) (reply wire.Message, err error) {
 			return d.change(func() error { return d.memory.SetLog(l, fd) })
 		})
 	case wire.GetInflightFD:
+		c.growth.hasNewArea = true
 		return newInflight(m)
 	case wire.SetInflightFD:
 		if err = withFile(m, d.setInflight); err == nil {
@@ -141,6 +142,7 @@ func (c *conn) setVringState(kind wire.Kind, state wire.VringState) (reply []byt
 			return []byte{}, nil
 		}
 		d.stop(s)
+		c.growth.hasPaused, c.growth.hasNewArea = true, false
 		return wire.Body(wire.VringState{Index: state.Index, Number: uint32(s.base)}), nil
 	case wire.SetVringEnable:
 		d.setEnabled(s, state.Number != 0, !c.hypervisor().isQEMU) // a backlog would only prolong the pause of QEMU's guest
@@ -178,6 +180,7 @@ func (c *conn) setVringFile(m *wire.Message, which wire.VringFile) error {
 		return fmt.Errorf("%w: the gateway does not poll a queue without an eventfd", err)
 	}
 	d.stop(s)
+	c.noteStart(s.base)
 	kick, err := guest.NewKick(fd, d.memory.Quota)
 	if err == nil {
 		err = d.start(int(which.Index), s, kick, c.pid)
