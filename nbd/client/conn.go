@@ -1,7 +1,9 @@
 package client
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -10,6 +12,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"syscall"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -224,7 +227,8 @@ func (c *Conn) Close() error {
 // has closed the connection. So no write is lost on the way. It does not flush.
 func (c *Conn) Disconnect(ctx context.Context) error {
 	defer c.Close()
-	for range cap(c.window) { // until nothing is in flight, and nothing more can start
+	defer context.AfterFunc(ctx, func() { c.fail(context.Cause(ctx)) })() // it also ends a write that the server does not read
+	for range cap(c.window) {                                             // until nothing is in flight, and nothing more can start
 		select {
 		case c.window <- struct{}{}:
 		case <-c.closed:
@@ -239,15 +243,24 @@ func (c *Conn) Disconnect(ctx context.Context) error {
 	_, err := c.conn.Write(b)
 	c.writeMu.Unlock()
 	if err != nil {
-		return err
+		return cmp.Or(context.Cause(ctx), err)
 	}
-	select {
-	case <-c.closed:
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-	if err := c.reason(); !errors.Is(err, io.EOF) {
+	closeWrite(c.conn)
+	<-c.closed
+	// A server that closes without reading the end of TLS causes a reset.
+	if err := c.reason(); !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) {
 		return err
 	}
 	return nil
+}
+
+// closeWrite tells the server that nothing more will come, as nbdkit 1.42 closes only after that. It fails if the
+// server has closed already.
+func closeWrite(conn net.Conn) {
+	if half, can := conn.(interface{ CloseWrite() error }); can {
+		_ = half.CloseWrite()
+	}
+	if secure, is := conn.(*tls.Conn); is {
+		closeWrite(secure.NetConn())
+	}
 }

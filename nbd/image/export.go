@@ -21,6 +21,8 @@ const (
 	statusLength = 1 << 30
 	// closeLimit is how long a server may take to close a connection. It has flushed before.
 	closeLimit = time.Minute
+	// leaveLimit is the same for a server that was only read.
+	leaveLimit = time.Second
 )
 
 // Export is an image behind an NBD server.
@@ -69,6 +71,15 @@ func (e *Export) Close(ctx context.Context) error {
 		errs = append(errs, c.Disconnect(ctx))
 	}
 	return errors.Join(errs...)
+}
+
+// leave is Close for an export that was only read. Nothing depends on the server's answer, so a silent server must not
+// delay a command that has finished or was interrupted.
+func (e *Export) leave(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, leaveLimit)
+	defer cancel()
+	_ = e.Close(ctx)
+	return nil
 }
 
 // conn returns one of the connections in turn.

@@ -125,7 +125,7 @@ func (i *Image) openExport(ctx context.Context, uri string) error {
 	if err != nil {
 		return err
 	}
-	i.closes = append(i.closes, e.Close)
+	i.closes = append(i.closes, e.leave)
 	i.Format, i.source, i.size = Raw, e, e.Size()
 	return nil
 }
