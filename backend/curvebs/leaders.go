@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -90,25 +92,68 @@ func (c *chunks) Ask(id backend.ServerID, copyset backend.CopysetID) {
 	}
 	c.life.start(func() {
 		defer c.asking.Delete(question)
-		ctx, cancel := context.WithTimeout(c.life.ctx, askTimeout)
-		defer cancel()
-		var answer curvepb.LeaderResponse
-		request := &curvepb.LeaderRequest{Pool: poolOf(copyset), Copyset: numberOf(copyset)}
-		_, err := s.do(ctx, &brpc.Call{Method: curvepb.GetLeader, Request: request, Response: &answer})
-		if err == nil && strings.HasPrefix(answer.GetLeader().GetAddress()+":", s.raftAddress+":") {
-			c.believe(copyset, id)
-		}
+		c.findLeader(c.life.ctx, s, copyset)
 	})
 }
 
-// atLeader makes a call at one peer of a copyset after the other, until the leader serves it.
-func (c *chunks) atLeader(ctx context.Context, copyset backend.CopysetID, call func(context.Context, *server) error) error {
-	peers, leader := slices.Clone(c.topology.peers(copyset).servers), c.of(copyset)
-	if i := slices.IndexFunc(peers, func(s *server) bool { return s.id == leader }); i > 0 {
-		peers[0], peers[i] = peers[i], peers[0]
+// findLeader asks a member who leads, and returns that server if it is the member itself or one that the MDS does not
+// list. The MDS learns of a new member only with a heartbeat, up to 10 s later. The caller asks the listed ones itself.
+func (c *chunks) findLeader(ctx context.Context, s *server, copyset backend.CopysetID) *server {
+	named := leaderNamedBy(ctx, s, copyset)
+	if named != s.raftAddress {
+		if named == "" || slices.ContainsFunc(c.topology.peers(copyset).servers, func(p *server) bool { return p.raftAddress == named }) {
+			return nil
+		}
+		if s = c.topology.serverAt(ctx, named); s == nil || leaderNamedBy(ctx, s, copyset) != named {
+			return nil
+		}
 	}
+	c.believe(copyset, s.id)
+	return s
+}
+
+// leaderNamedBy returns the raft address of the leader that a server knows, or "".
+func leaderNamedBy(ctx context.Context, s *server, copyset backend.CopysetID) string {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	var answer curvepb.LeaderResponse
+	request := &curvepb.LeaderRequest{Pool: poolOf(copyset), Copyset: numberOf(copyset)}
+	if _, err := s.do(ctx, &brpc.Call{Method: curvepb.GetLeader, Request: request, Response: &answer}); err != nil {
+		return ""
+	}
+	address := answer.GetLeader().GetAddress()
+	if _, _, err := net.SplitHostPort(address); err != nil { // braft appends an index
+		address = address[:max(strings.LastIndexByte(address, ':'), 0)]
+	}
+	return address
+}
+
+// candidates yields the servers that may lead a copyset: the believed leader, the listed members, and one that these name.
+func (c *chunks) candidates(ctx context.Context, copyset backend.CopysetID) iter.Seq[*server] {
+	return func(yield func(*server) bool) {
+		peers, leader := c.topology.peers(copyset).servers, c.topology.server(c.of(copyset))
+		if leader != nil && !yield(leader) {
+			return
+		}
+		for _, s := range peers {
+			if s != leader && !yield(s) {
+				return
+			}
+		}
+		for _, s := range peers {
+			if found := c.findLeader(ctx, s, copyset); found != nil {
+				yield(found)
+				return
+			}
+		}
+	}
+}
+
+// atLeader makes a call at one candidate after the other, until the leader serves it.
+func (c *chunks) atLeader(ctx context.Context, copyset backend.CopysetID, call func(context.Context, *server) error) error {
+	leader := c.of(copyset)
 	var failures []error
-	for _, s := range peers {
+	for s := range c.candidates(ctx, copyset) {
 		try, cancel := context.WithTimeout(ctx, 3*askTimeout)
 		err := call(try, s)
 		cancel()

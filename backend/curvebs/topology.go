@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"net/netip"
 	"slices"
 	"strconv"
 	"sync"
@@ -70,6 +71,38 @@ func (t *topology) server(id backend.ServerID) *server {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.servers[id]
+}
+
+// serverAt returns the chunkserver with a raft address, or nil if the MDS names none.
+func (t *topology) serverAt(ctx context.Context, raftAddress string) *server {
+	if s := t.knownAt(raftAddress); s != nil {
+		return s
+	}
+	at, err := netip.ParseAddrPort(raftAddress)
+	if err != nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	var answer curvepb.ChunkserverResponse
+	request := &curvepb.ChunkserverRequest{Ip: new(at.Addr().String()), Port: new(uint32(at.Port()))}
+	if t.mds.call(ctx, curvepb.GetChunkserver, request, &answer) != nil || answer.Chunkserver == nil {
+		return nil
+	}
+	found := answer.Chunkserver
+	return t.note([]*curvepb.Location{{Id: found.Id, Ip: found.Ip, Port: found.Port, ExternalIp: found.ExternalIp}})[0]
+}
+
+// knownAt prefers the highest ID, as the chunkserver of a replaced disk gets a new one at its old address.
+func (t *topology) knownAt(raftAddress string) (found *server) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, s := range t.servers {
+		if s.raftAddress == raftAddress && (found == nil || s.id > found.id) {
+			found = s
+		}
+	}
+	return found
 }
 
 // note returns the chunkservers at locations that the MDS has named.

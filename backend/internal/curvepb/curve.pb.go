@@ -2547,6 +2547,178 @@ func (x *Copyset) GetChunkservers() []*Location {
 	return nil
 }
 
+type ChunkserverRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ip            *string                `protobuf:"bytes,2,opt,name=ip" json:"ip,omitempty"`
+	Port          *uint32                `protobuf:"varint,3,opt,name=port" json:"port,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChunkserverRequest) Reset() {
+	*x = ChunkserverRequest{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChunkserverRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChunkserverRequest) ProtoMessage() {}
+
+func (x *ChunkserverRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChunkserverRequest.ProtoReflect.Descriptor instead.
+func (*ChunkserverRequest) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *ChunkserverRequest) GetIp() string {
+	if x != nil && x.Ip != nil {
+		return *x.Ip
+	}
+	return ""
+}
+
+func (x *ChunkserverRequest) GetPort() uint32 {
+	if x != nil && x.Port != nil {
+		return *x.Port
+	}
+	return 0
+}
+
+type ChunkserverResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        *int32                 `protobuf:"zigzag32,1,req,name=status" json:"status,omitempty"`
+	Chunkserver   *Chunkserver           `protobuf:"bytes,2,opt,name=chunkserver" json:"chunkserver,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChunkserverResponse) Reset() {
+	*x = ChunkserverResponse{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChunkserverResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChunkserverResponse) ProtoMessage() {}
+
+func (x *ChunkserverResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChunkserverResponse.ProtoReflect.Descriptor instead.
+func (*ChunkserverResponse) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *ChunkserverResponse) GetStatus() int32 {
+	if x != nil && x.Status != nil {
+		return *x.Status
+	}
+	return 0
+}
+
+func (x *ChunkserverResponse) GetChunkserver() *Chunkserver {
+	if x != nil {
+		return x.Chunkserver
+	}
+	return nil
+}
+
+type Chunkserver struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            *uint32                `protobuf:"varint,1,req,name=id" json:"id,omitempty"`
+	Ip            *string                `protobuf:"bytes,3,req,name=ip" json:"ip,omitempty"`
+	Port          *uint32                `protobuf:"varint,4,req,name=port" json:"port,omitempty"`
+	ExternalIp    *string                `protobuf:"bytes,11,opt,name=external_ip,json=externalIp" json:"external_ip,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Chunkserver) Reset() {
+	*x = Chunkserver{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Chunkserver) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Chunkserver) ProtoMessage() {}
+
+func (x *Chunkserver) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Chunkserver.ProtoReflect.Descriptor instead.
+func (*Chunkserver) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *Chunkserver) GetId() uint32 {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return 0
+}
+
+func (x *Chunkserver) GetIp() string {
+	if x != nil && x.Ip != nil {
+		return *x.Ip
+	}
+	return ""
+}
+
+func (x *Chunkserver) GetPort() uint32 {
+	if x != nil && x.Port != nil {
+		return *x.Port
+	}
+	return 0
+}
+
+func (x *Chunkserver) GetExternalIp() string {
+	if x != nil && x.ExternalIp != nil {
+		return *x.ExternalIp
+	}
+	return ""
+}
+
 type Location struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            *uint32                `protobuf:"varint,1,req,name=id" json:"id,omitempty"`
@@ -2559,7 +2731,7 @@ type Location struct {
 
 func (x *Location) Reset() {
 	*x = Location{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2571,7 +2743,7 @@ func (x *Location) String() string {
 func (*Location) ProtoMessage() {}
 
 func (x *Location) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2584,7 +2756,7 @@ func (x *Location) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Location.ProtoReflect.Descriptor instead.
 func (*Location) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{37}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Location) GetId() uint32 {
@@ -2625,7 +2797,7 @@ type LeaderRequest struct {
 
 func (x *LeaderRequest) Reset() {
 	*x = LeaderRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2637,7 +2809,7 @@ func (x *LeaderRequest) String() string {
 func (*LeaderRequest) ProtoMessage() {}
 
 func (x *LeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2650,7 +2822,7 @@ func (x *LeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderRequest.ProtoReflect.Descriptor instead.
 func (*LeaderRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{38}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *LeaderRequest) GetPool() uint32 {
@@ -2676,7 +2848,7 @@ type LeaderResponse struct {
 
 func (x *LeaderResponse) Reset() {
 	*x = LeaderResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2688,7 +2860,7 @@ func (x *LeaderResponse) String() string {
 func (*LeaderResponse) ProtoMessage() {}
 
 func (x *LeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2701,7 +2873,7 @@ func (x *LeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderResponse.ProtoReflect.Descriptor instead.
 func (*LeaderResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{39}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *LeaderResponse) GetLeader() *Peer {
@@ -2720,7 +2892,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[40]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2732,7 +2904,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[40]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2745,7 +2917,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{40}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Peer) GetAddress() string {
@@ -2775,7 +2947,7 @@ type ChunkRequest struct {
 
 func (x *ChunkRequest) Reset() {
 	*x = ChunkRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[41]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2787,7 +2959,7 @@ func (x *ChunkRequest) String() string {
 func (*ChunkRequest) ProtoMessage() {}
 
 func (x *ChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[41]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2800,7 +2972,7 @@ func (x *ChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRequest.ProtoReflect.Descriptor instead.
 func (*ChunkRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{41}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ChunkRequest) GetOp() int32 {
@@ -2897,7 +3069,7 @@ type ChunkResponse struct {
 
 func (x *ChunkResponse) Reset() {
 	*x = ChunkResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[42]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2909,7 +3081,7 @@ func (x *ChunkResponse) String() string {
 func (*ChunkResponse) ProtoMessage() {}
 
 func (x *ChunkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[42]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2922,7 +3094,7 @@ func (x *ChunkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkResponse.ProtoReflect.Descriptor instead.
 func (*ChunkResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{42}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ChunkResponse) GetStatus() int32 {
@@ -2949,7 +3121,7 @@ type EpochRequest struct {
 
 func (x *EpochRequest) Reset() {
 	*x = EpochRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[43]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2961,7 +3133,7 @@ func (x *EpochRequest) String() string {
 func (*EpochRequest) ProtoMessage() {}
 
 func (x *EpochRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[43]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2974,7 +3146,7 @@ func (x *EpochRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpochRequest.ProtoReflect.Descriptor instead.
 func (*EpochRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{43}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *EpochRequest) GetFileId() uint64 {
@@ -3188,7 +3360,19 @@ const file_backend_internal_curvepb_curve_proto_rawDesc = "" +
 	"\bcopysets\x18\x02 \x03(\v2\x19.curvenbd.curvebs.CopysetR\bcopysets\"Y\n" +
 	"\aCopyset\x12\x0e\n" +
 	"\x02id\x18\x01 \x02(\rR\x02id\x12>\n" +
-	"\fchunkservers\x18\x02 \x03(\v2\x1a.curvenbd.curvebs.LocationR\fchunkservers\"_\n" +
+	"\fchunkservers\x18\x02 \x03(\v2\x1a.curvenbd.curvebs.LocationR\fchunkservers\"8\n" +
+	"\x12ChunkserverRequest\x12\x0e\n" +
+	"\x02ip\x18\x02 \x01(\tR\x02ip\x12\x12\n" +
+	"\x04port\x18\x03 \x01(\rR\x04port\"n\n" +
+	"\x13ChunkserverResponse\x12\x16\n" +
+	"\x06status\x18\x01 \x02(\x11R\x06status\x12?\n" +
+	"\vchunkserver\x18\x02 \x01(\v2\x1d.curvenbd.curvebs.ChunkserverR\vchunkserver\"b\n" +
+	"\vChunkserver\x12\x0e\n" +
+	"\x02id\x18\x01 \x02(\rR\x02id\x12\x0e\n" +
+	"\x02ip\x18\x03 \x02(\tR\x02ip\x12\x12\n" +
+	"\x04port\x18\x04 \x02(\rR\x04port\x12\x1f\n" +
+	"\vexternal_ip\x18\v \x01(\tR\n" +
+	"externalIp\"_\n" +
 	"\bLocation\x12\x0e\n" +
 	"\x02id\x18\x01 \x02(\rR\x02id\x12\x0e\n" +
 	"\x02ip\x18\x02 \x02(\tR\x02ip\x12\x12\n" +
@@ -3234,58 +3418,61 @@ func file_backend_internal_curvepb_curve_proto_rawDescGZIP() []byte {
 	return file_backend_internal_curvepb_curve_proto_rawDescData
 }
 
-var file_backend_internal_curvepb_curve_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_backend_internal_curvepb_curve_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_backend_internal_curvepb_curve_proto_goTypes = []any{
-	(*File)(nil),               // 0: curvenbd.curvebs.File
-	(*Limits)(nil),             // 1: curvenbd.curvebs.Limits
-	(*Limit)(nil),              // 2: curvenbd.curvebs.Limit
-	(*StatusResponse)(nil),     // 3: curvenbd.curvebs.StatusResponse
-	(*FileRequest)(nil),        // 4: curvenbd.curvebs.FileRequest
-	(*FileResponse)(nil),       // 5: curvenbd.curvebs.FileResponse
-	(*ListResponse)(nil),       // 6: curvenbd.curvebs.ListResponse
-	(*CreateRequest)(nil),      // 7: curvenbd.curvebs.CreateRequest
-	(*ExtendRequest)(nil),      // 8: curvenbd.curvebs.ExtendRequest
-	(*DeleteRequest)(nil),      // 9: curvenbd.curvebs.DeleteRequest
-	(*RenameRequest)(nil),      // 10: curvenbd.curvebs.RenameRequest
-	(*LimitRequest)(nil),       // 11: curvenbd.curvebs.LimitRequest
-	(*OpenRequest)(nil),        // 12: curvenbd.curvebs.OpenRequest
-	(*OpenResponse)(nil),       // 13: curvenbd.curvebs.OpenResponse
-	(*Lease)(nil),              // 14: curvenbd.curvebs.Lease
-	(*SourceSegments)(nil),     // 15: curvenbd.curvebs.SourceSegments
-	(*RefreshRequest)(nil),     // 16: curvenbd.curvebs.RefreshRequest
-	(*RefreshResponse)(nil),    // 17: curvenbd.curvebs.RefreshResponse
-	(*CloseRequest)(nil),       // 18: curvenbd.curvebs.CloseRequest
-	(*PathRequest)(nil),        // 19: curvenbd.curvebs.PathRequest
-	(*ClientsResponse)(nil),    // 20: curvenbd.curvebs.ClientsResponse
-	(*Client)(nil),             // 21: curvenbd.curvebs.Client
-	(*AllocatedResponse)(nil),  // 22: curvenbd.curvebs.AllocatedResponse
-	(*SegmentRequest)(nil),     // 23: curvenbd.curvebs.SegmentRequest
-	(*SegmentResponse)(nil),    // 24: curvenbd.curvebs.SegmentResponse
-	(*Segment)(nil),            // 25: curvenbd.curvebs.Segment
-	(*Chunk)(nil),              // 26: curvenbd.curvebs.Chunk
-	(*FreeSegmentRequest)(nil), // 27: curvenbd.curvebs.FreeSegmentRequest
-	(*CloneRequest)(nil),       // 28: curvenbd.curvebs.CloneRequest
-	(*StateRequest)(nil),       // 29: curvenbd.curvebs.StateRequest
-	(*ClusterRequest)(nil),     // 30: curvenbd.curvebs.ClusterRequest
-	(*ClusterResponse)(nil),    // 31: curvenbd.curvebs.ClusterResponse
-	(*PoolsetsResponse)(nil),   // 32: curvenbd.curvebs.PoolsetsResponse
-	(*Poolset)(nil),            // 33: curvenbd.curvebs.Poolset
-	(*CopysetsRequest)(nil),    // 34: curvenbd.curvebs.CopysetsRequest
-	(*CopysetsResponse)(nil),   // 35: curvenbd.curvebs.CopysetsResponse
-	(*Copyset)(nil),            // 36: curvenbd.curvebs.Copyset
-	(*Location)(nil),           // 37: curvenbd.curvebs.Location
-	(*LeaderRequest)(nil),      // 38: curvenbd.curvebs.LeaderRequest
-	(*LeaderResponse)(nil),     // 39: curvenbd.curvebs.LeaderResponse
-	(*Peer)(nil),               // 40: curvenbd.curvebs.Peer
-	(*ChunkRequest)(nil),       // 41: curvenbd.curvebs.ChunkRequest
-	(*ChunkResponse)(nil),      // 42: curvenbd.curvebs.ChunkResponse
-	(*EpochRequest)(nil),       // 43: curvenbd.curvebs.EpochRequest
+	(*File)(nil),                // 0: curvenbd.curvebs.File
+	(*Limits)(nil),              // 1: curvenbd.curvebs.Limits
+	(*Limit)(nil),               // 2: curvenbd.curvebs.Limit
+	(*StatusResponse)(nil),      // 3: curvenbd.curvebs.StatusResponse
+	(*FileRequest)(nil),         // 4: curvenbd.curvebs.FileRequest
+	(*FileResponse)(nil),        // 5: curvenbd.curvebs.FileResponse
+	(*ListResponse)(nil),        // 6: curvenbd.curvebs.ListResponse
+	(*CreateRequest)(nil),       // 7: curvenbd.curvebs.CreateRequest
+	(*ExtendRequest)(nil),       // 8: curvenbd.curvebs.ExtendRequest
+	(*DeleteRequest)(nil),       // 9: curvenbd.curvebs.DeleteRequest
+	(*RenameRequest)(nil),       // 10: curvenbd.curvebs.RenameRequest
+	(*LimitRequest)(nil),        // 11: curvenbd.curvebs.LimitRequest
+	(*OpenRequest)(nil),         // 12: curvenbd.curvebs.OpenRequest
+	(*OpenResponse)(nil),        // 13: curvenbd.curvebs.OpenResponse
+	(*Lease)(nil),               // 14: curvenbd.curvebs.Lease
+	(*SourceSegments)(nil),      // 15: curvenbd.curvebs.SourceSegments
+	(*RefreshRequest)(nil),      // 16: curvenbd.curvebs.RefreshRequest
+	(*RefreshResponse)(nil),     // 17: curvenbd.curvebs.RefreshResponse
+	(*CloseRequest)(nil),        // 18: curvenbd.curvebs.CloseRequest
+	(*PathRequest)(nil),         // 19: curvenbd.curvebs.PathRequest
+	(*ClientsResponse)(nil),     // 20: curvenbd.curvebs.ClientsResponse
+	(*Client)(nil),              // 21: curvenbd.curvebs.Client
+	(*AllocatedResponse)(nil),   // 22: curvenbd.curvebs.AllocatedResponse
+	(*SegmentRequest)(nil),      // 23: curvenbd.curvebs.SegmentRequest
+	(*SegmentResponse)(nil),     // 24: curvenbd.curvebs.SegmentResponse
+	(*Segment)(nil),             // 25: curvenbd.curvebs.Segment
+	(*Chunk)(nil),               // 26: curvenbd.curvebs.Chunk
+	(*FreeSegmentRequest)(nil),  // 27: curvenbd.curvebs.FreeSegmentRequest
+	(*CloneRequest)(nil),        // 28: curvenbd.curvebs.CloneRequest
+	(*StateRequest)(nil),        // 29: curvenbd.curvebs.StateRequest
+	(*ClusterRequest)(nil),      // 30: curvenbd.curvebs.ClusterRequest
+	(*ClusterResponse)(nil),     // 31: curvenbd.curvebs.ClusterResponse
+	(*PoolsetsResponse)(nil),    // 32: curvenbd.curvebs.PoolsetsResponse
+	(*Poolset)(nil),             // 33: curvenbd.curvebs.Poolset
+	(*CopysetsRequest)(nil),     // 34: curvenbd.curvebs.CopysetsRequest
+	(*CopysetsResponse)(nil),    // 35: curvenbd.curvebs.CopysetsResponse
+	(*Copyset)(nil),             // 36: curvenbd.curvebs.Copyset
+	(*ChunkserverRequest)(nil),  // 37: curvenbd.curvebs.ChunkserverRequest
+	(*ChunkserverResponse)(nil), // 38: curvenbd.curvebs.ChunkserverResponse
+	(*Chunkserver)(nil),         // 39: curvenbd.curvebs.Chunkserver
+	(*Location)(nil),            // 40: curvenbd.curvebs.Location
+	(*LeaderRequest)(nil),       // 41: curvenbd.curvebs.LeaderRequest
+	(*LeaderResponse)(nil),      // 42: curvenbd.curvebs.LeaderResponse
+	(*Peer)(nil),                // 43: curvenbd.curvebs.Peer
+	(*ChunkRequest)(nil),        // 44: curvenbd.curvebs.ChunkRequest
+	(*ChunkResponse)(nil),       // 45: curvenbd.curvebs.ChunkResponse
+	(*EpochRequest)(nil),        // 46: curvenbd.curvebs.EpochRequest
 }
 var file_backend_internal_curvepb_curve_proto_depIdxs = []int32{
 	1,  // 0: curvenbd.curvebs.File.limits:type_name -> curvenbd.curvebs.Limits
 	2,  // 1: curvenbd.curvebs.Limits.limits:type_name -> curvenbd.curvebs.Limit
 	0,  // 2: curvenbd.curvebs.FileResponse.file:type_name -> curvenbd.curvebs.File
-	37, // 3: curvenbd.curvebs.FileResponse.chunkservers:type_name -> curvenbd.curvebs.Location
+	40, // 3: curvenbd.curvebs.FileResponse.chunkservers:type_name -> curvenbd.curvebs.Location
 	0,  // 4: curvenbd.curvebs.ListResponse.files:type_name -> curvenbd.curvebs.File
 	2,  // 5: curvenbd.curvebs.LimitRequest.limit:type_name -> curvenbd.curvebs.Limit
 	14, // 6: curvenbd.curvebs.OpenResponse.lease:type_name -> curvenbd.curvebs.Lease
@@ -3297,13 +3484,14 @@ var file_backend_internal_curvepb_curve_proto_depIdxs = []int32{
 	26, // 12: curvenbd.curvebs.Segment.chunks:type_name -> curvenbd.curvebs.Chunk
 	33, // 13: curvenbd.curvebs.PoolsetsResponse.poolsets:type_name -> curvenbd.curvebs.Poolset
 	36, // 14: curvenbd.curvebs.CopysetsResponse.copysets:type_name -> curvenbd.curvebs.Copyset
-	37, // 15: curvenbd.curvebs.Copyset.chunkservers:type_name -> curvenbd.curvebs.Location
-	40, // 16: curvenbd.curvebs.LeaderResponse.leader:type_name -> curvenbd.curvebs.Peer
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	40, // 15: curvenbd.curvebs.Copyset.chunkservers:type_name -> curvenbd.curvebs.Location
+	39, // 16: curvenbd.curvebs.ChunkserverResponse.chunkserver:type_name -> curvenbd.curvebs.Chunkserver
+	43, // 17: curvenbd.curvebs.LeaderResponse.leader:type_name -> curvenbd.curvebs.Peer
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_backend_internal_curvepb_curve_proto_init() }
@@ -3317,7 +3505,7 @@ func file_backend_internal_curvepb_curve_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_internal_curvepb_curve_proto_rawDesc), len(file_backend_internal_curvepb_curve_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   44,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

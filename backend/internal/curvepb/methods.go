@@ -40,6 +40,7 @@ var (
 	IncreaseEpoch  = brpc.Method{Service: namespace, Name: "IncreaseFileEpoch"}
 	GetCluster     = brpc.Method{Service: topology, Name: "GetClusterInfo"}
 	ListPoolsets   = brpc.Method{Service: topology, Name: "ListPoolset"}
+	GetChunkserver = brpc.Method{Service: topology, Name: "GetChunkServer"}
 	GetCopysets    = brpc.Method{Service: topology, Name: "GetChunkServerListInCopySets"}
 )
 

@@ -34,6 +34,8 @@ type namespace struct {
 	poolsets          []string
 	files             map[string]*file // by path
 	lastID, lastChunk uint64
+	// unlisted is the ID of a chunkserver that the lists of members lack, or 0.
+	unlisted uint32
 	// clients has the clients of each path. It has an entry once any was listed.
 	clients map[string]map[client]listing
 }
@@ -84,6 +86,7 @@ func (n *namespace) handlers() handlers {
 		curvepb.CreateSnapshot: answering(onlyStatus(n.createSnapshot)),
 		curvepb.CreateClone:    answering(onlyStatus(n.createClone)),
 		curvepb.SetCloneState:  answering(onlyStatus(n.setCloneState)),
+		curvepb.GetChunkserver: answering(n.getChunkserver),
 		curvepb.GetCopysets:    answering(n.getCopysets),
 		curvepb.GetCluster: answering(func(*curvepb.ClusterRequest) proto.Message {
 			return &curvepb.ClusterResponse{Status: new(int32(0)), Id: &n.id}

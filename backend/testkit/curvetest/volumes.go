@@ -203,7 +203,7 @@ func (n *namespace) getCopysets(r *curvepb.CopysetsRequest) proto.Message {
 			answer.Status = new(int32(-11))
 			break
 		}
-		answer.Copysets = append(answer.Copysets, &curvepb.Copyset{Id: &id, Chunkservers: n.cluster.store.locations()})
+		answer.Copysets = append(answer.Copysets, &curvepb.Copyset{Id: &id, Chunkservers: n.listedMembers()})
 	}
 	return answer
 }
