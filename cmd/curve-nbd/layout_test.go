@@ -25,6 +25,7 @@ const (
 	marks       = "backend/internal/rare" // likewise
 	problems    = "backend/problem"       // likewise
 	attachments = "internal/attach"       // likewise, as it is a part of the contract between front ends and backends
+	partitions  = "internal/gpt"          // likewise
 )
 
 // mayImport says which of our packages each of our packages may import: always
@@ -112,6 +113,7 @@ var mayImport = map[string][]string{
 	"gateway/internal/...": {"backend"},
 
 	attachments:                   {"backend", "backend/records"},
+	partitions:                    {},
 	"internal/guarantees":         {},
 	"backend/internal/attachwire": {"backend", "backend/internal/each", "backend/pb"},
 
@@ -339,7 +341,7 @@ func checkImport(from, imported string, allowed []string) string {
 	switch {
 	case ours && matchesAny(to, testsOnly) && !matchesAny(from, testsOnly):
 		return "only tests may import " + to + ": " + from + " does"
-	case ours && to != waits && to != texts && to != marks && to != problems && to != attachments && !matchesAny(to, allowed):
+	case ours && to != waits && to != texts && to != marks && to != problems && to != attachments && to != partitions && !matchesAny(to, allowed):
 		return fmt.Sprintf("%s must not import %s: it may import %s", from, to, strings.Join(allowed, ", "))
 	case imported == "testing" && !matchesAny(from, testsOnly):
 		return forbidden + " in production code"

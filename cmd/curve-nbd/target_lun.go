@@ -64,13 +64,14 @@ A --removable unit is a drive whose medium initiators can eject. Then nobody can
 write it through iSCSI until an initiator loads it again, the last initiator logs out, or
 another gateway serves it. Both settings are the same for all units of a volume.
 
-A unit has the logical blocks of its volume. On CurveBS it has 512 bytes, or --block-size.`,
+A unit has the logical blocks of its volume's other units, or else those of a GPT on the
+volume. Without either, it has those of its volume, or 512 bytes on CurveBS.`,
 		Flags: resultFlags(
 			&cli.IntFlag{Name: lunFlag, Usage: "use number `N`", DefaultText: "the lowest that is free; over NVMe, a new one"},
 			&cli.BoolFlag{Name: "read-only", Usage: "refuse writes"},
 			&cli.BoolFlag{Name: "removable", Usage: "let initiators eject and load the volume like a medium"},
 			&cli.StringFlag{Name: physicalFlag, Usage: "report physical blocks of `512|4096` bytes", DefaultText: "4096"},
-			&cli.StringFlag{Name: "block-size", Usage: "on CurveBS, logical blocks of `512|4096` bytes", DefaultText: "512"},
+			&cli.StringFlag{Name: "block-size", Usage: "logical blocks of `512|4096` bytes", DefaultText: "the GPT's, else the volume's, or 512 on CurveBS"},
 		),
 		BashComplete: afterTarget(completeVolumes),
 		Action: func(ctx *cli.Context) error {

@@ -47,7 +47,7 @@ connect. The guest's memory must be shared. Repeating the command changes nothin
 			&cli.StringFlag{Name: "socket", Usage: "listen on `PATH`", DefaultText: "in a directory beside the control socket"},
 			&cli.BoolFlag{Name: "read-only", Usage: "refuse the guest's writes"},
 			&cli.BoolFlag{Name: "shared", Usage: "let several guests of this host run on the disk at once, as for a cluster file system"},
-			&cli.Int64Flag{Name: "block-size", Usage: "show the guest logical blocks of `BYTES`: 512 or 4096", DefaultText: "the volume's, or 512 on CurveBS"},
+			&cli.Int64Flag{Name: "block-size", Usage: "show the guest logical blocks of `BYTES`: 512 or 4096", DefaultText: "the GPT's, else the volume's, or 512 on CurveBS"},
 			&cli.StringFlag{Name: "serial", Usage: "give the disk the serial number `TEXT`, of up to 20 characters", DefaultText: "one that follows from the volume"},
 		),
 		BashComplete: completeVolumes,

@@ -58,7 +58,7 @@ type storedUnit struct {
 	// it is the default.
 	Removable     bool  `json:"removable,omitempty"`
 	PhysicalBlock int64 `json:"physical_block,omitempty"`
-	// LogicalBlock is in the records for CurveBS only, which older programs do not read.
+	// LogicalBlock is in the records for CurveBS, and otherwise only if it differs from that of the volume.
 	LogicalBlock int64 `json:"logical_block,omitempty"`
 }
 

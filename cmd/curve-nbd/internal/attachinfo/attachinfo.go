@@ -154,6 +154,7 @@ func (r *Route) chooseUnit(targets []*controlpb.Target, id backend.VolumeID, ini
 					r.Initiator = a.Initiator
 				}
 				r.Target, r.LUN, r.ReadOnly = t.Name, u.Number, r.ReadOnly || u.ReadOnly
+				r.BlockSize = cmp.Or(u.LogicalBlockBytes, r.BlockSize)
 				r.chooseUser(t.GetLogin())
 				return nil
 			}

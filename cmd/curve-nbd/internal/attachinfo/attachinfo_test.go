@@ -32,12 +32,12 @@ func TestListenerFitsWhereTheMachineIs(t *testing.T) {
 
 func TestUnitComesWithAnInitiatorAndAUserThatMayUseIt(t *testing.T) {
 	targets := []*controlpb.Target{{
-		Name: "t", Units: []*controlpb.Unit{{Number: 0, VolumeId: 1}, {Number: 5, VolumeId: 2, ReadOnly: true}},
+		Name: "t", Units: []*controlpb.Unit{{Number: 0, VolumeId: 1}, {Number: 5, VolumeId: 2, ReadOnly: true, LogicalBlockBytes: 4096}},
 		Access: []*controlpb.Access{{Initiator: "a", Units: []int32{0}}, {Initiator: "b", AllUnits: true}},
 		Login:  &controlpb.Login{Users: []string{"of-a", "of-b"}, Initiators: []string{"a", "b"}},
 	}}
 	var got Route
-	if err := got.chooseUnit(targets, 2, ""); err != nil || got != (Route{Target: "t", LUN: 5, ReadOnly: true, Initiator: "b", User: "of-b"}) {
+	if err := got.chooseUnit(targets, 2, ""); err != nil || got != (Route{Target: "t", LUN: 5, BlockSize: 4096, ReadOnly: true, Initiator: "b", User: "of-b"}) {
 		t.Errorf("got %+v, %v", got, err)
 	}
 	if err := new(Route).chooseUnit(targets, 2, "a"); err == nil || !strings.Contains(err.Error(), "acl add") {

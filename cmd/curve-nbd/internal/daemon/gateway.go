@@ -257,7 +257,7 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed handover.Sta
 	if err := p.startVhost(ctx, s, handed.Guests); err != nil {
 		return err
 	}
-	targets := openTargets(p.store, s.log)
+	targets := openTargets(p.store, p.gw, s.log)
 	s.running.pushClose("iSCSI targets", targets.registry.Close)
 	p.startMonitor(s)
 	p.tasks.prepare(p.gw, p.store.Meta, c.Store, p.host(), s.clock.Now, scheduleLog{p.events}, s.log)

@@ -10,7 +10,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
+	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/gpt"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 )
@@ -19,14 +21,15 @@ import (
 // numbers are checked below.
 type targets struct {
 	registry *registry.Registry
+	gateway  *gateway.Gateway
 	curveBS  bool // the volumes are on a CurveBS cluster
 }
 
 // openTargets opens the registry of targets. It is there without any listener for
 // iSCSI too: another gateway may have one. It waits for nothing: where metadata of an
 // older program keep no records, a gateway serves NBD as ever.
-func openTargets(st *store.Store, log *slog.Logger) *targets {
-	return &targets{registry: registry.New(st.Meta, registry.Options{Logger: log}), curveBS: st.Curve != nil}
+func openTargets(st *store.Store, gw *gateway.Gateway, log *slog.Logger) *targets {
+	return &targets{registry: registry.New(st.Meta, registry.Options{Logger: log}), gateway: gw, curveBS: st.Curve != nil}
 }
 
 // freshFor bounds how long a listing waits to be as the metadata have it. A command that then asks for
@@ -76,17 +79,51 @@ func (t *targets) RemoveTarget(ctx context.Context, req *controlpb.RemoveTargetR
 }
 
 func (t *targets) AddUnit(ctx context.Context, req *controlpb.AddUnitRequest) (*controlpb.Unit, error) {
-	logical := req.LogicalBlockBytes
-	if t.curveBS { // the cluster has one block size for all volumes, mostly 4096, from which few images boot
-		logical = cmp.Or(logical, 512)
-	} else if logical != 0 {
-		return nil, fmt.Errorf("%w: --block-size is for volumes on CurveBS: here a unit has the blocks that `volume create` gave its volume", backend.ErrInvalid)
+	logical, err := t.logicalBlock(ctx, req)
+	if err != nil {
+		return nil, err
 	}
 	u, err := t.registry.AddUnit(ctx, req.Target, registry.Unit{
 		Volume: req.Volume, Number: int(req.Number), ReadOnly: req.ReadOnly, Removable: req.Removable, PhysicalBlock: req.PhysicalBlockBytes,
 		LogicalBlock: logical,
 	})
 	return unitMessage(u), err
+}
+
+// logicalBlock returns the registry.Unit.LogicalBlock of a new unit. The default is that of the volume's other units, or
+// else that of its GPT.
+func (t *targets) logicalBlock(ctx context.Context, req *controlpb.AddUnitRequest) (int64, error) {
+	v, err := t.gateway.Volume(ctx, req.Volume)
+	if err != nil {
+		return 0, err
+	}
+	size := req.LogicalBlockBytes
+	if size == 0 {
+		if other, has := t.unitOf(ctx, v.ID); has {
+			return other.LogicalBlock, nil
+		}
+		if size, err = gpt.BlockSizeOf(ctx, t.gateway, v.Name); err != nil {
+			return 0, fmt.Errorf("%w; with --block-size, the volume is not read", err)
+		}
+	}
+	if t.curveBS { // the cluster has one block size for all volumes, mostly 4096, from which few images boot
+		return cmp.Or(size, 512), nil
+	} else if size == v.Geometry.BlockSize {
+		return 0, nil
+	}
+	return size, nil
+}
+
+func (t *targets) unitOf(ctx context.Context, id backend.VolumeID) (registry.Unit, bool) {
+	t.refresh(ctx)
+	for _, target := range t.registry.Targets() {
+		for _, u := range target.Units {
+			if u.ID == id {
+				return u, true
+			}
+		}
+	}
+	return registry.Unit{}, false
 }
 
 func (t *targets) RemoveUnit(ctx context.Context, req *controlpb.RemoveUnitRequest) (*controlpb.Unit, error) {

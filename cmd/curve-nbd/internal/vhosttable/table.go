@@ -25,6 +25,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/gpt"
 	"github.com/opencurve/curve-nbd/vhost"
 )
 
@@ -58,9 +59,10 @@ type Options struct {
 type Table struct {
 	controlpb.UnsafeVhostServer
 	opts Options
-	// changing lets one change at a time wait for the records. It guards loaded.
+	// changing lets one change at a time wait for the records. It guards loaded and handed.
 	changing chan struct{}
 	loaded   bool
+	handed   []vhost.Handed
 
 	mu sync.Mutex // guards rows
 	// rows are by volume.
@@ -79,13 +81,9 @@ type row struct {
 // keeps trying the sockets that fail.
 func Open(ctx context.Context, o Options, handed []vhost.Handed) *Table {
 	t := &Table{opts: o, changing: make(chan struct{}, 1), rows: map[string]row{}}
+	t.keep(handed)
 	if err := t.restore(ctx); err != nil {
 		o.Log.Warn("the vhost-user sockets are opened when the metadata answer", "error", err)
-	}
-	for _, h := range handed {
-		if r, _ := t.get(h.Volume); r.socket == nil || r.socket.Resume(h) != nil {
-			o.Log.Warn("a vhost-user client that was handed over has to reconnect", "volume", h.Volume)
-		}
 	}
 	return t
 }
@@ -152,6 +150,7 @@ func (t *Table) restore(ctx context.Context) error {
 			}
 			t.put(r)
 		}
+		t.resume()
 		return nil
 	})
 }
@@ -230,8 +229,13 @@ func (t *Table) AddVhostSocket(ctx context.Context, req *controlpb.VhostSocket) 
 	}
 	r := row{entry: entry{
 		Format: format, Volume: v.Name, Path: req.Path, Group: req.Group, Shared: req.Shared, ReadOnly: req.ReadOnly || v.State == backend.VolumeSnapshot,
-		BlockSize: cmp.Or(req.BlockBytes, t.defaultBlockSize(v)), Serial: req.Serial,
+		BlockSize: req.BlockBytes, Serial: req.Serial,
 	}}
+	if r.BlockSize == 0 {
+		if r.BlockSize, err = t.defaultBlockSize(ctx, v); err != nil {
+			return nil, fmt.Errorf("%w; with --block-size, the volume is not read", err)
+		}
+	}
 	if err := r.check(); err != nil {
 		return nil, err
 	}
@@ -256,12 +260,17 @@ func (t *Table) AddVhostSocket(ctx context.Context, req *controlpb.VhostSocket) 
 	return t.describeWithVolume(ctx, r), err
 }
 
-// defaultBlockSize is that of an iSCSI unit. All volumes of CurveBS have blocks of 4 KiB, but ordinary images need 512.
-func (t *Table) defaultBlockSize(v backend.VolumeInfo) int64 {
-	if t.opts.Gateway.Traits().OtherWriters {
-		return 512
+// defaultBlockSize is that of the volume's socket, or else that of its GPT. Without either, it is the volume's own, except
+// on CurveBS: all volumes there have blocks of 4 KiB, but ordinary images need 512.
+func (t *Table) defaultBlockSize(ctx context.Context, v backend.VolumeInfo) (int64, error) {
+	if r, has := t.get(v.Name); has {
+		return r.BlockSize, nil
 	}
-	return v.Geometry.BlockSize
+	size, err := gpt.BlockSizeOf(ctx, t.opts.Gateway, v.Name)
+	if t.opts.Gateway.Traits().OtherWriters {
+		return cmp.Or(size, 512), err
+	}
+	return cmp.Or(size, v.Geometry.BlockSize), err
 }
 
 // GetVhostDisk implements controlpb.VhostServer.
@@ -270,10 +279,14 @@ func (t *Table) GetVhostDisk(ctx context.Context, req *controlpb.GetVhostDiskReq
 	if err != nil {
 		return nil, err
 	}
+	blockSize, err := t.defaultBlockSize(ctx, v)
+	if err != nil {
+		return nil, err
+	}
 	err = t.change(ctx, func() error {
 		r, has := t.get(v.Name)
 		if !has {
-			r.entry = entry{Volume: v.Name, BlockSize: t.defaultBlockSize(v)}
+			r.entry = entry{Volume: v.Name, BlockSize: blockSize}
 		}
 		if disk = t.describeWithVolume(ctx, r); !has {
 			disk.Path = ""

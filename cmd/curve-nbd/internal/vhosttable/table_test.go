@@ -1,6 +1,7 @@
 package vhosttable
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"testing"
@@ -12,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/vhost"
+	"github.com/opencurve/curve-nbd/vhost/vhosttest"
 )
 
 func TestSocketOutlivesMetadataThatLackIt(t *testing.T) {
@@ -41,4 +43,71 @@ func TestSocketOutlivesMetadataThatLackIt(t *testing.T) {
 		t.Errorf("after a restart, the socket is %+v", r)
 	}
 	must(nil, errors.Join(table.opts.Server.Shutdown(ctx), gw.Close(ctx), meta.Close()))
+}
+
+// newTable returns a table of a gateway with the volume "v", and a function that checks a result.
+func newTable(t *testing.T) (*Table, func(any, error)) {
+	must := func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	meta, err := mds.New(store.NewMemory(), mds.Options{})
+	must(meta, err)
+	ctx, gw := context.Background(), gateway.New(meta, memory.New(), gateway.Options{Owner: "test"})
+	o := Options{Gateway: gw, Server: vhost.NewServer(gw, vhost.Options{}), Meta: meta, Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler)}
+	t.Cleanup(func() { must(nil, errors.Join(o.Server.Shutdown(ctx), gw.Close(ctx), meta.Close())) })
+	must(gw.CreateVolume(ctx, backend.VolumeSpec{Name: "v", Size: 1 << 20}))
+	return Open(ctx, o, nil), must
+}
+
+func TestOnlyANewDiskFollowsTheGPT(t *testing.T) {
+	table, must := newTable(t)
+	ctx := t.Context()
+	want := func(size int64) {
+		t.Helper()
+		described, err := table.GetVhostDisk(ctx, &controlpb.GetVhostDiskRequest{Volume: "v"})
+		must(nil, err)
+		added, err := table.AddVhostSocket(ctx, &controlpb.VhostSocket{Volume: "v"})
+		if must(nil, err); described.BlockBytes != size || added.BlockBytes != size {
+			t.Errorf("the blocks have %d and %d bytes, want %d", described.BlockBytes, added.BlockBytes, size)
+		}
+	}
+	want(512)
+	h, err := table.opts.Gateway.Open(ctx, "v")
+	must(h, err)
+	defer h.Release()
+	must(nil, h.Write(ctx, []byte("EFI PART"), 4096))
+	want(512)
+	must(table.RemoveVhostSocket(ctx, &controlpb.RemoveVhostSocketRequest{Volume: "v"}))
+	want(4096)
+}
+
+type awayMeta struct{ backend.Meta }
+
+func (awayMeta) Records(context.Context, string) ([]backend.Record, error) {
+	return nil, backend.ErrUnreachable
+}
+
+func TestHandedGuestWaitsForTheMetadata(t *testing.T) {
+	old, must := newTable(t)
+	ctx := t.Context()
+	socket, err := old.AddVhostSocket(ctx, &controlpb.VhostSocket{Volume: "v"})
+	must(socket, err)
+	g, err := vhosttest.NewGuest(vhosttest.Options{})
+	must(g, err)
+	defer g.Close()
+	must(nil, g.Connect(socket.Path))
+	handed, err := old.opts.Server.HandOver(ctx)
+	must(handed, err)
+
+	o := old.opts
+	o.Server, o.Meta = vhost.NewServer(o.Gateway, vhost.Options{}), awayMeta{o.Meta}
+	defer func() { must(nil, o.Server.Shutdown(ctx)) }()
+	table := Open(ctx, o, handed)
+	handed[0].Close()
+	table.opts.Meta = old.opts.Meta
+	must(nil, table.restore(ctx))
+	must(nil, g.Sync())
 }
