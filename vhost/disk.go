@@ -19,6 +19,9 @@ const (
 	maxSegments = 126
 	// maxRangeSectors bounds a discard and a write of zeroes: 2 GiB.
 	maxRangeSectors = 1 << 22
+	// discardAlignment is a hint: smaller discards are served too. Windows 11 fails to trim a disk that names 4 KiB, and
+	// QEMU has no option that could change the value for this device.
+	discardAlignment = 32 << 10
 
 	// protocolFeatures are offered to every client. offersSlots decides about memory slots.
 	protocolFeatures = wire.ProtocolQueues | wire.ProtocolLog | wire.ProtocolReplyAck | wire.ProtocolBackendReq |
@@ -79,7 +82,7 @@ func (d Disk) config(info gateway.Info) wire.BlockConfig {
 	c := wire.BlockConfig{
 		Sectors: d.sectors(info), SegMax: maxSegments, BlockSize: uint32(block), Writeback: 1, Queues: maxQueues,
 		PhysicalBlockExp: uint8(bits.TrailingZeros(perPhysical)), MinIOBlocks: uint16(perPhysical),
-		MaxDiscardSectors: maxRangeSectors, MaxDiscards: 1, DiscardAlignment: backend.ChecksumBlock / wire.SectorSize,
+		MaxDiscardSectors: maxRangeSectors, MaxDiscards: 1, DiscardAlignment: discardAlignment / wire.SectorSize,
 		MaxZeroSectors: maxRangeSectors, MaxZeroes: 1,
 	}
 	if !info.NoTrim {

@@ -158,3 +158,10 @@ func TestCloudHypervisorGetsTheRepliesOfItsVersion(t *testing.T) {
 		}
 	}
 }
+
+func TestDiscardsAreAlignedAsWindowsNeedsIt(t *testing.T) {
+	g, _ := newRig(t, Disk{}).connect(vhosttest.Options{})
+	if c, err := g.Config(); err != nil || c.DiscardAlignment*wire.SectorSize != 32*kib {
+		t.Errorf("got %+v, %v", c, err)
+	}
+}
