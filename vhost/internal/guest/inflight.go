@@ -27,7 +27,7 @@ import (
 //
 // QEMU 10 names a queue size when it asks for the area, and then lets the guest choose a larger one. So the note is
 // followed by a second part for each queue, with MaxRingSize entries, which only such a queue uses. The list of
-// regions.go comes last. An area of 0.4.0 ends with the note, and 0.4.0 ignores what follows that.
+// regions.go comes last. An area of 0.4.0 ends before the note, and Open extends it. 0.4.0 ignores the extension.
 const (
 	inflightVersion = 1
 	headerWords     = 2
@@ -75,26 +75,30 @@ func (a *Inflight) Open(about wire.Inflight, fd int, quota *volume.Limits) (err 
 	if a.Close(); about.Size < inflightSize(about) || about.Offset%wordSize != 0 {
 		return errors.New("the in-flight area is not one of this program: reboot the guest")
 	}
+	var file unix.Stat_t
+	if err := unix.Fstat(fd, &file); err != nil {
+		return err
+	}
+	noteAt, end := int64(about.Offset+inflightSize(about)), int64(about.Offset+extendedSize(about))
+	// A shorter area is extended, unless the client uses the rest of the file for something else.
+	endsFile := file.Size == noteAt || file.Size == noteAt+wordSize
+	if about.Size < extendedSize(about) && (file.Size == end || endsFile && unix.Ftruncate(fd, end) == nil) {
+		about.Size = extendedSize(about)
+	}
 	if a.mapping, err = mapFile(fd, about.Offset, about.Size, quota); err != nil {
 		return err
 	}
-	a.queues, a.queueSize = int(about.Queues), int(about.QueueSize)
-	if about.Size >= extendedSize(about) {
-		a.largeAt = int(inflightSize(about)/wordSize) + 1
-	}
-	var file unix.Stat_t
-	end := int64(about.Offset + inflightSize(about))
-	if err := unix.Fstat(fd, &file); err != nil || about.Size < inflightSize(about)+wordSize && file.Size > end+wordSize {
-		return err // the client uses the rest of the file for something else
+	if a.queues, a.queueSize = int(about.Queues), int(about.QueueSize); about.Size < inflightSize(about)+wordSize {
+		return nil
 	}
 	own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
-	if err == nil {
-		a.note = &Note{os.NewFile(uintptr(own), "in-flight area"), end}
-		if a.largeAt != 0 {
-			a.regionsAt = int64(about.Offset + extendedSize(about) - regionListSize)
-		}
+	if err != nil {
+		return err
 	}
-	return err
+	if a.note = (&Note{os.NewFile(uintptr(own), "in-flight area"), noteAt}); about.Size >= extendedSize(about) {
+		a.largeAt, a.regionsAt = int(inflightSize(about)/wordSize)+1, end-regionListSize
+	}
+	return nil
 }
 
 // Close unmaps the area.

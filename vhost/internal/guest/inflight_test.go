@@ -60,3 +60,25 @@ func TestCrashAtAnyStepLeavesExactlyTheUnpublishedRequests(t *testing.T) {
 		open = left
 	}
 }
+
+func TestAreaOfTheLastReleaseKeepsItsEntriesAndGainsTheNewParts(t *testing.T) {
+	// Two queues of two entries. In the second one, descriptor 1 is in flight.
+	stored := wire.Body([]uint64{1, 77, isSet, 0, 0, isSet, 0, 5})
+	file, fileErr := unix.MemfdCreate("area", unix.MFD_CLOEXEC)
+	defer unix.Close(file)
+	_, writeErr := unix.Write(file, stored)
+	var area Inflight
+	defer area.Close()
+	for life := range 2 {
+		openErr := area.Open(wire.Inflight{Size: uint64(len(stored)), Queues: 2, QueueSize: 2}, file, volume.NewLimits(nil, 1, 1<<20))
+		small, smallErr := area.Ledger(1, &Ring{size: 2})
+		_, largeErr := area.Ledger(1, &Ring{size: MaxRingSize})
+		regions := area.Regions()
+		if err := errors.Join(fileErr, writeErr, openErr, smallErr, largeErr, area.Claim(77), area.NoteRegions(make([]wire.Region, 1))); err != nil {
+			t.Fatal(err)
+		}
+		if small.entries[1].Load() != 5 || len(regions) != life {
+			t.Errorf("life %d has the entry %d and the regions %v", life, small.entries[1].Load(), regions)
+		}
+	}
+}
