@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -230,7 +231,9 @@ func (r *rig) problems() []problem.Problem { return testkit.ProblemsOf(r.socket.
 // wantComplaint waits until the socket reports a client's failure with these words.
 func (r *rig) wantComplaint(words string) {
 	r.t.Helper()
-	until(r.t, "there is a problem", func() bool { return len(r.problems()) > 0 })
+	until(r.t, "a client has failed", func() bool {
+		return slices.ContainsFunc(r.problems(), func(p problem.Problem) bool { return p.Kind == problem.VhostFailing })
+	})
 	if p := testkit.ExpectProblem(r.t, r.problems(), problem.VhostFailing, "v"); !strings.Contains(p.What, words) {
 		r.t.Errorf("the problem is %q, want %q", p.What, words)
 	}
