@@ -32,7 +32,7 @@ func TestStoresOfReleasesHaveEveryFormat(t *testing.T) {
 	must(t, err)
 	archives, _ := filepath.Glob("testdata/releases/release-*.tar.xz")
 	listed, found := versions{}, versions{}
-	rows := regexp.MustCompile(`(?m)^\| ([^|]+) \| (\d+) \| release (\d+) \|`).FindAllStringSubmatch(string(page), -1)
+	rows := regexp.MustCompile(`(?m)^\| ([^|]+) \| (\d+) \| 0\.(\d+)\.0 \|`).FindAllStringSubmatch(string(page), -1)
 	for release := 1; release <= max(len(archives), 4); release++ {
 		for _, row := range rows {
 			if row[3] == strconv.Itoa(release) {
