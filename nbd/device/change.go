@@ -78,7 +78,7 @@ func (m *mapping) deviceSize(volumeSize int64) int64 {
 func (m *mapping) newSize() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.anchor == nil {
+	if m.anchor == nil || m.record.BlockSize == 0 {
 		return 0
 	}
 	if size := m.deviceSize(m.anchor.Info().Size); size != m.size {
@@ -90,12 +90,11 @@ func (m *mapping) newSize() int64 {
 // update changes the device to what it should be. It works in the background, since the
 // kernel may take long, and the keeper has to replace connections that break meanwhile.
 func (m *mapping) update() {
-	m.mu.Lock()
-	impatient := !m.patient && m.waitsForOnly()
-	m.mu.Unlock()
 	step := m.resize
-	switch {
-	case impatient:
+	switch r := m.recorded(); {
+	case r.BlockSize == 0:
+		step = m.learnBlockSize
+	case !r.Patient && m.waitsForOnly():
 		step = m.bePatient
 	case m.newSize() == 0:
 		return
@@ -115,14 +114,32 @@ func (m *mapping) update() {
 	}()
 }
 
-// bePatient makes the kernel wait for the device's connection, however slow.
+// change returns a change of the device that changes nothing yet.
+func (m *mapping) change() kernel.Change {
+	if m.record.Ioctl {
+		return kernel.Change{Index: m.record.Index}
+	}
+	return kernel.Change{Index: m.record.Index, Backend: m.record.Backend}
+}
+
+// learnBlockSize asks the kernel for what an earlier version has not recorded.
+func (m *mapping) learnBlockSize() error {
+	st, err := m.manager.system.State(m.record.Index)
+	if err == nil {
+		m.manager.amend(m, func(r *record) { r.BlockSize = st.BlockSize })
+	}
+	return err
+}
+
+// bePatient makes the kernel wait for the connection of a device that an earlier version has made, however slow it is.
 func (m *mapping) bePatient() error {
-	change := kernel.Change{Index: m.record.Index, Backend: m.record.Backend, Resend: m.record.Timeout}
+	change := m.change()
+	change.Resend = m.record.Timeout
 	// Without the turn: only the process that makes this change waits for it.
 	err := m.manager.system.Change(m.life, change)
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.patient = true // on an error too, which is logged: it would fail again
+	if m.life.Err() == nil {
+		m.manager.amend(m, func(r *record) { r.Patient = true }) // on an error too, which is logged: it would fail again
+	}
 	return err
 }
 
@@ -135,12 +152,9 @@ func (m *mapping) resize() error {
 		return err
 	}
 	return m.ask(m.life, func() error {
-		change := kernel.Change{Index: m.record.Index, Backend: m.record.Backend, Size: m.newSize()}
-		if change.Size == 0 {
+		change := m.change()
+		if change.Size = m.newSize(); change.Size == 0 {
 			return nil // another check has done it
-		}
-		if m.record.Ioctl {
-			change.Backend = ""
 		}
 		if err := m.manager.system.Change(m.life, change); err != nil {
 			return err
@@ -153,13 +167,23 @@ func (m *mapping) resize() error {
 	})
 }
 
-// answers waits until the volume has answered all earlier requests.
+// answers waits until all earlier requests are answered. The volume does not know of those that were lost with a
+// connection, until the kernel's timer has sent them again.
 func (m *mapping) answers() error {
-	m.mu.Lock()
-	h := m.anchor
-	m.mu.Unlock()
 	for begun := time.Now(); ; {
-		if n, oldest := h.Queued(); n == 0 || oldest < time.Since(begun) {
+		m.mu.Lock()
+		h, resent := m.anchor, m.resent
+		m.mu.Unlock()
+		if h == nil {
+			return backend.ErrClosed
+		}
+		activity, err := m.manager.observer.Activity(m.record.Index)
+		if err != nil {
+			return err
+		}
+		if m.live.Load() == 0 || activity.InFlight > 0 && time.Now().Before(resent) {
+			begun = time.Now()
+		} else if n, oldest := h.Queued(); n == 0 || oldest < time.Since(begun) {
 			return nil
 		}
 		if !await.Sleep(m.life, retryFirst) {

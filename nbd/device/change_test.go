@@ -140,6 +140,8 @@ func TestKernelWaitsForSlowConnections(t *testing.T) {
 		r.kernel.mu.Lock()
 		r.kernel.devices[0].config.Timeout, r.kernel.devices[0].resend = one.Timeout, 0
 		r.kernel.mu.Unlock()
+		r.amend(r.list()[0], func(old *record) { old.Patient = false })
+		must(t, r.save())
 		r.restart()
 		r.until("the kernel knows when to send again", func() bool { c, resend := config(r); return c.Timeout == 0 && resend == one.Timeout })
 	})

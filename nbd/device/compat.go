@@ -43,7 +43,7 @@ func (m *Manager) checkHolder(ctx context.Context, r record) error {
 
 // displaceHolder names a device in the record of its volume, if there is one that names a device of another machine.
 func (m *Manager) displaceHolder(ctx context.Context, r record) error {
-	if m.records == nil {
+	if m.records == nil || r.Store != "" {
 		return nil
 	}
 	v, err := m.gateway.Volume(ctx, r.Volume)

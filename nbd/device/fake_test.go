@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -37,6 +38,11 @@ type fakeKernel struct {
 	old bool
 	// announced is what udev last saw of each device: its Backend, "" for none.
 	announced map[int]string
+	// protected is the flag of `blockdev --setro`, and timers counts the changes of Resend.
+	protected bool
+	timers    int
+	// inFlight is the number of requests that the kernel waits for.
+	inFlight uint64
 }
 
 type fakeDevice struct {
@@ -119,7 +125,9 @@ func (k *fakeKernel) Change(_ context.Context, c kernel.Change) error {
 	}
 	if c.Resend > 0 {
 		d.config.Timeout, d.resend = 0, c.Resend
+		k.timers++
 	}
+	k.protected = k.protected && !c.Reset
 	if c.Size == 0 {
 		return nil
 	}
@@ -158,14 +166,32 @@ func (k *fakeKernel) Disconnect(index int) error {
 	return nil
 }
 
+// State would wait for a device without a socket, as it does in Linux 6.12 while somebody tunes the queue.
 func (k *fakeKernel) State(index int) (kernel.State, error) {
+	st, err := k.Connection(index)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if d := k.devices[index]; d != nil {
+		st.BlockSize = d.config.BlockSize
+		k.hung = k.hung || slices.Contains(d.sockets, nil)
+	}
+	return st, err
+}
+
+func (k *fakeKernel) Activity(int) (kernel.Activity, error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return kernel.Activity{InFlight: k.inFlight}, nil
+}
+
+func (k *fakeKernel) Connection(index int) (kernel.State, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	d := k.devices[index]
 	if d == nil {
 		return kernel.State{}, nil
 	}
-	st := kernel.State{Connected: true, Backend: d.config.Backend, PID: int64(index) + 100, Size: d.size, BlockSize: d.config.BlockSize, ReadOnly: d.config.ReadOnly}
+	st := kernel.State{Connected: true, Backend: d.config.Backend, PID: int64(index) + 100, Size: d.size, ReadOnly: d.config.ReadOnly || k.protected}
 	if k.wrongSize {
 		st.Size = 0
 	}
@@ -311,6 +337,7 @@ type rig struct {
 	end     func()
 	// shared, if set, are the records of a cluster.
 	shared backend.RecordStore
+	stores func(context.Context, string) (*gateway.Gateway, error)
 }
 
 func newRig(t *testing.T) *rig {
@@ -335,7 +362,7 @@ func newRig(t *testing.T) *rig {
 func (r *rig) start() {
 	r.t.Helper()
 	server := nbd.NewServer(r.gateway, nbd.Options{})
-	r.Manager = New(Options{Gateway: r.gateway, Server: server, Driver: r.kernel, Ioctl: fakeIoctl{r.kernel}, System: r.kernel, Records: r.shared, StatePath: filepath.Join(r.dir, "run", "devices")})
+	r.Manager = New(Options{Gateway: r.gateway, Server: server, Driver: r.kernel, Ioctl: fakeIoctl{r.kernel}, System: r.kernel, Records: r.shared, Stores: r.stores, StatePath: filepath.Join(r.dir, "run", "devices")})
 	m := r.Manager
 	r.end = func() {
 		m.Close()

@@ -42,7 +42,11 @@ func (m *mapping) recorded() record {
 
 // handle returns a handle of the device's attachment, for one connection.
 func (m *mapping) handle(ctx context.Context) (h *gateway.Handle, err error) {
-	g, r := m.manager.gateway, m.recorded()
+	g, err := m.openStore(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r := m.recorded()
 	request := attach.Request{
 		Volume: r.Volume, Identity: attach.ParseIdentity(r.Identity), Policy: r.policy(g.Traits()),
 		Kind: attach.Device, Key: r.Backend, Stamp: r.Stamp, Wary: r.isWary(),

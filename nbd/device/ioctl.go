@@ -80,7 +80,7 @@ func (m *Manager) lost(r record) {
 		return // it never was one
 	}
 	var users []string
-	if st, err := m.system.State(r.Index); err == nil && st.Connected && st.Backend == "" {
+	if st, err := m.observer.Connection(r.Index); err == nil && st.Connected && st.Backend == "" {
 		users, _ = m.system.Users(r.Index) // to say more, if that is possible
 	}
 	m.log.Warn("device was attached by ioctl and is gone with its gateway: map it again",

@@ -60,6 +60,8 @@ type Options struct {
 	// Records are shared with the gateways of other machines, or nil. Only devices of releases 3 and 4 need them.
 	Records backend.RecordStore
 	Logger  *slog.Logger
+	// Stores, if set, returns the gateway for a Spec.Store. It must stay open until the manager and the server are closed.
+	Stores func(ctx context.Context, store string) (*gateway.Gateway, error)
 }
 
 // Manager has the devices of one gateway. Safe for concurrent use.
@@ -74,6 +76,9 @@ type Manager struct {
 	log     *slog.Logger
 	turn    turn
 
+	observer observer
+	stores   func(context.Context, string) (*gateway.Gateway, error)
+
 	mu     sync.Mutex // guards all below
 	all    []*mapping
 	closed bool
@@ -82,7 +87,10 @@ type Manager struct {
 // New returns a manager without devices. Restore adds those of the state file.
 func New(o Options) *Manager {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
-	return &Manager{gateway: o.Gateway, records: o.Records, server: o.Server, driver: o.Driver, ioctl: o.Ioctl, system: o.System, path: o.StatePath, log: o.Logger, turn: newTurn()}
+	return &Manager{
+		gateway: o.Gateway, records: o.Records, server: o.Server, driver: o.Driver, ioctl: o.Ioctl, system: o.System, path: o.StatePath, log: o.Logger, turn: newTurn(),
+		observer: observerOf(o.System), stores: o.Stores,
+	}
 }
 
 // Device describes a mapping.
@@ -102,6 +110,8 @@ type Device struct {
 	// Ioctl, Standby and Image: see Spec.
 	Ioctl, Standby bool
 	Image          string
+	// Cluster is the id of the CurveBS cluster that has the volume, or "".
+	Cluster string
 }
 
 func (m *mapping) device() Device {
@@ -114,7 +124,7 @@ func (m *mapping) device() Device {
 	return Device{
 		Path: m.path(), Volume: r.Volume, State: state, Problem: m.problem, Size: m.size, BlockSize: r.BlockSize, ReadOnly: r.ReadOnly,
 		Connections: r.Connections, Timeout: r.Timeout, Reattach: r.Reattach, Since: r.Since, PID: os.Getpid(),
-		Ioctl: r.Ioctl, Standby: r.Standby, Image: r.Image,
+		Ioctl: r.Ioctl, Standby: r.Standby, Image: r.Image, Cluster: m.cluster(),
 	}
 }
 
@@ -127,22 +137,27 @@ func (m *Manager) Map(ctx context.Context, spec Spec) (Device, error) {
 	if err := spec.check(); err != nil {
 		return Device{}, err
 	}
-	if err := m.gateway.CheckMigratable(); err != nil && spec.Standby {
+	g, err := m.gatewayOf(ctx, spec.Store)
+	if err != nil {
 		return Device{}, err
 	}
-	info, err := m.gateway.Describe(ctx, spec.Volume)
+	if err := g.CheckMigratable(); err != nil && spec.Standby {
+		return Device{}, err
+	}
+	info, err := g.Describe(ctx, spec.Volume)
 	if err != nil {
 		return Device{}, err
 	}
 	d := newMapping(m, record{
-		Index: spec.Index, Volume: info.Name, Backend: backendID(info.Name), ReadOnly: spec.ReadOnly || info.ReadOnly,
+		Index: kernel.AnyDevice, Volume: info.Name, Store: spec.Store, Backend: backendID(m.linkOf(g, info.Name)), ReadOnly: spec.ReadOnly || info.ReadOnly,
 		BlockSize: spec.BlockSize, Connections: spec.Connections, Timeout: spec.Timeout, Reattach: spec.Reattach, Since: time.Now().UTC().Truncate(time.Second),
 		Ioctl: spec.Ioctl, Image: spec.Image, Movable: spec.Movable, Standby: spec.Standby,
 	}, StateConnecting)
+	d.gateway.Store(g)
 	if err := m.add(d, spec.Shared); err != nil {
 		return Device{}, err
 	}
-	if err := d.connect(ctx); err != nil {
+	if err := d.connect(ctx, spec); err != nil {
 		d.stop()
 		close(d.kept)
 		m.forget(d)
@@ -185,9 +200,12 @@ func (m *Manager) add(d *mapping, shared bool) error {
 		return fmt.Errorf("gateway is shutting down: %w", backend.ErrClosed)
 	}
 	for _, other := range m.all {
-		if other.record.Volume == d.record.Volume && (!shared || other.record.Standby) {
-			return fmt.Errorf("%w: %s is mapped to %s already", backend.ErrExists, d.record.Volume, other.device().Path)
+		if other.record.Volume != d.record.Volume || other.cluster() != d.cluster() || shared && !other.record.Standby {
+			continue
+		} else if other.record.Index == kernel.AnyDevice {
+			return fmt.Errorf("%w: %s is being mapped already", backend.ErrExists, d.record.Volume)
 		}
+		return fmt.Errorf("%w: %s is mapped to %s already", backend.ErrExists, d.record.Volume, other.path())
 	}
 	m.all = append(m.all, d)
 	if err := m.saveLocked(); err != nil {
@@ -244,7 +262,7 @@ func (m *Manager) list() []*mapping {
 // Devices lists what is mapped, by number.
 func (m *Manager) Devices() []Device {
 	all := m.list()
-	slices.SortFunc(all, func(a, b *mapping) int { return a.record.Index - b.record.Index })
+	slices.SortFunc(all, func(a, b *mapping) int { return a.recorded().Index - b.recorded().Index })
 	list := make([]Device, len(all))
 	for i, d := range all {
 		list[i] = d.device()
@@ -276,13 +294,6 @@ func (m *Manager) Restore(handed []Handed) error {
 		if r.Index == kernel.AnyDevice {
 			continue // it was never connected
 		}
-		if r.BlockSize == 0 { // of an older gateway
-			st, err := m.system.State(r.Index)
-			if err != nil {
-				return err
-			}
-			r.BlockSize = max(st.BlockSize, DefaultBlockSize) // it is 0 of a device that is gone
-		}
 		d := newMapping(m, r, StateReattaching)
 		for i := range handed {
 			if handed[i].Backend == r.Backend {
@@ -307,7 +318,7 @@ func (m *Manager) find(backendID string) (int, error) {
 		return 0, err
 	}
 	for _, index := range devices {
-		if st, err := m.system.State(index); err == nil && st.Backend == backendID {
+		if st, err := m.observer.Connection(index); err == nil && st.Backend == backendID {
 			return index, nil
 		}
 	}
@@ -321,8 +332,8 @@ func (m *Manager) stopAll() []*mapping {
 	all := slices.Clone(m.all)
 	m.mu.Unlock()
 	for _, d := range all {
-		if r := d.device(); !r.Ioctl {
-			m.gateway.KeepForSuccessor(r.Volume)
+		if r, g := d.device(), d.gateway.Load(); !r.Ioctl && g != nil {
+			g.KeepForSuccessor(r.Volume)
 		}
 		d.stop()
 	}

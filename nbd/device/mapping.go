@@ -26,6 +26,8 @@ const (
 	sizeCheck = time.Second
 	// openTimeout bounds one attempt to open a volume again.
 	openTimeout = 10 * time.Second
+	// timerSlack is how late the kernel's timer of a request may expire, as it is rounded up to a second.
+	timerSlack = time.Second
 	// maxGiveUp bounds mapping.giveUp, unless the Spec asks for more.
 	maxGiveUp = 5 * time.Minute
 )
@@ -33,8 +35,11 @@ const (
 // mapping is one device. Its keeper goroutine replaces connections that break.
 type mapping struct {
 	manager *Manager
-	// record changes only under both locks: see amend. Once the keeper runs, only its identity and stamp do.
+	// record changes only under both locks: see amend. Once the keeper runs, only its identity and stamp do,
+	// and what an earlier version has left out of it.
 	record record
+	// gateway has the volume. It is nil until the record's Store is open.
+	gateway atomic.Pointer[gateway.Gateway]
 
 	// live is the number of connections that are served.
 	live     atomic.Int64
@@ -61,15 +66,19 @@ type mapping struct {
 	problem string // why it is not attached, in words
 	size    int64  // the device's
 	thread  int64  // that has it, when attached by ioctl
-	patient bool   // the kernel was told to wait for a slow connection
 	late    error  // why the last update failed
 	// changed is when it got its state.
 	changed time.Time
+	// resent is when the kernel will have sent again all requests that were lost with the last broken connection.
+	resent time.Time
 }
 
 func newMapping(m *Manager, r record, state string) *mapping {
 	d := &mapping{manager: m, record: r, state: state, changed: time.Now(), giveUp: r.Timeout, wake: make(chan struct{}, 1), kept: make(chan struct{})}
 	d.life, d.stop = context.WithCancel(context.Background())
+	if r.Store == "" {
+		d.gateway.Store(m.gateway)
+	}
 	return d
 }
 
@@ -98,9 +107,9 @@ func (m *mapping) set(state string, problem error) {
 // config is the mapping as the kernel gets it.
 func (m *mapping) config(s *sockets) kernel.Config {
 	c := kernel.Config{
-		Index: m.record.Index, ReadOnly: m.record.ReadOnly, BlockSize: m.record.BlockSize,
+		Index: m.record.Index, ReadOnly: m.record.ReadOnly, BlockSize: m.recorded().BlockSize,
 		Timeout: m.giveUp, DeadTimeout: m.record.Reattach,
-		Backend: m.record.Backend, Sockets: s.ends, NoTrim: m.manager.gateway.Traits().NoTrim,
+		Backend: m.record.Backend, Sockets: s.ends, NoTrim: m.gateway.Load().Traits().NoTrim,
 	}
 	if m.waitsForOnly() {
 		c.Timeout = 0
@@ -160,65 +169,6 @@ func (m *mapping) release() {
 	}
 }
 
-// connect makes the device, and waits until it is usable.
-func (m *mapping) connect(ctx context.Context) error {
-	h, err := m.open(ctx)
-	if err != nil {
-		return err
-	}
-	if m.record.BlockSize == 0 {
-		size, err := blockSize(ctx, h)
-		if err != nil {
-			return err
-		}
-		m.manager.amend(m, func(r *record) { r.BlockSize = size })
-	}
-	s, err := m.link(ctx, m.record.Connections)
-	if err != nil {
-		return err
-	}
-	defer s.close()
-	c := m.config(s)
-	c.Size = m.deviceSize(h.Info().Size)
-	err = m.ask(ctx, func() error {
-		index, err := m.driver().Connect(c)
-		if err == nil {
-			m.manager.amend(m, func(r *record) { r.Index = index })
-		}
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	m.fresh = time.Now()
-	m.mu.Lock()
-	m.size = c.Size
-	m.mu.Unlock()
-	if err := m.usable(ctx, c); err != nil {
-		undoing, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTimeout)
-		defer cancel()
-		return errors.Join(err, m.ask(undoing, func() error { return m.driver().Disconnect(m.record.Index) }))
-	}
-	return nil
-}
-
-// usable waits until the kernel shows the device as it was asked for.
-func (m *mapping) usable(ctx context.Context, c kernel.Config) error {
-	for {
-		st, err := m.manager.system.State(m.record.Index)
-		if err == nil && st.Connected && st.Size == c.Size && st.BlockSize == c.BlockSize && st.ReadOnly == c.ReadOnly {
-			m.mu.Lock()
-			m.thread = st.PID
-			m.mu.Unlock()
-			return nil
-		}
-		if !await.Sleep(ctx, retryFirst) {
-			return errors.Join(fmt.Errorf("%s did not become usable: %w: wanted %d bytes in blocks of %d, read-only %v, and there is %+v",
-				m.path(), ctx.Err(), c.Size, c.BlockSize, c.ReadOnly, st), err)
-		}
-	}
-}
-
 // keep replaces connections that break, until the mapping's life ends or the device is gone.
 func (m *mapping) keep() {
 	defer close(m.kept)
@@ -270,11 +220,7 @@ func (m *mapping) restore() error {
 	m.set(StateReattaching, errors.New("connections to the kernel broke"))
 	ctx, cancel := context.WithTimeout(m.life, openTimeout)
 	defer cancel()
-	var st kernel.State
-	err := m.ask(ctx, func() (err error) { // sysfs waits for a change, too
-		st, err = m.manager.system.State(m.record.Index)
-		return err
-	})
+	st, err := m.manager.observer.Connection(m.record.Index)
 	if err != nil {
 		return err
 	}
@@ -311,6 +257,9 @@ func (m *mapping) restore() error {
 		return err
 	}
 	m.fresh = time.Now()
+	m.mu.Lock()
+	m.resent = m.fresh.Add(m.record.Timeout + timerSlack)
+	m.mu.Unlock()
 	m.manager.log.Info("device has fresh connections", "device", m.path(), "volume", m.record.Volume, "connections", missing)
 	return nil
 }

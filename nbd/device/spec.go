@@ -57,6 +57,13 @@ type Spec struct {
 	// Standby is for the disk of a virtual machine that migrates. It can be mapped while another machine has the
 	// volume, and its first write takes the volume over from a device that has Standby too. That one fails for good.
 	Standby bool
+	// OrAny takes another device if that of Index is taken. A device in Reserved is taken only if Index asks for it.
+	OrAny    bool
+	Reserved []int
+	// Store, if set, is what Options.Stores needs to find the volume's gateway.
+	Store string
+	// WholeBlocks refuses a BlockSize below the volume's, for a volume that other machines write too.
+	WholeBlocks bool
 }
 
 // complete sets the defaults.

@@ -133,7 +133,7 @@ func (m *mapping) beginDetach() bool {
 // gone waits until the kernel has disconnected the device.
 func (m *Manager) gone(ctx context.Context, d *mapping) error {
 	for {
-		st, err := m.system.State(d.record.Index)
+		st, err := m.observer.Connection(d.record.Index)
 		if err == nil && !d.is(st) {
 			m.announce(d)
 			m.log.Info("device detached", "device", d.path(), "volume", d.record.Volume)

@@ -3,10 +3,14 @@ package kernel
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"os"
 	"os/exec"
+	"runtime"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -25,6 +29,11 @@ type Change struct {
 	// After the socket broke and was replaced, the driver sends each request again when a
 	// multiple of Resend has passed since it was first sent.
 	Resend time.Duration
+	// Reset is for a new device. It clears the flag of `blockdev --setro`, which outlives a disconnect, and has the kernel
+	// read the partition table.
+	Reset bool `json:",omitempty"`
+	// ReadOnly makes Reset leave that flag. On old kernels, it is all that protects a read-only device.
+	ReadOnly bool `json:",omitempty"`
 }
 
 // Change changes a connected device, and returns when the kernel has done it. That can take
@@ -38,6 +47,10 @@ func (s System) Change(ctx context.Context, c Change) error {
 		return err
 	}
 	cmd := exec.CommandContext(ctx, s.Changer[0], append(s.Changer[1:len(s.Changer):len(s.Changer)], string(text))...)
+	// A resize that began after the death of the device's server would never end. The signal is tied to this thread.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
 	said, err := cmd.CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("change %s: %w: %s", DevicePath(c.Index), err, strings.TrimSpace(string(said)))
@@ -52,9 +65,32 @@ func (s System) Apply(text string) error {
 	if err := json.Unmarshal([]byte(text), &c); err != nil {
 		return fmt.Errorf("%w: change %q: %w", backend.ErrInvalid, text, err)
 	}
-	if c.Backend == "" {
-		return s.resize(c.Index, c.Size)
+	var err error
+	if c.Backend != "" {
+		err = s.applyByNetlink(c)
+	} else if c.Size > 0 {
+		err = s.resize(c.Index, c.Size)
 	}
+	if c.Reset {
+		err = errors.Join(err, s.reset(c))
+	}
+	return err
+}
+
+// reset opens a device, as the kernel reads the partition table at the first open after a connect.
+func (s System) reset(c Change) error {
+	fd, err := unix.Open(s.path(DevicePath(c.Index)), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return os.NewSyscallError("open", err)
+	}
+	defer unix.Close(fd)
+	if c.ReadOnly {
+		return nil
+	}
+	return os.NewSyscallError("BLKROSET", unix.IoctlSetPointerInt(fd, unix.BLKROSET, 0))
+}
+
+func (s System) applyByNetlink(c Change) error {
 	driver, err := Open()
 	if err != nil {
 		return err
@@ -70,7 +106,10 @@ func (s System) Apply(text string) error {
 		}
 	}
 	if c.Size > 0 {
-		if err := driver.change(c, attrSize, uint64(c.Size)); err != nil {
+		if err = s.awaitCalm(c.Index); err == nil {
+			err = driver.change(c, attrSize, uint64(c.Size))
+		}
+		if err != nil {
 			return fmt.Errorf("resize to %d bytes: %w", c.Size, err)
 		}
 	}

@@ -64,8 +64,18 @@ func (s System) block(index int, elem ...string) string {
 	return s.path(append([]string{"sys/block", filepath.Base(DevicePath(index))}, elem...)...)
 }
 
-// State of a device. A device that does not exist is not connected.
+// State is Connection with the block size. That is in the queue's directory, whose lock a writer there may hold until
+// the device has answered its requests. So the server of a device must not call State while the device lacks a socket.
 func (s System) State(index int) (State, error) {
+	st, err := s.Connection(index)
+	if err == nil && st.Connected {
+		st.BlockSize, err = s.number(index, "queue/logical_block_size")
+	}
+	return st, err
+}
+
+// Connection returns all of State but BlockSize, and never waits. A device that does not exist is not connected.
+func (s System) Connection(index int) (State, error) {
 	var st State
 	var err error
 	if st.PID, err = s.number(index, "pid"); err != nil {
@@ -84,9 +94,6 @@ func (s System) State(index int) (State, error) {
 		return st, err
 	}
 	st.Size = sectors * 512 // whatever the block size
-	if st.BlockSize, err = s.number(index, "queue/logical_block_size"); err != nil {
-		return st, err
-	}
 	ro, err := s.number(index, "ro")
 	st.ReadOnly = ro != 0
 	return st, err

@@ -14,5 +14,6 @@
 //
 // Since Linux 6.9 the driver stops a device to change it, and waits for the requests under
 // way. Meanwhile it holds locks that every other call needs, for any device, even the call
-// that would bring a fresh socket. See Change.
+// that would bring a fresh socket. See Change. In Linux 6.12, a write to a file in the queue's
+// directory of sysfs may wait for those requests too, with a lock that reads there need. See State.
 package kernel

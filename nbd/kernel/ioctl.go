@@ -77,7 +77,7 @@ func (d *Ioctl) Connect(c Config) (index int, err error) {
 
 // connect connects one device, and returns once the kernel shows it.
 func (d *Ioctl) connect(index int, c Config) (*ioctlDevice, error) {
-	if st, err := d.system.State(index); err != nil || st.Connected {
+	if st, err := d.system.Connection(index); err != nil || st.Connected {
 		return nil, errors.Join(err, fmt.Errorf("%w: it is connected already", backend.ErrBusy))
 	}
 	fd, err := unix.Open(d.system.path(DevicePath(index)), unix.O_RDONLY|unix.O_CLOEXEC, 0)
@@ -102,7 +102,7 @@ func (d *Ioctl) connect(index int, c Config) (*ioctlDevice, error) {
 			}
 			return nil, h.err
 		case <-time.After(connectPoll):
-			if st, err := d.system.State(index); err == nil && st.Connected {
+			if st, err := d.system.Connection(index); err == nil && st.Connected {
 				return h, nil
 			}
 		}
