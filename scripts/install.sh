@@ -28,7 +28,7 @@ prefix=${prefix%/}
 : "${DESTDIR:=}" "${binary:=$here/../bin/curve-nbd}"
 
 units=(curve-nbd.service curve-nbd-map.service)
-retry=curve-nbd-map-retry.service # curve-nbd-map.service starts it
+wanted=(curve-nbd-map-retry.service curve-nbd-shutdown.service) # those units start them
 servers=(curve-nbd-mds.service curve-nbd-chunkserver@.service)
 users=$prefix/lib/sysusers.d/curve-nbd.conf
 bin=$prefix/bin/curve-nbd
@@ -61,9 +61,9 @@ if [[ $uninstall ]]; then
     [[ ! -d $etc/servers ]] || { echo "install.sh: this machine belongs to a cluster: run \`curve-nbd cluster leave\` first" >&2; exit 1; }
     # Volumes that are in use stop it here.
     if [[ -x $bin ]]; then "$bin" unmap --all --missing-ok; fi
-    systemctl disable --now "${units[@]}" 2>/dev/null || true
+    systemctl disable --now "${units[@]}" "${wanted[@]}" 2>/dev/null || true
   fi
-  for unit in "${units[@]}" "$retry"; do rm -f "$DESTDIR$unit_dir/$unit"; done
+  for unit in "${units[@]}" "${wanted[@]}"; do rm -f "$DESTDIR$unit_dir/$unit"; done
   for unit in "${servers[@]}"; do rm -rf "$DESTDIR$unit_dir/$unit"{,.d}; done
   for file in "$bin" "$users" "$rule" "${completions[@]}" "$manual"; do rm -f "$DESTDIR$file"; done
   rm -rf "$DESTDIR$monitoring"
@@ -74,7 +74,7 @@ fi
 [[ -x $binary ]] || { echo "install.sh: there is no program $binary: make build" >&2; exit 1; }
 place 0755 "$binary" "$bin.new"
 mv -f "$DESTDIR$bin.new" "$DESTDIR$bin" # one that runs keeps its file
-for unit in "${units[@]}" "$retry" "${servers[@]}"; do
+for unit in "${units[@]}" "${wanted[@]}" "${servers[@]}"; do
   place 0644 /dev/null "$unit_dir/$unit"
   sed "s|@bindir@|$prefix/bin|" "$here/systemd/$unit" >"$DESTDIR$unit_dir/$unit"
 done
@@ -95,6 +95,7 @@ reload_managers
 if live; then systemd-sysusers "$users"; fi
 if live && systemctl --quiet is-active curve-nbd.service; then
   systemctl reload curve-nbd.service
+  systemctl start curve-nbd-shutdown.service
 elif live; then
   echo "installed; start it, now and at boot, with: systemctl enable --now ${units[*]}"
 fi

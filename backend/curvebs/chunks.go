@@ -33,7 +33,7 @@ var (
 // Lacks implements backend.Limited.
 func (c *chunks) Lacks() backend.Lacks {
 	return backend.Lacks{WholeBlocks: true, NoTrim: true, OtherWriters: true, WritesNeedMDS: true, MDSFailover: MDSFailover,
-		AppliesRepeats: true, NoEpochs: c.opts.Unfenced, DirtyHoles: !c.release.ClearsChunks, NoRecovery: !c.release.Has(curvepb.Recovery)}
+		AppliesRepeats: true, NoEpochs: c.opts.Unfenced || c.opts.Shared, DirtyHoles: !c.release.ClearsChunks, NoRecovery: !c.release.Has(curvepb.Recovery)}
 }
 
 // Try implements backend.Chunks.

@@ -32,6 +32,9 @@ func (c client) String() string { return fmt.Sprintf("client %.60s:%d", c.ip, c.
 func (c *Cluster) clientFor(owner string) client {
 	h := fnv.New32a()
 	h.Write([]byte(owner))
+	if c.opts.Shared {
+		return client{c.mds.localIP(), firstSharerPort + h.Sum32()%(firstOwnerPort-firstSharerPort)}
+	}
 	return client{c.mds.localIP(), firstOwnerPort + h.Sum32()%ownerPorts}
 }
 
@@ -67,6 +70,9 @@ func (c *Cluster) unlist(ctx context.Context, f *file, who client) error {
 func (c *Cluster) ownerOf(f *file, listed []client) string {
 	if s := f.session.Load(); s.live() {
 		return s.owner
+	}
+	if c.opts.Shared {
+		return describe(c.rivals(listed, c.opts.Owner))
 	}
 	if len(listed) == 1 && listed[0] == c.clientFor(c.opts.Owner) {
 		return c.opts.Owner

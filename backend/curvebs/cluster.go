@@ -38,6 +38,8 @@ type Options struct {
 	// Unfenced writes without epochs, as the releases of CurveBS that have none require. Then nothing keeps a
 	// former owner of a volume from writing.
 	Unfenced bool
+	// Shared opens volumes together with other such clients and with Curve's own. Nothing orders or fences their writes.
+	Shared bool
 	// ForceTakeOver lets backend.OpenTakeOver go on even if the former owner cannot be fenced.
 	ForceTakeOver bool
 	// TakenOver, if set, is told of each volume that an open has taken from other clients. It must not block.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -71,7 +72,7 @@ func (m *meta) checkOpen(ctx context.Context, f *file, described *curvepb.File, 
 	if err := checkWritable(described); err != nil {
 		return err
 	}
-	if err := m.require(curvepb.Epochs); err != nil && !m.opts.Unfenced {
+	if err := m.require(curvepb.Epochs); err != nil && !m.opts.Unfenced && !m.opts.Shared {
 		return err
 	}
 	_, err := m.othersToFence(ctx, f, described, owner, takeOver)
@@ -81,14 +82,16 @@ func (m *meta) checkOpen(ctx context.Context, f *file, described *curvepb.File, 
 // othersToFence returns the other clients of a volume, or ErrBusy if the open may not take it from them.
 func (m *meta) othersToFence(ctx context.Context, f *file, described *curvepb.File, owner string, takeOver bool) ([]client, error) {
 	listed, err := m.completeClientsOf(ctx, f)
-	others := without(listed, m.clientFor(owner))
+	others := m.rivals(listed, owner)
 	switch {
 	case err != nil:
 		return nil, err
+	case len(others) > 0 && m.opts.Shared:
+		return nil, fmt.Errorf("%w: %s has it for itself, or had it within the last 50 seconds: map it with --no-exclusive there too", backend.ErrBusy, describe(others))
 	case len(others) > 0 && !takeOver:
 		return nil, fmt.Errorf("%w: %s has it open, or had it open within the last 50 seconds: close it there, or serve --take-over",
 			backend.ErrBusy, describe(others))
-	case len(others) > 0 && (described.GetEpoch() == 0 || m.opts.Unfenced) && !m.opts.ForceTakeOver:
+	case len(others) > 0 && (described.GetEpoch() == 0 || m.opts.Unfenced || slices.ContainsFunc(others, client.shares)) && !m.opts.ForceTakeOver:
 		return nil, fmt.Errorf("%w: %s has it open and cannot be fenced, as no epoch is in use: stop that client, or add --curve-force-take-over",
 			backend.ErrBusy, describe(others))
 	}
@@ -96,14 +99,25 @@ func (m *meta) othersToFence(ctx context.Context, f *file, described *curvepb.Fi
 }
 
 func (m *meta) open(ctx context.Context, f *file, described *curvepb.File, owner string, takeOver bool) (*curvepb.File, error) {
+	isFirstSharer := m.opts.Shared && !m.opts.Unfenced && described.GetEpoch() > 0
+	if isFirstSharer { // before this client is listed, so that of two that open at once, at least one is the first
+		listed, err := m.clientsOf(ctx, f)
+		if err != nil {
+			return nil, err
+		}
+		isFirstSharer = len(without(listed, m.clientFor(owner))) == 0
+	}
 	if _, err := m.list(ctx, f, m.clientFor(owner)); err != nil {
 		return nil, err
 	}
 	others, err := m.othersToFence(ctx, f, described, owner, takeOver)
+	if err == nil && isFirstSharer {
+		err = m.outdateOwners(ctx, f, owner)
+	}
 	if err != nil {
 		return nil, err
 	}
-	s, described, err := m.beginSession(ctx, f, owner)
+	s, described, err := m.beginSession(ctx, f, owner, m.opts.Unfenced || m.opts.Shared)
 	if err != nil {
 		return nil, err
 	}
@@ -135,8 +149,8 @@ func (c *Cluster) completeClientsOf(ctx context.Context, f *file) ([]client, err
 	}
 }
 
-// beginSession raises the epoch, and replaces this client's earlier open of the volume.
-func (m *meta) beginSession(ctx context.Context, f *file, owner string) (*session, *curvepb.File, error) {
+// beginSession raises the epoch unless the open is unfenced, and replaces this client's earlier open of the volume.
+func (m *meta) beginSession(ctx context.Context, f *file, owner string, unfenced bool) (*session, *curvepb.File, error) {
 	leaseTime, err := m.leaseTime(ctx, f)
 	if err != nil {
 		return nil, nil, err
@@ -144,7 +158,7 @@ func (m *meta) beginSession(ctx context.Context, f *file, owner string) (*sessio
 	var answer curvepb.FileResponse
 	var repeated bool
 	asked := time.Now()
-	if m.opts.Unfenced {
+	if unfenced {
 		answer.File, err = m.lookUpAgain(ctx, f)
 	} else { // without ctx: once the epoch is raised, the chunkservers must be told even if the caller has gone
 		repeated, err = m.mds.change(m.life.ctx, curvepb.IncreaseEpoch, &curvepb.FileRequest{Path: f.path.Load()}, &answer)
@@ -158,16 +172,18 @@ func (m *meta) beginSession(ctx context.Context, f *file, owner string) (*sessio
 		return nil, nil, fmt.Errorf("%w: another volume has just got its name: try again", backend.ErrBusy)
 	}
 	epoch, former := answer.GetFile().GetEpoch(), f.session.Load()
-	if m.opts.Unfenced {
+	if unfenced {
 		epoch++ // only to tell this client's opens apart
 	}
 	if former != nil {
-		_ = former.fence.lose("it was opened again")
-		if m.opts.Unfenced {
+		if former.fence.off || !unfenced { // otherwise it is closed, and still tells its epoch to chunkservers that were away
+			_ = former.fence.lose("it was opened again")
+		}
+		if unfenced {
 			epoch = max(epoch, uint64(former.opened)+1)
 		}
 	}
-	s := newSession(m.Cluster, f, owner, epoch, leaseTime)
+	s := newSession(m.Cluster, f, owner, epoch, leaseTime, unfenced)
 	if !repeated {
 		s.previous = s.opened - 1
 	}
@@ -317,7 +333,7 @@ func (m *meta) watch(ctx context.Context, u *backend.VolumeUpdate) error {
 	listed, err := m.clientsOf(ctx, f)
 	u.Volume = m.info(*f.path.Load(), described)
 	u.Volume.Owner = m.ownerOf(f, listed)
-	u.Free = len(without(listed, m.clientFor(m.opts.Owner))) == 0 && !f.session.Load().live() && m.mds.listsIncompleteFor() == 0
+	u.Free = len(m.rivals(listed, m.opts.Owner)) == 0 && !f.session.Load().live() && m.mds.listsIncompleteFor() == 0
 	return err
 }
 

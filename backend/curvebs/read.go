@@ -15,7 +15,7 @@ type chunkRead struct {
 	brpc.Call
 	op     *backend.Op
 	leader *server
-	// owner: the read belongs to the open that has the volume.
+	// owner: the read belongs to the open that has the volume, and has seen all its writes.
 	owner   bool
 	index   *readIndex
 	sent    time.Time
@@ -25,7 +25,7 @@ type chunkRead struct {
 
 func (c *chunks) newRead(f *file, leader *server, op *backend.Op) *chunkRead {
 	from, s := op.Off&^(f.geometry.BlockSize-1), f.session.Load()
-	r := &chunkRead{op: op, leader: leader, owner: s.live() && s.opened == op.Epoch, index: c.readIndexOf(op.Chunk.Copyset), sent: time.Now()}
+	r := &chunkRead{op: op, leader: leader, owner: s.live() && s.opened == op.Epoch && !c.opts.Shared, index: c.readIndexOf(op.Chunk.Copyset), sent: time.Now()}
 	r.request = request(curvepb.OpRead, f, op.Chunk, from, f.geometry.WholeBlocks(op.Off+op.Len-from))
 	r.request.AppliedIndex = r.index.forRead(leader, r.owner)
 	r.Call = brpc.Call{Method: curvepb.ReadChunk, Request: r.request, Response: &r.answer, Into: op.Data, Skip: int(op.Off - from)}

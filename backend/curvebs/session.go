@@ -44,11 +44,11 @@ type session struct {
 	othersSince time.Time
 }
 
-func newSession(c *Cluster, f *file, owner string, epoch uint64, leaseTime time.Duration) *session {
+func newSession(c *Cluster, f *file, owner string, epoch uint64, leaseTime time.Duration, unfenced bool) *session {
 	s := &session{cluster: c, file: f, owner: owner, client: c.clientFor(owner), opened: backend.Epoch(epoch), renewed: time.Now()}
 	s.listing = make(chan struct{}, 1)
 	s.lease.duration = leaseTime
-	s.fence = &fence{id: f.id, name: f.name(), off: c.opts.Unfenced, increase: s.increase, life: c.life, epoch: epoch,
+	s.fence = &fence{id: f.id, name: f.name(), off: unfenced, increase: s.increase, life: c.life, epoch: epoch,
 		raising: make(chan struct{}, 1), gates: make(map[*server]*gate), changed: make(chan struct{})}
 	s.fence.ctx, s.fence.cancel = context.WithCancelCause(c.life.ctx)
 	return s
@@ -141,7 +141,7 @@ func (s *session) renew(ctx context.Context) (*curvepb.File, error) {
 	if len(s.others) == 0 {
 		s.othersSince = time.Now()
 	}
-	s.others = without(listed, s.client)
+	s.others = s.cluster.rivals(listed, s.owner)
 	return described, nil
 }
 

@@ -70,6 +70,7 @@ const (
 	VolumeLost       Kind = "volume-lost"
 	VolumeIncomplete Kind = "volume-incomplete"
 	VolumeUnmapped   Kind = "volume-unmapped"
+	SwapOnVolume     Kind = "swap-on-volume"
 	VhostFailing     Kind = "vhost-failing"
 	SourceAway       Kind = "source-away"
 	SnapshotsFailing Kind = "snapshots-failing"
@@ -108,7 +109,7 @@ var bySeverity = map[Severity][]Kind{
 		GatewayDown, GatewayNotServing, PortalGroupShared, ClockSkew,
 		DiskFailing, DiskHung, DiskSlow, DiskFull, DiskNearlyFull, StorageFull, DamageFound,
 		LeaderUnheard, OneReplica, ReplicasTogether, ReplicaBehind, ReplicaFailed, WritesStuck,
-		VolumeIncomplete, VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, CurveBSShared, CurveBSFenceGap,
+		VolumeIncomplete, SwapOnVolume, VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, CurveBSShared, CurveBSFenceGap,
 		CertificateExpiring, CertificateExpired, CertificateRefused, CertificateUnusable, AuthorityOutdated, ViewStale, Unclassified,
 	},
 	Planned: {Maintenance, Retiring},

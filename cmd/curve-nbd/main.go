@@ -78,6 +78,8 @@ Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 busy, 5 exists,
 		OnUsageError:   onUsageError,
 		Commands: []*cli.Command{
 			serveCommand(),
+			stopCommand(),
+			releaseDevicesCommand(),
 			volumeCommand(),
 			backupCommand(),
 			taskCommand(),

@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"strings"
 	"time"
@@ -18,7 +17,6 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/nbd/device"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
@@ -56,10 +54,10 @@ device ends with its gateway, "serve --replace" is refused while there is one, a
 has no effect.
 
 Curve's spelling cbd:pool//pg-data_alice_[:CLIENT.CONF] names the volume pg-data of the user
-alice on CurveBS. A gateway that map starts for it serves that user, and the cluster of that
-file, of the settings, or of /etc/curve/client.conf. A gateway of another user or cluster is
-refused. As with Curve's tool, such a device is mapped at boot too, and --timeout without a
-unit is --reattach-timeout in seconds.
+alice on CurveBS. The cluster is that of the file, of the settings, or of
+/etc/curve/client.conf. One gateway maps the volumes of any users and clusters. As with
+Curve's tool, such a device is mapped at boot too, --timeout without a unit is
+--reattach-timeout in seconds, and --no-exclusive lets several machines write the volume.
 
 Exit code 5 means that the volume is mapped already, 4 that the device is taken or the volume
 is open elsewhere.`,
@@ -89,7 +87,7 @@ is open elsewhere.`,
 			&cli.BoolFlag{Name: "try-ioctl", Usage: "attach by ioctl if the kernel has no netlink interface for nbd"},
 			&cli.BoolFlag{Name: "try-netlink", Usage: "Curve's name for --try-ioctl: netlink first, then ioctl"},
 			&cli.StringFlag{Name: "nebd-conf", Usage: "accept Curve's `FILE`, and ignore it: there is no NEBD"},
-			&cli.BoolFlag{Name: "no-exclusive", Usage: "allow a volume more than one device"},
+			&cli.BoolFlag{Name: "no-exclusive", Usage: "allow a volume more than one device; with a cbd: name on CurveBS, also on several machines"},
 			&cli.StringFlag{Name: "nbds_max", Aliases: []string{"nbds-max"}, Usage: "load the nbd module with `N` devices, if it is not loaded yet"},
 			&cli.StringFlag{Name: "max_part", Aliases: []string{"max-part"}, Usage: "load the nbd module with `N` partitions a device, if it is not loaded yet"},
 		),
@@ -147,13 +145,17 @@ func mapVolume(ctx *cli.Context) error {
 	if ctx.IsSet("nebd-conf") {
 		say(ctx, "note: --nebd-conf is ignored, as there is no NEBD: to choose a cluster, write :CLIENT.CONF behind the cbd: name")
 	}
-	_, err = admin.Map(ctx.Context, g, &controlpb.MapVolumeRequest{
+	d, err := admin.Map(ctx.Context, g, &controlpb.MapVolumeRequest{
 		Volume: args[0], Device: ctx.String("device"), ReadOnly: ctx.Bool("read-only"), Connections: int32(ctx.Int("connections")),
 		BlockBytes: ctx.Int64("block-size"), Shared: ctx.Bool("no-exclusive"), TryIoctl: ctx.Bool("try-ioctl") || ctx.Bool("try-netlink"),
 		TimeoutNs: int64(ctx.Duration("timeout")), ReattachTimeoutNs: int64(ctx.Duration("reattach-timeout")),
 		NbdsMax: ctx.String("nbds_max"), MaxPart: ctx.String("max_part"), Standby: ctx.Bool("standby"),
 	}, o)
-	if err == nil && !ctx.Bool("read-only") {
+	switch {
+	case err != nil, ctx.Bool("read-only"):
+	case ctx.Bool("no-exclusive") && d.CurveCluster != "" && d.Image != "":
+		say(ctx, "warning: with --no-exclusive, nothing fences this device or orders the writes of several machines: use a cluster file system, or O_DIRECT with locks of your own")
+	default:
 		noteAtGateway(ctx, noteUnrecognised)
 	}
 	return err
@@ -172,14 +174,14 @@ or its partitions, swap, device mapper, md, or processes that have it open.
    curve-nbd unmap /dev/nbd0
    curve-nbd unmap pg-data
    curve-nbd unmap --force pg-data   # even if in use: its users get errors
-   curve-nbd unmap --unmount pg-data # unmount its file systems first
+   curve-nbd unmap --unmount pg-data # first take down all that is built on it
    curve-nbd unmap --all             # as at shutdown: they are mapped again at boot
 
 A device that is unmapped by its name, or by its volume's, is not mapped at boot any more.`,
 		Flags: clientFlags(
 			&cli.BoolFlag{Name: "all", Usage: "unmap every device of the gateway"},
 			tabFlag(),
-			&cli.BoolFlag{Name: "unmount", Usage: "unmount its file systems first, and wait until nobody uses them"},
+			&cli.BoolFlag{Name: "unmount", Usage: "first take down its mounts, swap, LUKS, LVM, md and loop devices, and wait for their users"},
 			&cli.BoolFlag{Name: "force", Aliases: []string{"f"}, Usage: "detach it even if it is in use, and lose what is not written back"},
 			&cli.BoolFlag{Name: "missing-ok", Usage: "succeed when there is nothing to unmap"},
 			&cli.UintFlag{Name: "retry_times", Aliases: []string{"retry-times"}, Usage: "as Curve's tool, wait `N` times --sleep_ms for the device to go, if that is longer than --control-timeout", Value: 25},
@@ -223,15 +225,16 @@ func listMappedCommand() *cli.Command {
 		Name:  "list-mapped",
 		Usage: "list the block devices of volumes",
 		Description: `Lists the devices of this gateway. While a device is "reattaching" its requests wait,
-and the list says for what.
+and the list says for what. Without a gateway the list is empty, unless the kernel still
+has devices of one: then the exit code is 6.
 
    curve-nbd list-mapped
    curve-nbd list-mapped -o json`,
 		Flags: resultFlags(),
-		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
-			list, err := gw.ListDevices(deadline, &controlpb.ListDevicesRequest{})
-			return showOrFail(ctx, mappedList(api.DevicesOf(list.GetDevices())), err)
-		}),
+		Action: func(ctx *cli.Context) error {
+			devices, err := admin.Mapped(ctx.Context, gatewayOf(ctx, "control"))
+			return showOrFail(ctx, mappedList(api.DevicesOf(devices)), err)
+		},
 	}
 }
 
@@ -240,6 +243,9 @@ type mappedList []api.Device
 func (l mappedList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"pid", "image", "device", "options", "state", "size", render.Minor("attached since"), "by"})
 	for _, d := range l {
+		if d.State == device.StateConnecting { // curve-csi uses a device as soon as it is listed
+			continue
+		}
 		state := d.State
 		if d.Problem != "" {
 			state += ": " + d.Problem

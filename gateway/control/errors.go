@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -54,9 +55,19 @@ func fromStatus(addr string) grpc.UnaryClientInterceptor {
 		if meant := pb.ServiceError(err); meant != nil {
 			return meant
 		}
+		if end, limited := ctx.Deadline(); status.Code(err) == codes.DeadlineExceeded && limited && time.Now().Before(end) {
+			return gaveUp(status.Convert(err).Message())
+		}
 		return callFailed(addr, status.Convert(err))
 	}
 }
+
+// gaveUp is the answer of a gateway that could not finish in time, and says what it has waited for. Callers treat it like
+// any other timeout.
+type gaveUp string
+
+func (why gaveUp) Error() string { return string(why) }
+func (gaveUp) Unwrap() error     { return ErrUnreachable }
 
 func callFailed(addr string, st *status.Status) error {
 	switch st.Code() {

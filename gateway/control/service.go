@@ -258,7 +258,7 @@ func (s *service) UnmapDevice(ctx context.Context, req *controlpb.UnmapDeviceReq
 }
 
 func (s *service) ListDevices(context.Context, *controlpb.ListDevicesRequest) (*controlpb.DeviceList, error) {
-	return &controlpb.DeviceList{Devices: s.devices.Devices()}, nil
+	return &controlpb.DeviceList{Devices: s.devices.Devices(), AnyCurveUser: true}, nil
 }
 
 // beforeDeadline ends a little before the client gives up, so that it is told what

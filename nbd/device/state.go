@@ -112,7 +112,8 @@ func saveState(path string, records []record) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	if err := renameio.WriteFile(path, append(b, '\n'), 0o600); err != nil {
+	// Without a directory, renameio would try /tmp, which may be on a device that waits for this gateway.
+	if err := renameio.WriteFile(path, append(b, '\n'), 0o600, renameio.WithTempDir(filepath.Dir(path))); err != nil {
 		return fmt.Errorf("write down what is mapped: %w", err)
 	}
 	return nil

@@ -1437,7 +1437,9 @@ type Device struct {
 	// That of the request that mapped it.
 	Image string `protobuf:"bytes,14,opt,name=image,proto3" json:"image,omitempty"`
 	// See device.Spec.
-	Standby       bool `protobuf:"varint,15,opt,name=standby,proto3" json:"standby,omitempty"`
+	Standby bool `protobuf:"varint,15,opt,name=standby,proto3" json:"standby,omitempty"`
+	// The id of the CurveBS cluster that has the volume.
+	CurveCluster  string `protobuf:"bytes,16,opt,name=curve_cluster,json=curveCluster,proto3" json:"curve_cluster,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1577,9 +1579,18 @@ func (x *Device) GetStandby() bool {
 	return false
 }
 
+func (x *Device) GetCurveCluster() string {
+	if x != nil {
+		return x.CurveCluster
+	}
+	return ""
+}
+
 type DeviceList struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Devices       []*Device              `protobuf:"bytes,1,rep,name=devices,proto3" json:"devices,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Devices []*Device              `protobuf:"bytes,1,rep,name=devices,proto3" json:"devices,omitempty"`
+	// The gateway heeds curve_mds and curve_user of a MapVolumeRequest.
+	AnyCurveUser  bool `protobuf:"varint,2,opt,name=any_curve_user,json=anyCurveUser,proto3" json:"any_curve_user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1621,6 +1632,13 @@ func (x *DeviceList) GetDevices() []*Device {
 	return nil
 }
 
+func (x *DeviceList) GetAnyCurveUser() bool {
+	if x != nil {
+		return x.AnyCurveUser
+	}
+	return false
+}
+
 // Connections and timeouts of 0 mean the defaults; an empty device means any that is
 // free. nbds_max and max_part are parameters for the kernel's nbd module, if it is not
 // loaded yet.
@@ -1643,10 +1661,17 @@ type MapVolumeRequest struct {
 	// The volume in Curve's spelling, cbd:..., if it was named so.
 	Image string `protobuf:"bytes,12,opt,name=image,proto3" json:"image,omitempty"`
 	// See device.Spec.
-	Movable       bool `protobuf:"varint,13,opt,name=movable,proto3" json:"movable,omitempty"`
-	Standby       bool `protobuf:"varint,14,opt,name=standby,proto3" json:"standby,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Movable  bool    `protobuf:"varint,13,opt,name=movable,proto3" json:"movable,omitempty"`
+	Standby  bool    `protobuf:"varint,14,opt,name=standby,proto3" json:"standby,omitempty"`
+	OrAny    bool    `protobuf:"varint,15,opt,name=or_any,json=orAny,proto3" json:"or_any,omitempty"`
+	Reserved []int32 `protobuf:"varint,16,rep,packed,name=reserved,proto3" json:"reserved,omitempty"`
+	// The CurveBS cluster and the user of the volume, which need not be the gateway's. With shared, other machines may
+	// then write the volume too.
+	CurveMds          []string `protobuf:"bytes,17,rep,name=curve_mds,json=curveMds,proto3" json:"curve_mds,omitempty"`
+	CurveUser         string   `protobuf:"bytes,18,opt,name=curve_user,json=curveUser,proto3" json:"curve_user,omitempty"`
+	CurvePasswordFile string   `protobuf:"bytes,19,opt,name=curve_password_file,json=curvePasswordFile,proto3" json:"curve_password_file,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *MapVolumeRequest) Reset() {
@@ -1777,12 +1802,49 @@ func (x *MapVolumeRequest) GetStandby() bool {
 	return false
 }
 
+func (x *MapVolumeRequest) GetOrAny() bool {
+	if x != nil {
+		return x.OrAny
+	}
+	return false
+}
+
+func (x *MapVolumeRequest) GetReserved() []int32 {
+	if x != nil {
+		return x.Reserved
+	}
+	return nil
+}
+
+func (x *MapVolumeRequest) GetCurveMds() []string {
+	if x != nil {
+		return x.CurveMds
+	}
+	return nil
+}
+
+func (x *MapVolumeRequest) GetCurveUser() string {
+	if x != nil {
+		return x.CurveUser
+	}
+	return ""
+}
+
+func (x *MapVolumeRequest) GetCurvePasswordFile() string {
+	if x != nil {
+		return x.CurvePasswordFile
+	}
+	return ""
+}
+
 // The target is a device, or the volume that is mapped to it. With force it is unmapped
 // even if it is in use.
 type UnmapDeviceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Target        string                 `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
-	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Target string                 `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
+	Force  bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
+	// If set, a device that has meanwhile been given to another volume counts as not mapped.
+	Volume        string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1829,6 +1891,13 @@ func (x *UnmapDeviceRequest) GetForce() bool {
 		return x.Force
 	}
 	return false
+}
+
+func (x *UnmapDeviceRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
 }
 
 type ListDevicesRequest struct {
@@ -3114,7 +3183,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\bsince_ns\x18\x04 \x01(\x03R\asinceNs\x12\x18\n" +
 	"\aproblem\x18\x05 \x01(\fR\aproblem\x12\x1f\n" +
 	"\vmuted_until\x18\x06 \x01(\tR\n" +
-	"mutedUntil\"\xb0\x03\n" +
+	"mutedUntil\"\xd5\x03\n" +
 	"\x06Device\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x14\n" +
@@ -3134,10 +3203,12 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\vblock_bytes\x18\r \x01(\x03R\n" +
 	"blockBytes\x12\x14\n" +
 	"\x05image\x18\x0e \x01(\tR\x05image\x12\x18\n" +
-	"\astandby\x18\x0f \x01(\bR\astandby\"D\n" +
+	"\astandby\x18\x0f \x01(\bR\astandby\x12#\n" +
+	"\rcurve_cluster\x18\x10 \x01(\tR\fcurveCluster\"j\n" +
 	"\n" +
 	"DeviceList\x126\n" +
-	"\adevices\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.DeviceR\adevices\"\xa6\x03\n" +
+	"\adevices\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.DeviceR\adevices\x12$\n" +
+	"\x0eany_curve_user\x18\x02 \x01(\bR\fanyCurveUser\"\xc5\x04\n" +
 	"\x10MapVolumeRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x1b\n" +
@@ -3155,10 +3226,17 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"blockBytes\x12\x14\n" +
 	"\x05image\x18\f \x01(\tR\x05image\x12\x18\n" +
 	"\amovable\x18\r \x01(\bR\amovable\x12\x18\n" +
-	"\astandby\x18\x0e \x01(\bR\astandby\"B\n" +
+	"\astandby\x18\x0e \x01(\bR\astandby\x12\x15\n" +
+	"\x06or_any\x18\x0f \x01(\bR\x05orAny\x12\x1a\n" +
+	"\breserved\x18\x10 \x03(\x05R\breserved\x12\x1b\n" +
+	"\tcurve_mds\x18\x11 \x03(\tR\bcurveMds\x12\x1d\n" +
+	"\n" +
+	"curve_user\x18\x12 \x01(\tR\tcurveUser\x12.\n" +
+	"\x13curve_password_file\x18\x13 \x01(\tR\x11curvePasswordFile\"Z\n" +
 	"\x12UnmapDeviceRequest\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\x14\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\x12\x16\n" +
+	"\x06volume\x18\x03 \x01(\tR\x06volume\"\x14\n" +
 	"\x12ListDevicesRequest\"\xac\x02\n" +
 	"\x06Target\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +

@@ -15,6 +15,8 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/nbd/device"
+	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
 const (
@@ -28,7 +30,7 @@ func MapAll(ctx context.Context, g Gateway, o MapOptions) error {
 	if err != nil {
 		return err
 	}
-	m := &tableMapper{g: g, o: o, failed: map[curvetab.Entry]failure{}, done: map[curvetab.Entry]bool{}}
+	m := &tableMapper{g: g, o: o, failed: map[curvetab.Entry]failure{}, done: map[curvetab.Entry]bool{}, lines: map[string]curvetab.Entry{}}
 	if entries := t.Entries(); o.Start && len(entries) > 0 {
 		first, _ := curvetab.ParseImage(entries[0].Image) // mapEntry says what is wrong
 		if err := o.ensureGateway(ctx, g, first); err != nil {
@@ -56,6 +58,8 @@ type tableMapper struct {
 	o      MapOptions
 	done   map[curvetab.Entry]bool
 	failed map[curvetab.Entry]failure
+	// lines has the entry of each device, so that each line with no-exclusive gets a device of its own, and only one.
+	lines map[string]curvetab.Entry
 	// arrivals has the devices that systemd may not know yet.
 	arrivals boot.Arrivals
 }
@@ -75,7 +79,7 @@ func (m *tableMapper) round(ctx context.Context, entries []curvetab.Entry) (pass
 		if f.err == nil || comesAndGoes(f.err) || m.o.UntilDone && time.Since(f.at) >= mendPause {
 			before := f
 			var path string
-			if path, f.err = mapEntry(ctx, m.g, m.o, e); path != "" && !before.mapped {
+			if path, f.err = m.mapEntry(ctx, e, false); path != "" && !before.mapped {
 				m.arrivals.Add(path)
 			}
 			if f.at, f.mapped = time.Now(), path != ""; m.o.UntilDone && f.err != nil && before.err == nil {
@@ -110,44 +114,57 @@ func comesAndGoes(err error) bool {
 }
 
 // mapEntry maps an entry unless it is mapped, and mounts it if it has a mount point. path is its device, if it has one.
-func mapEntry(ctx context.Context, g Gateway, o MapOptions, e curvetab.Entry) (path string, err error) {
+// raced says that an earlier attempt has met another command.
+func (m *tableMapper) mapEntry(ctx context.Context, e curvetab.Entry, raced bool) (path string, err error) {
 	name, err := curvetab.ParseImage(e.Image)
 	if err != nil {
 		return "", err
 	}
-	err = g.Ask(ctx, func(deadline context.Context, gw *control.Client) error {
-		asCurve, err := o.checkGateway(deadline, g, gw, name)
+	d, err := Call(ctx, m.g, func(deadline context.Context, gw *control.Client) (*controlpb.Device, error) {
+		n, err := m.o.namesAt(deadline, gw)
 		if err != nil {
-			return fmt.Errorf("%s: %w", e.Image, err)
+			return nil, err
 		}
-		req, err := e.Request(asCurve)
+		mds, err := n.mdsOf(name)
 		if err != nil {
-			return err
+			return nil, fmt.Errorf("%s: %w", e.Image, err)
 		}
-		d, err := gw.MapVolume(deadline, req)
-		if errors.Is(err, backend.ErrExists) { // as it should be
-			path, err = devicePathOf(deadline, gw, name.Volume)
-			return err
-		}
+		req, err := e.Request(mds != nil)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		path = d.Path
-		return o.announce(deadline, d)
+		mapped, err := n.devicesOf(deadline, name)
+		if d := m.deviceFor(e, mapped, req.Shared); d != nil || err != nil {
+			return d, err
+		}
+		d, err := n.mapVolume(deadline, m.g, gw, name, req)
+		if err != nil {
+			return nil, err
+		}
+		if index, err := kernel.ParseDevice(req.Device); err == nil && d.Path != kernel.DevicePath(index) {
+			m.g.Notes.add("note: %s is taken, so %s is %s", req.Device, plain.Name(e.Image), d.Path)
+		}
+		return d, m.o.announce(ctx, m.g, d)
 	})
-	if err != nil || path == "" {
+	if d.GetState() == device.StateConnecting || errors.Is(err, backend.ErrExists) && !raced { // another command is mapping it
+		if !await.Sleep(ctx, busyPause) {
+			return "", ctx.Err()
+		}
+		return m.mapEntry(ctx, e, true)
+	}
+	if err != nil {
 		return "", err
 	}
-	return path, e.Mount(ctx, path) // without a deadline: it may replay a journal
+	m.lines[d.Path] = e
+	return d.Path, e.Mount(ctx, d.Path) // without a deadline: it may replay a journal
 }
 
-// devicePathOf returns a device of a volume, "" if it has none.
-func devicePathOf(ctx context.Context, gw *control.Client, volume string) (string, error) {
-	list, err := gw.ListDevices(ctx, &controlpb.ListDevicesRequest{})
-	for _, d := range list.GetDevices() {
-		if d.Volume == strings.TrimPrefix(volume, "/") {
-			return d.Path, nil
+// deviceFor returns the device among those of an entry's volume that belongs to the entry, or nil.
+func (m *tableMapper) deviceFor(e curvetab.Entry, devices []*controlpb.Device, shared bool) (found *controlpb.Device) {
+	for _, d := range devices {
+		if other, taken := m.lines[d.Path]; (!shared || !taken || other == e) && (found == nil || d.Path == e.Device) {
+			found = d
 		}
 	}
-	return "", err
+	return found
 }

@@ -4,7 +4,7 @@
 //	+     /dev/nbd0  cbd:pool//pg-data_user_  read-only,timeout=5s
 //	-     /dev/nbd0
 //
-// A "-" cancels the earlier "+" lines of its device. The table is read as a log and
+// The device is only preferred, and may be "any". A "-" cancels the earlier "+" lines of its device. The table is read as a log and
 // written without the lines that were cancelled. Fields are separated by white space, and
 // what a line has beyond the fourth is kept. A name has \xNN for white space and backslashes.
 package curvetab
@@ -142,16 +142,25 @@ func tabFields(line string) []string {
 	return fields
 }
 
-// Put replaces the entries of a device and, if only is set, all of its volume. The volume keeps its mount point.
-func (t *Table) Put(entry Entry, only bool) {
-	t.Remove(func(e Entry) bool {
-		goes := e.Device == entry.Device || only && e.Image == entry.Image
-		if goes && e.Image == entry.Image {
-			entry.behind = cmp.Or(e.behind, entry.behind)
+// AnyDevice stands in the place of a device in a line that needs no number.
+const AnyDevice = "any"
+
+// Put adds an entry in the place of those that replaces selects, whose mount point it keeps. If another line has the
+// entry's device, the entry gets none.
+func (t *Table) Put(entry Entry, replaces func(Entry) bool) {
+	var kept []Entry
+	at := -1
+	for _, e := range t.lines {
+		if e.Image != "" && replaces(e) {
+			at, entry.behind = len(kept), cmp.Or(e.behind, entry.behind)
+		} else if kept = append(kept, e); e.Device == entry.Device {
+			entry.Device = AnyDevice
 		}
-		return goes
-	})
-	t.lines = append(t.lines, entry)
+	}
+	if at < 0 {
+		at = len(kept)
+	}
+	t.lines = slices.Insert(kept, at, entry)
 }
 
 // Remove removes the entries that which selects.
@@ -229,7 +238,10 @@ func (e Entry) Request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
 	if e.behind != "" && (strings.HasSuffix(e.options, ",") || e.behind[0] == ',') { // read-only must not get lost
 		return nil, fmt.Errorf("%w: the options of %s have a space beside a comma: remove it", backend.ErrInvalid, e.Image)
 	}
-	req := &controlpb.MapVolumeRequest{Volume: image.Volume, Device: e.Device}
+	req := &controlpb.MapVolumeRequest{Volume: image.Volume, OrAny: true}
+	if e.Device != AnyDevice {
+		req.Device = e.Device
+	}
 	if image.IsCurves() {
 		req.Image = e.Image
 	}
@@ -246,7 +258,7 @@ func (e Entry) Request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
 		case "try-ioctl":
 			req.TryIoctl = true
 		case "device":
-			req.Device = value
+			req.Device, req.OrAny = value, false
 		case "nbds-max":
 			req.NbdsMax = value
 		case "max-part":

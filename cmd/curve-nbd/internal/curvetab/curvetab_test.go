@@ -174,7 +174,7 @@ func TestTabAsCurveWritesIt(t *testing.T) {
 	if req, err := e.Request(false); err != nil || req.TimeoutNs != int64(2*time.Hour) || req.ReattachTimeoutNs != 0 {
 		t.Errorf("on our own store: %v, %v", req, err)
 	}
-	tab.Put(Entry{Device: "/dev/nbd3", Image: e.Image, options: "defaults"}, true)
+	tab.Put(Entry{Device: "/dev/nbd3", Image: e.Image, options: "defaults"}, func(old Entry) bool { return old.Image == e.Image })
 	if got := tab.Entries(); len(got) != 1 || got[0].Device != "/dev/nbd3" || got[0].behind != e.behind {
 		t.Errorf("a volume that is mapped again must have one line, with its mount point: %+v", got)
 	}

@@ -1,16 +1,24 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"os/exec"
+	"slices"
+	"strings"
 	"sync"
+	"syscall"
 	"time"
+
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/shutdown"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/stack"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
-	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/device"
@@ -28,75 +36,109 @@ type devices struct {
 	ioctl   kernel.Ioctl
 	system  kernel.System
 	log     *slog.Logger
+	curve   *curveClients
+	// protect is called before the first device is served.
+	protect func()
+
+	mu sync.Mutex // guards since
+	// since has the time at which each present problem was first seen.
+	since map[problemKey]time.Time
 }
 
-func newDevices(gw *gateway.Gateway, server *nbd.Server, statePath string, shared backend.RecordStore, log *slog.Logger) *devices {
+type problemKey struct {
+	kind    problem.Kind
+	subject problem.Subject
+}
+
+func newDevices(curve *curveClients, server *nbd.Server, statePath string, shared backend.RecordStore, log *slog.Logger) *devices {
 	// /proc/self/exe is this program, whatever has been installed in its place since it started.
-	d := &devices{log: log, system: kernel.System{Claimer: []string{"/proc/self/exe", "claim-device"}, Changer: []string{"/proc/self/exe", "change-device"}}}
-	d.manager = device.New(device.Options{Gateway: gw, Server: server, Driver: &d.driver, Ioctl: &d.ioctl, System: d.system, StatePath: statePath, Records: shared, Logger: log})
+	d := &devices{log: log, curve: curve, system: kernel.System{Claimer: []string{"/proc/self/exe", "claim-device"}, Changer: []string{"/proc/self/exe", "change-device"}}}
+	d.manager = device.New(device.Options{Gateway: curve.own, Stores: curve.gatewayOf, Server: server, Driver: &d.driver, Ioctl: &d.ioctl, System: d.system, StatePath: statePath, Records: shared, Logger: log})
+	d.protect = sync.OnceFunc(func() {
+		if err := protectFromReclaim(); err != nil {
+			log.Warn("block devices may stall when memory runs short: the gateway needs Linux 5.6, CAP_SYS_RESOURCE, CAP_IPC_LOCK and a build without cgo", "error", err)
+		}
+	})
 	return d
 }
 
-func (d *devices) close() error { return errors.Join(d.manager.Close(), d.driver.close()) }
-
-// lazyDriver is a kernel.Driver from the first open on.
-type lazyDriver struct {
-	mu     sync.Mutex
-	driver *kernel.Driver
+// restore brings back the devices of the last gateway on this control socket.
+func (d *devices) restore(handed []device.Handed) error {
+	err := d.manager.Restore(handed)
+	if len(d.manager.Devices()) > 0 {
+		d.protect()
+	}
+	return err
 }
 
-func (d *lazyDriver) open() (*kernel.Driver, error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.driver == nil {
-		var err error
-		if d.driver, err = kernel.Open(); err != nil {
-			return nil, err
+// troubles reports devices that wait or are fenced, swap on a device, and the problems of other CurveBS users' volumes.
+func (d *devices) troubles() []backend.Trouble {
+	problems := d.curve.problems()
+	if mapped := d.manager.Devices(); len(mapped) > 0 {
+		if machine, err := stack.Read(); err == nil {
+			for _, one := range mapped {
+				problems = append(problems, machine.SwapProblems(one.Path, one.Volume)...)
+			}
 		}
 	}
-	return d.driver, nil
-}
-
-func (d *lazyDriver) close() error {
+	found, since := d.manager.Troubles(DefaultStallAfter), map[problemKey]time.Time{}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.driver == nil {
+	for _, p := range problems {
+		key := problemKey{p.Kind, p.Subject}
+		since[key] = cmp.Or(d.since[key], time.Now())
+		found = append(found, backend.TroubleOf(p, since[key]))
+	}
+	d.since = since
+	return found
+}
+
+// releaseTime is below the 90 s after which systemd kills a unit or a session that it stops.
+const releaseTime = 80 * time.Second
+
+// releaseAtShutdown keeps the gateway serving until its devices are gone, if the machine shuts down: no next gateway would
+// come for them. The package's units have done that before they stop theirs. A helper does the work, as it waits for the devices.
+func (d *devices) releaseAtShutdown(ctx context.Context, control string) error {
+	args := []string{"release-devices", "--config=/dev/null", "--control=" + control, "--within=" + releaseTime.String()}
+	mapped := d.manager.Devices()
+	if len(mapped) == 0 {
 		return nil
 	}
-	return d.driver.Close()
+	if underWay, err := shutdown.UnderWay(ctx); !underWay {
+		if err != nil {
+			d.log.Warn("it is not known whether the machine shuts down, so the devices wait for the next gateway", "error", err)
+		}
+		return nil
+	}
+	for _, one := range mapped {
+		args = append(args, "--only="+one.Path)
+	}
+	d.log.Info("the machine shuts down: serving until the devices are released", "devices", len(mapped))
+	helper := exec.Command("/proc/self/exe", args...)
+	helper.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // the terminal is about to hang up
+	said, err := helper.CombinedOutput()
+	for line := range strings.Lines(string(said)) {
+		d.log.Warn(strings.TrimSpace(line))
+	}
+	return err
 }
 
-func (d *lazyDriver) Connect(c kernel.Config) (int, error) {
-	driver, err := d.open()
-	if err != nil {
-		return 0, err
-	}
-	return driver.Connect(c)
-}
-
-func (d *lazyDriver) Reconfigure(c kernel.Config) error {
-	driver, err := d.open()
-	if err != nil {
-		return err
-	}
-	return driver.Reconfigure(c)
-}
-
-func (d *lazyDriver) Disconnect(index int) error {
-	driver, err := d.open()
-	if err != nil {
-		return err
-	}
-	return driver.Disconnect(index)
-}
+func (d *devices) close() error { return errors.Join(d.manager.Close(), d.driver.close()) }
 
 func (d *devices) MapVolume(ctx context.Context, req *controlpb.MapVolumeRequest) (*controlpb.Device, error) {
 	spec := device.Spec{
 		Volume: req.Volume, Index: kernel.AnyDevice, ReadOnly: req.ReadOnly, Connections: int(req.Connections), BlockSize: req.BlockBytes,
 		Timeout: time.Duration(req.TimeoutNs), Reattach: time.Duration(req.ReattachTimeoutNs), Shared: req.Shared, Image: req.Image, Movable: req.Movable, Standby: req.Standby,
 	}
+	spec.OrAny = req.OrAny
+	for _, index := range req.Reserved {
+		spec.Reserved = append(spec.Reserved, int(index))
+	}
+	var err error
+	if spec.Store, spec.WholeBlocks, err = d.curve.storeFor(ctx, req); err != nil {
+		return nil, err
+	}
 	if req.Device != "" {
-		var err error
 		if spec.Index, err = kernel.ParseDevice(req.Device); err != nil {
 			return nil, err
 		}
@@ -114,6 +156,7 @@ func (d *devices) MapVolume(ctx context.Context, req *controlpb.MapVolumeRequest
 		}
 		spec.Ioctl = true
 	}
+	d.protect()
 	mapped, err := d.manager.Map(ctx, spec)
 	return deviceMessage(mapped), err
 }
@@ -121,6 +164,9 @@ func (d *devices) MapVolume(ctx context.Context, req *controlpb.MapVolumeRequest
 func (d *devices) UnmapDevice(ctx context.Context, req *controlpb.UnmapDeviceRequest) (*controlpb.Device, error) {
 	ctx, cancel := context.WithTimeout(ctx, detachTimeout)
 	defer cancel()
+	if req.Volume != "" && !slices.ContainsFunc(d.manager.Devices(), func(one device.Device) bool { return one.Path == req.Target && one.Volume == req.Volume }) {
+		return nil, fmt.Errorf("%w: %s is not mapped here", backend.ErrNotFound, req.Volume)
+	}
 	gone, err := d.manager.Unmap(ctx, req.Target, req.Force)
 	return deviceMessage(gone), err
 }
@@ -141,6 +187,6 @@ func deviceMessage(d device.Device) *controlpb.Device {
 	return &controlpb.Device{
 		Path: d.Path, Volume: d.Volume, State: d.State, Problem: d.Problem, SizeBytes: d.Size, BlockBytes: d.BlockSize, ReadOnly: d.ReadOnly,
 		Connections: int32(d.Connections), TimeoutNs: int64(d.Timeout), ReattachTimeoutNs: int64(d.Reattach),
-		AttachedAtNs: pb.NsOf(d.Since), Pid: int64(d.PID), Ioctl: d.Ioctl, Image: d.Image, Standby: d.Standby,
+		AttachedAtNs: pb.NsOf(d.Since), Pid: int64(d.PID), Ioctl: d.Ioctl, Image: d.Image, Standby: d.Standby, CurveCluster: d.Cluster,
 	}
 }

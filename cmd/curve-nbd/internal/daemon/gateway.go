@@ -79,10 +79,11 @@ type GatewayConfig struct {
 
 	controlPath string // of Control
 	controlGID  int    // of ControlGroup, -1 for none
+	leave       func() // undoes showPresence
 }
 
 // RunGateway runs a gateway until ctx ends or another gateway replaces it. To map volumes, the program must have the
-// hidden commands claim-device and change-device.
+// hidden commands claim-device, change-device and release-devices.
 func RunGateway(ctx context.Context, c GatewayConfig) (err error) {
 	switch {
 	case len(c.NBDListen) > maxListeners:
@@ -105,6 +106,11 @@ func RunGateway(ctx context.Context, c GatewayConfig) (err error) {
 		c.NBDListen = []string{endpoint.DefaultNBD(c.controlPath)}
 	}
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, DefaultDrainTimeout)
+	defer func() {
+		if c.leave != nil {
+			c.leave()
+		}
+	}()
 	return runServer(ctx, c.Config, func(ctx context.Context, s *server) error {
 		err := c.start(ctx, s)
 		if err == nil || c.Systemd.Manages() && !c.Replace && ctx.Err() == nil {
@@ -112,6 +118,15 @@ func RunGateway(ctx context.Context, c GatewayConfig) (err error) {
 		}
 		return err
 	})
+}
+
+// showPresence tells commands that there is a gateway while it does not listen. That fails as long as the socket's
+// directory is missing, so it is called again once the socket is there.
+func (c *GatewayConfig) showPresence() {
+	if _, err := os.Lstat(c.controlPath); c.leave != nil || err != nil && sameFile(filepath.Dir(c.controlPath), c.Store.DataDir) {
+		return // a new data directory must be empty
+	}
+	c.leave, _ = endpoint.ShowPresence(c.controlPath)
 }
 
 // start starts everything from the backend up.
@@ -223,7 +238,7 @@ func (p *gatewayParts) troubles() []backend.Trouble {
 		all = append(all, p.store.Curve.Troubles()...)
 	}
 	if d := p.mapped.Load(); d != nil {
-		all = append(all, d.manager.Troubles(DefaultStallAfter)...)
+		all = append(all, d.troubles()...)
 	}
 	if sockets := p.vhost.Load(); sockets != nil {
 		all = append(all, sockets.Troubles()...)
@@ -247,11 +262,17 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed handover.Sta
 	if p.store.Cluster != nil {
 		shared = p.store.Meta
 	}
-	p.devices = newDevices(p.gw, p.nbd, c.controlPath+".devices", shared, s.log)
+	socket, err := filepath.Abs(c.controlPath)
+	if err != nil {
+		return err
+	}
+	curve := &curveClients{own: p.gw, store: p.store, config: c, owner: cmp.Or(c.Store.Owner, certs.HostName()+" "+socket), log: s.log, others: map[curveLogin]curveClient{}}
+	s.running.push("other users of CurveBS", closeTimeout, curve.close)
+	p.devices = newDevices(curve, p.nbd, c.controlPath+".devices", shared, s.log)
 	p.mapped.Store(p.devices)
 	s.running.pushClose("device keepers", p.devices.close)
 	// First, as they wait: the devices of the last gateway on this control socket.
-	if err := p.devices.manager.Restore(handed.Devices); err != nil {
+	if err := p.devices.restore(handed.Devices); err != nil {
 		return fmt.Errorf("devices that were mapped: %w", err)
 	}
 	if err := p.startVhost(ctx, s, handed.Guests); err != nil {
@@ -292,6 +313,12 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed handover.Sta
 	if err := p.awaitSuccessor(s); err != nil {
 		return err
 	}
+	s.running.push("devices at shutdown", closeTimeout, func(ctx context.Context) error {
+		if p.successor.Asked() {
+			return nil
+		}
+		return p.devices.releaseAtShutdown(ctx, c.Control)
+	})
 	for _, l := range s.listeners {
 		p.gw.AddListener(l.Kind + " " + l.Address)
 	}
@@ -303,6 +330,7 @@ func (p *gatewayParts) startControl(s *server, targets *targets, access permissi
 	if err != nil {
 		return fmt.Errorf("control socket: %w (--control unix:PATH, for its commands too)", err)
 	}
+	p.config.showPresence()
 	// Tasks need the control socket: it shows that no other gateway has the same name.
 	s.running.push("tasks", closeTimeout, p.tasks.start(p.config.Store.ReadOnly))
 	server := control.NewServer(reviewedStatus{usersSnapshots{p.gw, p.tasks.schedules.Load(), p.tasks.volumes}, p.monitor, &p.tls}, p.devices, targets, access)

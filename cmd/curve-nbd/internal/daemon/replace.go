@@ -26,25 +26,35 @@ import (
 // replace takes over from the running gateway, if Replace asks for it. It checks the settings first: once the old
 // gateway has let go, there is none to go back to.
 func (c *GatewayConfig) replace(ctx context.Context) (received handover.State, err error) {
-	if !c.Replace {
-		return received, nil
+	old, runs := admin.Gateway{Address: c.Control, Timeout: answerTimeout}, false
+	if c.Replace {
+		if runs, err = old.Runs(ctx); runs {
+			err = c.checkSuccession(context.WithoutCancel(ctx), old)
+		}
 	}
-	if err := c.checkSuccession(context.WithoutCancel(ctx)); err != nil {
+	if err != nil {
 		return received, fmt.Errorf("the running gateway goes on: %w", err)
 	}
+	if c.showPresence(); !c.Replace {
+		return received, nil
+	}
 	giveBack := c.Systemd.BecomeMain(ctx, handover.StartLimit)
-	if received, err = handover.TakeOver(ctx, c.controlPath, c.Log); err != nil {
+	if !runs {
+		c.Log.Info("there is no gateway to replace")
+	} else if received, err = handover.TakeOver(ctx, c.controlPath, c.Log); err != nil {
 		giveBack()
 	}
 	return received, err
 }
 
-// checkSuccession refuses what would leave the volumes of the running gateway without
-// one. Where none answers there is nothing to lose.
-func (c *GatewayConfig) checkSuccession(ctx context.Context) error {
-	running, err := admin.Call(ctx, admin.Gateway{Address: c.Control, Timeout: time.Second}, admin.GetStatus)
+// answerTimeout is how long a new gateway waits for the running one to say what it serves.
+const answerTimeout = time.Minute
+
+// checkSuccession refuses what would leave the volumes of the running gateway without one.
+func (c *GatewayConfig) checkSuccession(ctx context.Context, old admin.Gateway) error {
+	running, err := admin.Call(ctx, old, admin.GetStatus)
 	if err != nil {
-		return nil
+		return err
 	}
 	if err := c.sameVolumes(ctx, running); err != nil {
 		return err

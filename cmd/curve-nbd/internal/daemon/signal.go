@@ -19,12 +19,15 @@ type signalled struct{ signal os.Signal }
 func (signalled) Error() string { return context.Canceled.Error() }
 func (signalled) Unwrap() error { return context.Canceled }
 
-// UntilSignal returns a context that ends at the first SIGTERM or SIGINT. Until stop is called, a second signal ends
+// UntilSignal returns a context that ends at the first SIGTERM, SIGINT or SIGHUP. Until stop is called, a second signal ends
 // the process with exit code 1.
 func UntilSignal(parent context.Context, log *slog.Logger) (ctx context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(parent)
 	signals := make(chan os.Signal, 2) // the first may still be unread when the second comes
 	signal.Notify(signals, syscall.SIGTERM, syscall.SIGINT)
+	if !signal.Ignored(syscall.SIGHUP) { // which systemd sends to a login session right after SIGTERM
+		signal.Notify(signals, syscall.SIGHUP)
+	}
 	// The reader of the log may leave, as `| head` does: that ends no server.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	go func() {
@@ -33,7 +36,7 @@ func UntilSignal(parent context.Context, log *slog.Logger) (ctx context.Context,
 			if first.IsZero() {
 				first = time.Now()
 				cancel(signalled{sig})
-			} else if time.Since(first) > repeatedSignal {
+			} else if time.Since(first) > repeatedSignal && sig != syscall.SIGHUP {
 				log.Error("second signal: exiting at once, without flushing", "signal", sig.String())
 				os.Exit(1)
 			}

@@ -3,6 +3,7 @@ package endpoint
 import (
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -31,5 +32,5 @@ func CacheMDS(path string, addresses []string) error {
 	if slices.Equal(CachedMDS(path), addresses) {
 		return nil
 	}
-	return renameio.WriteFile(path, []byte(strings.Join(addresses, "\n")+"\n"), 0o644, renameio.WithStaticPermissions(0o644))
+	return renameio.WriteFile(path, []byte(strings.Join(addresses, "\n")+"\n"), 0o644, renameio.WithStaticPermissions(0o644), renameio.WithTempDir(filepath.Dir(path)))
 }

@@ -164,10 +164,11 @@ func AnyMDSListens(ctx context.Context, addresses []string) error {
 	return fmt.Errorf("%w: no MDS is there: %w", backend.ErrUnreachable, errors.Join(failed...))
 }
 
-// FindControl returns the control socket on which a gateway of this user listens, or "".
+// FindControl returns the control socket on which a gateway of this user listens or is about to, or "".
 func FindControl() string {
 	for _, dir := range RuntimeDirs() {
-		if Listening(controlIn(dir)) == nil {
+		err := Listening(controlIn(dir))
+		if presence, unknown := PresenceAt(filepath.Join(dir, controlSocketName)); err == nil || errors.Is(err, syscall.EAGAIN) || unknown == nil && presence == Changing {
 			return controlIn(dir)
 		}
 	}

@@ -40,9 +40,20 @@ func openCurveBS(ctx context.Context, c Config, tls certs.Config, log *slog.Logg
 	}
 	log.Info("serving the volumes of a CurveBS cluster", "mds", o.MDS, "user", o.User, "cluster", about.ClusterID, "release", about.Release)
 	return &Store{
-		Meta: cluster.Meta(), Chunks: cluster.Chunks(), Dir: home.Dir, Curve: cluster, CurveInfo: &about, Links: home.Links,
+		Meta: cluster.Meta(), Chunks: cluster.Chunks(), Dir: home.Dir, Curve: cluster, CurveInfo: &about, Links: home.Links, home: home.Meta,
 		Close: func() error { return errors.Join(cluster.Close(), home.Close()) },
 	}, nil
+}
+
+// AlsoCurveBS returns a further client of CurveBS, whose records are where the store has its own.
+func (s *Store) AlsoCurveBS(ctx context.Context, o curvebs.Options) (*curvebs.Cluster, gateway.CurveBS, error) {
+	records := &prefixedRecords{store: s.home}
+	if o.Records = records; s.home == nil {
+		records.store = s.Meta
+	}
+	cluster, about, err := ConnectCurveBS(ctx, o)
+	records.prefix = recordPrefix(about.ClusterID)
+	return cluster, about, err
 }
 
 // ConnectCurveBS returns a client once an MDS has accepted the user. backend.ErrUnreachable, soon.

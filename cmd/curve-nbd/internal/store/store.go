@@ -72,6 +72,9 @@ type Store struct {
 	// Links is nil without a cluster of our own, or without TLS.
 	Links *identity.Links
 	Close func() error
+
+	// home has the records of a store on CurveBS. It is nil where Meta has them.
+	home backend.RecordStore
 }
 
 // Open opens a backend. inventory is from the process that had the data directory last, nil if there is none.

@@ -1,0 +1,39 @@
+package curvebs
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// With Options.Shared, several machines write one volume, as with --no-exclusive of Curve's tool. Their writes carry no
+// epoch, so that none fences another. The volume's list is all that they have in common, and the port of an entry says what
+// it is: a sharing gateway, an owning gateway, or Curve's own client. Sharers and owners keep each other out.
+
+// The ports of sharing gateways lie between those of Curve's client and those of owners.
+const firstSharerPort = 12000
+
+func (c client) shares() bool { return c.port >= firstSharerPort && c.port < firstOwnerPort }
+
+// rivals returns the entries that keep an owner from opening a volume.
+func (c *Cluster) rivals(listed []client, owner string) []client {
+	return slices.DeleteFunc(without(listed, c.clientFor(owner)), func(other client) bool { return c.opts.Shared && other.port < firstOwnerPort })
+}
+
+// outdateOwners raises the epoch once for the first sharer of a volume. A former owner that is only cut off is thereby
+// fenced, and one that restarts finds its clients outdated. Later sharers leave the epoch alone, as Curve's client may use it.
+func (m *meta) outdateOwners(ctx context.Context, f *file, owner string) error {
+	s, _, err := m.beginSession(ctx, f, owner, false)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	// Two first sharers may raise it at once. The chunkservers then get the higher epoch, which is as good.
+	s.fence.await(ctx, gapPatience)
+	if ctx.Err() != nil {
+		return fmt.Errorf("%w: %w", backend.ErrUnreachable, context.Cause(ctx))
+	}
+	return nil
+}

@@ -1,0 +1,169 @@
+// Package stack finds what is built on a block device, and takes it down from the top: swap, mounts, loop devices,
+// device mapper targets such as LUKS and LVM, and md arrays.
+//
+// It reads only procfs and the parts of sysfs that never wait, so it also works on a device that does not answer.
+package stack
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/prometheus/procfs"
+)
+
+// Kind says what a layer is.
+type Kind int
+
+// The kinds of layers. Other is one that this package cannot take down, such as bcache.
+const (
+	Other Kind = iota
+	Swap
+	Mount
+	Loop
+	Mapper
+	Array
+	// Root is the mount of the root file system.
+	Root
+)
+
+// Layer is one thing that is built on a device.
+type Layer struct {
+	Kind Kind
+	// Path is the layer's device or swap file. For a mount, it is the device that is mounted.
+	Path string
+	// Top says that nothing is built on this layer.
+	Top bool
+}
+
+// Machine has the mounts, swap areas and loop devices of one moment, as this process sees them.
+type Machine struct {
+	root   string
+	mounts []*procfs.MountInfo
+	// backed are the swap areas and loop devices, which sysfs does not list as holders.
+	backed []backed
+}
+
+type backed struct {
+	kind       Kind
+	path, file string
+}
+
+// escapes are those of mountinfo and swaps in proc(5).
+var escapes = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
+
+// Read looks at this machine.
+func Read() (*Machine, error) { return read("/") }
+
+func read(root string) (*Machine, error) {
+	m := &Machine{root: root}
+	proc, err := procfs.NewFS(filepath.Join(root, "proc"))
+	if err != nil {
+		return nil, err
+	}
+	self, err := proc.Self()
+	if err == nil {
+		m.mounts, err = self.MountInfo()
+	}
+	if err != nil {
+		return nil, err
+	}
+	swaps, err := proc.Swaps()
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a kernel without swap
+		return nil, err
+	}
+	for _, s := range swaps {
+		m.backed = append(m.backed, backed{Swap, escapes.Replace(s.Filename), escapes.Replace(s.Filename)})
+	}
+	for _, loop := range m.names("loop*") {
+		if file := m.attribute(loop, "loop/backing_file"); file != "" {
+			m.backed = append(m.backed, backed{Loop, "/dev/" + loop, file})
+		}
+	}
+	return m, nil
+}
+
+// names returns the last elements of the paths below /sys/class/block that match a pattern.
+func (m *Machine) names(pattern string) []string {
+	found, _ := filepath.Glob(filepath.Join(m.root, "sys/class/block", pattern)) // the patterns are valid
+	for i := range found {
+		found[i] = filepath.Base(found[i])
+	}
+	return found
+}
+
+// attribute returns "" if a device has no such file, or has just gone.
+func (m *Machine) attribute(device, file string) string {
+	text, _ := os.ReadFile(filepath.Join(m.root, "sys/class/block", device, file))
+	return strings.TrimSuffix(string(text), "\n")
+}
+
+// describe returns the kind of a device and the path by which users know it.
+func (m *Machine) describe(name string) (Kind, string) {
+	if mapped := m.attribute(name, "dm/name"); mapped != "" {
+		return Mapper, "/dev/mapper/" + mapped
+	} else if strings.HasPrefix(name, "md") {
+		return Array, "/dev/" + name
+	}
+	return Other, "/dev/" + name
+}
+
+// On returns the layers on a device such as /dev/nbd0 and on its partitions. Each comes before those that it is built on.
+func (m *Machine) On(device string) []Layer { return m.on(filepath.Base(device), nil) }
+
+func (m *Machine) on(name string, below []string) (layers []Layer) {
+	below = append(below, name)
+	for _, partition := range m.names(name + "/" + name + "p*") {
+		layers = append(layers, m.on(partition, below)...)
+	}
+	for _, holder := range m.names(name + "/holders/*") {
+		kind, path := m.describe(holder)
+		layers = append(layers, under(m.on(holder, below), kind, path)...)
+	}
+	_, path := m.describe(name)
+	number := m.attribute(name, "dev")
+	isNode := func(file string) bool { return file == path || file == "/dev/"+name }
+	// A file system of several devices has a number of its own.
+	isOurs := func(mount *procfs.MountInfo) bool {
+		return mount != nil && (mount.MajorMinorVer == number || isNode(mount.Source))
+	}
+	layers = append(layers, m.backedBy(isNode, below)...)
+	if isOurs(m.mountOf("/")) {
+		layers = append(layers, Layer{Kind: Root, Path: path})
+	}
+	if slices.ContainsFunc(m.mounts, isOurs) {
+		layers = append(layers, under(m.backedBy(func(file string) bool { return isOurs(m.mountOf(file)) }, below), Mount, path)...)
+	}
+	return layers
+}
+
+// backedBy returns the swap areas and loop devices on some files, with what is built on them.
+func (m *Machine) backedBy(isOurs func(file string) bool, below []string) (layers []Layer) {
+	for _, b := range m.backed {
+		if name := filepath.Base(b.path); isOurs(b.file) && b.kind == Swap {
+			layers = append(layers, under(nil, Swap, b.path)...)
+		} else if isOurs(b.file) && !slices.Contains(below, name) { // an image that is mounted over its own directory seems built on itself
+			layers = append(layers, under(m.on(name, below), Loop, b.path)...)
+		}
+	}
+	return layers
+}
+
+func under(above []Layer, kind Kind, path string) []Layer {
+	return append(above, Layer{kind, path, len(above) == 0})
+}
+
+// mountOf returns the mount that has a file, or nil. It goes by paths, because stat could wait for the device.
+func (m *Machine) mountOf(file string) (found *procfs.MountInfo) {
+	for _, mount := range m.mounts {
+		within := strings.HasPrefix(file, strings.TrimSuffix(escapes.Replace(mount.MountPoint), "/")+"/")
+		if within && len(mount.MountPoint) >= len(cmp.Or(found, mount).MountPoint) {
+			found = mount
+		}
+	}
+	return found
+}
