@@ -73,13 +73,13 @@ func ended(s procfs.ProcStat) bool {
 	return s.State == "X" || s.State == "Z" && s.NumThreads <= 1
 }
 
-// Alive says whether the process still runs.
+// Alive says whether the process still runs. It does if that cannot be found out.
 func (p ID) Alive() bool {
 	if p.PID <= 0 {
 		return false
 	}
 	now, err := Identify(p.PID)
-	return err == nil && now == p
+	return now == p || err != nil && !errors.Is(err, ErrEnded)
 }
 
 // WorksIn says whether dir is the working directory of the process, under whatever name. It does if that
@@ -109,7 +109,9 @@ func (p ID) Signal(sig syscall.Signal) error {
 		return fmt.Errorf("open process %d: %w", p.PID, err)
 	}
 	defer unix.Close(handle)
-	if !p.Alive() {
+	if now, err := Identify(p.PID); err != nil {
+		return err
+	} else if now != p {
 		return ErrEnded
 	}
 	err = unix.PidfdSendSignal(handle, sig, nil, 0)

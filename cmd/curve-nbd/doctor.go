@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -12,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/doctor"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
@@ -52,11 +54,18 @@ func examineMachine(ctx *cli.Context) (doctor.Report, error) {
 	if err != nil {
 		return nil, err
 	}
-	gateway, _ := admin.Call(ctx.Context, admin.Gateway{Address: ctx.String("control"), Timeout: ctx.Duration("timeout")}, admin.GetStatus)
+	gateway, unasked := admin.StatusIfRuns(ctx.Context, admin.Gateway{Address: ctx.String("control"), Timeout: ctx.Duration("timeout")})
 	if len(r) == 0 && gateway != nil {
 		r = append(r, doctor.OpenFiles("the gateway", int(gateway.Pid)))
 	} else if len(r) == 0 {
 		r = append(r, doctor.OpenFiles("a server that is started like this command", os.Getpid()))
+	}
+	if unasked != nil {
+		level := doctor.Failed
+		if errors.Is(unasked, fs.ErrPermission) || errors.Is(endpoint.Listening(ctx.String("control")), fs.ErrPermission) {
+			level = doctor.Warning
+		}
+		r = append(r, doctor.Finding{Check: "gateway", Level: level, What: "it was not checked", Do: unasked.Error()})
 	}
 	if info, err := os.Stat(gateway.GetDataDir()); err == nil && info.IsDir() {
 		disks = append(disks, gateway.DataDir)

@@ -94,7 +94,10 @@ type policy struct {
 func (p *policy) Target(name string) (iscsi.TargetInfo, error) {
 	p.conn.target = name
 	t, ok := p.conn.server.directory.Target(name)
-	if !ok && p.lookAgain() {
+	if !ok {
+		if err := p.lookAgain(); err != nil {
+			return iscsi.TargetInfo{}, err
+		}
 		t, ok = p.conn.server.directory.Target(name)
 	}
 	if !ok {
@@ -108,11 +111,14 @@ const lookPatience = 2 * time.Second
 
 // lookAgain refreshes the directory before a login is refused: the target or its permission
 // may just have been added at another gateway, and initiators do not repeat a login that was
-// refused.
-func (p *policy) lookAgain() bool {
+// refused. They do repeat one that gets iscsi.ErrUnavailable.
+func (p *policy) lookAgain() error {
 	ctx, cancel := context.WithTimeout(p.ctx, lookPatience)
 	defer cancel()
-	return p.conn.server.directory.Refresh(ctx) == nil
+	if err := p.conn.server.directory.Refresh(ctx); err != nil {
+		return fmt.Errorf("%w: it is not known whether this login was just allowed: %w", iscsi.ErrUnavailable, err)
+	}
+	return nil
 }
 
 // Allow implements iscsi.Policy.
@@ -126,7 +132,10 @@ func (p *policy) Allow(initiator, target string) error {
 		return iscsi.ErrTargetNotFound
 	}
 	_, allowed := t.Sees(initiator)
-	if !allowed && p.lookAgain() {
+	if !allowed {
+		if err := p.lookAgain(); err != nil {
+			return err
+		}
 		if t, ok = p.conn.server.directory.Target(target); !ok {
 			return iscsi.ErrTargetNotFound
 		}

@@ -50,16 +50,18 @@ func (s *Server) subsystemFor(name, host string) (*registry.Target, error) {
 // refreshTimeout bounds how long a host waits for changes that were just made at another gateway.
 const refreshTimeout = 400 * time.Millisecond
 
-func (s *Server) refresh(ctx context.Context) {
+func (s *Server) refresh(ctx context.Context) error {
 	if s.opts.Shared != nil && s.strangers.Allow() {
 		ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 		defer cancel()
-		_ = s.registry.Refresh(ctx) // without an MDS, what is known has to do
+		return s.registry.Refresh(ctx)
 	}
+	return nil
 }
 
 // connect serves the command Connect, and returns its result.
 func (q *queue) connect(c *wire.Command, data []byte) (result uint64, err error) {
+	var stale error
 	r, status := wire.DecodeConnect(c, data)
 	switch q.request = r; {
 	case status != wire.Success:
@@ -69,11 +71,13 @@ func (q *queue) connect(c *wire.Command, data []byte) (result uint64, err error)
 	case nvme.CheckName(r.Host) != nil:
 		return 0, refuse(wire.ConnectInvalid, wire.WrongHost, "host name: %w", nvme.CheckName(r.Host))
 	case r.Queue == 0:
-		q.server.refresh(q.Context())
+		stale = q.server.refresh(q.Context())
 	}
 	subsystem := new(registry.Target)
 	if r.Subsystem != nvme.DiscoveryName {
-		if subsystem, err = q.server.subsystemFor(r.Subsystem, r.Host); err != nil {
+		if subsystem, err = q.server.subsystemFor(r.Subsystem, r.Host); err != nil && stale != nil { // a host tries again after this status
+			return 0, refuse(wire.ConnectBusy, 0, "it is not known whether this host was just allowed: %w", stale)
+		} else if err != nil {
 			return 0, err
 		}
 	}

@@ -125,13 +125,13 @@ func (m *Member) setIdentity() error {
 // to join, an MDS of another cluster stops it only if that cluster has data and this one has none: the other may be a
 // member that has lost its directory, and this one may have the only metadata. That they do not answer is no reason.
 func (m *Member) checkNeighbours(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, checkPatience)
+	asking, cancel := context.WithTimeout(ctx, checkPatience)
 	defer cancel()
 	for _, address := range m.opts.Join {
 		if address == m.opts.Address {
 			continue
 		}
-		who, err := m.askWho(ctx, address, nil)
+		who, err := m.askWho(asking, address, nil)
 		if err != nil || who.GetCluster() == m.self.Cluster {
 			continue
 		}
@@ -144,7 +144,9 @@ func (m *Member) checkNeighbours(ctx context.Context) error {
 	if m.self.Address == m.opts.Address {
 		return nil
 	}
-	who, err := m.askWho(ctx, m.self.Address, nil)
+	asking, cancel = context.WithTimeout(ctx, checkPatience) // a silent neighbour must not use up the time of this question
+	defer cancel()
+	who, err := m.askWho(asking, m.self.Address, nil)
 	if err == nil && who.GetCluster() == m.self.Cluster && backend.ServerID(who.GetSelf()) == m.self.ID {
 		return fmt.Errorf("%w: mds%d runs at %s already, so this is a copy of its directory: to add an MDS, give it a new one",
 			backend.ErrExists, m.self.ID, m.self.Address)

@@ -76,7 +76,7 @@ func (g Gateway) makeVolume(ctx context.Context, spec backend.VolumeSpec, rounds
 		}
 		return gw.CreateVolume(deadline, spec)
 	})
-	if ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) { // it may have been made
+	if ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, control.ErrUnreachable) { // it may have been made
 		return v, errors.Join(orCause(ctx, err), f.remove())
 	}
 	if err != nil {

@@ -39,10 +39,8 @@ func (g Gateway) absent() error {
 func (g Gateway) checkOrphans(target string) error {
 	asked, notDevice := kernel.ParseDevice(target)
 	link := device.LinkName(strings.TrimPrefix(target, "/"))
-	// Before Linux 5.14 a device does not show whose it is.
-	_, neverRan := os.Stat(strings.TrimPrefix(g.Address, "unix:") + ".devices")
 	left, err := connected(func(index int, backend string) bool {
-		isOurs := device.IsBackend(backend) || backend == "" && neverRan == nil
+		isOurs := device.IsBackend(backend) || backend == "" && g.hasRun() // before Linux 5.14, a device does not show whose it is
 		if notDevice == nil {
 			return isOurs && index == asked
 		}
@@ -94,4 +92,26 @@ func Release(ctx context.Context, g Gateway, paths []string) error {
 		})
 	}, g.Notes)
 	return err
+}
+
+// StatusIfRuns returns nil without an error only if it is certain that no gateway runs.
+func StatusIfRuns(ctx context.Context, g Gateway) (*controlpb.Status, error) {
+	if runs, err := g.Runs(ctx); !runs {
+		return nil, err
+	}
+	return Call(ctx, g, GetStatus)
+}
+
+// CheckNoneWaits returns an error if a gateway that is absent may have left devices, which wait for the next one.
+func CheckNoneWaits(g Gateway) error {
+	if !g.hasRun() {
+		return nil
+	}
+	return g.checkOrphans("")
+}
+
+// hasRun says whether a gateway may have run on the socket since the boot.
+func (g Gateway) hasRun() bool {
+	_, err := os.Stat(strings.TrimPrefix(g.Address, "unix:") + ".devices")
+	return !errors.Is(err, fs.ErrNotExist)
 }

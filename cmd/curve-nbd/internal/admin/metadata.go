@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -109,8 +110,10 @@ func (o RestoreOptions) checkNoneLives(ctx context.Context, cluster string, memb
 		return err
 	}
 	for _, address := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(o.MDS, members)))) {
-		if err := o.checkCanAsk(ctx, address); err != nil {
+		if listens, err := o.checkCanAsk(ctx, address); err != nil {
 			return err
+		} else if !listens {
+			continue
 		}
 		meta, err := DialMeta([]string{address}, o.Links)
 		if err != nil {
@@ -118,8 +121,14 @@ func (o RestoreOptions) checkNoneLives(ctx context.Context, cluster string, memb
 		}
 		asking, cancel := context.WithTimeout(ctx, livingTimeout)
 		source, err := meta.MetadataSource(asking)
+		for err != nil && await.Sleep(asking, livingTimeout/10) {
+			source, err = meta.MetadataSource(asking)
+		}
 		cancel()
-		if err := errors.Join(err, meta.Close()); err == nil && source.Cluster == cluster {
+		_ = meta.Close()
+		if err != nil && !isOtherServer(ctx, address) {
+			return fmt.Errorf("%w: a server at %s takes connections, but does not say whether it is an MDS of this cluster (%v): stop it, or try again", backend.ErrBusy, address, err)
+		} else if err == nil && source.Cluster == cluster {
 			return fmt.Errorf("%w: mds%d of this cluster runs at %s: to add an MDS, start one with --join %s; to go back to a copy, stop all MDS first",
 				backend.ErrBusy, source.ID, source.Address, source.Address)
 		}
@@ -128,11 +137,14 @@ func (o RestoreOptions) checkNoneLives(ctx context.Context, cluster string, memb
 }
 
 // checkCanAsk refuses where a server listens that this machine has no certificate for: it may be an MDS.
-func (o RestoreOptions) checkCanAsk(ctx context.Context, address string) error {
+func (o RestoreOptions) checkCanAsk(ctx context.Context, address string) (listens bool, err error) {
 	asking, cancel := context.WithTimeout(ctx, livingTimeout)
 	defer cancel()
-	if endpoint.AnyMDSListens(asking, []string{address}) != nil {
-		return nil
+	if err := endpoint.AnyMDSListens(asking, []string{address}); err != nil {
+		if !errors.Is(err, syscall.ECONNREFUSED) { // a restore is for machines that are lost, so this must pass
+			o.Notes.add("warning: %s cannot be reached from here: make sure that no MDS runs there", address)
+		}
+		return false, nil
 	}
 	links, err := o.Links()
 	if links != nil {
@@ -142,9 +154,23 @@ func (o RestoreOptions) checkCanAsk(ctx context.Context, address string) error {
 		}
 	}
 	if err == nil {
-		return nil
+		return true, nil
 	}
-	return fmt.Errorf("%w: an MDS of this cluster may run at %s (%v): stop it; if it is something else, use --tls off", backend.ErrBusy, address, err)
+	return true, fmt.Errorf("%w: an MDS of this cluster may run at %s (%v): stop it; if it is something else, use --tls off", backend.ErrBusy, address, err)
+}
+
+// isOtherServer says whether the server at an address reacts to a greeting, given that it has not answered as an MDS. Any
+// reply or a hang-up shows a live process. Silence may be an MDS that stands still.
+func isOtherServer(ctx context.Context, address string) bool {
+	conn, err := (&net.Dialer{Timeout: livingTimeout}).DialContext(ctx, "tcp", address)
+	if err != nil {
+		return errors.Is(err, syscall.ECONNREFUSED)
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(livingTimeout / 10))
+	_, _ = io.WriteString(conn, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n") // the read has the same error
+	_, err = conn.Read(make([]byte, 1))
+	return !errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 // RebuildMDS makes the directory of an MDS from the newest intact copy of the metadata that the chunkservers have, and

@@ -26,7 +26,9 @@ func CreateSnapshots(ctx context.Context, g Gateway, names []string, freeze bool
 	if !freeze {
 		return callSnapshotServer(ctx, g, "curve-snapshot", strings.Join(names, " "), create)
 	}
-	if remote, _ := Call(ctx, g, HasSnapshotServer); remote {
+	if remote, err := Call(ctx, g, HasSnapshotServer); err != nil {
+		return nil, err
+	} else if remote {
 		return nil, usage.Errorf("a snapshot of CurveBS takes longer than a file system may be frozen: run sync, and leave --freeze out")
 	}
 	devices, err := Call(ctx, g, func(deadline context.Context, gw *control.Client) ([]string, error) {

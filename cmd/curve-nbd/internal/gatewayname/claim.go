@@ -98,8 +98,12 @@ func (n *Name) claim(ctx context.Context, gone absence) (free bool, err error) {
 func (n *Name) isAnnounced(ctx context.Context, silent time.Duration) (bool, error) {
 	for began := time.Now(); ; {
 		asked := time.Since(began)
-		g, listed := n.announced(ctx)
+		g, listed, err := n.announced(ctx)
 		switch {
+		case err != nil && !errors.Is(err, backend.ErrNotSupported): // an MDS of 0.2.0 has no list, and the record decides
+			if !await.Sleep(ctx, listenEvery) {
+				return false, fmt.Errorf("ask whether another gateway has this one's name: %w", err)
+			}
 		case !listed || g.Age > heardWithin:
 			return false, ctx.Err()
 		case g.Age+inFlight < silent+asked:
@@ -111,12 +115,12 @@ func (n *Name) isAnnounced(ctx context.Context, silent time.Duration) (bool, err
 }
 
 // announced returns the last announcement of the name, unless that was of a gateway that stops.
-func (n *Name) announced(ctx context.Context) (roster.Gateway, bool) {
-	all, _ := n.opts.Cluster.Gateways(ctx) // without a list, the record decides
+func (n *Name) announced(ctx context.Context) (roster.Gateway, bool, error) {
+	all, err := n.opts.Cluster.Gateways(ctx)
 	if i := slices.IndexFunc(all, func(g roster.Gateway) bool { return g.Owner == n.Owner && g.State == roster.Online }); i >= 0 {
-		return all[i], true
+		return all[i], true, nil
 	}
-	return roster.Gateway{}, false
+	return roster.Gateway{}, false, err
 }
 
 // ErrTwin means that another gateway has claimed the name. It can have done so only while no MDS heard this one.
@@ -135,7 +139,7 @@ func (n *Name) Watch(ctx context.Context, started time.Time) error {
 		}
 		// The list has the last announcement of either gateway, so this looks at it for a whole round.
 		for end := time.Now().Add(roster.Every); time.Now().Before(end) && await.Sleep(ctx, listenEvery); {
-			if g, listed := n.announced(ctx); listed && g.StartedAt != started.UTC().Format(time.RFC3339) {
+			if g, listed, _ := n.announced(ctx); listed && g.StartedAt != started.UTC().Format(time.RFC3339) {
 				return ErrTwin
 			}
 		}

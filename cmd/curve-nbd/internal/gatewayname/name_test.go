@@ -51,6 +51,8 @@ type machine struct {
 	waited time.Duration
 	twin   chan error
 	kill   func()
+	// listLate is how long after a start the MDS does not list the gateways.
+	listLate time.Duration
 	// unheard, while it is locked, keeps the announcements back.
 	unheard sync.Mutex
 }
@@ -82,7 +84,12 @@ func (m *machine) start(succeeds bool) string {
 	began := time.Now()
 	name, err := Choose(m.t.Context(), Options{
 		Host: m.host, Control: m.control, Dir: m.disk, Succeeds: succeeds, Log: slog.New(slog.DiscardHandler), kernel: &kernel{m.boot, time.Since(m.booted)},
-		Cluster: &Cluster{Records: m.records, Address: m.address, Gateways: func(ctx context.Context) ([]roster.Gateway, error) { return roster.Known(ctx, m.roster), nil }},
+		Cluster: &Cluster{Records: m.records, Address: m.address, Gateways: func(ctx context.Context) ([]roster.Gateway, error) {
+			if time.Since(began) < m.listLate {
+				return nil, backend.ErrUnreachable
+			}
+			return roster.Known(ctx, m.roster), nil
+		}},
 	})
 	must(m.t, err)
 	m.name, m.waited = name, time.Since(began)
@@ -169,6 +176,12 @@ func TestClonesNeverRunUnderOneName(t *testing.T) {
 		for how, start := range map[string]func(original *machine) (clone *machine){
 			"cloned while it runs": func(m *machine) *machine {
 				c := m.clone(address)
+				c.start(false)
+				return c
+			},
+			"cloned while it runs, and the MDS is slow": func(m *machine) *machine {
+				c := m.clone(address)
+				c.listLate = 3 * time.Second
 				c.start(false)
 				return c
 			},

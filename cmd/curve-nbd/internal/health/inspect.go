@@ -2,10 +2,12 @@ package health
 
 import (
 	"context"
+	"errors"
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
 )
@@ -37,7 +39,14 @@ func Inspect(ctx context.Context, store backend.RecordStore, links *identity.Lin
 	for _, c := range status.Chunkservers {
 		ask(identity.Chunkserver, c.ID, c.Address)
 	}
-	asking.Go(func() { e.Gateways, _ = roster.List(ctx, links, Answering(status)) })
+	asking.Go(func() {
+		mds := Answering(status)
+		var err error
+		if e.Gateways, err = roster.List(ctx, links, mds); len(mds) > 0 && errors.Is(err, backend.ErrUnreachable) {
+			p := problem.New(problem.ViewStale, problem.Subject{}, "the gateways cannot be listed: %v", err)
+			e.Own = append(e.Own, p.Explained("a gateway that is down may be missing from this list", "ask again; if it lasts, see the log of the MDS"))
+		}
+	})
 	e.Ledger, _ = NewLedgerReader(store).Read(ctx)
 	asking.Wait()
 	for id, s := range shown {

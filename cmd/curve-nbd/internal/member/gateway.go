@@ -3,7 +3,6 @@ package member
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 
@@ -35,7 +34,13 @@ func (p *planner) planGateway(ctx context.Context, mds []string, group string) e
 		return err
 	}
 	wasRunning, apply := p.Services.PID(ctx, gatewayUnit) != 0, p.Services.Start
-	status, _ := admin.Call(ctx, p.control(), admin.GetStatus) // it need not run
+	status, err := admin.StatusIfRuns(ctx, p.control())
+	if err == nil && status == nil && g.get("mds") == "" {
+		err = admin.CheckNoneWaits(p.control())
+	}
+	if err != nil {
+		return fmt.Errorf("find out whether the gateway has volumes of its own: %w", err)
+	}
 	if wasRunning && status.GetClusterTls() != "" {
 		if text == g.text {
 			return nil
@@ -84,14 +89,20 @@ func (p *planner) checkLocalVolumes(ctx context.Context, status *controlpb.Statu
 
 // checkGatewayUnused returns backend.ErrBusy while a volume is open on this machine.
 func (p *planner) checkGatewayUnused(ctx context.Context) error {
-	status, err := admin.Call(ctx, p.control(), admin.GetStatus)
-	if errors.Is(err, control.ErrUnreachable) {
-		return nil
+	status, err := admin.StatusIfRuns(ctx, p.control())
+	if err != nil {
+		return fmt.Errorf("find out whether volumes are in use on this machine: %w", err)
+	} else if status == nil {
+		return admin.CheckNoneWaits(p.control())
 	}
 	for _, e := range status.GetExports() {
 		if len(e.GetClients()) > 0 {
 			return fmt.Errorf("%w: volumes are in use on this machine: unmap them and disconnect their clients; `curve-nbd status` lists them", backend.ErrBusy)
 		}
+	}
+	devices, err := admin.Mapped(ctx, p.control()) // one that waits for its volume is nobody's client
+	if len(devices) > 0 {
+		return fmt.Errorf("%w: volumes are in use on this machine: unmap them; `curve-nbd list-mapped` lists them", backend.ErrBusy)
 	}
 	return err
 }

@@ -76,7 +76,10 @@ func (m Machine) Join(ctx context.Context, invitation identity.Invitation, r Req
 		if err := p.visit(ctx, invitation); err != nil {
 			return err
 		}
-		if p.former = p.findFormerSelf(ctx, r.Disks); p.former != nil {
+		var err error
+		if p.former, err = p.findFormerSelf(ctx, r.Disks); err != nil {
+			return err
+		} else if p.former != nil {
 			p.planReinstallation(invitation, r.Zone)
 		}
 		withMDS, err := p.getsMDS(ctx, r)
@@ -177,7 +180,7 @@ func (p *planner) getsMDS(ctx context.Context, r Request) (bool, error) {
 		return !r.NoMDS, nil
 	case i >= 0 && !c.mds[i].Alive:
 		return false, fmt.Errorf("%w: the cluster still counts on mds%[2]d at this machine's address: "+
-			"if this machine was reinstalled, give its old disks with --disk; if they are lost too, run `curve-nbd cluster remove-machine %s` on another machine first, or for an MDS of release 3 `curve-nbd mds remove mds%[2]d`",
+			"if this machine was reinstalled, give its old disks with --disk; if they are lost too, run `curve-nbd cluster remove-machine %s` on another machine first, or for an MDS of version 0.3.0 `curve-nbd mds remove mds%[2]d`",
 			backend.ErrExists, c.mds[i].ID, host)
 	case i >= 0 || r.NoMDS || len(c.mds) >= wantedMDS:
 		return false, nil

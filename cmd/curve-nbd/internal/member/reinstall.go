@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"crypto/x509"
+	"errors"
+	"fmt"
 	"path/filepath"
 	"slices"
 
@@ -31,9 +33,9 @@ func (f *formerSelf) chunkserverIn(dir string) (had backend.ServerInfo, ok bool)
 
 // findFormerSelf returns nil unless all servers at this machine's address are silent, and one of the disks has the data
 // of one of them. The address alone shows nothing: it may be that of a member which is switched off.
-func (p *planner) findFormerSelf(ctx context.Context, disks []string) *formerSelf {
+func (p *planner) findFormerSelf(ctx context.Context, disks []string) (*formerSelf, error) {
 	if p.member || identity.NameToRevoke(p.path(tlsDir)) != "" {
-		return nil
+		return nil, nil
 	}
 	var kept []string
 	for _, disk := range disks {
@@ -42,9 +44,12 @@ func (p *planner) findFormerSelf(ctx context.Context, disks []string) *formerSel
 		}
 	}
 	if len(kept) == 0 {
-		return nil
+		return nil, nil
 	}
-	ledger, _ := health.NewLedgerReader(p.cluster.Meta).Read(ctx) // an MDS of release 3 keeps none
+	ledger, err := health.NewLedgerReader(p.cluster.Meta).Read(ctx)
+	if err != nil && !errors.Is(err, backend.ErrNotSupported) { // an MDS of 0.3.0 keeps none
+		return nil, fmt.Errorf("ask the cluster what this machine was before: %w", err)
+	}
 	former, found := &formerSelf{chunkservers: map[string]backend.ServerInfo{}}, false
 	note := func(id, address string) health.Server {
 		s := ledger.Servers[id]
@@ -59,7 +64,7 @@ func (p *planner) findFormerSelf(ctx context.Context, disks []string) *formerSel
 		if endpoint.Host(m.Address) != p.profile.Address {
 			continue
 		} else if m.Alive {
-			return nil
+			return nil, nil
 		}
 		former.mds = m.Address
 		note(mdsName(m.ID), m.Address)
@@ -68,15 +73,15 @@ func (p *planner) findFormerSelf(ctx context.Context, disks []string) *formerSel
 		if endpoint.Host(c.Address) != p.profile.Address || c.State == backend.ServerRetired {
 			continue
 		} else if !c.Silent {
-			return nil
+			return nil, nil
 		}
 		dir := note(c.ID.Name(), c.Address).Site.Dir
 		former.chunkservers[dir], found = c, found || dir == "" || slices.Contains(kept, dir)
 	}
 	if !found {
-		return nil
+		return nil, nil
 	}
-	return former
+	return former, nil
 }
 
 // planReinstallation adds the steps that end what the machine was before. They are not undone, since that is gone.

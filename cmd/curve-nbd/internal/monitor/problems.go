@@ -34,13 +34,19 @@ type findings struct {
 func (m *Monitor) find(ctx context.Context, q query) (f findings) {
 	var e health.Evidence
 	var asking sync.WaitGroup
+	var unlisted error
 	others, cancel := context.WithTimeout(ctx, freshPatience)
 	defer cancel()
 	asking.Go(func() { e.Ledger = m.ledger.latest(others, q.fresh).value })
 	asking.Go(func() { f.load = m.loads.latest(others, q.fresh).value })
 	if m.Store.Cluster != nil {
 		asking.Go(func() { f.cluster = m.cluster.latest(others, q.fresh) })
-		asking.Go(func() { e.Gateways = m.gateways.latest(others, q.fresh).value })
+		asking.Go(func() {
+			list := m.gateways.latest(others, q.fresh)
+			if e.Gateways = list.value; !errors.Is(list.err, backend.ErrNotSupported) {
+				unlisted = list.err
+			}
+		})
 	}
 	f.own = m.glances.latest(ctx, q.fresh)
 	f.judged = api.HealthOf(f.own.value, m.Serving(), q.stallAfter)
@@ -58,7 +64,7 @@ func (m *Monitor) find(ctx context.Context, q query) (f findings) {
 	default: // what was last known of the cluster may be over
 		e.Gateways = nil
 	}
-	for _, err := range []error{f.own.err, f.cluster.err} {
+	for _, err := range []error{f.own.err, f.cluster.err, unlisted} {
 		if err != nil && !slices.ContainsFunc(e.Own, isNoMDS) {
 			e.Own = append(e.Own, m.staleProblem(err))
 			break

@@ -45,6 +45,8 @@ const replaceRequest = "replace 1\n"
 // requestTimeout bounds how long a successor may take to say it.
 const requestTimeout = 5 * time.Second
 
+const acceptPause = 100 * time.Millisecond
+
 // State is what a gateway gives to the one that replaces it.
 type State struct {
 	Devices []device.Handed
@@ -113,8 +115,11 @@ func (s *Successor) Came() <-chan struct{} { return s.came }
 func (s *Successor) Wait(l net.Listener, may func() error) error {
 	for {
 		conn, err := l.Accept()
-		if err != nil {
-			return nil // closed: nobody replaces us
+		if errors.Is(err, net.ErrClosed) {
+			return nil // nobody replaces us
+		} else if err != nil { // out of descriptors, for now
+			time.Sleep(acceptPause)
+			continue
 		}
 		if !asksToReplace(conn) {
 			_ = conn.Close()
