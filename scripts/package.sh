@@ -3,7 +3,7 @@
 #
 #   scripts/package.sh DIRECTORY deb|rpm|tar...
 #
-# GOARCH chooses the architecture. VERSION overrides what git says, also in the program, COMPRESSION how a .deb is
+# GOARCH chooses the architecture. VERSION overrides that of the sources, also in the program, COMPRESSION how a .deb is
 # compressed (xz), and MAINTAINER who answers for the packages. BINARY is packed rather than built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -12,10 +12,11 @@ out=$1
 shift
 
 if [[ -z ${VERSION:-} ]]; then
-  # A tag vX.Y, or else what sorts below every version: date, number of commits, commit.
-  git rev-parse HEAD &>/dev/null || { echo "package.sh: these sources are no git checkout: give their version, as in VERSION=1.2" >&2; exit 2; }
-  VERSION=$(git describe --tags --exact-match --match 'v[0-9]*' 2>/dev/null) ||
-    VERSION=0~git$(git log -1 --format=%cd --date=format:%Y%m%d).$(git rev-list --count HEAD).$(git rev-parse --short=8 HEAD)
+  VERSION=$(sed -n 's/^const Number = "\(.*\)"$/\1/p' backend/internal/version/program.go)
+  # The date and the number of commits make each later build of one version an upgrade.
+  if git rev-parse HEAD &>/dev/null; then
+    VERSION+=+git$(git log -1 --format=%cd --date=format:%Y%m%d).$(git rev-list --count HEAD).$(git rev-parse --short=8 HEAD)
+  fi
 fi
 GOARCH=$(go env GOARCH) native=$(go env GOHOSTARCH)
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct 2>/dev/null || date +%s) # the same sources make the same package

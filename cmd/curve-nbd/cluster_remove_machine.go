@@ -91,7 +91,7 @@ func lostMachine(all []*health.Machine, name string) (*health.Machine, error) {
 	}
 	switch named := slices.DeleteFunc(all, func(m *health.Machine) bool { return m.Name != name && m.Host != name }); {
 	case len(named) == 0:
-		return nil, fmt.Errorf("%w: the cluster knows no machine %q, but %s; for servers of release 3, use `curve-nbd mds remove` and `curve-nbd chunkserver retire`",
+		return nil, fmt.Errorf("%w: the cluster knows no machine %q, but %s; for servers of version 0.3.0, use `curve-nbd mds remove` and `curve-nbd chunkserver retire`",
 			backend.ErrNotFound, name, cmp.Or(strings.Join(known, ", "), "only servers that do not name theirs"))
 	case len(named) > 1:
 		return nil, fmt.Errorf("%w: several machines are called %q: give the address of one of %s", backend.ErrInvalid, name, strings.Join(known, ", "))

@@ -50,10 +50,10 @@ func newApp(stdout, stderr io.Writer) *cli.App {
 		UsageText: "curve-nbd COMMAND [command options] [arguments]",
 		Description: `A gateway that offers volumes over NBD, iSCSI and NVMe/TCP, and the store behind them.
 
-Start a gateway, make a volume, look at it:
-   curve-nbd serve --data-dir ./data --nbd-listen tcp:127.0.0.1:10809
+Start a gateway, make a volume, and use it as a block device (as root):
+   curve-nbd serve --data-dir ./data --background
    curve-nbd volume create pg-data --size 10G
-   nbdinfo nbd://127.0.0.1:10809/pg-data
+   curve-nbd map pg-data
 
 Or with replicas, on three machines:
    curve-nbd cluster init --disk /srv/d1          # on the first
@@ -76,52 +76,13 @@ Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 busy, 5 exists,
 		// run prints errors and picks the exit code.
 		ExitErrHandler: func(*cli.Context, error) {},
 		OnUsageError:   onUsageError,
-		Commands: []*cli.Command{
-			serveCommand(),
-			stopCommand(),
-			releaseDevicesCommand(),
-			volumeCommand(),
-			backupCommand(),
-			taskCommand(),
-			vhostCommand(),
-			targetCommand(),
-			lunCommand(),
-			aclCommand(),
-			chapCommand(),
-			certCommand(),
-			tokenCommand(),
-			mapCommand(),
-			unmapCommand(),
-			listMappedCommand(),
-			claimDeviceCommand(),
-			changeDeviceCommand(),
-			holdFrozenCommand(),
-			statusCommand(),
-			healthCommand(),
-			topCommand(),
-			iostatCommand(),
-			dfCommand(),
-			eventsCommand(),
-			doctorCommand(),
-			supportCommand(),
-			gatewayCommand(),
-			mdsCommand(),
-			chunkserverCommand(),
-			clusterCommand(),
-			poolCommand(),
-			copysetCommand(),
-			leaderCommand(),
-			csiCommand(),
-			benchCommand(),
-			cmdline.CompletionCommand(),
-			cmdline.ManCommand(),
-			versionCommand(),
-		},
 	}
+	cmdline.SetCommands(app, commandGroups())
 	addGuards("", app.Commands)
 	addAudit("", app.Commands)
 	cmdline.EachCommand(app.Commands, finishCommand)
 	describeGroups(app.Name, app.Commands)
+	groupFlags("", app.Commands)
 	return app
 }
 

@@ -102,7 +102,7 @@ func serveFlags() []cli.Flag {
 		controlFlag("listen for the other commands on `unix:PATH`"),
 		optional[string]("control-group", "let the members of `GROUP` use the control socket, which gives them the rights of the gateway's user", ""),
 		&cli.BoolFlag{Name: "replace", Usage: "take over from the gateway that runs on the control socket, if one does"},
-		&cli.BoolFlag{Name: backgroundFlag, Usage: "return once the gateway serves, as a process of its own; it logs to stderr or, if that is a pipe, beside the control socket"},
+		&cli.BoolFlag{Name: backgroundFlag, Usage: "return once the gateway serves, as a process of its own that \"curve-nbd stop\" ends; it logs to stderr or, if that is a pipe, beside the control socket"},
 		setting("read-only", false, "refuse every write, and write nothing to the data directory, which may be on a read-only disk"),
 		openChunksFlag(),
 		setting("max-connections", nbd.DefaultMaxConnections, "at most `N` clients on each address"),

@@ -35,7 +35,7 @@ or to any. Each is in one of these states:
    outdated    another writer has had the volume, so all its requests fail
    ended       it has lost the volume for another reason
 
-A gateway of release 4 or earlier does not report its clients. The connections of an NBD client,
+A gateway before version 0.5.0 does not report its clients. The connections of an NBD client,
 which volume disconnect asks for, are listed by curve-nbd status.
 
    curve-nbd volume clients

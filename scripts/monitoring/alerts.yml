@@ -56,7 +56,7 @@ groups:
         annotations:
           summary: 'A backup has failed on {{ $labels.instance }}'
           runbook_url: file:///usr/share/doc/curve-nbd/docs/reference/alerts.md#curvebackupfailed
-  # These fire beside CurveOutage or CurveDegraded. They serve routes that know their names, and servers up to release 3,
+  # These fire beside CurveOutage or CurveDegraded. They serve routes that know their names, and servers up to version 0.3.0,
   # which export no problems. Delete the group to get one alert for each problem.
   - name: curve-nbd-by-name
     rules:

@@ -15,20 +15,28 @@ const maxProgram = 128
 // stamp is the version that a package's build has given to the linker, or "".
 var stamp string
 
-// Program returns the version of this program as `curve-nbd version` prints it. It is never empty. A build that has
-// neither a stamp nor data of git gets a part of its build id, so that two different programs never seem the same.
+// Number is the version of these sources. scripts/package.sh reads this line, and a test compares the chart and the
+// changelog with it.
+const Number = "0.5.0"
+
+// Program returns the version of this program as `curve-nbd version` prints it: Number, and behind a "+" the commit or else
+// a part of the build id. Two different programs must never seem the same, or an upgrade would skip a server.
 var Program = sync.OnceValue(func() string {
-	info, ok := debug.ReadBuildInfo()
-	switch {
-	case stamp != "":
+	if stamp != "" {
 		return stamp
-	case ok && info.Main.Version != "" && info.Main.Version != "(devel)":
-		return info.Main.Version
 	}
-	if id := buildID("/proc/self/exe"); id != nil {
-		return fmt.Sprintf("devel+%.6x", sha256.Sum256(id))
+	git := map[string]string{}
+	if info, ok := debug.ReadBuildInfo(); ok {
+		for _, s := range info.Settings {
+			git[s.Key] = s.Value
+		}
 	}
-	return "unknown"
+	if git["vcs.modified"] == "false" && git["vcs.revision"] != "" {
+		return fmt.Sprintf("%s+%.8s", Number, git["vcs.revision"])
+	} else if id := buildID("/proc/self/exe"); id != nil {
+		return fmt.Sprintf("%s+build.%.6x", Number, sha256.Sum256(id))
+	}
+	return Number
 })
 
 // buildID returns the note in which the Go linker identifies a program's contents, or nil.

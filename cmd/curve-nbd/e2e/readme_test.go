@@ -73,15 +73,16 @@ func TestReadmeQuickStartWorksAsItStands(t *testing.T) {
 	t.Parallel()
 	nbdtest.NeedTools(t, "make", "qemu-img", "nbdinfo", "nbdcopy", "fio", "curl")
 	blocks := codeBlocks(t, "README.md")
+	blocks = slices.DeleteFunc(blocks, func(b codeBlock) bool { return strings.HasPrefix(b.kind, "sh needs root") }) // TestKernel types these
 	if len(blocks) < 2 || !strings.HasPrefix(blocks[0].text, "make run ") {
 		t.Fatalf("README does not begin with make run: %q", blocks)
 	}
 	n := arrive(t)
 	path := n.checkout()
-	nbd, http := freeAddress(t), freeAddress(t) // the usual ones may be taken here
-	usual := strings.NewReplacer("127.0.0.1:10809", nbd, "127.0.0.1:9480", http)
+	nbd, http, iscsi := freeAddress(t), freeAddress(t), freeAddress(t) // the usual ones may be taken here
+	usual := strings.NewReplacer("127.0.0.1:10809", nbd, "127.0.0.1:9480", http, "127.0.0.1:3260", iscsi)
 
-	running := start(t, n.command([]string{"PATH=" + path, "CURVE_NBD_LISTEN=tcp:" + nbd, "CURVE_HTTP_LISTEN=" + http},
+	running := start(t, n.command([]string{"PATH=" + path, "CURVE_NBD_LISTEN=tcp:" + nbd, "CURVE_HTTP_LISTEN=" + http, "CURVE_ISCSI_LISTEN=" + iscsi},
 		"bash", "-c", "exec make run >&2"))
 	t.Cleanup(func() { _ = syscall.Kill(-running.cmd.Process.Pid, syscall.SIGKILL) })
 	running.awaitLog("Ctrl-C stops it")

@@ -20,6 +20,8 @@ var otherWords = map[string]string{
 	"new": "create", "make": "create",
 	"mount": "map", "attach": "map", "umount": "unmap", "detach": "unmap",
 	"start": "serve", "run": "serve", "daemon": "serve",
+	"iscsi": "target", "nvme": "target", "nbd": "serve", "qemu": "vhost", "showmapped": "list-mapped",
+	"kill": "stop", "shutdown": "stop",
 	"undelete": "recover", "restore": "recover", "grow": "resize",
 }
 
