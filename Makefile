@@ -31,7 +31,7 @@ help:
 	@echo 'make clean   remove what was built (not ./data)'
 
 build:
-	CGO_ENABLED=0 $(GO) build -o bin/ ./cmd/curve-nbd
+	CGO_ENABLED=0 $(GO) build -trimpath -o bin/ ./cmd/curve-nbd
 
 deb:
 	@scripts/deb.sh bin
@@ -55,7 +55,7 @@ run:
 	@scripts/run.sh
 
 test:
-	@scripts/deps.sh test
+	@scripts/deps.sh quick
 	@TEST_TIMEOUT=$(TEST_TIMEOUT) scripts/test.sh
 
 test-all:

@@ -2,7 +2,6 @@ package nbd_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
@@ -140,14 +140,8 @@ func mounted(t *testing.T, device string, work func(dir string)) {
 }
 
 func TestInteropFileSystemOnAVolume(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("SKIPPED, NOT TESTED: mounting needs root")
-	}
-	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {
-		if _, err := os.Stat(device); errors.Is(err, os.ErrNotExist) {
-			t.Skipf("SKIPPED, NOT TESTED: this machine has no %s", device)
-		}
-	}
+	need.LoopDevices(t)
+	need.Device(t, "/dev/fuse")
 	nbdtest.NeedTools(t, fileSystemTools...)
 	for _, network := range []string{"unix", "tcp"} {
 		t.Run(network, func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
@@ -56,6 +57,7 @@ func TestInteropTLSFio(t *testing.T) {
 	cmd := exec.CommandContext(within(t), "fio", fioArgs("nbds://"+tg.Address+"/"+testVolume)...)
 	cmd.Dir, cmd.Env = home, append(os.Environ(), "HOME="+home)
 	if os.Getuid() == 0 {
+		need.Root(t)
 		const nobody = 65534
 		must(t, filepath.WalkDir(home, func(path string, _ fs.DirEntry, err error) error {
 			return errors.Join(err, os.Chown(path, nobody, nobody))

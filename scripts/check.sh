@@ -3,7 +3,7 @@
 # did.
 set -uo pipefail
 cd "$(dirname "$0")/.."
-source scripts/tracked.sh
+source scripts/testenv.sh
 
 failed=0
 step() { # step NAME COMMAND...: run it, say how it went
@@ -46,6 +46,7 @@ mapfile -t planted < <(tracked_packages -tags planted)
 step "gofmt" formatted
 step "go vet" go vet "${packages[@]}"
 step "go vet, with planted bugs" go vet -tags planted "${planted[@]}"
+step "go vet, as make test builds" go vet -tags planted,quick "${planted[@]}"
 step "staticcheck" go tool staticcheck -tags planted "${planted[@]}"
 step "import directions and layout" go test -count=1 -run '^TestLayout' ./cmd/curve-nbd
 step "released commands, JSON, metrics, routes and Go names" go test -count=1 -run '^TestSurface' ./cmd/curve-nbd

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what a target needs and this machine lacks, with apt-get:
 #
-#   scripts/deps.sh run|test|qemu|monitoring|minio|helm|clients|bench|ceph|iscsi|check
+#   scripts/deps.sh run|quick|test|qemu|monitoring|minio|helm|clients|bench|ceph|iscsi|check
 #
 # Debian 12 with git, make and Go is the starting point. Quick and silent when
 # nothing is missing, so every make target calls it. A "need" is a command to
@@ -9,17 +9,15 @@
 set -euo pipefail
 
 needs_run=(nbdinfo:libnbd-bin qemu-img:qemu-utils fio:fio curl:curl)
-needs_test=(
-  gcc:gcc                # the race detector needs cgo
+needs_quick=( # make test
+  gcc:gcc # for the guests and the race detector
   @/usr/include/stdlib.h:libc6-dev
   nbdinfo:libnbd-bin
   nbdfuse:libnbd-bin
   nbd-client:nbd-client
   nbdkit:nbdkit
-  strace:strace
   qemu-img:qemu-utils
   fio:fio
-  sqlite3:sqlite3
   xz:xz-utils
   zstd:zstd
   bzip2:bzip2
@@ -29,26 +27,31 @@ needs_test=(
   mount:mount
   fusermount3:fuse3
   nbdsh:python3-libnbd
-  linux.uml:user-mode-linux # the kernel tests
   busybox:busybox-static
   modprobe:kmod
   ip:iproute2
+  sfdisk:fdisk
+  genisoimage:genisoimage
+  "@/usr/lib/$(uname -m)-linux-gnu/qemu/block-iscsi.so:qemu-block-extra" # iscsi:// for qemu-img
+  groff:groff-base
+)
+[[ $(uname -m) != x86_64 ]] || needs_quick+=(linux.uml:user-mode-linux) # the kernel tests
+needs_test=(
+  "${needs_quick[@]}"
+  strace:strace
+  sqlite3:sqlite3
   @/lib/systemd/systemd:systemd
   udevadm:udev
   mkfs.xfs:xfsprogs
   mkfs.btrfs:btrfs-progs
-  sfdisk:fdisk
-  genisoimage:genisoimage
   dmsetup:dmsetup
   cryptsetup:cryptsetup-bin
   iscsi-test-cu:libiscsi-bin
-  "@/usr/lib/$(uname -m)-linux-gnu/qemu/block-iscsi.so:qemu-block-extra" # iscsi:// for qemu-img
   iscsid:open-iscsi
   multipathd:multipath-tools
   @/usr/share/bash-completion/bash_completion:bash-completion
   zsh:zsh
   fish:fish
-  groff:groff-base
   openssl:openssl
 )
 needs_qemu=( # the guests of QEMU and libvirt, beside what test needs
@@ -82,6 +85,7 @@ from_conda() { # from_conda PROGRAM PACKAGE: for what Debian lacks
 target=${1:-}
 case "$target" in
   run) needs=("${needs_run[@]}") ;;
+  quick) needs=("${needs_quick[@]}") ;;
   test) needs=("${needs_test[@]}") ;;
   qemu) needs=("${needs_qemu[@]}") ;;
   monitoring) needs=("${needs_monitoring[@]}") ;;
@@ -92,7 +96,7 @@ case "$target" in
   ceph) needs=("${needs_ceph[@]}") ;;
   iscsi) needs=("${needs_iscsi[@]}") ;;
   check) needs=("${needs_check[@]}") ;;
-  *) echo "usage: scripts/deps.sh run|test|qemu|monitoring|minio|helm|clients|bench|ceph|iscsi|check" >&2; exit 2 ;;
+  *) echo "usage: scripts/deps.sh run|quick|test|qemu|monitoring|minio|helm|clients|bench|ceph|iscsi|check" >&2; exit 2 ;;
 esac
 
 # mkfs and mount live in sbin, which is not on every user's PATH.
@@ -117,26 +121,36 @@ fi
 [[ ${#missing[@]} -eq 0 ]] && exit 0
 
 # give_up says what to do instead. `make run` goes on: it serves without these, which are
-# to try it with.
+# to try it with. So does `make test`, which leaves out the tests that need them, unless that is forbidden.
 give_up() {
   echo "deps.sh: $1: install these by hand: ${missing[*]}" >&2
-  [[ $target == run ]] || exit 1
+  [[ $target == run || ($target == quick && -z ${CURVE_REQUIRE_TOOLS:-}) ]] || exit 1
   exit 0
 }
 
-echo "deps.sh: installing ${missing[*]}" >&2
 command -v apt-get >/dev/null || give_up "there is no apt-get here"
 as_root=()
 if [[ $(id -u) -ne 0 ]]; then
   command -v sudo >/dev/null || give_up "neither root nor sudo"
+  sudo -n true 2>/dev/null || { [[ -t 0 ]] && sudo -v -p "Password of %p, to install ${missing[*]} (Ctrl-D declines): "; } ||
+    give_up "sudo is not allowed"
   as_root=(sudo)
 fi
+echo "deps.sh: installing ${missing[*]}" >&2
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
 install() {
-  "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "${missing[@]}" >"$log" 2>&1
+  "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >"$log" 2>&1
 }
+install "${missing[@]}" && exit 0
 # Package lists are missing in a fresh container and stale in an old one.
-if ! install; then
-  { "${as_root[@]}" apt-get update -q >"$log" 2>&1 && install; } || { cat "$log" >&2; give_up "apt-get failed"; }
-fi
+"${as_root[@]}" apt-get update -q >"$log" 2>&1 || cat "$log" >&2
+# A package that this distribution lacks must not keep the others out.
+offered=() lacking=()
+candidates=$(LC_ALL=C apt-cache policy "${missing[@]}" | awk '/^[^ ]/ { name = $1 } $1 == "Candidate:" && $2 != "(none)" { print name }') || true
+for package in "${missing[@]}"; do
+  if grep -qxF "$package:" <<<"$candidates"; then offered+=("$package"); else lacking+=("$package"); fi
+done
+[[ ${#offered[@]} -eq 0 ]] || install "${offered[@]}" || { cat "$log" >&2; give_up "apt-get failed"; }
+missing=("${lacking[@]}")
+[[ ${#missing[@]} -eq 0 ]] || give_up "apt-get does not offer all packages"

@@ -3,7 +3,7 @@
 # file system and runs the kernel tests in it: volumes as /dev/nbdN, with file
 # systems on them.
 #
-#   scripts/e2e-kernel.sh [-t SECONDS] [-m MIB] [-n TAP] [-v SOCKET] [-s | -c COMMAND] [TEST...]
+#   scripts/e2e-kernel.sh [-t SECONDS] [-m MIB] [-n TAP] [-v SOCKET] [-s | -c COMMAND | -q TESTS] [TEST...]
 #
 # TESTs are names for go test -run, below TestKernel: all if none is given, those of
 # iSCSI units for "iSCSI". -c runs a shell command in the guest. -s runs TestSystemd, in
@@ -11,11 +11,12 @@
 # between. The exit code is the guest's; 124 when it took too long, 125 when the guest
 # could not be started. -n gives it the network device vec0, which leads to a tap device.
 # -v gives it the disk of a vhost-user socket, which is /dev/vda after `modprobe virtio_blk`.
+# -q runs the quick tier of TESTS, a test program of package kerneltest that is linked already.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-limit=900 memory=1536 command='' systemd='' devices=()
-while getopts t:m:n:v:sc: flag; do
+limit=900 memory=1536 command='' systemd='' quick='' devices=()
+while getopts t:m:n:v:sc:q: flag; do
   case $flag in
     t) limit=$OPTARG ;;
     m) memory=$OPTARG ;;
@@ -23,17 +24,22 @@ while getopts t:m:n:v:sc: flag; do
     v) devices+=("virtio_uml.device=$OPTARG:2") ;;
     s) systemd=yes ;;
     c) command=$OPTARG ;;
+    q) quick=$OPTARG ;;
     *) exit 125 ;;
   esac
 done
 shift $((OPTIND - 1))
 failed() { echo "e2e-kernel.sh: $*" >&2; exit 125; }
 
-export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
-for tool in linux.uml busybox gcc mkfs.ext4 fio iscsid; do
+source scripts/testenv.sh
+[[ $(uname -m) == x86_64 ]] || failed "there is no User-mode Linux for $(uname -m)"
+tools=(linux.uml busybox gcc mkfs.ext4 fio modprobe ip mount)
+[[ -n $quick$command ]] || tools+=(iscsid)
+for tool in "${tools[@]}"; do
   command -v "$tool" >/dev/null || failed "$tool is missing: scripts/deps.sh test installs it"
 done
 [[ $(id -u) -eq 0 ]] || failed "only root can boot a guest over the root file system"
+[[ $(df --output=avail -BM /dev/shm | tail -n 1 | tr -dc 0-9) -ge $memory ]] || failed "/dev/shm has no room for the guest's memory"
 
 # The guest sees files outside as they were when it first looked: all that changes
 # is in the job's directory. Not in /tmp, which is the guest's own.
@@ -45,7 +51,11 @@ trap 'exit 143' TERM INT HUP
 gcc -O2 -shared -fPIC -o "$job/preload.so" scripts/kernel/*.c || failed "cannot compile scripts/kernel/*.c"
 cp scripts/kernel/{init,init-systemd} "$job"
 chmod +x "$job/init"
-CGO_ENABLED=0 go build -o "$job/curve-nbd" ./cmd/curve-nbd
+if [[ -n ${CURVE_TEST_PROGRAM:-} ]]; then
+  cp "$CURVE_TEST_PROGRAM" "$job/curve-nbd"
+else
+  go build -o "$job/curve-nbd" ./cmd/curve-nbd
+fi
 boots=('') disk=() suite=TestKernel program=$job/curve-nbd
 if [[ -n $systemd ]]; then
   [[ -x /lib/systemd/systemd && -x /bin/udevadm ]] || failed "systemd or udev is missing: scripts/deps.sh test installs it"
@@ -55,14 +65,18 @@ if [[ -n $systemd ]]; then
   boots=(boot=1 boot=2) disk=("ubd0=$job/disk") suite=TestSystemd program=curve-nbd # the package's
 fi
 if [[ -z $command ]]; then
-  CGO_ENABLED=0 go test -c -o "$job/kernel.test" ./cmd/curve-nbd/kerneltest
-  [[ -n $systemd ]] || CGO_ENABLED=0 go test -c -o "$job/commands.test" ./cmd/curve-nbd
+  if [[ -n $quick ]]; then
+    cp "$quick" "$job/kernel.test"
+  else
+    go test -c -o "$job/kernel.test" ./cmd/curve-nbd/kerneltest
+    [[ -n $systemd ]] || go test -c -o "$job/commands.test" ./cmd/curve-nbd
+  fi
   names=$(IFS='|'; echo "$*")
   # The guest reads a program anew from the host at each start, unless it is in its memory.
   [[ -n $systemd ]] || command="cp curve-nbd /tmp/curve-nbd && " program=/tmp/curve-nbd
-  command+="CURVE_NBD=$program ./kernel.test -test.v -test.timeout=${limit}s -test.run='^$suite\$/(${names:-.})'"
+  command+="CURVE_NBD=$program ./kernel.test -test.v ${quick:+-test.short} -test.timeout=${limit}s -test.run='^$suite\$/(${names:-.})'"
 fi
-printf '#!/bin/sh\nexport CURVE_IN_KERNEL=1 CURVE_KERNEL_LONG=%s CURVE_ISCSI_PEER=%s\n%s\n' "${CURVE_KERNEL_LONG:-}" "${CURVE_ISCSI_PEER:-}" "$command" >"$job/run"
+printf '#!/bin/sh\nexport CURVE_IN_KERNEL=1 CURVE_REQUIRE_TOOLS=1 CURVE_TIER=%s CURVE_ISCSI_PEER=%s\n%s\n' "${CURVE_TIER:-}" "${CURVE_ISCSI_PEER:-}" "$command" >"$job/run"
 chmod +x "$job/run"
 
 # User-mode Linux changes between host processes at each system call and page fault. On one
@@ -90,7 +104,9 @@ for each in "${boots[@]}"; do
       exit 124
     fi
     cat "$job/errors" >&2
-    failed "the guest died with status $code"
+    [[ -e $job/begun ]] || failed "the guest died at its start with status $code"
+    echo "e2e-kernel.sh: the guest died with status $code" >&2
+    exit 1
   fi
   [[ $(cat "$job/status") -eq 0 ]] || break
   if [[ -n $systemd && $code -ne 0 ]]; then

@@ -7,12 +7,11 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func TestFilesOfNoReplicaAreDeletedOnceAllReplicasKnowTheirs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	tier.SkipQuick(t)
 	const kept, leftover = 1, 99
 	c := startCluster(t, 3, 1, nil)
 	c.dial().write(1, kept, 0, 7)

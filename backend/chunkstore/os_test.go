@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func openIn(t *testing.T, dir string) *chunkstore.Store {
@@ -62,6 +63,7 @@ func TestTrimReturnsSpaceToTheFileSystem(t *testing.T) {
 }
 
 func TestTryDeclinesBlocksOutsideTheCache(t *testing.T) {
+	t.Setenv("TMPDIR", "/var/tmp") // tmpfs has everything in the cache
 	dir := t.TempDir()
 	s := openIn(t, dir)
 	defer s.Close()
@@ -70,14 +72,14 @@ func TestTryDeclinesBlocksOutsideTheCache(t *testing.T) {
 	mustDo(t, s, diskOp(backend.OpFlush, 0, nil))
 	read := diskOp(backend.OpRead, 512<<10, make([]byte, block))
 	if !s.Try(read) {
-		t.Skip("SKIPPED: this file system cannot read without waiting, so Try always declines")
+		need.Missing(t, "this file system cannot read without waiting, so Try always declines")
 	}
 	f, err := os.Open(filepath.Join(dir, "77", "0000000000000077"))
 	must(t, err)
 	defer f.Close()
 	must(t, unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED))
 	if s.Try(read) {
-		t.Skip("SKIPPED: this file system keeps its cache (tmpfs?)")
+		need.Missing(t, "this file system keeps its cache (tmpfs?)")
 	}
 	if err := testkit.SubmitAndWait(s, read); err != nil || !bytes.Equal(read.Data, data[512<<10:512<<10+block]) {
 		t.Errorf("submitted read: error %v, content right: %v", err, bytes.Equal(read.Data, data[512<<10:512<<10+block]))
@@ -90,20 +92,21 @@ func TestTryDeclinesBlocksOutsideTheCache(t *testing.T) {
 // mountSmall mounts a file system of a few MiB, or skips.
 func mountSmall(t *testing.T, kind string) string {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("SKIPPED: mounting a small file system needs root; the full-disk case was NOT tested")
-	}
+	need.Mounts(t)
+	need.Tools(t, "mount")
 	dir := t.TempDir()
 	run := func(name string, args ...string) {
 		t.Helper()
 		if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
-			t.Skipf("SKIPPED: %s: %v: %s; the full-disk case was NOT tested on %s", name, err, out, kind)
+			t.Fatalf("%s: %v: %s", name, err, out)
 		}
 	}
 	switch kind {
 	case "tmpfs":
 		run("mount", "-t", "tmpfs", "-o", "size=6m", "tmpfs", dir)
 	case "ext4":
+		need.LoopDevices(t)
+		need.Tools(t, "mkfs.ext4")
 		image := filepath.Join(t.TempDir(), "image")
 		must(t, os.WriteFile(image, nil, 0o600))
 		must(t, os.Truncate(image, 12<<20))

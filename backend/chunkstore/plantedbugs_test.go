@@ -7,15 +7,14 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // TestPowerCutTestNoticesPlantedBugs breaks the store in the ways that
 // TestFlushedBlocksSurviveEveryPowerCut is there to notice. It computes all the time, so
 // it is left to the build without the race detector: `make test-all` runs this package in both.
 func TestPowerCutTestNoticesPlantedBugs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	tier.SkipQuick(t)
 	for _, bug := range chunkstore.PlantedBugs {
 		wantNoticed(t, bug, func(seed uint64) *powerCuts { return newPowerCuts(seed, 512, bug) })
 	}

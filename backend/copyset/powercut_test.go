@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -14,14 +13,17 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestAcknowledgedWritesSurviveAPowerCutOfAll, tier.Faults)
 
 // The power of all three machines is cut at once, while writes, raft snapshots and a
 // leader change are under way. Every acknowledged write must be there afterwards, and
 // the replicas must be the same.
 func TestAcknowledgedWritesSurviveAPowerCutOfAll(t *testing.T) {
 	rounds := 6
-	if os.Getenv("CURVE_FAULTS_LONG") == "1" {
+	if tier.LongFaults() {
 		rounds = 120
 	}
 	for round := range rounds {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"testing"
 
@@ -17,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // The model runs the real state machine and store without raft, so that a seed decides all. The leader
@@ -40,9 +40,11 @@ const (
 	cutsAnyway     fault = "a snapshot is made though the volume has changed since it was prepared"
 )
 
+var _ = tier.Add(TestReplayAndCatchUpKeepSnapshots, tier.Faults)
+
 func TestReplayAndCatchUpKeepSnapshots(t *testing.T) {
 	seeds := uint64(30)
-	if os.Getenv("CURVE_FAULTS_LONG") == "1" {
+	if tier.LongFaults() {
 		seeds = 2000
 	}
 	for seed := range seeds {

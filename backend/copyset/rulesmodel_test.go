@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"testing"
 
@@ -17,6 +16,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // This is the replay model without a chunk store, and so quick enough for a million seeds. The state machine is
@@ -27,8 +27,10 @@ var (
 	firstRuleSeed = flag.Uint64("first-seed", 0, "the first of them")
 )
 
+var _ = tier.Add(TestLayerRulesHold, tier.Faults)
+
 func TestLayerRulesHold(t *testing.T) {
-	if os.Getenv("CURVE_FAULTS_LONG") == "1" {
+	if tier.LongFaults() {
 		*ruleSeeds = max(*ruleSeeds, 10_000)
 	}
 	for seed := *firstRuleSeed; seed < *firstRuleSeed+*ruleSeeds; seed++ {

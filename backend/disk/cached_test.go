@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func TestDirectReadSeesDirtyPagesAndCachesNothing(t *testing.T) {
@@ -23,7 +25,7 @@ func TestDirectReadSeesDirtyPagesAndCachesNothing(t *testing.T) {
 		f := created.(*osFile)
 		defer f.Close()
 		if kind := f.kind(); kind != unix.EXT4_SUPER_MAGIC && kind != unix.XFS_SUPER_MAGIC {
-			t.Skip("/var/tmp is neither ext4 nor XFS")
+			need.Missing(t, "/var/tmp is neither ext4 nor XFS")
 		}
 		want, got := append(AlignedBuffer(mib), bytes.Repeat([]byte("old."), mib/4)...), AlignedBuffer(mib)[:mib]
 		_, stored := f.WriteDirect(want, 0)
@@ -50,7 +52,7 @@ func TestCachedPagesAreSeenThroughOverlayFS(t *testing.T) {
 	merged := t.TempDir()
 	layers := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s", t.TempDir(), t.TempDir(), t.TempDir())
 	if err := unix.Mount("overlay", merged, "overlay", 0, layers); err != nil {
-		t.Skip("cannot mount overlayfs:", err)
+		need.Missing(t, "cannot mount overlayfs: %v", err)
 	}
 	defer unix.Unmount(merged, unix.MNT_DETACH)
 	f, err := OS().Create(filepath.Join(merged, "f"))

@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func wantErr(t *testing.T, err, want error, words ...string) {
@@ -191,12 +192,10 @@ func TestVolumesOfADirectoryThatLostItsIdentityAreNotDiscarded(t *testing.T) {
 // mountTmpfs mounts a file system of its own; only root can.
 func mountTmpfs(t *testing.T, options string) string {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("needs root to mount a file system: full and read-only disks are NOT tested")
-	}
+	need.Mounts(t)
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, options); err != nil {
-		t.Skipf("cannot mount a tmpfs (%v): full and read-only disks are NOT tested", err)
+		need.Missing(t, "cannot mount: %v", err)
 	}
 	t.Cleanup(func() {
 		if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // machine is a server with a directory of its own.
@@ -267,9 +268,11 @@ func TestSilentStrangersKeepNobodyOut(t *testing.T) {
 	must(t, s.first.reaches(t, s.first))
 }
 
+var _ = tier.Add(TestAFloodOfHandshakesKeepsNobodyOut, tier.Faults)
+
 func TestAFloodOfHandshakesKeepsNobodyOut(t *testing.T) {
 	s, each := newSite(t), 10
-	if os.Getenv("CURVE_FAULTS_LONG") == "1" {
+	if tier.LongFaults() {
 		each = 1000
 	}
 	var flood sync.WaitGroup

@@ -6,12 +6,12 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func TestRootLeavesAKeyToItsOwner(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("SKIPPED, NOT TESTED: needs root")
-	}
+	need.Root(t)
 	const service = 65534
 	path := filepath.Join(t.TempDir(), authorityKeyFile)
 	var now syscall.Stat_t

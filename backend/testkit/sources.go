@@ -8,7 +8,7 @@ import (
 
 // Sources are the directories and files of the module that have its source code. Programs and data
 // may be next to them.
-var Sources = []string{"backend", "cmd", "docs", "gateway", "iscsi", "nbd", "nvme", "scripts", "vhost", "volume", "go.mod", "go.sum", "Makefile", "README.md", "DESIGN.md", "CONTRIBUTING.md", "CHANGELOG.md"}
+var Sources = []string{"backend", "cmd", "docs", "gateway", "internal", "iscsi", "nbd", "nvme", "scripts", "vhost", "volume", "go.mod", "go.sum", "Makefile", "README.md", "DESIGN.md", "CONTRIBUTING.md", "CHANGELOG.md"}
 
 // DependOnSources makes the go command run a test again after any source file has changed.
 // Otherwise it uses the cached result of a test that only starts the program. root is the module's

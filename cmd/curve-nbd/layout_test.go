@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/checkout"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 const (
@@ -37,7 +38,7 @@ var mayImport = map[string][]string{
 	"backend/testkit/...":         {"backend", "backend/socket"},
 	"backend/beat":                {},
 	"backend/internal/filesys":    {"backend/disk"},
-	"backend/internal/looptest":   {},
+	"backend/internal/looptest":   {"internal/need", "internal/tier"},
 	"backend/internal/machine":    {"backend"},
 	"backend/internal/aio":        {},
 	"backend/disk":                {"backend", "backend/internal/aio"},
@@ -88,7 +89,7 @@ var mayImport = map[string][]string{
 	"nbd":                         {"backend", "backend/socket", "volume", "gateway", "gateway/stream", "nbd/..."},
 	"nbd/kernel":                  {"backend"},
 	"nbd/device":                  {"backend", "backend/records", "gateway", "nbd", "nbd/kernel"},
-	"nbd/nbdtest":                 {},
+	"nbd/nbdtest":                 {"internal/need"},
 	"nbd/...":                     {"backend", "nbd/..."},
 	"iscsi":                       {},
 	"iscsi/scsi":                  {"backend", "volume", "gateway"},
@@ -114,6 +115,8 @@ var mayImport = map[string][]string{
 
 	attachments:                   {"backend", "backend/records"},
 	partitions:                    {},
+	"internal/need":               {},
+	"internal/tier":               {},
 	"internal/guarantees":         {},
 	"backend/internal/attachwire": {"backend", "backend/internal/each", "backend/pb"},
 
@@ -203,7 +206,7 @@ var mayImport = map[string][]string{
 }
 
 // testsOnly are the packages that only tests may import.
-var testsOnly = []string{"backend/internal/looptest", "backend/internal/simnet", "backend/internal/virtual", "backend/testkit/...", "gateway/stream/streamtest", "gateway/vdisk/internal/qemutest", "nbd/nbdtest", internal + "checkout"}
+var testsOnly = []string{"internal/need", "internal/tier", "backend/internal/looptest", "backend/internal/simnet", "backend/internal/virtual", "backend/testkit/...", "gateway/stream/streamtest", "gateway/vdisk/internal/qemutest", "nbd/nbdtest", internal + "checkout"}
 
 // mayUse says which of our packages may import a foreign module, for those that
 // belong to one part of the system.
@@ -259,7 +262,7 @@ func projectFiles(t *testing.T) []string {
 	t.Helper()
 	files, err := checkout.Files(repoRoot(t))
 	if err != nil {
-		t.Skipf("SKIPPED: only a git checkout of this user tells which files are the project's: %v", err)
+		need.Missing(t, "only a git checkout of this user tells which files are the project's: %v", err)
 	}
 	return files
 }

@@ -22,6 +22,9 @@ var rewriteReference = flag.Bool("rewrite-reference", false, "rewrite the genera
 // generatedMark divides a page into its introduction and the part that is generated.
 const generatedMark = "<!-- The rest is generated: go test ./cmd/curve-nbd -run TestReference -rewrite-reference -->\n"
 
+// surfaceFile lists what released programs may depend on, one fact a line.
+const surfaceFile = "testdata/surface.txt"
+
 func TestReferenceOfCommandsIsCurrent(t *testing.T) {
 	checkGenerated(t, "commands.md", commandReference(newApp(io.Discard, io.Discard)))
 }

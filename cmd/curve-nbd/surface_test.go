@@ -1,3 +1,5 @@
+//go:build !quick
+
 package main
 
 import (
@@ -15,16 +17,10 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/surface"
 )
 
-// surfaceFile lists what released programs may depend on, one fact a line.
-const surfaceFile = "testdata/surface.txt"
-
 var extendSurface = flag.Bool("extend-surface", false, "add what is new to "+surfaceFile)
 
 // Programs that were written against a release keep working: nothing in the list goes or changes.
 func TestSurfaceIsKept(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make check")
-	}
 	var packages []string
 	for _, p := range listPackages(t) {
 		packages = append(packages, p.ImportPath)

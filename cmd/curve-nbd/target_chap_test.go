@@ -10,6 +10,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 // openTerminal returns a terminal, and the end of who sits before it.
@@ -17,7 +19,7 @@ func openTerminal(t *testing.T) (terminal, person *os.File) {
 	t.Helper()
 	person, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
-		t.Skipf("NOT RUN: no terminals here: %v", err)
+		need.Missing(t, "no terminals here: %v", err)
 	}
 	t.Cleanup(func() { person.Close() })
 	fd := int(person.Fd())

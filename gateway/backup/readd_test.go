@@ -81,7 +81,7 @@ func TestRepeatedAddDoesNotMoveATargetAwayFromItsBackups(t *testing.T) {
 	}
 	succeed(t, os.MkdirAll(filepath.Join(first.Dir, "p/backups"), 0o700))
 	succeed(t, os.WriteFile(filepath.Join(first.Dir, "p/backups/0123456789abcdef.0123456789abcdef-1-1.20260101-000000.000-a"), nil, 0o600))
-	renamed := strings.Replace(first.URL, "127.0.0.1", "localhost", 1)
+	renamed := strings.Replace(first.URL, "127.0.0.1:", "127.0.0.1:0", 1) // a bare system cannot resolve localhost
 	succeed(t, s.AddTarget(t.Context(), at(renamed)))
 	if list, err := s.Targets(t.Context()); err != nil || len(list) != 1 || list[0].Endpoint != renamed {
 		t.Errorf("the same server under another name: %v, %v", list, err)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -14,8 +13,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway/vdisk"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func TestDirectory(t *testing.T) {
@@ -72,11 +73,8 @@ func TestCurveBS(t *testing.T) {
 
 func TestCluster(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "curve-nbd")
-	build := exec.Command("go", "build", "-o", program, "../../cmd/curve-nbd")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if said, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build: %v\n%s", err, said)
-	}
+	is(t, "find the sources", testkit.DependOnSources("../.."), nil)
+	is(t, "build", need.Program(program), nil)
 	for i, mode := range []identity.Mode{identity.ModeRequire, identity.ModeOff} {
 		t.Run("tls "+string(mode), func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/iscsi/target"
@@ -225,13 +226,15 @@ func TestTooManyConnections(t *testing.T) {
 	eventually(t, "the next is let in", func() bool { return one() == iscsi.StatusSuccess })
 }
 
-// logins is how many TestManyLogins does; CURVE_LONG=1 asks for 100 000.
+// logins is how many TestManyLogins does.
 func logins() int {
-	if os.Getenv("CURVE_LONG") != "" {
+	if tier.LongFaults() {
 		return 100_000
 	}
 	return 2000
 }
+
+var _ = tier.Add(TestManyLogins, tier.Faults)
 
 // Logins leave nothing behind, and the last are as fast as the first.
 func TestManyLogins(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 	"github.com/opencurve/curve-nbd/scripts/testcu"
@@ -15,9 +16,7 @@ func (g *gatedChunks) Lacks() backend.Lacks { return g.lacks }
 
 // The unit is like one on CurveBS, but small enough for the tests of SANITIZE.
 func TestLibiscsiPassesOnAUnitWithoutTrim(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	tier.SkipQuick(t)
 	nbdtest.NeedTools(t, testcu.Program)
 	b, err := embedded.OpenMemory(embedded.Options{})
 	must(t, err)

@@ -9,13 +9,12 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/iscsi"
 )
 
 func TestAUnitThatRollsBackLeavesTheOthersInReach(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	tier.SkipQuick(t)
 	b, err := embedded.Open(t.TempDir(), embedded.Options{})
 	must(t, err)
 	s := setup{luns: []int{0, 1}}

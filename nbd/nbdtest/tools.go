@@ -3,27 +3,14 @@
 package nbdtest
 
 import (
-	"os"
-	"os/exec"
-	"path/filepath"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 // NeedTools skips a test whose programs, or files by their whole path, are not installed. With CURVE_REQUIRE_TOOLS it
 // fails instead: a run that skipped the real clients must not look like one that passed.
 func NeedTools(t testing.TB, names ...string) {
 	t.Helper()
-	for _, name := range names {
-		_, err := exec.LookPath(name)
-		if filepath.IsAbs(name) {
-			_, err = os.Stat(name)
-		}
-		if err == nil {
-			continue
-		}
-		if os.Getenv("CURVE_REQUIRE_TOOLS") != "" {
-			t.Fatalf("%s is not installed, and CURVE_REQUIRE_TOOLS is set", name)
-		}
-		t.Skipf("SKIPPED, NOT TESTED: %s is not installed; with CURVE_REQUIRE_TOOLS=1 that is a failure", name)
-	}
+	need.Tools(t, names...)
 }

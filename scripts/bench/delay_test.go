@@ -1,3 +1,5 @@
+//go:build !quick
+
 package main
 
 import (
@@ -8,6 +10,8 @@ import (
 	"os/exec"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func TestDelayHitsAnOpenConnectionInBothDirections(t *testing.T) {
@@ -17,7 +21,7 @@ func TestDelayHitsAnOpenConnectionInBothDirections(t *testing.T) {
 		if out, err := child.CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		} else if bytes.Contains(out, []byte("--- SKIP")) {
-			t.Skipf("%s", out)
+			need.Missing(t, "needs a network namespace, ip and /dev/net/tun")
 		}
 		return
 	}

@@ -1,6 +1,10 @@
+//go:build !quick
+
 package main
 
-import "testing"
+import (
+	"testing"
+)
 
 func TestRatioHasItsSpreadAndSaysWhenItIsNoise(t *testing.T) {
 	runs := func(rates ...float64) (all []result) {

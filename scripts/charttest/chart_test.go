@@ -9,19 +9,20 @@ import (
 	"testing"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 const threeNodes = "cluster.nodes={a=192.0.2.1,b=192.0.2.2,c=2001:db8::3}"
 
 // render runs the Helm that `scripts/deps.sh helm` installs.
 func render(t *testing.T, values string, flags ...string) (string, error) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	tier.SkipQuick(t)
 	cache, _ := os.UserCacheDir()
 	helm, err := exec.LookPath(filepath.Join(cache, "curve-nbd/helm/bin/helm"))
-	if err != nil && os.Getenv("CURVE_REQUIRE_TOOLS") == "" {
-		t.Skip("SKIPPED, NOT TESTED: run scripts/deps.sh helm")
+	if err != nil {
+		need.Missing(t, "run scripts/deps.sh helm")
 	}
 	chart := t.TempDir()
 	if err := os.CopyFS(chart, os.DirFS("../chart")); err != nil { // Go's test cache sees only the files that this process reads

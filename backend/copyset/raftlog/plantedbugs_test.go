@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // These tests search until they notice a bug. They compute all the time, so they are left
@@ -15,9 +16,7 @@ import (
 // TestPowerCutTestNoticesPlantedBugs breaks the log in the ways that the test
 // above is there to notice.
 func TestPowerCutTestNoticesPlantedBugs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	tier.SkipQuick(t)
 	for _, bug := range raftlog.PlantedBugs {
 		t.Run(bug, func(t *testing.T) {
 			t.Parallel()
@@ -39,9 +38,7 @@ func TestPowerCutTestNoticesPlantedBugs(t *testing.T) {
 // TestDamageTestNoticesPlantedBugs: without checksums, or without knowledge of
 // what was durable, damage goes unnoticed, and check says so.
 func TestDamageTestNoticesPlantedBugs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	tier.SkipQuick(t)
 	w := writeLog(t, 4)
 	for _, bug := range []string{"skip checksums", "forget what was durable"} {
 		t.Run(bug, func(t *testing.T) {

@@ -12,6 +12,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 const page = 4096
@@ -37,11 +39,11 @@ func directFile(t *testing.T) (fd int, path string) {
 	must(t, os.WriteFile(path, make([]byte, 256*page), 0o600))
 	fd, err := unix.Open(path, unix.O_WRONLY|unix.O_DIRECT, 0)
 	if err != nil {
-		t.Skip("no direct IO:", err)
+		need.Missing(t, "no direct IO: %v", err)
 	}
 	t.Cleanup(func() { _ = unix.Close(fd) })
 	if err := WriteDurable(fd, pages(t, 1), 0); errors.Is(err, errors.ErrUnsupported) {
-		t.Skip(err)
+		need.Missing(t, "no asynchronous IO: %v", err)
 	}
 	return fd, path
 }

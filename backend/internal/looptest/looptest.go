@@ -2,7 +2,6 @@
 package looptest
 
 import (
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
@@ -10,22 +9,19 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // Mount makes a file system of a kind (ext4, xfs or btrfs) on a disk with that size and sector, and mounts it until
-// the test ends. It needs root and mkfs. Without them it skips the test, or fails it if CURVE_REQUIRE_TOOLS is set.
+// the test ends.
 func Mount(t *testing.T, kind string, size int64, sector int) (dir, device string) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
-	mkfs, err := exec.LookPath("mkfs." + kind)
-	if err != nil || os.Geteuid() != 0 {
-		if os.Getenv("CURVE_REQUIRE_TOOLS") != "" {
-			t.Fatalf("this test needs root and mkfs.%s, and CURVE_REQUIRE_TOOLS is set", kind)
-		}
-		t.Skipf("SKIPPED, NOT TESTED: this test needs root and mkfs.%s", kind)
-	}
+	tier.SkipQuick(t)
+	mkfs := "mkfs." + kind
+	need.LoopDevices(t)
+	need.Tools(t, mkfs)
 	run := func(name string, args ...string) string {
 		t.Helper()
 		out, err := exec.Command(name, args...).CombinedOutput()

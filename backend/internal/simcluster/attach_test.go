@@ -23,6 +23,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 var attachSeeds = flag.Uint64("attachments", 200, "how many seeds the model test of attachments runs, from -first on")
@@ -43,9 +44,7 @@ func TestAttachmentsKeepTheirRules(t *testing.T) {
 }
 
 func TestModelOfAttachmentsFindsPlantedBugs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it takes a minute")
-	}
+	tier.SkipQuick(t)
 	defer attach.NoBug.Plant()
 	for bug, want := range map[attach.Bug]error{
 		attach.TrustOnCurveBS: errOutdatedWrite, attach.FenceUnwritten: errNeedlessFence, attach.OverlookStandby: errUnguarded, attach.MissFlatten: errWrongByte,

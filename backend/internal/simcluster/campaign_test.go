@@ -23,6 +23,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 var (
@@ -125,11 +127,11 @@ func TestCampaignRefusesPathsThatAreTooRare(t *testing.T) {
 	}
 }
 
+var _ = tier.Add(TestSimulationFindsPlantedBugs, tier.Faults)
+
 // The simulation is not told of the bugs. It must run into each of them with its usual faults and phases.
 func TestSimulationFindsPlantedBugs(t *testing.T) {
-	if os.Getenv("CURVE_FAULTS_LONG") != "1" {
-		t.Skip("it needs hundreds of seeds: runs in make test-faults")
-	}
+	tier.Only(t, tier.Faults) // it needs hundreds of seeds
 	for _, c := range []struct {
 		bug    bug
 		within uint64

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 const largeDisk = 8e12
@@ -16,9 +18,7 @@ const largeDisk = 8e12
 // TestGrowthTo300Disks begins with the defaults on three disks. Disks are added whenever the cluster is 60 % full, or
 // all at once. It logs the figures of docs/design/placement.md.
 func TestGrowthTo300Disks(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it simulates 2,900 copysets: make test-all runs it")
-	}
+	tier.SkipQuick(t) // it simulates 2,900 copysets
 	for name, stages := range map[string][]int{"in stages": {3, 4, 6, 12, 24, 25}, "at once": {25}} {
 		t.Run(name, func(t *testing.T) {
 			s := newSite(t, byDefault)

@@ -3,7 +3,6 @@ package replicated_test
 import (
 	"context"
 	"errors"
-	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -17,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // hangingDisk is a disk whose syncs hang while it is told so.
@@ -107,12 +107,12 @@ func TestAMemberWhoseLogWaitsForSpaceCanBeClosed(t *testing.T) {
 	})
 }
 
+var _ = tier.Add(TestALeaderWhoseDiskHangsHandsOver, tier.Faults)
+
 // TestALeaderWhoseDiskHangsHandsOver has clients change records meanwhile.
 func TestALeaderWhoseDiskHangsHandsOver(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
-	long := os.Getenv("CURVE_FAULTS_LONG") == "1"
+	tier.SkipQuick(t)
+	long := tier.LongFaults()
 	trials := 1
 	if long {
 		trials = 20

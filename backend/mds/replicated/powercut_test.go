@@ -14,16 +14,17 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestAcknowledgedWritesSurviveAPowerCutOfAll, tier.Faults)
 
 // The power of all three machines is cut at once, while writes, log cuts and leader changes are
 // under way. Every acknowledged write must be there afterwards.
 func TestAcknowledgedWritesSurviveAPowerCutOfAll(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	tier.SkipQuick(t)
 	rounds := 3
-	if os.Getenv("CURVE_FAULTS_LONG") == "1" {
+	if tier.LongFaults() {
 		rounds = 60
 	}
 	for seed := range rounds {

@@ -19,6 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 // TestAFullDiskIsToldBeforeItStopsAnything: the MDS has reserved space, which is still there after a start.
@@ -26,7 +27,7 @@ func TestAFullDiskIsToldBeforeItStopsAnything(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		o := newOne(t)
 		if err := unix.Mount("tmpfs", o.dir, "tmpfs", 0, "size=96m"); err != nil {
-			t.Skipf("cannot mount a tmpfs (%v): a full disk is NOT tested", err)
+			need.Missing(t, "cannot mount: %v", err)
 		}
 		defer unix.Unmount(o.dir, unix.MNT_DETACH)
 		o.restartIn(o.dir)

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
@@ -30,9 +31,7 @@ type scraper struct {
 }
 
 func needPrometheus(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs scripts/deps.sh monitoring")
-	}
+	tier.SkipQuick(t)
 	nbdtest.NeedTools(t, "prometheus", "promtool")
 	t.Parallel()
 }

@@ -13,6 +13,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // hold makes the requests for packs with that method hang, from the nth on, until release. reached waits for it.
@@ -67,6 +69,8 @@ func (u *s3User) survive(command, method string, nth int64, moved *atomic.Int64,
 		u.t.Fail()
 	}
 }
+
+var _ = tier.Add(TestBackupAndRestoreOutliveTheirGateway, tier.Faults)
 
 func TestBackupAndRestoreOutliveTheirGateway(t *testing.T) {
 	parallelInShortForm(t)
@@ -191,7 +195,7 @@ func TestFullDiskEndsBackupAndRestoreCleanly(t *testing.T) {
 	t.Parallel()
 	small := t.TempDir()
 	if err := syscall.Mount("tmpfs", small, "tmpfs", 0, "size=16m"); err != nil {
-		t.Skipf("cannot mount a tmpfs (%v): a full disk is NOT tested", err)
+		need.Missing(t, "cannot mount: %v", err)
 	}
 	t.Cleanup(func() { _ = syscall.Unmount(small, syscall.MNT_DETACH) })
 	u, data := emptyMachine(t, s3test.Start(t)), seededRuns{}

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // startTask runs a command with --detach.
@@ -51,6 +52,8 @@ func TestSlowBackupsHoldUpNoOtherPlaceAndFollowNewLimits(t *testing.T) {
 		}
 	}
 }
+
+var _ = tier.Add(TestRetentionThatFailsShowsInHealth, tier.Faults)
 
 func TestRetentionThatFailsShowsInHealth(t *testing.T) {
 	t.Parallel()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 const (
@@ -114,6 +115,8 @@ func keyFlag(t *testing.T, key string) string {
 	return " --key-file " + file
 }
 
+var _ = tier.Add(TestBackupSendsOnlyChanges, tier.Faults)
+
 func TestBackupSendsOnlyChanges(t *testing.T) {
 	parallelInShortForm(t)
 	u := emptyMachine(t, s3test.Start(t))
@@ -155,6 +158,8 @@ func TestBackupSendsOnlyChanges(t *testing.T) {
 	u.do("backup restore " + dir + " pg-data/latest pg-data-3")
 	data.check(u.gateway, "pg-data-3")
 }
+
+var _ = tier.Add(TestBackupOutlivesItsCluster, tier.Quick)
 
 func TestBackupOutlivesItsCluster(t *testing.T) {
 	t.Parallel()
@@ -244,6 +249,8 @@ func TestBackupMistakesAndDamage(t *testing.T) {
 	data.check(u.gateway, "w")
 	u.expect(0, "added_bytes", "task list -o yaml")
 }
+
+var _ = tier.Add(TestSchedulesRemoveOnlyTheirOwn, tier.Faults)
 
 func TestSchedulesRemoveOnlyTheirOwn(t *testing.T) {
 	t.Parallel()

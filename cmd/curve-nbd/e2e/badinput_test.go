@@ -7,6 +7,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 // Exit codes, as documented.
@@ -153,9 +155,7 @@ func TestBadInputOfServe(t *testing.T) {
 
 func TestUnusableDataDirectoriesSayWhy(t *testing.T) {
 	t.Parallel()
-	if os.Getuid() != 0 {
-		t.Skip("SKIPPED: needs root, to mount a read-only and a small file system")
-	}
+	need.Mounts(t)
 	for _, c := range []struct {
 		name, options, says string
 	}{
@@ -165,7 +165,7 @@ func TestUnusableDataDirectoriesSayWhy(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			dir := t.TempDir()
 			if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, c.options); err != nil {
-				t.Skipf("SKIPPED: cannot mount here: %v", err)
+				need.Missing(t, "cannot mount here: %v", err)
 			}
 			defer func() {
 				if err := syscall.Unmount(dir, 0); err != nil {

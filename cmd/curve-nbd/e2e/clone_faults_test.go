@@ -12,6 +12,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func (g *gateway) allocated(volume string) int64 {
@@ -33,6 +35,8 @@ func firstMiBs(n uint64, seed byte) seededRuns {
 	}
 	return runs
 }
+
+var _ = tier.Add(TestFlattenOutlivesItsGateway, tier.Faults)
 
 func TestFlattenOutlivesItsGateway(t *testing.T) {
 	parallelInShortForm(t)
@@ -65,10 +69,10 @@ func TestFlattenOutlivesItsGateway(t *testing.T) {
 	data.check(u.gateway, "k")
 }
 
+var _ = tier.Add(TestFlattenOutlivesTheOwnerOfItsClone, tier.Faults)
+
 func TestFlattenOutlivesTheOwnerOfItsClone(t *testing.T) {
-	if inForm(true, false) {
-		t.Skip("it waits for leases: set CURVE_FAULTS_LONG=1")
-	}
+	tier.Only(t, tier.Faults) // it waits for leases
 	c := clusterUp(t, "--copysets", "3")
 	g, owner := c.serve(), c.serve()
 	g.must("volume", "create", "v", "--size", "1G")
@@ -87,7 +91,7 @@ func TestFullDiskLeavesNoHalfRollback(t *testing.T) {
 	t.Parallel()
 	small := t.TempDir()
 	if err := syscall.Mount("tmpfs", small, "tmpfs", 0, "size=32m"); err != nil {
-		t.Skipf("cannot mount a tmpfs (%v): a full disk is NOT tested", err)
+		need.Missing(t, "cannot mount: %v", err)
 	}
 	t.Cleanup(func() { _ = syscall.Unmount(small, syscall.MNT_DETACH) })
 	u := &s3User{serve(t, nil, "--data-dir", filepath.Join(small, "data")), s3test.Start(t)}
@@ -118,6 +122,8 @@ func TestFullDiskLeavesNoHalfRollback(t *testing.T) {
 	u.do("volume snapshot rollback v@old")
 	old.check(u.gateway, "v")
 }
+
+var _ = tier.Add(TestClusterRollsBackWithoutACopy, tier.Faults)
 
 func TestClusterRollsBackWithoutACopy(t *testing.T) {
 	t.Parallel()

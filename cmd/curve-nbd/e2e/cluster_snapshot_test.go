@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -127,6 +128,8 @@ func (c *cluster) layers() int {
 	files, _ := filepath.Glob(c.Path("cs*", "chunks", "*", "[89a-f]*"))
 	return len(files)
 }
+
+var _ = tier.Add(TestClusterSnapshotsAreOneMomentWhileLeadersDie, tier.Faults)
 
 // TestClusterSnapshotsAreOneMomentWhileLeadersDie: three gateways have a volume each, and a fourth one makes and
 // reads the snapshots.

@@ -17,8 +17,11 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/playground"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
+
+var _ = tier.Add(TestVolumeOutlivesEveryServer, tier.Quick, tier.Faults)
 
 // TestVolumeOutlivesEveryServer keeps a volume busy, with everything checked that
 // is read, while one server after the other is lost and comes back.
@@ -239,6 +242,8 @@ func TestClusterServersOutliveTheCommandThatStartedThem(t *testing.T) {
 		t.Errorf("exit code %d, %+v: it is down", code, v)
 	}
 }
+
+var _ = tier.Add(TestQemuUsesAVolumeOfACluster, tier.Quick)
 
 // TestQemuUsesAVolumeOfACluster lets a program that is not ours read and write.
 func TestQemuUsesAVolumeOfACluster(t *testing.T) {

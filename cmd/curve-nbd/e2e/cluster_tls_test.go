@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // machines are an MDS, three chunkservers and a gateway, each with a --tls-dir of its own.
@@ -100,6 +101,8 @@ func (l *faultLoad) endAndTell() {
 	l.end()
 }
 
+var _ = tier.Add(TestClusterChangesToTLS, tier.Faults)
+
 func TestClusterChangesToTLS(t *testing.T) {
 	parallelInShortForm(t)
 	m, f := startMachines(t, "off"), &fleet{t: t}
@@ -122,6 +125,8 @@ func TestClusterChangesToTLS(t *testing.T) {
 		t.Errorf("all require TLS, but cluster status says:\n%s", said)
 	}
 }
+
+var _ = tier.Add(TestAllCertificatesChangeUnderLoad, tier.Faults)
 
 func TestAllCertificatesChangeUnderLoad(t *testing.T) {
 	parallelInShortForm(t)
@@ -166,6 +171,8 @@ func (m *machines) checkNoSecretIn(name, said string) {
 		}
 	}
 }
+
+var _ = tier.Add(TestClusterLetsInItsOwn, tier.Quick)
 
 // Nobody without the right certificate gets a byte out of any port of a default cluster.
 func TestClusterLetsInItsOwn(t *testing.T) {

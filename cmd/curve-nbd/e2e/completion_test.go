@@ -6,14 +6,19 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestBashCompletes, tier.Faults)
 
 // The script in a real shell, with what it asks the real program.
 func TestBashCompletes(t *testing.T) {
 	t.Parallel()
 	bash, err := exec.LookPath("bash")
 	if err != nil {
-		t.Skip("SKIPPED: needs bash")
+		need.Missing(t, "needs bash")
 	}
 	g := serve(t, nil, "--memory", "--nbd-listen", "tcp:127.0.0.1:0")
 	g.must("volume", "create", "pg-data", "--size", "1M")

@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -72,6 +73,8 @@ func crashChange(l *audit.Log, conn *client.Conn, worker uint32, block int64, da
 	}
 	return change, conn.Write(ctx, data, off, flags)
 }
+
+var _ = tier.Add(TestFlushedBlocksSurviveKill9, tier.Quick, tier.Faults)
 
 // TestFlushedBlocksSurviveKill9 kills the gateway under load again and again.
 // CURVE_TEST_KILLS sets how often.

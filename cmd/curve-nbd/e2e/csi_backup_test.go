@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func (p provisioner) backUp(name, volume string) (*csi.Snapshot, error) {
@@ -142,6 +143,8 @@ func rangesOf[T any, R interface {
 		}
 	}
 }
+
+var _ = tier.Add(TestCSIChangedBlocksTurnOneSnapshotIntoTheNext, tier.Faults)
 
 func TestCSIChangedBlocksTurnOneSnapshotIntoTheNext(t *testing.T) {
 	t.Parallel()

@@ -12,6 +12,7 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func contentOf(id string) *csi.VolumeContentSource {
@@ -125,9 +126,7 @@ var goldenClones = flag.Int("clones", backend.MaxSnapshots+10, "how many clones 
 
 func TestCSIClonesOfAGoldenImageShareOneSnapshotAndLeaveNothing(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	tier.SkipQuick(t)
 	alone := serve(t, nil, "--data-dir", t.TempDir(), "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock"))
 	for _, g := range []*gateway{alone, clusterUp(t, "--chunkservers", "1").serve()} {
 		p := newProvisioner(g)

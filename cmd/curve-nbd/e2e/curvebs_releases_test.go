@@ -18,6 +18,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -34,6 +35,8 @@ func curveUserWithSnapshots(t *testing.T, fakeRelease string) curveUser {
 	mds := strings.Join(addresses, ",")
 	return curveUser{t: t, name: "u" + rand.Text()[:8], mds: mds, conf: writeSecret(t, "mds.listen.addr="+mds+"\nsnapshotCloneAddr="+snapshots)}
 }
+
+var _ = tier.Add(TestCurveBSImportKeepsItsHolesWhenEachChunkIsWritten, tier.Quick)
 
 func TestCurveBSImportKeepsItsHolesWhenEachChunkIsWritten(t *testing.T) {
 	t.Parallel()
@@ -67,6 +70,8 @@ func TestCurveBSImportKeepsItsHolesWhenEachChunkIsWritten(t *testing.T) {
 		t.Errorf("an export of two chunks has read %d bytes", read)
 	}
 }
+
+var _ = tier.Add(TestCurveBSVolumeThatCannotBeServedCostsOnlyItself, tier.Quick)
 
 func TestCurveBSVolumeThatCannotBeServedCostsOnlyItself(t *testing.T) {
 	t.Parallel()
@@ -140,6 +145,8 @@ func TestCurveBSTaskIsLeftToItsOwnUser(t *testing.T) {
 	g.stop()
 	as("alice").must("task", "wait", started.ID)
 }
+
+var _ = tier.Add(TestCSISnapshotsAndClonesOnCurveBS, tier.Quick)
 
 func TestCSISnapshotsAndClonesOnCurveBS(t *testing.T) {
 	t.Parallel()

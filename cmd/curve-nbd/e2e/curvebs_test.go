@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -252,6 +253,8 @@ func TestCurveBSGatewaysShareTargetsThroughAnMDS(t *testing.T) {
 		t.Errorf("the other gateway has the units %+v", units)
 	}
 }
+
+var _ = tier.Add(TestCurveBSNamesChooseUserAndCluster, tier.Faults)
 
 func TestCurveBSNamesChooseUserAndCluster(t *testing.T) {
 	t.Parallel()

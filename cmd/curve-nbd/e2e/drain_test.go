@@ -9,7 +9,11 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestTermFinishesAndKeepsWhatIsInFlight, tier.Quick)
 
 func TestTermFinishesAndKeepsWhatIsInFlight(t *testing.T) {
 	t.Parallel()

@@ -6,13 +6,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestBusyMachineAndDyingServersCauseNoGatewayFailover, tier.Faults)
 
 // With CURVE_FAULTS_SCALE=12, it takes an hour.
 func TestBusyMachineAndDyingServersCauseNoGatewayFailover(t *testing.T) {
-	if !longFaults {
-		t.Skip("it keeps all processors busy: set CURVE_FAULTS_LONG=1")
-	}
+	tier.Only(t, tier.Faults) // it keeps all processors busy
 	h, c := bootLinuxHost(t), clusterUp(t, "--mds", "3", "--copysets", "3")
 	c.awaitHealthy()
 	var gateways [2]*gateway

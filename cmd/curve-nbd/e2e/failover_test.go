@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/testkit/faults"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // failoverPair is two gateways of a cluster that serve the same targets. All their connections pass through proxies.
@@ -88,6 +89,8 @@ func guideBlock(t *testing.T, guide, begins string) string {
 	return begins + rest
 }
 
+var _ = tier.Add(TestGatewayFailoverOverNVMe, tier.Failover)
+
 func TestGatewayFailoverOverNVMe(t *testing.T) {
 	h, p := bootLinuxHost(t), startFailoverPair(t, "nvme")
 	p.gateways[0].addSubsystem("db", "128M", "any")
@@ -96,6 +99,8 @@ func TestGatewayFailoverOverNVMe(t *testing.T) {
 	}
 	p.failOver(h, "/dev/nvme0n1", `test "$(sort /sys/class/nvme/*/{state,nvme*/ana_state} | xargs)" = 'inaccessible live live optimized'`)
 }
+
+var _ = tier.Add(TestGatewayFailoverOverISCSI, tier.Failover)
 
 func TestGatewayFailoverOverISCSI(t *testing.T) {
 	const iqn = "iqn.2026-12.io.curve:db"
@@ -117,7 +122,7 @@ func TestGatewayFailoverOverISCSI(t *testing.T) {
 // failOver lets the active gateway fail again and again. settled is a command that tells whether the host has one
 // active path and one in standby. Only the long form, of make test-kernel, has the machine to itself and bounds the time.
 func (p *failoverPair) failOver(h *linuxHost, device, settled string) {
-	t, long, active, trials := p.t, os.Getenv("CURVE_KERNEL_LONG") == "1", 0, 1
+	t, long, active, trials := p.t, tier.LongKernel(), 0, 1
 	if long {
 		trials = 20
 	}

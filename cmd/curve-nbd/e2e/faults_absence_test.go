@@ -11,7 +11,10 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestAbsenceCostsWhatWasMissed, tier.Faults)
 
 // TestAbsenceCostsWhatWasMissed lets a chunkserver be away while 1 % of the data changes, and then while the
 // cluster is saturated. With CURVE_FAULTS_SCALE=5 the first absence lasts 10 minutes.

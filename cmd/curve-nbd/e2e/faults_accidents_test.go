@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // accident is what befalls the data directory of a chunkserver. It leaves the server running.
@@ -43,6 +44,8 @@ var accidents = []accident{
 	}},
 	{"an older copy of a chunk file is restored", restoreChunk},
 }
+
+var _ = tier.Add(TestAccidents, tier.Faults)
 
 // TestAccidents does to one data directory after the other what people and disks do, under load that
 // checks all it reads. Each time, all replicas must be well again without help.

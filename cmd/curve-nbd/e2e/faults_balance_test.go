@@ -12,7 +12,10 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestClusterBalancesItself, tier.Faults)
 
 // TestClusterBalancesItself adds chunkservers, retires one, loses one for good and fills the disk of one, while clients
 // work. Each time, every copyset gets three good replicas again by itself, on servers that have room. The long form

@@ -9,8 +9,11 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
 	"github.com/opencurve/curve-nbd/backend/testkit/faults"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
+
+var _ = tier.Add(TestLateDuplicateNeverUndoesANewerWrite, tier.Faults)
 
 // TestLateDuplicateNeverUndoesANewerWrite holds one attempt of a write back on its
 // connection until the write, and a newer one, have long been acknowledged. With

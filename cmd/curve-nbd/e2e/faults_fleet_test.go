@@ -18,12 +18,13 @@ import (
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
 	"github.com/opencurve/curve-nbd/backend/testkit/faults"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // The fault tests have a short form, which is part of every test run, and a long
 // one, which judges the stalls too: a machine that is busy with other tests says
 // nothing about those.
-var longFaults = os.Getenv("CURVE_FAULTS_LONG") == "1"
+var longFaults = tier.LongFaults()
 
 // inForm chooses between the short and the long form.
 func inForm[T any](short, long T) T {

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
 	"github.com/opencurve/curve-nbd/backend/testkit/faults"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // registers is a load of several clients on the same few blocks, whose history is
@@ -224,6 +225,8 @@ func testGatewayCutOff(f *fleet, g *gateway) {
 	load.end()
 	checkStalls(f.t, load.meter, bound{"healed", 0, cut + time.Second}, bound{"connections to the leader reset", 0, 200 * time.Millisecond})
 }
+
+var _ = tier.Add(TestRandomFaultsStayLinearizable, tier.Faults)
 
 // TestRandomFaultsStayLinearizable is one fault after the other, of all kinds.
 // CURVE_FAULTS_RUNS sets how many runs.

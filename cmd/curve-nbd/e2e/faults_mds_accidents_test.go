@@ -6,7 +6,11 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestAccidentsOfMDS, tier.Faults)
 
 // TestAccidentsOfMDS is TestAccidents for the directories of three MDS. Each is well again by itself, or ends
 // and says what helps. No volume is lost, and an open one notices nothing.

@@ -6,7 +6,10 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestVolumeWithoutMDS, tier.Faults)
 
 // TestVolumeWithoutMDS: whoever has a volume open does not miss the MDS, not even where
 // this open has never been. Only what needs a new segment waits.

@@ -6,7 +6,11 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestOpenVolumeMissesNoMDS, tier.Faults)
 
 // TestOpenVolumeMissesNoMDS has the MDS that leads end, hang and hand over. The long form judges the gaps
 // between completed requests.
@@ -54,10 +58,10 @@ func TestOpenVolumeMissesNoMDS(t *testing.T) {
 	}
 }
 
+var _ = tier.Add(TestIdleMDSCostsLittle, tier.Faults)
+
 func TestIdleMDSCostsLittle(t *testing.T) {
-	if !longFaults {
-		t.Skip("it measures: see make test-faults")
-	}
+	tier.Only(t, tier.Faults) // it measures
 	const idle = 30 * time.Second
 	// Only anonymous memory counts. The pages of the program file are shared by all servers of a machine, and
 	// how many of them are mapped depends on the size of the program and on the kernel's readahead.

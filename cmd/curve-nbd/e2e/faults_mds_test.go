@@ -16,7 +16,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestAnotherMDSTakesOver, tier.Faults)
 
 // TestAnotherMDSTakesOver has the MDS that leads end, hang and hand over, while clients open
 // volumes, allocate segments and change records. Nothing that was acknowledged may be lost, and

@@ -5,7 +5,10 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestTakeOver, tier.Faults)
 
 // TestTakeOver has two gateways take a volume from each other again and again, under load
 // of both. From the new owner's first answer on nothing that the former one writes may be
@@ -57,6 +60,8 @@ var takeOvers = []struct {
 		c.formerFails()
 	}},
 }
+
+var _ = tier.Add(TestTakeOverNeedsTheFence, tier.Faults)
 
 // TestTakeOverNeedsTheFence: where chunkservers refuse nobody, the same instruments must
 // see the harm.

@@ -11,13 +11,15 @@ import (
 
 	"github.com/prometheus/procfs"
 
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 func smallDisk(t *testing.T) string {
 	dir := t.TempDir()
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=512m"); err != nil {
-		t.Skipf("SKIPPED, NOT TESTED: cannot mount a disk: %v", err)
+		need.Missing(t, "cannot mount a disk: %v", err)
 	}
 	t.Cleanup(func() { must(t, syscall.Unmount(dir, syscall.MNT_DETACH)) })
 	return dir
@@ -62,6 +64,8 @@ func (v measuredVolume) cpuSeconds() (sum float64) {
 	}
 	return sum
 }
+
+var _ = tier.Add(TestTroubleOfOnePoolLeavesTheOtherAlone, tier.Faults)
 
 // The p99 of a healthy volume on a virtual machine can triple from one minute to the next, so an earlier measurement is
 // no baseline. The baseline is a control: a cluster with one pool, which has the same load at the same time. A server that

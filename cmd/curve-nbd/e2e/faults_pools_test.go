@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
@@ -49,6 +50,8 @@ func writeLatencies(t *testing.T, fio *exec.Cmd) (p99, longest time.Duration) {
 	l := result.Jobs[0].Write.Latency
 	return l.Percentile["99.000000"], l.Max
 }
+
+var _ = tier.Add(TestVolumeMovesThereAndBackThroughKills, tier.Faults)
 
 func TestVolumeMovesThereAndBackThroughKills(t *testing.T) {
 	parallelInShortForm(t)
@@ -118,6 +121,8 @@ func TestVolumeMovesThereAndBackThroughKills(t *testing.T) {
 	}
 }
 
+var _ = tier.Add(TestPoolOfOneReplicaOutlivesItsDisk, tier.Faults)
+
 func TestPoolOfOneReplicaOutlivesItsDisk(t *testing.T) {
 	t.Parallel()
 	c := clusterUp(t, "--chunkservers", "1", "--copysets", "2")
@@ -137,6 +142,8 @@ func TestPoolOfOneReplicaOutlivesItsDisk(t *testing.T) {
 	marked{g.open("v"), t}.write(0, 2)
 	c.awaitHealthy()
 }
+
+var _ = tier.Add(TestRestoreOfTheMetadataDuringAMoveLosesNothing, tier.Faults)
 
 func TestRestoreOfTheMetadataDuringAMoveLosesNothing(t *testing.T) {
 	t.Parallel()

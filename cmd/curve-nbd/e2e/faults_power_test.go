@@ -10,8 +10,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
+
+var _ = tier.Add(TestPowerCutsOfRealDisksLoseNoAcknowledgedWrite, tier.Faults)
 
 // All chunkservers lose power at once, under small writes and under large ones. Unlike a kill, that loses the page
 // cache, and the direct writes that no flush of the disk has followed.
@@ -59,9 +63,7 @@ type volatileDisk struct {
 
 func newVolatileDisk(t *testing.T, dir string) *volatileDisk {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("SKIPPED, NOT TESTED: needs root, to mount a disk")
-	}
+	need.LoopDevices(t)
 	nbdtest.NeedTools(t, "nbdkit", "nbdfuse", "mkfs.ext4", "mount")
 	d := &volatileDisk{t: t, dir: dir, parts: socketDir(t)}
 	must(t, errors.Join(os.Mkdir(dir, 0o700), os.Mkdir(d.parts+"/fuse", 0o700)))

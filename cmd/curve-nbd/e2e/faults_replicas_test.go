@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // storedReplica is the chunks of a chunkserver that does not run.
@@ -97,6 +98,8 @@ func (f *fleet) chunkOwners() (map[backend.ChunkID]backend.VolumeID, error) {
 	}
 	return owners, err
 }
+
+var _ = tier.Add(TestReplicaCompareSeesABlockThatDiffers, tier.Faults)
 
 // The comparison is worth nothing if it does not see a block that differs.
 func TestReplicaCompareSeesABlockThatDiffers(t *testing.T) {

@@ -5,7 +5,10 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestFaults, tier.Faults)
 
 // TestFaults does everything to the servers of a cluster that they must survive,
 // under load that checks all it reads, and compares the replicas in the end.

@@ -4,7 +4,11 @@ import (
 	"bytes"
 	"syscall"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestFormerOwnerForgetsEmptySegments, tier.Faults)
 
 // TestFormerOwnerForgetsEmptySegments: a gateway has read from a segment that nobody had
 // written to. Once another one has taken the volume and writes there, the first must not

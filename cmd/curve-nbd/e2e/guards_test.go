@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func TestOnlyAPersonIsAskedBeforeAPurge(t *testing.T) {
@@ -50,6 +52,8 @@ func TestNoVolumeLandsInADirectoryWhileAClusterIsNamed(t *testing.T) {
 		}
 	}
 }
+
+var _ = tier.Add(TestServersShareTheSettingsOfAGatewayAndKeepHostNames, tier.Faults)
 
 func TestServersShareTheSettingsOfAGatewayAndKeepHostNames(t *testing.T) {
 	t.Parallel()

@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
@@ -66,6 +67,8 @@ func wantSameData(t *testing.T, got, want string) {
 		t.Errorf("%s takes %d bytes, at most %d will do", got, used, most)
 	}
 }
+
+var _ = tier.Add(TestImagesComeBackAsTheyWere, tier.Quick)
 
 func TestImagesComeBackAsTheyWere(t *testing.T) {
 	t.Parallel()

@@ -9,6 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // otherDirectory makes every chunkserver an impostor: it has id and address, but not this UUID.
@@ -19,6 +20,8 @@ func (o otherDirectory) Server(ctx context.Context, id backend.ServerID) (backen
 	info.UUID = backend.UUIDOf(nil)
 	return info, err
 }
+
+var _ = tier.Add(TestAChunkserverCannotPoseAsAnother, tier.Faults)
 
 func TestAChunkserverCannotPoseAsAnother(t *testing.T) {
 	t.Parallel()

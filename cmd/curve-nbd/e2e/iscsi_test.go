@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 	"github.com/opencurve/curve-nbd/scripts/iscsitarget"
 	"github.com/opencurve/curve-nbd/scripts/testcu"
@@ -42,6 +44,9 @@ func serveUnitAs(t *testing.T, o iscsitarget.Options, tools ...string) *unit {
 	t.Helper()
 	o.Units, o.BlockBytes = 1, 512
 	nbdtest.NeedTools(t, tools...)
+	if slices.Contains(tools, "qemu-io") || slices.Contains(tools, "qemu-img") {
+		need.QEMUWithISCSI(t)
+	}
 	u := &unit{t: t}
 	if os.Getenv(peerEnv) == "tgt" {
 		o.Dir = socketDir(t)
@@ -50,9 +55,6 @@ func serveUnitAs(t *testing.T, o iscsitarget.Options, tools ...string) *unit {
 		t.Cleanup(target.Stop)
 		u.url = target.URLs[0]
 	} else {
-		if !strings.Contains(cli(t, nil, "serve", "--help").stdout, "--iscsi-listen") {
-			t.Skip("SKIPPED, NOT TESTED: this curve-nbd has no serve --iscsi-listen")
-		}
 		const target = "iqn.2026-11.io.curve:e2e"
 		u.g = serve(t, nil, "--memory", "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock"), "--iscsi-listen", "127.0.0.1:0")
 		u.g.must("volume", "create", "disk", "--size", fmt.Sprintf("%dM", o.MiB), "--block-size", "512")
@@ -148,6 +150,8 @@ func TestISCSIToolsDescribeAUnit(t *testing.T) {
 	}
 }
 
+var _ = tier.Add(TestQemuUsesAUnit, tier.Quick)
+
 func TestQemuUsesAUnit(t *testing.T) {
 	t.Parallel()
 	u := serveUnit(t, "qemu-img", "qemu-io")
@@ -199,6 +203,8 @@ func TestIdleSessionStays(t *testing.T) {
 	t.Parallel()
 	u.io(u.url, "write -P 0xa5 0 64k", "sleep 12000", "read -P 0xa5 0 64k", "write -P 0x5a 0 64k", "read -P 0x5a 0 64k")
 }
+
+var _ = tier.Add(TestNBDAndISCSIShareAVolume, tier.Quick)
 
 // TestNBDAndISCSIShareAVolume: what one has flushed, the other reads, while both have
 // the volume open.

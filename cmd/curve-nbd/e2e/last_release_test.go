@@ -4,13 +4,15 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestLastReleaseWorksWithThisProgram, tier.Faults)
 
 // TestLastReleaseWorksWithThisProgram runs both programs together. It changes program, so it must not be parallel.
 func TestLastReleaseWorksWithThisProgram(t *testing.T) {
-	if !longFaults {
-		t.Skip("it builds another program: see make test-faults")
-	}
+	tier.Only(t, tier.Faults) // it builds another program
 	old := buildCommit(t, release4)
 	must(t, os.Symlink(sharedTLSDir(), filepath.Join(filepath.Dir(old), "tls")))
 	t.Run("gateways during a rolling upgrade", func(t *testing.T) { upgradeUnderMixedGateways(t, old) })

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 // nobody is the user and the group that libvirt and QEMU run as.
@@ -33,9 +34,8 @@ func openDir(t *testing.T) string {
 }
 
 func startHypervisor(t *testing.T, number int) *hypervisor {
-	if _, err := exec.LookPath("libvirtd"); os.Geteuid() != 0 || err != nil && os.Getenv("CURVE_REQUIRE_TOOLS") == "" {
-		t.Skip("NOT RUN: this needs root, and libvirt from `scripts/deps.sh qemu`")
-	}
+	need.Root(t)
+	need.Tools(t, "libvirtd")
 	h := &hypervisor{t, openDir(t)}
 	daemon := exec.Command("sh", "-c", fmt.Sprintf(`mkdir -p .config/libvirt && cd .config/libvirt &&
 		echo 'host_uuid = "6f1f6a52-3c0e-4b57-9a55-0c1d2e3f4a5%d"' >libvirtd.conf &&

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 // linuxHost is a guest of scripts/initiator-guest.sh, which runs shell commands.
@@ -41,8 +43,8 @@ func bootLinuxHost(t *testing.T) *linuxHost {
 		}
 	})
 	if said, code := h.answer(10 * time.Minute); code != 0 { // it may have to download its kernel
-		if end(); strings.Contains(said, "initiator-guest.sh: ") && os.Getenv("CURVE_REQUIRE_TOOLS") == "" {
-			t.Skipf("NOT RUN: %s", said)
+		if end(); strings.Contains(said, "initiator-guest.sh: ") {
+			need.Missing(t, "%s", said)
 		}
 		t.Fatalf("the guest does not boot: %s", said)
 	}

@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // commandsAtGateway and commandsAtMDS are all commands that may need an MDS. FILE is an image, SECRET a file
@@ -50,6 +52,8 @@ var (
 		"cluster init", "cluster join", "cluster add-disk", "cluster remove-disk", "cluster restart", "cluster readdress", "cluster leave", "doctor",
 	}
 )
+
+var _ = tier.Add(TestCommandsSayThatTheMDSIsAway, tier.Faults)
 
 // TestCommandsSayThatTheMDSIsAway, and soon: whoever waits for half a minute suspects the gateway. Those
 // that can do without an MDS do.

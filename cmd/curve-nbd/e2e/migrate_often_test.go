@@ -3,22 +3,22 @@ package e2e
 import (
 	"fmt"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
+
+var _ = tier.Add(TestGuestWithARarelyWrittenDiskMigratesTenTimes, tier.QEMU)
 
 // TestGuestWithARarelyWrittenDiskMigratesTenTimes moves a guest among three gateways. It writes one disk all the time,
 // and the other only during some migrations, so that this disk often has no owner when the next target attaches it.
 func TestGuestWithARarelyWrittenDiskMigratesTenTimes(t *testing.T) {
-	if os.Getenv("CURVE_KERNEL_LONG") != "1" {
-		t.Skip("it starts QEMU 22 times: see make test-kernel")
-	}
+	tier.Only(t, tier.QEMU)
 	nbdtest.NeedTools(t, "qemu-system-x86_64")
 	t.Run("vhost-user", func(t *testing.T) { migrateTenTimes(t, vhostDiskOptions) })
 	t.Run("NBD", func(t *testing.T) { migrateTenTimes(t, nbdDiskOptions) })

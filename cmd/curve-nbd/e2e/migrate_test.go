@@ -7,9 +7,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
+
+var _ = tier.Add(TestVirtualMachineMovesBetweenHosts, tier.QEMU)
 
 // TestVirtualMachineMovesBetweenHosts moves a guest that writes all the time between
 // two QEMUs, each with a gateway of its own: not quite, there, and back. In the end

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
@@ -61,9 +62,7 @@ func (g *gateway) unixExport(volume string) client.Target {
 // moveFileSystem moves ext4 to a cluster under verified load, and kills the servers of both sides meanwhile. It
 // measures time and needs 6 GiB, so its tests are not parallel.
 func moveFileSystem(t *testing.T, old oldStore) {
-	if os.Getuid() != 0 {
-		t.Skip("SKIPPED, NOT TESTED: needs root, to mount a disk")
-	}
+	need.LoopDevices(t)
 	nbdtest.NeedTools(t, "losetup", "mkfs.ext4", "e2fsck", "fio", "nbdfuse")
 	g, model, dir := clusterUp(t, "--copysets", "3").serve("--owner", "gateway"), writeImage(t, movedSize), t.TempDir()
 	fio := func(jobs string) []string {

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 // newcomer is an ordinary user with a bare shell: no session, no variables but HOME and
@@ -32,12 +33,13 @@ func arrive(t *testing.T) *newcomer {
 	t.Helper()
 	n := &newcomer{t: t, home: socketDir(t), uid: os.Getuid()}
 	if n.uid == 0 {
+		need.Root(t)
 		n.uid = firstUID + int(newcomers.Add(1))
 	}
 	n.install(program, filepath.Join(n.home, "curve-nbd"))
 	n.own(n.home)
 	if n.cli(nil, "status").code == 0 {
-		t.Skip("SKIPPED: a gateway of this user runs, and its volumes are not for tests")
+		need.Missing(t, "a gateway of this user runs, and its volumes are not for tests")
 	}
 	return n
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
 )
 
@@ -27,6 +28,8 @@ func attachNVMe(t *testing.T, address string) *nvmetest.Queue {
 	t.Cleanup(c.Close)
 	return c.Queues[1]
 }
+
+var _ = tier.Add(TestLifeOfASubsystem, tier.Quick)
 
 func TestLifeOfASubsystem(t *testing.T) {
 	t.Parallel()

@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // poolDisk is a chunkserver of the pool "bulk", through its restarts.
@@ -82,6 +83,8 @@ func (c *cluster) chunksIn(pool string) (n int64) {
 	}
 	return n
 }
+
+var _ = tier.Add(TestLifeOfAPool, tier.Quick)
 
 func TestLifeOfAPool(t *testing.T) {
 	t.Parallel()
@@ -194,11 +197,11 @@ func TestMetadataFromBeforeAPoolGetItBack(t *testing.T) {
 	}
 }
 
+var _ = tier.Add(TestClusterOfRelease3GainsAPool, tier.Faults)
+
 // It changes program, so it must not be parallel.
 func TestClusterOfRelease3GainsAPool(t *testing.T) {
-	if !longFaults {
-		t.Skip("it builds another program: see make test-faults")
-	}
+	tier.Only(t, tier.Faults) // it builds another program
 	present, old := program, buildCommit(t, release3)
 	defer func() { program = present }()
 	must(t, os.Symlink(sharedTLSDir(), filepath.Join(filepath.Dir(old), "tls")))

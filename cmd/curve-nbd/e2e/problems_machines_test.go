@@ -1,3 +1,5 @@
+//go:build !quick
+
 package e2e
 
 import (
@@ -16,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
@@ -97,7 +100,7 @@ func newNamespaces(t *testing.T, args ...string) *namespaces {
 			return n
 		}
 	}
-	t.Skipf("SKIPPED, NOT TESTED: no namespaces: %q", said)
+	need.Missing(t, "no namespaces: %q", said)
 	return nil
 }
 
@@ -181,7 +184,7 @@ func (m *rackMachine) cutPower() {
 func (in *rack) atSwitch(words string) {
 	in.t.Helper()
 	if o := runTool(in.t, "nsenter", append([]string{"--target", in.lan.pid, "--net", "ip"}, strings.Fields(words)...)...); o.code != 0 {
-		in.t.Skipf("SKIPPED, NOT TESTED: no virtual network: ip %s: %s", words, o.stderr)
+		need.Missing(in.t, "no virtual network: ip %s: %s", words, o.stderr)
 	}
 }
 

@@ -21,6 +21,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // program is the binary, built once.
@@ -31,14 +33,11 @@ var program string
 const patience = 3 * time.Minute
 
 func TestMain(m *testing.M) {
+	tier.QuickOnlyIfAdded()
 	os.Exit(buildAndRun(m))
 }
 
 func buildAndRun(m *testing.M) int {
-	if err := testkit.DependOnSources(root); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
 	dir, err := os.MkdirTemp("", "curve-nbd-e2e-")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -46,8 +45,8 @@ func buildAndRun(m *testing.M) int {
 	}
 	defer os.RemoveAll(dir)
 	program = filepath.Join(dir, "curve-nbd")
-	if out, err := exec.Command("go", "build", "-o", program, "..").CombinedOutput(); err != nil {
-		fmt.Fprintf(os.Stderr, "build curve-nbd: %v\n%s", err, out)
+	if err := need.Program(program); err != nil {
+		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
 	if _, err := identity.Found(sharedTLSDir()); err != nil {
@@ -86,7 +85,16 @@ func finish(t *testing.T, cmd *exec.Cmd) outcome {
 	return outcome{stdout: stdout.String(), stderr: stderr.String(), code: cmd.ProcessState.ExitCode()}
 }
 
+// dependOnSources keeps Go from reusing the results for another program. It would have no effect in TestMain, because
+// Go records only the files that are used while tests run.
+var dependOnSources = sync.OnceFunc(func() {
+	if err := testkit.DependOnSources(root); err != nil {
+		panic(err)
+	}
+})
+
 func cleanEnv() []string {
+	dependOnSources()
 	var env []string
 	for _, v := range os.Environ() {
 		if !strings.HasPrefix(v, "CURVE_") && !strings.HasPrefix(v, "NOTIFY_SOCKET=") {

@@ -11,6 +11,9 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // noGuest is the exit code of scripts/qemu-guest.sh when there can be none.
@@ -19,15 +22,13 @@ const noGuest = 125
 // makeGuest makes what guests boot from, or skips the test, loudly.
 func makeGuest(t *testing.T) guestFiles {
 	t.Helper()
-	if os.Getenv("CURVE_KERNEL_LONG") != "1" {
-		t.Skip("NOT RUN: no guest boots from a unit; make test-kernel runs this")
-	}
+	tier.Only(t, tier.QEMU)
 	dir := t.TempDir()
 	out, err := exec.Command("../../../scripts/qemu-guest.sh", dir).CombinedOutput()
 	var exit *exec.ExitError
 	switch {
-	case errors.As(err, &exit) && exit.ExitCode() == noGuest && os.Getenv("CURVE_REQUIRE_TOOLS") == "":
-		t.Skipf("NOT RUN: no guest boots from a unit, as none can be made here:\n%s", out)
+	case errors.As(err, &exit) && exit.ExitCode() == noGuest:
+		need.Missing(t, "no guest boots from a unit, as none can be made here:\n%s", out)
 	case err != nil:
 		t.Fatalf("scripts/qemu-guest.sh: %v\n%s", err, out)
 	}
@@ -123,6 +124,8 @@ func (b *bootTarget) session() string {
 	return fmt.Sprintf("%+v", info.Sessions[0])
 }
 
+var _ = tier.Add(TestQemuBootsFromAUnit, tier.QEMU)
+
 // TestQemuBootsFromAUnit: a Linux that lives on a unit notices nothing when the leader
 // of its chunks and its gateway die.
 func TestQemuBootsFromAUnit(t *testing.T) {
@@ -160,6 +163,8 @@ func TestQemuBootsFromAUnit(t *testing.T) {
 		})
 	}
 }
+
+var _ = tier.Add(TestQemuBootsFromAUnitOnCurveBS, tier.QEMU)
 
 func TestQemuBootsFromAUnitOnCurveBS(t *testing.T) {
 	t.Parallel()

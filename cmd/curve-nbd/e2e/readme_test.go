@@ -11,6 +11,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/checkout"
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
@@ -66,6 +68,8 @@ func (n *newcomer) checkout() (path string) {
 	n.own(n.home)
 	return tools + ":/usr/bin:/bin"
 }
+
+var _ = tier.Add(TestReadmeQuickStartWorksAsItStands, tier.Quick)
 
 // Who types the quick start as it stands gets what it promises, in a shell that knows
 // nothing.
@@ -154,7 +158,7 @@ func pages(t *testing.T) []string {
 	t.Helper()
 	files, err := checkout.Files(root)
 	if err != nil {
-		t.Skipf("SKIPPED: only a git checkout of this user tells which pages are the project's: %v", err)
+		need.Missing(t, "only a git checkout of this user tells which pages are the project's: %v", err)
 	}
 	return slices.DeleteFunc(files, func(file string) bool { return filepath.Ext(file) != ".md" })
 }

@@ -6,7 +6,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestReplaceThatCannotWorkLeavesTheGatewayAlone, tier.Faults)
 
 // TestReplaceThatCannotWorkLeavesTheGatewayAlone: once it has let go, there is none to go
 // back to.

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -43,6 +44,8 @@ func (g *gateway) brieflyOpen(volume string, do func(marked)) {
 	conn.Close()
 	g.eventually("the volume is closed", func() bool { return !strings.Contains(g.must("status", "-o", "json"), `"`+volume+`"`) })
 }
+
+var _ = tier.Add(TestMetadataComeBackFromABackup, tier.Faults)
 
 // TestMetadataComeBackFromABackup loses the only MDS with its disk, under load, and goes on from a
 // backup. Nothing that a gateway has open is lost, and what nobody knows any more is kept.
@@ -200,6 +203,8 @@ func TestAHastyAcceptWaitsForTheGateways(t *testing.T) {
 	c.must("mds", "accept-restore", "--yes")
 	pg.want(1<<30, 2)
 }
+
+var _ = tier.Add(TestOldMetadataHideNoWritesToAFlattenedClone, tier.Faults)
 
 // The source has data on one copyset only, so the flatten tells the others nothing.
 func TestOldMetadataHideNoWritesToAFlattenedClone(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // rot changes a byte of each block with that content in the files of a server that does not run.
@@ -126,6 +127,8 @@ func TestScrubMendsAChunkThatWasDirtyAtACrash(t *testing.T) {
 		})
 	})
 }
+
+var _ = tier.Add(TestRollbackToADamagedSnapshotHasAWayOut, tier.Faults)
 
 func TestRollbackToADamagedSnapshotHasAWayOut(t *testing.T) {
 	t.Parallel()

@@ -17,6 +17,8 @@ import (
 	"testing"
 
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // versions has "FORMAT VERSION" for all that was found. It is filled without the decoders of the
@@ -24,6 +26,8 @@ import (
 type versions map[string]bool
 
 func (v versions) note(format string, version any) { v[fmt.Sprint(format, " ", version)] = true }
+
+var _ = tier.Add(TestStoresOfReleasesHaveEveryFormat, tier.Quick)
 
 // The test data have every version that docs/reference/formats.md ascribes to a release, and no other.
 func TestStoresOfReleasesHaveEveryFormat(t *testing.T) {

@@ -17,6 +17,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/playground"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
 )
@@ -47,6 +49,8 @@ func (s stored) read(name string) []byte {
 	must(s.t, err)
 	return data
 }
+
+var _ = tier.Add(TestStoresOfReleasesOpen, tier.Quick)
 
 // What a release has stored opens whole.
 func TestStoresOfReleasesOpen(t *testing.T) {
@@ -239,6 +243,7 @@ const storedIQN = "iqn.2026-11.io.curve:"
 func (s stored) compareUnit(g *gateway, target, image string) {
 	s.t.Helper()
 	nbdtest.NeedTools(s.t, "qemu-img")
+	need.QEMUWithISCSI(s.t)
 	compare := func(initiator, secret string) ([]byte, error) {
 		unit := fmt.Sprintf("driver=iscsi,transport=tcp,portal=%s,target=%s,lun=0,initiator-name=%s,user=user,password-secret=s",
 			strings.TrimPrefix(g.address("iscsi"), "tcp:"), storedIQN+target, storedIQN+initiator)

@@ -8,6 +8,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 const (
@@ -60,6 +62,8 @@ func (g *gateway) cliIn(stdin string, args ...string) outcome {
 	cmd.Env, cmd.Stdin = append(cleanEnv(), "CURVE_CONTROL="+g.control), strings.NewReader(stdin)
 	return finish(g.t, cmd)
 }
+
+var _ = tier.Add(TestLifeOfATarget, tier.Quick)
 
 func TestLifeOfATarget(t *testing.T) {
 	t.Parallel()
@@ -231,6 +235,8 @@ func TestAnotherGatewayHasTheSameTargets(t *testing.T) {
 		t.Errorf("change without the MDS: exit code %d: %s", o.code, o.stderr)
 	}
 }
+
+var _ = tier.Add(TestBadInputOfTargetCommands, tier.Faults)
 
 func TestBadInputOfTargetCommands(t *testing.T) {
 	t.Parallel()

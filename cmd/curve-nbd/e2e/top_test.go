@@ -9,12 +9,15 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
+var _ = tier.Add(TestTopNamesTheThrottledVolume, tier.Faults)
+
 func TestTopNamesTheThrottledVolume(t *testing.T) {
-	if _, err := exec.LookPath("tmux"); err != nil {
-		t.Skip("SKIPPED: needs tmux")
-	}
+	need.Tools(t, "tmux")
 	c := clusterUp(t, "--chunkservers", "1")
 	g := c.serve()
 	if o := g.cli("top"); o.code != exitUsage || !strings.Contains(o.stderr, "iostat") {

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
@@ -30,15 +31,13 @@ type loopDisk struct {
 
 func newLoopDisk(t *testing.T, size int64) *loopDisk {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("SKIPPED, NOT TESTED: needs root, to mount a disk")
-	}
+	need.LoopDevices(t)
 	nbdtest.NeedTools(t, "losetup", "mkfs.ext4", "e2fsck")
 	image := filepath.Join(t.TempDir(), "image")
 	must(t, errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, size)))
 	out, err := exec.Command("losetup", "--show", "--find", image).CombinedOutput()
 	if err != nil {
-		t.Skipf("SKIPPED, NOT TESTED: no loop device: %v: %s", err, out)
+		need.Missing(t, "no loop device: %v: %s", err, out)
 	}
 	d := &loopDisk{t: t, device: strings.TrimSpace(string(out)), dir: t.TempDir()}
 	t.Cleanup(func() { d.run("losetup", "--detach", d.device) })

@@ -4,6 +4,9 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // firstCluster is a commit whose MDS was alone, and whose directories knew neither cluster nor age.
@@ -15,12 +18,12 @@ const release3 = "19e3e39d"
 // release4 is the last release. It is the first with pools, and the first that hands its clients to a successor.
 const release4 = "e5591e7f"
 
+var _ = tier.Add(TestDirectoriesOfAnOldProgramOpen, tier.Faults)
+
 // TestDirectoriesOfAnOldProgramOpen has those commits fill a data directory and a cluster. It changes program
 // meanwhile, so it must not be parallel.
 func TestDirectoriesOfAnOldProgramOpen(t *testing.T) {
-	if !longFaults {
-		t.Skip("it builds another program: see make test-faults")
-	}
+	tier.Only(t, tier.Faults) // it builds another program
 	for _, commit := range []string{firstCluster, release3, release4} {
 		t.Run(commit, func(t *testing.T) { openDirectoriesOf(t, commit) })
 	}
@@ -60,7 +63,7 @@ func buildCommit(t *testing.T, commit string) string {
 	t.Helper()
 	dir := t.TempDir()
 	if out, err := exec.Command("git", "-C", root, "archive", "-o", filepath.Join(dir, "source.tar"), commit).CombinedOutput(); err != nil {
-		t.Skipf("no commit %s (%v: %s): its directories are NOT tested", commit, err, out)
+		need.Missing(t, "no commit %s: %v: %s", commit, err, out)
 	}
 	build := exec.Command("sh", "-c", "tar xf source.tar && go build -o curve-nbd ./cmd/curve-nbd")
 	build.Dir = dir

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/vhost/vhosttest"
 )
 
@@ -51,10 +52,12 @@ func (h *vmHost) migrate(g *checkedGuest, to *vmHost) {
 	h.virsh("migrate", "--live", "vm", to.uri(), "--xml", h.file(moved), "--migrateuri", "unix://"+g.dir+"/migration")
 }
 
+var _ = tier.Add(TestVhostGuestOfLibvirtOutlivesItsGatewayAndMigrates, tier.QEMU)
+
 // The long form, of make test-kernel, has the machine to itself. So only that bounds the pauses.
 func TestVhostGuestOfLibvirtOutlivesItsGatewayAndMigrates(t *testing.T) {
 	kills, upgrades, migrations, bound := 20, 5, 10, 2*time.Second
-	if os.Getenv("CURVE_KERNEL_LONG") != "1" {
+	if !tier.LongKernel() {
 		t.Parallel()
 		kills, upgrades, migrations, bound = 2, 1, 2, patience
 	}

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 	"github.com/opencurve/curve-nbd/vhost/vhosttest"
 )
@@ -40,6 +42,8 @@ func guestIO(t *testing.T, vm *vhosttest.Guest, write []byte) ([]byte, byte) {
 	return bytes.TrimRight(block, "\x00"), answer.Status
 }
 
+var _ = tier.Add(TestKernelRunsExt4OnAVhostDisk, tier.Quick)
+
 func TestKernelRunsExt4OnAVhostDisk(t *testing.T) {
 	t.Parallel()
 	g := serve(t, nil, "--data-dir", t.TempDir())
@@ -51,8 +55,8 @@ func TestKernelRunsExt4OnAVhostDisk(t *testing.T) {
 		fio --minimal --name=check --size=48m --rw=randwrite --bsrange=4k-2m --direct=1 --ioengine=libaio --iodepth=16 --verify=crc32c --verify_state_save=0 >/dev/null
 		rm check.0.0 && echo kept >file && sync && fstrim . && cd / && umount /tmp/m && e2fsck -fn /dev/vda`)
 	const noKernel = 125
-	if o := finish(t, boot); o.code == noKernel && os.Getenv("CURVE_REQUIRE_TOOLS") == "" {
-		t.Skipf("NOT RUN: no guest can be booted here: %s", o.stderr)
+	if o := finish(t, boot); o.code == noKernel {
+		need.Missing(t, "no guest can be booted here: %s", o.stderr)
 	} else if o.code != 0 {
 		t.Fatalf("exit code %d: %s%s", o.code, o.stdout, o.stderr)
 	}
@@ -69,6 +73,8 @@ type vhostSocketJSON struct {
 	Volume, Socket, Problem string
 	Clients                 int
 }
+
+var _ = tier.Add(TestVhostSocketsReturnAfterARestart, tier.Quick)
 
 func TestVhostSocketsReturnAfterARestart(t *testing.T) {
 	t.Parallel()
@@ -216,6 +222,8 @@ func TestQEMUBootsWithThePrintedOptionsAndLibvirtAcceptsTheXML(t *testing.T) {
 		runQEMU(t, c.g, name, c.g.must(info...))
 	}
 }
+
+var _ = tier.Add(TestReplaceKeepsLocalNBDClients, tier.Quick)
 
 func TestReplaceKeepsLocalNBDClients(t *testing.T) {
 	t.Parallel()

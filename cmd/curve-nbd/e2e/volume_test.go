@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -34,6 +35,8 @@ func (g *gateway) open(volume string) *client.Conn {
 	g.t.Cleanup(func() { conn.Close() })
 	return conn
 }
+
+var _ = tier.Add(TestLifeOfAVolume, tier.Quick)
 
 func TestLifeOfAVolume(t *testing.T) {
 	t.Parallel()

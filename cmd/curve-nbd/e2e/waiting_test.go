@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func TestThrottledClientsLeaveTheLatencyLow(t *testing.T) {
@@ -63,6 +64,8 @@ func TestAHungS3IsReportedWithinAMinute(t *testing.T) {
 	u.do("task wait " + id)
 	u.do("health")
 }
+
+var _ = tier.Add(TestABackupThatS3KeepsRefusingIsReported, tier.Faults)
 
 func TestABackupThatS3KeepsRefusingIsReported(t *testing.T) {
 	t.Parallel()

@@ -7,8 +7,11 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
 	"github.com/opencurve/curve-nbd/backend/testkit/faults"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
+
+var _ = tier.Add(TestEmptySpaceCostsNothing, tier.Faults)
 
 // TestEmptySpaceCostsNothing: a gateway has as much to do with a volume as was written to
 // it, however large it is.

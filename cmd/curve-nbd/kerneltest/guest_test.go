@@ -179,7 +179,7 @@ type outcome struct {
 // run runs a command of curve-nbd against the gateway.
 func (g *gateway) run(args ...string) outcome {
 	g.t.Helper()
-	if !g.starts {
+	if !g.starts && !testing.Short() { // the few commands of the quick tier take less time than linking the resident
 		return runResident(g.t, append(slices.Clone(args), "--control", g.control)...)
 	}
 	return execute(g.t, []string{"CURVE_CONTROL=" + g.control}, os.Getenv("CURVE_NBD"), args...)

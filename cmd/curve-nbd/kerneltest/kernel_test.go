@@ -11,13 +11,15 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // rigBroken is the exit code of the script when there could be no guest.
 const rigBroken = 125
 
 // long is set for the long form, of `make test-kernel`.
-var long = os.Getenv("CURVE_KERNEL_LONG") == "1"
+var long = tier.LongKernel()
 
 func inForm[T any](short, whole T) T {
 	if long {
@@ -32,15 +34,22 @@ type part struct {
 	test func(*testing.T)
 }
 
-// shortParts are the tests of the guest that `make test` boots.
-var shortParts = []string{"^life_of_an_ext4$", "^gateway_killed$"}
+// guestTests are the tests within the guest of TestKernel.
+func guestTests() []part {
+	if testing.Short() {
+		return []part{{"life of an ext4", testExt4}, {"gateway killed", testGatewayKilled}}
+	}
+	return slices.Concat(deviceTests(), initiatorTests(), csiTests())
+}
+
+var _ = tier.Add(TestKernel, tier.Quick)
 
 // TestKernel boots a guest for itself, and is the tests within it.
 func TestKernel(t *testing.T) {
 	if os.Getenv("CURVE_IN_KERNEL") == "" {
 		t.Parallel()
 		if testing.Short() {
-			inGuest(t, shortParts...)
+			inGuest(t, "-q", sure(os.Executable())(t))
 		} else {
 			inGuest(t)
 		}
@@ -48,7 +57,7 @@ func TestKernel(t *testing.T) {
 	}
 	loadModule(t)
 	must(t, "modprobe", "-a", "iscsi_tcp", "sd_mod")
-	for _, p := range slices.Concat(deviceTests(), initiatorTests(), csiTests()) {
+	for _, p := range guestTests() {
 		t.Run(p.name, p.test)
 	}
 }
@@ -87,8 +96,7 @@ func deviceTests() []part {
 	return parts
 }
 
-// inGuest runs the tests in a guest, with flags of the script, and skips the test where there can be
-// none, unless CURVE_REQUIRE_TOOLS is set. It returns what the guest has printed.
+// inGuest runs the tests in a guest, with flags of the script. It returns what the guest has printed.
 func inGuest(t *testing.T, flags ...string) string {
 	t.Helper()
 	if err := testkit.DependOnSources("../../.."); err != nil {
@@ -98,8 +106,8 @@ func inGuest(t *testing.T, flags ...string) string {
 	cmd.Dir = "../../.."
 	out, err := cmd.CombinedOutput()
 	var exit *exec.ExitError
-	if errors.As(err, &exit) && exit.ExitCode() == rigBroken && os.Getenv("CURVE_REQUIRE_TOOLS") == "" {
-		t.Skipf("NOT RUN: no test with a real kernel, as no guest can be booted here:\n%s", out)
+	if errors.As(err, &exit) && exit.ExitCode() == rigBroken {
+		need.Missing(t, "no guest can be booted here: %s", out)
 	}
 	for _, line := range strings.Split(strings.TrimSpace(string(out)), "\n") {
 		if err != nil || strings.Contains(line, "--- ") || strings.Contains(line, "slowest") || strings.Contains(line, "checked") {
@@ -108,6 +116,9 @@ func inGuest(t *testing.T, flags ...string) string {
 	}
 	if err != nil {
 		t.Fatalf("in the guest: %v %s", err, regexp.MustCompile(`FAIL: \S+`).FindAll(out, -1))
+	}
+	if strings.Contains(string(out), "no tests to run") {
+		t.Fatalf("the guest has no test for %q", flags)
 	}
 	return string(out)
 }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // A ledger is a file on a volume, whose slots are overwritten in turn with their write's number. Its log is outside
@@ -26,6 +28,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, keepLedger(os.Args[1], log))
 		os.Exit(1)
 	}
+	tier.QuickOnlyIfAdded()
 	m.Run()
 }
 

@@ -5,7 +5,11 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestMachinesMakeACluster, tier.Machines)
 
 // TestMachinesMakeACluster follows docs/guide/cluster.md.
 func TestMachinesMakeACluster(t *testing.T) {
@@ -80,6 +84,8 @@ const (
 		sed -i 's/^data_dir:.*/mds: [10.0.0.1:6700, 10.0.0.2:6700, 10.0.0.3:6700]/' /etc/curve/curve-nbd.yaml
 		systemctl restart curve-nbd`
 )
+
+var _ = tier.Add(TestMachinesUpgradeFromRelease2, tier.Machines)
 
 // TestMachinesUpgradeFromRelease2 follows docs/guide/upgrade.md. It needs the history of the repository.
 func TestMachinesUpgradeFromRelease2(t *testing.T) {

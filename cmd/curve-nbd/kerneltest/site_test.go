@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // site is a set of guests of scripts/machines.sh, which are known by their numbers.
@@ -25,9 +26,7 @@ type site struct {
 
 // newSite builds the package into the directory "new", which the machines see.
 func newSite(t *testing.T) *site {
-	if !long {
-		t.Skip("runs in make test-kernel")
-	}
+	tier.Only(t, tier.Machines)
 	dir, err := os.MkdirTemp("/var/tmp", "curve-machines.")
 	if err != nil {
 		t.Fatal(err)

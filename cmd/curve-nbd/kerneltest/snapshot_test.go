@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
@@ -113,17 +115,18 @@ type bankSnapshot struct {
 // guestLink is the network device of a guest that has one.
 const guestLink = "vec0"
 
+var _ = tier.Add(TestDatabaseSnapshots, tier.Systemd)
+
 // TestDatabaseSnapshots runs testDatabaseSnapshots in a guest, and kills a leader every 20 s meanwhile. The
 // guest is too slow for a cluster too. So that runs outside, in a network namespace whose 127.0.0.1 the guest
 // reaches in place of its own.
 func TestDatabaseSnapshots(t *testing.T) {
-	if !long {
-		t.Skip("takes ten minutes: make test-kernel")
-	}
+	tier.Only(t, tier.Systemd)
 	program := os.Getenv("CURVE_NBD_IN_NAMESPACE")
 	if program == "" {
 		program = filepath.Join(t.TempDir(), "curve-nbd")
-		cmd := exec.Command("sh", "-c", `go build -o "$CURVE_NBD_IN_NAMESPACE" .. && exec unshare --net "$0" -test.v -test.run="$1"`, os.Args[0], t.Name())
+		sure(0, need.Program(program))(t)
+		cmd := exec.Command("unshare", "--net", os.Args[0], "-test.v", "-test.run="+t.Name())
 		cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), "CURVE_NBD_IN_NAMESPACE="+program), os.Stdout, os.Stderr
 		if err := cmd.Run(); err != nil {
 			t.Fatal(err)

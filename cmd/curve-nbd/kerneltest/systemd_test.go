@@ -9,7 +9,11 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestSystemd, tier.Systemd)
 
 // TestSystemd boots a guest whose first process is systemd, twice, and is the tests
 // within it: the package, its units and udev's names. The files of the first boot are
@@ -22,9 +26,7 @@ func TestSystemd(t *testing.T) {
 	var parts []part
 	switch os.Getenv("CURVE_BOOT") {
 	case "":
-		if testing.Short() {
-			t.Skip("runs in make test-all")
-		}
+		tier.SkipQuick(t)
 		t.Parallel()
 		wantShutdownInOrder(t, inGuest(t, "-s"))
 		return

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // unattended is a site whose machines are all called localhost. n1 has a mounted volume, and a unit that needs it.
@@ -46,6 +48,8 @@ func (s *site) awaitOn(n int, script string) {
 		return err == nil
 	})
 }
+
+var _ = tier.Add(TestMachinesComeBackByThemselves, tier.Machines)
 
 // TestMachinesComeBackByThemselves follows the accidents of docs/guide/production.md.
 func TestMachinesComeBackByThemselves(t *testing.T) {
@@ -169,8 +173,12 @@ const (
 	release4 = "e5591e7f"
 )
 
+var _ = tier.Add(TestMachinesUpgradeFromRelease3, tier.Machines)
+
 // TestMachinesUpgradeFromRelease3 follows docs/guide/upgrade.md. In release 3, the gateways of these machines are one owner.
 func TestMachinesUpgradeFromRelease3(t *testing.T) { upgradeMachinesFrom(t, release3) }
+
+var _ = tier.Add(TestMachinesUpgradeFromRelease4, tier.Machines)
 
 func TestMachinesUpgradeFromRelease4(t *testing.T) { upgradeMachinesFrom(t, release4) }
 
@@ -190,6 +198,8 @@ func upgradeMachinesFrom(t *testing.T, commit string) {
 	s.recovered("a power cut after the upgrade", 1, 2, 3)
 	s.unload()
 }
+
+var _ = tier.Add(TestMachinesKeepWhatRanThroughARemovalOfThePackage, tier.Machines)
 
 // TestMachinesKeepWhatRanThroughARemovalOfThePackage has one machine, with its volumes in a directory.
 func TestMachinesKeepWhatRanThroughARemovalOfThePackage(t *testing.T) {

@@ -12,17 +12,17 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // startMinIO runs the server that `scripts/deps.sh minio` installs. Its bucket "plain" exists.
 func startMinIO(t *testing.T) Location {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	tier.SkipQuick(t)
 	cache, _ := os.UserCacheDir()
 	program, err := exec.LookPath(cache + "/curve-nbd/minio/bin/minio")
-	if err != nil && os.Getenv("CURVE_REQUIRE_TOOLS") == "" {
-		t.Skip("SKIPPED, NOT TESTED: run scripts/deps.sh minio")
+	if err != nil {
+		need.Missing(t, "run scripts/deps.sh minio")
 	}
 	succeed(t, err)
 	free, err := net.Listen("tcp", "127.0.0.93:0") // an address of its own, so that no other test takes the port

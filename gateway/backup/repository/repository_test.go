@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -15,11 +14,14 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
+
+var _ = tier.Add(TestBackupsStayExactThroughCrashesAndPrunes, tier.Faults)
 
 func TestBackupsStayExactThroughCrashesAndPrunes(t *testing.T) {
 	seeds := byte(4)
-	if os.Getenv("CURVE_FAULTS_LONG") != "" {
+	if tier.LongFaults() {
 		seeds = 255
 	}
 	for seed := range seeds {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func TestFillFollowsTheChunkFiles(t *testing.T) {
@@ -31,9 +32,7 @@ func TestFillFollowsTheChunkFiles(t *testing.T) {
 
 // A full copyset of the default size, with scattered writes to every chunk after each of 30 snapshots.
 func TestStateOfManyLayersFitsIntoARaftSnapshot(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it needs 1 GiB of memory: make test-all runs it")
-	}
+	tier.SkipQuick(t) // it needs 1 GiB of memory
 	const size = 64 << 20
 	st, scattered := NewMachine(1, false).At(0, 0), slices.Repeat(BlockMap{1}, MapWords(size))
 	for id := range backend.ChunkID(256 << 30 / size) {

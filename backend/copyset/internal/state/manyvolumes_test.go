@@ -3,11 +3,11 @@ package state
 import (
 	"bytes"
 	"cmp"
-	"os"
 	"runtime"
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // applyEntry applies a command, as if a store made all its operations.
@@ -58,13 +58,15 @@ func heap() int64 {
 	return int64(s.HeapAlloc)
 }
 
+var _ = tier.Add(TestManyDeletedVolumesAreRememberedInLittle, tier.Faults)
+
 // What a copyset remembers of a million volumes that came and went takes less than 64
 // MiB, in memory and in a raft snapshot, and decides the same where that is installed.
-// Without CURVE_FAULTS_LONG it is a tenth of both.
+// Outside `make test-faults` it is a tenth of both.
 func TestManyDeletedVolumesAreRememberedInLittle(t *testing.T) {
 	const keep = 1000
 	volumes, limit := backend.VolumeID(100_000), int64(64<<20/10)
-	if os.Getenv("CURVE_FAULTS_LONG") == "1" {
+	if tier.LongFaults() {
 		volumes, limit = 10*volumes, 10*limit
 	}
 	before := heap()

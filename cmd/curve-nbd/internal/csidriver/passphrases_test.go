@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func TestPassphraseOutlastsTheDriverUntilItsVolumeIsUnstaged(t *testing.T) {
@@ -28,7 +30,7 @@ func TestPassphraseIsNeverWrittenToADisk(t *testing.T) {
 	defer os.RemoveAll(dir)
 	var on unix.Statfs_t
 	if must(t, unix.Statfs(dir, &on)); on.Type == unix.TMPFS_MAGIC {
-		t.Skip("/var/tmp is on no disk")
+		need.Missing(t, "/var/tmp is on no disk")
 	}
 	p := &passphrases{dir: dir}
 	err = p.keep("v", "sesame")

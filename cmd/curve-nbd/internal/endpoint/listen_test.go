@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 // Who says 0.0.0.0 has thought of IPv4, and of a firewall for it.
@@ -36,7 +37,7 @@ func TestListenerIsOfTheFamilyItSays(t *testing.T) {
 	} {
 		t.Run(c.address, func(t *testing.T) {
 			if c.ip6 && !has6() {
-				t.Skip("SKIPPED: there is no IPv6 here")
+				need.Missing(t, "there is no IPv6 here")
 			}
 			l, err := ListenTCP(c.address)
 			if err != nil {
@@ -99,6 +100,7 @@ func TestUnixSocketsHaveTheModeAndGroupThatTheirAddressSays(t *testing.T) {
 		}
 	}
 	if os.Getuid() == 0 {
+		need.Root(t)
 		other = 12345
 	}
 	for _, c := range []struct {

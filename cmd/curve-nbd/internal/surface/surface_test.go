@@ -1,3 +1,5 @@
+//go:build !quick
+
 package surface
 
 import (
@@ -7,9 +9,6 @@ import (
 )
 
 func TestLinesOfASample(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
 	// The directory is a part of this module, which ./... finds only from inside.
 	lines, err := Of("testdata/sample", "./...")
 	if err != nil {

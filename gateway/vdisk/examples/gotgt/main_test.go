@@ -1,11 +1,12 @@
 // gotgt v0.2.2 has data races between the goroutines of a connection.
 
-//go:build !race
+//go:build !race && !quick
 
 package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -15,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/gateway/vdisk/internal/qemutest"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 // inNamespace is set for the test's second process.
@@ -23,7 +24,7 @@ const inNamespace = "CURVE_VDISK_IN_NAMESPACE"
 
 // gotgt cannot be told to listen on loopback only, so the test runs in a network that has nothing else.
 func TestQemuUsesAVolumeThroughGotgt(t *testing.T) {
-	nbdtest.NeedTools(t, "qemu-io")
+	need.QEMUWithISCSI(t)
 	if os.Getenv(inNamespace) == "" {
 		runInNamespace(t)
 		return
@@ -45,7 +46,9 @@ func runInNamespace(t *testing.T) {
 		UidMappings: []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}},
 		GidMappings: []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}},
 	}
-	if said, err := cmd.CombinedOutput(); err != nil {
+	if said, err := cmd.CombinedOutput(); cmd.Process == nil {
+		need.Missing(t, "no user and network namespaces: %v", errors.Unwrap(err))
+	} else if err != nil {
 		t.Fatalf("in a user and network namespace: %v\n%s", err, said)
 	}
 }

@@ -8,16 +8,18 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func samples(t testing.TB) map[string][]byte {
+	need.Tools(t, "gzip", "xz", "zstd", "bzip2", "tar", "zip")
 	all := map[string][]byte{}
 	for _, pack := range []string{"gzip -c", "xz -0c --block-size=100", "zstd -c", "bzip2 -1c", "tar -b1 -c", "zip -q -"} {
 		cmd := exec.Command("sh", "-c", "seq 100 >disk; "+pack+" disk")
 		cmd.Dir = t.TempDir()
 		data, err := cmd.Output()
 		if err != nil {
-			t.Skipf("%s: %v", pack, err)
+			t.Fatalf("%s: %v", pack, err)
 		}
 		all[pack] = data
 	}
