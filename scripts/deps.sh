@@ -8,7 +8,7 @@
 # look for and the package that brings it.
 set -euo pipefail
 
-needs_run=(nbdinfo:libnbd-bin qemu-img:qemu-utils fio:fio curl:curl)
+needs_run=(nbdinfo:libnbd-bin qemu-img:qemu-utils fio:fio curl:curl "@/usr/lib/$(uname -m)-linux-gnu/qemu/block-iscsi.so:qemu-block-extra")
 needs_quick=( # make test
   gcc:gcc # for the guests and the race detector
   @/usr/include/stdlib.h:libc6-dev
@@ -46,6 +46,7 @@ needs_test=(
   mkfs.btrfs:btrfs-progs
   dmsetup:dmsetup
   cryptsetup:cryptsetup-bin
+  lvm:lvm2
   iscsi-test-cu:libiscsi-bin
   iscsid:open-iscsi
   multipathd:multipath-tools

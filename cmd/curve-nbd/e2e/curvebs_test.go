@@ -271,15 +271,14 @@ func TestCurveBSNamesChooseUserAndCluster(t *testing.T) {
 	if c := status.CurveBS; o.code == 2 || c == nil || c.User != u.name || strings.Join(c.MDS, ",") != u.mds {
 		t.Fatalf("map has started a gateway for %+v: %s", c, o.stderr)
 	}
-	for _, verb := range []string{"map", "unmap"} {
-		wantExit(t, g.cli(verb, "cbd:pool//nosuch_bob_"), 1, `is of user "bob"`)
-		wantExit(t, g.cli(verb, name+":"+otherConf), 1, "this gateway serves the one at")
-		wantExit(t, cli(t, []string{"CURVE_CONTROL=" + g.control, "CURVE_CURVE_CONF=" + otherConf}, verb, name), 1, "this gateway serves the one at")
-	}
+	wantExit(t, g.cli("map", "--no-exclusive", "cbd:pool//nosuch_bob_"), 3, "nosuch")
+	wantExit(t, g.cli("map", "cbd:pool//nosuch_root_"), 2, "password")
+	wantExit(t, g.cli("map", "--control-timeout=2s", name+":"+otherConf), 6, "CurveBS")
+	wantExit(t, g.cli("unmap", name+":"+otherConf), 3, "not mapped")
 	sameCluster := writeSecret(t, "mds.listen.addr="+strings.ReplaceAll(u.mds, "127.0.0.1", "localhost"))
 	wantExit(t, g.cli("unmap", name+":"+sameCluster), 3, "not mapped")
 
 	own := serve(t, nil, "--memory")
-	wantExit(t, own.cli("map", name+":"+u.conf), 1, "volumes of its own")
+	wantExit(t, own.cli("map", "--no-exclusive", name+":"+u.conf), 3, "nosuch")
 	wantExit(t, own.cli("unmap", name), 3, "means its own volume nosuch")
 }

@@ -76,6 +76,7 @@ var _ = tier.Add(TestReadmeQuickStartWorksAsItStands, tier.Quick)
 func TestReadmeQuickStartWorksAsItStands(t *testing.T) {
 	t.Parallel()
 	nbdtest.NeedTools(t, "make", "qemu-img", "nbdinfo", "nbdcopy", "fio", "curl")
+	need.QEMUWithISCSI(t)
 	blocks := codeBlocks(t, "README.md")
 	blocks = slices.DeleteFunc(blocks, func(b codeBlock) bool { return strings.HasPrefix(b.kind, "sh needs root") }) // TestKernel types these
 	if len(blocks) < 2 || !strings.HasPrefix(blocks[0].text, "make run ") {

@@ -97,8 +97,8 @@ func (g *gateway) replace() {
 	}
 }
 
-// start starts the gateway and waits until it serves.
-func (g *gateway) start(flags ...string) {
+// launch starts the gateway.
+func (g *gateway) launch(flags ...string) {
 	g.t.Helper()
 	log, err := os.OpenFile(g.logPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -116,6 +116,12 @@ func (g *gateway) start(flags ...string) {
 	exited := make(chan struct{})
 	g.exited = exited
 	go func() { defer close(exited); g.cmd.Wait() }()
+}
+
+// start starts the gateway and waits until it serves.
+func (g *gateway) start(flags ...string) {
+	g.t.Helper()
+	g.launch(flags...)
 	g.until("the gateway serves", func() bool {
 		healthy := false
 		g.ask(func(ctx context.Context, gw *control.Client) error {

@@ -41,11 +41,14 @@ func TestSystemd(t *testing.T) {
 			{"watchdog", testWatchdog},
 			{"reload and upgrade", testReload},
 			{"before the shutdown", testBeforeShutdown},
+			{"stacks before the shutdown", testStacksBeforeShutdown},
 		}
 	case "2":
-		parts = []part{{"after the boot", testAfterBoot}}
+		parts = []part{{"after the boot", testAfterBoot}, {"stacks after the boot", testStacksAfterBoot}}
 		if long {
 			parts = append(parts, part{"removal", testRemoval})
+		} else {
+			parts = append(parts, part{"cluster goes away", testClusterGoesAway})
 		}
 	}
 	for _, p := range parts {
@@ -318,7 +321,8 @@ func testBeforeShutdown(t *testing.T) {
 func wantShutdownInOrder(t *testing.T, printed string) {
 	t.Helper()
 	_, printed, _ = strings.Cut(printed, "--- PASS: TestSystemd")
-	last := -1
+	printed, _, _ = strings.Cut(printed, "=== RUN") // the second boot
+	last := 0
 	for _, step := range []string{
 		`srv-boots\.mount: Deactivated successfully`,
 		`unmapped boots from /dev/nbd`,
@@ -328,12 +332,12 @@ func wantShutdownInOrder(t *testing.T, printed string) {
 		`curve-nbd\.service: Deactivated successfully`,
 		`Powering off\.`,
 	} {
-		found := regexp.MustCompile(step).FindStringIndex(printed)
-		if found == nil || found[0] < last {
+		found := regexp.MustCompile(step).FindStringIndex(printed[last:])
+		if found == nil {
 			t.Errorf("%s is not in its place in the shutdown:\n%s", step, printed)
 			return
 		}
-		last = found[0]
+		last += found[0]
 	}
 }
 

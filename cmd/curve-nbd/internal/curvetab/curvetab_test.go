@@ -44,9 +44,9 @@ func TestTabEntriesBecomeRequests(t *testing.T) {
 		line string
 		want *controlpb.MapVolumeRequest
 	}{
-		{"+ /dev/nbd0 cbd:pool//team/db-1_user_ defaults", &controlpb.MapVolumeRequest{Volume: "team/db-1", Device: "/dev/nbd0", Image: "cbd:pool//team/db-1_user_"}},
+		{"+ /dev/nbd0 cbd:pool//team/db-1_user_ defaults", &controlpb.MapVolumeRequest{Volume: "team/db-1", Device: "/dev/nbd0", OrAny: true, Image: "cbd:pool//team/db-1_user_"}},
 		{"+ /dev/nbd0 a read-only,block-size=512,connections=4,timeout=7s,reattach-timeout=60,no-exclusive",
-			&controlpb.MapVolumeRequest{Volume: "a", Device: "/dev/nbd0", ReadOnly: true, BlockBytes: 512, Connections: 4, TimeoutNs: 7e9, ReattachTimeoutNs: 60e9, Shared: true}},
+			&controlpb.MapVolumeRequest{Volume: "a", Device: "/dev/nbd0", ReadOnly: true, BlockBytes: 512, Connections: 4, TimeoutNs: 7e9, ReattachTimeoutNs: 60e9, Shared: true, OrAny: true}},
 		{"+ /dev/nbd0 a nbds_max=8,max_part=4,device=/dev/nbd2,try-netlink,nebd-conf=/x",
 			&controlpb.MapVolumeRequest{Volume: "a", Device: "/dev/nbd2", NbdsMax: "8", MaxPart: "4"}},
 	} {
@@ -70,7 +70,7 @@ func TestMappedDevicesCanBeWrittenToTheTab(t *testing.T) {
 	for _, blockSize := range []int64{512, 4096} {
 		asked := &controlpb.MapVolumeRequest{
 			Volume: "a/b", Device: "/dev/nbd3", ReadOnly: true, BlockBytes: blockSize, Connections: 2, TimeoutNs: 9e9, ReattachTimeoutNs: 3600e9,
-			Shared: true, TryIoctl: true,
+			Shared: true, TryIoctl: true, OrAny: true,
 		}
 		d := &controlpb.Device{Path: "/dev/nbd3", Volume: "a/b", ReadOnly: true, BlockBytes: blockSize, Connections: 2, TimeoutNs: 9e9, ReattachTimeoutNs: 3600e9}
 		tab := &Table{lines: []Entry{EntryOf(d, asked)}}
@@ -198,5 +198,16 @@ func TestMountPointInQuotesKeepsItsSpaces(t *testing.T) {
 	table, err := parseTab(line)
 	if args := strings.Join(table.Entries()[0].mountArguments("d"), "|"); err != nil || table.String() != line || args != "-o|noatime|d|/my  disk" {
 		t.Errorf("%q, %q, %v", table, args, err)
+	}
+}
+
+func TestPutLeavesOtherVolumesAndTheOrderOfMounts(t *testing.T) {
+	tab, _ := parseTab("+ /dev/nbd1 outer defaults /srv\n+ /dev/nbd0 inner defaults /srv/inner\n")
+	tab.Put(Entry{Device: "/dev/nbd0", Image: "outer", options: "ro"}, func(e Entry) bool { return e.Image == "outer" })
+	if want := "+\tany\touter\tro\t/srv\n+\t/dev/nbd0\tinner\tdefaults\t/srv/inner\n"; tab.String() != want {
+		t.Errorf("the table is %q", tab)
+	}
+	if req, err := tab.Entries()[0].Request(false); err != nil || req.Device != "" {
+		t.Errorf("%v, %v", req, err)
 	}
 }

@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -140,4 +141,22 @@ func TestRestartIsRefusedIfItCouldCostTheQuorumOrAServer(t *testing.T) {
 	if err := restart(); !errors.Is(err, errPlanted) || len(b.started) > 0 {
 		t.Errorf("with bad settings: %v, and %q were restarted", err, b.started)
 	}
+}
+
+func TestGatewayThatDoesNotAnswerIsNotTakenForUnused(t *testing.T) {
+	b := newSite(t).newBox()
+	b.runGateway()
+	must(t, b.run(b.setUp()))
+	path := strings.TrimPrefix(b.control, "unix:")
+	must(t, os.Remove(path))
+	broken, err := net.Listen("unix", path)
+	must(t, err)
+	defer broken.Close()
+	go func() {
+		for conn, err := broken.Accept(); err == nil; conn, err = broken.Accept() {
+			conn.Close()
+		}
+	}()
+	b.refuses(control.ErrUnreachable, "volumes of its own", func() error { return b.run(b.setUp()) })
+	b.refuses(control.ErrUnreachable, "in use", func() error { return b.run(b.Leave(t.Context(), true)) })
 }
