@@ -187,6 +187,7 @@ func (m *meta) beginSession(ctx context.Context, f *file, owner string, unfenced
 	if !repeated {
 		s.previous = s.opened - 1
 	}
+	s.unowned.Store(answer.GetFile().GetEpoch())
 	s.lease.extend(answer.GetFile().GetSn(), asked)
 	s.fence.setEpoch(epoch, m.topology.note(answer.Chunkservers))
 	f.session.Store(s)

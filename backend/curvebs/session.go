@@ -34,6 +34,8 @@ type session struct {
 	// unrenewed is why the MDS refuses renewals, if it does.
 	unrenewed refusal
 	closed    atomic.Bool
+	// unowned is the last epoch of the MDS at which a sharer has found no owner.
+	unowned atomic.Uint64
 	// listing has an element while the open is being put into the volume's list.
 	listing chan struct{}
 
@@ -112,6 +114,10 @@ func (s *session) refresh(ctx context.Context) (*curvepb.File, error) {
 		return nil, fmt.Errorf("volume %q: %w", s.file.name(), err)
 	case described.GetEpoch() > present && !s.fence.off:
 		if err := s.fence.refused(ctx, described.GetEpoch()-1); err != nil {
+			return nil, err
+		}
+	case s.cluster.opts.Shared:
+		if err := s.yieldToOwner(ctx, described.GetEpoch()); err != nil {
 			return nil, err
 		}
 	}

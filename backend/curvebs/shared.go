@@ -37,3 +37,19 @@ func (m *meta) outdateOwners(ctx context.Context, f *file, owner string) error {
 	}
 	return nil
 }
+
+// yieldToOwner ends the open of a sharer if an owner has come, as one may while the sharer is cut off from the MDS. No
+// epoch fences a sharer, so this check comes before its write lease is renewed.
+func (s *session) yieldToOwner(ctx context.Context, epoch uint64) error {
+	if epoch == s.unowned.Load() {
+		return nil
+	}
+	listed, err := s.cluster.completeClientsOf(ctx, s.file)
+	if err != nil {
+		return err
+	} else if owners := s.cluster.rivals(listed, s.owner); len(owners) > 0 {
+		return s.fence.lose(describe(owners) + " has opened it for itself")
+	}
+	s.unowned.Store(epoch)
+	return nil
+}

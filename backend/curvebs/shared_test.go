@@ -36,6 +36,9 @@ func TestSharersReadEachOthersWritesAndKeepOwnersOut(t *testing.T) {
 			r.Error("sharing is reported as a problem")
 		}
 		b.put(0, 4)
+		owned = r.host("heir", takingOver, forced).open("v")
+		r.fails(<-b.putLater(0, 5), backend.ErrStaleEpoch)
+		owned.has(0, 4)
 	})
 }
 

@@ -9,6 +9,8 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+
+	"github.com/opencurve/curve-nbd/backend/await"
 )
 
 // unit runs Release for the package. A gateway that does so by itself must not wait for that job, which waits for it.
@@ -22,8 +24,14 @@ func UnderWay(ctx context.Context) (bool, error) {
 	if _, err := os.Stat("/run/systemd/system"); errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
-	found, err := listJobs(ctx)
-	return found.shutsDown, err
+	// When systemd stops a unit, it signals all its processes, also a systemctl that has just begun. It answers only after
+	// it has done so. Therefore the question is repeated, and a process that starts after the answer is safe.
+	for {
+		found, err := listJobs(ctx)
+		if ended, ran := errors.AsType[*exec.ExitError](err); !ran || ended.Exited() || !await.Sleep(ctx, poll) {
+			return found.shutsDown, err
+		}
+	}
 }
 
 func listJobs(ctx context.Context) (jobs, error) {
