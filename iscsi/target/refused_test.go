@@ -1,10 +1,14 @@
 package target_test
 
 import (
+	"context"
 	"log/slog"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 )
@@ -59,5 +63,35 @@ func TestNewsInAnAnswerThatIsNotSentAreTold(t *testing.T) {
 	}
 	if r := i.do(command{cdb: testUnitReady()}); r.status != checkCondition || r.code() != 0x2900 {
 		t.Errorf("%v, want the unit attention", r)
+	}
+}
+
+// cutOff are metadata whose records cannot be refreshed while away is set.
+type cutOff struct {
+	backend.Meta
+	away atomic.Bool
+}
+
+func (c *cutOff) RecordChanges(ctx context.Context, prefix string, mark uint64) ([]backend.Record, uint64, error) {
+	if c.away.Load() {
+		return nil, 0, backend.ErrUnreachable
+	}
+	return c.Meta.RecordChanges(ctx, prefix, mark)
+}
+
+func TestLoginWithoutAnMDSIsNotRefusedForGood(t *testing.T) {
+	b, err := embedded.OpenMemory(embedded.Options{})
+	must(t, err)
+	meta := &cutOff{Meta: b.Meta()}
+	p := newPortal(meta, b.Chunks(), setup{})
+	p.makeTarget(t, setup{})
+	p.listen(t, setup{}, b.Close)
+	meta.away.Store(true)
+	for name, want := range map[string]iscsi.LoginStatus{targetName: iscsi.StatusSuccess, targetName + "-new": iscsi.StatusUnavailable} {
+		i := p.dial(t)
+		l, err := i.tryLogin([]string{"InitiatorName=" + i.name, "TargetName=" + name, "SessionType=Normal", "AuthMethod=None"}, usual...)
+		if i.close(); err != nil || l.Status != want {
+			t.Errorf("%s: %v, %v", name, l.Status, err)
+		}
 	}
 }

@@ -1,7 +1,9 @@
 package replicated_test
 
 import (
+	"context"
 	"errors"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -231,4 +233,27 @@ func TestASilentLearnerChangesNoNumberOfVoters(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestASilentNeighbourDoesNotHideThatADirectoryIsACopy(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		original, copied := startOne(t), newOne(t)
+		original.store()
+		original.stop()
+		if err := errors.Join(os.CopyFS(copied.dir, os.DirFS(original.dir)), original.start()); err != nil {
+			t.Fatal(err)
+		}
+		original.store()
+		const silent = "127.0.0.1:1"
+		copied.opts = func(o *replicated.Options) {
+			o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+				if address == silent {
+					<-ctx.Done()
+					return nil, ctx.Err()
+				}
+				return virtual.Dial(ctx, address)
+			}
+		}
+		refused(t, "a copy", copied.start(silent), backend.ErrExists, "copy of its directory")
+	})
 }
