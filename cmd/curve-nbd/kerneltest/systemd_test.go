@@ -321,6 +321,9 @@ func testBeforeShutdown(t *testing.T) {
 func wantShutdownInOrder(t *testing.T, printed string) {
 	t.Helper()
 	_, printed, _ = strings.Cut(printed, "--- PASS: TestSystemd")
+	if killed := regexp.MustCompile(`curve-nbd\S*: Failed with result 'timeout'`).FindString(printed); killed != "" {
+		t.Errorf("at a shutdown: %s", killed)
+	}
 	printed, _, _ = strings.Cut(printed, "=== RUN") // the second boot
 	last := 0
 	for _, step := range []string{

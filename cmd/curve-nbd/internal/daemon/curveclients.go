@@ -178,6 +178,7 @@ func (c *curveClients) problems() (found []problem.Problem) {
 	return found
 }
 
+// close fails the requests that still wait. It may be repeated.
 func (c *curveClients) close(ctx context.Context) (err error) {
 	for _, other := range c.all() {
 		err = errors.Join(err, other.Close(ctx), other.cluster.Close())

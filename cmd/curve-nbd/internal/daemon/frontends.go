@@ -71,7 +71,7 @@ func (p *gatewayParts) drain(ctx context.Context, shutdown func(context.Context)
 	var closeErr error
 	closed := make(chan struct{})
 	inTime := context.AfterFunc(ctx, func() {
-		closeErr = p.gw.Close(ctx)
+		closeErr = errors.Join(p.gw.Close(ctx), p.devices.curve.close(ctx))
 		close(closed)
 	})
 	err := shutdown(ctx)
