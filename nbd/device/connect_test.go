@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -113,4 +114,25 @@ func TestStoreThatIsAwayHoldsUpOnlyItsOwnDevices(t *testing.T) {
 	}
 	away.Store(false)
 	r.until("the other device works", func() bool { return r.kernel.working(1) })
+}
+
+func TestOfSeveralUnmapsOneSucceedsAndTheOthersFindNothing(t *testing.T) {
+	r := newRig(t)
+	for range 20 {
+		r.mapped(spec("a"))
+		var all sync.WaitGroup
+		var done atomic.Int32
+		for range 8 {
+			all.Go(func() {
+				if _, err := r.Unmap(t.Context(), "a", false); err == nil {
+					done.Add(1)
+				} else if !errors.Is(err, backend.ErrNotFound) {
+					t.Error(err)
+				}
+			})
+		}
+		if all.Wait(); done.Load() != 1 {
+			t.Fatalf("%d have unmapped it", done.Load())
+		}
+	}
 }

@@ -52,6 +52,8 @@ type mapping struct {
 	fresh  time.Time
 	// updating is set while update is at work.
 	updating atomic.Bool
+	// unmapping has a token while an Unmap without force is at work.
+	unmapping chan struct{}
 	// wake has a token when the keeper should look.
 	wake chan struct{}
 	// life ends when the keeper is to stop; kept is closed when it has.
@@ -75,6 +77,7 @@ type mapping struct {
 
 func newMapping(m *Manager, r record, state string) *mapping {
 	d := &mapping{manager: m, record: r, state: state, changed: time.Now(), giveUp: r.Timeout, wake: make(chan struct{}, 1), kept: make(chan struct{})}
+	d.unmapping = make(chan struct{}, 1)
 	d.life, d.stop = context.WithCancel(context.Background())
 	if r.Store == "" {
 		d.gateway.Store(m.gateway)

@@ -28,6 +28,15 @@ func (m *Manager) Unmap(ctx context.Context, target string, force bool) (Device,
 	}
 	release := func() {}
 	if !force {
+		select { // a second Unmap would flush a device that the first has disconnected
+		case d.unmapping <- struct{}{}:
+			defer func() { <-d.unmapping }()
+		case <-ctx.Done():
+			return d.device(), fmt.Errorf("%w: %s is being unmapped already", backend.ErrBusy, d.path())
+		}
+		if !slices.Contains(m.list(), d) {
+			return Device{}, fmt.Errorf("%w: %s is not mapped here", backend.ErrNotFound, target)
+		}
 		if release, err = m.claim(ctx, d); err != nil {
 			return d.device(), err
 		}

@@ -65,7 +65,9 @@ func Map(ctx context.Context, g Gateway, req *controlpb.MapVolumeRequest, o MapO
 			return nil, err
 		}
 		d, err := n.mapVolume(deadline, g, gw, name, req)
-		if err != nil {
+		if errors.Is(err, backend.ErrExists) && o.Boot {
+			return nil, fmt.Errorf("%w; to map it at boot too, add the line `+ any VOLUME defaults` to %s", err, o.Tab)
+		} else if err != nil {
 			return nil, err
 		}
 		if asCurve := req.CurveMds != nil; o.Boot || asCurve {

@@ -117,6 +117,9 @@ func (h Host) startGateway(ctx context.Context, g Gateway, path string, name cur
 	if err := awaitGateway(ctx, g, child); err != nil {
 		return fmt.Errorf("%w; see %s", err, logPath)
 	}
+	if status, _ := Call(ctx, g, GetStatus); status.GetCurvebs() == nil && status.GetDataDir() != "" {
+		g.Notes.add("it serves the volumes in %s, until `curve-nbd stop`", plain.Name(status.DataDir))
+	}
 	return nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/process"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
+	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
 // StopOptions applies to Stop.
@@ -22,11 +23,11 @@ type StopOptions struct {
 func Stop(ctx context.Context, g Gateway, o StopOptions) error {
 	switch runs, err := g.Runs(ctx); {
 	case err != nil && !o.Force:
-		return err
+		return fmt.Errorf("%w; --force sends the signal without asking", err)
 	case err == nil && !runs && o.MissingOK:
 		return nil
 	case err == nil && !runs:
-		return g.absent()
+		return fmt.Errorf("%w: no gateway answers at %s, so there is none to stop", control.ErrUnreachable, g.Address)
 	case !o.Force:
 		if err := checkNoDevices(ctx, g); err != nil {
 			return err

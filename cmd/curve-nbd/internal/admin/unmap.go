@@ -44,6 +44,8 @@ func Unmap(ctx context.Context, g Gateway, target string, o UnmapOptions) error 
 	}
 	if errors.Is(err, backend.ErrNotFound) && o.MissingOK {
 		return nil
+	} else if errors.Is(err, backend.ErrBusy) && !o.Unmount && !o.Force {
+		return fmt.Errorf("%w; --unmount takes down what is on it, and waits for its users", err)
 	}
 	return err
 }
