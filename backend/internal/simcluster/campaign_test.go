@@ -63,7 +63,7 @@ func TestClusterSurvivesFaults(t *testing.T) {
 		c.count = 100
 	}
 	began, reached, ran := time.Now(), map[string]int{}, 0
-	var failed []uint64
+	var failed, excused []uint64
 	c.run(t, func(out outcome) bool {
 		ran++
 		for path, times := range out.Reached {
@@ -72,6 +72,8 @@ func TestClusterSurvivesFaults(t *testing.T) {
 		if len(out.Violations) > 0 {
 			failed = append(failed, out.Seed)
 			showFailure(t, out, len(failed) == 1)
+		} else if out.Excused {
+			excused = append(excused, out.Seed)
 		}
 		return *runFor == 0 || time.Since(began) < *runFor
 	})
@@ -81,6 +83,11 @@ func TestClusterSurvivesFaults(t *testing.T) {
 	fmt.Printf("%d seeds in %v, with %.2f s of processor time each\n", ran, time.Since(began).Round(time.Second), c.used.Seconds()/float64(ran))
 	if slices.Sort(failed); len(failed) > 0 {
 		t.Errorf("%d seeds fail: %v", len(failed), failed)
+	}
+	if slices.Sort(excused); len(excused) > 1+ran/rareLimit {
+		t.Errorf("too many seeds are excused from progress: %v", excused)
+	} else if len(excused) > 0 {
+		fmt.Printf("these seeds have lost a quorum, and are excused from progress: %v\n", excused)
 	}
 	if rare := tooRare(reached, ran); len(rare) > 0 {
 		t.Errorf("fewer than one in %d seeds reach: %s", rareLimit, strings.Join(rare, "; "))
@@ -243,6 +250,8 @@ func TestSeed(t *testing.T) {
 	if len(out.Violations) > 0 {
 		showFailure(t, out, !*follow)
 		t.Fail()
+	} else if out.Excused {
+		t.Skip("the seed has lost a quorum, and is excused from progress")
 	}
 }
 

@@ -38,6 +38,8 @@ type nemesis struct {
 	// damaged is the chunkserver that the random faults damage, or nil. rotten are those whose disks have rotted.
 	damaged *machine
 	rotten  []*machine
+	// stalled is set once a copyset may have lost its quorum for good. Copysets without a leader then need not settle.
+	stalled bool
 }
 
 type heal struct {

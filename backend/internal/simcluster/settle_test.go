@@ -33,11 +33,16 @@ func (n *nemesis) settle() (all []backend.CopysetInfo, err error) {
 		n.replaceIfRefused()
 		all, _ = n.meta.Copysets(n.life) // without an answer there are none
 		n.checkPools(all)
+		known := len(all)
+		all = slices.DeleteFunc(all, func(info backend.CopysetInfo) bool {
+			_, led := info.Replicas[info.Leader]
+			return n.stalled && !led
+		})
 		var applied []uint64
 		for _, info := range all {
 			applied = append(applied, info.Applied)
 		}
-		if len(all) < n.copysets || slices.ContainsFunc(all, n.unsettled) || !slices.Equal(applied, before) || since.IsZero() {
+		if known < n.copysets || slices.ContainsFunc(all, n.unsettled) || !slices.Equal(applied, before) || since.IsZero() {
 			since, before = time.Now(), applied
 		}
 		return time.Since(since) > reportEvery*3/2
@@ -166,7 +171,7 @@ func (n *nemesis) compareReplicas() error {
 			next := info.Peers[(i+1)%len(info.Peers)]
 			for file, data := range files[id] {
 				if chunks[file&backend.MaxLayeredChunk].Copyset == info.ID && !bytes.Equal(data, files[next][file]) {
-					return fmt.Errorf("the replicas differ: %v on %v and on %v, in %s", file, id, next, difference(data, files[next][file]))
+					return fmt.Errorf("%w: %v on %v and on %v, in %s", errReplicasDiffer, file, id, next, difference(data, files[next][file]))
 				}
 			}
 		}

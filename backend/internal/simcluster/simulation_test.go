@@ -21,10 +21,14 @@ const faultTime = 8 * time.Second
 // errViolated ends a phase early, since the run has failed already.
 var errViolated = errors.New("an invariant is violated")
 
+var errReplicasDiffer = errors.New("the replicas differ")
+
 // outcome is the result of one seed.
 type outcome struct {
 	Seed       uint64
 	Violations []string
+	// Excused is set if the seed has ended at a stall that its faults justify. It has then neither failed nor passed.
+	Excused bool
 	// Reached counts how often each marked path was taken.
 	Reached map[string]int
 	// text has the faults and the logs of all servers. stacks show what a cluster that stands still waits for.
@@ -58,7 +62,7 @@ func simulate(t *testing.T, seed uint64, planted bug) outcome {
 			}
 			_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1) // a strings.Builder does not fail
 		}
-		out.Reached = rare.TakeCounts()
+		out.Reached, out.Excused = rare.TakeCounts(), n.stalled
 		n.mu.Lock()
 		out.Violations, out.text, out.stacks = slices.Clone(n.violations), n.text.String(), stacks.String()
 		n.mu.Unlock()
@@ -120,12 +124,32 @@ func (n *nemesis) exercise() error {
 		switch err := phase.run(); {
 		case errors.Is(err, errNoProgress) && n.quorumIsLost():
 			n.log.Warn("the faults have left a copyset without a quorum, so no progress is owed", "err", err)
-			return nil
+			return n.compareAfterStall()
 		case err != nil:
 			return fmt.Errorf("%s: %w", phase.name, err)
 		}
 	}
 	return nil
+}
+
+// compareAfterStall ends all faults, and compares the replicas of the copysets that still have a leader. The stalled
+// requests may keep those from settling, which is no failure.
+func (n *nemesis) compareAfterStall() error {
+	n.stalled = true
+	n.load.paused.Store(true)
+	n.pauseUsers(true)
+	n.healAllBut(nil)
+	n.refusals.faultsChanged(false)
+	time.Sleep(progressBound)
+	err := n.scrubRotten()
+	if err == nil {
+		err = n.compareReplicas()
+	}
+	if err != nil && !errors.Is(err, errReplicasDiffer) {
+		n.log.Warn("the replicas cannot be compared", "err", err)
+		return nil
+	}
+	return err
 }
 
 func (n *nemesis) startSettled() error {

@@ -3,12 +3,15 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"io"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/opencurve/curve-nbd/internal/need"
@@ -196,12 +199,41 @@ func TestQemuUsesAUnitOfLargeBlocks(t *testing.T) {
 		"read -P 0xa5 1M 1M", "read -P 0 2M 64k", "read -P 0xa5 2112k 64k", "read -P 0 3M 64k", "write -P 0x5a 1M 512", "read -P 0x5a 1M 512", "read -P 0xa5 1049088 3584")
 }
 
+// relayOnce returns an address that leads to another one. A second connection fails the test.
+func relayOnce(t *testing.T, to string) string {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	var accepting sync.WaitGroup
+	t.Cleanup(func() { listener.Close(); accepting.Wait() })
+	accepting.Go(func() {
+		for n := 1; ; n++ {
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			if n == 2 {
+				t.Error("the client has had to connect again")
+			}
+			server, err := net.Dial("tcp", to)
+			if err != nil {
+				client.Close()
+				continue
+			}
+			go func() { _, _ = io.Copy(server, client); server.Close() }()
+			go func() { _, _ = io.Copy(client, server); client.Close() }()
+		}
+	})
+	return listener.Addr().String()
+}
+
 // TestIdleSessionStays: after 5 s of nothing the initiator asks whether the target
-// lives, which ends the sessions of some.
+// lives, which ends the sessions of some. QEMU would log in again without a word, so its connections are counted.
 func TestIdleSessionStays(t *testing.T) {
 	u := serveUnit(t, "qemu-io")
 	t.Parallel()
-	u.io(u.url, "write -P 0xa5 0 64k", "sleep 12000", "read -P 0xa5 0 64k", "write -P 0x5a 0 64k", "read -P 0x5a 0 64k")
+	portal := strings.TrimPrefix(u.portal, "iscsi://")
+	url := strings.Replace(u.url, portal, relayOnce(t, portal), 1)
+	u.io(url, "write -P 0xa5 0 64k", "sleep 12000", "read -P 0xa5 0 64k", "write -P 0x5a 0 64k", "read -P 0x5a 0 64k")
 }
 
 var _ = tier.Add(TestNBDAndISCSIShareAVolume, tier.Quick)
