@@ -12,7 +12,7 @@ IMAGE ?= localhost/curve-nbd:latest
 
 help:
 	@echo 'make run     build, serve ./data with a demo volume, print what to try; Ctrl-C stops'
-	@echo 'make test    unit tests, simulations, the main job with real clients, one guest boot: 5 minutes'
+	@echo 'make test    unit tests, simulations, the main job with real clients, two guests: 3 to 4 minutes, once compiled'
 	@echo 'make test-all  every test, and the race detector: an hour or more'
 	@echo 'make test-faults  the long form of the fault tests, with bounds on stalls: an hour'
 	@echo 'make test-kernel  the long form of the kernel tests: hours of /dev/nbdX, iSCSI and accidents in guests'
@@ -30,8 +30,9 @@ help:
 	@echo 'make gen     regenerate code from .proto files'
 	@echo 'make clean   remove what was built (not ./data)'
 
+# Fewer garbage collections save the compiler a sixth of its time.
 build:
-	CGO_ENABLED=0 $(GO) build -trimpath -o bin/ ./cmd/curve-nbd
+	GOGC=400 GOMEMLIMIT=1GiB CGO_ENABLED=0 $(GO) build -trimpath -o bin/ ./cmd/curve-nbd
 
 deb:
 	@scripts/deb.sh bin

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
@@ -26,6 +27,7 @@ func openFiles(t testing.TB) int {
 }
 
 func TestTenThousandConnectsLeaveNothing(t *testing.T) {
+	tier.SkipQuick(t)
 	for _, network := range []string{"unix", "tcp"} {
 		tg := serve(t, setup{network: network})
 		polite := connect(t, tg, client.SimpleReplies)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
@@ -53,6 +54,7 @@ func TestInteropNbdinfoListsExports(t *testing.T) {
 
 // Each of these asks several things about every export, over one connection.
 func TestInteropListsOfThousandsOfExports(t *testing.T) {
+	tier.SkipQuick(t)
 	const count = 2000
 	volumes := make([]backend.VolumeSpec, count)
 	for i := range volumes {

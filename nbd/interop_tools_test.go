@@ -43,11 +43,15 @@ func tryTool(t *testing.T, name string, args ...string) (stdout, stderr string, 
 }
 
 // overBoth runs an interop test over unix and TCP, on memory and on disk, with a volume
-// that is quickly copied.
+// that is quickly copied. The quick tier has two of the four pairs.
 func overBoth(t *testing.T, test func(t *testing.T, tg *target)) {
 	for _, network := range []string{"unix", "tcp"} {
-		t.Run(network+" memory", func(t *testing.T) { test(t, serve(t, setup{network: network, size: 32 * mib})) })
-		t.Run(network+" disk", func(t *testing.T) { test(t, serve(t, setup{network: network, size: 32 * mib, dir: t.TempDir()})) })
+		if network == "unix" || !testing.Short() {
+			t.Run(network+" memory", func(t *testing.T) { test(t, serve(t, setup{network: network, size: 32 * mib})) })
+		}
+		if network == "tcp" || !testing.Short() {
+			t.Run(network+" disk", func(t *testing.T) { test(t, serve(t, setup{network: network, size: 32 * mib, dir: t.TempDir()})) })
+		}
 	}
 }
 

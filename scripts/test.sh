@@ -2,7 +2,7 @@
 # Runs the tests, and ends with a summary that has the lines that failed.
 #
 #   scripts/test.sh        `make test`: the short form of the unit tests and simulations, the
-#                          tests of the main job with real clients, and one guest boot
+#                          tests of the main job with real clients, and two guest boots
 #   scripts/test.sh all    `make test-all`: every test, and the race detector
 #
 # Tests declare their tier and their needs themselves: see internal/tier and internal/need.
@@ -39,8 +39,10 @@ if [[ ${1:-} == all ]]; then
 else
   # The tag quick leaves out the files that need large modules for tests of other tiers.
   find_tests planted,quick
-  run units -tags planted,quick -short -p 4 "${units[@]}"
-  run programs -tags planted,quick -short -parallel 3 "${programs[@]}"
+  # The front ends go first. Their tests mostly wait, and would leave the processors idle at the end.
+  mapfile -t units < <(printf '%s\n' "${units[@]}" | tac)
+  GOGC=400 GOMEMLIMIT=1GiB run units -tags planted,quick -short -p 6 "${units[@]}"
+  run programs -tags planted,quick -short -parallel 4 "${programs[@]}"
 fi
 
 scripts/summary.sh -l 10 "make test${1:+-$1}" "$status" $((SECONDS - start)) "$logs"/*

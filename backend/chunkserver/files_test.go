@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func readAll(disk *crashfs.FS, path string) ([]byte, error) {
@@ -97,7 +98,7 @@ func TestReplicaIsNotOKUntilItHasItsFiles(t *testing.T) {
 			return errors.Join(disk.Remove(placedFile), cutAges(disk))
 		},
 	} {
-		for _, crash := range []bool{false, true} {
+		for _, crash := range tier.Size([]bool{true}, []bool{false, true}) {
 			t.Run(fmt.Sprint(name, ", crash ", crash), virtual.Test(func(t *testing.T) {
 				p, victim := startWithFiles(t, crash)
 				if err := harm(p.disks[victim]); err != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 const placedFile = "/data/chunks/64/0000000000000064"
@@ -49,6 +50,9 @@ func TestPartialTrimsNeedNoSpace(t *testing.T) {
 		for _, wait := range []time.Duration{0, time.Minute} { // at first, the log names the places
 			for _, punches := range []bool{true, false} {
 				t.Run(fmt.Sprint(c, wait, punches), virtual.Test(func(t *testing.T) {
+					if wait > 0 && c.off != 3584 {
+						tier.SkipQuick(t)
+					}
 					p := startPlacing(t, version.Current)
 					p.write(0, 1<<20)
 					time.Sleep(time.Second + wait)

@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // watchedPeers count the chunks that are compared in full. Requests to the server hung get no answer.
@@ -71,7 +72,10 @@ func TestAbsenceCostsWhatWasMissed(t *testing.T) {
 			g.restart(g.third(l, away).id)
 			g.restart(l.id)
 		},
-		"an hour passes": func(*rig, *member) { time.Sleep(time.Hour) },
+		"an hour passes": func(g *rig, _ *member) {
+			tier.SkipQuick(g.t)
+			time.Sleep(time.Hour)
+		},
 	} {
 		t.Run(name, virtual.Test(func(t *testing.T) {
 			g, c, w := newFilledRig(t, 80) // enough for the journal to be pruned

@@ -43,7 +43,7 @@ const (
 var _ = tier.Add(TestReplayAndCatchUpKeepSnapshots, tier.Faults)
 
 func TestReplayAndCatchUpKeepSnapshots(t *testing.T) {
-	seeds := uint64(30)
+	seeds := tier.Size[uint64](10, 30)
 	if tier.LongFaults() {
 		seeds = 2000
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func (p peers) ListChanges(ctx context.Context, server backend.ServerID, _ backend.CopysetID, req ChangesRequest) (Changes, error) {
@@ -54,7 +55,7 @@ func startFarBehind(t *testing.T, chunks backend.ChunkID) (g *rig, c *client, m 
 }
 
 func TestCatchUpEndsThoughTheLogIsTruncatedDuringEachComparison(t *testing.T) {
-	for _, chunks := range []backend.ChunkID{8, 700} { // 700 take longer than a source tracks changes unasked
+	for _, chunks := range tier.Size([]backend.ChunkID{8}, []backend.ChunkID{8, 700}) { // 700 take longer than a source tracks changes unasked
 		virtual.Run(t, func(t *testing.T) {
 			g, c, m, paced := startFarBehind(t, chunks)
 			for i := 0; m.replica.Load().Applied() < g.leader().replica.Load().Applied(); i++ {
@@ -76,7 +77,7 @@ func TestCatchUpEndsThoughTheLogIsTruncatedDuringEachComparison(t *testing.T) {
 }
 
 func TestCatchUpInRoundsLeavesTheSameChunks(t *testing.T) {
-	for seed := range uint64(12) {
+	for seed := range tier.Size[uint64](2, 12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				g, c, m, _ := startFarBehind(t, 6)

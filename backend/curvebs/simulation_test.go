@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
 	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 var seeds = flag.Int("seeds", 100, "how many seeds the simulation runs")
@@ -179,7 +180,7 @@ func (device) Close() error { return nil }
 
 func TestNoWriteOfAFormerOwnerIsSeenAfterATakeOver(t *testing.T) {
 	anywhere(t, func(r *rig) {
-		if verdict := takeTurns(r, 20); verdict.Answer != audit.Linearizable {
+		if verdict := takeTurns(r, tier.Size(2, 20)); verdict.Answer != audit.Linearizable {
 			r.Error(verdict)
 		} else {
 			r.Log(verdict)

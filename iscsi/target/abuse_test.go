@@ -238,6 +238,7 @@ var _ = tier.Add(TestManyLogins, tier.Faults)
 
 // Logins leave nothing behind, and the last are as fast as the first.
 func TestManyLogins(t *testing.T) {
+	tier.SkipQuick(t)
 	p := serve(t, setup{})
 	once := func(n int) {
 		nc, err := net.Dial("tcp", p.address)

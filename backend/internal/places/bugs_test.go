@@ -6,9 +6,11 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend/internal/places"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func TestPowerCutsFindEachBrokenRule(t *testing.T) {
+	tier.SkipQuick(t)
 	const patience = 3000
 	defer places.Plant(places.NoBug)
 	for name, bug := range map[string]places.Bug{
@@ -33,6 +35,7 @@ func TestPowerCutsFindEachBrokenRule(t *testing.T) {
 }
 
 func TestPowerCutsFindMasksThatAreWrittenBeforeTheirMap(t *testing.T) {
+	tier.SkipQuick(t)
 	defer places.Plant(places.NoBug)
 	places.Plant(places.MasksBeforeMap)
 	if surviveWithMasks(t) == nil {

@@ -360,7 +360,7 @@ func freeAll(r *replica, fsys disk.FS) error {
 func TestPlacesSurvivePowerCuts(t *testing.T) {
 	seeds := uint64(600)
 	if testing.Short() {
-		seeds = 50
+		seeds = 15
 	}
 	for seed := range seeds {
 		if err := survive(t, seed); err != nil {

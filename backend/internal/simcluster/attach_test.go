@@ -34,7 +34,7 @@ var attachSeeds = flag.Uint64("attachments", 200, "how many seeds the model test
 func TestAttachmentsKeepTheirRules(t *testing.T) {
 	seeds := *attachSeeds
 	if testing.Short() {
-		seeds = 4
+		seeds = 1
 	}
 	for seed := *firstSeed; seed < *firstSeed+seeds; seed++ {
 		if err := runAttachments(t, seed); err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -346,6 +347,7 @@ func TestPoolGoesOnAfterTheLossOfAllReplicas(t *testing.T) {
 }
 
 func TestStoppedPoolDoesNotHoldUpThePurgesOfOthers(t *testing.T) {
+	tier.SkipQuick(t)
 	withTwoPools(t, func(p twoPools) {
 		p.must(p.owner.moveTo(secondPool))
 		p.owner.close()

@@ -29,7 +29,7 @@ import (
 func TestRestoredMetadataGiveRightBytesOrAnError(t *testing.T) {
 	count := uint64(200)
 	if testing.Short() {
-		count = 10
+		count = 3
 	}
 	for i := range cmp.Or(*seeds, count) {
 		t.Run(fmt.Sprint("seed ", *firstSeed+i), func(t *testing.T) { restoreAfter(t, *firstSeed+i, (*restoreRun).makeHistory) })

@@ -7,6 +7,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/cluster"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // smallDisk counts for six replicas.
@@ -20,7 +21,7 @@ func newSmallSite(t *testing.T, opts cluster.Options) *site {
 }
 
 func TestOldAndNewDataSpreadOverNewDisks(t *testing.T) {
-	for seed := range uint64(20) {
+	for seed := range tier.Size[uint64](4, 20) {
 		s := newSmallSite(t, byDefault)
 		s.rng = rand.New(rand.NewPCG(seed, 0))
 		segments := []int{3, 48}[seed%2] // nearly empty, and half full
@@ -106,6 +107,7 @@ func TestAnAddedCopysetGetsNoChunksBeforeItHasALeader(t *testing.T) {
 }
 
 func TestAVolumeStaysOnFewCopysetsOfALargeCluster(t *testing.T) {
+	tier.SkipQuick(t)
 	s := newSite(t, byDefault)
 	s.addMachines(5, 12, 8e12)
 	s.wantCopysets("with 60 disks", 580)

@@ -8,6 +8,8 @@ import (
 	"math"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // newLarge has 1000 servers of 8 and 16 TB in 40 zones.
@@ -62,6 +64,7 @@ func (s *simulation) drift() {
 // TestALargeCluster grows, loses a zone and lives through a day. The limits are those of the first simulation of
 // the design, or better.
 func TestALargeCluster(t *testing.T) {
+	tier.SkipQuick(t)
 	for _, c := range []struct {
 		replicas int     // of each server
 		width    float64 // between the emptiest and the fullest server, in points
@@ -113,6 +116,7 @@ func (s *simulation) loseZone(zone string) {
 
 // TestLeadersFollowTheLoad: for a day, some copysets have most of the operations, and others later.
 func TestLeadersFollowTheLoad(t *testing.T) {
+	tier.SkipQuick(t)
 	s := newSimulation(t, 3)
 	s.add(100, 10, func(int) int64 { return 8 * tb })
 	s.fill(1000, 0.5)

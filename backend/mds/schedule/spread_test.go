@@ -8,10 +8,11 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func TestDataSpreadsInWhateverOrderServersJoin(t *testing.T) {
-	for seed := range uint64(300) {
+	for seed := range tier.Size[uint64](20, 300) {
 		random, o := rand.New(rand.NewPCG(seed, 0)), Policy{Improvements: 2, Scatter: 12}
 		v := View{Now: time.Unix(1e9, 0)}
 		for round := range 200 {

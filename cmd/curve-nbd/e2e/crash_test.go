@@ -80,7 +80,7 @@ var _ = tier.Add(TestFlushedBlocksSurviveKill9, tier.Quick, tier.Faults)
 // CURVE_TEST_KILLS sets how often.
 func TestFlushedBlocksSurviveKill9(t *testing.T) {
 	t.Parallel()
-	kills := 10
+	kills := tier.Size(3, 10)
 	if s := os.Getenv("CURVE_TEST_KILLS"); s != "" {
 		kills, _ = strconv.Atoi(s)
 	}

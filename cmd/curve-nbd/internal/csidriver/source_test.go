@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 var encryptedClass = map[string]string{"encrypted": "true"}
@@ -88,6 +89,7 @@ func TestEncryptedClaimHasItsWholeCapacityThroughGrowthAndRestores(t *testing.T)
 }
 
 func TestClaimThatChangesBetweenItsClonesNeverRunsOutOfSnapshots(t *testing.T) {
+	tier.SkipQuick(t)
 	t.Parallel()
 	r := newRig(t)
 	source := r.create(claim("source", mib))
