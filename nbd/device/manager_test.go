@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/stream/streamtest"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
@@ -320,7 +321,7 @@ func TestGatewayStartsWhereNothingCanBeWrittenDown(t *testing.T) {
 	must(t, err)
 	run := filepath.Dir(r.path)
 	if err := unix.Mount("none", run, "tmpfs", 0, "nr_inodes=2"); err != nil { // the directory and one file
-		t.Skipf("SKIPPED, NOT TESTED: only root can mount: %v", err)
+		need.Missing(t, "cannot mount: %v", err)
 	}
 	defer unix.Unmount(run, unix.MNT_DETACH)
 	must(t, os.WriteFile(r.path, state, 0o600))
