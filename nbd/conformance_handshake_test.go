@@ -315,8 +315,8 @@ func TestConformanceSilentHandshakeEnds(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			conn := plain(t, tg)
 			started := time.Now()
+			conn := plain(t, tg)
 			rude(conn)
 			wantHangUp(t, conn, conn, 18)
 			if took := time.Since(started); took < limit-limit/10 {

@@ -41,7 +41,7 @@ else
   find_tests planted,quick
   # The front ends go first. Their tests mostly wait, and would leave the processors idle at the end.
   mapfile -t units < <(printf '%s\n' "${units[@]}" | tac)
-  GOGC=400 GOMEMLIMIT=1GiB run units -tags planted,quick -short -p 6 "${units[@]}"
+  GOGC=400 GOMEMLIMIT=1GiB run units -tags planted,quick -short -p 4 "${units[@]}"
   run programs -tags planted,quick -short -parallel 4 "${programs[@]}"
 fi
 
