@@ -120,7 +120,9 @@ func (m *Manager) claim(ctx context.Context, d *mapping) (release func(), err er
 	}
 	release, err = m.system.Flush(ctx, d.record.Index)
 	if errors.Is(err, backend.ErrBusy) { // by somebody who just came, or whom Users does not see
-		users, _ = m.system.Users(d.record.Index)
+		if users, _ = m.system.Users(d.record.Index); len(users) == 0 {
+			users = []string{"the kernel holds it, as for a btrfs, an overlay, or a file system that was unmounted lazily or while frozen"}
+		}
 		return nil, busyError(d.path()+" is in use", users)
 	}
 	if err != nil && d.hasMigrated(ctx) {

@@ -53,7 +53,7 @@ func (g Gateway) checkOrphans(target string) error {
 	for _, index := range left {
 		paths = append(paths, kernel.DevicePath(index))
 	}
-	return fmt.Errorf("%s cannot be unmapped while no gateway runs: %w", strings.Join(paths, ", "), g.absent())
+	return fmt.Errorf("the kernel still has devices, whose IO waits; %s cannot be unmapped while no gateway runs: %w", strings.Join(paths, ", "), g.absent())
 }
 
 // connected returns those of the kernel's connected devices that a function selects.

@@ -127,18 +127,44 @@ func (m *Machine) on(name string, below []string) (layers []Layer) {
 	_, path := m.describe(name)
 	number := m.attribute(name, "dev")
 	isNode := func(file string) bool { return file == path || file == "/dev/"+name }
-	// A file system of several devices has a number of its own.
+	// btrfs has a number of its own, and its mount names only one of its devices, perhaps by a link.
+	members := m.btrfsMembers(name)
 	isOurs := func(mount *procfs.MountInfo) bool {
-		return mount != nil && (mount.MajorMinorVer == number || isNode(mount.Source))
+		return mount != nil && (mount.MajorMinorVer == number || isNode(mount.Source) || slices.Contains(members, m.deviceName(mount.Source)))
 	}
 	layers = append(layers, m.backedBy(isNode, below)...)
 	if isOurs(m.mountOf("/")) {
 		layers = append(layers, Layer{Kind: Root, Path: path})
 	}
-	if slices.ContainsFunc(m.mounts, isOurs) {
+	if i := slices.IndexFunc(m.mounts, isOurs); i >= 0 {
+		if m.mounts[i].MajorMinorVer != number {
+			path = escapes.Replace(m.mounts[i].Source)
+		}
 		layers = append(layers, under(m.backedBy(func(file string) bool { return isOurs(m.mountOf(file)) }, below), Mount, path)...)
 	}
 	return layers
+}
+
+// btrfsMembers returns the name of a device, with those of the others in the same btrfs.
+func (m *Machine) btrfsMembers(name string) []string {
+	members := []string{name}
+	links, _ := filepath.Glob(filepath.Join(m.root, "sys/fs/btrfs/*/devices", name)) // the pattern is valid
+	for _, link := range links {
+		entries, _ := os.ReadDir(filepath.Dir(link)) // it may just have been unmounted
+		for _, e := range entries {
+			members = append(members, e.Name())
+		}
+	}
+	return members
+}
+
+// deviceName returns the kernel's name for the source of a mount, or "" if that is no device.
+func (m *Machine) deviceName(source string) string {
+	if !strings.HasPrefix(source, "/dev/") {
+		return ""
+	}
+	target, _ := os.Readlink(filepath.Join(m.root, escapes.Replace(source)))
+	return filepath.Base(cmp.Or(target, source))
 }
 
 // backedBy returns the swap areas and loop devices on some files, with what is built on them.

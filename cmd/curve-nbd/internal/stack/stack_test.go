@@ -92,3 +92,18 @@ func TestSwapIsAProblemThroughAllLayers(t *testing.T) {
 		t.Errorf("swap on another disk: %v", found)
 	}
 }
+
+func TestBtrfsIsOnEachOfItsDevices(t *testing.T) {
+	m := machineWith(t, [][3]string{
+		{"", "proc/1/mountinfo", "4 1 0:44 / /b rw - btrfs /dev/curve/first rw"},
+		{"", "sys/fs/btrfs/id/devices/nbd2"}, {"", "sys/fs/btrfs/id/devices/nbd3"}, {"", "dev/curve/other"},
+	})
+	if err := os.Symlink("../nbd2", m.root+"/dev/curve/first"); err != nil {
+		t.Fatal(err)
+	}
+	for _, device := range []string{"/dev/nbd2", "/dev/nbd3"} {
+		if got := m.On(device); !slices.Equal(got, []Layer{{Mount, "/dev/curve/first", true}}) {
+			t.Errorf("on %s: %v", device, got)
+		}
+	}
+}

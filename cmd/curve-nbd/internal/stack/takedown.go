@@ -35,7 +35,7 @@ func takeDown(ctx context.Context, device string, read func() (*Machine, error),
 			return fmt.Errorf("the root file system is built on %s: take the device out of its array or volume group first", device)
 		}
 		if slices.Equal(layers, before) && !await.Sleep(ctx, retryPause) {
-			return errors.Join(fmt.Errorf("%s is still in use on %s", layers[0].Path, device), refused)
+			return errors.Join(fmt.Errorf("%s is still in use: `fuser -vm` shows its users", layers[0].Path), refused)
 		}
 		var errs []error
 		for _, l := range layers {
