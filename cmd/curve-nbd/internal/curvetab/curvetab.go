@@ -146,13 +146,16 @@ func tabFields(line string) []string {
 const AnyDevice = "any"
 
 // Put adds an entry in the place of those that replaces selects, whose mount point it keeps. If another line has the
-// entry's device, the entry gets none.
+// entry's device, or the replaced one had none, the entry gets none.
 func (t *Table) Put(entry Entry, replaces func(Entry) bool) {
 	var kept []Entry
 	at := -1
 	for _, e := range t.lines {
 		if e.Image != "" && replaces(e) {
 			at, entry.behind = len(kept), cmp.Or(e.behind, entry.behind)
+			if e.Device == AnyDevice {
+				entry.Device = AnyDevice
+			}
 		} else if kept = append(kept, e); e.Device == entry.Device {
 			entry.Device = AnyDevice
 		}

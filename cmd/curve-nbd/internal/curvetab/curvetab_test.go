@@ -204,6 +204,7 @@ func TestMountPointInQuotesKeepsItsSpaces(t *testing.T) {
 func TestPutLeavesOtherVolumesAndTheOrderOfMounts(t *testing.T) {
 	tab, _ := parseTab("+ /dev/nbd1 outer defaults /srv\n+ /dev/nbd0 inner defaults /srv/inner\n")
 	tab.Put(Entry{Device: "/dev/nbd0", Image: "outer", options: "ro"}, func(e Entry) bool { return e.Image == "outer" })
+	tab.Put(Entry{Device: "/dev/nbd5", Image: "outer", options: "ro"}, func(e Entry) bool { return e.Image == "outer" })
 	if want := "+\tany\touter\tro\t/srv\n+\t/dev/nbd0\tinner\tdefaults\t/srv/inner\n"; tab.String() != want {
 		t.Errorf("the table is %q", tab)
 	}
