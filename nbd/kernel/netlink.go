@@ -82,7 +82,9 @@ type Driver struct {
 // Open finds the driver. backend.ErrNotSupported when the kernel has none (see Load).
 func Open() (*Driver, error) {
 	conn, err := genetlink.Dial(&netlink.Config{Strict: true})
-	if err != nil {
+	if errors.Is(err, unix.EAFNOSUPPORT) {
+		return nil, fmt.Errorf("%w: a sandbox keeps this process from using netlink: allow AF_NETLINK", backend.ErrNotSupported)
+	} else if err != nil {
 		return nil, fmt.Errorf("generic netlink: %w", err)
 	}
 	family, err := conn.GetFamily(familyName)

@@ -36,6 +36,7 @@ type gateway struct {
 	backend []string // serve's flags for it
 	front   []string // and for what clients connect to besides
 	under   []string // the command that it runs under, if any
+	spawn   func(*exec.Cmd) error
 	// starts says that each command is a process of its own, with the variables of this one.
 	starts bool
 	cmd    *exec.Cmd
@@ -58,6 +59,7 @@ func newGateway(t *testing.T, backend ...string) *gateway {
 		t.Fatal(err)
 	}
 	g := &gateway{t: t, dir: dir, control: "unix:" + filepath.Join(dir, "control.sock"), logPath: filepath.Join(dir, "log")}
+	g.spawn = (*exec.Cmd).Start
 	if g.backend = backend; len(backend) == 0 {
 		g.backend = []string{"--data-dir", filepath.Join(dir, "data")}
 	}
@@ -110,7 +112,7 @@ func (g *gateway) launch(flags ...string) {
 	command = append(append(append(command, g.backend...), g.front...), flags...)
 	g.cmd = exec.Command(command[0], command[1:]...)
 	g.cmd.Stdout, g.cmd.Stderr = log, log
-	if err := g.cmd.Start(); err != nil {
+	if err := g.spawn(g.cmd); err != nil {
 		g.t.Fatal(err)
 	}
 	exited := make(chan struct{})

@@ -3,11 +3,15 @@ package kerneltest
 import (
 	"os"
 	"os/exec"
+	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
 )
 
 // ioctlGateway is one that does not see the driver's netlink interface.
@@ -15,8 +19,32 @@ func ioctlGateway(t *testing.T) *gateway {
 	t.Helper()
 	g := newGateway(t)
 	g.under = []string{"unshare", "--net"}
+	if !strings.HasPrefix(must(t, "uname", "-r"), "6.1.") { // Linux 6.12 shows the interface in every network namespace
+		g.spawn = startWithoutNetlink
+	}
 	g.start()
 	return g
+}
+
+// startWithoutNetlink starts a process from a thread whose seccomp filter refuses netlink sockets, as a sandbox may.
+func startWithoutNetlink(cmd *exec.Cmd) error {
+	const load, ifEqual = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ
+	filter := []unix.SockFilter{
+		{Code: load, K: 0}, {Code: ifEqual, K: unix.SYS_SOCKET, Jf: 3}, // the number of the call
+		{Code: load, K: 16}, {Code: ifEqual, K: unix.AF_NETLINK, Jf: 1}, // its first argument
+		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EAFNOSUPPORT)}, {Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW},
+	}
+	started := make(chan error)
+	go func() {
+		runtime.LockOSThread() // the thread and its filter end with this goroutine
+		program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+		if _, _, errno := unix.Syscall(unix.SYS_PRCTL, unix.PR_SET_SECCOMP, unix.SECCOMP_MODE_FILTER, uintptr(unsafe.Pointer(&program))); errno != 0 {
+			started <- errno
+			return
+		}
+		started <- cmd.Start()
+	}()
+	return <-started
 }
 
 // testIoctl: without netlink, a device does all that one with it does, while its

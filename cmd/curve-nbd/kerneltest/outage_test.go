@@ -186,9 +186,10 @@ func testKilledWhileUnmapping(t *testing.T) {
 // which nothing may be left in the way of the next one.
 func killedWhileFlushing(t *testing.T, g *gateway) {
 	t.Helper()
-	// Whoever opens a device first reads its partition table, here at a read a second.
+	// Whoever first opens a device that has grown reads its partition table, here at a read a second.
 	g.ok("volume", "create", "slow", "--size", "64M", "--iops", "1")
 	dev := g.ok("map", "slow")
+	g.ok("volume", "resize", "slow", "96M")
 	unmapped := make(chan outcome, 1)
 	go func() { unmapped <- g.run("unmap", dev) }()
 	until(t, "unmap waits for the device", func() bool { return len(hanging(t)) > 0 })
