@@ -232,8 +232,10 @@ func TestSystemdKeepsAGatewayThatGoesOn(t *testing.T) {
 			conn.Close()
 		}
 	}()
+	wantExit(t, cli(t, nil, "serve", "--replace", "--memory", "--control", "unix:"+filepath.Join(dir, "control.sock")), exitBusy, "control socket is gone")
+	must(t, os.Symlink(strings.TrimPrefix(serve(t, nil, "--memory").control, "unix:"), filepath.Join(dir, "control.sock")))
 	t.Setenv("MAINPID", "4711")
-	code, said := m.reload("serve", "--replace", "--background", "--control", "unix:"+filepath.Join(dir, "control.sock"), "--data-dir", t.TempDir())
+	code, said := m.reload("serve", "--replace", "--background", "--control", "unix:"+filepath.Join(dir, "control.sock"), "--memory")
 	if code == 0 || !strings.Contains(said, "by ioctl") {
 		t.Errorf("exit code %d: %s", code, said)
 	}

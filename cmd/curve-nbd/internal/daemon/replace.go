@@ -30,6 +30,8 @@ func (c *GatewayConfig) replace(ctx context.Context) (received handover.State, e
 	if c.Replace {
 		if runs, err = old.Runs(ctx); runs {
 			err = c.checkSuccession(context.WithoutCancel(ctx), old)
+		} else if err == nil && endpoint.Listening(handover.Path(c.controlPath)) == nil {
+			err = fmt.Errorf("%w: its control socket is gone, so nobody can check that this one has the same volumes: stop it first", backend.ErrBusy)
 		}
 	}
 	if err != nil {
