@@ -70,7 +70,7 @@ func (m *mapping) ask(ctx context.Context, call func() error) error {
 // deviceSize is the volume's size in whole blocks. The volume serves the last block though
 // it may end within.
 func (m *mapping) deviceSize(volumeSize int64) int64 {
-	block := m.record.BlockSize
+	block := max(m.record.BlockSize, 1) // it may not be known yet, and Sync must wait all the same
 	return (volumeSize + block - 1) / block * block
 }
 
@@ -78,7 +78,7 @@ func (m *mapping) deviceSize(volumeSize int64) int64 {
 func (m *mapping) newSize() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.anchor == nil || m.record.BlockSize == 0 {
+	if m.anchor == nil {
 		return 0
 	}
 	if size := m.deviceSize(m.anchor.Info().Size); size != m.size {

@@ -219,6 +219,7 @@ func TestBlockSizeStays(t *testing.T) {
 		t.Fatalf("%+v, %v", records, err)
 	}
 	records[0].BlockSize = 0 // as older gateways have written it
+	r.kernel.stateTakes = 100 * time.Millisecond
 	must(t, saveState(r.path, records))
 	r.restart()
 	r.until("the device works again", r.attached)

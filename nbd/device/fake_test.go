@@ -43,6 +43,8 @@ type fakeKernel struct {
 	timers    int
 	// inFlight is the number of requests that the kernel waits for.
 	inFlight uint64
+	// stateTakes delays State. Set it while no manager runs.
+	stateTakes time.Duration
 }
 
 type fakeDevice struct {
@@ -168,6 +170,7 @@ func (k *fakeKernel) Disconnect(index int) error {
 
 // State would wait for a device without a socket, as it does in Linux 6.12 while somebody tunes the queue.
 func (k *fakeKernel) State(index int) (kernel.State, error) {
+	time.Sleep(k.stateTakes)
 	st, err := k.Connection(index)
 	k.mu.Lock()
 	defer k.mu.Unlock()
