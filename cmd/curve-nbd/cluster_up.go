@@ -66,7 +66,7 @@ func clusterUp(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	status.Unprotected = admin.Unprotected(ctx.Context, status)
+	status.Unprotected, _ = admin.Unprotected(ctx.Context, status) // they have just answered
 	if err := show(ctx, clusterStatus(status)); err != nil {
 		return err
 	}

@@ -69,11 +69,15 @@ func (m *Member) identify(ctx context.Context) error {
 	return m.found()
 }
 
-// checkOthersStopped lets restored metadata start with the settings of the lost MDS, which name its former group.
+// checkOthersStopped lets restored metadata start with the settings of the lost MDS, which name its former group. It
+// cannot wait for silent members, since their machines may be lost. One that still runs ends when it meets this MDS.
 func (m *Member) checkOthersStopped(ctx context.Context) error {
 	for _, address := range m.opts.Join {
 		asking, cancel := context.WithTimeout(ctx, checkPatience)
 		_, err := m.askWho(asking, address, nil)
+		if asking.Err() != nil && address != m.opts.Address {
+			m.log.Warn("a former MDS neither answers nor refuses: make sure that it is stopped", "at", address)
+		}
 		cancel()
 		if err == nil {
 			return fmt.Errorf("%w: it holds restored metadata, but the MDS at %s still runs: stop that MDS, or keep this directory and join it with a new one", backend.ErrInvalid, address)

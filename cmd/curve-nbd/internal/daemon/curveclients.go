@@ -37,6 +37,19 @@ type curveAccess struct {
 	PasswordFile string   `json:"password_file,omitempty"`
 }
 
+// maxCurveAccess bounds the bytes of an encoded curveAccess.
+const maxCurveAccess = 64 << 10
+
+func decodeCurveAccess(text string) (a curveAccess, err error) {
+	if len(text) > maxCurveAccess {
+		return a, fmt.Errorf("it has more than %d bytes", maxCurveAccess)
+	}
+	if err = json.Unmarshal([]byte(text), &a); err == nil && len(a.MDS) == 0 {
+		err = errors.New("it names no MDS")
+	}
+	return a, err
+}
+
 // curveClients lets one gateway process map the volumes of any CurveBS users and clusters, as Curve's tool does. Each
 // login gets a client and an exports table of its own, which only block devices use, and which stay until the gateway stops.
 type curveClients struct {
@@ -79,8 +92,8 @@ func (c *curveClients) storeFor(ctx context.Context, req *controlpb.MapVolumeReq
 
 // gatewayOf is device.Options.Stores.
 func (c *curveClients) gatewayOf(ctx context.Context, text string) (*gateway.Gateway, error) {
-	var a curveAccess
-	if err := json.Unmarshal([]byte(text), &a); err != nil {
+	a, err := decodeCurveAccess(text)
+	if err != nil {
 		return nil, fmt.Errorf("%w: the record of the device's cluster is damaged: %w: unmap it by force", backend.ErrInvalid, err)
 	}
 	return c.open(ctx, a)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -22,10 +23,12 @@ type patient struct {
 	skew     time.Duration
 	firewall string
 	smallMTU bool
+	// answered, unless nil, counts the probes of a server that stops after two.
+	answered *atomic.Int32
 }
 
 func (p patient) Probe(_ context.Context, r *pb.ProbeRequest) (*pb.ProbeReply, error) {
-	if p.smallMTU && len(r.Padding) > 9000 {
+	if p.smallMTU && len(r.Padding) > 9000 || p.answered != nil && p.answered.Add(1) > 2 {
 		return nil, status.Error(codes.DeadlineExceeded, "")
 	}
 	return &pb.ProbeReply{NowNs: time.Now().Add(p.skew).UnixNano(), Failures: slices.Repeat([]string{p.firewall}, len(r.Connect))}, nil
@@ -37,6 +40,7 @@ func TestEachFaultOfTheNetworkIsOneFinding(t *testing.T) {
 		"clocks warning":  patient{skew: -time.Minute},
 		"ports in failed": patient{firewall: "i/o timeout"},
 		"MTU failed":      patient{smallMTU: true},
+		"probe failed":    patient{answered: new(atomic.Int32)},
 		"probe warning":   pb.UnimplementedNetworkServer{},
 	} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -97,18 +97,32 @@ func (s Server) examine(ctx context.Context, links *identity.Links, own []string
 		return append(r, s.unanswered(err))
 	}
 	r = append(r, s.clock(sent, time.Unix(0, reply.NowNs), time.Now()))
-	if reply, err = probe(&pb.ProbeRequest{Connect: own}); err == nil {
-		r = append(r, s.reachedBack(own, reply.Failures)...)
-		_, err = probe(&pb.ProbeRequest{Padding: make([]byte, largeProbe)})
+	if reply, err = probe(&pb.ProbeRequest{Connect: own}); err != nil {
+		return append(r, s.unanswered(err))
 	}
-	switch {
-	case status.Code(err) == codes.DeadlineExceeded:
+	r = append(r, s.reachedBack(own, reply.Failures)...)
+	switch _, err = probe(&pb.ProbeRequest{Padding: make([]byte, largeProbe)}); {
+	case status.Code(err) == codes.DeadlineExceeded && s.stillAnswers(ctx, links):
 		return append(r, found("MTU", "%s answers small packets, but large ones are lost", endpoint.Host(s.Addresses[0])).
 			but(Failed, "give both machines and the switches between them the same MTU"))
 	case err != nil:
 		return append(r, s.unanswered(err))
 	}
 	return append(r, found("MTU", "servers that exchange full-size packets with this machine"))
+}
+
+// stillAnswers tells the loss of large packets from a server that has stopped. It needs a new connection, because a lost
+// packet holds up all that follows it.
+func (s Server) stillAnswers(ctx context.Context, links *identity.Links) bool {
+	conn, err := endpoint.Connect(links, s.Role, s.Addresses[0])
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	_, err = pb.NewNetworkClient(conn).Probe(ctx, &pb.ProbeRequest{})
+	return err == nil
 }
 
 func (s Server) reach(ctx context.Context, address string) Finding {

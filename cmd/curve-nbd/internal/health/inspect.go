@@ -13,7 +13,7 @@ import (
 )
 
 // Inspect gathers the evidence about a cluster's servers for a command. It looks at their certificates itself, since the
-// ledger's may be a minute old, and an MDS of release 3 stores none. It leaves out what does not answer in time.
+// ledger's may be a minute old, and an MDS of release 3 stores none.
 func Inspect(ctx context.Context, store backend.RecordStore, links *identity.Links, status topology.Status) Evidence {
 	e := Evidence{Cluster: status}
 	if status.Err != nil {
@@ -39,16 +39,18 @@ func Inspect(ctx context.Context, store backend.RecordStore, links *identity.Lin
 	for _, c := range status.Chunkservers {
 		ask(identity.Chunkserver, c.ID, c.Address)
 	}
-	asking.Go(func() {
-		mds := Answering(status)
-		var err error
-		if e.Gateways, err = roster.List(ctx, links, mds); len(mds) > 0 && errors.Is(err, backend.ErrUnreachable) {
-			p := problem.New(problem.ViewStale, problem.Subject{}, "the gateways cannot be listed: %v", err)
-			e.Own = append(e.Own, p.Explained("a gateway that is down may be missing from this list", "ask again; if it lasts, see the log of the MDS"))
-		}
-	})
-	e.Ledger, _ = NewLedgerReader(store).Read(ctx)
+	var unlisted, unread error
+	asking.Go(func() { e.Gateways, unlisted = roster.List(ctx, links, Answering(status)) })
+	e.Ledger, unread = NewLedgerReader(store).Read(ctx)
 	asking.Wait()
+	switch {
+	case isSilence(unlisted):
+		p := problem.New(problem.ViewStale, problem.Subject{}, "the gateways cannot be listed: %v", unlisted)
+		e.Own = append(e.Own, p.Explained("a gateway that is down may be missing from this list", askAgain))
+	case isSilence(unread):
+		p := problem.New(problem.ViewStale, problem.Subject{}, "the records of servers and mutes cannot be read: %v", unread)
+		e.Own = append(e.Own, p.Explained("problems of machines and clocks may be missing from this list, and muted ones may be in it", askAgain))
+	}
 	for id, s := range shown {
 		stored := e.Ledger.server(id, s.Address)
 		s.Site, s.Skew = stored.Site, stored.Skew
@@ -56,6 +58,13 @@ func Inspect(ctx context.Context, store backend.RecordStore, links *identity.Lin
 	}
 	e.Ledger = e.Ledger.With(shown)
 	return e
+}
+
+const askAgain = "ask again; if it lasts, see the log of the MDS"
+
+// isSilence tells a missing answer from a refusal, such as that of an MDS which is too old for the question.
+func isSilence(err error) bool {
+	return errors.Is(err, backend.ErrUnreachable) || errors.Is(err, backend.ErrOutcomeUnknown) || errors.Is(err, context.DeadlineExceeded)
 }
 
 // Answering returns the addresses of the MDS that answer, and are new enough to know the gateways.
