@@ -30,9 +30,10 @@ help:
 	@echo 'make gen     regenerate code from .proto files'
 	@echo 'make clean   remove what was built (not ./data)'
 
-# Fewer garbage collections save the compiler a sixth of its time.
+# Fewer garbage collections save the compiler a sixth of its time. The tables for debuggers cost a tenth, and stack
+# traces and profiles do not need them.
 build:
-	GOGC=400 GOMEMLIMIT=1GiB CGO_ENABLED=0 $(GO) build -trimpath -o bin/ ./cmd/curve-nbd
+	GOGC=400 GOMEMLIMIT=1GiB CGO_ENABLED=0 $(GO) build -trimpath -gcflags=all=-dwarf=false -ldflags=-w -o bin/ ./cmd/curve-nbd
 
 deb:
 	@scripts/deb.sh bin

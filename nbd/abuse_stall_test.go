@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
@@ -211,6 +212,7 @@ func TestBlockStatusThatNobodyTakesCostsBoundedMemory(t *testing.T) {
 
 // A client that takes its replies slowly is slow, not stalled.
 func TestSlowReaderGetsEverything(t *testing.T) {
+	tier.SkipQuick(t)
 	const limit = time.Second // a busy machine holds up the filling for half of that
 	for _, network := range []string{"unix", "tcp"} {
 		t.Run(network, func(t *testing.T) {

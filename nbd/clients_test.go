@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -61,6 +62,7 @@ func TestDisconnectedClientsLeaveTheVolumeFree(t *testing.T) {
 // A client that vanishes while the server waits for room for its next write must not
 // keep the volume open.
 func TestClientThatVanishesWhileItsWritesWait(t *testing.T) {
+	tier.SkipQuick(t)
 	tg := serve(t, setup{volumes: []backend.VolumeSpec{{
 		Name: testVolume, Size: testSize, Geometry: testGeometry(testBlock), QoS: backend.QoS{BPS: 1, BPSBurst: 1},
 	}}})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -174,6 +175,7 @@ func TestConformanceLongestNameIsAnswered(t *testing.T) {
 }
 
 func TestConformanceLengthsThatLieCostNoMemory(t *testing.T) {
+	tier.SkipQuick(t)
 	forEachTarget(t, func(t *testing.T, tg *target) {
 		oursOnly(t, tg)
 		var before, after runtime.MemStats

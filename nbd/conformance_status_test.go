@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -74,6 +75,7 @@ func TestConformanceBlockStatusTellsAllocationFromHoles(t *testing.T) {
 }
 
 func TestConformanceBlockStatusOfManyExtentsComesInPieces(t *testing.T) {
+	tier.SkipQuick(t)
 	const page, pages = 4096, 12000
 	tg := serve(t, setup{})
 	for _, style := range styles[1:] {

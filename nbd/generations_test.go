@@ -8,6 +8,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -148,6 +149,7 @@ func generations() []generation {
 }
 
 func TestEveryGenerationOfClientsIsServed(t *testing.T) {
+	tier.SkipQuick(t)
 	forEachTarget(t, func(t *testing.T, tg *target) {
 		for _, g := range generations() {
 			t.Run(g.name, func(t *testing.T) {

@@ -22,6 +22,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/stream/streamtest"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
@@ -184,10 +185,11 @@ func forEachTarget(t *testing.T, test func(t *testing.T, tg *target)) {
 		t.Run("foreign", func(t *testing.T) { test(t, foreignTarget(t, address)) })
 		return
 	}
-	for _, network := range []string{"unix", "tcp"} {
+	for _, network := range tier.Size([]string{"unix"}, []string{"unix", "tcp"}) {
 		t.Run(network, func(t *testing.T) { test(t, serve(t, setup{network: network})) })
 	}
 	t.Run("opaque", func(t *testing.T) {
+		tier.SkipQuick(t) // TLS is opaque too
 		test(t, serve(t, setup{listen: streamtest.Opaque}))
 	})
 	t.Run("tls", func(t *testing.T) { test(t, serve(t, setup{network: "tcp", tls: tlsOffered})) })

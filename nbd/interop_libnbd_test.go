@@ -116,6 +116,7 @@ func TestInteropNbdinfoMapsAllocation(t *testing.T) {
 }
 
 func TestInteropNbdcopyBothWays(t *testing.T) {
+	tier.SkipQuick(t)
 	nbdtest.NeedTools(t, "nbdcopy")
 	overBoth(t, func(t *testing.T, tg *target) {
 		source := sparseFile(t, tg)

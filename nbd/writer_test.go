@@ -7,6 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/stream/streamtest"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -40,7 +41,7 @@ func (c *awayChunks) served() bool {
 // TestRepliesThatTheClientTakesLaterArriveWhole: one request at a time, whose reply goes
 // out from where it finished, until the client's window is full in the middle of one.
 func TestRepliesThatTheClientTakesLaterArriveWhole(t *testing.T) {
-	for _, style := range styles {
+	for _, style := range tier.Size(styles[len(styles)-1:], styles) {
 		t.Run(style.String(), func(t *testing.T) {
 			away := &awayChunks{done: make(chan struct{}, 200)}
 			tg := serve(t, setup{

@@ -10,7 +10,7 @@
 # Arguments go to the test: see backend/internal/simcluster/campaign_test.go.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-export CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -trimpath -tags=planted"
+export CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -trimpath -gcflags=all=-dwarf=false -tags=planted"
 [[ -n ${FOR:-}${SEEDS:-} ]] || FOR=10m
 logs=${LOGS:-bin/simulation}
 mkdir -p "$logs"

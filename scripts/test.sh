@@ -37,7 +37,7 @@ if [[ ${1:-} == all ]]; then
   run programs -tags planted -p 1 -parallel 4 "${programs[@]}"
   if [[ -z ${PACKAGES:-} ]]; then cd scripts/image && run image ./... && cd ../..; fi # a module of its own
 else
-  # The tag quick leaves out the files that need large modules for tests of other tiers.
+  # The tag quick leaves out the files that only other tiers need.
   find_tests planted,quick
   # The front ends go first. Their tests mostly wait, and would leave the processors idle at the end.
   mapfile -t units < <(printf '%s\n' "${units[@]}" | tac)

@@ -4,7 +4,7 @@ source scripts/tracked.sh
 export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
 # These are the flags of `make build`, so that all targets share one build cache. A build tag costs only the packages
 # that depend on it. Without -trimpath a fresh clone would compile everything again.
-export CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -trimpath"
+export CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -trimpath -gcflags=all=-dwarf=false"
 
 # build_program builds the program that all tests start. It has no planted bugs.
 build_program() {

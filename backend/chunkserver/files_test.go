@@ -164,6 +164,7 @@ func TestLostPlacesOfADirtyChunkAreNeverExportedAsHoles(t *testing.T) {
 }
 
 func TestStartAfterADrainReadsLittleOfTheLog(t *testing.T) {
+	tier.SkipQuick(t)
 	t.Run("payloads in the log", func(t *testing.T) { startAfterADrain(t, 32<<10) })
 	t.Run("payloads in places", func(t *testing.T) { startAfterADrain(t, 256<<10) })
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // startFillable starts three servers, of which the first leads. Each one is full while its flag is set.
@@ -82,9 +83,15 @@ func (c *cluster) hasChunk(i int, chunk backend.ChunkID) bool {
 // The entry that frees space is behind one that needs space.
 func TestFollowerWithoutAByteFreesWhatTheOthersHaveFreed(t *testing.T) {
 	t.Run("for chunks", func(t *testing.T) { testFreeAhead(t, "/data/chunks/", "wait for space", 1) })
-	t.Run("for the log", func(t *testing.T) { testFreeAhead(t, "/data/"+logName+"/", "raft log hangs", 1) })
+	t.Run("for the log", func(t *testing.T) {
+		tier.SkipQuick(t)
+		testFreeAhead(t, "/data/"+logName+"/", "raft log hangs", 1)
+	})
 	// It cannot store the new term, so its raft does not learn who leads.
-	t.Run("for the log, and the leader changes", func(t *testing.T) { testFreeAhead(t, "/data/"+logName+"/", "raft log hangs", 2) })
+	t.Run("for the log, and the leader changes", func(t *testing.T) {
+		tier.SkipQuick(t)
+		testFreeAhead(t, "/data/"+logName+"/", "raft log hangs", 2)
+	})
 }
 
 func testFreeAhead(t *testing.T, path, trouble string, leader backend.ServerID) {

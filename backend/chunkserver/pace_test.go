@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func TestLatenciesAreCounted(t *testing.T) {
@@ -90,6 +91,7 @@ func TestWithoutClientsCopiesAreFastSoon(t *testing.T) {
 }
 
 func TestLostReplicasKeepTheirPace(t *testing.T) {
+	tier.SkipQuick(t)
 	var p pace
 	p.init()
 	p.repair.SetLimit(repairRate)

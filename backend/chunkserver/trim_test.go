@@ -37,6 +37,7 @@ func (p *placing) chunkVersion(server int) byte {
 }
 
 func TestPartialTrimsNeedNoSpace(t *testing.T) {
+	tier.SkipQuick(t)
 	const dataOff = 64 << 10
 	for _, c := range []struct {
 		kind               backend.OpKind

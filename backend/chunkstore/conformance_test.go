@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func TestMain(m *testing.M) {
@@ -34,6 +35,7 @@ func TestConformanceOnDisk(t *testing.T) {
 // TestConformanceInMemory runs with few chunks open and cache misses, so that
 // eviction and the slow read path are met all the time.
 func TestConformanceInMemory(t *testing.T) {
+	tier.SkipQuick(t)
 	for _, tc := range []struct {
 		name string
 		opts chunkstore.Options

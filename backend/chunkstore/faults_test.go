@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 const block = backend.ChecksumBlock
@@ -401,6 +402,7 @@ func TestChunksGiveDescriptorsUpForClients(t *testing.T) {
 }
 
 func TestFlushWithoutADescriptorCanBeTriedAgain(t *testing.T) {
+	tier.SkipQuick(t)
 	r := newRig(t, crashfs.Options{})
 	r.write(0, content(1, block))
 	r.fs.OnCall(failOn(crashfs.OpSyncDir, unix.EMFILE))

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // muted is a Source in which one server sends no blocks.
@@ -114,6 +115,7 @@ func TestUnverifiedBlocksAreServedIfNobodyKnowsBetter(t *testing.T) {
 }
 
 func TestCopiedRotDoesNotOutvoteTheGoodReplica(t *testing.T) {
+	tier.SkipQuick(t)
 	g := newRottenRig(t)
 	g.mute.Store(3)
 	r := g.members[2].replica.Load()
@@ -167,6 +169,7 @@ func TestWhoIsRightAboutAnUnverifiedBlock(t *testing.T) {
 }
 
 func TestMergeDoesNotSpreadRot(t *testing.T) {
+	tier.SkipQuick(t)
 	g := newMutedRig(t)
 	g.cut(1)
 	g.client(1).write(1, 0, g.good)

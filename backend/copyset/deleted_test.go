@@ -9,6 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // Whoever lost a volume and does not know that it is deleted must not make its chunks
@@ -104,6 +105,7 @@ func TestLostChunksGoWithoutTheVolume(t *testing.T) {
 
 // The log is cut behind a raft snapshot: nothing would free the chunks once more.
 func TestFreedChunksStayFreedAfterAPowerCut(t *testing.T) {
+	tier.SkipQuick(t)
 	for seed := range uint64(3) {
 		disk := crashfs.New(crashfs.Options{})
 		g := &rig{t: t, members: make(map[backend.ServerID]*member), leaders: make(map[backend.ServerID]uint64)}

@@ -81,6 +81,7 @@ func simulate(t *testing.T, seed uint64, options ...option) (verdict audit.Judge
 
 // On a real cluster this runs for a minute, in which you can stop and kill its chunkservers.
 func TestOwnerAndReaderHaveOneHistoryThroughLeaderChanges(t *testing.T) {
+	tier.SkipQuick(t)
 	anywhere(t, func(r *rig) {
 		blocks, history := []int64{0, chunk / block, 2 * chunk / block, 3 * chunk / block}, audit.NewHistory()
 		owner := r.host("a").newDisk()
@@ -189,6 +190,7 @@ func TestNoWriteOfAFormerOwnerIsSeenAfterATakeOver(t *testing.T) {
 }
 
 func TestTakeOverCheckFailsWithTheFenceOff(t *testing.T) {
+	tier.SkipQuick(t)
 	anywhere(t, func(r *rig) {
 		if verdict := takeTurns(r, 2, unfenced, forced); verdict.Answer != audit.Violated {
 			r.Error(verdict)

@@ -257,6 +257,18 @@ func TestLayoutTopLevelHoldsOnlyWhatIsPrescribed(t *testing.T) {
 	}
 }
 
+func TestLayoutNoQuickTestIsInAFileThatMakeTestLeavesOut(t *testing.T) {
+	for _, file := range projectFiles(t) {
+		if !strings.HasSuffix(file, "_test.go") {
+			continue
+		}
+		text, _ := os.ReadFile(filepath.Join(repoRoot(t), file)) // it may just have been deleted
+		if first, rest, _ := strings.Cut(string(text), "\n"); strings.Contains(first, "!quick") && strings.Contains(rest, "tier.Quick") {
+			t.Errorf("%s adds a test to the quick tier: remove its build constraint", file)
+		}
+	}
+}
+
 // projectFiles lists the files that git tracks, so that what a user has left in a checkout fails no test.
 func projectFiles(t *testing.T) []string {
 	t.Helper()

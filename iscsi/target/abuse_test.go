@@ -302,6 +302,7 @@ func TestManyLogins(t *testing.T) {
 
 // Logins, discovery and changes of the configuration while another session does IO.
 func TestLoginsDuringIO(t *testing.T) {
+	tier.SkipQuick(t)
 	p := serve(t, setup{})
 	i := p.login(t)
 	stop := make(chan struct{})

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/gateway/stream/streamtest"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/iscsi"
 )
 
@@ -16,6 +17,7 @@ import (
 // write at random, abort what they have begun, and reset the unit under the others: what
 // was written is there, and what is over stays over.
 func TestCrowd(t *testing.T) {
+	tier.SkipQuick(t)
 	t.Run("small commands", func(t *testing.T) { crowd(t, 15, 8, 512, nil) })
 	t.Run("commands in pieces", func(t *testing.T) { crowd(t, 3, 2, 20_000, nil) })
 	t.Run("without descriptors", func(t *testing.T) { crowd(t, 10, 4, 512, streamtest.Opaque) })

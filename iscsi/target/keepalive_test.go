@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/target"
 )
@@ -34,6 +35,7 @@ const silence = 200 * time.Millisecond
 
 // 11.19: an initiator that answers pings stays, however idle it is.
 func TestIdleInitiatorThatAnswersStays(t *testing.T) {
+	tier.SkipQuick(t)
 	p := serve(t, setup{options: target.Options{KeepAlive: silence}})
 	i := p.login(t)
 	for range 20 { // each is one time of silence; 5 are too many without an answer

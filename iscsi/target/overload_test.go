@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/iscsi"
 )
 
@@ -97,6 +98,7 @@ func TestLargestCommandsWithLittleMemory(t *testing.T) {
 // Many of them, whose first data fills the spill before any has room for the rest: they do
 // not wait for each other.
 func TestLargestWritesOfManyAtOnce(t *testing.T) {
+	tier.SkipQuick(t)
 	p := serve(t, setup{gateway: smallGateway})
 	data := pattern(4*mib, 7)
 	var sessions sync.WaitGroup

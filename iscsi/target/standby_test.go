@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/memory"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/iscsi/target"
 )
 
@@ -307,6 +308,7 @@ func TestOrdersAtBothGatewaysAtOnce(t *testing.T) {
 // Nobody confirms: BUSY within the time that tools have, and the same order succeeds
 // once somebody does.
 func TestAnOrderWhileTheActiveGatewayIsSilent(t *testing.T) {
+	tier.SkipQuick(t)
 	p := newPair(t)
 	host1, host2 := p.hosts()
 	host2[1].settled()
@@ -355,6 +357,7 @@ func TestAnOrderWhileTheActiveGatewayStops(t *testing.T) {
 // A write that the order has to abort is with a volume that stalls: until it is over the
 // order is BUSY, and others are enforced meanwhile.
 func TestAnOrderWhileTheVolumeStalls(t *testing.T) {
+	tier.SkipQuick(t)
 	p := newPair(t)
 	host1, host2 := p.hosts()
 	host3 := p.path(0, initiatorName+"-3")

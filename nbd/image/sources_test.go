@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
@@ -158,10 +159,10 @@ func TestShippedImagesImportWholeOrNotAtAll(t *testing.T) {
 	for name, script := range shipped {
 		t.Run(name, func(t *testing.T) {
 			data, disk := made(t, script)
-			for _, by := range ways {
+			for _, by := range tier.Size(ways[len(name)%len(ways):][:1], ways) {
 				wantDisk(t, by(t, data), OpenOptions{SHA256: fmt.Sprintf("%x", sha256.Sum256(data)), MaxSize: int64(len(disk))}, disk)
 			}
-			missing := []int{1, 512, 20000}
+			missing := tier.Size([]int{512}, []int{1, 512, 20000})
 			for n := 1; len(missing) < 20 && !testing.Short(); n++ {
 				missing = append(missing, len(data)*n/19)
 			}

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/places"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // endsOfAMask are the ways in which a mask ends. The chunk has one over the bytes from 3584 to 16 KiB.
@@ -95,6 +96,7 @@ func surviveWithMasks(t *testing.T) (err error) {
 }
 
 func TestTrimmedDataNeverComesBack(t *testing.T) {
+	tier.SkipQuick(t)
 	if err := surviveWithMasks(t); err != nil {
 		t.Error(err)
 	}

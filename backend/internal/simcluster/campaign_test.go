@@ -58,7 +58,7 @@ func TestClusterSurvivesFaults(t *testing.T) {
 	switch {
 	case *seeds > 0 || *runFor > 0:
 	case testing.Short():
-		c.count = 3
+		c.count = 2
 	default:
 		c.count = 100
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
 )
 
@@ -65,14 +66,12 @@ func TestStandbyTakesOverOnGoodEvidenceOnly(t *testing.T) {
 
 // The links of each gateway to the MDS, the chunkservers and the initiator are cut in every combination.
 func TestPartitionsOfEveryShapeMoveAVolumeAtMostOnce(t *testing.T) {
+	tier.SkipQuick(t)
 	const toMDS, toChunks, toInitiator = 1, 2, 4
 	peers := [][]string{mdsHosts, {"10.0.0.1", "10.0.0.2", "10.0.0.3"}, {initiatorHost}}
 	var faults []gatewayFault
 	for shape := 1; shape < 64; shape++ {
 		for way := outward; way <= both; way++ {
-			if testing.Short() && (way != both || shape > 7) {
-				continue
-			}
 			// An owner that hears the initiator hang up releases the volume.
 			f := gatewayFault{name: fmt.Sprintf("the links %06b cut in direction %d", shape, way), stays: shape&toInitiator == 0 || shape&toMDS == 0 && way != outward}
 			if shape&^toChunks == toMDS|toInitiator && way == both {

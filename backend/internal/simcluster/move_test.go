@@ -134,6 +134,7 @@ func TestVolumeInUseMovesBetweenPoolsAndLeavesNothing(t *testing.T) {
 }
 
 func TestMoveToAPoolThatHasStoppedFailsNoClient(t *testing.T) {
+	tier.SkipQuick(t)
 	withTwoPools(t, func(p twoPools) {
 		for _, m := range p.servers[3:] {
 			m.stop(false)
@@ -259,6 +260,7 @@ func TestPoolsRefuseWhatCannotWork(t *testing.T) {
 }
 
 func TestEmptyPoolCanLoseItsDisksAndBeRemoved(t *testing.T) {
+	tier.SkipQuick(t)
 	withTwoPools(t, func(p twoPools) {
 		p.must(p.owner.moveTo(secondPool))
 		p.refused(p.meta.RemovePool(p.life, secondPool), backend.ErrBusy, "has volumes")
@@ -307,6 +309,7 @@ func TestPoolWithTooFewRemainingDisksServesIOAndTakesVolumesAfterAReplacement(t 
 }
 
 func TestPoolGoesOnAfterTheLossOfAllReplicas(t *testing.T) {
+	tier.SkipQuick(t)
 	withTwoPools(t, func(p twoPools) {
 		spec := volumeSpec("lost", volumeBytes, segmentBytes)
 		spec.Pool = secondPool

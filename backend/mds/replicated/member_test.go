@@ -11,9 +11,11 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func TestMDSAloneIsAMeta(t *testing.T) {
+	tier.SkipQuick(t)
 	testkit.TestMeta(t, func(t *testing.T) backend.Meta {
 		return startOne(t).withCopyset()
 	})

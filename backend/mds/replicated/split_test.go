@@ -8,9 +8,11 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
+	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 func TestSplitTellsLinksFromClients(t *testing.T) {
+	tier.SkipQuick(t)
 	on, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -36,8 +36,6 @@ func curveUserWithSnapshots(t *testing.T, fakeRelease string) curveUser {
 	return curveUser{t: t, name: "u" + rand.Text()[:8], mds: mds, conf: writeSecret(t, "mds.listen.addr="+mds+"\nsnapshotCloneAddr="+snapshots)}
 }
 
-var _ = tier.Add(TestCurveBSImportKeepsItsHolesWhenEachChunkIsWritten, tier.Quick)
-
 func TestCurveBSImportKeepsItsHolesWhenEachChunkIsWritten(t *testing.T) {
 	t.Parallel()
 	const chunk = 16 << 20

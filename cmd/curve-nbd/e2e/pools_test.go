@@ -1,3 +1,5 @@
+//go:build !quick
+
 package e2e
 
 import (
@@ -83,8 +85,6 @@ func (c *cluster) chunksIn(pool string) (n int64) {
 	}
 	return n
 }
-
-var _ = tier.Add(TestLifeOfAPool, tier.Quick)
 
 func TestLifeOfAPool(t *testing.T) {
 	t.Parallel()

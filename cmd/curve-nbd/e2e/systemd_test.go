@@ -1,3 +1,5 @@
+//go:build !quick
+
 package e2e
 
 import (
