@@ -22,10 +22,25 @@ type osFS struct {
 	noCachestat atomic.Bool
 }
 
-func (*osFS) MkdirAll(path string) error { return os.MkdirAll(path, 0o700) }
+func (*osFS) MkdirAll(path string) error {
+	if os.Mkdir(path, 0o700) == nil { // one call instead of three, for each of the 256 directories of a new chunk store
+		return nil
+	}
+	return os.MkdirAll(path, 0o700)
+}
+
+// openDir avoids os.Open, which tries to add the directory to the poller. `go test` also notes and checks each name that
+// os.Open gets, which for all chunk stores of the tests takes most of a minute.
+func openDir(path string) (*os.File, error) {
+	fd, err := openFollowing(path, unix.O_RDONLY|unix.O_DIRECTORY)
+	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), path), nil
+}
 
 func (*osFS) ReadDir(path string) ([]string, error) {
-	d, err := os.Open(path)
+	d, err := openDir(path)
 	if err != nil {
 		return nil, err
 	}
@@ -52,9 +67,11 @@ func (o *osFS) open(path string, flags int) (File, error) {
 	return f, nil
 }
 
-func openFile(path string, flags int) (int, error) {
+func openFile(path string, flags int) (int, error) { return openFollowing(path, unix.O_NOFOLLOW|flags) }
+
+func openFollowing(path string, flags int) (int, error) {
 	for {
-		fd, err := unix.Open(path, unix.O_CLOEXEC|unix.O_NOFOLLOW|flags, 0o600)
+		fd, err := unix.Open(path, unix.O_CLOEXEC|flags, 0o600)
 		switch err {
 		case nil:
 			return fd, nil
@@ -73,7 +90,7 @@ func (*osFS) Remove(path string) error {
 }
 
 func (*osFS) SyncDir(path string) error {
-	d, err := os.Open(path)
+	d, err := openDir(path)
 	if err != nil {
 		return err
 	}

@@ -159,8 +159,6 @@ func TestBackupSendsOnlyChanges(t *testing.T) {
 	data.check(u.gateway, "pg-data-3")
 }
 
-var _ = tier.Add(TestBackupOutlivesItsCluster, tier.Quick)
-
 func TestBackupOutlivesItsCluster(t *testing.T) {
 	t.Parallel()
 	s3, key := s3test.Start(t), keyFlag(t, backupKey)
